@@ -34,6 +34,8 @@ var completionCommand = &cli.Command{
 		"  " + cli.Program + " completion fish | source\n" +
 		cli.Program + " -autocomplete-install adds the script to your shell's start file, and " + cli.Program +
 		" -autocomplete-uninstall removes it.",
+	Details: "Names come from the agent that the typed command would use, if it answers within two seconds. Names that need quotes " +
+		"are omitted.",
 	Positional: complete.PredictSet("bash", "zsh", "fish"),
 	Takes:      cli.Between(1, 1, "Give one shell: bash, zsh or fish"),
 	Action: func(in *cli.Invocation) int {

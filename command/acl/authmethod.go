@@ -28,7 +28,14 @@ func aclAuthMethods() *aclKind[api.ACLAuthMethod, *api.ACLAuthMethodListEntry] {
 		hide:        hideAuthMethod,
 		describe:    describeAuthMethod, heading: "Name",
 		about: "An auth method lets people and programs log in with a credential of another system, such as a signed JWT. " +
-			"Binding rules say which rights they get.",
+			"Binding rules say which rights they get.\n\n" +
+			"The issuer of a JWT must be BoundIssuer, or else OIDCDiscoveryURL. Without JWTSupportedAlgs, any algorithm that fits " +
+			"a key is accepted, or only RS256 with OIDCDiscoveryURL. A JWT needs one of the claims exp, iat and nbf. Without exp, " +
+			"it is valid for ExpirationLeeway, 150 seconds by default. With only exp, NotBeforeLeeway can limit how early it is " +
+			"valid. The servers fetch the issuer's keys again after an hour, and keep the old keys while the issuer is down.\n\n" +
+			"If an OIDC token lacks a mapped claim, the servers ask the provider's UserInfo endpoint. If that fails, no rule " +
+			"matches that relies on the absence of the claim. The method's TokenNameFormat, such as ci-${value.user}, names the " +
+			"tokens of logins.",
 		example: "-name=ci -type=jwt -config=@jwt.json",
 		values: complete.Flags{"-type": complete.PredictSet("jwt", "oidc", "kubernetes"),
 			"-token-locality": complete.PredictSet("local", "global")},

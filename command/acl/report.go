@@ -24,6 +24,10 @@ var aclReportCommand = &cli.Command{
 		"This command lists what they would refuse, " +
 		"by token or, for callers without one, by address, with the rule that would permit it. " +
 		"If nothing new appears while all programs run, acl.mode = \"enforce\" will not break them. To see only what is new, use -since.",
+	Details: "The caller \"no token, agent ...\" is an agent, or a program behind an agent that runs Consul or lacks acl.enabled.\n\n" +
+		"Clients send their records every 10 seconds. Each server keeps up to 4096 combinations of caller, resource and level " +
+		"in memory, and forgets them when it restarts or report mode begins. Above 64 names in a combination, the report " +
+		"shows prefixes.",
 	Example: "acl report\nacl report -since=1h",
 	Reaches: cli.TheServers,
 	Define: func(fs *flag.FlagSet) cli.Action {

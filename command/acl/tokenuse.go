@@ -46,7 +46,10 @@ func aclTokenListCommand() *cli.Command {
 	k := aclTokens()
 	about := "Lists the tokens of the cluster. A terminal shows their secrets only if you give -show-secrets. " +
 		"With -unused-for, it lists only those that you can probably delete, because nobody has used them for that time. " +
-		"Uses are recorded to about an hour."
+		"Uses are recorded to about an hour.\n\n" +
+		"A use shows after up to five minutes. The tokens in the configuration of a running agent count as used. The records " +
+		"start again when access control is turned off or tokens are restored, and every five minutes while another " +
+		"datacenter runs Consul."
 	return k.command("list", "List the tokens", about, "-unused-for=30d", func(fs *flag.FlagSet) cli.Action {
 		out := aclFormatFlags(fs)
 		out.registerShow(fs)

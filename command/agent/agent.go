@@ -54,7 +54,11 @@ var agentCommand = &cli.Command{
 		"Before it stops, the agent answers the requests that have arrived, and a leader hands over to another server. " +
 		"A second signal stops the agent at once. " +
 		"The exit status is 0 if the agent stopped or left cleanly, also during its start, and 1 if that failed, took too long or was " +
-		"interrupted.",
+		"interrupted.\n\n" +
+		"A second -dev agent on a machine adds 10 to each default port. With a join token, it joins 127.0.0.1:8301 unless you " +
+		"give -retry-join and -server-port, and keeps its keys in a temporary folder. Without a token, it stops if it reaches " +
+		"another cluster, because it has made its own keys. With LICTOR_DEV_PLAINTEXT=true, -dev agents form one cluster by " +
+		"-retry-join. -dev ignores data_dir.",
 	HandlesSignals: true,
 	Takes:          cli.AnyNumber,
 	Define: func(fs *flag.FlagSet) cli.Action {

@@ -36,6 +36,8 @@ var debugCommand = &cli.Command{
 		"An interrupt ends the recording early; the archive then contains what was recorded so far.\n" +
 		"The archive contains no tokens or keys. It does contain names, addresses and the rest of the configuration: " +
 		"check it before you share it.",
+	Details: "The archive has agent.json, host.json, members.json, listpeers.json, consul.log and metrics.json. If the agent has " +
+		"enable_debug, it also has profile.prof, trace.out and, for each interval, heap.prof and goroutine.prof.",
 	Example:    "debug -duration=1m -interval=15s\ndebug -capture=logs -capture=agent -output=/tmp/web-1",
 	Reaches:    cli.TheAPI,
 	FlagValues: complete.Flags{"-capture": complete.PredictSet(debugTargets...), "-output": complete.PredictDirs("*")},

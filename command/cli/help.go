@@ -112,7 +112,16 @@ func ConnectionHelp() string {
 	const about = "Most commands use the agent's HTTP API. Those whose help names -rpc-addr use its local RPC by default. " +
 		"Any flag for the HTTP API, or its address in a variable, makes them use the HTTP API instead. " +
 		"A token also works together with -rpc-addr.\n\n" +
-		"A flag wins over any variable, and LICTOR_ wins over CONSUL_."
+		"Without an address, they also use the HTTP API if the local RPC is down, or belongs to another agent than " +
+		"127.0.0.1:8500. If only LICTOR_RPC_ADDR is set, the other commands use the API of that agent. If that agent is down, " +
+		"they use 127.0.0.1:8500, except that commands which change one agent fail. An HTTP address may end in the path under " +
+		"which a proxy serves the API.\n\n" +
+		"A flag wins over any variable, and LICTOR_ wins over CONSUL_. Otherwise a token file wins over a token, and a CA " +
+		"file over a folder. An empty flag counts as no flag: for a request without rights, give -token=anonymous. An empty " +
+		"token file is ignored in a variable, and an error in a flag. Files may be pipes. The children of lock and watch get " +
+		"the variables, and not the flags.\n\n" +
+		"LICTOR_HTTP_SSL=true selects HTTPS, unless -http-addr says http://. LICTOR_HTTP_SSL_VERIFY=false accepts any " +
+		"certificate, unless a flag names a CA. Both also take yes, no, on and off."
 	return strings.TrimSpace(section("Reaching the agent", wrap(about, 76)) +
 		section("The HTTP API", strings.Join(forHTTP, "\n")) + section("The local RPC", strings.Join(forRPC, "\n")))
 }

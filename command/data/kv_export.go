@@ -34,6 +34,10 @@ var kvExportCommand = &cli.Command{
 		"Values are in base64.\n" +
 		"With -dir, writes each value to a file, unchanged. The key is the file's path below the folder. " +
 		"Keys that cannot be files are left out and named, and the exit status is then 1.",
+	Details: "Only you can read the files of -dir. They lack the flags of keys, and empty keys that end in a slash. A key cannot " +
+		"be a file if it is also a folder, contains // or .., or differs from another key only in a way that the file system " +
+		"ignores.\n\n" +
+		"JSON cannot hold a key that is not UTF-8. The command warns about such a key, and only a snapshot saves its name.",
 	Example: "kv export redis/ > redis.json\nkv export -dir=backup redis/",
 	Reaches: cli.TheServers,
 	Names:   cli.NameSources{"1": cli.KeyNames},
@@ -88,6 +92,8 @@ var kvImportCommand = &cli.Command{
 		"If writing a key fails, the import stops; the keys before it stay written.\n" +
 		"DATA is the document itself, @FILE, - for standard input, or @FOLDER. In a folder, each file is a key: " +
 		"its path below the folder is the key, and its content is the value.",
+	Details: "The command first reads all entries or files, including hidden files. It writes nothing if an entry is invalid, or " +
+		"if a file is unreadable, a symlink or not a regular file.",
 	Example: "kv import @redis.json\nkv import -prefix=copy - < redis.json\nkv import -prefix=app/ @folder/",
 	Reaches: cli.TheServers,
 	Names:   cli.NameSources{"-prefix": cli.KeyNames},

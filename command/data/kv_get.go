@@ -20,6 +20,7 @@ var kvGetCommand = &cli.Command{
 		"values; " +
 		"with -keys, only the keys of one level; with both, the keys of all levels. " +
 		"Control characters in keys are escaped, as in \\x1b, and those in values are printed unchanged.",
+	Details: "One leading slash is ignored, so //app names the key /app. If there is no key a//b, the command reads a/b.",
 	Example: "kv get redis/config/connections\nkv get -recurse redis/\nkv get -keys -separator='/' redis/",
 	Reaches: cli.TheServers,
 	Names:   cli.NameSources{"1": cli.KeyNames},

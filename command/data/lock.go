@@ -42,6 +42,15 @@ var lockCommand = &cli.Command{
 		"The exit status is 0 if CHILD ran, even if it failed or a signal has stopped lock; " +
 		"2 if CHILD failed by itself and -child-exit-code is given; " +
 		"and 1 if the lock could not be taken or was lost. If a signal ends the wait for the lock, lock ends by that signal.",
+	Details: "The lock belongs to a session with a TTL of 15 seconds, and is lost if the agent does not answer for that long. If " +
+		"the session ends, the lock or the slot of -n stays taken for 15 seconds more, so that its holder can stop CHILD. " +
+		"Consul's command and library can share the slots, but they end that delay for everybody. If the agent is down, lock " +
+		"takes 15 seconds to exit, and the servers release the lock.\n\n" +
+		"CHILD is in the process group of lock, so it can use the terminal. After a signal for the whole group, such as " +
+		"Ctrl-C, CHILD has 5 seconds to end before it gets SIGTERM. Under nohup, lock ignores SIGHUP.\n\n" +
+		"Some processes keep running without the lock: background jobs of a CHILD that ends by itself, daemons that have left " +
+		"its session and, except on Linux, processes whose parent has exited. On Linux, lock finds those by LICTOR_CHILD_ID " +
+		"in their environment.",
 	Example:        "lock service/db/leader 'run-leader --once'\nlock -n=3 -timeout=30s -shell=false batch/slots batch-job -v",
 	Reaches:        cli.TheServers,
 	HandlesSignals: true,

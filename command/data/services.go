@@ -22,6 +22,8 @@ var servicesRegisterCommand = &cli.Command{
 	About: "Registers services with the agent: all services in definition files, written in HCL or JSON as in the agent's " +
 		"configuration, or one service that you describe with flags. " +
 		"The agent keeps them until you deregister them, even if it restarts.",
+	Details: "Other settings in the files are ignored, but an unknown key in a service is an error. A check that runs a program " +
+		"needs enable_script_checks on the agent.",
 	Example:      "services register web.hcl\nservices register -name=web -port=8080 -tag=v1",
 	Reaches:      cli.TheServers,
 	Positional:   complete.PredictFiles("*"),

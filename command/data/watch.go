@@ -26,6 +26,9 @@ var watchCommand = &cli.Command{
 	About: "Without CHILD, prints the data as JSON once. With CHILD, runs that program now and after each change, until interrupted. " +
 		"CHILD gets the data as JSON on standard input, and the index of the change in LICTOR_INDEX and CONSUL_INDEX. " +
 		"If CHILD fails, the watch continues.",
+	Details: "CHILD never runs twice at the same time. Its background jobs are neither waited for nor stopped when it ends. If the " +
+		"agent is down, watch tries again after 5 seconds, and later after up to 3 minutes. Signals stop watch and CHILD as " +
+		"they stop lock.",
 	Example:        "watch -type=service -service=web\nwatch -type=key -key=redis/config 'cat > /etc/redis.json'",
 	Reaches:        cli.TheServers,
 	HandlesSignals: true,

@@ -25,6 +25,8 @@ var healthCommand = &cli.Command{
 		"The exit status is 0 if everything passes, 2 if something fails or if the token may not read everything, and 1 if the agent " +
 		"or the leader could not be asked, or if there is no such service or node. Maintenance mode counts only with SERVICE or -node. " +
 		"A notice says what works, but is at risk, and does not change the exit status.",
+	Details: "An instance also fails if a check of its node fails. A terminal shows the 20 worst nodes and services. With -watch, " +
+		"an interrupt gives the exit status 0. A script can wait for a service by repeating the command until it succeeds.",
 	Example: "health\nhealth web\nhealth -node=web-3\nhealth -watch",
 	Reaches: cli.TheServers,
 	Names:   cli.NameSources{"1": cli.ServiceNames, "-node": cli.NodeNames},

@@ -32,6 +32,10 @@ var snapshotSaveCommand = &cli.Command{
 		"It lacks the gossip key, and the private key of the cluster's own CA. " +
 		"FILE may be a named pipe, or - for the standard output. Consul can restore the snapshot, too: " +
 		"the command names the data that only Lictor uses.",
+	Details: "With -stale, a server saves its state even without a leader. After a crash it refuses until there is a leader, " +
+		"because it could lack acknowledged writes.\n\n" +
+		"A snapshot is an archive of meta.json, state.bin and SHA256SUMS. If FILE is a symlink, it must belong to you or to " +
+		"root.",
 	Example:    "snapshot save backup.snap\nsnapshot save -stale -append-filename=version,dc backup.snap",
 	Reaches:    cli.TheServers,
 	Positional: complete.PredictFiles("*"),

@@ -30,6 +30,7 @@ var snapshotInspectCommand = &cli.Command{
 	Summary: "Show what a snapshot file contains",
 	About: "Verifies a snapshot, and prints its metadata and how many records of each type it contains. " +
 		"FILE may also be a " + stateFileName + " in a server's data directory.",
+	Details:    "The type Register counts nodes, services and checks. FILE may be - for the standard input.",
 	Example:    "snapshot inspect backup.snap\nsnapshot inspect -kvdetails -kvdepth=3 -kvfilter=vault/ backup.snap",
 	Positional: complete.PredictFiles("*"),
 	Takes:      cli.OneOperand("Missing FILE argument"),
@@ -166,6 +167,7 @@ var snapshotDecodeCommand = &cli.Command{
 	About: "Verifies a snapshot and prints it as JSON, one line for each record, with the record's type and data. " +
 		"The first line describes the snapshot itself. " +
 		"The output contains every value of the KV store.",
+	Details:    "FILE may be a state.bin in a server's data directory, or - for the standard input.",
 	Example:    "snapshot decode backup.snap | jq 'select(.Type == \"KVS\") | .Data.Key'",
 	Positional: complete.PredictFiles("*"),
 	Takes:      cli.OneOperand("Missing FILE argument"),

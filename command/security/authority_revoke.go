@@ -18,6 +18,8 @@ var authorityRevokeCommand = &cli.Command{
 		"The machine still knows the gossip key: change that next. A certificate without a node name cannot be revoked in this way: " +
 		"change the CA. So it is with the machine of a server, which has the private key of the CA.\n" +
 		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
+	Details: "A server is also removed from the Raft cluster. Restoring an older snapshot does not undo a revocation. Agents of " +
+		"Consul do not learn of revocations.",
 	Reaches: cli.TheAPI,
 	Names:   cli.NameSources{"1": cli.MemberNames},
 	Takes:   cli.OneName("Give the name of one node"),

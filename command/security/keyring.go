@@ -28,6 +28,7 @@ var keyringCommand = &cli.Command{
 		"Lists name each key by its fingerprint, as logs and encryption status do.\n" +
 		"Arguments are visible in the process list. Give a key as @FILE to have it read from a file, or as - to have it read from the " +
 		"standard input.",
+	Details: "The exit status of -rotate is 2 if agents are missing.",
 	Reaches: cli.AnAgent,
 	Takes:   cli.AnyNumber,
 	Define: func(fs *flag.FlagSet) cli.Action {

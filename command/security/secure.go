@@ -37,6 +37,7 @@ var secureCommand = &cli.Command{
 		"Run it on any agent. If it is interrupted, the cluster stays at a step that works, and the same command goes on from there.\n" +
 		"The exit status is 0 if the cluster has reached the target, 2 if it still waits for agents or fails the test, and 1 after " +
 		"an error.",
+	Details:    "In the JSON, Problems lists what would stop the steps, and Forecast says why the test WillFail or MayFail.",
 	Reaches:    cli.TheAPI,
 	FlagValues: complete.Flags{"-to": complete.PredictSet(secureTargets...)},
 	Names:      cli.NameSources{"-except": cli.MemberNames},

@@ -56,6 +56,10 @@ var tlsCheckCommand = &cli.Command{
 		"The other side logs what it refuses.\n\n" +
 		"The exit status is 0 if an agent with these settings could connect, 2 if it could not, 3 if nothing answers or the port is " +
 		"not an agent's, and 1 for an error.",
+	Details: "The default port is 8300, or 8501 with -https. If the configuration has data_dir, the command also uses the " +
+		"certificate and the settings that the agent got from its cluster. To read those, run it as the agent's user.\n\n" +
+		"In the table, \"a connection\" means that a setting was tested. \"the certificates\" means that the result follows from " +
+		"the certificates, if the other side has the same CA.",
 	Takes: cli.Between(1, 1, "Give one address, such as 10.0.0.1:8300"),
 	Define: func(fs *flag.FlagSet) cli.Action {
 		c := &tlsCheck{}

@@ -32,6 +32,15 @@ var takeoverCommand = &cli.Command{
 		"It talks to the HTTP API of any agent of the cluster. With access control it needs a token with the policy global-management. " +
 		"If it is interrupted, the same command goes on from where the cluster is.\n" +
 		"The exit status is 0 if all is done, 2 if something is in the way, and 1 after an error.",
+	Details: "-rehearse sends only GET requests, four at a time, to one datacenter. It compares all keys, nodes, services, checks, " +
+		"sessions, prepared queries and ACL objects, some filters, some answers without a token, and the settings of the " +
+		"agents. It also tests the CA. The cluster may be in use: objects that keep changing are counted separately. The " +
+		"command prints up to 20 differences of a kind, or all with -json, and no secrets. Differences give the exit status " +
+		"2.\n\n" +
+		"The rehearsal asks the other agents for their settings at their gossip addresses, on the same API port. It sends the " +
+		"token only to servers, and only over HTTPS. On Linux, run it as root or as the agent's user, so that it can read the " +
+		"files of this machine's agent. It needs free memory of about 4 KiB for each object, plus three times the size of the " +
+		"state.",
 	Example: "takeover -rehearse\ntakeover\ntakeover -check backup.snap\ntakeover -back",
 	Reaches: cli.TheAPI,
 	Define: func(fs *flag.FlagSet) cli.Action {
