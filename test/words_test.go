@@ -26,6 +26,7 @@ var retiredPhrases = []struct{ pattern, instead string }{
 // keptTexts have a retired phrase, and stay because programs may match them.
 var keptTexts = []string{
 	"`posture`", `"posture"`, ".posture", // a log key, and the end of the names of metrics
+	`"Ladders"`,                                // a field of the encryption status
 	"this server was away for too long",        // consensus.ErrTooOld
 	"has noticed that the member is gone",      // wire.ErrNodeTaken
 	"this cluster can still go back to Consul", // wire.ErrMayRollBack

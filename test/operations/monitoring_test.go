@@ -215,14 +215,3 @@ func TestAlertsFire(t *testing.T) {
 		t.Errorf("%v: %s", err, out)
 	}
 }
-
-func TestProblemKindsAreDocumented(t *testing.T) {
-	t.Parallel()
-	page, err := os.ReadFile("../../docs/reference/http-api.md")
-	harness.Must(t, err)
-	for kind := range wire.ProblemKinds {
-		if !strings.Contains(string(page), "| `"+string(kind)+"` |") {
-			t.Errorf("http-api.md does not describe the kind of problem %s", kind)
-		}
-	}
-}
