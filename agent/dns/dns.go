@@ -40,7 +40,7 @@
 //
 // # Differences from Consul
 //
-// docs/reference/dns.md lists the mistakes of Consul that are corrected.
+// docs/reference/differences.md says where the answers differ.
 //
 // These oddities are kept for compatibility: the address record of an .addr name is in
 // the additional section if another type was asked for; a negative answer for the reverse
