@@ -25,7 +25,7 @@ import (
 	"lictor/test/harness"
 )
 
-// TestLimitsAsStated tries each number in the tables of limits.md, and one more, on each path that reaches it. Then it sends
+// TestLimitsAsStated tries each number in limits.md and in unlistedLimits, and one more, on each path that reaches it. Then it sends
 // the costliest texts many times at once, with all rights and with none. Meanwhile, honest callers write over the same
 // connections, and none of them may fail.
 func TestLimitsAsStated(t *testing.T) {
@@ -42,7 +42,7 @@ func TestLimitsAsStated(t *testing.T) {
 	stopWriters := c.startHonestWriters()
 	defer stopWriters()
 
-	rows, stated, cases := c.rows(), statedLimits(t), 0
+	rows, stated, cases := c.rows(), append(statedLimits(t), unlistedLimits...), 0
 	for name := range rows {
 		if !slices.ContainsFunc(stated, func(s statedLimit) bool { return s.name == name }) {
 			t.Errorf("limits.md has no row %q", name)
@@ -96,6 +96,24 @@ type statedLimit struct {
 	name    string
 	numbers []int
 	status  string // of the HTTP API above the limit; "" if the row names none
+}
+
+// unlistedLimits are the limits that ordinary requests do not reach, and that the manual leaves to the error messages.
+var unlistedLimits = []statedLimit{
+	{"the keys that a transaction lists (`get-tree`)", []int{65536}, "409"}, // beyond the number of stored keys
+
+	// Levels of nesting, which an agent counts before it parses a text.
+	{"settings in the `Proxy` of a service", []int{16}, ""},
+	{"JSON in the token of a login, or of an agent with `auto_config`", []int{32}, ""},
+	{"the rules of a policy", []int{32}, ""},
+	// Levels, classes such as \pL, and repeated characters, in all expressions together.
+	{"the regular expressions of a filter, a selector, a template or an event", []int{32, 64, 16000}, ""},
+
+	// Calls between agents share a connection, and one that exceeds a limit must not harm the others. The first limit grows to the
+	// largest configured size of a body, plus a quarter of a MiB.
+	{"a call with a value, a transaction, a registration, a prepared query or objects of access control", []int{1 << 20}, "413"},
+	{"any other call", []int{80 << 10}, "413"},
+	{"the names and values in a call", []int{131072, 32}, ""}, // their number, and their levels
 }
 
 // statedLimits returns the rows of all tables in limits.md that have a column "limit".

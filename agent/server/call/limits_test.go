@@ -124,7 +124,11 @@ func TestWhatCountsAsRead(t *testing.T) {
 	}
 }
 
-// uncounted has the methods that count for no rate, by their row in the manual.
+// uncounted has the methods that count for no rate, by their item in the manual. The reasons are:
+//   - Under a flood, agents must stay in the cluster and keep their certificates. An operator must still be able to see what is
+//     wrong, repair the cluster, evict a machine and save a snapshot.
+//   - If lookups of rights were refused, acl.down_policy would decide, and a caller could cause that on purpose.
+//   - A join token writes once for each agent. The last use of a token, and more time for it, are written at most once an hour.
 var uncounted = map[string][]string{
 	"Raft, and joining and leaving": {
 		wire.MethodVerificationBegin, wire.MethodVerificationDigests, wire.MethodStatusProbeDisk,
@@ -155,7 +159,7 @@ var uncounted = map[string][]string{
 	},
 }
 
-// A method counts for a rate, or the manual says why it does not.
+// A method counts for a rate, or the manual says that it does not.
 func TestWhatIsNotCounted(t *testing.T) {
 	page, err := os.ReadFile("../../../docs/reference/limits.md")
 	if err != nil {
@@ -163,8 +167,8 @@ func TestWhatIsNotCounted(t *testing.T) {
 	}
 	var listed []string
 	for row, methods := range uncounted {
-		if !strings.Contains(string(page), "\n| "+row+" | ") {
-			t.Errorf("limits.md has no row %q", row)
+		if !strings.Contains(string(page), "\n- "+row+"\n") {
+			t.Errorf("limits.md does not list %q", row)
 		}
 		listed = append(listed, methods...)
 	}
