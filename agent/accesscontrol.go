@@ -16,6 +16,7 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
 	"lictor/agent/members"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -231,7 +232,7 @@ func (a *Agent) tokensChanged() {
 	}
 	a.api.TokensChanged()
 	a.registry.SyncNow()
-	signal(a.access.changed)
+	sleep.Wake(a.access.changed)
 }
 
 // aclChange is the part of a reload that changes this agent's tokens and acl.mode.

@@ -15,6 +15,7 @@ import (
 	"lictor/agent/server"
 	"lictor/agent/telemetry"
 	"lictor/gossip"
+	"lictor/internal/sleep"
 	"lictor/version"
 )
 
@@ -42,7 +43,7 @@ func newAnnouncer(a *Agent) *announcer {
 const retagEvery = 5 * time.Second
 
 // retagSoon requests an immediate retag. It does not wait for the update.
-func (n *announcer) retagSoon() { signal(n.retagRequested) }
+func (n *announcer) retagSoon() { sleep.Wake(n.retagRequested) }
 
 // updater returns a function that brings the posture in the gossip tags and the
 // metrics up to date.

@@ -12,6 +12,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/telemetry/health"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/version"
@@ -154,7 +155,7 @@ func (c *checkup) examineTokens(now time.Time) {
 	if now.Sub(c.tokensCheckedAt) >= pause {
 		c.metUnknownToken.Store(false)
 		c.tokensCheckedAt = now
-		signal(c.a.access.changed)
+		sleep.Wake(c.a.access.changed)
 	}
 }
 

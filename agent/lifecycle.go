@@ -58,14 +58,6 @@ func (l *lifecycle) Every(interval time.Duration, trigger <-chan struct{}, fn fu
 	})
 }
 
-// signal sends on c without blocking. It does nothing if a signal is already pending.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // endReloads waits for a running reload, because it may start parts of the agent, and
 // prevents new ones.
 func (l *lifecycle) endReloads() {

@@ -49,10 +49,7 @@ func (p *Pool) keepConnected() {
 
 // noteEncryptionChange makes keepConnected try failed members at once.
 func (p *Pool) noteEncryptionChange() {
-	select {
-	case p.encryptionChanges <- struct{}{}:
-	default: // an attempt is already pending
-	}
+	sleep.Wake(p.encryptionChanges)
 }
 
 // reconnectFor makes one attempt, and waits for its end.

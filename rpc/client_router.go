@@ -212,10 +212,7 @@ func (r *Router) Leader() (_ Target, known bool) {
 
 // requestLeaderQuery makes Run ask a server for the leader.
 func (r *Router) requestLeaderQuery() {
-	select {
-	case r.leaderQueryWanted <- struct{}{}:
-	default:
-	}
+	sleep.Wake(r.leaderQueryWanted)
 }
 
 // knowsLeaderOf reports whether dc is the local datacenter, and has servers and a presumed leader.

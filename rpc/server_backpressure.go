@@ -6,6 +6,8 @@ import (
 	"net"
 	"sync/atomic"
 	"time"
+
+	"lictor/internal/sleep"
 )
 
 // This file applies backpressure to a session. yamux buffers up to 256 KiB for each stream until the stream is read, and a
@@ -113,10 +115,7 @@ func (s *countedStream) Read(p []byte) (int, error) {
 	s.readSinceShrink += n
 	s.sessionConn.unread.Add(-int64(n))
 	if s.sessionConn.catchingUp.Load() {
-		select {
-		case s.sessionConn.streamRead <- struct{}{}:
-		default:
-		}
+		sleep.Wake(s.sessionConn.streamRead)
 	}
 	return n, err
 }

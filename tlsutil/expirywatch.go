@@ -7,6 +7,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
+
+	"lictor/internal/sleep"
 )
 
 // This file reports expiring certificates in the log and in metrics. A stage is a remaining time at which a line is
@@ -42,10 +44,7 @@ func (c *Configurator) WatchExpiry(ctx context.Context) error {
 
 // wakeWatcher makes WatchExpiry check all certificates soon.
 func (c *Configurator) wakeWatcher() {
-	select {
-	case c.changed <- struct{}{}:
-	default: // a check is already due
-	}
+	sleep.Wake(c.changed)
 }
 
 // minCheckPause is the shortest time after a check before wakeWatcher can cause the next one. Without it,

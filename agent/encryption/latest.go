@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"lictor/agent/members"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -30,10 +31,7 @@ func (g *Gatherer) Latest() *Gathered {
 	}
 	latest := g.latest.Load()
 	if latest.isOld() {
-		select {
-		case g.refresh <- struct{}{}:
-		default:
-		}
+		sleep.Wake(g.refresh)
 	}
 	return latest
 }

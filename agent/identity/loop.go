@@ -123,10 +123,7 @@ func (k *Keeper) interrupt() {
 
 // CheckNow makes Run check its duties. It does not block.
 func (k *Keeper) CheckNow() {
-	select {
-	case k.wake <- struct{}{}:
-	default:
-	}
+	sleep.Wake(k.wake)
 }
 
 // attend makes an attempt at a duty if one is due, and returns its error. wait is the time after which the duty needs another call.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -233,10 +234,7 @@ func (d *Directory) Refresh() {
 	for dc, list := range targets {
 		d.cfg.Router.SetServers(dc, list)
 	}
-	select {
-	case d.changed <- struct{}{}:
-	default:
-	}
+	sleep.Wake(d.changed)
 }
 
 // remoteServers returns the servers of other datacenters. local has the servers of this datacenter.

@@ -15,6 +15,7 @@ import (
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/state"
 	"lictor/internal/atomicfile"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -121,10 +122,7 @@ func mayBeForeign(addr, leaderAddr string, ownCluster wire.ClusterIdentity, serv
 
 // serversChanged wakes watchOtherClusters.
 func (s *Server) serversChanged() {
-	select {
-	case s.serverChanges <- struct{}{}:
-	default:
-	}
+	sleep.Wake(s.serverChanges)
 }
 
 // ErrStartAgain stops a server that gives up its empty cluster. When its agent starts again, it joins the other cluster.

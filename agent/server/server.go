@@ -28,6 +28,7 @@ import (
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/health"
 	"lictor/internal/loglimit"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -289,10 +290,7 @@ func (s *Server) Notice(ev serf.Event) {
 	s.serversChanged()
 	s.warnOfUnprotected()
 	if e.Type == serf.EventMemberJoin {
-		select {
-		case s.serverJoins <- struct{}{}:
-		default:
-		}
+		sleep.Wake(s.serverJoins)
 	}
 }
 

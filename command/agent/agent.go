@@ -22,6 +22,7 @@ import (
 	"lictor/agent/telemetry/logs"
 	"lictor/command/agent/winservice"
 	"lictor/command/cli"
+	"lictor/internal/sleep"
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 	"lictor/version"
@@ -337,10 +338,7 @@ func (r *agentRun) wait(ctx context.Context, n node) int {
 		case s := <-r.signals:
 			if s == syscall.SIGHUP {
 				r.say("==> Caught signal: %s, reloading configuration", s)
-				select {
-				case reloads <- struct{}{}:
-				default:
-				}
+				sleep.Wake(reloads)
 				continue
 			}
 			r.say("==> Caught signal: %s", s)

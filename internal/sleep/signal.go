@@ -29,3 +29,12 @@ func (s *Signal) Raise() {
 		s.raised = nil
 	}
 }
+
+// Wake tells the one loop that receives from c that it has work. c must have a buffer of one, which keeps the wake-up while the loop is
+// busy. Wake never blocks: a pending wake-up stands for this one, too.
+func Wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

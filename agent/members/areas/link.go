@@ -14,6 +14,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/gossip"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -209,10 +210,7 @@ func (l *Link) update(area wire.Area) {
 	l.area = area
 	l.mu.Unlock()
 	if !slices.Equal(old.RetryJoin, area.RetryJoin) {
-		select {
-		case l.retryJoinChanged <- struct{}{}:
-		default:
-		}
+		sleep.Wake(l.retryJoinChanged)
 	}
 	if old.UseTLS != area.UseTLS {
 		l.s.log.Info("a network area has changed its encryption", "peer_datacenter", area.PeerDatacenter, "use_tls", area.UseTLS)

@@ -73,10 +73,7 @@ func (d *damage) report(g generation, err error) {
 	metrics.IncrCounter([]string{"raft", "damage_found"}, 1)
 	d.log.Error("found damaged data in data_dir, which is not used and will be replaced: check the disk and the memory of this machine",
 		"part", string(g.part), "error", err)
-	select {
-	case d.found <- struct{}{}:
-	default:
-	}
+	sleep.Wake(d.found)
 }
 
 func (d *damage) has(p part) bool {

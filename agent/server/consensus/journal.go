@@ -8,6 +8,8 @@ import (
 
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
+
+	"lictor/internal/sleep"
 )
 
 // journal is the layer between Raft and the files of the log. It has three jobs:
@@ -231,10 +233,7 @@ func (j *journal) StoreLogs(entries []*raft.Log) error {
 
 // requestSnapshot makes manageDiskSpace take a snapshot.
 func (j *journal) requestSnapshot() {
-	select {
-	case j.snapshotDue <- struct{}{}:
-	default:
-	}
+	sleep.Wake(j.snapshotDue)
 }
 
 func sizeOf(entries []*raft.Log) (size int64) {

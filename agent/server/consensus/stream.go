@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"lictor/internal/sleep"
 )
 
 // address is the address of a server as a net.Addr.
@@ -195,10 +197,7 @@ func (c *inbound) Read(p []byte) (int, error) {
 
 // Close is called by Raft when the connection has ended.
 func (c *inbound) Close() error {
-	select {
-	case c.owner.hungUp <- struct{}{}:
-	default:
-	}
+	sleep.Wake(c.owner.hungUp)
 	return c.stream.Close()
 }
 

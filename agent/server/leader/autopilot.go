@@ -67,7 +67,7 @@ func (p *pilot) NotifyState(s *autopilot.State) {
 	metrics.SetGauge([]string{"autopilot", "failure_tolerance"}, float32(tolerance))
 	metrics.SetGauge([]string{"autopilot", "healthy"}, healthy)
 	p.l.updatePressure(s.Servers)
-	signal(p.l.healthChecked)
+	sleep.Wake(p.l.healthChecked)
 }
 
 // pilotServer converts a member into autopilot's description of a server.

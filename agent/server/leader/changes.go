@@ -5,6 +5,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/serf/serf"
+
+	"lictor/internal/sleep"
 )
 
 // changes collects the members that gossip events have named since the last round of reconcileMembers. Many events
@@ -52,7 +54,7 @@ func (c *changes) add(list []serf.Member, eventsLost bool) {
 		c.byName[m.Name] = m
 	}
 	c.eventsLost = c.eventsLost || eventsLost
-	signal(c.ready)
+	sleep.Wake(c.ready)
 }
 
 // take returns the changed members by name, and forgets them. If eventsLost is true, any other member may have changed, too.
@@ -62,12 +64,4 @@ func (c *changes) take() (byName map[string]serf.Member, eventsLost bool) {
 	byName, eventsLost = c.byName, c.eventsLost
 	c.byName, c.eventsLost = map[string]serf.Member{}, false
 	return byName, eventsLost
-}
-
-// signal sends a value to a channel with a buffer of one, unless the buffer is full. It does not block.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

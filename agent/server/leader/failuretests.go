@@ -88,7 +88,7 @@ func (ft *failureTests) run(ctx context.Context, test *failureTest) {
 	ft.mu.Lock()
 	defer ft.mu.Unlock()
 	ft.tested = append(ft.tested, test)
-	signal(ft.ready)
+	sleep.Wake(ft.ready)
 }
 
 // ping reports whether the member answers. It first waits until fewer than pingsAtOnce pings are running, and returns false if

@@ -205,7 +205,7 @@ func (l *Leader) Run(ctx context.Context) error {
 
 // Restored restarts the duties. Call it after a snapshot was restored, because the duties
 // depend on the state.
-func (l *Leader) Restored() { signal(l.restart) }
+func (l *Leader) Restored() { sleep.Wake(l.restart) }
 
 // lead does the duties until ctx ends or Restored is called.
 func (l *Leader) lead(ctx context.Context) {

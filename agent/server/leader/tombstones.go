@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/agent/server/fsm"
+	"lictor/internal/sleep"
 )
 
 // tombstones deletes old tombstones. A deleted key leaves a tombstone with the index of the deletion, so that blocking queries
@@ -34,7 +35,7 @@ func (t *tombstones) schedule(index uint64) {
 	grain := t.l.cfg.Times.TombstoneGrain
 	dueAt := time.Now().Add(t.l.cfg.Times.TombstoneTTL).Truncate(grain).Add(grain)
 	t.due[dueAt] = max(t.due[dueAt], index)
-	signal(t.wake)
+	sleep.Wake(t.wake)
 }
 
 func (t *tombstones) setDue(due map[time.Time]uint64) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/agent/services/script"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -34,10 +35,7 @@ func (c *ttl) Report(status, output string) {
 	defer c.mu.Unlock()
 	c.expires, c.lastOutput = time.Now().Add(c.def.TTL), output
 	c.opts.Notify.UpdateCheck(c.def.ID, status, output)
-	select {
-	case c.reported <- struct{}{}:
-	default:
-	}
+	sleep.Wake(c.reported)
 }
 
 // Run makes the check critical when its TTL expires.

@@ -28,6 +28,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/services/checks"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -344,22 +345,15 @@ func (reg *Registry) notifyChangedLocked(service key) {
 }
 
 // requestPush makes sync send everything that is not in sync, at once.
-func (reg *Registry) requestPush() { signal(reg.pushRequested) }
+func (reg *Registry) requestPush() { sleep.Wake(reg.pushRequested) }
 
 // SyncNow makes sync compare everything with the servers within three seconds. Use it after an event that affects only
 // this agent, such as a new token.
-func (reg *Registry) SyncNow() { signal(reg.compareRequested) }
+func (reg *Registry) SyncNow() { sleep.Wake(reg.compareRequested) }
 
 // SyncSoon is like SyncNow, for an event that all agents see, such as a server joining. The delay grows with the
 // cluster.
-func (reg *Registry) SyncSoon() { signal(reg.clusterCompareRequested) }
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
+func (reg *Registry) SyncSoon() { sleep.Wake(reg.clusterCompareRequested) }
 
 // SetNodeMeta replaces the metadata of the node, after a reload.
 func (reg *Registry) SetNodeMeta(meta map[string]string) {

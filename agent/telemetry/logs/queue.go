@@ -273,10 +273,7 @@ func (q *Queue) nextWriteLocked() <-chan struct{} {
 }
 
 func (q *Queue) retryNow() {
-	select {
-	case q.retry <- struct{}{}:
-	default:
-	}
+	sleep.Wake(q.retry)
 }
 
 // Close flushes the queue, and discards later lines. A write that is stuck cannot be

@@ -29,6 +29,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -102,10 +103,7 @@ func (g *Gate) update(change func(Record) Record) {
 
 // ServersChanged tells the gate that a server has joined gossip, has gone, or has changed its tags. It does not block.
 func (g *Gate) ServersChanged() {
-	select {
-	case g.changed <- struct{}{}:
-	default:
-	}
+	sleep.Wake(g.changed)
 }
 
 // compareInterval is how often Run checks the other servers if gossip reports no change.
