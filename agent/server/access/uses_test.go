@@ -106,9 +106,9 @@ func TestTokenUsesOfFollowers(t *testing.T) {
 	c.Lead(nil)
 	b.Access.FlushTokenUses(servertest.Context(t))
 	c.Lead(a.Raft)
-	a.Raft.Locked(func() { a.Raft.Space = 2 })
+	a.Raft.Locked(func() { a.Raft.Pressure = 2 })
 	b.Access.FlushTokenUses(servertest.Context(t))
-	a.Raft.Locked(func() { a.Raft.Space = 0 })
+	a.Raft.Locked(func() { a.Raft.Pressure = 0 })
 	if got := useOf(t, a.Methods, tok.AccessorID); !got.LastUsed.IsZero() {
 		t.Errorf("written without room: %+v", got)
 	}
