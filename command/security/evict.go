@@ -117,7 +117,7 @@ func awaitEviction(in *cli.Invocation, c *cli.HTTPClient, node string, force boo
 
 // evictionPlan says what the command evict does.
 func evictionPlan(node string, server bool) string {
-	lines := []string{"To evict" + node + ":",
+	lines := []string{"To evict " + node + ":",
 		"  revoke its certificates and the join tokens that it has used or that are for many agents, and close its connections"}
 	if server {
 		lines = append(lines, "  make a new CA, because this server has the key of the present one, and give every agent a new certificate")
