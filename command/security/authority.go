@@ -96,7 +96,7 @@ func oldCAText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
 	}
 	if len(needOldCA) == 0 {
 		return "The CA is being changed, and no agent needs the old one any more. " +
-			"The servers keep it for machines that have left, and may come back. To drop it at once: " +
+			"The servers keep it until its last certificate has expired. To drop it at once: " +
 			cli.Program + " authority rotate -finish"
 	}
 	return cli.EscapeText("The CA is being changed. These agents still need the old one: " + term.SomeOf(needOldCA) + ".")

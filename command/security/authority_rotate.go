@@ -17,7 +17,7 @@ var authorityRotateCommand = &cli.Command{
 		"are down. To drop it earlier, use -finish. " +
 		"If agents still need the old CA or are down, -finish names them and changes nothing: " +
 		"give those with certificates that were made by hand a join token, or new certificates. " +
-		"An agent that has left must then join again with a join token.\n" +
+		"An agent that has left, and has a certificate from the cluster, gets a new one when it is back.\n" +
 		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
 	Reaches: cli.TheAPI,
 	Define: func(fs *flag.FlagSet) cli.Action {

@@ -26,7 +26,7 @@ func (e *Enforcer) nameMembers(goal *wire.Eviction) {
 		} else if goal.HadCAKey && away[row.Key] {
 			name := row.Node
 			if len(members.Live(e.cfg.MembersNamed(name))) > 0 {
-				name += " (only an earlier key with this name: the member that runs has a newer one)"
+				name += " (only an earlier key with this name: the member that runs has a newer one, and would be evicted too)"
 			}
 			r.ComeBack = append(r.ComeBack, name)
 		}
