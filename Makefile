@@ -45,8 +45,8 @@ RUN ?= .
 # first. The vet checks of go test are left to lint. The seeds of the fuzz targets run as tests.
 # Go's cache of results is off, because it does not see the programs that a test starts.
 # A test program with the race detector sleeps before it ends, by default for a second.
-LONGEST = ./test/encryption/identity ./test/encryption/upshift ./test/access ./test/encryption ./test/operations ./test/hostile \
-          ./test/upgrade ./test/chaos ./test/api ./test/api/module ./test/api/dns
+LONGEST = ./test/encryption ./test/encryption/identity ./test/encryption/upshift ./test/access ./test/operations ./test/hostile \
+          ./test/encryption/histories ./test/upgrade ./test/chaos ./test/api ./test/api/module ./test/api/dns
 ALL      = $(if $(filter ./...,$(PKG)),$(LONGEST)) $(PKG)
 TESTS    = $(GO) test -json -vet=off -count 1 -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
 PROGRESS = GORACE=atexit_sleep_ms=20 GO='$(GO)' sh test/run.sh
