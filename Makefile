@@ -18,6 +18,8 @@ RACE := CGO_ENABLED=1
 override CGO_ENABLED := 0
 override GOFLAGS := $(strip -trimpath $(filter-out -trimpath,$(or $(GOFLAGS),$(shell $(GO) env GOFLAGS))))
 export CGO_ENABLED GOFLAGS
+# The compiler and the linker need less CPU if they collect garbage less often. Tests and their agents keep Go's default.
+FAST_TOOLS = -toolexec 'env GOGC=400'
 
 .PHONY: all build run test race lint docs test-all clean help
 
@@ -29,7 +31,7 @@ PATIENCE = @test -e bin/lictor || echo "Building bin/lictor. A first build takes
 ## build: builds bin/lictor; make and make all do the same
 build:
 	$(PATIENCE)
-	$(GO) build -ldflags '$(LDFLAGS)' -o bin/lictor .
+	$(GO) build $(FAST_TOOLS) -ldflags '$(LDFLAGS)' -o bin/lictor .
 
 ## run: builds bin/lictor, and starts an encrypted -dev agent
 run: build
@@ -48,7 +50,7 @@ RUN ?= .
 LONGEST = ./test/encryption ./test/encryption/identity ./test/encryption/upshift ./test/access ./test/operations ./test/hostile \
           ./test/encryption/histories ./test/upgrade ./test/chaos ./test/api ./test/api/module ./test/api/dns
 ALL      = $(if $(filter ./...,$(PKG)),$(LONGEST)) $(PKG)
-TESTS    = $(GO) test -json -vet=off -count 1 -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
+TESTS    = $(GO) test $(FAST_TOOLS) -json -vet=off -count 1 -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
 PROGRESS = GORACE=atexit_sleep_ms=20 GO='$(GO)' sh test/run.sh
 # go test -v for a stage of test-all, which learns from test/run.sh whether a test has run.
 VERBOSE_TESTS = $(PROGRESS) -v $(GO) test -json
@@ -68,7 +70,7 @@ endif
 # The detector is in the tests, and in all agents that they start. It tests one package at a time: with the detector, the
 # agents of several packages overload the machine, and their handshakes time out.
 race:
-	$(RACE) $(GO) build -race -ldflags '-s -w' -o bin/race/lictor .
+	$(RACE) $(GO) build $(FAST_TOOLS) -race -ldflags '-s -w' -o bin/race/lictor .
 	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race -p 1 -exec $(CURDIR)/test/race.sh $(ALL)
 
 SOURCE_FOLDERS = $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))

@@ -26,7 +26,7 @@ var (
 )
 
 // goTestFlags are the flags of go test itself that the Makefile uses.
-var goTestFlags = strings.Fields("bench benchtime count exec json ldflags p parallel race run short skip tags timeout v vet")
+var goTestFlags = strings.Fields("bench benchtime count exec json ldflags p parallel race run short skip tags timeout toolexec v vet")
 
 // go test succeeds if -run selects no test, so a target of the Makefile would silently test nothing after a test has moved.
 func TestMakefileFindsItsTests(t *testing.T) {

@@ -242,6 +242,7 @@ fuzz fuzz-short:
 	done
 
 ## cross: compiles and vets for Linux, macOS, FreeBSD and Windows
+cross: export GOGC = 400
 cross:
 	@for os in linux darwin freebsd windows; do \
 	  echo "build $$os/amd64"; GOOS=$$os GOARCH=amd64 $(GO) build -o /dev/null . || exit 1; \
