@@ -115,6 +115,8 @@ func mayBeForeign(addr, leaderAddr string, ownCluster wire.ClusterIdentity, serv
 		}
 		// s announces no identity, so it may be a leader of Consul, which adds all servers in gossip to its own cluster. With
 		// the setting bootstrap, Consul creates such a cluster without asking the other servers.
+		// So this server also refuses its real leader, if that announces no identity, has bootstrap, and was added while this
+		// server was down. The operator must then remove bootstrap from the leader, and restart it.
 		return !hasOtherLeader && !s.Bootstrap
 	}
 	return !slices.ContainsFunc(servers, isOurSender)

@@ -23,6 +23,9 @@ import (
 // writes nothing, and transfers the leadership to a server with a better reach. Each transfer improves the reach, so
 // the transfers cannot go on for ever.
 //
+// The only server of a cluster is a quorum by itself. It cannot tell a blocked port from the failure of all clients, and marks
+// them as failed.
+//
 // The levels of reach are, from lowest to highest: ReachesNobody, ReachesSome (some member answers), and ReachesQuorum (a
 // quorum of the voters answers). The reach is "too low" if it is below ReachesQuorum while Raft works. Gossip is "blocked"
 // once the reach has been too low for blockedAfter.

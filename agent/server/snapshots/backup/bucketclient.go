@@ -23,6 +23,13 @@ import (
 )
 
 // This file finds the region, the address and the credentials of a bucket.
+//
+// These are the values of backup.s3.endpoint for other providers. The region is "auto" for the first two, and otherwise REGION.
+//   - Google Cloud Storage: https://storage.googleapis.com
+//   - Cloudflare R2: https://ACCOUNT.r2.cloudflarestorage.com
+//   - Backblaze B2: https://s3.REGION.backblazeb2.com
+//   - Alibaba OSS: https://oss-REGION.aliyuncs.com
+//   - Tencent COS: https://cos.REGION.myqcloud.com
 
 // responseTimeout is how long a bucket may take to begin its answer.
 const responseTimeout = time.Minute
