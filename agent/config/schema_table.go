@@ -231,7 +231,7 @@ auto_encrypt.ip_san l &
 auto_config.dns_sans l &
 auto_config.ip_sans l
 	Names and addresses for that certificate, besides loopback. Servers leave out wildcards, roles, other machines and datacenters, and
-	what the ACL token may not write.
+	names of the cluster that the ACL token may not write. Once "lictor secure" has replaced the certificate, changes have no effect.
 auto_config.enabled b P
 	The client gets its first configuration from the servers. Needs "ca_file", and implies "verify_outgoing".
 auto_config.intro_token x &
@@ -371,7 +371,7 @@ raft_logstore.disable_log_cache b
 raft_logstore.verification o
 raft_logstore.verification.enabled b =true &
 raft_logstore.verification.interval d =1m >0
-	Take part when the leader compares the servers' data, this often.
+	Take part when the leader compares the servers' data, this often. A leader with false compares nothing.
 
 # backup
 backup o P keep own
