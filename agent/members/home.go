@@ -24,6 +24,9 @@ import (
 // be the ID of an earlier cluster, wire.FromUnnamed if the same cluster had no ID before, or wire.FromUnknown after the restore
 // of a snapshot without an ID. A server that has no data yet announces wire.NoCluster.
 //
+// Home knows only what gossip says. If a server returns at its old address with a second cluster before its failure was noticed,
+// requests can reach the wrong cluster until gossip brings its new tags.
+//
 // The zero value knows no cluster yet. It is safe for concurrent use.
 type Home struct {
 	// remote is set if the Home is for another datacenter. A remote cluster also counts as gone once gossip has reaped its servers.
