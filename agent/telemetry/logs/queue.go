@@ -26,8 +26,8 @@ const (
 )
 
 // Queue is a writer that never blocks. A goroutine writes its lines to an output, in order. If the output is stuck or
-// fails, up to queueBytes of lines are queued, and further lines are dropped and counted. It is safe for concurrent
-// use.
+// fails, up to queueBytes of lines are queued, and further lines are dropped and counted. Queued lines are lost if the
+// agent is killed or crashes. It is safe for concurrent use.
 type Queue struct {
 	name  string
 	out   io.Writer     // an hclog.LevelWriter also gets the level of each line
