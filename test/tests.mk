@@ -84,13 +84,13 @@ test-patroni: build bin/old/$(lastword $(OLD))/lictor
 test-guides: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/operations -run '^TestOperatorGuides$$' -guides
 
-# Each history has a seed of its own, from SEED upwards.
+# Each history has a seed of its own, from SEED upwards. Histories wait most of the time, so eight run at once.
 HISTORIES ?= 300
 EVENTS ?= 12
 
 ## test-histories: takes clusters through random evictions, rotations and restarts
 test-histories: build
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) -timeout 0 ./test/encryption/histories -run '^TestHistories$$' \
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -parallel 8 -timeout 0 ./test/encryption/histories -run '^TestHistories$$' \
 	  -histories $(HISTORIES) -events $(EVENTS) -seed $(SEED)
 
 # Clusters with default timers on a virtual network, while servers die and packets are lost. It needs Linux with user namespaces,
