@@ -46,15 +46,16 @@ func guarded(t testing.TB, ac access.Settings) (*server.Methods, *servertest.Fak
 	servertest.Register(t, fill, "n1", "old")
 	servertest.AnswerTo[wire.Empty](t, fill, "Catalog.Register", &wire.RegisterRequest{Node: "n1", SkipNodeUpdate: true, Check: &wire.HealthCheck{CheckID: "disk", ServiceID: "web", Status: wire.HealthWarning}})
 	servertest.Set(t, fill, "a", "1")
-	session := servertest.AnswerTo[string](t, fill, "Session.Apply", &wire.SessionRequest{Op: wire.SessionCreate, Session: wire.Session{Node: "n1"}})
 	servertest.CreateQuery(t, fill, wire.PreparedQuery{Name: "q", Service: wire.ServiceQuery{Service: "web"}})
 	coord := &wire.Coordinate{Node: "n1", Coord: coordinate.NewCoordinate(coordinate.DefaultConfig())}
 	w := r.FSM.State().Begin()
+	if err := w.SessionCreate(899, &wire.Session{ID: givenSession, Node: "n1", Behavior: "release"}); err != nil {
+		t.Fatal(err)
+	}
 	w.CoordinateBatchUpdate(900, []*wire.Coordinate{coord})
 	w.PutConsulObject(901, state.KindConfigEntry, "service-defaults/web", map[string]any{"Name": "web"})
 	w.PutConsulObject(901, state.KindConfigEntry, "service-intentions/web", map[string]any{"Name": "web", "Sources": []any{map[string]any{"Name": "old"}}})
 	w.Commit()
-	givenSession = session
 	ac.Enabled, ac.Node = true, "a"
 	return servertest.Build(server.Config{
 		AgentParts: server.AgentParts{NodeID: "a", Router: router, TLS: tls, Lookup: members.List(func() []serf.Member { return nil }), Info: func() wire.NodeStatus { return wire.NodeStatus{} }},
@@ -64,7 +65,7 @@ func guarded(t testing.TB, ac access.Settings) (*server.Methods, *servertest.Fak
 }
 
 // givenSession is the session that guarded has made.
-var givenSession string
+const givenSession = "5e55104a-7c5b-4f0e-9a51-3f0d6a1c2b77"
 
 // need says what a token must permit for a method, and how to see that.
 type need struct {
