@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"io"
 	"net"
-	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -13,6 +12,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/yamux"
+
+	"lictor/test/harness/expect"
 )
 
 // tappedConn keeps each write to a connection.
@@ -38,21 +39,12 @@ func (c *tappedConn) take() (writes [][]byte) {
 	return writes
 }
 
-// emptyTimerPool empties the pool of timers that all sessions of yamux share. A timer must not enter or leave a synctest bubble.
-// A sync.Pool is empty after two collections.
-func emptyTimerPool() {
-	runtime.GC()
-	runtime.GC()
-}
-
 // batchConn joins the two writes of yamux for a data frame, and frameWatch understands what yamux sends.
 //
 // What we rely on in yamux: it writes the header and the body of a frame separately, and a stream holds 256 KiB.
 // Why: each write costs a TLS record and a system call. It reports neither unread bytes nor that the peer takes no more streams.
 func TestFramesOfYamux(t *testing.T) {
-	emptyTimerPool()
-	defer emptyTimerPool()
-	synctest.Test(t, func(t *testing.T) {
+	expect.BubbleWithYamux(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		tap, conf := &tappedConn{Conn: near}, muxConfig(hclog.NewNullLogger(), time.Minute)
 		client, err := yamux.Client(&batchConn{Conn: tap}, conf)

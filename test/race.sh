@@ -4,7 +4,7 @@
 # A package with a simulated clock gets one processor. In Go 1.26, all timers of a synctest bubble share one context of the detector
 # (runtime.timer.unlockAndRun), and the detector crashes if two threads run such timers at once. It finds races on one processor too,
 # because it looks for missing synchronization, and not for accesses at the same moment.
-if grep -q '"testing/synctest"' ./*_test.go; then
+if grep -q -e '"testing/synctest"' -e expect.BubbleWithYamux ./*_test.go; then
 	exec "$@" -test.cpu=1
 fi
 exec "$@"

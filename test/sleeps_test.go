@@ -122,7 +122,7 @@ func declarations(files map[string]*ast.File) map[string][]ast.Node {
 	return declared
 }
 
-// startsBubble reports whether a function calls synctest.Test, itself or through other functions of its package.
+// startsBubble reports whether a function starts a synctest bubble, itself or through other functions of its package.
 func startsBubble(declared map[string][]ast.Node, function string, visited map[string]bool) bool {
 	if visited[function] {
 		return false
@@ -130,7 +130,7 @@ func startsBubble(declared map[string][]ast.Node, function string, visited map[s
 	visited[function] = true
 	for _, declaration := range declared[function] {
 		for node := range ast.Preorder(declaration) {
-			if name := callee(node); name == "synctest.Test" || startsBubble(declared, name, visited) {
+			if name := callee(node); name == "synctest.Test" || name == "expect.BubbleWithYamux" || startsBubble(declared, name, visited) {
 				return true
 			}
 		}

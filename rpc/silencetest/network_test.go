@@ -11,16 +11,15 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
@@ -99,9 +98,7 @@ type setup struct {
 
 // simulate runs a test with a new cluster.
 func simulate(t *testing.T, s setup, test func(*testing.T, *cluster)) {
-	runtime.GC() // two collections empty the pool of timers in yamux
-	runtime.GC()
-	synctest.Test(t, func(t *testing.T) {
+	expect.BubbleWithYamux(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		c := &cluster{ctx: ctx, dc: "dc1", changed: make(chan struct{})}
 		c.setDelay(func() time.Duration { return time.Millisecond })
