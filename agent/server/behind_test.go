@@ -38,10 +38,16 @@ const lagAge = 4 * time.Second
 type trio struct {
 	t       *testing.T
 	cluster *servertest.Cluster
+	network servertest.Network
 	a, b, c *servertest.Node
 	reads   map[*servertest.Node]*atomic.Int64 // of the state
 	streams map[string]*userdata.Subscriptions // by the name of the server
 	client  *subscribe.Client
+}
+
+// withTrio runs a test with a trio on a simulated clock. The test must not be parallel.
+func withTrio(t *testing.T, test func(*testing.T, *trio)) {
+	expect.BubbleWithYamux(t, func(t *testing.T) { test(t, startTrio(t)) })
 }
 
 func startTrio(t *testing.T) *trio {
@@ -50,7 +56,7 @@ func startTrio(t *testing.T) *trio {
 	start := func(id string) (n *servertest.Node) {
 		reads := new(atomic.Int64)
 		n = servertest.StartNode(t, s.cluster, id, servertest.Options{
-			ACL: access.Settings{Enabled: true, Node: "a"}, Reads: reads, NoMonitor: true, Hold: servertest.Patience,
+			Network: &s.network, ACL: access.Settings{Enabled: true, Node: "a"}, Reads: reads, NoMonitor: true, Hold: servertest.Patience,
 			Subscribe: func(ctx context.Context, _ int, req *subscribe.Request) (*subscribe.Stream, error) {
 				return s.client.Subscribe(ctx, n.Router.Servers("dc1")[0], req)
 			},
@@ -141,69 +147,68 @@ var neverStale = []string{"Session.Renew", "Operator.ServerHealth", "Operator.Au
 
 // A server that is behind passes every stale read on to the leader. Without a leader, it answers with what it has.
 func TestStaleReadsOfAServerThatIsBehind(t *testing.T) {
-	t.Parallel()
-	s := startTrio(t)
-	s.b.Raft.Locked(func() { s.b.Raft.Deaf, s.b.Raft.Contact = true, lagAge })
-	// These changes are for the replies that do not say how old they are.
-	s.a.Raft.Operators.Servers = []*wire.RaftServer{{ID: "a"}}
-	s.write(fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: somePolicy, Name: "p"}}})
-	w := s.a.Raft.FSM.State().Begin()
-	w.PutConsulObject(filledAt+1, state.KindConfigEntry, "service-intentions/web", map[string]any{"Name": "web", "Sources": []any{
-		map[string]any{"Name": "db", "Action": "deny", "LegacyID": someRule},
-	}})
-	w.PutConsulObject(filledAt+1, state.KindCAConfig, "", map[string]any{"Provider": "consul"})
-	w.Commit()
+	withTrio(t, func(t *testing.T, s *trio) {
+		s.b.Raft.Locked(func() { s.b.Raft.Deaf, s.b.Raft.Contact = true, lagAge })
+		// These changes are for the replies that do not say how old they are.
+		s.a.Raft.Operators.Servers = []*wire.RaftServer{{ID: "a"}}
+		s.write(fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: somePolicy, Name: "p"}}})
+		w := s.a.Raft.FSM.State().Begin()
+		w.PutConsulObject(filledAt+1, state.KindConfigEntry, "service-intentions/web", map[string]any{"Name": "web", "Sources": []any{
+			map[string]any{"Name": "db", "Action": "deny", "LegacyID": someRule},
+		}})
+		w.PutConsulObject(filledAt+1, state.KindCAConfig, "", map[string]any{"Provider": "consul"})
+		w.Commit()
 
-	old, fresh := staleAnswers(t, s.b), staleAnswers(t, s.a)
-	for method := range fresh {
-		if old[method] == fresh[method] {
-			t.Errorf("%s: the test cannot tell which server answers: %s", method, old[method])
-		}
-	}
-	if len(fresh) < len(waits)-5 {
-		t.Errorf("found only %d methods", len(fresh))
-	}
-	want := func(when string, answers map[string]string) {
-		t.Helper()
-		got := staleAnswers(t, s.b)
-		for _, method := range slices.Sorted(maps.Keys(answers)) {
-			if got[method] != answers[method] {
-				t.Errorf("%s, %s:\n got %s\nwant %s", when, method, got[method], answers[method])
+		old, fresh := staleAnswers(t, s.b), staleAnswers(t, s.a)
+		for method := range fresh {
+			if old[method] == fresh[method] {
+				t.Errorf("%s: the test cannot tell which server answers: %s", method, old[method])
 			}
 		}
-	}
-	s.lag(s.b)
-	want("behind", fresh)
+		if len(fresh) < len(waits)-5 {
+			t.Errorf("found only %d methods", len(fresh))
+		}
+		want := func(when string, answers map[string]string) {
+			t.Helper()
+			got := staleAnswers(t, s.b)
+			for _, method := range slices.Sorted(maps.Keys(answers)) {
+				if got[method] != answers[method] {
+					t.Errorf("%s, %s:\n got %s\nwant %s", when, method, got[method], answers[method])
+				}
+			}
+		}
+		s.lag(s.b)
+		want("behind", fresh)
 
-	s.cluster.Lead(nil)
-	s.b.Observe(t.Context())
-	want("without a leader", old)
+		s.cluster.Lead(nil)
+		s.b.Observe(t.Context())
+		want("without a leader", old)
 
-	s.cluster.Lead(s.a.Raft)
-	s.lag(s.b)
-	s.a.Stop()
-	s.b.Observe(t.Context())
-	want("the leader cannot be reached", old)
-	t.Logf("%d methods", len(fresh))
+		s.cluster.Lead(s.a.Raft)
+		s.lag(s.b)
+		s.a.Stop()
+		s.b.Observe(t.Context())
+		want("the leader cannot be reached", old)
+		t.Logf("%d methods", len(fresh))
+	})
 }
 
 // If the leader fails before the server has noticed that, the server still answers, and says how old the answer is.
 func TestStaleReadWhenTheLeaderHasJustFailed(t *testing.T) {
-	t.Parallel()
-	s := startTrio(t)
-	s.lag(s.b)
-	s.a.Stop()
-	for _, index := range []uint64{0, 1} {
-		o := wire.QueryOptions{Token: servertest.RootSecret, AllowStale: true, MinQueryIndex: index}
-		if got := servertest.Get(t, s.b.Methods, wire.KeyRequest{Key: "dir/a", QueryOptions: o}); len(got.Entries) != 1 || got.LastContact != lagAge {
-			t.Errorf("after index %d: %+v", index, got)
+	withTrio(t, func(t *testing.T, s *trio) {
+		s.lag(s.b)
+		s.a.Stop()
+		for _, index := range []uint64{0, 1} {
+			o := wire.QueryOptions{Token: servertest.RootSecret, AllowStale: true, MinQueryIndex: index}
+			if got := servertest.Get(t, s.b.Methods, wire.KeyRequest{Key: "dir/a", QueryOptions: o}); len(got.Entries) != 1 || got.LastContact != lagAge {
+				t.Errorf("after index %d: %+v", index, got)
+			}
 		}
-	}
+	})
 }
 
 // Every blocking query moves to the server that must answer it now.
 func TestWaitingQueriesMove(t *testing.T) {
-	t.Parallel()
 	// Each move has the server that is called, the one on which the query waits at first, and the one on which it must end.
 	type move struct {
 		called, first, last *servertest.Node
@@ -255,45 +260,45 @@ func TestWaitingQueriesMove(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			s := startTrio(t)
-			s.write(fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "global-management"}}})
-			s.write(fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{manager}})
-			m := prepare(s)
-			send := m.called.Call
-			if strings.HasPrefix(name, fromClient) {
-				client := s.clientOf(m.called, m.last, servertest.Patience)
-				send = func(ctx context.Context, method string, req, reply any) error {
-					return client.Call(ctx, method, req, reply, rpc.CallOptions{})
-				}
-			}
-			ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // without a deadline, a call has that of its pool
-			var calls sync.WaitGroup
-			defer calls.Wait()
-			defer cancel()
-			var waiting atomic.Int64
-			for _, q := range waits {
-				req := withOptions(q.req, wire.QueryOptions{AllowStale: m.stale, MinQueryIndex: 1 << 40})
-				before := s.reads[m.first].Load()
-				waiting.Add(1)
-				calls.Go(func() {
-					defer waiting.Add(-1)
-					err := send(ctx, q.method, req, nil)
-					notFound := errors.Is(err, wire.ErrQueryNotFound) || errors.Is(err, wire.ErrNoIntention)
-					if err != nil && ctx.Err() == nil && !notFound {
-						t.Errorf("%s: %v", q.method, err)
+			withTrio(t, func(t *testing.T, s *trio) {
+				s.write(fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: wire.ACLManagementPolicy, Name: "global-management"}}})
+				s.write(fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{manager}})
+				m := prepare(s)
+				send := m.called.Call
+				if strings.HasPrefix(name, fromClient) {
+					client := s.clientOf(m.called, m.last, servertest.Patience)
+					send = func(ctx context.Context, method string, req, reply any) error {
+						return client.Call(ctx, method, req, reply, rpc.CallOptions{})
 					}
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // without a deadline, a call has that of its pool
+				var calls sync.WaitGroup
+				defer calls.Wait()
+				defer cancel()
+				var waiting atomic.Int64
+				for _, q := range waits {
+					req := withOptions(q.req, wire.QueryOptions{AllowStale: m.stale, MinQueryIndex: 1 << 40})
+					before := s.reads[m.first].Load()
+					waiting.Add(1)
+					calls.Go(func() {
+						defer waiting.Add(-1)
+						err := send(ctx, q.method, req, nil)
+						notFound := errors.Is(err, wire.ErrQueryNotFound) || errors.Is(err, wire.ErrNoIntention)
+						if err != nil && ctx.Err() == nil && !notFound {
+							t.Errorf("%s: %v", q.method, err)
+						}
+					})
+					expect.Eventually(t, "the query arrives", func() bool { return s.reads[m.first].Load() != before || t.Failed() })
+				}
+				if n := waiting.Load(); n != int64(len(waits)) {
+					t.Fatalf("%d of %d queries wait", n, len(waits))
+				}
+				m.change()
+				expect.Eventually(t, "all queries have ended on the right server", func() bool {
+					m.called.Observe(ctx)
+					replaceState(t, m.last.Raft) // ends the queries that wait there, and no others
+					return waiting.Load() == 0
 				})
-				expect.Eventually(t, "the query arrives", func() bool { return s.reads[m.first].Load() != before || t.Failed() })
-			}
-			if n := waiting.Load(); n != int64(len(waits)) {
-				t.Fatalf("%d of %d queries wait", n, len(waits))
-			}
-			m.change()
-			expect.Eventually(t, "all queries have ended on the right server", func() bool {
-				m.called.Observe(ctx)
-				replaceState(t, m.last.Raft) // ends the queries that wait there, and no others
-				return waiting.Load() == 0
 			})
 		})
 	}
@@ -301,78 +306,78 @@ func TestWaitingQueriesMove(t *testing.T) {
 
 // A client of Lictor takes the answer of a server that is behind, and calls another server next.
 func TestClientsLeaveAServerThatIsBehind(t *testing.T) {
-	t.Parallel()
-	s := startTrio(t)
-	router := rpc.NewRouter("dc1", s.c.Pool, rpc.RouterOptions{})
-	router.SetServers("dc1", []rpc.Target{s.b.Target, s.c.Target})
-	router.Avoid("dc1", "c")
-	readThenUse := func(want *servertest.Node) {
-		t.Helper()
-		req := withOptions(&wire.KeyRequest{Key: "dir/a"}, wire.QueryOptions{AllowStale: true})
-		var reply wire.IndexedDirEntries
-		if err := router.Call(t.Context(), wire.MethodKVSGet, req, &reply, rpc.CallOptions{}); err != nil || reply.LastContact != 0 {
-			t.Fatalf("%+v, %v", reply, err)
+	withTrio(t, func(t *testing.T, s *trio) {
+		router := rpc.NewRouter("dc1", s.c.Pool, rpc.RouterOptions{})
+		router.SetServers("dc1", []rpc.Target{s.b.Target, s.c.Target})
+		router.Avoid("dc1", "c")
+		readThenUse := func(want *servertest.Node) {
+			t.Helper()
+			req := withOptions(&wire.KeyRequest{Key: "dir/a"}, wire.QueryOptions{AllowStale: true})
+			var reply wire.IndexedDirEntries
+			if err := router.Call(t.Context(), wire.MethodKVSGet, req, &reply, rpc.CallOptions{}); err != nil || reply.LastContact != 0 {
+				t.Fatalf("%+v, %v", reply, err)
+			}
+			if next := router.Servers("dc1")[0]; next != want.Target {
+				t.Errorf("the next call goes to %s, want %s", next.Name, want.Target.Name)
+			}
 		}
-		if next := router.Servers("dc1")[0]; next != want.Target {
-			t.Errorf("the next call goes to %s, want %s", next.Name, want.Target.Name)
-		}
-	}
-	readThenUse(s.b)
-	s.lag(s.b)
-	readThenUse(s.c)
-	readThenUse(s.c)
+		readThenUse(s.b)
+		s.lag(s.b)
+		readThenUse(s.c)
+		readThenUse(s.c)
+	})
 }
 
 // What was taken away at the leader does not live on at a server that is behind.
 func TestRightsAtAServerThatIsBehind(t *testing.T) {
-	t.Parallel()
-	s := startTrio(t)
-	s.b.Raft.Locked(func() { s.b.Raft.Deaf = true })
-	s.write(fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: []string{loginToken}})
-	s.write(fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: somePolicy, Name: "p", Rules: `key "new" { policy = "read" }`}}})
-	s.write(fsm.Revocation, &wire.Revocation{Node: "stolen", Time: time.Now(), Until: time.Now().Add(time.Hour)})
-	made := servertest.GiveToken(t, s.a.Raft, "made", `key "new" { policy = "read" }`)
-	revoked := func() int { return len(s.b.Revocations(s.b.State(), nil)) }
-	waiting := state.NewWatchSet()
-	if _, err := s.b.Access.Caller(t.Context(), waiting, loginSecret); err != nil || revoked() != 0 {
-		t.Fatalf("the server has got the changes: %v", err)
-	}
+	withTrio(t, func(t *testing.T, s *trio) {
+		s.b.Raft.Locked(func() { s.b.Raft.Deaf = true })
+		s.write(fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: []string{loginToken}})
+		s.write(fsm.ACLPolicy, &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{{ID: somePolicy, Name: "p", Rules: `key "new" { policy = "read" }`}}})
+		s.write(fsm.Revocation, &wire.Revocation{Node: "stolen", Time: time.Now(), Until: time.Now().Add(time.Hour)})
+		made := servertest.GiveToken(t, s.a.Raft, "made", `key "new" { policy = "read" }`)
+		revoked := func() int { return len(s.b.Revocations(s.b.State(), nil)) }
+		waiting := state.NewWatchSet()
+		if _, err := s.b.Access.Caller(t.Context(), waiting, loginSecret); err != nil || revoked() != 0 {
+			t.Fatalf("the server has got the changes: %v", err)
+		}
 
-	s.lag(s.b)
-	if !waiting.Changed() {
-		t.Error("requests that wait do not look at their rights again")
-	}
-	if _, err := s.b.Access.Authorize(t.Context(), loginSecret); !errors.Is(err, wire.ErrACLNotFound) || s.b.Access.Known(loginSecret) != nil {
-		t.Errorf("a deleted token: %v", err)
-	}
-	for _, secret := range []string{someSecret, made} {
-		c, err := s.b.Access.Authorize(t.Context(), secret)
-		if err != nil || c.May(acl.Key, "dir/a", acl.Read) || !c.May(acl.Key, "new", acl.Read) || c.Until.IsZero() {
-			t.Errorf("%s: %+v, %v", secret, c, err)
+		s.lag(s.b)
+		if !waiting.Changed() {
+			t.Error("requests that wait do not look at their rights again")
 		}
-		if at, _ := s.a.Access.Authorize(t.Context(), secret); err == nil && at.Stamp() != c.Stamp() {
-			t.Errorf("%s has another stamp than at the leader", secret)
+		if _, err := s.b.Access.Authorize(t.Context(), loginSecret); !errors.Is(err, wire.ErrACLNotFound) || s.b.Access.Known(loginSecret) != nil {
+			t.Errorf("a deleted token: %v", err)
 		}
-	}
-	if c, err := s.b.Access.Authorize(t.Context(), ""); err != nil || !c.Anonymous {
-		t.Errorf("no token: %+v, %v", c, err)
-	}
-	if revoked() != 1 {
-		t.Error("a revoked certificate is accepted")
-	}
-	for _, method := range []string{wire.MethodSecureGossipKey, wire.MethodAuthorityKey, wire.MethodConnectCASign} {
-		if err := s.c.Pool.Call(t.Context(), s.b.Target, method, &wire.Empty{}, nil); !rpc.Retryable(err) {
-			t.Errorf("%s does not send the caller to another server: %v", method, err)
+		for _, secret := range []string{someSecret, made} {
+			c, err := s.b.Access.Authorize(t.Context(), secret)
+			if err != nil || c.May(acl.Key, "dir/a", acl.Read) || !c.May(acl.Key, "new", acl.Read) || c.Until.IsZero() {
+				t.Errorf("%s: %+v, %v", secret, c, err)
+			}
+			if at, _ := s.a.Access.Authorize(t.Context(), secret); err == nil && at.Stamp() != c.Stamp() {
+				t.Errorf("%s has another stamp than at the leader", secret)
+			}
 		}
-	}
+		if c, err := s.b.Access.Authorize(t.Context(), ""); err != nil || !c.Anonymous {
+			t.Errorf("no token: %+v, %v", c, err)
+		}
+		if revoked() != 1 {
+			t.Error("a revoked certificate is accepted")
+		}
+		for _, method := range []string{wire.MethodSecureGossipKey, wire.MethodAuthorityKey, wire.MethodConnectCASign} {
+			if err := s.c.Pool.Call(t.Context(), s.b.Target, method, &wire.Empty{}, nil); !rpc.Retryable(err) {
+				t.Errorf("%s does not send the caller to another server: %v", method, err)
+			}
+		}
 
-	s.a.Stop()
-	if _, err := s.b.Access.Authorize(t.Context(), servertest.RootSecret); err != nil {
-		t.Errorf("the leader does not answer: %v", err)
-	}
-	if s.b.Observe(t.Context()); revoked() != 1 {
-		t.Error("the revocation is forgotten when the leader does not answer")
-	}
+		s.a.Stop()
+		if _, err := s.b.Access.Authorize(t.Context(), servertest.RootSecret); err != nil {
+			t.Errorf("the leader does not answer: %v", err)
+		}
+		if s.b.Observe(t.Context()); revoked() != 1 {
+			t.Error("the revocation is forgotten when the leader does not answer")
+		}
+	})
 }
 
 // follow subscribes to the service web at a server. It returns a function that reads the next event.
@@ -413,58 +418,58 @@ func instances(next func() (*subscribe.Event, error)) (n int, err error) {
 
 // No stream sleeps on a server that is behind. Clients of Lictor go elsewhere, and those of Consul get another server's events.
 func TestStreamsOfAServerThatIsBehind(t *testing.T) {
-	t.Parallel()
-	s := startTrio(t)
-	open := func(asConsul bool, want int) func() (*subscribe.Event, error) {
-		t.Helper()
-		next := s.follow(s.b, asConsul)
-		if n, err := instances(next); n != want || err != nil {
-			t.Fatalf("%d instances, want %d: %v", n, want, err)
+	withTrio(t, func(t *testing.T, s *trio) {
+		open := func(asConsul bool, want int) func() (*subscribe.Event, error) {
+			t.Helper()
+			next := s.follow(s.b, asConsul)
+			if n, err := instances(next); n != want || err != nil {
+				t.Fatalf("%d instances, want %d: %v", n, want, err)
+			}
+			return next
 		}
-		return next
-	}
-	ends := func(what string, next func() (*subscribe.Event, error), code subscribe.Code) {
-		t.Helper()
-		event, err := next()
-		if status, ok := errors.AsType[*subscribe.StatusError](err); !ok || status.Code != code {
-			t.Errorf("%s: got %+v, %v; want the status %d", what, event, err, code)
+		ends := func(what string, next func() (*subscribe.Event, error), code subscribe.Code) {
+			t.Helper()
+			event, err := next()
+			if status, ok := errors.AsType[*subscribe.StatusError](err); !ok || status.Code != code {
+				t.Errorf("%s: got %+v, %v; want the status %d", what, event, err, code)
+			}
 		}
-	}
-	register := func(node string) {
-		s.write(fsm.Register, &wire.RegisterRequest{Node: node, Address: "10.0.0.9", Service: &wire.NodeService{ID: "web", Service: "web"}})
-	}
-	ours, consuls := open(false, 3), open(true, 3)
-	s.lag(s.b)
-	register("n4")
-	ends("an open stream of Lictor", ours, subscribe.Unavailable)
-	ends("an open stream of Consul", consuls, subscribe.Aborted)
-	ends("a new stream of Lictor", s.follow(s.b, false), subscribe.Unavailable)
+		register := func(node string) {
+			s.write(fsm.Register, &wire.RegisterRequest{Node: node, Address: "10.0.0.9", Service: &wire.NodeService{ID: "web", Service: "web"}})
+		}
+		ours, consuls := open(false, 3), open(true, 3)
+		s.lag(s.b)
+		register("n4")
+		ends("an open stream of Lictor", ours, subscribe.Unavailable)
+		ends("an open stream of Consul", consuls, subscribe.Aborted)
+		ends("a new stream of Lictor", s.follow(s.b, false), subscribe.Unavailable)
 
-	s.lag(s.c)
-	s.b.Router.Avoid("dc1", "a")
-	ends("a stream that is passed on to a server that is behind, too", s.follow(s.b, true), subscribe.Unavailable)
-	consuls = open(true, 4)
-	register("n5")
-	if event, err := consuls(); err != nil || event.Health.Instance.Node.Node != "n5" {
-		t.Errorf("a stream that is passed on: %+v, %v", event, err)
-	}
+		s.lag(s.c)
+		s.b.Router.Avoid("dc1", "a")
+		ends("a stream that is passed on to a server that is behind, too", s.follow(s.b, true), subscribe.Unavailable)
+		consuls = open(true, 4)
+		register("n5")
+		if event, err := consuls(); err != nil || event.Health.Instance.Node.Node != "n5" {
+			t.Errorf("a stream that is passed on: %+v, %v", event, err)
+		}
 
-	s.cluster.Lead(nil)
-	s.b.Observe(t.Context())
-	ends("a stream that is passed on, without a leader", consuls, subscribe.Aborted)
-	open(true, 3)
-	s.b.Raft.Locked(func() { s.b.Raft.Contact = 0 })
-	ours = open(false, 3) // at once, as after a start: the stream does not wait for the monitor
-	s.b.Raft.Locked(func() { s.b.Raft.Contact = lagAge })
-	s.b.Observe(t.Context())
-	ends("a stream of Lictor, after an election has taken too long", ours, subscribe.Unavailable)
-	ends("a new stream of Lictor, without a leader", s.follow(s.b, false), subscribe.Unavailable)
-	open(true, 3)
+		s.cluster.Lead(nil)
+		s.b.Observe(t.Context())
+		ends("a stream that is passed on, without a leader", consuls, subscribe.Aborted)
+		open(true, 3)
+		s.b.Raft.Locked(func() { s.b.Raft.Contact = 0 })
+		ours = open(false, 3) // at once, as after a start: the stream does not wait for the monitor
+		s.b.Raft.Locked(func() { s.b.Raft.Contact = lagAge })
+		s.b.Observe(t.Context())
+		ends("a stream of Lictor, after an election has taken too long", ours, subscribe.Unavailable)
+		ends("a new stream of Lictor, without a leader", s.follow(s.b, false), subscribe.Unavailable)
+		open(true, 3)
 
-	s.cluster.Lead(s.a.Raft)
-	s.catchUp(s.b)
-	ours = open(false, 3)
-	s.b.Raft.Locked(func() { s.b.Raft.Contact = 2 * call.OutdatedAfter })
-	s.b.Observe(t.Context())
-	ends("a stream of Lictor, long after the server was up to date", ours, subscribe.Unavailable)
+		s.cluster.Lead(s.a.Raft)
+		s.catchUp(s.b)
+		ours = open(false, 3)
+		s.b.Raft.Locked(func() { s.b.Raft.Contact = 2 * call.OutdatedAfter })
+		s.b.Observe(t.Context())
+		ends("a stream of Lictor, long after the server was up to date", ours, subscribe.Unavailable)
+	})
 }

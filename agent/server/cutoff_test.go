@@ -31,25 +31,25 @@ func (s *trio) clientOf(first, second *servertest.Node, hold time.Duration) *rpc
 
 // On the minority side, a stale query waits to its end, and any other one fails after the hold timeout of the client.
 func TestQueriesWhenAllServersAreCutOff(t *testing.T) {
-	t.Parallel()
-	s := startTrio(t)
-	s.cluster.Lead(nil)
-	s.cutOff(s.b)
-	s.cutOff(s.c)
-	client := s.clientOf(s.b, s.c, time.Millisecond)
-	get := func(o wire.QueryOptions) (reply wire.IndexedDirEntries, err error) {
-		o.MinQueryIndex = 1 << 40
-		req := withOptions(&wire.KeyRequest{Key: "dir/a"}, o)
-		return reply, client.Call(servertest.Context(t), wire.MethodKVSGet, req, &reply, rpc.CallOptions{})
-	}
-	const wait = 400 * time.Millisecond // the server hands the query back once
-	begun := time.Now()
-	if _, err := get(wire.QueryOptions{AllowStale: true, MaxQueryTime: wait}); err != nil || time.Since(begun) < wait {
-		t.Errorf("a stale query, after %s: %v", time.Since(begun), err)
-	}
-	if _, err := get(wire.QueryOptions{MaxQueryTime: time.Hour}); !errors.Is(err, wire.ErrNoLeader) {
-		t.Errorf("a query for the leader: %v", err)
-	}
+	withTrio(t, func(t *testing.T, s *trio) {
+		s.cluster.Lead(nil)
+		s.cutOff(s.b)
+		s.cutOff(s.c)
+		client := s.clientOf(s.b, s.c, time.Millisecond)
+		get := func(o wire.QueryOptions) (reply wire.IndexedDirEntries, err error) {
+			o.MinQueryIndex = 1 << 40
+			req := withOptions(&wire.KeyRequest{Key: "dir/a"}, o)
+			return reply, client.Call(servertest.Context(t), wire.MethodKVSGet, req, &reply, rpc.CallOptions{})
+		}
+		const wait = 400 * time.Millisecond // the server hands the query back once
+		begun := time.Now()
+		if _, err := get(wire.QueryOptions{AllowStale: true, MaxQueryTime: wait}); err != nil || time.Since(begun) < wait {
+			t.Errorf("a stale query, after %s: %v", time.Since(begun), err)
+		}
+		if _, err := get(wire.QueryOptions{MaxQueryTime: time.Hour}); !errors.Is(err, wire.ErrNoLeader) {
+			t.Errorf("a query for the leader: %v", err)
+		}
+	})
 }
 
 // A query of a server's own users outlasts the hold timeout only while that server finds a majority of the voters without a leader.
@@ -89,19 +89,19 @@ func TestOwnQueriesWaitForAnElection(t *testing.T) {
 
 // A server that is cut off, and knows of no leader elsewhere, does not use up the time in which a client could ask the others.
 func TestCutOffServerGivesCallsBack(t *testing.T) {
-	t.Parallel()
-	s := startTrio(t)
-	alone := servertest.StartNode(t, s.cluster, "d", servertest.Options{Hold: time.Hour})
-	s.cluster.Lead(nil)
-	s.cutOff(alone)
-	for method, req := range map[string]any{
-		wire.MethodKVSGet:   &wire.KeyRequest{Key: "a"},
-		wire.MethodKVSApply: &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "a"}},
-	} {
-		if err := s.c.Pool.Call(servertest.Context(t), alone.Target, method, req, nil); !errors.Is(err, wire.ErrNoLeader) {
-			t.Errorf("%s: %v", method, err)
+	withTrio(t, func(t *testing.T, s *trio) {
+		alone := servertest.StartNode(t, s.cluster, "d", servertest.Options{Network: &s.network, Hold: time.Hour})
+		s.cluster.Lead(nil)
+		s.cutOff(alone)
+		for method, req := range map[string]any{
+			wire.MethodKVSGet:   &wire.KeyRequest{Key: "a"},
+			wire.MethodKVSApply: &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "a"}},
+		} {
+			if err := s.c.Pool.Call(servertest.Context(t), alone.Target, method, req, nil); !errors.Is(err, wire.ErrNoLeader) {
+				t.Errorf("%s: %v", method, err)
+			}
 		}
-	}
+	})
 }
 
 // A query does not go on waiting at a server whose state has become older than the query allows.
@@ -141,25 +141,25 @@ func TestQueryNoticesAnElectionAtOnce(t *testing.T) {
 
 // A follower sends a query to the leader again each time that their connection ends, with a new hold timeout.
 func TestForwardedQueryOutlivesItsConnections(t *testing.T) {
-	t.Parallel()
-	s := startTrio(t)
-	const hold = 500 * time.Millisecond // leaves time for another attempt if a connection ends before the query has waited on it
-	follower := servertest.StartNode(t, s.cluster, "d", servertest.Options{Hold: hold})
-	req := withOptions(&wire.KeyRequest{Key: "new"}, wire.QueryOptions{MinQueryIndex: filledAt, MaxQueryTime: time.Hour})
-	done := make(chan error, 1)
-	reads := s.reads[s.a].Load()
-	go func() { done <- follower.Call(servertest.Context(t), wire.MethodKVSGet, req, nil) }()
-	for range 2 {
-		expect.Eventually(t, "the query reaches the leader", func() bool { return s.reads[s.a].Load() != reads || len(done) > 0 })
-		// Real time: the query counts as having waited, and an earlier hold timeout is over.
-		time.Sleep(hold + 150*time.Millisecond)
-		reads = s.reads[s.a].Load()
-		s.a.Listener.Cut()
-	}
-	s.write(fsm.KVS, &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "new"}})
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
+	withTrio(t, func(t *testing.T, s *trio) {
+		const hold = 500 * time.Millisecond // leaves time for another attempt if a connection ends before the query has waited on it
+		follower := servertest.StartNode(t, s.cluster, "d", servertest.Options{Network: &s.network, Hold: hold})
+		req := withOptions(&wire.KeyRequest{Key: "new"}, wire.QueryOptions{MinQueryIndex: filledAt, MaxQueryTime: time.Hour})
+		done := make(chan error, 1)
+		reads := s.reads[s.a].Load()
+		go func() { done <- follower.Call(servertest.Context(t), wire.MethodKVSGet, req, nil) }()
+		for range 2 {
+			expect.Eventually(t, "the query reaches the leader", func() bool { return s.reads[s.a].Load() != reads || len(done) > 0 })
+			// After this, the query counts as having waited, and an earlier hold timeout is over.
+			time.Sleep(hold + 150*time.Millisecond)
+			reads = s.reads[s.a].Load()
+			s.a.Listener.Cut()
+		}
+		s.write(fsm.KVS, &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "new"}})
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // A caller hears of a write, and a restore takes the write back before the caller asks again. No query sleeps through that.
@@ -204,20 +204,20 @@ func TestQueriesDoNotMissARestore(t *testing.T) {
 
 // A stream tells its client about a restore, also if it is opened later.
 func TestStreamsNameTheLastRestore(t *testing.T) {
-	t.Parallel()
-	s := startTrio(t)
-	s.write(fsm.KVS, &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "x"}})
-	replaceState(t, s.b.Raft)
-	for next := s.follow(s.b, false); ; {
-		event, err := next()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if event.EndOfSnapshot {
-			if want := s.b.Raft.AppliedIndex(); event.RestoredAt != want {
-				t.Errorf("restored at %d, want %d", event.RestoredAt, want)
+	withTrio(t, func(t *testing.T, s *trio) {
+		s.write(fsm.KVS, &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "x"}})
+		replaceState(t, s.b.Raft)
+		for next := s.follow(s.b, false); ; {
+			event, err := next()
+			if err != nil {
+				t.Fatal(err)
 			}
-			return
+			if event.EndOfSnapshot {
+				if want := s.b.Raft.AppliedIndex(); event.RestoredAt != want {
+					t.Errorf("restored at %d, want %d", event.RestoredAt, want)
+				}
+				return
+			}
 		}
-	}
+	})
 }

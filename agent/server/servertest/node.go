@@ -50,6 +50,7 @@ type Node struct {
 // Options configures a server for a test.
 type Options struct {
 	Datacenter string
+	Network    *Network // nil means TCP
 	Stanza     tlsutil.Stanza
 	AddrRole   func(netip.Addr) tlsutil.Role
 	Open       bool         // gossip accepts plaintext
@@ -92,14 +93,18 @@ func StartNode(t testing.TB, c *Cluster, id string, o Options) *Node {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := o.Network.listen()
 	if err != nil {
 		t.Fatal(err)
 	}
 	n := &Node{Raft: NewFakeRaft(t, c, id), TLS: tls, Listener: &cuttableListener{Listener: ln}}
 	n.Raft.Addr = ln.Addr().String()
 	n.Target = rpc.Target{Addr: n.Raft.Addr, Datacenter: o.Datacenter, Name: id}
-	n.Pool = rpc.NewPool(rpc.PoolConfig{TLS: tls})
+	pool := rpc.PoolConfig{TLS: tls}
+	if o.Network != nil {
+		pool.Dialer = o.Network
+	}
+	n.Pool = rpc.NewPool(pool)
 	n.Router = rpc.NewRouter(o.Datacenter, n.Pool, rpc.RouterOptions{HoldTimeout: cmp.Or(o.Hold, 2*time.Second)})
 	s := newServer(n.Raft, n.Router, tls, o)
 	n.Methods, n.Server, n.ViewFor = s.Methods, s.RPC, s.ViewFor
