@@ -56,7 +56,7 @@ func TestChildSharesTheProcessGroup(t *testing.T) {
 func TestWhichProcessesStopWithTheChild(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS != "linux" {
-		t.Skip("needs setsid, and the environment of other processes")
+		t.Skip("needs the environment of other processes")
 	}
 	for line, stops := range map[string]bool{
 		"%s; true":                true,
@@ -66,6 +66,9 @@ func TestWhichProcessesStopWithTheChild(t *testing.T) {
 	} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()
+			if _, err := exec.LookPath("setsid"); err != nil && strings.HasPrefix(line, "setsid") {
+				t.Skip(err)
+			}
 			fifo := filepath.Join(t.TempDir(), "fifo")
 			if err := syscall.Mkfifo(fifo, 0o600); err != nil {
 				t.Fatal(err)

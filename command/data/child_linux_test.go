@@ -54,7 +54,7 @@ func TestChildCleansUpAfterASignalForTheGroup(t *testing.T) {
 // This test does not run in parallel, because its many processes would slow down the searches of other tests.
 func TestProcessesThatStartDuringTheKillDoNotSurvive(t *testing.T) {
 	// Each job waits for the end of its input, which comes after the kill.
-	const script = `trap '' TERM; exec 3<&0; for i in $(seq 100); do
+	const script = `trap '' TERM; exec 3<&0; i=0; while [ $((i += 1)) -le 100 ]; do
 		{ read -r line <&3; echo survivor; } &
 		if [ $i = 10 ]; then echo $$ >"$0"; fi
 	done; wait`

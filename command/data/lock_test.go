@@ -26,6 +26,7 @@ import (
 
 	"lictor/command/cli"
 	"lictor/command/clitest"
+	"lictor/test/harness/expect"
 )
 
 func lock(ctx context.Context, f *fakeKV, stdin string, args ...string) clitest.Outcome {
@@ -150,6 +151,8 @@ func withGrandchild(t *testing.T) (line string, grandchild func() int) {
 // readPID waits until a process writes its id into a fifo.
 func readPID(t *testing.T, fifo string) int {
 	t.Helper()
+	giveUp := time.AfterFunc(expect.Patience, func() { _ = os.WriteFile(fifo, []byte("no process has written its id"), 0) })
+	defer giveUp.Stop()
 	b, err := os.ReadFile(fifo)
 	if err != nil {
 		t.Fatal(err)
