@@ -6,6 +6,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"lictor/rpc/wire"
 )
 
 const (
@@ -26,6 +28,9 @@ type Observer struct {
 
 // StartObserver starts watching the agents that are in the cluster now. The test must call Stop.
 func (c *Cluster) StartObserver() *Observer {
+	for _, a := range c.Running() {
+		Await(c.t, a.Name+" to hear that all servers have joined the cluster", a.seesNoNewServer)
+	}
 	o := &Observer{Sampler: NewSampler(c.t), c: c}
 	o.count("RPC", 0)
 	for _, a := range c.Agents() {
@@ -35,6 +40,18 @@ func (c *Cluster) StartObserver() *Observer {
 		}
 	}
 	return o
+}
+
+// seesNoNewServer returns an error if a live server has no data yet, as far as gossip has told the agent. The agent does not call such a
+// server (see members.Home), so in the first moments of a cluster it may depend on a single one.
+func (a *Agent) seesNoNewServer() error {
+	list, err := a.MemberList(false)
+	for _, m := range list {
+		if memberStatus[m.Status] == "alive" && wire.ParseClusterIdentity(m.Tags["lictor_in"]) == wire.NoCluster {
+			return fmt.Errorf("%s has no data", m.Name)
+		}
+	}
+	return err
 }
 
 // Watch repeats a check of an agent. A sample counts only if the agent was up from its start to its end.
