@@ -23,6 +23,7 @@ import (
 //   - In a push/pull, Serf creates a leave intent for each member that the peer lists as left. If the peer's list is
 //     outdated, a member that has rejoined would be listed as leaving for ever. So each guard compares the peer's time for
 //     the local node with the node's own time. If the peer's is later, the node joins again: see checkOwnStatusTime.
+//     If both are the same, the node cannot notice the leave, so the peer decides: see letJoinWinTie.
 //   - A push/pull has one Lamport time for each member: that of its last join or leave. While the member is still leaving,
 //     the receiver takes that time for a join, and then ignores the leave intent, which is not later. The member would end
 //     as failed instead of left. So a node that is leaving omits its own time: see LocalState.
@@ -71,6 +72,12 @@ const (
 	serfRelay     = 9 // a message that the receiver passes on to another member
 )
 
+// joinIntent is Serf's message that a member has joined.
+type joinIntent struct {
+	LTime uint64
+	Node  string
+}
+
 // leaveIntent is Serf's message that a member leaves, or is forced to leave.
 type leaveIntent struct {
 	LTime uint64
@@ -97,17 +104,28 @@ func (g *guard) NotifyMsg(b []byte) {
 			b = g.rewriteLeave(b)
 		}
 	}
-	g.Delegate.NotifyMsg(b)
-	g.noteIntent(b)
+	g.deliver(b)
+	if b[0] == serfJoin {
+		g.letJoinWinTie(b)
+	}
 }
 
-// noteIntent is called after Serf has handled the message b. If b is a join or leave intent that may have changed a member's status,
-// noteIntent makes the pool's copy of the member list (index.go) read that status from Serf again.
-func (g *guard) noteIntent(b []byte) {
-	var intent struct { // a leave has a third field
-		LTime uint64
-		Node  string
+// letJoinWinTie repeats the join intent b with a time that is later by one, if Serf still lists the member as leaving. That has an effect
+// only if the leave has the same time as the join. A member's own leave never has.
+func (g *guard) letJoinWinTie(b []byte) {
+	var join joinIntent
+	isLeaving := func(m Member) bool { return m.Name == join.Node && m.Status == serf.StatusLeaving }
+	if decode(b[1:], &join) == nil && slices.ContainsFunc(g.pool.MembersNamed(join.Node), isLeaving) {
+		join.LTime++
+		g.deliver(message(serfJoin, join))
 	}
+}
+
+// deliver gives the message b to Serf. If b is a join or leave intent that may have changed a member's status, deliver makes the
+// pool's copy of the member list (index.go) read that status from Serf again.
+func (g *guard) deliver(b []byte) {
+	g.Delegate.NotifyMsg(b)
+	var intent joinIntent // a leave begins with the same fields
 	oldStatus, isIntent := statusBefore[b[0]]
 	if isIntent && decode(b[1:], &intent) == nil {
 		g.pool.markStaleAfterIntents(oldStatus, intent.Node)

@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"net"
 	"strconv"
@@ -64,10 +65,7 @@ func TestLeaveAtTheTimeOfTheJoin(t *testing.T) {
 		const at = 50
 		hears(a, serfLeave, leaveIntent{LTime: at, Node: "b"})
 		expect.Eventually(t, "a to hear that b leaves", func() bool { return status(a, "b") == serf.StatusLeaving })
-		hears(b, serfJoin, struct {
-			LTime uint64
-			Node  string
-		}{at, "b"})
+		hears(b, serfJoin, joinIntent{at, "b"})
 		expect.Eventually(t, "b to contradict", func() bool { return status(a, "b") == serf.StatusAlive })
 	})
 }
@@ -110,6 +108,53 @@ func TestOutdatedListOfLeftMembers(t *testing.T) {
 		}
 		a.reconnectFor(listsDiffer)
 		expect.Eventually(t, "b to be seen as alive", func() bool { return status(a, "b") == serf.StatusAlive })
+	})
+}
+
+// The leave of an outdated list can be earlier than the member's last join, as late, or later, and can arrive before or after it.
+func TestOutdatedListMeetsAJoin(t *testing.T) {
+	const joinedAt = 50
+	for _, leftAt := range []uint64{joinedAt - 1, joinedAt, joinedAt + 1} {
+		for _, listIsFirst := range []bool{true, false} {
+			t.Run(fmt.Sprintf("left at %d, list first %t", leftAt, listIsFirst), func(t *testing.T) {
+				simulate(t, func(t *testing.T) {
+					ca, _ := config("a", keyA)
+					cb, _ := config("b", keyA)
+					a, b := open(t, ca), open(t, cb)
+					join(t, b, a)
+					time.Sleep(2 * announceJoinWindow) // of the fake clock
+					hears(b, serfJoin, joinIntent{joinedAt, "b"})
+					if !listIsFirst {
+						time.Sleep(time.Second)
+					}
+					list := serfState{StatusLTimes: map[string]uint64{"b": leftAt - 1}, LeftMembers: []string{"b"}} // Serf adds one
+					a.memberlistConfig.Delegate.MergeRemoteState(message(2, list), false)
+					time.Sleep(3 * time.Minute) // several push/pulls
+					if got := status(a, "b"); got != serf.StatusAlive {
+						t.Errorf("b is %s", got)
+					}
+				})
+			})
+		}
+	}
+}
+
+// Gossip may repeat a member's join after its leave, which is later by one.
+func TestRepeatedJoinDoesNotUndoALeave(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		ca, _ := config("a", keyA)
+		cb, _ := config("b", keyA)
+		a, b := open(t, ca), open(t, cb)
+		join(t, b, a)
+		synctest.Wait()
+		notify := a.memberlistConfig.Delegate.NotifyMsg
+		notify(message(serfLeave, leaveIntent{LTime: 49, Node: "b"}))
+		notify(message(serfJoin, joinIntent{50, "b"}))
+		notify(message(serfLeave, leaveIntent{LTime: 51, Node: "b"}))
+		notify(message(serfJoin, joinIntent{50, "b"}))
+		if got := status(a, "b"); got != serf.StatusLeaving {
+			t.Errorf("b is %s", got)
+		}
 	})
 }
 

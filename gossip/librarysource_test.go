@@ -60,7 +60,7 @@ func TestMessagesOfTheLibraries(t *testing.T) {
 			map[string]any{
 				"messageLeave": leaveIntent{}, "messagePushPull": serfState{}, "messageQuery": queryMsg{},
 				"messageQueryResponse": answerMsg{}, "nodeKeyResponse": keyAnswer{},
-				"messageJoin": clockMsg{}, "messageUserEvent": clockMsg{}, "userEvents": clockMsg{},
+				"messageJoin": joinIntent{}, "messageUserEvent": clockMsg{}, "userEvents": clockMsg{},
 			},
 		},
 	} {
