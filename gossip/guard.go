@@ -21,9 +21,9 @@ import (
 //     same time, members that get the leave first would list the node as leaving for ever. The guard adds one to the
 //     time of such a leave.
 //   - In a push/pull, Serf creates a leave intent for each member that the peer lists as left. If the peer's list is
-//     outdated, a member that has rejoined would be listed as leaving for ever. So each guard compares the peer's time for
-//     the local node with the node's own time. If the peer's is later, the node joins again: see checkOwnStatusTime.
-//     If both are the same, the node cannot notice the leave, so the peer decides: see letJoinWinTie.
+//     outdated, a member that has rejoined would be listed as leaving for ever, because Serf does not gossip that intent.
+//     The guard sends it to the member, which refutes it: see tellLeavingMembers. A peer with plain Serf does not. So a node
+//     also joins again if a peer's time for it is later than its own: see checkOwnStatusTime.
 //   - A push/pull has one Lamport time for each member: that of its last join or leave. While the member is still leaving,
 //     the receiver takes that time for a join, and then ignores the leave intent, which is not later. The member would end
 //     as failed instead of left. So a node that is leaving omits its own time: see LocalState.
@@ -104,28 +104,14 @@ func (g *guard) NotifyMsg(b []byte) {
 			b = g.rewriteLeave(b)
 		}
 	}
-	g.deliver(b)
-	if b[0] == serfJoin {
-		g.letJoinWinTie(b)
-	}
-}
-
-// letJoinWinTie repeats the join intent b with a time that is later by one, if Serf still lists the member as leaving. That has an effect
-// only if the leave has the same time as the join. A member's own leave never has.
-func (g *guard) letJoinWinTie(b []byte) {
-	var join joinIntent
-	isLeaving := func(m Member) bool { return m.Name == join.Node && m.Status == serf.StatusLeaving }
-	if decode(b[1:], &join) == nil && slices.ContainsFunc(g.pool.MembersNamed(join.Node), isLeaving) {
-		join.LTime++
-		g.deliver(message(serfJoin, join))
-	}
-}
-
-// deliver gives the message b to Serf. If b is a join or leave intent that may have changed a member's status, deliver makes the
-// pool's copy of the member list (index.go) read that status from Serf again.
-func (g *guard) deliver(b []byte) {
 	g.Delegate.NotifyMsg(b)
-	var intent joinIntent // a leave begins with the same fields
+	g.noteIntent(b)
+}
+
+// noteIntent is called after Serf has handled the message b. If b is a join or leave intent that may have changed a member's status,
+// noteIntent makes the pool's copy of the member list (index.go) read that status from Serf again.
+func (g *guard) noteIntent(b []byte) {
+	var intent joinIntent // a leave has a third field
 	oldStatus, isIntent := statusBefore[b[0]]
 	if isIntent && decode(b[1:], &intent) == nil {
 		g.pool.markStaleAfterIntents(oldStatus, intent.Node)
@@ -211,6 +197,21 @@ func (g *guard) MergeRemoteState(b []byte, join bool) {
 	// Serf has handled each name in LeftMembers as a leave intent, and the names in StatusLTimes as join intents.
 	g.pool.markStaleAfterIntents(serf.StatusAlive, state.LeftMembers...)
 	g.pool.markStaleAfterIntents(serf.StatusLeaving, slices.Collect(maps.Keys(state.StatusLTimes))...)
+	g.tellLeavingMembers(state.StatusLTimes)
+}
+
+// tellLeavingMembers sends each member that is listed as leaving a leave intent about itself. A member that does not leave refutes it.
+// statusTimes is from a push/pull. If a time in it is outdated, or the packet is lost, a later push/pull makes up for that.
+func (g *guard) tellLeavingMembers(statusTimes map[string]uint64) {
+	if g.pool.CountMembers(serf.StatusLeaving) == 0 {
+		return
+	}
+	for _, m := range g.pool.Members() {
+		if m.Status == serf.StatusLeaving && m.Name != g.pool.cfg.name() {
+			leave := message(serfLeave, leaveIntent{LTime: statusTimes[m.Name] + 1, Node: m.Name})
+			_ = g.pool.serf().Memberlist().SendBestEffort(&memberlist.Node{Name: m.Name, Addr: m.Addr, Port: m.Port}, leave)
+		}
+	}
 }
 
 // checkOwnStatusTime checks the Lamport time that another member has for this node's last join or leave. If that time

@@ -94,7 +94,8 @@ func TestSerfContradictsALeaveAtOnce(t *testing.T) {
 	})
 }
 
-// A member has left and is back. One that has heard only half of that tells another one, which then sees it as leaving.
+// A member has left and is back. One that has heard only half of that tells another one, which then sees it as leaving. The member
+// notices that in the other's list, without any help: the other may be an agent of Consul.
 func TestOutdatedListOfLeftMembers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		ca, _ := config("a", keyA)
@@ -102,37 +103,47 @@ func TestOutdatedListOfLeftMembers(t *testing.T) {
 		a, b := open(t, ca), open(t, cb)
 		join(t, b, a)
 		time.Sleep(2 * announceJoinWindow) // of the fake clock
-		a.memberlistConfig.Delegate.MergeRemoteState(message(2, serfState{StatusLTimes: map[string]uint64{"b": 50}, LeftMembers: []string{"b"}}), false)
+		unguarded := a.memberlistConfig.Delegate.(*guard).Delegate
+		unguarded.MergeRemoteState(message(2, serfState{StatusLTimes: map[string]uint64{"b": 50}, LeftMembers: []string{"b"}}), false)
 		if got := status(a, "b"); got != serf.StatusLeaving {
 			t.Fatalf("b is seen as %v, so this test shows nothing", got)
 		}
-		a.reconnectFor(listsDiffer)
+		b.memberlistConfig.Delegate.MergeRemoteState(unguarded.LocalState(false), false)
 		expect.Eventually(t, "b to be seen as alive", func() bool { return status(a, "b") == serf.StatusAlive })
 	})
 }
 
-// The leave of an outdated list can be earlier than the member's last join, as late, or later, and can arrive before or after it.
+// The leave of an outdated list can be earlier than the member's last join, as late, or later. It can arrive at any moment.
 func TestOutdatedListMeetsAJoin(t *testing.T) {
 	const joinedAt = 50
 	for _, leftAt := range []uint64{joinedAt - 1, joinedAt, joinedAt + 1} {
-		for _, listIsFirst := range []bool{true, false} {
-			t.Run(fmt.Sprintf("left at %d, list first %t", leftAt, listIsFirst), func(t *testing.T) {
+		for _, order := range []string{
+			"meet join list", "meet join gossip list", "meet list join",
+			"list meet join", "list join meet", "join meet list",
+			"list join loss meet",
+		} {
+			t.Run(fmt.Sprint(leftAt, " ", order), func(t *testing.T) {
 				simulate(t, func(t *testing.T) {
 					ca, _ := config("a", keyA)
 					cb, _ := config("b", keyA)
 					a, b := open(t, ca), open(t, cb)
-					join(t, b, a)
-					time.Sleep(2 * announceJoinWindow) // of the fake clock
-					hears(b, serfJoin, joinIntent{joinedAt, "b"})
-					if !listIsFirst {
-						time.Sleep(time.Second)
-					}
+					b.announcedJoin.Store(true)                                                                     // so the step "join" is its only join intent
 					list := serfState{StatusLTimes: map[string]uint64{"b": leftAt - 1}, LeftMembers: []string{"b"}} // Serf adds one
-					a.memberlistConfig.Delegate.MergeRemoteState(message(2, list), false)
-					time.Sleep(3 * time.Minute) // several push/pulls
-					if got := status(a, "b"); got != serf.StatusAlive {
-						t.Errorf("b is %s", got)
+					steps := map[string]func(){
+						"meet":   func() { b.pushPull(a.LocalMember(), withoutJoinIntent) },
+						"join":   func() { hears(b, serfJoin, joinIntent{joinedAt, "b"}) },
+						"list":   func() { a.memberlistConfig.Delegate.MergeRemoteState(message(2, list), false) },
+						"gossip": func() { time.Sleep(time.Second) },
+						"loss": func() {
+							for len(b.memberlistConfig.Delegate.GetBroadcasts(0, 1000)) > 0 {
+							}
+						},
 					}
+					for step := range strings.FieldsSeq(order) {
+						steps[step]()
+						synctest.Wait()
+					}
+					expect.Eventually(t, "b to be seen as alive", func() bool { return status(a, "b") == serf.StatusAlive })
 				})
 			})
 		}
@@ -148,7 +159,7 @@ func TestRepeatedJoinDoesNotUndoALeave(t *testing.T) {
 		join(t, b, a)
 		synctest.Wait()
 		notify := a.memberlistConfig.Delegate.NotifyMsg
-		notify(message(serfLeave, leaveIntent{LTime: 49, Node: "b"}))
+		notify(message(serfLeave, leaveIntent{LTime: 50, Node: "b"}))
 		notify(message(serfJoin, joinIntent{50, "b"}))
 		notify(message(serfLeave, leaveIntent{LTime: 51, Node: "b"}))
 		notify(message(serfJoin, joinIntent{50, "b"}))
