@@ -201,14 +201,15 @@ func (g *guard) MergeRemoteState(b []byte, join bool) {
 }
 
 // tellLeavingMembers sends each member that is listed as leaving a leave intent about itself. A member that does not leave refutes it.
-// statusTimes is from a push/pull. If a time in it is outdated, or the packet is lost, a later push/pull makes up for that.
+// The intent has the time from a push/pull, and no later one, so to a member that does leave it is only a copy of its own intent. If
+// that time is outdated, or the packet is lost, a later push/pull makes up for that.
 func (g *guard) tellLeavingMembers(statusTimes map[string]uint64) {
 	if g.pool.CountMembers(serf.StatusLeaving) == 0 {
 		return
 	}
 	for _, m := range g.pool.Members() {
 		if m.Status == serf.StatusLeaving && m.Name != g.pool.cfg.name() {
-			leave := message(serfLeave, leaveIntent{LTime: statusTimes[m.Name] + 1, Node: m.Name})
+			leave := message(serfLeave, leaveIntent{LTime: statusTimes[m.Name], Node: m.Name})
 			_ = g.pool.serf().Memberlist().SendBestEffort(&memberlist.Node{Name: m.Name, Addr: m.Addr, Port: m.Port}, leave)
 		}
 	}

@@ -143,6 +143,7 @@ func TestOutdatedListMeetsAJoin(t *testing.T) {
 						steps[step]()
 						synctest.Wait()
 					}
+					a.pushPull(b.LocalMember(), withoutJoinIntent)
 					expect.Eventually(t, "b to be seen as alive", func() bool { return status(a, "b") == serf.StatusAlive })
 				})
 			})
