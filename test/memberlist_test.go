@@ -36,8 +36,8 @@ var copiesMembers = map[string][]string{
 	"a server is lost or does not answer": {
 		"httpapi.noAnswerProblem", "leader.isResolved", "leader.someMemberAnswers", "leader.removeServersTurnedClients",
 	},
-	"a push/pull follows, which sends the whole list": {"gossip.membersFor"},
-	"only in a small pool":                            {"encryption.Broken"},
+	"it goes with a push/pull, which sends the whole list": {"gossip.membersFor", "gossip.tellLeavingMembers"},
+	"only in a small pool":                                 {"encryption.Broken"},
 	"it returns the list to a caller, which is listed here": {
 		"agent.Members", "secureplan.Members", "gossip.Members", "gossip.otherLiveMembers",
 	},
