@@ -351,6 +351,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	if d := a.metrics.Dogstatsd; d != nil {
 		a.lifecycle.Go("dogstatsd", d.Run)
 	}
+	a.lifecycle.Every(telemetry.GaugeInterval, nil, a.conns.Measure)
 	a.lifecycle.Every(recheckEvery, nil, a.closeRefused)
 	a.lifecycle.Go("expiry warnings", a.tls.WatchExpiry)
 	a.lifecycle.Go("identity", a.identity.Run)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
+	"github.com/hashicorp/go-metrics"
 	"github.com/miekg/dns"
 	dto "github.com/prometheus/client_model/go"
 
@@ -126,6 +127,45 @@ func TestDashboardsHaveTheirMetrics(t *testing.T) {
 	expect.Eventually(t, "all metrics are reported", func() bool {
 		for _, name := range reportedMetrics(t, n) {
 			seen(name)
+		}
+		return len(missing) == 0
+	})
+}
+
+// Prometheus drops a gauge after the retention time, unless the gauge is there from the first scrape on. So the agent must set the
+// other gauges again while nothing changes, or an alert would end while its cause lasts.
+func TestGaugesOutlastTheRetentionTime(t *testing.T) { // not parallel: the metrics belong to the process
+	const unknownToken = "99999999-2222-4333-8444-555555555555"
+	n := startNode(t, true, keys{
+		"acl":       keys{"enabled": true, "default_policy": "allow", "tokens": keys{"dns": unknownToken}},
+		"telemetry": keys{"disable_hostname": true},
+	})
+	expect.Eventually(t, "the agent finds the dead token", func() bool { return n.access.checker.Err() != nil })
+	takeGauges := func() (gauges []metrics.GaugeValue) {
+		// The bubble has another date, which ends the present interval at once.
+		synctest.Test(t, func(*testing.T) { gauges = n.metrics.Memory.Summary().Gauges })
+		n.metrics.Memory.Summary() // begins the next interval
+		return gauges
+	}
+	takeGauges()
+
+	missing := map[string]float32{ // with their least values
+		"consul.acl.dead_tokens":                       1,
+		"consul.encryption.rpc.posture":                0,
+		"consul.raft.disk_free":                        1,
+		"consul.rpc.open;kind=plaintext;direction=in":  0,
+		"consul.rpc.open;kind=plaintext;direction=out": 0,
+	}
+	defer func() {
+		if len(missing) > 0 {
+			t.Errorf("not set again: %q", slices.Sorted(maps.Keys(missing)))
+		}
+	}()
+	expect.Eventually(t, "all gauges are set again", func() bool {
+		for _, gauge := range takeGauges() {
+			if gauge.Value >= missing[gauge.Hash] {
+				delete(missing, gauge.Hash)
+			}
 		}
 		return len(missing) == 0
 	})

@@ -59,6 +59,12 @@ func (s *Server) Traffic() Traffic { return s.counters.traffic() }
 // Traffic returns a copy of the counts of dialled connections.
 func (p *Pool) Traffic() Traffic { return p.counters.traffic() }
 
+// Measure sets the gauge rpc.open for the accepted connections. Call it regularly if a sink of the metrics forgets old values.
+func (s *Server) Measure() { s.counters.measure() }
+
+// Measure is like Server.Measure, for the dialled connections.
+func (p *Pool) Measure() { p.counters.measure() }
+
 // WithoutPostQuantum returns the addresses of the peers with an open TLS connection whose key exchange is not post-quantum. It
 // ignores plaintext connections.
 func (s *Server) WithoutPostQuantum() []netip.Addr {

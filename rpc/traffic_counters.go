@@ -231,9 +231,22 @@ func (tc *trafficCounters) moveLocked(oldKind, newKind connKind) {
 	tc.open[newKind]++
 	for _, k := range []connKind{oldKind, newKind} {
 		if k != kindNone {
-			metrics.SetGaugeWithLabels([]string{"rpc", "open"}, float32(tc.open[k]), tc.labels(k))
+			tc.measureLocked(k)
 		}
 	}
+}
+
+// measure sets the gauges of the open connections of all kinds.
+func (tc *trafficCounters) measure() {
+	tc.mu.Lock()
+	defer tc.mu.Unlock()
+	for k := kindPlaintext; k < numConnKinds; k++ {
+		tc.measureLocked(k)
+	}
+}
+
+func (tc *trafficCounters) measureLocked(k connKind) {
+	metrics.SetGaugeWithLabels([]string{"rpc", "open"}, float32(tc.open[k]), tc.labels(k))
 }
 
 func (tc *trafficCounters) labels(k connKind) []metrics.Label {

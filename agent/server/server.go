@@ -253,6 +253,7 @@ func (s *Server) useAreas(store *state.Store, ws state.WatchSet) error {
 func (s *Server) measure() {
 	s.Leader.Measure()
 	s.Measure()
+	s.RPC.Measure()
 	s.streams.Measure()
 	s.snapshots.Backups.Measure()
 	s.warnOfFewConns()
