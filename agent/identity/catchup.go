@@ -58,12 +58,12 @@ func (c *catchUp) sources(found enroll.Findings) []enroll.Answer {
 	differs := c.cfg.Self.HasOldCAs(statement) || c.differsFromAll(witnesses) || c.missesGossipKey(statement)
 	isBehind := differs && c.cfg.isMember()
 	if len(witnesses) == 0 {
-		return c.sourcesWithoutStatement(found.Answers, isBehind)
+		return c.sourcesWithoutStatement(found, isBehind)
 	}
 	return slices.DeleteFunc(witnesses, func(a enroll.Answer) bool {
-		// An agent that merely differs from its statement may be ahead of it, and must not go back to a server that has been off.
+		// An agent that merely differs from its statement may be ahead of it, and must not go back to a server that was off or cut off.
 		hasLog := a.MemberTrust != ""
-		mayBeNewer := hasLog || c.hasRetiredSecret(statement)
+		mayBeNewer := (hasLog && !c.mayHaveNewerKey(found)) || c.hasRetiredSecret(statement)
 		hasNewSecrets := isBehind && mayBeNewer
 		return !hasNewSecrets && !c.isLaterStep(a.Step)
 	})
@@ -92,6 +92,14 @@ func (c *catchUp) hasRetiredSecret(statement *roster.Statement) bool {
 
 func (c *catchUp) missesGossipKey(statement *roster.Statement) bool {
 	return c.lan != nil && statement.MissesGossipKey(c.lan.Fingerprints())
+}
+
+func (c *catchUp) mayHaveNewerKey(found enroll.Findings) bool {
+	if c.lan == nil {
+		return false
+	}
+	key, _ := c.lan.Fingerprints()
+	return found.MayBeOlderThan(key)
 }
 
 func (c *catchUp) isLaterStep(step wire.SecureStep) bool {
@@ -130,15 +138,17 @@ func joinAddrsOf(found enroll.Findings, fallback []string) (addrs []string) {
 }
 
 // takeGossipKeys installs the gossip keys of m in the pools, if they are newer than those of the LAN pool.
-func (k *Keeper) takeGossipKeys(m *wire.Membership, statement *roster.Statement) (changed bool, err error) {
+func (k *Keeper) takeGossipKeys(m *wire.Membership, found enroll.Findings) (changed bool, err error) {
+	statement := found.Trust.Current
 	lanKey, otherKeys := k.cfg.LAN.Fingerprints()
 	if lanKey == "" || len(m.GossipKeys) == 0 || !k.isMember() {
 		return false, nil
 	}
 	replace, offered := (*gossip.Pool).TakeKeys, gossip.Fingerprint(m.GossipKeys[0])
+	isBehind := statement.MissesGossipKey(lanKey, otherKeys) && !found.MayBeOlderThan(lanKey)
 	if !statement.NamesGossipKey(offered) {
 		replace = replaceKeysByDate
-	} else if offered != statement.GossipKey || !statement.MissesGossipKey(lanKey, otherKeys) {
+	} else if offered != statement.GossipKey || !isBehind {
 		return false, nil
 	}
 	for kind, pool := range k.cfg.Pools() {

@@ -156,7 +156,7 @@ func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) 
 
 // renewIfBehind renews the certificate if a survey calls for that, and then joins the gossip of a real server if the agent is not in it.
 func (k *Keeper) renewIfBehind(ctx context.Context, c *catchUp, found enroll.Findings) error {
-	m, err := c.renew(ctx, found, func(m *wire.Membership) (bool, error) { return k.takeGossipKeys(m, found.Trust.Current) })
+	m, err := c.renew(ctx, found, func(m *wire.Membership) (bool, error) { return k.takeGossipKeys(m, found) })
 	if m != nil {
 		err = errors.Join(err, k.useRenewed(m))
 	}

@@ -18,6 +18,7 @@ import (
 	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // raftPeers is a Server that knows only its peers.
@@ -103,6 +104,24 @@ func TestForkIsDoubtedAndSettles(t *testing.T) {
 	})
 }
 
+// memberWithKey returns the Keeper of a member whose keyring has only this key.
+func memberWithKey(t *testing.T, key []byte) *Keeper {
+	t.Helper()
+	log := hclog.NewNullLogger()
+	lan, err := gossip.Open(t.Context(), gossip.Config{
+		Node: "c1", Datacenter: "dc1", Tags: map[string]string{"role": "node", "dc": "dc1"}, Bind: netip.MustParseAddrPort("127.0.0.1:0"),
+		Log: log, Keyring: gossip.KeyringConfig{Key: gossip.NewKey(), Path: filepath.Join(t.TempDir(), "local.keyring")},
+	})
+	must(t, err)
+	t.Cleanup(func() { lan.Shutdown() })
+	must(t, lan.OnlyKey(key))
+	cfg := &Settings{Enrolled: true, CertFile: enroll.Agent{}.CertFile()}
+	pools := func() iter.Seq2[gossip.Kind, *gossip.Pool] {
+		return maps.All(map[gossip.Kind]*gossip.Pool{gossip.LAN: lan})
+	}
+	return New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Pools: pools, Log: log})
+}
+
 // The statement says which gossip key is newer. Dates count only for a key that no statement names.
 func TestWhichGossipKeyIsTaken(t *testing.T) {
 	t.Parallel()
@@ -120,23 +139,69 @@ func TestWhichGossipKeyIsTaken(t *testing.T) {
 		"an older release, newer file":   {present, unnamed, -time.Hour, true},
 		"an older release, older file":   {present, unnamed, time.Hour, false},
 	} {
-		log := hclog.NewNullLogger()
-		lan, err := gossip.Open(t.Context(), gossip.Config{
-			Node: "c1", Datacenter: "dc1", Tags: map[string]string{"role": "node", "dc": "dc1"}, Bind: netip.MustParseAddrPort("127.0.0.1:0"),
-			Log: log, Keyring: gossip.KeyringConfig{Key: gossip.NewKey(), Path: filepath.Join(t.TempDir(), "local.keyring")},
-		})
-		must(t, err)
-		t.Cleanup(func() { lan.Shutdown() })
-		must(t, lan.OnlyKey(row.own))
-		cfg := &Settings{Enrolled: true, CertFile: enroll.Agent{}.CertFile()}
-		pools := func() iter.Seq2[gossip.Kind, *gossip.Pool] {
-			return maps.All(map[gossip.Kind]*gossip.Pool{gossip.LAN: lan})
-		}
-		k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Pools: pools, Log: log})
+		k := memberWithKey(t, row.own)
 		m := &wire.Membership{GossipKeys: [][]byte{row.offered}, GossipKeysSince: time.Now().Add(-row.offeredAge)}
-		if took, err := k.takeGossipKeys(m, statement); took != row.takes || err != nil {
+		if took, err := k.takeGossipKeys(m, enroll.Findings{Trust: roster.Trust{Current: statement}}); took != row.takes || err != nil {
 			t.Errorf("%s: took the key: %t, %v", name, took, err)
 		}
+	}
+}
+
+// A change of the gossip key can end before its statement is published. The servers that have missed the change then confirm the
+// statement with the replaced key, which an evicted machine has. Unless it is forced, a change reaches a majority of the servers.
+func TestStaleServersDoNotBringBackAGossipKey(t *testing.T) {
+	t.Parallel()
+	old, stated, unnamed := gossip.NewKey(), gossip.NewKey(), gossip.NewKey()
+	k := memberWithKey(t, old)
+	c := &catchUp{cfg: k.cfg.Settings(), lan: k.cfg.LAN}
+	for servers, mostStale := range map[int]int{1: 0, 2: 0, 3: 1, 4: 1, 5: 2, 7: 3} {
+		facts := roster.Facts{GossipKey: gossip.Fingerprint(stated)}
+		for i := range servers {
+			facts.Servers = append(facts.Servers, wire.StatementServer{Key: []byte{byte(i)}})
+		}
+		statement := statementAfter(t, statementAfter(t, nil, roster.Facts{GossipKey: gossip.Fingerprint(old)}), facts)
+		for witnesses := range servers + 1 {
+			found := enroll.Findings{Trust: roster.Trust{Current: statement}}
+			for _, server := range facts.Servers[:witnesses] {
+				answer := enroll.Answer{StatementsReply: wire.StatementsReply{Newest: statement.Ref(), MemberTrust: "other revocations"}}
+				answer.KeyID = tlsutil.KeyID(server.Key)
+				found.Answers = append(found.Answers, answer, answer) // a server with two addresses counts once
+			}
+			for name, row := range map[string]struct {
+				own      []byte
+				isBehind bool
+			}{
+				"an old key":     {old, true},
+				"an unnamed key": {unnamed, witnesses > mostStale},
+			} {
+				must(t, k.cfg.LAN.OnlyKey(row.own))
+				renews := len(c.sources(found)) > 0
+				took, err := k.takeGossipKeys(&wire.Membership{GossipKeys: [][]byte{stated}}, found)
+				must(t, err)
+				if took != row.isBehind || renews != (row.isBehind && witnesses > 0) {
+					t.Errorf("%s, and %d of %d servers confirm the statement: renews: %t, took its key: %t", name, witnesses, servers, renews, took)
+				}
+			}
+		}
+	}
+}
+
+// While the statement lags behind the gossip key, the servers that are up to date are no witnesses. A renewal at a server with an
+// earlier statement would bring back its CAs and revocations.
+func TestNoRenewalAtAnEarlierStatement(t *testing.T) {
+	t.Parallel()
+	k := memberWithKey(t, gossip.NewKey())
+	facts := roster.Facts{GossipKey: "replaced", Servers: make([]wire.StatementServer, 3)}
+	earlier := statementAfter(t, nil, facts)
+	facts.Signer = "new"
+	statement := statementAfter(t, earlier, facts)
+	found := enroll.Findings{Trust: roster.Trust{Current: statement}, Answers: []enroll.Answer{
+		{Addr: "stale", StatementsReply: wire.StatementsReply{Newest: earlier.Ref()}},
+		{Addr: "ahead", StatementsReply: wire.StatementsReply{Newest: statement.Ref(), Outdated: true}},
+	}}
+	c := &catchUp{cfg: k.cfg.Settings(), lan: k.cfg.LAN}
+	if sources := c.sources(found); len(sources) != 1 || sources[0].Addr != "ahead" {
+		t.Errorf("the agent renews at %+v", sources)
 	}
 }
 

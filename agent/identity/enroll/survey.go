@@ -67,13 +67,31 @@ func (f Findings) Witnesses() []Answer {
 	})
 }
 
-// isConclusive reports whether a majority of the servers say that there is nothing newer than a proven statement.
-func (f Findings) isConclusive() bool {
+// countWitnesses counts each witness once, even if it has answered at several addresses.
+func (f Findings) countWitnesses() int {
 	keys := map[string]bool{}
 	for _, a := range f.Witnesses() {
 		keys[a.KeyID] = true
 	}
-	return len(keys) > 0 && len(keys) >= f.Trust.Current.Majority() && len(f.Trust.Forks) == 0
+	return len(keys)
+}
+
+// isConclusive reports whether a majority of the servers say that there is nothing newer than a proven statement.
+func (f Findings) isConclusive() bool {
+	witnesses := f.countWitnesses()
+	return witnesses > 0 && witnesses >= f.Trust.Current.Majority() && len(f.Trust.Forks) == 0
+}
+
+// MayBeOlderThan reports whether the cluster may have changed to the gossip key with this fingerprint after the current statement.
+//
+// A change can end seconds before its statement is published, and a server that has missed it is a witness until then. So a key that
+// the statement does not name is known to be wrong only if the servers that are not witnesses are too few for a majority.
+func (f Findings) MayBeOlderThan(gossipKey string) bool {
+	current := f.Trust.Current
+	if current == nil || current.GossipKey == "" || gossipKey == "" || current.NamesGossipKey(gossipKey) {
+		return false
+	}
+	return len(current.Servers)-f.countWitnesses() >= current.Majority()
 }
 
 // TargetFor returns the servers that a caller who follows a statement accepts. The statement may be nil.

@@ -126,7 +126,8 @@ func (w *world) catchUp(n node, net network) {
 		m.cas, m.issuer = w.cas, w.signer
 	}
 	if w.isBehind(m) {
-		w.renew(n, w.sources(m, servers&^setOf(n), net.lie))
+		sources, mayHaveNewerKey := w.sources(m, servers&^setOf(n), net.lie)
+		w.renew(n, sources, mayHaveNewerKey)
 	}
 	if servers != 0 && w.cas.has(m.issuer) && m.cas.has(w.signer) && m.gossipKey == w.gossipKey {
 		m.status = connected
@@ -157,7 +158,7 @@ func (w *world) isBehind(m *member) bool {
 }
 
 // sources stands for catchUp.sources. The thief claims to be at the member's statement.
-func (w *world) sources(m *member, servers set[node], l *lie) (sources []node) {
+func (w *world) sources(m *member, servers set[node], l *lie) (sources []node, mayHaveNewerKey bool) {
 	found := enroll.Findings{Trust: *m.trust}
 	answer := func(n node, reply wire.StatementsReply) {
 		a := enroll.Answer{Addr: n.String(), StatementsReply: reply}
@@ -172,14 +173,18 @@ func (w *world) sources(m *member, servers set[node], l *lie) (sources []node) {
 		isOutdated := casIn(newest).listed != w.cas || newest.GossipKey != keyID(w.members[server].gossipKey)
 		answer(server, wire.StatementsReply{Newest: newest.Ref(), Outdated: isOutdated})
 	}
-	witnesses := found.Witnesses()
+	witnesses, mayHaveNewerKey := found.Witnesses(), found.MayBeOlderThan(keyID(m.gossipKey))
+	hasRetiredCA := slices.ContainsFunc(caIDs(m.cas), m.trust.Current.Retires)
+	if len(witnesses) > 0 && mayHaveNewerKey && !hasRetiredCA {
+		return nil, true
+	}
 	return slices.DeleteFunc(sources, func(n node) bool {
 		return len(witnesses) > 0 && !slices.ContainsFunc(witnesses, func(a enroll.Answer) bool { return a.Addr == n.String() })
-	})
+	}), mayHaveNewerKey
 }
 
 // renew stands for catchUp.renew and Keeper.takeGossipKeys.
-func (w *world) renew(n node, sources []node) {
+func (w *world) renew(n node, sources []node, mayHaveNewerKey bool) {
 	m := &w.members[n]
 	for _, source := range sources {
 		if source == w.stolen {
@@ -193,7 +198,7 @@ func (w *world) renew(n node, sources []node) {
 			continue
 		}
 		m.cas, m.issuer, m.wasMisled = w.cas, w.signer, false
-		if offered := w.members[source].gossipKey; keyID(offered) == m.trust.Current.GossipKey {
+		if offered := w.members[source].gossipKey; keyID(offered) == m.trust.Current.GossipKey && !mayHaveNewerKey {
 			m.gossipKey = offered
 		}
 		return

@@ -84,12 +84,12 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		{"a restore keeps the roster", keepRosterInRestore, c1, 1, thiefIsMember},
 		{"a member remembers its forks", rememberForks, s3, 1, memberStaysOut},
 		{"a late leader does not publish its gossip key", ignoreLateLeaderKey, c1, 2, thiefHasGossipKey},
-		{"a gossip key is published before its change ends", publishKeyInChange, c1, 3, memberStaysOut},
+		{"a gossip key is published before its change ends", publishKeyInChange, c1, 4, memberStaysOut},
 		{"only the CAs of the statement prove a server", vouchByStatedCAs, s3, 1, memberStaysOut},
 		{"that also holds in a query for the plan", checkPlanSender, s3, 3, memberStaysOut},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if tc.bound > bound() {
+			if testing.Short() && tc.bound > bound() {
 				t.Skipf("needs %d disturbances", tc.bound)
 			}
 			v := explore(t, newWorld(tc.stolen, tc.without), tc.bound)

@@ -105,7 +105,7 @@ func (s *Statement) NamesGossipKey(key string) bool {
 }
 
 // MissesGossipKey reports whether an agent with this keyring is behind s. An agent that has the key of s, and uses a key that no
-// statement has named, is ahead: the key is changing.
+// statement has named, is ahead: the key is changing. If the change has ended, only the servers can tell: see enroll.Findings.MayBeOlderThan.
 func (s *Statement) MissesGossipKey(primary string, others []string) bool {
 	if s == nil || s.GossipKey == "" || primary == "" || primary == s.GossipKey {
 		return false
