@@ -24,12 +24,13 @@ const (
 	programToken    = "6f1c1d0e-52b4-4a53-9a4e-0d6f3a1b7c02"
 )
 
-// programRules are the rights of programToken.
+// programRules are the rights of programToken. If it could write the node "stolen", lictor evict would report it as a way back in.
 const programRules = `
 key_prefix "" { policy = "write" }
 session_prefix "" { policy = "write" }
 service_prefix "" { policy = "write" }
 node_prefix "" { policy = "write" }
+node "stolen" { policy = "read" }
 event_prefix "" { policy = "write" }
 agent_prefix "" { policy = "read" }
 operator = "read"
