@@ -147,7 +147,7 @@ func TestWhichGossipKeyIsTaken(t *testing.T) {
 	}
 }
 
-// A change of the gossip key can end before its statement is published. The servers that have missed the change then confirm the
+// Agents can remove a gossip key before the next statement is published. The servers that have missed the change then confirm the
 // statement with the replaced key, which an evicted machine has. Unless it is forced, a change reaches a majority of the servers.
 func TestStaleServersDoNotBringBackAGossipKey(t *testing.T) {
 	t.Parallel()

@@ -84,8 +84,8 @@ func (f Findings) isConclusive() bool {
 
 // MayBeOlderThan reports whether the cluster may have changed to the gossip key with this fingerprint after the current statement.
 //
-// A change can end seconds before its statement is published, and a server that has missed it is a witness until then. So a key that
-// the statement does not name is known to be wrong only if the servers that are not witnesses are too few for a majority.
+// Agents can remove the old key before the next statement is published, and a server that has missed the change is still a witness. So a
+// key that the statement does not name is known to be wrong only if the servers that are not witnesses are too few for a majority.
 func (f Findings) MayBeOlderThan(gossipKey string) bool {
 	current := f.Trust.Current
 	if current == nil || current.GossipKey == "" || gossipKey == "" || current.NamesGossipKey(gossipKey) {

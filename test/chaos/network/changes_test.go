@@ -3,12 +3,17 @@
 package network
 
 import (
+	"encoding/json"
 	"errors"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 
+	"lictor/gossip"
 	"lictor/test/harness"
 	"lictor/test/harness/load"
 )
@@ -111,4 +116,54 @@ func TestInterruptedEvict(t *testing.T) {
 		c.awaitWhole()
 		l.finish()
 	})
+}
+
+// A server comes back when the others have just removed the gossip key of an evicted machine. For a moment, the trust statement still
+// names that key. Few runs hit that moment: TestStaleServersDoNotBringBackAGossipKey in agent/identity has all its cases.
+func TestServerReturnsWithTheStolenKey(t *testing.T) {
+	each(t, func(c *cluster) {
+		stolen := c.AddClient("stolen")
+		c.start()
+		c.findLeader()
+		stolenKey, away := c.gossipKeys(stolen)[0], c.followers[1]
+		awaitKeyRemoval := func(agents []*harness.Agent) {
+			for _, a := range agents {
+				c.await(a.Name+" to remove the stolen key", func() error {
+					if slices.Contains(c.gossipKeys(a), stolenKey) {
+						return errors.New("its keyring has that key")
+					}
+					return nil
+				})
+			}
+		}
+
+		c.isolate(away)
+		c.evicted = stolen
+		var evict sync.WaitGroup
+		defer evict.Wait()
+		evict.Go(func() {
+			_, err := c.lictor(c.leader, "evict", "-yes", stolen.Name)
+			c.t.Logf("the first lictor evict, which may give up on %s: %v", away.Name, err)
+		})
+		awaitKeyRemoval(without(c.servers, away))
+		c.connect(away, without(c.Agents(), c.leader)...) // without the leader, its state stays old
+		evict.Wait()
+		c.reconnect()
+
+		for _, a := range without(c.Agents(), away) {
+			if strings.Contains(a.Log().String(), "from a server: pool=LAN key="+gossip.EncodedFingerprint(stolenKey)) {
+				c.t.Fatalf("%s has gone back to the stolen key", a.Name)
+			}
+		}
+		c.awaitWhole()
+		awaitKeyRemoval(without(c.Agents(), stolen))
+	})
+}
+
+// gossipKeys returns the keys in an agent's keyring file.
+func (c *cluster) gossipKeys(a *harness.Agent) (keys []string) {
+	text, err := os.ReadFile(filepath.Join(a.DataDir(), "serf", "local.keyring"))
+	harness.Must(c.t, err)
+	harness.Must(c.t, json.Unmarshal(text, &keys))
+	return keys
 }

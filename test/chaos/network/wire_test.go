@@ -106,6 +106,13 @@ func (c *cluster) blockPort(a *harness.Agent, port string) {
 	c.drop(slices.Concat(between(a, c.Agents(), ports+"sport "+port), between(a, c.Agents(), ports+"dport "+port))...)
 }
 
+// connect lets the packets between an agent and others pass, in spite of drop.
+func (c *cluster) connect(a *harness.Agent, others ...*harness.Agent) {
+	for _, match := range between(a, others, "") {
+		c.nft("insert rule " + c.table() + " faults " + match + " accept")
+	}
+}
+
 // reconnect removes all rules of drop.
 func (c *cluster) reconnect() { c.nft("flush chain " + c.table() + " faults") }
 
