@@ -63,7 +63,8 @@ func (c *catchUp) sources(found enroll.Findings) []enroll.Answer {
 	return slices.DeleteFunc(witnesses, func(a enroll.Answer) bool {
 		// An agent that merely differs from its statement may be ahead of it, and must not go back to a server that was off or cut off.
 		hasLog := a.MemberTrust != ""
-		mayBeNewer := (hasLog && !c.mayHaveNewerKey(found)) || c.hasRetiredSecret(statement)
+		seemsCurrent := hasLog && !c.mayHaveNewerKey(found)
+		mayBeNewer := seemsCurrent || c.hasRetiredSecret(statement)
 		hasNewSecrets := isBehind && mayBeNewer
 		return !hasNewSecrets && !c.isLaterStep(a.Step)
 	})
