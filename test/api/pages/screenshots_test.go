@@ -89,7 +89,7 @@ func (b *browser) scheme(name string) {
 func (b *browser) shootFront(name string, wait ...string) {
 	b.t.Helper()
 	b.scheme("light")
-	b.do(chromedp.EmulateViewport(800, 100))
+	b.do(chromedp.EmulateViewport(960, 100)) // wide enough for the menu to stand beside the logo
 	b.visit("")
 	b.reads(wait...)
 	b.visit("") // nothing is marked as new
