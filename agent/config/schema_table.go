@@ -819,7 +819,7 @@ token x
 	The ACL token that registers the check.
 	Default: as for the service
 status s
-	The status until the first result.
+	The status of a new check, until its first result.
 	Default: "critical"
 interval d
 	The pause between runs, at least 1s. Required, except for TTL and alias checks.

@@ -44,6 +44,8 @@ type Reporter interface {
 	// Report passes the status to the Notifier before it returns, and starts the TTL
 	// again.
 	Report(status, output string)
+	// RestartTTL starts the TTL again, and keeps the status. It never blocks.
+	RestartTTL()
 }
 
 // Registry has the checks and services of the agent, which alias checks follow. Results

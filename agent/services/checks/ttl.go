@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lictor/agent/services/script"
@@ -17,15 +18,15 @@ import (
 type ttl struct {
 	def      *Definition
 	opts     Options
-	reported chan struct{} // capacity 1; signals a report to Run
+	extended chan struct{}             // capacity 1; tells Run that expires has changed
+	expires  atomic.Pointer[time.Time] // nil until the TTL first starts
 
-	mu         sync.Mutex // guards the fields below, and keeps notifications in order
-	expires    time.Time  // zero until the first report, or until Run begins
+	mu         sync.Mutex // guards the field below, and keeps notifications in order
 	lastOutput string
 }
 
 func newTTL(d *Definition, o Options) *ttl {
-	return &ttl{def: d, opts: o, reported: make(chan struct{}, 1)}
+	return &ttl{def: d, opts: o, extended: make(chan struct{}, 1)}
 }
 
 // Report implements Reporter.
@@ -33,22 +34,30 @@ func (c *ttl) Report(status, output string) {
 	output = script.Clip(output, c.opts.MaxOutput)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.expires, c.lastOutput = time.Now().Add(c.def.TTL), output
+	c.lastOutput = output
+	c.RestartTTL()
 	c.opts.Notify.UpdateCheck(c.def.ID, status, output)
-	sleep.Wake(c.reported)
+}
+
+// RestartTTL implements Reporter. It does not lock c.mu, because its caller may hold a lock that the Notifier needs.
+func (c *ttl) RestartTTL() {
+	c.expires.Store(new(time.Now().Add(c.def.TTL)))
+	sleep.Wake(c.extended)
 }
 
 // Run makes the check critical when its TTL expires.
 func (c *ttl) Run(ctx context.Context) {
+	// The first TTL begins here, because no program can report to an agent that is still starting.
+	c.expires.CompareAndSwap(nil, new(time.Now().Add(cmp.Or(max(c.opts.FirstTTL, 0), c.def.TTL))))
 	for {
-		var due <-chan time.Time // an expired check waits only for a report
+		var due <-chan time.Time // an expired check waits only for a new TTL
 		if remaining := c.expireIfDue(); remaining > 0 {
 			due = time.After(remaining)
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.reported:
+		case <-c.extended:
 		case <-due:
 		}
 	}
@@ -58,10 +67,7 @@ func (c *ttl) Run(ctx context.Context) {
 func (c *ttl) expireIfDue() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.expires.IsZero() { // the first TTL begins with Run, because no program can report to an agent that is still starting
-		c.expires = time.Now().Add(cmp.Or(max(c.opts.FirstTTL, 0), c.def.TTL))
-	}
-	if remaining := time.Until(c.expires); remaining > 0 {
+	if remaining := time.Until(*c.expires.Load()); remaining > 0 {
 		return remaining
 	}
 	output := fmt.Sprintf("TTL expired: no report for %s", c.def.TTL)

@@ -6,14 +6,14 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"lictor/agent/services/checks"
 	"lictor/rpc/wire"
 )
 
-// RegisterService adds or replaces a service with its checks. A check whose definition has not changed continues to
-// run. A check whose definition has changed keeps its status. With replaceChecks, checks of the service that are not in
-// svc are removed. If the registration cannot be saved to disk, nothing changes.
+// RegisterService adds or replaces a service with its checks. A check that exists keeps its status, and its timers restart. With
+// replaceChecks, checks of the service that are not in svc are removed. If the registration cannot be saved to disk, nothing changes.
 func (reg *Registry) RegisterService(svc *Service, replaceChecks bool) error {
 	prepared, err := reg.prepareService(svc)
 	if err != nil {
@@ -75,9 +75,7 @@ func (reg *Registry) checkScriptsAllowed(d *checks.Definition) error {
 		ErrScriptsDisabled}
 }
 
-// RegisterCheck adds or replaces a check. If the definition has a status, the check gets that status at once, even if the same
-// definition is already registered. There are two exceptions: an alias check that is registered again keeps the status of its
-// target, and a check that cannot run stays critical.
+// RegisterCheck adds or replaces a check. A check that exists keeps its status, and its timers restart.
 func (reg *Registry) RegisterCheck(def *checks.Definition) error {
 	d, err := prepareCheck(def)
 	if err == nil {
@@ -96,20 +94,7 @@ func (reg *Registry) RegisterCheck(def *checks.Definition) error {
 		d.ServiceID = svc.id
 		d.Token = cmp.Or(d.Token, svc.svc.Token)
 	}
-	if err := reg.register(nil, []*checks.Definition{d}, keepOtherChecks); err != nil {
-		return err
-	}
-	if d.Status != "" && d.Kind() != checks.KindAlias {
-		reg.mu.Lock()
-		e := reg.checks[keyOf(d.ID)]
-		e.decideLocked() // marks the status as valid, or a check that was loaded at startup could still take its status from the catalog
-		output := e.hc.Output
-		reg.mu.Unlock()
-		if !e.unusable {
-			e.setStatus(d.Status, output)
-		}
-	}
-	return nil
+	return reg.register(nil, []*checks.Definition{d}, keepOtherChecks)
 }
 
 // prepareCheck is like prepareService, for a check that is registered by itself.
@@ -215,7 +200,7 @@ func (reg *Registry) checkIDsOf(service key) []string {
 }
 
 // applyLocked changes the registry: it adds or replaces a service and checks, and removes droppedChecks. svc may be nil. A check
-// with an unchanged definition keeps running.
+// with an unchanged definition keeps running. Otherwise a program that registers often could keep it from ever finishing a run.
 func (reg *Registry) applyLocked(svc *Service, entries []*check, droppedChecks []string) {
 	for _, id := range droppedChecks {
 		reg.dropCheckLocked(id)
@@ -226,6 +211,7 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, droppedChecks [
 	for _, e := range entries {
 		old := reg.checks[e.key]
 		if old != nil && reflect.DeepEqual(old.def, e.def) {
+			old.restartTimersLocked()
 			continue
 		}
 		if old != nil {
@@ -249,19 +235,31 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, droppedChecks [
 	reg.requestPush()
 }
 
-// inheritStatusLocked copies the status of old to the check e that replaces it, except in two cases:
-//   - One of the two checks cannot run.
-//   - The new definition has a status, and the checks are not both alias checks.
+// restartTimersLocked restarts the TTL, and the time for deregister_critical_service_after. As for a new check, that time begins with the
+// next critical result.
+func (e *check) restartTimersLocked() {
+	if r, ok := e.runner.(checks.Reporter); ok {
+		r.RestartTTL()
+	}
+	repeatsResult := !e.unusable && e.def.Kind() != checks.KindAlias
+	switch {
+	case repeatsResult:
+		e.criticalSince = time.Time{}
+	case !e.criticalSince.IsZero():
+		e.criticalSince = time.Now()
+	}
+}
+
+// inheritStatusLocked copies the status of old to the check e that replaces it, whatever the initial status of e is. Maintenance checks
+// and checks that cannot run are always critical, so they neither pass a status on nor inherit one.
 func (e *check) inheritStatusLocked(old *check) {
-	bothAreAliases := e.def.Kind() == checks.KindAlias && old.def.Kind() == checks.KindAlias
-	usesDefinedStatus := e.def.Status != "" && !bothAreAliases
-	if e.unusable || old.unusable || usesDefinedStatus {
+	if e.runner == nil || old.runner == nil {
 		return
 	}
 	hc := *e.hc
 	hc.Status, hc.Output = old.hc.Status, old.hc.Output
 	e.hc = &hc
-	e.hadOutput, e.criticalSince = old.hadOutput, old.criticalSince
+	e.hadOutput = old.hadOutput
 	e.undecided = old.undecided && e.runsByItself()
 }
 

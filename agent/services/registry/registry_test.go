@@ -183,8 +183,8 @@ func TestMaintenance(t *testing.T) {
 		t.Errorf("%+v", m)
 	}
 	must(t, s.NodeMaintenance(true, "cpu", ""))
-	if m := s.Checks()["_node_maintenance"]; m.Notes != "cpu" {
-		t.Errorf("%+v", m)
+	if m := s.Checks()["_node_maintenance"]; m.Notes != "disk" {
+		t.Errorf("the first reason is lost: %+v", m)
 	}
 	must(t, s.RegisterService(service("w1"), true)) // the registration does not include the maintenance check
 	if s.Checks()["_service_maintenance:w1"] == nil {
@@ -351,17 +351,6 @@ func TestDiscardOutput(t *testing.T) {
 	s.SetDiscardOutput(false)
 	must(t, s.UpdateTTL("t", "passing", "now"))
 	if hc := s.Checks()["t"]; hc.Output != "now" {
-		t.Errorf("%+v", hc)
-	}
-}
-
-func TestRegisteredStatus(t *testing.T) {
-	s := newRegistry(t, registry.Config{})
-	def := &checks.Definition{Name: "t", TTL: time.Hour, Status: "warning"}
-	must(t, s.RegisterCheck(def))
-	must(t, s.UpdateTTL("t", "critical", "x"))
-	must(t, s.RegisterCheck(def))
-	if hc := s.Checks()["t"]; hc.Status != "warning" {
 		t.Errorf("%+v", hc)
 	}
 }

@@ -235,31 +235,27 @@ func (e *check) sendOutputLaterLocked() {
 	})
 }
 
-// setStatus gives a check the status that a caller of the API has asked for. For a TTL check, it also starts the TTL again.
-func (e *check) setStatus(status, output string) {
-	if r, ok := e.runner.(checks.Reporter); ok {
-		r.Report(status, output)
-		return
-	}
-	e.UpdateCheck(e.def.ID, status, output)
-}
-
 // UpdateTTL reports a status to a check of kind ttl: passing, warning or critical. The
 // status survives a restart of the agent until the TTL expires.
 func (reg *Registry) UpdateTTL(checkID, status, output string) error {
-	e, err := reg.checkEntry(checkID)
-	if err != nil {
-		return err
+	for {
+		e, err := reg.checkEntry(checkID)
+		if err != nil {
+			return err
+		}
+		r, ok := e.runner.(checks.Reporter)
+		if !ok {
+			return invalid("CheckID %q does not have associated TTL", checkID)
+		}
+		if !checks.ValidStatus(status) {
+			return invalid("Invalid check status: '%s'", status)
+		}
+		r.Report(status, output)
+		// If a registration has replaced the check in the meantime, the new check may lack the report.
+		if current, err := reg.checkEntry(checkID); err != nil || current == e {
+			return nil
+		}
 	}
-	r, ok := e.runner.(checks.Reporter)
-	if !ok {
-		return invalid("CheckID %q does not have associated TTL", checkID)
-	}
-	if !checks.ValidStatus(status) {
-		return invalid("Invalid check status: '%s'", status)
-	}
-	r.Report(status, output)
-	return nil
 }
 
 // reap removes services that were critical for longer than
@@ -340,6 +336,9 @@ func (reg *Registry) maintenance(d *checks.Definition, enable bool, kind string)
 		}
 		reg.log.Info("left maintenance mode", "what", kind, "service", d.ServiceID)
 		return reg.deregisterCheck(d.ID)
+	}
+	if old, err := reg.checkEntry(d.ID); err == nil && old.def.Kind() == "" {
+		d.Notes = old.def.Notes // as in Consul, the first reason stays
 	}
 	if d.Notes == "" {
 		d.Notes = "Maintenance mode is enabled for this " + kind + ", but no reason was provided. This is a default message."
