@@ -29,8 +29,9 @@ import (
 // them. Connections that the new settings would refuse are closed after their current
 // calls.
 //
-// Only one reload runs at a time. It continues even if the context ends.
-func (a *Agent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error) {
+// Only one reload runs at a time. It continues even if ctx ends, which only ends the
+// short wait until the catalog has the new services and checks.
+func (a *Agent) Reload(ctx context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error) {
 	if a.load == nil {
 		return nil, errors.New("this agent has no configuration to read again")
 	}
@@ -50,6 +51,7 @@ func (a *Agent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadR
 	}
 	r.report.Node, r.report.Paths = r.old.Node.Name, r.next.Paths()
 	a.log.Info("configuration reloaded", "changed", strings.Join(r.report.Changed, ", "))
+	a.registry.AwaitAll(ctx)
 	return r.report, nil
 }
 

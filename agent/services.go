@@ -29,6 +29,7 @@ func (a *Agent) newRegistry(cfg *config.Config) (*registry.Registry, error) {
 		},
 		RPC:               serverRPC{a},
 		Unanswered:        unanswered,
+		NoServers:         func() bool { return a.servers.noneKnown() },
 		OnNotSaved:        func(err error) { a.checkup.note(health.NotSaved, err) },
 		Tokens:            registryTokens{a},
 		MayRead:           registryTokens{a}.mayRead,

@@ -57,11 +57,6 @@ const conflictFormat = "Cannot specify ?%s with ?consistent, conflicting semanti
 // parseReadOptions reads the parameters that all reads share into o.
 func (a *API) parseReadOptions(r *request, kind readKind, o *wire.QueryOptions) error {
 	o.Token, o.From = r.token(), r.from
-	// A program must find in the catalog what it has just registered with this agent. So wait until the servers have the registrations,
-	// unless the read is a blocking query or accepts stale data.
-	if kind >= discoveryRead && !r.q.has("index") && !r.q.flag("stale") {
-		a.cfg.Backend.Registry().Settle(r.Context())
-	}
 	if err := parseCacheControl(r.Header.Get("Cache-Control"), o); err != nil {
 		return err
 	}

@@ -50,19 +50,22 @@ func (a *API) checkRegister(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return decodeFailed(err)
 	}
-	r.audit.Object("check", cmp.Or(def.ID, def.Name), "")
+	id := cmp.Or(def.ID, def.Name)
+	r.audit.Object("check", id, "")
 	def.Source = checks.SourceRemote
 	def.Token = r.sentToken()
-	return a.register(w, r, func(c registrant) error { return c.authorizeCheck(def) }, func(reg *registry.Registry) error {
+	err = a.register(r, func(c registrant) error { return c.authorizeCheck(def) }, func(reg *registry.Registry) error {
 		return reg.RegisterCheck(def)
 	})
+	return a.confirmCheck(w, r, id, err)
 }
 
 func (a *API) checkDeregister(w http.ResponseWriter, r *request) error {
 	id := r.name()
-	return a.register(w, r, func(c registrant) error { return c.requireCheckWrite(id) }, func(reg *registry.Registry) error {
+	err := a.register(r, func(c registrant) error { return c.requireCheckWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterCheck(id)
 	})
+	return a.confirmCheck(w, r, id, err)
 }
 
 // checkTTL returns a handler that sets a TTL check to status.
@@ -89,5 +92,5 @@ func (a *API) updateTTL(w http.ResponseWriter, r *request, status, output string
 	if err := c.requireCheckWrite(r.name()); err != nil {
 		return err
 	}
-	return writeRegistryResult(w, a.cfg.Backend.Registry().UpdateTTL(r.name(), status, output))
+	return a.confirmCheck(w, r, r.name(), c.reg.UpdateTTL(r.name(), status, output))
 }

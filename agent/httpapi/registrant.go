@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"cmp"
-	"net/http"
 
 	"lictor/agent/acl"
 	"lictor/agent/services/checks"
@@ -29,7 +28,7 @@ func (a *API) registrant(r *request) (registrant, error) {
 }
 
 // register calls change if permit returns nil for the caller. Nothing else is registered in between.
-func (a *API) register(w http.ResponseWriter, r *request, permit func(registrant) error, change func(*registry.Registry) error) error {
+func (a *API) register(r *request, permit func(registrant) error, change func(*registry.Registry) error) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err
@@ -39,7 +38,7 @@ func (a *API) register(w http.ResponseWriter, r *request, permit func(registrant
 	if err := permit(c); err != nil {
 		return err
 	}
-	return writeRegistryResult(w, change(c.reg))
+	return change(c.reg)
 }
 
 // service returns the service with an ID, or nil if there is none. It returns an error if the caller lacks this access level for the

@@ -122,6 +122,24 @@ func (a *API) agentService(w http.ResponseWriter, r *request) error {
 	}
 }
 
+// confirmService answers a request that has changed a service, as soon as the catalog has the change. err is the result of the change.
+func (a *API) confirmService(w http.ResponseWriter, r *request, id string, err error) error {
+	if tookEffect(err) {
+		a.cfg.Backend.Registry().AwaitService(r.Context(), id)
+	}
+	return writeRegistryResult(w, err)
+}
+
+// confirmCheck is like confirmService, for a check.
+func (a *API) confirmCheck(w http.ResponseWriter, r *request, id string, err error) error {
+	if tookEffect(err) {
+		a.cfg.Backend.Registry().AwaitCheck(r.Context(), id)
+	}
+	return writeRegistryResult(w, err)
+}
+
+func tookEffect(err error) bool { return err == nil || errors.Is(err, registry.ErrNotSaved) }
+
 // writeRegistryResult answers a request that has changed the registry, or returns err with its HTTP status.
 func writeRegistryResult(w http.ResponseWriter, err error) error {
 	switch {
@@ -149,7 +167,8 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 	if svc.PortsDisagree() {
 		return failure(http.StatusBadRequest, "Invalid service: give either Port or Ports")
 	}
-	r.audit.Object("service", cmp.Or(svc.ID, svc.Service), "")
+	id := cmp.Or(svc.ID, svc.Service)
+	r.audit.Object("service", id, "")
 	svc.Source = checks.SourceRemote
 	// The agent needs the request's token later, to register the service with the servers. As in Consul, tokens in the body are
 	// ignored, also those of the checks.
@@ -157,16 +176,18 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
 	for _, d := range svc.Checks {
 		d.Token = ""
 	}
-	return a.register(w, r, func(c registrant) error { return c.authorizeService(svc) }, func(reg *registry.Registry) error {
+	err = a.register(r, func(c registrant) error { return c.authorizeService(svc) }, func(reg *registry.Registry) error {
 		return reg.RegisterService(svc, r.q.flag("replace-existing-checks"))
 	})
+	return a.confirmService(w, r, id, err)
 }
 
 func (a *API) serviceDeregister(w http.ResponseWriter, r *request) error {
 	id := r.name()
-	return a.register(w, r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
+	err := a.register(r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterService(id)
 	})
+	return a.confirmService(w, r, id, err)
 }
 
 // enable returns ?enable of a maintenance request.
@@ -188,9 +209,10 @@ func (a *API) serviceMaintenance(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return a.register(w, r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
+	err = a.register(r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
 		return reg.ServiceMaintenance(id, on, r.q.get("reason"), r.sentToken())
 	})
+	return a.confirmService(w, r, id, err)
 }
 
 func (a *API) agentMaintenance(w http.ResponseWriter, r *request) error {
@@ -198,5 +220,5 @@ func (a *API) agentMaintenance(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	return writeRegistryResult(w, a.cfg.Backend.Registry().NodeMaintenance(on, r.q.get("reason"), r.sentToken()))
+	return a.confirmCheck(w, r, wire.NodeMaint, a.cfg.Backend.Registry().NodeMaintenance(on, r.q.get("reason"), r.sentToken()))
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -22,8 +23,8 @@ type catalog struct {
 	services map[string]*wire.NodeService
 	checks   map[string]*wire.HealthCheck
 	calls    map[string]int
-	log      []string // writes, such as "+service web"
-	old      bool     // does not have the method Catalog.NodeServiceList
+	log      [][]string // the writes of each call, such as "+service web"
+	old      bool       // does not have the method Catalog.NodeServiceList
 	fail     error
 	newer    bool // names a missing service as Consul 1.21 does
 	requests []*wire.RegisterRequest
@@ -70,11 +71,11 @@ func (c *catalog) Call(ctx context.Context, method string, args, reply any) erro
 		req := args.(*wire.DeregisterRequest)
 		switch {
 		case req.ServiceID != "":
-			c.log = append(c.log, "-service "+req.ServiceID)
+			c.log = append(c.log, []string{"-service " + req.ServiceID})
 			delete(c.services, wire.Fold(req.ServiceID))
 			maps.DeleteFunc(c.checks, func(_ string, hc *wire.HealthCheck) bool { return wire.SameName(hc.ServiceID, req.ServiceID) })
 		case req.CheckID != "":
-			c.log = append(c.log, "-check "+req.CheckID)
+			c.log = append(c.log, []string{"-check " + req.CheckID})
 			delete(c.checks, wire.Fold(req.CheckID))
 		}
 	default:
@@ -85,12 +86,18 @@ func (c *catalog) Call(ctx context.Context, method string, args, reply any) erro
 
 func (c *catalog) register(req *wire.RegisterRequest) error {
 	c.requests = append(c.requests, req)
+	var writes []string
+	defer func() {
+		if writes != nil {
+			c.log = append(c.log, writes)
+		}
+	}()
 	if !req.SkipNodeUpdate || c.node == nil {
-		c.log = append(c.log, "+node")
+		writes = append(writes, "+node")
 		c.node = &wire.Node{ID: req.ID, Node: req.Node, Address: req.Address, Datacenter: req.Datacenter, TaggedAddresses: req.TaggedAddresses, Meta: req.NodeMeta}
 	}
 	if req.Service != nil {
-		c.log = append(c.log, "+service "+req.Service.ID)
+		writes = append(writes, "+service "+req.Service.ID)
 		ns := *req.Service
 		ns.CreateIndex, ns.ModifyIndex = 7, 8
 		c.services[wire.Fold(ns.ID)] = &ns
@@ -106,7 +113,7 @@ func (c *catalog) register(req *wire.RegisterRequest) error {
 			}
 			return wire.Error("Missing service registration")
 		}
-		c.log = append(c.log, "+check "+hc.CheckID)
+		writes = append(writes, "+check "+hc.CheckID)
 		own := *hc
 		own.ModifyIndex = 9
 		c.checks[wire.Fold(hc.CheckID)] = &own
@@ -121,12 +128,20 @@ func (c *catalog) with(fn func()) {
 	fn()
 }
 
-// writes returns the writes since the last call.
+// writes returns the writes since the last call. Consecutive calls of the same kind may have been concurrent, so they are sorted.
 func (c *catalog) writes() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	out := c.log
-	c.log = nil
+	kind := func(call []string) string { return strings.Fields(call[0])[0] }
+	var out []string
+	for len(c.log) > 0 {
+		n := 1
+		for n < len(c.log) && kind(c.log[n]) == kind(c.log[0]) {
+			n++
+		}
+		slices.SortStableFunc(c.log[:n], func(a, b []string) int { return strings.Compare(a[0], b[0]) })
+		out, c.log = append(out, slices.Concat(c.log[:n]...)...), c.log[n:]
+	}
 	return out
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
+	"golang.org/x/sync/errgroup"
 
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -92,31 +93,52 @@ func (reg *Registry) push(ctx context.Context, lastRefusals map[string]refusal) 
 // maxNamed is how many refused items are named in one log line.
 const maxNamed = 5
 
-// sendEach sends the pending items of one kind, in the order of their IDs. pending has the version of each item by ID: a value
+// maxInFlight is how many items are sent at the same time. The leader commits concurrent writes together, so a push of many items takes
+// little longer than a push of one.
+const maxInFlight = 16
+
+// sendEach sends the pending items of one kind, with concurrent calls of send. pending has the version of each item by ID: a value
 // that is replaced whenever the item changes. sendEach skips a refused item until its backoff expires or its version changes.
 // It records new refusals in r. If no server answers, it sets r.err, and nothing more is sent in this round.
 func sendEach[V any](r *round, kind string, pending map[string]V, send func(id string) error) {
+	if r.err != nil || len(pending) == 0 {
+		return
+	}
+	var dueIDs []string
 	for _, id := range slices.Sorted(maps.Keys(pending)) {
-		if r.err != nil {
-			return
-		}
-		item, version := strings.TrimSpace(kind+" "+id), any(pending[id])
-		old := r.lastRefusals[item]
-		if old.version == version && time.Now().Before(old.retryAt) {
+		item := itemName(kind, id)
+		if old := r.lastRefusals[item]; old.version == any(pending[id]) && time.Now().Before(old.retryAt) {
 			r.refused[item] = old
-			continue
+		} else {
+			dueIDs = append(dueIDs, id)
 		}
-		err := send(id)
-		if err == nil {
-			continue
+	}
+	refusals := make([]error, len(dueIDs))
+	calls, answering := errgroup.WithContext(context.Background())
+	calls.SetLimit(maxInFlight)
+	for i, id := range dueIDs {
+		calls.Go(func() error {
+			if answering.Err() != nil {
+				return nil
+			}
+			err := send(id)
+			if err != nil && r.unanswered(err) {
+				return err
+			}
+			refusals[i] = err
+			return nil
+		})
+	}
+	r.err = calls.Wait()
+	for i, id := range dueIDs {
+		if refusals[i] != nil {
+			r.recordRefusal(itemName(kind, id), pending[id], refusals[i])
 		}
-		if r.unanswered(err) {
-			r.err = err
-			return
-		}
-		r.recordRefusal(item, version, err)
 	}
 }
+
+// itemName returns the name of an item in the log and in round.refused, such as "service web".
+func itemName(kind, id string) string { return strings.TrimSpace(kind + " " + id) }
 
 // recordRefusal records that the servers have refused a version of an item, and sets the time of the next attempt. A new reason is
 // logged: the first maxNamed refusals by ACLs each get their own line, and push logs all others together.

@@ -149,9 +149,6 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 	}
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
-	// Make reads of the catalog wait until this registration is pushed to the servers: see Settle. This must come before applyLocked
-	// requests the push, or the push could begin too early to wake these reads.
-	reg.settling.add()
 	reg.applyLocked(svc, entries, droppedChecks)
 	return saveErr
 }
@@ -374,7 +371,6 @@ func (reg *Registry) deregister(id string) error {
 	delete(reg.deadTokens, keyOf("service "+id))
 	reg.unsentServices.remove(svc)
 	reg.notifyChangedLocked(k)
-	reg.settling.add()
 	reg.requestPush()
 	return saveErr
 }
@@ -402,7 +398,6 @@ func (reg *Registry) deregisterCheck(id string) error {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
 	reg.dropCheckLocked(id)
-	reg.settling.add()
 	reg.requestPush()
 	return saveErr
 }

@@ -68,6 +68,8 @@ type Config struct {
 	// Unanswered reports whether an RPC error means that no server handled the call, so that further calls would fail
 	// in the same way. If it is nil, no error is treated that way.
 	Unanswered func(error) bool
+	// NoServers reports whether the agent knows of no live server, so that waiting for the catalog would be in vain.
+	NoServers func() bool
 	// OnNotSaved is called whenever a change cannot be written to DataDir.
 	OnNotSaved func(error)
 	Tokens     Tokens
@@ -108,8 +110,6 @@ type Registry struct {
 	left                    atomic.Bool   // the agent leaves the cluster, and sync sends nothing more
 	tasks                   sync.WaitGroup
 
-	settling settling // lets a read wait until earlier registrations are in the catalog; has its own mutex
-
 	registering sync.Mutex    // held during a registration and while files are written; locked before reporting and mu
 	fromFiles   definitions   // the services and checks of the configuration files; guarded by registering
 	outdated    outdatedFiles // guarded by registering
@@ -136,6 +136,7 @@ type Registry struct {
 	unsentChecks      set[*check]
 	removedServices   map[key]removal
 	removedChecks     map[key]removal
+	nextPush          chan struct{}         // closed when the next push ends; nil unless a caller waits for that: see await.go
 	syncErr           error                 // see Refusal
 	deadTokens        map[key]string        // names such as "service web", of the services and checks whose token the servers do not know
 	waiting           map[key]chan struct{} // the channels that Changed has returned, by service
@@ -228,6 +229,9 @@ func New(cfg Config) (*Registry, error) {
 	}
 	if cfg.Unanswered == nil {
 		cfg.Unanswered = func(error) bool { return false }
+	}
+	if cfg.NoServers == nil {
+		cfg.NoServers = func() bool { return false }
 	}
 	reg := &Registry{
 		cfg: cfg, log: cfg.Log, node: &cfg.Node, discardOutput: cfg.DiscardOutput,

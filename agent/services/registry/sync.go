@@ -24,7 +24,7 @@ const (
 
 // sync keeps the catalog of the servers up to date until ctx ends. It sends each change
 // at once, and compares everything at an interval. While no server answers, changes wait
-// for the next comparison.
+// for the next comparison, unless a caller waits for them.
 func (reg *Registry) sync(ctx context.Context) {
 	s := &syncLoop{reg: reg, plan: newSchedule(reg.cfg.Nodes), retry: time.NewTimer(0)}
 	s.retry.Stop()
@@ -70,9 +70,10 @@ func (s *syncLoop) awaitRound(ctx context.Context) (mustCompare bool, err error)
 			s.plan.onClusterRequest()
 		case <-s.reg.pushRequested:
 			s.plan.onChange()
-			// Normally a change is sent without a comparison. But after an outage, a requested comparison means that the
-			// servers are probably back. Run it now, so that the change need not wait.
-			return s.plan.requested && !s.hasCompared, nil
+			// Normally a change is sent without a comparison. After an outage, the comparison must come first. Run it now if a
+			// caller waits, or if it was requested, which means that the servers are probably back.
+			isUrgent := s.plan.requested || s.reg.isAwaited()
+			return isUrgent && !s.hasCompared, nil
 		case <-s.retry.C:
 			return false, nil
 		case <-s.plan.timer.C:
@@ -95,12 +96,12 @@ func (s *syncLoop) runRound(ctx context.Context, mustCompare bool) (err error) {
 			s.plan.onCompared()
 		}
 	}
-	wakeReaders := reg.settling.begin() // reads of the catalog wait in Settle until the changes are sent
+	wakeCallers := reg.beginPush() // also after an error, because waiting longer would not help them
 	if err == nil && s.hasCompared && !hasLeft {
 		s.refused, err = reg.push(ctx, s.refused)
 		s.plan.unsent = err != nil
 	}
-	wakeReaders()
+	wakeCallers()
 	<-reg.sending
 	return err
 }

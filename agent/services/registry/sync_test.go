@@ -25,7 +25,7 @@ import (
 	"lictor/test/harness/datadirs"
 )
 
-// settle waits until all goroutines are idle, and compares the writes.
+// settle waits until all goroutines are idle, and compares the writes in the order of catalog.writes.
 func settle(t *testing.T, c *catalog, want ...string) {
 	t.Helper()
 	synctest.Wait()
@@ -119,11 +119,6 @@ func TestNothingIsSentAfterLeave(t *testing.T) {
 		c.with(func() { c.node = nil; clear(c.services) })
 		s.SyncNow()
 		must(t, s.RegisterService(service("w2"), false))
-		begin := time.Now()
-		s.Settle(t.Context())
-		if waited := time.Since(begin); waited > 0 {
-			t.Errorf("a read waited %s for a registration that is not sent", waited)
-		}
 		time.Sleep(time.Hour)
 		settle(t, c)
 	})
@@ -380,7 +375,7 @@ func TestServiceIsSentBeforeItsCheck(t *testing.T) {
 		defer stop()
 		settle(t, c.catalog, "+node")
 		must(t, s.RegisterService(service("w1", &checks.Definition{TTL: time.Hour}), false))
-		settle(t, c.catalog, "+service w1", "+check service:w1", "+service late", "+check service:late")
+		settle(t, c.catalog, "+service late", "+service w1", "+check service:w1", "+check service:late")
 	})
 }
 

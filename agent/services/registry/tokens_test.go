@@ -68,6 +68,7 @@ func (g *guarded) usedTokens() string {
 	defer g.mu.Unlock()
 	used := g.used
 	g.used = nil
+	slices.Sort(used)
 	return strings.Join(used, ", ")
 }
 
@@ -93,7 +94,7 @@ func TestEachRegistrationHasItsToken(t *testing.T) {
 		must(t, reg.RegisterService(service("a"), false))
 		defer start(t, reg)()
 		settle(t, g.catalog, "+node", "+service a", "+service f", "+service o", "+check service:o")
-		if got, want := g.usedTokens(), "node agent, a api, f file, o own"; got != want {
+		if got, want := g.usedTokens(), "a api, f file, node agent, o own"; got != want {
 			t.Errorf("used %s, want %s", got, want)
 		}
 		must(t, reg.DeregisterService("o"))
