@@ -25,7 +25,7 @@ import (
 // is retried with its own backoff, so that it does not delay other items.
 type refusal struct {
 	version  any           // the refused version of the item (see sendEach); a newer version is sent at once
-	reason   string        // error of the servers, as it was logged
+	err      error         // the answer of the servers
 	pause    time.Duration // pause before the next attempt; grows with each refusal
 	retryAt  time.Time     // time of the next attempt
 	harmless bool          // see isHarmless
@@ -46,7 +46,7 @@ func isHarmless(version any, err error) bool {
 func firstHarmful(refused map[string]refusal) error {
 	for _, item := range slices.Sorted(maps.Keys(refused)) {
 		if r := refused[item]; !r.harmless {
-			return errors.New(item + ": " + r.reason)
+			return errors.New(item + ": " + r.err.Error())
 		}
 	}
 	return nil
@@ -76,6 +76,7 @@ func (reg *Registry) push(ctx context.Context, lastRefusals map[string]refusal) 
 	reg.pushRemovals(ctx, r)
 	reg.pushServices(ctx, r)
 	reg.pushChecks(ctx, r)
+	reg.pushWithdrawals(ctx, r)
 	for reason, items := range r.toLog {
 		reg.log.Warn("the servers refused registrations of this agent, will retry",
 			"items", strings.Join(items[:min(len(items), maxNamed)], ", "), "count", len(items), "error", reason)
@@ -148,18 +149,18 @@ func (r *round) recordRefusal(item string, version any, err error) {
 		old.pause = 0
 	}
 	backoff := sleep.Backoff{First: syncFirst, Limit: r.maxPause}
-	next := refusal{version: version, reason: err.Error(), pause: backoff.After(old.pause)}
+	next := refusal{version: version, err: err, pause: backoff.After(old.pause)}
 	next.retryAt = time.Now().Add(sleep.Jitter(next.pause, 1, 2))
 	b, isBlocked := errors.AsType[*blockedError](err)
 	next.harmless = isHarmless(version, err)
 	r.refused[item] = next
 	switch {
-	case next.reason == old.reason: // it was logged in an earlier round
+	case old.err != nil && old.err.Error() == err.Error(): // it was logged in an earlier round
 	case isBlocked && r.blocked < maxNamed:
 		r.blocked++
 		r.log.Warn(b.text, b.key, b.id, "accessorID", b.accessor, "error", b.error)
 	default:
-		r.toLog[next.reason] = append(r.toLog[next.reason], item)
+		r.toLog[err.Error()] = append(r.toLog[err.Error()], item)
 	}
 }
 
@@ -338,7 +339,9 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	req := reg.registrationLocked(token)
 	sentChecks := map[*check]*wire.HealthCheck{}
 	for _, c := range reg.checksOf[k] {
-		if reg.unsentChecks[c] && !c.undecided && reg.tokenOf(c.def.Token, c.def.Source) == token {
+		hasSameToken := reg.tokenOf(c.def.Token, c.def.Source) == token
+		wasWithdrawn := e.withdrawn && c.accepted // without this check, the service could look healthy
+		if reg.unsentChecks[c] && !c.undecided && (hasSameToken || wasWithdrawn) {
 			hc := *c.hc
 			req.Checks = append(req.Checks, &hc)
 			sentChecks[c] = c.hc
@@ -346,14 +349,15 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	}
 	slices.SortFunc(req.Checks, func(a, b *wire.HealthCheck) int { return cmp.Compare(a.CheckID, b.CheckID) })
 	reg.mu.Unlock()
-	err := reg.withToken("service "+id, token, func(token string) error {
+	const retryIfDenied = false
+	err := reg.withToken("service "+id, token, retryIfDenied, func(token string) error {
 		ns, attempt := *sent, *req // copies, because a server in this process may set empty fields
 		if ns.TaggedAddresses == nil {
 			ns.TaggedAddresses = map[string]wire.ServiceAddress{} // as Consul's agent sends it; for the servers, nil would be a change
 		}
 		attempt.Service, attempt.Token = &ns, token
 		return reg.registerRemote(ctx, &attempt, func() {
-			e.inCatalog, e.accepted = true, true
+			e.inCatalog, e.accepted, e.withdrawn = true, true, false
 			if e.ns == sent { // the service has not changed since it was sent
 				reg.unsentServices.remove(e)
 			}
@@ -404,8 +408,9 @@ func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 	}
 	sent, token := e.hc, reg.tokenOf(e.def.Token, e.def.Source)
 	req := reg.registrationLocked(token)
+	retryIfDenied := e.service == "" && e.accepted // the agent's token may write the checks of its node, and they affect all services
 	reg.mu.Unlock()
-	err := reg.withToken("check "+id, token, func(token string) error {
+	err := reg.withToken("check "+id, token, retryIfDenied, func(token string) error {
 		hc, attempt := *sent, *req
 		attempt.Check, attempt.Token = &hc, token
 		return reg.registerRemote(ctx, &attempt, func() { e.markSentLocked(sent) })

@@ -299,6 +299,7 @@ func (reg *Registry) setServiceLocked(e *service, ns *wire.NodeService) {
 func (reg *Registry) putCheckLocked(e *check) {
 	if old := reg.checks[e.key]; old != nil {
 		reg.forgetCheckLocked(old)
+		e.accepted = old.accepted
 	}
 	if reg.checksOf[e.service] == nil {
 		reg.checksOf[e.service] = map[key]*check{}
@@ -366,7 +367,7 @@ func (reg *Registry) deregister(id string) error {
 	for _, check := range droppedChecks {
 		reg.dropCheckLocked(check)
 	}
-	reg.removedServices[k] = removal{id: id, token: svc.svc.Token, inCatalog: svc.accepted || svc.inCatalog}
+	reg.removedServices[k] = removal{id: id, token: svc.svc.Token, inCatalog: svc.accepted}
 	delete(reg.services, k)
 	delete(reg.deadTokens, keyOf("service "+id))
 	reg.unsentServices.remove(svc)

@@ -185,6 +185,7 @@ type service struct {
 	ns        *wire.NodeService // the entry that the catalog should have
 	inCatalog bool              // the catalog has the service, maybe in an older version
 	accepted  bool              // the servers have accepted a version; ACLs may hide it from a comparison
+	withdrawn bool              // the agent has removed the service from the catalog: see withdraw.go
 }
 
 // check is a registered check with its status. def and hc are immutable, but hc can be

@@ -250,6 +250,10 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 	}
 	for k, e := range reg.services {
 		e.inCatalog = inCatalog[k]
+		e.accepted = e.accepted || e.inCatalog
+		if e.inCatalog || maybeFiltered { // a restore may have brought it back
+			e.withdrawn = false
+		}
 		if !e.inCatalog {
 			reg.unsentServices.add(e)
 		}
@@ -277,6 +281,7 @@ func (reg *Registry) compareChecksLocked(catalogChecks []*wire.HealthCheck, mayb
 			}
 			continue
 		}
+		e.accepted = true
 		// A different output is ignored if outputTimer will send it later.
 		outputDue := e.hc.Output != r.Output && e.outputTimer == nil
 		mustSend := !sameCheck(e.hc, r) || outputDue

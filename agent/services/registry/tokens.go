@@ -60,10 +60,11 @@ func (reg *Registry) wrapACLRefusal(ctx context.Context, err error, text, kind, 
 
 // withToken calls send with the token of a service or a check. If the servers no longer know that token, it retries
 // with the agent's own token. Otherwise a deleted token would leave a catalog entry that is never updated. The retry is
-// safe because the agent authorized the token when the service was registered.
+// safe because the agent authorized the token when the service was registered. With retryIfDenied, it also retries if the
+// token lacks the permission. If the agent's token is refused too, see withdraw.go.
 //
 // withToken also keeps the list of DeadTokens up to date. item is the name for that list, such as "service web".
-func (reg *Registry) withToken(item, token string, send func(token string) error) error {
+func (reg *Registry) withToken(item, token string, retryIfDenied bool, send func(token string) error) error {
 	err := send(token)
 	tokenIsUnknown := token != "" && errors.Is(err, wire.ErrACLNotFound)
 	reg.mu.Lock()
@@ -73,7 +74,8 @@ func (reg *Registry) withToken(item, token string, send func(token string) error
 		delete(reg.deadTokens, keyOf(item))
 	}
 	reg.mu.Unlock()
-	if agentToken := reg.cfg.Tokens.ForNode(); tokenIsUnknown && agentToken != token && agentToken != "" {
+	mustRetry := tokenIsUnknown || (retryIfDenied && wire.RefusedByACLs(err))
+	if agentToken := reg.cfg.Tokens.ForNode(); mustRetry && agentToken != token && agentToken != "" {
 		if retryErr := send(agentToken); !wire.RefusedByACLs(retryErr) {
 			return retryErr
 		}
