@@ -70,6 +70,7 @@ func (c *ttl) expireIfDue() time.Duration {
 	if remaining := time.Until(*c.expires.Load()); remaining > 0 {
 		return remaining
 	}
+	c.opts.Log.Warn("Check missed TTL, is now critical") // Consul's words, which alerts match
 	output := fmt.Sprintf("TTL expired: no report for %s", c.def.TTL)
 	if c.lastOutput != "" {
 		output += " (last output before: " + c.lastOutput + ")"

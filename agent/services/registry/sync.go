@@ -56,6 +56,7 @@ type syncLoop struct {
 
 	failing     loglimit.Streak
 	lastLogLine string // level and error of the last log line about unreachable servers
+	loggedNode  bool   // see logNodeInCatalog
 }
 
 // awaitRound waits until the next round is due, and reports whether that round must compare. It returns an error if ctx ends.
@@ -128,10 +129,23 @@ func (s *syncLoop) recordSuccess() {
 	s.lastLogLine = ""
 	s.plan.onSuccess()
 	s.failing.End()
+	s.logNodeInCatalog()
 	s.reg.setRefusal(firstHarmful(s.refused))
 	if len(s.refused) > 0 {
 		// Wait at least syncFirst, because each round visits all refused items.
 		s.retry.Reset(max(time.Until(nextRetry(s.refused)), syncFirst))
+	}
+}
+
+// logNodeInCatalog logs once that the node is in the catalog. Test frameworks start an agent and wait for this line of Consul, which
+// includes the name of the logger.
+func (s *syncLoop) logNodeInCatalog() {
+	s.reg.mu.Lock()
+	inCatalog := s.reg.nodeInCatalog
+	s.reg.mu.Unlock()
+	if inCatalog && !s.loggedNode {
+		s.loggedNode = true
+		s.reg.log.ResetNamed("agent").Info("Synced node info")
 	}
 }
 
