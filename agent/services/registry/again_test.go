@@ -130,6 +130,38 @@ func TestRegisteringAgainRestartsTheTimeUntilRemoval(t *testing.T) {
 	}
 }
 
+func TestReloadRestartsTheTTLOfAllChecks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newRegistry(t, registry.Config{})
+		defer start(t, s)()
+		must(t, s.RegisterCheck(&checks.Definition{Name: "c", TTL: time.Minute, Status: wire.HealthPassing}))
+		time.Sleep(50 * time.Second)
+		reload(t, s, nil, nil)
+		time.Sleep(50 * time.Second)
+		if hc, _ := s.Check("c"); hc.Status != wire.HealthPassing {
+			t.Errorf("%+v", hc)
+		}
+	})
+}
+
+// No report on the disk has the status of such a check, and its definition has another one.
+func TestKeptStatusOutlastsARestart(t *testing.T) {
+	for _, statuses := range [][2]string{{wire.HealthCritical, wire.HealthPassing}, {wire.HealthPassing, wire.HealthCritical}} {
+		synctest.Test(t, func(t *testing.T) {
+			cfg := registry.Config{DataDir: t.TempDir()}
+			s := newRegistry(t, cfg)
+			stop := start(t, s)
+			for _, status := range statuses {
+				must(t, s.RegisterCheck(&checks.Definition{Name: "c", TTL: time.Hour, Status: status}))
+			}
+			stop()
+			if hc, _ := newRegistry(t, cfg).Check("c"); hc.Status != statuses[0] {
+				t.Errorf("the check is %s, and was %s", hc.Status, statuses[0])
+			}
+		})
+	}
+}
+
 func TestRegisteringAgainWithoutAChangeWritesNothing(t *testing.T) {
 	for way, register := range waysToRegister {
 		t.Run(way, func(t *testing.T) {

@@ -118,7 +118,7 @@ func (reg *Registry) serviceEntry(id string) (*service, bool) {
 const keepOtherChecks = false
 
 // register writes the files and then changes the registry. svc is nil if only checks are registered. With replaceChecks, the
-// other checks of svc are removed, except its maintenance check. The caller holds reg.registering.
+// other checks of svc are removed, also its maintenance check. The caller holds reg.registering.
 func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceChecks bool) error {
 	entries := make([]*check, len(defs))
 	for i, d := range defs {
@@ -130,9 +130,7 @@ func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceCh
 		for _, e := range entries {
 			keptChecks[e.key] = true
 		}
-		droppedChecks = slices.DeleteFunc(reg.checkIDsOf(keyOf(svc.ID)), func(id string) bool {
-			return keptChecks[keyOf(id)] || isMaintenance(keyOf(id))
-		})
+		droppedChecks = slices.DeleteFunc(reg.checkIDsOf(keyOf(svc.ID)), func(id string) bool { return keptChecks[keyOf(id)] })
 	}
 	oldService, oldChecks := reg.replacedIDsInOtherCase(svc, entries)
 	// Files of checks are about to be removed. Keep reports to TTL checks from writing them again.

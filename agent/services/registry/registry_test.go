@@ -186,10 +186,13 @@ func TestMaintenance(t *testing.T) {
 	if m := s.Checks()["_node_maintenance"]; m.Notes != "disk" {
 		t.Errorf("the first reason is lost: %+v", m)
 	}
-	must(t, s.RegisterService(service("w1"), true)) // the registration does not include the maintenance check
-	if s.Checks()["_service_maintenance:w1"] == nil {
-		t.Error("a new registration ends maintenance")
+	for _, replaceChecks := range []bool{false, true} {
+		must(t, s.RegisterService(service("w1"), replaceChecks))
+		if hasEnded := s.Checks()["_service_maintenance:w1"] == nil; hasEnded != replaceChecks {
+			t.Errorf("a registration with replaceChecks = %t ends maintenance: %t", replaceChecks, hasEnded)
+		}
 	}
+	must(t, s.ServiceMaintenance("w1", true, "", ""))
 	must(t, s.ServiceMaintenance("w1", false, "", ""))
 	must(t, s.NodeMaintenance(false, "", ""))
 	must(t, s.NodeMaintenance(false, "", ""))

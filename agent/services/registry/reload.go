@@ -64,6 +64,7 @@ func (reg *Registry) logLeftOut(err error) {
 
 // Apply replaces the services and checks from configuration files. Those that have not
 // changed continue to run. Registrations from the API stay, unless a file uses the same ID.
+// As in Consul, the timers of all checks restart.
 // Apply never returns an error. It logs what could not be registered.
 func (r *Replacement) Apply() error { return r.reg.replace(r.next) }
 
@@ -84,6 +85,11 @@ func (reg *Registry) replace(next definitions) error {
 		errs = append(errs, ignoreNotSaved(reg.deregisterCheck(id)))
 	}
 	reg.logLeftOut(errors.Join(append(errs, reg.registerConfigured(next))...))
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	for _, e := range reg.checks {
+		e.restartTimersLocked()
+	}
 	return nil
 }
 

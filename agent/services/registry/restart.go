@@ -17,7 +17,7 @@ import (
 // This file lets checks keep their status across a restart of the agent. Even a briefly critical check takes its
 // service out of discovery, and invalidates the sessions that are tied to it.
 //
-// A TTL check has its last report on disk. The other checks get their status from a file that the agent writes when it
+// A TTL check has its last report on disk. Checks without a report get their status from a file that the agent writes when it
 // stops. That file is missing after a crash, or after Consul or an earlier release has run. Then the status comes from
 // the catalog. A check is "undecided" from the start until it has a status from one of these sources, or from its own runs.
 //
@@ -61,7 +61,7 @@ func (reg *Registry) saveStatuses() {
 	saved := storedStatuses{Stopped: time.Now(), Checks: map[key]lastResult{}}
 	reg.mu.Lock()
 	for k, e := range reg.checks {
-		if e.runsByItself() && !e.undecided {
+		if e.runner != nil && !e.undecided {
 			saved.Checks[k] = lastResult{Status: e.hc.Status, Output: e.hc.Output}
 		}
 	}
@@ -104,18 +104,20 @@ func (reg *Registry) resumeFromDisk() {
 	defer reg.mu.Unlock()
 	reg.longDowntime = tooOld
 	for k, e := range reg.checks {
+		var report *storedReport
+		if e.def.Kind() == checks.KindTTL {
+			report = reg.files.report(e.id)
+		}
 		switch {
-		case e.unusable:
-		case e.def.Kind() == checks.KindTTL:
-			if report := reg.files.report(e.id); report != nil {
-				remaining := time.Until(time.Unix(report.Expires, 0))
-				if saved != nil { // a short restart: the program may have tried to report while the agent was down
-					remaining += shortRestart
-				}
-				remaining = min(max(remaining, reportGrace), e.def.TTL)
-				reg.resumeLocked(e, lastResult{Status: report.Status, Output: report.Output, ttlLeft: remaining})
+		case e.runner == nil:
+		case report != nil:
+			remaining := time.Until(time.Unix(report.Expires, 0))
+			if saved != nil { // a short restart: the program may have tried to report while the agent was down
+				remaining += shortRestart
 			}
-		case e.runsByItself() && checks.ValidStatus(saved[k].Status):
+			remaining = min(max(remaining, reportGrace), e.def.TTL)
+			reg.resumeLocked(e, lastResult{Status: report.Status, Output: report.Output, ttlLeft: remaining})
+		case checks.ValidStatus(saved[k].Status):
 			reg.resumeLocked(e, saved[k])
 		}
 	}
