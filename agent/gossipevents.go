@@ -66,6 +66,7 @@ func (a *Agent) handleEvent(ev serf.Event) {
 	case serf.UserEvent:
 		if e.Name == wire.ElectedEvent {
 			a.router.SetLeader(string(e.Payload))
+			a.registry.SyncSoon() // the leader may have restored a snapshot, or the cluster may have been without a leader
 			return
 		}
 		if e.Name == wire.EvictedEvent {

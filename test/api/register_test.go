@@ -1,7 +1,9 @@
 package api
 
 import (
+	"bytes"
 	"fmt"
+	"io"
 	"testing"
 	"time"
 
@@ -42,4 +44,33 @@ func TestManyServicesRegisteredQuickly(t *testing.T) {
 			index = meta.LastIndex
 		}
 	}
+}
+
+// An agent's regular comparisons with the catalog are at least a minute apart. So they could not repair it after all these restores
+// within harness.Patience.
+func TestAgentRepairsTheCatalogAfterARestore(t *testing.T) {
+	t.Parallel()
+	const restores = int(harness.Patience/time.Minute) + 2
+	e := oneServer(t, nil)
+	harness.Must(t, e.Agent().ServiceRegister(&api.AgentServiceRegistration{ID: "stopped", Name: "web"}))
+	snapshot, _, err := e.Snapshot().Save(nil)
+	harness.Must(t, err)
+	defer snapshot.Close()
+	archive, err := io.ReadAll(snapshot)
+	harness.Must(t, err)
+	harness.Must(t, e.Agent().ServiceDeregister("stopped"))
+	harness.Must(t, e.Agent().ServiceRegister(&api.AgentServiceRegistration{ID: "running", Name: "web"}))
+	restored := 0
+	harness.Await(t, "the repair after each restore", func() error {
+		list, _, err := e.Catalog().Service("web", "", nil)
+		if err != nil || len(list) != 1 || list[0].ServiceID != "running" {
+			return fmt.Errorf("after %d restores, the catalog has %d instances: %v", restored, len(list), err)
+		}
+		if restored == restores {
+			return nil
+		}
+		restored++
+		harness.Must(t, e.Snapshot().Restore(nil, bytes.NewReader(archive)))
+		return fmt.Errorf("%d restores", restored)
+	})
 }

@@ -204,7 +204,7 @@ func (l *Leader) Run(ctx context.Context) error {
 }
 
 // Restored restarts the duties. Call it after a snapshot was restored, because the duties
-// depend on the state.
+// depend on the state. The leader also announces itself again, which makes the agents repair the catalog.
 func (l *Leader) Restored() { sleep.Wake(l.restart) }
 
 // lead does the duties until ctx ends or Restored is called.

@@ -356,8 +356,8 @@ func (reg *Registry) requestPush() { sleep.Wake(reg.pushRequested) }
 // this agent, such as a new token.
 func (reg *Registry) SyncNow() { sleep.Wake(reg.compareRequested) }
 
-// SyncSoon is like SyncNow, for an event that all agents see, such as a server joining. The delay grows with the
-// cluster.
+// SyncSoon is like SyncNow, for an event that all agents see, such as a new leader. The delay grows with the cluster.
+// The comparison asks the leader.
 func (reg *Registry) SyncSoon() { sleep.Wake(reg.clusterCompareRequested) }
 
 // SetNodeMeta replaces the metadata of the node, after a reload.

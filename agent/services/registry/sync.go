@@ -51,8 +51,11 @@ type syncLoop struct {
 	plan *schedule
 	// hasCompared is true if a comparison has succeeded, and no round has failed since. Changes are sent only while it is true.
 	hasCompared bool
-	refused     map[string]refusal // the items that the servers have refused
-	retry       *time.Timer        // fires when a refused item is due again
+	// mustAskLeader is true from a call of SyncSoon until a comparison has succeeded. After a restore, a follower may still have the
+	// old catalog, in which nothing is missing.
+	mustAskLeader bool
+	refused       map[string]refusal // the items that the servers have refused
+	retry         *time.Timer        // fires when a refused item is due again
 
 	failing     loglimit.Streak
 	lastLogLine string // level and error of the last log line about unreachable servers
@@ -68,6 +71,7 @@ func (s *syncLoop) awaitRound(ctx context.Context) (mustCompare bool, err error)
 		case <-s.reg.compareRequested:
 			s.plan.onLocalRequest()
 		case <-s.reg.clusterCompareRequested:
+			s.mustAskLeader = true
 			s.plan.onClusterRequest()
 		case <-s.reg.pushRequested:
 			s.plan.onChange()
@@ -92,8 +96,8 @@ func (s *syncLoop) runRound(ctx context.Context, mustCompare bool) (err error) {
 	reg.sending <- struct{}{} // makes Leave wait for this round
 	hasLeft := reg.left.Load()
 	if mustCompare && !hasLeft {
-		if err = reg.compare(ctx); err == nil {
-			s.hasCompared = true
+		if err = reg.compare(ctx, s.mayReadStale()); err == nil {
+			s.hasCompared, s.mustAskLeader = true, false
 			s.plan.onCompared()
 		}
 	}
@@ -105,6 +109,14 @@ func (s *syncLoop) runRound(ctx context.Context, mustCompare bool) (err error) {
 	wakeCallers()
 	<-reg.sending
 	return err
+}
+
+// mayReadStale reports whether any server may answer the next comparison, even from old state. It may not if this agent has sent a
+// change a short time ago, because other servers than the leader may not have the change yet.
+func (s *syncLoop) mayReadStale() bool {
+	s.reg.mu.Lock()
+	defer s.reg.mu.Unlock()
+	return !s.mustAskLeader && time.Since(s.reg.lastWrite) > syncStale
 }
 
 // recordFailure plans the next attempt after a failed round. It logs err, unless that would repeat the last log line.
@@ -183,13 +195,13 @@ func (reg *Registry) call(ctx context.Context, method string, args, reply any) e
 
 // compare finds the differences between this agent and the catalog, and marks them to be
 // sent by push.
-func (reg *Registry) compare(ctx context.Context) error {
-	node, services, maybeFiltered, err := reg.remoteServices(ctx)
+func (reg *Registry) compare(ctx context.Context, allowStale bool) error {
+	node, services, maybeFiltered, err := reg.remoteServices(ctx, allowStale)
 	if err != nil {
 		return err
 	}
 	var reply wire.IndexedHealthChecks
-	if err := reg.read(ctx, wire.MethodHealthNodeChecks, &reply); err != nil {
+	if err := reg.read(ctx, allowStale, wire.MethodHealthNodeChecks, &reply); err != nil {
 		return err
 	}
 	reg.mu.Lock()
@@ -203,14 +215,11 @@ func (reg *Registry) compare(ctx context.Context) error {
 	return nil
 }
 
-// readRequest returns a request that any server may answer, even from old state. If this
-// agent has sent a change a short time ago, only the leader may answer, because other
-// servers may not have the change yet.
-func (reg *Registry) readRequest() *wire.NodeSpecificRequest {
-	reg.mu.Lock()
-	defer reg.mu.Unlock()
+// readRequest returns a request for this node's entries in the catalog.
+func (reg *Registry) readRequest(allowStale bool, token string) *wire.NodeSpecificRequest {
 	req := &wire.NodeSpecificRequest{Datacenter: reg.cfg.Node.Datacenter, Node: reg.cfg.Node.Node}
-	if time.Since(reg.lastWrite) > syncStale {
+	req.Token = token
+	if allowStale {
 		req.AllowStale, req.MaxStaleDuration = true, syncStale
 	}
 	return req
@@ -218,9 +227,9 @@ func (reg *Registry) readRequest() *wire.NodeSpecificRequest {
 
 // remoteServices returns the node and its services as they are in the catalog. The node is nil if the servers do not
 // know it. maybeFiltered is true if ACLs filtered the result. With older servers it falls back to Catalog.NodeServices.
-func (reg *Registry) remoteServices(ctx context.Context) (node *wire.Node, services []*wire.NodeService, maybeFiltered bool, err error) {
+func (reg *Registry) remoteServices(ctx context.Context, allowStale bool) (_ *wire.Node, _ []*wire.NodeService, maybeFiltered bool, err error) {
 	var list wire.IndexedNodeServiceList
-	err = reg.read(ctx, wire.MethodCatalogNodeServiceList, &list)
+	err = reg.read(ctx, allowStale, wire.MethodCatalogNodeServiceList, &list)
 	if err == nil {
 		return list.NodeServices.Node, list.NodeServices.Services, list.ResultsFilteredByACLs, nil
 	}
@@ -228,7 +237,7 @@ func (reg *Registry) remoteServices(ctx context.Context) (node *wire.Node, servi
 		return nil, nil, false, err
 	}
 	var old wire.IndexedNodeServices
-	if err := reg.read(ctx, wire.MethodCatalogNodeServices, &old); err != nil {
+	if err := reg.read(ctx, allowStale, wire.MethodCatalogNodeServices, &old); err != nil {
 		return nil, nil, false, err
 	}
 	if old.NodeServices == nil {

@@ -216,6 +216,25 @@ func TestComparisonWithStaleAnswer(t *testing.T) {
 	}
 }
 
+// The leader has restored a snapshot, which a follower has not installed yet.
+func TestComparisonAfterARestore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCatalog()
+		s := newRegistry(t, registry.Config{RPC: c, Services: []*registry.Service{service("w1")}})
+		defer start(t, s)()
+		settle(t, c, "+node", "+service w1")
+		time.Sleep(10 * time.Second)
+		c.with(func() {
+			c.behind = newCatalog()
+			c.behind.node, c.behind.services = c.node, c.services
+			c.services = map[string]*wire.NodeService{"gone": {ID: "gone", Service: "web"}}
+		})
+		s.SyncSoon()
+		time.Sleep(3 * time.Second)
+		settle(t, c, "-service gone", "+service w1")
+	})
+}
+
 func TestSyncIntervalOfBigCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCatalog()

@@ -92,14 +92,11 @@ func (reg *Registry) DeadTokens() []string {
 
 // read reads the catalog data of this node. If the servers do not know the agent's token, it retries with the anonymous
 // token. Entries that this token cannot see are registered again, which is harmless.
-func (reg *Registry) read(ctx context.Context, method string, reply any) error {
-	req := reg.readRequest()
-	req.Token = reg.cfg.Tokens.ForNode()
+func (reg *Registry) read(ctx context.Context, allowStale bool, method string, reply any) error {
+	req := reg.readRequest(allowStale, reg.cfg.Tokens.ForNode())
 	err := reg.call(ctx, method, req, reply)
 	if errors.Is(err, wire.ErrACLNotFound) && req.Token != "" {
-		req = reg.readRequest()
-		req.Token = wire.ACLAnonymousSecret
-		err = reg.call(ctx, method, req, reply)
+		err = reg.call(ctx, method, reg.readRequest(allowStale, wire.ACLAnonymousSecret), reply)
 	}
 	return err
 }
