@@ -265,7 +265,7 @@ func (a *Agent) Self() httpapi.Self {
 			Lictor:            version.String(),
 			BuildDate:         version.Get().BuildDate,
 		},
-		DebugConfig: debugConfig(cfg, a.nodeID, a.AccessControl().DefaultPolicy),
+		DebugConfig: debugConfig(a.listeners.withBoundHTTPS(cfg), a.nodeID, a.AccessControl().DefaultPolicy),
 		Coord:       coord,
 		Meta:        nodeMeta(cfg),
 	}

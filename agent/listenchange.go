@@ -33,7 +33,9 @@ func (r *reloading) prepareListeners() error {
 			}
 		}
 		for _, addr := range addrs {
-			if !slices.ContainsFunc(open, func(ln *listener) bool { return ln.addr == addr }) {
+			isOpen := slices.ContainsFunc(open, func(ln *listener) bool { return ln.addr == addr })
+			wasTried := isOptional(r.next, kind) && slices.Contains(wantedAddrs(r.old, kind), addr)
+			if !isOpen && !wasTried {
 				c.opening = append(c.opening, &listener{kind: kind, addr: addr})
 			}
 		}
@@ -76,17 +78,18 @@ func (c *listenChange) Apply() error {
 			old.retire()
 			c.closedByApply = append(c.closedByApply, old)
 		}
-		if err := ln.bind(c.a.lifecycle.ctx, c.next); err != nil {
+		if err := ln.bindOrSkip(c.a.lifecycle.ctx, c.next, c.a.log); err != nil {
 			return undo(c, err)
 		}
 	}
+	c.opening = slices.DeleteFunc(c.opening, func(ln *listener) bool { return !ln.isBound() })
 	return nil
 }
 
 // Undo implements change. It closes the new listeners, and binds again the addresses that Apply has freed.
 func (c *listenChange) Undo() error {
 	for _, ln := range c.opening {
-		if ln.Listener != nil {
+		if ln.isBound() {
 			ln.Close()
 		}
 	}

@@ -59,8 +59,7 @@ type listeners struct {
 	open []*listener
 }
 
-// bindListeners binds the listeners that cfg names. If it fails, nothing stays bound. If the local RPC is enabled only
-// by default, a failure to bind it is not an error: agents that share an address cannot all have the default port.
+// bindListeners binds the listeners that cfg names. If it fails, nothing stays bound.
 func bindListeners(ctx context.Context, cfg *config.Config, log hclog.Logger) (_ *listeners, err error) {
 	l := &listeners{}
 	defer func() {
@@ -79,17 +78,12 @@ func bindListeners(ctx context.Context, cfg *config.Config, log hclog.Logger) (_
 	for _, kind := range []listenKind{listenHTTP, listenHTTPS, listenLocalRPC} {
 		for _, addr := range wantedAddrs(cfg, kind) {
 			ln := &listener{kind: kind, addr: addr}
-			err := ln.bind(ctx, cfg)
-			if err != nil && kind == listenLocalRPC && cfg.Listeners.RPCByDefault {
-				log.Info("the local RPC is off, because its address cannot be used; "+
-					"commands use the HTTP API (set ports.rpc to choose another port)",
-					"addr", addr, "error", err)
-				continue
-			}
-			if err != nil {
+			if err := ln.bindOrSkip(ctx, cfg, log); err != nil {
 				return nil, err
 			}
-			l.open = append(l.open, ln)
+			if ln.isBound() {
+				l.open = append(l.open, ln)
+			}
 		}
 	}
 	return l, nil
@@ -107,6 +101,30 @@ func wantedAddrs(cfg *config.Config, kind listenKind) []string {
 	}
 	return nil
 }
+
+// isOptional reports whether the agent goes without a kind of listener if it cannot bind the address.
+func isOptional(cfg *config.Config, kind listenKind) bool {
+	return kind == listenHTTPS && cfg.Listeners.OptionalHTTPS || kind == listenLocalRPC && cfg.Listeners.OptionalRPC
+}
+
+// skipMessages has the log message for each kind of listener that can be optional.
+var skipMessages = map[listenKind]string{
+	listenHTTPS: "HTTPS is off, because its address cannot be used (set ports.https to choose another port)",
+	listenLocalRPC: "the local RPC is off, because its address cannot be used; " +
+		"commands use the HTTP API (set ports.rpc to choose another port)",
+}
+
+// bindOrSkip is like bind, but only logs the failure of an optional listener, which then stays unbound.
+func (l *listener) bindOrSkip(ctx context.Context, cfg *config.Config, log hclog.Logger) error {
+	err := l.bind(ctx, cfg)
+	if err != nil && isOptional(cfg, l.kind) {
+		log.Info(skipMessages[l.kind], "addr", l.addr, "error", err)
+		return nil
+	}
+	return err
+}
+
+func (l *listener) isBound() bool { return l.Listener != nil }
 
 // bind binds the address of a listener for the API or the local RPC. Unix sockets of both
 // get their owner and mode from localrpc.Listen.
@@ -188,6 +206,16 @@ func (l *listeners) port(kind listenKind) int {
 		return a.Port
 	}
 	return 0
+}
+
+// withBoundHTTPS returns cfg with HTTPS as the agent serves it, which differs if the agent goes without its optional port.
+func (l *listeners) withBoundHTTPS(cfg *config.Config) *config.Config {
+	if !cfg.Listeners.OptionalHTTPS || len(l.ofKind(listenHTTPS)) > 0 {
+		return cfg
+	}
+	bound := *cfg
+	bound.Ports.HTTPS, bound.Listeners.HTTPS = -1, nil
+	return &bound
 }
 
 // close closes every listener. The parts of the agent that serve them may have closed some of them already.

@@ -34,7 +34,6 @@ type builder struct {
 	env      env
 	dev      bool // a -dev agent that runs alone; false for one that joins another agent (sources.devMember)
 
-	running bool    // the Config is for an agent that is already running
 	joining Member  // the fields of Config.Member that are known before the build: File, Step, API and Token
 	sources sources // kept so that Config.Follow can build again without reading the user's files
 	// resolved has the addresses and the node name after templates and defaults, by key. Only client_addr can have several values.

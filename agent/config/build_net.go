@@ -310,7 +310,9 @@ func (b *builder) listeners(c *Config) Listeners {
 		loopback = []netip.Addr{localhost}
 	}
 	l.RPC = b.listenAddrs("rpc", c.Ports.RPC, loopback)
-	l.RPCByDefault = !b.configured("ports.rpc") && !b.configured("addresses.rpc") && !b.configured("rpc_auth_key")
+	reliesOnRPC := !b.sources.dev && (b.configured("addresses.rpc") || b.configured("rpc_auth_key"))
+	l.OptionalRPC = !b.configured("ports.rpc") && !reliesOnRPC
+	l.OptionalHTTPS = !b.configured("ports.https") && b.sources.dev
 	if c.HTTP.RPCAuthKey.Empty() {
 		for _, addr := range l.RPC {
 			if ap, err := netip.ParseAddrPort(addr); err == nil && !ap.Addr().IsLoopback() {
@@ -431,15 +433,30 @@ func (s socket) clashes(o socket) bool {
 	return s.key != o.key && s.unix == o.unix && s.addr.Port() == o.addr.Port() && overlap(s.addr.Addr(), o.addr.Addr())
 }
 
-// checkListeners adds an error if two interfaces use the same port or unix socket. If the local RPC is enabled only by
-// default, a starting agent drops the conflicting addresses of the local RPC instead. A reload cannot change those addresses.
+// isOptional reports whether the agent goes without s if its port is taken.
+func (l Listeners) isOptional(s socket) bool {
+	return s.key == "ports.https" && l.OptionalHTTPS || s.key == "ports.rpc" && l.OptionalRPC
+}
+
+// withoutClashes removes the addresses of an optional interface that another interface uses. key names its port.
+func (b *builder) withoutClashes(c *Config, key string, addrs []string) []string {
+	all := c.sockets()
+	return slices.DeleteFunc(addrs, func(text string) bool {
+		addr, err := netip.ParseAddrPort(text)
+		own := socket{key: key, addr: addr}
+		i := slices.IndexFunc(all, own.clashes)
+		givesWay := err == nil && i >= 0 && c.Listeners.isOptional(own)
+		if givesWay && b.sources.dev {
+			b.warnf("%s uses port %d, so this agent goes without the default of %q", b.keyAt(all[i].key), addr.Port(), key)
+		}
+		return givesWay
+	})
+}
+
+// checkListeners adds an error if two interfaces use the same port or unix socket, unless one of them is optional.
 func (b *builder) checkListeners(c *Config) {
-	if all := c.sockets(); c.Listeners.RPCByDefault && !b.running {
-		c.Listeners.RPC = slices.DeleteFunc(c.Listeners.RPC, func(s string) bool {
-			ap, err := netip.ParseAddrPort(s)
-			return err == nil && slices.ContainsFunc(all, socket{key: "ports.rpc", addr: ap}.clashes)
-		})
-	}
+	c.Listeners.HTTPS = b.withoutClashes(c, "ports.https", c.Listeners.HTTPS)
+	c.Listeners.RPC = b.withoutClashes(c, "ports.rpc", c.Listeners.RPC)
 	all := c.sockets()
 	for i, x := range all {
 		for _, y := range all[i+1:] {

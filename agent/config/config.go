@@ -148,9 +148,9 @@ type Ports struct {
 // "unix:///path". If a list is empty, the interface is off.
 type Listeners struct {
 	HTTP, HTTPS, DNS, RPC []string
-	// RPCByDefault reports that no setting mentions the local RPC. The agent then starts
-	// without it if its port is in use.
-	RPCByDefault bool
+	// OptionalHTTPS and OptionalRPC report that the interface has a default port that Consul does not open. Other programs may use
+	// that port, so the agent goes without the interface if the port is taken.
+	OptionalHTTPS, OptionalRPC bool
 }
 
 // Join has the settings for joining and leaving a cluster.

@@ -56,15 +56,20 @@ func loadArgs(t testing.TB, e env, args ...string) (*Config, error) {
 	return loadWithVariables(t, e, nil, args...)
 }
 
-func loadWithVariables(t testing.TB, e env, variables map[string]string, args ...string) (*Config, error) {
+func parseFlags(t testing.TB, args ...string) (f Flags) {
 	t.Helper()
-	var f Flags
 	fs := flag.NewFlagSet("agent", flag.ContinueOnError)
 	fs.SetOutput(io.Discard)
 	f.Register(fs)
 	if err := fs.Parse(args); err != nil {
 		t.Fatal(err)
 	}
+	return f
+}
+
+func loadWithVariables(t testing.TB, e env, variables map[string]string, args ...string) (*Config, error) {
+	t.Helper()
+	f := parseFlags(t, args...)
 	if err := f.ReadEnvironment(func(name string) string { return variables[name] }); err != nil {
 		return nil, err
 	}
@@ -418,7 +423,7 @@ func TestLocalRPCGivesWayUnlessConfigured(t *testing.T) {
 			t.Errorf("%s: %v", tc.text, err)
 			continue
 		}
-		if c.Listeners.RPCByDefault != tc.byDefault || !slices.Equal(c.Listeners.RPC, tc.rpc) {
+		if c.Listeners.OptionalRPC != tc.byDefault || !slices.Equal(c.Listeners.RPC, tc.rpc) {
 			t.Errorf("%s: %+v", tc.text, c.Listeners)
 		}
 	}

@@ -28,7 +28,8 @@ func movePorts(root *treeNode, offset int) {
 
 // UseFreePorts moves the default ports of a -dev agent until they are all free. It returns the new configuration and
 // the offset that it added, which Load needs to return the same configuration again. Ports that the user has set are
-// not moved. If no offset has free ports, or the agent does not run with -dev, it returns c and 0.
+// not moved, and an optional port that is taken moves no others. If no offset has free ports, or the agent does not run with -dev,
+// it returns c and 0.
 func (c *Config) UseFreePorts() (*Config, int, error) {
 	src := c.builder.sources
 	if !src.dev {
@@ -53,7 +54,7 @@ func (c *Config) UseFreePorts() (*Config, int, error) {
 func (c *Config) defaultPortInUse() bool {
 	b := c.builder
 	return slices.ContainsFunc(c.sockets(), func(s socket) bool {
-		if s.unix != "" || b.configured(s.key) {
+		if s.unix != "" || b.configured(s.key) || c.Listeners.isOptional(s) {
 			return false
 		}
 		udp := s.key == "ports.dns" || strings.HasPrefix(s.key, "ports.serf_")

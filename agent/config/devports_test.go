@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -25,8 +26,13 @@ func TestUseFreePorts(t *testing.T) {
 		{"one agent", []string{"tcp 127.0.0.1:8500"}, "-dev", second, "bulldog-2", 10},
 		{"only DNS", []string{"udp 127.0.0.1:8600"}, "-dev", second, "bulldog-2", 10},
 		{"two agents", []string{"tcp 127.0.0.1:8300", "udp 127.0.0.1:8311"}, "-dev", third, "bulldog-3", 20},
-		{"a port and a name of the user", []string{"tcp 127.0.0.1:8500", "tcp 127.0.0.1:8400"}, "-dev -http-port=8500 -node=mine", own, "mine", 10},
+		{"a port and a name of the user", []string{"tcp 127.0.0.1:8500", "tcp 127.0.0.1:8300"}, "-dev -http-port=8500 -node=mine", own, "mine", 10},
 		{"only a port of the user", []string{"tcp 127.0.0.1:8500"}, "-dev -http-port=8500", first, "bulldog", 0},
+		{"only the local RPC", []string{"tcp 127.0.0.1:8400"}, "-dev", first, "bulldog", 0},
+		{"only the local RPC, with a key", []string{"tcp 127.0.0.1:8400"}, `-dev -hcl=rpc_auth_key="k"`, first, "bulldog", 0},
+		{"only HTTPS", []string{"tcp 127.0.0.1:8501"}, "-dev", first, "bulldog", 0},
+		{"only HTTPS, with an address", []string{"tcp 127.0.0.1:8501"}, `-dev -hcl=addresses{https="127.0.0.1"}`, first, "bulldog", 0},
+		{"one agent, and the next HTTPS", []string{"tcp 127.0.0.1:8500", "tcp 127.0.0.1:8511"}, "-dev", second, "bulldog-2", 10},
 		{"another address", []string{"tcp 127.0.0.1:8500"}, "-dev -bind=10.1.2.3 -client=10.1.2.3", first, "bulldog", 0},
 		{"not -dev", []string{"tcp 127.0.0.1:8500"}, "-data-dir=none -https-port=8501", first, "bulldog", 0},
 	} {
@@ -77,5 +83,30 @@ func TestDevMember(t *testing.T) {
 	f.HCL = []string{`server = true`}
 	if _, err := load(f, testEnv()); err == nil || !strings.Contains(err.Error(), `key "server" cannot be used with -dev and a join token`) {
 		t.Errorf("a server: %v", err)
+	}
+}
+
+// Consul does not open 8400 and 8501, so its users may give these ports to anything.
+func TestDefaultPortsGiveWay(t *testing.T) {
+	for _, port := range []int{8400, 8501} {
+		for _, key := range []string{"http", "https", "rpc", "dns", "server", "serf_lan", "serf_wan"} {
+			t.Run(fmt.Sprint(key, "=", port), func(t *testing.T) {
+				c, err := loadArgs(t, testEnv(), "-dev", fmt.Sprintf("-hcl=ports { %s = %d }", key, port))
+				if err != nil {
+					t.Fatal(err)
+				}
+				users := slices.DeleteFunc(c.sockets(), func(s socket) bool { return int(s.addr.Port()) != port })
+				if len(users) != 1 || users[0].key != "ports."+key {
+					t.Errorf("the port is used by %v", users)
+				}
+				isOwnPort := key == "rpc" && port == 8400 || key == "https" && port == 8501
+				if saysSo := strings.Contains(fmt.Sprint(c.Warnings), fmt.Sprint(port)); saysSo == isOwnPort {
+					t.Errorf("warnings: %q", c.Warnings)
+				}
+				if _, _, restart, err := Reloaded(c, c); err != nil || len(restart) > 0 {
+					t.Errorf("a reload needs a restart for %q: %v", restart, err)
+				}
+			})
+		}
 	}
 }

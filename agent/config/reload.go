@@ -132,5 +132,5 @@ func (b *builder) withValuesFrom(c *Config, keys ...string) *builder {
 		}
 	}
 	return &builder{problems: &problems{}, tree: tree, defaults: b.defaults, env: b.env, dev: b.dev,
-		joining: b.joining, sources: b.sources, running: true}
+		joining: b.joining, sources: b.sources}
 }

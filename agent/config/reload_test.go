@@ -110,9 +110,9 @@ func TestReloaded(t *testing.T) {
 		}
 	})
 	t.Run("a mixture that does not go together is refused", func(t *testing.T) {
-		// The new HTTPS port is still used by the local RPC, which moves only after a restart.
-		_, _, _, err := Reloaded(old, read(`{"ports":{"rpc":9400,"https":8400},"cert_file":"c","key_file":"k","bind_addr":"127.0.0.1"}`))
-		if err == nil || !strings.Contains(err.Error(), "ports.rpc") || !strings.Contains(err.Error(), "restart") {
+		// The new HTTPS port is still used by DNS, which moves only after a restart.
+		_, _, _, err := Reloaded(old, read(`{"ports":{"dns":9600,"https":8600},"cert_file":"c","key_file":"k","bind_addr":"127.0.0.1"}`))
+		if err == nil || !strings.Contains(err.Error(), "ports.dns") || !strings.Contains(err.Error(), "restart") {
 			t.Error(err)
 		}
 	})

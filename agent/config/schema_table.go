@@ -107,7 +107,7 @@ ports.serf_wan i =8302 P
 	The ports for RPC to servers, and for gossip.
 ports.http i =8500 R P keep &
 ports.https i =-1 R
-	The ports of the API. HTTPS needs a certificate.
+	The ports of the API. HTTPS needs a certificate. With "-dev", it has one, and uses 8501 if that port is free.
 ports.dns i =8600 P
 	The port for DNS.
 ports.rpc i =8400 P

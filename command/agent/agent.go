@@ -260,7 +260,8 @@ func startHint(err error) string {
 			"other ports with \"ports\" in the configuration."
 	case errors.Is(err, syscall.EADDRINUSE):
 		return "\nAnother program uses that port, perhaps another agent. " +
-			"Stop it, or choose another address with -bind and -client, or other ports with \"ports\" in the configuration."
+			"Stop it, or choose another address with -bind and -client, or other ports with \"ports\" in the configuration." +
+			devPortHint(err)
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		return "\nThis machine does not have that address. Change bind_addr, client_addr or addresses in the configuration."
 	}

@@ -1,8 +1,11 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
+	"net"
 	"os"
+	"strings"
 
 	"lictor/agent/config"
 	"lictor/command/cli"
@@ -20,6 +23,14 @@ func makeDevDir(in *cli.Invocation, flags *config.Flags) (remove func(), err err
 		return nil, err
 	}
 	return func() { os.RemoveAll(flags.DevDir) }, nil
+}
+
+// devPortHint is for users of Consul, who do not expect that another -dev agent listens on 8501.
+func devPortHint(err error) string {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Addr != nil && strings.HasSuffix(op.Addr.String(), ":8501") {
+		return "\nA -dev agent serves HTTPS on 8501, unless you start it with -https-port=-1."
+	}
+	return ""
 }
 
 // avoidUsedPorts gives a -dev agent other ports if the default ones are in use, and tells the user.
