@@ -89,7 +89,7 @@ type HTTPTarget struct {
 }
 
 // Dial connects to the agent at t. If t has a Fallback, Dial uses that HTTP API in place of the local RPC in two cases: if the
-// two belong to different agents, and if no local RPC listens at the address.
+// two belong to different programs, and if no local RPC listens at the address.
 func Dial(ctx context.Context, t Target) (AgentClient, error) {
 	if t.HTTP != nil {
 		return DialHTTP(ctx, t.HTTP)

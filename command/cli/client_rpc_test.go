@@ -29,6 +29,11 @@ func TestRPCRefusedSaysWhereAndHow(t *testing.T) {
 
 // answersBadRequest answers every connection like an HTTP server that gets an invalid request.
 func answersBadRequest(t *testing.T) (addr string) {
+	return answersOnce(t, "HTTP/1.1 400 Bad Request\r\n\r\n")
+}
+
+// answersOnce sends text on every connection, and closes it.
+func answersOnce(t *testing.T, text string) (addr string) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -41,7 +46,7 @@ func answersBadRequest(t *testing.T) (addr string) {
 				return
 			}
 			_, _ = c.Read(make([]byte, 1024))
-			fmt.Fprint(c, "HTTP/1.1 400 Bad Request\r\n\r\n")
+			fmt.Fprint(c, text)
 			c.Close()
 		}
 	}()
@@ -61,13 +66,18 @@ func TestCommandsUseTheHTTPAPIWithoutALocalRPC(t *testing.T) {
 		t.Fatal(err)
 	}
 	refused.Close()
-	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/v1/agent/self" {
+			fmt.Fprint(w, `{"Config":{"NodeID":"1"}}`)
+			return
+		}
 		fmt.Fprint(w, `[{"Name":"bulldog"}]`)
 	}))
 	t.Cleanup(api.Close)
 	for name, rpc := range map[string]string{
-		"nothing listens":         refused.Addr().String(),
-		"another program listens": answersBadRequest(t),
+		"nothing listens":          refused.Addr().String(),
+		"another program listens":  answersBadRequest(t),
+		"another program hangs up": answersOnce(t, ""),
 	} {
 		over := Target{RPCAddr: rpc, Fallback: func() (*HTTPTarget, error) { return &HTTPTarget{Addr: api.URL}, nil }}
 		c, err := Dial(t.Context(), over)

@@ -61,11 +61,18 @@ func agentAnswers(ctx context.Context, h *HTTPTarget) bool {
 	return err == nil || isErrorOfAgent
 }
 
-// apiIsOfOtherAgent reports whether the HTTP API at h belongs to another agent than the local RPC
-// at t.
+// apiIsOfOtherAgent reports whether the HTTP API at h belongs to an agent that is not the program at t, the address of a local RPC.
 func apiIsOfOtherAgent(ctx context.Context, t Target, h *HTTPTarget) bool {
 	a, err := IdentifyAgent(ctx, t)
-	return err == nil && !servesAPI(a, h.Addr) && agentAnswers(ctx, h)
+	if err == nil {
+		return !servesAPI(a, h.Addr) && agentAnswers(ctx, h)
+	}
+	if noLocalRPC(err) || errors.As(err, new(localrpc.RemoteError)) {
+		return false
+	}
+	// The program is silent, or hangs up. It may also be a busy agent, so its API counts only if it answers in time and accepts the caller.
+	id, _ := nodeIDAt(ctx, h)
+	return id != ""
 }
 
 // findAPI is for a user who gave the address of a local RPC (h.Agent), but none of an HTTP API. It asks that agent where its
