@@ -53,7 +53,7 @@ type Options struct {
 	// Output receives the log, in addition to the log file and syslog. It must not block: see
 	// logs.Options.
 	Output io.Writer
-	// Program is the name by which the program was called, for the log file and syslog.
+	// Program is the name by which the program was called, for the log, its file and syslog.
 	Program string
 	// Load reads the configuration again for a reload. If it is nil, the agent cannot be
 	// reloaded.
@@ -73,12 +73,13 @@ type Agent struct {
 	load      func() (*config.Config, error)
 	onWait    func()               // see Options.Waits
 	adjustLAN func(*gossip.Config) // see Options.AdjustLAN
+	asConsul  bool                 // the program was called as consul
 	dataDir   *datadir.Dir
 	nodeID    string
 	log       *logs.Log
 	audit     *audit.Log // nil if it is off
 	metrics   *telemetry.Sinks
-	dev       *identity.Dev // nil unless the agent runs with -dev, and makes its own keys
+	dev       *identity.Dev // nil without Node.DevHTTPS. Only with Node.DevKeys is it used for more than HTTPS
 	earlier   devMemory
 	tls       *tlsutil.Configurator
 	listeners *listeners
@@ -123,6 +124,7 @@ type Agent struct {
 // the data directory and the log are closed. The metric sinks belong to the process, and stay open.
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, earlier: o.Previous.memoryForRestart(), events: userevents.NewRing()}
+	a.asConsul = o.Program == "consul"
 	a.announcer, a.checkup.a = newAnnouncer(a), a
 	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
@@ -169,7 +171,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	if a.nodeID, err = datadir.NodeID(cfg.Node.StateDir(), id); err != nil {
 		return nil, fmt.Errorf("node_id: %w", err)
 	}
-	if cfg.Node.DevKeys {
+	if cfg.Node.DevHTTPS {
 		if a.dev, err = newDevIdentity(cfg); err != nil {
 			return nil, fmt.Errorf("dev certificates: %w", err)
 		}
@@ -203,8 +205,11 @@ func (a *Agent) LibraryLog() io.Writer {
 // tlsConfig returns the TLS settings of cfg, with the certificates of -dev or of auto_encrypt if the agent has them.
 func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
 	tc := cfg.TLSUtil()
-	if a.dev != nil {
-		a.dev.Apply(&tc)
+	if cfg.Node.DevHTTPS {
+		a.dev.ApplyHTTPS(&tc)
+	}
+	if cfg.Node.DevKeys {
+		a.dev.ApplyRPC(&tc)
 	}
 	verify := identity.VerifyIncoming{RPC: cfg.TLS.InternalRPC.VerifyIncoming, HTTPS: cfg.TLS.HTTPS.VerifyIncoming}
 	a.autoEncrypt.Apply(&tc, identitySettings(cfg), verify)
@@ -235,6 +240,9 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 		a.log.Error("the agent runs without its pid_file", "error", err)
 	}
 	a.runParts(cfg)
+	if a.asConsul { // test frameworks wait for these words
+		a.log.Info("Consul agent running!")
+	}
 	return nil
 }
 

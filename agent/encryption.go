@@ -47,7 +47,7 @@ func (a *Agent) setupWith(peer netip.Addr) tlsutil.Setup {
 	isInOtherDatacenter := len(a.lan.MembersAt(peer))+len(a.lan.MembersCallingFrom(peer)) == 0 && a.directory.Name(peer) != ""
 	hasIssuedCertificate := func(s members.Member) bool { return s.Encryption.Issued }
 	switch {
-	case isInOtherDatacenter, a.dev != nil: // join tokens do not apply
+	case isInOtherDatacenter, a.cfg.Load().Node.DevKeys: // join tokens do not apply
 		return tlsutil.SetupByHand
 	case a.isManaged():
 		return tlsutil.SetupManaged

@@ -98,7 +98,7 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		pc.Keyring.Since = identitySettings(cfg).Self.KeySince()
 		pc.Keyring.KeyIsRecorded = config.ClusterKeepsGossipKey(cfg, cfg)
 	}
-	if a.dev != nil && cfg.Gossip.Encrypt.Empty() {
+	if cfg.Node.DevKeys && cfg.Gossip.Encrypt.Empty() {
 		pc.Keyring.Key = a.dev.GossipKey
 	}
 	if dir := cfg.Node.StateDir(); dir != "" {

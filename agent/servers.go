@@ -96,7 +96,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.retagSoon, CloseRefused: a.closeRefused,
 		AgentProblems: a.checkup.problems, OnRequestLimit: func(method string) { a.checkup.noteLimit(health.RequestLimit, method) },
 	}
-	if a.dev != nil {
+	if a.cfg.Load().Node.DevKeys {
 		parts.DevCA = a.dev.CA
 	}
 	return parts

@@ -226,7 +226,7 @@ func (b *builder) node(n *Node) {
 	n.PrimaryDatacenter = strings.ToLower(b.str("primary_datacenter"))
 	n.Domain = strings.TrimSuffix(b.str("domain"), ".")
 	n.AltDomain = strings.TrimSuffix(b.str("alt_domain"), ".")
-	n.Dev, n.DevKeys = b.dev, b.dev && !b.sources.devPlaintext
+	n.Dev, n.DevKeys, n.DevHTTPS = b.dev, b.dev && !b.sources.devKind.plaintext, b.dev && !b.sources.devKind.noHTTPS
 	if n.Name == "" {
 		host, err := b.env.hostname()
 		if err != nil {

@@ -49,7 +49,8 @@ const (
 )
 
 // acl checks the settings of access control, and fills in their defaults. A server without acl.default_policy gets "deny",
-// unlike in Consul. On a client agent the policy stays "", which means the policy of its servers.
+// unlike in Consul, except for some -dev servers (see devKind). On a client agent the policy stays "", which means the policy of
+// its servers.
 func (b *builder) acl(a *ACL, n Node) {
 	b.oneOf(aclDefaultPolicy, "allow", "deny")
 	b.oneOf("acl.down_policy", "allow", "deny", "extend-cache", "async-cache")
@@ -65,6 +66,11 @@ func (b *builder) acl(a *ACL, n Node) {
 		b.warnf("%s is \"allow\": everyone who can reach this agent may do everything that no rule denies; "+
 			"when all programs have tokens, set it to \"deny\"",
 			b.keyAt(aclDefaultPolicy))
+	case a.DefaultPolicy == "" && n.Server && b.sources.devKind.allows:
+		a.DefaultPolicy = "allow"
+		b.warnf("%s turns access control on, but there is no \"acl.default_policy\": this -dev agent permits everything that no rule "+
+			"denies, as Consul's does; without -dev, the default is \"deny\"",
+			b.keyAt(aclEnabled))
 	case a.DefaultPolicy == "" && n.Server:
 		a.DefaultPolicy = "deny"
 		b.warnf("%s turns access control on, but there is no \"acl.default_policy\": "+

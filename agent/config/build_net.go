@@ -341,7 +341,7 @@ func withoutCovered(addrs []string) []string {
 func (b *builder) hasHTTPSCertificate(c *Config) bool {
 	inFiles := c.TLS.HTTPS.CertFile != "" || c.TLS.HTTPS.KeyFile != ""
 	fromAutoEncrypt := c.AutoEncrypt.TLS && c.TLS.InternalRPC.CertFile == ""
-	return c.Node.DevKeys || inFiles || fromAutoEncrypt || c.Member.Wanted()
+	return c.createsHTTPSCertificate() || inFiles || fromAutoEncrypt || c.Member.Wanted()
 }
 
 // localHTTPAddrs returns the plain HTTP addresses that only this machine can reach. If addrs has no such address, it

@@ -158,7 +158,7 @@ func (b *builder) checkTLS(c *Config) {
 			"otherwise the agent would still accept plaintext",
 			b.keyAt(key))
 	}
-	if len(c.Listeners.HTTPS) > 0 {
+	if len(c.Listeners.HTTPS) > 0 && !c.createsHTTPSCertificate() {
 		requireFiles(https.VerifyIncoming, "https", "verify_incoming", https.CAFile != "" || https.CAPath != "", ca)
 	}
 }

@@ -96,7 +96,8 @@ type Node struct {
 	Server            bool   `key:"server"`
 	PidFile           string `key:"pid_file"`
 	Dev               bool   // -dev: keep everything in memory and write nothing
-	DevKeys           bool   // -dev: make the gossip key and the certificates that the configuration lacks
+	DevKeys           bool   // -dev: create the gossip key and the certificate for RPC, if the configuration lacks them
+	DevHTTPS          bool   // -dev: create the certificate for HTTPS, if the configuration lacks it. DevKeys implies it
 }
 
 // StateDir returns the folder for everything that must survive a restart. It returns ""

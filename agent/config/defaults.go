@@ -26,7 +26,7 @@ gossip_lan { gossip_interval = "100ms" probe_interval = "100ms" probe_timeout = 
 gossip_wan { gossip_interval = "100ms" probe_interval = "100ms" probe_timeout = "100ms" suspicion_mult = 3 }
 `
 
-// devHTTPSHCL is added to devHCL, unless the agent runs in plaintext.
+// devHTTPSHCL is added to devHCL, unless the agent goes without HTTPS: see devKind.
 const devHTTPSHCL = `ports { https = 8501 }`
 
 // devMemberHCL overrides devHCL if the agent joins another -dev agent. The port is the RPC port of that agent.

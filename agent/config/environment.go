@@ -4,11 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 )
 
@@ -29,12 +27,10 @@ func ImageConfigDir(getenv func(string) string) string {
 // ReadEnvironment adds the settings that come from the agent's environment. Call it after the command line is parsed.
 func (f *Flags) ReadEnvironment(getenv func(string) string) (err error) {
 	f.local = readLocalConfig(getenv)
-	if text := getenv(devPlaintextVariable); f.Dev && text != "" {
-		if f.devPlaintext, err = strconv.ParseBool(text); err != nil {
-			return fmt.Errorf("%s must be true or false", devPlaintextVariable)
-		}
+	if f.Dev {
+		f.devKind, err = chooseDevKind(f.AsConsul, getenv(devPlaintextVariable))
 	}
-	return nil
+	return err
 }
 
 // localConfig is the JSON in CONSUL_LOCAL_CONFIG. Consul's image writes it to the file local.json of its configuration folder. So

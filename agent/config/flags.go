@@ -16,6 +16,8 @@ type Flags struct {
 	Format string
 	// Dev is -dev.
 	Dev bool
+	// AsConsul reports that the program was called as consul. -dev then has Consul's defaults for encryption and access control.
+	AsConsul bool
 	// DevDir is the data_dir of a -dev agent that joins another one with a join token. It is "" if the agent
 	// runs alone, in memory.
 	DevDir string
@@ -32,8 +34,8 @@ type Flags struct {
 	set []setting // the given flags that set a key of the configuration, in the order given
 
 	// ReadEnvironment sets these.
-	local        localConfig
-	devPlaintext bool // a -dev agent makes no keys
+	local   localConfig
+	devKind devKind
 }
 
 // setting is the value of a flag that sets a key.
@@ -135,7 +137,8 @@ func (f *Flags) Register(fs *flag.FlagSet) {
 	fs.Func("config-dir", "Read all configuration files in this `folder`."+repeat, addPath)
 	fs.StringVar(&f.Format, "config-format", "", "Read every configuration file as this `format`: hcl or json.")
 	fs.BoolVar(&f.Dev, "dev", false,
-		"Run a server for development. It writes nothing to disk, and uses encryption unless LICTOR_DEV_PLAINTEXT is true. "+
+		"Run a server for development. It writes nothing to disk. It encrypts its traffic to other agents, unless the program is "+
+			"called as consul; LICTOR_DEV_PLAINTEXT=true or false overrides that. "+
 			"If its ports are taken, it uses others. With a join token, run a client agent that joins another -dev agent.")
 	fs.Func("hcl", "Use this `fragment` of HCL configuration. It takes precedence over files and flags."+repeat, func(v string) error {
 		f.HCL = append(f.HCL, v)

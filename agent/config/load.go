@@ -115,7 +115,7 @@ func load(f Flags, e env) (*Config, error) {
 		}
 		user.put("data_dir", newString(f.DevDir, place{file: "flag -dev"}))
 	}
-	return p.finish(sources{user: user, files: files, dirs: dirs, dev: f.Dev, devMember: f.DevDir != "", devPlaintext: f.devPlaintext,
+	return p.finish(sources{user: user, files: files, dirs: dirs, dev: f.Dev, devMember: f.DevDir != "", devKind: f.devKind,
 		devPortOffset: f.DevPorts, env: e, joinToken: f.JoinToken, introToken: f.IntroToken, faults: p.found.with(fault)})
 }
 
@@ -125,8 +125,8 @@ type sources struct {
 	files, dirs           []string
 	dev                   bool
 	devMember             bool // this is a -dev agent that joins another agent
-	devPlaintext          bool // a -dev agent makes no keys
-	devPortOffset         int  // how far a -dev agent moves its default ports: see Config.UseFreePorts
+	devKind               devKind
+	devPortOffset         int // how far a -dev agent moves its default ports: see Config.UseFreePorts
 	env                   env
 	joinToken, introToken Secret
 	faults                mistakes // faults found while reading the sources
@@ -142,7 +142,7 @@ func (p *problems) finish(src sources) (*Config, error) {
 	root := clone(defaults())
 	if src.dev {
 		p.mergeSource(root, builtIn(devHCL))
-		if !src.devPlaintext {
+		if !src.devKind.noHTTPS {
 			p.mergeSource(root, builtIn(devHTTPSHCL))
 		}
 		movePorts(root, src.devPortOffset)

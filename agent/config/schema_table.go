@@ -282,7 +282,7 @@ acl.enabled b P
 	Turn access control on. Set it on all agents: a client without it leaves "/v1/agent/" open.
 acl.default_policy s P
 	What applies if no rule matches: "deny" or "allow".
-	Default: "deny"; clients follow their servers
+	Default: "deny", but "allow" for "consul agent -dev"; clients follow their servers
 acl.mode s =enforce R
 	With "report", requests are checked and never refused.
 acl.down_policy s =extend-cache P

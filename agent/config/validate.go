@@ -79,7 +79,7 @@ func (b *builder) meta() map[string]string {
 
 func (b *builder) checkDataDir(n *Node) {
 	if n.Dev {
-		if n.DataDir != "" && n.DevKeys { // the image lictor-consul, which turns the keys off, gives each agent a data_dir
+		if n.DataDir != "" && n.DevHTTPS { // the image lictor-consul, which turns HTTPS off, gives each agent a data_dir
 			b.warnf("%s has no effect with -dev: the agent writes nothing to disk", b.keyAt("data_dir"))
 		}
 		n.DataDir = ""

@@ -39,19 +39,22 @@ func NewDev(datacenter, domain string, addrs []netip.Addr, ca authority.Options)
 	return d, nil
 }
 
-// Apply uses the generated certificates for each protocol that has none in the configuration. If it does so for RPC, it also turns
+// ApplyHTTPS uses the generated certificates for HTTPS, unless the configuration names files.
+func (d *Dev) ApplyHTTPS(tc *tlsutil.Config) { d.fill(&tc.HTTPS) }
+
+// ApplyRPC uses the generated certificates for RPC, unless the configuration names files. If it does so, it also turns
 // verification on. That locks no peer out: the other end of every connection is this agent, or one that has joined it with a token.
-func (d *Dev) Apply(tc *tlsutil.Config) {
-	fill := func(s *tlsutil.Stanza) {
-		if s.CAFile == "" && s.CAPath == "" && s.CertFile == "" && s.KeyFile == "" {
-			s.CAPEM, s.CertPEM, s.KeyPEM = d.caPEM, d.certPEM, d.keyPEM
-		}
-	}
-	fill(&tc.InternalRPC)
-	fill(&tc.HTTPS)
+func (d *Dev) ApplyRPC(tc *tlsutil.Config) {
+	d.fill(&tc.InternalRPC)
 	if tc.InternalRPC.CertPEM != nil {
 		tc.InternalRPC.VerifyIncoming = true
 		tc.InternalRPC.VerifyOutgoing = true
 		tc.InternalRPC.VerifyServerHostname = true
+	}
+}
+
+func (d *Dev) fill(s *tlsutil.Stanza) {
+	if s.CAFile == "" && s.CAPath == "" && s.CertFile == "" && s.KeyFile == "" {
+		s.CAPEM, s.CertPEM, s.KeyPEM = d.caPEM, d.certPEM, d.keyPEM
 	}
 }

@@ -58,12 +58,13 @@ var agentCommand = &cli.Command{
 		"interrupted.\n\n" +
 		"A second -dev agent on a machine adds 10 to each default port. With a join token, it joins 127.0.0.1:8301 unless you " +
 		"give -retry-join and -server-port, and keeps its keys in a temporary folder. Without a token, it stops if it reaches " +
-		"another cluster, because it has made its own keys. With LICTOR_DEV_PLAINTEXT=true, -dev agents form one cluster by " +
-		"-retry-join. -dev ignores data_dir.",
+		"another cluster, because it has made its own keys. Under the name consul, or with LICTOR_DEV_PLAINTEXT=true, -dev " +
+		"agents send plaintext, form one cluster by -retry-join, and federate. A -dev agent goes without the local RPC (8400) or " +
+		"HTTPS (8501) if only that port is taken. -dev ignores data_dir.",
 	HandlesSignals: true,
 	Takes:          cli.AnyNumber,
 	Define: func(fs *flag.FlagSet) cli.Action {
-		flags := &config.Flags{}
+		flags := &config.Flags{AsConsul: cli.AsConsul}
 		flags.Register(fs)
 		return func(in *cli.Invocation) int {
 			status, err := winservice.Run(func(requests <-chan os.Signal) int { return runAgent(in.Ctx, in, flags, requests) })

@@ -27,7 +27,8 @@ var (
 		"If you do not have its key, run lictor authority create, " +
 		"add the certificate that it writes to the file in tls.internal_rpc.ca_file of every agent, and reload the agents")
 	errPlaintext = errors.New("the servers call each other without TLS, so secrets would cross the network in plaintext: " +
-		"run lictor secure, or set tls.internal_rpc.verify_outgoing = true on all servers and reload them")
+		"run lictor secure, or set tls.internal_rpc.verify_outgoing = true on all servers and reload them. " +
+		"For a -dev agent, set LICTOR_DEV_PLAINTEXT=false")
 )
 
 func (iss *Issuer) checkAuthority(*wire.DCSpecificRequest) error {
