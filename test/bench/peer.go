@@ -35,6 +35,8 @@ func peerRows(keys int) []peerRow {
 		{"members", "`/v1/agent/members` at the client agent", "µs", 0.5},
 		{"health", fmt.Sprintf("health of %d instances through the client agent", healthInstances), "µs", 0.5},
 		{"dns", "DNS at the client agent: A, SRV, node, unknown name", "µs", 0.5},
+		{"register", "registration of a service with a check at the client agent", "µs", 0.5},
+		{"register" + latencySuffix, "latency of that registration", "ms", 1},
 		{"txn", fmt.Sprintf("transaction that writes %d of %s keys", keysPerTxn, withCommas(keys)), "µs", 0.5},
 		{"snapshot", "snapshot of these keys", "ms", 0.5},
 		{"memory", "memory of a server after writing them", "MiB", 0.4},

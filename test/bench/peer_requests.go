@@ -19,6 +19,8 @@ import (
 const (
 	turnTime        = 1500 * time.Millisecond
 	healthInstances = 50
+	// latencySuffix, after the name of a row of requests, names the row with their latency.
+	latencySuffix = "-latency"
 )
 
 // caller is one of the concurrent clients of a row. It sends requests for as long as more returns true.
@@ -39,13 +41,14 @@ var requestRows = []struct {
 	{"members", nil, membersReader},
 	{"health", registerInstances, healthReader},
 	{"dns", (*cluster).fillDNS, resolver},
+	{"register", nil, registrant},
 }
 
 // measureRequests runs the clusters of all programs side by side. Each is idle during the turns of the others.
 func (c *comparison) measureRequests() error {
 	var names []string
 	for _, r := range requestRows {
-		names = append(names, r.name)
+		names = append(names, r.name, r.name+latencySuffix)
 	}
 	if !c.wants(names...) {
 		return nil
@@ -56,7 +59,7 @@ func (c *comparison) measureRequests() error {
 	}
 	defer stop()
 	for _, r := range requestRows {
-		if !c.wants(r.name) {
+		if !c.wants(r.name, r.name+latencySuffix) {
 			continue
 		}
 		if err := c.measureInTurns(clusters, r.name, r.prepare, r.call); err != nil {
@@ -73,34 +76,36 @@ func (c *comparison) measureInTurns(clusters []*cluster, name string, prepare fu
 				return fmt.Errorf("%s: %w", c.contenders[i].title, err)
 			}
 		}
-		if _, err := cl.turn(call, turnTime/3); err != nil { // opens connections between agents, and fills caches
+		if _, _, err := cl.turn(call, turnTime/3); err != nil { // opens connections between agents, and fills caches
 			return fmt.Errorf("%s: %w", c.contenders[i].title, err)
 		}
 	}
-	costs := make([][]float64, len(clusters))
+	costs, latencies := make([][]float64, len(clusters)), make([][]float64, len(clusters))
 	for range c.rounds {
 		for i, cl := range clusters {
-			cost, err := cl.turn(call, turnTime)
+			cost, latency, err := cl.turn(call, turnTime)
 			if err != nil {
 				return fmt.Errorf("%s: %w", c.contenders[i].title, err)
 			}
-			costs[i] = append(costs[i], cost)
+			costs[i], latencies[i] = append(costs[i], cost), append(latencies[i], latency)
 		}
 	}
 	for i, program := range c.contenders {
-		progress("%s: %s: %.0f µs", program.title, name, costs[i])
-		program.figures[name] = median(costs[i])
+		progress("%s: %s: %.0f µs, latency %.1f ms", program.title, name, costs[i], latencies[i])
+		program.figures[name], program.figures[name+latencySuffix] = median(costs[i]), median(latencies[i])
 	}
 	return nil
 }
 
-// turn runs concurrent callers for d, and returns the processor time of all agents for one request, in µs.
-func (c *cluster) turn(call caller, d time.Duration) (float64, error) {
-	var requests atomic.Int64
+// turn runs concurrent callers for d. It returns the processor time of all agents for one request, in µs, and the mean time for which
+// a caller waits for a request, in ms.
+func (c *cluster) turn(call caller, d time.Duration) (cost, latency float64, err error) {
+	var requests, waited atomic.Int64
 	used, err := c.cpuDuring(func() error {
-		end := time.Now().Add(d)
+		begin := time.Now()
 		more := func() bool {
-			if time.Now().After(end) {
+			if elapsed := time.Since(begin); elapsed > d {
+				waited.Add(elapsed.Microseconds())
 				return false
 			}
 			requests.Add(1)
@@ -112,7 +117,8 @@ func (c *cluster) turn(call caller, d time.Duration) (float64, error) {
 		}
 		return callers.Wait()
 	})
-	return float64(used.Microseconds()) / float64(requests.Load()), err
+	n := float64(requests.Load())
+	return float64(used.Microseconds()) / n, float64(waited.Load()) / 1000 / n, err
 }
 
 // keptAlive has a connection for each caller, also between turns.
@@ -184,6 +190,24 @@ func writer(at func(*cluster) string) caller {
 		}
 		return expect("GET", url, "", valueField(value), 1)
 	}
+}
+
+// registrant registers a service of its own with the client agent, and changes the service and its check each time. The catalog must have
+// the last registration at once.
+func registrant(c *cluster, id int, more func() bool) error {
+	var version string
+	for more() {
+		version = fmt.Sprintf(`"v%d"`, lastWrite.Add(1))
+		body := fmt.Sprintf(`{"Name": "app-%d", "Port": 80, "Meta": {"version": %s},
+			"Check": {"TTL": "1h", "Status": "passing", "Notes": %[2]s}}`, id, version)
+		if _, err := askWith(keptAlive, "PUT", "http://"+c.client+":8500/v1/agent/service/register", body); err != nil {
+			return err
+		}
+	}
+	if version == "" {
+		return nil
+	}
+	return expect("GET", fmt.Sprintf("http://%s:8500/v1/health/service/app-%d", c.leader, id), "", version, 2)
 }
 
 func membersReader(c *cluster, _ int, more func() bool) error {
