@@ -238,8 +238,6 @@ type API struct {
 	// stopping is a context that ends when the agent begins to stop. Requests then no longer wait for changes.
 	stopping context.Context
 	endWaits context.CancelFunc // cancels the context a.stopping
-
-	registering sync.Mutex // locked from the check of the rights for a registration until the registration is done
 }
 
 // New returns an API. It does not listen yet.

@@ -153,6 +153,29 @@ func TestWriteWithoutAChangeDoesNotWait(t *testing.T) {
 	})
 }
 
+// A slow change in the queue delays the push of the earlier changes, but not for long.
+func TestPushWaitsForTheQueue(t *testing.T) {
+	for takes, want := range map[time.Duration]time.Duration{0: 0, 10 * time.Millisecond: 10 * time.Millisecond, time.Minute: 50 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newRegistry(t, registry.Config{})
+			defer start(t, s)()
+			synctest.Wait()
+			done := make(chan error)
+			go func() {
+				done <- s.Serialize(func() error {
+					defer time.Sleep(takes)
+					return s.RegisterService(service("w"), false)
+				})
+			}()
+			synctest.Wait()
+			if waited := timeOf(func() { s.AwaitService(t.Context(), "w") }); waited != want {
+				t.Errorf("behind a change of %s, the push came after %s, want %s", takes, waited, want)
+			}
+			must(t, <-done)
+		})
+	}
+}
+
 func TestConcurrentWritesShareAPush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &slowCatalog{newCatalog(), 50 * time.Millisecond}

@@ -110,6 +110,8 @@ type Registry struct {
 	left                    atomic.Bool   // the agent leaves the cluster, and sync sends nothing more
 	tasks                   sync.WaitGroup
 
+	queue queue // locked before registering
+
 	registering sync.Mutex    // held during a registration and while files are written; locked before reporting and mu
 	fromFiles   definitions   // the services and checks of the configuration files; guarded by registering
 	outdated    outdatedFiles // guarded by registering
@@ -237,7 +239,7 @@ func New(cfg Config) (*Registry, error) {
 	reg := &Registry{
 		cfg: cfg, log: cfg.Log, node: &cfg.Node, discardOutput: cfg.DiscardOutput,
 		pushRequested: make(chan struct{}, 1), compareRequested: make(chan struct{}, 1), clusterCompareRequested: make(chan struct{}, 1),
-		sending: make(chan struct{}, 1), waiting: map[key]chan struct{}{},
+		sending: make(chan struct{}, 1), waiting: map[key]chan struct{}{}, queue: queue{emptied: make(chan struct{}, 1)},
 		services: map[key]*service{}, checks: map[key]*check{}, checksOf: map[key]map[key]*check{},
 		removedServices: map[key]removal{}, removedChecks: map[key]removal{}, deadTokens: map[key]string{},
 	}

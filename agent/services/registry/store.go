@@ -269,6 +269,9 @@ func addUnknownFields(oldJSON, reencoded, newJSON json.RawMessage) json.RawMessa
 	if bytes.Equal(reencoded, newJSON) {
 		return oldJSON
 	}
+	if bytes.Equal(reencoded, oldJSON) { // this agent knows all fields
+		return newJSON
+	}
 	oldFields, known, out := fieldsOf(oldJSON), fieldsOf(reencoded), fieldsOf(newJSON)
 	if oldFields == nil || known == nil || out == nil {
 		return newJSON

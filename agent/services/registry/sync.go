@@ -74,6 +74,7 @@ func (s *syncLoop) awaitRound(ctx context.Context) (mustCompare bool, err error)
 			s.mustAskLeader = true
 			s.plan.onClusterRequest()
 		case <-s.reg.pushRequested:
+			s.reg.queue.awaitEmpty(ctx)
 			s.plan.onChange()
 			// Normally a change is sent without a comparison. After an outage, the comparison must come first. Run it now if a
 			// caller waits, or if it was requested, which means that the servers are probably back.

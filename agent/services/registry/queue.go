@@ -1,0 +1,50 @@
+package registry
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"lictor/internal/sleep"
+)
+
+// maxPushDelay limits how long a push waits for the changes that are in the queue.
+const maxPushDelay = 50 * time.Millisecond
+
+// queue runs the changes of the API one after the other. Each of them waits for the disk, so a push after each would cost the servers
+// one commit for each. The push waits for the end of the queue instead.
+type queue struct {
+	turn    sync.Mutex
+	length  atomic.Int64  // includes the change that is running
+	emptied chan struct{} // capacity 1
+}
+
+// Serialize calls change while no other call of Serialize runs. So change can look at the registrations, and then replace or remove them.
+func (reg *Registry) Serialize(change func() error) error {
+	q := &reg.queue
+	q.length.Add(1)
+	defer func() {
+		if q.length.Add(-1) == 0 {
+			sleep.Wake(q.emptied)
+		}
+	}()
+	q.turn.Lock()
+	defer q.turn.Unlock()
+	return change()
+}
+
+// awaitEmpty waits until the queue is empty, for at most maxPushDelay.
+func (q *queue) awaitEmpty(ctx context.Context) {
+	timeout := time.NewTimer(maxPushDelay)
+	defer timeout.Stop()
+	for q.length.Load() > 0 {
+		select {
+		case <-q.emptied:
+		case <-timeout.C:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
