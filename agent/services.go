@@ -29,7 +29,7 @@ func (a *Agent) newRegistry(cfg *config.Config) (*registry.Registry, error) {
 		},
 		RPC:               serverRPC{a},
 		Unanswered:        unanswered,
-		NoServers:         func() bool { return a.servers.noneKnown() },
+		Reachable:         func() bool { return cfg.Node.Server || a.router.IsReachable(cfg.Node.Datacenter) },
 		OnNotSaved:        func(err error) { a.checkup.note(health.NotSaved, err) },
 		Tokens:            registryTokens{a},
 		MayRead:           registryTokens{a}.mayRead,

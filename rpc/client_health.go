@@ -21,6 +21,8 @@ type serverHealth struct {
 	stall error
 	// shortestPing is the shortest round trip to the server, or 0 before the first ping.
 	shortestPing time.Duration
+	// dialFailed means that the last dial has failed.
+	dialFailed bool
 }
 
 // healthTable has the health of all servers. The zero value is ready to use. Its methods may be called from any goroutine.
@@ -101,10 +103,12 @@ func (h *healthTable) notePing(t Target, rtt time.Duration) {
 
 // noteDial records the end of a dial. err is nil after a success.
 func (h *healthTable) noteDial(t Target, took time.Duration, err error) {
-	if took <= slowDialWait {
-		err = nil
-	}
-	h.update(t, func(s *serverHealth) { s.slowDial = err })
+	h.update(t, func(s *serverHealth) {
+		s.dialFailed, s.slowDial = err != nil, nil
+		if took > slowDialWait {
+			s.slowDial = err
+		}
+	})
 }
 
 // noteFailure records why a new connection has failed. nodes is the size of the cluster.
@@ -128,13 +132,13 @@ func (h *healthTable) noteDropped(t Target) {
 	h.update(t, func(s *serverHealth) { s.silent, s.shortestPing = false, 0 })
 }
 
-// forgetSlowDials forgets the slow dials of the servers that are not in use.
-func (h *healthTable) forgetSlowDials(inUse map[serverKey]*poolEntry) {
+// forgetDials forgets the failed dials of the servers that are not in use.
+func (h *healthTable) forgetDials(inUse map[serverKey]*poolEntry) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for key, s := range h.servers {
 		if inUse[key] == nil {
-			s.slowDial = nil
+			s.dialFailed, s.slowDial = false, nil
 			h.storeLocked(key, s)
 		}
 	}

@@ -453,7 +453,7 @@ func (p *Pool) reap() {
 // also forgets the dial errors of servers that have no entry in the pool.
 func (p *Pool) closeUnused(d time.Duration) {
 	p.mu.Lock()
-	p.health.forgetSlowDials(p.sessions)
+	p.health.forgetDials(p.sessions)
 	p.mu.Unlock()
 	p.retireIf(func(s *session) bool {
 		s.closeIdleStreams(d / 4)

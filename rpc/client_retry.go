@@ -137,7 +137,7 @@ func (c *routedCall) takeStep(ctx context.Context, next step, a attempt) error {
 		}
 	case tryNext, backOff:
 		skipsPause := next == tryNext && c.demotions < a.numServers
-		if skipsPause || c.backOff(ctx, time.Since(a.begun)) {
+		if skipsPause || c.backOff(ctx, a) {
 			return nil
 		}
 		return r.unansweredError(c.dc, a.err)
@@ -160,11 +160,18 @@ func (c *routedCall) takeStep(ctx context.Context, next step, a attempt) error {
 
 // backOff pauses, and returns false if the hold timeout has passed or ctx ends. The pause is random and doubles each time, so that
 // agents that have lost the same server do not all come back at the same moment. The failed attempt counts as a part of the pause.
-func (c *routedCall) backOff(ctx context.Context, attemptTook time.Duration) bool {
+// If there was no server to call, the pause ends when there is one.
+func (c *routedCall) backOff(ctx context.Context, failed attempt) bool {
 	backoff := sleep.Backoff{First: c.router.opts.HoldTimeout / 16, Limit: math.MaxInt64} // only holdEnd limits a pause
 	c.pause = backoff.After(c.pause)
-	pause, timeLeft := sleep.Jitter(c.pause, 0.5, 1)-attemptTook, time.Until(c.holdEnd)
-	return timeLeft > 0 && sleep.For(ctx, min(pause, timeLeft))
+	pause, timeLeft := sleep.Jitter(c.pause, 0.5, 1)-time.Since(failed.begun), time.Until(c.holdEnd)
+	if timeLeft <= 0 {
+		return false
+	}
+	if failed.numServers == 0 {
+		return c.router.awaitServer(ctx, c.dc, min(pause, timeLeft))
+	}
+	return sleep.For(ctx, min(pause, timeLeft))
 }
 
 // startAfresh begins the next round of a blocking query. The query then also waits for the servers of another datacenter: it had a

@@ -53,7 +53,9 @@ type Router struct {
 	remoteLeaderAskedAt map[string]time.Time
 	// leaderlessAt has the time at which a majority of the voters last had no leader, by datacenter.
 	leaderlessAt map[string]time.Time
-	redialAt     time.Time // the random time at which this agent may dial after it has lost a server: see awaitRedial
+	// serverAdded is closed and replaced whenever a list of servers gets a new one.
+	serverAdded chan struct{}
+	redialAt    time.Time // the random time at which this agent may dial after it has lost a server: see awaitRedial
 }
 
 // NewRouter returns a router for an agent of localDC. The caller calls Run. The router registers itself with the pool, which
@@ -69,6 +71,7 @@ func NewRouter(localDC string, pool *Pool, o RouterOptions) *Router {
 		local: localDC, pool: pool, opts: o, limit: rate.NewLimiter(rateLimit(o.Rate), o.Burst),
 		leaderQueryWanted: make(chan struct{}, 1), servers: map[string][]Target{}, unreachable: map[string]bool{},
 		lastLeaders: map[string]string{}, remoteLeaderAskedAt: map[string]time.Time{}, leaderlessAt: map[string]time.Time{},
+		serverAdded: make(chan struct{}),
 	}
 	if pool != nil {
 		pool.router.Store(r)
@@ -125,6 +128,10 @@ func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target, 
 			hasNew = true
 		}
 	}
+	if hasNew {
+		close(r.serverAdded)
+		r.serverAdded = make(chan struct{})
+	}
 	// The new server may be the leader.
 	if dc == r.local && len(list) > len(r.servers[dc]) {
 		r.requestLeaderQuery()
@@ -161,6 +168,34 @@ func (r *Router) Servers(dc string) []Target {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.servers[dc])
+}
+
+// IsReachable reports whether dc has a server that is not known to be silent or to refuse connections. It makes no call.
+func (r *Router) IsReachable(dc string) bool {
+	return slices.ContainsFunc(r.Servers(dc), func(t Target) bool {
+		health := r.pool.health.lookup(t)
+		return !health.silent && !health.dialFailed
+	})
+}
+
+// awaitServer waits until dc has a server, for at most limit. It returns false if ctx has ended.
+func (r *Router) awaitServer(ctx context.Context, dc string, limit time.Duration) bool {
+	timeout := time.After(limit)
+	for {
+		r.mu.Lock()
+		hasServer, added := len(r.servers[dc]) > 0, r.serverAdded
+		r.mu.Unlock()
+		if hasServer { // all agents may have waited for it
+			return sleep.For(ctx, min(r.pool.pacing.reconnectPause(), limit))
+		}
+		select {
+		case <-added:
+		case <-timeout:
+			return true
+		case <-ctx.Done():
+			return false
+		}
+	}
 }
 
 // serversExcept returns the other servers of dc than the one at the address of t.

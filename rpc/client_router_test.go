@@ -328,6 +328,31 @@ func TestOwnServersThatAreDown(t *testing.T) {
 	}
 }
 
+// The first pause of this router would take over half an hour.
+func TestCallGoesOnWhenTheFirstServerIsFound(t *testing.T) {
+	t.Parallel()
+	v := startVoters(t, 1)
+	r := rpc.NewRouter("dc1", pool(t, nil), rpc.RouterOptions{HoldTimeout: 24 * time.Hour})
+	time.AfterFunc(100*time.Millisecond, func() { r.SetServers("dc1", v.targets) })
+	callLeader(t, r, "KVS.Get")
+}
+
+func TestIsReachable(t *testing.T) {
+	t.Parallel()
+	dead, live := rpc.Target{Name: "dead", Datacenter: "dc1", Addr: "127.0.0.1:1"}, startVoters(t, 1).targets[0]
+	r := rpc.NewRouter("dc1", pool(t, nil), rpc.RouterOptions{})
+	for name, row := range map[string]struct {
+		servers []rpc.Target
+		want    bool
+	}{"none": {nil, false}, "dead": {[]rpc.Target{dead}, false}, "dead and live": {[]rpc.Target{dead, live}, true}} {
+		r.SetServers("dc1", row.servers)
+		_ = r.Call(withTimeout(t), "Status.Leader", &wire.DCSpecificRequest{}, new(string), rpc.CallOptions{FailFast: row.servers == nil})
+		if got := r.IsReachable("dc1"); got != row.want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}
+
 // After a machine has let one caller wait in vain, the next attempt goes on beside the callers.
 func TestADatacenterThatIsSilent(t *testing.T) {
 	t.Parallel()

@@ -8,8 +8,12 @@ import (
 // This file lets the caller of a change wait until the catalog has it, so that its next request, to any agent, finds the change. The
 // callers that wait at the same time share one round of sync.
 
-// maxCatalogWait limits the wait. A change usually takes a few milliseconds. If the servers are slower, it follows later.
-const maxCatalogWait = time.Second
+const (
+	// maxCatalogWait limits the wait. A change usually takes a few milliseconds. If the servers are slower, it follows later.
+	maxCatalogWait = time.Second
+	// reachablePoll is how often a waiting caller asks Config.Reachable. The push may be the first call to find that the servers are gone.
+	reachablePoll = 50 * time.Millisecond
+)
 
 // AwaitService waits until the catalog agrees with the registry about a service and its checks, which may have been removed. It
 // returns early if the servers refuse the change or cannot be reached, after one second, or when ctx ends.
@@ -51,9 +55,6 @@ func (reg *Registry) serviceIsUnsentLocked(k key) bool {
 
 // await waits for the end of the next push, if isUnsent returns true. It calls isUnsent with reg.mu held.
 func (reg *Registry) await(ctx context.Context, isUnsent func() bool) {
-	if reg.cfg.NoServers() {
-		return
-	}
 	reg.mu.Lock()
 	if isRunning := reg.checksCtx != nil; !isRunning || !isUnsent() {
 		reg.mu.Unlock()
@@ -65,10 +66,15 @@ func (reg *Registry) await(ctx context.Context, isUnsent func() bool) {
 	pushed := reg.nextPush
 	reg.mu.Unlock()
 	reg.requestPush()
-	select {
-	case <-pushed:
-	case <-time.After(maxCatalogWait):
-	case <-ctx.Done():
+	begun := time.Now()
+	for waited := time.Duration(0); waited < maxCatalogWait && reg.cfg.Reachable(); waited = time.Since(begun) {
+		select {
+		case <-pushed:
+			return
+		case <-ctx.Done():
+			return
+		case <-time.After(min(reachablePoll, maxCatalogWait-waited)):
+		}
 	}
 }
 

@@ -83,7 +83,7 @@ var errUnanswered = errors.New("no server answers")
 // servers is the situation in which a write is made.
 type servers struct {
 	*slowCatalog
-	noneKnown bool
+	goneAt time.Time // from when the agent knows that no server is reachable; zero means never
 }
 
 func TestWriteWaitsForTheCatalog(t *testing.T) {
@@ -95,10 +95,13 @@ func TestWriteWaitsForTheCatalog(t *testing.T) {
 	}{
 		"healthy servers": {func(*servers, *registry.Registry) {}, delay, true},
 		"slow servers":    {func(c *servers, _ *registry.Registry) { c.delay = time.Minute }, time.Second, false},
-		"no known server": {func(c *servers, _ *registry.Registry) { c.delay, c.noneKnown = time.Minute, true }, 0, false},
-		"dead servers":    {func(c *servers, _ *registry.Registry) { c.delay, c.fail = 0, errUnanswered }, 0, false},
-		"refusal":         {func(c *servers, _ *registry.Registry) { c.delay, c.fail = 0, wire.ErrPermissionDenied }, 0, false},
-		"after a leave":   {func(_ *servers, s *registry.Registry) { s.Leave(context.Background()) }, 0, false},
+		"no known server": {func(c *servers, _ *registry.Registry) { c.delay, c.goneAt = time.Minute, time.Now() }, 0, false},
+		"the servers turn out to be gone": {func(c *servers, _ *registry.Registry) {
+			c.delay, c.goneAt = time.Minute, time.Now().Add(time.Millisecond)
+		}, 50 * time.Millisecond, false},
+		"dead servers":  {func(c *servers, _ *registry.Registry) { c.delay, c.fail = 0, errUnanswered }, 0, false},
+		"refusal":       {func(c *servers, _ *registry.Registry) { c.delay, c.fail = 0, wire.ErrPermissionDenied }, 0, false},
+		"after a leave": {func(_ *servers, s *registry.Registry) { s.Leave(context.Background()) }, 0, false},
 		"an outage has just ended": {func(c *servers, _ *registry.Registry) {
 			c.with(func() { c.fail = errUnanswered })
 			time.Sleep(10 * time.Minute)
@@ -110,7 +113,8 @@ func TestWriteWaitsForTheCatalog(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					c := &servers{slowCatalog: &slowCatalog{newCatalog(), delay}}
 					s := newRegistry(t, registry.Config{
-						RPC: c, NoServers: func() bool { return c.noneKnown }, Unanswered: func(err error) bool { return err == errUnanswered },
+						RPC: c, Reachable: func() bool { return c.goneAt.IsZero() || time.Now().Before(c.goneAt) },
+						Unanswered: func(err error) bool { return err == errUnanswered },
 					})
 					must(t, s.RegisterService(service("w", &checks.Definition{ID: "c", TTL: time.Hour}), false))
 					must(t, s.RegisterCheck(&checks.Definition{Name: "n", TTL: time.Hour}))

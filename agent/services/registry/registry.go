@@ -68,8 +68,8 @@ type Config struct {
 	// Unanswered reports whether an RPC error means that no server handled the call, so that further calls would fail
 	// in the same way. If it is nil, no error is treated that way.
 	Unanswered func(error) bool
-	// NoServers reports whether the agent knows of no live server, so that waiting for the catalog would be in vain.
-	NoServers func() bool
+	// Reachable reports whether any server may answer. If none does, waiting for the catalog is in vain. nil means true.
+	Reachable func() bool
 	// OnNotSaved is called whenever a change cannot be written to DataDir.
 	OnNotSaved func(error)
 	Tokens     Tokens
@@ -233,8 +233,8 @@ func New(cfg Config) (*Registry, error) {
 	if cfg.Unanswered == nil {
 		cfg.Unanswered = func(error) bool { return false }
 	}
-	if cfg.NoServers == nil {
-		cfg.NoServers = func() bool { return false }
+	if cfg.Reachable == nil {
+		cfg.Reachable = func() bool { return true }
 	}
 	reg := &Registry{
 		cfg: cfg, log: cfg.Log, node: &cfg.Node, discardOutput: cfg.DiscardOutput,
