@@ -90,8 +90,6 @@ type Options struct {
 	LastStatus string
 	// RunAtOnce skips the pause before the first run.
 	RunAtOnce bool
-	// FirstTTL is how long a TTL check waits for its first report. 0 means its TTL.
-	FirstTTL time.Duration
 }
 
 // Limits and defaults. They are those of Consul.

@@ -443,7 +443,7 @@ func TestIntervalIsRaised(t *testing.T) {
 func TestTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &recorder{}
-		c, err := checks.New(&checks.Definition{ID: "x", TTL: 10 * time.Second}, checks.Options{Notify: h, MaxOutput: 60, FirstTTL: 3 * time.Second})
+		c, err := checks.New(&checks.Definition{ID: "x", TTL: 10 * time.Second}, checks.Options{Notify: h, MaxOutput: 60})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -458,7 +458,7 @@ func TestTTL(t *testing.T) {
 				t.Errorf("after %s: %+v, want %d results, the last %q", d, h.all, n, status)
 			}
 		}
-		at(2*time.Second, 0, "")
+		at(9*time.Second, 0, "")
 		at(2*time.Second, 1, "critical")
 		c.(checks.Reporter).Report("passing", "fine")
 		at(9*time.Second, 2, "passing")

@@ -1,7 +1,6 @@
 package checks
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -48,7 +47,7 @@ func (c *ttl) RestartTTL() {
 // Run makes the check critical when its TTL expires.
 func (c *ttl) Run(ctx context.Context) {
 	// The first TTL begins here, because no program can report to an agent that is still starting.
-	c.expires.CompareAndSwap(nil, new(time.Now().Add(cmp.Or(max(c.opts.FirstTTL, 0), c.def.TTL))))
+	c.expires.CompareAndSwap(nil, new(time.Now().Add(c.def.TTL)))
 	for {
 		var due <-chan time.Time // an expired check waits only for a new TTL
 		if remaining := c.expireIfDue(); remaining > 0 {

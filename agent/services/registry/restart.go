@@ -17,7 +17,8 @@ import (
 // This file lets checks keep their status across a restart of the agent. Even a briefly critical check takes its
 // service out of discovery, and invalidates the sessions that are tied to it.
 //
-// A TTL check has its last report on disk. Checks without a report get their status from a file that the agent writes when it
+// A TTL check has its last report on disk, and gets a whole TTL for the next one, as in Consul.
+// Checks without a report get their status from a file that the agent writes when it
 // stops. That file is missing after a crash, or after Consul or an earlier release has run. Then the status comes from
 // the catalog. A check is "undecided" from the start until it has a status from one of these sources, or from its own runs.
 //
@@ -28,8 +29,6 @@ const (
 	// shortRestart is the longest downtime after which the saved statuses are still trusted. After a longer downtime
 	// the services may have stopped too. Gossip needs about as long to mark a node as failed.
 	shortRestart = 10 * time.Second
-	// reportGrace is the minimum time that a TTL check waits for a report after a start, unless its TTL is shorter.
-	reportGrace = 5 * time.Second
 	// maxWithheld is the longest time that a withheld check is kept from the servers. It is the default timeout of a script check.
 	maxWithheld = 30 * time.Second
 	// maxStatusesSize is the maximum size in bytes of the file with storedStatuses.
@@ -40,8 +39,7 @@ const (
 type lastResult struct {
 	Status, Output string
 
-	ttlLeft    time.Duration // of a TTL check
-	maybeStale bool          // the result may be very old, so the check runs at once, and its first result sets the status
+	maybeStale bool // the result may be very old, so the check runs at once, and its first result sets the status
 }
 
 // storedStatuses is the content of the file that the agent writes when it stops.
@@ -111,12 +109,7 @@ func (reg *Registry) resumeFromDisk() {
 		switch {
 		case e.runner == nil:
 		case report != nil:
-			remaining := time.Until(time.Unix(report.Expires, 0))
-			if saved != nil { // a short restart: the program may have tried to report while the agent was down
-				remaining += shortRestart
-			}
-			remaining = min(max(remaining, reportGrace), e.def.TTL)
-			reg.resumeLocked(e, lastResult{Status: report.Status, Output: report.Output, ttlLeft: remaining})
+			reg.resumeLocked(e, lastResult{Status: report.Status, Output: report.Output})
 		case checks.ValidStatus(saved[k].Status):
 			reg.resumeLocked(e, saved[k])
 		}

@@ -193,11 +193,10 @@ func TestTTLOutlastsARestart(t *testing.T) {
 	for name, tc := range map[string]struct {
 		runs, away time.Duration // after the last report, with a TTL of 20 seconds
 		crashed    bool
-		lasts      time.Duration // after the start
 	}{
-		"a report is missed":          {9 * time.Second, 2 * time.Second, false, 19 * time.Second},
-		"it expires during a restart": {19 * time.Second, 2 * time.Second, false, 9 * time.Second},
-		"it expires during a crash":   {19 * time.Second, 2 * time.Second, true, 5 * time.Second},
+		"a report is missed":          {9 * time.Second, 2 * time.Second, false},
+		"it expires during a restart": {19 * time.Second, 2 * time.Second, false},
+		"it expires during a crash":   {19 * time.Second, 2 * time.Second, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -212,7 +211,7 @@ func TestTTLOutlastsARestart(t *testing.T) {
 				time.Sleep(tc.away)
 				r.start()
 				defer r.stop()
-				time.Sleep(tc.lasts - time.Millisecond)
+				time.Sleep(20*time.Second - time.Millisecond)
 				r.want("before its end", wire.HealthPassing)
 				time.Sleep(2 * time.Millisecond)
 				r.want("after its end", wire.HealthCritical)

@@ -112,7 +112,6 @@ func (e *check) runnerOptions(savedResult *lastResult) checks.Options {
 	if savedResult == nil {
 		return o
 	}
-	o.FirstTTL = savedResult.ttlLeft
 	if savedResult.maybeStale {
 		o.RunAtOnce = true // without a LastStatus, the first run replaces the saved status
 	} else {

@@ -180,7 +180,8 @@ func TestTTLStateCountsForOneTTL(t *testing.T) {
 	})
 }
 
-func TestTTLStateCountsUntilItExpires(t *testing.T) {
+// As in Consul, a restart of the agent restarts the TTL.
+func TestTTLStateCountsForAnotherTTL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		def := &checks.Definition{Name: "n", TTL: 20 * time.Second}
@@ -190,7 +191,7 @@ func TestTTLStateCountsUntilItExpires(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		s = newRegistry(t, registry.Config{DataDir: dir})
 		stop := start(t, s)
-		time.Sleep(4 * time.Second)
+		time.Sleep(19 * time.Second)
 		synctest.Wait()
 		if hc := s.Checks()["n"]; hc.Status != "passing" || hc.Output != "ok" {
 			t.Errorf("%+v", hc)
@@ -198,7 +199,7 @@ func TestTTLStateCountsUntilItExpires(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if hc := s.Checks()["n"]; hc.Status != "critical" {
-			t.Errorf("a restart made the report last longer: %+v", hc)
+			t.Errorf("the report lasts longer than a TTL: %+v", hc)
 		}
 		stop()
 		s = newRegistry(t, registry.Config{DataDir: dir})
