@@ -12,7 +12,7 @@ import (
 // This file decides who may register services and checks with this agent, and who may see them.
 //
 // Clients choose the IDs, so a registration could replace somebody else's service or check with the same ID. It therefore also
-// needs the rights for the object that it replaces. Registry.Serialize prevents other registrations between the decision and
+// needs the rights for the object that it replaces. Registry.Exclusively prevents other registrations between the decision and
 // the change.
 
 // registrant is the caller of a request that registers or changes something with this agent.
@@ -33,7 +33,7 @@ func (a *API) register(r *request, permit func(registrant) error, change func(*r
 	if err != nil {
 		return err
 	}
-	return c.reg.Serialize(func() error {
+	return c.reg.Exclusively(func() error {
 		if err := permit(c); err != nil {
 			return err
 		}

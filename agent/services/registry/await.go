@@ -53,7 +53,8 @@ func (reg *Registry) serviceIsUnsentLocked(k key) bool {
 	return false
 }
 
-// await waits for the end of the next push, if isUnsent returns true. It calls isUnsent with reg.mu held.
+// await waits for the end of the next push, if isUnsent returns true. It calls isUnsent with reg.mu held. The time limit counts from
+// the last change, so a call that has changed nothing does not wait for an old change that is still unsent.
 func (reg *Registry) await(ctx context.Context, isUnsent func() bool) {
 	reg.mu.Lock()
 	if isRunning := reg.checksCtx != nil; !isRunning || !isUnsent() {
@@ -63,17 +64,16 @@ func (reg *Registry) await(ctx context.Context, isUnsent func() bool) {
 	if reg.nextPush == nil {
 		reg.nextPush = make(chan struct{})
 	}
-	pushed := reg.nextPush
+	pushed, deadline := reg.nextPush, reg.lastChange.Add(maxCatalogWait)
 	reg.mu.Unlock()
 	reg.requestPush()
-	begun := time.Now()
-	for waited := time.Duration(0); waited < maxCatalogWait && reg.cfg.Reachable(); waited = time.Since(begun) {
+	for time.Now().Before(deadline) && reg.cfg.Reachable() {
 		select {
 		case <-pushed:
 			return
 		case <-ctx.Done():
 			return
-		case <-time.After(min(reachablePoll, maxCatalogWait-waited)):
+		case <-time.After(min(reachablePoll, time.Until(deadline))):
 		}
 	}
 }

@@ -157,6 +157,41 @@ func TestWriteWithoutAChangeDoesNotWait(t *testing.T) {
 	})
 }
 
+// Without a leader, the servers hold the push for a long time.
+func TestHeartbeatDoesNotWaitForAnOldChange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newRegistry(t, registry.Config{RPC: &slowCatalog{newCatalog(), time.Minute}})
+		defer start(t, s)()
+		must(t, s.RegisterCheck(&checks.Definition{Name: "c", TTL: time.Hour}))
+		synctest.Wait()
+		for _, want := range []time.Duration{time.Second, 0, 0} {
+			must(t, s.UpdateTTL("c", wire.HealthPassing, ""))
+			if waited := timeOf(func() { s.AwaitCheck(t.Context(), "c") }); waited != want {
+				t.Errorf("waited %s, want %s", waited, want)
+			}
+		}
+	})
+}
+
+func TestWritesDoNotEndTheBackoffAfterAnOverload(t *testing.T) {
+	for _, overload := range []error{wire.ErrRateLimited, wire.ErrBusy, wire.ErrLeaderBusy} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCatalog()
+			c.fail = overload
+			s := newRegistry(t, registry.Config{RPC: c, Unanswered: func(error) bool { return true }})
+			defer start(t, s)()
+			synctest.Wait()
+			for n := range 10 {
+				must(t, s.RegisterService(service(fmt.Sprint(n)), false))
+				s.AwaitService(t.Context(), fmt.Sprint(n))
+			}
+			if n := c.calls[wire.MethodCatalogNodeServiceList]; n != 1 {
+				t.Errorf("%v: %d comparisons", overload, n)
+			}
+		})
+	}
+}
+
 // A slow change in the queue delays the push of the earlier changes, but not for long.
 func TestPushWaitsForTheQueue(t *testing.T) {
 	for takes, want := range map[time.Duration]time.Duration{0: 0, 10 * time.Millisecond: 10 * time.Millisecond, time.Minute: 50 * time.Millisecond} {
@@ -166,7 +201,7 @@ func TestPushWaitsForTheQueue(t *testing.T) {
 			synctest.Wait()
 			done := make(chan error)
 			go func() {
-				done <- s.Serialize(func() error {
+				done <- s.Exclusively(func() error {
 					defer time.Sleep(takes)
 					return s.RegisterService(service("w"), false)
 				})

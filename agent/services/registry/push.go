@@ -115,11 +115,11 @@ func sendEach[V any](r *round, kind string, pending map[string]V, send func(id s
 		}
 	}
 	refusals := make([]error, len(dueIDs))
-	calls, answering := errgroup.WithContext(context.Background())
+	calls, untilUnanswered := errgroup.WithContext(context.Background())
 	calls.SetLimit(maxInFlight)
 	for i, id := range dueIDs {
 		calls.Go(func() error {
-			if answering.Err() != nil {
+			if untilUnanswered.Err() != nil { // an earlier call has had no answer
 				return nil
 			}
 			err := send(id)
@@ -339,9 +339,7 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	req := reg.registrationLocked(token)
 	sentChecks := map[*check]*wire.HealthCheck{}
 	for _, c := range reg.checksOf[k] {
-		hasSameToken := reg.tokenOf(c.def.Token, c.def.Source) == token
-		wasWithdrawn := e.withdrawn && c.accepted // without this check, the service could look healthy
-		if reg.unsentChecks[c] && !c.undecided && (hasSameToken || wasWithdrawn) {
+		if reg.unsentChecks[c] && !c.undecided && reg.tokenOf(c.def.Token, c.def.Source) == token {
 			hc := *c.hc
 			req.Checks = append(req.Checks, &hc)
 			sentChecks[c] = c.hc
@@ -349,8 +347,7 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	}
 	slices.SortFunc(req.Checks, func(a, b *wire.HealthCheck) int { return cmp.Compare(a.CheckID, b.CheckID) })
 	reg.mu.Unlock()
-	const retryIfDenied = false
-	err := reg.withToken("service "+id, token, retryIfDenied, func(token string) error {
+	err := reg.withToken("service "+id, token, nil, func(token string) error {
 		ns, attempt := *sent, *req // copies, because a server in this process may set empty fields
 		if ns.TaggedAddresses == nil {
 			ns.TaggedAddresses = map[string]wire.ServiceAddress{} // as Consul's agent sends it; for the servers, nil would be a change
@@ -408,9 +405,9 @@ func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 	}
 	sent, token := e.hc, reg.tokenOf(e.def.Token, e.def.Source)
 	req := reg.registrationLocked(token)
-	retryIfDenied := e.service == "" && e.accepted // the agent's token may write the checks of its node, and they affect all services
+	substitutes := reg.substitutesLocked(e)
 	reg.mu.Unlock()
-	err := reg.withToken("check "+id, token, retryIfDenied, func(token string) error {
+	err := reg.withToken("check "+id, token, substitutes, func(token string) error {
 		hc, attempt := *sent, *req
 		attempt.Check, attempt.Token = &hc, token
 		return reg.registerRemote(ctx, &attempt, func() { e.markSentLocked(sent) })

@@ -12,16 +12,16 @@ import (
 // maxPushDelay limits how long a push waits for the changes that are in the queue.
 const maxPushDelay = 50 * time.Millisecond
 
-// queue runs the changes of the API one after the other. Each of them waits for the disk, so a push after each would cost the servers
-// one commit for each. The push waits for the end of the queue instead.
+// queue runs the changes from the API one at a time. A change waits for the disk, which is slower than a push. If every change got its
+// own push, the servers could not commit them together. So a push waits until the queue is empty.
 type queue struct {
 	turn    sync.Mutex
 	length  atomic.Int64  // includes the change that is running
 	emptied chan struct{} // capacity 1
 }
 
-// Serialize calls change while no other call of Serialize runs. So change can look at the registrations, and then replace or remove them.
-func (reg *Registry) Serialize(change func() error) error {
+// Exclusively calls change while no other call of Exclusively runs. So change can look at the registrations, and then replace or remove them.
+func (reg *Registry) Exclusively(change func() error) error {
 	q := &reg.queue
 	q.length.Add(1)
 	defer func() {

@@ -254,7 +254,7 @@ func (e *check) inheritStatusLocked(old *check) {
 	hc := *e.hc
 	hc.Status, hc.Output = old.hc.Status, old.hc.Output
 	e.hc = &hc
-	e.hadOutput = old.hadOutput
+	e.hadOutput, e.failing = old.hadOutput, old.failing
 	e.undecided = old.undecided && e.runsByItself()
 }
 

@@ -129,6 +129,7 @@ type Registry struct {
 	nodeBlockedByACLs bool      // the agent's token may not change the node's entry
 	catalogWasRead    bool      // the first comparison since the start has run: see resumeFromCatalogLocked
 	longDowntime      bool      // the agent had been stopped for longer than shortRestart
+	lastChange        time.Time // when a service, a check or the node last changed
 	lastWrite         time.Time // when a change was last sent to the servers
 	discardOutput     bool
 	services          map[key]*service
@@ -185,7 +186,7 @@ type service struct {
 	id        string            // as it was registered
 	svc       *Service          // the registration, with all IDs set
 	ns        *wire.NodeService // the entry that the catalog should have
-	inCatalog bool              // the catalog has the service, maybe in an older version
+	inCatalog bool              // the catalog has the service, maybe in an older version, as far as ACLs let the agent know
 	accepted  bool              // the servers have accepted a version; ACLs may hide it from a comparison
 	withdrawn bool              // the agent has removed the service from the catalog: see withdraw.go
 }
@@ -208,7 +209,8 @@ type check struct {
 	hadOutput        bool        // the check has reported an output before
 	undecided        bool        // loaded at startup and without enough results yet; may take its status from the catalog
 	undecidedResults int         // number of results while undecided
-	criticalSince    time.Time   // start of the current run of critical results; zero if there is none
+	failing          bool        // the last result was critical; an initial status is no result
+	criticalSince    time.Time   // start of the time for deregister_critical_service_after; zero if that time is not running
 }
 
 // removal is a service or a check that the servers still have to remove.
@@ -337,9 +339,10 @@ func (reg *Registry) Changed(serviceID string) <-chan struct{} {
 	return reg.waiting[k]
 }
 
-// notifyChangedLocked wakes the callers of Changed for a service. A change of a node-level check, whose key is "", wakes all
-// callers.
+// notifyChangedLocked records a change, and wakes the callers of Changed for a service. A change of a node-level check, whose key
+// is "", wakes all callers.
 func (reg *Registry) notifyChangedLocked(service key) {
+	reg.lastChange = time.Now()
 	if service == "" {
 		for _, changed := range reg.waiting {
 			close(changed)
@@ -369,7 +372,7 @@ func (reg *Registry) SetNodeMeta(meta map[string]string) {
 	if !maps.Equal(reg.node.Meta, meta) {
 		node := *reg.node
 		node.Meta = maps.Clone(meta)
-		reg.node, reg.nodeInSync = &node, false
+		reg.node, reg.nodeInSync, reg.lastChange = &node, false, time.Now()
 		reg.requestPush()
 	}
 }

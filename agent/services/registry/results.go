@@ -47,6 +47,7 @@ func (e *check) update(status, output string) *wire.HealthCheck {
 		output = ""
 	}
 	e.logResultLocked(status, output)
+	e.failing = status == wire.HealthCritical
 	switch {
 	case status != wire.HealthCritical:
 		e.criticalSince = time.Time{}
@@ -78,7 +79,7 @@ func (e *check) update(status, output string) *wire.HealthCheck {
 func (e *check) logResultLocked(status, output string) {
 	log := e.registry.log
 	switch isNew := status != e.hc.Status; {
-	case status == wire.HealthCritical && e.criticalSince.IsZero():
+	case status == wire.HealthCritical && !e.failing:
 		log.Warn("Check is now critical", "check", e.id, "output", hclog.Quote(output))
 	case status == wire.HealthWarning && isNew:
 		log.Warn("Check is now warning", "check", e.id, "output", hclog.Quote(output))

@@ -54,6 +54,7 @@ type syncLoop struct {
 	// mustAskLeader is true from a call of SyncSoon until a comparison has succeeded. After a restore, a follower may still have the
 	// old catalog, in which nothing is missing.
 	mustAskLeader bool
+	overloaded    bool               // the last failure was a limit of this agent or of the servers, so its backoff must be kept
 	refused       map[string]refusal // the items that the servers have refused
 	retry         *time.Timer        // fires when a refused item is due again
 
@@ -76,9 +77,9 @@ func (s *syncLoop) awaitRound(ctx context.Context) (mustCompare bool, err error)
 		case <-s.reg.pushRequested:
 			s.reg.queue.awaitEmpty(ctx)
 			s.plan.onChange()
-			// Normally a change is sent without a comparison. After an outage, the comparison must come first. Run it now if a
-			// caller waits, or if it was requested, which means that the servers are probably back.
-			isUrgent := s.plan.requested || s.reg.isAwaited()
+			// Normally a change is sent without a comparison. After an outage, the comparison must come first. Run it now if it was
+			// requested, which means that the servers are probably back, or if a caller waits.
+			isUrgent := s.plan.requested || (s.reg.isAwaited() && !s.overloaded)
 			return isUrgent && !s.hasCompared, nil
 		case <-s.retry.C:
 			return false, nil
@@ -123,6 +124,7 @@ func (s *syncLoop) mayReadStale() bool {
 // recordFailure plans the next attempt after a failed round. It logs err, unless that would repeat the last log line.
 func (s *syncLoop) recordFailure(err error) {
 	s.hasCompared = false
+	s.overloaded = errors.Is(err, wire.ErrRateLimited) || errors.Is(err, wire.ErrBusy) || errors.Is(err, wire.ErrLeaderBusy)
 	s.plan.onFailure()
 	if !s.reg.cfg.Unanswered(err) {
 		s.reg.setRefusal(err)
@@ -210,6 +212,11 @@ func (reg *Registry) compare(ctx context.Context, allowStale bool) error {
 	reg.nodeInCatalog = node != nil && wire.SameName(node.ID, reg.node.ID)
 	reg.nodeInSync = reg.nodeInCatalog && sameNode(node, reg.node)
 	reg.nodeOwnedByOther = node != nil && node.ID != "" && !reg.nodeInCatalog
+	if isFirstRead := !reg.catalogWasRead; isFirstRead && maybeFiltered {
+		for _, e := range reg.services { // the hidden entries are probably those from before the start
+			e.inCatalog = true
+		}
+	}
 	maybeFiltered = maybeFiltered || node == nil // a missing node looks the same as a node that ACLs hide
 	reg.compareServicesLocked(services, maybeFiltered)
 	reg.compareChecksLocked(reply.HealthChecks, maybeFiltered || reply.ResultsFilteredByACLs)
@@ -273,12 +280,15 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 		reg.unsentServices.put(e, mustSend)
 	}
 	for k, e := range reg.services {
-		e.inCatalog = inCatalog[k]
-		e.accepted = e.accepted || e.inCatalog
-		if e.inCatalog || maybeFiltered { // a restore may have brought it back
-			e.withdrawn = false
+		mayBeHidden := maybeFiltered && !inCatalog[k]
+		if !mayBeHidden {
+			e.inCatalog = inCatalog[k]
 		}
-		if !e.inCatalog {
+		e.accepted = e.accepted || e.inCatalog
+		if e.inCatalog || mayBeHidden {
+			e.withdrawn = false // a restore may have brought the service back, also where this agent cannot see it
+		}
+		if !inCatalog[k] {
 			reg.unsentServices.add(e)
 		}
 	}

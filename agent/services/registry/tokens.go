@@ -58,13 +58,13 @@ func (reg *Registry) wrapACLRefusal(ctx context.Context, err error, text, kind, 
 	return &blockedError{err, text, kind, id, reg.cfg.Tokens.Accessor(ctx, token)}
 }
 
-// withToken calls send with the token of a service or a check. If the servers no longer know that token, it retries
-// with the agent's own token. Otherwise a deleted token would leave a catalog entry that is never updated. The retry is
-// safe because the agent authorized the token when the service was registered. With retryIfDenied, it also retries if the
-// token lacks the permission. If the agent's token is refused too, see withdraw.go.
+// withToken calls send with the token of a service or a check. If ACLs refuse that token, it retries with the substitutes. If the
+// servers no longer know the token, it also retries with the agent's own token. Otherwise a revoked token would leave a catalog entry
+// that is never updated. The retries are safe because the agent authorized the token when the item was registered. If all tokens are
+// refused, withToken returns the first error: see withdraw.go.
 //
 // withToken also keeps the list of DeadTokens up to date. item is the name for that list, such as "service web".
-func (reg *Registry) withToken(item, token string, retryIfDenied bool, send func(token string) error) error {
+func (reg *Registry) withToken(item, token string, substitutes []string, send func(token string) error) error {
 	err := send(token)
 	tokenIsUnknown := token != "" && errors.Is(err, wire.ErrACLNotFound)
 	reg.mu.Lock()
@@ -74,13 +74,33 @@ func (reg *Registry) withToken(item, token string, retryIfDenied bool, send func
 		delete(reg.deadTokens, keyOf(item))
 	}
 	reg.mu.Unlock()
-	mustRetry := tokenIsUnknown || (retryIfDenied && wire.RefusedByACLs(err))
-	if agentToken := reg.cfg.Tokens.ForNode(); mustRetry && agentToken != token && agentToken != "" {
-		if retryErr := send(agentToken); !wire.RefusedByACLs(retryErr) {
+	if !wire.RefusedByACLs(err) {
+		return err
+	}
+	if agentToken := reg.cfg.Tokens.ForNode(); tokenIsUnknown && agentToken != "" {
+		substitutes = append(substitutes, agentToken)
+	}
+	for _, substitute := range slices.Compact(substitutes) {
+		if substitute == token {
+			continue
+		}
+		if retryErr := send(substitute); !wire.RefusedByACLs(retryErr) {
 			return retryErr
 		}
 	}
 	return err
+}
+
+// substitutesLocked returns the tokens that may update the check e if ACLs refuse its own: that of its service, or that of the agent for
+// a check of the node. As in Consul, a check whose token has never worked stays out of the catalog.
+func (reg *Registry) substitutesLocked(e *check) []string {
+	if !e.accepted {
+		return nil
+	}
+	if svc := reg.services[e.service]; svc != nil {
+		return []string{reg.tokenOf(svc.svc.Token, svc.svc.Source)}
+	}
+	return []string{reg.cfg.Tokens.ForNode()}
 }
 
 // DeadTokens returns the services and checks whose token the servers do not know.

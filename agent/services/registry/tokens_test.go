@@ -60,7 +60,10 @@ func (g *guarded) Call(ctx context.Context, method string, args, reply any) erro
 	case need != "read":
 		return fmt.Errorf("%w: token lacks permission", wire.ErrPermissionDenied)
 	}
-	return nil // everything is left out, and nothing says so
+	if list, ok := reply.(*wire.IndexedNodeServiceList); ok && slices.Contains(rights, "node") {
+		g.with(func() { list.NodeServices.Node, list.ResultsFilteredByACLs = g.node, len(g.services) > 0 })
+	}
+	return nil // everything else is left out, and nothing says so
 }
 
 func (g *guarded) usedTokens() string {

@@ -10,7 +10,7 @@ import (
 // This file keeps dead services out of the catalog when their tokens have been revoked. The usual token of an agent may not write the
 // failure of a service's check, but it may remove the service. The service returns when the servers accept its registration again.
 
-// pushWithdrawals removes the services from the catalog that have failed, if ACLs have kept the failure from the catalog in this round.
+// pushWithdrawals removes failed services from the catalog, if ACLs have denied the update of their checks in this round.
 func (reg *Registry) pushWithdrawals(ctx context.Context, r *round) {
 	if len(r.refused) == 0 {
 		return
@@ -36,22 +36,14 @@ func (reg *Registry) pushWithdrawals(ctx context.Context, r *round) {
 
 // mustWithdrawLocked reports whether the catalog may offer svc as healthy, because ACLs have blocked the failure of its unsent check c.
 func (reg *Registry) mustWithdrawLocked(r *round, svc *service, c *check) bool {
-	hasFailed := !c.criticalSince.IsZero() || c.hc.Type == kindMaintenance // an initial status is no failure
-	if !hasFailed || svc.withdrawn {
+	hasFailed := c.failing || c.hc.Type == kindMaintenance
+	if !hasFailed || !svc.accepted || svc.withdrawn {
 		return false
 	}
-	checkErr, serviceErr := r.refused[itemName("check", c.id)].err, r.refused[itemName("service", svc.id)].err
-	if reg.tokenOf(c.def.Token, c.def.Source) == reg.tokenOf(svc.svc.Token, svc.svc.Source) {
-		return isRevoked(checkErr, svc.accepted) || isRevoked(serviceErr, svc.accepted)
-	}
-	// A check with a token of its own that has never worked does not affect its service, as in Consul.
-	return c.accepted && wire.RefusedByACLs(errors.Join(checkErr, serviceErr))
-}
-
-// isRevoked reports whether err means that a token was deleted, has expired, or has lost the permission for an item. wasAccepted
-// says whether the servers have accepted the item before.
-func isRevoked(err error, wasAccepted bool) bool {
-	return errors.Is(err, wire.ErrACLNotFound) || (wasAccepted && wire.RefusedByACLs(err))
+	// If the token of the service has not been tried, it may be valid, and would register the service again at once.
+	triedServiceToken := c.accepted || reg.tokenOf(c.def.Token, c.def.Source) == reg.tokenOf(svc.svc.Token, svc.svc.Source)
+	refusals := errors.Join(r.refused[itemName("check", c.id)].err, r.refused[itemName("service", svc.id)].err)
+	return triedServiceToken && wire.RefusedByACLs(refusals)
 }
 
 // markWithdrawn records that the catalog no longer has a service and its checks.

@@ -42,16 +42,17 @@ func revokedCases() map[string]revokedCase {
 		"without rights": func(g *guarded, token string) { g.tokens[token] = nil },
 	}
 	failures := map[string]func(*registry.Registry) error{
-		"fails":       func(s *registry.Registry) error { return s.UpdateTTL("c", wire.HealthCritical, "") },
-		"maintenance": func(s *registry.Registry) error { return s.ServiceMaintenance("w", true, "", "") },
+		"fails":                      func(s *registry.Registry) error { return s.UpdateTTL("c", wire.HealthCritical, "") },
+		"maintenance":                func(s *registry.Registry) error { return s.ServiceMaintenance("w", true, "", "") },
+		"maintenance by an operator": func(s *registry.Registry) error { return s.ServiceMaintenance("w", true, "", "new") },
 	}
 	for agent, rights := range agents {
 		for owner, check := range owners {
 			for revocation, revoke := range revocations {
 				for failure, fail := range failures {
 					cases[fmt.Sprint(agent, ", ", owner, ", ", revocation, ", ", failure)] = revokedCase{rights, check[0], check[1], revoke, false, fail}
-					// After a restart, an agent that may not read the catalog cannot tell a revoked token from one that never worked.
-					if agent != "only the node" {
+					// After a restart, an agent that may not read a check cannot tell its revoked token from one that never worked.
+					if agent != "only the node" || owner == "token of the service" {
 						cases[fmt.Sprint(agent, ", ", owner, ", ", revocation, ", restart, ", failure)] = revokedCase{rights, check[0], check[1], revoke, true, fail}
 					}
 				}
@@ -111,6 +112,23 @@ func TestDeadServiceWithARevokedToken(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The service keeps its entry and its sessions, and the check can pass again.
+func TestCheckWithARevokedTokenUsesThatOfItsService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := &guarded{catalog: newCatalog(), tokens: map[string][]string{"agent": {"read", "node"}, "service": {"w"}, "check": {"w"}}}
+		s := newRegistry(t, registry.Config{RPC: g, Tokens: slots{node: "agent"}})
+		registerWithTokens(t, s, "service", "w", "check")
+		defer start(t, s)()
+		settle(t, g.catalog, "+node", "+service w", "+check c")
+		g.with(func() { delete(g.tokens, "check") })
+		for _, status := range []string{wire.HealthCritical, wire.HealthPassing} {
+			must(t, s.UpdateTTL("c", status, ""))
+			time.Sleep(5 * time.Minute)
+			settle(t, g.catalog, "+check c")
+		}
+	})
 }
 
 // As in Consul, a check whose own token has never worked does not affect its service.
