@@ -110,7 +110,6 @@ func knownDifferences() []knownDifference {
 		{key: "ui_config.enabled", consulDefault: "false"},
 		{key: "unix_sockets.mode", applies: hasSocketWithoutMode},
 		{key: "dns_config.udp_answer_limit", applies: equals("dns_config.udp_answer_limit", "0")},
-		{key: "telemetry.disable_hostname", applies: showsHostToPrometheus},
 		{key: "telemetry.enable_host_metrics", applies: anyEnabled("telemetry.enable_host_metrics")},
 		{key: "enable_syslog", applies: anyEnabled("enable_syslog")},
 		{key: "auto_config.enabled", applies: anyEnabled("auto_config.enabled")},
@@ -172,10 +171,6 @@ func blocksNothing(path string) bool {
 
 func hasSocketWithoutMode(s InForce) bool {
 	return strings.Contains(s.text("addresses.http"), "unix://") && !s.isOn("unix_sockets.mode")
-}
-
-func showsHostToPrometheus(s InForce) bool {
-	return s.isOn("telemetry.prometheus_retention_time") && !s.isOn("telemetry.disable_hostname")
 }
 
 // KnownDifferences returns all settings that mean something else in Lictor than in Consul.

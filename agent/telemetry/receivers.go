@@ -42,6 +42,22 @@ func withoutHost(key []string, host string) []string {
 	return key
 }
 
+// alsoWithHost is a sink that gets each gauge a second time, with the host name after the prefix. Earlier builds of Lictor served
+// only that name, and programs may rely on it.
+type alsoWithHost struct {
+	metrics.MetricSink
+	prefix, host string
+}
+
+func (s alsoWithHost) SetGaugeWithLabels(key []string, v float32, labels []metrics.Label) {
+	s.MetricSink.SetGaugeWithLabels(key, v, labels)
+	hostAt := 0
+	if s.prefix != "" {
+		hostAt = 1
+	}
+	s.MetricSink.SetGaugeWithLabels(slices.Insert(slices.Clone(key), hostAt, s.host), v, labels)
+}
+
 // failureEvery is the time between log lines about a receiver that cannot be reached. The sinks
 // try again every few seconds.
 const failureEvery = 5 * time.Minute

@@ -44,8 +44,14 @@ func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 	t := &Sinks{Memory: &Memory{}}
 	out := &cleaner{sinks: metrics.FanoutSink{t.Memory}}
 	mc := metrics.DefaultConfig(cfg.Prefix)
-	if !cfg.DisableHostname {
+	// As in Consul, the names of gauges contain the host name only if the metrics have a receiver. The prefix filter sees these names.
+	hasReceiver := cfg.StatsdAddr != "" || cfg.StatsiteAddr != "" || cfg.DogstatsdAddr != "" || cfg.PrometheusRetention > 0
+	mc.EnableHostname = hasReceiver && !cfg.DisableHostname
+	switch {
+	case mc.EnableHostname:
 		out.host = mc.HostName
+	case !cfg.DisableHostname && mc.HostName != "":
+		out.sinks[0] = alsoWithHost{t.Memory, cfg.Prefix, mc.HostName}
 	}
 	if cfg.StatsdAddr != "" {
 		s, err := metrics.NewStatsdSinkWithLogger(cfg.StatsdAddr, newFailureLog(log, "statsd_address"))
@@ -78,7 +84,6 @@ func Open(cfg config.Telemetry, agent Agent, log hclog.Logger) (*Sinks, error) {
 		out.prom = s
 	}
 	mc.EnableRuntimeMetrics = false // see Measure
-	mc.EnableHostname = !cfg.DisableHostname
 	mc.FilterDefault = cfg.FilterDefault
 	mc.AllowedPrefixes, mc.BlockedPrefixes = cfg.AllowedPrefixes, cfg.BlockedPrefixes
 	var err error

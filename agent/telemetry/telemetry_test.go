@@ -1,8 +1,12 @@
 package telemetry
 
 import (
+	"iter"
 	"maps"
 	"math"
+	"net"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -155,6 +159,57 @@ func TestGaugesWithTheNameOfTheMachine(t *testing.T) {
 	for name, g := range s.Memory.recent(gaugeSeries) {
 		if math.IsNaN(float64(g.last)) { // JSON has no NaN
 			t.Errorf("%s has no value in memory", name)
+		}
+	}
+}
+
+// Gauges have Consul's names, which contain the host name only if there is a receiver. The names that Lictor has added stay.
+func TestNamesOfGauges(t *testing.T) {
+	receiver, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer receiver.Close()
+	addr := receiver.LocalAddr().String()
+	for name, tt := range map[string]struct {
+		cfg              config.Telemetry
+		json, prometheus string
+	}{
+		"no receiver":      {cfg: config.Telemetry{Prefix: "p"}, json: "p.HOST.probe p.probe"},
+		"no prefix":        {json: "HOST.probe probe"},
+		"disable_hostname": {cfg: config.Telemetry{Prefix: "p", DisableHostname: true}, json: "p.probe"},
+		"blocked":          {cfg: config.Telemetry{Prefix: "p", BlockedPrefixes: []string{"p.probe"}}},
+		"statsd":           {cfg: config.Telemetry{Prefix: "p", StatsdAddr: addr}, json: "p.HOST.probe"},
+		"DogStatsD":        {cfg: config.Telemetry{Prefix: "p", DogstatsdAddr: addr}, json: "p.HOST.probe"},
+		"Prometheus":       {config.Telemetry{Prefix: "p", PrometheusRetention: time.Minute}, "p.HOST.probe", "p_HOST_probe p_probe"},
+		"Prometheus, disable_hostname": {config.Telemetry{Prefix: "p", PrometheusRetention: time.Minute, DisableHostname: true},
+			"p.probe", "p_probe"},
+	} {
+		tt.cfg.FilterDefault = true
+		s, err := Open(tt.cfg, Agent{}, hclog.NewNullLogger())
+		if err != nil {
+			t.Fatal(err)
+		}
+		metrics.SetGauge([]string{"probe"}, 1)
+		host := regexp.MustCompile(regexp.MustCompile(`\W`).ReplaceAllString(s.global.HostName, ".") + `([._]probe)`)
+		probes := func(all iter.Seq[string]) string {
+			var found []string
+			for name := range all {
+				if strings.HasSuffix(name, "probe") {
+					found = append(found, host.ReplaceAllString(name, "HOST$1"))
+				}
+			}
+			slices.Sort(found)
+			return strings.Join(found, " ")
+		}
+		if got := probes(maps.Keys(s.Memory.recent(gaugeSeries))); got != tt.json {
+			t.Errorf("%s: JSON has %q, want %q", name, got, tt.json)
+		}
+		if s.Gatherer() == nil {
+			continue
+		}
+		if got := probes(maps.Keys(gather(t, s))); got != tt.prometheus {
+			t.Errorf("%s: Prometheus has %q, want %q", name, got, tt.prometheus)
 		}
 	}
 }
