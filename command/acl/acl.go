@@ -52,6 +52,8 @@ type aclKind[T, E any] struct {
 	secret func(*T) *string
 	// hide replaces all secrets in an object with a placeholder, for the output. It is nil for kinds without secrets.
 	hide func(*T)
+	// warn warns about an object that was just created or updated. It may be nil.
+	warn func(*cli.Invocation, *T)
 	// describe writes the lines about an object.
 	describe func(d *description, obj *T)
 	// heading is the label of the line that becomes the heading of a list entry. If heading is "", entries have no heading,
@@ -178,6 +180,9 @@ func (k *aclKind[T, E]) createCommand() *cli.Command {
 			if err != nil {
 				return in.Fail("Failed to create new %s: %s", k.name(), err)
 			}
+			if k.warn != nil {
+				k.warn(in, obj)
+			}
 			return k.printNew(in, out, created)
 		}
 	})
@@ -235,6 +240,9 @@ func (k *aclKind[T, E]) updateCommand() *cli.Command {
 			changed, _, err := k.update(in.API().ACL(), obj, nil)
 			if err != nil {
 				return in.Fail("Error updating %s %q: %s", k.name(), k.id(obj), err)
+			}
+			if k.warn != nil {
+				k.warn(in, obj)
 			}
 			return k.print(in, out, changed)
 		}

@@ -260,6 +260,9 @@ func TestACLAuthMethodsAndBindingRules(t *testing.T) {
 			Asked: []string{`PUT /v1/acl/binding-rule {"ID":"","Description":"","AuthMethod":"ci","Selector":"","BindType":"templated-policy","BindName":"builtin/service","BindVars":{"Name":"${value.p}"},"CreateIndex":0,"ModifyIndex":0}`}},
 		{Name: "update rule", Args: clitest.Words("acl binding-rule update -selector= -id=0059"), Answers: map[string]string{"GET /v1/acl/binding-rules": "[" + rule + "]", "GET /v1/acl/binding-rule/" + ruleID: rule, "PUT /v1/acl/binding-rule/" + ruleID: rule}, Out: ruleText,
 			Asked: []string{"GET /v1/acl/binding-rules", "GET /v1/acl/binding-rule/" + ruleID, "PUT /v1/acl/binding-rule/" + ruleID + " " + strings.Replace(rule, "value.ref==main", "", 1)}},
+		{Name: "create rule, unmapped claim", Args: clitest.Words("acl binding-rule create -method=ci -bind-name=a -selector=value.ref==main"), Out: ruleText,
+			Answers: map[string]string{"PUT /v1/acl/binding-rule": rule, "GET /v1/acl/auth-method/ci": `{"Type":"jwt","Config":{"JWKSURL":"https://ci.example"}}`},
+			ErrOut:  `~The selector matches nobody: the auth method has no attribute "value.ref"`},
 		{Name: "delete rule", Args: clitest.Words("acl binding-rule delete -id=" + ruleID), Answers: map[string]string{"DELETE /v1/acl/binding-rule/" + ruleID: "true"}, Out: "Binding rule \"" + ruleID + "\" deleted successfully\n"},
 		{Name: "list rules", Args: clitest.Words("acl binding-rule list"), Answers: map[string]string{"GET /v1/acl/binding-rules": "[" + rule + "]"}, Out: ruleID + ":\n" + cli.Indent(ruleRest, "   ")},
 	})

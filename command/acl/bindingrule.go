@@ -7,7 +7,9 @@ import (
 	"github.com/hashicorp/consul/api"
 	"github.com/posener/complete"
 
+	"lictor/agent/acl/login"
 	"lictor/command/cli"
+	"lictor/rpc/wire"
 )
 
 func aclBindingRules() *aclKind[api.ACLBindingRule, *api.ACLBindingRule] {
@@ -25,7 +27,7 @@ func aclBindingRules() *aclKind[api.ACLBindingRule, *api.ACLBindingRule] {
 		fixedFields: func(r *api.ACLBindingRule) *api.ACLBindingRule {
 			return &api.ACLBindingRule{ID: r.ID, AuthMethod: r.AuthMethod}
 		},
-		describe: describeBindingRule, heading: "ID",
+		warn: warnOfUnmappedClaims, describe: describeBindingRule, heading: "ID",
 		about:   "A binding rule says which rights people and programs get that log in with an auth method.",
 		example: "-method=ci -bind-type=service -bind-name='ci-${value.project}' -selector='value.ref==main'",
 		values:  complete.Flags{"-bind-type": complete.PredictSet("service", "node", "role", "policy", "templated-policy")},
@@ -63,6 +65,24 @@ func defineBindingRule(fs *flag.FlagSet, update bool) aclChange[api.ACLBindingRu
 			r.BindVars, err = templateVariables(vars)
 		}
 		return err
+	}
+}
+
+// warnOfUnmappedClaims shows the warning that the leader logs for a rule. It ignores errors, because the rule is saved already.
+func warnOfUnmappedClaims(in *cli.Invocation, r *api.ACLBindingRule) {
+	if r.Selector == "" {
+		return
+	}
+	stored, _, err := in.API().ACL().AuthMethodRead(r.AuthMethod, nil)
+	if err != nil || stored == nil {
+		return
+	}
+	method, err := login.New(&wire.ACLAuthMethod{Name: stored.Name, Type: stored.Type, Config: stored.Config})
+	if err != nil {
+		return
+	}
+	if warning := method.SelectorWarning(r.Selector); warning != "" {
+		in.UI.Warn(warning + ".")
 	}
 }
 

@@ -25,12 +25,26 @@ var variablePattern = regexp.MustCompile(`\$\{([^}]*)\}`)
 // sampleValue stands for the value of an attribute while a rule is checked.
 const sampleValue = "a"
 
-// CheckRule returns an error if a binding rule of this method is malformed, or can never match.
+// CheckRule returns an error if a binding rule of this method is malformed.
 func (m *Method) CheckRule(r *wire.ACLBindingRule) error {
 	if err := m.checkRule(r); err != nil {
 		return fmt.Errorf("Invalid Binding Rule: %w", err)
 	}
 	return nil
+}
+
+// SelectorWarning returns a warning if a valid selector names a claim that the method does not map. Otherwise it returns "".
+func (m *Method) SelectorWarning(selector string) string {
+	c, err := m.attributes.check(selector)
+	if err != nil || c.unmapped == "" {
+		return ""
+	}
+	subject := "A part of the selector"
+	if c.matchesNobody {
+		subject = "The selector"
+	}
+	return fmt.Sprintf("%s matches nobody: %s. Correct the selector, or add the claim to ClaimMappings or ListClaimMappings",
+		subject, m.attributes.unknownAttributeError(c.unmapped))
 }
 
 func (m *Method) checkRule(r *wire.ACLBindingRule) error {
@@ -42,7 +56,7 @@ func (m *Method) checkRule(r *wire.ACLBindingRule) error {
 	case r.BindVars != nil && *r.BindVars != (wire.ACLTemplateVariables{}) && r.BindType != "templated-policy":
 		return errors.New("BindVars are only for the BindType templated-policy")
 	}
-	if _, err := m.attributes.matches(r.Selector, &Identity{}); err != nil {
+	if _, err := m.attributes.check(r.Selector); err != nil {
 		return fmt.Errorf("Selector is invalid: %w", err)
 	}
 	// Try the rule, to see whether it gives a valid name.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/hashicorp/go-bexpr"
 	"github.com/hashicorp/go-bexpr/grammar"
 
 	"lictor/rpc/wire"
@@ -20,9 +21,11 @@ import (
 // A claim is "unmapped" if the auth method gives it no name in ClaimMappings or ListClaimMappings. No identity then has that
 // attribute. For example, if value.team is mapped and value.typo is not:
 //
-//	value.typo != "x"                          invalid: it would match everybody
-//	value.typo == "x"                          invalid: it would match nobody
-//	value.typo == "x" or value.team == "ops"   valid: the second part decides
+//	value.typo != "x"                          matches nobody, although the library would match everybody
+//	value.typo == "x"                          matches nobody
+//	value.typo == "x" or value.team == "ops"   the second part decides
+//
+// All three are valid, because the operator may map the claim later.
 
 // kind is what a name in a selector stands for.
 type kind int
@@ -41,33 +44,44 @@ func (k kind) isMap() bool { return k == textMap || k == listMap }
 // attributes has the kind of each name that a selector can use, such as value and value.team.
 type attributes map[string]kind
 
+// check analyzes a selector. It returns an error if the selector is invalid.
+func (a attributes) check(selector string) (*selectorCheck, error) {
+	c := &selectorCheck{attributes: a}
+	if selector == "" {
+		return c, nil
+	}
+	eval, tree, err := filter.ParseTree(selector)
+	if errors.Is(err, wire.ErrOverLimit) {
+		return nil, err
+	}
+	if err != nil {
+		return nil, errNoFilter
+	}
+	c.eval = eval
+	if !c.canBe(true, tree, nil) {
+		c.matchesNobody = true
+	}
+	return c, c.fault
+}
+
 // matches reports whether a selector is true for an identity. It returns an error if the selector is invalid or can never match.
-// Stored rules can have such a selector, because their auth method may have changed.
 func (a attributes) matches(selector string, id *Identity) (bool, error) {
 	if selector == "" {
 		return true, nil
 	}
-	eval, tree, err := filter.ParseTree(selector)
-	if errors.Is(err, wire.ErrOverLimit) {
+	c, err := a.check(selector)
+	if err != nil {
 		return false, err
 	}
-	if err != nil {
-		return false, errNoFilter
-	}
-	c := &selectorCheck{attributes: a}
-	canMatch := c.canBe(true, tree, nil)
-	if c.fault != nil {
-		return false, c.fault
-	}
-	if !canMatch {
-		return false, fmt.Errorf("it is never true: %w", a.unknownAttributeError(c.unmapped))
+	if c.matchesNobody {
+		return false, a.unknownAttributeError(c.unmapped)
 	}
 	if slices.ContainsFunc(c.matchIfAbsent, id.mayHaveUnreported) {
 		// The identity provider has not reported an attribute whose absence can make the selector true, as in
 		// "contractors" not in list.groups. If that counted as a match, an outage of the provider would give rights.
 		return false, nil
 	}
-	ok, err := eval.Evaluate(id.groups)
+	ok, err := c.eval.Evaluate(id.groups)
 	return ok && err == nil, nil
 }
 
@@ -80,8 +94,11 @@ func (a attributes) unknownAttributeError(name string) error {
 // selectorCheck analyzes one selector statically, without an identity.
 type selectorCheck struct {
 	attributes attributes
-	fault      error  // a reason why the selector must not be used
-	unmapped   string // a name that no identity has, and that keeps a part of the selector from matching
+	eval       *bexpr.Evaluator // nil for an empty selector
+	fault      error            // a reason why the selector is invalid
+	unmapped   string           // a name that no identity has, and that keeps a part of the selector from matching
+	// matchesNobody is set if unmapped claims keep the selector from matching, or if it relies on the absence of such a claim.
+	matchesNobody bool
 	// matchIfAbsent has the attributes whose absence can make the selector match.
 	matchIfAbsent []string
 }
@@ -184,8 +201,8 @@ func (c *selectorCheck) collectionCanBe(outcome bool, e *grammar.CollectionExpre
 // checkName returns the kind of a name in a selector. absenceMatches says that an identity without this attribute would satisfy
 // the part of the selector that has the name. Such an attribute is added to c.matchIfAbsent.
 //
-// For an unknown name, checkName returns noAttribute and sets c.unmapped. It also sets c.fault, with one exception: an unmapped
-// claim is harmless if absenceMatches is false.
+// For an unknown name, checkName returns noAttribute and sets c.unmapped. It also sets c.fault, unless the name is that of a claim,
+// which the operator may still map.
 func (c *selectorCheck) checkName(s grammar.Selector, declaredVars attributes, absenceMatches bool) kind {
 	name, scope := strings.Join(s.Path, "."), c.attributes
 	if len(s.Path) > 0 && declaredVars[s.Path[0]] != noAttribute {
@@ -197,8 +214,9 @@ func (c *selectorCheck) checkName(s grammar.Selector, declaredVars attributes, a
 		return scope[name]
 	}
 	c.unmapped = name
-	isUnmappedClaim := len(s.Path) == 2 && scope[s.Path[0]].isMap()
-	if absenceMatches || !isUnmappedClaim {
+	c.matchesNobody = c.matchesNobody || absenceMatches
+	isUnmappedClaim := len(s.Path) == 2 && scope[s.Path[0]].isMap() && s.Path[0] != "serviceaccount" // whose attributes are fixed
+	if !isUnmappedClaim {
 		c.fault = c.attributes.unknownAttributeError(name)
 	}
 	return noAttribute

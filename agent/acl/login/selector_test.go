@@ -97,21 +97,38 @@ func TestSelectors(t *testing.T) {
 		}
 	}
 
+	// These name an unmapped claim. They are accepted with a warning, and match nobody.
+	for selector, unmapped := range map[string]string{
+		`value.other == a`:                          "value.other",
+		`"other" in value`:                          "value.other",
+		`not "other" not in list`:                   "list.other",
+		`value.other == a and value.service == web`: "value.other",
+		`not (value.other != a or task in value)`:   "value.other",
+		`any list.other as g { g == a }`:            "list.other",
+		`any list.groups as g { value.other == a }`: "value.other",
+
+		`value.other != a`:                             "value.other",
+		`a not in list.other`:                          "list.other",
+		`not value.other == a or value.service == web`: "value.other",
+		`all list.other as g { g == a }`:               "list.other",
+		`all list.groups as g { value.other != a }`:    "value.other",
+	} {
+		r := &wire.ACLBindingRule{BindType: "role", BindName: "a", Selector: selector}
+		want := `The selector matches nobody: the auth method has no attribute "` + unmapped
+		if err, warning := m.CheckRule(r), m.SelectorWarning(selector); err != nil || !strings.HasPrefix(warning, want) {
+			t.Errorf("%s: %v, warning %q", selector, err, warning)
+		}
+		if got, invalid := matching(r); got != "...." || invalid == nil {
+			t.Errorf("%s, stored: matches %s; %v", selector, got, invalid)
+		}
+	}
+	if warning := m.SelectorWarning(`value.other == a or value.service == web`); !strings.HasPrefix(warning, "A part of the selector") {
+		t.Errorf("a selector with a useless part: warning %q", warning)
+	}
+
 	// These are refused. If they are stored, they match nobody.
 	for selector, want := range map[string]string{
-		`value.other == a`:                          `never true: the auth method has no attribute "value.other"`,
-		`"other" in value`:                          `never true: the auth method has no attribute "value.other"`,
-		`not "other" not in list`:                   "never true",
-		`value.other == a and value.service == web`: "never true",
-		`not (value.other != a or task in value)`:   "never true",
-		`any list.other as g { g == a }`:            "never true",
-		`any list.groups as g { value.other == a }`: "never true",
-
-		`value.other != a`:                              `no attribute "value.other"`,
-		`a not in list.other`:                           `no attribute "list.other"`,
-		`not value.other == a or value.service == web`:  `no attribute "value.other"`,
-		`all list.other as g { g == a }`:                `no attribute "list.other"`,
-		`all list.groups as g { value.other != a }`:     `no attribute "value.other"`,
+		`value != a or value.other != a`:                "does not fit",
 		`service != a`:                                  `no attribute "service"`,
 		`Value.service == web or task in value`:         `no attribute "Value.service"`,
 		`value.service.name != a`:                       `no attribute "value.service.name"`,

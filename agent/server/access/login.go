@@ -79,7 +79,7 @@ func (e *Control) checkAuthMethod(ctx context.Context, m *wire.ACLAuthMethod) er
 	return err
 }
 
-// checkBindingRule returns an error if a binding rule is malformed.
+// checkBindingRule returns an error if a binding rule is malformed. It logs a warning if the rule names an unmapped claim.
 func (e *Control) checkBindingRule(r *wire.ACLBindingRule) error {
 	m, err := e.authMethod(r.AuthMethod)
 	if errors.Is(err, wire.ErrACLNotFound) {
@@ -88,7 +88,13 @@ func (e *Control) checkBindingRule(r *wire.ACLBindingRule) error {
 	if err != nil {
 		return err
 	}
-	return m.CheckRule(r)
+	if err := m.CheckRule(r); err != nil {
+		return err
+	}
+	if warning := m.SelectorWarning(r.Selector); warning != "" {
+		e.log.Warn("a binding rule names a claim that is not mapped", "method", m.Name, "rule", r.ID, "warning", warning)
+	}
+	return nil
 }
 
 func checkLoginMeta(req *wire.ACLLoginRequest) error {
@@ -158,7 +164,7 @@ func (e *Control) grantAndWriteLogin(ctx context.Context, m *authMethod, identit
 	_, rules := s.ACLBindingRules(nil, m.Name)
 	rights, err := m.Rights(identity, rules, e.cfg.Datacenter, func(r *wire.ACLBindingRule, err error) {
 		if e.logLimit.Allow("invalid selector", r.ID) {
-			e.log.Warn("a binding rule matches nobody, because its selector is invalid: change or delete it",
+			e.log.Warn("a binding rule matches nobody, because its selector is invalid or names an unmapped claim: change or delete it",
 				"method", m.Name, "rule", r.ID, "error", err)
 		}
 	})
