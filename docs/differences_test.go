@@ -78,7 +78,6 @@ var rowOfReason = map[string]string{
 	"a body may be written like a file":                "an empty duration in a body",
 	"an unusual selection":                             "an empty `?source-type`",
 	"all boolean parameters":                           "| a boolean parameter |",
-	"a query finds no instance of the":                 "`?connect` of a query",
 	"a check without an interval":                      "whose definition has no interval",
 
 	// Access control.

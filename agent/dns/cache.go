@@ -58,6 +58,7 @@ type data struct {
 	sets             [2][kindCount]lazy[*recordSet] // by zone.index and recordKind
 	tagSuffixes      lazy[map[string]bool]          // every part of an instance's tag that follows a dot; see hasTagBelow
 	ports            lazy[map[string]*data]         // by port name, the instances that have that port; see withPort
+	native           lazy[*data]                    // the instances that NAME.connect selects
 }
 
 func (d *data) empty() bool { return d.node == nil && len(d.instances) == 0 }

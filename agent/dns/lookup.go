@@ -138,6 +138,9 @@ func (s *Server) findService(ctx context.Context, q *query, n name) (*data, erro
 	if err != nil {
 		return nil, err
 	}
+	if n.nativeOnly {
+		d = d.native.get(func() *data { return &data{settings: d.settings, instances: wire.NativeInstances(d.instances)} })
+	}
 	return d.withPort(n.port), nil
 }
 

@@ -20,10 +20,10 @@ const (
 	formNone    form = iota // not a valid name
 	formSuffix              // service, dc1, _tcp: only the suffix of other names, without records of its own
 	formNode                // <node>.node
-	formService             // [<tag>.]<service>.service, _<service>._<tag>.service
+	formService             // [<tag>.]<service>.service, _<service>._<tag>.service, <service>.connect
 	formAddr                // <hex>.addr
 	formVirtual             // <service>.virtual: a name of a service mesh, which exists and has no records
-	formMesh                // <service>.connect, <service>.ingress: names of a service mesh, which do not exist
+	formIngress             // <service>.ingress: a name of a service mesh, which does not exist
 	formQuery               // <query>.query, _<query>._<anything>.query
 )
 
@@ -31,7 +31,7 @@ const (
 // rightmost keyword decides.
 var keywords = map[string]form{
 	"node": formNode, "service": formService, "addr": formAddr, "virtual": formVirtual,
-	"connect": formMesh, "ingress": formMesh, "query": formQuery,
+	"connect": formService, "ingress": formIngress, "query": formQuery,
 }
 
 // name is a parsed name below the domain. Its texts are in lower case.
@@ -40,6 +40,8 @@ type name struct {
 	text string // name of the node, service or prepared query
 	tag  string // "" for any tag
 	port string // name of one of the service's ports; "" for its main port
+	// nativeOnly selects the instances that take part in a service mesh without a proxy: web.connect.
+	nativeOnly bool
 	// srvOnly means that the name has only SRV records: _web._tcp without the label "service".
 	srvOnly bool
 	// mayHaveNamesBelow means that names below this one can exist even if it does not: _tcp.service.
@@ -78,10 +80,13 @@ func parseName(labels []string) name {
 	mayHaveNamesBelow := len(prefix) == 1 && underscored(prefix) // such as _tcp.service, above _web._tcp.service
 	switch f {
 	case formService:
+		last := len(prefix) - 1
+		if labels[keywordAt] == "connect" { // as in Consul, labels before the service are no tag
+			return withSuffix(name{form: f, text: prefix[last], nativeOnly: true}, suffix)
+		}
 		if len(prefix) == 2 && underscored(prefix) {
 			return rfc2782(prefix, suffix)
 		}
-		last := len(prefix) - 1
 		return withSuffix(name{form: f, text: prefix[last], tag: strings.Join(prefix[:last], "."), mayHaveNamesBelow: mayHaveNamesBelow}, suffix)
 	case formAddr:
 		addr, ok := hexAddr(prefix)

@@ -82,8 +82,9 @@ func TestNames(t *testing.T) {
 		{"0a09090x.addr", none},
 
 		{"web.virtual", name{form: formVirtual, text: "web"}},
-		{"web.connect", name{form: formMesh, text: "web"}},
-		{"web.ingress", name{form: formMesh, text: "web"}},
+		{"web.connect", name{form: formService, text: "web", nativeOnly: true}},
+		{"v1.web.connect.dc2", name{form: formService, text: "web", nativeOnly: true, dc: "dc2"}},
+		{"web.ingress", name{form: formIngress, text: "web"}},
 		{"geo.query", name{form: formQuery, text: "geo"}},
 		{"a.b.query.dc1", name{form: formQuery, text: "a.b", dc: "dc1"}},
 		{"_geo._tcp.query", name{form: formQuery, text: "geo"}},

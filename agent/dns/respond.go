@@ -125,7 +125,7 @@ func (s *Server) respondName(ctx context.Context, q *query, z zone, n name) (m *
 		return s.negative(q, z, dns.RcodeSuccess), nil
 	case formQuery:
 		m, err = s.respondQuery(ctx, q, z, n)
-	case formMesh:
+	case formIngress:
 		return s.negative(q, z, dns.RcodeNameError), nil
 	default:
 		s.log.warnLimited("QName invalid", "name", q.Name)

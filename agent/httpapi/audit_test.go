@@ -190,7 +190,8 @@ func TestAuditNamesTheObjectOfEveryWrite(t *testing.T) {
 	withoutObject := strings.Fields(`/v1/agent/leave /v1/agent/reload /v1/agent/maintenance /v1/snapshot /v1/operator/takeover/finish
 		/v1/operator/keyring/rotate /v1/operator/encryption/verify /v1/operator/autopilot/configuration /v1/authority/import
 		/v1/authority/rotate /v1/authority/finish /v1/acl/logout /v1/acl/login/renew /v1/acl/oidc/auth-url /v1/internal/acl/authorize
-		/v1/acl/templated-policy/preview/ /v1/config /v1/config/ /v1/connect/intentions /v1/connect/intentions/`)
+		/v1/acl/templated-policy/preview/ /v1/config /v1/config/ /v1/connect/intentions /v1/connect/intentions/
+		/v1/connect/ca/configuration`)
 	checkAudit(t, func(a *API) []auditCase {
 		var deregistrations []auditCase // they come last, because other routes need the service and the check
 		for _, row := range a.table() {

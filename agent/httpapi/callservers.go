@@ -294,5 +294,6 @@ func (a *API) serviceRequest(r *request) *wire.ServiceSpecificRequest {
 	return &wire.ServiceSpecificRequest{
 		Datacenter: r.dc(), ServiceName: r.name(), NodeMetaFilters: r.q.pairs("node-meta"), Source: a.near(r),
 		ServiceTags: r.q.all("tag"), TagFilter: r.q.has("tag"), MergeCentralConfig: r.q.flag("merge-central-config"),
+		Connect: r.row.path == catalogConnectPath || r.row.path == healthConnectPath,
 	}
 }

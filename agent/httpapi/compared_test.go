@@ -15,7 +15,8 @@ var notCompared = regexp.MustCompile(`^(` + strings.Join([]string{
 	// Only Consul Enterprise has these.
 	`\w+ /v1/(operator/area|acl/oidc/).*`,
 	// These only say that Lictor lacks the feature.
-	`(PUT|POST|DELETE) /v1/(config|connect/intentions)/?`, `GET /v1/operator/features`,
+	`(PUT|POST|DELETE) /v1/(config|connect/intentions|connect/ca/configuration)/?`, `GET /v1/operator/features`,
+	`GET /v1/(peerings|(ex|im)ported-services|health/ingress/|.*gateway.*)`,
 }, "|") + `)$`)
 
 // The tables from which test/consul/routes generates its requests have each method of each route that Consul has, too.

@@ -16,6 +16,7 @@ var counterNames = map[string]string{
 	"/v1/catalog/nodes":       "catalog_nodes",
 	"/v1/catalog/services":    "catalog_services",
 	catalogServicePath:        "catalog_service_nodes",
+	catalogConnectPath:        "catalog_service_nodes",
 	catalogNodePath:           "catalog_node_services",
 	catalogNodeServicesPath:   "catalog_node_service_list",
 }

@@ -4,13 +4,47 @@ import (
 	"cmp"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
 )
 
 // These routes show the data of Consul's service mesh, which a cluster keeps when it moves from Consul to Lictor.
-// Lictor has no service mesh, so the data is read-only.
+// Lictor has no service mesh, so the data is read-only, and there are no proxies, gateways or peerings.
+
+const (
+	catalogConnectPath = "/v1/catalog/connect/"
+	healthConnectPath  = "/v1/health/connect/"
+)
+
+// meshPrefixes begin the paths of Consul's service mesh and cluster peering. Such a path gets noMeshEndpoint unless it has a route.
+var meshPrefixes = []string{
+	"/v1/agent/connect/", "/v1/connect/", "/v1/discovery-chain/", "/v1/peering/", "/v1/internal/federation-state",
+	"/v1/internal/service-virtual-ip", "/v1/internal/ui/service-topology/", "/v1/internal/ui/exported-services",
+	"/v1/internal/ui/metrics-proxy/",
+}
+
+const noMeshEndpoint = "Invalid URL path: Lictor has no service mesh and no cluster peering\n"
+
+func isMeshPath(path string) bool {
+	return slices.ContainsFunc(meshPrefixes, func(prefix string) bool { return strings.HasPrefix(path, prefix) })
+}
+
+// emptyList returns the handler for a list of gateways or peerings, which responds with body. It asks the servers for the gateways of
+// their own service, so that ?dc, tokens and blocking queries work as for any other list.
+func (a *API) emptyList(body string) handler {
+	fetch := fetcher(a, wire.MethodHealthServiceNodes, func(b []byte, _ *wire.IndexedCheckServiceNodes) []byte { return append(b, body...) })
+	return func(w http.ResponseWriter, r *request) error {
+		req := &wire.ServiceSpecificRequest{Datacenter: r.dc(), ServiceName: wire.ConsulService, Ingress: true}
+		if err := a.parseReadOptions(r, cacheableRead, req.Options()); err != nil {
+			return err
+		}
+		req.Filter = "" // it names the fields of another list
+		return a.serveRead(w, r, cacheableRead, reads.Read{Name: "empty " + body, Req: req, Fetch: fetch})
+	}
+}
 
 var errNoMesh = failure(http.StatusBadRequest, "%s", wire.ErrNoMesh)
 
@@ -127,6 +161,9 @@ func (a *API) intentionCheck(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) caConfiguration(w http.ResponseWriter, r *request) error {
+	if r.Method != http.MethodGet {
+		return failure(http.StatusBadRequest, `Lictor has no service mesh, so these settings can only be read. Change the CA with "lictor authority"`)
+	}
 	var c wire.CAConfiguration
 	if err := a.readWithoutIndex(r, wire.MethodConnectCAConfigurationGet, &wire.DCSpecificRequest{Datacenter: r.dc()}, &c); err != nil {
 		return a.askOlderServer(w, r, err, wire.MeshDataCA, "")

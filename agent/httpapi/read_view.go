@@ -29,12 +29,12 @@ type Views interface {
 }
 
 // viewMayAnswer returns whether a view may answer the request. It may answer requests with
-// ?index or ?cached, unless they sort by distance or choose a consistency, which only
-// servers can do.
+// ?index or ?cached, unless they sort by distance, choose a consistency or ask for the
+// instances of a mesh, which only servers can do.
 func (a *API) viewMayAnswer(r *request, req *wire.ServiceSpecificRequest) bool {
 	o := &req.QueryOptions
 	acceptsView := o.MinQueryIndex > 0 || o.UseCache
-	return a.cfg.Views != nil && acceptsView &&
+	return a.cfg.Views != nil && acceptsView && !req.Connect &&
 		req.Source.Node == "" && !req.MergeCentralConfig && !o.RequireConsistent && o.MaxStaleDuration == 0 && !r.q.flag("leader")
 }
 

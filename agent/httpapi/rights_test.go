@@ -109,7 +109,9 @@ func TestWhatATokenMustPermit(t *testing.T) {
 			/v1/acl/policy/ /v1/acl/policy/name/ /v1/acl/roles /v1/acl/role /v1/acl/role/ /v1/acl/role/name/ /v1/acl/auth-methods
 			/v1/acl/auth-method /v1/acl/auth-method/ /v1/acl/binding-rules /v1/acl/binding-rule /v1/acl/binding-rule/
 			/v1/connect/ca/configuration /v1/connect/intentions /v1/connect/intentions/ /v1/connect/intentions/match /v1/connect/intentions/check
-			/v1/config /v1/config/ /v1/operator/takeover/finish`,
+			/v1/config /v1/config/ /v1/operator/takeover/finish /v1/catalog/connect/ /v1/health/connect/ /v1/peerings /v1/exported-services
+			/v1/imported-services /v1/health/ingress/ /v1/catalog/gateway-services/ /v1/internal/ui/gateway-services-nodes/
+			/v1/internal/ui/gateway-intentions/ /v1/internal/federation-states/mesh-gateways`,
 	}
 	known := map[string]right{}
 	for r, paths := range want {

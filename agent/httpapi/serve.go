@@ -87,6 +87,8 @@ func (a *API) dispatch(w *timedWriter, r *http.Request) error {
 		return a.serve(w, r, row)
 	case a.isProfile(path):
 		a.serveProfile(w, r)
+	case isMeshPath(path):
+		writeText(w, http.StatusNotFound, noMeshEndpoint)
 	case strings.HasPrefix(path, "/v1/"):
 		writeText(w, http.StatusNotFound, unknownEndpoint)
 	case a.isPage(path):

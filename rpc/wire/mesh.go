@@ -32,7 +32,7 @@ func (m MeshSettings) IsEmpty() bool {
 }
 
 // Native reports whether the service takes part in the mesh without a proxy.
-func (m MeshSettings) Native() bool { return m.Connect != nil && m.Connect.Native }
+func (m MeshSettings) Native() bool { return m.Connect.IsNative() }
 
 // maxFreeFormDepth is how deep free-form settings, such as Proxy.Config, may be nested. Earlier releases could not read much deeper
 // settings back.
@@ -131,6 +131,20 @@ type AIAgent struct {
 		Port int `json:",omitempty"`
 	} `json:",omitempty"`
 }
+
+// NativeInstances returns a new list with the instances that take part in the mesh without a proxy. These are the result of a request
+// for the instances in the mesh, because Lictor has no proxies.
+func NativeInstances(all []CheckServiceNode) (native []CheckServiceNode) {
+	for _, instance := range all {
+		if instance.Service.Native() {
+			native = append(native, instance)
+		}
+	}
+	return native
+}
+
+// IsNative reports whether c.Native is set. c may be nil.
+func (c *ConnectSettings) IsNative() bool { return c != nil && c.Native }
 
 // ConnectSettings is the "connect" block of a service.
 type ConnectSettings struct {

@@ -47,14 +47,17 @@ type ReadRequest interface {
 	Options() *QueryOptions
 }
 
-// HasConditions reports whether a request selects objects by tags or metadata. Every request type that can do so has this method.
+// HasConditions reports whether a request selects objects by tags, metadata or mesh settings. Every request type that can do so has
+// this method.
 
 func (r *DCSpecificRequest) HasConditions() bool    { return len(r.NodeMetaFilters) > 0 }
 func (r *ChecksInStateRequest) HasConditions() bool { return len(r.NodeMetaFilters) > 0 }
 func (r *ServiceSpecificRequest) HasConditions() bool {
-	return len(r.NodeMetaFilters) > 0 || r.TagFilter
+	return len(r.NodeMetaFilters) > 0 || r.TagFilter || r.Connect
 }
-func (r *PreparedQueryExecuteRemoteRequest) HasConditions() bool { return r.Query.HasConditions() }
+func (r *PreparedQueryExecuteRemoteRequest) HasConditions() bool {
+	return r.Connect || r.Query.HasConditions()
+}
 func (q *PreparedQuery) HasConditions() bool {
-	return len(q.Service.Tags)+len(q.Service.NodeMeta)+len(q.Service.ServiceMeta) > 0
+	return len(q.Service.Tags)+len(q.Service.NodeMeta)+len(q.Service.ServiceMeta) > 0 || q.Service.Connect
 }

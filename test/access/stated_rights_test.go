@@ -50,7 +50,7 @@ func statedRoutes(t *testing.T) (routes []statedRoute) {
 
 // notTried matches the requests that would stop the agent or never end, and the changes of mesh data, which nobody may make. Without
 // data from Consul, there is no mesh data to hide either: the table of rights in agent/server covers these reads.
-var notTried = regexp.MustCompile(`/v1/(agent/(leave|monitor|metrics/stream)|config|connect/intentions)`)
+var notTried = regexp.MustCompile(`/v1/(agent/(leave|monitor|metrics/stream)|config|connect/intentions)|PUT /v1/connect/ca/`)
 
 // hideSilently has the requests whose answer omits an object without saying so in a header.
 var hideSilently = []string{"GET /v1/session/info/ID", "GET /v1/query"}
@@ -89,7 +89,7 @@ func TestRightsAsStated(t *testing.T) {
 	harness.PutTLSFiles(t, a, harness.Issue(t, ca, "server.dc1.consul"), ca)
 	harness.Must(t, a.Start())
 	harness.Await(t, "a write", func() error { _, err := a.Do("PUT", "/v1/kv/KEY", nil); return err })
-	create(t, a, "PUT", "/v1/agent/service/register", `{"Name": "web", "Check": {"CheckID": "web", "TTL": "1h"}}`)
+	create(t, a, "PUT", "/v1/agent/service/register", `{"Name": "web", "Connect": {"Native": true}, "Check": {"CheckID": "web", "TTL": "1h"}}`)
 	harness.Await(t, "the check in the catalog", func() error {
 		if checks, err := a.Get("/v1/health/checks/web"); !strings.Contains(string(checks), `"web"`) {
 			return fmt.Errorf("%s, %v", checks, err)

@@ -288,8 +288,11 @@ func (e *API) serviceNodes(
 	} else {
 		idx, nodes = s.ServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
 	}
-	if asksForMesh(req) {
+	switch {
+	case req.Ingress: // there are no gateways
 		nodes = nil
+	case req.Connect:
+		nodes = slices.DeleteFunc(nodes, func(n *wire.ServiceNode) bool { return !n.ServiceConnect.IsNative() })
 	}
 	reply.ServiceNodes = orEmpty(nearestFirst(s, e.cfg.Datacenter, req.Source, nodes, func(n *wire.ServiceNode) string { return n.Node }))
 	countServiceQuery(req, len(nodes))
@@ -308,10 +311,6 @@ func (e *API) addressOwners(
 	idx, reply.Node, reply.Services = s.AddressOwners(ws, addr)
 	return idx, nil
 }
-
-// asksForMesh reports whether a request asks for the proxies of a service mesh. Lictor has no mesh, so the result of such a
-// request is empty.
-func asksForMesh(req *wire.ServiceSpecificRequest) bool { return req.Connect || req.Ingress }
 
 // tagsOf returns the tags that an instance must have. Older agents send one tag at most, in
 // ServiceTag.

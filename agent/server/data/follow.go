@@ -43,7 +43,7 @@ type revision struct {
 	store <-chan struct{} // identifies the store that the instances are from: each store has its own AbandonCh
 	index uint64
 	nodes []wire.CheckServiceNode // in the order of subscribe.Compare
-	// partial means that some instances were removed because the client may not see them.
+	// partial means that some instances were removed because the client may not see them, or has not asked for them.
 	partial bool
 
 	mu          sync.Mutex // guards the fields below
@@ -183,9 +183,11 @@ func (s *Subscriptions) follow(ctx, untilBehind context.Context, req *subscribe.
 		}
 		client.rights = caller.Stamp()
 		visible := current.seenBy(&call.Asker{Caller: caller, State: store}, req.Key)
-		if req.Topic != subscribe.ServiceHealth || req.Peer != "" {
-			// The request is for mesh proxies or for a peer cluster. There are none.
+		switch {
+		case req.Peer != "": // there are no peer clusters
 			visible = &revision{store: visible.store, index: visible.index}
+		case req.Topic == subscribe.ServiceHealthConnect:
+			visible = &revision{store: visible.store, index: visible.index, nodes: wire.NativeInstances(visible.nodes), partial: true}
 		}
 		switch {
 		case lastSent == nil:

@@ -112,9 +112,13 @@ func (e *API) healthServiceNodes(
 		}
 	}
 	idx, nodes := s.CheckServiceNodes(ws, req.ServiceName, tagsOf(req), req.NodeMetaFilters)
-	if !asksForMesh(req) {
-		reply.Nodes = orEmpty(nearestFirst(s, e.cfg.Datacenter, req.Source, nodes, nodeOfInstance))
+	switch {
+	case req.Ingress: // there are no gateways
+		nodes = nil
+	case req.Connect:
+		nodes = wire.NativeInstances(nodes)
 	}
+	reply.Nodes = orEmpty(nearestFirst(s, e.cfg.Datacenter, req.Source, nodes, nodeOfInstance))
 	if !seesAllInstances(a, req.ServiceName) {
 		visible, hidSome := call.Keep(a, reply.Nodes, seesInstance)
 		// If the request selects by tags or metadata, the flag stays false: it would reveal that a hidden instance matches.
@@ -143,11 +147,11 @@ func epoch(a *call.Asker, s *state.Store) uint64 {
 // These answers are not cached:
 //   - Answers for callers that may not see every instance.
 //   - Answers that are sorted by distance, because a change of a coordinate does not change their index.
-//   - Answers for the mesh or for a peer, which are always empty.
+//   - Answers for gateways or for a peer, which are always empty.
 func (e *API) healthServiceNodesJSON(
 	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ServiceNodesJSONRequest, reply *wire.EncodedAnswer,
 ) (uint64, error) {
-	alwaysEmpty := asksForMesh(&req.ServiceSpecificRequest) || req.ForPeer()
+	alwaysEmpty := req.Ingress || req.ForPeer()
 	cacheable := req.Source.NearNode() == "" && !alwaysEmpty && seesAllInstances(a, req.ServiceName)
 	var keyBuffer [256]byte
 	var key []byte
@@ -180,6 +184,7 @@ func serviceNodesKey(b []byte, req *wire.ServiceNodesJSONRequest) []byte {
 	appendPart(req.ServiceName)
 	appendPart(req.Filter)
 	appendPart(strconv.FormatBool(req.Passing))
+	appendPart(strconv.FormatBool(req.Connect))
 	appendPart(strconv.Itoa(req.HealthFilterType))
 	tags := tagsOf(&req.ServiceSpecificRequest)
 	b = binary.AppendUvarint(b, uint64(len(tags)))

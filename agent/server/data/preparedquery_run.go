@@ -85,6 +85,7 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 		return err
 	}
 	toRun := *q
+	toRun.Service.Connect = q.Service.Connect || req.Connect
 	// If the token may not read the service here, the query runs without a service name, and finds no local instance. The failover
 	// below still sends the original query, because each datacenter checks the token itself. If the query has a name that the token
 	// may not read either, the caller does not even learn that the query exists.
@@ -95,10 +96,10 @@ func (e *API) executeQuery(ctx context.Context, req *wire.PreparedQueryExecuteRe
 		toRun.Service.Service = "" // no service has this name
 		reply.SeesNothing = true
 	}
-	e.runQuery(&toRun, req.Connect, reply)
+	e.runQuery(&toRun, reply)
 	reply.Service = q.Service.Service
 	reply.Rights = a.Stamp() // a hash of the token's rights, by which a cache notices that they have changed
-	filterQueryResult(a, q, reply)
+	filterQueryResult(a, &toRun, reply)
 	s := e.cfg.State()
 	sorted := nearestFirst(s, e.cfg.Datacenter, distanceSource(s, q, req), reply.Nodes, nodeOfInstance)
 	reply.Nodes = limited(sorted, req.Limit)
@@ -134,8 +135,10 @@ func (e *API) executeRemoteQuery(
 	if err != nil {
 		return err
 	}
-	e.runQuery(&req.Query, req.Connect, reply)
-	filterQueryResult(a, &req.Query, reply)
+	toRun := req.Query
+	toRun.Service.Connect = toRun.Service.Connect || req.Connect
+	e.runQuery(&toRun, reply)
+	filterQueryResult(a, &toRun, reply)
 	reply.Nodes = limited(reply.Nodes, req.Limit)
 	return nil
 }
@@ -148,12 +151,12 @@ func limited[T any](l []T, limit int) []T {
 }
 
 // runQuery finds the instances of this datacenter that match a query, in random order.
-func (e *API) runQuery(q *wire.PreparedQuery, connect bool, reply *wire.PreparedQueryExecuteResponse) {
+func (e *API) runQuery(q *wire.PreparedQuery, reply *wire.PreparedQueryExecuteResponse) {
 	criteria := &q.Service
 	requiredTags, excludedTags := splitTags(criteria.Tags)
 	idx, instances := e.cfg.State().CheckServiceNodes(nil, criteria.Service, requiredTags, criteria.NodeMeta)
-	if connect || criteria.Connect {
-		instances = nil // there is no service mesh
+	if criteria.Connect {
+		instances = wire.NativeInstances(instances)
 	}
 	if criteria.Peer != "" || criteria.SamenessGroup != "" { // only a server of Consul accepts such a query
 		instances = nil

@@ -16,7 +16,6 @@ var leftOut = []struct {
 		"TestAPI_AgentConnectCALeaf",
 		"TestAPI_AgentServices_SidecarService",
 		"TestAPI_CatalogConnect",
-		"TestAPI_CatalogConnectNative",
 		"TestAPI_CatalogConnect_Filter",
 		"TestAPI_CatalogGatewayServices_Ingress",
 		"TestAPI_CatalogGatewayServices_Terminating",

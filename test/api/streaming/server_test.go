@@ -70,7 +70,18 @@ func TestSubscribe(t *testing.T) {
 	again.next("b/web4")
 	same(again.next("end of snapshot"))
 
-	subscribe(t, conn, request(2, 0, "web")).next("end of snapshot")
+	// The second topic has only the native instances.
+	mesh := subscribe(t, conn, request(2, 0, "web"))
+	mesh.next("end of snapshot")
+	native := instance("b", "web4")
+	native["Service"].(keys)["Connect"] = keys{"Native": true}
+	put(t, s, "/v1/catalog/register", native)
+	same(mesh.next("b/web4"))
+	same(sub.next("b/web4"))
+	put(t, s, "/v1/catalog/register", instance("b", "web4"))
+	same(mesh.next("b/web4 gone"))
+	same(sub.next("b/web4"))
+
 	subscribe(t, conn, request(3, 0, "web")).ends(codes.Unimplemented)
 	subscribe(t, conn, request(1, 0, "")).ends(codes.InvalidArgument)
 	subscribe(t, conn, []byte{0xff}).ends(codes.InvalidArgument)

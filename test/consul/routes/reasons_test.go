@@ -81,7 +81,6 @@ var reasons = []consul.Reason{
 		Why: "a check without an interval has a type, too"},
 	{Request: lictorClient + with(`(stale|consistent|cached|recurse|keys|raw|wan)=false|wan|connect=x|replace-existing-checks=[1x]`),
 		Why: "all boolean parameters are read in one way"},
-	{Request: lictorServer + with(`connect(=true)?`), Where: `body.Nodes\[\]`, Lictor: consul.Absent, Why: "a query finds no instance of the service mesh"},
 	{Request: lictorClient + with(`cached`), Where: `header.(Age|X-Cache|X-Consul-Effective-Consistency)|body.ConsistencyLevel`,
 		Why: "any server may fill the cache, and other requests share its entries"},
 	{Request: lictorServer + `\w+ /v1/acl/(login|tokens|token/<login>).*`, Where: `body(.\(<login>\))?.ExpirationTime`, Consul: consul.Absent,
