@@ -32,11 +32,22 @@ func filterOf[T any](r *request) (func(*T) (bool, error), error) {
 		return nil, err
 	}
 	match, err := filter.Matcher[*T](text)
-	if errors.Is(err, wire.ErrOverLimit) {
-		return nil, rpcError(err)
-	}
 	if err != nil {
-		return nil, failure(http.StatusInternalServerError, "%.250s", err)
+		return nil, filterError(err)
 	}
-	return match, nil
+	return func(v *T) (bool, error) {
+		ok, err := match(v)
+		return ok, filterError(err)
+	}, nil
+}
+
+// filterError adds the status to the error of a filter that this agent has applied itself. As in Consul, an invalid expression gets 500.
+func filterError(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, wire.ErrOverLimit):
+		return failure(http.StatusBadRequest, "%s", err)
+	}
+	return failure(http.StatusInternalServerError, "%.250s", err)
 }

@@ -127,7 +127,7 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 	}
 	nodes, err := filter.List(req.Filter, nodes)
 	if err != nil {
-		return &reads.Answer{Err: err}
+		return &reads.Answer{Err: filterError(err)}
 	}
 	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
 	return &reads.Answer{Body: answers.AppendInstances(nil, nodes, onlyPassing)}

@@ -38,7 +38,7 @@ func floods() []flood {
 		"(?i)"+strings.Repeat(`[B-\x{1e942}]`, 64)+"(") // a server that parses this answers 500
 	return []flood{
 		{"open parentheses", "GET /v1/catalog/nodes" + filter(strings.Repeat("(", 20_000)), "", "", 400},
-		{"a short filter that backtracks", "GET /v1/health/failing" + filter(strings.Repeat("(", 30)+"a"), "", "", 500},
+		{"a short filter that backtracks", "GET /v1/health/failing" + filter(strings.Repeat("(", 30)+"a"), "", "", 400},
 		{"repetitions", "GET /v1/agent/services" + filter("ID matches `"+strings.Repeat("a{1000}", 8)+"`"), "", "", 200},
 		{"a template", "POST /v1/query", "", template, 403},
 		{"an event", "PUT /v1/event/fire/e?node=" + url.QueryEscape(strings.Repeat(`\pL`, 64)+"("), "", "", 403},

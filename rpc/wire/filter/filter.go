@@ -18,7 +18,7 @@ import (
 // KiB could take minutes on the outputs of some thousand checks.
 const maxFilterTime = 5 * time.Second
 
-var errFilterTime = fmt.Errorf("filter: the expression takes longer than %s; use fewer regular expressions", maxFilterTime)
+var errFilterTime = fmt.Errorf("filter: %w: the expression takes longer than %s; use fewer regular expressions", wire.ErrOverLimit, maxFilterTime)
 
 // List returns a new list with the elements that match the expression. Without an
 // expression it returns l. If the expression does not fit the type T, it returns l and

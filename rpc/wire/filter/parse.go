@@ -23,9 +23,12 @@ import (
 // much higher than its length suggests: the parser backtracks.
 const (
 	MaxLength      = 32 << 10 // bytes; enough to name some 700 nodes by their IDs
-	maxFilterSteps = 500_000  // steps of the parser; enough for six levels of parentheses in any arrangement
+	maxFilterSteps = 500_000  // steps of the parser; each level of parentheses takes up to four times as many
 	stepsPerByte   = 32       // further steps for each byte of the expression, so that a long list of comparisons can be read
 )
+
+var errTooComplex = fmt.Errorf("%w: the expression is too complex; use at most five levels of parentheses, or four with \"not\"",
+	wire.ErrOverLimit)
 
 // maxSteps returns how many steps the parser may take for an expression.
 func maxSteps(expr string) uint64 {
@@ -121,9 +124,12 @@ func parseThrottled(text string) (tree grammar.Expression, release func(), err e
 	return tree, func() { <-costlySlots }, err
 }
 
-// parseWithin returns the syntax tree of an expression, or an error if the parser needs more than the given number of steps.
+// parseWithin returns the syntax tree of an expression, or errTooComplex if the parser needs more than the given number of steps.
 func parseWithin(text string, steps uint64) (grammar.Expression, error) {
 	ast, err := grammar.Parse("", []byte(text), grammar.MaxExpressions(steps))
+	if err != nil && strings.HasSuffix(err.Error(), "max number of expressions parsed") { // the library does not export this error
+		return nil, errTooComplex
+	}
 	if err != nil {
 		return nil, err
 	}

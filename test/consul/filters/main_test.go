@@ -1,6 +1,6 @@
 // Package filters_test sends each selector with each operator to each route that takes ?filter. The selectors are those of Consul's
 // documentation, and all others that the JSON of the answers has. One test compares the results with those of the real Consul. The
-// other one needs no Consul, and also covers the fields and routes that old releases lack.
+// others need no Consul: they cover the fields and routes that old releases lack, and the limits.
 package filters_test
 
 import (
