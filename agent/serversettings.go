@@ -44,6 +44,7 @@ func serverSettings(cfg *config.Config) server.Settings {
 		DefaultQueryTime:    cfg.Limits.DefaultQueryTime,
 		MaxQueryTime:        cfg.Limits.MaxQueryTime,
 		SessionTTLMin:       cfg.Server.SessionTTLMin,
+		IntentionPolicy:     cfg.Server.IntentionPolicy,
 		Streaming:           cfg.Server.Streaming,
 		WrittenProtections:  members.ProtectionsSetBy(cfg.IsWritten),
 		TakeoverBlockers:    func(release string) []string { return takeoverBlockers(cfg.DifferencesFrom(release)) },
@@ -64,6 +65,7 @@ func reloadableServerSettings(cfg *config.Config) server.Reloadable {
 		Port: server.PortLimits{
 			LargestValue: max(l.KVMaxValueSize, l.TxnMaxReqLen, l.HTTPMaxBodySize),
 			MaxConns:     l.RPCMaxConns, MaxConnsPerClient: l.RPCMaxConnsPerClient, HandshakeTimeout: l.RPCHandshakeTimeout,
+			MaxHeaderBytes: l.RPCMaxHeaderBytes,
 		},
 		Requests: requestLimits(l.Requests),
 	}

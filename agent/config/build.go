@@ -311,6 +311,10 @@ func (b *builder) limits(l *Limits, node Node) {
 	l.HTTPMaxConnsPerClient = connLimit(b.num("limits.http_max_conns_per_client"))
 	l.RPCMaxConnsPerClient = connLimit(b.num("limits.rpc_max_conns_per_client"))
 	l.RPCRate, l.RPCMaxBurst = max(l.RPCRate, 0), b.positiveNum("limits.rpc_max_burst")
+	const largestOwnHeader = 256 // with a lower limit, a server could refuse the calls of its own agents
+	if l.RPCMaxHeaderBytes = b.positiveNum("limits.rpc_max_header_bytes"); l.RPCMaxHeaderBytes < largestOwnHeader {
+		b.errorf("%s must be at least %d", b.keyAt("limits.rpc_max_header_bytes"), largestOwnHeader)
+	}
 	l.HTTPMaxBodySize = b.positiveNum("limits.http_max_request_body_size")
 	l.KVMaxValueSize = b.positiveNum("limits.kv_max_value_size")
 	l.TxnMaxReqLen = max(b.positiveNum("limits.txn_max_req_len"), l.KVMaxValueSize)

@@ -10,6 +10,7 @@ const sessionTTLMin = 10 * time.Second
 
 func (b *builder) server(s *ServerOptions, n Node) {
 	s.SessionTTLMin = cmp.Or(b.duration("session_ttl_min"), sessionTTLMin)
+	b.oneOf("default_intention_policy", "allow", "deny")
 	s.Streaming = b.boolean("rpc.enable_streaming", true)
 	s.Backup = b.backup()
 	b.raft(&s.Raft, n)

@@ -241,6 +241,7 @@ type Limits struct {
 	RPCClientTimeout      time.Duration `key:"limits.rpc_client_timeout"`
 	RPCHoldTimeout        time.Duration `key:"performance.rpc_hold_timeout"`
 	RPCMaxConnsPerClient  int
+	RPCMaxHeaderBytes     int
 	RPCRate               float64 `key:"limits.rpc_rate"` // per second; 0 = unlimited
 	RPCMaxBurst           int
 	Requests              RequestLimits `key:"limits.request_limits"`
@@ -275,7 +276,8 @@ type ServerOptions struct {
 	Authority       Authority
 	Backup          Backup
 	SessionTTLMin   time.Duration
-	Streaming       bool // rpc.enable_streaming: client agents may get changes of services as a stream
+	IntentionPolicy string `key:"default_intention_policy"` // "allow", "deny", or "" for the default policy of the ACLs
+	Streaming       bool   // rpc.enable_streaming: client agents may get changes of services as a stream
 }
 
 // Authority has the settings of the cluster's CA, which are in the stanzas "authority"

@@ -174,7 +174,7 @@ var unnoticedKeys = map[string]string{
 		addresses.grpc addresses.grpc_tls ports.grpc_tls ports.sidecar_min_port ports.sidecar_max_port ports.expose_min_port
 		ports.expose_max_port ports.proxy_min_port ports.proxy_max_port tls.grpc performance.grpc_keepalive_interval
 		performance.grpc_keepalive_timeout performance.enable_xds_load_balancing enable_xds_load_balancing limits.grpc_max_conns_per_client
-		enable_central_service_config default_intention_policy connect.ca_provider connect.enable_mesh_gateway_wan_federation
+		enable_central_service_config connect.ca_provider connect.enable_mesh_gateway_wan_federation
 		connect.default_deregister_critical_service_after connect.test_ca_leaf_root_change_spread config_entries xds peering
 		primary_gateways primary_gateways_interval service.proxy service.connect service.ai services.proxy services.connect services.ai`,
 	"it has an effect only in Consul Enterprise, whose data stops a takeover, or in HashiCorp's cloud": `

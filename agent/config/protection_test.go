@@ -99,6 +99,8 @@ func protectionSamples(t *testing.T) map[string]protectionSample {
 		"limits.rpc_max_conns_per_client":   {value: 9},
 		"limits.https_handshake_timeout":    {value: "1s"},
 		"limits.rpc_handshake_timeout":      {value: "1s"},
+		"limits.rpc_max_header_bytes":       {value: 300},
+		"default_intention_policy":          {value: "deny", void: []any{"Deny"}},
 		"limits.rpc_rate":                   {value: 9.5, void: []any{"9/s"}},
 		"limits.rpc_max_burst":              {value: 9, needs: settings{"limits.rpc_rate": 9}},
 		requestLimitsMode:                   {value: "enforcing", void: []any{"enforce", "Enforcing"}},

@@ -324,6 +324,9 @@ bootstrap b V
 	The same as "bootstrap_expect = 1".
 server_rejoin_age_max d =168h
 	A server that was down for longer does not start, unless it is the only voter or has a "peers.json".
+default_intention_policy s P
+	What "/v1/connect/intentions/check" answers if no intention matches: "allow" or "deny".
+	Default: "acl.default_policy", or "allow" without ACLs
 session_ttl_min d =10s
 	The shortest TTL of a session.
 rpc o
@@ -522,6 +525,8 @@ limits.rpc_max_conns_per_client i =100 R P keep
 limits.https_handshake_timeout d =5s >0 P &
 limits.rpc_handshake_timeout d =5s >0 P
 	The time for a whole handshake.
+limits.rpc_max_header_bytes i =512 P
+	Bytes in the header of a call to a server, at least 256. A larger header closes the connection.
 limits.rpc_client_timeout d =60s >0 R
 	The time for a call to a server, at most 1h.
 performance.rpc_hold_timeout d =7s >0
@@ -659,7 +664,6 @@ disable_remote_exec b quiet
 disable_update_check b quiet
 disable_anonymous_signature b quiet
 enable_central_service_config b later
-default_intention_policy s later
 version s quiet
 version_prerelease s quiet
 revision s quiet

@@ -109,6 +109,7 @@ func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
 		DefaultQueryTime: s.DefaultQueryTime,
 		MaxQueryTime:     s.MaxQueryTime,
 		SessionTTLMin:    s.SessionTTLMin,
+		IntentionPolicy:  s.IntentionPolicy,
 		LeaveDrainTime:   s.LeaveDrainTime,
 		RequestLimits:    s.Reloadable.Requests,
 		NoStreaming:      !s.Streaming,

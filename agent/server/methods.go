@@ -106,9 +106,13 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: m.remoteGossip, Raft: raft.Operator, Access: m.Access, Settings: cfg.Security,
 		MayWriteNotes: func() bool { return raft.FSM != nil && raft.FSM.MayWriteNotes() }, AppliedIndex: raft.AppliedIndex,
 	}, m.calls)
+	allowsByDefault := !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write
+	if cfg.IntentionPolicy != "" {
+		allowsByDefault = cfg.IntentionPolicy == "allow"
+	}
 	m.Takeover = takeover.New(takeover.Config{
 		Server: server, Raft: raft.Operator, FinishIfSigning: m.Security.FinishIfSigning,
-		Access: cfg.ACL.Enabled, AllowsByDefault: !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write,
+		Access: cfg.ACL.Enabled, AllowsByDefault: allowsByDefault,
 	}, m.calls)
 	return m
 }

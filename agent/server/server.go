@@ -57,6 +57,7 @@ type Config struct {
 	DefaultQueryTime time.Duration      // default_query_time; the default is 300s
 	MaxQueryTime     time.Duration      // max_query_time; the default is 600s
 	SessionTTLMin    time.Duration      // session_ttl_min; the default is 10s
+	IntentionPolicy  string             // default_intention_policy: "allow", "deny", or "" for the default policy of the ACLs
 	LeaveDrainTime   time.Duration      // performance.leave_drain_time; see Drain
 	RequestLimits    call.RequestLimits // limits.request_limits; the default is no limit
 	// FailoverNext and FailoverTotal are those of data.Config.

@@ -54,7 +54,8 @@ type Settings struct {
 	RPCHoldTimeout, LeaveDrainTime           time.Duration
 	DefaultQueryTime, MaxQueryTime           time.Duration
 	SessionTTLMin                            time.Duration
-	Streaming                                bool // rpc.enable_streaming: client agents may get changes of services as a stream
+	IntentionPolicy                          string // see Config
+	Streaming                                bool   // rpc.enable_streaming: client agents may get changes of services as a stream
 
 	// WrittenProtections has the settings of access control that the configuration sets explicitly, to any value.
 	WrittenProtections members.Protections
@@ -78,6 +79,7 @@ type PortLimits struct {
 	LargestValue      int // bytes of the largest value, transaction or HTTP body that the configuration permits
 	MaxConns          int // 0 means that only the memory limits the connections
 	MaxConnsPerClient int
+	MaxHeaderBytes    int
 	HandshakeTimeout  time.Duration
 }
 
@@ -104,7 +106,7 @@ func rpcLimits(l PortLimits) rpc.Limits {
 	}
 	return rpc.Limits{
 		MaxConns: conns, MaxTotalStreams: memory.Streams(),
-		HandshakeTimeout: l.HandshakeTimeout, MaxConnsPerClient: l.MaxConnsPerClient,
+		HandshakeTimeout: l.HandshakeTimeout, MaxConnsPerClient: l.MaxConnsPerClient, HeaderBytes: l.MaxHeaderBytes,
 		BodyBytes: bodyBytes, PeerMemory: perPeer, TotalMemory: max(totalMemory, 2*perPeer),
 	}
 }

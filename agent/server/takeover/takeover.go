@@ -31,7 +31,7 @@ type Config struct {
 	call.Server
 	Raft   ServerList
 	Access bool // access control is on
-	// AllowsByDefault is true if access control is off, or permits what no rule denies. Intentions have the same default.
+	// AllowsByDefault is the result of Intention.Check if no intention matches.
 	AllowsByDefault bool
 	// FinishIfSigning calls finish, unless the datacenter would be left without a CA that signs.
 	FinishIfSigning func(ctx context.Context, finish func() error) error
