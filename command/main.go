@@ -152,14 +152,17 @@ var suggestedCommands = map[string]string{
 const (
 	serviceMesh = "service mesh"
 	peering     = "peering between clusters"
+	licensing   = "license keys"
 )
 
 // missingCommands maps each command of Consul that Lictor does not have to the missing feature
 // that it belongs to, or to "" if it belongs to none.
 var missingCommands = map[string]string{
 	"config": serviceMesh, "connect": serviceMesh, "intention": serviceMesh, "troubleshoot": serviceMesh,
-	"peering": peering, "services export": peering,
-	"exec": "", "resource": "",
+	"peering": peering, "services export": peering, "services exported-services": peering, "services imported-services": peering,
+	"license": licensing, "operator utilization": licensing,
+	"namespace": "namespaces", "partition": "partitions", "operator feature": "feature gates",
+	"exec": "", "resource": "", "snapshot agent": "", "acl translate-rules": "",
 }
 
 // versionFlags stand for the command version.

@@ -220,6 +220,9 @@ func TestACLPolicyValidate(t *testing.T) {
 
 func TestACLRoles(t *testing.T) {
 	role := `{"ID":"` + roleID + `","Name":"ops","Description":"d","Policies":[{"ID":"` + policyID + `","Name":"kv-read"}],"Hash":"AQI=","CreateIndex":7,"ModifyIndex":8}`
+	withTemplate := func(name string) string {
+		return strings.Replace(role, `"Hash"`, `"TemplatedPolicies":[{"TemplateName":"`+name+`"}],"Hash"`, 1)
+	}
 	text := "ID:           " + roleID + "\nName:         ops\nDescription:  d\nPolicies:\n   " + policyID + " - kv-read\n"
 	clitest.RunAPICases(t, []clitest.APICase{
 		{Name: "read", Args: clitest.Words("acl role read -name=ops"), Answers: map[string]string{"GET /v1/acl/role/name/ops": role}, Out: text},
@@ -228,6 +231,9 @@ func TestACLRoles(t *testing.T) {
 		{Name: "create without rights", Args: clitest.Words("acl role create -name=ops"), Status: 1, ErrOut: "~Give at least one policy", Asked: []string{}},
 		{Name: "update adds", Args: clitest.Words("acl role update -id=" + roleID + " -policy-name=p"), Answers: map[string]string{"GET /v1/acl/role/" + roleID: role, "PUT /v1/acl/role/" + roleID: role}, Out: text,
 			Asked: []string{"GET /v1/acl/role/" + roleID, "PUT /v1/acl/role/" + roleID + " " + strings.Replace(role, `"kv-read"}`, `"kv-read"},{"ID":"","Name":"p"}`, 1)}},
+		{Name: "update replaces templates", Args: clitest.Words("acl role update -id=" + roleID + " -replace-templated-policy=builtin/dns"), Out: text,
+			Answers: map[string]string{"GET /v1/acl/role/" + roleID: withTemplate("builtin/nomad-server"), "PUT /v1/acl/role/" + roleID: role},
+			Asked:   []string{"GET /v1/acl/role/" + roleID, "PUT /v1/acl/role/" + roleID + " " + withTemplate("builtin/dns")}},
 		{Name: "delete", Args: clitest.Words("acl role delete -id=" + roleID), Answers: map[string]string{"DELETE /v1/acl/role/" + roleID: "true"}, Out: "Role \"" + roleID + "\" deleted successfully\n"},
 		{Name: "list", Args: clitest.Words("acl role list -meta"), Answers: map[string]string{"GET /v1/acl/roles": "[" + role + "]"},
 			Out: "ops:\n   ID:           " + roleID + "\n   Description:  d\n   Hash:         0102\n   Create Index: 7\n   Modify Index: 8\n   Policies:\n      " + policyID + " - kv-read\n"},

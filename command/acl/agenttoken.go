@@ -39,12 +39,11 @@ var aclSetAgentTokenCommand = &cli.Command{
 		"TOKEN is the secret of the token. Other users of this machine may see it in the process list: " +
 		"prefer @FILE, or - for standard input. An empty TOKEN removes it.",
 	Example:      "acl set-agent-token agent @agent-token",
-	Reaches:      cli.TheAPI,
+	Reaches:      cli.TheServers,
 	Positional:   complete.PredictSet(agentTokenTypes...),
 	ChangesAgent: true,
 	Takes:        cli.AnyNumber,
 	Define: func(fs *flag.FlagSet) cli.Action {
-		cli.EnterpriseFlags(fs)
 		return func(in *cli.Invocation) int {
 			if len(in.Args) != 2 {
 				return in.Misuse("Give a type and a token (expected 2 arguments, got %d)", len(in.Args))

@@ -52,6 +52,7 @@ func defineAuthMethod(fs *flag.FlagSet, update bool) aclChange[api.ACLAuthMethod
 	display := fs.String("display-name", "", "The `name` that web pages show.")
 	ttl := cli.DurationFlag(fs, "max-token-ttl", 0, "Tokens of this auth method expire after this `duration`.")
 	locality := fs.String("token-locality", "", "Make tokens for this datacenter or for all of them: `local` or global.")
+	nameFormat := fs.String("token-name-format", "", "The `name` of its tokens. It may contain facts about the login, such as ${value.user}.")
 	config := fs.String("config", "", "The `settings` of the type, as JSON. @FILE reads them from a file, and - from standard input.")
 	// Each of these flags sets one key of the Config of the auth method.
 	kubernetes := map[string]*string{
@@ -67,6 +68,7 @@ func defineAuthMethod(fs *flag.FlagSet, update bool) aclChange[api.ACLAuthMethod
 		cli.SetIfGiven(in, "display-name", &m.DisplayName, *display)
 		cli.SetIfGiven(in, "max-token-ttl", &m.MaxTokenTTL, *ttl)
 		cli.SetIfGiven(in, "token-locality", &m.TokenLocality, *locality)
+		cli.SetIfGiven(in, "token-name-format", &m.TokenNameFormat, *nameFormat)
 		if *config != "" {
 			text, err := cli.DataArgument(in, *config)
 			if err != nil {

@@ -21,13 +21,12 @@ var aclBootstrapCommand = &cli.Command{
 		"This works once. If all tokens with this policy are lost, run it with -reset as root on the machine of the leader.\n" +
 		"If you give a FILE, its content becomes the secret of the token. It must be a UUID. - means standard input.",
 	Example:    "acl bootstrap -token-sink-file=management-token",
-	Reaches:    cli.TheAPI,
+	Reaches:    cli.TheServers,
 	Positional: complete.PredictFiles("*"),
 	Takes:      cli.AtMost(1, "0 or 1"),
 	Define: func(fs *flag.FlagSet) cli.Action {
 		out := aclFormatFlags(fs)
 		out.registerSink(fs)
-		cli.EnterpriseFlags(fs)
 		reset := fs.Bool("reset", false,
 			"Make another such token, because all are lost. Run this as root on the machine of the leader. "+
 				"It lists the old ones, which are still valid.")

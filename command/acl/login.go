@@ -18,7 +18,7 @@ var loginCommand = &cli.Command{
 		"Programs have a credential in a file, such as a signed JWT. With -type=oidc, a person logs in with a browser.",
 	Example: "login -method=ci -bearer-token-file=jwt -token-sink-file=token\nlogin -type=oidc -method=people " +
 		"-token-sink-file=token\nlogout -token-file=token",
-	Reaches:    cli.TheAPI,
+	Reaches:    cli.TheServers,
 	FlagValues: complete.Flags{"-type": complete.PredictSet("jwt", "kubernetes", typeOIDC)},
 	Define: func(fs *flag.FlagSet) cli.Action {
 		o := &loginOptions{}
@@ -30,7 +30,6 @@ var loginCommand = &cli.Command{
 			"`address` at which this command waits for the browser. The auth method must allow http://ADDRESS"+callbackPath+
 				" in AllowedRedirectURIs.")
 		fs.Var(&o.meta, "meta", "A fact for the description of the token, as `key=value`. May be given several times.")
-		cli.EnterpriseFlags(fs)
 		return o.login
 	},
 }
@@ -83,9 +82,9 @@ var logoutCommand = &cli.Command{
 	Summary: "End a token that login has made",
 	About:   "Deletes the token that this command uses. It must be a token that login has made. The command prints nothing.",
 	Example: "logout -token-file=token",
-	Reaches: cli.TheAPI,
+	Reaches: cli.TheServers,
 	Define: func(fs *flag.FlagSet) cli.Action {
-		cli.EnterpriseFlags(fs)
+		fs.Bool("open-browser", false, "accepted, without effect")
 		return func(in *cli.Invocation) int {
 			if _, err := in.API().ACL().Logout(nil); err != nil {
 				return in.Fail("Error destroying token: %s", err)

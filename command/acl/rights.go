@@ -117,9 +117,14 @@ func (f *rightsFlags) register(fs *flag.FlagSet, hasRoles bool, prefix, template
 	fs.Var(&f.services, prefix+"service-identity",
 		helpStart+" the rights that a `service` needs: NAME, or NAME:DC1,DC2 for some datacenters."+repeatHelp)
 	fs.Var(&f.nodes, prefix+"node-identity", helpStart+" the rights that the agent of a `node` needs: NODE:DATACENTER."+repeatHelp)
-	fs.StringVar(&f.template, templatePrefix+"templated-policy", "",
+	f.registerTemplates(fs, templatePrefix, helpStart)
+}
+
+// registerTemplates is the part of register for templates.
+func (f *rightsFlags) registerTemplates(fs *flag.FlagSet, prefix, helpStart string) {
+	fs.StringVar(&f.template, prefix+"templated-policy", "",
 		helpStart+" the rights of the template with this `name`, such as builtin/dns. See also -var.")
-	fs.StringVar(&f.templateFile, templatePrefix+"templated-policy-file", "", helpStart+" the rights of the templates in this `file`.")
+	fs.StringVar(&f.templateFile, prefix+"templated-policy-file", "", helpStart+" the rights of the templates in this `file`.")
 }
 
 // registerVar registers the flag for the variables of templates.

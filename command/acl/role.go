@@ -28,18 +28,22 @@ func aclRoles() *aclKind[api.ACLRole, *api.ACLRole] {
 func defineRole(fs *flag.FlagSet, update bool) aclChange[api.ACLRole] {
 	name := fs.String("name", "", "`name` of the role."+renameHelp(update))
 	description := fs.String("description", "", "Any `text`.")
-	var granted rightsFlags
+	var granted, appended, replacing rightsFlags
 	const noPrefix = ""
 	granted.register(fs, withoutRoles, noPrefix, noPrefix, "Give the role")
+	if update {
+		appended.registerTemplates(fs, "append-", "Also give the role")
+		replacing.registerTemplates(fs, "replace-", "In place of its templates, give the role")
+	}
 	vars := registerVar(fs)
 	return func(in *cli.Invocation, r *api.ACLRole) error {
 		r.Name = cmp.Or(*name, r.Name)
 		cli.SetIfGiven(in, "description", &r.Description, *description)
-		rights, err := rightsFrom(in, *vars, &granted)
+		rights, err := rightsFrom(in, *vars, &replacing, &granted, &appended)
 		if err != nil {
 			return err
 		}
-		all := roleRights(r).with(rights[0], keepExisting)
+		all := roleRights(r).with(rights[0], replaceExisting).with(rights[1], keepExisting).with(rights[2], keepExisting)
 		r.Policies, r.ServiceIdentities, r.NodeIdentities, r.TemplatedPolicies = all.policies, all.services, all.nodes, all.templates
 		if !update && all.empty() {
 			return errNoRights

@@ -51,6 +51,7 @@ var debugCommand = &cli.Command{
 		fs.StringVar(&o.output, "output", "",
 			"`path` of the archive, without its ending .tar.gz. The default is consul-debug-<time> in the current folder.")
 		fs.BoolVar(&o.archive, "archive", true, "Write an archive. With -archive=false the files stay in a folder.")
+		fs.String("since", "", "any `time`; accepted, without effect")
 		return o.run
 	},
 }

@@ -15,10 +15,22 @@ import (
 // invalidValue matches the error of package flag for a value that a flag does not accept.
 var invalidValue = regexp.MustCompile(`(?s)^invalid (?:boolean )?value (".*") for (?:flag )?-([^ :]+): (.*)$`)
 
+// missingFlags maps the prefixes of Consul's flags that Lictor refuses to the feature that it lacks. A command that ignored these
+// flags would do something else than the user expects.
+var missingFlags = map[string]string{
+	"aws-": "auth method aws-iam", "namespace-rule-": "namespaces",
+	"from-token": "API for legacy tokens", "upgrade-legacy": "API for legacy tokens",
+}
+
 // explainFlag rewrites an error of package flag in plain words.
 func explainFlag(fs *flag.FlagSet, err error) string {
 	text := err.Error()
 	if name, ok := strings.CutPrefix(text, "flag provided but not defined: -"); ok {
+		for prefix, feature := range missingFlags {
+			if strings.HasPrefix(name, prefix) {
+				return fmt.Sprintf("Lictor does not have Consul's flag -%s: it has no %s.", name, feature)
+			}
+		}
 		var all []string
 		fs.VisitAll(func(f *flag.Flag) { all = append(all, f.Name) })
 		if near := spelling.Nearest(name, all); near != "" {

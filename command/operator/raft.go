@@ -19,12 +19,15 @@ var raftListPeersCommand = &cli.Command{
 		"leader.",
 	Example: "operator raft list-peers\noperator raft list-peers -stale",
 	Reaches: cli.TheServers,
-	Action: func(in *cli.Invocation) int {
-		peers, err := in.API().Operator().RaftGetConfiguration(in.QueryOptions())
-		if err != nil {
-			return in.Fail("Error getting peers: Failed to retrieve raft configuration: %s", err)
+	Define: func(fs *flag.FlagSet) cli.Action {
+		fs.Bool("detailed", false, "accepted, without effect") // the table always has all columns
+		return func(in *cli.Invocation) int {
+			peers, err := in.API().Operator().RaftGetConfiguration(in.QueryOptions())
+			if err != nil {
+				return in.Fail("Error getting peers: Failed to retrieve raft configuration: %s", err)
+			}
+			return in.Print(cli.Table(raftPeers(peers.Servers)))
 		}
-		return in.Print(cli.Table(raftPeers(peers.Servers)))
 	},
 }
 
