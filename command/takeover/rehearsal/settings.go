@@ -3,6 +3,7 @@ package rehearsal
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
 	"lictor/internal/plural"
+	"lictor/rpc/wire"
 )
 
 // This file finds the settings of Consul's agents for which Lictor would behave differently.
@@ -205,7 +207,7 @@ func (r *run) findDockerChecks(ctx context.Context, agents []*agent) error {
 	return err
 }
 
-// findAuthMethods records the auth methods whose type Lictor does not support.
+// findAuthMethods records the auth methods whose type or settings Lictor does not support.
 func (r *run) findAuthMethods(ctx context.Context) error {
 	answer, _, err := r.get(ctx, "/v1/acl/auth-methods", "")
 	if status(err) != 0 { // a secondary datacenter without local tokens refuses the question
@@ -214,14 +216,42 @@ func (r *run) findAuthMethods(ctx context.Context) error {
 	}
 	all, _ := answer.([]any)
 	for _, v := range all {
-		if method, _ := v.(object); !slices.Contains(login.Types, text(method, "Type")) {
-			r.addSetting("", config.Difference{
-				Key: keyAuthMethods,
-				Effect: fmt.Sprintf("Nobody could log in with the auth method %q, because Lictor lacks the type %s",
-					text(method, "Name"), text(method, "Type")),
-				Advice: "Move its users to a method of one of these types, and delete it: " + strings.Join(login.Types, ", "),
-			})
+		listed, _ := v.(object)
+		if err := r.examineAuthMethod(ctx, text(listed, "Name"), text(listed, "Type")); err != nil {
+			return err
 		}
 	}
 	return err
+}
+
+// examineAuthMethod records an auth method if a server of Lictor could not load it, for example because it has OIDCClientAssertion.
+func (r *run) examineAuthMethod(ctx context.Context, name, methodType string) error {
+	record := func(reason, advice string) {
+		effect := fmt.Sprintf("Nobody could log in with the auth method %q, because %s", name, reason)
+		r.addSetting("", config.Difference{Key: keyAuthMethods, Effect: effect, Advice: advice})
+	}
+	if !slices.Contains(login.Types, methodType) {
+		record("Lictor lacks the type "+methodType,
+			"Move its users to a method of one of these types, and delete it: "+strings.Join(login.Types, ", "))
+		return nil
+	}
+	answer, _, err := r.get(ctx, authMethods.detail+name, "") // the list has no Config
+	if status(err) != 0 {
+		r.addNotAsked("whether the auth method %q works: %s", name, err)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	method, _ := answer.(object)
+	settings, _ := method["Config"].(object)
+	_, err = login.New(&wire.ACLAuthMethod{Name: name, Type: methodType, Config: settings})
+	switch {
+	case err == nil:
+	case slices.Contains(slices.Collect(maps.Values(settings)), any(wire.HiddenToken)): // the placeholder may be what is invalid
+		r.addNotAsked("whether the auth method %q works: its secrets are hidden from this token", name)
+	default:
+		record(fmt.Sprintf("Lictor refuses its settings (%s)", err), "Change the method with acl auth-method update, or delete it")
+	}
+	return nil
 }

@@ -112,6 +112,19 @@ func serverFiles(t *testing.T, hcl string) Options {
 	return Options{Servers: c}
 }
 
+// withMethod gives a cluster an auth method. config has the members of its Config, in JSON.
+func withMethod(methodType, config string) func(*consulCluster) {
+	return func(c *consulCluster) {
+		c.answers["/v1/acl/auth-methods"] = `[{"Name": "a", "Type": "` + methodType + `"}]`
+		c.answers["/v1/acl/auth-method/a"] = `{"Config": {` + config + `}}`
+	}
+}
+
+func withOIDC(config string) func(*consulCluster) {
+	return withMethod("oidc", config+`, "OIDCDiscoveryURL": "https://idp.example", "OIDCClientID": "id",
+		"AllowedRedirectURIs": ["http://localhost:8550/oidc/callback"]`)
+}
+
 func TestSettingsThatStop(t *testing.T) {
 	t.Parallel()
 	permissive := func(c *consulCluster) { c.defaultPolicy, c.shown["s1"] = acl.Write, permits }
@@ -141,8 +154,13 @@ func TestSettingsThatStop(t *testing.T) {
 			c.answers["/v1/health/state/any"] = `[{"Node": "c2", "CheckID": "a", "Type": "docker"}, {"Node": "ext", "CheckID": "a", "Type": "docker"}]`
 		}, want: "docker_container_id [c2]"},
 		"an auth method of another type": {change: func(c *consulCluster) {
-			c.answers["/v1/acl/auth-methods"] = `[{"Name": "a", "Type": "aws-iam"}, {"Name": "b", "Type": "jwt"}]`
+			c.answers["/v1/acl/auth-methods"] = `[{"Name": "a", "Type": "aws-iam"}]`
 		}, want: "auth-methods []"},
+		"OIDC with a secret":     {change: withOIDC(`"OIDCClientSecret": "s", "OIDCClientUsePKCE": true, "OIDCClientAssertion": null`)},
+		"JWT with leeways":       {change: withMethod("jwt", `"JWKSURL": "https://idp.example", "ClockSkewLeeway": 30000000000, "ExpirationLeeway": "1m"`)},
+		"a hidden secret":        {change: withMethod("kubernetes", `"Host": "https://k.example", "ServiceAccountJWT": "<hidden>"`)},
+		"OIDC with an assertion": {change: withOIDC(`"OIDCClientAssertion": {"PrivateKey": {"PemKey": "k"}}`), want: "auth-methods []"},
+		"OIDC with a newer key":  {change: withOIDC(`"OIDCClientSecret": "s", "BoundNewer": "a"`), want: "auth-methods []"},
 		"Consul shows a service to everybody": {change: func(c *consulCluster) {
 			c.anonymous = strings.NewReplacer("{}", `{"web": [], "new": []}`).Replace
 		}, want: "anonymous []"},
