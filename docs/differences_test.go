@@ -77,6 +77,7 @@ var rowOfReason = map[string]string{
 	"the names of datacenters, nodes and":              "capital letters in `?dc`",
 	"a body may be written like a file":                "an empty duration in a body",
 	"an unusual selection":                             "an empty `?source-type`",
+	"a query for the mesh checks permissions":          "`/v1/health/connect` and `/v1/catalog/connect`",
 	"all boolean parameters":                           "| a boolean parameter |",
 	"a check without an interval":                      "whose definition has no interval",
 

@@ -125,7 +125,7 @@ func (a *API) table() []route {
 		{catalogServicePath, get, anyone, byServers, named("service name", a.catalogService),
 			doc{"SERVICE", "node:read service:read", "instances; `?tag=`"}},
 		{catalogConnectPath, get, anyone, byServers, named("service name", a.catalogService),
-			doc{"SERVICE", "node:read service:read", "the same, for instances with `Connect.Native`"}},
+			doc{"SERVICE", "node:read service:read", "the same for instances with `Connect.Native`, without `?tag=`"}},
 		{catalogNodePath, get, anyone, byServers, named("node name", a.catalogNode),
 			doc{"NODE", "node:read service:read", "the services of a node, by name or ID, or `null`"}},
 		{catalogNodeServicesPath, get, anyone, byServers, named("node name", a.catalogNodeServices),
@@ -139,7 +139,7 @@ func (a *API) table() []route {
 		{"/v1/health/service/", get, anyone, byServers, named("service name", a.healthService),
 			doc{"SERVICE", "node:read service:read", "instances with their checks; `?passing`, `?tag=`"}},
 		{healthConnectPath, get, anyone, byServers, named("service name", a.healthService),
-			doc{"SERVICE", "node:read service:read", "the same, for instances with `Connect.Native`"}},
+			doc{"SERVICE", "node:read service:read", "the same for instances with `Connect.Native`, without `?tag=`"}},
 		{"/v1/health/failing", get, anyone, byServers, a.healthFailing,
 			doc{"", "node:read service:read", "[what is not healthy](#what-is-not-healthy)"}},
 

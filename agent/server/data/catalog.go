@@ -316,7 +316,7 @@ func (e *API) addressOwners(
 // ServiceTag.
 func tagsOf(req *wire.ServiceSpecificRequest) []string {
 	switch {
-	case !req.TagFilter:
+	case !req.TagFilter, req.Connect: // as in Consul, a request for the mesh ignores tags
 		return nil
 	case len(req.ServiceTags) == 0 && req.ServiceTag != "":
 		return []string{req.ServiceTag}

@@ -71,6 +71,9 @@ var reasons = []consul.Reason{
 	{Request: anybody + `GET /v1/(agent/health/service/name/WEB|coordinate/node/FULL)`, Why: anyCase},
 	{Request: lictorClient + varied(`(After|Interval|Timeout|Threshold|StabilizationTime):empty|Header.A:mistyped`), Consul: invalid, Lictor: accepted,
 		Why: "a body may be written like a file"},
+	{Request: withoutRights + `GET /v1/\w+/connect/\w.*`, Where: `header.X-Consul-Knownleader`, Consul: `"false"`, Why: meshLikeOthers},
+	{Request: withoutRights + `GET /v1/\w+/connect/db\?filter=.*`, Where: `status`, Consul: `"200 \[\]"`, Lictor: `"500 .*`, Why: meshLikeOthers},
+	{Request: withoutRights + `GET /v1/\w+/connect/DB`, Where: `body\[\]`, Consul: consul.Absent, Why: meshLikeOthers},
 	{Request: lictorClient + varied(`Weights:empty|Passing:missing`), Consul: invalid, Lictor: accepted, Why: "weights without Passing mean the same as in a file"},
 	{Request: anybody + with(`source-type=|name=a/b/c/d|role=<role>&policy=<policy>`), Consul: failed, Lictor: accepted, Why: "an unusual selection has its plain meaning"},
 
@@ -92,5 +95,6 @@ const (
 	noFaultOfTheServer = "a missing parameter is no fault of the server"
 	noSuchID           = "something that is no ID is an ID that does not exist"
 	senseless          = "a senseless part of a request is not ignored"
+	meshLikeOthers     = "a query for the mesh checks permissions like any other query"
 	anyCase            = "the names of datacenters, nodes and services are not case-sensitive"
 )
