@@ -22,11 +22,11 @@ func TestServerWithoutAccessControlStaysOut(t *testing.T) {
 			t.Parallel()
 			c := harness.New(t, t.TempDir())
 			leader := c.AddServer("s1")
-			configure(leader, tc.leader, "dc1", true)
-			harness.Must(t, start(c))
+			Configure(leader, tc.leader, "dc1", true)
+			harness.Must(t, Start(c))
 
 			newcomer := c.AddServer("s2")
-			configure(newcomer, tc.newcomer, "dc1", false)
+			Configure(newcomer, tc.newcomer, "dc1", false)
 			newcomer.Set(keys{"bootstrap": false})
 			harness.Must(t, newcomer.Launch())
 			lictor := leader

@@ -22,11 +22,11 @@ func TestKeysThroughAClientOfConsul(t *testing.T) {
 	c := harness.New(t, t.TempDir())
 	c.CheckAtEnd()
 	s, theirs, ours := c.AddServer("s1"), c.AddClient("c1"), c.AddClient("c2")
-	configure(s, "", "dc1", false)
-	configure(theirs, release.Program, "dc1", false)
-	configure(ours, "", "dc1", false)
+	Configure(s, "", "dc1", false)
+	Configure(theirs, release.Program, "dc1", false)
+	Configure(ours, "", "dc1", false)
 	s.Set(keys{"gossip_lan": keys{"suspicion_mult": 1000}}) // members stay alive for it
-	harness.Must(t, start(c))
+	harness.Must(t, Start(c))
 	harness.Must(t, c.WaitMembers())
 
 	const next = "HKiPFfpCLHZgLGXdxRBDAwbhDYjfjQGm3R3dFEtIY2c="

@@ -16,10 +16,10 @@ func TestKeptMeshData(t *testing.T) {
 	c := harness.New(t, t.TempDir())
 	c.CheckAtEnd()
 	s, theirs, ours := c.AddServer("s1"), c.AddClient("c1"), c.AddClient("c2")
-	configure(s, release.Program, "dc1", true)
-	configure(theirs, release.Program, "dc1", true)
-	configure(ours, "", "dc1", true)
-	harness.Must(t, start(c))
+	Configure(s, release.Program, "dc1", true)
+	Configure(theirs, release.Program, "dc1", true)
+	Configure(ours, "", "dc1", true)
+	harness.Must(t, Start(c))
 
 	writer := newCaller(theirs, s, true)
 	written, err := writer.play(readScripts(t, release, "mesh-write"))
@@ -45,7 +45,7 @@ func TestKeptMeshData(t *testing.T) {
 	_, err = s.Stop(syscall.SIGINT)
 	harness.Must(t, err)
 	s.Run("")
-	harness.Must(t, start(c))
+	harness.Must(t, Start(c))
 	check("server=Lictor client=Consul", theirs)
 	check("server=Lictor client=Lictor", ours)
 }

@@ -14,19 +14,19 @@ import (
 
 type keys = map[string]any
 
-const (
-	management = "00000000-1111-1111-1111-111111111111"
-	gossipKey  = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
-)
+// Management is the token that may do everything, if there is access control.
+const Management = "00000000-1111-1111-1111-111111111111"
+
+const gossipKey = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
 // ComparePairs sends the steps to the client agent c1 of the server s1, with each program in each of the two places. The test fails for
 // each difference from Consul's answers that has no reason, in this package or in more.
 func ComparePairs(t *testing.T, release Release, access bool, steps []Step, more []Reason) {
 	compare(t, release, steps, more, func(c *harness.Cluster, server, client string) (*caller, error) {
 		s, a := c.AddServer("s1"), c.AddClient("c1")
-		configure(s, server, "dc1", access)
-		configure(a, client, "dc1", access)
-		return newCaller(a, s, access), start(c)
+		Configure(s, server, "dc1", access)
+		Configure(a, client, "dc1", access)
+		return newCaller(a, s, access), Start(c)
 	})
 }
 
@@ -87,8 +87,8 @@ func report(t *testing.T, judge *Judge, pair string, steps []Step, want, got []A
 	return compared
 }
 
-// configure gives an agent its program, and a configuration that all releases of Consul understand.
-func configure(a *harness.Agent, program, dc string, access bool) {
+// Configure gives an agent its program, and a configuration that all releases of Consul understand.
+func Configure(a *harness.Agent, program, dc string, access bool) {
 	a.Run(program)
 	all := keys{
 		"datacenter": dc, "primary_datacenter": "dc1", "node_id": "00000000-0000-0000-0000-00000000" + fmt.Sprintf("%x", a.Name),
@@ -103,15 +103,15 @@ func configure(a *harness.Agent, program, dc string, access bool) {
 	if access {
 		maps.Copy(all, keys{"acl": keys{
 			"enabled": true, "default_policy": "deny", "enable_token_replication": true,
-			"tokens": keys{"master": management, "agent": management, "replication": management},
+			"tokens": keys{"master": Management, "agent": Management, "replication": Management},
 		}})
 	}
 	a.Set(all)
 }
 
-// start starts the agents of a cluster that do not run, and waits until each agent finds all of them in the catalog.
-func start(c *harness.Cluster) error {
-	c.Token(management)
+// Start starts the agents of a cluster that do not run, and waits until each agent finds all of them in the catalog.
+func Start(c *harness.Cluster) error {
+	c.Token(Management)
 	stopped := slices.DeleteFunc(c.Agents(), (*harness.Agent).Up)
 	for _, a := range stopped {
 		if err := a.Launch(); err != nil {
@@ -168,7 +168,7 @@ func newCaller(a, server *harness.Agent, access bool) *caller {
 		c.dc = server.Datacenter
 	}
 	if access {
-		c.token = management
+		c.token = Management
 	}
 	return c
 }

@@ -41,10 +41,10 @@ func TestDatacenters(t *testing.T) {
 			compare(t, release, steps, nil, func(c *harness.Cluster, server, client string) (*caller, error) {
 				from := map[string]string{"dc1": "dc2", "dc2": "dc1"}[to]
 				s, a := c.AddServer("s1"), c.AddServer("c1")
-				configure(s, server, to, true)
-				configure(a, client, from, true)
+				Configure(s, server, to, true)
+				Configure(a, client, from, true)
 				a.Set(keys{"retry_join_wan": []string{s.IP}, "retry_interval_wan": "200ms"})
-				return newCaller(a, s, true), start(c)
+				return newCaller(a, s, true), Start(c)
 			})
 		})
 	}

@@ -22,7 +22,7 @@ func TestFollowerRefusesTheLeaderOfAnotherCluster(t *testing.T) {
 	harness.AwaitIdentity(t, follower)
 
 	other := c.AddServer("s3")
-	configure(other, release.Program, "dc1", false)
+	Configure(other, release.Program, "dc1", false)
 	other.Set(keys{"encrypt": ""})
 	harness.Must(t, other.Launch())
 	harness.WantLog(t, other, 0, follower.IP+":.*belongs to another cluster")

@@ -44,7 +44,7 @@ func TestDebugConfig(t *testing.T) {
 	for _, program := range []string{release.Program, ""} {
 		c := harness.New(t, t.TempDir())
 		a := c.AddServer("s1")
-		configure(a, program, "dc1", false)
+		Configure(a, program, "dc1", false)
 		a.Set(unusualSettings)
 		harness.Must(t, a.Launch())
 		harness.Must(t, a.Ready())

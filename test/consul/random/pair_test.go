@@ -16,7 +16,7 @@ import (
 
 const (
 	serverName = "server"
-	management = "6b1d3a52-7c0e-4f55-9d38-0a6f1c2e9b47" // the token that may do everything, if there is access control
+	management = consul.Management
 
 	maxFailures = 5 // rounds that fail before a test gives up
 )
