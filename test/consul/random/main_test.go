@@ -5,6 +5,8 @@
 //
 // A test has rounds. Each begins with empty servers and ends at the first difference, so a failure is shown with all the
 // requests that led to it. The flag -round runs one of them alone.
+//
+// The files histor*_test.go compare what programs see after each call to a client agent. A few recorded histories run without Consul.
 package random_test
 
 import (
