@@ -42,8 +42,8 @@ func withoutHost(key []string, host string) []string {
 	return key
 }
 
-// alsoWithHost is a sink that gets each gauge a second time, with the host name after the prefix. Earlier builds of Lictor served
-// only that name, and programs may rely on it.
+// alsoWithHost is a sink that gets each gauge a second time, with the host name after the prefix. Programs written for Lictor
+// may rely on that name.
 type alsoWithHost struct {
 	metrics.MetricSink
 	prefix, host string
