@@ -37,7 +37,8 @@ type Router struct {
 	limit             *rate.Limiter
 	leaderQueryWanted chan struct{} // tells Run to ask a server for the leader
 	// searches lets all blocking queries that leave one server share one search for another server.
-	searches flight.Group[Target, string]
+	searches    flight.Group[Target, string]
+	serverAdded sleep.Signal // raised when a list of servers gets a new one
 
 	mu sync.Mutex // guards the fields below
 	// servers has the servers by datacenter. Calls go to the first server of each list: the "server in use".
@@ -53,9 +54,7 @@ type Router struct {
 	remoteLeaderAskedAt map[string]time.Time
 	// leaderlessAt has the time at which a majority of the voters last had no leader, by datacenter.
 	leaderlessAt map[string]time.Time
-	// serverAdded is closed and replaced whenever a list of servers gets a new one.
-	serverAdded chan struct{}
-	redialAt    time.Time // the random time at which this agent may dial after it has lost a server: see awaitRedial
+	redialAt     time.Time // the random time at which this agent may dial after it has lost a server: see awaitRedial
 }
 
 // NewRouter returns a router for an agent of localDC. The caller calls Run. The router registers itself with the pool, which
@@ -71,7 +70,6 @@ func NewRouter(localDC string, pool *Pool, o RouterOptions) *Router {
 		local: localDC, pool: pool, opts: o, limit: rate.NewLimiter(rateLimit(o.Rate), o.Burst),
 		leaderQueryWanted: make(chan struct{}, 1), servers: map[string][]Target{}, unreachable: map[string]bool{},
 		lastLeaders: map[string]string{}, remoteLeaderAskedAt: map[string]time.Time{}, leaderlessAt: map[string]time.Time{},
-		serverAdded: make(chan struct{}),
 	}
 	if pool != nil {
 		pool.router.Store(r)
@@ -129,8 +127,7 @@ func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target, 
 		}
 	}
 	if hasNew {
-		close(r.serverAdded)
-		r.serverAdded = make(chan struct{})
+		r.serverAdded.Raise()
 	}
 	// The new server may be the leader.
 	if dc == r.local && len(list) > len(r.servers[dc]) {
@@ -183,7 +180,7 @@ func (r *Router) awaitServer(ctx context.Context, dc string, limit time.Duration
 	timeout := time.After(limit)
 	for {
 		r.mu.Lock()
-		hasServer, added := len(r.servers[dc]) > 0, r.serverAdded
+		hasServer, added := len(r.servers[dc]) > 0, r.serverAdded.Next()
 		r.mu.Unlock()
 		if hasServer { // all agents may have waited for it
 			return sleep.For(ctx, min(r.pool.pacing.reconnectPause(), limit))

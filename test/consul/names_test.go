@@ -18,9 +18,9 @@ func twoServers(t *testing.T, conf keys) (theirs, ours *harness.Agent) {
 	for _, program := range []string{Find(t).Program, ""} {
 		c := harness.NewChecked(t)
 		s := c.AddServer("s1")
-		configure(s, program, "dc1", false)
+		Configure(s, program, "dc1", false)
 		s.Set(conf)
-		harness.Must(t, start(c))
+		harness.Must(t, Start(c))
 		servers = append(servers, s)
 	}
 	return servers[0], servers[1]
