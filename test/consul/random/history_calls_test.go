@@ -268,12 +268,13 @@ func (a *author) dropReportsBeforeReload() {
 }
 
 // restartAgent restarts the client. Lictor keeps the status of each check, as the manual says. Consul keeps only the reports to TTL checks, and 1.7
-// loses those of services from files. So restartAgent first removes all that would keep a trace of this difference.
+// loses those of services from files. Its aliases sometimes stay critical. So restartAgent first removes all that would keep a trace of
+// these differences.
 func (a *author) restartAgent() {
 	all := a.view.all(inAgent + checks)
 	for _, id := range slices.Sorted(maps.Keys(all)) {
 		switch kind := all[id]["Notes"]; {
-		case kind == dormant, kind == longTTL && all[id]["ServiceID"] == fileService:
+		case kind == dormant, kind == alias, kind == longTTL && all[id]["ServiceID"] == fileService:
 			a.dropCheck(id)
 		case kind == longTTL && all[id]["Output"] == "":
 			a.do(a.reportStep(id, passing))
