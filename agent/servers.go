@@ -90,6 +90,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		LAN: a.lan, WAN: a.wan, Areas: a.areas, Directory: a.directory,
 		Tokens: a.access.slots, Resolver: a.access.resolver, Report: &a.access.report,
 		StoredRevocations: func() []*wire.Revocation { return identity.StoredRevocations(identitySettings(a.cfg.Load())) },
+		SeenStatement:     func() uint64 { return a.identity.StatementNumber() },
 		ManualCAs:         func() []byte { return identity.ManualCAs(identitySettings(a.cfg.Load()), a.tls) },
 		RotateKeysEvery:   func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
 		Encryption:        a.encryptionRows, EncryptionOf: a.encryptionRowsOf, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,

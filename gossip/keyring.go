@@ -211,6 +211,21 @@ func (p *Pool) OnlyKey(key []byte) error {
 	})
 }
 
+// DropKeys removes the keys with these fingerprints from this agent's keyring, except for the primary key. It does nothing if the pool is
+// not encrypted.
+func (p *Pool) DropKeys(fingerprints []string) error {
+	if !p.Encrypted() {
+		return nil
+	}
+	return p.changeKeys(func(k *keys) (*keys, error) {
+		others := slices.DeleteFunc(slices.Clone(k.raw[1:]), func(key []byte) bool { return slices.Contains(fingerprints, Fingerprint(key)) })
+		if len(others) == len(k.raw)-1 {
+			return k, nil
+		}
+		return newKeys(slices.Concat(k.raw[:1], others)...), nil
+	})
+}
+
 // KeyFinder returns a function that converts the fingerprint of a key into the key, in base64. The function knows the keys
 // of the pools, and extraKey. It returns any other string unchanged.
 func KeyFinder(extraKey string, pools ...*Pool) func(string) string {

@@ -2,7 +2,6 @@ package identity
 
 import (
 	"context"
-	"crypto/x509"
 	"slices"
 	"time"
 
@@ -10,7 +9,6 @@ import (
 	"lictor/agent/identity/roster"
 	"lictor/gossip"
 	"lictor/rpc/wire"
-	"lictor/tlsutil"
 )
 
 // This file brings back a member that has missed changes of its cluster, because it was off or cut off. There is one way for new CAs, new
@@ -23,8 +21,11 @@ import (
 type catchUp struct {
 	cfg        *Settings
 	statements *statements
-	stragglers time.Duration // see enroll.Survey
-	retryJoin  []string      // see enroll.Agent.Renew
+	retryJoin  []string // see enroll.Agent.Renew
+
+	// These fields are those of enroll.Survey.
+	timeout, stragglers time.Duration
+	isPatient           bool
 
 	// The fields below are set only for a running agent.
 	lan         *gossip.Pool
@@ -32,17 +33,27 @@ type catchUp struct {
 	ownKey      string // the ID of this agent's key
 }
 
-// survey asks the servers at addrs for their statements, and stores the result.
+// survey asks the servers at addrs for their statements, and stores the result. It ends early if the agent gets a statement in another way.
 func (c *catchUp) survey(ctx context.Context, addrs []string) (enroll.Findings, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func(moved <-chan struct{}) {
+		select {
+		case <-moved:
+			cancel()
+		case <-ctx.Done():
+		}
+	}(c.statements.moved.Next())
 	self := c.cfg.Self
-	survey, trust := self.Survey(), c.statements.get(self)
-	survey.From, survey.Addrs, survey.Stragglers = c.cfg.Source, addrs, c.stragglers
-	found := survey.Run(ctx, trust)
+	survey, current := self.Survey(), c.statements.get(self)
+	survey.From, survey.Addrs = c.cfg.Source, addrs
+	survey.Timeout, survey.Stragglers, survey.IsPatient = c.timeout, c.stragglers, c.isPatient
+	found := survey.Run(ctx, current)
 	found.Answers = slices.DeleteFunc(found.Answers, func(a enroll.Answer) bool { return a.KeyID != "" && a.KeyID == c.ownKey })
-	return found, c.statements.advance(self, trust, found.Trust, found.WasMisled)
+	return found, c.statements.advance(self, current, found.Statement)
 }
 
-// addrsWith returns the RPC addresses of servers, and of the servers in the stored statements.
+// addrsWith returns the RPC addresses of servers, and of the servers in the stored statement.
 func (c *catchUp) addrsWith(servers []enroll.Server) []string {
 	addrs := c.statements.get(c.cfg.Self).Addrs()
 	for _, server := range servers {
@@ -51,23 +62,18 @@ func (c *catchUp) addrsWith(servers []enroll.Server) []string {
 	return addrs
 }
 
-// sources returns the servers at which a renewal may bring something new.
+// sources returns the servers at which a renewal may bring something new. Those that have a leader come first: the others serve only servers.
 func (c *catchUp) sources(found enroll.Findings) []enroll.Answer {
-	statement := found.Trust.Current
 	witnesses := found.Witnesses()
-	differs := c.cfg.Self.HasOldCAs(statement) || c.differsFromAll(witnesses) || c.missesGossipKey(statement)
+	differs := c.cfg.Self.HasOldCAs(found.Statement) || c.differsFromAll(witnesses) || c.missesGossipKey(found.Statement)
 	isBehind := differs && c.cfg.isMember()
+	sources := slices.DeleteFunc(slices.Clone(witnesses), func(a enroll.Answer) bool { return !isBehind && !c.isLaterStep(a.Step) })
 	if len(witnesses) == 0 {
-		return c.sourcesWithoutStatement(found, isBehind)
+		sources = c.sourcesWithoutStatement(found, isBehind)
 	}
-	return slices.DeleteFunc(witnesses, func(a enroll.Answer) bool {
-		// An agent that merely differs from its statement may be ahead of it, and must not go back to a server that was off or cut off.
-		hasLog := a.MemberTrust != ""
-		seemsCurrent := hasLog && !c.mayHaveNewerKey(found)
-		mayBeNewer := seemsCurrent || c.hasRetiredSecret(statement)
-		hasNewSecrets := isBehind && mayBeNewer
-		return !hasNewSecrets && !c.isLaterStep(a.Step)
-	})
+	lacksLeader := func(a enroll.Answer) bool { return !a.HasLeader }
+	first := slices.DeleteFunc(slices.Clone(sources), lacksLeader)
+	return append(first, slices.DeleteFunc(sources, func(a enroll.Answer) bool { return a.HasLeader })...)
 }
 
 // differsFromAll reports whether the witnesses hand out other CAs or revocations than the agent has. It may have its files from a thief.
@@ -81,26 +87,8 @@ func (c *catchUp) differsFromAll(witnesses []enroll.Answer) bool {
 	return len(theirs) > 0 && !slices.Contains(theirs, c.cfg.Self.StoredTrust())
 }
 
-// hasRetiredSecret reports whether the agent uses a CA or a gossip key that the statement names as an old one.
-func (c *catchUp) hasRetiredSecret(statement *roster.Statement) bool {
-	if c.lan != nil {
-		if key, _ := c.lan.Fingerprints(); slices.Contains(statement.OldGossipKeys, key) {
-			return true
-		}
-	}
-	return slices.ContainsFunc(c.cfg.Self.Survey().CAs, func(ca *x509.Certificate) bool { return statement.Retires(tlsutil.FingerprintOf(ca)) })
-}
-
 func (c *catchUp) missesGossipKey(statement *roster.Statement) bool {
 	return c.lan != nil && statement.MissesGossipKey(c.lan.Fingerprints())
-}
-
-func (c *catchUp) mayHaveNewerKey(found enroll.Findings) bool {
-	if c.lan == nil {
-		return false
-	}
-	key, _ := c.lan.Fingerprints()
-	return found.MayBeOlderThan(key)
 }
 
 func (c *catchUp) isLaterStep(step wire.SecureStep) bool {
@@ -110,7 +98,7 @@ func (c *catchUp) isLaterStep(step wire.SecureStep) bool {
 // renew renews the certificate at one source after the other, until an answer has brought something new. It returns that answer, which is
 // stored, or nil. takeKeys gets each answer, and reports whether its gossip keys were new.
 func (c *catchUp) renew(ctx context.Context, found enroll.Findings, takeKeys func(*wire.Membership) (bool, error)) (_ *wire.Membership, err error) {
-	self, statement := c.cfg.Self, found.Trust.Current
+	self, statement := c.cfg.Self, found.Statement
 	before := self.StoredTrust()
 	for _, source := range c.sources(found) {
 		servers := serversWithoutRetry(c.cfg, sayNothing)
@@ -138,25 +126,33 @@ func joinAddrsOf(found enroll.Findings, fallback []string) (addrs []string) {
 	return addrs
 }
 
-// takeGossipKeys installs the gossip keys of m in the pools, if they are newer than those of the LAN pool.
-func (k *Keeper) takeGossipKeys(m *wire.Membership, found enroll.Findings) (changed bool, err error) {
-	statement := found.Trust.Current
+// isIsolated reports whether this agent gossips with fewer servers than a working cluster has. statement may be nil.
+func (k *Keeper) isIsolated(statement *roster.Statement) bool {
+	others, needed := len(k.joinAddrs()), 1
+	if statement != nil {
+		needed = statement.Majority()
+	}
+	if k.cfg.Server != nil {
+		needed = max(needed-1, 1) // it is one of them
+	}
+	return others < needed
+}
+
+// takeGossipKeys installs the gossip keys of m in the pools, if they are newer than those of the LAN pool. statement may be nil.
+func (k *Keeper) takeGossipKeys(m *wire.Membership, statement *roster.Statement) (changed bool, err error) {
 	lanKey, otherKeys := k.cfg.LAN.Fingerprints()
 	if lanKey == "" || len(m.GossipKeys) == 0 || !k.isMember() {
 		return false, nil
 	}
-	replace, offered := (*gossip.Pool).TakeKeys, gossip.Fingerprint(m.GossipKeys[0])
-	isBehind := statement.MissesGossipKey(lanKey, otherKeys) && !found.MayBeOlderThan(lanKey)
-	if !statement.NamesGossipKey(offered) {
-		replace = replaceKeysByDate
-	} else if offered != statement.GossipKey || !isBehind {
+	offered := gossip.Fingerprint(m.GossipKeys[0])
+	if !statement.PrefersGossipKey(offered, lanKey, otherKeys, k.isIsolated(statement)) {
 		return false, nil
 	}
 	for kind, pool := range k.cfg.Pools() {
 		if primary, _ := pool.Fingerprints(); primary != lanKey {
 			continue // the WAN pool has a key of its own
 		}
-		replaced, err := replace(pool, m.GossipKeys, m.GossipKeysSince)
+		replaced, err := pool.TakeKeys(m.GossipKeys, m.GossipKeysSince)
 		if err != nil {
 			return changed, err
 		}

@@ -19,33 +19,33 @@ import (
 const (
 	// surveyShare is the time that the servers need when one agent asks three of them: see spread.go.
 	surveyShare = 3 * renewalShare
-	// surveyTimeout limits the questions of one attempt, and surveyStragglers the wait after the first answer.
+	// surveyTimeout limits one round of questions, and surveyStragglers the wait after the first answer.
 	surveyTimeout, surveyStragglers = 8 * time.Second, 3 * time.Second
 	// maxIgnoredKeys limits how often in a row the agent takes the word of its own server that an unknown gossip key is the peer's fault.
 	// One such peer sooner or later contacts all members. But that server may be the one that has missed a change.
 	maxIgnoredKeys = 3
-	// settleAfter is how long the agent looks for a proven statement in place of one that is not proven: see roster.Trust.Settled.
-	settleAfter = 24 * time.Hour
+	// strandedPause is the time between two attempts while only servers answer that the agent cannot follow. They may be about to restore a
+	// snapshot of its cluster.
+	strandedPause = 10 * time.Second
 )
 
-// askServers asks at addrs, or at all known addresses if addrs is nil. It returns those that it could not connect to.
+// askServers asks at addrs, or at all known addresses if addrs is nil. It returns those that it could not connect to. The error is
+// errStranded if no server that has answered is at the agent's statement, and one is at a statement that the agent cannot follow.
 type askServers func(ctx context.Context, addrs []string, metOtherKey bool) (unreached []string, err error)
 
 // doubts is the state of the duties to catch up.
 type doubts struct {
-	k         *Keeper
-	ask       askServers
-	unreached []string // the result of the last attempt
+	k   *Keeper
+	ask askServers
+	// unreached and isStranded are the result of the last attempt.
+	unreached  []string
+	isStranded bool
 
 	// mustAsk and metOtherKey are what the last check has found: a sure reason to ask, and a peer with an unknown gossip key.
 	mustAsk, metOtherKey bool
 
 	keysSince   time.Time // unknown gossip keys count from this time
 	ignoredKeys int       // see maxIgnoredKeys
-
-	fork      wire.StatementRef // the agent's last fork, or the zero value
-	forkedAt  time.Time         // when a check first saw it
-	nextDoubt time.Time         // when the agent asks about it again
 }
 
 // catchUpDuties returns two duties. The first asks all servers, and backs off, because each attempt costs every server a handshake. The second
@@ -53,8 +53,13 @@ type doubts struct {
 func (k *Keeper) catchUpDuties(ask askServers) []*duty {
 	t := &doubts{k: k, ask: ask, keysSince: time.Unix(0, 0)} // the pool may have met a key before this call
 	const failed = "this agent may have missed a change of the cluster's encryption, and could not catch up; will try again"
+	logFailure := func(args ...any) {
+		if !t.isStranded { // reportStrangers has logged that
+			k.logAt(hclog.Warn, failed)(args...)
+		}
+	}
 	return []*duty{
-		{check: t.check, attempt: t.askAll, logFailure: k.logAt(hclog.Warn, failed)},
+		{check: t.check, attempt: t.askAll, logFailure: logFailure},
 		{check: t.checkUnreached, attempt: t.askUnreached},
 	}
 }
@@ -65,30 +70,38 @@ func (t *doubts) check() *need {
 		t.keysSince, t.mustAsk = now, false
 		return nil
 	}
-	trust, plan := k.statements.get(cfg.Self), k.answers.plan()
+	statement, plan := k.statements.get(cfg.Self), k.answers.plan()
 	t.metOtherKey = cfg.isMember() && k.cfg.LAN.MetOtherKey(t.keysSince)
 	// While the key changes, the statement may come before the agent's slot.
 	mayAwaitSlot := plan != nil && plan.Keys.Phase != wire.KeysSettled && !t.metOtherKey
-	missesKey := cfg.isMember() && trust.Current.MissesGossipKey(k.cfg.LAN.Fingerprints()) && !mayAwaitSlot
-	hasOwnReason := missesKey || k.statements.inDoubt.Load() || t.doubtsFork(trust, now)
+	missesKey := cfg.isMember() && statement.MissesGossipKey(k.cfg.LAN.Fingerprints()) && !mayAwaitSlot
+	hasOwnReason := missesKey || k.statements.inDoubt.Load()
 	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
 	t.mustAsk = hasOwnReason || isCutOff
 	if !t.mustAsk && !t.metOtherKey {
-		t.unreached = nil
+		t.unreached, t.isStranded = nil, false
 		return nil
 	}
-	return &need{backoff: patient, share: surveyShare, isCommon: !hasOwnReason && !t.metOtherKey}
+	n := &need{cause: statement.Ref().Hash, backoff: patient, share: surveyShare, isCommon: !hasOwnReason && !t.metOtherKey}
+	if t.isStranded && isCutOff {
+		n.cause, n.backoff = "stranded", every(strandedPause)
+	}
+	return n
 }
 
-func (t *doubts) askAll(ctx context.Context) (err error) {
-	now := time.Now()
-	t.keysSince, t.nextDoubt = now, now.Add(now.Sub(t.forkedAt)+t.k.spreadDelay(surveyShare))
+func (t *doubts) askAll(ctx context.Context) error {
+	t.keysSince = time.Now()
 	if !t.mustAsk && t.k.serverHasOwnKey() && t.ignoredKeys < maxIgnoredKeys {
 		t.ignoredKeys++
 		return nil
 	}
 	t.ignoredKeys = 0
-	t.unreached, err = t.ask(ctx, nil, t.metOtherKey)
+	return t.askAt(ctx, nil)
+}
+
+func (t *doubts) askAt(ctx context.Context, addrs []string) (err error) {
+	t.unreached, err = t.ask(ctx, addrs, t.metOtherKey)
+	t.isStranded = errors.Is(err, errStranded) || (t.isStranded && addrs != nil)
 	return err
 }
 
@@ -99,27 +112,7 @@ func (t *doubts) checkUnreached() *need {
 	return &need{backoff: every(checkEvery), share: reconnectShare, delay: checkEvery}
 }
 
-func (t *doubts) askUnreached(ctx context.Context) (err error) {
-	t.unreached, err = t.ask(ctx, t.unreached, t.metOtherKey)
-	return err
-}
-
-// doubtsFork reports whether it is time to ask about a statement that is not proven. The pauses double, and after settleAfter the agent
-// accepts the statement for good.
-func (t *doubts) doubtsFork(trust roster.Trust, now time.Time) bool {
-	if len(trust.Forks) == 0 {
-		return false
-	}
-	if last := trust.Forks[len(trust.Forks)-1].At.Ref(); last != t.fork {
-		t.fork, t.forkedAt, t.nextDoubt = last, now, now.Add(patient.First+t.k.spreadDelay(surveyShare))
-	}
-	if now.Sub(t.forkedAt) > settleAfter {
-		const wasMisled = false
-		_ = t.k.statements.advance(t.k.cfg.Settings().Self, trust, trust.Settled(), wasMisled) // the next call tries again
-		return false
-	}
-	return !now.Before(t.nextDoubt)
-}
+func (t *doubts) askUnreached(ctx context.Context) error { return t.askAt(ctx, t.unreached) }
 
 // serverHasOwnKey reports whether this is a client agent whose server answers, and has named the agent's gossip key in its last answer.
 func (k *Keeper) serverHasOwnKey() bool {
@@ -132,7 +125,8 @@ func (k *Keeper) serverHasOwnKey() bool {
 // the agent's connections, and an unauthenticated peer, which can cause an attempt, must not be able to cause that.
 func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) (unreached []string, _ error) {
 	c := &catchUp{
-		cfg: k.cfg.Settings(), statements: &k.statements, stragglers: surveyStragglers, retryJoin: k.joinAddrs(),
+		cfg: k.cfg.Settings(), statements: &k.statements, retryJoin: k.joinAddrs(),
+		timeout: surveyTimeout, stragglers: surveyStragglers, isPatient: true,
 		lan: k.cfg.LAN, metOtherKey: metOtherKey,
 	}
 	if state := k.memberState(); state != nil {
@@ -142,21 +136,47 @@ func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) 
 		servers, _ := k.otherServers(ctx) // even after an error, there may be some; retry_join reports it
 		addrs = c.addrsWith(servers)
 	}
-	surveyCtx, cancel := context.WithTimeout(ctx, surveyTimeout)
-	defer cancel()
-	found, err := c.survey(surveyCtx, addrs)
+	found, err := c.survey(ctx, addrs)
 	if err == nil {
 		err = k.renewIfBehind(ctx, c, found)
 	}
-	if err == nil && len(found.Witnesses()) > 0 {
+	isConfirmed := len(found.Witnesses()) > 0
+	if err == nil && isConfirmed {
 		k.statements.inDoubt.Store(false)
+	}
+	if strangers := found.Strangers(); len(strangers) > 0 && c.cfg.isMember() {
+		k.reportStrangers(ctx, strangers)
+		if !isConfirmed {
+			err = errStranded
+		}
 	}
 	return found.Unreached(), err
 }
 
+var errStranded = errors.New("the servers are at a trust statement that this agent cannot follow")
+
+// reportStrangers says in the log that this agent may need a join token, and tells the servers whose statements it cannot follow.
+func (k *Keeper) reportStrangers(ctx context.Context, strangers []enroll.Answer) {
+	if time.Since(k.reportedStrangers) < patient.Limit {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, enlistTimeout)
+	defer cancel()
+	cfg := k.cfg.Settings()
+	for _, a := range strangers {
+		k.log.Warn("this agent does not follow a server, whose trust statements do not continue its own. If that server is yours, and is "+
+			"not about to restore a snapshot, restart this agent with a new join token (lictor join-token create)",
+			"server", a.Addr, "its_statement", a.Newest.Number, "own_statement", k.statements.get(cfg.Self).Ref().Number)
+		if err := cfg.Self.ReportStranded(ctx, serversWithoutRetry(cfg, sayNothing), a); err != nil {
+			k.log.Debug("could not tell a server that this agent cannot follow it", "server", a.Addr, "error", err)
+		}
+	}
+	k.reportedStrangers = time.Now()
+}
+
 // renewIfBehind renews the certificate if a survey calls for that, and then joins the gossip of a real server if the agent is not in it.
 func (k *Keeper) renewIfBehind(ctx context.Context, c *catchUp, found enroll.Findings) error {
-	m, err := c.renew(ctx, found, func(m *wire.Membership) (bool, error) { return k.takeGossipKeys(m, found) })
+	m, err := c.renew(ctx, found, func(m *wire.Membership) (bool, error) { return k.takeGossipKeys(m, found.Statement) })
 	if m != nil {
 		err = errors.Join(err, k.useRenewed(m))
 	}

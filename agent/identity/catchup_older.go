@@ -2,10 +2,8 @@ package identity
 
 import (
 	"slices"
-	"time"
 
 	"lictor/agent/identity/enroll"
-	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
@@ -18,12 +16,7 @@ func (c *catchUp) sourcesWithoutStatement(found enroll.Findings, isBehind bool) 
 		hidesStep := wire.LacksMethod(a.Err) && c.cfg.mayMissSteps()
 		mayHaveNews := isBehind || c.metOtherKey || hidesStep || c.isLaterStep(a.Step)
 		hasAnswered := a.Err == nil || wire.LacksMethod(a.Err)
-		isStale := a.Err == nil && c.mayHaveNewerKey(found) && a.Newest.Number < found.Trust.Current.Number
-		return !hasAnswered || !mayHaveNews || isStale
+		isAtOtherStatement := a.Newest.Number != 0 && found.Statement != nil && a.Newest != found.Statement.Ref()
+		return !hasAnswered || !mayHaveNews || isAtOtherStatement
 	})
-}
-
-// replaceKeysByDate is for a gossip key that no statement names. Only the dates of the two keyring files say which one is newer.
-func replaceKeysByDate(pool *gossip.Pool, keys [][]byte, changedAt time.Time) (changed bool, err error) {
-	return pool.ReplaceKeys(keys, changedAt)
 }

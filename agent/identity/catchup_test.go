@@ -18,11 +18,15 @@ import (
 	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/wire"
-	"lictor/tlsutil"
 )
 
 // raftPeers is a Server that knows only its peers.
-type raftPeers struct{ Server }
+type raftPeers struct {
+	Server
+	wasRecovered bool
+}
+
+func (s raftPeers) WasRecovered() bool { return s.wasRecovered }
 
 func (raftPeers) Peers() []string { return []string{"192.0.2.1:8300", "192.0.2.2:8300"} }
 
@@ -85,25 +89,6 @@ func statementAfter(t *testing.T, last *roster.Statement, facts roster.Facts) *r
 	return next
 }
 
-// A statement that is not proven costs the servers a few questions, and counts after a day.
-func TestForkIsDoubtedAndSettles(t *testing.T) {
-	t.Parallel()
-	simulateClient(t, 3, func(t *testing.T, c *simulatedClient) {
-		cfg := c.cfg.Settings()
-		cfg.Enrolled, cfg.Self.DataDir = true, t.TempDir()
-		must(t, os.Mkdir(filepath.Dir(cfg.Self.CertFile()), 0o700))
-		first := statementAfter(t, nil, roster.Facts{})
-		second := statementAfter(t, first, roster.Facts{Signer: "new"})
-		must(t, cfg.Self.SaveTrust(roster.Trust{Forks: []roster.Fork{{At: first, Took: second.Hash}}, Current: second}, false))
-		attempts := 0
-		ask := func(context.Context, []string, bool) ([]string, error) { attempts++; return nil, nil }
-		attendFor(t, c.Keeper, 2*settleAfter, c.catchUpDuties(ask)...)
-		if trust := cfg.Self.Trust(); attempts < 8 || attempts > 16 || !trust.Equal(roster.Trust{Current: second}) {
-			t.Errorf("%d attempts, and then %+v", attempts, trust.Known())
-		}
-	})
-}
-
 // memberWithKey returns the Keeper of a member whose keyring has only this key.
 func memberWithKey(t *testing.T, key []byte) *Keeper {
 	t.Helper()
@@ -122,86 +107,103 @@ func memberWithKey(t *testing.T, key []byte) *Keeper {
 	return New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Pools: pools, Log: log})
 }
 
-// The statement says which gossip key is newer. Dates count only for a key that no statement names.
+// keyStatement returns the statement after last, with one server that has this keyring.
+func keyStatement(t *testing.T, last *roster.Statement, key []byte) *roster.Statement {
+	return statementAfter(t, last, roster.Facts{Keyrings: [][]string{{gossip.Fingerprint(key)}}})
+}
+
+// The statement says which gossip key is newer. The dates of the keyring files do not matter.
 func TestWhichGossipKeyIsTaken(t *testing.T) {
 	t.Parallel()
 	old, present, unnamed := gossip.NewKey(), gossip.NewKey(), gossip.NewKey()
-	statement := statementAfter(t, nil, roster.Facts{GossipKey: gossip.Fingerprint(old)})
-	statement = statementAfter(t, statement, roster.Facts{GossipKey: gossip.Fingerprint(present)})
+	statement := keyStatement(t, keyStatement(t, nil, old), present)
 	for name, row := range map[string]struct {
 		own, offered []byte
-		offeredAge   time.Duration
 		takes        bool
 	}{
-		"the agent's folder was copied":  {old, present, time.Hour, true},
-		"the server's folder was copied": {present, old, -time.Hour, false},
-		"a key of a thief":               {unnamed, present, time.Hour, true},
-		"an older release, newer file":   {present, unnamed, -time.Hour, true},
-		"an older release, older file":   {present, unnamed, time.Hour, false},
+		"the agent has missed a change":  {old, present, true},
+		"the server has missed a change": {present, old, false},
+		"a key of a thief":               {unnamed, present, true},
+		"an older release":               {present, unnamed, true},
 	} {
-		k := memberWithKey(t, row.own)
-		m := &wire.Membership{GossipKeys: [][]byte{row.offered}, GossipKeysSince: time.Now().Add(-row.offeredAge)}
-		if took, err := k.takeGossipKeys(m, enroll.Findings{Trust: roster.Trust{Current: statement}}); took != row.takes || err != nil {
-			t.Errorf("%s: took the key: %t, %v", name, took, err)
+		for _, offeredAge := range []time.Duration{-time.Hour, time.Hour} {
+			m := &wire.Membership{GossipKeys: [][]byte{row.offered}, GossipKeysSince: time.Now().Add(-offeredAge)}
+			if took, err := memberWithKey(t, row.own).takeGossipKeys(m, statement); took != row.takes || err != nil {
+				t.Errorf("%s: took the key: %t, %v", name, took, err)
+			}
 		}
 	}
 }
 
-// Agents can remove a gossip key before the next statement is published. The servers that have missed the change then confirm the
-// statement with the replaced key, which an evicted machine has. Unless it is forced, a change reaches a majority of the servers.
-func TestStaleServersDoNotBringBackAGossipKey(t *testing.T) {
+// A member that has missed only the last phase of a change must stop accepting the old key. An operator can still install that key again.
+func TestRemovedGossipKeyIsDropped(t *testing.T) {
 	t.Parallel()
-	old, stated, unnamed := gossip.NewKey(), gossip.NewKey(), gossip.NewKey()
-	k := memberWithKey(t, old)
-	c := &catchUp{cfg: k.cfg.Settings(), lan: k.cfg.LAN}
-	for servers, mostStale := range map[int]int{1: 0, 2: 0, 3: 1, 4: 1, 5: 2, 7: 3} {
-		facts := roster.Facts{GossipKey: gossip.Fingerprint(stated)}
-		for i := range servers {
-			facts.Servers = append(facts.Servers, wire.StatementServer{Key: []byte{byte(i)}})
+	old, present := gossip.NewKey(), gossip.NewKey()
+	k := memberWithKey(t, present)
+	k.statements.current, k.statements.isRead = keyStatement(t, keyStatement(t, nil, old), present), true
+	drop := k.oldKeysDuty()
+	for _, wantKeys := range []int{1, 2} {
+		must(t, k.cfg.LAN.InstallKey(old))
+		if drop.check() != nil {
+			must(t, drop.attempt(t.Context()))
 		}
-		statement := statementAfter(t, statementAfter(t, nil, roster.Facts{GossipKey: gossip.Fingerprint(old)}), facts)
-		for witnesses := range servers + 1 {
-			found := enroll.Findings{Trust: roster.Trust{Current: statement}}
-			for _, server := range facts.Servers[:witnesses] {
-				answer := enroll.Answer{StatementsReply: wire.StatementsReply{Newest: statement.Ref(), MemberTrust: "other revocations"}}
-				answer.KeyID = tlsutil.KeyID(server.Key)
-				found.Answers = append(found.Answers, answer, answer) // a server with two addresses counts once
-			}
-			for name, row := range map[string]struct {
-				own      []byte
-				isBehind bool
-			}{
-				"an old key":     {old, true},
-				"an unnamed key": {unnamed, witnesses > mostStale},
-			} {
-				must(t, k.cfg.LAN.OnlyKey(row.own))
-				renews := len(c.sources(found)) > 0
-				took, err := k.takeGossipKeys(&wire.Membership{GossipKeys: [][]byte{stated}}, found)
-				must(t, err)
-				if took != row.isBehind || renews != (row.isBehind && witnesses > 0) {
-					t.Errorf("%s, and %d of %d servers confirm the statement: renews: %t, took its key: %t", name, witnesses, servers, renews, took)
-				}
-			}
+		if keys, _ := k.cfg.LAN.Keys(); len(keys) != wantKeys {
+			t.Errorf("the keyring has %d keys, want %d", len(keys), wantKeys)
 		}
 	}
 }
 
 // While the statement lags behind the gossip key, the servers that are up to date are no witnesses. A renewal at a server with an
-// earlier statement would bring back its CAs and revocations.
+// earlier statement would be in vain.
 func TestNoRenewalAtAnEarlierStatement(t *testing.T) {
 	t.Parallel()
 	k := memberWithKey(t, gossip.NewKey())
-	facts := roster.Facts{GossipKey: "replaced", Servers: make([]wire.StatementServer, 3)}
+	facts := roster.Facts{Keyrings: [][]string{{"replaced"}}, Servers: make([]wire.StatementServer, 3)}
 	earlier := statementAfter(t, nil, facts)
 	facts.Signer = "new"
 	statement := statementAfter(t, earlier, facts)
-	found := enroll.Findings{Trust: roster.Trust{Current: statement}, Answers: []enroll.Answer{
+	found := enroll.Findings{Statement: statement, Answers: []enroll.Answer{
 		{Addr: "stale", StatementsReply: wire.StatementsReply{Newest: earlier.Ref()}},
 		{Addr: "ahead", StatementsReply: wire.StatementsReply{Newest: statement.Ref(), Outdated: true}},
 	}}
 	c := &catchUp{cfg: k.cfg.Settings(), lan: k.cfg.LAN}
 	if sources := c.sources(found); len(sources) != 1 || sources[0].Addr != "ahead" {
 		t.Errorf("the agent renews at %+v", sources)
+	}
+}
+
+// The answer to a query for the plan counts only if the server is at the member's statement, after the member has followed what it can.
+func TestPlanFromAnotherStatement(t *testing.T) {
+	t.Parallel()
+	servers := roster.Facts{Servers: make([]wire.StatementServer, 1)}
+	first := statementAfter(t, nil, servers)
+	servers.Signer = "new"
+	second := statementAfter(t, first, servers)
+	for name, row := range map[string]struct {
+		server       Server
+		own, offered *roster.Statement
+		want         *roster.Statement
+		err          error
+	}{
+		"the same":                   {nil, second, nil, second, nil},
+		"an earlier one":             {nil, second, first, second, enroll.ErrOtherStatement},
+		"a later one without proof":  {nil, first, second, first, enroll.ErrOtherStatement},
+		"a later one in the own log": {raftPeers{}, first, second, second, nil},
+		"the own log is behind":      {raftPeers{}, second, first, second, enroll.ErrOtherStatement},
+		"after peers.json":           {raftPeers{wasRecovered: true}, second, first, first, nil},
+	} {
+		cfg := &Settings{Self: enroll.Agent{DataDir: t.TempDir()}}
+		must(t, os.Mkdir(filepath.Dir(cfg.Self.CertFile()), 0o700))
+		must(t, cfg.Self.SaveStatement(row.own))
+		k, reply := New(Config{Settings: func() *Settings { return cfg }, Server: row.server}), &wire.SecurePlanReply{}
+		if row.offered != nil {
+			reply.Statements = []wire.SignedStatement{{Text: row.offered.Text}}
+		}
+		err := k.followStatements(&wire.MemberState{Statements: wire.KnownStatements{Current: row.own.Ref()}}, reply)
+		mustAskAll := row.server == nil && row.offered == second
+		if stored := cfg.Self.Statement(); err != row.err || stored.Ref() != row.want.Ref() || k.statements.inDoubt.Load() != mustAskAll {
+			t.Errorf("%s: statement %d, in doubt: %t, %v", name, stored.Number, k.statements.inDoubt.Load(), err)
+		}
 	}
 }
 

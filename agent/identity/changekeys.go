@@ -72,6 +72,36 @@ func (k *Keeper) changeKeys(ctx context.Context, change *wire.KeyChange) error {
 	return k.cfg.Settings().Self.SaveGossipKey(key)
 }
 
+// oldKeysDuty removes the gossip keys that the statement lists as removed. It is for a member that has missed only the last phase of a
+// change, and would go on accepting a stolen key. It acts once for each list, so that an operator can install such a key again.
+func (k *Keeper) oldKeysDuty() *duty {
+	var removed, applied []string
+	check := func() *need {
+		cfg := k.cfg.Settings()
+		if !cfg.isMember() {
+			return nil
+		}
+		statement := k.statements.get(cfg.Self)
+		if primary, _ := k.cfg.LAN.Fingerprints(); statement == nil || primary != statement.GossipKey {
+			return nil
+		}
+		if removed = statement.RemovedGossipKeys; slices.Equal(removed, applied) {
+			return nil
+		}
+		return &need{backoff: insistent}
+	}
+	attempt := func(context.Context) error {
+		for _, pool := range k.cfg.Pools() {
+			if err := pool.DropKeys(removed); err != nil {
+				return err
+			}
+		}
+		applied = removed
+		return nil
+	}
+	return &duty{check: check, attempt: attempt, logFailure: k.logAt(hclog.Warn, "could not remove an old gossip key; will try again")}
+}
+
 // removedKeyDuty takes a gossip key out of member.json after an operator has removed it from the keyring.
 func (k *Keeper) removedKeyDuty() *duty {
 	var present, compared string // the fingerprints of the keyring: at the last check, and at the last successful attempt

@@ -9,10 +9,11 @@ import (
 	"time"
 
 	"lictor/agent/identity/enroll"
+	"lictor/rpc/wire"
 )
 
 // This file decides when a certificate is due, both for members and for auto_encrypt: after about half of its lifetime, when the servers
-// name other CAs, and when gossip announces CAs or revocations that the agent has not got in another way (see trust.go).
+// name other CAs, and when the state of a server has other revocations than its files.
 
 const renewalFailed = "could not renew the certificate of this agent, will try again"
 
@@ -25,11 +26,10 @@ type renewal struct {
 	inUse    func() bool // reports whether the agent has the certificate
 	validity func() (notBefore, notAfter time.Time)
 	renew    func(context.Context) error
-	trust    trustWatch
 
 	// The certificate needs no renewal between these two times. due is zero while the agent has none.
 	validFrom, due time.Time
-	cas            []string // the IDs of the cluster's CAs at the last renewal; nil if the agent has seen none that fit its certificate
+	cas            []string // the result of casIn at the last renewal; nil if the agent has seen none that fit its certificate
 	requests       int64    // the value of Keeper.requestedRenewals at the last renewal
 	wasRefused     bool     // the servers have refused the last attempt for good
 }
@@ -51,19 +51,16 @@ func (r *renewal) check() *need {
 	}
 	n := need{backoff: insistent, share: renewalShare}
 	newCAs, requests := r.newCAs(), k.requestedRenewals.Load()
-	newTrust, hasOldTrust := r.trust.check()
+	newTrust, hasOldTrust := k.serverTrustIsOld()
 	switch clockWasSetBack := now.Before(r.validFrom); {
 	case requests != r.requests || clockWasSetBack:
 		n.cause = fmt.Sprint("request ", requests, newCAs)
 	case newCAs != nil:
 		n.cause, n.isCommon = fmt.Sprint(newCAs), true
-	case hasOldTrust && newTrust != "":
+	case hasOldTrust:
 		n.cause = newTrust
 	case !now.Before(r.due):
 		n.cause, n.backoff = "age", patient
-	case hasOldTrust:
-		n.backoff, n.isCommon = patient, true
-		n.delay = k.window(k.newsShare()) // gossip can be faster than the answer that makes a renewal needless
 	default:
 		return nil
 	}
@@ -76,21 +73,27 @@ func (r *renewal) check() *need {
 	return &n
 }
 
-// newCAs returns the IDs of the cluster's CAs if they have changed since the last renewal, and otherwise nil.
+// casIn identifies the CAs that come with a certificate from the server that has sent an answer.
+func casIn(answer *wire.SecurePlanReply) []string {
+	return append(slices.Clone(answer.Roots), answer.ConfiguredCAs)
+}
+
+// newCAs returns the result of casIn if it has changed since the last renewal, and otherwise nil.
 func (r *renewal) newCAs() []string {
 	answer := r.k.answers.latest()
 	if answer == nil || len(answer.Roots) == 0 {
 		return nil
 	}
+	cas := casIn(answer)
 	if r.cas == nil { // a member has compared its CAs at its start, but the CA of auto_encrypt may have changed since
 		if issuer, err := r.k.cfg.TLS.IssuerHash(); err != nil || issuer == answer.CA {
-			r.cas = answer.Roots
+			r.cas = cas
 		}
 	}
-	if slices.Equal(r.cas, answer.Roots) {
+	if slices.Equal(r.cas, cas) {
 		return nil
 	}
-	return answer.Roots
+	return cas
 }
 
 func (r *renewal) attempt(ctx context.Context) error {
@@ -104,7 +107,6 @@ func (r *renewal) attempt(ctx context.Context) error {
 	if newCAs != nil {
 		r.cas = newCAs
 	}
-	r.trust.renewed()
 	r.readValidity()
 	if ownClockIsBehind := time.Now().Before(r.validFrom); ownClockIsBehind { // the servers accept the certificate, and another would be no better
 		r.validFrom = time.Time{}

@@ -22,11 +22,13 @@ import (
 	"iter"
 	"math/rand/v2"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/members"
 	"lictor/gossip"
+	"lictor/internal/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -65,9 +67,10 @@ type Server interface {
 	Peers() []string
 	// WasRevoked reports whether certificates of a node were revoked.
 	WasRevoked(node string) bool
-	// MemberTrust returns the fingerprint of the current CAs and revocations, which the server announces in gossip. It is "" until the
-	// server has applied its log. Before that, the state is that of the last snapshot, and may have CAs and revocations from before a
-	// change. If a server announced those, other agents would renew their certificates.
+	// WasRecovered reports whether the server has used peers.json at its start.
+	WasRecovered() bool
+	// MemberTrust returns the fingerprint of the current CAs and revocations: see authority.Trust. It is "" until the server has applied
+	// its log. Before that, the state is that of the last snapshot, and may have CAs and revocations from before a change.
 	MemberTrust() string
 	// GossipKey returns the new gossip key with this fingerprint.
 	GossipKey(ctx context.Context, fingerprint string) ([]byte, error)
@@ -88,6 +91,7 @@ type Server interface {
 type Keeper struct {
 	cfg        Config
 	log        hclog.Logger
+	logLimit   loglimit.Limiter
 	serverLags func(context.Context) bool // reports whether the agent's server answers a ping late
 	position   float64                    // random, between 0 and 1: see ownDelay
 
@@ -103,8 +107,8 @@ type Keeper struct {
 	refusedAtPlan     atomic.Uint64 // the ModifyIndex of the plan at which all servers have refused a late adoption for good
 
 	// Only the goroutine of Run uses the fields below.
-	unconfirmed bool          // the agent has taken a step, and has not confirmed it to the leader yet
-	announced   *announcement // cache of announcedTrust
+	unconfirmed       bool      // the agent has taken a step, and has not confirmed it to the leader yet
+	reportedStrangers time.Time // when reportStrangers last did
 }
 
 // New returns a Keeper. It does nothing until Run is called.

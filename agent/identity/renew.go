@@ -19,11 +19,11 @@ import (
 // This file renews the certificate that a member has from its cluster. due.go decides when.
 
 func (k *Keeper) memberDuties() []*duty {
-	r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, renew: k.renewMember, trust: trustWatch{k: k, isMember: true}}
+	r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, renew: k.renewMember}
 	dropCAs := &duty{check: k.checkRetiredCAs, attempt: func(context.Context) error {
 		err := k.dropRetiredCAs()
 		if answer := k.answers.latest(); err == nil && answer != nil && k.isFromOnlyCA(answer) {
-			r.cas = answer.Roots
+			r.cas = casIn(answer)
 		}
 		return err
 	}}
@@ -53,7 +53,7 @@ func (k *Keeper) renewMember(ctx context.Context) error {
 	if k.cfg.Server != nil {
 		m, err = cfg.Self.RenewWith(k.cfg.Server.RenewSelf)
 	}
-	if errors.Is(err, wire.ErrNoCAKey) {
+	if errors.Is(err, wire.ErrNoCAKey) || errors.Is(err, enroll.ErrOtherStatement) {
 		m, err = k.renewAtServers(ctx, cfg)
 	}
 	if err != nil {
@@ -69,7 +69,7 @@ func (k *Keeper) checkRetiredCAs() *need {
 	if k.cfg.Server != nil || !cfg.isMember() || !hasClusterCAs(cfg) {
 		return nil
 	}
-	statement, own := k.statements.get(cfg.Self).Current, k.cfg.TLS.Trust()
+	statement, own := k.statements.get(cfg.Self), k.cfg.TLS.Trust()
 	if !statement.Outdates(own.CAs) || own.Signer != statement.Signer {
 		return nil
 	}
@@ -78,7 +78,7 @@ func (k *Keeper) checkRetiredCAs() *need {
 
 func (k *Keeper) dropRetiredCAs() error {
 	self := k.cfg.Settings().Self
-	if !self.DropRetiredCAs(k.statements.get(self).Current) {
+	if !self.DropRetiredCAs(k.statements.get(self)) {
 		return errors.New("the CAs are left to the next renewal")
 	}
 	return k.cfg.ReplaceTLS(k.cfg.UpdateTLS)

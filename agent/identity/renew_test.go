@@ -11,7 +11,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
 	"lictor/gossip"
 	"lictor/rpc"
@@ -71,29 +70,12 @@ func TestRenewalWhileEvictionWaits(t *testing.T) {
 	}
 }
 
-// A client agent hears of a change by gossip and by RPC, in any order. RPC brings revocations, so they need no renewal: thousands of
-// needless handshakes would hold up the eviction. A new CA, and any doubt, cause exactly one renewal.
+// The answers to the query for the plan bring revocations, so those need no renewal: thousands of needless handshakes would hold up an
+// eviction. Other CAs cause exactly one, also if they are only in the configuration of the servers.
 func TestRenewalsAfterAChangeOfTrust(t *testing.T) {
 	t.Parallel()
 	issuer, lan := startIssuer(t, nil), lonePool(t)
-	for news, want := range map[string]int{
-		"rpc:revoked tags:revoked":                    0,
-		"tags:revoked rpc:revoked":                    0,
-		"tags:old+revoked rpc:revoked tags:revoked":   0,
-		"rpc:revoked later tags:old tags:revoked":     0,
-		"rpc:revoked rpc:two tags:revoked tags:two":   0,
-		"rpc:revoked later later later":               1, // no server announces what the agent has
-		"tags:revoked":                                1, // the agent's server holds back the revocation
-		"tags:old+revoked":                            1,
-		"tags:old+revoked tags:old":                   1, // and an attacker forges the tags
-		"tags:revoked tags:":                          1,
-		"tags:revoked rpc:revoked tags:revoked+newCA": 1,
-		"tags:newCA rpc:revoked":                      1,
-		"tags:newCA rpc:newCA":                        1,
-		"rpc:newCA tags:newCA":                        1,
-		"rpc:newCA":                                   1,
-		"tags:revoked rpc:revoked rpc:newCA":          1,
-	} {
+	for news, want := range map[string]int{"revoked": 0, "newCA": 1, "ca_file": 1, "revoked newCA ca_file": 1} {
 		if got := renewalsAfter(t, issuer.newMember(t), lan, news); got != want {
 			t.Errorf("%s: %d renewals, want %d", news, got, want)
 		}
@@ -106,11 +88,6 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 	conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul"}, hclog.NewNullLogger())
 	must(t, err)
 	revoked := []*wire.Revocation{{Node: "c2", Time: time.Now()}}
-	two := append(revoked, &wire.Revocation{Node: "c3", Time: time.Now()})
-	fingerprints := strings.NewReplacer(
-		"two", authority.Trust(conf.Trust(), two),
-		"old", authority.Trust(conf.Trust(), nil), "revoked", authority.Trust(conf.Trust(), revoked), "+", " ",
-	)
 	issuedAt := time.Now()
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(issuedAt)) // the simulated clock starts before the certificate
@@ -121,26 +98,21 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 			Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Log: hclog.NewNullLogger(),
 		})
 		k.revoked.applyList(k, &wire.SecurePlanReply{})
-		r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, trust: trustWatch{k: k, isMember: true}, cas: []string{"old"}}
+		r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, cas: []string{"old", ""}}
 		r.renew = func(context.Context) error { renewals++; return nil }
 		renew := &duty{check: r.check, attempt: r.attempt}
-		for item := range strings.FieldsSeq("tags:old " + news) {
+		for item := range strings.FieldsSeq(news) {
 			switch item {
-			case "rpc:revoked":
+			case "revoked":
 				k.revoked.applyList(k, &wire.SecurePlanReply{Revoked: revoked})
-			case "rpc:two":
-				k.revoked.applyList(k, &wire.SecurePlanReply{Revoked: two})
-			case "rpc:newCA":
+			case "newCA":
 				k.answers.newest.Store(&wire.SecurePlanReply{CA: [32]byte{1}, Roots: []string{"new", "old"}})
-			case "later":
-				attendFor(t, k, tagLag/2, renew)
-			default:
-				tags := fingerprints.Replace(strings.TrimPrefix(item, "tags:"))
-				k.announced = &announcement{lan.ServerChanges(), strings.Fields(tags)}
+			case "ca_file":
+				k.answers.newest.Store(&wire.SecurePlanReply{Roots: []string{"old"}, ConfiguredCAs: "new"})
 			}
 			attendFor(t, k, time.Millisecond, renew)
 		}
-		attendFor(t, k, tagLag/2, renew)
+		attendFor(t, k, checkEvery, renew)
 	})
 	return renewals
 }

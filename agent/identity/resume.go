@@ -30,7 +30,7 @@ type resumption struct {
 
 // resume is Enroll for a member.
 func resume(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed bool, err error) {
-	r := &resumption{catchUp{cfg: &cfg.Settings, statements: &statements{}, stragglers: quickStragglers}, cfg, o}
+	r := &resumption{catchUp{cfg: &cfg.Settings, statements: &statements{}, timeout: quickTimeout, stragglers: quickStragglers}, cfg, o}
 	if !cfg.usesClusterCertificate() { // the configuration names another certificate
 		if cfg.HasJoinToken {
 			o.Say(ignoresToken)
@@ -42,7 +42,7 @@ func resume(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed 
 		return false, err
 	}
 	found := r.quickSurvey(ctx)
-	if token := r.newJoinToken(); token != nil {
+	if token := r.newJoinToken(found); token != nil {
 		if changed, err := r.followToken(ctx, token, cert); changed || err != nil {
 			return changed, err
 		}
@@ -88,11 +88,18 @@ func checkRole(self enroll.Agent, cert *tlsutil.Report) error {
 	return nil
 }
 
-// quickSurvey asks the servers for their statements.
+// quickSurvey asks the servers for their statements. It leaves a decision that has to wait to the running agent.
 func (r *resumption) quickSurvey(ctx context.Context) enroll.Findings {
 	ctx, cancel := context.WithTimeout(ctx, quickTimeout)
 	defer cancel()
-	servers, _ := retryJoinServers(r.cfg, sayNothing).Find(ctx) // even after an error, there are the fixed addresses
+	return r.surveyAll(ctx)
+}
+
+// surveyAll asks the servers in retry_join and in the stored statement.
+func (r *resumption) surveyAll(ctx context.Context) enroll.Findings {
+	findCtx, cancel := context.WithTimeout(ctx, quickTimeout)
+	defer cancel()
+	servers, _ := retryJoinServers(r.cfg, sayNothing).Find(findCtx) // even after an error, there are the fixed addresses
 	found, err := r.survey(ctx, r.addrsWith(servers))
 	if err != nil {
 		r.Say("Warning: could not " + err.Error())
@@ -100,7 +107,7 @@ func (r *resumption) quickSurvey(ctx context.Context) enroll.Findings {
 	return found
 }
 
-// withStatedServers returns s, extended by the servers in the stored statements.
+// withStatedServers returns s, extended by the servers in the stored statement.
 func (r *resumption) withStatedServers(s enroll.Servers) enroll.Servers {
 	find := s.Find
 	s.Find = func(ctx context.Context) ([]enroll.Server, error) {
@@ -135,8 +142,12 @@ func (r *resumption) renewIfNeeded(ctx context.Context, found enroll.Findings, c
 		r.Say(fmt.Sprintf("The certificate of this agent expired at %s. Renewing it", cert.NotAfter.UTC().Format(time.RFC3339)))
 		servers := r.withStatedServers(retryJoinServers(r.cfg, r.Say))
 		find := servers.Find
+		r.isPatient = true
 		servers.Find = func(ctx context.Context) ([]enroll.Server, error) {
-			r.quickSurvey(ctx) // the servers may come back with another CA
+			if len(r.surveyAll(ctx).Strangers()) > 0 { // the servers may come back with another CA
+				r.Say("This agent does not follow a server, whose trust statements do not continue its own. If that server is yours, " +
+					"restart this agent with a new join token (lictor join-token create)")
+			}
 			return find(ctx)
 		}
 		return true, r.replaceCertificate(ctx, servers)
@@ -165,7 +176,7 @@ func (r *resumption) replaceCertificate(ctx context.Context, servers enroll.Serv
 const ignoresToken = "This agent has joined its cluster already, and ignores the join token. To join another cluster, give it another data_dir"
 
 // newJoinToken returns the join token if the agent should look at it. Otherwise it says why not, and returns nil.
-func (r *resumption) newJoinToken() *authority.JoinToken {
+func (r *resumption) newJoinToken(found enroll.Findings) *authority.JoinToken {
 	if !r.settings.HasJoinToken {
 		return nil
 	}
@@ -174,17 +185,16 @@ func (r *resumption) newJoinToken() *authority.JoinToken {
 		r.Say(ignoresToken)
 		return nil
 	}
-	if file := r.cfg.Self.FileThatRulesOut(token.CAHash); file != "" {
-		r.Say(fmt.Sprintf("This agent ignores the join token, because the token names a CA that the cluster has dropped. "+
-			"Make a new token. Only if the cluster has that CA again, from a backup, and nobody has stolen its key, "+
-			"delete %s and restart the agent", file))
+	if r.cfg.Self.HasDropped(token.CAHash) && len(found.Witnesses()) > 0 {
+		r.Say("This agent ignores the join token, because the token names a CA that its servers have dropped. Make a new token. " +
+			"If those servers are not yours, block them in the firewall, and restart the agent")
 		return nil
 	}
 	return token
 }
 
-// followToken takes a member to the servers that a new join token describes. It uses up the token only if they refuse the member's key, or
-// the member changes its role. If none of them answers, the agent starts as it is. changed reports whether it has a new certificate.
+// followToken takes a member to the servers that a new join token describes. It uses up the token, and so resets its trust, if they refuse
+// the member's key, if they are at another statement, or if the member changes its role. If none of them answers, the agent starts as it is. changed reports whether it has a new certificate.
 func (r *resumption) followToken(ctx context.Context, token *authority.JoinToken, cert *tlsutil.Report) (changed bool, err error) {
 	self := r.cfg.Self
 	join := func(reason any) (bool, error) {
@@ -206,6 +216,12 @@ func (r *resumption) followToken(ctx context.Context, token *authority.JoinToken
 		return true, self.RememberToken(token)
 	case refused:
 		return join(err)
+	case errors.Is(err, enroll.ErrOtherStatement):
+		changed, err := join(enroll.ErrOtherStatement)
+		if _, refused := errors.AsType[*enroll.RefusedError](err); !refused {
+			return changed, err
+		}
+		r.Say(fmt.Sprintf("Warning: this agent starts as it is, because %s", err)) // an old token must not stop a member
 	case errors.Is(err, tlsutil.ErrOtherCluster):
 		r.Say(ignoresToken)
 		r.Say("Warning: the join token names another CA than that of the server that has answered. If that server was evicted " +

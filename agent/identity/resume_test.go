@@ -35,7 +35,8 @@ type issuer struct {
 	ca           *tlsutil.Pair
 	port         int
 	token        *authority.JoinToken
-	checkRenewal func(context.Context) error // may be nil
+	checkRenewal func(context.Context) error      // may be nil
+	statement    atomic.Pointer[roster.Statement] // its newest one, or nil
 }
 
 func startIssuer(t *testing.T, checkRenewal func(context.Context) error) *issuer {
@@ -62,6 +63,9 @@ func startIssuerOf(t *testing.T, ca *tlsutil.Pair, node string, checkRenewal fun
 	server, err := rpc.NewServer(rpc.ServerConfig{TLS: conf, Table: rpc.Table{
 		wire.MethodAuthorityJoin:  {Access: wire.AllowJoining, Handle: s.answer},
 		wire.MethodAuthorityRenew: {Access: wire.AllowJoining, Handle: s.answer},
+		wire.MethodRosterStatements: {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpc.Call) error {
+			return c.Reply(&wire.StatementsReply{Newest: s.statement.Load().Ref(), HasLeader: true})
+		}},
 	}})
 	must(t, err)
 	done := make(chan error, 1)
@@ -93,9 +97,13 @@ func (s *issuer) issue(_ []*x509.Certificate, request []byte) (*wire.Membership,
 		return nil, err
 	}
 	cert, err := tlsutil.IssueForKey(s.ca, pub, tlsutil.CertRequest{Kind: tlsutil.RoleClient, Datacenter: "dc1", Domain: "consul", Days: 1})
-	return &wire.Membership{
+	m := &wire.Membership{
 		Datacenter: "dc1", Domain: "consul", Certificate: string(cert), Roots: string(s.ca.Cert), GossipKeys: [][]byte{gossip.NewKey()},
-	}, err
+	}
+	if statement := s.statement.Load(); statement != nil {
+		m.Statement = &wire.SignedStatement{Text: statement.Text}
+	}
+	return m, err
 }
 
 // newMember returns the settings of a client agent that has joined s. It has not seen s.token.
@@ -139,40 +147,56 @@ func TestRejoinWithoutAnswer(t *testing.T) {
 	}
 }
 
-// replaceCA moves a member from the CA of old to that of next. It records that in the file with this name, and returns its path.
-func replaceCA(t *testing.T, cfg *Settings, old, next *issuer, name string) (path string) {
+// replaceCA moves a member from the CA of old to that of next. It records that in the file with this name.
+func replaceCA(t *testing.T, cfg *Settings, old, next *issuer, name string) {
 	t.Helper()
 	_, err := cfg.Self.RenewWith(next.issue)
 	must(t, err)
 	statement := statementAfter(t, statementAfter(t, nil, roster.Facts{CAs: string(old.ca.Cert)}), roster.Facts{CAs: string(next.ca.Cert)})
-	content := map[string][]byte{"statements.json": roster.Trust{Current: statement}.Encode(), "dropped-cas": fmt.Appendf(nil, "%x\n", old.token.CAHash)}
-	path = filepath.Join(cfg.Self.DataDir, "authority", name)
-	must(t, os.WriteFile(path, content[name], 0o600))
-	return path
+	content := map[string][]byte{"statements.json": roster.EncodeTrust(statement), "dropped-cas": fmt.Appendf(nil, "%x\n", old.token.CAHash)}
+	must(t, os.WriteFile(filepath.Join(cfg.Self.DataDir, "authority", name), content[name], 0o600))
 }
 
 // recordsOfDroppedCAs are the files of this release and of older ones.
 var recordsOfDroppedCAs = []string{"statements.json", "dropped-cas"}
 
-// An agent has an unused token from before an eviction, and reaches only the evicted server. It keeps the new CA.
+// An agent has an unused token from before an eviction. It keeps the new CA while its servers answer. Without them, the token counts: the
+// cluster may have the old CA again, from a backup.
 func TestRejoinWithTokenOfDroppedCA(t *testing.T) {
 	t.Parallel()
-	for _, name := range recordsOfDroppedCAs {
-		evicted := startIssuer(t, nil)
-		cfg := evicted.newMember(t)
-		file := replaceCA(t, cfg, evicted, startIssuer(t, nil), name)
-		said := startWith(t, cfg, evicted.token)
-		if cfg.Self.Trusts(evicted.token.CAHash) {
-			t.Fatalf("the agent trusts the old CA again:\n%s", said)
-		}
+	old, present := startIssuer(t, nil), startIssuer(t, nil)
+	cfg := old.newMember(t)
+	replaceCA(t, cfg, old, present, "statements.json")
+	present.statement.Store(cfg.Self.Statement())
+	cfg.RPCPort = present.port
+	if said := startWith(t, cfg, old.token); cfg.Self.Trusts(old.token.CAHash) || !strings.Contains(said, "ignores the join token, because") {
+		t.Fatalf("the agent has not ignored the token:\n%s", said)
+	}
+	cfg.RPCPort = old.port
+	if said := startWith(t, cfg, old.token); !cfg.Self.Trusts(old.token.CAHash) {
+		t.Error(said)
+	}
+}
 
-		// The operator can go back to that CA on purpose.
-		if !strings.Contains(said, file) {
-			t.Error(said)
+// A member takes nothing from servers at another statement, until it gets a new join token.
+func TestServersAtAnotherStatement(t *testing.T) {
+	t.Parallel()
+	first := statementAfter(t, nil, roster.Facts{})
+	seen, diverged := statementAfter(t, first, roster.Facts{Signer: "seen"}), statementAfter(t, first, roster.Facts{Signer: "other"})
+	for name, other := range map[string]*roster.Statement{
+		"an older disk": first, "the same number": diverged, "a higher number": statementAfter(t, diverged, roster.Facts{}),
+	} {
+		s := startIssuer(t, nil)
+		s.statement.Store(seen)
+		cfg := s.newMember(t)
+		s.statement.Store(other)
+		before, _ := os.ReadFile(cfg.CertFile)
+		_, err := cfg.Self.Renew(t.Context(), serversWithoutRetry(cfg, sayNothing), nil)
+		if after, _ := os.ReadFile(cfg.CertFile); !errors.Is(err, enroll.ErrOtherStatement) || !slices.Equal(before, after) {
+			t.Errorf("%s: the agent has renewed: %v", name, err)
 		}
-		must(t, os.Remove(file))
-		if said := startWith(t, cfg, evicted.token); !cfg.Self.Trusts(evicted.token.CAHash) {
-			t.Error(said)
+		if said := startWith(t, cfg, s.token); cfg.Self.Statement().Ref() != other.Ref() {
+			t.Errorf("%s: the token has not reset the agent's trust:\n%s", name, said)
 		}
 	}
 }
@@ -186,8 +210,8 @@ func TestJoinForgetsDroppedCAs(t *testing.T) {
 		replaceCA(t, cfg, first, startIssuer(t, nil), name)
 		cfg.RPCPort = other.port
 		said := startWith(t, cfg, other.token)
-		if file := cfg.Self.FileThatRulesOut(first.token.CAHash); file != "" || !strings.Contains(said, "Joined datacenter") {
-			t.Errorf("%s\n%s", file, said)
+		if cfg.Self.HasDropped(first.token.CAHash) || !strings.Contains(said, "Joined datacenter") {
+			t.Errorf("%s:\n%s", name, said)
 		}
 	}
 }

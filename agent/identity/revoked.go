@@ -2,6 +2,7 @@ package identity
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -61,10 +62,14 @@ func (r *revocations) applyList(k *Keeper, reply *wire.SecurePlanReply) {
 	if k.cfg.Server != nil || reply.SameRevoked || fingerprint == r.listFingerprint {
 		return
 	}
-	isFirstList := r.listFingerprint == ""
-	if isFirstList && len(list) == 0 {
-		// The first list is empty, and ApplyStoredRevocations has applied the stored list at the start. Returning here saves a disk write in each
-		// start of an agent.
+	var stored []*wire.Revocation
+	if k.isMember() {
+		stored, _ = self.Revoked() // a damaged file is replaced
+		if !k.statements.get(self).AcceptsRevocations(list, stored) {
+			return
+		}
+	}
+	if isFirstList := r.listFingerprint == ""; isFirstList && len(list)+len(stored) == 0 { // saves a disk write in each start of an agent
 		r.listFingerprint = fingerprint
 		return
 	}
@@ -116,17 +121,24 @@ func (k *Keeper) CheckEviction(ctx context.Context, node string) {
 }
 
 // awaitRevocation asks the server at addr for revocations until node is among them, or evictionWait has passed. It returns false if a call
-// fails.
+// fails, or the server is at another statement.
 func (k *Keeper) awaitRevocation(ctx context.Context, dc, addr, node string) bool {
 	req := &wire.SecurePlanRequest{QueryOptions: wire.QueryOptions{AllowStale: true, MaxStaleDuration: planStale}}
 	for deadline := time.Now().Add(evictionWait); time.Now().Before(deadline) && !k.revoked.has(node); {
 		var reply wire.SecurePlanReply
-		req.KnownRevoked = k.revoked.fingerprint()
+		req.KnownRevoked, req.Member = k.revoked.fingerprint(), k.memberState()
 		if k.cfg.Router.CallServer(ctx, dc, addr, wire.MethodSecurePlan, req, &reply) != nil {
 			return false
 		}
-		k.revoked.applyList(k, &reply)
-		req.MinQueryIndex, req.MaxQueryTime = reply.Index, evictionWait
+		switch err := k.followStatements(req.Member, &reply); {
+		case errors.Is(err, errAskAgain):
+			req.MinQueryIndex = 0
+		case err != nil:
+			return false
+		default:
+			k.revoked.applyList(k, &reply)
+			req.MinQueryIndex, req.MaxQueryTime = reply.Index, evictionWait
+		}
 	}
 	return true
 }

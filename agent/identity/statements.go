@@ -13,54 +13,65 @@ import (
 
 	"lictor/agent/identity/enroll"
 	"lictor/agent/identity/roster"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// This file keeps the trust statements that a member follows, and its row in the roster. While the servers answer, both come with the query
+// This file keeps the trust statement that a member follows, and its row in the roster. While the servers answer, both come with the query
 // for the plan. Otherwise the member asks for the statements: see catchup.go.
 
-// statements holds the content of the agent's file of statements. The zero value is ready, and safe for concurrent use.
+// statements holds the content of the agent's file with its statement. The zero value is ready, and safe for concurrent use.
 type statements struct {
-	mu    sync.Mutex    // guards the fields below, and the file
-	trust *roster.Trust // nil if the file must be read
+	mu      sync.Mutex // guards the fields below, and the file
+	current *roster.Statement
+	isRead  bool
 
-	// inDoubt means that the agent must catch up: its files may be from a thief, or its server has a statement that nobody has signed.
+	moved sleep.Signal // raised by advance
+	// inDoubt means that the agent must ask all servers: its own has a later statement, but no proof for it.
 	inDoubt atomic.Bool
+	// followsRecovery means that this server has taken the statement of its log after a recovery with peers.json.
+	followsRecovery atomic.Bool
 }
 
-func (s *statements) get(self enroll.Agent) roster.Trust {
+// get returns the statement, or nil.
+func (s *statements) get(self enroll.Agent) *roster.Statement {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.trust == nil {
-		s.trust = new(self.Trust())
+	if !s.isRead {
+		s.current, s.isRead = self.Statement(), true
 	}
-	return *s.trust
+	return s.current
 }
 
 // reread must be called after an adoption, which writes the file.
 func (s *statements) reread() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.trust = nil
+	s.isRead = false
 }
 
-// advance replaces from, which is a result of get, by next. It does nothing if another caller was faster, unless that one was misled too.
-func (s *statements) advance(self enroll.Agent, from, next roster.Trust, wasMisled bool) error {
+// advance replaces from, which is a result of get, by next. It does nothing if another caller was faster.
+func (s *statements) advance(self enroll.Agent, from, next *roster.Statement) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	isOvertaken := s.trust == nil || !s.trust.Equal(from)
-	if !wasMisled && (isOvertaken || next.Equal(from)) {
+	if isOvertaken := !s.isRead || s.current != from; isOvertaken || next == from {
 		return nil
 	}
-	if err := self.SaveTrust(next, wasMisled); err != nil {
+	if err := self.SaveStatement(next); err != nil {
 		return fmt.Errorf("store the cluster's trust statement: %w", err)
 	}
-	s.trust = &next
-	if wasMisled {
-		s.inDoubt.Store(true)
-	}
+	s.current = next
+	s.moved.Raise()
 	return nil
+}
+
+// StatementNumber returns the number of the trust statement that this agent follows, or 0.
+func (k *Keeper) StatementNumber() uint64 {
+	if cfg := k.cfg.Settings(); cfg.isMember() {
+		return k.statements.get(cfg.Self).Ref().Number
+	}
+	return 0
 }
 
 // memberState returns what this agent says about itself in a query for the plan, or nil if it is not a member.
@@ -73,28 +84,54 @@ func (k *Keeper) memberState() *wire.MemberState {
 	if chain == nil { // the cluster is going back to plaintext
 		return nil
 	}
-	return &wire.MemberState{Key: tlsutil.KeyIDOf(chain[0]), Node: cfg.Self.Node, Statements: k.statements.get(cfg.Self).Known()}
+	known := wire.KnownStatements{Current: k.statements.get(cfg.Self).Ref()}
+	return &wire.MemberState{Key: tlsutil.KeyIDOf(chain[0]), Node: cfg.Self.Node, Statements: known}
 }
 
-// followRoster takes the statements in the answer to a query for the plan. It reports whether the server may have further statements.
-func (k *Keeper) followRoster(reply *wire.SecurePlanReply) (askAgain bool) {
-	if len(reply.Statements) == 0 {
-		return false
+// errAskAgain means that the agent has moved to a later statement, and that the server may have more.
+var errAskAgain = errors.New("the answer is for an earlier trust statement")
+
+// followStatements takes the statements in the answer to a query for the plan. asked is the Member in that query, and may be nil. The rest
+// of the answer counts only if the result is nil, which means that the agent and the server are at the same statement. So when a member has
+// confirmed a change, it has stored every statement that was published before.
+func (k *Keeper) followStatements(asked *wire.MemberState, reply *wire.SecurePlanReply) error {
+	if asked == nil {
+		return nil
 	}
 	self := k.cfg.Settings().Self
-	trust := k.statements.get(self)
-	// An ordinary connection may still accept a stolen CA, so its peer vouches only where nobody can sign. A server reads its own state.
-	isVouched := k.cfg.Server != nil || trust.Current == nil || len(trust.Current.Servers) == 0
-	next, wasMisled := trust.Follow(roster.Offer{Statements: reply.Statements, FromServer: isVouched})
-	if ifVouched, _ := next.Follow(roster.Offer{Statements: reply.Statements, FromServer: true}); !ifVouched.Equal(next) {
+	current, newest := k.statements.get(self), roster.Last(reply.Statements)
+	if current.Ref() != asked.Statements.Current {
+		return errAskAgain
+	}
+	next := roster.Follow(current, roster.Offer{Statements: reply.Statements, FromServer: true})
+	if k.cfg.Server != nil {
+		next = k.followLog(current, reply.Statements)
+	}
+	if err := k.statements.advance(self, current, next); err != nil {
+		if k.logLimit.Allow("statement", "") {
+			k.log.Error("this agent cannot follow changes of the cluster's encryption", "error", err)
+		}
+		return err
+	}
+	switch {
+	case len(reply.Statements) >= roster.MaxOffered && next != current:
+		return errAskAgain
+	case len(reply.Statements) == 0, next.Ref() == newest.Ref(): // a server of an older release has none
+		return nil
+	case newest.Ref().Number > next.Ref().Number:
 		k.statements.inDoubt.Store(true)
+		k.CheckNow()
 	}
-	if err := k.statements.advance(self, trust, next, wasMisled); err != nil {
-		k.log.Warn("this agent may need a join token if it is down while a server is evicted", "error", err)
-		return false
+	return enroll.ErrOtherStatement
+}
+
+// followLog returns the statement that a server follows after it has read some in its own log. With peers.json, the operator has declared
+// that this log is the cluster's, whatever the lost servers had. So the first statement from the log replaces even a later one.
+func (k *Keeper) followLog(current *roster.Statement, offered []wire.SignedStatement) *roster.Statement {
+	if len(offered) > 0 && k.cfg.Server.WasRecovered() && !k.statements.followsRecovery.Swap(true) {
+		return roster.Last(offered)
 	}
-	wasCutShort := len(reply.Statements) >= roster.MaxOffered && !next.Equal(trust)
-	return wasMisled || wasCutShort
+	return roster.FollowLog(current, offered)
 }
 
 // enlistTimeout limits one attempt to enlist.
@@ -141,7 +178,7 @@ func (k *Keeper) enlist(ctx context.Context) error {
 	defer cancel()
 	cfg := k.cfg.Settings()
 	if k.cfg.Server != nil {
-		return k.cfg.Server.EnlistSelf(ctx, &wire.EnlistRequest{Node: cfg.Self.Node})
+		return k.cfg.Server.EnlistSelf(ctx, &wire.EnlistRequest{Node: cfg.Self.Node, Statement: k.statements.get(cfg.Self).Ref()})
 	}
 	return cfg.Self.Enlist(ctx, k.renewalServers(cfg))
 }

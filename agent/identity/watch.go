@@ -2,6 +2,7 @@ package identity
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -46,16 +47,23 @@ func (a *answers) missingFor() time.Duration {
 	return 0
 }
 
-// queryPlan asks for the plan, and records whether the servers answer. With an index other than 0, it waits for a change.
+// queryPlan asks for the plan, takes the statements in the answer, and records whether the servers answer. With an index other than 0, it
+// waits for a change. The answer of a server at another statement is an error, and counts as none.
 func (k *Keeper) queryPlan(ctx context.Context, member *wire.MemberState, index uint64, wait time.Duration) (*wire.SecurePlanReply, error) {
 	req := &wire.SecurePlanRequest{KnownRevoked: k.revoked.fingerprint(), Member: member, QueryOptions: wire.QueryOptions{
 		MinQueryIndex: index, MaxQueryTime: wait, AllowStale: true, MaxStaleDuration: planStale, Linger: k.ownDelay(k.newsShare()),
 	}}
+	if last := k.answers.latest(); last != nil && index != 0 {
+		req.KnownConfiguredCAs = &last.ConfiguredCAs
+	}
 	reply := &wire.SecurePlanReply{}
 	err := k.cfg.Call(ctx, wire.MethodSecurePlan, req, reply)
 	if err == nil {
+		err = k.followStatements(member, reply)
+	}
+	if err == nil {
 		k.answers.missingSince.Store(nil)
-	} else if !wire.LacksMethod(err) {
+	} else if !wire.LacksMethod(err) && !errors.Is(err, errAskAgain) {
 		k.answers.missingSince.CompareAndSwap(nil, new(time.Now()))
 	}
 	return reply, err
@@ -106,6 +114,9 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 		return sleep.Jitter(checkEvery, 0.5, 1.5)
 	case wire.LacksMethod(err):
 		return sleep.Jitter(noMethodWait, 0.5, 1.5)
+	case errors.Is(err, errAskAgain):
+		w.index = 0
+		return 0
 	case err != nil:
 		return w.retry()
 	}
@@ -114,20 +125,20 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 	}
 	defer k.CheckNow()
 	w.index = 0
-	if askAgain := k.followRoster(reply); askAgain {
-		return 0
-	}
 	k.revoked.applyList(k, reply)
 	if w.serverMayLag(reply.Plan) {
 		reply.Plan = k.answers.plan()
 		k.answers.newest.Store(reply)
 		return w.retry()
 	}
-	if last := k.answers.newest.Swap(reply); last != nil && k.isUrgent(last, reply) {
+	last := k.answers.newest.Swap(reply)
+	if last != nil && k.isUrgent(last, reply) {
 		k.interrupt()
 	}
 	w.pause = 0
-	if becameMember := member == nil && k.memberState() != nil; !becameMember { // members get more in their answers
+	becameMember := member == nil && k.memberState() != nil                 // members get more in their answers
+	hasOwnIndex := last == nil || last.ConfiguredCAs == reply.ConfiguredCAs // see Enforcer.securePlan
+	if hasOwnIndex && !becameMember {
 		w.index = reply.Index
 	}
 	return 0

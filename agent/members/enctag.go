@@ -37,7 +37,7 @@ type Encryption struct {
 	PlainAPI                  bool // plain HTTP is open to other machines
 	Issued                    bool // the servers issued its certificate, and the agent renews it
 	// MemberTrust is the fingerprint of the CAs and the revocations that this server hands out
-	// with certificates. When it changes, the agents that have such a certificate renew it. MemberTrust
+	// with certificates. When it changes, agents of older releases renew their certificates. MemberTrust
 	// is "" if this agent is no server, or has no CA.
 	MemberTrust string
 	// Whether other machines can reach DNS and the local RPC, which never encrypt. Older builds do not announce that:

@@ -63,7 +63,8 @@ type AgentParts struct {
 	DevCA *authority.Authority
 	// StoredRevocations returns the revocations that came with the last certificate of the agent. It may be nil.
 	StoredRevocations func() []*wire.Revocation
-	// The next six functions are described in security.Settings.
+	// The next seven functions are described in security.Settings.
+	SeenStatement    func() uint64
 	ManualCAs        func() []byte
 	RotateKeysEvery  func() time.Duration
 	Encryption       func(context.Context) ([]wire.EncryptionRow, error)
@@ -232,7 +233,7 @@ func (a AgentParts) securitySettings(s Settings) (settings security.Settings, er
 		RotateKeysEvery: a.RotateKeysEvery,
 		Encryption:      a.Encryption, EncryptionOf: a.EncryptionOf, LocalEncryption: a.LocalEncryption, VerifyEncryption: a.VerifyEncryption,
 	}
-	settings.TLS, settings.ManualCAs = a.TLS, a.ManualCAs
+	settings.TLS, settings.ManualCAs, settings.SeenStatement = a.TLS, a.ManualCAs, a.SeenStatement
 	if s.DataDir != "" {
 		settings.Datacenters.File = filepath.Join(s.DataDir, "serf", "datacenters.json")
 	}

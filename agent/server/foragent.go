@@ -66,7 +66,7 @@ func (s *Server) AddStats(stats map[string]map[string]string) {
 func (s *Server) AddTags(t *members.Tags) {
 	t.Compared, _ = s.stateComparison.Load().(string)
 	if t.Encryption.Known() {
-		t.Encryption.MemberTrust = s.MemberTrust()
+		t.Encryption.MemberTrust = s.MemberTrust() // only agents of older releases read it
 	}
 }
 
@@ -93,6 +93,8 @@ func (s *Server) AddInventory(inv *wire.EncryptionInventory) {
 func (s *Server) Peers() []string { return s.Raft.Peers() }
 
 func (s *Server) WasRevoked(node string) bool { return s.State().Revocation(node) != nil }
+
+func (s *Server) WasRecovered() bool { return s.Raft.WasRecovered() }
 
 func (s *Server) MemberTrust() string {
 	if !s.Raft.CaughtUp() {

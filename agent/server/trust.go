@@ -137,8 +137,12 @@ func (s *Server) acceptIssued() stateConsumer {
 	}
 }
 
-// Recheck closes the connections to the RPC port that the current TLS settings would refuse, after their running calls.
-func (s *Server) Recheck() { s.RPC.Recheck() }
+// Recheck closes the connections to the RPC port that the current TLS settings would refuse, after their running calls. It also
+// tells the client agents if those settings have other CAs.
+func (s *Server) Recheck() {
+	s.RPC.Recheck()
+	s.Security.CheckConfiguredCAs()
+}
 
 // RenewConns replaces all of Raft's connections. Closing them is enough: Raft reconnects by itself, and the new handshakes use
 // the current TLS settings.

@@ -99,13 +99,14 @@ var (
 	ProblemElections = problemKind("elections", "The leader changes often.")
 	ProblemExpiry    = problemKind("expiry", "A certificate of an agent expires soon.")
 	ProblemOutsider  = problemKind("outsider", "Gossip or RPC with a peer that is no member is refused.")
+	ProblemStranded  = problemKind("stranded", "A member needs a join token to follow the servers.")
 	ProblemConsulKey = problemKind("consul-key", "The takeover is finished, but snapshots still have the key of Consul's CA.")
 )
 
 // Severity returns the severity of all problems of this kind.
 func (k ProblemKind) Severity() Severity {
 	switch k {
-	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemOutsider, ProblemConsulKey:
+	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemOutsider, ProblemStranded, ProblemConsulKey:
 		return SeverityNotice
 	}
 	return SeverityCritical

@@ -49,6 +49,9 @@ type RosterRow struct {
 type EnlistRequest struct {
 	Node     string // the member's present name
 	HasCAKey bool   // the agent is a client, and has the private key of a CA in its data directory
+	// Statement is the member's trust statement. IsStranded means that it has found no way from there to the statements of this server.
+	Statement  StatementRef
+	IsStranded bool `codec:",omitempty"`
 }
 
 // WriteRowRequest takes an EnlistRequest from the server that has identified the member to the leader.
@@ -60,7 +63,7 @@ type WriteRowRequest struct {
 // Statement is a trust statement: it says what a member must trust. Each change of the cluster's trust gets a new one.
 type Statement struct {
 	Chain    string // a random ID, which all statements of a cluster share
-	Number   uint64 // 1 for the first statement
+	Number   uint64 // 1 for the first statement; it jumps at a restore into a new cluster
 	Previous string // the hash of the statement before
 
 	CAs    string // the cluster's CAs in PEM
@@ -70,9 +73,13 @@ type Statement struct {
 	RetiredCAs []string `json:",omitempty"`
 	// Servers are the servers in Raft that have a row. A majority of them signs the next statement.
 	Servers []StatementServer `json:",omitempty"`
-	// GossipKey is the fingerprint of the primary gossip key. OldGossipKeys has those of the latest keys before it.
-	GossipKey     string   `json:",omitempty"`
-	OldGossipKeys []string `json:",omitempty"`
+	// GossipKey is the fingerprint of the primary gossip key. OldGossipKeys has those of the latest keys before it, and RemovedGossipKeys
+	// those among them that the servers no longer accept.
+	GossipKey         string   `json:",omitempty"`
+	OldGossipKeys     []string `json:",omitempty"`
+	RemovedGossipKeys []string `json:",omitempty"`
+	// Revocations is the hash of the list of revocations. It is "" in the statements of older releases.
+	Revocations string `json:",omitempty"`
 }
 
 // StatementServer is a server in a Statement.
@@ -94,9 +101,9 @@ type StatementRef struct {
 	Hash   string
 }
 
-// KnownStatements says which statements a caller has: see roster.Trust. It is the request of Roster.Statements.
+// KnownStatements says which statement a caller has. It is the request of Roster.Statements.
 type KnownStatements struct {
-	Forks   []StatementRef
+	Forks   []StatementRef // only older releases send it, and servers ignore it
 	Current StatementRef
 }
 
@@ -107,7 +114,8 @@ type StatementsReply struct {
 
 	// The fields below are not signed. They only tell a member whether a renewal at this server is of use.
 
-	Step SecureStep
+	Step      SecureStep
+	HasLeader bool `codec:",omitempty"`
 	// MemberTrust is the fingerprint of the CAs and revocations that a renewal brings. It is "" until the server has applied its log.
 	MemberTrust string
 	// Outdated means that the server has other CAs or another gossip key than its newest statement names. It may have missed the key,
@@ -125,6 +133,8 @@ type SignStatementRequest struct{ Statement StatementRef }
 type SignStatementReply struct {
 	Key       []byte // the public key of the server's certificate in DER; nil if it has none
 	Signature []byte
+	// GossipKeys are the fingerprints of the server's keyring, the primary key first. Older releases send none.
+	GossipKeys []string `codec:",omitempty"`
 }
 
 // InvitationKey returns the Key of the invitation for a node. No key has such an ID.

@@ -189,6 +189,9 @@ type KeyChange struct {
 	Force bool
 	// Local means that the other datacenters have the key already: Origin was off when they changed to it.
 	Local bool `codec:",omitempty" json:",omitempty"`
+	// Replaces is set in a Local change with a key that is new after all. It is the fingerprint of the key of another datacenter, which
+	// takes the new key when it finds its own among the old ones in the trust statement of Origin.
+	Replaces string `codec:",omitempty" json:",omitempty"`
 }
 
 // Lacks reports whether the change withholds the new key from a node of the datacenter dc.
@@ -242,7 +245,9 @@ type KeyPhaseRequest struct {
 	CAs string
 	// OnlyCA is set if that datacenter is about to drop all its CAs but one. It is the CA that stays.
 	OnlyCA string
-	Proof  []byte // proves that the caller has a key of the WAN pool; see KeyPhaseRequest.Claim
+	// Statement is the number of that datacenter's newest trust statement, or 0.
+	Statement uint64 `codec:",omitempty"`
+	Proof     []byte // proves that the caller has a key of the WAN pool; see KeyPhaseRequest.Claim
 }
 
 // Claim returns the text for which Proof is made.
@@ -329,6 +334,8 @@ type SecurePlanRequest struct {
 	Datacenter string
 	// KnownRevoked is the fingerprint of the revocations that the caller has. The answer does not repeat them.
 	KnownRevoked string `codec:",omitempty"`
+	// KnownConfiguredCAs is SecurePlanReply.ConfiguredCAs of the caller's last answer. If it is set, a difference ends the query too.
+	KnownConfiguredCAs *string `codec:",omitempty"`
 	// Member is nil if the caller has no certificate from the cluster, or runs an older release.
 	Member *MemberState `codec:",omitempty"`
 	QueryOptions
@@ -344,6 +351,8 @@ type SecurePlanReply struct {
 	SameRevoked bool `codec:",omitempty"`
 	// GossipKey is the fingerprint of the key with which the server encrypts its gossip. A change of it does not end a blocking query.
 	GossipKey string `codec:",omitempty"`
+	// ConfiguredCAs has the fingerprints of the CAs in the server's own configuration, which it hands out with each certificate.
+	ConfiguredCAs string `codec:",omitempty"`
 	// Statements are the trust statements that the member lacks. MustEnlist means that its row is missing or out of date.
 	Statements []SignedStatement `codec:",omitempty"`
 	MustEnlist bool              `codec:",omitempty"`

@@ -154,7 +154,7 @@ func (a Agent) Renew(ctx context.Context, servers Servers, retryJoin []string) (
 }
 
 // storedTarget returns the JoinTarget for the servers that the stored CAs, statements and revocations accept.
-func (a Agent) storedTarget() tlsutil.JoinTarget { return a.Survey().TargetFor(a.Trust().Current) }
+func (a Agent) storedTarget() tlsutil.JoinTarget { return a.Survey().TargetFor(a.Statement()) }
 
 // RenewFrom is like Renew, at a server whose certificate matches target.
 func (a Agent) RenewFrom(ctx context.Context, servers Servers, target tlsutil.JoinTarget, retryJoin []string) (*wire.Membership, error) {
@@ -165,21 +165,28 @@ func (a Agent) renewFrom(ctx context.Context, servers Servers, target func() tls
 	return a.renew(retryJoin, func(certAndKey []byte, req *wire.RenewRequest) (*wire.Membership, error) {
 		m, _, err := servers.tryEach(ctx, func(addr string) (*wire.Membership, error) {
 			m, err := servers.call(ctx, addr, target(), certAndKey, wire.MethodAuthorityRenew, req)
-			return m, rewordWithoutToken(err)
+			if err != nil {
+				return nil, rewordWithoutToken(err)
+			}
+			return m, a.checkStatement(m)
 		})
 		return m, err
 	})
 }
 
 // RenewWith is like Renew, for a server that issues its certificate itself. issue gets the
-// certificate to replace, and a certificate request in DER.
+// certificate to replace, and a certificate request in DER. The error is ErrOtherStatement while the server's log is behind its statement.
 func (a Agent) RenewWith(issue func(own []*x509.Certificate, request []byte) (*wire.Membership, error)) (*wire.Membership, error) {
 	return a.renew(nil, func(certAndKey []byte, req *wire.RenewRequest) (*wire.Membership, error) {
 		own, err := tlsutil.ParseCertificates(certAndKey)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", a.CertFile(), err)
 		}
-		return issue(own, req.Request)
+		m, err := issue(own, req.Request)
+		if err == nil && m.Statement != nil && statementIn(m).Ref().Number < a.Statement().Ref().Number {
+			return nil, a.checkStatement(m)
+		}
+		return m, err
 	})
 }
 
@@ -214,6 +221,9 @@ func (a Agent) renew(
 		s.RetryJoin = retryJoin
 	}
 	keepHigherStep(m, s)
+	if revoked, _ := a.Revoked(); !statementIn(m).AcceptsRevocations(m.Revoked, revoked) { // a damaged file is replaced
+		m.Revoked = revoked
+	}
 	return m, a.save(m, key, s)
 }
 

@@ -111,7 +111,7 @@ func (s Servers) tryEach(ctx context.Context, fn func(addr string) (*wire.Member
 			s.Say(fmt.Sprintf("Could not look for servers: %s", lastErr))
 		}
 		numInOtherCluster := 0
-		var otherClusterErr error // preferred in the final error, because it explains more than a failed dial
+		var otherClusterErr, otherStatementErr error // preferred in the final error, because they explain more than a failed dial
 		for a := range s.answers(list, round, fn) {
 			server, err := a.server, a.err
 			switch {
@@ -124,6 +124,8 @@ func (s Servers) tryEach(ctx context.Context, fn func(addr string) (*wire.Member
 			case errors.Is(err, tlsutil.ErrOtherCluster):
 				numInOtherCluster++
 				otherClusterErr = err
+			case errors.Is(err, ErrOtherStatement):
+				otherStatementErr = err
 			}
 			lastErr = err
 			s.Say(fmt.Sprintf("Asking the server at %s failed: %s", server.Addr, err))
@@ -137,7 +139,7 @@ func (s Servers) tryEach(ctx context.Context, fn func(addr string) (*wire.Member
 			lastErr = errors.New("there is no address to ask")
 		}
 		if s.Max > 0 && round >= s.Max {
-			return nil, noServer, fmt.Errorf("no server has answered in %s: %w", plural.Count(round, "round"), cmp.Or(otherClusterErr, lastErr))
+			return nil, noServer, fmt.Errorf("no server has answered in %s: %w", plural.Count(round, "round"), cmp.Or(otherStatementErr, otherClusterErr, lastErr))
 		}
 		pause := sleep.Jitter(s.pause(round), 0.5, 1.5)
 		s.Say(fmt.Sprintf("Trying again in %s", pause.Round(100*time.Millisecond)))

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lictor/agent/identity/roster"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -23,15 +24,18 @@ type Survey struct {
 	// Target describes the servers, except for their CAs. CAs are those that the caller trusts so far.
 	Target tlsutil.JoinTarget
 	CAs    []*x509.Certificate
-	// Stragglers is how long the survey waits for further answers after the first.
-	Stragglers time.Duration
+	// Timeout limits each round of questions, and Stragglers the wait for further answers after the first.
+	Timeout, Stragglers time.Duration
+	// IsPatient lets the survey wait for roster.Patience if a decision needs that. Otherwise it leaves the decision to a later survey.
+	IsPatient    bool
+	IsDatacenter bool // see roster.Asker
 }
 
 // Findings are the result of a Survey.
 type Findings struct {
-	Trust     roster.Trust
-	WasMisled bool     // see roster.Trust.Follow
-	Answers   []Answer // in the order of their arrival
+	Statement *roster.Statement // the one to follow, or nil
+	Answers   []Answer          // in the order of their arrival
+	Undecided bool              // a statement without a proof needs a patient survey
 }
 
 // Answer is what one server has said.
@@ -55,7 +59,7 @@ func (f Findings) Unreached() (addrs []string) {
 // Witnesses returns the answers of the servers that are at the current statement. If the statement names keys of servers, a
 // witness has one of them. A certificate would not be enough, because the thief of a server can repeat the cluster's statements.
 func (f Findings) Witnesses() []Answer {
-	current := f.Trust.Current
+	current := f.Statement
 	return slices.DeleteFunc(slices.Clone(f.Answers), func(a Answer) bool {
 		if a.Err != nil || a.Revoked || a.Outdated || current == nil || a.Newest != current.Ref() {
 			return true
@@ -67,31 +71,31 @@ func (f Findings) Witnesses() []Answer {
 	})
 }
 
-// countWitnesses counts each witness once, even if it has answered at several addresses.
-func (f Findings) countWitnesses() int {
-	keys := map[string]bool{}
-	for _, a := range f.Witnesses() {
-		keys[a.KeyID] = true
+// Strangers returns the answers of working servers whose statements the caller cannot follow. They belong to a thief, or else the caller
+// needs a join token. A server in the caller's statement that merely lags behind the others is not among them.
+func (f Findings) Strangers() []Answer {
+	current := f.Statement
+	if current == nil || f.Undecided {
+		return nil
 	}
-	return len(keys)
+	isAtCurrent := func(a Answer) bool { return a.Err == nil && a.Newest == current.Ref() }
+	isConfirmed := slices.ContainsFunc(f.Answers, isAtCurrent)
+	return slices.DeleteFunc(slices.Clone(f.Answers), func(a Answer) bool {
+		mayLag := isConfirmed && (current.HasServer(a.KeyID) || len(current.Servers) == 0)
+		return a.Err != nil || a.Revoked || !a.HasLeader || a.Newest.Number == 0 || isAtCurrent(a) || mayLag
+	})
 }
 
-// isConclusive reports whether a majority of the servers say that there is nothing newer than a proven statement.
-func (f Findings) isConclusive() bool {
-	witnesses := f.countWitnesses()
-	return witnesses > 0 && witnesses >= f.Trust.Current.Majority() && len(f.Trust.Forks) == 0
-}
-
-// MayBeOlderThan reports whether the cluster may have changed to the gossip key with this fingerprint after the current statement.
-//
-// Agents can remove the old key before the next statement is published, and a server that has missed the change is still a witness. So a
-// key that the statement does not name is known to be wrong only if the servers that are not witnesses are too few for a majority.
-func (f Findings) MayBeOlderThan(gossipKey string) bool {
-	current := f.Trust.Current
-	if current == nil || current.GossipKey == "" || gossipKey == "" || current.NamesGossipKey(gossipKey) {
-		return false
+// offers returns the answers for roster.Decide. A server of an older release has answered too, although it has no statements.
+func (f Findings) offers() (offers []roster.Offer) {
+	for _, a := range f.Answers {
+		if a.Err == nil || wire.LacksMethod(a.Err) {
+			offers = append(offers, roster.Offer{
+				Statements: a.Statements, Newest: a.Newest, HasLeader: a.HasLeader, Key: a.KeyID, FromServer: a.IsTarget,
+			})
+		}
 	}
-	return len(current.Servers)-f.countWitnesses() >= current.Majority()
+	return offers
 }
 
 // TargetFor returns the servers that a caller who follows a statement accepts. The statement may be nil.
@@ -111,53 +115,85 @@ func (s Survey) TargetAt(statement *roster.Statement, a Answer) tlsutil.JoinTarg
 	return target
 }
 
-// Run asks until the servers have nothing more to offer, or ctx ends. It also asks at the addresses that new statements name.
-func (s Survey) Run(ctx context.Context, trust roster.Trust) Findings {
-	found := Findings{Trust: trust}
-	for {
-		before := found.Trust
-		found.Answers = s.askServers(ctx, before)
-		var offers []roster.Offer
-		for _, a := range found.Answers {
-			if a.Err == nil {
-				offers = append(offers, roster.Offer{Statements: a.Statements, FromServer: a.IsTarget})
+// Run asks until the servers have nothing more to offer, or ctx ends. current, which may be nil, is the caller's statement. Once a server
+// has answered, the survey also asks those in the statements.
+func (s Survey) Run(ctx context.Context, current *roster.Statement) Findings {
+	ctx, cancel := context.WithTimeout(ctx, maxSurvey)
+	defer cancel()
+	found := Findings{Statement: current}
+	var waitEnds time.Time // zero until a decision has to wait
+	for ctx.Err() == nil {
+		asker := roster.Asker{HasWaited: !waitEnds.IsZero() && !time.Now().Before(waitEnds), IsDatacenter: s.IsDatacenter}
+		found.Answers = s.askServers(ctx, found.Statement)
+		asker.HasWaited = asker.HasWaited && ctx.Err() == nil // otherwise the servers have not had their time to answer
+		offers := found.offers()
+		next, mustWait := roster.Decide(found.Statement, offers, asker)
+		unasked := slices.DeleteFunc(next.Addrs(), func(addr string) bool { return slices.Contains(s.Addrs, addr) })
+		s.Addrs, found.Undecided = slices.Concat(s.Addrs, unasked), mustWait
+		switch {
+		case next != found.Statement:
+			found.Statement, waitEnds = next, time.Time{}
+		case len(unasked) > 0 && len(offers) > 0:
+		case mustWait && s.IsPatient:
+			if waitEnds.IsZero() {
+				waitEnds = time.Now().Add(roster.Patience)
 			}
-		}
-		next, wasMisled := before.Follow(offers...)
-		if found.isConclusive() && len(next.Forks) > 0 && next.Forks[0].At == before.Current { // one server against a majority
+			s.awaitSilent(ctx, found, waitEnds)
+		default:
 			return found
 		}
-		found.Trust, found.WasMisled = next, found.WasMisled || wasMisled
-		if next.Equal(before) || found.isConclusive() || ctx.Err() != nil {
-			return found
+	}
+	found.Undecided = true // the last round may have been cut short
+	return found
+}
+
+const (
+	silentPause = 2 * time.Second     // between two attempts to reach the servers that have not answered
+	maxSurvey   = 4 * roster.Patience // a thief could offer statements for ever
+)
+
+// awaitSilent returns at the time end, or when a further server of the statement answers. It leaves those alone that have answered.
+func (s Survey) awaitSilent(ctx context.Context, found Findings, end time.Time) {
+	ctx, cancel := context.WithDeadline(ctx, end)
+	defer cancel()
+	s.Addrs = nil
+	for _, a := range found.Answers {
+		if a.Err != nil && !wire.LacksMethod(a.Err) {
+			s.Addrs = append(s.Addrs, a.Addr)
 		}
-		s.Addrs = slices.Concat(s.Addrs, next.Addrs())
+	}
+	silent := len(found.Statement.Silent(found.offers()))
+	for sleep.For(ctx, silentPause) {
+		late := Findings{Answers: slices.Concat(found.Answers, s.askAll(ctx, found.Statement))}
+		if len(found.Statement.Silent(late.offers())) < silent {
+			return
+		}
 	}
 }
 
 // askServers is askAll with the right CAs. The caller's own ones may be from a thief. So they count only if the statement names no servers,
 // or if none of those answers, and another server offers statements.
-func (s Survey) askServers(ctx context.Context, trust roster.Trust) []Answer {
-	if trust.Current == nil || len(trust.Current.Servers) == 0 {
-		return s.askAll(ctx, trust)
+func (s Survey) askServers(ctx context.Context, current *roster.Statement) []Answer {
+	if current == nil || len(current.Servers) == 0 {
+		return s.askAll(ctx, current)
 	}
 	byStatement := s
 	byStatement.CAs = nil
-	answers := byStatement.askAll(ctx, trust)
-	isStated := func(a Answer) bool { return a.Err == nil && !a.Revoked && trust.Current.HasServer(a.KeyID) }
+	answers := byStatement.askAll(ctx, current)
+	isStated := func(a Answer) bool { return a.Err == nil && !a.Revoked && current.HasServer(a.KeyID) }
 	offersInVain := func(a Answer) bool { return a.Err == nil && !a.IsTarget && len(a.Statements) > 0 }
 	if slices.ContainsFunc(answers, isStated) || !slices.ContainsFunc(answers, offersInVain) || ctx.Err() != nil {
 		return answers
 	}
-	return s.askAll(ctx, trust)
+	return s.askAll(ctx, current)
 }
 
 // askAll asks all servers at the same time.
-func (s Survey) askAll(ctx context.Context, trust roster.Trust) (answers []Answer) {
-	ctx, cancel := context.WithCancel(ctx)
+func (s Survey) askAll(ctx context.Context, current *roster.Statement) (answers []Answer) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 	addrs := slices.Compact(slices.Sorted(slices.Values(s.Addrs)))
-	target, known, arrivals := s.TargetFor(trust.Current), trust.Known(), make(chan Answer, len(addrs))
+	target, known, arrivals := s.TargetFor(current), wire.KnownStatements{Current: current.Ref()}, make(chan Answer, len(addrs))
 	for _, addr := range addrs {
 		go func() {
 			a := Answer{Addr: addr}

@@ -17,49 +17,53 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file stores the trust statements that a member follows, and makes the calls that depend on them.
+// This file stores the trust statement that a member follows, and makes the calls that depend on it.
 
-// Trust returns the stored statements.
-func (a Agent) Trust() roster.Trust {
+// Statement returns the stored statement, or nil.
+func (a Agent) Statement() *roster.Statement {
 	text, _ := os.ReadFile(a.path(trustName)) // without the file, the agent takes the newest statement of its servers
 	return roster.DecodeTrust(text)
 }
 
-// SaveTrust stores statements. If the agent was misled, it also forgets its revocations, with which a thief could keep it from the real
-// servers.
-func (a Agent) SaveTrust(t roster.Trust, wasMisled bool) error {
-	if wasMisled {
-		if err := a.SaveRevocations(nil); err != nil {
-			return err
-		}
-	}
-	if t.Current == nil {
+// SaveStatement stores a statement, which may be nil.
+func (a Agent) SaveStatement(s *roster.Statement) error {
+	if s == nil {
 		return os.RemoveAll(a.path(trustName))
 	}
-	return a.writeIfChanged(trustName, t.Encode())
+	return a.writeIfChanged(trustName, roster.EncodeTrust(s))
 }
 
-// startTrustAt replaces the stored statements by the one in m, which is the answer of a server that an operator has chosen.
+// startTrustAt replaces the stored statement by the one in m, which is the answer of a server that an operator has chosen.
 func (a Agent) startTrustAt(m *wire.Membership) error {
-	var t roster.Trust
-	if m.Statement != nil {
-		t, _ = t.Follow(roster.Offer{Statements: []wire.SignedStatement{*m.Statement}, FromServer: true})
-	}
-	const wasMisled = false // m has replaced the revocations already
-	return errors.Join(a.SaveTrust(t, wasMisled), os.RemoveAll(a.path(droppedName)))
+	return errors.Join(a.SaveStatement(statementIn(m)), os.RemoveAll(a.path(droppedName)))
 }
 
-// FileThatRulesOut returns the name of a file which says that the cluster has dropped the CA with this PublicKeyHash, or "". A stolen server
-// may have the key of such a CA, and an old join token may still name it.
-func (a Agent) FileThatRulesOut(ca [sha256.Size]byte) string {
-	if a.Trust().RulesOut(tlsutil.FingerprintOfHash(ca)) {
-		return a.path(trustName)
+// statementIn returns the statement of the server that has sent m, or nil.
+func statementIn(m *wire.Membership) (s *roster.Statement) {
+	if m.Statement != nil {
+		s, _ = roster.Parse(m.Statement.Text)
 	}
+	return s
+}
+
+// ErrOtherStatement means that the agent has not used an answer, because the server is not at the agent's statement.
+var ErrOtherStatement = errors.New("the server is at another trust statement than this agent")
+
+// checkStatement returns an error unless m comes from a server at the stored statement. An earlier one could bring back old CAs and
+// revocations, and the agent must decide about a later one first. Servers of older releases have none.
+func (a Agent) checkStatement(m *wire.Membership) error {
+	own, theirs := a.Statement(), statementIn(m)
+	if own != nil && m.Statement != nil && own.Ref() != theirs.Ref() {
+		return fmt.Errorf("%w (number %d, and %d here)", ErrOtherStatement, theirs.Ref().Number, own.Number)
+	}
+	return nil
+}
+
+// HasDropped reports whether the agent has seen its cluster drop the CA with this PublicKeyHash. A stolen server may have the key of such a
+// CA, and an old join token may still name it.
+func (a Agent) HasDropped(ca [sha256.Size]byte) bool {
 	ofOlderRelease, _ := os.ReadFile(a.path(droppedName))
-	if bytes.Contains(ofOlderRelease, fmt.Appendf(nil, "%x\n", ca)) && !a.Trusts(ca) {
-		return a.path(droppedName)
-	}
-	return ""
+	return a.Statement().Retires(tlsutil.FingerprintOfHash(ca)) || (bytes.Contains(ofOlderRelease, fmt.Appendf(nil, "%x\n", ca)) && !a.Trusts(ca))
 }
 
 // Survey returns a survey of this agent's datacenter with its stored CAs and revocations, and without addresses.
@@ -118,13 +122,27 @@ func (a Agent) Enlist(ctx context.Context, servers Servers) error {
 		return err
 	}
 	keyFiles := a.LeftoverCAKeys()
-	req := &wire.EnlistRequest{Node: a.Node, HasCAKey: len(keyFiles) > 0}
+	req := &wire.EnlistRequest{Node: a.Node, HasCAKey: len(keyFiles) > 0, Statement: a.Statement().Ref()}
 	if _, _, err := servers.ask(ctx, a.storedTarget(), certAndKey, wire.MethodRosterEnlist, req); err != nil {
 		return err
 	}
 	for _, file := range keyFiles {
 		err = errors.Join(err, os.Remove(file))
 	}
+	return err
+}
+
+// ReportStranded tells one of Findings.Strangers that this agent cannot follow it, so that its cluster can name the agent. The call proves
+// the agent's key, and reveals only its certificate.
+func (a Agent) ReportStranded(ctx context.Context, servers Servers, to Answer) error {
+	certAndKey, err := os.ReadFile(a.CertFile())
+	if err != nil {
+		return err
+	}
+	target := a.Survey().Target
+	target.AnyCA, target.Key = true, to.KeyID
+	req := &wire.EnlistRequest{Node: a.Node, Statement: a.Statement().Ref(), IsStranded: true}
+	_, err = servers.call(ctx, to.Addr, target, certAndKey, wire.MethodRosterEnlist, req)
 	return err
 }
 
@@ -136,15 +154,10 @@ func (a Agent) LeftoverCAKeys() []string {
 	return authority.KeyFiles(a.DataDir)
 }
 
-// RenewInClusterOf is like Renew, at a server that a join token describes. It does not use up the token. The token wins over all statements
-// that are not proven.
+// RenewInClusterOf is like Renew, at a server that a join token describes. It does not use up the token.
 func (a Agent) RenewInClusterOf(ctx context.Context, servers Servers, token *authority.JoinToken) error {
-	trust := a.Trust()
-	m, err := a.RenewFrom(ctx, servers, a.targetOfToken(token), nil)
-	if err != nil || trust.KnowsForSure(tlsutil.FingerprintOfHash(token.CAHash)) {
-		return err
-	}
-	return a.startTrustAt(m)
+	_, err := a.RenewFrom(ctx, servers, a.targetOfToken(token), nil)
+	return err
 }
 
 // targetOfToken returns the JoinTarget for the servers that a join token describes.

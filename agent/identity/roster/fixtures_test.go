@@ -145,7 +145,7 @@ func bundleOf(cas set[ca]) (bundle string) {
 }
 
 func factsOf(servers set[node], cas set[ca], signer ca, key gossipKey) roster.Facts {
-	return roster.Facts{Servers: serversOf(servers), CAs: bundleOf(cas), Signer: caID(signer), GossipKey: keyID(key)}
+	return roster.Facts{Servers: serversOf(servers), CAs: bundleOf(cas), Signer: caID(signer), Keyrings: list(list(keyID(key)))}
 }
 
 // forgeAfter returns a statement in which the thief is the only server. If last is nil, it begins another chain.
@@ -156,7 +156,7 @@ func forgeAfter(last *roster.Statement, thief node) *roster.Statement {
 }
 
 // missingFrom is roster.Missing on a server that has published these statements.
-func missingFrom(published []wire.SignedStatement, known wire.KnownStatements) []wire.SignedStatement {
+func missingFrom(published []wire.SignedStatement, known wire.StatementRef) []wire.SignedStatement {
 	return roster.Missing(known, uint64(len(published)), readerOf(published))
 }
 

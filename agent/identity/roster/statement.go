@@ -1,7 +1,6 @@
 package roster
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
@@ -99,18 +98,15 @@ func (s *Statement) HasEnough(signatures int, present []wire.StatementServer) bo
 	return signatures >= s.Majority()
 }
 
-// NamesGossipKey reports whether the key with this fingerprint is the present one or an old one. s may be nil.
-func (s *Statement) NamesGossipKey(key string) bool {
-	return s != nil && (key == s.GossipKey || slices.Contains(s.OldGossipKeys, key))
-}
-
-// MissesGossipKey reports whether an agent with this keyring is behind s. An agent that has the key of s, and uses a key that no
-// statement has named, is ahead: the key is changing. If the change has ended, only the servers can tell: see enroll.Findings.MayBeOlderThan.
-func (s *Statement) MissesGossipKey(primary string, others []string) bool {
-	if s == nil || s.GossipKey == "" || primary == "" || primary == s.GossipKey {
-		return false
+// Addrs returns the RPC addresses of the servers in s, which may be nil.
+func (s *Statement) Addrs() (addrs []string) {
+	if s == nil {
+		return nil
 	}
-	return slices.Contains(s.OldGossipKeys, primary) || !slices.Contains(others, s.GossipKey)
+	for _, server := range s.Servers {
+		addrs = append(addrs, server.Addr)
+	}
+	return addrs
 }
 
 // Facts are what the leader puts into a statement.
@@ -119,14 +115,23 @@ type Facts struct {
 	// StolenCAs is the result of ReplacedCAs. ConfiguredCAs are in the leader's own configuration: the cluster cannot retire those.
 	StolenCAs, ConfiguredCAs []string
 	Servers                  []wire.StatementServer // ordered by ID
-	// GossipKey is the fingerprint of the leader's primary key. HadLastKey means that the leader has used the key of the last statement.
-	// Without that, a key that was replaced once shows only that the leader has missed a change.
-	GossipKey  string
-	HadLastKey bool
+	Revocations              []*wire.Revocation
+	// Keyrings has the keyring of each server in Raft, or nil for one that does not answer. ReplacedKey is wire.KeyChange.Replaces.
+	Keyrings    [][]string
+	ReplacedKey string
+	// MinNumber is the lowest number that the newest statement may have: see NumberAfterRestore.
+	MinNumber uint64
 }
 
-// maxOldGossipKeys limits wire.Statement.OldGossipKeys.
-const maxOldGossipKeys = 64
+// Kept is how many statements the cluster keeps. With a new gossip key in each hour, they cover 42 days.
+const Kept = 2048
+
+// NumberAfterRestore returns Facts.MinNumber for a cluster that takes over the members of a lost one. newest is the number of the last
+// statement in the snapshot. The members may have seen later ones, and follow only a statement that is far ahead of theirs.
+func NumberAfterRestore(newest uint64) uint64 { return newest + 1_000_000 }
+
+// NextNumber returns the number of the statement after last, which may be nil.
+func NextNumber(last *Statement, minNumber uint64) uint64 { return max(last.Ref().Number+1, minNumber) }
 
 // Next returns the statement that follows last, or nil if last says the same as facts. If last is nil, the result is the first
 // statement of a chain with the ID newChain.
@@ -136,28 +141,20 @@ func Next(last *Statement, facts Facts, newChain string) (*Statement, error) {
 		before = last.Statement
 	}
 	next := before
-	next.CAs, next.Signer, next.Servers = facts.CAs, facts.Signer, facts.Servers
+	next.CAs, next.Signer, next.Servers, next.Revocations = facts.CAs, facts.Signer, facts.Servers, HashOfRevocations(facts.Revocations)
 	dropped := retire(before.RetiredCAs, Fingerprints(before.CAs), Fingerprints(next.CAs))
 	next.RetiredCAs = union(retire(dropped, facts.StolenCAs, facts.ConfiguredCAs))
-	leaderIsBehind := slices.Contains(before.OldGossipKeys, facts.GossipKey) && !facts.HadLastKey
-	if facts.GossipKey != "" && facts.GossipKey != before.GossipKey && !leaderIsBehind {
-		next.GossipKey = facts.GossipKey
-		next.OldGossipKeys = retire(before.OldGossipKeys, []string{before.GossipKey}, []string{next.GossipKey})
-		next.OldGossipKeys = next.OldGossipKeys[max(0, len(next.OldGossipKeys)-maxOldGossipKeys):]
-	}
-	sameServers := slices.EqualFunc(next.Servers, before.Servers, func(a, b wire.StatementServer) bool {
-		return a.ID == b.ID && a.Addr == b.Addr && bytes.Equal(a.Key, b.Key)
-	})
-	sameCAs := next.CAs == before.CAs && next.Signer == before.Signer && slices.Equal(next.RetiredCAs, before.RetiredCAs)
-	if last != nil && sameServers && sameCAs && next.GossipKey == before.GossipKey {
+	stateGossipKeys(&next, facts)
+	if last != nil && encode(next) == encode(before) && last.Number >= facts.MinNumber {
 		return nil, nil
 	}
-	next.Number, next.Previous = before.Number+1, last.Ref().Hash
-	text, err := json.Marshal(next)
-	if err != nil {
-		return nil, err
-	}
-	return Parse(string(text))
+	next.Number, next.Previous = NextNumber(last, facts.MinNumber), last.Ref().Hash
+	return Parse(encode(next))
+}
+
+func encode(s wire.Statement) string {
+	text, _ := json.Marshal(s) // it has only strings, bytes and numbers
+	return string(text)
 }
 
 // retire returns the fingerprints in retired and in usedBefore that are not in usedNow.
@@ -177,32 +174,27 @@ func Fingerprints(cas string) (list []string) {
 // MaxOffered is how many consecutive statements Missing returns. A caller that lacks more asks again.
 const MaxOffered = 32
 
-// Missing returns the statements that a caller lacks. newest is the number of the newest published statement, and read returns the
-// statement with a number, or nil.
-//
-// For each of the caller's forks that is in this chain, the result has the next statement, whose signatures may decide the fork. The
-// statements after the caller's current one follow. If that one is not in this chain, the newest statement follows alone.
-func Missing(known wire.KnownStatements, newest uint64, read func(number uint64) *wire.SignedStatement) (list []wire.SignedStatement) {
-	has := func(ref wire.StatementRef) bool {
-		s := read(ref.Number)
-		return ref.Number <= newest && s != nil && hashOf(s.Text) == ref.Hash
-	}
-	offer := func(first, last uint64) {
-		for number := first; number <= min(last, newest); number++ {
+// Missing returns the statements that follow the one that a caller has. If there is no way from that one to the newest, it returns the
+// newest alone. newest is the number of the newest published statement, and read returns the statement with a number, or nil.
+func Missing(known wire.StatementRef, newest uint64, read func(number uint64) *wire.SignedStatement) (list []wire.SignedStatement) {
+	if IsInChain(known, newest, read) {
+		for number := known.Number + 1; number <= min(known.Number+MaxOffered, newest); number++ {
 			if s := read(number); s != nil {
 				list = append(list, *s)
 			}
 		}
-	}
-	for _, fork := range known.Forks[:min(len(known.Forks), maxForks)] {
-		if has(fork) {
-			offer(fork.Number+1, fork.Number+1)
+		if len(list) > 0 || known.Number == newest {
+			return list
 		}
 	}
-	if has(known.Current) {
-		offer(known.Current.Number+1, known.Current.Number+MaxOffered)
-	} else {
-		offer(newest, newest)
+	if s := read(newest); s != nil {
+		list = append(list, *s)
 	}
 	return list
+}
+
+// IsInChain reports whether a cluster has published a statement. See Missing for the other arguments.
+func IsInChain(ref wire.StatementRef, newest uint64, read func(number uint64) *wire.SignedStatement) bool {
+	s := read(ref.Number)
+	return ref.Number <= newest && s != nil && hashOf(s.Text) == ref.Hash
 }

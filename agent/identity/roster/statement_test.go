@@ -1,7 +1,6 @@
 package roster_test
 
 import (
-	"slices"
 	"testing"
 
 	"lictor/agent/identity/roster"
@@ -27,10 +26,9 @@ func TestNext(t *testing.T) {
 		{"a dropped CA", func(f *roster.Facts) { f.CAs = pemOf(1) }, oldCA, list("key0", "key1")},
 		{"a stolen CA", func(f *roster.Facts) { f.StolenCAs = oldCA }, oldCA, list("key0", "key1")},
 		{"a stolen CA in the configuration", func(f *roster.Facts) { f.StolenCAs, f.ConfiguredCAs = oldCA, oldCA }, nil, nil},
-		{"a new gossip key", func(f *roster.Facts) { f.GossipKey = "key2" }, nil, list("key0", "key1", "key2")},
-		{"a leader without a key", func(f *roster.Facts) { f.GossipKey = "" }, nil, nil},
-		{"a leader that has missed the key", func(f *roster.Facts) { f.GossipKey = "key0" }, nil, nil},
-		{"a return to an old key", func(f *roster.Facts) { f.GossipKey, f.HadLastKey = "key0", true }, nil, list("key1", "key0")},
+		{"a new gossip key", func(f *roster.Facts) { f.Keyrings = list(list("key2")) }, nil, list("key0", "key1", "key2")},
+		{"a revocation", func(f *roster.Facts) { f.Revocations = list(&wire.Revocation{Node: "c1"}) }, nil, list("key0", "key1")},
+		{"a number that is reached", func(f *roster.Facts) { f.MinNumber = 2 }, nil, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			facts := present()
@@ -48,11 +46,21 @@ func TestNext(t *testing.T) {
 	}
 }
 
-func TestNextForgetsTheOldestGossipKeys(t *testing.T) {
-	s, _ := history(66)
-	for key, want := range map[string]bool{"key0": false, "key1": true, "key65": true} {
-		expect(t, key, s[65].NamesGossipKey(key), want)
+// Members of the lost cluster follow the new one, whatever they have seen since the snapshot, and never the lost one again.
+func TestNextAfterARestore(t *testing.T) {
+	lost, proven := history(40)
+	facts := factsOf(setOf(c2), setOf[ca](0), 0, 9)
+	first := must(roster.Next(nil, facts, "new"))
+	facts.MinNumber = roster.NumberAfterRestore(2)
+	restored := must(roster.Next(first, facts, ""))
+	expect(t, "the same facts again", must(roster.Next(restored, facts, "")), nil)
+	for _, row := range []struct{ from, offered, want *roster.Statement }{
+		{lost[39], first, lost[39]}, {lost[39], restored, restored}, {first, restored, restored}, {restored, lost[39], restored},
+	} {
+		got, _ := roster.Decide(row.from, list(fromServer(signedBy(row.offered))), roster.Asker{HasWaited: true})
+		expect(t, "the statement", got.Ref(), row.want.Ref())
 	}
+	expect(t, "with the proofs of the lost cluster", roster.Follow(restored, fromServer(proven...)), restored)
 }
 
 func TestHasEnough(t *testing.T) {
@@ -95,23 +103,6 @@ func TestOutdates(t *testing.T) {
 	}
 }
 
-func TestMissesGossipKey(t *testing.T) {
-	s, _ := history(2)
-	for _, tc := range []struct {
-		name    string
-		keyring []string // the primary key first
-		want    bool
-	}{
-		{"no encryption", list(""), false},
-		{"the present key", list("key1", "key0"), false},
-		{"an old key", list("key0", "key1"), true},
-		{"an unknown key", list("key2"), true},
-		{"ahead in a change", list("key2", "key1"), false},
-	} {
-		expect(t, tc.name, s[1].MissesGossipKey(tc.keyring[0], tc.keyring[1:]), tc.want)
-	}
-}
-
 func TestMissing(t *testing.T) {
 	const newest = 40
 	s, stored := history(newest + 1)   // the last one is a draft
@@ -125,26 +116,26 @@ func TestMissing(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
 		current wire.StatementRef
-		forks   []wire.StatementRef
 		want    []int
 	}{
-		{"up to date", ref(40), nil, nil},
-		{"behind", ref(38), nil, list(39, 40)},
-		{"far behind", ref(2), nil, fullOffer},
-		{"no statement", wire.StatementRef{}, nil, list(40)},
-		{"at a deleted statement", ref(1), nil, list(40)},
-		{"ahead of this server", ref(41), nil, list(40)},
-		{"misled", fake, list(ref(5), fake), list(6, 40)},
-		{"misled after the newest", fake, list(ref(40)), list(40)},
-		{"behind, with a fork", ref(38), list(ref(5)), list(6, 39, 40)},
-		{"up to date, with a fork", ref(40), list(ref(5)), list(6)},
-		{"too many forks", fake, slices.Repeat(list(ref(5)), 100), append(slices.Repeat(list(6), 16), 40)},
+		{"up to date", ref(40), nil},
+		{"behind", ref(38), list(39, 40)},
+		{"far behind", ref(2), fullOffer},
+		{"no statement", wire.StatementRef{}, list(40)},
+		{"at a deleted statement", ref(1), list(40)},
+		{"ahead of this server", ref(41), list(40)},
+		{"in another history", fake, list(40)},
 	} {
-		var got []int
-		for _, signed := range roster.Missing(wire.KnownStatements{Current: tc.current, Forks: tc.forks}, newest, readerOf(stored)) {
-			got = append(got, int(must(roster.Parse(signed.Text)).Number))
-		}
-		expect(t, tc.name, got, tc.want)
+		expect(t, tc.name, numbersIn(roster.Missing(tc.current, newest, readerOf(stored))), tc.want)
 	}
-	expect(t, "nothing is published", missingFrom(nil, wire.KnownStatements{}), nil)
+	clear(stored[2:39])
+	expect(t, "before a jump", numbersIn(roster.Missing(ref(2), newest, readerOf(stored))), list(40))
+	expect(t, "nothing is published", missingFrom(nil, wire.StatementRef{}), nil)
+}
+
+func numbersIn(statements []wire.SignedStatement) (numbers []int) {
+	for _, signed := range statements {
+		numbers = append(numbers, int(must(roster.Parse(signed.Text)).Number))
+	}
+	return numbers
 }

@@ -24,188 +24,147 @@ func fromServer(s ...wire.SignedStatement) roster.Offer {
 	return roster.Offer{Statements: s, FromServer: true}
 }
 
-func trustAt(s *roster.Statement) roster.Trust { return roster.Trust{Current: s} }
-
-func forkedAt(at, took *roster.Statement) roster.Trust {
-	return roster.Trust{Forks: list(roster.Fork{At: at, Took: took.Hash}), Current: took}
+// answerOf returns the offer of a server with a valid certificate, whose newest statement is at.
+func answerOf(n node, at *roster.Statement, offered ...wire.SignedStatement) roster.Offer {
+	return roster.Offer{Statements: offered, Newest: at.Ref(), Key: keyOf(n).id, FromServer: true}
 }
 
-// askServers follows honest servers until they have nothing new.
-func askServers(trust roster.Trust, published []wire.SignedStatement) roster.Trust {
-	for {
-		next, _ := trust.Follow(fromAnybody(missingFrom(published, trust.Known())...))
-		if next.Equal(trust) {
-			return next
-		}
-		trust = next
-	}
+func withLeader(o roster.Offer) roster.Offer {
+	o.HasLeader = true
+	return o
 }
 
 func TestFollow(t *testing.T) {
 	s, proven := history(3)
-	fake, otherChain := forgeAfter(s[0], s3), forgeAfter(nil, s3)
+	fake := forgeAfter(s[0], s3)
 	copiedSignature := signedBy(fake, s3)
 	copiedSignature.Signatures[keyOf(s1).id] = keyOf(s3).sign(fake.Text)
-	movedSignatures := wire.SignedStatement{Text: fake.Text, Signatures: proven[1].Signatures}
-	afterFake := must(roster.Next(fake, roster.Facts{}, ""))
 	handMade := must(roster.Next(nil, roster.Facts{}, "real"))
-	first, misled := trustAt(s[0]), forkedAt(s[0], fake)
-
+	afterHandMade := must(roster.Next(handMade, roster.Facts{Signer: "new"}, ""))
 	for _, tc := range []struct {
-		name      string
-		trust     roster.Trust
-		offers    []roster.Offer
-		want      roster.Trust
-		wasMisled bool
+		name    string
+		current *roster.Statement
+		offer   roster.Offer
+		want    *roster.Statement
 	}{
-		{"the first statement, from a server", roster.Trust{}, list(fromServer(proven[2])), trustAt(s[2]), false},
-		{"the first statement, from anybody", roster.Trust{}, list(fromAnybody(proven...)), roster.Trust{}, false},
-		{"a proven chain", first, list(fromAnybody(proven...)), trustAt(s[2]), false},
-		{"an empty offer", first, list(fromServer()), first, false},
-		{"a malformed text ends the offer", first, list(fromServer(proven[1], wire.SignedStatement{}, proven[2])), trustAt(s[1]), false},
+		{"the first statement, from a server", nil, fromServer(proven[2]), s[2]},
+		{"the first statement, from anybody", nil, fromAnybody(proven...), nil},
+		{"a proven chain", s[0], fromAnybody(proven...), s[2]},
+		{"an empty offer", s[0], fromServer(), s[0]},
+		{"a malformed text", s[0], fromServer(proven[1], wire.SignedStatement{}), s[1]},
+		{"one signature", s[0], fromServer(signedBy(fake, s3)), s[0]},
+		{"one signature under two IDs", s[0], fromServer(copiedSignature), s[0]},
+		{"signatures of clients", s[0], fromServer(signedBy(fake, c1, c2)), s[0]},
+		{"signatures of another text", s[0], fromServer(wire.SignedStatement{Text: fake.Text, Signatures: proven[1].Signatures}), s[0]},
+		{"a gap", s[0], fromServer(proven[2]), s[0]},
+		{"a replay", s[2], fromServer(proven[:2]...), s[2]},
+		{"a better signed chain in place of the one that was followed", fake, fromServer(proven...), fake},
+		{"nobody can sign, from a server", handMade, fromServer(signedBy(afterHandMade)), afterHandMade},
+		{"nobody can sign, from anybody", handMade, fromAnybody(signedBy(afterHandMade)), handMade},
+	} {
+		expect(t, tc.name, roster.Follow(tc.current, tc.offer).Ref(), tc.want.Ref())
+	}
+}
 
-		{"one signature", first, list(fromAnybody(signedBy(fake, s3))), misled, false},
-		{"one signature under two IDs", first, list(fromAnybody(copiedSignature)), misled, false},
-		{"signatures of clients", first, list(fromAnybody(signedBy(fake, c1, c2))), first, false},
-		{"signatures of another text", first, list(fromAnybody(movedSignatures)), first, false},
-		{"stripped, from anybody", first, list(fromAnybody(signedBy(s[1]))), first, false},
-		{"stripped, from a server", first, list(fromServer(signedBy(s[1]))), forkedAt(s[0], s[1]), false},
-		{"stripped, and proven later", forkedAt(s[0], s[1]), list(fromAnybody(proven[1])), trustAt(s[1]), false},
-
-		{"the thief answers first", first, list(fromServer(signedBy(fake, s3)), fromAnybody(proven...)), trustAt(s[2]), false},
-		{"the thief answers last", first, list(fromAnybody(proven[1]), fromServer(signedBy(forgeAfter(s[1], s3)))), trustAt(s[1]), false},
-		{"a proof overrules a fork", misled, list(fromAnybody(proven[1])), trustAt(s[1]), true},
-		{"a proof overrules a higher number", misled, list(fromServer(signedBy(afterFake, s3)), fromAnybody(proven[1])), trustAt(s[1]), true},
-		{"a minority overrules nothing", misled, list(fromAnybody(signedBy(s[1], s1))), misled, false},
-
-		{"a replay", trustAt(s[2]), list(fromServer(proven[:2]...)), trustAt(s[2]), false},
-		{"another text with the same number", trustAt(s[1]), list(fromServer(signedBy(fake, s3))), trustAt(s[1]), false},
-		{"a successor of another statement", trustAt(s[1]), list(fromAnybody(signedBy(afterFake, s1, s2))), trustAt(s[1]), false},
-		{"a jump, from anybody", first, list(fromAnybody(proven[2])), first, false},
-		{"a jump, from a server", first, list(fromServer(proven[2])), forkedAt(s[0], s[2]), false},
-		{"a restore into a new cluster", trustAt(s[2]), list(fromServer(signedBy(otherChain))), forkedAt(s[2], otherChain), false},
-		{"no fork if nobody can sign", trustAt(handMade), list(fromServer(proven[1])), trustAt(s[1]), false},
+func TestDecide(t *testing.T) {
+	s, proven := history(3)
+	recovered := must(roster.Next(s[0], factsOf(setOf(s1), setOf[ca](0), 0, 0), ""))
+	fake := forgeAfter(s[0], s3)
+	survivor, thief := withLeader(answerOf(s1, recovered, signedBy(recovered, s1))), withLeader(answerOf(s3, fake, signedBy(fake, s3)))
+	afterRecovery := must(roster.Next(recovered, factsOf(setOf(s1), setOf[ca](0), 0, 7), ""))
+	wentBack := withLeader(answerOf(s1, afterRecovery, signedBy(afterRecovery, s1)))
+	newCA := must(roster.Next(s[1], factsOf(allServers, setOf[ca](1), 1, 2), ""))
+	const waits, isSure = true, false
+	for _, tc := range []struct {
+		name         string
+		current      *roster.Statement
+		offers       []roster.Offer
+		waits        bool
+		member, peer *roster.Statement // what a member and another datacenter follow in the end
+	}{
+		{"nobody answers", s[0], nil, isSure, s[0], s[0]},
+		{"a proof wins, after the thief", s[0], list(thief, fromAnybody(proven...)), isSure, s[2], s[2]},
+		{"a proof wins, before the thief", s[0], list(fromAnybody(proven[1]), thief), isSure, s[1], s[1]},
+		{"a majority confirms", s[0], list(thief, answerOf(s1, s[0]), answerOf(s2, s[0])), isSure, s[0], s[0]},
+		{"one with a leader confirms", s[0], list(thief, withLeader(answerOf(s1, s[0]))), isSure, s[0], s[0]},
+		{"one without a leader confirms, twice", s[0], list(survivor, answerOf(s2, s[0]), answerOf(s2, s[0])), waits, recovered, recovered},
+		{"a stranger confirms", s[0], list(survivor, withLeader(answerOf(c1, s[0]))), waits, recovered, recovered},
+		{"the others are silent", s[0], list(survivor), waits, recovered, recovered},
+		{"all have answered", s[0], list(survivor, answerOf(s2, recovered, signedBy(recovered, s1)), answerOf(s3, s[0])), isSure, recovered, recovered},
+		{"two directions", s[0], list(survivor, thief), isSure, s[0], s[0]},
+		{"signed by one, from anybody", s[0], list(fromAnybody(signedBy(recovered, s1))), waits, recovered, recovered},
+		{"not signed, from anybody", s[0], list(fromAnybody(signedBy(recovered))), isSure, s[0], s[0]},
+		{"an older disk", s[2], list(withLeader(answerOf(s1, s[0], proven[0]))), isSure, s[2], s[0]},
+		{"an older disk without a leader", s[2], list(answerOf(s1, s[0], proven[0])), isSure, s[2], s[2]},
+		{"an older disk whose numbers have grown again", s[1], list(wentBack), isSure, s[1], afterRecovery},
+		{"an older disk with a retired CA", newCA, list(wentBack), isSure, newCA, newCA},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			got, wasMisled := tc.trust.Follow(tc.offers...)
-			expect(t, "trust", string(got.Encode()), string(tc.want.Encode()))
-			expect(t, "wasMisled", wasMisled, tc.wasMisled)
+			atOnce, mustWait := roster.Decide(tc.current, tc.offers, roster.Asker{})
+			if expect(t, "it must wait", mustWait, tc.waits); mustWait {
+				expect(t, "meanwhile", atOnce.Ref(), tc.current.Ref())
+			} else {
+				expect(t, "at once", atOnce.Ref(), tc.member.Ref())
+			}
+			for isDatacenter, want := range map[bool]*roster.Statement{false: tc.member, true: tc.peer} {
+				got, mustWait := roster.Decide(tc.current, tc.offers, roster.Asker{HasWaited: true, IsDatacenter: isDatacenter})
+				expect(t, "after the wait", list[any](isDatacenter, got.Ref(), mustWait), list[any](isDatacenter, want.Ref(), false))
+			}
 		})
 	}
 }
 
-func TestManyForksKeepTheFirst(t *testing.T) {
-	s, proven := history(2)
-	trust := trustAt(s[0])
-	for i := range 20 {
-		trust, _ = trust.Follow(fromServer(signedBy(must(roster.Next(trust.Current, factsOf(setOf(s3), 0, thiefCA, gossipKey(i)), "")))))
-	}
-	expect(t, "forks", len(trust.Forks), 16)
-	expect(t, "trust", askServers(trust, proven).Known(), trustAt(s[1]).Known())
-}
-
-// The thief fills the list of forks with real statements, and only then begins to lie.
-func TestLieAfterManyStrippedStatements(t *testing.T) {
-	s, proven := history(20)
-	for _, stripped := range list(15, 16, 17) {
-		trust := trustAt(s[0])
-		for _, next := range s[1 : 1+stripped] {
-			trust, _ = trust.Follow(fromAnybody(signedBy(next, s1)))
-		}
-		before := string(trust.Encode())
-		misled, _ := trust.Follow(fromAnybody(signedBy(forgeAfter(trust.Current, s3), s3)))
-		expect(t, "the receiver", string(trust.Encode()), before)
-		expect(t, "trust", askServers(misled, proven).Known(), trustAt(s[19]).Known())
-	}
-}
-
-// The thief leads a member to the newest real statement by way of his own, for which he could prove a successor at any time.
-func TestDetourLeavesNoFork(t *testing.T) {
-	s, proven := history(3)
-	trust, _ := forkedAt(s[0], forgeAfter(s[0], s3)).Follow(fromServer(proven[2]))
-	expect(t, "trust", askServers(trust, proven).Known(), trustAt(s[2]).Known())
-}
-
-func TestRulesOut(t *testing.T) {
-	s, _ := history(1)
-	rotated := must(roster.Next(s[0], factsOf(allServers, setOf[ca](1), 1, 0), ""))
-	for _, tc := range []struct {
-		name            string
-		trust           roster.Trust
-		ca              ca
-		knows, rulesOut bool
-	}{
-		{"no statement", roster.Trust{}, 0, false, false},
-		{"in use", trustAt(rotated), 1, true, false},
-		{"dropped", trustAt(rotated), 0, true, true},
-		{"dropped after a fork", forkedAt(s[0], rotated), 0, true, true},
-		{"a new CA that the thief calls retired", forkedAt(s[0], forgeAfter(s[0], s3)), 1, false, false},
-	} {
-		expect(t, tc.name, list(tc.trust.KnowsForSure(caID(tc.ca)), tc.trust.RulesOut(caID(tc.ca))), list(tc.knows, tc.rulesOut))
-	}
-}
-
-func TestAddrs(t *testing.T) {
-	s, _ := history(1)
-	trust := forkedAt(s[0], forgeAfter(s[0], s3))
-	expect(t, "no statement", roster.Trust{}.Addrs(), nil)
-	expect(t, "with a fork", trust.Addrs(), list("s3:8300", "s1:8300", "s2:8300", "s3:8300"))
-	expect(t, "settled", trust.Settled().Addrs(), list("s3:8300"))
-}
-
 func TestEncodeAndDecode(t *testing.T) {
-	s, _ := history(2)
-	for _, trust := range list(roster.Trust{}, trustAt(s[0]), forkedAt(s[0], s[1])) {
-		expect(t, "round trip", roster.DecodeTrust(trust.Encode()), trust)
-	}
-	for _, damaged := range list("", "{", "null", `{"Current":"x"}`, `{"Current":"{}","Forks":[{"At":"x"}]}`) {
-		expect(t, damaged, roster.DecodeTrust([]byte(damaged)), roster.Trust{})
+	s, _ := history(1)
+	expect(t, "round trip", roster.DecodeTrust(roster.EncodeTrust(s[0])), s[0])
+	for _, damaged := range list("", "{", "null", `{"Current":"x"}`, `{"Current":""}`) {
+		expect(t, damaged, roster.DecodeTrust([]byte(damaged)), nil)
 	}
 }
 
+// Whatever a member has stored, and whatever it is offered, its number does not go down.
 func FuzzDecodeTrust(f *testing.F) {
 	s, proven := history(2)
-	f.Add(forkedAt(s[0], s[1]).Encode(), s[1].Text)
+	f.Add(roster.EncodeTrust(s[0]), s[1].Text)
 	f.Add([]byte(`{"Current":"null","Forks":[{"At":"{}"}]}`), `{"Number":1,"Servers":[{}]}`)
 	f.Fuzz(func(t *testing.T, file []byte, text string) {
-		trust := roster.DecodeTrust(file)
-		expect(t, "round trip", roster.DecodeTrust(trust.Encode()), trust)
-		next, _ := trust.Follow(fromServer(wire.SignedStatement{Text: text, Signatures: proven[1].Signatures}))
-		expect(t, "the receiver", trust, roster.DecodeTrust(file))
+		current := roster.DecodeTrust(file)
+		offer := withLeader(fromServer(wire.SignedStatement{Text: text, Signatures: proven[1].Signatures}))
+		next, _ := roster.Decide(current, list(offer), roster.Asker{HasWaited: true})
+		if next != current && current != nil && next.Number <= current.Number {
+			t.Errorf("from %d to %d", current.Number, next.Number)
+		}
 		next.Addrs()
-		next.RulesOut(text)
-		missingFrom(proven, next.Known())
+		missingFrom(proven, next.Ref())
 	})
 }
 
-// FuzzFollow lets the thief of s3 make one offer for each byte of moves. The cluster then publishes one more statement, and the member
-// must find its way to it.
+// FuzzFollow lets the thief of s3 make one offer for each byte of moves, while the member also reaches an honest server. The member must
+// stay on the cluster's chain.
 func FuzzFollow(f *testing.F) {
 	const replay, strip, extend, forge, otherChain, anyText, kinds = 0, 1, 2, 3, 4, 5, 6
 	s, proven := history(24)
-	f.Add([]byte{forge, otherChain, replay + 3*kinds, extend, anyText}, `{"Chain":"real","Number":99}`)
+	f.Add([]byte{forge, otherChain, replay + 3*kinds, extend, anyText}, `{"Chain":"real","Number":99999}`)
 	f.Add(append(slices.Repeat([]byte{strip}, 17), forge), "")
 	f.Fuzz(func(t *testing.T, moves []byte, text string) {
-		trust := trustAt(s[0])
-		public := min(len(moves)+1, len(s)-1) // a long chain is slow to verify
-		for _, move := range moves[:min(len(moves), 32)] {
-			offered, next := wire.SignedStatement{Text: text}, trust.Current.Number%uint64(public)
+		current := s[0]
+		for published, move := range moves[:min(len(moves), len(s)-1)] {
+			offered := wire.SignedStatement{Text: text}
 			switch move % kinds {
 			case replay:
-				offered = proven[int(move/kinds)%public]
+				offered = proven[int(move/kinds)%(published+1)]
 			case strip:
-				offered = signedBy(s[next])
+				offered = signedBy(s[published+1], s3)
 			case extend:
-				offered = proven[next]
+				offered = proven[published]
 			case forge:
-				if fake := forgeAfter(trust.Current, s3); fake != nil {
-					offered = signedBy(fake, s3)
-				}
+				offered = signedBy(forgeAfter(current, s3), s3)
 			case otherChain:
 				offered = signedBy(forgeAfter(nil, s3))
 			}
-			trust, _ = trust.Follow(fromServer(offered))
+			honest := withLeader(answerOf(s1, s[published], missingFrom(proven[:published+1], current.Ref())...))
+			current, _ = roster.Decide(current, list(withLeader(answerOf(s3, current, offered)), honest), roster.Asker{HasWaited: true})
+			expect(t, "the statement", current.Ref(), s[published].Ref())
 		}
-		expect(t, "trust", askServers(trust, proven[:public+1]).Known(), trustAt(s[public]).Known())
 	})
 }

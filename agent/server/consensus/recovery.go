@@ -61,6 +61,9 @@ func (st *storage) recoverPeers(rc *raft.Config, fsm raft.FSM, trans raft.Transp
 	return nil
 }
 
+// WasRecovered reports whether this server has used peers.json at its start.
+func (n *Node) WasRecovered() bool { return n.store.peers != nil }
+
 // preferRecovered makes sure that every later start uses the snapshot that the recovery has written.
 //
 // An old snapshot can have the same term and index as the recovered snapshot. Raft then uses the one with the later

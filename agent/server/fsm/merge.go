@@ -69,7 +69,7 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 func (m *merging) writeSavedTrust(lastIndex uint64) {
 	m.write(m.revocations...)
 	if isNewCluster := m.saved.identity.ID != m.current.identity.ID; isNewCluster {
-		m.metadata = append(m.metadata, m.savedRoster...)
+		m.inheritRoster(lastIndex)
 	}
 	savedPlanIsStrict := m.savedPlan != nil && m.savedPlan.Settled && m.savedPlan.Step == wire.SecureStrict
 	if !m.hasPlan && savedPlanIsStrict {
@@ -148,9 +148,9 @@ type merging struct {
 	// These fields describe the saved snapshot.
 	lostJoinTokens int // number of unexpired join tokens that the current cluster lacks
 	hasCA          bool
-	sameCA         bool  // the snapshot has one of the current CAs
-	revocations    []any // the saved revocations of nodes that the current cluster has not revoked
-	savedRoster    []any // the saved notes of the roster that a new cluster inherits, and that the current cluster lacks
+	sameCA         bool                  // the snapshot has one of the current CAs
+	revocations    []any                 // the saved revocations of nodes that the current cluster has not revoked
+	savedRoster    []*state.ConsulObject // the saved notes of the roster that a new cluster inherits, and that the current cluster lacks
 	savedPlan      *wire.SecurePlan
 	consulServices []*wire.NodeService // the instances with the name "consul"
 
@@ -163,11 +163,12 @@ type merging struct {
 
 // mergeSide holds the facts that Merge collects twice: for the current cluster and for the saved snapshot.
 type mergeSide struct {
-	acl            []any  // the objects of access control, and their indexes
-	bootstrapIndex uint64 // the index of state.ACLBootstrapScope
-	anonymousToken *wire.ACLToken
-	backupsID      string // state.Backups.Cluster
-	identity       wire.ClusterIdentity
+	acl             []any  // the objects of access control, and their indexes
+	bootstrapIndex  uint64 // the index of state.ACLBootstrapScope
+	anonymousToken  *wire.ACLToken
+	backupsID       string // state.Backups.Cluster
+	identity        wire.ClusterIdentity
+	statementNumber uint64 // of the newest trust statement, or of the one that is due
 }
 
 // addACL adds an object of access control, or one of their indexes.
@@ -181,8 +182,9 @@ func (s *mergeSide) addACL(obj any) {
 	}
 }
 
-// readNote records the ID of the cluster's backups or the cluster's identity, if the object is the note that has it.
+// readNote records the ID of the cluster's backups, its identity or the number of its statement, if the object is a note that has one.
 func (s *mergeSide) readNote(stored *state.ConsulObject) {
+	s.statementNumber = max(s.statementNumber, state.StatementNumberIn(stored))
 	switch stored.MetadataKey() {
 	case state.BackupsKey:
 		s.backupsID = cmp.Or(s.backupsID, state.BackupsIn(stored).Cluster)

@@ -65,10 +65,25 @@ func TestRestoreAndTheRoster(t *testing.T) {
 		for what, has := range map[string]bool{
 			"row": slices.Contains(names, "saved"), "age": s.RosterAge() == time.Hour, "trust in dc2": s.RemoteTrust("dc2").Trust != "",
 			"open eviction": len(s.Evictions(nil)) > 0, "finished eviction": s.FinishedEviction("gone") != nil,
+			"member that is not back": s.StrandedMember("saved") != nil, "number": s.MinStatementNumber() == roster.NumberAfterRestore(2),
 		} {
 			if has != test.inherits {
 				t.Errorf("%s: it has the saved %s: %t", name, what, has)
 			}
+		}
+	}
+}
+
+// The statements of a standby cluster jump at its first restore only, because its own members can check no signature across a jump.
+func TestStatementsJumpOnce(t *testing.T) {
+	t.Parallel()
+	standby := clusterWithNotes(t, "b", "ca", 10, state.NewestStatementChange(1))
+	for i := range uint64(3) {
+		const withACL, format1 = false, false
+		saved := clusterWithNotes(t, "a", "ca", 100, state.NewestStatementChange(5+i))
+		standby = restoreInto(t, standby, snapshotOf(t, saved), withACL, format1, 9000+i)
+		if got, want := standby.State().MinStatementNumber(), roster.NumberAfterRestore(5); got != want {
+			t.Errorf("after restore %d, the number is %d, want %d", i+1, got, want)
 		}
 	}
 }

@@ -113,9 +113,8 @@ func interruptEviction(t *testing.T, node string, lastWrite int32) int32 {
 	}
 	_, err = c.renewAs(off, "off")
 	must(t, err)
-	trust := c.follow(before)
-	if s := trust.Current; len(trust.Forks) > 0 || s.Signer != certificates.Fingerprint(ca) || s.GossipKey != gossipKey || s.HasServer(c.keyID(stolen)) {
-		t.Errorf("a member that was off comes to statement %d, with %d forks and %d servers", s.Number, len(trust.Forks), len(s.Servers))
+	if s := c.follow(before); s.Signer != certificates.Fingerprint(ca) || s.GossipKey != gossipKey || s.HasServer(c.keyID(stolen)) {
+		t.Errorf("a member that was off comes to statement %d, with %d servers", s.Number, len(s.Servers))
 	}
 	return writes.Load()
 }

@@ -23,7 +23,7 @@ func (e *Enforcer) nameMembers(goal *wire.Eviction) {
 	for _, row := range rows {
 		if row.CreateIndex > goal.RosterIndex {
 			r.Admitted = append(r.Admitted, row.Node)
-		} else if goal.HadCAKey && away[row.Key] {
+		} else if goal.HadCAKey && away[row.Key] && !e.isStranded(row.Node) {
 			name := row.Node
 			if len(members.Live(e.cfg.MembersNamed(name))) > 0 {
 				name += " (only an earlier key with this name: the member that runs has a newer one, and would be evicted too)"
@@ -51,7 +51,7 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 		return err
 	}
 	r, hasRow := &goal.Result, s.namesWithRows()
-	r.OldCAs, r.Rejoin = nil, nil
+	r.OldCAs, r.Rejoin = nil, s.strandedByNewCA()
 	dropped := slices.DeleteFunc(slices.Clone(goal.StolenCAs), func(ca string) bool { return ca == certificates.Fingerprint(newCA) })
 	accepts := acceptsOneOf(dropped)
 	renewalHelps := !roster.Overlap(s.Certificates.ConfiguredCAs(), dropped) // the servers hand out the CAs in their ca_file

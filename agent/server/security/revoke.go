@@ -91,6 +91,9 @@ func (e *Enforcer) revokeMachine(ctx context.Context, machine *wire.Eviction) er
 		if _, err := e.calls.WriteAs(ctx, fsm.Revocation, r, "revoke certificates"); err != nil {
 			return err
 		}
+		if err := e.Certificates.ForgetStranded(ctx, name); err != nil {
+			return err
+		}
 	}
 	// The leader adds servers that it sees in gossip, so the server may be back in Raft. After the revocation, the leader no
 	// longer adds it (see addServer in package leader).
@@ -98,7 +101,9 @@ func (e *Enforcer) revokeMachine(ctx context.Context, machine *wire.Eviction) er
 		return err
 	}
 	e.log.Info("revoked the certificates of a node", "node", machine.Node)
-	return nil
+	// Each secret that is made from now on goes with a statement that covers the revocation.
+	_, err = e.Statements.Current(ctx)
+	return err
 }
 
 // knowsNode reports whether the cluster has a node with this name, or had one when it revoked its certificates.

@@ -109,11 +109,25 @@ func (e *Enforcer) securePlan(
 	if reply.SameRevoked {
 		reply.Revoked = nil
 	}
+	ws.Add(e.newConfiguredCAs.Next())
+	reply.ConfiguredCAs = *e.configuredCAs.Load()
+	if known := req.KnownConfiguredCAs; known != nil && *known != reply.ConfiguredCAs {
+		idx = max(idx, req.MinQueryIndex+1) // those CAs are not in Raft. The caller does not use this index for its next query
+	}
 	if req.Member != nil {
-		reply.Statements = statements.Missing(s, req.Member.Statements)
+		reply.Statements = statements.Missing(s, req.Member.Statements.Current)
 		reply.MustEnlist = certificates.MustEnlist(s, req.Member)
 	}
 	return idx, err
+}
+
+// CheckConfiguredCAs ends the queries for the plan if the CAs in this server's own configuration have changed. The agents then renew their
+// certificates, with which they get those CAs.
+func (e *Enforcer) CheckConfiguredCAs() {
+	cas := strings.Join(slices.Sorted(slices.Values(e.Certificates.ConfiguredCAs())), " ")
+	if last := e.configuredCAs.Swap(&cas); last != nil && *last != cas {
+		e.newConfiguredCAs.Raise()
+	}
 }
 
 // watchSecurePlan watches the parts of the answer to req, and returns their highest index. Each part is read in a transaction of its own, so

@@ -61,9 +61,6 @@ func (e *Enforcer) Lead(ctx context.Context) {
 		ws := state.NewWatchSet()
 		_, plan := e.cfg.State().SecurePlan(ws)
 		if e.Keys.LeadsChange(plan) {
-			if plan.Keys.Phase == wire.KeysRemove { // a leader that has missed the change must be able to learn that from a statement
-				_ = e.Statements.Publish(ctx) // Statements.Lead reports errors
-			}
 			err := e.Keys.Lead(ctx, plan)
 			if shouldRetry := e.logFailure(ctx, err); shouldRetry {
 				sleep.For(ctx, secureRetry)

@@ -27,6 +27,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/encryption"
+	"lictor/agent/identity/roster"
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/certificates"
@@ -35,6 +36,7 @@ import (
 	"lictor/agent/server/security/statements"
 	"lictor/gossip"
 	"lictor/internal/loglimit"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -108,6 +110,9 @@ type Enforcer struct {
 	term             term // what this server has learned since it became the leader
 
 	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint
+
+	configuredCAs    atomic.Pointer[string] // see CheckConfiguredCAs
+	newConfiguredCAs sleep.Signal
 }
 
 // New returns an Enforcer, and adds its methods to calls. It starts no goroutines.
@@ -123,6 +128,10 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 	e.Keys = gossipkeys.New(gossipkeys.Config{
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan,
 		RefusesPlaintext: e.refusesPlaintext, ServersRefusingCA: e.serversRefusingCA, RotateEvery: cfg.RotateKeysEvery, Encryption: cfg.Encryption,
+		Statement: func(ctx context.Context) (*roster.Statement, error) { return e.Statements.Current(ctx) },
+		AwaitRemoteStatement: func(ctx context.Context, dc string, number uint64) (bool, error) {
+			return e.Statements.AwaitRemote(ctx, dc, number)
+		},
 	}, calls)
 	e.Statements = statements.New(statements.Config{
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, TLS: cfg.TLS, Source: cfg.Source, Certificates: e.Certificates, Plan: e.Plan, Keys: e.Keys,
@@ -133,6 +142,7 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 		calls.Add(methods...)
 	}
 	e.Certificates.GuardMethods()
+	e.CheckConfiguredCAs()
 	return e
 }
 

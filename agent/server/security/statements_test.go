@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"slices"
 	"testing"
+	"time"
 
 	"lictor/agent/identity/roster"
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/security/statements"
 	"lictor/agent/server/servertest"
@@ -24,13 +26,12 @@ func (c *rosterCluster) publish(leader *servertest.Node) {
 	})
 }
 
-// follow returns what a member believes that has known a statement, and has fetched the later ones from a server that it cannot verify.
-func (c *rosterCluster) follow(known *roster.Statement) roster.Trust {
+// follow returns how far the later statements are proven to a member that knows one, by a server that it cannot verify.
+func (c *rosterCluster) follow(known *roster.Statement) *roster.Statement {
 	c.t.Helper()
-	trust, reply := roster.Trust{Current: known}, &wire.StatementsReply{}
-	must(c.t, c.callJoining(c.leader, c.forge("anybody", tlsutil.RoleClient), wire.MethodRosterStatements, new(trust.Known()), reply))
-	trust, _ = trust.Follow(roster.Offer{Statements: reply.Statements})
-	return trust
+	req, reply := &wire.KnownStatements{Current: known.Ref()}, &wire.StatementsReply{}
+	must(c.t, c.callJoining(c.leader, c.forge("anybody", tlsutil.RoleClient), wire.MethodRosterStatements, req, reply))
+	return roster.Follow(known, roster.Offer{Statements: reply.Statements})
 }
 
 // A statement waits for a majority of the servers in the one before, unless too few of them are still voters.
@@ -40,12 +41,12 @@ func TestStatementNeedsAMajority(t *testing.T) {
 		running   int
 		onlyVoter bool
 		refusal   string
-		forks     int
+		isProven  bool
 	}{
-		"all servers":               {running: 3},
-		"two of three":              {running: 2},
-		"one of three":              {running: 1, refusal: "lacks signatures", forks: 1},
-		"the only one that is left": {running: 1, onlyVoter: true, forks: 1},
+		"all servers":               {running: 3, isProven: true},
+		"two of three":              {running: 2, isProven: true},
+		"one of three":              {running: 1, refusal: "lacks signatures"},
+		"the only one that is left": {running: 1, onlyVoter: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -58,12 +59,13 @@ func TestStatementNeedsAMajority(t *testing.T) {
 			if test.onlyVoter {
 				servertest.ShareRaft(c.leader)
 			}
-			must(t, c.lan.OnlyKey(keyB))
+			_, err := c.leader.Raft.Apply(t.Context(), fsm.Revocation, &wire.Revocation{Node: "web", Time: time.Now(), Until: time.Now().Add(time.Hour)})
+			must(t, err)
 			want := first.Number + 1
 			for range 2 { // the second call adds nothing
 				wantError(t, c.leader.Security.Statements.Publish(t.Context()), test.refusal)
-				if trust := c.follow(first); trust.Current.Number != want || len(trust.Forks) != test.forks {
-					t.Errorf("a member has statement %d with %d forks, want %d with %d", trust.Current.Number, len(trust.Forks), want, test.forks)
+				if newest, proven := statements.Newest(c.state()).Number, c.follow(first).Number; newest != want || (proven == want) != test.isProven {
+					t.Errorf("statement %d is published, want %d, and %d is proven", newest, want, proven)
 				}
 			}
 		})
@@ -80,7 +82,7 @@ func TestDraftOutlastsItsLeader(t *testing.T) {
 	c.leader.Raft.Locked(func() { c.leader.Raft.AfterApply = func() { c.c.Lead(c.follower.Raft) } })
 	wantError(t, c.leader.Security.Statements.Publish(t.Context()), wire.ErrNoLeader.Error())
 	draft := c.state().Statement(nil, first.Number+1)
-	if offered := statements.Missing(c.state(), wire.KnownStatements{Current: first.Ref()}); draft == nil || len(offered) > 0 {
+	if offered := statements.Missing(c.state(), first.Ref()); draft == nil || len(offered) > 0 {
 		t.Fatalf("the draft is %v, and members get %v", draft, offered)
 	}
 
@@ -90,8 +92,8 @@ func TestDraftOutlastsItsLeader(t *testing.T) {
 	if c.state().Statement(nil, first.Number+1).Text != draft.Text {
 		t.Error("two statements have one number")
 	}
-	if trust := c.follow(first); trust.Current.GossipKey != gossip.Fingerprint(key) || len(trust.Forks) > 0 {
-		t.Errorf("a member comes to statement %d, with %d forks", trust.Current.Number, len(trust.Forks))
+	if proven := c.follow(first); proven.GossipKey != gossip.Fingerprint(key) {
+		t.Errorf("a member comes to statement %d", proven.Number)
 	}
 }
 
@@ -154,7 +156,7 @@ func TestPlanForAMember(t *testing.T) {
 		"without a row":    {"another", "web", known{}, true, 1},
 		"behind":           {key, "web", known{Current: refs[0]}, false, 2},
 		"in another chain": {key, "web", known{Current: unknown}, false, 1},
-		"after a fork":     {key, "web", known{Forks: refs[:1], Current: unknown}, false, 2},
+		"after a fork":     {key, "web", known{Forks: refs[:1], Current: unknown}, false, 1},
 	} {
 		req := &wire.SecurePlanRequest{Member: &wire.MemberState{Key: test.key, Node: test.node, Statements: test.known}}
 		reply := servertest.AnswerTo[wire.SecurePlanReply](t, c.leader.Methods, wire.MethodSecurePlan, req)
@@ -179,7 +181,7 @@ func TestWANKeys(t *testing.T) {
 	listed, unlisted := issue(tlsutil.RoleServer), issue(tlsutil.RoleServer)
 	statement, err := roster.Next(nil, roster.Facts{Servers: []wire.StatementServer{{Key: parse(t, listed.cert).RawSubjectPublicKeyInfo}}}, "dc0")
 	must(t, err)
-	c.note(state.RemoteTrustChange("dc0", state.RemoteTrust{Trust: string(roster.Trust{Current: statement}.Encode())}))
+	c.note(state.RemoteTrustChange("dc0", state.RemoteTrust{Trust: string(roster.EncodeTrust(statement))}))
 	const denied = "Permission denied"
 	for name, test := range map[string]struct {
 		caller     machine
@@ -226,8 +228,8 @@ func TestLateSignatures(t *testing.T) {
 		s.Address = c.servers[i].Raft.Addr
 	}
 	c.publish(c.leader)
-	if trust := c.follow(first); trust.Current.GossipKey != gossip.Fingerprint(keyB) || len(trust.Forks) > 0 {
-		t.Errorf("a member comes to statement %d, with %d forks", trust.Current.Number, len(trust.Forks))
+	if proven := c.follow(first); proven.GossipKey != gossip.Fingerprint(keyB) {
+		t.Errorf("a member comes to statement %d", proven.Number)
 	}
 }
 

@@ -28,7 +28,7 @@ const (
 
 // IsInheritedRosterKey reports whether a new cluster takes the note with this key from the snapshot that it restores.
 func IsInheritedRosterKey(key string) bool {
-	isStatement := key == newestKey || strings.HasPrefix(key, statementPrefix)
+	isStatement := key == newestKey || key == minNumberKey || strings.HasPrefix(key, statementPrefix)
 	return strings.HasPrefix(key, RosterPrefix) && !isStatement
 }
 
@@ -170,7 +170,7 @@ func FinishedEvictionChange(node string, e *wire.Eviction) MetadataChange {
 
 // RemoteTrust is what this datacenter has learned from the statements of another one.
 type RemoteTrust struct {
-	Trust        string   // an encoded roster.Trust
+	Trust        string   // its statement: see roster.EncodeTrust
 	Addrs        []string // the RPC addresses that its servers have had in gossip, the latest last
 	SharesGossip bool     // it has been in the WAN pool. Gossip forgets a datacenter that is off for days
 }

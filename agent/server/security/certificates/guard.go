@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"lictor/agent/identity/roster"
@@ -13,19 +12,55 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file protects a new CA while it replaces one whose key was stolen. With the old key, the thief can forge the certificate of any
+// This file says when a server hands out nothing.
+//
+// The first reason is that it may not know whom to refuse. A server can get the cluster's new secrets before it gets the log with the
+// revocation for which they were made: see checkCurrent.
+//
+// The second is that a new CA replaces one whose key was stolen. With the old key, the thief can forge the certificate of any
 // agent. So the roster is closed meanwhile: members renew their certificates, and servers fetch the new key, by their rows. Nobody else
 // gets anything. That does not prevent what the thief could do before, such as writing data.
+
+const errBehindStatement = wire.ErrNotReady + ": this server has not applied a trust statement that it has seen, ask another server. " +
+	"If its Raft data was put back, restart it with a new join token or, if it is the only server, with peers.json"
+
+// checkCurrent returns an error if this server's log or its TLS settings are behind what it has seen.
+func (iss *Issuer) checkCurrent() error {
+	if iss.cfg.SeenStatement == nil {
+		return nil
+	}
+	seen := iss.cfg.SeenStatement() // first, because the agent also gets statements from the log
+	if _, applied := iss.cfg.State().NewestStatement(nil); applied < seen || iss.trustsDroppedCA() {
+		return errBehindStatement
+	}
+	return nil
+}
+
+// checkLeader returns an error if this server has no leader, and so may be cut off from revocations. The other servers of its datacenter are
+// exempt, because they must be able to elect one.
+func (iss *Issuer) checkLeader() error {
+	if leader, _ := iss.cfg.Consensus.Leader(); leader == "" {
+		return wire.ErrNoLeader
+	}
+	return nil
+}
+
+// trustsDroppedCA reports whether this server is a member that still accepts a CA which its cluster has dropped. That ends with its next
+// renewal, which is a moment away.
+func (iss *Issuer) trustsDroppedCA() bool {
+	if !iss.cfg.Consensus.CaughtUp() || len(iss.cfg.ManualCAs()) > 0 {
+		return false
+	}
+	inUse := iss.CAs()
+	return len(inUse) > 0 && slices.ContainsFunc(iss.cfg.TLS.Trust().CAs, func(ca string) bool { return !slices.Contains(inUse, ca) })
+}
 
 var errRosterClosed = errors.New("a server is being evicted, and its CA is replaced: ask again")
 
 // checkRosterOpen returns an error if the certificate of a caller may be forged.
 func (iss *Issuer) checkRosterOpen() error {
-	switch {
-	case iss.ReplacesStolenCA():
+	if iss.ReplacesStolenCA() {
 		return errRosterClosed
-	case iss.mayHaveMissedReplacement():
-		return fmt.Errorf("%w: %w", wire.ErrNotReady, errRosterClosed)
 	}
 	return nil
 }
@@ -33,17 +68,6 @@ func (iss *Issuer) checkRosterOpen() error {
 // ReplacesStolenCA reports whether an eviction is replacing the CA now.
 func (iss *Issuer) ReplacesStolenCA() bool {
 	return len(roster.ReplacedCAs(iss.cfg.State().Evictions(nil))) > 0
-}
-
-// mayHaveMissedReplacement reports whether this server still trusts a CA that the cluster has dropped, perhaps for an eviction that has not
-// waited for this server. That ends with the server's next renewal, which is a moment away.
-func (iss *Issuer) mayHaveMissedReplacement() bool {
-	_, revoked := iss.cfg.State().Revocations(nil)
-	if !slices.ContainsFunc(revoked, func(r *wire.Revocation) bool { return r.Server }) || len(iss.cfg.ManualCAs()) > 0 {
-		return false
-	}
-	inUse, trusted := iss.CAs(), iss.cfg.TLS.Trust().CAs
-	return slices.ContainsFunc(trusted, func(ca string) bool { return !slices.Contains(inUse, ca) })
 }
 
 // checkServerKey returns an error if the roster is closed, and peer has only a certificate to show that it is a server. Servers with CAs
@@ -111,24 +135,41 @@ var (
 // GuardMethods adds the checks of this file to the methods, which must have been added before. These methods also refuse a connection that
 // was opened with a certificate from a CA that this server no longer trusts.
 func (iss *Issuer) GuardMethods() {
-	for _, name := range slices.Concat(guardedMethods, guardedAfterLog) {
-		iss.guard(name, func(rpc.Peer) error { return iss.checkRosterOpen() })
+	isOpen := func(rpc.Peer) error { return iss.checkRosterOpen() }
+	hasLeader := func(peer rpc.Peer) error {
+		if peer.Identity.Role == tlsutil.RoleServer {
+			return nil
+		}
+		return iss.checkLeader()
+	}
+	for _, name := range guardedMethods {
+		iss.guard(name, isOpen)
 	}
 	for _, name := range guardedAfterLog {
+		iss.guard(name, isOpen, hasLeader)
 		iss.calls.Change(name, iss.calls.AfterLog) // the log may close the roster
 	}
-	iss.guard(wire.MethodSecureGossipKey, iss.checkMemberKey)
+	iss.guard(wire.MethodSecureGossipKey, iss.checkMemberKey, hasLeader)
+	iss.guard(wire.MethodSecureWANKeys, hasLeader)
 	iss.guard(wire.MethodAuthorityKey, iss.checkServerKey)
 	iss.guard(wire.MethodSecureEvict, iss.checkServerKey)
+	iss.guard(wire.MethodRosterEnlist)
 }
 
-func (iss *Issuer) guard(method string, check func(rpc.Peer) error) {
+// guard makes a method refuse remote callers unless this server is current, and all checks pass.
+func (iss *Issuer) guard(method string, checks ...func(rpc.Peer) error) {
 	iss.calls.Change(method, func(next rpc.Handler) rpc.Handler {
 		return func(ctx context.Context, c *rpc.Call) error {
-			if !c.Peer.Local {
-				if err := cmp.Or(check(c.Peer), c.StillAccepted()); err != nil {
+			if c.Peer.Local {
+				return next(ctx, c)
+			}
+			for _, check := range checks {
+				if err := check(c.Peer); err != nil {
 					return err
 				}
+			}
+			if err := cmp.Or(iss.checkCurrent(), c.StillAccepted()); err != nil {
+				return err
 			}
 			return next(ctx, c)
 		}

@@ -60,6 +60,8 @@ type Settings struct {
 	// ManualCAs returns the CAs in this server's own configuration, in PEM. It returns nil if
 	// the server has its CAs from the cluster. The default is TLS.Roots.
 	ManualCAs func() []byte
+	// SeenStatement returns the number of the trust statement that this server's agent follows, or 0. It may be nil.
+	SeenStatement func() uint64
 	// CertificateTTL is how long an issued certificate is valid; the default is 72h. A member may stay away for RenewExpiredFor, and an
 	// agent without a row can renew an expired certificate for that long; the default is 720h.
 	CertificateTTL, RenewExpiredFor time.Duration

@@ -35,6 +35,12 @@ func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequ
 	if err := iss.calls.AwaitLog(ctx); err != nil && !iss.isServer(ctx, peer) {
 		return nil, err
 	}
+	if err := iss.checkCurrent(); err != nil {
+		return nil, err
+	}
+	if err := iss.checkLeader(); err != nil && !iss.isServer(ctx, peer) {
+		return nil, err
+	}
 	reply, row, err := iss.reissue(peer, req)
 	if err == nil {
 		err = iss.updateRow(ctx, row, peer, req)

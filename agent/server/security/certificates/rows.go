@@ -60,7 +60,7 @@ func (iss *Issuer) MemberRows() []*wire.RosterRow {
 // MustEnlist reports whether the row of a member is missing or out of date.
 func MustEnlist(s *state.Store, m *wire.MemberState) bool {
 	row := s.RosterRow(m.Key)
-	return row == nil || row.Ended || !wire.SameName(row.Node, m.Node)
+	return row == nil || row.Ended || !wire.SameName(row.Node, m.Node) || hasComeBack(s, m)
 }
 
 // ServerAdded returns a channel that is closed when this server has written the next new row of a server.
@@ -82,7 +82,10 @@ func (iss *Issuer) Admit(ctx context.Context, keyHash [sha256.Size]byte, m autho
 		}
 		row.Server, row.FormerCAs, row.OtherNames = row.Server || old.Server, old.FormerCAs, append(old.OtherNames, old.CertName)
 	}
-	return iss.addRow(ctx, row)
+	if err := iss.addRow(ctx, row); err != nil {
+		return err
+	}
+	return iss.ForgetStranded(ctx, row.Node)
 }
 
 // addRow writes the row of a new member.
@@ -133,6 +136,14 @@ func checkWriteRow(req *wire.WriteRowRequest) error {
 func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *wire.Empty) error {
 	if !iss.cfg.MayWriteNotes() {
 		return ErrNoRoster
+	}
+	if req.IsStranded {
+		return iss.recordStranded(ctx, req)
+	}
+	if namesNoStatement := req.Statement.Number == 0; namesNoStatement || isInChain(iss.cfg.State(), req.Statement) {
+		if err := iss.ForgetStranded(ctx, req.Row.Node); err != nil {
+			return err
+		}
 	}
 	if !req.Row.Server && !wire.SameName(req.Node, req.Row.CertName) && iss.isInRaft(ctx, req.Node) {
 		return wire.ErrNodeTaken // the eviction of this client would revoke that server
@@ -194,7 +205,7 @@ func (iss *Issuer) changeRow(ctx context.Context, key string, change func(wire.R
 	}
 	switch row, keep := change(*old); {
 	case !keep:
-		return iss.calls.WriteNotes(ctx, state.RowDeletion(key))
+		return cmp.Or(iss.ForgetStranded(ctx, old.Node), iss.calls.WriteNotes(ctx, state.RowDeletion(key)))
 	case !reflect.DeepEqual(row, *old):
 		return iss.calls.WriteNotes(ctx, state.RowChange(&row))
 	}

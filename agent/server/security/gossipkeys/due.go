@@ -72,11 +72,11 @@ func (k *Manager) rotateIfDue(ctx context.Context) (wait time.Duration, started 
 const orphanCheck = 10 * time.Second
 
 // endOrphanedChange ends a change that another datacenter leads, if that origin no longer has the change in its plan. The origin
-// announces the end only once, and the message can be lost. The plan here would then stay in the last phase, and each
+// announces the end only once, and the message can be lost. The plan here would then stay in its phase. In the last one, each
 // agent that starts would remove all keys except the key of that change. endOrphanedChange reports whether it must ask the origin again.
 func (k *Manager) endOrphanedChange(ctx context.Context) (askAgain bool) {
 	_, plan := k.cfg.State().SecurePlan(nil)
-	awaitsEnd := plan != nil && plan.Keys.Phase == wire.KeysRemove && plan.Keys.Origin != k.cfg.Datacenter
+	awaitsEnd := plan != nil && plan.Keys.Phase >= wire.KeysUse && plan.Keys.Origin != k.cfg.Datacenter
 	if !awaitsEnd || !slices.Contains(k.cfg.Plan.GossipDatacenters(), plan.Keys.Origin) {
 		return false
 	}
@@ -93,7 +93,7 @@ func (k *Manager) endOrphanedChange(ctx context.Context) (askAgain bool) {
 		if p.Keys.Key != change.Key {
 			return errChangeInProgress
 		}
-		p.Keys = wire.KeyChange{}
+		p.Keys = k.afterEnd(p.Keys)
 		return nil
 	})
 	if err != nil && !errors.Is(err, errChangeInProgress) && ctx.Err() == nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/acl"
+	"lictor/agent/identity/roster"
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/secureplan"
@@ -38,6 +39,9 @@ type Config struct {
 	RotateEvery func() time.Duration
 	// Encryption asks the agents of this datacenter how they encrypt.
 	Encryption func(context.Context) ([]wire.EncryptionRow, error)
+	// Statement and AwaitRemoteStatement are Current and AwaitRemote of statements.Keeper.
+	Statement            func(context.Context) (*roster.Statement, error)
+	AwaitRemoteStatement func(ctx context.Context, dc string, number uint64) (isLate bool, _ error)
 }
 
 // Manager manages the gossip keys. It is safe for concurrent use.

@@ -74,7 +74,11 @@ func (k *Manager) authorizeKeyPhase(peer rpc.Peer, req *wire.KeyPhaseRequest) er
 
 // keyPhase is the handler of Secure.KeyPhase. It runs on the leader.
 func (k *Manager) keyPhase(ctx context.Context, req *wire.KeyPhaseRequest, reply *wire.KeyPhaseReply) error {
-	if err := k.StoreRemoteCAs(ctx, req.Change.Origin, req.CAs); err != nil {
+	isLate, err := k.cfg.AwaitRemoteStatement(ctx, req.Change.Origin, req.Statement)
+	if err == nil && !isLate {
+		err = k.StoreRemoteCAs(ctx, req.Change.Origin, req.CAs)
+	}
+	if err != nil {
 		return err
 	}
 	_, plan := k.cfg.State().SecurePlan(nil)
@@ -110,15 +114,19 @@ func (k *Manager) followOrigin(ctx context.Context, req *wire.KeyPhaseRequest, c
 		if anotherChangeRuns {
 			return nil // the request does not end that change
 		}
-		nextChange = wire.KeyChange{} // no change runs any more
+		nextChange = k.afterEnd(currentChange)
 	case runPhase:
 		// Two datacenters may begin changes at the same time. Yields chooses the same winner in both.
 		localChangeWins := anotherChangeRuns && currentChange.Origin == k.cfg.Datacenter && !currentChange.Yields(&nextChange)
 		if localChangeWins {
 			return errChangeInProgress
 		}
+		beginsRemoval := nextChange.Phase == wire.KeysRemove && (currentChange.Phase != wire.KeysRemove || anotherChangeRuns)
+		if beginsRemoval && k.stateKey(ctx, nextChange.Key) != nil {
+			nextChange.Phase = wire.KeysUse // a forced change has gone on without this datacenter
+		}
 	}
-	if currentChange.Phase != nextChange.Phase || currentChange.Key != nextChange.Key {
+	if currentChange.Phase != nextChange.Phase || currentChange.Key != nextChange.Key || currentChange.Local != nextChange.Local {
 		err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 			if anotherChangeBegan(p, &currentChange) {
 				currentChange = p.Keys
@@ -136,6 +144,15 @@ func (k *Manager) followOrigin(ctx context.Context, req *wire.KeyPhaseRequest, c
 	}
 	*reply = *k.awaitPhase(ctx, &req.Change)
 	return nil
+}
+
+// afterEnd returns what remains of a change that is over in its origin. If the agents use the new key, but the origin has gone on without
+// them, they still accept the old one. This datacenter then leads the last phase itself.
+func (k *Manager) afterEnd(change wire.KeyChange) wire.KeyChange {
+	if primary, _ := k.cfg.LAN.Fingerprints(); change.Phase != wire.KeysUse || primary != change.Key {
+		return wire.KeyChange{}
+	}
+	return k.localChange(wire.KeysUse, change.Key)
 }
 
 // StoreRemoteCAs writes the CAs of another datacenter into the plan. If that datacenter has evicted a server, it has replaced

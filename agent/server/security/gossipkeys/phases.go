@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"lictor/agent/identity/roster"
 	"lictor/agent/server/security/secureplan"
 	"lictor/internal/sleep"
 	"lictor/rpc"
@@ -37,6 +38,9 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 		return err
 	}
 	result := k.phaseEverywhere(ctx, &change)
+	if change.Phase == wire.KeysUse && len(result.Waiting) == 0 {
+		result.Waiting = k.stateKey(ctx, change.Key)
+	}
 	k.lastPhase.Store(result)
 	if len(result.Waiting) > 0 {
 		sleep.For(ctx, retryPause) // another datacenter may have refused at once
@@ -63,6 +67,19 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 	return err
 }
 
+// stateKey publishes a trust statement with the new key, or returns why it cannot. That must come before the old key is removed, even in a forced
+// change: an agent that has only the new key has then seen the statement, and no server that has missed the change can take it back.
+func (k *Manager) stateKey(ctx context.Context, key string) []wire.SecureWaiting {
+	why := "a majority of its servers does not use the new key yet"
+	statement, err := k.cfg.Statement(ctx)
+	if err != nil {
+		why = "it could not publish a trust statement: " + err.Error()
+	} else if statement == nil || statement.GossipKey == key {
+		return nil
+	}
+	return []wire.SecureWaiting{{Datacenter: k.cfg.Datacenter, Why: why}}
+}
+
 // phaseEverywhere starts a phase at the same time in all datacenters that share the gossip key.
 func (k *Manager) phaseEverywhere(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
 	if change.Local {
@@ -79,13 +96,17 @@ func (k *Manager) askEverywhere(ctx context.Context, template *wire.KeyPhaseRequ
 	replies := make([]wire.KeyPhaseReply, 1+len(otherDatacenters))
 	var asked sync.WaitGroup
 	asked.Go(func() { replies[0] = *k.awaitPhase(ctx, &template.Change) })
+	var statement *roster.Statement
+	if len(otherDatacenters) > 0 {
+		statement, _ = k.cfg.Statement(ctx) // after an error, this server has lost the leadership, or ctx has ended
+	}
 	cas := k.cfg.Plan.LocalCAs()
 	for i, dc := range otherDatacenters {
 		asked.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, phaseWait+secureplan.RemoteTimeout)
 			defer cancel()
 			req := *template
-			req.Datacenter, req.CAs = dc, cas
+			req.Datacenter, req.CAs, req.Statement = dc, cas, statement.Ref().Number
 			if k.cfg.WAN != nil {
 				req.Proof = k.cfg.WAN.Prove(req.Claim())
 			}

@@ -261,28 +261,46 @@ func runningChange(s *state.Store, ws state.WatchSet) wire.KeyChange {
 	return wire.KeyChange{}
 }
 
-// CatchUp changes this datacenter alone to a key that the others have taken while it was off, and waits for that. The change replaces any
-// other, which could not reach those datacenters. oldKey is the fingerprint of the key that this server was found to use.
+// CatchUp changes this datacenter alone to a key that the others have taken while it was off, and waits for that. oldKey is the fingerprint of
+// the key that this server was found to use.
 func (k *Manager) CatchUp(ctx context.Context, oldKey string, key []byte) error {
-	err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
-		if primary, _ := k.cfg.LAN.Fingerprints(); primary != oldKey {
-			return errChangeInProgress
-		}
-		k.generatedKey.Store(&key)
-		if p.Keys.Local && p.Keys.Key == gossip.Fingerprint(key) {
-			return errChangeInProgress
-		}
-		p.Keys = wire.KeyChange{
-			Phase: wire.KeysInstall, Key: gossip.Fingerprint(key), Origin: k.cfg.Datacenter, Local: true,
-			Without: roster.EvictedNames(k.cfg.State().Evictions(nil)),
-		}
-		return nil
-	})
-	if err != nil {
+	if err := k.beginLocalChange(ctx, oldKey, key, ""); err != nil {
 		return err
 	}
 	k.log.Info("this datacenter has missed a change of the gossip key, and follows the others", "key", gossip.Fingerprint(key))
 	return k.AwaitEnd(ctx)
+}
+
+// Reunite is like CatchUp, with a new key that also replaces remoteKey, the fingerprint of the key in another datacenter.
+func (k *Manager) Reunite(ctx context.Context, oldKey, remoteKey string) error {
+	key := gossip.NewKey()
+	if err := k.beginLocalChange(ctx, oldKey, key, remoteKey); err != nil {
+		return err
+	}
+	k.log.Info("two datacenters have changed the gossip key while they were apart, so both get a new one", "key", gossip.Fingerprint(key))
+	return k.AwaitEnd(ctx)
+}
+
+// beginLocalChange begins a change in this datacenter alone. It replaces any other change, which could not reach the other datacenters.
+func (k *Manager) beginLocalChange(ctx context.Context, oldKey string, key []byte, remoteKey string) error {
+	change := k.localChange(wire.KeysInstall, gossip.Fingerprint(key))
+	change.Replaces = remoteKey
+	return k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
+		if primary, _ := k.cfg.LAN.Fingerprints(); primary != oldKey {
+			return errChangeInProgress
+		}
+		k.generatedKey.Store(&key)
+		if p.Keys.Local && p.Keys.Key == change.Key {
+			return errChangeInProgress
+		}
+		p.Keys = change
+		return nil
+	})
+}
+
+// localChange returns a change for this datacenter alone, which leaves out the machines that are being evicted.
+func (k *Manager) localChange(phase wire.KeyPhase, key string) wire.KeyChange {
+	return wire.KeyChange{Phase: phase, Key: key, Origin: k.cfg.Datacenter, Local: true, Without: roster.EvictedNames(k.cfg.State().Evictions(nil))}
 }
 
 // TLSRotationObstacle names an agent that cannot fetch a new key over TLS, with the reason, or returns "" if all agents can. It does not check

@@ -1,6 +1,7 @@
 package gossipkeys
 
 import (
+	"context"
 	"errors"
 	"net/netip"
 	"testing"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/agent/identity/roster"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/state"
@@ -30,7 +32,8 @@ func TestConcurrentKeyChange(t *testing.T) {
 	errOverwrites := errors.New("the caller overwrites the eviction")
 	server := call.Server{Datacenter: "dc1", Log: hclog.NewNullLogger(), State: func() *state.Store { return store }}
 	calls := call.New(call.Config{Server: server, Refuse: func(any) error { return errOverwrites }})
-	k := New(Config{Server: server, Plan: secureplan.New(secureplan.Config{Server: server}, calls)}, calls)
+	noRoster := func(context.Context) (*roster.Statement, error) { return nil, nil }
+	k := New(Config{Server: server, Plan: secureplan.New(secureplan.Config{Server: server}, calls), Statement: noRoster}, calls)
 
 	begin := func(seen *wire.SecurePlan) error {
 		_, err := k.beginChange(t.Context(), seen, nil, false)

@@ -3,6 +3,7 @@ package statements
 import (
 	"context"
 	"errors"
+	"fmt"
 	"reflect"
 	"slices"
 	"time"
@@ -25,26 +26,33 @@ const (
 	surveyTimeout = 10 * time.Second
 	stragglers    = 2 * time.Second // see enroll.Survey
 	// The pause between two surveys doubles from checkEvery up to one of these limits. It starts again when the plan changes.
-	maxCalmPause, maxPauseAfterError = 5 * time.Minute, 15 * time.Second
-	// settleAfter is how long a leader looks for a proven statement in place of one that is not proven: see roster.Trust.Settled.
-	settleAfter = 24 * time.Hour
+	maxCalmPause, maxPauseAfterError, maxPauseForKey = 5 * time.Minute, 15 * time.Second, 3 * time.Second
+	// remoteWait limits AwaitRemote, whose caller has a datacenter waiting.
+	remoteWait = 4 * time.Second
 )
+
+// errAwaitsKey means that the gossip keys have diverged, and that it is up to the other datacenter to make a new one.
+var errAwaitsKey = errors.New("it has another gossip key, and is about to make a new one for both")
 
 // FollowDatacenters keeps the CAs of the other datacenters, and the gossip key that they share, up to date. The leader runs it until ctx ends.
 func (k *Keeper) FollowDatacenters(ctx context.Context) {
-	pause, forkedAt := checkEvery, map[wire.StatementRef]time.Time{}
+	pause := checkEvery
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		_, plan := k.cfg.State().SecurePlan(ws)
-		if !plan.HasStep() || plan.Step < wire.SecureReady || len(plan.Datacenters) == 0 {
+		if !followsDatacenters(plan) {
 			ws.WatchCtx(ctx)
 			continue
 		}
+		ws.Add(k.surveyNow.Next())
 		began, backoff := time.Now(), sleep.Backoff{First: checkEvery, Limit: maxCalmPause}
 		for _, dc := range plan.Datacenters {
-			if err := k.followDatacenter(ctx, dc, forkedAt); err != nil && ctx.Err() == nil {
+			switch err := k.followDatacenter(ctx, dc); {
+			case errors.Is(err, errAwaitsKey):
+				backoff.Limit = maxPauseForKey
+			case err != nil && ctx.Err() == nil:
 				k.cfg.Log.Debug("could not follow the trust statements of a datacenter", "datacenter", dc.Name, "error", err)
-				backoff.Limit = maxPauseAfterError
+				backoff.Limit = min(backoff.Limit, maxPauseAfterError)
 			}
 		}
 		pause = backoff.After(pause)
@@ -52,6 +60,39 @@ func (k *Keeper) FollowDatacenters(ctx context.Context) {
 			pause = checkEvery
 		}
 	}
+}
+
+func followsDatacenters(plan *wire.SecurePlan) bool {
+	return plan.HasStep() && plan.Step >= wire.SecureReady && len(plan.Datacenters) > 0
+}
+
+// AwaitRemote waits until this datacenter has followed the statements of another one up to a number, which is 0 for an older release. So when it
+// has taken part in an eviction there, no earlier statement can bring the stolen CA back. isLate means that it has followed a later one.
+func (k *Keeper) AwaitRemote(ctx context.Context, dc string, number uint64) (isLate bool, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, remoteWait)
+	defer cancel()
+	for isFirst := true; ; isFirst = false {
+		s := k.cfg.State()
+		_, plan := s.SecurePlan(nil)
+		stored := remoteStatement(s, dc)
+		switch {
+		case number == 0 || stored == nil || !followsDatacenters(plan) || plan.Excepts(dc):
+			return false, nil
+		case stored.Number >= number:
+			return stored.Number > number, nil
+		case isFirst:
+			k.surveyNow.Raise()
+		}
+		if !sleep.For(ctx, checkEvery/quickChecks) {
+			return false, fmt.Errorf("datacenter %s has not followed the latest trust statement yet. It gives the servers in the last one %s to answer",
+				k.cfg.Datacenter, roster.Patience)
+		}
+	}
+}
+
+// remoteStatement returns the statement of another datacenter that this one follows, or nil.
+func remoteStatement(s *state.Store, dc string) *roster.Statement {
+	return roster.DecodeTrust([]byte(s.RemoteTrust(dc).Trust))
 }
 
 // awaitNextSurvey waits until pause is over, ws fires, or a peer has used an unknown gossip key since the last survey began.
@@ -67,35 +108,35 @@ func (k *Keeper) awaitNextSurvey(ctx context.Context, ws state.WatchSet, began t
 	return false
 }
 
-// followDatacenter fetches the statements of one datacenter, and acts on them. forkedAt has the time at which this leader first saw each fork.
-func (k *Keeper) followDatacenter(ctx context.Context, dc wire.SecureDatacenter, forkedAt map[wire.StatementRef]time.Time) error {
+// followDatacenter fetches the statements of one datacenter, and acts on them.
+func (k *Keeper) followDatacenter(ctx context.Context, dc wire.SecureDatacenter) error {
 	if !k.cfg.MayWriteNotes() {
 		return certificates.ErrNoRoster
 	}
-	stored := k.cfg.State().RemoteTrust(dc.Name)
-	trust := roster.DecodeTrust([]byte(stored.Trust))
-	survey := enroll.Survey{From: k.cfg.Source, Addrs: stored.Addrs, Target: k.cfg.TLS.JoinTargetIn(dc.Name), Stragglers: stragglers}
+	stored, last := k.cfg.State().RemoteTrust(dc.Name), remoteStatement(k.cfg.State(), dc.Name)
+	survey := enroll.Survey{
+		From: k.cfg.Source, Addrs: stored.Addrs, Target: k.cfg.TLS.JoinTargetIn(dc.Name),
+		Timeout: surveyTimeout, Stragglers: stragglers, IsPatient: true, IsDatacenter: true,
+	}
 	survey.CAs, _ = tlsutil.ParseCertificates([]byte(dc.CAs)) // without CAs, only signatures count
 	var routed []string
 	for _, server := range k.cfg.Router.Servers(dc.Name) {
 		routed = append(routed, server.Addr)
 	}
-	survey.Addrs = slices.Concat(survey.Addrs, routed, trust.Addrs())
-	surveyCtx, cancel := context.WithTimeout(ctx, surveyTimeout)
-	found := survey.Run(surveyCtx, trust)
-	cancel()
+	survey.Addrs = slices.Concat(survey.Addrs, routed, last.Addrs())
+	found := survey.Run(ctx, last)
 
-	witnesses := found.Witnesses()
-	if len(witnesses) == 0 {
-		return errors.New("none of its servers confirms a statement")
+	current, witnesses := found.Statement, found.Witnesses()
+	hasMoved := current.Ref() != last.Ref()
+	if !hasMoved && len(witnesses) == 0 {
+		return errNoWitness
 	}
-	current := found.Trust.Current
-	if current.Ref() != trust.Current.Ref() || current.Outdates(roster.Fingerprints(dc.CAs)) {
+	if hasMoved || current.Outdates(roster.Fingerprints(dc.CAs)) {
 		if err := k.cfg.Keys.StoreRemoteCAs(ctx, dc.Name, current.CAs); err != nil {
 			return err
 		}
 	}
-	next := state.RemoteTrust{Trust: string(settleOldForks(found.Trust, forkedAt).Encode()), Addrs: withLatest(stored.Addrs, routed)}
+	next := state.RemoteTrust{Trust: string(roster.EncodeTrust(current)), Addrs: withLatest(stored.Addrs, routed)}
 	isForgotten := !slices.Contains(k.cfg.Plan.Datacenters(), dc.Name)
 	next.SharesGossip = slices.Contains(k.cfg.Plan.GossipDatacenters(), dc.Name)
 	if isForgotten {
@@ -106,23 +147,14 @@ func (k *Keeper) followDatacenter(ctx context.Context, dc wire.SecureDatacenter,
 			return err
 		}
 	}
-	return k.followGossipKey(ctx, current, witnesses[0], survey.TargetAt(current, witnesses[0]))
+	if len(witnesses) == 0 {
+		return errNoWitness
+	}
+	source := witnesses[max(slices.IndexFunc(witnesses, func(a enroll.Answer) bool { return a.HasLeader }), 0)]
+	return k.followGossipKey(ctx, dc.Name, current, source, survey.TargetAt(current, source))
 }
 
-// settleOldForks returns trust without its forks, if this leader has known the last one for settleAfter.
-func settleOldForks(trust roster.Trust, forkedAt map[wire.StatementRef]time.Time) roster.Trust {
-	if len(trust.Forks) == 0 {
-		return trust
-	}
-	last := trust.Forks[len(trust.Forks)-1].At.Ref()
-	if forkedAt[last].IsZero() {
-		forkedAt[last] = time.Now()
-	}
-	if time.Since(forkedAt[last]) < settleAfter {
-		return trust
-	}
-	return trust.Settled()
-}
+var errNoWitness = errors.New("none of its servers confirms a statement")
 
 // maxAddrs is how many addresses of a datacenter's servers are kept.
 const maxAddrs = 16
@@ -134,11 +166,20 @@ func withLatest(known, addrs []string) []string {
 	return all[max(0, len(all)-maxAddrs):]
 }
 
-// followGossipKey changes this datacenter to the gossip key in the statement of another one, if that has replaced the key in use here.
-func (k *Keeper) followGossipKey(ctx context.Context, remote *roster.Statement, witness enroll.Answer, target tlsutil.JoinTarget) error {
+// followGossipKey brings this datacenter to the same gossip key as another one, whose statement is remote. If each has made a key of its own,
+// a machine that one has evicted may have that of the other. So the one whose name sorts first makes a third, which the other one then takes.
+func (k *Keeper) followGossipKey(ctx context.Context, dc string, remote *roster.Statement, witness enroll.Answer, target tlsutil.JoinTarget) error {
 	ownKey, _ := k.cfg.LAN.Fingerprints()
 	own := Newest(k.cfg.State())
-	if k.cfg.WAN == nil || own == nil || !slices.Contains(remote.OldGossipKeys, ownKey) || slices.Contains(own.OldGossipKeys, remote.GossipKey) {
+	if k.cfg.WAN == nil || own == nil {
+		return nil
+	}
+	switch order := roster.CompareGossipKeys(ownKey, own, remote); {
+	case order == roster.KeysDiverged && dc < k.cfg.Datacenter:
+		return errAwaitsKey
+	case order == roster.KeysDiverged:
+		return k.cfg.Keys.Reunite(ctx, ownKey, remote.GossipKey)
+	case order != roster.OwnKeyIsOld:
 		return nil
 	}
 	var reply wire.WANKeysReply
@@ -158,5 +199,5 @@ func (k *Keeper) followGossipKey(ctx context.Context, remote *roster.Statement, 
 
 // IsRemoteServer reports whether the statement of another datacenter has a server with this key ID.
 func IsRemoteServer(s *state.Store, dc, key string) bool {
-	return roster.DecodeTrust([]byte(s.RemoteTrust(dc).Trust)).Current.HasServer(key)
+	return remoteStatement(s, dc).HasServer(key)
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lictor/agent/identity/roster"
@@ -27,8 +28,6 @@ const (
 	// maxPause is the longest time between two attempts to publish. A server gets its row before it has its certificate, so an attempt is
 	// repeated, less and less often, even if nothing seems to have changed.
 	maxPause = time.Minute
-	// keptStatements is how many statements the cluster keeps. With a new gossip key in each hour, they cover 85 days.
-	keptStatements = 2048
 )
 
 // Lead publishes a statement whenever its facts change. It returns when ctx ends.
@@ -55,9 +54,9 @@ func (k *Keeper) Lead(ctx context.Context) {
 
 // inputs changes when a statement may be due. It is much cheaper to get than the facts themselves.
 type inputs struct {
-	serverAdded         <-chan struct{}
-	casIndex, planIndex uint64
-	gossipKey, servers  string
+	serverAdded                                      <-chan struct{}
+	casIndex, planIndex, revocationsIndex, minNumber uint64
+	gossipKeys, servers                              string
 }
 
 func (k *Keeper) inputs(ctx context.Context, ws state.WatchSet) inputs {
@@ -68,7 +67,8 @@ func (k *Keeper) inputs(ctx context.Context, ws state.WatchSet) inputs {
 	}
 	in.casIndex, _ = s.CARoots(ws)
 	in.planIndex, _ = s.SecurePlan(ws)
-	in.gossipKey, _ = k.cfg.LAN.Fingerprints()
+	in.revocationsIndex, _ = s.Revocations(ws)
+	in.minNumber, in.gossipKeys = s.MinStatementNumber(), fmt.Sprint(k.cfg.LAN.Fingerprints())
 	servers, _ := k.cfg.RaftServers(ctx) // Publish reports the error
 	for _, server := range servers {
 		in.servers += fmt.Sprint(server.ID, server.Address)
@@ -100,8 +100,8 @@ func (k *Keeper) Publish(ctx context.Context) error {
 		signed := &wire.SignedStatement{Text: next.Text}
 		k.addSignatures(ctx, signed, last, facts.Servers)
 		changes := []state.MetadataChange{state.StatementChange(next.Number, signed), state.NewestStatementChange(next.Number)}
-		if next.Number > keptStatements {
-			changes = append(changes, state.StatementChange(next.Number-keptStatements, nil))
+		if next.Number > roster.Kept {
+			changes = append(changes, state.StatementChange(next.Number-roster.Kept, nil))
 		}
 		if err := k.write(ctx, changes...); err != nil {
 			return err
@@ -109,6 +109,15 @@ func (k *Keeper) Publish(ctx context.Context) error {
 		k.cfg.Log.Debug("published a trust statement", "number", next.Number, "signatures", len(signed.Signatures))
 	}
 	return nil
+}
+
+// Current publishes the present facts, and returns the newest statement, even if it lacks signatures. It returns nil in a cluster without a
+// roster. Only the leader may call it.
+func (k *Keeper) Current(ctx context.Context) (*roster.Statement, error) {
+	if err := k.Publish(ctx); err != nil && !errors.Is(err, ErrNotProven) {
+		return nil, err
+	}
+	return Newest(k.cfg.State()), nil
 }
 
 // write waits for the outcome of its writes even if ctx ends. Otherwise the next call of Publish could miss a draft that is about to be
@@ -123,7 +132,7 @@ func (k *Keeper) write(ctx context.Context, changes ...state.MetadataChange) err
 // draft returns the statement after last, which is in Raft but not published yet, or nil if none is needed. A draft from an earlier attempt
 // comes first, whatever the facts are by now, because servers may have signed it.
 func (k *Keeper) draft(ctx context.Context, last *roster.Statement, facts roster.Facts) (*roster.Statement, error) {
-	if pending := parse(k.cfg.State().Statement(nil, last.Ref().Number+1)); pending != nil {
+	if pending := parse(k.cfg.State().Statement(nil, roster.NextNumber(last, facts.MinNumber))); pending != nil {
 		return pending, nil
 	}
 	next, err := roster.Next(last, facts, rand.Text())
@@ -135,7 +144,7 @@ func (k *Keeper) draft(ctx context.Context, last *roster.Statement, facts roster
 
 // facts returns what the statement after last must say.
 func (k *Keeper) facts(ctx context.Context, last *roster.Statement) (facts roster.Facts, err error) {
-	if facts.Servers, err = k.signers(ctx, last); err != nil {
+	if facts.Servers, facts.Keyrings, err = k.askServers(ctx, last); err != nil {
 		return facts, err
 	}
 	s := k.cfg.State()
@@ -144,20 +153,21 @@ func (k *Keeper) facts(ctx context.Context, last *roster.Statement) (facts roste
 	if stolen := roster.ReplacedCAs(s.Evictions(nil)); !slices.Contains(stolen, facts.Signer) {
 		facts.StolenCAs = stolen
 	}
-	facts.GossipKey, _ = k.cfg.LAN.Fingerprints()
-	if last != nil && last.GossipKey == facts.GossipKey {
-		k.usedKey = last.GossipKey
+	_, facts.Revocations = s.Revocations(nil)
+	if _, plan := s.SecurePlan(nil); plan != nil {
+		facts.ReplacedKey = plan.Keys.Replaces
 	}
-	facts.HadLastKey = last != nil && last.GossipKey == k.usedKey
+	facts.MinNumber = s.MinStatementNumber()
 	return facts, nil
 }
 
-// signers returns the servers in Raft that have a row, each with the key that it names. A server keeps its key in last if it does not answer, or names
-// the key of another member. A server counts before it has its vote, so that members know it when the others can be lost.
-func (k *Keeper) signers(ctx context.Context, last *roster.Statement) (servers []wire.StatementServer, _ error) {
+// askServers returns the servers in Raft that have a row, each with the key that it names, and roster.Facts.Keyrings. A server keeps its key in
+// last if it does not answer, or names the key of another member. A server counts before it has its vote, so that members know it when the
+// others can be lost.
+func (k *Keeper) askServers(ctx context.Context, last *roster.Statement) (servers []wire.StatementServer, keyrings [][]string, _ error) {
 	inRaft, err := k.cfg.RaftServers(ctx)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	var candidates []wire.StatementServer
 	names := map[string]string{}
@@ -167,8 +177,9 @@ func (k *Keeper) signers(ctx context.Context, last *roster.Statement) (servers [
 	}
 	slices.SortFunc(candidates, func(a, b wire.StatementServer) int { return strings.Compare(a.ID, b.ID) })
 	isListed := map[string]bool{} // a key counts once, even if another server claims it too
-	for i, a := range k.askAll(ctx, candidates, wire.StatementRef{}) {
+	for i, a := range k.askAll(ctx, candidates, wire.StatementRef{}, len(candidates)/2+1) {
 		server := candidates[i]
+		keyrings = append(keyrings, k.keyringIn(a, last))
 		if wire.LacksMethod(a.err) { // it runs an older release again
 			continue
 		}
@@ -179,7 +190,18 @@ func (k *Keeper) signers(ctx context.Context, last *roster.Statement) (servers [
 			servers, isListed[id] = append(servers, server), true
 		}
 	}
-	return servers, ctx.Err()
+	return servers, keyrings, ctx.Err()
+}
+
+// keyringIn returns the keyring of the server that has given an answer, or nil. A server of an older release does not name it, and counts
+// as agreeing with this one, unless this one uses a key that last has replaced.
+func (k *Keeper) keyringIn(a signAnswer, last *roster.Statement) []string {
+	primary, others := k.cfg.LAN.Fingerprints()
+	isOlder := wire.LacksMethod(a.err) || (a.err == nil && a.GossipKeys == nil)
+	if isOlder && primary != "" && !last.ReplacesGossipKey(primary) {
+		return append([]string{primary}, others...)
+	}
+	return a.GossipKeys
 }
 
 // ErrNotProven means that a published statement lacks signatures which it can still get.
@@ -213,7 +235,10 @@ func (k *Keeper) addSignatures(ctx context.Context, signed *wire.SignedStatement
 		id := tlsutil.KeyID(s.Key)
 		return !last.HasServer(id) || signed.Signatures[id] != nil
 	})
-	for i, a := range k.askAll(ctx, due, parse(signed).Ref()) {
+	if len(due) == 0 {
+		return nil
+	}
+	for i, a := range k.askAll(ctx, due, parse(signed).Ref(), last.Majority()-len(signed.Signatures)) {
 		if a.err == nil && tlsutil.IsStatementSignature(due[i].Key, signed.Text, a.Signature) {
 			signed.Signatures[tlsutil.KeyID(due[i].Key)] = a.Signature
 		} else {
@@ -229,7 +254,7 @@ func (k *Keeper) OlderServers(ctx context.Context, servers []*wire.RaftServer) (
 	for _, s := range servers {
 		asked = append(asked, wire.StatementServer{ID: s.ID, Addr: s.Address})
 	}
-	for i, a := range k.askAll(ctx, asked, wire.StatementRef{}) {
+	for i, a := range k.askAll(ctx, asked, wire.StatementRef{}, len(asked)) {
 		if wire.LacksMethod(a.err) {
 			names = append(names, servers[i].Node)
 		}
@@ -242,18 +267,26 @@ type signAnswer struct {
 	err error
 }
 
-// askAll calls Roster.Sign on all servers at the same time.
-func (k *Keeper) askAll(ctx context.Context, servers []wire.StatementServer, statement wire.StatementRef) []signAnswer {
+// lateAnswers is how long askAll waits for further answers when it has enough. A server that is gone must not delay a revocation.
+const lateAnswers = 250 * time.Millisecond
+
+// askAll calls Roster.Sign on all servers at the same time. enough is the number of successes that the caller needs.
+func (k *Keeper) askAll(ctx context.Context, servers []wire.StatementServer, statement wire.StatementRef, enough int) []signAnswer {
 	ctx, cancel := context.WithTimeout(ctx, signTimeout)
 	defer cancel()
 	req, answers := &wire.SignStatementRequest{Statement: statement}, make([]signAnswer, len(servers))
 	var asked sync.WaitGroup
+	var successes atomic.Int64
 	for i, server := range servers {
 		asked.Go(func() {
-			if a := &answers[i]; server.ID == k.cfg.NodeID {
+			a := &answers[i]
+			if server.ID == k.cfg.NodeID {
 				a.err = k.sign(ctx, req, &a.SignStatementReply)
 			} else {
 				a.err = k.cfg.Router.CallServer(ctx, k.cfg.Datacenter, server.Addr, wire.MethodRosterSign, req, &a.SignStatementReply)
+			}
+			if a.err == nil && successes.Add(1) == int64(enough) {
+				time.AfterFunc(lateAnswers, cancel)
 			}
 		})
 	}

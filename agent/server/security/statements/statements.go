@@ -20,6 +20,7 @@ import (
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/state"
 	"lictor/gossip"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -47,7 +48,8 @@ type Keeper struct {
 
 	publishing   sync.Mutex // held by Publish, and guards the fields below
 	completeUpTo uint64     // the statements up to this number need no further signatures
-	usedKey      string     // the gossip key of a statement, if this server has used it as its primary key
+
+	surveyNow sleep.Signal // see AwaitRemote
 }
 
 // New returns a Keeper, and adds its methods to calls. It starts no goroutines.
@@ -61,7 +63,7 @@ func New(cfg Config, calls *call.Methods) *Keeper {
 }
 
 // Missing returns the published statements that a caller lacks.
-func Missing(s *state.Store, known wire.KnownStatements) []wire.SignedStatement {
+func Missing(s *state.Store, known wire.StatementRef) []wire.SignedStatement {
 	_, newest := s.NewestStatement(nil)
 	return roster.Missing(known, newest, func(number uint64) *wire.SignedStatement { return s.Statement(nil, number) })
 }
@@ -85,8 +87,9 @@ func parse(signed *wire.SignedStatement) *roster.Statement {
 func (k *Keeper) offer(_ context.Context, _ rpc.Peer, known *wire.KnownStatements) (*wire.StatementsReply, error) {
 	s := k.cfg.State()
 	newest := Newest(s)
+	leader, _ := k.cfg.Consensus.Leader()
 	reply := &wire.StatementsReply{
-		Newest: newest.Ref(), JoinLAN: gossipAddr(k.cfg.LAN), JoinWAN: gossipAddr(k.cfg.WAN),
+		Newest: newest.Ref(), HasLeader: leader != "", JoinLAN: gossipAddr(k.cfg.LAN), JoinWAN: gossipAddr(k.cfg.WAN),
 	}
 	if newest != nil {
 		gossipKey, _ := k.cfg.LAN.Fingerprints()
@@ -95,7 +98,7 @@ func (k *Keeper) offer(_ context.Context, _ rpc.Peer, known *wire.KnownStatement
 	if k.cfg.Consensus.CaughtUp() {
 		reply.MemberTrust = k.cfg.Certificates.MemberTrust()
 	}
-	reply.Statements = Missing(s, *known)
+	reply.Statements = Missing(s, known.Current)
 	if _, plan := s.SecurePlan(nil); plan.HasStep() {
 		reply.Step = plan.Step
 	}
@@ -118,6 +121,9 @@ const signTimeout = 3 * time.Second
 func (k *Keeper) sign(ctx context.Context, req *wire.SignStatementRequest, reply *wire.SignStatementReply) (err error) {
 	if chain := k.cfg.TLS.Chain(); chain != nil {
 		reply.Key = chain[0].RawSubjectPublicKeyInfo
+	}
+	if primary, others := k.cfg.LAN.Fingerprints(); primary != "" {
+		reply.GossipKeys = append([]string{primary}, others...)
 	}
 	if req.Statement.Number == 0 {
 		return nil

@@ -1,0 +1,36 @@
+package fsm
+
+import (
+	"maps"
+	"slices"
+
+	"lictor/agent/identity/roster"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// inheritRoster gives a new cluster the saved roster. Its members follow the statements of the lost cluster, and never go back to a lower
+// number. So the statements of this cluster jump ahead of those, and each member counts as stranded until it has followed.
+func (m *merging) inheritRoster(lastIndex uint64) {
+	changes := map[string]state.MetadataChange{}
+	for _, note := range m.savedRoster {
+		m.metadata = append(m.metadata, note)
+		if row := state.MemberIn(note); row != nil {
+			change := state.StrandedChange(state.Stranded{Node: row.Node})
+			changes[change.Key] = change
+		}
+	}
+	// A standby cluster restores many snapshots. One jump is enough for all of them.
+	minNumber := roster.NumberAfterRestore(m.saved.statementNumber)
+	if isFarAhead := m.current.statementNumber > (m.saved.statementNumber+minNumber)/2; !isFarAhead {
+		change := state.MinStatementNumberChange(minNumber)
+		changes[change.Key] = change
+	}
+	m.metadata = slices.DeleteFunc(m.metadata, func(note any) bool {
+		_, isReplaced := changes[note.(*state.ConsulObject).MetadataKey()]
+		return isReplaced
+	})
+	for _, key := range slices.Sorted(maps.Keys(changes)) {
+		m.metadata = append(m.metadata, state.NewMetadata(key, string(changes[key].Value), wire.RaftIndex{CreateIndex: lastIndex, ModifyIndex: lastIndex}))
+	}
+}
