@@ -110,7 +110,7 @@ func (e *Enforcer) securePlan(
 		reply.Revoked = nil
 	}
 	ws.Add(e.newConfiguredCAs.Next())
-	reply.ConfiguredCAs = *e.configuredCAs.Load()
+	reply.ConfiguredCAs, _ = e.configuredCAs.Load().(string)
 	if known := req.KnownConfiguredCAs; known != nil && *known != reply.ConfiguredCAs {
 		idx = max(idx, req.MinQueryIndex+1) // those CAs are not in Raft. The caller does not use this index for its next query
 	}
@@ -125,7 +125,7 @@ func (e *Enforcer) securePlan(
 // certificates, with which they get those CAs.
 func (e *Enforcer) CheckConfiguredCAs() {
 	cas := strings.Join(slices.Sorted(slices.Values(e.Certificates.ConfiguredCAs())), " ")
-	if last := e.configuredCAs.Swap(&cas); last != nil && *last != cas {
+	if e.configuredCAs.Swap(cas) != cas {
 		e.newConfiguredCAs.Raise()
 	}
 }

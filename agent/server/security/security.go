@@ -111,7 +111,7 @@ type Enforcer struct {
 
 	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint
 
-	configuredCAs    atomic.Pointer[string] // see CheckConfiguredCAs
+	configuredCAs    atomic.Value // a string: see CheckConfiguredCAs
 	newConfiguredCAs sleep.Signal
 }
 

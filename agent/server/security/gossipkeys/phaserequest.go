@@ -149,10 +149,12 @@ func (k *Manager) followOrigin(ctx context.Context, req *wire.KeyPhaseRequest, c
 // afterEnd returns what remains of a change that is over in its origin. If the agents use the new key, but the origin has gone on without
 // them, they still accept the old one. This datacenter then leads the last phase itself.
 func (k *Manager) afterEnd(change wire.KeyChange) wire.KeyChange {
-	if primary, _ := k.cfg.LAN.Fingerprints(); change.Phase != wire.KeysUse || primary != change.Key {
-		return wire.KeyChange{}
+	if change.Phase == wire.KeysUse {
+		if primary, _ := k.cfg.LAN.Fingerprints(); primary == change.Key {
+			return k.localChange(wire.KeysUse, change.Key)
+		}
 	}
-	return k.localChange(wire.KeysUse, change.Key)
+	return wire.KeyChange{}
 }
 
 // StoreRemoteCAs writes the CAs of another datacenter into the plan. If that datacenter has evicted a server, it has replaced
