@@ -28,7 +28,7 @@ type catchUp struct {
 	isPatient           bool
 
 	// The fields below are set only for a running agent.
-	lan         *gossip.Pool
+	keeper      *Keeper
 	metOtherKey bool   // a peer has used an unknown gossip key
 	ownKey      string // the ID of this agent's key
 }
@@ -65,7 +65,7 @@ func (c *catchUp) addrsWith(servers []enroll.Server) []string {
 // sources returns the servers at which a renewal may bring something new. Those that have a leader come first: the others serve only servers.
 func (c *catchUp) sources(found enroll.Findings) []enroll.Answer {
 	witnesses := found.Witnesses()
-	differs := c.cfg.Self.HasOldCAs(found.Statement) || c.differsFromAll(witnesses) || c.missesGossipKey(found.Statement)
+	differs := c.cfg.Self.HasOldCAs(found.Statement) || c.differsFromAll(witnesses) || (c.keeper != nil && c.keeper.missesGossipKey(found.Statement))
 	isBehind := differs && c.cfg.isMember()
 	sources := slices.DeleteFunc(slices.Clone(witnesses), func(a enroll.Answer) bool { return !isBehind && !c.isLaterStep(a.Step) })
 	if len(witnesses) == 0 {
@@ -85,10 +85,6 @@ func (c *catchUp) differsFromAll(witnesses []enroll.Answer) bool {
 		}
 	}
 	return len(theirs) > 0 && !slices.Contains(theirs, c.cfg.Self.StoredTrust())
-}
-
-func (c *catchUp) missesGossipKey(statement *roster.Statement) bool {
-	return c.lan != nil && statement.MissesGossipKey(c.lan.Fingerprints())
 }
 
 func (c *catchUp) isLaterStep(step wire.SecureStep) bool {
@@ -138,14 +134,20 @@ func (k *Keeper) isIsolated(statement *roster.Statement) bool {
 	return others < needed
 }
 
+// missesGossipKey reports whether this agent needs the gossip key of a statement, which may be nil.
+func (k *Keeper) missesGossipKey(statement *roster.Statement) bool {
+	primary, _ := k.cfg.LAN.Fingerprints()
+	return statement != nil && primary != statement.GossipKey && statement.MissesGossipKey(primary, k.isIsolated(statement))
+}
+
 // takeGossipKeys installs the gossip keys of m in the pools, if they are newer than those of the LAN pool. statement may be nil.
 func (k *Keeper) takeGossipKeys(m *wire.Membership, statement *roster.Statement) (changed bool, err error) {
-	lanKey, otherKeys := k.cfg.LAN.Fingerprints()
+	lanKey, _ := k.cfg.LAN.Fingerprints()
 	if lanKey == "" || len(m.GossipKeys) == 0 || !k.isMember() {
 		return false, nil
 	}
 	offered := gossip.Fingerprint(m.GossipKeys[0])
-	if !statement.PrefersGossipKey(offered, lanKey, otherKeys, k.isIsolated(statement)) {
+	if !statement.PrefersGossipKey(offered, lanKey, k.isIsolated(statement)) {
 		return false, nil
 	}
 	for kind, pool := range k.cfg.Pools() {

@@ -74,7 +74,7 @@ func (t *doubts) check() *need {
 	t.metOtherKey = cfg.isMember() && k.cfg.LAN.MetOtherKey(t.keysSince)
 	// While the key changes, the statement may come before the agent's slot.
 	mayAwaitSlot := plan != nil && plan.Keys.Phase != wire.KeysSettled && !t.metOtherKey
-	missesKey := cfg.isMember() && statement.MissesGossipKey(k.cfg.LAN.Fingerprints()) && !mayAwaitSlot
+	missesKey := cfg.isMember() && k.missesGossipKey(statement) && !mayAwaitSlot
 	hasOwnReason := missesKey || k.statements.inDoubt.Load()
 	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
 	t.mustAsk = hasOwnReason || isCutOff
@@ -127,7 +127,7 @@ func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) 
 	c := &catchUp{
 		cfg: k.cfg.Settings(), statements: &k.statements, retryJoin: k.joinAddrs(),
 		timeout: surveyTimeout, stragglers: surveyStragglers, isPatient: true,
-		lan: k.cfg.LAN, metOtherKey: metOtherKey,
+		keeper: k, metOtherKey: metOtherKey,
 	}
 	if state := k.memberState(); state != nil {
 		c.ownKey = state.Key
@@ -141,14 +141,20 @@ func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) 
 		err = k.renewIfBehind(ctx, c, found)
 	}
 	isConfirmed := len(found.Witnesses()) > 0
+	strangers := found.Strangers()
 	if err == nil && isConfirmed {
 		k.statements.inDoubt.Store(false)
 	}
-	if strangers := found.Strangers(); len(strangers) > 0 && c.cfg.isMember() {
+	switch {
+	case len(strangers) == 0 || !c.cfg.isMember():
+		k.strangersSince = time.Time{}
+	case !isConfirmed:
 		k.reportStrangers(ctx, strangers)
-		if !isConfirmed {
-			err = errStranded
-		}
+		err = errStranded
+	case k.strangersSince.IsZero(): // an evicted server confirms the old statement until it misses its leader
+		k.strangersSince = time.Now()
+	case time.Since(k.strangersSince) > roster.Patience:
+		k.reportStrangers(ctx, strangers)
 	}
 	return found.Unreached(), err
 }

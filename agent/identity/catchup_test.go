@@ -166,7 +166,7 @@ func TestNoRenewalAtAnEarlierStatement(t *testing.T) {
 		{Addr: "stale", StatementsReply: wire.StatementsReply{Newest: earlier.Ref()}},
 		{Addr: "ahead", StatementsReply: wire.StatementsReply{Newest: statement.Ref(), Outdated: true}},
 	}}
-	c := &catchUp{cfg: k.cfg.Settings(), lan: k.cfg.LAN}
+	c := &catchUp{cfg: k.cfg.Settings(), keeper: k}
 	if sources := c.sources(found); len(sources) != 1 || sources[0].Addr != "ahead" {
 		t.Errorf("the agent renews at %+v", sources)
 	}

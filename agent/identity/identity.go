@@ -108,6 +108,7 @@ type Keeper struct {
 
 	// Only the goroutine of Run uses the fields below.
 	unconfirmed       bool      // the agent has taken a step, and has not confirmed it to the leader yet
+	strangersSince    time.Time // since when each survey has found servers that the agent cannot follow, or zero
 	reportedStrangers time.Time // when reportStrangers last did
 }
 

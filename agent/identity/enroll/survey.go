@@ -81,15 +81,18 @@ func (f Findings) Strangers() []Answer {
 	isAtCurrent := func(a Answer) bool { return a.Err == nil && a.Newest == current.Ref() }
 	isConfirmed := slices.ContainsFunc(f.Answers, isAtCurrent)
 	return slices.DeleteFunc(slices.Clone(f.Answers), func(a Answer) bool {
-		mayLag := isConfirmed && (current.HasServer(a.KeyID) || len(current.Servers) == 0)
+		mayLag := isConfirmed && a.Newest.Number < current.Number && (current.HasServer(a.KeyID) || len(current.Servers) == 0)
 		return a.Err != nil || a.Revoked || !a.HasLeader || a.Newest.Number == 0 || isAtCurrent(a) || mayLag
 	})
 }
 
-// offers returns the answers for roster.Decide. A server of an older release has answered too, although it has no statements.
+// hasAnswered is also true for a server of an older release, which has no statements.
+func (a Answer) hasAnswered() bool { return a.Err == nil || wire.LacksMethod(a.Err) }
+
+// offers returns the answers for roster.Decide.
 func (f Findings) offers() (offers []roster.Offer) {
 	for _, a := range f.Answers {
-		if a.Err == nil || wire.LacksMethod(a.Err) {
+		if a.hasAnswered() {
 			offers = append(offers, roster.Offer{
 				Statements: a.Statements, Newest: a.Newest, HasLeader: a.HasLeader, Key: a.KeyID, FromServer: a.IsTarget,
 			})
@@ -105,7 +108,14 @@ func (s Survey) TargetFor(statement *roster.Statement) tlsutil.JoinTarget {
 		stated, _ := tlsutil.ParseCertificates([]byte(statement.CAs)) // a statement without CAs adds none
 		cas = append(cas, stated...)
 	}
-	return s.Target.WithCAs(withoutRetired(cas, statement))
+	target := s.Target.WithCAs(withoutRetired(cas, statement))
+	if isRevoked := target.IsRevoked; isRevoked != nil {
+		// The statement is signed, and the stored revocations are not: a thief could have added the other servers to them.
+		target.IsRevoked = func(cert *x509.Certificate) bool {
+			return !statement.HasServer(tlsutil.KeyIDOf(cert)) && isRevoked(cert)
+		}
+	}
+	return target
 }
 
 // TargetAt is like TargetFor, and accepts only the server that has given an answer.
@@ -152,22 +162,17 @@ const (
 	maxSurvey   = 4 * roster.Patience // a thief could offer statements for ever
 )
 
-// awaitSilent returns at the time end, or when a further server of the statement answers. It leaves those alone that have answered.
+// awaitSilent returns at the time end, or when a further server answers. It leaves those alone that have answered.
 func (s Survey) awaitSilent(ctx context.Context, found Findings, end time.Time) {
 	ctx, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
 	s.Addrs = nil
 	for _, a := range found.Answers {
-		if a.Err != nil && !wire.LacksMethod(a.Err) {
+		if !a.hasAnswered() {
 			s.Addrs = append(s.Addrs, a.Addr)
 		}
 	}
-	silent := len(found.Statement.Silent(found.offers()))
-	for sleep.For(ctx, silentPause) {
-		late := Findings{Answers: slices.Concat(found.Answers, s.askAll(ctx, found.Statement))}
-		if len(found.Statement.Silent(late.offers())) < silent {
-			return
-		}
+	for sleep.For(ctx, silentPause) && !slices.ContainsFunc(s.askAll(ctx, found.Statement), Answer.hasAnswered) {
 	}
 }
 

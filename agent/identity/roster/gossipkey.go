@@ -34,7 +34,12 @@ func stateGossipKeys(s *wire.Statement, facts Facts) {
 			needed = len(facts.Keyrings)
 		}
 		if count(func(other []string) bool { return other[0] == key }) >= needed {
-			old := retire(s.OldGossipKeys, []string{s.GossipKey, facts.ReplacedKey}, []string{key})
+			var others []string
+			if facts.Change.Key == key { // a change ends all other keys, also those that were only installed
+				others = union(slices.Concat(facts.Keyrings...), []string{facts.Change.Replaces})
+			}
+			others = retire(nil, others, append([]string{s.GossipKey}, s.OldGossipKeys...))
+			old := retire(s.OldGossipKeys, append(others, s.GossipKey), []string{key})
 			s.GossipKey, s.OldGossipKeys = key, old[max(0, len(old)-maxOldGossipKeys):]
 		}
 	}
@@ -54,20 +59,20 @@ func (s *Statement) ReplacesGossipKey(key string) bool {
 	return s != nil && slices.Contains(s.OldGossipKeys, key)
 }
 
-// MissesGossipKey reports whether an agent with this keyring differs from s. One that has the key of s, and uses a key that no statement has
-// named, is ahead: the key is changing. s may be nil.
-func (s *Statement) MissesGossipKey(primary string, others []string) bool {
+// MissesGossipKey reports whether a member with this primary key needs the key of s. If s does not name the member's key, that may be the
+// newer one. The member then gives it up only if it is isolated: it does not gossip with the servers, so its key is of no use. s may be nil.
+func (s *Statement) MissesGossipKey(primary string, isIsolated bool) bool {
 	if s == nil || s.GossipKey == "" || primary == "" || primary == s.GossipKey {
 		return false
 	}
-	return s.ReplacesGossipKey(primary) || !slices.Contains(others, s.GossipKey)
+	return s.ReplacesGossipKey(primary) || isIsolated
 }
 
-// PrefersGossipKey reports whether a member with this keyring takes the key that a server offers. If s does not say which of the two
-// is newer, only a member that is isolated does: its key is of no use, because it does not gossip with the servers. s may be nil.
-func (s *Statement) PrefersGossipKey(offered, primary string, others []string, isIsolated bool) bool {
+// PrefersGossipKey reports whether a member takes the key that a server offers. A key that s does not name comes from a cluster whose leader
+// runs an older release. s may be nil.
+func (s *Statement) PrefersGossipKey(offered, primary string, isIsolated bool) bool {
 	if s != nil && offered == s.GossipKey {
-		return s.ReplacesGossipKey(primary) || (isIsolated && s.MissesGossipKey(primary, others))
+		return s.MissesGossipKey(primary, isIsolated)
 	}
 	return isIsolated && !s.ReplacesGossipKey(offered)
 }

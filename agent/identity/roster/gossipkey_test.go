@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"lictor/agent/identity/roster"
+	"lictor/rpc/wire"
 )
 
 // withKeyrings returns the statement after last, or last if none is due. Each word of keyrings is that of a server, with a letter for each
@@ -60,27 +61,30 @@ func TestWhichGossipKeyAMemberTakes(t *testing.T) {
 	const never, ifIsolated, always = "never", "if isolated", "always"
 	stated := after("a, b")
 	for _, tc := range []struct {
-		statement        *roster.Statement
-		keyring, offered string
-		misses           bool
-		takes            string
+		statement    *roster.Statement
+		own, offered string
+		takes        string
 	}{
-		{stated, "a", "b", true, always},
-		{stated, "ab", "b", true, always},
-		{stated, "x", "b", true, ifIsolated},
-		{stated, "xb", "b", false, never}, // it is ahead in a change
-		{stated, "ba", "b", false, never},
-		{stated, "b", "a", false, never},
-		{stated, "x", "a", true, never},
-		{stated, "b", "x", false, ifIsolated}, // the leader runs an older release
-		{nil, "a", "b", false, ifIsolated},
+		{stated, "a", "b", always},
+		{stated, "x", "b", ifIsolated},
+		{stated, "b", "b", never},
+		{stated, "b", "a", never},
+		{stated, "x", "a", never},
+		{stated, "b", "x", ifIsolated}, // the leader runs an older release
+		{nil, "a", "b", ifIsolated},
 	} {
-		keys := strings.Split(tc.keyring, "")
-		name := fmt.Sprintf("%s is offered %s", tc.keyring, tc.offered)
-		expect(t, name+": it misses the key", tc.statement.MissesGossipKey(keys[0], keys[1:]), tc.misses)
 		for isIsolated, want := range map[bool]bool{false: tc.takes == always, true: tc.takes != never} {
-			expect(t, fmt.Sprint(name, ", isolated: ", isIsolated), tc.statement.PrefersGossipKey(tc.offered, keys[0], keys[1:], isIsolated), want)
+			name := fmt.Sprintf("%s is offered %s, isolated: %t", tc.own, tc.offered, isIsolated)
+			expect(t, name, tc.statement.PrefersGossipKey(tc.offered, tc.own, isIsolated), want)
 		}
+	}
+}
+
+// An operator may install several keys ahead of time. But a change by the leader removes them all, and a thief may have any of them.
+func TestKeysThatWereOnlyInstalled(t *testing.T) {
+	for change, want := range map[string][]string{"": {"a"}, "c": {"b", "a"}} {
+		facts := roster.Facts{Keyrings: list(list("c", "b", "a")), Change: wire.KeyChange{Key: change}}
+		expect(t, "the old keys", must(roster.Next(after("a"), facts, "")).OldGossipKeys, want)
 	}
 }
 
@@ -100,6 +104,6 @@ func TestCompareGossipKeys(t *testing.T) {
 		own := after(tc.own)
 		expect(t, tc.own+" and "+tc.remote, roster.CompareGossipKeys(own.GossipKey, own, after(tc.remote)), tc.want)
 	}
-	reunited := must(roster.Next(after("a, b"), roster.Facts{Keyrings: list(list("d")), ReplacedKey: "c"}, ""))
+	reunited := must(roster.Next(after("a, b"), roster.Facts{Keyrings: list(list("d")), Change: wire.KeyChange{Key: "d", Replaces: "c"}}, ""))
 	expect(t, "after a key for both", roster.CompareGossipKeys("c", after("a, c"), reunited), roster.OwnKeyIsOld)
 }

@@ -116,9 +116,9 @@ type Facts struct {
 	StolenCAs, ConfiguredCAs []string
 	Servers                  []wire.StatementServer // ordered by ID
 	Revocations              []*wire.Revocation
-	// Keyrings has the keyring of each server in Raft, or nil for one that does not answer. ReplacedKey is wire.KeyChange.Replaces.
-	Keyrings    [][]string
-	ReplacedKey string
+	// Keyrings has the keyring of each voter in Raft, or nil for one that does not answer. Change is the running change of the key.
+	Keyrings [][]string
+	Change   wire.KeyChange
 	// MinNumber is the lowest number that the newest statement may have: see NumberAfterRestore.
 	MinNumber uint64
 }

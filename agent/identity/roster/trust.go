@@ -17,7 +17,7 @@ import (
 // of two servers, a recovery with peers.json, or a restore into a new cluster. A member follows such a statement only after it has asked
 // the other servers. That decision is final: a better signed chain that turns up later may come from servers that were evicted meanwhile.
 
-// Patience is how long a member waits for servers that do not answer, before it follows a statement that is not proven.
+// Patience is how long a member gives the other servers to answer, before it follows a statement that is not proven.
 const Patience = 30 * time.Second
 
 // Offer is the answer of one server to a member that has named its statement.
@@ -75,8 +75,8 @@ type Asker struct {
 }
 
 // Decide returns the statement that a member follows after it has asked all servers. If that is not current, the member should ask again.
-// mustWait means that there is a statement without a proof, and that a server in current has not answered. The member asks again when that
-// server answers, or after Patience.
+// mustWait means that there is a statement without a proof, and that a server in current may know better. The member asks again when a
+// silent server answers, and after Patience.
 func Decide(current *Statement, offers []Offer, asker Asker) (next *Statement, mustWait bool) {
 	next = current
 	for _, offer := range offers {
@@ -90,7 +90,7 @@ func Decide(current *Statement, offers []Offer, asker Asker) (next *Statement, m
 	switch unproven := current.onlyUnproven(offers, asker); {
 	case unproven == nil:
 		return current, false
-	case !asker.HasWaited && len(current.Silent(offers)) > 0:
+	case !asker.HasWaited && !current.isLeftByAll(offers):
 		return current, true
 	default:
 		return unproven, false
@@ -149,10 +149,11 @@ func (s *Statement) unprovenIn(offer Offer, asker Asker) *Statement {
 	return nil
 }
 
-// Silent returns the servers in s that have made none of the offers.
-func (s *Statement) Silent(offers []Offer) []wire.StatementServer {
-	return slices.DeleteFunc(slices.Clone(s.Servers), func(server wire.StatementServer) bool {
-		return slices.ContainsFunc(offers, func(o Offer) bool { return o.Key == tlsutil.KeyID(server.Key) })
+// isLeftByAll reports whether all servers in s have answered, and are at later statements. One that is still at s may be about to find
+// its leader again.
+func (s *Statement) isLeftByAll(offers []Offer) bool {
+	return !slices.ContainsFunc(s.Servers, func(server wire.StatementServer) bool {
+		return !slices.ContainsFunc(offers, func(o Offer) bool { return o.Key == tlsutil.KeyID(server.Key) && o.Newest.Number > s.Number })
 	})
 }
 

@@ -212,6 +212,7 @@ func TestEvictionOfAServerNamesInvitedClients(t *testing.T) {
 	c, agent := startWithAbsentee(t, absentee{}, withGossip(t)), newNewcomer(t)
 	c.decide(wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true})
 	c.note(state.RowChange(invitation("late", agent.adoptionKey(t))))
+	servertest.ShareRaft(c.leader)
 	reply, err := c.evict(t.Context(), "s2", false)
 	if err != nil {
 		t.Fatal(err)

@@ -38,7 +38,7 @@ func (e *Enforcer) secureMethods() []call.Method {
 		call.Routed(e.calls, wire.MethodSecureStatus, call.To(acl.Operator, acl.Read), nil, e.secureStatus),
 		call.Raw(wire.MethodSecureTurn, call.Free, call.WithPeer(e.giveTimeSlot)),
 		call.Raw(wire.MethodSecureAdopt, call.Free, e.calls.AfterLog(call.WithPeer(e.adopt))),
-		call.Raw(wire.MethodSecureWANKeys, call.Free, e.calls.AfterLog(call.WithPeer(e.giveWANKeys))),
+		call.Raw(wire.MethodSecureWANKeys, call.Free, call.WithPeer(e.giveWANKeys)), // see Issuer.GuardMethods
 	}
 }
 

@@ -18,7 +18,7 @@ import (
 func TestLateServerGivesNoGossipKeyToTheThief(t *testing.T) {
 	t.Parallel()
 	c := startRoster(t, servertest.Options{})
-	members := map[bool]machine{true: c.admit("web"), false: c.forge("innocent", tlsutil.RoleClient)}
+	members := []machine{c.admit("web"), c.forge("innocent", tlsutil.RoleClient)}
 	_, err := c.evict(t.Context(), "c", false)
 	must(t, err)
 	must(t, c.follower.TLS.Update(c.servers[1].tlsConfig(c.root.RootCert+c.activeCA().RootCert)))
@@ -26,10 +26,8 @@ func TestLateServerGivesNoGossipKeyToTheThief(t *testing.T) {
 	req := &wire.GossipKeyRequest{Key: gossip.Fingerprint(keyB)}
 	req.Proof = c.lan.Prove(req.Claim())
 	c.decide(wire.SecurePlan{Keys: wire.KeyChange{Phase: wire.KeysInstall, Key: req.Key, Origin: "dc1", Without: []string{"c"}}})
-	for isMember, m := range members {
-		if err := c.pool(m).Call(t.Context(), c.follower.Target, wire.MethodSecureGossipKey, req, nil); (err == nil) != isMember {
-			t.Errorf("the caller is a member: %t; the error is %v", isMember, err)
-		}
+	for _, m := range members {
+		wantError(t, c.pool(m).Call(t.Context(), c.follower.Target, wire.MethodSecureGossipKey, req, nil), "ask another server")
 	}
 }
 

@@ -71,9 +71,10 @@ type Options struct {
 	AutoEncrypt bool
 	AutoConfig  *introtoken.Verifier // may be nil
 	// ManualCAs returns the CAs in the server's own configuration. If it is nil, those are all CAs of Stanza.
-	ManualCAs   func() []byte
-	Datacenters secureplan.Memory
-	VerifyEvery time.Duration // raft_logstore.verification.interval; 0 turns the verification off
+	ManualCAs     func() []byte
+	SeenStatement func() uint64 // the number of the statement that the server's agent follows; may be nil
+	Datacenters   secureplan.Memory
+	VerifyEvery   time.Duration // raft_logstore.verification.interval; 0 turns the verification off
 	// NoMonitor keeps Methods.Monitor from running, for tests that run its rounds themselves with Methods.Observe.
 	NoMonitor bool
 	Subscribe func(ctx context.Context, attempt int, req *subscribe.Request) (*subscribe.Stream, error) // may be nil
@@ -167,6 +168,7 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 			Settings: certificates.Settings{
 				Authority: o.Authority, CertificateTTL: o.TTL, RenewExpiredFor: o.TTL,
 				Domain: "consul", AutoEncrypt: o.AutoEncrypt, AutoConfig: o.AutoConfig, ManualCAs: o.ManualCAs, TLS: tls,
+				SeenStatement: o.SeenStatement,
 			},
 			Encryption: func(context.Context) ([]wire.EncryptionRow, error) {
 				if o.Agents == nil {

@@ -26,9 +26,6 @@ const errBehindStatement = wire.ErrNotReady + ": this server has not applied a t
 
 // checkCurrent returns an error if this server's log or its TLS settings are behind what it has seen.
 func (iss *Issuer) checkCurrent() error {
-	if iss.cfg.SeenStatement == nil {
-		return nil
-	}
 	seen := iss.cfg.SeenStatement() // first, because the agent also gets statements from the log
 	if _, applied := iss.cfg.State().NewestStatement(nil); applied < seen || iss.trustsDroppedCA() {
 		return errBehindStatement
@@ -39,7 +36,7 @@ func (iss *Issuer) checkCurrent() error {
 // checkLeader returns an error if this server has no leader, and so may be cut off from revocations. The other servers of its datacenter are
 // exempt, because they must be able to elect one.
 func (iss *Issuer) checkLeader() error {
-	if leader, _ := iss.cfg.Consensus.Leader(); leader == "" {
+	if _, leaderID := iss.cfg.Consensus.Leader(); leaderID == "" {
 		return wire.ErrNoLeader
 	}
 	return nil
@@ -151,6 +148,7 @@ func (iss *Issuer) GuardMethods() {
 	}
 	iss.guard(wire.MethodSecureGossipKey, iss.checkMemberKey, hasLeader)
 	iss.guard(wire.MethodSecureWANKeys, hasLeader)
+	iss.calls.Change(wire.MethodSecureWANKeys, iss.calls.AfterLog)
 	iss.guard(wire.MethodAuthorityKey, iss.checkServerKey)
 	iss.guard(wire.MethodSecureEvict, iss.checkServerKey)
 	iss.guard(wire.MethodRosterEnlist)

@@ -98,6 +98,9 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 	if cfg.ManualCAs == nil && cfg.TLS != nil {
 		cfg.ManualCAs = cfg.TLS.Roots
 	}
+	if cfg.SeenStatement == nil {
+		cfg.SeenStatement = func() uint64 { return 0 }
+	}
 	if cfg.Authority != nil {
 		cfg.Authority.SetConsulCALookup(func(id string) string { return ConsulCAKeyPair(cfg.State(), id) })
 	}

@@ -122,7 +122,7 @@ func (k *Manager) followOrigin(ctx context.Context, req *wire.KeyPhaseRequest, c
 			return errChangeInProgress
 		}
 		beginsRemoval := nextChange.Phase == wire.KeysRemove && (currentChange.Phase != wire.KeysRemove || anotherChangeRuns)
-		if beginsRemoval && k.stateKey(ctx, nextChange.Key) != nil {
+		if beginsRemoval && k.statePhase(ctx, wire.KeysUse, nextChange.Key) != nil {
 			nextChange.Phase = wire.KeysUse // a forced change has gone on without this datacenter
 		}
 	}
@@ -149,9 +149,9 @@ func (k *Manager) followOrigin(ctx context.Context, req *wire.KeyPhaseRequest, c
 // afterEnd returns what remains of a change that is over in its origin. If the agents use the new key, but the origin has gone on without
 // them, they still accept the old one. This datacenter then leads the last phase itself.
 func (k *Manager) afterEnd(change wire.KeyChange) wire.KeyChange {
-	if change.Phase == wire.KeysUse {
-		if primary, _ := k.cfg.LAN.Fingerprints(); primary == change.Key {
-			return k.localChange(wire.KeysUse, change.Key)
+	if change.Phase >= wire.KeysUse {
+		if primary, others := k.cfg.LAN.Fingerprints(); primary == change.Key && len(others) > 0 {
+			return k.localChange(change.Phase, change.Key)
 		}
 	}
 	return wire.KeyChange{}

@@ -38,8 +38,8 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 		return err
 	}
 	result := k.phaseEverywhere(ctx, &change)
-	if change.Phase == wire.KeysUse && len(result.Waiting) == 0 {
-		result.Waiting = k.stateKey(ctx, change.Key)
+	if change.Phase != wire.KeysInstall && len(result.Waiting) == 0 {
+		result.Waiting = k.statePhase(ctx, change.Phase, change.Key)
 	}
 	k.lastPhase.Store(result)
 	if len(result.Waiting) > 0 {
@@ -67,14 +67,21 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 	return err
 }
 
-// stateKey publishes a trust statement with the new key, or returns why it cannot. That must come before the old key is removed, even in a forced
-// change: an agent that has only the new key has then seen the statement, and no server that has missed the change can take it back.
-func (k *Manager) stateKey(ctx context.Context, key string) []wire.SecureWaiting {
-	why := "a majority of its servers does not use the new key yet"
-	statement, err := k.cfg.Statement(ctx)
-	if err != nil {
+// statePhase publishes a trust statement which shows that the phase KeysUse or KeysRemove is done, or returns why it cannot. Even a forced change
+// waits for that. An agent that has only the new key has then seen a statement with it, so no server that has missed the change can take it
+// back. And one that misses the last phase learns from a statement which keys to remove.
+func (k *Manager) statePhase(ctx context.Context, phase wire.KeyPhase, key string) []wire.SecureWaiting {
+	var why string
+	switch statement, err := k.cfg.Statement(ctx); {
+	case err != nil:
 		why = "it could not publish a trust statement: " + err.Error()
-	} else if statement == nil || statement.GossipKey == key {
+	case statement == nil:
+		return nil
+	case statement.GossipKey != key:
+		why = "a majority of its servers does not use the new key yet"
+	case phase == wire.KeysRemove && len(statement.RemovedGossipKeys) < len(statement.OldGossipKeys):
+		why = "a majority of its servers has not removed the old keys yet"
+	default:
 		return nil
 	}
 	return []wire.SecureWaiting{{Datacenter: k.cfg.Datacenter, Why: why}}

@@ -210,9 +210,8 @@ func (k *Manager) awaitChange(ctx context.Context) *wire.RotateKeysReply {
 		change = runningChange(s, ws)
 		return change.Phase == wire.KeysSettled
 	})
-	primary, _ := k.cfg.LAN.Fingerprints()
 	result := k.lastPhaseResult()
-	reply := &wire.RotateKeysReply{Key: cmp.Or(change.Key, primary), Agents: result.Agents, Left: result.Left, Away: result.Away}
+	reply := &wire.RotateKeysReply{Key: cmp.Or(change.Key, k.TargetKey()), Agents: result.Agents, Left: result.Left, Away: result.Away}
 	if change.Phase != wire.KeysSettled {
 		reply.Phase, reply.Waiting = change.Phase, result.Waiting
 	}
@@ -247,11 +246,18 @@ func (k *Manager) stallTimeout() time.Duration {
 	return rotationWait + k.cfg.Plan.PerAgent(rotationWaitPerAgent)
 }
 
-// TargetKey returns the fingerprint of the key to which the cluster is changing, or else that of this server's primary key.
+// TargetKey returns the fingerprint of the key to which the cluster is changing, or else that of its present key. This server may not have
+// that one yet, so its own keyring counts only if no trust statement names a key.
 func (k *Manager) TargetKey() string {
-	change := runningChange(k.cfg.State(), nil)
-	primary, _ := k.cfg.LAN.Fingerprints()
-	return cmp.Or(change.Key, primary)
+	s := k.cfg.State()
+	present, _ := k.cfg.LAN.Fingerprints()
+	_, newest := s.NewestStatement(nil)
+	if signed := s.Statement(nil, newest); signed != nil {
+		if statement, err := roster.Parse(signed.Text); err == nil {
+			present = cmp.Or(statement.GossipKey, present)
+		}
+	}
+	return cmp.Or(runningChange(s, nil).Key, present)
 }
 
 func runningChange(s *state.Store, ws state.WatchSet) wire.KeyChange {

@@ -48,7 +48,7 @@ func TestConcurrentKeyChange(t *testing.T) {
 		"begin, saw an older change": {begin(&wire.SecurePlan{Keys: remote}), errChangeInProgress},
 		"begin, saw the eviction":    {begin(&wire.SecurePlan{Keys: eviction}), errOverwrites},
 		"follow a rotation":          {follow(wire.KeyChange{}, remote), errChangeInProgress},
-		"follow the end of a change": {follow(remote, wire.KeyChange{Key: remote.Key, Origin: remote.Origin}), nil},
+		"follow the end of a change": {follow(remoteEviction, wire.KeyChange{Key: remote.Key, Origin: remote.Origin}), nil},
 		"follow a change that wins":  {follow(wire.KeyChange{}, remoteEviction), errOverwrites},
 	} {
 		if !errors.Is(row.got, row.want) {

@@ -155,7 +155,7 @@ func (k *Keeper) facts(ctx context.Context, last *roster.Statement) (facts roste
 	}
 	_, facts.Revocations = s.Revocations(nil)
 	if _, plan := s.SecurePlan(nil); plan != nil {
-		facts.ReplacedKey = plan.Keys.Replaces
+		facts.Change = plan.Keys
 	}
 	facts.MinNumber = s.MinStatementNumber()
 	return facts, nil
@@ -170,20 +170,22 @@ func (k *Keeper) askServers(ctx context.Context, last *roster.Statement) (server
 		return nil, nil, err
 	}
 	var candidates []wire.StatementServer
-	names := map[string]string{}
+	byID := map[string]*wire.RaftServer{}
 	for _, s := range inRaft {
-		names[s.ID] = s.Node
+		byID[s.ID] = s
 		candidates = append(candidates, wire.StatementServer{ID: s.ID, Addr: s.Address, Key: last.KeyOf(s.ID)})
 	}
 	slices.SortFunc(candidates, func(a, b wire.StatementServer) int { return strings.Compare(a.ID, b.ID) })
 	isListed := map[string]bool{} // a key counts once, even if another server claims it too
 	for i, a := range k.askAll(ctx, candidates, wire.StatementRef{}, len(candidates)/2+1) {
 		server := candidates[i]
-		keyrings = append(keyrings, k.keyringIn(a, last))
+		if byID[server.ID].Voter {
+			keyrings = append(keyrings, k.keyringIn(a, last))
+		}
 		if wire.LacksMethod(a.err) { // it runs an older release again
 			continue
 		}
-		if a.err == nil && k.cfg.Certificates.IsKeyOf(names[server.ID], tlsutil.KeyID(a.Key)) {
+		if a.err == nil && k.cfg.Certificates.IsKeyOf(byID[server.ID].Node, tlsutil.KeyID(a.Key)) {
 			server.Key = a.Key
 		}
 		if id := tlsutil.KeyID(server.Key); !isListed[id] && k.cfg.Certificates.IsServerKey(id) {

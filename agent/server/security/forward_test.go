@@ -1,0 +1,162 @@
+package security_test
+
+import (
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"lictor/agent/server/security/statements"
+	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
+	"lictor/gossip"
+	"lictor/rpc/wire"
+)
+
+// This file has the servers' side of the rule that trust only moves forward.
+
+// A server that may have missed a revocation hands out nothing, by whatever method it is asked.
+func TestLateServerHandsOutNothing(t *testing.T) {
+	t.Parallel()
+	var seen atomic.Uint64
+	c := startRoster(t, servertest.Options{SeenStatement: seen.Load, AutoEncrypt: true})
+	client, server := c.admit("web"), c.servers[2].machine
+	c.publish(c.leader)
+	applied := statements.Newest(c.state()).Number
+	joining := func(m machine, method string) func() error {
+		return func() error { return c.callJoining(c.follower, m, method, wire.Empty{}, nil) }
+	}
+	asMember := func(m machine, method string) func() error {
+		return func() error { return c.pool(m).Call(t.Context(), c.follower.Target, method, wire.Empty{}, nil) }
+	}
+	forClients := map[string]func() error{
+		"a renewal":     joining(client, wire.MethodAuthorityRenew),
+		"auto_encrypt":  joining(client, wire.MethodAutoEncryptSign),
+		"auto_config":   joining(client, wire.MethodAutoConfigInitialConfiguration),
+		"an adoption":   joining(client, wire.MethodSecureAdopt),
+		"the WAN key":   joining(client, wire.MethodSecureWANKeys),
+		"a new key":     asMember(client, wire.MethodSecureGossipKey),
+		"a certificate": asMember(client, wire.MethodConnectCASign),
+	}
+	forServers := map[string]func() error{
+		"a server's renewal": func() error { _, err := c.renewAs(server, "c"); return err },
+		"the CA's key":       asMember(server, wire.MethodAuthorityKey),
+	}
+	check := func(calls map[string]func() error, want string) {
+		t.Helper()
+		for name, call := range calls {
+			t.Run(name, func(t *testing.T) { wantError(t, call(), want) })
+		}
+	}
+
+	seen.Store(applied + 1)
+	check(forClients, "has not applied a trust statement")
+	check(forServers, "has not applied a trust statement")
+	wantError(t, joining(client, wire.MethodAuthorityJoin)(), "has not applied a trust statement")
+
+	seen.Store(applied)
+	c.follower.Raft.Locked(func() { c.follower.Raft.CutOff = true })
+	check(forClients, wire.ErrNoLeader.Error())
+	check(forServers, "")
+}
+
+// The leader alone has the new key. Even a forced change keeps the old one until a majority of the servers can hand out the new one.
+func TestForcedKeyChangeWaitsForAMajority(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	c.publish(c.leader)
+	old, _ := c.lan.Fingerprints()
+	var haveFollowed atomic.Bool
+	for _, s := range c.leader.Raft.Operators.Servers[1:] {
+		s.Address = startStandIn(t, c.follower.TLS, wire.MethodRosterSign, func() any {
+			if primary, others := c.lan.Fingerprints(); haveFollowed.Load() {
+				return &wire.SignStatementReply{GossipKeys: append([]string{primary}, others...)}
+			}
+			return &wire.SignStatementReply{GossipKeys: []string{old}}
+		}).Addr
+	}
+	c.runAgents()
+	const force = true
+	change, err := c.leader.Security.Keys.StartRotation(t.Context(), nil, force)
+	must(t, err)
+	leadOnce := func() wire.KeyPhase {
+		_, plan := c.state().SecurePlan(nil)
+		must(t, c.leader.Security.Keys.Lead(t.Context(), plan))
+		_, plan = c.state().SecurePlan(nil)
+		return plan.Keys.Phase
+	}
+	for range 2 {
+		if phase := leadOnce(); phase != wire.KeysUse || statements.Newest(c.state()).GossipKey != old {
+			t.Fatalf("the change is in phase %d", phase)
+		}
+	}
+	haveFollowed.Store(true)
+	if phase := leadOnce(); phase != wire.KeysRemove || statements.Newest(c.state()).GossipKey != change.Key {
+		t.Errorf("the change is in phase %d, and the statement has %s", phase, statements.Newest(c.state()).GossipKey)
+	}
+	if leadOnce(); !slices.Equal(statements.Newest(c.state()).RemovedGossipKeys, []string{old}) {
+		t.Error("no statement says that the old key is removed")
+	}
+}
+
+// A leader that has missed a change of the key neither publishes its own key, nor takes it for the cluster's.
+func TestLeaderWithAnOldGossipKey(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	c.publish(c.leader)
+	present, _ := c.lan.Fingerprints()
+	for _, s := range c.leader.Raft.Operators.Servers[1:] {
+		s.Address = startStandIn(t, c.follower.TLS, wire.MethodRosterSign, func() any {
+			return &wire.SignStatementReply{GossipKeys: []string{present}}
+		}).Addr
+	}
+	must(t, c.lan.OnlyKey(gossip.NewKey()))
+	statement, err := c.leader.Security.Statements.Current(t.Context())
+	if target := c.leader.Security.Keys.TargetKey(); err != nil || statement.GossipKey != present || target != present {
+		t.Errorf("the statement has %s, and the target is %s, want %s: %v", statement.GossipKey, target, present, err)
+	}
+}
+
+// The cluster names a member that cannot follow its statements, until that member is back in one of three ways.
+func TestStrandedMemberIsNamed(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	c.publish(c.leader)
+	isNamed := func(node string) bool {
+		return slices.ContainsFunc(c.leader.Security.Problems(), func(p wire.Problem) bool {
+			return p.Kind == wire.ProblemStranded && slices.Contains(p.Others, node)
+		})
+	}
+	own, other := statements.Newest(c.state()).Ref(), wire.StatementRef{Number: 99, Hash: "other"}
+	for node, end := range map[string]func(m machine, node string){
+		"follows": func(m machine, node string) { must(t, c.enlist(m, wire.EnlistRequest{Node: node, Statement: own})) },
+		"joins":   func(_ machine, node string) { c.admit(node) },
+		"revoked": func(_ machine, node string) { c.revoke(node) },
+	} {
+		m := c.admit(node)
+		if must(t, c.enlist(m, wire.EnlistRequest{Node: node, Statement: own, IsStranded: true})); isNamed(node) {
+			t.Errorf("%s: it is named, although it has only met a server that lags", node)
+		}
+		must(t, c.enlist(m, wire.EnlistRequest{Node: "a", Statement: other, IsStranded: true}))
+		if !isNamed(node) || isNamed("a") {
+			t.Errorf("%s: the problems are %+v", node, c.leader.Security.Problems())
+		}
+		if end(m, node); isNamed(node) {
+			t.Errorf("%s: it is still named", node)
+		}
+	}
+}
+
+// After a restore into a new cluster, only the old CA leads a member here. An eviction that replaces it must not promise that member's return.
+func TestEvictionNamesMembersThatAreNotBack(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	c.admit("back")
+	c.admit("inherited")
+	c.note(state.StrandedChange(state.Stranded{Node: "inherited"}))
+	reply, err := c.evict(t.Context(), "c", false)
+	must(t, err)
+	if !slices.Equal(reply.ComeBack, []string{"back"}) || len(reply.Rejoin) != 1 || !strings.HasPrefix(reply.Rejoin[0], "inherited (") {
+		t.Errorf("%q come back by themselves, and %q need a token", reply.ComeBack, reply.Rejoin)
+	}
+}
