@@ -24,7 +24,8 @@ func TestAutoEncryptRenewal(t *testing.T) {
 	t.Parallel()
 	strict := keys{"verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true}
 	s := newFiles(t, true)
-	s.put(s.issue(t), strict, keys{"auto_encrypt": keys{"allow_tls": true}})
+	serverSettings := []keys{s.issue(t), strict, {"auto_encrypt": keys{"allow_tls": true}}}
+	s.put(serverSettings...)
 	s.build(func() (*config.Config, error) { return config.LoadPaths([]string{s.path("agent.json")}, "") })
 	if err := s.Start(t.Context()); err != nil {
 		t.Fatal(err)
@@ -58,6 +59,15 @@ func TestAutoEncryptRenewal(t *testing.T) {
 
 	c.renew()
 	call()
+
+	// The server's ca_file gets a second CA. That is not in Raft, and the client's query for the plan must end all the same.
+	second, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.write("both.pem", append(s.tls.Roots(), second.Cert...))
+	s.reloads(append(serverSettings, keys{"ca_file": s.path("both.pem")})...)
+	expect.Eventually(t, "the client trusts the second CA", func() bool { return c.tls.Trusts(second.Cert) })
 
 	// If no server answers, the certificate stays in use.
 	renewed := c.tls.RPC()

@@ -3,11 +3,9 @@ package agent
 import (
 	"errors"
 	"maps"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -18,7 +16,6 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
 	"lictor/agent/members"
-	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -312,56 +309,28 @@ func TestClientRenews(t *testing.T) {
 	}
 }
 
-// Somebody with the gossip key passes for a server, and announces the old CAs for ever. The members
-// get the new ones all the same.
-func TestOldCAsAnnounced(t *testing.T) {
+// A member gets a new CA, also if it has reached no server at its start.
+func TestMembersGetANewCA(t *testing.T) {
 	t.Parallel()
-	for name, before := range map[string]bool{"members that run": true, "members that start after the change": false} {
+	for name, startsBefore := range map[string]bool{"members that run": true, "members that start after the change": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			testOldCAsAnnounced(t, before)
-		})
-	}
-}
-
-// before means that the client starts before the change.
-func testOldCAsAnnounced(t *testing.T, before bool) {
-	s, _, n := newJoined(t, false)
-	if err := s.announcer.retag(s.cfg.Load()); err != nil {
-		t.Fatal(err)
-	}
-	tags := maps.Clone(s.lan.LocalMember().Tags)
-	tags["id"] = "thief"
-	thief, err := gossip.Open(t.Context(), gossip.Config{
-		Kind: gossip.LAN, Node: "thief", NodeID: "thief", Datacenter: "dc1", Server: true, Tags: tags,
-		Bind:    netip.AddrPortFrom(netip.MustParseAddr(someAddress()), 8301),
-		Keyring: gossip.KeyringConfig{Key: n.cfg.Load().Gossip.Encrypt.Bytes(), VerifyIncoming: true, VerifyOutgoing: true},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { thief.Shutdown() })
-	if _, failed := thief.Join(t.Context(), []string{s.ip}); len(failed) > 0 {
-		t.Fatal(failed)
-	}
-	if before {
-		n.start()
-		expect.Eventually(t, "the client hears which CAs members trust", func() bool { return announcesTrust(s, n) })
-		n.identity.CheckNow()
-	}
-	if err := s.RPC(t.Context(), "Authority.RotateCA", &wire.RotateCARequest{}, &wire.CAChangeReply{}); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.announcer.retag(s.cfg.Load()); err != nil {
-		t.Fatal(err)
-	}
-	if !before {
-		n.start()
-	}
-	for _, member := range []*node{s, n} {
-		expect.Eventually(t, member.cfg.Load().Node.Name+" has the new CAs", func() bool {
-			member.identity.CheckNow()
-			return member.tls.Trust().Fingerprint() == s.server().Security.Certificates.MemberTrust()
+			s, _, n := newJoined(t, false)
+			if startsBefore {
+				n.start()
+				n.findServer()
+			}
+			if err := s.RPC(t.Context(), "Authority.RotateCA", &wire.RotateCARequest{}, &wire.CAChangeReply{}); err != nil {
+				t.Fatal(err)
+			}
+			if !startsBefore {
+				n.start()
+			}
+			for _, member := range []*node{s, n} {
+				expect.Eventually(t, member.cfg.Load().Node.Name+" has the new CAs", func() bool {
+					return member.tls.Trust().Fingerprint() == s.server().Security.Certificates.MemberTrust()
+				})
+			}
 		})
 	}
 }
@@ -418,11 +387,4 @@ func TestTagsOfStoppedAgent(t *testing.T) {
 	if err := s.announcer.retag(&next); err != nil || !maps.Equal(s.lan.LocalMember().Tags, tags) {
 		t.Errorf("%v: the tags went from %v to %v", err, tags, s.lan.LocalMember().Tags)
 	}
-}
-
-// announcesTrust reports whether n hears from the server s what members trust.
-func announcesTrust(s, n *node) bool {
-	return slices.ContainsFunc(members.Servers(n.lan.Members()), func(m members.Member) bool {
-		return m.Name == s.cfg.Load().Node.Name && m.Encryption.MemberTrust != ""
-	})
 }

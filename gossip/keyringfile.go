@@ -276,8 +276,8 @@ func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
 		if err := atomicfile.WritePrepared(c.Keyring.Path, encodeKeyring(keys), 0o600); err != nil {
 			return fmt.Errorf("write keyring: %w", err)
 		}
-		// Pool.Keys reports the file's modification time as the time of the last key change, and ReplaceKeys uses that time to
-		// decide which of two keyrings is newer. So a new file gets the time at which the cluster began to use the key.
+		// Pool.Keys reports the file's modification time as the time of the last key change, by which a scheduled rotation becomes
+		// due. So a new file gets the time at which the cluster began to use the key.
 		if since := c.Keyring.Since; stored == nil && !since.IsZero() {
 			backdate(c.Keyring.Path, since)
 		}

@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"time"
@@ -142,7 +143,7 @@ func (k *Keeper) missesGossipKey(statement *roster.Statement) bool {
 
 // takeGossipKeys installs the gossip keys of m in the pools, if they are newer than those of the LAN pool. statement may be nil.
 func (k *Keeper) takeGossipKeys(m *wire.Membership, statement *roster.Statement) (changed bool, err error) {
-	lanKey, _ := k.cfg.LAN.Fingerprints()
+	lanKey, otherKeys := k.cfg.LAN.Fingerprints()
 	if lanKey == "" || len(m.GossipKeys) == 0 || !k.isMember() {
 		return false, nil
 	}
@@ -150,11 +151,18 @@ func (k *Keeper) takeGossipKeys(m *wire.Membership, statement *roster.Statement)
 	if !statement.PrefersGossipKey(offered, lanKey, k.isIsolated(statement)) {
 		return false, nil
 	}
+	keys := m.GossipKeys
+	if mayBeAhead := slices.Contains(otherKeys, offered) && !statement.ReplacesGossipKey(lanKey); mayBeAhead {
+		// A change may be running that no statement names yet. It could not go on if all agents gave up its key.
+		own, _ := k.cfg.LAN.Keys()
+		isOffered := func(key []byte) bool { return slices.ContainsFunc(keys, func(other []byte) bool { return bytes.Equal(key, other) }) }
+		keys = slices.Concat(keys, slices.DeleteFunc(own, isOffered))
+	}
 	for kind, pool := range k.cfg.Pools() {
 		if primary, _ := pool.Fingerprints(); primary != lanKey {
 			continue // the WAN pool has a key of its own
 		}
-		replaced, err := pool.TakeKeys(m.GossipKeys, m.GossipKeysSince)
+		replaced, err := pool.TakeKeys(keys, m.GossipKeysSince)
 		if err != nil {
 			return changed, err
 		}

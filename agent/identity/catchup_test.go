@@ -135,6 +135,18 @@ func TestWhichGossipKeyIsTaken(t *testing.T) {
 	}
 }
 
+// An isolated member goes back to the key of its statement, but keeps the one to which the cluster may be changing.
+func TestKeyOfARunningChangeIsKept(t *testing.T) {
+	t.Parallel()
+	stated, next := gossip.NewKey(), gossip.NewKey()
+	k := memberWithKey(t, stated)
+	must(t, k.cfg.LAN.UseKey(next))
+	_, err := k.takeGossipKeys(&wire.Membership{GossipKeys: [][]byte{stated}}, keyStatement(t, nil, stated))
+	if keys, _ := k.cfg.LAN.Keys(); err != nil || !slices.EqualFunc(keys, [][]byte{stated, next}, slices.Equal) {
+		t.Errorf("the keyring has %d keys: %v", len(keys), err)
+	}
+}
+
 // A member that has missed only the last phase of a change must stop accepting the old key. An operator can still install that key again.
 func TestRemovedGossipKeyIsDropped(t *testing.T) {
 	t.Parallel()

@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"lictor/agent/identity/enroll"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // This file decides when a certificate is due, both for members and for auto_encrypt: after about half of its lifetime, when the servers
@@ -85,15 +87,24 @@ func (r *renewal) newCAs() []string {
 		return nil
 	}
 	cas := casIn(answer)
-	if r.cas == nil { // a member has compared its CAs at its start, but the CA of auto_encrypt may have changed since
-		if issuer, err := r.k.cfg.TLS.IssuerHash(); err != nil || issuer == answer.CA {
-			r.cas = cas
-		}
+	if r.cas == nil && r.k.hasCAsOf(answer) {
+		r.cas = cas
 	}
 	if slices.Equal(r.cas, cas) {
 		return nil
 	}
 	return cas
+}
+
+// hasCAsOf reports whether the certificate and the CAs with which the agent has started fit an answer.
+func (k *Keeper) hasCAsOf(answer *wire.SecurePlanReply) bool {
+	if cfg := k.cfg.Settings(); cfg.isMember() && hasClusterCAs(cfg) {
+		own := k.cfg.TLS.Trust()
+		isUnknown := func(ca string) bool { return !slices.Contains(own.CAs, ca) }
+		return own.Signer == tlsutil.FingerprintOfHash(answer.CA) && !slices.ContainsFunc(strings.Fields(answer.ConfiguredCAs), isUnknown)
+	}
+	issuer, err := k.cfg.TLS.IssuerHash()
+	return err != nil || issuer == answer.CA
 }
 
 func (r *renewal) attempt(ctx context.Context) error {

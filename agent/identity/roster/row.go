@@ -2,7 +2,7 @@
 // disk, so that a test can go through all orders of events.
 //
 //   - row.go: who is a member. A member is its identity key, and has a row in Raft.
-//   - statement.go: what the servers publish about their CAs, their keys and the gossip key.
+//   - statement.go: what the servers publish about their CAs and their keys. gossipkey.go and revocations.go have the rest.
 //   - trust.go: which statements a member believes.
 //   - eviction.go: the leader's next step after a machine was stolen.
 //
@@ -14,10 +14,11 @@
 // Statements are numbered, and a majority of the servers in one statement sign the next. They have no secrets, and everybody who reaches
 // the RPC port can read them. A member stores the newest one, and asks all servers that it knows for later ones: when it is refused, when
 // it meets an unknown gossip key, and at its start, which a silent server delays by up to three seconds. Datacenters that "lictor secure"
-// has encrypted follow each other's statements in the same way. A new join token overrules the statements that a member has followed.
+// has encrypted follow each other's statements in the same way. Whoever has seen a statement gives and takes nothing
+// below its number. Only a new join token leads elsewhere.
 //
-// The rules do not help a member that reaches only the thief, or whose last known servers were stolen in their majority. They cannot
-// tell a perfect copy of a machine from the machine.
+// The rules do not help a member that reaches the thief but no working cluster, or whose last known servers were stolen in their majority.
+// They cannot tell a perfect copy of a machine from the machine.
 package roster
 
 import (
