@@ -15,7 +15,7 @@ import (
 type RosterRow struct {
 	Key string // the key ID
 	// Node is the member's present name. CertName is the name with which it was admitted, and which its certificates have. OtherNames
-	// are all further names under which the key was used.
+	// are the latest further names under which the key was used, the oldest first.
 	Node, CertName string
 	OtherNames     []string `json:",omitempty"`
 	Server         bool     `json:",omitempty"` // the member gets the private key of each CA

@@ -22,8 +22,6 @@
 package roster
 
 import (
-	"cmp"
-	"errors"
 	"net"
 	"slices"
 	"time"
@@ -71,13 +69,12 @@ type Claim struct {
 	HadCAs []string // the CAs whose private keys a client agent may have had
 	// OldNameAnswers means that an agent answers under the name that the row has.
 	OldNameAnswers bool
+	// LiveNames are those of the row's other names that gossip shows as alive.
+	LiveNames []string
 }
 
-// maxOtherNames limits the names in a row. No name is ever forgotten, because the machine may be evicted by any of them.
-const maxOtherNames = 64
-
-// ErrManyNames refuses a further name.
-var ErrManyNames = errors.New("this agent has had too many names: revoke it (lictor authority revoke), and start it with a new join token")
+// A row keeps up to maxOtherNames other names, and up to maxLiveNames while clones run under them.
+const maxOtherNames, maxLiveNames = 64, 1024
 
 // Update returns the row after a claim, which the caller must store even if the claim is refused. One key has one name at a time: if an
 // agent still answers under the old name, the claim comes from a copy of its files. The refusal is then wire.ErrClone, and the row gets
@@ -87,19 +84,29 @@ func Update(row wire.RosterRow, c Claim) (_ wire.RosterRow, refusal error) {
 	if wire.SameName(c.Node, row.Node) {
 		return row, nil
 	}
-	if c.OldNameAnswers {
-		refusal = wire.ErrClone
-	}
 	if !HasName(row.OtherNames, c.Node) {
-		if len(row.OtherNames) == maxOtherNames {
-			return row, cmp.Or(refusal, ErrManyNames)
+		row.OtherNames = append(withRoomForName(row, c.LiveNames), c.Node)
+	}
+	if c.OldNameAnswers {
+		return row, wire.ErrClone
+	}
+	row.Node = c.Node
+	return row, nil
+}
+
+// withRoomForName returns a copy of the other names in a row, without the oldest ones if the row is full. Names in use are dropped last,
+// because an operator evicts a machine by the name that it has now.
+func withRoomForName(row wire.RosterRow, liveNames []string) []string {
+	names := slices.Clone(row.OtherNames)
+	isUnused := func(name string) bool { return !wire.SameName(name, row.Node) && !HasName(liveNames, name) }
+	for len(names) >= maxOtherNames {
+		i := slices.IndexFunc(names, isUnused)
+		if i < 0 {
+			return names[max(0, len(names)+1-maxLiveNames):]
 		}
-		row.OtherNames = append(slices.Clip(row.OtherNames), c.Node)
+		names = slices.Delete(names, i, i+1)
 	}
-	if refusal == nil {
-		row.Node = c.Node
-	}
-	return row, refusal
+	return names
 }
 
 // Machine is what the roster knows about the machine that an operator names.

@@ -33,7 +33,13 @@ func TestIsMember(t *testing.T) {
 }
 
 func TestUpdate(t *testing.T) {
-	a, full := row{Node: "a"}, row{Node: "a", OtherNames: slices.Repeat(list("x"), 64)}
+	names := func(first string, xs int, last ...string) []string {
+		return slices.Concat(list(first), slices.Repeat(list("x"), xs), last)
+	}
+	a, full := row{Node: "a"}, row{Node: "a", OtherNames: names("old", 63)}
+	clone := func(liveNames ...string) roster.Claim {
+		return roster.Claim{Node: "b", OldNameAnswers: true, LiveNames: liveNames}
+	}
 	for _, tc := range []struct {
 		name    string
 		row     row
@@ -44,8 +50,12 @@ func TestUpdate(t *testing.T) {
 		{"the same name", a, roster.Claim{Node: "A", OldNameAnswers: true}, a, nil},
 		{"a rename", a, roster.Claim{Node: "b"}, row{Node: "b", OtherNames: list("b")}, nil},
 		{"a clone", a, roster.Claim{Node: "b", OldNameAnswers: true}, row{Node: "a", OtherNames: list("b")}, wire.ErrClone},
-		{"too many names", full, roster.Claim{Node: "b"}, full, roster.ErrManyNames},
-		{"too many clones", full, roster.Claim{Node: "b", OldNameAnswers: true}, full, wire.ErrClone},
+		{"a rename drops the oldest name", full, roster.Claim{Node: "b"}, row{Node: "b", OtherNames: names("x", 62, "b")}, nil},
+		{"so does a clone", full, clone(), row{Node: "a", OtherNames: names("x", 62, "b")}, wire.ErrClone},
+		{"a live name stays", full, clone("OLD"), row{Node: "a", OtherNames: names("old", 62, "b")}, wire.ErrClone},
+		{"the present name stays", row{Node: "old", OtherNames: full.OtherNames}, clone(), row{Node: "old", OtherNames: names("old", 62, "b")}, wire.ErrClone},
+		{"all names are live", full, clone("old", "x"), row{Node: "a", OtherNames: names("old", 63, "b")}, wire.ErrClone},
+		{"too many live names", row{OtherNames: names("old", 1023)}, clone("old", "x"), row{OtherNames: names("x", 1022, "b")}, wire.ErrClone},
 		{"a former name needs no room", full, roster.Claim{Node: "x"}, row{Node: "x", OtherNames: full.OtherNames}, nil},
 		{"CAs add up", row{FormerCAs: list("2", "3")}, roster.Claim{HadCAs: list("1", "2")}, row{FormerCAs: list("1", "2", "3")}, nil},
 	} {

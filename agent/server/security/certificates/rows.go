@@ -164,6 +164,7 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 		return iss.addRow(ctx, row)
 	}
 	claim.OldNameAnswers = !wire.SameName(known.Node, req.Node) && iss.answers(ctx, known.Node) && !iss.hasSuccessor(known)
+	claim.LiveNames = slices.DeleteFunc(known.OtherNames, func(name string) bool { return iss.liveMember(name) == nil })
 	var refusal error
 	err := iss.changeRow(ctx, known.Key, func(row wire.RosterRow) (_ wire.RosterRow, keep bool) {
 		row, refusal = roster.Update(row, claim)
