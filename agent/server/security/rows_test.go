@@ -3,7 +3,10 @@ package security_test
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
@@ -32,4 +35,25 @@ func TestClonesAfterManyNames(t *testing.T) {
 	c.revoke("last")
 	_, err := c.renewAs(m, "s1")
 	wantError(t, err, "revoked")
+}
+
+// Rows age at nearly the same pace, however often the leader changes.
+func TestRowsAgeInShortTerms(t *testing.T) {
+	t.Parallel()
+	for _, term := range []time.Duration{10*time.Minute + 30*time.Second, 59 * time.Minute, 119 * time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			e, raft := servertest.Alone(t)
+			_, err := raft.ApplyEntry(t.Context(), fsm.MetadataEntry(state.RowChange(&wire.RosterRow{Key: "k", Node: "gone", CertName: "gone"})))
+			must(t, err)
+			began := time.Now()
+			for time.Since(began) < day {
+				stop := background(t, e.Security.Certificates.AgeRows)
+				time.Sleep(term)
+				stop()
+			}
+			if age, led := raft.FSM.State().RosterAge(), time.Since(began); age > led || age < led*9/10 {
+				t.Errorf("after %s in terms of %s, the age is %s", led, term, age)
+			}
+		})
+	}
 }

@@ -95,7 +95,7 @@ func RowChange(row *wire.RosterRow) MetadataChange { return noteChange(rowPrefix
 // RowDeletion returns the change that deletes the row with a key ID.
 func RowDeletion(key string) MetadataChange { return MetadataChange{Key: rowPrefix + key} }
 
-// RosterAge returns for how long the cluster has had a leader and a roster. Leaders add the time of their monotonic
+// RosterAge returns for how long the cluster has had a leader while members were away. Leaders add the time of their monotonic
 // clocks, so neither a jump of the clock nor a time in which the cluster was off counts.
 func (s *Store) RosterAge() time.Duration {
 	return readNote[time.Duration](metadata(s.read(nil), nil, rosterAgeKey))

@@ -223,14 +223,22 @@ func (iss *Issuer) AwayKeys(rows []*wire.RosterRow) map[string]bool {
 	return roster.Away(rows, func(name string) bool { return iss.liveMember(name) != nil })
 }
 
-// ageEvery is how often the leader looks for members that are away.
-const ageEvery = time.Hour
+// ageInterval returns the pause before a leader looks for members that are away. A leader that steps down loses the time since its last
+// look, so the pause is a small part of the time for which it has led.
+func (iss *Issuer) ageInterval(led time.Duration) time.Duration {
+	interval := min(max(led/32, time.Minute), time.Hour)
+	return max(min(interval, iss.cfg.RenewExpiredFor/4), time.Second)
+}
 
 // AgeRows ends the rows of members that stay away for RenewExpiredFor. It counts only the time for which it has slept itself, so the clock
 // does not matter. The leader runs it until ctx ends.
 func (iss *Issuer) AgeRows(ctx context.Context) {
-	interval := max(min(ageEvery, iss.cfg.RenewExpiredFor/4), time.Second)
-	for sleep.For(ctx, interval) {
+	for led := time.Duration(0); ; {
+		interval := iss.ageInterval(led)
+		if !sleep.For(ctx, interval) {
+			return
+		}
+		led += interval
 		if err := iss.ageRowsBy(ctx, interval); err != nil && ctx.Err() == nil {
 			iss.log.Warn("could not record which members are down; will try again", "error", err)
 		}
@@ -240,10 +248,11 @@ func (iss *Issuer) AgeRows(ctx context.Context) {
 func (iss *Issuer) ageRowsBy(ctx context.Context, elapsed time.Duration) error {
 	s := iss.cfg.State()
 	rows := slices.Collect(s.RosterRows())
-	if len(rows) == 0 {
+	age, away := s.RosterAge()+elapsed, iss.AwayKeys(rows)
+	isAging := func(row *wire.RosterRow) bool { return !row.Ended && (away[row.Key] || row.AwaySince != 0 || row.InvitedKey != "") }
+	if !slices.ContainsFunc(rows, isAging) { // a healthy cluster writes nothing
 		return nil
 	}
-	age, away := s.RosterAge()+elapsed, iss.AwayKeys(rows)
 	for _, row := range rows {
 		err := iss.changeRow(ctx, row.Key, func(row wire.RosterRow) (wire.RosterRow, bool) {
 			return roster.Age(row, away[row.Key], age, iss.cfg.RenewExpiredFor)
