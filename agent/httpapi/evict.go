@@ -17,7 +17,7 @@ type Eviction struct {
 	Removed    bool // the machine was removed from the member list and the catalog
 	Tokens     int  // the number of deleted ACL tokens of this node
 	TokensLeft int  // the number of its tokens that only the primary datacenter can delete
-	KnowsAll   bool // the machine was a server, so it also knows the secrets of all other tokens
+	KnowsAll   bool // the machine was a server, and may know the secrets of tokens that are still valid
 	Datacenter string
 
 	OtherNames []string // further names of the machine, which are revoked too
@@ -25,6 +25,9 @@ type Eviction struct {
 	ComeBack   []string // members that were down while the CA changed, and get a certificate by themselves
 	Admitted   []string // members that were admitted during the eviction
 	WaysIn     []string // credentials that the machine may have, and that only an operator can make useless
+
+	OldTokenCount int      // the number of valid ACL tokens that an evicted server has known
+	OldTokens     []string // the accessor IDs of the first hundred, the management tokens first
 }
 
 // evict shuts the machine in the path out of the cluster. With "Force" in the body, it does not wait for agents that do not answer.
@@ -44,5 +47,6 @@ func (a *API) evict(w http.ResponseWriter, r *request) error {
 		KnowsAll: reply.KnowsAll, Datacenter: a.cfg.Data.Datacenter,
 		OtherNames: orEmpty(reply.OtherNames), JoinTokens: orEmpty(reply.JoinTokens), ComeBack: orEmpty(reply.ComeBack),
 		Admitted: orEmpty(reply.Admitted), WaysIn: orEmpty(reply.WaysIn),
+		OldTokenCount: reply.OldTokenCount, OldTokens: orEmpty(reply.OldTokens),
 	})
 }

@@ -28,7 +28,8 @@ var evictCommand = &cli.Command{
 		"If it was a server, the cluster gets a new CA, too, because every server has the key of the CA. " +
 		"Then the machine is removed from the member list and from the catalog. The leader finishes that even if the command is interrupted.\n" +
 		"NODE is any name that the machine has had. If the machine is the leader, another server becomes the leader first.\n" +
-		"The exit status is 1 if the eviction cannot continue yet, and 2 if the machine may still have a valid secret.\n" +
+		"The exit status is 1 if the eviction cannot continue yet, and 2 if the machine may still have a valid secret. " +
+		"Do what the output says, and run the command again.\n" +
 		"If the machine is yours again, start its agent with a new join token. It keeps its data directory.\n" +
 		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
 	Reaches: cli.TheAPI,
@@ -175,19 +176,28 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 				"%s acl token list, %s acl token delete",
 				plural.Count(e.TokensLeft, "valid token"), plural.Pick(e.TokensLeft, "it", "them"), cli.Program, cli.Program))
 	}
-	if e.KnowsAll {
-		complete = false
+	switch {
+	case e.OldTokenCount > 0:
+		addList(fmt.Sprintf("%s was a server, and knows the secrets of %s. Replace each of them, in this order: "+
+			"%[3]s acl token clone, %[3]s acl token delete", node, plural.Count(e.OldTokenCount, "ACL token"), cli.Program), e.OldTokens)
+		if unlisted := e.OldTokenCount - len(e.OldTokens); unlisted > 0 {
+			lines = append(lines, "  and "+plural.Count(unlisted, "other")+", which this command lists when you run it again")
+		}
+	case e.KnowsAll: // the eviction is not finished, or the leader runs an older release
 		lines = append(lines,
 			node+" was a server, and knows the secrets of all tokens. Replace them, the management tokens "+
 				"first: "+cli.Program+" acl token list")
 	}
-	complete = complete && len(e.WaysIn) == 0
+	complete = complete && !e.KnowsAll && len(e.WaysIn) == 0
 	addList(node+" can still get in if it has one of these:", e.WaysIn)
 	addList("These agents have no certificate from the new CA. Give each of them a join token:", e.Rejoin)
 	addList("These members are down, and get a new certificate by themselves. If you do not expect one of them back, evict it too:", e.ComeBack)
 	addList("These members have joined during the eviction. If you do not know one of them, evict it too:", e.Admitted)
 	if e.GossipKey.Done {
 		others := plural.Pick(e.GossipKey.Agents, "The other agent uses", "All "+plural.Count(e.GossipKey.Agents, "other agent")+" use")
+		if len(e.GossipKey.Left) > 0 {
+			others = "The other agents that have answered use"
+		}
 		lines = append(lines, fmt.Sprintf("%s only the new gossip key %s.", others, e.GossipKey.Key))
 	} else {
 		complete = false

@@ -16,3 +16,14 @@ func TestEvictQuotesNamesInCommands(t *testing.T) {
 		}
 	}
 }
+
+func TestEvictListsOldTokens(t *testing.T) {
+	e := &httpapi.Eviction{Known: true, Server: true, GossipKey: &httpapi.KeyRotation{Done: true}}
+	if text, complete := evictionText("s2", e); !complete {
+		t.Errorf("not complete without old tokens:\n%s", text)
+	}
+	e.KnowsAll, e.OldTokenCount, e.OldTokens = true, 5, []string{"id1", "id2"}
+	if text, complete := evictionText("s2", e); complete || !strings.Contains(text, "\n  id1\n  id2\n  and 3 others") {
+		t.Errorf("complete: %t\n%s", complete, text)
+	}
+}

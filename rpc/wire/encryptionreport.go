@@ -24,7 +24,7 @@ type EncryptionRequest struct {
 	WriteRequest
 }
 
-// EncryptionStatus is the reply of Operator.EncryptionStatus. Servers fill in only Rows. The
+// EncryptionStatus is the reply of Operator.EncryptionStatus. Servers fill in only Rows and AutoEncrypt. The
 // agent that the operator asked fills in the rest.
 type EncryptionStatus struct {
 	Rows []EncryptionRow
@@ -32,6 +32,8 @@ type EncryptionStatus struct {
 	// nobody has run it, and is empty if the servers could not be asked.
 	Secure  []SecureSummary
 	Verdict EncryptionVerdict
+	// AutoEncrypt is auto_encrypt.allow_tls of the server. It is set only for a request with Self.
+	AutoEncrypt bool `codec:",omitempty" json:",omitempty"`
 }
 
 // EncryptionStatement is the request of Internal.StateEncryption: a client agent's answer

@@ -168,8 +168,22 @@ type Eviction struct {
 	// agent tokens among those.
 	LeftOpen     bool     `json:",omitempty"`
 	SharedTokens []string `json:",omitempty"`
+	// KeyHolders are the servers, of any datacenter, that may still have the old gossip key. TokenAdvice describes the ways in with ACL tokens
+	// that Result cannot list. The leader keeps both up to date after the eviction has finished.
+	KeyHolders  []SecureWaiting `json:",omitempty"`
+	TokenAdvice []string        `json:",omitempty"`
+	// ACLCutoff is the beginning of the eviction for a client agent, and its end for a server.
+	ACLCutoff ACLCutoff `json:",omitzero"`
 
 	// RosterIndex and TokensIndex are the Raft indexes up to which rows and join tokens existed when the eviction began.
 	RosterIndex, TokensIndex uint64
 	Result                   EvictReply
+}
+
+// ACLCutoff is a moment after which an evicted machine has learned of no ACL token.
+type ACLCutoff struct {
+	Index uint64 // in the Raft log
+	Time  time.Time
+	// InitialToken is a hash of the leader's acl.tokens.initial_management, or "". A later token with that secret is known too.
+	InitialToken string `json:",omitempty"`
 }

@@ -307,9 +307,13 @@ type EvictReply struct {
 	Removed bool // the node was removed from the member list and the catalog
 	// Tokens is the number of access control tokens that were for this node, and are deleted. TokensLeft
 	// is the number of those that only the primary datacenter can delete. KnowsAll is true if the machine
-	// knows the secrets of all other tokens, too, because it was a server.
+	// was a server, and may know the secrets of tokens that are still valid.
 	Tokens, TokensLeft int
 	KnowsAll           bool
+	// OldTokenCount is the number of those tokens, once the eviction has finished. OldTokens are the accessor IDs of the first hundred, the
+	// management tokens first.
+	OldTokenCount int      `codec:",omitempty" json:",omitempty"`
+	OldTokens     []string `codec:",omitempty" json:",omitempty"`
 
 	OtherNames []string `codec:",omitempty"` // further names of the machine, which are revoked too
 	// ComeBack are the members that were away while the CA changed, and get a certificate by themselves. Admitted are those that the

@@ -3,7 +3,6 @@ package access
 import (
 	"context"
 	"slices"
-	"time"
 
 	"lictor/agent/acl"
 	"lictor/agent/server/fsm"
@@ -28,17 +27,37 @@ func (e *Control) DeleteNodeTokens(ctx context.Context, node string) (deleted, r
 	return len(req.TokenIDs), remaining, e.apply(ctx, fsm.ACLTokenDelete, &req)
 }
 
-// SharedNodeTokens returns the sorted accessor IDs of the unexpired tokens that may write a node, and that DeleteNodeTokens
+// CountNodeTokens returns how many tokens from before a cutoff only this node can use as its agent token.
+func (e *Control) CountNodeTokens(node string, c wire.ACLCutoff) int {
+	return len(slices.DeleteFunc(e.nodeTokens(node, exclusiveToken), func(t *wire.ACLToken) bool { return !isBefore(t, c) }))
+}
+
+// SharedNodeTokens returns the sorted accessor IDs of the unexpired tokens from before a cutoff that may write a node, and that DeleteNodeTokens
 // keeps because other nodes can use them too. It leaves out the anonymous token, and management tokens that do not name the node.
-func (e *Control) SharedNodeTokens(node string) (accessors []string) {
-	now := time.Now()
+func (e *Control) SharedNodeTokens(node string, c wire.ACLCutoff) (accessors []string) {
 	for _, t := range e.nodeTokens(node, sharedToken) {
-		if !t.Expired(now) {
+		if isBefore(t, c) {
 			accessors = append(accessors, t.AccessorID)
 		}
 	}
 	slices.Sort(accessors)
 	return accessors
+}
+
+// DeniesByDefault reports whether this server refuses the requests that no rule permits.
+func (e *Control) DeniesByDefault() bool {
+	return e.Enabled() && !e.inReportMode() && e.cfg.Settings.Default != acl.Write
+}
+
+// HasAllTokens reports whether this datacenter stores all tokens that are valid in it.
+func (e *Control) HasAllTokens() bool { return !e.lacksGlobalTokens() }
+
+// AnonymousWritesOtherNodes reports whether the rules of the anonymous token let a caller write ACLs, or a node with another name.
+func (e *Control) AnonymousWritesOtherNodes(node string) bool {
+	s := e.cfg.State()
+	_, t := s.ACLToken(nil, wire.ACLAnonymousAccessor)
+	search := tokenSearch{node: node, datacenter: e.cfg.Datacenter, retained: map[*acl.Rules]bool{}}
+	return t != nil && search.servesOthers(e.grantOf(s, nil, t, ""))
 }
 
 // tokenRelation says whether a token can be the agent token of a node.

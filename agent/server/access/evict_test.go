@@ -7,8 +7,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lictor/agent/server/access"
 	"lictor/agent/server/servertest"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // A node of another datacenter can have the same name as the evicted node. It keeps its token.
@@ -85,7 +87,7 @@ func TestEvictionDeletesOrNamesAgentTokens(t *testing.T) {
 			if row.named {
 				want = []string{token.AccessorID}
 			}
-			if got := e.Access.SharedNodeTokens("WEB"); !slices.Equal(got, want) {
+			if got := e.Access.SharedNodeTokens("WEB", e.Access.Cutoff(0)); !slices.Equal(got, want) {
 				t.Errorf("shared tokens: %v, want %v", got, want)
 			}
 			if _, _, err := e.Access.DeleteNodeTokens(servertest.Context(t), "WEB"); err != nil {
@@ -104,12 +106,30 @@ func TestSharedNodeTokensLeavesOutExpiredTokens(t *testing.T) {
 		policy := newPolicy(t, e, "agents", `node_prefix "" { policy = "write" }`)
 		expires := time.Now().Add(2 * time.Minute)
 		newToken(t, e, wire.ACLToken{Policies: []wire.ACLLink{{ID: policy.ID}}, ExpirationTime: &expires})
-		if got := e.Access.SharedNodeTokens("web"); len(got) != 1 {
+		if got := e.Access.SharedNodeTokens("web", e.Access.Cutoff(0)); len(got) != 1 {
 			t.Errorf("before the token expires: %v", got)
 		}
 		time.Sleep(time.Until(expires) + time.Millisecond)
-		if got := e.Access.SharedNodeTokens("web"); got != nil {
+		if got := e.Access.SharedNodeTokens("web", e.Access.Cutoff(0)); got != nil {
 			t.Errorf("after the token has expired: %v", got)
 		}
 	})
+}
+
+// The tokens of the primary count in a secondary datacenter, whether it replicates them or not.
+func TestTokensBeforeInASecondary(t *testing.T) {
+	t.Parallel()
+	for _, replicates := range []bool{true, false} {
+		d := startDatacenters(t, func(s *access.Settings) { s.ReplicateTokens = replicates })
+		old := newToken(t, d.east.Methods, wire.ACLToken{})
+		newToken(t, d.east.Methods, wire.ACLToken{Local: true})
+		west := d.west[0]
+		cutoff := west.Access.Cutoff(west.Raft.AppliedIndex())
+		newToken(t, d.east.Methods, wire.ACLToken{})
+		d.lead(west)
+		expect.Eventually(t, "the management token and the old token are listed", func() bool {
+			accessors, err := west.Access.TokensBefore(t.Context(), cutoff)
+			return err == nil && len(accessors) == 2 && accessors[1] == old.AccessorID
+		})
+	}
 }

@@ -92,15 +92,13 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 		return err
 	}
 	request := e.evictions.restart()
-	for {
+	for hasWatched := false; ; hasWatched = true {
 		ws, s := state.NewWatchSet(), e.cfg.State()
 		open := s.Evictions(ws)
 		i := slices.IndexFunc(open, func(goal wire.Eviction) bool { return roster.HasName(goal.Names, req.Node) })
 		switch finished := s.FinishedEviction(req.Node); {
 		case i < 0 && finished != nil:
-			*reply = e.resultOf(finished)
-			reply.Removed = e.awaitForgotten(ctx, finished.Names)
-			return nil
+			return e.reportFinished(ctx, finished, hasWatched, reply)
 		case !e.cfg.Consensus.IsLeader():
 			return wire.ErrNoLeader // makes AtLeader send the request to the next leader
 		case ctx.Err() != nil:
@@ -117,16 +115,30 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 	}
 }
 
+// reportFinished answers for a finished eviction. isFresh means that it has finished a moment ago.
+func (e *Enforcer) reportFinished(ctx context.Context, goal *wire.Eviction, isFresh bool, reply *wire.EvictReply) (err error) {
+	if !isFresh {
+		if goal, err = e.recheck(ctx, goal); err != nil {
+			return err
+		}
+	}
+	*reply = e.resultOf(goal)
+	reply.KnowsAll = reply.OldTokenCount > 0
+	reply.Removed = e.awaitForgotten(ctx, goal.Names)
+	return nil
+}
+
 // reportStuck answers for an eviction that cannot go on now. If the cluster's settings let anybody in, it gives up an eviction that is forced,
 // or whose name is probably mistyped. The errors do not wrap obstacle: its kind could make callers retry, or believe that nothing was done.
 func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle error, reply *wire.EvictReply) error {
 	if pending, waitsForAgents := errors.AsType[*pendingError](obstacle); waitsForAgents {
 		*reply = e.resultOf(&goal)
+		reply.KnowsAll = reply.Server && e.cfg.Access.Enabled()
 		reply.Keys, reply.OldCAs = cmp.Or(pending.keys, reply.Keys), pending.oldCAs
 		return nil
 	}
 	next := "The leader goes on by itself when it can: see lictor health"
-	switch letsAnybodyIn := errors.Is(obstacle, errAcceptsAnybody) || errors.Is(obstacle, errCertifiesAnybody); {
+	switch letsAnybodyIn := errors.Is(obstacle, errAcceptsAnybody) || errors.Is(obstacle, errCertifiesMachine); {
 	case !letsAnybodyIn:
 	case goal.Result.Known && !goal.Force:
 		next += ". To give the eviction up instead, run this command with -force"
@@ -166,9 +178,12 @@ func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) erro
 		goal.Force = req.Force
 		goal.HadCAKey = goal.HadCAKey && e.cfg.Authority != nil // otherwise the cluster has no CA to replace
 		goal.Result.JoinTokens = e.tokensOn(&goal)
+		if !goal.Result.Server {
+			goal.ACLCutoff = e.cfg.Access.Cutoff(e.cfg.AppliedIndex())
+		}
 		// If one of two servers is evicted and does not answer, nothing can be committed before it is out of Raft. The leader's loop tries
 		// again after an error, and reports it.
-		if !isOpen {
+		if mustWait := e.cfg.AutoEncrypt && goal.Result.Server; !isOpen && !mustWait { // see checkAutoEncrypt
 			_ = e.removeServer(ctx, &goal)
 		}
 		return roster.Add(open, goal), nil

@@ -98,7 +98,9 @@ func (e *Enforcer) attemptEvictions(leaderCtx context.Context) {
 	defer cancel()
 	request, ws := e.evictions.begin(cancel), state.NewWatchSet()
 	if len(e.cfg.State().Evictions(ws)) == 0 {
-		ws.WatchCtx(ctx)
+		for ws.WatchFor(ctx, recheckEvery) != nil && ctx.Err() == nil {
+			e.recheckAll(ctx)
+		}
 		sleep.For(ctx, time.Second) // a command that has written a goal is about to end ctx, and must not interrupt the first step
 		return
 	}

@@ -5,10 +5,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server/security/certificates"
+	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
 
@@ -89,10 +91,10 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
 	r := goal.Result
 	r.Keys = cmp.Or(r.Keys, &wire.RotateKeysReply{})
-	r.KnowsAll = r.Server && e.cfg.Access.Enabled() // a server has the secrets of all ACL tokens
 	r.ByHand = e.Certificates.AcceptsHandMade()
 	wayIn := func(format string, args ...any) { r.WaysIn = append(r.WaysIn, fmt.Sprintf(format, args...)) }
-	if r.Known && !r.Server && !r.ByHand && len(goal.Keys) == 0 && len(e.tokensUsedBy(goal.Node)) == 0 {
+	isBoundToName := len(e.tokensUsedBy(goal.Node)) > 0 || e.cfg.AutoEncrypt && r.Tokens+r.TokensLeft > 0 // by its join token, or its ACL token
+	if r.Known && !r.Server && !r.ByHand && len(goal.Keys) == 0 && !isBoundToName {
 		wayIn("A certificate with another name, if its agent was renamed or copied. The cluster has no record of its key, as for agents of " +
 			"older releases. Evict the name with which it has joined, too")
 	}
@@ -109,7 +111,7 @@ func (e *Enforcer) sharedTokens(goal *wire.Eviction) (accessors []string) {
 		return nil
 	}
 	for _, name := range goal.Names {
-		accessors = append(accessors, e.cfg.Access.SharedNodeTokens(name)...)
+		accessors = append(accessors, e.cfg.Access.SharedNodeTokens(name, e.aclCutoff(goal))...)
 	}
 	return slices.Compact(slices.Sorted(slices.Values(accessors)))
 }
@@ -127,6 +129,10 @@ func (e *Enforcer) stillOpen(goal *wire.Eviction) []string {
 		shared = slices.DeleteFunc(e.sharedTokens(goal), func(accessor string) bool { return !slices.Contains(goal.SharedTokens, accessor) })
 	}
 	ways := e.openWaysIn(goal, shared)
+	if tokens := max(goal.Result.OldTokenCount, goal.Result.TokensLeft); tokens > 0 {
+		ways = append(ways, fmt.Sprintf("%s that %s has known. Replace the tokens that were created before %s",
+			plural.Count(tokens, "ACL token"), goal.Node, e.aclCutoff(goal).Time.Format(time.RFC3339)))
+	}
 	// Only a repeated eviction asks the agents again, and that would evict a new member with this name.
 	if len(goal.Result.OldCAs) > 0 && e.wasEvictedSinceJoin(goal.Node) {
 		ways = append(ways, fmt.Sprintf("The old CA, which still counted at %s. To look again: lictor evict %s",
@@ -141,6 +147,10 @@ func (e *Enforcer) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways 
 	if roster.Overlap(e.Certificates.CAs(), goal.StolenCAs) {
 		wayIn("The key of the new CA, which the servers have handed out while their ca_file had the old one. Remove that, and evict it again")
 	}
+	for _, s := range goal.KeyHolders {
+		ways = append(ways, e.describeKeyHolder(s))
+	}
+	ways = append(ways, goal.TokenAdvice...)
 	for _, t := range e.Certificates.OpenTokens() {
 		if len(t.UsedBy) < t.Uses && t.CreateIndex <= goal.TokensIndex {
 			wayIn("The unused join token %s: lictor join-token revoke %[1]s", t.ID)

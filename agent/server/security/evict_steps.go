@@ -78,6 +78,9 @@ func (s *evictionStep) revokeAll(ctx context.Context) (firstErr error) {
 }
 
 func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error {
+	if err := s.checkAutoEncrypt(ctx, &goal); err != nil {
+		return err
+	}
 	// The event makes client agents avoid the node, and ask another server for the revocations. Without it, they learn of the eviction later.
 	// A step that is stuck does not repeat it, because it keeps all agents busy.
 	if _, isAnnounced := s.term.announced.LoadOrStore(goal.Node, true); !isAnnounced {
@@ -108,12 +111,8 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 	return s.record(ctx, []wire.Eviction{goal}, "", func(stored *wire.Eviction) { stored.Result = result })
 }
 
-// With these settings, no machine can be evicted.
-var (
-	errAcceptsAnybody   = errors.New("the servers accept callers without a certificate, or gossip without a key. Run lictor secure first")
-	errCertifiesAnybody = errors.New("everybody who reaches a server gets the certificate of a client. " +
-		"Set auto_encrypt.allow_tls = false on all servers, and restart one after the other")
-)
+// errAcceptsAnybody means that no machine can be evicted.
+var errAcceptsAnybody = errors.New("the servers accept callers without a certificate, or gossip without a key. Run lictor secure first")
 
 // checkObstacles returns an error if the machines could get new secrets too, or if other agents could not.
 func (s *evictionStep) checkObstacles(ctx context.Context) error {
@@ -123,9 +122,13 @@ func (s *evictionStep) checkObstacles(ctx context.Context) error {
 		return errAcceptsAnybody
 	case plan.Changes():
 		return errors.New("the cluster changes its encryption now: finish that first (lictor secure)")
-	case s.cfg.AutoEncrypt:
-		return errCertifiesAnybody
-	case s.isForced():
+	}
+	for _, goal := range s.open {
+		if err := s.checkAutoEncrypt(ctx, &goal); err != nil {
+			return err
+		}
+	}
+	if s.isForced() {
 		return nil
 	}
 	if why := s.Keys.TLSRotationObstacle(ctx, s.evictedNames()); why != "" {
@@ -322,6 +325,9 @@ func (s *evictionStep) finish(ctx context.Context) (pending error) {
 
 // close replaces an open eviction by its finished form, and deletes the rows of the machine.
 func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire.Eviction) error {
+	if s.findRemains(ctx, done); ctx.Err() != nil {
+		return ctx.Err()
+	}
 	s.noteWhatIsOpen(done)
 	var announcing sync.WaitGroup
 	defer announcing.Wait()

@@ -60,7 +60,7 @@ func (e *Enforcer) encryptionStatus(ctx context.Context, req *wire.EncryptionReq
 		return nil
 	}
 	if req.Self {
-		reply.Rows = []wire.EncryptionRow{e.cfg.LocalEncryption()}
+		reply.Rows, reply.AutoEncrypt = []wire.EncryptionRow{e.cfg.LocalEncryption()}, e.cfg.AutoEncrypt
 		return nil
 	}
 	var otherDatacenters []string

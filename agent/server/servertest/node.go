@@ -176,6 +176,12 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 				}
 				return o.Agents(), nil
 			},
+			LocalEncryption: func() (row wire.EncryptionRow) {
+				if o.LAN != nil {
+					row.Key, row.OtherKeys = o.LAN.Fingerprints()
+				}
+				return row
+			},
 			EncryptionOf: func(context.Context, func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error) {
 				if o.Agents == nil {
 					return nil, nil

@@ -249,7 +249,9 @@ func (iss *Issuer) ageRowsBy(ctx context.Context, elapsed time.Duration) error {
 	s := iss.cfg.State()
 	rows := slices.Collect(s.RosterRows())
 	age, away := s.RosterAge()+elapsed, iss.AwayKeys(rows)
-	isAging := func(row *wire.RosterRow) bool { return !row.Ended && (away[row.Key] || row.AwaySince != 0 || row.InvitedKey != "") }
+	isAging := func(row *wire.RosterRow) bool {
+		return !row.Ended && (away[row.Key] || row.AwaySince != 0 || row.InvitedKey != "")
+	}
 	if !slices.ContainsFunc(rows, isAging) { // a healthy cluster writes nothing
 		return nil
 	}
