@@ -53,6 +53,7 @@ func newServers(t testing.TB) *servers {
 			{ID: "before", RootCert: string(oldCA().Cert)}, {ID: "ca", Name: "new", RootCert: string(newCA().Cert), Active: true},
 		}},
 		wire.MethodAuthorityCreateToken: wire.CreateJoinTokenReply{ID: "id1", Token: "lictor-join-secret", Expires: time.Unix(1, 0).UTC()},
+		wire.MethodAuthorityListMembers: wire.RosterList{},
 		wire.MethodAuthorityListTokens:  wire.IndexedJoinTokens{},
 		wire.MethodAuthorityRevokeToken: nil,
 		wire.MethodSecureEvict:          wire.EvictReply{Known: true, Keys: &wire.RotateKeysReply{Agents: 2}, Removed: true},

@@ -143,7 +143,7 @@ func staleAnswers(t *testing.T, n *servertest.Node) map[string]string {
 }
 
 // neverStale has the methods that answer from the memory of the leader, and not from the state.
-var neverStale = []string{"Session.Renew", "Operator.ServerHealth", "Operator.AutopilotState", "ACL.ReplicationStatus", "Health.Servers"}
+var neverStale = []string{"Session.Renew", "Operator.ServerHealth", "Operator.AutopilotState", "ACL.ReplicationStatus", "Health.Servers", "Authority.ListMembers"}
 
 // A server that is behind passes every stale read on to the leader. Without a leader, it answers with what it has.
 func TestStaleReadsOfAServerThatIsBehind(t *testing.T) {

@@ -5,14 +5,14 @@ const (
 	// ofWholeDatacenter take a DCSpecificRequest only for its datacenter and its options.
 	ofWholeDatacenter = withoutBlocking + ` Status.Leader Status.Peers Internal.AgentInfo ACL.ReplicationStatus`
 	withoutBlocking   = `Operator.RaftGetConfiguration Operator.AutopilotGetConfiguration ConnectCA.ConfigurationGet
-		Operator.ServerHealth Operator.AutopilotState Health.Servers`
+		Operator.ServerHealth Operator.AutopilotState Health.Servers Authority.ListMembers`
 	// unselected list all objects of their kind, in a fixed order.
 	unselected = `Coordinate.ListNodes Internal.NodeDump Internal.CatalogOverview Health.Failing PreparedQuery.List ConnectCA.Roots
 		Authority.ListTokens Operator.AreaList`
 	// notFromState answer from gossip, from Raft or from the memory of one server, or do something.
 	notFromState = `Status.Leader Status.Peers Internal.AgentInfo Catalog.ListDatacenters Agent.Monitor Internal.EventFire
 		Internal.KeyringOperation Operator.AreaMembers Operator.AreaJoin Operator.AreaTryTLS Health.Servers`
-	onlyAtLeader = `Session.Renew ACL.ReplicationStatus ACL.Report Operator.ServerHealth Operator.AutopilotState`
+	onlyAtLeader = `Session.Renew ACL.ReplicationStatus ACL.Report Operator.ServerHealth Operator.AutopilotState Authority.ListMembers`
 	// butFiltered are exceptions for the methods that apply QueryOptions.Filter.
 	butFiltered = `-Catalog.ListNodes -Catalog.ListServices -Catalog.ServiceNodes -Catalog.NodeService* -Health.* -Coordinate.*
 		-Internal.Node* -Internal.ServiceDump -ConfigEntry.List -Intention.List`

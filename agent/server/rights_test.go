@@ -196,6 +196,7 @@ func needs() map[string]need {
 		"Authority.CreateToken": {&wire.CreateJoinTokenRequest{Server: true}, operatorWrite + `keyring = "read" acl = "write"`, nil, ""},
 		"Authority.RevokeToken": {&wire.RevokeJoinTokenRequest{ID: "t"}, operatorWrite, nil, ""},
 		"Authority.Revoke":      {&wire.RevokeRequest{Node: "n1"}, operatorWrite, nil, ""},
+		"Authority.ListMembers": {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
 		"Authority.ListTokens":  {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
 		"Authority.RotateCA":    {&wire.RotateCARequest{}, operatorWrite, nil, ""},
 		"Authority.DropOldCAs":  {&wire.DropOldCAsRequest{}, operatorWrite, nil, ""},

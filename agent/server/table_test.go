@@ -153,6 +153,7 @@ var want = map[string]wire.Access{
 	"Authority.CreateToken": wire.AllowServer | wire.AllowCLI,
 	"Authority.RevokeToken": wire.AllowServer | wire.AllowCLI,
 	"Authority.Revoke":      wire.AllowServer | wire.AllowCLI,
+	"Authority.ListMembers": wire.AllowServer | wire.AllowCLI,
 	"Authority.ListTokens":  wire.AllowServer | wire.AllowCLI,
 	"Authority.Key":         wire.AllowServer,
 	"Authority.UseCA":       wire.AllowServer,

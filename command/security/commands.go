@@ -15,7 +15,8 @@ func Commands() []*cli.Command {
 	return []*cli.Command{
 		secureCommand, evictCommand, keygenCommand, keyringCommand,
 		encryptionStatusCommand, encryptionVerifyCommand, encryptionReportCommand, encryptionKitCommand,
-		authorityStatusCommand, authorityCreateCommand, authorityImportCommand, authorityRotateCommand, authorityRevokeCommand,
+		authorityStatusCommand, authorityMembersCommand, authorityCreateCommand,
+		authorityImportCommand, authorityRotateCommand, authorityRevokeCommand,
 		joinTokenCreateCommand, joinTokenListCommand, joinTokenRevokeCommand,
 		tlsCACreateCommand, tlsCertCreateCommand, tlsCertInspectCommand, tlsCertRenewCommand, tlsCheckCommand,
 	}

@@ -244,6 +244,7 @@ var (
 	MethodAuthorityCreateToken = row("Authority.CreateToken", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityRevokeToken = row("Authority.RevokeToken", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityRevoke      = row("Authority.Revoke", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityListMembers = row("Authority.ListMembers", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorFeature)
 	MethodAuthorityListTokens  = row("Authority.ListTokens", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorFeature)
 	MethodAuthorityKey         = row("Authority.Key", anyServer, repeatable, Uncounted, AllowServer, LictorFeature)
 	MethodAuthorityUseCA       = row("Authority.UseCA", leader, idempotent, Uncounted, AllowServer, LictorChange)

@@ -45,6 +45,33 @@ type RosterRow struct {
 	CreateIndex uint64 `json:"-"`
 }
 
+// RosterMember is a row as operators see it. Authority.ListMembers replies with a RosterList.
+type RosterMember struct {
+	Node string
+	// OtherNames are its further names. Each of them evicts it too, unless another member has that name now.
+	OtherNames []string
+	Server     bool
+	HadCAKey   bool   // it may have the private key of a CA in use
+	Key        string // the key ID; "" for an invitation
+	Status     string // one of the constants below
+	Since      time.Time
+	JoinToken  string // the ID of the join token that has admitted it, if any
+	// ExpiresIn is how much longer a member that is down can come back by itself. It is 0 for other members.
+	ExpiresIn time.Duration
+}
+
+// The values of RosterMember.Status.
+const (
+	MemberAlive   = "alive"
+	MemberDown    = "down"    // it has failed or left, or a newer key has its name
+	MemberInvited = "invited" // it was down during "lictor secure", and can still get its first certificate
+	MemberExpired = "expired" // it was down for too long
+	MemberRevoked = "revoked"
+)
+
+// RosterList is the reply of Authority.ListMembers.
+type RosterList struct{ Members []RosterMember }
+
 // EnlistRequest asks for a row for the key that the caller presents in the TLS handshake, or brings that row up to date.
 type EnlistRequest struct {
 	Node     string // the member's present name

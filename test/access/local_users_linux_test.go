@@ -46,7 +46,7 @@ func TestAPIOtherUsersOfTheMachine(t *testing.T) {
 			{"PUT", "/v1/agent/force-leave/nobody", ""}, {"PUT", "/v1/agent/join/127.0.0.9", ""}, {"PUT", "/v1/agent/reload", ""},
 			{"PUT", "/v1/snapshot", "x"}, {"PUT", "/v1/operator/autopilot/configuration", "{}"},
 			{"DELETE", "/v1/operator/raft/peer?id=nobody", ""}, {"POST", "/v1/operator/raft/transfer-leader?id=nobody", ""},
-			{"PUT", "/v1/authority/join-token", "{}"}, {"GET", "/v1/authority/join-tokens", ""}, {"DELETE", "/v1/authority/join-token/00", ""},
+			{"PUT", "/v1/authority/join-token", "{}"}, {"GET", "/v1/authority/join-tokens", ""}, {"GET", "/v1/authority/members", ""}, {"DELETE", "/v1/authority/join-token/00", ""},
 			{"PUT", "/v1/agent/leave", ""},
 		} {
 			if code, text := ask(stranger, row.method, host+row.path, row.body); code != http.StatusForbidden || !strings.Contains(text, "not for user 65534") {

@@ -187,16 +187,24 @@ func Away(rows []*wire.RosterRow, isAlive func(name string) bool) map[string]boo
 // Age returns a row at an age of the roster. The row ends when its member has been away for longer than limit. It is then deleted, which
 // keep reports, unless an eviction must still learn from it that the machine has had the key of a CA.
 func Age(row wire.RosterRow, isAway bool, age, limit time.Duration) (_ wire.RosterRow, keep bool) {
-	if row.InvitedKey != "" { // anybody can be alive under its name
-		isAway, limit = true, wire.AdoptionPeriod
-	}
 	switch {
-	case !isAway:
+	case !isAway && row.InvitedKey == "": // anybody can be alive under the name in an invitation
 		row.AwaySince = 0
 	case row.AwaySince == 0:
 		row.AwaySince = age
-	case age-row.AwaySince > limit:
+	case TimeLeft(row, age, limit) < 0:
 		row.Ended = true
 	}
 	return row, !row.Ended || row.Server || len(row.FormerCAs) > 0
+}
+
+// TimeLeft returns how much longer a member can stay away, at an age of the roster. The result is negative if its time is over.
+func TimeLeft(row wire.RosterRow, age, limit time.Duration) time.Duration {
+	if row.InvitedKey != "" {
+		limit = wire.AdoptionPeriod
+	}
+	if row.AwaySince == 0 {
+		return limit
+	}
+	return limit - (age - row.AwaySince)
 }

@@ -280,7 +280,7 @@ func TestEachClusterChangeIsTriedWithAbsentees(t *testing.T) {
 	covered := []string{
 		wire.MethodAuthorityJoin, wire.MethodAuthorityRenew, wire.MethodAuthorityKey, wire.MethodSecurePlan, wire.MethodSecureConfirm,
 		wire.MethodSecureTurn, wire.MethodSecureAdopt, wire.MethodSecureWANKeys, wire.MethodSecureGossipKey, // an agent asks for itself
-		wire.MethodAuthorityCreateToken, wire.MethodAuthorityRevokeToken, wire.MethodAuthorityListTokens,
+		wire.MethodAuthorityCreateToken, wire.MethodAuthorityRevokeToken, wire.MethodAuthorityListTokens, wire.MethodAuthorityListMembers,
 		wire.MethodAuthorityUseCA,                                                                           // the old CA stays
 		wire.MethodRosterEnlist, wire.MethodRosterWrite, wire.MethodRosterStatements, wire.MethodRosterSign, // about one agent
 	}

@@ -2,14 +2,18 @@ package security_test
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // However many names a key has had, a rename is recorded, a clone is refused, and the name of that clone revokes the key.
@@ -35,6 +39,31 @@ func TestClonesAfterManyNames(t *testing.T) {
 	c.revoke("last")
 	_, err := c.renewAs(m, "s1")
 	wantError(t, err, "revoked")
+}
+
+// The list has each row, with what its holder can still do.
+func TestListMembers(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{Members: []serf.Member{servertest.Client("web", "10.0.0.5")}})
+	c.note(state.RowChange(&wire.RosterRow{Key: "0", Node: "web", CertName: "web"}))
+	must(t, c.enlist(c.admit("first"), wire.EnlistRequest{Node: "renamed"}))
+	must(t, c.enlist(c.forge("web", tlsutil.RoleClient), wire.EnlistRequest{Node: "web"}))
+	c.admit("stolen")
+	c.revoke("stolen")
+	c.note(state.RosterAgeChange(11 * day))
+	c.note(state.RowChange(&wire.RosterRow{Key: "1", Node: "left", CertName: "left", AwaySince: day}))
+	c.note(state.RowChange(&wire.RosterRow{Key: "2", Node: "old", CertName: "old", Server: true, Ended: true}))
+	var got []string
+	for _, m := range servertest.AnswerTo[wire.RosterList](t, c.follower.Methods, wire.MethodAuthorityListMembers, &wire.DCSpecificRequest{}).Members {
+		got = append(got, fmt.Sprintf("%s %s %v %dd %t", m.Node, m.Status, m.OtherNames, m.ExpiresIn/day, m.HadCAKey))
+	}
+	want := []string{
+		"a alive [] 0d true", "b alive [] 0d true", "c alive [] 0d true", "left down [] 20d false", "old expired [] 0d true",
+		"renamed down [first] 30d false", "stolen revoked [] 0d false", "web down [] 30d false", "web alive [] 0d false",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
 }
 
 // Rows age at nearly the same pace, however often the leader changes.

@@ -138,7 +138,7 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 		RaftServers: e.raftServers, MayWriteNotes: cfg.MayWriteNotes,
 	}, calls)
 	e.reports = encryption.NewCollector(cfg.LAN, cfg.NodeID, e.log)
-	for _, methods := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), {e.revokeMethod(), e.evictMethod()}} {
+	for _, methods := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), e.rosterMethods()} {
 		calls.Add(methods...)
 	}
 	e.Certificates.GuardMethods()

@@ -223,6 +223,11 @@ func (iss *Issuer) AwayKeys(rows []*wire.RosterRow) map[string]bool {
 	return roster.Away(rows, func(name string) bool { return iss.liveMember(name) != nil })
 }
 
+// TimeLeft returns how much longer the member of a row can stay away.
+func (iss *Issuer) TimeLeft(row *wire.RosterRow) time.Duration {
+	return roster.TimeLeft(*row, iss.cfg.State().RosterAge(), iss.cfg.RenewExpiredFor)
+}
+
 // ageInterval returns the pause before a leader looks for members that are away. A leader that steps down loses the time since its last
 // look, so the pause is a small part of the time for which it has led.
 func (iss *Issuer) ageInterval(led time.Duration) time.Duration {

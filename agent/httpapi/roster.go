@@ -1,0 +1,46 @@
+package httpapi
+
+import (
+	"net/http"
+	"time"
+
+	"lictor/rpc/wire"
+)
+
+// RosterMember is an entry in the response of GET /v1/authority/members.
+type RosterMember struct {
+	Node       string
+	OtherNames []string // its earlier names, and those of its clones
+	Server     bool
+	HadCAKey   bool   // it may have the private key of a CA in use
+	Key        string // the ID of its identity key; "" if it is only invited
+	Status     string // alive, down, invited, expired or revoked
+	JoinToken  string // the ID of the join token that has admitted it, if any
+	// Joined is null if the time is unknown.
+	Joined *time.Time
+	// Expires is the earliest time at which a member that is down or invited can no longer come back by itself. It is null for other members.
+	Expires *time.Time
+}
+
+// authorityMembers lists the roster.
+func (a *API) authorityMembers(w http.ResponseWriter, r *request) error {
+	req := &wire.DCSpecificRequest{Datacenter: r.dc()}
+	req.Token = r.withToken().Token
+	var reply wire.RosterList
+	if err := a.callServers(r, wire.MethodAuthorityListMembers, req, &reply); err != nil {
+		return err
+	}
+	now := time.Now().UTC().Truncate(time.Second)
+	return a.writeJSON(w, r, convert(reply.Members, func(m wire.RosterMember) RosterMember {
+		member := RosterMember{
+			Node: m.Node, OtherNames: orEmpty(m.OtherNames), Server: m.Server, HadCAKey: m.HadCAKey, Key: m.Key, Status: m.Status, JoinToken: m.JoinToken,
+		}
+		if !m.Since.IsZero() {
+			member.Joined = new(m.Since.UTC())
+		}
+		if m.Status == wire.MemberDown || m.Status == wire.MemberInvited {
+			member.Expires = new(now.Add(m.ExpiresIn))
+		}
+		return member
+	}))
+}
