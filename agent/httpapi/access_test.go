@@ -25,6 +25,7 @@ func TestWhoMayUseWhat(t *testing.T) {
 		"/v1/authority/finish":                 authority,
 		"/v1/authority/join-token":             authority,
 		"/v1/authority/join-token/":            authority,
+		"/v1/authority/trust":                  authority,
 		"/v1/authority/members":                authority,
 		"/v1/authority/join-tokens":            authority,
 		"/v1/agent/connect/ca/leaf/":           local,

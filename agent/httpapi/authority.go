@@ -237,6 +237,7 @@ func (a *API) authorityImport(w http.ResponseWriter, r *request) error {
 const (
 	changeCA           = "change its CA"
 	revokeCertificates = "revoke its certificates"
+	trustDatacenter    = "trust another datacenter"
 	listRoster         = "list its roster"
 	manageJoinTokens   = "manage its join tokens" // with a join token for a server, a client agent could become a server
 	evictMachine       = "evict a machine"

@@ -176,6 +176,7 @@ func TestRoutesOfServersOnAClientAgent(t *testing.T) {
 		"PUT /v1/authority/revoke/n":        "revoke its certificates",
 		"PUT /v1/authority/join-token":      "manage its join tokens",
 		"DELETE /v1/authority/join-token/x": "manage its join tokens",
+		"PUT /v1/authority/trust":           "trust another datacenter",
 		"GET /v1/authority/members":         "list its roster",
 		"GET /v1/authority/join-tokens":     "manage its join tokens",
 		"PUT /v1/operator/evict/n":          "evict a machine",

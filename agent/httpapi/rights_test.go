@@ -98,7 +98,7 @@ func TestWhatATokenMustPermit(t *testing.T) {
 			/v1/agent/connect/ca/leaf/ /v1/event/list /v1/event/fire/ /v1/acl/templated-policy/preview/`,
 		byServers: `/v1/catalog/register /v1/catalog/deregister /v1/catalog/nodes /v1/catalog/services /v1/catalog/service/
 			/v1/catalog/node/ /v1/catalog/node-services/ /v1/health/node/ /v1/health/checks/ /v1/health/state/ /v1/health/service/ /v1/health/failing
-			/v1/kv/ /v1/txn /v1/authority/rotate /v1/authority/finish /v1/authority/revoke/ /v1/authority/join-token
+			/v1/kv/ /v1/txn /v1/authority/rotate /v1/authority/finish /v1/authority/revoke/ /v1/authority/trust /v1/authority/join-token
 			/v1/authority/join-token/ /v1/authority/join-tokens /v1/authority/members /v1/session/create /v1/session/destroy/ /v1/session/renew/
 			/v1/session/info/ /v1/session/list /v1/session/node/ /v1/query /v1/query/ /v1/coordinate/nodes /v1/coordinate/node/
 			/v1/coordinate/update /v1/operator/keyring /v1/operator/keyring/rotate /v1/operator/evict/ /v1/operator/raft/configuration

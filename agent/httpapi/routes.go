@@ -182,6 +182,8 @@ func (a *API) table() []route {
 		{"/v1/authority/revoke/", put, authority, byServers,
 			named("the name of the node", a.onlyOnServers(revokeCertificates, a.authorityRevoke)),
 			doc{"NODE", "operator:write", "revokes certificates. `Known` is false for an unknown name"}},
+		{"/v1/authority/trust", put, authority, byServers, a.onlyOnServers(trustDatacenter, a.authorityTrust),
+			doc{"", "operator:write", "trusts the servers of the datacenter whose `JoinToken` it takes"}},
 		{"/v1/authority/members", get, authority, byServers, a.onlyOnServers(listRoster, a.authorityMembers),
 			doc{"", "operator:read", "[the roster](#certificate-authority)"}},
 		{"/v1/authority/join-token", put, authority, byServers, a.onlyOnServers(manageJoinTokens, a.joinTokenCreate),

@@ -155,7 +155,9 @@ func (k *Keeper) takeGossipKeys(m *wire.Membership, statement *roster.Statement)
 	if mayBeAhead := slices.Contains(otherKeys, offered) && !statement.ReplacesGossipKey(lanKey); mayBeAhead {
 		// A change may be running that no statement names yet. It could not go on if all agents gave up its key.
 		own, _ := k.cfg.LAN.Keys()
-		isOffered := func(key []byte) bool { return slices.ContainsFunc(keys, func(other []byte) bool { return bytes.Equal(key, other) }) }
+		isOffered := func(key []byte) bool {
+			return slices.ContainsFunc(keys, func(other []byte) bool { return bytes.Equal(key, other) })
+		}
 		keys = slices.Concat(keys, slices.DeleteFunc(own, isOffered))
 	}
 	for kind, pool := range k.cfg.Pools() {

@@ -16,7 +16,7 @@ func Commands() []*cli.Command {
 		secureCommand, evictCommand, keygenCommand, keyringCommand,
 		encryptionStatusCommand, encryptionVerifyCommand, encryptionReportCommand, encryptionKitCommand,
 		authorityStatusCommand, authorityMembersCommand, authorityCreateCommand,
-		authorityImportCommand, authorityRotateCommand, authorityRevokeCommand,
+		authorityImportCommand, authorityRotateCommand, authorityRevokeCommand, authorityTrustCommand,
 		joinTokenCreateCommand, joinTokenListCommand, joinTokenRevokeCommand,
 		tlsCACreateCommand, tlsCertCreateCommand, tlsCertInspectCommand, tlsCertRenewCommand, tlsCheckCommand,
 	}

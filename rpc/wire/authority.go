@@ -224,3 +224,11 @@ type DropOldCAsRequest struct {
 	Force      bool // even if agents still need an old CA
 	WriteRequest
 }
+
+// TrustDatacenterRequest makes a datacenter follow those servers of another one that a join token describes.
+type TrustDatacenterRequest struct {
+	Datacenter string
+	Remote     string // the other datacenter
+	CAHash     []byte // the hash of its CA's public key
+	WriteRequest
+}

@@ -51,6 +51,7 @@ func (r *RaftRemovePeerRequest) RequestDatacenter() string             { return 
 func (r *RegisterRequest) RequestDatacenter() string                   { return r.Datacenter }
 func (r *RevokeJoinTokenRequest) RequestDatacenter() string            { return r.Datacenter }
 func (r *RevokeRequest) RequestDatacenter() string                     { return r.Datacenter }
+func (r *TrustDatacenterRequest) RequestDatacenter() string            { return r.Datacenter }
 func (r *RotateCARequest) RequestDatacenter() string                   { return r.Datacenter }
 func (r *SecurePlanRequest) RequestDatacenter() string                 { return r.Datacenter }
 func (r *SecureSetRequest) RequestDatacenter() string                  { return r.Datacenter }

@@ -42,7 +42,7 @@ var routesOfState = []struct {
 	{"GET", "/v1/operator/encryption", false}, {"GET", "/v1/agent/encryption", false},
 	{"GET", "/v1/agent/connect/ca/leaf/{}", false}, {"PUT", "/v1/event/fire/{}", false}, {"GET", "/v1/event/list", false}, {"GET", "/v1/status/leader", false}, {"GET", "/v1/status/peers", false},
 	{"POST", "/v1/operator/keyring", true}, {"PUT", "/v1/operator/encryption/verify", false}, {"GET", "/v1/internal/ui/nodes", false}, {"GET", "/v1/internal/ui/node/{}", false},
-	{"GET", "/v1/authority", false}, {"GET", "/v1/authority/members", false}, {"PUT", "/v1/authority/revoke/{}", false}, {"PUT", "/v1/authority/rotate", false}, {"PUT", "/v1/authority/finish", false}, {"PUT", "/v1/authority/import", true}, {"PUT", "/v1/authority/join-token", true}, {"GET", "/v1/authority/join-tokens", false}, {"DELETE", "/v1/authority/join-token/{}", false},
+	{"GET", "/v1/authority", false}, {"GET", "/v1/authority/members", false}, {"PUT", "/v1/authority/trust", true}, {"PUT", "/v1/authority/revoke/{}", false}, {"PUT", "/v1/authority/rotate", false}, {"PUT", "/v1/authority/finish", false}, {"PUT", "/v1/authority/import", true}, {"PUT", "/v1/authority/join-token", true}, {"GET", "/v1/authority/join-tokens", false}, {"DELETE", "/v1/authority/join-token/{}", false},
 }
 
 // Every route of a real server, over HTTPS with a certificate of each role and

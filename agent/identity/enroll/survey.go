@@ -21,7 +21,7 @@ import (
 type Survey struct {
 	From  netip.Addr // source address; the zero address means any
 	Addrs []string   // the RPC addresses to ask
-	// Target describes the servers, except for their CAs. CAs are those that the caller trusts so far.
+	// Target describes the servers. CAs are those that the caller trusts so far, besides the one of a join token in Target.
 	Target tlsutil.JoinTarget
 	CAs    []*x509.Certificate
 	// Timeout limits each round of questions, and Stragglers the wait for further answers after the first.
@@ -109,6 +109,7 @@ func (s Survey) TargetFor(statement *roster.Statement) tlsutil.JoinTarget {
 		cas = append(cas, stated...)
 	}
 	target := s.Target.WithCAs(withoutRetired(cas, statement))
+	target.CAHash = s.Target.CAHash
 	if isRevoked := target.IsRevoked; isRevoked != nil {
 		// The statement is signed, and the stored revocations are not: a thief could have added the other servers to them.
 		target.IsRevoked = func(cert *x509.Certificate) bool {

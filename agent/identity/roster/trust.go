@@ -69,8 +69,8 @@ func Last(list []wire.SignedStatement) *Statement {
 // Asker describes the caller of Decide.
 type Asker struct {
 	HasWaited bool // for Patience
-	// IsDatacenter means that the caller is the leader of another datacenter. No join token can reset its trust, so it also follows servers
-	// that have gone back to an older disk, unless they bring back a retired CA. It takes nothing else from them that could be out of date.
+	// IsDatacenter means that the caller is the leader of another datacenter. It also follows servers that have gone back to an older
+	// disk, unless they bring back a retired CA. It takes nothing else from them that could be out of date.
 	IsDatacenter bool
 }
 

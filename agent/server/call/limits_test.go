@@ -141,6 +141,7 @@ var uncounted = map[string][]string{
 	"certificates, join tokens, gossip keys and the steps of `lictor secure`": {
 		wire.MethodConnectCARoots, wire.MethodConnectCASign, wire.MethodConnectCASignIntermediate, wire.MethodAutoEncryptSign, wire.MethodAuthorityRenew,
 		wire.MethodAuthorityCreateToken, wire.MethodAuthorityRevokeToken, wire.MethodAuthorityRevoke, wire.MethodAuthorityListTokens,
+		wire.MethodAuthorityTrustDatacenter,
 		wire.MethodAuthorityListMembers, wire.MethodAuthorityKey, wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
 		wire.MethodInternalKeyringOperation, wire.MethodSecurePlan, wire.MethodSecureConfirm, wire.MethodSecureTurn, wire.MethodSecureAdopt,
 		wire.MethodSecureWANKeys, wire.MethodSecureSet, wire.MethodSecureStatus, wire.MethodSecureGossipKey, wire.MethodSecureKeyPhase,

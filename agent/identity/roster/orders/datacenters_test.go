@@ -8,7 +8,7 @@ import (
 // This file models what the leaders of two datacenters tell each other. It stands for statements/datacenters.go and
 // gossipkeys/phaserequest.go. Its functions take the datacenter that calls, which must have a leader.
 
-// federate stands for lictor secure: dc trusts the other datacenter as it is now.
+// federate stands for lictor secure, and for lictor authority trust: dc trusts the other datacenter as it is now.
 func (w *world) federate(dc dcID) {
 	other := w.dcs[dc.other()].committed
 	w.commit(dc, func(l *log) { l.remote, l.remoteCAs = other.chain.statement, other.cas })

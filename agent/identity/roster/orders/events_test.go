@@ -58,7 +58,7 @@ func patientIn(sc scenario) (events []event) {
 	for dc := range dcID(2) {
 		events = slices.Concat(events,
 			byLeader(dc, "ends a change that the other datacenter has ended", (*world).endOrphanedChange),
-			byLeader(dc, "is told to run lictor secure", (*world).secureAgain),
+			byLeader(dc, "is told to run lictor authority trust", (*world).trustAgain),
 		)
 	}
 	nodes := slices.Collect((sc.nodes | sc.later).all)

@@ -86,8 +86,8 @@ func (w *world) giveToken(n node) {
 	}
 }
 
-// secureAgain is the operator's way back for a datacenter that has followed the thief in another one.
-func (w *world) secureAgain(dc dcID) {
+// trustAgain is the operator's way back for a datacenter that has followed the thief in another one.
+func (w *world) trustAgain(dc dcID) {
 	if w.hasTwoDatacenters() && w.dcs[dc].committed.remote.isForged() {
 		w.federate(dc)
 	}

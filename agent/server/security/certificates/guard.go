@@ -123,6 +123,7 @@ var (
 	guardedMethods = []string{
 		wire.MethodAuthorityJoin, wire.MethodAuthorityCreateToken, wire.MethodRosterWrite, wire.MethodSecureSet,
 		wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs, wire.MethodConnectCASignIntermediate,
+		wire.MethodAuthorityTrustDatacenter,
 	}
 	guardedAfterLog = []string{
 		wire.MethodAutoEncryptSign, wire.MethodAutoConfigInitialConfiguration, wire.MethodConnectCASign, wire.MethodSecureAdopt,

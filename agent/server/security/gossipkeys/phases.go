@@ -28,12 +28,13 @@ const retryPause = time.Second
 func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 	change := plan.Keys
 	const forServer = true // do not ask another server of this datacenter
-	if _, err := k.fetchKey(ctx, plan, change.Key, forServer); err != nil && change.Phase == wire.KeysInstall {
+	_, err := k.fetchKey(ctx, plan, change.Key, forServer)
+	if err != nil && k.mayBeginAgain(ctx, &change) {
 		if change.Local { // the next call of CatchUp brings the key again
 			sleep.For(ctx, retryPause)
 			return nil
 		}
-		// The server that made the key is gone. No agent encrypts with the key yet, so start again with a new key.
+		// The server that made the key is gone, so start again with a new key.
 		_, err := k.beginChange(ctx, plan, change.Without, change.Force)
 		return err
 	}
@@ -46,7 +47,7 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 		sleep.For(ctx, retryPause) // another datacenter may have refused at once
 		return nil
 	}
-	err := k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
+	err = k.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		if p.Keys.Key != change.Key || p.Keys.Phase != change.Phase {
 			return errChangeInProgress
 		}
@@ -65,6 +66,12 @@ func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 		k.log.Info("all agents use the new gossip key", "key", change.Key, "agents", result.Agents)
 	}
 	return err
+}
+
+// mayBeginAgain reports whether a leader that lacks the new key replaces a change. It does if no agent encrypts with the key yet. A forced
+// change can be further than that without a majority of the servers, and then no statement would ever bring the key here.
+func (k *Manager) mayBeginAgain(ctx context.Context, change *wire.KeyChange) bool {
+	return change.Phase == wire.KeysInstall || (change.Force && change.Phase == wire.KeysUse && k.statePhase(ctx, change.Phase, change.Key) != nil)
 }
 
 // statePhase publishes a trust statement which shows that the phase KeysUse or KeysRemove is done, or returns why it cannot. Even a forced change

@@ -113,48 +113,82 @@ func (k *Keeper) followDatacenter(ctx context.Context, dc wire.SecureDatacenter)
 	if !k.cfg.MayWriteNotes() {
 		return certificates.ErrNoRoster
 	}
-	stored, last := k.cfg.State().RemoteTrust(dc.Name), remoteStatement(k.cfg.State(), dc.Name)
-	survey := enroll.Survey{
-		From: k.cfg.Source, Addrs: stored.Addrs, Target: k.cfg.TLS.JoinTargetIn(dc.Name),
-		Timeout: surveyTimeout, Stragglers: stragglers, IsPatient: true, IsDatacenter: true,
-	}
+	last, survey := remoteStatement(k.cfg.State(), dc.Name), k.surveyOf(dc.Name)
 	survey.CAs, _ = tlsutil.ParseCertificates([]byte(dc.CAs)) // without CAs, only signatures count
-	var routed []string
-	for _, server := range k.cfg.Router.Servers(dc.Name) {
-		routed = append(routed, server.Addr)
-	}
-	survey.Addrs = slices.Concat(survey.Addrs, routed, last.Addrs())
 	found := survey.Run(ctx, last)
-
 	current, witnesses := found.Statement, found.Witnesses()
-	hasMoved := current.Ref() != last.Ref()
-	if !hasMoved && len(witnesses) == 0 {
-		return errNoWitness
-	}
-	if hasMoved || current.Outdates(roster.Fingerprints(dc.CAs)) {
-		if err := k.cfg.Keys.StoreRemoteCAs(ctx, dc.Name, current.CAs); err != nil {
-			return err
-		}
-	}
-	next := state.RemoteTrust{Trust: string(roster.EncodeTrust(current)), Addrs: withLatest(stored.Addrs, routed)}
-	isForgotten := !slices.Contains(k.cfg.Plan.Datacenters(), dc.Name)
-	next.SharesGossip = slices.Contains(k.cfg.Plan.GossipDatacenters(), dc.Name)
-	if isForgotten {
-		next.SharesGossip = stored.SharesGossip
-	}
-	if !reflect.DeepEqual(next, stored) {
-		if err := k.calls.WriteNotes(ctx, state.RemoteTrustChange(dc.Name, next)); err != nil {
+	k.reportStrangers(dc.Name, found)
+	if hasMoved := current.Ref() != last.Ref(); hasMoved || len(witnesses) > 0 {
+		if err := k.advanceRemote(ctx, dc.Name, last, current, hasMoved || current.Outdates(roster.Fingerprints(dc.CAs))); err != nil {
 			return err
 		}
 	}
 	if len(witnesses) == 0 {
-		return errNoWitness
+		return errors.New("none of its servers confirms a statement")
 	}
 	source := witnesses[max(slices.IndexFunc(witnesses, func(a enroll.Answer) bool { return a.HasLeader }), 0)]
 	return k.followGossipKey(ctx, dc.Name, current, source, survey.TargetAt(current, source))
 }
 
-var errNoWitness = errors.New("none of its servers confirms a statement")
+// surveyOf returns a survey of all known servers of another datacenter, without CAs.
+func (k *Keeper) surveyOf(dc string) enroll.Survey {
+	s := k.cfg.State()
+	return enroll.Survey{
+		From: k.cfg.Source, Addrs: slices.Concat(s.RemoteTrust(dc).Addrs, k.routedAddrs(dc), remoteStatement(s, dc).Addrs()),
+		Target: k.cfg.TLS.JoinTargetIn(dc), Timeout: surveyTimeout, Stragglers: stragglers, IsPatient: true, IsDatacenter: true,
+	}
+}
+
+// routedAddrs returns the RPC addresses that the servers of a datacenter have in gossip.
+func (k *Keeper) routedAddrs(dc string) (addrs []string) {
+	for _, server := range k.cfg.Router.Servers(dc) {
+		addrs = append(addrs, server.Addr)
+	}
+	return addrs
+}
+
+// reportStrangers warns if servers of another datacenter have statements that this one cannot follow, in two surveys in a row. One is not
+// enough, because an evicted server confirms the old statement until it misses its leader.
+func (k *Keeper) reportStrangers(dc string, found enroll.Findings) {
+	strangers := found.Strangers()
+	if len(strangers) == 0 {
+		k.metStrangers.Delete(dc)
+		return
+	}
+	if _, isRepeated := k.metStrangers.Swap(dc, true); isRepeated && k.logLimit.Allow("strangers", dc) {
+		k.cfg.Log.Warn("this datacenter does not follow a server of another one, whose trust statements do not continue those seen so far. "+
+			"If that server is yours, create a join token there, and run lictor authority trust here", "datacenter", dc, "server", strangers[0].Addr)
+	}
+}
+
+// advanceRemote is storeRemote, unless an operator has replaced the statement from since the caller has read it.
+func (k *Keeper) advanceRemote(ctx context.Context, dc string, from, next *roster.Statement, replacesCAs bool) error {
+	k.following.Lock()
+	defer k.following.Unlock()
+	if remoteStatement(k.cfg.State(), dc).Ref() != from.Ref() {
+		return errors.New("an operator has reset the trust in it")
+	}
+	return k.storeRemote(ctx, dc, next, replacesCAs)
+}
+
+// storeRemote stores the statement of another datacenter, and perhaps its CAs. The caller holds k.following.
+func (k *Keeper) storeRemote(ctx context.Context, dc string, statement *roster.Statement, replacesCAs bool) error {
+	if replacesCAs {
+		if err := k.cfg.Keys.StoreRemoteCAs(ctx, dc, statement.CAs); err != nil {
+			return err
+		}
+	}
+	stored := k.cfg.State().RemoteTrust(dc)
+	next := state.RemoteTrust{Trust: string(roster.EncodeTrust(statement)), Addrs: withLatest(stored.Addrs, k.routedAddrs(dc))}
+	next.SharesGossip = slices.Contains(k.cfg.Plan.GossipDatacenters(), dc)
+	if isForgotten := !slices.Contains(k.cfg.Plan.Datacenters(), dc); isForgotten {
+		next.SharesGossip = stored.SharesGossip
+	}
+	if reflect.DeepEqual(next, stored) {
+		return nil
+	}
+	return k.calls.WriteNotes(ctx, state.RemoteTrustChange(dc, next))
+}
 
 // maxAddrs is how many addresses of a datacenter's servers are kept.
 const maxAddrs = 16

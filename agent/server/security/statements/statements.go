@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"lictor/agent/acl"
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/certificates"
@@ -20,6 +21,7 @@ import (
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/state"
 	"lictor/gossip"
+	"lictor/internal/loglimit"
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -49,13 +51,18 @@ type Keeper struct {
 	publishing   sync.Mutex // held by Publish, and guards the fields below
 	completeUpTo uint64     // the statements up to this number need no further signatures
 
-	surveyNow sleep.Signal // see AwaitRemote
+	following    sync.Mutex   // held while the statement of another datacenter is replaced
+	surveyNow    sleep.Signal // makes FollowDatacenters look again
+	metStrangers sync.Map     // see reportStrangers
+	logLimit     loglimit.Limiter
 }
 
 // New returns a Keeper, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Keeper {
 	k := &Keeper{cfg: cfg, calls: calls}
+	trust := call.Routed(calls, wire.MethodAuthorityTrustDatacenter, call.To(acl.Operator, acl.Write), checkTrustDatacenter, k.trustDatacenter)
 	calls.Add(
+		call.WithCertificate(trust),
 		call.Raw(wire.MethodRosterStatements, call.Free, call.WithPeer(k.offer)),
 		call.Unary(calls, wire.MethodRosterSign, call.Free, k.sign), // only for servers
 	)

@@ -1,0 +1,30 @@
+package security
+
+import (
+	"lictor/command/cli"
+)
+
+var authorityTrustCommand = &cli.Command{
+	Name:    "authority trust",
+	Args:    "TOKEN",
+	Summary: "Trust the servers of another datacenter again",
+	Example: "authority trust @dc2.token",
+	About: "Makes this datacenter forget what it knows about the CAs and servers of another one, and follow those that a join token of that " +
+		"datacenter describes. You need this only if the log says so: the other servers have gone back to older disks, " +
+		"or this datacenter has followed a server that was stolen there. The token is not used up.\n" +
+		"TOKEN can be @FILE, or - for standard input.\n" +
+		"Run this command on a server, as root or as the agent's own user, or use the server's HTTPS API with an operator's certificate.",
+	Reaches: cli.TheAPI,
+	Takes:   cli.OneName("Give a join token of the other datacenter"),
+	Action: func(in *cli.Invocation) int {
+		token, err := cli.SecretArgument(in, in.Args[0])
+		if err != nil {
+			return in.Fail("Error reading the join token: %s", err)
+		}
+		var reply struct{ Datacenter string }
+		if _, err := in.API().Raw().Write("/v1/authority/trust", map[string]string{"JoinToken": token}, &reply, nil); err != nil {
+			return in.Fail("Error trusting the datacenter: %s", in.Reason(err))
+		}
+		return in.Print(cli.EscapeText("This datacenter trusts the present servers of " + reply.Datacenter + ". Check with: " + cli.Program + " members -wan"))
+	},
+}
