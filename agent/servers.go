@@ -13,6 +13,7 @@ import (
 	"lictor/agent/dns"
 	"lictor/agent/encryption"
 	"lictor/agent/identity"
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/telemetry/health"
@@ -90,7 +91,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		LAN: a.lan, WAN: a.wan, Areas: a.areas, Directory: a.directory,
 		Tokens: a.access.slots, Resolver: a.access.resolver, Report: &a.access.report,
 		StoredRevocations: func() []*wire.Revocation { return identity.StoredRevocations(identitySettings(a.cfg.Load())) },
-		SeenStatement:     func() uint64 { return a.identity.StatementNumber() },
+		SeenStatement:     func() *roster.Statement { return a.identity.Statement() },
 		ManualCAs:         func() []byte { return identity.ManualCAs(identitySettings(a.cfg.Load()), a.tls) },
 		RotateKeysEvery:   func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
 		Encryption:        a.encryptionRows, EncryptionOf: a.encryptionRowsOf, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,

@@ -189,7 +189,7 @@ func TestAuditNamesTheObjectOfEveryWrite(t *testing.T) {
 	// These change the agent, the cluster or the caller's token as a whole, or nothing.
 	withoutObject := strings.Fields(`/v1/agent/leave /v1/agent/reload /v1/agent/maintenance /v1/snapshot /v1/operator/takeover/finish
 		/v1/operator/keyring/rotate /v1/operator/encryption/verify /v1/operator/autopilot/configuration /v1/authority/import
-		/v1/authority/rotate /v1/authority/finish /v1/acl/logout /v1/acl/login/renew /v1/acl/oidc/auth-url /v1/internal/acl/authorize
+		/v1/authority/rotate /v1/authority/finish /v1/authority/trust /v1/acl/logout /v1/acl/login/renew /v1/acl/oidc/auth-url /v1/internal/acl/authorize
 		/v1/acl/templated-policy/preview/ /v1/config /v1/config/ /v1/connect/intentions /v1/connect/intentions/
 		/v1/connect/ca/configuration`)
 	checkAudit(t, func(a *API) []auditCase {

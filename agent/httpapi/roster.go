@@ -4,7 +4,6 @@ import (
 	"net/http"
 	"time"
 
-	clusterca "lictor/agent/identity/authority"
 	"lictor/rpc/wire"
 )
 
@@ -46,19 +45,12 @@ func (a *API) authorityMembers(w http.ResponseWriter, r *request) error {
 	}))
 }
 
-// authorityTrust makes this datacenter follow the servers that a join token of another one describes. The token's secret goes no further.
+// authorityTrust makes this datacenter follow the servers that a join token of another one describes.
 func (a *API) authorityTrust(w http.ResponseWriter, r *request) error {
 	var body struct{ JoinToken string }
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
-	token, err := clusterca.ParseJoinToken(body.JoinToken)
-	if err != nil {
-		return failure(http.StatusBadRequest, "%s", err)
-	}
-	req := &wire.TrustDatacenterRequest{Datacenter: r.dc(), Remote: token.Datacenter, CAHash: token.CAHash[:], WriteRequest: r.withToken()}
-	if err := a.callServers(r, wire.MethodAuthorityTrustDatacenter, req, &wire.Empty{}); err != nil {
-		return err
-	}
-	return a.writeJSON(w, r, struct{ Datacenter string }{token.Datacenter})
+	req := &wire.TrustDatacenterRequest{Datacenter: r.dc(), JoinToken: body.JoinToken, WriteRequest: r.withToken()}
+	return a.relay(w, r, wire.MethodAuthorityTrustDatacenter, req, &wire.TrustDatacenterReply{})
 }

@@ -52,11 +52,12 @@ func newServers(t testing.TB) *servers {
 		wire.MethodConnectCARoots: wire.IndexedCARoots{ActiveRootID: "ca", TrustDomain: "id.consul", Roots: []*wire.CARoot{
 			{ID: "before", RootCert: string(oldCA().Cert)}, {ID: "ca", Name: "new", RootCert: string(newCA().Cert), Active: true},
 		}},
-		wire.MethodAuthorityCreateToken: wire.CreateJoinTokenReply{ID: "id1", Token: "lictor-join-secret", Expires: time.Unix(1, 0).UTC()},
-		wire.MethodAuthorityListMembers: wire.RosterList{},
-		wire.MethodAuthorityListTokens:  wire.IndexedJoinTokens{},
-		wire.MethodAuthorityRevokeToken: nil,
-		wire.MethodSecureEvict:          wire.EvictReply{Known: true, Keys: &wire.RotateKeysReply{Agents: 2}, Removed: true},
+		wire.MethodAuthorityCreateToken:     wire.CreateJoinTokenReply{ID: "id1", Token: "lictor-join-secret", Expires: time.Unix(1, 0).UTC()},
+		wire.MethodAuthorityTrustDatacenter: wire.TrustDatacenterReply{},
+		wire.MethodAuthorityListMembers:     wire.RosterList{},
+		wire.MethodAuthorityListTokens:      wire.IndexedJoinTokens{},
+		wire.MethodAuthorityRevokeToken:     nil,
+		wire.MethodSecureEvict:              wire.EvictReply{Known: true, Keys: &wire.RotateKeysReply{Agents: 2}, Removed: true},
 	}
 	return &servers{t: t, call: methods.Call, raft: raft, calls: map[string]int{}, args: map[string]any{}, replies: replies}
 }

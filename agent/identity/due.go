@@ -30,10 +30,11 @@ type renewal struct {
 	renew    func(context.Context) error
 
 	// The certificate needs no renewal between these two times. due is zero while the agent has none.
-	validFrom, due time.Time
-	cas            []string // the result of casIn at the last renewal; nil if the agent has seen none that fit its certificate
-	requests       int64    // the value of Keeper.requestedRenewals at the last renewal
-	wasRefused     bool     // the servers have refused the last attempt for good
+	validFrom, due    time.Time
+	cas               []string // the result of casIn at the last renewal; nil if the agent has seen none that fit its certificate
+	requests          int64    // the value of Keeper.requestedRenewals at the last renewal
+	wasRefused        bool     // the servers have refused the last attempt for good
+	metOtherStatement bool     // the last attempt has ended with enroll.ErrOtherStatement
 }
 
 // RenewSoon makes Run renew the certificate now, for tests of whole agents. It does not block.
@@ -111,6 +112,7 @@ func (r *renewal) attempt(ctx context.Context) error {
 	newCAs, requests := r.newCAs(), r.k.requestedRenewals.Load()
 	err := r.renew(ctx)
 	_, r.wasRefused = errors.AsType[*enroll.RefusedError](err)
+	r.metOtherStatement = errors.Is(err, enroll.ErrOtherStatement)
 	if err != nil {
 		return err
 	}

@@ -33,7 +33,14 @@ func (k *Keeper) memberDuties() []*duty {
 		}
 		return r.check()
 	}
-	return []*duty{dropCAs, {check: checkRenewal, attempt: r.attempt, logFailure: k.logAt(hclog.Warn, renewalFailed)}}
+	logFailure := func(args ...any) {
+		level := hclog.Warn
+		if r.metOtherStatement { // one of the two lags for a moment. If that lasts, reportStrangers warns
+			level = hclog.Debug
+		}
+		k.log.Log(level, renewalFailed, args...)
+	}
+	return []*duty{dropCAs, {check: checkRenewal, attempt: r.attempt, logFailure: logFailure}}
 }
 
 func (k *Keeper) memberValidity() (notBefore, notAfter time.Time) {

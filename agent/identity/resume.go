@@ -185,7 +185,11 @@ func (r *resumption) newJoinToken(found enroll.Findings) *authority.JoinToken {
 		r.Say(ignoresToken)
 		return nil
 	}
-	if r.cfg.Self.HasDropped(token.CAHash) && len(found.Witnesses()) > 0 {
+	if found.Statement.RevokesToken(token.ID) {
+		r.Say("This agent ignores the join token, because its cluster has revoked it")
+		return nil
+	}
+	if r.cfg.Self.HasDropped(token.CAHash) && found.HasOwnServers() {
 		r.Say("This agent ignores the join token, because the token names a CA that its servers have dropped. Make a new token. " +
 			"If those servers are not yours, block them in the firewall, and restart the agent")
 		return nil

@@ -178,6 +178,19 @@ func TestRejoinWithTokenOfDroppedCA(t *testing.T) {
 	}
 }
 
+// The unused token is from before an eviction, which has revoked it. It leads nowhere, even if only the evicted server answers.
+func TestRejoinWithRevokedToken(t *testing.T) {
+	t.Parallel()
+	evicted := startIssuer(t, nil)
+	evicted.statement.Store(statementAfter(t, nil, roster.Facts{}))
+	cfg := evicted.newMember(t)
+	seen := statementAfter(t, cfg.Self.Statement(), roster.Facts{Signer: "new", RevokedTokens: []string{evicted.token.ID}})
+	must(t, cfg.Self.SaveStatement(seen))
+	if said := startWith(t, cfg, evicted.token); cfg.Self.Statement().Ref() != seen.Ref() || !strings.Contains(said, "has revoked it") {
+		t.Error(said)
+	}
+}
+
 // A member takes nothing from servers at another statement, until it gets a new join token.
 func TestServersAtAnotherStatement(t *testing.T) {
 	t.Parallel()

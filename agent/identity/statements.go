@@ -66,12 +66,12 @@ func (s *statements) advance(self enroll.Agent, from, next *roster.Statement) er
 	return nil
 }
 
-// StatementNumber returns the number of the trust statement that this agent follows, or 0.
-func (k *Keeper) StatementNumber() uint64 {
+// Statement returns the trust statement that this agent follows, or nil.
+func (k *Keeper) Statement() *roster.Statement {
 	if cfg := k.cfg.Settings(); cfg.isMember() {
-		return k.statements.get(cfg.Self).Ref().Number
+		return k.statements.get(cfg.Self)
 	}
-	return 0
+	return nil
 }
 
 // memberState returns what this agent says about itself in a query for the plan, or nil if it is not a member.

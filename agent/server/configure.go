@@ -16,6 +16,7 @@ import (
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/identity/authority"
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
 	"lictor/agent/server/access"
@@ -64,7 +65,7 @@ type AgentParts struct {
 	// StoredRevocations returns the revocations that came with the last certificate of the agent. It may be nil.
 	StoredRevocations func() []*wire.Revocation
 	// The next seven functions are described in security.Settings.
-	SeenStatement    func() uint64
+	SeenStatement    func() *roster.Statement
 	ManualCAs        func() []byte
 	RotateKeysEvery  func() time.Duration
 	Encryption       func(context.Context) ([]wire.EncryptionRow, error)

@@ -427,7 +427,7 @@ func clusterExamples() map[string]examples {
 		"Authority.CreateToken":     partlyCalled(&wire.CreateJoinTokenRequest{}),
 		"Authority.RevokeToken":     partlyCalled(&wire.RevokeJoinTokenRequest{ID: "t"}),
 		"Authority.Revoke":          partlyCalled(&wire.RevokeRequest{Node: "n1"}),
-		"Authority.TrustDatacenter": partlyCalled(&wire.TrustDatacenterRequest{Remote: "dc2", CAHash: make([]byte, 32)}),
+		"Authority.TrustDatacenter": partlyCalled(&wire.TrustDatacenterRequest{JoinToken: "token"}),
 		"Authority.ListMembers":     called[wire.RosterList](ofDatacenter),
 		"Authority.ListTokens":      called[wire.IndexedJoinTokens](ofDatacenter),
 		"Authority.UseCA":           partlyCalled(&wire.UseCARequest{}),

@@ -26,6 +26,7 @@ var ignoredFields = []*fieldList{
 	{"*", "UseCache MaxAge MustRevalidate StaleIfError", "they are for the cache of the agent that sends the request"},
 	{"*", "AllowNotModifiedResponse", "it permits a short answer, and the whole answer is right, too"},
 	{"Secure.Plan", "KnownRevoked", "it permits a short answer, and the whole answer is right, too"},
+	{"Secure.Plan", "KnownConfiguredCAs", "it only ends the wait when the ca_file of the server changes"},
 	{"* " + butFiltered, "Filter", "the routes of these methods take no ?filter, and agents pass the parameter on for all routes"},
 	{notFromState, consistency + " " + blocking, "the answer does not come from the state, so it has no index and no age"},
 	{onlyAtLeader, consistency + " " + blocking, "only the leader has the answer, in its memory and without an index"},

@@ -196,7 +196,7 @@ func needs() map[string]need {
 		"Authority.CreateToken":     {&wire.CreateJoinTokenRequest{Server: true}, operatorWrite + `keyring = "read" acl = "write"`, nil, ""},
 		"Authority.RevokeToken":     {&wire.RevokeJoinTokenRequest{ID: "t"}, operatorWrite, nil, ""},
 		"Authority.Revoke":          {&wire.RevokeRequest{Node: "n1"}, operatorWrite, nil, ""},
-		"Authority.TrustDatacenter": {&wire.TrustDatacenterRequest{Remote: "dc2", CAHash: make([]byte, 32)}, operatorWrite, nil, ""},
+		"Authority.TrustDatacenter": {&wire.TrustDatacenterRequest{JoinToken: "token"}, operatorWrite, nil, ""},
 		"Authority.ListMembers":     {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
 		"Authority.ListTokens":      {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
 		"Authority.RotateCA":        {&wire.RotateCARequest{}, operatorWrite, nil, ""},

@@ -2,13 +2,14 @@ package security
 
 import (
 	"lictor/command/cli"
+	"lictor/rpc/wire"
 )
 
 var authorityTrustCommand = &cli.Command{
 	Name:    "authority trust",
 	Args:    "TOKEN",
 	Summary: "Trust the servers of another datacenter again",
-	Example: "authority trust @dc2.token",
+	Example: "authority trust @token",
 	About: "Makes this datacenter forget what it knows about the CAs and servers of another one, and follow those that a join token of that " +
 		"datacenter describes. You need this only if the log says so: the other servers have gone back to older disks, " +
 		"or this datacenter has followed a server that was stolen there. The token is not used up.\n" +
@@ -21,7 +22,7 @@ var authorityTrustCommand = &cli.Command{
 		if err != nil {
 			return in.Fail("Error reading the join token: %s", err)
 		}
-		var reply struct{ Datacenter string }
+		var reply wire.TrustDatacenterReply
 		if _, err := in.API().Raw().Write("/v1/authority/trust", map[string]string{"JoinToken": token}, &reply, nil); err != nil {
 			return in.Fail("Error trusting the datacenter: %s", in.Reason(err))
 		}

@@ -228,7 +228,9 @@ type DropOldCAsRequest struct {
 // TrustDatacenterRequest makes a datacenter follow those servers of another one that a join token describes.
 type TrustDatacenterRequest struct {
 	Datacenter string
-	Remote     string // the other datacenter
-	CAHash     []byte // the hash of its CA's public key
+	JoinToken  string
 	WriteRequest
 }
+
+// TrustDatacenterReply names the datacenter of the join token.
+type TrustDatacenterReply struct{ Datacenter string }

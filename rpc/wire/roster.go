@@ -107,6 +107,18 @@ type Statement struct {
 	RemovedGossipKeys []string `json:",omitempty"`
 	// Revocations is the hash of the list of revocations. It is "" in the statements of older releases.
 	Revocations string `json:",omitempty"`
+	// RevokedTokens are the IDs of the latest join tokens that were revoked. An evicted server may still accept them.
+	RevokedTokens []string `json:",omitempty"`
+}
+
+// RestoreJump is more than the number of statements that a cluster publishes between its last snapshot and its loss.
+const RestoreJump = 1_000_000
+
+// NumberAfterRestore returns the number at which a new cluster goes on after it has restored the snapshot of a lost one, whose last statement
+// has the number saved. Members follow only a statement that is far ahead of theirs. The time puts a second attempt with the same snapshot
+// ahead of the first. If a clock was wrong, members that have followed the first attempt need join tokens.
+func NumberAfterRestore(saved uint64, now time.Time) uint64 {
+	return saved + uint64(max(now.UnixMilli(), RestoreJump))
 }
 
 // StatementServer is a server in a Statement.
@@ -129,10 +141,7 @@ type StatementRef struct {
 }
 
 // KnownStatements says which statement a caller has. It is the request of Roster.Statements.
-type KnownStatements struct {
-	Forks   []StatementRef // only older releases send it, and servers ignore it
-	Current StatementRef
-}
+type KnownStatements struct{ Current StatementRef }
 
 // StatementsReply is the reply of Roster.Statements.
 type StatementsReply struct {

@@ -1,6 +1,7 @@
 package enroll
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"encoding/json"
@@ -221,7 +222,7 @@ func (a Agent) renew(
 		s.RetryJoin = retryJoin
 	}
 	keepHigherStep(m, s)
-	if revoked, _ := a.Revoked(); !statementIn(m).AcceptsRevocations(m.Revoked, revoked) { // a damaged file is replaced
+	if revoked, _ := a.Revoked(); !cmp.Or(statementIn(m), a.Statement()).AcceptsRevocations(m.Revoked, revoked) { // a damaged file is replaced
 		m.Revoked = revoked
 	}
 	return m, a.save(m, key, s)

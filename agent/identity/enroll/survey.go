@@ -71,6 +71,12 @@ func (f Findings) Witnesses() []Answer {
 	})
 }
 
+// HasOwnServers reports whether a server has answered that is at the caller's statement, or is about to apply its log up to there.
+func (f Findings) HasOwnServers() bool {
+	isStarting := func(a Answer) bool { return a.Err == nil && !a.HasLeader && f.Statement.HasServer(a.KeyID) }
+	return len(f.Witnesses()) > 0 || slices.ContainsFunc(f.Answers, isStarting)
+}
+
 // Strangers returns the answers of working servers whose statements the caller cannot follow. They belong to a thief, or else the caller
 // needs a join token. A server in the caller's statement that merely lags behind the others is not among them.
 func (f Findings) Strangers() []Answer {

@@ -66,6 +66,11 @@ func (s *Statement) Outdates(trusted []string) bool {
 	return !slices.Contains(trusted, s.Signer) || slices.ContainsFunc(trusted, isDropped)
 }
 
+// RevokesToken reports whether s lists the join token with this ID as revoked. s may be nil.
+func (s *Statement) RevokesToken(id string) bool {
+	return s != nil && slices.Contains(s.RevokedTokens, id)
+}
+
 // Majority returns how many servers of s must sign the next statement.
 func (s *Statement) Majority() int { return len(s.Servers)/2 + 1 }
 
@@ -116,19 +121,19 @@ type Facts struct {
 	StolenCAs, ConfiguredCAs []string
 	Servers                  []wire.StatementServer // ordered by ID
 	Revocations              []*wire.Revocation
+	RevokedTokens            []string // the oldest first. They alone are no reason for a statement
 	// Keyrings has the keyring of each voter in Raft, or nil for one that does not answer. Change is the running change of the key.
 	Keyrings [][]string
 	Change   wire.KeyChange
-	// MinNumber is the lowest number that the newest statement may have: see NumberAfterRestore.
+	// MinNumber is the lowest number that the newest statement may have: see wire.NumberAfterRestore.
 	MinNumber uint64
 }
 
+// maxRevokedTokens limits wire.Statement.RevokedTokens.
+const maxRevokedTokens = 64
+
 // Kept is how many statements the cluster keeps. With a new gossip key in each hour, they cover 42 days.
 const Kept = 2048
-
-// NumberAfterRestore returns Facts.MinNumber for a cluster that takes over the members of a lost one. newest is the number of the last
-// statement in the snapshot. The members may have seen later ones, and follow only a statement that is far ahead of theirs.
-func NumberAfterRestore(newest uint64) uint64 { return newest + 1_000_000 }
 
 // NextNumber returns the number of the statement after last, which may be nil.
 func NextNumber(last *Statement, minNumber uint64) uint64 { return max(last.Ref().Number+1, minNumber) }
@@ -148,6 +153,7 @@ func Next(last *Statement, facts Facts, newChain string) (*Statement, error) {
 	if last != nil && encode(next) == encode(before) && last.Number >= facts.MinNumber {
 		return nil, nil
 	}
+	next.RevokedTokens = facts.RevokedTokens[max(0, len(facts.RevokedTokens)-maxRevokedTokens):]
 	next.Number, next.Previous = NextNumber(last, facts.MinNumber), last.Ref().Hash
 	return Parse(encode(next))
 }

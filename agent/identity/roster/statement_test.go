@@ -2,6 +2,7 @@ package roster_test
 
 import (
 	"testing"
+	"time"
 
 	"lictor/agent/identity/roster"
 	"lictor/rpc/wire"
@@ -51,11 +52,14 @@ func TestNextAfterARestore(t *testing.T) {
 	lost, proven := history(40)
 	facts := factsOf(setOf(c2), setOf[ca](0), 0, 9)
 	first := must(roster.Next(nil, facts, "new"))
-	facts.MinNumber = roster.NumberAfterRestore(2)
+	facts.MinNumber = wire.NumberAfterRestore(2, time.Unix(1e9, 0))
 	restored := must(roster.Next(first, facts, ""))
 	expect(t, "the same facts again", must(roster.Next(restored, facts, "")), nil)
+	facts.MinNumber = wire.NumberAfterRestore(2, time.Unix(1e9+10, 0))
+	secondAttempt := must(roster.Next(nil, facts, "third"))
 	for _, row := range []struct{ from, offered, want *roster.Statement }{
 		{lost[39], first, lost[39]}, {lost[39], restored, restored}, {first, restored, restored}, {restored, lost[39], restored},
+		{restored, secondAttempt, secondAttempt}, {secondAttempt, restored, secondAttempt},
 	} {
 		got, _ := roster.Decide(row.from, list(fromServer(signedBy(row.offered))), roster.Asker{HasWaited: true})
 		expect(t, "the statement", got.Ref(), row.want.Ref())

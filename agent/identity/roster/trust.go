@@ -9,8 +9,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file decides which statements a member, or another datacenter, follows. It stores one statement, and only ever replaces it by one
-// with a higher number. Only a join token leads anywhere else.
+// This file decides which statements a member, or another datacenter, follows. It stores one statement, and replaces it only by one
+// with a higher number, unless an operator resets its trust: with a token or, on a server, with peers.json. See Asker for datacenters.
 //
 // A statement is proven if a majority of the servers in the statement before have signed it. The thief of one server among several cannot
 // make such a statement, although he has the key of the CA. Sometimes the honest servers cannot make one either: after the eviction of one

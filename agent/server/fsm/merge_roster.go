@@ -3,8 +3,8 @@ package fsm
 import (
 	"maps"
 	"slices"
+	"time"
 
-	"lictor/agent/identity/roster"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
@@ -21,9 +21,8 @@ func (m *merging) inheritRoster(lastIndex uint64) {
 		}
 	}
 	// A standby cluster restores many snapshots. One jump is enough for all of them.
-	minNumber := roster.NumberAfterRestore(m.saved.statementNumber)
-	if isFarAhead := m.current.statementNumber > (m.saved.statementNumber+minNumber)/2; !isFarAhead {
-		change := state.MinStatementNumberChange(minNumber)
+	if isFarAhead := m.current.statementNumber >= m.saved.statementNumber+wire.RestoreJump; !isFarAhead {
+		change := state.MinStatementNumberChange(wire.NumberAfterRestore(m.saved.statementNumber, time.Now()))
 		changes[change.Key] = change
 	}
 	m.metadata = slices.DeleteFunc(m.metadata, func(note any) bool {

@@ -1,6 +1,7 @@
 package fsm_test
 
 import (
+	"cmp"
 	"slices"
 	"testing"
 	"time"
@@ -65,7 +66,7 @@ func TestRestoreAndTheRoster(t *testing.T) {
 		for what, has := range map[string]bool{
 			"row": slices.Contains(names, "saved"), "age": s.RosterAge() == time.Hour, "trust in dc2": s.RemoteTrust("dc2").Trust != "",
 			"open eviction": len(s.Evictions(nil)) > 0, "finished eviction": s.FinishedEviction("gone") != nil,
-			"member that is not back": s.StrandedMember("saved") != nil, "number": s.MinStatementNumber() == roster.NumberAfterRestore(2),
+			"member that is not back": s.StrandedMember("saved") != nil, "number": s.MinStatementNumber() > wire.RestoreJump,
 		} {
 			if has != test.inherits {
 				t.Errorf("%s: it has the saved %s: %t", name, what, has)
@@ -78,12 +79,14 @@ func TestRestoreAndTheRoster(t *testing.T) {
 func TestStatementsJumpOnce(t *testing.T) {
 	t.Parallel()
 	standby := clusterWithNotes(t, "b", "ca", 10, state.NewestStatementChange(1))
+	var first uint64
 	for i := range uint64(3) {
 		const withACL, format1 = false, false
 		saved := clusterWithNotes(t, "a", "ca", 100, state.NewestStatementChange(5+i))
 		standby = restoreInto(t, standby, snapshotOf(t, saved), withACL, format1, 9000+i)
-		if got, want := standby.State().MinStatementNumber(), roster.NumberAfterRestore(5); got != want {
-			t.Errorf("after restore %d, the number is %d, want %d", i+1, got, want)
+		got := standby.State().MinStatementNumber()
+		if first = cmp.Or(first, got); got != first || got < wire.RestoreJump {
+			t.Errorf("after restore %d, the number is %d, and after the first %d", i+1, got, first)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"lictor/agent/identity/roster"
 	"lictor/agent/server/security/statements"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
@@ -18,11 +19,11 @@ import (
 // A server that may have missed a revocation hands out nothing, by whatever method it is asked.
 func TestLateServerHandsOutNothing(t *testing.T) {
 	t.Parallel()
-	var seen atomic.Uint64
+	var seen atomic.Pointer[roster.Statement]
 	c := startRoster(t, servertest.Options{SeenStatement: seen.Load, AutoEncrypt: true})
 	client, server := c.admit("web"), c.servers[2].machine
 	c.publish(c.leader)
-	applied := statements.Newest(c.state()).Number
+	applied := statements.Newest(c.state())
 	joining := func(m machine, method string) func() error {
 		return func() error { return c.callJoining(c.follower, m, method, wire.Empty{}, nil) }
 	}
@@ -49,10 +50,14 @@ func TestLateServerHandsOutNothing(t *testing.T) {
 		}
 	}
 
-	seen.Store(applied + 1)
+	withoutC, err := roster.Next(applied, roster.Facts{Servers: applied.Servers[:2]}, "")
+	must(t, err)
+	seen.Store(withoutC)
 	check(forClients, "has not applied a trust statement")
 	check(forServers, "has not applied a trust statement")
 	wantError(t, joining(client, wire.MethodAuthorityJoin)(), "has not applied a trust statement")
+	_, err = c.renewAs(c.servers[0].machine, "a") // it may be needed for the election that brings the log
+	must(t, err)
 
 	seen.Store(applied)
 	c.follower.Raft.Locked(func() { c.follower.Raft.CutOff = true })

@@ -7,15 +7,27 @@ import (
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/identity/authority"
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/call"
 	"lictor/rpc/wire"
 )
 
-// rosterMethods returns the methods with which an operator lists and removes members.
+// rosterMethods returns the methods with which an operator lists and removes members, and resets the trust in another datacenter.
 func (e *Enforcer) rosterMethods() []call.Method {
 	list := call.Routed(e.calls, wire.MethodAuthorityListMembers, call.To(acl.Operator, acl.Read), nil, e.listMembers)
-	return []call.Method{list, e.revokeMethod(), e.evictMethod()}
+	trust := call.Routed(e.calls, wire.MethodAuthorityTrustDatacenter, call.To(acl.Operator, acl.Write), nil, e.trustDatacenter)
+	return []call.Method{list, call.WithCertificate(trust), e.revokeMethod(), e.evictMethod()}
+}
+
+// trustDatacenter resets the trust in another datacenter. It uses only the public part of the join token.
+func (e *Enforcer) trustDatacenter(ctx context.Context, req *wire.TrustDatacenterRequest, reply *wire.TrustDatacenterReply) error {
+	token, err := authority.ParseJoinToken(req.JoinToken)
+	if err != nil {
+		return err
+	}
+	reply.Datacenter = token.Datacenter
+	return e.Statements.TrustDatacenter(ctx, token.Datacenter, token.CAHash)
 }
 
 // listMembers returns the rows of the roster by name. Of several rows with one name, the oldest comes first.

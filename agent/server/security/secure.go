@@ -124,6 +124,9 @@ func (e *Enforcer) securePlan(
 // CheckConfiguredCAs ends the queries for the plan if the CAs in this server's own configuration have changed. The agents then renew their
 // certificates, with which they get those CAs.
 func (e *Enforcer) CheckConfiguredCAs() {
+	if e.cfg.TLS == nil { // only in tests
+		return
+	}
 	cas := strings.Join(slices.Sorted(slices.Values(e.Certificates.ConfiguredCAs())), " ")
 	if e.configuredCAs.Swap(cas) != cas {
 		e.newConfiguredCAs.Raise()

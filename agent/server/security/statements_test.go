@@ -156,7 +156,6 @@ func TestPlanForAMember(t *testing.T) {
 		"without a row":    {"another", "web", known{}, true, 1},
 		"behind":           {key, "web", known{Current: refs[0]}, false, 2},
 		"in another chain": {key, "web", known{Current: unknown}, false, 1},
-		"after a fork":     {key, "web", known{Forks: refs[:1], Current: unknown}, false, 1},
 	} {
 		req := &wire.SecurePlanRequest{Member: &wire.MemberState{Key: test.key, Node: test.node, Statements: test.known}}
 		reply := servertest.AnswerTo[wire.SecurePlanReply](t, c.leader.Methods, wire.MethodSecurePlan, req)

@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/identity/authority"
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/server/access"
@@ -72,7 +73,7 @@ type Options struct {
 	AutoConfig  *introtoken.Verifier // may be nil
 	// ManualCAs returns the CAs in the server's own configuration. If it is nil, those are all CAs of Stanza.
 	ManualCAs     func() []byte
-	SeenStatement func() uint64 // the number of the statement that the server's agent follows; may be nil
+	SeenStatement func() *roster.Statement // the statement that the server's agent follows; may be nil
 	Datacenters   secureplan.Memory
 	VerifyEvery   time.Duration // raft_logstore.verification.interval; 0 turns the verification off
 	// NoMonitor keeps Methods.Monitor from running, for tests that run its rounds themselves with Methods.Observe.

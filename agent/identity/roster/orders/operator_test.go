@@ -136,7 +136,7 @@ func (w *world) restoreIntoNewCluster() {
 	w.commit(dc1, func(l *log) { // fsm.Merge
 		l.rows, l.stranded, l.remote, l.remoteCAs = l.rows|snapshot.rows, snapshot.rows, snapshot.remote, snapshot.remoteCAs
 		if w.obeys(jumpAfterRestore) {
-			l.minNumber = roster.NumberAfterRestore(snapshot.chain.Number)
+			l.minNumber = snapshot.chain.Number + wire.RestoreJump
 		}
 	})
 	w.forgetPromises()

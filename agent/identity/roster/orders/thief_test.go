@@ -104,7 +104,7 @@ var lies = []*lie{
 	{"forges the next statement", func(l liar, current *statement) []wire.SignedStatement { return l.forge(current, 0) }},
 	{"forges the second statement", func(l liar, _ *statement) []wire.SignedStatement { return l.forge(l.real.first(), 0) }},
 	{"forges a restore", func(l liar, current *statement) []wire.SignedStatement {
-		return l.forge(nil, roster.NumberAfterRestore(current.Number))
+		return l.forge(nil, current.Number+wire.RestoreJump)
 	}},
 	{"replays the first statement", func(l liar, _ *statement) []wire.SignedStatement { return list(signedBy(l.real.first().Statement, 0)) }},
 	{"strips the signatures", func(l liar, current *statement) (stripped []wire.SignedStatement) {

@@ -26,7 +26,7 @@ const errBehindStatement = wire.ErrNotReady + ": this server has not applied a t
 
 // checkCurrent returns an error if this server's log or its TLS settings are behind what it has seen.
 func (iss *Issuer) checkCurrent() error {
-	seen := iss.cfg.SeenStatement() // first, because the agent also gets statements from the log
+	seen := iss.cfg.SeenStatement().Ref().Number // first, because the agent also gets statements from the log
 	if _, applied := iss.cfg.State().NewestStatement(nil); applied < seen || iss.trustsDroppedCA() {
 		return errBehindStatement
 	}

@@ -18,6 +18,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/identity/authority"
+	"lictor/agent/identity/roster"
 	"lictor/agent/server/call"
 	"lictor/gossip"
 	"lictor/internal/loglimit"
@@ -60,8 +61,8 @@ type Settings struct {
 	// ManualCAs returns the CAs in this server's own configuration, in PEM. It returns nil if
 	// the server has its CAs from the cluster. The default is TLS.Roots.
 	ManualCAs func() []byte
-	// SeenStatement returns the number of the trust statement that this server's agent follows, or 0. It may be nil.
-	SeenStatement func() uint64
+	// SeenStatement returns the trust statement that this server's agent follows, or nil. It may be nil.
+	SeenStatement func() *roster.Statement
 	// CertificateTTL is how long an issued certificate is valid; the default is 72h. A member may stay away for RenewExpiredFor, and an
 	// agent without a row can renew an expired certificate for that long; the default is 720h.
 	CertificateTTL, RenewExpiredFor time.Duration
@@ -99,7 +100,7 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 		cfg.ManualCAs = cfg.TLS.Roots
 	}
 	if cfg.SeenStatement == nil {
-		cfg.SeenStatement = func() uint64 { return 0 }
+		cfg.SeenStatement = func() *roster.Statement { return nil }
 	}
 	if cfg.Authority != nil {
 		cfg.Authority.SetConsulCALookup(func(id string) string { return ConsulCAKeyPair(cfg.State(), id) })

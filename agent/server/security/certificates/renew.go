@@ -35,7 +35,7 @@ func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequ
 	if err := iss.calls.AwaitLog(ctx); err != nil && !iss.isServer(ctx, peer) {
 		return nil, err
 	}
-	if err := iss.checkCurrent(); err != nil {
+	if err := iss.checkCurrent(); err != nil && !iss.isStatedServer(peer) {
 		return nil, err
 	}
 	if err := iss.checkLeader(); err != nil && !iss.isServer(ctx, peer) {
@@ -112,6 +112,11 @@ func (iss *Issuer) isServer(ctx context.Context, peer rpc.Peer) bool {
 		addr, err := netip.ParseAddrPort(s.Address)
 		return err == nil && addr.Addr().Unmap() == peer.IP().Unmap()
 	})
+}
+
+// isStatedServer reports whether the newest statement that this server has seen names the peer as a server, which then is not evicted.
+func (iss *Issuer) isStatedServer(peer rpc.Peer) bool {
+	return len(peer.Presented) > 0 && iss.cfg.SeenStatement().HasServer(tlsutil.KeyIDOf(peer.Presented[0]))
 }
 
 // RenewSelf gives this server a new certificate in place of its own, which is certs[0]. request

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"sync"
 	"time"
 
 	"lictor/agent/identity/enroll"
@@ -35,31 +36,68 @@ const (
 var errAwaitsKey = errors.New("it has another gossip key, and is about to make a new one for both")
 
 // FollowDatacenters keeps the CAs of the other datacenters, and the gossip key that they share, up to date. The leader runs it until ctx ends.
+// Each datacenter has a loop of its own, so that a silent one does not delay the others.
 func (k *Keeper) FollowDatacenters(ctx context.Context) {
-	pause := checkEvery
+	var loops sync.WaitGroup
+	defer loops.Wait()
+	stops := map[string]context.CancelFunc{}
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		_, plan := k.cfg.State().SecurePlan(ws)
-		if !followsDatacenters(plan) {
+		for name, stop := range stops {
+			if followedDatacenter(plan, name) == nil {
+				stop()
+				delete(stops, name)
+			}
+		}
+		if followsDatacenters(plan) {
+			for _, dc := range plan.Datacenters {
+				if stops[dc.Name] == nil {
+					loopCtx, stop := context.WithCancel(ctx)
+					stops[dc.Name] = stop
+					loops.Go(func() { k.keepFollowing(loopCtx, dc.Name) })
+				}
+			}
+		}
+		ws.WatchCtx(ctx)
+	}
+}
+
+// keepFollowing follows one datacenter until ctx ends.
+func (k *Keeper) keepFollowing(ctx context.Context, name string) {
+	for pause := checkEvery; ctx.Err() == nil; {
+		ws := state.NewWatchSet()
+		_, plan := k.cfg.State().SecurePlan(ws)
+		dc := followedDatacenter(plan, name)
+		if dc == nil {
 			ws.WatchCtx(ctx)
 			continue
 		}
 		ws.Add(k.surveyNow.Next())
 		began, backoff := time.Now(), sleep.Backoff{First: checkEvery, Limit: maxCalmPause}
-		for _, dc := range plan.Datacenters {
-			switch err := k.followDatacenter(ctx, dc); {
-			case errors.Is(err, errAwaitsKey):
-				backoff.Limit = maxPauseForKey
-			case err != nil && ctx.Err() == nil:
-				k.cfg.Log.Debug("could not follow the trust statements of a datacenter", "datacenter", dc.Name, "error", err)
-				backoff.Limit = min(backoff.Limit, maxPauseAfterError)
-			}
+		switch err := k.followDatacenter(ctx, *dc); {
+		case errors.Is(err, errAwaitsKey):
+			backoff.Limit = maxPauseForKey
+		case err != nil && ctx.Err() == nil:
+			k.cfg.Log.Debug("could not follow the trust statements of a datacenter", "datacenter", name, "error", err)
+			backoff.Limit = maxPauseAfterError
 		}
 		pause = backoff.After(pause)
 		if planChanged := k.awaitNextSurvey(ctx, ws, began, pause); planChanged {
 			pause = checkEvery
 		}
 	}
+}
+
+// followedDatacenter returns the entry of another datacenter in the plan, or nil if this one does not follow it.
+func followedDatacenter(plan *wire.SecurePlan, name string) *wire.SecureDatacenter {
+	if !followsDatacenters(plan) {
+		return nil
+	}
+	if i := slices.IndexFunc(plan.Datacenters, func(dc wire.SecureDatacenter) bool { return dc.Name == name }); i >= 0 {
+		return &plan.Datacenters[i]
+	}
+	return nil
 }
 
 func followsDatacenters(plan *wire.SecurePlan) bool {
@@ -76,7 +114,7 @@ func (k *Keeper) AwaitRemote(ctx context.Context, dc string, number uint64) (isL
 		_, plan := s.SecurePlan(nil)
 		stored := remoteStatement(s, dc)
 		switch {
-		case number == 0 || stored == nil || !followsDatacenters(plan) || plan.Excepts(dc):
+		case number == 0 || stored == nil || followedDatacenter(plan, dc) == nil || plan.Excepts(dc):
 			return false, nil
 		case stored.Number >= number:
 			return stored.Number > number, nil

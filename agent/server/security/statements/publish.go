@@ -1,6 +1,7 @@
 package statements
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -156,6 +157,13 @@ func (k *Keeper) facts(ctx context.Context, last *roster.Statement) (facts roste
 	_, facts.Revocations = s.Revocations(nil)
 	if _, plan := s.SecurePlan(nil); plan != nil {
 		facts.Change = plan.Keys
+	}
+	_, tokens := s.JoinTokens(nil)
+	slices.SortFunc(tokens, func(a, b *wire.JoinToken) int { return cmp.Compare(a.ModifyIndex, b.ModifyIndex) })
+	for _, token := range tokens {
+		if token.Revoked && len(token.UsedBy) < token.Uses {
+			facts.RevokedTokens = append(facts.RevokedTokens, token.ID)
+		}
 	}
 	facts.MinNumber = s.MinStatementNumber()
 	return facts, nil

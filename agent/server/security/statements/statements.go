@@ -13,7 +13,6 @@ import (
 	"sync"
 	"time"
 
-	"lictor/agent/acl"
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/certificates"
@@ -60,9 +59,7 @@ type Keeper struct {
 // New returns a Keeper, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Keeper {
 	k := &Keeper{cfg: cfg, calls: calls}
-	trust := call.Routed(calls, wire.MethodAuthorityTrustDatacenter, call.To(acl.Operator, acl.Write), checkTrustDatacenter, k.trustDatacenter)
 	calls.Add(
-		call.WithCertificate(trust),
 		call.Raw(wire.MethodRosterStatements, call.Free, call.WithPeer(k.offer)),
 		call.Unary(calls, wire.MethodRosterSign, call.Free, k.sign), // only for servers
 	)
@@ -96,7 +93,7 @@ func (k *Keeper) offer(_ context.Context, _ rpc.Peer, known *wire.KnownStatement
 	newest := Newest(s)
 	leader, _ := k.cfg.Consensus.Leader()
 	reply := &wire.StatementsReply{
-		Newest: newest.Ref(), HasLeader: leader != "", JoinLAN: gossipAddr(k.cfg.LAN), JoinWAN: gossipAddr(k.cfg.WAN),
+		Newest: newest.Ref(), HasLeader: leader != "" && k.cfg.Consensus.CaughtUp(), JoinLAN: gossipAddr(k.cfg.LAN), JoinWAN: gossipAddr(k.cfg.WAN),
 	}
 	if newest != nil {
 		gossipKey, _ := k.cfg.LAN.Fingerprints()
