@@ -3,6 +3,7 @@ package identity
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"slices"
 	"time"
@@ -75,14 +76,15 @@ func (t *doubts) check() *need {
 	// While the key changes, the statement may come before the agent's slot.
 	mayAwaitSlot := plan != nil && plan.Keys.Phase != wire.KeysSettled && !t.metOtherKey
 	missesKey := cfg.isMember() && k.missesGossipKey(statement) && !mayAwaitSlot
-	hasOwnReason := missesKey || k.statements.inDoubt.Load()
+	inDoubt := k.statements.inDoubt.Load()
+	hasOwnReason := missesKey || inDoubt
 	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
 	t.mustAsk = hasOwnReason || isCutOff
 	if !t.mustAsk && !t.metOtherKey {
 		t.unreached, t.isStranded = nil, false
 		return nil
 	}
-	n := &need{cause: statement.Ref().Hash, backoff: patient, share: surveyShare, isCommon: !hasOwnReason && !t.metOtherKey}
+	n := &need{cause: fmt.Sprint(statement.Ref().Hash, inDoubt), backoff: patient, share: surveyShare, isCommon: !hasOwnReason && !t.metOtherKey}
 	if t.isStranded && isCutOff {
 		n.cause, n.backoff = "stranded", every(strandedPause)
 	}

@@ -157,6 +157,14 @@ func (s *Statement) isLeftByAll(offers []Offer) bool {
 	})
 }
 
+// MakesMembersWait reports whether members need Patience to get from s, which may be nil, to next, which has this many signatures.
+func (s *Statement) MakesMembersWait(next *Statement, signatures int) bool {
+	if jumps := next.Number > s.Ref().Number+1; jumps || s == nil {
+		return jumps
+	}
+	return len(s.Servers) > 0 && signatures < s.Majority()
+}
+
 // follows reports whether s is a successor of last, which may be nil.
 func (s *Statement) follows(last *Statement) bool {
 	return last != nil && s.Previous == last.Hash && s.Number == last.Number+1 && s.Chain == last.Chain

@@ -115,6 +115,27 @@ func TestDecide(t *testing.T) {
 	}
 }
 
+func TestMakesMembersWait(t *testing.T) {
+	s, _ := history(2)
+	handMade := must(roster.Next(nil, roster.Facts{}, "real"))
+	restored := must(roster.Next(s[0], roster.Facts{MinNumber: wire.RestoreJump}, ""))
+	for _, tc := range []struct {
+		name       string
+		last, next *roster.Statement
+		signatures int
+		want       bool
+	}{
+		{"the first statement", nil, s[0], 0, false},
+		{"a majority", s[0], s[1], 2, false},
+		{"no majority", s[0], s[1], 1, true},
+		{"nobody can sign", handMade, s[1], 0, false},
+		{"a restore", s[0], restored, 3, true},
+		{"a restore before the first statement", nil, restored, 0, true},
+	} {
+		expect(t, tc.name, tc.last.MakesMembersWait(tc.next, tc.signatures), tc.want)
+	}
+}
+
 func TestEncodeAndDecode(t *testing.T) {
 	s, _ := history(1)
 	expect(t, "round trip", roster.DecodeTrust(roster.EncodeTrust(s[0])), s[0])

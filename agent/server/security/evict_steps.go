@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/security/certificates"
@@ -148,6 +149,9 @@ func (s *evictionStep) makeCA(ctx context.Context) error {
 		return err
 	}
 	if isOpen := !s.Certificates.ReplacesStolenCA(); isOpen {
+		if err := s.awaitDecisions(ctx); err != nil {
+			return err
+		}
 		if err := s.awaitRows(ctx, s.isForced()); err != nil {
 			return err
 		}
@@ -168,6 +172,21 @@ func (s *evictionStep) makeCA(ctx context.Context) error {
 	}
 	s.log.Info("made a new CA in place of one whose key was stolen", "name", root.Name, "id", root.ID)
 	return s.activateCA(ctx, root)
+}
+
+// awaitDecisions gives the members that gossip does not show the time to follow a statement that is not proven. Right after a recovery or a
+// restore, they may well be running, and would otherwise still be free to follow the thief when the eviction ends. The later steps wait for
+// the members that are alive.
+func (s *evictionStep) awaitDecisions(ctx context.Context) error {
+	if _, err := s.Statements.Current(ctx); err != nil {
+		return err
+	}
+	for s.Statements.MembersMayBeDeciding() && len(s.Certificates.AwayKeys(s.Certificates.MemberRows())) > 0 {
+		if !sleep.For(ctx, s.Plan.PauseBetweenPasses(time.Second)) {
+			return ctx.Err()
+		}
+	}
+	return nil
 }
 
 // announceCA calls announceCAs. With a plan, the other datacenters learn a CA by themselves, so it is an error if one has not. Without a plan,

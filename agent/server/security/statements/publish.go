@@ -107,9 +107,21 @@ func (k *Keeper) Publish(ctx context.Context) error {
 		if err := k.write(ctx, changes...); err != nil {
 			return err
 		}
+		if last.MakesMembersWait(next, len(signed.Signatures)) {
+			k.unprovenAt.Store(new(time.Now()))
+		}
 		k.cfg.Log.Debug("published a trust statement", "number", next.Number, "signatures", len(signed.Signatures))
 	}
 	return nil
+}
+
+// decisionTime is how long a running member takes to follow a statement that is not proven: its patience, and the rounds of its survey.
+const decisionTime = roster.Patience + 15*time.Second
+
+// MembersMayBeDeciding reports whether this server has published a statement without a proof so recently that members may still wait.
+func (k *Keeper) MembersMayBeDeciding() bool {
+	at := k.unprovenAt.Load()
+	return at != nil && time.Since(*at) < decisionTime
 }
 
 // Current publishes the present facts, and returns the newest statement, even if it lacks signatures. It returns nil in a cluster without a

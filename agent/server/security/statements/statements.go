@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lictor/agent/identity/roster"
@@ -49,6 +50,8 @@ type Keeper struct {
 
 	publishing   sync.Mutex // held by Publish, and guards the fields below
 	completeUpTo uint64     // the statements up to this number need no further signatures
+
+	unprovenAt atomic.Pointer[time.Time] // see MembersMayBeDeciding
 
 	following    sync.Mutex   // held while the statement of another datacenter is replaced
 	surveyNow    sleep.Signal // makes FollowDatacenters look again
