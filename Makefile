@@ -90,7 +90,7 @@ docs:
 	LICTOR_WRITE_DOCS=1 $(GO) test -vet=off -count 1 -p 1 -run '^TestManual' $(MANUAL_PACKAGES)
 	$(GO) test -vet=off -count 1 ./docs -run '^TestWidth$$' -wrap
 
-STAGES ?= test-programs test-bare test-long simulate-short test-consul test-nomad test-upgrade test-backup test-guides test-network-short \
+STAGES ?= test-programs test-bare test-long simulate-short test-consul test-nomad test-upgrade test-backup test-guides test-network \
           test-health test-scale-short test-histories cross test-dist race test-fips-short fuzz-short
 
 ## test-all: runs everything that is checked before a release, or some stages: STAGES="race cross"

@@ -1,8 +1,8 @@
 # The tests that take long, or need other programs. The Makefile includes this file, so paths begin at the top of the repository.
 
 .PHONY: test-programs test-bare test-long test-consul test-nomad test-backup test-upgrade test-patroni test-guides \
-        test-histories test-network test-network-short test-health test-scale test-scale-short test-waves good-day test-fips \
-        test-fips-short flaky short bench screenshots chaos simulate simulate-short soak fuzz fuzz-short cross
+        test-histories test-disasters test-network test-network-short test-health test-scale test-scale-short test-waves good-day \
+        test-fips test-fips-short flaky short bench screenshots chaos simulate simulate-short soak fuzz fuzz-short cross
 
 # The packages of whole agents run few tests at once, because they run side by side (harness.ShareMachine). ALONE is for a single one.
 ALONE    = -parallel 4
@@ -52,7 +52,7 @@ test-backup: build $(if $(LICTOR_TEST_SEAWEEDFS),,$(SEAWEEDFS))
 
 # For each of the older commits: an upgrade from it, agent by agent, and a check that nothing is gone which programs may use.
 # It builds these commits, so it needs the history.
-OLD ?= 8190aae 7cecea04 74cbb9f8
+OLD ?= 8190aae 7cecea04 74cbb9f8 a1d8a85a
 
 # Without the build tag hashicorpmetrics, the metrics of Raft 1.7.3 would not reach these releases.
 bin/old/%/lictor: test/upgrade/source.sh
@@ -67,7 +67,7 @@ test-upgrade: build $(OLD:%=bin/old/%/lictor)
 	  echo "From $$commit:"; \
 	  LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$$commit/lictor LICTOR_TEST_OLD_COMMIT=$$commit $(PROGRESS) \
 	    $(TESTS) ./test/upgrade ./test/encryption/identity ./test/upgrade/promise \
-	    -run '^(TestUpgradeWithAccessControl|TestEncryptionWithMixedVersions|TestUpgradeIsNoLeave|TestUpgradeToRoster|TestLongLivedCluster|TestNothingIsGone)$$' || exit 1; \
+	    -run '^(TestUpgradeWithAccessControl|TestEncryptionWithMixedVersions|TestUpgradeIsNoLeave|TestUpgradeToRoster|TestUpgradeWithForks|TestLongLivedCluster|TestNothingIsGone)$$' || exit 1; \
 	done
 
 # Patroni keeps its primary while all agents are upgraded from the last of OLD, and while the leader dies DEATHS times. It takes
@@ -88,10 +88,19 @@ test-guides: build
 HISTORIES ?= 300
 EVENTS ?= 12
 
-## test-histories: takes clusters through random evictions, rotations and restarts
+## test-histories: takes clusters through random evictions, rotations and restarts, and then runs test-disasters
 test-histories: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -parallel 8 -timeout 0 ./test/encryption/histories -run '^TestHistories$$' \
 	  -histories $(HISTORIES) -events $(EVENTS) -seed $(SEED)
+	@$(if $(filter 0,$(DISASTERS)),,$(MAKE) --no-print-directory test-disasters)
+
+# These histories drop packets, so they get a network namespace of their own. They need Linux with user namespaces, iproute2 and nftables.
+DISASTERS ?= 60
+
+## test-disasters: takes clusters through random partitions, thefts and recoveries
+test-disasters: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -parallel 6 -timeout 0 -exec $(CURDIR)/test/private-network.sh \
+	  ./test/encryption/histories -run '^TestDisasters$$' -disasters $(DISASTERS) -seed $(SEED)
 
 # Clusters with default timers on a virtual network, while servers die and packets are lost. It needs Linux with user namespaces,
 # iproute2 and nftables. The tag keeps these tests out of make test and make race. RUN selects some: RUN=Faults/leader-killed

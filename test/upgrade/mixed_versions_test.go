@@ -4,7 +4,6 @@ import (
 	"flag"
 	"fmt"
 	"net/http"
-	"os"
 	"slices"
 	"syscall"
 	"testing"
@@ -18,10 +17,7 @@ var mixedClients = flag.Int("clients", 2, "client agents in TestEncryptionWithMi
 // A cluster in the middle of an upgrade goes through each change of its encryption. Every second client agent runs the program that
 // LICTOR_TEST_OLD names: see make test-upgrade.
 func TestEncryptionWithMixedVersions(t *testing.T) {
-	old := os.Getenv("LICTOR_TEST_OLD")
-	if old == "" {
-		t.Skip("This test needs an older program: make test-upgrade")
-	}
+	old := olderProgram(t)
 	t.Parallel()
 	for name, oldServers := range map[string][]string{
 		"new servers":  nil,
@@ -77,7 +73,8 @@ func changeEncryptionOfMixedCluster(t *testing.T, old string, oldServers []strin
 	// An old client may confirm the new gossip key after the command has stopped waiting. The exit status is 2 then, and the change goes on.
 	r, err := leader.CLI(c.Dir, "evict", "-yes", stolen.Name)
 	harness.Must(t, err)
-	if !slices.Contains(oldServers, leader.Name) { // old agents have no rows, so the eviction waits for their upgrade, and then goes on by itself
+	waitsForRows := !slices.Contains(oldServers, leader.Name) && !olderProgramHasRoster(t)
+	if waitsForRows { // the old agents get rows with their upgrade, and the eviction then goes on by itself
 		oldAgents := slices.Clone(oldServers)
 		for n := 0; n < *mixedClients; n += 2 {
 			oldAgents = append(oldAgents, fmt.Sprint("client-", n))

@@ -3,7 +3,6 @@ package upgrade
 import (
 	"fmt"
 	"net/http"
-	"os"
 	"testing"
 
 	"lictor/agent/identity/enroll"
@@ -13,9 +12,9 @@ import (
 // The data of a release without a roster opens: its revocations count, and a member that was off during the upgrade gets a row. With that
 // row, it comes back after the eviction of a server.
 func TestUpgradeToRoster(t *testing.T) {
-	old := os.Getenv("LICTOR_TEST_OLD")
-	if old == "" {
-		t.Skip("This test needs an older program: make test-upgrade")
+	old := olderProgram(t)
+	if olderProgramHasRoster(t) {
+		t.Skip("The older program has a roster already")
 	}
 	t.Parallel()
 	c := harness.NewChecked(t)

@@ -5,9 +5,9 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -28,7 +28,11 @@ type history struct {
 	evicted []*machine
 	thieves []*machine // the evicted machines, and their copies
 
+	access      *accessControl // nil in a cluster without access control
+	healthAsked time.Time      // when followAdvice last ran lictor health
+
 	serial   int           // the last number in a name, an address or a file name
+	moment   int           // a counter that orders admissions, evictions and backups
 	fresh    int           // the value of the key "fresh"
 	snapshot string        // the file of the last snapshot
 	oldCAs   int           // the rotations of the CA since the last -finish
@@ -39,11 +43,17 @@ type history struct {
 type machine struct {
 	*harness.Agent
 	running     bool
+	cutOff      bool // a partition separates it from the operator and the quorum
 	formerNames []string
 	clockError  time.Duration // the difference from the other clocks
 	// The servers of dc1 and their addresses, when the machine was stopped.
 	knownServers   []*machine
 	knownAddresses []string
+	admittedAt     int // history.moment at its admission
+
+	theft *theft // nil for an honest machine
+	seen  progress
+	token tokenNeed
 }
 
 const asServer, asClient = true, false
@@ -53,7 +63,7 @@ func newHistory(t *testing.T, seed uint64, clocks *harness.Clocks) *history {
 	t.Cleanup(func() {
 		if t.Failed() && *logFolder != "" {
 			for _, a := range h.cluster.Agents() {
-				harness.Must(t, os.WriteFile(filepath.Join(*logFolder, fmt.Sprintf("%d-%s.log", seed, a.Name)), []byte(a.Log().String()), 0o600))
+				harness.Must(t, os.WriteFile(filepath.Join(*logFolder, fmt.Sprintf("%s-%d-%s.log", path.Dir(t.Name()), seed, a.Name)), []byte(a.Log().String()), 0o600))
 			}
 		}
 	})
@@ -71,6 +81,11 @@ func (h *history) nextSerial() int {
 	return h.serial
 }
 
+func (h *history) nextMoment() int {
+	h.moment++
+	return h.moment
+}
+
 func (h *history) oneIn(n int) bool { return h.random.IntN(n) == 0 }
 
 func pick[T any](h *history, list []T) T { return list[h.random.IntN(len(list))] }
@@ -84,7 +99,10 @@ func without(list []*machine, m *machine) []*machine {
 }
 
 func isRunning(m *machine) bool { return m.running }
-func isOff(m *machine) bool     { return !m.running }
+func isPresent(m *machine) bool { return m.running && !m.cutOff }
+func isAbsent(m *machine) bool  { return !isPresent(m) }
+func isCutOff(m *machine) bool  { return m.cutOff }
+func isClient(m *machine) bool  { return !m.Server }
 func isServer(m *machine) bool  { return m.Server }
 
 func addresses(list []*machine) (ips []string) {
@@ -97,11 +115,14 @@ func addresses(list []*machine) (ips []string) {
 // servers returns the honest servers of dc1.
 func (h *history) servers() []*machine { return filter(without(h.members, h.remote), isServer) }
 
-func (h *history) runningServers() []*machine { return filter(h.servers(), isRunning) }
+func (h *history) clients() []*machine { return filter(h.members, isClient) }
 
-func (h *history) remoteIsOff() bool { return h.remote != nil && !h.remote.running }
+func (h *history) presentServers() []*machine { return filter(h.servers(), isPresent) }
 
-// await waits for a condition. It ends the test at once if an honest agent has exited by itself.
+func (h *history) remoteIsAbsent() bool { return h.remote != nil && isAbsent(h.remote) }
+
+// await waits for a condition. It ends the test at once if an honest agent has exited by itself, or has gone back to an earlier
+// statement.
 func (h *history) await(what string, ok func() error) {
 	h.t.Helper()
 	began := time.Now()
@@ -111,32 +132,10 @@ func (h *history) await(what string, ok func() error) {
 				h.t.Fatalf("%s has exited:\n%s", m.Name, m.Log().Tail(5))
 			}
 		}
+		h.checkStatementNumbers()
 		err := ok()
 		if err != nil && time.Since(began) > *within {
 			h.t.Fatalf("waited %s for %s: %v", *within, what, err)
-		}
-		return err
-	})
-}
-
-// command runs a command on a server once. words are the name of the command, and its flags. Any goroutine may call it.
-func (h *history) command(server *machine, words string, args ...string) error {
-	r, err := h.cluster.OK(h.cluster.Dir, slices.Concat(strings.Fields(words), []string{"-http-addr=" + server.Addr(harness.HTTPPort)}, args)...)
-	if err != nil {
-		return fmt.Errorf("%w%s", err, r.Stdout)
-	}
-	return nil
-}
-
-// operate repeats a command until it exits with 0: on a busy machine, the leader can change at any time.
-func (h *history) operate(server *machine, words string, args ...string) {
-	h.t.Helper()
-	lastError := ""
-	h.await(words+" to succeed", func() error {
-		err := h.command(server, words, args...)
-		if err != nil && err.Error() != lastError {
-			lastError = err.Error()
-			h.record("  must be repeated: %s", lastError)
 		}
 		return err
 	})
@@ -157,8 +156,11 @@ func (h *history) newMachine(name string, server bool) *machine {
 		a.Set(harness.Keys{"autopilot": harness.Keys{"server_stabilization_time": "100ms"}, "retry_interval_wan": "500ms"})
 		a.Set(harness.Keys{"server_rejoin_age_max": "87600h"}) // by default, a server refuses to start after a jump of a week
 	}
+	if h.access != nil {
+		a.Set(h.access.settings(server))
+	}
 	harness.Must(h.t, os.MkdirAll(a.Dir, 0o700))
-	return &machine{Agent: a}
+	return &machine{Agent: a, admittedAt: h.nextMoment()}
 }
 
 func (h *history) newName(server bool) string {
@@ -220,12 +222,22 @@ func (h *history) createWithSecure(servers int) {
 
 // admit starts a new machine with a join token. Its later starts have none.
 func (h *history) admit(server bool) *machine {
-	token := harness.JoinToken(h.t, h.cluster, h.runningServers()[0].Agent, fmt.Sprint("-server=", server))
+	servers := h.presentServers()
 	m := h.newMember(server)
 	h.record("admit %s", m.Name)
-	harness.Must(h.t, m.Put(map[string][]byte{"token": []byte(token)}))
-	h.launch(m, addresses(h.runningServers()), "-join-token-file=token")
+	if !server {
+		m.Set(checksCallers)
+		m.seen.refuses = map[*theft]bool{}
+	}
+	h.launchWithToken(m, servers)
 	return m
+}
+
+// launchWithToken starts a machine with a new join token from some servers, and with their addresses.
+func (h *history) launchWithToken(m *machine, servers []*machine) {
+	token := harness.JoinToken(h.t, h.cluster, servers[0].Agent, append(h.access.flags(), fmt.Sprint("-server=", m.Server))...)
+	harness.Must(h.t, m.Put(map[string][]byte{"token": []byte(token)}))
+	h.launch(m, addresses(servers), "-join-token-file=token")
 }
 
 // launch starts the process of a machine, with addresses of dc1 to join.
@@ -251,7 +263,7 @@ func (h *history) launch(m *machine, join []string, flags ...string) {
 // the present addresses only if no honest server runs at one of those.
 func (h *history) start(m *machine) {
 	join := m.knownAddresses
-	if !slices.ContainsFunc(h.runningServers(), func(s *machine) bool { return slices.Contains(join, s.IP) }) {
+	if !slices.ContainsFunc(h.presentServers(), func(s *machine) bool { return slices.Contains(join, s.IP) }) {
 		join = addresses(h.servers())
 	}
 	join = append(addresses(filter(filter(h.thieves, isServer), isRunning)), join...)
@@ -267,7 +279,10 @@ func (h *history) stop(m *machine, signal syscall.Signal) {
 	h.record("stop %s (%s)", m.Name, signal)
 	_, err := m.Stop(signal)
 	harness.Must(h.t, err)
-	m.running, m.knownServers, m.knownAddresses = false, h.servers(), addresses(h.servers())
+	m.running = false
+	if !m.cutOff {
+		m.knownServers, m.knownAddresses = h.servers(), addresses(h.servers())
+	}
 }
 
 // copyFolder copies a folder, and gives the files new dates. It tries again if a running agent renames a file meanwhile.

@@ -1,7 +1,6 @@
 package histories
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -28,33 +27,39 @@ type event struct {
 
 // events returns all kinds of events. For a command, the candidates are the servers on which the operator can run it.
 func (h *history) events() []event {
-	servers, local := h.runningServers(), without(h.members, h.remote)
-	clients := filter(local, func(m *machine) bool { return !m.Server })
-	dispensable := filter(h.members, h.mayBeOff)
-	onlyIf := func(possible bool) []*machine { return filter(servers, func(*machine) bool { return possible }) }
+	servers, clients := h.presentServers(), h.clients()
+	dispensable := filter(h.members, h.mayBeAbsent)
 	return []event{
-		{3, onlyIf(len(h.servers()) < maxServers), func(*machine) { h.admit(asServer) }},
-		{2, onlyIf(len(clients) < maxClients), func(*machine) { h.admit(asClient) }},
-		{8, filter(dispensable, isRunning), h.stopOrKill},
-		{3, filter(h.members, isOff), h.start},
-		{2, onlyIf(len(servers) > 1), h.makeLeader},
-		{2, onlyIf(!h.remoteIsOff()), h.rotateGossipKey}, // the rotation waits for all datacenters
+		{3, h.serversIf(len(h.servers()) < maxServers), func(*machine) { h.admit(asServer) }},
+		{2, h.serversIf(len(clients) < maxClients), func(*machine) { h.admit(asClient) }},
+		{8, filter(dispensable, isPresent), h.stopOrKill},
+		{3, filter(h.members, isAbsent), h.start},
+		{2, h.serversIf(len(servers) > 1), h.makeLeader},
+		{2, h.serversIf(!h.remoteIsAbsent()), h.rotateGossipKey}, // the rotation waits for all datacenters
 		{3, servers, h.rotateCA},
 		{3, clients, h.evict},
 		{5, filter(h.servers(), h.mayEvictServer), h.evict},
-		{1, filter(h.evicted, func(*machine) bool { return !h.remoteIsOff() }), h.evictAgain},
-		{3, onlyIf(h.snapshot == ""), h.saveSnapshot},
-		{3, onlyIf(h.snapshot != ""), h.restoreSnapshot},
+		{1, filter(h.evicted, func(*machine) bool { return !h.remoteIsAbsent() }), h.evictAgain},
+		{3, h.serversIf(h.snapshot == ""), h.saveSnapshot},
+		{3, h.serversIf(h.snapshot != ""), h.restoreSnapshot},
 		{3, without(dispensable, h.remote), h.rename},
 		{2, without(dispensable, h.remote), h.changeAddress},
 		{2, dispensable, h.moveDataFolder},
-		{2, filter(h.members, isRunning), h.jumpClock},
+		{2, filter(h.members, isPresent), h.jumpClock},
 	}
 }
 
-func (h *history) randomEvent() {
+// serversIf returns the candidates for an event that is possible or not.
+func (h *history) serversIf(possible bool) []*machine { return onlyIf(possible, h.presentServers()) }
+
+func onlyIf(possible bool, list []*machine) []*machine {
+	return filter(list, func(*machine) bool { return possible })
+}
+
+// oneOf lets a random event happen.
+func (h *history) oneOf(events []event) {
 	var lots []event
-	for _, e := range h.events() {
+	for _, e := range events {
 		if len(e.candidates) > 0 {
 			lots = append(lots, slices.Repeat([]event{e}, e.weight)...)
 		}
@@ -65,21 +70,21 @@ func (h *history) randomEvent() {
 
 func isMajority(part, all []*machine) bool { return 2*len(part) > len(all) }
 
-// mayBeOff reports whether dc1 has a quorum without a machine.
-func (h *history) mayBeOff(m *machine) bool {
-	return isMajority(without(h.runningServers(), m), h.servers())
+// mayBeAbsent reports whether dc1 has a quorum without a machine.
+func (h *history) mayBeAbsent(m *machine) bool {
+	return isMajority(without(h.presentServers(), m), h.servers())
 }
 
 // mayEvictServer reports whether the promises hold after the eviction of a server. The other servers must have a quorum, and
 // thieves must not get a majority of the servers that a stopped member knows.
 func (h *history) mayEvictServer(victim *machine) bool {
 	isStolen := func(s *machine) bool { return s == victim || slices.Contains(h.evicted, s) }
-	for _, m := range filter(without(h.members, victim), isOff) {
+	for _, m := range filter(without(h.members, victim), isAbsent) {
 		if isMajority(filter(m.knownServers, isStolen), m.knownServers) {
 			return false
 		}
 	}
-	return isMajority(without(h.runningServers(), victim), without(h.servers(), victim))
+	return isMajority(without(h.presentServers(), victim), without(h.servers(), victim))
 }
 
 func (h *history) stopOrKill(m *machine) {
@@ -178,7 +183,7 @@ func (h *history) jumpClock(m *machine) {
 func (h *history) shiftAllClocks(by time.Duration) {
 	h.record("shift all clocks by %d days", by/day)
 	h.ahead += by
-	h.restart(filter(h.members, isRunning)...)
+	h.restart(filter(h.members, isPresent)...)
 }
 
 func (h *history) restart(machines ...*machine) {
@@ -190,114 +195,17 @@ func (h *history) restart(machines ...*machine) {
 	}
 }
 
-// evict evicts a member by one of its names, and starts a thief with the files that the member had before. If the member runs, it
-// goes on running, as a second thief.
-func (h *history) evict(victim *machine) {
-	if h.remote != nil && h.oneIn(2) {
-		h.stopOrKill(h.remote)
-	}
-	h.stopThieves(victim.Server)
-	thief, awaited := h.steal(victim), h.awaitedBy(victim)
-	h.members = without(h.members, victim)
-	server, name := pick(h, h.runningServers()), pick(h, append([]string{victim.Name}, victim.formerNames...))
-	h.record("evict %s by the name %s on %s (running: %v)", victim.Name, name, server.Name, victim.running)
-	h.evicted, h.thieves = append(h.evicted, victim), append(h.thieves, victim, thief)
-	switch {
-	case len(awaited) > 0:
-		h.evictWithout(awaited, server, name)
-	case h.oneIn(3):
-		h.interruptEviction(server, name)
-		fallthrough
-	default:
-		h.operate(server, "evict -yes", name)
-	}
-	h.checkThieves() // the promise holds as soon as the command has ended
-	h.startThief(thief)
-}
-
-// awaitedBy returns the stopped members without which the eviction of a victim may remain incomplete. dc2 trusts a stolen CA while
-// it is off. The statement that removes a server needs the signatures of a majority of all servers, and the victim signs nothing.
-func (h *history) awaitedBy(victim *machine) (awaited []*machine) {
-	if !h.mayBeOff(victim) {
-		awaited = filter(h.servers(), isOff)
-	}
-	if h.remoteIsOff() {
-		awaited = append(awaited, h.remote)
-	}
-	return awaited
-}
-
-// evictWithout evicts a member while the awaited members are off. If the command says that something remains, it must succeed once
-// they are back. In both cases they are off afterwards, so that later events do not depend on the result.
-func (h *history) evictWithout(awaited []*machine, server *machine, name string) {
-	words := "evict -yes"
-	if h.remoteIsOff() {
-		h.record("  with -force, because dc2 is off")
-		words += " -force"
-	}
-	err := h.command(server, words, name)
-	if err == nil {
-		return
-	}
-	h.record("  is not complete: %v", err)
-	for _, m := range awaited {
+// startAbsent starts all honest members that are down, and waits until they are back.
+func (h *history) startAbsent() {
+	for _, m := range filter(h.members, isAbsent) {
 		h.start(m)
 	}
-	h.operate(server, "evict -yes", name)
 	h.checkPromises()
-	for _, m := range awaited {
-		known := m.knownServers
-		h.stop(m, syscall.SIGKILL)
-		m.knownServers = known
-	}
-}
-
-// interruptEviction restarts the leader as soon as an eviction has made a new secret. The cluster must go on by itself.
-func (h *history) interruptEviction(leader *machine, name string) {
-	h.makeLeader(leader)
-	before, stolenKeys := h.secretsOf(leader), h.gossipKeys(leader)
-	result := make(chan error, 1)
-	run := func() { result <- h.command(leader, "evict -yes", name) }
-	go run()
-	var lastError error
-	h.await("the eviction to begin", func() error {
-		if h.secretsOf(leader) != before {
-			return nil
-		}
-		select {
-		case lastError = <-result:
-			go run()
-		default:
-		}
-		return errors.Join(errors.New("the CA and the gossip keys are unchanged"), lastError)
-	})
-	h.restart(leader)
-	<-result
-	h.await("the eviction to go on without the command", func() error {
-		if slices.Contains(h.gossipKeys(leader), stolenKeys[0]) {
-			return errors.New("the stolen gossip key still counts")
-		}
-		return harness.ReachesLeader(leader.Agent)
-	})
-}
-
-// evictAgain repeats a completed eviction, which must change nothing.
-func (h *history) evictAgain(victim *machine) {
-	server := pick(h, h.runningServers())
-	h.record("evict %s again on %s", victim.Name, server.Name)
-	before := h.secretsOf(server)
-	h.operate(server, "evict -yes", victim.Name)
-	if after := h.secretsOf(server); after != before {
-		h.t.Fatalf("the repeated eviction has replaced a secret: %+v, before %+v", after, before)
-	}
 }
 
 // finish starts all honest members, and then lets each thief try once more.
 func (h *history) finish() {
-	for _, m := range filter(h.members, isOff) {
-		h.start(m)
-	}
-	h.checkPromises()
+	h.startAbsent()
 	for _, thief := range h.thieves {
 		h.stopThieves(thief.Server)
 		h.startThief(thief)

@@ -1,21 +1,26 @@
-// Package histories takes clusters of whole agents through random events, and checks two promises after each event:
+// Package histories takes clusters of whole agents through random events, and checks three promises after each event:
 //
-//  1. When evict has exited with 0, no file of the evicted machine gives access.
-//  2. An honest member that is started is back without an operator, whatever it has missed.
+//  1. When evict has exited with 0, no file of the evicted machine gives access, at once and later.
+//  2. No member goes back to an earlier trust statement, or accepts a revoked certificate again, without a join token.
+//  3. Each honest member is back: by itself, or with the join token that it was told to get.
 //
-// A thief is an unmodified agent that runs on the files of an evicted machine. The seed alone decides the events of a history.
-// Timing, and which server leads, can differ between two runs.
+// A thief is an unmodified agent that runs on the files of an evicted machine. It must read no new data, and have no current gossip key.
+// An honest agent must read new data and be alive in gossip, also if an evicted server is first in its retry_join. The seed decides the
+// events of a history. Timing, and which server leads, can differ between two runs. A failure prints the seed, the events and the logs.
 //
-// The events are admissions, stops, kills, starts, new leaders, new gossip keys and CAs, evictions, restores, renames, new addresses,
-// copied data directories and jumps of the clock. One history in four has a second datacenter. A thief must read no new data, and have no
-// current gossip key. An honest agent must read new data and be alive in gossip, also if an evicted server is first in its retry_join. A
-// failure prints the seed, the events and the logs.
+// TestHistories has admissions, stops, kills, starts, new leaders, new gossip keys and CAs, evictions, restores, renames, new addresses,
+// copied data directories and jumps of the clock. The servers keep a quorum except during restarts, and no member gets a second token.
 //
-//	make test-histories                        300 histories of 12 events; make test has two short ones
-//	make test-histories SEED=17 HISTORIES=1    repeats one
+// TestDisasters has partitions, revocations, forced evictions, two thefts at once, evictions in two datacenters that are apart, peers.json,
+// a stolen majority, older disks and restores into a new cluster. One cluster in four denies by default, and has clients with auto_encrypt
+// and auto_config. After a recovery, the operator repeats the evictions that the servers have forgotten.
 //
-// The servers keep a quorum except during restarts, and no history evicts a majority of the servers that a stopped agent knows. Thieves
-// forge nothing. A clock jumps only at the start of an agent, and only on linux/amd64.
+//	make test-histories                                    300 histories of 12 events, and 60 with disasters; make test has two short ones
+//	make test-histories SEED=17 HISTORIES=1 DISASTERS=0    repeats one
+//	make test-disasters SEED=17 DISASTERS=1                repeats one with disasters
+//
+// One history in four has a second datacenter. No history evicts a majority of the servers that a stopped agent knows. Thieves forge
+// nothing. A clock jumps only at the start of an agent, and only on linux/amd64.
 package histories
 
 import (
@@ -63,11 +68,11 @@ func TestHistories(t *testing.T) {
 	for _, seed := range seeds {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
 			t.Parallel()
-			t.Logf("to repeat: make test-histories SEED=%d HISTORIES=1 EVENTS=%d", seed, length)
+			t.Logf("to repeat: make test-histories SEED=%d HISTORIES=1 EVENTS=%d DISASTERS=0", seed, length)
 			h := newHistory(t, seed, clocks)
 			h.createCluster()
 			for range length {
-				h.randomEvent()
+				h.oneOf(h.events())
 				h.checkPromises()
 			}
 			h.finish()

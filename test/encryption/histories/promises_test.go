@@ -5,9 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -18,12 +15,13 @@ import (
 func (h *history) checkPromises() {
 	h.awaitHonestMembers()
 	h.checkThieves()
+	h.checkRefusals()
 }
 
 // datacenters returns a running server of each datacenter that is on.
 func (h *history) datacenters() []*machine {
-	servers := h.runningServers()[:1]
-	if h.remote != nil && h.remote.running {
+	servers := h.presentServers()[:1]
+	if h.remote != nil && isPresent(h.remote) {
 		servers = append(servers, h.remote)
 	}
 	return servers
@@ -53,22 +51,23 @@ func (h *history) readFresh(m *machine, dc string, timeout time.Duration) error 
 }
 
 const (
-	honestReadTimeout = 10 * time.Second
+	honestReadTimeout = 3 * time.Second
 	// thiefReadTimeout ends a read that an agent holds while it looks for a server. The thief tries again after each event.
 	thiefReadTimeout = 300 * time.Millisecond
 )
 
-// awaitHonestMembers checks the second promise: each running member reads fresh data, and is alive in gossip. Each server has a vote.
+// awaitHonestMembers checks the third promise: each present member reads fresh data, and is alive in gossip. Each server has a vote.
 func (h *history) awaitHonestMembers() {
 	h.writeFresh()
-	for _, m := range filter(h.members, isRunning) {
+	for _, m := range filter(h.members, isPresent) {
 		for _, server := range h.datacenters() {
 			dc := server.Datacenter
-			h.await(m.Name+" to read a fresh key of "+dc, func() error { return h.readFresh(m, dc, honestReadTimeout) })
+			h.awaitWithAdvice(m.Name+" to read a fresh key of "+dc, func() error { return h.readFresh(m, dc, honestReadTimeout) })
 		}
-		for _, server := range h.runningServers() {
-			h.await(m.Name+" to be alive in gossip", func() error { return errors.Join(seesAlive(server, m), seesAlive(m, server)) })
+		for _, server := range h.presentServers() {
+			h.awaitWithAdvice(m.Name+" to be alive in gossip", func() error { return errors.Join(seesAlive(server, m), seesAlive(m, server)) })
 		}
+		m.seen.mayGoBack = false
 	}
 	h.await("exactly the honest servers to have a vote", h.checkVoters)
 }
@@ -99,7 +98,7 @@ func (h *history) checkVoters() error {
 		Voter   bool
 	}
 	var raft struct{ Servers []peer }
-	if err := h.runningServers()[0].GetJSON("/v1/operator/raft/configuration", &raft); err != nil {
+	if err := h.presentServers()[0].GetJSON("/v1/operator/raft/configuration", &raft); err != nil {
 		return err
 	}
 	lacksVote := func(s *machine) bool { return !slices.Contains(raft.Servers, peer{s.Addr(harness.RPCPort), true}) }
@@ -107,86 +106,6 @@ func (h *history) checkVoters() error {
 		return fmt.Errorf("the peers are %v, want %v", raft.Servers, addresses(h.servers()))
 	}
 	return nil
-}
-
-// steal returns a machine with the name of the victim and a copy of its files. It also has the victim's address, if that is free.
-func (h *history) steal(victim *machine) *machine {
-	thief := h.newMachine("copy-of-"+victim.Name, victim.Server)
-	thief.Set(harness.Keys{"node_name": victim.Name})
-	if !victim.running {
-		thief.IP = victim.IP
-	}
-	h.copyFolder(victim.DataDir(), thief.DataDir())
-	return thief
-}
-
-// joinOutcome matches the log line with the result of an attempt to join, or to renew a certificate before that.
-var joinOutcome = regexp.MustCompile(`joined|join failed|Asking the server at \S+ failed`)
-
-// startThief starts a thief with the addresses of all honest servers. It waits until the thief has tried to join, or has exited.
-func (h *history) startThief(thief *machine) {
-	h.record("start the thief %s at %s", thief.Name, thief.IP)
-	var flags []string
-	if thief.Server && h.remote != nil {
-		flags = append(flags, "-retry-join-wan="+h.remote.IP)
-	}
-	mark := thief.Log().Mark()
-	h.launch(thief, addresses(h.servers()), flags...)
-	h.await(thief.Name+" to try to join", func() error {
-		if !thief.Exited() && !joinOutcome.MatchString(thief.Log().Since(mark)) {
-			return errors.New("its log has no result")
-		}
-		return nil
-	})
-}
-
-// stopThieves kills the thieves of one role. Two different stolen servers never run together, because they could have a quorum.
-func (h *history) stopThieves(server bool) {
-	for _, thief := range h.thieves {
-		if thief.Server == server {
-			thief.Kill()
-			thief.running = false
-		}
-	}
-}
-
-// checkThieves checks the first promise: no thief reads fresh data, or has a gossip key that an honest server accepts.
-func (h *history) checkThieves() {
-	h.writeFresh()
-	for _, thief := range h.thieves {
-		if thief.running && h.thiefReads(thief) {
-			h.t.Fatalf("the thief %s reads a fresh key", thief.Name)
-		}
-		if file := h.fileWithGossipKey(thief); file != "" {
-			h.t.Fatalf("the thief %s has a gossip key of the cluster in %s", thief.Name, file)
-		}
-	}
-}
-
-func (h *history) thiefReads(thief *machine) bool {
-	return slices.ContainsFunc(h.datacenters(), func(s *machine) bool { return h.readFresh(thief, s.Datacenter, thiefReadTimeout) == nil })
-}
-
-// fileWithGossipKey returns a file of the thief that has a gossip key of a running server of dc1, or "".
-func (h *history) fileWithGossipKey(thief *machine) (found string) {
-	var keys []string
-	for _, server := range h.runningServers() {
-		keys = append(keys, h.gossipKeys(server)...)
-	}
-	harness.WalkLive(h.t, thief.DataDir(), func(path string, d fs.DirEntry) error {
-		if d.IsDir() && d.Name() == "raft" {
-			return fs.SkipDir // it is large, and package identity checks that it has no secrets
-		}
-		if !d.Type().IsRegular() {
-			return nil
-		}
-		content, err := os.ReadFile(path)
-		if slices.ContainsFunc(keys, func(key string) bool { return strings.Contains(string(content), key) }) {
-			found = path
-		}
-		return err
-	})
-	return found
 }
 
 // gossipKeys returns the keys of a machine's LAN pool.

@@ -1,0 +1,104 @@
+package histories
+
+import (
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"lictor/test/harness"
+)
+
+// This file checks the second promise: the trust of a member only moves forward.
+
+// progress is how far the trust of a member has come.
+type progress struct {
+	statement uint64          // the number of its stored statement
+	refuses   map[*theft]bool // the stolen certificates that it has refused; nil for a member without checksCallers
+	mayGoBack bool            // it was started with a join token, an older disk or peers.json, and is not back yet
+}
+
+// checksCallers gives an agent an HTTPS port that shows which certificates it accepts.
+var checksCallers = harness.Keys{"ports": harness.Keys{"https": 8501}, "tls": harness.Keys{"https": harness.Keys{"verify_incoming": true}}}
+
+// allowGoingBack is for a member whose trust the operator resets.
+func (m *machine) allowGoingBack() {
+	m.seen.mayGoBack = true
+	clear(m.seen.refuses)
+}
+
+// statementNumber returns the number of the statement in a data directory, or 0 if there is none.
+func statementNumber(dataDir string) uint64 {
+	var stored struct{ Current string }
+	var statement struct{ Number uint64 }
+	text, err := os.ReadFile(filepath.Join(dataDir, "authority", "statements.json"))
+	if err != nil || json.Unmarshal(text, &stored) != nil || json.Unmarshal([]byte(stored.Current), &statement) != nil {
+		return 0
+	}
+	return statement.Number
+}
+
+func (h *history) checkStatementNumbers() {
+	for _, m := range filter(h.members, isRunning) {
+		number := statementNumber(m.DataDir())
+		if number < m.seen.statement && !m.seen.mayGoBack {
+			h.t.Fatalf("%s has gone back from statement %d to %d without a join token", m.Name, m.seen.statement, number)
+		}
+		m.seen.statement = number
+	}
+}
+
+// awaitRefusals waits until the present members refuse a stolen certificate. They must never accept it again.
+func (h *history) awaitRefusals(stolen *theft) {
+	for _, m := range filter(h.members, isPresent) {
+		if m.seen.refuses == nil || stolen.certificate == nil {
+			continue
+		}
+		h.awaitWithAdvice(m.Name+" to refuse the certificate of "+stolen.name, func() error {
+			if err := callWith(stolen.certificate, m); err == nil || !strings.Contains(err.Error(), "remote error: tls") {
+				return errors.Join(errors.New("there is no TLS alert"), err)
+			}
+			return nil
+		})
+		m.seen.refuses[stolen] = true
+	}
+}
+
+func (h *history) checkRefusals() {
+	for _, m := range filter(h.members, isRunning) {
+		for stolen := range m.seen.refuses {
+			if callWith(stolen.certificate, m) == nil {
+				h.t.Fatalf("%s accepts the revoked certificate of %s again", m.Name, stolen.name)
+			}
+		}
+	}
+}
+
+// callWith makes a request to the HTTPS port of a member. It returns nil if there is any response.
+func callWith(certificate *tls.Certificate, m *machine) error {
+	config := &tls.Config{
+		InsecureSkipVerify:   true, // a thief does not care
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate, nil },
+	}
+	client := http.Client{Transport: &http.Transport{TLSClientConfig: config, DisableKeepAlives: true}, Timeout: 5 * time.Second}
+	response, err := client.Get("https://" + m.Addr(harness.HTTPSPort) + "/v1/agent/services")
+	if err != nil {
+		return err
+	}
+	return response.Body.Close()
+}
+
+// watch checks for a while that nothing bad happens. It needs no leader.
+func (h *history) watch(duration time.Duration) {
+	h.record("watch for %s", duration)
+	for end := time.Now().Add(duration); time.Now().Before(end); {
+		time.Sleep(time.Second) // real time: the length of the fault, in which the agents' own timers must expire
+		h.checkStatementNumbers()
+		h.checkGossipKeys()
+		h.checkRefusals()
+	}
+}

@@ -1,0 +1,147 @@
+package histories
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"lictor/test/harness"
+)
+
+// This file has the operator, who runs commands and follows advice.
+
+// command runs a command on a server once, and returns its output. words are the name of the command, and its flags. Any goroutine may
+// call it.
+func (h *history) command(server *machine, words string, args ...string) (output string, err error) {
+	line := slices.Concat(strings.Fields(words), h.access.flags(), []string{"-http-addr=" + server.Addr(harness.HTTPPort)}, args)
+	r, err := h.cluster.OK(h.cluster.Dir, line...)
+	if err != nil {
+		err = fmt.Errorf("%w%s", err, r.Stdout)
+	}
+	return r.Stdout + r.Stderr, err
+}
+
+// try is command for an operator who follows advice while the command waits, and reads its output.
+func (h *history) try(server *machine, words string, args ...string) (output string, err error) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		output, err = h.command(server, words, args...)
+	}()
+	for {
+		select {
+		case <-done:
+			for _, m := range h.members {
+				m.token.toldByCommand = m.token.toldByCommand || advisesToken(output, m)
+			}
+			return output, err
+		case <-time.After(time.Second):
+			h.followAdvice()
+		}
+	}
+}
+
+// operate repeats a command until it exits with 0: on a busy machine, the leader can change at any time.
+func (h *history) operate(server *machine, words string, args ...string) {
+	h.t.Helper()
+	lastError := ""
+	h.awaitWithAdvice(words+" to succeed", func() error {
+		_, err := h.try(server, words, args...)
+		if err != nil && err.Error() != lastError {
+			lastError = err.Error()
+			h.record("  must be repeated: %s", lastError)
+		}
+		return err
+	})
+}
+
+// awaitWithAdvice is await for a condition that may need the operator.
+func (h *history) awaitWithAdvice(what string, ok func() error) {
+	h.t.Helper()
+	began := time.Now()
+	h.await(what, func() error {
+		err := ok()
+		if err != nil && time.Since(began) > adviceInterval {
+			h.followAdvice()
+		}
+		return err
+	})
+}
+
+// tokenNeed says whether a member may get a join token. Agents advise one whenever no server answers, so the operator believes a log or
+// lictor health only after a recovery. All other members must come back by themselves.
+type tokenNeed struct {
+	possible      bool // the servers have gone back to a time before the member's statement or admission
+	logMark       int  // the length of its log at that time
+	toldByCommand bool
+}
+
+// adviceInterval is how long the operator waits before looking for advice, and between two looks.
+const adviceInterval = 5 * time.Second
+
+// followAdvice gives a join token to each member that was told to get one. It runs lictor secure if lictor health advises that.
+func (h *history) followAdvice() {
+	servers := h.presentServers()
+	needy := filter(h.members, func(m *machine) bool { return isPresent(m) && (m.token.possible || m.token.toldByCommand) })
+	if len(servers) == 0 || len(needy) == 0 || time.Since(h.healthAsked) < adviceInterval {
+		return
+	}
+	health, _ := h.command(servers[0], "health") // its status is 2 if there is advice
+	for _, m := range needy {
+		switch {
+		case m == h.remote:
+			h.reconnectDatacenters(health)
+		case m.token.toldByCommand && !h.isBack(m):
+			h.giveToken(m, "a command")
+		case !m.token.possible:
+		case advisesToken(health, m):
+			h.giveToken(m, "lictor health")
+		case tokenAdvice.MatchString(m.Log().Since(m.token.logMark)):
+			h.giveToken(m, "its log")
+		}
+	}
+	h.healthAsked = time.Now()
+}
+
+func (h *history) isBack(m *machine) bool {
+	return h.readFresh(m, m.Datacenter, honestReadTimeout) == nil && seesAlive(h.presentServers()[0], m) == nil
+}
+
+// giveToken restarts a member with a join token. One token must be enough.
+func (h *history) giveToken(m *machine, adviser string) {
+	h.record("give %s a join token, as %s advises", m.Name, adviser)
+	h.stop(m, syscall.SIGKILL)
+	m.token = tokenNeed{}
+	m.allowGoingBack()
+	h.access.prepareForToken(h, m)
+	h.launchWithToken(m, without(h.presentServers(), m))
+}
+
+// reconnectDatacenters runs lictor secure in each datacenter whose health advises it. health is that of dc1.
+func (h *history) reconnectDatacenters(health string) {
+	remoteHealth, _ := h.command(h.remote, "health")
+	for server, text := range map[*machine]string{h.presentServers()[0]: health, h.remote: remoteHealth} {
+		if secureAdvice.MatchString(text) {
+			_, err := h.command(server, "secure -yes")
+			h.record("secure on %s, as lictor health advises: %v", server.Name, err)
+		}
+	}
+}
+
+var (
+	tokenAdvice  = regexp.MustCompile(`(?i)(needs?|give|start)[^.\n]* (a|new) join token`)
+	secureAdvice = regexp.MustCompile(`(?m)lictor secure($|[^ ]| [^-])`)
+	paragraph    = regexp.MustCompile(`.+(\n[ \t].*)*`) // a line, and the indented lines below it
+)
+
+// advisesToken reports whether a paragraph in the output of a command names a member, and advises a join token.
+func advisesToken(output string, m *machine) bool {
+	name := regexp.MustCompile(`(^|\s)` + m.Name + `\b`)
+	return slices.ContainsFunc(paragraph.FindAllString(output, -1), func(text string) bool {
+		isForOlderRelease := strings.Contains(text, "older release")
+		return name.MatchString(text) && tokenAdvice.MatchString(text) && !isForOlderRelease
+	})
+}
