@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"lictor/agent/acl/introtoken/tokentest"
 	"lictor/test/harness"
@@ -91,6 +92,17 @@ func (h *history) createAgentToken(m *machine) string {
 		return json.Unmarshal(response, &token)
 	})
 	return token.SecretID
+}
+
+// replaceAgentToken restarts a client with a new ACL token, because the servers have forgotten the old one.
+func (h *history) replaceAgentToken(m *machine) {
+	h.record("give %s a new ACL token, as its log advises", m.Name)
+	text, err := json.Marshal(harness.Keys{"acl": denyByDefault(harness.Keys{"agent": h.createAgentToken(m)})})
+	harness.Must(h.t, err)
+	harness.Must(h.t, os.WriteFile(filepath.Join(m.Dir, "consul.d", "token.json"), text, 0o600))
+	h.stop(m, syscall.SIGKILL)
+	m.token.logMark = m.Log().Mark()
+	h.start(m)
 }
 
 // prepareForToken replaces auto_encrypt or auto_config by an ACL token. An agent refuses a join token together with auto_config.

@@ -97,6 +97,8 @@ func (h *history) followAdvice() {
 		case m.token.toldByCommand && !h.isBack(m):
 			h.giveToken(m, "a command")
 		case !m.token.possible:
+		case h.access != nil && strings.Contains(m.Log().Since(m.token.logMark), "ACL not found; set acl.tokens.agent"):
+			h.replaceAgentToken(m)
 		case advisesToken(health, m):
 			h.giveToken(m, "lictor health")
 		case tokenAdvice.MatchString(m.Log().Since(m.token.logMark)):

@@ -118,10 +118,19 @@ func (h *history) stealMajority(survivor *machine) {
 	h.startAlone(survivor)
 	h.finishRecovery(nil)
 
-	h.await("the thieves to have a leader", func() error { return harness.ReachesLeader(stolen[0].Agent) })
-	for _, words := range slices.Repeat([]string{"keyring -rotate -force"}, pick(h, []int{0, 1, 10})) {
-		_, err := h.command(stolen[0], words)
-		h.record("the thieves run %s: %v", words, err)
+	for _, m := range h.clients() {
+		m.token = tokenNeed{} // it has seen the evictions, so nothing that the thieves do may cost it a token
+	}
+	rotations := pick(h, []int{0, 1, 10})
+	if h.remote != nil { // a rotation would wait for dc2
+		rotations = 0
+	}
+	h.record("the thieves rotate their gossip key %d times", rotations)
+	for range rotations {
+		h.await("a rotation by the thieves", func() error {
+			_, err := h.command(stolen[0], "keyring -rotate")
+			return err
+		})
 	}
 	h.reconnect()
 	if h.oneIn(2) {
