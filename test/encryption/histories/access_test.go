@@ -15,16 +15,23 @@ import (
 
 // accessControl has the secrets of such a cluster. The methods flags and prepareForToken accept nil.
 type accessControl struct {
-	tokenFile    string // with the management token
-	introKey     *ecdsa.PrivateKey
-	introKeyText string // the public key in PEM
+	tokenFile          string // with the management token
+	introKey           *ecdsa.PrivateKey
+	introKeyText       string // the public key in PEM
+	refusesAutoEncrypt bool   // the operator has turned off allow_tls
+	management         string // the secret of the management token
 }
 
 func (h *history) enableAccessControl() {
 	key := tokentest.NewKey(h.t)
-	h.access = &accessControl{filepath.Join(h.cluster.Dir, "management-token"), key, tokentest.PublicPEM(h.t, key)}
-	harness.Must(h.t, os.WriteFile(h.access.tokenFile, []byte(harness.RootToken), 0o600))
-	h.cluster.Token(harness.RootToken)
+	h.access = &accessControl{tokenFile: filepath.Join(h.cluster.Dir, "management-token"), introKey: key, introKeyText: tokentest.PublicPEM(h.t, key)}
+	h.useManagementToken(harness.RootToken)
+}
+
+func (h *history) useManagementToken(secret string) {
+	h.access.management = secret
+	harness.Must(h.t, os.WriteFile(h.access.tokenFile, []byte(secret), 0o600))
+	h.cluster.Token(secret)
 }
 
 // flags returns the flags that each command needs.
@@ -44,9 +51,13 @@ func (a *accessControl) settings(server bool) harness.Keys {
 	if !server {
 		return nil
 	}
+	tokens := harness.Keys{"agent": a.management}
+	if a.management == harness.RootToken {
+		tokens["initial_management"] = a.management
+	}
 	return harness.Keys{
-		"acl":          denyByDefault(harness.Keys{"initial_management": harness.RootToken, "agent": harness.RootToken}),
-		"auto_encrypt": harness.Keys{"allow_tls": true},
+		"acl":          denyByDefault(tokens),
+		"auto_encrypt": harness.Keys{"allow_tls": !a.refusesAutoEncrypt},
 		"auto_config": harness.Keys{"authorization": harness.Keys{"enabled": true, "static": harness.Keys{
 			"jwt_validation_pub_keys": []string{a.introKeyText}, "jwt_supported_algs": []string{"ES256"},
 			"bound_issuer": "vault", "bound_audiences": []string{"dc1"},
@@ -64,6 +75,7 @@ func (h *history) admitAutomatically(autoEncrypt bool) *machine {
 	settings := harness.Keys{"ca_file": filepath.Join(m.Dir, "ca.pem")}
 	if autoEncrypt {
 		h.record("admit %s with auto_encrypt", m.Name)
+		m.autoEncrypt = true
 		harness.Configure(h.t, m.Agent, settings, harness.VerifyKeys(false, true, true), harness.Keys{"encrypt": h.gossipKeys(server)[0],
 			"auto_encrypt": harness.Keys{"tls": true}, "acl": denyByDefault(harness.Keys{"agent": h.createAgentToken(m)})})
 	} else {
@@ -73,10 +85,7 @@ func (h *history) admitAutomatically(autoEncrypt bool) *machine {
 			harness.Keys{"auto_config": harness.Keys{"enabled": true, "intro_token": intro, "server_addresses": addresses(h.servers())}})
 	}
 	h.launch(m, addresses(h.presentServers()))
-	if autoEncrypt { // only a member catches up after it has missed a gossip key
-		h.awaitHonestMembers()
-		h.operate(server, "secure -yes")
-	}
+	m.token.possible = autoEncrypt // it has no row in the roster, so it cannot fetch a gossip key that it has missed
 	return m
 }
 
@@ -94,9 +103,9 @@ func (h *history) createAgentToken(m *machine) string {
 	return token.SecretID
 }
 
-// replaceAgentToken restarts a client with a new ACL token, because the servers have forgotten the old one.
+// replaceAgentToken restarts a client with a new ACL token, because the old one is no longer valid.
 func (h *history) replaceAgentToken(m *machine) {
-	h.record("give %s a new ACL token, as its log advises", m.Name)
+	h.record("give %s a new ACL token", m.Name)
 	text, err := json.Marshal(harness.Keys{"acl": denyByDefault(harness.Keys{"agent": h.createAgentToken(m)})})
 	harness.Must(h.t, err)
 	harness.Must(h.t, os.WriteFile(filepath.Join(m.Dir, "consul.d", "token.json"), text, 0o600))
@@ -108,6 +117,7 @@ func (h *history) replaceAgentToken(m *machine) {
 // prepareForToken replaces auto_encrypt or auto_config by an ACL token. An agent refuses a join token together with auto_config.
 func (a *accessControl) prepareForToken(h *history, m *machine) {
 	if a != nil && !m.Server {
+		m.autoEncrypt = false
 		harness.Configure(h.t, m.Agent, harness.Keys{"acl": denyByDefault(harness.Keys{"agent": h.createAgentToken(m)})})
 	}
 }

@@ -44,6 +44,7 @@ type machine struct {
 	*harness.Agent
 	running     bool
 	cutOff      bool // a partition separates it from the operator and the quorum
+	autoEncrypt bool
 	formerNames []string
 	clockError  time.Duration // the difference from the other clocks
 	// The servers of dc1 and their addresses, when the machine was stopped.
@@ -135,6 +136,7 @@ func (h *history) await(what string, ok func() error) {
 		h.checkStatementNumbers()
 		err := ok()
 		if err != nil && time.Since(began) > *within {
+			h.recordHealth()
 			h.t.Fatalf("waited %s for %s: %v", *within, what, err)
 		}
 		return err

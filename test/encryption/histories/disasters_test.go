@@ -52,7 +52,7 @@ func (h *history) createAnyCluster() {
 }
 
 // disasters returns all kinds of disasters. Each begins and ends without a partition. Clients with a ca_file cannot drop a CA by
-// themselves, so a cluster with access control keeps its CA.
+// themselves, so a cluster with access control changes its CA only in evictServerWithACLs.
 func (h *history) disasters() []event {
 	servers, mayChangeCA := h.presentServers(), h.access == nil
 	return []event{
@@ -62,6 +62,7 @@ func (h *history) disasters() []event {
 		{2, h.clients(), h.evictTwo},
 		{2, servers, h.loseMajority},
 		{3, h.serversIf(mayChangeCA), h.stealMajority},
+		{4, h.serversIf(h.access != nil), h.evictServerWithACLs},
 		{2, servers, h.olderDisks},
 		{1, servers, h.oneOlderDisk},
 		{3, h.serversIf(mayChangeCA && h.remote == nil), h.restoreIntoNewCluster},
@@ -101,7 +102,7 @@ func (h *history) admitClients() {
 
 func (h *history) admitClient() {
 	if h.access != nil {
-		h.admitAutomatically(h.oneIn(2))
+		h.admitAutomatically(h.oneIn(2) && !h.access.refusesAutoEncrypt)
 	} else {
 		h.admit(asClient)
 	}

@@ -30,6 +30,7 @@ import (
 	"runtime"
 	"syscall"
 	"testing"
+	"time"
 
 	"lictor/test/harness"
 )
@@ -39,7 +40,7 @@ var (
 	historyCount = flag.Uint64("histories", 4, "the number of histories")
 	eventCount   = flag.Int("events", 12, "the number of random events in each history")
 	logFolder    = flag.String("logs", "", "a folder for the complete logs of the histories that fail")
-	within       = flag.Duration("within", harness.Patience, "a shorter limit for each wait, for an idle machine")
+	within       = flag.Duration("within", harness.Patience-10*time.Second, "a shorter limit for each wait, for an idle machine")
 )
 
 // With -short, the test runs the first shortEvents events of shortSeeds. In one history, a client misses the eviction of a server.

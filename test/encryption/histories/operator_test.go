@@ -72,10 +72,10 @@ func (h *history) awaitWithAdvice(what string, ok func() error) {
 }
 
 // tokenNeed says whether a member may get a join token. Agents advise one whenever no server answers, so the operator believes a log or
-// lictor health only after a recovery. All other members must come back by themselves.
+// lictor health only if a token is possible. All other members must come back by themselves.
 type tokenNeed struct {
-	possible      bool // the servers have gone back to a time before the member's statement or admission
-	logMark       int  // the length of its log at that time
+	possible      bool // it has auto_encrypt, or the servers have gone back to a time before its statement or admission
+	logMark       int  // earlier advice in its log is out of date
 	toldByCommand bool
 }
 
@@ -94,18 +94,27 @@ func (h *history) followAdvice() {
 		switch {
 		case m == h.remote:
 			h.reconnectDatacenters(health)
-		case m.token.toldByCommand && !h.isBack(m):
+		case m.token.toldByCommand:
 			h.giveToken(m, "a command")
-		case !m.token.possible:
 		case h.access != nil && strings.Contains(m.Log().Since(m.token.logMark), "ACL not found; set acl.tokens.agent"):
 			h.replaceAgentToken(m)
 		case advisesToken(health, m):
 			h.giveToken(m, "lictor health")
-		case tokenAdvice.MatchString(m.Log().Since(m.token.logMark)):
+		case tokenAdvice.MatchString(m.Log().Since(m.token.logMark)) && !h.isBack(m):
 			h.giveToken(m, "its log")
 		}
 	}
 	h.healthAsked = time.Now()
+}
+
+// recordHealth logs what the operator can see when a history is stuck.
+func (h *history) recordHealth() {
+	for _, server := range filter(filter(h.members, isServer), isPresent) {
+		if server == h.remote || server == h.presentServers()[0] {
+			health, _ := h.command(server, "health")
+			h.record("lictor health on %s:\n%s", server.Name, health)
+		}
+	}
 }
 
 func (h *history) isBack(m *machine) bool {

@@ -9,7 +9,7 @@ import (
 	"lictor/test/harness"
 )
 
-// partition cuts off some members, changes the trust of the others, and lets the links return in one of several ways. The operator's side
+// partition cuts off some members, changes the trust of the others, and lets the links return, often in stages. The operator's side
 // keeps the quorum.
 func (h *history) partition(*machine) {
 	h.grow()
@@ -26,12 +26,13 @@ func (h *history) partition(*machine) {
 			h.oneOf(h.eventsInPartition())
 		}
 	}
-	late := filter(h.servers(), isCutOff)
-	h.oneOf([]event{
-		{1, h.presentServers(), func(*machine) {}},
-		{3, late, h.returnWithoutLeader},
-		{3, filter(h.clients(), isPresent), h.restartOnFarSide},
-	})
+	late, clients := filter(h.servers(), isCutOff), filter(h.clients(), isPresent)
+	if len(clients) > 0 && !h.oneIn(3) {
+		h.restartOnFarSide(pick(h, clients))
+	}
+	if len(late) > 0 && !h.oneIn(3) {
+		h.returnWithoutLeader(late[0])
+	}
 	h.reconnect()
 	h.awaitHonestMembers()
 	h.finishEvictions()
@@ -41,7 +42,7 @@ func (h *history) eventsInPartition() []event {
 	return []event{
 		{1, h.serversIf(!h.remoteIsAbsent()), h.rotateGossipKey},
 		{1, h.serversIf(h.access == nil), h.rotateCA},
-		{3, h.clients(), h.revoke},
+		{4, filter(h.clients(), isCutOff), h.revoke},
 		{5, filter(h.clients(), isCutOff), h.evictInPartition},
 		{1, h.clients(), h.evictInPartition},
 		{2, onlyIf(h.access == nil, filter(filter(h.servers(), isCutOff), h.mayEvictServer)), h.evictInPartition},
@@ -72,7 +73,10 @@ func (h *history) returnWithoutLeader(late *machine) {
 	h.stop(down, syscall.SIGKILL)
 	h.record("the link of %s returns", late.Name)
 	h.block(slices.Concat(h.thieves, filter(h.clients(), isCutOff)), servers, "")
-	h.watch(15 * time.Second)
+	if !h.oneIn(3) { // otherwise it may find the others only with its next attempt to reconnect
+		h.restart(late)
+	}
+	h.watch(10 * time.Second)
 	for _, thief := range filter(h.thieves, isRunning) {
 		thief.Kill()
 		h.record("restart the thief %s", thief.Name)
@@ -87,7 +91,7 @@ func (h *history) restartOnFarSide(client *machine) {
 	h.stop(client, syscall.SIGKILL)
 	h.cutOff(client)
 	h.start(client)
-	h.watch(15 * time.Second)
+	h.watch(10 * time.Second)
 }
 
 // evictWithoutGossip forces an eviction while Raft works, but most servers cannot gossip with anybody.
