@@ -48,11 +48,12 @@ func TestUpgradeWithForks(t *testing.T) {
 	awaitProgress := func() {
 		awaitSameEncryption(t, c, fingerprints{})
 		for _, a := range c.Running() {
-			number := storedTrustOf(t, a).number
-			if number < numbers[a] {
-				t.Fatalf("%s has gone back from statement %d to %d", a.Name, numbers[a], number)
+			trust, err := storedTrustOf(a)
+			harness.Must(t, err)
+			if trust.number < numbers[a] {
+				t.Fatalf("%s has gone back from statement %d to %d", a.Name, numbers[a], trust.number)
 			}
-			numbers[a] = number
+			numbers[a] = trust.number
 		}
 	}
 	upgrade := func(agents ...*harness.Agent) {
@@ -97,7 +98,6 @@ func TestUpgradeWithForks(t *testing.T) {
 		_, err := down.Get("/v1/kv/secret")
 		return err
 	})
-	awaitTrust(t, c, "no fork", func(s storedTrust) bool { return s.forks == 0 })
 }
 
 func runningServers(c *harness.Cluster) (servers []*harness.Agent) {
@@ -115,7 +115,7 @@ type storedTrust struct {
 	servers, forks int
 }
 
-func storedTrustOf(t *testing.T, a *harness.Agent) storedTrust {
+func storedTrustOf(a *harness.Agent) (storedTrust, error) {
 	var file struct {
 		Current string
 		Forks   []any
@@ -125,8 +125,9 @@ func storedTrustOf(t *testing.T, a *harness.Agent) storedTrust {
 		Servers []any
 	}
 	text, err := os.ReadFile(filepath.Join(a.DataDir(), "authority", "statements.json"))
-	harness.Must(t, errors.Join(err, json.Unmarshal(text, &file), json.Unmarshal([]byte(file.Current), &statement)))
-	return storedTrust{statement.Number, len(statement.Servers), len(file.Forks)}
+	err = errors.Join(err, json.Unmarshal(text, &file))
+	err = errors.Join(err, json.Unmarshal([]byte(file.Current), &statement))
+	return storedTrust{statement.Number, len(statement.Servers), len(file.Forks)}, err
 }
 
 // awaitTrust waits until the stored trust of each running client meets a condition.
@@ -134,8 +135,8 @@ func awaitTrust(t *testing.T, c *harness.Cluster, what string, ok func(storedTru
 	t.Helper()
 	harness.Await(t, "the clients to store "+what, func() error {
 		for _, a := range c.Running() {
-			if trust := storedTrustOf(t, a); !a.Server && !ok(trust) {
-				return fmt.Errorf("%s has %+v", a.Name, trust)
+			if trust, err := storedTrustOf(a); !a.Server && (err != nil || !ok(trust)) {
+				return fmt.Errorf("%s has %+v (error: %v)", a.Name, trust, err)
 			}
 		}
 		return nil

@@ -1,11 +1,9 @@
 package upgrade
 
 import (
-	"fmt"
 	"net/http"
 	"testing"
 
-	"lictor/agent/identity/enroll"
 	"lictor/test/harness"
 )
 
@@ -47,12 +45,7 @@ func TestUpgradeToRoster(t *testing.T) {
 	harness.WantLog(t, revoked, mark, "the peer refused our certificate")
 	revoked.Kill()
 	harness.WantLog(t, off, 0, "the cluster has recorded the key of this agent")
-	harness.Await(t, "the member to know both servers", func() error {
-		if s := (enroll.Agent{DataDir: off.DataDir()}).Trust().Current; s == nil || len(s.Servers) < 2 {
-			return fmt.Errorf("its statement is %+v", s)
-		}
-		return nil
-	})
+	awaitTrust(t, c, "both servers", func(s storedTrust) bool { return s.servers == 2 })
 	off.Kill()
 
 	harness.RunWithToken(t, c, s1, "", "evict", "-yes", "-force", s2.Name)
