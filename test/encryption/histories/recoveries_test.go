@@ -164,7 +164,7 @@ func (h *history) olderDisks(server *machine) {
 		h.copyDisk(s)
 	}
 	h.changeTrust(1 + h.random.IntN(2))
-	if len(servers) > 2 && h.oneIn(2) { // the older disks know this server as a voter
+	if len(servers) > 2 && h.oneIn(2) && h.access == nil { // the older disks know this server as a voter
 		h.evict(pick(h, filter(without(servers, server), h.mayEvictServer)))
 		h.checkPromises()
 	}
