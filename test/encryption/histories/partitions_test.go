@@ -71,6 +71,13 @@ func (h *history) returnWithoutLeader(late *machine) {
 	harness.AwaitVoters(h.t, servers[0].Agent, len(servers))
 	down := pick(h, servers)
 	h.stop(down, syscall.SIGKILL)
+	h.await("the leader's lease to end", func() error {
+		var leader string
+		if err := without(servers, down)[0].GetJSON("/v1/status/leader", &leader); err != nil || leader == "" {
+			return err
+		}
+		return errors.New("the leader is " + leader)
+	})
 	h.record("the link of %s returns", late.Name)
 	h.block(slices.Concat(h.thieves, filter(h.clients(), isCutOff)), servers, "")
 	if !h.oneIn(3) { // otherwise it may find the others only with its next attempt to reconnect
