@@ -82,7 +82,7 @@ type tokenNeed struct {
 // adviceInterval is how long the operator waits before looking for advice, and between two looks.
 const adviceInterval = 5 * time.Second
 
-// followAdvice gives a join token to each member that was told to get one. It runs lictor secure if lictor health advises that.
+// followAdvice gives a join token to each member or datacenter that was told to get one.
 func (h *history) followAdvice() {
 	servers := h.presentServers()
 	needy := filter(h.members, func(m *machine) bool { return isPresent(m) && (m.token.possible || m.token.toldByCommand) })
@@ -93,7 +93,7 @@ func (h *history) followAdvice() {
 	for _, m := range needy {
 		switch {
 		case m == h.remote:
-			h.reconnectDatacenters(health)
+			h.trustAgain()
 		case m.token.toldByCommand:
 			h.giveToken(m, "a command")
 		case h.access != nil && strings.Contains(m.Log().Since(m.token.logMark), "ACL not found; set acl.tokens.agent"):
@@ -131,21 +131,19 @@ func (h *history) giveToken(m *machine, adviser string) {
 	h.launchWithToken(m, without(h.presentServers(), m))
 }
 
-// reconnectDatacenters runs lictor secure in each datacenter whose health advises it. health is that of dc1.
-func (h *history) reconnectDatacenters(health string) {
-	remoteHealth, _ := h.command(h.remote, "health")
-	for server, text := range map[*machine]string{h.presentServers()[0]: health, h.remote: remoteHealth} {
-		if secureAdvice.MatchString(text) {
-			_, err := h.command(server, "secure -yes")
-			h.record("secure on %s, as lictor health advises: %v", server.Name, err)
-		}
+// trustAgain makes dc2 trust the servers of dc1, if its log advises that.
+func (h *history) trustAgain() {
+	if !strings.Contains(h.remote.Log().Since(h.remote.token.logMark), "run lictor authority trust") {
+		return
 	}
+	h.remote.token.logMark = h.remote.Log().Mark()
+	_, err := h.command(h.remote, "authority trust", harness.JoinToken(h.t, h.cluster, h.presentServers()[0].Agent))
+	h.record("authority trust on %s, as its log advises: %v", h.remote.Name, err)
 }
 
 var (
-	tokenAdvice  = regexp.MustCompile(`(?i)(needs?|give|start)[^.\n]* (a|new) join token`)
-	secureAdvice = regexp.MustCompile(`(?m)lictor secure($|[^ ]| [^-])`)
-	paragraph    = regexp.MustCompile(`.+(\n[ \t].*)*`) // a line, and the indented lines below it
+	tokenAdvice = regexp.MustCompile(`(?i)(needs?|give|start)[^.\n]* (a|new) join token`)
+	paragraph   = regexp.MustCompile(`.+(\n[ \t].*)*`) // a line, and the indented lines below it
 )
 
 // advisesToken reports whether a paragraph in the output of a command names a member, and advises a join token.
