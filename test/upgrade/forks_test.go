@@ -31,7 +31,8 @@ func TestUpgradeWithForks(t *testing.T) {
 	newClient, oldClient, down, stolenClient := c.AddClient("new"), c.AddClient("old"), c.AddClient("down"), c.AddClient("stolen")
 	for _, a := range c.Agents() {
 		harness.RunOlder(a, old)
-		harness.Configure(t, a, harness.LongLease, harness.QuickProbes, harness.Keys{"autopilot": harness.Keys{"server_stabilization_time": "100ms"}})
+		harness.Configure(t, a, harness.LongLease, harness.QuickProbes)
+		a.Set(harness.Keys{"autopilot": harness.Keys{"server_stabilization_time": "100ms"}})
 	}
 	admit := func(agents ...*harness.Agent) {
 		for _, a := range agents {

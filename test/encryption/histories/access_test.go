@@ -24,7 +24,8 @@ type accessControl struct {
 
 func (h *history) enableAccessControl() {
 	key := tokentest.NewKey(h.t)
-	h.access = &accessControl{tokenFile: filepath.Join(h.cluster.Dir, "management-token"), introKey: key, introKeyText: tokentest.PublicPEM(h.t, key)}
+	file := filepath.Join(h.cluster.Dir, "management-token")
+	h.access = &accessControl{tokenFile: file, introKey: key, introKeyText: tokentest.PublicPEM(h.t, key)}
 	h.useManagementToken(harness.RootToken)
 }
 

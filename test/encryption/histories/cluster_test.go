@@ -64,7 +64,8 @@ func newHistory(t *testing.T, seed uint64, clocks *harness.Clocks) *history {
 	t.Cleanup(func() {
 		if t.Failed() && *logFolder != "" {
 			for _, a := range h.cluster.Agents() {
-				harness.Must(t, os.WriteFile(filepath.Join(*logFolder, fmt.Sprintf("%s-%d-%s.log", path.Dir(t.Name()), seed, a.Name)), []byte(a.Log().String()), 0o600))
+				name := fmt.Sprintf("%s-%d-%s.log", path.Dir(t.Name()), seed, a.Name)
+				harness.Must(t, os.WriteFile(filepath.Join(*logFolder, name), []byte(a.Log().String()), 0o600))
 			}
 		}
 	})
