@@ -31,7 +31,7 @@ func (h *history) evictServerWithACLs(victim *machine) {
 		case strings.Contains(output, "acl token clone"):
 			h.replaceACLTokens(accessorID.FindAllString(output, -1))
 		}
-		h.awaitHonestMembers()
+		h.awaitPresentMembers()
 	}
 	h.promise(victim)
 	h.startThief(thief)
@@ -44,7 +44,7 @@ func (h *history) giveTokensTo(needsToken func(*machine) bool) {
 	for _, m := range filter(h.clients(), needsToken) {
 		h.giveToken(m, "evict")
 	}
-	h.awaitHonestMembers()
+	h.awaitPresentMembers()
 }
 
 func (h *history) endAutoEncrypt() {

@@ -56,8 +56,14 @@ const (
 	thiefReadTimeout = 300 * time.Millisecond
 )
 
-// awaitHonestMembers checks the third promise: each present member reads fresh data, and is alive in gossip. Each server has a vote.
+// awaitHonestMembers checks the third promise: each present member is back, and each server has a vote.
 func (h *history) awaitHonestMembers() {
+	h.awaitPresentMembers()
+	h.await("exactly the honest servers to have a vote", h.checkVoters)
+}
+
+// awaitPresentMembers waits until each present member reads fresh data, and is alive in gossip.
+func (h *history) awaitPresentMembers() {
 	h.writeFresh()
 	for _, m := range filter(h.members, isPresent) {
 		for _, server := range h.datacenters() {
@@ -69,7 +75,6 @@ func (h *history) awaitHonestMembers() {
 		}
 		m.seen.mayGoBack = false
 	}
-	h.await("exactly the honest servers to have a vote", h.checkVoters)
 }
 
 // seesAlive returns an error unless a machine sees another alive, at its present address.
