@@ -37,6 +37,10 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 			for _, m := range h.members {
 				m.token.toldByCommand = m.token.toldByCommand || advisesToken(output, m)
 			}
+			for _, unused := range revokeAdvice.FindAllStringSubmatch(output, -1) {
+				_, err := h.command(server, "join-token revoke", unused[1])
+				h.record("revoke an unused join token, as the command advises: %v", err)
+			}
 			return output, err
 		case <-time.After(time.Second):
 			h.followAdvice()
@@ -142,8 +146,9 @@ func (h *history) trustAgain() {
 }
 
 var (
-	tokenAdvice = regexp.MustCompile(`(?i)(needs?|give|start)[^.\n]* (a|new) join token`)
-	paragraph   = regexp.MustCompile(`.+(\n[ \t].*)*`) // a line, and the indented lines below it
+	tokenAdvice  = regexp.MustCompile(`(?i)(needs?|give|start)[^.\n]* (a|new) join token`)
+	revokeAdvice = regexp.MustCompile(`lictor join-token revoke ([0-9a-f]{16})`)
+	paragraph    = regexp.MustCompile(`.+(\n[ \t].*)*`) // a line, and the indented lines below it
 )
 
 // advisesToken reports whether a paragraph in the output of a command names a member, and advises a join token.
