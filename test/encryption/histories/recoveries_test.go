@@ -168,6 +168,9 @@ func (h *history) olderDisks(server *machine) {
 		h.evict(pick(h, filter(without(servers, server), h.mayEvictServer)))
 		h.checkPromises()
 	}
+	if h.remote != nil {
+		h.watch(5 * time.Second) // dc2 may learn only now that a CA was dropped
+	}
 	for _, s := range h.servers() {
 		h.restoreDisk(s)
 	}
