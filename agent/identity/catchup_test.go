@@ -219,6 +219,22 @@ func TestPlanFromAnotherStatement(t *testing.T) {
 	}
 }
 
+// A member whose disk refuses a statement follows it anyway, and stores it with a later answer.
+func TestStatementThatCannotBeStored(t *testing.T) {
+	t.Parallel()
+	cfg, statement := &Settings{Self: enroll.Agent{DataDir: t.TempDir()}}, statementAfter(t, nil, roster.Facts{})
+	k := New(Config{Settings: func() *Settings { return cfg }, Log: hclog.NewNullLogger()})
+	must(t, k.followStatements(&wire.MemberState{}, &wire.SecurePlanReply{Statements: []wire.SignedStatement{{Text: statement.Text}}}))
+	if cfg.Self.Statement() != nil {
+		t.Fatal("the statement is stored, although its folder is missing")
+	}
+	must(t, os.Mkdir(filepath.Dir(cfg.Self.CertFile()), 0o700))
+	must(t, k.followStatements(&wire.MemberState{Statements: wire.KnownStatements{Current: statement.Ref()}}, &wire.SecurePlanReply{}))
+	if got := cfg.Self.Statement().Ref(); got != statement.Ref() {
+		t.Errorf("the file has %+v", got)
+	}
+}
+
 // Among thousands of agents, each leaves overloaded servers alone. It asks once they refuse it promptly, and at last in any case.
 func TestCatchUpWaitsForOverloadedServers(t *testing.T) {
 	t.Parallel()

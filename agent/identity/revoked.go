@@ -77,13 +77,14 @@ func (r *revocations) applyList(k *Keeper, reply *wire.SecurePlanReply) {
 	for _, revoked := range list {
 		r.nodes = append(r.nodes, revoked.Node)
 	}
-	k.cfg.TLS.RefuseRevoked(authority.Revoked(list, self.Datacenter, self.Domain))
+	// The file comes first, so that an agent which has refused a certificate also does so after a crash.
 	if k.isMember() { // other agents store nothing, and ask again after a restart
 		if err := self.SaveRevocations(list); err != nil {
 			k.log.Warn("could not write which certificates have been revoked; this agent may accept them for a moment after its next start",
 				"error", err)
 		}
 	}
+	k.cfg.TLS.RefuseRevoked(authority.Revoked(list, self.Datacenter, self.Domain))
 	k.cfg.Conns.Recheck()
 	k.cfg.CloseRefused()
 }

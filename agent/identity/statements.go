@@ -23,9 +23,10 @@ import (
 
 // statements holds the content of the agent's file with its statement. The zero value is ready, and safe for concurrent use.
 type statements struct {
-	mu      sync.Mutex // guards the fields below, and the file
-	current *roster.Statement
-	isRead  bool
+	mu        sync.Mutex // guards the fields below, and the file
+	current   *roster.Statement
+	isRead    bool
+	isUnsaved bool // the file has an earlier statement than current
 
 	moved sleep.Signal // raised by advance
 	// inDoubt means that the agent must ask all servers: its own has a later statement, but no proof for it.
@@ -51,18 +52,22 @@ func (s *statements) reread() {
 	s.isRead = false
 }
 
-// advance replaces from, which is a result of get, by next. It does nothing if another caller was faster.
+// advance replaces from, which is a result of get, by next. It does nothing if another caller was faster. After an error, next counts all
+// the same, because a full disk must not keep revocations from the agent. The next call then writes the file.
 func (s *statements) advance(self enroll.Agent, from, next *roster.Statement) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if isOvertaken := !s.isRead || s.current != from; isOvertaken || next == from {
+	if isOvertaken := !s.isRead || s.current != from; isOvertaken || (next == from && !s.isUnsaved) {
 		return nil
 	}
-	if err := self.SaveStatement(next); err != nil {
+	err := self.SaveStatement(next)
+	s.current, s.isUnsaved = next, err != nil
+	if next != from {
+		s.moved.Raise()
+	}
+	if err != nil {
 		return fmt.Errorf("store the cluster's trust statement: %w", err)
 	}
-	s.current = next
-	s.moved.Raise()
 	return nil
 }
 
@@ -107,11 +112,8 @@ func (k *Keeper) followStatements(asked *wire.MemberState, reply *wire.SecurePla
 	if k.cfg.Server != nil {
 		next = k.followLog(current, reply.Statements)
 	}
-	if err := k.statements.advance(self, current, next); err != nil {
-		if k.logLimit.Allow("statement", "") {
-			k.log.Error("this agent cannot follow changes of the cluster's encryption", "error", err)
-		}
-		return err
+	if err := k.statements.advance(self, current, next); err != nil && k.logLimit.Allow("statement", "") {
+		k.log.Warn("this agent cannot renew its certificate until it can write to data_dir", "error", err)
 	}
 	switch {
 	case len(reply.Statements) >= roster.MaxOffered && next != current:
