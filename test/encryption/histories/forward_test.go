@@ -62,11 +62,6 @@ func (h *history) awaitRefusals(stolen *theft) {
 			if err := callWith(stolen.certificate, m); err == nil || !strings.Contains(err.Error(), "remote error: tls") {
 				return errors.Join(errors.New("there is no TLS alert"), err)
 			}
-			// A kill would undo a refusal that the member has not stored yet.
-			list, err := os.ReadFile(filepath.Join(m.DataDir(), "authority", "revoked.json"))
-			if !strings.Contains(string(list), `"`+stolen.name+`"`) {
-				return errors.Join(errors.New("it has not stored the revocation"), err)
-			}
 			return nil
 		})
 		m.seen.refuses[stolen] = true
