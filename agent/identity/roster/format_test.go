@@ -5,6 +5,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"lictor/agent/identity/roster"
 	"lictor/rpc/wire"
@@ -61,4 +62,16 @@ func TestStoredChainIsProven(t *testing.T) {
 			expect(t, "number", roster.Follow(readStoredTrust(t), fromAnybody(chain...)).Number, tc.want)
 		})
 	}
+}
+
+// A signed statement has these fields too. Agents of all releases must compute the same hash of its revocations.
+func TestStatementWithRevocations(t *testing.T) {
+	const text = `{"Chain":"fixed","Number":7,"Previous":"6","CAs":"","Signer":"","GossipKey":"c","OldGossipKeys":["a","b"],` +
+		`"RemovedGossipKeys":["a"],"Revocations":"f0ff19a38a0d5f1302678da65d65232db6d88b92e909dda060037913741a451c","RevokedTokens":["t"]}`
+	s := must(roster.Parse(text))
+	expect(t, "the fields", string(must(json.Marshal(s.Statement))), text)
+	revocations := list(
+		&wire.Revocation{Node: "Web", Time: time.Unix(5, 0), Keys: list("b", "a")}, &wire.Revocation{Node: "db", Time: time.Unix(6, 0)},
+	)
+	expect(t, "the hash", roster.HashOfRevocations(revocations), s.Revocations)
 }

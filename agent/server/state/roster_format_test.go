@@ -33,6 +33,8 @@ func TestStoredRosterLosesNoField(t *testing.T) {
 		"lictor/roster/age":                   s.RosterAge(),
 		"lictor/roster/statement/12":          s.Statement(nil, 12),
 		"lictor/roster/newest":                newest,
+		"lictor/roster/min-number":            s.MinStatementNumber(),
+		"lictor/roster/stranded/web":          s.StrandedMember("WEB"),
 		"lictor/roster/evictions":             s.Evictions(nil),
 		"lictor/roster/evicted/db":            s.FinishedEviction("DB"),
 		"lictor/roster/datacenter/dc2":        s.RemoteTrust("dc2"),

@@ -34,6 +34,8 @@
 //     others never return.
 //   - The exact moment of some steps. Connected agents follow the log at once, unless they are slow: see world.react.
 //   - Clocks. Certificates and rows do not expire, and a wait with a time limit may end at any moment.
+//   - The eviction's wait for members that are deciding, join tokens from before an eviction, and a forced change whose key the next
+//     leader lacks.
 //   - What the thief writes before the roster closes, and what he sends by gossip. He tells all members the same lie.
 //   - New servers, more than three servers, more than two datacenters, renames, and the new identity key that comes with a join token.
 //   - peers.json on a server that has the statement with a new gossip key, but not yet that key. The cluster then returns to the old key.
