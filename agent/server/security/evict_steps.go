@@ -193,6 +193,9 @@ func (s *evictionStep) awaitDecisions(ctx context.Context) error {
 // only their operators can add the CA, and the eviction does not wait for that.
 func (s *evictionStep) announceCA(ctx context.Context, ca *wire.CARoot) error {
 	refusers, err := s.announceCAs(ctx, ca)
+	for len(refusers) > 0 && s.hasPlan() && !s.isForced() && s.Statements.MembersMayBeDeciding() && sleep.For(ctx, time.Second) {
+		refusers, err = s.announceCAs(ctx, ca) // other datacenters decide like members
+	}
 	switch {
 	case s.isForced():
 		return nil

@@ -140,7 +140,7 @@ func (h *history) finishEvictions() {
 		}
 		h.record("finish the eviction of %s on %s", victim.Name, server.Name)
 		isUnknown := false
-		h.await("the eviction of "+victim.Name, func() error {
+		h.awaitWithAdvice("the eviction of "+victim.Name, func() error {
 			output, err := h.try(server, "evict -yes", victim.Name)
 			if isUnknown = victim.theft.undone && strings.Contains(output, "does not know "+victim.Name); isUnknown {
 				return nil

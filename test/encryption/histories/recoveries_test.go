@@ -179,6 +179,9 @@ func (h *history) olderDisks(server *machine) {
 		h.start(s)
 	}
 	if len(h.servers()) < len(servers) {
+		if h.remote != nil && !h.remote.running { // the eviction waits for it
+			h.start(h.remote)
+		}
 		h.finishEvictions()
 	}
 	h.finishRecovery(nil)
