@@ -64,7 +64,7 @@ func (s *Server) AddStats(stats map[string]map[string]string) {
 
 // AddTags adds the gossip tags in which this server announces its state to the LAN pool. t.Encryption must be set already.
 func (s *Server) AddTags(t *members.Tags) {
-	t.Compared, _ = s.stateComparison.Load().(string)
+	t.Compared = s.comparedTag()
 	if t.Encryption.Known() {
 		t.Encryption.MemberTrust = s.MemberTrust() // only agents of older releases read it
 	}

@@ -25,6 +25,7 @@ import (
 	"lictor/agent/server/snapshots"
 	"lictor/agent/server/snapshots/backup"
 	"lictor/agent/server/state"
+	"lictor/agent/server/takeover"
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/health"
 	"lictor/internal/loglimit"
@@ -73,10 +74,11 @@ type Server struct {
 	Leader *leader.Leader
 	RPC    *rpc.Server
 
-	log       *RaftLog
-	gate      *admission.Gate // compares this server's access control with that of the other servers
-	snapshots *snapshots.Snapshots
-	streams   *data.Subscriptions
+	log        *RaftLog
+	gate       *admission.Gate // compares this server's access control with that of the other servers
+	snapshots  *snapshots.Snapshots
+	streams    *data.Subscriptions
+	meshCopier *takeover.MeshCopier
 
 	serverJoins       chan struct{}    // signals that a server has joined a pool
 	serverChanges     chan struct{}    // signals that a server's gossip member has changed
@@ -146,6 +148,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	s.snapshots = snapshots.New(sc)
 	s.snapshots.Backups.Use(cfg.Backup)
 
+	s.meshCopier = s.newMeshCopier(cfg)
 	s.streams = data.NewSubscriptions(s.Data)
 	cfg.Port.Raft = s.acceptRaft
 	cfg.Port.Snapshot, cfg.Port.GRPC = s.snapshots.Serve, s.streams.Accept
@@ -212,6 +215,7 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 			}
 		})
 	})
+	tasks.Go("copy of the mesh data", s.meshCopier.Run)
 	tasks.Every(noteDatacentersEvery, s.serverJoins, s.Security.Plan.SaveDatacenters)
 	tasks.Go("old CAs", s.Security.ExpireCAs)
 	tasks.Go("state machine", func(ctx context.Context) error {

@@ -31,6 +31,8 @@ type Config struct {
 	// Checked is called after those checks have passed. If it returns an error, New fails and has changed nothing. It may
 	// be nil.
 	Checked func() error
+	// MaySnapshot returns an error while the running node must take no snapshot. It may be nil.
+	MaySnapshot func() error
 	// Dial opens a Raft connection to the server at addr. It is called from any
 	// goroutine.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)

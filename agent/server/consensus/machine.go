@@ -18,9 +18,10 @@ import (
 // to an older snapshot, although the log may lack the entries that follow it.
 type machine struct {
 	raft.BatchingFSM
-	journal    *journal    // nil if the log is in memory
-	started    atomic.Bool // Raft has started
-	restoreErr error       // why the newest snapshot could not be restored; not used after started is set
+	maySnapshot func() error // see Config.MaySnapshot
+	journal     *journal     // nil if the log is in memory
+	started     atomic.Bool  // Raft has started
+	restoreErr  error        // why the newest snapshot could not be restored; not used after started is set
 
 	applied  atomic.Uint64 // index of the last entry that was applied since the start
 	restores atomic.Uint64 // number of calls of Restore since the start
@@ -61,6 +62,16 @@ func (m *machine) ApplyBatch(entries []*raft.Log) []any {
 		m.applied.Store(entries[len(entries)-1].Index)
 	}
 	return out
+}
+
+// Snapshot implements raft.FSM. Before the start, only a recovery with peers.json takes a snapshot, and it cannot wait.
+func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
+	if m.maySnapshot != nil && m.started.Load() {
+		if err := m.maySnapshot(); err != nil {
+			return nil, err
+		}
+	}
+	return m.BatchingFSM.Snapshot()
 }
 
 // Restore implements raft.FSM. After the start, it halts the node if the snapshot is from a newer program.

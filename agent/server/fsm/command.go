@@ -21,6 +21,8 @@ type command struct {
 	txn   func(s *state.Store, idx uint64) any // runs as a write of its own
 	op    string                               // what the entry does, for the types that do several things
 
+	changesMesh bool // the entry turns the mesh data into a draft: see consul_mesh.go
+
 	body  any
 	id    WriteID
 	hasID bool
@@ -81,13 +83,13 @@ var entryTypes = map[MessageType]*entryType{
 	CARoots:      inBatch(decision, replaceCARoots).survivingRestore(),
 
 	legacyToken:      inBatch(noRequest, changeLegacyToken),
-	intention:        inBatch(noRequest, changeIntention),
+	intention:        withOps(noRequest, intentionCommand),
 	connectCA:        inBatch(noRequest, changeCA),
 	connectLeaf:      inBatch(noRequest, func(_ *state.Write, idx uint64, _ *any) any { return idx }), // changes nothing
 	configEntry:      withOps(noRequest, configEntryCommand),
 	federationState:  inBatch(noRequest, changeFederation),
 	systemMetadata:   inBatch(noRequest, changeMetadata),
-	manualVirtualIPs: inBatch(noRequest, changeVirtualIPs),
+	manualVirtualIPs: withOps(noRequest, virtualIPsCommand),
 }
 
 // withOps returns the row of a type whose body is a T, and that has several operations. commandOf chooses the command for a body.

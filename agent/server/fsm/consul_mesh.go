@@ -1,309 +1,111 @@
 package fsm
 
 import (
-	"cmp"
 	"errors"
-	"fmt"
-	"maps"
+	"io"
 	"slices"
-	"strings"
 
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
-// This file applies the log entries with which Consul changes config entries and intentions. Lictor has no service mesh,
-// but keeps this data as Consul's servers do, so that the cluster can roll back to Consul.
+// Mesh data is what only Consul's service mesh uses: config entries, intentions, virtual addresses and peerings. Lictor carries
+// its records unchanged, from the snapshot that it has read to the snapshots that it writes, so that the cluster can roll back.
+//
+// A log entry that changes mesh data does not say what Consul has made of it. Consul logs the change first, and then validates it,
+// computes fields, and may refuse it. So such an entry turns the mesh data into a draft (see consul_mesh_draft.go). The server takes no
+// snapshot of a draft, and replaces the draft by the records of another server's snapshot (see takeover.MeshCopier).
 
-// configRequest is a change of a config entry.
-type configRequest struct {
-	kind, op string
-	entry    object
-}
+// meshKinds has the record types of mesh data. The last three are trust bundles, secrets of peerings, and resources.
+var meshKinds = []byte{state.KindIntention, state.KindConfigEntry, recordVirtualIP, recordFreeVirtualIP, recordPeering, 38, 40, 42}
 
-// readConfigRequest reads a config entry from the log or a snapshot. blob holds two msgpack values: the kind, and then a request.
-func readConfigRequest(blob []byte) (c configRequest, err error) {
-	var m struct {
-		Datacenter, Op string
-		Entry          any
-	}
-	n, err := consulMsgpack.decode(blob, &c.kind)
-	if err == nil {
-		err = decodeConsul(blob[n:], &m)
-	}
-	if err != nil {
-		return c, err
-	}
-	// The entry is usually a map. An entry of the kind proxy-defaults is encoded a second time, and arrives as a string or as
-	// bytes.
-	switch e := m.Entry.(type) {
-	case object:
-		c.entry = e
-	case string:
-		err = decodeConsul([]byte(e), &c.entry)
-	case []byte:
-		err = decodeConsul(e, &c.entry)
-	}
-	c.op = m.Op
-	if err == nil && c.entry == nil {
-		err = errors.New("a config entry without content")
-	}
-	return c, err
-}
+// MeshIsDraft reports whether a log entry has changed the mesh data since it was last taken from a snapshot.
+func (f *FSM) MeshIsDraft() bool { return f.meshDraft.Load() != 0 }
 
-// configBlob encodes a config entry as readConfigRequest reads it.
-func configBlob(kind string, entry object) (blob []byte, err error) {
-	var content any = entry
-	if kind == wire.ProxyDefaults {
-		content, err = consulMsgpack.encode(nil, entry)
-		if err != nil {
-			return nil, err
-		}
-	}
-	blob, err = consulMsgpack.encode(nil, kind)
-	if err != nil {
-		return nil, err
-	}
-	return consulMsgpack.encode(blob, object{"Datacenter": "", "Op": "", "Entry": content, "Token": ""})
-}
-
-func configEntryCommand(blob *[]byte) (command, error) {
-	c, err := readConfigRequest(*blob)
-	return command{apply: func(w *state.Write, idx uint64) any { return changeConfig(w, idx, c.kind, c.op, c.entry) }}, err
-}
-
-func configKey(kind, name string) string { return kind + "/" + name }
-
-// changeConfig writes or deletes a config entry. An operation whose name ends in "cas" returns false unless the ModifyIndex in
-// entry is that of the stored config entry.
-func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any {
-	id := configKey(kind, state.Text(entry, "Name"))
-	old, expectedIndex := w.ConsulObject(state.KindConfigEntry, id), state.Number(entry, "ModifyIndex")
-	if strings.HasSuffix(op, "cas") && !matchesCAS(old, expectedIndex) {
-		return false
-	}
-	if op == "delete-cas" && old == nil {
-		return false
-	}
-	switch op {
-	case "delete":
-		w.DeleteConsulObject(idx, state.KindConfigEntry, id)
-		return nil
-	case "delete-cas":
-		w.DeleteConsulObject(idx, state.KindConfigEntry, id)
-		return true
-	case "upsert", "upsert-cas", "upsert-with-status-cas":
-	default:
-		return fmt.Errorf("Invalid config entry operation '%s'", op)
-	}
-	entry = withoutIndexes(entry)
-	// Only "upsert-with-status-cas" may change the status of an existing entry. The other operations keep the stored status.
-	if status, ok := entry["Status"]; ok && status != nil && old != nil && op != "upsert-with-status-cas" {
-		entry["Status"] = old.Body.(object)["Status"]
-	}
-	if err := checkRoutes(w, kind, entry); err != nil {
-		return err
-	}
-	w.PutConsulObject(idx, state.KindConfigEntry, id, entry)
-	return true
-}
-
-// protocol returns the protocol of a service: that of its service-defaults, or else that of the global proxy-defaults, or else
-// tcp.
-func protocol(w *state.Write, service string) string {
-	for _, id := range [...]string{configKey("service-defaults", service), configKey(wire.ProxyDefaults, "global")} {
-		stored := w.ConsulObject(state.KindConfigEntry, id)
-		if stored == nil {
-			continue
-		}
-		entry := stored.Body.(object)
-		if p := state.Text(entry, "Protocol"); p != "" {
-			return strings.ToLower(p)
-		}
-		if c, ok := entry["Config"].(object); ok && state.Text(c, "protocol") != "" {
-			return strings.ToLower(state.Text(c, "protocol"))
-		}
-	}
-	return "tcp"
-}
-
-// checkRoutes refuses a service-router or a service-splitter whose service has the protocol tcp, or that sends requests to
-// services of another protocol, as Consul does. It accepts all other kinds.
-func checkRoutes(w *state.Write, kind string, entry object) error {
-	// listField is the field of the entry that lists the targets. In a route, the target is nested in the field targetField.
-	var listField, targetField string
-	switch kind {
-	case "service-router":
-		listField, targetField = "Routes", "Destination"
-	case "service-splitter":
-		listField = "Splits"
-	default:
-		return nil
-	}
-	name := state.Text(entry, "Name")
-	ownProtocol := protocol(w, name)
-	if ownProtocol == "tcp" {
-		return fmt.Errorf("discovery chain %q uses a protocol %q that does not permit advanced routing or splitting behavior", name, ownProtocol)
-	}
-	targets, _ := entry[listField].([]any)
-	for _, t := range targets {
-		target, _ := t.(object)
-		if targetField != "" {
-			target, _ = target[targetField].(object)
-		}
-		if targetService := cmp.Or(state.Text(target, "Service"), name); protocol(w, targetService) != ownProtocol {
-			return fmt.Errorf("discovery chain %q uses inconsistent protocols; service %q has %q which is not %q",
-				name, targetService, protocol(w, targetService), ownProtocol)
-		}
+// MaySnapshot returns wire.ErrMeshDraft if a snapshot would have a draft, and Consul may have to start from it.
+func (f *FSM) MaySnapshot() error {
+	if f.MeshIsDraft() && f.State().MayRollBack() {
+		return wire.ErrMeshDraft
 	}
 	return nil
 }
 
-type intentionRequest struct {
-	Op        string
-	Intention object // set by Consul before 1.9; later releases set Mutation
-	Mutation  *struct {
-		ID                  string
-		Source, Destination object
-		Value               object
+// MeshChanged returns a channel that is closed when the mesh data next becomes a draft, or stops being one.
+func (f *FSM) MeshChanged() <-chan struct{} { return f.meshChanged.Next() }
+
+// setMeshDraft sets the index of the last log entry that has changed the mesh data, or 0 for none. The caller holds f.mu.
+func (f *FSM) setMeshDraft(index uint64) {
+	if wasDraft := f.meshDraft.Swap(index) != 0; wasDraft != (index != 0) {
+		f.meshChanged.Raise()
 	}
 }
 
-// changeIntention changes one source in the config entry that holds the intentions of a service. The hash of the config
-// entry is not updated: only Consul computes and compares it.
-func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
-	// "delete-all" deletes the intentions of the old form, from before Consul 1.9, and records that config entries have replaced
-	// them.
-	if m.Op == "delete-all" {
-		for _, k := range slices.Collect(w.ConsulObjects(state.KindIntention)) {
-			w.DeleteConsulObject(idx, k.Kind, k.Key)
-		}
-		w.PutConsulObject(idx, state.KindMetadata, "intention-format", object{"Key": "intention-format", "Value": "config-entry"})
-		return nil
-	}
-	if m.Mutation == nil && m.Intention != nil {
-		return changeOldIntention(w, idx, m.Op, m.Intention)
-	}
-	if m.Mutation == nil {
-		return errors.New("an intention without a change")
-	}
-	source, destination := state.Text(m.Mutation.Source, "Name"), state.Text(m.Mutation.Destination, "Name")
-	id := configKey("service-intentions", destination)
-	old := w.ConsulObject(state.KindConfigEntry, id)
-	entry := object{"Kind": "service-intentions", "Name": destination, "Meta": nil, "JWT": nil, "Hash": uint64(0)}
-	if old != nil {
-		entry = maps.Clone(old.Body.(object))
-	}
-	sources, _ := entry["Sources"].([]any)
-	// sourceIndex is -1 if the source is new.
-	sourceIndex := slices.IndexFunc(sources, func(s any) bool { o, _ := s.(object); return state.Text(o, "Name") == source })
-	sources = slices.Clone(sources)
-	switch m.Op {
-	case "delete":
-		if sourceIndex < 0 {
-			return nil
-		}
-		sources = slices.Delete(sources, sourceIndex, sourceIndex+1)
-		if len(sources) == 0 {
-			w.DeleteConsulObject(idx, state.KindConfigEntry, id)
-			return nil
-		}
-	case "create", "update", "upsert":
-		if m.Mutation.Value == nil {
-			return errors.New("an intention without a value")
-		}
-		value := maps.Clone(m.Mutation.Value)
-		value["Precedence"] = precedence(source, destination)
-		value["Type"] = cmp.Or(state.Text(value, "Type"), "consul")
-		if sourceIndex < 0 {
-			sources = append(sources, value)
-		} else {
-			sources[sourceIndex] = value
-		}
-	default:
-		return fmt.Errorf("Invalid intention operation '%s'", m.Op)
-	}
-	// The sources are stored with the highest precedence first.
-	precedenceOf := func(source any) uint64 {
-		fields, _ := source.(object)
-		return state.Number(fields, "Precedence")
-	}
-	slices.SortStableFunc(sources, func(a, b any) int { return cmp.Compare(precedenceOf(b), precedenceOf(a)) })
-	entry["Sources"] = sources
-	w.PutConsulObject(idx, state.KindConfigEntry, id, entry)
-	return nil
+// MeshData holds the mesh records of a snapshot.
+type MeshData struct {
+	objects   []*state.ConsulObject
+	lastWrite uint64 // the index in the snapshot's header: no later log entry has changed its records
 }
 
-// changeOldIntention changes an intention in the form of Consul before 1.9, where each intention is an object of its own.
-func changeOldIntention(w *state.Write, idx uint64, op string, o object) any {
-	id := state.Text(o, "ID")
-	switch op {
-	case "delete":
-		w.DeleteConsulObject(idx, state.KindIntention, id)
-		return nil
-	case "create", "update":
-	default:
-		return fmt.Errorf("Invalid intention operation '%s'", op)
-	}
-	if o == nil {
-		return errors.New("an intention without content")
-	}
-	endpoints := func(o object) string {
-		return wire.Fold(state.Text(o, "SourceName") + "\x00" + state.Text(o, "DestinationName"))
-	}
-	for other := range w.ConsulObjects(state.KindIntention) {
-		if other.Key != id && endpoints(other.Body.(object)) == endpoints(o) {
-			return fmt.Errorf("duplicate intention found: %s", other.Key)
-		}
-	}
-	o = withoutIndexes(o)
-	if old := w.ConsulObject(state.KindIntention, id); old != nil {
-		o["CreatedAt"] = old.Body.(object)["CreatedAt"]
-	}
-	if o["Meta"] == nil {
-		o["Meta"] = object{}
-	}
-	w.PutConsulObject(idx, state.KindIntention, id, o)
-	return nil
-}
-
-// hasOldIntentions reports whether m is a transaction with which Consul before 1.9 replicates the intentions of the
-// primary datacenter. wire.TxnOp has no field for intentions, so the operations of such a transaction decode as empty.
-func hasOldIntentions(m *wire.TxnRequest) bool {
-	return len(m.Ops) > 0 && m.Ops[0] != nil && *m.Ops[0] == wire.TxnOp{}
-}
-
-// oldIntentionsCommand returns the command of a transaction for which hasOldIntentions is true.
-func oldIntentionsCommand(body []byte) (command, error) {
-	var m struct {
-		Ops []struct{ Intention intentionRequest }
-	}
-	if err := decodeConsul(body, &m); err != nil {
-		return command{}, err
-	}
-	return command{txn: func(s *state.Store, idx uint64) any {
-		w := s.Begin()
-		defer w.Abort()
-		for i, op := range m.Ops {
-			result := changeOldIntention(w, idx, op.Intention.Op, op.Intention.Intention)
-			if err, failed := result.(error); failed {
-				return &wire.TxnResponse{Errors: []*wire.TxnError{{OpIndex: i, What: err.Error()}}}
+// ReadMeshData reads a snapshot, and keeps only its mesh records.
+func ReadMeshData(src io.Reader) (*MeshData, error) {
+	m := &MeshData{}
+	keep := func(obj any) error {
+		switch o := obj.(type) {
+		case *state.ScopeIndex:
+			if o.Name == "" {
+				m.lastWrite = o.Index
+			}
+		case *state.ConsulObject:
+			if !isNamelessIntentions(o) {
+				m.objects = append(m.objects, o)
 			}
 		}
-		w.Commit()
-		return &wire.TxnResponse{}
-	}}, nil
+		return nil
+	}
+	_, err := readRecords(src, func(r Record) error {
+		if r.kind != recordIndex && !slices.Contains(meshKinds, r.kind) {
+			return nil
+		}
+		return r.putObjects(keep)
+	})
+	return m, err
 }
 
-// precedence returns the rank of an intention. If several intentions match, the one with the highest rank applies.
-func precedence(source, destination string) uint64 {
+var (
+	// ErrMeshDataOutdated means that the log has a later change of the mesh data than the snapshot.
+	ErrMeshDataOutdated = errors.New("the snapshot lacks the latest change of config entries or intentions")
+	// ErrMeshDataAhead means that this server has yet to apply some of the log entries that led to the snapshot.
+	ErrMeshDataAhead = errors.New("the snapshot is ahead of this server")
+)
+
+// UseMeshData replaces the draft by the mesh data of a snapshot that covers the log up to index. Without a draft, it does nothing.
+func (f *FSM) UseMeshData(m *MeshData, index uint64) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	switch {
-	case source != "*" && destination != "*":
-		return 9
-	case destination != "*":
-		return 8
-	case source != "*":
-		return 6
+	case !f.MeshIsDraft():
+		return nil
+	case index < f.meshDraft.Load():
+		return ErrMeshDataOutdated
+	case f.stateIndex < min(index, m.lastWrite): // index may be that of a barrier, which the state machine never sees
+		return ErrMeshDataAhead
 	}
-	return 5
+	w := f.State().Begin()
+	w.ReplaceConsulObjects(f.stateIndex, meshKinds, m.objects)
+	w.Commit()
+	f.setMeshDraft(0)
+	return nil
+}
+
+// KeepMeshDraft makes the draft final. It is for a cluster in which no server has the mesh data as Consul has stored it.
+func (f *FSM) KeepMeshDraft() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.setMeshDraft(0)
+}
+
+// isNamelessIntentions reports whether o is a list of intentions for no service. Lictor up to commit a1d8a85a stores one if an
+// intention is changed by its ID. Consul cannot start from a snapshot with that record.
+func isNamelessIntentions(o *state.ConsulObject) bool {
+	return o.Kind == state.KindConfigEntry && o.Key == configKey(serviceIntentions, "")
 }

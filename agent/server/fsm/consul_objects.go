@@ -151,6 +151,10 @@ type virtualIPsRequest struct {
 	ManualIPs []string
 }
 
+func virtualIPsCommand(m *virtualIPsRequest) (command, error) {
+	return command{apply: func(w *state.Write, idx uint64) any { return changeVirtualIPs(w, idx, m) }, changesMesh: true}, nil
+}
+
 // changeVirtualIPs sets the addresses that an operator has chosen for a service. Lictor assigns no virtual addresses
 // itself, because only proxies use them.
 func changeVirtualIPs(w *state.Write, idx uint64, m *virtualIPsRequest) any {

@@ -119,7 +119,7 @@ func typeInLog(t MessageType) *entryType {
 	return nil
 }
 
-// decodeEntry decodes the command of a log entry. It returns the zero command for an entry that may be skipped.
+// decodeEntry decodes the command of a log entry. It returns a command without a row for an entry that may be skipped.
 func decodeEntry(b []byte) (command, error) {
 	if err := CheckEntry(b); err != nil {
 		return command{}, err
@@ -130,7 +130,7 @@ func decodeEntry(b []byte) (command, error) {
 	t := MessageType(b[0])
 	row := typeInLog(t)
 	if row == nil {
-		return command{}, nil
+		return command{changesMesh: isPeering(t)}, nil
 	}
 	cmd, err := decodeCommand(row, b[1:])
 	if err != nil {

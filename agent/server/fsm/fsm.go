@@ -12,7 +12,8 @@
 // the other servers from then on. Only entries whose type has the bit mayIgnore, and those of cluster peering (see
 // isPeering), are skipped.
 //
-// The effect of an entry depends only on the entries before it, so all servers reach the same state. Entries do not
+// The effect of an entry depends only on the entries before it, so all servers reach the same state. The one exception is the data
+// of Consul's service mesh, which a server copies from another one (see consul_mesh.go). Entries do not
 // contain the tokens of requests, because the log is stored on disk.
 package fsm
 
@@ -27,6 +28,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 )
 
 // FSM is the state machine. Raft calls Apply, ApplyBatch, Snapshot and Restore
@@ -37,6 +39,9 @@ type FSM struct {
 	recent RecentWrites
 
 	format atomic.Int32 // the format of the log that led to the state: 1 or 2, or 0 if there is no log yet
+
+	meshDraft   atomic.Uint64 // the index of the last entry that has changed the mesh data, or 0 if that data is no draft
+	meshChanged sleep.Signal
 
 	mu          sync.Mutex // held while the state changes; guards the fields below
 	pieces      pieces     // the parts of large commands that are not complete yet (see chunks.go)
@@ -90,6 +95,9 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 	for i, entry := range entries {
 		f.lastApplied, f.stateIndex = entry.Index, entry.Index
 		cmd, format1, result := f.beginEntry(entry)
+		if cmd.changesMesh {
+			f.setMeshDraft(entry.Index)
+		}
 		begun := time.Now()
 		switch {
 		case cmd.row == nil: // the entry does not change the store
@@ -164,9 +172,7 @@ func (f *FSM) beginEntry(entry *raft.Log) (cmd command, format1 bool, result any
 func (f *FSM) logSkipped(index uint64, t MessageType) {
 	switch {
 	case isPeering(t):
-		f.log.Error("passed over a log entry about cluster peering, which this program does not have: "+
-			"if this cluster rolls back to Consul, make the peering again there",
-			"index", index)
+		f.log.Warn("passed over a log entry about cluster peering, which this program does not have", "index", index)
 	case t == featureGates:
 		f.log.Debug("passed over a log entry about feature gates, which this program does not have", "index", index)
 	default:

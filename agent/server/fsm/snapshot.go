@@ -102,6 +102,7 @@ func (f *FSM) Restore(src io.ReadCloser) error {
 		next.RestoredAt = max(f.stateIndex, extras.index)
 	}
 	f.stateIndex = extras.index
+	f.setMeshDraft(extras.meshDraft)
 	f.dropHistoryLocked(f.history)
 	f.recent.forgetAll()
 	f.state.Store(next)
@@ -122,6 +123,8 @@ type outsideStore struct {
 	format int32
 	index  uint64 // the index in the snapshot's header; 0 in format 1, which has no such header
 	pieces raftchunking.State
+	// meshDraft is the index at which the mesh data is known to be wrong, and otherwise 0.
+	meshDraft uint64
 }
 
 // fillStore restores a snapshot into an empty store, with or without the values of keys.
@@ -136,6 +139,11 @@ func fillStore(s *state.Store, src io.Reader, keepValues bool) (extras outsideSt
 		case *state.ScopeIndex:
 			if o.Name == "" { // a ScopeIndex without a name stands for the snapshot's header
 				extras.index = o.Index
+			}
+		case *state.ConsulObject:
+			if isNamelessIntentions(o) {
+				extras.meshDraft = o.ModifyIndex
+				return nil
 			}
 		case *wire.DirEntry:
 			if !keepValues {

@@ -17,6 +17,7 @@ func (s *Snapshots) newBackups() *backup.Backups {
 		State: s.cfg.FSM.State, Log: s.cfg.Log.Named("backup"), ServerMembers: s.cfg.ServerMembers,
 		Save: func(ctx context.Context) (uint64, io.ReadCloser, error) {
 			const stale = false
+			s.awaitMeshData(ctx)
 			resp, saved, err := s.save(ctx, stale)
 			if err != nil {
 				return 0, nil, err
@@ -30,14 +31,7 @@ func (s *Snapshots) newBackups() *backup.Backups {
 		CAKey:        s.cfg.CAKey,
 		MayWriteNote: s.cfg.FSM.MayWriteNotes,
 		Others:       s.otherServers,
-		Ask: func(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error) {
-			conn, err := s.cfg.Dial(ctx, s.cfg.Datacenter, addr)
-			if err != nil {
-				return nil, err
-			}
-			_, answer, err := Call(ctx, conn, req, nil)
-			return answer, err
-		},
+		Ask:          s.askServer,
 	})
 }
 

@@ -479,7 +479,35 @@ func (s *Snapshots) handleLocally(ctx context.Context, req *wire.SnapshotRequest
 		resp, err := s.restore(ctx, upload, req.RestoreACL)
 		return resp, io.NopCloser(strings.NewReader("")), err
 	}
+	if !req.Local { // another server that asks may be the one for which this server waits
+		s.awaitMeshData(ctx)
+	}
 	return s.save(ctx, req.AllowStale)
+}
+
+// awaitMeshData waits up to Config.HoldTimeout until fsm.FSM.MaySnapshot permits a snapshot.
+func (s *Snapshots) awaitMeshData(ctx context.Context) {
+	for deadline := time.Now().Add(s.cfg.HoldTimeout); s.cfg.FSM.MaySnapshot() != nil && time.Now().Before(deadline); {
+		if !sleep.For(ctx, leaderRetry) {
+			return
+		}
+	}
+}
+
+// Download returns the archive of a snapshot of another server of this datacenter, as far as that server has applied its log.
+func (s *Snapshots) Download(ctx context.Context, addr, token string) (io.ReadCloser, error) {
+	req := &wire.SnapshotRequest{Datacenter: s.cfg.Datacenter, Token: token, Op: wire.SnapshotSave, AllowStale: true, Local: true}
+	return s.askServer(ctx, addr, req)
+}
+
+// askServer sends a request that only reads to another server of this datacenter, and returns what follows the answer.
+func (s *Snapshots) askServer(ctx context.Context, addr string, req *wire.SnapshotRequest) (io.ReadCloser, error) {
+	conn, err := s.cfg.Dial(ctx, s.cfg.Datacenter, addr)
+	if err != nil {
+		return nil, err
+	}
+	_, answer, err := Call(ctx, conn, req, nil)
+	return answer, err
 }
 
 // save takes a snapshot and returns its archive. The archive is written while the caller reads it. Unless stale is true, a

@@ -8,8 +8,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// ConsulObject is an object for which Lictor has no type, such as an intention. Lictor stores it, changes it as Consul
-// does, and writes it to snapshots.
+// ConsulObject is an object for which Lictor has no type, such as an intention. Lictor stores it, and writes it to
+// snapshots.
 type ConsulObject struct {
 	Kind byte   // its record type in a snapshot
 	Key  string // unique among those of its kind
@@ -80,6 +80,19 @@ func (w *Write) DeleteConsulObject(idx uint64, kind byte, key string) {
 		tableConsul.delete(w, idx, old)
 		w.touchIfLostServers(idx, old)
 	}
+}
+
+// ReplaceConsulObjects replaces all objects of some kinds. The new objects keep their Raft indexes.
+func (w *Write) ReplaceConsulObjects(idx uint64, kinds []byte, objects []*ConsulObject) {
+	for _, kind := range kinds {
+		for old := range w.ConsulObjects(kind) {
+			tableConsul.remove(w, old)
+		}
+	}
+	for _, obj := range objects {
+		tableConsul.insert(w, obj)
+	}
+	w.touch(idx, string(tableConsul))
 }
 
 // touchIfLostServers wakes the readers of FailingChecks if obj is the metadata that lists the lost servers: those that are

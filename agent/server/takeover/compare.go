@@ -90,7 +90,7 @@ func (e *Manager) CompareState(ctx context.Context, announce func(result string)
 		e.log.Warn("this server does not serve some services, and would refuse this data if Consul had used it since",
 			"services", len(unserved), "for_example", unserved[:min(len(unserved), 20)])
 	}
-	if e.cfg.Access && e.managementToken() == "" {
+	if e.cfg.Access && managementToken(e.cfg.State()) == "" {
 		e.log.Warn("cannot compare the state of this server with that of the others: the cluster has no management token")
 		e.announceUntilFinish(ctx, announce, wire.StateNotCompared)
 		return nil
@@ -241,7 +241,7 @@ func ask[Reply any](c *comparison, method string, req any) *Reply {
 
 // run compares one kind of objects after the other.
 func (c *comparison) run() {
-	dc, options := c.cfg.Datacenter, wire.QueryOptions{AllowStale: true, Token: c.managementToken()}
+	dc, options := c.cfg.Datacenter, wire.QueryOptions{AllowStale: true, Token: managementToken(c.cfg.State())}
 	all := &wire.DCSpecificRequest{Datacenter: dc, QueryOptions: options}
 
 	keys := ask[wire.IndexedDirEntries](c, wire.MethodKVSList, &wire.KeyRequest{Datacenter: dc, QueryOptions: options})
@@ -360,11 +360,11 @@ func (e *Manager) expiringTokens() map[string]bool {
 // managementToken returns the secret of a token that may read everything, or "". It prefers the servers' own token,
 // which old releases of Consul do not have. The fallback is the oldest token whose only policy is global-management:
 // every server has that token in its state.
-func (e *Manager) managementToken() string {
-	if secret, _ := e.cfg.State().ServersToken(nil); secret != "" {
+func managementToken(store *state.Store) string {
+	if secret, _ := store.ServersToken(nil); secret != "" {
 		return secret
 	}
-	s := e.cfg.State().Snapshot()
+	s := store.Snapshot()
 	defer s.Close()
 	var oldest *wire.ACLToken
 	for t := range s.ACLTokens() {

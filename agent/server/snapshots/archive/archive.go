@@ -149,10 +149,16 @@ func Open(r io.Reader, dir string, limit int64) (*Archive, error) {
 // Check reads a whole archive as Open does, and decodes each record of its state. It writes nothing to disk, and keeps
 // one record in memory at a time.
 func Check(r io.Reader, limit int64) (*raft.SnapshotMeta, error) {
-	a := &Archive{}
-	return &a.Meta, a.read(r, limit, func(state io.Reader) error {
+	return Scan(r, limit, func(state io.Reader) error {
 		return fsm.Inspect(state, func(fsm.Record) error { return nil })
 	})
+}
+
+// Scan is like Check, and passes the state to consume, which must read it to its end. What consume has read is valid only if Scan
+// returns no error.
+func Scan(r io.Reader, limit int64, consume func(state io.Reader) error) (*raft.SnapshotMeta, error) {
+	a := &Archive{}
+	return &a.Meta, a.read(r, limit, consume)
 }
 
 // read reads and checks an archive. It passes the state to consume, before the checksums are known.

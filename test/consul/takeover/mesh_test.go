@@ -1,0 +1,77 @@
+package takeover_test
+
+import (
+	"fmt"
+	"net/http"
+	"reflect"
+	"testing"
+
+	"lictor/test/harness"
+)
+
+// Consul logs a change of a config entry before it validates the change. Such entries are in the log of each server when it is replaced,
+// and more arrive afterwards. Each server saves a snapshot as Lictor, and then starts from it as Consul.
+func TestRefusedConfigEntriesStayRefused(t *testing.T) {
+	t.Parallel()
+	for name, secure := range map[string]bool{"plain": false, "secured": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m := newCluster(t, secure)
+			m.write(m.client, http.MethodPut, "/v1/operator/autopilot/configuration",
+				`{"CleanupDeadServers": false, "LastContactThreshold": "10s", "MaxTrailingLogs": 250, "ServerStabilizationTime": "1s"}`)
+			for _, s := range m.servers {
+				s.Set(keys{"raft_snapshot_threshold": 100000}) // the entries stay in the log
+				m.exchange(m.release.Program, s)
+				m.write(s, http.MethodPut, "/v1/kv/restarted", s.Name)
+			}
+			redirect := func(from, to string) string {
+				return fmt.Sprintf(`{"Kind": "service-resolver", "Name": %q, "Redirect": {"Service": %q}}`, from, to)
+			}
+			writeCircle := func(a, b string) {
+				m.write(m.client, http.MethodPut, "/v1/config", redirect(a, b))
+				if _, err := m.client.Do(http.MethodPut, "/v1/config", []byte(redirect(b, a))); err == nil {
+					t.Fatal("Consul accepts a circle of redirects")
+				}
+			}
+			var want any
+			awaitSameEntries := func(s *harness.Agent) {
+				poll(t, "Consul's config entries on "+s.Name, func() error {
+					var got any
+					if err := s.GetJSON("/v1/config/service-resolver?stale", &got); err != nil || !reflect.DeepEqual(got, want) {
+						return fmt.Errorf("got %v, want %v: %v", got, want, err)
+					}
+					return nil
+				})
+			}
+			awaitCompared := func(s *harness.Agent) {
+				poll(t, "the comparison on "+s.Name, func() error {
+					var self struct {
+						Member struct{ Tags map[string]string }
+					}
+					if err := s.GetJSON("/v1/agent/self", &self); err != nil || self.Member.Tags["lictor_state"] != "same" {
+						return fmt.Errorf("tags %v: %v", self.Member.Tags, err)
+					}
+					return nil
+				})
+			}
+
+			writeCircle("a", "b")
+			m.exchange(lictor, m.servers[0])
+			awaitCompared(m.servers[0])
+			writeCircle("c", "d")
+			must(t, m.client.GetJSON("/v1/config/service-resolver", &want))
+			for _, s := range m.servers { // the last one can copy only from Lictor
+				if s != m.servers[0] {
+					m.exchange(lictor, s)
+				}
+				awaitCompared(s)
+				poll(t, "a snapshot of "+s.Name, func() error { _, err := s.Get("/v1/snapshot?stale"); return err })
+			}
+			for _, s := range m.servers {
+				m.exchange(m.release.Program, s)
+				m.write(s, http.MethodPut, "/v1/kv/back", s.Name)
+				awaitSameEntries(s)
+			}
+		})
+	}
+}
