@@ -89,10 +89,20 @@ type RaftStats struct {
 	Room        int
 	// Problems and Notices are those that the server knows. The leader knows all.
 	Problems, Notices Problems `codec:",omitempty"`
-	// Elections has the age of the most recent elections, by term.
-	Elections map[uint64]time.Duration `codec:",omitempty"`
+	// RecentElections has the most recent elections that the server knows, in any order.
+	RecentElections []Election `codec:",omitempty"`
+	// Elections is neither sent nor received, because Consul cannot skip a map with number keys.
+	//
+	// Deprecated: Use RecentElections.
+	Elections map[uint64]time.Duration `codec:"-"`
 	// Reach says which members the server's gossip reaches, if it does not reach the leader. Otherwise it is 0.
 	Reach GossipReach `codec:",omitempty"`
+}
+
+// Election is the election of a leader.
+type Election struct {
+	Term uint64
+	Age  time.Duration
 }
 
 // GossipReach says which members answer the gossip pings of a server. A higher value is better.

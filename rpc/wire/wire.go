@@ -3,7 +3,7 @@
 // of embedded structs are part of the same map, and a duration is an integer number of nanoseconds.
 //
 // A released field keeps its name and its type: peers of other versions decode these maps by name, and skip the fields that
-// they do not know.
+// they do not know. Consul cannot skip a map whose keys are not strings, so no field has one.
 //
 // A takeover replaces the servers of a Consul cluster by Lictor's. Until it is finished, the cluster may roll back to Consul.
 package wire

@@ -1,6 +1,8 @@
 package harness
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
@@ -35,6 +37,24 @@ func (a *Agent) wasConsul() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.consul
+}
+
+// decodingError matches a line in which Consul says that it cannot decode a message, a log entry or a snapshot. Its decoder also reports the
+// errors of a connection, but without this prefix.
+var decodingError = regexp.MustCompile(`(?m)^.*(codec\.decoder|failed to decode request).*$`)
+
+// DecodingErrors returns the first such line of each agent that has run Consul.
+func (c *Cluster) DecodingErrors() error {
+	var errs []error
+	for _, a := range c.Agents() {
+		if !a.wasConsul() {
+			continue
+		}
+		if line := decodingError.FindString(a.log.String()); line != "" {
+			errs = append(errs, fmt.Errorf("Consul on %s could not decode something: %s", a.Name, line))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // startCrash is what a client of Consul 1.7 prints if it crashes while it starts. With access control, that happens now

@@ -119,6 +119,8 @@ type Cluster struct {
 	Logs logreader.Reader
 	// MayDiverge is set by a test that gives servers different data. In all other tests, a leader that reports it is a fault.
 	MayDiverge bool
+	// MayNotDecode is set by a test that sends Consul a message which it cannot decode. All other tests fail on DecodingErrors.
+	MayNotDecode bool
 
 	t      testing.TB
 	prefix string // "127.x.y.", or that of its network
@@ -148,6 +150,9 @@ func New(t testing.TB, dir string) *Cluster {
 		c.Close()
 		taken.Close()
 		c.readLogs()
+		if err := c.DecodingErrors(); err != nil && !c.MayNotDecode {
+			t.Error(err)
+		}
 		if t.Failed() {
 			c.dumpLogs()
 		}

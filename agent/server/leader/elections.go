@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/agent/telemetry/health"
+	"lictor/rpc/wire"
 )
 
 // elections remembers when the last leaders were elected. Servers pass that on in their polls, because leaders that crash in turn
@@ -17,14 +18,14 @@ type elections struct {
 	byTerm map[uint64]time.Time // the highest health.ManyElections terms
 }
 
-// learn records elections by their term and age. The earliest time wins, because a server that was cut off meets a leader late.
-func (e *elections) learn(ages map[uint64]time.Duration) {
+// learn records elections. The earliest time wins, because a server that was cut off meets a leader late.
+func (e *elections) learn(list ...wire.Election) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for term, age := range ages {
-		at := time.Now().Add(-max(age, 0))
-		if known, ok := e.byTerm[term]; !ok || at.Before(known) {
-			e.byTerm[term] = at
+	for _, election := range list {
+		at := time.Now().Add(-max(election.Age, 0))
+		if known, ok := e.byTerm[election.Term]; !ok || at.Before(known) {
+			e.byTerm[election.Term] = at
 		}
 		if len(e.byTerm) > health.ManyElections {
 			delete(e.byTerm, slices.Min(slices.Collect(maps.Keys(e.byTerm))))
@@ -32,17 +33,16 @@ func (e *elections) learn(ages map[uint64]time.Duration) {
 	}
 }
 
-// ages returns the elections within health.ElectionWindow.
-func (e *elections) ages() map[uint64]time.Duration {
+// recent returns the elections within health.ElectionWindow.
+func (e *elections) recent() (list []wire.Election) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	ages := map[uint64]time.Duration{}
 	for term, at := range e.byTerm {
 		if age := time.Since(at); age < health.ElectionWindow {
-			ages[term] = age
+			list = append(list, wire.Election{Term: term, Age: age})
 		}
 	}
-	return ages
+	return list
 }
 
 // watchElections records each new leader until ctx ends. The first leader that this server meets may have led for long, and is left out.
@@ -53,7 +53,7 @@ func (l *Leader) watchElections(ctx context.Context) {
 		term := l.cfg.Raft.Raft().CurrentTerm()
 		if addr, _ := l.cfg.Raft.Leader(); addr != "" && term != lastTerm {
 			if lastTerm != 0 {
-				l.elections.learn(map[uint64]time.Duration{term: 0})
+				l.elections.learn(wire.Election{Term: term})
 			}
 			lastTerm = term
 		}

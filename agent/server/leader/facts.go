@@ -16,7 +16,7 @@ import (
 
 // facts returns the view as the input for the rules of package health.
 func (view serverView) facts() health.View {
-	v := health.View{Self: view.selfFacts(), Others: view.serverFacts(), Elections: len(view.elections.ages())}
+	v := health.View{Self: view.selfFacts(), Others: view.serverFacts(), Elections: len(view.elections.recent())}
 	v.LiveServers, v.BootstrapExpect = view.expectedServers()
 	if v.Self.Leads {
 		n := view.cfg.Raft

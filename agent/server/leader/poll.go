@@ -29,7 +29,7 @@ func (l *Leader) raftStats() wire.RaftStats {
 	n := l.cfg.Raft
 	s := wire.RaftStats{
 		LastContact: lastContactNever, LastTerm: n.LastTerm(), LastIndex: n.LastIndex(), Room: int(n.DiskPressure()),
-		Reach: l.reachWithoutLeader(), Elections: l.elections.ages(),
+		Reach: l.reachWithoutLeader(), RecentElections: l.elections.recent(),
 	}
 	switch d := n.LastContact(); {
 	case n.IsLeader():
@@ -47,8 +47,8 @@ func (l *Leader) askRaftStats(ctx context.Context, addr string) (wire.RaftStats,
 	if err := l.cfg.Call(ctx, addr, wire.MethodStatusRaftStats, &wire.Empty{}, &stats); err != nil {
 		return wire.RaftStats{}, err
 	}
-	if len(stats.Elections) > 0 && slices.Contains(l.cfg.Raft.Peers(), addr) { // another cluster has terms of its own
-		l.elections.learn(stats.Elections)
+	if len(stats.RecentElections) > 0 && slices.Contains(l.cfg.Raft.Peers(), addr) { // another cluster has terms of its own
+		l.elections.learn(stats.RecentElections...)
 	}
 	return stats, nil
 }
