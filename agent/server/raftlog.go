@@ -1,12 +1,14 @@
 package server
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
 
 	"lictor/agent/members"
 	"lictor/agent/server/access/admission"
@@ -123,13 +125,16 @@ func (l *RaftLog) checkData(rc *consensus.Config, settings LogSettings) error {
 		return nil
 	}
 
-	examiner := fsm.NewExaminer()
+	examiner := fsm.NewLogExaminer()
 	rc.CheckEntry = func(b []byte) error {
-		examiner.Entry(b)
+		examiner.Entry(&raft.Log{Index: examiner.LastIndex() + 1, Data: bytes.Clone(b)})
 		return fsm.CheckEntry(b)
 	}
 	rc.Checked = func() error {
-		found := examiner.Findings()
+		found, err := examiner.Findings()
+		if err != nil {
+			return err
+		}
 		// If the data contains something that only Lictor writes, the cluster has been taken over already.
 		if mayBeTakeover && !examiner.ByLictor {
 			if err := mayTakeOver(found, settings); err != nil {

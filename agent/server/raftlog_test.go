@@ -12,6 +12,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/agent/members"
+	"lictor/agent/server/access/admission"
 	"lictor/agent/server/consensus"
 	"lictor/test/harness/datadirs"
 )
@@ -132,3 +134,14 @@ func TestDifferencesStopTheFirstStartOnDataOfConsul(t *testing.T) {
 		}
 	}
 }
+
+// The log of this server of Consul 1.14 has a peering that was created and deleted.
+func TestDeletedPeeringDoesNotStopTheStart(t *testing.T) {
+	t.Parallel()
+	err := openDataWith(consulData(t, "leftovers-1.14", "data"), false, withACLs)
+	if err != nil && strings.Contains(err.Error(), "peering") {
+		t.Error(err)
+	}
+}
+
+var withACLs = LogSettings{Access: admission.Settings{Has: members.AccessControl | members.Enforcing}}

@@ -53,10 +53,8 @@ func TestFeatureGates(t *testing.T) {
 	if _, list := f.State().ConsulObjects(nil, systemMetadata); len(list) != 1 || !reflect.DeepEqual(list[0].Body, kept) {
 		t.Errorf("the snapshot has %+v", list)
 	}
-	x := fsm.NewExaminer()
-	x.Entry(gates.Data)
-	if err := x.Snapshot(bytes.NewReader(snapshot(t, f))); err != nil || x.ByLictor || len(x.Findings().Refused) > 0 {
-		t.Errorf("the data cannot be taken over: %v, %+v", err, x)
+	if found, byLictor := examineLog(t, snapshot(t, f), gates); byLictor || len(found.Refused) > 0 {
+		t.Errorf("the data cannot be taken over: %t, %+v", byLictor, found)
 	}
 }
 

@@ -1,11 +1,9 @@
 package fsm
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 
@@ -14,14 +12,16 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Examiner scans Consul's snapshot and log for features that Lictor does not support.
+// Examiner scans a snapshot of Consul for features that Lictor does not support. A LogExaminer also takes the log that follows
+// the snapshot.
 type Examiner struct {
 	// ByLictor is true if the data contains something that only Lictor writes. In that case there is nothing to take over.
 	ByLictor      bool
-	meshServices  map[string]string // descriptions of the mesh services, by serviceKey
-	caProvider    string            // the provider in the last configuration of the CA
-	hasPeering    bool              // the data has records or entries of cluster peering
-	unusedObjects int               // the number of config entries and intentions
+	meshServices  []string // descriptions of the mesh services
+	caProvider    string   // the provider in the configuration of the CA
+	hasPeering    bool
+	releaseIndex  uint64 // the index of the registration from which found.Release comes
+	unusedObjects int    // the number of config entries and intentions
 	found         Findings
 }
 
@@ -42,11 +42,16 @@ type Findings struct {
 }
 
 // NewExaminer returns an Examiner that has seen nothing.
-func NewExaminer() *Examiner { return &Examiner{meshServices: map[string]string{}} }
+func NewExaminer() *Examiner { return &Examiner{} }
 
 // Snapshot examines a snapshot. It returns an error if Lictor cannot read it.
 func (x *Examiner) Snapshot(src io.Reader) error {
 	_, err := readRecords(src, x.examineRecord)
+	return explainUnreadable(err)
+}
+
+// explainUnreadable adds the consequence to the error for a record of an unknown type.
+func explainUnreadable(err error) error {
 	if errors.Is(err, ErrUnknownEntry) {
 		return fmt.Errorf("this data cannot be taken over: %w", err)
 	}
@@ -64,53 +69,15 @@ func (x *Examiner) examineRecord(r Record) error {
 	return nil
 }
 
-// Entry examines a log entry.
-func (x *Examiner) Entry(b []byte) {
-	x.found.Entries++
-	if isFormat1(b) {
-		x.ByLictor = true
-		return
-	}
-	if len(b) < 2 {
-		return
-	}
-	switch t := MessageType(b[0]); t {
-	case Register, Deregister, systemMetadata, connectCA:
-		if body := entryTypes[t].newBody(); decodeConsul(b[1:], body) == nil {
-			x.examineValue(t, body)
-		}
-	case ACLToken, ACLBootstrap:
-		x.found.ACLs = true
-	case configEntry:
-		x.unusedObjects++
-	case recordPeering, 38, 40: // a peering, its trust bundle, its secret
-		x.hasPeering = true
-	}
-}
-
-// examineValue examines the value of a record, or the body of an entry.
+// examineValue examines the value of a record.
 func (x *Examiner) examineValue(t MessageType, value any) {
 	switch v := value.(type) {
 	case *wire.RegisterRequest:
 		x.examineRegistration(v)
-	case *wire.DeregisterRequest:
-		// A mesh service that was deregistered later does not prevent the takeover.
-		maps.DeleteFunc(x.meshServices, func(id, _ string) bool {
-			if v.ServiceID == "" && v.CheckID == "" { // the whole node
-				return strings.HasPrefix(id, serviceKey(v.Node, ""))
-			}
-			return id == serviceKey(v.Node, v.ServiceID)
-		})
-	case *metadataRequest: // a log entry
-		x.examineMetadata(v.Entry.Key, v.Op)
-	case *state.Metadata: // a snapshot record
-		x.examineMetadata(v.Key, "upsert")
-	case *state.ACLTokenUse: // a value without an accessor ID stands for the metadata state.UsesSinceKey: see examineMetadata
-		x.found.ACLsWereOn = x.found.ACLsWereOn || v.AccessorID == ""
-	case *caRequest:
-		if v.Config != nil {
-			x.caProvider = state.Text(v.Config, "Provider")
-		}
+	case *state.Metadata:
+		x.ByLictor = x.ByLictor || strings.HasPrefix(v.Key, state.LictorPrefix)
+		// This key has the time at which the leader began to track the uses of tokens. It exists only while ACLs are on.
+		x.found.ACLsWereOn = x.found.ACLsWereOn || v.Key == state.UsesSinceKey
 	case *wire.ACLToken:
 		x.found.ACLs = true
 	}
@@ -125,30 +92,17 @@ func (x *Examiner) examineValue(t MessageType, value any) {
 	}
 }
 
-// examineMetadata examines a change of the system metadata. op is "upsert" or "delete".
-func (x *Examiner) examineMetadata(key, op string) {
-	x.ByLictor = x.ByLictor || strings.HasPrefix(key, state.LictorPrefix)
-	// This key has the time at which the leader began to track the uses of tokens. It exists only while ACLs are on.
-	if key == state.UsesSinceKey {
-		x.found.ACLsWereOn = op != "delete"
-	}
-}
-
-func serviceKey(node, id string) string { return wire.Fold(node + "\x00" + id) }
-
-// examineRegistration records the release of a server, and whether a service belongs to a mesh. A later registration replaces an
-// earlier one.
+// examineRegistration records the release of a server, and whether a service belongs to a mesh.
 func (x *Examiner) examineRegistration(m *wire.RegisterRequest) {
 	if m.Service == nil {
 		return
 	}
-	if m.Service.ID == wire.ConsulService {
-		x.found.Release = cmp.Or(m.Service.Meta["version"], x.found.Release)
+	release := m.Service.Meta["version"]
+	if m.Service.ID == wire.ConsulService && release != "" && m.Service.ModifyIndex >= x.releaseIndex {
+		x.found.Release, x.releaseIndex = release, m.Service.ModifyIndex
 	}
-	id := serviceKey(m.Node, m.Service.ID)
-	delete(x.meshServices, id)
 	if description := DescribeMeshService(m.Node, m.Service); description != "" {
-		x.meshServices[id] = description
+		x.meshServices = append(x.meshServices, description)
 	}
 }
 
@@ -167,7 +121,7 @@ func DescribeMeshService(node string, s *wire.NodeService) string {
 // Findings returns the result.
 func (x *Examiner) Findings() Findings {
 	f := x.found
-	f.Refused = slices.Sorted(maps.Values(x.meshServices))
+	f.Refused = slices.Sorted(slices.Values(x.meshServices))
 	if x.caProvider != "" && x.caProvider != "consul" {
 		f.Refused = append(f.Refused, "the CA provider "+x.caProvider+", whose key is not in the cluster")
 	}
