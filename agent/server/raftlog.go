@@ -1,9 +1,9 @@
 package server
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
+	"iter"
 	"strings"
 	"time"
 
@@ -103,8 +103,8 @@ func (l *RaftLog) Close() { l.node.Shutdown() }
 //     data again: a service mesh proxy prevents a takeover, but one that is registered later must not keep a server from starting.
 //   - The check for lost ACLs, if access control is off, and no record says whether it was on in the last run.
 //
-// For these two, checkData scans the newest snapshot itself, and sets hooks in rc. consensus.New passes the log entries to
-// rc.CheckEntry, and then calls rc.Checked, which decides. So it is consensus.New that returns the errors of these two checks.
+// For these two, checkData scans the newest snapshot itself, and sets a hook in rc. consensus.New passes the log entries to
+// rc.Checked, which decides. So it is consensus.New that returns the errors of these two checks.
 func (l *RaftLog) checkData(rc *consensus.Config, settings LogSettings) error {
 	dir, access := rc.DataDir, settings.Access
 	if dir == "" {
@@ -126,11 +126,13 @@ func (l *RaftLog) checkData(rc *consensus.Config, settings LogSettings) error {
 	}
 
 	examiner := fsm.NewLogExaminer()
-	rc.CheckEntry = func(b []byte) error {
-		examiner.Entry(&raft.Log{Index: examiner.LastIndex() + 1, Data: bytes.Clone(b)})
-		return fsm.CheckEntry(b)
-	}
-	rc.Checked = func() error {
+	rc.Checked = func(entries iter.Seq2[*raft.Log, error]) error {
+		for entry, err := range entries {
+			if err != nil {
+				return err
+			}
+			examiner.Entry(entry)
+		}
 		found, err := examiner.Findings()
 		if err != nil {
 			return err

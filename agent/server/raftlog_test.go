@@ -11,10 +11,14 @@ import (
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
+	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
 
 	"lictor/agent/members"
 	"lictor/agent/server/access/admission"
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/fsm"
+	"lictor/rpc/wire"
 	"lictor/test/harness/datadirs"
 )
 
@@ -80,6 +84,29 @@ func TestDataOfConsulIsExaminedAgainAfterTheWayBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	accept("a proxy was registered while this program ran", without, true)
+}
+
+// The examination needs whole entries with their own indexes, whatever their size is.
+func TestLargeEntryIsExamined(t *testing.T) {
+	t.Parallel()
+	dir := consulData(t, "three", "t1")
+	log, err := wal.Open(filepath.Join(dir, "raft", "wal"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	last, _ := log.LastIndex()
+	var entry raft.Log
+	prepared, err := fsm.New(hclog.NewNullLogger()).Encode(fsm.Register, &wire.RegisterRequest{Node: "n1", Address: "10.0.0.1",
+		Service: &wire.NodeService{ID: "large", Service: "large", Kind: "connect-proxy", Tags: []string{strings.Repeat("x", 100<<10)}}})
+	if err = errors.Join(err, log.GetLog(last, &entry)); err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(log.StoreLog(&raft.Log{Index: last + 1, Term: entry.Term, Data: prepared.Entries[0]}), log.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if err := openData(t, dir, false); err == nil || !strings.Contains(err.Error(), "the connect proxy large") {
+		t.Error(err)
+	}
 }
 
 // Old releases of Consul change only the log.

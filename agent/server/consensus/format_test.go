@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"iter"
 	"os"
 	"testing"
 
@@ -11,7 +12,8 @@ import (
 // The term and the vote of Raft are in a file of bbolt. The one in testdata was written with its
 // version 1.3.6, and must stay readable: a server that forgets its vote may vote twice.
 func TestFilesOfAnOlderLibrary(t *testing.T) {
-	cfg := &Config{DataDir: t.TempDir(), SegmentSize: 16 << 10, Log: hclog.NewNullLogger(), CheckEntry: func([]byte) error { return nil }, Checked: func() error { return nil }}
+	cfg := &Config{DataDir: t.TempDir(), SegmentSize: 16 << 10, Log: hclog.NewNullLogger(), CheckEntry: func([]byte) error { return nil }}
+	cfg.Checked = func(iter.Seq2[*raft.Log, error]) error { return nil }
 	if err := os.CopyFS(cfg.DataDir, os.DirFS("testdata/bbolt-1.3.6")); err != nil {
 		t.Fatal(err)
 	}

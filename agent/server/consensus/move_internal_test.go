@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
 	"maps"
 	"os"
 	"path/filepath"
@@ -33,7 +34,7 @@ func storageConfig(dir string) *Config {
 	accept := func([]byte) error { return nil }
 	return &Config{
 		DataDir: dir, SegmentSize: 8 << 10, NoLogCache: true, Log: hclog.NewNullLogger(),
-		CheckEntry: accept, CheckSnapshot: accept, Checked: func() error { return nil },
+		CheckEntry: accept, CheckSnapshot: accept, Checked: func(iter.Seq2[*raft.Log, error]) error { return nil },
 	}
 }
 

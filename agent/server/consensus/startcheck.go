@@ -16,15 +16,9 @@ type startCheck struct {
 	cfg *Config
 	// staleSince is when the server last ran, if that is longer ago than server_rejoin_age_max. Otherwise it is zero.
 	staleSince time.Time
-	// postponedChecked is Config.Checked, if that call has to wait for the decision.
-	postponedChecked func() error
 }
 
-// newStartCheck is called before the log is opened. If the server was off for too long, it modifies cfg: it replaces the
-// hook cfg.Checked by a function that does nothing. decide calls the real hook once it has allowed the start.
-//
-// The reason is that opening the log calls cfg.Checked, which may update the last-seen time. A server whose start was
-// refused would then look recent, and its second attempt would succeed.
+// newStartCheck is called before the log is opened.
 func newStartCheck(cfg *Config) (*startCheck, error) {
 	c := &startCheck{cfg: cfg}
 	if cfg.RejoinAgeMax <= 0 {
@@ -36,15 +30,12 @@ func newStartCheck(cfg *Config) (*startCheck, error) {
 	}
 	if !lastRun.IsZero() && time.Since(lastRun) > cfg.RejoinAgeMax {
 		c.staleSince = lastRun
-		c.postponedChecked = cfg.Checked
-		cfg.Checked = func() error { return nil }
 	}
 	return c, nil
 }
 
 // decide returns an error if the server must not start. It returns the servers of peers.json, or nil if there is no such file. A
-// server that was off for too long may still start if it has a peers.json, or if no other server has a vote. decide then makes the
-// postponed call of Config.Checked.
+// server that was off for too long may still start if it has a peers.json, or if no other server has a vote.
 func (c *startCheck) decide(dir string, log Store) (*raft.Configuration, error) {
 	_, err := os.Lstat(filepath.Join(dir, peersFile))
 	hasPeersFile := err == nil
@@ -77,7 +68,7 @@ func (c *startCheck) decide(dir string, log Store) (*raft.Configuration, error) 
 		c.cfg.Log.Warn("this server was down for longer than server_rejoin_age_max, and starts because no other server has a vote",
 			"last_seen", c.staleSince)
 	}
-	return peers, c.postponedChecked()
+	return peers, nil
 }
 
 // storedServers returns the servers of the newest Raft configuration in the log or the snapshot, or none if there is no data.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"os"
 	"path/filepath"
 	"strings"
@@ -119,6 +120,9 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := cfg.Checked(entriesOf(diskLog, snapshotIndex+1, lastIndex)); err != nil {
+		return nil, err
+	}
 	if log, ok := diskLog.(*walLog); ok {
 		// All checks have passed, so the files may be changed. A full disk does not stop the start: then the repair has only failed
 		// to create the next file, and the next write tries again.
@@ -137,6 +141,22 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 		return nil, err
 	}
 	return st, nil
+}
+
+// entriesOf returns the entries from first to last. The sequence ends after an error.
+func entriesOf(log raft.LogStore, first, last uint64) iter.Seq2[*raft.Log, error] {
+	return func(yield func(*raft.Log, error) bool) {
+		for i := first; i <= last; i++ {
+			entry := new(raft.Log)
+			if err := log.GetLog(i, entry); err != nil {
+				yield(nil, fmt.Errorf("consensus: read log entry %d: %w", i, err))
+				return
+			}
+			if !yield(entry, nil) {
+				return
+			}
+		}
+	}
 }
 
 // openSnapshots opens the snapshot store, and lists the snapshots that may be used, the newest first. snapshotIndex is the
@@ -192,23 +212,16 @@ func (st *storage) stackStores(cfg *Config, d *disk, snapshotStore raft.Snapshot
 	return nil
 }
 
-// openLog checks the log for damage, calls cfg.Checked, and opens the log. snapshotIndex is the last index of the newest snapshot.
+// openLog checks the log for damage, and opens it. snapshotIndex is the last index of the newest snapshot.
 func openLog(dir string, hasRaftDB bool, snapshotIndex uint64, cfg *Config, d *disk) (logFiles, error) {
 	if !hasRaftDB {
 		if err := checkWAL(dir, snapshotIndex, cfg.CheckEntry); err != nil {
-			return nil, err
-		}
-		if err := cfg.Checked(); err != nil {
 			return nil, err
 		}
 		return openWAL(dir, d, cfg.Log, cfg.Wrap)
 	}
 	bolt, err := openBolt(dir, snapshotIndex, cfg.CheckEntry)
 	if err != nil {
-		return nil, err
-	}
-	if err := cfg.Checked(); err != nil {
-		bolt.Close()
 		return nil, err
 	}
 	if hasUnusedWAL(dir) {

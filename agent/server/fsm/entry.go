@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"lictor/agent/server/state"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
@@ -70,8 +71,8 @@ const (
 	featureGates = 45 | mayIgnore
 )
 
-// isPeering reports whether entries of a type belong to cluster peering or to resources. Lictor skips these entries. To
-// stop would be worse: in a cluster that is being taken over, all Lictor servers would stop together.
+// isPeering reports whether entries of a type belong to cluster peering or to resources. Lictor skips them, except for
+// peeringDelete. To stop would be worse: in a cluster that is being taken over, all Lictor servers would stop together.
 func isPeering(t MessageType) bool {
 	switch t {
 	case 35, 36, 37, 38, 39, 40, 42:
@@ -128,6 +129,9 @@ func decodeEntry(b []byte) (command, error) {
 		return decodeFormat1Entry(b)
 	}
 	t := MessageType(b[0])
+	if t == peeringDelete {
+		return deletePeeringCommand(b[1:]), nil
+	}
 	row := typeInLog(t)
 	if row == nil {
 		return command{changesMesh: isPeering(t)}, nil
@@ -152,6 +156,9 @@ func decodeCommand(row *entryType, encoded []byte) (command, error) {
 		return oldIntentionsCommand(encoded)
 	}
 	cmd, err := row.command(body)
+	if isOfPeer(body) {
+		cmd = command{apply: func(*state.Write, uint64) any { return nil }}
+	}
 	cmd.body = body
 	cmd.id, cmd.hasID = parseWriteID(rest)
 	return cmd, err

@@ -41,9 +41,6 @@ func (x *LogExaminer) Snapshot(src io.Reader) error {
 	return nil
 }
 
-// LastIndex returns the index of the last entry, or else that of the snapshot.
-func (x *LogExaminer) LastIndex() uint64 { return x.machine.lastApplied }
-
 // Entry applies the next log entry, and keeps its data. It skips an entry that it cannot decode.
 func (x *LogExaminer) Entry(entry *raft.Log) {
 	x.machine.lastApplied = entry.Index
@@ -77,8 +74,6 @@ func (x *LogExaminer) Entry(entry *raft.Log) {
 		cmd.apply(w, entry.Index)
 	case MessageType(data[0]) == peeringWrite:
 		notePeering(w, entry.Index, data[1:])
-	case MessageType(data[0]) == peeringDelete:
-		deletePeering(w, entry.Index, data[1:])
 	}
 }
 
@@ -95,7 +90,7 @@ func (x *LogExaminer) Findings() (Findings, error) {
 		examined <- err
 	}()
 	const format1 = false
-	out := newWriter(writer, format1, x.LastIndex())
+	out := newWriter(writer, format1, x.machine.lastApplied)
 	for obj := range final.All() {
 		if _, isKey := obj.(*wire.DirEntry); !isKey { // keys are many, and no finding is about them
 			out.put(obj) // out.end returns the error

@@ -185,6 +185,30 @@ func withPeerings(t *testing.T, names ...string) []byte {
 	return saved
 }
 
+// A server may start on a snapshot with a peering that the log deletes. Nothing of the peering may remain, and the objects of the
+// peer must not replace or delete those of this cluster.
+func TestDeletedPeeringLeavesNothing(t *testing.T) {
+	t.Parallel()
+	own := fields{"Node": "n1", "Address": "10.0.0.1", "ModifyIndex": 1}
+	imported := fields{"Node": "n1", "Address": "10.9.9.9", "PeerName": "a"}
+	encode := func(kind fsm.MessageType, body any) []byte { return consulEntry(t, 0, kind, body).Data }
+	f := newFSM(t)
+	load(t, f, slices.Concat(withPeerings(t, "a"), encode(fsm.Register, own), encode(fsm.Register, imported)))
+	f.ApplyBatch(history{
+		encode(fsm.Register, imported), encode(fsm.Deregister, imported),
+		encode(fsm.Txn, fields{"Ops": []fields{{"Node": fields{"Verb": "delete", "Node": imported}}}}),
+		append([]byte{36}, message("a")...),
+	}.entries())
+	final := f.State().Snapshot()
+	defer final.Close()
+	if left := slices.Collect(final.ConsulObjects()); len(left) > 0 {
+		t.Errorf("%d objects are left", len(left))
+	}
+	if nodes := slices.Collect(final.Nodes()); len(nodes) != 1 || nodes[0].Address != "10.0.0.1" {
+		t.Errorf("the nodes are %+v", nodes)
+	}
+}
+
 func TestPeeringCountsUntilItIsDeleted(t *testing.T) {
 	t.Parallel()
 	encode := func(kind byte, first []byte) []byte { return append([]byte{kind}, message(string(first))...) }
