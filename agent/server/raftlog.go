@@ -3,12 +3,10 @@ package server
 import (
 	"errors"
 	"fmt"
-	"iter"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/raft"
 
 	"lictor/agent/members"
 	"lictor/agent/server/access/admission"
@@ -126,8 +124,8 @@ func (l *RaftLog) checkData(rc *consensus.Config, settings LogSettings) error {
 	}
 
 	examiner := fsm.NewLogExaminer()
-	rc.Checked = func(entries iter.Seq2[*raft.Log, error]) error {
-		for entry, err := range entries {
+	rc.Checked = func(log consensus.StoredLog) error {
+		for entry, err := range log.Entries() {
 			if err != nil {
 				return err
 			}
@@ -141,6 +139,11 @@ func (l *RaftLog) checkData(rc *consensus.Config, settings LogSettings) error {
 		if mayBeTakeover && !examiner.ByLictor {
 			if err := mayTakeOver(found, settings); err != nil {
 				return err
+			}
+			if examiner.MeshChanged {
+				if err := mayCopyMeshData(log); err != nil {
+					return err
+				}
 			}
 		}
 		if mayHaveLostACLs && found.ACLsWereOn {
@@ -187,4 +190,14 @@ func mayTakeOver(found fsm.Findings, settings LogSettings) error {
 	}
 	return fmt.Errorf("this server has the data of Consul, and programs would notice that Lictor reads its configuration in another way. "+
 		"Nothing was changed: correct the configuration, or start Consul again.\n  %s", strings.Join(blockers, "\n  "))
+}
+
+// mayCopyMeshData returns an error if there is no other server from which takeover.MeshCopier could copy Consul's mesh data.
+func mayCopyMeshData(log consensus.StoredLog) error {
+	servers, err := log.Servers()
+	if err != nil || len(servers) > 1 {
+		return err
+	}
+	return errors.New("config entries or intentions have changed since Consul's last snapshot, and no other server can say what Consul has " +
+		"stored. Nothing was changed: start Consul again, run \"consul snapshot save before.snap\", and then replace it")
 }

@@ -34,10 +34,12 @@ func openData(t *testing.T, dir string, run bool) error {
 	return openDataWith(dir, run, LogSettings{})
 }
 
+func dialNobody(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody is there") }
+
 func openDataWith(dir string, run bool, settings LogSettings) error {
 	l, err := NewLog(consensus.Config{
 		NodeID: "a", Address: "127.0.0.1:1", DataDir: dir,
-		Dial: func(context.Context, string) (net.Conn, error) { return nil, errors.New("nobody is there") },
+		Dial: dialNobody,
 	}, settings, hclog.NewNullLogger())
 	if err != nil {
 		return err

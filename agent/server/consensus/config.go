@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"net"
 	"time"
 
@@ -29,9 +28,9 @@ type Config struct {
 	// cannot read a snapshot that begins with these bytes. New calls them for the files on
 	// disk. If they are nil, there is no check.
 	CheckEntry, CheckSnapshot func([]byte) error
-	// Checked is called after all checks of the files have passed, and gets the entries that follow the newest snapshot. If it
-	// returns an error, New fails and has changed nothing. It may be nil.
-	Checked func(entries iter.Seq2[*raft.Log, error]) error
+	// Checked is called after all checks of the files have passed, and may read the log. If it returns an error,
+	// New fails and has changed nothing. It may be nil.
+	Checked func(StoredLog) error
 	// MaySnapshot returns an error while the running node must take no snapshot. It may be nil.
 	MaySnapshot func() error
 	// Dial opens a Raft connection to the server at addr. It is called from any
@@ -200,7 +199,7 @@ func (c *Config) check() error {
 		c.CheckEntry = func([]byte) error { return nil }
 	}
 	if c.Checked == nil {
-		c.Checked = func(iter.Seq2[*raft.Log, error]) error { return nil }
+		c.Checked = func(StoredLog) error { return nil }
 	}
 	if c.CheckSnapshot == nil {
 		c.CheckSnapshot = func([]byte) error { return nil }

@@ -1,7 +1,6 @@
 package consensus
 
 import (
-	"iter"
 	"os"
 	"testing"
 
@@ -13,7 +12,7 @@ import (
 // version 1.3.6, and must stay readable: a server that forgets its vote may vote twice.
 func TestFilesOfAnOlderLibrary(t *testing.T) {
 	cfg := &Config{DataDir: t.TempDir(), SegmentSize: 16 << 10, Log: hclog.NewNullLogger(), CheckEntry: func([]byte) error { return nil }}
-	cfg.Checked = func(iter.Seq2[*raft.Log, error]) error { return nil }
+	cfg.Checked = func(StoredLog) error { return nil }
 	if err := os.CopyFS(cfg.DataDir, os.DirFS("testdata/bbolt-1.3.6")); err != nil {
 		t.Fatal(err)
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"iter"
 	"maps"
 	"os"
 	"path/filepath"
@@ -34,7 +33,7 @@ func storageConfig(dir string) *Config {
 	accept := func([]byte) error { return nil }
 	return &Config{
 		DataDir: dir, SegmentSize: 8 << 10, NoLogCache: true, Log: hclog.NewNullLogger(),
-		CheckEntry: accept, CheckSnapshot: accept, Checked: func(iter.Seq2[*raft.Log, error]) error { return nil },
+		CheckEntry: accept, CheckSnapshot: accept, Checked: func(StoredLog) error { return nil },
 	}
 }
 

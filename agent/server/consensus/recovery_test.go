@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"iter"
 	"maps"
 	"os"
 	"path/filepath"
@@ -119,7 +118,7 @@ func TestAServerThatWasOff(t *testing.T) {
 			lastWritten(t, dir, time.Now().Add(-c.written))
 			open := func(limit time.Duration) (*server, error) {
 				return nw.open("server-0", dir, func(cfg *consensus.Config) {
-					cfg.RejoinAgeMax, cfg.Checked = limit, func(iter.Seq2[*raft.Log, error]) error { return consensus.MarkUsedByLictor(dir) }
+					cfg.RejoinAgeMax, cfg.Checked = limit, func(consensus.StoredLog) error { return consensus.MarkUsedByLictor(dir) }
 					if c.recovery {
 						writeFile(t, filepath.Join(dir, "raft", "peers.json"), fmt.Sprintf(`[{"id": "server-0", "address": %q}]`, cfg.Address))
 					}

@@ -3,6 +3,7 @@ package consensus
 import (
 	"encoding/json"
 	"fmt"
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
@@ -70,6 +71,32 @@ func (c *startCheck) decide(dir string, log Store) (*raft.Configuration, error) 
 	}
 	return peers, nil
 }
+
+// StoredLog is the log of a server that has not started yet.
+type StoredLog struct {
+	dir         string
+	log         Store
+	first, last uint64
+}
+
+// Entries returns the entries that follow the newest snapshot. The sequence ends after an error.
+func (l StoredLog) Entries() iter.Seq2[*raft.Log, error] {
+	return func(yield func(*raft.Log, error) bool) {
+		for i := l.first; i <= l.last; i++ {
+			entry := new(raft.Log)
+			if err := l.log.GetLog(i, entry); err != nil {
+				yield(nil, fmt.Errorf("consensus: read log entry %d: %w", i, err))
+				return
+			}
+			if !yield(entry, nil) {
+				return
+			}
+		}
+	}
+}
+
+// Servers returns the servers of the newest Raft configuration.
+func (l StoredLog) Servers() ([]raft.Server, error) { return storedServers(l.dir, l.log) }
 
 // storedServers returns the servers of the newest Raft configuration in the log or the snapshot, or none if there is no data.
 func storedServers(dir string, log Store) (servers []raft.Server, err error) {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 	"os"
 	"path/filepath"
 	"strings"
@@ -120,7 +119,7 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := cfg.Checked(entriesOf(diskLog, snapshotIndex+1, lastIndex)); err != nil {
+	if err := cfg.Checked(StoredLog{st.dir, diskLog, snapshotIndex + 1, lastIndex}); err != nil {
 		return nil, err
 	}
 	if log, ok := diskLog.(*walLog); ok {
@@ -141,22 +140,6 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 		return nil, err
 	}
 	return st, nil
-}
-
-// entriesOf returns the entries from first to last. The sequence ends after an error.
-func entriesOf(log raft.LogStore, first, last uint64) iter.Seq2[*raft.Log, error] {
-	return func(yield func(*raft.Log, error) bool) {
-		for i := first; i <= last; i++ {
-			entry := new(raft.Log)
-			if err := log.GetLog(i, entry); err != nil {
-				yield(nil, fmt.Errorf("consensus: read log entry %d: %w", i, err))
-				return
-			}
-			if !yield(entry, nil) {
-				return
-			}
-		}
-	}
 }
 
 // openSnapshots opens the snapshot store, and lists the snapshots that may be used, the newest first. snapshotIndex is the

@@ -16,8 +16,11 @@ import (
 // computes fields, and may refuse it. So such an entry turns the mesh data into a draft (see consul_mesh_draft.go). The server takes no
 // snapshot of a draft, and replaces the draft by the records of another server's snapshot (see takeover.MeshCopier).
 
-// meshKinds has the record types of mesh data. The last three are trust bundles, secrets of peerings, and resources.
-var meshKinds = []byte{state.KindIntention, state.KindConfigEntry, recordVirtualIP, recordFreeVirtualIP, recordPeering, 38, 40, 42}
+// meshKinds has the record types of mesh data.
+var meshKinds = []byte{
+	state.KindIntention, state.KindConfigEntry, recordVirtualIP, recordFreeVirtualIP,
+	recordPeering, recordTrustBundle, recordPeeringSecret, recordResource,
+}
 
 // MeshIsDraft reports whether a log entry has changed the mesh data since it was last taken from a snapshot.
 func (f *FSM) MeshIsDraft() bool { return f.meshDraft.Load() != 0 }

@@ -66,6 +66,7 @@ func TestEntriesThatCreateAMeshDraft(t *testing.T) {
 		"a replicated intention":    {consulEntry(t, 2, fsm.Txn, object{"Ops": []object{{"Intention": oldIntention}}}), true},
 		"a manual virtual address":  {consulEntry(t, 2, 43, object{"ManualIPs": []string{"10.0.0.1"}}), true},
 		"a peering":                 {&raft.Log{Index: 2, Data: []byte{35, 0x0a, 0}}, true},
+		"a deleted peering":         {&raft.Log{Index: 2, Data: []byte{36, 0x0a, 0}}, true},
 		"the end of old intentions": {consulEntry(t, 2, intentionEntry, object{"Op": "delete-all"}), false},
 		"a key":                     {consulEntry(t, 2, fsm.KVS, object{"Op": "set", "DirEnt": object{"Key": "k"}}), false},
 	} {

@@ -20,6 +20,8 @@ type LogExaminer struct {
 	// ByLictor is true if the data contains something that only Lictor writes, even if a later entry deletes it. It is complete
 	// when Findings has returned.
 	ByLictor bool
+	// MeshChanged is true if the log changes config entries or intentions. After the snapshot that a rehearsal saves, it is false.
+	MeshChanged bool
 
 	machine          *FSM // has the keys of the snapshot without their values
 	records, entries int
@@ -60,6 +62,7 @@ func (x *LogExaminer) Entry(entry *raft.Log) {
 	if isFormat1(data) || isMetadata && strings.HasPrefix(metadata.Entry.Key, state.LictorPrefix) {
 		x.ByLictor = true
 	}
+	x.MeshChanged = x.MeshChanged || cmd.changesMesh && !isPeering(MessageType(data[0]))
 	store := x.machine.State()
 	store.At(entry.AppendedAt)
 	if cmd.txn != nil {

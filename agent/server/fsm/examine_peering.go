@@ -17,9 +17,6 @@ const (
 	peeringDelete MessageType = 36 // field 1 is the name
 )
 
-// Types of the records that belong to a peering.
-const recordTrustBundle, recordPeeringSecret = 38, 40
-
 // Fields of a peering.
 const peeringName, peeringDeletedAt = 2, 4
 
@@ -35,7 +32,7 @@ func notePeering(w *state.Write, idx uint64, body []byte) {
 // deletePeeringCommand returns the command for a peeringDelete entry. Without it, a peering from an older snapshot would stay in the
 // state, and come back with a rollback to Consul.
 func deletePeeringCommand(body []byte) command {
-	return command{row: &entryType{source: noRequest}, apply: func(w *state.Write, idx uint64) any {
+	return command{row: &entryType{source: noRequest}, changesMesh: true, apply: func(w *state.Write, idx uint64) any {
 		deletePeering(w, idx, body)
 		return nil
 	}}

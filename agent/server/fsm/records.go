@@ -30,6 +30,9 @@ const (
 	recordVirtualIP     = 32
 	recordFreeVirtualIP = 33
 	recordPeering       = 35
+	recordTrustBundle   = 38
+	recordPeeringSecret = 40
+	recordResource      = 42
 )
 
 // consulRecords has the types of the records of format 2. The names are those that Consul prints, because scripts look for them.
@@ -58,9 +61,9 @@ var consulRecords = recordTypes{
 	recordVirtualIP:     recordOf[object]("ServiceVirtualIP"),
 	recordFreeVirtualIP: recordOf[object]("FreeVirtualIP"),
 	recordPeering:       recordOf[[]byte]("Peering"), // this and the rest are protobuf messages
-	38:                  recordOf[[]byte]("PeeringTrustBundle"),
-	40:                  recordOf[[]byte]("PeeringSecret"),
-	42:                  recordOf[[]byte]("Resource"),
+	recordTrustBundle:   recordOf[[]byte]("PeeringTrustBundle"),
+	recordPeeringSecret: recordOf[[]byte]("PeeringSecret"),
+	recordResource:      recordOf[[]byte]("Resource"),
 }
 
 // recordTypes has the types of the records of one format, by number.

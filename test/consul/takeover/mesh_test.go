@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"net/http"
 	"reflect"
+	"strings"
 	"testing"
 
+	"lictor/test/consul"
 	"lictor/test/harness"
 )
 
@@ -23,9 +25,6 @@ func TestRefusedConfigEntriesStayRefused(t *testing.T) {
 				s.Set(keys{"raft_snapshot_threshold": 100000}) // the entries stay in the log
 				m.exchange(m.release.Program, s)
 				m.write(s, http.MethodPut, "/v1/kv/restarted", s.Name)
-			}
-			redirect := func(from, to string) string {
-				return fmt.Sprintf(`{"Kind": "service-resolver", "Name": %q, "Redirect": {"Service": %q}}`, from, to)
 			}
 			writeCircle := func(a, b string) {
 				m.write(m.client, http.MethodPut, "/v1/config", redirect(a, b))
@@ -74,4 +73,41 @@ func TestRefusedConfigEntriesStayRefused(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The only server has nobody to copy from. It refuses to start, and its advice works.
+func TestConfigEntriesInTheLogOfTheOnlyServer(t *testing.T) {
+	t.Parallel()
+	m := &cluster{T: t, release: consul.Find(t), agents: harness.New(t, t.TempDir())}
+	s := m.add(m.agents.AddServer("s1"))
+	s.Set(keys{"bootstrap_expect": 1})
+	m.start(s)
+	m.write(s, http.MethodPut, "/v1/config", redirect("a", "b"))
+	if _, err := s.Do(http.MethodPut, "/v1/config", []byte(redirect("b", "a"))); err == nil {
+		t.Fatal("Consul accepts a circle of redirects")
+	}
+	var want, got any
+	must(t, s.GetJSON("/v1/config/service-resolver", &want))
+	saveSnapshot := func() { poll(t, "a snapshot", func() error { _, err := s.Get("/v1/snapshot"); return err }) }
+
+	s.Kill()
+	s.Run(lictor)
+	must(t, s.Launch())
+	if code, err := s.Wait(); err != nil || code != 1 || !strings.Contains(s.Log().String(), "consul snapshot save") {
+		t.Fatalf("exit status %d, %v; log: %s", code, err, s.Log())
+	}
+	s.Run(m.release.Program)
+	m.start(s)
+	saveSnapshot()
+	m.exchange(lictor, s)
+	saveSnapshot()
+	m.exchange(m.release.Program, s)
+	poll(t, "the config entries", func() error { return s.GetJSON("/v1/config/service-resolver", &got) })
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func redirect(from, to string) string {
+	return fmt.Sprintf(`{"Kind": "service-resolver", "Name": %q, "Redirect": {"Service": %q}}`, from, to)
 }
