@@ -181,6 +181,8 @@ func mayTakeOver(found fsm.Findings, settings LogSettings) error {
 	case found.ACLs && aclsAreOff:
 		return errors.New("this server has the data of a Consul cluster with access control, and acl.enabled is not true: " +
 			"everybody could read and change everything. Nothing was changed: set acl.enabled = true as on the other servers")
+	case len(found.RevivedTokens) > 0:
+		return fmt.Errorf("this server has the data of Consul. Nothing was changed: start Consul again. %w", found.LegacyTokenError())
 	case hasNoData, settings.TakeoverBlockers == nil: // a server without data replaces no Consul
 		return nil
 	}

@@ -174,3 +174,17 @@ func TestDeletedPeeringDoesNotStopTheStart(t *testing.T) {
 }
 
 var withACLs = LogSettings{Access: admission.Settings{Has: members.AccessControl | members.Enforcing}}
+
+// The snapshot of this server has a legacy token with the secret "forgotten". The log shows the upgrade to Consul 1.14, which ignores
+// the token's rules.
+func TestLegacyTokenStopsOnlyTheFirstStart(t *testing.T) {
+	t.Parallel()
+	dir := consulData(t, "leftovers-1.14", "data")
+	err := openDataWith(dir, false, withACLs)
+	if err == nil || !strings.Contains(err.Error(), "tokens: 1b5ed5eb-107d-145c-3cca-44771ae8a7da.") || strings.Contains(err.Error(), "forgotten") {
+		t.Errorf("the first start: %v", err)
+	}
+	if err := errors.Join(consensus.MarkUsedByLictor(dir), openDataWith(dir, false, withACLs)); err != nil {
+		t.Errorf("after an earlier release has run on the data: %v", err)
+	}
+}

@@ -63,7 +63,11 @@ func (t *takeover) examine(a *archive.Archive) (found fsm.Findings, status int) 
 			t.say("  %s", what)
 		}
 		t.say("Nothing was changed. Remove these first, or keep Consul for this cluster.")
-		return found, 2
+		status = 2
 	}
-	return found, 0
+	if err := found.LegacyTokenError(); err != nil {
+		t.say("%s. Nothing was changed.", err)
+		status = 2
+	}
+	return found, status
 }

@@ -16,13 +16,16 @@ import (
 // the snapshot.
 type Examiner struct {
 	// ByLictor is true if the data contains something that only Lictor writes. In that case there is nothing to take over.
-	ByLictor      bool
-	meshServices  []string // descriptions of the mesh services
-	caProvider    string   // the provider in the configuration of the CA
-	hasPeering    bool
-	releaseIndex  uint64 // the index of the registration from which found.Release comes
-	unusedObjects int    // the number of config entries and intentions
-	found         Findings
+	ByLictor         bool
+	meshServices     []string // descriptions of the mesh services
+	caProvider       string   // the provider in the configuration of the CA
+	hasPeering       bool
+	releaseIndex     uint64   // the index of the registration from which found.Release comes
+	legacyTokens     []string // their accessor IDs
+	ignoresLegacy    bool     // a server has a release that ignores the rules of legacy tokens
+	isLictorsArchive bool     // the snapshot has Lictor's metadata in its form for archives
+	unusedObjects    int      // the number of config entries and intentions
+	found            Findings
 }
 
 // Findings is what an Examiner has found.
@@ -30,6 +33,8 @@ type Findings struct {
 	Refused []string // unsupported features that prevent a takeover
 	Unused  []string // data that Lictor stores but does not use
 	ACLs    bool     // there are tokens: the configuration must turn access control on
+	// RevivedTokens has the accessor IDs of the legacy tokens whose rules Consul ignores. They prevent a takeover: see LegacyTokenError.
+	RevivedTokens []string
 	// ACLsWereOn is true if the last leader was a Lictor server with ACLs enabled. Only such a leader records the uses of tokens.
 	ACLsWereOn bool
 	// UndatedNodes is true if a snapshot lacks the Raft indexes of nodes. A server that restores this snapshot gets
@@ -61,6 +66,7 @@ func explainUnreadable(err error) error {
 func (x *Examiner) examineRecord(r Record) error {
 	x.found.Records++
 	x.found.UndatedNodes = x.found.UndatedNodes || r.undated
+	x.isLictorsArchive = x.isLictorsArchive || r.portable
 	if r.format1 { // the format of Lictor's first release
 		x.ByLictor = true
 	} else if !r.portable { // skip Lictor's metadata in its form for archives (see Portable), as a server that starts from it would
@@ -80,6 +86,9 @@ func (x *Examiner) examineValue(t MessageType, value any) {
 		x.found.ACLsWereOn = x.found.ACLsWereOn || v.Key == state.UsesSinceKey
 	case *wire.ACLToken:
 		x.found.ACLs = true
+		if v.Legacy() {
+			x.legacyTokens = append(x.legacyTokens, legacyTokenName(v))
+		}
 	}
 	// Consul's objects have no Go types of their own, so the record type tells them apart.
 	switch byte(t) {
@@ -97,6 +106,7 @@ func (x *Examiner) examineRegistration(m *wire.RegisterRequest) {
 	if m.Service == nil || isOfPeer(m) {
 		return
 	}
+	x.ignoresLegacy = x.ignoresLegacy || ignoresLegacyRules(m.Service)
 	release := m.Service.Meta["version"]
 	if m.Service.ID == wire.ConsulService && release != "" && m.Service.ModifyIndex >= x.releaseIndex {
 		x.found.Release, x.releaseIndex = release, m.Service.ModifyIndex
@@ -127,6 +137,9 @@ func (x *Examiner) Findings() Findings {
 	}
 	if x.hasPeering {
 		f.Refused = append(f.Refused, "cluster peering")
+	}
+	if x.ignoresLegacy && !x.ByLictor && !x.isLictorsArchive {
+		f.RevivedTokens = slices.Sorted(slices.Values(x.legacyTokens))
 	}
 	if x.unusedObjects > 0 {
 		f.Unused = []string{fmt.Sprintf("%d %s", x.unusedObjects,

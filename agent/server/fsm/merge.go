@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -55,6 +56,9 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 	report := &wire.RestoreReport{LeftOut: map[string]int{}, Kept: map[string]int{}, OtherCA: m.hasCA && !m.sameCA}
 	if m.lostJoinTokens > 0 {
 		report.LeftOut["join token"] = m.lostJoinTokens
+	}
+	if !m.savedByLictor && slices.ContainsFunc(m.consulServices, ignoresLegacyRules) {
+		dropLegacyRules(m.saved.acl)
 	}
 	m.writeAccessControl(withACL, report)
 	m.writeMetadata(format1, lastIndex)
@@ -148,6 +152,7 @@ type merging struct {
 	// These fields describe the saved snapshot.
 	lostJoinTokens int // number of unexpired join tokens that the current cluster lacks
 	hasCA          bool
+	savedByLictor  bool                  // the snapshot has metadata that only Lictor writes
 	sameCA         bool                  // the snapshot has one of the current CAs
 	revocations    []any                 // the saved revocations of nodes that the current cluster has not revoked
 	savedRoster    []*state.ConsulObject // the saved notes of the roster that a new cluster inherits, and that the current cluster lacks
@@ -281,6 +286,7 @@ func (m *merging) addSaved(obj any) error {
 		writeNow = !m.areaPeers[o.PeerDatacenter] && !m.mayRollBack
 	case *state.ConsulObject:
 		m.saved.readNote(o)
+		m.savedByLictor = m.savedByLictor || strings.HasPrefix(o.MetadataKey(), state.LictorPrefix)
 		if state.IsInheritedRosterKey(o.MetadataKey()) && !m.metadataKeys[o.MetadataKey()] {
 			m.savedRoster = append(m.savedRoster, o.AsOldest())
 		}

@@ -184,6 +184,9 @@ func (r *run) newStandby(ctx context.Context, examine bool) (*standby, error) {
 		for _, what := range found.Refused {
 			r.report.InTheWay = append(r.report.InTheWay, "Lictor would not serve "+what)
 		}
+		if err := found.LegacyTokenError(); err != nil {
+			r.report.InTheWay = append(r.report.InTheWay, err.Error())
+		}
 	}
 	return restore(ctx, a)
 }
