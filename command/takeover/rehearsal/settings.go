@@ -118,7 +118,9 @@ func (r *run) compareAgent(a *agent) *config.Config {
 		r.addSetting(a.name, config.Difference{Key: keyFiles, Effect: effect, Advice: advice})
 	}
 	filesUnread := nextConfig == nil
-	found := config.Differences(a.settings, nextConfig)
+	found := slices.DeleteFunc(config.Differences(a.settings, nextConfig), func(d config.Difference) bool {
+		return a.getsFromServers(d.Key, nextConfig)
+	})
 	if !slices.ContainsFunc(found, func(d config.Difference) bool { return d.Key == keyBlocked }) {
 		found = append(found, misspelledBlocks(a, nextConfig)...)
 	}
@@ -127,6 +129,28 @@ func (r *run) compareAgent(a *agent) *config.Config {
 		entry.FilesUnread = entry.FilesUnread || filesUnread
 	}
 	return nextConfig
+}
+
+// getsFromServers reports whether a client with auto_config follows the servers in a setting, with Consul and with Lictor. Its files
+// then need not have the setting. nextConfig may be nil.
+func (a *agent) getsFromServers(key string, nextConfig *config.Config) bool {
+	var own config.ACL
+	if nextConfig != nil {
+		own = nextConfig.ACL
+	}
+	keepsAutoConfig := nextConfig == nil || nextConfig.AutoConfig.Enabled
+	if !slices.Contains(a.settings["auto_config.enabled"], "true") || !keepsAutoConfig {
+		return false
+	}
+	switch key {
+	case "acl.enabled", "acl.down_policy", "acl.role_ttl": // a client that sets acl.enabled itself keeps the defaults of the others
+		return !own.Enabled
+	case "acl.default_policy":
+		return own.DefaultPolicy == ""
+	case "acl.enable_key_list_policy": // only servers use it
+		return true
+	}
+	return false
 }
 
 const keyBlocked = "http_config.block_endpoints"

@@ -209,3 +209,50 @@ func TestTheTokenGoesOnlyToVerifiedServers(t *testing.T) {
 		}
 	}
 }
+
+// A client with auto_config runs with ACL settings that are in none of its files.
+func TestSettingsFromTheServers(t *testing.T) {
+	t.Parallel()
+	const (
+		fromServers = permits + `, "ACLDownPolicy": "async-cache", "ACLEnableKeyListPolicy": true`
+		automatic   = `auto_config { enabled = true, intro_token = "t", server_addresses = ["192.0.2.1"] }, `
+	)
+	for name, test := range map[string]struct {
+		usesAutoConfig bool
+		files          string // "" if they cannot be read
+		want           string
+	}{
+		"files without acl":          {true, automatic, ""},
+		"unread files":               {true, "", ""},
+		"files that turn ACLs on":    {true, automatic + `acl { enabled = true }, `, "acl.down_policy"},
+		"files with another policy":  {true, automatic + `acl { enabled = true, default_policy = "deny", down_policy = "async-cache" }, `, "acl.default_policy"},
+		"files without auto_config":  {true, `retry_join = ["192.0.2.1"], `, "acl.default_policy acl.down_policy acl.enable_key_list_policy acl.enabled"},
+		"a client that never had it": {false, "", "acl.default_policy"},
+	} {
+		var shown map[string]any
+		if err := json.Unmarshal(fmt.Appendf(nil, `{%s, "AutoConfig": {"Enabled": %t}}`, fromServers, test.usesAutoConfig), &shown); err != nil {
+			t.Fatal(err)
+		}
+		r := newRun(API{}, Options{})
+		if test.files != "" {
+			file := filepath.Join(t.TempDir(), "a.hcl")
+			err := os.WriteFile(file, []byte(test.files+`data_dir = "/d", ca_file = "/ca.pem"`), 0o600)
+			if err == nil {
+				r.opts.Servers, err = config.LoadPaths([]string{file}, "")
+			}
+			if err != nil {
+				t.Fatal(name, err)
+			}
+		}
+		r.compareAgent(&agent{name: "c1", isServer: true, settings: config.ReadDebugConfig(shown)}) // a server gets opts.Servers as its files
+		var got []string
+		for _, s := range r.report.Settings {
+			if s.Stops {
+				got = append(got, s.Key)
+			}
+		}
+		if slices.Sort(got); strings.Join(got, " ") != test.want {
+			t.Errorf("%s: %q stop the takeover, want %q", name, got, test.want)
+		}
+	}
+}
