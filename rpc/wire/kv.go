@@ -96,7 +96,7 @@ type Session struct {
 	TTL           string
 	NodeChecks    []string
 	ServiceChecks []ServiceCheckID
-	Checks        []string `json:"-" codec:",omitempty"`
+	Checks        []string `json:",omitempty" codec:",omitempty"`
 	RaftIndex
 }
 

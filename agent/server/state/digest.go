@@ -51,6 +51,14 @@ func (s *Snapshot) replicatedPart(obj any) any {
 		c := *o.Coordinate // o.Index is left out, because snapshots do not have it
 		c.Node = fold(c.Node)
 		return &c
+	case *wire.Session:
+		// A snapshot of Consul spells the node as the request did. Servers of older releases move Checks into NodeChecks.
+		sess := *o
+		sess.NodeChecks, sess.Checks = withOldChecks(o), nil
+		if node := tableNodes.get(s.tx, byID, fold(o.Node)); node != nil {
+			sess.Node = node.Node
+		}
+		return &sess
 	case *wire.PreparedQuery:
 		// Snapshot.objects has replaced the accessor ID of the query's token by the secret, if the token exists. If the token was
 		// deleted, one server may have only the secret, and another only the accessor ID, from a snapshot of an older release. So

@@ -39,12 +39,10 @@ func (w *Write) SessionCreate(idx uint64, sess *wire.Session) error {
 		return ErrMissingNode
 	}
 	n.Node = node.Node
-	for _, id := range n.Checks { // older clients send Checks instead of NodeChecks
-		if !slices.Contains(n.NodeChecks, id) {
-			n.NodeChecks = append(slices.Clip(n.NodeChecks), id)
-		}
+	// Older releases of Lictor look only at NodeChecks. Consul's rule applies as long as Consul may apply the same log.
+	if len(n.Checks) > 0 && !mayRollBack(w.Txn) {
+		n.NodeChecks = withOldChecks(&n)
 	}
-	n.Checks = nil
 	for _, id := range requiredCheckIDs(&n) {
 		switch c := w.check(n.Node, id); {
 		case c == nil:
@@ -68,9 +66,20 @@ func (w *Write) session(id string) *wire.Session {
 	return sess
 }
 
+// withOldChecks returns the NodeChecks of a session, followed by the other checks in Checks, which older clients send instead.
+func withOldChecks(s *wire.Session) []string {
+	ids := slices.Clip(s.NodeChecks)
+	for _, id := range s.Checks {
+		if !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
 // requiredCheckIDs returns the IDs of the checks that a session depends on.
 func requiredCheckIDs(s *wire.Session) []string {
-	ids := slices.Clip(s.NodeChecks)
+	ids := withOldChecks(s)
 	for _, c := range s.ServiceChecks {
 		ids = append(ids, c.ID)
 	}

@@ -400,5 +400,8 @@ func AppendSession(b []byte, s *wire.Session) []byte {
 		b = AppendField(b, `{"ID":`, c.ID)
 		return append(AppendField(b, `,"Namespace":`, c.Namespace), '}')
 	})
+	if len(s.Checks) > 0 {
+		b = AppendStrings(append(b, `,"Checks":`...), s.Checks)
+	}
 	return appendIndexes(b, &s.RaftIndex)
 }
