@@ -2,11 +2,11 @@ package takeover
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"lictor/command/cli"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -20,7 +20,7 @@ import (
 // maxDowntime is how long an agent may be down while it is being replaced. After that time:
 //   - awaitReplacement prints a hint, and goes on waiting for the server;
 //   - awaitClients stops waiting for the client;
-//   - awaitSafeToStop fails.
+//   - awaitSafeToStop fails, unless it only waits for a vote.
 const maxDowntime = 20 * time.Second
 
 // replaceServers guides the operator from server to server.
@@ -35,8 +35,8 @@ func (t *takeover) replaceServers(ctx context.Context, servers []takeoverServer)
 		if next == nil {
 			return t.finish(servers)
 		}
-		t.beginReplacement(*next, remaining)
-		servers, err = t.awaitReplacement(ctx, next.id)
+		t.beginReplacement(*next, servers, remaining)
+		servers, err = t.awaitReplacement(ctx, next.id, t.verdictOn(*next, servers))
 		if err != nil {
 			return t.reportStop(err)
 		}
@@ -46,27 +46,35 @@ func (t *takeover) replaceServers(ctx context.Context, servers []takeoverServer)
 // isReplaced reports whether a server runs the program that it should run at the end: Lictor or, with -back, Consul.
 func (t *takeover) isReplaced(s takeoverServer) bool { return s.Lictor != t.rollback }
 
-// nextServer returns the server to replace next, and how many servers are left to replace. A server that is down comes first, and
-// the leader last.
+// nextServer returns the server to replace next, and how many servers are left to replace. The servers that the quorum needs least
+// come first, and the leader last.
 func (t *takeover) nextServer(servers []takeoverServer) (*takeoverServer, int) {
 	remaining := slices.DeleteFunc(slices.Clone(servers), t.isReplaced)
 	if len(remaining) == 0 {
 		return nil, 0
 	}
-	i := slices.IndexFunc(remaining, func(s takeoverServer) bool { return !s.up })
-	if i < 0 {
-		i = slices.IndexFunc(remaining, func(s takeoverServer) bool { return !s.Leader })
+	rank := func(s takeoverServer) int {
+		return slices.Index([]bool{!s.up, !s.Voter, !s.Leader && !s.Healthy, !s.Leader, true}, true)
 	}
-	return &remaining[max(i, 0)], len(remaining)
+	next := slices.MinFunc(remaining, func(a, b takeoverServer) int { return rank(a) - rank(b) })
+	return &next, len(remaining)
 }
 
 // awaitSafeToStop waits until the next server can safely be stopped. If an obstacle lasts longer than maxDowntime, it is
-// returned as the error.
+// returned as the error. The wait for a vote has no limit.
 func (t *takeover) awaitSafeToStop(ctx context.Context, servers []takeoverServer) ([]takeoverServer, error) {
+	toldOfVote := false
 	for begun := time.Now(); ; {
-		err := t.findObstacle(servers)
-		if err == nil || time.Since(begun) > maxDowntime {
-			return servers, err
+		switch err := t.findObstacle(servers); {
+		case err == nil:
+			return servers, nil
+		case errors.Is(err, errAwaitsVote):
+			if !toldOfVote {
+				t.say("\nStop no server yet: %s.", err)
+			}
+			toldOfVote, begun = true, time.Now()
+		case time.Since(begun) > maxDowntime:
+			return nil, fmt.Errorf("stop no server now: %w. Then run this command again", err)
 		}
 		if !sleep.For(ctx, time.Second) {
 			return nil, ctx.Err()
@@ -77,35 +85,44 @@ func (t *takeover) awaitSafeToStop(ctx context.Context, servers []takeoverServer
 	}
 }
 
-// findObstacle returns why the next server must not be stopped now, or nil. If another voter is unavailable at the same time, the
-// cluster can lose its quorum. A replaced server whose state differs from that of the others, or is still being compared, is
-// an obstacle too.
+// findObstacle returns why the next server must not be stopped now, or nil.
 func (t *takeover) findObstacle(servers []takeoverServer) error {
-	next, _ := t.nextServer(servers)
-	for _, s := range servers {
-		switch {
-		case next == nil || s.id == next.id || !s.Voter: // only the other voters matter
-		case !s.Healthy:
-			return fmt.Errorf("%s (%s) is down or not healthy. If another server stopped now, the cluster could lose its majority. "+
-				"Start it, or remove it (%s operator raft remove-peer -id=%s), and run this command again",
-				s.Name, s.Address, cli.Program, wire.ShellWord(s.id))
-		case t.rollback || !s.Lictor || s.State == wire.StateSame || s.State == wire.StateNotCompared:
-			// The server is no obstacle. Only the state of a Lictor server is checked, and not in a rollback.
-		case s.differs():
-			return stateMismatch(s, servers)
-		default:
-			return fmt.Errorf("nobody knows yet whether %s (%s) has the same state as the other servers: it says %q. "+
-				"Wait until it does, see its log, and run this command again",
-				s.Name, s.Address, s.State)
-		}
+	if next, _ := t.nextServer(servers); next != nil {
+		return t.obstacleToStopping(*next, servers)
 	}
 	return nil
 }
 
+// obstacleToStopping returns why next must not be stopped now, or nil. Besides the quorum, a takeover needs each Lictor server to have the
+// same state as the others. A rollback does not wait for that.
+func (t *takeover) obstacleToStopping(next takeoverServer, servers []takeoverServer) error {
+	for _, s := range servers {
+		switch {
+		case t.rollback || !s.Lictor:
+		case !s.up:
+			return fmt.Errorf("%s runs Lictor and is down, so its state is not known. %s", s.Name, repairAdvice(s))
+		case s.differs():
+			return stateMismatch(s, servers)
+		case s.State != wire.StateSame && s.State != wire.StateNotCompared:
+			return fmt.Errorf("it is not known yet whether %s (%s) has the same state as the other servers: it says %q. "+
+				"Leave it running, and see its log", s.Name, s.Address, s.State)
+		}
+	}
+	return quorumObstacle(next, servers)
+}
+
 // beginReplacement says what to type on the next server. If that server is the leader, it first moves the leadership to another
 // server.
-func (t *takeover) beginReplacement(s takeoverServer, remaining int) {
+func (t *takeover) beginReplacement(s takeoverServer, servers []takeoverServer, remaining int) {
 	t.say("\nNext: %s (%s), %d to go.", s.Name, s.Address, remaining)
+	switch {
+	case !s.up:
+		t.say("That server is down. %s.", removalAdvice(s))
+	case s.differs(): // only a rollback names such a server
+		t.say("Before you roll it back: %s.", stateMismatch(s, servers))
+	case causesOutage(s, servers):
+		t.say("%s.", outageWarning(s, servers))
+	}
 	if s.Leader {
 		t.moveLeadership(s)
 	}
@@ -131,9 +148,11 @@ func (t *takeover) moveLeadership(s takeoverServer) {
 	}
 }
 
-// awaitReplacement waits until a server is replaced, votes, and has the same state as the others.
-func (t *takeover) awaitReplacement(ctx context.Context, id string) ([]takeoverServer, error) {
+// awaitReplacement waits until a server is replaced, is healthy, and has the same state as the others. The operator may stop the server
+// much later than it was named, so until then awaitReplacement also says when the verdict that the operator was told changes.
+func (t *takeover) awaitReplacement(ctx context.Context, id string, told verdict) ([]takeoverServer, error) {
 	var downtime absence
+	outdated := 0 // the number of consecutive looks that have found another verdict
 	for {
 		if !sleep.For(ctx, time.Second) {
 			return nil, ctx.Err()
@@ -148,26 +167,71 @@ func (t *takeover) awaitReplacement(ctx context.Context, id string) ([]takeoverS
 			continue // there may be no leader for a moment
 		}
 		if i < 0 {
-			return nil, fmt.Errorf("the server was removed from the cluster: start it again, and run this command again when it votes")
+			return nil, errors.New("the server was removed from the cluster: unless you want that, start it again. Then run this command again")
 		}
 		s := servers[i]
+		if !t.isReplaced(s) {
+			// If s is not healthy, the operator has probably stopped it.
+			if current := t.verdictOn(s, servers); !s.Healthy || current.kind == told.kind {
+				outdated = 0
+			} else if outdated++; outdated == looksBeforeNewVerdict {
+				t.say("%s", current.text)
+				told, outdated = current, 0
+			}
+			continue
+		}
 		if s.differs() && !t.rollback {
 			return nil, stateMismatch(s, servers)
 		}
 		// There is no comparison to wait for in a rollback, or if the cluster has a single server.
 		comparisonIsOver := t.rollback || s.State == wire.StateSame || s.State == wire.StateNotCompared || len(servers) == 1
-		if t.isReplaced(s) && s.Voter && s.Healthy && comparisonIsOver {
-			switch {
-			case t.rollback:
-				t.say("%s is back, and votes.", s.Name)
-			case s.State == wire.StateNotCompared:
-				t.say("%s is back, and votes. Its state could not be compared with that of the others: its log says why.", s.Name)
-			default:
-				t.say("%s is back: it votes, and has the same state as the others.", s.Name)
-			}
+		if s.Healthy && comparisonIsOver {
+			t.tellBack(s)
 			return servers, nil
 		}
 	}
+}
+
+func (t *takeover) tellBack(s takeoverServer) {
+	votes := "votes"
+	if !s.Voter { // awaitSafeToStop waits for its vote, if the quorum needs it
+		votes = "awaits its vote"
+	}
+	switch {
+	case t.rollback:
+		t.say("%s is back, and %s.", s.Name, votes)
+	case s.State == wire.StateNotCompared:
+		t.say("%s is back, and %s. Its state could not be compared with that of the others: its log says why.", s.Name, votes)
+	default:
+		t.say("%s is back: it %s, and has the same state as the others.", s.Name, votes)
+	}
+}
+
+// verdict says whether a server that was named may be stopped.
+type verdict struct {
+	kind verdictKind
+	text string
+}
+
+type verdictKind int
+
+const (
+	safeToStop verdictKind = iota
+	stopCausesOutage
+	doNotStop
+)
+
+// looksBeforeNewVerdict keeps the command quiet about the moment after an election, in which Autopilot calls no server healthy.
+const looksBeforeNewVerdict = 3
+
+func (t *takeover) verdictOn(s takeoverServer, servers []takeoverServer) verdict {
+	if err := t.obstacleToStopping(s, servers); err != nil {
+		return verdict{doNotStop, fmt.Sprintf("Do not stop %s now: %s.", s.Name, err)}
+	}
+	if causesOutage(s, servers) {
+		return verdict{stopCausesOutage, fmt.Sprintf("Take care with %s. %s.", s.Name, outageWarning(s, servers))}
+	}
+	return verdict{safeToStop, fmt.Sprintf("You can replace %s now.", s.Name)}
 }
 
 // absence tracks how long a server has been down.

@@ -2,6 +2,7 @@ package takeover
 
 import (
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 
@@ -40,11 +41,11 @@ func serversOf(c *cli.HTTPClient) ([]takeoverServer, error) {
 		return nil, err
 	}
 	health, err := c.Operator().AutopilotServerHealth(nil)
-	if err != nil { // without autopilot's view, gossip alone decides which servers are healthy
+	if err != nil {
 		health = &api.OperatorHealthReply{}
 	}
 	var out []takeoverServer
-	for _, s := range raft.Servers {
+	for _, s := range append(raft.Servers, joiningServers(raft.Servers, list)...) {
 		server := takeoverServer{Name: s.Node, Address: s.Address, Leader: s.Leader, Voter: s.Voter, id: s.ID, raftProtocol: s.ProtocolVersion}
 		for _, m := range list {
 			if m.Tags["id"] == s.ID {
@@ -55,15 +56,33 @@ func serversOf(c *cli.HTTPClient) ([]takeoverServer, error) {
 					server.release = tags.Release()
 				}
 				server.up = serf.MemberStatus(m.Status) == serf.StatusAlive
-				server.Healthy = server.up
 			}
 		}
-		if i := slices.IndexFunc(health.Servers, func(h api.ServerHealth) bool { return h.ID == s.ID }); i >= 0 {
-			server.Healthy = server.Healthy && health.Servers[i].Healthy
-		}
+		// Gossip alone is not enough: just after an election, it still has the failed leader as alive, and Autopilot has no verdict yet.
+		server.Healthy = server.up && slices.ContainsFunc(health.Servers, func(h api.ServerHealth) bool { return h.ID == s.ID && h.Healthy })
 		out = append(out, server)
 	}
 	return out, nil
+}
+
+// joiningServers returns the servers that are alive, and that the leader has yet to add to Raft, for example after a removal.
+func joiningServers(inRaft []*api.RaftServer, list []*api.AgentMember) (joining []*api.RaftServer) {
+	for _, m := range list {
+		address := net.JoinHostPort(m.Addr, m.Tags["port"])
+		isInRaft := slices.ContainsFunc(inRaft, func(s *api.RaftServer) bool { return s.ID == m.Tags["id"] || s.Address == address })
+		if !isInRaft && m.Tags["role"] == members.RoleServer && serf.MemberStatus(m.Status) == serf.StatusAlive {
+			joining = append(joining, &api.RaftServer{ID: m.Tags["id"], Node: m.Name, Address: address})
+		}
+	}
+	return joining
+}
+
+// ailment describes a server that is not healthy.
+func (s takeoverServer) ailment() string {
+	if s.up {
+		return "not healthy"
+	}
+	return "down"
 }
 
 func (s takeoverServer) differs() bool { return strings.HasPrefix(s.State, wire.StateDiffers) }
@@ -71,23 +90,21 @@ func (s takeoverServer) differs() bool { return strings.HasPrefix(s.State, wire.
 // stateMismatch returns the error for s, which has another state than some of the servers. A comparison does not show which side is
 // right. So the error advises deleting the data of s only if no other server differs, and the others keep their quorum without s.
 func stateMismatch(s takeoverServer, servers []takeoverServer) error {
-	voters, soundVoters, othersDiffer := 0, 0, false
-	for _, other := range servers {
-		othersDiffer = othersDiffer || other.differs() && other.id != s.id
-		if other.Voter {
-			voters++
-		}
-		if other.Voter && other.Healthy && !other.differs() {
-			soundVoters++
-		}
+	mismatch := fmt.Sprintf("%s has another state than the other servers: %s objects differ, and its log names some",
+		s.Name, strings.TrimPrefix(s.State, wire.StateDiffers))
+	if err := quorumObstacle(s, servers); err != nil {
+		return fmt.Errorf("%s. Do not stop it yet: %s", mismatch, err)
 	}
-	advice := fmt.Sprintf("delete no data, because it is not known which servers are right. Save a snapshot (%s snapshot save), "+
-		"write or delete the objects that differ, and restart Lictor once more", cli.Program)
-	if !othersDiffer && soundVoters > voters/2 {
-		advice = fmt.Sprintf("do not use the data of this one server again, also not with Consul: stop it, remove it "+
-			"(consul operator raft remove-peer -id=%s), delete the folder raft in its data_dir, and start Consul there", wire.ShellWord(s.id))
+	othersDiffer := slices.ContainsFunc(servers, func(other takeoverServer) bool { return other.differs() && other.id != s.id })
+	advice := fmt.Sprintf("do not use the data of this one server again, also not with Consul: stop it, remove it "+
+		"(consul operator raft remove-peer -id=%s), delete the folder raft in its data_dir, "+
+		"and start Consul there without bootstrap and bootstrap_expect", wire.ShellWord(s.id))
+	if othersDiffer || len(servers) < minServers {
+		advice = fmt.Sprintf("delete no data, because it is not known which servers are right. Save a snapshot (%s snapshot save), "+
+			"write or delete the objects that differ, and restart Lictor once more", cli.Program)
 	}
-	return fmt.Errorf("%s has another state than the other servers: %s objects differ, and its log names some. "+
-		"To compare again, restart it with the latest release of Lictor. If the difference stays, %s",
-		s.Name, strings.TrimPrefix(s.State, wire.StateDiffers), advice)
+	if causesOutage(s, servers) {
+		advice += ". " + outageWarning(s, servers)
+	}
+	return fmt.Errorf("%s. To compare again, restart it with the latest release of Lictor. If the difference stays, %s", mismatch, advice)
 }

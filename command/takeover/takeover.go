@@ -28,6 +28,7 @@ var takeoverCommand = &cli.Command{
 		"First it reads a snapshot of the cluster, says what Lictor would not serve, and names the settings that programs would notice. " +
 		"Then it waits while you replace the clients, in any order. With auto_config, the clients come last. " +
 		"Then it names the next server, and what to type there, and waits until that server votes and has the same state as the others. " +
+		"It names a server only if the others keep their quorum without it, or says that the cluster will be down. " +
 		"Until the end, -back guides the other way.\n" +
 		"It talks to the HTTP API of any agent of the cluster. With access control it needs a token with the policy global-management. " +
 		"If it is interrupted, the same command goes on from where the cluster is.\n" +

@@ -35,7 +35,7 @@ func TestTakeoverSaysWhereToLook(t *testing.T) {
 			}
 			return []takeoverServer{s, {Name: "s2", id: "2"}}, nil
 		}
-		if _, err := run.awaitReplacement(t.Context(), "1"); err != nil {
+		if _, err := run.awaitReplacement(t.Context(), "1", verdict{}); err != nil {
 			t.Fatal(err)
 		}
 		if out := ui.OutputWriter.String(); strings.Count(out, "journalctl -u consul -n 20") != 1 || !strings.Contains(out, "sudo rm -f "+dropIn) {
@@ -62,15 +62,15 @@ func TestTakeoverStopsOneServerAtATime(t *testing.T) {
 		later    func(*takeoverServer) // how the first server is after ten seconds
 		next     string                // the server to stop, or "" if the command ends
 	}{
-		"all are well":                           {first: lictor, third: consul("s3"), next: "s2"},
-		"the first was not compared":             {first: changed(lictor, state(wire.StateNotCompared)), third: consul("s3"), next: "s2"},
-		"the first is down":                      {first: changed(lictor, down), third: consul("s3")},
-		"the first is not healthy":               {first: changed(lictor, sick), third: consul("s3")},
-		"the first is down for a moment":         {first: changed(lictor, down), third: consul("s3"), later: func(s *takeoverServer) { *s = lictor }, next: "s2"},
-		"the first differs":                      {first: changed(lictor, state(wire.StateDiffers+"7")), third: consul("s3")},
-		"the first differs, on the way back":     {first: changed(lictor, state(wire.StateDiffers+"7")), third: consul("s3"), rollback: true, next: "s1"},
-		"the next one is down":                   {first: lictor, third: changed(consul("s3"), down), next: "s3"},
-		"a server without a vote is not healthy": {first: changed(lictor, func(s *takeoverServer) { s.Healthy, s.Voter = false, false }), third: consul("s3"), next: "s2"},
+		"all are well":                       {first: lictor, third: consul("s3"), next: "s2"},
+		"the first was not compared":         {first: changed(lictor, state(wire.StateNotCompared)), third: consul("s3"), next: "s2"},
+		"the first is down":                  {first: changed(lictor, down), third: consul("s3")},
+		"the first is not healthy":           {first: changed(lictor, sick), third: consul("s3")},
+		"the first is down for a moment":     {first: changed(lictor, down), third: consul("s3"), later: func(s *takeoverServer) { *s = lictor }, next: "s2"},
+		"the first differs":                  {first: changed(lictor, state(wire.StateDiffers+"7")), third: consul("s3")},
+		"the first differs, on the way back": {first: changed(lictor, state(wire.StateDiffers+"7")), third: consul("s3"), rollback: true, next: "s1"},
+		"the next one is down":               {first: lictor, third: changed(consul("s3"), down), next: "s3"},
+		"the first gets its vote later":      {first: changed(lictor, func(s *takeoverServer) { s.Healthy, s.Voter = false, false }), third: consul("s3"), later: func(s *takeoverServer) { *s = lictor }, next: "s2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -222,9 +222,9 @@ func TestTakeoverRefusesOldServers(t *testing.T) {
 func TestAdviceForAnotherState(t *testing.T) {
 	t.Parallel()
 	for others, wantDeletion := range map[string]bool{"same same": true, "same": false, "same down": false, "same same same differs:1": false} {
-		servers := []takeoverServer{{id: "first", Voter: true, Healthy: true, State: "differs:1"}}
+		servers := []takeoverServer{{id: "first", Voter: true, up: true, Healthy: true, State: "differs:1"}}
 		for state := range strings.FieldsSeq(others) {
-			servers = append(servers, takeoverServer{Voter: true, Healthy: state != "down", State: state})
+			servers = append(servers, takeoverServer{Voter: true, up: state != "down", Healthy: state != "down", State: state})
 		}
 		if err := stateMismatch(servers[0], servers); strings.Contains(err.Error(), "delete the folder") != wantDeletion {
 			t.Errorf("the others are %q: %v", others, err)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"lictor/agent/telemetry/health"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
@@ -17,23 +18,18 @@ import (
 // remaining voters cannot commit it, the cluster loses its leader, and nobody can undo the removal.
 
 // quorumError refuses the removal of a voter.
-type quorumError struct {
-	server string
-	able   int      // how many of the other voters can commit
-	unable []string // for each of the rest, its name and the reason
-}
+type quorumError struct{ health.QuorumCheck }
 
 func (e quorumError) Error() string {
-	return fmt.Sprintf("without %s the cluster would have no quorum, because %s. "+
-		"First start or repair %s, or remove a server that will not come back with: lictor operator raft remove-peer",
-		e.server, plural.List(e.unable), plural.Pick(len(e.unable), "that server", "those servers"))
+	return fmt.Sprintf("%s. First start or repair %s, or remove a server that will not come back with: lictor operator raft remove-peer",
+		e.Reason(), plural.Pick(len(e.Unable), "that server", "those servers"))
 }
 
 // MayLeave returns an error if the cluster would lose its quorum when this server leaves. It works on every server. A cluster that
 // has no quorum even with this server has none to lose.
 func (l *Leader) MayLeave(ctx context.Context) error {
 	err := l.checkRemoval(ctx, raftID(l.cfg.NodeID))
-	if e, ok := errors.AsType[quorumError](err); ok && e.able+1 < quorum(e.able+len(e.unable)+1) {
+	if e, ok := errors.AsType[quorumError](err); ok && e.Able+1 < quorum(e.Others+1) {
 		return nil
 	}
 	return err
@@ -48,7 +44,7 @@ func (l *Leader) checkRemoval(ctx context.Context, id raft.ServerID) error {
 		return nil
 	}
 	view := l.view()
-	refusal := quorumError{server: view.nameOf(voters[i])}
+	check := health.QuorumCheck{Server: view.nameOf(voters[i]), Others: len(voters) - 1}
 	remaining := slices.Delete(voters, i, i+1)
 
 	askCtx, cancel := context.WithTimeout(ctx, askTimeout)
@@ -59,18 +55,18 @@ func (l *Leader) checkRemoval(ctx context.Context, id raft.ServerID) error {
 	}
 	for range remaining {
 		if err := <-results; err != nil {
-			refusal.unable = append(refusal.unable, err.Error())
+			check.Unable = append(check.Unable, err.Error())
 			continue
 		}
-		if refusal.able++; refusal.able == quorum(len(remaining)) {
+		if check.Able++; check.Holds() {
 			return nil
 		}
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	slices.Sort(refusal.unable)
-	return refusal
+	slices.Sort(check.Unable)
+	return quorumError{check}
 }
 
 // checkCanCommit asks a voter whether it would store the next entry of the leader. Servers of Consul answer, too.
