@@ -67,7 +67,7 @@ test-upgrade: build $(OLD:%=bin/old/%/lictor)
 	  echo "From $$commit:"; \
 	  LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$$commit/lictor LICTOR_TEST_OLD_COMMIT=$$commit $(PROGRESS) \
 	    $(TESTS) ./test/upgrade ./test/encryption/identity ./test/upgrade/promise \
-	    -run '^(TestUpgradeWithAccessControl|TestEncryptionWithMixedVersions|TestUpgradeIsNoLeave|TestUpgradeToRoster|TestUpgradeWithForks|TestLongLivedCluster|TestNothingIsGone)$$' || exit 1; \
+	    -run '^(TestUpgradeWithAccessControl|TestEncryptionWithMixedVersions|TestUpgradeIsNoLeave|TestDowngradeKeepsTransactions|TestUpgradeToRoster|TestUpgradeWithForks|TestLongLivedCluster|TestNothingIsGone)$$' || exit 1; \
 	done
 
 # Patroni keeps its primary while all agents are upgraded from the last of OLD, and while the leader dies DEATHS times. It takes

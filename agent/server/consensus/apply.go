@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +21,8 @@ import (
 // writes (see transfer.go).
 //
 // Most commands go into the log as they are. A "decision" is a command about data that only Lictor has. The leader evaluates it
-// against its own state, and logs only the resulting changes (see fsm.MessageType.LeaderDecides).
+// against its own state, and logs only the resulting changes (see fsm.MessageType.LeaderDecides). It also evaluates the conditions on
+// nodes, services and checks in a transaction (see fsm.DecidesOnCatalog).
 
 const (
 	enqueueTimeout = 30 * time.Second // for Raft to accept a command
@@ -46,7 +48,9 @@ func (n *Node) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, erro
 	}
 	// Some data, such as ACLs, survives a restore. A running restore has copied that data from the current state (see
 	// fsm.Merge), and would lose a change that is made now.
-	if t.SurvivesRestore() {
+	// A restore also replaces the catalog on which a condition was decided.
+	catalogUse := fsm.CatalogUseOf(t, msg)
+	if t.SurvivesRestore() || catalogUse == fsm.DecidesOnCatalog {
 		if !n.restoreLock.TryRLock() {
 			return nil, errRestoring
 		}
@@ -55,11 +59,43 @@ func (n *Node) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, erro
 	if t.LeaderDecides() {
 		return n.decide(ctx, t, msg)
 	}
+	if catalogUse != fsm.LeavesCatalog {
+		return n.applyToCatalog(ctx, t, msg, catalogUse)
+	}
 	prepared, err := n.cfg.Encode(t, msg)
 	if err != nil {
 		return nil, err
 	}
 	return n.applyAll(ctx, prepared)
+}
+
+// applyToCatalog is Apply for a command that uses the catalog. As in decide, the write keeps its lock if ctx ends.
+func (n *Node) applyToCatalog(ctx context.Context, t fsm.MessageType, msg any, use fsm.CatalogUse) (any, error) {
+	release, err := n.catalogLock.Acquire(ctx, use)
+	if err != nil {
+		return nil, err
+	}
+	var answer any
+	err = n.wait(ctx, nil, func() error {
+		defer release()
+		term, _ := n.ReadyTerm()
+		if use == fsm.DecidesOnCatalog && term == 0 { // entries of earlier terms may still change the catalog
+			return wire.ErrNoLeader
+		}
+		prepared, err := n.cfg.Encode(t, msg)
+		if err != nil {
+			return err
+		}
+		if use == fsm.DecidesOnCatalog {
+			prepared.Term = cmp.Or(prepared.Term, term)
+		}
+		answer, err = n.applyAll(context.WithoutCancel(ctx), prepared)
+		return err
+	})
+	if err != nil {
+		return nil, leaderError(err)
+	}
+	return answer, nil
 }
 
 // decide is Apply for a command whose entries depend on the current state. Each decision must see the effects of all earlier

@@ -44,6 +44,8 @@ type Node struct {
 	// barrierTerm is the term of the last barrier of awaitEarlierEntries, or 0 after the write of a decision has failed. In that
 	// term, all earlier decisions are applied, so the next decision needs no barrier. decisionLock guards it.
 	barrierTerm uint64
+	// catalogLock is held while a command that uses the catalog is encoded and applied: see applyToCatalog.
+	catalogLock *CatalogLock
 
 	runCtx       context.Context // ends at Shutdown
 	cancel       context.CancelFunc
@@ -112,7 +114,7 @@ func New(cfg Config) (*Node, error) {
 	}
 	n := &Node{
 		cfg: cfg, log: cfg.Log, store: store, created: time.Now(),
-		decisionLock: semaphore.NewWeighted(1),
+		decisionLock: semaphore.NewWeighted(1), catalogLock: NewCatalogLock(),
 	}
 	n.writeGate = semaphore.NewWeighted(writeGateSize)
 	n.diskWatch.checkRequests = make(chan chan<- struct{})

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"slices"
 
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
@@ -38,12 +39,50 @@ func (f *FSM) Encode(t MessageType, msg any) (*Prepared, error) {
 	if err := checkRelease(f.State(), body); err != nil {
 		return nil, err
 	}
+	if txn, ok := body.(*wire.TxnRequest); ok {
+		txn.Ops = f.State().DecideConditions(txn.Ops)
+	}
 	entry, err := encodeEntry(t, body)
 	// A KV request has only strings and numbers, which always decode, so it does not need the check of checkedEntry.
 	if err == nil && fitsKeyCodec(body) {
 		return &Prepared{Entries: [][]byte{entry}}, nil
 	}
 	return checkedEntry(entry, err)
+}
+
+// CatalogUse says what a request does with nodes, services and checks.
+type CatalogUse int
+
+// The values of CatalogUse.
+const (
+	LeavesCatalog CatalogUse = iota
+	WritesCatalog
+	// DecidesOnCatalog means that Encode evaluates conditions on the catalog (see state.Store.DecideConditions). All earlier requests that
+	// use the catalog must be applied by then, and no other one may begin until the entry is applied.
+	DecidesOnCatalog
+)
+
+// CatalogUseOf returns how a request for Encode uses the catalog.
+func CatalogUseOf(t MessageType, msg any) CatalogUse {
+	if t == Register || t == Deregister {
+		return WritesCatalog
+	}
+	var ops []*wire.TxnOp
+	switch m := msg.(type) {
+	case *Identified:
+		return CatalogUseOf(t, m.Request)
+	case *wire.TxnRequest:
+		ops = m.Ops
+	case wire.TxnRequest:
+		ops = m.Ops
+	}
+	switch {
+	case slices.ContainsFunc(ops, state.ComparesCatalogIndex):
+		return DecidesOnCatalog
+	case slices.ContainsFunc(ops, state.InCatalog):
+		return WritesCatalog
+	}
+	return LeavesCatalog
 }
 
 // encodeEntry returns the log entry for a body that bodyOf has returned.

@@ -59,6 +59,8 @@ type FakeRaft struct {
 	ID      string
 	Addr    string
 
+	catalogLock *consensus.CatalogLock
+
 	// Cluster.mu guards the fields below: see Locked.
 	NotReady    bool                     // ReadyForConsistentReads returns false
 	NoLease     bool                     // no majority has answered this leader lately
@@ -87,7 +89,7 @@ type FakeRaft struct {
 func NewFakeRaft(t testing.TB, c *Cluster, id string) *FakeRaft {
 	t.Helper()
 	f := fsm.New(hclog.NewNullLogger())
-	n := &FakeRaft{Cluster: c, FSM: f, ID: id, Sessions: map[string]time.Duration{}}
+	n := &FakeRaft{catalogLock: consensus.NewCatalogLock(), Cluster: c, FSM: f, ID: id, Sessions: map[string]time.Duration{}}
 	n.Operators.raft = n
 	c.nodes = append(c.nodes, n)
 	return n
@@ -164,6 +166,10 @@ func (n *FakeRaft) Apply(ctx context.Context, t fsm.MessageType, msg any) (any, 
 }
 
 func (n *FakeRaft) applyRequest(t fsm.MessageType, msg any) (any, error) {
+	if use := fsm.CatalogUseOf(t, msg); use != fsm.LeavesCatalog {
+		release, _ := n.catalogLock.Acquire(context.Background(), use) // this context never ends
+		defer release()
+	}
 	prepared, err := n.FSM.Encode(t, msg)
 	if err != nil {
 		return nil, err

@@ -279,13 +279,13 @@ func runVerb[T any](op *wire.TxnOp, verb string, cur *T, expectedIndex uint64, s
 		return cur, nil
 	case wire.VerbSet, wire.VerbCAS:
 		if verb == wire.VerbCAS && indexesOf(cur).ModifyIndex != expectedIndex {
-			return nil, fmt.Errorf("failed to set %s, index is stale", objectName(op))
+			return nil, fmt.Errorf("failed to set %s, %w", objectName(op), errStaleIndex)
 		}
 		return set()
 	case wire.VerbDelete, wire.VerbDeleteCAS:
 		indexIsStale := expectedIndex == 0 || !isCurrent(cur, expectedIndex)
 		if verb == wire.VerbDeleteCAS && indexIsStale {
-			return nil, fmt.Errorf("failed to delete %s, index is stale", objectName(op))
+			return nil, fmt.Errorf("failed to delete %s, %w", objectName(op), errStaleIndex)
 		}
 		if cur != nil {
 			remove()
