@@ -36,6 +36,7 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *request) error {
 		Datacenter: body.Datacenter, ID: body.ID, Node: body.Node, Address: body.Address,
 		TaggedAddresses: body.TaggedAddresses, NodeMeta: body.NodeMeta,
 		Locality: body.Locality, Check: body.Check, Checks: body.Checks, SkipNodeUpdate: body.SkipNodeUpdate, PeerName: body.PeerName,
+		AllFields: true,
 	}
 	if body.Service != nil {
 		req.Service = body.Service.service()

@@ -91,6 +91,7 @@ var ignoredFields = []*fieldList{
 		"the first datacenter has found the query, filled in the template and chosen the token; it fails over, and only its distances are known",
 	},
 	{"Catalog.Register Txn.*", "ExactChecks Ops.Check.Exact", "only the leader sets it"},
+	{"Catalog.Register", "AllFields", "it matters only during a takeover"},
 	{"Txn.Read", blocking, "a transaction does not block"},
 	{"Txn.Read", "Ops.Session.Verb", "no operation on a session is a read, so each is refused"},
 	{"Txn.Apply", "Ops.Node.Node.Datacenter", "a node is in the datacenter of the request"},

@@ -201,6 +201,9 @@ type RegisterRequest struct {
 	// ExactChecks makes the servers store and compare the checks exactly as they are sent, as Consul does. Older releases of Lictor do
 	// not, and their log must keep its meaning. Only the leader sets the field, if all servers know it.
 	ExactChecks bool `json:"-" codec:",omitempty"`
+	// AllFields asks for an error if the servers cannot store a field, because the cluster may roll back to a release of Consul that lacks
+	// it. Otherwise they leave the field out, so that the services of an agent stay up to date.
+	AllFields bool `json:"-" codec:",omitempty"`
 	WriteRequest
 	RaftIndex
 }

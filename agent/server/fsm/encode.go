@@ -28,6 +28,7 @@ func (f *FSM) Encode(t MessageType, msg any) (*Prepared, error) {
 		return f.encodeIdentified(t, identified)
 	}
 	body, err := bodyOf(t, msg)
+	needsAllFields := takeAllFields(body)
 	switch {
 	case err != nil:
 		return nil, err
@@ -36,7 +37,7 @@ func (f *FSM) Encode(t MessageType, msg any) (*Prepared, error) {
 	case t.LeaderDecides():
 		return f.decide(t, body)
 	}
-	if err := checkRelease(f.State(), body); err != nil {
+	if body, err = forRelease(f.State(), body, needsAllFields); err != nil {
 		return nil, err
 	}
 	if txn, ok := body.(*wire.TxnRequest); ok {

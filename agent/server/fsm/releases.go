@@ -2,53 +2,54 @@ package fsm
 
 import (
 	"fmt"
-	"slices"
 
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
-// While a cluster may roll back to Consul, its log must mean the same to the release of Consul that it ran before. That
-// release skips unknown fields, which is usually harmless. This file refuses the requests for which it does harm: the
-// Consul servers would reach a different state, or give a token different rights.
+// While a cluster may roll back to Consul, its log must contain only what the release of Consul that it ran before would store. This file
+// does with a newer field what that release does: its HTTP API refuses most of them, and its servers leave out those that an agent sends.
 
-// checkRelease returns an error if the cluster may roll back to a release that does not understand a request.
-func checkRelease(store *state.Store, msg any) error {
-	for _, f := range featuresOf(msg) {
-		if f.Since != "" && store.FromBefore(f.Since) {
-			return fmt.Errorf("%w (%s came with Consul %s)", wire.ErrMayRollBack, f.Name, f.Since)
-		}
+// forRelease returns a body without the fields that the cluster's release of Consul does not know, or an error if it would refuse them.
+// Without needsAllFields, there is no such error.
+func forRelease(store *state.Store, body any, needsAllFields bool) (any, error) {
+	if !mayHaveNewerFields(body) || !store.MayRollBack() {
+		return body, nil
 	}
-	return nil
+	var err error
+	known := wire.WithoutFeatures(body, func(f wire.NewerFeature) bool {
+		isUnknown := store.FromBefore(f.Since)
+		if isUnknown && needsAllFields && !f.Ignorable && err == nil {
+			err = fmt.Errorf("%w (%s came with Consul %s)", wire.ErrMayRollBack, f.Name, f.Since)
+		}
+		return isUnknown
+	})
+	if r, ok := known.(*wire.RegisterRequest); ok && r.Service != nil && r.Service.Ports == nil {
+		r.Service.Port = body.(*wire.RegisterRequest).Service.MainPort() // a service that loses its Ports stays reachable
+	}
+	return known, err
 }
 
-// featuresOf returns the features that a request uses and that Consul 1.7 does not have. Objects that are replicated
-// from the primary datacenter are exempt, because Consul would replicate them too.
-func featuresOf(msg any) []wire.NewerFeature {
-	const notReplicated = false
-	switch m := msg.(type) {
-	case *wire.TxnRequest:
-		if slices.ContainsFunc(m.Ops, func(op *wire.TxnOp) bool { return op != nil && op.KV != nil && op.KV.Verb == wire.KVGetOrEmpty }) {
-			return []wire.NewerFeature{{Name: "get-or-empty", Since: "1.14"}}
-		}
+// mayHaveNewerFields is false for the most frequent requests, which have none. It is also false for objects that are replicated from the
+// primary datacenter: replication compares only hashes, so a field that is left out would stay away after the takeover.
+func mayHaveNewerFields(body any) bool {
+	switch m := body.(type) {
+	case *wire.KVSRequest, *[]*wire.Coordinate:
+		return false
 	case *state.ACLTokenSetRequest:
-		return featuresIn(m.Tokens, m.FromReplication)
+		return !m.FromReplication
 	case *state.ACLRoleSetRequest:
-		return featuresIn(m.Roles, m.AllowMissingLinks) // for roles, only replication sets AllowMissingLinks
-	case *state.ACLAuthMethodSetRequest:
-		return featuresIn(m.AuthMethods, notReplicated)
-	case *state.ACLBindingRuleSetRequest:
-		return featuresIn(m.BindingRules, notReplicated)
+		return !m.AllowMissingLinks // for roles, only replication sets AllowMissingLinks
 	}
-	return nil
+	return true
 }
 
-// featuresIn returns the newer features that the objects use, or none if the objects are replicated.
-func featuresIn[T any](objects []*T, replicated bool) (list []wire.NewerFeature) {
-	for _, o := range objects {
-		if o != nil && !replicated {
-			list = append(list, wire.NewerFeatures(o)...)
-		}
+// takeAllFields reports whether the sender of a body needs all its fields, and removes that wish from the body.
+func takeAllFields(body any) (all bool) {
+	r, isRegistration := body.(*wire.RegisterRequest)
+	if !isRegistration {
+		return true
 	}
-	return list
+	all, r.AllFields = r.AllFields, false
+	return all
 }

@@ -50,6 +50,10 @@ func TestOnlyWhatTheReleaseKnowsIsWritten(t *testing.T) {
 	}{
 		"a key":                  {fsm.KVS, set("a", "b"), 0},
 		"get-or-empty":           {fsm.Txn, wire.TxnRequest{Ops: []*wire.TxnOp{{KV: &wire.TxnKVOp{Verb: wire.KVGetOrEmpty}}}}, 2},
+		"a session check":        {fsm.Register, &wire.RegisterRequest{Check: &wire.HealthCheck{Type: "session"}, AllFields: true}, 2},
+		"global logins":          {fsm.ACLAuthMethod, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{TokenLocality: "global"}}}, 1},
+		"local logins":           {fsm.ACLAuthMethod, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{TokenLocality: "local"}}}, 0},
+		"an empty list":          {fsm.ACLRole, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ACLIdentities: wire.ACLIdentities{NodeIdentities: []*wire.ACLNodeIdentity{}}}}}, 0},
 		"a node identity":        {fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{ACLIdentities: nodes}}}, 1},
 		"a copy of such a token": {fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{ACLIdentities: nodes}}, ACLTokenOptions: state.ACLTokenOptions{FromReplication: true}}, 0},
 		"a templated policy":     {fsm.ACLRole, &state.ACLRoleSetRequest{Roles: []*wire.ACLRole{{ACLIdentities: templates}}}, 2},
