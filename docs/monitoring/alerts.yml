@@ -24,7 +24,7 @@ groups:
           description: "lictor health on that server says why, and what to do."
 
       - alert: LictorServerProblem
-        expr: max by (datacenter, server, kind) (consul_server_problem{job="lictor", kind!~"no-spare|elections|expiry|outsider|stranded|consul-key"}) == 1
+        expr: max by (datacenter, server, kind) (consul_server_problem{job="lictor", kind!~"no-spare|elections|expiry|outsider|stranded|consul-key|takeover-deadline"}) == 1
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -32,7 +32,7 @@ groups:
           description: "lictor health says what it means, and what to do."
 
       - alert: LictorNotice
-        expr: max by (datacenter, kind) (consul_server_problem{job="lictor", kind=~"no-spare|elections|expiry|outsider|stranded|consul-key"}) == 1
+        expr: max by (datacenter, kind) (consul_server_problem{job="lictor", kind=~"no-spare|elections|expiry|outsider|stranded|consul-key|takeover-deadline"}) == 1
         for: 2m
         labels: { severity: info }
         annotations:

@@ -79,7 +79,7 @@ var (
 	ProblemBehind       = problemKind("behind", "A server does not keep up with the leader.")
 	ProblemDataDiffers  = problemKind("data-differs", "Servers have different data.")
 	ProblemEviction     = problemKind("eviction", "An eviction is not finished, or has left a way in.")
-	ProblemConsulCA     = problemKind("consul-ca", "The CA that Consul has left expires.")
+	ProblemConsulCA     = problemKind("consul-ca", "The CA that Consul has left expires, or the primary datacenter has replaced it.")
 	ProblemLost         = problemKind("lost", "A server is down without having left.")
 	ProblemBackup       = problemKind("backup", "A backup is overdue.")
 	ProblemUnprotected  = problemKind("unprotected", "A server protects the data less than the others.")
@@ -95,18 +95,19 @@ var (
 	ProblemLimit        = problemKind("limit", "An agent refuses requests because of a limit.")
 	ProblemCertificate  = problemKind("certificate", "A certificate of an agent has expired.")
 
-	ProblemNoSpare   = problemKind("no-spare", "The cluster stops if one more server fails.")
-	ProblemElections = problemKind("elections", "The leader changes often.")
-	ProblemExpiry    = problemKind("expiry", "A certificate of an agent expires soon.")
-	ProblemOutsider  = problemKind("outsider", "Gossip or RPC with a peer that is no member is refused.")
-	ProblemStranded  = problemKind("stranded", "A member needs a join token to follow the servers.")
-	ProblemConsulKey = problemKind("consul-key", "The takeover is finished, but snapshots still have the key of Consul's CA.")
+	ProblemNoSpare          = problemKind("no-spare", "The cluster stops if one more server fails.")
+	ProblemElections        = problemKind("elections", "The leader changes often.")
+	ProblemExpiry           = problemKind("expiry", "A certificate of an agent expires soon.")
+	ProblemOutsider         = problemKind("outsider", "Gossip or RPC with a peer that is no member is refused.")
+	ProblemStranded         = problemKind("stranded", "A member needs a join token to follow the servers.")
+	ProblemConsulKey        = problemKind("consul-key", "The takeover is finished, but snapshots still have the key of Consul's CA.")
+	ProblemTakeoverDeadline = problemKind("takeover-deadline", "The takeover must be finished before the intermediate CA expires.")
 )
 
 // Severity returns the severity of all problems of this kind.
 func (k ProblemKind) Severity() Severity {
 	switch k {
-	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemOutsider, ProblemStranded, ProblemConsulKey:
+	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemOutsider, ProblemStranded, ProblemConsulKey, ProblemTakeoverDeadline:
 		return SeverityNotice
 	}
 	return SeverityCritical

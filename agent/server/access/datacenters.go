@@ -25,6 +25,9 @@ func (e *Control) Secondary() bool {
 	return e.Enabled() && primary != "" && !e.calls.Here(primary)
 }
 
+// PrimaryDatacenter returns the setting primary_datacenter, also without access control. "" means this datacenter.
+func (e *Control) PrimaryDatacenter() string { return e.cfg.Settings.PrimaryDatacenter }
+
 // lacksGlobalTokens reports whether this is a secondary datacenter without token replication. Such a datacenter asks the primary
 // about every global token, and cannot create local tokens.
 func (e *Control) lacksGlobalTokens() bool { return e.Secondary() && !e.cfg.Settings.ReplicateTokens }

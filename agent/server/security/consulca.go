@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"lictor/agent/identity/authority"
@@ -46,11 +47,12 @@ func (e *Enforcer) FinishIfSigning(ctx context.Context, finish func() error) err
 // consulCARetry is how often the leader checks whether Consul's CA can be replaced.
 const consulCARetry = 10 * time.Second
 
-// replaceCAAfterTakeover calls replaceConsulCA when the operator has finished the takeover. It returns when the active CA is not
-// Consul's, or when ctx ends.
+// replaceCAAfterTakeover calls replaceConsulCA when the operator has finished the takeover. Until then, a secondary datacenter
+// watches the root of the primary one. It returns when the active CA is not Consul's, or when ctx ends.
 func (e *Enforcer) replaceCAAfterTakeover(ctx context.Context) {
 	var waitedFor []string
 	defer e.consulCAWaitsFor.Store(nil)
+	defer e.primaryRotated.Store(false)
 	for ctx.Err() == nil && e.cfg.Authority != nil {
 		ws, s := state.NewWatchSet(), e.cfg.State()
 		root := certificates.ActiveRoot(s, ws) // while Consul's CA is active, the end of the takeover also wakes ws
@@ -71,6 +73,8 @@ func (e *Enforcer) replaceCAAfterTakeover(ctx context.Context) {
 			}
 			waitedFor = waitFor
 			e.consulCAWaitsFor.Store(&waitFor)
+		} else if root != nil && authority.IsSecondary(root) {
+			e.comparePrimaryRoot(ctx, root)
 		}
 		ws.WatchFor(ctx, consulCARetry)
 	}
@@ -144,8 +148,8 @@ func (e *Enforcer) keepConfiguredCA(ctx context.Context, activeCA *wire.CARoot) 
 	return e.Certificates.Signer()
 }
 
-// secondaryTimeout is how long secondaries waits for one datacenter.
-const secondaryTimeout = 5 * time.Second
+// datacenterTimeout is how long rootsOf waits.
+const datacenterTimeout = 5 * time.Second
 
 // secondaries returns the datacenters that sign below the CA that Consul has left here, and those that do not answer. A secondary runs Consul,
 // or can go back to it. At a change of the root, Consul drops its intermediate and asks for a new one, which Lictor's CA does not sign.
@@ -163,13 +167,10 @@ func (e *Enforcer) secondaries(ctx context.Context, except ...string) (signing, 
 		if slices.ContainsFunc(except, func(name string) bool { return wire.SameName(name, dc) }) {
 			continue
 		}
-		var theirs wire.IndexedCARoots
-		callCtx, cancel := context.WithTimeout(ctx, secondaryTimeout)
-		err := e.calls.Call(callCtx, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc}, &theirs)
-		cancel()
+		theirs, err := e.rootsOf(ctx, dc)
 		if err != nil && !errors.Is(err, certificates.ErrNoAuthority) {
 			silent = append(silent, dc)
-		} else if slices.ContainsFunc(theirs.Roots, signsBelowRoot) {
+		} else if slices.ContainsFunc(theirs, signsBelowRoot) {
 			signing = append(signing, dc)
 		}
 	}
@@ -188,22 +189,59 @@ func (e *Enforcer) checkNoSecondaries(ctx context.Context, except ...string) err
 // consulCAWarning is how long before its expiry the CA that Consul has left is a problem.
 const consulCAWarning = 30 * 24 * time.Hour
 
-// expiringConsulCA returns a problem if the takeover lasts until the certificate that signs expires. Only Consul renews the intermediate of
-// a secondary datacenter, at half of its lifetime.
-func (e *Enforcer) expiringConsulCA() wire.Problems {
+// unrenewedConsulCA says by when the takeover must be finished. Only Consul renews the intermediate of a secondary datacenter, and follows a
+// new root of the primary one. The date is a notice until it is near.
+func (e *Enforcer) unrenewedConsulCA() wire.Problems {
 	root, err := e.Certificates.Signer()
 	if err != nil || !e.cfg.State().MayRollBack() {
 		return nil
 	}
+	if e.primaryRotated.Load() {
+		return wire.Problems{{
+			Kind: wire.ProblemConsulCA,
+			Text: "The primary datacenter " + e.cfg.Access.PrimaryDatacenter() + " has a new root CA, which this datacenter cannot follow " +
+				"during its takeover. Other datacenters will refuse its certificates when they drop the old root.",
+			Advice: "Finish the takeover now, with lictor takeover, or roll back to Consul.",
+		}}
+	}
 	signer, err := e.cfg.Authority.SigningCert(root)
-	if err != nil || time.Until(signer.NotAfter) > min(consulCAWarning, signer.NotAfter.Sub(signer.NotBefore)/2) {
+	if err != nil {
 		return nil
 	}
-	return wire.Problems{{
+	p := wire.Problem{
 		Kind:   wire.ProblemConsulCA,
 		Text:   "The CA that Consul has left signs no certificates after " + signer.NotAfter.UTC().Format(time.RFC3339) + ".",
 		Advice: "Finish the takeover before then, with lictor takeover, or roll back to Consul.",
-	}}
+	}
+	switch {
+	case time.Until(signer.NotAfter) <= min(consulCAWarning, signer.NotAfter.Sub(signer.NotBefore)/2):
+	case authority.IsSecondary(root):
+		p.Kind = wire.ProblemTakeoverDeadline
+		p.Advice += " Until then, do not rotate the root CA of the primary datacenter."
+	default:
+		return nil
+	}
+	return wire.Problems{p}
+}
+
+// comparePrimaryRoot asks the primary datacenter whether it still has root, and records the answer. Without one, the last answer stays.
+func (e *Enforcer) comparePrimaryRoot(ctx context.Context, root *wire.CARoot) {
+	theirs, err := e.rootsOf(ctx, e.cfg.Access.PrimaryDatacenter())
+	if i := slices.IndexFunc(theirs, func(r *wire.CARoot) bool { return r.Active }); err == nil && i >= 0 {
+		// The two programs give one certificate different IDs.
+		e.primaryRotated.Store(strings.TrimSpace(theirs[i].RootCert) != strings.TrimSpace(root.RootCert))
+	}
+}
+
+// rootsOf asks a datacenter for its CAs.
+func (e *Enforcer) rootsOf(ctx context.Context, dc string) ([]*wire.CARoot, error) {
+	ctx, cancel := context.WithTimeout(ctx, datacenterTimeout)
+	defer cancel()
+	var reply wire.IndexedCARoots
+	if err := e.calls.Call(ctx, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc}, &reply); err != nil {
+		return nil, err
+	}
+	return reply.Roots, nil
 }
 
 // keptConsulCA returns a notice if the takeover is finished, and Consul's CA stays for the sake of other datacenters.

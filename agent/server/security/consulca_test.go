@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/identity/authority"
+	"lictor/agent/server/access"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/security/secureplan"
@@ -148,8 +149,10 @@ func TestEachCAOfConsul(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := test.ca.start(t, servertest.Options{Authority: authority.NewWith("", test.configured)})
-			if problems := n.Security.Problems(); (len(problems) > 0) != test.expires {
-				t.Errorf("the problems are %+v", problems)
+			problems, notices := n.Security.Problems().Split()
+			hasDeadline := test.ca.intermediate != nil && test.refusal == "" && !test.expires
+			if (len(problems) > 0) != test.expires || hasDeadline && len(notices) == 0 || test.ca.intermediate == nil && len(notices) > 0 {
+				t.Errorf("the problems are %+v, and the notices %+v", problems, notices)
 			}
 			if test.refusal != "" {
 				if wantError(t, finishTakeover(t, n), test.refusal); !n.State().MayRollBack() {
@@ -250,6 +253,32 @@ func TestPrimaryKeepsItsCAForASecondary(t *testing.T) {
 	alone := primaryOf(root).start(t, servertest.Options{Datacenters: memory, Hold: time.Millisecond})
 	must(t, finishTakeover(t, alone))
 	must(t, alone.Security.ImportCA(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}))
+}
+
+// A secondary datacenter names the end of its intermediate from the start, and is unhealthy once the primary has another root.
+func TestSecondarySaysWhenToFinish(t *testing.T) {
+	t.Parallel()
+	root := newConsulRoot(t)
+	ca := secondaryOf(t, root, year)
+	intermediate, err := tlsutil.ParseCertificates(ca.intermediate)
+	must(t, err)
+	for want, primaryRoot := range map[string]*tlsutil.Pair{
+		intermediate[0].NotAfter.UTC().Format(time.RFC3339): root, "dc1 has a new root CA": newConsulRoot(t),
+	} {
+		primary := primaryOf(primaryRoot).start(t, servertest.Options{})
+		n := ca.start(t, servertest.Options{Datacenter: "dc2", ACL: access.Settings{PrimaryDatacenter: "dc1"}})
+		n.Router.SetServers("dc1", []rpc.Target{primary.Target})
+		stop := background(t, n.Security.Lead)
+		expect.Eventually(t, "health says "+want, func() bool {
+			found := n.Security.Problems()
+			return len(found) == 1 && strings.Contains(found[0].Text, want) && found[0].IsNotice() == (primaryRoot == root)
+		})
+		stop()
+		must(t, finishTakeover(t, n))
+		if found := n.Security.Problems(); len(found) > 0 {
+			t.Errorf("after the takeover: %+v", found)
+		}
+	}
 }
 
 // The index of a certificate rises in an idle cluster, and at the end of the takeover. Until then, Consul can go on from it.

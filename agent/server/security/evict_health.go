@@ -28,7 +28,7 @@ func (e *Enforcer) Problems() wire.Problems {
 	if !e.cfg.Consensus.IsLeader() {
 		return nil
 	}
-	return slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.strandedMembers(), e.expiringConsulCA(), e.keptConsulCA())
+	return slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.strandedMembers(), e.unrenewedConsulCA(), e.keptConsulCA())
 }
 
 // waysLeftOpen returns a problem if evicted machines can get in until an operator acts.
