@@ -60,9 +60,10 @@ func (a *Agent) setupWith(peer netip.Addr) tlsutil.Setup {
 // apiListeners describes the listeners of the HTTP API.
 func (a *Agent) apiListeners() (list []wire.EncryptionListener) {
 	for _, ln := range a.listeners.ofKind(apiKinds...) {
-		addr := ln.Addr().String()
+		addr, isHTTPS := ln.Addr().String(), ln.kind == listenHTTPS
 		list = append(list, wire.EncryptionListener{
-			Kind: string(ln.kind), Addr: addr, Local: isLocal(addr), VerifyIncoming: ln.kind == listenHTTPS && a.tls.HTTPS().VerifyIncoming,
+			Kind: string(ln.kind), Addr: addr, Local: isLocal(addr),
+			VerifyIncoming: isHTTPS && a.tls.HTTPS().VerifyIncoming, AutoEncrypt: isHTTPS && a.tls.HTTPS().CertFromAutoEncrypt,
 		})
 	}
 	return list

@@ -52,6 +52,7 @@ type Settings struct {
 	Curves                                               string // as in tls_ecdh_curves; "" means Go's default
 	OnlyPostQuantum, OnlyClassical                       bool   // all permitted key exchanges are of this kind
 	CertRole                                             Role
+	CertFromAutoEncrypt                                  bool
 	CertNotAfter, CANotAfter                             time.Time // zero without a certificate or CA; of several CAs, the earliest
 	// Material is a hash of the certificate and the CAs. It changes whenever the certificate or a CA changes.
 	Material [sha256.Size]byte

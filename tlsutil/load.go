@@ -104,6 +104,7 @@ func (c Config) summarize(m *material) {
 		m.settings.certificate = sha256.Sum256(slices.Concat(m.cert.Certificate...))
 		m.settings.CertNotAfter = m.cert.Leaf.NotAfter
 		m.settings.CertRole = c.ourRole(m.cert.Leaf)
+		m.settings.CertFromAutoEncrypt = checkMemberCert(m.cert.Leaf) == errAutoEncrypt
 	}
 	for _, ca := range m.cas {
 		if m.settings.CANotAfter.IsZero() || ca.NotAfter.Before(m.settings.CANotAfter) {

@@ -116,11 +116,15 @@ func datacenterNames(agents []*agent) string {
 	return agentNames(slices.Compact(names))
 }
 
-// portLimits returns the sentences about the ports that never encrypt.
+// portLimits returns the sentences about the ports that never encrypt, and about those that prove no identity.
 func portLimits(agents []*agent) (limits []string) {
 	open := OpenPorts{}
 	var older []*agent // agents of older versions, whose reports do not have these ports
+	var unverifiable []string
 	for _, a := range agents {
+		if a.servesReachableHTTPS() && HasAutoEncryptHTTPS(a.Report) {
+			unverifiable = append(unverifiable, a.Node)
+		}
 		if a.PlainAPI {
 			open.Add("http", a.Node)
 		}
@@ -143,7 +147,26 @@ func portLimits(agents []*agent) (limits []string) {
 	if len(older) > 0 {
 		limits = append(limits, "It is unknown whether DNS and the local port of "+agentNames(older)+" are open to the network.")
 	}
-	return limits
+	return append(limits, AutoEncryptLimit(unverifiable)...)
+}
+
+// HasAutoEncryptHTTPS reports whether an agent serves HTTPS with a certificate from auto_encrypt. Others can get such a certificate for the
+// same names, so it is not verified. The traffic is encrypted, and the agent counts as strict, with an AutoEncryptLimit.
+func HasAutoEncryptHTTPS(r *wire.EncryptionReport) bool {
+	return slices.ContainsFunc(r.API, func(l wire.EncryptionListener) bool { return l.AutoEncrypt })
+}
+
+// AutoEncryptLimit returns the sentence about the agents for which HasAutoEncryptHTTPS is true, or nil if there are none.
+func AutoEncryptLimit(nodes []string) []string {
+	var names []label
+	for _, node := range nodes {
+		names = append(names, label(node))
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{"HTTPS on " + agentNames(names) + " is encrypted, but callers cannot verify the agent, because others can get such a " +
+		"certificate from auto_encrypt. To change that, set tls.https.cert_file and tls.https.key_file there."}
 }
 
 // OpenPorts has the agents whose ports take plaintext from other machines, by the name of the port.

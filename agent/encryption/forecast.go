@@ -21,7 +21,7 @@ type Change struct {
 type Forecast struct {
 	WillFail []Obstacle // why the test will not call the cluster strict
 	MayFail  []Obstacle // reasons that depend on facts that agents do not report
-	Limits   []string   // sentences about DNS and the local port, which never encrypt and do not count in the test
+	Limits   []string   // sentences about what does not count in the test, such as DNS and the local port
 }
 
 // Forecast predicts the end of a change. The lists of the result are never nil.
@@ -64,16 +64,20 @@ func (f *Survey) Forecast(c Change) *Forecast {
 // hasOwnHTTPSCertificate reports whether the test can reach an HTTPS port of the agent that has an unrelated certificate: one that
 // is neither from the servers nor from the issuer of the agent's RPC certificate.
 func (a *agent) hasOwnHTTPSCertificate() bool {
-	if a.Report == nil {
+	if !a.servesReachableHTTPS() {
 		return false
 	}
-	isReachable := slices.ContainsFunc(a.Report.API, func(l wire.EncryptionListener) bool {
-		atGossipAddress := !l.Local || strings.Contains(l.Addr, a.host())
-		return l.Kind == "https" && atGossipAddress
-	})
 	forRPC := rpcCertificate(a.Report)
-	return isReachable && slices.ContainsFunc(a.Report.Certificates, func(c wire.EncryptionCertificate) bool {
+	return slices.ContainsFunc(a.Report.Certificates, func(c wire.EncryptionCertificate) bool {
 		sameIssuer := forRPC != nil && !forRPC.Issued && forRPC.Issuer == c.Issuer
 		return c.Kind == "https" && !c.Issued && !sameIssuer
+	})
+}
+
+// servesReachableHTTPS reports whether the agent says that it serves HTTPS where the test can reach it.
+func (a *agent) servesReachableHTTPS() bool {
+	return a.Report != nil && slices.ContainsFunc(a.Report.API, func(l wire.EncryptionListener) bool {
+		atGossipAddress := !l.Local || strings.Contains(l.Addr, a.host())
+		return l.Kind == "https" && atGossipAddress
 	})
 }

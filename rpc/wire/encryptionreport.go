@@ -298,6 +298,7 @@ type EncryptionListener struct {
 	Addr           string `codec:"a"`
 	Local          bool   `codec:"l,omitempty"` // loopback or a unix socket
 	VerifyIncoming bool   `codec:"i,omitempty"`
+	AutoEncrypt    bool   `codec:"e,omitempty" json:",omitempty"` // its certificate is from auto_encrypt
 }
 
 // EncryptionCertificate describes one of the agent's own certificates, or one that a peer

@@ -136,6 +136,7 @@ const (
 	strict      = "strict"
 	notStrict   = "not strict"
 	notProven   = "not proven"
+	autoEncrypt = "auto_encrypt"
 )
 
 // evidence holds the results of the probes of one member. A field is nil if its probe did
@@ -157,6 +158,12 @@ type selfReport struct {
 	err     error
 }
 
+// saysAutoEncryptHTTPS reports whether all reports of the member say that it serves HTTPS with a certificate from auto_encrypt. s may be nil.
+func (s *selfReport) saysAutoEncryptHTTPS() bool {
+	denies := func(r wire.EncryptionReport) bool { return !encryption.HasAutoEncryptHTTPS(&r) }
+	return s != nil && s.err == nil && len(s.reports) > 0 && !slices.ContainsFunc(s.reports, denies)
+}
+
 // judge adds the checks for the evidence to m, and sets Strict and Why.
 func (m *Member) judge(s evidence) {
 	if s.gossip != nil {
@@ -169,7 +176,8 @@ func (m *Member) judge(s evidence) {
 		m.Checks = append(m.Checks, judgeAll(s.http, judgeHTTP))
 	}
 	if len(s.https) > 0 {
-		m.Checks = append(m.Checks, judgeAll(s.https, judgeHTTPS))
+		hasAutoEncrypt := s.selfReport.saysAutoEncryptHTTPS()
+		m.Checks = append(m.Checks, judgeAll(s.https, func(r rpc.ProbeResult) Check { return judgeHTTPS(r, hasAutoEncrypt) }))
 	}
 	if s.selfReport != nil {
 		m.Checks = append(m.Checks, judgeSettings(*s.selfReport))
@@ -423,8 +431,8 @@ func judgeHTTP(r rpc.ProbeResult) Check {
 }
 
 // judgeHTTPS judges a port of the member that has answered with HTTPS, or that has the same number as this agent's HTTPS port. The port
-// must be closed, or have a certificate that verifies.
-func judgeHTTPS(r rpc.ProbeResult) Check {
+// must be closed, or have a certificate that verifies. For hasAutoEncrypt, see encryption.HasAutoEncryptHTTPS.
+func judgeHTTPS(r rpc.ProbeResult, hasAutoEncrypt bool) Check {
 	switch {
 	case r.Behind == rpc.BehindNobody:
 		return Check{Probe: HTTPS, Saw: closed, OK: true}
@@ -432,6 +440,8 @@ func judgeHTTPS(r rpc.ProbeResult) Check {
 		return Check{Probe: HTTPS, Saw: plainHTTP, Why: "plain HTTP is open to the network at " + r.Addr}
 	case r.Behind != rpc.BehindHTTPS:
 		return Check{Probe: HTTPS, Saw: "not HTTPS", Why: fmt.Sprintf("behind its HTTPS address %s: %s", r.Addr, cmp.Or(r.Err, string(r.Behind)))}
+	case hasAutoEncrypt && r.AcceptsTLS:
+		return Check{Probe: HTTPS, Saw: autoEncrypt, OK: true}
 	case !r.CertificateOK:
 		why := withReason("its certificate for HTTPS is not a server certificate from our CA", cmp.Or(r.CertificateWhy, r.TLSWhy))
 		return Check{Probe: HTTPS, Saw: "not verified", Why: withReason(why, r.Fix)}

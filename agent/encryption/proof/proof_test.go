@@ -111,6 +111,16 @@ func TestJudge(t *testing.T) {
 		{"HTTPS closed", func(s *evidence) { s.https[0].Behind = rpc.BehindNobody }, "", "", ""},
 		{"HTTPS is HTTP", func(s *evidence) { s.https[0].Behind = rpc.BehindHTTP }, HTTPS, "plain HTTP", "open to the network"},
 		{"HTTPS unverified", func(s *evidence) { s.https[0].CertificateOK = false; s.https[0].CertificateWhy = "expired" }, HTTPS, "not verified", "expired"},
+		{"HTTPS with auto_encrypt", func(s *evidence) {
+			s.https[0].CertificateOK, s.https[0].AcceptsTLS, s.selfReport.reports[0].API = false, true, withAutoEncrypt
+		}, "", "", ""},
+		{"HTTPS with auto_encrypt by another certificate's word", func(s *evidence) {
+			s.https[0].CertificateOK, s.https[0].AcceptsTLS, s.selfReport.reports[0].API = false, true, withAutoEncrypt
+			s.selfReport.reports = append(s.selfReport.reports, strictReport())
+		}, HTTPS, "not verified", "not a server certificate"},
+		{"HTTP in place of HTTPS with auto_encrypt", func(s *evidence) {
+			s.https[0].Behind, s.selfReport.reports[0].API = rpc.BehindHTTP, withAutoEncrypt
+		}, HTTPS, "plain HTTP", "open to the network"},
 		{"HTTPS something else", func(s *evidence) { s.https[0].Behind, s.https[0].Err = rpc.BehindSilence, "says nothing" }, HTTPS, "not HTTPS", "says nothing"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -395,3 +405,5 @@ func TestRunIsBounded(t *testing.T) {
 		})
 	}
 }
+
+var withAutoEncrypt = []wire.EncryptionListener{{Kind: "https", Addr: "10.0.0.1:8501", AutoEncrypt: true}}

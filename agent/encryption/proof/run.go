@@ -285,12 +285,15 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 	}
 }
 
-// Limits returns the sentences of the verdict that no summary may leave out: which ports take plaintext from the network, and
-// which members were not tested.
+// Limits returns the sentences of the verdict that no summary may leave out: which ports take plaintext from the network or prove
+// no identity, and which members were not tested.
 func (r *Report) Limits() (limits []string) {
 	open, plainAPI := encryption.OpenPorts{}, false
-	var absent []string
+	var absent, unverifiable []string
 	for _, m := range r.Members {
+		if slices.ContainsFunc(m.Checks, func(c Check) bool { return c.Saw == autoEncrypt }) {
+			unverifiable = append(unverifiable, m.Name)
+		}
 		if m.Status != serf.StatusAlive.String() {
 			absent = append(absent, fmt.Sprintf("%s (%s, %s)", m.Name, m.Pool, m.Status))
 		}
@@ -305,6 +308,7 @@ func (r *Report) Limits() (limits []string) {
 	if plainAPI {
 		limits = append(limits, "To serve HTTPS and close plain HTTP to other machines, run on a server: lictor secure "+encryption.CloseHTTP)
 	}
+	limits = append(limits, encryption.AutoEncryptLimit(unverifiable)...)
 	if len(absent) > 0 {
 		limits = append(limits, "Not reachable, so not tested: "+nameList(absent)+".")
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -354,6 +355,9 @@ func httpsAPI(a *agent) Properties {
 	statedMutual := handshake == nil && list[0].VerifyIncoming
 	if testedMutual || statedMutual {
 		p.Authentication = "it shows a certificate, and requires one of callers (mutual TLS)"
+	}
+	if a.Report != nil && encryption.HasAutoEncryptHTTPS(a.Report) {
+		p.Authentication += "; its certificate is from auto_encrypt, so callers cannot verify the agent"
 	}
 	return p
 }

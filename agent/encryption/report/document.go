@@ -323,7 +323,7 @@ var probes = map[string]struct{ tried, expected string }{
 	proof.RPCTLS:         {"TLS handshake for RPC", "TLS 1.2 or newer"},
 	proof.RPCCall:        {"RPC with a certificate", "answered"},
 	proof.HTTP:           {"Plain HTTP", "closed, or on loopback"},
-	proof.HTTPS:          {"Verifying its certificate for HTTPS", "verified, or closed"},
+	proof.HTTPS:          {"Verifying its certificate for HTTPS", "verified, from auto_encrypt, or closed"},
 	proof.Settings:       {"Asking for its settings, over TLS", "strict"},
 }
 
