@@ -20,11 +20,10 @@ type Examiner struct {
 	meshServices     []string // descriptions of the mesh services
 	caProvider       string   // the provider in the configuration of the CA
 	hasPeering       bool
-	releaseIndex     uint64   // the index of the registration from which found.Release comes
-	legacyTokens     []string // their accessor IDs
-	ignoresLegacy    bool     // a server has a release that ignores the rules of legacy tokens
-	isLictorsArchive bool     // the snapshot has Lictor's metadata in its form for archives
-	unusedObjects    int      // the number of config entries and intentions
+	consulServices   []*wire.NodeService // the instances with the name "consul"
+	legacyTokens     []string            // their accessor IDs
+	isLictorsArchive bool                // the snapshot has Lictor's metadata in its form for archives
+	unusedObjects    int                 // the number of config entries and intentions
 	found            Findings
 }
 
@@ -42,7 +41,8 @@ type Findings struct {
 	UndatedNodes bool
 	Records      int // the number of records in the snapshot
 	Entries      int // the number of entries in the log
-	// Release is the version with which the leader has last registered a server, such as "1.7.3". It is "" if there is none.
+	// Release is the oldest version among the servers in the catalog, such as "1.7.3", or "" if there is none. A server that was replaced
+	// already may have a newer one.
 	Release string
 }
 
@@ -106,10 +106,8 @@ func (x *Examiner) examineRegistration(m *wire.RegisterRequest) {
 	if m.Service == nil || isOfPeer(m) {
 		return
 	}
-	x.ignoresLegacy = x.ignoresLegacy || ignoresLegacyRules(m.Service)
-	release := m.Service.Meta["version"]
-	if m.Service.ID == wire.ConsulService && release != "" && m.Service.ModifyIndex >= x.releaseIndex {
-		x.found.Release, x.releaseIndex = release, m.Service.ModifyIndex
+	if m.Service.Service == wire.ConsulService {
+		x.consulServices = append(x.consulServices, m.Service)
 	}
 	if description := DescribeMeshService(m.Node, m.Service); description != "" {
 		x.meshServices = append(x.meshServices, description)
@@ -131,6 +129,7 @@ func DescribeMeshService(node string, s *wire.NodeService) string {
 // Findings returns the result.
 func (x *Examiner) Findings() Findings {
 	f := x.found
+	f.Release = state.OldestRelease(x.consulServices)
 	f.Refused = slices.Sorted(slices.Values(x.meshServices))
 	if x.caProvider != "" && x.caProvider != "consul" {
 		f.Refused = append(f.Refused, "the CA provider "+x.caProvider+", whose key is not in the cluster")
@@ -138,7 +137,7 @@ func (x *Examiner) Findings() Findings {
 	if x.hasPeering {
 		f.Refused = append(f.Refused, "cluster peering")
 	}
-	if x.ignoresLegacy && !x.ByLictor && !x.isLictorsArchive {
+	if ignoresLegacyRules(f.Release) && !x.ByLictor && !x.isLictorsArchive {
 		f.RevivedTokens = slices.Sorted(slices.Values(x.legacyTokens))
 	}
 	if x.unusedObjects > 0 {

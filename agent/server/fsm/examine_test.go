@@ -144,8 +144,9 @@ func TestFindingsAreThoseOfTheFinalState(t *testing.T) {
 		"a token":             {history{token}, fsm.Findings{ACLs: true}},
 		"the last token goes": {history{token, encode(fsm.ACLTokenDelete, fields{"TokenIDs": []string{"a"}})}, nothing},
 
-		"a server is upgraded": {history{registerServer(t, "a", "1.9.0"), registerServer(t, "b", "1.9.0"), registerServer(t, "a", "1.10.0")},
-			fsm.Findings{Release: "1.10.0"}},
+		"one server is upgraded": {history{registerServer(t, "a", "1.9.0"), registerServer(t, "b", "1.9.0"), registerServer(t, "a", "1.10.0")},
+			fsm.Findings{Release: "1.9.0"}},
+		"all servers are upgraded": {history{registerServer(t, "a", "1.9.0"), registerServer(t, "a", "1.10.0")}, fsm.Findings{Release: "1.10.0"}},
 		"a server leaves": {history{registerServer(t, "a", "1.9.0"), registerServer(t, "b", "1.10.0"), deregister("b", "", "")},
 			fsm.Findings{Release: "1.9.0"}},
 	} {

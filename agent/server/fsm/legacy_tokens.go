@@ -14,11 +14,10 @@ import (
 // store these rules, but ignore them. With the data of such a release, forgotten tokens would get their permissions back. So they
 // stop a takeover, and a restore drops their rules.
 
-// ignoresLegacyRules reports whether an instance in the catalog is a server of a release that no longer has Consul's legacy ACL
-// system. Lictor's servers look the same, so the caller must know that the data is Consul's.
-func ignoresLegacyRules(s *wire.NodeService) bool {
-	release := s.Meta["version"]
-	return s.ID == wire.ConsulService && release != "" && version.Compare(release, "1.11") >= 0
+// ignoresLegacyRules reports whether a release no longer has Consul's legacy ACL system. Lictor's servers are registered with such a
+// release too, so the caller must know that the data is Consul's.
+func ignoresLegacyRules(release string) bool {
+	return release != "" && version.Compare(release, "1.11") >= 0
 }
 
 // LegacyTokenError returns an error that names the tokens of f.RevivedTokens and says what to do, or nil if there are none.

@@ -39,12 +39,13 @@ func TestLegacyTokensThatWouldRevive(t *testing.T) {
 			ignore   bool
 		}{
 			{[]string{"1.7.3"}, false}, {[]string{"1.10.12"}, false}, {[]string{"1.11.0"}, true}, {[]string{"2.1.0"}, true},
-			{[]string{"1.11.0", "1.10.12"}, true}, // in the middle of an upgrade
+			{[]string{"1.7.3", "1.21.4"}, false}, // the second server runs Lictor already
+			{[]string{"1.14.0", "1.21.4"}, true},
 		} {
 			t.Run(fmt.Sprint(name, servers.releases), func(t *testing.T) {
-				log, want := slices.Clone(row.log), fsm.Findings{ACLs: name != "deleted"}
+				log, want := slices.Clone(row.log), fsm.Findings{ACLs: name != "deleted", Release: servers.releases[0]}
 				for i, release := range servers.releases {
-					log, want.Release = append(log, registerServer(t, fmt.Sprint("s", i), release)), release
+					log = append(log, registerServer(t, fmt.Sprint("s", i), release))
 				}
 				if row.revives && servers.ignore {
 					want.RevivedTokens = []string{"a"}

@@ -81,9 +81,19 @@ func filterIfAny(instances []*wire.NodeService, matches func(*wire.NodeService) 
 // OldestServer returns the "consul" service instance with the oldest release, or nil if the catalog has no server.
 // During a takeover the leader does not update these instances, so the result names the release of Consul to which the
 // cluster would roll back.
-func (s *Store) OldestServer() *wire.NodeService {
+func (s *Store) OldestServer() *wire.NodeService { return oldestServer(consulServices(s.read(nil))) }
+
+// OldestRelease returns the release of the server that OldestServer would choose, or "". services are all instances with the name "consul".
+func OldestRelease(services []*wire.NodeService) string {
+	if oldest := oldestServer(services); oldest != nil {
+		return releaseOf(oldest)
+	}
+	return ""
+}
+
+func oldestServer(services []*wire.NodeService) *wire.NodeService {
 	// The servers that a leader of Consul before 1.9 has registered are preferred, if there are any.
-	instances := filterIfAny(serverInstances(consulServices(s.read(nil))), lacksReadReplicaMeta)
+	instances := filterIfAny(serverInstances(services), lacksReadReplicaMeta)
 	if len(instances) == 0 {
 		return nil
 	}

@@ -45,8 +45,8 @@ func TestRemedyForLegacyTokens(t *testing.T) {
 	awaitHealthy(t, s)
 	run(t, s, 0, rehearse) // this release obeys the rules, as Lictor does
 
-	write(t, s, http.MethodPut, "/v1/catalog/register", `{"Node": "new", "Address": "192.0.2.1",
-		"Service": {"ID": "consul", "Service": "consul", "Meta": {"version": "1.14.0"}}}`)
+	write(t, s, http.MethodPut, "/v1/catalog/register", `{"Node": "s1", "SkipNodeUpdate": true,
+		"Service": {"ID": "consul", "Service": "consul", "Port": `+strings.Split(s.Addr(harness.RPCPort), ":")[1]+`, "Meta": {"version": "1.14.0"}}}`)
 	snapshot := filepath.Join(t.TempDir(), "consul.snap")
 	run(t, s, 0, []string{"snapshot", "save"}, snapshot)
 	for _, args := range [][]string{{"-rehearse"}, {"-yes"}, {"-check", snapshot}} {
