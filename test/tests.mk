@@ -1,6 +1,6 @@
 # The tests that take long, or need other programs. The Makefile includes this file, so paths begin at the top of the repository.
 
-.PHONY: test-programs test-bare test-long test-consul test-nomad test-backup test-upgrade test-patroni test-guides \
+.PHONY: test-programs test-bare test-long test-consul test-takeovers test-nomad test-backup test-upgrade test-patroni test-guides \
         test-histories test-disasters test-network test-network-short test-health test-scale test-scale-short test-waves good-day \
         test-fips test-fips-short flaky short bench screenshots chaos simulate simulate-short soak fuzz fuzz-short cross
 
@@ -30,14 +30,22 @@ bin/programs/%:
 	@command -v micromamba >/dev/null || { echo "Install micromamba to get $*, or name your copy: docs/development/testing.md"; exit 1; }
 	micromamba create -y -q -p $(CURDIR)/$@ -c conda-forge $(subst -,=,$*) || { rm -rf $@; exit 1; }
 
-test-consul test-dist test-image: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
-test-consul test-dist test-image: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
+test-consul test-takeovers test-dist test-image: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
+test-consul test-takeovers test-dist test-image: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
 
 ## test-consul: compares Lictor with the real Consul, and takes over its clusters
 # The tests with the real Consul, which make test skips unless the variable is set.
 test-consul:
 	@$(MAKE) --no-print-directory test PKG=./test/consul/...
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/upgrade -run '^TestTakeoverIsNoLeave$$'
+
+# Each takeover has a seed of its own, from SEED upwards. test-consul has the first two.
+TAKEOVERS ?= 20
+
+## test-takeovers: follows lictor takeover and its rollback through random events and writes
+test-takeovers: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) -timeout 0 ./test/consul/takeover -run '^TestRandomTakeovers$$' \
+	  -takeovers $(TAKEOVERS) -seed $(SEED)
 
 ## test-nomad: lets Nomad run a job with a workload identity
 # Nomad gets namespaces of its own, so this needs Linux, unshare and ip.

@@ -33,6 +33,12 @@ func (a *Agent) Run(program string) {
 	a.program, a.consul = program, a.consul || program != ""
 }
 
+// RunsConsul reports whether the agent has a process, and that is one of Consul.
+func (a *Agent) RunsConsul() bool {
+	p := a.process()
+	return p != nil && p.consul
+}
+
 func (a *Agent) wasConsul() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

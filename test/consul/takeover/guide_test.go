@@ -67,16 +67,20 @@ func (m *cluster) guide(a *harness.Agent, args ...string) *guided {
 	return g
 }
 
+func (g *guided) hasEnded() bool {
+	select {
+	case <-g.done:
+		return true
+	default:
+		return false
+	}
+}
+
 // await waits until the command has said something for the nth time, and returns the groups of that match.
 func (g *guided) await(what string, n int) (groups []string) {
 	g.m.Helper()
 	poll(g.m, "takeover to say "+what, func() error {
-		ended := false
-		select {
-		case <-g.done:
-			ended = true
-		default:
-		}
+		ended := g.hasEnded()
 		if found := regexp.MustCompile(what).FindAllStringSubmatch(g.out.String(), n); len(found) == n {
 			groups = found[n-1]
 			return nil
