@@ -72,6 +72,9 @@ func (s *Snapshot) replicatedPart(obj any) any {
 	case *wire.ACLToken:
 		t := *o
 		t.Policies, t.Roles = storedLinks(t.Policies), storedLinks(t.Roles) // Consul's snapshots also have the names in the links
+
+		// The hash follows from the other fields. A legacy token has none in Consul's snapshots, but gets one from its log entry.
+		t.Hash = nil
 		return &t
 	case *wire.ACLRole:
 		r := *o

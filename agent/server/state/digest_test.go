@@ -58,7 +58,7 @@ var notCompared = map[string]string{
 	"services":       "Service.Locality Service.SocketPath Service.RaftIndex",
 	"checks":         "Type Interval Timeout ExposedPort Since ServiceName ServiceTags RaftIndex",
 	"coordinates":    "Index",
-	"acl-tokens":     "Policies.Name Roles.Name",
+	"acl-tokens":     "Policies.Name Roles.Name Hash",
 	"acl-roles":      "Policies.Name",
 	"ca-roots":       "RaftIndex",
 	"join-tokens":    "RaftIndex",
