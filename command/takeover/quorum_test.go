@@ -186,3 +186,21 @@ func TestJoiningServers(t *testing.T) {
 		t.Errorf("%+v", joining)
 	}
 }
+
+func TestRehearsalWaitsForAPassingObstacle(t *testing.T) {
+	t.Parallel()
+	for healthyAfter, stops := range map[time.Duration]bool{0: false, 5 * time.Second: false, time.Hour: true} {
+		synctest.Test(t, func(t *testing.T) {
+			begun := time.Now()
+			run := &takeover{servers: func() (servers []takeoverServer, _ error) {
+				for _, name := range []string{"s1", "s2", "s3"} {
+					servers = append(servers, takeoverServer{Name: name, id: name, Voter: true, up: true, Healthy: time.Since(begun) >= healthyAfter})
+				}
+				return servers, nil
+			}}
+			if servers, err := run.settledServers(t.Context()); err != nil || (run.findObstacle(servers) != nil) != stops {
+				t.Errorf("healthy after %s: %v, %v", healthyAfter, run.findObstacle(servers), err)
+			}
+		})
+	}
+}

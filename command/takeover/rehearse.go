@@ -10,6 +10,7 @@ import (
 	"lictor/command/cli"
 	"lictor/command/takeover/rehearsal"
 	"lictor/internal/plural"
+	"lictor/internal/sleep"
 )
 
 // rehearse is "takeover -rehearse". It returns the exit status.
@@ -26,7 +27,7 @@ func (t *takeover) rehearse(ctx context.Context) int {
 	report, err := rehearsal.Run(ctx, rehearsal.API(t.c.RawAPI()), t.options, progress)
 	var servers []takeoverServer
 	if err == nil {
-		servers, err = t.servers()
+		servers, err = t.settledServers(ctx)
 	}
 	if ctx.Err() != nil {
 		return t.in.Fail("Interrupted. Nothing was changed, and nothing is left on this machine.")
@@ -127,4 +128,15 @@ func differencesText(all []rehearsal.Difference, term cli.Terminal) string {
 		text += fmt.Sprintf("\n... and %d more, which -json shows", more)
 	}
 	return text
+}
+
+// settledServers returns the servers as soon as the first one could be stopped, or else after maxDowntime. Just after an election,
+// Autopilot calls no server healthy, and that must not fail a rehearsal.
+func (t *takeover) settledServers(ctx context.Context) ([]takeoverServer, error) {
+	for begun := time.Now(); ; {
+		servers, err := t.servers()
+		if err != nil || t.findObstacle(servers) == nil || time.Since(begun) > maxDowntime || !sleep.For(ctx, time.Second) {
+			return servers, err
+		}
+	}
 }

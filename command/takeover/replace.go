@@ -126,8 +126,22 @@ func (t *takeover) beginReplacement(s takeoverServer, servers []takeoverServer, 
 	if s.Leader {
 		t.moveLeadership(s)
 	}
+	if len(servers) == 1 && !t.rollback {
+		t.snapshotOnlyServer()
+	}
 	t.tellHowToReplace("that machine")
 	t.say("Waiting until it is back ...")
+}
+
+// snapshotOnlyServer makes Consul take a snapshot. Lictor has no other server from which it could copy the mesh data, so it does not start
+// if the log changes that data after the last snapshot.
+func (t *takeover) snapshotOnlyServer() {
+	if archive, _, err := t.c.Snapshot().Save(nil); err != nil {
+		t.say("First save a snapshot (consul snapshot save before.snap). This command could not: %s.", t.explain(err))
+	} else {
+		archive.Close() // the server keeps its own copy
+	}
+	t.say("Change no config entry or intention until that server is back.")
 }
 
 // maxTransfers is the maximum number of leadership transfers in moveLeadership. During a takeover, a Lictor server that

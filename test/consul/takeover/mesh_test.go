@@ -108,6 +108,25 @@ func TestConfigEntriesInTheLogOfTheOnlyServer(t *testing.T) {
 	}
 }
 
+// The clients can take weeks, so the snapshot of the command's first check may be outdated when the only server is next.
+func TestTakeoverOfTheOnlyServerAfterAConfigEntry(t *testing.T) {
+	t.Parallel()
+	m := &cluster{T: t, release: consul.Find(t), agents: harness.New(t, t.TempDir())}
+	s, client := m.add(m.agents.AddServer("s1")), m.add(m.agents.AddClient("c1"))
+	s.Set(keys{"bootstrap_expect": 1})
+	m.start(s, client)
+	must(t, m.agents.WaitMembers())
+	m.write(s, http.MethodPut, "/v1/kv/first", "")
+	command := m.guide(s, "-yes")
+	command.await("First the clients", 1)
+	m.write(s, http.MethodPut, "/v1/config", redirect("a", "b"))
+	m.exchange(lictor, client)
+	command.next().Kill()
+	s.Run(lictor)
+	m.start(s)
+	command.await(`(?s)The cluster will be down.*s1 is back`, 1)
+}
+
 func redirect(from, to string) string {
 	return fmt.Sprintf(`{"Kind": "service-resolver", "Name": %q, "Redirect": {"Service": %q}}`, from, to)
 }
