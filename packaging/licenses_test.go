@@ -86,3 +86,19 @@ func TestBothFilesDescribeEachModule(t *testing.T) {
 		t.Error("a module from a local folder is accepted, although nobody can download its source")
 	}
 }
+
+func TestScannersFindTheStandardLibrary(t *testing.T) {
+	library, err := standardLibrary("go1.26.8")
+	if err != nil {
+		t.Fatal(err)
+	}
+	sbom, err := new(release).billOfMaterials(nil, []module{library})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{`"name": "stdlib"`, `"purl": "pkg:golang/stdlib@1.26.8"`} {
+		if !strings.Contains(string(sbom), want) {
+			t.Errorf("the bill of materials lacks %s:\n%s", want, sbom)
+		}
+	}
+}

@@ -10,6 +10,9 @@ import (
 	"strings"
 )
 
+// stdlibPath is the name under which vulnerability scanners know Go's standard library.
+const stdlibPath = "stdlib"
+
 // module is a Go module that is linked into the program, or the standard library.
 type module struct {
 	path, version string
@@ -91,7 +94,7 @@ func standardLibrary(goVersion string) (module, error) {
 	if err != nil {
 		return module{}, fmt.Errorf("GOROOT: %w", err)
 	}
-	return module{path: "std", version: strings.TrimPrefix(goVersion, "go"), notices: notices}, nil
+	return module{path: stdlibPath, version: strings.TrimPrefix(goVersion, "go"), notices: notices}, nil
 }
 
 // moduleFolder is where the source of a module is on this machine.

@@ -50,7 +50,7 @@ func (r *release) billOfMaterials(program []byte, modules []module) ([]byte, err
 	var libraries []component
 	for _, m := range modules {
 		library := newComponent("library", m.path, m.version, m.licenseExpression())
-		if m.path != "std" {
+		if m.path != stdlibPath {
 			sum, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(m.sum, "h1:"))
 			if err != nil || len(sum) != sha256.Size {
 				return nil, fmt.Errorf("module %s has no h1 hash in go.sum: a release can contain only published modules", m.path)
