@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs lictor-consul over a stand-in for Consul's package, in which the real Consul runs, takes that agent over, and goes back.
 # It types the commands of the guide and of "lictor takeover". Each case has a network and a copy of this machine's root, which are
-# thrown away. It needs root, apt, rpm and unzip, and dnf for the .rpm.
+# thrown away. It needs root, apt, rpm, systemctl and unzip, and dnf for the .rpm.
 #
 #   packaging/test-consul-package.sh dist /path/to/consul
 set -euo pipefail
@@ -43,10 +43,9 @@ upgrade() {
 machine() {
 	id consul
 	stat -c '%n %a %u:%g' /etc/consul.d /opt/consul
-	readlink "$enabled"
+	find /etc/systemd/system -name consul.service -printf '%p %l\n' # the links that enable the unit
 	find /etc/consul.d /opt/consul/node-id -type f ! -name '*.rpmnew' ! -name '*.dpkg-dist' -printf '%p %m %U:%G\n' -exec sha256sum {} \; | sort
 }
-enabled=/etc/systemd/system/multi-user.target.wants/consul.service
 unchanged() { machine | diff before - || fail "$1 has changed the machine"; }
 
 start_agent() {
@@ -59,8 +58,7 @@ start_agent() {
 		performance { raft_multiplier = 1 }
 	END
 	chown consul: /etc/consul.d/agent.hcl
-	mkdir -p "${enabled%/*}"
-	ln -s /usr/lib/systemd/system/consul.service "$enabled"
+	step "" systemctl enable consul
 	step start systemctl start consul
 	await consul kv put kept yes
 }
@@ -119,6 +117,31 @@ only_the_packages() {
 	unchanged "the way back"
 }
 
+# stopped_agent exchanges the packages while no process keeps the user from being deleted. The argument is enable or disable.
+stopped_agent() {
+	step "" "$manager" install -y "./consul.$format"
+	step "" usermod --append --groups adm,daemon --home /srv/consul --shell /bin/false consul
+	step "" systemctl "$1" consul
+	install -o consul -g consul /dev/null /opt/consul/node-id
+	chown root: /opt/consul # so the user's numbers cannot come from this folder
+	machine >before
+	step "" to_lictor
+	unchanged "the installation"
+	[[ $(getent passwd consul) = *:/srv/consul:/bin/false ]] || fail "the user has another home or shell"
+	! grep 'is not enabled' step.log || fail "the package warns about a unit that it has left as it was"
+	step "" upgrade
+	unchanged "the upgrade"
+	step "" to_consul
+	chown root: /opt/consul
+	unchanged "the way back"
+
+	# Nothing of the first exchange may decide the second one.
+	step "" systemctl "$([ "$1" = enable ] && echo disable || echo enable)" consul
+	machine >before
+	step "" to_lictor
+	unchanged "the second installation"
+}
+
 purge_of_consul() {
 	over_consul changed
 	[ "$1" = running ] || step SIGTERM systemctl stop consul # only then can the user be deleted
@@ -128,12 +151,16 @@ purge_of_consul() {
 	unchanged "the way back"
 }
 
-# Without the variable of the guide, Consul's package stops its agent. Nothing else may happen.
+# Without the variables of the guide, Consul's package stops its agent, and its .deb disables the unit. Nothing else may happen.
 without_the_guide() {
-	step "" dpkg --install consul.deb
+	step "" "$manager" install -y "./consul.$format"
 	start_agent
 	machine >before
-	step SIGTERM "$@" ./lictor-consul.deb
+	step SIGTERM "$@" "./lictor-consul.$format"
+	if [ "$format" = deb ]; then
+		grep -q 'is not enabled' step.log || fail "the package does not say that the unit is disabled"
+		step "" systemctl enable consul
+	fi
 	unchanged "the installation"
 }
 
@@ -174,6 +201,7 @@ prepare_copy() {
 	rm -rf /usr/sbin/policy-rc.d /etc/dpkg/dpkg.cfg.d/* /etc/apt/sources.list* /etc/yum.repos.d /var/lib/man-db/auto-update \
 		/etc/consul.d /opt/consul
 	mkdir -p /run/systemd/system
+	install -D /bin/systemctl real/systemctl
 	install systemctl /bin/systemctl
 	install -m 666 /dev/null agent.log
 	manager=apt
@@ -224,7 +252,10 @@ for format in deb rpm; do
 	run $format there_and_back changed
 	run $format only_the_packages unchanged
 	run $format only_the_packages deleted
+	run $format stopped_agent enable
+	run $format stopped_agent disable
 	run $format over_both_packages
+	[ $format = deb ] || run rpm without_the_guide dnf install -y --allowerasing
 done
 run deb purge_of_consul running
 run deb purge_of_consul stopped

@@ -38,11 +38,13 @@ const (
 )
 
 // These shell commands exchange the packages consul and lictor-consul. Each package stops the agent when it is removed, before the other
-// one can prevent that. With SYSTEMD_OFFLINE, systemctl ignores the stop.
+// one can prevent that. With SYSTEMD_OFFLINE, systemctl ignores the stop. Consul's package also disables the unit, and apt removes it
+// before any script of lictor-consul runs. LICTOR_UNIT_WAS tells that package whether to enable the unit again.
 const (
 	keepingTheAgent = "sudo env SYSTEMD_OFFLINE=1 "
+	keepingTheUnit  = `LICTOR_UNIT_WAS="$(systemctl is-enabled consul)" `
 
-	installLictorConsul = keepingTheAgent + "apt install ./lictor-consul_*.deb\n  " +
+	installLictorConsul = keepingTheAgent + keepingTheUnit + "apt install ./lictor-consul_*.deb\n  " +
 		keepingTheAgent + "dnf install --allowerasing ./lictor-consul_*.rpm"
 	reinstallConsul = keepingTheAgent + "apt install -o Dpkg::Options::=--force-confold consul=VERSION && " + reloadUnits + "\n  " +
 		keepingTheAgent + "dnf install --allowerasing consul-VERSION && " + reloadUnits

@@ -26,7 +26,35 @@ add_folders() {
 	fi
 }
 
+# Removing Consul's .deb disables the unit before any script of this package runs. So the command of the guide passes the earlier
+# state in LICTOR_UNIT_WAS.
+enable_again() {
+	if [ "${LICTOR_UNIT_WAS:-}" = enabled ]; then
+		systemctl enable consul.service || true # the warning below reports a failure
+	elif [ "${LICTOR_UNIT_WAS:-}" = disabled ] || [ ! -e /etc/consul.d ]; then
+		return 0 # the operator wants it disabled, or the machine is new
+	fi
+	if ! systemctl is-enabled --quiet consul.service 2>/dev/null; then
+		echo "lictor-consul: consul.service is not enabled, so no agent starts at the next boot."
+		echo "  Consul's package disables the unit when it is removed. To enable it: ${SUDO_USER:+sudo }systemctl enable consul"
+	fi
+}
+
+# rpm removes Consul's package after this script, which disables the unit and deletes the user. posttrans-rpm.sh restores both.
+save_unit_and_user() {
+	saved=/var/lib/rpm-state/lictor-consul
+	mkdir -p $saved
+	systemctl is-enabled consul.service >$saved/unit 2>/dev/null || true
+	getent passwd consul >$saved/passwd
+	getent group consul >$saved/group
+	id --groups consul | tr ' ' , >$saved/groups
+}
+
 add_user
+case $1 in
+configure) enable_again ;;
+1) save_unit_and_user ;; # the first installation with rpm
+esac
 if [ "$1" != triggered ]; then
 	add_folders
 	cat <<-END

@@ -1,20 +1,21 @@
 #!/usr/bin/env bash
-# Writes consul.deb and consul.rpm to the current folder, with the program in the argument. They do what the public issues 8644,
-# 12147 and 16861 of Consul say of its packages: a removal stops the agent, and a purge deletes the user.
+# Writes consul.deb and consul.rpm to the current folder, with the program in the argument. They do what Consul's packages do
+# (see also its public issues 8644, 12147 and 16861): a removal disables the unit and stops the agent. A purge of the .deb and a
+# removal of the .rpm delete the user.
 set -euo pipefail
 
 install -D "$1" tree/usr/bin/consul
 mkdir -p tree/{DEBIAN,etc/consul.d,usr/lib/systemd/system}
 echo 'data_dir = "/opt/consul"' >tree/etc/consul.d/consul.hcl
 : >tree/etc/consul.d/consul.env
-printf '[Service]\nUser=consul\nGroup=consul\nExecStart=/usr/bin/consul agent -config-dir=/etc/consul.d/\n' \
-	>tree/usr/lib/systemd/system/consul.service
+printf '[Service]\nUser=consul\nGroup=consul\nExecStart=/usr/bin/consul agent -config-dir=/etc/consul.d/\n%b' \
+	'[Install]\nWantedBy=multi-user.target\n' >tree/usr/lib/systemd/system/consul.service
 
 # The user's number is not the one that useradd would choose again.
 postinst='id consul || useradd --system --user-group --uid 432 consul
 mkdir -p /opt/consul && chown -R consul: /opt/consul /etc/consul.d && systemctl daemon-reload'
-prerm='case $1 in remove | 0) systemctl stop consul ;; esac'
-postrm='case $1 in purge) userdel consul || true ;; upgrade | 1) systemctl try-restart consul ;; *) systemctl daemon-reload ;; esac'
+prerm='case $1 in remove | 0) systemctl disable --no-reload consul; systemctl stop consul ;; esac'
+postrm='case $1 in purge | 0) userdel consul || true ;; upgrade | 1) systemctl try-restart consul ;; *) systemctl daemon-reload ;; esac'
 
 for script in postinst prerm postrm; do
 	printf '#!/bin/sh\n%s\n' "${!script}" | install /dev/stdin tree/DEBIAN/$script
