@@ -12,6 +12,7 @@ import (
 )
 
 // writeImages writes the container images lictor and lictor-consul. Neither has another program than Lictor.
+// Package lictor/command/container is the entry point of both, and knows their folders.
 func (r *release) writeImages(p platform, binary string, legal []entry) error {
 	program, err := os.ReadFile(binary)
 	if err != nil {
@@ -39,20 +40,23 @@ func lictorImage(shared []entry) image {
 	return image{
 		name: "lictor",
 		files: slices.Concat(shared, []entry{
-			{name: "etc/lictor.d/", mode: 0o750, uid: id, gid: id},
+			{name: "etc/lictor.d/", mode: 0o755, uid: id, gid: id}, // each agent reads it, also as another user
+			{name: "usr/bin/lictor-entrypoint", mode: 0o777, link: "lictor"},
+			{name: "usr/share/lictor/", mode: 0o755},
+			{name: "usr/share/lictor/data-dir.json", mode: 0o644, data: []byte(`{"data_dir": "/var/lib/lictor"}` + "\n")},
 			{name: "var/lib/lictor/", mode: 0o700, uid: id, gid: id},
 			{name: "var/lib/lictor-backups/", mode: 0o700, uid: id, gid: id},
 		}),
 		config: map[string]any{
 			"User":       fmt.Sprintf("%d:%d", id, id),
-			"Entrypoint": []string{installedPath},
+			"Entrypoint": []string{"/usr/bin/lictor-entrypoint"},
 			"Cmd":        []string{"agent", "-config-dir=/etc/lictor.d", "-data-dir=/var/lib/lictor"},
 			"Volumes":    set("/var/lib/lictor"),
 		},
 	}
 }
 
-// consulImage has the folders, the user and the commands of Consul's image. Package lictor/command/container is its entry point.
+// consulImage has the folders, the user and the commands of Consul's image.
 func consulImage(shared []entry) image {
 	const uid, gid = 100, 1000
 	// A new volume gets the mode of its folder in the image, and the container may run as any user.

@@ -15,15 +15,25 @@ import (
 
 // enter runs the container's command, and returns its exit status. If the command is one of this program, it replaces this process,
 // so enter returns only if that fails.
-func enter(args []string, isCommand func(word string) bool) int {
-	p, err := surroundings{isRoot: os.Geteuid() == 0, isCommand: isCommand, lookupEnv: os.LookupEnv, addrsOf: interfaceAddrs}.plan(args)
+func enter(img image, args []string, isCommand func(word string) bool) int {
+	p, err := surroundings{
+		image: img, isRoot: os.Geteuid() == 0, isCommand: isCommand, lookupEnv: os.LookupEnv, hasFiles: hasFiles, addrsOf: interfaceAddrs,
+	}.plan(args)
 	switch {
 	case err != nil:
 		return fail(1, err)
 	case p.program == "":
-		return supervise(p.args)
+		return supervise(img, p.args)
+	case p.warning != "":
+		fmt.Fprintln(os.Stderr, "==> WARNING:", p.warning)
 	}
 	return fail(1, p.exec())
+}
+
+// hasFiles reports whether a folder can be read, and is not empty.
+func hasFiles(folder string) bool {
+	entries, _ := os.ReadDir(folder)
+	return len(entries) > 0
 }
 
 // exec replaces this process by the program of the plan.
@@ -53,7 +63,7 @@ const (
 
 // supervise runs another program in a process group of its own, passes signals on to that group, and returns the exit status.
 // The program cannot simply replace this process: as process 1, a shell would ignore the signal that stops the container.
-func supervise(args []string) int {
+func supervise(img image, args []string) int {
 	signals := make(chan os.Signal, 8)
 	signal.Notify(signals, unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2)
 	defer signal.Stop(signals)
@@ -65,8 +75,8 @@ func supervise(args []string) int {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Foreground: hasTerminal, Ctty: unix.Stdin}
 	switch err := cmd.Start(); {
 	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
-		return fail(statusNotFound, fmt.Errorf("cannot run %q: it is no command of consul, and this image lacks the program or its "+
-			"interpreter. %s", args[0], moreProgramsAdvice))
+		return fail(statusNotFound, fmt.Errorf("cannot run %q: it is no command of %s, and this image lacks the program or its "+
+			"interpreter. %s", args[0], img.program, moreProgramsAdvice))
 	case err != nil:
 		return fail(statusCannotRun, err)
 	}

@@ -4,7 +4,7 @@ package container
 
 import "errors"
 
-func enter([]string, func(string) bool) int {
+func enter(image, []string, func(string) bool) int {
 	return fail(1, errors.New("the entry point works only on Linux"))
 }
 

@@ -9,7 +9,7 @@ import (
 
 func TestOnlyAgentDataChangesItsOwner(t *testing.T) {
 	t.Chdir(t.TempDir())
-	u := &user{defaultUID, defaultGID}
+	u := images["docker-entrypoint.sh"].user
 	if err := u.receive("missing"); err != nil {
 		t.Skipf("this user cannot give files away: %v", err)
 	}
@@ -25,7 +25,7 @@ func TestOnlyAgentDataChangesItsOwner(t *testing.T) {
 		"project/src": false, "project/src/sub": false,
 	} {
 		var info syscall.Stat_t
-		if err := syscall.Stat(name, &info); err != nil || (info.Uid == defaultUID) != want {
+		if err := syscall.Stat(name, &info); err != nil || (int(info.Uid) == u.uid) != want {
 			t.Errorf("%s belongs to the user %d (%v)", name, info.Uid, err)
 		}
 	}

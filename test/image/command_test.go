@@ -60,12 +60,10 @@ func TestFilesOfTheImage(t *testing.T) {
 	harness.WantMatch(t, "the list of files that only their owner can read", host(t, "find", root, "-type", "f", "!", "-perm", "-o=r"), "^$")
 }
 
-func TestEachFormOfTheAgentCommandGetsTheFolders(t *testing.T) {
+func TestTheBareAgentCommandGetsTheFolders(t *testing.T) {
 	var rows []row
 	for name, keys := range map[string]string{
 		"agent":               "command: agent",
-		"consul agent":        "command: consul agent",
-		"lictor agent":        "command: lictor agent",
 		"flag":                "command: -ui",
 		"entry point by name": "entrypoint: docker-entrypoint.sh, command: agent",
 		"entry point by path": "entrypoint: /usr/local/bin/docker-entrypoint.sh agent",
@@ -79,6 +77,28 @@ func TestEachFormOfTheAgentCommandGetsTheFolders(t *testing.T) {
 	}
 	runRows(t, dropInImage, rows)
 }
+
+func TestACommandWithTheProgramsNameGetsNoFlags(t *testing.T) {
+	var rows []row
+	for _, program := range []string{"consul", "lictor"} {
+		rows = append(rows, row{program,
+			"command: " + program + " agent -config-file=/a.hcl " + serverFlags + `, volumes: ["./config:/consul/config", ` + ownDataVolumes + `]`,
+			configFolder + ownDataFolder, func(c *container) {
+				writes(c)
+				c.wantOwner("100:1000", "/srv/node-id")
+				c.wantNoFile("/consul/data/node-id")
+				c.wantExec("consul members", c.id+" .* alive")
+				c.awaitLog("WARNING.*ignores.*/consul/config")
+			}})
+	}
+	runRows(t, dropInImage, append(rows, row{"no data folder", "command: consul agent " + serverFlags, "", exits(1, "data.dir")}))
+}
+
+// ownDataFolder makes a file that sets data_dir, and that folder. ownDataVolumes mounts them as /a.hcl and /srv.
+const (
+	ownDataFolder  = `mkdir -m777 srv; echo 'data_dir = "/srv"' >a.hcl;`
+	ownDataVolumes = `"./a.hcl:/a.hcl", "./srv:/srv"`
+)
 
 // configFolder makes ./config with a node name and a service.
 const configFolder = `mkdir config; echo 'node_name = "from-file" service { name = "web" }' >config/a.hcl;`
@@ -111,6 +131,7 @@ func TestCommands(t *testing.T) {
 		{"script without a shell", `command: /start, volumes: ["./start:/start"]`, `echo '#!/bin/sh' >start; chmod +x start`, exits(127, "Containerfile")},
 		{"not executable", `command: /etc/passwd`, "", exits(126, "permission denied")},
 		{"consul as the entry point", `entrypoint: consul, command: agent -dev`, "", writes},
+		{"data_dir in a file", server + ` -config-file=/a.hcl, volumes: [` + ownDataVolumes + `]`, ownDataFolder, runsAs(100, 1000)},
 		{"own data folder", server + ` -data-dir=/tmp/consul`, "", func(c *container) {
 			writes(c)
 			c.wantOwner("100:1000", "/tmp/consul/node-id")

@@ -101,6 +101,13 @@ func TestOtherPrograms(t *testing.T) {
 }
 
 func TestImageLictor(t *testing.T) {
+	const mounted = `, volumes: ["./config:/etc/lictor.d:ro"]`
+	writesTo := func(folder, owner string) func(*container) {
+		return func(c *container) {
+			c.awaitExec("lictor kv put key value")
+			c.wantOwner(owner, folder+"/node-id")
+		}
+	}
 	runRows(t, lictorImage, []row{
 		{"server", `volumes: ["./a.hcl:/etc/lictor.d/a.hcl:ro", "./busybox:/bin/sh:ro"]`, `echo 'server = true bootstrap_expect = 1' >a.hcl;` + copyShell,
 			func(c *container) {
@@ -111,6 +118,21 @@ func TestImageLictor(t *testing.T) {
 				c.signal(c.stopSignal())
 				c.wantExit(0, "")
 			}},
+		{"own command", server + mounted, configFolder, func(c *container) {
+			writesTo("/var/lib/lictor", "65532:65532")(c)
+			c.wantExec("lictor members", "from-file")
+		}},
+		{"access control", server + ` -client=0.0.0.0` + mounted, `mkdir config; echo 'acl { enabled = true default_policy = "deny" }' >config/a.hcl`,
+			func(c *container) { c.awaitHTTP("/v1/agent/self", "^403") }},
+		{"the program's name", `command: lictor agent -dev` + mounted, configFolder, func(c *container) { c.awaitLog("WARNING.*ignores.*/etc/lictor.d") }},
+		{"data_dir in a file", server + ` -config-file=/a.hcl, volumes: [` + ownDataVolumes + `]`, ownDataFolder, writesTo("/srv", "65532:65532")},
+		{"data_dir in the folder", server + `, volumes: ["./a.hcl:/etc/lictor.d/a.hcl", "./srv:/srv"]`, ownDataFolder, writesTo("/srv", "65532:65532")},
+		{"data_dir in the variable", server + `, environment: {CONSUL_LOCAL_CONFIG: '{"data_dir": "/tmp/data"}'}`, "", writesTo("/tmp/data", "65532:65532")},
+		{"files in HCL", server + ` -config-format=hcl`, "", writesTo("/var/lib/lictor", "65532:65532")},
+		{"any user", server + ` -data-dir=/tmp/data, user: "1234:5678"`, "", writesTo("/tmp/data", "1234:5678")},
+		{"any user and -dev", `command: agent -dev, user: "1234:5678"`, "", prints("lictor members", "alive")},
+		{"root", server + `, user: "0"`, "", writesTo("/var/lib/lictor", "0:0")},
+		{"subcommand", `command: version`, "", exits(0, "Lictor")},
 		{"-dev is encrypted", `command: agent -dev`, "", prints("lictor info", "encrypted = true")},
 	})
 }
