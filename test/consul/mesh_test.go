@@ -42,6 +42,8 @@ func TestKeptMeshData(t *testing.T) {
 	}
 	check("server=Consul client=Lictor", ours)
 
+	_, err = s.Get("/v1/snapshot") // as the guide says
+	harness.Must(t, err)
 	_, err = s.Stop(syscall.SIGINT)
 	harness.Must(t, err)
 	s.Run("")

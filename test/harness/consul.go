@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"testing"
 )
 
@@ -49,6 +50,9 @@ func (a *Agent) wasConsul() bool {
 // errors of a connection, but without this prefix.
 var decodingError = regexp.MustCompile(`(?m)^.*(codec\.decoder|failed to decode request).*$`)
 
+// unreadableProbe matches the line for an encrypted test ping, which a member without the key must not be able to decode.
+var unreadableProbe = regexp.MustCompile(`memberlist: Failed to decode indirect ping request: .*hex: c1`)
+
 // DecodingErrors returns the first such line of each agent that has run Consul.
 func (c *Cluster) DecodingErrors() error {
 	var errs []error
@@ -56,8 +60,8 @@ func (c *Cluster) DecodingErrors() error {
 		if !a.wasConsul() {
 			continue
 		}
-		if line := decodingError.FindString(a.log.String()); line != "" {
-			errs = append(errs, fmt.Errorf("Consul on %s could not decode something: %s", a.Name, line))
+		if lines := slices.DeleteFunc(decodingError.FindAllString(a.log.String(), -1), unreadableProbe.MatchString); len(lines) > 0 {
+			errs = append(errs, fmt.Errorf("Consul on %s could not decode something: %s", a.Name, lines[0]))
 		}
 	}
 	return errors.Join(errs...)

@@ -93,7 +93,9 @@ func TestBesideConsul(t *testing.T) {
 	compare("server=Consul client=Lictor", ours, blocking)
 
 	removeMeshServices(t, server)
-	_, err := server.Stop(syscall.SIGINT)
+	_, err := server.Get("/v1/snapshot") // as the guide says
+	harness.Must(t, err)
+	_, err = server.Stop(syscall.SIGINT)
 	harness.Must(t, err)
 	server.Run("")
 	harness.Must(t, server.Start())
