@@ -112,6 +112,7 @@ func New(cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
+	cfg.Checked = nil // it may refer to a copy of the whole state
 	n := &Node{
 		cfg: cfg, log: cfg.Log, store: store, created: time.Now(),
 		decisionLock: semaphore.NewWeighted(1), catalogLock: NewCatalogLock(),
