@@ -19,7 +19,8 @@ func forRelease(store *state.Store, body any, needsAllFields bool) (any, error) 
 	var err error
 	known := wire.WithoutFeatures(body, func(f wire.NewerFeature) bool {
 		isUnknown := store.FromBefore(f.Since)
-		if isUnknown && needsAllFields && !f.Ignorable && err == nil {
+		wasAskedFor := needsAllFields && !(f.Name == "Name" && inheritsName(store, body))
+		if isUnknown && wasAskedFor && !f.Ignorable && err == nil {
 			err = fmt.Errorf("%w (%s came with Consul %s)", wire.ErrMayRollBack, f.Name, f.Since)
 		}
 		return isUnknown
@@ -28,6 +29,18 @@ func forRelease(store *state.Store, body any, needsAllFields bool) (any, error) 
 		r.Service.Port = body.(*wire.RegisterRequest).Service.MainPort() // a service that loses its Ports stays reachable
 	}
 	return known, err
+}
+
+// inheritsName reports whether body writes a token whose name does not come from the caller, but from its auth method or from the stored
+// token. Commit a1d8a85a has accepted both during a takeover.
+func inheritsName(store *state.Store, body any) bool {
+	m, ok := body.(*state.ACLTokenSetRequest)
+	if !ok || len(m.Tokens) != 1 {
+		return false
+	}
+	token := m.Tokens[0]
+	_, stored := store.ACLToken(nil, token.AccessorID)
+	return token.AuthMethod != "" || stored != nil && stored.Name == token.Name
 }
 
 // mayHaveNewerFields is false for the most frequent requests, which have none. It is also false for objects that are replicated from the

@@ -252,3 +252,24 @@ func TestAServiceKeepsItsDefaultPortWithAnOlderRelease(t *testing.T) {
 		t.Errorf("stored %+v", svc)
 	}
 }
+
+// An earlier release has let tokens get names during a takeover. Logins and updates must keep working.
+func TestInheritedTokenNamesAreLeftOut(t *testing.T) {
+	t.Parallel()
+	f := ofRelease(t, "1.21.4")
+	f.Apply(consulEntry(t, 3, fsm.ACLToken, object{"Tokens": []object{{"AccessorID": "a", "SecretID": "s", "Name": "deploy"}}}))
+	for what, c := range map[string]struct {
+		token wire.ACLToken
+		want  error
+	}{
+		"a login":     {wire.ACLToken{AccessorID: "b", Name: "deploy", AuthMethod: "sso"}, nil},
+		"an update":   {wire.ACLToken{AccessorID: "a", Name: "deploy"}, nil},
+		"a new name":  {wire.ACLToken{AccessorID: "a", Name: "other"}, wire.ErrMayRollBack},
+		"a new token": {wire.ACLToken{AccessorID: "b", Name: "deploy"}, wire.ErrMayRollBack},
+	} {
+		p, err := f.Encode(fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{&c.token}})
+		if !errors.Is(err, c.want) || err == nil && bytes.Contains(p.Entries[0], []byte("deploy")) {
+			t.Errorf("%s: %+v, %v", what, p, err)
+		}
+	}
+}
