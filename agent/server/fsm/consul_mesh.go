@@ -100,11 +100,13 @@ func (f *FSM) UseMeshData(m *MeshData, index uint64) error {
 	return nil
 }
 
-// KeepMeshDraft makes the draft final. It is for a cluster in which no server has the mesh data as Consul has stored it.
-func (f *FSM) KeepMeshDraft() {
+// KeepMeshDraft makes the draft final. It is for a cluster in which no server has the mesh data as Consul has stored it. It reports
+// whether the last restored snapshot is one from which Consul cannot start.
+func (f *FSM) KeepMeshDraft() (snapshotIsUnusable bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.setMeshDraft(0)
+	return f.droppedIntentions
 }
 
 // isNamelessIntentions reports whether o is a list of intentions for no service. Lictor up to commit a1d8a85a stores one if an

@@ -149,4 +149,7 @@ func TestIntentionsWithoutAServiceAreDropped(t *testing.T) {
 	if err := f.UseMeshData(readMesh(t, snapshot(t, old)), 3); err != nil || len(meshOf(f)) != 1 {
 		t.Errorf("after a copy from such a server: %v, %v", meshOf(f), err)
 	}
+	if !restored(t, old).KeepMeshDraft() || restored(t, f).KeepMeshDraft() {
+		t.Error("only the snapshot with that record needs to be replaced")
+	}
 }

@@ -47,8 +47,9 @@ type FSM struct {
 	pieces      pieces     // the parts of large commands that are not complete yet (see chunks.go)
 	lastApplied uint64     // the index of the last entry that was applied; a restore does not change it
 	// stateIndex is the index that the state reflects: that of the last entry, or of a snapshot that was restored since.
-	stateIndex uint64
-	history    *history // nil unless servers are comparing their states
+	stateIndex        uint64
+	droppedIntentions bool     // the last restore has dropped a record: see isNamelessIntentions
+	history           *history // nil unless servers are comparing their states
 }
 
 var _ raft.BatchingFSM = (*FSM)(nil)

@@ -513,6 +513,9 @@ func (s *Snapshots) askServer(ctx context.Context, addr string, req *wire.Snapsh
 // save takes a snapshot and returns its archive. The archive is written while the caller reads it. Unless stale is true, a
 // quorum must first confirm that this server is the leader.
 func (s *Snapshots) save(ctx context.Context, stale bool) (_ *wire.SnapshotResponse, _ io.ReadCloser, err error) {
+	if err := s.cfg.FSM.MaySnapshot(); err != nil { // Raft would log this as an error
+		return nil, nil, err
+	}
 	releaseSlot, err := s.saves.acquireSlot(ctx, s.cfg.HoldTimeout)
 	if err != nil {
 		return nil, nil, err

@@ -358,28 +358,29 @@ func (e *Manager) expiringTokens() map[string]bool {
 }
 
 // managementToken returns the secret of a token that may read everything, or "". It prefers the servers' own token,
-// which old releases of Consul do not have. The fallback is the oldest token whose only policy is global-management:
-// every server has that token in its state.
+// which old releases of Consul do not have. The fallback is a token with the policy global-management: the one with the fewest
+// other policies and roles, which may deny something, and among those the oldest, which every server has in its state.
 func managementToken(store *state.Store) string {
 	if secret, _ := store.ServersToken(nil); secret != "" {
 		return secret
 	}
 	s := store.Snapshot()
 	defer s.Close()
-	var oldest *wire.ACLToken
+	links := func(t *wire.ACLToken) int { return len(t.Policies) + len(t.Roles) }
+	var best *wire.ACLToken
 	for t := range s.ACLTokens() {
-		onlyManagement := len(t.Policies) == 1 && t.Policies[0].ID == wire.ACLManagementPolicy && len(t.Roles) == 0
-		if !onlyManagement || t.Expired(time.Now().Add(maxSkew)) {
+		isManagement := slices.ContainsFunc(t.Policies, func(p wire.ACLLink) bool { return p.ID == wire.ACLManagementPolicy })
+		if !isManagement || t.Expired(time.Now().Add(maxSkew)) {
 			continue
 		}
-		if oldest == nil || t.CreateIndex < oldest.CreateIndex {
-			oldest = t
+		if best == nil || cmp.Or(cmp.Compare(links(t), links(best)), cmp.Compare(t.CreateIndex, best.CreateIndex)) < 0 {
+			best = t
 		}
 	}
-	if oldest == nil {
+	if best == nil {
 		return ""
 	}
-	return oldest.SecretID
+	return best.SecretID
 }
 
 // objectSummary is the summary by which one object of the state is compared.

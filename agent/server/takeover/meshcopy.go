@@ -1,12 +1,10 @@
 package takeover
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -42,17 +40,6 @@ type Peer struct {
 	Member members.Member // the zero value if gossip does not know the server
 }
 
-// rank orders the servers that are asked for a copy: the live ones first, and among those Consul's.
-func (p Peer) rank() int {
-	switch {
-	case !p.Member.Answers():
-		return 2
-	case p.Member.IsLictor():
-		return 1
-	}
-	return 0
-}
-
 // MeshCopier keeps this server's mesh data equal to Consul's while the cluster may roll back. After a log entry has changed that data,
 // it copies the records from a snapshot of another server. That server may run Lictor too, because Lictor takes no snapshot before it has
 // a copy itself. Package fsm explains why the log entry is not enough.
@@ -71,23 +58,23 @@ func (c *MeshCopier) Run(ctx context.Context) error {
 			return nil
 		}
 	}
-	for {
+	var notBefore time.Time
+	for ctx.Err() == nil {
 		changed := c.cfg.FSM.MeshChanged()
 		if !c.cfg.FSM.MeshIsDraft() {
 			select {
 			case <-changed:
-				continue
 			case <-ctx.Done():
-				return nil
 			}
+			continue
 		}
 		c.cfg.Announce()
+		sleep.For(ctx, time.Until(notBefore))
 		took := c.replaceDraft(ctx)
 		c.cfg.Announce()
-		if !sleep.For(ctx, took) { // a snapshot costs the other server time, so a series of changes shares one
-			return nil
-		}
+		notBefore = time.Now().Add(max(time.Second, 5*took)) // a snapshot costs the other server time, so a series of changes shares one
 	}
+	return nil
 }
 
 // replaceDraft tries until the draft is replaced or has become final, or ctx ends. It returns how long the last attempt took.
@@ -100,23 +87,33 @@ func (c *MeshCopier) replaceDraft(ctx context.Context) (took time.Duration) {
 		case ctx.Err() != nil:
 			return took
 		case err == nil:
-			// Without a snapshot, the next start would create the draft again, perhaps when no other server has a copy.
-			if err := c.cfg.Persist(ctx); err != nil {
-				c.cfg.Log.Debug("could not take a snapshot with the copy of the mesh data", "error", err)
-			}
+			c.persist(ctx) // or the next start would create the draft again, perhaps when no other server has a copy
 			return took
 		case !mayWorkLater:
 			c.cfg.Log.Warn("no other server can say how Consul has applied the latest changes of config entries and intentions. "+
 				"If you roll back to Consul, check them there", "error", err)
-			c.cfg.FSM.KeepMeshDraft()
+			c.keepDraft(ctx)
 			return took
 		case attempt > quietAttempts:
 			c.cfg.Log.Warn("cannot copy config entries and intentions from another server, and takes no snapshot until then", "error", err)
 		}
 		sleep.For(ctx, max(copyRetry.Nth(attempt), took))
 	}
-	c.cfg.FSM.KeepMeshDraft()
+	c.keepDraft(ctx)
 	return took
+}
+
+// keepDraft makes the draft final. It usually takes no snapshot, because a rollback is exact as long as Consul can replay the log.
+func (c *MeshCopier) keepDraft(ctx context.Context) {
+	if snapshotIsUnusable := c.cfg.FSM.KeepMeshDraft(); snapshotIsUnusable {
+		c.persist(ctx)
+	}
+}
+
+func (c *MeshCopier) persist(ctx context.Context) {
+	if err := c.cfg.Persist(ctx); err != nil {
+		c.cfg.Log.Debug("could not take a snapshot with the latest mesh data", "error", err)
+	}
 }
 
 const (
@@ -126,26 +123,40 @@ const (
 	firstTimeout = 30 * time.Second
 )
 
-var errNoOtherServer = errors.New("the cluster has no other server")
+var errNoOtherServer = errors.New("no other server is up")
 
-// copyFromAny asks one server after the other, until one has given a copy. After an error, mayWorkLater reports
-// whether another attempt can succeed.
+// copyFromAny asks one server after the other, until one has given a copy. It asks Lictor's servers only if none of Consul's is up. After
+// an error, mayWorkLater reports whether another attempt can succeed, which is always so while the cluster has a server of Consul.
 func (c *MeshCopier) copyFromAny(ctx context.Context, timeout time.Duration) (mayWorkLater bool, err error) {
-	peers := c.cfg.Others()
-	if len(peers) == 0 {
-		return false, errNoOtherServer
-	}
-	slices.SortStableFunc(peers, func(a, b Peer) int { return cmp.Compare(a.rank(), b.rank()) })
-	var failures []error
-	for _, p := range peers {
-		err := c.copyFrom(ctx, p.Addr, timeout)
-		if err == nil {
-			return false, nil
+	var sources, lictors []string
+	for _, p := range c.cfg.Others() {
+		mayWorkLater = mayWorkLater || !p.Member.IsLictor()
+		switch {
+		case !p.Member.Answers():
+		case p.Member.IsLictor():
+			lictors = append(lictors, p.Addr)
+		default:
+			sources = append(sources, p.Addr)
 		}
-		failures = append(failures, fmt.Errorf("%s: %w", p.Addr, err))
-		refuses := wire.RefusedByACLs(err) || errors.Is(err, wire.ErrMeshDraft)
-		isLostLictor := p.Member.IsLictor() && !p.Member.Answers()
-		mayWorkLater = mayWorkLater || !refuses && !isLostLictor
+	}
+	if len(sources) == 0 {
+		sources = lictors
+	}
+	if len(sources) == 0 {
+		return mayWorkLater, errNoOtherServer
+	}
+	var failures []error
+	for _, addr := range sources {
+		err := c.copyFrom(ctx, addr, timeout)
+		switch {
+		case err == nil:
+			return false, nil
+		case wire.RefusedByACLs(err):
+			err = fmt.Errorf("%w. Create a token with the policy global-management, or give the replication token acl:write", err)
+		case !errors.Is(err, wire.ErrMeshDraft):
+			mayWorkLater = true
+		}
+		failures = append(failures, fmt.Errorf("%s: %w", addr, err))
 	}
 	return mayWorkLater, errors.Join(failures...)
 }

@@ -55,7 +55,7 @@ func archiveOf(t *testing.T, f *fsm.FSM, index uint64) []byte {
 }
 
 // Every pair of other servers: this server copies if one of them can give the data, waits if one may do so later, and otherwise keeps
-// its draft.
+// its draft. While Consul is up, Lictor does not count.
 func TestMeshCopier(t *testing.T) {
 	t.Parallel()
 	const changedAt = 10
@@ -87,7 +87,8 @@ func TestMeshCopier(t *testing.T) {
 		{"Consul that is down", member("1.14.0:abc", serf.StatusFailed), nil, syscall.ECONNREFUSED, waits},
 		{"a server that gossip does not know", members.Member{}, nil, syscall.ECONNREFUSED, waits},
 		{"Lictor that restarts", lictor, nil, syscall.ECONNREFUSED, waits},
-		{"Consul that refuses the token", consul, nil, rpc.RemoteError(wire.ErrPermissionDenied), keeps},
+		{"Consul that refuses the token", consul, nil, rpc.RemoteError(wire.ErrPermissionDenied), waits},
+		{"Lictor that refuses the token", lictor, nil, rpc.RemoteError(wire.ErrPermissionDenied), keeps},
 		{"Lictor with a draft", lictor, nil, rpc.RemoteError("take a snapshot: " + wire.ErrMeshDraft), keeps},
 		{"Lictor that is down", member(lictorBuild, serf.StatusFailed), nil, syscall.ECONNREFUSED, keeps},
 	}
@@ -95,8 +96,12 @@ func TestMeshCopier(t *testing.T) {
 		f, want := withConfigEntry("draft"), keeps
 		f.Apply(&raft.Log{Index: changedAt, Data: []byte{35, 0x0a, 0}}) // a peering
 		var peers []takeover.Peer
+		consulIsUp := slices.ContainsFunc(others, func(s server) bool { return s.member.Alive() && !s.member.IsLictor() })
 		for i, s := range others {
-			peers, want = append(peers, takeover.Peer{Addr: strconv.Itoa(i), Member: s.member}), max(want, s.leadsTo)
+			peers = append(peers, takeover.Peer{Addr: strconv.Itoa(i), Member: s.member})
+			if !consulIsUp || !s.member.IsLictor() {
+				want = max(want, s.leadsTo)
+			}
 		}
 		persisted := make(chan struct{}, 1)
 		copier := takeover.NewMeshCopier(takeover.MeshConfig{
