@@ -45,7 +45,8 @@ func causesOutage(s takeoverServer, servers []takeoverServer) bool {
 // avoid it: see outageWarning.
 func quorumObstacle(s takeoverServer, servers []takeoverServer) error {
 	check := checkQuorum(s, servers)
-	if !causesOutage(s, servers) || len(servers) < minServers && len(check.Unable) == 0 {
+	isUnavoidable := len(servers) < minServers && len(check.Unable) == 0
+	if !causesOutage(s, servers) || isUnavoidable {
 		return nil
 	}
 	promoted := slices.Clone(servers)

@@ -59,10 +59,13 @@ func (x *LogExaminer) Entry(entry *raft.Log) {
 		return
 	}
 	metadata, isMetadata := cmd.body.(*metadataRequest)
-	if isFormat1(data) || isMetadata && strings.HasPrefix(metadata.Entry.Key, state.LictorPrefix) {
+	isLictorsMetadata := isMetadata && strings.HasPrefix(metadata.Entry.Key, state.LictorPrefix)
+	if isFormat1(data) || isLictorsMetadata {
 		x.ByLictor = true
 	}
-	x.MeshChanged = x.MeshChanged || cmd.changesMesh && !isPeering(MessageType(data[0]))
+	if cmd.changesMesh && !isPeering(MessageType(data[0])) {
+		x.MeshChanged = true
+	}
 	store := x.machine.State()
 	store.At(entry.AppendedAt)
 	if cmd.txn != nil {

@@ -40,7 +40,8 @@ func inheritsName(store *state.Store, body any) bool {
 	}
 	token := m.Tokens[0]
 	_, stored := store.ACLToken(nil, token.AccessorID)
-	return token.AuthMethod != "" || stored != nil && stored.Name == token.Name
+	keepsName := stored != nil && stored.Name == token.Name
+	return token.AuthMethod != "" || keepsName
 }
 
 // mayHaveNewerFields is false for the most frequent requests, which have none. It is also false for objects that are replicated from the
