@@ -7,11 +7,14 @@ import (
 	"slices"
 	"strings"
 
+	"lictor/agent/acl"
 	"lictor/rpc/wire"
 )
 
 // This file computes the hashes with which servers check that they have the same state. Two correct servers can differ in details,
 // such as the indexes that a restore has assigned. Those details are removed before an object is hashed.
+//
+// Development builds of one version compare their hashes too, so the hash of an ordinary object must not change between them.
 
 // Digests returns a SHA-256 hash of each table, by table name. Servers of the same release that have applied the same
 // log have the same digests, whichever snapshots they have restored. Digests reads the whole state, and fails only if
@@ -72,9 +75,9 @@ func (s *Snapshot) replicatedPart(obj any) any {
 	case *wire.ACLToken:
 		t := *o
 		t.Policies, t.Roles = storedLinks(t.Policies), storedLinks(t.Roles) // Consul's snapshots also have the names in the links
-
-		// The hash follows from the other fields. A legacy token has none in Consul's snapshots, but gets one from its log entry.
-		t.Hash = nil
+		if len(t.Hash) == 0 {                                               // an updated legacy token has no hash in Consul's snapshots, but gets one from its log entry
+			t.Hash = acl.HashToken(&t)
+		}
 		return &t
 	case *wire.ACLRole:
 		r := *o

@@ -2,6 +2,7 @@ package state_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/hashicorp/serf/coordinate"
 
+	"lictor/agent/acl"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
@@ -58,7 +60,7 @@ var notCompared = map[string]string{
 	"services":       "Service.Locality Service.SocketPath Service.RaftIndex",
 	"checks":         "Type Interval Timeout ExposedPort Since ServiceName ServiceTags RaftIndex",
 	"coordinates":    "Index",
-	"acl-tokens":     "Policies.Name Roles.Name Hash",
+	"acl-tokens":     "Policies.Name Roles.Name",
 	"acl-roles":      "Policies.Name",
 	"ca-roots":       "RaftIndex",
 	"join-tokens":    "RaftIndex",
@@ -212,5 +214,28 @@ func BenchmarkDigestsOf100000Keys(b *testing.B) {
 	for b.Loop() {
 		_, err := s.Snapshot().Digests(b.Context())
 		must(b, err)
+	}
+}
+
+// An updated legacy token has a hash if a server has applied its log entry, and none if the server has it from Consul's snapshot.
+func TestAMissingTokenHashIsNoDifference(t *testing.T) {
+	t.Parallel()
+	token := wire.ACLToken{AccessorID: "a", SecretID: "s", Type: "client", Rules: `key "" { policy = "read" }`}
+	var digests []map[string][]byte
+	for _, hash := range [][]byte{nil, acl.HashToken(&token)} {
+		s, stored := state.New(), token
+		stored.Hash = hash
+		r := s.Restore()
+		if err := errors.Join(r.Put(&stored), r.Commit()); err != nil {
+			t.Fatal(err)
+		}
+		d, err := s.Snapshot().Digests(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		digests = append(digests, d)
+	}
+	if !reflect.DeepEqual(digests[0], digests[1]) {
+		t.Error("the digests differ")
 	}
 }
