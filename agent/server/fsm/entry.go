@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"lictor/agent/server/state"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
@@ -156,9 +155,6 @@ func decodeCommand(row *entryType, encoded []byte) (command, error) {
 		return oldIntentionsCommand(encoded)
 	}
 	cmd, err := row.command(body)
-	if isOfPeer(body) {
-		cmd = command{apply: func(*state.Write, uint64) any { return nil }}
-	}
 	cmd.body = body
 	cmd.id, cmd.hasID = parseWriteID(rest)
 	return cmd, err

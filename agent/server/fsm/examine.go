@@ -103,7 +103,7 @@ func (x *Examiner) examineValue(t MessageType, value any) {
 
 // examineRegistration records the release of a server, and whether a service belongs to a mesh.
 func (x *Examiner) examineRegistration(m *wire.RegisterRequest) {
-	if m.Service == nil || isOfPeer(m) {
+	if m.Service == nil {
 		return
 	}
 	if m.Service.Service == wire.ConsulService {

@@ -38,34 +38,6 @@ func deletePeeringCommand(body []byte) command {
 	}}
 }
 
-// isOfPeer reports whether a request changes only nodes, services or checks that Consul has imported from a peer. Lictor leaves them
-// out, because its catalog could not tell them from its own objects with the same names.
-func isOfPeer(body any) bool {
-	switch m := body.(type) {
-	case *wire.RegisterRequest:
-		return m.PeerName != ""
-	case *wire.DeregisterRequest:
-		return m.PeerName != ""
-	case *wire.TxnRequest:
-		return len(m.Ops) > 0 && !slices.ContainsFunc(m.Ops, isOwnOp)
-	}
-	return false
-}
-
-// isOwnOp reports whether an operation is about anything but the object of a peer.
-func isOwnOp(op *wire.TxnOp) bool {
-	switch {
-	case op == nil:
-	case op.Node != nil:
-		return op.Node.Node.PeerName == ""
-	case op.Service != nil:
-		return op.Service.Service.PeerName == ""
-	case op.Check != nil:
-		return op.Check.Check.PeerName == ""
-	}
-	return true
-}
-
 // deletePeering applies a peeringDelete entry. The trust bundles and the secrets go with the last peering.
 func deletePeering(w *state.Write, idx uint64, body []byte) {
 	name, othersRemain := string(protobufField(body, 1)), false

@@ -191,7 +191,7 @@ func withPeerings(t *testing.T, names ...string) []byte {
 func TestDeletedPeeringLeavesNothing(t *testing.T) {
 	t.Parallel()
 	own := fields{"Node": "n1", "Address": "10.0.0.1", "ModifyIndex": 1}
-	imported := fields{"Node": "n1", "Address": "10.9.9.9", "PeerName": "a"}
+	imported := fields{"Node": "n2", "Address": "10.9.9.9", "PeerName": "a"}
 	encode := func(kind fsm.MessageType, body any) []byte { return consulEntry(t, 0, kind, body).Data }
 	f := newFSM(t)
 	load(t, f, slices.Concat(withPeerings(t, "a"), encode(fsm.Register, own), encode(fsm.Register, imported)))

@@ -319,8 +319,6 @@ func (r Record) convert(put func(obj any) error) (err error) {
 	switch v := r.value.(type) {
 	case *wire.RegisterRequest:
 		switch {
-		case isOfPeer(v):
-			return nil
 		case v.Service != nil:
 			v.Service.MeshSettings = v.Service.MeshSettings.Normal()
 			return put(&state.Instance{Node: v.Node, Service: v.Service})
