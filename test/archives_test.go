@@ -2,8 +2,11 @@ package test
 
 import (
 	"encoding/json"
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,6 +29,9 @@ func TestArchivedServersHaveJustStopped(t *testing.T) {
 				LastSeen int64 `json:"last_seen_unix"`
 			}
 			text, err := os.ReadFile(filepath.Join(filepath.Dir(raft), "server_metadata.json"))
+			if errors.Is(err, fs.ErrNotExist) && strings.Contains(archive, "1.14") {
+				continue // that release of Consul does not write the file
+			}
 			if err != nil || json.Unmarshal(text, &metadata) != nil || metadata.LastSeen < begin {
 				t.Errorf("%s has the metadata %s at the time %d: %v", archive, text, begin, err)
 			}

@@ -137,7 +137,7 @@ func (x *Examiner) Findings() Findings {
 	if x.hasPeering {
 		f.Refused = append(f.Refused, "cluster peering")
 	}
-	if ignoresLegacyRules(f.Release) && !x.ByLictor && !x.isLictorsArchive {
+	if state.IgnoresLegacyRules(f.Release) && !x.ByLictor && !x.isLictorsArchive {
 		f.RevivedTokens = slices.Sorted(slices.Values(x.legacyTokens))
 	}
 	if x.unusedObjects > 0 {

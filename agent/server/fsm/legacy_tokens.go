@@ -7,18 +7,11 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/rpc/wire"
-	"lictor/version"
 )
 
 // Lictor obeys the rules of legacy tokens (see wire.ACLToken.Legacy), as Consul does up to release 1.10. Later releases may still
 // store these rules, but ignore them. With the data of such a release, forgotten tokens would get their permissions back. So they
 // stop a takeover, and a restore drops their rules.
-
-// ignoresLegacyRules reports whether a release no longer has Consul's legacy ACL system. Lictor's servers are registered with such a
-// release too, so the caller must know that the data is Consul's.
-func ignoresLegacyRules(release string) bool {
-	return release != "" && version.Compare(release, "1.11") >= 0
-}
 
 // LegacyTokenError returns an error that names the tokens of f.RevivedTokens and says what to do, or nil if there are none.
 func (f Findings) LegacyTokenError() error {

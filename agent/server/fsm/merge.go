@@ -56,7 +56,7 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 	if m.lostJoinTokens > 0 {
 		report.LeftOut["join token"] = m.lostJoinTokens
 	}
-	if !m.savedByLictor && ignoresLegacyRules(state.OldestRelease(m.consulServices)) {
+	if !m.savedByLictor && state.IgnoresLegacyRules(state.OldestRelease(m.consulServices)) {
 		dropLegacyRules(m.saved.acl)
 	}
 	m.writeAccessControl(withACL, report)

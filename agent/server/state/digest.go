@@ -75,7 +75,9 @@ func (s *Snapshot) replicatedPart(obj any) any {
 	case *wire.ACLToken:
 		t := *o
 		t.Policies, t.Roles = storedLinks(t.Policies), storedLinks(t.Roles) // Consul's snapshots also have the names in the links
-		if len(t.Hash) == 0 {                                               // an updated legacy token has no hash in Consul's snapshots, but gets one from its log entry
+
+		// An updated legacy token has no hash in Consul's snapshots, but gets one from its log entry.
+		if len(t.Hash) == 0 {
 			t.Hash = acl.HashToken(&t)
 		}
 		return &t

@@ -106,6 +106,12 @@ func (s *Store) FromBefore(release string) bool {
 	return oldest != nil && version.Compare(releaseOf(oldest), release) < 0 && s.MayRollBack()
 }
 
+// IgnoresLegacyRules reports whether a release lacks Consul's legacy ACL system. Lictor's servers are registered with such a
+// release too, so the caller must know that the data is Consul's.
+func IgnoresLegacyRules(release string) bool {
+	return release != "" && version.Compare(release, "1.11") >= 0
+}
+
 // releaseOf returns the version with which a server is registered. Very old servers have none, which sorts first.
 func releaseOf(server *wire.NodeService) string { return server.Meta["version"] }
 
