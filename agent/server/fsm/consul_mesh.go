@@ -112,5 +112,5 @@ func (f *FSM) KeepMeshDraft() (snapshotIsUnusable bool) {
 // isNamelessIntentions reports whether o is a list of intentions for no service. Lictor up to commit a1d8a85a stores one if an
 // intention is changed by its ID. Consul cannot start from a snapshot with that record.
 func isNamelessIntentions(o *state.ConsulObject) bool {
-	return o.Kind == state.KindConfigEntry && o.Key == configKey(serviceIntentions, "")
+	return o.Kind == state.KindConfigEntry && o.Key == namelessIntentions
 }

@@ -18,7 +18,12 @@ import (
 // A draft lasts only if no server has Consul's records any more, as in a data directory that Lictor up to commit a1d8a85a has taken
 // over. Such data depends on the rules below, so they stay as they are. Do not add more of Consul's validation.
 
-const serviceIntentions = "service-intentions"
+const (
+	serviceIntentions  = "service-intentions"
+	namelessIntentions = serviceIntentions + "/" // see configKey and isNamelessIntentions
+)
+
+var errNoDestination = errors.New("an intention without a destination")
 
 // configRequest is a change of a config entry.
 type configRequest struct {
@@ -101,6 +106,9 @@ func changeConfig(w *state.Write, idx uint64, kind, op string, entry object) any
 	case "upsert", "upsert-cas", "upsert-with-status-cas":
 	default:
 		return fmt.Errorf("Invalid config entry operation '%s'", op)
+	}
+	if id == namelessIntentions {
+		return errNoDestination
 	}
 	entry = withoutIndexes(entry)
 	// Only "upsert-with-status-cas" may change the status of an existing entry. The other operations keep the stored status.
@@ -220,7 +228,7 @@ func changeIntention(w *state.Write, idx uint64, m *intentionRequest) any {
 		source, destination = findIntention(w, m.Mutation.ID)
 	}
 	if destination == "" {
-		return errors.New("an intention without a destination")
+		return errNoDestination
 	}
 	id := configKey(serviceIntentions, destination)
 	old := w.ConsulObject(state.KindConfigEntry, id)

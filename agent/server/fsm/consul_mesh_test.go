@@ -140,7 +140,9 @@ func TestACopyOfMeshDataFromAnotherTime(t *testing.T) {
 func TestIntentionsWithoutAServiceAreDropped(t *testing.T) {
 	t.Parallel()
 	old := inTakeover(t)
-	old.Apply(configChange(t, 2, "upsert", "service-intentions", object{"Name": ""}))
+	w := old.State().Begin()
+	w.PutConsulObject(2, state.KindConfigEntry, "service-intentions/", object{"Name": ""})
+	w.Commit()
 	old.Apply(configChange(t, 3, "upsert", "mesh", object{})) // this kind has no name
 	f := restored(t, old)
 	if got := meshOf(f); len(got) != 1 || got["22 mesh/"] == nil || !f.MeshIsDraft() {
