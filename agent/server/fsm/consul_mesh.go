@@ -97,16 +97,25 @@ func (f *FSM) UseMeshData(m *MeshData, index uint64) error {
 	w.ReplaceConsulObjects(f.stateIndex, meshKinds, m.objects)
 	w.Commit()
 	f.setMeshDraft(0)
+	f.keptDraft = 0
 	return nil
 }
 
-// KeepMeshDraft makes the draft final. It is for a cluster in which no server has the mesh data as Consul has stored it. It reports
+// KeepMeshDraft accepts the draft, so that snapshots are taken again. It is for a cluster in which no server has the mesh data as Consul has stored it. It reports
 // whether the last restored snapshot is one from which Consul cannot start.
 func (f *FSM) KeepMeshDraft() (snapshotIsUnusable bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	f.keptDraft = max(f.keptDraft, f.meshDraft.Load())
 	f.setMeshDraft(0)
 	return f.droppedIntentions
+}
+
+// ReopenMeshDraft undoes KeepMeshDraft, unless a snapshot has replaced the mesh data since.
+func (f *FSM) ReopenMeshDraft() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.setMeshDraft(max(f.keptDraft, f.meshDraft.Load()))
 }
 
 // isNamelessIntentions reports whether o is a list of intentions for no service. Lictor up to commit a1d8a85a stores one if an

@@ -48,6 +48,7 @@ type FSM struct {
 	lastApplied uint64     // the index of the last entry that was applied; a restore does not change it
 	// stateIndex is the index that the state reflects: that of the last entry, or of a snapshot that was restored since.
 	stateIndex        uint64
+	keptDraft         uint64   // the value of meshDraft that KeepMeshDraft has cleared, or 0
 	droppedIntentions bool     // the last restore has dropped a record: see isNamelessIntentions
 	history           *history // nil unless servers are comparing their states
 }

@@ -103,7 +103,7 @@ func (f *FSM) Restore(src io.ReadCloser) error {
 	}
 	f.stateIndex = extras.index
 	f.setMeshDraft(extras.meshDraft)
-	f.droppedIntentions = extras.meshDraft != 0
+	f.keptDraft, f.droppedIntentions = 0, extras.meshDraft != 0
 	f.dropHistoryLocked(f.history)
 	f.recent.forgetAll()
 	f.state.Store(next)

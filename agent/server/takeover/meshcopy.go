@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -43,10 +44,13 @@ type Peer struct {
 // MeshCopier keeps this server's mesh data equal to Consul's while the cluster may roll back. After a log entry has changed that data,
 // it copies the records from a snapshot of another server. That server may run Lictor too, because Lictor takes no snapshot before it has
 // a copy itself. Package fsm explains why the log entry is not enough.
-type MeshCopier struct{ cfg MeshConfig }
+type MeshCopier struct {
+	cfg          MeshConfig
+	hasKeptDraft bool // only Run uses it
+}
 
 // NewMeshCopier returns a MeshCopier. It starts no goroutines.
-func NewMeshCopier(cfg MeshConfig) *MeshCopier { return &MeshCopier{cfg} }
+func NewMeshCopier(cfg MeshConfig) *MeshCopier { return &MeshCopier{cfg: cfg} }
 
 // copyRetry is the pause after an attempt to copy that has failed.
 var copyRetry = sleep.Backoff{First: 100 * time.Millisecond, Limit: 30 * time.Second}
@@ -62,10 +66,7 @@ func (c *MeshCopier) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		changed := c.cfg.FSM.MeshChanged()
 		if !c.cfg.FSM.MeshIsDraft() {
-			select {
-			case <-changed:
-			case <-ctx.Done():
-			}
+			c.awaitDraft(ctx, changed)
 			continue
 		}
 		c.cfg.Announce()
@@ -77,7 +78,25 @@ func (c *MeshCopier) Run(ctx context.Context) error {
 	return nil
 }
 
-// replaceDraft tries until the draft is replaced or has become final, or ctx ends. It returns how long the last attempt took.
+// awaitDraft waits for changed. A draft that was kept becomes one again when a server of Consul is back, because that server has the
+// records.
+func (c *MeshCopier) awaitDraft(ctx context.Context, changed <-chan struct{}) {
+	var lookAgain <-chan time.Time
+	if c.hasKeptDraft && c.cfg.FSM.State().MayRollBack() {
+		lookAgain = time.After(compareEvery)
+	}
+	select {
+	case <-changed:
+	case <-ctx.Done():
+	case <-lookAgain:
+		if slices.ContainsFunc(c.cfg.Others(), func(p Peer) bool { return p.Member.Answers() && !p.Member.IsLictor() }) {
+			c.hasKeptDraft = false
+			c.cfg.FSM.ReopenMeshDraft()
+		}
+	}
+}
+
+// replaceDraft tries until the draft is replaced or kept, or ctx ends. It returns how long the last attempt took.
 func (c *MeshCopier) replaceDraft(ctx context.Context) (took time.Duration) {
 	for attempt := 1; c.cfg.FSM.State().MayRollBack(); attempt++ {
 		begun := time.Now()
@@ -103,8 +122,9 @@ func (c *MeshCopier) replaceDraft(ctx context.Context) (took time.Duration) {
 	return took
 }
 
-// keepDraft makes the draft final. It usually takes no snapshot, because a rollback is exact as long as Consul can replay the log.
+// keepDraft accepts the draft. It usually takes no snapshot, because a rollback is exact as long as Consul can replay the log.
 func (c *MeshCopier) keepDraft(ctx context.Context) {
+	c.hasKeptDraft = true
 	if snapshotIsUnusable := c.cfg.FSM.KeepMeshDraft(); snapshotIsUnusable {
 		c.persist(ctx)
 	}

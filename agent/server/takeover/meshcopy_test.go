@@ -55,7 +55,7 @@ func archiveOf(t *testing.T, f *fsm.FSM, index uint64) []byte {
 }
 
 // Every pair of other servers: this server copies if one of them can give the data, waits if one may do so later, and otherwise keeps
-// its draft. While Consul is up, Lictor does not count.
+// its draft. While Consul is up, Lictor does not count. A server of Consul that joins later gives the copy in each case.
 func TestMeshCopier(t *testing.T) {
 	t.Parallel()
 	const changedAt = 10
@@ -103,9 +103,18 @@ func TestMeshCopier(t *testing.T) {
 				want = max(want, s.leadsTo)
 			}
 		}
+		others = append(others, servers[0]) // it joins after joinsAfter
+		const joinsAfter = 3 * time.Minute
+		begun := time.Now()
+		currentPeers := func() []takeover.Peer {
+			if time.Since(begun) < joinsAfter {
+				return peers
+			}
+			return []takeover.Peer{{Addr: strconv.Itoa(len(peers)), Member: consul}}
+		}
 		persisted := make(chan struct{}, 1)
 		copier := takeover.NewMeshCopier(takeover.MeshConfig{
-			FSM: f, CaughtUp: func() bool { return true }, Others: func() []takeover.Peer { return slices.Clone(peers) },
+			FSM: f, CaughtUp: func() bool { return true }, Others: currentPeers,
 			ReplicationToken: func() string { return "" }, Announce: func() {}, Log: hclog.NewNullLogger(),
 			Persist: func(context.Context) error { persisted <- struct{}{}; return nil },
 			Download: func(ctx context.Context, addr, _ string) (io.ReadCloser, error) {
@@ -132,6 +141,12 @@ func TestMeshCopier(t *testing.T) {
 		_, entries := f.State().ConsulObjects(nil, state.KindConfigEntry)
 		if len(entries) != 1 || entries[0].Key != wantEntry || f.MeshIsDraft() != (want == waits) || (len(persisted) > 0) != (want == copies) {
 			t.Errorf("entry %s, draft %v, snapshots %d; want outcome %d", entries[0].Key, f.MeshIsDraft(), len(persisted), want)
+		}
+
+		time.Sleep(2 * joinsAfter)
+		synctest.Wait()
+		if _, entries = f.State().ConsulObjects(nil, state.KindConfigEntry); entries[0].Key != "service-defaults/copy" || f.MeshIsDraft() {
+			t.Errorf("after Consul is back: entry %s, draft %v", entries[0].Key, f.MeshIsDraft())
 		}
 	}
 	t.Run("alone", func(t *testing.T) { synctest.Test(t, func(t *testing.T) { run(t) }) })
