@@ -86,12 +86,9 @@ func isLocal(addr string) bool {
 	return err != nil || addrPort.Addr().Unmap().IsLoopback() // an address that does not parse is a unix socket
 }
 
-// encryptionTimeout limits the time for collecting the reports of one datacenter. After that, secureGrace limits the
-// further wait for the progress of "lictor secure", because there may be no leader to report it.
-const (
-	encryptionTimeout = 12 * time.Second
-	secureGrace       = time.Second
-)
+// secureGrace limits the wait for the progress of "lictor secure" once the reports are collected, because there may be no leader to
+// report it.
+const secureGrace = time.Second
 
 // Encryption returns how agents encrypt their traffic, and a verdict on the cluster. req selects one datacenter or all
 // reachable datacenters. With selfOnly, the result covers only this agent. If no server answers, a client agent queries the
@@ -140,8 +137,6 @@ func (a *Agent) secureProgress(ctx context.Context, req *wire.EncryptionRequest)
 
 // encryptionRows collects the encryption reports of this datacenter, one row for each agent.
 func (a *Agent) encryptionRows(ctx context.Context) ([]wire.EncryptionRow, error) {
-	ctx, cancel := context.WithTimeout(ctx, encryptionTimeout)
-	defer cancel()
 	return a.gatherer.Rows(ctx)
 }
 

@@ -39,8 +39,12 @@ type Config struct {
 
 const (
 	querySpacing  = 250 * time.Millisecond // between the start of two queries, because agents limit how often they answer
-	gatherTimeout = 9 * time.Second        // for all queries of one call; a server of another datacenter waits 10 s
+	gatherTimeout = 9 * time.Second        // for all queries of one call; older servers of another datacenter wait 10 s
 )
+
+// RowsTimeout is how long a caller of Rows should wait at least. Rows first waits for a query that has begun earlier, for example for a
+// web page, and then runs its own.
+const RowsTimeout = 2 * (querySpacing + gatherTimeout)
 
 // Gatherer collects the encryption reports of all agents in the LAN pool. It also answers the queries of other agents for this
 // agent's report. Its methods may be called from any goroutine.

@@ -244,6 +244,44 @@ func TestLatestReports(t *testing.T) {
 	})
 }
 
+// Slow agents make each query take its full time. A caller still gets all reports, whoever has asked just before.
+func TestRowsWaitsForAnEarlierQuery(t *testing.T) {
+	for earlier, ask := range map[string]func(context.Context, *encryption.Gatherer){
+		"a web page":     func(ctx context.Context, g *encryption.Gatherer) { g.Latest(); g.Run(ctx) },
+		"another status": func(ctx context.Context, g *encryption.Gatherer) { g.Rows(ctx) },
+		"the leader": func(ctx context.Context, g *encryption.Gatherer) {
+			g.RowsOf(ctx, func(*wire.EncryptionRow) bool { return true })
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := simulate(200, strictTag("client"))
+			s.asker.SendWith(func(_ []byte, _ *serf.QueryParam) (<-chan serf.NodeResponse, func(), error) {
+				answers, stopped := make(chan serf.NodeResponse), make(chan struct{})
+				report, err := encryption.Encode(strictReport(""))
+				go func() {
+					defer close(answers)
+					for _, name := range s.names {
+						select {
+						case <-time.After(40 * time.Millisecond):
+							answers <- serf.NodeResponse{From: name, Payload: report}
+						case <-stopped:
+							return
+						}
+					}
+				}()
+				return answers, func() { close(stopped) }, err
+			})
+			go ask(t.Context(), s.asker)
+			time.Sleep(time.Millisecond)
+			ctx, cancel := context.WithTimeout(t.Context(), encryption.RowsTimeout)
+			defer cancel()
+			if rows, err := s.asker.Rows(ctx); err != nil || !encryption.Judge(rows, time.Now()).Strict {
+				t.Errorf("after %s: %d rows, %v", earlier, len(rows), err)
+			}
+		})
+	}
+}
+
 // Client agents spread their statements, and repeat one only if it has failed.
 func TestStatementsAreSpread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

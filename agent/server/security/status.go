@@ -32,8 +32,8 @@ func (e *Enforcer) encryptionMethods() []call.Method {
 	}
 }
 
-// encryptionTimeout limits the wait for another datacenter's reply. It must cover a gossip query in that datacenter and the round trip.
-const encryptionTimeout = 10 * time.Second
+// encryptionTimeout limits the wait for another datacenter's reply. The second is for the round trip.
+const encryptionTimeout = encryption.RowsTimeout + time.Second
 
 // mayReadEncryption requires operator:read. A question about this server alone needs no token, because other agents ask it when they
 // verify the cluster's encryption.
