@@ -135,7 +135,7 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error
 	cs.SetDeadline(deadline)
 	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })
 	cs.seq++
-	err = cs.w.exchange(cs, newRequestHeader(method, cs.seq, req.id), req.argsFor(t), p.cfg.ReplyBytes, req.reply)
+	err = cs.w.exchange(cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.reply)
 	// If ctx ended just as the answer arrived, stop returns false. The AfterFunc may then still set its deadline, which would
 	// break the next call on this stream. A server closes the stream after a call of an unknown method.
 	deadlineIsSafe := stop()
@@ -176,8 +176,9 @@ func (e *poolEntry) confirmAlive(ctx context.Context, deadline time.Time, always
 }
 
 // exchange writes a request to conn, header and body in one write, and reads the response. The response body may have at most
-// limit bytes. It is decoded into reply, unless reply is nil.
-func (w *wireState) exchange(conn io.Writer, request requestHeader, args any, limit int, reply any) (err error) {
+// limit bytes. It is decoded into reply, unless reply is nil. id may be nil.
+func (w *wireState) exchange(conn io.Writer, method string, seq uint64, id *WriteID, args any, limit int, reply any) (err error) {
+	request := newRequestHeader(method, seq, id)
 	if err := w.compose(&request, args); err != nil {
 		return notSent{unfit{err}}
 	}
@@ -194,6 +195,7 @@ func (w *wireState) exchange(conn io.Writer, request requestHeader, args any, li
 	if response.Seq != request.Seq {
 		return fmt.Errorf("%w: an answer to request %d came for request %d", errMalformed, response.Seq, request.Seq)
 	}
+	id.noteStatus(response.WriteStatus)
 	w.scan.reset(limit, maxReplyElements)
 	w.scan.anyDepth = true // the decoder applies the depth limit for stored data
 	w.body, err = readObject(w.br, w.body[:0], &w.scan, nil, nil)
@@ -221,7 +223,7 @@ func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any
 	w := getWire(conn)
 	defer w.release()
 	id := WriteIDOf(ctx, method)
-	err := w.exchange(conn, newRequestHeader(method, 1, id), args, ShortBody, reply)
+	err := w.exchange(conn, method, 1, id, args, ShortBody, reply)
 	id.noteAttempt(err)
 	return err
 }

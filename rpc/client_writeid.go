@@ -13,10 +13,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-// A mark of any age is safe, but servers refuse one that is older than their memory. So it is renewed after a time or a number of writes.
 const (
-	markLifetime  = 10 * time.Second
-	writesPerMark = 256
+	// markLifetime is how long a mark is used for new writes. A mark of any age is safe. But a write survives the loss of the leader
+	// only if the next leader remembers all writes since the mark, and a server that restarts forgets those in its snapshot.
+	markLifetime = time.Second
 	// maxMarks limits the datacenters for which a mark is kept, because callers may name any.
 	maxMarks = 256
 	// maxIDsPerWrite permits one ID with the cached mark, and one with a new mark.
@@ -38,7 +38,7 @@ type Writer struct {
 	sendUncounted sendFunc
 
 	mu    sync.Mutex
-	marks map[string]*cachedMark // by datacenter
+	marks map[string]cachedMark // by datacenter
 }
 
 // Writer returns a Writer that calls the servers of the local datacenter.
@@ -54,8 +54,7 @@ func (r *Router) Writer(serversTakeIDs func() bool) *Writer {
 
 type cachedMark struct {
 	wire.WriteMark
-	askedAt time.Time
-	writes  int // since askedAt
+	learnedAt time.Time
 }
 
 // Call calls Send, with an ID if the method takes one and ctx has none. A write whose ID is refused is sent again, unless a copy may have
@@ -77,13 +76,18 @@ func (w *Writer) Call(ctx context.Context, method string, args, reply any) error
 		}
 		id := newWriteID(dc, mark.Index)
 		err = send(WithWriteID(ctx, method, id), method, args, reply)
+		idIsRefused := errors.Is(err, wire.ErrWriteIDRefused) || wire.LacksMethod(err)
+		if id.Committed > 0 {
+			w.keepMark(dc, wire.WriteMark{TakesIDs: true, Index: id.Committed})
+		} else if idIsRefused {
+			w.forgetMark(dc)
+		}
 		if err != nil && id.InDoubt {
 			return inDoubtError(err)
 		}
-		if idIsRefused := errors.Is(err, wire.ErrWriteIDRefused) || wire.LacksMethod(err); !idIsRefused {
+		if !idIsRefused {
 			return err
 		}
-		w.forgetMark(dc)
 		if w.sendUncounted != nil {
 			send = w.sendUncounted
 		}
@@ -100,42 +104,32 @@ func newWriteID(dc string, after uint64) *WriteID {
 	return &WriteID{Key: [16]byte(random[:16]), Secret: [16]byte(random[16:]), After: after, Datacenter: dc}
 }
 
-// markOf returns the mark for the next write to dc. It fails only if the write would not reach a server either.
-func (w *Writer) markOf(ctx context.Context, dc string, send sendFunc) (wire.WriteMark, error) {
-	mark, found := w.useCachedMark(dc)
-	if found {
-		return mark, nil
+// markOf returns the mark for the next write to dc. Each response to a write brings a new mark, so only an agent that has been quiet
+// must ask for one. markOf fails only if the write would not reach the leader either.
+func (w *Writer) markOf(ctx context.Context, dc string, send sendFunc) (mark wire.WriteMark, err error) {
+	w.mu.Lock()
+	cached, found := w.marks[dc]
+	w.mu.Unlock()
+	if found && time.Since(cached.learnedAt) < markLifetime {
+		return cached.WriteMark, nil
 	}
 	if w.ServersTakeIDs() {
 		err := send(ctx, wire.MethodStatusWriteMark, &wire.WriteMarkRequest{Datacenter: dc}, &mark)
 		if err != nil && !wire.LacksMethod(err) {
-			w.forgetMark(dc)
 			return mark, err
 		}
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.marks == nil || len(w.marks) >= maxMarks {
-		w.marks = map[string]*cachedMark{}
-	}
-	w.marks[dc] = &cachedMark{WriteMark: mark, askedAt: time.Now()}
+	w.keepMark(dc, mark)
 	return mark, nil
 }
 
-// useCachedMark returns false if the caller must ask for a new mark. Other writes go on with the old one meanwhile.
-func (w *Writer) useCachedMark(dc string) (_ wire.WriteMark, found bool) {
+func (w *Writer) keepMark(dc string, mark wire.WriteMark) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	cached := w.marks[dc]
-	if cached == nil {
-		return wire.WriteMark{}, false
+	if w.marks == nil || len(w.marks) >= maxMarks {
+		w.marks = map[string]cachedMark{}
 	}
-	cached.writes++
-	if cached.writes >= writesPerMark || time.Since(cached.askedAt) >= markLifetime {
-		cached.writes, cached.askedAt = 0, time.Now()
-		return wire.WriteMark{}, false
-	}
-	return cached.WriteMark, true
+	w.marks[dc] = cachedMark{mark, time.Now()}
 }
 
 func (w *Writer) forgetMark(dc string) {

@@ -49,6 +49,7 @@ type responseHeader struct {
 	ServiceMethod string
 	Seq           uint64
 	Error         string
+	WriteStatus   []byte `codec:",omitempty"` // only if the request has a WriteID
 }
 
 // emptyMap is an empty msgpack map. It is the body of errors, and of handlers without a

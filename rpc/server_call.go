@@ -16,7 +16,8 @@ type Call struct {
 
 	conv    *conversation
 	seq     uint64
-	stream  bool // the method's row in the table of methods has Stream set: frames follow the reply
+	id      *WriteID // nil for most requests
+	stream  bool     // the method's row in the table of methods has Stream set: frames follow the reply
 	replied bool
 }
 
@@ -50,7 +51,7 @@ func (c *Call) Reply(v any) error {
 	if c.stream {
 		v = nil // the frames follow
 	}
-	err := c.conv.encode(&responseHeader{ServiceMethod: c.Method, Seq: c.seq}, v)
+	err := c.conv.encode(&responseHeader{ServiceMethod: c.Method, Seq: c.seq, WriteStatus: c.id.status()}, v)
 	if errors.Is(err, wire.ErrBusy) && !wire.Methods[c.Method].Repeatable {
 		return errReplyTooLarge // wire.ErrBusy would make the caller repeat the write
 	}

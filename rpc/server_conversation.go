@@ -281,8 +281,8 @@ func (c *conversation) answerTo(ctx context.Context, r *request) error {
 		ctx = context.WithValue(ctx, remoteKey{}, true)
 	}
 	metrics.IncrCounter([]string{"rpc", "request"}, 1)
-	call := &Call{Peer: r.peer, Method: r.name, conv: c, seq: r.seq, stream: r.row.Stream}
-	err := c.run(ctx, r.row, r.id, call)
+	call := &Call{Peer: r.peer, Method: r.name, conv: c, seq: r.seq, id: r.id, stream: r.row.Stream}
+	err := c.run(ctx, r.row, call)
 	switch {
 	case err != nil && call.replied:
 		return errConversationEnded // the answer has been sent, so the error can only end the conversation
@@ -298,22 +298,22 @@ func (c *conversation) answerTo(ctx context.Context, r *request) error {
 }
 
 // run calls the handler. It turns a panic into an error.
-func (c *conversation) run(ctx context.Context, row Row, id *WriteID, call *Call) (err error) {
+func (c *conversation) run(ctx context.Context, row Row, call *Call) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			c.s.log.Error("panic in a method", "method", call.Method, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 			err = errors.New("internal error")
 		}
 	}()
-	if id != nil {
-		return id.serve(ctx, row.Handle, call)
+	if call.id != nil {
+		return call.id.serve(ctx, row.Handle, call)
 	}
 	return row.Handle(ctx, call)
 }
 
 // fail sends err as the answer to r.
 func (c *conversation) fail(r *request, err error) error {
-	if err := c.w.compose(&responseHeader{clip(r.name, maxMethodName), r.seq, errorText(err)}, nil); err != nil {
+	if err := c.w.compose(&responseHeader{clip(r.name, maxMethodName), r.seq, errorText(err), r.id.status()}, nil); err != nil {
 		return err
 	}
 	return c.flush()

@@ -29,6 +29,8 @@ type WriteID struct {
 	Datacenter string
 	// InDoubt means that an earlier copy has had no answer. That copy may have run, or may still arrive.
 	InDoubt bool
+	// Committed is the commit index of the leader that has last answered a copy, or 0. It is the After of later writes.
+	Committed uint64
 }
 
 // writeIDKey has the name of the method, so that other calls with the same context, such as the lookup of a token, have no ID.
@@ -81,6 +83,33 @@ func (h requestHeader) parse() (method string, id *WriteID) {
 	return method, &WriteID{
 		Key: [16]byte(b), Secret: [16]byte(b[secretAt:]), After: binary.BigEndian.Uint64(b[afterAt:]),
 		InDoubt: b[inDoubtAt] != 0, Datacenter: string(b[datacenterAt:]),
+	}
+}
+
+// The offsets in the status of a write, which begins with Committed.
+const (
+	statusInDoubtAt = 8
+	statusBytes     = 9
+)
+
+// status returns what a response tells the sender of a copy. id may be nil.
+func (id *WriteID) status() []byte {
+	if id == nil {
+		return nil
+	}
+	b := make([]byte, statusBytes)
+	binary.BigEndian.PutUint64(b, id.Committed)
+	if id.InDoubt {
+		b[statusInDoubtAt] = 1
+	}
+	return b
+}
+
+// noteStatus is the inverse of status. The server has begun with the caller's InDoubt, so its value replaces that. Older servers
+// send no status. id may be nil.
+func (id *WriteID) noteStatus(b []byte) {
+	if id != nil && len(b) >= statusBytes {
+		id.Committed, id.InDoubt = binary.BigEndian.Uint64(b), b[statusInDoubtAt] != 0
 	}
 }
 

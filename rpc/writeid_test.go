@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -31,12 +33,11 @@ func TestAServerTakesTheIDOrDoesNotKnowTheMethod(t *testing.T) {
 	}
 }
 
-// fakeWriter returns a Writer whose writes go to send, and counts its calls for a mark.
-func fakeWriter(marks *int, send func(*WriteID) error) *Writer {
+// fakeWriter returns a Writer whose writes go to send.
+func fakeWriter(send func(*WriteID) error) *Writer {
 	return &Writer{ServersTakeIDs: func() bool { return true }, Send: func(ctx context.Context, method string, _, reply any) error {
 		if mark, ok := reply.(*wire.WriteMark); ok {
 			mark.TakesIDs = true
-			*marks++
 			return nil
 		}
 		return send(WriteIDOf(ctx, method))
@@ -49,7 +50,7 @@ func TestAWriteInDoubtIsNeverSentWithoutItsID(t *testing.T) {
 	for _, refusal := range slices.Concat(notRun, retryable, []wire.Error{wire.ErrPermissionDenied}) {
 		for _, lostBy := range []string{"agent", "server", "nobody"} {
 			sentWithoutID := false
-			w := fakeWriter(new(int), func(id *WriteID) error {
+			w := fakeWriter(func(id *WriteID) error {
 				if id == nil {
 					sentWithoutID = true
 					return nil
@@ -64,6 +65,7 @@ func TestAWriteInDoubtIsNeverSentWithoutItsID(t *testing.T) {
 					}
 					return RemoteError(refusal)
 				}, &Call{})))
+				id.noteStatus(atServer.status())
 				id.noteAttempt(answer)
 				return answer
 			})
@@ -76,19 +78,52 @@ func TestAWriteInDoubtIsNeverSentWithoutItsID(t *testing.T) {
 	}
 }
 
-func TestAMarkIsRenewed(t *testing.T) {
+// No write begins with an expired mark, however many begin at once. An agent asks for a mark only if no response has brought one.
+func TestWritesBeginWithARecentMark(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		marks := 0
-		w := fakeWriter(&marks, func(*WriteID) error { return nil })
-		for i, writes := range []int{writesPerMark, 1, 1} {
-			for range writes {
-				w.Call(t.Context(), wire.MethodKVSApply, &wire.KVSRequest{}, nil)
+	for name, c := range map[string]struct {
+		pause       time.Duration
+		olderServer bool // its responses have no status
+		asks        bool
+	}{
+		"quiet":               {pause: markLifetime, asks: true},
+		"busy":                {pause: markLifetime / 2},
+		"busy, older servers": {pause: markLifetime / 2, olderServer: true, asks: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			const roundTrip = time.Millisecond
+			var asked atomic.Int64
+			committed := func() uint64 { return uint64(time.Now().UnixNano()) }
+			w := &Writer{ServersTakeIDs: func() bool { return true }, Send: func(ctx context.Context, method string, _, reply any) error {
+				id := WriteIDOf(ctx, method)
+				if id != nil && time.Duration(committed()-id.After) > markLifetime {
+					t.Errorf("%s: a write has a mark that is %v old", name, time.Duration(committed()-id.After))
+				}
+				time.Sleep(roundTrip)
+				if id == nil {
+					asked.Add(1)
+					*reply.(*wire.WriteMark) = wire.WriteMark{TakesIDs: true, Index: committed()}
+				} else if !c.olderServer {
+					id.noteStatus((&WriteID{Committed: committed()}).status())
+				}
+				return nil
+			}}
+			burst := func() {
+				var writes sync.WaitGroup
+				for range 20 {
+					writes.Go(func() { w.Call(t.Context(), wire.MethodKVSApply, &wire.KVSRequest{}, nil) })
+				}
+				writes.Wait()
 			}
-			if marks != i+1 {
-				t.Fatalf("step %d: %d marks", i, marks)
+			burst()
+			asked.Store(0)
+			for range 10 {
+				time.Sleep(c.pause)
+				burst()
 			}
-			time.Sleep(time.Duration(i) * markLifetime)
-		}
-	})
+			if asks := asked.Load() > 0; asks != c.asks {
+				t.Errorf("%s: %d calls of Status.WriteMark", name, asked.Load())
+			}
+		})
+	}
 }

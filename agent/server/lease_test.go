@@ -17,8 +17,7 @@ import (
 func TestAReplacedLeaderAnswersNothing(t *testing.T) {
 	t.Parallel()
 	all := requestExamples()
-	delete(all, wire.MethodHealthServers)   // any server answers it, to say why there is no leader
-	delete(all, wire.MethodStatusWriteMark) // any server answers it, and an old mark is safe
+	delete(all, wire.MethodHealthServers) // any server answers it, to say why there is no leader
 	synctest.Test(t, func(t *testing.T) {
 		e, r := fillForFields(t)
 		r.Locked(func() { r.NoLease, r.Refuse = true, wire.ErrNoLeader })

@@ -61,7 +61,7 @@ type LogSettings struct {
 func NewLog(rc consensus.Config, settings LogSettings, log hclog.Logger) (*RaftLog, error) {
 	machine := fsm.New(log.Named("fsm"))
 	rc.FSM, rc.CheckSnapshot, rc.CheckEntry, rc.Log = machine, fsm.CheckSnapshot, fsm.CheckEntry, log.Named("raft")
-	rc.MaySnapshot = machine.MaySnapshot
+	rc.MaySnapshot, rc.SnapshotLoaded = machine.MaySnapshot, machine.RecentWrites().ResumeAfter
 	rc.Bolt.MayRollBack = func() bool { return machine.State().MayRollBack() }
 	rc.Bolt.NeedsFreelist = func() bool { return needsFreelist(machine.State()) }
 	rc.LastContactThreshold = func() time.Duration {

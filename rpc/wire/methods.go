@@ -89,9 +89,8 @@ var (
 	MethodStatusLeader        = row("Status.Leader", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
 	MethodStatusPeers         = row("Status.Peers", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
 	MethodStatusRaftStats     = row("Status.RaftStats", anyServer, repeatable, Uncounted, AllowServer, AnyProgram)
-	// Status.WriteMark is marked "leader" only so that it takes the same way as the write that follows. Any server answers it.
-	MethodStatusWriteMark = row("Status.WriteMark", leader, repeatable, Uncounted, dataAccess, LictorMethod)
-	MethodStatusProbeDisk = row("Status.ProbeDisk", anyServer, repeatable, Uncounted, AllowServer, LictorMethod)
+	MethodStatusWriteMark     = row("Status.WriteMark", leader, repeatable, Uncounted, dataAccess, LictorMethod)
+	MethodStatusProbeDisk     = row("Status.ProbeDisk", anyServer, repeatable, Uncounted, AllowServer, LictorMethod)
 
 	MethodVerificationBegin   = row("Verification.Begin", anyServer, repeatable, Uncounted, AllowServer, LictorMethod)
 	MethodVerificationDigests = row("Verification.Digests", anyServer, repeatable, Uncounted, AllowServer, LictorMethod)

@@ -69,7 +69,7 @@ type LeaderCall struct {
 func (c LeaderCall) onlyReads() bool {
 	facts := wire.Methods[c.Method]
 	countsAsRead := facts.Repeatable && facts.Counted == wire.Reads
-	return c.Read != nil || countsAsRead
+	return c.Read != nil || countsAsRead || c.Method == wire.MethodStatusWriteMark
 }
 
 // hasID reports whether the call is a write with an ID, which is abandoned and sent again like a read.

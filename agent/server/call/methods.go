@@ -45,8 +45,8 @@ type Consensus interface {
 	// VerifyLeader returns nil if a majority has confirmed that this server is the leader.
 	VerifyLeader(ctx context.Context) error
 	ReadyForConsistentReads() bool
-	// ReadyTerm returns the current term if ReadyForConsistentReads is true, or else 0, and the last index of the log.
-	ReadyTerm() (term, lastIndex uint64)
+	// ReadyTerm returns the current term if ReadyForConsistentReads is true, or else 0, and the commit index.
+	ReadyTerm() (term, committed uint64)
 	// HoldsLease reports whether this server is the leader, and no other server can have been elected.
 	HoldsLease() bool
 	// Age returns the time since this server was last up to date, or math.MaxInt64 if its state must not be used.

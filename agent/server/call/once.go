@@ -36,7 +36,7 @@ var (
 type writeCopy struct {
 	id       *rpc.WriteID
 	stored   fsm.WriteID
-	term     uint64 // of the lookup
+	term     uint64 // of the lookup; 0 if this server could not look
 	hasEntry bool   // the ID may be in the log, so no further entry may be written
 }
 
@@ -56,24 +56,45 @@ func (ms *Methods) once(method string, right Right, run untypedFunc) untypedFunc
 		}
 		defer ms.pending.leave(id.Key)
 		c := &writeCopy{id: id, stored: storedID(id, method, req)}
-		firstReply, applied, err := ms.lookUp(c)
-		if err != nil {
-			return err
+		err := ms.answerCopy(ctx, c, right, run, req, reply)
+		if c.term != 0 {
+			_, id.Committed = ms.cfg.Consensus.ReadyTerm()
 		}
-		if _, sealed := firstReply.(fsm.Sealed); applied && !sealed {
-			return ms.replay(ctx, right, req, reply, firstReply)
+		if err != nil && id.InDoubt && ms.wasRefused(c) {
+			id.InDoubt = false
 		}
-		c.hasEntry = applied // after a seal, the handler may answer again, but not write
-		writerOf(ctx).copy = c
-		if err := run(ctx, req, reply); err != nil || c.hasEntry || !id.InDoubt {
-			return err
-		}
-		// The handler has answered without an entry, for example to the deletion of a missing key. The copy that is still under way
-		// must not contradict that answer later.
-		t, seal := fsm.Seal()
-		_, err = ms.Write(ctx, t, seal)
 		return err
 	}
+}
+
+// answerCopy runs the handler, or repeats its first reply. No other copy of the write is being answered.
+func (ms *Methods) answerCopy(ctx context.Context, c *writeCopy, right Right, run untypedFunc, req, reply any) error {
+	firstReply, applied, err := ms.lookUp(c)
+	if err != nil {
+		return err
+	}
+	if _, sealed := firstReply.(fsm.Sealed); applied && !sealed {
+		return ms.replay(ctx, right, req, reply, firstReply)
+	}
+	c.hasEntry = applied // after a seal, the handler may answer again, but not write
+	writerOf(ctx).copy = c
+	if err := run(ctx, req, reply); err != nil || c.hasEntry || !c.id.InDoubt {
+		return err
+	}
+	// The handler has answered without an entry, for example to the deletion of a missing key. The copy that is still under way
+	// must not contradict that answer later.
+	t, seal := fsm.Seal()
+	_, err = ms.Write(ctx, t, seal)
+	return err
+}
+
+// wasRefused reports whether the state machine has refused the entry of a write. No copy of that write can happen any more.
+func (ms *Methods) wasRefused(c *writeCopy) bool {
+	if c.term == 0 {
+		return false
+	}
+	w, _, _ := ms.cfg.FSM.RecentWrites().Find(c.id.Key, c.id.After)
+	return w.Caller == c.stored.Caller && w.IsRefusal()
 }
 
 // storedID binds an ID to its method and to the caller's token. The secret keeps a reader of the log from guessing the token.
@@ -92,13 +113,13 @@ func (ms *Methods) lookUp(c *writeCopy) (reply any, applied bool, err error) {
 	if !ms.storesIDs() || !ms.Here(c.id.Datacenter) {
 		return nil, false, wire.ErrWriteIDRefused
 	}
-	term, lastIndex := ms.cfg.Consensus.ReadyTerm() // before Find, so that the memory has all earlier terms
+	term, committed := ms.cfg.Consensus.ReadyTerm() // before Find, so that the memory has all earlier terms
 	if term == 0 {
 		return nil, false, wire.ErrNoLeader
 	}
 	c.term = term
 	earlier, found, complete := ms.cfg.FSM.RecentWrites().Find(c.id.Key, c.id.After)
-	isForAnotherLog := c.id.After > lastIndex // the servers were replaced, or recovered from an older state
+	isForAnotherLog := c.id.After > committed // the servers were replaced, or recovered from an older state
 	switch {
 	case found && earlier.Caller != c.stored.Caller:
 		return nil, false, errOtherCaller
@@ -153,20 +174,25 @@ func (ms *Methods) replay(ctx context.Context, right Right, req, reply, firstRep
 	return nil
 }
 
-// WriteMarkMethod returns the method Status.WriteMark. Any server answers it, also without a leader.
+// WriteMarkMethod returns the method Status.WriteMark. The leader answers it, because the index of a follower may be of any age.
 func (ms *Methods) WriteMarkMethod() Method {
 	type request = wire.WriteMarkRequest
-	m := InDatacenter(ms, wire.MethodStatusWriteMark, Free, func(_ context.Context, _ *request, mark *wire.WriteMark) error {
-		if ms.storesIDs() {
-			*mark = wire.WriteMark{TakesIDs: true, Index: ms.cfg.FSM.RecentWrites().Applied()}
+	m := Routed(ms, wire.MethodStatusWriteMark, Free, nil, func(_ context.Context, _ *request, mark *wire.WriteMark) error {
+		term, committed := ms.cfg.Consensus.ReadyTerm()
+		if term == 0 {
+			return wire.ErrNoLeader
 		}
+		*mark = wire.WriteMark{TakesIDs: ms.storesIDs(), Index: committed}
 		return nil
 	})
 	return Wrap(m, func(ctx context.Context, req *request, mark *wire.WriteMark, next Func[request, wire.WriteMark]) error {
 		if !members.TakeWriteIDs(ms.cfg.AllServers(), req.Datacenter) {
 			return nil
 		}
-		return next(ctx, req, mark)
+		if err := next(ctx, req, mark); !errors.Is(err, wire.ErrMayRollBack) { // a leader that runs Consul takes no IDs
+			return err
+		}
+		return nil
 	})
 }
 

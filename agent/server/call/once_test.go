@@ -3,7 +3,10 @@ package call_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"math"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -12,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server"
+	"lictor/agent/server/call"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
@@ -35,6 +39,17 @@ func onlyFirst(fn func()) func() {
 			fn()
 		}
 	}
+}
+
+// interruptAt calls fault once, "before" or "after" the next commit of a leader.
+func interruptAt(leader *servertest.FakeRaft, moment string, fault func()) {
+	leader.Locked(func() {
+		if moment == "before" {
+			leader.BeforeApply = onlyFirst(fault)
+		} else {
+			leader.AfterApply = onlyFirst(fault)
+		}
+	})
 }
 
 // clientOf returns the calls of a client agent.
@@ -74,18 +89,11 @@ func interruptWrite(t *testing.T, way, fault, moment string) {
 	remote := servertest.StartNode(t, &servertest.Cluster{}, "r", servertest.Options{Datacenter: "dc2"})
 	remote.Router.SetServers("dc1", []rpc.Target{follower.Target})
 	answered := make(chan struct{})
-	interrupt := onlyFirst(map[string]func(){
+	interruptAt(leader.Raft, moment, map[string]func(){
 		"connections are cut": func() { leader.Listener.Cut(); follower.Listener.Cut() },
 		"leader dies":         func() { cluster.Lead(next.Raft); leader.Listener.Cut() },
 		"leader pauses":       func() { cluster.Lead(next.Raft); <-answered },
 	}[fault])
-	leader.Raft.Locked(func() {
-		if moment == "before" {
-			leader.Raft.BeforeApply = interrupt
-		} else {
-			leader.Raft.AfterApply = interrupt
-		}
-	})
 	send := map[string]func(context.Context, string, any, any) error{
 		"client":                             clientOf(t, leader.Target).Call,
 		"client, follower":                   clientOf(t, follower.Target).Call,
@@ -107,7 +115,7 @@ func TestALeaderThatCannotKnowSaysSo(t *testing.T) {
 	cluster, nodes := servertest.StartCluster(t, "a", "b", "c")
 	leader, next := nodes[0], nodes[2]
 	leader.Raft.Locked(func() {
-		leader.Raft.AfterApply = func() { restoreItself(t, next.Raft.FSM); cluster.Lead(next.Raft); leader.Listener.Cut() }
+		leader.Raft.AfterApply = func() { restoreItself(t, next.Raft); cluster.Lead(next.Raft); leader.Listener.Cut() }
 	})
 	client := clientOf(t, nodes[1].Target)
 	err := client.Call(t.Context(), wire.MethodKVSApply, createKey, nil)
@@ -116,6 +124,62 @@ func TestALeaderThatCannotKnowSaysSo(t *testing.T) {
 	}
 	if err := client.Call(t.Context(), wire.MethodKVSApply, createKey, nil); err != nil {
 		t.Errorf("a new write: %v", err)
+	}
+}
+
+// The next leader has run since before the write began, so it can always tell whether the write has happened.
+func TestAWriteSurvivesTheLeaderAfterARollingRestart(t *testing.T) {
+	t.Parallel()
+	for _, way := range []string{"client", "client, follower", "follower"} {
+		for _, sinceRestart := range []string{"nothing", "a write", "an election"} {
+			for _, moment := range []string{"before", "after"} {
+				t.Run(fmt.Sprintf("%s/%s since the restart/%s the commit", way, sinceRestart, moment), func(t *testing.T) {
+					t.Parallel()
+					cluster, nodes := servertest.StartCluster(t, "a", "b", "c")
+					leader, lagging, next := nodes[0], nodes[1], nodes[2]
+					lagging.Raft.Locked(func() { lagging.Raft.Deaf = true })
+					servertest.Set(t, leader.Methods, "other", "1")
+					restoreItself(t, next.Raft)
+					switch sinceRestart {
+					case "a write":
+						servertest.Set(t, leader.Methods, "other", "2")
+					case "an election": // its entry never reaches the state machine
+						cluster.SkipTo(next.Raft.AppliedIndex() + 1)
+					}
+					interruptAt(leader.Raft, moment, func() { cluster.Lead(next.Raft); leader.Listener.Cut() })
+					send := map[string]func(context.Context, string, any, any) error{
+						"client": clientOf(t, leader.Target).Call, "client, follower": clientOf(t, lagging.Target).Call, "follower": lagging.Call,
+					}[way]
+					var created bool
+					if err := send(t.Context(), wire.MethodKVSApply, createKey, &created); err != nil || !created {
+						t.Errorf("got %t, %v", created, err)
+					}
+				})
+			}
+		}
+	}
+}
+
+// The state machine refuses a lock for an unknown session. That holds for all copies, whichever of them has got the entry.
+func TestARefusalInTheLogIsDefinite(t *testing.T) {
+	t.Parallel()
+	lock := &wire.KVSRequest{Datacenter: "dc1", Op: wire.KVLock, DirEnt: wire.DirEntry{Key: "k", Session: call.NewID()}}
+	for _, way := range []string{"client", "client, follower", "follower"} {
+		for _, moment := range []string{"before", "after"} {
+			t.Run(way+"/"+moment+" the commit", func(t *testing.T) {
+				t.Parallel()
+				cluster, nodes := servertest.StartCluster(t, "a", "b", "c")
+				leader, follower, next := nodes[0], nodes[1], nodes[2]
+				interruptAt(leader.Raft, moment, func() { cluster.Lead(next.Raft); leader.Listener.Cut() })
+				send := map[string]func(context.Context, string, any, any) error{
+					"client": clientOf(t, leader.Target).Call, "client, follower": clientOf(t, follower.Target).Call, "follower": follower.Call,
+				}[way]
+				err := send(t.Context(), wire.MethodKVSApply, lock, new(bool))
+				if err == nil || !strings.Contains(err.Error(), "invalid session") || errors.Is(err, wire.ErrOutcomeUnknown) {
+					t.Errorf("got %v", err)
+				}
+			})
+		}
 	}
 }
 
@@ -129,8 +193,8 @@ func TestAWriteWithAnOldMarkSurvivesALostAnswer(t *testing.T) {
 	if err := client.Call(t.Context(), wire.MethodKVSApply, setOther, nil); err != nil {
 		t.Fatal(err)
 	}
-	restoreItself(t, leader.Raft.FSM)
 	servertest.Set(t, leader.Methods, "other", "new")
+	restoreItself(t, leader.Raft)
 	leader.Raft.Locked(func() { leader.Raft.AfterApply = onlyFirst(leader.Listener.Cut) })
 	var created bool
 	if err := client.Call(t.Context(), wire.MethodKVSApply, createKey, &created); err != nil || !created {
@@ -141,7 +205,8 @@ func TestAWriteWithAnOldMarkSurvivesALostAnswer(t *testing.T) {
 func TestAWriteWhoseIDIsRefusedCountsOnceForTheRateLimit(t *testing.T) {
 	t.Parallel()
 	_, nodes := servertest.StartCluster(t, "a")
-	restoreItself(t, nodes[0].Raft.FSM) // it refuses all IDs until the next entry
+	restoreItself(t, nodes[0].Raft)
+	nodes[0].Raft.FSM.RecentWrites().ResumeAfter(math.MaxUint64) // it refuses all IDs
 	client := clientWith(t, rpc.RouterOptions{Rate: 1e-6, Burst: 1}, nodes[0].Target)
 	for _, want := range []error{nil, wire.ErrRateLimited} {
 		if err := client.Call(t.Context(), wire.MethodKVSApply, createKey, nil); !errors.Is(err, want) {
@@ -150,13 +215,16 @@ func TestAWriteWhoseIDIsRefusedCountsOnceForTheRateLimit(t *testing.T) {
 	}
 }
 
-func restoreItself(t *testing.T, f *fsm.FSM) {
+// restoreItself does what a restart after a snapshot does to the memory of a server.
+func restoreItself(t *testing.T, r *servertest.FakeRaft) {
 	var sink servertest.Sink
+	f := r.FSM
 	snapshot, _ := f.Snapshot()
 	defer snapshot.Release()
 	if err := errors.Join(snapshot.Persist(&sink), f.Restore(io.NopCloser(&sink))); err != nil {
 		t.Error(err)
 	}
+	f.RecentWrites().ResumeAfter(r.AppliedIndex())
 }
 
 func TestALateCopyChangesNothing(t *testing.T) {
@@ -175,7 +243,7 @@ func TestALateCopyChangesNothing(t *testing.T) {
 			}
 		}
 		if c.forgotten {
-			restoreItself(t, r.FSM)
+			restoreItself(t, r)
 		}
 		servertest.Set(t, e, "k", "new")
 		sendCopy(t.Context(), e, rpc.WriteID{}, deleteKey)

@@ -209,12 +209,12 @@ func (n *Node) ApplyEntry(ctx context.Context, entry []byte) (answer any, err er
 }
 
 // ReadyTerm returns the term in which this server leads and has applied the entries of all earlier terms, or 0. It also returns the
-// last index of the log.
-func (n *Node) ReadyTerm() (term, lastIndex uint64) {
+// commit index.
+func (n *Node) ReadyTerm() (term, committed uint64) {
 	if term = n.readyTerm.Load(); !n.leadsIn(term) {
 		return 0, 0
 	}
-	return term, n.raft.LastIndex()
+	return term, n.raft.CommitIndex()
 }
 
 const anyTerm = 0

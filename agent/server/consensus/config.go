@@ -33,6 +33,8 @@ type Config struct {
 	Checked func(StoredLog) error
 	// MaySnapshot returns an error while the running node must take no snapshot. It may be nil.
 	MaySnapshot func() error
+	// SnapshotLoaded gets the index of each snapshot that FSM has loaded, before FSM gets the next entry. It may be nil.
+	SnapshotLoaded func(index uint64)
 	// Dial opens a Raft connection to the server at addr. It is called from any
 	// goroutine.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)

@@ -18,10 +18,11 @@ import (
 // to an older snapshot, although the log may lack the entries that follow it.
 type machine struct {
 	raft.BatchingFSM
-	maySnapshot func() error // see Config.MaySnapshot
-	journal     *journal     // nil if the log is in memory
-	started     atomic.Bool  // Raft has started
-	restoreErr  error        // why the newest snapshot could not be restored; not used after started is set
+	maySnapshot func() error       // see Config.MaySnapshot
+	onLoaded    func(index uint64) // see Config.SnapshotLoaded
+	journal     *journal           // nil if the log is in memory
+	started     atomic.Bool        // Raft has started
+	restoreErr  error              // why the newest snapshot could not be restored; not used after started is set
 
 	applied  atomic.Uint64 // index of the last entry that was applied since the start
 	restores atomic.Uint64 // number of calls of Restore since the start
@@ -78,7 +79,7 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 func (m *machine) Restore(r io.ReadCloser) error {
 	if m.started.Load() {
 		m.restores.Add(1)
-		err := m.BatchingFSM.Restore(r)
+		err := m.load(r)
 		if err == nil && m.journal != nil {
 			m.journal.justRestored.Store(true)
 		}
@@ -91,6 +92,20 @@ func (m *machine) Restore(r io.ReadCloser) error {
 		r.Close()
 		return errNewerSnapshotFailed
 	}
-	m.restoreErr = m.BatchingFSM.Restore(r)
+	m.restoreErr = m.load(r)
 	return m.restoreErr
+}
+
+// load passes a snapshot to the state machine, and then reports its index.
+func (m *machine) load(r io.ReadCloser) error {
+	if err := m.BatchingFSM.Restore(r); err != nil {
+		return err
+	}
+	if wrapper, isWrapped := r.(raft.ReadCloserWrapper); isWrapped {
+		r = wrapper.WrappedReadCloser()
+	}
+	if snapshot, hasIndex := r.(indexedReader); hasIndex && m.onLoaded != nil {
+		m.onLoaded(snapshot.index)
+	}
+	return nil
 }

@@ -172,7 +172,10 @@ func (n *Node) Start() (err error) {
 // start creates the Raft instance from the files on disk. Before that, it applies peers.json, and bootstraps a cluster if there
 // are no other servers to ask. After an error, it calls the undo function of prepareStart.
 func (n *Node) start(rc *raft.Config) (err error) {
-	n.machine = &machine{BatchingFSM: n.cfg.FSM, maySnapshot: n.cfg.MaySnapshot, journal: n.store.journal, halted: make(chan error, 1)}
+	n.machine = &machine{
+		BatchingFSM: n.cfg.FSM, maySnapshot: n.cfg.MaySnapshot, onLoaded: n.cfg.SnapshotLoaded, journal: n.store.journal,
+		halted: make(chan error, 1),
+	}
 	undo, err := n.store.prepareStart()
 	if err != nil {
 		return err

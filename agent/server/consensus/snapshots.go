@@ -61,8 +61,22 @@ func (s *snapshots) Create(
 	return &snapshotSink{SnapshotSink: sink, store: s, journal: s.journal, dir: dir, coveredBytes: coveredBytes, index: index, term: term}, nil
 }
 
-// Open implements raft.SnapshotStore.
+// Open implements raft.SnapshotStore. The reader is an indexedReader.
 func (s *snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	meta, r, err := s.open(id)
+	if err != nil {
+		return nil, nil, err
+	}
+	return meta, indexedReader{r, meta.Index}, nil
+}
+
+// indexedReader carries the index of a snapshot to machine.Restore, because Raft passes on only the reader.
+type indexedReader struct {
+	io.ReadCloser
+	index uint64
+}
+
+func (s *snapshots) open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if s.started.Load() {
 		return s.openVerified(id)
 	}

@@ -126,9 +126,7 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 		}
 	}
 	commit()
-	if len(entries) > 0 {
-		f.recent.addBatch(entries[0].Index, f.lastApplied, identified)
-	}
+	f.recent.addBatch(identified)
 	return results
 }
 

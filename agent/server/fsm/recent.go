@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"math"
 	"sync"
 
 	"lictor/rpc/wire"
@@ -21,10 +22,7 @@ const errReplyNotKept wire.Error = "the request was done, but its answer was los
 type RecentWrites struct {
 	mu           sync.Mutex
 	newer, older generation
-	applied      uint64 // the index of the last entry
 	forgotten    uint64 // all writes after this index are remembered
-	// restored means that no entry has followed the last snapshot yet. Raft does not tell the state machine the index of a snapshot.
-	restored bool
 }
 
 type generation struct {
@@ -42,22 +40,21 @@ type RecentWrite struct {
 	ProposedIn uint64
 }
 
+// IsRefusal reports whether the write has a log entry that the state machine has refused.
+func (w RecentWrite) IsRefusal() bool {
+	err, isError := w.Reply.(error)
+	return isError && err != errReplyNotKept
+}
+
 // RecentWrites returns the memory of this state machine.
 func (f *FSM) RecentWrites() *RecentWrites { return &f.recent }
-
-// Applied returns the index of the last entry that was applied.
-func (r *RecentWrites) Applied() uint64 {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.applied
-}
 
 // Find looks for a write that began after an index. complete means that the memory has each write that was applied since then.
 func (r *RecentWrites) Find(key [16]byte, after uint64) (w RecentWrite, found, complete bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	w, found = r.findLocked(key)
-	return w, found, !r.restored && after >= r.forgotten
+	return w, found, after >= r.forgotten
 }
 
 func (r *RecentWrites) findLocked(key [16]byte) (w RecentWrite, found bool) {
@@ -84,15 +81,11 @@ type appliedWrite struct {
 	reply any
 }
 
-// addBatch records that the entries from first to last were applied, among them these writes. Their changes must be visible already,
-// because a caller that gets a reply from this memory may read them next.
-func (r *RecentWrites) addBatch(first, last uint64, writes []appliedWrite) {
+// addBatch records that these writes were applied. Their changes must be visible already, because a caller that gets a reply from
+// this memory may read them next.
+func (r *RecentWrites) addBatch(writes []appliedWrite) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.restored {
-		r.restored, r.forgotten = false, first-1
-	}
-	r.applied = last
 	for _, w := range writes {
 		size := replySize(w.reply)
 		if size > maxReplyBytes {
@@ -120,7 +113,14 @@ func (r *RecentWrites) addLocked(key [16]byte, w RecentWrite, index uint64, size
 func (r *RecentWrites) forgetAll() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.newer, r.older, r.restored = generation{}, generation{}, true
+	r.newer, r.older, r.forgotten = generation{}, generation{}, math.MaxUint64
+}
+
+// ResumeAfter must follow FSM.Restore, with the Raft index of the snapshot. Until then, the memory is complete for no write.
+func (r *RecentWrites) ResumeAfter(index uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.forgotten = index
 }
 
 // objectBytes is about the memory of an object without its texts.

@@ -33,7 +33,7 @@ func TestRecentWritesKnowWhatTheyForget(t *testing.T) {
 	} {
 		var r RecentWrites
 		for i := uint64(1); i <= c.writes; i++ {
-			r.addBatch(i, i, []appliedWrite{{WriteID{Key: keyOf(i)}, i, c.reply}})
+			r.addBatch([]appliedWrite{{WriteID{Key: keyOf(i)}, i, c.reply}})
 		}
 		var kept uint64
 		for i := uint64(1); i <= c.writes; i++ {
@@ -72,7 +72,7 @@ func TestTheIDOfAnEntryInPieces(t *testing.T) {
 		if _, found, _ := f.recent.Find(id.Key, 0); found {
 			t.Error("the write is remembered before its last piece")
 		}
-		piece.Index = f.recent.Applied() + 1
+		piece.Index = f.lastApplied + 1
 		f.Apply(&piece)
 		return nil
 	})

@@ -248,7 +248,7 @@ func (n *FakeRaft) ReadyForConsistentReads() bool {
 	return !n.NotReady
 }
 
-func (n *FakeRaft) ReadyTerm() (term, lastIndex uint64) {
+func (n *FakeRaft) ReadyTerm() (term, committed uint64) {
 	n.Cluster.mu.Lock()
 	defer n.Cluster.mu.Unlock()
 	if n.NotReady || n.Cluster.Leader != n {

@@ -197,7 +197,7 @@ func (readOnly) VerifyLeader(context.Context) error                       { retu
 func (readOnly) HoldsLease() bool                                         { return true }
 func (readOnly) LeaderChanged() <-chan struct{}                           { return nil }
 func (readOnly) ReadyForConsistentReads() bool                            { return true }
-func (readOnly) ReadyTerm() (term, lastIndex uint64)                      { return 0, 0 }
+func (readOnly) ReadyTerm() (term, committed uint64)                      { return 0, 0 }
 func (readOnly) Behind() bool                                             { return false }
 func (readOnly) Age() time.Duration                                       { return 0 }
 func (readOnly) CaughtUp() bool                                           { return true }
