@@ -19,7 +19,7 @@ import (
 //     messages would then look old. The guard drops messages with implausible times.
 //   - Serf refutes a leave intent about its own node only if the leave is later than the node's join. If both have the
 //     same time, members that get the leave first would list the node as leaving for ever. The guard adds one to the
-//     time of such a leave.
+//     time of such a leave, unless the node is really leaving.
 //   - In a push/pull, Serf creates a leave intent for each member that the peer lists as left. If the peer's list is
 //     outdated, a member that has rejoined would be listed as leaving for ever, because Serf does not gossip that intent.
 //     The guard sends it to the member, which refutes it: see tellLeavingMembers. A peer with plain Serf does not. So a node
@@ -129,6 +129,9 @@ func (g *guard) rewriteLeave(b []byte) []byte {
 		return b
 	}
 	if m.Node == g.pool.cfg.name() {
+		if g.pool.leaving.Load() != nil {
+			return b // Serf refutes nothing now, and would gossip the echo of its own leave again if that had a later time
+		}
 		m.LTime++ // so that Serf refutes a leave that has the same time as this node's join
 		return message(serfLeave, m)
 	}
