@@ -118,6 +118,9 @@ var serverStopped = tlsutil.Diagnosis{
 	Reason: "the server closed the connection: it has stopped, or its settings have changed",
 }
 
+// errClosedHere is the reason for the end of a connection that has not failed by itself.
+var errClosedHere = errors.New("this agent has closed the connection: the server was too slow, or the connection was replaced")
+
 // advise returns the diagnosis of a connection to t, with the fix that suits the cluster.
 func advise(conf *tlsutil.Configurator, t Target, d tlsutil.Diagnosis) tlsutil.Diagnosis {
 	return conf.Advise(d, parseIP(t.Addr), outgoingConn)

@@ -297,8 +297,18 @@ func underlyingTCP(conn net.Conn) *net.TCPConn {
 // are then blocking queries, so the missing answer does not mean that the handshake has stalled.
 const establishedAfter = time.Minute
 
+// endCause returns the first failure of the connection, or nil. After a failed write this agent closes the connection, so the error
+// of the next read says nothing. But a TLS alert explains a write that has failed before it was read.
+func (s *session) endCause() *error {
+	readErr := s.conn.readErr.Load()
+	if readErr != nil && isAlert(*readErr) {
+		return readErr
+	}
+	return cmp.Or(s.mux.connErr.Load(), readErr) // a call can learn of a failed read before the mux does
+}
+
 func (s *session) wasClosedByServer() bool {
-	cause := cmp.Or(s.mux.connErr.Load(), s.conn.readErr.Load()) // a call can learn of a failed read before the mux does
+	cause := s.endCause()
 	return cause != nil && hungUp(*cause)
 }
 
@@ -309,13 +319,13 @@ func (s *session) hasStalled() bool {
 	return s.wasClosedByServer() && !s.conn.answered.Load() && age >= stalledAfter && age < establishedAfter
 }
 
-// endReason explains why the session's connection ended, from the first failed read on the connection. If it finds no
+// endReason explains why the session's connection ended, from its first failure. If it finds no
 // explanation, it returns err, the error that the caller has seen.
 //
 // refused is true only if the server has sent a TLS alert before any answer. That proves that no call has run. A connection
 // that was merely closed may also be a refusal, but a crash of the server during a call looks the same.
 func (s *session) endReason(err error) (reason error, refused bool) {
-	answered, cause := s.conn.answered.Load(), s.conn.readErr.Load()
+	answered, cause := s.conn.answered.Load(), s.endCause()
 	hasAlert := cause != nil && s.tls != nil && isAlert(*cause)
 	if !hasAlert && s.hasStalled() {
 		return errLateRequest, false
@@ -334,6 +344,8 @@ func (s *session) endReason(err error) (reason error, refused bool) {
 		return &endError{tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}, *cause}, false
 	case hungUp(*cause):
 		return &endError{serverStopped, *cause}, false
+	case errors.Is(*cause, net.ErrClosed):
+		return errClosedHere, false
 	}
 	return *cause, false
 }

@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"sync"
@@ -25,7 +26,7 @@ type mux struct {
 	*yamux.Session
 	conn  *batchConn
 	ended atomic.Bool // the connection has failed or is being closed
-	// connErr is the first error that a read or a write on the connection has returned.
+	// connErr is the first error that a read or a write on the connection has returned, or that of a keep-alive ping.
 	connErr      atomic.Pointer[error]
 	started      time.Time
 	lastReceived atomic.Int64 // when the last bytes arrived, as the time since started
@@ -74,6 +75,7 @@ func (m *mux) watch(ctx context.Context, interval time.Duration) {
 		}
 		lastPing = time.Now()
 		if _, err := m.Ping(); err != nil {
+			m.fail(fmt.Errorf("no answer to a keep-alive ping: %w", err))
 			m.Close()
 			return
 		}
