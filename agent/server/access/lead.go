@@ -190,7 +190,7 @@ func (e *Control) deleteExpiredTokens(ctx context.Context, s *state.Store, ws st
 			}
 			return
 		}
-		e.log.Info("deleted tokens that have expired", "accessors", accessors)
+		e.log.Debug("deleted tokens that have expired", "accessors", accessors)
 		return
 	}
 	if !nextExpiry.IsZero() {
