@@ -396,6 +396,23 @@ func TestNewCAIsLost(t *testing.T) {
 	}
 }
 
+// A server drops an old CA although it runs for less than the time between two checks of a leader, and leads only after its start.
+func TestOldCAGoesInShortTerms(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, first, second := twins(t, servertest.Options{TTL: time.Nanosecond, Network: &servertest.Network{}, NoMonitor: true})
+		servertest.AnswerTo[wire.CAChangeReply](t, first.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
+		c.Lead(second.Raft)
+		background(t, func(ctx context.Context) { first.Security.ExpireCAs(ctx) })
+		synctest.Wait()
+		c.Lead(first.Raft)
+		time.Sleep(2 * time.Minute) // of the fake clock
+		if n := caCount(t, first); n != 1 {
+			t.Errorf("the cluster has %d CAs", n)
+		}
+	})
+}
+
 // The leader drops an old CA when no certificate from it can be left.
 func TestOldCAGoesByItself(t *testing.T) {
 	t.Parallel()

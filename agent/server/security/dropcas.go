@@ -9,6 +9,7 @@ import (
 
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -112,14 +113,17 @@ func (e *Enforcer) ExpireCAs(ctx context.Context) error {
 	lastLoggedError := ""
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
-		if e.cfg.Consensus.IsLeader() && e.oldCARetentionIsOver(ws, time.Now()) {
+		pause := dropEvery
+		if !e.cfg.Consensus.IsLeader() {
+			pause = sleep.Jitter(time.Minute, 0.5, 1) // so that a short term, or a short run of this server, has a check too
+		} else if e.oldCARetentionIsOver(ws, time.Now()) {
 			err := e.dropOldCAs(ctx, dropOptions{retentionIsOver: true})
 			if err != nil && err.Error() != lastLoggedError && ctx.Err() == nil {
 				lastLoggedError = err.Error()
 				e.log.Warn("could not drop the old CA; will try again", "error", err)
 			}
 		}
-		ws.WatchFor(ctx, dropEvery)
+		ws.WatchFor(ctx, pause)
 	}
 	return nil
 }

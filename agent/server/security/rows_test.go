@@ -66,21 +66,23 @@ func TestListMembers(t *testing.T) {
 	}
 }
 
-// Rows age at nearly the same pace, however often the leader changes.
+// Rows age, however often the leader changes. From terms of ten minutes on, the pace is nearly the same.
 func TestRowsAgeInShortTerms(t *testing.T) {
 	t.Parallel()
-	for _, term := range []time.Duration{10*time.Minute + 30*time.Second, 59 * time.Minute, 119 * time.Minute} {
+	for term, percent := range map[time.Duration]time.Duration{
+		6 * time.Second: 50, 39 * time.Second: 50, 10*time.Minute + 30*time.Second: 90, 59 * time.Minute: 90, 119 * time.Minute: 90,
+	} {
 		synctest.Test(t, func(t *testing.T) {
 			e, raft := servertest.Alone(t)
 			_, err := raft.ApplyEntry(t.Context(), fsm.MetadataEntry(state.RowChange(&wire.RosterRow{Key: "k", Node: "gone", CertName: "gone"})))
 			must(t, err)
 			began := time.Now()
-			for time.Since(began) < day {
+			for time.Since(began) < min(day, 200*term) {
 				stop := background(t, e.Security.Certificates.AgeRows)
 				time.Sleep(term)
 				stop()
 			}
-			if age, led := raft.FSM.State().RosterAge(), time.Since(began); age > led || age < led*9/10 {
+			if age, led := raft.FSM.State().RosterAge(), time.Since(began); age > led || age < led*percent/100 {
 				t.Errorf("after %s in terms of %s, the age is %s", led, term, age)
 			}
 		})

@@ -86,6 +86,7 @@ type Issuer struct {
 	logLimit    loglimit.Limiter // limits log lines that callers can cause
 	refusals    *call.Refusals
 	calls       *call.Methods
+	started     time.Time
 	lastSigner  atomic.Pointer[hashedCA] // cache of SignerHash
 	joins       joinQueue
 	changingRow sync.Mutex   // held while a row is read, changed and written
@@ -105,7 +106,7 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 	if cfg.Authority != nil {
 		cfg.Authority.SetConsulCALookup(func(id string) string { return ConsulCAKeyPair(cfg.State(), id) })
 	}
-	iss := &Issuer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
+	iss := &Issuer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls, started: time.Now()}
 	iss.joins.writeLock = make(chan struct{}, 1)
 	createToken := call.Routed(calls, wire.MethodAuthorityCreateToken,
 		call.Needs(mayCreateJoinToken), iss.checkCreateToken, iss.createToken)

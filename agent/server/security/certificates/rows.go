@@ -228,10 +228,14 @@ func (iss *Issuer) TimeLeft(row *wire.RosterRow) time.Duration {
 	return roster.TimeLeft(*row, iss.cfg.State().RosterAge(), iss.cfg.RenewExpiredFor)
 }
 
+const firstAgeInterval = 5 * time.Second
+
 // ageInterval returns the pause before a leader looks for members that are away. A leader that steps down loses the time since its last
-// look, so the pause is a small part of the time for which it has led.
+// look, so the pause is a small part of the time for which it has led. The first pauses double from firstAgeInterval, so that short terms
+// count too. A server that has just started waits until gossip has had a minute to find the members.
 func (iss *Issuer) ageInterval(led time.Duration) time.Duration {
-	interval := min(max(led/32, time.Minute), time.Hour)
+	shortest := max(min(led, time.Minute), firstAgeInterval, time.Minute-time.Since(iss.started))
+	interval := min(max(led/32, shortest), time.Hour)
 	return max(min(interval, iss.cfg.RenewExpiredFor/4), time.Second)
 }
 
