@@ -7,6 +7,7 @@ package server
 import (
 	"context"
 	"net"
+	"path/filepath"
 	"sync/atomic"
 	"time"
 
@@ -123,6 +124,9 @@ func (s *Server) startRaft(cfg *Config) error {
 	// which is safe because nothing calls the closures before Run.
 	lc := cfg.Leader
 	lc.Raft, lc.FSM, lc.Announced = s.Raft, machine, cfg.RaftLog.Cluster
+	if dir := cfg.RaftLog.dataDir; dir != "" {
+		lc.TombstoneFile = filepath.Join(dir, "raft", "tombstones.json")
+	}
 	lc.Duties = []func(context.Context){
 		func(ctx context.Context) { s.Access.Lead(ctx) },
 		func(ctx context.Context) { s.snapshots.Backups.Lead(ctx) },

@@ -131,25 +131,27 @@ func (p *pilot) KnownServers() map[raft.ServerID]*autopilot.Server {
 
 // isPresumedAlive reports whether a server that is not in gossip counts as alive. The server counts as alive while it answers
 // polls. In the first minutes of a leadership, a server that does not answer also counts as alive, because it may not have
-// joined gossip yet. That grace period does not apply to a server that was replaced.
+// joined gossip yet. That grace period does not apply to a server that was given up.
 func (p *pilot) isPresumedAlive(id raft.ServerID, leadingSince time.Time, knownServers map[raft.ServerID]*autopilot.Server) bool {
-	mayStillJoin := time.Since(leadingSince) < p.l.cfg.Times.Forget && !p.isReplaced(id, knownServers)
+	mayStillJoin := time.Since(leadingSince) < p.l.cfg.Times.Forget && !p.isGivenUp(id, knownServers)
 	return mayStillJoin || p.answeredRecently(id)
 }
 
-// isReplaced reports whether a server that is not in gossip is silent, and has a replacement: another machine has
-// taken its name, or one of the known servers has joined since it was lost.
-func (p *pilot) isReplaced(id raft.ServerID, knownServers map[raft.ServerID]*autopilot.Server) bool {
+// isGivenUp reports whether a server that is not in gossip is silent, and no longer expected: the catalog has
+// no node with its ID, or one of the known servers has joined since it was lost.
+func (p *pilot) isGivenUp(id raft.ServerID, knownServers map[raft.ServerID]*autopilot.Server) bool {
 	if !p.l.lastPolls()[id].silent() {
 		return false
 	}
+	// If the catalog has no node with this ID, another machine has taken the server's name, or a leader has deleted the node after
+	// Times.Forget (see checkMissing). That counts only while the leader keeps the record of lost servers. It keeps none while older
+	// releases or Consul may have to read the log.
+	if keepsRecord := p.l.cfg.FSM.MayWriteNotes(); keepsRecord && p.l.state().NodeByID(nil, string(id)) == nil {
+		return true
+	}
 	lost := p.l.state().Lost()
-	if !hasLost(lost.Servers, string(id)) {
-		// The server is not in the record of lost servers (see lost.go). If the catalog has no node with this ID either, then
-		// another machine has taken the server's name. This conclusion is valid only while the leader keeps the record. It keeps
-		// none while older releases or Consul may have to read the log.
-		keepsRecord := p.l.cfg.FSM.MayWriteNotes()
-		return keepsRecord && p.l.state().NodeByID(nil, string(id)) == nil
+	if !hasLost(lost.Servers, string(id)) { // see lost.go
+		return false
 	}
 	// lost.Voters has the servers that were voters at the time of the loss, and those that have replaced a lost server since. Any
 	// other server that is alive and answers is a replacement.

@@ -73,7 +73,9 @@ type Config struct {
 	Ended func()
 	// AddFacts adds what the other parts of the agent know to this server's view. It must not block, and may be nil.
 	AddFacts func(*health.View)
-	Log      hclog.Logger
+	// TombstoneFile keeps the ages of the tombstones across a restart. "" means that there is no such file.
+	TombstoneFile string
+	Log           hclog.Logger
 
 	Times Times
 }
@@ -86,7 +88,7 @@ type Times struct {
 	Forget          time.Duration // before a node that is not in gossip is deleted; 5m
 	Reconnect       time.Duration // before gossip forgets a failed member (the reconnect timeout); 72h
 	TombstoneTTL    time.Duration // before a tombstone is deleted; 15m
-	TombstoneGrain  time.Duration // to which TombstoneTTL is rounded up; 30s
+	TombstoneGrain  time.Duration // between two counts of their ages; 30s
 	CoordinateFlush time.Duration // between two writes of coordinates; 5s
 	SessionRetry    time.Duration // first pause if a session could not be ended; 10s
 	AutopilotLoop   time.Duration // between two decisions of autopilot about votes; 5s
@@ -138,7 +140,10 @@ type Leader struct {
 	restart       chan struct{}     // has a value after the state was replaced; see Restored
 	healthChecked chan struct{}     // has a value after autopilot has checked the health of the servers
 	reach         reachTests        // whether this server reaches the voters over gossip; see reach.go
-	yieldTimes    []time.Time       // when this server has given the leadership to Consul; used only by yieldToConsul
+	// missingSince has the nodes of the catalog that were members once and are missing from gossip, by name in lower case. It outlasts a
+	// leadership, so that elections do not put off their deletion. Only the goroutine of reconcileMembers uses it while the duties run.
+	missingSince map[string]time.Time
+	yieldTimes   []time.Time // when this server has given the leadership to Consul; used only by yieldToConsul
 
 	addedAt      sync.Map                  // time.Time by server ID: when this leader added the server to the cluster
 	addErrors    sync.Map                  // error by server name: why this leader has not added the server
@@ -167,7 +172,7 @@ func New(cfg Config) *Leader {
 	}
 	l := &Leader{
 		cfg: cfg, log: cfg.Log.Named("leader"),
-		restart: make(chan struct{}, 1), healthChecked: make(chan struct{}, 1),
+		restart: make(chan struct{}, 1), healthChecked: make(chan struct{}, 1), missingSince: map[string]time.Time{},
 	}
 	l.updatePressure(nil)
 	l.elections.byTerm = map[uint64]time.Time{}
@@ -195,6 +200,7 @@ func (l *Leader) Run(ctx context.Context) error {
 	watchers.Go(func() { l.watchConsulLeader(ctx) })
 	watchers.Go(func() { l.watchElections(ctx) })
 	watchers.Go(func() { l.watchGossip(ctx) })
+	watchers.Go(func() { l.tombstones.countAges(ctx) })
 	l.cfg.Raft.Lead(ctx, func(ctx context.Context) {
 		for ctx.Err() == nil {
 			l.lead(ctx)
@@ -244,13 +250,18 @@ func (l *Leader) lead(ctx context.Context) {
 	for _, duty := range duties {
 		tasks.Go(func() { duty(ctx) })
 	}
+	wasRestored := false
 	select {
 	case <-ctx.Done():
 		l.log.Info("this server is no longer the leader", "node", l.cfg.Node)
 	case <-l.restart:
+		wasRestored = true
 	}
 	cancel()
 	tasks.Wait()
+	if wasRestored {
+		clear(l.missingSince) // the restored nodes get their time to join
+	}
 	l.cfg.Ended()
 }
 

@@ -18,7 +18,6 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/leader"
 	"lictor/agent/server/servertest"
-	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -346,17 +345,7 @@ func TestTombstonesAreCollected(t *testing.T) {
 		n := c.First(func(_ *consensus.Config, lc *leader.Config) {
 			lc.Times.TombstoneTTL, lc.Times.TombstoneGrain = 50*time.Millisecond, 10*time.Millisecond
 		})
-		left := func() int {
-			snap := n.State().Snapshot()
-			defer snap.Close()
-			count := 0
-			for obj := range snap.All() {
-				if _, is := obj.(*state.Tombstone); is {
-					count++
-				}
-			}
-			return count
-		}
+		left := func() int { return countTombstones(n) }
 		for _, key := range []string{"a", "b"} {
 			n.Must(t, fsm.KVS, &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: key, Value: []byte("v")}})
 			n.Must(t, fsm.KVS, &wire.KVSRequest{Op: wire.KVDelete, DirEnt: wire.DirEntry{Key: key}})

@@ -25,9 +25,6 @@ import (
 // the leader.
 type memberSync struct {
 	*Leader
-	// missingSince has the nodes of the catalog that were members once and are missing from gossip, by name in lower case.
-	// Only the goroutine of reconcileMembers uses it.
-	missingSince map[string]time.Time
 	// lastSeenMembers has the members that were in gossip at their last check, by name. Only the goroutine of reconcileMembers uses
 	// it.
 	lastSeenMembers map[string]serf.Member
@@ -60,8 +57,8 @@ func (l *Leader) reconcileMembers(ctx context.Context) {
 	defer stop()
 	m := &memberSync{
 		Leader: l, changes: newChanges(), failureTests: newFailureTests(l.cfg.Contacts),
-		missingSince: map[string]time.Time{}, lastSeenMembers: map[string]serf.Member{},
-		refusalReasons: map[string]string{}, leftSince: map[string]time.Time{},
+		lastSeenMembers: map[string]serf.Member{},
+		refusalReasons:  map[string]string{}, leftSince: map[string]time.Time{},
 	}
 	var collector sync.WaitGroup
 	defer collector.Wait()

@@ -2,94 +2,116 @@ package leader
 
 import (
 	"context"
-	"maps"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/agent/server/fsm"
+	"lictor/internal/atomicfile"
 	"lictor/internal/sleep"
 )
 
 // tombstones deletes old tombstones. A deleted key leaves a tombstone with the index of the deletion, so that blocking queries
-// notice the change. A tombstone is due after Times.TombstoneTTL, by which time every blocking query has ended. Tombstones are
-// grouped by the time at which they are due, rounded up to a multiple of Times.TombstoneGrain.
+// notice the change. A tombstone is due after Times.TombstoneTTL.
+//
+// Every server counts that time, on its monotonic clock and only while it runs, and keeps the count in a file. So neither an
+// election nor a restart begins the wait again, and no wall clock can shorten it.
 type tombstones struct {
 	l    *Leader
-	wake chan struct{} // tells run that due has changed
-
-	mu  sync.Mutex           // guards due
-	due map[time.Time]uint64 // for each time, the highest index that is due then; nil while this server does not lead
+	due  atomic.Uint64 // the tombstones up to this index are due
+	wake chan struct{} // tells run to look for tombstones that are due
 }
 
-// schedule records that the write with this index left tombstones. The state store calls schedule
-// in the middle of that write, so schedule must not wait for Raft or for the goroutine of run.
-func (t *tombstones) schedule(index uint64) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.due == nil {
+// indexAge says that the log entries up to Index were applied at least Age ago.
+type indexAge struct {
+	Index uint64        `json:"index"`
+	Age   time.Duration `json:"age"`
+}
+
+// countAges finds out which tombstones are due, until ctx ends. Every server runs it.
+func (t *tombstones) countAges(ctx context.Context) {
+	times := t.l.cfg.Times
+	ages := t.load() // the oldest first; it keeps one element that is due
+	for counted := time.Now(); sleep.Tick(ctx, times.TombstoneGrain); {
+		elapsed := time.Since(counted)
+		newest := t.l.state().NewestToReap()
+		counted = time.Now()
+		var last indexAge
+		if len(ages) > 0 {
+			last = ages[len(ages)-1]
+		}
+		for i := range ages {
+			ages[i].Age += elapsed
+		}
+		if newest > last.Index {
+			ages = append(ages, indexAge{Index: newest})
+		}
+		for len(ages) > 1 && ages[1].Age >= times.TombstoneTTL {
+			ages = ages[1:]
+		}
+		if len(ages) > 0 && ages[0].Age >= times.TombstoneTTL {
+			t.due.Store(ages[0].Index)
+			sleep.Wake(t.wake)
+		}
+		if wasWaiting := last.Index > 0 && last.Age < times.TombstoneTTL; wasWaiting || newest > last.Index {
+			t.save(ages)
+		}
+	}
+}
+
+// load returns the ages from the last run. Without them, tombstones only stay longer.
+func (t *tombstones) load() (ages []indexAge) {
+	if t.l.cfg.TombstoneFile == "" {
+		return nil
+	}
+	b, err := os.ReadFile(t.l.cfg.TombstoneFile)
+	if err == nil {
+		err = json.Unmarshal(b, &ages)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		t.l.log.Warn("could not read the ages of the tombstones, and counts them from now", "file", t.l.cfg.TombstoneFile, "error", err)
+		return nil
+	}
+	// The log may have been replaced by a shorter one. Its next entries are new, whatever the file says.
+	return slices.DeleteFunc(ages, func(a indexAge) bool { return a.Index > t.l.cfg.Raft.LastIndex() })
+}
+
+func (t *tombstones) save(ages []indexAge) {
+	if t.l.cfg.TombstoneFile == "" {
 		return
 	}
-	grain := t.l.cfg.Times.TombstoneGrain
-	dueAt := time.Now().Add(t.l.cfg.Times.TombstoneTTL).Truncate(grain).Add(grain)
-	t.due[dueAt] = max(t.due[dueAt], index)
-	sleep.Wake(t.wake)
+	b, err := json.Marshal(ages)
+	if err == nil {
+		err = atomicfile.Write(t.l.cfg.TombstoneFile, b, 0o600)
+	}
+	if err != nil { // package consensus reports a faulty disk
+		t.l.log.Debug("could not save the ages of the tombstones", "error", err)
+	}
 }
 
-func (t *tombstones) setDue(due map[time.Time]uint64) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.due = due
-}
-
-// run deletes tombstones when they are due, until ctx ends.
+// run deletes the tombstones that are due, until ctx ends. The leader runs it.
 func (t *tombstones) run(ctx context.Context) {
-	t.setDue(map[time.Time]uint64{})
-	defer t.setDue(nil)
-	t.l.state().OnTombstone(t.schedule) // stays registered after run returns; schedule then does nothing
-	// The age of the existing tombstones is not known, so they are kept for a whole TTL.
-	t.schedule(t.l.cfg.Raft.LastIndex())
 	for {
+		if upTo := t.due.Load(); t.l.state().NeedsReap(upTo) {
+			t.reap(ctx, upTo)
+		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-t.wake:
-		case <-t.nextDue():
-			t.deleteDue(ctx)
 		}
 	}
 }
 
-// nextDue returns a channel that gets a value when the next tombstones are due, or nil if there are none.
-func (t *tombstones) nextDue() <-chan time.Time {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if len(t.due) == 0 {
-		return nil
-	}
-	return time.After(time.Until(slices.MinFunc(slices.Collect(maps.Keys(t.due)), time.Time.Compare)))
-}
-
-// deleteDue deletes the tombstones that are due. If the write fails, they become due again after another TTL.
-func (t *tombstones) deleteDue(ctx context.Context) {
-	var upTo uint64 // the highest index that is due
-	t.mu.Lock()
-	for dueAt, index := range t.due {
-		if !dueAt.After(time.Now()) {
-			upTo = max(upTo, index)
-			delete(t.due, dueAt)
-		}
-	}
-	t.mu.Unlock()
-	if upTo == 0 {
-		return
-	}
+func (t *tombstones) reap(ctx context.Context, upTo uint64) {
 	defer metrics.MeasureSince([]string{"leader", "reapTombstones"}, time.Now())
-	// One request deletes all tombstones up to an index. Older tombstones have lower indexes, so all of these are due.
 	if err := t.l.apply(ctx, fsm.Tombstone, &fsm.TombstoneRequest{ReapIndex: upTo}); err != nil && ctx.Err() == nil {
-		t.l.log.Warn("could not collect tombstones, will try with the next ones", "up_to", upTo, "error", err)
-		t.schedule(upTo) // a request for newer tombstones may delete these earlier
+		t.l.log.Warn("could not collect tombstones, will try again", "up_to", upTo, "error", err)
 	}
 }

@@ -38,6 +38,7 @@ type RaftServer struct {
 	ID     string
 	Addr   string
 	Log    *expect.Log
+	end    func() // stops all parts of the server; may be called again
 
 	Leaving    atomic.Bool // whether it answers Internal.AgentInfo with wire.PlaceLeaves
 	RunsConsul atomic.Bool // whether it lacks the method Internal.AgentInfo, as Consul does
@@ -52,6 +53,8 @@ var ports atomic.Uint32
 type RaftCluster struct {
 	t   *testing.T
 	LAN *GossipPool
+	// Configure changes the configuration of the servers that start from now on. It may be nil.
+	Configure func(*server.Config)
 
 	Mu    sync.Mutex
 	Nodes map[string]*RaftServer // by address
@@ -95,8 +98,20 @@ func (c *RaftCluster) Call(ctx context.Context, addr, method string, _, reply an
 // Start starts a server. The server becomes a member of the pool with Join.
 func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Config)) *RaftServer {
 	c.t.Helper()
+	return c.startAt(id, fmt.Sprintf("127.0.0.1:%d", 10000+ports.Add(1)), change)
+}
+
+// Restart stops a server, and starts another one with its ID and address. To keep the log, change must set the same DataDir as before.
+func (c *RaftCluster) Restart(n *RaftServer, change func(*consensus.Config, *leader.Config)) *RaftServer {
+	c.t.Helper()
+	n.end()
+	return c.startAt(n.ID, n.Addr, change)
+}
+
+func (c *RaftCluster) startAt(id, addr string, change func(*consensus.Config, *leader.Config)) *RaftServer {
+	c.t.Helper()
 	ln := bufconn.Listen(64 << 10)
-	n := &RaftServer{ln: ln, ID: id, Addr: fmt.Sprintf("127.0.0.1:%d", 10000+ports.Add(1)), Log: &expect.Log{}}
+	n := &RaftServer{ln: ln, ID: id, Addr: addr, Log: &expect.Log{}}
 	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: n.Log})
 	cc := consensus.Config{
 		NodeID: id, Address: n.Addr,
@@ -131,10 +146,14 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	s, err := server.New(server.Config{
+	cfg := server.Config{
 		AgentParts: server.AgentParts{NodeID: id, Log: log, Lookup: lc.LAN, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{})},
 		Datacenter: "dc1", RaftLog: raftLog, Leader: lc,
-	})
+	}
+	if c.Configure != nil {
+		c.Configure(&cfg)
+	}
+	s, err := server.New(cfg)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -154,11 +173,14 @@ func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Co
 	c.Mu.Lock()
 	c.Nodes[n.Addr] = n
 	c.Mu.Unlock()
-	c.t.Cleanup(func() {
+	n.end = sync.OnceFunc(func() {
 		cancel()
 		run.Wait()
 		c.Stop(n)
 		s.Stop()
+	})
+	c.t.Cleanup(func() {
+		n.end()
 		if c.t.Failed() {
 			c.t.Logf("log of %s:\n%s", id, n.Log.Tail(60))
 		}

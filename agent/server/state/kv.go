@@ -106,6 +106,7 @@ func (w *Write) withLock(next *wire.DirEntry, holder, session string) (*wire.Dir
 		return nil, fmt.Errorf("%w %q", ErrInvalidSession, session)
 	case holder == "":
 		next.LockIndex++
+		w.delays = append(w.delays, func() { w.store.delays.end(next.Key) })
 	case holder != session:
 		return nil, nil
 	}
@@ -147,7 +148,6 @@ func (w *Write) deleteTree(idx uint64, prefix string) {
 // addTombstone leaves a tombstone for a key, or for all keys that begin with it.
 func (w *Write) addTombstone(idx uint64, key string) {
 	w.setTombstones(w.allTombstones().put(key, idx))
-	w.lastTombstone = idx
 }
 
 // KVSGet returns the entry of a key. If there is none, it returns nil and the index of the
@@ -245,8 +245,24 @@ func treeIndex(tx *memdb.Txn, prefix string, newestIndex uint64) uint64 {
 	return max(newestIndex, tombstones(tx).maxIndexWithPrefix(prefix))
 }
 
-// ReapTombstones removes the tombstones with an index up to and including upTo.
-func (w *Write) ReapTombstones(idx, upTo uint64) { w.rules.reapTombstones(idx, upTo) }
+// ReapTombstones removes the tombstones with an index up to and including upTo. It also ends the lock delays of those entries.
+func (w *Write) ReapTombstones(idx, upTo uint64) {
+	w.rules.reapTombstones(idx, upTo)
+	w.delays = append(w.delays, func() { w.store.delays.endUpTo(upTo) })
+}
+
+// NewestToReap returns the index of the last entry that has left a tombstone or started a lock delay, or 0.
+func (s *Store) NewestToReap() uint64 {
+	newestDelay, _ := s.delays.indexes()
+	return max(newestDelay, tombstones(s.read(nil)).maxIndexWithPrefix(""))
+}
+
+// NeedsReap reports whether ReapTombstones would remove a tombstone, or may keep a server from starting a lock delay again.
+func (s *Store) NeedsReap(upTo uint64) bool {
+	newestDelay, reaped := s.delays.indexes()
+	all := tombstones(s.read(nil))
+	return all != nil && all.minIndex <= upTo || reaped < min(newestDelay, upTo)
+}
 
 // reapTombstones implements ReapTombstones by Consul's rules. It reports whether it has removed a tombstone.
 func (w format2) reapTombstones(_, upTo uint64) bool {

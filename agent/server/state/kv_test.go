@@ -2,6 +2,7 @@ package state_test
 
 import (
 	"fmt"
+	"io"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -175,26 +176,20 @@ func TestTreesAndTheirIndexes(t *testing.T) {
 	list("none", 11)
 }
 
-func TestLeaderHearsOfTombstones(t *testing.T) {
+func TestLeaderLearnsOfTombstones(t *testing.T) {
 	t.Parallel()
 	s := newStore(t)
-	var heard []uint64
-	s.OnTombstone(func(idx uint64) { heard = append(heard, idx) })
 	must(t, s.KVSSet(1, kv("a", "")))
 	must(t, s.KVSDelete(2, "b"))
 	must(t, s.KVSDeleteTree(3, "a"))
-	if _, errs := s.TxnRW(4, []*wire.TxnOp{{KV: &wire.TxnKVOp{Verb: "set", DirEnt: *kv("a", "")}}, {KV: &wire.TxnKVOp{Verb: "delete", DirEnt: *kv("a", "")}}, {}}); errs == nil {
-		t.Error("no error")
-	}
-	if !slices.Equal(heard, []uint64{3}) {
-		t.Errorf("%v", heard)
-	}
-	next := s.Successor()
-	r := next.Restore()
+	restored := s.Successor()
+	r := restored.Restore()
 	must(t, r.Put(&state.Tombstone{Name: "a", Index: 3}))
 	must(t, r.Commit())
-	if !slices.Equal(heard, []uint64{3, 3}) {
-		t.Errorf("%v after a restore", heard)
+	for _, s := range []*state.Store{s, restored} {
+		if s.NewestToReap() != 3 || s.NeedsReap(2) || !s.NeedsReap(3) {
+			t.Errorf("the newest is %d; needs a reap up to 2: %t, up to 3: %t", s.NewestToReap(), s.NeedsReap(2), s.NeedsReap(3))
+		}
 	}
 }
 
@@ -317,26 +312,68 @@ func TestLockDelayIsCappedAndNotOfACleanRelease(t *testing.T) {
 	})
 }
 
-// A server that starts applies the log again. Lock delays that ended long ago do not begin anew.
+// loseLock lets a session lock a key, and ends that session. It uses three indexes.
+func loseLock(t *testing.T, s *state.Store, idx uint64, key string) {
+	t.Helper()
+	id := fmt.Sprint("s", idx)
+	must(t, s.SessionCreate(idx, &wire.Session{ID: id, Node: "a", LockDelay: 15 * time.Second}))
+	if ok, err := s.KVSLock(idx+1, held(key, "", id)); !ok || err != nil {
+		t.Fatal(ok, err)
+	}
+	must(t, s.SessionDestroy(idx+2, id))
+}
+
+// The leader's clock, which gives the log entries their times, may be wrong and may jump.
+func TestLockDelayIgnoresTheLeadersClock(t *testing.T) {
+	t.Parallel()
+	offsets := []time.Duration{0, -3 * time.Minute, 3 * time.Minute, -48 * time.Hour, 48 * time.Hour}
+	for _, before := range offsets {
+		for _, after := range offsets {
+			synctest.Test(t, func(t *testing.T) {
+				s := newStore(t)
+				with(t, s, 1, reg("a"))
+				s.At(time.Now().Add(before))
+				loseLock(t, s, 10, "k")
+				s.At(time.Now().Add(after))
+				loseLock(t, s, 20, "other")
+				if left := time.Until(s.KVSLockDelay("k")); left != 15*time.Second {
+					t.Errorf("the clock is off by %s, and then by %s: the delay is %s", before, after, left)
+				}
+			})
+		}
+	}
+}
+
+// A server that starts applies the log again. A lock delay does not begin anew if a later entry shows that it has ended.
 func TestLockDelayOfAnOldEntry(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	reap := func(upTo uint64) func(*state.Write) error {
+		return func(w *state.Write) error { w.ReapTombstones(30, upTo); return nil }
+	}
+	lock := func(key string, result error) func(*state.Write) error {
+		return func(w *state.Write) error {
+			_, err := w.KVS(30, wire.KVLock, held(key, "", "next"))
+			must(t, err)
+			return result
+		}
+	}
+	for name, row := range map[string]struct {
+		later             func(*state.Write) error
+		delayed, needReap bool
+	}{
+		"locked again":          {lock("k", nil), false, true},
+		"another key is locked": {lock("other", nil), true, true},
+		"the lock is aborted":   {lock("k", io.EOF), true, true},
+		"reaped":                {reap(12), false, false},
+		"older ones are reaped": {reap(11), true, true},
+	} {
 		s := newStore(t)
 		with(t, s, 1, reg("a"))
-		for i, row := range []struct {
-			age     time.Duration
-			delayed bool
-		}{{0, true}, {time.Minute, true}, {time.Hour, false}} {
-			id, idx := fmt.Sprint("s", i), uint64(10*(i+1))
-			s.At(time.Now().Add(-row.age))
-			must(t, s.SessionCreate(idx, &wire.Session{ID: id, Node: "a", LockDelay: time.Minute}))
-			if ok, err := s.KVSLock(idx+1, held(id, "", id)); !ok || err != nil {
-				t.Fatal(ok, err)
-			}
-			must(t, s.SessionDestroy(idx+2, id))
-			if got := !s.KVSLockDelay(id).IsZero(); got != row.delayed {
-				t.Errorf("session that ended %s ago: lock delay %t, want %t", row.age, got, row.delayed)
-			}
+		loseLock(t, s, 10, "k")
+		must(t, s.SessionCreate(20, &wire.Session{ID: "next", Node: "a"}))
+		s.Write(row.later)
+		if delayed := !s.KVSLockDelay("k").IsZero(); delayed != row.delayed || s.NeedsReap(s.NewestToReap()) != row.needReap {
+			t.Errorf("%s: delayed is %t, and a reap is needed: %t", name, delayed, s.NeedsReap(s.NewestToReap()))
 		}
-	})
+	}
 }

@@ -123,9 +123,8 @@ func (w *Write) endSession(idx uint64, sess *wire.Session) {
 	for q := range tableQueries.list(w.Txn, bySession, fold(sess.ID)) {
 		tableQueries.delete(w, idx, q)
 	}
-	// Commit starts the lock delay. A server that replays an old log entry starts none, because that delay has ended long ago.
-	if sess.LockDelay > 0 && len(keys) > 0 && !w.store.isReplaying() {
-		w.delays = append(w.delays, pendingLockDelay{keys, sess.LockDelay})
+	if sess.LockDelay > 0 && len(keys) > 0 {
+		w.delays = append(w.delays, func() { w.store.delays.start(idx, keys, sess.LockDelay) })
 	}
 	w.updateSessionChecks(idx, sess, wire.HealthCritical, "is invalid")
 }

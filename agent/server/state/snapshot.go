@@ -160,16 +160,14 @@ func (s *Snapshot) ConsulObjects() iter.Seq[*ConsulObject] { return tableConsul.
 // Restore fills an empty store with the objects of a Snapshot, in any order. Readers see
 // nothing of it before Commit.
 type Restore struct {
-	tx            *memdb.Txn
-	hook          *tombstoneHook
-	keys          *keyTree // the restored KV entries, which Commit writes
-	lastTombstone uint64   // index of the last tombstone
-	lastIndex     uint64   // the index of the last change in the whole snapshot, from the ScopeIndex without a name
+	tx        *memdb.Txn
+	keys      *keyTree // the restored KV entries, which Commit writes
+	lastIndex uint64   // the index of the last change in the whole snapshot, from the ScopeIndex without a name
 }
 
 // Restore begins to fill s, which must not have watchers yet. The caller ends the restore with Commit or Abort.
 func (s *Store) Restore() *Restore {
-	return &Restore{tx: s.db.Txn(true), hook: s.hook, keys: noKeys.writable()}
+	return &Restore{tx: s.db.Txn(true), keys: noKeys.writable()}
 }
 
 // Abort discards everything that was restored. After Commit it does nothing.
@@ -197,7 +195,6 @@ func (r *Restore) Put(obj any) error {
 		r.keys.put(o)
 		return nil
 	case *Tombstone:
-		r.lastTombstone = max(r.lastTombstone, o.Index)
 		tree := tombstones(r.tx).put(o.Name, o.Index) // the table has one object, the root of the tree
 		return tableTombstones.restoreIf(r, tree, o.Name != "", "a tombstone without a key")
 	case *wire.Session:
@@ -280,9 +277,6 @@ func (r *Restore) Commit() error {
 		return err
 	}
 	r.tx.Commit()
-	if r.lastTombstone > 0 {
-		r.hook.call(r.lastTombstone)
-	}
 	return nil
 }
 

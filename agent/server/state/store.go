@@ -32,10 +32,8 @@
 package state
 
 import (
-	"maps"
 	"math/rand/v2"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-memdb"
@@ -49,7 +47,6 @@ type Store struct {
 	abandoned chan struct{} // closed when a restore has replaced this store
 	abandon   sync.Once
 	delays    *lockDelays
-	hook      *tombstoneHook
 	entryTime time.Time // the time of the log entry that is being applied (see At); only for the goroutine that writes
 
 	// RestoredAt is the highest index from before the restore that has made this store, or 0 (see wire.QueryMeta.RestoredAt). It
@@ -66,15 +63,15 @@ func New() *Store {
 	}
 	return &Store{
 		id: rand.Uint64(), db: db, waiters: newWaiters(tables), abandoned: make(chan struct{}),
-		delays: new(lockDelays), hook: new(tombstoneHook),
+		delays: new(lockDelays),
 	}
 }
 
 // Successor returns an empty store that can replace s after a restore. It shares the lock
-// delays and the OnTombstone function of s.
+// delays of s.
 func (s *Store) Successor() *Store {
 	n := New()
-	n.delays, n.hook = s.delays, s.hook
+	n.delays = s.delays
 	return n
 }
 
@@ -91,70 +88,3 @@ func (s *Store) AbandonCh() <-chan struct{} { return s.abandoned }
 
 // Abandon wakes everyone who watches the store. The caller has replaced it by another one.
 func (s *Store) Abandon() { s.abandon.Do(func() { close(s.abandoned) }) }
-
-// OnTombstone sets the function that is called after each write that has created tombstones,
-// the records of deleted KV keys. fn gets the index of the write. It runs on the writing
-// goroutine and must not block.
-func (s *Store) OnTombstone(fn func(idx uint64)) { s.hook.fn.Store(&fn) }
-
-type tombstoneHook struct {
-	fn atomic.Pointer[func(idx uint64)]
-}
-
-func (h *tombstoneHook) call(idx uint64) {
-	if fn := h.fn.Load(); fn != nil {
-		(*fn)(idx)
-	}
-}
-
-// maxLockDelay caps Session.LockDelay.
-const maxLockDelay = time.Minute
-
-// lockDelays remembers the keys that nobody may lock yet, because the session that held
-// them was invalidated.
-type lockDelays struct {
-	mu        sync.Mutex // guards the fields below
-	until     map[string]time.Time
-	nextSweep time.Time // when add next removes expired entries, at the earliest
-}
-
-// isReplaying reports whether the current write replays an old log entry, as when a server applies its log at start. The
-// lock delays of such an entry have already ended. The factor 2 allows for clock skew.
-func (s *Store) isReplaying() bool {
-	return !s.entryTime.IsZero() && time.Since(s.entryTime) > 2*maxLockDelay
-}
-
-func (d *lockDelays) add(keys []string, delay time.Duration) {
-	now := time.Now()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.until == nil {
-		d.until = map[string]time.Time{}
-	}
-	if now.After(d.nextSweep) {
-		maps.DeleteFunc(d.until, func(_ string, t time.Time) bool { return !t.After(now) })
-		d.nextSweep = now.Add(maxLockDelay)
-	}
-	until := now.Add(min(delay, maxLockDelay))
-	for _, k := range keys {
-		if until.After(d.until[k]) {
-			d.until[k] = until
-		}
-	}
-}
-
-func (d *lockDelays) get(key string) time.Time {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	t, ok := d.until[key]
-	if ok && !t.After(time.Now()) {
-		delete(d.until, key)
-		return time.Time{}
-	}
-	return t
-}
-
-// KVSLockDelay returns the time until which nobody may lock the key, or the zero time if
-// it can be locked now. Each process has its own lock delays. The leader checks them
-// before it proposes a lock.
-func (s *Store) KVSLockDelay(key string) time.Time { return s.delays.get(key) }

@@ -167,11 +167,6 @@ func text(name string, idx uint64) string {
 func TestTxnIsAtomic(t *testing.T) {
 	t.Parallel()
 	s := txnStore(t)
-	s.OnTombstone(func(idx uint64) {
-		if idx == 100 {
-			t.Error("a tombstone")
-		}
-	})
 	before, ws := map[string]any{}, state.NewWatchSet()
 	for name, q := range queries {
 		_, before[name] = q(s, ws)
@@ -190,6 +185,9 @@ func TestTxnIsAtomic(t *testing.T) {
 	}
 	if fired(ws) {
 		t.Error("someone was woken")
+	}
+	if s.NewestToReap() == 100 {
+		t.Error("a tombstone or a lock delay")
 	}
 	for name, q := range queries {
 		if _, v := q(s, nil); !reflect.DeepEqual(v, before[name]) {

@@ -3,7 +3,6 @@ package state
 import (
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/hashicorp/go-memdb"
 
@@ -62,15 +61,14 @@ const SecurePlanScope = "secure-plan"
 type Write struct {
 	*memdb.Txn
 	store   *Store
-	touched map[string]uint64  // new indexes of scopes, for Commit to write; 0 deletes the scope
-	delays  []pendingLockDelay // the lock delays that Commit starts
-	changes []change           // the objects whose watchers Commit wakes
-	rules   rules              // format2, or format1 for a log entry of the old format
+	touched map[string]uint64 // new indexes of scopes, for Commit to write; 0 deletes the scope
+	delays  []func()          // start and end lock delays; Commit calls them in order
+	changes []change          // the objects whose watchers Commit wakes
+	rules   rules             // format2, or format1 for a log entry of the old format
 
 	changedKeys    *keyTree         // this write's copy of the key-value store, or nil until it changes a key
 	changedEntries []*wire.DirEntry // the KV entries that were written or deleted
 
-	lastTombstone     uint64     // index of the last tombstone of this write, or 0
 	tombstones        *tombstone // the new tree of all tombstones, for Commit to write
 	tombstonesChanged bool       // the field tombstones is valid, even if it is nil
 }
@@ -79,12 +77,6 @@ type Write struct {
 type change struct {
 	table string
 	obj   any
-}
-
-// pendingLockDelay has the keys that an ended session had locked, and the lock delay of that session.
-type pendingLockDelay struct {
-	keys  []string
-	delay time.Duration
 }
 
 // Begin starts a write. The caller ends it with Commit or Abort.
@@ -107,17 +99,14 @@ func (w *Write) Commit() {
 		}
 	}
 	w.writeTombstones()
-	for _, h := range w.delays {
-		w.store.delays.add(h.keys, h.delay)
+	for _, change := range w.delays {
+		change()
 	}
 	w.Txn.Commit()
 	for _, c := range w.changes {
 		w.store.waiters.wake(c.table, c.obj)
 	}
 	w.store.waiters.wakeKeys(w.changedEntries)
-	if w.lastTombstone > 0 {
-		w.store.hook.call(w.lastTombstone) // the function that was given to OnTombstone
-	}
 }
 
 // Write runs op as a transaction of its own, and commits it unless op returns an error.
