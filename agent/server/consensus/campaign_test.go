@@ -43,22 +43,23 @@ func TestHowSoonALeaderIsReplaced(t *testing.T) {
 	t.Parallel()
 	const ms = time.Millisecond
 	for _, c := range []struct {
-		fault       string
-		do          func(*frail)
-		multiplier  int
-		leaders     time.Duration // the election timeout that the leader announces, if it is not that of the others; -1 is none
-		least, most time.Duration
+		fault      string
+		do         func(*frail)
+		multiplier int
+		leaders    time.Duration // the election timeout that the leader announces, if it is not that of the others; -1 is none
+		least      time.Duration // from the leader's last message, which can be 150 ms before the fault (see idle.go)
+		most       time.Duration // from the fault
 	}{
 		{"killed", (*frail).kill, 0, 0, 0, 100 * ms},
 		{"killed", (*frail).kill, 10, 0, 0, 100 * ms},
-		{"killed", (*frail).kill, 0, -1, 4900 * ms, 30000 * ms},
-		{"vanished", (*frail).vanish, 0, 0, 900 * ms, 1200 * ms},
-		{"mute", (*frail).mute, 0, 0, 900 * ms, 1200 * ms},
-		{"vanished", (*frail).vanish, 1, 0, 900 * ms, 1200 * ms},
-		{"vanished", (*frail).vanish, 5, 0, 4900 * ms, 5200 * ms},
-		{"vanished", (*frail).vanish, 0, 3 * time.Second, 2900 * ms, 3200 * ms},
-		{"vanished", (*frail).vanish, 2, -1, 1900 * ms, 2200 * ms},
-		{"vanished", (*frail).vanish, 0, -1, 4900 * ms, 30000 * ms},
+		{"killed", (*frail).kill, 0, -1, 5000 * ms, 30000 * ms},
+		{"vanished", (*frail).vanish, 0, 0, 1000 * ms, 1200 * ms},
+		{"mute", (*frail).mute, 0, 0, 1000 * ms, 1200 * ms},
+		{"vanished", (*frail).vanish, 1, 0, 1000 * ms, 1200 * ms},
+		{"vanished", (*frail).vanish, 5, 0, 5000 * ms, 5200 * ms},
+		{"vanished", (*frail).vanish, 0, 3 * time.Second, 3000 * ms, 3200 * ms},
+		{"vanished", (*frail).vanish, 2, -1, 2000 * ms, 2200 * ms},
+		{"vanished", (*frail).vanish, 0, -1, 5000 * ms, 30000 * ms},
 	} {
 		for _, voters := range []int{3, 5} {
 			// The follower with this place lacks the last entry, and cannot win.
@@ -83,10 +84,17 @@ func TestHowSoonALeaderIsReplaced(t *testing.T) {
 							most += time.Duration(voters/2) * 150 * ms // those before the winner have had their turn
 						}
 						term := lead.Raft().CurrentTerm()
+						lastMessage := map[*frail]time.Time{}
+						for _, s := range followers {
+							lastMessage[s] = time.Now().Add(-s.LastContact())
+						}
 						c.do(lead)
 						next, took := awaitSuccessor(t, lead, followers)
-						if took < c.least || took > most {
-							t.Errorf("another server leads after %s, want %s to %s", took, c.least, most)
+						if silence := time.Since(lastMessage[next]); silence < c.least {
+							t.Errorf("another server leads %s after the leader's last message, want at least %s", silence, c.least)
+						}
+						if took > most {
+							t.Errorf("another server leads after %s, want at most %s", took, most)
 						}
 						if got := next.Raft().CurrentTerm(); c.leaders >= 0 && c.multiplier == 0 && got != term+1 {
 							t.Errorf("the election took %d terms", got-term)
