@@ -259,7 +259,10 @@ func (r resolver) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	if addr, ok := cfg.Resolve(string(id), configuredAddr); ok {
 		return raft.ServerAddress(addr), nil
 	}
-	return "", ErrUnknownServer
+	if configuredAddr == "" { // the server was just removed. Raft logs the error, and uses the address that it last had
+		return "", ErrUnknownServer
+	}
+	return raft.ServerAddress(configuredAddr), nil
 }
 
 // currentAddress returns the address at which Raft reaches s.

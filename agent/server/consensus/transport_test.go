@@ -1,10 +1,13 @@
 package consensus_test
 
 import (
+	"math"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/server/consensus"
 )
@@ -40,6 +43,27 @@ func TestASnapshotThatDoesNotHelpIsRepeatedSlowly(t *testing.T) {
 		allHave(t, "refused", sick)
 		if took := time.Since(healed); took > 11*time.Second {
 			t.Errorf("the follower got the entry %s after its disk worked again", took)
+		}
+	})
+}
+
+// Gossip does not know a server that has failed, or that it has not met yet. The Raft configuration has its address.
+func TestAVoterThatGossipLacksIsReachedWithoutComplaint(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nw, log := newNetwork(t), &lines{}
+		var servers []*server
+		for _, id := range []string{"a", "b", "c"} {
+			servers = append(servers, nw.start(id, "", func(c *consensus.Config) {
+				nw.expect(3)(c)
+				c.Resolve = func(string, string) (string, bool) { return "", false }
+				c.Log = hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: log})
+			}))
+		}
+		leader(t, servers...).put(t, "first")
+		time.Sleep(time.Second)
+		if n := strings.Count(log.tail(math.MaxInt), consensus.ErrUnknownServer.Error()); n > 0 {
+			t.Errorf("%d lines say %q", n, consensus.ErrUnknownServer)
 		}
 	})
 }
