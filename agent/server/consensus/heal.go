@@ -110,8 +110,8 @@ func readEntry(log raft.LogStore, index uint64, entry *raft.Log) (err error) {
 	return &entryError{index, err}
 }
 
-// raftReads is the log store that Raft reads from. It decides what happens when an entry cannot be read. Only Raft's
-// goroutines may use it, because GetLog may end the calling goroutine.
+// raftReads is the log store that Raft reads from. It decides what happens when an entry cannot be read, and where an
+// empty log ends. Only Raft's goroutines may use it, because GetLog may end the calling goroutine.
 type raftReads struct {
 	*raftWrites
 }
@@ -138,6 +138,30 @@ func (r raftReads) GetLog(index uint64, entry *raft.Log) error {
 		return raft.ErrLogNotFound
 	}
 	return errHealing
+}
+
+// LastIndex implements raft.LogStore. For a running Raft, the log never ends before the newest snapshot. Raft subtracts the snapshot's
+// index from this one to see whether another snapshot is due. With the 0 of an empty log, that would overflow, and one would always be due.
+func (r raftReads) LastIndex() (uint64, error) {
+	last, err := r.LogStore.LastIndex()
+	return max(last, r.snapshotIndex()), err
+}
+
+// FirstIndex implements raft.LogStore. An empty log begins after its LastIndex, so that Raft finds nothing to delete.
+func (r raftReads) FirstIndex() (uint64, error) {
+	first, err := r.LogStore.FirstIndex()
+	if covered := r.snapshotIndex(); first == 0 && covered > 0 {
+		first = covered + 1
+	}
+	return first, err
+}
+
+// snapshotIndex returns the last index of the newest snapshot. It returns 0 while Raft starts, because Raft then reads the last entry.
+func (r raftReads) snapshotIndex() uint64 {
+	if snapshot := r.n.store.newestSnapshot(); snapshot != nil && r.n.startedRaft.Load() != nil {
+		return snapshot.Index
+	}
+	return 0
 }
 
 // errHealing makes Raft try again later.

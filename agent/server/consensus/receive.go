@@ -39,7 +39,7 @@ func (n *Node) answerHeartbeat(rpc raft.RPC) {
 	if m.Term < term {
 		return
 	}
-	n.recordLeaderContact(m)
+	n.recordLeaderContact(m, m.Term)
 	select { // Raft needs the heartbeat too, or it would start an election
 	case n.answered <- m:
 	default: // another heartbeat is queued already
@@ -193,6 +193,10 @@ func (n *Node) inspect(message any) error {
 	switch m := message.(type) {
 	case *raft.AppendEntriesRequest:
 		n.inspectEntries(m)
+	case *raft.InstallSnapshotRequest:
+		if m.Term >= n.raft.CurrentTerm() {
+			n.recordLeaderContact(m, m.Term)
+		}
 	case *raft.RequestPreVoteRequest:
 		n.admitCandidate(&m.RPCHeader, m.LastLogTerm, m.LastLogIndex)
 	case *raft.RequestVoteRequest:
@@ -218,7 +222,7 @@ func (n *Node) inspectEntries(m *raft.AppendEntriesRequest) {
 	_, senderAddr := sender(m)
 	fromLeader := senderAddr != "" && m.Term >= n.raft.CurrentTerm() // the message of replayAppliedEntries has no sender
 	if fromLeader {
-		n.recordLeaderContact(m)
+		n.recordLeaderContact(m, m.Term)
 	}
 	// A heartbeat carries no commit index. While the disk hangs, deliver refuses the message, so Raft does not get its entries.
 	if fromLeader && !isHeartbeat(m) && !n.diskWatch.hangs() {
@@ -240,16 +244,16 @@ type contact struct {
 	at   time.Time
 }
 
-// recordLeaderContact records that a message from a leader has arrived.
-func (n *Node) recordLeaderContact(m *raft.AppendEntriesRequest) {
+// recordLeaderContact records that a message from the leader of term has arrived.
+func (n *Node) recordLeaderContact(message any, term uint64) {
 	last := n.leaderContact.Load()
-	if last != nil && m.Term < last.term {
+	if last != nil && term < last.term {
 		return
 	}
-	id, addr := sender(m)
-	n.leaderContact.Store(&contact{raft.ServerAddress(addr), raft.ServerID(id), m.Term, time.Now()})
+	id, addr := sender(message)
+	n.leaderContact.Store(&contact{raft.ServerAddress(addr), raft.ServerID(id), term, time.Now()})
 	// The result of Leader may change with the first message, with a new term, or when a leader that this server had given up on is back.
-	if last == nil || m.Term > last.term || last == n.leaderWatch.lostLeader.Load() {
+	if last == nil || term > last.term || last == n.leaderWatch.lostLeader.Load() {
 		n.leaderChanges.Raise()
 	}
 }

@@ -1,8 +1,10 @@
 package consensus_test
 
 import (
+	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -53,6 +55,21 @@ func (s *addressee) send(m raft.AppendEntriesRequest, commands ...string) (resp 
 	}
 	synctest.Wait()
 	return resp
+}
+
+// install sends a snapshot of the leader of term.
+func (s *addressee) install(term, lastIndex, lastTerm uint64) {
+	s.t.Helper()
+	const state = `["from a snapshot"]`
+	req := &raft.InstallSnapshotRequest{
+		RPCHeader: headerOf("leader"), SnapshotVersion: 1, Term: term, LastLogIndex: lastIndex, LastLogTerm: lastTerm,
+		Configuration: raft.EncodeConfiguration(raft.Configuration{}), Size: int64(len(state)),
+	}
+	var resp raft.InstallSnapshotResponse
+	if err := s.trans.InstallSnapshot("addressee", raft.ServerAddress(s.addr), req, &resp, strings.NewReader(state)); err != nil {
+		s.t.Fatal(err)
+	}
+	synctest.Wait()
 }
 
 func (s *addressee) votesFor(name string, term, lastTerm uint64) bool {
@@ -242,4 +259,70 @@ func TestACandidateWithALongerLogMayBeUnknown(t *testing.T) {
 			}
 		}
 	})
+}
+
+// Whatever a leader sends, its follower gives it up one election timeout later, or at once if the leader's process has ended.
+func TestEachMessageOfALeaderIsContact(t *testing.T) {
+	t.Parallel()
+	for name, send := range map[string]func(*addressee){
+		"a heartbeat":     func(s *addressee) { s.send(raft.AppendEntriesRequest{Term: 2}) },
+		"entries":         func(s *addressee) { s.send(raft.AppendEntriesRequest{Term: 2, PrevLogEntry: 1, PrevLogTerm: 1}, "b") },
+		"a snapshot":      func(s *addressee) { s.install(2, 100, 2) },
+		"a late snapshot": func(s *addressee) { s.install(2, 1, 1) },
+	} {
+		for _, ends := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", the leader ends: ", ends), func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) {
+					s := newAddressee(t)
+					s.nw.cut["leader:8300"] = !ends // otherwise its port refuses connections
+					s.send(raft.AppendEntriesRequest{Term: 1, LeaderCommitIndex: 1}, "a")
+					timeout := s.cfg.ElectionTimeout()
+					time.Sleep(timeout * 5 / 2)
+					send(s)
+					sent, least, most := time.Now(), timeout, timeout+20*time.Millisecond
+					if ends {
+						s.CloseConns()
+						least, most = 0, 50*time.Millisecond
+					}
+					for addr, _ := s.Leader(); addr != "" && time.Since(sent) <= most; addr, _ = s.Leader() {
+						time.Sleep(5 * time.Millisecond)
+					}
+					if kept := time.Since(sent); kept < least || kept > most {
+						t.Errorf("it keeps the leader for %s, want %s to %s", kept, least, most)
+					}
+				})
+			})
+		}
+	}
+}
+
+// What we rely on in Raft: after its start, it asks for the log's first and last index only to take snapshots and to delete entries.
+// Why: it subtracts the snapshot's index from that of an empty log, which overflows.
+func TestAFollowerWithOnlyASnapshotTakesNoOther(t *testing.T) {
+	t.Parallel()
+	for name, entries := range map[string][]string{"a new server": nil, "a server that was behind": {"a", "b"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				s := newAddressee(t)
+				var taken atomic.Int32
+				s.fsm.saving = func() { taken.Add(1) }
+				if err := s.Reload(consensus.Settings{SnapshotInterval: time.Second, SnapshotThreshold: 2}); err != nil {
+					t.Fatal(err)
+				}
+				s.send(raft.AppendEntriesRequest{Term: 1}, entries...)
+				s.install(1, 100, 1)
+				time.Sleep(2 * time.Minute) // the first interval is the default one
+				if n := taken.Load(); n != 0 {
+					t.Fatalf("it has taken %d snapshots of the same state", n)
+				}
+				s.send(raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 100, PrevLogTerm: 1, LeaderCommitIndex: 102}, "c", "d")
+				time.Sleep(10 * time.Second)
+				if n := taken.Load(); n != 1 {
+					t.Errorf("it has taken %d snapshots after enough entries", n)
+				}
+			})
+		})
+	}
 }
