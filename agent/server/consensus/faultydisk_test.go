@@ -170,6 +170,10 @@ func (f *faultyFile) Sync() error {
 	return err
 }
 
+func (f *faultyFile) Truncate(size int64) error {
+	return f.disk.change(func(bool) { f.cached, f.durable = f.cached[:size], f.durable[:min(int(size), len(f.durable))] })
+}
+
 func (f *faultyFile) Close() error { return nil }
 func (d *faultyDisk) Close() error { return nil }
 

@@ -47,9 +47,10 @@ type walLog struct {
 // openWAL opens the log. It changes no file that has entries, because the caller may still find that the log is damaged.
 func openWAL(dir string, d *disk, log hclog.Logger, wrap Wrappers) (*walLog, error) {
 	path := filepath.Join(dir, walDir)
+	log = log.Named("wal")
 	l := &walLog{
-		dir: dir, disk: d, log: log.Named("wal"), needsRepair: true,
-		files: newSegmentFiles(path, wrapped[types.VFS](wrap.Files, privateFS{walfs.New()})),
+		dir: dir, disk: d, log: log, needsRepair: true,
+		files: newSegmentFiles(path, wrapped[types.VFS](wrap.Files, privateFS{walfs.New()}), log),
 		meta:  &walMeta{dir: path, file: wrapped[types.MetaStore](wrap.Meta, &metadb.BoltMetaDB{})},
 	}
 	err := l.load()
@@ -120,6 +121,10 @@ func (l *walLog) repairLocked() error {
 	l.awaitRotationLocked()
 	if !l.needsRepair {
 		return nil
+	}
+	// This comes first, because the other steps may need the space.
+	for _, info := range l.goodSegments {
+		l.files.releaseUnused(l.files.file(info))
 	}
 	// Erase the remains of a failed write from the tail, store the good list of files, and let the library read both again.
 	tail := l.goodSegments[len(l.goodSegments)-1]

@@ -2,11 +2,16 @@ package consensus_test
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
 
+	"github.com/hashicorp/raft"
+	wal "github.com/hashicorp/raft-wal"
 	"github.com/hashicorp/raft-wal/types"
 
 	"lictor/agent/server/consensus"
@@ -70,4 +75,92 @@ func TestTheNextFileOfTheLogDoesNotFit(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Each new leader replaces the last entry of a follower, which makes the library seal a file that is nearly empty.
+//
+// What we rely on in raft-wal: it uses nothing after the index block of a sealed file.
+// Why: it keeps the space that it has reserved for the whole file.
+func TestTheLogTakesSpaceForItsEntriesAndOneFile(t *testing.T) {
+	t.Parallel()
+	const leaders, slack = 6, 4 << 10
+	follow := func(s *addressee) (want []string) {
+		for term := uint64(1); term <= leaders; term++ {
+			want = append(want, fmt.Sprint("of term ", term))
+			s.send(raft.AppendEntriesRequest{Term: term, PrevLogEntry: term - 1, PrevLogTerm: term - 1}, want[term-1], "never committed")
+		}
+		return append(want, "never committed")
+	}
+	// inflate leaves the files as Consul and earlier releases do.
+	inflate := func(s *addressee) {
+		s.nw.stop(s.server)
+		for _, file := range walFiles(s.t, s.dir) {
+			if err := os.Truncate(file, int64(s.cfg.SegmentSize)); err != nil {
+				s.t.Fatal(err)
+			}
+		}
+	}
+	for name, then := range map[string]func(s *addressee, entries []string) []string{
+		"while it runs": func(_ *addressee, entries []string) []string { return entries },
+		"with the files of Consul": func(s *addressee, entries []string) []string {
+			inflate(s)
+			s.start()
+			return entries
+		},
+		"with the files of Consul on a full disk": func(s *addressee, entries []string) []string {
+			inflate(s)
+			s.server = s.nw.start("addressee", s.dir, func(c *consensus.Config) {
+				c.DiskUsage = func(string) (free, total uint64, err error) { return 0, 1 << 30, nil }
+			})
+			return entries
+		},
+		"after a snapshot of the leader": func(s *addressee, _ []string) []string {
+			s.install(leaders, 100, leaders)
+			s.send(raft.AppendEntriesRequest{Term: leaders, PrevLogEntry: 100, PrevLogTerm: leaders}, "next")
+			return []string{"next"}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				s := newAddressee(t)
+				want := then(s, follow(s))
+				size := 0
+				for _, file := range walFiles(t, s.dir) {
+					info, err := os.Stat(file)
+					if err != nil {
+						t.Fatal(err)
+					}
+					size += int(info.Size())
+				}
+				if size > s.cfg.SegmentSize+slack {
+					t.Errorf("the log takes %d bytes, and a file has %d", size, s.cfg.SegmentSize)
+				}
+				s.nw.stop(s.server)
+				if got := readWithTheLibrary(t, s.dir); !slices.Equal(got, want) {
+					t.Errorf("the library reads %q, want %q", got, want)
+				}
+			})
+		})
+	}
+}
+
+// readWithTheLibrary returns the entries of a log as Consul reads them.
+func readWithTheLibrary(t *testing.T, dataDir string) (entries []string) {
+	t.Helper()
+	log, err := wal.Open(filepath.Join(dataDir, "raft", "wal"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer log.Close()
+	first, _ := log.FirstIndex()
+	last, _ := log.LastIndex()
+	for index := first; index <= last; index++ {
+		var entry raft.Log
+		if err := log.GetLog(index, &entry); err != nil {
+			t.Fatal(err)
+		}
+		entries = append(entries, string(entry.Data))
+	}
+	return entries
 }

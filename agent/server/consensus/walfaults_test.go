@@ -247,6 +247,36 @@ func (r *logTrial) goOn() {
 	if files, listed := len(r.disk.files), len(r.disk.state.Segments); files != listed {
 		r.t.Fatalf("%s: there are %d files, and the log has %d", r.name, files, listed)
 	}
+	r.expectNoUnusedSpace()
+}
+
+// expectNoUnusedSpace fails unless each file but the last ends with its last batch.
+func (r *logTrial) expectNoUnusedSpace() {
+	r.t.Helper()
+	list := r.disk.state.Segments
+	for _, info := range list[:len(list)-1] {
+		f := r.disk.files[segment.FileName(info)]
+		found, err := scanSegment(f, info, math.MaxInt64, acceptAny)
+		r.must("scan", err)
+		if size := int64(len(f.cached)); size != found.end {
+			r.t.Fatalf("%s: file %d takes %d bytes, and uses %d", r.name, info.ID, size, found.end)
+		}
+	}
+}
+
+func TestNoChangeOfTheLogLeavesUnusedSpace(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newLogTrial(t, "")
+		r.must("start", r.start())
+		for i, s := range workload {
+			r.name = fmt.Sprint("step ", i)
+			_, err := r.do(s)
+			r.must("write", err)
+			synctest.Wait() // for the rotation
+			r.expectNoUnusedSpace()
+		}
+	})
 }
 
 type crashKind struct {

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
 )
@@ -28,6 +29,7 @@ type segmentFiles struct {
 	*segment.Filer
 	dir  string // DATA/raft/wal
 	vfs  types.VFS
+	log  hclog.Logger
 	tail atomic.Pointer[segmentFile] // the file that was last opened for writing
 
 	mu    sync.Mutex              // guards files
@@ -50,8 +52,8 @@ type segmentFile struct {
 // allSynced is the value of segmentFile.unsyncedFrom if all good batches are on the disk.
 const allSynced = -1
 
-func newSegmentFiles(dir string, vfs types.VFS) *segmentFiles {
-	return &segmentFiles{Filer: segment.NewFiler(dir, vfs), dir: dir, vfs: vfs, files: map[uint64]*segmentFile{}}
+func newSegmentFiles(dir string, vfs types.VFS, log hclog.Logger) *segmentFiles {
+	return &segmentFiles{Filer: segment.NewFiler(dir, vfs), dir: dir, vfs: vfs, log: log, files: map[uint64]*segmentFile{}}
 }
 
 // file returns what is known about a file. For an unknown file, it adds a record without entries.
@@ -136,6 +138,42 @@ func (s *segmentFiles) trim(info types.SegmentInfo) error {
 	return nil
 }
 
+// releaseUnused cuts a sealed file off after its last batch. The library reserves the space for a whole file when it creates one. To delete
+// the last entries of the log, it seals the file however empty that is, and keeps the space.
+//
+// The result looks like a file that was sealed because it was full. It needs no sync: if a crash undoes it, the repair at the next
+// start cuts the file off again. For the same reason, an error is only logged.
+func (s *segmentFiles) releaseUnused(file *segmentFile) {
+	if !file.sealed() {
+		return
+	}
+	if err := s.truncate(filepath.Base(file.path), file.end); err != nil {
+		s.log.Warn("cannot free the unused space in a file of the log; the next start tries again", "file", file.path, "error", err)
+	}
+}
+
+// truncate shortens a file to size bytes, if it is longer.
+func (s *segmentFiles) truncate(name string, size int64) error {
+	r, err := s.vfs.OpenReader(s.dir, name)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if n, err := r.ReadAt(make([]byte, 1), size); n == 0 {
+		return ignoreEOF(err)
+	}
+	w, err := s.vfs.OpenWriter(s.dir, name)
+	if err != nil {
+		return err
+	}
+	defer w.Close()
+	f, ok := w.(interface{ Truncate(size int64) error }) // the library's interface lacks this method of os.File
+	if !ok {
+		return errors.ErrUnsupported
+	}
+	return f.Truncate(size)
+}
+
 // Create implements types.SegmentFiler.
 func (s *segmentFiles) Create(info types.SegmentInfo) (types.SegmentWriter, error) {
 	w, err := s.Filer.Create(info)
@@ -169,7 +207,7 @@ func (s *segmentFiles) writer(w types.SegmentWriter, info types.SegmentInfo) (ty
 	}
 	file := s.file(info)
 	s.tail.Store(file)
-	return &segmentWriter{SegmentWriter: w, reader: r, file: file}, nil
+	return &segmentWriter{SegmentWriter: w, reader: r, files: s, file: file}, nil
 }
 
 // Open implements types.SegmentFiler.
@@ -276,6 +314,7 @@ func (e entryFrame) matches(b []byte) bool {
 type segmentWriter struct {
 	types.SegmentWriter
 	reader types.SegmentReader
+	files  *segmentFiles
 	file   *segmentFile
 }
 
@@ -289,11 +328,12 @@ func (w *segmentWriter) Append(entries []types.LogEntry) error {
 	return err
 }
 
-// ForceSeal implements types.SegmentWriter.
+// ForceSeal implements types.SegmentWriter. The library creates the next file afterwards, which can use the space that is freed here.
 func (w *segmentWriter) ForceSeal() (uint64, error) {
 	indexAt, err := w.SegmentWriter.ForceSeal()
 	if err == nil {
 		w.file.addBatch(nil, indexAt)
+		w.files.releaseUnused(w.file)
 	}
 	return indexAt, err
 }

@@ -56,6 +56,7 @@ const (
 	stepSync     step = "a sync of the log"
 	stepCreate   step = "the creation of a file of the log"
 	stepDelete   step = "the deletion of a file of the log"
+	stepShorten  step = "the shortening of a sealed file of the log"
 	stepList     step = "a change of the list of the log's files"
 	stepVote     step = "a write of the term or the vote"
 	stepSnapshot step = "a write of a snapshot"
@@ -65,7 +66,7 @@ const (
 var (
 	rotationSteps   = []step{stepSeal, stepList, stepCreate}
 	allocatingSteps = []step{stepSeal, stepCreate, stepList, stepSnapshot, stepPublish}
-	writingSteps    = []step{stepAppend, stepSeal, stepSync, stepCreate, stepDelete, stepList, stepVote, stepSnapshot, stepPublish}
+	writingSteps    = []step{stepAppend, stepSeal, stepSync, stepCreate, stepDelete, stepShorten, stepList, stepVote, stepSnapshot, stepPublish}
 )
 
 // diskFault is a fault of the disk that lasts for a time.

@@ -184,6 +184,10 @@ func (f writableFile) WriteAt(b []byte, offset int64) (int, error) {
 	return len(b), nil
 }
 
+func (f writableFile) Truncate(size int64) error {
+	return f.mount.access(stepShorten, func() error { return f.real.(interface{ Truncate(int64) error }).Truncate(size) })
+}
+
 // Sync does not sync the real file, which no real crash will meet.
 func (f writableFile) Sync() error {
 	return f.mount.access(stepSync, func() error {
