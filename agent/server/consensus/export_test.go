@@ -2,3 +2,10 @@ package consensus
 
 // OnlyOwner removes the permissions of others from files.
 var OnlyOwner = restrictToOwner
+
+// OpenConns returns the number of Raft connections.
+func (n *Node) OpenConns() int {
+	n.streams.mu.Lock()
+	defer n.streams.mu.Unlock()
+	return len(n.streams.open)
+}

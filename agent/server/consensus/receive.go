@@ -1,7 +1,6 @@
 package consensus
 
 import (
-	"context"
 	"errors"
 	"time"
 
@@ -26,7 +25,14 @@ func (n *Node) answerHeartbeat(rpc raft.RPC) {
 		rpc.Respond(nil, errForeign)
 		return
 	}
-	needsMainLoop := startedRaft == nil || m.Term > startedRaft.CurrentTerm() || mayBeVoting(startedRaft, m.Term)
+	hasLaterTerm := startedRaft != nil && m.Term > startedRaft.CurrentTerm()
+	if hasLaterTerm && n.diskWatch.hangs() && !n.cfg.Passive {
+		// This server cannot store the term, but its clients need the new leader. receive may be waiting with entries of the old one.
+		n.recordLeaderContact(m, m.Term)
+		rpc.Respond(nil, errDiskHangs)
+		return
+	}
+	needsMainLoop := startedRaft == nil || hasLaterTerm || mayBeVoting(startedRaft, m.Term)
 	if needsMainLoop {
 		select {
 		case n.heartbeats <- rpc:
@@ -82,27 +88,9 @@ func (n *Node) receive() {
 			rpc.RespChan = n.interceptPreVoteResponse(raft.ServerAddress(m.Addr), rpc.RespChan)
 		}
 		if err := n.dispatch(rpc); err != nil {
-			n.refuse(rpc, err)
+			rpc.Respond(nil, err)
 		}
 	}
-}
-
-// refusalDelay is a little less than the time for which a leader waits for a response.
-const refusalDelay = transportTimeout - time.Second
-
-// refuse responds with an error. It holds back the refusal of entries while the disk hangs: the leader doubles its pause after each
-// refusal, and would send nothing for up to 10 s after the disk is back.
-func (n *Node) refuse(rpc raft.RPC, err error) {
-	if m, ok := rpc.Command.(*raft.AppendEntriesRequest); !ok || isHeartbeat(m) || !errors.Is(err, errDiskHangs) {
-		rpc.Respond(nil, err)
-		return
-	}
-	n.tasks.Go(func() {
-		ctx, cancel := context.WithTimeout(n.runCtx, refusalDelay)
-		defer cancel()
-		_ = n.pollUntil(ctx, followerCheckEvery, func() bool { return !n.diskWatch.hangs() })
-		rpc.Respond(nil, err)
-	})
 }
 
 // dispatch inspects one message, and passes it to Raft or answers it. If dispatch returns an error, the caller must
@@ -143,9 +131,7 @@ func (n *Node) interceptPreVoteResponse(candidate raft.ServerAddress, respChan c
 	return answer
 }
 
-// deliver gives a message to Raft's main loop. While the disk hangs, deliver refuses the message instead of waiting.
-// Otherwise the sender would time out and retry on one new connection after another, and each waiting request would
-// keep its entries in memory.
+// deliver gives a message to Raft's main loop.
 func (n *Node) deliver(rpc raft.RPC) error {
 	for {
 		hangChanged := n.diskWatch.hangChanged.Next()
@@ -162,19 +148,35 @@ func (n *Node) deliver(rpc raft.RPC) error {
 	}
 }
 
-// deliverDespiteDisk is deliver while the disk hangs. It passes only heartbeats of the current term, and only if Raft's
-// main loop is free. The loop can be free because the hanging write may be that of runDiskChecks, and Raft would then start
-// an election if it got no heartbeats.
+// senderWaits is a little less than the time for which a leader waits for a response.
+const senderWaits = transportTimeout - time.Second
+
+// deliverDespiteDisk is deliver while the disk hangs. The main loop may be free, because the hanging write may be that of runDiskChecks.
+//
+//   - Entries of the current leader wait, so that they are stored as soon as the disk is back. They wait no longer than their sender
+//     does, or each of its retries would keep a connection and its entries until then.
+//   - Its heartbeats pass if the main loop is free, or Raft would start an election. They have been answered already.
+//   - All other messages are refused. This server can store no term and no vote, and an election must not start when the disk is back.
 func (n *Node) deliverDespiteDisk(rpc raft.RPC) error {
 	m, ok := rpc.Command.(*raft.AppendEntriesRequest)
-	if !ok || !isHeartbeat(m) || m.Term != n.raft.CurrentTerm() {
+	if !ok || m.Term != n.raft.CurrentTerm() {
 		return errDiskHangs
 	}
 	select {
 	case n.received <- rpc:
 		return nil
 	default:
+	}
+	if isHeartbeat(m) {
 		return errDiskHangs
+	}
+	select {
+	case n.received <- rpc:
+		return nil
+	case <-time.After(senderWaits):
+		return errDiskHangs
+	case <-n.runCtx.Done():
+		return ErrShutdown
 	}
 }
 
@@ -224,7 +226,7 @@ func (n *Node) inspectEntries(m *raft.AppendEntriesRequest) {
 	if fromLeader {
 		n.recordLeaderContact(m, m.Term)
 	}
-	// A heartbeat carries no commit index. While the disk hangs, deliver refuses the message, so Raft does not get its entries.
+	// A heartbeat carries no commit index. While the disk hangs, recordLeaderCommit could block on a read of the log.
 	if fromLeader && !isHeartbeat(m) && !n.diskWatch.hangs() {
 		n.recordLeaderCommit(m.LeaderCommitIndex)
 	}

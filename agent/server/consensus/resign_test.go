@@ -386,3 +386,63 @@ func TestANewLeaderIsAsOldAsItsState(t *testing.T) {
 		}
 	})
 }
+
+// Whenever a stall of the followers' disks begins and ends, the write that has waited needs no further message and no further sync.
+func TestEntriesWaitForADiskThatHangs(t *testing.T) {
+	t.Parallel()
+	for _, idle := range []time.Duration{0, 20 * time.Second} { // after that long, a disk check hangs, and Raft's main loop is free
+		for _, stall := range []time.Duration{4 * time.Second, 25 * time.Second} {
+			t.Run(fmt.Sprint("idle ", idle, ", then ", stall), func(t *testing.T) {
+				t.Parallel()
+				synctest.Test(t, func(t *testing.T) {
+					lead, others := frailCluster(t, 2, 0, 0)
+					others[0].disk.shut()
+					time.Sleep(idle)
+					write := lead.beginWrite(t, "waits")
+					time.Sleep(stall + 50*time.Millisecond)
+					others[0].requests.shut()
+					others[0].disk.open()
+					opened := time.Now()
+					if err := <-write; err != nil || time.Since(opened) > 0 {
+						t.Errorf("the write ends %s after the stall: %v", time.Since(opened), err)
+					}
+				})
+			})
+		}
+	}
+}
+
+// The leader repeats its entries for as long as the disk hangs, and they must not pile up.
+func TestAFollowerWhoseDiskHangsKeepsFewConnections(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		lead, others := frailCluster(t, 3, 0, 0)
+		others[0].disk.shut()
+		lead.put(t, "second")
+		time.Sleep(30 * time.Second)
+		before := others[0].OpenConns()
+		time.Sleep(3 * time.Minute)
+		if now := others[0].OpenConns(); now > before+1 {
+			t.Errorf("it had %d connections, and has %d", before, now)
+		}
+	})
+}
+
+func TestAFollowerWhoseDiskHangsLearnsOfTheNextLeader(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		old, others := frailCluster(t, 5, 0, 0)
+		sick := others[0]
+		sick.disk.shut()
+		old.put(t, "second")
+		time.Sleep(11 * time.Second) // the leader has just repeated the entry
+		old.kill()
+		next := frailLeader(t, others[1:]...)
+		for second := range 15 {
+			time.Sleep(time.Second)
+			if _, id := sick.Leader(); id != next.cfg.NodeID {
+				t.Fatalf("after %d s it sends its clients to %q, and not to %s", second+1, id, next.cfg.NodeID)
+			}
+		}
+	})
+}
