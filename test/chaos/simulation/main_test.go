@@ -29,8 +29,8 @@
 //
 // The same pauses, stalls and deaths hit a cluster with default settings and a passive one, which has Consul's timers and never resigns.
 // Over SEEDS seeds of each fault on each speed of disks, the first must have no more time without a leader and no more failed requests. The
-// margin for chance is a tenth, plus 50 ms and one request for each fault. While a sum exceeds it, further seeds are added, up to 80. A
-// single fault can still end just after an election has begun. The timers of a paused server go on here.
+// margin for chance is 50 ms and one request for each fault. A single fault can still end just after an election has begun. The timers of
+// a paused server go on here.
 //
 // # Changing package consensus
 //

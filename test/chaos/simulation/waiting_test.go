@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lictor/internal/sleep"
+	"lictor/rpc/flight"
 )
 
 // This file has the second verdict: acting must be no worse than waiting. Two clusters with default settings get the same faults. One is
@@ -45,55 +46,35 @@ func TestNoWorseThanWaiting(t *testing.T) {
 	for _, day := range badDays() {
 		t.Run(day.name(), func(t *testing.T) {
 			t.Parallel()
-			c := comparison{day: day, acting: map[string]int{}, waiting: map[string]int{}}
-			c.addSeeds(t, *comparedSeeds)
-			for len(c.excessHarms()) > 0 && c.seeds < conclusiveSeeds {
-				c.addSeeds(t, c.seeds)
-			}
-			t.Logf("%-36s without a leader %6.1f s / %6.1f s, failed requests %4d / %4d, terms %3d / %3d, seeds %d", day.name(),
-				float64(c.acting[leaderlessTicks])*tick.Seconds(), float64(c.waiting[leaderlessTicks])*tick.Seconds(),
-				c.acting[failedRequests], c.waiting[failedRequests], c.acting[termsBegun], c.waiting[termsBegun], c.seeds)
-			for _, harm := range c.excessHarms() {
-				t.Errorf("%d %s, and %d in the passive cluster", c.acting[harm], harm, c.waiting[harm])
+			acting, waiting := sumOverSeeds(t, day, false), sumOverSeeds(t, day, true)
+			t.Logf("%-36s without a leader %6.1f s / %6.1f s, failed requests %4d / %4d, terms %3d / %3d", day.name(),
+				float64(acting[leaderlessTicks])*tick.Seconds(), float64(waiting[leaderlessTicks])*tick.Seconds(),
+				acting[failedRequests], waiting[failedRequests], acting[termsBegun], waiting[termsBegun])
+			// A seed does not fix the time of each sync and packet, so a fault may end one tick or one request later.
+			margin := int(*comparedSeeds) * faultsPerBadDay
+			for _, harm := range []string{leaderlessTicks, failedRequests} {
+				if acting[harm] > waiting[harm]+margin {
+					t.Errorf("%d %s, and %d in the passive cluster", acting[harm], harm, waiting[harm])
+				}
 			}
 		})
 	}
 }
 
-// conclusiveSeeds is the number of seeds from which an excess is no chance. On the slowest disks, the failed requests of five seeds
-// differ by 12 % (one standard deviation) between two clusters that behave alike.
-const conclusiveSeeds = 80
-
-// comparison has the sums of groupEvents over the runs of both clusters.
-type comparison struct {
-	day             badDay
-	seeds           uint64
-	acting, waiting map[string]int
-}
-
-func (c *comparison) addSeeds(t *testing.T, n uint64) {
-	for range n {
-		seed := *firstSeed + c.seeds
-		for passive, sums := range map[bool]map[string]int{false: c.acting, true: c.waiting} {
-			result, err := runInChild(seed, "-bad-day="+c.day.name(), fmt.Sprint("-passive=", passive))
-			if err != nil {
-				t.Fatalf("seed %d, passive %t: %v", seed, passive, err)
-			}
-			for event, count := range result.Counts[groupEvents] {
-				sums[event] += count
-			}
+// sumOverSeeds does one run for each seed, and returns the sums of groupEvents.
+func sumOverSeeds(t *testing.T, day badDay, passive bool) map[string]int {
+	sums := map[string]int{}
+	for i := range *comparedSeeds {
+		seed := *firstSeed + i
+		result, err := runInChild(seed, "-bad-day="+day.name(), fmt.Sprint("-passive=", passive))
+		if err != nil {
+			t.Fatalf("seed %d, passive %t: %v", seed, passive, err)
 		}
-		c.seeds++
+		for event, count := range result.Counts[groupEvents] {
+			sums[event] += count
+		}
 	}
-}
-
-// excessHarms returns the harms of which the acting cluster has more than the passive one, beyond a margin.
-func (c *comparison) excessHarms() []string {
-	return slices.DeleteFunc([]string{leaderlessTicks, failedRequests}, func(harm string) bool {
-		// A seed does not fix the time of each sync and packet, so two clusters that both wait differ a little too.
-		noise := c.waiting[harm]/10 + int(c.seeds)*faultsPerBadDay
-		return c.acting[harm] <= c.waiting[harm]+noise
-	})
+	return sums
 }
 
 // badDay is one kind of fault on one kind of disks.
@@ -188,7 +169,14 @@ func (c *cluster) runBadDay(plan dice, name string) {
 // countHarm sends reads and writes for a time, and counts their failures, the time without a leader, and the terms.
 func (c *cluster) countHarm(length time.Duration, disks diskSpeed) {
 	read := func(ctx context.Context, p *process) bool { return p.VerifyLeader(ctx) == nil }
-	write := func(ctx context.Context, p *process) bool { return c.write(ctx, p, input{kind: opPut, key: keys[0]}) }
+	// The writes that arrive while one is under way share the next one. If Raft always had new entries, it would choose at random between
+	// them and a commit. On slow disks, that chance would decide about more requests than the fault does.
+	var batches flight.Group[*process, bool]
+	write := func(_ context.Context, p *process) bool {
+		const fresh = true
+		ok, _ := batches.Do(p.life, p, fresh, func() (bool, error) { return c.write(p.life, p, input{kind: opPut, key: keys[0]}), nil })
+		return ok
+	}
 	var requests sync.WaitGroup
 	defer requests.Wait()
 	term := c.highestTerm()
