@@ -335,6 +335,7 @@ func (a *Agent) openRouter(cfg *config.Config) {
 		LocalAddr:   cfg.Network.Source(),
 		Introducer:  a.announcer.callsFrom,
 		CallTimeout: cfg.Limits.RPCClientTimeout,
+		ReplyBytes:  maxResponse(cfg.Limits),
 	})
 	a.streams = subscribe.NewClient(a.conns.Dial)
 	a.router = rpc.NewRouter(cfg.Node.Datacenter, a.conns, rpc.RouterOptions{

@@ -59,6 +59,7 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 			HoldTimeout:       cfg.Limits.RPCHoldTimeout,
 			KVMaxValueSize:    int64(cfg.Limits.KVMaxValueSize),
 			TxnMaxReqLen:      int64(cfg.Limits.TxnMaxReqLen),
+			MaxResponse:       maxResponse(cfg.Limits),
 			MaxCheckOutput:    cfg.Health.OutputMaxSize,
 			CheckKeys:         cfg.HTTP.CheckKeys,
 			ConfirmAfter:      rightsTTL(cfg),

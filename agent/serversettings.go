@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"net/netip"
 	"time"
 
@@ -8,6 +9,7 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server"
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
 
@@ -65,7 +67,7 @@ func reloadableServerSettings(cfg *config.Config) server.Reloadable {
 		Port: server.PortLimits{
 			LargestValue: max(l.KVMaxValueSize, l.TxnMaxReqLen, l.HTTPMaxBodySize),
 			MaxConns:     l.RPCMaxConns, MaxConnsPerClient: l.RPCMaxConnsPerClient, HandshakeTimeout: l.RPCHandshakeTimeout,
-			MaxHeaderBytes: l.RPCMaxHeaderBytes,
+			MaxHeaderBytes: l.RPCMaxHeaderBytes, MaxResponse: maxResponse(l),
 		},
 		Requests: requestLimits(l.Requests),
 	}
@@ -152,4 +154,10 @@ func takeoverBlockers(differences []config.Difference) (blockers []string) {
 		}
 	}
 	return blockers
+}
+
+// maxResponse returns limits.max_response_size, or its default for this machine. An agent that receives a response has it in memory
+// twice, as bytes and decoded. Both together are to fit into one budget for requests.
+func maxResponse(l config.Limits) int {
+	return cmp.Or(l.MaxResponseSize, max(int(memory.ForRequests()/2), wire.DefaultResponseLimit))
 }

@@ -196,13 +196,16 @@ func (w *wireState) exchange(conn io.Writer, method string, seq uint64, id *Writ
 		return fmt.Errorf("%w: an answer to request %d came for request %d", errMalformed, response.Seq, request.Seq)
 	}
 	id.noteStatus(response.WriteStatus)
-	w.scan.reset(limit, maxReplyElements)
+	if response.Size > uint64(limit) {
+		return replyTooLarge(request.ServiceMethod, limit)
+	}
+	w.scan.reset(limit, max(limit/bytesPerElement, minReplyElements))
+	w.scan.expected = int(response.Size)
 	w.scan.anyDepth = true // the decoder applies the depth limit for stored data
 	w.body, err = readObject(w.br, w.body[:0], &w.scan, nil, nil)
 	switch {
 	case overLimit(err):
-		const advice = "the answer has more than %d bytes or %d names and values: ask for less at a time"
-		return unfit{fmt.Errorf(advice, limit, maxReplyElements)}
+		return replyTooLarge(request.ServiceMethod, limit)
 	case err != nil:
 		return unexpected(err)
 	case response.Error != "":
@@ -214,6 +217,15 @@ func (w *wireState) exchange(conn io.Writer, method string, seq uint64, id *Writ
 		return unfit{err}
 	}
 	return nil
+}
+
+// replyTooLarge returns the error for a reply of more than limit bytes. Only a call that has succeeded has a reply, so the error of a
+// write must not look like a refusal.
+func replyTooLarge(method string, limit int) error {
+	if wire.Methods[method].Repeatable {
+		return unfit{wire.ResponseTooLarge(limit)}
+	}
+	return unfit{fmt.Errorf("the request was done, but its response exceeds the limit of %d bytes (limits.max_response_size)", limit)}
 }
 
 // callOnce makes one call over a dedicated connection, and closes the connection. It gives up when ctx ends.

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/internal/loglimit"
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
@@ -40,7 +41,7 @@ type PoolConfig struct {
 	CallTimeout time.Duration         // limits.rpc_client_timeout, if ctx has no deadline; 60s
 	IdleTimeout time.Duration         // after which an unused session is closed; 2m
 	DrainGrace  time.Duration         // for calls on a session that is being closed; 10s
-	ReplyBytes  int                   // largest reply body; 64 MiB
+	ReplyBytes  int                   // limits.max_response_size: the largest reply body; 64 MiB
 	Dialer      Dialer                // nil means TCP from LocalAddr
 	Introducer  Introducer            // nil: a call fails at once if the server does not know the caller
 }
@@ -118,7 +119,7 @@ func NewPool(cfg PoolConfig) *Pool {
 	setDefault(&cfg.CallTimeout, time.Minute)
 	setDefault(&cfg.IdleTimeout, 2*time.Minute)
 	setDefault(&cfg.DrainGrace, 10*time.Second)
-	setDefault(&cfg.ReplyBytes, 64<<20)
+	setDefault(&cfg.ReplyBytes, wire.DefaultResponseLimit)
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}

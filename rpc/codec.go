@@ -50,6 +50,8 @@ type responseHeader struct {
 	Seq           uint64
 	Error         string
 	WriteStatus   []byte `codec:",omitempty"` // only if the request has a WriteID
+	// Size is the size of a large body, so that the caller can refuse the body before it arrives. Otherwise it is 0.
+	Size uint64 `codec:",omitempty"`
 }
 
 // emptyMap is an empty msgpack map. It is the body of errors, and of handlers without a
@@ -222,19 +224,28 @@ func (w *wireState) encode(v any) (err error) {
 	return w.enc.Encode(v)
 }
 
-// encodedSize returns how many bytes a message has.
-func encodedSize(head, body any) (int, error) {
-	var n countingWriter
-	enc := codec.NewEncoder(&n, handle)
-	err := cmp.Or(enc.Encode(head), enc.Encode(body))
-	return int(n), err
+// encodedSize returns how many bytes an object has. It stops counting once the result exceeds limit.
+func encodedSize(v any, limit int) (int, error) {
+	w := countingWriter{limit: limit}
+	if err := codec.NewEncoder(&w, handle).Encode(v); err != nil && w.n <= limit {
+		return 0, fmt.Errorf("rpc: encode %T: %w", v, err)
+	}
+	return w.n, nil
 }
 
-type countingWriter int
+// countingWriter has all the methods that the encoder needs to write into it directly.
+type countingWriter struct{ n, limit int }
 
-func (n *countingWriter) Write(p []byte) (int, error) {
-	*n += countingWriter(len(p))
-	return len(p), nil
+func (w *countingWriter) Write(p []byte) (int, error)       { return len(p), w.add(len(p)) }
+func (w *countingWriter) WriteString(s string) (int, error) { return len(s), w.add(len(s)) }
+func (w *countingWriter) WriteByte(byte) error              { return w.add(1) }
+
+func (w *countingWriter) add(n int) error {
+	w.n += n
+	if w.n > w.limit {
+		return errTooLarge
+	}
+	return nil
 }
 
 // readHeader reads a header of at most limit bytes into v. It calls beforeBlock, which may be nil, before the first read

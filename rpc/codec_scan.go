@@ -33,8 +33,9 @@ const (
 	// maxElements limits the elements of a request. Without it, a short message with many
 	// empty elements could make the decoder allocate much memory.
 	maxElements = 128 << 10
-	// maxReplyElements limits the elements of a reply.
-	maxReplyElements = 16 << 20
+	// A reply may have one element for every bytesPerElement of its size limit, and at least minReplyElements. Real data has fewer.
+	bytesPerElement  = 4
+	minReplyElements = 16 << 20
 	// maxSkipped is the size of the largest message that skipRest reads to its end, in bytes.
 	maxSkipped = 1 << 30
 )
@@ -46,6 +47,7 @@ type scanner struct {
 	limit    uint64 // maximum size of the object in bytes
 	elements uint64 // maximum number of elements
 	anyDepth bool   // the depth of nesting is not limited
+	expected int    // the size that the sender has announced, or 0
 
 	begun   uint64 // elements whose format byte has arrived
 	used    uint64 // bytes that were declared or have arrived
@@ -60,7 +62,7 @@ type scanner struct {
 
 // reset prepares the scanner for an object of at most limit bytes, n elements and maxDepth levels.
 func (s *scanner) reset(limit, n int) {
-	s.limit, s.elements, s.anyDepth = uint64(limit), uint64(n), false
+	s.limit, s.elements, s.anyDepth, s.expected = uint64(limit), uint64(n), false, 0
 	s.begun, s.used, s.structs, s.skip, s.depth, s.headLen = 0, 0, 0, 0, 0, 0
 	s.pending = 1
 	s.left[0] = 1
@@ -235,7 +237,11 @@ func extent(c byte, length []byte) (payload, children uint64) {
 	return 0, 0 // nil, false, true
 }
 
-// readObject appends one object from br to dst. It allocates memory only for bytes that have arrived.
+// trustedPart says when an announced size is believed: after 1/16 of the bytes have arrived. A buffer that grew in steps up to the
+// end would take three times the memory.
+const trustedPart = 16
+
+// readObject appends one object from br to dst. It allocates memory only in proportion to the bytes that have arrived.
 //
 // It calls beforeBlock once, before the first read that may block. It calls shouldKeep after each part of the object. Once
 // shouldKeep returns false, readObject reads the object to its end and discards it. Both functions may be nil.
@@ -258,7 +264,11 @@ func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), s
 			dst = shrinkBuffer(dst) // drops the part that was kept so far
 		}
 		if keeping {
-			dst = append(withCapacity(dst, n), b[:n]...)
+			room := n
+			if len(dst) >= sc.expected/trustedPart {
+				room = max(n, sc.expected-len(dst))
+			}
+			dst = append(withCapacity(dst, room), b[:n]...)
 		}
 		br.Discard(n) // the bytes are buffered
 		if done || err != nil {

@@ -31,7 +31,7 @@ func TestHeaderBytes(t *testing.T) {
 		t.Errorf("request %q, want %q", got, want)
 	}
 	text := strings.Repeat("x", 40)
-	got, _ := AppendObject(nil, responseHeader{"Status.Ping", 300, text, nil})
+	got, _ := AppendObject(nil, responseHeader{ServiceMethod: "Status.Ping", Seq: 300, Error: text})
 	if want := "\x83\xa5Error\xda\x00\x28" + text + "\xa3Seq\xcd\x01\x2c\xadServiceMethod\xabStatus.Ping"; string(got) != want {
 		t.Errorf("response %q, want %q", got, want)
 	}
@@ -172,7 +172,7 @@ func answers() [][]byte {
 	w := getWire(nil)
 	defer w.release()
 	encode := func(seq uint64, errText string, v any) []byte {
-		if err := w.compose(responseHeader{"Status.Ping", seq, errText, nil}, v); err != nil {
+		if err := w.compose(responseHeader{ServiceMethod: "Status.Ping", Seq: seq, Error: errText}, v); err != nil {
 			panic(err) // a wire type that does not encode
 		}
 		return bytes.Clone(w.out.b)

@@ -102,6 +102,10 @@ func (r *Reservation) limit() int64 {
 	return r.Budget.totalLimit
 }
 
+// ResponseShare returns how much to reserve for a response of n bytes. A response of any size must get its turn, although its caller
+// has other requests in progress. So it reserves at most half of the limit for one address.
+func (b *Budget) ResponseShare(n int) int { return int(min(int64(n), b.peerLimit/2)) }
+
 // Wait is like Cover, but waits until there is room or ctx ends. The reservation must be
 // empty.
 func (r *Reservation) Wait(ctx context.Context, n int64) error {

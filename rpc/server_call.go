@@ -51,7 +51,8 @@ func (c *Call) Reply(v any) error {
 	if c.stream {
 		v = nil // the frames follow
 	}
-	err := c.conv.encode(&responseHeader{ServiceMethod: c.Method, Seq: c.seq, WriteStatus: c.id.status()}, v)
+	head := &responseHeader{ServiceMethod: c.Method, Seq: c.seq, WriteStatus: c.id.status()}
+	composed, err := c.conv.encode(head, v)
 	if errors.Is(err, wire.ErrBusy) && !wire.Methods[c.Method].Repeatable {
 		return errReplyTooLarge // wire.ErrBusy would make the caller repeat the write
 	}
@@ -59,6 +60,9 @@ func (c *Call) Reply(v any) error {
 		return err
 	}
 	c.replied = true
+	if !composed {
+		return c.conv.writeInParts(head, v)
+	}
 	return c.conv.flush()
 }
 

@@ -34,7 +34,7 @@ type conversation struct {
 func newConversation(s *Server, sc *serverConn, conn net.Conn) *conversation {
 	c := &conversation{s: s, sc: sc, conn: conn, w: getWire(conn)}
 	c.request.Budget, c.answer.Budget = s.budget, s.budget
-	c.w.out.reserve = func(n int) error { return c.answer.Cover(int64(n)) }
+	c.w.out.reserve = c.reserveBuffer
 	return c
 }
 
@@ -49,48 +49,6 @@ func (c *conversation) releaseBuffers() {
 
 // errConversationEnded ends a conversation on which no further request may follow.
 var errConversationEnded = errors.New("rpc: conversation ended")
-
-// answerRounds is how many write timeouts an answer may wait for memory. An answer that its peer does not read holds its
-// memory for one write timeout.
-const answerRounds = 3
-
-// encode composes a response. If the budget has no memory for it, encode waits until other answers have been sent. That is
-// common: one change can wake many blocking queries, which are all answered at the same time.
-func (c *conversation) encode(head *responseHeader, body any) error {
-	err := c.w.compose(head, body)
-	if !errors.Is(err, wire.ErrBusy) {
-		return err
-	}
-	c.w.out.b = shrinkBuffer(c.w.out.b)
-	c.answer.Release()
-	size, err := encodedSize(head, body)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(c.s.finishing, answerRounds*c.s.limits().WriteTimeout)
-	defer cancel()
-	if err := c.answer.Wait(ctx, int64(size)); err != nil {
-		return err
-	}
-	// With a buffer of the full size, compose asks the budget for no more memory. So even an answer that exceeds the limit for
-	// one peer is sent. Wait has reserved that whole limit for it.
-	c.w.out.b = make([]byte, 0, size)
-	return c.w.compose(head, body)
-}
-
-// flushPart is how many bytes the peer must read within one write timeout. An answer can be many times as large.
-const flushPart = 1 << 20
-
-// flush writes the composed message to the connection.
-func (c *conversation) flush() error {
-	for part := range slices.Chunk(c.w.out.b, flushPart) {
-		c.conn.SetWriteDeadline(time.Now().Add(c.s.limits().WriteTimeout))
-		if _, err := c.conn.Write(part); err != nil {
-			return err
-		}
-	}
-	return nil
-}
 
 // serve answers requests until the peer or the server ends the conversation. It returns
 // the reason, which is io.EOF if the peer had no more requests.
@@ -313,7 +271,8 @@ func (c *conversation) run(ctx context.Context, row Row, call *Call) (err error)
 
 // fail sends err as the answer to r.
 func (c *conversation) fail(r *request, err error) error {
-	if err := c.w.compose(&responseHeader{clip(r.name, maxMethodName), r.seq, errorText(err), r.id.status()}, nil); err != nil {
+	head := &responseHeader{ServiceMethod: clip(r.name, maxMethodName), Seq: r.seq, Error: errorText(err), WriteStatus: r.id.status()}
+	if err := c.w.compose(head, nil); err != nil {
 		return err
 	}
 	return c.flush()

@@ -25,6 +25,8 @@ type Limits struct {
 	MaxTotalStreams int
 	HeaderBytes     int // request header; 512
 	BodyBytes       int // request body; 1 MiB
+	// ReplyBytes is limits.max_response_size: the largest reply body. Lists of keys and the replies to writes are exempt; no limit.
+	ReplyBytes int
 	// PeerMemory and TotalMemory limit the memory for requests and responses in progress, in bytes: for one address, and in
 	// total. Servers of this datacenter forward the requests of many agents, so only TotalMemory applies to them.
 	PeerMemory, TotalMemory int64 // 128 MiB, 512 MiB; read only by NewServer

@@ -59,7 +59,7 @@ func TestNoCallEndsTheSession(t *testing.T) {
 		"deep request, no such method": {method: "No.Method", args: nested(40), want: "can't find service"},
 		"answer as deep as Consul's":   {answer: nested(10_010), reply: new(any), runs: 1},
 		"answer too deep":              {answer: nested(20_000), reply: new(any), want: "depth", runs: 1},
-		"answer too large":             {answer: make([]byte, 3<<20), want: "more than 1048576 bytes", runs: 1},
+		"answer too large":             {answer: make([]byte, 3<<20), want: "limit is 1048576 bytes", kind: wire.ErrResponseTooLarge, runs: 1},
 		"answer of another type":       {answer: "text", reply: new(int), want: "decode", runs: 1},
 		"answer without a form":        {answer: unencodable{}, want: "no form", runs: 1},
 	} {

@@ -318,6 +318,10 @@ func (b *builder) limits(l *Limits, node Node) {
 	l.HTTPMaxBodySize = b.positiveNum("limits.http_max_request_body_size")
 	l.KVMaxValueSize = b.positiveNum("limits.kv_max_value_size")
 	l.TxnMaxReqLen = max(b.positiveNum("limits.txn_max_req_len"), l.KVMaxValueSize)
+	const smallestResponseLimit = 1 << 20 // with a lower limit, an agent could not read a value of the default size
+	if l.MaxResponseSize = max(b.num("limits.max_response_size"), 0); l.MaxResponseSize > 0 && l.MaxResponseSize < smallestResponseLimit {
+		b.errorf("%s is in bytes, and must be at least %d", b.keyAt("limits.max_response_size"), smallestResponseLimit)
+	}
 	b.requestLimits(&l.Requests)
 	if l.RPCClientTimeout > time.Hour {
 		b.warnf("%s is more than 1h; the agent uses 1h", b.keyAt("limits.rpc_client_timeout"))

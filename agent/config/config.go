@@ -248,6 +248,7 @@ type Limits struct {
 	HTTPMaxBodySize       int           // bytes, of requests other than those for keys and transactions
 	KVMaxValueSize        int           // bytes
 	TxnMaxReqLen          int           // bytes, never less than KVMaxValueSize
+	MaxResponseSize       int           // bytes; 0 = derived from the memory
 	DefaultQueryTime      time.Duration `key:"default_query_time"` // for a blocking query that does not say how long to wait
 	MaxQueryTime          time.Duration `key:"max_query_time"`     // for any blocking query, before jitter is added
 }

@@ -543,6 +543,10 @@ limits.kv_max_value_size i =524288 P &
 limits.txn_max_req_len i =524288 P &
 limits.http_max_request_body_size i =524288 P
 	Bytes in a value, a transaction, and other bodies except snapshots. More get status 413. Raise them on the servers too.
+limits.max_response_size i own
+	Bytes in a response that the agent receives from a server, in the results of a transaction, and in the instances of a service. More
+	get status 413. Raise it on the servers too.
+	Default: 1/16 of the memory, from 64 to 256 MiB
 
 # log
 log_level s =INFO R

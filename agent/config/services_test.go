@@ -311,3 +311,15 @@ func TestParsersKnowTheKeysOfTheSchema(t *testing.T) {
 		}
 	}
 }
+
+func TestMaxResponseSize(t *testing.T) {
+	for value, want := range map[string]int{"0": 0, "-1": 0, "1048576": 1 << 20, "1073741824": 1 << 30} {
+		c, err := loadText(t, "a.json", `{"limits":{"max_response_size":`+value+`}}`)
+		if err != nil || c.Limits.MaxResponseSize != want {
+			t.Errorf("%s: want %d, got %+v, %v", value, want, c, err)
+		}
+	}
+	if _, err := loadText(t, "a.json", `{"limits":{"max_response_size":512}}`); err == nil || !strings.Contains(err.Error(), "is in bytes") {
+		t.Errorf("a size in MiB: %v", err)
+	}
+}

@@ -189,6 +189,7 @@ type Data struct {
 	DiscoveryMaxStale time.Duration // discovery_max_stale; 0: reads go to the leader by default
 	KVMaxValueSize    int64         // limits.kv_max_value_size, bytes
 	TxnMaxReqLen      int64         // limits.txn_max_req_len, bytes; never below KVMaxValueSize
+	MaxResponse       int           // limits.max_response_size, bytes
 	MaxCheckOutput    int           // check_output_max_size, bytes
 	CheckKeys         bool          // disable_kv_key_validation is false: see checkKey
 	CacheRate         float64       // cache.entry_fetch_rate; 0: no limit. See SetCacheRate
@@ -204,6 +205,7 @@ func (d Data) withDefaults() Data {
 	d.MaxQueryTime = cmp.Or(d.MaxQueryTime, 10*time.Minute)
 	d.HoldTimeout = cmp.Or(d.HoldTimeout, 7*time.Second)
 	d.MaxCheckOutput = cmp.Or(d.MaxCheckOutput, checks.DefaultMaxOutput)
+	d.MaxResponse = cmp.Or(d.MaxResponse, wire.DefaultResponseLimit)
 	d.KVMaxValueSize = cmp.Or(d.KVMaxValueSize, 512<<10)
 	d.TxnMaxReqLen = max(d.TxnMaxReqLen, d.KVMaxValueSize)
 	return d

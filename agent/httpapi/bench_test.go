@@ -128,7 +128,7 @@ func benchInstances(b *testing.B) []wire.CheckServiceNode {
 // BenchmarkEncode measures what package answers saves.
 func BenchmarkEncode(b *testing.B) {
 	list := benchInstances(b)
-	cpuOf(b, func() { answers.AppendInstances(nil, list, false) })
+	cpuOf(b, func() { answers.AppendInstances(nil, list, false, wire.DefaultResponseLimit) })
 }
 
 func BenchmarkEncodeFloor(b *testing.B) {
@@ -139,11 +139,11 @@ func BenchmarkEncodeFloor(b *testing.B) {
 // BenchmarkCompress measures what the compressor saves if answers are equal.
 func BenchmarkCompress(b *testing.B) {
 	var c compressor
-	body := answers.AppendInstances(nil, benchInstances(b), false)
+	body, _ := answers.AppendInstances(nil, benchInstances(b), false, wire.DefaultResponseLimit)
 	cpuOf(b, func() { c.compress(bytes.Clone(body)) })
 }
 
 func BenchmarkCompressFloor(b *testing.B) {
-	body := answers.AppendInstances(nil, benchInstances(b), false)
+	body, _ := answers.AppendInstances(nil, benchInstances(b), false, wire.DefaultResponseLimit)
 	cpuOf(b, func() { compressTo(io.Discard, bytes.Clone(body)) })
 }

@@ -257,6 +257,7 @@ func rpcError(err error) error {
 		{wire.ErrNoPeering, http.StatusBadRequest},
 		{wire.ErrNoRoom, http.StatusInsufficientStorage},
 		{wire.ErrOverLimit, http.StatusBadRequest},
+		{wire.ErrResponseTooLarge, http.StatusRequestEntityTooLarge},
 		{wire.ErrTooLarge, http.StatusRequestEntityTooLarge},
 	} {
 		if errors.Is(err, row.kind) {

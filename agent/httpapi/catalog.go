@@ -95,30 +95,37 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
 
 func (a *API) catalogNodes(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
-	return answerRead(a, w, r, discoveryRead, wire.MethodCatalogListNodes, a.datacenterRequest(r), func(b []byte, reply *wire.IndexedNodes) []byte {
-		return answers.AppendList(b, wanAll(wan, reply.Nodes, wanNode), answers.AppendNode)
-	})
+	encode := func(a *API, reply *wire.IndexedNodes) (*reads.Answer, error) {
+		return listAnswer(a, reply, wanAll(wan, reply.Nodes, wanNode), answers.AppendNode), nil
+	}
+	return answerRead(a, w, r, discoveryRead, wire.MethodCatalogListNodes, a.datacenterRequest(r), encode)
 }
 
 func (a *API) catalogServices(w http.ResponseWriter, r *request) error {
-	encode := func(b []byte, reply *wire.IndexedServices) []byte {
-		return answers.AppendMap(b, reply.Services, `{}`, answers.AppendStrings)
+	encode := func(a *API, reply *wire.IndexedServices) (*reads.Answer, error) {
+		return a.newAnswer(len(reply.Services), func(b []byte) []byte {
+			return answers.AppendMap(b, reply.Services, `{}`, answers.AppendStrings)
+		}), nil
 	}
 	return answerRead(a, w, r, cacheableRead, wire.MethodCatalogListServices, a.datacenterRequest(r), encode)
 }
 
 func (a *API) catalogService(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
-	encode := func(b []byte, reply *wire.IndexedServiceNodes) []byte {
-		return answers.AppendList(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), answers.AppendServiceNode)
+	encode := func(a *API, reply *wire.IndexedServiceNodes) (*reads.Answer, error) {
+		return a.newLimitedAnswer(len(reply.ServiceNodes), func(b []byte) ([]byte, error) { // each instance repeats its node
+			return answers.AppendUpTo(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), answers.AppendServiceNode, a.cfg.Data.MaxResponse)
+		})
 	}
 	return answerRead(a, w, r, cacheableRead, wire.MethodCatalogServiceNodes, a.serviceRequest(r), encode)
 }
 
 func (a *API) catalogNode(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
-	encode := func(b []byte, reply *wire.IndexedNodeServices) []byte {
-		return answers.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
+	encode := func(a *API, reply *wire.IndexedNodeServices) (*reads.Answer, error) {
+		return a.newAnswer(reads.Weight(reply), func(b []byte) []byte {
+			return answers.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
+		}), nil
 	}
 	return answerRead(a, w, r, discoveryRead, wire.MethodCatalogNodeServices, r.nodeRequest(), encode)
 }
@@ -127,12 +134,12 @@ func (a *API) catalogNodeServices(w http.ResponseWriter, r *request) error {
 	req := r.nodeRequest()
 	req.MergeCentralConfig = r.q.flag("merge-central-config")
 	wan := a.translates(req.Datacenter)
-	encode := func(b []byte, reply *wire.IndexedNodeServiceList) []byte {
+	encode := func(a *API, reply *wire.IndexedNodeServiceList) (*reads.Answer, error) {
 		list := reply.NodeServices
 		if wan {
 			list.Node, list.Services = wanNode(list.Node), wanAll(wan, list.Services, wanService)
 		}
-		return answers.AppendNodeServiceList(b, &list)
+		return a.newAnswer(reads.Weight(reply), func(b []byte) []byte { return answers.AppendNodeServiceList(b, &list) }), nil
 	}
 	return answerRead(a, w, r, discoveryRead, wire.MethodCatalogNodeServiceList, req, encode)
 }

@@ -13,23 +13,23 @@ import (
 	"lictor/rpc/wire/answers"
 )
 
-func appendIndexedChecks(b []byte, reply *wire.IndexedHealthChecks) []byte {
-	return answers.AppendChecks(b, reply.HealthChecks)
+func encodeChecks(a *API, reply *wire.IndexedHealthChecks) (*reads.Answer, error) {
+	return listAnswer(a, reply, reply.HealthChecks, answers.AppendCheck), nil
 }
 
 func (a *API) healthNode(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, discoveryRead, wire.MethodHealthNodeChecks, r.nodeRequest(), appendIndexedChecks)
+	return answerRead(a, w, r, discoveryRead, wire.MethodHealthNodeChecks, r.nodeRequest(), encodeChecks)
 }
 
 func (a *API) healthChecks(w http.ResponseWriter, r *request) error {
 	req := a.serviceRequest(r)
 	req.TagFilter, req.ServiceTags = false, nil // this route has no ?tag, and servers of Consul refuse a request with tags
-	return answerRead(a, w, r, discoveryRead, wire.MethodHealthServiceChecks, req, appendIndexedChecks)
+	return answerRead(a, w, r, discoveryRead, wire.MethodHealthServiceChecks, req, encodeChecks)
 }
 
 func (a *API) healthState(w http.ResponseWriter, r *request) error {
 	req := &wire.ChecksInStateRequest{Datacenter: r.dc(), State: r.name(), NodeMetaFilters: r.q.pairs("node-meta"), Source: a.near(r)}
-	return answerRead(a, w, r, discoveryRead, wire.MethodHealthChecksInState, req, appendIndexedChecks)
+	return answerRead(a, w, r, discoveryRead, wire.MethodHealthChecksInState, req, encodeChecks)
 }
 
 // healthService answers with the instances of a service. If possible, a blocking query or a cached read is answered from this agent's
@@ -84,8 +84,10 @@ func callLictor[R any, P withMeta[R]](ctx context.Context, a *API, method string
 // encode the JSON, which saves a conversion on both sides. For other datacenters, and if the servers lack that method, this agent
 // encodes it.
 func (a *API) instancesFetcher(dc string, onlyPassing bool) reads.FetchFunc {
-	encodeHere := fetcher(a, wire.MethodHealthServiceNodes, func(b []byte, reply *wire.IndexedCheckServiceNodes) []byte {
-		return answers.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), onlyPassing)
+	encodeHere := fetcher(a, wire.MethodHealthServiceNodes, func(a *API, reply *wire.IndexedCheckServiceNodes) (*reads.Answer, error) {
+		return a.newLimitedAnswer(reads.Weight(reply), func(b []byte) ([]byte, error) {
+			return answers.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), onlyPassing, a.cfg.Data.MaxResponse)
+		})
 	})
 	if !a.isLocal(dc) {
 		return encodeHere

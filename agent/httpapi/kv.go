@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -42,12 +43,7 @@ func (a *API) kvGet(w http.ResponseWriter, r *request, key string) error {
 	}
 	req := &wire.KeyRequest{Datacenter: r.dc(), Key: key}
 	if !r.q.flag("raw") || recurse { // answer with JSON; ?raw applies only to a single key
-		return answerRead(a, w, r, plainRead, method, req, func(b []byte, reply *wire.IndexedDirEntries) []byte {
-			if len(reply.Entries) == 0 {
-				return nil // the answer is 404
-			}
-			return answers.AppendList(b, reply.Entries, answers.AppendDirEntry)
-		})
+		return answerRead(a, w, r, plainRead, method, req, encodeEntries)
 	}
 	reply, err := readFromServers[wire.IndexedDirEntries](a, w, r, plainRead, method, req)
 	if err != nil {
@@ -61,6 +57,13 @@ func (a *API) kvGet(w http.ResponseWriter, r *request, key string) error {
 	}
 	writeRaw(w, reply.Entries[0].Value)
 	return nil
+}
+
+func encodeEntries(a *API, reply *wire.IndexedDirEntries) (*reads.Answer, error) {
+	if len(reply.Entries) == 0 {
+		return &reads.Answer{Err: errEmptyNotFound}, nil
+	}
+	return listAnswer(a, reply, reply.Entries, answers.AppendDirEntry), nil
 }
 
 // writeRaw answers with the bytes of a value. Anybody who may write keys can choose these bytes, so a browser must not treat them
@@ -78,11 +81,11 @@ func writeRaw(w http.ResponseWriter, value []byte) {
 func (a *API) kvKeys(w http.ResponseWriter, r *request, prefix string) error {
 	separator := cmp.Or(r.q.get("separator"), r.q.get("seperator")) // older clients use the second spelling
 	req := &wire.KeyListRequest{Datacenter: r.dc(), Prefix: prefix, Seperator: separator}
-	return answerRead(a, w, r, plainRead, wire.MethodKVSListKeys, req, func(b []byte, reply *wire.IndexedKeyList) []byte {
+	return answerRead(a, w, r, plainRead, wire.MethodKVSListKeys, req, func(a *API, reply *wire.IndexedKeyList) (*reads.Answer, error) {
 		if len(reply.Keys) == 0 && prefix != "" {
-			return nil // the answer is 404
+			return &reads.Answer{Err: errEmptyNotFound}, nil
 		}
-		return answers.AppendStrings(b, reply.Keys)
+		return listAnswer(a, reply, reply.Keys, answers.AppendString), nil
 	})
 }
 

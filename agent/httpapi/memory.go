@@ -114,8 +114,8 @@ func (r *request) reserveForAnswer(n int) error {
 	if !r.needsReservation(n) {
 		return nil
 	}
-	r.memory.answerSize = n
-	r.memory.answerErr = r.reserveWorkMemory(n)
+	r.memory.answerSize = r.memory.work.Budget.ResponseShare(n)
+	r.memory.answerErr = r.reserveWorkMemory(r.memory.answerSize)
 	return r.memory.answerErr
 }
 

@@ -35,7 +35,9 @@ func isMeshPath(path string) bool {
 // emptyList returns the handler for a list of gateways or peerings, which responds with body. It asks the servers for the gateways of
 // their own service, so that ?dc, tokens and blocking queries work as for any other list.
 func (a *API) emptyList(body string) handler {
-	fetch := fetcher(a, wire.MethodHealthServiceNodes, func(b []byte, _ *wire.IndexedCheckServiceNodes) []byte { return append(b, body...) })
+	fetch := fetcher(a, wire.MethodHealthServiceNodes, func(*API, *wire.IndexedCheckServiceNodes) (*reads.Answer, error) {
+		return &reads.Answer{Body: []byte(body)}, nil
+	})
 	return func(w http.ResponseWriter, r *request) error {
 		req := &wire.ServiceSpecificRequest{Datacenter: r.dc(), ServiceName: wire.ConsulService, Ingress: true}
 		if err := a.parseReadOptions(r, cacheableRead, req.Options()); err != nil {

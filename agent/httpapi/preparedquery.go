@@ -26,7 +26,7 @@ var errQueryNotFound = failure(http.StatusNotFound, string(wire.ErrQueryNotFound
 
 func (a *API) queries(w http.ResponseWriter, r *request) error {
 	if r.Method == http.MethodGet {
-		return answerRead(a, w, r, discoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.dc()}, appendQueries)
+		return answerRead(a, w, r, discoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.dc()}, encodeQueries)
 	}
 	id, err := a.queryApply(w, r, wire.QueryCreate, "")
 	if err != nil {
@@ -65,7 +65,7 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 		}
 		return errQueryNotFound
 	}
-	return a.writeReserved(w, r, &reads.Answer{Body: appendQueries(nil, reply)})
+	return a.writeReserved(w, r, listAnswer(a, reply, reply.Queries, answers.AppendJSON))
 }
 
 func (a *API) queryApply(w http.ResponseWriter, r *request, op, id string) (string, error) {
@@ -84,8 +84,8 @@ func (a *API) queryApply(w http.ResponseWriter, r *request, op, id string) (stri
 	return reply, err
 }
 
-func appendQueries(b []byte, reply *wire.IndexedPreparedQueries) []byte {
-	return answers.AppendList(b, reply.Queries, answers.AppendJSON)
+func encodeQueries(a *API, reply *wire.IndexedPreparedQueries) (*reads.Answer, error) {
+	return listAnswer(a, reply, reply.Queries, answers.AppendJSON), nil
 }
 
 // queryRun reads the parameters that execute and explain share, and calls run.
@@ -147,7 +147,7 @@ func (a *API) queryExecute(w http.ResponseWriter, r *request, req *wire.Prepared
 	if err := a.parseReadOptions(r, cacheableRead, req.Options()); err != nil {
 		return err
 	}
-	execute := fetcher(a, wire.MethodPreparedQueryExecute, a.appendExecuted)
+	execute := fetcher(a, wire.MethodPreparedQueryExecute, encodeExecuted)
 	read := reads.Read{Name: wire.MethodPreparedQueryExecute, Req: req, Volatile: true}
 	read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		req.Options().MinQueryIndex = 0 // this request never waits for a change
@@ -156,14 +156,21 @@ func (a *API) queryExecute(w http.ResponseWriter, r *request, req *wire.Prepared
 	return queryError(a.serveRead(w, r, cacheableRead, read))
 }
 
-func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) []byte {
+func encodeExecuted(a *API, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {
+	return a.newLimitedAnswer(reads.Weight(reply), func(b []byte) ([]byte, error) { return a.appendExecuted(b, reply) })
+}
+
+func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) ([]byte, error) {
 	nodes := wanAll(a.translates(reply.Datacenter), reply.Nodes, wanInstance)
 	b = answers.AppendField(b, `{"Service":`, reply.Service)
 	const onlyPassing = false
-	b = answers.AppendInstances(append(b, `,"Nodes":`...), nodes, onlyPassing)
+	b, err := answers.AppendInstances(append(b, `,"Nodes":`...), nodes, onlyPassing, a.cfg.Data.MaxResponse)
+	if err != nil {
+		return nil, err
+	}
 	b = answers.AppendField(b, `,"DNS":{"TTL":`, reply.DNS.TTL)
 	b = answers.AppendField(b, `},"Datacenter":`, reply.Datacenter)
 	b = answers.AppendField(b, `,"PeerName":`, reply.PeerName)
 	b = answers.AppendInt(b, `,"Failovers":`, reply.Failovers)
-	return append(appendMeta(b, &reply.QueryMeta), '}')
+	return append(appendMeta(b, &reply.QueryMeta), '}'), nil
 }

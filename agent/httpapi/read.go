@@ -2,6 +2,8 @@ package httpapi
 
 import (
 	"context"
+	"io"
+	"math"
 	"net/http"
 	"strconv"
 	"time"
@@ -9,6 +11,7 @@ import (
 	"lictor/agent/httpapi/reads"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/answers"
 )
 
 // This file answers the reads that programs send all the time. A reads.Read describes one: its Fetch asks the servers and
@@ -21,35 +24,56 @@ import (
 // Callers who wait for the instances of a service get their answer from a view instead, if there is one. A view is this agent's
 // copy of the instances, which a stream from a server keeps up to date (read_view.go).
 
-// fetcher returns a reads.FetchFunc that calls a method. encode appends the JSON for the reply, or returns nil if the requested object
-// does not exist.
-func fetcher[R any, P withMeta[R]](a *API, method string, encode func([]byte, P) []byte) reads.FetchFunc {
+// encoder turns the reply of a method into an answer, without its Meta.
+type encoder[P any] = func(*API, P) (*reads.Answer, error)
+
+// fetcher returns a reads.FetchFunc that calls a method.
+func fetcher[R any, P withMeta[R]](a *API, method string, encode encoder[P]) reads.FetchFunc {
 	return func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		reply, err := sendRead[R, P](ctx, a, method, req)
 		if err != nil {
 			return nil, err
 		}
-		answer := a.newAnswer(reads.Weight(reply), func(b []byte) []byte { return encode(b, reply) })
-		answer.Meta = *reply.Meta()
-		if answer.Body == nil {
-			answer.Err = errEmptyNotFound
+		answer, err := encode(a, reply)
+		if err != nil {
+			return nil, rpcError(err)
 		}
+		answer.Meta = *reply.Meta()
 		return answer, nil
 	}
 }
 
 // newAnswer returns an answer with the JSON that encode appends. weight is roughly the number of objects to encode: see reads.Weight.
 func (a *API) newAnswer(weight int, encode func([]byte) []byte) *reads.Answer {
-	const usualObject = 512 // bytes
-	answer := &reads.Answer{}
-	capacity := usualObject * min(max(weight, 1), reads.SmallWeight)
-	a.encode.Run(weight, func() { answer.Body = encode(make([]byte, 0, capacity)) })
+	answer, _ := a.newLimitedAnswer(weight, func(b []byte) ([]byte, error) { return encode(b), nil })
 	return answer
 }
 
-// answerRead answers a read with one call of a method. For encode, see fetcher.
+// newLimitedAnswer is like newAnswer, for a function that fails if the JSON is too large.
+func (a *API) newLimitedAnswer(weight int, encode func([]byte) ([]byte, error)) (_ *reads.Answer, err error) {
+	const usualObject = 512 // bytes
+	answer := &reads.Answer{}
+	capacity := usualObject * min(max(weight, 1), reads.SmallWeight)
+	a.encode.Run(weight, func() { answer.Body, err = encode(make([]byte, 0, capacity)) })
+	return answer, err
+}
+
+// listAnswer returns the answer with a list from reply. The list may have any size: a large one is encoded while it is sent. Routes with
+// ?cached cannot use listAnswer.
+func listAnswer[T any](a *API, reply any, list []T, appendItem func([]byte, T) []byte) *reads.Answer {
+	answer, err := a.newLimitedAnswer(reads.Weight(reply), func(b []byte) ([]byte, error) {
+		return answers.AppendUpTo(b, list, appendItem, answers.LargeList)
+	})
+	if err != nil {
+		answer.Write = func(w io.Writer) error { return answers.WriteList(w, list, appendItem) }
+		answer.WriteSize = answers.ListSize(list, appendItem, math.MaxInt)
+	}
+	return answer
+}
+
+// answerRead answers a read with one call of a method.
 func answerRead[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest,
-	encode func([]byte, P) []byte) error {
+	encode encoder[P]) error {
 	if err := a.parseReadOptions(r, kind, req.Options()); err != nil {
 		return err
 	}
@@ -78,18 +102,18 @@ func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read r
 	if answer.Err != nil {
 		return answer.Err
 	}
-	a.shared.RecordSize(r.URL.Path, len(answer.Body))
+	a.shared.RecordSize(r.URL.Path, answer.Size())
 	return a.writeReserved(w, r, answer)
 }
 
 // writeReserved is like writeAnswer, but first reserves memory for a large body. All requests that send the same answer share one
 // reservation. If there is no room, the request has to be served later: see reserveForAnswer.
 func (a *API) writeReserved(w http.ResponseWriter, r *request, answer *reads.Answer) error {
-	if r.needsReservation(len(answer.Body)) {
+	if r.needsReservation(answer.Size()) {
 		reserve := func(shared *rpc.Reservation) error {
 			*shared = rpc.Reservation{Budget: r.memory.work.Budget, Peer: r.memory.work.Peer}
-			r.memory.answerSize = len(answer.Body)
-			r.memory.answerErr = r.growReservation(shared, len(answer.Body))
+			r.memory.answerSize = shared.Budget.ResponseShare(answer.Size())
+			r.memory.answerErr = r.growReservation(shared, r.memory.answerSize)
 			return r.memory.answerErr
 		}
 		if err := answer.Hold(reserve); err != nil {
@@ -103,6 +127,9 @@ func (a *API) writeReserved(w http.ResponseWriter, r *request, answer *reads.Ans
 // writeAnswer is like writeEncoded. It stores the compressed body in the answer, so that other requests need not look it up in the
 // compressor.
 func (a *API) writeAnswer(w http.ResponseWriter, r *request, answer *reads.Answer) error {
+	if answer.Write != nil {
+		return a.writeInParts(w, r, http.StatusOK, answer.Size(), answer.Write)
+	}
 	if a.pretty(r) || !r.takesGzip(answer.Body) {
 		return a.writeEncoded(w, r, http.StatusOK, answer.Body)
 	}

@@ -130,7 +130,8 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 		return &reads.Answer{Err: filterError(err)}
 	}
 	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
-	return &reads.Answer{Body: answers.AppendInstances(nil, nodes, onlyPassing)}
+	body, err := answers.AppendInstances(nil, nodes, onlyPassing, a.cfg.Data.MaxResponse)
+	return &reads.Answer{Body: body, Err: rpcError(err)}
 }
 
 // park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.

@@ -99,21 +99,21 @@ func (a *API) sessionRenew(w http.ResponseWriter, r *request) error {
 	if len(reply.Sessions) == 0 {
 		return failure(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
 	}
-	return a.writeReserved(w, r, &reads.Answer{Body: appendSessions(nil, reply)})
+	return a.writeReserved(w, r, listAnswer(a, reply, reply.Sessions, answers.AppendSession))
 }
 
-func appendSessions(b []byte, reply *wire.IndexedSessions) []byte {
-	return answers.AppendList(b, reply.Sessions, answers.AppendSession)
+func encodeSessions(a *API, reply *wire.IndexedSessions) (*reads.Answer, error) {
+	return listAnswer(a, reply, reply.Sessions, answers.AppendSession), nil
 }
 
 func (a *API) sessionInfo(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plainRead, wire.MethodSessionGet, r.sessionRequest(), appendSessions)
+	return answerRead(a, w, r, plainRead, wire.MethodSessionGet, r.sessionRequest(), encodeSessions)
 }
 
 func (a *API) sessionList(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.dc()}, appendSessions)
+	return answerRead(a, w, r, plainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.dc()}, encodeSessions)
 }
 
 func (a *API) sessionNode(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plainRead, wire.MethodSessionNodeSessions, r.nodeRequest(), appendSessions)
+	return answerRead(a, w, r, plainRead, wire.MethodSessionNodeSessions, r.nodeRequest(), encodeSessions)
 }

@@ -3,6 +3,8 @@ package httpapi
 import (
 	"cmp"
 	"fmt"
+	"io"
+	"math"
 	"net/http"
 	"slices"
 
@@ -199,39 +201,40 @@ const txnResultSize = 128
 // writeTxn answers with the results, or with status 409 and the reasons why the transaction failed. meta is the metadata of a read-only
 // transaction, and nil for a transaction that writes.
 func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
+	const beginning = `{"Results":`
 	code := http.StatusOK
-	b := append(make([]byte, 0, (1+len(reply.Results))*txnResultSize), `{"Results":`...)
+	b := append(make([]byte, 0, min((1+len(reply.Results))*txnResultSize, answers.LargeList)), beginning...)
+	unencoded := 0 // the size of results that are too large for b, which then has only the text after them
 	if len(reply.Errors) > 0 {
 		code = http.StatusConflict
 		b = answers.AppendJSON(append(b, `null,"Errors":`...), reply.Errors)
 	} else {
-		b = answers.AppendList(b, reply.Results, appendTxnResult)
+		var err error
+		if b, err = answers.AppendUpTo(b, reply.Results, answers.AppendTxnResult, answers.LargeList); err != nil {
+			unencoded = len(beginning) + answers.ListSize(reply.Results, answers.AppendTxnResult, math.MaxInt)
+		}
 		b = append(b, `,"Errors":null`...)
 	}
 	if meta != nil {
 		b = appendMeta(b, meta)
 		// Only a read may be refused for lack of memory. A write has already happened, and the client needs its result.
-		if err := r.reserveForAnswer(len(b)); err != nil {
+		if err := r.reserveForAnswer(unencoded + len(b)); err != nil {
 			return err
 		}
 	}
-	return a.writeEncoded(w, r, code, append(b, '}'))
-}
-
-func appendTxnResult(b []byte, t *wire.TxnResult) []byte {
-	switch {
-	case t.KV != nil:
-		b = answers.AppendDirEntry(append(b, `{"KV":`...), t.KV)
-	case t.Node != nil:
-		b = answers.AppendNode(append(b, `{"Node":`...), t.Node)
-	case t.Service != nil:
-		b = answers.AppendNodeService(append(b, `{"Service":`...), t.Service)
-	case t.Check != nil:
-		b = answers.AppendTxnCheck(append(b, `{"Check":`...), t.Check)
-	default:
-		b = append(b, '{')
+	b = append(b, '}')
+	if unencoded == 0 {
+		return a.writeEncoded(w, r, code, b)
 	}
-	return append(b, '}')
+	end := b
+	return a.writeInParts(w, r, code, unencoded+len(end), func(w io.Writer) error {
+		io.WriteString(w, beginning) // if this fails, so does the next write
+		if err := answers.WriteList(w, reply.Results, answers.AppendTxnResult); err != nil {
+			return err
+		}
+		_, err := w.Write(end)
+		return err
+	})
 }
 
 // appendMeta appends the fields of a reply's metadata to an object, for answers that include them.

@@ -13,9 +13,10 @@ import (
 // This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
 
 func (a *API) uiNodes(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plainRead, wire.MethodInternalNodeDump, a.datacenterRequest(r), func(b []byte, reply *wire.IndexedNodeDump) []byte {
-		return answers.AppendList(b, reply.Dump, answers.AppendNodeInfo)
-	})
+	encode := func(a *API, reply *wire.IndexedNodeDump) (*reads.Answer, error) {
+		return listAnswer(a, reply, reply.Dump, answers.AppendNodeInfo), nil
+	}
+	return answerRead(a, w, r, plainRead, wire.MethodInternalNodeDump, a.datacenterRequest(r), encode)
 }
 
 func (a *API) uiNode(w http.ResponseWriter, r *request) error {

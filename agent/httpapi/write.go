@@ -1,7 +1,7 @@
 package httpapi
 
 import (
-	"bytes"
+	"compress/gzip"
 	"encoding/json"
 	"io"
 	"net/http"
@@ -47,29 +47,15 @@ func (a *API) pretty(r *request) bool { return a.cfg.Pretty || r.q.flag("pretty"
 
 // writeEncoded answers with compact JSON. It indents the JSON if necessary, and compresses a large answer if the client
 // accepts that.
-func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte) (err error) {
+func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte) error {
+	if a.pretty(r) {
+		return a.writeInParts(w, r, code, len(b), func(w io.Writer) error {
+			_, err := w.Write(b)
+			return err
+		})
+	}
 	if err := a.checkRightsUnchanged(r); err != nil {
 		return err
-	}
-	if a.pretty(r) {
-		var out bytes.Buffer
-		weight := len(b) >> 10 // in KiB: see reads.Weight
-		a.encode.Run(weight, func() { err = json.Indent(&out, b, "", "    ") })
-		if err != nil {
-			return err
-		}
-		// Both forms of the answer are in memory now. If they are large, the request must reserve that memory (see memory.go).
-		switch size := len(b) + out.Len(); {
-		case r.isRead():
-			if err := r.reserveForAnswer(size); err != nil {
-				return err
-			}
-			b = append(out.Bytes(), '\n')
-		case !r.needsReservation(size) || r.reserveWorkMemory(size) == nil:
-			b = append(out.Bytes(), '\n')
-		default: // a write has already happened, and the client needs its result: send it without indentation
-			_ = r.reserveWorkMemory(len(b)) // the failed attempt may have released the earlier reservation
-		}
 	}
 	switch h := w.Header(); {
 	case !r.takesGzip(b):
@@ -82,6 +68,36 @@ func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte
 		w.WriteHeader(code)
 		compressTo(w, b)
 	}
+	return nil
+}
+
+// writeInParts is like writeEncoded, for compact JSON of size bytes that write produces. The answer is never in memory as a whole. That
+// also matters for ?pretty, which can make deeply nested JSON thousands of times as large.
+func (a *API) writeInParts(w http.ResponseWriter, r *request, code, size int, write func(io.Writer) error) error {
+	if err := a.checkRightsUnchanged(r); err != nil {
+		return err
+	}
+	h := w.Header()
+	h["Content-Type"] = typeJSON
+	var out io.Writer = w
+	switch {
+	case size >= gzipAbove && wantsGzip(r.Header.Get("Accept-Encoding")):
+		h["Content-Encoding"] = encodingGzip
+		z := gzipWriters.Get().(*gzip.Writer)
+		defer gzipWriters.Put(z)
+		z.Reset(w)
+		defer z.Close()
+		out = z
+	case !a.pretty(r):
+		h["Content-Length"] = []string{strconv.Itoa(size)}
+	}
+	if a.pretty(r) {
+		indented := newIndenter(out)
+		defer indented.finish()
+		out = indented
+	}
+	w.WriteHeader(code)
+	_ = write(out) // an error means that the client has gone
 	return nil
 }
 

@@ -34,23 +34,16 @@ func TestWholeAnswersHaveALength(t *testing.T) {
 	}
 }
 
-// A write has already happened when its answer is indented, so a lack of memory must not turn it into an error.
+// An answer is indented while it is sent, which needs no memory.
 func TestPrettyAnswersWithoutMemory(t *testing.T) {
 	a := &API{encode: reads.NewEncoders()}
 	text := strconv.Quote(strings.Repeat("x", reads.LargeAnswer))
 	compact, indented := "["+text+"]", "[\n    "+text+"\n]\n"
 	for _, method := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
-		for budget, want := range map[int64]string{1: compact, 1 << 20: indented} {
-			w, r := httptest.NewRecorder(), &request{Request: httptest.NewRequest(method, "/", nil), q: params{{name: "pretty"}}}
-			r.memory.work.Budget = rpc.NewBudget(budget, budget)
-			err := a.writeEncoded(w, r, http.StatusOK, []byte(compact))
-			mustWait := method == http.MethodGet && budget == 1
-			if mustWait {
-				want = ""
-			}
-			if (err != nil) != mustWait || (r.memory.answerErr != nil) != mustWait || w.Body.String() != want {
-				t.Errorf("%s with room for %d bytes: got %d bytes, want %d: %v", method, budget, w.Body.Len(), len(want), err)
-			}
+		w, r := httptest.NewRecorder(), &request{Request: httptest.NewRequest(method, "/", nil), q: params{{name: "pretty"}}}
+		r.memory.work.Budget = rpc.NewBudget(1, 1)
+		if err := a.writeEncoded(w, r, http.StatusOK, []byte(compact)); err != nil || w.Body.String() != indented {
+			t.Errorf("%s: got %d bytes, want %d: %v", method, w.Body.Len(), len(indented), err)
 		}
 	}
 }

@@ -80,6 +80,7 @@ type PortLimits struct {
 	MaxConns          int // 0 means that only the memory limits the connections
 	MaxConnsPerClient int
 	MaxHeaderBytes    int
+	MaxResponse       int // bytes
 	HandshakeTimeout  time.Duration
 }
 
@@ -107,7 +108,7 @@ func rpcLimits(l PortLimits) rpc.Limits {
 	return rpc.Limits{
 		MaxConns: conns, MaxTotalStreams: memory.Streams(),
 		HandshakeTimeout: l.HandshakeTimeout, MaxConnsPerClient: l.MaxConnsPerClient, HeaderBytes: l.MaxHeaderBytes,
-		BodyBytes: bodyBytes, PeerMemory: perPeer, TotalMemory: max(totalMemory, 2*perPeer),
+		BodyBytes: bodyBytes, ReplyBytes: l.MaxResponse, PeerMemory: perPeer, TotalMemory: max(totalMemory, 2*perPeer),
 	}
 }
 

@@ -72,9 +72,6 @@ func (v *visit) logOut() {
 	v.loginToken, v.sessionID = "", ""
 }
 
-// maxAnswer limits what a page reads from the API.
-const maxAnswer = 64 << 20
-
 // exactPath escapes double slashes and dot segments in a path. Otherwise the API would redirect to a path without them.
 var exactPath = strings.NewReplacer("//", "/%2F", "/.", "/%2E")
 
@@ -109,7 +106,7 @@ func (v *visit) call(method, path string, query url.Values, body string, result 
 	v.lastIndex = resp.Header.Get("X-Consul-Index")
 	v.lastFiltered = resp.Header.Get("X-Consul-Results-Filtered-By-ACLs") == "true" || resp.Header.Get("X-Lictor-Sees-Nothing") == "true"
 	v.Filtered = v.Filtered || v.lastFiltered
-	b, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	b, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return err
 	}

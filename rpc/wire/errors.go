@@ -90,6 +90,8 @@ const (
 	ErrNoArea Error = "no such network area"
 	// ErrTooLarge means that the servers do not store something because of its size.
 	ErrTooLarge Error = "too large for the servers"
+	// ErrResponseTooLarge means that a response exceeds limits.max_response_size. The request has changed nothing.
+	ErrResponseTooLarge Error = "the response is too large"
 	// ErrOverLimit means that a part of a request exceeds a limit that no setting raises, such as that for metadata.
 	ErrOverLimit Error = "a limit is exceeded"
 	// ErrBadFilter begins the error for an invalid filter. The rest of the error may repeat any text of the filter.

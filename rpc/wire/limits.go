@@ -48,3 +48,15 @@ func checkMeta(meta map[string]string, pairs int) error {
 	}
 	return nil
 }
+
+// DefaultResponseLimit is the default of limits.max_response_size on a machine with little memory, in bytes.
+const DefaultResponseLimit = 64 << 20
+
+// AskForLess is part of every error for a response that is too large, also in earlier releases.
+const AskForLess = "ask for less at a time"
+
+// ResponseTooLarge returns the error for a response of more than limit bytes.
+func ResponseTooLarge(limit int) error {
+	return fmt.Errorf("%w: the limit is %d bytes (limits.max_response_size): %s, or raise the limit on the agent and on the servers",
+		ErrResponseTooLarge, limit, AskForLess)
+}

@@ -1,17 +1,22 @@
 package reads
 
 import (
+	"io"
 	"sync"
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
-// Answer is an encoded answer. Many requests may share it, so Meta, Body and Err are immutable.
+// Answer is an encoded answer. Many requests may share it, so its exported fields are immutable.
 type Answer struct {
 	Meta wire.QueryMeta
 	Body []byte
 	Err  error // to answer with in place of a body
+
+	// Write replaces Body for a very large list, which is encoded while it is sent. It writes WriteSize bytes. The Cache takes no such answer.
+	Write     func(io.Writer) error
+	WriteSize int
 
 	compress sync.Once // sets gzip
 	gzip     []byte
@@ -20,6 +25,9 @@ type Answer struct {
 	readers int             // requests that are sending Body
 	held    rpc.Reservation // the memory of Body, while there are readers
 }
+
+// Size returns the size of the body in bytes.
+func (a *Answer) Size() int { return len(a.Body) + a.WriteSize }
 
 // Compressed returns the compressed Body. Only the first call runs compress.
 func (a *Answer) Compressed(compress func([]byte) []byte) []byte {

@@ -48,6 +48,7 @@ type Config struct {
 	Remote func() []Pool
 
 	SessionTTLMin time.Duration // session_ttl_min; the default is 10s
+	MaxResponse   int           // limits.max_response_size; the default is wire.DefaultResponseLimit
 	// NoStreaming turns off the streams over which client agents follow services.
 	NoStreaming bool
 	// Subscribe opens a stream to a server of the datacenter that the request names. attempt selects the server that is tried first.
@@ -71,6 +72,7 @@ type API struct {
 // New returns the API, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *API {
 	cfg.SessionTTLMin = cmp.Or(cfg.SessionTTLMin, sessionTTLMin)
+	cfg.MaxResponse = cmp.Or(cfg.MaxResponse, wire.DefaultResponseLimit)
 	cfg.FailoverNext = cmp.Or(cfg.FailoverNext, time.Second)
 	cfg.FailoverTotal = cmp.Or(cfg.FailoverTotal, 7*time.Second)
 	e := &API{cfg: cfg, log: cfg.Log, calls: calls}

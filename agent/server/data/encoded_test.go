@@ -18,7 +18,8 @@ import (
 func encodedAsPlain(t *testing.T, e *server.Methods, req wire.ServiceNodesJSONRequest) string {
 	t.Helper()
 	plain := servertest.AnswerTo[wire.IndexedCheckServiceNodes](t, e, "Health.ServiceNodes", &req.ServiceSpecificRequest)
-	want := string(answers.AppendInstances(nil, plain.Nodes, req.Passing))
+	body, _ := answers.AppendInstances(nil, plain.Nodes, req.Passing, wire.DefaultResponseLimit)
+	want := string(body)
 	got := servertest.AnswerTo[wire.EncodedAnswer](t, e, "Health.ServiceNodesJSON", &req)
 	if string(got.Body) != want {
 		t.Errorf("%+v:\n%s\nplain:\n%s", req, got.Body, want)

@@ -346,11 +346,24 @@ func (r *revision) changesSince(old *revision) []byte {
 	if len(events) > 1 {
 		event = &subscribe.Event{Index: r.index, Batch: events}
 	}
-	r.changesBase, r.changes = old.index, subscribe.AppendEvent(nil, event)
-	if len(r.changes) > maxChangesBytes {
-		r.changes = nil
+	r.changesBase, r.changes = old.index, nil
+	if fitOneMessage(events) {
+		r.changes = subscribe.AppendEvent(nil, event)
 	}
 	return r.changes
+}
+
+// fitOneMessage reports whether events have at most maxChangesBytes. It encodes them one at a time, because each repeats its node:
+// together they can be much larger than the stored data.
+func fitOneMessage(events []subscribe.Event) bool {
+	var encoded []byte
+	for i, size := 0, 0; i < len(events); i++ {
+		encoded = subscribe.AppendEvent(encoded[:0], &events[i])
+		if size += len(encoded); size > maxChangesBytes {
+			return false
+		}
+	}
+	return true
 }
 
 // compare returns the changes from old to r. The state store never changes an object, but

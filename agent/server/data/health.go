@@ -170,7 +170,11 @@ func (e *API) healthServiceNodesJSON(
 	if err != nil {
 		return idx, err
 	}
-	reply.Body, reply.QueryMeta = answers.AppendInstances(nil, unencoded.Nodes, req.Passing), unencoded.QueryMeta
+	reply.QueryMeta = unencoded.QueryMeta
+	reply.Body, err = answers.AppendInstances(nil, unencoded.Nodes, req.Passing, e.cfg.MaxResponse)
+	if err != nil {
+		return idx, err
+	}
 	if cacheable {
 		e.encoded.put(s.AbandonCh(), key, idx, reply.Body)
 	}

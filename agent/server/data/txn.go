@@ -99,7 +99,7 @@ func (e *API) txnApply(ctx context.Context, original *wire.TxnRequest, reply *wi
 //  1. the caller's rights;
 //  2. if no operation was refused: the size limits, and the locks that other sessions hold;
 //  3. the fields of each permitted operation, even after errors of other operations;
-//  4. if no operation has an error: the number of keys that the get-tree operations would list.
+//  4. if no operation has an error: the number of keys that the get-tree operations would list, and the size of the results.
 func (e *API) prepareTxn(ctx context.Context, a *call.Asker, requested []*wire.TxnOp) (toRun txnOps, opErrors []*wire.TxnError, err error) {
 	toRun, opErrors = permittedOps(a, requested)
 	if opErrors == nil {
@@ -122,7 +122,10 @@ func (e *API) prepareTxn(ctx context.Context, a *call.Asker, requested []*wire.T
 	if opErrors == nil {
 		opErrors = toRun.mapErrorsToRequest(checkListedKeys(a.State, toRun.ops))
 	}
-	return toRun, opErrors, nil
+	if opErrors == nil {
+		err = e.checkResultsAhead(a, toRun.ops)
+	}
+	return toRun, opErrors, err
 }
 
 // runTxn runs a transaction as a log entry, unless it changes nothing.
@@ -264,6 +267,9 @@ func (e *API) txnRead(
 	idx, results, errs := s.TxnRO(toRun.ops)
 	reply.Results, reply.Errors = results, toRun.mapErrorsToRequest(errs)
 	hidSome := hideResults(a, &reply.TxnResponse)
+	if resultsSize(reply.Results, e.cfg.MaxResponse) > e.cfg.MaxResponse {
+		return 0, wire.ResponseTooLarge(e.cfg.MaxResponse)
+	}
 	// toRun.dropped means that permittedOps has left out reads whose results the caller may not see.
 	reply.SeesNothing = len(toRun.ops) == 0 && toRun.dropped
 	if !reply.SeesNothing {

@@ -91,6 +91,9 @@ func appendListOr[T any](b []byte, list []T, ifNil string, appendItem func([]byt
 	return AppendList(b, list, appendItem)
 }
 
+// AppendString appends a string.
+func AppendString(b []byte, s string) []byte { return appendString(b, s) }
+
 // AppendStrings appends a list of strings.
 func AppendStrings(b []byte, list []string) []byte { return AppendList(b, list, appendString) }
 
@@ -321,29 +324,20 @@ func emptyDefinition(d *wire.HealthCheckDefinition) bool {
 // AppendChecks appends a list of checks.
 func AppendChecks(b []byte, list []*wire.HealthCheck) []byte { return AppendList(b, list, AppendCheck) }
 
-func appendInstance(b []byte, i *wire.CheckServiceNode) []byte {
+func appendInstance(b []byte, i wire.CheckServiceNode) []byte {
 	b = AppendNode(append(b, `{"Node":`...), i.Node)
 	b = AppendNodeService(append(b, `,"Service":`...), i.Service)
 	b = AppendChecks(append(b, `,"Checks":`...), i.Checks)
 	return append(b, '}')
 }
 
-// AppendInstances appends the instances of a service. With onlyPassing, it appends only those
-// whose checks all pass.
-func AppendInstances(b []byte, list []wire.CheckServiceNode, onlyPassing bool) []byte {
-	b = append(b, '[')
-	first := true
-	for i := range list {
-		if onlyPassing && !allPass(list[i].Checks) {
-			continue
-		}
-		if !first {
-			b = append(b, ',')
-		}
-		first = false
-		b = appendInstance(b, &list[i])
+// AppendInstances appends the instances of a service. With onlyPassing, it appends only those whose checks all pass. It returns an
+// error if b would grow beyond limit bytes: each instance repeats its node, so the list can be much larger than the stored data.
+func AppendInstances(b []byte, list []wire.CheckServiceNode, onlyPassing bool, limit int) ([]byte, error) {
+	if fails := func(i wire.CheckServiceNode) bool { return !allPass(i.Checks) }; onlyPassing && slices.ContainsFunc(list, fails) {
+		list = slices.DeleteFunc(slices.Clone(list), fails)
 	}
-	return append(b, ']')
+	return AppendUpTo(b, list, appendInstance, limit)
 }
 
 func allPass(checks []*wire.HealthCheck) bool {

@@ -44,7 +44,7 @@ var (
 	// Those that make a difference are in docs/reference/differences.md.
 	laterKeys = regexp.MustCompile(`^(acl\.(mode|tokens\..*)|authority\..*|cache\..*|dns_config\.recursor_strategy|` +
 		`http_config\.(idle_timeout|read_header_timeout|use_cache)|ports\.rpc|raft_logstore\..*|raft_min_free_disk_mb|` +
-		`limits\.(http_max_request_body_size|request_limits\.mode|rpc_client_timeout|rpc_max_header_bytes)|server_rejoin_age_max|` +
+		`limits\.(http_max_request_body_size|max_response_size|request_limits\.mode|rpc_client_timeout|rpc_max_header_bytes)|server_rejoin_age_max|` +
 		`telemetry\.(certificate\..*|retry_failed_connection)|disable_kv_key_validation|advertise_addr.*|serf_[lw]an|addresses\..*)$`)
 )
 

@@ -1,0 +1,29 @@
+package answers_test
+
+import (
+	"math"
+	"strings"
+	"testing"
+
+	"lictor/rpc/wire/answers"
+)
+
+func TestAllEncodersOfAListAgree(t *testing.T) {
+	long := strings.Repeat("<", 20<<10)
+	for _, list := range [][]string{nil, {"a"}, {"a", "", "b"}, {long, long, "a", long}} {
+		want := string(answers.AppendStrings(nil, list))
+		var written strings.Builder
+		if err := answers.WriteList(&written, list, answers.AppendString); err != nil || written.String() != want {
+			t.Errorf("WriteList: %.50s, %v", &written, err)
+		}
+		if got := answers.ListSize(list, answers.AppendString, math.MaxInt); got != len(want) {
+			t.Errorf("ListSize of %.50s is %d", want, got)
+		}
+		if got, err := answers.AppendUpTo(nil, list, answers.AppendString, len(want)); err != nil || string(got) != want {
+			t.Errorf("AppendUpTo at the limit: %.50s, %v", got, err)
+		}
+		if _, err := answers.AppendUpTo(nil, list, answers.AppendString, len(want)-1); err == nil && len(list) > 0 {
+			t.Errorf("AppendUpTo accepts %.50s, one byte above the limit", want)
+		}
+	}
+}
