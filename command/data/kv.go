@@ -26,10 +26,12 @@ func survivesInPath(key string) bool {
 	return wire.PlainName(key) && !strings.HasPrefix(key, "/") && path.Clean(urlPath) == urlPath
 }
 
+var errUnsendable = errors.New("the key can be sent neither in a path nor in JSON, because it is not in UTF-8")
+
 // inTransaction runs one KV operation as a transaction. Unlike a URL path, a transaction can carry any key that is valid UTF-8.
 func inTransaction(h *cli.HTTPClient, op *api.KVTxnOp, q *api.QueryOptions) (pairs api.KVPairs, err error) {
 	if !utf8.ValidString(op.Key) {
-		return nil, errors.New("the key can be sent neither in a path nor in JSON, because it is not in UTF-8")
+		return nil, errUnsendable
 	}
 	ok, reply, _, err := h.Txn().Txn(api.TxnOps{{KV: op}}, q)
 	if err != nil {
@@ -50,35 +52,33 @@ func inTransaction(h *cli.HTTPClient, op *api.KVTxnOp, q *api.QueryOptions) (pai
 	return pairs, nil
 }
 
-// recursive is the value of the argument recurse that makes readKeys read a whole prefix.
-const recursive = true
+// agentRedirects reports whether the agent redirects a request for key, as from "a//b" to "a/b".
+func agentRedirects(key string) bool {
+	return !survivesInPath(key) && wire.PlainName(key) && !strings.HasPrefix(key, "/")
+}
 
-// readKeys returns a key or, with recurse, all keys that begin with it.
+// readKey returns a key, or nil.
 //
-// For a key such as "a//b", it first looks for exactly that key, in a transaction. If there is none, a script has probably added
-// the extra slash by mistake. readKeys then uses the ordinary route, where the agent redirects to "a/b".
-func readKeys(h *cli.HTTPClient, key string, recurse bool, q *api.QueryOptions) (pairs api.KVPairs, err error) {
-	if !survivesInPath(key) {
-		op := &api.KVTxnOp{Verb: api.KVGet, Key: key}
-		if recurse {
-			op.Verb = api.KVGetTree
-		}
-		pairs, err = inTransaction(h, op, q)
-		// The ordinary route is of no use for a key with control characters or a leading slash.
-		agentRedirects := wire.PlainName(key) && !strings.HasPrefix(key, "/")
-		if len(pairs) > 0 || err != nil || !agentRedirects {
-			return pairs, err
-		}
+// For a key such as "a//b", it first looks for exactly that key. If there is none, a script has probably added the extra slash by
+// mistake. readKey then uses the ordinary route, where the agent redirects to "a/b".
+func readKey(h *cli.HTTPClient, key string, q *api.QueryOptions) (*api.KVPair, error) {
+	p, err := readExactKey(h, key, q)
+	if p == nil && err == nil && agentRedirects(key) {
+		p, _, err = h.KV().Get(key, q)
 	}
-	if recurse {
-		pairs, _, err = h.KV().List(key, q)
-		return pairs, err
+	return p, err
+}
+
+func readExactKey(h *cli.HTTPClient, key string, q *api.QueryOptions) (*api.KVPair, error) {
+	if survivesInPath(key) {
+		p, _, err := h.KV().Get(key, q)
+		return p, err
 	}
-	p, _, err := h.KV().Get(key, q)
-	if p == nil {
+	pairs, err := inTransaction(h, &api.KVTxnOp{Verb: api.KVGet, Key: key}, q)
+	if len(pairs) == 0 {
 		return nil, err
 	}
-	return api.KVPairs{p}, err
+	return pairs[0], nil
 }
 
 // writeKey writes a key with the verb set, cas, lock or unlock. It returns false if the verb's condition does not hold. For a key

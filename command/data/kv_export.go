@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"strings"
@@ -37,7 +38,8 @@ var kvExportCommand = &cli.Command{
 	Details: "Only you can read the files of -dir. They lack the flags of keys, and empty keys that end in a slash. A key cannot " +
 		"be a file if it is also a folder, contains // or .., or differs from another key only in a way that the file system " +
 		"ignores.\n\n" +
-		"JSON cannot hold a key that is not UTF-8. The command warns about such a key, and only a snapshot saves its name.",
+		"JSON cannot hold a key that is not UTF-8. The command warns about such a key, and only a snapshot saves its name.\n\n" +
+		"Keys that exceed limits.max_response_size are read in parts. The command then warns that the export is not one consistent view.",
 	Example: "kv export redis/ > redis.json\nkv export -dir=backup redis/",
 	Reaches: cli.TheServers,
 	Names:   cli.NameSources{"1": cli.KeyNames},
@@ -46,42 +48,57 @@ var kvExportCommand = &cli.Command{
 		var dir cli.DestinationFlag
 		fs.Var(&dir, "dir", "Write the keys to files in this `folder`, which must be new or empty.")
 		return func(in *cli.Invocation) int {
-			pairs, err := readKeys(in.API(), kvKey(in.Flags.Arg(0)), recursive, in.QueryOptions())
+			prefix := kvKey(in.Flags.Arg(0))
+			if dir == "" {
+				return printResult(in, func(out io.Writer) error { return exportDocument(in, prefix, out) })
+			}
+			var pairs api.KVPairs // whether a key can be a file depends on the other keys
+			err := exportKeys(in, prefix, func(p *api.KVPair) error {
+				pairs = append(pairs, p)
+				return nil
+			})
 			if err != nil {
 				return in.Fail("Error querying agent: %s", err)
 			}
-			warnOfChangedKeys(in, pairs)
-			if dir != "" {
-				return exportFolder(in, string(dir), pairs)
-			}
-			out := make([]kvEntry, 0, len(pairs))
-			for _, p := range pairs {
-				// The append makes an empty value non-nil, so that JSON has "" for it, and not null.
-				out = append(out, kvEntry{p.Key, p.Flags, append([]byte{}, p.Value...), p.Namespace, p.Partition})
-			}
-			text, err := json.MarshalIndent(out, "", "\t")
-			if err != nil {
-				return in.Fail("Error exporting KV data: %s", err)
-			}
-			fmt.Fprintf(in.Env.Stdout, "%s\n", text)
-			return 0
+			return exportFolder(in, string(dir), pairs)
 		}
 	},
 }
 
-// warnOfChangedKeys warns of keys that may not be valid UTF-8. The API answers in JSON, which replaces invalid bytes with U+FFFD.
-func warnOfChangedKeys(in *cli.Invocation, pairs api.KVPairs) {
+// exportDocument writes the JSON document. After an error, the list is left open, so that no program takes it for a complete export.
+func exportDocument(in *cli.Invocation, prefix string, out io.Writer) error {
+	before, end := "[\n\t", "[]\n"
+	err := exportKeys(in, prefix, func(p *api.KVPair) error {
+		// The append makes an empty value non-nil, so that JSON has "" for it, and not null.
+		entry, err := json.MarshalIndent(kvEntry{p.Key, p.Flags, append([]byte{}, p.Value...), p.Namespace, p.Partition}, "\t", "\t")
+		if err == nil {
+			_, err = fmt.Fprintf(out, "%s%s", before, entry)
+		}
+		before, end = ",\n\t", "\n]\n"
+		return err
+	})
+	if err == nil {
+		_, err = io.WriteString(out, end)
+	}
+	return err
+}
+
+// exportKeys is like readTree, and warns of keys that may not be valid UTF-8. The API answers in JSON, which replaces invalid bytes
+// with U+FFFD.
+func exportKeys(in *cli.Invocation, prefix string, visit func(*api.KVPair) error) error {
 	var changed []string
-	for _, p := range pairs {
-		if strings.ContainsRune(p.Key, utf8.RuneError) {
+	err := readTree(in, prefix, func(p *api.KVPair) error {
+		if isInexact(p.Key) {
 			changed = append(changed, p.Key)
 		}
-	}
+		return visit(p)
+	})
 	if len(changed) > 0 {
 		in.UI.Warn(cli.EscapeText(fmt.Sprintf("These keys have %c, which stands for bytes that are not UTF-8. "+
 			"An import cannot restore those bytes, but a snapshot can: %s",
 			utf8.RuneError, in.Env.Terminal().SomeOf(changed))))
 	}
+	return err
 }
 
 var kvImportCommand = &cli.Command{

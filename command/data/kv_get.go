@@ -1,10 +1,11 @@
 package data
 
 import (
+	"bufio"
 	"cmp"
 	"flag"
 	"fmt"
-	"slices"
+	"io"
 	"strings"
 
 	"github.com/hashicorp/consul/api"
@@ -51,57 +52,98 @@ func (o *kvGetOptions) run(in *cli.Invocation) int {
 		if o.recurse {
 			o.separator = ""
 		}
-		keys, err := listKeys(in.API(), key, o.separator, in.QueryOptions())
-		if err != nil {
-			return in.Fail("Error querying agent: %s", err)
-		}
-		for _, k := range keys {
-			fmt.Fprintln(in.Env.Stdout, cli.Escape(k))
-		}
-		return 0
+		return printResult(in, func(out io.Writer) error {
+			return listKeys(in, key, o.separator, func(name string) { fmt.Fprintln(out, cli.Escape(name)) })
+		})
 	}
-	pairs, err := readKeys(in.API(), key, o.recurse, in.QueryOptions())
-	switch {
+	if o.recurse {
+		return printResult(in, func(out io.Writer) error {
+			separator := ""
+			return readTree(in, key, func(p *api.KVPair) (err error) {
+				if o.detailed {
+					_, err = fmt.Fprint(out, separator, o.details(p))
+					separator = "\n"
+				} else {
+					_, err = fmt.Fprintf(out, "%s:%s\n", cli.Escape(p.Key), kvText(p.Value, o.base64))
+				}
+				return err
+			})
+		})
+	}
+	switch p, err := readKey(in.API(), key, in.QueryOptions()); {
 	case err != nil:
 		return in.Fail("Error querying agent: %s", err)
-	case len(pairs) == 0 && !o.recurse:
+	case p == nil:
 		return in.Fail("Error! No key exists at: %s", key)
-	}
-	for i, p := range pairs {
-		switch {
-		case o.detailed && i > 0:
-			fmt.Fprint(in.Env.Stdout, "\n"+o.details(p))
-		case o.detailed:
-			fmt.Fprint(in.Env.Stdout, o.details(p))
-		case o.recurse:
-			fmt.Fprintf(in.Env.Stdout, "%s:%s\n", cli.Escape(p.Key), kvText(p.Value, o.base64))
-		default:
-			fmt.Fprintln(in.Env.Stdout, kvText(p.Value, o.base64))
-		}
+	case o.detailed:
+		fmt.Fprint(in.Env.Stdout, o.details(p))
+	default:
+		fmt.Fprintln(in.Env.Stdout, kvText(p.Value, o.base64))
 	}
 	return 0
 }
 
-// listKeys returns the keys that begin with prefix, each cut after the next separator. A prefix such as "a//b" does not reach
-// the agent unchanged in a URL path. In that case, listKeys reads them with their values and cuts them itself.
-func listKeys(c *cli.HTTPClient, prefix, separator string, q *api.QueryOptions) (keys []string, err error) {
+// printResult calls query, which prints its result while it arrives, and returns the exit status.
+func printResult(in *cli.Invocation, query func(out io.Writer) error) int {
+	stdout := &usedWriter{Writer: in.Env.Stdout}
+	out := bufio.NewWriterSize(stdout, 64<<10)
+	err := query(out)
+	if err == nil {
+		err = out.Flush()
+	}
+	switch {
+	case err == nil, stdout.failed: // the caller of all commands reports an output that cannot be written
+		return 0
+	case stdout.used:
+		return in.Fail("Error querying agent: %s\nThe output is incomplete.", err)
+	}
+	return in.Fail("Error querying agent: %s", err)
+}
+
+type usedWriter struct {
+	io.Writer
+	used, failed bool
+}
+
+func (w *usedWriter) Write(b []byte) (int, error) {
+	n, err := w.Writer.Write(b)
+	w.used, w.failed = true, err != nil
+	return n, err
+}
+
+// listKeys calls visit for the keys that begin with prefix, each cut after the next separator. It cuts the keys itself if their list
+// is too large, or if a prefix such as "a//b" does not reach the agent unchanged in a URL path.
+func listKeys(in *cli.Invocation, prefix, separator string, visit func(name string)) error {
+	askAgent := func() error {
+		keys, _, err := in.API().KV().Keys(prefix, separator, in.QueryOptions())
+		for _, key := range keys {
+			visit(key)
+		}
+		return err
+	}
+	previous := ""
+	t := &treeReader{in: in, onlyNames: true, visit: func(p *api.KVPair) error {
+		key := p.Key
+		rest, _ := strings.CutPrefix(key, prefix)
+		if _, after, cut := strings.Cut(rest, separator); cut && separator != "" {
+			key = strings.TrimSuffix(key, after)
+		}
+		if key != previous {
+			visit(key)
+		}
+		previous = key
+		return nil
+	}}
 	if survivesInPath(prefix) {
-		keys, _, err = c.KV().Keys(prefix, separator, q)
-		return keys, err
-	}
-	pairs, err := readKeys(c, prefix, recursive, q)
-	for _, p := range pairs {
-		rest, exact := strings.CutPrefix(p.Key, prefix)
-		if !exact { // no key has exactly this prefix, so readKeys has followed the agent's redirect, as from "a//b" to "a/b"
-			keys, _, err = c.KV().Keys(prefix, separator, q)
-			return keys, err
+		if err := askAgent(); !isTooLarge(err) {
+			return err
 		}
-		if name, _, cut := strings.Cut(rest, separator); cut && separator != "" {
-			rest = name + separator
-		}
-		keys = append(keys, prefix+rest)
+		return t.readInParts(prefix, nil)
 	}
-	return slices.Compact(keys), err
+	if err := t.read(prefix, nil); err != nil || previous != "" || !agentRedirects(prefix) {
+		return err
+	}
+	return askAgent() // see readKey
 }
 
 // details returns the key's value and metadata, one line for each.
