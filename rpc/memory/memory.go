@@ -100,29 +100,52 @@ func limit(root fs.FS, machine Size) Size {
 		if len(fields) != 3 {
 			continue
 		}
-		controllers, ownGroup := fields[1], fields[2]
-		mountPoint, limitFile, usedLine := "sys/fs/cgroup", "memory.max", "anon" // the names in cgroup v2
-		if isCgroupV1 := controllers != ""; isCgroupV1 {
-			mountPoint, limitFile, usedLine = "sys/fs/cgroup/memory", "memory.limit_in_bytes", "total_rss"
-			if !slices.Contains(strings.Split(controllers, ","), "memory") {
-				continue
-			}
-		}
-		// Walk up to the root, because the limits of the parent groups apply too. Some folders may be missing: a container may get
-		// the path that its group has on the host, but see that group as the root.
-		for group := path.Join("/", ownGroup); ; group = path.Dir(group) {
-			folder := path.Join(mountPoint, group)
-			if groupLimit, ok := readNumber(root, path.Join(folder, limitFile), ""); ok {
-				used, _ := readNumber(root, path.Join(folder, "memory.stat"), usedLine)
-				size.Total = min(size.Total, groupLimit)
-				size.Free = min(size.Free, groupLimit-min(groupLimit, used))
-			}
-			if group == "/" {
-				break
-			}
+		switch controllers, group := fields[1], path.Join("/", fields[2]); {
+		case controllers == "":
+			size = limitV2(root, group, size)
+		case slices.Contains(strings.Split(controllers, ","), "memory"):
+			size = limitV1(root, group, size)
 		}
 	}
 	return size
+}
+
+// limitV1 applies the limit of a group of cgroup v1. The kernel reports the lowest limit of the group and its parents, also of
+// those that a container cannot see.
+func limitV1(root fs.FS, group string, size Size) Size {
+	const mountPoint = "sys/fs/cgroup/memory"
+	folder := path.Join(mountPoint, group)
+	if _, err := fs.Stat(root, folder); err != nil { // a container gets the path that its group has on the host, but sees it as the root
+		folder = mountPoint
+	}
+	groupLimit, ok := readNumber(root, path.Join(folder, "memory.stat"), "hierarchical_memory_limit")
+	if !ok { // a sandbox that imitates the kernel may report only the group's own limit
+		groupLimit, ok = readNumber(root, path.Join(folder, "memory.limit_in_bytes"), "")
+	}
+	if !ok {
+		return size
+	}
+	used, _ := readNumber(root, path.Join(folder, "memory.stat"), "total_rss")
+	return size.within(groupLimit, used)
+}
+
+// limitV2 applies the limits of a group of cgroup v2 and of its parents. Folders that this process cannot see are skipped.
+func limitV2(root fs.FS, group string, size Size) Size {
+	for ; ; group = path.Dir(group) {
+		folder := path.Join("sys/fs/cgroup", group)
+		if groupLimit, ok := readNumber(root, path.Join(folder, "memory.max"), ""); ok {
+			used, _ := readNumber(root, path.Join(folder, "memory.stat"), "anon")
+			size = size.within(groupLimit, used)
+		}
+		if group == "/" {
+			return size
+		}
+	}
+}
+
+// within returns the size under a further limit, of which a part is used.
+func (s Size) within(limit, used uint64) Size {
+	return Size{Total: min(s.Total, limit), Free: min(s.Free, limit-min(limit, used))}
 }
 
 // readNumber reads a number from the line of a file that begins with name. For a file that has only a number, name is "". ok is

@@ -34,8 +34,25 @@ func TestLimitOfContainers(t *testing.T) {
 		"a container with version 1, which sees the path of the host": {map[string]string{
 			"proc/self/cgroup":                           "11:cpu,cpuacct:/docker/1234\n5:memory:/docker/1234\n1:name=systemd:/docker/1234\n0::/system.slice/docker.service\n",
 			"sys/fs/cgroup/memory/memory.limit_in_bytes": "1000\n",
-			"sys/fs/cgroup/memory/memory.stat":           "rss 1\ntotal_rss 400\n",
+			"sys/fs/cgroup/memory/memory.stat":           "rss 1\nhierarchical_memory_limit 1000\ntotal_rss 400\n",
 		}, Size{1000, 600}},
+		"a container with version 1, and a limit on the parent group, which it cannot see": {map[string]string{
+			"proc/self/cgroup":                           "4:memory:/tasks/one/container\n",
+			"sys/fs/cgroup/memory/memory.limit_in_bytes": "9223372036854771712\n",
+			"sys/fs/cgroup/memory/memory.stat":           "hierarchical_memory_limit 1000\nhierarchical_memsw_limit 500\ntotal_rss 400\n",
+		}, Size{1000, 600}},
+		"a service with version 1": {map[string]string{
+			"proc/self/cgroup": "4:memory:/system.slice/lictor.service\n",
+			"sys/fs/cgroup/memory/system.slice/lictor.service/memory.stat": "hierarchical_memory_limit 1000\ntotal_rss 400\n",
+			"sys/fs/cgroup/memory/memory.stat":                             "hierarchical_memory_limit 9223372036854771712\ntotal_rss 900\n",
+		}, Size{1000, 600}},
+		"version 1 without a limit": {map[string]string{
+			"proc/self/cgroup":                 "4:memory:/\n",
+			"sys/fs/cgroup/memory/memory.stat": "hierarchical_memory_limit 9223372036854771712\ntotal_rss 900\n",
+		}, machine},
+		"version 1 in a sandbox that has no memory.stat": {map[string]string{
+			"proc/self/cgroup": "4:memory:/\n", "sys/fs/cgroup/memory/memory.limit_in_bytes": "1000\n",
+		}, Size{1000, 1000}},
 	} {
 		root := fstest.MapFS{}
 		for file, content := range c.files {
