@@ -44,7 +44,7 @@ var arrows = []struct {
 	{"lictor/agent/config/discover", []string{"lictor/agent/config/awsapi", "lictor/agent/config/discover"}, "a cloud is asked for addresses, whoever joins them"},
 	{"lictor/agent/config/awsapi", nil, "the settings of Amazon's tools are the same for all its services"},
 	{"lictor/agent/server/state", []string{"lictor/agent/acl", "lictor/rpc/wire", "lictor/version"}, "a store knows nothing of who asks it"},
-	{"lictor/agent/server/fsm", []string{"lictor/agent/acl", "lictor/agent/server/state", "lictor/rpc/wire"}, "what a log entry does depends on the store alone"},
+	{"lictor/agent/server/fsm", []string{"lictor/agent/acl", "lictor/agent/server/state", "lictor/rpc/memory", "lictor/rpc/wire"}, "what a log entry does depends on the store alone"},
 	{"lictor/agent/server/consensus", []string{"lictor/rpc/flight", "lictor/agent/server/fsm", "lictor/rpc"}, "it carries entries and does not know what they say"},
 	{"lictor/agent/server/snapshots/archive", []string{"lictor/agent/server/fsm"}, "an archive holds what the state machine wrote"},
 	{"lictor/agent/server/snapshots/backup", []string{"lictor/agent/config/awsapi", "lictor/agent/members", "lictor/agent/server/snapshots/archive", "lictor/agent/server/state", "lictor/rpc/wire"}, "it keeps archives, and does not know how they are made"},

@@ -160,15 +160,20 @@ func (s *savedSnapshot) receive(file *os.File) error {
 	if err != nil {
 		return fmt.Errorf("receive the snapshot: %w", err)
 	}
-	a, err := archive.Open(io.NewSectionReader(file, 0, size), filepath.Dir(file.Name()), archive.MaxState)
+	var kinds map[string]bool
+	var kindsErr error
+	scanned, err := archive.Scan(io.NewSectionReader(file, 0, size), func(state io.Reader) error {
+		kinds, kindsErr = fsm.LictorKinds(state)
+		_, err := io.Copy(io.Discard, state)
+		return err
+	})
+	if err == nil && scanned.Shared { // LictorKinds reads only the format that Consul can restore
+		err = kindsErr
+	}
 	if err != nil {
 		return fmt.Errorf("verify the snapshot: %w", err)
 	}
-	s.meta, s.index = meta, a.Meta.Index
-	s.notes, err = snapshotNotes(a)
-	if err := errors.Join(err, a.Close()); err != nil {
-		return fmt.Errorf("verify the snapshot: %w", err)
-	}
+	s.meta, s.index, s.notes = meta, scanned.Index, snapshotNotes(scanned.Shared, kinds)
 	return nil
 }
 
@@ -229,11 +234,10 @@ const lacksCAKey = "The snapshot lacks the private key of that CA. If agents hav
 
 // snapshotNotes returns lines that say whether Consul can restore a snapshot, which data Consul would not use, and what the
 // snapshot lacks. It returns "" if there is nothing to say.
-func snapshotNotes(a *archive.Archive) (string, error) {
-	if consulCanRestore := a.Shared; !consulCanRestore {
-		return "Consul cannot restore it: upgrade all servers of this cluster, and save it again", nil
+func snapshotNotes(consulCanRestore bool, kinds map[string]bool) string {
+	if !consulCanRestore {
+		return "Consul cannot restore it: upgrade all servers of this cluster, and save it again"
 	}
-	kinds, err := fsm.LictorKinds(a.State())
 	var names []string
 	for _, d := range lictorData {
 		if kinds[d.kind] {
@@ -241,13 +245,13 @@ func snapshotNotes(a *archive.Archive) (string, error) {
 		}
 	}
 	if len(names) == 0 {
-		return "", err
+		return ""
 	}
 	notes := "Consul can restore it, too, and will not use: " + strings.Join(names, ", ")
 	if kinds["ca"] {
 		notes += "\n" + lacksCAKey
 	}
-	return notes, nil
+	return notes
 }
 
 var snapshotRestoreCommand = &cli.Command{

@@ -18,6 +18,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
 	"lictor/command/cli"
+	"lictor/rpc/memory"
 )
 
 // stateFileName is the file name of a snapshot's state in a server's data directory. The file
@@ -137,14 +138,15 @@ func openSnapshot(in *cli.Invocation, path, identity string) (meta *raft.Snapsho
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	a, err := archive.Open(plain, "", archive.MaxState)
+	a, err := archive.Open(plain, "", archive.AnySize)
 	if errors.Is(err, gzip.ErrHeader) {
 		return nil, nil, nil, fmt.Errorf("%s is not a snapshot: %w", path, err)
 	}
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	return &a.Meta, a.State(), func() { a.Close() }, nil
+	// A small archive can unpack to one record that is larger than the memory.
+	return &a.Meta, memory.Reader(a.State(), memory.NewMeter().Check), func() { a.Close() }, nil
 }
 
 func readMeta(path string) (*raft.SnapshotMeta, error) {

@@ -32,7 +32,7 @@ func (t *takeover) checkCluster(ctx context.Context) int {
 
 // checkFile is "takeover -check". It returns the exit status.
 func (t *takeover) checkFile(snapshot io.Reader) int {
-	a, err := archive.Open(snapshot, "", archive.MaxState)
+	a, err := archive.Open(snapshot, "", archive.AnySize)
 	if err != nil {
 		return t.in.Fail("Error reading the snapshot: %s", err)
 	}

@@ -6,6 +6,7 @@ import "time"
 const (
 	SnapshotList  = 100 // a BackupList follows the answer, as JSON
 	SnapshotFetch = 101 // a backup follows the answer, as it is stored
+	SnapshotRoom  = 102 // the bytes of memory that the server has for a restore follow the answer, as JSON; needs Local, and no token
 )
 
 // Texts of the errors that mean "not found".

@@ -167,7 +167,7 @@ func honestArchive(t *testing.T, mib int) []byte {
 	return pack(t, int64(sink.Len()), &sink)
 }
 
-// A small archive that unpacks to a large state is refused before it has filled the disk. An
+// A small archive that unpacks to a large state of rubbish is refused. An
 // honest one is restored, alone, and nothing of it stays in data_dir, even if the server is
 // killed meanwhile.
 func TestHostileSnapshots(t *testing.T) {
@@ -179,7 +179,7 @@ func TestHostileSnapshots(t *testing.T) {
 	for range 2 {
 		uploads.Go(func() {
 			_, err := s.Do(http.MethodPut, "/v1/snapshot", bomb)
-			if err == nil || !strings.Contains(err.Error(), "unpacks to more than") && !strings.Contains(err.Error(), "restoring another snapshot") {
+			if err == nil || !strings.Contains(err.Error(), "nothing was changed") && !strings.Contains(err.Error(), "restoring another snapshot") {
 				t.Errorf("an archive of %d KB with %d MiB of state: %v", len(bomb)>>10, *state, err)
 			}
 		})

@@ -131,6 +131,24 @@ func objectSurvivesRestore(stored *state.ConsulObject) bool {
 	return stored.Kind == state.KindCARoot || stored.Kind == state.KindCAKey || stored.Kind == state.KindCAConfig
 }
 
+// writeKept writes a snapshot of those objects of the current state that Merge may keep.
+func writeKept(dst io.Writer, current *state.Snapshot) error {
+	const format1 = false
+	out := newWriter(dst, format1, 0) // it remembers an error until end
+	for obj := range current.AccessControl() {
+		out.put(obj)
+	}
+	for obj := range current.Membership() {
+		out.put(obj)
+	}
+	for stored := range current.ConsulObjects() {
+		if objectSurvivesRestore(stored) {
+			out.put(stored)
+		}
+	}
+	return out.end()
+}
+
 // merging holds the state of one call of Merge.
 type merging struct {
 	out            writer

@@ -3,9 +3,12 @@ package fsm
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"runtime"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
@@ -13,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/state"
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
 
@@ -82,7 +86,8 @@ func (s *snapshot) Persist(sink raft.SnapshotSink) error {
 func (s *snapshot) Release() { s.state.Close() }
 
 // Restore replaces the current state by that of a snapshot, and wakes everyone who watches
-// the old state. After an error the state is as before. Restore closes src.
+// the old state. After an error the state is as before. Restore closes src. Both states are in memory until the new one is
+// complete, so Restore collects its garbage early if memory is short.
 func (f *FSM) Restore(src io.ReadCloser) error {
 	defer src.Close()
 	f.mu.Lock()
@@ -90,7 +95,7 @@ func (f *FSM) Restore(src io.ReadCloser) error {
 	old := f.State()
 	next := old.Successor()
 	const keepValues = true
-	extras, err := fillStore(next, src, keepValues)
+	extras, err := fillStore(next, keepValues, memory.NewMeter().Pace, src)
 	if err != nil {
 		return fmt.Errorf("fsm: restore: %w", err)
 	}
@@ -111,12 +116,28 @@ func (f *FSM) Restore(src io.ReadCloser) error {
 	return nil
 }
 
-// CheckState returns an error if Restore would refuse a snapshot. It takes less memory than
-// Restore, because it does not keep the values of keys.
-func CheckState(src io.Reader) error {
-	const keepValues = false
-	_, err := fillStore(state.New(), src, keepValues)
-	return err
+// TryRestore restores a saved snapshot into a store that it then discards, and returns how many bytes of memory that store
+// has taken. It adds the objects of the current state that Merge may keep. It returns an error if Restore would refuse the
+// snapshot, and stops as soon as the meter runs out.
+func TryRestore(saved io.Reader, current *state.Snapshot, meter *memory.Meter) (need uint64, err error) {
+	kept, w := io.Pipe()
+	var writing sync.WaitGroup
+	writing.Go(func() { w.CloseWithError(writeKept(w, current)) })
+	defer writing.Wait()
+	defer kept.Close()
+	const keepValues = true
+	store := state.New()
+	extras, err := fillStore(store, keepValues, meter.Check, kept, saved)
+	if err != nil {
+		return 0, cmp.Or(meter.Err(), err) // fillStore calls a snapshot corrupt if it cannot read on
+	}
+	withStore := meter.Live()
+	runtime.KeepAlive(store)
+	runtime.KeepAlive(extras)
+	if err := meter.Err(); err != nil {
+		return 0, err
+	}
+	return withStore - min(withStore, meter.Live()), nil
 }
 
 // outsideStore is what a snapshot has besides the objects of the store.
@@ -128,9 +149,11 @@ type outsideStore struct {
 	meshDraft uint64
 }
 
-// fillStore restores a snapshot into an empty store, with or without the values of keys.
-func fillStore(s *state.Store, src io.Reader, keepValues bool) (extras outsideStore, err error) {
+// fillStore restores snapshots into an empty store, with or without the values of keys. The objects of a later snapshot replace
+// those of an earlier one. It calls checkMemory regularly, and stops if that returns an error.
+func fillStore(s *state.Store, keepValues bool, checkMemory func() error, snapshots ...io.Reader) (extras outsideStore, err error) {
 	restore := s.Restore()
+	restore.Check = checkMemory
 	defer restore.Abort()
 	put := func(obj any) error {
 		switch o := obj.(type) {
@@ -153,14 +176,16 @@ func fillStore(s *state.Store, src io.Reader, keepValues bool) (extras outsideSt
 		}
 		return restore.Put(obj)
 	}
-	extras.format, err = readRecords(src, func(r Record) error {
-		if r.portable { // Lictor's metadata in the form for archives is used only in an operator's restore: see Portable
-			return nil
+	for _, src := range snapshots {
+		extras.format, err = readRecords(memory.Reader(src, checkMemory), func(r Record) error {
+			if r.portable { // Lictor's metadata in the form for archives is used only in an operator's restore: see Portable
+				return nil
+			}
+			return r.putObjects(put)
+		})
+		if err != nil {
+			return extras, err
 		}
-		return r.putObjects(put)
-	})
-	if err != nil {
-		return extras, err
 	}
 	if err := restore.Commit(); err != nil {
 		return extras, fmt.Errorf("%w: %w", ErrSnapshotCorrupt, err)

@@ -13,7 +13,7 @@ import (
 // newBackups creates the backups, and connects them to this server.
 func (s *Snapshots) newBackups() *backup.Backups {
 	return backup.New(backup.Config{
-		Datacenter: s.cfg.Datacenter, Node: s.cfg.Node, TempDir: s.cfg.DataDir, MaxState: s.cfg.MaxState,
+		Datacenter: s.cfg.Datacenter, Node: s.cfg.Node, TempDir: s.cfg.DataDir,
 		State: s.cfg.FSM.State, Log: s.cfg.Log.Named("backup"), ServerMembers: s.cfg.ServerMembers,
 		Save: func(ctx context.Context) (uint64, io.ReadCloser, error) {
 			const stale = false

@@ -18,11 +18,6 @@ import (
 // exists only during a restore. If a crash leaves it behind, the next start removes it.
 const restoreFolder = "restore"
 
-// memoryPerStateByte is how much free memory a restore needs, as a multiple of the snapshot's
-// size. The old state stays in memory until the new one is complete. The values in the KV store
-// take little more memory than their size in the snapshot.
-const memoryPerStateByte = 2
-
 // errRestoring means that another restore is running.
 var errRestoring = errors.New("this server is restoring another snapshot: try again when that has ended")
 
@@ -37,7 +32,7 @@ func makeRestoreFolder(dataDir string) (string, error) {
 
 // restore checks an archive, and then replaces the state of the cluster by the one in it.
 // The check includes a trial restore of the state, because Raft cannot undo a restore
-// that fails. The cluster usually keeps its current tokens and policies; restoreACLs asks for those of the archive instead.
+// that fails, or that exhausts the memory. The cluster usually keeps its current tokens and policies; restoreACLs asks for those of the archive instead.
 // fsm.Merge has the exact rules.
 func (s *Snapshots) restore(ctx context.Context, upload io.Reader, restoreACLs bool) (_ *wire.SnapshotResponse, err error) {
 	if !s.restoring.TryLock() {
@@ -53,12 +48,12 @@ func (s *Snapshots) restore(ctx context.Context, upload io.Reader, restoreACLs b
 			s.log.Warn("could not remove a temporary folder", "error", err)
 		}
 	}()
-	a, err := s.open(upload, dir)
+	a, err := open(upload, dir)
 	if err != nil {
 		return nil, err
 	}
 	defer a.Close()
-	if err := fsm.CheckState(a.State()); err != nil {
+	if err := s.tryRestore(ctx, a); err != nil {
 		return nil, fmt.Errorf("the snapshot cannot be restored, and nothing was changed: %w", err)
 	}
 	s.log.Info("restoring a snapshot", "index", a.Meta.Index, "bytes", a.Meta.Size)
@@ -96,7 +91,8 @@ func (s *Snapshots) merge(file *os.File, a *archive.Archive, restoreACLs bool) (
 	currentState := s.cfg.FSM.State().Snapshot()
 	defer currentState.Close()
 	lastIndex := max(s.cfg.Raft.LastIndex(), a.Meta.Index)
-	return fsm.Merge(file, a.State(), currentState, restoreACLs, s.cfg.FSM.Format1(), lastIndex)
+	saved := memory.Reader(a.State(), s.cfg.NewMeter().Pace)
+	return fsm.Merge(file, saved, currentState, restoreACLs, s.cfg.FSM.Format1(), lastIndex)
 }
 
 // rewind goes back to the start of a file that has just been written, and returns its size.
@@ -107,24 +103,4 @@ func rewind(file *os.File) (int64, error) {
 	}
 	_, err = file.Seek(0, io.SeekStart)
 	return size, err
-}
-
-// open unpacks an archive to dir. It returns an error if this machine, or the container of this server, does not have
-// enough memory to restore the state.
-func (s *Snapshots) open(upload io.Reader, dir string) (*archive.Archive, error) {
-	limit := s.cfg.MaxState
-	mem, err := memory.Read()
-	if err != nil { // the operating system does not report its free memory
-		return archive.Open(upload, dir, limit)
-	}
-	fitsInMemory := int64(mem.Free / memoryPerStateByte)
-	if fitsInMemory >= limit {
-		return archive.Open(upload, dir, limit)
-	}
-	a, err := archive.Open(upload, dir, fitsInMemory)
-	if errors.Is(err, archive.ErrTooLarge) {
-		err = fmt.Errorf("%w (a restore needs %d times the size of the state, and this server has %d MiB of memory left)",
-			err, memoryPerStateByte, mem.Free>>20)
-	}
-	return a, err
 }

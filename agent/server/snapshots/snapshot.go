@@ -29,6 +29,7 @@ import (
 	"lictor/agent/server/snapshots/backup"
 	"lictor/internal/sleep"
 	"lictor/rpc"
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
 
@@ -61,9 +62,8 @@ type Config struct {
 	// DataDir is the folder in which a restore unpacks its archive. If it is "", the
 	// restore uses the system's folder for temporary files.
 	DataDir string
-	// MaxState is the largest state that can be restored, in bytes. The default is
-	// archive.MaxState.
-	MaxState int64
+	// NewMeter returns the meter for the free memory of this server. The default is memory.NewMeter.
+	NewMeter func() *memory.Meter
 	// HoldTimeout is how long a request waits for a leader. The default is 7s.
 	HoldTimeout time.Duration
 	Log         hclog.Logger
@@ -89,7 +89,10 @@ type Snapshots struct {
 
 // New returns a Snapshots. The caller closes it.
 func New(cfg Config) *Snapshots {
-	cfg.MaxState, cfg.HoldTimeout = cmp.Or(cfg.MaxState, archive.MaxState), cmp.Or(cfg.HoldTimeout, 7*time.Second)
+	cfg.HoldTimeout = cmp.Or(cfg.HoldTimeout, 7*time.Second)
+	if cfg.NewMeter == nil {
+		cfg.NewMeter = memory.NewMeter
+	}
 	s := &Snapshots{cfg: cfg, log: cfg.Log.Named("snapshot"), saves: newSaves()}
 	if cfg.DataDir != "" {
 		if err := os.RemoveAll(filepath.Join(cfg.DataDir, restoreFolder)); err != nil {
@@ -179,7 +182,7 @@ func (s *Snapshots) admit(peer rpc.Peer, req *wire.SnapshotRequest) error {
 		return fmt.Errorf("%w: snapshots may be saved and restored by %s, and this connection is %s",
 			wire.ErrPermissionDenied, snapshotAccess, classes)
 	case req.Local && classes&wire.AllowServer == 0:
-		return fmt.Errorf("%w: only %s may ask a server for its own backups, and this connection is %s",
+		return fmt.Errorf("%w: only %s may ask a server for its own backups or its memory, and this connection is %s",
 			wire.ErrPermissionDenied, wire.AllowServer, classes)
 	case !s.isForThisDatacenter(req) && classes&snapshotAccess == wire.AllowRemoteServer:
 		return call.ErrSecondHop // a request from another datacenter is not forwarded to a third one
@@ -233,6 +236,8 @@ func (s *Snapshots) Do(ctx context.Context, req *wire.SnapshotRequest, upload io
 	switch {
 	case req.Op == wire.SnapshotList && req.Local && req.Summary: // the leader asks on its own behalf, and has no token
 		return s.answerAboutBackups(ctx, req)
+	case req.Op == wire.SnapshotRoom && req.Local: // the same
+		return s.answerAboutRoom()
 	case isBackupRequest(req) && req.Local: // another server asks for this server's own backups
 		return s.handleLocally(ctx, req, nil)
 	case isBackupRequest(req), req.Op == wire.SnapshotSave:

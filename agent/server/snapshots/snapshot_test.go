@@ -10,6 +10,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -27,6 +28,7 @@ import (
 	"lictor/agent/server/snapshots/archive"
 	"lictor/agent/server/snapshots/backup"
 	"lictor/rpc"
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -39,6 +41,8 @@ type exchange struct {
 	temp string
 	// relay is the address of the leader, if the server is behind it.
 	relay atomic.Pointer[string]
+	// free is the free memory of the server, or 0 for that of this machine.
+	free atomic.Uint64
 }
 
 var asServer = rpc.Peer{Identity: tlsutil.Identity{Role: tlsutil.RoleServer}}
@@ -49,9 +53,16 @@ func serveSnapshots(t *testing.T, n *servertest.RaftServer, peer rpc.Peer, dial 
 	e := &exchange{temp: t.TempDir()}
 	e.relay.Store(new(""))
 	e.Snapshots = snapshots.New(snapshots.Config{
-		Datacenter: "dc1", NodeID: n.ID, Raft: n.Node, FSM: n.FSM, Dial: dial, Restored: n.Duties.Restored, DataDir: e.temp, MaxState: 256 << 20,
+		Datacenter: "dc1", NodeID: n.ID, Raft: n.Node, FSM: n.FSM, Dial: dial, Restored: n.Duties.Restored, DataDir: e.temp,
 		HoldTimeout: 100 * time.Millisecond, Log: hclog.NewNullLogger(),
 		Relay: func() (string, context.Context) { return *e.relay.Load(), t.Context() },
+		NewMeter: func() *memory.Meter {
+			if free := e.free.Load(); free > 0 {
+				debug.FreeOSMemory() // what earlier tests have left would count as free, too
+				return memory.MeterFor(free)
+			}
+			return memory.NewMeter()
+		},
 		Servers: func(dc string) []string {
 			if dc == "dc2" {
 				return []string{"gone", "there"}
@@ -82,6 +93,10 @@ func serveSnapshots(t *testing.T, n *servertest.RaftServer, peer rpc.Peer, dial 
 func dialTCP(ctx context.Context, _, addr string) (net.Conn, error) {
 	var d net.Dialer
 	return d.DialContext(ctx, "tcp", addr)
+}
+
+func dialNobody(_ context.Context, _, addr string) (net.Conn, error) {
+	return nil, errors.New("nobody at " + addr)
 }
 
 func (e *exchange) call(t *testing.T, req *wire.SnapshotRequest, in io.Reader) ([]byte, *wire.SnapshotResponse, error) {
@@ -241,8 +256,10 @@ func TestWhoMaySaveAndRestore(t *testing.T) {
 				t.Errorf("%s, operation %d: %v", role, op, err)
 			}
 		}
-		if _, _, err := e.call(t, &wire.SnapshotRequest{Op: wire.SnapshotList, Local: true}, nil); (err == nil) != (role == tlsutil.RoleServer) {
-			t.Errorf("%s asks for the backups without a token: %v", role, err)
+		for _, op := range []int{wire.SnapshotList, wire.SnapshotRoom} {
+			if _, _, err := e.call(t, &wire.SnapshotRequest{Op: op, Local: true}, nil); (err == nil) != (role == tlsutil.RoleServer) {
+				t.Errorf("%s asks for operation %d without a token: %v", role, op, err)
+			}
 		}
 	}
 }
@@ -280,7 +297,7 @@ func TestAFollowerPassesSnapshotRequestsOn(t *testing.T) {
 	if follower == lead {
 		follower = nodes[1]
 	}
-	at := serveSnapshots(t, lead, asServer, dialTCP, nil)
+	at := serveSnapshots(t, lead, asServer, dialNobody, nil)
 	dialed := 0
 	e := serveSnapshots(t, follower, asServer, func(ctx context.Context, dc, addr string) (net.Conn, error) {
 		dialed++

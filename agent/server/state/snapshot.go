@@ -160,6 +160,9 @@ func (s *Snapshot) ConsulObjects() iter.Seq[*ConsulObject] { return tableConsul.
 // Restore fills an empty store with the objects of a Snapshot, in any order. Readers see
 // nothing of it before Commit.
 type Restore struct {
+	// Check, if set, is called regularly while Commit adds objects. Its error ends Commit.
+	Check func() error
+
 	tx        *memdb.Txn
 	keys      *keyTree // the restored KV entries, which Commit writes
 	lastIndex uint64   // the index of the last change in the whole snapshot, from the ScopeIndex without a name
@@ -280,6 +283,9 @@ func (r *Restore) Commit() error {
 	return nil
 }
 
+// checkEvery is how many scopes fillScopes adds between two calls of Restore.Check.
+const checkEvery = 256
+
 // fillScopes gives the index of the last change to each scope that the snapshot does not have.
 func (r *Restore) fillScopes() (err error) {
 	if r.lastIndex == 0 {
@@ -288,10 +294,16 @@ func (r *Restore) fillScopes() (err error) {
 	seen := map[string]bool{}
 	fill := func(names ...string) {
 		for _, name := range names {
-			if err == nil && !seen[name] && tableIndex.get(r.tx, byID, name) == nil {
+			if seen[name] {
+				continue
+			}
+			if err == nil && tableIndex.get(r.tx, byID, name) == nil {
 				err = tableIndex.restore(r, &scope{Key: name, Index: r.lastIndex})
 			}
 			seen[name] = true
+			if err == nil && r.Check != nil && len(seen)%checkEvery == 0 {
+				err = r.Check()
+			}
 		}
 	}
 	// The scopes of KV entries, sessions, prepared queries and ACLs are not filled: a snapshot has them if they ever changed.

@@ -195,7 +195,7 @@ func (c *MeshCopier) copyFrom(ctx context.Context, addr string, timeout time.Dur
 	}
 	defer download.Close()
 	var data *fsm.MeshData
-	meta, err := archive.Scan(download, archive.MaxState, func(state io.Reader) (err error) {
+	meta, err := archive.Scan(download, func(state io.Reader) (err error) {
 		data, err = fsm.ReadMeshData(state)
 		return err
 	})

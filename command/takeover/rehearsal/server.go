@@ -66,7 +66,7 @@ func Save(ctx context.Context, cluster API) (a *archive.Archive, err error) {
 			return err
 		}
 		defer resp.Body.Close()
-		if a, err = archive.Open(resp.Body, "", archive.MaxState); err != nil {
+		if a, err = archive.Open(resp.Body, "", archive.AnySize); err != nil {
 			return fmt.Errorf("read the snapshot: %w", err)
 		}
 		return nil

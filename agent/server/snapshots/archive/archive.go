@@ -17,6 +17,7 @@ import (
 	"archive/tar"
 	"bufio"
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"crypto/sha256"
 	"encoding/hex"
@@ -25,11 +26,13 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"math"
 	"os"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
+	"github.com/shirou/gopsutil/v4/disk"
 
 	"lictor/agent/server/fsm"
 )
@@ -44,20 +47,14 @@ const (
 // metaVersion is the Version in meta.json of archives that only Lictor can read.
 const metaVersion = 1000 + raft.SnapshotVersionMax
 
-// Limits on the sizes of the three files. MaxState is the default limit of the state, which
-// Open unpacks to disk.
+// Limits on the sizes of the two small files.
 const (
-	maxMeta        = 1 << 20
-	maxSums        = 4 << 10
-	MaxState int64 = 4 << 30
+	maxMeta = 1 << 20
+	maxSums = 4 << 10
 )
 
-// Limits against decompression bombs. An archive may unpack to maxRatio times its size, and always to alwaysAllowedSize. A state
-// with many nearly equal records can reach a ratio of about 200. An archive that was made to fill a disk reaches 1,000.
-const (
-	maxRatio          = 250
-	alwaysAllowedSize = 64 << 20
-)
+// AnySize is the limit of a caller that accepts a state of any size. A cluster has no limit on its state but its memory.
+const AnySize int64 = math.MaxInt64
 
 // Errors of Open that callers can test for. Existing tools match the texts of its errors.
 var (
@@ -65,6 +62,8 @@ var (
 	ErrVersion = errors.New("snapshot archive of another version")
 	// ErrTooLarge means that the contents are larger than the limit.
 	ErrTooLarge = errors.New("snapshot archive too large")
+	// ErrStateTooLarge is the ErrTooLarge for a state above the caller's limit.
+	ErrStateTooLarge = fmt.Errorf("%w", ErrTooLarge)
 )
 
 // Write writes an archive to w. The state must have exactly meta.Size bytes. consulCanRestore says whether the state is in a
@@ -126,11 +125,15 @@ type Archive struct {
 
 // Open reads a whole archive and checks it. It writes the state, of at most limit bytes, to
 // a temporary file in dir that only this user may read. If dir is "", it uses the system's
-// directory for temporary files. After an error Open leaves no file behind. Except on Windows, the file has no
-// name, so that it is also gone if the process is killed.
+// directory for temporary files. It refuses a state that would fill the disk. After an error Open leaves no file behind.
+// Except on Windows, the file has no name, so that it is also gone if the process is killed.
 func Open(r io.Reader, dir string, limit int64) (*Archive, error) {
+	dir = cmp.Or(dir, os.TempDir())
 	a := &Archive{}
 	err := a.read(r, limit, func(state io.Reader) (err error) {
+		if free := FreeSpace(dir); a.Meta.Size > free {
+			return fmt.Errorf("it has %d bytes, and the disk of %s has %d free: %w", a.Meta.Size, dir, free, ErrTooLarge)
+		}
 		if a.file, err = os.CreateTemp(dir, "snapshot-*.tmp"); err != nil {
 			return err
 		}
@@ -146,31 +149,46 @@ func Open(r io.Reader, dir string, limit int64) (*Archive, error) {
 	return a, nil
 }
 
+// FreeSpace returns how many bytes can be written to dir, or AnySize if the file system does not say.
+func FreeSpace(dir string) int64 {
+	usage, err := disk.Usage(dir)
+	if err != nil || usage.Total == 0 {
+		return AnySize
+	}
+	return int64(min(usage.Free, math.MaxInt64))
+}
+
 // Check reads a whole archive as Open does, and decodes each record of its state. It writes nothing to disk, and keeps
-// one record in memory at a time.
-func Check(r io.Reader, limit int64) (*raft.SnapshotMeta, error) {
-	return Scan(r, limit, func(state io.Reader) error {
+// one record in memory at a time, so it accepts a state of any size.
+func Check(r io.Reader) (*Scanned, error) {
+	return Scan(r, func(state io.Reader) error {
 		return fsm.Inspect(state, func(fsm.Record) error { return nil })
 	})
 }
 
 // Scan is like Check, and passes the state to consume, which must read it to its end. What consume has read is valid only if Scan
 // returns no error.
-func Scan(r io.Reader, limit int64, consume func(state io.Reader) error) (*raft.SnapshotMeta, error) {
+func Scan(r io.Reader, consume func(state io.Reader) error) (*Scanned, error) {
 	a := &Archive{}
-	return &a.Meta, a.read(r, limit, consume)
+	err := a.read(r, AnySize, consume)
+	return &Scanned{a.Meta, a.Shared}, err
+}
+
+// Scanned describes an archive that Scan has read.
+type Scanned struct {
+	raft.SnapshotMeta
+	Shared bool // see Archive.Shared
 }
 
 // read reads and checks an archive. It passes the state to consume, before the checksums are known.
 func (a *Archive) read(r io.Reader, limit int64, consume func(state io.Reader) error) error {
-	packed := &countingReader{Reader: r}
-	buffered := bufio.NewReader(packed)
+	buffered := bufio.NewReader(r)
 	z, err := gzip.NewReader(buffered)
 	if err != nil {
 		return fmt.Errorf("failed to decompress snapshot: %w", err)
 	}
 	z.Multistream(false)
-	t := tar.NewReader(&ratioLimitedReader{z: z, packed: packed})
+	t := tar.NewReader(z)
 	var head, sums bytes.Buffer
 	metaSum, err := readFile(t, metaName, maxMeta, copyTo(&head))
 	if err != nil {
@@ -236,22 +254,6 @@ func (c *countingReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// ratioLimitedReader reads the decompressed bytes. It returns an error above maxRatio.
-type ratioLimitedReader struct {
-	z      io.Reader
-	n      int64
-	packed *countingReader
-}
-
-func (u *ratioLimitedReader) Read(b []byte) (int, error) {
-	n, err := u.z.Read(b)
-	u.n += int64(n)
-	if u.n > alwaysAllowedSize && u.n/maxRatio > u.packed.n {
-		return n, fmt.Errorf("%w: it unpacks to more than %d times its size", ErrTooLarge, maxRatio)
-	}
-	return n, err
-}
-
 // maxTrail is the largest padding that a tar may end with, in bytes.
 const maxTrail = 1 << 20
 
@@ -307,7 +309,7 @@ func (a *Archive) readMeta(b []byte, limit int64) error {
 	case m.Index == 0 || m.Term == 0 || m.Size <= 0:
 		return fmt.Errorf("%s describes no snapshot", metaName)
 	case m.Size > limit:
-		return fmt.Errorf("it claims %d bytes of state, and may have %d: %w", m.Size, limit, ErrTooLarge)
+		return fmt.Errorf("it claims %d bytes of state, and may have %d: %w", m.Size, limit, ErrStateTooLarge)
 	}
 	return nil
 }

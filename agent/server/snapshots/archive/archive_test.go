@@ -358,3 +358,28 @@ func TestInspectCountsWhatIsInside(t *testing.T) {
 func inspect(a *archive.Archive, kv *archive.KVDetails) (*archive.Report, error) {
 	return archive.InspectState(a.State(), kv)
 }
+
+func TestAStateMayCompressWell(t *testing.T) {
+	t.Parallel()
+	const size = 70 << 20
+	var b bytes.Buffer
+	if err := archive.Write(&b, meta(size), bytes.NewReader(make([]byte, size)), false); err != nil {
+		t.Fatal(err)
+	}
+	_, err := archive.Scan(&b, func(state io.Reader) error {
+		_, err := io.Copy(io.Discard, state)
+		return err
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+func TestAStateMayNotFillTheDisk(t *testing.T) {
+	t.Parallel()
+	head, _ := json.Marshal(&raft.SnapshotMeta{Version: 1, Index: 10, Term: 2, Size: 1 << 60})
+	_, err := open(t, pack(t, file{"meta.json", string(head), nil}, file{"state.bin", "state", nil}), archive.AnySize)
+	if !errors.Is(err, archive.ErrTooLarge) || !strings.Contains(err.Error(), "the disk of") {
+		t.Error(err)
+	}
+}

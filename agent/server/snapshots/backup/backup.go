@@ -65,7 +65,6 @@ type Server struct{ Name, Addr string }
 type Config struct {
 	Datacenter, Node string
 	TempDir          string // where a backup waits for its upload; "" is the system's folder
-	MaxState         int64  // the largest state that a restore accepts, in bytes
 	State            func() *state.Store
 	// Save takes a snapshot on the leader, and returns its index and its archive.
 	Save func(ctx context.Context) (uint64, io.ReadCloser, error)

@@ -54,7 +54,7 @@ func newCluster(t *testing.T, dir string) *cluster {
 // elect replaces the leader by one that knows only the state.
 func (c *cluster) elect() {
 	c.Backups = New(Config{
-		Datacenter: "dc1", Node: "s1", TempDir: c.t.TempDir(), MaxState: archive.MaxState, State: c.machine.State, Log: hclog.NewNullLogger(),
+		Datacenter: "dc1", Node: "s1", TempDir: c.t.TempDir(), State: c.machine.State, Log: hclog.NewNullLogger(),
 		Save: func(context.Context) (uint64, io.ReadCloser, error) { return c.archived(c.snapshot()) },
 		WriteNote: func(_ context.Context, n state.Backups) error {
 			c.apply(n.Change())
@@ -214,7 +214,6 @@ func TestFaultsInTheWayOfABackup(t *testing.T) {
 				return c.archived(append(c.snapshot(), 99, 0xc1))
 			}
 		}, "read the backup back"},
-		{"a state that is too large for a restore", func(c *cluster, _ func()) { c.cfg.MaxState = 10 }, "too large"},
 		{"a wrong credential", func(c *cluster, _ func()) {
 			c.useBucket(func(w http.ResponseWriter, _ *http.Request) {
 				http.Error(w, "<Error><Code>InvalidAccessKeyId</Code><Message>"+accessKey+" "+secretKey+"</Message></Error>", http.StatusForbidden)
@@ -368,7 +367,7 @@ func TestEncryptedBackups(t *testing.T) {
 			must(t, err)
 			plain, err := age.Decrypt(file, private)
 			must(t, err)
-			_, err = archive.Check(plain, archive.MaxState)
+			_, err = archive.Check(plain)
 			must(t, err)
 		}
 		if info, err := file.Stat(); err != nil || info.Mode().Perm() != 0o600 {

@@ -136,7 +136,7 @@ func TestStores(t *testing.T) {
 			file, err := c.fetch(t.Context(), c.s, &wire.SnapshotRequest{Name: c.latest()})
 			must(t, err)
 			defer file.Close()
-			_, err = archive.Check(file, archive.MaxState)
+			_, err = archive.Check(file)
 			must(t, err)
 			if log.Len() > 0 {
 				t.Errorf("the leader has warned: %s", log)

@@ -43,7 +43,7 @@ func TestTheKeyOfTheCA(t *testing.T) {
 	secret := []byte("the private key of the CA")
 	wantSnapshotWithoutKey := func(snapshot []byte) {
 		t.Helper()
-		_, err := archive.Check(bytes.NewReader(snapshot), archive.MaxState)
+		_, err := archive.Check(bytes.NewReader(snapshot))
 		must(t, err)
 		z, err := gzip.NewReader(bytes.NewReader(snapshot))
 		must(t, err)

@@ -75,10 +75,10 @@ func (b *Backups) write(ctx context.Context, dest store, encryptTo string, caKey
 	return nil
 }
 
-// copyChecked is like io.Copy, but fails if a restore would refuse the archive.
+// copyChecked is like io.Copy, but fails if the archive is damaged.
 func (b *Backups) copyChecked(w io.Writer, saved io.Reader) (int64, error) {
 	var size counter
-	_, err := archive.Check(io.TeeReader(saved, io.MultiWriter(w, &size)), b.cfg.MaxState)
+	_, err := archive.Check(io.TeeReader(saved, io.MultiWriter(w, &size)))
 	return int64(size), err
 }
 
@@ -96,7 +96,7 @@ func (b *Backups) readBack(ctx context.Context, source store, name string, key [
 			return 0, err
 		}
 	}
-	meta, err := archive.Check(r, b.cfg.MaxState)
+	meta, err := archive.Check(r)
 	if err != nil {
 		return 0, err
 	}

@@ -1,0 +1,124 @@
+package memory
+
+import (
+	"fmt"
+	"io"
+	"math"
+	"runtime"
+	"runtime/metrics"
+)
+
+// Meter keeps a job whose need of memory is unknown, such as loading a snapshot, within the memory that is free. It
+// measures the whole process, so it also counts what other goroutines take meanwhile. The job calls Check between its
+// steps, or gets its input from Reader. Only one goroutine may use a Meter.
+type Meter struct {
+	limit uint64 // what the process may keep in use
+	slack uint64 // how much garbage may lie above limit
+	free  uint64 // for the error message
+
+	allocated   uint64 // all that the process had allocated at the last check
+	largestStep uint64 // the most that it has allocated between two checks
+	collectAt   uint64 // the use up to which a further collection is not worth its time
+	err         error
+}
+
+// A job may keep four fifths of the free memory, and its garbage may take another tenth. The rest is for the other work of the process.
+const (
+	keptFifths = 4
+	slackShare = 10
+)
+
+// NewMeter returns a Meter for the memory that is free now. If the operating system does not report that, the Meter has no limit.
+func NewMeter() *Meter {
+	size, err := Read()
+	if err != nil {
+		return &Meter{limit: math.MaxInt64}
+	}
+	// The operating system may update its figures late. The runtime knows what it has taken.
+	return MeterFor(min(size.Free, size.Total-min(size.Total, readUsage().resident)))
+}
+
+// MeterFor is like NewMeter, for a process that may take this many more bytes from the operating system.
+func MeterFor(free uint64) *Meter {
+	now := readUsage()
+	return &Meter{limit: now.resident + free/5*keptFifths, slack: free / slackShare, free: free, allocated: now.allocated}
+}
+
+// Check collects garbage if the process is near its limit. It returns an error if the job does not fit even then.
+// A job that cannot stop may ignore the error: further calls still keep its garbage small.
+func (m *Meter) Check() error {
+	now := readUsage()
+	m.largestStep = max(m.largestStep, now.allocated-m.allocated)
+	m.allocated = now.allocated
+	if now.inUse+m.nextStep() > m.limit && now.inUse+m.nextStep() >= m.collectAt {
+		m.collect()
+	}
+	return m.err
+}
+
+// nextStep returns what the job may allocate before the next check. A slice or a map that grows doubles its size.
+func (m *Meter) nextStep() uint64 { return 2 * m.largestStep }
+
+// collect collects garbage, and sets m.err if too much remains.
+func (m *Meter) collect() usage {
+	runtime.GC()
+	now := readUsage()
+	m.allocated = now.allocated
+	needed := now.inUse + m.nextStep()
+	m.collectAt = needed + m.slack
+	if needed > m.limit {
+		m.err = fmt.Errorf("it needs more than %d%% of the %d MiB of memory that are free", 100*keptFifths/5, m.free>>20)
+		m.collectAt = max(m.collectAt, needed+needed/8) // a job that goes on must not spend all its time on collections
+	}
+	return now
+}
+
+// Err returns the error that Check has returned, if any.
+func (m *Meter) Err() error { return m.err }
+
+// Live collects garbage, and returns the size of all objects that remain. Err then says whether they fit.
+func (m *Meter) Live() uint64 { return m.collect().live }
+
+// Room collects garbage, and returns how many more bytes the job may keep.
+func (m *Meter) Room() uint64 { return m.limit - min(m.limit, m.collect().inUse) }
+
+// Pace is like Check for a job that cannot stop. It always returns nil.
+func (m *Meter) Pace() error {
+	_ = m.Check()
+	return nil
+}
+
+// Reader returns a reader that calls check before each read of r, and fails if check does. check is Meter.Check or Meter.Pace.
+func Reader(r io.Reader, check func() error) io.Reader { return checkedReader{r, check} }
+
+type checkedReader struct {
+	r     io.Reader
+	check func() error
+}
+
+func (c checkedReader) Read(b []byte) (int, error) {
+	if err := c.check(); err != nil {
+		return 0, err
+	}
+	return c.r.Read(b)
+}
+
+// usage is the memory of Go's runtime, in bytes.
+type usage struct {
+	resident  uint64 // taken from the operating system
+	inUse     uint64 // the part of resident that is not ready for reuse; it includes garbage
+	live      uint64 // the objects that the last collection has found
+	allocated uint64 // the sum of all allocations so far
+}
+
+func readUsage() usage {
+	samples := []metrics.Sample{
+		{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/memory/classes/heap/free:bytes"},
+		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"},
+	}
+	metrics.Read(samples)
+	total, released, reusable := samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
+	return usage{
+		resident: total - released, inUse: total - released - reusable, live: samples[3].Value.Uint64(), allocated: samples[4].Value.Uint64(),
+	}
+}
