@@ -55,8 +55,8 @@ func (b *builder) configured(key string) bool {
 // keyAt returns the start of an error message: the file and line where key is set, and its name.
 func (b *builder) keyAt(key string) string {
 	if n := b.tree.get(key); n != nil && n.place.file != builtInName {
-		if n.oldKey != "" {
-			key = n.oldKey
+		if n.parts().oldKey != "" {
+			key = n.parts().oldKey
 		}
 		return n.place.String() + ": key \"" + key + "\""
 	}
@@ -104,7 +104,7 @@ func (b *builder) checkRange(f *field) {
 	if f.limits == "" || !b.isSet(f.path) {
 		return
 	}
-	n := b.tree.get(f.path).number
+	n := b.tree.get(f.path).number()
 	if f.kind == kindDuration {
 		n = float64(b.duration(f.path))
 	}

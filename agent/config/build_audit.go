@@ -27,16 +27,18 @@ func (b *builder) audit() []audit.Sink {
 		b.warnf("%s has no effect: the audit log has no calls between agents", b.keyAt("audit.rpc_enabled"))
 	}
 	sinkNodes := b.tree.get("audit.sink")
-	if sinkNodes == nil || len(sinkNodes.keys) == 0 {
+	if sinkNodes == nil || len(sinkNodes.keys()) == 0 {
 		b.errorf(`%s needs a sink, such as: sink "file" { path = "/var/log/lictor/audit.json" }`, b.keyAt("audit.enabled"))
 		return nil
 	}
 	var sinks []audit.Sink
-	for _, name := range slices.Sorted(slices.Values(sinkNodes.keys)) {
-		s := b.auditSink(name, sinkNodes.obj[name])
-		hasSamePath := func(other audit.Sink) bool { return filepath.Clean(other.File.Path) == filepath.Clean(s.File.Path) }
-		if i := slices.IndexFunc(sinks, hasSamePath); i >= 0 && s.File.Path != "" {
-			b.errorf("%s: the audit sinks %q and %q have the same path; give each its own file", sinkNodes.obj[name].place, sinks[i].Name, name)
+	nameByPath := map[string]string{}
+	for _, name := range slices.Sorted(slices.Values(sinkNodes.keys())) {
+		s := b.auditSink(name, sinkNodes.at(name))
+		if other, isTaken := nameByPath[filepath.Clean(s.File.Path)]; !isTaken {
+			nameByPath[filepath.Clean(s.File.Path)] = name
+		} else if s.File.Path != "" {
+			b.errorf("%s: the audit sinks %q and %q have the same path; give each its own file", sinkNodes.at(name).place, other, name)
 		}
 		sinks = append(sinks, s)
 	}
@@ -46,7 +48,7 @@ func (b *builder) audit() []audit.Sink {
 // auditSink reads the sink n. It cannot use b.str and the like: they split a key at its dots, and the name of a sink may have
 // dots.
 func (b *builder) auditSink(name string, n *treeNode) audit.Sink {
-	value := func(key string) *treeNode { return cmp.Or(n.obj[key], &treeNode{place: n.place}) }
+	value := func(key string) *treeNode { return cmp.Or(n.at(key), &treeNode{place: n.place}) }
 	refuse := func(key, text string) {
 		b.errorf("%s: key %q %s", value(key).place, fmt.Sprintf("audit.sink.%s.%s", name, key), text)
 	}

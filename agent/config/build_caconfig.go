@@ -52,14 +52,14 @@ func (b *builder) caConfigKeys() map[string]string {
 	if n == nil {
 		return userKeys
 	}
-	for _, key := range n.keys {
+	for _, key := range n.keys() {
 		matchesKey := func(name string) bool {
 			return strings.EqualFold(key, name) || strings.EqualFold(key, strings.ReplaceAll(name, "_", ""))
 		}
 		switch i := slices.IndexFunc(known, matchesKey); {
 		case i < 0:
 			b.warnf("%s has no effect", b.keyAt(caConfig+key))
-		case !n.obj[key].isEmpty():
+		case !n.at(key).isEmpty():
 			userKeys[known[i]] = caConfig + key
 		}
 	}
@@ -108,7 +108,7 @@ func (b *builder) caKeyType(a *Authority, typeKey, bitsKey string) {
 	if bitsKey != "" {
 		n := b.tree.get(bitsKey)
 		n.convert(kindInt)
-		a.KeyBits = int(n.number)
+		a.KeyBits = int(n.number())
 	}
 	if err := tlsutil.CheckKeyType(a.KeyType, a.KeyBits); err != nil {
 		b.faultf("", "%s: %w; a new CA gets a key of the type ec with 256 bits", b.keyAt(cmp.Or(bitsKey, typeKey)), err)

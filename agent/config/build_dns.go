@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
@@ -68,6 +67,7 @@ func (b *builder) serviceTTLs() map[string]time.Duration {
 // recursors returns the upstream DNS servers in the configured order, without duplicates.
 func (b *builder) recursors() []netip.AddrPort {
 	var out []netip.AddrPort
+	seen := map[netip.AddrPort]bool{}
 	b.filterItems("recursors", func(item *treeNode) error {
 		words, err := expandAddr(item.str)
 		if err != nil {
@@ -79,7 +79,8 @@ func (b *builder) recursors() []netip.AddrPort {
 				return errors.New("must be an IP address, with or without a port")
 			case addr.Addr().IsUnspecified() || addr.Port() == 0:
 				return errors.New("not the address of a DNS server")
-			case !slices.Contains(out, addr):
+			case !seen[addr]:
+				seen[addr] = true
 				out = append(out, addr)
 			}
 		}

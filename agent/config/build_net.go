@@ -262,11 +262,13 @@ func addrStrings(list []netip.Addr) []string {
 func (b *builder) addrs(key string, words []string) []netip.Addr {
 	var out []netip.Addr
 	var parseErrs []error
+	seen := map[netip.Addr]bool{}
 	for _, w := range words {
 		a, err := parseAddr(w)
 		if err != nil {
 			parseErrs = append(parseErrs, fmt.Errorf("%s: %w", b.keyAt(key), err))
-		} else if !slices.Contains(out, a) {
+		} else if !seen[a] {
+			seen[a] = true
 			out = append(out, a)
 		}
 	}
@@ -367,6 +369,7 @@ func (b *builder) listenAddrs(name string, port int, defaultAddrs []netip.Addr) 
 			b.warnf("%s: the template finds no address on this machine, so this interface is off", b.keyAt(key))
 		}
 		var ips []string
+		seen := map[string]bool{}
 		for _, w := range words {
 			switch path, isUnix := strings.CutPrefix(w, "unix://"); {
 			case !isUnix:
@@ -375,7 +378,8 @@ func (b *builder) listenAddrs(name string, port int, defaultAddrs []netip.Addr) 
 				b.errorf("%s cannot be a unix socket", b.keyAt(key))
 			case path == "":
 				b.errorf("%s: a unix socket needs a path, as in unix:///run/lictor.sock", b.keyAt(key))
-			case !slices.Contains(out, w):
+			case !seen[w]:
+				seen[w] = true
 				if !filepath.IsAbs(path) {
 					b.warnOnce(key, "%s: the socket is relative to the agent's working directory; an absolute path begins with unix:///", b.keyAt(key))
 				}
@@ -433,6 +437,21 @@ func (s socket) clashes(o socket) bool {
 	return s.key != o.key && s.unix == o.unix && s.addr.Port() == o.addr.Port() && overlap(s.addr.Addr(), o.addr.Addr())
 }
 
+// onSharedPorts returns the sockets whose port or path is used by several keys. Only they can clash.
+func onSharedPorts(all []socket) []socket {
+	type port struct {
+		unix   string
+		number uint16
+	}
+	firstKey, isShared := map[port]string{}, map[port]bool{}
+	for _, s := range all {
+		p := port{s.unix, s.addr.Port()}
+		firstKey[p] = cmp.Or(firstKey[p], s.key)
+		isShared[p] = isShared[p] || firstKey[p] != s.key
+	}
+	return slices.DeleteFunc(all, func(s socket) bool { return !isShared[port{s.unix, s.addr.Port()}] })
+}
+
 // isOptional reports whether the agent goes without s if its port is taken.
 func (l Listeners) isOptional(s socket) bool {
 	return s.key == "ports.https" && l.OptionalHTTPS || s.key == "ports.rpc" && l.OptionalRPC
@@ -440,7 +459,7 @@ func (l Listeners) isOptional(s socket) bool {
 
 // withoutClashes removes the addresses of an optional interface that another interface uses. key names its port.
 func (b *builder) withoutClashes(c *Config, key string, addrs []string) []string {
-	all := c.sockets()
+	all := onSharedPorts(c.sockets())
 	return slices.DeleteFunc(addrs, func(text string) bool {
 		addr, err := netip.ParseAddrPort(text)
 		own := socket{key: key, addr: addr}
@@ -457,7 +476,7 @@ func (b *builder) withoutClashes(c *Config, key string, addrs []string) []string
 func (b *builder) checkListeners(c *Config) {
 	c.Listeners.HTTPS = b.withoutClashes(c, "ports.https", c.Listeners.HTTPS)
 	c.Listeners.RPC = b.withoutClashes(c, "ports.rpc", c.Listeners.RPC)
-	all := c.sockets()
+	all := onSharedPorts(c.sockets())
 	for i, x := range all {
 		for _, y := range all[i+1:] {
 			switch {

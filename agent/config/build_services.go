@@ -52,8 +52,8 @@ func (b *builder) services(h Health, serviceSchema *field) []*registry.Service {
 			b.warnf("%s: service %.64q cannot be looked up by DNS; use letters, digits, - and _", n.place, s.Service)
 		}
 		for _, key := range []string{"checks", "check"} { // the order decides the default IDs
-			if list := n.obj[key]; list != nil {
-				for _, item := range list.list {
+			if list := n.at(key); list != nil {
+				for _, item := range list.list() {
 					d := b.healthCheck(item, h, fmt.Sprintf("service %.64q", s.Service))
 					d.ID = b.usableID(item, d.ID, "", checks.UsableID)
 					s.Checks = append(s.Checks, d)
@@ -98,7 +98,7 @@ func (b *builder) healthCheck(n *treeNode, h Health, owner string) *checks.Defin
 			Token: n.stringAt("token")}
 	}
 	d.Source = checks.SourceLocal
-	d.Fault = n.fault                  // set if problems.check has found a mistake in n
+	d.Fault = n.parts().fault          // set if problems.check has found a mistake in n
 	if !checks.ValidStatus(d.Status) { // Consul accepts any text in files
 		d.Status = ""
 	}

@@ -88,7 +88,7 @@ func (b *builder) stanza(prefix string) tlsutil.Stanza {
 			setKey, missingKey = missingKey, setKey
 		}
 		// If the user has written the old top-level key, name the missing key in its old form too.
-		if n := b.tree.get(setKey); n != nil && n.oldKey != "" {
+		if n := b.tree.get(setKey); n != nil && n.parts().oldKey != "" {
 			missingKey = strings.TrimPrefix(missingKey, "tls.defaults.")
 		}
 		b.errorOnce(setKey, "%s is set, but \"%s\" is not", b.keyAt(setKey), missingKey)

@@ -51,7 +51,7 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 	silent = silent || f.quiet
 	// HCL and YAML read an unquoted 0660 as the number 432, and the mode "432" is world-writable. An unquoted 660 is
 	// safe to read as "660": the highest octal mode, 0777, is 511, so a number from 600 on was written without a leading zero.
-	if f.isFileMode() && n.kind == intNode && n.number < 600 {
+	if f.isFileMode() && n.kind == intNode && n.number() < 600 {
 		p.report(malformed, f, "%s: key %q must be permissions in quotes, such as \"0600\"", n.place, path)
 		return false
 	}
@@ -80,11 +80,11 @@ func (p *problems) checkType(f *field, n *treeNode, path string) bool {
 		p.report(malformed, f, "%s: key %q is written more than once in one file", n.place, path)
 		return false
 	case f.kind == kindInt && n.kind == intNode, f.kind == kindInt && n.kind == floatNode && n.fromJSON:
-		if n.number > math.MaxInt32 || n.number < math.MinInt32 {
+		if n.number() > math.MaxInt32 || n.number() < math.MinInt32 {
 			p.report(outOfRange, f, "%s: key %q is out of range", n.place, path)
 			return false
 		}
-		*n = *newInt(int64(n.number), n.place) // like Consul, which reads 8500.5 as 8500
+		*n = *newInt(int64(n.number()), n.place) // like Consul, which reads 8500.5 as 8500
 	case n.kind == want.node, n.kind == intNode && f.kind == kindFloat: // the type is right
 	case f.kind == kindOneOrList && n.kind == stringNode: // the type is right
 	default:
@@ -106,9 +106,9 @@ func (p *problems) checkContent(f *field, n *treeNode, path string, silent bool)
 	case kindObjects:
 		p.checkItems(f, n, func(i int) string { return fmt.Sprintf("%s[%d]", path, i) }, silent)
 	case kindObjectMap:
-		for _, key := range n.keys {
-			n.obj[key].unwrap()
-			p.checkObject(f, n.obj[key], path+"."+key, silent)
+		for _, key := range n.keys() {
+			n.at(key).unwrap()
+			p.checkObject(f, n.at(key), subPath(path, key), silent)
 		}
 	}
 	return true
@@ -130,20 +130,20 @@ func (p *problems) checkDuration(f *field, n *treeNode, path string) bool {
 // critical, and an invalid service or watch is removed. path returns the name of an item for messages.
 func (p *problems) checkItems(f *field, n *treeNode, path func(int) string, silent bool) {
 	var valid []*treeNode
-	for i, item := range n.list {
-		item.index = i
+	for i, item := range n.list() {
+		item.index = int32(i)
 		before := len(p.found)
 		p.checkObject(f, item, path(i), silent)
 		inItem := p.found[before:]
 		if cause := inItem.causeOf(keepsCritical); cause != nil && f.isCheck() {
-			item.fault = withoutPlace(cause.Error())
+			item.edit().fault = withoutPlace(cause.Error())
 		}
 		if f.isDefinition() && inItem.causeOf(dropsDefinition) != nil {
 			continue
 		}
 		valid = append(valid, item)
 	}
-	n.list = valid
+	n.edit().list = valid
 }
 
 // definitions are the keys of services, checks and watches.
@@ -157,26 +157,26 @@ func (f *field) isDefinition() bool { return slices.Contains(definitions, f.path
 func (n *treeNode) unwrap() {
 	switch {
 	case n.kind != listNode:
-	case len(n.list) == 0:
+	case len(n.list()) == 0:
 		n.kind = nullNode
-	case len(n.list) == 1 && n.list[0].kind == objectNode:
-		*n = *n.list[0]
+	case len(n.list()) == 1 && n.list()[0].kind == objectNode:
+		*n = *n.list()[0]
 	}
 }
 
 // joinBlocks turns a list of objects into one object, if no key appears twice. Blocks with labels, such as sink "a" {}
 // sink "b" {}, are parsed as such a list.
 func (n *treeNode) joinBlocks() {
-	if n.kind != listNode || len(n.list) < 2 {
+	if n.kind != listNode || len(n.list()) < 2 {
 		return
 	}
 	joined := newObject(n.place)
-	for _, block := range n.list {
-		if block.kind != objectNode || slices.ContainsFunc(block.keys, func(key string) bool { return joined.obj[key] != nil }) {
+	for _, block := range n.list() {
+		if block.kind != objectNode || slices.ContainsFunc(block.keys(), func(key string) bool { return joined.at(key) != nil }) {
 			return
 		}
-		for _, key := range block.keys {
-			joined.set(key, block.obj[key])
+		for _, key := range block.keys() {
+			joined.set(key, block.at(key))
 		}
 	}
 	*n = *joined
@@ -199,9 +199,9 @@ func (n *treeNode) convert(k valueKind) bool {
 		if err != nil || math.IsNaN(number) || wrongInt {
 			return false
 		}
-		n.kind, n.number, n.integer = floatNode, number, int64(number)
+		n.kind, n.integer = floatNode, int64(math.Float64bits(number))
 		if k == kindInt {
-			n.kind = intNode
+			n.kind, n.integer = intNode, int64(number)
 		}
 	case n.kind == stringNode && k == kindList:
 		*n = *newList(n.place, newString(n.str, n.place))
@@ -215,30 +215,50 @@ func (n *treeNode) convert(k valueKind) bool {
 	return true
 }
 
+// maxWrongItems is how many items of the wrong type get a message in one list or map.
+const maxWrongItems = 100
+
 // checkStrings checks a list of strings, and removes the items that are not strings.
 func (p *problems) checkStrings(f *field, n *treeNode, path string) {
-	for i, item := range n.list {
-		item.index = i
+	wrong := 0
+	for i, item := range n.list() {
+		item.index = int32(i)
 		skipped := item.kind == nullNode && !f.protects // in a security setting, a skipped item could lift a restriction
-		if item.kind != stringNode && !skipped {
+		if item.kind == stringNode || skipped {
+			continue
+		}
+		if wrong++; wrong <= maxWrongItems {
 			p.report(wrongItem, f, "%s: key \"%s[%d]\" wants a string, not %s", item.place, path, i, item.kind)
 		}
 	}
-	n.list = slices.DeleteFunc(n.list, func(item *treeNode) bool { return item.kind != stringNode })
+	p.reportFurtherItems(f, n, path, wrong)
+	n.edit().list = slices.DeleteFunc(n.list(), func(item *treeNode) bool { return item.kind != stringNode })
 }
 
 // checkMap checks an object whose keys the user chooses. It converts integers and booleans to strings, and removes all other values
 // that are not strings.
 func (p *problems) checkMap(f *field, n *treeNode, path string) {
-	for _, key := range n.keys {
-		item := n.obj[key]
+	wrong := 0
+	n.removeIf(func(key string) bool {
+		item := n.at(key)
 		if item.kind == stringNode || item.convert(kindString) {
-			continue
+			return false
 		}
-		if item.kind != nullNode {
+		if item.kind == nullNode {
+			return true
+		}
+		if wrong++; wrong <= maxWrongItems {
 			p.report(wrongItem, f, "%s: key %.128q wants a string, not %s", item.place, path+"."+key, item.kind)
 		}
-		n.remove(key)
+		return true
+	})
+	p.reportFurtherItems(f, n, path, wrong)
+}
+
+// reportFurtherItems adds one message for the wrong items of n that got none of their own.
+func (p *problems) reportFurtherItems(f *field, n *treeNode, path string, wrong int) {
+	if wrong > maxWrongItems {
+		p.report(wrongItem, f, "%s: key %q has further values that are not strings: %d", n.place, path, wrong-maxWrongItems)
 	}
 }
 
@@ -257,12 +277,14 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 	if prefix != "" {
 		prefix += "."
 	}
-	keys, values := n.keys, n.obj
-	n.keys, n.obj = nil, map[string]*treeNode{}
+	keys, values := n.keys(), n.parts().obj
+	if n.extra != nil {
+		n.extra.keys, n.extra.obj = nil, nil
+	}
 	for _, key := range keys {
 		value, name := values[key], strings.ToLower(key)
 		child := f.children[name]
-		if child == nil && n.hasLabel {
+		if child == nil && n.parts().hasLabel {
 			p.report(forbiddenKey, f.unknownChild(),
 				"%s: unknown key %.128q: the block %q must not have a label; write its name inside, as in name = \"web\"",
 				value.place, prefix+key, path)
@@ -271,7 +293,7 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 		if child == nil {
 			// unknownKey may recognize another spelling of a known key. That value is used, unless the key is set already.
 			name = p.unknownKey(f, value, prefix, key)
-			if child = f.children[name]; child == nil || n.obj[name] != nil {
+			if child = f.children[name]; child == nil || n.at(name) != nil {
 				continue
 			}
 		}

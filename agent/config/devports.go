@@ -18,10 +18,9 @@ const (
 // movePorts adds offset to the default ports in root.
 func movePorts(root *treeNode, offset int) {
 	ports := root.get("ports")
-	for _, key := range ports.keys {
-		if n := ports.obj[key]; n.integer > 0 {
+	for _, key := range ports.keys() {
+		if n := ports.at(key); n.integer > 0 {
 			n.integer += int64(offset)
-			n.number = float64(n.integer)
 		}
 	}
 }

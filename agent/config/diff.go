@@ -35,7 +35,7 @@ func (b *builder) flatten() map[string]value {
 	out := map[string]value{}
 	var walk func(f *field, n *treeNode)
 	walk = func(f *field, n *treeNode) {
-		for key, item := range n.obj {
+		for key, item := range n.parts().obj {
 			switch child := f.children[key]; {
 			case child == nil || child.later || child.quiet: // unknown, not implemented, or without effect
 			case child.kind == kindObject:
@@ -55,19 +55,19 @@ func (b *builder) flatten() map[string]value {
 // valueOf returns the value n of the key f. It shows nothing that may be secret.
 func (b *builder) valueOf(f *field, n *treeNode) value {
 	if f.isCAConfig() {
-		return value{slices.Sorted(slices.Values(n.keys)), digest(nil, n)}
+		return value{slices.Sorted(slices.Values(n.keys())), digest(nil, n)}
 	}
 	switch f.kind {
 	case kindObjects:
 		return value{names(n), digest(f, n)}
 	case kindObjectMap:
-		return value{slices.Sorted(slices.Values(n.keys)), digest(nil, n)}
+		return value{slices.Sorted(slices.Values(n.keys())), digest(nil, n)}
 	case kindSecret:
 		return value{"hidden", sha256.Sum256([]byte(n.str))}
 	case kindBool, kindInt:
 		return value{display: n.raw(nil)}
 	case kindFloat:
-		return value{display: n.number}
+		return value{display: n.number()}
 	case kindList:
 		if slices.Contains(joinLists, f.path) {
 			return value{hideQueries(b.list(f.path)), digest(nil, n)}
@@ -103,7 +103,7 @@ func hideQueries(list []string) []string {
 // names returns the name, id or type of each object in a list. Other keys may contain secrets.
 func names(list *treeNode) []string {
 	out := []string{}
-	for _, item := range list.list {
+	for _, item := range list.list() {
 		out = append(out, cmp.Or(item.stringAt("name"), item.stringAt("id"), item.stringAt("type")))
 	}
 	return out

@@ -23,6 +23,37 @@ var knownWords = sync.OnceValue(func() map[string]bool {
 	return words
 })
 
+// allPaths are the paths of all keys.
+var allPaths = sync.OnceValue(func() spelling.Keys {
+	var paths []string
+	schema().walk(func(f *field) { paths = append(paths, f.path) })
+	return spelling.NewKeys(paths)
+})
+
+// pathsByName has the sorted paths of the keys outside of definitions, by their last part.
+var pathsByName = sync.OnceValue(func() map[string][]string {
+	paths := map[string][]string{}
+	schema().walk(func(f *field) {
+		if !f.inDefinition() {
+			paths[f.name()] = append(paths[f.name()], f.path)
+			slices.Sort(paths[f.name()])
+		}
+	})
+	return paths
+})
+
+// keysByParent is the cache of keysOf: spelling.Keys by the path of an object.
+var keysByParent sync.Map
+
+// keysOf returns the names of the keys in an object.
+func keysOf(parent *field) spelling.Keys {
+	keys, ok := keysByParent.Load(parent.path)
+	if !ok {
+		keys, _ = keysByParent.LoadOrStore(parent.path, spelling.NewKeys(slices.Collect(maps.Keys(parent.children))))
+	}
+	return keys.(spelling.Keys)
+}
+
 // guess is the known key that the user may have meant by an unknown key.
 type guess struct {
 	path     string // relative to the object if sibling is true, and otherwise the full path; "" if no key is similar
@@ -36,26 +67,19 @@ type guess struct {
 // similar path.
 func nearest(parent *field, key string) guess {
 	key = strings.ToLower(key)
-	siblings := slices.Collect(maps.Keys(parent.children))
+	siblings := keysOf(parent)
 	isWord := func(word string) bool { return knownWords()[word] }
-	if name := spelling.Mistyped(key, siblings, isWord); name != "" {
+	if name := siblings.Mistyped(key, isWord); name != "" {
 		return guess{path: name, sibling: true, mistyped: true}
 	}
 	// A name that lacks one word of a key counts as a typo, if the agent must not start with a wrong value for that key. For
 	// example, an agent whose file says bind in place of bind_addr would listen on all addresses.
-	for _, name := range slices.Sorted(slices.Values(siblings)) {
-		if f := parent.children[name]; spelling.LacksWord(key, name) && f.isEssential() && !f.inDefinition() {
+	for _, name := range siblings.WithOneMoreWord(key) {
+		if f := parent.children[name]; f.isEssential() && !f.inDefinition() {
 			return guess{path: name, sibling: true, mistyped: true}
 		}
 	}
-	var paths, namesakes []string
-	schema().walk(func(f *field) {
-		paths = append(paths, f.path)
-		if f.name() == key && !f.inDefinition() {
-			namesakes = append(namesakes, f.path)
-		}
-	})
-	slices.Sort(namesakes)
+	namesakes := pathsByName()[key]
 	// The same name in a parent or child object means a missing or extra brace. That does not hold for sibling objects,
 	// which may get keys of the same name, such as idle_timeout. Nor does it hold for one-word names, such as enabled,
 	// which many objects have.
@@ -67,7 +91,7 @@ func nearest(parent *field, key string) guess {
 			return guess{path: path, mistyped: true}
 		}
 	}
-	if name := spelling.Nearest(key, siblings); name != "" {
+	if name := siblings.Nearest(key); name != "" {
 		return guess{path: name, sibling: true}
 	}
 	if len(namesakes) > 0 {
@@ -75,21 +99,7 @@ func nearest(parent *field, key string) guess {
 	}
 	// Compare whole paths as lists of words, so that http_port finds ports.http.
 	flatPath := strings.ReplaceAll(strings.TrimPrefix(parent.path+"."+key, "."), ".", "_")
-	return guess{path: spelling.Mistyped(flatPath, paths, isWord)}
-}
-
-// cachedNearest calls nearest once for each key of an object, because the same key may be in thousands of definitions.
-func (p *problems) cachedNearest(parent *field, key string) guess {
-	cacheKey := parent.path + " " + key
-	meant, ok := p.guesses[cacheKey]
-	if !ok {
-		if p.guesses == nil {
-			p.guesses = map[string]guess{}
-		}
-		meant = nearest(parent, key)
-		p.guesses[cacheKey] = meant
-	}
-	return meant
+	return guess{path: allPaths().Mistyped(flatPath, isWord)}
 }
 
 // hintFor returns the advice at the end of a message about an unknown key, or "". prefix is the path of parent, with a final dot.
@@ -109,8 +119,7 @@ func hintFor(parent *field, prefix, key string, meant guess) string {
 // keyForAPISpelling returns the name in files for a key of a service or a check that is spelled as in the HTTP API, such
 // as TLSSkipVerify. It returns "" for other keys.
 func (f *field) keyForAPISpelling(key string) string {
-	bare := func(key string) string { return strings.ReplaceAll(strings.ToLower(key), "_", "") }
-	switch key = bare(key); {
+	switch key = strings.ReplaceAll(strings.ToLower(key), "_", ""); {
 	case !f.inService():
 		return ""
 	case key == "checkid" && f.isCheck():
@@ -118,10 +127,5 @@ func (f *field) keyForAPISpelling(key string) string {
 	case key == "scriptargs" && f.isCheck():
 		return "args"
 	}
-	for name := range f.children {
-		if bare(name) == key {
-			return name
-		}
-	}
-	return ""
+	return keysOf(f).WithoutSeparators(key)
 }

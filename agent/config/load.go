@@ -95,7 +95,7 @@ func load(f Flags, e env) (*Config, error) {
 		p.mergeText(user, fmt.Sprintf("flag -hcl #%d", i+1), "hcl", []byte(text))
 	}
 	// An empty file is an error only if there are no settings at all.
-	if len(user.keys) == 0 && !f.Dev {
+	if len(user.keys()) == 0 && !f.Dev {
 		for _, name := range p.emptySources {
 			p.cannotRead("%s: the file is empty", name)
 		}

@@ -75,9 +75,9 @@ func (p *problems) readOwnFile(path string, allowedKeys []string) *treeNode {
 		p.cannotRead("%w", err)
 		return nil
 	}
-	for _, key := range src.keys {
+	for _, key := range src.keys() {
 		if !slices.Contains(allowedKeys, key) {
-			p.errorf("%s: key %.128q is not allowed in this file, which the agent writes itself", src.obj[key].place, key)
+			p.errorf("%s: key %.128q is not allowed in this file, which the agent writes itself", src.at(key).place, key)
 		}
 	}
 	return src
@@ -108,8 +108,8 @@ func (p *problems) mergeMembership(root, user *treeNode) (m membership) {
 		return m
 	}
 	if access := p.readOwnFile(filepath.Join(filepath.Dir(path), accessFile), accessKeys); access != nil {
-		for _, key := range access.keys {
-			src.set(key, access.obj[key])
+		for _, key := range access.keys() {
+			src.set(key, access.at(key))
 		}
 	}
 	// The cluster's decisions are not in the schema, so take them out before the other keys are checked.

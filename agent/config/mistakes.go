@@ -26,7 +26,13 @@ func (m mistake) String() string {
 type mistakes []mistake
 
 func (all mistakes) with(s severity) mistakes {
-	return slices.DeleteFunc(slices.Clone(all), func(m mistake) bool { return m.severity != s })
+	var found mistakes
+	for _, m := range all {
+		if m.severity == s {
+			found = append(found, m)
+		}
+	}
+	return found
 }
 
 func (all mistakes) texts(s severity) (texts []string) {
@@ -58,16 +64,15 @@ func (all mistakes) causeOf(fallback string) error {
 // problems collects the mistakes in a configuration.
 type problems struct {
 	found            mistakes
-	faultsAreErrors  bool             // the validate command reads the files
-	forRegistration  bool             // a command reads definitions to register them: unknown keys are errors
-	unprotected      []string         // see Config.Unprotected
-	reported         map[string]bool  // the topics that markReported has seen
-	sourceUnreadable bool             // a source could not be read, so other keys may seem to be missing
-	outdated         []string         // see Config.Outdated
-	emptySources     []string         // the sources that contain nothing
-	guesses          map[string]guess // cache for unknownKey, by parent object and key
-	unknown          []unknown        // keys that judgeUnknown judges when all sources are read
-	strays           []stray          // keys that judgeStrays judges when all sources are read
+	faultsAreErrors  bool            // the validate command reads the files
+	forRegistration  bool            // a command reads definitions to register them: unknown keys are errors
+	unprotected      []string        // see Config.Unprotected
+	reported         map[string]bool // the topics that markReported has seen
+	sourceUnreadable bool            // a source could not be read, so other keys may seem to be missing
+	outdated         []string        // see Config.Outdated
+	emptySources     []string        // the sources that contain nothing
+	unknown          []unknown       // keys that judgeUnknown judges when all sources are read
+	strays           []stray         // keys that judgeStrays judges when all sources are read
 }
 
 // report adds a mistake at the key f, and returns the consequence that the table severities gives it.
@@ -187,20 +192,20 @@ func (b *builder) filterItems(key string, accept func(item *treeNode) error) {
 		return
 	}
 	var valid []*treeNode
-	for i, item := range n.list {
+	for i, item := range n.list() {
 		if err := accept(item); err != nil {
 			b.faultf(runsWithout, "%s: %w", n.itemAt(key, i), err)
 		} else {
 			valid = append(valid, item)
 		}
 	}
-	n.list = valid
+	n.edit().list = valid
 }
 
 // itemAt is like builder.keyAt, for item i of the list at key. Messages name an item by its index, not by its text,
 // because a user may have written a secret where an address belongs.
 func (n *treeNode) itemAt(key string, i int) string {
-	return fmt.Sprintf("%s: key \"%s[%d]\"", n.list[i].place, key, n.list[i].index)
+	return fmt.Sprintf("%s: key \"%s[%d]\"", n.list()[i].place, key, n.list()[i].index)
 }
 
 // filterPairs is like filterItems, for the pairs of the map at key.
@@ -209,12 +214,13 @@ func (b *builder) filterPairs(key string, accept func(name, value string) error)
 	if n == nil {
 		return
 	}
-	for _, name := range n.keys {
-		if err := accept(name, n.obj[name].str); err != nil {
+	n.removeIf(func(name string) bool {
+		err := accept(name, n.at(name).str)
+		if err != nil {
 			b.faultf(runsWithout, "%s: %w", b.keyAt(key), err)
-			n.remove(name)
 		}
-	}
+		return err != nil
+	})
 }
 
 // newFaults returns an error if c has faults that old does not have. A reload refuses new faults, because the running

@@ -24,7 +24,7 @@ func (p *problems) fillOldKeys(n *treeNode) {
 		n.drop(key.old)
 		v = clone(v)
 		v.convert(schema().lookup(key.replacement).kind) // the old key recursor is a string, and recursors is a list
-		v.oldKey = key.old
+		v.edit().oldKey = key.old
 		if newValue := n.get(key.replacement); newValue != nil {
 			p.warnf("%s: key %q is deprecated; use %q. The agent ignores it, because that is set at %s", v.place, key.old, key.replacement, newValue.place)
 		} else {
@@ -33,7 +33,7 @@ func (p *problems) fillOldKeys(n *treeNode) {
 		}
 		impliedKey := map[string]string{"acl_datacenter": aclEnabled, "acl_replication_token": "acl.enable_token_replication"}[key.old]
 		if impliedKey != "" && strings.TrimSpace(v.str) != "" && n.get(impliedKey) == nil {
-			n.put(impliedKey, &treeNode{kind: boolNode, boolean: true, place: v.place, oldKey: key.old})
+			n.put(impliedKey, &treeNode{kind: boolNode, boolean: true, place: v.place, extra: &nodeParts{oldKey: key.old}})
 		}
 	}
 }
@@ -43,15 +43,15 @@ func (p *problems) fillOldKeys(n *treeNode) {
 func (p *problems) renameKeys(n *treeNode) {
 	for _, key := range []renamedKey{{"service", "services"}, {"check", "checks"},
 		{"start_join", "retry_join"}, {"start_join_wan", "retry_join_wan"}} {
-		v := n.obj[key.old]
+		v := n.at(key.old)
 		if v == nil {
 			continue
 		}
 		if strings.HasPrefix(key.old, "start_join") {
 			p.warnOnce(key.old, "%s: key %q is deprecated; its addresses are added to %q", v.place, key.old, key.replacement)
 		}
-		list := cmp.Or(n.obj[key.replacement], newList(v.place))
-		list.list = append(list.list, v.list...)
+		list := cmp.Or(n.at(key.replacement), newList(v.place))
+		list.appendItems(v.list()...)
 		n.set(key.replacement, list)
 		n.remove(key.old)
 	}
@@ -63,7 +63,7 @@ func (p *problems) renameKeys(n *treeNode) {
 func (p *problems) fillLegacyTLS(n *treeNode) {
 	verifiesAll := n.isTrue("verify_incoming")
 	for _, key := range legacyTLS {
-		v := n.obj[key.old]
+		v := n.at(key.old)
 		if v == nil {
 			continue
 		}
@@ -84,7 +84,7 @@ func (p *problems) fillLegacyTLS(n *treeNode) {
 			}
 			continue
 		}
-		v.oldKey = key.old
+		v.edit().oldKey = key.old
 		n.put(key.replacement, v)
 	}
 	n.remove("tls_prefer_server_cipher_suites") // it has no effect, and no new key

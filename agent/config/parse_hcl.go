@@ -1,13 +1,13 @@
 package config
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
 
-	"github.com/hashicorp/hcl/hcl/ast"
-	"github.com/hashicorp/hcl/hcl/parser"
+	"github.com/hashicorp/hcl/hcl/scanner"
 	"github.com/hashicorp/hcl/hcl/token"
 
 	"lictor/rpc/wire/parselimit"
@@ -24,66 +24,135 @@ func parseHCL(file string, data []byte) (n *treeNode, err error) {
 			n, err = nil, fmt.Errorf("%s: not valid HCL: a value cannot be read", file)
 		}
 	}()
-	tree, err := parser.Parse(data)
-	if err != nil {
+	p := &hclParser{file: file, scanner: scanner.New(bytes.ReplaceAll(data, []byte("\r\n"), []byte("\n")))}
+	p.scanner.Error = func(token.Pos, string) { p.hasBadToken = true }
+	p.next()
+	const firstLine = 1
+	n = newObject(place{file, firstLine})
+	if !p.readItems(n) || p.tok.Type != token.EOF || p.hasBadToken {
 		return nil, fmt.Errorf("%s: not valid HCL: syntax error", file)
 	}
-	c := &hclConverter{file: file}
-	const firstLine = 1
-	n = c.object(tree.Node.(*ast.ObjectList), firstLine)
-	if c.err != nil {
-		return nil, c.err
+	if p.err != nil {
+		return nil, p.err
 	}
 	return n, nil
 }
 
-type hclConverter struct {
-	file string
-	err  error // about the first value that cannot be converted
+// hclParser builds the tree from the tokens of the library's scanner. It accepts the same texts as the library's parser, whose own
+// tree would take twice the memory of ours. After a syntax error its methods return false or nil, and tok is the wrong token.
+type hclParser struct {
+	file        string
+	scanner     *scanner.Scanner
+	tok         token.Token // the next token that is no comment
+	hasBadToken bool
+	err         error // about the first value that cannot be converted
 }
 
-func (c *hclConverter) object(list *ast.ObjectList, line int) *treeNode {
-	n := newObject(place{c.file, line})
-	for _, item := range list.Items {
-		line := item.Keys[0].Pos().Line
-		if len(item.Keys) > parselimit.MaxDepth { // each label is a level
-			c.err = cmp.Or(c.err, fmt.Errorf("%s: a block has more than %d labels", place{c.file, line}, parselimit.MaxDepth-1))
+func (p *hclParser) next() {
+	for p.tok = p.scanner.Scan(); p.tok.Type == token.COMMENT; {
+		p.tok = p.scanner.Scan()
+	}
+}
+
+// skip reads the next token if it has this type.
+func (p *hclParser) skip(t token.Type) bool {
+	if p.tok.Type != t {
+		return false
+	}
+	p.next()
+	return true
+}
+
+func (p *hclParser) here() place { return place{p.file, p.tok.Pos.Line} }
+
+// readItems adds keys with their values to object, up to a closing brace or the end of the text.
+func (p *hclParser) readItems(object *treeNode) bool {
+	var keys []token.Token
+	for p.tok.Type != token.RBRACE && p.tok.Type != token.EOF {
+		at := p.here()
+		for keys = keys[:0]; p.tok.Type == token.IDENT || p.tok.Type == token.STRING; p.next() {
+			if len(keys) == parselimit.MaxDepth { // each label is a level
+				p.err = cmp.Or(p.err, fmt.Errorf("%s: a block has more than %d labels", at, parselimit.MaxDepth-1))
+			}
+			if len(keys) <= parselimit.MaxDepth {
+				keys = append(keys, p.tok)
+			}
+		}
+		beginsBlock := len(keys) > 0 && p.tok.Type == token.LBRACE
+		isAssigned := len(keys) == 1 && p.skip(token.ASSIGN)
+		if !beginsBlock && !isAssigned {
+			p.hasBadToken = p.hasBadToken || p.tok.Type == token.RBRACE // readBlock must not forgive this
+			return false
+		}
+		if p.tok.Type == token.EOF { // the library drops a last key that lacks its value
 			break
 		}
-		value := c.value(item.Val, line)
+		value := p.readValue(at)
+		if value == nil {
+			return false
+		}
 		// HCL reads service "web" {} as service { web {} }.
-		for _, label := range slices.Backward(item.Keys[1:]) {
-			outer := newObject(place{c.file, label.Pos().Line})
-			outer.add(label.Token.Value().(string), value)
-			outer.hasLabel = true
+		for _, label := range slices.Backward(keys[1:]) {
+			outer := newObject(place{p.file, label.Pos.Line})
+			outer.add(label.Value().(string), value)
+			outer.edit().hasLabel = true
 			value = outer
 		}
-		value.place.line = line
-		n.add(item.Keys[0].Token.Value().(string), value)
+		value.place = at
+		object.add(keys[0].Value().(string), value)
+		p.skip(token.COMMA)
+	}
+	return true
+}
+
+func (p *hclParser) readValue(at place) *treeNode {
+	switch p.tok.Type {
+	case token.LBRACE:
+		return p.readBlock(at)
+	case token.LBRACK:
+		return p.readList(at)
+	case token.BOOL, token.NUMBER, token.FLOAT, token.STRING, token.HEREDOC:
+		n, err := hclLiteral(p.tok, at)
+		if err != nil && p.err == nil {
+			p.err = fmt.Errorf("%s: not valid HCL: number out of range", at)
+		}
+		p.next()
+		return n
+	}
+	return nil
+}
+
+func (p *hclParser) readBlock(at place) *treeNode {
+	p.next()
+	n := newObject(at)
+	// The library drops a value that a closing brace cuts off. The block then needs a second brace.
+	if !p.readItems(n) && !p.skip(token.RBRACE) {
+		return nil
+	}
+	if !p.skip(token.RBRACE) {
+		return nil
 	}
 	return n
 }
 
-func (c *hclConverter) value(v ast.Node, line int) *treeNode {
-	at := place{c.file, line}
-	switch v := v.(type) {
-	case *ast.ObjectType:
-		return c.object(v.List, line)
-	case *ast.ListType:
-		n := newList(at)
-		for _, item := range v.List {
-			n.list = append(n.list, c.value(item, item.Pos().Line))
+func (p *hclParser) readList(at place) *treeNode {
+	p.next()
+	n := newList(at)
+	for !p.skip(token.RBRACK) {
+		if p.skip(token.COMMA) {
+			continue
 		}
-		return n
-	case *ast.LiteralType:
-		n, err := hclLiteral(v.Token, at)
-		if err != nil {
-			c.err = cmp.Or(c.err, fmt.Errorf("%s: not valid HCL: number out of range", at))
+		item := p.readValue(p.here())
+		if item == nil {
+			return nil
 		}
-		return n
+		n.appendItems(item)
+		needsComma := item.kind != listNode
+		if needsComma && p.tok.Type != token.COMMA && p.tok.Type != token.RBRACK {
+			return nil
+		}
 	}
-	c.err = cmp.Or(c.err, fmt.Errorf("%s: not valid HCL: unexpected value", at))
-	return &treeNode{}
+	return n
 }
 
 func hclLiteral(t token.Token, at place) (*treeNode, error) {
@@ -95,7 +164,7 @@ func hclLiteral(t token.Token, at place) (*treeNode, error) {
 		return newInt(i, at), err
 	case token.FLOAT:
 		f, err := strconv.ParseFloat(t.Text, 64)
-		return &treeNode{kind: floatNode, place: at, number: f}, err
+		return newFloat(f, at), err
 	}
 	return newString(t.Value().(string), at), nil
 }

@@ -58,13 +58,15 @@ func (p *jsonParser) value() *treeNode {
 		if err != nil {
 			f = 1e300 // too high for every key, so that problems.check refuses it
 		}
-		return &treeNode{kind: floatNode, place: at, number: f, fromJSON: true}
+		n := newFloat(f, at)
+		n.fromJSON = true
+		return n
 	case json.Delim:
 		defer p.token() // the closing bracket
 		if v == '[' {
 			n := newList(at)
 			for p.dec.More() {
-				n.list = append(n.list, p.value())
+				n.appendItems(p.value())
 			}
 			return n
 		}

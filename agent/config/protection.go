@@ -114,8 +114,8 @@ func findKey(block, key string, value *treeNode, match func(f *field, block stri
 		}
 	}
 	for _, object := range value.items() {
-		for _, inner := range object.keys {
-			if f := findKey(name, inner, object.obj[inner], match); f != nil {
+		for _, inner := range object.keys() {
+			if f := findKey(name, inner, object.at(inner), match); f != nil {
 				return f
 			}
 		}
@@ -137,8 +137,8 @@ func (u unknown) mayProtect() bool {
 
 // resemblesProtection reports whether u is similar to a protecting key, as audit_log is to audit.
 func (u unknown) resemblesProtection() bool {
-	for name, f := range u.parent.children {
-		if f.protects && spelling.LacksWord(name, u.key) {
+	for _, name := range keysOf(u.parent).WithOneWordLess(u.key) {
+		if u.parent.children[name].protects {
 			return true
 		}
 	}
@@ -163,7 +163,7 @@ func soundsProtecting(key string, value *treeNode) bool {
 		return true
 	}
 	for _, block := range value.items() {
-		if slices.ContainsFunc(block.keys, func(inner string) bool { return soundsProtecting(inner, block.obj[inner]) }) {
+		if slices.ContainsFunc(block.keys(), func(inner string) bool { return soundsProtecting(inner, block.at(inner)) }) {
 			return true
 		}
 	}

@@ -1,7 +1,7 @@
 package config
 
 import (
-	"reflect"
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -11,32 +11,41 @@ import (
 //
 // f is the schema of n, or nil if n may have any keys. Keys of the schema are case-insensitive; free-form keys are not.
 func (p *problems) resolveRepeated(f *field, n *treeNode, path string, isHCL bool) {
-	for _, item := range n.list {
+	for _, item := range n.list() {
 		p.resolveRepeated(f, item, path, isHCL)
 	}
 	if n.kind != objectNode {
 		return
 	}
-	// Rebuild the object from n.written, which has all keys as the parser read them, including the repeated ones.
-	written := n.written
-	n.keys, n.obj, n.written = nil, make(map[string]*treeNode, len(written)), nil
+	// Build the object from all keys as the parser read them, including the repeated ones.
+	written := n.parts().written
+	if written == nil {
+		return
+	}
+	n.extra.keys, n.extra.written = n.extra.keys[:0], nil
+	clear(n.extra.obj)
+	headers := map[string]string{} // the first spelling of each name, by the name in lower case
 	for _, w := range written {
 		key, value, child := w.key, w.value, f.child(w.key)
 		if child != nil && f.kind != kindObjectMap {
 			key = strings.ToLower(key)
 		}
 		if f != nil && f.path == "http_config.response_headers" { // header names are case-insensitive too
-			if i := slices.IndexFunc(n.keys, func(k string) bool { return strings.EqualFold(k, key) }); i >= 0 {
-				key = n.keys[i]
-			}
+			key = cmp.Or(headers[strings.ToLower(key)], key)
+			headers[strings.ToLower(key)] = key
 		}
-		path := strings.TrimPrefix(path+"."+key, ".")
+		path := subPath(path, key)
 		p.resolveRepeated(child, value, path, isHCL)
-		switch previous := n.obj[key]; {
+		switch previous := n.at(key); {
 		case previous == nil:
 		case isHCL && previous.isListOrObject() && value.isListOrObject(): // join them in one list
 			blocks := previous.repeatedBlocks || previous.kind == objectNode || value.kind == objectNode
-			value = &treeNode{kind: listNode, place: previous.place, repeatedBlocks: blocks, list: append(previous.items(), value.items()...)}
+			joined := previous
+			if joined.kind != listNode {
+				joined = newList(previous.place, previous)
+			}
+			joined.appendItems(value.items()...)
+			joined.repeatedBlocks, value = blocks, joined
 		default:
 			p.reportReplaced(child, previous, value, path)
 		}
@@ -62,7 +71,7 @@ func (n *treeNode) isListOrObject() bool { return n.kind == listNode || n.kind =
 // items returns the items of a list. Any other value counts as a list with one item.
 func (n *treeNode) items() []*treeNode {
 	if n.kind == listNode {
-		return n.list
+		return n.list()
 	}
 	return []*treeNode{n}
 }
@@ -73,8 +82,8 @@ func (p *problems) reportReplaced(f *field, oldValue, newValue *treeNode, path s
 	const twice = "%s: key %.128q is written twice"
 	wantsList := f != nil && f.kind == kindList
 	switch {
-	case oldValue.kind == nullNode, oldValue.isListOrObject() && len(oldValue.list)+len(oldValue.keys) == 0,
-		reflect.DeepEqual(oldValue.raw(nil), newValue.raw(nil)):
+	case oldValue.kind == nullNode, oldValue.isListOrObject() && len(oldValue.list())+len(oldValue.keys()) == 0,
+		oldValue.equal(newValue):
 		// Nothing is lost: the dropped value is empty, or equal to the last one.
 	case !oldValue.isListOrObject() && !wantsList:
 		p.report(repeatedValue, f, twice+"; the agent ignores the one at %s", newValue.place, path, oldValue.place)
@@ -89,16 +98,16 @@ func (p *problems) reportReplaced(f *field, oldValue, newValue *treeNode, path s
 
 // protects reports whether n, the value at path, is or contains a security setting (flag P in schemaTable).
 func (n *treeNode) protects(path string) bool {
-	inKey := func(key string) bool { return n.obj[key].protects(path + "." + key) }
+	inKey := func(key string) bool { return n.at(key).protects(subPath(path, key)) }
 	inItem := func(item *treeNode) bool { return item.protects(path) }
-	return schema().hasProtectedPath(path) || slices.ContainsFunc(n.keys, inKey) || slices.ContainsFunc(n.list, inItem)
+	return schema().hasProtectedPath(path) || slices.ContainsFunc(n.keys(), inKey) || slices.ContainsFunc(n.list(), inItem)
 }
 
 // warnOfEmptied warns about each security setting in merged that nextSource removes. An empty string replaces a value, as
 // in Consul, but it often comes from a template with an unset variable. f is the schema of both objects.
 func (p *problems) warnOfEmptied(f *field, merged, nextSource *treeNode) {
-	for _, key := range merged.keys {
-		child, oldValue, newValue := f.child(key), merged.obj[key], nextSource.obj[key]
+	for _, key := range merged.keys() {
+		child, oldValue, newValue := f.child(key), merged.at(key), nextSource.at(key)
 		// merge replaces an audit sink as a whole, so a key that the new sink lacks is removed too. The map of all sinks has the
 		// same path as a single sink, but another kind: see child.
 		if isSink := f.path == "audit.sink" && f.kind == kindObject; isSink && newValue == nil {

@@ -52,11 +52,11 @@ func readServices(paths []string, trim func(service *treeNode)) *builder {
 			}
 			top.keepOnly("service", "services")
 			found := false
-			for _, n := range top.obj {
+			for _, n := range top.parts().obj {
 				isSingle := n.kind != listNode && n.kind != nullNode
-				found = found || len(n.list) > 0 || isSingle
+				found = found || len(n.list()) > 0 || isSingle
 				// n is one service, or a list of services.
-				for _, service := range append([]*treeNode{n}, n.list...) {
+				for _, service := range append([]*treeNode{n}, n.list()...) {
 					trim(service)
 				}
 			}
@@ -81,11 +81,7 @@ func (p *problems) flagAdvice(advice string) string {
 
 // keepOnly removes all other keys from an object.
 func (n *treeNode) keepOnly(keys ...string) {
-	for _, key := range n.keys {
-		if !slices.Contains(keys, strings.ToLower(key)) {
-			n.remove(key)
-		}
-	}
+	n.removeIf(func(key string) bool { return !slices.Contains(keys, strings.ToLower(key)) })
 }
 
 // refusals returns the errors and the faults as one error, because a registration refuses both.

@@ -3,7 +3,6 @@ package config
 import (
 	"cmp"
 	"encoding/base64"
-	"reflect"
 	"slices"
 	"strings"
 )
@@ -37,8 +36,8 @@ func (p *problems) collectStrays(f *field, n *treeNode, path string, depth int) 
 		hasKnownKeys = depth == 1
 	}
 	for _, object := range n.items() {
-		for _, key := range object.keys {
-			name, value, path := strings.ToLower(key), object.obj[key], strings.TrimPrefix(path+"."+key, ".")
+		for _, key := range object.keys() {
+			name, value, path := strings.ToLower(key), object.at(key), subPath(path, key)
 			if child := f.children[name]; child != nil && hasKnownKeys {
 				p.collectStrays(child, value, path, 0)
 				continue
@@ -95,8 +94,8 @@ func (p *problems) recordIfStray(s stray) {
 	case f == nil, f.quiet, f.later, s.value.isEmpty(): // unknown, ignored, not implemented, or empty: no effect in its right place either
 	case f.isBlock():
 		for _, object := range s.value.items() {
-			for _, key := range object.keys {
-				p.recordIfStray(stray{f.child(key), s.path + "." + key, object.obj[key], s.mayBeData})
+			for _, key := range object.keys() {
+				p.recordIfStray(stray{f.child(key), subPath(s.path, key), object.at(key), s.mayBeData})
 			}
 		}
 	case f.path == "encrypt" && !isGossipKey(s.value.str):
@@ -123,7 +122,7 @@ func (p *problems) judgeStrays(user *treeNode) {
 		}
 		switch {
 		case isTurnedOff(s.intended, user): // the key would have no effect in its right place either
-		case userValue != nil && reflect.DeepEqual(userValue.raw(nil), s.value.raw(nil)): // the right place has the same value
+		case userValue != nil && userValue.equal(s.value): // the right place has the same value
 		case s.mayBeData, userValue != nil:
 			p.reportOnce("stray "+s.path, doubtfulProtection, s.intended, text, s.value.place, s.path, s.intended.path)
 		default:

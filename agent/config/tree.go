@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -26,28 +27,61 @@ func (k nodeKind) String() string {
 }
 
 // treeNode is one value in a configuration source. It may contain a secret in clear text, so it
-// must not be printed.
+// must not be printed. A file can have millions of scalars, so whatever they do not need is in extra.
 type treeNode struct {
-	kind  nodeKind
-	place place // where the value was written
+	kind           nodeKind
+	boolean        bool
+	fromJSON       bool  // this floatNode is from JSON, so it may be truncated where a whole number is needed
+	repeatedBlocks bool  // a list of HCL blocks with the same name
+	index          int32 // for messages: the position of a list item in its source, before lists were merged
+	place          place // where the value was written
 
 	str     string
-	boolean bool
-	integer int64
-	number  float64 // of a floatNode and of an intNode
-	list    []*treeNode
-	index   int // for messages: the position of a list item in its source, before lists were merged
+	integer int64 // of an intNode; a floatNode has its bits here: see number
+
+	extra *nodeParts // may be nil: read it with parts, and change it with edit
+}
+
+// nodeParts is the content of a list or an object, and what is rarely known about a value.
+type nodeParts struct {
+	list []*treeNode
 
 	keys []string // the keys of an object, in the order of the source
 	obj  map[string]*treeNode
 	// written has all keys of an object as the parser read them, including repeated keys. See resolveRepeated.
 	written []writtenKey
 
-	fault          string // if the node defines a health check that cannot be used: the reason
-	oldKey         string // the key that the user wrote, if the value was moved to a newer key
-	fromJSON       bool   // this floatNode is from JSON, so it may be truncated where a whole number is needed
-	repeatedBlocks bool   // a list of HCL blocks with the same name
-	hasLabel       bool   // an HCL block with a label, which is its only key
+	fault    string // if the node defines a health check that cannot be used: the reason
+	oldKey   string // the key that the user wrote, if the value was moved to a newer key
+	hasLabel bool   // an HCL block with a label, which is its only key
+}
+
+// noParts is never changed.
+var noParts nodeParts
+
+// parts returns the parts of n for reading.
+func (n *treeNode) parts() *nodeParts { return cmp.Or(n.extra, &noParts) }
+
+// edit returns the parts of n for changing.
+func (n *treeNode) edit() *nodeParts {
+	if n.extra == nil {
+		n.extra = &nodeParts{}
+	}
+	return n.extra
+}
+
+func (n *treeNode) list() []*treeNode { return n.parts().list }
+func (n *treeNode) keys() []string    { return n.parts().keys }
+
+// at returns the value of a key of an object, or nil.
+func (n *treeNode) at(key string) *treeNode { return n.parts().obj[key] }
+
+// number returns the value of an intNode or a floatNode.
+func (n *treeNode) number() float64 {
+	if n.kind == floatNode {
+		return math.Float64frombits(uint64(n.integer))
+	}
+	return float64(n.integer)
 }
 
 type writtenKey struct {
@@ -76,44 +110,98 @@ func (n *treeNode) text() string {
 	case boolNode:
 		return strconv.FormatBool(n.boolean)
 	case intNode, floatNode:
-		return strconv.FormatFloat(n.number, 'f', -1, 64)
+		return strconv.FormatFloat(n.number(), 'f', -1, 64)
 	}
 	return "the default"
 }
 
 func newString(s string, at place) *treeNode { return &treeNode{kind: stringNode, place: at, str: s} }
 
-func newInt(i int64, at place) *treeNode {
-	return &treeNode{kind: intNode, place: at, integer: i, number: float64(i)}
+func newInt(i int64, at place) *treeNode { return &treeNode{kind: intNode, place: at, integer: i} }
+
+func newFloat(f float64, at place) *treeNode {
+	return &treeNode{kind: floatNode, place: at, integer: int64(math.Float64bits(f))}
 }
 
 func newList(at place, items ...*treeNode) *treeNode {
-	return &treeNode{kind: listNode, place: at, list: items}
+	n := &treeNode{kind: listNode, place: at}
+	n.appendItems(items...)
+	return n
 }
 
-func newObject(at place) *treeNode {
-	return &treeNode{kind: objectNode, place: at, obj: map[string]*treeNode{}}
+func newObject(at place) *treeNode { return &treeNode{kind: objectNode, place: at} }
+
+// appendItems appends to a list.
+func (n *treeNode) appendItems(items ...*treeNode) {
+	if len(items) > 0 {
+		n.edit().list = append(n.list(), items...)
+	}
 }
 
 // set sets key to v.
 func (n *treeNode) set(key string, v *treeNode) {
-	if _, ok := n.obj[key]; !ok {
-		n.keys = append(n.keys, key)
+	parts := n.edit()
+	if parts.obj == nil {
+		parts.obj = map[string]*treeNode{}
 	}
-	n.obj[key] = v
+	if _, ok := parts.obj[key]; !ok {
+		parts.keys = append(parts.keys, key)
+	}
+	parts.obj[key] = v
 }
 
-// add is like set, and also records the key in n.written. Parsers use it.
+// add is like set, and also records the key in written. Parsers use it.
 func (n *treeNode) add(key string, v *treeNode) {
-	n.written = append(n.written, writtenKey{key, v})
+	n.edit().written = append(n.parts().written, writtenKey{key, v})
 	n.set(key, v)
 }
 
 func (n *treeNode) remove(key string) {
-	delete(n.obj, key)
-	if i := slices.Index(n.keys, key); i >= 0 {
-		n.keys = slices.Concat(n.keys[:i], n.keys[i+1:]) // a caller may range over the old keys
+	if n.at(key) != nil {
+		n.removeIf(func(other string) bool { return other == key })
 	}
+}
+
+// removeIf calls unwanted for each key of an object, and removes those for which it returns true.
+func (n *treeNode) removeIf(unwanted func(key string) bool) {
+	parts := n.edit()
+	parts.keys = slices.DeleteFunc(slices.Clone(parts.keys), func(key string) bool { // a caller may range over the old keys
+		if !unwanted(key) {
+			return false
+		}
+		delete(parts.obj, key)
+		return true
+	})
+}
+
+// maxPath is the length at which subPath cuts a path. Messages show less, and the paths of the schema are shorter.
+const maxPath = 256
+
+// subPath returns the path of a key in the object at path. It cuts a long path, because each key below would copy it.
+func subPath(path, key string) string {
+	switch {
+	case len(path) >= maxPath:
+		return path[:maxPath]
+	case path == "":
+		return key
+	}
+	return path + "." + key
+}
+
+// equal reports whether two nodes have the same value.
+func (n *treeNode) equal(other *treeNode) bool {
+	if other == nil || n.kind != other.kind {
+		return false
+	}
+	switch n.kind {
+	case stringNode:
+		return n.str == other.str
+	case boolNode:
+		return n.boolean == other.boolean
+	case intNode, floatNode:
+		return n.integer == other.integer
+	}
+	return slices.EqualFunc(n.list(), other.list(), (*treeNode).equal) && maps.EqualFunc(n.parts().obj, other.parts().obj, (*treeNode).equal)
 }
 
 // get returns the value at a path such as "ports.http", or nil if it is not set.
@@ -122,7 +210,7 @@ func (n *treeNode) get(path string) *treeNode {
 		if n == nil || n.kind != objectNode {
 			return nil
 		}
-		n = n.obj[part]
+		n = n.at(part)
 	}
 	return n
 }
@@ -131,7 +219,7 @@ func (n *treeNode) get(path string) *treeNode {
 func (n *treeNode) put(path string, v *treeNode) {
 	parts := strings.Split(path, ".")
 	for _, part := range parts[:len(parts)-1] {
-		child := n.obj[part]
+		child := n.at(part)
 		if child == nil || child.kind != objectNode {
 			child = newObject(v.place)
 			n.set(part, child)
@@ -161,7 +249,7 @@ func (n *treeNode) isEmpty() bool {
 	case stringNode:
 		return strings.TrimSpace(n.str) == ""
 	case listNode:
-		return len(n.list) == 0
+		return len(n.list()) == 0
 	}
 	return n.kind == nullNode
 }
@@ -172,10 +260,15 @@ func (n *treeNode) isTrue(path string) bool { return cmp.Or(n.get(path), &treeNo
 // clone copies the parts of n that merge may change.
 func clone(n *treeNode) *treeNode {
 	c := *n
-	c.list, c.keys, c.obj = slices.Clone(n.list), slices.Clone(n.keys), maps.Clone(n.obj)
-	for key, value := range c.obj {
-		c.obj[key] = clone(value)
+	if n.extra == nil {
+		return &c
 	}
+	parts := *n.extra
+	parts.list, parts.keys, parts.obj = slices.Clone(parts.list), slices.Clone(parts.keys), maps.Clone(parts.obj)
+	for key, value := range parts.obj {
+		parts.obj[key] = clone(value)
+	}
+	c.extra = &parts
 	return &c
 }
 
@@ -191,16 +284,16 @@ func (n *treeNode) raw(f *field) any {
 	case intNode:
 		return n.integer
 	case floatNode:
-		return n.number
+		return n.number()
 	case listNode:
-		out := make([]any, len(n.list))
-		for i, item := range n.list {
+		out := make([]any, len(n.list()))
+		for i, item := range n.list() {
 			out[i] = item.raw(f)
 		}
 		return out
 	case objectNode:
-		out := make(map[string]any, len(n.obj))
-		for key, item := range n.obj {
+		out := make(map[string]any, len(n.keys()))
+		for key, item := range n.parts().obj {
 			var child *field
 			if f != nil {
 				child = f.children[key]
@@ -217,10 +310,10 @@ func (n *treeNode) raw(f *field) any {
 // merge adds src to dst. Scalars in src replace those in dst, and lists are appended. Maps and
 // objects are merged key by key. f is the schema of both.
 func merge(f *field, dst, src *treeNode) {
-	for _, key := range src.keys {
-		value := src.obj[key]
+	for _, key := range src.keys() {
+		value := src.at(key)
 		child := f.children[key]
-		old := dst.obj[key]
+		old := dst.at(key)
 		// The type of a key without effect is not checked, so an object may follow a value that is none.
 		if old == nil || child == nil || value.kind == objectNode && old.kind != objectNode {
 			dst.set(key, clone(value))
@@ -232,11 +325,11 @@ func merge(f *field, dst, src *treeNode) {
 		}
 		switch kind {
 		case kindList, kindObjects:
-			old.list = append(old.list, value.list...)
+			old.appendItems(value.list()...)
 			old.place = value.place
 		case kindMap, kindObjectMap:
-			for _, k := range value.keys {
-				old.set(k, value.obj[k])
+			for _, k := range value.keys() {
+				old.set(k, value.at(k))
 			}
 			old.place = value.place
 		case kindObject:

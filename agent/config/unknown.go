@@ -36,7 +36,7 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		p.report(replacedKey, f, "%s: key %q was removed; use %q", at, path, replacement)
 		return ""
 	}
-	meant := p.cachedNearest(parent, key)
+	meant := nearest(parent, key)
 	u := unknown{parent: parent, key: strings.ToLower(key), path: path, value: value, meant: meant, hint: hintFor(parent, prefix, key, meant)}
 	isDefault := value.str == "" || value.str == "default"
 	switch {
@@ -92,8 +92,8 @@ func (p *problems) collectUnknownKeys(f *field, n *treeNode, path string) {
 		return
 	}
 	for _, block := range n.items() {
-		for _, key := range block.keys {
-			name, value := strings.ToLower(key), block.obj[key]
+		for _, key := range block.keys() {
+			name, value := strings.ToLower(key), block.at(key)
 			if child := f.children[name]; child != nil {
 				p.collectUnknownKeys(child, value, path+"."+key)
 			} else {

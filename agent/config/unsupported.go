@@ -18,18 +18,18 @@ func (n *treeNode) turnsSomethingOn() bool {
 	case intNode:
 		return n.integer > 0
 	case floatNode:
-		return n.number > 0
+		return n.number() > 0
 	case listNode:
-		return len(n.list) > 0
+		return len(n.list()) > 0
 	case objectNode:
-		for _, key := range n.keys {
-			if strings.EqualFold(key, "enabled") && n.obj[key].kind == boolNode && !n.obj[key].boolean {
+		for _, key := range n.keys() {
+			if strings.EqualFold(key, "enabled") && n.at(key).kind == boolNode && !n.at(key).boolean {
 				return false
 			}
 		}
-		for _, item := range n.obj {
+		for _, item := range n.parts().obj {
 			// Some objects turn a feature on without any key: sidecar_service {}.
-			emptyObject := item.kind == objectNode && len(item.keys) == 0
+			emptyObject := item.kind == objectNode && len(item.keys()) == 0
 			if item.turnsSomethingOn() || emptyObject {
 				return true
 			}

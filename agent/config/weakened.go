@@ -20,7 +20,7 @@ func Weakened(old, next *Config, changed []string) (lines []string) {
 		hasEffect := slices.ContainsFunc(changed, func(key string) bool { return isBelow(key, []string{f.path}) })
 		turnedOff := isTurnedOff(f, oldSettings) || isTurnedOff(f, nextSettings)
 		if hasEffect && !turnedOff && f.defaultIsWeaker(old, next) {
-			lines = append(lines, cmp.Or(oldSettings.get(f.path).oldKey, f.path)+" is not set any more")
+			lines = append(lines, cmp.Or(oldSettings.get(f.path).parts().oldKey, f.path)+" is not set any more")
 		}
 	})
 	slices.Sort(lines)
@@ -52,9 +52,9 @@ func (f *field) defaultIsWeaker(old, next *Config) bool {
 	case f.parent.lictorOnly:
 		return nextSettings.has(f.parent.path)
 	case f.kind == kindInt, f.kind == kindFloat: // a limit; zero and less mean none
-		defaultLimit := f.defaultValue.number
-		defaultIsLooser := defaultLimit <= 0 || defaultLimit > oldValue.number
-		return oldValue.number > 0 && defaultIsLooser
+		defaultLimit := f.defaultValue.number()
+		defaultIsLooser := defaultLimit <= 0 || defaultLimit > oldValue.number()
+		return oldValue.number() > 0 && defaultIsLooser
 	case f.kind == kindDuration: // encrypt_rotate_interval; zero and the default mean never
 		d, _ := time.ParseDuration(oldValue.str) // problems.check has rejected invalid values
 		return d > 0

@@ -54,7 +54,7 @@ func TestMistyped(t *testing.T) {
 		"x":                         "",
 		"":                          "",
 	} {
-		if got := spelling.Mistyped(key, known, func(word string) bool { return words[word] }); got != want {
+		if got := spelling.NewKeys(known).Mistyped(key, func(word string) bool { return words[word] }); got != want {
 			t.Errorf("Mistyped(%q) = %q, want %q", key, got, want)
 		}
 	}
