@@ -215,7 +215,7 @@ func (n *treeNode) convert(k valueKind) bool {
 	return true
 }
 
-// maxWrongItems is how many items of the wrong type get a message in one list or map.
+// maxWrongItems is how many wrong items of one list or map get a message of their own.
 const maxWrongItems = 100
 
 // checkStrings checks a list of strings, and removes the items that are not strings.

@@ -192,14 +192,23 @@ func (b *builder) filterItems(key string, accept func(item *treeNode) error) {
 		return
 	}
 	var valid []*treeNode
+	wrong := 0
 	for i, item := range n.list() {
-		if err := accept(item); err != nil {
-			b.faultf(runsWithout, "%s: %w", n.itemAt(key, i), err)
-		} else {
+		if err := accept(item); err == nil {
 			valid = append(valid, item)
+		} else if wrong++; wrong <= maxWrongItems {
+			b.faultf(runsWithout, "%s: %w", n.itemAt(key, i), err)
 		}
 	}
+	b.faultOfFurtherItems(key, wrong)
 	n.edit().list = valid
+}
+
+// faultOfFurtherItems adds one fault for the wrong items at key that got none of their own.
+func (b *builder) faultOfFurtherItems(key string, wrong int) {
+	if wrong > maxWrongItems {
+		b.faultf(runsWithout, "%s has further values that are invalid: %d", b.keyAt(key), wrong-maxWrongItems)
+	}
 }
 
 // itemAt is like builder.keyAt, for item i of the list at key. Messages name an item by its index, not by its text,
@@ -214,13 +223,18 @@ func (b *builder) filterPairs(key string, accept func(name, value string) error)
 	if n == nil {
 		return
 	}
+	wrong := 0
 	n.removeIf(func(name string) bool {
 		err := accept(name, n.at(name).str)
-		if err != nil {
+		if err == nil {
+			return false
+		}
+		if wrong++; wrong <= maxWrongItems {
 			b.faultf(runsWithout, "%s: %w", b.keyAt(key), err)
 		}
-		return err != nil
+		return true
 	})
+	b.faultOfFurtherItems(key, wrong)
 }
 
 // newFaults returns an error if c has faults that old does not have. A reload refuses new faults, because the running

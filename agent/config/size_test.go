@@ -35,3 +35,19 @@ func TestDeepFilesNameTheLimit(t *testing.T) {
 		}
 	}
 }
+
+func TestManyWrongItemsShareAMessage(t *testing.T) {
+	t.Parallel()
+	for item, want := range map[string]string{
+		`1,`:   `key "recursors" has further values that are not strings: 50`,
+		`"-",`: `key "recursors" has further values that are invalid: 50`,
+	} {
+		c, err := loadText(t, "a.hcl", `recursors = [`+strings.Repeat(item, maxWrongItems+50)+`"10.0.0.1"]`)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if len(c.Faults) != maxWrongItems+1 || !strings.Contains(strings.Join(c.Faults, "\n"), want) {
+			t.Errorf("%s: %d faults, and none says %s", item, len(c.Faults), want)
+		}
+	}
+}
