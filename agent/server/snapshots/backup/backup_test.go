@@ -294,7 +294,7 @@ func TestLatest(t *testing.T) {
 	// The name of a backup is its cluster, its index and its hour, and "r" if the cluster was restored. This cluster is "c", since 5:00.
 	for _, test := range []struct{ why, backups, missing, want string }{
 		{"a leader's clock was ahead", "c19 c26", "", "c26"},
-		{"a trial runs beside this cluster", "t98r c16", "", "c16"},
+		{"a trial runs beside this cluster, or this is an empty standby and the lost cluster had been restored", "t98r c16", "", ""},
 		{"the lost cluster was restored from an older one", "b33r a22 a11", "", "b33r"},
 		{"the old files have come after this cluster's first backup", "c16 a22", "", ""},
 		{"an empty cluster has followed the good one", "b13 a22", "", ""},

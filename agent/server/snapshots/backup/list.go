@@ -211,10 +211,9 @@ func latest(list *wire.BackupList, note state.Backups, wasRestored bool) (string
 		switch {
 		case x.Cluster == cluster:
 		case cluster == note.Cluster:
-			// This cluster was chosen. It may be B, unless x is from a trial restore of this cluster.
-			// checkFirstBackup prevents that situation only if it can see x at the time.
-			mayBeTrial := x.Restored && !x.Time.Before(note.Since)
-			isAmbiguous = !last.Restored && !mayBeTrial
+			// This cluster was chosen. It may be B: checkFirstBackup prevents that only if it can see x at the time. x may also be
+			// from a trial restore of this cluster, but the names of the backups do not tell the two cases apart.
+			isAmbiguous = !last.Restored
 		default:
 			// Another cluster was chosen. It must have been restored, and must not have run at the same time as the cluster of x.
 			isAmbiguous = !last.Restored || x.Time.After(first.Time)
