@@ -16,6 +16,7 @@ import (
 	"lictor/agent/telemetry"
 	"lictor/gossip"
 	"lictor/internal/sleep"
+	"lictor/rpc/wire"
 	"lictor/version"
 )
 
@@ -88,6 +89,7 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 	if kind == gossip.LAN {
 		t.WANPort = uint16(max(cfg.Ports.SerfWAN, 0)) // a negative port turns the WAN pool off
 		t.ElectionTimeout, t.ExactChecks = electionTimeout(cfg), true
+		t.MayBeReplacement = t.Cluster == wire.NoCluster && n.a.awaitsJoinAddress(cfg)
 		t.Backups = server.BackupSettings(cfg.Server.Backup).Encryption()
 	}
 	return t

@@ -40,13 +40,24 @@ func (a *Agent) checkJoinRound(answered int, failed []gossip.AddrError) error {
 	if a.metOtherCluster(failed) {
 		return errDevIsolated
 	}
-	a.joinedAll.Store(len(failed) == 0)
-	// Each -dev server would found a cluster, so one that is started a moment too early waits for the agent that it is to join.
 	cfg := a.cfg.Load()
+	awaitedBefore := a.awaitsJoinAddress(cfg)
+	a.joinedAll.Store(len(failed) == 0)
+	if a.awaitsJoinAddress(cfg) != awaitedBefore {
+		a.announcer.retagSoon()
+	}
+	// Each -dev server would found a cluster, so one that is started a moment too early waits for the agent that it is to join.
 	if waitsForAnswer := cfg.Node.Dev && !cfg.IsolatedDev(); answered > 0 || !waitsForAnswer {
 		a.triedJoin.Store(true)
 	}
 	return nil
+}
+
+// awaitsJoinAddress reports whether this is a server without bootstrap_expect, and an address of its retry_join has not answered.
+func (a *Agent) awaitsJoinAddress(cfg *config.Config) bool {
+	onlyJoins := cfg.Node.Server && !cfg.Server.Bootstrap && cfg.Server.BootstrapExpect == 0
+	hasRetryJoin := len(cfg.Join.RetryLAN)+len(cfg.Join.CloudLAN) > 0
+	return onlyJoins && hasRetryJoin && !a.joinedAll.Load()
 }
 
 // lacksLocalServers reports whether a client agent has no server to call, or a server has no leader.

@@ -319,7 +319,7 @@ acl.tokens.agent_recovery x R
 
 # servers
 bootstrap_expect i V
-	Create a cluster when this many servers have joined. Servers without the key count once all of "retry_join" answer.
+	Create a cluster when this many servers have joined. Servers without the key count once all of their "retry_join", and of this server's, answer.
 bootstrap b V
 	The same as "bootstrap_expect = 1".
 server_rejoin_age_max d =168h

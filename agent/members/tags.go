@@ -86,6 +86,9 @@ type Tags struct {
 	WriteIDs bool
 	// ExactChecks means that the server knows wire.RegisterRequest.ExactChecks.
 	ExactChecks bool
+	// MayBeReplacement means that the server has neither data nor bootstrap_expect, and that an address of its retry_join has not
+	// answered. That address may have the cluster which the server is meant to join.
+	MayBeReplacement bool
 	// Compared says whether this server has the same state as the other servers. A server announces it only while its cluster is
 	// being taken over from Consul: see takeover.Manager.CompareState.
 	Compared string
@@ -106,6 +109,7 @@ const (
 	failingSinkTag = "lictor_audit"
 	symptomsTag    = "lictor_bad"
 	adoptionKeyTag = "lictor_key"
+	replacementTag = "lictor_wait"
 )
 
 // adoptionKeyBytes is how much of a key's hash is announced. Finding another key with the same 128 bits is infeasible.
@@ -143,6 +147,7 @@ func ParseTags(m map[string]string) Tags {
 	t.ReconnectTimeout = parseOptional(m["rc_tm"], time.ParseDuration)
 	t.ElectionTimeout = max(parseOptional(m[electionTag], time.ParseDuration), 0)
 	t.Expect = parseOptional(m["expect"], strconv.Atoi)
+	t.MayBeReplacement = m[replacementTag] == "1"
 	t.Cluster = wire.ParseClusterIdentity(m[clusterTag])
 	t.Compared, t.FailingSink, t.Symptoms = m[comparedTag], m[failingSinkTag], m[symptomsTag]
 	t.LogFormat = parseOptional(m[logFormatTag], strconv.Atoi)
@@ -199,6 +204,7 @@ func (t Tags) Map() map[string]string {
 	add(electionTag, t.ElectionTimeout.String(), t.ElectionTimeout > 0)
 	add(writeIDsTag, "1", t.WriteIDs)
 	add(exactChecksTag, "1", t.ExactChecks)
+	add(replacementTag, "1", t.MayBeReplacement)
 	add(comparedTag, t.Compared, t.Compared != "")
 	add(logFormatTag, strconv.Itoa(t.LogFormat), t.LogFormat > 0)
 	return m

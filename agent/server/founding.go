@@ -80,7 +80,7 @@ func (a AgentParts) candidates() (list []consensus.Candidate) {
 	for _, s := range liveServers {
 		list = append(list, consensus.Candidate{
 			ID: s.ID, Name: s.Name, Addr: s.RPCAddr.String(), Expect: s.Expect, Alone: s.Bootstrap,
-			Empty: s.Cluster == wire.NoCluster, Unfit: s.Lacks()&requiredProtections != 0,
+			Empty: s.Cluster == wire.NoCluster, Unfit: s.Lacks()&requiredProtections != 0, MayBeReplacement: s.MayBeReplacement,
 		})
 	}
 	return list

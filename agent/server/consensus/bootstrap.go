@@ -152,18 +152,26 @@ func (n *Node) initialServers(candidates []Candidate) (voters []Candidate, waitR
 			return nil, s.Name + " has another bootstrap_expect"
 		}
 	}
-	for _, s := range candidates { // servers without the setting count too, as they do with Consul
-		if s.Expect == 0 && len(voters) < b.Expect {
+	// Servers without the setting count too, as they do with Consul. But such a server may also be a replacement, which waits for a
+	// cluster whose other servers are down. So it counts only if all addresses of its retry_join, and of ours, have answered.
+	var waiting []string
+	for _, s := range candidates {
+		if s.MayBeReplacement {
+			waiting = append(waiting, s.Name)
+		} else if s.Expect == 0 && len(voters) < b.Expect {
 			voters = append(voters, s)
 		}
+	}
+	const advice = "has not answered, and may have a cluster. To found one without it, give all servers bootstrap_expect"
+	if len(voters) < b.Expect && len(waiting) > 0 {
+		slices.Sort(waiting)
+		return nil, fmt.Sprintf("an address in the retry_join of %s %s", strings.Join(waiting, ", "), advice)
 	}
 	if len(voters) < b.Expect {
 		return nil, fmt.Sprintf("%d of the %d servers that bootstrap_expect waits for are there", len(voters), b.Expect)
 	}
-	// A server without the setting may also be a replacement, which waits for a cluster whose other servers are down.
 	if hasServerWithoutNumber := voters[len(voters)-1].Expect == 0; hasServerWithoutNumber && b.ReachedAll != nil && !b.ReachedAll() {
-		return nil, "an address of retry_join has not answered, and may have a cluster. " +
-			"To found one without it, give all servers bootstrap_expect"
+		return nil, "an address of retry_join " + advice
 	}
 	if voters[0].ID != ownID {
 		return nil, voters[0].Name + " has the lowest id, and will found the cluster"

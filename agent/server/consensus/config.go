@@ -152,6 +152,8 @@ type Candidate struct {
 	Alone          bool // whether it bootstraps a cluster of its own
 	Empty          bool // whether it announces that it has no data
 	Unfit          bool // it is asked whether it is in a cluster, but takes no part in a bootstrap
+	// MayBeReplacement means that it has no bootstrap_expect, and that an address of its retry_join has not answered.
+	MayBeReplacement bool
 }
 
 // Errors that callers can test for. After ErrLeadershipLost, the caller cannot know whether a

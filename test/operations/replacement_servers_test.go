@@ -1,0 +1,33 @@
+package operations
+
+import (
+	"testing"
+
+	"lictor/test/harness"
+)
+
+// The first server has bootstrap_expect and no retry_join, and the others have only retry_join. Three such servers without data
+// may be replacements, so they create no cluster while an address of retry_join, which may have the data, does not answer.
+func TestReplacementServersCreateNoSecondCluster(t *testing.T) {
+	t.Parallel()
+	c := harness.NewChecked(t)
+	first, second, third, missing := c.AddServer("first"), c.AddServer("second"), c.AddServer("third"), c.AddServer("missing")
+	for _, a := range c.Agents() {
+		a.Alone = true // the harness adds no retry_join
+	}
+	harness.Configure(t, first, harness.Keys{"bootstrap_expect": 3})
+	harness.Must(t, first.Launch())
+	for _, a := range []*harness.Agent{second, third} {
+		harness.Configure(t, a, harness.Keys{"retry_join": []string{first.IP, missing.IP}})
+		harness.Must(t, a.Launch())
+	}
+	harness.WantLog(t, first, 0, "an address in the retry_join of second, third has not answered")
+	if peers, err := first.Get("/v1/status/peers"); err != nil || len(peers) > len("[]\n") {
+		t.Fatalf("peers: %s, %v", peers, err)
+	}
+
+	// The missing server has no data either, so there is no cluster to wait for.
+	harness.Configure(t, missing, harness.Keys{"retry_join": []string{first.IP}})
+	harness.Must(t, missing.Launch())
+	harness.AwaitLeader(t, first)
+}
