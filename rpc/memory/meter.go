@@ -12,20 +12,21 @@ import (
 // measures the whole process, so it also counts what other goroutines take meanwhile. The job calls Check between its
 // steps, or gets its input from Reader. Only one goroutine may use a Meter.
 type Meter struct {
-	limit uint64 // what the process may keep in use
-	slack uint64 // how much garbage may lie above limit
+	limit uint64 // what the process may keep
+	slack uint64 // how far gaps between objects may exceed limit, and how much garbage may come on top
 	free  uint64 // for the error message
 
 	allocated   uint64 // all that the process had allocated at the last check
 	largestStep uint64 // the most that it has allocated between two checks
-	collectAt   uint64 // the use up to which a further collection is not worth its time
+	collectAt   uint64 // the value of allocated before which a further collection is not worth its time
 	err         error
 }
 
-// A job may keep four fifths of the free memory, and its garbage may take another tenth. The rest is for the other work of the process.
+// A job may keep four fifths of the free memory. Gaps and garbage may each take another twentieth. The rest is for the other work of
+// the process.
 const (
 	keptFifths = 4
-	slackShare = 10
+	slackShare = 20
 )
 
 // NewMeter returns a Meter for the memory that is free now. If the operating system does not report that, the Meter has no limit.
@@ -50,7 +51,7 @@ func (m *Meter) Check() error {
 	now := readUsage()
 	m.largestStep = max(m.largestStep, now.allocated-m.allocated)
 	m.allocated = now.allocated
-	if now.inUse+m.nextStep() > m.limit && now.inUse+m.nextStep() >= m.collectAt {
+	if now.inUse+m.nextStep() > m.limit && now.allocated >= m.collectAt {
 		m.collect()
 	}
 	return m.err
@@ -64,11 +65,11 @@ func (m *Meter) collect() usage {
 	runtime.GC()
 	now := readUsage()
 	m.allocated = now.allocated
-	needed := now.inUse + m.nextStep()
-	m.collectAt = needed + m.slack
-	if needed > m.limit {
+	m.collectAt = now.allocated + m.slack
+	// New objects fill the gaps, but only those of the same size.
+	if now.kept+m.nextStep() > m.limit || now.inUse+m.nextStep() > m.limit+m.slack {
 		m.err = fmt.Errorf("it needs more than %d%% of the %d MiB of memory that are free", 100*keptFifths/5, m.free>>20)
-		m.collectAt = max(m.collectAt, needed+needed/8) // a job that goes on must not spend all its time on collections
+		m.collectAt += now.kept / 8 // a job that goes on must not spend all its time on collections
 	}
 	return now
 }
@@ -80,7 +81,7 @@ func (m *Meter) Err() error { return m.err }
 func (m *Meter) Live() uint64 { return m.collect().live }
 
 // Room collects garbage, and returns how many more bytes the job may keep.
-func (m *Meter) Room() uint64 { return m.limit - min(m.limit, m.collect().inUse) }
+func (m *Meter) Room() uint64 { return m.limit - min(m.limit, m.collect().kept) }
 
 // Pace is like Check for a job that cannot stop. It always returns nil.
 func (m *Meter) Pace() error {
@@ -107,6 +108,7 @@ func (c checkedReader) Read(b []byte) (int, error) {
 type usage struct {
 	resident  uint64 // taken from the operating system
 	inUse     uint64 // the part of resident that is not ready for reuse; it includes garbage
+	kept      uint64 // inUse without the gaps between objects
 	live      uint64 // the objects that the last collection has found
 	allocated uint64 // the sum of all allocations so far
 }
@@ -114,11 +116,11 @@ type usage struct {
 func readUsage() usage {
 	samples := []metrics.Sample{
 		{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/memory/classes/heap/free:bytes"},
-		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"},
+		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/memory/classes/heap/unused:bytes"},
 	}
 	metrics.Read(samples)
-	total, released, reusable := samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
-	return usage{
-		resident: total - released, inUse: total - released - reusable, live: samples[3].Value.Uint64(), allocated: samples[4].Value.Uint64(),
-	}
+	value := func(i int) uint64 { return samples[i].Value.Uint64() }
+	total, released, reusable, live, allocated, gaps := value(0), value(1), value(2), value(3), value(4), value(5)
+	resident := total - released
+	return usage{resident: resident, inUse: resident - reusable, kept: resident - reusable - gaps, live: live, allocated: allocated}
 }
