@@ -71,7 +71,10 @@ func (c *Call) Reply(v any) error {
 // returns an error if there is no room. Without an error, the handler must call done after its wait.
 func (c *Call) AdmitWait() (done func(), err error) {
 	reservation := &Reservation{Budget: c.conv.s.waiting, Peer: c.conv.request.Peer}
-	return reservation.Release, reservation.Cover(c.conv.w.scan.memory())
+	// A request beyond ShortBody consists of long names, and the state store keeps more copies of a name that a query waits for.
+	const copiesOfNames = 3
+	longNames := max(0, c.conv.w.scan.length()-ShortBody)
+	return reservation.Release, reservation.Cover(c.conv.w.scan.memory() + copiesOfNames*int64(longNames))
 }
 
 // UntilGone returns a context for a handler that may wait for a long time. The context

@@ -12,7 +12,7 @@ import (
 	"maps"
 	"math/big"
 	"net/netip"
-	"slices"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -207,17 +207,17 @@ var want = map[string]wire.Access{
 	"Operator.VerifyEncryption":          withCLI,
 }
 
-// Only methods that store values accept large requests, and those that read many
-// objects. Every caller of a method can have many requests in this server's memory.
-func TestFewMethodsTakeLargeRequests(t *testing.T) {
-	large := []string{
-		"Catalog.Register", "KVS.Apply", "Txn.Apply", "Txn.Read",
-		"ACL.TokenSet", "ACL.TokenClone", "ACL.PolicySet", "ACL.RoleSet", "ACL.AuthMethodSet", "ACL.BindingRuleSet",
-		"ACL.TokenBatchRead", "ACL.PolicyBatchRead", "ACL.RoleBatchRead", "PreparedQuery.Apply", "PreparedQuery.ExecuteRemote",
-	}
+// Only methods for the data of users accept large requests, and those that store or list objects of access control. An agent that
+// is still joining can send none.
+func TestWhichMethodsTakeLargeRequests(t *testing.T) {
+	large := regexp.MustCompile(`^(Catalog|Health|KVS|Txn|Session|PreparedQuery|Coordinate|Internal)\.|^ACL\..*(Set|Clone|BatchRead|Resolve)$`)
+	aboutTheCluster := regexp.MustCompile(`^Health.Servers$|^Internal.(AgentInfo|EventFire|KeyringOperation|StateEncryption)$`)
 	for name, row := range servertest.Build(server.Config{}).Table() {
-		if row.Body != 0 != slices.Contains(large, name) {
+		if row.Body != 0 != (large.MatchString(name) && !aboutTheCluster.MatchString(name)) {
 			t.Errorf("%s: the largest request has %d bytes", name, row.Body)
+		}
+		if row.Body != 0 && row.Access&wire.AllowJoining != 0 {
+			t.Errorf("%s takes large requests from agents that are joining", name)
 		}
 	}
 }

@@ -71,16 +71,16 @@ func TestMemoryOfRequests(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var refused atomic.Int64
 	var calls sync.WaitGroup
-	junk := strings.Repeat("x", 1_000_000)
+	key := strings.Repeat("x", 1_000_000)
 	for sent := 0; sent < *queries; {
 		for range min(25, *queries-sent) { // a request must arrive within 10 s, also on a busy machine
 			sent++
 			calls.Go(func() {
 				for ctx.Err() == nil { // one that did not arrive in time is sent again
 					err := pool.Call(ctx, target, "KVS.Get", map[string]any{
-						"Datacenter": "dc1", "Key": "k", "MinQueryIndex": 1 << 40, "MaxQueryTime": 10 * time.Minute, "Junk": junk,
+						"Datacenter": "dc1", "Key": key, "MinQueryIndex": 1 << 40, "MaxQueryTime": 10 * time.Minute,
 					}, nil)
-					if err != nil && strings.Contains(err.Error(), "a request for KVS.Get may have 81920 bytes") {
+					if err != nil && strings.Contains(err.Error(), "MiB of memory here at one time") {
 						refused.Add(1)
 						return
 					}
@@ -97,7 +97,7 @@ func TestMemoryOfRequests(t *testing.T) {
 	}
 	grown := heap(t, s) - before
 	t.Logf("%d queries of 1 MB: %d refused, the heap has grown by %d MiB, the server has taken %d MiB at most", *queries, refused.Load(), grown>>20, peak(t, s)>>20)
-	if grown > 32<<20 {
+	if grown > (64+32)<<20 { // what the waiting requests of one address may take, and buffers
 		t.Errorf("the heap has grown by %d MiB", grown>>20)
 	}
 	cancel()

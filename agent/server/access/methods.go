@@ -11,7 +11,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// batchReadBodyLimit is the size limit of a batch read request. A new secondary datacenter of Consul asks for all objects at once.
+// batchReadBodyLimit is the size limit of a batch read request. A new secondary datacenter of Consul asks for all objects at once,
+// and a client agent for all policies and roles of a token.
 const batchReadBodyLimit = rpc.AnyBody
 
 // methods returns the RPC methods of access control.
@@ -32,14 +33,14 @@ func (e *Control) methods() []call.Method {
 		readMethod(e, wire.MethodACLPolicyRead, mayRead, policyKind.read),
 		readMethod(e, wire.MethodACLPolicyList, mayRead, policyList),
 		readMethod(e, wire.MethodACLPolicyBatchRead, mayRead, policyKind.batchRead).WithBody(batchReadBodyLimit),
-		resolveMethod(e, wire.MethodACLPolicyResolve, policyResolve).AskAgain(),
+		resolveMethod(e, wire.MethodACLPolicyResolve, policyResolve).AskAgain().WithBody(batchReadBodyLimit),
 
 		setMethod(e, wire.MethodACLRoleSet, inPrimary, e.roleSet),
 		deleteMethod(e, wire.MethodACLRoleDelete, inPrimary, e.roleDelete, nil),
 		readMethod(e, wire.MethodACLRoleRead, mayRead, roleKind.read),
 		readMethod(e, wire.MethodACLRoleList, mayRead, roleList),
 		readMethod(e, wire.MethodACLRoleBatchRead, mayRead, roleKind.batchRead).WithBody(batchReadBodyLimit),
-		resolveMethod(e, wire.MethodACLRoleResolve, roleResolve).AskAgain(),
+		resolveMethod(e, wire.MethodACLRoleResolve, roleResolve).AskAgain().WithBody(batchReadBodyLimit),
 
 		loginConfigSetMethod(e, wire.MethodACLAuthMethodSet, e.authMethodSet),
 		deleteMethod(e, wire.MethodACLAuthMethodDelete, nil, e.authMethodDelete, wire.ErrNoAuthMethodToDelete),

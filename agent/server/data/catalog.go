@@ -18,14 +18,13 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )
 
 func (e *API) catalogMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, wire.MethodCatalogRegister, call.InHandler, checkRegister, e.register).WithBody(rpc.AnyBody),
+		call.Routed(e.calls, wire.MethodCatalogRegister, call.InHandler, checkRegister, e.register),
 		call.Routed(e.calls, wire.MethodCatalogDeregister, call.InHandler, checkDeregister, e.deregister),
 		call.Unary(e.calls, wire.MethodCatalogListDatacenters, call.Free, e.listDatacenters),
 		call.Read(e.calls, wire.MethodCatalogListNodes,

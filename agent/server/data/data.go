@@ -16,6 +16,7 @@ import (
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/gossip"
+	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -80,7 +81,10 @@ func New(cfg Config, calls *call.Methods) *API {
 		e.catalogMethods(), e.dumpMethods(), e.healthMethods(), e.kvsMethods(), e.sessionMethods(),
 		e.preparedQueryMethods(), e.txnMethods(), e.coordinateMethods(),
 	} {
-		calls.Add(methods...)
+		for _, m := range methods {
+			// All have the same limit, so any name that a write has stored also fits into a request that reads or deletes it.
+			calls.Add(m.WithBody(rpc.AnyBody))
+		}
 	}
 	return e
 }

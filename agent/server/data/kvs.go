@@ -10,13 +10,12 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
 func (e *API) kvsMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, wire.MethodKVSApply, call.Needs(mayChangeKey), checkKVS, e.kvsApply).WithBody(rpc.AnyBody),
+		call.Routed(e.calls, wire.MethodKVSApply, call.Needs(mayChangeKey), checkKVS, e.kvsApply),
 		call.Read(e.calls, wire.MethodKVSGet, call.Needs(mayReadKey), nil, e.kvsGet),
 		call.Read(e.calls, wire.MethodKVSList,
 			call.OnlyIf(seesEntries, call.Needs(mayListEntries).And(call.Shows(hideEntries))), nil, e.kvsList),

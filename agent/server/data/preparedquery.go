@@ -12,14 +12,12 @@ import (
 	"lictor/agent/server/data/template"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
 func (e *API) preparedQueryMethods() []call.Method {
 	return []call.Method{
-		call.Routed(e.calls, wire.MethodPreparedQueryApply, call.Needs(mayChangeQuery), checkPreparedQuery, e.preparedQueryApply).
-			WithBody(rpc.AnyBody), // the limit is maxPreparedQuery
+		call.Routed(e.calls, wire.MethodPreparedQueryApply, call.Needs(mayChangeQuery), checkPreparedQuery, e.preparedQueryApply),
 		call.OrError[wire.PreparedQuerySpecificRequest](
 			call.Read(e.calls, wire.MethodPreparedQueryGet,
 				call.Needs(mayReadQuery).And(call.Shows(showQueryTokens)), nil, e.preparedQueryGet),
@@ -30,8 +28,7 @@ func (e *API) preparedQueryMethods() []call.Method {
 		// The handler checks the rights, because a query may have a token of its own.
 		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecute, call.InHandler, e.calls.MayAnswer, e.executeQuery),
 		// The handler checks the rights, because the request's limit on results counts only the instances that the token may read.
-		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecuteRemote, call.InHandler, e.calls.MayAnswer, e.executeRemoteQuery).
-			WithBody(rpc.AnyBody), // the request has the whole query
+		call.ReadOnce(e.calls, wire.MethodPreparedQueryExecuteRemote, call.InHandler, e.calls.MayAnswer, e.executeRemoteQuery),
 	}
 }
 

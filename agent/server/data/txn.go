@@ -14,7 +14,6 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -22,7 +21,7 @@ func (e *API) txnMethods() []call.Method {
 	reads := call.ReadAs(e.calls, wire.MethodTxnRead, call.InHandler, nil, e.txnRead)
 	return []call.Method{
 		// The handler checks the rights, because the reply must say which operation is refused.
-		call.Routed(e.calls, wire.MethodTxnApply, call.InHandler, checkTxn, e.txnApply).WithBody(rpc.AnyBody),
+		call.Routed(e.calls, wire.MethodTxnApply, call.InHandler, checkTxn, e.txnApply),
 		call.Wrap(reads, func(
 			ctx context.Context, original *wire.TxnReadRequest, reply *wire.TxnReadResponse,
 			next call.Func[wire.TxnReadRequest, wire.TxnReadResponse],
@@ -33,7 +32,7 @@ func (e *API) txnMethods() []call.Method {
 			req := *original
 			req.MinQueryIndex = 0 // the read watches nothing, so it cannot block
 			return next(ctx, &req, reply)
-		}).WithBody(rpc.AnyBody),
+		}),
 	}
 }
 
