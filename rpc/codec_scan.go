@@ -31,7 +31,7 @@ const (
 	// maxDepth limits the nesting of a request.
 	maxDepth = 32
 	// maxElements limits the elements of a request. Without it, a short message with many
-	// empty elements could make the decoder allocate much memory.
+	// empty elements could make the decoder allocate much memory. See also Limits.elements.
 	maxElements = 128 << 10
 	// A reply may have one element for every bytesPerElement of its size limit, and at least minReplyElements. Real data has fewer.
 	bytesPerElement  = 4

@@ -118,7 +118,7 @@ func (c *conversation) read() (r request, err error) {
 	}
 	c.sc.markRequested() // a complete header ends the handshake phase
 	r = c.authorize(head)
-	c.w.scan.reset(l.BodyBytes, maxElements)
+	c.w.scan.reset(l.BodyBytes, l.elements())
 	// readObject calls keepBody after each part of the body. Once the request is refused, the rest is read but not stored.
 	keepBody := func() bool {
 		if r.refusal == nil {
@@ -152,7 +152,7 @@ func (c *conversation) refuseBody(r *request, limitErr error, beforeBlock func()
 	case errors.Is(limitErr, errTooDeep):
 		r.refusal = fmt.Errorf("%w: a request for %s is nested more than %d levels deep", wire.ErrOverLimit, r.name, maxDepth)
 	case errors.Is(limitErr, errTooMany):
-		r.refusal = fmt.Errorf("%w: a request for %s may have %d names and values", wire.ErrTooLarge, r.name, maxElements)
+		r.refusal = fmt.Errorf("%w: a request for %s may have at most %d names and values", wire.ErrTooLarge, r.name, c.s.limits().elements())
 	default:
 		r.refusal = c.tooLarge(r)
 	}

@@ -57,3 +57,10 @@ func setDefault[T comparable](v *T, def T) {
 		*v = def
 	}
 }
+
+// elements returns how many elements a request may have. The number grows with BodyBytes, so that a higher limit for the size also
+// permits longer lists.
+func (l Limits) elements() int {
+	const bytesPerElement = 8 // as in the defaults
+	return max(maxElements, l.BodyBytes/bytesPerElement)
+}
