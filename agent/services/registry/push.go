@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 	"golang.org/x/sync/errgroup"
 
+	"lictor/agent/services/checks"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -272,10 +273,13 @@ func (reg *Registry) registrationLocked(token string) *wire.RegisterRequest {
 	return req
 }
 
-// registerRemote sends one registration. If the servers accept it, it calls onAccepted with
-// reg.mu held.
+// registerRemote sends one registration. If it is too large for the servers, registerRemote shrinks req and sends it again. If the
+// servers accept it, it calls onAccepted with reg.mu held.
 func (reg *Registry) registerRemote(ctx context.Context, req *wire.RegisterRequest, onAccepted func()) error {
 	err := reg.write(ctx, wire.MethodCatalogRegister, req)
+	for errors.Is(err, wire.ErrTooLarge) && shrink(req) {
+		err = reg.write(ctx, wire.MethodCatalogRegister, req)
+	}
 	if err != nil {
 		if errors.Is(err, wire.ErrMissingService) || errors.Is(err, wire.ErrUnknownService) {
 			reg.SyncNow() // the service was removed from the catalog
@@ -286,6 +290,28 @@ func (reg *Registry) registerRemote(ctx context.Context, req *wire.RegisterReque
 	defer reg.mu.Unlock()
 	onAccepted()
 	return nil
+}
+
+// shrink makes a registration smaller, and returns false if it cannot. It drops half of the checks, which pushChecks then sends one by
+// one. The worst checks stay, so that the service never looks healthier than it is. If only one check is left, shrink keeps the end of
+// its output, because the status matters more.
+func shrink(req *wire.RegisterRequest) bool {
+	if len(req.Checks) > 1 {
+		worstFirst := []string{wire.HealthCritical, wire.HealthWarning, wire.HealthPassing}
+		req.Checks = slices.SortedStableFunc(slices.Values(req.Checks), func(a, b *wire.HealthCheck) int {
+			return slices.Index(worstFirst, a.Status) - slices.Index(worstFirst, b.Status)
+		})[:len(req.Checks)/2]
+		return true
+	}
+	hc := req.Check
+	if len(req.Checks) == 1 {
+		hc = req.Checks[0]
+	}
+	if hc == nil || len(hc.Output) <= checks.DefaultMaxOutput {
+		return false
+	}
+	hc.Output = strings.ToValidUTF8(hc.Output[len(hc.Output)-checks.DefaultMaxOutput:], "")
+	return true
 }
 
 func (reg *Registry) pushNode(ctx context.Context, r *round) {
@@ -337,12 +363,16 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	sent := e.ns
 	token := reg.tokenOf(e.svc.Token, e.svc.Source)
 	req := reg.registrationLocked(token)
-	sentChecks := map[*check]*wire.HealthCheck{}
+	type version struct {
+		check *check
+		hc    *wire.HealthCheck
+	}
+	versions := map[string]version{} // of the checks in req, by ID
 	for _, c := range reg.checksOf[k] {
 		if reg.unsentChecks[c] && !c.undecided && reg.tokenOf(c.def.Token, c.def.Source) == token {
 			hc := *c.hc
 			req.Checks = append(req.Checks, &hc)
-			sentChecks[c] = c.hc
+			versions[hc.CheckID] = version{c, c.hc}
 		}
 	}
 	slices.SortFunc(req.Checks, func(a, b *wire.HealthCheck) int { return cmp.Compare(a.CheckID, b.CheckID) })
@@ -358,8 +388,9 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 			if e.ns == sent { // the service has not changed since it was sent
 				reg.unsentServices.remove(e)
 			}
-			for c, hc := range sentChecks {
-				c.markSentLocked(hc)
+			for _, hc := range attempt.Checks {
+				v := versions[hc.CheckID]
+				v.check.markSentLocked(v.hc)
 			}
 		})
 	})

@@ -31,8 +31,6 @@ const (
 	shortRestart = 10 * time.Second
 	// maxWithheld is the longest time that a withheld check is kept from the servers. It is the default timeout of a script check.
 	maxWithheld = 30 * time.Second
-	// maxStatusesSize is the maximum size in bytes of the file with storedStatuses.
-	maxStatusesSize = 256 << 20
 )
 
 // lastResult is the result of a check before the restart.
@@ -81,7 +79,7 @@ func (reg *Registry) saveStatuses() {
 // removes the file, because the next result of any check makes it stale.
 func (f *store) takeStatuses() (statuses map[key]lastResult, tooOld bool) {
 	var saved storedStatuses
-	err := readFile(f.statusesPath(), maxStatusesSize, &saved)
+	err := readFile(f.statusesPath(), &saved)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, false
 	}

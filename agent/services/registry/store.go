@@ -10,7 +10,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -24,9 +23,6 @@ import (
 	"lictor/internal/atomicfile"
 	"lictor/rpc/wire"
 )
-
-// maxStoredSize is the maximum size in bytes of a file that is read.
-const maxStoredSize = 4 << 20
 
 // store saves the registrations from the API in the data directory. Each service and each
 // check has a file, whose name is the hash of its ID. TTL checks have a second file with
@@ -355,7 +351,7 @@ func (f *store) report(id string) *storedReport {
 		return nil // an empty file is left if the machine crashes soon after a report
 	}
 	var stored storedReport
-	if err := readFile(path, maxStoredSize, &stored); err != nil || stored.CheckID != id || !checks.ValidStatus(stored.Status) {
+	if err := readFile(path, &stored); err != nil || stored.CheckID != id || !checks.ValidStatus(stored.Status) {
 		f.logDamaged(path, err)
 		return nil
 	}
@@ -386,7 +382,7 @@ func readEachFile[T any](f *store, dir string, fn func(path string, v *T) error)
 			continue
 		}
 		v := new(T)
-		err := readFile(path, maxStoredSize, v)
+		err := readFile(path, v)
 		if err == nil {
 			err = fn(path, v)
 		}
@@ -404,8 +400,8 @@ func (f *store) logDamaged(path string, err error) {
 	f.log.Error("ignoring a saved registration that is damaged, repair or remove its file", "file", path, "error", err)
 }
 
-// readFile decodes a regular file of at most limit bytes. Errors never contain any of its contents.
-func readFile(path string, limit int, v any) error {
+// readFile decodes a regular file. It may have any size, because the agent has written it. Errors never contain any of its contents.
+func readFile(path string, v any) error {
 	info, err := os.Lstat(path)
 	if err != nil {
 		return err
@@ -413,17 +409,9 @@ func readFile(path string, limit int, v any) error {
 	if !info.Mode().IsRegular() {
 		return errors.New("not a regular file")
 	}
-	file, err := os.Open(path)
+	b, err := os.ReadFile(path)
 	if err != nil {
 		return err
-	}
-	defer file.Close()
-	b, err := io.ReadAll(io.LimitReader(file, int64(limit)+1))
-	if err != nil {
-		return err
-	}
-	if len(b) > limit {
-		return fmt.Errorf("larger than %d bytes", limit)
 	}
 	if json.Unmarshal(b, v) != nil {
 		return errors.New("not valid JSON of this kind")

@@ -776,3 +776,35 @@ func TestSyncSendsEmptyFieldsAsConsulDoes(t *testing.T) {
 		})
 	}
 }
+
+// What is too large for one request reaches the catalog in parts. The service never looks healthier than it is, and no status is lost.
+func TestRegistrationThatIsTooLargeForTheServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const longOutput = 1 << 20
+		c := &gate{newCatalog(), func(req *wire.RegisterRequest) error {
+			if len(req.Checks) > 1 || req.Check != nil && len(req.Check.Output) >= longOutput {
+				return wire.ErrTooLarge
+			}
+			return nil
+		}}
+		s := newRegistry(t, registry.Config{RPC: c, MaxOutput: longOutput})
+		defer start(t, s)()
+		settle(t, c.catalog, "+node")
+		passing := func() *checks.Definition { return &checks.Definition{TTL: time.Hour, Status: wire.HealthPassing} }
+		must(t, s.RegisterService(service("web", passing(), passing(), &checks.Definition{TTL: time.Hour}), false))
+		synctest.Wait()
+		c.with(func() {
+			if want := []string{"+service web", "+check service:web:3"}; len(c.log) != 3 || !slices.Equal(c.log[0], want) {
+				t.Errorf("the writes are %q, want %q and then the other two checks", c.log, want)
+			}
+		})
+
+		must(t, s.UpdateTTL("service:web:1", wire.HealthCritical, strings.Repeat("a", longOutput)))
+		synctest.Wait()
+		c.with(func() {
+			if hc := c.checks["service:web:1"]; hc.Status != wire.HealthCritical || !strings.HasSuffix(hc.Output, "aaa") {
+				t.Errorf("the catalog has the status %s and the output %.40q", hc.Status, hc.Output)
+			}
+		})
+	})
+}
