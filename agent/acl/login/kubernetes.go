@@ -115,7 +115,9 @@ func (k *kubernetes) verify(ctx context.Context, bearer string) (*Identity, erro
 	switch {
 	case bearer == "":
 		return nil, &RefusedError{issuer.Missing, "there is no bearer token"}
-	case len(bearer) > maxAccountJWT || !jsonWebToken.MatchString(bearer):
+	case len(bearer) > maxAccountJWT:
+		return nil, &RefusedError{issuer.Malformed, fmt.Sprintf("the bearer token has more than %d bytes", maxAccountJWT)}
+	case !jsonWebToken.MatchString(bearer):
 		return nil, &RefusedError{issuer.Malformed, "the bearer token is not the token of a service account"}
 	}
 	r, err := k.review(ctx, bearer)

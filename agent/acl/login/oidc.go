@@ -193,7 +193,8 @@ func (m *Method) Begin(redirect, clientNonce string, meta map[string]string) (st
 	body := append(binary.BigEndian.AppendUint64(random, uint64(time.Now().Add(attemptTTL).Unix())), text...)
 	state := encode(append(p.sign("state", clientNonce, body), body...))
 	if len(state) > maxStateLength {
-		return "", errors.New("the redirect URI and Meta are too long")
+		return "", fmt.Errorf("the redirect URI and Meta are too long: the state for the provider would have %d bytes, and at most %d are allowed",
+			len(state), maxStateLength)
 	}
 	provider, err := p.discoverProvider()
 	if err != nil {

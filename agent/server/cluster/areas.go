@@ -92,7 +92,8 @@ func badArea(format string, args ...any) error {
 // without a port.
 func (e *admin) checkJoinAddrs(list []string) error {
 	if len(list) > maxJoinAddrs {
-		return badArea("%d addresses to join are too many: those of a few servers are enough", len(list))
+		return badArea("%d addresses to join are too many, at most %d are allowed: those of a few servers are enough",
+			len(list), maxJoinAddrs)
 	}
 	for _, addr := range list {
 		host, port, err := net.SplitHostPort(addr)

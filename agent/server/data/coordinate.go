@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -31,7 +32,7 @@ func (e *API) coordinateMethods() []call.Method {
 
 var (
 	errNoCoordinate  = errors.New("Must provide coordinate (Coord)")
-	errLongNames     = errors.New("Node, Segment and Partition of a coordinate are too long")
+	errLongNames     = fmt.Errorf("Node, Segment and Partition of a coordinate are too long: at most %d bytes are allowed", maxCoordinateNames)
 	errBadCoordinate = errors.New("invalid coordinate (Coord): it must have 8 dimensions, and no value that is NaN or infinite")
 )
 

@@ -20,9 +20,9 @@ func TestCoordinates(t *testing.T) {
 	short.Vec = short.Vec[:3]
 	const invalid = "invalid coordinate (Coord): it must have 8 dimensions, and no value that is NaN or infinite"
 	for want, req := range map[string]*wire.CoordinateUpdateRequest{
-		"Must provide node":                                        {Coord: good()},
-		"Must provide coordinate (Coord)":                          {Node: "n1"},
-		"Node, Segment and Partition of a coordinate are too long": {Node: "n1", Segment: strings.Repeat("x", 4<<10), Coord: good()},
+		"Must provide node":               {Coord: good()},
+		"Must provide coordinate (Coord)": {Node: "n1"},
+		"Node, Segment and Partition of a coordinate are too long: at most 4096 bytes are allowed": {Node: "n1", Segment: strings.Repeat("x", 4<<10), Coord: good()},
 		invalid: {Node: "n1", Coord: nan},
 		"Invalid Node: it must not contain control characters": {Node: "\x00", Coord: good()},
 	} {

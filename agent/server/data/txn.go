@@ -146,9 +146,8 @@ func (e *API) runTxn(ctx context.Context, dc string, ops []*wire.TxnOp) (reply w
 // checkListedKeys returns an error for the operation with which a transaction lists too many keys. See state.Store.FirstOpOverListLimit.
 func checkListedKeys(s *state.Store, ops []*wire.TxnOp) []*wire.TxnError {
 	if i := s.FirstOpOverListLimit(ops); i >= 0 {
-		return []*wire.TxnError{{
-			OpIndex: i, What: "the transaction lists the same keys too often: list them once, or in several transactions",
-		}}
+		const text = "the transaction lists the same keys too often (at most %d more than are stored): list them once, or in several transactions"
+		return []*wire.TxnError{{OpIndex: i, What: fmt.Sprintf(text, state.MaxRelistedKeys)}}
 	}
 	return nil
 }

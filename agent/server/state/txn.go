@@ -65,15 +65,15 @@ func (w *Write) deletesNothing(op *wire.TxnOp) bool {
 	return false
 }
 
-// maxRelistedKeys limits the results of a transaction in which several get-tree operations list the same keys. The transaction
+// MaxRelistedKeys limits the results of a transaction in which several get-tree operations list the same keys. The transaction
 // may list as many keys as the store has, plus this number.
-const maxRelistedKeys = 1 << 16
+const MaxRelistedKeys = 1 << 16
 
 // FirstOpOverListLimit adds up the keys that the get-tree operations in ops would list. It returns the position of the operation with
-// which the sum exceeds the limit (see maxRelistedKeys), or -1. A transaction must pass this check before it runs or goes into the log,
+// which the sum exceeds the limit (see MaxRelistedKeys), or -1. A transaction must pass this check before it runs or goes into the log,
 // because every server that applies it builds all its results in memory.
 func (s *Store) FirstOpOverListLimit(ops []*wire.TxnOp) int {
-	budget := maxRelistedKeys // how many keys the remaining operations may still list
+	budget := MaxRelistedKeys // how many keys the remaining operations may still list
 	addedStoreSize := false   // the number of keys in the store is added to the budget only if the budget proves too small
 	for i, op := range ops {
 		if op == nil || op.KV == nil || op.KV.Verb != wire.KVGetTree {

@@ -14,15 +14,17 @@ const (
 	// maxWideClasses limits the classes that are costly to parse: \p{Name} has kilobytes of ranges, and a range beyond ASCII
 	// is folded character by character if case is ignored.
 	maxWideClasses = 64
-	// maxExtraSteps limits the size of the compiled expressions, beyond one step for each of their bytes.
-	maxExtraSteps = 16 << 10
+	// maxRepeated limits the size of the compiled expressions, beyond one step for each of their bytes. It counts the characters
+	// that {} repeats, and each of them takes stepsPerRepeat.
+	maxRepeated    = 8 << 10
+	stepsPerRepeat = 2
 	// rangesPerStep is how many ranges of a class take as much memory as one step. Package regexp may copy them for each repetition.
 	rangesPerStep = 8
 )
 
 var (
 	errWideClasses = fmt.Errorf("regular expressions have more than %d classes of Unicode characters", maxWideClasses)
-	errSteps       = fmt.Errorf("regular expressions repeat more than %d characters: use smaller numbers in {}", maxExtraSteps)
+	errSteps       = fmt.Errorf("regular expressions repeat more than %d characters: use smaller numbers in {}", maxRepeated)
 	ignoresCase    = regexp.MustCompile(`\(\?[msU]*i`)
 	// charClass matches a class at the start of a text, also one without an end. "]" does not end the class if it is the first
 	// character, is escaped, or ends a name such as [:alpha:].
@@ -31,7 +33,7 @@ var (
 
 // Regexps returns an error if regular expressions are nested too deeply, or if they are too costly to compile together.
 func Regexps(exprs ...string) error {
-	wideCount, stepsLeft := 0, maxExtraSteps
+	wideCount, stepsLeft := 0, stepsPerRepeat*maxRepeated
 	for _, expr := range exprs {
 		if err := regexpDepth(expr); err != nil {
 			return err

@@ -16,7 +16,6 @@
 package template
 
 import (
-	"errors"
 	"fmt"
 	"regexp"
 	"regexp/syntax"
@@ -33,9 +32,12 @@ import (
 const (
 	MaxName      = 255       // length of a requested name, in bytes, as in DNS
 	maxRegexp    = 1 << 10   // length of a regular expression, in bytes
-	maxSteps     = 500       // how many more instructions the compiled expression may have than its text has bytes
+	maxRepeated  = 1000      // characters that a regular expression repeats with {}; four times the longest name
 	maxGenerated = 128 << 10 // length of all texts in a generated query, in bytes
 )
+
+// extraSteps is how many more instructions a compiled expression may have than its text has bytes. A repeated character takes two.
+const extraSteps = 2 * maxRepeated
 
 // CheckTexts is the cheap part of Check. Of the regular expression, it checks only the length.
 func CheckTexts(q *wire.PreparedQuery) error {
@@ -67,8 +69,8 @@ func Check(q *wire.PreparedQuery) error {
 	if err != nil {
 		return fmt.Errorf("Template.Regexp: %w", err)
 	}
-	if steps(tree) > len(q.Template.Regexp)+maxSteps { // estimated without compiling, which can take a second
-		return errors.New("Template.Regexp is too complex: use smaller numbers in {}")
+	if steps(tree) > len(q.Template.Regexp)+extraSteps { // estimated without compiling, which can take a second
+		return fmt.Errorf("Template.Regexp is too complex: it repeats more than %d characters; use smaller numbers in {}", maxRepeated)
 	}
 	_, err = Generate(q, q.Name, "")
 	return err
@@ -90,7 +92,7 @@ func steps(re *syntax.Regexp) int {
 	default:
 		n += 1 + len(re.Sub)
 	}
-	return min(n, maxRegexp+maxSteps+1)
+	return min(n, maxRegexp+extraSteps+1)
 }
 
 // Generate returns the query that the template q makes for a requested name. It does not

@@ -81,7 +81,8 @@ func TestEveryField(t *testing.T) {
 // What people write is not too complex.
 func TestUsualExpressions(t *testing.T) {
 	t.Parallel()
-	for _, re := range []string{`^geo-db-(.*?)-([^\-]+?)$`, `^(.+)$`, `^([a-z0-9-]{1,63})\.([a-z0-9]{1,32})$`, `^(dev|stage|prod)-(.*)-(blue|green)$`} {
+	for _, re := range []string{`^geo-db-(.*?)-([^\-]+?)$`, `^(.+)$`, `^([a-z0-9-]{1,63})\.([a-z0-9]{1,32})$`, `^(dev|stage|prod)-(.*)-(blue|green)$`,
+		`^([a-z0-9-]{1,63})\.([a-z0-9-]{1,63})\.([a-z0-9-]{1,63})\.([a-z0-9-]{1,63})\.(.{1,255})$`} {
 		if err := template.Check(of("", re, "${match(1)}")); err != nil {
 			t.Errorf("%s: %v", re, err)
 		}
@@ -104,7 +105,7 @@ func TestCheck(t *testing.T) {
 		{of("", "(a{1000}){1000}", "x"), "invalid repeat count"},
 		{of("", strings.Repeat("[a-z]{500}", 10), "x"), "too complex"},
 		{of("", strings.Repeat(".{0,1000}", 100), "x"), "too complex"},
-		{of("", "((a{9}){9}){9}", "x"), "too complex"},
+		{of("", "(((a{9}){9}){9})(((b{9}){9}){9})", "x"), "too complex"},
 	} {
 		if err := template.Check(tc.template); err == nil || !strings.Contains(err.Error(), tc.want) {
 			t.Errorf("%.40s: %v, want %s", tc.template.Service.Service, err, tc.want)

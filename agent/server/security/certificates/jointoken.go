@@ -67,7 +67,7 @@ const (
 func (iss *Issuer) checkCreateToken(req *wire.CreateJoinTokenRequest) error {
 	switch {
 	case req.TTL < 0 || req.TTL > maxJoinTokenTTL:
-		return errors.New("a join token can be valid for up to a year")
+		return fmt.Errorf("a join token can be valid for up to a year (%d days)", maxJoinTokenTTL/(24*time.Hour))
 	case req.Uses < 0 || req.Uses > maxJoinTokenUse:
 		return fmt.Errorf("a join token is for 1 to %d agents", maxJoinTokenUse)
 	case !iss.cfg.TLS.RPC().VerifyOutgoing:

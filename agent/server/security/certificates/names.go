@@ -10,6 +10,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/rpc"
+	"lictor/rpc/wire"
 )
 
 // clientName returns the name that makes a certificate that of a client agent.
@@ -28,14 +29,12 @@ func (iss *Issuer) liveMember(name string) *serf.Member {
 	return members.Named(members.Live(iss.cfg.MembersNamed(name)), name)
 }
 
-const maxNodeName = 128
-
-var errNodeName = fmt.Errorf("a node name must have 1 to %d printable characters, without spaces and slashes", maxNodeName)
+var errNodeName = fmt.Errorf("a node name must have 1 to %d printable characters, without spaces and slashes", wire.MaxNodeName)
 
 // CheckMemberName returns an error if no agent can have this name.
 func CheckMemberName(name string) error {
 	isForbidden := func(r rune) bool { return !unicode.IsPrint(r) || r == unicode.ReplacementChar || r == ' ' || r == '/' }
-	if name == "" || len(name) > maxNodeName || strings.Trim(name, ".") == "" || strings.ContainsFunc(name, isForbidden) {
+	if name == "" || len(name) > wire.MaxNodeName || strings.Trim(name, ".") == "" || strings.ContainsFunc(name, isForbidden) {
 		return errNodeName
 	}
 	return nil

@@ -126,7 +126,7 @@ func (iss *Issuer) sendRow(ctx context.Context, row *wire.RosterRow, req *wire.E
 }
 
 func checkWriteRow(req *wire.WriteRowRequest) error {
-	if req.Node == "" || len(req.Node) > maxNodeName {
+	if req.Node == "" || len(req.Node) > wire.MaxNodeName {
 		return errNodeName
 	}
 	return nil
