@@ -1,14 +1,13 @@
-package api
+package limits
 
 import (
 	"bufio"
+	"encoding/base64"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/url"
-	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -56,25 +55,23 @@ func floods() []flood {
 	}
 }
 
-// tryFloods sends each flood to the client without a token, as often at once as one address may. It returns the number of floods.
-func (c *limitsCluster) tryFloods() int {
+// TestFloods sends each flood to the client without a token, as often at once as one address may. Meanwhile, other callers write, and
+// none of them may fail.
+func TestFloods(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
 	// One address may fill half of a share of 512 MiB, and the garbage collector doubles that.
-	const atOnce, mostMemory = 200, 640 << 20
-	harness.Must(c.t, entrance{agent: c.client}.send("PUT", "agent/token/agent", object{"Token": rootToken}))
-	harness.Must(c.t, entrance{agent: c.client}.send("PUT", "agent/token/default", object{"Token": ""}))
-	all := floods()
-	for i, f := range all {
-		c.t.Run(f.name, func(t *testing.T) {
-			before := map[*harness.Agent]int64{}
-			for _, a := range c.Running() {
-				if runtime.GOOS == "linux" { // reset the peak
-					harness.Must(t, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", a.Pid()), []byte("5"), 0))
-				}
-				before[a] = peakMemory(t, a)
-			}
+	c := startCluster(t, setup{memory: 704 << 20, everyPath: true})
+	const atOnce = 200
+	harness.Must(t, entrance{agent: c.client}.send("PUT", "agent/token/agent", object{"Token": rootToken}))
+	harness.Must(t, entrance{agent: c.client}.send("PUT", "agent/token/default", object{"Token": ""}))
+	stopWriters := c.startHonestWriters()
+	defer stopWriters()
+	for i, f := range floods() {
+		c.run(f.name, func() {
 			text := fmt.Appendf(nil, "%s HTTP/1.1\r\nHost: localhost\r\n%sContent-Length: %d\r\n\r\n%s", f.request, f.header, len(f.body), f.body)
 			if status := c.statusOf(210+i, text); status != f.status {
-				t.Fatalf("one request gets the status %d, want %d", status, f.status)
+				c.t.Fatalf("one request gets the status %d, want %d", status, f.status)
 			}
 			statuses := make([]int, atOnce)
 			var callers sync.WaitGroup
@@ -87,20 +84,16 @@ func (c *limitsCluster) tryFloods() int {
 				allowed = append(allowed, 0, http.StatusBadRequest)
 			}
 			if wrong := slices.DeleteFunc(statuses, func(s int) bool { return slices.Contains(allowed, s) }); len(wrong) > 0 {
-				t.Errorf("%d requests get a status such as %d, want one of %v", len(wrong), wrong[0], allowed)
-			}
-			for a, peak := range before {
-				if more := peakMemory(t, a) - peak; more > mostMemory {
-					t.Errorf("%s took %d MiB more memory", a.Name, more>>20)
-				}
+				c.t.Errorf("%d requests get a status such as %d, want one of %v", len(wrong), wrong[0], allowed)
 			}
 		})
 	}
-	return len(all)
+	stopWriters()
+	c.checkConnectionsStayedOpen()
 }
 
 // statusOf sends a request to the client from the address with the number from. It returns 0 if there is no answer.
-func (c *limitsCluster) statusOf(from int, request []byte) int {
+func (c *cluster) statusOf(from int, request []byte) int {
 	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.IP(from))}}).Dial("tcp", c.client.Addr(harness.HTTPPort))
 	if err != nil {
 		return 0
@@ -114,4 +107,41 @@ func (c *limitsCluster) statusOf(from int, request []byte) int {
 	}
 	io.Copy(io.Discard, resp.Body)
 	return resp.StatusCode
+}
+
+// costlyRequests returns requests that are within the limits for their size, and that would take much memory or end a
+// connection.
+func (c *cluster) costlyRequests() map[string]func() error {
+	requests := map[string]func() error{}
+	add := func(what string, trials paths) {
+		for name, try := range trials {
+			requests[what+", "+name] = func() error { return try(0) }
+		}
+	}
+	for what, text := range map[string]string{
+		"open parentheses": strings.Repeat("(", 32_000),
+		"negations":        strings.Repeat("not ", 8000) + "%s == a",
+		"collections":      strings.Repeat("any a as b {", 2600),
+		"repetitions":      "%s matches `" + strings.Repeat("a{1000}", 3000) + "`",
+		"Unicode classes":  "%s matches `" + strings.Repeat(`\pL`, 2000) + "`",
+	} {
+		expression := func(selector string, _ int) string { return strings.Replace(text, "%s", selector, 1) }
+		add(what, joined(c.filters(expression), c.selectors(expression)))
+	}
+	add("a deep token", c.logins(func(int) string {
+		return base64.RawURLEncoding.EncodeToString([]byte(enclosed("[", "", "]", 6000))) + ".e30.AA"
+	}))
+	add("a deep body", c.overHTTP("txn", func(api entrance, _ int) error { return api.send("PUT", "txn", enclosed("[", "", "]", 9999)) }))
+	add("deep settings", c.overRPC("Catalog.Register", func(int) object {
+		return object{"Service": object{"Proxy": object{"Config": nestedMaps(40)}}}
+	}))
+	// Each of these checks is short as JSON, and has dozens of fields on the way to the next server.
+	checks := slices.Repeat([]object{{"Name": "c"}}, 2500)
+	add("many checks", joined(
+		c.overHTTP("API", func(api entrance, _ int) error {
+			return api.send("PUT", "catalog/register", object{"Node": "external", "Address": "10.0.0.1", "Checks": checks})
+		}),
+		c.overRPC("Catalog.Register", func(int) object { return object{"Node": "external", "Address": "10.0.0.1", "Checks": checks} }),
+	))
+	return requests
 }

@@ -1,0 +1,31 @@
+package harness
+
+import (
+	"fmt"
+	"os"
+	"runtime"
+	"strings"
+	"testing"
+)
+
+// PeakMemory returns the most resident memory that an agent has had, in bytes. It returns 0 on other systems than Linux.
+func PeakMemory(t testing.TB, a *Agent) (bytes int64) {
+	t.Helper()
+	if runtime.GOOS != "linux" {
+		return 0
+	}
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", a.Pid()))
+	Must(t, err)
+	_, peak, _ := strings.Cut(string(status), "VmHWM:")
+	_, err = fmt.Sscan(peak, &bytes)
+	Must(t, err)
+	return bytes << 10
+}
+
+// ResetPeakMemory makes PeakMemory begin again at the memory that the agent has now.
+func ResetPeakMemory(t testing.TB, a *Agent) {
+	t.Helper()
+	if runtime.GOOS == "linux" {
+		Must(t, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", a.Pid()), []byte("5"), 0))
+	}
+}

@@ -1,0 +1,319 @@
+package limits
+
+import "time"
+
+// table has every limit that a user can meet. Each subject is a table in docs/reference/limits.md: run "make docs" after a change.
+var table = []subject{
+	{"requests", []row{
+		{
+			name: "the header of a request, with its URL", limit: "%s (`http_config.max_header_bytes`)", above: "431",
+			figures: []figure{size("agent/httpapi/listener.maxHeaderBytes").stores((*cluster).headers)},
+		},
+		{
+			name: "parameters in a URL", limit: "%s", above: "400",
+			figures: []figure{count("agent/httpapi.maxParams").storesNothing((*cluster).parameters)},
+		},
+		{
+			name: "the body of a request", limit: "%s (`limits.http_max_request_body_size`), except snapshots",
+			above:      "413, or 403 if the token may write nothing",
+			figures:    []figure{size("agent/httpapi.maxBodyBytes").raised().stores((*cluster).bodies)},
+			alsoCovers: []string{"agent/httpapi.maxReportBytes"}, // before the outputs of checks are cut
+		},
+		{
+			name:  "a request, as the agent sends it to a server",
+			limit: "%s and %s values, which is about 1500 health checks. Both grow with the settings for bodies, keys and transactions",
+			above: "413",
+			figures: []figure{
+				size("agent/server.minBody").stores((*cluster).largeCalls),
+				count("rpc.maxElements").storesNothing((*cluster).elementsOfCalls),
+			},
+		},
+		{
+			name: "a request that manages the cluster, or a login", limit: "%s", above: "413",
+			figures: []figure{size("rpc.ShortBody").storesNothing((*cluster).shortCalls)},
+		},
+		{
+			name: "an answer", limit: "64 MiB", above: "500",
+			testedBy:   []string{"rpc/shared_session_test.go:TestNoCallEndsTheSession"},
+			alsoCovers: []string{"rpc.maxReplyElements", "agent/httpapi/views.maxStreamBytes"},
+		},
+		{
+			name: "connections to the API from one address", limit: "%s (`limits.http_max_conns_per_client`)",
+			above:   "429. Local operators have 16 more",
+			figures: []figure{literal(200).named("http_max_conns_per_client").storesNothing((*cluster).apiConnections)},
+		},
+		{
+			name: "connections to a server from one address", limit: "%s (`limits.rpc_max_conns_per_client`)",
+			above:   "the oldest that has sent no request is closed, or else the new one",
+			figures: []figure{literal(100).cut().storesNothing((*cluster).serverConnections)},
+		},
+		{
+			name: "requests to a server per second", limit: "[none by default](#requests-per-second)", above: "429 or 503",
+			testedBy: []string{"agent/server/call/limits_test.go:TestRequestLimits", "agent/server/call/limits_test.go:TestEveryWriteIsLimited"},
+		},
+		{
+			name: "memory for requests and responses", limit: "see [Security](security.md#memory-and-floods)", above: "429, after 30 seconds",
+			testedBy:   []string{"agent/httpapi/memory_test.go:TestMemoryOfCallers", "rpc/server_budget_test.go:TestMemoryOfRequests"},
+			alsoCovers: []string{"agent/httpapi.maxMemory", "rpc/memory.maxShare"},
+		},
+	}},
+
+	{"data", []row{
+		{
+			name: "the value of a key", limit: "%s (`limits.kv_max_value_size`)", above: "413",
+			figures:    []figure{literal(512 << 10).inBytes().raised().stores((*cluster).values)},
+			alsoCovers: []string{"agent/server/consensus.maxEntrySize"}, // if the setting is 64 MiB or more
+			testedBy:   []string{"agent/server/consensus/node_test.go:TestACommandThatTheLogCouldNotHoldIsRefused"},
+		},
+		{
+			name: "a transaction", limit: "%s (`limits.txn_max_req_len`) and %s operations", above: "413",
+			figures: []figure{
+				literal(512 << 10).inBytes().raised().stores((*cluster).transactions),
+				count("agent/httpapi.maxTxnOps", "agent/server/data.maxTxnOps", "agent/ui.maxOps").stores((*cluster).operations),
+			},
+		},
+		{
+			name: "keys that a transaction lists more than once", limit: "%s", above: "409",
+			figures:    []figure{count("agent/server/state.MaxRelistedKeys").storesNothing((*cluster).relistedKeys)},
+			alsoCovers: []string{"agent/server/state.maxTxnResults"},
+		},
+		{
+			name: "the TTL of a session", limit: "%s hours", above: "500",
+			figures: []figure{in(time.Hour, "agent/server/data.sessionTTLMax").named("24h0m0s").stores((*cluster).sessionTTLs)},
+		},
+		{
+			name: "the name of a node", limit: "%s characters", above: "400, or the agent does not start",
+			figures: []figure{count("rpc/wire.MaxNodeName").stores((*cluster).nodeNames)},
+		},
+		{
+			name: "metadata of a service, and `node_meta`", limit: "%s pairs, with names of %s and values of %s",
+			above: "400. In a file, the pair is omitted",
+			figures: []figure{
+				count("rpc/wire.MaxMetaPairs").stores((*cluster).metaPairs),
+				size("rpc/wire.MaxMetaName").stores((*cluster).metaNames),
+				size("rpc/wire.MaxMetaValue").stores((*cluster).metaValues),
+			},
+			alsoCovers: []string{"rpc/wire.maxReservedPairs"},
+		},
+		{
+			name: "settings in the `Proxy` of a service", limit: "%s levels", above: "refused",
+			figures: []figure{count("rpc/wire.maxFreeFormDepth").stores((*cluster).proxySettings)},
+		},
+		{
+			name: "the output of a check", limit: "%s (`check_output_max_size`)", above: "the end is kept",
+			figures: []figure{size("agent/services/checks.DefaultMaxOutput").cut().stores((*cluster).outputs)},
+		},
+		{
+			name: "a user event", limit: "%s with its name and filters", above: "500. Consul relays about 400 bytes between datacenters",
+			figures: []figure{size("agent/members/userevents.maxSize").storesNothing((*cluster).events)},
+		},
+		{
+			name: "a prepared query", limit: "%s, and %s for `Template.Regexp`", above: "413",
+			figures: []figure{
+				size("agent/server/data.maxPreparedQuery", "agent/server/data/template.maxGenerated").stores((*cluster).largeQueries),
+				size("agent/server/data/template.maxRegexp").stores((*cluster).longTemplates),
+			},
+		},
+		{
+			name: "the name of a prepared query", limit: "%s", above: "500",
+			figures: []figure{size("agent/server/data/template.MaxName").stores((*cluster).queryNames)},
+		},
+	}},
+
+	{"expressions", []row{
+		{
+			name: "a filter, or the selector of a binding rule", limit: "%s, and %s levels of parentheses or %s with `not`", above: "refused",
+			figures: []figure{
+				size("rpc/wire/filter.MaxLength").stores((*cluster).longExpressions),
+				literal(5).named("five levels").stores((*cluster).parentheses),
+				literal(4).named("four with").stores((*cluster).negatedParentheses),
+			},
+			alsoCovers: []string{"rpc/wire/filter.maxFilterSteps"},
+		},
+		{
+			name: "the time for a filter", limit: "%s seconds", above: "400",
+			figures:  []figure{in(time.Second, "rpc/wire/filter.maxFilterTime")},
+			testedBy: []string{"rpc/wire/filter/time_test.go:TestAFilterHasABoundForItsTime"},
+		},
+		{
+			name: "regular expressions in one request", limit: "%s classes such as `\\pL`, and about %s characters repeated with `{}`", above: "refused",
+			figures: []figure{
+				count("rpc/wire/parselimit.maxWideClasses").stores((*cluster).wideClasses),
+				count("rpc/wire/parselimit.maxRepeated").stores((*cluster).repetitions),
+			},
+		},
+		{
+			name: "`Template.Regexp` of a prepared query", limit: "about %s characters repeated with `{}`", above: "500",
+			figures: []figure{count("agent/server/data/template.maxRepeated").stores((*cluster).repetitionsInTemplates)},
+		},
+		{
+			name: "nesting in JSON, HCL, filters and regular expressions", limit: "%s levels", above: "refused",
+			figures: []figure{count("rpc/wire/parselimit.MaxDepth", "rpc.maxDepth").storesNothing((*cluster).nesting)},
+		},
+	}},
+
+	{"security", []row{
+		{
+			name: "the rules of a policy", limit: "that of a body, and at most %s", above: "refused",
+			figures: []figure{size("agent/acl.maxSize").behindRaisedLimits().stores((*cluster).policies)},
+		},
+		{
+			name: "the name of a policy", limit: "%s characters", above: "refused",
+			figures: []figure{literal(128).stores((*cluster).policyNames)},
+		},
+		{
+			name: "the name of a role, an auth method or an identity", limit: "%s characters", above: "refused",
+			figures: []figure{literal(256).stores((*cluster).roleNames)},
+		},
+		{
+			name: "the token of a login, or of an agent with `auto_config`", limit: "%s, and %s for the `Meta` of a login", above: "refused",
+			figures: []figure{
+				size("agent/acl/issuer.maxTokenBytes", "agent/acl/login.maxAccountJWT").storesNothing((*cluster).loginTokens),
+				size("agent/server/access.maxLoginMeta").stores((*cluster).loginMeta),
+			},
+		},
+		{
+			name: "join tokens", limit: "%s at a time, each for %s agents and %s days", above: "refused",
+			figures: []figure{
+				count("agent/server/state.maxJoinTokens"),
+				count("agent/server/security/certificates.maxJoinTokenUse").storesNothing((*cluster).joinTokenUses), // a restore ends them
+				in(24*time.Hour, "agent/server/security/certificates.maxJoinTokenTTL").storesNothing((*cluster).joinTokenDays),
+			},
+			testedBy: []string{"agent/server/state/jointoken_test.go:TestEndedJoinTokensAreRemoved"},
+		},
+		{
+			name: "gossip keys", limit: "%s", above: "refused",
+			figures:    []figure{count("gossip.maxKeys").storesNothing((*cluster).gossipKeys)},
+			alsoCovers: []string{"gossip.maxKeyringBytes"},
+		},
+		{
+			name: "addresses to join a network area", limit: "%s", above: "refused",
+			figures: []figure{count("agent/server/cluster.maxJoinAddrs").stores((*cluster).areaAddresses)},
+		},
+	}},
+
+	{"files", []row{
+		{
+			name: "a configuration file", limit: "%s", above: "the agent does not start",
+			figures: []figure{size("agent/config.maxFileBytes").storesNothing((*cluster).configurationFiles)},
+		},
+		{
+			name: "a PEM file", limit: "%s and %s certificates", above: "the agent does not start",
+			figures: []figure{
+				size("tlsutil.maxBundleBytes").storesNothing((*cluster).largeBundles),
+				count("tlsutil.maxBundleCerts").storesNothing((*cluster).longBundles),
+			},
+		},
+		{
+			name: "a file with a token or a key, for a command", limit: "%s", above: "the command fails",
+			figures: []figure{size("command/cli.MaxSecretFile").storesNothing((*cluster).tokenFiles)},
+		},
+		{
+			name: "a snapshot", limit: "%s unpacked, and what fits into [the server's memory](security.md#memory-and-floods)", above: "the restore is refused",
+			figures:  []figure{size("agent/server/snapshots/archive.MaxState")},
+			testedBy: []string{"test/hostile/memory_test.go:TestHostileSnapshots"},
+		},
+		{
+			name: "snapshots that a server saves at a time", limit: "%s", above: "refused",
+			figures:  []figure{count("agent/server/snapshots.maxSaves")},
+			testedBy: []string{"agent/server/snapshots/snapshot_test.go:TestSlowReadersOfSnapshots"},
+		},
+	}},
+
+	{"dns", []row{
+		{
+			name: "a chain of CNAME records", limit: "%s aliases in the catalog; %s records from a recursor, or %s without EDNS", above: "the chain ends there",
+			figures: []figure{
+				count("agent/dns.maxZoneNames").cut().stores((*cluster).aliases),
+				count("agent/dns.maxChainEDNS"), count("agent/dns.maxChainNoEDNS"),
+			},
+			testedBy: []string{"agent/dns/chain_test.go:TestChainsEnd", "agent/dns/chain_test.go:TestChains"},
+		},
+		{
+			name: "records in an answer", limit: "%s addresses or %s SRV records, and [fewer over UDP](dns.md#sizes)", above: "instances are left out",
+			figures:    []figure{count("agent/dns.maxAnswers"), count("agent/dns.maxSRVAnswers")},
+			alsoCovers: []string{"agent/dns.maxSmallUDPAnswers", "agent/dns.maxUDP", "agent/dns.maxTCP"},
+			testedBy:   []string{"agent/dns/fit_test.go:TestAnswerSizes"},
+		},
+		{
+			name: "questions from one address", limit: "%s a second, and as many again over TCP or with a cookie", above: "dropped",
+			figures:  []figure{count("agent/dns.queryRate")},
+			testedBy: []string{"agent/dns/guard_test.go:TestQueryRate"},
+		},
+		{
+			name:     "UDP answers without a cookie",
+			limit:    "%s times the bytes asked, plus %s a second for each /24 or /56 network, and %s for all",
+			above:    "an empty answer with the TC flag",
+			figures:  []figure{count("agent/dns.freeFactor"), size("agent/dns.excessRate"), size("agent/dns.allExcessRate")},
+			testedBy: []string{"agent/dns/guard_test.go:TestNetworkBudget"},
+		},
+		{
+			name: "TCP connections", limit: "%s", above: "the address with the most connections loses one",
+			figures:  []figure{count("agent/dns.maxConns")},
+			testedBy: []string{"agent/dns/tcp_test.go:TestConnectionsAreBounded"},
+		},
+		{
+			name: "waiting questions", limit: "%s for servers, %s of them for other datacenters; %s for recursors", above: "SERVFAIL",
+			figures: []figure{count("agent/dns.maxLookups"), count("agent/dns.maxRemote"), count("agent/dns.maxForwards")},
+			alsoCovers: []string{
+				"agent/dns.maxWaiting", "agent/dns.maxPrepared", "agent/dns.maxScans", "agent/dns.maxScansWaiting", "agent/dns.maxRecursions",
+				"agent/dns.maxWaitingPerConn",
+			},
+			testedBy: []string{"agent/dns/upstream_test.go:TestLookupsAndForwardsHaveSeparateLimits"},
+		},
+	}},
+}
+
+type subject struct {
+	name string // of the table in the manual
+	rows []row
+}
+
+// row is a row in the manual. Constants are written as FOLDER.NAME.
+type row struct {
+	name       string
+	limit      string // with one %s for each figure
+	above      string // if it begins with a status, the API must respond with that one
+	figures    []figure
+	alsoCovers []string // constants that belong to this limit, and that the manual leaves out
+	testedBy   []string // FILE:TEST, for the figures that have no trials
+}
+
+// figure is a number in a row.
+type figure struct {
+	constants []string      // they must be equal
+	literal   int           // the value if there is no constant, as for the default of a setting
+	per       time.Duration // the unit, if the constant is a duration
+	isSize    bool
+
+	trials            func(*cluster) paths
+	isStored          bool   // the trials store objects, which a snapshot must bring back
+	isCut             bool   // there is no refusal above the limit, and the trials return errCut
+	inMessage         string // how a refusal names the limit, if not by its number
+	isRaised          bool   // TestRaisedLimits raises the setting
+	needsRaisedLimits bool   // with the default settings, a lower limit applies first
+}
+
+func count(constants ...string) figure { return figure{constants: constants} }
+func size(constants ...string) figure  { return count(constants...).inBytes() }
+func literal(n int) figure             { return figure{literal: n} }
+
+func in(unit time.Duration, constant string) figure {
+	return figure{constants: []string{constant}, per: unit}
+}
+
+func (f figure) inBytes() figure            { f.isSize = true; return f }
+func (f figure) cut() figure                { f.isCut = true; return f }
+func (f figure) named(text string) figure   { f.inMessage = text; return f }
+func (f figure) raised() figure             { f.isRaised = true; return f }
+func (f figure) behindRaisedLimits() figure { f.needsRaisedLimits = true; return f }
+
+func (f figure) stores(trials func(*cluster) paths) figure {
+	f.trials, f.isStored = trials, true
+	return f
+}
+
+func (f figure) storesNothing(trials func(*cluster) paths) figure {
+	f.trials = trials
+	return f
+}
