@@ -195,7 +195,8 @@ var table = []subject{
 	{"files", []row{
 		{
 			name: "a configuration file", limit: "%s", above: "the agent does not start",
-			figures: []figure{size("agent/config.maxFileBytes").storesNothing((*cluster).configurationFiles)},
+			figures:  []figure{size("agent/config.maxFileBytes").storesNothing((*cluster).configurationFiles)},
+			testedBy: []string{"agent/config/proportion_test.go:TestLoadingIsInProportionToTheFile"},
 		},
 		{
 			name: "a PEM file", limit: "%s and %s certificates", above: "the agent does not start",
@@ -209,9 +210,18 @@ var table = []subject{
 			figures: []figure{size("command/cli.MaxSecretFile").storesNothing((*cluster).tokenFiles)},
 		},
 		{
-			name: "a snapshot", limit: "%s unpacked, and what fits into [the server's memory](security.md#memory-and-floods)", above: "the restore is refused",
-			figures:  []figure{size("agent/server/snapshots/archive.MaxState")},
-			testedBy: []string{"test/hostile/memory_test.go:TestHostileSnapshots"},
+			name:  "the state in a snapshot, for a restore",
+			limit: "%s/5 of the free memory of every server, and 1/%s of the leader's free disk. At most %s, or the leader's memory if that is more",
+			above: "refused",
+			figures: []figure{
+				count("rpc/memory.keptFifths"), count("agent/server/snapshots.copiesOnDisk"), size("agent/server/snapshots.minStateLimit"),
+			},
+			testedBy: []string{
+				"test/hostile/restore_test.go:TestRestoreStaysWithinTheMemory",
+				"agent/server/snapshots/room_test.go:TestEveryServerNeedsMemoryForARestore",
+				"agent/server/snapshots/room_test.go:TestAnAbsurdStateIsRefusedBeforeItArrives",
+				"agent/server/snapshots/archive/archive_test.go:TestAStateMayNotFillTheDisk",
+			},
 		},
 		{
 			name: "snapshots that a server saves at a time", limit: "%s", above: "refused",
