@@ -108,7 +108,7 @@ func (f figure) value(t testing.TB) int {
 		}
 		n = value
 	}
-	return n / max(1, int(f.per))
+	return n / max(1, f.divisor)
 }
 
 // format writes a figure as the manual does.

@@ -33,9 +33,13 @@ var table = []subject{
 			figures: []figure{size("rpc.ShortBody").storesNothing((*cluster).shortCalls)},
 		},
 		{
-			name: "an answer", limit: "64 MiB", above: "500",
-			testedBy:   []string{"rpc/shared_session_test.go:TestNoCallEndsTheSession"},
-			alsoCovers: []string{"rpc.maxReplyElements", "agent/httpapi/views.maxStreamBytes"},
+			name:  "a response from a server, and the results of a transaction",
+			limit: "1/16 of the memory, from %s to %s (`limits.max_response_size`)", above: "413. `kv export` reads in parts",
+			figures:    []figure{size("rpc/wire.DefaultResponseLimit"), size("rpc/memory.maxShare").halved()},
+			alsoCovers: []string{"agent/httpapi/views.maxStreamBytes"},
+			testedBy: []string{
+				"test/api/responses_test.go:TestResponsesThatRepeatStoredData", "test/api/responses_test.go:TestKeysBeyondTheResponseLimit",
+			},
 		},
 		{
 			name: "connections to the API from one address", limit: "%s (`limits.http_max_conns_per_client`)",
@@ -291,9 +295,9 @@ type row struct {
 
 // figure is a number in a row.
 type figure struct {
-	constants []string      // they must be equal
-	literal   int           // the value if there is no constant, as for the default of a setting
-	per       time.Duration // the unit, if the constant is a duration
+	constants []string // they must be equal
+	literal   int      // the value if there is no constant, as for the default of a setting
+	divisor   int      // of the constant, such as the unit of a duration
 	isSize    bool
 
 	trials            func(*cluster) paths
@@ -309,10 +313,11 @@ func size(constants ...string) figure  { return count(constants...).inBytes() }
 func literal(n int) figure             { return figure{literal: n} }
 
 func in(unit time.Duration, constant string) figure {
-	return figure{constants: []string{constant}, per: unit}
+	return figure{constants: []string{constant}, divisor: int(unit)}
 }
 
 func (f figure) inBytes() figure            { f.isSize = true; return f }
+func (f figure) halved() figure             { f.divisor = 2; return f }
 func (f figure) cut() figure                { f.isCut = true; return f }
 func (f figure) named(text string) figure   { f.inMessage = text; return f }
 func (f figure) raised() figure             { f.isRaised = true; return f }
