@@ -299,8 +299,8 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 
 // checkMissing checks the nodes of the catalog that were members once and are missing from gossip. Either gossip
 // removed them while there was no leader, or this server has just started and has not heard of them yet. A node that is
-// still missing at the second check is marked as failed. It is deleted after Times.Forget, except that a crashed client
-// stays as long as gossip would have kept it. checkMissing returns false if it must be repeated.
+// still missing at the next periodic check is marked as failed. It is deleted after Times.Forget, except that a crashed
+// client stays as long as gossip would have kept it. checkMissing returns false if it must be repeated.
 func (m *memberSync) checkMissing(ctx context.Context) bool {
 	_, checks := m.state().ChecksInState(nil, wire.HealthAny, nil)
 	var due []*wire.HealthCheck // the health checks of the nodes that must be deleted, or marked as failed
@@ -319,6 +319,7 @@ func (m *memberSync) checkMissing(ctx context.Context) bool {
 		switch {
 		case !wasMissing:
 			m.missingSince[name] = time.Now()
+		case !mustDelete && time.Since(since) < m.cfg.Times.Reconcile/2: // an election or a retry has caused an early round
 		case !mustDelete && sameCheck(c, wire.HealthCritical, serfFailed): // it is marked as failed already
 		case m.checkOwnGossip() != nil:
 			m.missingSince[name] = time.Now() // this server's own gossip may be broken, so the wait starts again
