@@ -112,10 +112,11 @@ type Agent struct {
 	autoEncrypt *identity.AutoEncrypt
 
 	cfg       atomic.Pointer[config.Config]
-	triedJoin atomic.Bool  // each address of retry_join was tried
-	joinedAll atomic.Bool  // each of them has answered in the latest round
-	verifying sync.Mutex   // held while VerifyEncryption runs
-	proofs    proof.Latest // the latest results of VerifyEncryption
+	triedJoin atomic.Bool   // each address of retry_join was tried
+	joinedAll atomic.Bool   // each of them has answered in the latest round
+	joinAgain chan struct{} // starts a round of retry_join
+	verifying sync.Mutex    // held while VerifyEncryption runs
+	proofs    proof.Latest  // the latest results of VerifyEncryption
 	lifecycle lifecycle
 }
 
@@ -124,7 +125,7 @@ type Agent struct {
 // the data directory and the log are closed. The metric sinks belong to the process, and stay open.
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, earlier: o.Previous.memoryForRestart(), events: userevents.NewRing()}
-	a.asConsul = o.Program == "consul"
+	a.asConsul, a.joinAgain = o.Program == "consul", make(chan struct{}, 1)
 	a.announcer, a.checkup.a = newAnnouncer(a), a
 	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }

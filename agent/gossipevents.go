@@ -58,6 +58,7 @@ func (a *Agent) handleEvent(ev serf.Event) {
 		a.role.Notice(e)
 		if e.Type == serf.EventMemberJoin && len(members.Servers(e.Members)) > 0 {
 			a.registry.SyncSoon() // the catalog may be from a backup, or have lost this node while the node was cut off
+			a.retryMissingAddresses()
 		}
 	case *serf.Query:
 		if isEncryptionQuery := a.gatherer.Answer(e.Name, e.Payload, e.Respond); !isEncryptionQuery {

@@ -9,6 +9,7 @@ import (
 	"lictor/agent/config/discover/clouds"
 	"lictor/agent/members"
 	"lictor/gossip"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -26,6 +27,7 @@ func (a *Agent) startJoining(cfg *config.Config) {
 	}
 	retry("retry_join", a.lan, a.lacksLocalServers, j.CloudLAN, gossip.RetryOptions{
 		Addrs: slices.Concat(a.earlier.servers, j.RetryLAN), Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN, Check: a.checkJoinRound,
+		Again: a.joinAgain,
 	})
 	retry("retry_join_wan", a.wan, a.lacksRemoteServers, j.CloudWAN, gossip.RetryOptions{
 		Addrs: j.RetryWAN, Interval: j.RetryIntervalWAN, Max: j.RetryMaxWAN,
@@ -58,6 +60,15 @@ func (a *Agent) awaitsJoinAddress(cfg *config.Config) bool {
 	onlyJoins := cfg.Node.Server && !cfg.Server.Bootstrap && cfg.Server.BootstrapExpect == 0
 	hasRetryJoin := len(cfg.Join.RetryLAN)+len(cfg.Join.CloudLAN) > 0
 	return onlyJoins && hasRetryJoin && !a.joinedAll.Load()
+}
+
+// retryMissingAddresses is called when a server has joined. That server may be at an address of retry_join that has not answered, and the
+// creation of the cluster may wait for that answer.
+func (a *Agent) retryMissingAddresses() {
+	isNewServer := a.cfg.Load().Node.Server && a.cluster() == wire.NoCluster
+	if isNewServer && !a.joinedAll.Load() && a.lan.NumAlive() > 1 {
+		sleep.Wake(a.joinAgain)
+	}
 }
 
 // lacksLocalServers reports whether a client agent has no server to call, or a server has no leader.

@@ -102,6 +102,19 @@ type RetryOptions struct {
 	Tried    func()        // called after each round, when the members that have answered are known; may be nil
 	// Check gets the result of each round, also in StayJoined. If it returns an error, the joining ends with it. It may be nil.
 	Check func(answered int, failed []AddrError) error
+	// Again starts the next round at once, even if the agent has joined. It may be nil.
+	Again <-chan struct{}
+}
+
+// awaitRound pauses before a round. It returns false if ctx ends. isRequested means that o.Again has ended the pause.
+func (o RetryOptions) awaitRound(ctx context.Context, pause time.Duration) (ok, isRequested bool) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(pause):
+	case <-o.Again:
+		isRequested = true
+	}
+	return ctx.Err() == nil, isRequested
 }
 
 func (o RetryOptions) check(answered int, failed []AddrError) error {
@@ -160,9 +173,6 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 	alone := false                    // the latest round has reached only this agent, or had no address to try
 	var failureStreak loglimit.Streak // lowers the log level of the first failures, because the other agents may still be starting
 	for round := 1; ; round++ {
-		if alone && p.NumAlive() > 1 {
-			return nil // other members have found this agent
-		}
 		addrs, err := p.candidates(ctx, o)
 		n, failed := p.Join(ctx, addrs)
 		if ctx.Err() != nil {
@@ -199,7 +209,8 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		case !alone && p.link.limit.Allow("no join", ""):
 			p.log.Log(level, "no address could be joined, will try again", "pool", p.cfg.Kind.String(), "in", pause)
 		}
-		if !sleep.For(ctx, pause) {
+		ok, isRequested := o.awaitRound(ctx, pause)
+		if wasFound := alone && p.NumAlive() > 1; !ok || wasFound && !isRequested {
 			return nil
 		}
 	}
@@ -212,8 +223,12 @@ func (p *Pool) StayJoined(ctx context.Context, o RetryOptions, lacksServers func
 	if err := p.RetryJoin(ctx, o); err != nil {
 		return err
 	}
-	for sleep.Tick(ctx, o.Interval) {
-		if p.Leaving() || !p.inRandomSample(seekers) || !lacksServers() {
+	for {
+		ok, isRequested := o.awaitRound(ctx, sleep.Aligned(o.Interval))
+		if !ok {
+			return nil
+		}
+		if isDue := isRequested || p.inRandomSample(seekers) && lacksServers(); p.Leaving() || !isDue {
 			continue
 		}
 		addrs, _ := p.candidates(ctx, o) // it has logged the error
@@ -224,7 +239,6 @@ func (p *Pool) StayJoined(ctx context.Context, o RetryOptions, lacksServers func
 			}
 		}
 	}
-	return nil
 }
 
 // logJoinFailures logs the failed joins of one round.

@@ -31,3 +31,40 @@ func TestReplacementServersCreateNoSecondCluster(t *testing.T) {
 	harness.Must(t, missing.Launch())
 	harness.AwaitLeader(t, first)
 }
+
+// New servers start one after the other, so the second one finds no agent at the address of the third. They create their cluster as soon
+// as the third has joined, and not after retry_interval.
+func TestServersThatStartInTurnDoNotWaitForTheNextRetry(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		order      []int
+		secondLogs string // after its first round of retry_join
+	}{
+		"founder first":  {[]int{0, 1, 2}, "joined"},
+		"founder second": {[]int{1, 0, 2}, "no other agent is there yet"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := harness.NewChecked(t)
+			servers := []*harness.Agent{c.AddServer("founder"), c.AddServer("second"), c.AddServer("third")}
+			all := []string{servers[0].IP, servers[1].IP, servers[2].IP}
+			for _, i := range row.order {
+				a := servers[i]
+				a.Alone = true // the harness adds no retry_join
+				if i == 0 {
+					harness.Configure(t, a, harness.Keys{"bootstrap_expect": 3})
+					harness.Must(t, a.Launch())
+					harness.WantLog(t, a, 0, "not founding the cluster yet")
+					continue
+				}
+				harness.Configure(t, a, harness.Keys{"retry_join": all})
+				a.Set(harness.Keys{"retry_interval": "1h", "retry_max": 5}) // with retry_max, the first pauses are not shorter
+				harness.Must(t, a.Launch())
+				if i == 1 {
+					harness.WantLog(t, a, 0, row.secondLogs)
+				}
+			}
+			harness.AwaitLeader(t, servers[0])
+		})
+	}
+}
