@@ -95,8 +95,8 @@ func (r remoteServers) askCallerAddr(ctx context.Context, addr *string) error {
 	return r.a.router.Call(ctx, wire.MethodStatusCallerAddress, &wire.Empty{}, addr, rpc.CallOptions{})
 }
 
-// serversTimeout limits the wait for the servers' answer about encryption.
-const serversTimeout = 15 * time.Second
+// serversTimeout limits the wait for the servers' answer about encryption. It is longer than a server waits for another datacenter.
+const serversTimeout = encryption.RowsTimeout + 5*time.Second
 
 // askEncryption asks the servers for the encryption status of the agents. If that call fails, it queries the agents of this datacenter
 // through gossip, unless the request is for another datacenter.

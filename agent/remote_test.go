@@ -1,0 +1,35 @@
+package agent
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"lictor/agent/config"
+	"lictor/agent/encryption"
+	"lictor/agent/server/servertest"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// A server may need two queries for the encryption status, and a second more for another datacenter. A client waits for that.
+func TestAClientWaitsForASlowEncryptionStatus(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		network := &servertest.Network{}
+		server := servertest.StartNode(t, &servertest.Cluster{}, "s", servertest.Options{Network: network, Agents: func() []wire.EncryptionRow {
+			time.Sleep(encryption.RowsTimeout + time.Second) // of the fake clock
+			return []wire.EncryptionRow{{Node: "s"}}
+		}})
+		pool := rpc.NewPool(rpc.PoolConfig{Dialer: network})
+		defer pool.Close()
+		a := &Agent{router: rpc.NewRouter("dc1", pool, rpc.RouterOptions{})}
+		a.router.SetServers("dc1", []rpc.Target{server.Target})
+		a.cfg.Store(&config.Config{}) // this agent is not in dc1, so it cannot fall back to a query of its own
+		var reply wire.EncryptionStatus
+		err := remoteServers{a}.askEncryption(t.Context(), &wire.EncryptionRequest{Datacenter: "dc1"}, &reply)
+		if err != nil || len(reply.Rows) != 1 {
+			t.Errorf("got %+v, %v", reply.Rows, err)
+		}
+	})
+}
