@@ -2,7 +2,6 @@ package gossip
 
 import (
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -15,13 +14,14 @@ import (
 	"lictor/test/harness/expect"
 )
 
-// leaveTap is a network that records the Lamport times of the leave intents that are sent through it.
+// leaveTap is a network that records the Lamport times of the leave intents that are sent through it. It ignores times below one
+// that it has: tellLeavingMembers may send those, and they have no effect.
 type leaveTap struct {
 	Network
 	key []byte // nil for plaintext
 
 	mu    sync.Mutex // guards times
-	times map[uint64]bool
+	times []uint64
 }
 
 func (n *leaveTap) Listen(at netip.AddrPort) (net.Listener, PacketSocket, error) {
@@ -38,7 +38,9 @@ func (n *leaveTap) record(packet []byte) {
 	everyMessage(packet, func(kind byte, body []byte) bool {
 		var leave leaveIntent
 		if kind == msgUser && body[0] == serfLeave && decode(body[1:], &leave) == nil {
-			n.times[leave.LTime] = true
+			if len(n.times) == 0 || leave.LTime > n.times[len(n.times)-1] {
+				n.times = append(n.times, leave.LTime)
+			}
 		}
 		return true
 	})
@@ -47,7 +49,7 @@ func (n *leaveTap) record(packet []byte) {
 func (n *leaveTap) sentTimes() []uint64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return slices.Sorted(maps.Keys(n.times))
+	return slices.Clone(n.times)
 }
 
 type tappedSocket struct {
@@ -67,7 +69,7 @@ func TestLeaveIsAnnouncedOnce(t *testing.T) {
 		for encryption, key := range map[string][]byte{"plaintext": nil, "encrypted": keyA} {
 			t.Run(fmt.Sprint(kind, " ", encryption), func(t *testing.T) {
 				simulate(t, func(t *testing.T) {
-					tap := &leaveTap{Network: memory, key: key, times: map[uint64]bool{}}
+					tap := &leaveTap{Network: memory, key: key}
 					var pools []*Pool
 					for _, name := range []string{"a", "b", "c", "leaver"} {
 						c := defaultTimers(name, kind == WAN)
