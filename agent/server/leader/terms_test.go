@@ -183,7 +183,9 @@ func TestElectionsDoNotFailAMissingNodeSooner(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := &restless{RaftCluster: servertest.NewRaftCluster(t), t: t}
-		c.servers = c.Three(func(_ *consensus.Config, lc *leader.Config) { lc.Times.Reconcile, lc.Times.Forget = time.Minute, time.Hour })
+		c.servers = c.Three(func(_ *consensus.Config, lc *leader.Config) {
+			lc.Times.Reconcile, lc.Times.Forget = time.Minute, time.Hour
+		})
 		c.lead().Must(t, fsm.Register, &wire.RegisterRequest{
 			Node: "late", Address: "10.1.2.3", Check: &wire.HealthCheck{CheckID: wire.SerfHealth, Status: wire.HealthPassing},
 		})
