@@ -375,9 +375,9 @@ func TestEvictLeader(t *testing.T) {
 		}
 	}
 
-	// The server that has changed the CA is lost. The other one can issue certificates, too.
-	s1, c1, s2 := others[0], others[1], others[2]
-	member, err := os.ReadFile(filepath.Join(c1.DataDir(), "authority", "member.pem"))
+	// The server that has changed the CA is lost. The other one can issue certificates, too: without a leader, only to servers.
+	s1, s2 := others[0], others[2]
+	member, err := os.ReadFile(filepath.Join(s1.DataDir(), "authority", "member.pem"))
 	harness.Must(t, err)
 	s1.Kill()
 	harness.Await(t, s2.Name+" to renew a certificate", func() error { return renewStolen(t, s2, member) })

@@ -123,6 +123,9 @@ func TestSecureWaitsUntilAllTrustTheNewCA(t *testing.T) {
 			trustOwnCA(t, s1, ca)
 			for _, path := range []string{"/v1/operator/secure", "/v1/operator/secure/lower"} {
 				_, err := s1.Do("PUT", path, []byte(`{"Target": "strict"}`))
+				if err == nil && trustedCAs(t, c) > 1 {
+					break // the client has renewed its certificate, and got the server's ca_file with it
+				}
 				if err == nil || !strings.Contains(err.Error(), c.Name+" does not trust") {
 					t.Fatalf("%s before the client trusts the new CA: %v", path, err)
 				}
@@ -165,4 +168,12 @@ func trustOwnCA(t *testing.T, a *harness.Agent, company *harness.CA) {
 	}))
 	_, err := byAPI(a, false)
 	harness.Must(t, err)
+}
+
+// trustedCAs returns how many CAs an agent trusts.
+func trustedCAs(t *testing.T, a *harness.Agent) int {
+	t.Helper()
+	var status wire.EncryptionStatus
+	harness.Must(t, a.GetJSON("/v1/agent/encryption", &status))
+	return len(status.Rows[0].Trusts)
 }
