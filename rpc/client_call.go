@@ -135,7 +135,14 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error
 	cs.SetDeadline(deadline)
 	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })
 	cs.seq++
-	err = cs.w.exchange(cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.reply)
+	var turn *Reservation
+	err = cs.w.exchange(cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.reply, func(size int64) (err error) {
+		turn, err = p.awaitTurn(ctx, size)
+		return err
+	})
+	if turn != nil {
+		endTurn(ctx, turn)
+	}
 	// If ctx ended just as the answer arrived, stop returns false. The AfterFunc may then still set its deadline, which would
 	// break the next call on this stream. A server closes the stream after a call of an unknown method.
 	deadlineIsSafe := stop()
@@ -176,8 +183,11 @@ func (e *poolEntry) confirmAlive(ctx context.Context, deadline time.Time, always
 }
 
 // exchange writes a request to conn, header and body in one write, and reads the response. The response body may have at most
-// limit bytes. It is decoded into reply, unless reply is nil. id may be nil.
-func (w *wireState) exchange(conn io.Writer, method string, seq uint64, id *WriteID, args any, limit int, reply any) (err error) {
+// limit bytes. It is decoded into reply, unless reply is nil. id may be nil. Before it receives a large reply to a read,
+// exchange calls awaitTurn, which may be nil if limit is below largeReply.
+func (w *wireState) exchange(
+	conn io.Writer, method string, seq uint64, id *WriteID, args any, limit int, reply any, awaitTurn func(size int64) error,
+) (err error) {
 	request := newRequestHeader(method, seq, id)
 	if err := w.compose(&request, args); err != nil {
 		return notSent{unfit{err}}
@@ -198,6 +208,11 @@ func (w *wireState) exchange(conn io.Writer, method string, seq uint64, id *Writ
 	id.noteStatus(response.WriteStatus)
 	if response.Size > uint64(limit) {
 		return replyTooLarge(request.ServiceMethod, limit)
+	}
+	if response.Size >= largeReply && wire.Methods[method].Repeatable {
+		if err := awaitTurn(int64(response.Size)); err != nil {
+			return err
+		}
 	}
 	w.scan.reset(limit, max(limit/bytesPerElement, minReplyElements))
 	w.scan.expected = int(response.Size)
@@ -235,7 +250,7 @@ func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any
 	w := getWire(conn)
 	defer w.release()
 	id := WriteIDOf(ctx, method)
-	err := w.exchange(conn, method, 1, id, args, ShortBody, reply)
+	err := w.exchange(conn, method, 1, id, args, ShortBody, reply, nil)
 	id.noteAttempt(err)
 	return err
 }

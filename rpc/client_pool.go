@@ -86,6 +86,7 @@ type Pool struct {
 	abandonAfter adaptiveTimeout
 	pacing       pacing
 	health       healthTable
+	largeReplies *Budget
 
 	mu       sync.Mutex // guards the fields below
 	sessions map[serverKey]*poolEntry
@@ -128,7 +129,7 @@ func NewPool(cfg PoolConfig) *Pool {
 	}
 	p := &Pool{
 		cfg: cfg, log: cfg.Log, counters: newTrafficCounters("out", nil),
-		sessions: map[serverKey]*poolEntry{},
+		sessions: map[serverKey]*poolEntry{}, largeReplies: NewBudget(int64(cfg.ReplyBytes), int64(cfg.ReplyBytes)),
 	}
 	p.base, p.cancel = context.WithCancel(context.Background())
 	p.tlsOnly.Store(&map[string]bool{})

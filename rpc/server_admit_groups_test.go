@@ -98,7 +98,7 @@ func (p port) secure(raw net.Conn, role tlsutil.Role) *tls.Conn {
 // ping makes the first call over a connection, and leaves it open.
 func (p port) ping(raw net.Conn, role tlsutil.Role) error {
 	conn := &prefixConn{Conn: p.secure(raw, role), prefix: []byte{ByteRPC}}
-	return getWire(conn).exchange(conn, wire.MethodStatusPing, 1, nil, struct{}{}, ShortBody, nil)
+	return getWire(conn).exchange(conn, wire.MethodStatusPing, 1, nil, struct{}{}, ShortBody, nil, nil)
 }
 
 // hold opens connections that count as having sent a request, one from each address.

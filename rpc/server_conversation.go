@@ -27,6 +27,7 @@ type conversation struct {
 	dedicated bool
 	// request and answer are the memory that the current request and its answer have reserved in the server's Budget.
 	request, answer Reservation
+	forwarded       forwardedReply
 }
 
 // newConversation returns the conversation on conn, which is the connection of sc or a
@@ -53,6 +54,7 @@ var errConversationEnded = errors.New("rpc: conversation ended")
 // serve answers requests until the peer or the server ends the conversation. It returns
 // the reason, which is io.EOF if the peer had no more requests.
 func (c *conversation) serve(ctx context.Context) error {
+	ctx = context.WithValue(ctx, forwardedKey{}, &c.forwarded)
 	for {
 		if err := c.serveRequest(ctx); err != nil {
 			return err
@@ -73,6 +75,8 @@ func (c *conversation) serveRequest(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	c.forwarded.setAnswering(true)
+	defer c.forwarded.setAnswering(false)
 	return c.answerTo(ctx, &r)
 }
 

@@ -4,9 +4,12 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"lictor/rpc"
@@ -57,4 +60,41 @@ func TestLargeReplies(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A server that forwards reads must not receive large replies faster than it passes them on.
+func TestLargeRepliesTakeTurns(t *testing.T) {
+	const mib, callers = 1 << 20, 4
+	sent := slices.Repeat([][]byte{make([]byte, mib)}, 17)
+	serveList := func(handle func(context.Context, *rpc.Call) error) (rpc.Target, *rpc.Pool) {
+		tbl := table()
+		tbl[wire.MethodKVSList] = rpc.Row{Access: wire.AllowAll, Handle: handle}
+		_, target := serve(t, rpc.ServerConfig{Table: tbl})
+		p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: 20 * mib})
+		t.Cleanup(func() { p.Close() })
+		return target, p
+	}
+	leader, toLeader := serveList(func(_ context.Context, c *rpc.Call) error { return c.Reply(sent) })
+	var inMemory atomic.Int32
+	follower, toFollower := serveList(func(ctx context.Context, c *rpc.Call) error {
+		var got [][]byte
+		if err := toLeader.Call(ctx, leader, wire.MethodKVSList, echo{}, &got); err != nil {
+			return err
+		}
+		defer inMemory.Add(-1)
+		if n := inMemory.Add(1); n > 1 {
+			return fmt.Errorf("%d replies of 17 MiB are in memory, and the limit is 20 MiB", n)
+		}
+		return c.Reply(got)
+	})
+	var calls sync.WaitGroup
+	for range callers {
+		calls.Go(func() {
+			var got [][]byte
+			if err := toFollower.Call(withTimeout(t), follower, wire.MethodKVSList, echo{}, &got); err != nil || len(got) != len(sent) {
+				t.Errorf("%d values have arrived: %v", len(got), err)
+			}
+		})
+	}
+	calls.Wait()
 }
