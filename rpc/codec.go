@@ -188,6 +188,9 @@ func (w *wireState) release() {
 
 // trim gives back large buffers.
 func (w *wireState) trim() {
+	if cap(w.body) > maxIdleBuffer {
+		w.dec.ResetBytes([]byte{}) // the decoder refers to its last input, and ignores nil
+	}
 	w.head, w.body, w.out.b = shrinkBuffer(w.head), shrinkBuffer(w.body), shrinkBuffer(w.out.b)
 }
 

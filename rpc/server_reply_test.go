@@ -98,3 +98,26 @@ func TestLargeRepliesTakeTurns(t *testing.T) {
 	}
 	calls.Wait()
 }
+
+func TestAnIdleStreamKeepsNoReply(t *testing.T) {
+	const mib = 1 << 20
+	sent := slices.Repeat([][]byte{make([]byte, mib)}, 32)
+	tbl := table()
+	tbl[wire.MethodKVSList] = rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error { return c.Reply(sent) }}
+	_, target := serve(t, rpc.ServerConfig{Table: tbl})
+	p := rpc.NewPool(rpc.PoolConfig{})
+	defer p.Close()
+	heap := func() int64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	before := heap()
+	if err := p.Call(withTimeout(t), target, wire.MethodKVSList, echo{}, new([][]byte)); err != nil {
+		t.Fatal(err)
+	}
+	if kept := (heap() - before) / mib; kept > 16 {
+		t.Errorf("%d MiB are still in use after a reply of 32 MiB", kept)
+	}
+}
