@@ -15,6 +15,22 @@ type indenter struct {
 
 func newIndenter(w io.Writer) *indenter { return &indenter{out: bufio.NewWriter(w)} }
 
+// indentedSize returns the size of the JSON that write produces, once it is indented.
+func indentedSize(write func(io.Writer) error) int {
+	var size byteCounter
+	in := newIndenter(&size)
+	_ = write(in) // a byteCounter never fails
+	in.finish()
+	return int(size)
+}
+
+type byteCounter int
+
+func (n *byteCounter) Write(b []byte) (int, error) {
+	*n += byteCounter(len(b))
+	return len(b), nil
+}
+
 func (in *indenter) Write(text []byte) (int, error) {
 	for i, c := range text {
 		if err := in.writeByte(c); err != nil {

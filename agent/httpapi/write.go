@@ -6,6 +6,8 @@ import (
 	"io"
 	"net/http"
 	"strconv"
+
+	"lictor/rpc/wire/answers"
 )
 
 // This file writes answers. If one of its functions returns an error, it has written nothing.
@@ -90,6 +92,8 @@ func (a *API) writeInParts(w http.ResponseWriter, r *request, code, size int, wr
 		out = z
 	case !a.pretty(r):
 		h["Content-Length"] = []string{strconv.Itoa(size)}
+	case size < answers.LargeList:
+		h["Content-Length"] = []string{strconv.Itoa(indentedSize(write))}
 	}
 	if a.pretty(r) {
 		indented := newIndenter(out)

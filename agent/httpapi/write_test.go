@@ -47,3 +47,13 @@ func TestPrettyAnswersWithoutMemory(t *testing.T) {
 		}
 	}
 }
+
+// An agent with -dev indents every answer.
+func TestPrettyAnswersHaveALength(t *testing.T) {
+	a := &API{cfg: Config{Pretty: true}}
+	w, r := httptest.NewRecorder(), &request{Request: httptest.NewRequest(http.MethodGet, "/", nil)}
+	must(t, a.writeEncoded(w, r, http.StatusOK, []byte("["+strings.Repeat("1,", bufferedBody)+"1]")))
+	if got := w.Header().Get("Content-Length"); got != strconv.Itoa(w.Body.Len()) {
+		t.Errorf("Content-Length is %q, want %d", got, w.Body.Len())
+	}
+}
