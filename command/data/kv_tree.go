@@ -54,6 +54,11 @@ func isTooLarge(err error) bool {
 	}, func(text string) bool { return strings.Contains(err.Error(), text) })
 }
 
+// isDenied reports whether a request, or the operation of a transaction, has failed for lack of a permission.
+func isDenied(err error) bool {
+	return hasStatus(err, http.StatusForbidden) || err != nil && strings.HasPrefix(err.Error(), string(wire.ErrPermissionDenied))
+}
+
 func hasStatus(err error, code int) bool {
 	status, ok := errors.AsType[api.StatusError](err)
 	return ok && status.Code == code
@@ -65,7 +70,7 @@ func (t *treeReader) read(prefix string, names []string) error {
 	switch {
 	case isTooLarge(err):
 		return t.readInParts(prefix, names)
-	case names != nil && (hasStatus(err, http.StatusForbidden) || errors.Is(err, errUnsendable)):
+	case names != nil && (isDenied(err) || errors.Is(err, errUnsendable)):
 		// With acl.enable_key_list_policy, a token may list a prefix, and only read the keys below a longer one.
 		for _, name := range names {
 			if err := t.readOne(name); err != nil {
@@ -167,7 +172,7 @@ func (t *treeReader) splitWithoutNames(prefix string) error {
 		}
 	}
 	if prefix != "" {
-		if err := t.readOne(prefix); err != nil && !hasStatus(err, http.StatusForbidden) {
+		if err := t.readOne(prefix); err != nil && !isDenied(err) {
 			return err
 		}
 	}

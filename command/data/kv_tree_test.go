@@ -49,6 +49,9 @@ func (a smallAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case !q.Has("stale") || q.Get("dc") != "dc2":
 		http.Error(w, "a flag is missing", http.StatusBadRequest)
+	case isList && a.unlisted != "" && strings.HasPrefix(prefix, a.unlisted) && isTxn:
+		w.WriteHeader(http.StatusConflict)
+		json.NewEncoder(w).Encode(api.TxnResponse{Errors: api.TxnErrors{{What: "Permission denied: token lacks permission 'key:list'"}}})
 	case isList && a.unlisted != "" && strings.HasPrefix(prefix, a.unlisted):
 		http.Error(w, "Permission denied", http.StatusForbidden)
 	case q.Has("keys") && len(names) > a.maxNames, !q.Has("keys") && len(pairs) > a.maxKeys:
@@ -83,6 +86,7 @@ func TestKeysAreReadInParts(t *testing.T) {
 		"names are not UTF-8":  {keys: keys, maxKeys: 4, maxNames: 99, refusal: tooLarge},
 		"too many names":       {keys: keys, maxKeys: 3, maxNames: 3, refusal: tooLarge},
 		"a part is not listed": {keys: valid, maxKeys: 2, maxNames: 99, refusal: tooLarge, unlisted: "a/c"},
+		"nor in a transaction": {keys: valid, maxKeys: 2, maxNames: 99, refusal: tooLarge, unlisted: "a/."},
 		"the server's budget":  {keys: valid, maxKeys: 2, maxNames: 99, refusal: "one address may take 128 MiB of memory here at one time"},
 	} {
 		t.Run(name, func(t *testing.T) {
