@@ -66,12 +66,19 @@ func (m *Meter) collect() usage {
 	now := readUsage()
 	m.allocated = now.allocated
 	m.collectAt = now.allocated + m.slack
-	// New objects fill the gaps, but only those of the same size.
-	if now.kept+m.nextStep() > m.limit || now.inUse+m.nextStep() > m.limit+m.slack {
+	if !m.fits(now) {
 		m.err = fmt.Errorf("it needs more than %d%% of the %d MiB of memory that are free", 100*keptFifths/5, m.free>>20)
 		m.collectAt += now.kept / 8 // a job that goes on must not spend all its time on collections
 	}
 	return now
+}
+
+// fits reports whether there is room for the next step after a collection. Recent objects are from other goroutines, and mostly
+// garbage. The next collection counts those that remain.
+func (m *Meter) fits(now usage) bool {
+	limit := m.limit + now.recent
+	// New objects fill the gaps, but only those of the same size.
+	return now.kept+m.nextStep() <= limit && now.inUse+m.nextStep() <= limit+m.slack
 }
 
 // Err returns the error that Check has returned, if any.
@@ -110,6 +117,7 @@ type usage struct {
 	inUse     uint64 // the part of resident that is not ready for reuse; it includes garbage
 	kept      uint64 // inUse without the gaps between objects
 	live      uint64 // the objects that the last collection has found
+	recent    uint64 // the objects that were allocated after that collection
 	allocated uint64 // the sum of all allocations so far
 }
 
@@ -117,10 +125,12 @@ func readUsage() usage {
 	samples := []metrics.Sample{
 		{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/memory/classes/heap/free:bytes"},
 		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/memory/classes/heap/unused:bytes"},
+		{Name: "/memory/classes/heap/objects:bytes"},
 	}
 	metrics.Read(samples)
 	value := func(i int) uint64 { return samples[i].Value.Uint64() }
 	total, released, reusable, live, allocated, gaps := value(0), value(1), value(2), value(3), value(4), value(5)
 	resident := total - released
-	return usage{resident: resident, inUse: resident - reusable, kept: resident - reusable - gaps, live: live, allocated: allocated}
+	inUse, recent := resident-reusable, value(6)-min(value(6), live)
+	return usage{resident: resident, inUse: inUse, kept: inUse - gaps, live: live, recent: recent, allocated: allocated}
 }
