@@ -15,6 +15,7 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 const busy = "rate limit exceeded, try again later or against a different server"
@@ -153,12 +154,15 @@ func TestMemoryOfAnswers(t *testing.T) {
 
 	// While there is no room for longer than an answer may take, calls are refused.
 	done := make(chan error, 1)
-	go func() { done <- p.Call(withTimeout(t), target, "KVS.Wait", echo{Bytes: make([]byte, 300<<10)}, nil) }()
-	select {
-	case <-began:
-	case err := <-done:
-		t.Fatal(err)
-	}
+	expect.Eventually(t, "the last answer that nobody reads is given up", func() bool {
+		go func() { done <- p.Call(withTimeout(t), target, "KVS.Wait", echo{Bytes: make([]byte, 300<<10)}, nil) }()
+		select {
+		case <-began:
+			return true
+		case <-done:
+			return false
+		}
+	})
 	if err := p.Call(withTimeout(t), target, "KVS.List", echo{}, nil); err == nil || !rpc.Retryable(err) {
 		t.Errorf("without room: %v", err)
 	}

@@ -42,6 +42,10 @@ var table = []subject{
 			},
 		},
 		{
+			name: "responses from servers that arrive together", limit: "large ones share `limits.max_response_size`",
+			above: "429, after 8 seconds", testedBy: []string{"rpc/server_reply_test.go:TestLargeRepliesTakeTurns"},
+		},
+		{
 			name: "connections to the API from one address", limit: "%s (`limits.http_max_conns_per_client`)",
 			above:   "429. Local operators have 16 more",
 			figures: []figure{literal(200).named("http_max_conns_per_client").storesNothing((*cluster).apiConnections)},
