@@ -109,6 +109,7 @@ func (c *cluster) configure(a *harness.Agent) {
 	tokens := object{"initial_management": rootToken, "default": rootToken}
 	a.Set(harness.SteadyLeader)
 	a.Set(object{"acl": object{"enabled": true, "default_policy": "deny", "tokens": tokens}, "ui_config": object{"enabled": true}})
+	a.Set(object{"dns_config": object{"allow_stale": false}}) // a trial asks for what it has just written
 	if a != c.authority {
 		a.Set(object{"encrypt": harness.GossipKey})
 	}
