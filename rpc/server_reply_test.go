@@ -14,6 +14,7 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness"
 )
 
 func TestLargeReplies(t *testing.T) {
@@ -52,7 +53,7 @@ func TestLargeReplies(t *testing.T) {
 				t.Errorf("the error is %v, want %q", err, row.want)
 			case errors.Is(err, wire.ErrResponseTooLarge) != isRefusal:
 				t.Errorf("the error is %v", err)
-			case allocated > 4*24:
+			case allocated > 4*24 && !harness.Race: // with the race detector, slices.Grow allocates twice
 				t.Errorf("a reply of 24 MiB has allocated %d MiB on both sides together", allocated)
 			}
 			if err := p.Call(withTimeout(t), target, "Status.Ping", echo{}, nil); err != nil {

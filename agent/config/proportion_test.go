@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"lictor/test/harness"
 )
 
 var fileBytes = flag.Int("file-bytes", 32<<10, "size of the files of TestLoadingIsInProportionToTheFile")
@@ -73,6 +75,9 @@ func largeShapes() []shape {
 
 // The test counts all allocations, including garbage, so it also notices most kinds of repeated work. It is not parallel for that reason.
 func TestLoadingIsInProportionToTheFile(t *testing.T) {
+	if harness.Race {
+		t.Skip("with the race detector, sync.Pool drops buffers, so allocations cannot be judged")
+	}
 	const maxPerByte = 300
 	allocated := func(t *testing.T, name, text string) int {
 		args := []string{"-data-dir", t.TempDir(), "-config-file", write(t, name, text)}
