@@ -218,6 +218,10 @@ func useEverything(t *testing.T, n *node, secret string) {
 		_, err := c.KV().Put(&api.KVPair{Key: "a"}, nil)
 		return err == nil
 	})
+	expect.Eventually(t, "the leader has registered the node's serfHealth, which a session needs", func() bool {
+		checks, _, err := c.Health().Node(n.cfg.Load().Node.Name, nil)
+		return err == nil && slices.ContainsFunc(checks, func(check *api.HealthCheck) bool { return check.CheckID == "serfHealth" })
+	})
 	first := func(v any, _ any, err error) (any, error) { return v, err }
 	must(first(c.KV().Get("a", &api.QueryOptions{RequireConsistent: true})))
 	for _, verb := range []api.KVOp{api.KVSet, api.KVGet} {
