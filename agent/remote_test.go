@@ -2,7 +2,6 @@ package agent
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"lictor/agent/config"
@@ -10,12 +9,12 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // A server may need two queries for the encryption status, and a second more for another datacenter. A client waits for that.
 func TestAClientWaitsForASlowEncryptionStatus(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	expect.BubbleWithYamux(t, func(t *testing.T) {
 		network := &servertest.Network{}
 		server := servertest.StartNode(t, &servertest.Cluster{}, "s", servertest.Options{Network: network, Agents: func() []wire.EncryptionRow {
 			time.Sleep(encryption.RowsTimeout + time.Second) // of the fake clock

@@ -398,8 +398,7 @@ func TestNewCAIsLost(t *testing.T) {
 
 // A server drops an old CA although it runs for less than the time between two checks of a leader, and leads only after its start.
 func TestOldCAGoesInShortTerms(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	expect.BubbleWithYamux(t, func(t *testing.T) {
 		c, first, second := twins(t, servertest.Options{TTL: time.Nanosecond, Network: &servertest.Network{}, NoMonitor: true})
 		servertest.AnswerTo[wire.CAChangeReply](t, first.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
 		c.Lead(second.Raft)

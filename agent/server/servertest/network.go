@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 )
 
-// Network connects servers in memory, so that they can run on the simulated clock of a synctest bubble. There, a busy machine
-// cannot make one of their timeouts expire. The zero value has no servers.
+// Network connects servers in memory, so that they can run on the simulated clock of expect.BubbleWithYamux. There, a busy
+// machine cannot make one of their timeouts expire. The zero value has no servers.
 type Network struct {
 	mu        sync.Mutex
 	listeners map[string]*bufconn.Listener // by address

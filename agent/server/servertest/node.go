@@ -28,6 +28,7 @@ import (
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
@@ -85,6 +86,9 @@ type Options struct {
 // caller counts as a server.
 func StartNode(t testing.TB, c *Cluster, id string, o Options) *Node {
 	t.Helper()
+	if o.Network != nil {
+		expect.InBubbleWithYamux(t)
+	}
 	if o.Datacenter == "" {
 		o.Datacenter = "dc1"
 	}
