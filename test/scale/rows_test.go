@@ -51,8 +51,8 @@ func testClusterInPlaintext(t *testing.T, results *table) {
 	t.Run("servers-frozen", c.testServersFrozen) // last, because clients stay patient for minutes after it
 }
 
-// testOverloadedCluster runs lictor secure while three busy loops compete for the processors. While the clients get their certificates, all of
-// them are frozen for 40 s.
+// testOverloadedCluster runs lictor secure while all servers share one processor with a busy loop. While the clients get their certificates,
+// all of them are frozen for 40 s.
 func testOverloadedCluster(t *testing.T, results *table) {
 	t.Run("stalled", func(t *testing.T) {
 		c := newCluster(t, results, false)
@@ -63,9 +63,7 @@ func testOverloadedCluster(t *testing.T, results *table) {
 			defer faults.Wait()
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
-			for range 3 {
-				faults.Go(func() { exec.CommandContext(ctx, "sh", "-c", "while kill -0 $PPID; do :; done").Run() })
-			}
+			defer c.starveServers(t)()
 			faults.Go(func() {
 				hasCertificate := func(l *light) error { return unless(l.encryption().CertIssued, "it has none") }
 				if await(ctx, "a certificate", c.running()[:1], hasCertificate) == nil {
