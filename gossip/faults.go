@@ -19,8 +19,8 @@ type Trouble struct {
 	Fix    string    // what to change, or "" if it is unknown
 	Time   time.Time // of the last occurrence
 	Count  uint64    // how often this reason has occurred
-	// Began reports whether the exchange was outgoing: this node opened it. Otherwise this node refused an incoming
-	// message with the peer's source address.
+	// Began reports whether a recent one of the failed exchanges was outgoing: this node opened it. Otherwise this node has only
+	// refused incoming messages with the peer's source address.
 	Began bool
 	// Unfit reports whether the peer was refused as a member, for example because it is in another datacenter. The
 	// reason then has nothing to do with encryption.
@@ -38,7 +38,7 @@ func (p *Pool) Troubles() (list []Trouble) {
 	for _, e := range p.link.faults.List() {
 		list = append(list, Trouble{
 			Peer: e.Peer, Name: e.Name, Reason: e.Detail.text, Fix: e.Detail.fix, Time: e.Last, Count: uint64(e.Count),
-			Began: e.Detail.began, Unfit: e.Detail.unfit, Over: e.Over, Lasting: e.Lasting(),
+			Began: e.FailsOutgoing(), Unfit: e.Detail.unfit, Over: e.Over, Lasting: e.Lasting(),
 		})
 	}
 	return list
@@ -46,27 +46,29 @@ func (p *Pool) Troubles() (list []Trouble) {
 
 // refusal is one failed exchange; see Trouble.
 type refusal struct {
-	text, fix    string
-	began, unfit bool
-	port         uint16 // the peer's
+	text, fix string
+	unfit     bool
+	port      uint16 // the peer's
 }
 
 // faultTable has the last fault with each peer.
 type faultTable struct{ peerfault.Table[refusal] }
 
-func (t *faultTable) record(peer netip.Addr, name string, f refusal) {
-	t.Record(peerfault.Failure[refusal]{Peer: peer, Name: name, Kind: f.text, Detail: f})
+type fault = peerfault.Entry[refusal]
+
+func (t *faultTable) record(outgoing bool, peer netip.Addr, name string, f refusal) {
+	t.Record(peerfault.Failure[refusal]{Peer: peer, Name: name, Kind: f.text, Detail: f, Outgoing: outgoing})
 }
 
 // answered records that a peer has answered this node. It may still be refused as a member.
 func (t *faultTable) answered(peer netip.Addr) {
-	t.EndIf(peer, func(f refusal) bool { return !f.unfit })
+	t.EndIf(peer, func(f *fault) bool { return !f.Detail.unfit })
 }
 
 // accepted records that this node has accepted a packet. That says nothing about this node's own messages, nor about another agent
 // on the same host.
 func (t *faultTable) accepted(from netip.AddrPort) {
-	t.EndIf(from.Addr(), func(f refusal) bool { return !f.began && !f.unfit && f.port == from.Port() })
+	t.EndIf(from.Addr(), func(f *fault) bool { return !f.FailsOutgoing() && !f.Detail.unfit && f.Detail.port == from.Port() })
 }
 
 // refuse counts, records and logs a refused message. peerValues has the values from the peer that the reason quotes.
@@ -86,7 +88,7 @@ func (l *link) noteRefusedProbe(peer netip.Addr, addr string) {
 	}
 }
 
-// Values for the first argument of recordFault and logFault.
+// Values for the first argument of record, recordFault and logFault.
 const (
 	outgoingExchange = true
 	incomingExchange = false
@@ -100,7 +102,7 @@ func (l *link) recordFault(outgoing bool, peer netip.AddrPort, r *reason, peerVa
 	}
 	m, _ := l.index.memberAt(peer.Addr())
 	text, fix := l.explain(r, peer.Addr(), peerValues...)
-	l.faults.record(peer.Addr(), m.Name, refusal{text: text, fix: fix, began: outgoing, port: peer.Port()})
+	l.faults.record(outgoing, peer.Addr(), m.Name, refusal{text: text, fix: fix, port: peer.Port()})
 	return m.Name, text
 }
 

@@ -67,6 +67,28 @@ func TestFaultLastsAsLongAsItsCause(t *testing.T) {
 	}
 }
 
+// A member that lacks the key and its server ping each other at the same pace. Whichever of them pings last, each must know all the time
+// that its own exchanges fail.
+func TestFaultInBothDirections(t *testing.T) {
+	for offset := 500 * time.Millisecond; offset < recheckInterval; offset += time.Second {
+		t.Run(offset.String(), func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				server := open(t, calm("server", nil))
+				time.Sleep(offset)
+				odd := open(t, calm("odd", nil))
+				join(t, odd, server)
+				reconfigure(t, server, "strict")
+				time.Sleep(30 * time.Second)
+				for second := range 60 {
+					if time.Sleep(time.Second); !server.Troubles()[0].Began || !odd.Troubles()[0].Began {
+						t.Fatalf("after %d s: %+v and %+v", second, server.Troubles(), odd.Troubles())
+					}
+				}
+			})
+		})
+	}
+}
+
 // After one refused join, a lone agent keeps the fault current for a minute. A member of a cluster leaves the peer alone at once.
 func TestMistakenJoinIsForgotten(t *testing.T) {
 	for name, isAlone := range map[string]bool{"server": true, "client": true, "member": false} {
@@ -95,15 +117,19 @@ func TestWhatEndsAFault(t *testing.T) {
 	peer := netip.MustParseAddrPort("10.0.0.1:8301")
 	for _, row := range []struct {
 		refusal
+		directions         []bool
 		byPacket, byAnswer bool
 	}{
-		{refusal{port: 8301}, true, true},
-		{refusal{port: 9301}, false, true},
-		{refusal{port: 8301, began: true}, false, true},
-		{refusal{port: 8301, unfit: true}, false, false},
+		{refusal{port: 8301}, []bool{incomingExchange}, true, true},
+		{refusal{port: 9301}, []bool{incomingExchange}, false, true},
+		{refusal{port: 8301}, []bool{outgoingExchange}, false, true},
+		{refusal{port: 8301}, []bool{outgoingExchange, incomingExchange}, false, true},
+		{refusal{port: 8301, unfit: true}, []bool{incomingExchange}, false, false},
 	} {
 		var list faultTable
-		list.record(peer.Addr(), "", row.refusal)
+		for _, outgoing := range row.directions {
+			list.record(outgoing, peer.Addr(), "", row.refusal)
+		}
 		list.accepted(peer)
 		byPacket := list.List()[0].Over
 		if list.answered(peer.Addr()); byPacket != row.byPacket || list.List()[0].Over != row.byAnswer {

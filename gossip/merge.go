@@ -36,7 +36,7 @@ func (r *mergeRules) NotifyMerge(members []*serf.Member) error {
 			continue
 		}
 		if err := r.check(m, checkedByID); err != nil {
-			r.faults.record(addrPort(m).Addr(), m.Name, refusal{text: oneLine(err.Error()), unfit: true})
+			r.faults.record(incomingExchange, addrPort(m).Addr(), m.Name, refusal{text: oneLine(err.Error()), unfit: true})
 			if !r.joining() && r.limit.Allow("member", m.Addr.String()) {
 				r.log.Warn("member refused", "member", m.Name, "addr", m.Addr.String(), "reason", err)
 			}

@@ -353,7 +353,9 @@ const (
 
 // resolveFault marks the last fault of a peer as over, if scope covers its kind.
 func (tc *trafficCounters) resolveFault(ip netip.Addr, scope faultScope) {
-	tc.faults.EndIf(ip, func(d tlsutil.Diagnosis) bool { return scope == allFaults || d.Kind != tlsutil.KindRole })
+	tc.faults.EndIf(ip, func(e *peerfault.Entry[tlsutil.Diagnosis]) bool {
+		return scope == allFaults || e.Detail.Kind != tlsutil.KindRole
+	})
 }
 
 func (tc *trafficCounters) traffic() Traffic {

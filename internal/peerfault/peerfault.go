@@ -41,6 +41,8 @@ type Failure[D any] struct {
 	Name   string // of the member at that address; "" if it is unknown
 	Kind   string // failures of the same kind are counted together
 	Detail D
+
+	Outgoing bool // this node opened the exchange; only needed in a table that has both directions
 }
 
 // Entry is the fault with one peer: a series of failures.
@@ -53,10 +55,16 @@ type Entry[D any] struct {
 
 	pause   time.Duration // the longest recent pause between two failures
 	pauseAt time.Time     // when that pause ended
+
+	lastOutgoing time.Time
 }
 
 // Lasting reports whether the failures have recurred for more than a moment.
 func (e *Entry[D]) Lasting() bool { return e.Last.Sub(e.First) >= moment }
+
+// FailsOutgoing reports whether exchanges that this node opens are among the recent failures. The last failure alone does not tell, because
+// both ends may keep trying.
+func (e *Entry[D]) FailsOutgoing() bool { return e.Last.Sub(e.lastOutgoing) <= maxPause }
 
 func (e *Entry[D]) isOver(now time.Time) bool { return e.Over || now.Sub(e.Last) > e.pause+Grace }
 
@@ -72,6 +80,9 @@ func (e *Entry[D]) add(f Failure[D], now time.Time) {
 	}
 	if f.Kind != e.Kind {
 		e.Count = 0
+	}
+	if f.Outgoing {
+		e.lastOutgoing = now
 	}
 	e.Failure, e.Last = f, now
 	e.Count++
@@ -146,13 +157,13 @@ func (t *Table[D]) findLocked(peer netip.Addr) (*Entry[D], netip.Addr) {
 }
 
 // End marks the fault with a peer as over.
-func (t *Table[D]) End(peer netip.Addr) { t.EndIf(peer, func(D) bool { return true }) }
+func (t *Table[D]) End(peer netip.Addr) { t.EndIf(peer, func(*Entry[D]) bool { return true }) }
 
-// EndIf is like End, for evidence that disproves only some failures. isDisproved gets the last failure, and must not use the table.
-func (t *Table[D]) EndIf(peer netip.Addr, isDisproved func(D) bool) {
+// EndIf is like End, for evidence that disproves only some failures. isDisproved must not keep the entry, or use the table.
+func (t *Table[D]) EndIf(peer netip.Addr, isDisproved func(*Entry[D]) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if e, _ := t.findLocked(peer); e != nil && isDisproved(e.Detail) {
+	if e, _ := t.findLocked(peer); e != nil && isDisproved(e) {
 		e.Over = true
 	}
 }

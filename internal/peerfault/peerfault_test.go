@@ -76,6 +76,24 @@ func TestSeriesOfFailures(t *testing.T) {
 	})
 }
 
+// Incoming failures can come from anybody, so they must not keep up the claim that this node's own exchanges fail.
+func TestOutgoingFailureIsRememberedForAPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var table Table[struct{}]
+		table.Record(failure{Peer: peer})
+		if table.List()[0].FailsOutgoing() {
+			t.Error("an incoming failure counts as outgoing")
+		}
+		table.Record(failure{Peer: peer, Outgoing: true})
+		for since := time.Second; since < 2*maxPause; since += time.Second {
+			time.Sleep(time.Second)
+			if table.Record(failure{Peer: peer}); table.List()[0].FailsOutgoing() != (since <= maxPause) {
+				t.Errorf("%v after the outgoing failure: %+v", since, table.List())
+			}
+		}
+	})
+}
+
 func TestFloodDoesNotDisplaceMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var table Table[struct{}]
