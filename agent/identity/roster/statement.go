@@ -74,15 +74,19 @@ func (s *Statement) RevokesToken(id string) bool {
 // Majority returns how many servers of s must sign the next statement.
 func (s *Statement) Majority() int { return len(s.Servers)/2 + 1 }
 
-// Signers returns how many servers of s have signed next.
-func (s *Statement) Signers(next wire.SignedStatement) (count int) {
+// hasSigners reports whether at least needed servers of s have signed next. It verifies no more signatures than it must, because every member
+// does this for every statement.
+func (s *Statement) hasSigners(next wire.SignedStatement, needed int) bool {
 	for _, server := range s.Servers {
 		signature := next.Signatures[tlsutil.KeyID(server.Key)]
-		if signature != nil && tlsutil.IsStatementSignature(server.Key, next.Text, signature) {
-			count++
+		if signature == nil || !tlsutil.IsStatementSignature(server.Key, next.Text, signature) {
+			continue
+		}
+		if needed--; needed == 0 {
+			return true
 		}
 	}
-	return count
+	return false
 }
 
 // HasEnough reports whether the statement after s, which has this many signatures, needs no further ones. It needs a majority of the servers in

@@ -42,7 +42,7 @@ func Follow(current *Statement, offer Offer) *Statement {
 			continue
 		}
 		nobodyCanSign := len(current.Servers) == 0
-		if current.Signers(signed) >= current.Majority() || (nobodyCanSign && offer.FromServer) {
+		if current.hasSigners(signed, current.Majority()) || (nobodyCanSign && offer.FromServer) {
 			current = s
 		}
 	}
@@ -140,7 +140,7 @@ func (s *Statement) unprovenIn(offer Offer, asker Asker) *Statement {
 		isFarAhead := next.Number > s.Number && next.Number-s.Number >= Kept
 		hasGoneBack := offer.FromServer && offer.HasLeader && next.Ref() == offer.Newest && next.Hash != s.Hash
 		switch {
-		case next.follows(s) && (offer.FromServer || s.Signers(signed) > 0), isFarAhead && offer.FromServer:
+		case next.follows(s) && (offer.FromServer || s.hasSigners(signed, 1)), isFarAhead && offer.FromServer:
 			return next
 		case asker.IsDatacenter && hasGoneBack && !Overlap(Fingerprints(next.CAs), s.RetiredCAs):
 			return next

@@ -66,6 +66,27 @@ func TestFollow(t *testing.T) {
 	}
 }
 
+// Each of three servers has signed, has not signed, or has a forged signature. Two valid ones prove a statement, in any position.
+func TestFollowNeedsAMajority(t *testing.T) {
+	s, _ := history(2)
+	for combination := range 3 * 3 * 3 {
+		signed, valid, rest := signedBy(s[1]), 0, combination
+		for server := range allServers.all {
+			switch key := keyOf(server); rest % 3 {
+			case 1:
+				signed.Signatures[key.id] = key.sign(signed.Text)
+				valid++
+			case 2:
+				signed.Signatures[key.id] = keyOf(c1).sign(signed.Text)
+			}
+			rest /= 3
+		}
+		if follows := roster.Follow(s[0], fromServer(signed)) != s[0]; follows != (valid >= 2) {
+			t.Errorf("combination %d, with %d valid signatures: follows = %t", combination, valid, follows)
+		}
+	}
+}
+
 func TestDecide(t *testing.T) {
 	s, proven := history(3)
 	recovered := must(roster.Next(s[0], factsOf(setOf(s1), setOf[ca](0), 0, 0), ""))
