@@ -19,8 +19,8 @@ type Trouble struct {
 	Fix    string    // what to change, or "" if it is unknown
 	Time   time.Time // of the last occurrence
 	Count  uint64    // how often this reason has occurred
-	// Began reports whether a recent one of the failed exchanges was outgoing: this node opened it. Otherwise this node has only
-	// refused incoming messages with the peer's source address.
+	// Began reports whether the last failed exchange or a recent one was outgoing: this node opened it. Otherwise this node has
+	// refused an incoming message with the peer's source address.
 	Began bool
 	// Unfit reports whether the peer was refused as a member, for example because it is in another datacenter. The
 	// reason then has nothing to do with encryption.
@@ -68,7 +68,7 @@ func (t *faultTable) answered(peer netip.Addr) {
 // accepted records that this node has accepted a packet. That says nothing about this node's own messages, nor about another agent
 // on the same host.
 func (t *faultTable) accepted(from netip.AddrPort) {
-	t.EndIf(from.Addr(), func(f *fault) bool { return !f.FailsOutgoing() && !f.Detail.unfit && f.Detail.port == from.Port() })
+	t.EndIf(from.Addr(), func(f *fault) bool { return !f.Outgoing && !f.Detail.unfit && f.Detail.port == from.Port() })
 }
 
 // refuse counts, records and logs a refused message. peerValues has the values from the peer that the reason quotes.

@@ -117,19 +117,15 @@ func TestWhatEndsAFault(t *testing.T) {
 	peer := netip.MustParseAddrPort("10.0.0.1:8301")
 	for _, row := range []struct {
 		refusal
-		directions         []bool
-		byPacket, byAnswer bool
+		outgoing, byPacket, byAnswer bool
 	}{
-		{refusal{port: 8301}, []bool{incomingExchange}, true, true},
-		{refusal{port: 9301}, []bool{incomingExchange}, false, true},
-		{refusal{port: 8301}, []bool{outgoingExchange}, false, true},
-		{refusal{port: 8301}, []bool{outgoingExchange, incomingExchange}, false, true},
-		{refusal{port: 8301, unfit: true}, []bool{incomingExchange}, false, false},
+		{refusal{port: 8301}, incomingExchange, true, true},
+		{refusal{port: 9301}, incomingExchange, false, true},
+		{refusal{port: 8301}, outgoingExchange, false, true},
+		{refusal{port: 8301, unfit: true}, incomingExchange, false, false},
 	} {
 		var list faultTable
-		for _, outgoing := range row.directions {
-			list.record(outgoing, peer.Addr(), "", row.refusal)
-		}
+		list.record(row.outgoing, peer.Addr(), "", row.refusal)
 		list.accepted(peer)
 		byPacket := list.List()[0].Over
 		if list.answered(peer.Addr()); byPacket != row.byPacket || list.List()[0].Over != row.byAnswer {

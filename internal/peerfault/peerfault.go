@@ -62,9 +62,9 @@ type Entry[D any] struct {
 // Lasting reports whether the failures have recurred for more than a moment.
 func (e *Entry[D]) Lasting() bool { return e.Last.Sub(e.First) >= moment }
 
-// FailsOutgoing reports whether exchanges that this node opens are among the recent failures. The last failure alone does not tell, because
-// both ends may keep trying.
-func (e *Entry[D]) FailsOutgoing() bool { return e.Last.Sub(e.lastOutgoing) <= maxPause }
+// FailsOutgoing reports whether the last failure or a recent one was outgoing. The last failure alone does not tell, because both ends may
+// keep trying.
+func (e *Entry[D]) FailsOutgoing() bool { return e.Outgoing || time.Since(e.lastOutgoing) <= maxPause }
 
 func (e *Entry[D]) isOver(now time.Time) bool { return e.Over || now.Sub(e.Last) > e.pause+Grace }
 
@@ -83,6 +83,8 @@ func (e *Entry[D]) add(f Failure[D], now time.Time) {
 	}
 	if f.Outgoing {
 		e.lastOutgoing = now
+	} else if f.Peer != e.Peer { // another host in the same IPv6 network
+		e.lastOutgoing = time.Time{}
 	}
 	e.Failure, e.Last = f, now
 	e.Count++

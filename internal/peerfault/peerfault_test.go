@@ -76,22 +76,26 @@ func TestSeriesOfFailures(t *testing.T) {
 	})
 }
 
-// Incoming failures can come from anybody, so they must not keep up the claim that this node's own exchanges fail.
+// Incoming failures can come from anybody. At no pace may they prolong an outgoing failure, or pass it on to another host of the network.
 func TestOutgoingFailureIsRememberedForAPause(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var table Table[struct{}]
-		table.Record(failure{Peer: peer})
-		if table.List()[0].FailsOutgoing() {
-			t.Error("an incoming failure counts as outgoing")
+	for _, sender := range []netip.Addr{peer, peer.Next()} {
+		for _, pace := range []int{1, 5, 44} {
+			synctest.Test(t, func(t *testing.T) {
+				var table Table[struct{}]
+				table.Record(failure{Peer: peer, Outgoing: true})
+				for second := range 120 {
+					if second%pace == 0 {
+						table.Record(failure{Peer: sender})
+					}
+					isRemembered := sender == peer && time.Duration(second)*time.Second <= maxPause
+					if e := table.List()[0]; e.FailsOutgoing() != isRemembered {
+						t.Fatalf("%v fails every %d s; after %d s: %+v", sender, pace, second, e)
+					}
+					time.Sleep(time.Second)
+				}
+			})
 		}
-		table.Record(failure{Peer: peer, Outgoing: true})
-		for since := time.Second; since < 2*maxPause; since += time.Second {
-			time.Sleep(time.Second)
-			if table.Record(failure{Peer: peer}); table.List()[0].FailsOutgoing() != (since <= maxPause) {
-				t.Errorf("%v after the outgoing failure: %+v", since, table.List())
-			}
-		}
-	})
+	}
 }
 
 func TestFloodDoesNotDisplaceMembers(t *testing.T) {

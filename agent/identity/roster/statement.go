@@ -74,8 +74,8 @@ func (s *Statement) RevokesToken(id string) bool {
 // Majority returns how many servers of s must sign the next statement.
 func (s *Statement) Majority() int { return len(s.Servers)/2 + 1 }
 
-// hasSigners reports whether at least needed servers of s have signed next. It verifies no more signatures than it must, because every member
-// does this for every statement.
+// hasSigners reports whether enough servers of s have signed next. needed must be positive. It stops at that number, because every member
+// verifies every statement.
 func (s *Statement) hasSigners(next wire.SignedStatement, needed int) bool {
 	for _, server := range s.Servers {
 		signature := next.Signatures[tlsutil.KeyID(server.Key)]
