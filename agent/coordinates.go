@@ -5,7 +5,6 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"lictor/agent/acl/tokens"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -29,7 +28,7 @@ func (a *Agent) sendCoordinates(ctx context.Context) error {
 			continue
 		}
 		req := &wire.CoordinateUpdateRequest{Datacenter: cfg.Node.Datacenter, Node: cfg.Node.Name, Coord: coord}
-		req.Token, _ = a.TokenFor(tokens.Agent)
+		req.Token, req.MemberKey = registryTokens{a}.ForNode(), registryTokens{a}.MemberKey()
 		err := a.RPC(ctx, wire.MethodCoordinateUpdate, req, &wire.Empty{})
 		denied := wire.RefusedByACLs(err)
 		switch {

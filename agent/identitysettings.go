@@ -50,7 +50,6 @@ func enrollSettings(cfg *config.Config) *identity.EnrollSettings {
 		ChosenDomain:      member.Domain,
 		HTTPPort:          cfg.Ports.HTTP,
 		SetsACLEnabled:    cfg.IsWritten("acl.enabled"),
-		HasAgentToken:     !cfg.ACL.Tokens.Agent.Empty(),
 		HasIntroToken:     auto.HasToken(),
 		AutoConfigServers: identity.Addresses{Fixed: auto.Servers, Clouds: auto.CloudServers},
 		AutoConfigNames:   identity.ExtraNames{DNS: auto.DNSNames, IPs: auto.IPs},

@@ -91,6 +91,14 @@ type registryTokens struct{ a *Agent }
 // ForNode implements registry.Tokens.
 func (t registryTokens) ForNode() string { return t.a.access.token(tokens.Agent) }
 
+// MemberKey implements registry.Tokens.
+func (t registryTokens) MemberKey() string {
+	if _, slot := t.a.TokenFor(tokens.Agent); slot == tokens.Agent {
+		return ""
+	}
+	return t.a.identity.MemberKey()
+}
+
 // ForService implements registry.Tokens.
 func (t registryTokens) ForService(fromFile bool) string {
 	if fromFile {

@@ -28,6 +28,11 @@ type Caller struct {
 	Until time.Time
 	// Policies and Roles name the policies and roles of the token. They are set only if another agent has resolved the token.
 	Policies, Roles []wire.ACLLink
+	// OwnNode is set for the request of a member of the roster about its own node. Whatever the token permits, the caller may then write
+	// that node, and read services. Such a request can reach only the services of that node.
+	OwnNode string
+	// Advice is added to denials.
+	Advice string
 	// Observe is set in report mode (acl.mode = "report"), and is called for each decision. Report mode records what the rules
 	// would refuse, and permits it all the same. The exception is access to the resource ACL: otherwise anybody could create a
 	// token that is still valid when report mode ends.
@@ -73,7 +78,17 @@ func (c *Caller) Rules() *Rules {
 
 // May reports whether the caller has a permission. Use it to filter lists.
 func (c *Caller) May(res Resource, name string, level Level) bool {
-	return c != nil && c.finalDecision(Permission{res, name, level}, c.rules.Allow(res, name, level))
+	return c != nil && c.finalDecision(Permission{res, name, level}, c.Permits(res, name, level))
+}
+
+// Permits is like May, but report mode neither records nor overrides the result.
+func (c *Caller) Permits(res Resource, name string, level Level) bool {
+	return c != nil && (c.rules.Allow(res, name, level) || c.mayAsMember(res, name, level))
+}
+
+func (c *Caller) mayAsMember(res Resource, name string, level Level) bool {
+	isOwnNode, readsService := res == Node && wire.SameName(name, c.OwnNode), res == Service && level == Read
+	return c.OwnNode != "" && (isOwnNode || readsService)
 }
 
 // finalDecision returns the final decision about p. allowed is what the rules say, which report mode records and may override.
@@ -117,7 +132,7 @@ func (c *Caller) MaySome(res Resource, prefix string, level Level) bool {
 		return false
 	}
 	waivedInReportMode := c.Observe != nil && res != ACL
-	return waivedInReportMode || c.rules.AllowSome(res, prefix, level)
+	return waivedInReportMode || c.rules.AllowSome(res, prefix, level) || prefix == "" && c.mayAsMember(res, c.OwnNode, level)
 }
 
 // MayNonexistent checks a request for an object that does not exist. It permits a caller that has the level for any object of the
@@ -203,7 +218,7 @@ func (c *Caller) Deny(res Resource, name string, level Level) error {
 // deny adds the identity of the caller to d, and returns d.
 func (c *Caller) deny(d *Denied) error {
 	if c != nil {
-		d.Accessor, d.Anonymous, d.DecidedBy = c.Accessor, c.Anonymous, c.DecidedBy
+		d.Accessor, d.Anonymous, d.DecidedBy, d.Advice = c.Accessor, c.Anonymous, c.DecidedBy, c.Advice
 	}
 	return d
 }
@@ -217,6 +232,7 @@ type Denied struct {
 	Accessor   string
 	Anonymous  bool
 	DecidedBy  string
+	Advice     string // a sentence about what to do, or ""
 }
 
 func (d *Denied) Error() string {
@@ -226,6 +242,9 @@ func (d *Denied) Error() string {
 	}
 	if d.DecidedBy != "" {
 		suffix = DecidedBy(d.DecidedBy)
+	}
+	if d.Advice != "" {
+		missingPermission += ". " + d.Advice
 	}
 	if d.Anonymous {
 		return fmt.Sprintf("%s: anonymous token lacks permission %s. "+

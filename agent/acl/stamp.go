@@ -13,8 +13,8 @@ import (
 // All code that caches an answer, or waits for the next one, compares that stamp with the current stamp. The stamp travels between
 // agents in wire.QueryMeta.Rights, because only the answering server knows which rights it has applied.
 
-// Stamp identifies the caller's rights: the rules, the default policy and acl.mode. It is the same on all agents that
-// agree on these three, and is never 0. It takes the same time for any number of rules.
+// Stamp identifies the caller's rights: the rules, OwnNode, the default policy and acl.mode. It is the same on all agents that
+// agree on these, and is never 0. It takes the same time for any number of rules.
 func (c *Caller) Stamp() uint64 {
 	// The two lowest bits are flags, and the other bits are from the digest of the rules.
 	const (
@@ -25,6 +25,9 @@ func (c *Caller) Stamp() uint64 {
 	stamp := uint64(neverZero)
 	if c.rules != nil {
 		stamp |= c.rules.digest << 2
+	}
+	if c.OwnNode != "" {
+		stamp ^= digest([]byte(c.OwnNode)) << 2
 	}
 	if c.Observe != nil {
 		stamp |= reportMode

@@ -84,7 +84,6 @@ type EnrollSettings struct {
 	ChosenDatacenter, ChosenDomain string // "" unless a file or a flag sets them
 	HTTPPort                       int
 	SetsACLEnabled                 bool // the configuration has the key acl.enabled, with any value
-	HasAgentToken                  bool
 
 	// For joining with auto_config.
 	HasIntroToken     bool

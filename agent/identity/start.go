@@ -208,9 +208,6 @@ func tellAccessControl(cfg *EnrollSettings, m *wire.Membership, say func(string)
 		return
 	}
 	say("The servers enforce access control, and so does this agent")
-	if m.AgentToken == "" && !cfg.HasAgentToken {
-		say("It needs a token for its node: lictor acl set-agent-token agent")
-	}
 }
 
 // tellClock warns the operator if the clock of this machine differs too much from that of the server that sent m.

@@ -79,18 +79,27 @@ func (k *Keeper) Statement() *roster.Statement {
 	return nil
 }
 
-// memberState returns what this agent says about itself in a query for the plan, or nil if it is not a member.
-func (k *Keeper) memberState() *wire.MemberState {
+// MemberKey returns the ID of this agent's identity key, or "" if it is not a member.
+func (k *Keeper) MemberKey() string {
 	cfg := k.cfg.Settings()
 	if !cfg.isMember() {
-		return nil
+		return ""
 	}
 	chain := k.cfg.TLS.Chain()
 	if chain == nil { // the cluster is going back to plaintext
+		return ""
+	}
+	return tlsutil.KeyIDOf(chain[0])
+}
+
+// memberState returns what this agent says about itself in a query for the plan, or nil if it is not a member.
+func (k *Keeper) memberState() *wire.MemberState {
+	cfg, key := k.cfg.Settings(), k.MemberKey()
+	if key == "" {
 		return nil
 	}
 	known := wire.KnownStatements{Current: k.statements.get(cfg.Self).Ref()}
-	return &wire.MemberState{Key: tlsutil.KeyIDOf(chain[0]), Node: cfg.Self.Node, Statements: known}
+	return &wire.MemberState{Key: key, Node: cfg.Self.Node, Statements: known}
 }
 
 // errAskAgain means that the agent has moved to a later statement, and that the server may have more.

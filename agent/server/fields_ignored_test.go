@@ -113,6 +113,7 @@ const keptOptions = "-Token -MinQueryIndex -MaxQueryTime -KnownRights -AllowStal
 // shownElsewhere has fields that the server reads in a way that TestEveryFieldOfARequestCounts cannot see.
 var shownElsewhere = []*fieldList{
 	{"*", "From", "report mode records it as the sender"},
+	{"*", "MemberKey", "it counts only with access control and a roster: see TestWhoOwnsANode in package security"},
 	{"*", "LeaveAfter", "it counts only while a server is cut off from the leader: see TestWaitingQueriesMove"},
 	{"*", "Linger", "it counts only after a change during the wait: see TestBlockingQueryLingers"},
 	{"Authority.CreateToken ConnectCA.Sign", "Token", "a server without a CA refuses the request before it looks at the token"},

@@ -83,6 +83,9 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 	}
 	if cfg.ACL.Enabled {
 		common.Caller = m.Access.Caller
+		common.OwnsNode = func(s *state.Store, ws state.WatchSet, key, node string) (bool, string) {
+			return m.Security.Certificates.OwnsNode(s, ws, key, node) // Security is built below
+		}
 	}
 	m.calls = call.New(common)
 	m.calls.SetLimits(cfg.RequestLimits)

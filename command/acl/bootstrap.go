@@ -111,11 +111,11 @@ func afterBootstrap(sink string) string {
 	}
 	return "The holder of this token may do everything: keep its secret in a safe place. Next:\n" + firstStep +
 		"\texport LICTOR_HTTP_TOKEN_FILE=" + wire.ShellWord(cmp.Or(sink, "FILE")) + "\n" +
-		"2. Make a token for each agent, and give it to the agent:\n" +
-		"\t" + cli.Program + " acl token create -node-identity=NODE:DATACENTER -token-sink-file=FILE\n" +
-		"\t" + cli.Program + " acl set-agent-token agent @FILE\n" +
-		"3. Let DNS and callers without a token find services:\n" +
+		"2. Let DNS and callers without a token find services:\n" +
 		"\t" + cli.Program + " acl token update -accessor-id=anonymous -append-templated-policy=builtin/dns\n" +
-		"4. Make tokens for people and programs, with policies of your own:\n" +
-		"\t" + cli.Program + " acl policy create -help"
+		"3. Make tokens for people and programs, with policies of your own:\n" +
+		"\t" + cli.Program + " acl policy create -help\n" +
+		"4. If an agent has no certificate from the cluster (see " + cli.Program + " authority members), give it a token for its node:\n" +
+		"\t" + cli.Program + " acl token create -node-identity=NODE:DATACENTER -token-sink-file=FILE\n" +
+		"\t" + cli.Program + " acl set-agent-token agent @FILE"
 }

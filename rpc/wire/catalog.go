@@ -204,6 +204,7 @@ type RegisterRequest struct {
 	// AllFields asks for an error if the servers cannot store a field, because the cluster may roll back to a release of Consul that lacks
 	// it. Otherwise they leave the field out, so that the services of an agent stay up to date.
 	AllFields bool `json:"-" codec:",omitempty"`
+	AsMember
 	WriteRequest
 	RaftIndex
 }
@@ -216,6 +217,7 @@ type DeregisterRequest struct {
 	ServiceID  string
 	CheckID    string
 	PeerName   string `json:",omitempty"`
+	AsMember
 	WriteRequest
 }
 

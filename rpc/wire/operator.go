@@ -23,6 +23,7 @@ type CoordinateUpdateRequest struct {
 	Segment    string
 	Partition  string
 	Coord      *coordinate.Coordinate
+	AsMember
 	WriteRequest
 }
 

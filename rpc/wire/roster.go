@@ -18,6 +18,7 @@ type RosterRow struct {
 	// are the latest further names under which the key was used, the oldest first.
 	Node, CertName string
 	OtherNames     []string `json:",omitempty"`
+	NameWasFree    bool     `json:",omitempty"` // no other member had the name Node when this one was renamed
 	Server         bool     `json:",omitempty"` // the member gets the private key of each CA
 	Token          string   `json:",omitempty"` // the ID of the join token that has admitted it, if any
 	// FormerCAs are the fingerprints of the CAs whose private keys a client agent may have had as a server.
@@ -43,6 +44,14 @@ type RosterRow struct {
 	Ended bool `json:",omitempty"`
 
 	CreateIndex uint64 `json:"-"`
+}
+
+// FoundNode records that the catalog had a node when an agent got its name, with a join token or by a rename.
+type FoundNode struct {
+	Node  string
+	Index uint64 // the Raft index at that time
+	// Owners are the keys of the members that had the name before. They keep their rights.
+	Owners []string `json:",omitempty"`
 }
 
 // RosterMember is a row as operators see it. Authority.ListMembers replies with a RosterList.

@@ -117,6 +117,7 @@ type NodeSpecificRequest struct {
 	MergeCentralConfig bool
 	// NodeOnly asks Catalog.NodeServices to leave out the services. Servers of Consul ignore it.
 	NodeOnly bool `json:",omitempty" codec:",omitempty"`
+	AsMember
 	QueryOptions
 }
 

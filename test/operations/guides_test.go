@@ -44,9 +44,7 @@ func TestOperatorGuides(t *testing.T) {
 	r.sh(s1, "lictor join-token create > token")
 	r.sh(client, "lictor agent -retry-join=10.0.0.1 -join-token-file=token")
 	harness.Must(t, c.WaitMembers())
-	r.sh(client, `lictor acl token create -node-identity=client:dc1 -token-sink-file=client.token
-lictor acl set-agent-token agent @client.token
-lictor services register -name=web -port=8080
+	r.sh(client, `lictor services register -name=web -port=8080
 lictor kv put greeting hello`)
 
 	r.open("monitoring.md")

@@ -2,6 +2,7 @@
 // disk, so that a test can go through all orders of events.
 //
 //   - row.go: who is a member. A member is its identity key, and has a row in Raft.
+//   - node.go: which node of the catalog is a member's own.
 //   - statement.go: what the servers publish about their CAs and their keys. gossipkey.go and revocations.go have the rest.
 //   - trust.go: which statements a member believes.
 //   - eviction.go: the leader's next step after a machine was stolen.
@@ -69,6 +70,8 @@ type Claim struct {
 	HadCAs []string // the CAs whose private keys a client agent may have had
 	// OldNameAnswers means that an agent answers under the name that the row has.
 	OldNameAnswers bool
+	// NameIsFree means that no other member has the name Node.
+	NameIsFree bool
 	// LiveNames are those of the row's other names that gossip shows as alive.
 	LiveNames []string
 }
@@ -90,7 +93,7 @@ func Update(row wire.RosterRow, c Claim) (_ wire.RosterRow, refusal error) {
 	if c.OldNameAnswers {
 		return row, wire.ErrClone
 	}
-	row.Node = c.Node
+	row.Node, row.NameWasFree = c.Node, c.NameIsFree
 	return row, nil
 }
 

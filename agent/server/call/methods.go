@@ -80,6 +80,8 @@ type Config struct {
 	// Caller returns the rights of a token. It adds channels to ws that are closed when those rights may have changed. Caller
 	// is nil if there is no access control.
 	Caller func(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error)
+	// OwnsNode reports whether a key is that of the member that owns a node. If not, advice may say what to do.
+	OwnsNode func(s *state.Store, ws state.WatchSet, key, node string) (owns bool, advice string)
 	// ListKeys is acl.enable_key_list_policy.
 	ListKeys bool
 	// Report gets all decisions in report mode. It may be nil.

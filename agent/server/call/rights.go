@@ -179,9 +179,11 @@ func ByServer(ctx context.Context) context.Context {
 
 // ForItself returns the context for a request from peer. A request can claim, with its flag ByServer, that a server sends it on its own
 // behalf and not for a user. If the peer is a server, calls with the returned context then need no token. For any other peer,
-// ForItself clears the flag in req, so that the false claim is not forwarded either. It also calls fillInSender.
+// ForItself clears the flag in req, so that the false claim is not forwarded either. It also calls fillInSender and
+// dropUnprovedKey.
 func (ms *Methods) ForItself(ctx context.Context, peer rpc.Peer, req any) context.Context {
 	ms.fillInSender(peer, req)
+	dropUnprovedKey(peer, req)
 	r, ok := req.(interface{ ByServer() *bool })
 	if !ok {
 		return ctx
@@ -229,7 +231,7 @@ func (ms *Methods) asker(ctx context.Context, r Right, s *state.Store, ws state.
 		// Report mode records who has sent the request. c may be changed, because in this mode every request gets its own copy.
 		c.From = cmp.Or(*withToken.Caller(), "agent "+c.DecidedBy) // DecidedBy is the name of this agent
 	}
-	return &Asker{c, s, ms.cfg.ListKeys}, nil
+	return &Asker{ms.withOwnNode(c, s, ws, req), s, ms.cfg.ListKeys}, nil
 }
 
 // withTimer returns a function that calls run and measures its duration, if the method has a metric.

@@ -254,14 +254,14 @@ func mayWriteCheckOf(a *call.Asker, node, serviceID string) error {
 // mayDeregister checks the rights for a deregistration. node:write also permits removing a service or a check, so that
 // the agent's own token can remove a service whose token is gone.
 func mayDeregister(a *call.Asker, req *wire.DeregisterRequest) error {
-	hasNodeWrite := a.Rules().Allow(acl.Node, req.Node, acl.Write)
+	hasNodeWrite := a.Permits(acl.Node, req.Node, acl.Write)
 	switch {
 	case !hasNodeWrite && req.ServiceID != "":
 		return mayChangeService(a, req.Node, req.ServiceID)
 	case !hasNodeWrite && req.CheckID != "":
 		return mayChangeCheck(a, req.Node, req.CheckID)
 	}
-	return a.Require(acl.Node, req.Node, acl.Write) // unlike Rules().Allow, Require is recorded in report mode
+	return a.Require(acl.Node, req.Node, acl.Write) // unlike Permits, Require is recorded in report mode
 }
 
 func mayUpdateCoordinate(a *call.Asker, req *wire.CoordinateUpdateRequest) error {

@@ -24,7 +24,7 @@ import (
 // does not come from the caller.
 var storedFields = map[string]string{
 	"RegisterRequest": `Datacenter ID Node Address TaggedAddresses NodeMeta Service Check Checks Locality:1.16 SkipNodeUpdate PeerName:-
-		ExactChecks:- AllFields:- WriteRequest:-`,
+		ExactChecks:- AllFields:- AsMember:- WriteRequest:-`,
 	"TxnNodeOp": "Verb:- Node", "TxnServiceOp": "Verb:- Node Service", "TxnCheckOp": "Verb:- Check Exact:-",
 	"Node": "ID Node Address Datacenter Partition:- PeerName:- TaggedAddresses Meta Locality:1.16",
 	"NodeService": `Kind ID Service Tags Address TaggedAddresses Meta Port SocketPath:1.10 Weights EnableTagOverride Locality:1.16 PeerName:-

@@ -41,6 +41,9 @@ func bodyOf(t MessageType, msg any) (any, error) {
 		r.SetToken("")
 		*r.Caller() = ""
 	}
+	if r, ok := body.(wire.WithMember); ok {
+		*r.Member() = ""
+	}
 	switch m := body.(type) {
 	case nil: // msg does not have the Go type that belongs to t
 		return nil, fmt.Errorf("fsm: a %T in a log entry of type %d", msg, t)

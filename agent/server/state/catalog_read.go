@@ -219,6 +219,22 @@ func (s *Store) NodeInfo(ws WatchSet, node string) (uint64, []*wire.NodeInfo) {
 	return max(idx, lastIndex(tx, ws, scopeNodeChecks+name)), []*wire.NodeInfo{nodeInfo(tx, n)}
 }
 
+// OldestOfNode returns the lowest CreateIndex of a node, its services and its checks, or 0 if there is no such node.
+func (s *Store) OldestOfNode(ws WatchSet, node string) uint64 {
+	_, n := s.Node(ws, node)
+	if n == nil {
+		return 0
+	}
+	oldest, info := n.CreateIndex, nodeInfo(s.read(nil), n)
+	for _, svc := range info.Services {
+		oldest = min(oldest, svc.CreateIndex)
+	}
+	for _, c := range info.Checks {
+		oldest = min(oldest, c.CreateIndex)
+	}
+	return max(oldest, 1) // a snapshot of an old release of Consul has no indexes of nodes
+}
+
 // NodeDump returns all nodes with their services and checks.
 func (s *Store) NodeDump(ws WatchSet) (uint64, []*wire.NodeInfo) {
 	tx := s.read(ws)

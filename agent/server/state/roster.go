@@ -23,6 +23,7 @@ const (
 	newestKey        = RosterPrefix + "newest"      // see NewestStatement
 	evictionsKey     = RosterPrefix + "evictions"   // the evictions that are not finished
 	evictedPrefix    = RosterPrefix + "evicted/"    // followed by the node name in lower case
+	foundNodePrefix  = RosterPrefix + "found-node/" // followed by the node name in lower case
 	datacenterPrefix = RosterPrefix + "datacenter/" // followed by the name of another datacenter
 )
 
@@ -94,6 +95,26 @@ func RowChange(row *wire.RosterRow) MetadataChange { return noteChange(rowPrefix
 
 // RowDeletion returns the change that deletes the row with a key ID.
 func RowDeletion(key string) MetadataChange { return MetadataChange{Key: rowPrefix + key} }
+
+// FoundNode returns the record about a node that a newcomer has found under its name, or nil.
+func (s *Store) FoundNode(node string) *wire.FoundNode {
+	return readNote[*wire.FoundNode](metadata(s.read(nil), nil, foundNodePrefix+fold(node)))
+}
+
+// FoundNodes returns all results of FoundNode.
+func (s *Store) FoundNodes() iter.Seq[*wire.FoundNode] {
+	return notesBelow(s, foundNodePrefix, readNote[*wire.FoundNode])
+}
+
+// FoundNodeChange returns the change that stores the result of FoundNode.
+func FoundNodeChange(found *wire.FoundNode) MetadataChange {
+	return noteChange(foundNodePrefix+fold(found.Node), found)
+}
+
+// FoundNodeDeletion returns the change that deletes the result of FoundNode.
+func FoundNodeDeletion(node string) MetadataChange {
+	return MetadataChange{Key: foundNodePrefix + fold(node)}
+}
 
 // RosterAge returns for how long the cluster has had a leader while members were away. Leaders add the time of their monotonic
 // clocks, so neither a jump of the clock nor a time in which the cluster was off counts.

@@ -30,6 +30,7 @@ func TestStoredRosterLosesNoField(t *testing.T) {
 	got := jsonValuesByPath(t, map[string]any{
 		"lictor/roster/member/a1":             s.RosterRow("a1"),
 		"lictor/roster/member/invited/laptop": invitations[0],
+		"lictor/roster/found-node/db":         s.FoundNode("Db"),
 		"lictor/roster/age":                   s.RosterAge(),
 		"lictor/roster/statement/12":          s.Statement(nil, 12),
 		"lictor/roster/newest":                newest,

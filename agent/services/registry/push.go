@@ -236,7 +236,7 @@ func (reg *Registry) write(ctx context.Context, method string, req any) error {
 func (reg *Registry) deregisterRemote(ctx context.Context, itemToken, service, check string) error {
 	send := func(token string) error {
 		req := &wire.DeregisterRequest{Datacenter: reg.cfg.Node.Datacenter, Node: reg.cfg.Node.Node, ServiceID: service, CheckID: check}
-		req.Token = token
+		req.Token, req.MemberKey = token, reg.cfg.Tokens.MemberKey()
 		return reg.write(ctx, wire.MethodCatalogDeregister, req)
 	}
 	err := send(reg.cfg.Tokens.ForNode())
@@ -322,7 +322,7 @@ func (reg *Registry) pushNode(ctx context.Context, r *round) {
 	if inSync {
 		return
 	}
-	req.SkipNodeUpdate = false
+	req.SkipNodeUpdate, req.MemberKey = false, reg.cfg.Tokens.MemberKey()
 	sendEach(r, "node", map[string]*wire.Node{"": node}, func(string) error {
 		err := reg.registerRemote(ctx, req, func() {
 			reg.nodeInCatalog = true
@@ -437,6 +437,9 @@ func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 	sent, token := e.hc, reg.tokenOf(e.def.Token, e.def.Source)
 	req := reg.registrationLocked(token)
 	substitutes := reg.substitutesLocked(e)
+	if isAcceptedNodeCheck := e.accepted && sent.ServiceID == ""; isAcceptedNodeCheck { // as in substitutesLocked
+		req.MemberKey = reg.cfg.Tokens.MemberKey()
+	}
 	reg.mu.Unlock()
 	err := reg.withToken("check "+id, token, substitutes, func(token string) error {
 		hc, attempt := *sent, *req

@@ -226,7 +226,7 @@ func (reg *Registry) compare(ctx context.Context, allowStale bool) error {
 // readRequest returns a request for this node's entries in the catalog.
 func (reg *Registry) readRequest(allowStale bool, token string) *wire.NodeSpecificRequest {
 	req := &wire.NodeSpecificRequest{Datacenter: reg.cfg.Node.Datacenter, Node: reg.cfg.Node.Node}
-	req.Token = token
+	req.Token, req.MemberKey = token, reg.cfg.Tokens.MemberKey()
 	if allowStale {
 		req.AllowStale, req.MaxStaleDuration = true, syncStale
 	}

@@ -18,6 +18,8 @@ type Tokens interface {
 	// ForNode returns the agent's token. It is used to write the node's own entry in the catalog, to read the node's
 	// services and checks there, and to remove them.
 	ForNode() string
+	// MemberKey returns the value of wire.AsMember for those calls. It is "" if the agent has a token of its own.
+	MemberKey() string
 	// ForService returns the token for services and checks that have no token of their own. fromFile means that the
 	// service or check is in a configuration file.
 	ForService(fromFile bool) string
@@ -28,6 +30,7 @@ type Tokens interface {
 type noTokens struct{}
 
 func (noTokens) ForNode() string                         { return "" }
+func (noTokens) MemberKey() string                       { return "" }
 func (noTokens) ForService(bool) string                  { return "" }
 func (noTokens) Accessor(context.Context, string) string { return "" }
 

@@ -79,6 +79,7 @@ func (g *guarded) usedTokens() string {
 type slots struct{ node, file, api string }
 
 func (s slots) ForNode() string { return s.node }
+func (slots) MemberKey() string { return "" }
 func (s slots) ForService(fromFile bool) string {
 	if fromFile {
 		return s.file

@@ -44,6 +44,7 @@ type Config struct {
 
 // Access gives new client agents their ACL settings and tokens. *access.Control implements it.
 type Access interface {
+	Enabled() bool
 	ForClients() *wire.MemberACL
 	AgentToken(ctx context.Context, node string) (string, error)
 }
@@ -81,16 +82,17 @@ const (
 
 // Issuer gives out certificates. It is safe for concurrent use.
 type Issuer struct {
-	cfg         Config
-	log         hclog.Logger
-	logLimit    loglimit.Limiter // limits log lines that callers can cause
-	refusals    *call.Refusals
-	calls       *call.Methods
-	started     time.Time
-	lastSigner  atomic.Pointer[hashedCA] // cache of SignerHash
-	joins       joinQueue
-	changingRow sync.Mutex   // held while a row is read, changed and written
-	serverAdded sleep.Signal // see ServerAdded
+	cfg          Config
+	log          hclog.Logger
+	logLimit     loglimit.Limiter // limits log lines that callers can cause
+	refusals     *call.Refusals
+	calls        *call.Methods
+	started      time.Time
+	lastSigner   atomic.Pointer[hashedCA] // cache of SignerHash
+	joins        joinQueue
+	changingRow  sync.Mutex   // held while a row is read, changed and written
+	namingMember sync.Mutex   // held while a wire.FoundNode is read and written
+	serverAdded  sleep.Signal // see ServerAdded
 }
 
 // New returns an Issuer, and adds its methods to calls. It starts no goroutines.

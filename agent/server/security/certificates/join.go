@@ -84,6 +84,11 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 	case !iss.cfg.Authority.Has(root.ID):
 		return nil, wire.ErrNoCAKey
 	}
+	if !isRepeat {
+		if err := iss.recordFoundNode(ctx, req.Node); err != nil {
+			return nil, err
+		}
+	}
 	if err := iss.recordUse(ctx, attempt); err != nil {
 		return nil, err
 	}

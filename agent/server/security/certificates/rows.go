@@ -148,11 +148,15 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 	if !req.Row.Server && !wire.SameName(req.Node, req.Row.CertName) && iss.isInRaft(ctx, req.Node) {
 		return wire.ErrNodeTaken // the eviction of this client would revoke that server
 	}
-	claim := roster.Claim{Node: req.Node}
+	known := iss.memberRow(req.Row.Key)
+	nameIsFree, err := iss.claimName(ctx, cmp.Or(known, &req.Row), req.Node)
+	if err != nil {
+		return err
+	}
+	claim := roster.Claim{Node: req.Node, NameIsFree: nameIsFree}
 	if req.HasCAKey {
 		claim.HadCAs = iss.CAs()
 	}
-	known := iss.memberRow(req.Row.Key)
 	if known == nil {
 		if ended := iss.cfg.State().RosterRow(req.Row.Key); ended != nil {
 			req.Row.OtherNames, req.Row.FormerCAs = ended.OtherNames, ended.FormerCAs
@@ -166,7 +170,7 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 	claim.OldNameAnswers = !wire.SameName(known.Node, req.Node) && iss.answers(ctx, known.Node) && !iss.hasSuccessor(known)
 	claim.LiveNames = slices.DeleteFunc(known.OtherNames, func(name string) bool { return iss.liveMember(name) == nil })
 	var refusal error
-	err := iss.changeRow(ctx, known.Key, func(row wire.RosterRow) (_ wire.RosterRow, keep bool) {
+	err = iss.changeRow(ctx, known.Key, func(row wire.RosterRow) (_ wire.RosterRow, keep bool) {
 		row, refusal = roster.Update(row, claim)
 		row.HasOtherKeys = row.HasOtherKeys || req.Row.HasOtherKeys
 		return row, true
@@ -185,9 +189,7 @@ func (iss *Issuer) isInRaft(ctx context.Context, node string) bool {
 
 // hasSuccessor reports whether a later member has the name in row.
 func (iss *Issuer) hasSuccessor(row *wire.RosterRow) bool {
-	return slices.ContainsFunc(iss.MemberRows(), func(other *wire.RosterRow) bool {
-		return other.CreateIndex > row.CreateIndex && wire.SameName(other.Node, row.Node)
-	})
+	return slices.ContainsFunc(iss.membersNamed(row.Node), func(other *wire.RosterRow) bool { return other.CreateIndex > row.CreateIndex })
 }
 
 // answers reports whether an agent with this name answers a ping. Gossip alone would list an agent that was killed a moment ago.
@@ -248,7 +250,7 @@ func (iss *Issuer) AgeRows(ctx context.Context) {
 			return
 		}
 		led += interval
-		if err := iss.ageRowsBy(ctx, interval); err != nil && ctx.Err() == nil {
+		if err := cmp.Or(iss.ageRowsBy(ctx, interval), iss.forgetFoundNodes(ctx)); err != nil && ctx.Err() == nil {
 			iss.log.Warn("could not record which members are down; will try again", "error", err)
 		}
 	}

@@ -1,0 +1,26 @@
+package roster
+
+import (
+	"slices"
+
+	"lictor/rpc/wire"
+)
+
+// This file says which node of the catalog a member may keep without an ACL token: the one with its name, unless that node was somebody
+// else's when the member got the name. Whoever has a join token chooses a name freely, and so does a member that renames itself.
+
+// OwnsNode reports whether the member of a row owns the node with its name. found is the record about that name, and may be nil. oldest is
+// the lowest CreateIndex of the node, its services and its checks, or 0 if there is no such node.
+func OwnsNode(row *wire.RosterRow, found *wire.FoundNode, oldest uint64) bool {
+	isRenamed := !wire.SameName(row.Node, row.CertName)
+	if isRenamed && !row.NameWasFree {
+		return false
+	}
+	return !Remains(found, oldest) || slices.Contains(found.Owners, row.Key)
+}
+
+// Remains reports whether the catalog still has something of a node that a newcomer has found. The CreateIndex of the node alone would not
+// tell, because any agent can replace it by renaming another node.
+func Remains(found *wire.FoundNode, oldest uint64) bool {
+	return found != nil && oldest != 0 && oldest <= found.Index
+}

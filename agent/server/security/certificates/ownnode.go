@@ -1,0 +1,106 @@
+package certificates
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"lictor/agent/identity/roster"
+	"lictor/agent/server/state"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// This file lets a member keep its own node in the catalog without an ACL token. roster.OwnsNode has the rule.
+
+// OwnsNode reports whether the key with this ID is that of a member that owns a node. If the member has the node's name and does not own it,
+// advice says why, and what to do.
+func (iss *Issuer) OwnsNode(s *state.Store, ws state.WatchSet, key, node string) (owns bool, advice string) {
+	_, revocations := s.Revocations(ws)
+	row := s.RosterRow(key)
+	if row == nil {
+		row = iss.comingRow(key)
+	}
+	if !roster.IsMember(row, revocations) || !wire.SameName(row.Node, node) {
+		return false, ""
+	}
+	if isIDOfAnotherNode := s.NodeByID(ws, node) != nil; isIDOfAnotherNode { // reads take an ID in place of a name
+		return false, ""
+	}
+	found, oldest := s.FoundNode(node), uint64(0)
+	if found != nil {
+		oldest = s.OldestOfNode(ws, node)
+	}
+	switch {
+	case roster.OwnsNode(row, found, oldest):
+		return true, ""
+	case roster.OwnsNode(row, nil, 0):
+		return false, fmt.Sprintf("The node %s was in the catalog before this agent had its name. To discard the old entries, "+
+			"run lictor leave on this agent, and start it again", row.Node)
+	}
+	return false, fmt.Sprintf("Another member may have had the name %s when this agent took it. Give this agent a token for "+
+		"its node: lictor acl set-agent-token agent @FILE", row.Node)
+}
+
+// comingRow returns the row that this server is about to get, if key is its own, or else nil. The first server of a cluster writes its node
+// and its row at the same time.
+func (iss *Issuer) comingRow(key string) *wire.RosterRow {
+	chain := iss.cfg.TLS.Chain()
+	if chain == nil || tlsutil.KeyIDOf(chain[0]) != key {
+		return nil
+	}
+	row, _ := iss.identify(rpc.Peer{Local: true, Presented: chain}) // nil if the server is revoked
+	return row
+}
+
+// recordFoundNode records whether the catalog has a node with the name that an agent is about to get. Without access control there is
+// nothing to protect: the agent overwrites that node.
+func (iss *Issuer) recordFoundNode(ctx context.Context, node string) error {
+	iss.namingMember.Lock()
+	defer iss.namingMember.Unlock()
+	s := iss.cfg.State()
+	found, oldest := s.FoundNode(node), s.OldestOfNode(nil, node)
+	switch {
+	case !iss.cfg.MayWriteNotes(), roster.Remains(found, oldest):
+		return nil
+	case oldest != 0 && iss.cfg.Access.Enabled():
+		next := &wire.FoundNode{Node: node, Index: max(oldest, iss.cfg.AppliedIndex())}
+		for _, row := range iss.membersNamed(node) {
+			next.Owners = append(next.Owners, row.Key)
+		}
+		return iss.calls.WriteNotes(ctx, state.FoundNodeChange(next))
+	case found != nil:
+		return iss.calls.WriteNotes(ctx, state.FoundNodeDeletion(node))
+	}
+	return nil
+}
+
+// claimName prepares the rename of the member in row, and reports whether the name is free: whether no other member has it.
+func (iss *Issuer) claimName(ctx context.Context, row *wire.RosterRow, node string) (isFree bool, err error) {
+	if wire.SameName(row.Node, node) || len(iss.membersNamed(node)) > 0 {
+		return false, nil
+	}
+	return true, iss.recordFoundNode(ctx, node)
+}
+
+// membersNamed returns the rows of the members that have a name.
+func (iss *Issuer) membersNamed(node string) []*wire.RosterRow {
+	return slices.DeleteFunc(iss.MemberRows(), func(row *wire.RosterRow) bool { return !wire.SameName(row.Node, node) })
+}
+
+// forgetFoundNodes deletes the records of nodes of which nothing remains.
+func (iss *Issuer) forgetFoundNodes(ctx context.Context) error {
+	iss.namingMember.Lock()
+	defer iss.namingMember.Unlock()
+	s := iss.cfg.State()
+	for found := range s.FoundNodes() {
+		if roster.Remains(found, s.OldestOfNode(nil, found.Node)) {
+			continue
+		}
+		if err := iss.calls.WriteNotes(ctx, state.FoundNodeDeletion(found.Node)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
