@@ -107,7 +107,7 @@ func (a *Agent) newAPIs(cfg *config.Config) (err error) {
 			Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain, DNSPort: cfg.Ports.DNS,
 			Version: version.String(), Program: "lictor",
 			NoACLs: !cfg.ACL.Enabled, AllowWriteFrom: cfg.HTTP.AllowWriteHTTPFrom,
-			LeftAt: a.lan.LeftAt, Reports: a.gatherer.Latest,
+			LeftAt: a.lan.LeftAt, Reports: a.gatherer.Latest, ParseDuration: config.ParseFlagDuration,
 		})
 		ac.Pages, ac.PageToken = pages, pages.Token
 	}

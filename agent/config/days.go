@@ -13,7 +13,8 @@ var errDuration = errors.New("must be a duration such as 10s, 5m or 30d")
 var leadingDays = regexp.MustCompile(`^([-+]?)([0-9.]+)d([0-9.].*)?$`)
 
 // ParseFlagDuration is like time.ParseDuration. It also accepts days of 24 hours at the beginning, as in 30d or 1d12h.
-// It is only for flags: configuration files and the API do not accept days, so that Consul can still read their values.
+// It is only for flags and the forms of the web pages. Configuration files and the API do not accept days, so that Consul can still
+// read their values.
 func ParseFlagDuration(text string) (time.Duration, error) {
 	sign, days, rest := "", "0", text
 	if m := leadingDays.FindStringSubmatch(text); m != nil {

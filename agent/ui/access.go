@@ -11,7 +11,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the login, the lists of tokens, policies and roles, and the list of tokens that may use a KV key. These pages have
+// This file has the lists of tokens, policies and roles, and the list of tokens that may use a KV key. These pages have
 // no live updates: lists of tokens are long, and an update must not replace a form or a secret.
 
 // accessPage is any page of the menu item "Access". The fields that are set select the page.
@@ -83,6 +83,7 @@ var errNoPage = failure{http.StatusNotFound, "There is no such page."}
 
 // access returns one of these pages. KIND is tokens, policies or roles, and an empty subpath means tokens.
 //
+//	?next=URL        only the login form, which returns to the page at URL
 //	KIND             the list
 //	KIND?new         the form for a new object
 //	KIND/ID          one object; with ?edit its form, and with ?delete the confirmation
@@ -95,6 +96,9 @@ func (u *UI) access(v *visit, subpath string) (any, error) {
 	}
 	p, query := newAccessPage(v, kind), v.r.URL.Query()
 	p.Front = subpath == ""
+	if p.Front && v.Next() != "" && !u.cfg.NoACLs {
+		return &accessPage{Self: p.Self}, nil
+	}
 	var err error
 	switch {
 	case subpath == "who":
@@ -270,32 +274,4 @@ func (u *UI) changeAccess(v *visit, subpath string) (string, error) {
 	default:
 		return newAccessPage(v, kind).save(v, id)
 	}
-}
-
-// changeLogin begins or ends a session.
-func (u *UI) changeLogin(v *visit, subpath string) (string, error) {
-	v.logOut()
-	if subpath == "logout" {
-		v.setSessionCookie("")
-		return u.pageURL("access", "", v.dc), nil
-	}
-	v.loginToken = strings.TrimSpace(v.r.PostForm.Get("token"))
-	if v.loginToken == "" || v.loginToken == wire.ACLAnonymousSecret {
-		return "", v.loginFailure(failure{http.StatusBadRequest, "Give a token to log in."})
-	}
-	if _, err := v.self(); err != nil {
-		return "", v.loginFailure(err)
-	}
-	v.setSessionCookie(u.sessions.begin(v.loginToken, v.from))
-	return u.pageURL("access", "", v.dc), nil
-}
-
-// loginFailure returns why a login has failed, together with the form for another try.
-func (v *visit) loginFailure(err error) error {
-	v.loginToken = ""
-	if denied(err) && errors.Is(err, wire.ErrACLNotFound) {
-		err = failure{statusOf(err), "This token is not known in " + v.datacenter() + " (ACL not found). " +
-			"Look for a typing mistake, and give its SecretID, not its AccessorID."}
-	}
-	return formError{err, &accessPage{}}
 }

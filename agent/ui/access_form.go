@@ -1,7 +1,6 @@
 package ui
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -108,6 +107,7 @@ type aclForm struct {
 	// a second token.
 	AccessorID, TTL string
 	Local           bool
+	lifetime        time.Duration // TTL, once it is parsed
 }
 
 // aclInput is a field with its values. A list shows a checkbox for each value, and a text box in which the visitor can type more.
@@ -250,7 +250,7 @@ func (f *aclForm) addNewTokenFields(fields map[string]any) {
 		fields["AccessorID"] = f.AccessorID
 	}
 	if f.TTL != "" {
-		fields["ExpirationTTL"] = f.TTL
+		fields["ExpirationTTL"] = f.lifetime.String() // the API does not accept days
 	}
 	if f.Local {
 		fields["Local"] = true
@@ -261,24 +261,24 @@ func (f *aclForm) addNewTokenFields(fields map[string]any) {
 // If saving fails, the error carries the form with the visitor's input.
 func (p *accessPage) save(v *visit, id string) (string, error) {
 	p.Form = p.submittedForm(v, id)
-	var saved struct{ ID, AccessorID, SecretID string }
+	var saved struct{ ID, AccessorID, SecretID, Name, Description string }
 	if err := p.write(v, &saved); err != nil {
 		text := "Saving has failed. " + strings.ReplaceAll(err.Error(), "rpc error making call: ", "")
 		switch {
 		case statusOf(err) == http.StatusConflict:
 			text = err.Error()
-		case denied(err):
-			text = strings.TrimSuffix(text, ".") + ". Log in from another tab, and then save again."
 		case p.Kind == policies:
 			text += wrongLine(err, v.r.PostForm)
 		}
 		return "", formError{failure{statusOf(err), text}, p}
 	}
+	o := &aclObject{ID: saved.ID, AccessorID: saved.AccessorID, Name: saved.Name, Description: saved.Description}
 	if p.Kind == tokens && id == "" {
-		v.showOnce = &accessPage{Kind: tokens, Secret: saved.SecretID,
-			Object: &aclObject{AccessorID: saved.AccessorID, Description: v.r.PostForm.Get("Description")}}
+		v.showOnce = &accessPage{Kind: tokens, Secret: saved.SecretID, Object: o}
+	} else {
+		v.confirm(savedOrCreated(id == ""), p.Kind.One()+" "+o.Title())
 	}
-	return v.u.pageURL("access", string(p.Kind)+"/"+cmp.Or(saved.ID, saved.AccessorID), v.dc), nil
+	return v.u.pageURL("access", string(p.Kind)+"/"+o.Key(), v.dc), nil
 }
 
 // write sends the form to the API, unless somebody else has changed the object since the form was made.
@@ -287,9 +287,10 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 		return err
 	}
 	f := p.Form
-	if _, err := time.ParseDuration(f.TTL); f.TTL != "" && err != nil {
-		return failure{http.StatusBadRequest,
-			fmt.Sprintf("A token cannot end after %.20q: give minutes or hours, such as 30m or 720h.", f.TTL)}
+	if f.TTL != "" {
+		if f.lifetime, err = v.u.cfg.ParseDuration(f.TTL); err != nil {
+			return failure{http.StatusBadRequest, fmt.Sprintf(`"Expires after" %s, not %.20q.`, err, f.TTL)}
+		}
 	}
 	oldObject := &aclObject{Local: f.Local} // for a new object; Local selects the datacenter that gets the request
 	if f.ID != "" {

@@ -266,7 +266,9 @@ func (p *accessPage) delete(v *visit, id string) (string, error) {
 			failure{http.StatusConflict,
 				"Somebody has changed this " + p.Kind.One() + " in the meantime. It was not deleted: look at it again."}, p}
 	}
-	listURL := v.u.pageURL("access", string(p.Kind), v.dc)
-	err = p.writeTarget(v, o.Local).call(http.MethodDelete, p.Kind.path(o.Key()), nil, "", nil)
-	return listURL, err
+	if err := p.writeTarget(v, o.Local).call(http.MethodDelete, p.Kind.path(o.Key()), nil, "", nil); err != nil {
+		return "", err
+	}
+	v.confirm("Deleted", p.Kind.One()+" "+o.Title())
+	return v.u.pageURL("access", string(p.Kind), v.dc), nil
 }

@@ -26,12 +26,12 @@ func (s pageData) IsRemote() bool { return !s.Visitor.inOwnDatacenter() }
 // In returns the URL of the current menu page in another datacenter. The URL never leads to a confirmation.
 func (s pageData) In(dc string) string { return s.pageURL(s.Current(), "", dc) }
 
-// datacenterListTimeout limits how long a page waits for the list of datacenters. The page also works without the list.
-const datacenterListTimeout = time.Second
+// headerTimeout limits how long a page waits for each fact in its header. The page also works without them.
+const headerTimeout = time.Second
 
 // Datacenters returns the sorted names for the datacenter selector. If the servers do not answer, it uses their last answer.
 func (s pageData) Datacenters() []string {
-	ctx, cancel := context.WithTimeout(s.Visitor.r.Context(), datacenterListTimeout)
+	ctx, cancel := context.WithTimeout(s.Visitor.r.Context(), headerTimeout)
 	defer cancel()
 	localVisit := visit{u: s.UI, r: s.Visitor.r.WithContext(ctx), loginToken: s.Visitor.loginToken}
 	var answer []string

@@ -230,7 +230,7 @@ func refusals(rows []wire.EncryptionRow) []*refusal {
 
 // actOnEncryption answers the forms of the page Encryption.
 func (u *UI) actOnEncryption(v *visit, subpath string) (string, error) {
-	if subpath == "report" {
+	if v.r.PostForm.Has("format") {
 		return "", u.downloadReport(v)
 	}
 	return u.prove(v, subpath)

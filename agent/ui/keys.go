@@ -14,6 +14,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"lictor/internal/plural"
 )
 
 // This file has the page Keys, which shows and changes the KV store. A folder is a prefix that ends in a slash. A form never overwrites
@@ -186,6 +188,7 @@ func (u *UI) deleteFolder(v *visit, folder, index string) (string, error) {
 			return "", failure{statusOf(err), "Not everything was deleted. Open the folder to see what is left. " + txnFailure(err)}
 		}
 	}
+	v.confirm("Deleted", plural.Count(len(keys), "key")+" of the folder "+folder)
 	parentFolder := folder[:strings.LastIndexByte(folder[:len(folder)-1], '/')+1]
 	return u.pageURL("keys", parentFolder, v.dc), nil
 }
@@ -280,12 +283,8 @@ func (u *UI) changeKey(v *visit, key string) (string, error) {
 	}
 	if errDenied != nil {
 		p := keyPage(v, value)
-		p.MayWrite = true // keep the form usable: the visitor may log in from another tab, and save again
-		advice := "Your text is below: log in from another tab, and then save it again."
-		if u.cfg.NoACLs {
-			advice = "Your text is below."
-		}
-		return "", formError{failure{statusOf(errDenied), errDenied.Error() + " Nothing was written. " + advice}, p}
+		p.MayWrite = true // keep the form usable: the visitor may log in with it, and save again
+		return "", formError{failure{statusOf(errDenied), errDenied.Error() + " Nothing was written. Your text is below."}, p}
 	}
 	if form.Has("delete") {
 		return u.deleteKey(v, value)
@@ -325,6 +324,7 @@ func (u *UI) deleteKey(v *visit, value *keyValue) (string, error) {
 	if !applied {
 		return "", u.deleteConflict(v, value.Key)
 	}
+	v.confirm("Deleted", "key "+value.Key)
 	folder := value.Key[:strings.LastIndexByte(value.Key, '/')+1]
 	return u.pageURL("keys", folder, v.dc), nil
 }
@@ -339,10 +339,16 @@ func (u *UI) saveKey(v *visit, value *keyValue) (string, error) {
 	if !applied {
 		return "", u.saveConflict(v, value)
 	}
-	if strings.HasSuffix(value.Key, "/") {
-		return u.pageURL("keys", value.Key, v.dc, "value"), nil
+	v.confirm(savedOrCreated(value.Index == 0), "key "+value.Key)
+	return u.valueURL(value.Key, v.dc), nil
+}
+
+// valueURL returns the URL of the page with a key's value: see isValue.
+func (u *UI) valueURL(key, dc string) string {
+	if strings.HasSuffix(key, "/") {
+		return u.pageURL("keys", key, dc, "value")
 	}
-	return u.pageURL("keys", value.Key, v.dc), nil
+	return u.pageURL("keys", key, dc)
 }
 
 // deleteConflict returns the error for a key that has changed since the visitor saw it, with its current value.

@@ -117,6 +117,8 @@ func (v *visit) resumeSession() {
 	case otherSource:
 		v.LostLogin = "You have logged in from another address, and a login holds only there. " +
 			"A load balancer with several addresses must add the header X-Forwarded-For."
+	case v.sessionID != "":
+		v.LostLogin, v.loginEnded = "Your login has ended.", true
 	case slices.ContainsFunc(v.r.Cookies(), v.isLoginAtOtherAgent):
 		v.LostLogin = "You have logged in at another agent, and only that agent knows your login. " +
 			"If there is a load balancer, it must keep each visitor at one agent (sticky sessions)."
@@ -149,11 +151,8 @@ func (v *visit) cookie(name, value string) *http.Cookie {
 		HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: v.scheme() == "https"}
 }
 
-// setSessionCookie sets the session cookie to id, or deletes the cookie if id is "".
-func (v *visit) setSessionCookie(id string) {
-	c := v.cookie(v.cookieName(), id)
-	if id == "" {
-		c.MaxAge = -1
-	}
-	http.SetCookie(v.w, c)
+func (v *visit) deleteCookie(w http.ResponseWriter, name string) {
+	c := v.cookie(name, "")
+	c.MaxAge = -1
+	http.SetCookie(w, c)
 }

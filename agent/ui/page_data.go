@@ -24,6 +24,8 @@ type pageData struct {
 	DC      string // the datacenter that was asked for; "" is the agent's own
 	Query   string // the text in the search form
 	Visitor *visit
+
+	Confirmation string // what the visitor's last form has done
 }
 
 // Title, Current and the others are for the templates.
@@ -53,6 +55,9 @@ func (s pageData) Link(page, name string, params ...string) string {
 
 // ToKey returns the URL of a key or a folder, with more parameters.
 func (s pageData) ToKey(key string, params ...string) string { return s.Link("keys", key, params...) }
+
+// ToValue returns the URL of the page with a key's value, even if the key has the name of a folder.
+func (s pageData) ToValue(key string) string { return s.valueURL(key, s.DC) }
 
 // ToState returns the URL of a list with only the rows in one state. class is a Value of States, such as "bad".
 func (s pageData) ToState(page, class string) string {

@@ -44,7 +44,7 @@ func (c *client) send(u *UI, page string, form url.Values) *httptest.ResponseRec
 	}
 	for line := range strings.Lines(c.header) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), ": ")
-		r.Header.Add(name, value)
+		r.Header.Set(name, value)
 	}
 	if c.cookies == nil {
 		c.cookies = map[string]*http.Cookie{}
@@ -56,6 +56,9 @@ func (c *client) send(u *UI, page string, form url.Values) *httptest.ResponseRec
 	u.ServeHTTP(w, r)
 	for _, cookie := range w.Result().Cookies() {
 		c.cookies[cookie.Name] = cookie
+		if cookie.MaxAge < 0 {
+			delete(c.cookies, cookie.Name)
+		}
 	}
 	return w
 }

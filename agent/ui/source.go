@@ -46,6 +46,8 @@ func (s source) binding() string {
 // which may still refuse them.
 func (v *visit) checkMayWrite() error {
 	switch {
+	case v.loginErr != nil:
+		return v.loginErr
 	case v.HasToken(), v.mayWriteWithoutToken():
 		return nil
 	case v.u.cfg.NoACLs:

@@ -56,6 +56,8 @@ type Config struct {
 	// Reports returns the last encryption reports of this datacenter's agents, without blocking. It returns nil if the
 	// pool is so small that the agents' gossip tags are up to date, and can be used instead.
 	Reports func() *encryption.Gathered
+	// ParseDuration reads a duration in a form. It is the function that flags use.
+	ParseDuration func(text string) (time.Duration, error)
 }
 
 // UI serves the pages. It is safe for concurrent use.
@@ -148,12 +150,11 @@ func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	subpath = cmp.Or(query.Get("key"), query.Get("name"), subpath) // a name that cannot be part of a path is a parameter: see pageURL
 	v := u.visit(r)
-	i := slices.IndexFunc(u.pages, func(p *page) bool { return p.Name == name })
-	if i < 0 {
+	p := u.pageNamed(name)
+	if p == nil {
 		u.serveUnknown(w, v)
 		return
 	}
-	p := u.pages[i]
 	switch {
 	case r.Method == http.MethodGet || r.Method == http.MethodHead:
 		if query.Has("live") && !query.Has("raw") && p.refresh > 0 {
@@ -166,6 +167,14 @@ func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		u.fail(w, v, p, failure{http.StatusMethodNotAllowed, "This page has no form."})
 	}
+}
+
+// pageNamed returns the page with that name, or nil if there is none.
+func (u *UI) pageNamed(name string) *page {
+	if i := slices.IndexFunc(u.pages, func(p *page) bool { return p.Name == name }); i >= 0 {
+		return u.pages[i]
+	}
+	return nil
 }
 
 // setDefault sets a header, unless the operator has configured it.
@@ -252,6 +261,7 @@ func (u *UI) show(w http.ResponseWriter, v *visit, p *page, subpath string) {
 	case redirect:
 		content.send(w)
 	default:
+		s.Confirmation = v.takeConfirmation(w)
 		u.write(w, s, statusOf(err))
 	}
 }
@@ -294,6 +304,9 @@ func (u *UI) fail(w http.ResponseWriter, v *visit, p *page, err error) {
 
 func (u *UI) write(w http.ResponseWriter, s pageData, code int) {
 	s.Visitor.identifyBrowser(w)
+	if s.Visitor.loginEnded { // this page says so, and later ones need not
+		s.Visitor.deleteCookie(w, s.Visitor.cookieName())
+	}
 	var b bytes.Buffer
 	if err := s.Page.template().Execute(&b, s); err != nil {
 		u.cfg.Log.Error("a page could not be made", "page", s.Page.Title, "error", err)
@@ -319,6 +332,9 @@ func (u *UI) serveForm(w http.ResponseWriter, v *visit, p *page, subpath string)
 	}
 	v.w = w
 	v.dc = cmp.Or(wire.Fold(v.r.PostForm.Get("dc")), v.dc)
+	if !isLogin && !u.cfg.NoACLs && v.r.PostForm.Get("token") != "" { // see pageData.OffersLogin
+		v.loginErr = v.logIn()
+	}
 	location, err := p.act(v, subpath)
 	if err != nil {
 		u.fail(w, v, p, err)

@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"github.com/hashicorp/serf/coordinate"
+	"lictor/agent/config"
 	"lictor/agent/encryption"
 )
 
@@ -26,6 +27,7 @@ type api struct {
 	answers  map[string]string
 	asked    []string // method, path, and the token
 	sent     string   // the body of the last request with one
+	bodies   []string // those of all requests
 	broken   string   // a path that answers with an error
 	filtered bool     // answers lack something that the visitor may not see
 	// index returns the index of an answer. It may wait until there is news. If it is nil, the index is 1.
@@ -35,7 +37,7 @@ type api struct {
 func (a *api) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a.asked = append(a.asked, r.Method+" "+r.URL.Path+" "+r.Header.Get("X-Consul-Token"))
 	if b, _ := io.ReadAll(r.Body); len(b) > 0 {
-		a.sent = string(b)
+		a.sent, a.bodies = string(b), append(a.bodies, string(b))
 	}
 	index := "1"
 	if a.index != nil {
@@ -65,7 +67,8 @@ func pagesOf(t testing.TB, answers map[string]string) (*UI, *api) {
 	t.Helper()
 	a := &api{answers: answers}
 	u := New(Config{API: a, Path: "/ui/", Log: hclog.NewNullLogger(), Node: "n1", Datacenter: "dc1", Domain: "consul", DNSPort: 8600, Version: "1", Program: "lictor",
-		LeftAt: func(node string) time.Time { return leftAt[node] }, Reports: func() *encryption.Gathered { return nil }})
+		LeftAt: func(node string) time.Time { return leftAt[node] }, Reports: func() *encryption.Gathered { return nil },
+		ParseDuration: config.ParseFlagDuration})
 	return u, a
 }
 
@@ -342,7 +345,7 @@ func TestHiddenKeysAreNotMissing(t *testing.T) {
 	wants(t, ask(u, near, "GET", "keys", nil, nil), "There are no keys here.")
 	a.filtered = true
 	for _, page := range []string{"keys", "keys/folder/"} {
-		wants(t, ask(u, far, "GET", page, nil, nil), "There are no keys here that you may see.", `<a href="/ui/access">log in with a token</a>`)
+		wants(t, ask(u, far, "GET", page, nil, nil), "There are no keys here that you may see.", `">log in with a token</a>`)
 	}
 }
 

@@ -25,9 +25,11 @@ type visit struct {
 	loginToken string // "" if the visitor has not logged in
 	sessionID  string // the ID of the login session; "" if there is none
 	browserID  string // the value of browserCookie; "" if there is none
-	// LostLogin says why the visitor's login is not valid for this request: it was made from another address, or at another agent.
-	// Otherwise it is "".
-	LostLogin string
+	// LostLogin says why the visitor's login is not valid for this request: it has ended, or it was made from another address or at
+	// another agent. Otherwise it is "".
+	LostLogin  string
+	loginEnded bool  // the browser has the cookie of a session that no longer exists
+	loginErr   error // why the token that came with a refused form was not accepted
 
 	// showOnce is the content that the response to a form shows in place of a redirect. It is for content that no URL may show
 	// again, such as the secret of a new token.
@@ -65,12 +67,6 @@ func (v *visit) HasToken() bool {
 
 // LoggedIn reports whether the visitor has given a token in the login form.
 func (v *visit) LoggedIn() bool { return v.loginToken != "" }
-
-// logOut ends the session.
-func (v *visit) logOut() {
-	v.u.sessions.end(v.sessionID)
-	v.loginToken, v.sessionID = "", ""
-}
 
 // exactPath escapes double slashes and dot segments in a path. Otherwise the API would redirect to a path without them.
 var exactPath = strings.NewReplacer("//", "/%2F", "/.", "/%2E")

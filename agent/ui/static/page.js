@@ -141,6 +141,12 @@ document.addEventListener("input", (event) => {
   pause = setTimeout(() => {
     const query = new URLSearchParams(new FormData(form));
     history.replaceState(null, "", "?" + query);
+    const login = document.getElementById("login"); // it returns to the result of the search
+    if (login) {
+      const params = new URLSearchParams(login.search);
+      params.set("next", location.pathname + location.search);
+      login.search = params;
+    }
     query.set("live", "1");
     address = "?" + query;
     searched = true;

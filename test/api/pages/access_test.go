@@ -155,7 +155,7 @@ func TestAccess(t *testing.T) {
 			t.Errorf("the form has %v", form)
 		}
 		v.reads("access/roles", url.Values{"Name": {"r"}, "morePolicies": {"nothing"}}, `No such ACL policy with name "nothing"`)
-		v.reads("access/tokens", url.Values{"ExpirationTTL": {"30d"}, "Description": {"typed"}}, "such as 30m or 720h", "typed")
+		v.reads("access/tokens", url.Values{"ExpirationTTL": {"30x"}, "Description": {"typed"}}, "such as 10s, 5m or 30d", "typed")
 	})
 
 	t.Run("the token decides", func(t *testing.T) {
