@@ -42,21 +42,48 @@ type Line struct {
 // Words returns the parts of a report that are not about single agents: network areas, what "lictor secure" does, and
 // the verdict. program is the name of the command that the reader uses.
 func Words(s *wire.EncryptionStatus, program string) []Line {
-	w := words{program: program, secure: s.Secure}
-	w.isManaged = len(s.Secure) > 0 || slices.ContainsFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Server && r.CertIssued })
-	w.isBroken = len(s.Verdict.Damage) > 0
-	up := filter(newAgents(s.Rows), func(a *agent) bool { return a.alive })
-	w.isCutOff = len(up) == 1 && slices.ContainsFunc(s.Verdict.Damage, func(f wire.EncryptionFinding) bool { return f.Node == up[0].Node })
+	w := newWords(s, program)
 	w.suggestSecure(&s.Verdict)
 	w.areas(s.Rows)
 	w.lines = append(w.lines, Progress(s.Secure, program)...)
-	w.verdict(&s.Verdict, s.Rows)
-	w.conclusion(s)
-	if len(up) == 1 {
-		w.say(0, "This covers only "+up[0].Node+", which sees no other live agent. If there should be others, "+
-			program+" members shows why they are missing.")
+	for i := range s.Verdict.Ladders {
+		w.ladder(&s.Verdict.Ladders[i], &s.Verdict)
 	}
+	w.keyExchanges(&s.Verdict, s.Rows)
+	w.fips(s.Rows)
+	w.problems(&s.Verdict)
+	w.conclusion(s)
+	w.coverage()
 	return w.lines
+}
+
+// Details has the parts of Words that a Conclusion and a table of the agents do not repeat.
+type Details struct {
+	News  []Line // what "lictor secure" is doing, what is broken, and the warnings
+	Steps []Line // the next step of each ladder that has one; empty while something is broken
+	Facts []Line // network areas, key exchanges and FIPS modes
+}
+
+// DetailsOf returns the details of a status. program is the name of the command that the reader uses.
+func DetailsOf(s *wire.EncryptionStatus, program string) Details {
+	news := newWords(s, program)
+	steps, facts := news, news
+	for i := range s.Secure {
+		if sum := &s.Secure[i]; !sum.Done || len(sum.Except) > 0 || len(sum.Outdated) > 0 {
+			news.progress(sum)
+		}
+	}
+	news.coverage()
+	news.problems(&s.Verdict)
+	for i := range s.Verdict.Ladders {
+		if l := &s.Verdict.Ladders[i]; !steps.isBroken && (l.Next != "" || len(l.Blocks) > 0) {
+			steps.ladder(l, &s.Verdict)
+		}
+	}
+	facts.areas(s.Rows)
+	facts.keyExchanges(&s.Verdict, s.Rows)
+	facts.fips(s.Rows)
+	return Details{News: news.lines, Steps: steps.lines, Facts: facts.lines}
 }
 
 // Progress returns the part of Words about "lictor secure".
@@ -75,7 +102,27 @@ type words struct {
 	isManaged bool                 // servers give out keys and certificates
 	isBroken  bool                 // the verdict has damage, which comes with its own advice
 	isCutOff  bool                 // the only live agent is broken, so the steps of its cluster are unknown
+	onlyAgent string               // the name of the only live agent; "" if there are several
 	lines     []Line
+}
+
+func newWords(s *wire.EncryptionStatus, program string) words {
+	w := words{program: program, secure: s.Secure}
+	w.isManaged = len(s.Secure) > 0 || slices.ContainsFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Server && r.CertIssued })
+	w.isBroken = len(s.Verdict.Damage) > 0
+	if up := filter(newAgents(s.Rows), func(a *agent) bool { return a.alive }); len(up) == 1 {
+		w.onlyAgent = up[0].Node
+		w.isCutOff = slices.ContainsFunc(s.Verdict.Damage, func(f wire.EncryptionFinding) bool { return f.Node == w.onlyAgent })
+	}
+	return w
+}
+
+// coverage says so if the status covers only one agent.
+func (w *words) coverage() {
+	if w.onlyAgent != "" {
+		w.say(0, "This covers only "+w.onlyAgent+", which sees no other live agent. If there should be others, "+
+			w.program+" members shows why they are missing.")
+	}
 }
 
 func (w *words) say(indent int, text string) { w.add(indent, Span{Text: text}) }
@@ -181,10 +228,8 @@ func serversReported(rows []wire.EncryptionRow) bool {
 	return anyReported
 }
 
-func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
-	for i := range v.Ladders {
-		w.ladder(&v.Ladders[i], v)
-	}
+// keyExchanges says whether RPC has post-quantum key exchanges.
+func (w *words) keyExchanges(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
 	switch n := len(v.WithoutPostQuantum); {
 	case n > 0:
 		w.add(0, Span{fmt.Sprintf("Agents whose RPC has no post-quantum key exchange: %d (%s).", n, FindingNames(v.WithoutPostQuantum)), Fair})
@@ -193,7 +238,10 @@ func (w *words) verdict(v *wire.EncryptionVerdict, rows []wire.EncryptionRow) {
 	}):
 		w.say(0, "All RPC over TLS has a post-quantum key exchange.")
 	}
-	w.fips(rows)
+}
+
+// problems lists what is broken, and the warnings.
+func (w *words) problems(v *wire.EncryptionVerdict) {
 	list := func(title string, mood Mood, lines []string) {
 		if len(lines) == 0 {
 			return

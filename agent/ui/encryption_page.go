@@ -16,33 +16,81 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file has the page Encryption: how far each agent has come on the way from plaintext to strict encryption, when certificates
-// expire, and why traffic is refused. Its forms test the ports of all agents, and download a report.
+// This file has the Encryption page: the verdict with what to do next, a table of the members, and why traffic is refused. Its forms
+// test the ports of all agents, and download a report.
 
-// stepGroup is one encryption step (plain, ready, sending or strict), with the agents that are at that step.
-type stepGroup struct {
-	Step, Meaning string
-	Agents        []stepAgent
-	More          int // the number of agents that are not shown
+// memberRow is a row of the table. If Node is "", it stands for a datacenter that cannot be reached.
+type memberRow struct {
+	wire.EncryptionRow
+	Step             tlsutil.Posture // the lowest step that the member has just reported; Unknown if it has not answered
+	CertificateClass string          // "" if no certificate is known
 }
 
-// stepAgent is an agent in the list of its encryption step.
-type stepAgent struct{ Name, Datacenter, Title, Class string }
-
-// maxAgentsPerStep is how many agents the page names for each step. Agents that are down come first.
-const maxAgentsPerStep = 18
-
-// certificate is a certificate on the time line.
-type certificate struct {
-	Node, Datacenter string
-	Left             time.Duration // until it expires
-	Class            string        // the CSS class
+func newMemberRow(r wire.EncryptionRow) *memberRow {
+	m := &memberRow{EncryptionRow: encryption.WithoutStaleFields(r)}
+	if r.Source == wire.EncryptionFromReport {
+		m.Step = encryption.Lowest(&r)
+	}
+	if !m.CertNotAfter.IsZero() {
+		m.CertificateClass = certificateClass(&r, time.Until(m.CertNotAfter))
+	}
+	return m
 }
 
-// At returns the horizontal position of the certificate on the time line, which is 1000 wide and has a margin of 10 at each end.
-func (c certificate) At() int {
-	perMille := int(1000 * min(max(c.Left, 0), horizon) / horizon)
-	return 10 + perMille*98/100
+// steps has the name, the CSS class and the meaning of each encryption step.
+var steps = [...]step{
+	tlsutil.Unknown: {"unknown", "quiet", "is down, has not answered, or is another program"},
+	tlsutil.Plain:   {"plain", "bad", "sends and accepts plaintext"},
+	tlsutil.Ready:   {"ready", "fair", "has keys, but sends plaintext"},
+	tlsutil.Sending: {"sending", "fair", "encrypts, but accepts plaintext"},
+	tlsutil.Strict:  {"strict", "good", "refuses plaintext from agents"},
+}
+
+type step struct{ Name, Class, Meaning string }
+
+// Class and texts implement row, so that members can be searched.
+func (m *memberRow) Class() string { return steps[m.Step].Class }
+func (m *memberRow) texts() []string {
+	return []string{m.Node, m.Datacenter, m.Address, m.Status, m.Key, m.KeyWAN, m.Certificate}
+}
+
+func (m *memberRow) StepName() string { return steps[m.Step].Name }
+
+// Postures returns the step of each kind of traffic, or "" if StepName says it all.
+func (m *memberRow) Postures() string {
+	name := m.StepName()
+	gossip, rpc := cmp.Or(m.Gossip, "unknown"), cmp.Or(m.RPC, "unknown")
+	switch {
+	case m.GossipWAN != "" && m.GossipWAN != gossip:
+		return "gossip " + gossip + ", WAN " + m.GossipWAN + ", RPC " + rpc
+	case gossip != name || rpc != name:
+		return "gossip " + gossip + ", RPC " + rpc
+	}
+	return ""
+}
+
+// None returns the text for a member without a key or a certificate.
+func (m *memberRow) None() string {
+	if m.Source == wire.EncryptionFromReport || m.Source == wire.EncryptionFromTag && !m.TagMayLag {
+		return "none"
+	}
+	return "unknown"
+}
+
+// DaysLeft is negative if the certificate has expired.
+func (m *memberRow) DaysLeft() int { return encryption.DaysLeft(m.CertNotAfter, time.Now()) }
+
+// byUrgency puts the members first that need an operator: those whose certificate runs out, and then those at the lowest step.
+func byUrgency(a, b *memberRow) int {
+	return cmp.Or(trueFirst(a.CertificateClass == "bad", b.CertificateClass == "bad"), cmp.Compare(a.Step, b.Step),
+		trueFirst(a.CertificateClass == "fair", b.CertificateClass == "fair"), strings.Compare(a.Datacenter, b.Datacenter),
+		trueFirst(a.Server, b.Server), strings.Compare(a.Node, b.Node))
+}
+
+// stepCount is the number of members at a step.
+type stepCount struct {
+	step
+	Count int
 }
 
 // refusal is a reason why traffic fails now, with the agents that it concerns.
@@ -57,15 +105,15 @@ type pair struct{ Datacenter, Node, With, Address string }
 
 type encryptionPage struct {
 	encryption.Conclusion
-	Command      string            // the next command that the operator should run; "" if nothing is left to do
-	Words        []encryption.Line // the state of the encryption, in sentences
-	StepGroups   []stepGroup
-	Certificates []certificate // the next ones to expire
-	Issued       int           // the number of certificates that agents renew by themselves
-	Refusals     []*refusal
-	Proof        *proof.Outcome // the result of the last test of the ports; nil if there is none
-	MayProve     bool           // the visitor may start such a test
-	Everywhere   bool           // the page has agents of other datacenters, too
+	encryption.Details
+	Command    string // the next command that the operator should run; "" if nothing is left to do
+	Members    *listPage[*memberRow]
+	Counts     []stepCount // of the steps that have members
+	OnlyStep   string      // the name of the step to which the visitor has limited the table; "" for all
+	Refusals   []*refusal
+	Proof      *proof.Outcome // the result of the last test of the ports; nil if there is none
+	MayProve   bool           // the visitor may start such a test
+	Everywhere bool           // the page has agents of other datacenters, too
 }
 
 func (u *UI) encryption(v *visit) (any, error) {
@@ -77,12 +125,11 @@ func (u *UI) encryption(v *visit) (any, error) {
 		return nil, err
 	}
 	p := &encryptionPage{
-		Conclusion: encryption.Conclude(&s.EncryptionStatus), Words: encryption.Words(&s.EncryptionStatus, u.cfg.Program),
+		Conclusion: encryption.Conclude(&s.EncryptionStatus), Details: encryption.DetailsOf(&s.EncryptionStatus, u.cfg.Program),
 		Refusals: refusals(s.Rows), Proof: s.Verified, MayProve: v.checkMayWrite() == nil,
 	}
-	p.StepGroups = groupByStep(s.Rows)
+	p.listMembers(v, s.Rows)
 	p.Everywhere = slices.ContainsFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Datacenter != v.datacenter() })
-	p.Certificates, p.Issued = certificates(s.Rows)
 	if p.Next != "" {
 		p.Command = u.cfg.Program + " " + p.Next
 	}
@@ -112,79 +159,38 @@ func (p *nodePage) replaceStaleTags(reports *encryption.Gathered) {
 	}
 }
 
-// groupByStep groups the agents by the step that they have reported. Agents without a report are in an extra entry at the end.
-func groupByStep(rows []wire.EncryptionRow) []stepGroup {
-	list := []stepGroup{
-		tlsutil.Unknown: {Step: "unknown", Meaning: "is down, has not answered, or is another program"},
-		tlsutil.Plain:   {Step: tlsutil.Plain.String(), Meaning: "sends and accepts plaintext"},
-		tlsutil.Ready:   {Step: tlsutil.Ready.String(), Meaning: "has keys, but sends plaintext"},
-		tlsutil.Sending: {Step: tlsutil.Sending.String(), Meaning: "encrypts, but accepts plaintext"},
-		tlsutil.Strict:  {Step: tlsutil.Strict.String(), Meaning: "refuses plaintext from agents"},
-	}
+// listMembers counts the members at each step, and selects those that the visitor has asked for.
+func (p *encryptionPage) listMembers(v *visit, rows []wire.EncryptionRow) {
+	p.OnlyStep = v.r.URL.Query().Get("step")
+	var counts [len(steps)]int
+	var list []*memberRow
 	for i := range rows {
-		r := &rows[i]
-		if r.Node == "" {
-			continue
+		m := newMemberRow(rows[i])
+		counts[m.Step]++
+		if p.OnlyStep == "" || p.OnlyStep == m.StepName() {
+			list = append(list, m)
 		}
-		s := stepAgent{Name: r.Node, Datacenter: r.Datacenter,
-			Title: "gossip " + cmp.Or(r.Gossip, "unknown") + ", RPC " + cmp.Or(r.RPC, "unknown")}
-		if plaintext := encryption.PlaintextSeen(r); plaintext != "" {
-			s.Title += "; accepted plaintext: " + plaintext
-		}
-		step := encryption.Lowest(r)                                          // gossip and RPC may be at different steps
-		if r.Source != wire.EncryptionFromReport && step != tlsutil.Unknown { // the step is only from gossip tags
-			step = tlsutil.Unknown
-			s.Title = "last announced: " + s.Title
-		}
-		if r.Status != "alive" {
-			s.Class = "bad"
-			s.Title += "; " + r.Status
-		}
-		list[step].Agents = append(list[step].Agents, s)
 	}
-	for i := range list {
-		r := &list[i]
-		slices.SortStableFunc(r.Agents, func(a, b stepAgent) int { return trueFirst(a.Class != "", b.Class != "") })
-		r.Agents, r.More = head(r.Agents, maxAgentsPerStep)
+	for i, n := range counts {
+		if n > 0 {
+			p.Counts = append(p.Counts, stepCount{steps[i], n})
+		}
 	}
-	steps, unknown := list[tlsutil.Plain:], list[tlsutil.Unknown]
-	if len(unknown.Agents) > 0 {
-		steps = append(steps, unknown)
-	}
-	return steps
+	p.Members = newList(v, list, byUrgency)
+	p.Members.All = len(rows)
 }
 
-// maxCertificates is how many certificates the page shows.
-const maxCertificates = 12
-
-// horizon is the end of the time line.
-const horizon = 90 * 24 * time.Hour
-
-// certificates returns the certificates that an operator has to renew, the first to expire first. issued is the number of
-// agents that renew their certificates automatically.
-func certificates(rows []wire.EncryptionRow) (list []certificate, issued int) {
-	now := time.Now()
-	for i := range rows {
-		r := &rows[i]
-		switch {
-		case r.CertNotAfter.IsZero(), r.TagMayLag:
-			continue
-		case r.CertIssued:
-			issued++
-			continue
-		}
-		remaining := r.CertNotAfter.Sub(now)
-		list = append(list, certificate{Node: r.Node, Datacenter: r.Datacenter, Left: remaining, Class: certificateClass(r, remaining)})
-	}
-	slices.SortFunc(list, func(a, b certificate) int {
-		return cmp.Or(cmp.Compare(a.Left, b.Left), strings.Compare(a.Node, b.Node))
-	})
-	return list[:min(len(list), maxCertificates)], issued
+// ToStep returns the URL of the Encryption page with only the members at one step.
+func (s pageData) ToStep(name string) string {
+	return withQuery(s.To("encryption"), url.Values{"step": {name}})
 }
 
-// certificateClass returns the CSS class for the remaining time of an agent's certificate.
+// certificateClass returns the CSS class for the remaining time of an agent's certificate. A certificate that renews automatically is
+// good until it expires.
 func certificateClass(agent *wire.EncryptionRow, remaining time.Duration) string {
 	switch t := encryption.Thresholds(agent); {
+	case agent.CertIssued && remaining > 0:
+		return "good"
 	case remaining < time.Duration(t.CriticalDays)*24*time.Hour:
 		return "bad"
 	case remaining < t.Soon():
@@ -228,7 +234,7 @@ func refusals(rows []wire.EncryptionRow) []*refusal {
 	return list[:min(len(list), maxRefusals)]
 }
 
-// actOnEncryption answers the forms of the page Encryption.
+// actOnEncryption answers the forms of the Encryption page.
 func (u *UI) actOnEncryption(v *visit, subpath string) (string, error) {
 	if v.r.PostForm.Has("format") {
 		return "", u.downloadReport(v)

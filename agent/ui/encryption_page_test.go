@@ -1,12 +1,16 @@
 package ui
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"net/url"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"lictor/agent/encryption"
@@ -58,10 +62,103 @@ func TestUnknownAgentsOnThePages(t *testing.T) {
 		{"Node": "consul", "Datacenter": "dc1", "Status": "alive", "Source": "none"},
 		{"Node": "silent", "Datacenter": "dc1", "Status": "alive", "Source": "tag", "Gossip": "strict", "RPC": "strict"}]}`
 	w := ask(u, near, "GET", "encryption", nil, nil)
-	wants(t, w, "It is unknown whether all traffic between agents is encrypted.", "No agent has reported a certificate.")
-	steps, unknown, _ := strings.Cut(w.Body.String(), "<h3>unknown</h3>")
-	if strings.Contains(steps, "/ui/nodes/") || !strings.Contains(unknown, ">consul</a>") || !strings.Contains(unknown, ">silent</a>") {
-		t.Error(w.Body)
+	wants(t, w, "It is unknown whether all traffic between agents is encrypted.")
+	want := []string{"consul unknown unknown unknown", "silent unknown (gossip strict, RPC strict) none none"}
+	if got := memberRows(w); !slices.Equal(got, want) {
+		t.Errorf("the rows are %q", got)
+	}
+}
+
+var tableRows, htmlTags = regexp.MustCompile(`(?s)<tr><td>.*?</tr>`), regexp.MustCompile(`<[^>]*>`)
+
+// memberRows returns the text of each row of a page.
+func memberRows(w *httptest.ResponseRecorder) []string {
+	return convert(tableRows.FindAllString(w.Body.String(), -1), func(row string) string {
+		return strings.Join(strings.Fields(htmlTags.ReplaceAllString(row, " ")), " ")
+	})
+}
+
+// reporting returns the row of an agent that has reported its steps.
+func reporting(name, gossip, rpc string) wire.EncryptionRow {
+	r := wire.EncryptionRow{Node: name, Datacenter: "dc1", Status: "alive", Source: wire.EncryptionFromReport, Report: &wire.EncryptionReport{},
+		Gossip: gossip, RPC: rpc, PlainPorts: &wire.EncryptionPlainPorts{}, RefusesGossip: gossip == "strict", RefusesRPC: rpc == "strict"}
+	if gossip != "plain" {
+		r.Key = "00112233"
+	}
+	if rpc != "plain" {
+		r.Certificate, r.CertNotAfter, r.CertIssued, r.VerifyServerHostname = "client", time.Now().Add(72*time.Hour), true, true
+	}
+	return r
+}
+
+func pagesWithStatus(t *testing.T, s wire.EncryptionStatus) *UI {
+	s.Verdict = encryption.Judge(s.Rows, time.Now())
+	b, err := json.Marshal(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	u, _ := pagesOf(t, map[string]string{"GET /v1/operator/encryption": string(b)})
+	return u
+}
+
+func TestEncryptionPageSaysEachThingOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) { // it is 1 January 2000
+		type rows = []wire.EncryptionRow
+		const key, issued = " 00112233 ", "until 4 Jan 2000 (renews itself)"
+		strict, ending, expired := reporting("a", "strict", "strict"), reporting("b", "strict", "strict"), reporting("c", "strict", "strict")
+		ending.CertIssued, ending.CertNotAfter = false, time.Now().Add(20*24*time.Hour)
+		expired.CertNotAfter = time.Now().Add(-time.Hour)
+		for _, c := range []struct {
+			status     wire.EncryptionStatus
+			once, rows []string
+		}{
+			{wire.EncryptionStatus{Rows: rows{reporting("a", "plain", "plain"), reporting("b", "plain", "plain")}},
+				[]string{"Not all traffic is encrypted yet", "lictor secure", "encrypt_verify_incoming"}, []string{"a plain none none", "b plain none none"}},
+			{wire.EncryptionStatus{Rows: rows{reporting("a", "sending", "sending"), reporting("b", "sending", "ready")},
+				Secure: []wire.SecureSummary{{Datacenter: "dc1", Step: "sending", Target: "strict", Taken: 1, Agents: 2}}},
+				[]string{"Not all traffic is encrypted yet", "The next step: lictor secure", "on the way to"},
+				[]string{"b ready (gossip sending, RPC ready)" + key + issued, "a sending" + key + issued}},
+			{wire.EncryptionStatus{Rows: rows{strict, reporting("b", "strict", "strict")}, Secure: []wire.SecureSummary{{Target: "strict", Done: true}}},
+				[]string{"is encrypted"}, []string{"a strict" + key + issued, "b strict" + key + issued}},
+			{wire.EncryptionStatus{Rows: rows{strict, ending}},
+				[]string{"is encrypted", "b: its certificate expires in 20 days"}, []string{"b strict" + key + "until 21 Jan 2000 (20 days left)", "a strict" + key + issued}},
+			{wire.EncryptionStatus{Rows: rows{strict, expired}}, nil, []string{"c strict" + key + "expired on 31 Dec 1999", "a strict" + key + issued}},
+			{wire.EncryptionStatus{Rows: rows{strict, reporting("b", "plain", "plain")}},
+				[]string{"Something is broken", "Broken now"}, []string{"b plain none none", "a strict" + key + issued}},
+		} {
+			w := ask(pagesWithStatus(t, c.status), near, "GET", "encryption", nil, nil)
+			text := htmlTags.ReplaceAllString(w.Body.String(), "")
+			for _, want := range c.once {
+				if n := strings.Count(text, want); n != 1 {
+					t.Errorf("the page says %q %d times:\n%s", want, n, text)
+				}
+			}
+			if again := regexp.MustCompile(`verything is strict|: strict\.|done\.`).FindString(text); again != "" {
+				t.Errorf("the page repeats the verdict with %q:\n%s", again, text)
+			}
+			if got := memberRows(w); !slices.Equal(got, c.rows) {
+				t.Errorf("the rows are %q, want %q", got, c.rows)
+			}
+		}
+	})
+}
+
+func TestEncryptionPageOfThousands(t *testing.T) {
+	var s wire.EncryptionStatus
+	for i := range 3000 {
+		s.Rows = append(s.Rows, reporting(fmt.Sprintf("node-%04d", i), "strict", "strict"))
+	}
+	s.Rows[2500] = reporting("slow", "sending", "sending")
+	u := pagesWithStatus(t, s)
+	for query, want := range map[string]struct {
+		rows  int
+		first string
+	}{"": {perPage, "slow"}, "?page=1": {perPage, "node-0199"}, "?step=sending": {1, "slow"}, "?step=strict&q=node-299": {10, "node-2990"}} {
+		w := ask(u, near, "GET", "encryption"+query, nil, nil)
+		wants(t, w, ">1 sending<", ">2999 strict<", "<code>lictor secure</code>")
+		if rows := memberRows(w); len(rows) != want.rows || !strings.HasPrefix(rows[0], want.first) || w.Body.Len() > 100<<10 {
+			t.Errorf("%q: %d bytes and %d rows, want %+v: %.100q", query, w.Body.Len(), len(rows), want, rows)
+		}
 	}
 }
 

@@ -54,6 +54,12 @@ func (s pageData) OffersLogin() bool {
 	return s.Denied && s.Content != nil && !s.cfg.NoACLs
 }
 
+// IsLogin reports whether the page is the login form.
+func (s pageData) IsLogin() bool {
+	p, ok := s.Content.(*accessPage)
+	return ok && p.Kind == ""
+}
+
 // changeLogin answers the forms that log in and out.
 func (u *UI) changeLogin(v *visit, subpath string) (string, error) {
 	accessURL := u.pageURL("access", "", v.dc)

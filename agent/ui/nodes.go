@@ -163,14 +163,9 @@ type nodePage struct {
 
 func (p *nodePage) Class() string { return stateClasses[p.Status] }
 
-// CertificateClass returns the CSS class for the remaining lifetime of the agent's certificate. A certificate that renews
-// automatically is good until it expires.
+// CertificateClass returns the CSS class for the remaining lifetime of the agent's certificate.
 func (p *nodePage) CertificateClass() string {
-	remaining := time.Until(p.Agent.CertNotAfter)
-	if p.Agent.CertIssued && remaining > 0 {
-		return "good"
-	}
-	return certificateClass(p.Agent, remaining)
+	return certificateClass(p.Agent, time.Until(p.Agent.CertNotAfter))
 }
 
 // nodeInstance is an instance of a service on the node.

@@ -125,7 +125,6 @@ func New(cfg Config) *UI {
 var functions = template.FuncMap{
 	"count": plural.Count[int],
 	"join":  strings.Join,
-	"days":  func(d time.Duration) int { return int(d / (24 * time.Hour)) },
 	"utc":   func(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") },
 	"since": sinceOf,
 }

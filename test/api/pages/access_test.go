@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"lictor/rpc/wire"
 	"lictor/test/harness"
@@ -177,7 +178,12 @@ func TestAccess(t *testing.T) {
 		form := formIn(v.reads("access/tokens?new", nil))
 		form.Set("moreServiceIdentities", "db:dc1,dc2 cache")
 		form.Set("moreTemplatedPolicies", "builtin/node:n1:dc2")
+		form.Set("ExpirationTTL", "30d")
 		first, page := v.reads("access/tokens", form), "access/tokens/"+form.Get("AccessorID")
+		expires, err := time.Parse(time.RFC3339, fmt.Sprint(stored(page)["ExpirationTime"]))
+		if err != nil || time.Until(expires).Round(time.Hour) != 720*time.Hour {
+			t.Errorf("a token for 30d expires at %s: %v", expires, err)
+		}
 		secret := fmt.Sprint(stored(page)["SecretID"])
 		later := v.reads("access/tokens", form, "already") + v.reads(page, nil, "identity db in dc1, dc2", "identity cache", "builtin/node for n1 in dc2") +
 			v.reads(page+"?edit", nil) + v.reads("access", nil)
@@ -207,7 +213,7 @@ func TestAccess(t *testing.T) {
 		b := open(t, a)
 		b.visit("access")
 		b.fill(`input[name=token]`, rootToken)
-		b.click("Log in")
+		b.press(`main button`)
 		b.visit("keys/secret")
 		b.click("Who may write or read this key?")
 		b.reads("Who may write secret in dc1?")
@@ -218,7 +224,8 @@ func TestAccess(t *testing.T) {
 		b.reads(`operator = "read"`)
 		b.click("Delete this policy")
 		b.click("Delete it in dc1")
-		b.reads("Policies", "app-keys")
+		b.reads("Deleted policy auditor in dc1.", "Policies", "app-keys")
+		b.click("Policies")
 		b.gone("auditor")
 	})
 }

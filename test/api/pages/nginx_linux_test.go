@@ -109,7 +109,7 @@ func TestBehindNginx(t *testing.T) {
 				b.reads("Log in")
 				b.gone("not encrypted")
 				b.fill(`input[name=token]`, rootToken)
-				b.click("Log in")
+				b.press(`main button`)
 				b.reads("You are logged in")
 			}
 

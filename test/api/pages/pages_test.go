@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/chromedp/cdproto/network"
 	"github.com/chromedp/chromedp"
 
 	"lictor/test/harness"
@@ -204,7 +205,7 @@ func keysInForms(t *testing.T, client *harness.Agent) {
 
 	b.fill(`textarea`, "changed")
 	b.press(`main form button`)
-	b.reads("7 bytes")
+	b.reads("Saved key forms/new key in dc1.", "7 bytes")
 	value("forms/new%20key", "changed")
 
 	// Somebody else is faster. His value must not be lost.
@@ -250,7 +251,8 @@ func folders(t *testing.T, client *harness.Agent) {
 	write("old/new") // the page names it before it can go
 	b.reads("its 151 keys", "old/new")
 	b.click("Delete these 151 keys in dc1")
-	b.reads("older")
+	b.reads("Deleted 151 keys of the folder old/ in dc1.", "older")
+	b.click("Keys")
 	b.gone("old/")
 	if left, err := client.Get("/v1/kv/old?keys"); err != nil || string(left) != `["older"]` {
 		t.Errorf("%v, and what is left is %s", err, left)
@@ -355,11 +357,14 @@ func TestLogin(t *testing.T) {
 	b.reads("There are no keys here that you may see")
 	b.click("log in with a token")
 	b.fill(`input[name=token]`, "11111111-2222-3333-4444-555555555555")
-	b.click("Log in")
+	b.press(`main button`)
 	b.reads("This token is not known in dc1")
 	b.fill(`input[name=token]`, rootToken)
-	b.click("Log in")
-	b.reads("You are logged in", "global-management")
+	b.press(`main button`)
+	b.reads("secret", "1 entry") // the page that has asked for the login
+	if header := eval[string](b, `document.querySelector("header").innerText`); !strings.Contains(header, "Logged in as Initial Management Token") {
+		t.Errorf("the header says: %s", header)
+	}
 	b.click("Overview")
 	b.reads("Everything is healthy", "1 server")
 	b.click("Keys")
@@ -370,9 +375,37 @@ func TestLogin(t *testing.T) {
 		t.Error("a script in the page can read the token or the session")
 	}
 	b.click("Access")
+	b.reads("You are logged in", "global-management")
 	b.click("Log out")
 	b.visit("keys/secret")
 	b.reads("Permission denied")
+
+	// The login in the header returns to what the visitor has typed into a search.
+	b.visit("nodes")
+	b.write(`input[type=search]`, "serv")
+	b.do(use(css(`#login[href*=serv]`), ""))
+	b.click("Log in")
+	b.fill(`input[name=token]`, rootToken)
+	b.press(`main button`)
+	if at := eval[string](b, `location.pathname + location.search`); !strings.HasPrefix(at, "/ui/nodes?q=serv") {
+		t.Errorf("the login leads to %s", at)
+	}
+
+	b.visit("keys/secret")
+	b.write(`textarea`, "typed ")
+	b.forgetLogin()
+	b.click("Save in dc1")
+	b.reads("Permission denied")
+	b.fill(`input[name=token]`, rootToken)
+	b.click("Save in dc1")
+	b.reads("Saved key secret in dc1.", "18 bytes")
+}
+
+// forgetLogin deletes the browser's cookies.
+func (b *browser) forgetLogin() {
+	b.t.Helper()
+	_, err := chromedp.Call(b.ctx, network.ClearBrowserCookies, struct{}{})
+	must(b.t, err)
 }
 
 // A page of another site makes the browser send forms. The agent refuses them, although the browser runs on its machine.

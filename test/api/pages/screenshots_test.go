@@ -127,7 +127,7 @@ func pageScreenshots(t *testing.T) {
 	}
 	must(t, c.StartAll())
 	b := open(t, a)
-	b.shootAll("empty", "", "services", "keys", "nodes/web-1")
+	b.shootAll("empty", "", "services", "keys", "nodes/web-1", "encryption")
 	_, err := a.Do("PUT", "/v1/operator/secure", []byte(`{"Target":"strict"}`))
 	must(t, err)
 	for _, each := range c.Agents() {
@@ -139,7 +139,7 @@ func pageScreenshots(t *testing.T) {
 		must(t, err)
 	}
 	b.shootFront("overview-healthy", "Everything is healthy", "All traffic between agents")
-	b.shootAll("healthy", "")
+	b.shootAll("healthy", "", "encryption")
 
 	agent := func(name string) *harness.Agent {
 		found, err := c.Agent(name)
@@ -299,12 +299,25 @@ func accessScreenshots(t *testing.T) {
 	a := guarded(t)
 	b := open(t, a)
 	pages := []string{"", "services", "cluster", "keys", "keys/secret", "encryption", "access"}
-	b.shootAll("logged-out", pages...)
+	b.shootAll("logged-out", append(pages, "access?next=%2Fui%2Fkeys")...)
 	b.visit("access")
 	b.fill(`input[name=token]`, rootToken)
-	b.click("Log in")
+	b.press(`main button`)
 	b.shootAll("logged-in", pages...)
 	policy, role, token := someRights(t, a)
 	b.shootAll("rights", "access", "access/policies", "access/roles", "access/who?q=app/db", "access/tokens?new",
 		policy, policy+"?edit", policy+"?delete", role, token, token+"?edit", token+"?delete")
+
+	b.scheme("light")
+	for _, width := range []int64{1280, 390} {
+		b.do(chromedp.EmulateViewport(width, 844))
+		b.visit("keys/secret")
+		b.write(`textarea`, "new ")
+		b.forgetLogin()
+		b.click("Save in dc1")
+		b.shoot(fmt.Sprint("refused-form-light-", width), chromedp.FullScreenshot(100))
+		b.fill(`input[name=token]`, rootToken)
+		b.click("Save in dc1")
+		b.shoot(fmt.Sprint("saved-light-", width), chromedp.FullScreenshot(100))
+	}
 }
