@@ -56,8 +56,8 @@ func (m *memberRow) texts() []string {
 
 func (m *memberRow) StepName() string { return steps[m.Step].Name }
 
-// Postures returns the step of each kind of traffic, or "" if StepName says it all.
-func (m *memberRow) Postures() string {
+// StepByTraffic returns the step of each kind of traffic, or "" if StepName says it all.
+func (m *memberRow) StepByTraffic() string {
 	name := m.StepName()
 	gossip, rpc := cmp.Or(m.Gossip, "unknown"), cmp.Or(m.RPC, "unknown")
 	switch {
