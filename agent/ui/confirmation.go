@@ -9,7 +9,7 @@ import (
 )
 
 // This file takes the confirmation of a form, such as "Saved key a in dc1.", to the page that follows. The text travels in a cookie, so
-// that no link or reload can show it. The cookie is signed, because other sites in the same domain can set cookies.
+// that no link or reload can show it. The cookie is signed for one visitor, because other sites in the same domain can set cookies.
 
 // confirmationSeconds is how long the browser keeps a confirmation that no page has shown.
 const confirmationSeconds = 60
@@ -21,7 +21,7 @@ func (v *visit) confirmationCookie() string {
 // confirm makes the next page say what a form has done. action is a verb such as "Saved", and object is what it was done to.
 func (v *visit) confirm(action, object string) {
 	text := base64.RawURLEncoding.EncodeToString(fmt.Appendf(nil, "%s %s in %s.", action, clip(object), v.datacenter()))
-	c := v.cookie(v.confirmationCookie(), text+"."+v.sign("confirmation", text))
+	c := v.cookie(v.confirmationCookie(), text+"."+v.sign("confirmation", text, v.from.binding()))
 	c.MaxAge = confirmationSeconds
 	http.SetCookie(v.w, c)
 }
@@ -35,7 +35,7 @@ func (v *visit) takeConfirmation(w http.ResponseWriter) string {
 	v.deleteCookie(w, c.Name)
 	encoded, signature, _ := strings.Cut(c.Value, ".")
 	text, err := base64.RawURLEncoding.DecodeString(encoded)
-	if err != nil || !hmac.Equal([]byte(signature), []byte(v.sign("confirmation", encoded))) {
+	if err != nil || !hmac.Equal([]byte(signature), []byte(v.sign("confirmation", encoded, v.from.binding()))) {
 		return ""
 	}
 	return string(text)

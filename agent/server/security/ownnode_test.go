@@ -2,7 +2,7 @@ package security_test
 
 import (
 	"bytes"
-	"strings"
+	"errors"
 	"testing"
 
 	"github.com/hashicorp/go-hclog"
@@ -19,7 +19,7 @@ import (
 func startDenying(t *testing.T) *rosterCluster {
 	t.Helper()
 	c := startRoster(t, servertest.Options{ACL: access.Settings{Enabled: true}})
-	c.addToken(wire.ACLAnonymousAccessor, `operator = "write" keyring = "write"`) // for join tokens and revocations
+	c.addToken(wire.ACLAnonymousAccessor, `operator = "write" keyring = "write" acl = "write"`) // for join tokens and revocations
 	return c
 }
 
@@ -139,6 +139,13 @@ func TestWhoOwnsANode(t *testing.T) {
 			c.apply(fsm.Deregister, &wire.DeregisterRequest{Node: "db"})
 			return m
 		}, true},
+		"a server in place of another": {func(c *rosterCluster) machine {
+			c.fill("db")
+			n, token := newNewcomer(c.t), c.token(wire.CreateJoinTokenRequest{Server: true})
+			m, err := c.join(n, c.leader, token, "db", func(r *wire.JoinRequest) { r.Server, r.KeepsKey = true, true })
+			must(c.t, err)
+			return machine{n, m.Certificate}
+		}, true},
 
 		"another member": {func(c *rosterCluster) machine { return c.admit("web") }, false},
 		"no row":         {func(c *rosterCluster) machine { return c.forge("db", tlsutil.RoleClient) }, false},
@@ -172,6 +179,12 @@ func TestWhoOwnsANode(t *testing.T) {
 		"a rename to a member without a node": {func(c *rosterCluster) machine {
 			c.admit("db")
 			return renamed(c, c.admit("web"), "db")
+		}, false},
+		"a rename back to a name that another member has taken": {func(c *rosterCluster) machine {
+			m := renamed(c, c.admit("db"), "web")
+			c.admit("db")
+			c.fill("db")
+			return renamed(c, m, "db")
 		}, false},
 		"an eviction": {func(c *rosterCluster) machine {
 			m := c.admit("db")
@@ -236,7 +249,7 @@ func TestDenialSaysThatTheNodeIsOlder(t *testing.T) {
 	c.fill("db")
 	m := c.admit("db")
 	err := nodeCalls[0].call(c.sender(m, c.follower), "db", wire.AsMember{MemberKey: c.keyID(m)})
-	if err == nil || !strings.Contains(err.Error(), `'node:write' on "db". The node db was in the catalog before`) {
+	if !errors.Is(err, wire.ErrPermissionDenied) || !errors.Is(err, wire.ErrOlderNode) {
 		t.Errorf("got %v", err)
 	}
 }

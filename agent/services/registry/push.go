@@ -36,7 +36,7 @@ type refusal struct {
 func isHarmless(version any, err error) bool {
 	switch item := version.(type) {
 	case *wire.Node: // many agents run without a token for it, because the leader registers the node too
-		return wire.RefusedByACLs(err)
+		return wire.RefusedByACLs(err) && !errors.Is(err, wire.ErrOlderNode) // that node may have the services of another machine
 	case removal:
 		return !item.inCatalog
 	}

@@ -84,7 +84,7 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 	case !iss.cfg.Authority.Has(root.ID):
 		return nil, wire.ErrNoCAKey
 	}
-	if !isRepeat {
+	if !isRepeat && !req.Server {
 		if err := iss.recordFoundNode(ctx, req.Node); err != nil {
 			return nil, err
 		}

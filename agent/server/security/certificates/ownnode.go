@@ -25,7 +25,7 @@ func (iss *Issuer) OwnsNode(s *state.Store, ws state.WatchSet, key, node string)
 	if !roster.IsMember(row, revocations) || !wire.SameName(row.Node, node) {
 		return false, ""
 	}
-	if isIDOfAnotherNode := s.NodeByID(ws, node) != nil; isIDOfAnotherNode { // reads take an ID in place of a name
+	if n := s.NodeByID(ws, node); n != nil && !wire.SameName(n.Node, node) { // reads take an ID in place of a name
 		return false, ""
 	}
 	found, oldest := s.FoundNode(node), uint64(0)
@@ -36,8 +36,7 @@ func (iss *Issuer) OwnsNode(s *state.Store, ws state.WatchSet, key, node string)
 	case roster.OwnsNode(row, found, oldest):
 		return true, ""
 	case roster.OwnsNode(row, nil, 0):
-		return false, fmt.Sprintf("The node %s was in the catalog before this agent had its name. To discard the old entries, "+
-			"run lictor leave on this agent, and start it again", row.Node)
+		return false, string(wire.ErrOlderNode)
 	}
 	return false, fmt.Sprintf("Another member may have had the name %s when this agent took it. Give this agent a token for "+
 		"its node: lictor acl set-agent-token agent @FILE", row.Node)
@@ -54,12 +53,15 @@ func (iss *Issuer) comingRow(key string) *wire.RosterRow {
 	return row
 }
 
-// recordFoundNode records whether the catalog has a node with the name that an agent is about to get. Without access control there is
-// nothing to protect: the agent overwrites that node.
+// recordFoundNode records whether the catalog has a node with the name that a client agent is about to get. Without access control there
+// is nothing to protect: the agent overwrites that node.
 func (iss *Issuer) recordFoundNode(ctx context.Context, node string) error {
+	s := iss.cfg.State()
+	if _, n := s.Node(nil, node); n == nil && s.FoundNode(node) == nil {
+		return nil
+	}
 	iss.namingMember.Lock()
 	defer iss.namingMember.Unlock()
-	s := iss.cfg.State()
 	found, oldest := s.FoundNode(node), s.OldestOfNode(nil, node)
 	switch {
 	case !iss.cfg.MayWriteNotes(), roster.Remains(found, oldest):
@@ -76,12 +78,13 @@ func (iss *Issuer) recordFoundNode(ctx context.Context, node string) error {
 	return nil
 }
 
-// claimName prepares the rename of the member in row, and reports whether the name is free: whether no other member has it.
-func (iss *Issuer) claimName(ctx context.Context, row *wire.RosterRow, node string) (isFree bool, err error) {
-	if wire.SameName(row.Node, node) || len(iss.membersNamed(node)) > 0 {
-		return false, nil
+// prepareRename completes a claim that gives the member in row another name, unless roster.Update will refuse it.
+func (iss *Issuer) prepareRename(ctx context.Context, row *wire.RosterRow, claim *roster.Claim) error {
+	if wire.SameName(row.Node, claim.Node) || claim.OldNameAnswers || row.Server {
+		return nil
 	}
-	return true, iss.recordFoundNode(ctx, node)
+	claim.NameIsFree = len(iss.membersNamed(claim.Node)) == 0
+	return iss.recordFoundNode(ctx, claim.Node)
 }
 
 // membersNamed returns the rows of the members that have a name.
@@ -91,16 +94,19 @@ func (iss *Issuer) membersNamed(node string) []*wire.RosterRow {
 
 // forgetFoundNodes deletes the records of nodes of which nothing remains.
 func (iss *Issuer) forgetFoundNodes(ctx context.Context) error {
-	iss.namingMember.Lock()
-	defer iss.namingMember.Unlock()
-	s := iss.cfg.State()
-	for found := range s.FoundNodes() {
-		if roster.Remains(found, s.OldestOfNode(nil, found.Node)) {
-			continue
-		}
-		if err := iss.calls.WriteNotes(ctx, state.FoundNodeDeletion(found.Node)); err != nil {
+	for found := range iss.cfg.State().FoundNodes() {
+		if err := iss.forgetFoundNode(ctx, found.Node); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (iss *Issuer) forgetFoundNode(ctx context.Context, node string) error {
+	iss.namingMember.Lock()
+	defer iss.namingMember.Unlock()
+	if s := iss.cfg.State(); roster.Remains(s.FoundNode(node), s.OldestOfNode(nil, node)) {
+		return nil
+	}
+	return iss.calls.WriteNotes(ctx, state.FoundNodeDeletion(node))
 }

@@ -148,16 +148,15 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 	if !req.Row.Server && !wire.SameName(req.Node, req.Row.CertName) && iss.isInRaft(ctx, req.Node) {
 		return wire.ErrNodeTaken // the eviction of this client would revoke that server
 	}
-	known := iss.memberRow(req.Row.Key)
-	nameIsFree, err := iss.claimName(ctx, cmp.Or(known, &req.Row), req.Node)
-	if err != nil {
-		return err
-	}
-	claim := roster.Claim{Node: req.Node, NameIsFree: nameIsFree}
+	claim := roster.Claim{Node: req.Node}
 	if req.HasCAKey {
 		claim.HadCAs = iss.CAs()
 	}
+	known := iss.memberRow(req.Row.Key)
 	if known == nil {
+		if err := iss.prepareRename(ctx, &req.Row, &claim); err != nil {
+			return err
+		}
 		if ended := iss.cfg.State().RosterRow(req.Row.Key); ended != nil {
 			req.Row.OtherNames, req.Row.FormerCAs = ended.OtherNames, ended.FormerCAs
 		}
@@ -169,8 +168,11 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 	}
 	claim.OldNameAnswers = !wire.SameName(known.Node, req.Node) && iss.answers(ctx, known.Node) && !iss.hasSuccessor(known)
 	claim.LiveNames = slices.DeleteFunc(known.OtherNames, func(name string) bool { return iss.liveMember(name) == nil })
+	if err := iss.prepareRename(ctx, known, &claim); err != nil {
+		return err
+	}
 	var refusal error
-	err = iss.changeRow(ctx, known.Key, func(row wire.RosterRow) (_ wire.RosterRow, keep bool) {
+	err := iss.changeRow(ctx, known.Key, func(row wire.RosterRow) (_ wire.RosterRow, keep bool) {
 		row, refusal = roster.Update(row, claim)
 		row.HasOtherKeys = row.HasOtherKeys || req.Row.HasOtherKeys
 		return row, true
