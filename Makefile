@@ -48,7 +48,7 @@ RUN ?= .
 # Go's cache of results is off, because it does not see the programs that a test starts.
 # A test program with the race detector sleeps before it ends, by default for a second.
 LONGEST = ./test/encryption ./test/encryption/identity ./test/encryption/upshift ./test/access ./test/operations ./test/hostile \
-          ./test/encryption/histories ./test/upgrade ./test/chaos ./test/api ./test/api/module ./test/api/dns
+          ./test/encryption/histories ./test/advice ./test/upgrade ./test/chaos ./test/api ./test/api/module ./test/api/dns
 ALL      = $(if $(filter ./...,$(PKG)),$(LONGEST)) $(PKG)
 TESTS    = $(GO) test $(FAST_TOOLS) -json -vet=off -count 1 -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
 PROGRESS = GORACE=atexit_sleep_ms=20 GO='$(GO)' sh test/run.sh
