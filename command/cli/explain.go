@@ -153,9 +153,13 @@ func (h *HTTPClient) Explain(err error) error {
 		}
 		return unreachable(addr, h.addressHint, err)
 	case errors.As(err, &hostnameErr):
+		addName := "-additional-dnsname="
+		if net.ParseIP(hostnameErr.Host) != nil {
+			addName = "-additional-ipaddress="
+		}
 		return advise(err, fmt.Sprintf("The agent's %s.", strings.TrimPrefix(hostnameErr.Error(), "x509: ")),
-			"Give a name that is in the certificate with -tls-server-name, or make a certificate for this address: "+
-				Program+" tls cert create -additional-ipaddress or -additional-dnsname.")
+			"Give a name that is in the certificate with -tls-server-name. Or give the agent a new certificate, and reload it: "+
+				Program+" tls cert create -server "+addName+wire.ShellWord(hostnameErr.Host)+" (-client for a client agent).")
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return advise(err, fmt.Sprintf("The certificate of the agent at %s is signed by an unknown CA.", h.Addr),
 			"Give the certificate file of that CA with -ca-file or LICTOR_CACERT.")
