@@ -154,6 +154,9 @@ func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle
 // addEviction writes the goal for a request, unless the cluster has reached it already.
 func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) error {
 	if _, err := e.Certificates.LastUsableTime(); err != nil && !roster.HasName(e.evictedNames(), req.Node) { // there are no certificates
+		if !e.refusesPlaintext() {
+			return errAcceptsAnybody
+		}
 		return err
 	}
 	if !e.cfg.MayWriteNotes() {

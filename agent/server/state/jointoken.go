@@ -108,7 +108,7 @@ func (w *Write) JoinTokenCreate(idx uint64, t *wire.JoinToken) error {
 func (w *Write) JoinTokenRevoke(idx uint64, id string, revokedAt time.Time) error {
 	old := w.joinToken(id)
 	if old == nil {
-		return fmt.Errorf("%w %.64q (see lictor join-token list)", wire.ErrNoJoinToken, id)
+		return fmt.Errorf("%w %.64q", wire.ErrNoJoinToken, id)
 	}
 	n := *old
 	n.Revoked = true
