@@ -271,11 +271,17 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 func (e *Enforcer) blockingDatacenters(plan *wire.SecurePlan) (waiting []wire.SecureWaiting) {
 	gossipDatacenters := e.Plan.GossipDatacenters()
 	changesCertificates := plan.Step == wire.SecurePlain && plan.Target > plan.Step && e.replacesOwnCertificate()
+	// Once the plan is settled, giveWANKeys refuses a datacenter that has never had the key.
+	endsKeyHandout := plan.Origin == e.cfg.Datacenter && plan.Step == plan.Target && plan.Step >= wire.SecureReady && !plan.Lowering
 	for _, dc := range e.Plan.DatacenterStates(plan) {
 		if plan.Excepts(dc.Name) {
 			continue
 		}
-		why := encryption.JudgeDatacenter(plan, &dc, slices.Contains(gossipDatacenters, dc.Name))
+		sharesGossip := slices.Contains(gossipDatacenters, dc.Name)
+		why := encryption.JudgeDatacenter(plan, &dc, sharesGossip)
+		if why == "" && endsKeyHandout && sharesGossip && dc.Lowest < wire.SecureServers {
+			why = "it has not fetched the gossip key yet"
+		}
 		if why == "" && changesCertificates && !e.Plan.KnowsLocalCAs(dc.Name) {
 			why = "it does not know the CA of this datacenter yet, so it could refuse the new certificates of the servers"
 		}
