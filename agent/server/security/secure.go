@@ -246,6 +246,9 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	// A change of the gossip key and a change of the encryption exclude each other: no step is taken during a key change, and no
 	// machine can be evicted during the steps.
 	if !req.Hold {
+		if err := e.exceptFromKeyChange(ctx, req); err != nil {
+			return err
+		}
 		if err := e.Keys.AwaitEnd(ctx); err != nil {
 			return err
 		}
@@ -271,6 +274,25 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 		}
 	}
 	return nil
+}
+
+// exceptFromKeyChange lets a running change of the gossip key do without the datacenters that req leaves out. Otherwise the request would
+// wait for the change, and the change for a datacenter that will not come back.
+func (e *Enforcer) exceptFromKeyChange(ctx context.Context, req *wire.SecureSetRequest) error {
+	_, plan := e.cfg.State().SecurePlan(nil)
+	if !e.Keys.LeadsChange(plan) || plan.Target != req.Target {
+		return nil
+	}
+	lost := slices.DeleteFunc(slices.Clone(e.Plan.Datacenters()), func(dc string) bool {
+		return !slices.Contains(req.Except, dc) || plan.Excepts(dc)
+	})
+	if len(lost) == 0 {
+		return nil
+	}
+	return e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
+		p.Except = slices.Concat(p.Except, lost)
+		return nil
+	})
 }
 
 // holdStep makes the current step the target of the plan.
