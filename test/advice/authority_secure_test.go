@@ -64,6 +64,32 @@ func TestAdviceForEvictionThatWaits(t *testing.T) {
 	s.runs("health")
 }
 
+// A client cannot get a new key over TLS, because its certificate names no role.
+func TestAdviceForAgentWithoutRole(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s, client := byHandConsoles(t, harness.VerifyKeys(true, true, false))
+	s.runs("authority import ca.pem ca-key.pem")
+	client.installs("tls cert create -client -domain=example")
+	client.restart()
+	client.writes()
+	s.admit("c2").Kill()
+	message := s.says("evict -yes c2", "so it would not get the new gossip key")
+	s.says(s.command(message, "secure")+" -yes", "trict")
+	s.says("evict -yes c2", "only the new gossip key")
+	client.writes()
+}
+
+// Only a server changes a cluster that encrypts already.
+func TestAdviceToSecureOnServer(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s := authorityConsole(t)
+	const line = "secure -yes -api=https"
+	s.admit("c1").says(line, "only a server can change how: run the command on one")
+	s.runs(line)
+}
+
 // Each way that the plan offers for a server that is down lets the cluster go on.
 func TestAdviceForAgentInTheWay(t *testing.T) {
 	harness.Long(t)

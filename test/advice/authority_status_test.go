@@ -1,6 +1,7 @@
 package advice
 
 import (
+	"encoding/pem"
 	"fmt"
 	"os"
 	"slices"
@@ -121,6 +122,25 @@ func TestAdviceOfStatusForAgentLeftBehind(t *testing.T) {
 	s.runs("encryption status")
 }
 
+// The server's certificate is from an intermediate CA, which its cert_file lacks.
+func TestAdviceOfStatusForMissingIntermediate(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	root := harness.MustCA(t, "root")
+	intermediate, err := root.Intermediate("intermediate", nil)
+	harness.Must(t, err)
+	s := addConsole(t, harness.NewChecked(t), "s1", harness.TLSFiles)
+	harness.PutTLSFiles(t, s.Agent, harness.Issue(t, intermediate, "server.dc1.consul"), root)
+	leaf, _ := pem.Decode(s.read("cert.pem"))
+	s.put("cert.pem", pem.EncodeToMemory(leaf))
+	s.restart()
+	const text = "append that CA's certificate to its cert_file"
+	s.says("encryption status", text)
+	s.put("cert.pem", append(s.read("cert.pem"), intermediate.PEM...))
+	s.runs("reload")
+	s.stopsSaying("encryption status", text)
+}
+
 func TestAdviceForAgentWithoutServer(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
@@ -148,6 +168,18 @@ func TestAdviceForAgentWithoutServer(t *testing.T) {
 	second.runs(join)
 	client.writes()
 	client.runs("health")
+}
+
+// An agent is alone, because it has another gossip key than the others.
+func TestAdviceForLoneAgent(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	c := harness.NewChecked(t)
+	s := addConsole(t, c, "s1")
+	s.restart("-authority")
+	stranger := addConsole(t, c, "c1", harness.Keys{"encrypt": harness.GossipKey})
+	stranger.restart()
+	s.says(s.command(s.says("encryption status", "shows why they are missing"), "members"), stranger.IP)
 }
 
 func TestAdviceForServerWithoutCluster(t *testing.T) {

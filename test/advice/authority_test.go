@@ -1,6 +1,7 @@
 package advice
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -195,6 +196,30 @@ func TestAdviceForTrustInDatacenter(t *testing.T) {
 	near.says(lower+" -wait=1s", "run the same command there")
 	far.runs(lower)
 	near.runs(lower)
+}
+
+// Nobody needs so many join tokens.
+func TestAdviceForTooManyJoinTokens(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s := authorityConsole(t)
+	for {
+		if _, err := s.Do("PUT", "/v1/authority/join-token", []byte("{}")); err != nil {
+			break
+		}
+	}
+	list := s.follows(s.says("join-token create", "revoke those that nobody needs"), "join-token list")
+	s.runs("join-token revoke " + advised(t, list, `[0-9a-f]{16}`))
+	s.runs("join-token create")
+}
+
+// The API of Consul cannot change the CA.
+func TestAdviceForConnectConfiguration(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s := authorityConsole(t)
+	_, err := s.Do("PUT", "/v1/connect/ca/configuration", []byte("{}"))
+	s.runs(s.command(fmt.Sprint(err), "authority") + " rotate")
 }
 
 func TestAdviceForEncryptionReport(t *testing.T) {
