@@ -630,6 +630,22 @@ func TestPaths(t *testing.T) {
 	}
 }
 
+// An entry of a folder that cannot be opened is an error only if its name would make the agent read it.
+func TestBrokenEntriesInAFolder(t *testing.T) {
+	for _, row := range []struct {
+		name, format string
+		isRead       bool
+	}{{"a.hcl.previous", "", false}, {".keep", "", false}, {"a.hcl", "", true}, {"a.hcl.previous", "hcl", true}} {
+		for _, target := range []string{"gone", row.name} {
+			dir := filepath.Dir(write(t, "agent.hcl", `data_dir = "/tmp" bind_addr = "127.0.0.1"`))
+			expect.Supported(t, os.Symlink(target, filepath.Join(dir, row.name)))
+			if _, err := LoadPaths([]string{dir}, row.format); (err != nil) != row.isRead {
+				t.Errorf("%+v, a link to %s: %v", row, target, err)
+			}
+		}
+	}
+}
+
 func FuzzLoadJSON(f *testing.F) {
 	for _, s := range []string{`}`, `,"server":1}`, `:{}}`, `[[[`, `,"ports":{"http":8500.5},"acl":{"tokens":[1]}}`, "\n,,", `{"a":null}`, "\xff"} {
 		f.Add([]byte(s))

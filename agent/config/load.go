@@ -259,9 +259,7 @@ func (p *problems) readPath(path, format string, local localConfig) []source {
 		switch info, err := os.Stat(full); {
 		case local.replaces(full):
 			out = append(out, p.replaceFile(full, local))
-		case err != nil:
-			p.cannotRead("open failed on %s: %w", full, withoutPath(err))
-		case info.IsDir():
+		case err == nil && info.IsDir():
 		case format == "" && formatOf(full) == "":
 			p.warnf("%s: skipped, because the file name does not end in .json or .hcl", full)
 		default:
