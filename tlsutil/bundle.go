@@ -8,48 +8,14 @@ import (
 	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
-	"iter"
-	"os"
 	"slices"
 	"strings"
-
-	"lictor/internal/textfile"
 )
 
-// Limits on the size of PEM files.
-const (
-	maxBundleBytes = 4 << 20
-	maxBundleCerts = 1024
-)
-
-// ReadPEM returns the content of a file with certificates or keys. It returns an error if the file is empty or
-// too large.
-func ReadPEM(path string) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	st, err := f.Stat()
-	if err != nil {
-		return nil, err
-	}
-	if st.IsDir() {
-		return nil, fmt.Errorf("%s is a folder", path)
-	}
-	if st.Size() > maxBundleBytes {
-		return nil, fmt.Errorf("%s has %d bytes; a PEM file may have at most %d", path, st.Size(), maxBundleBytes)
-	}
-	b, err := io.ReadAll(f)
-	if err == nil && len(b) == 0 {
-		err = fmt.Errorf("%s: %w", path, textfile.ErrEmpty)
-	}
-	return textfile.Decode(b), err
-}
+// maxBundleCerts limits the number of blocks in a PEM file.
+const maxBundleCerts = 1024
 
 // ErrOnlyKey is returned for a file that should contain a certificate but contains a
 // private key.
@@ -57,55 +23,58 @@ var ErrOnlyKey = errors.New("the file has no CERTIFICATE block, only a private k
 
 var errNoCertificate = errors.New("the file has no CERTIFICATE block (it must be PEM)")
 
-// ParseCertificates returns the certificates in a PEM bundle, in order. It ignores other
-// blocks and the text between blocks, and accepts CRLF line ends. It returns an error if
-// there is no certificate, or one that cannot be parsed.
+// ParseCertificates returns the certificates in a PEM bundle, in order. It ignores other blocks, damaged blocks (CleanPEM names them),
+// and the text between blocks. It returns an error if there is no certificate, or one that cannot be parsed.
 func ParseCertificates(b []byte) ([]*x509.Certificate, error) {
-	certs, parseErrs, err := parseBundle(b)
-	if len(parseErrs) > 0 {
-		return nil, parseErrs[0]
+	parsed, err := parseBundle(b)
+	if len(parsed.parseErrs) > 0 {
+		return nil, parsed.parseErrs[0]
 	}
-	return certs, err
+	return parsed.certs, err
 }
 
-// pemBlocks returns the blocks of a PEM bundle.
-func pemBlocks(b []byte) iter.Seq[*pem.Block] {
-	return func(yield func(*pem.Block) bool) {
-		block, rest := pem.Decode(bytes.ReplaceAll(b, []byte("\r\n"), []byte("\n")))
-		for block != nil && yield(block) {
-			block, rest = pem.Decode(rest)
-		}
-	}
+// bundle has the blocks of a PEM file. Each block is in one of the lists.
+type bundle struct {
+	certs     []*x509.Certificate
+	parseErrs []error    // for the certificates that cannot be parsed
+	others    []pemBlock // damaged blocks, and blocks of other types
 }
 
-// parseBundle is like ParseCertificates, but continues after a certificate that cannot be parsed, and returns its error in
-// parseErrs. err is about the bundle as a whole: it has no certificate block, or too many.
-func parseBundle(b []byte) (certs []*x509.Certificate, parseErrs []error, err error) {
-	hasKey := false
-	for block := range pemBlocks(b) {
-		if block.Type != "CERTIFICATE" {
-			hasKey = hasKey || isKeyBlock(block)
-			continue
-		}
-		number := len(certs) + len(parseErrs) + 1
-		if number > maxBundleCerts {
-			return nil, nil, fmt.Errorf("more than %d certificates in one bundle", maxBundleCerts)
-		}
-		if c, err := x509.ParseCertificate(block.Bytes); err != nil {
-			parseErrs = append(parseErrs, fmt.Errorf("certificate %d of the bundle: %w", number, err))
+// parseBundle is like ParseCertificates, but continues after a certificate that cannot be parsed. The error is about the bundle as a
+// whole: it has no certificate block, or too many blocks.
+func parseBundle(b []byte) (parsed bundle, err error) {
+	blocks := pemBlocks(b)
+	if len(blocks) > maxBundleCerts {
+		return parsed, fmt.Errorf("more than %d certificates in one bundle", maxBundleCerts)
+	}
+	for _, block := range blocks {
+		if !block.isCertificate() {
+			parsed.others = append(parsed.others, block)
+		} else if c, err := x509.ParseCertificate(block.Bytes); err != nil {
+			number := len(parsed.certs) + len(parsed.parseErrs) + 1
+			parsed.parseErrs = append(parsed.parseErrs, fmt.Errorf("line %d: certificate %d of the bundle: %w", block.line, number, err))
 		} else {
-			certs = append(certs, c)
+			parsed.certs = append(parsed.certs, c)
 		}
 	}
-	switch {
-	case len(certs)+len(parseErrs) > 0:
-		return certs, parseErrs, nil
-	case bytes.Contains(b, []byte("-----BEGIN CERTIFICATE-----")):
-		return nil, nil, errors.New("the file has no CERTIFICATE block that is whole: it is cut off or damaged")
-	case hasKey:
-		return nil, nil, ErrOnlyKey
+	if len(parsed.others) < len(blocks) {
+		return parsed, nil
 	}
-	return nil, nil, errNoCertificate
+	if i := slices.IndexFunc(blocks, func(b pemBlock) bool { return b.Type == "CERTIFICATE" && b.damage == cutOff }); i >= 0 {
+		return parsed, fmt.Errorf("the file has no CERTIFICATE block that is whole: %s (line %d)", cutOff, blocks[i].line)
+	}
+	if slices.ContainsFunc(blocks, pemBlock.isKey) {
+		return parsed, ErrOnlyKey
+	}
+	return parsed, withFirstBlock(errNoCertificate, blocks)
+}
+
+// withFirstBlock adds to an error about a missing block what the file contains instead.
+func withFirstBlock(err error, blocks []pemBlock) error {
+	if len(blocks) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w: %w", err, blocks[0].unused())
 }
 
 var errEncryptedKey = errors.New("the private key is encrypted, and an agent cannot ask for its password; " +
@@ -114,8 +83,9 @@ var errEncryptedKey = errors.New("the private key is encrypted, and an agent can
 // ParseKey returns the first private key in a PEM bundle, in the format PKCS #8, SEC 1 or
 // PKCS #1. Its errors do not contain parts of the key.
 func ParseKey(b []byte) (crypto.Signer, error) {
-	for block := range pemBlocks(b) {
-		if !isKeyBlock(block) {
+	blocks := pemBlocks(b)
+	for _, block := range blocks {
+		if !block.isKey() {
 			continue
 		}
 		if block.Type == "ENCRYPTED PRIVATE KEY" || strings.Contains(block.Headers["Proc-Type"], "ENCRYPTED") { // RFC 1421, 4.6.1.1
@@ -131,10 +101,8 @@ func ParseKey(b []byte) (crypto.Signer, error) {
 		}
 		return s, nil
 	}
-	return nil, errors.New("the file has no private key block (it must be PEM)")
+	return nil, withFirstBlock(errors.New("the file has no private key block (it must be PEM)"), blocks)
 }
-
-func isKeyBlock(block *pem.Block) bool { return strings.HasSuffix(block.Type, "PRIVATE KEY") }
 
 // parseKeyDER tries each format, as crypto/tls does. The type of the PEM block does not tell the format: some tools write PKCS #8
 // under "RSA PRIVATE KEY", or PKCS #1 under "PRIVATE KEY".
@@ -151,14 +119,17 @@ func parseKeyDER(der []byte) (any, error) {
 // publicKey is implemented by all public keys of the standard library.
 type publicKey interface{ Equal(crypto.PublicKey) bool }
 
+var errOtherKey = errors.New("the key does not belong to the certificate")
+
 // parseKeyPair returns the certificate that belongs to the key, with its chain. certPEM may contain the certificate and its
 // chain in any order, and also the key. Certificates that cannot be parsed are left out of the chain, because peers
 // would refuse a chain that contains them.
 func parseKeyPair(certPEM, keyPEM []byte) (_ *tls.Certificate, intermediates []*x509.Certificate, err error) {
-	certs, parseErrs, err := parseBundle(certPEM)
+	parsed, err := parseBundle(certPEM)
 	if err != nil {
 		return nil, nil, err
 	}
+	certs, parseErrs := parsed.certs, parsed.parseErrs
 	key, err := ParseKey(keyPEM)
 	if err != nil {
 		return nil, nil, fmt.Errorf("key: %w", err)
@@ -173,7 +144,7 @@ func parseKeyPair(certPEM, keyPEM []byte) (_ *tls.Certificate, intermediates []*
 		return nil, nil, parseErrs[0]
 	}
 	if index < 0 {
-		return nil, nil, fmt.Errorf("the key does not belong to the certificate (subject %q)", certs[0].Subject.CommonName)
+		return nil, nil, fmt.Errorf("%w (subject %q)", errOtherKey, certs[0].Subject.CommonName)
 	}
 	leaf := certs[index]
 	cert := &tls.Certificate{PrivateKey: key, Leaf: leaf, Certificate: [][]byte{leaf.Raw}}
@@ -182,6 +153,35 @@ func parseKeyPair(certPEM, keyPEM []byte) (_ *tls.Certificate, intermediates []*
 		cert.Certificate = append(cert.Certificate, c.Raw)
 	}
 	return cert, intermediates, nil
+}
+
+// unusedBlocks returns an error for each block of a cert_file or key_file that has no part in cert. cert is nil if the two files
+// do not make a pair: only the damaged blocks are named then.
+func unusedBlocks(b []byte, cert *tls.Certificate) (unused []error) {
+	blocks := pemBlocks(b)
+	for _, block := range blocks[:min(len(blocks), maxBundleCerts)] {
+		if block.damage != "" {
+			unused = append(unused, block.unused())
+		} else if cert != nil && !block.isPartOf(cert) {
+			reason := block.unused()
+			if _, err := x509.ParseCertificate(block.Bytes); err != nil && block.isCertificate() {
+				reason = fmt.Errorf("line %d: the certificate is not used: %w", block.line, err)
+			}
+			unused = append(unused, reason)
+		}
+	}
+	return unused
+}
+
+// isPartOf reports whether the block has the key of cert, or a certificate of its chain.
+func (b pemBlock) isPartOf(cert *tls.Certificate) bool {
+	if b.isKey() {
+		key, err := parseKeyDER(b.Bytes)
+		ours, ok := cert.PrivateKey.(interface{ Equal(crypto.PrivateKey) bool })
+		return err == nil && ok && ours.Equal(key)
+	}
+	isCurveOfKey := b.Type == "EC PARAMETERS" // OpenSSL writes this before a key
+	return isCurveOfKey || slices.ContainsFunc(cert.Certificate, func(der []byte) bool { return bytes.Equal(der, b.Bytes) })
 }
 
 // keyType returns the type and size of a public key, such as "RSA 2048 bits".

@@ -1,50 +1,96 @@
 package tlsutil
 
 import (
+	"cmp"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
+
+	"lictor/internal/folder"
+	"lictor/internal/textfile"
 )
 
 // This file reads the CAs to trust. The CA bundles of distributions and companies contain certificates that Go cannot
 // use. Skipping such a certificate never widens trust, so the rest of the bundle is still loaded.
 
-// ReadCAs returns the CAs in a file or, if file is "", in all files below dir. skipReasons has the reason for each
-// certificate or file that was skipped. ReadCAs returns an error if a file cannot be read or is truncated, or if no
-// usable CA remains.
+// ReadCAs returns the CAs in a file or, if file is "", in all files below dir. skipReasons has the reason for each block or file that
+// was skipped. ReadCAs returns an error if no usable CA remains, or if a file with the name of a certificate cannot be read or is truncated.
 func ReadCAs(file, dir string) (cas []*x509.Certificate, skipReasons []error, err error) {
-	files := []string{file}
-	if file == "" {
-		files, err = caFiles(dir)
-		if err != nil {
-			return nil, nil, fmt.Errorf("%s: %w", dir, err)
-		}
+	if file == "" && isFolder(dir) {
+		cas, skipReasons, err = readCAFolder(dir)
+	} else {
+		cas, skipReasons, err = readCAFile(cmp.Or(file, dir))
 	}
-	for _, name := range files {
-		b, err := ReadPEM(name)
-		if err != nil {
-			return nil, nil, err
-		}
-		usable, skipped, err := usableCAs(b)
-		if errors.Is(err, errNoCertificate) || errors.Is(err, ErrOnlyKey) {
-			// A file without any certificate, such as a key, a CRL or a README, is skipped.
-			skipped, err = []error{err}, nil
-		}
-		if err != nil {
-			return nil, nil, fmt.Errorf("%s: %w", name, err)
-		}
-		cas = append(cas, usable...)
-		for _, reason := range skipped {
-			skipReasons = append(skipReasons, fmt.Errorf("%s: %w", name, reason))
-		}
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case len(cas) > 0:
+		return cas, skipReasons, nil
+	case len(skipReasons) > 0:
+		return nil, nil, skipReasons[0]
 	}
-	if len(cas) == 0 {
-		return nil, nil, skipReasons[0] // there is at least one file, and each file has given a CA or a reason
+	return nil, nil, fmt.Errorf("%s: there are no files with certificates in this folder", dir)
+}
+
+// readCAFile returns the CAs in one file. It skips a file without any certificate, such as a key, a CRL or a README.
+func readCAFile(name string) (cas []*x509.Certificate, skipReasons []error, err error) {
+	b, err := ReadPEM(name)
+	if err != nil {
+		return nil, nil, err
+	}
+	cas, skipReasons, err = usableCAs(b)
+	if errors.Is(err, errNoCertificate) || errors.Is(err, ErrOnlyKey) {
+		skipReasons = []error{err}
+	} else if err != nil {
+		return nil, nil, fmt.Errorf("%s: %w", name, err)
+	}
+	for i, reason := range skipReasons {
+		skipReasons[i] = fmt.Errorf("%s: %w", name, reason)
 	}
 	return cas, skipReasons, nil
+}
+
+// readCAFolder returns the CAs in dir and in all folders below it. It follows a symlink to a folder only if that is dir itself. An entry
+// that cannot be read is skipped, unless its name says that it is a certificate.
+func readCAFolder(dir string) (cas []*x509.Certificate, skipReasons []error, err error) {
+	root := dir + string(filepath.Separator) // WalkDir follows a symlink at its root only if the path ends in a separator
+	err = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil && path == root:
+			return err
+		case folder.IsLostAndFound(entry):
+			return fs.SkipDir
+		case err == nil && !isOtherThanFile(path):
+			var found []*x509.Certificate
+			var skipped []error
+			found, skipped, err = readCAFile(path)
+			cas, skipReasons = append(cas, found...), append(skipReasons, skipped...)
+		}
+		if err != nil && hasCertificateName(entry.Name()) {
+			return err
+		}
+		if err != nil && !errors.Is(err, textfile.ErrEmpty) {
+			skipReasons = append(skipReasons, err)
+		}
+		return nil
+	})
+	return cas, skipReasons, err
+}
+
+// hasCertificateName reports whether a file name is that of a certificate. Hidden files, such as the locks of editors, do not count.
+func hasCertificateName(name string) bool {
+	return !strings.HasPrefix(name, ".") && slices.Contains([]string{".pem", ".crt", ".cer"}, strings.ToLower(filepath.Ext(name)))
+}
+
+// isOtherThanFile reports whether path leads to a folder, a socket, a pipe or a device. Reading a pipe could block for ever.
+func isOtherThanFile(path string) bool {
+	st, err := os.Stat(path)
+	return err == nil && !st.Mode().IsRegular()
 }
 
 // parseCAs is like ReadCAs for one bundle in PEM.
@@ -58,8 +104,9 @@ func parseCAs(b []byte) (cas []*x509.Certificate, skipReasons []error, err error
 
 // usableCAs is like parseBundle, and also skips the CAs whose signatures Go does not verify.
 func usableCAs(b []byte) (cas []*x509.Certificate, skipped []error, err error) {
-	certs, skipped, err := parseBundle(b)
-	for _, ca := range certs {
+	parsed, err := parseBundle(b)
+	skipped = parsed.parseErrs
+	for _, ca := range parsed.certs {
 		if rsaBits(ca.PublicKey) < minRSABits { // false for keys of other types than RSA
 			weak := fmt.Errorf("CA %.64q has a key that is too weak for TLS (%s)", ca.Subject.CommonName, keyType(ca.PublicKey))
 			skipped = append(skipped, weak)
@@ -71,6 +118,9 @@ func usableCAs(b []byte) (cas []*x509.Certificate, skipped []error, err error) {
 		}
 		cas = append(cas, ca)
 	}
+	for _, block := range parsed.others {
+		skipped = append(skipped, block.unused())
+	}
 	return cas, skipped, err
 }
 
@@ -81,26 +131,6 @@ func Pool(cas ...*x509.Certificate) *x509.CertPool {
 		pool.AddCert(ca)
 	}
 	return pool
-}
-
-// caFiles returns the files in a ca_path and in all folders below it, sorted by name. It follows a symlink to a
-// folder only if that is dir itself.
-func caFiles(dir string) ([]string, error) {
-	if isFolder(dir) {
-		// WalkDir follows a symlink at its root only if the path ends in a separator.
-		dir += string(filepath.Separator)
-	}
-	var files []string
-	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
-		if err == nil && !isFolder(path) {
-			files = append(files, path)
-		}
-		return err
-	})
-	if err == nil && len(files) == 0 {
-		err = errors.New("there are no files in this folder")
-	}
-	return files, err
 }
 
 func isFolder(path string) bool {

@@ -1,6 +1,8 @@
 package tlsutil
 
 import (
+	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
@@ -18,6 +20,7 @@ type material struct {
 	pool          *x509.CertPool // nil without a CA
 	cas           []*x509.Certificate
 	skippedCAs    []error             // why other certificates of ca_file or ca_path are not in cas
+	unusedBlocks  stanzaErrors        // of cert_file and key_file; the errors do not name the stanza
 	cert          *tls.Certificate    // nil without a certificate
 	intermediates []*x509.Certificate // the certificates that follow the leaf in cert
 	chain         []*x509.Certificate // see buildChain
@@ -201,6 +204,18 @@ func (m *material) loadCert(s Stanza, fail func(string, error)) {
 	cert, intermediates, err := parseKeyPair(certPEM, keyPEM)
 	if err == nil {
 		err = checkKey(cert.Leaf)
+	}
+	nameUnused := func(key, file string, content []byte) {
+		for _, reason := range unusedBlocks(content, cert) {
+			m.unusedBlocks = append(m.unusedBlocks, stanzaError{key: key, err: fmt.Errorf("%s: %w", file, reason)})
+		}
+	}
+	nameUnused("cert_file", s.certName(), certPEM)
+	if !bytes.Equal(keyPEM, certPEM) {
+		nameUnused("key_file", cmp.Or(s.KeyFile, "the key"), keyPEM)
+	}
+	if errors.Is(err, errOtherKey) && len(m.unusedBlocks) > 0 { // the matching block may be the damaged one
+		err = fmt.Errorf("%w; %w", err, m.unusedBlocks[0].err)
 	}
 	if err != nil {
 		fail("cert_file", fmt.Errorf("%s with key_file %s: %w", s.CertFile, s.KeyFile, err))

@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/asn1"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"net"
@@ -151,10 +150,11 @@ func ParseNamedRequest(text string) (*NamedRequest, error) {
 
 // parseRequest reads a certificate request in PEM, and checks its key and its signature.
 func parseRequest(text string) (*x509.CertificateRequest, error) {
-	block, _ := pem.Decode([]byte(text))
-	if block == nil || block.Type != "CERTIFICATE REQUEST" {
+	blocks := pemBlocks([]byte(text))
+	if len(blocks) == 0 || blocks[0].damage != "" || blocks[0].Type != "CERTIFICATE REQUEST" {
 		return nil, errMalformedRequest
 	}
+	block := blocks[0]
 	if _, err := RequestedKey(block.Bytes); err != nil {
 		return nil, err
 	}

@@ -54,6 +54,9 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 	for _, reason := range m.skippedCAs {
 		warn(&settings, s.caKey(), "%w; the agent trusts the other CAs", reason)
 	}
+	for _, e := range m.unusedBlocks {
+		warn(&settings, e.key, "%w", e.err)
+	}
 	if m.settings.MinVersion < tls.VersionTLS12 {
 		warn(&settings, "tls_min_version", "allows old versions of TLS, which are not secure")
 	}

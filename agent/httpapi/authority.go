@@ -226,6 +226,7 @@ func (a *API) authorityImport(w http.ResponseWriter, r *request) error {
 	if _, err := tlsutil.ParseCA(ca); err != nil {
 		return failure(http.StatusBadRequest, "%s", err)
 	}
+	ca, _ = tlsutil.CleanPEM(ca) // servers of every release must be able to read it
 	err := a.cfg.Backend.ImportCA(r.Context(), ca, r.withToken())
 	if errors.Is(err, wire.ErrCANotTrusted) {
 		return failure(http.StatusConflict, "%s", err)

@@ -36,6 +36,7 @@ type HTTPClient struct {
 	TokenFrom   string   // the flag or the variable that Token comes from, or ""
 	omit        []string // query parameters that overrideEnvSettings removes from each request
 	transport   *http.Transport
+	unusedPEM   []error     // what is not used in the files of TLS; see unusedPEMNote
 	Filtered    atomic.Bool // a response has omitted results that the token may not read
 	notSaved    atomic.Bool // the agent could not save a change
 
@@ -152,7 +153,7 @@ func DialHTTP(ctx context.Context, h *HTTPTarget) (*HTTPClient, error) {
 	}
 	// We create the http.Client ourselves. The API module's client would read CONSUL_HTTP_SSL_VERIFY again, which could
 	// turn verification off.
-	tc, err := clientTLS(h.TLS, h.pipes)
+	tc, unusedPEM, err := clientTLS(h.TLS, h.pipes)
 	if err != nil {
 		return nil, fmt.Errorf("TLS for the HTTP API: %w", err)
 	}
@@ -178,7 +179,7 @@ func DialHTTP(ctx context.Context, h *HTTPTarget) (*HTTPClient, error) {
 	}
 	client := &HTTPClient{
 		Config: conf, Addr: h.Addr, addressHint: bothAddressesHint, Token: h.Token, TokenFrom: h.TokenFrom, omit: h.Omit,
-		transport: transport, beforeChange: func() {},
+		transport: transport, unusedPEM: unusedPEM, beforeChange: func() {},
 	}
 	conf.HttpClient = &http.Client{
 		Transport:     roundTripper(func(r *http.Request) (*http.Response, error) { return client.send(ctx, r) }),
@@ -215,16 +216,16 @@ func checkRedirect(r *http.Request, via []*http.Request) error {
 }
 
 // clientTLS returns the TLS configuration of a client. It reads the files as an agent does, because the API module would
-// fail on a byte order mark, or on a stray file in the folder of CAs.
-func clientTLS(c api.TLSConfig, pipes *pipeCache) (*tls.Config, error) {
+// fail on a byte order mark, or on a stray file in the folder of CAs. unused names the blocks and files that it has skipped.
+func clientTLS(c api.TLSConfig, pipes *pipeCache) (tc *tls.Config, unused []error, err error) {
 	var roots *x509.CertPool // nil means the system's roots
 	if c.CAFile != "" || c.CAPath != "" {
-		cas, err := readCredential(pipes, c.CAFile, func(file string) ([]*x509.Certificate, error) {
-			cas, _, err := tlsutil.ReadCAs(file, c.CAPath)
+		cas, err := readCredential(pipes, c.CAFile, func(file string) (cas []*x509.Certificate, err error) {
+			cas, unused, err = tlsutil.ReadCAs(file, c.CAPath)
 			return cas, err
 		})
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		roots = tlsutil.Pool(cas...)
 		c.CAFile, c.CAPath = "", "" // so that the API module does not read them
@@ -239,22 +240,36 @@ func clientTLS(c api.TLSConfig, pipes *pipeCache) (*tls.Config, error) {
 		if *f.path == "" {
 			continue
 		}
-		var err error
-		if *f.pem, err = readCredential(pipes, *f.path, tlsutil.ReadPEM); err != nil {
-			return nil, err
+		content, err := readCredential(pipes, *f.path, tlsutil.ReadPEM)
+		if err != nil {
+			return nil, nil, err
 		}
+		clean, damaged := tlsutil.CleanPEM(content)
+		for _, reason := range damaged {
+			unused = append(unused, fmt.Errorf("%s: %w", *f.path, reason))
+		}
+		*f.pem = append(clean, '\n') // the API module would take an empty content for no file at all
 		files = append(files, *f.path)
 		*f.path = ""
 	}
-	tc, err := api.SetupTLSConfig(&c)
+	tc, err = api.SetupTLSConfig(&c)
 	if err != nil && len(files) > 0 {
-		err = fmt.Errorf("%s: %w", strings.Join(files, ", "), err)
+		err = fmt.Errorf("%s: %w%s", strings.Join(files, ", "), err, unusedPEMNote(unused))
 	}
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	tc.RootCAs = cmp.Or(roots, tc.RootCAs)
-	return tc, nil
+	return tc, unused, nil
+}
+
+// unusedPEMNote returns lines to append to the message about a failure of TLS, which an unused block may have caused. A command that
+// succeeds does not mention such blocks.
+func unusedPEMNote(unused []error) (note string) {
+	for _, reason := range unused {
+		note += "\n" + reason.Error()
+	}
+	return note
 }
 
 // ReuseConnections keeps up to n idle connections open, for a command that sends many requests. By default, each request has a

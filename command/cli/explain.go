@@ -161,7 +161,7 @@ func (h *HTTPClient) Explain(err error) error {
 			"Give a name that is in the certificate with -tls-server-name. Or give the agent a new certificate, and reload it: "+
 				Program+" tls cert create -server "+addName+wire.ShellWord(hostnameErr.Host)+" (-client for a client agent).")
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		return advise(err, fmt.Sprintf("The certificate of the agent at %s is signed by an unknown CA.", h.Addr),
+		return advise(err, fmt.Sprintf("The certificate of the agent at %s is signed by an unknown CA.%s", h.Addr, unusedPEMNote(h.unusedPEM)),
 			"Give the certificate file of that CA with -ca-file or LICTOR_CACERT.")
 	case errors.As(err, &certErr):
 		return advise(err,
@@ -175,7 +175,7 @@ func (h *HTTPClient) Explain(err error) error {
 			"Give the address with https://, and the CA with -ca-file.")
 	// crypto/tls reports an alert from the peer as a "remote error".
 	case errors.As(err, &op) && op.Op == "remote error":
-		return advise(err, fmt.Sprintf("The agent at %s refuses this connection: %s.", h.Addr, op.Err),
+		return advise(err, fmt.Sprintf("The agent at %s refuses this connection: %s.%s", h.Addr, op.Err, unusedPEMNote(h.unusedPEM)),
 			"If it has verify_incoming set, give a certificate that its CA signed with -client-cert and -client-key.")
 	case IsKind(err, errNoRoute):
 		return advise(err,

@@ -51,7 +51,7 @@ var authorityImportCommand = &cli.Command{
 	Positional: complete.PredictFiles("*.pem"),
 	Takes:      cli.Between(2, 2, "Give the file of the CA's certificate and the file of its private key"),
 	Action: func(in *cli.Invocation) int {
-		ca, err := readCA(in.Args[0], in.Args[1])
+		ca, err := readCA(in, in.Args[0], in.Args[1])
 		if err != nil {
 			return in.Fail("%s", err)
 		}

@@ -69,7 +69,7 @@ const kitConfig = "zz-encryption.json"
 func (k *kit) run(in *cli.Invocation) int {
 	k.domain = strings.TrimSuffix(strings.ToLower(k.domain), ".")
 	var err error
-	if k.ca, err = readCA(strings.ReplaceAll(k.caFile, domainPlaceholder, k.domain),
+	if k.ca, err = readCA(in, strings.ReplaceAll(k.caFile, domainPlaceholder, k.domain),
 		strings.ReplaceAll(k.keyFile, domainPlaceholder, k.domain)); err != nil {
 		return in.Fail("%s", err)
 	}

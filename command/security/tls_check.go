@@ -182,7 +182,7 @@ func (c *tlsCheck) loadConfig(in *cli.Invocation, addr string) (rpc.ProbeConfig,
 	if c.domain != "" {
 		tc.Domain = strings.TrimSuffix(strings.ToLower(c.domain), ".")
 	}
-	err := c.applyFileFlags(&tc)
+	err := c.applyFileFlags(in, &tc)
 	if err != nil {
 		return probe, err
 	}
@@ -194,10 +194,10 @@ func (c *tlsCheck) loadConfig(in *cli.Invocation, addr string) (rpc.ProbeConfig,
 }
 
 // applyFileFlags replaces the CA, the certificate and the key in tc with the files that the flags name, for both RPC and HTTPS.
-func (c *tlsCheck) applyFileFlags(tc *tlsutil.Config) error {
+func (c *tlsCheck) applyFileFlags(in *cli.Invocation, tc *tlsutil.Config) error {
 	// Give tlsutil the contents too. With only the paths, it would read each file for RPC and again for HTTPS. That fails if the
 	// file is a pipe, as in -key-file=<(COMMAND).
-	if err := c.readFiles(); err != nil {
+	if err := c.readFiles(in); err != nil {
 		return err
 	}
 	for _, s := range []*tlsutil.Stanza{&tc.InternalRPC, &tc.HTTPS} {
@@ -213,15 +213,15 @@ func (c *tlsCheck) applyFileFlags(tc *tlsutil.Config) error {
 }
 
 // readFiles reads the files that c.flagFiles names into its PEM fields.
-func (c *tlsCheck) readFiles() error {
+func (c *tlsCheck) readFiles(in *cli.Invocation) error {
 	m := &c.flagFiles
 	var caErr, certErr, keyErr error
 	if m.CAFile != "" {
-		m.CAPEM, caErr = tlsutil.ReadPEM(m.CAFile)
+		m.CAPEM, caErr = readPEM(in, m.CAFile)
 	}
 	if m.CertFile != "" && m.KeyFile != "" { // tlsutil reports if one of them is missing
-		m.CertPEM, certErr = tlsutil.ReadPEM(m.CertFile)
-		m.KeyPEM, keyErr = tlsutil.ReadPEM(m.KeyFile)
+		m.CertPEM, certErr = readPEM(in, m.CertFile)
+		m.KeyPEM, keyErr = readPEM(in, m.KeyFile)
 	}
 	return errors.Join(caErr, certErr, keyErr)
 }

@@ -124,7 +124,7 @@ func caFlags(fs *flag.FlagSet, ca, key *string) {
 func issueCertificate(in *cli.Invocation, r tlsutil.CertRequest, caFile, keyFile string) int {
 	caFile = strings.ReplaceAll(caFile, domainPlaceholder, r.Domain)
 	keyFile = strings.ReplaceAll(keyFile, domainPlaceholder, r.Domain)
-	ca, err := readCA(caFile, keyFile)
+	ca, err := readCA(in, caFile, keyFile)
 	if err != nil {
 		return in.Fail("%s", err)
 	}
@@ -148,12 +148,22 @@ func issueCertificate(in *cli.Invocation, r tlsutil.CertRequest, caFile, keyFile
 	return savePair(in, prefix+".pem", prefix+"-key.pem", pair)
 }
 
-func readCA(caFile, keyFile string) (*tlsutil.Pair, error) {
-	cert, err := tlsutil.ReadPEM(caFile)
+// readPEM reads a file with certificates or keys, and warns about each damaged block in it.
+func readPEM(in *cli.Invocation, file string) ([]byte, error) {
+	b, err := tlsutil.ReadPEM(file)
+	_, damaged := tlsutil.CleanPEM(b)
+	for _, reason := range damaged {
+		in.UI.Warn(fmt.Sprintf("%s: %s", file, reason))
+	}
+	return b, err
+}
+
+func readCA(in *cli.Invocation, caFile, keyFile string) (*tlsutil.Pair, error) {
+	cert, err := readPEM(in, caFile)
 	if err != nil {
 		return nil, fmt.Errorf("Error reading CA: %w (make one with: %s tls ca create)", err, cli.Program)
 	}
-	key, err := tlsutil.ReadPEM(keyFile)
+	key, err := readPEM(in, keyFile)
 	if err != nil {
 		return nil, fmt.Errorf("Error reading CA key: %w", err)
 	}

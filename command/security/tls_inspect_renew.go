@@ -41,13 +41,13 @@ var tlsCertInspectCommand = &cli.Command{
 			var caPEM []byte
 			if *ca != "" {
 				var err error
-				if caPEM, err = tlsutil.ReadPEM(*ca); err != nil {
+				if caPEM, err = readPEM(in, *ca); err != nil {
 					return in.Fail("Error reading CA: %s", err)
 				}
 			}
 			status, now := 0, time.Now()
 			for _, file := range in.Args {
-				b, err := tlsutil.ReadPEM(file)
+				b, err := readPEM(in, file)
 				var r *tlsutil.Report
 				if err == nil {
 					if r, err = tlsutil.Inspect(b, caPEM, strings.ToLower(*dc), *domain, now); err != nil {
@@ -152,11 +152,11 @@ func renewCertificate(in *cli.Invocation, file, outFile, caFile, keyFile string,
 	if outFile == "" && output.IsStream {
 		return in.Fail("%s is not a file that can be replaced: say with -out where the new certificate goes", file)
 	}
-	oldPEM, err := tlsutil.ReadPEM(file)
+	oldPEM, err := readPEM(in, file)
 	if err != nil {
 		return in.Fail("Error reading the certificate: %s", err)
 	}
-	ca, err := readCA(caFile, keyFile)
+	ca, err := readCA(in, caFile, keyFile)
 	if err != nil {
 		return in.Fail("%s", err)
 	}
@@ -198,7 +198,8 @@ func replaceCertificate(path, backup string, old, renewed []byte) error {
 
 // privateKeysIn returns the blocks of a PEM file that are private keys.
 func privateKeysIn(file []byte) (keys []byte) {
-	for block, rest := pem.Decode(file); block != nil; block, rest = pem.Decode(rest) {
+	clean, _ := tlsutil.CleanPEM(file)
+	for block, rest := pem.Decode(clean); block != nil; block, rest = pem.Decode(rest) {
 		if strings.HasSuffix(block.Type, "PRIVATE KEY") {
 			keys = append(keys, pem.EncodeToMemory(block)...)
 		}

@@ -25,6 +25,7 @@ import (
 	"github.com/hashicorp/cap/jwt"
 
 	"lictor/rpc/wire/parselimit"
+	"lictor/tlsutil"
 )
 
 // Config says which tokens are valid.
@@ -153,13 +154,14 @@ func (v *Verifier) chooseKeySource() error {
 
 // parseKey reads a public key in PEM. The library can verify with Ed25519 keys, but cannot parse them.
 func parseKey(text string) (crypto.PublicKey, error) {
-	if block, _ := pem.Decode([]byte(text)); block != nil {
+	clean, _ := tlsutil.CleanPEM([]byte(text)) // without a whole block, the library returns an error
+	if block, _ := pem.Decode(clean); block != nil {
 		key, _ := x509.ParsePKIXPublicKey(block.Bytes)
 		if key, ok := key.(ed25519.PublicKey); ok {
 			return key, nil
 		}
 	}
-	return jwt.ParsePublicKeyPEM([]byte(text))
+	return jwt.ParsePublicKeyPEM(clean)
 }
 
 // KeysError means that the keys of the issuer could not be fetched. The token may be valid.
