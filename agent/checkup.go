@@ -15,6 +15,7 @@ import (
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 	"lictor/version"
 )
 
@@ -159,21 +160,28 @@ func (c *checkup) examineTokens(now time.Time) {
 	}
 }
 
-// examineCertificates leaves out the CAs, because a file may keep an old CA beside its successor.
+// examineCertificates reports the first certificate or CA that has expired, and the first that expires soon.
 func (c *checkup) examineCertificates(now time.Time) {
 	var expired, expiring error
 	servesHTTPS := len(c.a.listeners.ofKind(listenHTTPS)) > 0
-	for _, e := range c.a.tls.OwnExpiries() {
-		describe := func() error {
-			return fmt.Errorf("the certificate for %s is valid until %s", e.Kind, e.NotAfter.UTC().Format(time.RFC3339))
-		}
-		switch inUse := e.Kind == "rpc" || e.Kind == "https" && servesHTTPS; {
+	for _, e := range slices.Backward(c.a.tls.OwnExpiries()) {
+		switch inUse := e.Kind != "https" || servesHTTPS; {
 		case inUse && now.After(e.NotAfter):
-			expired = describe()
+			expired = expiryError(e)
 		case inUse && !e.Issued && e.NotAfter.Sub(now) < c.a.tls.Thresholds().Soon():
-			expiring = describe()
+			expiring = expiryError(e)
 		}
 	}
 	c.symptoms.Set(health.Expired, now, expired)
 	c.symptoms.Set(health.Expiring, now, expiring)
+}
+
+func expiryError(e tlsutil.Expiry) error {
+	what := "the certificate for " + e.Kind
+	if e.Kind == "ca" {
+		what = fmt.Sprintf("the CA %.64q", e.LinkName)
+	} else if e.Link != tlsutil.LinkOwn {
+		what = fmt.Sprintf("%s (%.64q)", e.Link.Of(what), e.LinkName)
+	}
+	return health.Fixable{Detail: what + " is valid until " + e.NotAfter.UTC().Format(time.RFC3339), Fix: e.Fix}
 }

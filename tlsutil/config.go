@@ -53,7 +53,9 @@ type Settings struct {
 	OnlyPostQuantum, OnlyClassical                       bool   // all permitted key exchanges are of this kind
 	CertRole                                             Role
 	CertFromAutoEncrypt                                  bool
-	CertNotAfter, CANotAfter                             time.Time // zero without a certificate or CA; of several CAs, the earliest
+	// CertNotAfter is when the first link of the certificate's chain expires. CANotAfter is when the certificate's CA expires or, if
+	// that is not among the CAs, the last of them. They are zero without a certificate or a CA.
+	CertNotAfter, CANotAfter time.Time
 	// Material is a hash of the certificate and the CAs. It changes whenever the certificate or a CA changes.
 	Material [sha256.Size]byte
 
@@ -63,7 +65,8 @@ type Settings struct {
 // DialsLike reports whether an outgoing handshake presents and offers the same with both settings. The CAs may differ: Configurator.Recheck
 // tells whether they accept the peer of a connection.
 func (s Settings) DialsLike(other Settings) bool {
-	s.VerifyIncoming, s.Material, s.CANotAfter = other.VerifyIncoming, other.Material, other.CANotAfter
+	s.VerifyIncoming, s.Material = other.VerifyIncoming, other.Material
+	s.CertNotAfter, s.CANotAfter = other.CertNotAfter, other.CANotAfter // both depend on the CAs
 	return s == other
 }
 

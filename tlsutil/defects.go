@@ -1,11 +1,11 @@
 package tlsutil
 
 import (
-	"bytes"
 	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -116,51 +116,19 @@ func (m *material) checkCAs(now time.Time) error {
 	if len(m.cas) == 0 || slices.ContainsFunc(m.cas, usable) {
 		return nil
 	}
-	return fmt.Errorf("CA %.64q: %w: this agent refuses every peer", m.cas[0].Subject.CommonName, validAt(m.cas[0], now))
+	ca := m.neededCA()
+	return fmt.Errorf("CA %.64q: %w: this agent refuses every peer%s", ca.Subject.CommonName, validAt(ca, now), m.adviceIfExpired(ca, now))
 }
 
-// buildChain returns our certificate and the intermediates above it, each followed by its issuer. Other functions check the
-// dates and usages of this chain.
-//   - If the chain leads to one of our CAs, the result has all certificates below that CA.
-//   - Otherwise the result has at most our certificate and its direct issuer. A peer may trust that issuer directly, and
-//     then ignores the certificates above it.
-//
-// Among several issuers buildChain takes the one that expires last, because a file may still contain the old issuer after a
-// renewal.
-func (m *material) buildChain() []*x509.Certificate {
-	path := []*x509.Certificate{m.cert.Leaf}
-	if len(m.intermediates) == 0 {
-		return path
-	}
-	for range maxIntermediates {
-		issuer := latestIssuer(path[len(path)-1], slices.Concat(m.cas, m.intermediates))
-		if issuer != nil && slices.ContainsFunc(m.cas, issuer.Equal) {
-			return path
-		}
-		if issuer == nil || IsSelfSigned(issuer) {
-			break
-		}
-		path = append(path, issuer)
-	}
-	return path[:min(len(path), 2)]
-}
-
-// latestIssuer returns the candidate that has signed cert and expires last, or nil.
-func latestIssuer(cert *x509.Certificate, candidates []*x509.Certificate) (latest *x509.Certificate) {
-	for _, ca := range candidates {
-		isLater := latest == nil || ca.NotAfter.After(latest.NotAfter)
-		if isLater && bytes.Equal(ca.RawSubject, cert.RawIssuer) && cert.CheckSignatureFrom(ca) == nil {
-			latest = ca
-		}
-	}
-	return latest
+// buildChain returns the chain of our certificate. Other functions check the dates and usages of this chain.
+func (m *material) buildChain() certChain {
+	return longestChain(m.cert.Leaf, m.intermediates, m.cas, hasSigned)
 }
 
 // IsSelfSigned reports whether a certificate names itself as its issuer. It does not check the signature. The key IDs tell a root from the
 // cross-certificate between two CAs with the same name.
 func IsSelfSigned(cert *x509.Certificate) bool {
-	namesOtherKey := len(cert.AuthorityKeyId) > 0 && len(cert.SubjectKeyId) > 0 && !bytes.Equal(cert.AuthorityKeyId, cert.SubjectKeyId)
-	return bytes.Equal(cert.RawIssuer, cert.RawSubject) && !namesOtherKey
+	return isNamedIssuer(cert, cert) && !namesOtherKey(cert, cert)
 }
 
 // checkTimes returns an error about the first certificate of our chain that is not valid at the time now.
@@ -168,7 +136,7 @@ func (m *material) checkTimes(s Stanza, now time.Time) error {
 	if err := validAt(m.cert.Leaf, now); err != nil {
 		return fmt.Errorf("%s: %w", s.certName(), err)
 	}
-	for _, ca := range m.chain[1:] {
+	for _, ca := range m.chain.certs[1:] {
 		if err := checkIssuerTime(s, ca, now); err != nil {
 			return err
 		}
@@ -184,12 +152,18 @@ func checkIssuerTime(s Stanza, ca *x509.Certificate, now time.Time) error {
 	return nil
 }
 
-// checkExpiry is like checkTimes, and adds the advice for an expired certificate.
+// checkExpiry returns an error if our certificate or an intermediate has expired. It names the link that has expired first, which may be
+// the CA. If only the CA has expired, checkSigner reports that: peers may have a renewed copy of it.
 func (m *material) checkExpiry(s Stanza, now time.Time) error {
-	if err := m.checkTimes(s, now); err != nil {
-		return fmt.Errorf("%w: peers that verify it refuse it; renew it (tls cert renew)", err)
+	if m.checkTimes(s, now) == nil {
+		return nil
 	}
-	return nil
+	end := m.chain.ending()
+	invalid := checkIssuerTime(s, end.cert, now)
+	if end.link == LinkOwn {
+		invalid = m.checkTimes(s, now)
+	}
+	return fmt.Errorf("%w: peers that verify it refuse it; %s", invalid, end.link.Advice(m.hasIssuedCert()))
 }
 
 // explainNotYetValid returns the error for a chain that is not valid yet. It must be called only for such a chain.
@@ -205,7 +179,7 @@ func (m *material) explainNotYetValid(s Stanza, now time.Time) error {
 // now, verifiedBy uses the nearest time at which it is, so that wrong dates do not hide other defects.
 func (m *material) verifiedBy(roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) ([][]*x509.Certificate, error) {
 	verifyAt := now
-	for _, cert := range m.chain {
+	for _, cert := range m.chain.certs {
 		if verifyAt.After(cert.NotAfter) {
 			verifyAt = cert.NotAfter
 		}
@@ -227,9 +201,9 @@ func (m *material) checkSigner(s Stanza, now time.Time) error {
 		return nil
 	}
 	// If one of our CAs has signed the chain but is not valid now, report its dates as the cause.
-	if ca := latestIssuer(m.chain[len(m.chain)-1], m.cas); ca != nil {
+	if ca := m.chain.root; ca != nil {
 		if invalid := checkIssuerTime(s, ca, now); invalid != nil {
-			return invalid
+			return fmt.Errorf("%w%s", invalid, m.adviceIfExpired(ca, now))
 		}
 	}
 	if len(m.skippedCAs) > 0 {
@@ -249,12 +223,7 @@ func (s Stanza) HasForeignCert() bool {
 }
 
 func (m *material) hasForeignCert() bool {
-	if m.pool == nil || m.cert == nil {
-		return false
-	}
-	path := m.buildChain()
-	signedByOurCA := latestIssuer(path[len(path)-1], m.cas) != nil
-	return !signedByOurCA && !slices.ContainsFunc(m.cas, m.cert.Leaf.Equal) // a certificate may be trusted directly, as its own CA
+	return m.pool != nil && m.cert != nil && m.buildChain().root == nil
 }
 
 // checkServerName returns an error if this agent is a server and its certificate lacks the server name.
@@ -263,7 +232,19 @@ func (c Config) checkServerName(s Stanza, m *material) error {
 		return nil
 	}
 	return fmt.Errorf("%s has no name %s, so agents with verify_server_hostname refuse this server: "+
-		"run lictor secure, or make a certificate with tls cert create -server", s.certName(), ServerName(c.Datacenter, c.Domain))
+		"run lictor secure, or make a certificate with tls cert create -server%s",
+		s.certName(), ServerName(c.Datacenter, c.Domain), placeFlags(c.Datacenter, c.Domain))
+}
+
+// placeFlags returns the flags of "tls cert create" for a datacenter and a domain, each after a space. It leaves out the defaults.
+func placeFlags(dc, domain string) (flags string) {
+	if dc != "" && !strings.EqualFold(dc, "dc1") {
+		flags += " -dc=" + dc
+	}
+	if domain != "" && !strings.EqualFold(domain, "consul") {
+		flags += " -domain=" + domain
+	}
+	return flags
 }
 
 var usageNames = map[x509.ExtKeyUsage]string{x509.ExtKeyUsageServerAuth: "serverAuth", x509.ExtKeyUsageClientAuth: "clientAuth"}
@@ -271,7 +252,7 @@ var usageNames = map[x509.ExtKeyUsage]string{x509.ExtKeyUsageServerAuth: "server
 // checkUsage returns an error if the extensions of our chain do not permit a usage, whichever CA the peer trusts.
 func (m *material) checkUsage(s Stanza, usage x509.ExtKeyUsage) error {
 	// The last certificate of our own chain serves as the root, so that the result does not depend on any CA.
-	_, err := m.verifiedBy(Pool(m.chain[len(m.chain)-1]), m.validFrom(), usage)
+	_, err := m.verifiedBy(Pool(m.chain.certs[len(m.chain.certs)-1]), m.validFrom(), usage)
 	invalid, _ := errors.AsType[x509.CertificateInvalidError](err)
 	switch {
 	case err == nil:
@@ -298,5 +279,5 @@ func (m *material) checkAlgorithms(s Stanza) error {
 }
 
 func peersRefuse(s Stanza, why error) error {
-	return fmt.Errorf("peers refuse %s: %w; make a new certificate (tls cert create)", s.certName(), why)
+	return fmt.Errorf("peers refuse %s: %w; make a new certificate (tls cert create, with -server or -client)", s.certName(), why)
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Expiry says when a certificate expires.
+// Expiry says when a certificate stops working, which is when the first link of its chain expires.
 type Expiry struct {
 	Kind     string // "rpc", "https" or "ca" for our own certificates, "peer" for a peer's certificate
 	Subject  string // the first DNS name, or the common name
@@ -20,6 +20,9 @@ type Expiry struct {
 	NotAfter time.Time
 	Serial   string // hexadecimal
 	Issued   bool   // issued by the cluster's servers; the agent renews it, so there is no warning before it has expired
+	Link     Link   // the link that expires at NotAfter; LinkCA for the kind "ca"
+	LinkName string // the common name of the certificate at that link
+	Fix      string // what to do about it
 }
 
 const day = 24 * time.Hour
@@ -82,13 +85,13 @@ func isClusterIssued(cert *x509.Certificate) bool {
 	return slices.ContainsFunc(cert.URIs, func(u *url.URL) bool { return u.Scheme == "spiffe" && strings.HasPrefix(u.Path, "/agent/") })
 }
 
-// expiring is an entry of Expiries with its certificate.
+// expiring is an entry of Expiries with the certificate of the link that expires.
 type expiring struct {
 	Expiry
 	cert *x509.Certificate
 }
 
-// Expiries lists our own certificates and CAs, and the certificates that peers have presented, sorted by the time at which
+// Expiries lists our own certificates, the CAs that we need, and the certificates that peers have presented, sorted by the time at which
 // they expire. It lists at most maxPeerCerts certificates of peers.
 func (c *Configurator) Expiries() []Expiry { return withoutCerts(c.pruneAndListExpiries()) }
 
@@ -108,11 +111,15 @@ func (c *Configurator) pruneAndListExpiries() []expiring {
 	st := c.state.Load()
 	list, now := slices.Clone(st.ownExpiries), st.rpc.now()
 	c.peers.mu.Lock()
-	maps.DeleteFunc(c.peers.certs, func(_ peerKey, p peerCert) bool { return now.Sub(p.cert.NotAfter) > keepExpired })
 	peers := maps.Clone(c.peers.certs) // a copy, to release the lock soon: every handshake needs it
 	c.peers.mu.Unlock()
 	for k, p := range peers {
-		list = append(list, st.expiryOf("peer", k.addr.String(), p.cert))
+		end := st.endingOfPeer(p.presented) // a reload may have changed the CAs
+		isForgotten := now.Sub(end.notAfter()) > keepExpired
+		c.peers.update(k, p, end, isForgotten)
+		if !isForgotten {
+			list = append(list, st.expiryOf("peer", k.addr.String(), p.presented[0], end))
+		}
 	}
 	slices.SortStableFunc(list, compareExpiry)
 	return list
@@ -126,34 +133,48 @@ func (st *state) listOwnExpiries() (list []expiring) {
 		*material
 	}{{"rpc", st.rpc}, {"https", st.https}} {
 		if m.cert != nil {
-			list = append(list, st.expiryOf(m.kind, "", m.cert.Leaf))
+			list = append(list, st.expiryOf(m.kind, "", m.cert.Leaf, m.chain.ending()))
 		}
-		for _, ca := range m.cas {
-			if !slices.ContainsFunc(cas, ca.Equal) {
-				cas = append(cas, ca)
-				list = append(list, st.expiryOf("ca", "", ca))
-			}
+		isInUse := m.kind == "rpc" || st.cfg.ServesHTTPS
+		if ca := m.neededCA(); ca != nil && isInUse && !slices.ContainsFunc(cas, ca.Equal) {
+			cas = append(cas, ca)
+			e := st.expiryOf("ca", "", ca, ending{LinkCA, ca})
+			e.Fix = m.caAdvice()
+			list = append(list, e)
 		}
 	}
 	slices.SortStableFunc(list, compareExpiry)
 	return list
 }
 
-func (st *state) expiryOf(kind, peer string, cert *x509.Certificate) expiring {
+func (st *state) expiryOf(kind, peer string, cert *x509.Certificate, end ending) expiring {
+	e := newExpiry(cert, end)
+	e.Kind, e.Peer, e.Role = kind, peer, describeRole(cert, st.cfg.Domain)
+	if peer != "" {
+		e.Fix = forPeer + e.Fix
+	}
+	return expiring{e, end.cert}
+}
+
+// forPeer precedes an advice that is not about this agent.
+const forPeer = "for that peer: "
+
+func newExpiry(cert *x509.Certificate, end ending) Expiry {
 	e := Expiry{
-		Kind: kind, Subject: cert.Subject.CommonName, Peer: peer, Role: describeRole(cert, st.cfg.Domain),
-		Issuer: cert.Issuer.CommonName, NotAfter: cert.NotAfter, Serial: cert.SerialNumber.Text(16), Issued: isClusterIssued(cert),
+		Subject: cert.Subject.CommonName, Issuer: clipText(cert.Issuer.CommonName), Serial: cert.SerialNumber.Text(16),
+		Issued: isClusterIssued(cert), NotAfter: end.notAfter(), Link: end.link, LinkName: clipText(end.cert.Subject.CommonName),
 	}
 	if len(cert.DNSNames) > 0 {
 		e.Subject = cert.DNSNames[0]
 	}
-	e.Subject, e.Issuer = clipText(e.Subject), clipText(e.Issuer)
-	return expiring{e, cert}
+	e.Subject, e.Fix = clipText(e.Subject), e.Link.Advice(e.Issued)
+	return e
 }
 
-// compareExpiry orders by date. Among equal dates our own certificates come first, because their Peer is "".
+// compareExpiry orders by date. Among equal dates our own certificates and CAs come first, because their Peer is "".
 func compareExpiry(a, b expiring) int {
-	return cmp.Or(a.NotAfter.Compare(b.NotAfter), cmp.Compare(a.Peer, b.Peer), cmp.Compare(a.Serial, b.Serial))
+	// Backwards, the kinds are sorted as rpc, https, ca.
+	return cmp.Or(a.NotAfter.Compare(b.NotAfter), cmp.Compare(a.Peer, b.Peer), cmp.Compare(b.Kind, a.Kind), cmp.Compare(a.Serial, b.Serial))
 }
 
 // maxText is the maximum number of bytes of a certificate's name in logs and API answers.

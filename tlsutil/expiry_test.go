@@ -192,7 +192,8 @@ func TestWatchExpiry(t *testing.T) {
 		if want := []string{"peer 192.0.2.1 client of dc1", "peer 192.0.2.2 client of dc1", "rpc  server of dc1", "https  server of dc1", "ca  CA"}; !slices.Equal(kinds, want) {
 			t.Errorf("list: %q, want %q", kinds, want)
 		}
-		want := Expiry{"peer", "client.dc1.consul", "192.0.2.1", "client of dc1", "the CA", client.NotAfter, client.SerialNumber.Text(16), false}
+		want := Expiry{"peer", "client.dc1.consul", "192.0.2.1", "client of dc1", "the CA", client.NotAfter, client.SerialNumber.Text(16), false,
+			LinkOwn, "client.dc1.consul", forPeer + LinkOwn.Advice(false)}
 		if list[0] != want {
 			t.Errorf("got %+v, want %+v", list[0], want)
 		}
@@ -311,7 +312,7 @@ func TestSightingsAreBounded(t *testing.T) {
 
 // A server can have more peers than it records. It keeps the certificates that are closest to a warning.
 func TestFullTableTakesUrgentCertificates(t *testing.T) {
-	ca := mustCA(t)
+	ca := caFor(t, mustCA(t), "root", validity{-day, 400 * day})
 	expiringIn := func(days time.Duration, uris ...*url.URL) *x509.Certificate {
 		return leafOf(t, issueRaw(t, ca, &x509.Certificate{
 			NotBefore: time.Now(), NotAfter: time.Now().Add(days * day), DNSNames: []string{"client.dc1.consul"}, URIs: uris,
@@ -423,7 +424,7 @@ func TestEvictionLooksAtASample(t *testing.T) {
 			p.certs[peerKey{addr: netip.AddrFrom4([4]byte{192, 0, 2, i})}] = peerCert{}
 		}
 		examined := 0
-		dropped := p.dropOneLocked(func(*x509.Certificate) bool { examined++; return matches })
+		dropped := p.dropOneLocked(func(peerCert) bool { examined++; return matches })
 		if dropped != matches || examined != want.examined || len(p.certs) != want.kept {
 			t.Errorf("matches %t: dropped %t, examined %d, kept %d, want %+v", matches, dropped, examined, len(p.certs), want)
 		}

@@ -116,19 +116,17 @@ func (c *Configurator) MeasureExpiry() {
 	earliest := map[string]time.Time{}
 	add := func(kind string, notAfter time.Time) {
 		first, ok := earliest[kind]
-		isEarliest := !ok || notAfter.Before(first)
-		if !notAfter.IsZero() && isEarliest {
+		if !ok || notAfter.Before(first) {
 			earliest[kind] = notAfter
 		}
 	}
-	add("rpc", st.rpc.settings.CertNotAfter)
-	add("https", st.https.settings.CertNotAfter)
-	add("ca", st.rpc.settings.CANotAfter)
-	add("ca", st.https.settings.CANotAfter)
+	for _, e := range st.ownExpiries {
+		add(e.Kind, e.NotAfter)
+	}
 	c.peers.mu.Lock()
 	for _, p := range c.peers.certs {
-		if now.Sub(p.cert.NotAfter) < keepExpiredInGauge {
-			add("peer", p.cert.NotAfter)
+		if now.Sub(p.end.notAfter()) < keepExpiredInGauge {
+			add("peer", p.end.notAfter())
 		}
 	}
 	c.peers.mu.Unlock()
@@ -147,21 +145,18 @@ const timerDelay = time.Minute
 
 // logExpiry logs that a certificate expires soon or has expired, and what to do.
 func logExpiry(log hclog.Logger, level hclog.Level, e Expiry, timeLeft time.Duration) {
-	msg, fix := "a certificate expires soon", "renew it (tls cert renew) and reload the agent"
+	msg := "a certificate expires soon"
 	if timeLeft <= justExpired {
 		msg = "a certificate has expired"
 	}
 	line := []any{"kind", e.Kind}
-	switch e.Kind {
-	case "peer":
+	if e.Kind == "peer" {
 		line = append(line, "peer", e.Peer)
-		fix = "renew it there (tls cert renew) and reload that agent"
-	case "ca":
-		fix = "make a new CA, and give it to all agents besides the old one until the new CA has signed all certificates"
 	}
-	if e.Issued {
-		fix = "the agent renews it as soon as a server answers; its log says why that has failed"
+	line = append(line, "subject", e.Subject, "role", e.Role, "issuer", e.Issuer, "serial", e.Serial)
+	if e.Link != LinkOwn && e.Kind != "ca" {
+		line = append(line, "cause", e.Link.Of("the certificate")+": "+e.LinkName)
 	}
-	log.Log(level, msg, append(line, "subject", e.Subject, "role", e.Role, "issuer", e.Issuer, "serial", e.Serial,
-		"expires", e.NotAfter.UTC().Format(time.RFC3339), "days_left", int((timeLeft+timerDelay)/day), "fix", fix)...)
+	log.Log(level, msg, append(line,
+		"expires", e.NotAfter.UTC().Format(time.RFC3339), "days_left", int((timeLeft+timerDelay)/day), "fix", e.Fix)...)
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -216,7 +217,10 @@ func (d diagnoser) describeOurCert(diagnosis *Diagnosis) {
 	diagnosis.Reason += fmt.Sprintf(": ours has %s; our clock says %s", describeCert(leaf), d.now.UTC().Format(time.RFC3339))
 	role, _ := roleOf(leaf.DNSNames, cfg.Datacenter, cfg.Domain)
 	isDistrusted := diagnosis.Kind == KindRefused || diagnosis.Kind == KindCA
-	switch {
+	switch end := d.m.chain.ending(); {
+	case end.link != LinkOwn && d.now.After(end.notAfter()):
+		diagnosis.Reason += fmt.Sprintf("; %s %s", end.link.Of("our certificate"), validAt(end.cert, d.now))
+		diagnosis.Fix = end.link.Advice(isClusterIssued(leaf))
 	case isClusterIssued(leaf) && (validAt(leaf, d.now) != nil || diagnosis.Kind == KindDates):
 		diagnosis.Fix = checkClocks
 	case validAt(leaf, d.now) != nil:
@@ -225,7 +229,7 @@ func (d diagnoser) describeOurCert(diagnosis *Diagnosis) {
 		diagnosis.Fix = "give the client our CA (-ca-file), and let it use a name or address that is in our certificate"
 	case diagnosis.Kind == KindRefused && d.incoming && role != RoleServer:
 		diagnosis.Fix = fmt.Sprintf("it is not the certificate of a server, and peers with verify_server_hostname require the name %s: "+
-			"make one with tls cert create -server", ServerName(cfg.Datacenter, cfg.Domain))
+			"make one with tls cert create -server%s", ServerName(cfg.Datacenter, cfg.Domain), placeFlags(cfg.Datacenter, cfg.Domain))
 	case diagnosis.Kind == KindRefused && d.incoming:
 		diagnosis.Fix = "run lictor encryption status on the peer, which shows the cause and the fix"
 	}
@@ -310,33 +314,54 @@ func (d diagnoser) refusedPeerCert(err error, certs []*x509.Certificate) Diagnos
 	}
 	switch {
 	case errors.As(err, &hostname):
+		var dc, domain string
+		if place, isServerName := strings.CutPrefix(hostname.Host, "server."); isServerName {
+			dc, domain, _ = strings.Cut(place, ".")
+		}
 		return Diagnosis{KindName,
 			fmt.Sprintf("the peer's certificate does not have the required name %q: presented %s", hostname.Host, text),
-			"give the server a certificate with that name (tls cert create -server), or compare datacenter and domain on both sides"}
+			"give the server a certificate with that name (tls cert create -server" + placeFlags(dc, domain) + "), or compare datacenter and domain on both sides"}
 	case errors.As(err, &unknown):
 		return Diagnosis{KindCA,
 			"the peer's certificate is not signed by our CA (certificate signed by unknown authority): presented " + text, d.unknownCAFix(certs)}
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
-		fix := "renew it there (tls cert renew) and reload that agent, or correct the clock that is wrong"
-		if invalid.Cert != nil && d.now.Before(invalid.Cert.NotBefore) {
-			fix = "it is not valid yet: correct the clock that is wrong"
-		} else if invalid.Cert != nil && isClusterIssued(invalid.Cert) {
-			fix = checkClocks
-		}
-		reason := fmt.Sprintf("the peer's certificate has expired or is not valid yet: our clock says %s, presented %s",
-			d.now.UTC().Format(time.RFC3339), text)
-		isAboutCA := invalid.Cert != nil && len(certs) > 0 && !invalid.Cert.Equal(certs[0])
-		if isAboutCA {
-			reason += fmt.Sprintf("; the CA %.64q is the one that is not valid now: it is valid %s to %s", invalid.Cert.Subject.CommonName,
-				invalid.Cert.NotBefore.UTC().Format(time.RFC3339), invalid.Cert.NotAfter.UTC().Format(time.RFC3339))
-		}
-		return Diagnosis{KindDates, reason, fix}
+		return d.refusedDates(invalid.Cert, certs, text)
 	case errors.As(err, &invalid) && invalid.Reason == x509.IncompatibleUsage:
 		return Diagnosis{KindUsage, "the peer's certificate does not allow this use (extended key usage): presented " + text,
 			"issue a new one for server and client authentication (tls cert create does)"}
 	}
 	return Diagnosis{KindHandshake,
 		fmt.Sprintf("the peer's certificate could not be verified: %.*q, presented %s", maxReason, err, text), ""}
+}
+
+// refusedDates explains that a link of a peer's chain is not valid now. invalid is the certificate at which crypto/x509 has stopped, and
+// may be nil. presented describes the peer's certificate.
+func (d diagnoser) refusedDates(invalid *x509.Certificate, certs []*x509.Certificate, presented string) Diagnosis {
+	diagnosis := Diagnosis{KindDates,
+		fmt.Sprintf("the peer's certificate has expired or is not valid yet: our clock says %s, presented %s",
+			d.now.UTC().Format(time.RFC3339), presented),
+		"renew it there (tls cert renew) and reload that agent, or correct the clock that is wrong"}
+	if invalid == nil {
+		return diagnosis
+	}
+	if isClusterIssued(invalid) {
+		diagnosis.Fix = checkClocks
+	}
+	if d.now.Before(invalid.NotBefore) {
+		diagnosis.Fix = "it is not valid yet: correct the clock that is wrong"
+	} else if d.agentState != nil && len(certs) > 0 {
+		// crypto/x509 stops at the peer's own certificate, even if that has expired together with its CA.
+		// The chain is not verified, so check its signatures: a stranger must not be able to blame our CA.
+		end := longestChain(certs[0], certs[1:], slices.Concat(d.m.cas, d.agentState.callers.cas), hasSigned).ending()
+		if end.link != LinkOwn && d.now.After(end.notAfter()) {
+			invalid, diagnosis.Fix = end.cert, forPeer+end.link.Advice(isClusterIssued(certs[0]))
+		}
+	}
+	if isAboutCA := len(certs) > 0 && !invalid.Equal(certs[0]); isAboutCA {
+		diagnosis.Reason += fmt.Sprintf("; the CA %.64q is the one that is not valid now: it is valid %s to %s", invalid.Subject.CommonName,
+			invalid.NotBefore.UTC().Format(time.RFC3339), invalid.NotAfter.UTC().Format(time.RFC3339))
+	}
+	return diagnosis
 }
 
 // unknownCAFix returns the fix for a peer whose CA this agent does not trust. To trust a CA lets in all who have a certificate from it,

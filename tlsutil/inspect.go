@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"time"
 )
@@ -24,7 +25,9 @@ type Report struct {
 	KeyType             string
 	NotBefore, NotAfter time.Time
 	Intermediates       int
-	// FirstExpiry is the earliest date at which a certificate in the file expires.
+	// Expiry says when the certificate stops working, given the file's other certificates and the CA. Kind and Role are not set.
+	Expiry Expiry
+	// FirstExpiry is the earliest date at which a certificate in the file, or the CA of the first one, expires.
 	// FirstToExpire is the subject of that certificate.
 	FirstExpiry   time.Time
 	FirstToExpire string
@@ -36,8 +39,8 @@ type Report struct {
 	Verdicts [][2]string
 }
 
-// Left returns the time until the certificate expires. It is negative if it has expired.
-func (r *Report) Left(now time.Time) time.Duration { return r.NotAfter.Sub(now) }
+// Left returns the time until the certificate stops working. It is negative afterwards.
+func (r *Report) Left(now time.Time) time.Duration { return r.Expiry.NotAfter.Sub(now) }
 
 // Inspect describes the certificate file b. ca is a PEM bundle with the CA that should have
 // signed it, or nil. dc and domain are those of the agent that would verify the
@@ -57,12 +60,6 @@ func Inspect(b, ca []byte, dc, domain string, now time.Time) (*Report, error) {
 		NotBefore: leaf.NotBefore, NotAfter: leaf.NotAfter,
 		Intermediates: len(certs) - 1,
 	}
-	r.FirstExpiry, r.FirstToExpire = leaf.NotAfter, r.Subject
-	for _, c := range certs[1:] {
-		if c.NotAfter.Before(r.FirstExpiry) {
-			r.FirstExpiry, r.FirstToExpire = c.NotAfter, c.Subject.String()
-		}
-	}
 	for _, u := range leaf.URIs {
 		r.URIs = append(r.URIs, u.String())
 	}
@@ -76,6 +73,10 @@ func Inspect(b, ca []byte, dc, domain string, now time.Time) (*Report, error) {
 		}
 		r.Chain = verdict(verifyCerts(leaf, certs[1:], Pool(cas...), now, x509.ExtKeyUsageAny))
 	}
+	end := longestChain(leaf, certs[1:], cas, hasSigned).ending()
+	r.Expiry = newExpiry(leaf, end)
+	first := firstToExpire(append(slices.Clip(certs), end.cert))
+	r.FirstExpiry, r.FirstToExpire = first.NotAfter, first.Subject.String()
 	if !leaf.IsCA {
 		r.Verdicts = verdicts(certs, cas, dc, domain, now)
 	}

@@ -23,7 +23,7 @@ type material struct {
 	unusedBlocks  stanzaErrors        // of cert_file and key_file; the errors do not name the stanza
 	cert          *tls.Certificate    // nil without a certificate
 	intermediates []*x509.Certificate // the certificates that follow the leaf in cert
-	chain         []*x509.Certificate // see buildChain
+	chain         certChain           // of cert; see buildChain
 	previous      *tls.Certificate    // the certificate that cert replaces, presented until cert is valid; see keepPreviousUntilValid
 	suites        []uint16
 	keyExchanges  []tls.CurveID // see Stanza.KeyExchanges
@@ -105,14 +105,12 @@ func (c Config) summarize(m *material) {
 	if m.cert != nil {
 		m.chain = m.buildChain()
 		m.settings.certificate = sha256.Sum256(slices.Concat(m.cert.Certificate...))
-		m.settings.CertNotAfter = m.cert.Leaf.NotAfter
+		m.settings.CertNotAfter = m.chain.ending().notAfter()
 		m.settings.CertRole = c.ourRole(m.cert.Leaf)
 		m.settings.CertFromAutoEncrypt = checkMemberCert(m.cert.Leaf) == errAutoEncrypt
 	}
-	for _, ca := range m.cas {
-		if m.settings.CANotAfter.IsZero() || ca.NotAfter.Before(m.settings.CANotAfter) {
-			m.settings.CANotAfter = ca.NotAfter
-		}
+	if ca := m.neededCA(); ca != nil {
+		m.settings.CANotAfter = ca.NotAfter
 	}
 }
 

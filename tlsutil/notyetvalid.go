@@ -11,7 +11,7 @@ import (
 
 // validFrom returns the time from which our certificate and its intermediates are valid.
 func (m *material) validFrom() (start time.Time) {
-	for _, cert := range m.chain {
+	for _, cert := range m.chain.certs {
 		if cert.NotBefore.After(start) {
 			start = cert.NotBefore
 		}

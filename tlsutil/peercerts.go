@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"math"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 )
@@ -33,8 +34,9 @@ type peerKey struct {
 }
 
 type peerCert struct {
-	cert     *x509.Certificate
-	lastSeen time.Time
+	presented []*x509.Certificate // the peer's certificate, and its possible issuers
+	end       ending
+	lastSeen  time.Time
 }
 
 // peerCerts are the certificates that peers have presented.
@@ -50,14 +52,16 @@ func (c *Configurator) RecordPeer(addr netip.Addr, cs *tls.ConnectionState) {
 	if cs == nil || len(cs.PeerCertificates) == 0 || !addr.IsValid() {
 		return
 	}
-	cfg, now := c.state.Load().cfg, c.Now()
-	leaf := cs.PeerCertificates[0]
+	st, now := c.state.Load(), c.Now()
+	cfg, leaf := st.cfg, cs.PeerCertificates[0]
+	seen := peerCert{presented: append([]*x509.Certificate{leaf}, possibleIssuers(leaf, cs.PeerCertificates[1:])...), lastSeen: now}
+	seen.end = st.endingOfPeer(seen.presented)
 	role, _ := roleOf(leaf.DNSNames, cfg.Datacenter, cfg.Domain)
 	k := peerKey{addr, role}
 	// A stage is the last warning threshold that a certificate has reached, such as 7 days. A longer stage is less urgent.
-	stageOf := func(cert *x509.Certificate) time.Duration { return cfg.thresholds().stageOfPeer(cert, now) }
-	stage := stageOf(leaf)
-	isLessUrgent := func(other *x509.Certificate) bool { return stage != noStage && stageOf(other) > stage }
+	stageOf := func(cert peerCert) time.Duration { return cfg.thresholds().stageOfPeer(cert, now) }
+	stage := stageOf(seen)
+	isLessUrgent := func(other peerCert) bool { return stage != noStage && stageOf(other) > stage }
 	p := &c.peers
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -72,11 +76,30 @@ func (c *Configurator) RecordPeer(addr netip.Addr, cs *tls.ConnectionState) {
 	if p.certs == nil {
 		p.certs = map[peerKey]peerCert{}
 	}
-	previous := p.certs[k].cert
-	p.certs[k] = peerCert{leaf, now}
-	needsLogLine := stage != noStage && !leaf.Equal(previous)
+	previous := p.certs[k].end.cert
+	p.certs[k] = seen
+	needsLogLine := stage != noStage && !seen.end.cert.Equal(previous)
 	if needsLogLine {
 		c.wakeWatcher()
+	}
+}
+
+// endingOfPeer returns the link with which this agent stops accepting the certificates that a peer has presented.
+func (st *state) endingOfPeer(presented []*x509.Certificate) ending {
+	return longestChain(presented[0], presented[1:], slices.Concat(st.callers.cas, st.https.cas), seemsToHaveSigned).ending()
+}
+
+// update sets the ending of a recorded certificate, or forgets the certificate. It does nothing if the peer has presented another one.
+func (p *peerCerts) update(k peerKey, old peerCert, end ending, forget bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch current, ok := p.certs[k]; {
+	case !ok || current.presented[0] != old.presented[0]:
+	case forget:
+		delete(p.certs, k)
+	default:
+		current.end = end
+		p.certs[k] = current
 	}
 }
 
@@ -85,18 +108,18 @@ const noStage = time.Duration(math.MaxInt64)
 
 // stageOfPeer returns the last warning threshold that a certificate has reached. It returns noStage if the certificate has
 // reached none, or if its agent renews it by itself.
-func (t Thresholds) stageOfPeer(cert *x509.Certificate, now time.Time) time.Duration {
-	if stage, reached := t.stage(cert.NotAfter.Sub(now)); reached && !isClusterIssued(cert) {
+func (t Thresholds) stageOfPeer(p peerCert, now time.Time) time.Duration {
+	if stage, reached := t.stage(p.end.notAfter().Sub(now)); reached && !isClusterIssued(p.presented[0]) {
 		return stage
 	}
 	return noStage
 }
 
 // dropOneLocked removes a certificate that matches. It returns false if a random sample has none.
-func (p *peerCerts) dropOneLocked(matches func(*x509.Certificate) bool) bool {
+func (p *peerCerts) dropOneLocked(matches func(peerCert) bool) bool {
 	sampled := 0
 	for k, c := range p.certs {
-		if matches(c.cert) {
+		if matches(c) {
 			delete(p.certs, k)
 			return true
 		}

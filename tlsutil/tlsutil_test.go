@@ -411,7 +411,7 @@ func TestWhatOthersWouldRefuse(t *testing.T) {
 	}{
 		"a server with a client's certificate":        {stanza(long.Cert, client, true), now, "has no name server.dc1.consul", ""},
 		"the same where nobody looks at names":        {stanza(long.Cert, client, false), now, "", "has no name server.dc1.consul"},
-		"an old CA beside the new one":                {stanza(both, server, true), now.AddDate(0, 0, 10), "", `CA "5 days": expired`},
+		"an old CA beside the new one":                {stanza(both, server, true), now.AddDate(0, 0, 10), "", ""},
 		"a CA that is over and nothing else to go by": {stanza(short.Cert, nil, false), now.AddDate(0, 0, 10), `CA "5 days": expired`, ""},
 		"one that will be over":                       {stanza(short.Cert, nil, false), now, "", `CA "5 days" expires in 4 days`},
 	} {

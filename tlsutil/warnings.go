@@ -44,11 +44,17 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 	warn := func(list *stanzaErrors, key, format string, args ...any) {
 		*list = append(*list, stanzaError{name, key, fmt.Errorf(format, args...)})
 	}
+	expiresIn := func(cert *x509.Certificate) (days string, isSoon bool) {
+		timeLeft := cert.NotAfter.Sub(now)
+		return plural.Count(int(timeLeft/day), "day"), timeLeft >= 0 && timeLeft < c.thresholds().Soon()
+	}
+	needed := m.neededCA()
 	for _, ca := range m.cas {
-		if err := validAt(ca, now); err != nil {
-			warn(&expiry, s.caKey(), "CA %.64q: %w%s", ca.Subject.CommonName, err, adviceIfExpired(ca, now))
-		} else if timeLeft := ca.NotAfter.Sub(now); timeLeft < c.thresholds().Soon() {
-			warn(&expiry, s.caKey(), "CA %.64q expires in %s", ca.Subject.CommonName, plural.Count(int(timeLeft.Hours()/24), "day"))
+		if days, isSoon := expiresIn(ca); ca == needed && isSoon {
+			warn(&expiry, s.caKey(), "CA %.64q expires in %s; %s", ca.Subject.CommonName, days, m.caAdvice())
+		}
+		if err := validAt(ca, now); err != nil && (ca == needed || now.Before(ca.NotBefore)) {
+			warn(&expiry, s.caKey(), "CA %.64q: %w%s", ca.Subject.CommonName, err, m.adviceIfExpired(ca, now))
 		}
 	}
 	for _, reason := range m.skippedCAs {
@@ -63,8 +69,9 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 	if m.cert == nil {
 		return settings, expiry
 	}
-	if timeLeft := m.cert.Leaf.NotAfter.Sub(now); timeLeft >= 0 && timeLeft < c.thresholds().Soon() && !isClusterIssued(m.cert.Leaf) {
-		warn(&expiry, "cert_file", "%s expires in %s", s.CertFile, plural.Count(int(timeLeft.Hours()/24), "day"))
+	end := m.chain.ending()
+	if days, isSoon := expiresIn(end.cert); isSoon && end.link != LinkCA && !m.hasIssuedCert() { // the CA has its warning above
+		warn(&expiry, "cert_file", "%s expires in %s; %s", end.link.Of(s.certName()), days, end.link.Advice(m.hasIssuedCert()))
 	}
 	if err := checkKeyMode(s.KeyFile); err != nil {
 		warn(&settings, "key_file", "%w", err)
@@ -73,9 +80,9 @@ func (c Config) warnings(name string, s Stanza, m *material, now time.Time) (set
 }
 
 // adviceIfExpired returns the advice to append to the warning about an invalid CA. A CA that is not valid yet gets no advice.
-func adviceIfExpired(ca *x509.Certificate, now time.Time) string {
+func (m *material) adviceIfExpired(ca *x509.Certificate, now time.Time) string {
 	if now.After(ca.NotAfter) {
-		return ": remove it from the file"
+		return "; " + m.caAdvice()
 	}
 	return ""
 }

@@ -100,7 +100,7 @@ func (r *rpcTraffic) blocks(nextPosture tlsutil.Posture) []wire.EncryptionFindin
 			continue
 		}
 		if a.CertNotAfter.Before(r.now) {
-			out = append(out, a.finding("its certificate expired on %s", day(a.CertNotAfter)))
+			out = append(out, a.finding("%s", a.expired()))
 		}
 		if a.Server && a.Certificate != "server" {
 			out = append(out, a.finding("it is a server and its certificate is not for one (role %s): "+
@@ -218,10 +218,12 @@ func (a *agent) rpcDamage(peers []*agent, now time.Time) string {
 		return fmt.Sprintf("it has no certificate, and %s only TLS: calls to it fail; %s", subject(verifiers, "dials", "dial"), advice)
 	case a.CertNotAfter.Before(now):
 		advice := "renew it (lictor tls cert renew)"
-		if a.CertIssued {
+		if link := ExpiringLink(a.EncryptionRow); link != tlsutil.LinkOwn {
+			advice = link.Advice(a.CertIssued)
+		} else if a.CertIssued {
 			advice = "it renews the certificate by itself when it reaches a server"
 		}
-		return fmt.Sprintf("its certificate expired on %s: %s it; %s", day(a.CertNotAfter), subject(verifiers, "refuses", "refuse"), advice)
+		return fmt.Sprintf("%s: %s it; %s", a.expired(), subject(verifiers, "refuses", "refuse"), advice)
 	}
 	nameVerifiers := filter(verifiers, func(o *agent) bool { return dialsOnlyTLS(o) && o.VerifyServerHostname })
 	if a.Certificate != "server" && len(nameVerifiers) > 0 {

@@ -86,14 +86,14 @@ func reportPool(p *gossip.Pool, t gossip.Traffic, now time.Time) wire.Encryption
 }
 
 // certificates returns this agent's own certificates, the one for RPC first, and then the
-// CAs that it trusts, sorted by expiry. Other agents report theirs themselves.
+// CAs that it needs, sorted by expiry. Other agents report theirs themselves.
 func (p *Parts) certificates(now time.Time) []wire.EncryptionCertificate {
 	roles := map[string]string{"rpc": p.TLS.RPC().CertRole.String(), "https": p.TLS.HTTPS().CertRole.String(), "ca": "CA"}
 	var out []wire.EncryptionCertificate
 	for _, e := range p.TLS.OwnExpiries() {
 		c := wire.EncryptionCertificate{
 			Kind: e.Kind, Role: roles[e.Kind], Issuer: clip(e.Issuer, maxText), NotAfter: e.NotAfter.UTC(), DaysLeft: DaysLeft(e.NotAfter, now),
-			Issued: e.Issued,
+			Issued: e.Issued, Link: string(e.Link),
 		}
 		if e.Kind == "rpc" {
 			out = slices.Insert(out, 0, c)

@@ -20,7 +20,7 @@ const maxClockOffset = 2 * time.Minute
 func warnings(agents []*agent, now, referenceTime time.Time) (out []wire.EncryptionFinding) {
 	for _, a := range agents {
 		if !a.TagMayLag { // an outdated gossip tag may have the date of an earlier certificate
-			out = append(out, a.expiry("its certificate", a.CertNotAfter, a.CertIssued, now)...)
+			out = append(out, a.expiry("its certificate", ExpiringLink(a.EncryptionRow), a.CertNotAfter, a.CertIssued, now)...)
 		}
 		if a.skipsHostname() {
 			out = append(out, a.finding("it does not verify servers' host names (verify_server_hostname), "+
@@ -54,8 +54,8 @@ func warnings(agents []*agent, now, referenceTime time.Time) (out []wire.Encrypt
 				offset.Abs().Round(time.Second)))
 		}
 		for _, c := range a.Report.Certificates {
-			if what := otherCertificates[c.Kind]; what != "" {
-				out = append(out, a.expiry(what, c.NotAfter, c.Issued, now)...)
+			if what := otherCertificates[c.Kind]; what != "" && !a.repeatsWarning(c, now) {
+				out = append(out, a.expiry(what, tlsutil.Link(c.Link), c.NotAfter, c.Issued, now)...)
 			}
 		}
 	}
@@ -64,20 +64,53 @@ func warnings(agents []*agent, now, referenceTime time.Time) (out []wire.Encrypt
 
 // otherCertificates describes the kinds of certificates in a report, besides the agent's certificate for RPC.
 var otherCertificates = map[string]string{
-	"https": "its certificate for HTTPS", "ca": "a CA that it trusts", "peer": "a certificate that a peer has shown",
+	"https": "its certificate for HTTPS", "ca": trustedCA, "peer": "a certificate that a peer has shown",
 }
 
-// expiry returns a warning if a certificate has expired, or if an operator has to renew it soon. notAfter is its expiry, or zero if
-// there is no certificate. renewsItself means that the agent renews the certificate itself.
-func (a *agent) expiry(description string, notAfter time.Time, renewsItself bool, now time.Time) []wire.EncryptionFinding {
+const trustedCA = "a CA that it trusts"
+
+// ExpiringLink returns the link of an agent's chain that expires at CertNotAfter. Gossip tags do not tell, so it is the certificate itself
+// for an agent that has sent no report.
+func ExpiringLink(r *wire.EncryptionRow) tlsutil.Link {
+	if r.Report != nil {
+		if c := rpcCertificate(r.Report); c != nil {
+			return tlsutil.Link(c.Link)
+		}
+	}
+	return tlsutil.LinkOwn
+}
+
+// repeatsWarning reports whether the warning about the agent's certificate for RPC already names the CA with which c expires.
+func (a *agent) repeatsWarning(c wire.EncryptionCertificate, now time.Time) bool {
+	link := ExpiringLink(a.EncryptionRow)
+	isWarned := !a.CertIssued || a.CertNotAfter.Before(now)
+	return isWarned && link != tlsutil.LinkOwn && tlsutil.Link(c.Link) == link && c.NotAfter.Equal(a.CertNotAfter)
+}
+
+// expiry returns a warning if a certificate has stopped working, or if an operator has to act soon. link is the part of its chain that
+// expires at notAfter, which is zero if there is no certificate. renewsItself means that the agent renews the certificate itself.
+func (a *agent) expiry(description string, link tlsutil.Link, notAfter time.Time, renewsItself bool, now time.Time) []wire.EncryptionFinding {
+	advice := ""
+	if link != tlsutil.LinkOwn { // a renewal would not help
+		advice = "; " + link.Advice(a.CertIssued && (renewsItself || description == trustedCA))
+	}
+	if description != trustedCA {
+		description = link.Of(description)
+	}
 	switch {
 	case notAfter.IsZero():
 	case notAfter.Before(now):
-		return []wire.EncryptionFinding{a.finding("%s expired on %s", description, day(notAfter))}
+		return []wire.EncryptionFinding{a.finding("%s expired on %s%s", description, day(notAfter), advice)}
 	case notAfter.Sub(now) < Thresholds(a.EncryptionRow).Soon() && !renewsItself:
-		return []wire.EncryptionFinding{a.finding("%s expires in %s, on %s", description, plural.Count(DaysLeft(notAfter, now), "day"), day(notAfter))}
+		daysLeft := plural.Count(DaysLeft(notAfter, now), "day")
+		return []wire.EncryptionFinding{a.finding("%s expires in %s, on %s%s", description, daysLeft, day(notAfter), advice)}
 	}
 	return nil
+}
+
+// expired says which link of the agent's certificate for RPC has expired, and when.
+func (a *agent) expired() string {
+	return ExpiringLink(a.EncryptionRow).Of("its certificate") + " expired on " + day(a.CertNotAfter)
 }
 
 // majorityTime returns the time according to most agents. That is the local time, given as now, unless at least three agents

@@ -163,6 +163,10 @@ func (h *HTTPClient) Explain(err error) error {
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return advise(err, fmt.Sprintf("The certificate of the agent at %s is signed by an unknown CA.%s", h.Addr, unusedPEMNote(h.unusedPEM)),
 			"Give the certificate file of that CA with -ca-file or LICTOR_CACERT.")
+	case errors.As(err, &certErr) && certErr.Cert != nil && certErr.Cert.IsCA:
+		return advise(err,
+			fmt.Sprintf("A CA of the agent at %s is not valid: %s.", h.Addr, strings.TrimPrefix(certErr.Error(), "x509: ")),
+			"If -ca-file is up to date, "+Program+" validate on the agent's machine says what to do.")
 	case errors.As(err, &certErr):
 		return advise(err,
 			fmt.Sprintf("The certificate of the agent at %s is not valid: %s.", h.Addr, strings.TrimPrefix(certErr.Error(), "x509: ")),

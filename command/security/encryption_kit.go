@@ -56,6 +56,7 @@ type kit struct {
 	days              int
 	caFile, keyFile   string
 	ca                *tlsutil.Pair
+	lastCert          []byte // the certificate that was issued last
 	gossipKey         string // base64
 }
 
@@ -97,6 +98,7 @@ func (k *kit) run(in *cli.Invocation) int {
 	if err := k.write(dir, agents); err != nil {
 		return in.Fail("%s", errors.Join(err, os.RemoveAll(dir)))
 	}
+	warnIfShortened(in, k.lastCert, k.ca)
 	if conflict := k.conflictWithCAInUse(agents); conflict != "" {
 		in.UI.Warn("==> WARNING: step 1 would split the cluster, because agents verify certificates already, and " + conflict +
 			". Make the kit with the CA that the cluster uses (-ca and -key).")
@@ -201,6 +203,7 @@ func (k *kit) writeAgent(dir string, a *wire.EncryptionRow) error {
 	if err != nil {
 		return err
 	}
+	k.lastCert = pair.Cert
 	certs := filepath.Join(dir, "tls")
 	if err := os.MkdirAll(certs, 0o700); err != nil {
 		return err

@@ -7,9 +7,12 @@ import (
 	"io/fs"
 	"net"
 	"os"
+	"slices"
 	"strings"
+	"time"
 
 	"lictor/command/cli"
+	"lictor/internal/plural"
 	"lictor/tlsutil"
 )
 
@@ -134,8 +137,9 @@ func issueCertificate(in *cli.Invocation, r tlsutil.CertRequest, caFile, keyFile
 	in.UI.Output(fmt.Sprintf("==> Using %s and %s", caFile, keyFile))
 	pair, err := tlsutil.IssueCertificate(ca, r)
 	if err != nil {
-		return in.Fail("Error creating the certificate: %s", err)
+		return in.Fail("Error creating the certificate: %s%s", err, adviceIfExpired(ca))
 	}
+	warnIfShortened(in, pair.Cert, ca)
 	name := fmt.Sprintf("%s-%s-%s", r.Domain, r.Kind, r.Datacenter)
 	// Consul's file names begin with the datacenter, and scripts for Consul expect those names.
 	if cli.AsConsul {
@@ -146,6 +150,29 @@ func issueCertificate(in *cli.Invocation, r tlsutil.CertRequest, caFile, keyFile
 		return in.Fail("%s", err)
 	}
 	return savePair(in, prefix+".pem", prefix+"-key.pem", pair)
+}
+
+// warnIfShortened warns if a new certificate stops working together with a CA, and not on a date of its own.
+func warnIfShortened(in *cli.Invocation, cert []byte, ca *tlsutil.Pair) {
+	if e, err := tlsutil.ExpiryOfIssued(cert, ca.Cert); err == nil && e.Link != tlsutil.LinkOwn {
+		in.UI.Warn(cli.EscapeText(fmt.Sprintf("==> WARNING: the certificate works only until %s (%s), because the CA %q expires then.\n"+
+			"    Before that day, %s.", e.NotAfter.UTC().Format(time.DateOnly),
+			plural.Count(int(time.Until(e.NotAfter).Hours()/hoursPerDay), "day"), e.LinkName, e.Link.Advice(e.Issued))))
+	}
+}
+
+// adviceIfExpired returns a line to append to the error of a CA that cannot sign, if the CA has expired.
+func adviceIfExpired(ca *tlsutil.Pair) string {
+	cert, err := tlsutil.ParseCA(slices.Concat(ca.Cert, []byte("\n"), ca.Key))
+	if err != nil || time.Now().Before(cert.NotAfter) {
+		return ""
+	}
+	link := tlsutil.LinkIntermediate
+	if tlsutil.IsSelfSigned(cert) {
+		link = tlsutil.LinkCA
+	}
+	const issued = false
+	return "\nTo replace it, " + link.Advice(issued) + "."
 }
 
 // readPEM reads a file with certificates or keys, and warns about each damaged block in it.

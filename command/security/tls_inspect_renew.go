@@ -81,6 +81,9 @@ func inspectText(file string, r *tlsutil.Report, now time.Time) string {
 	if left < 0 {
 		validity = fmt.Sprintf("EXPIRED %s ago", plural.Count(int(-left.Hours()/hoursPerDay), "day"))
 	}
+	if link := r.Expiry.Link; link != tlsutil.LinkOwn {
+		validity += fmt.Sprintf(", with %s: %s", link.Of("the certificate"), r.Expiry.LinkName)
+	}
 	var b strings.Builder
 	row := func(name, format string, args ...any) {
 		fmt.Fprintf(&b, "  %-23s %s\n", name+":", cli.Escape(fmt.Sprintf(format, args...)))
@@ -163,8 +166,9 @@ func renewCertificate(in *cli.Invocation, file, outFile, caFile, keyFile string,
 	in.UI.Output(fmt.Sprintf("==> Using %s and %s", caFile, keyFile))
 	renewed, err := tlsutil.Renew(ca, oldPEM, days)
 	if err != nil {
-		return in.Fail("Error renewing %s: %s", file, err)
+		return in.Fail("Error renewing %s: %s%s", file, err, adviceIfExpired(ca))
 	}
+	warnIfShortened(in, renewed, ca)
 	if outFile != "" {
 		if err := in.SaveNew(output, renewed, tlsutil.CertMode); err != nil {
 			return in.Fail("%s", err)

@@ -146,7 +146,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The certificate of {{ $labels.instance }} for {{ $labels.kind }} has {{ $value | humanize }} days left"
-          description: "Renew it with lictor tls cert renew, and reload the agent."
+          description: "lictor health on that agent says whether the certificate or its CA expires, and what to do."
 
       - alert: LictorCAEnds
         expr: min by (datacenter) (consul_tls_certificate_days_left{job="lictor", kind="ca"}) < 90

@@ -308,8 +308,9 @@ type EncryptionCertificate struct {
 	Role     string    `codec:"r,omitempty"`
 	Issued   bool      `codec:"g,omitempty"` // by the servers of the cluster, not by hand; the agent renews it
 	Issuer   string    `codec:"i,omitempty"`
-	NotAfter time.Time `codec:"n"`
-	DaysLeft int       `codec:"d,omitempty"` // rounded down; negative if it has expired
+	NotAfter time.Time `codec:"n"`                             // when the first link of its chain expires
+	Link     string    `codec:"l,omitempty" json:",omitempty"` // that link, a tlsutil.Link: intermediate, ca; "" for the certificate itself
+	DaysLeft int       `codec:"d,omitempty"`                   // rounded down; negative if it has expired
 }
 
 // EncryptionTrouble says why traffic with a peer failed because of encryption or identity.

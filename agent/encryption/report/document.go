@@ -299,8 +299,12 @@ func (d *document) memberCertificates() {
 		if c.Seen {
 			source = "tested"
 		}
+		until := d.dated(c.NotAfter)
+		if !c.WorksUntil.IsZero() {
+			until = d.dated(c.WorksUntil) + ", when its CA expires"
+		}
 		rows[kind] = append(rows[kind], []string{
-			d.memberNames(c.Members), c.Subject, strings.Join(c.Uses, ", "), d.dated(c.NotBefore), d.dated(c.NotAfter), c.Fingerprint, source,
+			d.memberNames(c.Members), c.Subject, strings.Join(c.Uses, ", "), d.dated(c.NotBefore), until, c.Fingerprint, source,
 		})
 	}
 	if len(kinds) == 0 {

@@ -28,6 +28,8 @@ type Certificate struct {
 	SignsIn []string `json:",omitempty"` // the datacenters whose servers sign new certificates with this CA
 	Members []string // the members that present the certificate or, if it is a CA, trust it
 	Seen    bool     // a port has presented it in a test
+	// WorksUntil is set if a CA of a member's certificate expires first, or at the same time.
+	WorksUntil time.Time `json:",omitzero"`
 }
 
 // Values of Certificate.Kind.
@@ -107,7 +109,10 @@ func (r *Report) listCertificates(agents []*agent) {
 			}
 			kind := kindMember // a chain begins with the member's own certificate
 			for _, d := range p.stated.Chain {
-				add(d, kind, p.use, a.name)
+				c := add(d, kind, p.use, a.name)
+				if end := a.expiryOfIssuer(strings.ToLower(p.use)); kind == kindMember && !end.IsZero() {
+					c.WorksUntil = end
+				}
 				kind = kindIntermediate
 			}
 		}
@@ -120,6 +125,18 @@ func (r *Report) listCertificates(agents []*agent) {
 			slices.Compare(a.Members, b.Members))
 	})
 	r.warnOfSeveralCAs(agents)
+}
+
+// expiryOfIssuer returns when a CA ends the agent's certificate of a kind, such as "rpc". It returns zero if the certificate expires first.
+func (a *agent) expiryOfIssuer(kind string) time.Time {
+	if a.Report != nil {
+		for _, c := range a.Report.Certificates {
+			if c.Kind == kind && c.Link != "" {
+				return c.NotAfter
+			}
+		}
+	}
+	return time.Time{}
 }
 
 const day = 24 * time.Hour

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -63,11 +64,19 @@ var symptomRules = map[Symptom]struct {
 		"Make the callers open fewer connections, or raise the limit."},
 	Expired: {wire.ProblemCertificate,
 		"A certificate of NODE has expired.",
-		"If you have made it, renew it, and reload NODE. If the servers have issued it, the log of NODE says why it is not renewed."},
+		askForTheLink},
 	Expiring: {wire.ProblemExpiry,
 		"A certificate of NODE expires soon.",
-		"Renew it with lictor tls cert renew, and reload NODE."},
+		askForTheLink},
 }
+
+// askForTheLink is the advice for an agent that has only announced its symptom. A renewal does not help if a CA is the cause.
+const askForTheLink = "Run lictor health on NODE: it says whether the certificate or its CA is the cause, and what to do."
+
+// Fixable is an Observation.Err that knows a better advice than the rule of its symptom.
+type Fixable struct{ Detail, Fix string }
+
+func (f Fixable) Error() string { return f.Detail }
 
 // Observation is a symptom that an agent has.
 type Observation struct {
@@ -108,9 +117,13 @@ func (a Agent) Problems() (found wire.Problems) {
 	named := strings.NewReplacer("NODE", a.Name)
 	for _, o := range a.Symptoms {
 		if rule, known := symptomRules[o.Symptom]; known {
+			advice := named.Replace(rule.advice)
+			if f, ok := errors.AsType[Fixable](o.Err); ok {
+				advice = "For " + a.Name + ": " + f.Fix + "."
+			}
 			found = append(found, wire.Problem{
 				Kind: rule.kind, Node: a.Name, Since: timestamp(o.Since), Detail: errorText(o.Err),
-				Text: named.Replace(rule.text), Advice: named.Replace(rule.advice),
+				Text: named.Replace(rule.text), Advice: advice,
 			})
 		}
 	}
