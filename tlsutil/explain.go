@@ -320,7 +320,8 @@ func (d diagnoser) refusedPeerCert(err error, certs []*x509.Certificate) Diagnos
 		}
 		return Diagnosis{KindName,
 			fmt.Sprintf("the peer's certificate does not have the required name %q: presented %s", hostname.Host, text),
-			"give the server a certificate with that name (tls cert create -server" + placeFlags(dc, domain) + "), or compare datacenter and domain on both sides"}
+			"give the server a certificate with that name (tls cert create -server" + placeFlags(dc, domain) + "), " +
+				"or compare datacenter and domain on both sides"}
 	case errors.As(err, &unknown):
 		return Diagnosis{KindCA,
 			"the peer's certificate is not signed by our CA (certificate signed by unknown authority): presented " + text, d.unknownCAFix(certs)}

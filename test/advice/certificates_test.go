@@ -512,6 +512,8 @@ func TestAdviceForCallersOfHTTPS(t *testing.T) {
 		return f.ask(f.client, "tls", "check", "-https", "-ca-file=ca.pem", "-cert-file=cert.pem", "-key-file=key.pem", s.Addr("8501"))
 	}
 	const nameAdvice = `give it a certificate with this name \(tls cert create -additional-dnsname, (-additional-ipaddress)\)`
+	advised(t, call("-ca-file=ca.pem"), `Give a name that is in the certificate with -tls-server-name`)
+	f.wantDatacenter(call("-ca-file=ca.pem", "-client-cert=cert.pem", "-client-key=key.pem", "-tls-server-name=server.east.consul"))
 	f.create(s, "tls cert create -server -dc="+certDatacenter, advised(t, check(), nameAdvice)+"="+s.IP)
 	harness.ReloadByCommand(t, s)
 	if text := check(); regexp.MustCompile(nameAdvice).MatchString(text) {
@@ -525,8 +527,33 @@ func TestAdviceForCallersOfHTTPS(t *testing.T) {
 	f.awaitText("the log", `give the client our CA \(-ca-file\)`, func() string { call(); return s.Log().String() })
 	f.awaitText("the log", `a certificate that our CA signed \(-client-cert, -client-key\)`,
 		func() string { call("-ca-file=ca.pem"); return s.Log().String() })
-	if text := call("-ca-file=ca.pem", "-client-cert=cert.pem", "-client-key=key.pem"); text != certDatacenter+"\n" {
-		t.Errorf("with all flags: %s", text)
+	advised(t, call("-http-addr=http://"+s.Addr("8501")), `Give the address with https://, and the CA with -ca-file`)
+	advised(t, call(), `Give the certificate file of that CA with -ca-file`)
+	f.awaitText("the command", `give a certificate that its CA signed with -client-cert and -client-key`,
+		func() string { return call("-ca-file=ca.pem") })
+	withAllFlags := func() string { return call("-ca-file=ca.pem", "-client-cert=cert.pem", "-client-key=key.pem") }
+	f.wantDatacenter(withAllFlags())
+
+	// A reload would refuse these certificates.
+	restart := func() { s.Kill(); harness.Must(t, s.Start("-bootstrap-expect=1")) }
+	f.issue(s, f.ca, -2, nil)
+	restart()
+	f.renew(s, advised(t, withAllFlags(), `If it has expired, renew it with lictor tls cert renew, and run lictor reload`), f.caDir)
+	harness.ReloadByCommand(t, s)
+	f.wantDatacenter(withAllFlags())
+
+	f.issue(s, f.newCA("issuing", f.ca, -2), 300, nil)
+	restart()
+	advised(t, withAllFlags(), `lictor validate on the agent's machine says what to do`)
+	f.renew(s, f.validate(s), f.folderOf(f.newCA("next", f.ca, 900)))
+	harness.ReloadByCommand(t, s)
+	f.wantDatacenter(withAllFlags())
+}
+
+func (f *certFixture) wantDatacenter(output string) {
+	f.Helper()
+	if output != certDatacenter+"\n" {
+		f.Errorf("the command has printed: %s", output)
 	}
 }
 
