@@ -95,7 +95,11 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		AllowPlaintext: cfg.Gossip.AllowPlaintext,
 	}
 	if cfg.Member.File != "" { // the agent has enrolled, and got its gossip key from the cluster
-		pc.Keyring.Since = identitySettings(cfg).Self.KeySince()
+		self := identitySettings(cfg).Self
+		pc.Keyring.Since = self.KeySince()
+		if statement := self.Statement(); statement != nil {
+			pc.Keyring.Replaced = statement.OldGossipKeys
+		}
 		pc.Keyring.KeyIsRecorded = config.ClusterKeepsGossipKey(cfg, cfg)
 	}
 	if cfg.Node.DevKeys && cfg.Gossip.Encrypt.Empty() {

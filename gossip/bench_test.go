@@ -35,7 +35,7 @@ func newPair(b *testing.B, counted bool) pair {
 	var links [2]*link
 	for i := range links {
 		c, _ := onMachine(fmt.Sprint(i), keyA)
-		l, err := listen(context.Background(), c, newKeys(keyA))
+		l, err := listen(context.Background(), c, newKeys(keyA), nil)
 		if err != nil {
 			b.Fatal(err)
 		}

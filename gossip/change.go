@@ -30,7 +30,8 @@ type Change struct {
 	before  *encryption // the pool's encryption before Apply; nil if Apply has changed nothing
 	applied *keys       // the keys after Apply
 	files   []savedFile // the files of Config.persist before Apply, if Apply has written them
-	// For Undo: the configured key before Apply, and whether the keys were untried, in memory and according to the marker file.
+	// For Undo: the history and the configured key before Apply, and whether the keys were untried, in memory and according to the marker file.
+	oldHistory                   keyHistory
 	oldConfiguredKey             []byte
 	wasUntried, wasMarkedUntried bool
 }
@@ -44,10 +45,11 @@ type Change struct {
 //   - Not set, without AllowPlaintext: the keyring stays. Prepare returns ErrLowered if the agent would not find the
 //     primary key on disk at its next start.
 //   - New, while the current keys are untried: the new key replaces them.
+//   - New, but a rotation has removed it: the keyring stays as it is.
 //   - New, otherwise: the key is added to the keyring.
 //
 // An added key becomes the primary key at once if the pool still sends plaintext, or if no other member is alive. Otherwise
-// some members might not have the key yet. So it becomes the primary key only when all other members encrypt with it, or
+// some members might not have the key yet. So it becomes the primary key only when the other members encrypt with it, or
 // when the keyring command says so.
 func (p *Pool) Prepare(k KeyringConfig) (*Change, error) {
 	k.Path = p.cfg.Keyring.Path
@@ -81,8 +83,7 @@ func (p *Pool) Prepare(k KeyringConfig) (*Change, error) {
 			return nil, err
 		}
 	} else if bytes.Equal(k.Key, p.configuredKey) && !current.keys.has(k.Key) {
-		c.note("encrypt is ignored: its key %s is not in the keyring. Set encrypt to the key that is in use (%s)",
-			Fingerprint(k.Key), current.fingerprint())
+		c.note("%s", k.ignoredKeyNote(current.keys, p.history))
 	}
 	return c, nil
 }
@@ -96,6 +97,9 @@ func (c *Change) withNewSettings(current *encryption) *encryption {
 	}
 	if len(c.conf.Key) == 0 && c.conf.AllowPlaintext {
 		next.keys, next.follower = nil, nil
+	}
+	if next.follower.hasCandidate() && !next.follower.candidate.has(c.conf.Key) {
+		next.follower = new(keyFollower)
 	}
 	return next
 }
@@ -138,7 +142,7 @@ func (c *Change) apply() error {
 	next := c.withNewSettings(before)
 	hasNewKey := len(c.conf.Key) > 0 && !bytes.Equal(c.conf.Key, p.configuredKey)
 	sameVerifySettings := next.verifyIncoming == before.verifyIncoming && next.verifyOutgoing == before.verifyOutgoing
-	if !hasNewKey && next.keys == before.keys && sameVerifySettings {
+	if !hasNewKey && next.keys == before.keys && next.follower == before.follower && sameVerifySettings {
 		return nil
 	}
 	untried := p.link.untried.Load()
@@ -160,7 +164,10 @@ func (c *Change) apply() error {
 		}
 		c.files = files
 	}
-	c.before, c.applied, c.oldConfiguredKey = before, next.keys, p.configuredKey
+	c.before, c.applied, c.oldConfiguredKey, c.oldHistory = before, next.keys, p.configuredKey, p.history
+	if hasNewKey {
+		p.recordChange(before.keys, next.keys)
+	}
 	p.link.encryption.Store(next)
 	p.link.untried.Store(untried)
 	// If encrypt was removed and the keyring stays, the pool remembers the old configured key. That key then does not count as
@@ -195,6 +202,8 @@ func (c *Change) Undo() error {
 	keysUnchangedSinceApply := current.keys == c.applied
 	if restored.keys == nil || keysUnchangedSinceApply {
 		p.link.encryption.Store(&restored)
+		p.history = c.oldHistory
+		p.saveHistory()
 		if restored.keys != current.keys {
 			p.link.untried.Store(c.wasUntried)
 			p.markedUntried = c.wasMarkedUntried
@@ -227,7 +236,6 @@ func (c *Change) addConfiguredKey(next *encryption, wasEncrypting bool) (untried
 			return false, err
 		}
 	}
-	next.follower = nil
 	switch {
 	case next.keys != nil && bytes.Equal(next.keys.primary(), key):
 		return untried, nil
@@ -236,19 +244,24 @@ func (c *Change) addConfiguredKey(next *encryption, wasEncrypting bool) (untried
 			c.note("this agent encrypts with key %s now, and has forgotten %s, which no other agent has used",
 				Fingerprint(key), next.fingerprint())
 		}
-		next.keys = newKeys(key)
+		next.keys, next.follower = newKeys(key), nil
 		return true, nil
+	case c.conf.keyWasRemoved(next.keys, p.history):
+		c.note("%s", c.conf.ignoredKeyNote(next.keys, p.history))
+		return false, nil
 	}
 	oldPrimary := next.keys.primary()
+	wouldUndoCommand := next.keys.has(key) && next.follower == nil // the keyring command has chosen another primary key
 	next.keys, err = next.keys.withKey(key)
 	if err != nil {
 		return false, err
 	}
 	next.follower = new(keyFollower) // detects when all other members encrypt with a key that is not our primary key
-	membersMayLackKey := wasEncrypting && len(p.otherLiveMembers()) > 0
-	if membersMayLackKey {
+	membersMayLackKey := len(p.otherLiveMembers()) > 0
+	if wasEncrypting && (membersMayLackKey || wouldUndoCommand) {
 		c.note("key %s is in the keyring, but this agent still encrypts with %s. "+
-			"It changes when all other members encrypt with the new key. To change them all now: lictor keyring -use KEY",
+			"It changes when the other members encrypt with the new key. "+
+			"To change them all, run lictor keyring -install KEY, and then lictor keyring -use KEY",
 			Fingerprint(key), Fingerprint(oldPrimary))
 		return false, nil
 	}

@@ -36,7 +36,31 @@ func (e AddrError) Refused() bool {
 // "host", "host:port" or "name/host:port". The default port is the pool's own. If a join
 // fails because of encryption, the error says so. Join waits at most for the stream
 // timeout of memberlist for each address (LAN 10 s, WAN 30 s), or until ctx ends.
+//
+// If peers refuse the primary key, and the pool then switches to their key (see keyFollower), Join tries those peers again.
 func (p *Pool) Join(ctx context.Context, addrs []string) (n int, failed []AddrError) {
+	before := p.link.encryption.Load().fingerprint()
+	n, firstFailures := p.joinEach(ctx, addrs)
+	if !slices.ContainsFunc(firstFailures, AddrError.Refused) || ctx.Err() != nil {
+		return n, firstFailures
+	}
+	if p.followRefusers(); p.link.encryption.Load().fingerprint() == before {
+		return n, firstFailures
+	}
+	var refused []string
+	for _, f := range firstFailures {
+		if f.Refused() {
+			refused = append(refused, f.Addr)
+		} else {
+			failed = append(failed, f)
+		}
+	}
+	more, secondFailures := p.joinEach(ctx, refused)
+	return n + more, append(failed, secondFailures...)
+}
+
+// joinEach makes one attempt with each address.
+func (p *Pool) joinEach(ctx context.Context, addrs []string) (n int, failed []AddrError) {
 	for i, addr := range addrs {
 		type result struct {
 			n   int
@@ -85,6 +109,7 @@ func (p *Pool) joinSerf(addrs []string, ignoreOld bool) (int, error) {
 		n, err := p.serf().Join(addrs, ignoreOld)
 		if n > 0 && p.NumAlive() > 1 {
 			p.announcedJoin.Store(true)
+			sleep.Wake(p.joinSucceeded)
 		}
 		return n, err
 	case <-p.leaveStarted:

@@ -26,6 +26,10 @@ type KeyResult struct {
 	NumNodes, NumResp, NumErr int
 }
 
+func newKeyResult() *KeyResult {
+	return &KeyResult{Messages: map[string]string{}, Keys: map[string]int{}, PrimaryKeys: map[string]int{}}
+}
+
 // keyQueries has the name of Serf's query for each operation.
 var keyQueries = map[string]string{"list": "list-keys", "install": "install-key", "use": "use-key", "remove": "remove-key"}
 
@@ -94,7 +98,7 @@ const (
 // names do not fit into a query, the second query goes to all members. That is safe, because every operation is
 // idempotent.
 func (p *Pool) askKeyrings(op string, key []byte, relay uint8) (*KeyResult, error) {
-	res := &KeyResult{Messages: map[string]string{}, Keys: map[string]int{}, PrimaryKeys: map[string]int{}}
+	res := newKeyResult()
 	request := message(msgKeyRequest, struct{ Key []byte }{key})
 	answered := map[string]bool{}
 	missing := p.missingMembers(answered)

@@ -32,6 +32,9 @@ type KeyringConfig struct {
 	Key []byte
 	// KeyIsRecorded means that no operator has set Key: the node has recorded it, and the keyring file may well be newer.
 	KeyIsRecorded bool
+	// Replaced has the fingerprints of keys that the cluster has replaced, as far as the caller knows them. Such a Key does not
+	// enter the keyring, even if this pool has never had it.
+	Replaced []string
 	// Since is when the cluster began to use Key. It becomes the modification time of a new keyring file. Zero means now.
 	Since time.Time
 	// Path is the keyring file. If it is "", the keyring is kept in memory only.
@@ -70,10 +73,11 @@ func Fingerprint(key []byte) string {
 	return hex.EncodeToString(mac.Sum(nil)[:8])
 }
 
-// persistKeyUse updates the marker file once another member has used one of the keys.
+// persistKeyUse writes the history if that is due, and updates the marker file once another member has used one of the keys.
 func (p *Pool) persistKeyUse() {
 	p.keyMu.Lock()
 	defer p.keyMu.Unlock()
+	p.saveHistory()
 	if p.link.untried.Load() {
 		return
 	}
@@ -217,13 +221,7 @@ func (p *Pool) DropKeys(fingerprints []string) error {
 	if !p.Encrypted() {
 		return nil
 	}
-	return p.changeKeys(func(k *keys) (*keys, error) {
-		others := slices.DeleteFunc(slices.Clone(k.raw[1:]), func(key []byte) bool { return slices.Contains(fingerprints, Fingerprint(key)) })
-		if len(others) == len(k.raw)-1 {
-			return k, nil
-		}
-		return newKeys(slices.Concat(k.raw[:1], others)...), nil
-	})
+	return p.changeKeys(func(k *keys) (*keys, error) { return k.withoutFingerprints(fingerprints), nil })
 }
 
 // KeyFinder returns a function that converts the fingerprint of a key into the key, in base64. The function knows the keys
@@ -268,25 +266,32 @@ func (p *Pool) markTried() error {
 func (p *Pool) changeKeys(change func(*keys) (*keys, error)) error {
 	p.keyMu.Lock()
 	defer p.keyMu.Unlock()
-	next := *p.link.encryption.Load()
-	if next.keys == nil {
+	current := p.link.encryption.Load().keys
+	if current == nil {
 		return ErrNotEncrypted
 	}
-	changed, err := change(next.keys)
-	if err != nil || changed == next.keys {
+	changed, err := change(current)
+	if err != nil || changed == current {
 		return err
 	}
-	next.keys = changed
+	return p.setKeysLocked(changed, nil)
+}
+
+// setKeysLocked replaces the keys and the keyFollower of an encrypted pool, and writes the keyring file and the history. After an
+// error, the keys are as before.
+func (p *Pool) setKeysLocked(keyring *keys, follower *keyFollower) error {
 	if err := p.markTried(); err != nil {
 		return err
 	}
 	p.link.untried.Store(false)
 	if path := p.cfg.Keyring.Path; path != "" {
-		if err := atomicfile.WritePrepared(path, encodeKeyring(next.keys), 0o600); err != nil {
+		if err := atomicfile.WritePrepared(path, encodeKeyring(keyring), 0o600); err != nil {
 			return fmt.Errorf("write keyring: %w", err)
 		}
 	}
-	next.follower = nil
+	next := *p.link.encryption.Load()
+	p.recordChange(next.keys, keyring)
+	next.keys, next.follower = keyring, follower
 	p.link.encryption.Store(&next)
 	return nil
 }

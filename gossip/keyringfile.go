@@ -26,6 +26,9 @@ import (
 //   - No other member has used any of the keys, so they may have been wrong from the start. Such keys are called "untried".
 //   - The pool has since run in plaintext because of encrypt_allow_plaintext (see markPlaintext). The keys then count as untried
 //     again, even if other members have used them before.
+//
+// In all other cases, a configured key that is not in the file stays out of the keyring. If the pool has had it before, it is ignored
+// (keyhistory.go). If not, the pool switches to it when the cluster turns out to use it (keyfollower.go).
 
 // ErrKeyMissing means that this node had a gossip key and is now started without one. The
 // error that wraps it names the old key and the setting that permits plaintext.
@@ -107,12 +110,6 @@ func (c Config) loadKeys(log hclog.Logger) (_ *keys, untried bool, err error) {
 	}
 	if untried {
 		return newKeys(k.Key), true, nil
-	}
-	if !stored.has(k.Key) && !k.KeyIsRecorded {
-		log.Warn("encrypt is ignored: its key is not in the keyring file, whose keys other agents have used. "+
-			"Set encrypt to the key that is in use. "+
-			"To begin with encrypt instead, stop this agent, remove the file, and start it again",
-			"pool", c.Kind.String(), "file", k.Path, "file_key", Fingerprint(stored.primary()), "encrypt_key", Fingerprint(k.Key))
 	}
 	return stored, false, nil
 }

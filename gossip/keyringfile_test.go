@@ -1,11 +1,9 @@
 package gossip
 
 import (
-	"context"
 	"errors"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"lictor/test/harness/expect"
@@ -115,49 +113,6 @@ func TestWrongKeyIsCorrected(t *testing.T) {
 	}
 }
 
-// The configuration still has the old key after a rotation. Neither a restart nor a reload takes
-// the rotation back, also while no other member can be reached.
-func TestOldKeyInTheConfiguration(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		ca, _ := config("a", keyA)
-		cb, _ := config("b", keyA)
-		ca, cb = onDisk(ca, t.TempDir()), onDisk(cb, t.TempDir())
-		a, b := open(t, ca), open(t, cb)
-		join(t, a, b)
-		for _, p := range []*Pool{a, b} {
-			if err := p.OnlyKey(keyB); err != nil {
-				t.Fatal(err)
-			}
-		}
-		a.Shutdown()
-		a = open(t, ca)
-		only := func(when string) {
-			t.Helper()
-			if primary, others := a.Fingerprints(); primary != Fingerprint(keyB) || len(others) > 0 {
-				t.Errorf("%s: it has the keys %s and %s, not the present one alone", when, primary, others)
-			}
-		}
-		only("after a restart")
-		if _, err := change(a, KeyringConfig{Key: keyA, VerifyOutgoing: true}); err != nil {
-			t.Fatal(err)
-		}
-		only("after a reload")
-		join(t, a, b)
-
-		// Somebody brings the old key back while the agent is cut off from the others. It uses the key, and
-		// comes back all the same.
-		b.Shutdown()
-		expect.Eventually(t, "the other one to fail", func() bool { return status(a, "b") == serf.StatusFailed })
-		ca.Keyring.Key = nil
-		a.Shutdown()
-		a = open(t, ca)
-		if _, err := change(a, KeyringConfig{Key: keyA, VerifyIncoming: true, VerifyOutgoing: true}); err != nil {
-			t.Fatal(err)
-		}
-		meets(t, a, open(t, cb))
-	})
-}
-
 // meets waits until p is a member of to's pool. It tries to join again and again, as an agent does.
 func meets(t *testing.T, p, to *Pool) {
 	t.Helper()
@@ -180,22 +135,6 @@ func TestAwayWhileTheKeyChanged(t *testing.T) {
 		if primary, others := a.Fingerprints(); primary != Fingerprint(keyB) || len(others) != 1 {
 			t.Errorf("it has the keys %s and %s", primary, others)
 		}
-	})
-}
-
-// An agent was away while the others changed their key and removed the old one. It joins at once
-// when the new key is configured.
-func TestNewKeyForAnAgentThatWasAway(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		ca, _ := config("a", keyA)
-		cb, _ := config("b", keyB)
-		ca = onDisk(ca, t.TempDir())
-		write(t, ca.Keyring.Path, encodeKeyring(newKeys(keyA)), 0o600)
-		a := open(t, ca)
-		if _, err := change(a, KeyringConfig{Key: keyB, VerifyIncoming: true, VerifyOutgoing: true}); err != nil {
-			t.Fatal(err)
-		}
-		join(t, a, open(t, cb))
 	})
 }
 
@@ -232,26 +171,4 @@ func TestAnotherKeyAfterPlaintext(t *testing.T) {
 			t.Errorf("it has the keys %s and %s", primary, others)
 		}
 	})
-}
-
-// The error about a missing key, and the warning about an ignored one, say what to do.
-func TestMessagesAboutKeys(t *testing.T) {
-	dir := t.TempDir()
-	c, log := config("a", keyB)
-	c = onDisk(c, dir)
-	write(t, c.Keyring.Path, encodeKeyring(newKeys(keyA)), 0o600)
-	p, err := Open(context.Background(), c)
-	if err != nil {
-		t.Fatal(err)
-	}
-	p.Shutdown()
-	for _, want := range []string{"encrypt is ignored", c.Keyring.Path, Fingerprint(keyA), Fingerprint(keyB), "remove the file"} {
-		if !strings.Contains(log.String(), want) {
-			t.Errorf("no %q in\n%s", want, log)
-		}
-	}
-	c.Keyring.KeyIsRecorded = true
-	if _, _, err := c.loadKeys(c.Log); err != nil || strings.Count(log.String(), "encrypt is ignored") != 1 {
-		t.Errorf("with a key that no operator has set: %v\n%s", err, log)
-	}
 }

@@ -72,18 +72,15 @@ type link struct {
 }
 
 // listen binds both sockets. Nothing is read from them before serve.
-func listen(ctx context.Context, cfg Config, keys *keys) (*link, error) {
+func listen(ctx context.Context, cfg Config, keys *keys, follower *keyFollower) (*link, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	l := newLink(cfg.Log)
 	l.allowed = cfg.Allowed
-	e := &encryption{keys: keys, verifyIncoming: cfg.Keyring.VerifyIncoming, verifyOutgoing: cfg.Keyring.VerifyOutgoing}
-	if keys != nil && len(keys.raw) > 1 {
-		// The other members may have switched to another of these keys while this node was down. A keyFollower detects that.
-		e.follower = new(keyFollower)
-	}
-	l.encryption.Store(e)
+	l.encryption.Store(&encryption{
+		keys: keys, follower: follower, verifyIncoming: cfg.Keyring.VerifyIncoming, verifyOutgoing: cfg.Keyring.VerifyOutgoing,
+	})
 	l.network = cmp.Or[Network](cfg.Network, hostNetwork{})
 	var err error
 	l.tcp, l.udp, err = l.network.Listen(cfg.Bind)
@@ -227,7 +224,7 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 		return nil
 	}
 	e := l.encryption.Load()
-	if plain, err := e.open(b, nil); err == nil {
+	if plain, err := e.open(b, nil, origin{isSelf: sender == l.self}); err == nil {
 		l.counts.add(sealedPacket, peer)
 		l.noteKeyUse(sender == l.self, plain)
 		return plain

@@ -75,6 +75,7 @@ type Pool struct {
 	retrying          atomic.Pointer[[]AddrError] // the failed joins that RetryJoin will repeat; may be nil
 	triedToJoin       atomic.Pointer[time.Time]   // the last refused join, or the start, at which Serf joins the members of its snapshot
 	joinLock          chan struct{}               // a semaphore, held during each Serf join, and never released once this node leaves
+	joinSucceeded     chan struct{}               // wakes maintain
 	encryptionChanges chan struct{}               // see noteEncryptionChange
 
 	leave        func() error  // calls leaveOnce, at most once
@@ -83,9 +84,10 @@ type Pool struct {
 	// prune this node from then on, and Serf's LocalMember would panic.
 	leaving atomic.Pointer[Member]
 
-	keyMu         sync.Mutex // guards the two fields below, and is held to change the link's encryption and the keyring file
-	configuredKey []byte     // the last key that was configured
-	markedUntried bool       // the marker file says that no other member has used the keys yet; see keyringfile.go
+	keyMu                 sync.Mutex // guards the fields below, and is held to change the link's encryption and the keyring file
+	configuredKey         []byte     // the last key that was configured
+	markedUntried         bool       // the marker file says that no other member has used the keys yet; see keyringfile.go
+	history, savedHistory keyHistory // in memory, and in the file
 
 	keyringOpMu sync.Mutex // held during an operation on the keyrings of all members
 	tagsMu      sync.Mutex // held during UpdateTags
@@ -109,7 +111,7 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	p := &Pool{
 		cfg: cfg, log: cfg.Log, configuredKey: cfg.Keyring.Key,
 		joinLock: make(chan struct{}, 1), leaveStarted: make(chan struct{}),
-		encryptionChanges: make(chan struct{}, 1), stop: make(chan struct{}),
+		encryptionChanges: make(chan struct{}, 1), joinSucceeded: make(chan struct{}, 1), stop: make(chan struct{}),
 		outdatedEntries: make(chan pushState, 1), hadLeft: cfg.hadLeft(),
 	}
 	p.index = newMemberIndex(p.Members, cfg.CallsFrom)
@@ -120,6 +122,14 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	if err != nil {
 		return nil, err
 	}
+	p.savedHistory = cfg.Keyring.readHistory()
+	if p.history = p.savedHistory; len(p.history) == 0 {
+		p.history = cfg.historyInMarker()
+	}
+	if keys != nil && cfg.Keyring.hasUnusedKey(keys) {
+		p.log.Warn(cfg.Keyring.ignoredKeyNote(keys, p.history), "pool", cfg.Kind.String())
+	}
+	follower := cfg.Keyring.newFollower(keys, p.history)
 	var files []savedFile // the files that persist may write; they are restored after an error
 	switch {
 	case keys != nil:
@@ -130,7 +140,7 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	if err != nil {
 		return nil, err
 	}
-	p.link, err = listen(ctx, cfg, keys)
+	p.link, err = listen(ctx, cfg, keys, follower)
 	if err != nil {
 		return nil, err
 	}
@@ -154,6 +164,11 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 		return nil, err
 	}
 	p.started.Store(s)
+	if awaitsProof := follower.hasCandidate() && follower.mayBeRemoved; !awaitsProof {
+		p.keyMu.Lock()
+		p.recordChange(keys, keys)
+		p.keyMu.Unlock()
+	}
 	p.link.serve()
 	p.loops.Go(p.maintain)
 	p.loops.Go(p.keepConnected)

@@ -1,6 +1,11 @@
 package gossip
 
-import "lictor/tlsutil"
+import (
+	"bytes"
+	"net/netip"
+
+	"lictor/tlsutil"
+)
 
 // encryption has the keys and the verify settings of a pool. It is immutable: a change replaces the whole value.
 type encryption struct {
@@ -40,14 +45,28 @@ func (e *encryption) fingerprint() string {
 	return Fingerprint(e.keys.primary())
 }
 
-// open decrypts a message, and tells the keyFollower which key has decrypted it.
-func (e *encryption) open(sealed, aad []byte) ([]byte, error) {
+// origin is what the keyFollower needs to know about the sender of a message.
+type origin struct {
+	isSelf bool
+	dialed netip.AddrPort // the sender's address, if it answers on a stream that this node has opened
+}
+
+// open decrypts a message, and tells the keyFollower which key the sender has used.
+func (e *encryption) open(sealed, aad []byte, from origin) ([]byte, error) {
 	if e.keys == nil {
 		return nil, errUndecryptable
 	}
 	plain, key, err := e.keys.open(sealed, aad)
-	if err == nil && e.follower != nil {
-		e.follower.received(key, e.keys.primary())
+	switch f := e.follower; {
+	case f == nil || from.isSelf:
+	case err == nil && bytes.Equal(key, e.keys.primary()):
+		f.sawPrimary.Store(true)
+	case err == nil:
+		f.received(key, plain, from.dialed)
+	case f.hasCandidate(): // the message stays refused
+		if plain, key, err := f.candidate.open(sealed, aad); err == nil {
+			f.received(key, plain, from.dialed)
+		}
 	}
 	return plain, err
 }

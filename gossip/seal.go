@@ -113,6 +113,15 @@ func (k *keys) withoutKey(key []byte) (*keys, error) {
 	}
 }
 
+// withoutFingerprints returns k without the keys that have these fingerprints, except for the primary key.
+func (k *keys) withoutFingerprints(fingerprints []string) *keys {
+	others := slices.DeleteFunc(slices.Clone(k.raw[1:]), func(key []byte) bool { return slices.Contains(fingerprints, Fingerprint(key)) })
+	if len(others) == len(k.raw)-1 {
+		return k
+	}
+	return newKeys(slices.Concat(k.raw[:1], others)...)
+}
+
 // seal appends an encrypted message to dst.
 func (k *keys) seal(dst, msg, aad []byte) []byte {
 	dst = append(slices.Grow(dst, sealOverhead+len(msg)), sealVersion)

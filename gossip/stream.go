@@ -188,7 +188,7 @@ func (s *stream) readEncrypted(head [frameHeader]byte) (io.Reader, error) {
 	if err != nil {
 		return nil, err
 	}
-	plain, err := enc.open(ciphertext, head[:])
+	plain, err := enc.open(ciphertext, head[:], s.origin())
 	switch {
 	case err == nil:
 	case isWrongKeyProbe(ciphertext, head[:]):
@@ -209,6 +209,15 @@ func (s *stream) readEncrypted(head [frameHeader]byte) (io.Reader, error) {
 		return nil, remoteError(bytes.NewReader(plain[1:]))
 	}
 	return filterStream(bytes.NewReader(plain), s.link.onMemberEntry, s.link.logImpossibleClaim)
+}
+
+// origin returns the sender of the stream's message.
+func (s *stream) origin() origin {
+	if s.incoming {
+		return origin{isSelf: s.peer == s.link.self.Addr()}
+	}
+	peer := connlimit.AddrPort(s.RemoteAddr())
+	return origin{isSelf: peer == s.link.self, dialed: peer}
 }
 
 // plaintextReader reads a stream that is not encrypted. It limits the number of bytes, because memberlist buffers all

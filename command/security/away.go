@@ -33,7 +33,7 @@ var (
 	missesKey = awayAdvice{
 		withCert: "An agent with a certificate from the cluster gets the gossip key by itself when it is back.",
 		withoutCert: "An agent without a certificate from the cluster is refused once the others use another key. " +
-			"Put that key into its encrypt.",
+			"Put that key into its encrypt, and start or reload it.",
 		lateClient: lateClientAdvice + " If it has an older gossip key, put the new one into its encrypt.",
 	}
 	// missesNewCA is for the beginning of a change of the CA.

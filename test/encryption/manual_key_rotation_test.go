@@ -111,9 +111,8 @@ func TestKeyRotationUnderLoad(t *testing.T) {
 		harness.WantMatch(t, "what it is told", r.Stderr, `(?i)key`)
 		harness.WantLog(t, first, serverMark, `(?i)(no installed keys|decrypt|key)`)
 
-		// The one step: remove its ring and give it the new key.
+		// The one step: give it the new key.
 		away.Kill()
-		harness.Must(t, removeKeyrings(away))
 		harness.Configure(t, away, harness.Keys{"encrypt": harness.OtherGossipKey})
 		harness.Must(t, away.Start())
 		harness.Must(t, c.WaitMembers())

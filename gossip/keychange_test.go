@@ -1,0 +1,456 @@
+package gossip
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/test/harness/expect"
+)
+
+// This file tests what a changed encrypt does. Each cluster begins with keyA.
+
+var (
+	keyC    = bytes.Repeat([]byte{0xc3}, 32)
+	keyTypo = bytes.Repeat([]byte{0x77}, 32)
+)
+
+// machine is a pool that can be stopped and started on its files.
+type machine struct {
+	*Pool
+	t      *testing.T
+	config Config
+	logged *expect.Log
+}
+
+func newMachine(t *testing.T, name string, isServer bool, key []byte) *machine {
+	c, log := config(name, key)
+	c.Timers = Timers{} // the defaults, with which a simulated minute costs little
+	if c.Server = isServer; isServer {
+		c.Tags["role"] = "consul"
+	}
+	m := &machine{t: t, config: onDisk(c, t.TempDir()), logged: log}
+	m.start(key)
+	return m
+}
+
+func (m *machine) start(key []byte) {
+	m.config.Keyring.Key = key
+	m.Pool = open(m.t, m.config)
+}
+
+// configure changes encrypt by a "start" or a "reload". It returns what the operator is told.
+func (m *machine) configure(how string, key []byte) string {
+	m.t.Helper()
+	if how == "start" {
+		m.Shutdown()
+		before := len(m.logged.String())
+		m.start(key)
+		return m.logged.String()[before:]
+	}
+	m.config.Keyring.Key = key
+	c, err := change(m.Pool, m.config.Keyring)
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	return strings.Join(c.Notes(), "\n")
+}
+
+// writtenBy turns the files of a stopped machine into those of another program.
+func (m *machine) writtenBy(program string) {
+	history := strings.Replace(m.config.Keyring.Path, ".keyring", ".key-history", 1)
+	for _, path := range map[string][]string{"an older release": {history}, "Consul": {history, m.config.markerPath()}}[program] {
+		if err := removeFile(path); err != nil {
+			m.t.Fatal(err)
+		}
+	}
+}
+
+// awaitKeys waits until the keyring has exactly these keys.
+func (m *machine) awaitKeys(want ...[]byte) {
+	m.t.Helper()
+	expect.Eventually(m.t, fmt.Sprintf("%s to have %d keys, and to encrypt with %s", m.config.Node, len(want), Fingerprint(want[0])), func() bool {
+		return slices.EqualFunc(m.rawKeys(), want, bytes.Equal)
+	})
+}
+
+// keepsKeys checks that the keyring has exactly these keys, now and after all timers of the pool.
+func (m *machine) keepsKeys(want ...[]byte) {
+	m.t.Helper()
+	for range 3 {
+		if primary, others := m.Fingerprints(); !slices.EqualFunc(m.rawKeys(), want, bytes.Equal) {
+			m.t.Fatalf("%s has the keys %s and %s, want %d keys and %s first", m.config.Node, primary, others, len(want), Fingerprint(want[0]))
+		}
+		time.Sleep(35 * time.Second) // simulated
+	}
+}
+
+// refuses checks that a stranger with a key cannot join through m.
+func (m *machine) refuses(key []byte) {
+	m.t.Helper()
+	thief := newMachine(m.t, "thief", true, key)
+	defer thief.Shutdown()
+	for range 6 { // for longer than it takes to follow other members
+		if n, _ := thief.Join(m.t.Context(), []string{m.config.Bind.String()}); n > 0 || status(m.Pool, "thief") != serf.StatusNone {
+			m.t.Fatalf("%s has accepted the key %s", m.config.Node, Fingerprint(key))
+		}
+		time.Sleep(time.Second) // simulated
+	}
+}
+
+// keyCluster starts servers, and a machine m that has joined them.
+func keyCluster(t *testing.T, numServers int, isServer bool) (servers []*machine, m *machine) {
+	for i := range numServers {
+		servers = append(servers, newMachine(t, fmt.Sprintf("s%d", i), true, keyA))
+	}
+	m = newMachine(t, "m", isServer, keyA)
+	for _, other := range append(slices.Clone(servers[1:]), m) {
+		join(t, other.Pool, servers[0].Pool)
+	}
+	time.Sleep(2 * maintainInterval) // simulated
+	return servers, m
+}
+
+// rotate changes the key of some machines, in the three steps of a rotation.
+func rotate(t *testing.T, key []byte, machines ...*machine) {
+	for _, step := range []func(*Pool, []byte) error{(*Pool).InstallKey, (*Pool).UseKey, (*Pool).OnlyKey} {
+		for _, m := range machines {
+			if err := step(m.Pool, key); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+}
+
+// forEachWay runs a test for clients and servers, for a start and a reload, and for the files of each program.
+func forEachWay(t *testing.T, test func(t *testing.T, isServer bool, how, program string)) {
+	t.Parallel()
+	for _, role := range []string{"client", "server"} {
+		for _, how := range []string{"start", "reload"} {
+			for _, program := range []string{"this release", "an older release", "Consul"} {
+				isSample := role == "client" && program == "this release" || role == "server" && how == "start" && program == "Consul"
+				if testing.Short() && !isSample {
+					continue
+				}
+				t.Run(role+"/"+how+"/"+program, func(t *testing.T) {
+					simulate(t, func(t *testing.T) { test(t, role == "server", how, program) })
+				})
+			}
+		}
+	}
+}
+
+// A machine misses rotations, or a part of one. With the cluster's key in encrypt, its first join succeeds, and it drops the old keys.
+func TestNewKeyAfterMissedRotations(t *testing.T) {
+	for name, row := range map[string]struct {
+		installed []byte // before the machine goes down
+		missed    [][]byte
+	}{
+		"one":              {nil, [][]byte{keyB}},
+		"two":              {nil, [][]byte{keyB, keyC}},
+		"one and the half": {keyB, [][]byte{keyB, keyC}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			forEachWay(t, func(t *testing.T, isServer bool, how, program string) {
+				servers, m := keyCluster(t, 2, isServer)
+				if row.installed != nil {
+					m.InstallKey(row.installed)
+				}
+				m.Shutdown()
+				m.writtenBy(program)
+				for _, key := range row.missed {
+					rotate(t, key, servers...)
+				}
+				if how == "reload" {
+					m.start(keyA)
+				}
+				newest := row.missed[len(row.missed)-1]
+				m.configure(how, newest)
+				join(t, m.Pool, servers[0].Pool)
+				m.awaitKeys(newest)
+				m.refuses(keyA)
+				m.configure(how, keyA)
+				m.keepsKeys(newest)
+			})
+		})
+	}
+}
+
+// The key in encrypt is removed by a rotation. It never comes back, whether it stays in the file or is put back.
+func TestRemovedKeyInEncrypt(t *testing.T) {
+	forEachWay(t, func(t *testing.T, isServer bool, how, program string) {
+		servers, m := keyCluster(t, 2, isServer)
+		rotate(t, keyB, append(servers, m)...)
+		m.Shutdown()
+		m.writtenBy(program)
+		for _, s := range servers {
+			s.Shutdown()
+		}
+		m.start(keyA)
+		m.refuses(keyA) // while it is alone
+		for _, s := range servers {
+			s.start(keyA)
+			join(t, m.Pool, s.Pool)
+		}
+		m.keepsKeys(keyB)
+
+		m.configure(how, keyB)
+		told := m.configure(how, keyA)
+		for _, want := range []string{"encrypt is ignored", Fingerprint(keyA), Fingerprint(keyB), m.config.Keyring.Path} {
+			if !strings.Contains(told, want) {
+				t.Errorf("no %q in %q", want, told)
+			}
+		}
+		m.refuses(keyA)
+
+		// It is alone, and reaches only a server that still has the old key.
+		for _, s := range servers {
+			s.Shutdown()
+		}
+		m.configure("start", keyA)
+		if n, _ := m.Join(t.Context(), []string{newMachine(t, "stale", true, keyA).config.Bind.String()}); n > 0 {
+			t.Error("it has joined with the removed key")
+		}
+		m.keepsKeys(keyB)
+	})
+}
+
+// The new key is in the files before the rotation. The machine stays a member, and may then miss the rotation.
+func TestFilesBeforeTheRotation(t *testing.T) {
+	forEachWay(t, func(t *testing.T, isServer bool, how, program string) {
+		servers, m := keyCluster(t, 2, isServer)
+		m.Shutdown()
+		m.writtenBy(program)
+		m.start(keyA)
+		join(t, m.Pool, servers[0].Pool)
+		if told := m.configure(how, keyB); !strings.Contains(told, "lictor keyring -install KEY") {
+			t.Errorf("no advice in %q", told)
+		}
+		join(t, m.Pool, servers[0].Pool)
+		// A new server has only the new key.
+		m.Join(t.Context(), []string{newMachine(t, "new", true, keyB).config.Bind.String()})
+		m.keepsKeys(map[string][][]byte{"start": {keyA}, "reload": {keyA, keyB}}[how]...)
+
+		m.Shutdown()
+		rotate(t, keyB, servers...)
+		m.start(keyB)
+		join(t, m.Pool, servers[0].Pool)
+		m.awaitKeys(keyB)
+	})
+}
+
+// A key that nobody has cuts no member off, and the operator is told. The right key works afterwards.
+func TestMistypedKey(t *testing.T) {
+	forEachWay(t, func(t *testing.T, isServer bool, how, program string) {
+		servers, m := keyCluster(t, 2, isServer)
+		if told := m.configure(how, keyTypo); !strings.Contains(told, Fingerprint(keyTypo)) || !strings.Contains(told, "encrypts with "+Fingerprint(keyA)) {
+			t.Errorf("it says %q", told)
+		}
+		join(t, m.Pool, servers[0].Pool)
+		m.configure(how, keyA)
+
+		// It misses a rotation, and the new key is mistyped, too.
+		m.Shutdown()
+		m.writtenBy(program)
+		rotate(t, keyB, servers...)
+		m.start(keyA)
+		m.configure(how, keyC)
+		if n, _ := m.Join(t.Context(), []string{servers[0].config.Bind.String()}); n > 0 {
+			t.Fatal("it has joined with a wrong key")
+		}
+		m.configure(how, keyB)
+		join(t, m.Pool, servers[0].Pool)
+		m.awaitKeys(keyB)
+	})
+}
+
+// Two machines have missed the same rotation, and find each other first. They still follow the three servers that refuse them.
+func TestMachinesThatMissedTheSameRotation(t *testing.T) {
+	forEachWay(t, func(t *testing.T, isServer bool, how, program string) {
+		servers, m := keyCluster(t, 3, isServer)
+		other := newMachine(t, "other", isServer, keyA)
+		join(t, other.Pool, m.Pool)
+		both := []*machine{m, other}
+		for _, m := range both {
+			m.Shutdown()
+			m.writtenBy(program)
+			if err := os.Remove(m.config.SnapshotPath); err != nil {
+				t.Fatal(err)
+			}
+		}
+		rotate(t, keyB, servers...)
+		var addrs []string
+		for _, s := range servers {
+			addrs = append(addrs, s.config.Bind.String())
+		}
+		for _, m := range both {
+			m.start(map[string][]byte{"start": keyB, "reload": keyA}[how])
+		}
+		join(t, m.Pool, other.Pool)
+		for _, m := range both {
+			m.configure("reload", keyB)
+		}
+		for _, m := range both {
+			if n, failed := m.Join(t.Context(), addrs); n != len(addrs) {
+				t.Errorf("%s: %v", m.config.Node, failed)
+			}
+			m.awaitKeys(keyB)
+		}
+	})
+}
+
+// A machine without addresses to join comes back through its snapshot, although the servers have forgotten it.
+func TestNewKeyAndOnlyASnapshot(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		servers, m := keyCluster(t, 1, false)
+		m.Shutdown()
+		servers[0].Shutdown()
+		if err := os.Remove(servers[0].config.SnapshotPath); err != nil {
+			t.Fatal(err)
+		}
+		servers[0].start(keyA)
+		rotate(t, keyB, servers...)
+		m.start(keyB)
+		expect.Eventually(t, "it to be back", func() bool { return status(servers[0].Pool, "m") == serf.StatusAlive })
+		m.awaitKeys(keyB)
+	})
+}
+
+// A machine has missed the last steps of a rotation. It needs no change of encrypt.
+func TestMissedEndOfARotation(t *testing.T) {
+	for name, step := range map[string]func(*Pool, []byte) error{"after install": (*Pool).InstallKey, "after use": (*Pool).UseKey} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				servers, m := keyCluster(t, 2, false)
+				if err := step(m.Pool, keyB); err != nil {
+					t.Fatal(err)
+				}
+				m.Shutdown()
+				rotate(t, keyB, servers...)
+				m.start(keyA)
+				join(t, m.Pool, servers[0].Pool)
+				m.awaitKeys(keyB)
+			})
+		})
+	}
+}
+
+// A machine restarts in the middle of a rotation. It loses neither a key that the servers still have, nor the newer key to a server
+// that is behind.
+func TestRestartDuringARotation(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		servers, m := keyCluster(t, 1, false)
+		if err := errors.Join(m.InstallKey(keyB), servers[0].UseKey(keyB), m.UseKey(keyB)); err != nil {
+			t.Fatal(err)
+		}
+		m.configure("start", keyA)
+		join(t, m.Pool, servers[0].Pool)
+		m.keepsKeys(keyB, keyA)
+
+		servers[0].Shutdown()
+		m.configure("start", keyA)
+		stale := newMachine(t, "stale", true, keyA)
+		join(t, m.Pool, stale.Pool)
+		m.keepsKeys(keyA, keyB)
+		stale.Shutdown()
+		servers[0].start(keyA)
+		if err := servers[0].OnlyKey(keyB); err != nil {
+			t.Fatal(err)
+		}
+		meets(t, m.Pool, servers[0].Pool)
+		m.awaitKeys(keyB)
+	})
+}
+
+// The old key is put back after "keyring -use", while the machine is alone.
+func TestOldKeyBeforeItsRemoval(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		m := newMachine(t, "m", true, keyA)
+		if err := m.UseKey(keyB); err != nil {
+			t.Fatal(err)
+		}
+		for _, how := range []string{"reload", "start"} {
+			m.configure(how, keyB)
+			m.configure(how, keyA)
+			m.keepsKeys(keyB, keyA)
+		}
+	})
+}
+
+// A machine that was added after a rotation gets the removed key, which it has never had.
+func TestRemovedKeyOnANewMachine(t *testing.T) {
+	for how, replaced := range map[string][]string{"start": nil, "reload": {Fingerprint(keyA)}} {
+		t.Run(how, func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				server, m := newMachine(t, "s", true, keyB), newMachine(t, "m", false, keyB)
+				join(t, m.Pool, server.Pool)
+				time.Sleep(2 * maintainInterval) // simulated
+				m.config.Keyring.Replaced = replaced
+				m.configure(how, keyA)
+				join(t, m.Pool, server.Pool)
+				m.refuses(keyA)
+				m.keepsKeys(keyB)
+			})
+		})
+	}
+}
+
+// Without a keyring file, a start uses encrypt, and a reload remembers the keys of this run.
+func TestChangedKeyWithoutKeyringFile(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		servers, m := keyCluster(t, 1, false)
+		m.config.Keyring.Path = ""
+		m.configure("start", keyA)
+		join(t, m.Pool, servers[0].Pool)
+		rotate(t, keyB, servers[0], m)
+		m.configure("reload", keyB)
+		m.configure("reload", keyA)
+		m.keepsKeys(keyB)
+		m.configure("start", keyC)
+		m.keepsKeys(keyC)
+		m.configure("reload", keyB)
+		join(t, m.Pool, servers[0].Pool)
+	})
+}
+
+// A key from a reload that was undone has never been in use, so the next reload installs it.
+func TestUndoneKeyIsNotRemoved(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		_, m := keyCluster(t, 1, false)
+		c, err := change(m.Pool, KeyringConfig{Key: keyB, VerifyIncoming: true, VerifyOutgoing: true})
+		if err != nil || c.Undo() != nil {
+			t.Fatal(err)
+		}
+		m.configure("start", keyA)
+		m.configure("reload", keyB)
+		m.awaitKeys(keyA, keyB)
+	})
+}
+
+// The history has only fingerprints, survives damage, and keeps the configured key when it is full.
+func TestKeyHistory(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		m := newMachine(t, "m", true, keyA)
+		path := m.config.Keyring.historyPath()
+		write(t, path, []byte("\x00\x00"), 0o600)
+		m.configure("start", keyA)
+		rotate(t, keyB, m)
+		if b, err := os.ReadFile(path); string(b) != Fingerprint(keyA)+"\n"+Fingerprint(keyB)+"\n" {
+			t.Errorf("%q, %v", b, err)
+		}
+		h := keyHistory{Fingerprint(keyA)}
+		for i := range maxKeyHistory - 1 {
+			h = append(h, fmt.Sprintf("%016x", i))
+		}
+		if h = h.with(newKeys(keyB, keyC), keyA); len(h) != maxKeyHistory || h[0] != Fingerprint(keyA) || h[len(h)-1] != Fingerprint(keyB) {
+			t.Errorf("%d keys, from %s to %s", len(h), h[0], h[len(h)-1])
+		}
+	})
+}

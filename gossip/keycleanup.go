@@ -1,0 +1,105 @@
+package gossip
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+)
+
+// This file drops the keys that the cluster has removed while this node was down. The node would otherwise go on accepting a stolen
+// key. It drops only keys that are older than its primary key, because the servers that it meets may be the ones that are behind.
+
+// keyCleanupPause is the time after which a cleanup that has failed is repeated.
+const keyCleanupPause = 5 * time.Second
+
+// keyCleanup is the state of cleanUpKeys. Only maintain uses it.
+type keyCleanup struct {
+	running  chan *keys // has the result of the running attempt: the keyring if it needs no further attempt, or nil
+	finished *keys
+}
+
+// cleanUpKeys starts a cleanup if one is due. That is once for each keyring that no operator's command has confirmed, as soon as this
+// node has met a server.
+func (p *Pool) cleanUpKeys(c *keyCleanup) {
+	e := p.link.encryption.Load()
+	if e.follower == nil || len(e.keys.raw) < 2 || e.keys == c.finished || c.running != nil {
+		return
+	}
+	p.keyMu.Lock()
+	older := p.history.olderKeys(e.keys)
+	p.keyMu.Unlock()
+	if len(older) == 0 {
+		return
+	}
+	var servers []string
+	for _, m := range p.shuffledOthers(p.ServerMembers()) {
+		if m.Status == serf.StatusAlive && len(strings.Join(servers, " "))+len(m.Name) <= maxFiltered {
+			servers = append(servers, m.Name)
+		}
+	}
+	if len(servers) == 0 {
+		return
+	}
+	result := make(chan *keys, 1)
+	c.running = result
+	p.loops.Go(func() {
+		if answers := p.keysOf(servers); answers.NumResp > 0 && p.dropRemovedKeys(e.keys, older, answers) {
+			result <- e.keys
+			return
+		}
+		select {
+		case <-p.stop:
+		case <-time.After(keyCleanupPause):
+			result <- nil
+		}
+	})
+}
+
+// keysOf asks some members for their keys. It returns the answers that have arrived within retryTimeout.
+func (p *Pool) keysOf(names []string) *KeyResult {
+	res := newKeyResult()
+	params := p.serf().DefaultQueryParams()
+	params.FilterNodes, params.Timeout = names, min(params.Timeout, retryTimeout)
+	q, err := p.Query(serf.InternalQueryPrefix+keyQueries["list"], message(msgKeyRequest, struct{ Key []byte }{}), params)
+	if err != nil {
+		return res
+	}
+	defer q.Close()
+	for res.NumResp < len(names) {
+		select {
+		case <-p.stop:
+			return newKeyResult()
+		case r, ok := <-q.ResponseCh():
+			if !ok {
+				return res
+			}
+			res.add(r)
+			res.NumResp++
+		}
+	}
+	return res
+}
+
+// dropRemovedKeys removes from the keyring those of the older keys that at least half of the servers lack: the others may have been
+// down, too. It changes nothing if the pool has another keyring by now. It returns false if it must be repeated.
+func (p *Pool) dropRemovedKeys(keyring *keys, older []string, servers *KeyResult) (done bool) {
+	for key, holders := range servers.Keys {
+		if holders > servers.NumResp/2 {
+			older = slices.DeleteFunc(older, func(fingerprint string) bool { return fingerprint == EncodedFingerprint(key) })
+		}
+	}
+	p.keyMu.Lock()
+	defer p.keyMu.Unlock()
+	current := p.link.encryption.Load()
+	if listsAreIncomplete := len(servers.Messages) > 0; listsAreIncomplete || len(older) == 0 || current.keys != keyring {
+		return true
+	}
+	if err := p.setKeysLocked(keyring.withoutFingerprints(older), current.follower); err != nil {
+		p.warn("drop keys", "could not remove an old gossip key; will try again", "pool", p.cfg.Kind.String(), "error", err)
+		return false
+	}
+	p.log.Info("removed the gossip keys that the servers no longer have", "pool", p.cfg.Kind.String(), "keys", older)
+	return true
+}

@@ -1,0 +1,139 @@
+package gossip
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"lictor/internal/atomicfile"
+)
+
+// This file remembers which keys a pool has had, and in which order. That is how the pool tells a new configured key from one
+// that a rotation has removed, without any date.
+
+// keyHistory lists the fingerprints of the keys that have been in a pool's keyring, the oldest first. A value is never changed.
+// The history is empty if the keyring file was written by Consul or by an older release.
+type keyHistory []string
+
+// maxKeyHistory limits a keyHistory. With a rotation every day, it covers eleven years.
+const maxKeyHistory = 4096
+
+// with returns h with the keys of a keyring, which may be nil. Of the keys that are new to h, the primary one counts as the newest.
+// If h gets too long, it forgets the oldest keys, but never the configured key.
+func (h keyHistory) with(keyring *keys, configured []byte) keyHistory {
+	if keyring == nil {
+		return h
+	}
+	h = slices.Clone(h)
+	for _, key := range slices.Concat(keyring.raw[1:], keyring.raw[:1]) {
+		if fingerprint := Fingerprint(key); !slices.Contains(h, fingerprint) {
+			h = append(h, fingerprint)
+		}
+	}
+	if excess := len(h) - maxKeyHistory; excess > 0 {
+		if fingerprint := Fingerprint(configured); slices.Contains(h[:excess], fingerprint) {
+			h[excess] = fingerprint
+		}
+		h = h[excess:]
+	}
+	return h
+}
+
+// olderKeys returns the fingerprints of the keys of a keyring that the pool got before its primary key.
+func (h keyHistory) olderKeys(keyring *keys) (fingerprints []string) {
+	before := h[:max(0, slices.Index(h, Fingerprint(keyring.primary())))]
+	for _, key := range keyring.raw[1:] {
+		if fingerprint := Fingerprint(key); slices.Contains(before, fingerprint) {
+			fingerprints = append(fingerprints, fingerprint)
+		}
+	}
+	return fingerprints
+}
+
+// keyWasRemoved reports whether the configured key has been in use, and is not in the keyring any more.
+func (k KeyringConfig) keyWasRemoved(keyring *keys, h keyHistory) bool {
+	fingerprint := Fingerprint(k.Key)
+	return !keyring.has(k.Key) && (slices.Contains(h, fingerprint) || slices.Contains(k.Replaced, fingerprint))
+}
+
+// adviceKeyInUse is for an agent whose configured key is not the one of the cluster.
+const adviceKeyInUse = "set encrypt to the key that this command prints on a working agent: lictor keyring -list-primary -show-keys"
+
+// ignoredKeyNote explains why the configured key is not in the keyring. The pool encrypts with the primary key of keyring.
+func (k KeyringConfig) ignoredKeyNote(keyring *keys, h keyHistory) string {
+	configured, primary := Fingerprint(k.Key), Fingerprint(keyring.primary())
+	if !k.keyWasRemoved(keyring, h) {
+		return fmt.Sprintf("the key in encrypt (%s) is not in the keyring, so this agent encrypts with %s until the servers refuse that. "+
+			"To give the key to all agents, run lictor keyring -install KEY. If it is old or mistyped, "+adviceKeyInUse, configured, primary)
+	}
+	steps := "restart this agent"
+	if k.Path != "" {
+		steps = "stop this agent, remove " + k.Path + ", and start it"
+	}
+	return fmt.Sprintf("encrypt is ignored: its key %s was removed from the keyring, and this agent encrypts with %s. "+
+		"If the cluster uses the removed key again, %s. Otherwise, "+adviceKeyInUse, configured, primary, steps)
+}
+
+// historyPath returns the file of the keyHistory, which has one fingerprint in each line. It is "" if the pool keeps no keyring file.
+func (k KeyringConfig) historyPath() string {
+	if k.Path == "" {
+		return ""
+	}
+	return strings.TrimSuffix(k.Path, filepath.Ext(k.Path)) + ".key-history"
+}
+
+// readHistory returns the stored history. A file that is damaged or cannot be read counts as missing: the pool then treats a
+// configured key with more suspicion, and writes the file again.
+func (k KeyringConfig) readHistory() keyHistory {
+	b, _ := os.ReadFile(k.historyPath())
+	h := strings.Fields(string(b))
+	if slices.ContainsFunc(h, func(line string) bool { return !fingerprintPattern.MatchString(line) }) {
+		return nil
+	}
+	return h
+}
+
+// historyInMarker returns what the marker file of an older release shows about the configured key. That file names the primary key of the
+// last start.
+func (c Config) historyInMarker() keyHistory {
+	if mark, _ := c.readMarker(); mark != "" && mark == Fingerprint(c.Keyring.Key) {
+		return keyHistory{mark}
+	}
+	return nil
+}
+
+// recordChange adds the keys before and after a change of the keyring to the history. Either may be nil. The caller holds keyMu, and has
+// written the keyring file: after a crash, a key that is only in the history would count as removed.
+//
+// If this is the first entry, a configured key that is in neither keyring counts as removed from now on.
+func (p *Pool) recordChange(before, after *keys) {
+	isUnused := func(keyring *keys) bool { return keyring != nil && !keyring.has(p.configuredKey) }
+	isOperatorsKey := len(p.configuredKey) > 0 && !p.cfg.Keyring.KeyIsRecorded
+	if len(p.history) == 0 && isOperatorsKey && isUnused(before) && isUnused(after) {
+		p.history = keyHistory{Fingerprint(p.configuredKey)}
+	}
+	p.history = p.history.with(before, p.configuredKey).with(after, p.configuredKey)
+	p.saveHistory()
+}
+
+// saveHistory writes the history to its file if it has changed. A failure does not stop a change of keys, and maintain tries again.
+// The caller holds keyMu.
+func (p *Pool) saveHistory() {
+	path := p.cfg.Keyring.historyPath()
+	if path == "" || slices.Equal(p.history, p.savedHistory) {
+		return
+	}
+	var err error
+	if len(p.history) == 0 {
+		err = removeFile(path)
+	} else {
+		err = atomicfile.Write(path, []byte(strings.Join(p.history, "\n")+"\n"), 0o600)
+	}
+	if err == nil {
+		p.savedHistory = p.history
+	} else if p.link.limit.Allow("key history", "") {
+		p.log.Error("cannot record which gossip keys this agent has had; will try again", "file", path, "error", err)
+	}
+}
