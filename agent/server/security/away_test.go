@@ -166,10 +166,10 @@ var clusterChanges = map[string]clusterChange{
 		c.wantMentioned(c.progress().Waiting, c.away)
 	}},
 	"keyring -rotate": {wire.MethodSecureKeyPhase, nil, func(_ *testing.T, c *awayCluster) {
-		c.wantMentioned(c.keyPhase(wire.KeysUse).Waiting, false)
+		c.wantMentioned(c.keyPhase(wire.KeysInstall).Waiting, c.away && !c.issued) // later, it could not join any more
 		reply := c.keyPhase(wire.KeysRemove)
 		c.wantNamed(reply.Away)
-		c.wantMentioned(reply.Waiting, c.away && !c.issued)
+		c.wantMentioned(reply.Waiting, false)
 	}},
 	"keyring -rotate through gossip": {
 		wire.MethodSecureRotateKeys,
@@ -238,7 +238,7 @@ var clusterChanges = map[string]clusterChange{
 		},
 	},
 	"evict a client": {wire.MethodSecureKeyPhase, nil, func(_ *testing.T, c *awayCluster) {
-		reply := c.keyPhase(wire.KeysRemove, "web")
+		reply := c.keyPhase(wire.KeysInstall, "web")
 		c.wantNamed(reply.Away)
 		c.wantMentioned(reply.Waiting, false) // the thief has the old key
 	}},

@@ -266,7 +266,7 @@ func TestKeyChangeDoesNotWaitForAgentWithoutKey(t *testing.T) {
 	down.Status = serf.StatusFailed
 	down.Tags[members.EncryptionTag] = members.Encryption{Gossip: tlsutil.Plain, RPC: tlsutil.Plain}.String()
 	_, n, _ := twins(t, servertest.Options{Members: []serf.Member{down}})
-	change := wire.KeyChange{Phase: wire.KeysRemove, Key: "00112233aabbccdd", Origin: "dc1"}
+	change := wire.KeyChange{Phase: wire.KeysInstall, Key: "00112233aabbccdd", Origin: "dc1"}
 	reply := &wire.KeyPhaseReply{}
 	if err := n.Call(servertest.Context(t), "Secure.KeyPhase", &wire.KeyPhaseRequest{Change: change}, reply); err != nil || len(reply.Waiting) > 0 {
 		t.Errorf("%+v, %v", reply.Waiting, err)

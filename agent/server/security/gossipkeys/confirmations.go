@@ -94,11 +94,12 @@ func (k *Manager) phaseProgress(change *wire.KeyChange) *wire.KeyPhaseReply {
 	return reply
 }
 
-// wouldLoseContact reports whether a phase would remove the only key that a failed member can have. The phase must then wait for
-// the member. A change that evicts a stolen machine does not wait for failed members, because the attacker has the old key, too.
+// wouldLoseContact reports whether a phase must wait for a failed member, which could not get the new key later. Only the first phase
+// waits: once the others encrypt with the new key, the member cannot join any more. Two kinds of change do not wait for failed members:
+// an eviction, because the attacker has the old key, too, and a local change, because the other datacenters refuse the old key.
 func wouldLoseContact(change *wire.KeyChange, outlook *secureplan.Outlook, m *members.Member) bool {
 	isEviction := len(change.Without) > 0
-	if change.Phase != wire.KeysRemove || isEviction {
+	if change.Phase != wire.KeysInstall || isEviction || change.Local {
 		return false
 	}
 	return !outlook.CanFetchMissedKey(m) && !outlook.HasNoKey(m)
