@@ -260,8 +260,7 @@ func (c *Change) addConfiguredKey(next *encryption, wasEncrypting bool) (untried
 	membersMayLackKey := len(p.otherLiveMembers()) > 0
 	if wasEncrypting && (membersMayLackKey || wouldUndoCommand) {
 		c.note("key %s is in the keyring, but this agent still encrypts with %s. "+
-			"It changes when the other members encrypt with the new key. "+
-			"To change them all, run lictor keyring -install KEY, and then lictor keyring -use KEY",
+			"It changes when the other members encrypt with the new key. "+adviceChangeAll,
 			Fingerprint(key), Fingerprint(oldPrimary))
 		return false, nil
 	}

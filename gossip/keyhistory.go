@@ -58,15 +58,18 @@ func (k KeyringConfig) keyWasRemoved(keyring *keys, h keyHistory) bool {
 	return !keyring.has(k.Key) && (slices.Contains(h, fingerprint) || slices.Contains(k.Replaced, fingerprint))
 }
 
-// adviceKeyInUse is for an agent whose configured key is not the one of the cluster.
-const adviceKeyInUse = "set encrypt to the key that this command prints on a working agent: lictor keyring -list-primary -show-keys"
+// Advice for an agent whose configured key is not the one of the cluster.
+const (
+	adviceChangeAll = "To switch all agents to the key in encrypt, run lictor keyring -install KEY, and then lictor keyring -use KEY"
+	adviceKeyInUse  = "set encrypt to the key that this command prints on a working agent: lictor keyring -list-primary -show-keys"
+)
 
 // ignoredKeyNote explains why the configured key is not in the keyring. The pool encrypts with the primary key of keyring.
 func (k KeyringConfig) ignoredKeyNote(keyring *keys, h keyHistory) string {
 	configured, primary := Fingerprint(k.Key), Fingerprint(keyring.primary())
 	if !k.keyWasRemoved(keyring, h) {
 		return fmt.Sprintf("the key in encrypt (%s) is not in the keyring, so this agent encrypts with %s until the servers refuse that. "+
-			"To give the key to all agents, run lictor keyring -install KEY. If it is old or mistyped, "+adviceKeyInUse, configured, primary)
+			adviceChangeAll+". If the key is old or mistyped, "+adviceKeyInUse, configured, primary)
 	}
 	steps := "restart this agent"
 	if k.Path != "" {
