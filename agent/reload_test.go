@@ -658,7 +658,7 @@ func TestReloadKeepsARotatedKey(t *testing.T) {
 		}
 	}
 	r := n.reloads(keys{"encrypt": testKey, "encrypt_verify_incoming": false})
-	has(t, r.Warnings, "is not in the keyring")
+	has(t, r.Warnings, "was removed from the keyring")
 	has(t, r.Changed, "gossip LAN: ready -> sending", "gossip WAN: ready -> sending")
 	for _, pool := range []*gossip.Pool{n.lan, n.wan} {
 		primary, others := pool.Fingerprints()

@@ -60,7 +60,7 @@ func (k KeyringConfig) keyWasRemoved(keyring *keys, h keyHistory) bool {
 
 // Advice for an agent whose configured key is not the one of the cluster.
 const (
-	adviceChangeAll = "To switch all agents to the key in encrypt, run lictor keyring -install KEY, and then lictor keyring -use KEY"
+	adviceChangeAll = "To switch all agents to a new key, run lictor keyring -install KEY, and then lictor keyring -use KEY"
 	adviceKeyInUse  = "set encrypt to the key that this command prints on a working agent: lictor keyring -list-primary -show-keys"
 )
 
@@ -69,7 +69,7 @@ func (k KeyringConfig) ignoredKeyNote(keyring *keys, h keyHistory) string {
 	configured, primary := Fingerprint(k.Key), Fingerprint(keyring.primary())
 	if !k.keyWasRemoved(keyring, h) {
 		return fmt.Sprintf("the key in encrypt (%s) is not in the keyring, so this agent encrypts with %s until the servers refuse that. "+
-			adviceChangeAll+". If the key is old or mistyped, "+adviceKeyInUse, configured, primary)
+			"If the key is old or mistyped, "+adviceKeyInUse+". "+adviceChangeAll, configured, primary)
 	}
 	steps := "restart this agent"
 	if k.Path != "" {

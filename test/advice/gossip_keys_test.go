@@ -200,7 +200,7 @@ func TestKeyRotationWithoutADatacenter(t *testing.T) {
 	harness.Must(t, c.WaitMembers())
 
 	// The LAN pool of dc2 has no reason to switch, and its warning says how to finish.
-	warning := keyWarning(t, s2, 0, `is not in the keyring.*pool=LAN`)
+	warning := advised(t, keyWarning(t, s2, 0, `is not in the keyring.*pool=LAN`), `To switch all agents.*`)
 	followCommand(t, s2, warning, "keyring", "KEY", secondKey)
 	followCommand(t, s2, advised(t, warning, `and then (.*)`), "keyring", "KEY", secondKey)
 	keyCommand(t, s2, 0, "keyring", "-remove", firstKey)
@@ -223,7 +223,7 @@ func TestKeyInEncryptThatOthersLack(t *testing.T) {
 		return keyWarning(t, client, mark, warning)
 	}
 	followKeyInUse(t, client, server, restartWith(thirdKey, "is not in the keyring"))
-	followCommand(t, client, restartWith(secondKey, "is not in the keyring"), "keyring", "KEY", secondKey)
+	followCommand(t, client, advised(t, restartWith(secondKey, "is not in the keyring"), `To switch all agents.*`), "keyring", "KEY", secondKey)
 	awaitKeyring(t, agents, firstKey, secondKey)
 
 	setEncrypt(t, client, thirdKey)
