@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
+	"lictor/agent/acl/needs"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
@@ -29,6 +30,7 @@ type accessPart struct {
 	slots    *tokens.Slots    // this agent's own tokens; a slot holds the token for one purpose, such as DNS
 	resolver *tokens.Resolver // asks the servers what a caller's token permits
 	report   acl.Report       // in report mode (acl.mode), records what this agent would refuse
+	needs    needs.Teller     // in report mode, tells the servers what this agent and its programs will write later
 	changed  chan struct{}    // signaled when the token in a slot changes
 	checker  *tokens.Checker  // finds the slots whose tokens the servers do not know
 }
@@ -204,6 +206,32 @@ func (p *accessPart) useReportMode(c config.ACL) {
 	} else {
 		p.report.Stop()
 	}
+}
+
+// answerNeedsQuery tells the servers, for a report, what this agent will write later. It does not block. The agent answers whatever its
+// own acl.mode is, because the servers decide about these writes.
+func (a *Agent) answerNeedsQuery(payload []byte) {
+	answer := a.access.needs.Accept(payload)
+	if answer == nil {
+		return
+	}
+	a.lifecycle.tasks.Go(func() {
+		err := answer(a.lifecycle.ctx, func(ctx context.Context, req *wire.ACLNeedsRequest) error {
+			cfg := a.cfg.Load()
+			if !cfg.Node.Server {
+				clientRole{a}.sendUses()
+			}
+			req.Node = cfg.Node.Name
+			for _, need := range a.registry.Needs() {
+				need.Token = cmp.Or(need.Token, a.access.token(tokens.Default)) // as in serverRPC.Call
+				req.Needs = append(req.Needs, need)
+			}
+			return a.servers.Call(ctx, wire.MethodACLNeeds, req, &wire.Empty{})
+		})
+		if err != nil {
+			a.log.Debug("could not tell the servers which permissions this agent needs", "error", err)
+		}
+	})
 }
 
 // TokenFor returns the token that this agent uses for a purpose, and the slot that it comes from: most empty slots fall back to

@@ -203,6 +203,8 @@ func (a *Agent) RPC(ctx context.Context, method string, args, reply any) error {
 	err := a.servers.Call(ctx, method, args, reply)
 	if err != nil {
 		a.checkup.noteFailedCall(method, err)
+	} else if a.access.report.Observer() != nil {
+		a.access.needs.Note(a.cfg.Load().Node.Datacenter, method, args, reply)
 	}
 	return err
 }

@@ -61,7 +61,9 @@ func (a *Agent) handleEvent(ev serf.Event) {
 			a.retryMissingAddresses()
 		}
 	case *serf.Query:
-		if isEncryptionQuery := a.gatherer.Answer(e.Name, e.Payload, e.Respond); !isEncryptionQuery {
+		if e.Name == wire.ACLNeedsQuery {
+			a.answerNeedsQuery(e.Payload)
+		} else if isEncryptionQuery := a.gatherer.Answer(e.Name, e.Payload, e.Respond); !isEncryptionQuery {
 			a.role.Notice(e)
 		}
 	case serf.UserEvent:

@@ -22,7 +22,7 @@ var copiesMembers = map[string][]string{
 		"gossipkeys.otherDatacenters", "secureplan.refreshDatacenters", "secureplan.RemoteMembers",
 	},
 	"an operator asks about all members": {
-		"encryption.ask", "encryption.Collect", "proof.Run", "httpapi.agentMembers",
+		"access.gatherNeeds", "encryption.ask", "encryption.Collect", "proof.Run", "httpapi.agentMembers",
 		"localrpc.membersFiltered", "localrpc.listMembers", "data.healthFailing", "security.presentStep",
 		"security.checkAgentsTrust", "gossipkeys.TLSRotationObstacle", "secureplan.Away", "gossip.missingMembers", "gossip.sendBroadcastsNow",
 	},

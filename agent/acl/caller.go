@@ -19,7 +19,7 @@ type Caller struct {
 	Unknown bool
 	// Anonymous is true if the request had no token.
 	Anonymous bool
-	// From is the address of the program that sent the request, if it is known. Only report mode uses it.
+	// From is the address of the program that sent the request, if it is known: see Sender. Only report mode uses it.
 	From string
 	// DecidedBy is the name of the agent that decides. It appears in denials.
 	DecidedBy string
@@ -38,7 +38,8 @@ type Caller struct {
 	// token that is still valid when report mode ends.
 	Observe func(c *Caller, p Permission, allowed bool)
 
-	rules *Rules
+	rules   *Rules
+	refused *refusals // set with Observe: see KeepInReport
 }
 
 // NewCaller returns a caller with the given rights.

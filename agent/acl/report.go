@@ -3,6 +3,7 @@ package acl
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -25,17 +26,21 @@ type Report struct {
 
 	mu      sync.Mutex // guards the fields below
 	groups  map[useGroup]*useCounts
-	dropped int // how many uses were not recorded because of maxUseGroups
+	dropped int              // how many uses were forgotten because of maxUseGroups
+	waiting map[*Caller]bool // see KeepInReport
 }
 
 // useGroup has everything about a use except the name of the object.
 type useGroup struct {
-	accessor, from, resource, access string
-	allowed                          bool
+	accessor, from, node, resource, access string
+	allowed                                bool
 }
 
 // useCounts counts the uses of one group, by the name of the object and by prefix of the name.
-type useCounts struct{ exact, prefix map[string]tally }
+type useCounts struct {
+	exact, prefix map[string]tally
+	total         tally
+}
 
 type tally struct {
 	count int
@@ -89,40 +94,109 @@ func (r *Report) Watch(c *Caller) *Caller {
 		return c
 	}
 	watched := *c
-	watched.Observe = observe
+	watched.Observe, watched.refused = observe, &refusals{report: r}
 	return &watched
 }
 
+// refusals has the first maxUseNames permissions that enforcement would have refused to one request.
+type refusals struct {
+	report      *Report
+	permissions []Permission // guarded by report.mu
+}
+
+// KeepInReport is for a request that waits. Until release is called, the report treats the refusals of c as if they happened just now,
+// because enforcement would end the wait. KeepInReport does nothing outside report mode.
+func (c *Caller) KeepInReport() (release func()) {
+	if c.refused == nil {
+		return func() {}
+	}
+	r := c.refused.report
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.waiting == nil {
+		r.waiting = map[*Caller]bool{}
+	}
+	r.waiting[c] = true
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(r.waiting, c)
+	}
+}
+
+// onNode separates the address of a program from the name of its node, in Caller.From.
+const onNode = " on "
+
+// Sender returns the value of Caller.From for a program that calls the agent of node from addr. It includes the node if every machine
+// has that address. The zero addr stands for a caller without an IP address, such as one on a unix socket.
+func Sender(addr netip.Addr, node string) string {
+	switch {
+	case !addr.IsValid():
+		return "local" + onNode + node
+	case addr.IsLoopback() || addr.IsLinkLocalUnicast():
+		return addr.String() + onNode + node
+	}
+	return addr.String()
+}
+
 func (r *Report) observe(c *Caller, p Permission, allowed bool) {
+	u := c.Use(p, allowed)
+	u.Count = 1
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.addLocked(u)
+	if known := c.refused; !u.Allowed && known != nil && len(known.permissions) < maxUseNames && !slices.Contains(known.permissions, p) {
+		known.permissions = append(known.permissions, p)
+	}
+}
+
+// Use describes a decision about c that holds now. It counts no request. allowed is what the rules of c say.
+func (c *Caller) Use(p Permission, allowed bool) wire.ACLUse {
 	u := wire.ACLUse{
-		Accessor: c.Accessor, Resource: p.Resource.String(), Name: p.Name, Access: p.Level.String(), Allowed: allowed,
-		Count: 1, Last: time.Now(),
+		Accessor: c.Accessor, Resource: p.Resource.String(), Name: p.Name, Access: p.Level.String(), Last: time.Now(),
+		Allowed: allowed && !c.Unknown, // enforcement refuses an unknown token, whatever the anonymous token may do
 	}
-	if c.Anonymous {
-		u.From = c.From
+	if c.Anonymous || c.Unknown {
+		u.From, u.Node, _ = strings.Cut(c.From, onNode)
 	}
-	r.Add(u)
+	return u
 }
 
 // Add records uses, which this agent or another agent has seen.
 func (r *Report) Add(uses ...wire.ACLUse) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	for _, u := range uses {
+		r.addLocked(u)
+	}
+}
+
+func (r *Report) addLocked(u wire.ACLUse) {
 	if r.groups == nil {
 		r.groups = map[useGroup]*useCounts{}
 	}
-	for _, u := range uses {
-		key := useGroup{u.Accessor, u.From, u.Resource, u.Access, u.Allowed}
-		g := r.groups[key]
-		if g == nil {
-			if len(r.groups) >= maxUseGroups {
-				r.dropped += u.Count
-				continue
-			}
-			g = &useCounts{map[string]tally{}, map[string]tally{}}
-			r.groups[key] = g
+	key := useGroup{u.Accessor, u.From, u.Node, u.Resource, u.Access, u.Allowed}
+	g := r.groups[key]
+	if g == nil {
+		if len(r.groups) >= maxUseGroups {
+			r.makeRoomLocked()
 		}
-		g.add(u)
+		g = &useCounts{exact: map[string]tally{}, prefix: map[string]tally{}}
+		r.groups[key] = g
+	}
+	g.total = g.total.plus(u.Count, u.Last)
+	g.add(u)
+}
+
+// makeRoomLocked forgets an eighth of the groups: permitted ones before refused ones, and old ones before new ones. So a full report
+// still has the latest refusals.
+func (r *Report) makeRoomLocked() {
+	keys := slices.SortedFunc(maps.Keys(r.groups), func(a, b useGroup) int {
+		return cmp.Or(refusedFirst(b.allowed, a.allowed), r.groups[a].total.last.Compare(r.groups[b].total.last))
+	})
+	for _, key := range keys[:len(keys)/8] {
+		r.dropped += max(r.groups[key].total.count, 1)
+		delete(r.groups, key)
 	}
 }
 
@@ -174,12 +248,15 @@ func (g *useCounts) limitPrefixes() {
 }
 
 func count(tallies map[string]tally, name string, n int, last time.Time) {
-	t := tallies[name]
+	tallies[name] = tallies[name].plus(n, last)
+}
+
+func (t tally) plus(n int, last time.Time) tally {
 	t.count += n
 	if last.After(t.last) {
 		t.last = last
 	}
-	tallies[name] = t
+	return t
 }
 
 // separators are the characters after which the prefix of a name may end.
@@ -214,15 +291,22 @@ func groupByPrefix(names []string, limit int) map[string][]string {
 func (r *Report) Uses() (uses []wire.ACLUse, dropped int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.usesLocked(), r.dropped
+	uses = r.usesLocked()
+	return uses, r.dropped
 }
 
 func (r *Report) usesLocked() (uses []wire.ACLUse) {
+	for c := range r.waiting {
+		for _, p := range c.refused.permissions {
+			const allowed = false
+			r.addLocked(c.Use(p, allowed))
+		}
+	}
 	for k, g := range r.groups {
 		for prefix, names := range map[bool]map[string]tally{false: g.exact, true: g.prefix} {
 			for name, t := range names {
 				uses = append(uses, wire.ACLUse{
-					Accessor: k.accessor, From: k.from, Resource: k.resource, Name: name, Prefix: prefix, Access: k.access,
+					Accessor: k.accessor, From: k.from, Node: k.node, Resource: k.resource, Name: name, Prefix: prefix, Access: k.access,
 					Allowed: k.allowed, Count: t.count, Last: t.last,
 				})
 			}
@@ -244,13 +328,18 @@ func (r *Report) Take() []wire.ACLUse {
 // sortUses sorts uses: those that would be refused first, then by caller and object.
 func sortUses(uses []wire.ACLUse) {
 	slices.SortFunc(uses, func(a, b wire.ACLUse) int {
-		if a.Allowed != b.Allowed {
-			if b.Allowed {
-				return -1
-			}
-			return 1
-		}
-		return cmp.Or(cmp.Compare(a.Accessor, b.Accessor), cmp.Compare(a.From, b.From), cmp.Compare(a.Resource, b.Resource),
-			cmp.Compare(a.Name, b.Name), cmp.Compare(a.Access, b.Access))
+		return cmp.Or(refusedFirst(a.Allowed, b.Allowed), cmp.Compare(a.Accessor, b.Accessor), cmp.Compare(a.From, b.From),
+			cmp.Compare(a.Node, b.Node), cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Access, b.Access))
 	})
+}
+
+// refusedFirst compares two uses by whether they are allowed.
+func refusedFirst(aAllowed, bAllowed bool) int {
+	switch {
+	case aAllowed == bAllowed:
+		return 0
+	case bAllowed:
+		return -1
+	}
+	return 1
 }

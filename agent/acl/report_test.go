@@ -3,8 +3,11 @@ package acl
 import (
 	"fmt"
 	"math/rand/v2"
+	"net/netip"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"lictor/rpc/wire"
 )
@@ -136,5 +139,55 @@ func TestReportLimitsPrefixes(t *testing.T) {
 		if len(uses) != 1 || uses[0].Name != "app/" || !uses[0].Prefix || uses[0].Count != total {
 			t.Errorf("%s: %d uses, the first is %+v", name, len(uses), uses[0])
 		}
+	}
+}
+
+// The permitted uses of 5,000 agents, or their old refusals, leave room for a new refusal.
+func TestFullReportKeepsTheLatestRefusal(t *testing.T) {
+	for _, othersAllowed := range []bool{true, false} {
+		var r Report
+		now := time.Now()
+		for i := range 3 * maxUseGroups {
+			if i == 2*maxUseGroups {
+				r.Add(wire.ACLUse{Accessor: "latest", Count: 1, Last: now})
+			}
+			other := wire.ACLUse{Accessor: fmt.Sprint(i), Allowed: othersAllowed, Count: 1, Last: now.Add(-time.Hour)}
+			if othersAllowed {
+				other.Last = now.Add(time.Second)
+			}
+			r.Add(other)
+		}
+		if uses, _ := r.Uses(); !slices.ContainsFunc(uses, func(u wire.ACLUse) bool { return u.Accessor == "latest" }) {
+			t.Errorf("others allowed: %v: the refusal is not among %d uses", othersAllowed, len(uses))
+		}
+	}
+}
+
+func TestUnknownTokenWouldBeRefused(t *testing.T) {
+	var r Report
+	r.Start()
+	c := r.Watch(NewCaller(wire.ACLAnonymousAccessor, Merge(Write, nil))).AsUnknown()
+	c.From = Sender(netip.IPv6Loopback(), "north")
+	if !c.May(Key, "a", Read) {
+		t.Error("report mode refuses")
+	}
+	if uses, _ := r.Uses(); len(uses) != 1 || uses[0].Allowed || uses[0].From != "::1" || uses[0].Node != "north" {
+		t.Errorf("got %+v", uses)
+	}
+}
+
+func TestWaitingRequestStaysInReport(t *testing.T) {
+	var r Report
+	r.Start()
+	c := r.Watch(NewCaller("t", Merge(Deny, nil)))
+	c.May(Key, "a", Read)
+	release := c.KeepInReport()
+	r.Take()
+	if uses := r.Take(); len(uses) != 1 || uses[0].Name != "a" || uses[0].Count != 0 {
+		t.Errorf("while the request waits: %+v", uses)
+	}
+	release()
+	if uses := r.Take(); len(uses) != 0 {
+		t.Errorf("after the wait: %+v", uses)
 	}
 }

@@ -12,6 +12,7 @@ import (
 type Suggestion struct {
 	Accessor string
 	From     string // address of a caller without a token
+	Node     string // node of that caller, if the address does not identify a machine
 	Refused  int    // number of uses that the caller's present rights do not permit
 	Rules    string
 }
@@ -23,7 +24,7 @@ const maxSuggested = 8
 // Suggest returns a small policy for each caller in a report. Each policy permits everything that the
 // caller did, and little more.
 func Suggest(uses []wire.ACLUse) []Suggestion {
-	type caller struct{ accessor, from string }
+	type caller struct{ accessor, from, node string }
 	levels := map[caller]map[Rule]Level{} // the highest level that each caller has used; the Rule in the key has no Level
 	refused := map[caller]int{}
 	for _, u := range uses {
@@ -31,9 +32,9 @@ func Suggest(uses []wire.ACLUse) []Suggestion {
 		if res == 0 || level == Unset || res == Intention {
 			continue
 		}
-		c := caller{u.Accessor, u.From}
+		c := caller{u.Accessor, u.From, u.Node}
 		if !u.Allowed {
-			refused[c] += u.Count
+			refused[c] += max(u.Count, 1) // a need without a request stands for a coming one
 		}
 		if levels[c] == nil {
 			levels[c] = map[Rule]Level{}
@@ -53,10 +54,10 @@ func Suggest(uses []wire.ACLUse) []Suggestion {
 				text.WriteString("\n")
 			}
 		}
-		out = append(out, Suggestion{c.accessor, c.from, refused[c], text.String()})
+		out = append(out, Suggestion{c.accessor, c.from, c.node, refused[c], text.String()})
 	}
 	slices.SortFunc(out, func(a, b Suggestion) int {
-		return cmp.Or(cmp.Compare(a.Accessor, b.Accessor), cmp.Compare(a.From, b.From))
+		return cmp.Or(cmp.Compare(a.Accessor, b.Accessor), cmp.Compare(a.From, b.From), cmp.Compare(a.Node, b.Node))
 	})
 	return out
 }

@@ -34,7 +34,7 @@ func (a *API) aclTable() []route {
 		{"/v1/acl/logout", post, anyone, byServers, a.aclLogout, doc{"", "none", "deletes the token of a login"}},
 		{"/v1/acl/replication", get, anyone, noRightNeeded, a.aclReplication, doc{"", "", "the state of replication"}},
 		{"/v1/acl/report", get, anyone, byServers, a.aclReport,
-			doc{"", "acl:read", "report mode: `Uses`, `Missing` servers, the number of `Dropped` uses; `?local-only`"}},
+			doc{"", "acl:read", "report mode: `Uses`, `Missing` servers, `MissingAgents`, the numbers of `UnknownSessions` and `Dropped` uses; `?local-only`"}},
 		{"/v1/acl/permitted", get, anyone, byServers, a.aclPermitted,
 			doc{"", "acl:read", "[who may use an object](#questions-about-rights)"}},
 		{"/v1/internal/acl/authorize", post, anyone, byServers, a.aclAuthorize,

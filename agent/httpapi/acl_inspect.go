@@ -77,10 +77,11 @@ func (a *API) aclReport(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	return a.writeJSON(w, r, struct {
-		Uses    []wire.ACLUse
-		Dropped int
-		Missing []string
-	}{orEmpty(reply.Uses), reply.Dropped, orEmpty(reply.Missing)})
+		Uses                   []wire.ACLUse
+		Dropped                int
+		Missing, MissingAgents []string
+		UnknownSessions        int
+	}{orEmpty(reply.Uses), reply.Dropped, orEmpty(reply.Missing), orEmpty(reply.MissingAgents), reply.UnknownSessions})
 }
 
 // aclReplication answers with the status of ACL replication.

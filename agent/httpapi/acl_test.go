@@ -195,7 +195,7 @@ func TestAccessControlAPI(t *testing.T) {
 		{"POST /v1/acl/oidc/callback", `{"AuthMethod":"ci","State":"s","Code":"c","ClientNonce":"n"}`, 200, token},
 		{"POST /v1/acl/oidc/callback", `{"AuthMethod":"ci","State":"s","Code":"x","ClientNonce":"n"}`, 403, "Permission denied"},
 		{"POST /v1/acl/logout", "", 200, "true"},
-		{"GET /v1/acl/report", "", 200, `{"Uses":[],"Dropped":3,"Missing":["s2"]}`},
+		{"GET /v1/acl/report", "", 200, `{"Uses":[],"Dropped":3,"Missing":["s2"],"MissingAgents":[],"UnknownSessions":0}`},
 		{"GET /v1/acl/replication", "", 200, `{"Enabled":false,"Running":false,"SourceDatacenter":"","ReplicationType":"","ReplicatedIndex":0,"ReplicatedRoleIndex":0,"ReplicatedTokenIndex":0,"LastSuccess":"0001-01-01T00:00:00Z","LastError":"0001-01-01T00:00:00Z","LastErrorMessage":""}`},
 		{"POST /v1/internal/acl/authorize", `[{"Resource":"key","Access":"read","Segment":"a","Allow":false},{"Resource":"operator","Access":"write"}]`, 200,
 			`[{"Resource":"key","Segment":"a","Access":"read","Allow":true,"Rule":"key \"a\" { policy = \"read\" }","Policy":"kv/read"},{"Resource":"operator","Access":"write","Allow":false}]`},

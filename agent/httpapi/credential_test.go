@@ -106,7 +106,7 @@ func TestReportModeTellsTheAddress(t *testing.T) {
 		do(t, "PUT", "http://"+addr+"/v1/catalog/deregister", `{"Node":"n"}`)
 		want := ""
 		if report {
-			want = "127.0.0.1"
+			want = "127.0.0.1 on node-0"
 		}
 		for what, got := range map[string]string{
 			"a read":           lastCall[*wire.KeyRequest](t, f.servers, "KVS.Get").From,

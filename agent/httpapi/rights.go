@@ -98,6 +98,9 @@ func (a *API) caller(r *request) (*acl.Caller, error) {
 	}
 	if c.Observe != nil { // this is report mode, in which c is not shared with other requests and may be changed
 		c.From = r.from
+		if r.waits {
+			context.AfterFunc(r.Context(), c.KeepInReport())
+		}
 	}
 	r.rightsStamp = cmp.Or(r.rightsStamp, c.Stamp())
 	return c, nil

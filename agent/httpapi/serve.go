@@ -233,7 +233,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	}
 	if a.cfg.Backend.AccessControl().Report {
 		// In report mode, ACLs record what they would refuse. The records need the address, to tell apart clients without a token.
-		credential.from = remoteAddr(r).String()
+		credential.from = acl.Sender(remoteAddr(r), a.cfg.Data.Node)
 	}
 	req := &request{Request: r, credential: credential, row: row, q: q, head: head, memory: a.newRequestMemory(r), audit: w.audit}
 	defer req.memory.release()

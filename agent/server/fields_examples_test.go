@@ -377,6 +377,7 @@ func accessExamples() map[string]examples {
 			&wire.ACLPermittedRequest{Resource: "key", For: "dc2", DefaultPolicy: "allow"}),
 		"ACL.ReplicationStatus": called[wire.ACLReplicationStatus](ofDatacenter),
 		"ACL.Report":            partlyCalled(&wire.ACLReportRequest{}),
+		"ACL.Needs":             inSource[wire.ACLNeedsRequest](),
 		"ACL.Observed":          inSource[wire.ACLObservedRequest](),
 	}
 }

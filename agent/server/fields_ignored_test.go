@@ -35,7 +35,7 @@ var ignoredFields = []*fieldList{
 	{"PreparedQuery.Ex*", blocking, "a prepared query does not block: each answer has another order"},
 	{
 		"Status.* Internal.AgentInfo Catalog.ListDatacenters ACL.ReplicationStatus ConnectCA.Roots Secure.Plan Operator.AreaTryTLS " +
-			"Operator.EncryptionStatements", "Token", "the method needs no right: see free in rights_test.go",
+			"Operator.EncryptionStatements ACL.Needs", "Token", "the method needs no right: see free in rights_test.go",
 	},
 	{"Agent.Monitor Operator.AreaTryTLS", "Datacenter", "the request is for the server that receives it"},
 	{"Internal.KeyringOperation", "Datacenter", "the operation is for all datacenters, unless Forwarded or LocalOnly is set"},

@@ -74,7 +74,14 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft,
 		State: raft.State, Lookup: cfg.Lookup, Log: log,
 	}
-	m.Access = access.New(access.Config{Server: server, Settings: cfg.ACL})
+	control := access.Config{Server: server, Settings: cfg.ACL}
+	if cfg.LAN != nil {
+		control.Query = func(name string, payload []byte) error {
+			_, err := cfg.LAN.Query(name, payload, nil)
+			return err
+		}
+	}
+	m.Access = access.New(control)
 	common := call.Config{
 		Server: server, AllServers: m.allServers, HasCertificate: m.hasServerCertificate,
 		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: m.Access.CallRemote, Refuse: m.checkDiskSpace,

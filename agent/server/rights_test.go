@@ -248,7 +248,7 @@ var free = []string{
 	"AutoConfig.InitialConfiguration", "Authority.Join", "Authority.Renew", "Authority.Key", "Authority.UseCA",
 	"Roster.Enlist", "Roster.Write", "Roster.Statements", "Roster.Sign",
 	"Secure.Plan", "Secure.Confirm", "Secure.Turn", "Secure.Adopt", "Secure.WANKeys", "Secure.GossipKey", "Secure.KeyPhase",
-	"Operator.AreaTryTLS", "Operator.EncryptionStatements", "ACL.BootstrapTokens", "ACL.Observed", "ACL.ReplicationStatus", "ACL.TokensUsed", "ACL.AgentToken",
+	"Operator.AreaTryTLS", "Operator.EncryptionStatements", "ACL.BootstrapTokens", "ACL.Observed", "ACL.Needs", "ACL.ReplicationStatus", "ACL.TokensUsed", "ACL.AgentToken",
 	"ACL.Login", "ACL.Logout", "ACL.RenewLogin", "ACL.OIDCAuthURL", "ACL.OIDCCallback",
 	// Only a leader that runs Consul answers these, and it decides.
 	"ConfigEntry.Apply", "ConfigEntry.Delete", "ConfigEntry.ResolveServiceConfig", "Intention.Apply",
@@ -602,7 +602,7 @@ func TestReportMode(t *testing.T) {
 			keys = append(keys, u)
 		}
 	}
-	if len(keys) != 3 || keys[0].Allowed || keys[0].From+keys[1].From+keys[2].From != "10.0.0.7agent a" {
+	if len(keys) != 3 || keys[0].Allowed || keys[0].From+keys[1].From+keys[2].From != "10.0.0.7agent aagent a" {
 		t.Errorf("the report has %+v", keys)
 	}
 	report.Stop()

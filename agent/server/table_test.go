@@ -58,6 +58,7 @@ var want = map[string]wire.Access{
 	"Internal.CatalogOverview": data,
 
 	"ACL.Report":   withCLI,
+	"ACL.Needs":    wire.AllowClient | wire.AllowServer,
 	"ACL.Observed": wire.AllowClient | wire.AllowServer,
 
 	"Catalog.Register":        data,
@@ -210,7 +211,7 @@ var want = map[string]wire.Access{
 // Only methods for the data of users accept large requests, and those that store or list objects of access control. An agent that
 // is still joining can send none.
 func TestWhichMethodsTakeLargeRequests(t *testing.T) {
-	large := regexp.MustCompile(`^(Catalog|Health|KVS|Txn|Session|PreparedQuery|Coordinate|Internal)\.|^ACL\..*(Set|Clone|BatchRead|Resolve)$`)
+	large := regexp.MustCompile(`^(Catalog|Health|KVS|Txn|Session|PreparedQuery|Coordinate|Internal)\.|^ACL\..*(Set|Clone|BatchRead|Resolve|Needs)$`)
 	aboutTheCluster := regexp.MustCompile(`^Health.Servers$|^Internal.(AgentInfo|EventFire|KeyringOperation|StateEncryption)$`)
 	for name, row := range servertest.Build(server.Config{}).Table() {
 		if row.Body != 0 != (large.MatchString(name) && !aboutTheCluster.MatchString(name)) {

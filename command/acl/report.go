@@ -23,11 +23,13 @@ var aclReportCommand = &cli.Command{
 	About: "With acl.mode = \"report\", the agents decide about every request, and refuse none. " +
 		"This command lists what they would refuse, " +
 		"by token or, for callers without one, by address, with the rule that would permit it. " +
+		"It also asks every agent what it will need later: for its node, services and checks, and for the sessions, locks and " +
+		"waiting queries of its programs. These needs appear with the present time, and are not counted as requests. " +
 		"If nothing new appears while all programs run, acl.mode = \"enforce\" will not break them. To see only what is new, use -since.",
-	Details: "The caller \"no token, agent ...\" is an agent, or a program behind an agent that runs Consul or lacks acl.enabled.\n\n" +
-		"Clients send their records every 10 seconds. Each server keeps up to 4096 combinations of caller, resource and level " +
-		"in memory, and forgets them when it restarts or report mode begins. Above 64 names in a combination, the report " +
-		"shows prefixes.",
+	Details: "The caller \"no token, agent ...\" is an agent, or a program behind an agent that runs Consul or lacks acl.enabled. " +
+		"The caller \"no token, 127.0.0.1 on web-1\" is a program on the machine of the agent web-1.\n\n" +
+		"Each server keeps up to 4096 combinations of caller, resource and level in memory, refused ones first, " +
+		"and forgets them when it restarts or report mode begins. Above 64 names in a combination, the report shows prefixes.",
 	Example: "acl report\nacl report -since=1h",
 	Reaches: cli.TheServers,
 	Define: func(fs *flag.FlagSet) cli.Action {
@@ -41,7 +43,7 @@ var aclReportCommand = &cli.Command{
 			if len(r.Uses) == 0 {
 				return in.Print("The report is empty. The agents report only what they do while acl.mode is \"report\".")
 			}
-			return in.Print(reportText(recentUses(r.Uses, *since), *all))
+			return in.Print(reportText(recentUses(r.Uses, *since), *all, isComplete(&r)))
 		}
 	},
 }
@@ -66,13 +68,30 @@ func readReport(in *cli.Invocation) (r wire.ACLReportReply, err error) {
 	if len(r.Missing) > 0 {
 		in.UI.Warn("These servers did not answer, and what they have seen is missing: " + cli.Escape(strings.Join(r.Missing, ", ")))
 	}
+	if n := len(r.MissingAgents); n > 0 {
+		const named = 10
+		names := strings.Join(r.MissingAgents[:min(n, named)], ", ")
+		if n > named {
+			names += fmt.Sprintf(" and %d more", n-named)
+		}
+		in.UI.Warn("These agents did not say what they will need. They may be down, or run Consul or an earlier release: " + cli.Escape(names))
+	}
+	if r.UnknownSessions > 0 {
+		in.UI.Warn(fmt.Sprintf("No agent in report mode has created or renewed %s, so their tokens are unknown. /v1/session/list shows "+
+			"all sessions.", plural.Count(r.UnknownSessions, "session")))
+	}
 	if r.Dropped > 0 {
 		in.UI.Warn(fmt.Sprintf("The servers had no room for %s of other callers.", plural.Count(r.Dropped, "request")))
 	}
 	return r, nil
 }
 
-func reportText(uses []wire.ACLUse, showPermitted bool) string {
+// isComplete reports whether r would show every refusal. Dropped uses do not matter, because the servers keep the latest refusals.
+func isComplete(r *wire.ACLReportReply) bool {
+	return len(r.Missing)+len(r.MissingAgents)+r.UnknownSessions == 0
+}
+
+func reportText(uses []wire.ACLUse, showPermitted, complete bool) string {
 	header := []string{"Caller", "Requests", "Last", "Rule that permits it"}
 	if showPermitted {
 		header = append(header, "Now")
@@ -83,7 +102,7 @@ func reportText(uses []wire.ACLUse, showPermitted bool) string {
 			continue
 		}
 		rule := acl.Rule{Resource: acl.ParseResource(u.Resource), Name: u.Name, Prefix: u.Prefix, Level: acl.ParseLevel(u.Access)}
-		row := []string{callerName(u.Accessor, u.From), fmt.Sprint(u.Count), u.Last.Local().Format(time.DateTime), rule.String()}
+		row := []string{callerName(u.Accessor, u.From, u.Node), fmt.Sprint(u.Count), u.Last.Local().Format(time.DateTime), rule.String()}
 		if showPermitted {
 			verdict := "refused"
 			if u.Allowed {
@@ -93,18 +112,32 @@ func reportText(uses []wire.ACLUse, showPermitted bool) string {
 		}
 		rows = append(rows, row)
 	}
-	if len(rows) == 1 {
+	switch {
+	case len(rows) > 1:
+		return cli.Table(rows)
+	case complete:
 		return "Nothing would be refused."
 	}
-	return cli.Table(rows)
+	return "The report shows no refusal, but it is incomplete."
 }
 
 // callerName names a caller in a report.
-func callerName(accessor, addr string) string {
-	if accessor == wire.ACLAnonymousAccessor {
-		return "no token, " + cmp.Or(addr, "unknown address")
+func callerName(accessor, addr, node string) string {
+	switch {
+	case accessor == wire.ACLAnonymousAccessor:
+		return "no token, " + cmp.Or(place(addr, node), "unknown address")
+	case addr != "": // the servers do not know the token
+		return accessor + ", " + place(addr, node)
 	}
 	return accessor
+}
+
+// place says where a caller is.
+func place(addr, node string) string {
+	if node == "" {
+		return addr
+	}
+	return addr + " on " + node
 }
 
 var aclSuggestCommand = &cli.Command{
@@ -119,7 +152,7 @@ var aclSuggestCommand = &cli.Command{
 		since := registerSince(fs)
 		only := fs.String("for", "",
 			"Print only the rules for one caller, as acl report names it: "+
-				"the AccessorID of a token, or the address of a program without one.")
+				"the AccessorID of a token, the address of a program without one, or the node of a program that calls from 127.0.0.1.")
 		return func(in *cli.Invocation) int {
 			r, err := readReport(in)
 			if err != nil {
@@ -133,15 +166,20 @@ var aclSuggestCommand = &cli.Command{
 // suggest prints the suggested policy of each caller below a heading. If caller is not "", it prints just the rules of that
 // caller.
 func suggest(in *cli.Invocation, suggestions []acl.Suggestion, caller string) int {
-	var text []string
+	var text, matched []string
 	for _, s := range suggestions {
+		name := callerName(s.Accessor, s.From, s.Node)
 		switch {
 		case caller == "":
 			text = append(text, fmt.Sprintf("# %s: %s would be refused now\n%s",
-				cli.Escape(callerName(s.Accessor, s.From)), plural.Count(s.Refused, "request"), cli.EscapeCode(s.Rules)))
-		case caller == s.Accessor || caller == s.From || caller == callerName(s.Accessor, s.From):
-			text = append(text, cli.EscapeCode(s.Rules))
+				cli.Escape(name), plural.Count(s.Refused, "request"), cli.EscapeCode(s.Rules)))
+		case slices.Contains([]string{name, s.Accessor, s.From, s.Node, place(s.From, s.Node), callerName(s.Accessor, s.From, "")}, caller):
+			text, matched = append(text, cli.EscapeCode(s.Rules)), append(matched, name)
 		}
+	}
+	if len(matched) > 1 {
+		in.UI.Warn(cli.Escape(fmt.Sprintf("These are the rules of %d callers together. To choose one, name it in full, as in -for=%q",
+			len(matched), matched[0])))
 	}
 	if len(text) == 0 {
 		return in.Fail("The report has no such caller. It begins when acl.mode is set to \"report\".")

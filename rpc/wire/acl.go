@@ -419,10 +419,11 @@ type ACLReplicationStatus struct {
 }
 
 // ACLUse is an access that a caller has made while access control was in report mode. Allowed is false if enforcement would
-// refuse the access.
+// refuse the access. An access that a caller will need later has the time of the report in Last, and adds nothing to Count.
 type ACLUse struct {
 	Accessor string // accessor ID of the token, or of the anonymous token if the caller had none
-	From     string // address of a caller without a token; "" if it is unknown
+	From     string // address of a caller without a known token; "" if it is unknown
+	Node     string `json:",omitempty" codec:",omitempty"` // node of that caller, if every machine has the address From
 	Resource string
 	Name     string // of the object
 	Prefix   bool   // the use is about many objects, whose names begin with Name
@@ -444,8 +445,42 @@ type ACLReportReply struct {
 	Uses    []ACLUse
 	Dropped int      // uses for which there was no room
 	Missing []string // servers that did not answer
+	// MissingAgents did not say what they will need. UnknownSessions counts the sessions whose token no agent knows.
+	MissingAgents   []string
+	UnknownSessions int
 	QueryMeta
 }
 
 // ACLObservedRequest is the request of ACL.Observed. A client agent sends it to report the decisions that it has made itself.
 type ACLObservedRequest struct{ Uses []ACLUse }
+
+// ACLNeedsQuery is the name of the gossip query with which a server asks all agents to call ACL.Needs. Its payload is an
+// ACLNeedsQuestion as JSON.
+const ACLNeedsQuery = "lictor:acl-needs"
+
+// ACLNeedsQuestion is the payload of ACLNeedsQuery.
+type ACLNeedsQuestion struct {
+	Round  string        // identifies one report; a repeated query has the same value
+	Server string        // name of the server that asks
+	Spread time.Duration // agents answer at a random moment within this time
+}
+
+// ACLNeedsRequest is the request of ACL.Needs. An agent lists what it will write later, and the asking server adds the decisions to its
+// report. Nothing is written.
+type ACLNeedsRequest struct {
+	Round, Server string // from the question
+	Node          string
+	Needs         []ACLNeed
+	WriteRequest
+}
+
+// ACLNeed is a write that will be made with Token. It is about the first of these that is set: Key, Session, CheckID, ServiceID. If none is
+// set, it is about the agent's node.
+type ACLNeed struct {
+	Token              string
+	From               string // the program that will send the write (see WriteRequest.From), or "" for the agent
+	Service, ServiceID string
+	CheckID            string
+	Session            string
+	Key                string // locked by Session
+}

@@ -107,6 +107,7 @@ var (
 
 	MethodACLReport   = row("ACL.Report", anyServer, repeatable, Reads, operatorAccess, LictorMethod)
 	MethodACLObserved = row("ACL.Observed", anyServer, once, Uncounted, AllowAgents, LictorMethod)
+	MethodACLNeeds    = row("ACL.Needs", anyServer, repeatable, Uncounted, AllowAgents, LictorMethod)
 
 	MethodCatalogRegister        = row("Catalog.Register", leader, withID, Writes, dataAccess, AnyProgram, "catalog", "register")
 	MethodCatalogDeregister      = row("Catalog.Deregister", leader, withID, Writes, dataAccess, AnyProgram, "catalog", "deregister")

@@ -144,7 +144,7 @@ func (o *operator) suggested(w *worker) string {
 	harness.Await(o.t, "the report to have what "+w.name+" does", func() error {
 		// Client agents send what they have seen from time to time.
 		rules := o.run(s1, "acl suggest")
-		_, own, found := strings.Cut(rules, "no token, "+w.ip+":")
+		_, own, found := strings.Cut(rules, "no token, "+w.ip+" on ")
 		own, _, _ = strings.Cut(own, "\n#")
 		for _, resource := range w.needs {
 			if !found || !strings.Contains(own, resource) {

@@ -9,6 +9,7 @@ package access
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,10 +22,12 @@ import (
 	"lictor/rpc/flight"
 )
 
-// Config configures Control. All fields are required.
+// Config configures Control. All fields but Query are required.
 type Config struct {
 	call.Server
 	Settings Settings
+	// Query sends a gossip query to the LAN pool. It is nil if there are no agents to ask for their needs.
+	Query func(name string, payload []byte) error
 }
 
 // Settings has the settings of access control by tokens. The zero value turns it off.
@@ -78,6 +81,7 @@ type Control struct {
 	tokenLookups flight.Group[string, bool] // running lookups of unknown tokens at the leader or the primary datacenter
 	guesses      acl.Guesses                // limits the lookups of unknown tokens in the primary datacenter
 	replication  replicationState           // used on the leader of a secondary datacenter
+	needsRounds  sync.Map                   // of *needsRound, by ID: the reports that wait for the needs of agents
 
 	// While this server is behind the leader:
 	callersFromLeader callerCache                       // caches the leader's answers

@@ -15,10 +15,15 @@ import (
 // reportTimeout is how long accessReport waits for another server.
 const reportTimeout = 5 * time.Second
 
-// accessReport returns the decisions that all servers of this datacenter have recorded.
+// accessReport returns the decisions that all servers of this datacenter have recorded, and those about what its agents will need.
 func (e *Control) accessReport(ctx context.Context, req *wire.ACLReportRequest, reply *wire.ACLReportReply) error {
 	if !e.Enabled() {
 		return wire.ErrACLDisabled
+	}
+	merged := &acl.Report{}
+	if !req.LocalOnly && e.inReportMode() && e.cfg.Query != nil {
+		// This comes first, because client agents send their own decisions to a server before they answer.
+		reply.MissingAgents, reply.UnknownSessions = e.gatherNeeds(ctx, merged)
 	}
 	if e.cfg.Settings.Report != nil {
 		reply.Uses, reply.Dropped = e.cfg.Settings.Report.Uses()
@@ -26,7 +31,6 @@ func (e *Control) accessReport(ctx context.Context, req *wire.ACLReportRequest, 
 	if req.LocalOnly {
 		return nil
 	}
-	merged := &acl.Report{}
 	merged.Add(reply.Uses...)
 	for _, s := range e.cfg.Router.Servers(e.cfg.Datacenter) {
 		if s.Name == e.cfg.Settings.Node {

@@ -150,6 +150,7 @@ var uncounted = map[string][]string{
 	},
 	"the rights of tokens": {
 		wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve, wire.MethodACLGetPolicy, wire.MethodACLObserved,
+		wire.MethodACLNeeds,
 	},
 	"the last use of a token": {wire.MethodACLTokensUsed},
 	"the status of a server, its log and its encryption": {

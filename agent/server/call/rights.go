@@ -126,8 +126,8 @@ func Keep[T any](a *Asker, items []T, mayRead func(*Asker, T) bool) ([]T, bool) 
 // changes only when their rights change.
 func OnlyIf[Req any](mayReadSome func(a *Asker, req *Req) bool, r Right) Right {
 	r.mayReadSome = func(a *Asker, req any) bool {
-		inReportMode := a.Observe != nil // report mode hides nothing
-		return inReportMode || mayReadSome(a, req.(*Req))
+		inReportMode := a.Observe != nil // report mode records the decision, and hides nothing
+		return mayReadSome(a, req.(*Req)) || inReportMode
 	}
 	return r
 }

@@ -14,6 +14,7 @@ import (
 // another datacenter. To notice these changes, Watch calls lookup at the time c.Until, unless that is zero. If the rights are
 // the same, the result says when to look again. A failed lookup that proves no change is repeated after acl.RecheckEvery.
 func Watch(ctx context.Context, ws state.WatchSet, c *acl.Caller, lookup func(context.Context) (*acl.Caller, error)) bool {
+	defer c.KeepInReport()()
 	stamp := c.Stamp() // a number that changes when the rights do
 	for recheckAt := c.Until; !recheckAt.IsZero(); {
 		if ws.WatchFor(ctx, max(time.Until(recheckAt), acl.RecheckEvery)) == nil {

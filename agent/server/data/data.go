@@ -79,7 +79,7 @@ func New(cfg Config, calls *call.Methods) *API {
 	e := &API{cfg: cfg, log: cfg.Log, calls: calls}
 	for _, methods := range [][]call.Method{
 		e.catalogMethods(), e.dumpMethods(), e.healthMethods(), e.kvsMethods(), e.sessionMethods(),
-		e.preparedQueryMethods(), e.txnMethods(), e.coordinateMethods(),
+		e.preparedQueryMethods(), e.txnMethods(), e.coordinateMethods(), e.needsMethods(),
 	} {
 		for _, m := range methods {
 			// All have the same limit, so any name that a write has stored also fits into a request that reads or deletes it.

@@ -3,6 +3,7 @@ package data
 import (
 	"cmp"
 	"context"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -107,6 +108,7 @@ func (t *topic) read(s *state.Store, ws state.WatchSet, service string, previous
 
 // subscriber is a client that follows a service.
 type subscriber struct {
+	addr       netip.Addr
 	out        *eventWriter
 	allow      func() error // returns an error if the client may no longer follow; called before each message
 	token      string
@@ -182,6 +184,9 @@ func (s *Subscriptions) follow(ctx, untilBehind context.Context, req *subscribe.
 			return errNewRights
 		}
 		client.rights = caller.Stamp()
+		if caller.Observe != nil { // in report mode, no other request shares the Caller
+			caller.From = "agent " + client.addr.String()
+		}
 		visible := current.seenBy(&call.Asker{Caller: caller, State: store}, req.Key)
 		switch {
 		case req.Peer != "": // there are no peer clusters

@@ -64,9 +64,6 @@ func seesInstancesOf(a *call.Asker, req *wire.ServiceSpecificRequest) bool {
 	if req.ServiceName == "" { // a list by address
 		return a.SeesSome(acl.Service, acl.Node)
 	}
-	if a.Observe != nil { // report mode (acl.mode = "report") hides nothing
-		return true
-	}
 	return a.May(acl.Service, req.ServiceName, acl.Read) && a.SeesSome(acl.Node)
 }
 

@@ -212,6 +212,7 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 	metrics.IncrCounter([]string{"rpc", "subscribe"}, 1)
 	metrics.IncrCounterWithLabels([]string{"grpc", "server", "request", "count"}, 1, internalLabel)
 	client := &subscriber{out: out, allow: allow, token: req.Token, canMove: r.Header.Get(subscribe.ContactHeader) != ""}
+	client.addr = peerAddr.Addr().Unmap()
 	switch {
 	case !s.e.calls.Here(req.Datacenter):
 		// A request that a server of another datacenter has forwarded is not forwarded again. The peer has passed allow

@@ -123,3 +123,22 @@ func (reg *Registry) read(ctx context.Context, allowStale bool, method string, r
 	}
 	return err
 }
+
+// Needs returns the writes with which the agent keeps its node, its services and its checks up to date. It lists no removals: the token
+// that may write the node may also remove everything on it.
+func (reg *Registry) Needs() []wire.ACLNeed {
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	needs := []wire.ACLNeed{{Token: reg.cfg.Tokens.ForNode()}}
+	for _, e := range reg.services {
+		needs = append(needs, wire.ACLNeed{Token: reg.tokenOf(e.svc.Token, e.svc.Source), Service: e.ns.Service, ServiceID: e.id})
+	}
+	for _, e := range reg.checks {
+		need := wire.ACLNeed{Token: reg.tokenOf(e.def.Token, e.def.Source), CheckID: e.id}
+		if svc := reg.services[e.service]; svc != nil {
+			need.ServiceID = svc.id
+		}
+		needs = append(needs, need)
+	}
+	return needs
+}

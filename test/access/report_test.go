@@ -1,0 +1,104 @@
+package access
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+
+	"lictor/test/harness"
+)
+
+// The report shows what agents and their programs will need, although no request has shown it within -since. It does so on every server,
+// also after a restart, and stops when the tokens permit everything.
+func TestReportShowsQuietNeeds(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	c := harness.NewChecked(t)
+	s1, s2, c1 := c.AddServer("s1"), c.AddServer("s2"), c.AddClient("c1")
+	acl := harness.Keys{"acl": harness.Keys{"enabled": true, "default_policy": "deny", "mode": "report",
+		"tokens": harness.Keys{"initial_management": harness.RootToken}}}
+	harness.Configure(t, s1, acl, harness.Keys{"bootstrap_expect": 2})
+	harness.Configure(t, s2, acl, harness.Keys{"bootstrap_expect": 2, "service": harness.Keys{"name": "on-server"}})
+	harness.Configure(t, c1, aclMode("report"), harness.Keys{"service": harness.Keys{"name": "in-file"}})
+	for _, a := range c.Agents() {
+		harness.Must(t, a.Launch())
+	}
+	for _, a := range c.Agents() {
+		harness.Must(t, a.Ready())
+	}
+	op := &operator{t: t, c: c, token: harness.RootToken}
+	checkToken := op.secret("acl token create", "-format=json", "-service-identity=other")
+	create(t, c1, "PUT", "/v1/agent/service/register", `{"Name": "from-api"}`)
+	create(t, c1, "PUT", "/v1/agent/service/register?token="+harness.RootToken, `{"Name": "checked"}`)
+	create(t, c1, "PUT", "/v1/agent/check/register?token="+checkToken, `{"Name": "own-token", "ServiceID": "checked", "TTL": "1h"}`)
+	create(t, c1, "PUT", "/v1/agent/service/register?token="+unknownID, `{"Name": "dead-token"}`)
+	sessions := map[*harness.Agent]string{}
+	for _, a := range []*harness.Agent{s2, c1} {
+		sessions[a] = create(t, a, "PUT", "/v1/session/create", `{"NodeChecks": []}`).ID
+		_, err := a.Do("PUT", "/v1/kv/lock-"+a.Name+"?acquire="+sessions[a], nil)
+		harness.Must(t, err)
+	}
+	waits, endWaits := context.WithCancel(t.Context())
+	defer endWaits()
+	for _, path := range []string{"/v1/kv/watched?index=99999", "/v1/health/service/absent?index=99999", "/v1/agent/monitor"} {
+		go func() {
+			for waits.Err() == nil {
+				c1.Request(waits, "GET", path, nil)
+			}
+		}()
+	}
+
+	// With -since=1s, the requests above soon leave the report.
+	shows := func(a *harness.Agent, rows ...string) {
+		t.Helper()
+		harness.Await(t, "the report on "+a.Name, func() error {
+			r, err := c.CLI(c.Dir, "acl", "report", "-since=1s", "-token="+harness.RootToken, "-http-addr="+a.Addr(harness.HTTPPort))
+			for _, row := range rows {
+				if err == nil && !regexp.MustCompile(row).MatchString(r.Stdout+r.Stderr) {
+					err = fmt.Errorf("no %q in:\n%s%s", row, r.Stdout, r.Stderr)
+				}
+			}
+			return err
+		})
+	}
+	needs := []string{
+		`no token, agent .*node "c1" .*write`, `no token, agent .*node "s1" .*write`, `no token, agent .*node "s2" .*write`,
+		`no token, agent .*service "in-file" .*write`, `no token, agent .*service "from-api" .*write`,
+		`no token, agent .*service "on-server" .*write`, `-[0-9a-f]{12} .*service "checked" .*write`,
+		`an unknown token, agent .*service "dead-token" .*write`,
+		`on c1 .*session "c1" .*write`, `on c1 .*key "lock-c1" .*write`, `on s2 .*session "s2" .*write`, `on s2 .*key "lock-s2" .*write`,
+		`on c1 .*key "watched" .*read`, `service "absent" .*read`, `on c1 .*agent "c1" .*read`,
+	}
+	for _, a := range c.Agents() {
+		shows(a, needs...)
+	}
+	harness.Must(t, s1.Restart())
+	shows(s1, needs...)
+
+	endWaits()
+	for a, id := range sessions {
+		_, err := a.Do("PUT", "/v1/session/destroy/"+id, nil)
+		harness.Must(t, err)
+	}
+	for _, name := range []string{"checked", "dead-token"} {
+		_, err := c1.Do("PUT", "/v1/agent/service/deregister/"+name, nil)
+		harness.Must(t, err)
+	}
+	for _, a := range c.Agents() {
+		op.run(a, "acl set-agent-token", "default", "@"+op.file("root", harness.RootToken))
+	}
+	shows(s2, `^Nothing would be refused\.\n$`)
+
+	// The report names its gaps: an agent that is down, and the session whose token only that agent knew.
+	create(t, c1, "PUT", "/v1/session/create", `{"NodeChecks": []}`)
+	c1.Stop(syscall.SIGKILL)
+	shows(s2, "it is incomplete", "earlier release: c1", "1 session,")
+	for _, a := range c.Agents() {
+		if strings.Contains(a.Log().Since(0), checkToken) {
+			t.Errorf("the log of %s has a secret", a.Name)
+		}
+	}
+}
