@@ -208,6 +208,7 @@ func TestACLPolicyValidate(t *testing.T) {
 	}
 	clitest.RunAPICases(t, []clitest.APICase{
 		{Name: "good", Args: clitest.Words("acl policy validate good"), Out: "good: valid, 2 rules\n", Asked: []string{}},
+		{Name: "services", Args: clitest.Words("acl policy validate -"), Stdin: `service "a" { policy = "write" } service_prefix "" { policy = "read" intentions = "read" }`, Out: "-: valid, 2 rules\n"},
 		{Name: "stdin", Args: clitest.Words("acl policy validate -"), Stdin: `operator = "read"`, Out: "-: valid, 1 rule\n"},
 		{Name: "bad", Args: clitest.Words("acl policy validate bad good"), Status: 1, Out: "good: valid, 2 rules\n", ErrOut: "~bad: Failed to parse ACL rules: At 2:1: unknown resource \"operatr\""},
 		{Name: "saved by PowerShell", Args: clitest.Words("acl policy validate -"), Stdin: clitest.InUTF16(`operator = "read"`), Out: "-: valid, 1 rule\n"},

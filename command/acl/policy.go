@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/consul/api"
@@ -133,7 +134,8 @@ func validateRules(in *cli.Invocation, file string) (int, error) {
 		if err != nil {
 			return fmt.Errorf("%s: %w", file, err)
 		}
-		n = len(rules)
+		// A rule for a service also gives one for its intentions, which the file does not have.
+		n = len(slices.DeleteFunc(rules, func(r acl.Rule) bool { return r.Resource == acl.Intention }))
 		return nil
 	})
 	if errors.Is(err, textfile.ErrEmpty) { // a policy may have no rules
