@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"net/netip"
 	"os"
 
 	"lictor/agent/acl"
@@ -31,17 +32,24 @@ func (b localBackend) requireWrite(ctx context.Context, secret string, res acl.R
 	return c.Require(res, name, acl.Write)
 }
 
-// MayRead implements localrpc.Backend. With agentInfo, the token needs agent:read on this agent. Otherwise it needs node:read on
-// all nodes.
-func (b localBackend) MayRead(ctx context.Context, token string, agentInfo bool) error {
+// MayRead implements localrpc.Backend. agent:read on this agent replaces operator:read for this agent's own encryption status. For
+// the status of other agents, the servers check the token again.
+func (b localBackend) MayRead(ctx context.Context, token string, res acl.Resource) error {
 	c, err := b.Authorize(ctx, b.orDefault(token))
 	if err != nil {
 		return err
 	}
-	if agentInfo {
-		return c.Require(acl.Agent, b.cfg.Load().Node.Name, acl.Read)
+	node := b.cfg.Load().Node.Name
+	if c.Observe != nil { // in report mode, no other request shares c
+		c.From = acl.Sender(netip.Addr{}, node)
 	}
-	return c.RequireAll(acl.Node, "", acl.Read)
+	switch {
+	case res == acl.Node:
+		return c.RequireAll(acl.Node, "", acl.Read)
+	case res == acl.Agent || c.Rules().Allow(acl.Agent, node, acl.Read):
+		return c.Require(acl.Agent, node, acl.Read)
+	}
+	return c.Require(res, "", acl.Read)
 }
 
 // permits is localrpc.Config.Permits. It checks the token of a caller who is neither root nor the agent's own user. Such a

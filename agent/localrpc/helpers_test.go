@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/acl"
 	"lictor/agent/encryption/proof"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
@@ -48,7 +49,8 @@ func (f *fakeAgent) list() []string {
 	return append([]string{}, f.calls...)
 }
 
-func (f *fakeAgent) MayRead(_ context.Context, _ string, agent bool) error {
+func (f *fakeAgent) MayRead(_ context.Context, _ string, res acl.Resource) error {
+	agent := res != acl.Node
 	if f.mayRead == "all" || agent == (f.mayRead == "agent") && f.mayRead != "" {
 		return nil
 	}

@@ -235,7 +235,7 @@ func TestEveryCommandSaysWhoMay(t *testing.T) {
 	t.Parallel()
 	everybody := map[string]access{
 		cmdHandshake: accessBeforeAuth, cmdAuth: accessBeforeAuth, cmdStop: accessReadMembers,
-		cmdStats: accessReadAgent, cmdEncryption: accessReadAgent, cmdGetCoordinate: accessReadMembers,
+		cmdStats: accessReadAgent, cmdEncryption: accessReadEncryption, cmdGetCoordinate: accessReadMembers,
 		cmdAgent: accessAnyone, cmdMembers: accessReadMembers, cmdMembersFiltered: accessReadMembers,
 		cmdMembersLAN: accessReadMembers, cmdMembersWAN: accessReadMembers,
 	}
@@ -250,7 +250,7 @@ func TestEveryCommandSaysWhoMay(t *testing.T) {
 		for _, may := range []string{"", "members", "agent"} { // what the token of the stranger permits to read
 			stranger := session{caller: peercred.User{Name: "user 7"}, s: &Server{backend: &fakeAgent{mayRead: may}}}
 			permitted := want == accessBeforeAuth || want == accessAnyone || name == cmdStop ||
-				want == accessReadMembers && may == "members" || want == accessReadAgent && may == "agent"
+				want == accessReadMembers && may == "members" || (want == accessReadAgent || want == accessReadEncryption) && may == "agent"
 			if err := stranger.checkCaller(t.Context(), &requestHeader{Command: name}, r.access); (err == nil) != permitted {
 				t.Errorf("%s for a stranger who may read %q: %v", name, may, err)
 			}

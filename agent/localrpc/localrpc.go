@@ -54,9 +54,9 @@ import (
 // callers may operate this agent without a token. Actions that affect the whole cluster need a token; "" means the
 // agent's default token.
 type Backend interface {
-	// MayRead returns an error if the token may not read the member list or, if agentInfo is true, the information about
-	// this agent. It is called for untrusted callers.
-	MayRead(ctx context.Context, token string, agentInfo bool) error
+	// MayRead returns an error if the token may not read the member list (acl.Node), the information about this agent (acl.Agent), or
+	// the encryption status (acl.Operator). It is called for untrusted callers.
+	MayRead(ctx context.Context, token string, res acl.Resource) error
 	// Members returns the members of a pool. It returns nil for the WAN pool if the agent
 	// is not in one.
 	Members(wan bool) []serf.Member

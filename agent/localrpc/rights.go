@@ -26,14 +26,14 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 		return refusal
 	}
 	right, tokenCanPermit := rightFor(head.Command, body)
-	onlyReads := need == accessReadMembers || need == accessReadAgent
+	resource, onlyReads := readResources[need]
 	switch {
 	case tokenCanPermit:
 		return c.s.permits(ctx, head.token(), right)
 	case head.Command == cmdStop: // stop needs no permission, because it ends only the caller's own streams
 		return nil
 	case onlyReads && c.caller.Socket: // for a caller over TCP, checkCaller has already checked the token
-		return c.s.backend.MayRead(ctx, head.token(), need == accessReadAgent)
+		return c.s.backend.MayRead(ctx, head.token(), resource)
 	}
 	return refusal
 }
@@ -46,14 +46,14 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 //     token, or else the agent's default token.
 func (c *session) checkCaller(ctx context.Context, head *requestHeader, need access) error {
 	command := head.Command
-	onlyReads := need == accessReadMembers || need == accessReadAgent
+	resource, onlyReads := readResources[need]
 	overTCP := !c.caller.Socket
 	stopsOwnStream := command == cmdStop && overTCP
 	switch {
 	case need == accessBeforeAuth, need == accessAnyone, c.trusted, stopsOwnStream:
 		return nil
 	case onlyReads && overTCP:
-		return c.s.backend.MayRead(ctx, head.token(), need == accessReadAgent)
+		return c.s.backend.MayRead(ctx, head.token(), resource)
 	case c.caller.InSocketGroup: // mayRun has already permitted all other commands of this group
 		return fmt.Errorf("Permission denied: %s can read or change gossip keys, which the group in unix_sockets may not do. "+
 			"Run the command as root, as the agent's own user, or as the user in unix_sockets", command)
@@ -90,7 +90,7 @@ func (c *session) hangUpWhenRefused(ctx context.Context, head *requestHeader) {
 
 // rightFor returns the permission that an untrusted caller's token needs for a command. It is the same as on the HTTP
 // API. body is the body of the request. rightFor returns false for commands that only Serf has, which no token permits.
-// It also returns false for commands with accessReadMembers or accessReadAgent: Backend.MayRead decides about those.
+// It also returns false for the levels in readResources: Backend.MayRead decides about those.
 func rightFor(command string, body any) (acl.Permission, bool) {
 	switch command {
 	case cmdJoin, cmdLeave, cmdReload, cmdReloadRun:

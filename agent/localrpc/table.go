@@ -3,6 +3,8 @@ package localrpc
 import (
 	"cmp"
 	"context"
+
+	"lictor/agent/acl"
 )
 
 // access says who may use a command. Two kinds of callers pass every level: trusted callers (see the package comment) and, except for
@@ -22,9 +24,14 @@ const (
 	accessReadMembers
 	// accessReadAgent has the same rules as accessReadMembers, for the permission agent:read.
 	accessReadAgent
+	// accessReadEncryption has the same rules, for operator:read or agent:read.
+	accessReadEncryption
 	// accessPrivileged permits, if ACLs are on, callers that send a token with the permission that rightFor names.
 	accessPrivileged
 )
+
+// readResources has the argument of Backend.MayRead for each level that only reads.
+var readResources = map[access]acl.Resource{accessReadMembers: acl.Node, accessReadAgent: acl.Agent, accessReadEncryption: acl.Operator}
 
 // row is a command. Use newRow to make one.
 type row struct {
@@ -91,7 +98,7 @@ var table = map[string]row{
 	cmdGetCoordinate:   newRow(accessReadMembers, getCoordinate).withAnswerBody(),
 	cmdStats:           newRow(accessReadAgent, stats).withAnswerBody(),
 	// Untrusted callers may read the encryption status: it has only counters, and what members announce to each other anyway.
-	cmdEncryption: newRow(accessReadAgent, encryption).withAnswerBody(),
+	cmdEncryption: newRow(accessReadEncryption, encryption).withAnswerBody(),
 
 	cmdAgent: newRow(accessAnyone, describeAgent).withAnswerBody(),
 

@@ -72,7 +72,7 @@ func (o *encryptionReportOptions) write(ctx context.Context, in *cli.Invocation,
 		const lanOnly = false
 		return c.VerifyEncryption(ctx, dc, lanOnly)
 	}}
-	// Name the agent from which the report is made. This request needs another permission, so its failure is ignored.
+	// Name the agent from which the report is made. The report is valid without that name.
 	if self, err := c.Encryption(ctx, wire.EncryptionRequest{}, onlySelf); err == nil && len(self.Rows) == 1 {
 		source.From = self.Rows[0].Node + "." + self.Rows[0].Datacenter
 	}

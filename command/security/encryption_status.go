@@ -25,6 +25,7 @@ var encryptionStatusCommand = &cli.Command{
 		"Prints which step of the encryption guide the cluster has reached, " +
 		"whether the next step is safe, and which agents have to change first. This command believes what agents report; " +
 		"encryption verify tests their ports.\n" +
+		"With access control, it needs operator:read.\n" +
 		"In the table, +1 after a key means that the agent can decrypt with one more key, and \"names\" means that it verifies the " +
 		"names of servers.\n" +
 		"The exit status is 0 if everything between agents is strict and plain HTTP is closed to other machines, " +
