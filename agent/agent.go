@@ -374,6 +374,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Go("watches", a.watches.Run)
 	if cfg.ACL.Enabled {
 		a.lifecycle.Every(checkTokensEvery, a.access.changed, func() { a.access.checker.Check(a.lifecycle.ctx) })
+		a.lifecycle.Every(wire.ACLUseStep/2, nil, func() { a.access.checker.Present(a.lifecycle.ctx, a.registry.Needs()) })
 	}
 	if !cfg.HTTP.DisableCoordinates {
 		a.lifecycle.Go("coordinates", a.sendCoordinates)

@@ -37,7 +37,7 @@ func describeTokenWithUse(d *description, t *api.ACLToken, u wire.ACLTokenUse) {
 	case !u.LastUsed.IsZero():
 		d.row("Last Used", fmt.Sprint(u.LastUsed))
 	case !u.UsesKnownSince.IsZero():
-		d.row("Last Used", fmt.Sprintf("not since %s", u.UsesKnownSince))
+		d.row("Last Used", fmt.Sprintf("no record since %s (a use can take five minutes to show)", u.UsesKnownSince))
 	}
 	d.rights(tokenRights(t))
 }
@@ -47,8 +47,8 @@ func aclTokenListCommand() *cli.Command {
 	about := "Lists the tokens of the cluster. A terminal shows their secrets only if you give -show-secrets. " +
 		"With -unused-for, it lists only those that you can probably delete, because nobody has used them for that time. " +
 		"Uses are recorded to about an hour.\n\n" +
-		"A use shows after up to five minutes. The tokens in the configuration of a running agent count as used. The records " +
-		"start again when access control is turned off or tokens are restored, and every five minutes while another " +
+		"A use shows after up to five minutes. The tokens of a running agent, and of its services and checks, count as used. " +
+		"The records start again when access control is turned off or tokens are restored, and every five minutes while another " +
 		"datacenter runs Consul."
 	return k.command("list", "List the tokens", about, "-unused-for=30d", func(fs *flag.FlagSet) cli.Action {
 		out := aclFormatFlags(fs)
@@ -64,7 +64,7 @@ func aclTokenListCommand() *cli.Command {
 			}
 			if *unused > 0 {
 				var problems []string
-				tokens, problems = unusedTokens(tokens, time.Now().Add(-*unused))
+				tokens, problems = unusedTokens(tokens, *unused)
 				for _, p := range problems {
 					in.UI.Warn(p)
 				}
@@ -87,10 +87,14 @@ func aclTokenListCommand() *cli.Command {
 	})
 }
 
-// unusedTokens returns the tokens that were not used after cutoff. It leaves out the tokens for which the servers cannot
+// unusedTokens returns the tokens that were not used for the time d. It leaves out the tokens for which the servers cannot
 // tell, and returns warnings that say why.
-func unusedTokens(all []tokenEntryWithUse, cutoff time.Time) (unused []tokenEntryWithUse, warnings []string) {
+func unusedTokens(all []tokenEntryWithUse, d time.Duration) (unused []tokenEntryWithUse, warnings []string) {
 	unused = []tokenEntryWithUse{}
+	if d <= wire.ACLUseDelay {
+		return unused, []string{"Left out all tokens, because a use can take five minutes to show. Give -unused-for a longer time."}
+	}
+	cutoff := time.Now().Add(-d)
 	var unknown int              // tokens whose uses this datacenter does not record
 	var recordedTooBriefly int   // tokens without a recorded use, whose recording began after cutoff
 	var recordingStart time.Time // when that recording began
@@ -98,9 +102,10 @@ func unusedTokens(all []tokenEntryWithUse, cutoff time.Time) (unused []tokenEntr
 		unusedSince, isRecorded := t.UnusedSince() // the last use or, if there is none, the start of the recording
 		switch {
 		case t.AccessorID == wire.ACLAnonymousAccessor: // the anonymous token cannot be deleted
+		case t.CreateTime.After(cutoff): // the token is new
+		case t.LastUsed.Add(wire.ACLUseStep + wire.ACLUseDelay).After(cutoff): // later uses within the step are not recorded
 		case isRecorded && !unusedSince.After(cutoff):
 			unused = append(unused, t)
-		case t.CreateTime.After(cutoff) || t.LastUsed.After(cutoff): // the token is new, or in use
 		case isRecorded:
 			recordedTooBriefly++
 			recordingStart = t.UsesKnownSince

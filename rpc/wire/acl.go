@@ -115,7 +115,14 @@ type ACLTokenUse struct {
 	UsesKnownSince time.Time `json:",omitzero"`
 }
 
-// UnusedSince returns the time after which a token was certainly not used, or false if that is unknown.
+const (
+	// ACLUseStep is how precise LastUsed is: the servers record no further use of a token for this time.
+	ACLUseStep = time.Hour
+	// ACLUseDelay is how long a server may take to report a use.
+	ACLUseDelay = 5 * time.Minute
+)
+
+// UnusedSince returns the time after which no use of a token was recorded, or false if uses are not recorded.
 func (u ACLTokenUse) UnusedSince() (time.Time, bool) {
 	if u.LastUsed.After(u.UsesKnownSince) {
 		return u.LastUsed, !u.UsesKnownSince.IsZero()

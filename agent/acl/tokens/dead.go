@@ -66,7 +66,7 @@ func (c *Checker) Check(ctx context.Context) {
 			dead = append(dead, slot)
 			if !wasDead {
 				c.Log.Error("the servers do not know a token that this agent uses, so requests with it fail; "+
-					"set another one: lictor acl set-agent-token", "slot", string(slot))
+					"set another one: lictor acl set-agent-token "+string(slot)+" @FILE", "slot", string(slot))
 			}
 		case err != nil && wasDead: // no answer: keep the last result
 			dead = append(dead, slot)
@@ -76,6 +76,18 @@ func (c *Checker) Check(ctx context.Context) {
 	}
 	c.dead.Store(&dead)
 	metrics.SetGauge([]string{"acl", "dead_tokens"}, float32(len(dead)))
+}
+
+// Present shows the tokens of needs to the servers, which then count them as used. A healthy service writes nothing, so its token would
+// otherwise look like one that can be deleted.
+func (c *Checker) Present(ctx context.Context, needs []wire.ACLNeed) {
+	presented := map[string]bool{"": true}
+	for _, need := range needs {
+		if !presented[need.Token] {
+			presented[need.Token] = true
+			c.findToken(ctx, Registration, need.Token) // the next write of the service reports a failure
+		}
+	}
 }
 
 // tokenCheckTimeout limits the search for one token.

@@ -25,9 +25,9 @@ import (
 
 const (
 	// UseStep is how precise the recorded uses are.
-	UseStep = time.Hour
+	UseStep = wire.ACLUseStep
 	// reportUsesInterval is how often a server reports the tokens that were used. The first use of a token shows after this time.
-	reportUsesInterval = 5 * time.Minute
+	reportUsesInterval = wire.ACLUseDelay
 	// maxUses is the number of tokens in one request, and in one log entry.
 	maxUses = 1024
 	// lastUsesTimeout limits how long a stopping server waits for the leader.
