@@ -221,7 +221,7 @@ func (a *Agent) answerNeedsQuery(payload []byte) {
 			if !cfg.Node.Server {
 				clientRole{a}.sendUses()
 			}
-			req.Node = cfg.Node.Name
+			req.Node, req.MemberKey = cfg.Node.Name, registryTokens{a}.MemberKey()
 			for _, need := range a.registry.Needs() {
 				need.Token = cmp.Or(need.Token, a.access.token(tokens.Default)) // as in serverRPC.Call
 				req.Needs = append(req.Needs, need)

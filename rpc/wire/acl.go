@@ -478,8 +478,12 @@ type ACLNeedsRequest struct {
 	Round, Server string // from the question
 	Node          string
 	Needs         []ACLNeed
+	AsMember
 	WriteRequest
 }
+
+// RequestNode implements WithMember.
+func (r *ACLNeedsRequest) RequestNode() string { return r.Node }
 
 // ACLNeed is a write that will be made with Token. It is about the first of these that is set: Key, Session, CheckID, ServiceID. If none is
 // set, it is about the agent's node.

@@ -67,5 +67,8 @@ func (e *API) writeFor(req *wire.ACLNeedsRequest, need wire.ACLNeed) (wire.WithT
 	case need.ServiceID != "":
 		write.Service = &wire.NodeService{ID: need.ServiceID, Service: need.Service}
 	}
+	if isForNode := need.ServiceID == ""; isForNode {
+		write.AsMember = req.AsMember
+	}
 	return write, func(a *call.Asker) error { return mayRegister(a, write) }
 }
