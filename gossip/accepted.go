@@ -37,9 +37,10 @@ func (a *acceptedCache) NotifyAlive(n *memberlist.Node) error {
 	return a.alive.NotifyAlive(n)
 }
 
-// NotifyMerge implements memberlist.MergeDelegate.
+// NotifyMerge implements memberlist.MergeDelegate. A dead node is no reason to refuse a list, because memberlist does not add it. Serf
+// does not tell mergeRules which nodes are dead, so they are left out here.
 func (a *acceptedCache) NotifyMerge(nodes []*memberlist.Node) error {
-	changed := slices.DeleteFunc(slices.Clone(nodes), a.isUnchanged)
+	changed := slices.DeleteFunc(slices.Clone(nodes), func(n *memberlist.Node) bool { return n.State == memberlist.StateDead || a.isUnchanged(n) })
 	if len(changed) == 0 {
 		return nil
 	}

@@ -658,6 +658,36 @@ func TestConflictingIDs(t *testing.T) {
 	})
 }
 
+// A container that is created again on its volume has its old ID, a new name and a new address. It joins as soon as its old name has
+// failed, although member lists keep that name for a while. Other agents can join meanwhile.
+func TestSameIDWithNewNameAndAddress(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		ca, _ := config("a", keyA)
+		cb, _ := config("old", keyA)
+		a, old := open(t, ca), open(t, cb)
+		join(t, old, a)
+		old.Shutdown()
+		cc, log := config("new", keyA)
+		cc.NodeID, cc.Tags["id"] = cb.NodeID, cb.Tags["id"]
+		joined := make(chan time.Time)
+		go func(p *Pool) {
+			p.RetryJoin(t.Context(), RetryOptions{Addrs: []string{ca.Bind.String()}, Interval: 30 * time.Second})
+			joined <- time.Now()
+		}(open(t, cc))
+		expect.Eventually(t, "the old name to fail", func() bool { return status(a, "old") == serf.StatusFailed })
+		failed := time.Now()
+		if late := (<-joined).Sub(failed); late > 2*time.Second {
+			t.Errorf("it has joined %s after its old name had failed", late)
+		}
+		expect.Eventually(t, "the new name to be alive", func() bool { return status(a, "new") == serf.StatusAlive })
+		if strings.Contains(log.String(), "node-id") {
+			t.Errorf("it is advised to give up its ID:\n%s", log)
+		}
+		cd, _ := config("d", keyA)
+		join(t, open(t, cd), a)
+	})
+}
+
 // testLink returns a link without sockets and without keys.
 func testLink() *link {
 	l := newLink(hclog.NewNullLogger())

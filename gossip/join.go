@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -177,9 +178,16 @@ const maxFound = 16
 // pause returns how long to wait after a failed round. The first pauses are short,
 // because agents that start together often miss each other by a second. If Max limits the
 // rounds, or Find asks a cloud for addresses, every pause is the whole interval.
-func (o RetryOptions) pause(round int) time.Duration {
-	const shortPauses = 6 // 1 s, 2 s, 4 s, and so on
-	if o.Max > 0 || o.Find != nil || round > shortPauses {
+func (o RetryOptions) pause(round int, failed []AddrError) time.Duration {
+	const shortPauses = 6   // 1 s, 2 s, 4 s, and so on
+	const renameRounds = 60 // enough for the old name of this agent to fail; a conflict that lasts longer is with a clone
+	hasConflict := func(f AddrError) bool { return strings.Contains(f.Err.Error(), conflictingID) }
+	switch {
+	case o.Max > 0 || o.Find != nil:
+		return o.Interval
+	case round <= renameRounds && slices.ContainsFunc(failed, hasConflict):
+		return min(time.Second, o.Interval)
+	case round > shortPauses:
 		return o.Interval
 	}
 	return sleep.Backoff{First: time.Second, Limit: o.Interval}.Nth(round)
@@ -227,7 +235,7 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		if o.Max > 0 && failures >= o.Max {
 			return fmt.Errorf("no address could be joined in %s", plural.Count(failures, "round"))
 		}
-		pause := o.pause(round)
+		pause := o.pause(round, failed)
 		switch {
 		case alone && !wasAlone:
 			p.log.Info("no other agent is there yet; this one goes on looking", "pool", p.cfg.Kind.String())

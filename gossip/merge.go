@@ -99,15 +99,18 @@ func (r *mergeRules) checkNodeID(m *serf.Member, checkedByID map[string]*serf.Me
 	return nil
 }
 
+// conflictingID is a part of the text of duplicateIDError. memberlist keeps only the text of an error.
+const conflictingID = "has conflicting node ID"
+
 // duplicateIDError returns the error for a node ID that two agents have. That happens when a machine is cloned with its
-// data directory.
+// data directory. It also happens for a few seconds when an agent is killed, and returns with a new name and address.
 func duplicateIDError(m *serf.Member, id, otherName, other string) error {
 	// A server has one ID in both of its pools, and its name in the WAN pool ends with the datacenter.
 	if suffix := "." + m.Tags["dc"]; isServer(*m) && (m.Name == otherName+suffix || m.Name+suffix == otherName) {
 		return fmt.Errorf("Member '%.128s' is in the other pool of that server, so a join has mixed up LAN and WAN: %s", m.Name, adviceGossipPort)
 	}
-	return fmt.Errorf("Member '%.128s' has conflicting node ID '%.64s' with %s: "+
-		"delete data_dir/node-id on one of the two machines and restart its agent", m.Name, id, other)
+	return fmt.Errorf("Member '%.128s' %s '%.64s' with %s: a renamed agent joins once its old name has failed. "+
+		"If both keep running, restart the copy with an empty data_dir and without node_id", m.Name, conflictingID, id, other)
 }
 
 // areDifferentAgents reports whether two members with the same node ID are different agents. At the
