@@ -15,6 +15,16 @@ func Enroll(ctx context.Context, cfg *config.Config, o identity.EnrollOptions) (
 	return identity.Enroll(ctx, enrollSettings(cfg), o)
 }
 
+// CreateCluster prepares data_dir for the first server of a new cluster: see identity.CreateCluster.
+func CreateCluster(ctx context.Context, cfg *config.Config, say func(string)) error {
+	return identity.CreateCluster(ctx, enrollSettings(cfg), say)
+}
+
+// CheckEnroll says what Enroll would wait for, or why it would fail: see identity.CheckEnroll.
+func CheckEnroll(cfg *config.Config, initCommand string) (waitsFor string, err error) {
+	return identity.CheckEnroll(enrollSettings(cfg), initCommand)
+}
+
 // followIdentitySettings returns a function for the settings of package identity that are in force. It builds them once for each configuration.
 func (a *Agent) followIdentitySettings() func() *identity.Settings {
 	type built struct {

@@ -33,6 +33,10 @@ func (n *node) enroll(token string) (said string, changed bool, err error) {
 	if err != nil {
 		n.t.Fatal(err)
 	}
+	if token != "" {
+		n.write("token", []byte(token))
+		cfg.Member.TokenFile = n.path("token")
+	}
 	changed, err = Enroll(n.t.Context(), cfg, identity.EnrollOptions{
 		Token: func() (string, error) { return token, nil },
 		Say:   func(line string) { said += line + "\n" },
@@ -57,10 +61,9 @@ func newFounder(t *testing.T) *node {
 func TestFoundingIsRefused(t *testing.T) {
 	t.Parallel()
 	for want, settings := range map[string]keys{
-		"cert_file is set":              {"ca_file": "a", "cert_file": "b", "key_file": "c"},
-		"bootstrap_expect is 3":         {"bootstrap": false, "bootstrap_expect": 3},
-		"retry_join names other agents": {"bootstrap": false, "retry_join": []string{"10.0.0.1"}},
-		"belongs to a cluster already":  nil,
+		"cert_file is set":             {"ca_file": "a", "cert_file": "b", "key_file": "c"},
+		"bootstrap_expect is 3":        {"bootstrap": false, "bootstrap_expect": 3},
+		"belongs to a cluster already": nil,
 	} {
 		n := newFiles(t, true, founds, settings)
 		if settings == nil {
@@ -126,7 +129,8 @@ func TestMemberStartsWithItsDataDirAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	delete(n.base, "node_name")
-	n.base["join_token_file"] = "x"
+	n.write("token", []byte("x"))
+	n.base["join_token_file"] = n.path("token")
 	n.put()
 	if cfg, err := n.loadMember(); err != nil || cfg.Node.Name != "bulldog" {
 		t.Errorf("%+v, %v", cfg, err)

@@ -39,7 +39,12 @@ func identitySettings(cfg *config.Config) *identity.Settings {
 
 func enrollSettings(cfg *config.Config) *identity.EnrollSettings {
 	member, auto := cfg.Member, cfg.AutoConfig
+	tokenFile := member.TokenFile
+	if tokenFile == "-" || !member.Token.Empty() || auto.Enabled {
+		tokenFile = ""
+	}
 	return &identity.EnrollSettings{
+		JoinTokenFile:     tokenFile,
 		Settings:          *identitySettings(cfg),
 		HasJoinToken:      member.HasToken(),
 		UsesAutoConfig:    member.UsesAutoConfig,

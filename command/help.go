@@ -18,7 +18,7 @@ var overviewParts = []struct {
 	title string
 	names []string
 }{
-	{"Run an agent", []string{"agent", "validate", "reload", "leave", "info", "monitor", "debug"}},
+	{"Run an agent", []string{"agent", "init", "validate", "reload", "leave", "info", "monitor", "debug"}},
 	{"See and change the cluster",
 		[]string{"health", "members", "join", "join-token", "force-leave", "operator", "snapshot", "event", "rtt", "takeover"}},
 	{"Encrypt the cluster's traffic", []string{"secure", "encryption", "evict", "keyring", "authority", "keygen", "tls"}},

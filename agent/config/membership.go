@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"lictor/internal/fileowner"
 )
 
 // An agent that has joined a cluster with a token stores the settings that it got from the cluster in a membership file
@@ -67,7 +69,12 @@ func (p *problems) readOwnFile(path string, allowedKeys []string) *treeNode {
 		return nil
 	}
 	if err != nil {
-		p.cannotRead("open failed on %s: %w", path, withoutPath(err))
+		err = withoutPath(err)
+		dir := filepath.Dir(path)
+		if advice := fileowner.FolderAdvice(filepath.Dir(dir), []string{filepath.Base(dir)}, os.Geteuid()); advice != "" {
+			err = fmt.Errorf("%w. %s", err, advice)
+		}
+		p.cannotRead("open failed on %s: %w", path, err)
 		return nil
 	}
 	src, err := parseJSON(path, data)

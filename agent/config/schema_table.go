@@ -137,7 +137,7 @@ retry_max_wan i
 	Exit with status 1 if the first join fails this often.
 	Default: no limit
 join_token_file s P own
-	A file with a [join token](../guides/join-tokens.md), or "-" for standard input.
+	A file with a [join token](../guides/join-tokens.md), or "-" for standard input. A new agent waits for the file.
 rejoin_after_leave b
 	Join the known members at the start, even after leaving.
 leave_on_terminate b
@@ -207,7 +207,7 @@ tls.internal_rpc.require_post_quantum b R P own
 authority o P own
 authority.enabled b P
 	This server creates a cluster with its own CA and gossip key, unless it has a cluster or a join token. If "retry_join" names other
-	agents, it also needs "bootstrap_expect = 1".
+	agents, it waits for "lictor init", unless "bootstrap_expect" is 1.
 authority.certificate_ttl d =72h P
 	The lifetime of new certificates, at least 1h. Agents renew them after half of it.
 authority.renew_expired_for d =720h >0 P

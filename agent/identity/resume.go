@@ -9,6 +9,7 @@ import (
 
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
+	"lictor/internal/fileowner"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -30,6 +31,14 @@ type resumption struct {
 
 // resume is Enroll for a member.
 func resume(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed bool, err error) {
+	if err := checkTokenFile(cfg.JoinTokenFile); err != nil { // the setting usually stays when the file is deleted
+		if !errors.Is(err, errNoTokenYet) {
+			o.Say("Warning: this agent starts without its join token: " + fileowner.Explain(err).Error())
+		}
+		withoutToken := *cfg
+		withoutToken.HasJoinToken = false
+		cfg = &withoutToken
+	}
 	r := &resumption{catchUp{cfg: &cfg.Settings, statements: &statements{}, timeout: quickTimeout, stragglers: quickStragglers}, cfg, o}
 	if !cfg.usesClusterCertificate() { // the configuration names another certificate
 		if cfg.HasJoinToken {

@@ -81,6 +81,7 @@ type EnrollSettings struct {
 
 	// For joining with a join token.
 	JoinTokenOnStdin               bool
+	JoinTokenFile                  string // "" unless the token is read from a file
 	ChosenDatacenter, ChosenDomain string // "" unless a file or a flag sets them
 	HTTPPort                       int
 	SetsACLEnabled                 bool // the configuration has the key acl.enabled, with any value
@@ -101,4 +102,9 @@ type EnrollSettings struct {
 // mayMissSteps reports whether the cluster can take steps of "lictor secure" without this agent, after which it would refuse the agent.
 func (s *Settings) mayMissSteps() bool {
 	return s.Enrolled && s.Step != "" && s.Step != wire.SecureStrict.String()
+}
+
+// wantsToEnroll reports whether the configuration names a way to become a member.
+func (s *EnrollSettings) wantsToEnroll() bool {
+	return s.HasJoinToken || s.UsesAutoConfig || s.CreatesCluster
 }

@@ -1,7 +1,6 @@
 package identity
 
 import (
-	"cmp"
 	"context"
 	"crypto/subtle"
 	"errors"
@@ -13,7 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -23,32 +21,42 @@ import (
 	"lictor/agent/identity/datadir"
 	"lictor/agent/identity/enroll"
 	"lictor/gossip"
-	"lictor/internal/folder"
+	"lictor/internal/fileowner"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// This file has what happens before the agent starts. A new agent creates a cluster or joins one. For a member, see resume.go.
+// This file has what happens before the agent starts. A new agent joins a cluster, creates one (see create.go), or waits until it can.
+// For a member, see resume.go.
 
 // EnrollOptions are the options of Enroll that are not in the configuration.
 type EnrollOptions struct {
 	Token func() (string, error) // reads the join token or the token of auto_config; called only if the agent needs it
 	Say   func(string)           // gets a line of text for each step
+	// Waits gets what a new agent waits for whenever that changes, and "" when the wait is over. It may be nil.
+	Waits func(string)
+	// InitCommand is the command that creates a cluster on this server, for messages.
+	InitCommand string
 }
 
 // Enroll prepares the agent's membership before the agent starts:
 //
 //   - An agent that is not a member yet joins a cluster with a join token or with auto_config, or creates a cluster, if cfg asks for
-//     that.
+//     that. If it can do neither yet, it waits for its join token, or for CreateCluster in another process.
 //   - A member renews its certificate if necessary. It uses a join token only if the token is new and the certificate is of no use
 //     any more: see resume.go.
 //
 // changed means that Enroll has written a certificate or settings to data_dir, so the caller must load the configuration again.
 // changed has no meaning if there is an error.
 func Enroll(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed bool, err error) {
-	wantsToEnroll := cfg.HasJoinToken || cfg.UsesAutoConfig || cfg.CreatesCluster
-	if !cfg.Enrolled && !wantsToEnroll {
+	if !cfg.Enrolled && !cfg.wantsToEnroll() {
 		return false, nil
+	}
+	if !cfg.Enrolled {
+		if err := awaitEnrollment(ctx, cfg, o); err != nil {
+			return false, err
+		}
 	}
 	dir, err := datadir.Open(cfg.stateDir())
 	if err != nil {
@@ -58,78 +66,120 @@ func Enroll(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed 
 	self := cfg.Self
 	switch {
 	case cfg.Enrolled:
-		return resume(ctx, cfg, o)
+		endedBootstrap, err := self.EndBootstrap()
+		if err != nil {
+			return false, err
+		}
+		changed, err := resume(ctx, cfg, o)
+		return changed || endedBootstrap, err
+	case self.IsMember(): // CreateCluster has run since the configuration was loaded
+		return true, nil
 	case cfg.HasJoinToken:
 		return true, joinCluster(ctx, cfg, self, o)
 	case cfg.UsesAutoConfig:
 		return true, joinWithAutoConfig(ctx, cfg, self, o)
 	}
-	return true, createCluster(ctx, cfg, self, o.Say)
+	if err := checkNoCluster(ctx, cfg); err != nil {
+		return false, err
+	}
+	return true, createCluster(cfg, o.Say)
 }
 
-// createCluster makes this server the first of a new cluster. It refuses if the server belongs to a cluster already, or seems
-// meant to join one, because two clusters are hard to merge.
-func createCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, say func(string)) error {
-	const prefix = "cannot found a new cluster (authority): "
+// CheckEnroll judges the settings of an agent that is not a member yet, without using the network. It returns an error if Enroll would
+// fail. waitsFor is not "" if Enroll would wait, and says what the operator has to do.
+func CheckEnroll(cfg *EnrollSettings, initCommand string) (waitsFor string, err error) {
+	const toCreate = "To create a new cluster, run on one server only: "
 	switch {
-	case folder.HasFiles(filepath.Join(self.DataDir, "raft")):
-		return fmt.Errorf(prefix+"data_dir %s has the data of a server that belongs to a cluster already. Remove authority.enabled, "+
-			"or give this server a new data_dir", self.DataDir)
-	case cfg.CertFile != "":
-		return errors.New(prefix + "cert_file is set, but the cluster makes its certificates itself. Remove the TLS files from the configuration")
-	case cfg.BootstrapExpect > 1:
-		return fmt.Errorf(prefix+"bootstrap_expect is %d, but the first server starts alone. Remove the setting, "+
-			"and add the other servers with join tokens", cfg.BootstrapExpect)
-	case !cfg.RetryJoin.isEmpty() && !cfg.Bootstrap:
-		return errors.New(prefix + "retry_join names other agents. To join their cluster, give this server a token from one of its " +
-			"servers (lictor join-token create -server). To found a new cluster, set bootstrap_expect to 1")
+	case cfg.HasJoinToken:
+		if err := checkJoinPorts(cfg); err != nil {
+			return "", err
+		}
+		switch err := checkTokenFile(cfg.JoinTokenFile); {
+		case err == nil:
+			return "", nil
+		case !errors.Is(err, errNoTokenYet):
+			return "a join token: " + fileowner.Explain(err).Error(), nil
+		}
+		waitsFor = fmt.Sprintf("a join token in %s. Make one on a server of the cluster: %s", cfg.JoinTokenFile, tokenCommand(cfg.Self))
+		if cfg.Self.Server {
+			waitsFor += ". " + toCreate + initCommand
+		}
+		return waitsFor, nil
+	case cfg.UsesAutoConfig || !cfg.CreatesCluster:
+		return "", nil
 	}
-	if addr := runningServer(ctx, &cfg.Settings); addr != "" {
-		return fmt.Errorf(prefix+"a server runs at %s, which retry_join names. To join its cluster, give this server a token from there "+
-			"(lictor join-token create -server). To found another cluster, remove that address from retry_join", addr)
+	if err := checkFirstServer(cfg); err != nil || cfg.RetryJoin.isEmpty() || cfg.Bootstrap {
+		return "", err
 	}
-	if err := ctx.Err(); err != nil {
+	// The servers in retry_join may have a cluster, and be unreachable just now.
+	return "a cluster, because retry_join names other agents. To join theirs, set join_token_file, and restart this server " +
+		"with a token from there (lictor join-token create -server). " + toCreate + initCommand, nil
+}
+
+var errNoTokenYet = errors.New("the file is missing or empty")
+
+// checkTokenFile returns an error if the file with the join token cannot be read yet. It does not open a pipe, whose content can be
+// read only once. path may be "".
+func checkTokenFile(path string) error {
+	if path == "" {
+		return nil
+	}
+	info, err := os.Stat(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist), err == nil && info.Mode().IsRegular() && info.Size() == 0:
+		return errNoTokenYet
+	case err != nil || !info.Mode().IsRegular():
 		return err
 	}
-	key := cfg.GossipKey
-	if key == nil {
-		key = gossip.NewKey()
+	f, err := os.Open(path)
+	if err != nil {
+		return err
 	}
-	if err := self.CreateCluster(enroll.ClusterOptions{CA: cfg.CA, GossipKey: key, Lifetime: cfg.CertificateTTL}); err != nil {
-		return fmt.Errorf("found the cluster: %w", err)
-	}
-	say(fmt.Sprintf("Founded a new cluster in datacenter %s. It has its own CA, and encrypts gossip and RPC", self.Datacenter))
-	say("To add an agent, make a join token for it: lictor join-token create (for a server: -server)")
-	return nil
+	return f.Close()
 }
 
-// serverSearchTimeout limits the search of runningServer.
-const serverSearchTimeout = 3 * time.Second
+// enrollPoll is how often a new agent checks whether its wait is over.
+const enrollPoll = 250 * time.Millisecond
 
-// runningServer returns an address of retry_join whose RPC port is open, or "". It assumes that a server runs behind an open port,
-// because an agent without a certificate cannot find out more. Servers that wait for a join token of the new cluster do not listen yet,
-// so they are not found.
-func runningServer(ctx context.Context, cfg *Settings) string {
-	ctx, cancel := context.WithTimeout(ctx, serverSearchTimeout)
-	defer cancel()
-	list, _ := retryJoinServers(cfg, nil).Find(ctx) // even after an error, list has the fixed addresses of retry_join
-	var dialer net.Dialer
-	if source := cfg.Source; source.IsValid() {
-		dialer.LocalAddr = &net.TCPAddr{IP: source.AsSlice()}
-	}
-	openAddrs := make([]string, len(list))
-	var dialing sync.WaitGroup
-	for i, s := range list {
-		dialing.Go(func() {
-			if conn, err := dialer.DialContext(ctx, "tcp", s.Addr); err == nil {
-				conn.Close()
-				openAddrs[i] = s.Addr
-				cancel()
+// awaitEnrollment returns when a new agent can join or create a cluster, or has become a member. It leaves data_dir unlocked meanwhile,
+// because CreateCluster needs the lock.
+func awaitEnrollment(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) error {
+	for previous := ""; ; {
+		waitsFor, err := CheckEnroll(cfg, o.InitCommand)
+		if cfg.Self.IsMember() {
+			waitsFor, err = "", nil
+		}
+		if err != nil {
+			return err
+		}
+		if previous == "" && waitsFor != "" { // a data_dir that cannot be used must not show only after the wait
+			dir, err := datadir.Open(cfg.stateDir())
+			if err != nil {
+				return err
 			}
-		})
+			dir.Close()
+		}
+		if waitsFor != previous && o.Waits != nil {
+			o.Waits(waitsFor)
+		}
+		if previous = waitsFor; waitsFor == "" {
+			return nil
+		}
+		if !sleep.For(ctx, enrollPoll) {
+			return context.Cause(ctx)
+		}
 	}
-	dialing.Wait()
-	return cmp.Or(openAddrs...)
+}
+
+// checkJoinPorts returns an error if retry_join has the RPC or HTTP port. The agent would get its certificate, because that call uses
+// only the host. But it could not join the gossip afterwards.
+func checkJoinPorts(cfg *EnrollSettings) error {
+	for _, addr := range cfg.RetryJoin.Fixed {
+		if _, port, _ := net.SplitHostPort(addr); port == strconv.Itoa(cfg.RPCPort) || port == strconv.Itoa(cfg.HTTPPort) {
+			return fmt.Errorf("retry_join %s has a port that is not for gossip. Remove the port, or use the server's ports.serf_lan (8301)", addr)
+		}
+	}
+	return nil
 }
 
 // joinCluster joins the cluster that the join token names.
@@ -150,12 +200,8 @@ func joinCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o 
 				"or use a token of the other cluster", s.key, s.own, s.key, s.cluster)
 		}
 	}
-	for _, addr := range cfg.RetryJoin.Fixed {
-		// With the RPC or HTTP port in retry_join, the agent would get its certificate, because that call uses only the host. But
-		// it could not join the gossip afterwards.
-		if _, port, _ := net.SplitHostPort(addr); port == strconv.Itoa(cfg.RPCPort) || port == strconv.Itoa(cfg.HTTPPort) {
-			return fmt.Errorf("retry_join %s has a port that is not for gossip. Remove the port, or use the server's ports.serf_lan (8301)", addr)
-		}
+	if err := checkJoinPorts(cfg); err != nil {
+		return err
 	}
 	m, err := self.Join(ctx, retryJoinServers(&cfg.Settings, o.Say), token)
 	if _, refused := errors.AsType[*enroll.RefusedError](err); refused {
@@ -185,12 +231,17 @@ func joinCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o 
 	return nil
 }
 
+// tokenCommand returns the command that makes a join token for this agent.
+func tokenCommand(self enroll.Agent) string {
+	if self.Server {
+		return "lictor join-token create -server"
+	}
+	return "lictor join-token create"
+}
+
 // adviceAfterRefusal returns advice for the operator after the servers have refused the join token.
 func adviceAfterRefusal(err error, self enroll.Agent) string {
-	newTokenAdvice := "a new token on a server of the cluster: lictor join-token create"
-	if self.Server {
-		newTokenAdvice += " -server"
-	}
+	newTokenAdvice := "a new token on a server of the cluster: " + tokenCommand(self)
 	switch {
 	case errors.Is(err, wire.ErrTokenRole) && self.Server:
 		return "The token is for a client agent, and this agent is a server. Start it without -server, or make " + newTokenAdvice

@@ -19,9 +19,11 @@ import (
 	"lictor/agent"
 	"lictor/agent/config"
 	"lictor/agent/config/discover/clouds"
+	"lictor/agent/identity/datadir"
 	"lictor/agent/telemetry/logs"
 	"lictor/command/agent/winservice"
 	"lictor/command/cli"
+	"lictor/internal/fileowner"
 	"lictor/internal/sleep"
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"
@@ -42,8 +44,8 @@ const restartSignal = syscall.SIGQUIT
 var agentCommand = &cli.Command{
 	Name:    "agent",
 	Summary: "Run an agent",
-	Example: "agent -dev\nagent -config-dir=/etc/lictor.d\nagent -server -authority -data-dir=/var/lib/lictor\n" +
-		"agent -retry-join=10.0.0.1 -join-token-file=token -data-dir=/var/lib/lictor",
+	Example: "agent -dev\nagent -config-dir=/etc/lictor.d\nagent -server -authority -data-dir=data\n" +
+		"agent -retry-join=10.0.0.1 -join-token-file=token -data-dir=data",
 	About: "Runs an agent until it is stopped.",
 	UsualFlags: []string{
 		"dev", "config-dir", "data-dir", "server", "authority", "bootstrap-expect", "retry-join", "join-token-file", "bind", "client",
@@ -134,13 +136,10 @@ func runAgent(ctx context.Context, in *cli.Invocation, flags *config.Flags, sign
 
 	// An agent that has to enroll (get its certificate from the cluster) does so before it starts. Enrolling can change the
 	// configuration, so cfg is replaced.
-	if cfg.Member.Wanted() {
-		super.notifyWaiting("Joining the cluster")
-	}
-	r := &agentRun{in: in, signals: signals, quiet: cfg.Log.JSON, stdout: out.Stdout, super: super}
+	r := &agentRun{in: in, signals: signals, quiet: cfg.Log.JSON, stdout: out.Stdout, super: super, dataDir: cfg.Node.StateDir()}
 	nothingToUndo := func() {}
 	err = r.runInterruptibly(ctx, func(ctx context.Context) (err error) {
-		cfg, err = enroll(ctx, in, cfg, load)
+		cfg, err = enroll(ctx, in, super, flags.Paths, cfg, load)
 		return err
 	}, nothingToUndo)
 	if err != nil {
@@ -197,6 +196,7 @@ type agentRun struct {
 	quiet         bool        // print no banner and no progress, because the output is JSON
 	stdout        *logs.Queue // carries the log and the messages of in.UI
 	super         *supervisor // nil in tests
+	dataDir       string      // "" if the agent keeps nothing on disk
 	reloadPending bool        // a SIGHUP arrived during the start, so the loaded configuration may be out of date
 
 	leaveOnInterrupt, leaveOnTerminate bool          // whether to leave the cluster on an interrupt, and on SIGTERM
@@ -248,7 +248,10 @@ func (r *agentRun) reportFailedStart(prefix string, err error) int {
 	if errors.Is(err, errStopped) {
 		return 0
 	}
-	return r.in.Fail("%s%s%s", prefix, err, startHint(err))
+	if advice := datadir.OwnerAdvice(r.dataDir); advice != "" {
+		return r.in.Fail("%s%s\n%s%s", prefix, err, advice, startHint(err))
+	}
+	return r.in.Fail("%s%s%s", prefix, fileowner.Explain(err), startHint(err))
 }
 
 // startHint says what to do if the agent cannot listen on an address. It returns "" for

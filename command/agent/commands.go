@@ -7,7 +7,7 @@ import "lictor/command/cli"
 // Commands returns the commands of this package.
 func Commands() []*cli.Command {
 	return []*cli.Command{
-		agentCommand, validateCommand, reloadCommand, leaveCommand, infoCommand, monitorCommand, debugCommand,
+		agentCommand, initCommand, validateCommand, reloadCommand, leaveCommand, infoCommand, monitorCommand, debugCommand,
 		membersCommand, joinCommand, forceLeaveCommand, eventCommand, rttCommand,
 	}
 }

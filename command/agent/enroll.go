@@ -42,11 +42,26 @@ func earlyPrinter(in *cli.Invocation, cfg *config.Config, name string) func(line
 	return func(line string) { in.UI.Output("==> " + cli.Escape(line)) }
 }
 
-// enroll makes the agent a member of its cluster, if cfg asks for that. It prints each step. It
+// enroll makes the agent a member of its cluster, if cfg asks for that. It prints each step, and tells super what the agent waits for. It
 // returns the configuration to start with.
-func enroll(ctx context.Context, in *cli.Invocation, cfg *config.Config, load func() (*config.Config, error)) (*config.Config, error) {
+func enroll(ctx context.Context, in *cli.Invocation, super *supervisor, paths []string, cfg *config.Config,
+	load func() (*config.Config, error),
+) (*config.Config, error) {
+	const joining = "Joining the cluster"
+	if cfg.Member.Wanted() {
+		super.notifyWaiting(joining)
+	}
+	say := earlyPrinter(in, cfg, "agent.join")
+	waits := func(what string) {
+		if what == "" {
+			super.notifyWaiting(joining)
+			return
+		}
+		say("Waiting for " + what)
+		super.notifyWaiting("Waiting for " + what)
+	}
 	token := func() (string, error) { return enrollToken(in, cfg) }
-	changed, err := agent.Enroll(ctx, cfg, identity.EnrollOptions{Say: earlyPrinter(in, cfg, "agent.join"), Token: token})
+	changed, err := agent.Enroll(ctx, cfg, identity.EnrollOptions{Say: say, Token: token, Waits: waits, InitCommand: initCommandFor(paths, hasOtherFlags(in))})
 	if err != nil || !changed {
 		return cfg, err
 	}

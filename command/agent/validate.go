@@ -1,12 +1,15 @@
 package agent
 
 import (
+	"errors"
 	"flag"
+	"os"
 	"slices"
 	"strings"
 
 	"github.com/posener/complete"
 
+	"lictor/agent"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
 	"lictor/agent/identity/datadir"
@@ -63,6 +66,10 @@ var validateCommand = &cli.Command{
 			}
 			// The files have no error. They may still lack settings that an agent needs to start (cfg.Missing), or name the
 			// addresses of another machine.
+			waitsFor, err := checkFirstStart(cfg, in.Args)
+			if err != nil {
+				cfg.Missing = append(cfg.Missing, err.Error())
+			}
 			verdict := "Configuration is valid!"
 			forAnotherMachine := config.ForAnotherMachine(cfg)
 			switch {
@@ -80,6 +87,9 @@ var validateCommand = &cli.Command{
 			if !*quiet {
 				for _, m := range cfg.Missing {
 					in.UI.Warn("==> WARNING: an agent would not start on this machine: " + m)
+				}
+				if waitsFor != "" {
+					in.UI.Warn("==> At its first start, the agent waits for " + waitsFor)
 				}
 				in.UI.Output(verdict)
 			}
@@ -108,17 +118,31 @@ func loadAndCheck(paths []string, format string) (cfg *config.Config, warnings [
 	if err != nil {
 		return cfg, warnings, err
 	}
-	return cfg, append(warnings, linkWarnings(cfg.Node.DataDir)...), nil
+	return cfg, append(warnings, dataDirWarnings(cfg.Node.DataDir)...), nil
 }
 
-// linkWarnings names a symlink in data_dir that the agent would refuse. That is only a warning: whether the agent accepts a symlink
-// depends on the user that it runs as, and this command can only guess that user.
-func linkWarnings(dataDir string) []string {
+// checkFirstStart says what an agent that has to create or join a cluster would wait for, or why it would stop. It finds nothing if the
+// agent is a member already, or if this user may not look into data_dir.
+func checkFirstStart(cfg *config.Config, paths []string) (waitsFor string, err error) {
+	if _, err := os.Stat(config.MembershipFile(cfg.Node.DataDir)); !errors.Is(err, os.ErrNotExist) {
+		return "", nil
+	}
+	const hasOtherFlags = false
+	return agent.CheckEnroll(cfg, initCommandFor(paths, hasOtherFlags))
+}
+
+// dataDirWarnings names a symlink in data_dir that the agent would refuse, or a file that it could not open. These are only warnings:
+// both depend on the user that the agent runs as, and this command can only guess that user.
+func dataDirWarnings(dataDir string) []string {
 	if dataDir == "" {
 		return nil
 	}
+	const prefix = "an agent may not start: data_dir: "
+	if advice := datadir.CheckOwners(dataDir); advice != "" {
+		return []string{prefix + advice}
+	}
 	if err := datadir.CheckLinks(dataDir); err != nil {
-		return []string{"an agent may not start: data_dir: " + err.Error()}
+		return []string{prefix + err.Error()}
 	}
 	return nil
 }

@@ -37,8 +37,7 @@ func TestOperatorGuides(t *testing.T) {
 	s1, s2, s3 := r.machine(c.AddServer("server-1")), r.machine(c.AddServer("server-2")), r.machine(c.AddServer("server-3"))
 	client := r.machine(c.AddClient("client"))
 
-	r.open("servers.md")
-	r.follow(s1, "-authority")
+	r.sh(s1, "lictor init\nsystemctl start lictor") // TestThreeServersFromFiles follows servers.md
 	r.sh(s1, "lictor acl bootstrap management-token")
 	r.addServers(s1, s2, s3)
 	r.sh(s1, "lictor join-token create > token")
@@ -202,14 +201,14 @@ func (r *guideReader) follow(a *harness.Agent, part string) string {
 	return r.sh(a, r.block(part))
 }
 
-// addServers follows "Three servers" from its second step on.
+// addServers adds two servers with join tokens, and waits until they are voters.
 func (r *guideReader) addServers(first, second, third *harness.Agent) {
 	r.t.Helper()
-	r.open("servers.md")
-	r.follow(first, "join-token create")
-	r.follow(second, "-join-token-file")
-	r.sh(third, strings.ReplaceAll(r.block("-join-token-file"), "token-2", "token-3"))
-	r.until(first, r.block("list-peers"), `Failure Tolerance: *1`)
+	r.sh(first, "lictor join-token create -server -uses=2 > server-token")
+	for _, s := range []*harness.Agent{second, third} {
+		r.sh(s, "lictor agent -retry-join=10.0.0.1 -join-token-file=server-token")
+	}
+	r.until(first, "lictor operator autopilot state", `Failure Tolerance: *1`)
 }
 
 func (r *guideReader) sh(a *harness.Agent, commands string) string {
@@ -234,7 +233,8 @@ func (r *guideReader) until(a *harness.Agent, commands, expr string) {
 // try runs commands line by line, with the folders and addresses of the test. The harness takes the place of systemd.
 func (r *guideReader) try(a *harness.Agent, commands string) (out string, err error) {
 	here := strings.NewReplacer(
-		"sudo -u lictor ", "", " -o lictor -g lictor", "", " -config-dir=/etc/lictor.d", "", "/var/lib/lictor", a.DataDir(), "$PWD", r.c.Dir,
+		"lictor init", "lictor init -server -data-dir="+a.DataDir()+" -bind="+a.IP+" -node="+a.Name,
+		"sudo -u lictor ", "", " -o lictor", "", " -g lictor", "", " -config-dir=/etc/lictor.d", "", "/var/lib/lictor", a.DataDir(), "$PWD", r.c.Dir,
 		"10.0.0.1", r.c.IP(1), "127.0.0.1", r.c.IP(99), "-join-token-file=", "-join-token-file="+r.c.Dir+"/",
 	)
 	for line := range strings.Lines(here.Replace(commands)) {

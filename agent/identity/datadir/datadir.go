@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/internal/atomicfile"
+	"lictor/internal/fileowner"
 )
 
 // lockName is the file in data_dir that a running agent locks. The lock ends with the
@@ -50,8 +51,17 @@ func Open(dir string) (*Dir, error) {
 // Close releases the lock.
 func (d *Dir) Close() { d.lock.Close() }
 
-// WarnOfRisks logs a warning if the directory is not locked, or if other users can write to it or read its files.
+// OwnerAdvice says what to do if this process cannot use a file in dir, because another user has created it. Otherwise it returns "".
+func OwnerAdvice(dir string) string { return fileowner.FolderAdvice(dir, agentFiles, os.Geteuid()) }
+
+// CheckOwners is like OwnerAdvice, for the user who owns dir. It is for commands, which may run as another user than the agent.
+func CheckOwners(dir string) string { return fileowner.FolderAdvice(dir, agentFiles, folderOwner(dir)) }
+
+// WarnOfRisks logs a warning if the directory is not locked, if other users can write to it or read its files, or if they own some.
 func (d *Dir) WarnOfRisks(log hclog.Logger) {
+	if advice := OwnerAdvice(d.path); advice != "" {
+		log.Warn("the agent cannot use all of its files: " + advice)
+	}
 	if d.lockErr != nil {
 		log.Warn("data_dir is not locked: make sure that no second agent uses it", "error", d.lockErr)
 	}

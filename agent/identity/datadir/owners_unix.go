@@ -3,6 +3,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,6 +14,7 @@ import (
 	"strings"
 	"syscall"
 
+	"lictor/internal/fileowner"
 	"lictor/rpc/wire"
 )
 
@@ -36,6 +38,31 @@ func likelyUser(dir string) int {
 		}
 	}
 	return os.Geteuid()
+}
+
+// folderOwner returns the owner of dir, or this process's user if dir does not exist.
+func folderOwner(dir string) int {
+	if info, err := os.Stat(dir); err == nil {
+		return ownerOf(info)
+	}
+	return os.Geteuid()
+}
+
+// BecomeOwner makes a process of root continue as the user whose agent runs in dir, so that this user can open the files that the
+// process creates there. That is the owner of the lock file, or else of dir.
+func BecomeOwner(dir string) error {
+	info, err := os.Lstat(filepath.Join(dir, lockName))
+	if err != nil {
+		info, err = os.Stat(dir)
+	}
+	if err != nil || os.Geteuid() != 0 || ownerOf(info) == 0 {
+		return nil // Open creates a missing folder, and reports other errors
+	}
+	uid, gid := ownerOf(info), int(info.Sys().(*syscall.Stat_t).Gid)
+	if err := cmp.Or(syscall.Setgroups([]int{gid}), syscall.Setgid(gid), syscall.Setuid(uid)); err != nil {
+		return fmt.Errorf("cannot change to the user %s, who owns %s: %w. Run this command as that user", fileowner.Name(uid), dir, err)
+	}
+	return nil
 }
 
 // maxSymlinks is the longest chain of symlinks that Linux follows.
@@ -131,12 +158,20 @@ func describeWriters(dir fs.FileInfo, uid int, stickyIsEnough bool) string {
 	return ""
 }
 
-// checkOwner keeps a rollback to Consul possible. It returns an error if this agent runs as root (euid is 0) and dir has the data of
-// Consul, which ran as another user. That user could not read the files of root, so Consul could not start again. A folder in which
-// Lictor has run before, and which therefore has the lock file, is not checked.
+// serviceUser is the user that the package creates for its systemd unit.
+const serviceUser = "lictor"
+
+// checkOwner returns an error if this agent runs as root (euid is 0), and dir is meant for another user, who could not read the files
+// of root. That is so if dir belongs to serviceUser, or has the data of Consul, which must be able to start again after a rollback. A
+// folder in which Lictor has run before, and which therefore has the lock file, is not checked.
 func checkOwner(dir string, euid int) error {
 	if _, err := os.Lstat(filepath.Join(dir, lockName)); err == nil || euid != 0 {
 		return nil
+	}
+	if owner := folderOwner(dir); fileowner.Name(owner) == serviceUser && !givesFilesTo(dir, owner) {
+		return fmt.Errorf("%s belongs to the user %s, who could not read the files of an agent that runs as root. Nothing was changed. "+
+			"Start the agent with systemctl, or with the same arguments after: sudo -u %[2]s lictor agent. "+
+			"If root is to keep the data, run first: chown -R root %s", dir, serviceUser, wire.ShellWord(dir))
 	}
 	info, err := os.Lstat(filepath.Join(dir, serfSnapshot))
 	if err != nil || ownerOf(info) == 0 || givesFilesTo(dir, ownerOf(info)) {

@@ -272,3 +272,19 @@ func (a Agent) readCertificates(name string) ([]*x509.Certificate, error) {
 	}
 	return certs, nil
 }
+
+// IsMember reports whether data_dir holds a membership.
+func (a Agent) IsMember() bool {
+	s, err := a.settings()
+	return err == nil && s.TLS.Defaults.CertFile != ""
+}
+
+// EndBootstrap removes bootstrap_expect from the settings of the server that has created the cluster, once that cluster has other
+// servers. If this server then loses its Raft data, it waits for them, and does not create a second cluster.
+func (a Agent) EndBootstrap() (changed bool, err error) {
+	if s := a.Statement(); s == nil || len(s.Servers) < 2 {
+		return false, nil
+	}
+	err = a.editSettings(func(s *settings) { changed, s.BootstrapExpect = s.BootstrapExpect != 0, 0 })
+	return changed, err
+}

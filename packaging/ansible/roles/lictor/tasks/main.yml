@@ -40,6 +40,12 @@
     path: /var/lib/lictor/authority/member.json
   register: lictor_member
 
+# The command does not use -advertise. The flag only lets it run on a machine whose unit chooses the address.
+- name: Create the cluster
+  ansible.builtin.command: lictor init -config-dir=/etc/lictor.d -advertise=127.0.0.1
+  when: not lictor_member.stat.exists and lictor_is_founder
+  changed_when: true
+
 - name: Let the agent join
   when: not lictor_member.stat.exists and not lictor_is_founder
   block:

@@ -1,0 +1,86 @@
+package agent
+
+import (
+	"flag"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"lictor/agent"
+	"lictor/agent/config"
+	"lictor/agent/config/discover/clouds"
+	"lictor/agent/identity/datadir"
+	"lictor/command/cli"
+	"lictor/rpc/wire"
+)
+
+var initCommand = &cli.Command{
+	Name:    "init",
+	Summary: "Create a new cluster on its first server",
+	Example: "init -config-dir=/etc/lictor.d",
+	About: "Creates the CA and the gossip key of a new cluster in the data_dir of this server. Run it once, on one server, with the " +
+		"flags of its agent. The agent may start before or after it. All other agents join with a join token.",
+	UsualFlags: []string{"config-dir", "config-file", "data-dir", "server"},
+	Details: "The command fails and changes nothing if this server belongs to a cluster or has a join token, or if a server in " +
+		"retry_join is running. If root runs it, the files belong to the owner of data_dir.",
+	Define: func(fs *flag.FlagSet) cli.Action {
+		flags := &config.Flags{AsConsul: cli.AsConsul}
+		flags.Register(fs)
+		return func(in *cli.Invocation) int {
+			if in.Flags.NFlag() == 0 {
+				return in.Fail("Name the configuration of this server, for example: %s init -config-dir=/etc/lictor.d", cli.Program)
+			}
+			clouds.BypassProxy()
+			if err := flags.ReadEnvironment(in.Env.Getenv); err != nil {
+				return in.Fail("%s", err)
+			}
+			cfg, err := config.Load(*flags)
+			switch {
+			case err != nil:
+				return in.Fail("%s", err)
+			case flags.Dev:
+				return in.Fail("An agent with -dev creates its cluster by itself")
+			case !cfg.Node.Server:
+				return in.Fail("This is the configuration of a client. Run this command on a server")
+			case cfg.Server.Authority.Off:
+				return in.Fail("connect.enabled is false, which leaves the cluster without a CA. Remove that setting")
+			}
+			if err := datadir.BecomeOwner(cfg.Node.DataDir); err != nil {
+				return in.Fail("%s", err)
+			}
+			if advice := datadir.OwnerAdvice(cfg.Node.DataDir); advice != "" {
+				return in.Fail("%s", advice)
+			}
+			if err := agent.CreateCluster(in.Ctx, cfg, in.UI.Output); err != nil {
+				return in.Fail("Error: %s", err)
+			}
+			return 0
+		}
+	},
+}
+
+// initCommandFor returns the command that creates a cluster for an agent with these files and folders of configuration. It does not
+// repeat the agent's other flags, which may have secrets.
+func initCommandFor(paths []string, hasOtherFlags bool) string {
+	words := []string{cli.Program, "init"}
+	for _, path := range paths {
+		name := "-config-file="
+		if info, err := os.Stat(path); err == nil && info.IsDir() {
+			name = "-config-dir="
+		}
+		if abs, err := filepath.Abs(path); err == nil {
+			path = abs
+		}
+		words = append(words, name+wire.ShellWord(path))
+	}
+	if hasOtherFlags {
+		words = append(words, "(add the flags of this agent)")
+	}
+	return strings.Join(words, " ")
+}
+
+// hasOtherFlags reports whether the command line has other flags than those that name the configuration.
+func hasOtherFlags(in *cli.Invocation) (found bool) {
+	in.Flags.Visit(func(f *flag.Flag) { found = found || f.Name != "config-dir" && f.Name != "config-file" })
+	return found
+}

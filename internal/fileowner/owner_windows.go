@@ -1,0 +1,5 @@
+package fileowner
+
+import "io/fs"
+
+func ownerOf(fs.FileInfo) int { return -1 }
