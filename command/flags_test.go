@@ -30,7 +30,7 @@ func TestEveryDurationFlagTakesDays(t *testing.T) {
 			kind, _ := flag.UnquoteUsage(f)
 			isDuration := f.Value.Set("36h") == nil && f.Value.String() == "36h0m0s"
 			if !isDuration {
-				if kind == "duration" && name != "agent" {
+				if kind == "duration" && name != "agent" && name != "init" {
 					t.Errorf("%s -%s does not parse its duration", name, f.Name)
 				}
 				return

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"lictor/internal/fileowner"
+	"lictor/internal/folder/fileowner"
 )
 
 // An agent that has joined a cluster with a token stores the settings that it got from the cluster in a membership file

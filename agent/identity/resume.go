@@ -8,8 +8,9 @@ import (
 	"time"
 
 	"lictor/agent/identity/authority"
+	"lictor/agent/identity/datadir"
 	"lictor/agent/identity/enroll"
-	"lictor/internal/fileowner"
+	"lictor/internal/folder/fileowner"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -61,6 +62,9 @@ func resume(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed 
 	}
 	changed, err = r.renewIfNeeded(ctx, found, cert)
 	isClone := errors.Is(err, wire.ErrClone)
+	if isClone && (cfg.HasJoinToken || cfg.HasIntroToken) {
+		r.dropCopiedID()
+	}
 	switch {
 	case isClone && cfg.HasJoinToken: // the token is not new, but it may be for many agents
 		o.Say("This agent joins as a new member: " + wire.ErrClone.Error())
@@ -77,6 +81,13 @@ func resume(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed 
 		return false, fmt.Errorf("renew the certificate: %w", err)
 	}
 	return changed, nil
+}
+
+// dropCopiedID lets a clone that becomes a new member start with a new node ID. Gossip would refuse it with the ID of the original.
+func (r *resumption) dropCopiedID() {
+	if err := datadir.ForgetNodeID(r.cfg.Self.DataDir); err != nil {
+		r.Say("Warning: this agent keeps the node ID of the original: " + err.Error())
+	}
 }
 
 // needsNewKey reports whether the cluster has refused an agent that it would admit as a new member.
@@ -228,6 +239,9 @@ func (r *resumption) followToken(ctx context.Context, token *authority.JoinToken
 		r.Say(ignoresToken)
 		return true, self.RememberToken(token)
 	case refused:
+		if errors.Is(err, wire.ErrClone) {
+			r.dropCopiedID()
+		}
 		return join(err)
 	case errors.Is(err, enroll.ErrOtherStatement):
 		changed, err := join(enroll.ErrOtherStatement)

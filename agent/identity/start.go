@@ -21,7 +21,7 @@ import (
 	"lictor/agent/identity/datadir"
 	"lictor/agent/identity/enroll"
 	"lictor/gossip"
-	"lictor/internal/fileowner"
+	"lictor/internal/folder/fileowner"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -100,7 +100,8 @@ func CheckEnroll(cfg *EnrollSettings, initCommand string) (waitsFor string, err 
 		case !errors.Is(err, errNoTokenYet):
 			return "a join token: " + fileowner.Explain(err).Error(), nil
 		}
-		waitsFor = fmt.Sprintf("a join token in %s. Make one on a server of the cluster: %s", cfg.JoinTokenFile, tokenCommand(cfg.Self))
+		waitsFor = fmt.Sprintf("a join token in %s. Make one on a server of the cluster: lictor join-token create%s",
+			cfg.JoinTokenFile, tokenFlags(cfg.Self))
 		if cfg.Self.Server {
 			waitsFor += ". " + toCreate + initCommand
 		}
@@ -231,17 +232,17 @@ func joinCluster(ctx context.Context, cfg *EnrollSettings, self enroll.Agent, o 
 	return nil
 }
 
-// tokenCommand returns the command that makes a join token for this agent.
-func tokenCommand(self enroll.Agent) string {
+// tokenFlags returns what "lictor join-token create" needs to make a token for this agent.
+func tokenFlags(self enroll.Agent) string {
 	if self.Server {
-		return "lictor join-token create -server"
+		return " -server"
 	}
-	return "lictor join-token create"
+	return ""
 }
 
 // adviceAfterRefusal returns advice for the operator after the servers have refused the join token.
 func adviceAfterRefusal(err error, self enroll.Agent) string {
-	newTokenAdvice := "a new token on a server of the cluster: " + tokenCommand(self)
+	newTokenAdvice := "a new token on a server of the cluster: lictor join-token create" + tokenFlags(self)
 	switch {
 	case errors.Is(err, wire.ErrTokenRole) && self.Server:
 		return "The token is for a client agent, and this agent is a server. Start it without -server, or make " + newTokenAdvice

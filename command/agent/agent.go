@@ -23,7 +23,7 @@ import (
 	"lictor/agent/telemetry/logs"
 	"lictor/command/agent/winservice"
 	"lictor/command/cli"
-	"lictor/internal/fileowner"
+	"lictor/internal/folder/fileowner"
 	"lictor/internal/sleep"
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"

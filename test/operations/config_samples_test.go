@@ -25,32 +25,19 @@ const base = `{
   "key_file": "consul-server-dc1-0-key.pem"
 }`
 
-// Every configuration in docs and in the README loads: a block of JSON or HCL
-// that is an object, or is marked as javascript as in the guide. What a file
-// needs around it (certificates) is provided under the names it uses.
-func TestConfigSamplesLoad(t *testing.T) {
-	t.Parallel()
-	c := harness.NewChecked(t)
-	var docs []string
+// configSample is a configuration, or a part of one. ext is the extension of a file in its format.
+type configSample struct{ name, ext, text string }
+
+// manualSamples returns every configuration in docs and in the README: a block of JSON or HCL that is an object, or is marked as
+// javascript as in the guide.
+func manualSamples(t *testing.T) (samples []configSample) {
+	docs := []string{"../../README.md"}
 	harness.Must(t, filepath.WalkDir("../../docs", func(path string, d fs.DirEntry, err error) error {
 		if err == nil && strings.HasSuffix(path, ".md") {
 			docs = append(docs, path)
 		}
 		return err
 	}))
-	docs = append(docs, "../../README.md")
-
-	ca := harness.MustCA(t, "Consul Agent CA")
-	names := map[string]string{"server": "server.dc1.consul", "client": "client.dc1.consul", "cli": "cli.dc1.consul"}
-	files := map[string][]byte{"consul-agent-ca.pem": ca.PEM}
-	for role, name := range names {
-		for _, dc := range []string{"dc1"} {
-			cert := harness.IssueUntil(t, ca, time.Now().Add(24*time.Hour), name, "localhost")
-			files["consul-"+role+"-"+dc+"-0.pem"] = cert.CertPEM
-			files["consul-"+role+"-"+dc+"-0-key.pem"] = cert.KeyPEM
-		}
-	}
-	n := 0
 	for _, doc := range docs {
 		b, err := os.ReadFile(doc)
 		harness.Must(t, err)
@@ -60,25 +47,45 @@ func TestConfigSamplesLoad(t *testing.T) {
 			if ext == "" || ext == ".json" && !strings.HasPrefix(strings.TrimSpace(text), "{") {
 				continue
 			}
-			n++
-			t.Run(filepath.Base(doc)+"/"+strconv.Itoa(n), func(t *testing.T) {
-				dir := t.TempDir()
-				here := strings.ReplaceAll(text, "/etc/lictor.d/tls/", "")
-				harness.Must(t, os.WriteFile(filepath.Join(dir, "agent"+ext), []byte(here), 0o600))
-				for name, b := range files {
-					harness.Must(t, os.WriteFile(filepath.Join(dir, name), b, 0o600))
-				}
-				// A file with a few settings is to be merged with the rest of a
-				// configuration: base has what any of them may need.
-				harness.Must(t, os.WriteFile(filepath.Join(dir, "base.json"), []byte(base), 0o600))
-				args := []string{"validate", "base.json", "agent" + ext}
-				r, err := c.CLI(dir, args...)
-				harness.Must(t, err)
-				if r.Code != 0 {
-					t.Errorf("%s does not load:\n%s\n%s", doc, text, r.Stderr)
-				}
-			})
+			samples = append(samples, configSample{filepath.Base(doc) + "/" + strconv.Itoa(len(samples)+1), ext, text})
 		}
 	}
-	t.Logf("%d samples in %d documents", n, len(docs))
+	return samples
+}
+
+// sampleCertificates returns the files that the samples name.
+func sampleCertificates(t *testing.T) map[string][]byte {
+	ca := harness.MustCA(t, "Consul Agent CA")
+	files := map[string][]byte{"consul-agent-ca.pem": ca.PEM}
+	for _, role := range []string{"server", "client", "cli"} {
+		cert := harness.IssueUntil(t, ca, time.Now().Add(24*time.Hour), role+".dc1.consul", "localhost")
+		files["consul-"+role+"-dc1-0.pem"] = cert.CertPEM
+		files["consul-"+role+"-dc1-0-key.pem"] = cert.KeyPEM
+	}
+	return files
+}
+
+// Every sample of the manual loads.
+func TestConfigSamplesLoad(t *testing.T) {
+	t.Parallel()
+	c := harness.NewChecked(t)
+	files := sampleCertificates(t)
+	for _, s := range manualSamples(t) {
+		t.Run(s.name, func(t *testing.T) {
+			dir := t.TempDir()
+			here := strings.NewReplacer("/etc/lictor.d/tls/", "", "/var/log/lictor/", "").Replace(s.text)
+			harness.Must(t, os.WriteFile(filepath.Join(dir, "agent"+s.ext), []byte(here), 0o600))
+			for name, b := range files {
+				harness.Must(t, os.WriteFile(filepath.Join(dir, name), b, 0o600))
+			}
+			// A file with a few settings is to be merged with the rest of a
+			// configuration: base has what any of them may need.
+			harness.Must(t, os.WriteFile(filepath.Join(dir, "base.json"), []byte(base), 0o600))
+			r, err := c.CLI(dir, "validate", "base.json", "agent"+s.ext)
+			harness.Must(t, err)
+			if r.Code != 0 {
+				t.Errorf("the sample does not load:\n%s\n%s", s.text, r.Stderr)
+			}
+		})
+	}
 }

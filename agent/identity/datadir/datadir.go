@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/internal/atomicfile"
-	"lictor/internal/fileowner"
+	"lictor/internal/folder/fileowner"
 )
 
 // lockName is the file in data_dir that a running agent locks. The lock ends with the

@@ -40,6 +40,9 @@ func NodeID(dir string, s IDSettings) (id string, err error) {
 	return id, atomicfile.Write(path, []byte(id), 0o600)
 }
 
+// ForgetNodeID removes the file node-id from dir, if it is there.
+func ForgetNodeID(dir string) error { return os.RemoveAll(filepath.Join(dir, "node-id")) }
+
 func readNodeID(path string) (string, error) {
 	if st, err := os.Lstat(path); err == nil && !st.Mode().IsRegular() {
 		return "", fmt.Errorf("%s is not a plain file (symlinks are not followed)", path)

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"syscall"
 
-	"lictor/internal/fileowner"
+	"lictor/internal/folder/fileowner"
 	"lictor/rpc/wire"
 )
 
