@@ -77,10 +77,6 @@ func TestRootStart(t *testing.T) {
 	m := newSite(t).add("server-1")
 	m.sh("install -m 640 -g lictor server.hcl /etc/lictor.d/lictor.hcl")
 	m.sh("ip route add prohibit 10.0.0.2/31") // no start waits for the other servers
-	m.fails("lictor agent -server -authority -data-dir=/var/lib/lictor", "Nothing was changed. Start the agent with systemctl")
-	if files := m.sh("ls -A /var/lib/lictor"); files != "" {
-		t.Errorf("root has left:\n%s", files)
-	}
 	chown := regexp.MustCompile(`(?m)run as root: (chown [^"\n]*)`)
 	follow := func(message string) {
 		t.Helper()
@@ -90,6 +86,14 @@ func TestRootStart(t *testing.T) {
 		}
 		m.sh(advice[1])
 	}
+
+	// Root starts the first agent by hand. It gets a warning, and the unit an error.
+	m.sh("lictor agent -server -authority -data-dir=/var/lib/lictor >log 2>&1 & echo $! >pid")
+	m.until("cat log", "this agent runs as root.*chown -R lictor /var/lib/lictor")
+	m.sh("systemctl stop lictor; : >log")
+	m.fails("systemctl start lictor", "")
+	follow(m.sh("cat log"))
+	m.sh("systemctl start lictor; systemctl stop lictor; rm -r /var/lib/lictor/*; : >log")
 
 	// A token of root is waited for, until it is given away.
 	m.sh("umask 077; echo hello >/var/lib/lictor/join-token; systemctl start --no-block lictor")

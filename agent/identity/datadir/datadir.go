@@ -62,6 +62,10 @@ func (d *Dir) WarnOfRisks(log hclog.Logger) {
 	if advice := OwnerAdvice(d.path); advice != "" {
 		log.Warn("the agent cannot use all of its files: " + advice)
 	}
+	// This is no error, because root may be meant to run the agent, for example in a container with a folder of the host.
+	if owner := folderOwner(d.path); os.Geteuid() == 0 && owner > 0 {
+		log.Warn("this agent runs as root, so the owner of data_dir cannot open its files. " + fileowner.GiveBack(d.path, owner))
+	}
 	if d.lockErr != nil {
 		log.Warn("data_dir is not locked: make sure that no second agent uses it", "error", d.lockErr)
 	}

@@ -158,20 +158,12 @@ func describeWriters(dir fs.FileInfo, uid int, stickyIsEnough bool) string {
 	return ""
 }
 
-// serviceUser is the user that the package creates for its systemd unit.
-const serviceUser = "lictor"
-
-// checkOwner returns an error if this agent runs as root (euid is 0), and dir is meant for another user, who could not read the files
-// of root. That is so if dir belongs to serviceUser, or has the data of Consul, which must be able to start again after a rollback. A
-// folder in which Lictor has run before, and which therefore has the lock file, is not checked.
+// checkOwner keeps a rollback to Consul possible. It returns an error if this agent runs as root (euid is 0) and dir has the data of
+// Consul, which ran as another user. That user could not read the files of root, so Consul could not start again. A folder in which
+// Lictor has run before, and which therefore has the lock file, is not checked.
 func checkOwner(dir string, euid int) error {
 	if _, err := os.Lstat(filepath.Join(dir, lockName)); err == nil || euid != 0 {
 		return nil
-	}
-	if owner := folderOwner(dir); fileowner.Name(owner) == serviceUser && !givesFilesTo(dir, owner) {
-		return fmt.Errorf("%s belongs to the user %s, who could not read the files of an agent that runs as root. Nothing was changed. "+
-			"Start the agent with systemctl, or with the same arguments after: sudo -u %[2]s lictor agent. "+
-			"If root is to keep the data, run first: chown -R root %s", dir, serviceUser, wire.ShellWord(dir))
 	}
 	info, err := os.Lstat(filepath.Join(dir, serfSnapshot))
 	if err != nil || ownerOf(info) == 0 || givesFilesTo(dir, ownerOf(info)) {

@@ -48,7 +48,7 @@ func FolderAdvice(dir string, names []string, uid int) string {
 	case isClosedTo(info, uid) && ownerOf(info) != 0: // giving this folder away would break the agent that it is for
 		return fmt.Sprintf("%s belongs to the user %s: run the agent as that user, or choose another data_dir", dir, Name(ownerOf(info)))
 	case isClosedTo(info, uid):
-		return giveBack(dir, info, dir, uid)
+		return describe(dir, info, dir, uid)
 	}
 	for _, name := range names {
 		if advice := treeAdvice(dir, filepath.Join(dir, name), uid); advice != "" {
@@ -68,7 +68,7 @@ func treeAdvice(top, path string, uid int) string {
 		top = path
 	}
 	if isClosedTo(info, uid) {
-		return giveBack(path, info, top, uid)
+		return describe(path, info, top, uid)
 	}
 	if !info.IsDir() {
 		return ""
@@ -82,15 +82,19 @@ func treeAdvice(top, path string, uid int) string {
 	return ""
 }
 
-func giveBack(path string, info fs.FileInfo, top string, uid int) string {
+func describe(path string, info fs.FileInfo, top string, uid int) string {
+	return fmt.Sprintf("%s belongs to the user %s, and not to %s. %s", path, Name(ownerOf(info)), Name(uid), GiveBack(top, uid))
+}
+
+// GiveBack says how to give the folder top and its files to the user uid.
+func GiveBack(top string, uid int) string {
 	if target, err := filepath.EvalSymlinks(top); err == nil {
 		top = target
 	}
 	if abs, err := filepath.Abs(top); err == nil {
 		top = abs
 	}
-	return fmt.Sprintf("%s belongs to the user %s, and not to %s. To give the files back, run as root: chown -R %s %s",
-		path, Name(ownerOf(info)), Name(uid), shell.Word(Name(uid)), shell.Word(top))
+	return fmt.Sprintf("To give the files back, run as root: chown -R %s %s", shell.Word(Name(uid)), shell.Word(top))
 }
 
 func isForeign(info fs.FileInfo, uid int) bool { return ownerOf(info) >= 0 && ownerOf(info) != uid }
