@@ -454,3 +454,31 @@ func TestKeyHistory(t *testing.T) {
 		}
 	})
 }
+
+// A member has a removed key in encrypt, which it has never had. Whoever has that key cannot make it switch while the others are away.
+func TestRemovedKeyOnAMemberThatIsLeftAlone(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		server, m := newMachine(t, "s", true, keyB), newMachine(t, "m", false, keyB)
+		join(t, m.Pool, server.Pool)
+		time.Sleep(2 * maintainInterval) // simulated
+		m.configure("start", keyA)
+		join(t, m.Pool, server.Pool)
+		time.Sleep(2 * maintainInterval) // simulated
+		server.Shutdown()
+		m.refuses(keyA)
+		m.keepsKeys(keyB)
+	})
+}
+
+// A member has the next key in encrypt, and is cut off while the servers switch to it. It follows them without another start.
+func TestNewKeyOnAMemberThatMissesTheRotation(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		servers, m := keyCluster(t, 2, false)
+		m.configure("start", keyB)
+		join(t, m.Pool, servers[0].Pool)
+		time.Sleep(2 * maintainInterval) // simulated
+		rotate(t, keyB, servers...)
+		time.Sleep(2 * refusalLifetime) // simulated
+		m.awaitKeys(keyB)
+	})
+}

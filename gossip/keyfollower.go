@@ -30,6 +30,7 @@ type keyFollower struct {
 	mu           sync.Mutex // guards the fields below
 	otherKey     []byte     // the key of the last message that was not under the primary key
 	silentChecks int        // checks since the last message under the primary key
+	hasCompany   bool       // a message under the primary key has arrived before the last check
 	refusals     map[netip.AddrPort]keyRefusal
 	servedSince  time.Time // since when servers have accepted the primary key; zero if they do not
 }
@@ -74,7 +75,8 @@ func (f *keyFollower) hasCandidate() bool { return f != nil && f.candidate != ni
 func (f *keyFollower) received(key, plain []byte, dialed netip.AddrPort) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if isDoubtful := f.mayBeRemoved && f.candidate.has(key); !isDoubtful {
+	// Once members have used the primary key, their silence may be an outage, in which anybody with a stolen key could speak.
+	if needsRefusals := f.hasCandidate() && f.candidate.has(key) && (f.mayBeRemoved || f.hasCompany); !needsRefusals {
 		f.otherKey = key
 	}
 	if dialed.IsValid() && plain[0] == msgError && reasonFor(remoteError(bytes.NewReader(plain[1:])).Error()) == reasonPeerKey {
@@ -91,7 +93,7 @@ func (f *keyFollower) keyOfAllOthers(minSilentChecks int) []byte {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.sawPrimary.Swap(false) {
-		f.otherKey, f.silentChecks = nil, 0
+		f.otherKey, f.silentChecks, f.hasCompany = nil, 0, true
 		return nil
 	}
 	if f.silentChecks++; f.silentChecks < minSilentChecks {
