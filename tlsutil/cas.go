@@ -71,10 +71,11 @@ func readCAFolder(dir string) (cas []*x509.Certificate, skipReasons []error, err
 			found, skipped, err = readCAFile(path)
 			cas, skipReasons = append(cas, found...), append(skipReasons, skipped...)
 		}
-		if err != nil && hasCertificateName(entry.Name()) {
+		isEmpty := errors.Is(err, textfile.ErrEmpty)
+		switch isCertificate := err != nil && hasCertificateName(filepath.Base(path)); {
+		case isCertificate && !(isEmpty && hasBytes(path)): // a template leaves a blank line, an interrupted copy leaves nothing
 			return err
-		}
-		if err != nil && !errors.Is(err, textfile.ErrEmpty) {
+		case isCertificate, err != nil && !isEmpty:
 			skipReasons = append(skipReasons, err)
 		}
 		return nil
@@ -91,6 +92,11 @@ func hasCertificateName(name string) bool {
 func isOtherThanFile(path string) bool {
 	st, err := os.Stat(path)
 	return err == nil && !st.Mode().IsRegular()
+}
+
+func hasBytes(path string) bool {
+	st, err := os.Stat(path)
+	return err == nil && st.Size() > 0
 }
 
 // parseCAs is like ReadCAs for one bundle in PEM.

@@ -174,3 +174,17 @@ func TestStrayEntriesInCAPath(t *testing.T) {
 		t.Error("a folder without a CA is accepted")
 	}
 }
+
+// A template without a CA leaves a blank file in ca_path. Whatever its name is, the other CAs are used.
+func TestBlankFileInCAPath(t *testing.T) {
+	t.Parallel()
+	ca := mustCA(t)
+	for _, blank := range []string{"\n", " \r\n", "\ufeff"} {
+		dir := t.TempDir()
+		putFile(t, dir, "ca.pem", string(ca.Cert))
+		putFile(t, dir, "next.pem", blank)
+		if cas, skipped, err := ReadCAs("", dir); err != nil || len(cas) != 1 || !strings.Contains(fmt.Sprint(skipped), "next.pem") {
+			t.Errorf("%q: %d CAs, skipped %v, %v", blank, len(cas), skipped, err)
+		}
+	}
+}
