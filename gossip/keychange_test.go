@@ -81,6 +81,19 @@ func (m *machine) awaitKeys(want ...[]byte) {
 	})
 }
 
+// awaitNewKey waits until a machine encrypts with the key from encrypt, and has no other. Without a history, it cannot know that its other keys
+// are older, so an operator must remove them.
+func (m *machine) awaitNewKey(key []byte, program string) {
+	m.t.Helper()
+	if program != "this release" {
+		expect.Eventually(m.t, "the new primary key", func() bool { return bytes.Equal(m.rawKeys()[0], key) })
+		if err := m.OnlyKey(key); err != nil {
+			m.t.Fatal(err)
+		}
+	}
+	m.awaitKeys(key)
+}
+
 // keepsKeys checks that the keyring has exactly these keys, now and after all timers of the pool.
 func (m *machine) keepsKeys(want ...[]byte) {
 	m.t.Helper()
@@ -174,7 +187,7 @@ func TestNewKeyAfterMissedRotations(t *testing.T) {
 				newest := row.missed[len(row.missed)-1]
 				m.configure(how, newest)
 				join(t, m.Pool, servers[0].Pool)
-				m.awaitKeys(newest)
+				m.awaitNewKey(newest, program)
 				m.refuses(keyA)
 				m.configure(how, keyA)
 				m.keepsKeys(newest)
@@ -267,7 +280,7 @@ func TestMistypedKey(t *testing.T) {
 		}
 		m.configure(how, keyB)
 		join(t, m.Pool, servers[0].Pool)
-		m.awaitKeys(keyB)
+		m.awaitNewKey(keyB, program)
 	})
 }
 
@@ -301,7 +314,7 @@ func TestMachinesThatMissedTheSameRotation(t *testing.T) {
 			if n, failed := m.Join(t.Context(), addrs); n != len(addrs) {
 				t.Errorf("%s: %v", m.config.Node, failed)
 			}
-			m.awaitKeys(keyB)
+			m.awaitNewKey(keyB, program)
 		}
 	})
 }
@@ -449,7 +462,7 @@ func TestKeyHistory(t *testing.T) {
 		for i := range maxKeyHistory - 1 {
 			h = append(h, fmt.Sprintf("%016x", i))
 		}
-		if h = h.with(newKeys(keyB, keyC), keyA); len(h) != maxKeyHistory || h[0] != Fingerprint(keyA) || h[len(h)-1] != Fingerprint(keyB) {
+		if h = h.with(newKeys(keyC, keyB), keyA); len(h) != maxKeyHistory || h[0] != Fingerprint(keyA) || h[len(h)-1] != Fingerprint(keyB) {
 			t.Errorf("%d keys, from %s to %s", len(h), h[0], h[len(h)-1])
 		}
 	})
@@ -479,6 +492,63 @@ func TestNewKeyOnAMemberThatMissesTheRotation(t *testing.T) {
 		time.Sleep(2 * maintainInterval) // simulated
 		rotate(t, keyB, servers...)
 		time.Sleep(2 * refusalLifetime) // simulated
+		m.awaitKeys(keyB)
+	})
+}
+
+// After an upgrade, a machine with a removed key in encrypt reaches only a server that has missed the rotation. It returns to the others.
+func TestStaleServerAfterAnUpgrade(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		servers, m := keyCluster(t, 2, true)
+		rotate(t, keyB, append(servers, m)...)
+		m.configure("start", keyA)
+		m.Shutdown()
+		m.writtenBy("an older release")
+		for _, s := range servers {
+			s.Shutdown()
+		}
+		stale := newMachine(t, "stale", true, keyA)
+		m.start(keyA)
+		m.Join(t.Context(), []string{stale.config.Bind.String()})
+		m.keepsKeys(keyA, keyB)
+
+		stale.Shutdown()
+		for _, s := range servers {
+			s.start(keyA)
+			meets(t, m.Pool, s.Pool)
+		}
+		m.awaitKeys(keyB)
+	})
+}
+
+// A machine starts alone with a removed key in encrypt, which it has never had. A peer that calls it under that key changes nothing.
+func TestCallerCannotSpeakForAKey(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		server, m := newMachine(t, "s", true, keyB), newMachine(t, "m", false, keyB)
+		join(t, m.Pool, server.Pool)
+		time.Sleep(2 * maintainInterval) // simulated
+		server.Shutdown()
+		m.configure("start", keyA)
+		m.refuses(keyA)
+		m.keepsKeys(keyB)
+	})
+}
+
+// A machine is upgraded with the next key in its keyring. It keeps that key before the servers have it, and drops the old one after them.
+func TestUpgradeDuringARotation(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		servers, m := keyCluster(t, 2, false)
+		m.configure("reload", keyB)
+		m.Shutdown()
+		m.writtenBy("an older release")
+		m.start(keyB)
+		join(t, m.Pool, servers[0].Pool)
+		m.keepsKeys(keyA, keyB)
+
+		m.Shutdown()
+		rotate(t, keyB, servers...)
+		m.start(keyB)
+		join(t, m.Pool, servers[0].Pool)
 		m.awaitKeys(keyB)
 	})
 }

@@ -19,10 +19,9 @@ import (
 // or to the candidate. An operator's change of the keyring takes precedence, and removes the keyFollower.
 type keyFollower struct {
 	// candidate has the configured key, if the pool was started with one that is not in the keyring. It may be a stolen key, so the
-	// pool accepts no message under it. Such messages only show who uses the key. candidate may be nil.
+	// pool accepts no message under it, and only the refusals of peers that this node has dialed speak for it. candidate may be nil.
 	candidate *keys
-	// mayBeRemoved means that the pool has no keyHistory, so the candidate is most likely an old key that was left in a file. Only
-	// peers that this node has dialed can then speak for it.
+	// mayBeRemoved means that the pool has no keyHistory, so the candidate is most likely an old key that was left in a file.
 	mayBeRemoved bool
 
 	sawPrimary atomic.Bool // a message under the primary key has arrived since the last check
@@ -30,7 +29,6 @@ type keyFollower struct {
 	mu           sync.Mutex // guards the fields below
 	otherKey     []byte     // the key of the last message that was not under the primary key
 	silentChecks int        // checks since the last message under the primary key
-	hasCompany   bool       // a message under the primary key has arrived before the last check
 	refusals     map[netip.AddrPort]keyRefusal
 	servedSince  time.Time // since when servers have accepted the primary key; zero if they do not
 }
@@ -75,8 +73,7 @@ func (f *keyFollower) hasCandidate() bool { return f != nil && f.candidate != ni
 func (f *keyFollower) received(key, plain []byte, dialed netip.AddrPort) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Once members have used the primary key, their silence may be an outage, in which anybody with a stolen key could speak.
-	if needsRefusals := f.hasCandidate() && f.candidate.has(key) && (f.mayBeRemoved || f.hasCompany); !needsRefusals {
+	if isCandidate := f.hasCandidate() && f.candidate.has(key); !isCandidate {
 		f.otherKey = key
 	}
 	if dialed.IsValid() && plain[0] == msgError && reasonFor(remoteError(bytes.NewReader(plain[1:])).Error()) == reasonPeerKey {
@@ -93,7 +90,7 @@ func (f *keyFollower) keyOfAllOthers(minSilentChecks int) []byte {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.sawPrimary.Swap(false) {
-		f.otherKey, f.silentChecks, f.hasCompany = nil, 0, true
+		f.otherKey, f.silentChecks = nil, 0
 		return nil
 	}
 	if f.silentChecks++; f.silentChecks < minSilentChecks {

@@ -20,14 +20,14 @@ type keyHistory []string
 // maxKeyHistory limits a keyHistory. With a rotation every day, it covers eleven years.
 const maxKeyHistory = 4096
 
-// with returns h with the keys of a keyring, which may be nil. Of the keys that are new to h, the primary one counts as the newest.
-// If h gets too long, it forgets the oldest keys, but never the configured key.
+// with returns h with the keys of a keyring, which may be nil. Of the keys that are new to h, the primary one counts as the oldest:
+// their order is unknown, and a key that counts as older may be dropped. If h gets too long, it forgets the oldest keys, but never the configured key.
 func (h keyHistory) with(keyring *keys, configured []byte) keyHistory {
 	if keyring == nil {
 		return h
 	}
 	h = slices.Clone(h)
-	for _, key := range slices.Concat(keyring.raw[1:], keyring.raw[:1]) {
+	for _, key := range keyring.raw {
 		if fingerprint := Fingerprint(key); !slices.Contains(h, fingerprint) {
 			h = append(h, fingerprint)
 		}
@@ -110,11 +110,11 @@ func (c Config) historyInMarker() keyHistory {
 // recordChange adds the keys before and after a change of the keyring to the history. Either may be nil. The caller holds keyMu, and has
 // written the keyring file: after a crash, a key that is only in the history would count as removed.
 //
-// If this is the first entry, a configured key that is in neither keyring counts as removed from now on.
+// If this is the first entry, a configured key that was not in the keyring counts as the oldest: it has most likely been removed. So a pool
+// that follows a stale server to that key keeps the key that it had, and can switch back.
 func (p *Pool) recordChange(before, after *keys) {
-	isUnused := func(keyring *keys) bool { return keyring != nil && !keyring.has(p.configuredKey) }
 	isOperatorsKey := len(p.configuredKey) > 0 && !p.cfg.Keyring.KeyIsRecorded
-	if len(p.history) == 0 && isOperatorsKey && isUnused(before) && isUnused(after) {
+	if len(p.history) == 0 && isOperatorsKey && before != nil && !before.has(p.configuredKey) {
 		p.history = keyHistory{Fingerprint(p.configuredKey)}
 	}
 	p.history = p.history.with(before, p.configuredKey).with(after, p.configuredKey)
