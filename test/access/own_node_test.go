@@ -144,3 +144,25 @@ func TestJoinTokenOpensNoOlderNode(t *testing.T) {
 	harness.Must(t, db.Start("-join-token="+harness.JoinToken(t, c, s1, "-token="+harness.RootToken)))
 	awaitNode(t, s1, "db", "a", false)
 }
+
+// A member takes the name of another one that has left. It writes that node when it has followed the advice in its log.
+func TestRenameToTheNameOfAnotherMember(t *testing.T) {
+	t.Parallel()
+	harness.Long(t)
+	c, s1, _, addClient := startMembers(t)
+	db, web := addClient("db"), addClient("web")
+	for _, a := range []*harness.Agent{db, web} {
+		awaitNode(t, s1, a.Name, "a", false)
+		_, err := a.Stop(syscall.SIGINT)
+		harness.Must(t, err)
+	}
+	harness.WantLog(t, s1, 0, "deregistering a node: node=db")
+	harness.Must(t, web.Launch("-node=db"))
+	harness.WantLog(t, web, 0, "Node info update blocked by ACLs.*a token for its node: lictor acl set-agent-token agent @FILE")
+	awaitNode(t, s1, "db", "", false)
+
+	file := filepath.Join(c.Dir, "db.token")
+	harness.RunWithToken(t, c, s1, harness.RootToken, "acl token create -node-identity=db:dc1 -token-sink-file="+file)
+	harness.RunWithToken(t, c, web, harness.RootToken, "acl set-agent-token", "agent", "@"+file)
+	awaitNode(t, s1, "db", "a", false)
+}

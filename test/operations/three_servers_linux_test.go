@@ -46,6 +46,7 @@ func TestThreeServersFromFiles(t *testing.T) {
 
 	s1.until("lictor members", `(?m)^client +10.0.0.4:8301 +alive`)
 	s1.until("lictor encryption status", "Everything is strict")
+	s1.until("lictor catalog nodes -detailed", `(?m)^client .*consul-network-segment`) // which only the agent itself writes
 	client.fails("lictor kv put greeting hello", "(?i)permission denied")
 	s1.sh("lictor kv put greeting hello")
 	for _, m := range []*machine{s1, s2, s3, client} {
