@@ -102,3 +102,55 @@ func TestReportShowsQuietNeeds(t *testing.T) {
 		}
 	}
 }
+
+// startReporting starts one server in report mode. Its agent token may do everything, and it has no default token.
+func startReporting(t *testing.T) (*operator, *harness.Agent) {
+	c := harness.NewChecked(t)
+	s1 := c.AddServer("s1")
+	harness.Configure(t, s1, harness.Keys{"bootstrap_expect": 1, "acl": harness.Keys{"enabled": true, "default_policy": "deny", "mode": "report",
+		"tokens": harness.Keys{"initial_management": harness.RootToken, "agent": harness.RootToken}}})
+	harness.Must(t, s1.Launch())
+	harness.Must(t, s1.Ready())
+	harness.Await(t, "the node in the catalog", func() error {
+		nodes, err := s1.Do("GET", "/v1/catalog/nodes?token="+harness.RootToken, nil)
+		if err == nil && !strings.Contains(string(nodes), s1.Name) {
+			err = fmt.Errorf("got %s", nodes)
+		}
+		return err
+	})
+	return &operator{t: t, c: c, token: harness.RootToken}, s1
+}
+
+// awaitReport waits until the report of the last second matches pattern.
+func (o *operator) awaitReport(a *harness.Agent, pattern string) {
+	o.t.Helper()
+	harness.Await(o.t, "the report to match "+pattern, func() error {
+		if text := o.run(a, "acl report", "-since=1s"); !regexp.MustCompile(pattern).MatchString(text) {
+			return fmt.Errorf("got:\n%s", text)
+		}
+		return nil
+	})
+}
+
+// The report has the locks that a session holds, and no others, whatever its agent has seen of them.
+func TestReportShowsHeldLocks(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	op, s1 := startReporting(t)
+	op.run(s1, "acl policy create", "-name=sessions", `-rules=session_prefix "" { policy = "write" }`)
+	token := "token=" + op.secret("acl token create", "-format=json", "-policy-name=sessions")
+	id := create(t, s1, "PUT", "/v1/session/create?"+token, `{"NodeChecks": []}`).ID
+	put := func(path, body string) {
+		t.Helper()
+		harness.Await(t, path, func() error { _, err := s1.Do("PUT", path, []byte(body)); return err })
+	}
+
+	put("/v1/kv/old?acquire="+id+"&"+token, "")
+	harness.Must(t, s1.Restart())
+	put("/v1/session/renew/"+id+"?"+token, "")
+	op.awaitReport(s1, ` 0 .*key "old" .*write`)
+
+	put("/v1/kv/new?acquire="+id+"&"+token, "")
+	put("/v1/txn?token="+harness.RootToken, `[{"KV": {"Verb": "delete-tree", "Key": ""}}]`)
+	op.awaitReport(s1, "Nothing would be refused")
+}

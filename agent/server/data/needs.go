@@ -32,7 +32,7 @@ func (e *API) needs(ctx context.Context, req *wire.ACLNeedsRequest, _ *wire.Empt
 }
 
 func (e *API) judgeNeeds(ctx context.Context, req *wire.ACLNeedsRequest, observe func(*acl.Caller, acl.Permission, bool)) error {
-	for _, need := range req.Needs {
+	for _, need := range e.withHeldLocks(req.Needs) {
 		write, check := e.writeFor(req, need)
 		if write == nil {
 			continue
@@ -48,12 +48,39 @@ func (e *API) judgeNeeds(ctx context.Context, req *wire.ACLNeedsRequest, observe
 	return nil
 }
 
+// withHeldLocks replaces the locks in needs by those that the sessions really hold. An agent does not know the locks that are older than
+// its start, or that were taken or released in another way. Such a lock is judged with the token of its session.
+func (e *API) withHeldLocks(needs []wire.ACLNeed) (all []wire.ACLNeed) {
+	type lock struct{ session, key string }
+	listed := map[lock]bool{}
+	for _, need := range needs {
+		if need.Key != "" {
+			if _, entry := e.cfg.State().KVSGet(nil, need.Key); entry == nil || !wire.SameName(entry.Session, need.Session) {
+				continue
+			}
+		}
+		all = append(all, need)
+		listed[lock{need.Session, need.Key}] = true
+	}
+	for _, need := range needs {
+		if need.Session == "" || need.Key != "" {
+			continue
+		}
+		for _, need.Key = range e.cfg.State().SessionLocks(need.Session) {
+			if l := (lock{need.Session, need.Key}); !listed[l] {
+				all, listed[l] = append(all, need), true
+			}
+		}
+	}
+	return all
+}
+
 // writeFor returns the request that a need stands for, and the check of that request. It returns nil if the need has ended.
 func (e *API) writeFor(req *wire.ACLNeedsRequest, need wire.ACLNeed) (wire.WithToken, func(*call.Asker) error) {
 	sender := wire.WriteRequest{Token: need.Token, From: cmp.Or(need.From, req.From)}
 	if need.Session != "" {
 		if _, s := e.cfg.State().SessionGet(nil, need.Session); s == nil {
-			return nil, nil // the end of a session has also released its locks
+			return nil, nil
 		}
 		if need.Key != "" {
 			return &sender, func(a *call.Asker) error { return mayWriteKey(a, wire.KVUnlock, need.Key) }

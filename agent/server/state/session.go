@@ -172,6 +172,9 @@ func (s *Store) SessionGet(ws WatchSet, id string) (uint64, *wire.Session) {
 	return tableSessions.find(s.read(ws), ws, byID, fold(id))
 }
 
+// SessionLocks returns the keys that a session has locked.
+func (s *Store) SessionLocks(id string) []string { return keysIn(s.read(nil)).heldBy(id) }
+
 // SessionList returns all sessions, ordered by ID.
 func (s *Store) SessionList(ws WatchSet) (uint64, []*wire.Session) {
 	return tableSessions.all(s, ws, byID)
