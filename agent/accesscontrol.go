@@ -222,9 +222,9 @@ func (a *Agent) answerNeedsQuery(payload []byte) {
 				clientRole{a}.sendUses()
 			}
 			req.Node, req.MemberKey = cfg.Node.Name, registryTokens{a}.MemberKey()
-			for _, need := range a.registry.Needs() {
-				need.Token = cmp.Or(need.Token, a.access.token(tokens.Default)) // as in serverRPC.Call
-				req.Needs = append(req.Needs, need)
+			req.Needs = append(req.Needs, a.registry.Needs()...)
+			for i, need := range req.Needs {
+				req.Needs[i].Token = cmp.Or(need.Token, a.access.token(tokens.Default)) // as for the real write
 			}
 			return a.servers.Call(ctx, wire.MethodACLNeeds, req, &wire.Empty{})
 		})

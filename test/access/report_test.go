@@ -154,3 +154,15 @@ func TestReportShowsHeldLocks(t *testing.T) {
 	put("/v1/txn?token="+harness.RootToken, `[{"KV": {"Verb": "delete-tree", "Key": ""}}]`)
 	op.awaitReport(s1, "Nothing would be refused")
 }
+
+// A program without a token gets the default token, also if it has taken its lock before there was one.
+func TestDefaultTokenPermitsAHeldLock(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	op, s1 := startReporting(t)
+	_, err := s1.Do("PUT", "/v1/kv/lock?acquire="+create(t, s1, "PUT", "/v1/session/create", `{"NodeChecks": []}`).ID, nil)
+	harness.Must(t, err)
+	op.awaitReport(s1, `key "lock" .*write`)
+	op.run(s1, "acl set-agent-token", "default", "@"+op.file("root", harness.RootToken))
+	op.awaitReport(s1, "Nothing would be refused")
+}
