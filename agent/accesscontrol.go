@@ -205,6 +205,7 @@ func (p *accessPart) useReportMode(c config.ACL) {
 		p.report.Start()
 	} else {
 		p.report.Stop()
+		p.needs.Forget()
 	}
 }
 

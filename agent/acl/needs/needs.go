@@ -75,6 +75,10 @@ func (t *Teller) Note(dc, method string, args, reply any) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	// The locks of a session end with it. A program that renews it with another token will release them with that token, too.
+	if old, known := t.held[h]; h.key == "" && (!holds || known && old.Token != req.RequestToken()) {
+		maps.DeleteFunc(t.held, func(other holding, _ wire.ACLNeed) bool { return other.session == h.session })
+	}
 	delete(t.held, h)
 	if !holds {
 		return
@@ -83,6 +87,13 @@ func (t *Teller) Note(dc, method string, args, reply any) {
 		t.held = map[holding]wire.ACLNeed{} // most of them have expired, and the others return when they are renewed
 	}
 	t.held[h] = wire.ACLNeed{Token: req.RequestToken(), From: *req.Caller(), Session: h.session, Key: h.key}
+}
+
+// Forget drops the tokens of all sessions and locks.
+func (t *Teller) Forget() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.held = nil
 }
 
 // Send adds the agent's own needs to req, and calls ACL.Needs.
