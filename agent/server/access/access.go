@@ -109,8 +109,8 @@ func (e *Control) Measure() {
 	metrics.IncrCounter([]string{"acl", "token", "cache_hit"}, float32(e.cacheHits.Swap(0)))
 }
 
-// inReportMode reports whether acl.mode is "report".
-func (e *Control) inReportMode() bool { return e.cfg.Settings.Report.Observer() != nil }
+// InReportMode reports whether acl.mode is "report".
+func (e *Control) InReportMode() bool { return e.cfg.Settings.Report.Observer() != nil }
 
 // Enabled reports whether access control is on.
 func (e *Control) Enabled() bool { return e.cfg.Settings.Enabled }

@@ -19,7 +19,7 @@ import (
 // when the servers begin to enforce.
 func (e *Control) ForClients() *wire.MemberACL {
 	s := e.cfg.Settings
-	if !s.Enabled || e.inReportMode() {
+	if !s.Enabled || e.InReportMode() {
 		return nil
 	}
 	return &wire.MemberACL{

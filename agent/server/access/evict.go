@@ -46,7 +46,7 @@ func (e *Control) SharedNodeTokens(node string, c wire.ACLCutoff) (accessors []s
 
 // DeniesByDefault reports whether this server refuses the requests that no rule permits.
 func (e *Control) DeniesByDefault() bool {
-	return e.Enabled() && !e.inReportMode() && e.cfg.Settings.Default != acl.Write
+	return e.Enabled() && !e.InReportMode() && e.cfg.Settings.Default != acl.Write
 }
 
 // HasAllTokens reports whether this datacenter stores all tokens that are valid in it.

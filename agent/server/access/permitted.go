@@ -13,7 +13,7 @@ import (
 // policy.
 func (e *Control) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPermittedRequest,
 	reply *wire.ACLPermittedReply) (uint64, error) {
-	reply.DefaultPolicy, reply.ReportMode = defaultPolicy(e.cfg.Settings.Default), e.inReportMode()
+	reply.DefaultPolicy, reply.ReportMode = defaultPolicy(e.cfg.Settings.Default), e.InReportMode()
 	res := acl.ParseResource(req.Resource)
 	if res == 0 { // the request names no known resource, so the reply has only the settings
 		return 0, nil

@@ -21,7 +21,7 @@ func (e *Control) accessReport(ctx context.Context, req *wire.ACLReportRequest, 
 		return wire.ErrACLDisabled
 	}
 	merged := &acl.Report{}
-	if !req.LocalOnly && e.inReportMode() && e.cfg.Query != nil {
+	if !req.LocalOnly && e.InReportMode() && e.cfg.Query != nil {
 		// This comes first, because client agents send their own decisions to a server before they answer.
 		reply.MissingAgents, reply.UnknownSessions = e.gatherNeeds(ctx, merged)
 	}

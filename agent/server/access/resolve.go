@@ -192,7 +192,7 @@ func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToke
 //  2. A server of a secondary datacenter asks the primary, because a global token may exist only there.
 //  3. In report mode, the token gets the rights of the anonymous token. That also holds if a rate limit has prevented step 2.
 func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
-	reporting := e.inReportMode()
+	reporting := e.InReportMode()
 	if !e.lacksGlobalTokens() { // otherwise the leader has no global tokens either, so only the primary datacenter is asked
 		exists, err := e.leaderHasToken(ctx, secret)
 		if err != nil {

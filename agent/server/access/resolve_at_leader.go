@@ -44,7 +44,7 @@ func (e *Control) callerAtLeader(ctx context.Context, ws state.WatchSet, addr, s
 		return nil, false, nil
 	case secret == "": // the anonymous token is valid even before the leader has made it
 		return nil, false, nil
-	case !e.inReportMode():
+	case !e.InReportMode():
 		return nil, true, err
 	}
 	// The leader has refused the token. In report mode, an unknown token gets the rights of the anonymous token.

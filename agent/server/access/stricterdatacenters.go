@@ -42,7 +42,7 @@ func (e *Control) askPermission(ctx context.Context, dc, token string, res acl.R
 func (e *Control) stricterDatacenters() (names []string) {
 	var lacking members.Protections // a server that has all of these settings is stricter than this server
 	switch settings := e.cfg.Settings; {
-	case !settings.Enabled || e.inReportMode():
+	case !settings.Enabled || e.InReportMode():
 		lacking = members.Enforcing
 	case settings.Default == acl.Write:
 		lacking = members.Enforcing | members.DenyByDefault

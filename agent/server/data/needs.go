@@ -3,6 +3,7 @@ package data
 import (
 	"cmp"
 	"context"
+	"errors"
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
@@ -11,6 +12,8 @@ import (
 
 // This file judges the writes that an agent will send later, for "acl report". It uses the checks of the real writes, and writes nothing.
 
+var errNoReport = errors.New("this server is not in report mode")
+
 func (e *API) needsMethods() []call.Method {
 	return []call.Method{call.Unary(e.calls, wire.MethodACLNeeds, call.Free, e.needs)}
 }
@@ -18,6 +21,9 @@ func (e *API) needsMethods() []call.Method {
 // needs passes the needs of an agent to the server that has asked for them. The agent may lie, because the report is only advice to an
 // operator. The reply says nothing about the tokens.
 func (e *API) needs(ctx context.Context, req *wire.ACLNeedsRequest, _ *wire.Empty) error {
+	if !e.cfg.Access.InReportMode() { // any member can send the query, so the tokens go no further
+		return errNoReport
+	}
 	if req.Server == "" || req.Server == e.cfg.Access.Node() {
 		return e.cfg.Access.AddNeeds(req, func(observe func(*acl.Caller, acl.Permission, bool)) error { return e.judgeNeeds(ctx, req, observe) })
 	}
