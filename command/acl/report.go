@@ -36,6 +36,7 @@ var aclReportCommand = &cli.Command{
 		all := fs.Bool("all", false, "Also list what is permitted.")
 		since := registerSince(fs)
 		return func(in *cli.Invocation) int {
+			asked := time.Now()
 			r, err := readReport(in)
 			if err != nil {
 				return in.Fail("%s", err)
@@ -43,7 +44,7 @@ var aclReportCommand = &cli.Command{
 			if len(r.Uses) == 0 {
 				return in.Print("The report is empty. The agents report only what they do while acl.mode is \"report\".")
 			}
-			return in.Print(reportText(recentUses(r.Uses, *since), *all, isComplete(&r)))
+			return in.Print(reportText(recentUses(r.Uses, asked, *since), *all, isComplete(&r)))
 		}
 	},
 }
@@ -52,12 +53,13 @@ func registerSince(fs *flag.FlagSet) *time.Duration {
 	return cli.DurationFlag(fs, "since", 0, "Leave out what nobody has done within this `duration`, such as 1h.")
 }
 
-// recentUses returns the uses that were last seen within d, or all uses if d is 0.
-func recentUses(uses []wire.ACLUse, d time.Duration) []wire.ACLUse {
+// recentUses returns the uses that were last seen within d before asked, or all uses if d is 0. The time that the servers took to answer
+// does not count, because the needs of agents would be too old by then.
+func recentUses(uses []wire.ACLUse, asked time.Time, d time.Duration) []wire.ACLUse {
 	if d == 0 {
 		return uses
 	}
-	return slices.DeleteFunc(uses, func(u wire.ACLUse) bool { return time.Since(u.Last) > d })
+	return slices.DeleteFunc(uses, func(u wire.ACLUse) bool { return asked.Sub(u.Last) > d })
 }
 
 // readReport asks the servers for the report, and warns if it is incomplete.
@@ -154,11 +156,12 @@ var aclSuggestCommand = &cli.Command{
 			"Print only the rules for one caller, as acl report names it: "+
 				"the AccessorID of a token, the address of a program without one, or the node of a program that calls from 127.0.0.1.")
 		return func(in *cli.Invocation) int {
+			asked := time.Now()
 			r, err := readReport(in)
 			if err != nil {
 				return in.Fail("%s", err)
 			}
-			return suggest(in, acl.Suggest(recentUses(r.Uses, *since)), *only)
+			return suggest(in, acl.Suggest(recentUses(r.Uses, asked, *since)), *only)
 		}
 	},
 }

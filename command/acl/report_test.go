@@ -28,7 +28,7 @@ func TestReportSaysWhichRuleIsMissing(t *testing.T) {
 	if got := reportText(uses[1:], false, true); got != "Nothing would be refused." {
 		t.Errorf("without refusals: %s", got)
 	}
-	if got := recentUses(slices.Clone(uses), time.Hour); len(got) != 0 {
+	if got := recentUses(slices.Clone(uses), time.Now(), time.Hour); len(got) != 0 {
 		t.Errorf("nobody has done anything for an hour, but the report has %+v", got)
 	}
 	if got := acl.Suggest(uses); len(got) != 2 || got[0].Rules != "key_prefix \"app/\" { policy = \"read\" }\n" {
@@ -71,4 +71,12 @@ func TestIncompleteReportPromisesNothing(t *testing.T) {
 		})
 	}
 	clitest.RunAPICases(t, cases)
+}
+
+// The servers wait for agents that do not answer. The needs of the other agents stay in the report, however short -since is.
+func TestSlowReportKeepsTheNeeds(t *testing.T) {
+	asked := time.Now().Add(-time.Minute)
+	if got := recentUses([]wire.ACLUse{{Last: asked.Add(time.Millisecond)}}, asked, time.Second); len(got) != 1 {
+		t.Errorf("got %v", got)
+	}
 }
