@@ -77,6 +77,7 @@ func readReport(in *cli.Invocation) (r wire.ACLReportReply, err error) {
 			names += fmt.Sprintf(" and %d more", n-named)
 		}
 		in.UI.Warn("These agents did not say what they will need. They may be down, or run Consul or an earlier release: " + cli.Escape(names))
+		in.UI.Warn("If one will not come back, force-leave it. For the others, check yourself that their services and checks have tokens.")
 	}
 	if r.UnknownSessions > 0 {
 		in.UI.Warn(fmt.Sprintf("No agent in report mode has created or renewed %s, so their tokens are unknown. /v1/session/list shows "+

@@ -95,7 +95,14 @@ func TestReportShowsQuietNeeds(t *testing.T) {
 	// The report names its gaps: an agent that is down, and the session whose token only that agent knew.
 	create(t, c1, "PUT", "/v1/session/create", `{"NodeChecks": []}`)
 	c1.Stop(syscall.SIGKILL)
-	shows(s2, "it is incomplete", "earlier release: c1", "1 session,")
+	shows(s2, "it is incomplete", "earlier release: c1", "1 session,", "force-leave it")
+	harness.Await(t, "a complete report", func() error {
+		op.run(s2, "force-leave", "c1") // it has no effect until c1 has failed
+		if text := op.run(s2, "acl report", "-since=1s"); !strings.Contains(text, "Nothing would be refused") {
+			return fmt.Errorf("got:\n%s", text)
+		}
+		return nil
+	})
 	for _, a := range c.Agents() {
 		if strings.Contains(a.Log().Since(0), checkToken) {
 			t.Errorf("the log of %s has a secret", a.Name)
