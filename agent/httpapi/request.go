@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -28,6 +29,8 @@ type request struct {
 	pacing *reads.PacingSlot // its place among the blocking queries for the same path, which are paced together; may be nil
 	audit  *audit.Entry      // nil without an audit log
 
+	// keptUntil is set for a request that waits. In report mode, its refusals stay in the report until this context ends.
+	keptUntil context.Context
 	// rightsStamp identifies the rights with which this agent first authorized the request: see acl.Caller.Stamp. It is 0 if this
 	// agent has not looked at the token.
 	rightsStamp uint64

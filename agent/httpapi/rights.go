@@ -98,8 +98,8 @@ func (a *API) caller(r *request) (*acl.Caller, error) {
 	}
 	if c.Observe != nil { // this is report mode, in which c is not shared with other requests and may be changed
 		c.From = r.from
-		if r.waits {
-			context.AfterFunc(r.Context(), c.KeepInReport())
+		if r.keptUntil != nil {
+			context.AfterFunc(r.keptUntil, c.KeepInReport())
 		}
 	}
 	r.rightsStamp = cmp.Or(r.rightsStamp, c.Stamp())

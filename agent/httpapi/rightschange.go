@@ -89,6 +89,7 @@ func (a *API) serveWaiting(w *timedWriter, r *request) error {
 	var watching sync.WaitGroup
 	// Two things cancel the handler with errNewRights: a new default token, and new rights of a token that this agent checks itself.
 	stopWatchingDefault := context.AfterFunc(a.credentialContext(r), func() { cancel(errNewRights) })
+	keptUntil := ctx
 	if a.agentAuthorizes(r) {
 		c, err := a.caller(r)
 		if err != nil {
@@ -98,20 +99,22 @@ func (a *API) serveWaiting(w *timedWriter, r *request) error {
 		}
 		watched := *r // a copy for the goroutine, because the handler changes r
 		watched.Request = original.WithContext(ctx)
+		untilNewRights, release := context.WithCancel(ctx)
+		keptUntil = untilNewRights
 		watching.Go(func() {
-			if a.awaitNewRights(&watched, c.Stamp()) {
+			if a.awaitNewRights(&watched, c.Stamp(), release) {
 				cancel(errNewRights)
 			}
 		})
 	}
 	r.Request = original.WithContext(ctx)
-	r.waits = true
+	r.waits, r.keptUntil = true, keptUntil
 	err := a.authorizeAndHandle(w, r)
 	stopWatchingDefault()
 	cancel(nil)
 	watching.Wait()
 	r.Request = original
-	r.waits = false
+	r.waits, r.keptUntil = false, nil
 	cause := context.Cause(ctx)
 	interrupted := errors.Is(err, errNewRights) || errors.Is(cause, errNewRights) || errors.Is(cause, errRetired)
 	answerHasBegun := w.status != 0
@@ -148,7 +151,9 @@ func (a *API) agentAuthorizes(r *request) bool {
 
 // awaitNewRights returns true when the rights of the request's token have changed. stamp identifies the old rights. For a stream, it
 // returns true only if the new rights do not permit the stream. It returns false when the context of the request ends.
-func (a *API) awaitNewRights(r *request, stamp uint64) bool {
+// release takes the refusals of the old rights out of the report: see request.keptUntil.
+func (a *API) awaitNewRights(r *request, stamp uint64, release context.CancelFunc) bool {
+	defer func() { release() }()
 	lookup := func(context.Context) (*acl.Caller, error) { return a.caller(r) }
 	for acl.AwaitChange(r.Context(), stamp, lookup) {
 		c, err := a.caller(r)
@@ -157,9 +162,20 @@ func (a *API) awaitNewRights(r *request, stamp uint64) bool {
 		}
 		if err == nil { // the stream may go on, so wait for the next change
 			stamp = c.Stamp()
+			release()
+			if c.Observe != nil {
+				release = a.keepInReport(*r)
+			}
 		}
 	}
 	return false
+}
+
+// keepInReport keeps in the report what the present rights of a stream refuse, until release is called.
+func (a *API) keepInReport(r request) (release context.CancelFunc) {
+	r.keptUntil, release = context.WithCancel(r.Context())
+	a.authorize(&r)
+	return release
 }
 
 // tokenIsRefused reports whether the token of a request fails one of the two checks of its route. authorize alone is not enough: in

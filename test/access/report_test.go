@@ -173,3 +173,18 @@ func TestDefaultTokenPermitsAHeldLock(t *testing.T) {
 	op.run(s1, "acl set-agent-token", "default", "@"+op.file("root", harness.RootToken))
 	op.awaitReport(s1, "Nothing would be refused")
 }
+
+// A stream goes on when its rights change. It stays in the report until they permit it.
+func TestReportFollowsTheRightsOfAStream(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	op, s1 := startReporting(t)
+	op.run(s1, "acl policy create", "-name=logs", `-rules=operator = "read"`)
+	token := op.secret("acl token create", "-format=json", "-policy-name=logs")
+	go s1.Request(t.Context(), "GET", "/v1/agent/monitor?token="+token, nil)
+	op.awaitReport(s1, ` 1 .*agent "s1" .*read`)
+	op.run(s1, "acl policy update", "-name=logs", `-rules=keyring = "read"`)
+	op.awaitReport(s1, ` [2-9] .*agent "s1" .*read`)
+	op.run(s1, "acl policy update", "-name=logs", `-rules=agent "s1" { policy = "read" }`)
+	op.awaitReport(s1, "Nothing would be refused")
+}
