@@ -1,0 +1,157 @@
+package security_test
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"testing"
+
+	"lictor/agent/server/security/statements"
+	"lictor/agent/server/servertest"
+	"lictor/gossip"
+	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
+	"lictor/tlsutil"
+)
+
+// These tests follow the advice in the refusals of the servers: see package test/advice.
+
+func TestAdviceForNameOfRole(t *testing.T) {
+	t.Parallel()
+	const advice = "remove it from auto_encrypt.dns_san or auto_config.dns_sans"
+	autoEncrypt, autoConfig := startIssuer(t, true), startTokenIssuer(t)
+	for _, ask := range []func(tlsutil.NamedRequest) error{
+		func(r tlsutil.NamedRequest) error { _, _, err := autoEncrypt.autoEncrypt(t, "dc1", r); return err },
+		func(r tlsutil.NamedRequest) error { _, _, err := autoConfig.introduce(t, "web1", r, nil); return err },
+	} {
+		r := clientNamed("web1")
+		r.DNSNames = []string{"web1.example.com", "cli.dc1.consul"}
+		wantError(t, ask(r), `"cli.dc1.consul": `+advice)
+		r.DNSNames = r.DNSNames[:1]
+		must(t, ask(r))
+	}
+}
+
+func TestAdviceForMissingTokenID(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	c.token(wire.CreateJoinTokenRequest{})
+	revoke := func(id string) error {
+		return c.leader.Call(t.Context(), wire.MethodAuthorityRevokeToken, &wire.RevokeJoinTokenRequest{ID: id}, nil)
+	}
+	wantError(t, revoke(""), "see lictor join-token list")
+	id := servertest.AnswerTo[wire.IndexedJoinTokens](t, c.leader.Methods, wire.MethodAuthorityListTokens, &wire.DCSpecificRequest{}).Tokens[0].ID
+	if must(t, revoke(id)); c.isOpen(id) {
+		t.Error("the token still works")
+	}
+}
+
+func TestAdviceForHandMadeCertificate(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	byHand := func() machine {
+		s, n := c.stanza(tlsutil.RoleClient), newNewcomer(t)
+		n.key = s.KeyPEM
+		return machine{n, string(s.CertPEM)}
+	}
+	_, err := c.renewAs(byHand(), "web")
+	wantError(t, err, "make a new one in the same way, or join with a join token")
+	must(t, c.pool(byHand()).Call(t.Context(), c.leader.Target, wire.MethodKVSGet, &wire.KeyRequest{Key: "key"}, nil))
+	_, err = c.renewAs(c.admit("web"), "web")
+	must(t, err)
+}
+
+// The leader is lost before another server has the key of its new CA.
+func TestAdviceForKeyThatOnlyTheLeaderHas(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var c *rosterCluster
+	c = startRoster(t, servertest.Options{Agents: func() []wire.EncryptionRow {
+		if c.activeCA().ID != c.root.ID {
+			cancel() // the leader would wait for 20 seconds
+		}
+		return nil
+	}})
+	c.fetchesCAKey = true
+	rotate := func(ctx context.Context, n *servertest.Node) error {
+		return n.Call(ctx, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{})
+	}
+	wantError(t, rotate(ctx, c.leader), "is lost before that, run lictor authority rotate again")
+
+	c.leader.Stop()
+	c.servers, c.fetchesCAKey = c.servers[1:], false
+	c.c.Lead(c.follower.Raft)
+	wantError(t, c.follower.Security.Certificates.TrySigning(t.Context()), wire.ErrNoCAKey.Error())
+	must(t, rotate(t.Context(), c.follower))
+	must(t, c.follower.Security.Certificates.TrySigning(t.Context()))
+}
+
+// A change of the gossip key leaves out a machine, and the servers do not refuse its certificate yet.
+func TestAdviceForMachineWithoutNewKey(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	askForKey := func(m machine, key []byte, without ...string) error {
+		must(t, c.lan.InstallKey(key))
+		req := &wire.GossipKeyRequest{Key: gossip.Fingerprint(key)}
+		req.Proof = c.lan.Prove(req.Claim())
+		c.decide(wire.SecurePlan{Keys: wire.KeyChange{Phase: wire.KeysInstall, Key: req.Key, Origin: "dc1", Without: without}})
+		return c.pool(m).Call(t.Context(), c.leader.Target, wire.MethodSecureGossipKey, req, nil)
+	}
+	wantError(t, askForKey(c.admit("web"), keyB, "web"), "let its agent join again with a new join token")
+	_, err := c.evict(t.Context(), "web", false)
+	must(t, err)
+	must(t, askForKey(c.admit("web"), gossip.NewKey()))
+}
+
+// Another user of a machine has asked for the first certificate before the agent.
+func TestAdviceForCertificateOfOtherUser(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, openPoolWith(t, gossip.LAN, gossip.KeyringConfig{}), nil, servertest.Client("web1", "127.0.0.2"))
+	a.decide(wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureStrict})
+	agent, other := newNewcomer(t), newNewcomer(t)
+	reply, err := a.adopt(a.leader, "127.0.0.2", "web1", false, other, other)
+	must(t, err)
+	renew := func() error {
+		_, err := a.renewFrom(netip.MustParseAddr("127.0.0.2"), a.leader, reply.Membership.Certificate, other, other)
+		return err
+	}
+	must(t, renew())
+	_, err = a.adopt(a.leader, "127.0.0.2", "web1", false, agent, agent)
+	wantError(t, err, "run lictor evict with the name")
+	a.beginEviction("web1")
+	a.lead()
+	expect.Eventually(t, "the name is revoked", func() bool { return a.state().Revocation("web1") != nil })
+	wantError(t, renew(), "revoked")
+}
+
+func TestAdviceForMissingSignatures(t *testing.T) {
+	t.Parallel()
+	for name, follow := range map[string]func(c *rosterCluster){
+		"start": func(c *rosterCluster) {
+			for i, s := range c.leader.Raft.Operators.Servers {
+				s.Address = c.servers[i].Raft.Addr
+			}
+		},
+		"remove": func(c *rosterCluster) {
+			c.leader.Raft.Operators.Servers = slices.Clip(c.leader.Raft.Operators.Servers[:1])
+			c.servers = c.servers[:1]
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startRoster(t, servertest.Options{})
+			c.publish(c.leader)
+			for _, s := range c.leader.Raft.Operators.Servers[1:] {
+				s.Address = "127.0.0.1:1"
+			}
+			must(t, c.lan.OnlyKey(keyB))
+			wantError(t, c.leader.Security.Statements.Publish(t.Context()), "start the servers at 127.0.0.1:1, 127.0.0.1:1, or remove them")
+			follow(c)
+			c.publish(c.leader)
+			if statements.Newest(c.state()).GossipKey != gossip.Fingerprint(keyB) {
+				t.Error("the statement has the old key")
+			}
+		})
+	}
+}
