@@ -71,7 +71,7 @@ func (s *Set) admit(g greeting, peer *rpc.Peer) (*Link, error) {
 	isUnauthenticatedRemote := !claimsLocal && !hasCertificate
 	if requiresKey && isUnauthenticatedRemote && !l.knowsAddr(peer.IP()) {
 		return nil, fmt.Errorf("%s shows no certificate, and this server of datacenter %s does not know it: "+
-			"name it there in -retry-join of the area, or turn on TLS for the area in datacenter %s (-use-tls)",
+			"create the area there again with this address in -retry-join, or turn on TLS for the area in datacenter %s (-use-tls)",
 			peer.IP(), ownDC, g.senderDC)
 	}
 	return l, nil

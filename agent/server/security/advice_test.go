@@ -4,6 +4,8 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 
 	"lictor/agent/server/security/statements"
@@ -153,5 +155,61 @@ func TestAdviceForMissingSignatures(t *testing.T) {
 				t.Error("the statement has the old key")
 			}
 		})
+	}
+}
+
+// The ca_file of the servers has the CA whose key the evicted server knows.
+func TestAdviceForStolenCAInCAFile(t *testing.T) {
+	t.Parallel()
+	var caFile atomic.Value
+	caFile.Store("")
+	c := startRoster(t, servertest.Options{ManualCAs: func() []byte { return []byte(caFile.Load().(string)) }})
+	caFile.Store(c.root.RootCert)
+	reply, err := c.evict(t.Context(), "c", true)
+	must(t, err)
+	wantWayIn(t, reply, "while their ca_file had the old one. Remove that, and evict it again")
+	c.wantProblem("To look again: lictor evict c")
+
+	caFile.Store("")
+	reply, err = c.evict(t.Context(), "c", false)
+	must(t, err)
+	wantWayIn(t, reply, "")
+	c.wantProblem("")
+}
+
+// Another datacenter has the CA of an evicted server, and is away.
+func TestAdviceForStolenCAOfOtherDatacenter(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	_, err := c.evict(t.Context(), "c", false)
+	must(t, err)
+	waysIn := func() string {
+		reply, err := evictAt(t.Context(), c.leader, "c", false)
+		must(t, err)
+		return strings.Join(reply.WaysIn, "\n")
+	}
+	announce := func(cas string) {
+		c.decide(wire.SecurePlan{
+			Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true, Datacenters: []wire.SecureDatacenter{{Name: "dc2", CAs: cas}},
+		})
+	}
+	const rotate = "run lictor authority rotate there, and then with -finish"
+	newCA := string(newConsulRoot(t).Cert)
+	for _, step := range []struct {
+		cas   string
+		stays bool
+	}{{c.root.RootCert, true}, {newCA + c.root.RootCert, true}, {newCA, false}} { // before the rotation, after it, and after -finish
+		if announce(step.cas); strings.Contains(waysIn(), rotate) != step.stays {
+			t.Fatalf("the ways in are %q, want the advice: %t", waysIn(), step.stays)
+		}
+	}
+
+	if got := waysIn(); !strings.Contains(got, "If it will not come back: lictor secure -except=dc2") {
+		t.Fatalf("the ways in are %q", got)
+	}
+	must(t, c.leader.Call(t.Context(), wire.MethodSecureSet, &wire.SecureSetRequest{Target: wire.SecureStrict, Except: []string{"dc2"}}, nil))
+	must(t, c.leader.Security.Plan.UpdateDatacenters(t.Context())) // as the leader does when the agents have confirmed the plan
+	if got := waysIn(); got != "" {
+		t.Errorf("without dc2, the ways in are %q", got)
 	}
 }

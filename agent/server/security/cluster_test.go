@@ -173,7 +173,10 @@ func startRoster(t *testing.T, o servertest.Options) *rosterCluster {
 		}
 	})
 	otherAgents := o.Agents
-	o.LAN, o.ManualCAs = c.lan, func() []byte { return nil }
+	o.LAN = c.lan
+	if o.ManualCAs == nil {
+		o.ManualCAs = func() []byte { return nil }
+	}
 	o.Agents = func() []wire.EncryptionRow {
 		if otherAgents == nil {
 			return c.renewServers()

@@ -125,7 +125,8 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 				warned = true
 				iss.log.Warn("no other server gives this one the private key of the cluster's CA; "+
 					"it cannot issue certificates yet, and goes on trying. "+
-					"If the server that had the key is lost, run lictor authority rotate", "error", err)
+					"If the server that had the key is lost, import your copy: lictor authority import CA.pem CA-key.pem. "+
+					"If it was lost during a change of the CA, run lictor authority rotate", "error", err)
 			}
 		}
 		ws.WatchFor(ctx, sleep.Jitter(pause, 0.5, 1))

@@ -1,0 +1,133 @@
+package advice
+
+import (
+	"strings"
+	"testing"
+
+	"lictor/test/harness"
+)
+
+// evictionDone is in the output of an eviction that has finished.
+const evictionDone = "only the new gossip key"
+
+func TestAdviceForUnusedJoinToken(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s := authorityConsole(t)
+	s.admit("c1").Kill()
+	s.runs("join-token create")
+	message := s.says("evict -yes c1", "The unused join token")
+	s.runs(advised(t, message, `lictor (join-token revoke \w+)`))
+	s.runs("health")
+	s.runs("evict -yes c1")
+}
+
+func TestAdviceForSharedAgentToken(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	c := harness.NewChecked(t)
+	c.Token(harness.RootToken)
+	const root, shared = " -token=" + harness.RootToken, "22222222-2222-2222-2222-222222222222"
+	s := addConsole(t, c, "s1", harness.LongLease)
+	s.Alone = true
+	s.adds("acl.enabled = true")
+	s.adds(`acl.default_policy = "deny"`)
+	s.adds(`acl.tokens.initial_management = "` + harness.RootToken + `"`)
+	s.restart("-authority")
+	s.runs("acl token create -node-identity=c1:dc1 -node-identity=c2:dc1 -secret=" + shared + root)
+	honest, stolen := addConsole(t, c, "c1"), addConsole(t, c, "c2")
+	for _, a := range []console{honest, stolen} {
+		a.adds("acl.enabled = true")
+		a.adds(`acl.tokens.agent = "` + shared + `"`)
+		a.restart("-join-token=" + strings.Fields(s.runs("join-token create" + root))[0])
+		s.says("catalog nodes"+root, a.IP)
+	}
+	stolen.Kill()
+
+	const evict = "evict -yes" + root + " c2"
+	message := s.says(evict, "An agent token that other nodes can use too")
+	secret := advised(t, s.runs("acl token create -node-identity=c1:dc1"+root), `SecretID: (\S+)`)
+	honest.runs("acl set-agent-token" + root + " agent " + secret)
+	s.runs(s.command(message, "acl token delete") + root + " -accessor-id=" + advised(t, message, `use too: ([0-9a-f-]{36})`))
+	s.runs(evict)
+	s.runs("health" + root)
+}
+
+// A member was renamed, and another machine has joined with its old name.
+func TestAdviceForNameOfTwoMembers(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s := authorityConsole(t)
+	honest := s.admit("c1")
+	honest.runs("leave")
+	honest.Kill()
+	s.runs("force-leave -prune c1")
+	honest.Set(harness.Keys{"node_name": "renamed"})
+	honest.restart()
+	s.says("authority members", "renamed")
+	stolen := addConsole(t, s.c, "c2")
+	stolen.Set(harness.Keys{"node_name": "c1"})
+	stolen.restart("-join-token=" + harness.JoinToken(t, s.c, s.Agent))
+	s.says("members", stolen.IP)
+
+	message := s.says("evict -yes c1", "several running members have this name")
+	s.says("evict -yes "+advised(t, message, `this command with (-\w+)`)+" c1", evictionDone)
+	stolen.Kill()
+	honest.restart("-join-token=" + harness.JoinToken(t, s.c, s.Agent))
+	honest.writes()
+}
+
+// A client has a certificate that was made by hand, and a server is evicted.
+func TestAdviceForAgentWithoutRow(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	for name, follow := range map[string]func(s, client console, message string) (flags string){
+		"join token": func(s, client console, _ string) string {
+			client.Kill()
+			harness.Configure(s.t, client.Agent)
+			client.restart("-join-token=" + harness.JoinToken(s.t, s.c, s.Agent))
+			client.writes()
+			return ""
+		},
+		"force": func(s, _ console, message string) string { return advised(s.t, message, `run it with (-\w+)`) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := authorityConsole(t)
+			client := addConsole(t, s.c, "c1", harness.TLSFiles, harness.VerifyKeys(true, true, true),
+				harness.Keys{"encrypt": advised(t, s.runs("keyring -list -show-keys"), `\S{43}=`)})
+			roots, err := s.Get("/v1/connect/ca/roots?pem")
+			harness.Must(t, err)
+			client.put("ca.pem", roots)
+			client.put("ca-key.pem", s.read("data/authority/ca-key.pem"))
+			client.installs("tls cert create -client")
+			client.restart()
+			client.writes()
+			s.admit("s2")
+			s.admit("s3")
+			harness.AwaitVoters(t, s.Agent, 3)
+			message := s.says("evict -yes s2", "no certificate from a new CA: c1 (its certificate was made by hand: let it join with a join token)")
+			s.says("evict -yes "+follow(s, client, message)+" s2", evictionDone)
+		})
+	}
+}
+
+// A server is evicted while another datacenter is down.
+func TestAdviceForEvictionWithoutDatacenter(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	c := harness.NewChecked(t)
+	near, far := addConsole(t, c, "s1", harness.LongLease), addConsole(t, c, "s2")
+	far.Set(harness.Keys{"datacenter": "dc2", "bootstrap": true, "retry_join_wan": []string{near.IP}, "retry_interval_wan": "500ms"})
+	harness.Must(t, c.StartAll())
+	near.runs("kv put -datacenter=dc2 key")
+	near.runs("secure -yes -to=ready")
+	near.runs("secure -yes")
+	near.admit("s3")
+	near.admit("s4")
+	harness.AwaitVoters(t, near.Agent, 3)
+	far.Kill()
+	message := near.says("evict -yes s3", "other datacenters do not know the new CA")
+	near.says("evict -yes "+advised(t, message, `run the command with (-\w+)`)+" s3", evictionDone)
+	near.writes()
+}
