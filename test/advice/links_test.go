@@ -89,3 +89,25 @@ func TestAdviceForTwoDevClusters(t *testing.T) {
 	first.says("operator raft list-peers", second.Name)
 	second.says("kv get s1", "value")
 }
+
+// A server without retry_join has left, and is started again.
+func TestAdviceForRemovedServer(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s, _ := byHandConsoles(t, harness.LongLease)
+	removed := addConsole(t, s.c, "s2", harness.LongLease, harness.TLSFiles, harness.VerifyKeys(true, true, true), harness.Keys{"encrypt": harness.GossipKey})
+	removed.Alone = true
+	removed.put("ca.pem", s.read("ca.pem"))
+	removed.put("ca-key.pem", s.read("ca-key.pem"))
+	removed.installs("tls cert create -server")
+	removed.restart()
+	removed.runs("join " + s.IP)
+	harness.AwaitVoters(t, s.Agent, 2)
+	removed.runs("leave")
+	harness.AwaitVoters(t, s.Agent, 1)
+	removed.restart()
+	message := removed.says("health", "It was removed from the cluster")
+	removed.runs(removed.command(message, "join") + " " + advised(t, message, `Make it join (\S+) again`))
+	harness.AwaitVoters(t, s.Agent, 2)
+	removed.runs("health")
+}

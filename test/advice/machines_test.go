@@ -109,7 +109,9 @@ func TestAdviceForServerThatIsCutOff(t *testing.T) {
 	s.runsOnMachine("kv put key value")
 	harness.Must(t, c.Heal(lone.Agent))
 	lone.runsOnMachine("kv put key value")
-	lone.awaitOnMachine(health, func(status int, output string) bool { return status != 1 && !strings.Contains(output, "may work without") })
+	lone.awaitOnMachine(health, func(status int, output string) bool {
+		return status != 1 && !strings.Contains(output, "may work without")
+	})
 }
 
 // On some shares, all files can be read by everybody who can enter their folder.

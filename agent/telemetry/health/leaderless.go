@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -111,6 +112,9 @@ func (v View) noHeartbeats(leading Server) wire.Problem {
 		Advice: fmt.Sprintf("Check that %s can reach it at %s, and that lictor members lists it as alive there.", leader, v.Self.Addr),
 	}
 	if v.Self.Addr == "" {
+		if addr, err := netip.ParseAddrPort(leader); err == nil { // that is the RPC port, and lictor join needs the gossip port
+			leader = addr.Addr().String()
+		}
 		p.Advice = "It was removed from the cluster. Make it join " + leader + " again, with lictor join."
 	}
 	return p
