@@ -25,7 +25,9 @@ func TestJoinAgain(t *testing.T) {
 	}
 	unused := s.joinToken(false)
 	again(unused, "ignores the join token")
-	again("", "ignores the join token")
+	if said, _, err := n.enroll(""); said != "" || err != nil {
+		t.Errorf("with a token file that was deleted: %q, %v", said, err)
+	}
 	parsed, err := authority.ParseJoinToken(unused)
 	if err != nil {
 		t.Fatal(err)

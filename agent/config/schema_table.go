@@ -155,7 +155,7 @@ advertise_reconnect_timeout d
 
 # gossip
 encrypt x R P
-	The first [gossip key](../guides/key-rotation.md): 16, 24 or 32 bytes in base64. Later, the agent uses its keyring.
+	The [gossip key](../guides/key-rotation.md): 16, 24 or 32 bytes in base64. After the first start, the agent switches to a changed key when the servers use it.
 encrypt_verify_incoming b =true R P &
 encrypt_verify_outgoing b =true R P
 	With a key, accept and send only encrypted gossip.
