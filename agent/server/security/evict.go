@@ -134,6 +134,7 @@ func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle
 	if pending, waitsForAgents := errors.AsType[*pendingError](obstacle); waitsForAgents {
 		*reply = e.resultOf(&goal)
 		reply.KnowsAll = reply.Server && e.cfg.Access.Enabled()
+		reply.Removed = !slices.ContainsFunc(goal.Names, e.listsNode)
 		reply.Keys, reply.OldCAs = cmp.Or(pending.keys, reply.Keys), pending.oldCAs
 		return nil
 	}
