@@ -29,7 +29,7 @@ func (c Config) secureDir(log hclog.Logger) error {
 			log.Warn("other users could read the gossip keys. If one of them may have done that, change the key: lictor keyring -rotate",
 				"file", path, "mode", st.Mode())
 			if err := restrictToOwner(path); err != nil {
-				log.Warn("other users can still read the gossip keys: chmod 600 the file", "file", path, "error", err)
+				log.Warn("other users can still read the gossip keys: give the file to the agent's user, and chmod 600 it", "file", path, "error", err)
 			}
 		}
 	}

@@ -172,7 +172,7 @@ func (c *dialledConn) explainEnd(err error) *endError {
 	if role := c.p.cfg.TLS.RPC().CertRole; c.protocol == ByteRaft && role != tlsutil.RoleServer {
 		d.Kind = tlsutil.KindRole
 		d.Reason += fmt.Sprintf(" (Raft is for servers of its datacenter, and the role of our certificate is %q)", role)
-		d.Fix = "give this agent a certificate that makes it a server (tls cert create -server)"
+		d.Fix = "give this agent a certificate that makes it a server (tls cert create -server -dc=DATACENTER)"
 	}
 	return &endError{d, err}
 }

@@ -150,9 +150,10 @@ func (s *Server) diagnoseRole(reason string, peer Peer) tlsutil.Diagnosis {
 	switch {
 	case peer.Identity.Role != tlsutil.RoleNone:
 		d.Fix = "the peer's certificate decides. " +
-			"If the peer is such an agent, give it a certificate for that role (tls cert create -server, -client)"
+			"If the peer is such an agent, give it a certificate for that role (tls cert create -server -dc=DATACENTER, or -client)"
 	case peer.Identity.Serial != "":
-		d.Fix = "the names in the peer's certificate give it no role. Give it a certificate with a role (tls cert create -server, -client)"
+		d.Fix = "the names in the peer's certificate give it no role. " +
+			"Give it a certificate with a role (tls cert create -server -dc=DATACENTER, or -client)"
 	case s.verifiesIncoming():
 		d.Fix = "set cert_file and key_file on the peer, so that it shows a certificate"
 	default:

@@ -163,7 +163,8 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		complete = false
 		lines = append(lines, "The cluster accepts certificates that were made by hand. If "+node+
 			" has one without its name in it, or one that is dated in the future, that one still works. Then change the CA: "+cli.Program+
-			" authority rotate, after "+cli.Program+" authority import if the CA is your own")
+			" authority rotate, after "+cli.Program+" authority import if the CA is your own. "+
+			"Replace the other hand-made certificates, remove the old CA from every ca_file, and run "+cli.Program+" authority rotate -finish")
 	}
 	if e.Tokens > 0 {
 		lines = append(lines, fmt.Sprintf("%s for this node %s deleted.",

@@ -291,9 +291,8 @@ func (s *secureRun) stopAtCurrentStep() int {
 	if _, err := s.c.Raw().Write(cli.SecurePath, map[string]any{"Hold": true}, nil, nil); err != nil {
 		return s.in.Fail("\nInterrupted. The cluster could not be told to stop, and goes on to %q by itself: %s", s.targetName, s.in.Reason(err))
 	}
-	s.in.UI.Error(fmt.Sprintf("\nInterrupted. The cluster stays at its present step, where all agents understand each other. "+
-		"To go on: %s secure",
-		cli.Program))
+	s.in.UI.Error("\nInterrupted. The cluster stays at its present step, where all agents understand each other. " +
+		"To go on, run the same command again.")
 	return 1
 }
 
