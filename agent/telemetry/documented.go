@@ -42,7 +42,7 @@ type metric struct {
 // No label has values from untrusted input. So, unlike in Consul, catalog.service.query does not name the service.
 var documented = []metric{
 	{sample, every, "api.http", "", "Time to answer a request of the HTTP API, by method and path, in ms."},
-	{gauge, every, "agent.tls.cert.expiry", "", "Seconds until the agent's TLS certificate expires."},
+	{gauge, every, "agent.tls.cert.expiry", "", "Seconds until the agent's TLS certificate or one of its CAs expires."},
 	{gauge, every, "version", "", "The agent's version is in the labels."},
 	{sample, every, "acl.ResolveToken", "", "Time to find out what a token permits, in ms."},
 	{counter, every, "acl.token.cache_hit", "", "Requests whose token was known."},

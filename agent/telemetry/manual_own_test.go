@@ -70,7 +70,8 @@ func TestManualOtherMetrics(t *testing.T) {
 		delete(names, name)
 	}
 	explain(t, "other", names, []explanation{
-		{`tls\.certificate_days_left`, "Days until the first certificate expires, by `kind`: `rpc`, `https`, `ca` or `peer`."},
+		{`tls\.certificate_days_left`, "Days until the first link of a chain expires, by `kind`: `rpc`, `https` or `peer`. " +
+			"`ca` is the CA of the agent's certificate, or else the trusted CA that lasts longest."},
 		{`raft\.disk_free`, "Free bytes on a server's disk."},
 		{`consensus\.apply`, "Time that a write waits for Raft to commit and apply it, in ms."},
 		{`acl\.dead_tokens`, "Tokens of this agent that the servers do not know."},

@@ -34,7 +34,8 @@ func TestGuidesCanBeFollowed(t *testing.T) {
 		t.Errorf("the links lead only to %v", seen)
 	}
 	wants(t, ask(u, near, "GET", "docs/guides/web-pages.md?dc=dc2", nil, nil), "<title>Use the web pages · Manual", `<h2 id="behind-a-proxy">`)
-	wants(t, ask(u, near, "GET", "docs/guides/servers.md?dc=dc2", nil, nil), "<table>", `href="/ui/docs/guides/install.md?dc=dc2#ports"`)
+	wants(t, ask(u, near, "GET", "docs/guides/servers.md?dc=dc2", nil, nil), `href="/ui/docs/guides/install.md?dc=dc2#ports"`)
+	wants(t, ask(u, near, "GET", "docs/guides/install.md", nil, nil), "<table>")
 	wants(t, ask(u, near, "GET", "docs", nil, nil), `<h2 id="start">`, `<h2 id="when-it-breaks">`)
 	if w := ask(u, near, "GET", "docs/pictures/overview-healthy.png", nil, nil); w.Header().Get("Content-Type") != "image/png" {
 		t.Errorf("a picture: %d %v", w.Code, w.Header())

@@ -182,8 +182,8 @@ func suggest(in *cli.Invocation, suggestions []acl.Suggestion, caller string) in
 		}
 	}
 	if len(matched) > 1 {
-		in.UI.Warn(cli.Escape(fmt.Sprintf("These are the rules of %d callers together. To choose one, name it in full, as in -for=%q",
-			len(matched), matched[0])))
+		in.UI.Warn(cli.Escape(fmt.Sprintf("These are the rules of %s together. To choose one, name it in full, as in -for=%q",
+			plural.Count(len(matched), "caller"), matched[0])))
 	}
 	if len(text) == 0 {
 		return in.Fail("The report has no such caller. It begins when acl.mode is set to \"report\".")
