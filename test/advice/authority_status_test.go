@@ -290,9 +290,11 @@ func TestAdviceForDevAgents(t *testing.T) {
 	second.restart("-retry-join=" + first.IP)
 	first.says("operator raft list-peers", second.Name)
 
-	second.Env(advised(t, second.logs("so it cannot federate"), variable))
-	second.restart("-datacenter=dc2", "-retry-join-wan="+first.IP)
+	remote := devConsole(t, c, "s3")
+	remote.Env(advised(t, second.logs("so it cannot federate"), variable))
+	remote.restart("-datacenter=dc2", "-retry-join-wan="+first.IP)
 	first.runs("kv put -datacenter=dc2 key")
+	remote.Kill()
 	second.Kill()
 
 	first.Env(advised(t, first.says("secure -yes", "a -dev agent cannot store keys"), variable))

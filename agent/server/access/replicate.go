@@ -93,7 +93,7 @@ func (e *Control) replicate(ctx context.Context) {
 
 // replicateKind replicates the objects of one kind until ctx ends, with a backoff after failures.
 func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
-	failures := 0
+	failures, loggedError := 0, ""
 	for knownIndex := uint64(0); ctx.Err() == nil; {
 		idx, err := replicateOnce(ctx, e, c, knownIndex)
 		if ctx.Err() != nil {
@@ -105,11 +105,12 @@ func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 			if failures > 0 {
 				e.log.Info("copies "+c.kind+" from the primary datacenter again", "datacenter", e.cfg.Settings.PrimaryDatacenter)
 			}
-			knownIndex, failures = idx, 0
+			knownIndex, failures, loggedError = idx, 0, ""
 			sleep.For(ctx, copyPause)
 			continue
 		}
-		if failures == 0 {
+		if err.Error() != loggedError { // the first error after a start is often only that the primary is not known yet
+			loggedError = err.Error()
 			e.log.Warn("cannot copy "+c.kind+" from the primary datacenter, and goes on with those that it has; it tries again",
 				"datacenter", e.cfg.Settings.PrimaryDatacenter, "error", err)
 		}
