@@ -222,7 +222,7 @@ func TestParkedClientHangsUp(t *testing.T) {
 	}
 }
 
-// A listener that is retired answers its parked requests.
+// A listener that is retired answers its parked requests at once.
 func TestRetireWithParkedRequests(t *testing.T) {
 	t.Parallel()
 	v := viewing(t, Config{DrainTimeout: time.Minute})
@@ -230,8 +230,7 @@ func TestRetireWithParkedRequests(t *testing.T) {
 	c.ask(7, "1m")
 	v.parked(1)
 	v.listener.Retire()
-	v.set(8)
-	c.want("8")
+	c.want("7")
 	ended(t, v.done)
 }
 
