@@ -121,5 +121,5 @@ func TestAdviceOfTheKitAboutKeys(t *testing.T) {
 	message := s.says(kit+"kit", "give them the same one first")
 	s.says(s.command(message, "encryption status"), advised(t, message, `different gossip keys \((\w+)`))
 	s.runs("keyring -use=" + firstKey)
-	s.runs(kit + "kit")
+	s.runs(kit + "second-kit") // the first call may have succeeded before the client was back
 }
