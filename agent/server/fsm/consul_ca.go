@@ -28,18 +28,7 @@ func changeCA(w *state.Write, idx uint64, m *caRequest) any {
 	case "set-roots":
 		return setCARoots(w, idx, m)
 	case "set-roots-config":
-		if w.Counter(counterRoots) != m.Index {
-			return true // another change of the roots came first, so this entry changes nothing
-		}
-		// The configuration is checked before the roots are written, so that either both change or neither does.
-		if err := checkCAConfig(w, m.Config); err != nil {
-			return err
-		}
-		if result := setCARoots(w, idx, m); result != true { // the result is an error
-			return result
-		}
-		setCAConfig(w, idx, m.Config)
-		return true
+		return setCARootsAndConfig(w, idx, m)
 	case "set-provider-state":
 		w.PutConsulObject(idx, state.KindCAKey, state.Text(m.ProviderState, "ID"), withoutIndexes(m.ProviderState))
 		w.SetCounter(counterProvider, idx)
@@ -57,17 +46,36 @@ func changeCA(w *state.Write, idx uint64, m *caRequest) any {
 	return fmt.Errorf("Invalid CA operation '%s'", m.Op)
 }
 
+var errNoCAConfig = errors.New("a CA configuration without content")
+
+// setCARootsAndConfig replaces the roots, and then the configuration. As in Consul, the new roots stay even if the configuration is refused.
+func setCARootsAndConfig(w *state.Write, idx uint64, m *caRequest) any {
+	if w.Counter(counterRoots) != m.Index {
+		return true // another change of the roots came first, so this entry changes nothing
+	}
+	if m.Config == nil {
+		return errNoCAConfig
+	}
+	if err, failed := setCARoots(w, idx, m).(error); failed {
+		return err
+	}
+	if err, failed := setCAConfig(w, idx, m.Config).(error); failed {
+		return err
+	}
+	return true
+}
+
 // checkCAConfig returns an error if config is missing, or is a conditional change whose ModifyIndex does not match the stored
 // configuration.
 func checkCAConfig(w *state.Write, config object) error {
 	if config == nil {
-		return errors.New("a CA configuration without content")
+		return errNoCAConfig
 	}
-	// Consul 1.7 gives the configuration in set-roots-config the index after that of the entry, and 1.21 that of the entry. An entry does not
-	// say which release has written it. Both indexes are safe to accept: a writer that has missed a change expects a lower one.
-	stored, expectedIndex := w.ConsulObject(state.KindCAConfig, ""), state.Number(config, "ModifyIndex")
-	isCurrent := stored != nil && (expectedIndex == stored.ModifyIndex || expectedIndex == stored.ModifyIndex+1)
-	if expectedIndex != 0 && !isCurrent {
+	stored, expected := w.ConsulObject(state.KindCAConfig, ""), state.Number(config, "ModifyIndex")
+	// Consul 1.7 gives the configuration in set-roots-config the index after that of the entry, and 1.21 that of the entry. The writer and
+	// this server may each have either, so neighboring indexes count as equal.
+	isCurrent := stored != nil && max(expected, stored.ModifyIndex)-min(expected, stored.ModifyIndex) <= 1
+	if expected != 0 && !isCurrent {
 		return errors.New("ModifyIndex did not match existing")
 	}
 	return nil

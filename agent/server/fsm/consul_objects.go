@@ -17,7 +17,7 @@ import (
 
 // Names of the counters that belong to Consul's CA: see state.Write.Counter.
 const (
-	counterRoots    = "connect-ca-roots"          // Raft index of the last change of the root certificates
+	counterRoots    = state.CARootsCounter        // Raft index of the last change of the root certificates
 	counterProvider = "connect-ca-builtin"        // Raft index of the last change of the CA provider's state
 	counterSerial   = "connect-ca-builtin-serial" // the last serial number for a certificate
 )

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hashicorp/go-memdb"
+
 	"lictor/rpc/wire"
 )
 
@@ -60,6 +62,22 @@ func consulRoots(objects iter.Seq[*ConsulObject]) []*wire.CARoot {
 		out = append(out, root)
 	}
 	return out
+}
+
+// CARootsCounter names the Counter with the Raft index at which Consul has last changed its CA certificates.
+const CARootsCounter = "connect-ca-roots"
+
+// withConsulsIndex returns obj with the index that it has on the Consul servers to which the cluster may roll back. Consul 1.7 gives a CA
+// configuration that comes with new roots the index after that of the entry. The next change expects that index, so servers
+// that differ in it do not all apply that change.
+func withConsulsIndex(tx *memdb.Txn, obj *ConsulObject) *ConsulObject {
+	cameWithRoots := obj.Kind == KindCAConfig && obj.ModifyIndex == lastIndex(tx, nil, CARootsCounter)
+	if !cameWithRoots || !fromBefore(tx, "1.8") {
+		return obj
+	}
+	config := *obj
+	config.ModifyIndex++
+	return &config
 }
 
 // SharedCAKey returns the private key with which this datacenter signs for a CA, or "" if the state does not have it. Only the key of a CA

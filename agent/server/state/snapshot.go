@@ -101,6 +101,8 @@ func (s *Snapshot) objects(tables []string) iter.Seq[any] {
 					more = o.each(func(t *tombstone) bool { return yield(&Tombstone{t.Key, t.Index}) })
 				case *wire.PreparedQuery:
 					more = yield(withSecret(s.tx, o))
+				case *ConsulObject:
+					more = yield(withConsulsIndex(s.tx, o))
 				default:
 					more = yield(obj)
 				}

@@ -101,9 +101,11 @@ func oldestServer(services []*wire.NodeService) *wire.NodeService {
 }
 
 // FromBefore reports whether the cluster may roll back to a release of Consul that is older than release, such as "1.10".
-func (s *Store) FromBefore(release string) bool {
-	oldest := s.OldestServer()
-	return oldest != nil && version.Compare(releaseOf(oldest), release) < 0 && s.MayRollBack()
+func (s *Store) FromBefore(release string) bool { return fromBefore(s.read(nil), release) }
+
+func fromBefore(tx *memdb.Txn, release string) bool {
+	oldest := oldestServer(consulServices(tx))
+	return oldest != nil && version.Compare(releaseOf(oldest), release) < 0 && mayRollBack(tx)
 }
 
 // IgnoresLegacyRules reports whether a release lacks Consul's legacy ACL system. Lictor's servers are registered with such a
