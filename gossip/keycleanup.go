@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -11,17 +12,37 @@ import (
 // This file drops the keys that the cluster has removed while this node was down. The node would otherwise go on accepting a stolen
 // key. It drops only keys that are older than its primary key, because the servers that it meets may be the ones that are behind.
 
-// keyCleanupPause is the time after which a cleanup that has failed is repeated.
-const keyCleanupPause = 5 * time.Second
+const (
+	// keyCleanupPause is the least time after which a cleanup that has failed is repeated.
+	keyCleanupPause = 5 * time.Second
+	// A cleanup sends a query, which every member passes on. So if all members start together, about keyCleanupsAtOnce of them ask at once,
+	// and then one in each keyCleanupEvery.
+	keyCleanupsAtOnce = 20
+	keyCleanupEvery   = time.Second
+)
 
 // keyCleanup is the state of cleanUpKeys. Only maintain uses it.
 type keyCleanup struct {
+	due      time.Time  // of the next attempt; zero if none is planned
 	running  chan *keys // has the result of the running attempt: the keyring if it needs no further attempt, or nil
 	finished *keys
 }
 
-// cleanUpKeys starts a cleanup if one is due. That is once for each keyring that no operator's command has confirmed, as soon as this
-// node has met a server.
+// isDue reports whether it is time for an attempt in a pool of this size. The first call for each attempt chooses a random time.
+func (c *keyCleanup) isDue(poolSize int, now time.Time) bool {
+	if c.due.IsZero() {
+		turn := max(0, rand.N(poolSize+1)-keyCleanupsAtOnce)
+		c.due = now.Add(time.Duration(turn) * keyCleanupEvery)
+	}
+	if now.Before(c.due) {
+		return false
+	}
+	c.due = time.Time{}
+	return true
+}
+
+// cleanUpKeys starts a cleanup if one is due. That is once for each keyring that no operator's command has confirmed, after this node has
+// met a server.
 func (p *Pool) cleanUpKeys(c *keyCleanup) {
 	e := p.link.encryption.Load()
 	if e.follower == nil || len(e.keys.raw) < 2 || e.keys == c.finished || c.running != nil {
@@ -39,7 +60,7 @@ func (p *Pool) cleanUpKeys(c *keyCleanup) {
 			servers = append(servers, m.Name)
 		}
 	}
-	if len(servers) == 0 {
+	if len(servers) == 0 || !c.isDue(p.NumAlive(), time.Now()) {
 		return
 	}
 	result := make(chan *keys, 1)

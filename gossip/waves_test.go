@@ -204,6 +204,30 @@ func (w *wavePool) evict(evicted *Pool, key int) {
 	w.timeUntil(w.knowsWhoRuns)
 }
 
+// missRotation gives the clients the keyring of a restart after a rotation that the servers have finished without them.
+func (w *wavePool) missRotation() {
+	for _, change := range []func(*Pool, []byte) error{(*Pool).InstallKey, (*Pool).UseKey} {
+		for _, p := range w.members {
+			if err := change(p, keyB); err != nil {
+				w.t.Error(err)
+			}
+		}
+	}
+	for i, p := range w.members {
+		var err error
+		if i < waveServers {
+			err = p.OnlyKey(keyB)
+		} else {
+			p.keyMu.Lock()
+			err = p.setKeysLocked(p.link.encryption.Load().keys, new(keyFollower))
+			p.keyMu.Unlock()
+		}
+		if err != nil {
+			w.t.Error(err)
+		}
+	}
+}
+
 // onEvents calls handle for each event of each member, until stop is called.
 func (w *wavePool) onEvents(handle func(*Pool, serf.Event)) (stop func()) {
 	ctx, stop := context.WithCancel(w.t.Context())
@@ -325,6 +349,14 @@ func measureWaves(t *testing.T, n int) {
 	if n > maxForFloods {
 		return
 	}
+	var event time.Duration
+	w.measure("all drop an old key", func() {
+		w.missRotation()
+		time.Sleep(2 * time.Second)
+		event = w.timeOfEvent()
+		w.timeUntil(func(p *Pool) bool { _, others := p.Fingerprints(); return len(others) == 0 })
+	})
+	fmt.Fprintf(w.table, "  an event, 2 s later\t%.0f\t\t\t\t\n", event.Seconds())
 	w.withNews("all change a tag", n, 4)
 	failing := w.takeLast(n / 3)
 	w.measure("a third fails", func() {
