@@ -35,8 +35,8 @@ func hasCertWithoutRole(own tlsutil.Settings) bool {
 }
 
 // adopt gets this agent's first certificate from the cluster, and the gossip key. There are three ways. The issuing server issues its
-// own certificate. An agent that already verifies the servers, and whose certificate names no role, asks over its ordinary RPC
-// connection. Every other agent opens a new connection, and trusts the CA that the servers have named in planReply.
+// own certificate. An agent asks over its ordinary RPC connection if the server is strict, or if the agent already verifies the servers
+// and its certificate names no role. Every other agent opens a new connection, and trusts the CA that the servers have named in planReply.
 func (k *Keeper) adopt(ctx context.Context, planReply *wire.SecurePlanReply) error {
 	cfg, plan := k.cfg.Settings(), planReply.Plan
 	self, ownTLS := k.adoptee(cfg), k.cfg.TLS.RPC()
@@ -64,8 +64,9 @@ func (k *Keeper) adopt(ctx context.Context, planReply *wire.SecurePlanReply) err
 		storeCA = k.cfg.Server.AdoptCA
 	}
 	// The servers may refuse all callers without a certificate, so this agent calls with the certificate that it has.
-	if hasCertWithoutRole(ownTLS) && ownTLS.VerifyOutgoing {
+	if k.isStrictServer(addr) || hasCertWithoutRole(ownTLS) && ownTLS.VerifyOutgoing {
 		ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
+			req.Proof = k.cfg.LAN.Prove(req.Claim())
 			return k.cfg.Router.CallServer(ctx, cfg.Self.Datacenter, addr, wire.MethodSecureAdopt, req, reply)
 		}
 		if err := self.AdoptVerified(ask, k.joinAddrs(), storeCA); err != nil {
@@ -77,6 +78,13 @@ func (k *Keeper) adopt(ctx context.Context, planReply *wire.SecurePlanReply) err
 		return fmt.Errorf("get a certificate from the server at %s: %w", addr, err)
 	}
 	return nil
+}
+
+// isStrictServer reports whether the server at an RPC address refuses both plaintext gossip and callers without a certificate.
+func (k *Keeper) isStrictServer(addr string) bool {
+	return slices.ContainsFunc(k.servers(), func(s members.Member) bool {
+		return s.Alive() && s.RPCAddr.String() == addr && s.Encryption.RefusesGossip && s.Encryption.RefusesRPC
+	})
 }
 
 // issuingServer returns the RPC address of the server that issues first certificates: the plan's issuer during the step "servers",

@@ -540,6 +540,13 @@ type AdoptRequest struct {
 	// certificate.
 	AutoEncryptCert []byte `codec:",omitempty"`
 	KeepsKey        bool   `codec:",omitempty"` // as in JoinRequest
+	// Proof proves that the agent has the gossip key. An agent that calls with a certificate with a role needs it.
+	Proof []byte `codec:",omitempty"`
+}
+
+// Claim returns the text for which Proof is made.
+func (r *AdoptRequest) Claim() string {
+	return "first certificate\x00" + r.Node + "\x00" + string(r.Request)
 }
 
 // AdoptReply is the reply of Secure.Adopt.

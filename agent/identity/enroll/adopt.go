@@ -92,7 +92,7 @@ func (a Agent) adoptAt(ctx context.Context, sourceAddr netip.Addr, server string
 	return a.adopt(key, request, ask, retryJoin, storeCA)
 }
 
-// AdoptVerified is like Adopt, for an agent that already has a certificate, but one that names no role such as server or client.
+// AdoptVerified is like Adopt, for an agent that already has a certificate, which is hand-made or from auto_encrypt.
 // ask must send the request over the agent's usual TLS connection, which uses that certificate and the CA that the agent has.
 func (a Agent) AdoptVerified(ask func(*wire.AdoptRequest, *wire.AdoptReply) error, retryJoin []string, storeCA func([]byte) error) error {
 	key, request, err := a.loadOrCreateRequest(adoptionName)

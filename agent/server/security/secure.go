@@ -164,6 +164,9 @@ func (e *Enforcer) revokedFingerprint(list []*wire.Revocation) string {
 
 var errNotFromClient = errors.New("the cluster encrypts already, so only a server can change how: run the command on one")
 
+var errServerWithClientCert = errors.New("the leader has the certificate of a client, which the agents would refuse afterwards: " +
+	"give each server its own (lictor tls cert create -server), and reload them")
+
 var errLowering = errors.New("this would lower the encryption of the cluster. Run it on a server, with -allow-lower-security")
 
 func checkSecureSet(req *wire.SecureSetRequest) error {
@@ -223,6 +226,11 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	changesCertificates := req.Target > firstStep && e.replacesOwnCertificate()
 	if changesCertificates {
 		firstStep = wire.SecurePlain
+	}
+	// From the step SecureSending on, agents verify the names of servers. Only the steps before it replace a server's certificate.
+	verifiesNamesAtOnce := !req.Hold && req.Target == firstStep && firstStep >= wire.SecureSending
+	if verifiesNamesAtOnce && e.cfg.TLS.RPC().CertRole == tlsutil.RoleClient {
+		return errServerWithClientCert
 	}
 	// req.Lower is only a permission: such a request may have a higher target, and need new certificates too.
 	issuesCertificates := !req.Lower || changesCertificates

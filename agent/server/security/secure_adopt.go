@@ -33,8 +33,11 @@ var (
 	errAlreadyIssued = errors.New("gossip still says that this server has a certificate: ask again")
 	errNotVerified   = errors.New("only an agent whose certificate the servers verify can ask for one with a role in this way")
 	errBeingEvicted  = errors.New("this machine is being evicted (lictor evict)")
-	errHasRole       = errors.New("the agent has a certificate with a role already")
-	errOtherKey      = errors.New("somebody at the same address has got the certificate for this name already. " +
+	errIsMember      = errors.New("the agent has a certificate from the cluster already")
+	errNoGossipProof = errors.New("the agent has not proved that it has the gossip key")
+	errOtherHolder   = errors.New("the agent's certificate is for another node or role: " +
+		"give the agent its own (lictor tls cert create), and reload it")
+	errOtherKey = errors.New("somebody at the same address has got the certificate for this name already. " +
 		"If that was not this agent, the machine has another user who must not have it: run lictor evict with the name")
 )
 
@@ -42,9 +45,9 @@ var (
 // only its address in gossip identifies it, as in all its earlier calls. Adoption is therefore possible only while the cluster
 // changes its encryption. For an agent that was down, see adoptLate.
 //
-// An agent without a certificate uses a connection for joining agents (peer.Joining). There is a second kind of caller: an agent whose
-// hand-made certificate names no role calls adopt over ordinary TLS. Its certificate proves that it belongs to the cluster, and its
-// address says which agent it is.
+// An agent without a certificate uses a connection for joining agents (peer.Joining). There is a second kind of caller: an agent that
+// has a certificate, hand-made or from auto_encrypt, calls adopt over ordinary TLS. Its certificate proves that it belongs to the cluster,
+// and its address says which agent it is. A strict server accepts only this kind.
 func (e *Enforcer) adopt(ctx context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
 	reply, err := e.issueFirstCertificate(ctx, peer, req)
 	if err != nil {
@@ -76,8 +79,6 @@ func (e *Enforcer) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire
 	switch {
 	case !peer.Joining && peer.Identity.Serial == "": // the caller shows no certificate, and the reply could be in plaintext
 		return errNotVerified
-	case !peer.Joining && peer.Identity.Role != tlsutil.RoleNone:
-		return errHasRole
 	case peer.Joining && e.refusesPlaintext(): // a strict cluster has no members without a certificate
 		return errNotAdopting
 	case !adoptionIsOpen:
@@ -94,6 +95,25 @@ func (e *Enforcer) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire
 		return errUnlistedServer
 	case !req.Server && plan.Step < wire.SecureReady: // clients get their certificates after the servers
 		return errNotIssuer
+	case !peer.Joining && peer.Identity.Role != tlsutil.RoleNone:
+		return e.checkHolderOfRole(peer, req)
+	}
+	return nil
+}
+
+// checkHolderOfRole returns an error if a caller whose certificate names a role would gain something by its adoption: the gossip key,
+// the role of a server, another name, or a second key in the roster. Anybody may be able to get such a certificate, from auto_encrypt.
+func (e *Enforcer) checkHolderOfRole(peer rpc.Peer, req *wire.AdoptRequest) error {
+	isServer, isClient := peer.Classes()&wire.AllowServer != 0, peer.Classes()&wire.AllowClient != 0
+	switch {
+	case e.cfg.LAN == nil || !e.cfg.LAN.Proves(req.Claim(), req.Proof):
+		return errNoGossipProof
+	case e.cfg.State().RosterRow(peer.Identity.KeyID) != nil:
+		return errIsMember
+	case isServer: // a server can fetch the CA's key anyway
+		return nil
+	case req.Server || !isClient || e.Certificates.HasOtherName(peer, req.Node):
+		return errOtherHolder
 	}
 	return nil
 }

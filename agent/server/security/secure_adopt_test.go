@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hashicorp/serf/serf"
+
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/gossip"
@@ -101,4 +103,66 @@ func TestAdoptRefusesStrangers(t *testing.T) {
 			t.Errorf("%s: got the CA %t, and the certificate %q", row.what, len(reply.CA) > 0, reply.Membership.Certificate)
 		}
 	}
+}
+
+// A strict server adopts a member that calls with its certificate. The member gains neither the gossip key, nor a role, nor a name.
+func TestAdoptInStrictCluster(t *testing.T) {
+	t.Parallel()
+	const here = "127.0.0.1"
+	c := startRoster(t, servertest.Options{Members: []serf.Member{
+		servertest.Client("nameless", here), servertest.Client("named", here), servertest.Client("shares", here),
+		servertest.Client("web", here), servertest.Client("far", "127.0.0.2"), servertest.ServerMember("s1", "id-of-s1", here+":8300"),
+	}})
+	byHand := func(role tlsutil.Role, dc, node string) machine {
+		pair, err := tlsutil.IssueCertificate(c.ca, tlsutil.CertRequest{Kind: role, Datacenter: dc, Domain: "consul", Node: node, Days: 1})
+		must(t, err)
+		return machine{newcomer{key: pair.Key}, string(pair.Cert)}
+	}
+	client, server, member := byHand(tlsutil.RoleClient, "dc1", ""), byHand(tlsutil.RoleServer, "dc1", ""), c.admit("member")
+	running := wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Servers: []string{"s1"}}
+	settled := running
+	settled.Settled = true
+	proves := func(req *wire.AdoptRequest) []byte { return c.lan.Prove(req.Claim()) }
+	noProof := func(*wire.AdoptRequest) []byte { return nil }
+	replays := func(req *wire.AdoptRequest) []byte {
+		return proves(&wire.AdoptRequest{Node: req.Node, Request: newNewcomer(t).request})
+	}
+	const onlyNow, otherHolder, noKey = "only while lictor secure runs", "for another node or role", "has the gossip key"
+	for _, row := range []struct {
+		what   string
+		plan   wire.SecurePlan
+		caller machine
+		name   string
+		proof  func(*wire.AdoptRequest) []byte
+		want   string // in the error; "" if there is none
+	}{
+		{"after the change", settled, client, "web", proves, onlyNow},
+		{"without the gossip key", running, client, "web", noProof, noKey},
+		{"a server without the gossip key", running, server, "s1", noProof, noKey},
+		{"with the proof of another request", running, client, "web", replays, noKey},
+		{"for a member at another address", running, client, "far", proves, "no live member"},
+		{"a client that wants to be a server", running, client, "s1", proves, otherHolder},
+		{"a server of another datacenter", running, byHand(tlsutil.RoleServer, "dc2", ""), "s1", proves, "Permission denied"},
+		{"with the certificate of another node", running, byHand(tlsutil.RoleClient, "dc1", "named"), "web", proves, otherHolder},
+		{"a member of the roster", running, member, "web", proves, "from the cluster already"},
+		{"a client", running, client, "nameless", proves, ""},
+		{"a client with a name", running, byHand(tlsutil.RoleClient, "dc1", "named"), "named", proves, ""},
+		{"a client with a server's certificate", running, server, "shares", proves, ""},
+		{"a server", running, server, "s1", proves, ""},
+	} {
+		t.Run(row.what, func(t *testing.T) {
+			c.decide(row.plan)
+			req, reply := &wire.AdoptRequest{Node: row.name, Server: row.name == "s1", Request: newNewcomer(t).request}, &wire.AdoptReply{}
+			req.Proof = row.proof(req)
+			wantError(t, c.pool(row.caller).Call(t.Context(), c.leader.Target, wire.MethodSecureAdopt, req, reply), row.want)
+			if adopted := row.want == ""; (reply.Membership.Certificate != "") != adopted || (len(reply.CA) > 0) != (adopted && req.Server) {
+				t.Errorf("got the CA %t, and the certificate %q", len(reply.CA) > 0, reply.Membership.Certificate)
+			}
+		})
+	}
+
+	c.decide(running)
+	stranger := newNewcomer(t)
+	_, err := c.adopt(c.leader, here, "web", false, stranger, stranger)
+	wantError(t, err, onlyNow)
 }

@@ -24,6 +24,15 @@ func (iss *Issuer) HasName(peer rpc.Peer, node string) bool {
 	return slices.ContainsFunc(peer.Identity.Names, func(name string) bool { return strings.EqualFold(name, want) })
 }
 
+// HasOtherName reports whether a peer has the certificate of a client agent other than node. A certificate need not name any agent.
+func (iss *Issuer) HasOtherName(peer rpc.Peer, node string) bool {
+	namesAgent := func(name string) bool {
+		label, ok := strings.CutSuffix(strings.ToLower(name), "."+strings.ToLower(iss.clientName()))
+		return ok && label != "*"
+	}
+	return slices.ContainsFunc(peer.Identity.Names, namesAgent) && !iss.HasName(peer, node)
+}
+
 // liveMember returns the live member with a name, or nil.
 func (iss *Issuer) liveMember(name string) *serf.Member {
 	return members.Named(members.Live(iss.cfg.MembersNamed(name)), name)
