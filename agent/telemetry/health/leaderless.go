@@ -34,10 +34,21 @@ func (v View) Leaderless() wire.Problems {
 		reason = withRefusal(reason, v.Found, v.concernsServer)
 	}
 	// Without certificates, servers know each other only from gossip.
-	if slices.ContainsFunc(v.Others, func(s Server) bool { return errors.Is(s.PollErr, wire.ErrUnknownCaller) }) && reason.Node == v.Self.Name {
-		reason.Advice = fmt.Sprintf("The other servers do not see %s in gossip. Check its gossip port (ports.serf_lan), for UDP and TCP.", v.Self.Name)
+	refusing := slices.IndexFunc(v.Others, func(s Server) bool { return errors.Is(s.PollErr, wire.ErrUnknownCaller) })
+	if refusing >= 0 && reason.Node == v.Self.Name {
+		reason.Advice = v.adviceForUnknownCaller(v.Others[refusing])
 	}
 	return append(wire.Problems{reason}, reported...)
+}
+
+// adviceForUnknownCaller returns what to do if another server refuses this one, because it does not see it in gossip.
+func (v View) adviceForUnknownCaller(other Server) string {
+	hasJoined := other.InGossip || other.FailedInGossip
+	if host, _, err := net.SplitHostPort(other.Addr); err == nil && !hasJoined { // as after lictor leave and a start without retry_join
+		return fmt.Sprintf("%s has not joined the gossip of the other servers. On %[1]s, run lictor join %s. "+
+			"If that fails, check the gossip port (ports.serf_lan), for UDP and TCP.", v.Self.Name, host)
+	}
+	return fmt.Sprintf("The other servers do not see %s in gossip. Check its gossip port (ports.serf_lan), for UDP and TCP.", v.Self.Name)
 }
 
 // concernsServer reports whether the place of a problem is one of the servers.
