@@ -169,7 +169,8 @@ func keyInUse(ctx context.Context, c cli.AgentClient, agents []wire.EncryptionRo
 		return base64.StdEncoding.EncodeToString(gossip.NewKey()), nil
 	}
 	pools, err := c.Keyring(ctx, &wire.KeyringRequest{Operation: wire.KeyringList})
-	if err != nil {
+	// Agents without a key report an error, but the others still list theirs.
+	if err != nil && !cli.IsKind(err, errNoKeyring) {
 		return "", fmt.Errorf("Error reading the gossip key: %w", err)
 	}
 	for _, p := range pools {
@@ -179,6 +180,10 @@ func keyInUse(ctx context.Context, c cli.AgentClient, agents []wire.EncryptionRo
 				return key, nil
 			}
 		}
+	}
+	if err != nil {
+		return "", fmt.Errorf("only some agents have the gossip key %s, which the kit must contain, and this agent does not show it: "+
+			"run this command on a server that has the key (see %s encryption status), without -http-addr", fingerprint, cli.Program)
 	}
 	return "", fmt.Errorf("the agent does not show the gossip key %s: run this command on a server, as a user who may read its keys",
 		fingerprint)
