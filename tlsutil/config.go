@@ -15,6 +15,9 @@ type Stanza struct {
 	CAPEM, CertPEM, KeyPEM            []byte
 	// MoreCAs are trusted in addition to the CAs in the files, in PEM.
 	MoreCAs []byte
+	// MemberCAFile has the CAs that a member has got with CertFile, if the operator has set CAFile or CAPath. Those that belong to its
+	// cluster are trusted too.
+	MemberCAFile string
 	// Issuers are CAs in PEM, one of which has signed CertPEM. They are trusted only for health checks.
 	Issuers []byte
 	// Issued means that the servers have issued CertPEM (auto_encrypt). The servers accept that

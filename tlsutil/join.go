@@ -270,9 +270,13 @@ func (c *Configurator) IdentifyMember(chain []*x509.Certificate, gracePeriod tim
 }
 
 // Roots returns the CAs that this agent trusts for internal RPC, in PEM.
-func (c *Configurator) Roots() []byte {
-	var out []byte
-	for _, ca := range c.state.Load().rpc.cas {
+func (c *Configurator) Roots() []byte { return encodeCAs(c.state.Load().rpc.cas) }
+
+// ConfiguredRoots is like Roots, without the CAs that the agent has only from the servers.
+func (c *Configurator) ConfiguredRoots() []byte { return encodeCAs(c.state.Load().rpc.configuredCAs) }
+
+func encodeCAs(cas []*x509.Certificate) (out []byte) {
+	for _, ca := range cas {
 		out = append(out, encode("CERTIFICATE", ca.Raw)...)
 	}
 	return out

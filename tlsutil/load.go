@@ -19,6 +19,7 @@ import (
 type material struct {
 	pool          *x509.CertPool // nil without a CA
 	cas           []*x509.Certificate
+	configuredCAs []*x509.Certificate // those of cas that are not from the servers
 	skippedCAs    []error             // why other certificates of ca_file or ca_path are not in cas
 	unusedBlocks  stanzaErrors        // of cert_file and key_file; the errors do not name the stanza
 	cert          *tls.Certificate    // nil without a certificate
@@ -65,6 +66,7 @@ func (c Config) load(name string, s Stanza) (*material, stanzaErrors) {
 	m.permitKeyExchanges(s)
 	m.loadCA(s, fail)
 	m.loadCert(s, fail)
+	m.addClusterCAs(s.MemberCAFile)
 	if len(s.Issuers) > 0 {
 		m.issuers, err = ParseCertificates(s.Issuers)
 		if err != nil {
@@ -159,6 +161,7 @@ func (m *material) loadCA(s Stanza, fail func(string, error)) {
 			fail(s.caKey(), err)
 		}
 	}
+	m.configuredCAs = slices.Clip(m.cas)
 	if len(s.MoreCAs) > 0 {
 		moreCAs, _, err := parseCAs(s.MoreCAs)
 		if err != nil {
@@ -169,6 +172,23 @@ func (m *material) loadCA(s Stanza, fail func(string, error)) {
 	}
 	if len(m.cas) > 0 {
 		m.pool = Pool(m.cas...)
+	}
+}
+
+// addClusterCAs adds those CAs in file that have signed our certificate, or name its trust domain. The other ones are from the configuration
+// of a server, and must not outlast their removal from ours.
+func (m *material) addClusterCAs(file string) {
+	if file == "" || m.cert == nil {
+		return
+	}
+	leaf := m.cert.Leaf
+	cas, _, _ := readCAFile(file) // the next renewal replaces a damaged file
+	for _, ca := range cas {
+		namesTrustDomain := len(ca.URIs) == 1 && len(leaf.URIs) == 1 && ca.URIs[0].Host == leaf.URIs[0].Host
+		if !slices.ContainsFunc(m.cas, ca.Equal) && (namesTrustDomain || leaf.CheckSignatureFrom(ca) == nil) {
+			m.cas = append(m.cas, ca)
+			m.pool = Pool(m.cas...)
+		}
 	}
 }
 

@@ -38,6 +38,18 @@ func (c *Configurator) Trust() Trust {
 	return t
 }
 
+// ConfiguredCAs returns the CAs in the ca_file of a member, as Trust identifies them. It returns nil without Stanza.MemberCAFile.
+func (c *Configurator) ConfiguredCAs() (list []string) {
+	st := c.state.Load()
+	if st.cfg.InternalRPC.MemberCAFile == "" {
+		return nil
+	}
+	for _, ca := range st.rpc.configuredCAs {
+		list = append(list, publicKeyID(ca))
+	}
+	return list
+}
+
 // cachedTrust caches the result of Trust, which is called every few seconds and has to verify signatures. The cache is
 // valid until the settings change, or a certificate becomes valid or expires.
 type cachedTrust struct {

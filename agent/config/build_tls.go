@@ -1,6 +1,7 @@
 package config
 
 import (
+	"path/filepath"
 	"strings"
 
 	"lictor/tlsutil"
@@ -197,6 +198,12 @@ func (c *Config) TLSUtil() tlsutil.Config {
 		Domain:      c.Node.Domain,
 		Server:      c.Node.Server,
 		ServesHTTPS: len(c.Listeners.HTTPS) > 0,
+	}
+	// A member follows the changes of its cluster's CA even if it has a ca_file. Otherwise an eviction would cut it off.
+	rpc, dir := &tc.InternalRPC, filepath.Dir(c.Member.File)
+	usesClusterCertificate := c.Member.File != "" && rpc.CertFile == filepath.Join(dir, "member.pem")
+	if roots := filepath.Join(dir, "roots.pem"); usesClusterCertificate && rpc.CAFile != roots {
+		rpc.MemberCAFile = roots
 	}
 	// verify_incoming needs a certificate, and with auto_encrypt.tls the agent gets its certificate only later, from the
 	// servers. So the setting stays on only for HTTPS with a certificate in a file.

@@ -738,6 +738,7 @@ const tlsTable = `
 ca_file s R P keep &
 ca_path s R P keep
 	The trusted CAs: a file, or else a folder with its subfolders. One CA must be usable.
+	An agent with a certificate from the cluster also trusts the cluster's CAs for RPC.
 cert_file s R P &
 key_file s R P
 	The agent's certificate and private key.

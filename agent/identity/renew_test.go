@@ -25,6 +25,8 @@ type failingServer struct {
 	renewals atomic.Int32
 }
 
+func (s *failingServer) MemberTrust() string { return "" }
+
 func (s *failingServer) RenewSelf([]*x509.Certificate, []byte) (*wire.Membership, error) {
 	s.renewals.Add(1)
 	return nil, s.err

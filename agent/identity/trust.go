@@ -11,11 +11,14 @@ import (
 // replaces. current is the fingerprint of those in the state.
 func (k *Keeper) serverTrustIsOld() (current string, isOld bool) {
 	cfg := k.cfg.Settings()
-	if k.cfg.Server == nil || !cfg.isMember() || !hasClusterCAs(cfg) {
+	if k.cfg.Server == nil || !cfg.isMember() {
 		return "", false
 	}
-	revoked, _ := cfg.Self.Revoked() // a renewal replaces a damaged file
 	current = k.cfg.Server.MemberTrust()
+	if !hasClusterCAs(cfg) { // it may have lost a CA from ca_file that it still has in its files
+		return current, current != "" && current != cfg.Self.StoredTrust()
+	}
+	revoked, _ := cfg.Self.Revoked() // a renewal replaces a damaged file
 	return current, current != "" && current != authority.Trust(k.cfg.TLS.Trust(), revoked)
 }
 
@@ -30,5 +33,5 @@ func ManualCAs(cfg *Settings, conf *tlsutil.Configurator) []byte {
 	if hasClusterCAs(cfg) {
 		return nil
 	}
-	return conf.Roots()
+	return conf.ConfiguredRoots()
 }
