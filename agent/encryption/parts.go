@@ -61,6 +61,10 @@ func (p *Parts) describe(readTraffic func(*gossip.Pool) gossip.Traffic, now time
 			VerifyOutgoing: settings.VerifyOutgoing, VerifyServerHostname: settings.VerifyServerHostname, OnlyClassical: settings.OnlyClassical,
 		},
 	}
+	r.ConfiguredCAs = p.TLS.ConfiguredCAs()
+	if len(r.Trusts) > len(trust.CAs) {
+		r.LocalCAs = trust.CAs
+	}
 	if t := p.TLS.Thresholds(); t != tlsutil.DefaultThresholds() {
 		r.Thresholds = &wire.EncryptionThresholds{WarningDays: t.WarningDays, CriticalDays: t.CriticalDays}
 	}

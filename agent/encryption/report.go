@@ -57,8 +57,8 @@ func shortenReport(r *wire.EncryptionReport, textLimit, reasonLimit int) {
 	r.API = truncate(plainAPIFirst(r.API), maxListeners, &r.Cut)
 	r.Certificates = truncate(r.Certificates, maxCertificates, &r.Cut)
 	r.Troubles = truncate(r.Troubles, maxFaults, &r.Cut)
-	if len(r.Trusts) > maxRoots || len(r.ClientCAs) > maxRoots {
-		r.Trusts, r.ClientCAs = nil, nil // a shortened list would look complete
+	if max(len(r.Trusts), len(r.ClientCAs), len(r.ConfiguredCAs), len(r.LocalCAs)) > maxRoots {
+		r.Trusts, r.ClientCAs, r.ConfiguredCAs, r.LocalCAs = nil, nil, nil, nil // a shortened list would look complete
 	}
 	r.OlderCAs = truncate(r.OlderCAs, maxRoots, &r.Cut)
 	for _, g := range []*wire.EncryptionGossip{&r.LAN, r.WAN} {
@@ -140,6 +140,11 @@ func Encode(r *wire.EncryptionReport) ([]byte, error) {
 		func() bool { return halve(&short.Certificates) },
 		func() bool { return short.WAN != nil && halve(&short.WAN.OtherKeys) },
 		func() bool { return halve(&short.LAN.OtherKeys) },
+		func() bool {
+			removed := short.ConfiguredCAs != nil || short.LocalCAs != nil
+			short.ConfiguredCAs, short.LocalCAs = nil, nil
+			return removed
+		},
 		func() bool { removed := short.Trusts != nil; short.Trusts, short.ClientCAs = nil, nil; return removed },
 	}
 	for {
@@ -220,7 +225,7 @@ func isWellFormed(r *wire.EncryptionReport) bool {
 			return false
 		}
 	}
-	if slices.ContainsFunc(slices.Concat(r.Trusts, r.ClientCAs, r.OlderCAs, []string{r.CA, r.IssuedBy, r.CAKey}), isMalformed) {
+	if slices.ContainsFunc(slices.Concat(r.Trusts, r.ClientCAs, r.ConfiguredCAs, r.LocalCAs, r.OlderCAs, []string{r.CA, r.IssuedBy, r.CAKey}), isMalformed) {
 		return false
 	}
 	return tlsutil.ParsePosture(r.RPC.Posture) != tlsutil.Unknown

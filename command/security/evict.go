@@ -148,7 +148,8 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 			"The cluster has a new CA, but these agents still accept the old one, whose key "+node+" has:", agentLines(e.NeedOldCA))
 		lines = append(lines,
 			"An agent gives it up by itself when it renews its certificate. "+
-				"If it has a ca_file of its own, remove the old CA there, and reload it.")
+				"If it has a ca_file of its own, remove the old CA there, and reload it. "+
+				"If the file has no other CA, remove the setting ca_file instead.")
 	case e.Server && e.ByHand:
 		lines = append(lines, "The cluster has replaced its own CA, but not the one in the ca_file of the servers.")
 	case e.Server:
@@ -186,7 +187,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		}
 	case e.KnowsAll: // the eviction is not finished, or the leader runs an older release
 		lines = append(lines,
-			node+" was a server, and knows the secrets of all tokens. Replace them, the management tokens "+
+			node+" was a server, and knows the secrets of all tokens. When the eviction has finished, replace them, the management tokens "+
 				"first: "+cli.Program+" acl token list")
 	}
 	complete = complete && !e.KnowsAll && len(e.WaysIn) == 0
@@ -215,8 +216,8 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 	if e.Removed {
 		lines = append(lines, node+" is no longer in the member list, nor in the catalog.")
 	} else {
-		lines = append(lines, node+" is still in the member list, because the others have not noticed yet that it is down. To remove it: "+
-			cli.Program+" force-leave -prune "+wire.ShellArgument(node))
+		lines = append(lines, node+" is still in the member list, because the others have not noticed yet that it is down. "+
+			"The leader removes it when they have.")
 	}
 	return strings.Join(lines, "\n"), complete
 }

@@ -203,6 +203,10 @@ type EncryptionReport struct {
 	Troubles []EncryptionTrouble `codec:"x,omitempty"` // traffic with peers that has failed because of encryption or identity
 	// ClientCAs are the CAs that a server trusts besides Trusts, only for client agents (auto_config, auto_encrypt).
 	ClientCAs []string `codec:"u,omitempty" json:",omitempty"`
+	// ConfiguredCAs are those of Trusts that a member has from its own ca_file, and not from the cluster.
+	ConfiguredCAs []string `codec:"g,omitempty" json:",omitempty"`
+	// LocalCAs are those of Trusts that a server trusts for its own datacenter. It is empty unless Trusts has CAs of other datacenters.
+	LocalCAs []string `codec:"d,omitempty" json:",omitempty"`
 	// PlainPorts is nil in the report of an older version.
 	PlainPorts *EncryptionPlainPorts `codec:"p,omitempty" json:",omitempty"`
 	// Thresholds is nil if the agent has the default ones.

@@ -130,9 +130,6 @@ func TestAdviceForEvictedClient(t *testing.T) {
 	stolen.Kill()
 	evicted := s.says(evict, "Make new ones for your other machines")
 	s.admit("c3")
-	if strings.Contains(evicted, "is still in the member list") {
-		s.runs(advised(t, evicted, `lictor (force-leave -prune c2)`))
-	}
 	s.stopsSaying("members", stolen.Name)
 	s.follows(evicted, "snapshot save", "FILE", "saved.snap")
 

@@ -93,6 +93,7 @@ func TestAdviceForAgentThatMissedAnEviction(t *testing.T) {
 	s.says("evict -yes s2", "Give each of them a join token: c1")
 	down.rejoinsWithToken(s)
 	s.says("authority members", " c1 client")
+	s.stopsSaying("evict -yes s2", "Give each of them a join token")
 }
 
 // The new gossip key waits for a client that is alive, but cannot call the servers.

@@ -181,6 +181,18 @@ func TestEachCAOfConsul(t *testing.T) {
 	}
 }
 
+// Consul's CA cannot sign, and nothing needs it.
+func TestAdviceForCAThatCannotSign(t *testing.T) {
+	t.Parallel()
+	orphan := secondaryOf(t, newConsulRoot(t), year)
+	orphan.root = newConsulRoot(t).Cert
+	wantError(t, finishTakeover(t, orphan.start(t, servertest.Options{})), "restart the servers with connect.enabled = false")
+	restarted := orphan.start(t, servertest.Options{NoAuthority: true})
+	if must(t, finishTakeover(t, restarted)); restarted.State().MayRollBack() {
+		t.Error("the takeover is not finished")
+	}
+}
+
 // Consul stores the root of the primary datacenter even if that one refuses the intermediate.
 func TestSecondaryWithoutAnIntermediate(t *testing.T) {
 	t.Parallel()

@@ -123,6 +123,7 @@ func (e *Enforcer) reportFinished(ctx context.Context, goal *wire.Eviction, isFr
 		}
 	}
 	*reply = e.resultOf(goal)
+	e.dropSettled(reply, *goal)
 	reply.KnowsAll = reply.OldTokenCount > 0
 	reply.Removed = e.awaitForgotten(ctx, goal.Names)
 	return nil

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"lictor/agent/identity/roster"
@@ -55,11 +57,16 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 	r, hasRow := &goal.Result, s.namesWithRows()
 	r.OldCAs, r.Rejoin = nil, s.strandedByNewCA()
 	dropped := slices.DeleteFunc(slices.Clone(goal.StolenCAs), func(ca string) bool { return ca == certificates.Fingerprint(newCA) })
-	accepts := acceptsOneOf(dropped)
 	renewalHelps := !roster.Overlap(s.Certificates.ConfiguredCAs(), dropped) // the servers hand out the CAs in their ca_file
 	if renewalHelps {
-		if r.OldCAs, err = s.awaitMembers(ctx, isAnyAgent, accepts); err != nil {
+		var kept map[string]string
+		if r.OldCAs, kept, err = s.awaitDistrust(ctx, isAnyAgent, dropped); err != nil {
 			return err
+		}
+		for _, node := range slices.Sorted(maps.Keys(kept)) {
+			if hasRow[wire.Fold(node)] { // the other agents are asked below
+				r.OldCAs = append(r.OldCAs, node+" ("+kept[node]+")")
+			}
 		}
 	}
 	evicted := s.evictedNames()
@@ -78,13 +85,27 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 		case !mustAsk(&a), a.IsAway() && comesBack:
 		case a.IsAway():
 			r.Rejoin = append(r.Rejoin, a.Node+" (it is down, and the cluster has no record of its key)")
-		case accepts(&a) != "":
-			r.OldCAs = append(r.OldCAs, a.Node+" ("+accepts(&a)+")")
+		case whyAccepts(&a, dropped) != "":
+			r.OldCAs = append(r.OldCAs, a.Node+" ("+whyAccepts(&a, dropped)+")")
 		}
 	}
 	refusers, err := s.announceCAs(ctx, newCA)
 	r.OldCAs = append(r.OldCAs, refusers...)
 	return err
+}
+
+// dropSettled removes the members from the result of a finished eviction that have come back or were evicted since.
+func (e *Enforcer) dropSettled(r *wire.EvictReply, goal wire.Eviction) {
+	e.nameMembers(&goal)
+	keepOnly := func(then, now []string) []string {
+		return slices.DeleteFunc(slices.Clone(then), func(line string) bool { return !slices.Contains(now, line) })
+	}
+	r.ComeBack, r.Admitted = keepOnly(r.ComeBack, goal.Result.ComeBack), keepOnly(r.Admitted, goal.Result.Admitted)
+	hasRow := e.namesWithRows()
+	r.Rejoin = slices.DeleteFunc(slices.Clone(r.Rejoin), func(line string) bool {
+		node := line[:max(strings.LastIndex(line, " ("), 0)]
+		return hasRow[wire.Fold(node)] && !e.isStranded(node) || e.wasEvictedSinceJoin(node)
+	})
 }
 
 // resultOf returns what an eviction has done, and which ways into the cluster are open for the machine now.

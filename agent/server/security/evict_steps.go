@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -243,14 +244,49 @@ func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
 	return s.keepOnlyCA(ctx, newCA)
 }
 
-// acceptsOneOf returns a function that says why an agent may accept one of these CAs, or returns "".
-func acceptsOneOf(cas []string) func(*wire.EncryptionRow) string {
-	return func(r *wire.EncryptionRow) string {
-		if slices.ContainsFunc(cas, func(ca string) bool { return !isKnownToDistrust(r, ca) }) {
-			return "it still accepts the old CA"
+// Reasons why an agent accepts a stolen CA. Only the first one ends without an operator.
+const (
+	untilRenewal  = "it still accepts the old CA"
+	inCAFile      = "its ca_file has the old CA"
+	forDatacenter = "another datacenter still uses the old CA"
+)
+
+// whyAccepts returns why an agent may accept one of these CAs, or "".
+func whyAccepts(r *wire.EncryptionRow, cas []string) (why string) {
+	for _, ca := range cas {
+		switch {
+		case isKnownToDistrust(r, ca):
+		case r.Report == nil:
+			return untilRenewal
+		case slices.Contains(r.Report.ConfiguredCAs, ca):
+			why = inCAFile
+		case len(r.Report.LocalCAs) > 0 && !slices.Contains(r.Report.LocalCAs, ca):
+			why = cmp.Or(why, forDatacenter)
+		default:
+			return untilRenewal
+		}
+	}
+	return why
+}
+
+// awaitDistrust is awaitMembers for the members that accept one of these CAs. It does not wait for what only an operator can change: kept has
+// those reasons, by node name.
+func (s *evictionStep) awaitDistrust(
+	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, cas []string,
+) (late []string, kept map[string]string, err error) {
+	kept = map[string]string{}
+	late, err = s.awaitMembers(ctx, isRelevant, func(r *wire.EncryptionRow) string {
+		switch why := whyAccepts(r, cas); {
+		case why == untilRenewal:
+			return why
+		case why == "":
+			delete(kept, r.Node)
+		case isRelevant(r):
+			kept[r.Node] = why
 		}
 		return ""
-	}
+	})
+	return late, kept, err
 }
 
 // closeStolenCAs waits until the servers refuse the stolen CAs. The thief could pose as a server until then, so it also removes what could
@@ -260,9 +296,11 @@ func (s *evictionStep) closeStolenCAs(ctx context.Context) error {
 	// Only the operator can remove a CA from ca_file. Until then, the thief can fetch the key of the new CA too.
 	staysTrusted := roster.Overlap(s.Certificates.ConfiguredCAs(), stolen)
 	if !staysTrusted {
-		if _, err := s.awaitMembers(ctx, func(r *wire.EncryptionRow) bool { return r.Server }, acceptsOneOf(stolen)); err != nil {
+		_, kept, err := s.awaitDistrust(ctx, func(r *wire.EncryptionRow) bool { return r.Server }, stolen)
+		if err != nil {
 			return err
 		}
+		staysTrusted = slices.Contains(slices.Collect(maps.Values(kept)), inCAFile)
 	}
 	tokens, err := s.Certificates.RevokeTokens(ctx, func(*wire.JoinToken) bool { return true })
 	if err != nil {

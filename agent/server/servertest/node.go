@@ -58,14 +58,15 @@ type Options struct {
 	Open       bool         // gossip accepts plaintext
 	Log        hclog.Logger // nil discards the log
 	// Authority has the CA that this server keeps; nil means an authority without one.
-	Authority *authority.Authority
-	LAN, WAN  *gossip.Pool // may be nil
-	Members   []serf.Member
-	Agents    func() []wire.EncryptionRow // how the agents encrypt; may be nil
-	ACL       access.Settings
-	TTL       time.Duration // the lifetime of certificates, and how long an expired one can still be renewed; 0 means the default
-	Hold      time.Duration // how long calls wait for a leader; 0 means two seconds
-	Reads     *atomic.Int64 // counts how often the state is read; may be nil
+	Authority   *authority.Authority
+	NoAuthority bool         // like connect.enabled = false
+	LAN, WAN    *gossip.Pool // may be nil
+	Members     []serf.Member
+	Agents      func() []wire.EncryptionRow // how the agents encrypt; may be nil
+	ACL         access.Settings
+	TTL         time.Duration // the lifetime of certificates, and how long an expired one can still be renewed; 0 means the default
+	Hold        time.Duration // how long calls wait for a leader; 0 means two seconds
+	Reads       *atomic.Int64 // counts how often the state is read; may be nil
 	// Failover is how long a prepared query waits for a datacenter before it asks the next one, too. 0 means one hour, so that
 	// a busy test machine does not cause a failover.
 	Failover time.Duration
@@ -144,7 +145,7 @@ func New(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Options) 
 }
 
 func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Options) *server.Server {
-	if o.Authority == nil {
+	if o.Authority == nil && !o.NoAuthority {
 		o.Authority = authority.New("", "")
 	}
 	if router == nil {
