@@ -21,7 +21,14 @@ import (
 // has got the key of the new CA before that, but has given it to nobody: the thief can make certificates from the old CA.
 func TestEvictLeavesNoCAWithoutKey(t *testing.T) {
 	t.Parallel()
-	c := startRoster(t, servertest.Options{})
+	for name, caFile := range map[string][]byte{"without ca_file": nil, "with another CA in ca_file": newConsulRoot(t).Cert} {
+		t.Run(name, func(t *testing.T) { evictAndLoseLeader(t, caFile) })
+	}
+}
+
+func evictAndLoseLeader(t *testing.T, caFile []byte) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{ManualCAs: func() []byte { return caFile }})
 	c.fetchesCAKey = true
 	background(t, func(ctx context.Context) { _ = c.follower.Security.Certificates.FetchCAKey(ctx) })
 	thief := c.pool(c.forge("b", tlsutil.RoleServer))

@@ -110,7 +110,7 @@ func (e *Enforcer) checkHolderOfRole(peer rpc.Peer, req *wire.AdoptRequest) erro
 		return errNoGossipProof
 	case e.cfg.State().RosterRow(peer.Identity.KeyID) != nil:
 		return errIsMember
-	case isServer: // a server can fetch the CA's key anyway
+	case isServer: // by its name, or by its address if the servers do not verify names: it may speak Raft already
 		return nil
 	case req.Server || !isClient || e.Certificates.HasOtherName(peer, req.Node):
 		return errOtherHolder

@@ -45,11 +45,17 @@ func (iss *Issuer) checkLeader() error {
 // trustsDroppedCA reports whether this server is a member that still accepts a CA which its cluster has dropped. That ends with its next
 // renewal, which is a moment away.
 func (iss *Issuer) trustsDroppedCA() bool {
-	if !iss.cfg.Consensus.CaughtUp() || len(iss.cfg.ManualCAs()) > 0 {
+	if !iss.cfg.Consensus.CaughtUp() {
 		return false
 	}
 	inUse := iss.CAs()
-	return len(inUse) > 0 && slices.ContainsFunc(iss.cfg.TLS.Trust().CAs, func(ca string) bool { return !slices.Contains(inUse, ca) })
+	return len(inUse) > 0 && slices.ContainsFunc(iss.trustedAsMember(), func(ca string) bool { return !slices.Contains(inUse, ca) })
+}
+
+// trustedAsMember returns the fingerprints of the CAs that this server trusts, without those in its own configuration.
+func (iss *Issuer) trustedAsMember() []string {
+	configured := iss.ConfiguredCAs()
+	return slices.DeleteFunc(iss.cfg.TLS.Trust().CAs, func(ca string) bool { return slices.Contains(configured, ca) })
 }
 
 var errRosterClosed = errors.New("a server is being evicted, and its CA is replaced: ask again")
@@ -67,10 +73,15 @@ func (iss *Issuer) ReplacesStolenCA() bool {
 	return len(roster.ReplacedCAs(iss.cfg.State().Evictions(nil))) > 0
 }
 
-// checkServerKey returns an error if the roster is closed, and peer has only a certificate to show that it is a server. Servers with CAs
-// in their own configuration have hand-made certificates, and cannot be protected in this way.
+// checkServerKey returns an error if the roster is closed, and peer has only a certificate to show that it is a server. A server with CAs
+// in its own configuration may have peers with hand-made certificates, which have no row. It lets them pass unless it trusts a stolen CA as
+// a member. If the configuration itself has that CA, the eviction counts the new one as stolen too.
 func (iss *Issuer) checkServerKey(peer rpc.Peer) error {
-	if peer.Local || iss.IsServerKey(peer.Identity.KeyID) || len(iss.cfg.ManualCAs()) > 0 {
+	if peer.Local || iss.IsServerKey(peer.Identity.KeyID) {
+		return nil
+	}
+	stolen := roster.ReplacedCAs(iss.cfg.State().Evictions(nil))
+	if hasManualCAs := len(iss.cfg.ManualCAs()) > 0; hasManualCAs && !roster.Overlap(iss.trustedAsMember(), stolen) {
 		return nil
 	}
 	return iss.checkRosterOpen()
