@@ -1,12 +1,13 @@
 package gossip
 
 import (
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
+
+	"lictor/internal/sleep"
 )
 
 // This file drops the keys that the cluster has removed while this node was down. The node would otherwise go on accepting a stolen
@@ -31,8 +32,8 @@ type keyCleanup struct {
 // isDue reports whether it is time for an attempt in a pool of this size. The first call for each attempt chooses a random time.
 func (c *keyCleanup) isDue(poolSize int, now time.Time) bool {
 	if c.due.IsZero() {
-		turn := max(0, rand.N(poolSize+1)-keyCleanupsAtOnce)
-		c.due = now.Add(time.Duration(turn) * keyCleanupEvery)
+		turn := sleep.Jitter(time.Duration(poolSize)*keyCleanupEvery, 0, 1)
+		c.due = now.Add(turn - keyCleanupsAtOnce*keyCleanupEvery)
 	}
 	if now.Before(c.due) {
 		return false

@@ -18,7 +18,7 @@ func TestKeyCleanupsAreSpread(t *testing.T) {
 				continue
 			}
 			wait := c.due.Sub(start)
-			perStep[wait]++
+			perStep[wait.Truncate(keyCleanupEvery)]++
 			if wait > time.Duration(size)*keyCleanupEvery || c.isDue(size, start.Add(wait-1)) || !c.isDue(size, start.Add(wait)) {
 				t.Fatalf("%d members: an attempt that is planned after %s is too late, or is not due then", size, wait)
 			}
