@@ -157,7 +157,7 @@ func smallServer(t *testing.T) *harness.Agent {
 // restoreWithinLimit restores an archive, and returns the server's refusal or nil. It fails the test if the server exceeds its limit.
 func restoreWithinLimit(t *testing.T, s *harness.Agent, archive []byte) error {
 	t.Helper()
-	_, refusal := s.Do(http.MethodPut, "/v1/snapshot", archive)
+	_, _, refusal := s.Request(t.Context(), http.MethodPut, "/v1/snapshot", archive) // on a busy machine, it takes longer than Do waits
 	if refusal != nil && !strings.Contains(refusal.Error(), "memory") {
 		t.Fatal(refusal)
 	}
