@@ -64,7 +64,8 @@ func (k *Keeper) adopt(ctx context.Context, planReply *wire.SecurePlanReply) err
 		storeCA = k.cfg.Server.AdoptCA
 	}
 	// The servers may refuse all callers without a certificate, so this agent calls with the certificate that it has.
-	if k.isStrictServer(addr) || hasCertWithoutRole(ownTLS) && ownTLS.VerifyOutgoing {
+	verifiesWithoutRole := hasCertWithoutRole(ownTLS) && ownTLS.VerifyOutgoing
+	if k.isStrictServer(addr) || verifiesWithoutRole {
 		ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
 			req.Proof = k.cfg.LAN.Prove(req.Claim())
 			return k.cfg.Router.CallServer(ctx, cfg.Self.Datacenter, addr, wire.MethodSecureAdopt, req, reply)

@@ -104,7 +104,8 @@ func (e *Enforcer) dropSettled(r *wire.EvictReply, goal wire.Eviction) {
 	hasRow := e.namesWithRows()
 	r.Rejoin = slices.DeleteFunc(slices.Clone(r.Rejoin), func(line string) bool {
 		node := line[:max(strings.LastIndex(line, " ("), 0)]
-		return hasRow[wire.Fold(node)] && !e.isStranded(node) || e.wasEvictedSinceJoin(node)
+		isBack := hasRow[wire.Fold(node)] && !e.isStranded(node)
+		return isBack || e.wasEvictedSinceJoin(node)
 	})
 }
 
