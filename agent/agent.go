@@ -296,7 +296,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		Datacenter: cfg.Node.Datacenter, NodeID: a.nodeID, LAN: a.lan, LeftAt: a.lan.LeftAt, Router: a.router, Conns: a.conns,
 		Home: a.home, Cluster: a.cluster,
 		NeedsACLs: cfg.ACL.Enabled && !cfg.Node.Server,
-		Remote:    func() []serf.Member { return append(a.Members(inWANPool), a.areas.Members()...) },
+		Remote:    func() []serf.Member { return append(a.Members(gossip.WAN), a.areas.Members()...) },
 	})
 	a.tls.UseSetup(a.setupWith)
 	a.openViews(cfg)

@@ -98,7 +98,7 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 // areaTags returns what this server announces in its network areas.
 func (n *announcer) areaTags() members.Tags {
 	tags := n.tags(n.a.cfg.Load(), gossip.Area)
-	tags.Encryption = n.a.encryptionSummary(inWANPool) // areas announce the same as the WAN pool
+	tags.Encryption = n.a.encryptionSummary(gossip.WAN) // areas announce the same as the WAN pool
 	return tags
 }
 
@@ -128,7 +128,7 @@ func (n *announcer) retag(cfg *config.Config) error {
 	}
 	for kind, pool := range n.a.pools() {
 		tags := n.tags(cfg, kind)
-		tags.Encryption = encryption.Summary(report, kind == gossip.WAN)
+		tags.Encryption = encryption.Summary(report, kind)
 		if kind == gossip.LAN {
 			n.a.reports.AddTags(&tags)
 		}

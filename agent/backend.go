@@ -22,17 +22,11 @@ import (
 // This file has the methods that both the HTTP API and the local RPC call, so that a command gives the same answer over
 // either.
 
-// Values for the parameters with the name wan.
-const (
-	inLANPool = false
-	inWANPool = true
-)
-
 // errNoWAN is returned for a WAN request if this agent is not in a WAN pool.
 var errNoWAN = errors.New("this agent is not in a WAN pool: only servers are, and only where ports.serf_wan is on")
 
-func (a *Agent) pool(wan bool) (*gossip.Pool, error) {
-	if !wan {
+func (a *Agent) pool(kind gossip.Kind) (*gossip.Pool, error) {
+	if kind == gossip.LAN {
 		return a.lan, nil
 	}
 	if a.wan == nil {
@@ -43,8 +37,8 @@ func (a *Agent) pool(wan bool) (*gossip.Pool, error) {
 
 // Members returns the members of a pool. It returns nil for the WAN pool if this agent is
 // not in one.
-func (a *Agent) Members(wan bool) []serf.Member {
-	pool, err := a.pool(wan)
+func (a *Agent) Members(kind gossip.Kind) []serf.Member {
+	pool, err := a.pool(kind)
 	if err != nil {
 		return nil
 	}
@@ -59,8 +53,8 @@ func (a *Agent) LAN() *gossip.Pool { return a.lan }
 
 // Join joins a pool through the given addresses and returns how many of them answered. The error lists the addresses
 // that failed, even if some succeeded.
-func (a *Agent) Join(ctx context.Context, addrs []string, wan bool) (int, error) {
-	pool, err := a.pool(wan)
+func (a *Agent) Join(ctx context.Context, addrs []string, kind gossip.Kind) (int, error) {
+	pool, err := a.pool(kind)
 	if err != nil {
 		return 0, err
 	}
@@ -74,32 +68,28 @@ func (a *Agent) Join(ctx context.Context, addrs []string, wan bool) (int, error)
 	}
 	joined, failed := pool.Join(ctx, addrs)
 	var errs []error
-	kind := gossip.LAN
-	if wan {
-		kind = gossip.WAN
-	}
 	for _, f := range failed {
 		// Redact only the parts of the error that come from the caller's input, so that a node ID stays readable.
 		isFromCaller := func(part string) bool { return strings.Contains(strings.ToLower(f.Addr), strings.ToLower(part)) }
 		a.log.Warn("join failed", "pool", kind, "addr", wire.Redact(f.Addr), "error", wire.RedactIf(f.Err.Error(), isFromCaller))
 		errs = append(errs, fmt.Errorf("%s: %w", f.Addr, f.Err))
 	}
-	if !wan && a.metOtherCluster(failed) {
+	if kind == gossip.LAN && a.metOtherCluster(failed) {
 		errs = append(errs, errDevIsolated)
 	}
 	return joined, errors.Join(errs...)
 }
 
-// ForceLeave marks a failed member as left. With prune, it also removes the member from the list. Unless wan is set, it
+// ForceLeave marks a failed member as left. With prune, it also removes the member from the list. In the LAN pool, it
 // also asks the leader to remove its own records of the node. If neither gossip nor the leader knows the node, the
 // error has the text that existing clients expect.
-func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan bool) error {
+func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune bool, kind gossip.Kind) error {
 	if err := a.authorizeForceLeave(ctx, token); err != nil {
 		return err
 	}
 	var found bool
 	var err error
-	if wan {
+	if kind == gossip.WAN {
 		found, err = a.forceLeaveWAN(ctx, token, node, prune)
 	} else {
 		found, err = a.forceLeaveDatacenter(ctx, token, node, prune)
@@ -115,7 +105,7 @@ func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune, wan b
 
 // forceLeaveWAN forces a member to leave the WAN pool only. The name of such a member has the form <node>.<datacenter>.
 func (a *Agent) forceLeaveWAN(ctx context.Context, token, member string, prune bool) (found bool, err error) {
-	pool, err := a.pool(inWANPool)
+	pool, err := a.pool(gossip.WAN)
 	if err != nil {
 		return false, err
 	}

@@ -8,6 +8,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/agent/members"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -18,8 +19,8 @@ import (
 func (a *Agent) encryptionReport() *wire.EncryptionReport { return a.encryptionParts().Report() }
 
 // encryptionSummary returns what this agent would announce about its encryption in the LAN pool, or in the WAN pool.
-func (a *Agent) encryptionSummary(wan bool) members.Encryption {
-	return encryption.Summary(a.encryptionParts().Brief(), wan)
+func (a *Agent) encryptionSummary(kind gossip.Kind) members.Encryption {
+	return encryption.Summary(a.encryptionParts().Brief(), kind)
 }
 
 // encryptionParts returns the parts of this agent from which package encryption builds a report.

@@ -7,6 +7,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/agent/members"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -71,7 +72,7 @@ func TestTagsOfALargePool(t *testing.T) {
 	if announcing(tlsutil.Plain) == 0 {
 		t.Error("all client agents have announced the steps")
 	}
-	if broken := s.gatherer.Broken(s.encryptionSummary(false)); len(broken) > 0 {
+	if broken := s.gatherer.Broken(s.encryptionSummary(gossip.LAN)); len(broken) > 0 {
 		t.Errorf("a reload would warn: %v", broken)
 	}
 	if c := s.gatherer.Latest().Conclude(); c.Mood == encryption.Bad || c.Next != "" {

@@ -10,6 +10,7 @@ import (
 	"lictor/agent/acl/tokens"
 	"lictor/agent/encryption/proof"
 	"lictor/agent/localrpc"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
@@ -84,11 +85,11 @@ func (b localBackend) Describe() *localrpc.Agent {
 }
 
 // ForceLeave implements localrpc.Backend.
-func (b localBackend) ForceLeave(ctx context.Context, token, node string, prune, wan bool) error {
+func (b localBackend) ForceLeave(ctx context.Context, token, node string, prune bool, kind gossip.Kind) error {
 	if err := b.requireWrite(ctx, b.orDefault(token), acl.Operator, ""); err != nil {
 		return err
 	}
-	return b.Agent.ForceLeave(ctx, b.orDefault(token), node, prune, wan)
+	return b.Agent.ForceLeave(ctx, b.orDefault(token), node, prune, kind)
 }
 
 // FireEvent implements localrpc.Backend.

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/config"
+	"lictor/gossip"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -74,7 +75,7 @@ func (a *Agent) reload(source reloadSource, req wire.ReloadRequest) (*reloading,
 	r, err := prepareReload(a, source, req)
 	// Remember which agents are cut off from this agent already, so that warnOfEarlyStep names only the agents that the reload
 	// cuts off.
-	before := a.encryptionSummary(inLANPool)
+	before := a.encryptionSummary(gossip.LAN)
 	brokenBefore := a.gatherer.Broken(before)
 	if err == nil {
 		err = r.tryTLS(a.lifecycle.ctx)
@@ -89,7 +90,7 @@ func (a *Agent) reload(source reloadSource, req wire.ReloadRequest) (*reloading,
 		return nil, err
 	}
 	r.finish(source.announce)
-	if after := a.encryptionSummary(inLANPool); after != before {
+	if after := a.encryptionSummary(gossip.LAN); after != before {
 		r.warnOfEarlyStep(brokenBefore, a.gatherer.Broken(after))
 	}
 	return r, nil

@@ -41,7 +41,7 @@ func TestReloadsWhileLeaving(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, true)
 	m := startNode(t, false, keys{"node_name": "m", "leave_on_terminate": true})
-	if _, err := m.Join(t.Context(), []string{n.ip}, false); err != nil {
+	if _, err := m.Join(t.Context(), []string{n.ip}, gossip.LAN); err != nil {
 		t.Fatal(err)
 	}
 	stop := make(chan struct{})
@@ -76,7 +76,7 @@ func TestReloadsWhileLeaving(t *testing.T) {
 		})
 	}
 	loop(func() {
-		_, _ = m.Join(t.Context(), []string{n.ip}, false)
+		_, _ = m.Join(t.Context(), []string{n.ip}, gossip.LAN)
 		joins.Add(1)
 	})
 	loop(func() { _, _ = m.VerifyEncryption(t.Context(), false) })

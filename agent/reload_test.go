@@ -699,12 +699,12 @@ func TestReloadOfAWrongGossipKey(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, false, keys{"encrypt": testKey})
 	other := startNode(t, true, keys{"encrypt": otherKey, "node_name": "other"})
-	if _, err := n.Join(t.Context(), []string{other.ip}, false); err == nil {
+	if _, err := n.Join(t.Context(), []string{other.ip}, gossip.LAN); err == nil {
 		t.Fatal("two keys, and they joined")
 	}
 	r := n.reloads(keys{"encrypt": otherKey})
 	has(t, r.Warnings, "gossip LAN: this agent encrypts with key "+gossip.Fingerprint(n.key(otherKey))+" now, and has forgotten "+gossip.Fingerprint(n.key(testKey)))
-	if _, err := n.Join(t.Context(), []string{other.ip}, false); err != nil {
+	if _, err := n.Join(t.Context(), []string{other.ip}, gossip.LAN); err != nil {
 		t.Error(err)
 	}
 }
@@ -715,7 +715,7 @@ func TestReloadOfAWrongGossipKeyBeforeItIsSentWith(t *testing.T) {
 	t.Parallel()
 	ready := keys{"encrypt_verify_incoming": false, "encrypt_verify_outgoing": false}
 	n := startNode(t, true, keys{"encrypt": otherKey}, ready)
-	if _, err := startNode(t, false, keys{"encrypt": testKey, "node_name": "m"}, ready).Join(t.Context(), []string{n.ip}, false); err != nil {
+	if _, err := startNode(t, false, keys{"encrypt": testKey, "node_name": "m"}, ready).Join(t.Context(), []string{n.ip}, gossip.LAN); err != nil {
 		t.Fatal(err)
 	}
 	expect.Eventually(t, "the server knows the client", func() bool { return n.lan.NumAlive() >= 2 })
@@ -737,7 +737,7 @@ func TestReloadOfAWrongGossipKeyBeforeItIsSentWith(t *testing.T) {
 func TestReloadOfTheGossipKey(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, true, keys{"encrypt": testKey})
-	if _, err := startNode(t, false, keys{"encrypt": testKey, "node_name": "m"}).Join(t.Context(), []string{n.ip}, false); err != nil {
+	if _, err := startNode(t, false, keys{"encrypt": testKey, "node_name": "m"}).Join(t.Context(), []string{n.ip}, gossip.LAN); err != nil {
 		t.Fatal(err)
 	}
 	expect.Eventually(t, "the server knows the client", func() bool { return n.lan.NumAlive() >= 2 })

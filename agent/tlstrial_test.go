@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"lictor/agent/config"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -19,7 +20,7 @@ func TestReloadNamesAgentsWithoutCertificate(t *testing.T) {
 	s.reloads(files)
 	for name, settings := range map[string]keys{"with": files, "without": {}} {
 		c := startNode(t, false, settings, keys{"node_name": name})
-		if _, err := c.Join(t.Context(), []string{s.ip}, false); err != nil {
+		if _, err := c.Join(t.Context(), []string{s.ip}, gossip.LAN); err != nil {
 			t.Fatal(err)
 		}
 		var leader string
@@ -49,7 +50,7 @@ func TestSuspectSettingsWaitForAServer(t *testing.T) {
 	t.Cleanup(stop)
 	name := keys{"node_name": "c"}
 	c := startNode(t, false, name, files, strict)
-	if _, err := c.Join(t.Context(), []string{s.ip}, false); err != nil {
+	if _, err := c.Join(t.Context(), []string{s.ip}, gossip.LAN); err != nil {
 		t.Fatal(err)
 	}
 	foreign := c.issue(t)

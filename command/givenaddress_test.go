@@ -19,6 +19,7 @@ import (
 	"lictor/agent/telemetry/logs"
 	"lictor/command/cli"
 	"lictor/command/clitest"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -156,12 +157,14 @@ func startRefuser(t *testing.T) *refuser {
 
 func (r *refuser) Describe() *localrpc.Agent { return &localrpc.Agent{HTTP: []string{r.HTTP}} }
 
-func (*refuser) Members(bool) []serf.Member                                       { return nil }
-func (*refuser) Stats() map[string]map[string]string                              { return nil }
-func (*refuser) Leave(context.Context) error                                      { return errRefused }
-func (*refuser) Join(context.Context, []string, bool) (int, error)                { return 0, errRefused }
-func (*refuser) Monitor(string, bool) (*logs.Stream, error)                       { return nil, errRefused }
-func (*refuser) ForceLeave(context.Context, string, string, bool, bool) error     { return errRefused }
+func (*refuser) Members(gossip.Kind) []serf.Member                        { return nil }
+func (*refuser) Stats() map[string]map[string]string                      { return nil }
+func (*refuser) Leave(context.Context) error                              { return errRefused }
+func (*refuser) Join(context.Context, []string, gossip.Kind) (int, error) { return 0, errRefused }
+func (*refuser) Monitor(string, bool) (*logs.Stream, error)               { return nil, errRefused }
+func (*refuser) ForceLeave(context.Context, string, string, bool, gossip.Kind) error {
+	return errRefused
+}
 func (*refuser) FireEvent(context.Context, string, string, *wire.UserEvent) error { return errRefused }
 func (*refuser) VerifyEncryption(context.Context, bool) (*proof.Report, error) {
 	return nil, errRefused

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"lictor/command/cli"
+	"lictor/gossip"
 )
 
 // pipeWith returns the name of a pipe that has the content of a file, as <(cat FILE) does in a shell.
@@ -81,7 +82,7 @@ func (w *witnesses) connect(t *testing.T, in *cli.Invocation, want string) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	err = c.ForceLeave(t.Context(), "n1", false, false)
+	err = c.ForceLeave(t.Context(), "n1", false, gossip.LAN)
 	if seen := w.take(); !slices.Contains(seen, want) {
 		t.Errorf("the agents have seen %q, want %q; %v", seen, want, err)
 	}

@@ -20,6 +20,7 @@ import (
 	"lictor/agent/localrpc"
 	"lictor/command/cli"
 	"lictor/command/clitest"
+	"lictor/gossip"
 	"lictor/tlsutil"
 )
 
@@ -294,7 +295,7 @@ func (w *witnesses) handler(name string) http.HandlerFunc {
 
 func (w *witnesses) Describe() *localrpc.Agent { return &localrpc.Agent{} }
 
-func (w *witnesses) ForceLeave(_ context.Context, token, _ string, _, _ bool) error {
+func (w *witnesses) ForceLeave(_ context.Context, token, _ string, _ bool, _ gossip.Kind) error {
 	w.record("rpc", "token", token)
 	return nil
 }

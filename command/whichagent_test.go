@@ -15,6 +15,7 @@ import (
 	"lictor/agent/localrpc"
 	"lictor/command/cli"
 	"lictor/command/clitest"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
@@ -37,7 +38,7 @@ func (n *neighbour) Describe() *localrpc.Agent {
 	return &localrpc.Agent{Name: n.name, ID: "id of " + n.name, HTTP: []string{strings.TrimPrefix(n.Addr, "http://")}}
 }
 
-func (n *neighbour) Members(bool) []serf.Member {
+func (n *neighbour) Members(gossip.Kind) []serf.Member {
 	return []serf.Member{{Name: n.name, Addr: net.IPv4(127, 0, 0, 1)}}
 }
 

@@ -20,6 +20,14 @@ const (
 	Area
 )
 
+// LANOrWAN returns the kind that a flag, a parameter or a field named "wan" selects.
+func LANOrWAN(wan bool) Kind {
+	if wan {
+		return WAN
+	}
+	return LAN
+}
+
 func (k Kind) String() string { return [...]string{"LAN", "WAN", "area"}[k] }
 
 // Timers has settings of memberlist. A zero field stands for memberlist's default for the

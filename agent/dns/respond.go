@@ -306,8 +306,7 @@ func (s *Server) nameservers(ctx context.Context, q *query, z zone) (ns, glue []
 	names, ttl := s.targetNames(z, ""), q.settings.nodeTTL
 	for _, i := range shuffled(len(d.instances), len(d.instances)) {
 		n := d.instances[i].Node
-		const wan = false
-		a := nodeAddress(n, wan, kindANY)
+		a := nodeAddress(n, false, kindANY) // these servers are in our datacenter, so no WAN address
 		switch {
 		case len(n.Node) > 63 || !validLabel.MatchString(n.Node):
 			s.log.warnLimited("leaving a server out of the NS records, its node name is not a valid DNS label", "node", n.Node)

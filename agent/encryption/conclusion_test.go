@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"lictor/agent/encryption"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
@@ -36,7 +37,7 @@ func TestShortReportKeepsOpenListener(t *testing.T) {
 	}
 	r.API = append(r.API, wire.EncryptionListener{Kind: "http", Addr: "10.0.0.1:8500"})
 	encryption.BoundLocal(r)
-	if !r.Cut || !encryption.Summary(r, false).PlainAPI {
+	if !r.Cut || !encryption.Summary(r, gossip.LAN).PlainAPI {
 		t.Errorf("%+v", r.API)
 	}
 }

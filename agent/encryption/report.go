@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
 	"lictor/agent/members"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -232,9 +233,9 @@ func isWellFormed(r *wire.EncryptionReport) bool {
 }
 
 // Summary returns what an agent with this report announces in the LAN or the WAN pool.
-func Summary(r *wire.EncryptionReport, wan bool) members.Encryption {
+func Summary(r *wire.EncryptionReport, kind gossip.Kind) members.Encryption {
 	g := r.LAN
-	if wan && r.WAN != nil {
+	if kind == gossip.WAN && r.WAN != nil {
 		g = *r.WAN
 	}
 	t := members.Encryption{

@@ -190,7 +190,7 @@ func FuzzDecode(f *testing.F) {
 		}
 		row := wire.EncryptionRow{Node: "a", Status: "alive", Report: r, Gossip: r.LAN.Posture, RPC: r.RPC.Posture}
 		encryption.Judge([]wire.EncryptionRow{row}, time.Now())
-		if _, err := members.ParseEncryption(encryption.Summary(r, false).String()); err != nil && len(r.Certificates) == 0 {
+		if _, err := members.ParseEncryption(encryption.Summary(r, gossip.LAN).String()); err != nil && len(r.Certificates) == 0 {
 			t.Errorf("%+v has no tag: %v", r, err)
 		}
 	})
@@ -234,7 +234,7 @@ func TestCounts(t *testing.T) {
 		}
 	}
 	report := whole()
-	if lan, wan := encryption.Summary(report, false), encryption.Summary(report, true); lan.String() != "1:e:"+keyA+":eh:s:20574:gr" || wan.Gossip != tlsutil.Strict {
+	if lan, wan := encryption.Summary(report, gossip.LAN), encryption.Summary(report, gossip.WAN); lan.String() != "1:e:"+keyA+":eh:s:20574:gr" || wan.Gossip != tlsutil.Strict {
 		t.Errorf("%s and %s", lan, wan)
 	}
 }

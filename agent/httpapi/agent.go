@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"lictor/agent/telemetry/logs"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
@@ -60,7 +61,7 @@ func (a *API) agentVersion(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) agentJoin(w http.ResponseWriter, r *request) error {
-	_, err := a.cfg.Backend.Join(r.Context(), []string{r.name()}, r.q.flag("wan"))
+	_, err := a.cfg.Backend.Join(r.Context(), []string{r.name()}, gossip.LANOrWAN(r.q.flag("wan")))
 	return writeEmpty(w, err)
 }
 
@@ -69,7 +70,7 @@ func (a *API) agentLeave(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) agentForceLeave(w http.ResponseWriter, r *request) error {
-	err := a.cfg.Backend.ForceLeave(r.Context(), r.token(), r.name(), r.q.flag("prune"), r.q.flag("wan"))
+	err := a.cfg.Backend.ForceLeave(r.Context(), r.token(), r.name(), r.q.flag("prune"), gossip.LANOrWAN(r.q.flag("wan")))
 	if wire.RefusedByACLs(err) {
 		return rpcError(err)
 	}

@@ -47,6 +47,7 @@ import (
 	"lictor/agent/services/registry"
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
+	"lictor/gossip"
 	"lictor/internal/loglimit"
 	"lictor/internal/peercred"
 	"lictor/rpc/wire"
@@ -57,11 +58,11 @@ import (
 // goroutine.
 type Backend interface {
 	Tokens
-	Members(wan bool) []serf.Member
+	Members(kind gossip.Kind) []serf.Member
 	LocalMember() serf.Member
-	Join(ctx context.Context, addrs []string, wan bool) (int, error)
+	Join(ctx context.Context, addrs []string, kind gossip.Kind) (int, error)
 	Leave(ctx context.Context) error
-	ForceLeave(ctx context.Context, token, node string, prune, wan bool) error
+	ForceLeave(ctx context.Context, token, node string, prune bool, kind gossip.Kind) error
 	Reload(ctx context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error)
 	Stats() map[string]map[string]string
 	Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error)

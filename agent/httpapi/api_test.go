@@ -29,6 +29,7 @@ import (
 	"lictor/agent/services/registry"
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/logs"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -112,16 +113,16 @@ func agreeing(t testing.TB) *fake {
 	return f
 }
 
-func (f *fake) Members(wan bool) []serf.Member {
-	if wan {
+func (f *fake) Members(kind gossip.Kind) []serf.Member {
+	if kind == gossip.WAN {
 		return nil
 	}
 	return f.members
 }
-func (f *fake) LocalMember() serf.Member                                     { return f.members[0] }
-func (f *fake) Join(context.Context, []string, bool) (int, error)            { return 1, f.err }
-func (f *fake) Leave(context.Context) error                                  { return f.err }
-func (f *fake) ForceLeave(context.Context, string, string, bool, bool) error { return f.err }
+func (f *fake) LocalMember() serf.Member                                            { return f.members[0] }
+func (f *fake) Join(context.Context, []string, gossip.Kind) (int, error)            { return 1, f.err }
+func (f *fake) Leave(context.Context) error                                         { return f.err }
+func (f *fake) ForceLeave(context.Context, string, string, bool, gossip.Kind) error { return f.err }
 func (f *fake) Reload(_ context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error) {
 	f.reloaded.Store(&req)
 	return &wire.ReloadReport{Changed: []string{"RPC: plain -> ready"}}, f.err

@@ -13,6 +13,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/httpapi/reads"
+	"lictor/gossip"
 )
 
 // memberCache keeps the last member list with its JSON. Serf's list has no version, but
@@ -61,14 +62,14 @@ func sameMember(a, b *serf.Member) bool {
 
 // visibleMembers returns the members that the caller may read, and sets the header that says whether some are left out. The names of
 // members of the WAN pool end with their datacenter.
-func visibleMembers(w http.ResponseWriter, c *acl.Caller, members []serf.Member, wan bool) []serf.Member {
+func visibleMembers(w http.ResponseWriter, c *acl.Caller, members []serf.Member, kind gossip.Kind) []serf.Member {
 	if c.SeesAll(acl.Node) {
 		return members
 	}
 	var visible []serf.Member
 	for _, m := range members {
 		node := m.Name
-		if wan {
+		if kind == gossip.WAN {
 			node = strings.TrimSuffix(node, "."+m.Tags["dc"])
 		}
 		if c.May(acl.Node, node, acl.Read) {
@@ -85,25 +86,24 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	if r.URL.RawQuery == "" && c.SeesAll(acl.Node) { // the whole LAN pool, whose JSON is cached
-		const wan = false
-		answer, err := a.members.encode(a.cfg.Backend.Members(wan))
+		answer, err := a.members.encode(a.cfg.Backend.Members(gossip.LAN))
 		if err != nil {
 			return err
 		}
 		return a.writeAnswer(w, r, answer)
 	}
-	wan, segment := r.q.flag("wan"), r.q.get("segment")
+	kind, segment := gossip.LANOrWAN(r.q.flag("wan")), r.q.get("segment")
 	switch {
-	case wan && segment != "" && segment != "_all": // Consul's CLI sends _all for both pools
+	case kind == gossip.WAN && segment != "" && segment != "_all": // Consul's CLI sends _all for both pools
 		return failure(http.StatusBadRequest, "Cannot provide a segment with wan=true")
 	case segment != "" && segment != "_all":
 		return failure(http.StatusInternalServerError, "Network segments are not supported")
 	}
-	members := a.cfg.Backend.Members(wan)
-	if wan && members == nil {
+	members := a.cfg.Backend.Members(kind)
+	if kind == gossip.WAN && members == nil {
 		return a.writeJSON(w, r, nil) // this agent is not in a WAN pool
 	}
-	list := convert(visibleMembers(w, c, members, wan), memberOf)
+	list := convert(visibleMembers(w, c, members, kind), memberOf)
 	matches, err := filterOf[api.AgentMember](r)
 	if err != nil {
 		return err

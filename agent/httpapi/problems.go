@@ -11,6 +11,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/telemetry/health"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
@@ -110,8 +111,7 @@ func (a *API) noAnswerProblem(ctx context.Context, r *request, err error) *wire.
 	} else if a.cfg.UnansweredSince != nil {
 		facts.Since = a.cfg.UnansweredSince()
 	}
-	const wan = false
-	for _, m := range a.cfg.Backend.Members(wan) {
+	for _, m := range a.cfg.Backend.Members(gossip.LAN) {
 		if isServer := m.Tags["role"] == wire.ConsulService; isServer && m.Status != serf.StatusLeft {
 			facts.Servers = append(facts.Servers, m.Name)
 			facts.SomeAlive = facts.SomeAlive || m.Status == serf.StatusAlive

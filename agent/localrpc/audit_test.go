@@ -21,7 +21,7 @@ import (
 // unjoinable resolves no address.
 type unjoinable struct{ *fakeAgent }
 
-func (unjoinable) Join(context.Context, []string, bool) (int, error) {
+func (unjoinable) Join(context.Context, []string, gossip.Kind) (int, error) {
 	return 0, errors.New("no answer")
 }
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"lictor/agent/encryption/proof"
+	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -93,9 +94,9 @@ func (c *Client) Close() error { return c.conn.Close() }
 
 // Members returns the members of the LAN or WAN pool. If the agent is not in a WAN pool,
 // that pool has no members.
-func (c *Client) Members(ctx context.Context, wan bool) ([]Member, error) {
+func (c *Client) Members(ctx context.Context, kind gossip.Kind) ([]Member, error) {
 	cmd := cmdMembersLAN
-	if wan {
+	if kind == gossip.WAN {
 		cmd = cmdMembersWAN
 	}
 	res, err := ask[membersResponse](ctx, c, shortTimeout, cmd, nil)
@@ -103,8 +104,8 @@ func (c *Client) Members(ctx context.Context, wan bool) ([]Member, error) {
 }
 
 // Join makes the agent join a pool. If addr is a name with several addresses, one of them has to answer.
-func (c *Client) Join(ctx context.Context, addr string, wan bool) error {
-	return c.callToChange(ctx, cmdJoin, &joinRequest{Existing: []string{addr}, WAN: wan}, new(joinResponse))
+func (c *Client) Join(ctx context.Context, addr string, kind gossip.Kind) error {
+	return c.callToChange(ctx, cmdJoin, &joinRequest{Existing: []string{addr}, WAN: kind == gossip.WAN}, new(joinResponse))
 }
 
 // Leave makes the agent leave the cluster gracefully and stop.
@@ -113,9 +114,9 @@ func (c *Client) Leave(ctx context.Context) error {
 }
 
 // ForceLeave marks a failed member as left. With prune, it also removes the member from
-// the list. With wan, it does so in the WAN pool only.
-func (c *Client) ForceLeave(ctx context.Context, node string, prune, wan bool) error {
-	return c.callToChange(ctx, cmdForceLeave, &forceLeaveRequest{Node: node, Prune: prune, WAN: wan}, nil)
+// the list.
+func (c *Client) ForceLeave(ctx context.Context, node string, prune bool, kind gossip.Kind) error {
+	return c.callToChange(ctx, cmdForceLeave, &forceLeaveRequest{Node: node, Prune: prune, WAN: kind == gossip.WAN}, nil)
 }
 
 // Reload makes the agent read its configuration again. It returns when the reload has

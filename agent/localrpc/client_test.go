@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/encryption/proof"
+	"lictor/gossip"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -44,10 +45,10 @@ func TestClient(t *testing.T) {
 func checkClient(t *testing.T, f *fakeAgent, c *Client) {
 	t.Helper()
 	ctx := t.Context()
-	if m, err := c.Members(ctx, false); err != nil || len(m) != 1 || m[0].Name != "n1" || m[0].Status != "alive" {
+	if m, err := c.Members(ctx, gossip.LAN); err != nil || len(m) != 1 || m[0].Name != "n1" || m[0].Status != "alive" {
 		t.Fatal(m, err)
 	}
-	if m, err := c.Members(ctx, true); err != nil || len(m) != 0 {
+	if m, err := c.Members(ctx, gossip.WAN); err != nil || len(m) != 0 {
 		t.Fatal(m, err)
 	}
 	if s, err := c.Stats(ctx); err != nil || s["serf_lan"]["members"] != "1" {
@@ -56,7 +57,7 @@ func checkClient(t *testing.T, f *fakeAgent, c *Client) {
 	if a, err := c.Agent(ctx); err != nil || a.Name != "n1" || !slices.Equal(a.HTTP, []string{"127.0.0.1:8500"}) {
 		t.Fatal(a, err)
 	}
-	if err := c.Join(ctx, "127.0.0.1:0", true); err == nil || err.Error() != "this agent is in no WAN pool" {
+	if err := c.Join(ctx, "127.0.0.1:0", gossip.WAN); err == nil || err.Error() != "this agent is in no WAN pool" {
 		t.Fatal(err)
 	}
 	res, err := c.Keyring(ctx, &wire.KeyringRequest{Operation: wire.KeyringList})
@@ -74,7 +75,7 @@ func checkClient(t *testing.T, f *fakeAgent, c *Client) {
 	if id, err := c.FireEvent(ctx, "dc2", ev); err != nil || id != "the id" {
 		t.Fatal(id, err)
 	}
-	if err := c.ForceLeave(ctx, "n9", false, true); err != nil {
+	if err := c.ForceLeave(ctx, "n9", false, gossip.WAN); err != nil {
 		t.Fatal(err)
 	}
 	report, err := c.Reload(ctx, wire.ReloadRequest{AllowLowerSecurity: true})
@@ -255,7 +256,7 @@ func FuzzClient(f *testing.F) {
 		var err error
 		switch kind % 7 {
 		case 0:
-			_, err = c.Members(ctx, false)
+			_, err = c.Members(ctx, gossip.LAN)
 		case 1:
 			_, err = c.Stats(ctx)
 		case 2:
@@ -264,7 +265,7 @@ func FuzzClient(f *testing.F) {
 				t.Error("there is nothing in the list of answers")
 			}
 		case 3:
-			err = c.Join(ctx, "10.0.0.1", false)
+			err = c.Join(ctx, "10.0.0.1", gossip.LAN)
 		case 4:
 			_, err = c.FireEvent(ctx, "", &wire.UserEvent{Name: "x"})
 		case 5:

@@ -16,6 +16,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/members/userevents"
+	"lictor/gossip"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/parselimit"
@@ -67,8 +68,8 @@ func stopStream(_ context.Context, c *session, _ *requestHeader, req *stopReques
 }
 
 func listMembers(_ context.Context, c *session, h *requestHeader, _ *noRequestBody) (any, error) {
-	wan := h.Command == cmdMembersWAN
-	return &membersResponse{Members: toMembers(c.s.backend.Members(wan))}, nil
+	kind := gossip.LANOrWAN(h.Command == cmdMembersWAN)
+	return &membersResponse{Members: toMembers(c.s.backend.Members(kind))}, nil
 }
 
 // membersFiltered lists the LAN members whose status, name and tags match the regular expressions of the request. An
@@ -95,8 +96,7 @@ func membersFiltered(_ context.Context, c *session, _ *requestHeader, req *membe
 	if compileErr != nil {
 		return nil, fmt.Errorf("Failed to compile regex: %w", compileErr) // Serf's text
 	}
-	const wan = false
-	found := slices.DeleteFunc(slices.Clone(c.s.backend.Members(wan)), func(m serf.Member) bool {
+	found := slices.DeleteFunc(slices.Clone(c.s.backend.Members(gossip.LAN)), func(m serf.Member) bool {
 		otherStatus := req.Status != "" && !status.MatchString(m.Status.String())
 		otherName := req.Name != "" && !name.MatchString(m.Name)
 		if otherStatus || otherName {
@@ -134,7 +134,7 @@ func describeAgent(_ context.Context, c *session, _ *requestHeader, _ *noRequest
 }
 
 func join(ctx context.Context, c *session, _ *requestHeader, req *joinRequest) (any, error) {
-	n, err := c.s.backend.Join(ctx, req.Existing, req.WAN)
+	n, err := c.s.backend.Join(ctx, req.Existing, gossip.LANOrWAN(req.WAN))
 	if n > 0 {
 		err = nil // Serf does the same: clients take an error to mean that the whole join failed
 	}
@@ -146,7 +146,7 @@ func leave(ctx context.Context, c *session, _ *requestHeader, _ *noRequestBody) 
 }
 
 func forceLeave(ctx context.Context, c *session, h *requestHeader, req *forceLeaveRequest) (any, error) {
-	return nil, c.s.backend.ForceLeave(ctx, h.token(), req.Node, req.Prune, req.WAN)
+	return nil, c.s.backend.ForceLeave(ctx, h.token(), req.Node, req.Prune, gossip.LANOrWAN(req.WAN))
 }
 
 // reload runs Consul's command reload, which has no options and no report.

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/gossip"
 	"lictor/rpc"
 )
 
@@ -87,4 +88,6 @@ func FuzzServeConn(f *testing.F) {
 // homeAgent does not join the addresses that a fuzzer makes up.
 type homeAgent struct{ *fakeAgent }
 
-func (homeAgent) Join(context.Context, []string, bool) (int, error) { return 0, errors.New("at home") }
+func (homeAgent) Join(context.Context, []string, gossip.Kind) (int, error) {
+	return 0, errors.New("at home")
+}

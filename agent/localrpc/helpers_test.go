@@ -59,15 +59,15 @@ func (f *fakeAgent) MayRead(_ context.Context, _ string, res acl.Resource) error
 
 func (f *fakeAgent) LAN() *gossip.Pool { return f.pool }
 
-func (f *fakeAgent) Members(wan bool) []serf.Member {
-	if wan {
+func (f *fakeAgent) Members(kind gossip.Kind) []serf.Member {
+	if kind == gossip.WAN {
 		return nil
 	}
 	return f.pool.Members()
 }
 
-func (f *fakeAgent) Join(ctx context.Context, addrs []string, wan bool) (int, error) {
-	if wan {
+func (f *fakeAgent) Join(ctx context.Context, addrs []string, kind gossip.Kind) (int, error) {
+	if kind == gossip.WAN {
 		return 0, errors.New("this agent is in no WAN pool")
 	}
 	n, failed := f.pool.Join(ctx, addrs)
@@ -84,7 +84,7 @@ func (f *fakeAgent) Reload(_ context.Context, req wire.ReloadRequest) (*wire.Rel
 	return &wire.ReloadReport{Changed: []string{"RPC: plain -> ready"}, RestartNeeded: []string{"ports.server"}}, nil
 }
 
-func (f *fakeAgent) ForceLeave(_ context.Context, _, node string, _, _ bool) error {
+func (f *fakeAgent) ForceLeave(_ context.Context, _, node string, _ bool, _ gossip.Kind) error {
 	f.called("force-leave " + node)
 	return nil
 }

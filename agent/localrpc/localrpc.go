@@ -59,12 +59,12 @@ type Backend interface {
 	MayRead(ctx context.Context, token string, res acl.Resource) error
 	// Members returns the members of a pool. It returns nil for the WAN pool if the agent
 	// is not in one.
-	Members(wan bool) []serf.Member
+	Members(kind gossip.Kind) []serf.Member
 	// Join returns how many of addrs answered. The error lists the addresses that failed, even if some succeeded.
-	Join(ctx context.Context, addrs []string, wan bool) (int, error)
+	Join(ctx context.Context, addrs []string, kind gossip.Kind) (int, error)
 	// Leave leaves gracefully. The agent stops afterwards.
 	Leave(ctx context.Context) error
-	ForceLeave(ctx context.Context, token, node string, prune, wan bool) error
+	ForceLeave(ctx context.Context, token, node string, prune bool, kind gossip.Kind) error
 	// Reload returns after the reload has run.
 	Reload(ctx context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error)
 	Stats() map[string]map[string]string

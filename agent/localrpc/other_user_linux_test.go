@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
@@ -44,16 +45,16 @@ func callAll(addr string) map[string]string {
 	note := func(name string, err error) {
 		out[name] = fmt.Sprint(err)
 	}
-	_, err = c.Members(ctx, false)
+	_, err = c.Members(ctx, gossip.LAN)
 	note("members", err)
 	_, err = c.Stats(ctx)
 	note("stats", err)
-	note("join", c.Join(ctx, "127.0.0.1:1", false))
+	note("join", c.Join(ctx, "127.0.0.1:1", gossip.LAN))
 	_, err = c.Keyring(ctx, &wire.KeyringRequest{Operation: wire.KeyringList})
 	note("keyring", err)
 	_, err = c.FireEvent(ctx, "", &wire.UserEvent{Name: "x"})
 	note("event", err)
-	note("force-leave", c.ForceLeave(ctx, "x", false, false))
+	note("force-leave", c.ForceLeave(ctx, "x", false, gossip.LAN))
 	_, err = c.Reload(ctx, wire.ReloadRequest{})
 	note("reload", err)
 	briefly, cancel := context.WithTimeout(ctx, patience/2) // a monitor that is allowed does not end by itself

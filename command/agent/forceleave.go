@@ -4,6 +4,7 @@ import (
 	"flag"
 
 	"lictor/command/cli"
+	"lictor/gossip"
 )
 
 var forceLeaveCommand = &cli.Command{
@@ -24,7 +25,7 @@ var forceLeaveCommand = &cli.Command{
 		wan := fs.Bool("wan", false, "Remove the member from the WAN pool only.")
 		cli.EnterpriseFlags(fs)
 		return func(in *cli.Invocation) int {
-			if err := in.Agent().ForceLeave(in.Ctx, in.Args[0], *prune, *wan); err != nil {
+			if err := in.Agent().ForceLeave(in.Ctx, in.Args[0], *prune, gossip.LANOrWAN(*wan)); err != nil {
 				return in.Fail("Error force leaving: %s", err)
 			}
 			return 0

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"lictor/command/cli"
+	"lictor/gossip"
 )
 
 var joinCommand = &cli.Command{
@@ -25,7 +26,7 @@ var joinCommand = &cli.Command{
 			c := in.Agent()
 			joined := 0
 			for _, addr := range in.Args {
-				err := c.Join(in.Ctx, addr, *wan)
+				err := c.Join(in.Ctx, addr, gossip.LANOrWAN(*wan))
 				if cli.HasAdvice(err) { // the local agent does not answer, so the other addresses would fail too
 					return in.Fail("%s", err)
 				}

@@ -19,6 +19,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/command/cli"
+	"lictor/gossip"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
@@ -61,11 +62,11 @@ func (o *membersOptions) run(in *cli.Invocation) int {
 		return in.Fail("-filter=%s is not a filter expression such as 'Tags.dc == dc1': %s", o.filter, err)
 	}
 	c := in.Agent()
-	all, err := c.Members(in.Ctx, o.wan)
+	all, err := c.Members(in.Ctx, gossip.LANOrWAN(o.wan))
 	if _, overRPC := c.(*cli.RPCClient); overRPC && cli.IsKind(err, wire.ErrPermissionDenied) {
 		// The local RPC trusts root and the user that runs the agent. It refuses any other user whose token may not read
 		// all members. Try the HTTP API, which shows the members that the token may read.
-		if readable, httpErr := in.API().Members(in.Ctx, o.wan); httpErr == nil && len(readable) > 0 {
+		if readable, httpErr := in.API().Members(in.Ctx, gossip.LANOrWAN(o.wan)); httpErr == nil && len(readable) > 0 {
 			all, err = readable, nil
 		}
 	}

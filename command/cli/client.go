@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/encryption/proof"
+	"lictor/gossip"
 	"lictor/internal/textfile"
 	"lictor/rpc/wire"
 )
@@ -24,11 +25,11 @@ import (
 // AgentClient is a connection to a running agent. Every method blocks until the agent has
 // answered or ctx is done. The caller must call Close.
 type AgentClient interface {
-	Members(ctx context.Context, wan bool) ([]*api.AgentMember, error)
+	Members(ctx context.Context, kind gossip.Kind) ([]*api.AgentMember, error)
 	// Join makes the agent join the agent at addr.
-	Join(ctx context.Context, addr string, wan bool) error
+	Join(ctx context.Context, addr string, kind gossip.Kind) error
 	Leave(ctx context.Context) error
-	ForceLeave(ctx context.Context, node string, prune, wan bool) error
+	ForceLeave(ctx context.Context, node string, prune bool, kind gossip.Kind) error
 	// Reload returns after the agent has reloaded. The report is nil if the agent sends none,
 	// as Consul's agents do.
 	Reload(ctx context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error)
@@ -57,9 +58,6 @@ const (
 	// MaxSecretFile is the largest file that is read as an auth key, a token or a gossip key.
 	MaxSecretFile = 64 << 10
 )
-
-// lanPool is the value of the argument wan that selects the LAN gossip pool.
-const lanPool = false
 
 // Target says how to reach one agent: over the HTTP API if HTTP is set, else over its local
 // RPC.

@@ -19,6 +19,7 @@ import (
 
 	"lictor/agent/encryption/proof"
 	"lictor/agent/localrpc"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -285,22 +286,22 @@ func (h *HTTPClient) Close() error {
 }
 
 // Members implements AgentClient.
-func (h *HTTPClient) Members(_ context.Context, wan bool) ([]*api.AgentMember, error) {
-	out, err := h.Agent().MembersOpts(api.MembersOpts{WAN: wan, Segment: api.AllSegments})
+func (h *HTTPClient) Members(_ context.Context, kind gossip.Kind) ([]*api.AgentMember, error) {
+	out, err := h.Agent().MembersOpts(api.MembersOpts{WAN: kind == gossip.WAN, Segment: api.AllSegments})
 	return out, h.Explain(err)
 }
 
 // Join implements AgentClient.
-func (h *HTTPClient) Join(_ context.Context, addr string, wan bool) error {
-	return h.Explain(h.Agent().Join(addr, wan))
+func (h *HTTPClient) Join(_ context.Context, addr string, kind gossip.Kind) error {
+	return h.Explain(h.Agent().Join(addr, kind == gossip.WAN))
 }
 
 // Leave implements AgentClient.
 func (h *HTTPClient) Leave(context.Context) error { return h.Explain(h.Agent().Leave()) }
 
 // ForceLeave implements AgentClient.
-func (h *HTTPClient) ForceLeave(_ context.Context, node string, prune, wan bool) error {
-	return h.Explain(h.Agent().ForceLeaveOpts(node, api.ForceLeaveOpts{Prune: prune, WAN: wan}))
+func (h *HTTPClient) ForceLeave(_ context.Context, node string, prune bool, kind gossip.Kind) error {
+	return h.Explain(h.Agent().ForceLeaveOpts(node, api.ForceLeaveOpts{Prune: prune, WAN: kind == gossip.WAN}))
 }
 
 // Reload implements AgentClient.

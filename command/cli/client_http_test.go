@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/localrpc"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -85,13 +86,13 @@ func TestHTTPClient(t *testing.T) {
 			t.Errorf("%s: %v, asked %q", what, err, (*asked)[len(*asked)-1])
 		}
 	}
-	m, err := c.Members(ctx, false)
+	m, err := c.Members(ctx, gossip.LAN)
 	check("members", len(m) == 3, err)
-	m, err = c.Members(ctx, true)
+	m, err = c.Members(ctx, gossip.WAN)
 	check("wan members", len(m) == 0, err)
-	check("join", true, c.Join(ctx, "10.0.0.1:8301", true))
+	check("join", true, c.Join(ctx, "10.0.0.1:8301", gossip.WAN))
 	check("leave", true, c.Leave(ctx))
-	check("force-leave", true, c.ForceLeave(ctx, "n", true, false))
+	check("force-leave", true, c.ForceLeave(ctx, "n", true, gossip.LAN))
 	report, err := c.Reload(ctx, wire.ReloadRequest{})
 	check("reload of an agent of Consul", report == nil, err)
 	report, err = c.Reload(ctx, wire.ReloadRequest{AllowLowerSecurity: true})
@@ -166,7 +167,7 @@ func TestHTTPOverASocketAndTLS(t *testing.T) {
 	srv := &httptest.Server{Listener: ln, Config: &http.Server{Handler: handler}}
 	srv.Start()
 	t.Cleanup(srv.Close)
-	if _, err := dialTest(t, &HTTPTarget{Addr: "unix://" + ln.Addr().String()}).Members(t.Context(), false); err != nil {
+	if _, err := dialTest(t, &HTTPTarget{Addr: "unix://" + ln.Addr().String()}).Members(t.Context(), gossip.LAN); err != nil {
 		t.Errorf("socket: %v", err)
 	}
 
@@ -175,7 +176,7 @@ func TestHTTPOverASocketAndTLS(t *testing.T) {
 	host := strings.TrimPrefix(secure.URL, "https://")
 	// The module's own variable must not turn verification off behind our back.
 	t.Setenv("CONSUL_HTTP_SSL_VERIFY", "false")
-	if _, err := dialTest(t, &HTTPTarget{Addr: secure.URL}).Members(t.Context(), false); err == nil || !strings.Contains(err.Error(), "-ca-file") {
+	if _, err := dialTest(t, &HTTPTarget{Addr: secure.URL}).Members(t.Context(), gossip.LAN); err == nil || !strings.Contains(err.Error(), "-ca-file") {
 		t.Errorf("a server that nobody vouches for: %v", err)
 	}
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: secure.Certificate().Raw})
@@ -183,7 +184,7 @@ func TestHTTPOverASocketAndTLS(t *testing.T) {
 	if err := os.WriteFile(caFile, append([]byte("\ufeff"), ca...), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := dialTest(t, &HTTPTarget{Addr: secure.URL, TLS: api.TLSConfig{CAFile: caFile}}).Members(t.Context(), false); err != nil {
+	if _, err := dialTest(t, &HTTPTarget{Addr: secure.URL, TLS: api.TLSConfig{CAFile: caFile}}).Members(t.Context(), gossip.LAN); err != nil {
 		t.Errorf("a CA file with a byte order mark: %v", err)
 	}
 	odd := "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
@@ -191,7 +192,7 @@ func TestHTTPOverASocketAndTLS(t *testing.T) {
 	if err := errors.Join(os.WriteFile(filepath.Join(folder, "odd.pem"), []byte(odd), 0o600), os.WriteFile(filepath.Join(folder, "ca.pem"), ca, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := dialTest(t, &HTTPTarget{Addr: secure.URL, TLS: api.TLSConfig{CAPath: folder}}).Members(t.Context(), false); err != nil {
+	if _, err := dialTest(t, &HTTPTarget{Addr: secure.URL, TLS: api.TLSConfig{CAPath: folder}}).Members(t.Context(), gossip.LAN); err != nil {
 		t.Errorf("an odd file among the CAs: %v", err)
 	}
 	if err := os.WriteFile(caFile, nil, 0o600); err != nil {
@@ -200,26 +201,26 @@ func TestHTTPOverASocketAndTLS(t *testing.T) {
 	if _, err := DialHTTP(t.Context(), &HTTPTarget{Addr: secure.URL, TLS: api.TLSConfig{CAFile: caFile}}); err == nil || !strings.Contains(err.Error(), "ca.pem: the file is empty") {
 		t.Errorf("without a CA, that of the machine would count: %v", err)
 	}
-	if _, err := dialTest(t, &HTTPTarget{Addr: secure.URL, TLS: api.TLSConfig{CAPem: ca, Address: "elsewhere"}}).Members(t.Context(), false); err == nil || !strings.Contains(err.Error(), "-tls-server-name") {
+	if _, err := dialTest(t, &HTTPTarget{Addr: secure.URL, TLS: api.TLSConfig{CAPem: ca, Address: "elsewhere"}}).Members(t.Context(), gossip.LAN); err == nil || !strings.Contains(err.Error(), "-tls-server-name") {
 		t.Errorf("a server of another name: %v", err)
 	}
 	demanding := httptest.NewUnstartedServer(handler)
 	demanding.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert}
 	demanding.StartTLS()
 	t.Cleanup(demanding.Close)
-	if _, err := dialTest(t, &HTTPTarget{Addr: demanding.URL, TLS: api.TLSConfig{CAPem: ca}}).Members(t.Context(), false); err == nil || !strings.Contains(err.Error(), "-client-cert") {
+	if _, err := dialTest(t, &HTTPTarget{Addr: demanding.URL, TLS: api.TLSConfig{CAPem: ca}}).Members(t.Context(), gossip.LAN); err == nil || !strings.Contains(err.Error(), "-client-cert") {
 		t.Errorf("a server that wants a certificate: %v", err)
 	}
 	plain := httptest.NewServer(handler)
 	t.Cleanup(plain.Close)
-	if _, err := dialTest(t, &HTTPTarget{Addr: strings.TrimPrefix(plain.URL, "http://"), SSL: true}).Members(t.Context(), false); err == nil || !strings.Contains(err.Error(), "speaks plain HTTP") {
+	if _, err := dialTest(t, &HTTPTarget{Addr: strings.TrimPrefix(plain.URL, "http://"), SSL: true}).Members(t.Context(), gossip.LAN); err == nil || !strings.Contains(err.Error(), "speaks plain HTTP") {
 		t.Errorf("HTTPS to plain HTTP: %v", err)
 	}
-	if _, err := dialTest(t, &HTTPTarget{Addr: host}).Members(t.Context(), false); err == nil || !strings.Contains(err.Error(), "speaks HTTPS") {
+	if _, err := dialTest(t, &HTTPTarget{Addr: host}).Members(t.Context(), gossip.LAN); err == nil || !strings.Contains(err.Error(), "speaks HTTPS") {
 		t.Errorf("plain HTTP to HTTPS: %v", err)
 	}
 	unverified := &HTTPTarget{Addr: host, SSL: true, TLS: api.TLSConfig{InsecureSkipVerify: true}}
-	if _, err := dialTest(t, unverified).Members(t.Context(), false); err != nil {
+	if _, err := dialTest(t, unverified).Members(t.Context(), gossip.LAN); err != nil {
 		t.Errorf("verification off: %v", err)
 	}
 	if _, err := DialHTTP(t.Context(), &HTTPTarget{Addr: host, TLS: api.TLSConfig{CAFile: "/none.pem"}}); err == nil {

@@ -10,6 +10,7 @@ import (
 
 	"lictor/agent/httpapi"
 	"lictor/agent/localrpc"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
@@ -30,8 +31,8 @@ func DialRPC(ctx context.Context, t Target) (AgentClient, error) {
 func noLocalRPC(err error) bool { return isDialError(err) || errors.Is(err, localrpc.ErrProtocol) }
 
 // Members implements AgentClient.
-func (r *RPCClient) Members(ctx context.Context, wan bool) ([]*api.AgentMember, error) {
-	list, err := r.Client.Members(ctx, wan)
+func (r *RPCClient) Members(ctx context.Context, kind gossip.Kind) ([]*api.AgentMember, error) {
+	list, err := r.Client.Members(ctx, kind)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +57,7 @@ func (r *RPCClient) Members(ctx context.Context, wan bool) ([]*api.AgentMember, 
 func (r *RPCClient) Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*wire.KeyringResponse, error) {
 	res, err := r.Client.Keyring(ctx, req)
 	if IsKind(err, wire.ErrNoServers) {
-		if members, listErr := r.Members(ctx, lanPool); listErr == nil {
+		if members, listErr := r.Members(ctx, gossip.LAN); listErr == nil {
 			return nil, advise(err, string(wire.ErrNoServers)+": "+quorumAdvice(members, nil), "")
 		}
 	}

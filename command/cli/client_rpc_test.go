@@ -7,6 +7,8 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"lictor/gossip"
 )
 
 func TestRPCRefusedSaysWhereAndHow(t *testing.T) {
@@ -85,7 +87,7 @@ func TestCommandsUseTheHTTPAPIWithoutALocalRPC(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		members, err := c.Members(t.Context(), false)
+		members, err := c.Members(t.Context(), gossip.LAN)
 		if err != nil || len(members) != 1 || members[0].Name != "bulldog" {
 			t.Errorf("%s: %v %v", name, members, err)
 		}

@@ -43,7 +43,7 @@ func (h *HTTPClient) whyNoLeader(err error) string {
 	if why := h.whyCutOff(); why != "" {
 		return text + ": " + why
 	}
-	list, err := h.Agent().Members(lanPool)
+	list, err := h.Agent().MembersOpts(api.MembersOpts{})
 	if err != nil {
 		return ""
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/encryption/proof"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 )
 
@@ -35,18 +36,18 @@ type FakeAgent struct {
 
 func (f *FakeAgent) record(name string) error { f.Calls = append(f.Calls, name); return f.Err }
 
-func (f *FakeAgent) Members(_ context.Context, wan bool) ([]*api.AgentMember, error) {
-	if wan {
+func (f *FakeAgent) Members(_ context.Context, kind gossip.Kind) ([]*api.AgentMember, error) {
+	if kind == gossip.WAN {
 		return f.MemberList, f.record("members wan")
 	}
 	return f.MemberList, f.record("members")
 }
 
-func (f *FakeAgent) Join(_ context.Context, addr string, wan bool) error {
+func (f *FakeAgent) Join(_ context.Context, addr string, kind gossip.Kind) error {
 	if addr == f.BadJoin {
 		return errors.New("no such host")
 	}
-	if wan {
+	if kind == gossip.WAN {
 		addr += " wan"
 	}
 	return f.record("join " + addr)
@@ -54,12 +55,12 @@ func (f *FakeAgent) Join(_ context.Context, addr string, wan bool) error {
 
 func (f *FakeAgent) Leave(context.Context) error { return f.record("leave") }
 
-func (f *FakeAgent) ForceLeave(_ context.Context, node string, prune, wan bool) error {
+func (f *FakeAgent) ForceLeave(_ context.Context, node string, prune bool, kind gossip.Kind) error {
 	name := "force-leave " + node
 	if prune {
 		name += " prune"
 	}
-	if wan {
+	if kind == gossip.WAN {
 		name += " wan"
 	}
 	return f.record(name)

@@ -13,6 +13,7 @@ import (
 
 	"lictor/agent/httpapi"
 	"lictor/command/cli"
+	"lictor/gossip"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
@@ -49,8 +50,7 @@ var evictCommand = &cli.Command{
 // which is 2 if the machine may still have a valid secret.
 func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 	c := in.API()
-	const wan = false
-	members, err := c.Members(in.Ctx, wan)
+	members, err := c.Members(in.Ctx, gossip.LAN)
 	if err != nil {
 		return in.Fail("Error asking for the members: %s", err)
 	}

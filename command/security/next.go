@@ -6,6 +6,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/command/cli"
+	"lictor/gossip"
 )
 
 // A restore into a new cluster needs the private key of the CA, and a snapshot that knows this CA. The commands that change
@@ -18,8 +19,7 @@ func nextAfterNewCA(in *cli.Invocation, replaced bool) string {
 		text += " A copy of the old key does not help."
 	}
 	text += " Next:\n"
-	const wan = false
-	if lan, err := in.API().Members(in.Ctx, wan); err == nil && backupsCarryCAKey(lan) {
+	if lan, err := in.API().Members(in.Ctx, gossip.LAN); err == nil && backupsCarryCAKey(lan) {
 		text += "1. The encrypted backups get the key within a minute. Check that they work:\n\t" + cli.Program + " snapshot list\n"
 	} else {
 		text += "1. No snapshot has the key. Copy this file from a server to a safe place:\n\tDATA_DIR/authority/ca-key.pem\n"

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
@@ -27,8 +28,7 @@ type takeoverClient struct {
 
 // clientsOf asks an agent for the client agents of its datacenter.
 func clientsOf(c *cli.HTTPClient) (clients []takeoverClient, _ error) {
-	const wan = false
-	list, err := c.Agent().Members(wan)
+	list, err := c.Agent().MembersOpts(api.MembersOpts{})
 	for _, m := range list {
 		tags := members.ParseTags(m.Tags)
 		if tags.Role == members.RoleClient && serf.MemberStatus(m.Status) == serf.StatusAlive {

@@ -35,8 +35,7 @@ func serversOf(c *cli.HTTPClient) ([]takeoverServer, error) {
 	if err != nil {
 		return nil, err
 	}
-	const wan = false
-	list, err := c.Agent().Members(wan)
+	list, err := c.Agent().MembersOpts(api.MembersOpts{})
 	if err != nil {
 		return nil, err
 	}

@@ -133,7 +133,7 @@ func (m *machine) member(wan bool) serf.Member {
 		tags.Role, tags.RPCPort = members.RoleServer, 8300
 	}
 	if !m.consul {
-		tags.Build, tags.Encryption = "1.21.0:lictor-1.0.0", encryption.Summary(m.settings(), wan)
+		tags.Build, tags.Encryption = "1.21.0:lictor-1.0.0", encryption.Summary(m.settings(), gossip.LANOrWAN(wan))
 	}
 	member := serf.Member{Name: m.name, Addr: net.ParseIP(m.host), Port: 8301, Tags: tags.Map(), Status: serf.StatusAlive}
 	if wan {
