@@ -54,7 +54,7 @@ func (f *follower) check() *need {
 	if forcesKeyChange(plan) {
 		share = k.newsShare()
 	}
-	n := need{cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, share: share, hasDeadline: forcesKeyChange(plan)}
+	n := need{cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, share: share}
 	if !isKnown {
 		n.delay = max(k.ownDelay(share)-answer.Lingered, 0)
 	}

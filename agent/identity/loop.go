@@ -41,9 +41,7 @@ type need struct {
 	share   time.Duration // what an attempt costs the servers: see spread.go
 	// isCommon means that all agents get this need at the same moment, so that the first attempt waits for a slot too.
 	isCommon bool
-	// hasDeadline means that the cluster does not wait for longer than the window of share, so that no retry may either.
-	hasDeadline bool
-	delay       time.Duration // a fixed wait before the first attempt
+	delay    time.Duration // a fixed wait before the first attempt
 }
 
 var (
@@ -150,7 +148,7 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 	d.pausedUntil, d.slot = time.Now().Add(sleep.Jitter(d.pause, 0.5, 1.5)), timeSlot{}
 	retryAt := d.pausedUntil
 	if again := d.check(); again != nil && again.cause == n.cause {
-		retryAt = retryAt.Add(k.retrySlot(ctx, again, d.attempts))
+		retryAt = retryAt.Add(k.spreadDelay(again.share))
 		d.slot.at, d.need = retryAt, *again
 	} else {
 		d.attempts = 0
@@ -159,14 +157,6 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 		d.logFailure("at", retryAt.UTC().Format(time.RFC3339), "error", err)
 	}
 	return 0, err
-}
-
-// retrySlot returns the wait for a slot after so many attempts.
-func (k *Keeper) retrySlot(ctx context.Context, n *need, attempts int) time.Duration {
-	if n.hasDeadline {
-		return k.spreadDelay(n.share)
-	}
-	return k.nextSlot(ctx, shareAfterFailures(n.share, attempts))
 }
 
 // schedule records the present need of a duty, and gives the duty a slot. News keep a first slot that has not come yet, unless they are more

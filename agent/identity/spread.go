@@ -16,8 +16,7 @@ import (
 // thousands of queries at once, and changes that follow each other cost one answer. That time counts towards the wait for a step of the plan.
 //
 // The rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
-// So when its slot for a handshake has come, an agent pings its server. If the answer is late, the agent asks for another slot. Those
-// slots follow each other without a gap, so the last agents do not wait as if thousands were left.
+// So when its slot for a handshake has come, an agent pings its server. If the answer is late, the agent draws another slot.
 
 // A share is the part of the window for one agent: the time that the servers get for its work.
 const (
@@ -67,35 +66,8 @@ func (k *Keeper) newsShare() time.Duration {
 	return min(callShare, maxNewsDelay/time.Duration(max(k.cfg.LAN.NumAlive()-spreadThreshold, 1)))
 }
 
-// slotTimeout limits how long an agent waits until its server names a slot.
-const slotTimeout = 3 * time.Second
-
-// nextSlot returns how long this agent waits before it comes back to work that was postponed or has failed. Only the servers know how many
-// others still have that work, so the agent's server names the slot. Without an answer, the agent assumes that all have.
-func (k *Keeper) nextSlot(ctx context.Context, share time.Duration) time.Duration {
-	window := k.window(share)
-	if isWorthACall := window > time.Second && k.answers.missingFor() == 0; isWorthACall {
-		ctx, cancel := context.WithTimeout(ctx, slotTimeout)
-		defer cancel()
-		servers := max(len(k.cfg.Router.Servers(k.cfg.Settings().Self.Datacenter)), 1) // each has a queue of its own
-		req, wait := &wire.TurnRequest{Length: share * time.Duration(servers), MaxWait: window}, time.Duration(0)
-		switch err := k.cfg.Call(ctx, wire.MethodSecureTurn, req, &wait); {
-		case err == nil && wait <= window:
-			return wait
-		case err == nil, wire.LacksMethod(err): // the queue is full, or the server has none
-			return k.spreadDelay(share)
-		}
-	}
-	// The connection pool backs off from servers that do not answer. A long wait on top of that would outlast their recovery.
-	return k.spreadDelay(min(share, surveyShare))
-}
-
 // maxPostponements is how often an agent postpones its slot. Without a limit, a server could keep its agents from following the cluster.
-const maxPostponements = 16
-
-// postponedShare is the least share of a postponed slot, for each postponement so far. A slot costs a ping and a call even if the agent lets it pass.
-// At a steady rate, those alone could keep very busy servers lagging.
-const postponedShare = 2 * time.Millisecond
+const maxPostponements = 32
 
 // timeSlot is the moment at which an agent may make an attempt. The zero value means that it has none.
 type timeSlot struct {
@@ -110,8 +82,7 @@ func (k *Keeper) postpone(ctx context.Context, t *timeSlot, share time.Duration)
 		return false
 	}
 	t.postponements++
-	wait := k.nextSlot(ctx, max(share, postponedShare*time.Duration(t.postponements)))
-	t.at = time.Now().Add(wait)
+	t.at = time.Now().Add(k.spreadDelay(share))
 	return true
 }
 
@@ -121,16 +92,6 @@ func (t *timeSlot) scheduleWithin(maxDelay time.Duration) {
 	if latest := time.Now().Add(maxDelay); t.at.IsZero() || latest.Before(t.at) {
 		t.at = latest
 	}
-}
-
-// maxShareFactor limits how much shareAfterFailures lets a share grow.
-const maxShareFactor = 4
-
-// shareAfterFailures returns the share for the attempt after some failures. Each failure doubles the share. The shares are estimates,
-// and slower servers get more work than they can do before the agents time out. If the agents then came back at the same rate, the
-// servers would never catch up.
-func shareAfterFailures(share time.Duration, failures int) time.Duration {
-	return sleep.Backoff{First: share, Limit: maxShareFactor * share}.Nth(failures + 1)
 }
 
 // shareOf returns the share for the work that a new version of the plan causes on a client agent. ownStep is the agent's step.

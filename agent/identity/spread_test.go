@@ -6,9 +6,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"lictor/agent/server/security/secureplan"
-	"lictor/rpc/wire"
 )
 
 func spreadOver(agents int, share time.Duration) time.Duration {
@@ -40,8 +37,6 @@ func TestSpreadKeepsTheRate(t *testing.T) {
 
 // slowServers is a model of servers that do the agents' work in the order of arrival.
 type slowServers struct {
-	slots [3]secureplan.TimeSlots
-
 	mu        sync.Mutex // guards the fields below
 	busyUntil time.Time
 	longest   time.Duration // the longest wait for an answer
@@ -55,27 +50,21 @@ func (s *slowServers) enqueue(work time.Duration) (wait time.Duration) {
 	return wait
 }
 
-// serve makes so many copies of c do work that costs the servers cost, and that fails so many times. It returns when all are done.
-func (s *slowServers) serve(t *testing.T, c *simulatedClient, agents int, n need, cost time.Duration, failures int) {
+// serve makes so many copies of c do work that costs the servers cost. It returns when all are done.
+func (s *slowServers) serve(t *testing.T, c *simulatedClient, agents int, n need, cost time.Duration) {
 	const lag = 100 * time.Millisecond
 	c.serverLags = func(context.Context) bool {
 		wait := s.enqueue(0)
 		time.Sleep(min(wait, lag))
 		return wait >= lag
 	}
-	c.cfg.Call = func(_ context.Context, _ string, args, reply any) error {
-		*reply.(*time.Duration) = s.slots[rand.N(len(s.slots))].Take(args.(*wire.TurnRequest))
-		return nil
-	}
 	var running sync.WaitGroup
 	for range agents {
 		running.Go(func() {
-			pending, attempts := &n, 0
+			pending := &n
 			d := &duty{check: func() *need { return pending }, attempt: func(context.Context) error {
 				time.Sleep(s.enqueue(cost))
-				if attempts++; attempts > failures {
-					pending = nil
-				}
+				pending = nil
 				return nil
 			}}
 			for pending != nil {
@@ -93,24 +82,10 @@ func TestSlowServersCatchUp(t *testing.T) {
 	for _, share := range []time.Duration{adoptionShare, renewalShare, reconnectShare} {
 		simulateClient(t, agents, func(t *testing.T, c *simulatedClient) {
 			servers, begin, cost := &slowServers{}, time.Now(), 8*share
-			servers.serve(t, c, agents, need{backoff: eager, share: share, isCommon: true}, cost, 0)
-			if took := time.Since(begin); servers.longest > timeout || took > agents*cost*11/10 {
+			servers.serve(t, c, agents, need{backoff: eager, share: share, isCommon: true}, cost)
+			latestEnd := agents*cost*11/10 + c.window(share) // the last agent may have drawn a late slot
+			if took := time.Since(begin); servers.longest > timeout || took > latestEnd {
 				t.Errorf("with a share of %s, all are done after %s, and one has waited %s for its answer", share, took, servers.longest)
-			}
-		})
-	}
-}
-
-// The time for repeated work depends on how many agents have it, and not on the size of the cluster.
-func TestLastAgentsFinishQuickly(t *testing.T) {
-	const failures = 3
-	for _, late := range []int{1, 50, 500} {
-		simulateClient(t, 5000, func(t *testing.T, c *simulatedClient) {
-			begin := time.Now()
-			new(slowServers).serve(t, c, late, need{backoff: eager, share: adoptionShare}, 0, failures)
-			ownWork := time.Duration(late*failures) * shareAfterFailures(adoptionShare, failures)
-			if took := time.Since(begin); took > 2*ownWork+3*time.Second {
-				t.Errorf("%d agents are done after %s", late, took)
 			}
 		})
 	}

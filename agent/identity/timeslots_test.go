@@ -62,9 +62,6 @@ func (s *planSource) call(ctx context.Context, method string, args, reply any) e
 		s.confirmed++
 		return s.refusal
 	}
-	if method == wire.MethodSecureTurn {
-		return wire.ErrNoService
-	}
 	s.queries++
 	var lingered time.Duration
 	if req, changed := args.(*wire.SecurePlanRequest), s.changed; req.MinQueryIndex == s.reply.Index {

@@ -445,7 +445,6 @@ func clusterExamples() map[string]examples {
 		"Secure.Adopt":      inSource[wire.AdoptRequest](),
 		"Secure.Set":        partlyCalled(&wire.SecureSetRequest{Target: wire.SecureReady}),
 		"Secure.Status":     partlyCalled(&wire.SecureStatusRequest{}),
-		"Secure.Turn":       inSource[wire.TurnRequest](),
 		"Secure.GossipKey":  inSource[wire.GossipKeyRequest](),
 		"Secure.KeyPhase":   partlyCalled(&wire.KeyPhaseRequest{}),
 		"Secure.RotateKeys": partlyCalled(&wire.RotateKeysRequest{}),

@@ -247,7 +247,7 @@ var free = []string{
 	"Catalog.ListDatacenters", "Coordinate.ListDatacenters", "ConnectCA.Roots", "AutoEncrypt.Sign",
 	"AutoConfig.InitialConfiguration", "Authority.Join", "Authority.Renew", "Authority.Key", "Authority.UseCA",
 	"Roster.Enlist", "Roster.Write", "Roster.Statements", "Roster.Sign",
-	"Secure.Plan", "Secure.Confirm", "Secure.Turn", "Secure.Adopt", "Secure.WANKeys", "Secure.GossipKey", "Secure.KeyPhase",
+	"Secure.Plan", "Secure.Confirm", "Secure.Adopt", "Secure.WANKeys", "Secure.GossipKey", "Secure.KeyPhase",
 	"Operator.AreaTryTLS", "Operator.EncryptionStatements", "ACL.BootstrapTokens", "ACL.Observed", "ACL.Needs", "ACL.ReplicationStatus", "ACL.TokensUsed", "ACL.AgentToken",
 	"ACL.Login", "ACL.Logout", "ACL.RenewLogin", "ACL.OIDCAuthURL", "ACL.OIDCCallback",
 	// Only a leader that runs Consul answers these, and it decides.

@@ -168,7 +168,6 @@ var want = map[string]wire.Access{
 	"Roster.Sign":       wire.AllowServer,
 
 	"Secure.Plan":    wire.AllowClient | wire.AllowServer | wire.AllowUnasked,
-	"Secure.Turn":    wire.AllowClient | wire.AllowServer,
 	"Secure.Confirm": wire.AllowClient | wire.AllowServer,
 	"Secure.Adopt":   wire.AllowJoining | wire.AllowClient | wire.AllowServer,
 	"Secure.WANKeys": wire.AllowJoining,

@@ -264,7 +264,6 @@ var (
 	// Secure.WANKeys. Secure.Set checks who may lower the encryption.
 	MethodSecurePlan    = row("Secure.Plan", leader, repeatable, Uncounted, AllowAgents|AllowUnasked, LictorFeature)
 	MethodSecureConfirm = row("Secure.Confirm", leader, repeatable, Uncounted, AllowAgents, LictorFeature)
-	MethodSecureTurn    = row("Secure.Turn", anyServer, repeatable, Uncounted, AllowAgents, LictorFeature)
 	MethodSecureAdopt   = row("Secure.Adopt", anyServer, repeatable, Uncounted, AllowJoining|AllowAgents, LictorFeature)
 	MethodSecureWANKeys = row("Secure.WANKeys", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
 	MethodSecureSet     = row("Secure.Set", leader, idempotent, Uncounted, operatorAccess, LictorChange)

@@ -560,10 +560,3 @@ type WANKeysReply struct {
 	Keys  [][]byte
 	Since time.Time // when the keyring last changed
 }
-
-// TurnRequest asks a server when the caller should come back to work that many agents have. The reply is the wait, a time.Duration. If that is
-// more than MaxWait, the caller has got no time slot.
-type TurnRequest struct {
-	Length  time.Duration // how much later the next caller's time slot begins
-	MaxWait time.Duration
-}

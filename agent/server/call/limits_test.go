@@ -143,7 +143,7 @@ var uncounted = map[string][]string{
 		wire.MethodAuthorityCreateToken, wire.MethodAuthorityRevokeToken, wire.MethodAuthorityRevoke, wire.MethodAuthorityListTokens,
 		wire.MethodAuthorityTrustDatacenter,
 		wire.MethodAuthorityListMembers, wire.MethodAuthorityKey, wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
-		wire.MethodInternalKeyringOperation, wire.MethodSecurePlan, wire.MethodSecureConfirm, wire.MethodSecureTurn, wire.MethodSecureAdopt,
+		wire.MethodInternalKeyringOperation, wire.MethodSecurePlan, wire.MethodSecureConfirm, wire.MethodSecureAdopt,
 		wire.MethodSecureWANKeys, wire.MethodSecureSet, wire.MethodSecureStatus, wire.MethodSecureGossipKey, wire.MethodSecureKeyPhase,
 		wire.MethodSecureRotateKeys, wire.MethodSecureEvict,
 		wire.MethodRosterEnlist, wire.MethodRosterWrite, wire.MethodRosterStatements, wire.MethodRosterSign,

@@ -279,7 +279,7 @@ func TestEachClusterChangeIsTriedWithAbsentees(t *testing.T) {
 	t.Parallel()
 	covered := []string{
 		wire.MethodAuthorityJoin, wire.MethodAuthorityRenew, wire.MethodAuthorityKey, wire.MethodSecurePlan, wire.MethodSecureConfirm,
-		wire.MethodSecureTurn, wire.MethodSecureAdopt, wire.MethodSecureWANKeys, wire.MethodSecureGossipKey, // an agent asks for itself
+		wire.MethodSecureAdopt, wire.MethodSecureWANKeys, wire.MethodSecureGossipKey, // an agent asks for itself
 		wire.MethodAuthorityCreateToken, wire.MethodAuthorityRevokeToken, wire.MethodAuthorityListTokens, wire.MethodAuthorityListMembers,
 		wire.MethodAuthorityTrustDatacenter,                                                                 // only servers deal with other datacenters
 		wire.MethodAuthorityUseCA,                                                                           // the old CA stays

@@ -36,7 +36,6 @@ func (e *Enforcer) secureMethods() []call.Method {
 		// Agents follow the plan, and get the gossip key, with their certificates.
 		call.Read(e.calls, wire.MethodSecurePlan, call.Free, nil, e.securePlan),
 		call.Routed(e.calls, wire.MethodSecureStatus, call.To(acl.Operator, acl.Read), nil, e.secureStatus),
-		call.Raw(wire.MethodSecureTurn, call.Free, call.WithPeer(e.giveTimeSlot)),
 		call.Raw(wire.MethodSecureAdopt, call.Free, e.calls.AfterLog(call.WithPeer(e.adopt))),
 		call.Raw(wire.MethodSecureWANKeys, call.Free, call.WithPeer(e.giveWANKeys)), // see Issuer.GuardMethods
 	}
@@ -59,10 +58,6 @@ func (e *Enforcer) secureSetFromPeer(ctx context.Context, peer rpc.Peer, req *wi
 		return reply, nil
 	}
 	return reply, e.calls.Call(e.calls.ForItself(ctx, peer, req), wire.MethodSecureSet, req, reply)
-}
-
-func (e *Enforcer) giveTimeSlot(_ context.Context, _ rpc.Peer, req *wire.TurnRequest) (*time.Duration, error) {
-	return new(e.slots.Take(req)), nil
 }
 
 // permitConfirmation lets an agent confirm steps only for itself.

@@ -107,7 +107,6 @@ type Enforcer struct {
 	consulCAWaitsFor atomic.Pointer[[]string] // the datacenters that still need Consul's CA
 	primaryRotated   atomic.Bool              // during a takeover, the primary datacenter has replaced the root that this one signs below
 	evictions        evictionLoop
-	slots            secureplan.TimeSlots
 	term             term // what this server has learned since it became the leader
 
 	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint
