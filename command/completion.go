@@ -6,7 +6,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/command/cli"
-	"lictor/rpc/wire"
+	"lictor/internal/shell"
 )
 
 // completionScripts are the lines that turn on completion in a shell. %s is this program's
@@ -47,6 +47,6 @@ var completionCommand = &cli.Command{
 		if err != nil {
 			return in.Fail("Error finding this program's path: %s", err)
 		}
-		return in.Printf(script, wire.ShellWord(self))
+		return in.Printf(script, shell.Word(self))
 	},
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"lictor/internal/plural"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -41,7 +42,7 @@ func (a *agent) advice(byHand string) string {
 	case a.CertIssued: // it catches up by itself
 		return "if this lasts, and " + token
 	case !a.alive:
-		return token + ". If it will not come back: lictor force-leave -prune " + wire.ShellArgument(a.Node)
+		return token + ". If it will not come back: lictor force-leave -prune " + shell.Argument(a.Node)
 	}
 	return token + ", in place of its own keys and certificates"
 }

@@ -9,6 +9,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/gossip"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -35,8 +36,8 @@ func JudgeStep(plan *wire.SecurePlan, f StepFacts) (took bool, why string) {
 	if !m.Encryption.Known() {
 		return judgeUnmanaged(plan, nextStep, f)
 	}
-	name := wire.ShellArgument(m.Name)
-	leaveOut := "or leave it out (-except=" + wire.ShellWord(m.Name) + ")"
+	name := shell.Argument(m.Name)
+	leaveOut := "or leave it out (-except=" + shell.Word(m.Name) + ")"
 	followsLater := f.FollowsLater || m.Encryption.Issued
 	switch c := f.Confirmed; {
 	case m.Status != serf.StatusAlive && followsLater && !plan.Lowering:
@@ -66,7 +67,7 @@ func judgeUnmanaged(plan *wire.SecurePlan, nextStep wire.SecureStep, f StepFacts
 	m := &f.Member
 	const unmanaged = "it is an agent of another program or of an older version, which does not follow the cluster. "
 	const keyAndTLS = "ca_file, cert_file and key_file, with verify_outgoing = true"
-	leaveOut := "leave it out by name (-except=" + wire.ShellWord(m.Name) + ")"
+	leaveOut := "leave it out by name (-except=" + shell.Word(m.Name) + ")"
 	switch needed := max(plan.Step, nextStep); {
 	case needed < wire.SecureSending:
 		return true, "" // up to the step ready, all agents send and accept plaintext

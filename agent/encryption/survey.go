@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -98,8 +99,8 @@ func (f *Survey) AddAway(away []wire.AwayAgent, exceptedNames []string, target w
 
 // downObstacle returns the result of findObstacle for an agent that is down.
 func downObstacle(node string) (why, fix string) {
-	remove := "lictor force-leave -prune " + wire.ShellArgument(node)
-	return "it is down", "Start it, remove it (" + remove + "), or leave it out: -except=" + wire.ShellWord(node)
+	remove := "lictor force-leave -prune " + shell.Argument(node)
+	return "it is down", "Start it, remove it (" + remove + "), or leave it out: -except=" + shell.Word(node)
 }
 
 // isLeftOut returns whether exceptedNames has the agent, or its datacenter if that does not answer.
@@ -186,7 +187,7 @@ func (s clusterFacts) trustsClusterCA(r *wire.EncryptionRow) bool {
 // findObstacle says why the cluster would have to wait for an agent, or for a datacenter that could not be
 // asked, and what to do. It returns "" if the cluster would not have to wait.
 func findObstacle(r *wire.EncryptionRow, facts clusterFacts) (why, fix string) {
-	leaveOut := "or leave it out: -except=" + wire.ShellWord(r.Node)
+	leaveOut := "or leave it out: -except=" + shell.Word(r.Node)
 	hasManualCertificate := r.Certificate != "" && !r.CertIssued
 	needsClusterCA := stepOf(r) < wire.SecureStrict || namesNoRole(r)
 	switch {

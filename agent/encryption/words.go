@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lictor/internal/plural"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -171,7 +172,7 @@ func (w *words) areas(rows []wire.EncryptionRow) {
 		rest := " from " + strings.Join(names, ", ") + "."
 		if !withoutTLS[s] {
 			rest += fmt.Sprintf(" To encrypt it: %s operator area update -peer-datacenter=%s -use-tls=true -datacenter=%s",
-				w.program, wire.ShellWord(s.peer), wire.ShellWord(s.local))
+				w.program, shell.Word(s.peer), shell.Word(s.local))
 		}
 		w.add(0, head, Span{"plaintext gossip", Fair}, Span{Text: rest})
 	}

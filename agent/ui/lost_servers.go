@@ -3,6 +3,7 @@ package ui
 import (
 	"slices"
 
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -28,4 +29,4 @@ func (l *losses) Gone() []wire.LostServer {
 }
 
 // Argument returns the name of a node for a command that people paste into a shell.
-func (*losses) Argument(node string) string { return wire.ShellArgument(node) }
+func (*losses) Argument(node string) string { return shell.Argument(node) }

@@ -9,6 +9,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/command/cli"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -110,7 +111,7 @@ func afterBootstrap(sink string) string {
 		firstStep = "1. Use it:\n"
 	}
 	return "The holder of this token may do everything: keep its secret in a safe place. Next:\n" + firstStep +
-		"\texport LICTOR_HTTP_TOKEN_FILE=" + wire.ShellWord(cmp.Or(sink, "FILE")) + "\n" +
+		"\texport LICTOR_HTTP_TOKEN_FILE=" + shell.Word(cmp.Or(sink, "FILE")) + "\n" +
 		"2. Let DNS and callers without a token find services:\n" +
 		"\t" + cli.Program + " acl token update -accessor-id=anonymous -append-templated-policy=builtin/dns\n" +
 		"3. Make tokens for people and programs, with policies of your own:\n" +

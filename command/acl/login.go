@@ -7,7 +7,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/command/cli"
-	"lictor/rpc/wire"
+	"lictor/internal/shell"
 )
 
 var loginCommand = &cli.Command{
@@ -70,7 +70,7 @@ func (o *loginOptions) login(in *cli.Invocation) int {
 		// The secret is lost, so the user could never log this token out. Log it out now.
 		if _, logoutErr := in.API().ACL().Logout(&api.WriteOptions{Token: t.SecretID}); logoutErr != nil {
 			return in.Fail("Error writing the token: %s\nThe token %s still exists. To delete it: %s acl token delete -accessor-id=%s",
-				err, t.AccessorID, cli.Program, wire.ShellWord(t.AccessorID))
+				err, t.AccessorID, cli.Program, shell.Word(t.AccessorID))
 		}
 		return in.Fail("Error writing the token: %s", err)
 	}

@@ -11,7 +11,7 @@ import (
 
 	"lictor/command/cli"
 	"lictor/internal/plural"
-	"lictor/rpc/wire"
+	"lictor/internal/shell"
 )
 
 var templatedPolicyListCommand = &cli.Command{
@@ -73,7 +73,7 @@ func templateText(t *api.ACLTemplatedPolicyResponse) string {
 	d := &description{width: 17}
 	d.row("Name", t.TemplateName)
 	d.optional("Description", t.Description)
-	example := cli.Program + " acl token create -templated-policy " + wire.ShellWord(t.TemplateName)
+	example := cli.Program + " acl token create -templated-policy " + shell.Word(t.TemplateName)
 	if len(schema.Properties) == 0 {
 		d.row("Input variables", "None")
 	} else {
@@ -83,7 +83,7 @@ func templateText(t *api.ACLTemplatedPolicyResponse) string {
 		need := "Optional"
 		if slices.Contains(schema.Required, name) {
 			need = "Required"
-			example += " -var " + wire.ShellWord(name+":web")
+			example += " -var " + shell.Word(name+":web")
 		}
 		d.b.WriteString("\t" + cli.Escape(cli.UpperFirst(name)+": "+cli.UpperFirst(schema.Properties[name].Type)+" - "+need) + "\n")
 	}

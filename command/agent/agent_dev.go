@@ -9,7 +9,7 @@ import (
 
 	"lictor/agent/config"
 	"lictor/command/cli"
-	"lictor/rpc/wire"
+	"lictor/internal/shell"
 )
 
 // makeDevDir creates a temporary data directory for a -dev agent with a join token, because such an agent stores its
@@ -44,9 +44,9 @@ func avoidUsedPorts(in *cli.Invocation, flags *config.Flags, cfg *config.Config)
 	say("The default ports are in use, so this agent has others")
 	switch l := cfg.Listeners; {
 	case len(l.RPC) > 0:
-		say("To send commands to this agent: export LICTOR_RPC_ADDR=" + wire.ShellWord(l.RPC[0]))
+		say("To send commands to this agent: export LICTOR_RPC_ADDR=" + shell.Word(l.RPC[0]))
 	case len(l.HTTP) > 0:
-		say("To send commands to this agent: export LICTOR_HTTP_ADDR=" + wire.ShellWord(l.HTTP[0]))
+		say("To send commands to this agent: export LICTOR_HTTP_ADDR=" + shell.Word(l.HTTP[0]))
 	}
 	if cfg.IsolatedDev() {
 		say(fmt.Sprintf("To join the first -dev agent in place of running alone: %s agent -dev -join-token=$(%s join-token create)",

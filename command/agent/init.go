@@ -11,7 +11,7 @@ import (
 	"lictor/agent/config/discover/clouds"
 	"lictor/agent/identity/datadir"
 	"lictor/command/cli"
-	"lictor/rpc/wire"
+	"lictor/internal/shell"
 )
 
 var initCommand = &cli.Command{
@@ -71,7 +71,7 @@ func initCommandFor(paths []string, hasOtherFlags bool) string {
 		if abs, err := filepath.Abs(path); err == nil {
 			path = abs
 		}
-		words = append(words, name+wire.ShellWord(path))
+		words = append(words, name+shell.Word(path))
 	}
 	if hasOtherFlags {
 		words = append(words, "(add the flags of this agent)")

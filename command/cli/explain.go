@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/localrpc"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -159,7 +160,7 @@ func (h *HTTPClient) Explain(err error) error {
 		}
 		return advise(err, fmt.Sprintf("The agent's %s.", strings.TrimPrefix(hostnameErr.Error(), "x509: ")),
 			"Give a name that is in the certificate with -tls-server-name. Or give the agent a new certificate, and reload it: "+
-				Program+" tls cert create -server "+addName+wire.ShellWord(hostnameErr.Host)+" (-client for a client agent).")
+				Program+" tls cert create -server "+addName+shell.Word(hostnameErr.Host)+" (-client for a client agent).")
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return advise(err, fmt.Sprintf("The certificate of the agent at %s is signed by an unknown CA.%s", h.Addr, unusedPEMNote(h.unusedPEM)),
 			"Give the certificate file of that CA with -ca-file or LICTOR_CACERT.")

@@ -15,7 +15,7 @@ import (
 
 	"lictor/command/cli"
 	"lictor/internal/plural"
-	"lictor/rpc/wire"
+	"lictor/internal/shell"
 )
 
 // kvEntry is one key in the JSON document that kv export writes and kv import reads.
@@ -130,11 +130,11 @@ var kvImportCommand = &cli.Command{
 				// The argument may be the name of a file or folder without its @.
 				if st, statErr := os.Stat(in.Args[0]); statErr == nil && st.Mode().IsRegular() {
 					return in.Fail("%s is the name of a file. To import what is in it, write an @ before it: %s kv import %s",
-						in.Args[0], cli.Program, wire.ShellArgument("@"+in.Args[0]))
+						in.Args[0], cli.Program, shell.Argument("@"+in.Args[0]))
 				}
 				if isFolder(in.Args[0]) {
 					return in.Fail("%s is a folder. To import its files, write an @ before it: %s kv import %s",
-						in.Args[0], cli.Program, wire.ShellArgument("@"+in.Args[0]))
+						in.Args[0], cli.Program, shell.Argument("@"+in.Args[0]))
 				}
 				return in.Fail("The data is not a document of kv export: %s", err)
 			}

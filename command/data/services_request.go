@@ -10,6 +10,7 @@ import (
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/command/cli"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -24,7 +25,7 @@ func nameHint(err error, args []string, format string) string {
 		return ""
 	}
 	name := args[0][strings.LastIndexByte(args[0], '=')+1:] // "web" if the argument is name=web, a flag without its dash
-	return "\n" + fmt.Sprintf(format, cli.Program, wire.ShellWord(name))
+	return "\n" + fmt.Sprintf(format, cli.Program, shell.Word(name))
 }
 
 // registration is a service in the form of PUT /v1/agent/service/register.

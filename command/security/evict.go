@@ -15,6 +15,7 @@ import (
 	"lictor/command/cli"
 	"lictor/gossip"
 	"lictor/internal/plural"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -205,7 +206,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		complete = false
 		lines = append(lines, pendingRotationText(e.GossipKey, "Until then, "+node+
 			" can read gossip. If you do not know one of them, or can do without it: "+
-			cli.Program+" evict -force "+wire.ShellArgument(node)))
+			cli.Program+" evict -force "+shell.Argument(node)))
 	}
 	if len(e.GossipKey.Left) > 0 {
 		lines = append(lines,

@@ -14,6 +14,7 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/command/cli"
 	"lictor/internal/plural"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -69,7 +70,7 @@ func (o *joinTokenOptions) create(in *cli.Invocation) int {
 		"Write it to a file on the new machine, and run there:\n\t%s agent%s -retry-join=%s -join-token-file=FILE -data-dir=DIR\nTo "+
 		"make the token useless: %s join-token revoke %s",
 		o.holder(), cli.FormatTime(token.Expires), cli.Program, server,
-		wire.ShellWord(joinAddress(in.API())), cli.Program, wire.ShellWord(token.ID))))
+		shell.Word(joinAddress(in.API())), cli.Program, shell.Word(token.ID))))
 	return 0
 }
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"lictor/command/cli"
-	"lictor/rpc/wire"
+	"lictor/internal/shell"
 )
 
 // The "cleanup" is Autopilot's removal of dead servers. It would take the vote from a server that is stopped for a few seconds.
@@ -92,5 +92,5 @@ func (t *takeover) remindOfCleanup() {
 
 // cleanupCommand returns the command that turns the cleanup on or off, at the agent that this command asks.
 func (t *takeover) cleanupCommand(enabled bool) string {
-	return fmt.Sprintf("%s operator autopilot set-config -cleanup-dead-servers=%t -http-addr=%s", cli.Program, enabled, wire.ShellWord(t.c.Addr))
+	return fmt.Sprintf("%s operator autopilot set-config -cleanup-dead-servers=%t -http-addr=%s", cli.Program, enabled, shell.Word(t.c.Addr))
 }

@@ -13,6 +13,7 @@ import (
 	"lictor/agent/httpapi"
 	"lictor/agent/identity/authority"
 	"lictor/command/cli"
+	"lictor/internal/shell"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -91,7 +92,7 @@ func (t *takeover) commandAtServer(servers []takeoverServer) string {
 	}
 	host, _, _ := net.SplitHostPort(s.Address)
 	return fmt.Sprintf("%s takeover -http-addr=%s\nIf the API of %s listens only on loopback, run %[1]s takeover on that machine.",
-		cli.Program, wire.ShellWord(scheme+"://"+net.JoinHostPort(host, port)), s.Name)
+		cli.Program, shell.Word(scheme+"://"+net.JoinHostPort(host, port)), s.Name)
 }
 
 // hasEnded reports whether the takeover has ended, so that a rollback is not possible. The first of these rules that applies decides:

@@ -8,7 +8,7 @@ import (
 	"lictor/agent/telemetry/health"
 	"lictor/command/cli"
 	"lictor/internal/plural"
-	"lictor/rpc/wire"
+	"lictor/internal/shell"
 )
 
 // This file says whether a server can stop without an outage, and what the operator can do if it cannot.
@@ -80,7 +80,7 @@ func repairAdvice(s takeoverServer) string {
 
 // removalAdvice is for a server that is down.
 func removalAdvice(s takeoverServer) string {
-	return fmt.Sprintf("Only if that machine will not come back, remove it (%s operator raft remove-peer -id=%s)", cli.Program, wire.ShellWord(s.id))
+	return fmt.Sprintf("Only if that machine will not come back, remove it (%s operator raft remove-peer -id=%s)", cli.Program, shell.Word(s.id))
 }
 
 // outageWarning is for a server that causes an outage although it has no quorumObstacle.

@@ -11,6 +11,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/command/cli"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
@@ -97,7 +98,7 @@ func stateMismatch(s takeoverServer, servers []takeoverServer) error {
 	othersDiffer := slices.ContainsFunc(servers, func(other takeoverServer) bool { return other.differs() && other.id != s.id })
 	advice := fmt.Sprintf("do not use the data of this one server again, also not with Consul: stop it, remove it "+
 		"(consul operator raft remove-peer -id=%s), delete the folder raft in its data_dir, "+
-		"and start Consul there without bootstrap and bootstrap_expect", wire.ShellWord(s.id))
+		"and start Consul there without bootstrap and bootstrap_expect", shell.Word(s.id))
 	if othersDiffer || len(servers) < minServers {
 		advice = fmt.Sprintf("delete no data, because it is not known which servers are right. Save a snapshot (%s snapshot save), "+
 			"write or delete the objects that differ, and restart Lictor once more", cli.Program)

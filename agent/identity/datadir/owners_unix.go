@@ -15,7 +15,7 @@ import (
 	"syscall"
 
 	"lictor/internal/folder/fileowner"
-	"lictor/rpc/wire"
+	"lictor/internal/shell"
 )
 
 // This file reads who owns the files of data_dir, and who else can change them.
@@ -178,7 +178,7 @@ func checkOwner(dir string, euid int) error {
 		"%s could not read its files if you roll back. Nothing was changed. "+
 		"Start it with: sudo -u %s lictor agent, and the same arguments (systemd: User=%s; in a container: --user %s). "+
 		"If root is to keep the data, run first: chown -R root %s",
-		dir, name, name, wire.ShellWord(sudo), name, id, wire.ShellWord(dir))
+		dir, name, name, shell.Word(sudo), name, id, shell.Word(dir))
 }
 
 // givesFilesTo reports whether a file that this process creates in dir goes to another user, uid. Some shares have one owner for all

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 
+	"lictor/internal/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -63,7 +64,7 @@ func (s *Set) admit(g greeting, peer *rpc.Peer) (*Link, error) {
 	if l == nil {
 		return nil, fmt.Errorf("this server of datacenter %s has no network area with datacenter %s: "+
 			"create it there, too (lictor operator area create -peer-datacenter=%s), or wait until the server has started",
-			ownDC, remoteDC, wire.ShellWord(remoteDC))
+			ownDC, remoteDC, shell.Word(remoteDC))
 	}
 	// Members of an area can call this server. So if gossip requires a key, a server of another datacenter must either
 	// present a certificate or connect from a known address.

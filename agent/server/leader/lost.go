@@ -16,6 +16,7 @@ import (
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/shell"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -287,7 +288,7 @@ func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, 
 	if view.inCluster(id) && view.member(id).Status == serf.StatusNone {
 		if l.askIntent(ctx, id) != intentGone {
 			return fmt.Errorf("server %s still answers: stop it, or run: lictor operator raft remove-peer -id=%s",
-				req.Node, wire.ShellWord(id))
+				req.Node, shell.Word(id))
 		}
 		err = l.autopilot.RemoveServer(raftID(id))
 		removed = err == nil

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
+	"lictor/internal/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -345,7 +346,7 @@ func (m *memberSync) removeServer(ctx context.Context, s members.Member) error {
 	case intentStays:
 		if isNew := m.recordRefusal(s.Name, errStillAnswers.Error()); isNew {
 			m.log.Warn("a server is said to have left, and answers: it keeps its place in the cluster. "+
-				"To take it out, stop it, or run: lictor operator raft remove-peer -id="+wire.ShellWord(s.ID), "member", s.Name)
+				"To take it out, stop it, or run: lictor operator raft remove-peer -id="+shell.Word(s.ID), "member", s.Name)
 		}
 		return errStillAnswers
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -60,7 +61,7 @@ func (e *Enforcer) unfinishedEvictions() wire.Problems {
 	}
 	p := wire.Problem{
 		Kind:   wire.ProblemEviction,
-		Advice: "The leader goes on by itself. To see what it waits for: lictor evict " + wire.ShellArgument(open[0].Node),
+		Advice: "The leader goes on by itself. To see what it waits for: lictor evict " + shell.Argument(open[0].Node),
 	}
 	var remains []string
 	for _, goal := range open {

@@ -17,6 +17,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/state"
+	"lictor/internal/shell"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -182,12 +183,12 @@ func (e *Enforcer) askAboutItself(ctx context.Context, dc, addr string) (*wire.E
 
 // describeKeyHolder returns the way in that a result of keyHolders leaves.
 func (e *Enforcer) describeKeyHolder(s wire.SecureWaiting) string {
-	holder, removal := "server "+s.Node, "force-leave "+wire.ShellArgument(s.Node)
+	holder, removal := "server "+s.Node, "force-leave "+shell.Argument(s.Node)
 	switch {
 	case s.Node == "":
-		holder, removal = "datacenter "+s.Datacenter, "secure -except="+wire.ShellWord(s.Datacenter)
+		holder, removal = "datacenter "+s.Datacenter, "secure -except="+shell.Word(s.Datacenter)
 	case s.Datacenter != e.cfg.Datacenter:
-		holder, removal = holder+" of datacenter "+s.Datacenter, "force-leave -wan "+wire.ShellArgument(s.Node)
+		holder, removal = holder+" of datacenter "+s.Datacenter, "force-leave -wan "+shell.Argument(s.Node)
 	}
 	return fmt.Sprintf("The old gossip key, which %s may still use (%s). It gets the new key when it reaches the cluster. If it will not come back: lictor %s",
 		holder, s.Why, removal)

@@ -13,6 +13,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/security/certificates"
 	"lictor/internal/plural"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -158,7 +159,7 @@ func (e *Enforcer) stillOpen(goal *wire.Eviction) []string {
 	// Only a repeated eviction asks the agents again, and that would evict a new member with this name.
 	if len(goal.Result.OldCAs) > 0 && e.wasEvictedSinceJoin(goal.Node) {
 		ways = append(ways, fmt.Sprintf("The old CA, which still counted at %s. To look again: lictor evict %s",
-			listOf(goal.Result.OldCAs), wire.ShellArgument(goal.Node)))
+			listOf(goal.Result.OldCAs), shell.Argument(goal.Node)))
 	}
 	return ways
 }

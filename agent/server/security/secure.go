@@ -19,6 +19,7 @@ import (
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/security/statements"
 	"lictor/agent/server/state"
+	"lictor/internal/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -416,7 +417,7 @@ func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation
 		// Record the wrong clock as a problem of the next step (Ahead), and ask the agent to confirm again later.
 		withProblem := *req
 		problem := fmt.Sprintf("certificates would not stay valid, because its clock is %s the leader's: "+
-			"set the clock that is wrong, or leave it out (-except=%s)", clockOffset, wire.ShellWord(req.Node))
+			"set the clock that is wrong, or leave it out (-except=%s)", clockOffset, shell.Word(req.Node))
 		withProblem.Ahead = append(slices.Clone(req.Ahead), problem)
 		req = &withProblem
 		reply.Again = true

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -59,7 +60,7 @@ func lostProblem(s wire.LostServer, margin string) wire.Problem {
 	p := wire.Problem{
 		Kind: wire.ProblemLost, Node: s.Node, Since: s.Since,
 		Text:   fmt.Sprintf("%s is lost since %s; %s.", s.Node, cmp.Or(s.Since, "-"), margin),
-		Advice: "Start it again, or start a new server. If it will not come back: lictor force-leave " + wire.ShellArgument(s.Node),
+		Advice: "Start it again, or start a new server. If it will not come back: lictor force-leave " + shell.Argument(s.Node),
 	}
 	if s.Back {
 		p.Text, p.Advice = s.Node+" is back, and has no vote yet; "+margin+".", "Wait until it has caught up."

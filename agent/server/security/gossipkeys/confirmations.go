@@ -9,6 +9,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/server/security/secureplan"
+	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
@@ -79,7 +80,7 @@ func (k *Manager) phaseProgress(change *wire.KeyChange) *wire.KeyPhaseReply {
 		why := ""
 		switch c := k.Confirmed.Of(m.Name); {
 		case m.Status == serf.StatusFailed:
-			why = "it is down, and has only the old key: start it, or remove it (lictor force-leave " + wire.ShellArgument(m.Name) + ")"
+			why = "it is down, and has only the old key: start it, or remove it (lictor force-leave " + shell.Argument(m.Name) + ")"
 		case c == nil, c.Key != change.Key, c.Error == "" && c.Keys < change.Phase: // c.Keys is the phase that the agent has confirmed
 			why = "it has not answered yet"
 		case c.Error != "":

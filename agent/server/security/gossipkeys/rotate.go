@@ -18,6 +18,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
 	"lictor/gossip"
+	"lictor/internal/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -412,7 +413,7 @@ func checkServersKeepContact(away []wire.AwayAgent) error {
 		case a.Server && !a.CatchesUp:
 			return fmt.Errorf("the gossip key was not changed, because the server %s in %s is down, and would lose contact with the cluster: "+
 				"start it, or remove it (lictor force-leave %s). %s",
-				call.Printable(a.Node), a.Datacenter, wire.ShellArgument(a.Node), byHand)
+				call.Printable(a.Node), a.Datacenter, shell.Argument(a.Node), byHand)
 		}
 	}
 	return nil

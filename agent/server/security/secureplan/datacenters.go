@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/internal/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -65,7 +66,7 @@ func (k *Keeper) ExplainNoAnswer(dc string, err error) string {
 		why += fmt.Sprintf(". Its servers were last seen on %s, and this datacenter waits for them until %s",
 			last.UTC().Format(time.RFC3339), last.Add(k.cfg.ForgetAfter).UTC().Format(time.RFC3339))
 		if _, plan := k.cfg.State().SecurePlan(nil); plan.HasStep() {
-			why += ". If it will not come back: lictor secure -except=" + wire.ShellWord(dc)
+			why += ". If it will not come back: lictor secure -except=" + shell.Word(dc)
 		}
 	}
 	return why
