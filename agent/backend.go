@@ -16,6 +16,7 @@ import (
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 	"lictor/version"
 )
 
@@ -71,7 +72,7 @@ func (a *Agent) Join(ctx context.Context, addrs []string, kind gossip.Kind) (int
 	for _, f := range failed {
 		// Redact only the parts of the error that come from the caller's input, so that a node ID stays readable.
 		isFromCaller := func(part string) bool { return strings.Contains(strings.ToLower(f.Addr), strings.ToLower(part)) }
-		a.log.Warn("join failed", "pool", kind, "addr", wire.Redact(f.Addr), "error", wire.RedactIf(f.Err.Error(), isFromCaller))
+		a.log.Warn("join failed", "pool", kind, "addr", redact.Text(f.Addr), "error", redact.TextIf(f.Err.Error(), isFromCaller))
 		errs = append(errs, fmt.Errorf("%s: %w", f.Addr, f.Err))
 	}
 	if kind == gossip.LAN && a.metOtherCluster(failed) {

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"lictor/internal/connlimit"
-	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // Limits that are not settings.
@@ -213,9 +213,9 @@ func (l *limitedLog) warnLimited(msg string, args ...any) {
 	for i, arg := range args { // a name may have the ID of a prepared query, which is a secret
 		switch arg := arg.(type) {
 		case string:
-			args[i] = wire.Redact(arg)
+			args[i] = redact.Text(arg)
 		case error:
-			args[i] = wire.Redact(arg.Error())
+			args[i] = redact.Text(arg.Error())
 		}
 	}
 	if last.omitted > 0 {

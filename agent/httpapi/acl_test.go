@@ -13,6 +13,7 @@ import (
 	"lictor/agent/acl/tokens"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // accessor is the ID of the only object of each kind that the servers have in these tests.
@@ -239,7 +240,7 @@ func TestFieldsThatServersDrop(t *testing.T) {
 	_, addr := serve(t, Config{Backend: f}, false)
 	const body = `{"Name":"n","NodeIdentities":[{"NodeName":"n","Datacenter":"dc1"}]}`
 	const text = "The servers run a release of Consul that does not know these fields: Name, NodeIdentities; %s. Leave them out, or upgrade the servers"
-	golden{"PUT", "/v1/acl/token/" + accessor, body, 400, fmt.Sprintf(text, wire.Redact(accessor)+" is stored without them")}.check(t, addr)
+	golden{"PUT", "/v1/acl/token/" + accessor, body, 400, fmt.Sprintf(text, redact.Text(accessor)+" is stored without them")}.check(t, addr)
 	golden{"PUT", "/v1/acl/token", body, 400, fmt.Sprintf(text, "nothing is stored")}.check(t, addr)
 	if n := f.count("ACL.TokenDelete"); n != 1 {
 		t.Errorf("%d tokens were deleted, want only the new one", n)

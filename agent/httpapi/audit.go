@@ -8,6 +8,7 @@ import (
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/telemetry/audit"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // This file writes requests to the audit log. Each request has one audit.Entry, which writes two lines: the first before the request
@@ -127,7 +128,7 @@ func auditCall(r *request, args, reply any, succeeded bool) {
 		e.Object("query", req.Query.Name, "")
 		id := cmp.Or(req.Query.ID, createdID)
 		if req.Op != wire.QueryDelete { // the ID of a query works like a secret until the query is deleted
-			id = wire.Redact(id)
+			id = redact.Text(id)
 		}
 		e.Object("query", id, "")
 	case *wire.AreaRequest:
@@ -139,7 +140,7 @@ func auditCall(r *request, args, reply any, succeeded bool) {
 		}
 	case *wire.RaftRemovePeerRequest:
 		// The call also succeeds for an unknown address, so the text may be anything, even a secret.
-		e.Object("server", cmp.Or(req.ID, wire.Redact(clip(req.Address, maxLoggedValue))), "")
+		e.Object("server", cmp.Or(req.ID, redact.Text(clip(req.Address, maxLoggedValue))), "")
 	case *wire.TransferLeaderRequest:
 		e.Object("server", req.ID, "")
 	case *wire.SecureSetRequest:
@@ -193,7 +194,7 @@ func auditTxnOp(e *audit.Entry, op *wire.TxnOp) {
 	case op.KV != nil:
 		key := cmp.Or(op.KV.DirEnt.Key, "/") // the empty prefix stands for all keys
 		if slices.Contains([]wire.KVOp{wire.KVGetTree, wire.KVGetOrEmpty, wire.KVCheckNotExists}, op.KV.Verb) {
-			key = wire.Redact(clip(key, audit.MaxName)) // these verbs succeed for any name, even for a secret
+			key = redact.Text(clip(key, audit.MaxName)) // these verbs succeed for any name, even for a secret
 		}
 		e.Object("key", key, string(op.KV.Verb))
 	case op.Node != nil:

@@ -20,6 +20,7 @@ import (
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 	"lictor/test/harness/expect"
 )
 
@@ -166,8 +167,8 @@ func TestAuditNamesTheObjectOfEveryWrite(t *testing.T) {
 		{"PUT /v1/kv/a?acquire=$ID", "", `kv/a "session","name":"$ID"`},
 		{"PUT /v1/txn", `[{"KV":{"Verb":"set","Key":"a"}}]`, `"key","name":"a"`},
 		{"PUT /v1/session/create", "", `"session","name":"$ID"`},
-		{"POST /v1/query", `{}`, `"query" hidden:` + wire.SecretFingerprint(objectID)},
-		{"PUT /v1/query/$ID", `{}`, `"query" hidden:` + wire.SecretFingerprint(objectID)},
+		{"POST /v1/query", `{}`, `"query" hidden:` + redact.Fingerprint(objectID)},
+		{"PUT /v1/query/$ID", `{}`, `"query" hidden:` + redact.Fingerprint(objectID)},
 		{"DELETE /v1/query/$ID", "", `"query","name":"$ID"`},
 		{"POST /v1/operator/keyring", key, gossipKey}, {"PUT /v1/operator/keyring", key, gossipKey},
 		{"DELETE /v1/operator/keyring", key, gossipKey},
@@ -233,7 +234,7 @@ func TestAuditHasTheHeadersOfProxies(t *testing.T) {
 		{[]string{`for="[2001:db8::1]"},"remote_addr":"x\`}, `for="[2001:db8::1]"},"remote_addr":"x\`},
 		{[]string{"a\xff\tb"}, "a\ufffd\tb"},
 		{[]string{strings.Repeat("x", 5000), "192.0.2.3"}, "..." + strings.Repeat("x", 245) + ", 192.0.2.3"},
-		{[]string{objectID}, wire.Redact(objectID)},
+		{[]string{objectID}, redact.Text(objectID)},
 	}
 	names := []string{"X-Forwarded-For", "Forwarded", "Via"}
 	for _, row := range rows {

@@ -11,6 +11,7 @@ import (
 	"lictor/agent/acl/tokens"
 	"lictor/agent/telemetry/audit"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // This file decides what the logs show of a URL. Secrets get into URLs by mistake: people confuse the secret of a token with its
@@ -79,19 +80,19 @@ func publicValue(kind paramKind, value string) string {
 	value = hideStrayToken(value)
 	// If a client has not escaped a key in base64, each "+" of the key has become a space. Undo that, so that the key is recognized.
 	written := strings.ReplaceAll(value, " ", "+")
-	if public := wire.Redact(written); public != written {
+	if public := redact.Text(written); public != written {
 		return public
 	}
 	return value
 }
 
 // loggedMethod returns the method of a request for the log. A client may send any word.
-func loggedMethod(r *http.Request) string { return wire.Redact(clip(r.Method, maxLoggedValue)) }
+func loggedMethod(r *http.Request) string { return redact.Text(clip(r.Method, maxLoggedValue)) }
 
 // loggedPath returns the path of a URL for the log, without what may be a secret.
 func (a *API) loggedPath(u *url.URL) string {
 	route, name := a.splitPath(u.Path)
-	return readable((&url.URL{Path: route + wire.Redact(clip(name, maxLoggedURL))}).EscapedPath())
+	return readable((&url.URL{Path: route + redact.Text(clip(name, maxLoggedURL))}).EscapedPath())
 }
 
 // loggedURL is like loggedPath, with the parameters.
@@ -106,7 +107,7 @@ func (a *API) loggedURL(u *url.URL) string {
 }
 
 // splitPath splits a path into the route, which this program has defined, and the name, which the client has chosen. It hides the
-// name where a secret is likely. The caller must still pass the name to wire.Redact.
+// name where a secret is likely. The caller must still pass the name to redact.Text.
 func (a *API) splitPath(path string) (route, name string) {
 	path = hideStrayToken(path)
 	row := a.router.find(path)
@@ -186,7 +187,7 @@ func (a *API) publicError(w *timedWriter, r *http.Request, err error) string {
 		}
 	}
 	suspectText := strings.ToLower(strings.Join(suspects, " ")) // errors have names of datacenters in lower case
-	return wire.RedactIf(text, func(part string) bool { return strings.Contains(suspectText, strings.ToLower(part)) })
+	return redact.TextIf(text, func(part string) bool { return strings.Contains(suspectText, strings.ToLower(part)) })
 }
 
 // hideStrayToken hides a token in a path or a value. A token gets there if a script confuses ? and & when it appends the token to

@@ -16,6 +16,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/httpapi/listener"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // This file takes a request to its handler, in these steps:
@@ -296,5 +297,5 @@ func allow(row route) string { return "OPTIONS," + strings.Join(row.methods, ","
 // notAllowed returns the error for a method that a route does not have. The text may quote the method, because net/http has checked its
 // characters.
 func notAllowed(method string) error {
-	return failure(http.StatusMethodNotAllowed, "method %.32s not allowed", wire.Redact(clip(method, maxLoggedValue)))
+	return failure(http.StatusMethodNotAllowed, "method %.32s not allowed", redact.Text(clip(method, maxLoggedValue)))
 }

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"lictor/internal/peercred"
-	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // This file serves one connection. It reads one request after the other, checks that the caller may run the command, runs it,
@@ -89,7 +89,7 @@ func (s *Server) handle(ctx, forceCtx context.Context, nc net.Conn) {
 	case errors.Is(err, os.ErrDeadlineExceeded) && c.ready():
 		s.log.Debug("connection closed: idle", "from", c.caller.Name, "addr", nc.RemoteAddr())
 	default:
-		s.warn("connection closed", "from", c.caller.Name, "addr", nc.RemoteAddr(), "err", wire.Redact(err.Error()))
+		s.warn("connection closed", "from", c.caller.Name, "addr", nc.RemoteAddr(), "err", redact.Text(err.Error()))
 	}
 	// The client may still be sending. If the connection is closed with unread bytes, it
 	// is reset, and the client may lose the last answer.
@@ -189,7 +189,7 @@ func (c *session) serveRequest(ctx context.Context, br *bufio.Reader, head *requ
 	switch {
 	case !known:
 		c.s.warn("unknown command",
-			"command", fmt.Sprintf("%.64q", wire.Redact(head.Command[:min(len(head.Command), 256)])), "from", c.caller.Name)
+			"command", fmt.Sprintf("%.64q", redact.Text(head.Command[:min(len(head.Command), 256)])), "from", c.caller.Name)
 		return c.hangUpWith(head, errUnsupportedCommand)
 	case !c.handshakeDone && head.Command != cmdHandshake:
 		return c.hangUpWith(head, errHandshakeRequired)

@@ -13,7 +13,7 @@ import (
 
 	"lictor/command/cli"
 	"lictor/internal/textfile"
-	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 func aclAuthMethods() *aclKind[api.ACLAuthMethod, *api.ACLAuthMethodListEntry] {
@@ -99,7 +99,7 @@ func defineAuthMethod(fs *flag.FlagSet, update bool) aclChange[api.ACLAuthMethod
 	}
 }
 
-func hideAuthMethod(m *api.ACLAuthMethod) { m.Config = wire.HideSecrets(m.Config) }
+func hideAuthMethod(m *api.ACLAuthMethod) { m.Config = redact.Fields(m.Config) }
 
 func describeAuthMethod(d *description, m *api.ACLAuthMethod) {
 	d.width = 15 // the column of the labels is as wide as in Consul's output

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // This file has two parts of the command "debug": it removes secrets from what is recorded, and packs the files into an
@@ -23,7 +23,7 @@ const hidden = "hidden"
 func (d *debugCapture) scrub(key string, v any) any {
 	switch v := v.(type) {
 	case string:
-		isSecret := wire.IsSecretName(key) || strings.EqualFold(key, "encrypt")
+		isSecret := redact.IsSecretName(key) || strings.EqualFold(key, "encrypt")
 		if isSecret && v != "" {
 			return hidden
 		}

@@ -166,13 +166,6 @@ type ACLAuthMethod struct {
 	RaftIndex
 }
 
-// WithoutSecrets returns a copy of the auth method in which HiddenToken replaces the secrets.
-func (m *ACLAuthMethod) WithoutSecrets() *ACLAuthMethod {
-	n := *m
-	n.Config = HideSecrets(m.Config)
-	return &n
-}
-
 // ACLBindingRule says which rights a login gives.
 type ACLBindingRule struct {
 	ID          string

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // meshTypes is like aclTypes, for the other recorded calls. Lictor passes some on without reading them, and refuses
@@ -70,7 +71,7 @@ func clientsRead(t *testing.T, e wire.ConfigEntry) {
 			t.Errorf("a filter cannot read %s: %v", e.Name, err)
 		}
 	}
-	e.Fields = wire.HideSecrets(e.Fields)
+	e.Fields = redact.Fields(e.Fields)
 	b, err := json.Marshal(e)
 	if err != nil {
 		t.Fatal(err)

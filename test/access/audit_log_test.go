@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"testing"
 
-	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 	"lictor/test/harness"
 )
 
@@ -141,7 +141,7 @@ func TestAuditLogHasEveryAuthor(t *testing.T) {
 		want = append(want, row.line)
 	}
 	query := do(server, bob.SecretID, "POST /v1/query", `{"Name":"near","Service":{"Service":"web"}}`).ID
-	want, secrets = append(want, "bob: POST /v1/query query=near query="+wire.Redact(query)+" 200"), append(secrets, query)
+	want, secrets = append(want, "bob: POST /v1/query query=near query="+redact.Text(query)+" 200"), append(secrets, query)
 	for _, kind := range []string{"policy", "role"} { // only the ID leads from a deletion to the name
 		id := do(client, ann.SecretID, "PUT /v1/acl/"+kind, `{"Name":"shop"}`).ID
 		want = append(want, fmt.Sprintf("ann: PUT /v1/acl/%s %[1]s=shop %[1]s=%s 200", kind, id))

@@ -12,6 +12,7 @@ import (
 	"lictor/internal/sleep"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // This file has the two halves of a view. The type view holds the instances, and callers wait on it. The type subscription feeds the
@@ -245,7 +246,7 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 			v.abandon() // there is nothing to keep, and the servers can tell the callers what is wrong
 		}
 		s.cfg.Log.Debug("the stream for a service ended, will retry",
-			"service", wire.Redact(service.Name), "error", wire.Redact(fmt.Sprint(err)))
+			"service", redact.Text(service.Name), "error", redact.Text(fmt.Sprint(err)))
 		if f.hasSnapshot { // the stream has worked, so the backoff starts again
 			pause = min(max(firstPause, time.Duration(s.cfg.Nodes())*pausePerNode), maxFirstPause)
 			f.attempt = 0

@@ -11,6 +11,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // authMethodSet creates or replaces an auth method. It first asks the method's provider whether logins
@@ -81,7 +82,7 @@ func authMethodList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest,
 // removes no object from the reply.
 func hideMethodSecrets(a *call.Asker, r *wire.ACLReadReply[wire.ACLAuthMethod]) bool {
 	if r.Object != nil && !a.May(acl.ACL, "", acl.Write) {
-		r.Object = r.Object.WithoutSecrets()
+		r.Object = redact.AuthMethod(r.Object)
 	}
 	return false
 }

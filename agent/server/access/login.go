@@ -15,6 +15,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // This file issues tokens to people and programs that prove their identity with a credential of a third party. Package login
@@ -132,7 +133,7 @@ func (e *Control) logLoginError(m *authMethod, err error) error {
 		}
 	case errors.As(err, &refused):
 		if e.logLimit.Allow("refused a login: "+string(refused.Reason), m.Name) {
-			e.log.Warn("refused a login", "method", m.Name, "reason", wire.Redact(err.Error()))
+			e.log.Warn("refused a login", "method", m.Name, "reason", redact.Text(err.Error()))
 		}
 	}
 	return err

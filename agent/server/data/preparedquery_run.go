@@ -18,6 +18,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // This file runs prepared queries. A query first looks for instances in this datacenter. If
@@ -296,7 +297,7 @@ func (e *API) failover(
 				return nil
 			}
 			if a.err != nil {
-				e.log.Debug("a datacenter does not answer a prepared query", "datacenter", a.dc, "query", wire.Redact(q.ID), "error", a.err)
+				e.log.Debug("a datacenter does not answer a prepared query", "datacenter", a.dc, "query", redact.Text(q.ID), "error", a.err)
 				unansweredDCs = append(unansweredDCs, a.dc)
 			}
 			finishedCount++

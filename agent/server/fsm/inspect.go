@@ -7,6 +7,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // Inspect reads a snapshot without restoring it, and calls visit for each record. It returns the error of visit, or an
@@ -43,7 +44,7 @@ func (r Record) Data() any {
 		t.SecretID = wire.HiddenToken
 		return &t
 	case *wire.ACLAuthMethod:
-		return v.WithoutSecrets()
+		return redact.AuthMethod(v)
 	case *state.Metadata:
 		m := *v
 		if m.Key == state.ManagementToken || strings.HasPrefix(m.Key, state.LictorPrefix+"join-token/") {
@@ -51,7 +52,7 @@ func (r Record) Data() any {
 		}
 		return &m
 	case *object:
-		return wire.HideSecrets(*v)
+		return redact.Fields(*v)
 	case *[]byte:
 		return plural.Count(len(*v), "byte")
 	}

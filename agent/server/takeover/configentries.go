@@ -16,6 +16,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
+	"lictor/rpc/wire/redact"
 )
 
 // This file has the read-only methods for the config entries and the CA configuration that Consul has left in the state. Lictor
@@ -133,7 +134,7 @@ func entries(s *state.Store, ws state.WatchSet, kinds ...string) (uint64, []wire
 func publicEntries(s *state.Store, ws state.WatchSet, kind string) (uint64, []wire.ConfigEntry) {
 	idx, found := entries(s, ws, kind)
 	for i := range found {
-		found[i].Fields = wire.HideSecrets(found[i].Fields)
+		found[i].Fields = redact.Fields(found[i].Fields)
 	}
 	return idx, found
 }
@@ -179,7 +180,7 @@ func readCAConfiguration(s *state.Store, ws state.WatchSet, config *wire.CAConfi
 	if len(all) == 0 {
 		return idx, wire.ErrNoCAConfiguration
 	}
-	return idx, wire.Fields(wire.HideSecrets(fieldsOf(all[0]))).Into(config)
+	return idx, wire.Fields(redact.Fields(fieldsOf(all[0]))).Into(config)
 }
 
 func mayReadMeshData(a *call.Asker, req *wire.MeshDataRequest) error {

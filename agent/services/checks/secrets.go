@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"lictor/agent/services/script"
-	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // This file removes the secrets of a check's definition from the output of the check. The author of the check knows
@@ -35,7 +35,7 @@ func (d *Definition) newSecretFilter() *secretFilter {
 	}
 	for name, values := range d.Header {
 		for _, v := range values {
-			if wire.IsSecretName(name) {
+			if redact.IsSecretName(name) {
 				found.add(v)
 			}
 			found.addFromWords(name + ": " + v)
@@ -143,7 +143,7 @@ func (s *secrets) addFromTarget(target string) {
 	}
 	*s = append(*s, replacement{"?" + query, "?" + hidden})
 	for part := range strings.SplitSeq(query, "&") {
-		if name, value, _ := strings.Cut(part, "="); wire.IsSecretName(name) {
+		if name, value, _ := strings.Cut(part, "="); redact.IsSecretName(name) {
 			s.addEscaped(value)
 		}
 	}
@@ -180,7 +180,7 @@ func (s *secrets) addFromWords(line string) {
 			name, value = word[:i], word[i+1:]
 		}
 		isFlagOrPair := len(name) < len(word) || strings.HasPrefix(name, "-")
-		if isFlagOrPair && wire.IsSecretName(name) {
+		if isFlagOrPair && redact.IsSecretName(name) {
 			s.add(value)
 			nextIsSecret = value == "" // as in "--password X"
 		}

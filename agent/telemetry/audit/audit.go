@@ -2,7 +2,7 @@
 // The lines have the form that Consul documents, and some more fields.
 //
 // Callers keep the secrets that they can recognize out of a Request. The log identifies the request's token, but never
-// has its secret. In other texts, anything that looks like a secret is replaced by its fingerprint (wire.Redact). Many
+// has its secret. In other texts, anything that looks like a secret is replaced by its fingerprint (redact.Text). Many
 // IDs look like secrets too, so the last line of a successful request has the names of its objects unredacted.
 //
 // The log does not protect against users who can write its files. It has only the requests that this agent receives
@@ -25,6 +25,7 @@ import (
 
 	"lictor/agent/telemetry/logs"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // Sink is one file of the log.
@@ -193,7 +194,7 @@ func (l *Log) Begin(ctx context.Context, r *Request) (*Entry, error) {
 	// The name may be a secret, or the ID of an object that only looks like one. So the first line has it redacted. Prepare a
 	// second version with the ID for End, which uses it if the request succeeds.
 	name := clip(r.Name, MaxName)
-	redacted := wire.Redact(name)
+	redacted := redact.Text(name)
 	e.request = e.appendRequest(e.request[:0], r, redacted)
 	e.requestOnSuccess = nil
 	if r.NamesObject && redacted != name {
@@ -262,7 +263,7 @@ func (e *Entry) ObjectOn(node, kind, name, verb string) {
 // and join tokens, because success does not prove that name is an object: deleting an object that does not exist also
 // succeeds.
 func (e *Entry) objectName(name string) string {
-	return wire.RedactIf(name, func(part string) bool { return strings.HasPrefix(part, wire.JoinTokenPrefix) || e.log.isSecret(part) })
+	return redact.TextIf(name, func(part string) bool { return strings.HasPrefix(part, wire.JoinTokenPrefix) || e.log.isSecret(part) })
 }
 
 // Reject records that the request changed nothing despite its status, as when a check-and-set fails.

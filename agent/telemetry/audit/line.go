@@ -11,6 +11,7 @@ import (
 
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
+	"lictor/rpc/wire/redact"
 )
 
 // This file builds the JSON lines by hand, because encoding/json would be several times too slow. A line has this form:
@@ -30,8 +31,8 @@ const (
 // clip cuts a text to one byte more than the limit, so that appendText marks it as cut.
 func clip(text string, limit int) string { return text[:min(len(text), limit+1)] }
 
-// redact clips a text that the sender of the request chose, and redacts anything in it that looks like a secret.
-func redact(text string) string { return wire.Redact(clip(text, maxText)) }
+// clipAndRedact clips a text that the sender of the request chose, and redacts anything in it that looks like a secret.
+func clipAndRedact(text string) string { return redact.Text(clip(text, maxText)) }
 
 // appendText appends prefix, and value as a string of JSON.
 func appendText(b []byte, prefix, value string, limit int) []byte {
@@ -99,7 +100,7 @@ func appendToken(b []byte, t Token) []byte {
 // appendUnknown describes a token that no server has identified. A reader who has a token can compare its fingerprint
 // with the one in the log.
 func appendUnknown(b []byte, secret string) []byte {
-	return appendIfSet(appendToken(b, Token{Description: "unknown token"}), `,"fingerprint":`, wire.SecretFingerprint(secret))
+	return appendIfSet(appendToken(b, Token{Description: "unknown token"}), `,"fingerprint":`, redact.Fingerprint(secret))
 }
 
 // minSecret is the length of the shortest secret that is searched for in other texts. A shorter secret may be an
@@ -118,7 +119,7 @@ func (e *Entry) hideOwnSecret(text string) string {
 // appendRequest appends the text for Entry.request: the last fields of the object "auth", and the object "request" without its
 // closing brace. It writes name in place of r.Name.
 func (e *Entry) appendRequest(b []byte, r *Request, name string) []byte {
-	sanitize := func(text string) string { return redact(e.hideOwnSecret(text)) }
+	sanitize := func(text string) string { return clipAndRedact(e.hideOwnSecret(text)) }
 	b = appendIfSet(b, `,"agent_token":`, r.AgentToken)
 	b = appendIfSet(b, `,"user":`, r.User)
 	b = appendIfSet(b, `,"certificate":`, r.Certificate)
@@ -148,7 +149,7 @@ func (e *Entry) appendHeaders(b []byte, h http.Header) []byte {
 		if len(h[name]) == 0 {
 			continue
 		}
-		value := wire.Redact(e.hideOwnSecret(strings.Join(h[name], ", ")))
+		value := redact.Text(e.hideOwnSecret(strings.Join(h[name], ", ")))
 		if len(value) > maxText {
 			value = "..." + value[len(value)-maxText:]
 		}
@@ -167,7 +168,7 @@ func (e *Entry) appendObjects(b []byte, succeeded bool) []byte {
 	if len(e.objects) == 0 {
 		return b
 	}
-	sanitize := wire.Redact
+	sanitize := redact.Text
 	if succeeded {
 		sanitize = e.objectName
 	}
@@ -175,7 +176,7 @@ func (e *Entry) appendObjects(b []byte, succeeded bool) []byte {
 	for _, o := range e.objects {
 		b = appendText(appendText(b, prefix, o.kind, maxText), `,"name":`, sanitize(e.hideOwnSecret(o.name)), MaxName)
 		b = appendIfSet(b, `,"node":`, sanitize(e.hideOwnSecret(o.node)))
-		b = append(appendIfSet(b, `,"verb":`, redact(o.verb)), '}')
+		b = append(appendIfSet(b, `,"verb":`, clipAndRedact(o.verb)), '}')
 		prefix = `,{"kind":`
 	}
 	return append(b, ']')

@@ -1,4 +1,4 @@
-package wire_test
+package redact_test
 
 import (
 	"math/rand/v2"
@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 func TestRedact(t *testing.T) {
@@ -17,12 +17,12 @@ func TestRedact(t *testing.T) {
 		"lictor-join-Zm9v_YmFy-YmF6", "eyJhbGciOiJub25lIn0.e30.c2ln", "c4a9a4b10d574e0f9b7c3f1d2e4b5a69",
 	} {
 		for _, around := range []string{"%s", `a == "%s"`, "web-%s.query.consul."} {
-			got := wire.Redact(strings.Replace(around, "%s", secret, 1))
+			got := redact.Text(strings.Replace(around, "%s", secret, 1))
 			if !strings.Contains(got, "<hidden:") || strings.Contains(got, secret[:16]) || strings.Contains(got, secret[len(secret)-6:]) {
 				t.Errorf("%s in %s: %s", secret, around, got)
 			}
 		}
-		if got, want := wire.Redact(secret), "<hidden:"+wire.SecretFingerprint(secret)+">"; got != want {
+		if got, want := redact.Text(secret), "<hidden:"+redact.Fingerprint(secret)+">"; got != want {
 			t.Errorf("%s: %s, want %s", secret, got, want)
 		}
 	}
@@ -30,10 +30,10 @@ func TestRedact(t *testing.T) {
 		"", "app/production/database/replica2/address", "service/Payments/MaxConnections/v2", "web-5d8f7c9b6-x2x4q.default.svc.cluster.local",
 		"Mozilla/5.0 (X11; Linux x86_64) AppleWebKit/537.36", "[2001:db8:85a3::8a2e:370:7334]:8301", "backup-2026-03-02T09-14-07Z.snap",
 	} {
-		if got := wire.Redact(name); got != name {
+		if got := redact.Text(name); got != name {
 			t.Errorf("%s: %s", name, got)
 		}
-		if n := testing.AllocsPerRun(10, func() { wire.Redact(name) }); n > 0 { // the audit log does this for each request
+		if n := testing.AllocsPerRun(10, func() { redact.Text(name) }); n > 0 { // the audit log does this for each request
 			t.Errorf("%s: %v allocations", name, n)
 		}
 	}
@@ -79,10 +79,10 @@ func TestRedactFindsTheFormsOfSecrets(t *testing.T) {
 				if !isSecret(part) {
 					return part
 				}
-				return "<hidden:" + wire.SecretFingerprint(part) + ">"
+				return "<hidden:" + redact.Fingerprint(part) + ">"
 			})
 		}
-		got := wire.RedactIf(text, func(part string) bool {
+		got := redact.TextIf(text, func(part string) bool {
 			asked = append(asked, part)
 			return isSecret(part)
 		})

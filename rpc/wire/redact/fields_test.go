@@ -1,4 +1,4 @@
-package wire_test
+package redact_test
 
 import (
 	"encoding/json"
@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 // object returns the JSON object in text.
@@ -25,18 +26,18 @@ func TestSecretFieldsAreHidden(t *testing.T) {
 		"Authorization", "Proxy-Authorization", "Cookie", "Set-Cookie", "Credentials", "EncryptKey", "auth_key",
 	} {
 		for _, secret := range []any{"s3cret", []byte("s3cret"), 12345} {
-			if got := wire.HideSecrets(map[string]any{name: secret})[name]; got != wire.HiddenToken {
+			if got := redact.Fields(map[string]any{name: secret})[name]; got != wire.HiddenToken {
 				t.Errorf("%s is shown: %v", name, got)
 			}
 		}
-		if got := wire.HideSecrets(map[string]any{name: ""})[name]; got != "" {
+		if got := redact.Fields(map[string]any{name: ""})[name]; got != "" {
 			t.Errorf("%s has no value, and is %v", name, got)
 		}
 	}
 	for _, name := range []string{
 		"Name", "RootCert", "Address", "RootPKIPath", "token_path", "secret_id_file_path", "KeyFile", "MaxTokenTTL", "JWTValidationPubKeys", "JWKSURL", "KeyAlgorithm", "PrivateKeyType", "PrivateKeyBits",
 	} {
-		if got := wire.HideSecrets(map[string]any{name: "public"})[name]; got != "public" {
+		if got := redact.Fields(map[string]any{name: "public"})[name]; got != "public" {
 			t.Errorf("%s is hidden", name)
 		}
 	}
@@ -79,7 +80,7 @@ func TestSecretsAreHiddenAtEveryDepth(t *testing.T) {
 		},
 	} {
 		in := object(t, o.in)
-		if got, want := wire.HideSecrets(in), object(t, o.want); !reflect.DeepEqual(got, want) {
+		if got, want := redact.Fields(in), object(t, o.want); !reflect.DeepEqual(got, want) {
 			t.Errorf("%s:\n got %v\nwant %v", name, got, want)
 		}
 		if !reflect.DeepEqual(in, object(t, o.in)) {

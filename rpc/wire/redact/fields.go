@@ -1,9 +1,11 @@
-package wire
+package redact
 
 import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"lictor/rpc/wire"
 )
 
 // This file finds secrets in objects that Lictor does not interpret, such as the settings of an auth method or of Consul's CA. It
@@ -55,13 +57,13 @@ func containsSecretName(normalized string) bool {
 	return slices.ContainsFunc(secretNames, func(part string) bool { return strings.Contains(normalized, part) })
 }
 
-// HideSecrets returns a copy of a decoded object in which HiddenToken replaces every secret.
-func HideSecrets(object map[string]any) map[string]any {
+// Fields returns a copy of a decoded object in which wire.HiddenToken replaces every secret.
+func Fields(object map[string]any) map[string]any {
 	const insideSecret = false
 	return hideFields(object, insideSecret)
 }
 
-// hideFields implements HideSecrets. insideSecret means that the object is the value of a secret field. For each field, the first
+// hideFields implements Fields. insideSecret means that the object is the value of a secret field. For each field, the first
 // of these rules that applies decides:
 //   - A field in publicMaps is copied unchanged.
 //   - A field whose name has one of publicSuffixes is not secret.
@@ -90,7 +92,7 @@ func hideFields(object map[string]any, insideSecret bool) map[string]any {
 	return out
 }
 
-// hideValue returns the public form of the value of a field. If the field is secret, HiddenToken replaces its numbers and its texts,
+// hideValue returns the public form of the value of a field. If the field is secret, wire.HiddenToken replaces its numbers and its texts,
 // but nil, booleans and empty texts stay. In a field that is not secret, only a URL with a user is changed.
 func hideValue(v any, isSecret bool) any {
 	switch v := v.(type) {
@@ -113,23 +115,23 @@ func hideValue(v any, isSecret bool) any {
 		}
 	}
 	if isSecret {
-		return HiddenToken
+		return wire.HiddenToken
 	}
 	return v
 }
 
-// withoutUser returns text, or its PublicURL if text is a URL with a user.
+// withoutUser returns text, or its URL if text is a URL with a user.
 func withoutUser(text string) string {
 	if strings.Contains(text, "://") && strings.Contains(text, "@") {
 		if u, err := url.Parse(text); err == nil && u.User != nil {
-			return PublicURL(u)
+			return URL(u)
 		}
 	}
 	return text
 }
 
-// PublicURL returns a URL with its user and its query hidden: they can have passwords and keys.
-func PublicURL(u *url.URL) string {
+// URL returns a URL with its user and its query hidden: they can have passwords and keys.
+func URL(u *url.URL) string {
 	public := *u
 	if u.User != nil {
 		public.User = url.User("hidden")
@@ -138,4 +140,11 @@ func PublicURL(u *url.URL) string {
 		public.RawQuery = "hidden"
 	}
 	return public.String()
+}
+
+// AuthMethod returns a copy of an auth method in which wire.HiddenToken replaces the secrets.
+func AuthMethod(m *wire.ACLAuthMethod) *wire.ACLAuthMethod {
+	public := *m
+	public.Config = Fields(m.Config)
+	return &public
 }

@@ -1,10 +1,14 @@
-package wire
+// Package redact hides secrets in what Lictor logs or shows. Text finds them by their form, and Fields by the names of their fields.
+// Both guess, so they are for input that Lictor does not interpret. Code that knows where its secrets are leaves them out itself.
+package redact
 
 import (
 	"crypto/sha256"
 	"encoding/hex"
 	"regexp"
 	"strings"
+
+	"lictor/rpc/wire"
 )
 
 // This file finds secrets by their form in texts that callers have chosen, such as names in a path. People type the secret
@@ -15,10 +19,10 @@ import (
 var secretForms = []func(text string) (start, end int){findPrefixedToken, findUUID, findBase64Key, findLongWord}
 
 // prefixedToken matches join tokens and JSON Web Tokens.
-var prefixedToken = regexp.MustCompile(JoinTokenPrefix + `[\w-]+|eyJ[\w-]+\.[\w.-]+`)
+var prefixedToken = regexp.MustCompile(wire.JoinTokenPrefix + `[\w-]+|eyJ[\w-]+\.[\w.-]+`)
 
 func findPrefixedToken(text string) (start, end int) {
-	if !strings.Contains(text, JoinTokenPrefix) && !strings.Contains(text, "eyJ") {
+	if !strings.Contains(text, wire.JoinTokenPrefix) && !strings.Contains(text, "eyJ") {
 		return 0, 0
 	}
 	if match := prefixedToken.FindStringIndex(text); match != nil {
@@ -130,19 +134,19 @@ func isRandomBase64(text string) bool {
 	return min(upper, lower) >= 6 && hasDigit(text)
 }
 
-// SecretFingerprint names a secret without giving it away: it is the first 12 hex digits of its SHA-256.
-func SecretFingerprint(secret string) string {
+// Fingerprint names a secret without giving it away: it is the first 12 hex digits of its SHA-256.
+func Fingerprint(secret string) string {
 	sum := sha256.Sum256([]byte(secret))
 	return hex.EncodeToString(sum[:6])
 }
 
-// Redact replaces each part of a text that has the form of a token or a key by "<hidden:FINGERPRINT>". A reader who knows the
+// Text replaces each part of a text that has the form of a token or a key by "<hidden:FINGERPRINT>". A reader who knows the
 // secret can still search a log for its fingerprint. The running time grows with the length of the text, which the caller must
 // limit.
-func Redact(text string) string { return RedactIf(text, func(string) bool { return true }) }
+func Text(text string) string { return TextIf(text, func(string) bool { return true }) }
 
-// RedactIf is like Redact. It replaces only the parts for which isSecret returns true.
-func RedactIf(text string, isSecret func(part string) bool) string {
+// TextIf is like Text. It replaces only the parts for which isSecret returns true.
+func TextIf(text string, isSecret func(part string) bool) string {
 	if len(text) < shortestForm || !strings.ContainsAny(text, "0123456789=-") {
 		return text
 	}
@@ -152,7 +156,7 @@ func RedactIf(text string, isSecret func(part string) bool) string {
 	return text
 }
 
-// redactForm is RedactIf for one of secretForms.
+// redactForm is TextIf for one of secretForms.
 func redactForm(text string, find func(string) (start, end int), isSecret func(part string) bool) string {
 	var public []byte
 	copied := 0 // text[:copied] has been processed into public
@@ -163,7 +167,7 @@ func redactForm(text string, find func(string) (start, end int), isSecret func(p
 		}
 		start, end = searched+start, searched+end
 		if part := text[start:end]; isSecret(part) {
-			public = append(public, text[copied:start]+"<hidden:"+SecretFingerprint(part)+">"...)
+			public = append(public, text[copied:start]+"<hidden:"+Fingerprint(part)+">"...)
 			copied = end
 		}
 		searched = end
