@@ -34,6 +34,7 @@ var arrows = []struct {
 	{"lictor/agent/acl/tokens", []string{"lictor/agent/acl", "lictor/rpc/wire"}, "it keeps tokens, and does not know who shows them"},
 	{"lictor/rpc/wire/filter", []string{"lictor/rpc/wire"}, "an expression is applied to values of any type"},
 	{"lictor/rpc/wire/redact", []string{"lictor/rpc/wire"}, "a secret looks the same, whoever has sent it"},
+	{"lictor/rpc/wire/releases", []string{"lictor/rpc/wire"}, "it is a table about the types on the wire"},
 	{"lictor/rpc/wire/parselimit", nil, "a text is too deep or not, whoever has sent it"},
 	{"lictor/agent/httpapi/views", []string{"lictor/rpc"}, "it follows servers, and does not know who waits"},
 	{"lictor/agent/httpapi/listener", []string{"lictor/agent/telemetry/audit", "lictor/rpc", "lictor/tlsutil"}, "it owns connections, and knows no route"},

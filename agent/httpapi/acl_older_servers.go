@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/releases"
 )
 
 // Servers of an older Consul silently drop the fields of a request that they do not know. This agent cannot tell beforehand,
@@ -14,8 +15,8 @@ import (
 // checkStored returns an error if the servers have dropped fields of the request when they stored the object. If the object is new,
 // checkStored also deletes it.
 func (o *objects[T]) checkStored(r *request, req *wire.ACLSetRequest[T], stored *T) error {
-	kept := wire.NewerFeatures(stored)
-	dropped := slices.DeleteFunc(wire.NewerFeatures(&req.Object), func(f wire.NewerFeature) bool { return slices.Contains(kept, f) })
+	kept := releases.NewerFeatures(stored)
+	dropped := slices.DeleteFunc(releases.NewerFeatures(&req.Object), func(f releases.NewerFeature) bool { return slices.Contains(kept, f) })
 	if len(dropped) == 0 {
 		return nil
 	}
@@ -27,7 +28,7 @@ func (o *objects[T]) checkStored(r *request, req *wire.ACLSetRequest[T], stored 
 	}
 	return failure(http.StatusBadRequest, "The servers run a release of Consul that does not know these fields: %s; %s. "+
 		"Leave them out, or upgrade the servers",
-		strings.Join(convert(dropped, func(f wire.NewerFeature) string { return f.Name }), ", "), result)
+		strings.Join(convert(dropped, func(f releases.NewerFeature) string { return f.Name }), ", "), result)
 }
 
 var errNotExpanded = failure(http.StatusBadRequest,

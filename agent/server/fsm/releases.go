@@ -5,6 +5,7 @@ import (
 
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/releases"
 )
 
 // While a cluster may roll back to Consul, its log must contain only what the release of Consul that it ran before would store. This file
@@ -17,7 +18,7 @@ func forRelease(store *state.Store, body any, needsAllFields bool) (any, error) 
 		return body, nil
 	}
 	var err error
-	known := wire.WithoutFeatures(body, func(f wire.NewerFeature) bool {
+	known := releases.WithoutFeatures(body, func(f releases.NewerFeature) bool {
 		isUnknown := store.FromBefore(f.Since)
 		wasAskedFor := needsAllFields && !(f.Name == "Name" && inheritsName(store, body))
 		if isUnknown && wasAskedFor && !f.Ignorable && err == nil {

@@ -1,9 +1,12 @@
-package wire
+// Package releases says which release of Consul each stored field needs, if Consul 1.7 does not have it. Old releases do not store the
+// fields that they do not know. That matters while such a server runs, or while the cluster may roll back to such a release.
+package releases
 
-import "reflect"
+import (
+	"reflect"
 
-// Old releases of Consul do not store the fields that they do not know. That matters while such a server runs, or while the cluster may
-// roll back to such a release. This file says which release each stored field needs, if Consul 1.7 does not have it.
+	"lictor/rpc/wire"
+)
 
 // NewerFeature is something in a request that Consul 1.7 does not have.
 type NewerFeature struct {
@@ -26,40 +29,40 @@ func ignoredBefore(release string) firstRelease { return firstRelease{release, t
 
 // newerFields has the features by the struct that they belong to. A key is the name of a field, or that name and one of its values.
 var newerFields = map[reflect.Type]map[string]firstRelease{
-	reflect.TypeFor[RegisterRequest](): {"Locality": refusedBefore("1.16")},
-	reflect.TypeFor[Node]():            {"Locality": refusedBefore("1.16")},
-	reflect.TypeFor[NodeService]():     {"SocketPath": refusedBefore("1.10"), "Locality": refusedBefore("1.16")},
-	reflect.TypeFor[MeshSettings]():    {"Ports": refusedBefore("1.22"), "AI": refusedBefore("2.1")},
-	reflect.TypeFor[ProxySettings](): {
+	reflect.TypeFor[wire.RegisterRequest](): {"Locality": refusedBefore("1.16")},
+	reflect.TypeFor[wire.Node]():            {"Locality": refusedBefore("1.16")},
+	reflect.TypeFor[wire.NodeService]():     {"SocketPath": refusedBefore("1.10"), "Locality": refusedBefore("1.16")},
+	reflect.TypeFor[wire.MeshSettings]():    {"Ports": refusedBefore("1.22"), "AI": refusedBefore("2.1")},
+	reflect.TypeFor[wire.ProxySettings](): {
 		"LocalServiceSocketPath": ignoredBefore("1.10"), "Mode": ignoredBefore("1.10"), "TransparentProxy": ignoredBefore("1.10"),
 		"EnvoyExtensions": ignoredBefore("1.15"), "AccessLogs": ignoredBefore("1.15"), "MutualTLSMode": ignoredBefore("1.16"),
 		"LocalServicePorts": ignoredBefore("2.0"),
 	},
-	reflect.TypeFor[EnvoyExtension](): {"ConsulVersion": ignoredBefore("1.16"), "EnvoyVersion": ignoredBefore("1.16")},
-	reflect.TypeFor[ProxyUpstream](): {
+	reflect.TypeFor[wire.EnvoyExtension](): {"ConsulVersion": ignoredBefore("1.16"), "EnvoyVersion": ignoredBefore("1.16")},
+	reflect.TypeFor[wire.ProxyUpstream](): {
 		"LocalBindSocketPath": ignoredBefore("1.10"), "LocalBindSocketMode": ignoredBefore("1.10"),
 		"DestinationPartition": ignoredBefore("1.11"), "DestinationPeer": ignoredBefore("1.13"), "DestinationPort": ignoredBefore("2.0"),
 	},
-	reflect.TypeFor[HealthCheck](): {
+	reflect.TypeFor[wire.HealthCheck](): {
 		"Interval": refusedBefore("1.10"), "Timeout": refusedBefore("1.10"), "ExposedPort": refusedBefore("1.9"),
 		"Type session": refusedBefore("1.21"), // older releases create no session that depends on such a check while it is critical
 	},
-	reflect.TypeFor[HealthCheckDefinition](): {
+	reflect.TypeFor[wire.HealthCheckDefinition](): {
 		"TLSServerName": ignoredBefore("1.9"), "DisableRedirects": ignoredBefore("1.9.17"), "H2PING": ignoredBefore("1.10"),
 		"H2PingUseTLS": ignoredBefore("1.11"), "UDP": ignoredBefore("1.13"), "OSService": ignoredBefore("1.14"),
 		"TCPUseTLS": ignoredBefore("1.14.10"), "SessionName": ignoredBefore("1.21"),
 	},
-	reflect.TypeFor[TxnKVOp]():       {"Verb get-or-empty": refusedBefore("1.14")},
-	reflect.TypeFor[QueryFailover](): {"Targets": refusedBefore("1.13")},
+	reflect.TypeFor[wire.TxnKVOp]():       {"Verb get-or-empty": refusedBefore("1.14")},
+	reflect.TypeFor[wire.QueryFailover](): {"Targets": refusedBefore("1.13")},
 
-	reflect.TypeFor[ACLToken]():      {"Name": refusedBefore("2.1")},
-	reflect.TypeFor[ACLIdentities](): {"NodeIdentities": refusedBefore("1.8.1"), "TemplatedPolicies": refusedBefore("1.17")},
-	reflect.TypeFor[ACLAuthMethod](): {
+	reflect.TypeFor[wire.ACLToken]():      {"Name": refusedBefore("2.1")},
+	reflect.TypeFor[wire.ACLIdentities](): {"NodeIdentities": refusedBefore("1.8.1"), "TemplatedPolicies": refusedBefore("1.17")},
+	reflect.TypeFor[wire.ACLAuthMethod](): {
 		"Type jwt": refusedBefore("1.8"), "Type oidc": refusedBefore("1.8"), "DisplayName": refusedBefore("1.8"),
 		"MaxTokenTTL": refusedBefore("1.8"), "TokenNameFormat": refusedBefore("2.1"),
 		"TokenLocality global": refusedBefore("1.8"), "TokenLocality local": ignoredBefore("1.8"), // older releases make only local tokens
 	},
-	reflect.TypeFor[ACLBindingRule](): {
+	reflect.TypeFor[wire.ACLBindingRule](): {
 		"BindType node": refusedBefore("1.8.1"), "BindType policy": refusedBefore("1.17"), "BindType templated-policy": refusedBefore("1.17"),
 		"BindVars": refusedBefore("1.17"),
 	},
