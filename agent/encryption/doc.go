@@ -14,6 +14,6 @@
 // Tags and reports are what agents say about themselves. Anybody who holds the gossip key, or who can send plaintext to an agent
 // that accepts it, can forge them. So this package limits and validates what it reads, and never makes authorization decisions.
 //
-// The package also judges the steps of "lictor secure". Survey lists the obstacles before a change begins. JudgeStep says when the
+// The package also judges the steps of "lictor secure". Readiness lists the obstacles before a change begins. JudgeStep says when the
 // cluster may take the next step, based on what the agents have confirmed to the leader.
 package encryption

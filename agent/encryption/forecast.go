@@ -25,7 +25,7 @@ type Forecast struct {
 }
 
 // Forecast predicts the end of a change. The lists of the result are never nil.
-func (f *Survey) Forecast(c Change) *Forecast {
+func (f *Readiness) Forecast(c Change) *Forecast {
 	forecast := &Forecast{WillFail: []Obstacle{}, MayFail: []Obstacle{}, Limits: []string{}}
 	// add adds one obstacle for all the agents, if there are any. Their names replace the %s in why.
 	add := func(obstacles *[]Obstacle, agents []*agent, why, fix string) {

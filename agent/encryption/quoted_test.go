@@ -18,13 +18,13 @@ func TestNamesInCommandsAreQuoted(t *testing.T) {
 	const name = "$(id)"
 	var texts []string
 	// An agent that was left out when the cluster began to encrypt.
-	strict, plain := surveyed("s1", true, "strict", "strict"), surveyed(name, false, "plain", "plain")
+	strict, plain := rowAtSteps("s1", true, "strict", "strict"), rowAtSteps(name, false, "plain", "plain")
 	strict.Certificate, plain.Status = "server", "failed"
 	for _, f := range JudgeSecured([]wire.EncryptionRow{strict, plain}, []wire.SecureSummary{{Datacenter: "dc1", Step: "strict", Target: "strict", Done: true}}, time.Unix(1000, 0)).Damage {
 		texts = append(texts, f.Why)
 	}
 	// What is in the way of a plan.
-	for _, o := range NewSurvey([]wire.EncryptionRow{surveyed("s1", true, "plain", "plain"), plain}, nil, time.Unix(1000, 0)).Obstacles {
+	for _, o := range NewReadiness([]wire.EncryptionRow{rowAtSteps("s1", true, "plain", "plain"), plain}, nil, time.Unix(1000, 0)).Obstacles {
 		texts = append(texts, o.Fix)
 	}
 	for _, status := range []serf.MemberStatus{serf.StatusAlive, serf.StatusFailed, serf.StatusLeft} {
@@ -36,7 +36,7 @@ func TestNamesInCommandsAreQuoted(t *testing.T) {
 		}
 	}
 	// A network area without TLS.
-	area := surveyed("s1", true, "ready", "ready")
+	area := rowAtSteps("s1", true, "ready", "ready")
 	area.Datacenter, area.Report.Areas = name, []wire.EncryptionArea{{Datacenter: name}}
 	for _, l := range Words(&wire.EncryptionStatus{Rows: []wire.EncryptionRow{area}}, "lictor") {
 		text := ""

@@ -132,7 +132,7 @@ func (s *secureRun) run(ctx context.Context) int {
 	if s.config {
 		return s.printOutdated()
 	}
-	cluster, err := s.survey(ctx)
+	cluster, err := s.examine(ctx)
 	if err != nil {
 		return s.in.Fail("Error asking for the agents of the cluster: %s", err)
 	}

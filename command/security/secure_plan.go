@@ -19,8 +19,8 @@ import (
 
 // clusterState is what the command secure has found before the first change.
 type clusterState struct {
-	// Survey has the reports of the agents. Its fields Lowest and Highest are the lowest and the highest step of any agent.
-	*encryption.Survey
+	// Readiness has the reports of the agents. Its fields Lowest and Highest are the lowest and the highest step of any agent.
+	*encryption.Readiness
 	refusal     string               // why the servers would refuse to begin; "" if they would not
 	nothingToDo bool                 // the cluster is at the target, and the flags ask for no other change
 	forecast    *encryption.Forecast // what the test at the end will find; nil unless the target is strict
@@ -28,8 +28,8 @@ type clusterState struct {
 	unfinished  bool                 // a change to the target is under way; its last step may wait for an agent that is away
 }
 
-// survey asks all agents how they encrypt now, and the servers whether they would begin the change. It collects the obstacles.
-func (s *secureRun) survey(ctx context.Context) (*clusterState, error) {
+// examine asks all agents how they encrypt now, and the servers whether they would begin the change. It collects the obstacles.
+func (s *secureRun) examine(ctx context.Context) (*clusterState, error) {
 	agents, err := s.c.Encryption(ctx, wire.EncryptionRequest{}, allAgents)
 	if err != nil {
 		return nil, err
@@ -42,7 +42,7 @@ func (s *secureRun) survey(ctx context.Context) (*clusterState, error) {
 	} else if err != nil {
 		return nil, s.in.Reason(err)
 	}
-	cluster := &clusterState{Survey: encryption.NewSurvey(agents.Rows, s.except, time.Now())}
+	cluster := &clusterState{Readiness: encryption.NewReadiness(agents.Rows, s.except, time.Now())}
 	cluster.away = awayIn(servers.Datacenters)
 	cluster.AddAway(cluster.away, s.except, s.target)
 	for i := range cluster.Obstacles {
@@ -92,7 +92,7 @@ func (s *secureRun) change(cluster *clusterState, dcs []wire.SecureSummary) encr
 	return c
 }
 
-// reached reports whether all agents of the survey are at the target. The change may be unfinished all the same, if the servers
+// reached reports whether all agents are at the target. The change may be unfinished all the same, if the servers
 // wait for an agent that is away.
 func (cluster *clusterState) reached(target wire.SecureStep) bool {
 	return len(cluster.Agents) > 0 && cluster.Lowest == target && cluster.Highest == target

@@ -248,7 +248,7 @@ func TestServersOnly(t *testing.T) {
 func TestSecureNamesServersAndObstacles(t *testing.T) {
 	c1 := row("c1", false, "plain", "plain")
 	c1.Report = nil
-	found := &clusterState{Survey: encryption.NewSurvey([]wire.EncryptionRow{row("s1", true, "plain", "plain"), c1}, nil, time.Unix(1010, 0))}
+	found := &clusterState{Readiness: encryption.NewReadiness([]wire.EncryptionRow{row("s1", true, "plain", "plain"), c1}, nil, time.Unix(1010, 0))}
 	if text := found.text(wire.SecureStrict); !strings.Contains(text, "s1 (10.0.0.1)") || !strings.Contains(text, "c1: it has not answered") {
 		t.Error(text)
 	}

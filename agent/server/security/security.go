@@ -96,8 +96,8 @@ type Enforcer struct {
 
 	Certificates *certificates.Issuer
 	Keys         *gossipkeys.Manager
-	Plan         *secureplan.Keeper
-	Statements   *statements.Keeper
+	Plan         *secureplan.Store
+	Statements   *statements.Publisher
 
 	// reports collects the answers of client agents that this server has asked how they
 	// encrypt.

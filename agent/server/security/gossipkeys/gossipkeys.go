@@ -30,7 +30,7 @@ type Config struct {
 	call.Server
 	LAN, WAN *gossip.Pool
 	Access   *access.Control
-	Plan     *secureplan.Keeper // the plan records the key change in progress
+	Plan     *secureplan.Store // the plan records the key change in progress
 	// RefusesPlaintext reports whether this server accepts neither plaintext gossip nor callers without a certificate.
 	RefusesPlaintext func() bool
 	// ServersRefusingCA returns the servers of this datacenter that do not trust ca, which is in PEM.
@@ -39,7 +39,7 @@ type Config struct {
 	RotateEvery func() time.Duration
 	// Encryption asks the agents of this datacenter how they encrypt.
 	Encryption func(context.Context) ([]wire.EncryptionRow, error)
-	// Statement and AwaitRemoteStatement are Current and AwaitRemote of statements.Keeper.
+	// Statement and AwaitRemoteStatement are Current and AwaitRemote of statements.Publisher.
 	Statement            func(context.Context) (*roster.Statement, error)
 	AwaitRemoteStatement func(ctx context.Context, dc string, number uint64) (isLate bool, _ error)
 }

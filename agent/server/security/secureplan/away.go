@@ -19,14 +19,14 @@ import (
 
 // Members returns the members of this datacenter. The list includes each lost server as a failed member. A lost server is one that is
 // gone without having left: see state.Lost.
-func (k *Keeper) Members() []serf.Member {
-	list := k.cfg.Members()
-	for _, lost := range k.cfg.State().Lost().Servers {
+func (s *Store) Members() []serf.Member {
+	list := s.cfg.Members()
+	for _, lost := range s.cfg.State().Lost().Servers {
 		isAlive := slices.ContainsFunc(list, func(m serf.Member) bool { return m.Status == serf.StatusAlive && m.Tags["id"] == lost.ID })
 		switch m := members.Named(list, lost.Node); {
 		case isAlive: // the server is alive with the same ID, perhaps under another name
 		case m == nil:
-			list = append(list, k.placeholder(lost, list))
+			list = append(list, s.placeholder(lost, list))
 		case m.Status != serf.StatusAlive:
 			m.Status = serf.StatusFailed // m points into list
 		}
@@ -36,43 +36,43 @@ func (k *Keeper) Members() []serf.Member {
 
 // placeholder returns a member entry for a lost server that gossip has forgotten. The server's encryption tag is lost too, so
 // the entry gets the tag of this server.
-func (k *Keeper) placeholder(lost wire.LostServer, list []serf.Member) serf.Member {
-	tags := map[string]string{"role": members.RoleServer, "dc": k.cfg.Datacenter, "id": lost.ID}
-	if self := slices.IndexFunc(list, func(m serf.Member) bool { return m.Tags["id"] == k.cfg.NodeID }); self >= 0 {
+func (s *Store) placeholder(lost wire.LostServer, list []serf.Member) serf.Member {
+	tags := map[string]string{"role": members.RoleServer, "dc": s.cfg.Datacenter, "id": lost.ID}
+	if self := slices.IndexFunc(list, func(m serf.Member) bool { return m.Tags["id"] == s.cfg.NodeID }); self >= 0 {
 		tags[members.EncryptionTag] = list[self].Tags[members.EncryptionTag]
 	}
 	return serf.Member{Name: lost.Node, Status: serf.StatusFailed, Tags: tags}
 }
 
 // RecordCertificate remembers c.Member: whether the agent says that it has a certificate from the cluster.
-func (k *Keeper) RecordCertificate(c *wire.SecureConfirmation) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.certified[wire.Fold(c.Node)] = c.Member
+func (s *Store) RecordCertificate(c *wire.SecureConfirmation) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.certified[wire.Fold(c.Node)] = c.Member
 }
 
 // HasConfirmedCertificate reports whether an agent has told this leader that it has a certificate from the cluster.
-func (k *Keeper) HasConfirmedCertificate(node string) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.certified[wire.Fold(node)]
+func (s *Store) HasConfirmedCertificate(node string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.certified[wire.Fold(node)]
 }
 
 // Outlook predicts how agents that are down can get back into the cluster. Gossip tags alone cannot tell: in a large pool, a
 // client agent announces its certificate only hours after it got it. Use an Outlook for one pass over the members.
 type Outlook struct {
-	k        *Keeper
+	s        *Store
 	plan     *wire.SecurePlan           // may be nil
 	invited  map[string]*wire.RosterRow // the invitations that count, by name in lower case
 	poolSize int
 }
 
 // Outlook returns an Outlook for the current state.
-func (k *Keeper) Outlook() *Outlook {
-	_, plan := k.cfg.State().SecurePlan(nil)
-	o := &Outlook{k: k, plan: plan, invited: map[string]*wire.RosterRow{}, poolSize: k.PoolSize()}
-	for row := range k.cfg.State().Invitations() {
-		if k.cfg.IsInvited(row, plan) {
+func (s *Store) Outlook() *Outlook {
+	_, plan := s.cfg.State().SecurePlan(nil)
+	o := &Outlook{s: s, plan: plan, invited: map[string]*wire.RosterRow{}, poolSize: s.PoolSize()}
+	for row := range s.cfg.State().Invitations() {
+		if s.cfg.IsInvited(row, plan) {
 			o.invited[wire.Fold(row.Node)] = row
 		}
 	}
@@ -80,7 +80,7 @@ func (k *Keeper) Outlook() *Outlook {
 }
 
 // PoolSize returns the number of members in any status, as members.TagsMayLag needs it.
-func (k *Keeper) PoolSize() int { return members.PoolSize(k.cfg.Lookup) }
+func (s *Store) PoolSize() int { return members.PoolSize(s.cfg.Lookup) }
 
 // IsInvited reports whether a client agent with this name has an invitation: see wire.RosterRow.
 func (o *Outlook) IsInvited(node string) bool { return o.invited[wire.Fold(node)] != nil }
@@ -95,7 +95,7 @@ func (o *Outlook) CanBeAdopted(m *members.Member) bool {
 // IsCertified reports whether a member has said that it has a certificate from the cluster. With that certificate, the member
 // can fetch the steps that it has missed.
 func (o *Outlook) IsCertified(m *members.Member) bool {
-	return m.Encryption.Issued || o.k.HasConfirmedCertificate(m.Name)
+	return m.Encryption.Issued || o.s.HasConfirmedCertificate(m.Name)
 }
 
 // PlanImpliesCertificate reports whether the plan implies that a member has a certificate from the cluster, although the member's
@@ -134,10 +134,10 @@ func keepsOwnCertificate(m *members.Member) bool {
 
 // Away returns the agents of this datacenter that are away, sorted by name. The list includes a client agent that was
 // invited even if the client has left gossip, or if this server does not know the client after a restart.
-func (k *Keeper) Away() (away []wire.AwayAgent) {
-	outlook := k.Outlook()
+func (s *Store) Away() (away []wire.AwayAgent) {
+	outlook := s.Outlook()
 	unlisted := maps.Clone(outlook.invited) // after the loop: the invited clients that gossip does not know, or shows as left
-	for _, m := range k.Members() {
+	for _, m := range s.Members() {
 		if len(unlisted) > 0 && m.Status != serf.StatusLeft {
 			delete(unlisted, wire.Fold(m.Name))
 		}
@@ -147,12 +147,12 @@ func (k *Keeper) Away() (away []wire.AwayAgent) {
 		member := members.Parse(m)
 		catchesUp := outlook.CanFetchMissedKey(&member)
 		away = append(away, wire.AwayAgent{
-			Node: m.Name, Datacenter: k.cfg.Datacenter, Server: member.Role == members.RoleServer,
+			Node: m.Name, Datacenter: s.cfg.Datacenter, Server: member.Role == members.RoleServer,
 			CatchesUp: catchesUp, Adopts: !catchesUp && outlook.CanBeAdopted(&member),
 		})
 	}
 	for _, c := range unlisted {
-		away = append(away, wire.AwayAgent{Node: c.Node, Datacenter: k.cfg.Datacenter, Adopts: true})
+		away = append(away, wire.AwayAgent{Node: c.Node, Datacenter: s.cfg.Datacenter, Adopts: true})
 	}
 	slices.SortFunc(away, func(a, b wire.AwayAgent) int { return strings.Compare(a.Node, b.Node) })
 	return away

@@ -19,24 +19,24 @@ import (
 // with PollDatacenters, caches their answers, and copies the result into the plan.
 
 // Datacenters returns the names of all other known datacenters, even if none of their servers is alive.
-func (k *Keeper) Datacenters() []string {
-	_, all := k.refreshDatacenters()
+func (s *Store) Datacenters() []string {
+	_, all := s.refreshDatacenters()
 	return all
 }
 
 // GossipDatacenters returns the other datacenters in the WAN pool, which have the same gossip keys as this datacenter. A
 // datacenter that is linked only by a network area shares no keys.
-func (k *Keeper) GossipDatacenters() []string {
-	inWAN, _ := k.refreshDatacenters()
+func (s *Store) GossipDatacenters() []string {
+	inWAN, _ := s.refreshDatacenters()
 	return inWAN
 }
 
 // refreshDatacenters updates the known datacenters from gossip, and returns their names.
-func (k *Keeper) refreshDatacenters() (inWAN, all []string) {
-	_, plan := k.cfg.State().SecurePlan(nil)
+func (s *Store) refreshDatacenters() (inWAN, all []string) {
+	_, plan := s.cfg.State().SecurePlan(nil)
 	poolMembers := func() (wan, areas []serf.Member) {
-		for _, p := range k.cfg.Remote() {
-			if p == k.cfg.WAN {
+		for _, p := range s.cfg.Remote() {
+			if p == s.cfg.WAN {
 				wan = p.Members()
 			} else {
 				areas = append(areas, p.Members()...)
@@ -45,27 +45,27 @@ func (k *Keeper) refreshDatacenters() (inWAN, all []string) {
 		return wan, areas
 	}
 	excepted := func(dc string) bool { return plan != nil && plan.Excepts(dc) }
-	return k.seen.refresh(poolMembers, excepted, time.Now())
+	return s.seen.refresh(poolMembers, excepted, time.Now())
 }
 
 // SaveDatacenters saves the names of the other datacenters to disk. Every server calls it regularly.
-func (k *Keeper) SaveDatacenters() {
-	k.refreshDatacenters()
-	err := k.seen.save()
-	if err != nil && !k.saveFailed {
-		k.log.Warn("could not note which other datacenters there are. "+
+func (s *Store) SaveDatacenters() {
+	s.refreshDatacenters()
+	err := s.seen.save()
+	if err != nil && !s.saveFailed {
+		s.log.Warn("could not note which other datacenters there are. "+
 			"After a restart, changes of the gossip key and of the CA may not wait for them; will try again", "error", err)
 	}
-	k.saveFailed = err != nil
+	s.saveFailed = err != nil
 }
 
 // ExplainNoAnswer says why another datacenter could not be asked.
-func (k *Keeper) ExplainNoAnswer(dc string, err error) string {
+func (s *Store) ExplainNoAnswer(dc string, err error) string {
 	why := "it could not be asked: " + err.Error()
-	if last := k.seen.lastSeen(dc); errors.Is(err, wire.ErrNoPath) && !last.IsZero() {
+	if last := s.seen.lastSeen(dc); errors.Is(err, wire.ErrNoPath) && !last.IsZero() {
 		why += fmt.Sprintf(". Its servers were last seen on %s, and this datacenter waits for them until %s",
-			last.UTC().Format(time.RFC3339), last.Add(k.cfg.ForgetAfter).UTC().Format(time.RFC3339))
-		if _, plan := k.cfg.State().SecurePlan(nil); plan.HasStep() {
+			last.UTC().Format(time.RFC3339), last.Add(s.cfg.ForgetAfter).UTC().Format(time.RFC3339))
+		if _, plan := s.cfg.State().SecurePlan(nil); plan.HasStep() {
 			why += ". If it will not come back: lictor secure -except=" + shell.Word(dc)
 		}
 	}
@@ -76,18 +76,18 @@ func (k *Keeper) ExplainNoAnswer(dc string, err error) string {
 const RemoteTimeout = 5 * time.Second
 
 // SetTarget tells another datacenter the target in req: the encryption step that it should reach.
-func (k *Keeper) SetTarget(ctx context.Context, dc string, req *wire.SecureSetRequest) error {
+func (s *Store) SetTarget(ctx context.Context, dc string, req *wire.SecureSetRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, RemoteTimeout)
 	defer cancel()
 	forward := *req
-	forward.Datacenter, forward.Forwarded, forward.Origin = dc, true, k.cfg.Datacenter
+	forward.Datacenter, forward.Forwarded, forward.Origin = dc, true, s.cfg.Datacenter
 	options := rpc.CallOptions{Datacenter: dc, FailFast: true}
-	return k.cfg.Access.CallRemote(ctx, wire.MethodSecureSet, &forward, &wire.SecureSetReply{}, options)
+	return s.cfg.Access.CallRemote(ctx, wire.MethodSecureSet, &forward, &wire.SecureSetReply{}, options)
 }
 
 // RemoteCAsChanged reports whether the CAs of another datacenter differ from its CAs in the plan.
-func (k *Keeper) RemoteCAsChanged(plan *wire.SecurePlan) bool {
-	for _, dc := range k.DatacenterStates(plan) {
+func (s *Store) RemoteCAsChanged(plan *wire.SecurePlan) bool {
+	for _, dc := range s.DatacenterStates(plan) {
 		hasSameCAs := func(d wire.SecureDatacenter) bool { return d.Name == dc.Name && d.CAs == dc.CAs }
 		if dc.CAs != "" && !slices.ContainsFunc(plan.Datacenters, hasSameCAs) {
 			return true
@@ -97,9 +97,9 @@ func (k *Keeper) RemoteCAsChanged(plan *wire.SecurePlan) bool {
 }
 
 // UpdateDatacenters writes the latest known state of the other datacenters into the plan.
-func (k *Keeper) UpdateDatacenters(ctx context.Context) error {
-	return k.Change(ctx, func(p *wire.SecurePlan) error {
-		p.Datacenters = k.DatacentersForPlan(p)
+func (s *Store) UpdateDatacenters(ctx context.Context) error {
+	return s.Change(ctx, func(p *wire.SecurePlan) error {
+		p.Datacenters = s.DatacentersForPlan(p)
 		return nil
 	})
 }
@@ -107,8 +107,8 @@ func (k *Keeper) UpdateDatacenters(ctx context.Context) error {
 // DatacentersForPlan returns the new value for plan.Datacenters: the result of DatacenterStates, plus the datacenters in the plan that have left
 // or have not been seen for ForgetAfter. These stay because their servers could not come back without their CAs in the plan. To remove such a
 // datacenter and its CAs, an operator names it in lictor secure -except.
-func (k *Keeper) DatacentersForPlan(plan *wire.SecurePlan) []wire.SecureDatacenter {
-	list := k.DatacenterStates(plan)
+func (s *Store) DatacentersForPlan(plan *wire.SecurePlan) []wire.SecureDatacenter {
+	list := s.DatacenterStates(plan)
 	for _, dc := range plan.Datacenters {
 		known := slices.ContainsFunc(list, func(d wire.SecureDatacenter) bool { return d.Name == dc.Name })
 		if !known && !plan.Excepts(dc.Name) {
@@ -119,28 +119,28 @@ func (k *Keeper) DatacentersForPlan(plan *wire.SecurePlan) []wire.SecureDatacent
 }
 
 // LastProgress returns the last answer of another datacenter, or nil.
-func (k *Keeper) LastProgress(dc string) *wire.SecureProgress {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.answers[dc]
+func (s *Store) LastProgress(dc string) *wire.SecureProgress {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.answers[dc]
 }
 
 // ForgetProgress forgets the last answer of another datacenter.
-func (k *Keeper) ForgetProgress(dc string) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	delete(k.answers, dc)
+func (s *Store) ForgetProgress(dc string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.answers, dc)
 }
 
 // DatacenterStates returns the other datacenters, each with the state from its latest answer, or else from the plan.
-func (k *Keeper) DatacenterStates(plan *wire.SecurePlan) []wire.SecureDatacenter {
+func (s *Store) DatacenterStates(plan *wire.SecurePlan) []wire.SecureDatacenter {
 	var list []wire.SecureDatacenter
-	for _, name := range k.Datacenters() {
+	for _, name := range s.Datacenters() {
 		dc := wire.SecureDatacenter{Name: name, Lowest: wire.SecurePlain, Highest: wire.SecurePlain}
 		if i := slices.IndexFunc(plan.Datacenters, func(d wire.SecureDatacenter) bool { return d.Name == name }); i >= 0 {
 			dc = plan.Datacenters[i]
 		}
-		if p := k.LastProgress(name); p != nil && p.Error == "" {
+		if p := s.LastProgress(name); p != nil && p.Error == "" {
 			dc.CAs = p.CAs
 			dc.Lowest, dc.Highest = p.Range()
 		}
@@ -152,22 +152,22 @@ func (k *Keeper) DatacenterStates(plan *wire.SecurePlan) []wire.SecureDatacenter
 // PollDatacenters polls the other datacenters for their progress, and caches the answers. It sends the target again to a datacenter that
 // lacks it, because that datacenter may have been unreachable before. Only the datacenter in which the change began does that, and
 // only while the encryption is being raised, not lowered.
-func (k *Keeper) PollDatacenters(ctx context.Context, plan *wire.SecurePlan) {
+func (s *Store) PollDatacenters(ctx context.Context, plan *wire.SecurePlan) {
 	var asked sync.WaitGroup
-	for _, dc := range k.Datacenters() {
+	for _, dc := range s.Datacenters() {
 		asked.Go(func() {
-			progress := k.FetchProgress(ctx, dc)
-			k.mu.Lock()
-			k.answers[dc] = progress
-			k.mu.Unlock()
-			isOrigin := plan.Origin == k.cfg.Datacenter
+			progress := s.FetchProgress(ctx, dc)
+			s.mu.Lock()
+			s.answers[dc] = progress
+			s.mu.Unlock()
+			isOrigin := plan.Origin == s.cfg.Datacenter
 			hasTarget := progress.Plan != nil && progress.Plan.Target >= plan.Target
 			if progress.Error != "" || plan.Lowering || !isOrigin || hasTarget {
 				return
 			}
-			err := k.SetTarget(ctx, dc, &wire.SecureSetRequest{Target: plan.Target, Except: plan.Except})
+			err := s.SetTarget(ctx, dc, &wire.SecureSetRequest{Target: plan.Target, Except: plan.Except})
 			if err != nil && ctx.Err() == nil {
-				k.log.Warn("could not give the target of the encryption to another datacenter; will try again",
+				s.log.Warn("could not give the target of the encryption to another datacenter; will try again",
 					"datacenter", dc, "error", err)
 			}
 		})
@@ -176,12 +176,12 @@ func (k *Keeper) PollDatacenters(ctx context.Context, plan *wire.SecurePlan) {
 }
 
 // FetchProgress asks another datacenter for its progress. A failure is in the Error field of the result.
-func (k *Keeper) FetchProgress(ctx context.Context, dc string) *wire.SecureProgress {
+func (s *Store) FetchProgress(ctx context.Context, dc string) *wire.SecureProgress {
 	ctx, cancel := context.WithTimeout(ctx, RemoteTimeout)
 	defer cancel()
 	var reply wire.SecureStatus
 	req := &wire.SecureStatusRequest{Datacenter: dc, LocalOnly: true, Forwarded: true}
-	err := k.cfg.Router.Call(ctx, wire.MethodSecureStatus, req, &reply, rpc.CallOptions{Datacenter: dc, FailFast: true})
+	err := s.cfg.Router.Call(ctx, wire.MethodSecureStatus, req, &reply, rpc.CallOptions{Datacenter: dc, FailFast: true})
 	if err == nil && !isOnlyAbout(&reply, dc) {
 		err = errors.New("another datacenter answers in its place")
 	}
@@ -196,8 +196,8 @@ func isOnlyAbout(status *wire.SecureStatus, dc string) bool {
 }
 
 // LocalCAs returns the CAs of this datacenter, in PEM.
-func (k *Keeper) LocalCAs() (cas string) {
-	_, roots := k.cfg.State().CARoots(nil)
+func (s *Store) LocalCAs() (cas string) {
+	_, roots := s.cfg.State().CARoots(nil)
 	for _, r := range roots {
 		cas += r.RootCert
 	}
@@ -206,15 +206,15 @@ func (k *Keeper) LocalCAs() (cas string) {
 
 // KnowsLocalCAs reports whether the plan of another datacenter had the CAs of this datacenter at its last answer. If so, the servers
 // there trust these CAs.
-func (k *Keeper) KnowsLocalCAs(dc string) bool {
-	answer, cas := k.LastProgress(dc), k.LocalCAs()
-	isLocal := func(d wire.SecureDatacenter) bool { return d.Name == k.cfg.Datacenter && d.CAs == cas }
+func (s *Store) KnowsLocalCAs(dc string) bool {
+	answer, cas := s.LastProgress(dc), s.LocalCAs()
+	isLocal := func(d wire.SecureDatacenter) bool { return d.Name == s.cfg.Datacenter && d.CAs == cas }
 	return answer != nil && answer.Plan != nil && slices.ContainsFunc(answer.Plan.Datacenters, isLocal)
 }
 
 // RemoteMembers returns the members of all pools that have servers of other datacenters. A server may be in several.
-func (k *Keeper) RemoteMembers() (all []serf.Member) {
-	for _, p := range k.cfg.Remote() {
+func (s *Store) RemoteMembers() (all []serf.Member) {
+	for _, p := range s.cfg.Remote() {
 		all = append(all, p.Members()...)
 	}
 	return all

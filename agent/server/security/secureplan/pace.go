@@ -10,8 +10,8 @@ import (
 // their reaction to a change over a longer time (see package identity), and a pass of the leader over all members costs more.
 
 // PerAgent returns duration multiplied by the number of live agents in this datacenter.
-func (k *Keeper) PerAgent(duration time.Duration) time.Duration {
-	return duration * time.Duration(k.cfg.CountMembers(serf.StatusAlive, serf.StatusLeaving))
+func (s *Store) PerAgent(duration time.Duration) time.Duration {
+	return duration * time.Duration(s.cfg.CountMembers(serf.StatusAlive, serf.StatusLeaving))
 }
 
 // passPausePerAgent is the pause between two passes over all members, per agent.
@@ -19,6 +19,6 @@ const passPausePerAgent = 400 * time.Microsecond
 
 // PauseBetweenPasses returns how long the leader waits before it checks all members again, to notice failures. The result is at least
 // minPause.
-func (k *Keeper) PauseBetweenPasses(minPause time.Duration) time.Duration {
-	return max(minPause, k.PerAgent(passPausePerAgent))
+func (s *Store) PauseBetweenPasses(minPause time.Duration) time.Duration {
+	return max(minPause, s.PerAgent(passPausePerAgent))
 }

@@ -37,13 +37,13 @@ var errAwaitsKey = errors.New("it has another gossip key, and is about to make a
 
 // FollowDatacenters keeps the CAs of the other datacenters, and the gossip key that they share, up to date. The leader runs it until ctx ends.
 // Each datacenter has a loop of its own, so that a silent one does not delay the others.
-func (k *Keeper) FollowDatacenters(ctx context.Context) {
+func (p *Publisher) FollowDatacenters(ctx context.Context) {
 	var loops sync.WaitGroup
 	defer loops.Wait()
 	stops := map[string]context.CancelFunc{}
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
-		_, plan := k.cfg.State().SecurePlan(ws)
+		_, plan := p.cfg.State().SecurePlan(ws)
 		for name, stop := range stops {
 			if followedDatacenter(plan, name) == nil {
 				stop()
@@ -55,7 +55,7 @@ func (k *Keeper) FollowDatacenters(ctx context.Context) {
 				if stops[dc.Name] == nil {
 					loopCtx, stop := context.WithCancel(ctx)
 					stops[dc.Name] = stop
-					loops.Go(func() { k.keepFollowing(loopCtx, dc.Name) })
+					loops.Go(func() { p.keepFollowing(loopCtx, dc.Name) })
 				}
 			}
 		}
@@ -64,26 +64,26 @@ func (k *Keeper) FollowDatacenters(ctx context.Context) {
 }
 
 // keepFollowing follows one datacenter until ctx ends.
-func (k *Keeper) keepFollowing(ctx context.Context, name string) {
+func (p *Publisher) keepFollowing(ctx context.Context, name string) {
 	for pause := checkEvery; ctx.Err() == nil; {
 		ws := state.NewWatchSet()
-		_, plan := k.cfg.State().SecurePlan(ws)
+		_, plan := p.cfg.State().SecurePlan(ws)
 		dc := followedDatacenter(plan, name)
 		if dc == nil {
 			ws.WatchCtx(ctx)
 			continue
 		}
-		ws.Add(k.surveyNow.Next())
+		ws.Add(p.surveyNow.Next())
 		began, backoff := time.Now(), sleep.Backoff{First: checkEvery, Limit: maxCalmPause}
-		switch err := k.followDatacenter(ctx, *dc); {
+		switch err := p.followDatacenter(ctx, *dc); {
 		case errors.Is(err, errAwaitsKey):
 			backoff.Limit = maxPauseForKey
 		case err != nil && ctx.Err() == nil:
-			k.cfg.Log.Debug("could not follow the trust statements of a datacenter", "datacenter", name, "error", err)
+			p.cfg.Log.Debug("could not follow the trust statements of a datacenter", "datacenter", name, "error", err)
 			backoff.Limit = maxPauseAfterError
 		}
 		pause = backoff.After(pause)
-		if planChanged := k.awaitNextSurvey(ctx, ws, began, pause); planChanged {
+		if planChanged := p.awaitNextSurvey(ctx, ws, began, pause); planChanged {
 			pause = checkEvery
 		}
 	}
@@ -106,11 +106,11 @@ func followsDatacenters(plan *wire.SecurePlan) bool {
 
 // AwaitRemote waits until this datacenter has followed the statements of another one up to a number, which is 0 for an older release. So when it
 // has taken part in an eviction there, no earlier statement can bring the stolen CA back. isLate means that it has followed a later one.
-func (k *Keeper) AwaitRemote(ctx context.Context, dc string, number uint64) (isLate bool, _ error) {
+func (p *Publisher) AwaitRemote(ctx context.Context, dc string, number uint64) (isLate bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, remoteWait)
 	defer cancel()
 	for isFirst := true; ; isFirst = false {
-		s := k.cfg.State()
+		s := p.cfg.State()
 		_, plan := s.SecurePlan(nil)
 		stored := remoteStatement(s, dc)
 		switch {
@@ -119,11 +119,11 @@ func (k *Keeper) AwaitRemote(ctx context.Context, dc string, number uint64) (isL
 		case stored.Number >= number:
 			return stored.Number > number, nil
 		case isFirst:
-			k.surveyNow.Raise()
+			p.surveyNow.Raise()
 		}
 		if !sleep.For(ctx, checkEvery/quickChecks) {
 			return false, fmt.Errorf("datacenter %s has not followed the latest trust statement yet. It gives the servers in the last one %s to answer",
-				k.cfg.Datacenter, roster.Patience)
+				p.cfg.Datacenter, roster.Patience)
 		}
 	}
 }
@@ -134,12 +134,12 @@ func remoteStatement(s *state.Store, dc string) *roster.Statement {
 }
 
 // awaitNextSurvey waits until pause is over, ws fires, or a peer has used an unknown gossip key since the last survey began.
-func (k *Keeper) awaitNextSurvey(ctx context.Context, ws state.WatchSet, began time.Time, pause time.Duration) (hasFired bool) {
+func (p *Publisher) awaitNextSurvey(ctx context.Context, ws state.WatchSet, began time.Time, pause time.Duration) (hasFired bool) {
 	for ; pause > 0 && ctx.Err() == nil; pause -= maxPauseAfterError {
 		if ws.WatchFor(ctx, min(pause, maxPauseAfterError)) == nil {
 			return true
 		}
-		if k.cfg.WAN != nil && k.cfg.WAN.MetOtherKey(began) {
+		if p.cfg.WAN != nil && p.cfg.WAN.MetOtherKey(began) {
 			break
 		}
 	}
@@ -147,17 +147,17 @@ func (k *Keeper) awaitNextSurvey(ctx context.Context, ws state.WatchSet, began t
 }
 
 // followDatacenter fetches the statements of one datacenter, and acts on them.
-func (k *Keeper) followDatacenter(ctx context.Context, dc wire.SecureDatacenter) error {
-	if !k.cfg.MayWriteNotes() {
+func (p *Publisher) followDatacenter(ctx context.Context, dc wire.SecureDatacenter) error {
+	if !p.cfg.MayWriteNotes() {
 		return certificates.ErrNoRoster
 	}
-	last, survey := remoteStatement(k.cfg.State(), dc.Name), k.surveyOf(dc.Name)
+	last, survey := remoteStatement(p.cfg.State(), dc.Name), p.surveyOf(dc.Name)
 	survey.CAs, _ = tlsutil.ParseCertificates([]byte(dc.CAs)) // without CAs, only signatures count
 	found := survey.Run(ctx, last)
 	current, witnesses := found.Statement, found.Witnesses()
-	k.reportStrangers(dc.Name, found)
+	p.reportStrangers(dc.Name, found)
 	if hasMoved := current.Ref() != last.Ref(); hasMoved || len(witnesses) > 0 {
-		if err := k.advanceRemote(ctx, dc.Name, last, current, hasMoved || current.Outdates(roster.Fingerprints(dc.CAs))); err != nil {
+		if err := p.advanceRemote(ctx, dc.Name, last, current, hasMoved || current.Outdates(roster.Fingerprints(dc.CAs))); err != nil {
 			return err
 		}
 	}
@@ -165,21 +165,21 @@ func (k *Keeper) followDatacenter(ctx context.Context, dc wire.SecureDatacenter)
 		return errors.New("none of its servers confirms a statement")
 	}
 	source := witnesses[max(slices.IndexFunc(witnesses, func(a enroll.Answer) bool { return a.HasLeader }), 0)]
-	return k.followGossipKey(ctx, dc.Name, current, source, survey.TargetAt(current, source))
+	return p.followGossipKey(ctx, dc.Name, current, source, survey.TargetAt(current, source))
 }
 
 // surveyOf returns a survey of all known servers of another datacenter, without CAs.
-func (k *Keeper) surveyOf(dc string) enroll.Survey {
-	s := k.cfg.State()
+func (p *Publisher) surveyOf(dc string) enroll.Survey {
+	s := p.cfg.State()
 	return enroll.Survey{
-		From: k.cfg.Source, Addrs: slices.Concat(s.RemoteTrust(dc).Addrs, k.routedAddrs(dc), remoteStatement(s, dc).Addrs()),
-		Target: k.cfg.TLS.JoinTargetIn(dc), Timeout: surveyTimeout, Stragglers: stragglers, IsPatient: true, IsDatacenter: true,
+		From: p.cfg.Source, Addrs: slices.Concat(s.RemoteTrust(dc).Addrs, p.routedAddrs(dc), remoteStatement(s, dc).Addrs()),
+		Target: p.cfg.TLS.JoinTargetIn(dc), Timeout: surveyTimeout, Stragglers: stragglers, IsPatient: true, IsDatacenter: true,
 	}
 }
 
 // routedAddrs returns the RPC addresses that the servers of a datacenter have in gossip.
-func (k *Keeper) routedAddrs(dc string) (addrs []string) {
-	for _, server := range k.cfg.Router.Servers(dc) {
+func (p *Publisher) routedAddrs(dc string) (addrs []string) {
+	for _, server := range p.cfg.Router.Servers(dc) {
 		addrs = append(addrs, server.Addr)
 	}
 	return addrs
@@ -187,45 +187,45 @@ func (k *Keeper) routedAddrs(dc string) (addrs []string) {
 
 // reportStrangers warns if servers of another datacenter have statements that this one cannot follow, in two surveys in a row. One is not
 // enough, because an evicted server confirms the old statement until it misses its leader.
-func (k *Keeper) reportStrangers(dc string, found enroll.Findings) {
+func (p *Publisher) reportStrangers(dc string, found enroll.Findings) {
 	strangers := found.Strangers()
 	if len(strangers) == 0 {
-		k.metStrangers.Delete(dc)
+		p.metStrangers.Delete(dc)
 		return
 	}
-	if _, isRepeated := k.metStrangers.Swap(dc, true); isRepeated && k.logLimit.Allow("strangers", dc) {
-		k.cfg.Log.Warn("this datacenter does not follow a server of another one, whose trust statements do not continue those seen so far. "+
+	if _, isRepeated := p.metStrangers.Swap(dc, true); isRepeated && p.logLimit.Allow("strangers", dc) {
+		p.cfg.Log.Warn("this datacenter does not follow a server of another one, whose trust statements do not continue those seen so far. "+
 			"If that server is yours, create a join token there, and run lictor authority trust here", "datacenter", dc, "server", strangers[0].Addr)
 	}
 }
 
 // advanceRemote is storeRemote, unless an operator has replaced the statement from since the caller has read it.
-func (k *Keeper) advanceRemote(ctx context.Context, dc string, from, next *roster.Statement, replacesCAs bool) error {
-	k.following.Lock()
-	defer k.following.Unlock()
-	if remoteStatement(k.cfg.State(), dc).Ref() != from.Ref() {
+func (p *Publisher) advanceRemote(ctx context.Context, dc string, from, next *roster.Statement, replacesCAs bool) error {
+	p.following.Lock()
+	defer p.following.Unlock()
+	if remoteStatement(p.cfg.State(), dc).Ref() != from.Ref() {
 		return errors.New("an operator has reset the trust in it")
 	}
-	return k.storeRemote(ctx, dc, next, replacesCAs)
+	return p.storeRemote(ctx, dc, next, replacesCAs)
 }
 
-// storeRemote stores the statement of another datacenter, and perhaps its CAs. The caller holds k.following.
-func (k *Keeper) storeRemote(ctx context.Context, dc string, statement *roster.Statement, replacesCAs bool) error {
+// storeRemote stores the statement of another datacenter, and perhaps its CAs. The caller holds p.following.
+func (p *Publisher) storeRemote(ctx context.Context, dc string, statement *roster.Statement, replacesCAs bool) error {
 	if replacesCAs {
-		if err := k.cfg.Keys.StoreRemoteCAs(ctx, dc, statement.CAs); err != nil {
+		if err := p.cfg.Keys.StoreRemoteCAs(ctx, dc, statement.CAs); err != nil {
 			return err
 		}
 	}
-	stored := k.cfg.State().RemoteTrust(dc)
-	next := state.RemoteTrust{Trust: string(roster.EncodeTrust(statement)), Addrs: withLatest(stored.Addrs, k.routedAddrs(dc))}
-	next.SharesGossip = slices.Contains(k.cfg.Plan.GossipDatacenters(), dc)
-	if isForgotten := !slices.Contains(k.cfg.Plan.Datacenters(), dc); isForgotten {
+	stored := p.cfg.State().RemoteTrust(dc)
+	next := state.RemoteTrust{Trust: string(roster.EncodeTrust(statement)), Addrs: withLatest(stored.Addrs, p.routedAddrs(dc))}
+	next.SharesGossip = slices.Contains(p.cfg.Plan.GossipDatacenters(), dc)
+	if isForgotten := !slices.Contains(p.cfg.Plan.Datacenters(), dc); isForgotten {
 		next.SharesGossip = stored.SharesGossip
 	}
 	if reflect.DeepEqual(next, stored) {
 		return nil
 	}
-	return k.calls.WriteNotes(ctx, state.RemoteTrustChange(dc, next))
+	return p.calls.WriteNotes(ctx, state.RemoteTrustChange(dc, next))
 }
 
 // maxAddrs is how many addresses of a datacenter's servers are kept.
@@ -240,32 +240,32 @@ func withLatest(known, addrs []string) []string {
 
 // followGossipKey brings this datacenter to the same gossip key as another one, whose statement is remote. If each has made a key of its own,
 // a machine that one has evicted may have that of the other. So the one whose name sorts first makes a third, which the other one then takes.
-func (k *Keeper) followGossipKey(ctx context.Context, dc string, remote *roster.Statement, witness enroll.Answer, target tlsutil.JoinTarget) error {
-	ownKey, _ := k.cfg.LAN.Fingerprints()
-	own := Newest(k.cfg.State())
-	if k.cfg.WAN == nil || own == nil {
+func (p *Publisher) followGossipKey(ctx context.Context, dc string, remote *roster.Statement, witness enroll.Answer, target tlsutil.JoinTarget) error {
+	ownKey, _ := p.cfg.LAN.Fingerprints()
+	own := Newest(p.cfg.State())
+	if p.cfg.WAN == nil || own == nil {
 		return nil
 	}
 	switch order := roster.CompareGossipKeys(ownKey, own, remote); {
-	case order == roster.KeysDiverged && dc < k.cfg.Datacenter:
+	case order == roster.KeysDiverged && dc < p.cfg.Datacenter:
 		return errAwaitsKey
 	case order == roster.KeysDiverged:
-		return k.cfg.Keys.Reunite(ctx, ownKey, remote.GossipKey)
+		return p.cfg.Keys.Reunite(ctx, ownKey, remote.GossipKey)
 	case order != roster.OwnKeyIsOld:
 		return nil
 	}
 	var reply wire.WANKeysReply
-	err := rpc.CallJoining(ctx, k.cfg.Source, witness.Addr, k.cfg.TLS.OutgoingJoining(target), wire.MethodSecureWANKeys, &wire.Empty{}, &reply)
+	err := rpc.CallJoining(ctx, p.cfg.Source, witness.Addr, p.cfg.TLS.OutgoingJoining(target), wire.MethodSecureWANKeys, &wire.Empty{}, &reply)
 	if err != nil {
 		return err
 	}
 	if len(reply.Keys) == 0 || gossip.Fingerprint(reply.Keys[0]) != remote.GossipKey {
 		return errors.New("its server has another gossip key than its statement")
 	}
-	if err := k.cfg.Keys.CatchUp(ctx, ownKey, reply.Keys[0]); err != nil {
+	if err := p.cfg.Keys.CatchUp(ctx, ownKey, reply.Keys[0]); err != nil {
 		return err
 	}
-	k.cfg.WAN.Join(ctx, []string{witness.JoinWAN}) // retry_join_wan and Serf try again if this fails
+	p.cfg.WAN.Join(ctx, []string{witness.JoinWAN}) // retry_join_wan and Serf try again if this fails
 	return nil
 }
 

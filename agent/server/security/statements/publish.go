@@ -32,20 +32,20 @@ const (
 )
 
 // Lead publishes a statement whenever its facts change. It returns when ctx ends.
-func (k *Keeper) Lead(ctx context.Context) {
+func (p *Publisher) Lead(ctx context.Context) {
 	var failures loglimit.Streak
 	backoff := sleep.Backoff{First: checkEvery, Limit: maxPause}
 	lastInputs, pause, due := inputs{}, backoff.First, time.Now()
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
-		if in := k.inputs(ctx, ws); in != lastInputs {
+		if in := p.inputs(ctx, ws); in != lastInputs {
 			lastInputs, pause, due = in, backoff.First, time.Now()
 		}
 		if !time.Now().Before(due) {
-			if err := k.Publish(ctx); err == nil {
+			if err := p.Publish(ctx); err == nil {
 				failures.End()
 			} else if ctx.Err() == nil {
-				k.cfg.Log.Log(failures.Failed(), "could not complete a trust statement; will try again", "error", err)
+				p.cfg.Log.Log(failures.Failed(), "could not complete a trust statement; will try again", "error", err)
 			}
 			due, pause = time.Now().Add(pause), backoff.After(pause)
 		}
@@ -60,8 +60,8 @@ type inputs struct {
 	gossipKeys, servers                              string
 }
 
-func (k *Keeper) inputs(ctx context.Context, ws state.WatchSet) inputs {
-	s, in := k.cfg.State(), inputs{serverAdded: k.cfg.Certificates.ServerAdded()}
+func (p *Publisher) inputs(ctx context.Context, ws state.WatchSet) inputs {
+	s, in := p.cfg.State(), inputs{serverAdded: p.cfg.Certificates.ServerAdded()}
 	ws.Add(in.serverAdded)
 	if !s.HasRoster() {
 		return in
@@ -69,8 +69,8 @@ func (k *Keeper) inputs(ctx context.Context, ws state.WatchSet) inputs {
 	in.casIndex, _ = s.CARoots(ws)
 	in.planIndex, _ = s.SecurePlan(ws)
 	in.revocationsIndex, _ = s.Revocations(ws)
-	in.minNumber, in.gossipKeys = s.MinStatementNumber(), fmt.Sprint(k.cfg.LAN.Fingerprints())
-	servers, _ := k.cfg.RaftServers(ctx) // Publish reports the error
+	in.minNumber, in.gossipKeys = s.MinStatementNumber(), fmt.Sprint(p.cfg.LAN.Fingerprints())
+	servers, _ := p.cfg.RaftServers(ctx) // Publish reports the error
 	for _, server := range servers {
 		in.servers += fmt.Sprint(server.ID, server.Address)
 	}
@@ -82,35 +82,35 @@ func (k *Keeper) inputs(ctx context.Context, ws state.WatchSet) inputs {
 //
 // A statement does not wait for servers that are off: members would be ahead of their statement, and those servers could not come back to
 // sign. Their signatures are added later, and until then the error is ErrNotProven.
-func (k *Keeper) Publish(ctx context.Context) error {
-	k.publishing.Lock()
-	defer k.publishing.Unlock()
-	for k.cfg.MayWriteNotes() && k.cfg.State().HasRoster() {
-		last := Newest(k.cfg.State())
-		facts, err := k.facts(ctx, last)
+func (p *Publisher) Publish(ctx context.Context) error {
+	p.publishing.Lock()
+	defer p.publishing.Unlock()
+	for p.cfg.MayWriteNotes() && p.cfg.State().HasRoster() {
+		last := Newest(p.cfg.State())
+		facts, err := p.facts(ctx, last)
 		if err != nil {
 			return err
 		}
-		next, err := k.draft(ctx, last, facts)
+		next, err := p.draft(ctx, last, facts)
 		if err != nil {
 			return err
 		}
 		if next == nil {
-			return k.completeProofs(ctx, last.Number, facts.Servers)
+			return p.completeProofs(ctx, last.Number, facts.Servers)
 		}
 		signed := &wire.SignedStatement{Text: next.Text}
-		k.addSignatures(ctx, signed, last, facts.Servers)
+		p.addSignatures(ctx, signed, last, facts.Servers)
 		changes := []state.MetadataChange{state.StatementChange(next.Number, signed), state.NewestStatementChange(next.Number)}
 		if next.Number > roster.Kept {
 			changes = append(changes, state.StatementChange(next.Number-roster.Kept, nil))
 		}
-		if err := k.write(ctx, changes...); err != nil {
+		if err := p.write(ctx, changes...); err != nil {
 			return err
 		}
 		if last.MakesMembersWait(next, len(signed.Signatures)) {
-			k.unprovenAt.Store(new(time.Now()))
+			p.unprovenAt.Store(new(time.Now()))
 		}
-		k.cfg.Log.Debug("published a trust statement", "number", next.Number, "signatures", len(signed.Signatures))
+		p.cfg.Log.Debug("published a trust statement", "number", next.Number, "signatures", len(signed.Signatures))
 	}
 	return nil
 }
@@ -119,50 +119,50 @@ func (k *Keeper) Publish(ctx context.Context) error {
 const decisionTime = roster.Patience + 15*time.Second
 
 // MembersMayBeDeciding reports whether this server has published a statement without a proof so recently that members may still wait.
-func (k *Keeper) MembersMayBeDeciding() bool {
-	at := k.unprovenAt.Load()
+func (p *Publisher) MembersMayBeDeciding() bool {
+	at := p.unprovenAt.Load()
 	return at != nil && time.Since(*at) < decisionTime
 }
 
 // Current publishes the present facts, and returns the newest statement, even if it lacks signatures. It returns nil in a cluster without a
 // roster. Only the leader may call it.
-func (k *Keeper) Current(ctx context.Context) (*roster.Statement, error) {
-	if err := k.Publish(ctx); err != nil && !errors.Is(err, ErrNotProven) {
+func (p *Publisher) Current(ctx context.Context) (*roster.Statement, error) {
+	if err := p.Publish(ctx); err != nil && !errors.Is(err, ErrNotProven) {
 		return nil, err
 	}
-	return Newest(k.cfg.State()), nil
+	return Newest(p.cfg.State()), nil
 }
 
 // write waits for the outcome of its writes even if ctx ends. Otherwise the next call of Publish could miss a draft that is about to be
 // committed, and write another one with the same number.
-func (k *Keeper) write(ctx context.Context, changes ...state.MetadataChange) error {
+func (p *Publisher) write(ctx context.Context, changes ...state.MetadataChange) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return k.calls.WriteNotes(context.WithoutCancel(ctx), changes...)
+	return p.calls.WriteNotes(context.WithoutCancel(ctx), changes...)
 }
 
 // draft returns the statement after last, which is in Raft but not published yet, or nil if none is needed. A draft from an earlier attempt
 // comes first, whatever the facts are by now, because servers may have signed it.
-func (k *Keeper) draft(ctx context.Context, last *roster.Statement, facts roster.Facts) (*roster.Statement, error) {
-	if pending := parse(k.cfg.State().Statement(nil, roster.NextNumber(last, facts.MinNumber))); pending != nil {
+func (p *Publisher) draft(ctx context.Context, last *roster.Statement, facts roster.Facts) (*roster.Statement, error) {
+	if pending := parse(p.cfg.State().Statement(nil, roster.NextNumber(last, facts.MinNumber))); pending != nil {
 		return pending, nil
 	}
 	next, err := roster.Next(last, facts, rand.Text())
 	if err != nil || next == nil {
 		return nil, err
 	}
-	return next, k.write(ctx, state.StatementChange(next.Number, &wire.SignedStatement{Text: next.Text}))
+	return next, p.write(ctx, state.StatementChange(next.Number, &wire.SignedStatement{Text: next.Text}))
 }
 
 // facts returns what the statement after last must say.
-func (k *Keeper) facts(ctx context.Context, last *roster.Statement) (facts roster.Facts, err error) {
-	if facts.Servers, facts.Keyrings, err = k.askServers(ctx, last); err != nil {
+func (p *Publisher) facts(ctx context.Context, last *roster.Statement) (facts roster.Facts, err error) {
+	if facts.Servers, facts.Keyrings, err = p.askServers(ctx, last); err != nil {
 		return facts, err
 	}
-	s := k.cfg.State()
+	s := p.cfg.State()
 	facts.Signer = certificates.Fingerprint(certificates.ActiveRoot(s, nil))
-	facts.CAs, facts.ConfiguredCAs = k.cfg.Plan.LocalCAs(), k.cfg.Certificates.ConfiguredCAs()
+	facts.CAs, facts.ConfiguredCAs = p.cfg.Plan.LocalCAs(), p.cfg.Certificates.ConfiguredCAs()
 	if stolen := roster.ReplacedCAs(s.Evictions(nil)); !slices.Contains(stolen, facts.Signer) {
 		facts.StolenCAs = stolen
 	}
@@ -184,8 +184,8 @@ func (k *Keeper) facts(ctx context.Context, last *roster.Statement) (facts roste
 // askServers returns the servers in Raft that have a row, each with the key that it names, and roster.Facts.Keyrings. A server keeps its key in
 // last if it does not answer, or names the key of another member. A server counts before it has its vote, so that members know it when the
 // others can be lost.
-func (k *Keeper) askServers(ctx context.Context, last *roster.Statement) (servers []wire.StatementServer, keyrings [][]string, _ error) {
-	inRaft, err := k.cfg.RaftServers(ctx)
+func (p *Publisher) askServers(ctx context.Context, last *roster.Statement) (servers []wire.StatementServer, keyrings [][]string, _ error) {
+	inRaft, err := p.cfg.RaftServers(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -197,18 +197,18 @@ func (k *Keeper) askServers(ctx context.Context, last *roster.Statement) (server
 	}
 	slices.SortFunc(candidates, func(a, b wire.StatementServer) int { return strings.Compare(a.ID, b.ID) })
 	isListed := map[string]bool{} // a key counts once, even if another server claims it too
-	for i, a := range k.askAll(ctx, candidates, wire.StatementRef{}, len(candidates)/2+1) {
+	for i, a := range p.askAll(ctx, candidates, wire.StatementRef{}, len(candidates)/2+1) {
 		server := candidates[i]
 		if byID[server.ID].Voter {
-			keyrings = append(keyrings, k.keyringIn(a, last))
+			keyrings = append(keyrings, p.keyringIn(a, last))
 		}
 		if wire.LacksMethod(a.err) { // it runs an older release again
 			continue
 		}
-		if a.err == nil && k.cfg.Certificates.IsKeyOf(byID[server.ID].Node, tlsutil.KeyID(a.Key)) {
+		if a.err == nil && p.cfg.Certificates.IsKeyOf(byID[server.ID].Node, tlsutil.KeyID(a.Key)) {
 			server.Key = a.Key
 		}
-		if id := tlsutil.KeyID(server.Key); !isListed[id] && k.cfg.Certificates.IsServerKey(id) {
+		if id := tlsutil.KeyID(server.Key); !isListed[id] && p.cfg.Certificates.IsServerKey(id) {
 			servers, isListed[id] = append(servers, server), true
 		}
 	}
@@ -217,8 +217,8 @@ func (k *Keeper) askServers(ctx context.Context, last *roster.Statement) (server
 
 // keyringIn returns the keyring of the server that has given an answer, or nil. A server of an older release does not name it, and counts
 // as agreeing with this one, unless this one uses a key that last has replaced.
-func (k *Keeper) keyringIn(a signAnswer, last *roster.Statement) []string {
-	primary, others := k.cfg.LAN.Fingerprints()
+func (p *Publisher) keyringIn(a signAnswer, last *roster.Statement) []string {
+	primary, others := p.cfg.LAN.Fingerprints()
 	isOlder := wire.LacksMethod(a.err) || (a.err == nil && a.GossipKeys == nil)
 	if isOlder && primary != "" && !last.ReplacesGossipKey(primary) {
 		return append([]string{primary}, others...)
@@ -230,26 +230,26 @@ func (k *Keeper) keyringIn(a signAnswer, last *roster.Statement) []string {
 var ErrNotProven = errors.New("a trust statement lacks signatures")
 
 // completeProofs adds the missing signatures to the latest statements.
-func (k *Keeper) completeProofs(ctx context.Context, newest uint64, servers []wire.StatementServer) error {
-	s := k.cfg.State()
-	for number := max(k.completeUpTo, newest-min(newest, roster.MaxOffered)) + 1; number <= newest; number++ {
+func (p *Publisher) completeProofs(ctx context.Context, newest uint64, servers []wire.StatementServer) error {
+	s := p.cfg.State()
+	for number := max(p.completeUpTo, newest-min(newest, roster.MaxOffered)) + 1; number <= newest; number++ {
 		last, signed := parse(s.Statement(nil, number-1)), s.Statement(nil, number)
 		if signed != nil && !last.HasEnough(len(signed.Signatures), servers) {
-			silent := k.addSignatures(ctx, signed, last, servers)
+			silent := p.addSignatures(ctx, signed, last, servers)
 			if !last.HasEnough(len(signed.Signatures), servers) {
 				return fmt.Errorf("%w: start the servers at %s, or remove them (lictor force-leave)", ErrNotProven, strings.Join(silent, ", "))
 			}
-			if err := k.write(ctx, state.StatementChange(number, signed)); err != nil {
+			if err := p.write(ctx, state.StatementChange(number, signed)); err != nil {
 				return err
 			}
 		}
-		k.completeUpTo = number
+		p.completeUpTo = number
 	}
 	return nil
 }
 
 // addSignatures asks the servers that are in last to sign the statement after it. It returns the addresses of those that have not done so.
-func (k *Keeper) addSignatures(ctx context.Context, signed *wire.SignedStatement, last *roster.Statement, servers []wire.StatementServer) (silent []string) {
+func (p *Publisher) addSignatures(ctx context.Context, signed *wire.SignedStatement, last *roster.Statement, servers []wire.StatementServer) (silent []string) {
 	if signed.Signatures == nil {
 		signed.Signatures = map[string][]byte{}
 	}
@@ -260,7 +260,7 @@ func (k *Keeper) addSignatures(ctx context.Context, signed *wire.SignedStatement
 	if len(due) == 0 {
 		return nil
 	}
-	for i, a := range k.askAll(ctx, due, parse(signed).Ref(), last.Majority()-len(signed.Signatures)) {
+	for i, a := range p.askAll(ctx, due, parse(signed).Ref(), last.Majority()-len(signed.Signatures)) {
 		if a.err == nil && tlsutil.IsStatementSignature(due[i].Key, signed.Text, a.Signature) {
 			signed.Signatures[tlsutil.KeyID(due[i].Key)] = a.Signature
 		} else {
@@ -271,12 +271,12 @@ func (k *Keeper) addSignatures(ctx context.Context, signed *wire.SignedStatement
 }
 
 // OlderServers returns the names of those servers that answer, and run a release without a roster.
-func (k *Keeper) OlderServers(ctx context.Context, servers []*wire.RaftServer) (names []string) {
+func (p *Publisher) OlderServers(ctx context.Context, servers []*wire.RaftServer) (names []string) {
 	var asked []wire.StatementServer
 	for _, s := range servers {
 		asked = append(asked, wire.StatementServer{ID: s.ID, Addr: s.Address})
 	}
-	for i, a := range k.askAll(ctx, asked, wire.StatementRef{}, len(asked)) {
+	for i, a := range p.askAll(ctx, asked, wire.StatementRef{}, len(asked)) {
 		if wire.LacksMethod(a.err) {
 			names = append(names, servers[i].Node)
 		}
@@ -293,7 +293,7 @@ type signAnswer struct {
 const lateAnswers = 250 * time.Millisecond
 
 // askAll calls Roster.Sign on all servers at the same time. enough is the number of successes that the caller needs.
-func (k *Keeper) askAll(ctx context.Context, servers []wire.StatementServer, statement wire.StatementRef, enough int) []signAnswer {
+func (p *Publisher) askAll(ctx context.Context, servers []wire.StatementServer, statement wire.StatementRef, enough int) []signAnswer {
 	ctx, cancel := context.WithTimeout(ctx, signTimeout)
 	defer cancel()
 	req, answers := &wire.SignStatementRequest{Statement: statement}, make([]signAnswer, len(servers))
@@ -302,10 +302,10 @@ func (k *Keeper) askAll(ctx context.Context, servers []wire.StatementServer, sta
 	for i, server := range servers {
 		asked.Go(func() {
 			a := &answers[i]
-			if server.ID == k.cfg.NodeID {
-				a.err = k.sign(ctx, req, &a.SignStatementReply)
+			if server.ID == p.cfg.NodeID {
+				a.err = p.sign(ctx, req, &a.SignStatementReply)
 			} else {
-				a.err = k.cfg.Router.CallServer(ctx, k.cfg.Datacenter, server.Addr, wire.MethodRosterSign, req, &a.SignStatementReply)
+				a.err = p.cfg.Router.CallServer(ctx, p.cfg.Datacenter, server.Addr, wire.MethodRosterSign, req, &a.SignStatementReply)
 			}
 			if a.err == nil && successes.Add(1) == int64(enough) {
 				time.AfterFunc(lateAnswers, cancel)

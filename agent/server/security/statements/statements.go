@@ -28,14 +28,14 @@ import (
 	"lictor/tlsutil"
 )
 
-// Config configures a Keeper. All fields are required, except WAN, which is nil if federation is off.
+// Config configures a Publisher. All fields are required, except WAN, which is nil if federation is off.
 type Config struct {
 	call.Server
 	LAN, WAN     *gossip.Pool
 	TLS          *tlsutil.Configurator
 	Source       netip.Addr // the source address of outgoing connections; the zero address means any
 	Certificates *certificates.Issuer
-	Plan         *secureplan.Keeper
+	Plan         *secureplan.Store
 	Keys         *gossipkeys.Manager
 	// RaftServers returns the servers in the Raft configuration.
 	RaftServers func(context.Context) ([]*wire.RaftServer, error)
@@ -43,8 +43,8 @@ type Config struct {
 	MayWriteNotes func() bool
 }
 
-// Keeper keeps the statements. It is safe for concurrent use.
-type Keeper struct {
+// Publisher signs, stores and publishes the statements. It is safe for concurrent use.
+type Publisher struct {
 	cfg   Config
 	calls *call.Methods
 
@@ -59,14 +59,14 @@ type Keeper struct {
 	logLimit     loglimit.Limiter
 }
 
-// New returns a Keeper, and adds its methods to calls. It starts no goroutines.
-func New(cfg Config, calls *call.Methods) *Keeper {
-	k := &Keeper{cfg: cfg, calls: calls}
+// New returns a Publisher, and adds its methods to calls. It starts no goroutines.
+func New(cfg Config, calls *call.Methods) *Publisher {
+	p := &Publisher{cfg: cfg, calls: calls}
 	calls.Add(
-		call.Raw(wire.MethodRosterStatements, call.Free, call.WithPeer(k.offer)),
-		call.Unary(calls, wire.MethodRosterSign, call.Free, k.sign), // only for servers
+		call.Raw(wire.MethodRosterStatements, call.Free, call.WithPeer(p.offer)),
+		call.Unary(calls, wire.MethodRosterSign, call.Free, p.sign), // only for servers
 	)
-	return k
+	return p
 }
 
 // Missing returns the published statements that a caller lacks.
@@ -91,19 +91,19 @@ func parse(signed *wire.SignedStatement) *roster.Statement {
 }
 
 // offer is the handler of Roster.Statements. It answers everybody, and needs no leader.
-func (k *Keeper) offer(_ context.Context, _ rpc.Peer, known *wire.KnownStatements) (*wire.StatementsReply, error) {
-	s := k.cfg.State()
+func (p *Publisher) offer(_ context.Context, _ rpc.Peer, known *wire.KnownStatements) (*wire.StatementsReply, error) {
+	s := p.cfg.State()
 	newest := Newest(s)
-	leader, _ := k.cfg.Consensus.Leader()
+	leader, _ := p.cfg.Consensus.Leader()
 	reply := &wire.StatementsReply{
-		Newest: newest.Ref(), HasLeader: leader != "" && k.cfg.Consensus.CaughtUp(), JoinLAN: gossipAddr(k.cfg.LAN), JoinWAN: gossipAddr(k.cfg.WAN),
+		Newest: newest.Ref(), HasLeader: leader != "" && p.cfg.Consensus.CaughtUp(), JoinLAN: gossipAddr(p.cfg.LAN), JoinWAN: gossipAddr(p.cfg.WAN),
 	}
 	if newest != nil {
-		gossipKey, _ := k.cfg.LAN.Fingerprints()
-		reply.Outdated = newest.CAs != k.cfg.Plan.LocalCAs() || newest.GossipKey != gossipKey
+		gossipKey, _ := p.cfg.LAN.Fingerprints()
+		reply.Outdated = newest.CAs != p.cfg.Plan.LocalCAs() || newest.GossipKey != gossipKey
 	}
-	if k.cfg.Consensus.CaughtUp() {
-		reply.MemberTrust = k.cfg.Certificates.MemberTrust()
+	if p.cfg.Consensus.CaughtUp() {
+		reply.MemberTrust = p.cfg.Certificates.MemberTrust()
 	}
 	reply.Statements = Missing(s, known.Current)
 	if _, plan := s.SecurePlan(nil); plan.HasStep() {
@@ -125,11 +125,11 @@ func gossipAddr(pool *gossip.Pool) string {
 const signTimeout = 3 * time.Second
 
 // sign is the handler of Roster.Sign.
-func (k *Keeper) sign(ctx context.Context, req *wire.SignStatementRequest, reply *wire.SignStatementReply) (err error) {
-	if chain := k.cfg.TLS.Chain(); chain != nil {
+func (p *Publisher) sign(ctx context.Context, req *wire.SignStatementRequest, reply *wire.SignStatementReply) (err error) {
+	if chain := p.cfg.TLS.Chain(); chain != nil {
 		reply.Key = chain[0].RawSubjectPublicKeyInfo
 	}
-	if primary, others := k.cfg.LAN.Fingerprints(); primary != "" {
+	if primary, others := p.cfg.LAN.Fingerprints(); primary != "" {
 		reply.GossipKeys = append([]string{primary}, others...)
 	}
 	if req.Statement.Number == 0 {
@@ -138,13 +138,13 @@ func (k *Keeper) sign(ctx context.Context, req *wire.SignStatementRequest, reply
 	ctx, cancel := context.WithTimeout(ctx, signTimeout)
 	defer cancel()
 	var statement *roster.Statement
-	state.Await(ctx, k.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
+	state.Await(ctx, p.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
 		statement = parse(s.Statement(ws, req.Statement.Number))
 		return statement != nil
 	})
 	if statement.Ref() != req.Statement {
 		return errors.New("this server does not have that trust statement")
 	}
-	reply.Signature, err = k.cfg.TLS.SignStatement(statement.Text)
+	reply.Signature, err = p.cfg.TLS.SignStatement(statement.Text)
 	return err
 }

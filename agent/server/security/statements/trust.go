@@ -14,27 +14,27 @@ import (
 // it has followed a thief there, or after those servers have gone back to a CA that it has seen retired.
 
 // TrustDatacenter follows the servers that a join token of another datacenter describes. Only the leader may call it.
-func (k *Keeper) TrustDatacenter(ctx context.Context, dc string, ca [sha256.Size]byte) error {
-	switch _, plan := k.cfg.State().SecurePlan(nil); {
-	case dc == k.cfg.Datacenter:
+func (p *Publisher) TrustDatacenter(ctx context.Context, dc string, ca [sha256.Size]byte) error {
+	switch _, plan := p.cfg.State().SecurePlan(nil); {
+	case dc == p.cfg.Datacenter:
 		return errors.New("the join token is from this datacenter: create one in the other datacenter")
 	case followedDatacenter(plan, dc) == nil:
 		return fmt.Errorf("lictor secure has not connected this datacenter with %s", call.Printable(dc))
 	}
-	survey := k.surveyOf(dc)
+	survey := p.surveyOf(dc)
 	survey.Target.CAHash, survey.IsPatient = ca, false
 	found := survey.Run(ctx, nil)
 	if found.Statement == nil {
 		return fmt.Errorf("no server of %s answers with the CA that the join token names, at %q. Check the link, and create a new token there",
 			dc, slices.Compact(slices.Sorted(slices.Values(survey.Addrs))))
 	}
-	k.following.Lock()
-	defer k.following.Unlock()
+	p.following.Lock()
+	defer p.following.Unlock()
 	const replacesCAs = true
-	if err := k.storeRemote(ctx, dc, found.Statement, replacesCAs); err != nil {
+	if err := p.storeRemote(ctx, dc, found.Statement, replacesCAs); err != nil {
 		return err
 	}
-	k.cfg.Log.Info("an operator has reset the trust in another datacenter", "datacenter", dc, "statement", found.Statement.Number)
-	k.surveyNow.Raise()
+	p.cfg.Log.Info("an operator has reset the trust in another datacenter", "datacenter", dc, "statement", found.Statement.Number)
+	p.surveyNow.Raise()
 	return nil
 }

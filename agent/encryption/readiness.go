@@ -14,9 +14,9 @@ import (
 	"lictor/tlsutil"
 )
 
-// Survey describes a cluster before lictor secure changes its encryption: the steps that its agents have reached, and the obstacles
+// Readiness describes a cluster before lictor secure changes its encryption: the steps that its agents have reached, and the obstacles
 // that would stop the change.
-type Survey struct {
+type Readiness struct {
 	All             []wire.EncryptionRow // one row for each agent, and for each datacenter that could not be asked
 	Agents          []wire.EncryptionRow // the rows of agents, without those named in -except
 	Lowest, Highest wire.SecureStep      // the range of steps that Agents have reached
@@ -36,9 +36,9 @@ func (o Obstacle) String() string {
 	return FindingText(wire.EncryptionFinding{Node: o.Node, Datacenter: o.Datacenter, Why: text})
 }
 
-// NewSurvey returns what rows say about the cluster. The change will not wait for the agents in exceptedNames.
-func NewSurvey(rows []wire.EncryptionRow, exceptedNames []string, now time.Time) *Survey {
-	f := &Survey{All: rows, Lowest: wire.SecureStrict, Highest: wire.SecurePlain, Obstacles: []Obstacle{}}
+// NewReadiness returns what rows say about the cluster. The change will not wait for the agents in exceptedNames.
+func NewReadiness(rows []wire.EncryptionRow, exceptedNames []string, now time.Time) *Readiness {
+	f := &Readiness{All: rows, Lowest: wire.SecureStrict, Highest: wire.SecurePlain, Obstacles: []Obstacle{}}
 	facts := clusterFacts{servers: map[string]bool{}, cas: map[string]string{}, referenceTime: now, clock: "the one here"}
 	if usual := majorityTime(rows, now); !usual.Equal(now) {
 		facts.referenceTime, facts.clock = usual, "those of most agents"
@@ -76,7 +76,7 @@ func NewSurvey(rows []wire.EncryptionRow, exceptedNames []string, now time.Time)
 // AddAway corrects the obstacles for agents that are away: they are down, but still belong to the cluster. If such an agent has no
 // row (a server that gossip no longer lists), and the change to target would wait for it, AddAway adds an obstacle. It removes the
 // obstacles of agents that will take the missed steps when they are back.
-func (f *Survey) AddAway(away []wire.AwayAgent, exceptedNames []string, target wire.SecureStep) {
+func (f *Readiness) AddAway(away []wire.AwayAgent, exceptedNames []string, target wire.SecureStep) {
 	type agentID struct{ node, datacenter string }
 	hasRow, followsLater := map[agentID]bool{}, map[agentID]bool{}
 	for i := range f.All {
@@ -113,7 +113,7 @@ func isLeftOut(r *wire.EncryptionRow, exceptedNames []string) bool {
 
 // NotKnownAt returns the names of the agents that have sent no fresh report, or whose completed step differs from step. Agents
 // named in -except count too. It returns "" if there are none.
-func (f *Survey) NotKnownAt(step wire.SecureStep) string {
+func (f *Readiness) NotKnownAt(step wire.SecureStep) string {
 	others := filter(newAgents(f.All), func(a *agent) bool { return !a.current || completedStep(a.EncryptionRow) != step })
 	return agentNames(others)
 }

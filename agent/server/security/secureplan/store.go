@@ -21,7 +21,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Config configures a Keeper. All fields are required, except WAN, which is nil if federation is off.
+// Config configures a Store. All fields are required, except WAN, which is nil if federation is off.
 type Config struct {
 	call.Server
 	WAN *gossip.Pool
@@ -39,8 +39,8 @@ type Memory struct {
 	ForgetAfter time.Duration // how long gossip keeps servers of other datacenters that have failed
 }
 
-// Keeper keeps the plan. It is safe for concurrent use.
-type Keeper struct {
+// Store reads and writes the plan. It is safe for concurrent use.
+type Store struct {
 	cfg     Config
 	log     hclog.Logger
 	calls   *call.Methods
@@ -55,39 +55,39 @@ type Keeper struct {
 	certified map[string]bool
 }
 
-// New returns a Keeper. It starts no goroutines.
-func New(cfg Config, calls *call.Methods) *Keeper {
-	k := &Keeper{
+// New returns a Store. It starts no goroutines.
+func New(cfg Config, calls *call.Methods) *Store {
+	s := &Store{
 		cfg: cfg, log: cfg.Log, calls: calls, answers: map[string]*wire.SecureProgress{}, certified: map[string]bool{},
 		seen: knownDatacenters{local: cfg.Datacenter, path: cfg.File, forgetAfter: cfg.ForgetAfter},
 	}
-	if err := k.seen.open(cfg.WAN != nil); err != nil {
-		k.log.Warn("could not read which other datacenters there are; "+
+	if err := s.seen.open(cfg.WAN != nil); err != nil {
+		s.log.Warn("could not read which other datacenters there are; "+
 			"changes of the gossip key and of the CA may not wait for those that are down", "error", err)
 	}
-	return k
+	return s
 }
 
 // Reset forgets what agents and other datacenters have answered. A server calls it when it becomes the leader.
-func (k *Keeper) Reset() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	clear(k.answers)
-	clear(k.certified)
+func (s *Store) Reset() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	clear(s.answers)
+	clear(s.certified)
 }
 
 // Change calls change with a shallow copy of the plan, and writes the result to Raft. Only the leader may call it.
-func (k *Keeper) Change(ctx context.Context, change func(*wire.SecurePlan) error) error {
-	k.writing.Lock()
-	defer k.writing.Unlock()
+func (s *Store) Change(ctx context.Context, change func(*wire.SecurePlan) error) error {
+	s.writing.Lock()
+	defer s.writing.Unlock()
 	next := wire.SecurePlan{}
-	if _, current := k.cfg.State().SecurePlan(nil); current != nil {
+	if _, current := s.cfg.State().SecurePlan(nil); current != nil {
 		next = *current
 	}
 	if err := change(&next); err != nil {
 		return err
 	}
-	result, err := k.calls.WriteAs(ctx, fsm.SecurePlan, &next, "change the encryption of the cluster")
+	result, err := s.calls.WriteAs(ctx, fsm.SecurePlan, &next, "change the encryption of the cluster")
 	if wasApplied, _ := result.(bool); err == nil && !wasApplied {
 		err = errors.New("another change of the cluster's encryption came first: try again")
 	}

@@ -8,14 +8,14 @@ import (
 	"lictor/rpc/wire"
 )
 
-func surveyed(node string, server bool, gossip, rpc string) wire.EncryptionRow {
+func rowAtSteps(node string, server bool, gossip, rpc string) wire.EncryptionRow {
 	return wire.EncryptionRow{
 		Node: node, Datacenter: "dc1", Server: server, Address: "10.0.0.1:8301", Status: "alive", Source: wire.EncryptionFromReport,
 		Gossip: gossip, RPC: rpc, Report: &wire.EncryptionReport{Clock: time.Unix(1000, 0)},
 	}
 }
 
-func TestSurvey(t *testing.T) {
+func TestReadiness(t *testing.T) {
 	now := time.Unix(1010, 0)
 	for _, c := range []struct {
 		name string
@@ -38,40 +38,40 @@ func TestSurvey(t *testing.T) {
 			r.Report.Troubles = []wire.EncryptionTrouble{{Traffic: "rpc", Peer: "10.0.0.9", Reason: "revoked", Last: &wire.EncryptionSeen{AgoSeconds: 3}}}
 		}, ""},
 	} {
-		r := surveyed("web-1", false, "plain", "plain")
+		r := rowAtSteps("web-1", false, "plain", "plain")
 		c.edit(&r)
-		s1 := surveyed("s1", true, "plain", "plain")
+		s1 := rowAtSteps("s1", true, "plain", "plain")
 		s1.Report.CAKey = "the CA"
 		rows := []wire.EncryptionRow{s1, r}
-		found := NewSurvey(rows, nil, now)
+		found := NewReadiness(rows, nil, now)
 		if (c.want == "") != (len(found.Obstacles) == 0) || c.want != "" && !strings.Contains(found.Obstacles[0].String(), c.want) {
 			t.Errorf("%s: %+v", c.name, found.Obstacles)
 		}
-		if left := NewSurvey(rows, []string{"web-1"}, now); len(left.Obstacles) != 0 || len(left.Agents) != 1 {
+		if left := NewReadiness(rows, []string{"web-1"}, now); len(left.Obstacles) != 0 || len(left.Agents) != 1 {
 			t.Errorf("%s, left out: %+v", c.name, left)
 		}
 	}
 }
 
 // If most agents agree on another time than this machine, its own clock is wrong, and not theirs.
-func TestSurveyWithWrongClockHere(t *testing.T) {
+func TestReadinessWithWrongClockHere(t *testing.T) {
 	now := time.Unix(1000, 0)
-	rows := []wire.EncryptionRow{surveyed("s1", true, "plain", "plain"), surveyed("c1", false, "plain", "plain"), surveyed("here", false, "plain", "plain")}
+	rows := []wire.EncryptionRow{rowAtSteps("s1", true, "plain", "plain"), rowAtSteps("c1", false, "plain", "plain"), rowAtSteps("here", false, "plain", "plain")}
 	rows[0].Report.Clock, rows[1].Report.Clock = now.Add(-26*time.Hour), now.Add(-26*time.Hour+time.Second)
-	found := NewSurvey(rows, nil, now)
+	found := NewReadiness(rows, nil, now)
 	if len(found.Obstacles) != 1 || found.Obstacles[0].Node != "here" || !strings.Contains(found.Obstacles[0].Why, "its clock is 26h0m0s ahead of those of most agents") {
 		t.Errorf("%+v", found.Obstacles)
 	}
 }
 
 // A datacenter that cannot be asked is one obstacle, however many servers it has.
-func TestSurveyWithUnreachableDatacenter(t *testing.T) {
+func TestReadinessWithUnreachableDatacenter(t *testing.T) {
 	rows := []wire.EncryptionRow{
-		surveyed("s1", true, "plain", "plain"),
+		rowAtSteps("s1", true, "plain", "plain"),
 		{Datacenter: "dc2", Source: wire.EncryptionUnreachable, Note: "no path"},
 		{Datacenter: "dc2", Source: wire.EncryptionUnreachable, Note: "no path", Node: "s2", Server: true},
 	}
-	found := NewSurvey(rows, nil, time.Unix(1000, 0)).Obstacles
+	found := NewReadiness(rows, nil, time.Unix(1000, 0)).Obstacles
 	if len(found) != 1 || found[0].Datacenter != "dc2" || found[0].Node != "" || found[0].Why != "no path" {
 		t.Errorf("%+v", found)
 	}
