@@ -47,27 +47,27 @@ func (r clientRole) sendUses() {
 	}
 }
 
-// statementTimeout limits the time for sending an encryption report.
-const statementTimeout = 5 * time.Second
+// selfReportTimeout limits the time for sending an encryption report.
+const selfReportTimeout = 5 * time.Second
 
 // Notice sends this agent's encryption report to a server, if ev is a gossip query that asks for it. Only client agents need
-// this, because a server is asked for its report over RPC. A report that is sent in this way is called a statement.
+// this, because a server is asked for its report over RPC.
 func (r clientRole) Notice(ev serf.Event) {
 	query, ok := ev.(*serf.Query)
 	if !ok {
 		return
 	}
-	statement, ok := r.a.gatherer.Statement(query.Name, query.Payload)
+	selfReport, ok := r.a.gatherer.SelfReport(query.Name, query.Payload)
 	if !ok {
 		return
 	}
 	r.a.router.ExpectBusyServers() // the other client agents have got the query too
 	r.a.lifecycle.tasks.Go(func() {
-		err := r.a.gatherer.Deliver(r.a.lifecycle.ctx, statement.Round, func() error {
-			ctx, cancel := context.WithTimeout(r.a.lifecycle.ctx, statementTimeout)
+		err := r.a.gatherer.Deliver(r.a.lifecycle.ctx, selfReport.Round, func() error {
+			ctx, cancel := context.WithTimeout(r.a.lifecycle.ctx, selfReportTimeout)
 			defer cancel()
-			statement.Report.Inventory = r.a.inventory()
-			return r.a.router.Call(ctx, wire.MethodInternalStateEncryption, &statement, nil, rpc.CallOptions{})
+			selfReport.Report.Inventory = r.a.inventory()
+			return r.a.router.Call(ctx, wire.MethodInternalSelfReport, &selfReport, nil, rpc.CallOptions{})
 		})
 		if err != nil {
 			r.a.log.Debug("could not send this agent's encryption report to a server", "error", err)

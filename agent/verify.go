@@ -21,13 +21,13 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 		return nil, proof.ErrBusy
 	}
 	defer a.verifying.Unlock()
-	// Before the probes, collect what the agents report about themselves, in two ways at the same time: the statements that
+	// Before the probes, collect what the agents report about themselves, in two ways at the same time: the self-reports that
 	// client agents send to the servers, and the rows that come over gossip.
-	var statements wire.EncryptionStatements
-	var statementsErr error
+	var selfReports wire.SelfReports
+	var selfReportsErr error
 	var asked sync.WaitGroup
 	asked.Go(func() {
-		statementsErr = a.RPC(ctx, wire.MethodOperatorEncryptionStatements, &wire.EncryptionRequest{}, &statements)
+		selfReportsErr = a.RPC(ctx, wire.MethodOperatorSelfReports, &wire.EncryptionRequest{}, &selfReports)
 	})
 	rows, err := a.gatherer.Rows(ctx)
 	asked.Wait()
@@ -38,7 +38,7 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 	keyFingerprint, _ := a.lan.Fingerprints()
 	// The witness supplies what each agent says about itself, as opposed to what the probes find.
 	witness := proof.Witness{Node: a.lan.LocalMember().Name, Self: a.localRow, TLS: a.tls, Conns: a.conns,
-		Statements: statements.Statements, Failed: statementsErr}
+		SelfReports: selfReports.Reports, Failed: selfReportsErr}
 	pc := proof.Config{
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Key: keyFingerprint, LAN: a.lan, TLS: a.tls, Source: cfg.Network.Source(),
 		HTTPPort: cmp.Or(max(cfg.Ports.HTTP, 0), defaultHTTPPort), HTTPSPort: a.listeners.withBoundHTTPS(cfg).Ports.HTTPS,

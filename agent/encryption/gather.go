@@ -52,7 +52,7 @@ type Gatherer struct {
 	cfg            Config
 	send           sendQuery
 	limit          *rate.Limiter // limits how often this agent answers the queries of others
-	deliveredRound atomic.Value  // string: the last round in which a server has accepted this agent's report over RPC (see statement.go)
+	deliveredRound atomic.Value  // string: the last round in which a server has accepted this agent's report over RPC (see selfreport.go)
 
 	// lock is held while a query runs. It is a channel and not a mutex, so that a caller can stop waiting when its context ends.
 	lock      chan struct{}

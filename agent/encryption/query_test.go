@@ -282,16 +282,16 @@ func TestRowsWaitsForAnEarlierQuery(t *testing.T) {
 	}
 }
 
-// Client agents spread their statements, and repeat one only if it has failed.
-func TestStatementsAreSpread(t *testing.T) {
+// Client agents spread their self-reports, and repeat one only if it has failed.
+func TestSelfReportsAreSpread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, payload := simulate(500, strictTag("client")), []byte(fmt.Sprintf("%032dthe server", 1))
 		start, times := time.Now(), make([]time.Duration, len(s.agents))
 		var delivering sync.WaitGroup
 		for i, g := range s.agents {
-			statement, _ := g.Statement(encryption.StatementQuery, payload)
+			selfReport, _ := g.SelfReport(encryption.SelfReportQuery, payload)
 			delivering.Go(func() {
-				g.Deliver(t.Context(), statement.Round, func() error {
+				g.Deliver(t.Context(), selfReport.Round, func() error {
 					times[i] = time.Since(start)
 					if i == 7 {
 						return context.DeadlineExceeded
@@ -302,10 +302,10 @@ func TestStatementsAreSpread(t *testing.T) {
 		}
 		delivering.Wait()
 		if spread := slices.Max(times) - slices.Min(times); spread < 100*time.Millisecond || spread > time.Second {
-			t.Errorf("the statements came within %s", spread)
+			t.Errorf("the self-reports came within %s", spread)
 		}
 		for i, g := range s.agents {
-			if _, again := g.Statement(encryption.StatementQuery, payload); again != (i == 7) {
+			if _, again := g.SelfReport(encryption.SelfReportQuery, payload); again != (i == 7) {
 				t.Errorf("agent %d states again: %t", i, again)
 			}
 		}

@@ -396,7 +396,7 @@ func clusterExamples() map[string]examples {
 		"Internal.AgentInfo":        called[wire.NodeStatus](ofDatacenter),
 		"Internal.EventFire":        partlyCalled(&wire.EventFireRequest{}),
 		"Internal.KeyringOperation": partlyCalled(&wire.KeyringRequest{}),
-		"Internal.StateEncryption":  inSource[wire.EncryptionStatement](),
+		"Internal.StateEncryption":  inSource[wire.SelfReport](),
 
 		"Operator.RaftGetConfiguration":      called[wire.RaftConfiguration](ofDatacenter),
 		"Operator.RaftRemovePeerByAddress":   partlyCalled(&wire.RaftRemovePeerRequest{}),

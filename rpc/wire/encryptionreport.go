@@ -36,23 +36,25 @@ type EncryptionStatus struct {
 	AutoEncrypt bool `codec:",omitempty" json:",omitempty"`
 }
 
-// EncryptionStatement is the request of Internal.StateEncryption: a client agent's answer
+// SelfReport is the request of Internal.StateEncryption: a client agent's answer
 // to a server's question. The client sends it to any server, which passes it on to the
 // server that asked.
-type EncryptionStatement struct {
+type SelfReport struct {
 	Round  string // identifies the question
 	Server string // node ID of the server that asked
 	Node   string // name of the client agent
 	Report EncryptionReport
 
-	// The server that receives the statement from the client sets the fields below.
+	// The server that receives the self-report from the client sets the fields below.
 
 	Certificate string // serial number of the client's verified certificate; "" if it showed none
-	Passed      bool   // the statement was passed on once, and is not passed on again
+	Passed      bool   // the self-report was passed on once, and is not passed on again
 }
 
-// EncryptionStatements is the reply of Operator.EncryptionStatements.
-type EncryptionStatements struct{ Statements []EncryptionStatement }
+// SelfReports is the reply of Operator.EncryptionStatements.
+type SelfReports struct {
+	Reports []SelfReport `codec:"Statements"`
+}
 
 // VerifyEncryptionRequest asks a server to test the ports of all agents of its datacenter.
 type VerifyEncryptionRequest struct {

@@ -68,7 +68,7 @@ func TestOverloadedAgentProbesAgain(t *testing.T) {
 	}
 }
 
-// The probes and statements of thousands of members can make a server answer late. Its RPC port is then probed again.
+// The probes and self-reports of thousands of members can make a server answer late. Its RPC port is then probed again.
 func TestBusyServerIsProbedAgain(t *testing.T) {
 	weak := strictRPC()
 	weak.AcceptsPlaintext = true

@@ -23,21 +23,21 @@ type Witness struct {
 	Self  func() wire.EncryptionRow // its own report
 	TLS   *tlsutil.Configurator
 	Conns *rpc.Pool
-	// Statements are the reports that the client agents have sent to the servers. Failed is the error if the servers could not
+	// SelfReports are the reports that the client agents have sent to the servers. Failed is the error if the servers could not
 	// collect them.
-	Statements []wire.EncryptionStatement
-	Failed     error
+	SelfReports []wire.SelfReport
+	Failed      error
 
 	indexed sync.Once
-	byNode  map[string][]*wire.EncryptionStatement
+	byNode  map[string][]*wire.SelfReport
 }
 
-// statementsOf returns the statements that were sent under this node name, whether authenticated or not.
-func (w *Witness) statementsOf(node string) []*wire.EncryptionStatement {
+// selfReportsOf returns the self-reports that were sent under this node name, whether authenticated or not.
+func (w *Witness) selfReportsOf(node string) []*wire.SelfReport {
 	w.indexed.Do(func() {
-		w.byNode = map[string][]*wire.EncryptionStatement{}
-		for i := range w.Statements {
-			s := &w.Statements[i]
+		w.byNode = map[string][]*wire.SelfReport{}
+		for i := range w.SelfReports {
+			s := &w.SelfReports[i]
 			w.byNode[s.Node] = append(w.byNode[s.Node], s)
 		}
 	})
@@ -48,7 +48,7 @@ func (w *Witness) statementsOf(node string) []*wire.EncryptionStatement {
 const reportTimeout = 5 * time.Second
 
 // Says implements Config.Says. It returns a member's own report of its encryption, received over a connection on which the member
-// has presented its certificate. This agent calls a server directly. For a client agent, it uses Statements. If Says returns
+// has presented its certificate. This agent calls a server directly. For a client agent, it uses SelfReports. If Says returns
 // reports together with an error, the reports are not authenticated and prove nothing.
 func (w *Witness) Says(ctx context.Context, m gossip.Member) (reports []wire.EncryptionReport, err error) {
 	switch s := members.Parse(m); {
@@ -59,7 +59,7 @@ func (w *Witness) Says(ctx context.Context, m gossip.Member) (reports []wire.Enc
 	case w.Failed != nil:
 		err = fmt.Errorf("the servers did not ask it: %w", w.Failed)
 	default:
-		reports, err = authenticatedReports(w.statementsOf(m.Name))
+		reports, err = authenticatedReports(w.selfReportsOf(m.Name))
 	}
 	if settings := w.TLS.RPC(); !settings.VerifyOutgoing || !settings.VerifyServerHostname {
 		err = errors.New("this agent does not verify the servers that it calls, " +
@@ -70,9 +70,9 @@ func (w *Witness) Says(ctx context.Context, m gossip.Member) (reports []wire.Enc
 
 // authenticatedReports returns the reports that a client agent has sent with a certificate. If there are none, it returns the unauthenticated
 // reports and an error.
-func authenticatedReports(statements []*wire.EncryptionStatement) ([]wire.EncryptionReport, error) {
+func authenticatedReports(selfReports []*wire.SelfReport) ([]wire.EncryptionReport, error) {
 	var authenticated, unauthenticated []wire.EncryptionReport
-	for _, st := range statements {
+	for _, st := range selfReports {
 		if st.Certificate != "" {
 			authenticated = append(authenticated, st.Report)
 		} else {

@@ -156,7 +156,7 @@ var uncounted = map[string][]string{
 	"the status of a server, its log and its encryption": {
 		wire.MethodStatusWriteMark, wire.MethodHealthServers,
 		wire.MethodStatusPing, wire.MethodStatusCallerAddress, wire.MethodStatusLeader, wire.MethodStatusPeers, wire.MethodAgentMonitor,
-		wire.MethodInternalAgentInfo, wire.MethodInternalStateEncryption, wire.MethodOperatorEncryptionStatements,
+		wire.MethodInternalAgentInfo, wire.MethodInternalSelfReport, wire.MethodOperatorSelfReports,
 		wire.MethodOperatorAreaTryTLS,
 	},
 }

@@ -16,19 +16,18 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file has the RPC methods that report and verify how the agents encrypt. A statement is a client agent's report about its own
-// encryption, which it sends over RPC. Unlike an answer over gossip, a statement comes with the sender's certificate.
+// This file has the RPC methods that report and verify how the agents encrypt. A self-report is a client agent's report about its own
+// encryption, which it sends over RPC. Unlike an answer over gossip, a self-report comes with the sender's certificate.
 
 // encryptionMethods returns the methods of this file, each with the ACL right that it requires. call.Free means that a method needs
 // no ACL token. Only agents may call the two methods with call.Free: the table wire.Methods says so.
 func (e *Enforcer) encryptionMethods() []call.Method {
 	return []call.Method{
 		call.Unary(e.calls, wire.MethodOperatorEncryptionStatus, call.Needs(mayReadEncryption), e.encryptionStatus),
-		// An agent that verifies the cluster asks for the statements. The reply has only what the client agents have told their servers.
-		call.Unary(e.calls, wire.MethodOperatorEncryptionStatements, call.Free, e.encryptionStatements),
+		// An agent that verifies the cluster asks for the self-reports. The reply has only what the client agents have told their servers.
+		call.Unary(e.calls, wire.MethodOperatorSelfReports, call.Free, e.selfReports),
 		call.Routed(e.calls, wire.MethodOperatorVerifyEncryption, call.To(acl.Operator, acl.Write), nil, e.verifyEncryption),
-		// A client agent "states its encryption": it sends its statement.
-		call.Raw(wire.MethodInternalStateEncryption, call.Free, call.WithPeer(e.receiveStatement)),
+		call.Raw(wire.MethodInternalSelfReport, call.Free, call.WithPeer(e.receiveSelfReport)),
 	}
 }
 
@@ -94,13 +93,12 @@ func (e *Enforcer) remoteEncryption(ctx context.Context, dc, token string) []wir
 	return slices.DeleteFunc(reply.Rows, func(r wire.EncryptionRow) bool { return r.Datacenter != dc })
 }
 
-// encryptionStatements asks the client agents of this datacenter how they encrypt, and
-// returns their answers, the statements. The agents send them over RPC.
-func (e *Enforcer) encryptionStatements(ctx context.Context, _ *wire.EncryptionRequest, reply *wire.EncryptionStatements) (err error) {
+// selfReports asks the client agents of this datacenter to send their self-reports, and returns those.
+func (e *Enforcer) selfReports(ctx context.Context, _ *wire.EncryptionRequest, reply *wire.SelfReports) (err error) {
 	if e.cfg.LAN == nil { // only in tests
 		return nil
 	}
-	reply.Statements, err = e.reports.Collect(ctx)
+	reply.Reports, err = e.reports.Collect(ctx)
 	return err
 }
 
@@ -112,12 +110,12 @@ func (e *Enforcer) verifyEncryption(ctx context.Context, _ *wire.VerifyEncryptio
 	return err
 }
 
-// receiveStatement receives the statement of a client agent, from that agent or from a server that forwards it. The agent may call
-// any server. s.Server is the ID of the server that has asked for the statement, and collects it.
+// receiveSelfReport receives the self-report of a client agent, from that agent or from a server that forwards it. The agent may call
+// any server. s.Server is the ID of the server that has asked for the self-report, and collects it.
 //
 // s.Certificate is the serial number of the certificate that the client agent has shown. The first server sets the field from the TLS
 // connection, so that a client agent cannot claim a certificate.
-func (e *Enforcer) receiveStatement(ctx context.Context, peer rpc.Peer, s *wire.EncryptionStatement) (*wire.Empty, error) {
+func (e *Enforcer) receiveSelfReport(ctx context.Context, peer rpc.Peer, s *wire.SelfReport) (*wire.Empty, error) {
 	switch peer.Identity.Role {
 	case tlsutil.RoleServer: // the forwarding server has set s.Certificate
 	case tlsutil.RoleClient:
@@ -126,17 +124,17 @@ func (e *Enforcer) receiveStatement(ctx context.Context, peer rpc.Peer, s *wire.
 		s.Certificate = ""
 	}
 	if s.Server == e.cfg.NodeID {
-		// Take stores the statement, or discards it, for example if the collection is over. The sender gets no error in either case.
+		// Take stores the self-report, or discards it, for example if the collection is over. The sender gets no error in either case.
 		e.reports.Take(*s)
 		return &wire.Empty{}, nil
 	}
-	// Another server has asked for the statement. It is forwarded only once, so that it cannot loop.
+	// Another server has asked for the self-report. It is forwarded only once, so that it cannot loop.
 	wasForwarded := s.Passed
 	if !wasForwarded && e.cfg.LAN != nil {
 		s.Passed = true
 		for _, server := range members.Servers(e.cfg.LAN.ServerMembers()) {
 			if server.ID == s.Server && server.Alive() {
-				err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, server.RPCAddr.String(), wire.MethodInternalStateEncryption, s, nil)
+				err := e.cfg.Router.CallServer(ctx, e.cfg.Datacenter, server.RPCAddr.String(), wire.MethodInternalSelfReport, s, nil)
 				if err != nil {
 					return nil, call.Hop(err)
 				}
@@ -144,5 +142,5 @@ func (e *Enforcer) receiveStatement(ctx context.Context, peer rpc.Peer, s *wire.
 			}
 		}
 	}
-	return nil, errors.New("the server that asked for this statement is not known here")
+	return nil, errors.New("the server that asked for this self-report is not known here")
 }

@@ -18,7 +18,7 @@ import (
 	"lictor/test/harness/expect"
 )
 
-// The collector asks client agents for statements. It accepts only statements for the
+// The collector asks client agents for self-reports. It accepts only self-reports for the
 // current round from members of the pool.
 func TestCollect(t *testing.T) {
 	first := openPool(t, "first", map[string]string{members.EncryptionTag: "1:p::p:::"})
@@ -29,23 +29,23 @@ func TestCollect(t *testing.T) {
 	}
 	expect.Eventually(t, "the agents find each other", func() bool { return first.NumAlive() >= 2 })
 	collector := encryption.NewCollector(first, "the server", hclog.NewNullLogger())
-	var before wire.EncryptionStatement // of the previous round
+	var before wire.SelfReport // of the previous round
 	for name, pool := range map[string]*gossip.Pool{"first": first, "second": second} {
 		g := encryption.New(encryption.Config{Node: name, LAN: pool, Self: whole})
 		answering(t, pool, func(q *serf.Query) {
-			st, ok := g.Statement(q.Name, q.Payload)
+			st, ok := g.SelfReport(q.Name, q.Payload)
 			if !ok || st.Server != "the server" || st.Node != name {
 				t.Errorf("%s states %+v for the query %s", name, st, q.Name)
 				return
 			}
 			if name == "second" {
 				if before.Round != "" && collector.Take(before) {
-					t.Error("a statement for an earlier round is accepted")
+					t.Error("a self-report for an earlier round is accepted")
 				}
 				before = st
 				forged := st
 				if forged.Node = "nobody"; collector.Take(forged) {
-					t.Error("a statement from an unknown agent is accepted")
+					t.Error("a self-report from an unknown agent is accepted")
 				}
 			}
 			collector.Take(st)
@@ -58,11 +58,11 @@ func TestCollect(t *testing.T) {
 		}
 	}
 	if collector.Take(before) {
-		t.Error("a statement is accepted after the round")
+		t.Error("a self-report is accepted after the round")
 	}
 	g := encryption.New(encryption.Config{Node: "x", Self: whole})
 	for _, payload := range []string{"", strings.Repeat("0", 32), strings.Repeat("0", 1000)} {
-		if _, ok := g.Statement(encryption.StatementQuery, []byte(payload)); ok {
+		if _, ok := g.SelfReport(encryption.SelfReportQuery, []byte(payload)); ok {
 			t.Errorf("a query with %d bytes is accepted", len(payload))
 		}
 	}
@@ -84,8 +84,8 @@ func (p *askedPool) Query(_ string, payload []byte, _ *serf.QueryParam) (*serf.Q
 	return &serf.QueryResponse{}, nil
 }
 
-// In a large pool, agents wait for their turn. Somebody who says at once and often that all are strict does not keep out their statements.
-func TestForgedStatementsComeFirst(t *testing.T) {
+// In a large pool, agents wait for their turn. Somebody who says at once and often that all are strict does not keep out their self-reports.
+func TestForgedSelfReportsComeFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var list []serf.Member
 		for i := range 500 {
@@ -102,17 +102,17 @@ func TestForgedStatementsComeFirst(t *testing.T) {
 		pool.asked = func(payload []byte) {
 			for _, m := range list {
 				g := encryption.New(encryption.Config{Node: m.Name, LAN: pool, Self: func() *wire.EncryptionReport { return &weak }})
-				honest, _ := g.Statement(encryption.StatementQuery, payload)
+				honest, _ := g.SelfReport(encryption.SelfReportQuery, payload)
 				for range 10 {
-					collector.Take(wire.EncryptionStatement{Round: honest.Round, Node: m.Name, Report: strict})
+					collector.Take(wire.SelfReport{Round: honest.Round, Node: m.Name, Report: strict})
 				}
 				go g.Deliver(t.Context(), honest.Round, func() error { collector.Take(honest); return nil })
 			}
 		}
 		got, err := collector.Collect(t.Context())
-		got = slices.DeleteFunc(got, func(s wire.EncryptionStatement) bool { return s.Report.LAN.VerifyIncoming })
+		got = slices.DeleteFunc(got, func(s wire.SelfReport) bool { return s.Report.LAN.VerifyIncoming })
 		if err != nil || len(got) != len(list) {
-			t.Errorf("%d of %d true statements count: %v", len(got), len(list), err)
+			t.Errorf("%d of %d true self-reports count: %v", len(got), len(list), err)
 		}
 	})
 }
