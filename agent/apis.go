@@ -10,6 +10,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
+	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi"
 	"lictor/agent/localrpc"
 	"lictor/agent/telemetry/health"
@@ -92,6 +93,26 @@ func ownHosts(cfg *config.Config) []string {
 	return names
 }
 
+// localBackend adds to the agent the two methods that only the local RPC needs.
+type localBackend struct{ *Agent }
+
+// VerifyDatacenter implements localrpc.Backend.
+func (b localBackend) VerifyDatacenter(ctx context.Context, req wire.VerifyEncryptionRequest) (*proof.Report, error) {
+	var reply wire.VerifyEncryptionReply
+	if err := b.RPC(ctx, wire.MethodOperatorVerifyEncryption, &req, &reply); err != nil {
+		return nil, err
+	}
+	return proof.ParseReport(req.Datacenter, &reply)
+}
+
+// Describe implements localrpc.Backend.
+func (b localBackend) Describe() *localrpc.Agent {
+	return &localrpc.Agent{
+		Name: b.cfg.Load().Node.Name, ID: b.nodeID, PID: os.Getpid(),
+		HTTP: b.listeners.addrs(listenHTTP), HTTPS: b.listeners.addrs(listenHTTPS),
+	}
+}
+
 // newAPIs creates the servers for programs on this machine: the HTTP API with the web UI, and the local RPC.
 func (a *Agent) newAPIs(cfg *config.Config) (err error) {
 	ac := a.apiConfig(cfg)
@@ -114,13 +135,15 @@ func (a *Agent) newAPIs(cfg *config.Config) (err error) {
 	if a.api, err = httpapi.New(ac); err != nil {
 		return err
 	}
-	var permits func(context.Context, string, acl.Permission) error
+	var authorize func(context.Context, string) (*acl.Caller, error)
 	if cfg.ACL.Enabled {
-		permits = localBackend{a}.permits
+		authorize = a.Authorize
 	}
 	a.localRPC, err = localrpc.New(localrpc.Config{
 		Backend:      localBackend{a},
-		Permits:      permits,
+		Node:         cfg.Node.Name,
+		Datacenter:   cfg.Node.Datacenter,
+		Authorize:    authorize,
 		SocketOwners: socketOwners(cfg),
 		AuthKey:      cfg.HTTP.RPCAuthKey.Bytes(),
 		Log:          a.log.Named("local_rpc"),

@@ -318,17 +318,17 @@ func TestAnswersEndWithTheTokenOfAMonitor(t *testing.T) {
 		t.Fatal(err)
 	}
 	var checks atomic.Int32
-	permits := func(context.Context, string, acl.Permission) error {
+	authorize := func(ctx context.Context, token string) (*acl.Caller, error) {
 		switch checks.Add(1) {
 		case 1:
-			return nil
+			return authorizeByText(ctx, token)
 		case 2:
-			return wire.ErrNoLeader // says nothing about the token
+			return nil, wire.ErrNoLeader // says nothing about the token
 		}
-		return wire.ErrACLNotFound
+		return nil, wire.ErrACLNotFound
 	}
-	serve(t, Config{Backend: newFake(t), Permits: permits}, strangers{ln})
-	c, err := Dial(t.Context(), ln.Addr().String(), Options{Token: "secret"})
+	serve(t, Config{Backend: newFake(t), Node: "n1", Authorize: authorize}, strangers{ln})
+	c, err := Dial(t.Context(), ln.Addr().String(), Options{Token: readsAgent})
 	if err != nil {
 		t.Fatal(err)
 	}

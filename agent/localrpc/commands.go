@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/agent/members/userevents"
 	"lictor/gossip"
@@ -146,7 +147,11 @@ func leave(ctx context.Context, c *session, _ *requestHeader, _ *noRequestBody) 
 }
 
 func forceLeave(ctx context.Context, c *session, h *requestHeader, req *forceLeaveRequest) (any, error) {
-	return nil, c.s.backend.ForceLeave(ctx, h.token(), req.Node, req.Prune, gossip.LANOrWAN(req.WAN))
+	token := c.s.tokenOrDefault(h)
+	if err := c.s.requireWrite(ctx, token, acl.Operator, ""); err != nil {
+		return nil, err
+	}
+	return nil, c.s.backend.ForceLeave(ctx, token, req.Node, req.Prune, gossip.LANOrWAN(req.WAN))
 }
 
 // reload runs Consul's command reload, which has no options and no report.
@@ -187,7 +192,13 @@ func fireSerfEvent(_ context.Context, c *session, _ *requestHeader, req *eventRe
 
 // fireEvent runs lictor-event. It sends a user event as the HTTP API does, to any datacenter, and answers with the event's ID.
 func fireEvent(ctx context.Context, c *session, h *requestHeader, req *eventFireRequest) (any, error) {
-	if err := c.s.backend.FireEvent(ctx, req.Datacenter, h.token(), &req.Event); err != nil {
+	token := c.s.tokenOrDefault(h)
+	if req.Datacenter == "" || req.Datacenter == c.s.datacenter { // another datacenter checks the token itself
+		if err := c.s.requireWrite(ctx, token, acl.Event, req.Event.Name); err != nil {
+			return nil, err
+		}
+	}
+	if err := c.s.backend.FireEvent(ctx, req.Datacenter, token, &req.Event); err != nil {
 		return nil, err
 	}
 	return &eventFireResponse{ID: req.Event.ID}, nil
@@ -198,20 +209,20 @@ func keyring(ctx context.Context, c *session, h *requestHeader, req *wire.Keyrin
 	// Copy only the fields that a caller may set. The other fields are for requests between servers.
 	return bodyOrError(c.s.backend.Keyring(ctx, &wire.KeyringRequest{
 		Operation: req.Operation, Key: req.Key, Datacenter: req.Datacenter, RelayFactor: req.RelayFactor, LocalOnly: req.LocalOnly,
-		QueryOptions: wire.QueryOptions{Token: h.token()},
+		QueryOptions: wire.QueryOptions{Token: c.s.tokenOrDefault(h)},
 	}))
 }
 
 func encryption(ctx context.Context, c *session, h *requestHeader, req *encryptionRequest) (any, error) {
-	return bodyOrError(c.s.backend.Encryption(ctx,
-		wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, WriteRequest: wire.WriteRequest{Token: h.token()}},
-		req.Self))
+	query := wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly}
+	query.Token = c.s.tokenOrDefault(h)
+	return bodyOrError(c.s.backend.Encryption(ctx, query, req.Self))
 }
 
 func verifyEncryption(ctx context.Context, c *session, h *requestHeader, req *verifyRequest) (any, error) {
 	if req.Datacenter != "" {
 		return bodyOrError(c.s.backend.VerifyDatacenter(ctx,
-			wire.VerifyEncryptionRequest{Datacenter: req.Datacenter, WriteRequest: wire.WriteRequest{Token: h.token()}}))
+			wire.VerifyEncryptionRequest{Datacenter: req.Datacenter, WriteRequest: wire.WriteRequest{Token: c.s.tokenOrDefault(h)}}))
 	}
 	return bodyOrError(c.s.backend.VerifyEncryption(ctx, req.LANOnly))
 }
@@ -239,8 +250,9 @@ func keyCommand(ctx context.Context, c *session, h *requestHeader, req *keyReque
 	op := keyOperations[h.Command]
 	if isConsulDialect := h.Token != nil || req.RelayFactor != nil; isConsulDialect {
 		relay := *cmp.Or(req.RelayFactor, new(uint8))
-		reply, err := c.s.backend.Keyring(ctx,
-			&wire.KeyringRequest{Operation: op, Key: req.Key, RelayFactor: relay, QueryOptions: wire.QueryOptions{Token: h.token()}})
+		reply, err := c.s.backend.Keyring(ctx, &wire.KeyringRequest{
+			Operation: op, Key: req.Key, RelayFactor: relay, QueryOptions: wire.QueryOptions{Token: c.s.tokenOrDefault(h)},
+		})
 		if err != nil {
 			return consulKeys(nil), err // a body with empty lists
 		}

@@ -29,9 +29,8 @@ const testKey = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
 // fakeAgent is a Backend with a real LAN pool and log. It records calls.
 type fakeAgent struct {
-	pool    *gossip.Pool
-	log     *logs.Log
-	mayRead string // what callers that are not trusted may read: "members", "agent" or "all"
+	pool *gossip.Pool
+	log  *logs.Log
 
 	mu    sync.Mutex // guards the field below
 	calls []string
@@ -49,12 +48,21 @@ func (f *fakeAgent) list() []string {
 	return append([]string{}, f.calls...)
 }
 
-func (f *fakeAgent) MayRead(_ context.Context, _ string, res acl.Resource) error {
-	agent := res != acl.Node
-	if f.mayRead == "all" || agent == (f.mayRead == "agent") && f.mayRead != "" {
-		return nil
-	}
-	return wire.ErrPermissionDenied
+// These tokens are for withACLs.
+const (
+	readsMembers = `node_prefix "" { policy = "read" }`
+	readsAgent   = `agent "n1" { policy = "read" }`
+)
+
+// authorizeByText is a Config.Authorize for which a token is the text of its rules.
+func authorizeByText(_ context.Context, token string) (*acl.Caller, error) {
+	rules, err := acl.Parse(token)
+	return acl.NewCaller("accessor", acl.Merge(acl.Deny, rules)), err
+}
+
+// withACLs returns a server of the agent n1 that uses authorizeByText.
+func withACLs(defaultToken string) *Server {
+	return &Server{node: "n1", authorize: authorizeByText, defaultToken: func() (string, string) { return defaultToken, "default" }}
 }
 
 func (f *fakeAgent) LAN() *gossip.Pool { return f.pool }
@@ -168,7 +176,7 @@ func newFake(t testing.TB) *fakeAgent {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &fakeAgent{mayRead: "all", pool: startPool(t, "n1", "127.0.0.1"), log: log}
+	return &fakeAgent{pool: startPool(t, "n1", "127.0.0.1"), log: log}
 }
 
 // serve runs a server on ln until the test ends. The test fails if Serve returns an

@@ -247,10 +247,10 @@ func TestEveryCommandSaysWhoMay(t *testing.T) {
 		if r.access != want {
 			t.Errorf("%s has access %d, want %d", name, r.access, want)
 		}
-		for _, may := range []string{"", "members", "agent"} { // what the token of the stranger permits to read
-			stranger := session{caller: peercred.User{Name: "user 7"}, s: &Server{backend: &fakeAgent{mayRead: may}}}
+		for _, may := range []string{"", readsMembers, readsAgent} { // the default token
+			stranger := session{caller: peercred.User{Name: "user 7"}, s: withACLs(may)}
 			permitted := want == accessBeforeAuth || want == accessAnyone || name == cmdStop ||
-				want == accessReadMembers && may == "members" || (want == accessReadAgent || want == accessReadEncryption) && may == "agent"
+				want == accessReadMembers && may == readsMembers || (want == accessReadAgent || want == accessReadEncryption) && may == readsAgent
 			if err := stranger.checkCaller(t.Context(), &requestHeader{Command: name}, r.access); (err == nil) != permitted {
 				t.Errorf("%s for a stranger who may read %q: %v", name, may, err)
 			}
@@ -266,7 +266,7 @@ func TestUnknownCallerIsTold(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "rpc_auth_key") || !strings.Contains(err.Error(), "unix://") {
 		t.Fatal(err)
 	}
-	s.s = &Server{backend: &fakeAgent{mayRead: "members"}}
+	s.s = withACLs(readsMembers)
 	if err := s.checkCaller(t.Context(), &requestHeader{Command: cmdMembers}, accessReadMembers); err != nil {
 		t.Fatal(err)
 	}

@@ -50,13 +50,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Backend is the part of the agent that this package needs. Its methods are called from many goroutines. Trusted
-// callers may operate this agent without a token. Actions that affect the whole cluster need a token; "" means the
-// agent's default token.
+// Backend is the part of the agent that this package needs. Its methods are called from many goroutines. They check no
+// permission themselves, but pass a token on to the servers; "" means the anonymous token.
 type Backend interface {
-	// MayRead returns an error if the token may not read the member list (acl.Node), the information about this agent (acl.Agent), or
-	// the encryption status (acl.Operator). It is called for untrusted callers.
-	MayRead(ctx context.Context, token string, res acl.Resource) error
 	// Members returns the members of a pool. It returns nil for the WAN pool if the agent
 	// is not in one.
 	Members(kind gossip.Kind) []serf.Member
@@ -87,17 +83,18 @@ type Backend interface {
 // Config configures a Server. Backend is required.
 type Config struct {
 	Backend Backend
+	// Node and Datacenter are those of this agent.
+	Node, Datacenter string
 	// AuthKey is a secret. If it is set, callers must present it before anything else,
 	// and may then do everything. New keeps only its hash.
 	AuthKey []byte
 	Log     hclog.Logger // nil: no log
 	Limits  Limits
 	Audit   *audit.Log // nil: off
-	// DefaultToken returns the token for callers that send none, and its name in acl.tokens, for the audit log. It may be nil.
+	// DefaultToken returns the token for callers that send none, and its name in acl.tokens. It may be nil.
 	DefaultToken func() (secret, slot string)
-	// Permits returns an error unless the token has the permission. For acl.Agent, it fills in this agent's name. It is
-	// nil if access control is off.
-	Permits func(ctx context.Context, token string, right acl.Permission) error
+	// Authorize returns what a token permits; "" means the anonymous token. It is nil if access control is off.
+	Authorize func(ctx context.Context, token string) (*acl.Caller, error)
 	// SocketOwners get rights on a unix socket: the user is a trusted caller, and the group may do all that does not concern gossip keys.
 	SocketOwners peercred.SocketOwners
 }
@@ -133,7 +130,9 @@ type Server struct {
 	socketOwners peercred.SocketOwners
 	audit        *audit.Log
 	defaultToken func() (secret, slot string)
-	permits      func(ctx context.Context, token string, right acl.Permission) error
+	authorize    func(ctx context.Context, token string) (*acl.Caller, error)
+
+	node, datacenter string
 
 	conns, untrusted atomic.Int32 // number of all connections, and of connections with untrusted callers
 }
@@ -149,7 +148,9 @@ func New(cfg Config) (*Server, error) {
 		logLimit:     rate.NewLimiter(1, 10),
 		audit:        cfg.Audit,
 		defaultToken: cfg.DefaultToken,
-		permits:      cfg.Permits,
+		authorize:    cfg.Authorize,
+		node:         cfg.Node,
+		datacenter:   cfg.Datacenter,
 		socketOwners: cfg.SocketOwners,
 		limits: Limits{
 			HandshakeTimeout: cmp.Or(cfg.Limits.HandshakeTimeout, 5*time.Second),

@@ -3,6 +3,7 @@ package localrpc
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"strings"
 
 	"github.com/hashicorp/serf/serf"
@@ -21,7 +22,7 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 		return nil
 	}
 	refusal := c.checkCaller(ctx, head, need)
-	aclsAreOff := c.s.permits == nil
+	aclsAreOff := c.s.authorize == nil
 	if refusal == nil || aclsAreOff || head.token() == "" {
 		return refusal
 	}
@@ -29,11 +30,11 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 	resource, onlyReads := readResources[need]
 	switch {
 	case tokenCanPermit:
-		return c.s.permits(ctx, head.token(), right)
+		return c.s.requireOwnToken(ctx, head.token(), right)
 	case head.Command == cmdStop: // stop needs no permission, because it ends only the caller's own streams
 		return nil
 	case onlyReads && c.caller.Socket: // for a caller over TCP, checkCaller has already checked the token
-		return c.s.backend.MayRead(ctx, head.token(), resource)
+		return c.s.mayRead(ctx, c.s.tokenOrDefault(head), resource)
 	}
 	return refusal
 }
@@ -42,8 +43,7 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 //   - Every caller may use the commands with accessBeforeAuth and accessAnyone.
 //   - A trusted caller may use every command. That is a caller with rpc_auth_key or, if none is set, root, the agent's own user, or
 //     the user in unix_sockets.
-//   - An untrusted caller over TCP may stop its own streams, and may read if Backend.MayRead agrees. MayRead checks the caller's
-//     token, or else the agent's default token.
+//   - An untrusted caller over TCP may stop its own streams, and may read what its token permits, or else the agent's default token.
 func (c *session) checkCaller(ctx context.Context, head *requestHeader, need access) error {
 	command := head.Command
 	resource, onlyReads := readResources[need]
@@ -53,7 +53,7 @@ func (c *session) checkCaller(ctx context.Context, head *requestHeader, need acc
 	case need == accessBeforeAuth, need == accessAnyone, c.trusted, stopsOwnStream:
 		return nil
 	case onlyReads && overTCP:
-		return c.s.backend.MayRead(ctx, head.token(), resource)
+		return c.s.mayRead(ctx, c.s.tokenOrDefault(head), resource)
 	case c.caller.InSocketGroup: // mayRun has already permitted all other commands of this group
 		return fmt.Errorf("Permission denied: %s can read or change gossip keys, which the group in unix_sockets may not do. "+
 			"Run the command as root, as the agent's own user, or as the user in unix_sockets", command)
@@ -64,6 +64,63 @@ func (c *session) checkCaller(ctx context.Context, head *requestHeader, need acc
 	}
 	return fmt.Errorf("Permission denied: %s is for the agent's own user and root, not for %s",
 		command, c.caller.Name)
+}
+
+// tokenOrDefault returns the token of a request, or the agent's default token if the request has none.
+func (s *Server) tokenOrDefault(head *requestHeader) string {
+	token := head.token()
+	if token == "" && s.defaultToken != nil {
+		token, _ = s.defaultToken()
+	}
+	return token
+}
+
+// requireOwnToken checks the token of a caller who is admitted only because of that token. ACLs must be on.
+func (s *Server) requireOwnToken(ctx context.Context, token string, right acl.Permission) error {
+	holder, err := s.authorize(ctx, token)
+	if err != nil {
+		return err
+	}
+	if right.Resource == acl.Agent {
+		right.Name = s.node
+	}
+	return holder.RequireWithKnownToken(right)
+}
+
+// requireWrite returns an error if ACLs are on and the token may not write an object. It is for commands that affect the whole cluster
+// without passing through a server. Trusted callers need a token for those too.
+func (s *Server) requireWrite(ctx context.Context, token string, res acl.Resource, name string) error {
+	if s.authorize == nil {
+		return nil
+	}
+	holder, err := s.authorize(ctx, token)
+	if err != nil {
+		return err
+	}
+	return holder.Require(res, name, acl.Write)
+}
+
+// mayRead returns an error if ACLs are on and the token may not read the member list (acl.Node), the information about this agent
+// (acl.Agent), or the encryption status (acl.Operator). agent:read is enough for the encryption status, because the servers check the
+// token again for that of other agents.
+func (s *Server) mayRead(ctx context.Context, token string, res acl.Resource) error {
+	if s.authorize == nil {
+		return nil
+	}
+	holder, err := s.authorize(ctx, token)
+	if err != nil {
+		return err
+	}
+	if holder.Observe != nil { // in report mode, no other request shares holder
+		holder.From = acl.Sender(netip.Addr{}, s.node)
+	}
+	switch {
+	case res == acl.Node:
+		return holder.RequireAll(acl.Node, "", acl.Read)
+	case res == acl.Agent || holder.Rules().Allow(acl.Agent, s.node, acl.Read):
+		return holder.Require(acl.Agent, s.node, acl.Read)
+	}
+	return holder.Require(res, "", acl.Read)
 }
 
 // concernsGossipKeys reports whether a request can read or change gossip keys.
@@ -80,7 +137,7 @@ func concernsGossipKeys(command string, body any) bool {
 func (c *session) hangUpWhenRefused(ctx context.Context, head *requestHeader) {
 	right, _ := rightFor(head.Command, nil)
 	for sleep.For(ctx, acl.RecheckEvery) {
-		if err := c.s.permits(ctx, head.token(), right); wire.RefusedByACLs(err) {
+		if err := c.s.requireOwnToken(ctx, head.token(), right); wire.RefusedByACLs(err) {
 			c.s.warn("connection closed: the token has lost its right", "command", head.Command, "from", c.caller.Name, "err", err)
 			c.hangUp()
 			return
@@ -90,7 +147,7 @@ func (c *session) hangUpWhenRefused(ctx context.Context, head *requestHeader) {
 
 // rightFor returns the permission that an untrusted caller's token needs for a command. It is the same as on the HTTP
 // API. body is the body of the request. rightFor returns false for commands that only Serf has, which no token permits.
-// It also returns false for the levels in readResources: Backend.MayRead decides about those.
+// It also returns false for the levels in readResources: mayRead decides about those.
 func rightFor(command string, body any) (acl.Permission, bool) {
 	switch command {
 	case cmdJoin, cmdLeave, cmdReload, cmdReloadRun:

@@ -1,10 +1,9 @@
 package localrpc
 
 import (
-	"context"
+	"slices"
 	"testing"
 
-	"lictor/agent/acl"
 	"lictor/internal/peercred"
 	"lictor/rpc/wire"
 )
@@ -12,31 +11,29 @@ import (
 // Another user may use a command for operators if his token has the right that the HTTP API asks for.
 func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 	t.Parallel()
-	const agentWrite, keysRead, keysWrite = `'agent:write' on ""`, "'keyring:read'", "'keyring:write'"
-	want := map[string]string{
-		cmdJoin: agentWrite, cmdLeave: agentWrite, cmdReload: agentWrite, cmdReloadRun: agentWrite, cmdMonitor: `'agent:read' on ""`,
-		cmdForceLeave: "'operator:write'", cmdVerify: "'operator:write'", cmdEventFire: `'event:write' on ""`,
-		cmdListKeys: keysRead, cmdInstallKey: keysWrite, cmdUseKey: keysWrite, cmdRemoveKey: keysWrite, cmdKeyring: keysWrite,
+	const (
+		agentWrite, operatorWrite, eventWrite = `agent "n1" { policy = "write" }`, `operator = "write"`, `event "" { policy = "write" }`
+		keysRead, keysWrite                   = `keyring = "read"`, `keyring = "write"`
+	)
+	want := map[string][]string{ // the tokens that permit each command
+		cmdJoin: {agentWrite}, cmdLeave: {agentWrite}, cmdReload: {agentWrite}, cmdReloadRun: {agentWrite}, cmdMonitor: {readsAgent, agentWrite},
+		cmdForceLeave: {operatorWrite}, cmdVerify: {operatorWrite}, cmdEventFire: {eventWrite}, cmdListKeys: {keysRead, keysWrite},
+		cmdInstallKey: {keysWrite}, cmdUseKey: {keysWrite}, cmdRemoveKey: {keysWrite}, cmdKeyring: {keysWrite},
 	}
-	permits := func(_ context.Context, token string, right acl.Permission) error { // a token is the text of its only right
-		if token != right.String() {
-			return wire.ErrPermissionDenied
-		}
-		return nil
-	}
+	tokens := []string{"", readsAgent, agentWrite, `operator = "read"`, operatorWrite, `event "" { policy = "read" }`, eventWrite, keysRead, keysWrite}
 	may := func(s *Server, socket bool, command, token string, body any) bool {
 		stranger := session{caller: peercred.User{Name: "user 7", Socket: socket}, s: s}
 		return stranger.mayRun(t.Context(), &requestHeader{Command: command, Token: &token}, table[command].access, body) == nil
 	}
-	controlled, uncontrolled := &Server{backend: &fakeAgent{mayRead: "members"}, permits: permits}, &Server{backend: &fakeAgent{mayRead: "all"}}
+	controlled, uncontrolled := withACLs(""), &Server{}
 	for name, r := range table {
 		if r.access != accessPrivileged {
 			continue
 		}
 		body := r.body(&requestHeader{Token: new("")})
-		for _, token := range []string{"", agentWrite, keysRead, keysWrite, want[name]} {
+		for _, token := range tokens {
 			for _, socket := range []bool{false, true} {
-				if got := may(controlled, socket, name, token, body); got != (token != "" && token == want[name]) {
+				if got := may(controlled, socket, name, token, body); got != slices.Contains(want[name], token) {
 					t.Errorf("%s with the token %q: %t", name, token, got)
 				}
 				if may(uncontrolled, socket, name, token, body) {
@@ -48,7 +45,8 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 	if !may(controlled, false, cmdKeyring, keysRead, &wire.KeyringRequest{Operation: wire.KeyringList}) {
 		t.Error("a list of the keys needs more than keyring:read")
 	}
-	if !may(controlled, true, cmdMembers, "t", nil) || may(controlled, true, cmdStats, "t", nil) || may(uncontrolled, true, cmdMembers, "t", nil) {
+	if !may(controlled, true, cmdMembers, readsMembers, nil) || may(controlled, true, cmdStats, readsMembers, nil) ||
+		may(uncontrolled, true, cmdMembers, readsMembers, nil) {
 		t.Error("the token does not decide what a caller may read over the socket")
 	}
 }

@@ -30,7 +30,7 @@ const (
 	accessPrivileged
 )
 
-// readResources has the argument of Backend.MayRead for each level that only reads.
+// readResources has the argument of Server.mayRead for each level that only reads.
 var readResources = map[access]acl.Resource{accessReadMembers: acl.Node, accessReadAgent: acl.Agent, accessReadEncryption: acl.Operator}
 
 // row is a command. Use newRow to make one.
