@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"lictor/agent/acl"
 	"lictor/agent/telemetry/audit"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -16,8 +17,8 @@ import (
 // beginAudit writes the first audit line of a command. The audit log has one format, so the line describes the command as an
 // HTTP request: a GET if it reads, and a PUT if it changes something. beginAudit returns nil if the audit log is off, and for
 // commands that only set up a connection or stop a stream. See audit.Log.Begin for the error.
-func (c *session) beginAudit(ctx context.Context, head *requestHeader, need access, body any) (*audit.Entry, error) {
-	onlyManagesConnection := need == accessBeforeAuth || need == accessAnyone || head.Command == cmdStop
+func (c *session) beginAudit(ctx context.Context, head *requestHeader, r row, body any) (*audit.Entry, error) {
+	onlyManagesConnection := r.access == accessBeforeAuth || r.access == accessAnyone || head.Command == cmdStop
 	if c.s.audit == nil || onlyManagesConnection {
 		return nil, nil
 	}
@@ -31,9 +32,9 @@ func (c *session) beginAudit(ctx context.Context, head *requestHeader, need acce
 	if userIsKnown := c.caller.Unknown == nil; userIsKnown {
 		line.User = c.caller.Name
 	}
-	// These three commands change nothing. They have accessPrivileged because their answers are confidential.
-	readsSecrets := head.Command == cmdMonitor || head.Command == cmdStream || head.Command == cmdListKeys
-	if need == accessPrivileged && !readsSecrets {
+	// Some commands change nothing, and have accessPrivileged because their answers are confidential.
+	readsSecrets := r.rightFor(body).Level == acl.Read || head.Command == cmdStream
+	if r.access == accessPrivileged && !readsSecrets {
 		line.Operation = http.MethodPut
 	}
 	addParam := func(name, value string) {
@@ -62,9 +63,6 @@ func (c *session) beginAudit(ctx context.Context, head *requestHeader, need acce
 	case *wire.KeyringRequest:
 		addParam("operation", req.Operation)
 		addParam("dc", req.Datacenter)
-		if req.Operation == wire.KeyringList {
-			line.Operation = http.MethodGet
-		}
 	}
 	entry, err := c.s.audit.Begin(ctx, &line)
 	auditObjects(entry, body)

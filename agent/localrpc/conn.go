@@ -201,7 +201,7 @@ func (c *session) serveRequest(ctx context.Context, br *bufio.Reader, head *requ
 			return c.readError(fmt.Errorf("body of %s: %w", head.Command, err))
 		}
 	}
-	entry, auditErr := c.beginAudit(ctx, head, row.access, body)
+	entry, auditErr := c.beginAudit(ctx, head, row, body)
 	if row.access != accessBeforeAuth && !c.ready() {
 		entry.End(http.StatusUnauthorized)
 		c.s.warn("command before authentication", "command", head.Command, "from", c.caller.Name)
@@ -211,7 +211,7 @@ func (c *session) serveRequest(ctx context.Context, br *bufio.Reader, head *requ
 		entry.End(http.StatusServiceUnavailable)
 		return c.answer(head, auditErr, row.emptyBody)
 	}
-	if err := c.mayRun(ctx, head, row.access, body); err != nil {
+	if err := c.mayRun(ctx, head, row, body); err != nil {
 		entry.End(http.StatusForbidden)
 		c.s.warn("command refused", "command", head.Command, "from", c.caller.Name, "addr", c.nc.RemoteAddr(), "err", err)
 		return c.answer(head, err, row.emptyBody)

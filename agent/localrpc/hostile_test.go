@@ -233,15 +233,17 @@ func TestAuthWithoutAKeySet(t *testing.T) {
 // A row that does not say who may use the command would be a security hole.
 func TestEveryCommandSaysWhoMay(t *testing.T) {
 	t.Parallel()
-	everybody := map[string]access{
-		cmdHandshake: accessBeforeAuth, cmdAuth: accessBeforeAuth, cmdStop: accessReadMembers,
-		cmdStats: accessReadAgent, cmdEncryption: accessReadEncryption, cmdGetCoordinate: accessReadMembers,
-		cmdAgent: accessAnyone, cmdMembers: accessReadMembers, cmdMembersFiltered: accessReadMembers,
-		cmdMembersLAN: accessReadMembers, cmdMembersWAN: accessReadMembers,
+	levels := map[string]access{cmdHandshake: accessBeforeAuth, cmdAuth: accessBeforeAuth, cmdAgent: accessAnyone, cmdStop: accessRead}
+	readers := map[string]string{ // the commands with accessRead, and the token that permits each
+		cmdStats: readsAgent, cmdEncryption: readsAgent, cmdGetCoordinate: readsMembers,
+		cmdMembers: readsMembers, cmdMembersFiltered: readsMembers, cmdMembersLAN: readsMembers, cmdMembersWAN: readsMembers,
+	}
+	for name := range readers {
+		levels[name] = accessRead
 	}
 	for name, r := range table {
 		want := accessPrivileged
-		if a, ok := everybody[name]; ok {
+		if a, ok := levels[name]; ok {
 			want = a
 		}
 		if r.access != want {
@@ -249,9 +251,8 @@ func TestEveryCommandSaysWhoMay(t *testing.T) {
 		}
 		for _, may := range []string{"", readsMembers, readsAgent} { // the default token
 			stranger := session{caller: peercred.User{Name: "user 7"}, s: withACLs(may)}
-			permitted := want == accessBeforeAuth || want == accessAnyone || name == cmdStop ||
-				want == accessReadMembers && may == readsMembers || (want == accessReadAgent || want == accessReadEncryption) && may == readsAgent
-			if err := stranger.checkCaller(t.Context(), &requestHeader{Command: name}, r.access); (err == nil) != permitted {
+			permitted := want == accessBeforeAuth || want == accessAnyone || name == cmdStop || want == accessRead && may == readers[name]
+			if err := stranger.checkCaller(t.Context(), &requestHeader{Command: name}, r); (err == nil) != permitted {
 				t.Errorf("%s for a stranger who may read %q: %v", name, may, err)
 			}
 		}
@@ -262,12 +263,12 @@ func TestEveryCommandSaysWhoMay(t *testing.T) {
 func TestUnknownCallerIsTold(t *testing.T) {
 	t.Parallel()
 	s := session{caller: peercred.User{Name: "unknown user", Unknown: peercred.ErrNoLookup}}
-	err := s.checkCaller(t.Context(), &requestHeader{Command: cmdLeave}, accessPrivileged)
+	err := s.checkCaller(t.Context(), &requestHeader{Command: cmdLeave}, table[cmdLeave])
 	if err == nil || !strings.Contains(err.Error(), "rpc_auth_key") || !strings.Contains(err.Error(), "unix://") {
 		t.Fatal(err)
 	}
 	s.s = withACLs(readsMembers)
-	if err := s.checkCaller(t.Context(), &requestHeader{Command: cmdMembers}, accessReadMembers); err != nil {
+	if err := s.checkCaller(t.Context(), &requestHeader{Command: cmdMembers}, table[cmdMembers]); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -10,8 +10,8 @@
 //   - With ACLs, any caller may also use the commands that its own token permits (rights.go).
 //   - Every caller may ask for the agent's API addresses and process ID.
 //
-// The table in table.go has the access level of each command. A command without a row cannot
-// be called.
+// The table in table.go has the access level of each command, and the right that a token needs
+// for it. A command without a row cannot be called.
 //
 // The protocol is that of the Serf agent: a stream of msgpack maps. A request is a header
 // {Command, Seq} and, for most commands, a body. An answer is a header {Seq, Error} and,

@@ -17,24 +17,22 @@ import (
 //  1. The caller is in the group of the unix socket, and the request does not concern gossip keys.
 //  2. checkCaller permits the request.
 //  3. ACLs are on, and the caller has sent a token that permits the request.
-func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, body any) error {
-	if c.caller.InSocketGroup && !concernsGossipKeys(head.Command, body) {
+func (c *session) mayRun(ctx context.Context, head *requestHeader, r row, body any) error {
+	if c.caller.InSocketGroup && !concernsGossipKeys(r, body) {
 		return nil
 	}
-	refusal := c.checkCaller(ctx, head, need)
+	refusal := c.checkCaller(ctx, head, r)
 	aclsAreOff := c.s.authorize == nil
 	if refusal == nil || aclsAreOff || head.token() == "" {
 		return refusal
 	}
-	right, tokenCanPermit := rightFor(head.Command, body)
-	resource, onlyReads := readResources[need]
 	switch {
-	case tokenCanPermit:
-		return c.s.requireOwnToken(ctx, head.token(), right)
 	case head.Command == cmdStop: // stop needs no permission, because it ends only the caller's own streams
 		return nil
-	case onlyReads && c.caller.Socket: // for a caller over TCP, checkCaller has already checked the token
-		return c.s.mayRead(ctx, c.s.tokenOrDefault(head), resource)
+	case r.access == accessPrivileged && r.right != ignoresToken:
+		return c.s.requireOwnToken(ctx, head.token(), r.rightFor(body))
+	case r.access == accessRead && c.caller.Socket: // for a caller over TCP, checkCaller has already checked the token
+		return c.s.mayRead(ctx, head.token(), r.right.Resource)
 	}
 	return refusal
 }
@@ -44,16 +42,15 @@ func (c *session) mayRun(ctx context.Context, head *requestHeader, need access, 
 //   - A trusted caller may use every command. That is a caller with rpc_auth_key or, if none is set, root, the agent's own user, or
 //     the user in unix_sockets.
 //   - An untrusted caller over TCP may stop its own streams, and may read what its token permits, or else the agent's default token.
-func (c *session) checkCaller(ctx context.Context, head *requestHeader, need access) error {
+func (c *session) checkCaller(ctx context.Context, head *requestHeader, r row) error {
 	command := head.Command
-	resource, onlyReads := readResources[need]
 	overTCP := !c.caller.Socket
 	stopsOwnStream := command == cmdStop && overTCP
 	switch {
-	case need == accessBeforeAuth, need == accessAnyone, c.trusted, stopsOwnStream:
+	case r.access == accessBeforeAuth, r.access == accessAnyone, c.trusted, stopsOwnStream:
 		return nil
-	case onlyReads && overTCP:
-		return c.s.mayRead(ctx, c.s.tokenOrDefault(head), resource)
+	case r.access == accessRead && overTCP:
+		return c.s.mayRead(ctx, c.s.tokenOrDefault(head), r.right.Resource)
 	case c.caller.InSocketGroup: // mayRun has already permitted all other commands of this group
 		return fmt.Errorf("Permission denied: %s can read or change gossip keys, which the group in unix_sockets may not do. "+
 			"Run the command as root, as the agent's own user, or as the user in unix_sockets", command)
@@ -124,18 +121,16 @@ func (s *Server) mayRead(ctx context.Context, token string, res acl.Resource) er
 }
 
 // concernsGossipKeys reports whether a request can read or change gossip keys.
-func concernsGossipKeys(command string, body any) bool {
+func concernsGossipKeys(r row, body any) bool {
 	if q, isQuery := body.(*queryRequest); isQuery {
 		return strings.HasPrefix(q.Name, serf.InternalQueryPrefix) // Serf lists and changes keys with such queries
 	}
-	right, tokenCanPermit := rightFor(command, body)
-	return tokenCanPermit && right.Resource == acl.Keyring
+	return r.right.Resource == acl.Keyring
 }
 
 // hangUpWhenRefused ends the connection when the token that has opened a stream loses the right to it. The protocol has no record
 // that ends a single stream. hangUpWhenRefused also returns when ctx ends.
-func (c *session) hangUpWhenRefused(ctx context.Context, head *requestHeader) {
-	right, _ := rightFor(head.Command, nil)
+func (c *session) hangUpWhenRefused(ctx context.Context, head *requestHeader, right acl.Permission) {
 	for sleep.For(ctx, acl.RecheckEvery) {
 		if err := c.s.requireOwnToken(ctx, head.token(), right); wire.RefusedByACLs(err) {
 			c.s.warn("connection closed: the token has lost its right", "command", head.Command, "from", c.caller.Name, "err", err)
@@ -143,32 +138,4 @@ func (c *session) hangUpWhenRefused(ctx context.Context, head *requestHeader) {
 			return
 		}
 	}
-}
-
-// rightFor returns the permission that an untrusted caller's token needs for a command. It is the same as on the HTTP
-// API. body is the body of the request. rightFor returns false for commands that only Serf has, which no token permits.
-// It also returns false for the levels in readResources: mayRead decides about those.
-func rightFor(command string, body any) (acl.Permission, bool) {
-	switch command {
-	case cmdJoin, cmdLeave, cmdReload, cmdReloadRun:
-		return acl.Permission{Resource: acl.Agent, Level: acl.Write}, true
-	case cmdMonitor:
-		return acl.Permission{Resource: acl.Agent, Level: acl.Read}, true
-	case cmdForceLeave, cmdVerify:
-		return acl.Permission{Resource: acl.Operator, Level: acl.Write}, true
-	case cmdListKeys:
-		return acl.Permission{Resource: acl.Keyring, Level: acl.Read}, true
-	case cmdInstallKey, cmdUseKey, cmdRemoveKey:
-		return acl.Permission{Resource: acl.Keyring, Level: acl.Write}, true
-	}
-	switch req := body.(type) {
-	case *wire.KeyringRequest:
-		if req.Operation == wire.KeyringList {
-			return rightFor(cmdListKeys, nil)
-		}
-		return rightFor(cmdInstallKey, nil)
-	case *eventFireRequest:
-		return acl.Permission{Resource: acl.Event, Name: req.Event.Name, Level: acl.Write}, true
-	}
-	return acl.Permission{}, false
 }

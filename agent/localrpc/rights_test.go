@@ -12,18 +12,18 @@ import (
 func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 	t.Parallel()
 	const (
-		agentWrite, operatorWrite, eventWrite = `agent "n1" { policy = "write" }`, `operator = "write"`, `event "" { policy = "write" }`
-		keysRead, keysWrite                   = `keyring = "read"`, `keyring = "write"`
+		writesAgent, writesOperator, firesEvent = `agent "n1" { policy = "write" }`, `operator = "write"`, `event "" { policy = "write" }`
+		readsKeys, writesKeys                   = `keyring = "read"`, `keyring = "write"`
 	)
 	want := map[string][]string{ // the tokens that permit each command
-		cmdJoin: {agentWrite}, cmdLeave: {agentWrite}, cmdReload: {agentWrite}, cmdReloadRun: {agentWrite}, cmdMonitor: {readsAgent, agentWrite},
-		cmdForceLeave: {operatorWrite}, cmdVerify: {operatorWrite}, cmdEventFire: {eventWrite}, cmdListKeys: {keysRead, keysWrite},
-		cmdInstallKey: {keysWrite}, cmdUseKey: {keysWrite}, cmdRemoveKey: {keysWrite}, cmdKeyring: {keysWrite},
+		cmdJoin: {writesAgent}, cmdLeave: {writesAgent}, cmdReload: {writesAgent}, cmdReloadRun: {writesAgent}, cmdMonitor: {readsAgent, writesAgent},
+		cmdForceLeave: {writesOperator}, cmdVerify: {writesOperator}, cmdEventFire: {firesEvent}, cmdListKeys: {readsKeys, writesKeys},
+		cmdInstallKey: {writesKeys}, cmdUseKey: {writesKeys}, cmdRemoveKey: {writesKeys}, cmdKeyring: {writesKeys},
 	}
-	tokens := []string{"", readsAgent, agentWrite, `operator = "read"`, operatorWrite, `event "" { policy = "read" }`, eventWrite, keysRead, keysWrite}
+	tokens := []string{"", readsAgent, writesAgent, `operator = "read"`, writesOperator, `event "" { policy = "read" }`, firesEvent, readsKeys, writesKeys}
 	may := func(s *Server, socket bool, command, token string, body any) bool {
 		stranger := session{caller: peercred.User{Name: "user 7", Socket: socket}, s: s}
-		return stranger.mayRun(t.Context(), &requestHeader{Command: command, Token: &token}, table[command].access, body) == nil
+		return stranger.mayRun(t.Context(), &requestHeader{Command: command, Token: &token}, table[command], body) == nil
 	}
 	controlled, uncontrolled := withACLs(""), &Server{}
 	for name, r := range table {
@@ -42,7 +42,7 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 			}
 		}
 	}
-	if !may(controlled, false, cmdKeyring, keysRead, &wire.KeyringRequest{Operation: wire.KeyringList}) {
+	if !may(controlled, false, cmdKeyring, readsKeys, &wire.KeyringRequest{Operation: wire.KeyringList}) {
 		t.Error("a list of the keys needs more than keyring:read")
 	}
 	if !may(controlled, true, cmdMembers, readsMembers, nil) || may(controlled, true, cmdStats, readsMembers, nil) ||
@@ -56,7 +56,7 @@ func TestGroupOfTheSocket(t *testing.T) {
 	t.Parallel()
 	member := session{caller: peercred.User{Name: "user 7", Socket: true, InSocketGroup: true}, s: &Server{}}
 	may := func(command string, body any) bool {
-		return member.mayRun(t.Context(), &requestHeader{Command: command}, table[command].access, body) == nil
+		return member.mayRun(t.Context(), &requestHeader{Command: command}, table[command], body) == nil
 	}
 	refused := map[string]bool{cmdListKeys: true, cmdInstallKey: true, cmdUseKey: true, cmdRemoveKey: true, cmdKeyring: true}
 	for name, r := range table {

@@ -123,7 +123,7 @@ func monitor(_ context.Context, c *session, h *requestHeader, req *monitorReques
 	c.streams.start(h, func(ctx context.Context, send func(any) error) {
 		defer lines.Close()
 		if permittedOnlyByToken {
-			c.streams.done.Go(func() { c.hangUpWhenRefused(ctx, h) })
+			c.streams.done.Go(func() { c.hangUpWhenRefused(ctx, h, agentRead) })
 		}
 		sendLines(ctx, lines, send)
 	})

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"lictor/agent/acl"
+	"lictor/rpc/wire"
 )
 
 // access says who may use a command. Two kinds of callers pass every level: trusted callers (see the package comment) and, except for
@@ -19,23 +20,32 @@ const (
 	accessBeforeAuth
 	// accessAnyone permits every caller. If the agent has an auth key, the caller must have presented it, as for all levels below.
 	accessAnyone
-	// accessReadMembers permits callers whose token may read all nodes. Over TCP, the agent's default token counts too, and without ACLs
+	// accessRead permits callers whose token has the right of the row. Over TCP, the agent's default token counts too, and without ACLs
 	// every caller is permitted. On a unix socket, ACLs must be on, and the caller must send the token.
-	accessReadMembers
-	// accessReadAgent has the same rules as accessReadMembers, for the permission agent:read.
-	accessReadAgent
-	// accessReadEncryption has the same rules, for operator:read or agent:read.
-	accessReadEncryption
-	// accessPrivileged permits, if ACLs are on, callers that send a token with the permission that rightFor names.
+	accessRead
+	// accessPrivileged permits, if ACLs are on, callers that send a token with the right of the row.
 	accessPrivileged
 )
 
-// readResources has the argument of Server.mayRead for each level that only reads.
-var readResources = map[access]acl.Resource{accessReadMembers: acl.Node, accessReadAgent: acl.Agent, accessReadEncryption: acl.Operator}
+// These are the rights that commands need. Each command needs the same right as its route in the HTTP API.
+var (
+	// ignoresToken is for commands for which no permission matters: those open to every caller, and those that only Serf has.
+	ignoresToken = acl.Permission{}
+
+	nodeRead      = acl.Permission{Resource: acl.Node, Level: acl.Read} // for all nodes
+	agentRead     = acl.Permission{Resource: acl.Agent, Level: acl.Read}
+	agentWrite    = acl.Permission{Resource: acl.Agent, Level: acl.Write}
+	operatorRead  = acl.Permission{Resource: acl.Operator, Level: acl.Read}
+	operatorWrite = acl.Permission{Resource: acl.Operator, Level: acl.Write}
+	eventWrite    = acl.Permission{Resource: acl.Event, Level: acl.Write}
+	keyringRead   = acl.Permission{Resource: acl.Keyring, Level: acl.Read}
+	keyringWrite  = acl.Permission{Resource: acl.Keyring, Level: acl.Write}
+)
 
 // row is a command. Use newRow to make one.
 type row struct {
 	access access
+	right  acl.Permission // what the token of an untrusted caller needs; see rightFor
 	// body returns the value to decode the request's body into, or nil if the request has
 	// no body.
 	body func(*requestHeader) any
@@ -53,8 +63,8 @@ type emptyMap struct{}
 
 // newRow makes a row for a command whose request body has the type Req. Req is noRequestBody if the request has no body. If run returns
 // nil, the answer is only a header, unless the row is changed with withAnswerBody.
-func newRow[Req any](a access, run func(context.Context, *session, *requestHeader, *Req) (any, error)) row {
-	r := row{access: a, run: func(ctx context.Context, c *session, h *requestHeader, body any) (any, error) {
+func newRow[Req any](a access, right acl.Permission, run func(context.Context, *session, *requestHeader, *Req) (any, error)) row {
+	r := row{access: a, right: right, run: func(ctx context.Context, c *session, h *requestHeader, body any) (any, error) {
 		req, _ := body.(*Req)
 		return run(ctx, c, h, cmp.Or(req, new(Req))) // empty if the request has no body
 	}}
@@ -85,45 +95,59 @@ func (r row) withRequestBodyOnlyForConsul() row {
 	return r
 }
 
+// rightFor returns the right that a request with this body needs.
+func (r row) rightFor(body any) acl.Permission {
+	right := r.right
+	switch req := body.(type) {
+	case *wire.KeyringRequest:
+		if req.Operation == wire.KeyringList {
+			right = keyringRead
+		}
+	case *eventFireRequest:
+		right.Name = req.Event.Name
+	}
+	return right
+}
+
 // table has a row for each command.
 var table = map[string]row{
-	cmdHandshake: newRow(accessBeforeAuth, handshake),
-	cmdAuth:      newRow(accessBeforeAuth, auth),
-	cmdStop:      newRow(accessReadMembers, stopStream), // mayRun does not check the rights of the token for this command
+	cmdHandshake: newRow(accessBeforeAuth, ignoresToken, handshake),
+	cmdAuth:      newRow(accessBeforeAuth, ignoresToken, auth),
+	cmdStop:      newRow(accessRead, ignoresToken, stopStream), // mayRun has rules of its own for this command
 
-	cmdMembers:         newRow(accessReadMembers, listMembers).withAnswerBody(),
-	cmdMembersFiltered: newRow(accessReadMembers, membersFiltered).withAnswerBody(),
-	cmdMembersLAN:      newRow(accessReadMembers, listMembers).withAnswerBody(),
-	cmdMembersWAN:      newRow(accessReadMembers, listMembers).withAnswerBody(),
-	cmdGetCoordinate:   newRow(accessReadMembers, getCoordinate).withAnswerBody(),
-	cmdStats:           newRow(accessReadAgent, stats).withAnswerBody(),
+	cmdMembers:         newRow(accessRead, nodeRead, listMembers).withAnswerBody(),
+	cmdMembersFiltered: newRow(accessRead, nodeRead, membersFiltered).withAnswerBody(),
+	cmdMembersLAN:      newRow(accessRead, nodeRead, listMembers).withAnswerBody(),
+	cmdMembersWAN:      newRow(accessRead, nodeRead, listMembers).withAnswerBody(),
+	cmdGetCoordinate:   newRow(accessRead, nodeRead, getCoordinate).withAnswerBody(),
+	cmdStats:           newRow(accessRead, agentRead, stats).withAnswerBody(),
 	// Untrusted callers may read the encryption status: it has only counters, and what members announce to each other anyway.
-	cmdEncryption: newRow(accessReadEncryption, encryption).withAnswerBody(),
+	cmdEncryption: newRow(accessRead, operatorRead, encryption).withAnswerBody(),
 
-	cmdAgent: newRow(accessAnyone, describeAgent).withAnswerBody(),
+	cmdAgent: newRow(accessAnyone, ignoresToken, describeAgent).withAnswerBody(),
 
-	cmdJoin:       newRow(accessPrivileged, join).withAnswerBody(),
-	cmdLeave:      newRow(accessPrivileged, leave),
-	cmdForceLeave: newRow(accessPrivileged, forceLeave),
-	cmdReload:     newRow(accessPrivileged, reload),
-	cmdReloadRun:  newRow(accessPrivileged, reloadWithReport).withAnswerBody(),
-	cmdTags:       newRow(accessPrivileged, setTags),
+	cmdJoin:       newRow(accessPrivileged, agentWrite, join).withAnswerBody(),
+	cmdLeave:      newRow(accessPrivileged, agentWrite, leave),
+	cmdForceLeave: newRow(accessPrivileged, operatorWrite, forceLeave),
+	cmdReload:     newRow(accessPrivileged, agentWrite, reload),
+	cmdReloadRun:  newRow(accessPrivileged, agentWrite, reloadWithReport).withAnswerBody(),
+	cmdTags:       newRow(accessPrivileged, ignoresToken, setTags),
 
-	cmdEvent:     newRow(accessPrivileged, fireSerfEvent),
-	cmdEventFire: newRow(accessPrivileged, fireEvent).withAnswerBody(),
-	cmdQuery:     newRow(accessPrivileged, query),
-	cmdRespond:   newRow(accessPrivileged, respond),
+	cmdEvent:     newRow(accessPrivileged, ignoresToken, fireSerfEvent),
+	cmdEventFire: newRow(accessPrivileged, eventWrite, fireEvent).withAnswerBody(),
+	cmdQuery:     newRow(accessPrivileged, ignoresToken, query),
+	cmdRespond:   newRow(accessPrivileged, ignoresToken, respond),
 	// stream changes nothing, but the payloads of events may be confidential.
-	cmdStream: newRow(accessPrivileged, stream),
+	cmdStream: newRow(accessPrivileged, ignoresToken, stream),
 
 	// monitor changes nothing, but other users may not read the log file either (mode 0640).
-	cmdMonitor: newRow(accessPrivileged, monitor),
+	cmdMonitor: newRow(accessPrivileged, agentRead, monitor),
 	// This command changes nothing, but it makes the agent probe all members.
-	cmdVerify: newRow(accessPrivileged, verifyEncryption).withAnswerBody(),
+	cmdVerify: newRow(accessPrivileged, operatorWrite, verifyEncryption).withAnswerBody(),
 
-	cmdInstallKey: newRow(accessPrivileged, keyCommand).withAnswerBody(),
-	cmdUseKey:     newRow(accessPrivileged, keyCommand).withAnswerBody(),
-	cmdRemoveKey:  newRow(accessPrivileged, keyCommand).withAnswerBody(),
-	cmdListKeys:   newRow(accessPrivileged, keyCommand).withAnswerBody().withRequestBodyOnlyForConsul(),
-	cmdKeyring:    newRow(accessPrivileged, keyring).withAnswerBody(),
+	cmdInstallKey: newRow(accessPrivileged, keyringWrite, keyCommand).withAnswerBody(),
+	cmdUseKey:     newRow(accessPrivileged, keyringWrite, keyCommand).withAnswerBody(),
+	cmdRemoveKey:  newRow(accessPrivileged, keyringWrite, keyCommand).withAnswerBody(),
+	cmdListKeys:   newRow(accessPrivileged, keyringRead, keyCommand).withAnswerBody().withRequestBodyOnlyForConsul(),
+	cmdKeyring:    newRow(accessPrivileged, keyringWrite, keyring).withAnswerBody(),
 }
