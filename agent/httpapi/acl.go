@@ -200,11 +200,14 @@ func (o *objects[T]) read(w http.ResponseWriter, r *request, req *wire.ACLReadRe
 // delete deletes the object whose ID is in the path.
 func (o *objects[T]) delete(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLDeleteRequest[T]{ID: r.name(), Datacenter: r.dc(), WriteRequest: r.withToken()}
-	err := o.api.callAndConfirm(w, r, o.rpc.delete, req, nil)
+	err := o.api.callServers(r, o.rpc.delete, req, nil)
 	if errors.Is(err, wire.ErrNoACLObject) {
 		return failure(http.StatusNotFound, "Cannot find %s to delete", o.name)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return o.api.writeBool(w, r, true)
 }
 
 // decodeObject decodes a body with an ACL object. typeName names the kind of object in errors.

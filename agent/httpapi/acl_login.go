@@ -16,7 +16,11 @@ func (a *API) aclLogin(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.ACLLoginRequest{AuthMethod: body.AuthMethod, BearerToken: body.BearerToken, Meta: body.Meta, Datacenter: r.dc()}
-	return a.relay(w, r, wire.MethodACLLogin, req, &wire.ACLToken{})
+	var token wire.ACLToken
+	if err := a.callServers(r, wire.MethodACLLogin, req, &token); err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, &token)
 }
 
 // aclLogout deletes the token of the request, if a login has made it.
@@ -25,7 +29,10 @@ func (a *API) aclLogout(w http.ResponseWriter, r *request) error {
 		return errNoTokenSent
 	}
 	req := &wire.ACLDeleteRequest[wire.ACLToken]{Datacenter: r.dc(), WriteRequest: r.withToken()}
-	return a.callAndConfirm(w, r, wire.MethodACLLogout, req, nil)
+	if err := a.callServers(r, wire.MethodACLLogout, req, nil); err != nil {
+		return err
+	}
+	return a.writeBool(w, r, true)
 }
 
 // aclRenewLogin extends the token of the request, if a login has created it.
@@ -38,7 +45,11 @@ func (a *API) aclRenewLogin(w http.ResponseWriter, r *request) error {
 		return errNoTokenSent
 	}
 	req := &wire.ACLRenewLoginRequest{BearerToken: body.BearerToken, Datacenter: r.dc(), WriteRequest: r.withToken()}
-	return a.relay(w, r, wire.MethodACLRenewLogin, req, &wire.ACLToken{})
+	var token wire.ACLToken
+	if err := a.callServers(r, wire.MethodACLRenewLogin, req, &token); err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, &token)
 }
 
 // aclAuthURL begins an OIDC login. The answer is the address to open in a browser.
@@ -71,7 +82,11 @@ func (a *API) aclCallback(w http.ResponseWriter, r *request) error {
 	req := &wire.ACLOIDCCallbackRequest{
 		AuthMethod: body.AuthMethod, State: body.State, Code: body.Code, ClientNonce: body.ClientNonce, Datacenter: r.dc(),
 	}
-	return a.relay(w, r, wire.MethodACLOIDCCallback, req, &wire.ACLToken{})
+	var token wire.ACLToken
+	if err := a.callServers(r, wire.MethodACLOIDCCallback, req, &token); err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, &token)
 }
 
 // errNoTokenSent is the answer if the client must send a token itself. The agent's default token is not accepted, because it

@@ -3,6 +3,17 @@
 // answer, the package uses that type. Package listener has the connections and their limits, and package reads has the ways to
 // answer a read.
 //
+// A handler decodes its body with decodeBody, calls the servers, and writes the response. If it returns an error, the API responds with
+// that error; failure creates one with a status. The RPC method decides which function calls the servers:
+//   - callServers is for a method that changes data, or that takes no options such as ?stale. Put r.withToken() into the request.
+//   - readFromServers is for a read. It adds the token and options such as ?stale and ?index, and sets headers such as X-Consul-Index.
+//   - readWithoutIndex is for a read whose reply has no wire.QueryMeta.
+//   - answerRead replaces readFromServers for a read that many programs send all the time. It also writes the response, so that
+//     requests can share one, or get it from the cache (read.go).
+//
+// After the first three, the handler responds with writeJSON, with writeBool for true or false, or with writeEmpty. Functions such as
+// sendRead, serveRead and writeEncoded are the steps of those above. Only routes with unusual needs, such as healthService, call them.
+//
 // Terms that many files use:
 //   - The pages are the web UI (package ui). This package serves them on the same listeners.
 //   - A parked request is a blocking query that waits outside net/http, to save memory. When the wait ends, the request passes through

@@ -182,14 +182,14 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 func (a *API) awayAgents(r *request) (away []wire.AwayAgent, err error) {
 	var status wire.SecureStatus
 	req := &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: true, WriteRequest: r.withToken()}
-	err = a.cfg.Backend.RPC(r.Context(), wire.MethodSecureStatus, req, &status)
+	err = a.callServers(r, wire.MethodSecureStatus, req, &status)
 	if errors.Is(err, wire.ErrMayRollBack) || errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService) {
 		return nil, nil
 	}
 	for _, dc := range status.Datacenters {
 		away = append(away, dc.Away...)
 	}
-	return away, rpcError(err)
+	return away, err
 }
 
 // certificateOf returns which kind of certificate an agent has, or "" if that is unknown.
@@ -299,5 +299,9 @@ func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any
 // authorityRevoke revokes all certificates that the node in the path has now.
 func (a *API) authorityRevoke(w http.ResponseWriter, r *request) error {
 	req := &wire.RevokeRequest{Datacenter: r.dc(), Node: r.name(), WriteRequest: r.withToken()}
-	return a.relay(w, r, wire.MethodAuthorityRevoke, req, &wire.RevokeReply{})
+	var reply wire.RevokeReply
+	if err := a.callServers(r, wire.MethodAuthorityRevoke, req, &reply); err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, &reply)
 }

@@ -14,10 +14,8 @@ import (
 )
 
 // This file calls the servers. For reads, it turns the parameters of a request into
-// the options of an RPC call, and the metadata of the reply into headers.
-//
-// A handler reads with readFromServers, and then writes the body of the answer itself. It changes data with callServers, or with
-// relay or callAndConfirm, which also answer the request. read.go has the reads that can be cached or shared.
+// the options of an RPC call, and the metadata of the reply into headers. The package
+// comment says which function a handler should use.
 
 // readKind says which parameters and headers a read has. Each kind includes the features of the kinds before it.
 type readKind uint8
@@ -165,7 +163,8 @@ func readFromServers[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *req
 	return reply, nil
 }
 
-// callServers calls a method of the servers that changes data or has no metadata.
+// callServers calls a method that takes no read options, and adds the objects of the call to the audit entry. The caller puts the token
+// into args.
 func (a *API) callServers(r *request, method string, args, reply any) error {
 	err := a.cfg.Backend.RPC(r.Context(), method, args, reply)
 	if r.audit != nil {
@@ -174,29 +173,13 @@ func (a *API) callServers(r *request, method string, args, reply any) error {
 	return rpcError(err)
 }
 
-// readWithoutIndex calls a method that reads, and whose reply has no index.
+// readWithoutIndex is like readFromServers, for a method whose reply has no metadata. The read never waits, and sets no headers.
 func (a *API) readWithoutIndex(r *request, method string, req wire.ReadRequest, reply any) error {
 	if err := a.parseReadOptions(r, plainRead, req.Options()); err != nil {
 		return err
 	}
 	req.Options().MinQueryIndex = 0
 	return a.callServers(r, method, req, reply)
-}
-
-// relay calls a method like callServers, and answers with its reply, to which reply points.
-func (a *API) relay(w http.ResponseWriter, r *request, method string, args, reply any) error {
-	if err := a.callServers(r, method, args, reply); err != nil {
-		return err
-	}
-	return a.writeJSON(w, r, reply)
-}
-
-// callAndConfirm calls a method like callServers, and answers with true.
-func (a *API) callAndConfirm(w http.ResponseWriter, r *request, method string, args, reply any) error {
-	if err := a.callServers(r, method, args, reply); err != nil {
-		return err
-	}
-	return a.writeBool(w, r, true)
 }
 
 // streamingBackend is the value of wire.QueryMeta.Backend for an answer that comes from a stream, and not from a blocking query.

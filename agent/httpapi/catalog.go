@@ -44,7 +44,10 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *request) error {
 	a.limitOutputs(req.Check)
 	a.limitOutputs(req.Checks...)
 	r.putToken(req)
-	return a.callAndConfirm(w, r, wire.MethodCatalogRegister, req, &wire.Empty{})
+	if err := a.callServers(r, wire.MethodCatalogRegister, req, &wire.Empty{}); err != nil {
+		return err
+	}
+	return a.writeBool(w, r, true)
 }
 
 func (a *API) catalogDeregister(w http.ResponseWriter, r *request) error {
@@ -59,7 +62,10 @@ func (a *API) catalogDeregister(w http.ResponseWriter, r *request) error {
 		Datacenter: body.Datacenter, Node: body.Node, ServiceID: body.ServiceID, CheckID: body.CheckID, PeerName: body.PeerName,
 	}
 	r.putToken(req)
-	return a.callAndConfirm(w, r, wire.MethodCatalogDeregister, req, &wire.Empty{})
+	if err := a.callServers(r, wire.MethodCatalogDeregister, req, &wire.Empty{}); err != nil {
+		return err
+	}
+	return a.writeBool(w, r, true)
 }
 
 // catalogDatacenters answers without an index, because the list does not come from the

@@ -57,7 +57,11 @@ func (a *API) joinTokenCreate(w http.ResponseWriter, r *request) error {
 	req := &wire.CreateJoinTokenRequest{
 		Datacenter: r.dc(), Server: body.Server, Node: body.Node, TTL: body.TTL, Uses: body.Uses, WriteRequest: r.withToken(),
 	}
-	return a.relay(w, r, wire.MethodAuthorityCreateToken, req, &wire.CreateJoinTokenReply{})
+	var reply wire.CreateJoinTokenReply
+	if err := a.callServers(r, wire.MethodAuthorityCreateToken, req, &reply); err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, &reply)
 }
 
 // joinTokens lists the join tokens.

@@ -11,11 +11,19 @@ import (
 // This file has the routes that are about the servers and their datacenter as a whole.
 
 func (a *API) statusLeader(w http.ResponseWriter, r *request) error {
-	return a.relay(w, r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.dc()}, new(string)) // "" if there is no leader
+	var leader string // "" if there is no leader
+	if err := a.callServers(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.dc()}, &leader); err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, &leader)
 }
 
 func (a *API) statusPeers(w http.ResponseWriter, r *request) error {
-	return a.relay(w, r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.dc()}, &[]string{})
+	peers := []string{}
+	if err := a.callServers(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.dc()}, &peers); err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, &peers)
 }
 
 func (a *API) raftConfiguration(w http.ResponseWriter, r *request) error {
@@ -45,12 +53,16 @@ func (a *API) raftRemovePeer(w http.ResponseWriter, r *request) error {
 
 func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
 	req := &wire.TransferLeaderRequest{Datacenter: r.dc(), ID: r.q.get("id"), WriteRequest: r.withToken()}
-	err := a.relay(w, r, wire.MethodOperatorTransferLeader, req, &wire.TransferLeaderResponse{})
+	var reply wire.TransferLeaderResponse
+	err := a.callServers(r, wire.MethodOperatorTransferLeader, req, &reply)
 	if errors.Is(err, wire.ErrNoMethod) {
 		return errors.New("a server of Consul got this request, and takes it only from agents of Consul: " +
 			"send it to the HTTP API of the leader")
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, &reply)
 }
 
 // operatorUsage answers with the numbers of nodes and services, in one datacenter or in

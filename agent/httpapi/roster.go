@@ -52,5 +52,9 @@ func (a *API) authorityTrust(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.TrustDatacenterRequest{Datacenter: r.dc(), JoinToken: body.JoinToken, WriteRequest: r.withToken()}
-	return a.relay(w, r, wire.MethodAuthorityTrustDatacenter, req, &wire.TrustDatacenterReply{})
+	var reply wire.TrustDatacenterReply
+	if err := a.callServers(r, wire.MethodAuthorityTrustDatacenter, req, &reply); err != nil {
+		return err
+	}
+	return a.writeJSON(w, r, &reply)
 }

@@ -81,7 +81,10 @@ func (a *API) sessionDestroy(w http.ResponseWriter, r *request) error {
 	req := &wire.SessionRequest{
 		Datacenter: r.dc(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.name()}, WriteRequest: r.withToken(),
 	}
-	return a.callAndConfirm(w, r, wire.MethodSessionApply, req, new(string))
+	if err := a.callServers(r, wire.MethodSessionApply, req, new(string)); err != nil {
+		return err
+	}
+	return a.writeBool(w, r, true)
 }
 
 // sessionRequest returns a request about the session in the path.
