@@ -3,10 +3,14 @@
 package httpapi
 
 import (
+	"encoding/json"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/telemetry"
 )
@@ -39,4 +43,33 @@ func BenchmarkBodies(b *testing.B) {
 			b.ReportMetric(float64(cpuTime(b)-start)/float64(b.N), "cpu-ns/op")
 		})
 	}
+}
+
+// usualTxn returns a transaction that sets 64 keys to values of 100 bytes, as Consul's client library writes it.
+func usualTxn(b *testing.B) []byte {
+	var ops api.TxnOps
+	for i := range 64 {
+		ops = append(ops, &api.TxnOp{KV: &api.KVTxnOp{Verb: api.KVSet, Key: fmt.Sprintf("app/config/%04d", i), Value: make([]byte, 100)}})
+	}
+	body, err := json.Marshal(ops)
+	must(b, err)
+	return body
+}
+
+// BenchmarkKVFastPathTxn measures what scanKeyOps saves.
+func BenchmarkKVFastPathTxn(b *testing.B) {
+	body := usualTxn(b)
+	cpuOf(b, func() {
+		if scanKeyOps(body) == nil {
+			b.Fatal("the fast path does not read the body")
+		}
+	})
+}
+
+func BenchmarkKVFastPathTxnFloor(b *testing.B) {
+	body := usualTxn(b)
+	cpuOf(b, func() {
+		_, err := decodeOps(body)
+		must(b, err)
+	})
 }

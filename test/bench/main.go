@@ -57,6 +57,14 @@ func main() {
 			}
 			return err
 		}
+	case "fastpaths": // what the fast paths for KV data save
+		run = func() error {
+			rows, err := fastPaths()
+			if err == nil {
+				printRows(rows)
+			}
+			return err
+		}
 	case "data": // the rows of many keys and services alone
 		run = only(dataRows)
 	case "services": // one agent with thousands of services alone
@@ -109,6 +117,10 @@ func run() error {
 	if err != nil {
 		return err
 	}
+	fast, err := fastPaths()
+	if err != nil {
+		return err
+	}
 	load, err := loading()
 	if err != nil {
 		return err
@@ -117,7 +129,7 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	printRows(slices.Concat(rows, load, more))
+	printRows(slices.Concat(rows, fast, load, more))
 	return failover(printRow)
 }
 
@@ -176,6 +188,16 @@ var pairs = []pair{
 		"gzip of an answer that another caller has just got; floor: compressing it again (CPU)", savingAim},
 }
 
+// kvFastPaths are the hand-written codecs for KV data. The floor of each is the general codec that it bypasses.
+var kvFastPaths = []pair{
+	{"./agent/httpapi", "BenchmarkKVFastPathTxn", "BenchmarkKVFastPathTxnFloor",
+		"decoding the JSON of a transaction with 64 keys; floor: the decoder for all other transactions (CPU)", savingAim},
+	{"./agent/server/fsm", "BenchmarkKVFastPathLog", "BenchmarkKVFastPathLogFloor",
+		"encoding and decoding the log entries of 1000 KV writes; floor: go-msgpack (CPU)", savingAim},
+	{"./agent/server/fsm", "BenchmarkKVFastPathSnapshot", "BenchmarkKVFastPathSnapshotFloor",
+		"encoding and decoding 1000 keys of a snapshot; floor: go-msgpack (CPU)", savingAim},
+}
+
 // loads are the pairs that take seconds for one operation.
 var loads = []pair{
 	{"./agent/server/fsm", "BenchmarkReplay", "BenchmarkInsert",
@@ -194,6 +216,11 @@ const rounds = 5
 // machine does changes from minute to minute and disturbs single runs.
 func calls() ([]row, error) { return compared(pairs, rounds, "µs", 1e3, "-bench=.", "-benchtime=1s") }
 
+// fastPaths measures what the fast paths for KV data save.
+func fastPaths() ([]row, error) {
+	return compared(kvFastPaths, rounds, "µs", 1e3, "-bench=KVFastPath", "-benchtime=1s")
+}
+
 // loading measures how a server gets its state.
 func loading() ([]row, error) {
 	return compared(loads, 3, "ms", 1e6, "-bench=Replay|Restore|Insert", "-benchtime=1x", "-timeout=30m")
@@ -205,9 +232,10 @@ func compared(pairs []pair, rounds int, name string, unit float64, flags ...stri
 	for _, p := range pairs {
 		pkgs = append(pkgs, p.pkg)
 	}
+	pkgs = slices.Compact(pkgs)
 	found := map[string][]float64{}
 	for range rounds {
-		for _, pkg := range slices.Compact(pkgs) {
+		for _, pkg := range pkgs {
 			out, err := exec.Command("go", slices.Concat([]string{"test", "-run=^$"}, flags, []string{pkg})...).CombinedOutput()
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w\n%s", pkg, err, out)

@@ -6,9 +6,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
-	"syscall"
 	"testing"
-	"time"
 
 	"github.com/hashicorp/go-memdb"
 	"github.com/hashicorp/raft"
@@ -68,19 +66,6 @@ func manyKeys(b *testing.B) []*raft.Log {
 	return out
 }
 
-// measureCPU reports the processor time of the process for each operation.
-func measureCPU(b *testing.B, op func()) {
-	var before, after syscall.Rusage
-	used := time.Duration(0)
-	for b.Loop() {
-		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &before)
-		op()
-		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &after)
-		used += time.Duration(after.Utime.Nano() + after.Stime.Nano() - before.Utime.Nano() - before.Stime.Nano())
-	}
-	b.ReportMetric(float64(used)/float64(b.N), "cpu-ns/op")
-}
-
 func replay(f *fsm.FSM, log []*raft.Log) {
 	for i := 0; i < len(log); i += 64 {
 		f.ApplyBatch(log[i:min(i+64, len(log))])
@@ -90,7 +75,7 @@ func replay(f *fsm.FSM, log []*raft.Log) {
 // BenchmarkReplay applies a log with a million new keys, as a server does when it starts without a snapshot.
 func BenchmarkReplay(b *testing.B) {
 	log := manyKeys(b)
-	measureCPU(b, func() { replay(newFSM(b), log) })
+	fsm.MeasureCPU(b, func() { replay(newFSM(b), log) })
 }
 
 // BenchmarkRestore loads a snapshot with a million keys.
@@ -107,7 +92,7 @@ func BenchmarkRestore(b *testing.B) {
 		b.Fatal(err)
 	}
 	f = newFSM(b)
-	measureCPU(b, func() {
+	fsm.MeasureCPU(b, func() {
 		if err := f.Restore(io.NopCloser(bytes.NewReader(saved.Bytes()))); err != nil {
 			b.Fatal(err)
 		}
@@ -123,7 +108,7 @@ func BenchmarkInsert(b *testing.B) {
 	for i := range entries {
 		entries[i] = &wire.DirEntry{Key: fmt.Sprintf("many/%03d/%06d", i%997, i), Value: []byte("some value of a usual length")}
 	}
-	measureCPU(b, func() {
+	fsm.MeasureCPU(b, func() {
 		db, err := memdb.NewMemDB(schema)
 		if err != nil {
 			b.Fatal(err)
