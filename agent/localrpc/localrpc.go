@@ -13,6 +13,11 @@
 // The table in table.go has the access level of each command, and the right that a token needs
 // for it. A command without a row cannot be called.
 //
+// The commands whose names begin with "lictor-" overlap with routes of the HTTP API, and need the
+// same rights from a token. But they are not requests to that API: an operator must be able to
+// reload the agent without a token, and whatever http_config blocks. TestWhoMayOperateAnAgent in
+// package agent compares the two. A new operation gets a route, and no command here.
+//
 // The protocol is that of the Serf agent: a stream of msgpack maps. A request is a header
 // {Command, Seq} and, for most commands, a body. An answer is a header {Seq, Error} and,
 // for some commands, a body. The same port also serves the commands of Consul before
