@@ -241,11 +241,7 @@ func TestEndlessPlaintext(t *testing.T) {
 	if sent > maxFrame+(32<<20) { // and what the sockets hold
 		t.Errorf("%d MiB were taken: %v", sent>>20, err)
 	}
-	expect.Eventually(t, "nothing to be held", func() bool {
-		p.link.buffered.mu.Lock()
-		defer p.link.buffered.mu.Unlock()
-		return p.link.buffered.total == 0 && len(p.link.buffered.byPeer) == 0
-	})
+	expect.Eventually(t, "nothing to be held", func() bool { return p.link.buffered.Total() == 0 })
 }
 
 // The version of a packet is not authenticated. If an attacker changes it from 1 to 0, this

@@ -55,7 +55,7 @@ type link struct {
 	untried        atomic.Bool    // no other member has used any of this node's keys yet; see keyringfile.go
 	self           netip.AddrPort // this node's address, as it sees itself in packets
 	// buffered counts the bytes of stream messages that are not complete yet.
-	buffered bufferQuota
+	buffered connlimit.Counter
 
 	packets     chan *memberlist.Packet
 	streams     chan net.Conn

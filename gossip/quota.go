@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"net/netip"
-	"sync"
 
 	"lictor/internal/connlimit"
 )
@@ -28,48 +27,23 @@ type quotaKey struct {
 	member bool       // the peer is a member of the pool, and may also use the part of maxBuffered that is reserved for members
 }
 
-// bufferQuota counts the buffered bytes of each peer. It is safe for concurrent use.
-type bufferQuota struct {
-	mu     sync.Mutex // guards the fields below
-	total  int64
-	byPeer map[netip.Addr]int64
-}
-
-// reserve counts n more bytes and reports whether they are within the limits. The caller has
-// to release them in either case.
-func (c *bufferQuota) reserve(key quotaKey, n int64) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.byPeer == nil {
-		c.byPeer = map[netip.Addr]int64{}
-	}
-	limit := min(maxBufferedPerPeer, connlimit.Share(maxBuffered, int(c.total), key.member))
-	c.total += n
-	c.byPeer[key.from] += n
-	return c.byPeer[key.from] <= int64(limit)
-}
-
-func (c *bufferQuota) release(key quotaKey, n int64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.total -= n
-	if left := c.byPeer[key.from] - n; left > 0 {
-		c.byPeer[key.from] = left
-	} else {
-		delete(c.byPeer, key.from)
-	}
+// reserve counts n more buffered bytes and reports whether they are within the limits. The caller has to release them in either case.
+func (l *link) reserve(key quotaKey, n int64) bool {
+	before := l.buffered.Add(key.from, n)
+	limit := min(maxBufferedPerPeer, connlimit.Share(maxBuffered, int(before.Total), key.member))
+	return before.ByAddr+n <= int64(limit)
 }
 
 // readWithinQuota reads a message of n bytes, and charges them to the peer's quota while it reads. It allocates memory
 // only as bytes arrive, because a peer can announce any length.
 func (l *link) readWithinQuota(r io.Reader, key quotaKey, n int64) ([]byte, error) {
 	var received bytes.Buffer
-	defer func() { l.buffered.release(key, int64(received.Len())) }()
+	defer func() { l.buffered.Release(key.from, int64(received.Len())) }()
 	part := make([]byte, min(n, 16<<10))
 	for int64(received.Len()) < n {
 		got, err := r.Read(part[:min(n-int64(received.Len()), int64(len(part)))])
 		received.Write(part[:got])
-		withinQuota := l.buffered.reserve(key, int64(got))
+		withinQuota := l.reserve(key, int64(got))
 		switch {
 		case !withinQuota:
 			return nil, errBufferQuota

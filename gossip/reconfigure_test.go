@@ -475,11 +475,7 @@ func TestAnnouncedLengths(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	held := func() int64 {
-		p.link.buffered.mu.Lock()
-		defer p.link.buffered.mu.Unlock()
-		return p.link.buffered.total
-	}
+	held := p.link.buffered.Total
 	expect.Eventually(t, "the bytes to arrive", func() bool { return held() > 0 })
 	if n := held(); n > 50*1000 {
 		t.Errorf("%d bytes are held", n)
@@ -502,7 +498,7 @@ func TestAnnouncedLengths(t *testing.T) {
 		return err
 	}
 	stranger := func(n byte) quotaKey { return quotaKey{from: netip.AddrFrom4([4]byte{192, 0, 2, n})} }
-	p.link.buffered.reserve(stranger(1), maxBufferedPerPeer)
+	p.link.reserve(stranger(1), maxBufferedPerPeer)
 	if err := from(stranger(1)); !errors.Is(err, errBufferQuota) {
 		t.Errorf("one peer over its bound: %v", err)
 	}
@@ -514,10 +510,10 @@ func TestAnnouncedLengths(t *testing.T) {
 	parts := map[quotaKey]int64{stranger(1): maxBufferedPerPeer}
 	for n := byte(2); n < 20; n++ {
 		for ok := true; ok; {
-			ok = p.link.buffered.reserve(stranger(n), part)
+			ok = p.link.reserve(stranger(n), part)
 			parts[stranger(n)] += part
 		}
-		p.link.buffered.release(stranger(n), part) // the last one is refused
+		p.link.buffered.Release(stranger(n).from, part) // the last one is refused
 		parts[stranger(n)] -= part
 	}
 	if err := from(stranger(20)); err != nil {
@@ -527,7 +523,7 @@ func TestAnnouncedLengths(t *testing.T) {
 		t.Errorf("a member beside many: %v", err)
 	}
 	for by, n := range parts {
-		p.link.buffered.release(by, n)
+		p.link.buffered.Release(by.from, n)
 	}
 	other, _ := onMachine("b", keyA)
 	join(t, open(t, other), p)

@@ -228,7 +228,7 @@ func (r plaintextReader) Read(b []byte) (int, error) {
 	n, err := r.s.in.Read(b)
 	r.s.plainBytes += int64(n)
 	switch {
-	case !r.s.link.buffered.reserve(r.s.quotaKey, int64(n)):
+	case !r.s.link.reserve(r.s.quotaKey, int64(n)):
 		return 0, errBufferQuota
 	case r.s.plainBytes > maxFrame:
 		return 0, fmt.Errorf("a plaintext stream is larger than the limit of %d bytes", maxFrame)
@@ -238,7 +238,7 @@ func (r plaintextReader) Read(b []byte) (int, error) {
 
 // Close ends the stream.
 func (s *stream) Close() error {
-	s.releaseOnce.Do(func() { s.link.buffered.release(s.quotaKey, s.plainBytes) })
+	s.releaseOnce.Do(func() { s.link.buffered.Release(s.quotaKey.from, s.plainBytes) })
 	return s.Conn.Close()
 }
 

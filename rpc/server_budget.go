@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
-	"sync"
 
+	"lictor/internal/connlimit"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -15,32 +15,34 @@ import (
 // limit for one address shrinks, so that a few greedy peers leave room for the other peers. Its methods may be called from
 // any goroutine.
 type Budget struct {
-	peerLimit, totalLimit int64        // the limits in bytes: for one address, and in total
-	freed                 sleep.Signal // raised by free
-
-	mu    sync.Mutex           // guards the fields below
-	total int64                // the reserved bytes of all addresses
-	held  map[netip.Addr]int64 // the reserved bytes of each address
+	peerLimit, totalLimit int64             // the limits in bytes: for one address, and in total
+	freed                 sleep.Signal      // raised by free
+	reserved              connlimit.Counter // in bytes
 }
 
 // NewBudget returns a budget with limits in bytes, for one address and in total.
 func NewBudget(peerLimit, totalLimit int64) *Budget {
-	return &Budget{peerLimit: peerLimit, totalLimit: totalLimit, held: map[netip.Addr]int64{}}
+	return &Budget{peerLimit: peerLimit, totalLimit: totalLimit}
 }
 
 // reserve reserves n bytes for the peer, or returns an error that names the limit. For
 // the zero address only the total limit applies.
-func (b *Budget) reserve(peer netip.Addr, n int64) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (b *Budget) reserve(peer netip.Addr, n int64) (err error) {
+	b.reserved.TryAdd(peer, n, func(held connlimit.Usage) bool {
+		err = b.checkLimits(peer, n, held)
+		return err == nil
+	})
+	return err
+}
+
+// checkLimits returns an error if the peer may not hold n more bytes.
+func (b *Budget) checkLimits(peer netip.Addr, n int64, held connlimit.Usage) error {
 	switch {
-	case peer.IsValid() && b.held[peer]+n > b.peerLimit:
+	case peer.IsValid() && held.ByAddr+n > b.peerLimit:
 		return fmt.Errorf("%w: requests and answers of one address may take %d MiB of memory here at one time", wire.ErrBusy, b.peerLimit>>20)
-	case b.total+n > b.totalLimit, peer.IsValid() && b.held[peer]+n > b.share(b.total-b.held[peer]):
+	case held.Total+n > b.totalLimit, peer.IsValid() && held.ByAddr+n > b.share(held.Total-held.ByAddr):
 		return fmt.Errorf("%w: requests and answers of all clients may take %d MiB of memory here at one time", wire.ErrBusy, b.totalLimit>>20)
 	}
-	b.total += n
-	b.held[peer] += n
 	return nil
 }
 
@@ -52,13 +54,7 @@ func (b *Budget) share(heldByOthers int64) int64 {
 
 // free releases n bytes that the peer has reserved, and wakes the callers of Reservation.Wait.
 func (b *Budget) free(peer netip.Addr, n int64) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.total -= n
-	b.held[peer] -= n
-	if b.held[peer] == 0 {
-		delete(b.held, peer)
-	}
+	b.reserved.Release(peer, n)
 	b.freed.Raise()
 }
 

@@ -2,7 +2,6 @@ package dns
 
 import (
 	"net/netip"
-	"sync"
 
 	"lictor/internal/connlimit"
 )
@@ -12,47 +11,27 @@ import (
 // questions from this machine.
 type sharedLimit struct {
 	total int // maximum number of questions; never changes
-
-	mu      sync.Mutex // guards the fields below
-	inUse   int
-	inUseBy map[netip.Addr]int // slots in use by connlimit.Network, excluding loopback
+	inUse connlimit.Counter
 }
 
 // acquire takes a slot for a question from addr. It returns false if no slot is available to addr.
 func (s *sharedLimit) acquire(addr netip.Addr) bool {
-	network := connlimit.Network(addr)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if addr.IsLoopback() {
-		if s.inUse >= s.total {
-			return false
+	return s.inUse.TryAdd(slotOwner(addr), 1, func(used connlimit.Usage) bool {
+		if addr.IsLoopback() {
+			return int(used.Total) < s.total
 		}
-		s.inUse++
-		return true
-	}
-	const mayUseReserve = false
-	if s.inUseBy[network] >= connlimit.Share(s.total, s.inUse, mayUseReserve) {
-		return false
-	}
-	if s.inUseBy == nil {
-		s.inUseBy = map[netip.Addr]int{}
-	}
-	s.inUseBy[network]++
-	s.inUse++
-	return true
+		const mayUseReserve = false
+		return int(used.ByAddr) < connlimit.Share(s.total, int(used.Total), mayUseReserve)
+	})
 }
 
 // release frees a slot that was acquired for addr.
-func (s *sharedLimit) release(addr netip.Addr) {
-	network := connlimit.Network(addr)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.inUse--
+func (s *sharedLimit) release(addr netip.Addr) { s.inUse.Release(slotOwner(addr), 1) }
+
+// slotOwner returns the address under which the slots of a client count. This machine does not use up the share of any network.
+func slotOwner(addr netip.Addr) netip.Addr {
 	if addr.IsLoopback() {
-		return
+		return addr
 	}
-	s.inUseBy[network]--
-	if s.inUseBy[network] == 0 {
-		delete(s.inUseBy, network)
-	}
+	return connlimit.Network(addr)
 }

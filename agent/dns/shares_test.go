@@ -10,11 +10,7 @@ import (
 var thisMachine = netip.MustParseAddr("127.0.0.1")
 
 // taken returns how many places are in use.
-func (s *sharedLimit) taken() int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.inUse
-}
+func (s *sharedLimit) taken() int { return int(s.inUse.Total()) }
 
 // fill takes n places, as if that many questions from this machine were waiting.
 func fill(t *testing.T, s *sharedLimit, n int) {
@@ -72,7 +68,12 @@ func TestShares(t *testing.T) {
 	for i := range held {
 		s.release(v6(i))
 	}
-	if s.inUse != 0 || len(s.inUseBy) != 0 {
-		t.Errorf("%d and %v are left", s.inUse, s.inUseBy)
+	if s.taken() != 0 {
+		t.Errorf("%d are left", s.taken())
+	}
+	for i := range held {
+		if !s.acquire(v6(i)) {
+			t.Fatalf("the network gets only %d of its %d places again", i, held)
+		}
 	}
 }

@@ -1,4 +1,4 @@
-// Package connlimit decides which connection to close when there are too many.
+// Package connlimit limits what peers can hold, and decides which connection to close when there are too many.
 //
 // A listener has a limited number of slots for unauthenticated connections. If it refused new connections while all slots are
 // taken, an attacker could lock out all clients by opening connections and sending nothing. So the listener accepts the new
@@ -8,8 +8,8 @@
 // This protects less against an attacker who controls more networks than there are slots. The listener then closes the oldest
 // connection overall, so a new connection must authenticate before the attacker has refilled all slots.
 //
-// Some resources cannot be taken back from a connection, such as the memory for a message. Share limits how much of such a
-// resource one network may hold.
+// Some resources cannot be taken back from a connection, such as the memory for a message. A Counter counts such a resource for
+// each address and in total, and Share limits how much of it one network may hold.
 package connlimit
 
 import (

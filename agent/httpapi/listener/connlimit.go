@@ -4,29 +4,26 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 
 	"lictor/internal/connlimit"
 	"lictor/internal/peercred"
 )
 
-// connLimit counts open connections, in total and by client address.
+// connLimit limits open connections, in total and by client address.
 type connLimit struct {
-	mu        sync.Mutex         // guards the fields below
-	perClient int                // 0 or less: no limit
-	total     int                // the limit for all clients together
-	open      map[netip.Addr]int // open connections by client address
-	openTotal int                // open connections of all clients
+	perClient atomic.Int64 // 0 or less: no limit
+	total     int64        // the limit for all clients together
+	open      connlimit.Counter
 }
 
 func newConnLimit(perClient, total int) *connLimit {
-	return &connLimit{perClient: perClient, total: total, open: map[netip.Addr]int{}}
+	l := &connLimit{total: int64(total)}
+	l.setPerClient(perClient)
+	return l
 }
 
-func (l *connLimit) setPerClient(n int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.perClient = n
-}
+func (l *connLimit) setPerClient(n int) { l.perClient.Store(int64(n)) }
 
 // OperatorConns is how many connections operators on this machine may have beyond every limit, so that nobody can lock them out.
 const OperatorConns = 16
@@ -50,34 +47,18 @@ const StreamsPerConn = 10
 
 // admit counts a new connection. It returns false if there are too many; otherwise, the caller must call done when the connection ends.
 // An eighth of the total is reserved for connections from this machine. extra is added to both limits.
-func (l *connLimit) admit(addr netip.Addr, onThisMachine bool, extra int) (done func(), ok bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	total := l.total + extra
+func (l *connLimit) admit(addr netip.Addr, onThisMachine bool, extra int64) (done func(), ok bool) {
+	perClient, total := l.perClient.Load(), l.total+extra
 	if !onThisMachine {
 		total -= l.total / 8
 	}
-	totalReached := l.openTotal >= total
-	clientReached := addr.IsValid() && l.perClient > 0 && l.open[addr] >= l.perClient+extra
-	if totalReached || clientReached {
+	hasRoom := func(open connlimit.Usage) bool {
+		totalReached := open.Total >= total
+		clientReached := addr.IsValid() && perClient > 0 && open.ByAddr >= perClient+extra
+		return !totalReached && !clientReached
+	}
+	if !l.open.TryAdd(addr, 1, hasRoom) {
 		return nil, false
 	}
-	l.openTotal++
-	l.open[addr]++
-	return sync.OnceFunc(func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.openTotal--
-		l.open[addr]--
-		if l.open[addr] == 0 {
-			delete(l.open, addr)
-		}
-	}), true
-}
-
-// count returns how many connections are open.
-func (l *connLimit) count() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.openTotal
+	return sync.OnceFunc(func() { l.open.Release(addr, 1) }), true
 }

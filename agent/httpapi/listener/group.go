@@ -101,4 +101,4 @@ func (g *Group) admit(limit *connLimit, c net.Conn) (done func(), ok bool) {
 }
 
 // OpenConns returns how many connections count against the limits.
-func (g *Group) OpenConns() int { return g.conns.count() }
+func (g *Group) OpenConns() int { return int(g.conns.open.Total()) }
