@@ -1,9 +1,11 @@
 package rpc
 
 import (
+	"errors"
 	"time"
 
 	"lictor/internal/sleep"
+	"lictor/tlsutil"
 )
 
 // This file makes the client agents of a large cluster dial less often while the servers cannot finish their handshakes in time. A handshake
@@ -24,7 +26,8 @@ const (
 
 // dialBackoff spaces the dials to servers whose handshakes have stalled. Any answer of a server resets it.
 type dialBackoff struct {
-	nextDialAt time.Time // when one of these servers may be dialled again
+	stalls     map[serverKey]error // the errors of the stalled handshakes
+	nextDialAt time.Time           // when one of these servers may be dialled again
 	pauses     int
 }
 
@@ -36,12 +39,29 @@ func (b *dialBackoff) pause(nodes int64) {
 	b.nextDialAt = time.Now().Add(sleep.Jitter(longest, 0, 1))
 }
 
+// noteFailure records why a new connection has failed. nodes is the size of the cluster.
+func (h *healthTable) noteFailure(t Target, err error, nodes int64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch {
+	case errors.Is(err, tlsutil.ErrStalled), errors.Is(err, errLateRequest):
+		if isFirstStall := h.backoff.stalls == nil; isFirstStall {
+			h.backoff.stalls = map[serverKey]error{}
+			h.backoff.pause(nodes)
+		}
+		h.backoff.stalls[t.key()] = err
+	case isTimeout(err): // a full listen queue looks like a partition, so it neither begins nor ends a backoff
+	default: // the connection has failed for another reason than overload
+		delete(h.backoff.stalls, t.key())
+	}
+}
+
 // permitDial returns nil if t may be dialled now, and otherwise the error of its stalled handshake. During a backoff, a
 // permitted dial starts the next pause.
 func (h *healthTable) permitDial(t Target, nodes int64) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	stall := h.servers[t.key()].stall
+	stall := h.backoff.stalls[t.key()]
 	if stall == nil || !h.seemsOverloadedLocked() {
 		return nil
 	}
@@ -68,4 +88,4 @@ func (h *healthTable) seemsOverloaded() bool {
 	return h.seemsOverloadedLocked()
 }
 
-func (h *healthTable) seemsOverloadedLocked() bool { return h.numStalled > 1 }
+func (h *healthTable) seemsOverloadedLocked() bool { return len(h.backoff.stalls) > 1 }

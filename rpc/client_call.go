@@ -32,12 +32,12 @@ var errClosesAtOnce = errors.New("the server closes connections as soon as they 
 func (p *Pool) acquire(ctx context.Context, t Target, waiter *pendingCall) (*poolEntry, *callStream, error) {
 	lastEndReason := errClosesAtOnce
 	for tried := 1; ; tried++ {
-		e, lastDialErr, err := p.entryFor(t)
+		e, err := p.entryFor(t)
 		if err != nil {
 			return nil, nil, err
 		}
 		e.monitor.add(waiter)
-		s, err := e.session(ctx, lastDialErr)
+		s, err := e.session(ctx)
 		if err == nil {
 			var cs *callStream
 			cs, err = s.stream(ctx, time.Duration(p.callTimeout.Load()))

@@ -34,7 +34,7 @@ func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, err
 // fallbackFor is for an agent that has verify_outgoing off, but could use TLS. It returns the TLS settings for t if the pooled
 // session to t has fallen back to TLS (see Pool.connect), and otherwise nil. It opens the session if necessary.
 func (p *Pool) fallbackFor(ctx context.Context, t Target, protocol byte) (*tls.Config, error) {
-	e, lastDialErr, err := p.entryFor(t)
+	e, err := p.entryFor(t)
 	if err != nil {
 		return nil, err
 	}
@@ -44,12 +44,12 @@ func (p *Pool) fallbackFor(ctx context.Context, t Target, protocol byte) (*tls.C
 		if err := p.call(ctx, t, newPing(needsWatchdog(protocol))); err != nil {
 			return nil, err
 		}
-		e, lastDialErr, err = p.entryFor(t)
+		e, err = p.entryFor(t)
 		if err != nil {
 			return nil, err
 		}
 	}
-	s, err := e.session(ctx, lastDialErr)
+	s, err := e.session(ctx)
 	if err != nil || s.tls == nil {
 		return nil, err
 	}

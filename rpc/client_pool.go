@@ -93,12 +93,32 @@ type Pool struct {
 	closed   bool
 }
 
-// poolEntry is a session, or the dial that opens it. All calls to the server share one entry.
+// poolEntry is a session, or the dial that opens it. All calls to the server share one entry. The entry of a failed dial stays until the
+// next dial replaces it, or closeUnused removes it.
 type poolEntry struct {
-	ready   chan struct{} // closed when s or err is set
-	s       *session
-	err     error
-	monitor *livenessMonitor
+	ready        chan struct{} // closed when s or err is set
+	s            *session
+	err          error
+	monitor      *livenessMonitor
+	dial         dialResult // set before ready is closed
+	previousDial dialResult // of the entry that this one has replaced
+}
+
+// dialResult says how a dial has ended. The zero value stands for a success, or for no dial.
+type dialResult struct {
+	err  error
+	took time.Duration
+}
+
+// lastDial returns the result of the last dial that has ended. e may be nil.
+func (e *poolEntry) lastDial() dialResult {
+	switch {
+	case e == nil:
+		return dialResult{}
+	case e.dialEnded():
+		return e.dial
+	}
+	return e.previousDial
 }
 
 // dialEnded reports whether the dial has ended, with or without success.
@@ -150,38 +170,41 @@ const slowDialWait = 250 * time.Millisecond
 
 // entryFor returns the entry for t, and starts a dial if there is no usable session. A silent session is replaced, but its
 // calls in progress go on.
-//
-// lastDialErr is no failure of entryFor. It is set if e is still dialling, and the previous dial to t was slow and failed. The
-// caller passes it to e.session, which then waits only briefly.
-func (p *Pool) entryFor(t Target) (e *poolEntry, lastDialErr, err error) {
+func (p *Pool) entryFor(t Target) (*poolEntry, error) {
 	key := t.key()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		return nil, nil, ErrClosed
+		return nil, ErrClosed
 	}
-	e = p.sessions[key]
+	e := p.sessions[key]
 	if e != nil && !e.dialEnded() {
-		return e, p.health.lookup(t).slowDial, nil
+		return e, nil
 	}
 	if e.isOpen() && !e.monitor.isSilent() {
-		return e, nil, nil
+		return e, nil
 	}
 	backoffErr := p.health.permitDial(t, p.pacing.nodes.Load())
 	switch {
 	case backoffErr != nil && e.isOpen(): // a silent session is better than none
-		return e, nil, nil
+		return e, nil
 	case backoffErr != nil:
-		return nil, nil, unreached{fmt.Errorf("rpc: %s (%s) seems overloaded, and is dialled again later: %w", t.Name, t.Addr, backoffErr)}
+		return nil, unreached{fmt.Errorf("rpc: %s (%s) seems overloaded, and is dialled again later: %w", t.Name, t.Addr, backoffErr)}
 	case e.isOpen():
 		e.s.retire(unlimitedGrace)
 	}
-	e = &poolEntry{ready: make(chan struct{}), monitor: newLivenessMonitor(p, t)}
+	e = &poolEntry{ready: make(chan struct{}), monitor: newLivenessMonitor(p, t), previousDial: e.lastDial()}
 	p.sessions[key] = e
 	p.monitors.Store(e.monitor, nil)
-	lastDialErr = p.health.lookup(t).slowDial
 	go p.open(e, key, t)
-	return e, lastDialErr, nil
+	return e, nil
+}
+
+// lastDialFailed reports whether the last dial to t has failed.
+func (p *Pool) lastDialFailed(t Target) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.sessions[t.key()].lastDial().err != nil
 }
 
 // firstOpenSession returns the session to the first of the servers that has one, or nil.
@@ -196,21 +219,21 @@ func (p *Pool) firstOpenSession(servers []Target) *session {
 	return nil
 }
 
-// session waits until the dial has ended, and returns its result. If lastDialErr is not nil, session waits only for
-// slowDialWait and then returns that error.
-func (e *poolEntry) session(ctx context.Context, lastDialErr error) (*session, error) {
+// session waits until the dial has ended, and returns its result. If the previous dial was slow and failed, session waits only
+// for slowDialWait and then returns the error of that dial.
+func (e *poolEntry) session(ctx context.Context) (*session, error) {
 	if e.dialEnded() {
 		return e.s, e.err
 	}
 	var giveUp <-chan time.Time
-	if lastDialErr != nil {
+	if e.previousDial.err != nil && e.previousDial.took > slowDialWait {
 		giveUp = time.After(slowDialWait)
 	}
 	select {
 	case <-e.ready:
 		return e.s, e.err
 	case <-giveUp:
-		return nil, unreached{lastDialErr}
+		return nil, unreached{e.previousDial.err}
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -223,23 +246,17 @@ func (p *Pool) open(e *poolEntry, key serverKey, t Target) {
 	begun := time.Now()
 	var err error
 	e.s, err = p.connect(t)
-	if err == nil {
-		p.count(e.s.conn, t, e.s.tls != nil, allButRoleFaults)
-		e.monitor.connected(e.s)
-	} else {
+	if err != nil {
 		p.health.noteFailure(t, err, p.pacing.nodes.Load())
 		e.monitor.close()
 		e.err = p.explainDialError(t, err)
-	}
-	p.health.noteDial(t, time.Since(begun), e.err)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if err != nil {
-		if p.sessions[key] == e {
-			delete(p.sessions, key)
-		}
+		e.dial = dialResult{err: e.err, took: time.Since(begun)}
 		return
 	}
+	p.count(e.s.conn, t, e.s.tls != nil, allButRoleFaults)
+	e.monitor.connected(e.s)
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	isUnwanted := p.closed || p.sessions[key] != e || p.isForbiddenPlaintext(e.s) // Close, Recheck or SetTLSOnly ran during the dial
 	if isUnwanted {
 		e.s.retire(p.cfg.DrainGrace)
@@ -452,11 +469,8 @@ func (p *Pool) reap() {
 }
 
 // closeUnused closes the sessions that have ended or were not used for the time d. It closes idle streams after a quarter of d. It
-// also forgets the dial errors of servers that have no entry in the pool.
+// also forgets the failed dials.
 func (p *Pool) closeUnused(d time.Duration) {
-	p.mu.Lock()
-	p.health.forgetDials(p.sessions)
-	p.mu.Unlock()
 	p.retireIf(func(s *session) bool {
 		s.closeIdleStreams(d / 4)
 		return s.ended() || s.unused(d)

@@ -170,8 +170,7 @@ func (r *Router) Servers(dc string) []Target {
 // IsReachable reports whether dc has a server that is not known to be silent or to refuse connections. It makes no call.
 func (r *Router) IsReachable(dc string) bool {
 	return slices.ContainsFunc(r.Servers(dc), func(t Target) bool {
-		health := r.pool.health.lookup(t)
-		return !health.silent && !health.dialFailed
+		return !r.isSilent(t) && !r.pool.lastDialFailed(t)
 	})
 }
 

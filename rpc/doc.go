@@ -36,7 +36,7 @@
 // router retries a call while there is no server or no leader. To demote a server is to make calls try it last.
 //
 // The router retries in one loop (client_retry.go), whose policy is a table (client_retry_policy.go). Whatever needs the first answer of
-// several servers uses one race (client_race.go). What is known about each server is in one record (client_health.go).
+// several servers uses one race (client_race.go). A server is silent or not (client_health.go).
 //
 // The package limits the connections, streams and memory of a permitted caller, but not the rate of its calls.
 package rpc
