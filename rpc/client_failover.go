@@ -19,9 +19,12 @@ import (
 //     waiting.
 //   - A write without an ID cannot move once it is sent, because it may have run. The router can only abandon it, which fails the
 //     call. It does that at once if the server has been replaced as the leader, or if gossip has dropped the server. Otherwise it
-//     waits for the adaptiveTimeout.
+//     waits for abandonAfter.
 
 const (
+	// abandonAfter is how long a ping may go unanswered, while another connection works, before the router abandons the silent
+	// connection. In that time TCP sends a lost packet seven times (see retransmitSteadily), so a lossy network seldom fails a write.
+	abandonAfter = 2250 * time.Millisecond
 	// searchPause is the time between two searches while calls wait on a silent connection.
 	searchPause = 100 * time.Millisecond
 	// After a failed search, the pause grows by a random time of up to searchPausePerNode for each agent of the cluster.
@@ -40,7 +43,7 @@ func (r *Router) failOver(monitor *livenessMonitor, check *livenessCheck) {
 		case !monitor.hasCalls(): // no call needs another server
 		case r.switchToWorkingServer(check.ctx, monitor.target):
 			monitor.moveSafeCalls(check)
-			writesHaveWaitedEnough := time.Since(check.asked) >= r.pool.abandonAfter.limit()
+			writesHaveWaitedEnough := time.Since(check.asked) >= abandonAfter
 			if writesHaveWaitedEnough {
 				monitor.abandon(check)
 			}

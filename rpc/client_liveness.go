@@ -280,7 +280,6 @@ func (m *livenessMonitor) ping(s *session) {
 		m.minRTT, m.hasRTT = rtt, true
 	}
 	m.pool.health.notePing(m.target, rtt)
-	m.pool.abandonAfter.notePing(rtt, m.minRTT)
 }
 
 // confirmAlive pings the server, unless bytes have arrived a moment ago and alwaysPing is false. It returns a channel that is

@@ -71,19 +71,17 @@ func (d tcpDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 // blocking queries to another connection. A connection is silent if the server has not answered a ping or a handshake in time (see
 // silentAfter).
 type Pool struct {
-	cfg         PoolConfig
-	log         hclog.Logger
-	logLimit    loglimit.Limiter
-	counters    *trafficCounters
-	callTimeout atomic.Int64
-	base        context.Context // ends when the pool is closed, which cancels all dials
-	cancel      context.CancelFunc
-	reaper      sync.WaitGroup
-	tlsOnly     atomic.Pointer[map[string]bool] // addresses of the servers that refuse plaintext; see SetTLSOnly
-	router      atomic.Pointer[Router]          // handles the calls on silent connections; nil if there is no router
-	monitors    sync.Map                        // a set of *livenessMonitor: of all dials and open sessions, including retired ones
-	// abandonAfter says how long calls that change data may wait on a silent connection while another server answers.
-	abandonAfter adaptiveTimeout
+	cfg          PoolConfig
+	log          hclog.Logger
+	logLimit     loglimit.Limiter
+	counters     *trafficCounters
+	callTimeout  atomic.Int64
+	base         context.Context // ends when the pool is closed, which cancels all dials
+	cancel       context.CancelFunc
+	reaper       sync.WaitGroup
+	tlsOnly      atomic.Pointer[map[string]bool] // addresses of the servers that refuse plaintext; see SetTLSOnly
+	router       atomic.Pointer[Router]          // handles the calls on silent connections; nil if there is no router
+	monitors     sync.Map                        // a set of *livenessMonitor: of all dials and open sessions, including retired ones
 	pacing       pacing
 	health       healthTable
 	largeReplies *Budget

@@ -241,42 +241,20 @@ func TestNewsAboutAServerEndsItsWrites(t *testing.T) {
 	}
 }
 
-// A write that was sent to a leader which the client then cannot reach is given up after a time that grows with the number of late
-// pings in the last minute.
-func TestPatienceGrowsWithLatePings(t *testing.T) {
-	for name, tc := range map[string]struct {
-		latePings   int
-		since       time.Duration
-		least, most time.Duration
-	}{
-		"none":              {0, 0, 2 * time.Second, 3 * time.Second},
-		"one":               {1, 0, 3 * time.Second, 3500 * time.Millisecond},
-		"many":              {30, 0, 15 * time.Second, 16 * time.Second},
-		"many, a while ago": {30, time.Minute, 2 * time.Second, 3 * time.Second},
-	} {
-		t.Run(name, func(t *testing.T) {
-			simulate(t, setup{}, func(t *testing.T, c *cluster) {
-				writeWithDelay := func(delay time.Duration) { // after a pause, so that a ping comes first
-					time.Sleep(time.Second)
-					c.setDelay(func() time.Duration { return delay })
-					c.write()
-				}
-				writeWithDelay(time.Millisecond)
-				writeWithDelay(time.Millisecond)
-				for range tc.latePings {
-					writeWithDelay(100 * time.Millisecond)
-				}
-				time.Sleep(tc.since)
-				writeWithDelay(time.Millisecond)
-				c.servers[0].vanish()
-				begun := time.Now()
-				err := c.write()
-				if took := time.Since(begun); !errors.Is(err, wire.ErrOutcomeUnknown) || took < tc.least || took > tc.most {
-					t.Errorf("after %s: %v", took, err)
-				}
-			})
-		})
-	}
+// A write without an ID was sent to a leader that the client then cannot reach. It is given up after two to three seconds.
+func TestAWriteInFlightIsAbandoned(t *testing.T) {
+	simulate(t, setup{}, func(t *testing.T, c *cluster) {
+		for range 3 {
+			time.Sleep(time.Second)
+			c.write()
+		}
+		c.servers[0].vanish()
+		begun := time.Now()
+		err := c.write()
+		if took := time.Since(begun); !errors.Is(err, wire.ErrOutcomeUnknown) || took < 2*time.Second || took > 3*time.Second {
+			t.Errorf("after %s: %v", took, err)
+		}
+	})
 }
 
 // A leader that the client cannot reach delays one call. It is called directly again when it can be reached.
