@@ -5,11 +5,13 @@ import (
 	"context"
 	"crypto/subtle"
 	"errors"
+	"math"
 	"sync"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"lictor/agent/acl"
 	"lictor/rpc/wire"
@@ -91,10 +93,10 @@ type Resolver struct {
 	guesses acl.Guesses
 	shared  acl.Shared // lets the cached tokens share their rules
 
-	mu            sync.Mutex             // guards the fields below
-	cache         map[string]*cacheEntry // by secret
-	memory        acl.Footprint          // the memory that cache takes
-	serversPolicy string                 // default policy of the servers; "" until they have sent it
+	mu            sync.Mutex                          // guards the fields below
+	cache         *simplelru.LRU[string, *cacheEntry] // by secret
+	memory        acl.Footprint                       // the memory that cache takes
+	serversPolicy string                              // default policy of the servers; "" until they have sent it
 	lookups       lookups
 }
 
@@ -104,7 +106,6 @@ type cacheEntry struct {
 	datacenter string    // the datacenter that knows the token; "" if none does
 	until      time.Time // the end of the TTL, when the servers must be asked again
 	expires    time.Time // when the token expires, which may be within the TTL; zero for never
-	lastUsed   time.Time
 
 	isRecovery bool // caller has the rights of the recovery token
 }
@@ -115,7 +116,8 @@ func NewResolver(cfg ResolverConfig) *Resolver {
 		cfg.Log = hclog.NewNullLogger()
 	}
 	cfg.MaxMemory = cmp.Or(cfg.MaxMemory, maxMemory)
-	r := &Resolver{cfg: cfg, cache: map[string]*cacheEntry{}, lookups: lookups{bySecret: map[string]*lookup{}}}
+	r := &Resolver{cfg: cfg, lookups: lookups{bySecret: map[string]*lookup{}}}
+	r.cache, _ = simplelru.NewLRU(math.MaxInt, r.releaseMemoryLocked) // only MaxMemory limits it; a positive size causes no error
 	r.lookups.base, r.lookups.cancel = context.WithCancel(context.Background())
 	return r
 }
@@ -223,17 +225,16 @@ func (r *Resolver) cached(secret string) (entry *cacheEntry, fresh bool) {
 	now := time.Now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	entry = r.cache[secret]
-	if entry == nil {
+	entry, found := r.cache.Get(secret)
+	if !found {
 		return nil, false
 	}
 	expired := !entry.expires.IsZero() && !now.Before(entry.expires)
 	replaced := entry.isRecovery && !r.IsRecovery(secret)
 	if expired || replaced {
-		r.dropLocked(secret)
+		r.cache.Remove(secret)
 		return nil, false
 	}
-	entry.lastUsed = now
 	return entry, now.Before(entry.until)
 }
 
@@ -247,7 +248,7 @@ func (r *Resolver) ask(ctx context.Context, secret, lastDC string, isRecovery bo
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	begun := time.Now() // the rights are at least as new as this
 	grant, datacenter, err := r.findGrant(ctx, secret, lastDC)
-	entry := &cacheEntry{datacenter: datacenter, lastUsed: begun, isRecovery: isRecovery}
+	entry := &cacheEntry{datacenter: datacenter, isRecovery: isRecovery}
 	ttl := r.cfg.TokenTTL
 	switch {
 	case err == nil:
@@ -325,43 +326,25 @@ func (r *Resolver) callerWithoutACLs() *acl.Caller {
 func (r *Resolver) remember(secret string, entry *cacheEntry) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.dropLocked(secret)
-	r.cache[secret] = entry
+	r.cache.Remove(secret) // Add would not release the memory of the old entry
+	r.cache.Add(secret, entry)
 	r.memory.Add(entry.caller.Rules())
 	r.memory.Bytes += entryBytes + len(secret)
-	for r.memory.Bytes > r.cfg.MaxMemory && len(r.cache) > 1 {
-		r.dropLocked(r.leastUsedLocked(secret))
+	for r.memory.Bytes > r.cfg.MaxMemory && r.cache.Len() > 1 {
+		r.cache.RemoveOldest()
 	}
 }
 
-// leastUsedLocked returns the least recently used token of a small random sample. It never returns keptSecret.
-func (r *Resolver) leastUsedLocked(keptSecret string) (oldest string) {
-	sampled := 0
-	for s, entry := range r.cache { // in random order
-		isOlder := oldest == "" || entry.lastUsed.Before(r.cache[oldest].lastUsed)
-		if s != keptSecret && isOlder {
-			oldest = s
-		}
-		sampled++
-		if sampled == 8 && oldest != "" {
-			break
-		}
-	}
-	return oldest
-}
-
-func (r *Resolver) dropLocked(secret string) {
-	if oldEntry := r.cache[secret]; oldEntry != nil {
-		r.memory.Remove(oldEntry.caller.Rules())
-		r.memory.Bytes -= entryBytes + len(secret)
-		delete(r.cache, secret)
-	}
+// releaseMemoryLocked is called for each entry that leaves the cache.
+func (r *Resolver) releaseMemoryLocked(secret string, entry *cacheEntry) {
+	r.memory.Remove(entry.caller.Rules())
+	r.memory.Bytes -= entryBytes + len(secret)
 }
 
 func (r *Resolver) forget(secret string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.dropLocked(secret)
+	r.cache.Remove(secret)
 }
 
 // callerWhileDown applies the down policy. It returns the rights of a token for the case that no server answers, and how long to

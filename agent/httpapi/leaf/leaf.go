@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+
 	"lictor/internal/sleep"
 	"lictor/rpc/flight"
 	"lictor/rpc/wire"
@@ -49,20 +51,20 @@ type Certs struct {
 	firstIssue sync.Once
 	firstCAs   chan *wire.IndexedCARoots // gives Follow the CAs from before the first certificate
 
-	mu        sync.Mutex // guards certs and entry.lastUsed
-	certs     map[string]*entry
-	caChanged sleep.Signal // outdate raises it while it holds mu
+	mu        sync.Mutex                     // guards certs
+	certs     *simplelru.LRU[string, *entry] // by service
+	caChanged sleep.Signal                   // outdate raises it while it holds mu
 }
 
 type entry struct {
-	cert     *Cert
-	renewAt  time.Time // when to renew cert
-	lastUsed time.Time
+	cert    *Cert
+	renewAt time.Time // when to renew cert; zero means at once
 }
 
 // New returns an empty set of certificates.
 func New(cfg Config) *Certs {
-	return &Certs{cfg: cfg, certs: map[string]*entry{}, firstCAs: make(chan *wire.IndexedCARoots, 1)}
+	certs, _ := simplelru.NewLRU[string, *entry](maxCerts, nil) // a positive size causes no error
+	return &Certs{cfg: cfg, certs: certs, firstCAs: make(chan *wire.IndexedCARoots, 1)}
 }
 
 // outdate marks all certificates for renewal, because the CA has changed. The next request for a certificate gets a new one, and
@@ -70,10 +72,9 @@ func New(cfg Config) *Certs {
 func (c *Certs) outdate() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for name, e := range c.certs {
-		due := *e // a copy, because renewAt is read without the lock
-		due.renewAt = time.Time{}
-		c.certs[name] = &due
+	for _, service := range c.certs.Keys() { // the least recently used one first, so the order stays
+		e, _ := c.certs.Peek(service)
+		c.certs.Add(service, &entry{cert: e.cert}) // a new entry, because renewAt is read without the lock
 	}
 	c.caChanged.Raise()
 }
@@ -117,17 +118,15 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, error) {
 	now := time.Now()
 	c.mu.Lock()
-	old, caChanged := c.certs[service], c.caChanged.Next()
-	if old != nil {
-		old.lastUsed = now
-	}
+	old, _ := c.certs.Get(service)
+	caChanged := c.caChanged.Next()
 	c.mu.Unlock()
 	if old != nil && now.Before(old.renewAt) {
 		return old, nil
 	}
 	const needsNewCall = false // a renewal that is already running will do
 	return c.renewal.Do(ctx, service, needsNewCall, func() (*entry, error) {
-		next := &entry{lastUsed: now}
+		next := &entry{}
 		cert, err := c.issue(ctx, service, token)
 		switch {
 		case err == nil:
@@ -174,14 +173,5 @@ func (c *Certs) store(service string, e *entry, caChanged <-chan struct{}) {
 	if caChanged != c.caChanged.Next() { // the CA has changed meanwhile, so the old CA may have signed the certificate
 		e.renewAt = time.Time{}
 	}
-	if _, known := c.certs[service]; !known && len(c.certs) >= maxCerts {
-		oldest := ""
-		for name, e := range c.certs {
-			if oldest == "" || e.lastUsed.Before(c.certs[oldest].lastUsed) {
-				oldest = name
-			}
-		}
-		delete(c.certs, oldest)
-	}
-	c.certs[service] = e
+	c.certs.Add(service, e)
 }

@@ -199,3 +199,20 @@ func TestRenewalDoesNotHideANewCA(t *testing.T) {
 		}
 	})
 }
+
+// Programs can ask for any number of services. The agent keeps the certificates that are in use, and forgets the others.
+func TestNumberOfCertificatesIsLimited(t *testing.T) {
+	t.Parallel()
+	const limit = 1024
+	c := leaf.New(leaf.Config{Datacenter: "dc1", RPC: new(servers).rpc})
+	inUse, unused := get(t, c, "in-use", 0, 0), get(t, c, "unused", 0, 0)
+	for i := range limit - 1 {
+		get(t, c, fmt.Sprint("service-", i), 0, 0)
+		if get(t, c, "in-use", 0, 0) != inUse {
+			t.Fatalf("a certificate that is in use was replaced after %d others", i+1)
+		}
+	}
+	if get(t, c, "unused", 0, 0) == unused {
+		t.Errorf("more than %d certificates are kept", limit)
+	}
+}
