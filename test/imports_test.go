@@ -75,6 +75,7 @@ var arrows = []struct {
 	{"lictor/agent/identity", []string{"lictor/agent/config/discover", "lictor/agent/members", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it keeps an agent in its cluster, and does not know what the agent is for"},
 	{"lictor/agent/server", []string{"lictor/agent/acl", "lictor/agent/encryption", "lictor/agent/identity/authority", "lictor/agent/identity/roster", "lictor/agent/members", "lictor/agent/telemetry", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it gets parts of the agent, never the agent"},
 	{"lictor/agent/httpapi/leaf", []string{"lictor/rpc/flight", "lictor/rpc/wire", "lictor/tlsutil"}, "it keeps certificates, and does not know who asks for them"},
+	{"lictor/rpc/refresh", nil, "an entry is kept and refreshed, whatever its query is"},
 	{"lictor/rpc/flight", nil, "callers share a call, whatever it does"},
 	{"lictor/agent/config/decode", nil, "reading keys in any spelling needs no meaning"},
 	{"lictor/agent/services/script", nil, "it runs a program, whoever asks"},

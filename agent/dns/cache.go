@@ -6,13 +6,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"lictor/internal/sleep"
+	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 )
 
 // This file caches the results of lookups, one entry for each. An entry stays current in one of three ways:
 //   - On a server, the entry is valid until the state store signals a change (data.watch).
-//   - On a client agent with use_cache, a refresh task updates the entry with blocking queries (Server.keepFresh).
+//   - On a client agent with use_cache, blocking queries update the entry (Server.refreshEntry).
 //   - On a client agent without use_cache, a server confirms the entry for each query (Server.update).
 
 // Limits of the cache. A query adds an entry only for a name that exists, because anyone can ask for any number of names
@@ -25,9 +25,8 @@ const (
 	entryIdleTimeout = 10 * time.Minute
 
 	refreshWait     = time.Minute      // duration of one blocking query
-	refreshSlack    = 15 * time.Second // added to its timeout; also how long an unused entry is safe from dropIdleLocked
-	refreshPause    = time.Second      // after an answer without changes, and after the first error
-	refreshMaxPause = 30 * time.Second
+	refreshSlack    = 15 * time.Second // added to its timeout
+	refreshMaxPause = 30 * time.Second // after repeated errors
 )
 
 // key identifies a lookup. Its texts are in lower case.
@@ -93,206 +92,77 @@ func (d *data) changed() bool {
 }
 
 // cacheEntry has the latest result of one lookup.
-type cacheEntry struct {
-	key
-	data        atomic.Pointer[data]
-	lastUsed    atomic.Int64       // Unix seconds
-	stopRefresh context.CancelFunc // stops the task that keeps the entry up to date; nil if there is no such task
-}
+type cacheEntry = refresh.Entry[key, *atomic.Pointer[data]]
 
-// cache keeps the results of lookups.
+// cache keeps the results of lookups. The size of an entry is its number of instances.
 type cache struct {
-	mu        sync.RWMutex // guards the fields below
-	entries   map[key]*cacheEntry
-	instances int             // the number of instances in all entries
-	refreshed int             // the number of entries that a task keeps up to date
-	ctx       context.Context // nil unless run is active
-
-	tasks sync.WaitGroup
+	entries *refresh.Cache[key, *atomic.Pointer[data]]
+	storing sync.Mutex // held while new data is compared with the stored data, and replaces it
 }
 
-func newCache() *cache { return &cache{entries: map[key]*cacheEntry{}} }
-
-// run allows entries to be kept up to date in the background. stop ends this and waits for
-// the background tasks.
-func (c *cache) run(ctx context.Context) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	c.mu.Lock()
-	c.ctx = ctx
-	c.mu.Unlock()
-	return func() {
-		c.mu.Lock()
-		c.ctx = nil
-		c.mu.Unlock()
-		c.clear()
-		cancel()
-		c.tasks.Wait()
-	}
+func newCache() *cache {
+	limits := refresh.Config{MaxEntries: maxEntries, MaxSize: maxInstances, MaxRefreshed: maxRefreshed, MaxPause: refreshMaxPause}
+	return &cache{entries: refresh.New[key, *atomic.Pointer[data]](limits)}
 }
 
 // get returns the cached data for k, or nil.
 func (c *cache) get(k key, now time.Time) *data {
-	c.mu.RLock()
-	entry := c.entries[k]
-	c.mu.RUnlock()
-	if entry == nil {
-		return nil
+	if entry := c.entries.Get(k, now); entry != nil {
+		return entry.Value.Load()
 	}
-	if sec := now.Unix(); entry.lastUsed.Load() != sec {
-		entry.lastUsed.Store(sec)
-	}
-	return entry.data.Load()
+	return nil
 }
 
-// put stores d. If refresh is not nil, it runs in the background until the entry is dropped, and keeps the entry up to date. If no such
-// task can be started, because the cache does not run or has too many tasks, put stores nothing.
-func (c *cache) put(k key, d *data, now time.Time, refresh func(context.Context, *cacheEntry)) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if old := c.entries[k]; old != nil {
-		hasRefreshTask := old.stopRefresh != nil
-		if hasRefreshTask && old.data.Load().settings == d.settings {
-			c.replaceUnlessOlderLocked(old, d) // keep the entry, so that its task goes on
-			return
-		}
-		c.dropLocked(old)
+// put stores d. If query is not nil, it keeps the entry up to date in the background. If that is not possible, because the server does
+// not run or has too many such entries, put stores nothing.
+func (c *cache) put(k key, d *data, now time.Time, query refresh.Query[key, *atomic.Pointer[data]]) {
+	c.storing.Lock()
+	defer c.storing.Unlock()
+	if old := c.entries.Get(k, now); old != nil && old.IsRefreshed() && old.Value.Load().settings == d.settings {
+		c.replaceLocked(old, nil, d) // keep the entry, so that its blocking query goes on
+		return
 	}
-	if refresh != nil {
-		if c.ctx == nil {
-			return
-		}
-		if c.refreshed >= maxRefreshed && !c.dropIdleLocked(now) {
-			return
-		}
-	}
-	entry := &cacheEntry{key: k}
-	entry.data.Store(d)
-	entry.lastUsed.Store(now.Unix())
-	c.entries[k] = entry
-	c.instances += len(d.instances)
-	if refresh != nil {
-		var ctx context.Context
-		ctx, entry.stopRefresh = context.WithCancel(c.ctx)
-		c.refreshed++
-		c.tasks.Go(func() { refresh(ctx, entry) })
-	}
-	c.shrinkLocked(entry)
+	latest := new(atomic.Pointer[data])
+	latest.Store(d)
+	c.entries.Add(k, latest, len(d.instances), now, query)
 }
 
-// replace stores the result d of the refresh task of entry. oldData is the data that the entry had when the task began to wait.
-func (c *cache) replace(entry *cacheEntry, oldData, d *data) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+// replace stores d in entry, unless the entry has newer data. outdated is the data that d is known to follow, or nil. That data is
+// replaced even if d has a lower index, because the servers may have come back with an older state.
+func (c *cache) replace(entry *cacheEntry, outdated, d *data) {
+	c.storing.Lock()
+	defer c.storing.Unlock()
+	c.replaceLocked(entry, outdated, d)
+}
+
+func (c *cache) replaceLocked(entry *cacheEntry, outdated, d *data) {
+	if current := entry.Value.Load(); current == outdated || d.index >= current.index {
+		entry.Value.Store(d)
+		c.entries.SetSize(entry, len(d.instances))
+	}
+}
+
+// refreshEntry waits for a change with one blocking query, and stores the new data in the entry. It is a refresh.Query.
+func (s *Server) refreshEntry(ctx context.Context, entry *cacheEntry) (hasChanged bool, err error) {
+	oldData := entry.Value.Load()
+	query := readOptions{minIndex: oldData.index, rights: oldData.rights, wait: refreshWait}
+	if oldData.unreachableSince.Load() != 0 {
+		query = readOptions{} // do not wait for the old index: the servers may come back with an older state
+	}
+	callCtx, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack) // servers add up to 1/16 as jitter
+	defer cancel()
+	d, err := s.fetch(callCtx, oldData.settings, entry.Key, query)
 	switch {
-	case c.entries[entry.key] != entry: // the entry was dropped
-	case entry.data.Load() == oldData:
-		c.replaceLocked(entry, d) // even if d has a lower index: the servers may have come back with an older state
-	default: // another lookup has stored its result while the task waited
-		c.replaceUnlessOlderLocked(entry, d)
+	case ctx.Err() != nil:
+		return false, ctx.Err()
+	case wire.RefusedByACLs(err):
+		// The token was refused, so the data that was read with it must not be served any more.
+		s.cache.entries.Drop(entry, err)
+		return false, err
+	case err != nil:
+		oldData.unreachableSince.CompareAndSwap(0, s.now().UnixNano())
+		return false, err
 	}
-}
-
-func (c *cache) replaceUnlessOlderLocked(entry *cacheEntry, d *data) {
-	if d.index >= entry.data.Load().index {
-		c.replaceLocked(entry, d)
-	}
-}
-
-func (c *cache) replaceLocked(entry *cacheEntry, d *data) {
-	current := entry.data.Load()
-	c.instances += len(d.instances) - len(current.instances)
-	entry.data.Store(d)
-	c.shrinkLocked(entry)
-}
-
-// shrinkLocked drops arbitrary entries until the cache is within its limits. It never drops the entry spared.
-func (c *cache) shrinkLocked(spared *cacheEntry) {
-	for _, entry := range c.entries {
-		if len(c.entries) <= maxEntries && c.instances <= maxInstances {
-			return
-		}
-		if entry != spared {
-			c.dropLocked(entry)
-		}
-	}
-}
-
-// dropIdleLocked drops one entry that is kept up to date but was not used lately. It
-// returns false if there is none.
-func (c *cache) dropIdleLocked(now time.Time) bool {
-	for _, entry := range c.entries {
-		if entry.stopRefresh != nil && now.Unix()-entry.lastUsed.Load() > int64(refreshSlack/time.Second) {
-			c.dropLocked(entry)
-			return true
-		}
-	}
-	return false
-}
-
-func (c *cache) dropLocked(entry *cacheEntry) {
-	delete(c.entries, entry.key)
-	c.instances -= len(entry.data.Load().instances)
-	if entry.stopRefresh != nil {
-		c.refreshed--
-		entry.stopRefresh()
-	}
-}
-
-// dropIf drops the entries for which unwanted returns true.
-func (c *cache) dropIf(unwanted func(*cacheEntry) bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, entry := range c.entries {
-		if unwanted(entry) {
-			c.dropLocked(entry)
-		}
-	}
-}
-
-// expire drops the entries that were not used for entryIdleTimeout.
-func (c *cache) expire(now time.Time) {
-	c.dropIf(func(entry *cacheEntry) bool {
-		return now.Unix()-entry.lastUsed.Load() > int64(entryIdleTimeout/time.Second)
-	})
-}
-
-func (c *cache) clear() { c.dropIf(func(*cacheEntry) bool { return true }) }
-
-// keepFresh waits for changes with blocking queries, and stores the new data in the entry.
-func (s *Server) keepFresh(ctx context.Context, entry *cacheEntry) {
-	backoff := sleep.Backoff{First: refreshPause, Limit: refreshMaxPause}
-	var pause time.Duration
-	for {
-		oldData := entry.data.Load()
-		query := readOptions{minIndex: oldData.index, rights: oldData.rights, wait: refreshWait}
-		if oldData.unreachableSince.Load() != 0 {
-			query = readOptions{} // do not wait for the old index: the servers may come back with an older state
-		}
-		callCtx, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack) // servers add up to 1/16 as jitter
-		d, err := s.fetch(callCtx, oldData.settings, entry.key, query)
-		cancel()
-		if ctx.Err() != nil {
-			return
-		}
-		wait := time.Duration(0)
-		switch {
-		case wire.RefusedByACLs(err):
-			// The token was refused, so the data that was read with it must not be served any more.
-			s.cache.dropIf(func(other *cacheEntry) bool { return other == entry })
-			return
-		case err != nil:
-			oldData.unreachableSince.CompareAndSwap(0, s.now().UnixNano())
-			pause = backoff.After(pause)
-			wait = sleep.Jitter(pause, 0.5, 1)
-		default:
-			s.cache.replace(entry, oldData, d) // even if the index is the same: the token's permissions may have changed
-			pause = 0
-			if d.index == oldData.index {
-				wait = refreshPause // in case the server does not block
-			}
-		}
-		if !sleep.For(ctx, wait) {
-			return
-		}
-	}
+	s.cache.replace(entry, oldData, d) // even if the index is the same: the token's permissions may have changed
+	return d.index != oldData.index, nil
 }

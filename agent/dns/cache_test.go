@@ -12,6 +12,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -145,7 +146,7 @@ func TestReloadDuringLookup(t *testing.T) {
 	settings := r.settings.Load().Settings
 	settings.OnlyPassing = true
 	r.Reload(settings)
-	r.cache.put(key{form: formService, text: "web"}, old, time.Now(), r.keepFresh)
+	r.cache.put(key{form: formService, text: "web"}, old, time.Now(), r.refreshEntry)
 	get()
 	before := len(c.calledMethods())
 	for range 50 {
@@ -224,24 +225,29 @@ func TestCacheMaxAge(t *testing.T) {
 	}
 }
 
+// waits is a blocking query that gets no response.
+func waits(ctx context.Context, _ *cacheEntry) (hasChanged bool, err error) {
+	<-ctx.Done()
+	return false, ctx.Err()
+}
+
 // The late result of a blocking query does not replace newer data.
 func TestLateRefresh(t *testing.T) {
 	t.Parallel()
 	s := newServer(t, newCatalog(false))
-	stop := s.cache.run(t.Context())
+	stop := s.cache.entries.Use()
 	defer stop()
 	k := key{form: formNode, text: "n"}
 	first, second, late := &data{index: 5}, &data{index: 9}, &data{index: 7}
-	waits := func(ctx context.Context, _ *cacheEntry) { <-ctx.Done() }
 	s.cache.put(k, first, time.Now(), waits)
 	s.cache.put(k, second, time.Now(), waits)
-	entry := s.cache.entries[k]
-	if s.cache.replace(entry, first, late); entry.data.Load() != second {
-		t.Errorf("index %d", entry.data.Load().index)
+	entry := s.cache.entries.Get(k, time.Now())
+	if s.cache.replace(entry, first, late); entry.Value.Load() != second {
+		t.Errorf("index %d", entry.Value.Load().index)
 	}
 	// But after a snapshot was restored, the index may be lower.
-	if s.cache.replace(entry, second, late); entry.data.Load() != late {
-		t.Errorf("index %d", entry.data.Load().index)
+	if s.cache.replace(entry, second, late); entry.Value.Load() != late {
+		t.Errorf("index %d", entry.Value.Load().index)
 	}
 }
 
@@ -368,35 +374,37 @@ func TestCacheLimits(t *testing.T) {
 	t.Parallel()
 	c := newCatalog(false)
 	s := newServer(t, c)
-	stop := s.cache.run(t.Context())
+	stop := s.cache.entries.Use()
 	defer stop()
-	waits := func(ctx context.Context, _ *cacheEntry) { <-ctx.Done() }
 	now := time.Now()
 	for i := range 3 * maxRefreshed {
 		s.cache.put(key{form: formNode, text: fmt.Sprint(i)}, &data{}, now, waits)
 	}
-	if n := s.cache.refreshed; n != maxRefreshed || len(s.cache.entries) != n {
-		t.Errorf("%d slots, %d kept fresh", len(s.cache.entries), n)
+	if n, _ := s.cache.entries.Size(); n != maxRefreshed {
+		t.Errorf("%d kept fresh", n)
 	}
 	// A slot that was not used lately makes room.
 	s.cache.put(key{form: formNode, text: "new"}, &data{}, now.Add(time.Minute), waits)
-	if s.cache.get(key{form: formNode, text: "new"}, now) == nil || s.cache.refreshed != maxRefreshed {
-		t.Errorf("%d kept fresh", s.cache.refreshed)
+	if n, _ := s.cache.entries.Size(); s.cache.get(key{form: formNode, text: "new"}, now) == nil || n != maxRefreshed {
+		t.Errorf("%d kept fresh", n)
 	}
-	s.cache.expire(now.Add(2 * entryIdleTimeout))
-	if n := len(s.cache.entries); n != 0 {
+	s.cache.entries.DropUnused(now.Add(entryIdleTimeout))
+	if n, _ := s.cache.entries.Size(); n != 0 {
 		t.Errorf("%d slots are left that nobody asks for", n)
 	}
 	some := many(300).instances[:500]
 	for i := range 2 * maxEntries {
 		s.cache.put(key{form: formService, text: fmt.Sprint(i)}, &data{instances: some}, now, nil)
 	}
-	if len(s.cache.entries) > maxEntries || s.cache.instances > maxInstances || s.cache.instances != len(some)*len(s.cache.entries) {
-		t.Errorf("%d slots with %d instances", len(s.cache.entries), s.cache.instances)
+	if n, instances := s.cache.entries.Size(); n > maxEntries || instances > maxInstances || instances != len(some)*n {
+		t.Errorf("%d slots with %d instances", n, instances)
 	}
-	s.cache.clear()
-	if s.cache.instances != 0 || s.cache.refreshed != 0 {
-		t.Errorf("%d instances, %d kept fresh after all", s.cache.instances, s.cache.refreshed)
+	s.cache.entries.Clear()
+	for i := range maxRefreshed {
+		s.cache.put(key{form: formNode, text: fmt.Sprint(i)}, &data{}, now, waits)
+	}
+	if n, instances := s.cache.entries.Size(); instances != 0 || n != maxRefreshed {
+		t.Errorf("after it was cleared: %d instances, and room for %d that are kept fresh", instances, n)
 	}
 }
 
@@ -420,7 +428,7 @@ func TestBigServicesAreCached(t *testing.T) {
 	if d := kept("small"); d == nil || kept("small") != d {
 		t.Error("it keeps out others")
 	}
-	if n := s.cache.instances; n > 2*maxInstances {
+	if _, n := s.cache.entries.Size(); n > 2*maxInstances {
 		t.Errorf("%d instances are kept", n)
 	}
 }
@@ -440,12 +448,12 @@ func TestCacheAfterAnOutage(t *testing.T) {
 		c := filled(false)
 		c.fail = wire.ErrNoServers
 		s := newServer(t, c)
-		defer s.cache.run(t.Context())()
+		defer s.cache.entries.Use()()
 		k := key{form: formService, text: "web"}
-		s.cache.put(k, &data{settings: &generation{}, index: 1 << 40}, time.Now(), s.keepFresh)
+		s.cache.put(k, &data{settings: &generation{}, index: 1 << 40}, time.Now(), s.refreshEntry)
 		synctest.Wait()
 		c.locked(func() { c.fail = nil })
-		time.Sleep(2 * refreshPause)
+		time.Sleep(2 * refresh.Pause)
 		if d := s.cache.get(k, time.Now()); len(d.instances) == 0 {
 			t.Errorf("the cache still has the index %d", d.index)
 		}

@@ -195,7 +195,7 @@ func (s *Server) Reload(settings Settings) {
 
 func (s *Server) setGeneration(g *generation) {
 	s.settings.Store(g)
-	s.cache.clear() // it has records made with the other settings
+	s.cache.entries.Clear() // it has records made with the other settings
 }
 
 // Forget drops all cached lookups. The agent calls it when its token changes, because the source may then give

@@ -295,10 +295,10 @@ func TestUnknownNamesUseNoMemory(t *testing.T) { // not parallel: it measures th
 		}
 	}
 	ask(300)
-	before := len(s.cache.entries)
+	before, _ := s.cache.entries.Size()
 	heap := liveHeap()
 	ask(3000)
-	if after := len(s.cache.entries); after != before {
+	if after, _ := s.cache.entries.Size(); after != before {
 		t.Errorf("%d slots, then %d", before, after)
 	}
 	if grown := liveHeap() - heap; grown > 2<<20 {

@@ -82,7 +82,7 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 func (s *Server) fetchAndKeepFresh(ctx context.Context, g *generation, k key, now time.Time) (result, error) {
 	found, err := s.update(ctx, g, k, nil)
 	if err == nil && found.data.exists() {
-		s.cache.put(k, found.data, now, s.keepFresh)
+		s.cache.put(k, found.data, now, s.refreshEntry)
 	}
 	return found, err
 }

@@ -19,11 +19,11 @@ import (
 // Run keeps the cache up to date and reports the metrics until ctx ends. The server answers queries even without Run,
 // but then keeps no cache entry up to date in the background.
 func (s *Server) Run(ctx context.Context) error {
-	stop := s.cache.run(ctx)
+	stop := s.cache.entries.Use()
 	defer stop()
 	for sleep.Tick(ctx, flushEvery) {
 		s.counters.flush()
-		s.cache.expire(s.now())
+		s.cache.entries.DropUnused(s.now().Add(-entryIdleTimeout))
 	}
 	s.counters.flush()
 	return nil

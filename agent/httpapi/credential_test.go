@@ -15,8 +15,8 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
-	"lictor/agent/httpapi/reads"
 	"lictor/rpc"
+	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -306,7 +306,7 @@ func TestCachedAnswersBelongToTheirToken(t *testing.T) {
 		f.refuse = map[string]error{"Catalog.ListServices": rpc.RemoteError("Permission denied")}
 		f.servers.mu.Unlock()
 		f.change()
-		time.Sleep(2 * reads.RefreshPause)
+		time.Sleep(2 * refresh.Pause)
 		if code, _ := ask("b"); code != http.StatusForbidden {
 			t.Errorf("a token that may not read the services any more: %d", code)
 		}

@@ -1,7 +1,6 @@
 package reads
 
 import (
-	"container/list"
 	"context"
 	"errors"
 	"strconv"
@@ -13,16 +12,17 @@ import (
 	"golang.org/x/time/rate"
 
 	"lictor/internal/sleep"
+	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 )
 
-// This file has the cache for requests with ?cached. Each entry has a goroutine that keeps its answer fresh with blocking queries. The
+// This file has the cache for requests with ?cached. Blocking queries keep the answer of each entry fresh (see refresh.Cache). The
 // exception is a Volatile read, whose answer has no index to wait on (see cache_volatile.go). If the servers are unreachable, an entry
 // keeps its last answer.
 //
 // An answer must not outlive the rights with which it was read. So the token is part of the key, and an entry is dropped when the
 // token's rights change on this agent, or when the servers refuse the token. A value named rights is a stamp: a number that changes
-// when the rights of the token do. There are two stamps: this agent computes cacheEntry.rights, and the servers report Meta.Rights with
+// when the rights of the token do. There are two stamps: this agent computes cachedRead.rights, and the servers report Meta.Rights with
 // each answer.
 
 // Limits of the agent's cache. Every new combination of parameters creates an entry, so a client can create as many as it likes
@@ -34,13 +34,8 @@ const (
 	CacheTTL     = 72 * time.Hour // after the last request for an entry
 )
 
-// Pauses of the loop that keeps an entry fresh. RefreshPause is the pause after an answer
-// without changes, and the first pause after an error. RefreshMaxPause is the longest
-// pause after repeated errors.
-const (
-	RefreshPause    = time.Second
-	RefreshMaxPause = time.Minute
-)
+// RefreshMaxPause is the longest pause between two blocking queries of an entry, after repeated errors.
+const RefreshMaxPause = time.Minute
 
 // CacheConfig configures a Cache.
 type CacheConfig struct {
@@ -52,7 +47,8 @@ type CacheConfig struct {
 
 // NewCache returns an empty cache, without a limit on its rate.
 func NewCache(cfg CacheConfig) *Cache {
-	c := &Cache{cfg: cfg}
+	limits := refresh.Config{MaxEntries: CacheEntries, MaxSize: CacheBytes, MaxPause: RefreshMaxPause}
+	c := &Cache{cfg: cfg, entries: refresh.New[string, *cachedRead](limits)}
 	const noLimit, burst = 0, 1
 	c.SetRate(noLimit, burst)
 	return c
@@ -69,27 +65,16 @@ func (c *Cache) SetRate(perSecond float64, burst int) {
 }
 
 // Size returns the number of entries, and their size in bytes.
-func (c *Cache) Size() (entries, bytes int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return len(c.entries), c.bytes
-}
+func (c *Cache) Size() (entries, bytes int) { return c.entries.Size() }
 
 // Cache keeps encoded answers for requests with ?cached, and refreshes them in the background with blocking queries. It works
 // while at least one listener uses it. Otherwise, every read goes to the servers.
 type Cache struct {
 	cfg       CacheConfig
 	fetchRate atomic.Pointer[fetchRate] // see SetRate
+	entries   *refresh.Cache[string, *cachedRead]
 
-	mu      sync.Mutex      // guards the fields below and those of the entries
-	users   int             // callers of Use that have not called done
-	ctx     context.Context // ends with the last user
-	stop    context.CancelFunc
-	entries map[string]*cacheEntry
-	recent  list.List // of *cacheEntry; the most recently used entry is in front
-	bytes   int
-
-	refreshers sync.WaitGroup
+	mu sync.Mutex // guards the fields of each cachedRead, and makes the lookup and the addition of an entry one step
 }
 
 // fetchRate is how often the cache may ask the servers for one entry.
@@ -98,139 +83,64 @@ type fetchRate struct {
 	burst int
 }
 
-type cacheEntry struct {
-	key      string
-	rights   uint64        // identifies the rights that the token had on this agent when the entry was made
-	element  *list.Element // in Cache.recent; nil if the entry was dropped
-	cancel   context.CancelFunc
-	lastUsed time.Time
+type (
+	cacheEntry   = refresh.Entry[string, *cachedRead]
+	refreshQuery = refresh.Query[string, *cachedRead]
+)
+
+// cachedRead is what the cache knows about one read.
+type cachedRead struct {
+	rights uint64 // identifies the rights that the token had on this agent when the entry was made
 
 	answer    *Answer   // nil until the first answer
 	fetchedAt time.Time // when answer was fetched
-	err       error     // why there is no answer
 	lostAt    time.Time // when the servers stopped answering; zero if they answer
 	resets    int       // counts the answers with a lower index than the one before, as after a restore, or with other rights
 	// restoredAt is the highest index that a restore may have undone. A caller whose index is above that of answer, but not above
 	// restoredAt, has outdated data and must not wait (wire.RolledBack).
 	restoredAt uint64
-	changed    sleep.Signal // raised when one of the fields above changes
+	changed    sleep.Signal // raised when answer is replaced
 
 	// The following fields are for the entries of Volatile reads, which are not refreshed in the background: see confirm.
 	confirmAskedAt time.Time     // when the servers were last asked whether the rights behind answer still hold
 	confirmDone    chan struct{} // closed when the servers have answered; nil if no such request is running
 }
 
-// errDropped is returned to callers that wait for an entry that was dropped.
-var errDropped = errors.New("httpapi: the cache entry was dropped")
+// errTooLarge is the reason for dropping an entry whose answer is larger than CacheAnswer.
+var errTooLarge = errors.New("httpapi: the answer is too large for the cache")
 
 // Use keeps the cache working until done is called. The last call of done empties the
 // cache and waits for its goroutines.
 func (c *Cache) Use() (done func()) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.users++
-	if c.users == 1 {
-		c.ctx, c.stop = context.WithCancel(context.Background())
-		c.entries = map[string]*cacheEntry{}
-	}
+	release := c.entries.Use()
 	return func() {
-		c.mu.Lock()
-		c.users--
-		last := c.users == 0
-		if last {
-			for _, e := range c.entries {
-				c.drop(e, errDropped)
-			}
-			c.stop()
-		}
-		c.mu.Unlock()
-		if last {
-			c.refreshers.Wait()
-		}
+		release()
+		c.updateGauge()
 	}
-}
-
-// drop removes an entry. Callers that wait for it get err. If err is nil, they get the answer that the entry has. The caller must hold
-// c.mu.
-func (c *Cache) drop(e *cacheEntry, err error) {
-	if e.isDropped() {
-		return
-	}
-	c.recent.Remove(e.element)
-	e.element = nil
-	delete(c.entries, e.key)
-	c.updateGauge()
-	c.bytes -= e.size()
-	e.cancel()
-	e.err = err
-	if err != nil {
-		e.changed.Raise()
-	}
-}
-
-func (e *cacheEntry) isDropped() bool { return e.element == nil }
-
-func (e *cacheEntry) size() int {
-	n := len(e.key)
-	if e.answer != nil {
-		n += len(e.answer.Body)
-	}
-	return n
 }
 
 func (c *Cache) updateGauge() {
-	metrics.SetGauge([]string{"cache", "entries_count"}, float32(len(c.entries)))
+	entries, _ := c.entries.Size()
+	metrics.SetGauge([]string{"cache", "entries_count"}, float32(entries))
 }
 
-// add creates an entry. If refresh is not nil, it runs refresh to keep the entry fresh.
-// If the cache is full, the oldest entries are dropped. The caller must hold c.mu.
-func (c *Cache) add(key string, rights uint64, refresh func(context.Context, *cacheEntry)) *cacheEntry {
-	e := &cacheEntry{key: key, rights: rights}
-	var ctx context.Context
-	ctx, e.cancel = context.WithCancel(c.ctx)
-	e.element = c.recent.PushFront(e)
-	c.entries[key] = e
-	c.updateGauge()
-	c.bytes += e.size()
-	c.shrink(e)
-	if refresh != nil {
-		c.refreshers.Go(func() { refresh(ctx, e) })
-	}
-	return e
-}
-
-// shrink drops the least recently used entries until the cache is within its limits. It never drops spared.
-func (c *Cache) shrink(spared *cacheEntry) {
-	for len(c.entries) > CacheEntries || c.bytes > CacheBytes {
-		oldest := c.recent.Back().Value.(*cacheEntry)
-		if oldest == spared {
-			return
-		}
-		c.drop(oldest, errDropped)
-	}
-}
-
-// lookupOrAdd returns the entry of key, and whether it has created the entry. It returns nil if the cache is not in use.
+// lookupOrAdd returns the entry of key, and whether it has created the entry. It returns nil if the cache is not in use. If query is
+// not nil, it keeps a new entry fresh.
 //
 // If the token's rights on this agent have changed, lookupOrAdd replaces the entry: the servers may not have reported the change yet,
 // or may be unreachable.
-func (c *Cache) lookupOrAdd(key string, rights uint64, refresh func(context.Context, *cacheEntry)) (e *cacheEntry, created bool) {
+func (c *Cache) lookupOrAdd(key string, rights uint64, query refreshQuery) (e *cacheEntry, created bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.users == 0 {
+	if !c.entries.InUse() {
 		return nil, false
 	}
-	e = c.entries[key]
-	if e != nil && e.rights != rights {
-		c.drop(e, errDropped)
-		e = nil
+	if e := c.entries.Get(key, time.Now()); e != nil && e.Value.rights == rights {
+		return e, false
 	}
-	if e == nil {
-		e, created = c.add(key, rights, refresh), true
-	}
-	c.recent.MoveToFront(e.element)
-	e.lastUsed = time.Now()
-	return e, created
+	e = c.entries.Add(key, &cachedRead{rights: rights}, len(key), time.Now(), query)
+	c.updateGauge()
+	return e, e != nil
 }
 
 // put replaces the answer of an entry, and wakes the callers that wait. If the answer is larger than CacheAnswer, these callers get it,
@@ -238,30 +148,24 @@ func (c *Cache) lookupOrAdd(key string, rights uint64, refresh func(context.Cont
 func (c *Cache) put(e *cacheEntry, answer *Answer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !e.isDropped() {
-		c.bytes -= e.size()
-	}
-	if old := e.answer; old != nil {
+	cached := e.Value
+	if old := cached.answer; old != nil {
 		// After a restore or a change of the rights, an index no longer tells whether a caller has this answer.
 		if answer.Meta.Index < old.Meta.Index || wire.RightsDiffer(old.Meta.Rights, answer.Meta.Rights) {
-			e.resets++
-			e.restoredAt = max(e.restoredAt, old.Meta.Index) // servers of Consul do not report RestoredAt
+			cached.resets++
+			cached.restoredAt = max(cached.restoredAt, old.Meta.Index) // servers of Consul do not report RestoredAt
 		}
 	}
-	e.restoredAt = max(e.restoredAt, answer.Meta.RestoredAt)
-	e.confirmAskedAt = time.Now()
-	e.answer, e.fetchedAt = answer, time.Now()
-	e.err, e.lostAt = nil, time.Time{}
-	e.changed.Raise()
-	if e.isDropped() {
-		return
-	}
-	c.bytes += e.size()
+	cached.restoredAt = max(cached.restoredAt, answer.Meta.RestoredAt)
+	cached.confirmAskedAt = time.Now()
+	cached.answer, cached.fetchedAt, cached.lostAt = answer, time.Now(), time.Time{}
+	cached.changed.Raise()
 	if len(answer.Body) > CacheAnswer {
-		c.drop(e, nil)
-		return
+		c.entries.Drop(e, errTooLarge)
+	} else {
+		c.entries.SetSize(e, len(e.Key)+len(answer.Body))
 	}
-	c.shrink(e)
+	c.updateGauge()
 }
 
 // recordFailure records that a fetch has failed. It drops an entry without an answer, so that the next request tries again. It also drops
@@ -269,12 +173,13 @@ func (c *Cache) put(e *cacheEntry, answer *Answer) {
 func (c *Cache) recordFailure(e *cacheEntry, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e.answer == nil || accessWithdrawn(err) {
-		c.drop(e, err)
+	if e.Value.answer == nil || accessWithdrawn(err) {
+		c.entries.Drop(e, err)
+		c.updateGauge()
 		return
 	}
-	if e.lostAt.IsZero() {
-		e.lostAt = time.Now()
+	if e.Value.lostAt.IsZero() {
+		e.Value.lostAt = time.Now()
 	}
 }
 
@@ -288,53 +193,55 @@ func accessWithdrawn(err error) bool {
 // 0). Such servers do not end a query when the rights change.
 const unstampedWait = time.Minute
 
-// refresh keeps an entry fresh with blocking queries, until the entry is dropped. After errors it backs off. It also drops an entry
-// that nobody has used for CacheTTL.
-func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait time.Duration, accessControl bool) {
+// refresher sends the blocking queries that keep one entry fresh.
+type refresher struct {
+	cache   *Cache
+	read    Read // its options are those of the next query
+	limiter *rate.Limiter
+}
+
+func (c *Cache) newRefresher(read Read) *refresher {
+	read = read.clone()
 	o := read.Req.Options()
-	o.AllowStale, o.MaxStaleDuration = true, 0   // any server may answer
-	o.MinQueryIndex, o.MaxQueryTime = 0, maxWait // the first read does not block
-	backoff, failures := sleep.Backoff{First: RefreshPause, Limit: RefreshMaxPause}, 0
-	var limiter *rate.Limiter
-	for {
-		if p := c.fetchRate.Load(); limiter == nil || limiter.Limit() != p.limit || limiter.Burst() != p.burst {
-			limiter = rate.NewLimiter(p.limit, p.burst)
-		}
-		if limiter.Wait(ctx) != nil {
-			return
-		}
-		got, err := read.fetchCounted(ctx)
-		if ctx.Err() != nil {
-			return
-		}
-		var pause time.Duration // before the next read
-		switch {
-		case err != nil:
-			c.recordFailure(e, err)
-			o.MinQueryIndex = 0 // the servers may come back with an older state
-			failures++
-			pause = sleep.Jitter(backoff.Nth(failures), 0.5, 1)
-		default:
-			if got.Meta.Index <= o.MinQueryIndex {
-				pause = RefreshPause // nothing new: avoid a tight loop with a server that does not block
-			}
-			failures = 0
-			o.MinQueryIndex, o.KnownRights = got.Meta.Index, got.Meta.Rights // the next read waits until one of them changes
-			o.MaxQueryTime = maxWait
-			if accessControl && got.Meta.Rights == 0 {
-				o.MaxQueryTime = min(maxWait, unstampedWait)
-			}
-			c.put(e, got)
-		}
-		c.mu.Lock()
-		if time.Since(e.lastUsed) > CacheTTL {
-			metrics.IncrCounter([]string{"cache", "evict_expired"}, 1)
-			c.drop(e, errDropped)
-		}
-		c.mu.Unlock()
-		if !sleep.For(ctx, pause) {
-			return
-		}
+	o.AllowStale, o.MaxStaleDuration = true, 0              // any server may answer
+	o.MinQueryIndex, o.MaxQueryTime = 0, c.cfg.MaxQueryTime // the first read does not block
+	return &refresher{cache: c, read: read}
+}
+
+// query is the refresh.Query of the entry.
+func (r *refresher) query(ctx context.Context, e *cacheEntry) (hasChanged bool, err error) {
+	c, o := r.cache, r.read.Req.Options()
+	defer c.dropUnused()
+	if p := c.fetchRate.Load(); r.limiter == nil || r.limiter.Limit() != p.limit || r.limiter.Burst() != p.burst {
+		r.limiter = rate.NewLimiter(p.limit, p.burst)
+	}
+	if err := r.limiter.Wait(ctx); err != nil {
+		return false, err
+	}
+	got, err := r.read.fetchCounted(ctx)
+	if ctx.Err() != nil {
+		return false, ctx.Err()
+	}
+	if err != nil {
+		c.recordFailure(e, err)
+		o.MinQueryIndex = 0 // the servers may come back with an older state
+		return false, err
+	}
+	hasChanged = got.Meta.Index > o.MinQueryIndex
+	o.MinQueryIndex, o.KnownRights = got.Meta.Index, got.Meta.Rights // the next read waits until one of them changes
+	o.MaxQueryTime = c.cfg.MaxQueryTime
+	if got.Meta.Rights == 0 && c.cfg.AccessControl() {
+		o.MaxQueryTime = min(o.MaxQueryTime, unstampedWait)
+	}
+	c.put(e, got)
+	return hasChanged, nil
+}
+
+// dropUnused drops the entries that nobody has used for CacheTTL.
+func (c *Cache) dropUnused() {
+	if dropped := c.entries.DropUnused(time.Now().Add(-CacheTTL)); dropped > 0 {
+		metrics.IncrCounter([]string{"cache", "evict_expired"}, float32(dropped))
+		c.updateGauge()
 	}
 }
 
@@ -342,19 +249,21 @@ func (c *Cache) refresh(ctx context.Context, e *cacheEntry, read Read, maxWait t
 // servers' state or a change of the rights, because the index may not rise then. When timeout fires, wait returns the answer that the
 // entry has.
 //
-// hit is true if the answer was already there. If the entry was dropped, it has no later answers, and wait returns errDropped.
+// hit is true if the answer was already there. If the entry was dropped, it has no later answers, and wait returns
+// refresh.ErrDropped, or the error of the servers.
 func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 	timeout <-chan time.Time) (answer *Answer, age time.Duration, hit bool, err error) {
+	cached := e.Value
 	var resetsAtStart int
 	for firstRound := true; ; firstRound = false {
 		c.mu.Lock()
-		answer, err = e.answer, e.err
-		changed, lostAt, dropped := e.changed.Next(), e.lostAt, e.isDropped()
+		answer, err = cached.answer, e.Err()
+		changed, lostAt := cached.changed.Next(), cached.lostAt
 		if firstRound {
-			resetsAtStart = e.resets
+			resetsAtStart = cached.resets
 		}
-		reset := e.resets != resetsAtStart
-		if answer != nil && wire.RolledBack(minIndex, answer.Meta.Index, e.restoredAt) {
+		reset := cached.resets != resetsAtStart
+		if answer != nil && wire.RolledBack(minIndex, answer.Meta.Index, cached.restoredAt) {
 			reset = true
 		}
 		c.mu.Unlock()
@@ -362,20 +271,21 @@ func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 		hasHigherIndex := answer != nil && answer.Meta.Index > minIndex
 		hasNews := minIndex == 0 || hasHigherIndex || reset
 		switch {
-		case err != nil:
+		case err != nil && err != errTooLarge:
 			return nil, 0, false, err
 		case answer != nil && hasNews:
 			return answer, age, firstRound, nil
-		case dropped:
-			return nil, 0, false, errDropped
+		case err == errTooLarge:
+			return nil, 0, false, refresh.ErrDropped
 		}
 		select {
 		case <-changed:
+		case <-e.Dropped():
 		case <-ctx.Done():
 			return nil, 0, false, ctx.Err()
 		case <-timeout:
-			if answer == nil { // errDropped makes Get ask the servers itself
-				return nil, 0, false, errDropped
+			if answer == nil { // this error makes Get ask the servers itself
+				return nil, 0, false, refresh.ErrDropped
 			}
 			return answer, age, false, nil
 		}
@@ -414,15 +324,12 @@ func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer,
 		return nil, 0, false, err
 	}
 	o := read.Req.Options()
-	var refresh func(context.Context, *cacheEntry)
+	var query refreshQuery
 	if !read.Volatile {
-		clone := read.clone()
-		refresh = func(ctx context.Context, e *cacheEntry) {
-			c.refresh(ctx, e, clone, c.cfg.MaxQueryTime, c.cfg.AccessControl())
-		}
+		query = c.newRefresher(read).query
 	}
 	deadline := time.Now().Add(o.MaxQueryTime)
-	e, created := c.lookupOrAdd(key, rights, refresh)
+	e, created := c.lookupOrAdd(key, rights, query)
 	switch {
 	case e != nil && read.Volatile:
 		return c.getVolatile(ctx, e, read, c.cfg.ConfirmAfter)
@@ -435,7 +342,7 @@ func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer,
 		if err != nil && c.cfg.StopCtx.Err() != nil { // the agent stops: answer now, as if the wait were over
 			got, age, hit, err = c.wait(ctx, e, 0, nil)
 		}
-		if !errors.Is(err, errDropped) {
+		if !errors.Is(err, refresh.ErrDropped) {
 			return got, age, hit && !created, err
 		}
 		if last, _ := c.lastAnswer(e); last != nil {
@@ -453,5 +360,5 @@ func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer,
 func (c *Cache) lastAnswer(e *cacheEntry) (*Answer, time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return e.answer, time.Since(e.fetchedAt)
+	return e.Value.answer, time.Since(e.Value.fetchedAt)
 }

@@ -9,13 +9,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"golang.org/x/time/rate"
-
 	"lictor/rpc/wire"
 )
 
 func TestCacheIsBoundedInBytes(t *testing.T) {
-	var c Cache
+	c := NewCache(CacheConfig{})
 	done := c.Use()
 	for i := range 20 {
 		e, _ := c.lookupOrAdd(strconv.Itoa(i), 0, nil)
@@ -29,11 +27,9 @@ func TestCacheIsBoundedInBytes(t *testing.T) {
 	}
 	e, _ := c.lookupOrAdd("large", 0, nil)
 	c.put(e, &Answer{Body: make([]byte, CacheAnswer+1)})
-	c.mu.Lock()
-	if c.entries["large"] != nil || e.answer == nil {
+	if c.entries.Get("large", time.Now()) != nil || e.Value.answer == nil {
 		t.Error("a large answer was kept, or not given out")
 	}
-	c.mu.Unlock()
 	done()
 	defer c.Use()()
 	if n, b := c.Size(); n != 0 || b != 0 {
@@ -44,9 +40,8 @@ func TestCacheIsBoundedInBytes(t *testing.T) {
 // After many requests for the same read have ended, nothing is left running.
 func TestCacheEndsWithItsUsers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var c Cache
+		c := NewCache(CacheConfig{MaxQueryTime: time.Minute, AccessControl: func() bool { return false }})
 		done, done2 := c.Use(), c.Use()
-		c.fetchRate.Store(&fetchRate{rate.Inf, 1})
 		newRead := func(name string) Read {
 			return Read{Name: name, Req: &wire.DCSpecificRequest{}, Fetch: func(ctx context.Context, req wire.ReadRequest) (*Answer, error) {
 				if req.Options().MinQueryIndex == 0 {
@@ -59,9 +54,7 @@ func TestCacheEndsWithItsUsers(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 50 {
 			wg.Go(func() {
-				e, _ := c.lookupOrAdd(fmt.Sprint(i%5), 0, func(ctx context.Context, e *cacheEntry) {
-					c.refresh(ctx, e, newRead(fmt.Sprint(i)), time.Minute, false)
-				})
+				e, _ := c.lookupOrAdd(fmt.Sprint(i%5), 0, c.newRefresher(newRead(fmt.Sprint(i))).query)
 				if e == nil {
 					t.Error("the cache does not work")
 					return

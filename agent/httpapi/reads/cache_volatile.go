@@ -63,13 +63,15 @@ func youngEnough(o *wire.QueryOptions, age time.Duration) bool {
 // agent cannot check that itself: a prepared query may have a token of its own, and may run in another datacenter. confirm waits for at
 // most confirmTimeout, and returns an error if the servers refuse the request.
 func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read, interval time.Duration) error {
+	cached := e.Value
 	c.mu.Lock()
-	if e.confirmDone == nil && !e.isDropped() && time.Since(e.confirmAskedAt) >= interval {
-		e.confirmDone, e.confirmAskedAt = make(chan struct{}), time.Now()
-		cacheCtx, clone := c.ctx, read.clone()
-		c.refreshers.Go(func() { c.askAgain(cacheCtx, e, clone) })
+	if cached.confirmDone == nil && e.Err() == nil && time.Since(cached.confirmAskedAt) >= interval {
+		clone := read.clone()
+		if c.entries.Go(func(ctx context.Context) { c.askAgain(ctx, e, clone) }) {
+			cached.confirmDone, cached.confirmAskedAt = make(chan struct{}), time.Now()
+		}
 	}
-	done, begun := e.confirmDone, e.confirmAskedAt
+	done, begun := cached.confirmDone, cached.confirmAskedAt
 	c.mu.Unlock()
 	if done != nil { // askAgain is running, and all requests share one timeout from its start
 		select {
@@ -79,10 +81,8 @@ func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read, interval 
 			return ctx.Err()
 		}
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if accessWithdrawn(e.err) {
-		return e.err
+	if err := e.Err(); accessWithdrawn(err) {
+		return err
 	}
 	return nil
 }
@@ -101,6 +101,6 @@ func (c *Cache) askAgain(ctx context.Context, e *cacheEntry, read Read) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	close(e.confirmDone)
-	e.confirmDone, e.confirmAskedAt = nil, time.Now()
+	close(e.Value.confirmDone)
+	e.Value.confirmDone, e.Value.confirmAskedAt = nil, time.Now()
 }
