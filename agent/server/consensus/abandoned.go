@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"lictor/internal/atomicfile"
@@ -36,9 +35,19 @@ func (st *storage) markRestoring() error {
 	return atomicfile.Write(filepath.Join(st.dir, restoringFile), nil, 0o600)
 }
 
+// isRestoring reports whether this server has begun a restore, and does not know yet that a majority has its snapshot.
+func (st *storage) isRestoring() bool { return st.restoring.Load() }
+
+// markContradicted makes the next start throw the newest snapshot away.
+func (st *storage) markContradicted() error {
+	newest := st.newestSnapshot()
+	end := termAndIndex(&raft.SnapshotMeta{Index: newest.Index, Term: newest.Term})
+	return atomicfile.Write(filepath.Join(st.dir, contradictedFile), []byte(end), 0o600)
+}
+
 // cleanUpRestore deletes the marker files of a restore, and the abandoned snapshots. It is called when a majority has
 // the snapshot of the restore, or when this server does not use that snapshot.
-func (st *storage) cleanUpRestore(log hclog.Logger) {
+func (st *storage) cleanUpRestore() {
 	if st.dir == "" {
 		return
 	}
@@ -53,7 +62,7 @@ func (st *storage) cleanUpRestore(log hclog.Logger) {
 		err = errors.Join(err, os.RemoveAll(folder+unfinishedSuffix))
 	}
 	if err != nil {
-		log.Warn("could not delete what is left of a restore", "error", err)
+		st.log.Warn("could not delete what is left of a restore", "error", err)
 	}
 }
 

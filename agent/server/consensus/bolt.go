@@ -62,9 +62,9 @@ func (s BoltSettings) skipsFreelist() bool {
 }
 
 // warnIfFreelistIsNeeded warns if NoFreelistSync has no effect. The state can tell that only after this server has caught up.
-func (n *Node) warnIfFreelistIsNeeded() {
-	if s := n.cfg.Bolt; n.store.bolt() != nil && s.NoFreelistSync && !s.skipsFreelist() {
-		n.log.Warn("no_freelist_sync has no effect until the takeover is finished: " +
+func (st *storage) warnIfFreelistIsNeeded() {
+	if bolt := st.bolt(); bolt != nil && bolt.settings.NoFreelistSync && !bolt.settings.skipsFreelist() {
+		st.log.Warn("no_freelist_sync has no effect until the takeover is finished: " +
 			"after a crash, Consul before 1.11 could not open raft.db")
 	}
 }

@@ -82,7 +82,7 @@ func (n *Node) catchUp(lastAtStart uint64) {
 	if n.pollUntil(n.runCtx, catchUpEvery, func() bool { return n.hasApplied(index) }) == nil {
 		n.age.recordUpToDate(reachedAt)
 		n.caughtUp.Store(true)
-		n.warnIfFreelistIsNeeded()
+		n.store.warnIfFreelistIsNeeded()
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
@@ -84,9 +83,11 @@ const (
 
 // manageDiskSpace measures the disk, and takes a snapshot when the log has grown by journal.snapshotAfterBytes. While the disk is
 // nearly full, it also takes a snapshot from time to time if anything was written: after clients have deleted data, the
-// new snapshot is smaller, and the log gets shorter.
-func (n *Node) manageDiskSpace() {
-	j := n.store.journal
+// new snapshot is smaller, and the log gets shorter. It runs until ctx ends.
+//
+// takeSnapshot makes Raft take a snapshot, and keep at most maxTrailing of the entries that it covers. 0 means no limit.
+func (st *storage) manageDiskSpace(ctx context.Context, takeSnapshot func(maxTrailing uint64) error) {
+	j := st.journal
 	tick := time.NewTimer(sleep.Aligned(diskCheckEvery))
 	defer tick.Stop()
 	pressure := PressureNone
@@ -97,34 +98,34 @@ func (n *Node) manageDiskSpace() {
 			due = nil // the request stays in the channel until the pause is over
 		}
 		select {
-		case <-n.runCtx.Done():
+		case <-ctx.Done():
 			return
 		case <-due:
 			begin := time.Now()
-			err := n.shortenLog()
+			err := st.shortenLog(takeSnapshot)
 			// After a failure, or on a nearly full disk, pause for at least ten times as long as this attempt took.
 			switch took := time.Since(begin); {
-			case errors.Is(err, ErrShutdown):
+			case errors.Is(err, raft.ErrRaftShutdown):
 			case err != nil:
-				n.log.Warn("could not take a snapshot to shorten the log, trying again", "error", err)
+				st.log.Warn("could not take a snapshot to shorten the log, trying again", "error", err)
 				earliestSnapshot = time.Now().Add(max(failedSnapshotPause, 10*took))
 				j.requestSnapshot()
-			case n.DiskPressure() != PressureNone:
+			case st.diskPressure() != PressureNone:
 				earliestSnapshot = time.Now().Add(max(fullDiskSnapshotPause, 10*took))
 			}
 		case <-tick.C:
 			tick.Reset(sleep.Aligned(diskCheckEvery))
-			pressure = n.checkDiskSpace(pressure)
+			pressure = st.checkDiskSpace(pressure)
 		}
 	}
 }
 
 // checkDiskSpace measures the disk and returns its DiskPressure. It logs a change from lastPressure. If the disk is nearly full and the log
 // has grown, it requests a snapshot.
-func (n *Node) checkDiskSpace(lastPressure DiskPressure) DiskPressure {
-	j := n.store.journal
+func (st *storage) checkDiskSpace(lastPressure DiskPressure) DiskPressure {
+	j := st.journal
 	j.disk.measure(0) // updates the pressure and the free bytes; its error matters only to a write
-	pressure, free := n.DiskPressure(), j.disk.free.Load()
+	pressure, free := st.diskPressure(), j.disk.free.Load()
 	metrics.SetGauge([]string{"raft", "disk_free"}, float32(free))
 	if pressure != PressureNone && j.bytesSinceSnapshot.Load() > 0 {
 		j.requestSnapshot()
@@ -132,64 +133,25 @@ func (n *Node) checkDiskSpace(lastPressure DiskPressure) DiskPressure {
 	switch {
 	case pressure == lastPressure:
 	case pressure == PressureNone:
-		n.log.Info("the disk of data_dir has room again", "free_mb", free>>20)
+		st.log.Info("the disk of data_dir has room again", "free_mb", free>>20)
 	default:
-		n.log.Error("the disk of data_dir is nearly full: make room on it, or the servers must refuse writes",
+		st.log.Error("the disk of data_dir is nearly full: make room on it, or the servers must refuse writes",
 			"free_mb", free>>20, "dir", j.disk.dir)
 	}
 	return pressure
 }
 
-// shortenLog takes a snapshot and deletes the part of the log that is no longer needed. For this one snapshot, it lowers Raft's
-// TrailingLogs so that the log keeps about as many bytes as are written between two snapshots. That may be fewer entries than
-// raft_trailing_logs.
-func (n *Node) shortenLog() error {
-	maxTrailing, err := n.store.trailingEntries(n.store.journal.snapshotAfterBytes())
+// shortenLog takes a snapshot and deletes the part of the log that is no longer needed. The log keeps about as many bytes
+// as are written between two snapshots. That may be fewer entries than raft_trailing_logs.
+func (st *storage) shortenLog(takeSnapshot func(maxTrailing uint64) error) error {
+	maxTrailing, err := st.trailingEntries(st.journal.snapshotAfterBytes())
 	if err != nil {
 		return err
 	}
-	if err := n.tune(func(t *tuning) { t.maxTrailing = maxTrailing }); err != nil {
-		return err
-	}
-	defer n.tune(func(t *tuning) { t.maxTrailing = 0 })
-	err = n.waitFuture(context.Background(), n.raft.Snapshot())
+	err = takeSnapshot(maxTrailing)
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
-		n.store.journal.bytesSinceSnapshot.Store(0)
+		st.journal.bytesSinceSnapshot.Store(0)
 		return nil
 	}
 	return err
-}
-
-// tuning has the settings of Raft that can change while it runs.
-type tuning struct {
-	mu          sync.Mutex            // guards the fields below
-	configured  raft.ReloadableConfig // what the agent's configuration asks for
-	maxTrailing uint64                // the limit that shortenLog sets for configured.TrailingLogs; 0 means no limit
-}
-
-// tune changes the settings, and gives them to Raft.
-func (n *Node) tune(change func(*tuning)) error {
-	t := &n.tuning
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	change(t)
-	effective := t.configured
-	if t.maxTrailing > 0 {
-		effective.TrailingLogs = min(effective.TrailingLogs, t.maxTrailing)
-	}
-	return n.raft.ReloadConfig(effective)
-}
-
-// DiskPressure returns how full this server's disk is. It is PressureNone for a node without a
-// data directory.
-func (n *Node) DiskPressure() DiskPressure {
-	if n.store.journal == nil {
-		return PressureNone
-	}
-	return DiskPressure(n.store.journal.disk.pressure.Load())
-}
-
-// DiskRunsLow reports whether the free space on this server's disk is near its reserve, or below it.
-func (n *Node) DiskRunsLow() bool {
-	return n.store.journal != nil && n.store.journal.disk.nearReserve.Load()
 }

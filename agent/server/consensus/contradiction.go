@@ -2,12 +2,9 @@ package consensus
 
 import (
 	"errors"
-	"path/filepath"
 	"slices"
 
 	"github.com/hashicorp/raft"
-
-	"lictor/internal/atomicfile"
 )
 
 // This file detects a snapshot that was restored but never committed.
@@ -57,7 +54,7 @@ func (n *Node) contradicts(message any) bool {
 // this server has taken of its own log is committed, and is never discarded, whatever a leader sends.
 func (n *Node) mayBeUncommitted(snapshot *raft.Log) bool {
 	// This server has run a restore as the leader, and does not know yet that a majority has the snapshot.
-	if n.store.restoring.Load() {
+	if n.store.isRestoring() {
 		return true
 	}
 	// Otherwise the snapshot can be uncommitted only if a leader has sent it. The log shows where the snapshot came from. When a
@@ -68,11 +65,4 @@ func (n *Node) mayBeUncommitted(snapshot *raft.Log) bool {
 	installedFromLeader := isLogEmpty || first > snapshot.Index
 	// Only committed entries are applied. So an applied entry after the snapshot proves that the snapshot is committed too.
 	return err == nil && installedFromLeader && n.raft.AppliedIndex() <= snapshot.Index
-}
-
-// markContradicted makes the next start throw the newest snapshot away.
-func (st *storage) markContradicted() error {
-	newest := st.newestSnapshot()
-	end := termAndIndex(&raft.SnapshotMeta{Index: newest.Index, Term: newest.Term})
-	return atomicfile.Write(filepath.Join(st.dir, contradictedFile), []byte(end), 0o600)
 }

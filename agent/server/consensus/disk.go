@@ -42,7 +42,7 @@ type disk struct {
 	minFree     atomic.Int64  // Settings.MinFreeDisk
 	pressure    atomic.Int32  // the DiskPressure at the last measurement
 	free        atomic.Uint64 // free bytes at the last measurement
-	nearReserve atomic.Bool   // see Node.DiskRunsLow
+	nearReserve atomic.Bool   // see storage.diskRunsLow
 }
 
 // diskUsage measures the disk of dir, which is DATA/raft. If the log or the snapshots are on other disks, it returns the
@@ -145,3 +145,23 @@ func (d *disk) measure(writeSize int64) error {
 
 // measureEveryBytes is the number of written bytes after which the disk is measured again.
 const measureEveryBytes = 1 << 20
+
+// diskPressure returns how full the disk was at the last measurement. It is PressureNone if everything is in memory.
+func (st *storage) diskPressure() DiskPressure {
+	if st.journal == nil {
+		return PressureNone
+	}
+	return DiskPressure(st.journal.disk.pressure.Load())
+}
+
+// diskRunsLow reports whether the free space on the disk is near its reserve, or below it.
+func (st *storage) diskRunsLow() bool {
+	return st.journal != nil && st.journal.disk.nearReserve.Load()
+}
+
+// setMinFreeDisk changes Settings.MinFreeDisk. It takes effect at the next measurement.
+func (st *storage) setMinFreeDisk(bytes int64) {
+	if st.journal != nil {
+		st.journal.disk.minFree.Store(bytes)
+	}
+}

@@ -114,6 +114,12 @@ func (n *Node) DiskFault() error {
 	return nil
 }
 
+// DiskPressure returns how full this server's disk is. It is PressureNone for a node without a data directory.
+func (n *Node) DiskPressure() DiskPressure { return n.store.diskPressure() }
+
+// DiskRunsLow reports whether the free space on this server's disk is near its reserve, or below it.
+func (n *Node) DiskRunsLow() bool { return n.store.diskRunsLow() }
+
 // diskCheckKey is the key in the stable store that runDiskChecks writes. It is never read.
 var diskCheckKey = []byte("LastProbe")
 

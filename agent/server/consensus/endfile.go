@@ -15,7 +15,7 @@ import (
 // next start, entries were lost. Without this file, the loss of the last entries would look like a torn write.
 type endRecord struct {
 	LastIndex  uint64 `json:"last_index"`
-	LogMayMove bool   `json:"log_may_move,omitzero"` // see Node.logMayMove
+	LogMayMove bool   `json:"log_may_move,omitzero"` // see storage.mayDropRaftDB
 	progress
 }
 
@@ -59,11 +59,12 @@ func (st *storage) checkEnd(lastIndex, lastTerm, snapshotIndex uint64) error {
 	return nil
 }
 
-// closeCleanly closes the log and writes end.json.
-func (st *storage) closeCleanly(p progress, logMayMove bool) error {
+// closeCleanly closes the log and writes end.json. caughtUp says whether the state has caught up with a leader since the start.
+func (st *storage) closeCleanly(p progress, caughtUp bool) error {
 	if st.dir == "" {
 		return nil
 	}
+	logMayMove := st.mayDropRaftDB(caughtUp)
 	st.verifyVote()
 	lastIndex, err := st.logs.LastIndex()
 	err = errors.Join(err, st.close())

@@ -1,9 +1,9 @@
 package consensus
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"sync"
 	"time"
 
@@ -56,7 +56,7 @@ func (d *damage) generationOf(p part) generation {
 	return generation{p, d.healings[p]}
 }
 
-// report records that a part is damaged, and wakes Node.heal. It logs and counts the damage only once until the part is healed.
+// report records that a part is damaged, and wakes storage.heal. It logs and counts the damage only once until the part is healed.
 //
 // It ignores a generation that is already replaced, because a read of the old data can end after the healing. If the new data is
 // damaged too, the next read finds that.
@@ -110,101 +110,39 @@ func readEntry(log raft.LogStore, index uint64, entry *raft.Log) (err error) {
 	return &entryError{index, err}
 }
 
-// raftReads is the log store that Raft reads from. It decides what happens when an entry cannot be read, and where an
-// empty log ends. Only Raft's goroutines may use it, because GetLog may end the calling goroutine.
-type raftReads struct {
-	*raftWrites
-}
-
-// GetLog implements raft.LogStore.
-func (r raftReads) GetLog(index uint64, entry *raft.Log) error {
-	err := r.LogStore.GetLog(index, entry)
-	startedRaft := r.n.startedRaft.Load()
-	if err == nil || err == raft.ErrLogNotFound || startedRaft == nil {
-		return err
-	}
-	// The entry cannot be read. If it is not applied yet, no snapshot can replace it.
-	if index > startedRaft.AppliedIndex() {
-		mayRetry := index > startedRaft.CommitIndex() && !errors.Is(err, ErrCorrupt)
-		if mayRetry {
-			return err // Raft is not applying the entry yet, and will read it again
-		}
-		r.n.haltAfterReadError(err)
-		runtime.Goexit() // Raft panics if it cannot read an entry that it has to apply
-	}
-	// The entry is applied, so a leader is reading it for a follower. ErrLogNotFound makes Raft send the newest snapshot instead.
-	// That is safe only if the snapshot covers the entry: an older snapshot would roll the follower back.
-	if snapshot := r.n.store.newestSnapshot(); snapshot != nil && snapshot.Index >= index {
-		return raft.ErrLogNotFound
-	}
-	return errHealing
-}
-
-// LastIndex implements raft.LogStore. For a running Raft, the log never ends before the newest snapshot. Raft subtracts the snapshot's
-// index from this one to see whether another snapshot is due. With the 0 of an empty log, that would overflow, and one would always be due.
-func (r raftReads) LastIndex() (uint64, error) {
-	last, err := r.LogStore.LastIndex()
-	return max(last, r.snapshotIndex()), err
-}
-
-// FirstIndex implements raft.LogStore. An empty log begins after its LastIndex, so that Raft finds nothing to delete.
-func (r raftReads) FirstIndex() (uint64, error) {
-	first, err := r.LogStore.FirstIndex()
-	if covered := r.snapshotIndex(); first == 0 && covered > 0 {
-		first = covered + 1
-	}
-	return first, err
-}
-
-// snapshotIndex returns the last index of the newest snapshot. It returns 0 while Raft starts, because Raft then reads the last entry.
-func (r raftReads) snapshotIndex() uint64 {
-	if snapshot := r.n.store.newestSnapshot(); snapshot != nil && r.n.startedRaft.Load() != nil {
-		return snapshot.Index
-	}
-	return 0
-}
-
-// errHealing makes Raft try again later.
-var errHealing = errors.New("the entry is damaged, and the snapshot that replaces it is not complete yet")
-
-// haltAfterReadError halts the node because it cannot read an entry that it has not applied.
-func (n *Node) haltAfterReadError(err error) {
-	n.machine.haltWith(fmt.Errorf("consensus: this server stops, because it needs an entry that it cannot read: %w; check the disk, and "+
-		"start the agent again. If the log is still damaged and other servers have the data, move %s away and start this server empty: "+
-		"the leader fills it again", err, n.store.dir))
-}
-
 // verifyVoteEvery is how often heal verifies the stored vote.
 const verifyVoteEvery = 5 * time.Second
 
 // healBackoff spaces the attempts to replace damaged data.
 var healBackoff = sleep.Backoff{First: time.Second, Limit: time.Minute}
 
-// heal replaces what is found damaged, until the node stops.
-func (n *Node) heal() {
+// heal replaces what is found damaged, until ctx ends. takeSnapshot makes Raft take a snapshot, and appliedIndex returns Raft's
+// applied index. heal calls halt if an entry is lost that is not applied yet.
+func (st *storage) heal(ctx context.Context, takeSnapshot func() error, appliedIndex func() uint64, halt func(error)) {
+	dropLog := func() error { return st.dropDamagedLog(appliedIndex, halt) }
 	tick := time.NewTimer(sleep.Aligned(verifyVoteEvery))
 	defer tick.Stop()
 	var retry <-chan time.Time // nil unless the last attempt has failed
 	var pause time.Duration
 	for {
 		select {
-		case <-n.runCtx.Done():
+		case <-ctx.Done():
 			return
 		case <-tick.C:
 			tick.Reset(sleep.Aligned(verifyVoteEvery))
-			n.store.verifyVote()
+			st.verifyVote()
 			continue
-		case <-n.store.damage.found:
+		case <-st.damage.found:
 		case <-retry:
 		}
 		begin := time.Now()
-		err := n.replaceDamaged()
-		if err == nil || n.stopped() {
+		err := st.replaceDamaged(takeSnapshot, dropLog)
+		if err == nil || ctx.Err() != nil {
 			retry = nil
 			pause = 0
 			continue
 		}
-		n.log.Warn("could not replace the damaged data yet, trying again", "error", err)
+		st.log.Warn("could not replace the damaged data yet, trying again", "error", err)
 		pause = healBackoff.After(pause)
 		retry = time.After(max(pause, 2*time.Since(begin)))
 	}
@@ -224,21 +162,16 @@ func (st *storage) verifyVote() {
 }
 
 // replaceDamaged takes a snapshot, and then deletes what is damaged: the old snapshot, or the log up to the new snapshot.
-func (n *Node) replaceDamaged() error {
-	damage := n.store.damage
+func (st *storage) replaceDamaged(takeSnapshot, dropLog func() error) error {
+	damage := st.damage
 	if !damage.has(partLog) && !damage.has(partSnapshot) {
 		return nil
 	}
-	// A snapshot ends with the last entry that the state machine has received. The state machine does not receive the
-	// no-op entry with which a leader begins its term, so a barrier lets the snapshot cover that entry too.
-	if n.IsLeader() {
-		_ = n.Barrier(n.runCtx) // if the barrier fails, the snapshot may still be enough
-	}
-	err := n.waitFuture(n.runCtx, n.raft.Snapshot())
+	err := takeSnapshot()
 	if err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return err
 	}
-	dropByPart := map[part]func() error{partLog: n.dropDamagedLog, partSnapshot: n.store.snaps.dropDamaged}
+	dropByPart := map[part]func() error{partLog: dropLog, partSnapshot: st.snaps.dropDamaged}
 	for p, drop := range dropByPart {
 		if !damage.has(p) {
 			continue
@@ -253,19 +186,19 @@ func (n *Node) replaceDamaged() error {
 
 // dropDamagedLog keeps only the entries after the newest snapshot. A disk that has damaged one entry may have damaged
 // more, and the next start would refuse any file with a damaged entry.
-func (n *Node) dropDamagedLog() error {
+func (st *storage) dropDamagedLog(appliedIndex func() uint64, halt func(error)) error {
 	lastCoveredIndex := uint64(0)
-	if snapshot := n.store.newestSnapshot(); snapshot != nil {
-		lastCoveredIndex = min(snapshot.Index, n.raft.AppliedIndex())
+	if snapshot := st.newestSnapshot(); snapshot != nil {
+		lastCoveredIndex = min(snapshot.Index, appliedIndex())
 	}
-	err := n.store.files.keepFrom(lastCoveredIndex + 1)
+	err := st.files.keepFrom(lastCoveredIndex + 1)
 	var readErr *entryError
-	lostUnappliedEntry := errors.As(err, &readErr) && errors.Is(err, ErrCorrupt) && readErr.index > n.raft.AppliedIndex()
+	lostUnappliedEntry := errors.As(err, &readErr) && errors.Is(err, ErrCorrupt) && readErr.index > appliedIndex()
 	if lostUnappliedEntry {
-		n.haltAfterReadError(err)
+		halt(err)
 	}
 	if err != nil {
 		return err
 	}
-	return n.store.logs.DeleteRange(1, 0) // this empty range deletes nothing, but makes entryCache forget the deleted entries
+	return st.logs.DeleteRange(1, 0) // this empty range deletes nothing, but makes entryCache forget the deleted entries
 }

@@ -75,8 +75,7 @@ func (j *journal) GetLog(index uint64, entry *raft.Log) error {
 // before, so the transport checks for this type.
 const placeholderType raft.LogType = math.MaxUint8
 
-var errPlaceholder = errors.New("a snapshot has just replaced the entries")
-
+// hasPlaceholder reports whether one of the entries stands for the last entry of a snapshot, and so must not be sent.
 func hasPlaceholder(entries []*raft.Log) bool {
 	return slices.ContainsFunc(entries, func(e *raft.Log) bool { return e.Type == placeholderType })
 }
@@ -236,6 +235,7 @@ func (j *journal) requestSnapshot() {
 	sleep.Wake(j.snapshotDue)
 }
 
+// sizeOf returns the bytes of data in the entries.
 func sizeOf(entries []*raft.Log) (size int64) {
 	for _, e := range entries {
 		size += int64(len(e.Data))

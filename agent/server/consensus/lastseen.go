@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 
 	"lictor/internal/atomicfile"
 	"lictor/internal/folder"
+	"lictor/internal/sleep"
 	"lictor/internal/textfile"
 )
 
@@ -116,18 +118,19 @@ const (
 	clockEvery    = time.Minute // between two looks at the wall clock, which somebody may have corrected
 )
 
-// refreshLastSeen keeps the metadata file up to date, until the node stops.
-func (n *Node) refreshLastSeen() {
+// refreshLastSeen keeps the metadata file up to date, until ctx ends.
+func (st *storage) refreshLastSeen(ctx context.Context) {
 	var lastWritten time.Time
-	n.pollUntil(n.runCtx, clockEvery, func() bool {
+	for {
 		now := time.Now().Round(0) // without the monotonic reading
-		if now.Sub(lastWritten).Abs() < lastSeenEvery {
-			return false
+		if now.Sub(lastWritten).Abs() >= lastSeenEvery {
+			lastWritten = now
+			if err := writeLastSeen(st.dataDir); err != nil {
+				st.log.Warn("could not note that this server was seen", "file", metadataFile, "error", err)
+			}
 		}
-		lastWritten = now
-		if err := writeLastSeen(n.cfg.DataDir); err != nil {
-			n.log.Warn("could not note that this server was seen", "file", metadataFile, "error", err)
+		if !sleep.Tick(ctx, clockEvery) {
+			return
 		}
-		return false
-	})
+	}
 }

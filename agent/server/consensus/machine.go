@@ -13,16 +13,11 @@ import (
 
 // machine wraps the state machine for Raft. It tracks the applied index, and halts the node at an entry or a snapshot that the
 // state machine cannot read.
-//
-// While Raft starts, machine refuses all older snapshots once the newest one could not be restored. Raft would otherwise fall back
-// to an older snapshot, although the log may lack the entries that follow it.
 type machine struct {
 	raft.BatchingFSM
-	maySnapshot func() error       // see Config.MaySnapshot
-	onLoaded    func(index uint64) // see Config.SnapshotLoaded
-	journal     *journal           // nil if the log is in memory
-	started     atomic.Bool        // Raft has started
-	restoreErr  error              // why the newest snapshot could not be restored; not used after started is set
+	maySnapshot func() error // see Config.MaySnapshot
+	store       *storage
+	started     atomic.Bool // Raft has started
 
 	applied  atomic.Uint64 // index of the last entry that was applied since the start
 	restores atomic.Uint64 // number of calls of Restore since the start
@@ -77,35 +72,13 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 
 // Restore implements raft.FSM. After the start, it halts the node if the snapshot is from a newer program.
 func (m *machine) Restore(r io.ReadCloser) error {
-	if m.started.Load() {
-		m.restores.Add(1)
-		err := m.load(r)
-		if err == nil && m.journal != nil {
-			m.journal.justRestored.Store(true)
-		}
-		if errors.Is(err, fsm.ErrUnknownEntry) || errors.Is(err, fsm.ErrSnapshotVersion) {
-			m.haltWith(err)
-		}
-		return err
+	if !m.started.Load() {
+		return m.store.loadSnapshot(r, m.BatchingFSM.Restore)
 	}
-	if m.restoreErr != nil {
-		r.Close()
-		return errNewerSnapshotFailed
+	m.restores.Add(1)
+	err := m.store.loadSnapshot(r, m.BatchingFSM.Restore)
+	if errors.Is(err, fsm.ErrUnknownEntry) || errors.Is(err, fsm.ErrSnapshotVersion) {
+		m.haltWith(err)
 	}
-	m.restoreErr = m.load(r)
-	return m.restoreErr
-}
-
-// load passes a snapshot to the state machine, and then reports its index.
-func (m *machine) load(r io.ReadCloser) error {
-	if err := m.BatchingFSM.Restore(r); err != nil {
-		return err
-	}
-	if wrapper, isWrapped := r.(raft.ReadCloserWrapper); isWrapped {
-		r = wrapper.WrappedReadCloser()
-	}
-	if snapshot, hasIndex := r.(indexedReader); hasIndex && m.onLoaded != nil {
-		m.onLoaded(snapshot.index)
-	}
-	return nil
+	return err
 }

@@ -28,11 +28,11 @@ const (
 	unusedPrefix = "wal.unused-" // prefix of the new name for an old folder wal (see setAsideUnused)
 )
 
-// logMayMove reports whether this server uses raft.db, and knows that the cluster cannot roll back to Consul. Until the server has
+// mayDropRaftDB reports whether this server uses raft.db, and knows that the cluster cannot roll back to Consul. Until the server has
 // caught up, its state may lack the entries that show that the cluster was taken over from Consul.
-func (n *Node) logMayMove() bool {
-	mayRollBack := n.cfg.Bolt.MayRollBack
-	return n.store.bolt() != nil && n.CaughtUp() && mayRollBack != nil && !mayRollBack()
+func (st *storage) mayDropRaftDB(caughtUp bool) bool {
+	bolt := st.bolt()
+	return bolt != nil && caughtUp && bolt.settings.MayRollBack != nil && !bolt.settings.MayRollBack()
 }
 
 // move is one attempt to move the log.
@@ -60,7 +60,7 @@ func (st *storage) moveLogIfDue(cfg *Config, d *disk, snapshots []*raft.Snapshot
 	begun := time.Now()
 	if err := m.run(); err != nil {
 		if errors.Is(err, ErrCorrupt) {
-			st.damage.report(st.damage.generationOf(partLog), err) // Node.heal replaces the entry, so that the next move succeeds
+			st.damage.report(st.damage.generationOf(partLog), err) // storage.heal replaces the entry, so that the next move succeeds
 		}
 		if m.target != nil {
 			m.target.Close()
@@ -71,7 +71,7 @@ func (st *storage) moveLogIfDue(cfg *Config, d *disk, snapshots []*raft.Snapshot
 	}
 	m.reportStep("raft.db is deleted")
 	m.source.Close()
-	st.files, st.close = m.target, m.target.Close
+	st.files = m.target
 	// Raft must not write before the deletion is durable. If a crash brought raft.db back, those writes would be lost.
 	if err := cleanUpMove(st.dir); err != nil {
 		return fmt.Errorf("consensus: finish the move of the log from raft.db to the folder wal: %w; no data is lost: "+

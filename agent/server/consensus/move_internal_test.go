@@ -34,6 +34,7 @@ func storageConfig(dir string) *Config {
 	return &Config{
 		DataDir: dir, SegmentSize: 8 << 10, NoLogCache: true, Log: hclog.NewNullLogger(),
 		CheckEntry: accept, CheckSnapshot: accept, Checked: func(StoredLog) error { return nil },
+		Bolt: BoltSettings{MayRollBack: func() bool { return false }},
 	}
 }
 

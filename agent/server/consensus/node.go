@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -102,7 +101,7 @@ const (
 )
 
 // New opens the log and the snapshots. It does not contact other servers. If New or Start
-// returns an error, the log and the snapshots on disk are unchanged, except for what storage.prepareStart has cleaned up,
+// returns an error, the log and the snapshots on disk are unchanged, except for what storage.start has cleaned up,
 // and for the move of the log out of raft.db (see move.go).
 func New(cfg Config) (*Node, error) {
 	if err := cfg.check(); err != nil {
@@ -153,9 +152,9 @@ func (n *Node) Start() (err error) {
 		n.tasks.Go(n.watchConnections)
 	}
 	if cfg.DataDir != "" {
-		n.tasks.Go(n.refreshLastSeen)
-		n.tasks.Go(n.manageDiskSpace)
-		n.tasks.Go(n.heal)
+		n.tasks.Go(func() { n.store.refreshLastSeen(n.runCtx) })
+		n.tasks.Go(func() { n.store.manageDiskSpace(n.runCtx, n.snapshotToShortenLog) })
+		n.tasks.Go(func() { n.store.heal(n.runCtx, n.snapshotToHeal, n.raft.AppliedIndex, n.haltAfterReadError) })
 		n.tasks.Go(n.runDiskChecks)
 		n.tasks.Go(n.reportDisk)
 	}
@@ -169,33 +168,18 @@ func (n *Node) Start() (err error) {
 	return nil
 }
 
-// start creates the Raft instance from the files on disk. Before that, it applies peers.json, and bootstraps a cluster if there
-// are no other servers to ask. After an error, it calls the undo function of prepareStart.
-func (n *Node) start(rc *raft.Config) (err error) {
-	n.machine = &machine{
-		BatchingFSM: n.cfg.FSM, maySnapshot: n.cfg.MaySnapshot, onLoaded: n.cfg.SnapshotLoaded, journal: n.store.journal,
-		halted: make(chan error, 1),
+// start prepares the files on disk, and creates the Raft instance from them.
+func (n *Node) start(rc *raft.Config) error {
+	n.machine = &machine{BatchingFSM: n.cfg.FSM, maySnapshot: n.cfg.MaySnapshot, store: n.store, halted: make(chan error, 1)}
+	err := n.store.start(rc, n.machine, n.trans, func() error { return n.startRaft(rc) })
+	if fault := n.DiskFault(); err != nil && fault != nil { // Raft's own error does not name the cause
+		return fmt.Errorf("consensus: this server does not start, because %w; repair the disk that has %s", fault, n.store.dir)
 	}
-	undo, err := n.store.prepareStart()
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if p := recover(); p != nil { // Raft panics if it cannot read its log, or write its term
-			err = corrupt(n.store.dir, filepath.Join(n.store.dir, walDir), "%v", p)
-		}
-		if err != nil {
-			err = n.explainStartError(err)
-			undo()
-			return
-		}
-		if len(n.store.abandoned) > 0 {
-			n.store.cleanUpRestore(n.log)
-		}
-	}()
-	if err := n.store.recoverPeers(rc, n.machine, n.trans); err != nil {
-		return err
-	}
+	return err
+}
+
+// startRaft creates the Raft instance. Before that, it bootstraps a cluster if there are no other servers to ask.
+func (n *Node) startRaft(rc *raft.Config) (err error) {
 	if err := n.undoPartialBootstrap(); err != nil {
 		return fmt.Errorf("consensus: undo a bootstrap that did not finish: %w", err)
 	}
@@ -216,24 +200,8 @@ func (n *Node) start(rc *raft.Config) (err error) {
 	n.tuning.configured = n.raft.ReloadableConfig()
 	n.restoredIndex = n.raft.AppliedIndex()
 	n.startedRaft.Store(n.raft)
-	n.store.snaps.started.Store(true)
 	n.machine.started.Store(true)
 	return nil
-}
-
-// explainStartError returns the cause of a failed start, if one of the wrappers around Raft has recorded it. Raft's own error does
-// not name the cause. If no cause is recorded, it returns err.
-func (n *Node) explainStartError(err error) error {
-	switch {
-	case n.DiskFault() != nil:
-		return fmt.Errorf("consensus: this server does not start, because %w; repair the disk that has %s", n.DiskFault(), n.store.dir)
-	case n.store.snaps.openErr != nil:
-		return n.store.snaps.openErr
-	case n.machine.restoreErr != nil:
-		return fmt.Errorf("consensus: the newest snapshot in %s cannot be restored: %w; nothing was changed",
-			filepath.Join(n.store.dir, snapshotDir), n.machine.restoreErr)
-	}
-	return err
 }
 
 func (n *Node) self() raft.Server {
@@ -299,9 +267,7 @@ func (n *Node) Reload(s Settings) error {
 	n.leaderWatch.configure(&next)
 	rc := next.raft(n.log)
 	lease := n.cfg.raft(n.log).LeaderLeaseTimeout
-	if n.store.journal != nil {
-		n.store.journal.disk.minFree.Store(next.Settings.MinFreeDisk)
-	}
+	n.store.setMinFreeDisk(next.Settings.MinFreeDisk)
 	wanted := raft.ReloadableConfig{
 		TrailingLogs: rc.TrailingLogs, SnapshotInterval: rc.SnapshotInterval, SnapshotThreshold: rc.SnapshotThreshold,
 		HeartbeatTimeout: max(rc.HeartbeatTimeout, lease), ElectionTimeout: max(rc.ElectionTimeout, lease),
@@ -360,7 +326,7 @@ func (n *Node) Shutdown() {
 		n.trans.Close()
 		n.unpooled.Close()
 		n.tasks.Wait()
-		if err := n.store.closeCleanly(progress, n.logMayMove()); err != nil {
+		if err := n.store.closeCleanly(progress, n.CaughtUp()); err != nil {
 			n.log.Warn("the log was not closed cleanly", "error", err)
 		}
 		if err := writeLastSeen(n.cfg.DataDir); err != nil {

@@ -92,13 +92,6 @@ func (w *raftWrites) DeleteRange(first, last uint64) error {
 	})
 }
 
-// The keys under which Raft stores its current term and its vote.
-const (
-	currentTermKey   = "CurrentTerm"
-	voteTermKey      = "LastVoteTerm"
-	voteCandidateKey = "LastVoteCand"
-)
-
 // SetUint64 implements raft.StableStore. Raft stores two numbers: the term of its vote, which is held back here until Set has
 // stored the candidate, and its current term, whose write is retried until it succeeds.
 func (w *raftWrites) SetUint64(key []byte, value uint64) error {

@@ -61,8 +61,8 @@ func (st *storage) recoverPeers(rc *raft.Config, fsm raft.FSM, trans raft.Transp
 	return nil
 }
 
-// WasRecovered reports whether this server has used peers.json at its start.
-func (n *Node) WasRecovered() bool { return n.store.peers != nil }
+// wasRecovered reports whether this server has used peers.json at its start.
+func (st *storage) wasRecovered() bool { return st.peers != nil }
 
 // preferRecovered makes sure that every later start uses the snapshot that the recovery has written.
 //

@@ -44,7 +44,7 @@ var errResigned = errors.New("this server has given up the leadership")
 
 // timeLimit returns limit, or restoreLimit during a restore.
 func (n *Node) timeLimit(limit time.Duration) time.Duration {
-	if n.store.restoring.Load() {
+	if n.store.isRestoring() {
 		return restoreLimit
 	}
 	return limit

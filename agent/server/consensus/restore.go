@@ -72,7 +72,7 @@ func (n *Node) restore(meta *raft.SnapshotMeta, r io.Reader) error {
 		_ = n.asLeader(n.runCtx, func() error { return n.raft.Barrier(barrierTimeout).Error() }) // or the next leader writes one
 	}
 	if err == nil || !stateIsReplaced {
-		n.store.cleanUpRestore(n.log)
+		n.store.cleanUpRestore()
 		return err
 	}
 	// This server has the snapshot, and the other servers may or may not get it. ErrNotLeader would tell the caller that

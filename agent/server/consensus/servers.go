@@ -129,3 +129,6 @@ func (n *Node) AwaitRemoval(ctx context.Context) error {
 		return n.isOnlyVoter() || !isMember
 	})
 }
+
+// WasRecovered reports whether this server has used peers.json at its start.
+func (n *Node) WasRecovered() bool { return n.store.wasRecovered() }

@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -17,15 +18,17 @@ import (
 // errNewerSnapshotFailed means that an older snapshot is not used because the newest one has failed.
 var errNewerSnapshotFailed = errors.New("not used: there is a newer one, which has failed")
 
-// snapshots wraps Raft's snapshot store. While Raft starts, it refuses to open an older snapshot after the newest one
-// has failed to open. Raft would otherwise fall back to the older snapshot, although the log may lack the entries that
+// snapshots wraps Raft's snapshot store. While Raft starts, it refuses an older snapshot after the newest one
+// has failed to open, or to be restored. Raft would otherwise fall back to the older snapshot, although the log may lack the entries that
 // follow it. After the start, it verifies a snapshot at each read (see knownsnapshot.go).
 type snapshots struct {
 	raft.SnapshotStore
-	dir     string      // DATA/raft
-	journal *journal    // nil if the snapshots are in memory
-	started atomic.Bool // Raft has started
-	openErr error       // why the newest snapshot could not be opened; not used after started is set
+	dir        string             // DATA/raft
+	journal    *journal           // nil if the snapshots are in memory
+	started    atomic.Bool        // Raft has started
+	openErr    error              // why the newest snapshot could not be opened; not used after started is set
+	restoreErr error              // why the newest snapshot could not be restored; not used after started is set
+	onLoaded   func(index uint64) // see Config.SnapshotLoaded
 
 	byID sync.Map // snapshot ID -> *knownSnapshot, the copy of its meta.json; kept while the snapshot is on the disk
 
@@ -70,7 +73,7 @@ func (s *snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	return meta, indexedReader{r, meta.Index}, nil
 }
 
-// indexedReader carries the index of a snapshot to machine.Restore, because Raft passes on only the reader.
+// indexedReader carries the index of a snapshot to loadSnapshot, because Raft passes on only the reader.
 type indexedReader struct {
 	io.ReadCloser
 	index uint64
@@ -88,6 +91,50 @@ func (s *snapshots) open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		s.openErr = corrupt(s.dir, filepath.Join(s.dir, snapshotDir, id, "state.bin"), "%v", err)
 	}
 	return meta, r, err
+}
+
+// loadSnapshot passes a snapshot that Raft has opened to restore, the method of the state machine. Every restore must go through it.
+func (st *storage) loadSnapshot(r io.ReadCloser, restore func(io.ReadCloser) error) error {
+	s := st.snaps
+	if s.started.Load() {
+		err := s.load(r, restore)
+		if err == nil && s.journal != nil {
+			s.journal.justRestored.Store(true)
+		}
+		return err
+	}
+	if s.restoreErr != nil {
+		r.Close()
+		return errNewerSnapshotFailed
+	}
+	s.restoreErr = s.load(r, restore)
+	return s.restoreErr
+}
+
+// load passes a snapshot to the state machine, and then reports its index.
+func (s *snapshots) load(r io.ReadCloser, restore func(io.ReadCloser) error) error {
+	if err := restore(r); err != nil {
+		return err
+	}
+	if wrapper, isWrapped := r.(raft.ReadCloserWrapper); isWrapped {
+		r = wrapper.WrappedReadCloser()
+	}
+	if snapshot, hasIndex := r.(indexedReader); hasIndex && s.onLoaded != nil {
+		s.onLoaded(snapshot.index)
+	}
+	return nil
+}
+
+// explainStartError returns why the newest snapshot could not be used, or err if it could. Raft's own error does not name the cause.
+func (s *snapshots) explainStartError(err error) error {
+	switch {
+	case s.openErr != nil:
+		return s.openErr
+	case s.restoreErr != nil:
+		return fmt.Errorf("consensus: the newest snapshot in %s cannot be restored: %w; nothing was changed",
+			filepath.Join(s.dir, snapshotDir), s.restoreErr)
+	}
+	return err
 }
 
 // snapshotSink receives a snapshot while it is written. It returns an error before the disk is full, because a full

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"lictor/internal/atomicfile"
@@ -17,6 +18,8 @@ import (
 
 // storage has the log, the term and vote, and the snapshots of a node.
 type storage struct {
+	log         hclog.Logger
+	dataDir     string
 	dir         string              // DATA/raft, or "" if everything is in memory
 	logs        raft.LogStore       // the journal, usually with a cache in front of it
 	journal     *journal            // the layer between Raft and the files of the log; nil if dir is ""
@@ -31,7 +34,6 @@ type storage struct {
 	discardLog  bool     // the log continues an abandoned snapshot, so prepareStart deletes it
 	// restoring is set from the beginning of a restore until a majority has its snapshot. It survives a restart.
 	restoring atomic.Bool
-	close     func() error
 }
 
 // Files under DATA/raft.
@@ -47,6 +49,13 @@ const (
 	metadataFile     = "server_metadata.json" // this file is directly in DATA
 )
 
+// The keys under which Raft stores its current term and its vote.
+const (
+	currentTermKey   = "CurrentTerm"
+	voteTermKey      = "LastVoteTerm"
+	voteCandidateKey = "LastVoteCand"
+)
+
 // unfinishedSuffix ends the name of a snapshot that is being written. The library ignores such a folder.
 const unfinishedSuffix = ".tmp"
 
@@ -56,12 +65,11 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 	if cfg.DataDir == "" {
 		mem := raft.NewInmemStore()
 		return &storage{
-			logs: mem, stable: mem,
-			snaps: &snapshots{SnapshotStore: raft.NewInmemSnapshotStore()},
-			close: func() error { return nil },
+			log: cfg.Log, logs: mem, stable: mem,
+			snaps: &snapshots{SnapshotStore: raft.NewInmemSnapshotStore(), onLoaded: cfg.SnapshotLoaded},
 		}, nil
 	}
-	st := &storage{dir: filepath.Join(cfg.DataDir, "raft")}
+	st := &storage{log: cfg.Log, dataDir: cfg.DataDir, dir: filepath.Join(cfg.DataDir, "raft")}
 	check, err := newStartCheck(cfg)
 	if err != nil {
 		return nil, err
@@ -89,7 +97,7 @@ func openStorage(cfg *Config) (_ *storage, err error) {
 	if err != nil {
 		return nil, err
 	}
-	st.files, st.close = diskLog, diskLog.Close
+	st.files = diskLog
 	st.damage = newDamage(cfg.Log)
 	defer func() {
 		if err != nil {
@@ -178,7 +186,7 @@ func (st *storage) stackStores(cfg *Config, d *disk, snapshotStore raft.Snapshot
 	if err != nil {
 		return fmt.Errorf("consensus: %w", err)
 	}
-	st.snaps = &snapshots{SnapshotStore: wrapped(cfg.Wrap.Snapshots, snapshotStore), dir: st.dir, journal: st.journal}
+	st.snaps = &snapshots{SnapshotStore: wrapped(cfg.Wrap.Snapshots, snapshotStore), dir: st.dir, journal: st.journal, onLoaded: cfg.SnapshotLoaded}
 	if len(metas) > 0 {
 		if err := st.snaps.remember(metas[0].ID); err != nil {
 			return fmt.Errorf("consensus: %w", err)
@@ -239,6 +247,41 @@ type logFiles interface {
 func unreadable(what string, err error) error {
 	return fmt.Errorf("consensus: %s: %w; nothing was changed: start the program again that wrote it, or a newer version of this one",
 		what, err)
+}
+
+// start prepares the files, applies peers.json, and then calls startRaft, which creates the Raft instance. rc, fsm and trans are
+// needed for peers.json. After an error, start reverses what it can (see prepareStart).
+func (st *storage) start(rc *raft.Config, fsm raft.FSM, trans raft.Transport, startRaft func() error) (err error) {
+	undo, err := st.prepareStart()
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if p := recover(); p != nil { // Raft panics if it cannot read its log, or write its term
+			err = corrupt(st.dir, filepath.Join(st.dir, walDir), "%v", p)
+		}
+		if err != nil {
+			err = st.snaps.explainStartError(err)
+			undo()
+			return
+		}
+		st.snaps.started.Store(true)
+		if len(st.abandoned) > 0 {
+			st.cleanUpRestore()
+		}
+	}()
+	if err := st.recoverPeers(rc, fsm, trans); err != nil {
+		return err
+	}
+	return startRaft()
+}
+
+// close closes the log without writing end.json. It is for a server whose Raft has not started.
+func (st *storage) close() error {
+	if st.files == nil {
+		return nil
+	}
+	return st.files.Close()
 }
 
 // prepareStart prepares the files for Raft. It deletes end.json, because Raft may shorten the log from now on, and it hides the

@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"context"
+	"errors"
 	"io"
 	"time"
 
@@ -14,6 +15,8 @@ type transport struct {
 	*raft.NetworkTransport
 	n *Node
 }
+
+var errPlaceholder = errors.New("a snapshot has just replaced the entries")
 
 // Consumer implements raft.Transport.
 func (t *transport) Consumer() <-chan raft.RPC { return t.n.received }
