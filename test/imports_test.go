@@ -48,6 +48,7 @@ var arrows = []struct {
 	{"lictor/agent/server/state", []string{"lictor/agent/acl", "lictor/rpc/wire", "lictor/version"}, "a store knows nothing of who asks it"},
 	{"lictor/agent/server/fsm", []string{"lictor/agent/acl", "lictor/agent/server/state", "lictor/rpc/memory", "lictor/rpc/wire"}, "what a log entry does depends on the store alone"},
 	{"lictor/agent/server/consensus", []string{"lictor/rpc/flight", "lictor/agent/server/fsm", "lictor/rpc"}, "it carries entries and does not know what they say"},
+	{"lictor/agent/server/consensus/storage", nil, "it keeps the log and the snapshots, and knows nothing about elections and messages"},
 	{"lictor/agent/server/snapshots/archive", []string{"lictor/agent/server/fsm"}, "an archive holds what the state machine wrote"},
 	{"lictor/agent/server/snapshots/backup", []string{"lictor/agent/config/awsapi", "lictor/agent/members", "lictor/agent/server/snapshots/archive", "lictor/agent/server/state", "lictor/rpc/wire"}, "it keeps archives, and does not know how they are made"},
 	{"lictor/agent/server/call", []string{"lictor/agent/acl", "lictor/rpc/wire/filter", "lictor/agent/members", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/rpc", "lictor/tlsutil"}, "it knows how a method is called, and no method"},

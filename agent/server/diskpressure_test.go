@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/servertest"
 	"lictor/rpc/wire"
 )
@@ -43,10 +43,10 @@ func TestWritesUnderDiskPressure(t *testing.T) {
 		{"Catalog.Register", status(true, "c-web"), false},
 		{"Catalog.Deregister", &wire.DeregisterRequest{Node: "n1", ServiceID: "web"}, false},
 	}
-	for _, pressure := range []consensus.DiskPressure{consensus.PressureCritical, consensus.PressureHigh, consensus.PressureNone} {
+	for _, pressure := range []storage.DiskPressure{storage.PressureCritical, storage.PressureHigh, storage.PressureNone} {
 		r.Locked(func() { r.Pressure = pressure })
 		for i, row := range rows {
-			want := pressure == consensus.PressureCritical || pressure == consensus.PressureHigh && row.grows
+			want := pressure == storage.PressureCritical || pressure == storage.PressureHigh && row.grows
 			err := e.Call(servertest.Context(t), row.method, row.req, nil)
 			if refused := errors.Is(err, servertest.ErrDiskFull); refused != want {
 				t.Errorf("pressure %d, row %d, %s: %v, want it to be refused: %t", pressure, i, row.method, err, want)

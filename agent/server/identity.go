@@ -12,7 +12,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/server/access/admission"
-	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/state"
 	"lictor/internal/atomicfile"
 	"lictor/internal/sleep"
@@ -237,7 +237,7 @@ func (s *Server) discardLogIfYielding() {
 	if s.log.dataDir == "" || !s.yieldsCluster.Load() || !s.isUnused() {
 		return
 	}
-	if err := consensus.Discard(s.log.dataDir, admission.RecordFile(s.log.dataDir)); err != nil {
+	if err := storage.Discard(s.log.dataDir, admission.RecordFile(s.log.dataDir)); err != nil {
 		s.cfg.Log.Error("could not move the log of the empty cluster away", "error", err)
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/cluster"
 	"lictor/agent/server/cluster/verification"
-	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/data"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/security"
@@ -29,7 +29,7 @@ type Duties interface {
 	data.Duties
 	// DiskPressure returns how full the servers' disks are. DiskFullError returns the error for a write that is refused for
 	// lack of space.
-	DiskPressure() consensus.DiskPressure
+	DiskPressure() storage.DiskPressure
 	DiskFullError() error
 }
 
@@ -171,9 +171,9 @@ func (m *Methods) hasServerCertificate() bool {
 // that make the state larger are refused. Under critical pressure, all writes are refused.
 func (m *Methods) checkDiskSpace(msg any) error {
 	switch m.raft.Duties.DiskPressure() {
-	case consensus.PressureNone:
+	case storage.PressureNone:
 		return nil
-	case consensus.PressureHigh:
+	case storage.PressureHigh:
 		if _, isSeal := msg.(*fsm.TombstoneRequest); isSeal || !data.Grows(m.State(), msg) {
 			return nil
 		}

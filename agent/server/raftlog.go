@@ -11,6 +11,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/access/admission"
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 )
@@ -113,7 +114,7 @@ func (l *RaftLog) checkData(rc *consensus.Config, settings LogSettings) error {
 		return err
 	}
 	l.lastRunProtections = lastRun
-	lastUsedByLictor, err := consensus.LastUsedByLictor(dir)
+	lastUsedByLictor, err := storage.LastUsedByLictor(dir)
 	if err != nil {
 		return err
 	}
@@ -124,7 +125,7 @@ func (l *RaftLog) checkData(rc *consensus.Config, settings LogSettings) error {
 	}
 
 	examiner := fsm.NewLogExaminer()
-	rc.Checked = func(log consensus.StoredLog) error {
+	rc.Checked = func(log storage.StoredLog) error {
 		for entry, err := range log.Entries() {
 			if err != nil {
 				return err
@@ -156,10 +157,10 @@ func (l *RaftLog) checkData(rc *consensus.Config, settings LogSettings) error {
 		if lastUsedByLictor {
 			return nil
 		}
-		return consensus.MarkUsedByLictor(dir) // with this mark, the next start skips the takeover check
+		return storage.MarkUsedByLictor(dir) // with this mark, the next start skips the takeover check
 	}
 
-	snapshot, err := consensus.NewestSnapshot(dir)
+	snapshot, err := storage.NewestSnapshot(dir)
 	if err == nil && snapshot != nil {
 		defer snapshot.Close()
 		err = examiner.Snapshot(snapshot)
@@ -195,7 +196,7 @@ func mayTakeOver(found fsm.Findings, settings LogSettings) error {
 }
 
 // mayCopyMeshData returns an error if there is no other server from which takeover.MeshCopier could copy Consul's mesh data.
-func mayCopyMeshData(log consensus.StoredLog) error {
+func mayCopyMeshData(log storage.StoredLog) error {
 	servers, err := log.Servers()
 	if err != nil || len(servers) > 1 {
 		return err

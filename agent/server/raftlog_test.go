@@ -17,6 +17,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/access/admission"
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/fsm"
 	"lictor/rpc/wire"
 	"lictor/test/harness/datadirs"
@@ -82,7 +83,7 @@ func TestDataOfConsulIsExaminedAgainAfterTheWayBack(t *testing.T) {
 	accept("a start after one that was killed", without, true)
 	replace("raft", "server_metadata.json")
 	refuse("Consul has used it since, or a copy of its data was put back", without)
-	if err := consensus.MarkUsedByLictor(without); err != nil {
+	if err := storage.MarkUsedByLictor(without); err != nil {
 		t.Fatal(err)
 	}
 	accept("a proxy was registered while this program ran", without, true)
@@ -117,7 +118,7 @@ func TestDataOfOldConsulIsExaminedAgainAfterTheWayBack(t *testing.T) {
 	dir := consulData(t, "single-bolt", "data")
 	usedByLictor := func(want bool) {
 		t.Helper()
-		if got, err := consensus.LastUsedByLictor(dir); err != nil || got != want {
+		if got, err := storage.LastUsedByLictor(dir); err != nil || got != want {
 			t.Errorf("Lictor was the last to use the data: %t, %v", got, err)
 		}
 	}
@@ -184,7 +185,7 @@ func TestLegacyTokenStopsOnlyTheFirstStart(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "tokens: 1b5ed5eb-107d-145c-3cca-44771ae8a7da.") || strings.Contains(err.Error(), "forgotten") {
 		t.Errorf("the first start: %v", err)
 	}
-	if err := errors.Join(consensus.MarkUsedByLictor(dir), openDataWith(dir, false, withACLs)); err != nil {
+	if err := errors.Join(storage.MarkUsedByLictor(dir), openDataWith(dir, false, withACLs)); err != nil {
 		t.Errorf("after an earlier release has run on the data: %v", err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/cluster/verification"
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/snapshots/backup"
 	"lictor/rpc"
@@ -22,7 +23,7 @@ import (
 type (
 	RaftConfig           = consensus.Config
 	RaftSettings         = consensus.Settings
-	BoltSettings         = consensus.BoltSettings
+	BoltSettings         = storage.BoltSettings
 	ACLSettings          = access.Settings
 	CertificateSettings  = certificates.Settings
 	BackupSettings       = backup.Settings
@@ -113,4 +114,4 @@ func rpcLimits(l PortLimits) rpc.Limits {
 }
 
 // DiskAsNeeded is the default of RaftSettings.MinFreeDisk.
-const DiskAsNeeded = consensus.AsMuchAsNeeded
+const DiskAsNeeded = storage.AsMuchAsNeeded

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 )
@@ -19,7 +20,7 @@ import (
 func TestIntentionsInTheLogOfTheOnlyServer(t *testing.T) {
 	t.Parallel()
 	dir, machine := consulData(t, "leftovers-1.14", "data"), fsm.New(hclog.NewNullLogger())
-	snapshot, err := consensus.NewestSnapshot(dir)
+	snapshot, err := storage.NewestSnapshot(dir)
 	if err == nil {
 		err = machine.Restore(snapshot)
 	}
@@ -28,7 +29,7 @@ func TestIntentionsInTheLogOfTheOnlyServer(t *testing.T) {
 	}
 	node, err := consensus.New(consensus.Config{
 		NodeID: "a", Address: "127.0.0.1:1", DataDir: dir, FSM: machine, Dial: dialNobody,
-		Checked: func(log consensus.StoredLog) error {
+		Checked: func(log storage.StoredLog) error {
 			if err := mayCopyMeshData(log); err == nil || !strings.Contains(err.Error(), "consul snapshot save") {
 				t.Errorf("the first start: %v", err)
 			}

@@ -16,7 +16,7 @@ import (
 
 	"lictor/agent/server"
 	"lictor/agent/server/call"
-	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
@@ -256,7 +256,7 @@ func TestALateCopyChangesNothing(t *testing.T) {
 func TestASecondCopyMayDeleteAMissingKeyUnderDiskPressure(t *testing.T) {
 	t.Parallel()
 	e, r := servertest.Alone(t)
-	r.Locked(func() { r.Pressure = consensus.PressureHigh })
+	r.Locked(func() { r.Pressure = storage.PressureHigh })
 	deleteKey := &wire.KVSRequest{Op: wire.KVDelete, DirEnt: wire.DirEntry{Key: "k"}}
 	if _, err := sendCopy(t.Context(), e, rpc.WriteID{InDoubt: true}, deleteKey); err != nil {
 		t.Error(err)

@@ -95,7 +95,7 @@ func (n *Node) hasApplied(index uint64) bool {
 func (n *Node) hasCommand(first, last uint64) bool {
 	for i := last; i >= first; i-- {
 		var entry raft.Log
-		if err := n.store.logs.GetLog(i, &entry); err != nil {
+		if err := n.store.Logs.GetLog(i, &entry); err != nil {
 			return false // a snapshot has replaced this entry and the earlier ones
 		}
 		if entry.Type == raft.LogCommand {
@@ -111,7 +111,7 @@ func (n *Node) hasCommand(first, last uint64) bool {
 // Age is 0 on a leader that has applied the entries of earlier leaders. It is math.MaxInt64 if the state must not be
 // used, because this server has just started and does not know yet which entries of its log are committed.
 func (n *Node) Age() time.Duration {
-	previous := &n.store.previousRun // saved at the last shutdown; zero after a crash
+	previous := &n.store.PreviousRun // saved at the last shutdown; zero after a crash
 	switch {
 	case n.CaughtUp() && n.ReadyForConsistentReads(): // this server leads
 		return 0

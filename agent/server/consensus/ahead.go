@@ -9,7 +9,7 @@ import "github.com/hashicorp/raft"
 
 // skipCovered removes from m the entries that the newest snapshot covers.
 func (n *Node) skipCovered(m *raft.AppendEntriesRequest) {
-	snapshot := n.store.newestSnapshot()
+	snapshot := n.store.SnapshotEnd()
 	if snapshot == nil || snapshot.Index > n.raft.AppliedIndex() || m.PrevLogEntry >= snapshot.Index {
 		return
 	}
@@ -33,7 +33,7 @@ func (n *Node) skipCovered(m *raft.AppendEntriesRequest) {
 // entry 100 of term 4. Raft still remembers term 3 for entry 100, and would refuse the leader's next message, whose
 // PrevLogTerm is 4. So matchSnapshot changes PrevLogTerm to 3.
 func (n *Node) matchSnapshot(m *raft.AppendEntriesRequest) {
-	snapshot := n.store.newestSnapshot()
+	snapshot := n.store.SnapshotEnd()
 	followsSnapshot := snapshot != nil && m.PrevLogEntry == snapshot.Index && m.PrevLogTerm == snapshot.Term
 	if !followsSnapshot || n.raft.AppliedIndex() != snapshot.Index {
 		return

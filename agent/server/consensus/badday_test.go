@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/test/harness/expect"
 )
 
@@ -43,7 +44,7 @@ var errDisk = errors.New("input/output error")
 
 // badDisk is a log whose writes can be slow, hang or fail.
 type badDisk struct {
-	consensus.Store
+	storage.Store
 	valve
 	unreadable atomic.Bool
 	delay      atomic.Int64                            // of each write, in nanoseconds
@@ -92,7 +93,7 @@ func (d *badDisk) SetUint64(key []byte, value uint64) error {
 }
 
 func (d *badDisk) use(c *consensus.Config) {
-	c.Wrap.Log = func(real consensus.Store) consensus.Store { d.Store = real; return d }
+	c.Wrap.Log = func(real storage.Store) storage.Store { d.Store = real; return d }
 }
 
 // frail is a server with a badDisk. The valves hold up the requests of other servers to it, its answers, and its own requests.

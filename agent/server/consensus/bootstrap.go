@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/consensus/storage"
 )
 
 // This file creates a new cluster, for the settings bootstrap and bootstrap_expect. The danger is a second cluster
@@ -24,8 +26,8 @@ func (n *Node) isOnlyVoter() bool {
 
 // IsEmpty reports whether this server has neither a log nor a snapshot. It may be called before Start.
 func (n *Node) IsEmpty() bool {
-	last, err := n.store.logs.LastIndex()
-	snapshots, listErr := n.store.snaps.List()
+	last, err := n.store.Logs.LastIndex()
+	snapshots, listErr := n.store.Snapshots().List()
 	return err == nil && listErr == nil && last == 0 && len(snapshots) == 0
 }
 
@@ -41,11 +43,11 @@ const bootstrapTerm = 1
 // It is safe to lower this term, because no election takes place in it: the server has neither voted nor followed a leader.
 func (n *Node) undoPartialBootstrap() error {
 	// A store without a term may return an error. If the term cannot be read for another reason, the start of Raft reports that.
-	term, _ := n.store.stable.GetUint64([]byte(currentTermKey))
+	term, _ := n.store.Stable.GetUint64([]byte(storage.CurrentTermKey))
 	if term != bootstrapTerm || !n.IsEmpty() {
 		return nil
 	}
-	return n.store.stable.SetUint64([]byte(currentTermKey), 0)
+	return n.store.Stable.SetUint64([]byte(storage.CurrentTermKey), 0)
 }
 
 // isImmediate reports whether the server bootstraps its cluster during Start, because it has no other servers to ask.

@@ -7,13 +7,15 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/consensus/storage"
 )
 
 // This file brings the state up to date after a restart.
 //
 // Raft does not store its commit index. After a start, a server has the state of its last snapshot, and applies none of
 // its log until a leader says what is committed. Without a leader, clients would miss writes that this server had
-// already applied. So a node records its applied index when it stops (see endfile.go), and applies the log up to that
+// already applied. So a node records its applied index when it stops (see storage/endfile.go), and applies the log up to that
 // index at its next start. After a crash there is no such record, and the state must not be used until there is a
 // leader.
 
@@ -31,15 +33,15 @@ func (n *Node) CaughtUp() bool { return n.caughtUp.Load() }
 func (n *Node) applied() uint64 { return max(n.machine.applied.Load(), n.restoredIndex) }
 
 // progress returns how far this server has applied its log, to be recorded for its next start.
-func (n *Node) progress() (p progress) {
+func (n *Node) progress() (p storage.Progress) {
 	age := n.Age()
 	if age == math.MaxInt64 { // the state is not usable, so there is nothing to record
 		return p
 	}
-	p.Applied = max(n.applied(), n.store.previousRun.Applied)
+	p.Applied = max(n.applied(), n.store.PreviousRun.Applied)
 	p.Contact = time.Now().Add(-age)
 	var entry raft.Log
-	if err := n.store.logs.GetLog(p.Applied, &entry); err == nil { // Term stays 0 if a snapshot has replaced the entry
+	if err := n.store.Logs.GetLog(p.Applied, &entry); err == nil { // Term stays 0 if a snapshot has replaced the entry
 		p.Term = entry.Term
 	}
 	return p
@@ -49,7 +51,7 @@ func (n *Node) progress() (p progress) {
 // AppendEntries request without a sender, whose commit index is the recorded applied index. Raft checks the index and
 // the term in the request against its log, as it does for a leader's request.
 func (n *Node) replayAppliedEntries() {
-	previous := &n.store.previousRun
+	previous := &n.store.PreviousRun
 	if previous.Applied <= n.restoredIndex || n.isOnlyVoter() { // the only voter becomes the leader at once
 		return
 	}
@@ -82,7 +84,7 @@ func (n *Node) catchUp(lastAtStart uint64) {
 	if n.pollUntil(n.runCtx, catchUpEvery, func() bool { return n.hasApplied(index) }) == nil {
 		n.age.recordUpToDate(reachedAt)
 		n.caughtUp.Store(true)
-		n.store.warnIfFreelistIsNeeded()
+		n.store.WarnIfFreelistIsNeeded()
 	}
 }
 
@@ -123,7 +125,7 @@ func (n *Node) reachedKnownCommitIndex() bool {
 		return false
 	}
 	var committed raft.Log
-	return n.store.logs.GetLog(n.raft.CommitIndex(), &committed) == nil && committed.Term == n.raft.CurrentTerm()
+	return n.store.Logs.GetLog(n.raft.CommitIndex(), &committed) == nil && committed.Term == n.raft.CurrentTerm()
 }
 
 // fetchLeaderIndex returns the last index of the leader's log, or 0 if this server is the leader.

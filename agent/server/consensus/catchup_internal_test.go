@@ -7,7 +7,16 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/consensus/storage"
 )
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
 
 // A server that cannot call the leader has caught up only if it has applied a recent commit index of the current term.
 func TestReachedKnownCommitIndex(t *testing.T) {
@@ -32,7 +41,7 @@ func TestReachedKnownCommitIndex(t *testing.T) {
 				follower, err := raft.NewRaft(conf, &raft.MockFSM{}, logs, logs, raft.NewInmemSnapshotStore(), trans)
 				noError(t, err)
 				defer func() { noError(t, follower.Shutdown().Error()) }()
-				n := &Node{raft: follower, machine: &machine{}, store: &storage{logs: logs}}
+				n := &Node{raft: follower, machine: &machine{}, store: &storage.Storage{Logs: logs}}
 				n.age.recordUpToDate(time.Now())
 
 				noError(t, trans.AppendEntries(conf.LocalID, addr, &raft.AppendEntriesRequest{

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/fsm"
 )
 
@@ -19,22 +20,11 @@ type Config struct {
 	NodeID string
 	// Address is the advertised ip:port of this server's RPC port.
 	Address string
-	// DataDir holds the log and the snapshots; "" keeps both in memory.
-	DataDir string
 	FSM     raft.BatchingFSM
 	// Encode returns the log entries for a request. If FSM is an *fsm.FSM, the default is its method Encode.
 	Encode func(t fsm.MessageType, msg any) (*fsm.Prepared, error)
-	// CheckEntry returns an error if FSM cannot read a log entry, and CheckSnapshot if it
-	// cannot read a snapshot that begins with these bytes. New calls them for the files on
-	// disk. If they are nil, there is no check.
-	CheckEntry, CheckSnapshot func([]byte) error
-	// Checked is called after all checks of the files have passed, and may read the log. If it returns an error,
-	// New fails and has changed nothing. It may be nil.
-	Checked func(StoredLog) error
 	// MaySnapshot returns an error while the running node must take no snapshot. It may be nil.
 	MaySnapshot func() error
-	// SnapshotLoaded gets the index of each snapshot that FSM has loaded, before FSM gets the next entry. It may be nil.
-	SnapshotLoaded func(index uint64)
 	// Dial opens a Raft connection to the server at addr. It is called from any
 	// goroutine.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
@@ -66,22 +56,19 @@ type Config struct {
 	PreVoteDisabled bool
 	// Passive turns off fast failover and all reactions to a bad disk, so that the node waits as Consul does. Tests compare against it.
 	Passive bool
-	// SegmentSize is the size of one file of the log in bytes; the default is 64 MiB. On a
-	// small disk the files are smaller.
-	SegmentSize int
-	// NoLogCache turns off the cache of recent log entries, from which followers are served.
-	NoLogCache bool
-	// Bolt is used only if the data directory has a raft.db.
-	Bolt BoltSettings
-	// DiskUsage returns the free bytes and the size of the disk that has the folder dir.
-	// If it is nil, the node asks the operating system.
-	DiskUsage func(dir string) (free, total uint64, err error)
-	// Wrap is for tests that simulate the disk.
-	Wrap Wrappers
-	// RejoinAgeMax is server_rejoin_age_max. A server that was down for longer does not
-	// start, unless it is the only voter or has a peers.json. 0 means no limit.
-	RejoinAgeMax time.Duration
-	Log          hclog.Logger // may be nil
+	Log     hclog.Logger // may be nil
+
+	// The remaining fields are passed on to storage.Config, which explains them.
+	DataDir                   string // "" keeps the log and the snapshots in memory
+	CheckEntry, CheckSnapshot func([]byte) error
+	Checked                   func(storage.StoredLog) error
+	SnapshotLoaded            func(index uint64)
+	SegmentSize               int
+	NoLogCache                bool
+	Bolt                      storage.BoltSettings
+	DiskUsage                 func(dir string) (free, total uint64, err error)
+	Wrap                      storage.Wrappers
+	RejoinAgeMax              time.Duration
 }
 
 // Settings are the settings that Node.Reload can change while the node runs. Each field
@@ -91,7 +78,7 @@ type Settings struct {
 	SnapshotThreshold uint64        // raft_snapshot_threshold; 16384 entries
 	SnapshotInterval  time.Duration // raft_snapshot_interval; 30s
 	TrailingLogs      uint64        // raft_trailing_logs; 10240 entries
-	MinFreeDisk       int64         // raft_min_free_disk_mb, in bytes, or AsMuchAsNeeded; 0 means no limit (see Node.DiskPressure)
+	MinFreeDisk       int64         // raft_min_free_disk_mb, in bytes, or storage.AsMuchAsNeeded; 0 means no limit (see Node.DiskPressure)
 }
 
 func (s Settings) withDefaults() Settings {
@@ -159,13 +146,6 @@ type Candidate struct {
 // Errors that callers can test for. After ErrLeadershipLost, the caller cannot know whether a
 // write was applied.
 var (
-	// ErrCorrupt means that a file of the log or of a snapshot is damaged. The text of the
-	// error names the file and says what to do.
-	ErrCorrupt = errors.New("damaged")
-	// ErrInUse means that another process uses the data directory.
-	ErrInUse = errors.New("in use by another agent")
-	// ErrTooOld means that this server was down for longer than server_rejoin_age_max.
-	ErrTooOld = errors.New("this server was away for too long")
 	// ErrLeadershipLost means that this server lost the leadership during a write.
 	ErrLeadershipLost = raft.ErrLeadershipLost
 	// ErrShutdown means that the node has stopped.
@@ -199,16 +179,17 @@ func (c *Config) check() error {
 	if machine, ok := c.FSM.(*fsm.FSM); ok && c.Encode == nil {
 		c.Encode = machine.Encode
 	}
-	if c.CheckEntry == nil {
-		c.CheckEntry = func([]byte) error { return nil }
-	}
-	if c.Checked == nil {
-		c.Checked = func(StoredLog) error { return nil }
-	}
-	if c.CheckSnapshot == nil {
-		c.CheckSnapshot = func([]byte) error { return nil }
-	}
 	return nil
+}
+
+// storage returns the configuration of the log and the snapshots.
+func (c *Config) storage() storage.Config {
+	return storage.Config{
+		NodeID: c.NodeID, Address: c.Address, DataDir: c.DataDir, Log: c.Log,
+		CheckEntry: c.CheckEntry, CheckSnapshot: c.CheckSnapshot, Checked: c.Checked, SnapshotLoaded: c.SnapshotLoaded,
+		SegmentSize: c.SegmentSize, NoLogCache: c.NoLogCache, Bolt: c.Bolt, DiskUsage: c.DiskUsage, Wrap: c.Wrap,
+		RejoinAgeMax: c.RejoinAgeMax, MinFreeDisk: c.Settings.MinFreeDisk,
+	}
 }
 
 // Raft's timers and sizes. heartbeatTimeout and leaseTimeout are multiplied by raft_multiplier, or by consulMultiplier
@@ -219,8 +200,6 @@ const (
 	commitTimeout    = 50 * time.Millisecond
 	consulMultiplier = 5
 	maxAppend        = 64
-	logCacheSize     = 512
-	snapshotsKept    = 2
 
 	devHeartbeat = 100 * time.Millisecond
 	devLease     = 50 * time.Millisecond

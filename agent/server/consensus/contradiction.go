@@ -14,7 +14,7 @@ import (
 // knows nothing of the restore. The old leader would refuse all entries of the new one, and serve the restored state
 // for ever. The same can happen to a follower, if only a minority has received the snapshot. Such a server has to
 // discard the snapshot. The library cannot do that while it runs, so the node halts, and the next start discards the
-// snapshot (see abandoned.go).
+// snapshot (see storage/abandonedrestore.go).
 
 // errContradicted halts a server that has to throw its newest snapshot away.
 var errContradicted = errors.New("a snapshot was restored here, but the other servers did not get it, and have gone on without it: " +
@@ -23,7 +23,7 @@ var errContradicted = errors.New("a snapshot was restored here, but the other se
 // contradicts reports whether a leader's message proves that this server's newest snapshot is not committed. A leader
 // has all committed entries, so it is proof if the leader's log cannot contain the last entry of the snapshot.
 func (n *Node) contradicts(message any) bool {
-	snapshot := n.store.newestSnapshot()
+	snapshot := n.store.SnapshotEnd()
 	if snapshot == nil {
 		return false
 	}
@@ -54,13 +54,13 @@ func (n *Node) contradicts(message any) bool {
 // this server has taken of its own log is committed, and is never discarded, whatever a leader sends.
 func (n *Node) mayBeUncommitted(snapshot *raft.Log) bool {
 	// This server has run a restore as the leader, and does not know yet that a majority has the snapshot.
-	if n.store.isRestoring() {
+	if n.store.IsRestoring() {
 		return true
 	}
 	// Otherwise the snapshot can be uncommitted only if a leader has sent it. The log shows where the snapshot came from. When a
 	// server takes its own snapshot, it keeps some of the covered entries, because raft_trailing_logs is at least 1. When it
 	// installs a leader's snapshot, it keeps none.
-	first, err := n.store.logs.FirstIndex()
+	first, err := n.store.Logs.FirstIndex()
 	isLogEmpty := first == 0
 	installedFromLeader := isLogEmpty || first > snapshot.Index
 	// Only committed entries are applied. So an applied entry after the snapshot proves that the snapshot is committed too.

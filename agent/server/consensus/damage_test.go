@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/test/harness/expect"
 )
 
@@ -322,7 +323,7 @@ func TestDamageIsFoundNamedAndLeftAlone(t *testing.T) {
 				if err == nil {
 					t.Fatalf("started, with %d entries", len(s.fsm.all()))
 				}
-				if !errors.Is(err, consensus.ErrCorrupt) {
+				if !errors.Is(err, storage.ErrCorrupt) {
 					t.Errorf("the error is not ErrCorrupt: %v", err)
 				}
 				if !strings.Contains(err.Error(), file) || !strings.Contains(err.Error(), filepath.Join(dir, "raft")+", then") {
@@ -403,7 +404,7 @@ func TestADamagedHeadOfASnapshotIsDamage(t *testing.T) {
 			_, err := newNetwork(t).open("a", dir, func(c *consensus.Config) {
 				c.CheckSnapshot = func([]byte) error { return errors.New("it does not begin like one") }
 			})
-			if err == nil || errors.Is(err, consensus.ErrCorrupt) != damaged {
+			if err == nil || errors.Is(err, storage.ErrCorrupt) != damaged {
 				t.Errorf("damaged %v: %v", damaged, err)
 			}
 		}
@@ -436,7 +437,7 @@ func TestADataDirectoryHasOneOwner(t *testing.T) {
 		dir := t.TempDir()
 		nw := newNetwork(t)
 		leader(t, nw.start("a", dir, alone))
-		if _, err := nw.open("a", dir, alone); !errors.Is(err, consensus.ErrInUse) {
+		if _, err := nw.open("a", dir, alone); !errors.Is(err, storage.ErrInUse) {
 			t.Errorf("a second server on the same data: %v", err)
 		}
 	})

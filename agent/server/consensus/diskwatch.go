@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"lictor/agent/server/consensus/storage"
 	"lictor/internal/sleep"
 )
 
@@ -114,11 +115,11 @@ func (n *Node) DiskFault() error {
 	return nil
 }
 
-// DiskPressure returns how full this server's disk is. It is PressureNone for a node without a data directory.
-func (n *Node) DiskPressure() DiskPressure { return n.store.diskPressure() }
+// DiskPressure returns how full this server's disk is. It is storage.PressureNone for a node without a data directory.
+func (n *Node) DiskPressure() storage.DiskPressure { return n.store.DiskPressure() }
 
 // DiskRunsLow reports whether the free space on this server's disk is near its reserve, or below it.
-func (n *Node) DiskRunsLow() bool { return n.store.diskRunsLow() }
+func (n *Node) DiskRunsLow() bool { return n.store.DiskRunsLow() }
 
 // diskCheckKey is the key in the stable store that runDiskChecks writes. It is never read.
 var diskCheckKey = []byte("LastProbe")
@@ -129,7 +130,7 @@ func (n *Node) runDiskChecks() {
 	disk := &n.diskWatch
 	check := func() {
 		disk.recordResult(otherWrite, disk.timed(syncsPerValue, n.timeLimit(hangsAfter), func() error {
-			return n.store.stable.SetUint64(diskCheckKey, uint64(time.Now().Unix()))
+			return n.store.Stable.SetUint64(diskCheckKey, uint64(time.Now().Unix()))
 		}))
 		disk.wroteSinceCheck.Store(false) // the disk check's own write must not suppress the next disk check
 	}

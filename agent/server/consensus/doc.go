@@ -1,6 +1,6 @@
-// Package consensus runs Raft among the servers of one datacenter. It uses connections of the RPC port, keeps the log
-// and the snapshots on disk, and changes who is in the cluster. Package fsm encodes the commands; this package does
-// not know what they mean.
+// Package consensus runs Raft among the servers of one datacenter. It uses connections of the RPC port, elects and
+// replaces leaders, and changes who is in the cluster. Package storage keeps the log and the snapshots on disk. Package fsm
+// encodes the commands; this package does not know what they mean.
 //
 // Package rpc lets only servers of this datacenter open a Raft connection. It identifies them by their certificate,
 // or by their address in gossip. This package trusts them. It does not defend against a server that lies.
@@ -25,25 +25,6 @@
 //   - The state is the content of the state machine.
 //   - A snapshot covers the log entries up to its last index.
 //   - A node halts if it cannot go on safely. It reports the reason through Node.Halted, and the agent stops.
-//   - In a takeover, Lictor replaces the servers of a running Consul cluster. Until the operator finishes the takeover,
-//     the cluster may roll back to Consul, so Consul must be able to read all files.
-//
-// # Files on disk
-//
-// The files are in DATA/raft, where DATA is the data_dir. The folder wal has the log, the term and the vote, in the format of
-// raft-wal. A data directory from an older Consul has them in raft.db instead. The folder snapshots has the snapshots. An
-// operator can write the file peers.json to name the remaining servers after a loss of quorum.
-//
-// If the log or a snapshot is damaged, the node does not start. The error names the file, and the file stays as it
-// is. A torn write, which was interrupted when the machine stopped, is not damage, because it was never acknowledged.
-// It is removed.
-//
-// A call of Raft to its log passes through these layers:
-//
-//	raftReads, raftWrites  handle failed reads and writes, and watch the disk
-//	entryCache             keeps the newest entries in memory
-//	journal                counts bytes, and keeps the log consistent with the newest snapshot
-//	walLog                 raft-wal; or boltLog, for raft.db
 //
 // # Map of the source files
 //
@@ -52,6 +33,8 @@
 //	node.go           Node: start, reload, shutdown
 //	config.go         Config, Settings, error values, Raft's timers
 //	apply.go          writes: Apply and Barrier
+//	cataloglock.go    which commands on the catalog may run together
+//	slowwrites.go     for how long writes have been slow
 //	verifyleader.go   the leader check of a consistent read
 //	lead.go           who leads; runs the leader's duties
 //	servers.go        the Raft configuration; leaving the cluster
@@ -83,46 +66,12 @@
 //	latesnapshot.go   discards a delayed snapshot
 //	contradiction.go  detects a restored snapshot that was never committed
 //
-// The log:
+// Between Raft and package storage:
 //
-//	storage.go        opens the files, and builds the layers of the log
+//	raftreads.go      decides what happens when an entry cannot be read
 //	raftwrites.go     retries the writes whose failure Raft does not survive
-//	entrycache.go     entryCache
-//	journal.go        journal
-//	compaction.go     takes a snapshot when the log has grown by enough bytes
-//	wal.go            walLog: repairs raft-wal after a crash or a failed write
-//	walfiles.go       the files of raft-wal; verifies each entry that is read
-//	walmeta.go        wal-meta.db: the list of those files, the term and the vote
-//	bolt.go           boltLog: raft.db
-//	boltcheck.go      verifies what is read from raft.db
-//	move.go           moves the log from raft.db to raft-wal at a start
-//
-// Snapshots:
-//
+//	diskwatch.go      measures the syncs, and detects writes that hang or fail
+//	tuning.go         changes Raft's settings for a reload, and to shorten the log
 //	takesnapshot.go   Snapshot, for a backup
 //	restore.go        Restore, from a backup
-//	abandoned.go      undoes a restore that was not completed
-//	snapshots.go      the wrapper of Raft's snapshot store
-//	knownsnapshot.go  verifies a snapshot each time it is read
-//
-// Checks at the start, and recovery:
-//
-//	walcheck.go       checks the whole log
-//	walscan.go        parses the file format of raft-wal
-//	snapshotcheck.go  checks the newest snapshot
-//	endfile.go        end.json, which shows whether the end of the log was lost
-//	corrupt.go        the errors for damaged files, with advice for the operator
-//	startcheck.go     decides whether a server may start with its data
-//	lastseen.go       when the server last ran, for server_rejoin_age_max
-//	peers.go          parses peers.json
-//	recovery.go       applies peers.json
-//
-// The disk:
-//
-//	disk.go           free space
-//	diskwatch.go      measures the syncs, and detects writes that hang or fail
-//	heal.go           replaces data that is damaged while the node runs
-//	folders.go        recognizes the files of this package in linked folders; Discard
-//	permissions.go    makes the files readable only by their owner
-//	wrap.go           hooks for tests that simulate a disk
 package consensus

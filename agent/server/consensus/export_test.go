@@ -1,8 +1,5 @@
 package consensus
 
-// OnlyOwner removes the permissions of others from files.
-var OnlyOwner = restrictToOwner
-
 // OpenConns returns the number of Raft connections.
 func (n *Node) OpenConns() int {
 	n.streams.mu.Lock()

@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/test/harness/expect"
 )
 
@@ -78,7 +79,7 @@ func (c *countedLog) expectHealedOnce(t *testing.T) {
 
 // badSector cannot read the marked value while failing is set.
 type badSector struct {
-	consensus.Store
+	storage.Store
 	failing *atomic.Bool
 }
 
@@ -127,7 +128,7 @@ func TestDamageOfARunningLeaderHeals(t *testing.T) {
 					alone(cfg)
 					lines.watch(cfg)
 					cfg.NoLogCache, cfg.Settings.TrailingLogs = true, 1
-					cfg.Wrap.Log = func(s consensus.Store) consensus.Store { return badSector{s, &failing} }
+					cfg.Wrap.Log = func(s storage.Store) storage.Store { return badSector{s, &failing} }
 				}))
 				want := []string{"first", marked, "third"}
 				if c.fullFile {
@@ -187,7 +188,7 @@ func TestAnEntryThatCannotBeReadHaltsTheServerThatNeedsIt(t *testing.T) {
 			var failing atomic.Bool
 			held, damaged := make(chan struct{}, 1), make(chan struct{})
 			s = nw.start("a", dir, func(c *consensus.Config) {
-				c.Wrap.Log = func(s consensus.Store) consensus.Store { return heldStore{badSector{s, &failing}, held, damaged} }
+				c.Wrap.Log = func(s storage.Store) storage.Store { return heldStore{badSector{s, &failing}, held, damaged} }
 			})
 			<-held // until the election is over, each write of the vote moves the entries to another page of raft.db
 			if failing.Store(files == "a read error"); !failing.Load() {
@@ -211,7 +212,7 @@ func TestAnEntryThatCannotBeReadHaltsTheServerThatNeedsIt(t *testing.T) {
 
 // heldStore stores no entry until release is closed, so that nothing is committed.
 type heldStore struct {
-	consensus.Store
+	storage.Store
 	held    chan struct{} // gets a value when a write waits
 	release chan struct{}
 }
@@ -245,11 +246,11 @@ func TestDamageOfTheTermAndVoteHeals(t *testing.T) {
 						makeBolt(t, dir)
 					}
 					var lines countedLog
-					var store consensus.Store
+					var store storage.Store
 					settings := func(cfg *consensus.Config) {
 						alone(cfg)
 						lines.watch(cfg)
-						cfg.Wrap.Log = func(s consensus.Store) consensus.Store { store = s; return s }
+						cfg.Wrap.Log = func(s storage.Store) storage.Store { store = s; return s }
 					}
 					s := leader(t, nw.start("a", dir, settings))
 					s.put(t, marked)
@@ -329,7 +330,7 @@ func TestAFailedWriteToADamagedLogLosesNothing(t *testing.T) {
 
 // shortenedMeanwhile deletes the log up to the marked entry, just after the entry before it has been read.
 type shortenedMeanwhile struct {
-	consensus.Store
+	storage.Store
 	armed *atomic.Bool
 }
 
@@ -350,7 +351,7 @@ func TestTheLogIsShortenedWhileTheLeaderReadsIt(t *testing.T) {
 		lead := leader(t, nw.start("a", t.TempDir(), func(c *consensus.Config) {
 			alone(c)
 			c.NoLogCache = true
-			c.Wrap.Log = func(s consensus.Store) consensus.Store { return shortenedMeanwhile{s, &armed} }
+			c.Wrap.Log = func(s storage.Store) storage.Store { return shortenedMeanwhile{s, &armed} }
 		}))
 		lead.put(t, "first")
 		lead.put(t, marked)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/test/harness/expect"
 )
 
@@ -125,8 +126,8 @@ func TestAReloadChangesTheReserve(t *testing.T) {
 			alone(c)
 			c.DiskUsage = newDisk(150<<20, 8<<30).usage
 		})
-		for minFree, want := range map[int64]consensus.DiskPressure{
-			0: consensus.PressureNone, consensus.AsMuchAsNeeded: consensus.PressureHigh, 1 << 30: consensus.PressureCritical,
+		for minFree, want := range map[int64]storage.DiskPressure{
+			0: storage.PressureNone, storage.AsMuchAsNeeded: storage.PressureHigh, 1 << 30: storage.PressureCritical,
 		} {
 			if err := s.Reload(consensus.Settings{MinFreeDisk: minFree}); err != nil {
 				t.Fatal(err)

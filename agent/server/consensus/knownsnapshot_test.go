@@ -9,7 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 )
 
 // What we rely on in Raft: meta.json has a CRC-64 of the state.
@@ -26,7 +26,7 @@ func TestASnapshotChangesWhileItIsRead(t *testing.T) {
 		}
 		defer r.Close()
 		flipAt(t, dir, "state.bin", marked, 18)
-		if b, err := io.ReadAll(r); !errors.Is(err, consensus.ErrCorrupt) || int64(len(b)) >= meta.Size {
+		if b, err := io.ReadAll(r); !errors.Is(err, storage.ErrCorrupt) || int64(len(b)) >= meta.Size {
 			t.Errorf("read %d of %d bytes: %v", len(b), meta.Size, err)
 		}
 	})
@@ -40,8 +40,8 @@ func TestASnapshotIsVerifiedAfterANewerOneIsTaken(t *testing.T) {
 		want                    error
 	}{
 		"it is intact":                       {},
-		"its description has changed":        {damageMeta: true, want: consensus.ErrCorrupt},
-		"its state changes while it is read": {damageState: true, want: consensus.ErrCorrupt},
+		"its description has changed":        {damageMeta: true, want: storage.ErrCorrupt},
+		"its state changes while it is read": {damageState: true, want: storage.ErrCorrupt},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -97,7 +97,7 @@ func TestAnOlderSnapshotClaimsToBeTheNewest(t *testing.T) {
 		edit(t, filepath.Join(folder, both[0].Name(), "meta.json"), func(b []byte) []byte {
 			return []byte(strings.Replace(string(b), `"Term":2`, `"Term":3`, 1))
 		})
-		if _, err := nw.open("a", dir, nil); !errors.Is(err, consensus.ErrCorrupt) {
+		if _, err := nw.open("a", dir, nil); !errors.Is(err, storage.ErrCorrupt) {
 			t.Errorf("the error is %v", err)
 		}
 	})

@@ -36,7 +36,7 @@ func (n *Node) deliverSnapshot(rpc raft.RPC, m *raft.InstallSnapshotRequest) err
 // index with the index of this server's own snapshot is not enough: the own snapshot may come from a restore that the
 // other servers never got.
 func (n *Node) hasEntriesOf(m *raft.InstallSnapshotRequest) bool {
-	ownSnapshot, appliedIndex := n.store.newestSnapshot(), n.raft.AppliedIndex()
+	ownSnapshot, appliedIndex := n.store.SnapshotEnd(), n.raft.AppliedIndex()
 	// If the last applied entry came from the log and not from a snapshot, all applied entries are committed.
 	appliedFromLog := ownSnapshot == nil || appliedIndex > ownSnapshot.Index
 	switch {
@@ -51,5 +51,5 @@ func (n *Node) hasEntriesOf(m *raft.InstallSnapshotRequest) bool {
 	}
 	// A log that has the last entry of m, with the same term, also agrees with m on all earlier entries.
 	var last raft.Log
-	return n.store.logs.GetLog(m.LastLogIndex, &last) == nil && last.Term == m.LastLogTerm
+	return n.store.Logs.GetLog(m.LastLogIndex, &last) == nil && last.Term == m.LastLogTerm
 }

@@ -72,8 +72,8 @@ func (n *Node) establishLeadership(ctx context.Context) {
 		term := n.raft.CurrentTerm()
 		err := n.wait(ctx, nil, func() error { return n.raft.Barrier(barrierTimeout).Error() })
 		if err == nil {
-			if n.store.isRestoring() { // the barrier is committed, so a majority has the restored snapshot
-				n.store.cleanUpRestore()
+			if n.store.IsRestoring() { // the barrier is committed, so a majority has the restored snapshot
+				n.store.CleanUpRestore()
 			}
 			n.age.recordUpToDate(begun)
 			n.readyTerm.Store(term)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/fsm"
 )
 
@@ -16,7 +17,7 @@ import (
 type machine struct {
 	raft.BatchingFSM
 	maySnapshot func() error // see Config.MaySnapshot
-	store       *storage
+	store       *storage.Storage
 	started     atomic.Bool // Raft has started
 
 	applied  atomic.Uint64 // index of the last entry that was applied since the start
@@ -73,10 +74,10 @@ func (m *machine) Snapshot() (raft.FSMSnapshot, error) {
 // Restore implements raft.FSM. After the start, it halts the node if the snapshot is from a newer program.
 func (m *machine) Restore(r io.ReadCloser) error {
 	if !m.started.Load() {
-		return m.store.loadSnapshot(r, m.BatchingFSM.Restore)
+		return m.store.LoadSnapshot(r, m.BatchingFSM.Restore)
 	}
 	m.restores.Add(1)
-	err := m.store.loadSnapshot(r, m.BatchingFSM.Restore)
+	err := m.store.LoadSnapshot(r, m.BatchingFSM.Restore)
 	if errors.Is(err, fsm.ErrUnknownEntry) || errors.Is(err, fsm.ErrSnapshotVersion) {
 		m.haltWith(err)
 	}

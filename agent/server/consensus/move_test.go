@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/test/harness/expect"
 )
 
@@ -48,7 +49,7 @@ func TestTheLogMovesAtARestartAfterTheTakeover(t *testing.T) {
 					return 1 << 30, 1 << 30, nil
 				}
 				state := c.FSM.(*machine)
-				c.Bolt = consensus.BoltSettings{Keep: i == 1, MayRollBack: func() bool { // an empty state does not show who has founded the cluster
+				c.Bolt = storage.BoltSettings{Keep: i == 1, MayRollBack: func() bool { // an empty state does not show who has founded the cluster
 					entries := state.all()
 					return len(entries) > 0 && !slices.Contains(entries, "finished")
 				}}
@@ -171,7 +172,7 @@ func TestNoFreelistSync(t *testing.T) {
 			makeBolt(t, dir)
 			s := leader(t, nw.start("a", dir, func(cfg *consensus.Config) {
 				alone(cfg)
-				cfg.Bolt = consensus.BoltSettings{NoFreelistSync: c.set, NeedsFreelist: func() bool { return c.oldConsul }}
+				cfg.Bolt = storage.BoltSettings{NoFreelistSync: c.set, NeedsFreelist: func() bool { return c.oldConsul }}
 			}))
 			s.put(t, "x")
 			synctest.Wait()

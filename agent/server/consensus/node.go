@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 	"golang.org/x/sync/semaphore"
 
+	"lictor/agent/server/consensus/storage"
 	"lictor/internal/sleep"
 	"lictor/rpc/flight"
 )
@@ -22,7 +23,7 @@ import (
 type Node struct {
 	cfg      Config
 	log      hclog.Logger
-	store    *storage
+	store    *storage.Storage
 	streams  *streams
 	trans    *raft.NetworkTransport
 	unpooled *raft.NetworkTransport // opens a new connection for each message; see votes.go
@@ -101,13 +102,13 @@ const (
 )
 
 // New opens the log and the snapshots. It does not contact other servers. If New or Start
-// returns an error, the log and the snapshots on disk are unchanged, except for what storage.start has cleaned up,
-// and for the move of the log out of raft.db (see move.go).
+// returns an error, the log and the snapshots on disk are unchanged, except for what Storage.Start has cleaned up,
+// and for the move of the log out of raft.db (see storage/movetowal.go).
 func New(cfg Config) (*Node, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
 	}
-	store, err := openStorage(&cfg)
+	store, err := storage.Open(cfg.storage())
 	if err != nil {
 		return nil, err
 	}
@@ -152,9 +153,9 @@ func (n *Node) Start() (err error) {
 		n.tasks.Go(n.watchConnections)
 	}
 	if cfg.DataDir != "" {
-		n.tasks.Go(func() { n.store.refreshLastSeen(n.runCtx) })
-		n.tasks.Go(func() { n.store.manageDiskSpace(n.runCtx, n.snapshotToShortenLog) })
-		n.tasks.Go(func() { n.store.heal(n.runCtx, n.snapshotToHeal, n.raft.AppliedIndex, n.haltAfterReadError) })
+		n.tasks.Go(func() { n.store.RefreshLastSeen(n.runCtx) })
+		n.tasks.Go(func() { n.store.ManageDiskSpace(n.runCtx, n.snapshotToShortenLog) })
+		n.tasks.Go(func() { n.store.Heal(n.runCtx, n.snapshotToHeal, n.raft.AppliedIndex, n.haltAfterReadError) })
 		n.tasks.Go(n.runDiskChecks)
 		n.tasks.Go(n.reportDisk)
 	}
@@ -171,9 +172,9 @@ func (n *Node) Start() (err error) {
 // start prepares the files on disk, and creates the Raft instance from them.
 func (n *Node) start(rc *raft.Config) error {
 	n.machine = &machine{BatchingFSM: n.cfg.FSM, maySnapshot: n.cfg.MaySnapshot, store: n.store, halted: make(chan error, 1)}
-	err := n.store.start(rc, n.machine, n.trans, func() error { return n.startRaft(rc) })
+	err := n.store.Start(rc, n.machine, n.trans, func() error { return n.startRaft(rc) })
 	if fault := n.DiskFault(); err != nil && fault != nil { // Raft's own error does not name the cause
-		return fmt.Errorf("consensus: this server does not start, because %w; repair the disk that has %s", fault, n.store.dir)
+		return fmt.Errorf("consensus: this server does not start, because %w; repair the disk that has %s", fault, n.store.Dir)
 	}
 	return err
 }
@@ -185,13 +186,13 @@ func (n *Node) startRaft(rc *raft.Config) (err error) {
 	}
 	if n.cfg.Bootstrap.isImmediate() {
 		servers := raft.Configuration{Servers: []raft.Server{n.self()}}
-		err := raft.BootstrapCluster(rc, n.store.logs, n.store.stable, n.store.snaps, n.trans, servers)
+		err := raft.BootstrapCluster(rc, n.store.Logs, n.store.Stable, n.store.Snapshots(), n.trans, servers)
 		if err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 			return fmt.Errorf("consensus: bootstrap: %w", err)
 		}
 	}
-	writes := &raftWrites{LogStore: n.store.logs, StableStore: n.store.stable, n: n}
-	n.raft, err = raft.NewRaft(rc, n.machine, raftReads{writes}, writes, n.store.snaps, n.outgoing)
+	writes := &raftWrites{LogStore: n.store.Logs, StableStore: n.store.Stable, n: n}
+	n.raft, err = raft.NewRaft(rc, n.machine, raftReads{writes}, writes, n.store.Snapshots(), n.outgoing)
 	if err != nil {
 		return fmt.Errorf("consensus: %w", err)
 	}
@@ -267,7 +268,7 @@ func (n *Node) Reload(s Settings) error {
 	n.leaderWatch.configure(&next)
 	rc := next.raft(n.log)
 	lease := n.cfg.raft(n.log).LeaderLeaseTimeout
-	n.store.setMinFreeDisk(next.Settings.MinFreeDisk)
+	n.store.SetMinFreeDisk(next.Settings.MinFreeDisk)
 	wanted := raft.ReloadableConfig{
 		TrailingLogs: rc.TrailingLogs, SnapshotInterval: rc.SnapshotInterval, SnapshotThreshold: rc.SnapshotThreshold,
 		HeartbeatTimeout: max(rc.HeartbeatTimeout, lease), ElectionTimeout: max(rc.ElectionTimeout, lease),
@@ -312,7 +313,7 @@ func (n *Node) Shutdown() {
 				n.trans.Close()
 				n.unpooled.Close()
 			}
-			n.store.close()
+			n.store.Close()
 			return
 		}
 		n.awaitRestoredState()
@@ -326,10 +327,10 @@ func (n *Node) Shutdown() {
 		n.trans.Close()
 		n.unpooled.Close()
 		n.tasks.Wait()
-		if err := n.store.closeCleanly(progress, n.CaughtUp()); err != nil {
+		if err := n.store.CloseCleanly(progress, n.CaughtUp()); err != nil {
 			n.log.Warn("the log was not closed cleanly", "error", err)
 		}
-		if err := writeLastSeen(n.cfg.DataDir); err != nil {
+		if err := storage.MarkUsedByLictor(n.cfg.DataDir); err != nil {
 			n.log.Warn("could not note that this server was seen", "error", err)
 		}
 	})

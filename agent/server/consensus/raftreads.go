@@ -6,6 +6,8 @@ import (
 	"runtime"
 
 	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/consensus/storage"
 )
 
 // raftReads is the log store that Raft reads from. It decides what happens when an entry cannot be read, and where an
@@ -23,7 +25,7 @@ func (r raftReads) GetLog(index uint64, entry *raft.Log) error {
 	}
 	// The entry cannot be read. If it is not applied yet, no snapshot can replace it.
 	if index > startedRaft.AppliedIndex() {
-		mayRetry := index > startedRaft.CommitIndex() && !errors.Is(err, ErrCorrupt)
+		mayRetry := index > startedRaft.CommitIndex() && !errors.Is(err, storage.ErrCorrupt)
 		if mayRetry {
 			return err // Raft is not applying the entry yet, and will read it again
 		}
@@ -32,7 +34,7 @@ func (r raftReads) GetLog(index uint64, entry *raft.Log) error {
 	}
 	// The entry is applied, so a leader is reading it for a follower. ErrLogNotFound makes Raft send the newest snapshot instead.
 	// That is safe only if the snapshot covers the entry: an older snapshot would roll the follower back.
-	if snapshot := r.n.store.newestSnapshot(); snapshot != nil && snapshot.Index >= index {
+	if snapshot := r.n.store.SnapshotEnd(); snapshot != nil && snapshot.Index >= index {
 		return raft.ErrLogNotFound
 	}
 	return errHealing
@@ -56,7 +58,7 @@ func (r raftReads) FirstIndex() (uint64, error) {
 
 // snapshotIndex returns the last index of the newest snapshot. It returns 0 while Raft starts, because Raft then reads the last entry.
 func (r raftReads) snapshotIndex() uint64 {
-	if snapshot := r.n.store.newestSnapshot(); snapshot != nil && r.n.startedRaft.Load() != nil {
+	if snapshot := r.n.store.SnapshotEnd(); snapshot != nil && r.n.startedRaft.Load() != nil {
 		return snapshot.Index
 	}
 	return 0
@@ -69,10 +71,10 @@ var errHealing = errors.New("the entry is damaged, and the snapshot that replace
 func (n *Node) haltAfterReadError(err error) {
 	n.machine.haltWith(fmt.Errorf("consensus: this server stops, because it needs an entry that it cannot read: %w; check the disk, and "+
 		"start the agent again. If the log is still damaged and other servers have the data, move %s away and start this server empty: "+
-		"the leader fills it again", err, n.store.dir))
+		"the leader fills it again", err, n.store.Dir))
 }
 
-// snapshotToHeal takes the snapshot that replaces damaged data (see storage.heal).
+// snapshotToHeal takes the snapshot that replaces damaged data (see Storage.Heal).
 func (n *Node) snapshotToHeal() error {
 	// A snapshot ends with the last entry that the state machine has received. The state machine does not receive the
 	// no-op entry with which a leader begins its term, so a barrier lets the snapshot cover that entry too.

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/consensus/storage"
 )
 
 // raftWrites is the log store and the stable store that Raft writes to. It reports each write to the diskWatch. Raft
@@ -56,7 +58,7 @@ func (w *raftWrites) StoreLog(entry *raft.Log) error { return w.StoreLogs([]*raf
 // StoreLogs implements raft.LogStore.
 func (w *raftWrites) StoreLogs(entries []*raft.Log) error {
 	disk := &w.n.diskWatch
-	limit := hangsAfter + time.Duration(sizeOf(entries))*time.Second/minDiskSpeed
+	limit := hangsAfter + time.Duration(storage.SizeOf(entries))*time.Second/minDiskSpeed
 	store := func() error {
 		err := disk.recordResult(entriesWrite, w.LogStore.StoreLogs(entries))
 		if startedRaft := w.n.startedRaft.Load(); err != nil && startedRaft != nil {
@@ -95,7 +97,7 @@ func (w *raftWrites) DeleteRange(first, last uint64) error {
 // SetUint64 implements raft.StableStore. Raft stores two numbers: the term of its vote, which is held back here until Set has
 // stored the candidate, and its current term, whose write is retried until it succeeds.
 func (w *raftWrites) SetUint64(key []byte, value uint64) error {
-	if string(key) == voteTermKey {
+	if string(key) == storage.VoteTermKey {
 		w.voteTerm = value
 		return nil
 	}
@@ -117,9 +119,9 @@ func (w *raftWrites) SetUint64(key []byte, value uint64) error {
 func (w *raftWrites) Set(key, value []byte) error {
 	disk := &w.n.diskWatch
 	err := disk.recordResult(otherWrite, w.n.storeForElection(func() error { return w.StableStore.Set(key, value) }))
-	if err != nil || string(key) != voteCandidateKey {
+	if err != nil || string(key) != storage.VoteCandidateKey {
 		return err
 	}
-	storeTerm := func() error { return w.StableStore.SetUint64([]byte(voteTermKey), w.voteTerm) }
+	storeTerm := func() error { return w.StableStore.SetUint64([]byte(storage.VoteTermKey), w.voteTerm) }
 	return disk.recordResult(otherWrite, w.n.storeForElection(storeTerm))
 }

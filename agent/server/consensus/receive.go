@@ -189,7 +189,7 @@ func (n *Node) inspect(message any) error {
 		return errForeign
 	}
 	if n.contradicts(message) { // the message proves that this server's newest snapshot was never committed
-		n.machine.haltWith(errors.Join(errContradicted, n.store.markContradicted()))
+		n.machine.haltWith(errors.Join(errContradicted, n.store.MarkContradicted()))
 		return errContradicted
 	}
 	switch m := message.(type) {

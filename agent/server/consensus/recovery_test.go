@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/test/harness/expect"
 )
 
@@ -118,7 +119,7 @@ func TestAServerThatWasOff(t *testing.T) {
 			lastWritten(t, dir, time.Now().Add(-c.written))
 			open := func(limit time.Duration) (*server, error) {
 				return nw.open("server-0", dir, func(cfg *consensus.Config) {
-					cfg.RejoinAgeMax, cfg.Checked = limit, func(consensus.StoredLog) error { return consensus.MarkUsedByLictor(dir) }
+					cfg.RejoinAgeMax, cfg.Checked = limit, func(storage.StoredLog) error { return storage.MarkUsedByLictor(dir) }
 					if c.recovery {
 						writeFile(t, filepath.Join(dir, "raft", "peers.json"), fmt.Sprintf(`[{"id": "server-0", "address": %q}]`, cfg.Address))
 					}
@@ -127,7 +128,7 @@ func TestAServerThatWasOff(t *testing.T) {
 			before := tree(t, dir)
 			s, err := open(week)
 			if !c.starts && err != nil {
-				if _, again := open(week); !errors.Is(again, consensus.ErrTooOld) || !maps.Equal(before, tree(t, dir)) {
+				if _, again := open(week); !errors.Is(again, storage.ErrTooOld) || !maps.Equal(before, tree(t, dir)) {
 					t.Fatalf("%s: the refusal has changed a file, and the second start gives %v", name, again)
 				}
 				for _, want := range []string{file, "the clock", "If all servers were down", "loses", `server_rejoin_age_max = "384h"`} {
@@ -263,7 +264,7 @@ type (
 		stepper
 	}
 	steppingLog struct {
-		consensus.Store
+		storage.Store
 		stepper
 	}
 )
@@ -306,7 +307,7 @@ func TestARecoveryIsInterrupted(t *testing.T) {
 				})
 				s, err := nw.open("server-0", dir, func(c *consensus.Config) {
 					c.Wrap.Snapshots = func(s raft.SnapshotStore) raft.SnapshotStore { return steppingSnapshots{s, step} }
-					c.Wrap.Log = func(s consensus.Store) consensus.Store { return steppingLog{s, step} }
+					c.Wrap.Log = func(s storage.Store) storage.Store { return steppingLog{s, step} }
 				})
 				if err == nil {
 					nw.stop(s)

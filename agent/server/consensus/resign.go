@@ -44,7 +44,7 @@ var errResigned = errors.New("this server has given up the leadership")
 
 // timeLimit returns limit, or restoreLimit during a restore.
 func (n *Node) timeLimit(limit time.Duration) time.Duration {
-	if n.store.isRestoring() {
+	if n.store.IsRestoring() {
 		return restoreLimit
 	}
 	return limit

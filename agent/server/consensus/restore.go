@@ -57,22 +57,22 @@ func (n *Node) Restore(ctx context.Context, meta *raft.SnapshotMeta, merge func(
 // restore returns when a majority has the snapshot, or when this server no longer leads.
 func (n *Node) restore(meta *raft.SnapshotMeta, r io.Reader) error {
 	earlierRestores := n.machine.restores.Load()
-	err := n.store.markRestoring()
+	err := n.store.MarkRestoring()
 	if err == nil {
 		err = n.raft.Restore(meta, r, 0)
 	}
 	n.replacedLastIndex.Store(0)
-	// The marker file of markRestoring lets the next start undo an unfinished restore. It is not needed if a majority has the
+	// The marker file of MarkRestoring lets the next start undo an unfinished restore. It is not needed if a majority has the
 	// snapshot, or if the restore has failed before the state was replaced. The state machine's counter shows whether the state
 	// was replaced. A new snapshot on the disk would not show that, because this server may have taken an ordinary one meanwhile.
 	stateIsReplaced := n.machine.restores.Load() != earlierRestores
 	if err != nil && !stateIsReplaced {
 		// Raft has aborted the pending writes, but their entries stay. The followers apply them, and this server would do so only with
-		// the next entry. Consistent reads wait until cleanUpRestore.
+		// the next entry. Consistent reads wait until CleanUpRestore.
 		_ = n.asLeader(n.runCtx, func() error { return n.raft.Barrier(barrierTimeout).Error() }) // or the next leader writes one
 	}
 	if err == nil || !stateIsReplaced {
-		n.store.cleanUpRestore()
+		n.store.CleanUpRestore()
 		return err
 	}
 	// This server has the snapshot, and the other servers may or may not get it. ErrNotLeader would tell the caller that

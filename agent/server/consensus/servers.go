@@ -43,8 +43,8 @@ func (n *Node) AppliedIndex() uint64 { return n.raft.AppliedIndex() }
 // that is not known.
 func (n *Node) OldestEntryAge() time.Duration {
 	var oldest raft.Log
-	first, err := n.store.logs.FirstIndex()
-	if err != nil || first == 0 || n.store.logs.GetLog(first, &oldest) != nil || oldest.AppendedAt.IsZero() {
+	first, err := n.store.Logs.FirstIndex()
+	if err != nil || first == 0 || n.store.Logs.GetLog(first, &oldest) != nil || oldest.AppendedAt.IsZero() {
 		return 0
 	}
 	return time.Since(oldest.AppendedAt)
@@ -131,4 +131,4 @@ func (n *Node) AwaitRemoval(ctx context.Context) error {
 }
 
 // WasRecovered reports whether this server has used peers.json at its start.
-func (n *Node) WasRecovered() bool { return n.store.wasRecovered() }
+func (n *Node) WasRecovered() bool { return n.store.WasRecovered() }

@@ -35,14 +35,14 @@ func (n *Node) Snapshot(ctx context.Context) (*raft.SnapshotMeta, io.ReadCloser,
 		return nil, nil, waitErr
 	}
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
-		list, err := n.store.snaps.List()
+		list, err := n.store.Snapshots().List()
 		if err != nil {
 			return nil, nil, err
 		}
 		if len(list) == 0 {
 			return nil, nil, raft.ErrNothingNewToSnapshot
 		}
-		return n.store.snaps.Open(list[0].ID)
+		return n.store.Snapshots().Open(list[0].ID)
 	}
 	if err != nil {
 		return nil, nil, err

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"lictor/agent/server/consensus/storage"
 )
 
 // transport is the network as Raft sees it. Outgoing messages pass through its methods, which record the results in
@@ -33,7 +35,7 @@ func (t *transport) AppendEntries(
 	if req.Term == t.n.resignedTerm.Load() {
 		return errResigned
 	}
-	if hasPlaceholder(req.Entries) {
+	if storage.HasPlaceholder(req.Entries) {
 		return errPlaceholder
 	}
 	sent := t.n.followers.recordSend(req.Term)

@@ -27,7 +27,7 @@ func (n *Node) tune(change func(*tuning)) error {
 	return n.raft.ReloadConfig(effective)
 }
 
-// snapshotToShortenLog takes a snapshot, after which Raft keeps at most maxTrailing of the covered entries (see storage.manageDiskSpace).
+// snapshotToShortenLog takes a snapshot, after which Raft keeps at most maxTrailing of the covered entries (see Storage.ManageDiskSpace).
 // It lowers Raft's TrailingLogs for this one snapshot.
 func (n *Node) snapshotToShortenLog(maxTrailing uint64) error {
 	if err := n.tune(func(t *tuning) { t.maxTrailing = maxTrailing }); err != nil {

@@ -38,12 +38,12 @@ func (n *Node) verifyLeader(ctx context.Context) error {
 	if err := n.confirmTerm(ctx, term); err != nil {
 		return err
 	}
-	if !n.store.isRestoring() {
+	if !n.store.IsRestoring() {
 		return nil
 	}
 	// The restore of a snapshot is not committed yet. The state may come from that snapshot, which the other servers may never
 	// get. Wait for the end of the restore, and then check that this server still leads.
-	restoreOrTermEnded := func() bool { return !n.store.isRestoring() || !n.leadsIn(term) }
+	restoreOrTermEnded := func() bool { return !n.store.IsRestoring() || !n.leadsIn(term) }
 	if err := n.pollUntil(ctx, catchUpEvery, restoreOrTermEnded); err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/leader"
 	"lictor/agent/server/servertest"
@@ -40,7 +41,7 @@ func (m *faulty) write() error {
 }
 
 type faultyStore struct {
-	consensus.Store
+	storage.Store
 	m *faulty
 }
 
@@ -67,7 +68,7 @@ func startFaulty(t *testing.T, count int) (all []*faulty) {
 		m := &faulty{}
 		all = append(all, m)
 		cc.DataDir, cc.SegmentSize = t.TempDir(), 64<<10
-		cc.Wrap.Log = func(s consensus.Store) consensus.Store { return faultyStore{s, m} }
+		cc.Wrap.Log = func(s storage.Store) storage.Store { return faultyStore{s, m} }
 		lc.Times = leader.Times{AutopilotLoop: time.Second}
 		lc.Call = func(ctx context.Context, addr, method string, args, reply any) error {
 			if m.mute.Load() {

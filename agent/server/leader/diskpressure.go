@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 	autopilot "github.com/hashicorp/raft-autopilot"
 
-	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -22,10 +22,10 @@ import (
 
 // clusterPressure has the pressure of the whole cluster for each pressure that this server may have. So a change on this server's own disk
 // takes effect at once. The pressure of the other servers is as old as the last poll.
-type clusterPressure [consensus.PressureCritical + 1]atomic.Int32
+type clusterPressure [storage.PressureCritical + 1]atomic.Int32
 
 // isFull reports whether a server has reported too little disk space. Such a server does not count as healthy.
-func (p polls) isFull(id raft.ServerID) bool { return p[id].pressure() != consensus.PressureNone }
+func (p polls) isFull(id raft.ServerID) bool { return p[id].pressure() != storage.PressureNone }
 
 // clusterHealth returns whether the cluster is healthy, and how many voters may fail. It corrects autopilot's own verdict, which
 // knows nothing of disks: a voter with a full disk refuses entries, so it cannot stand in for a voter that fails.
@@ -46,7 +46,7 @@ func (p polls) clusterHealth(state *autopilot.State) (healthy bool, failureToler
 
 // updatePressure computes the pressure of the cluster from the pressure of the voters.
 func (l *Leader) updatePressure(servers map[raft.ServerID]*autopilot.ServerState) {
-	var otherPressures []consensus.DiskPressure
+	var otherPressures []storage.DiskPressure
 	failedVoters := 0 // voters that are not alive
 	for id, s := range servers {
 		switch {
@@ -57,15 +57,15 @@ func (l *Leader) updatePressure(servers map[raft.ServerID]*autopilot.ServerState
 			failedVoters++
 		}
 	}
-	for ownPressure := range consensus.PressureCritical + 1 {
+	for ownPressure := range storage.PressureCritical + 1 {
 		l.pressure[ownPressure].Store(int32(majorityPressure(append(slices.Clone(otherPressures), ownPressure), failedVoters)))
 	}
 }
 
 // majorityPressure returns the pressure that a majority of the servers has. pressures has the pressure of each voter that is alive. A
 // failed server counts like the fullest of those servers, so failed servers alone are no reason to refuse writes.
-func majorityPressure(pressures []consensus.DiskPressure, failedVoters int) consensus.DiskPressure {
-	pressures = append(pressures, slices.Repeat([]consensus.DiskPressure{slices.Max(pressures)}, failedVoters)...)
+func majorityPressure(pressures []storage.DiskPressure, failedVoters int) storage.DiskPressure {
+	pressures = append(pressures, slices.Repeat([]storage.DiskPressure{slices.Max(pressures)}, failedVoters)...)
 	slices.Sort(pressures)
 	return pressures[len(pressures)/2] // this element and the emptier ones before it are the smallest majority
 }
@@ -82,8 +82,8 @@ func (view serverView) votersLowOnDisk() (names []string) {
 }
 
 // DiskPressure returns the pressure that decides which writes the cluster accepts. Call it only on the leader.
-func (l *Leader) DiskPressure() consensus.DiskPressure {
-	return consensus.DiskPressure(l.pressure[l.cfg.Raft.DiskPressure()].Load())
+func (l *Leader) DiskPressure() storage.DiskPressure {
+	return storage.DiskPressure(l.pressure[l.cfg.Raft.DiskPressure()].Load())
 }
 
 // DiskFullError returns the error for a write that is refused because the disks are full.

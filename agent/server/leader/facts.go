@@ -11,6 +11,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/telemetry/health"
 )
 
@@ -22,7 +23,7 @@ func (view serverView) facts() health.View {
 		n := view.cfg.Raft
 		v.Writes = health.Writes{
 			Ready: n.ReadyForConsistentReads(), Stall: n.WriteStall(), Slow: n.SlowWrites(),
-			DisksFull: view.DiskPressure() != consensus.PressureNone, LowDisks: view.votersLowOnDisk(),
+			DisksFull: view.DiskPressure() != storage.PressureNone, LowDisks: view.votersLowOnDisk(),
 		}
 		v.KeptOut, v.OtherCluster = view.outsideServers()
 		v.Records.Lost = new(view.state().Lost().Losses)
@@ -35,7 +36,7 @@ func (view serverView) selfFacts() health.Self {
 	n := view.cfg.Raft
 	self := health.Self{
 		Name: view.cfg.Node, Leads: n.IsLeader(), HasNoConfig: len(view.peers) == 0, Behind: view.staysBehind(),
-		DiskErr: n.DiskFault(), DiskFull: n.DiskPressure() == consensus.PressureCritical, DiskLow: n.DiskRunsLow(),
+		DiskErr: n.DiskFault(), DiskFull: n.DiskPressure() == storage.PressureCritical, DiskLow: n.DiskRunsLow(),
 	}
 	member := view.member(view.cfg.NodeID)
 	_, leaderID := n.Leader()
@@ -67,7 +68,7 @@ func (view serverView) serverFacts() (list []health.Server) {
 			InGossip: member.Alive(), FailedInGossip: member.Status == serf.StatusFailed, PollErr: poll.err,
 		}
 		if !poll.silent() {
-			s.Leads, s.HasData, s.DiskFull = isFromLeader(poll.stats), poll.stats.LastIndex > 0, poll.pressure() == consensus.PressureCritical
+			s.Leads, s.HasData, s.DiskFull = isFromLeader(poll.stats), poll.stats.LastIndex > 0, poll.pressure() == storage.PressureCritical
 			s.Reported = slices.Concat(poll.stats.Problems, poll.stats.Notices)
 		}
 		if i := slices.IndexFunc(followers, func(f consensus.Follower) bool { return f.ID == string(p.ID) }); i >= 0 {

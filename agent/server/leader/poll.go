@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/rpc/wire"
 )
 
@@ -72,8 +72,8 @@ func (p pollResult) answeredLast() bool { return p.everAnswered() && p.missed ==
 func (p pollResult) silent() bool { return p.missed >= 3 }
 
 // pressure returns the pressure in the last answer.
-func (p pollResult) pressure() consensus.DiskPressure {
-	return consensus.DiskPressure(min(max(p.stats.Room, 0), int(consensus.PressureCritical)))
+func (p pollResult) pressure() storage.DiskPressure {
+	return storage.DiskPressure(min(max(p.stats.Room, 0), int(storage.PressureCritical)))
 }
 
 // poll polls servers at the same time, until ctx ends. previous has the results of the poll before, and may be nil.

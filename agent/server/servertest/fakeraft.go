@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/fsm"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -80,8 +81,8 @@ type FakeRaft struct {
 	AfterApply  func()                   // called before Apply returns, without the lock
 	Sessions    map[string]time.Duration // the TTLs of the sessions that have a timer, by ID
 	Coordinates []*wire.CoordinateUpdateRequest
-	Pressure    consensus.DiskPressure // result of DiskPressure
-	members     []serf.Member          // the members that this server sees in gossip
+	Pressure    storage.DiskPressure // result of DiskPressure
+	members     []serf.Member        // the members that this server sees in gossip
 	Operators   Operators
 }
 
@@ -309,7 +310,7 @@ func (n *FakeRaft) RenewSession(id string, ttl time.Duration) (renewed bool) {
 	return renewed
 }
 
-func (n *FakeRaft) DiskPressure() (pressure consensus.DiskPressure) {
+func (n *FakeRaft) DiskPressure() (pressure storage.DiskPressure) {
 	n.Locked(func() { pressure = n.Pressure })
 	return pressure
 }

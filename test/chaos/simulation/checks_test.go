@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 )
 
 // Limits in simulated time. After a fault, a connection may take 10 s to time out, Raft may pause for 10 s before it tries a follower
@@ -30,7 +30,7 @@ func (c *cluster) checkRefusal(p *process, err error) {
 	case !p.alive():
 	case p.mount.failed.Load():
 		c.say("%s does not start while its disk fails: %v", p.server.id, err)
-	case errors.Is(err, consensus.ErrCorrupt) && p.server.disk.hasFlippedBit():
+	case errors.Is(err, storage.ErrCorrupt) && p.server.disk.hasFlippedBit():
 		c.say("%s has found its flipped bit: %v", p.server.id, err)
 		c.tally.count(groupEvents, "starts refused for a flipped bit")
 		p.server.refuses.Store(true)

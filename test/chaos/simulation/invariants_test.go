@@ -5,7 +5,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 )
 
 // invariants checks two rules of Raft where the servers write. A server that breaks one does harm only if more faults follow, so
@@ -47,7 +47,7 @@ func (v *invariants) storedEntry(s *server, e *raft.Log) {
 
 // watchedStore shows the invariants what a process has stored.
 type watchedStore struct {
-	consensus.Store
+	storage.Store
 	process    *process
 	invariants *invariants
 }

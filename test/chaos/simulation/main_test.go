@@ -17,7 +17,7 @@
 // A run has five rounds of twenty faults that overlap. After each round the cluster must recover by itself. Beside the promises, the run
 // checks that no term falls, and that an index and a term name one entry. 100,000 faults take about ten minutes on two processors.
 //
-// The files are real ones in memory, behind consensus.Wrappers, which delay and fail writes, and take back what was not synced when the
+// The files are real ones in memory, behind storage.Wrappers, which delay and fail writes, and take back what was not synced when the
 // power fails. A transaction of bbolt and the completion of a snapshot count as atomic, and raft.db is not simulated.
 //
 // A run that fails prints its seed, its faults, the end of the servers' logs, and the command that repeats it. It keeps a folder with the

@@ -7,18 +7,18 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal/types"
 
-	"lictor/agent/server/consensus"
+	"lictor/agent/server/consensus/storage"
 	"lictor/internal/sleep"
 )
 
 // wrappers lead a node's accesses to its files through the simulated disk. Errors and crashes happen below raft-wal. Time passes
 // above it: the simulated clock would stand still while a goroutine waits for one of its mutexes.
-func (c *cluster) wrappers(p *process) consensus.Wrappers {
+func (c *cluster) wrappers(p *process) storage.Wrappers {
 	m := p.mount
-	return consensus.Wrappers{
+	return storage.Wrappers{
 		Files:     func(real types.VFS) types.VFS { return logFiles{real, m} },
 		Meta:      func(real types.MetaStore) types.MetaStore { return metaStore{real, m} },
-		Log:       func(real consensus.Store) consensus.Store { return slowStore{watchedStore{real, p, c.invariants}, m} },
+		Log:       func(real storage.Store) storage.Store { return slowStore{watchedStore{real, p, c.invariants}, m} },
 		Snapshots: func(real raft.SnapshotStore) raft.SnapshotStore { return snapshotStore{real, m} },
 	}
 }
@@ -40,7 +40,7 @@ func (m *mount) transaction(write func() error) error {
 }
 
 type slowStore struct {
-	consensus.Store
+	storage.Store
 	mount *mount
 }
 
