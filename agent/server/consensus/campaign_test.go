@@ -47,7 +47,7 @@ func TestHowSoonALeaderIsReplaced(t *testing.T) {
 		do         func(*frail)
 		multiplier int
 		leaders    time.Duration // the election timeout that the leader announces, if it is not that of the others; -1 is none
-		least      time.Duration // from the leader's last message, which can be 150 ms before the fault (see idle.go)
+		least      time.Duration // from the leader's last message, which can be 150 ms before the fault (see idleleader.go)
 		most       time.Duration // from the fault
 	}{
 		{"killed", (*frail).kill, 0, 0, 0, 100 * ms},

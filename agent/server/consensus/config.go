@@ -222,11 +222,11 @@ func (c *Config) raft(log hclog.Logger) *raft.Config {
 	rc.HeartbeatTimeout, rc.ElectionTimeout = heartbeatTimeout*multiplier, heartbeatTimeout*multiplier
 	rc.LeaderLeaseTimeout, rc.CommitTimeout = leaseTimeout*multiplier, commitTimeout
 	if usesFastFailover := c.ElectionTimeout() > 0; usesFastFailover {
-		// This package decides how long to wait (see patience.go). Raft's timers are only the last resort, so raft_multiplier does not
+		// This package decides how long to wait (see electioncost.go). Raft's timers are only the last resort, so raft_multiplier does not
 		// shorten them, and the lease is as long as Raft permits.
 		lastResort := heartbeatTimeout * max(multiplier, consulMultiplier)
 		rc.HeartbeatTimeout, rc.ElectionTimeout, rc.LeaderLeaseTimeout = lastResort, lastResort, lastResort
-		rc.CommitTimeout = commitTimeout / 2 // an idle leader adds a pause: see idle.go
+		rc.CommitTimeout = commitTimeout / 2 // an idle leader adds a pause: see idleleader.go
 	}
 	if c.Dev {
 		rc.HeartbeatTimeout, rc.ElectionTimeout = devHeartbeat, devHeartbeat

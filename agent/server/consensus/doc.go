@@ -30,48 +30,48 @@
 //
 // The node and its API (begin with node.go):
 //
-//	node.go           Node: start, reload, shutdown
-//	config.go         Config, Settings, error values, Raft's timers
-//	apply.go          writes: Apply and Barrier
-//	cataloglock.go    which commands on the catalog may run together
-//	slowwrites.go     for how long writes have been slow
-//	verifyleader.go   the leader check of a consistent read
-//	lead.go           who leads; runs the leader's duties
-//	servers.go        the Raft configuration; leaving the cluster
-//	bootstrap.go      creating a new cluster
-//	machine.go        the wrapper of the state machine, which halts on an unreadable entry
-//	catchup.go        bringing the state up to date after a restart
-//	age.go            how stale the state is
-//	raftlog.go        lowers the level of Raft's routine log lines
+//	node.go                 Node: start, reload, shutdown
+//	config.go               Config, Settings, error values, Raft's timers
+//	apply.go                writes: Apply and Barrier
+//	cataloglock.go          which commands on the catalog may run together
+//	slowwrites.go           for how long writes have been slow
+//	verifyleader.go         the leader check of a consistent read
+//	leadership.go           who leads; runs the leader's duties
+//	servers.go              the Raft configuration; leaving the cluster
+//	bootstrap.go            creating a new cluster
+//	statemachine.go         the wrapper of the state machine, which halts on an unreadable entry
+//	catchup.go              bringing the state up to date after a restart
+//	stateage.go             how stale the state is
+//	raftlogger.go           lowers the level of Raft's routine log lines
 //
 // Elections and leadership:
 //
-//	patience.go       when an election is better than waiting
-//	leaderwatch.go    a follower detects that its leader is gone
-//	campaign.go       the follower collects pre-votes, and starts an election
-//	votes.go          retries of vote requests, and other fixes for stalled elections
-//	lease.go          the leader's lease, and the extra heartbeats that renew it
-//	followers.go      what the leader knows about each follower
-//	transfer.go       leadership transfer
-//	resign.go         a leader that cannot commit gives up the leadership
+//	electioncost.go         when an election is better than waiting
+//	leaderwatch.go          a follower detects that its leader is gone
+//	campaign.go             the follower collects pre-votes, and starts an election
+//	votes.go                retries of vote requests, and other fixes for stalled elections
+//	lease.go                the leader's lease, and the extra heartbeats that renew it
+//	followers.go            what the leader knows about each follower
+//	transfer.go             leadership transfer
+//	resign.go               a leader that cannot commit gives up the leadership
 //
 // Messages between servers:
 //
-//	stream.go         connections and their deadlines
-//	transport.go      outgoing messages
-//	idle.go           an idle leader sends fewer messages
-//	receive.go        incoming messages, which the next four files filter
-//	foreign.go        refuses messages from another cluster
-//	ahead.go          skips entries that the follower's snapshot covers
-//	latesnapshot.go   discards a delayed snapshot
-//	contradiction.go  detects a restored snapshot that was never committed
+//	stream.go               connections and their deadlines
+//	transport.go            outgoing messages
+//	idleleader.go           an idle leader sends fewer messages
+//	receive.go              incoming messages, which the next four files filter
+//	foreigncluster.go       refuses messages from another cluster
+//	followerahead.go        skips entries that the follower's snapshot covers
+//	latesnapshot.go         discards a delayed snapshot
+//	uncommittedsnapshot.go  detects a restored snapshot that was never committed
 //
 // Between Raft and package storage:
 //
-//	raftreads.go      decides what happens when an entry cannot be read
-//	raftwrites.go     retries the writes whose failure Raft does not survive
-//	diskwatch.go      measures the syncs, and detects writes that hang or fail
-//	tuning.go         changes Raft's settings for a reload, and to shorten the log
-//	takesnapshot.go   Snapshot, for a backup
-//	restore.go        Restore, from a backup
+//	raftreads.go            decides what happens when an entry cannot be read
+//	raftwrites.go           retries the writes whose failure Raft does not survive
+//	diskwatch.go            measures the syncs, and detects writes that hang or fail
+//	tuning.go               changes Raft's settings for a reload, and to shorten the log
+//	takesnapshot.go         Snapshot, for a backup
+//	restore.go              Restore, from a backup
 package consensus

@@ -280,7 +280,7 @@ func (n *Node) Reload(s Settings) error {
 // and the caller must shut it down. There are two causes:
 //   - The state machine cannot read a log entry or a snapshot: another program or a newer version has written it, or
 //     the entry is damaged on the disk.
-//   - A snapshot was restored on this server, but the other servers have gone on without it (see contradiction.go).
+//   - A snapshot was restored on this server, but the other servers have gone on without it (see uncommittedsnapshot.go).
 func (n *Node) Halted() <-chan error { return n.machine.halted }
 
 // Raft returns the handle of the Raft library. Autopilot needs it.

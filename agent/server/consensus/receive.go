@@ -219,7 +219,7 @@ func (n *Node) inspect(message any) error {
 }
 
 // inspectEntries is inspect for an AppendEntries request. It records the contact with the leader and its commit index, and then
-// corrects m (see also ahead.go).
+// corrects m (see also followerahead.go).
 func (n *Node) inspectEntries(m *raft.AppendEntriesRequest) {
 	_, senderAddr := sender(m)
 	fromLeader := senderAddr != "" && m.Term >= n.raft.CurrentTerm() // the message of replayAppliedEntries has no sender
