@@ -211,7 +211,7 @@ func (p *problems) mergeText(root *treeNode, name, format string, data []byte) {
 	case src == nil:
 		p.emptySources = append(p.emptySources, name)
 	default:
-		p.collectStrays(schema(), src, "", 0)
+		p.collectStrays(src)
 		p.mergeSource(root, src)
 	}
 }

@@ -5,13 +5,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
-
-	"lictor/internal/spelling"
 )
 
-// This file decides whether an unknown key is a misspelled or misplaced security setting. Such a key is an error,
-// because the operator relies on a protection that the agent would not have. The protecting keys are those with the
-// flag P in schemaTable.
+// This file lists the protecting keys, which are those with the flag P in schemaTable, and decides whether an unknown key may be a
+// misspelled one. Such a key is an error, because the operator relies on a protection that the agent would not have. strays.go finds
+// the protecting keys that are misplaced.
 
 // protectingKeys has the protecting keys by name. For each name, the keys nearest to the root of the schema come first.
 var protectingKeys = sync.OnceValue(func() map[string][]*field {
@@ -72,67 +70,13 @@ func isTurnedOff(f *field, settings *treeNode) bool {
 	return false
 }
 
-// misplaced returns the protecting key that the user has written in the wrong place, or nil if there is none. That key is the
-// unknown key u itself, or a key inside its value. user has the settings of all sources.
-func (u unknown) misplaced(user *treeNode) *field {
-	return findKey(u.parent.name(), u.key, u.value, func(f *field, block string, value *treeNode) bool {
-		return u.isMeantAs(f, block, value, user)
-	})
-}
-
-// isMeantAs reports whether a written key is meant as the protecting key f, which has the same name. The written key is u, or a
-// key nested in u. block is the name of the object around the written key, and value is the written value.
-func (u unknown) isMeantAs(f *field, block string, value, user *treeNode) bool {
-	isSet := func(key *field) bool { return user.get(key.path) != nil }
-	if u.parent.inDefinition() {
-		// In a service, a check or a watch, the key counts only if no protecting key of that name is set in its right place.
-		return f.hasDistinctiveName() && !f.quiet && f.fits(value) && !slices.ContainsFunc(protectingKeys()[f.name()], isSet)
-	}
-	if f.hasDistinctiveName() {
-		return true
-	}
-	// The name is a common word, so more evidence is needed. The examples below are for f = acl.enabled.
-	if isSet(f) || !f.fits(value) || isTurnedOff(f, user) {
-		return false
-	}
-	if isNested := value != u.value; isNested {
-		// The block must have the right name, or that name and one more word: acl_config { enabled = true }.
-		return block == f.parent.name() || spelling.LacksWord(f.parent.name(), block)
-	}
-	// The user has a block acl that lacks the key, or has written the key somewhere below acl.
-	top, _, _ := strings.Cut(f.path, ".")
-	return isSet(f.parent) || isBelow(u.parent.path, []string{top})
-}
-
-// findKey returns the first protecting key that match accepts, and that has the same name as key or as a key inside
-// value. block is the name of the object that contains key.
-func findKey(block, key string, value *treeNode, match func(f *field, block string, value *treeNode) bool) *field {
-	name := lastName(key)
-	for _, f := range protectingKeys()[name] {
-		if match(f, block, value) {
-			return f
-		}
-	}
-	for _, object := range value.items() {
-		for _, inner := range object.keys() {
-			if f := findKey(name, inner, object.at(inner), match); f != nil {
-				return f
-			}
-		}
-	}
-	return nil
-}
-
-// lastName returns a key in lower case. If it is written as a path, lastName returns the last part.
-func lastName(key string) string { return strings.ToLower(key[strings.LastIndexByte(key, '.')+1:]) }
-
 // mayProtect reports whether u is nested in a protecting key, or has a name that resembles such a key. It returns false for
 // the keys of services, checks and watches.
 func (u unknown) mayProtect() bool {
 	if u.parent.inDefinition() {
 		return false
 	}
-	return schema().hasProtectedPath(u.path) || u.resemblesProtection() || soundsProtecting(u.key, u.value)
+	return schema().hasProtectedPath(u.path) || u.resemblesProtection() || slices.ContainsFunc(u.keys(), soundsProtecting)
 }
 
 // resemblesProtection reports whether u is similar to a protecting key, as audit_log is to audit.
@@ -153,19 +97,10 @@ func (u unknown) resemblesProtection() bool {
 	return schema().lookup(u.meant.path).isProtected()
 }
 
-// soundsProtecting reports whether key, or a key inside value, has a prefix that is typical of security settings. A
-// later release of Consul may have such a key.
-func soundsProtecting(key string, value *treeNode) bool {
-	key = lastName(key)
-	hasPrefix := func(prefix string) bool { return strings.HasPrefix(key, prefix) }
-	decidedByCluster := slices.Contains([]string{stepKey, apiKey, certificateKey}, key)
-	if decidedByCluster || slices.ContainsFunc([]string{"acl_", "encrypt", "tls_", "verify_"}, hasPrefix) {
-		return true
-	}
-	for _, block := range value.items() {
-		if slices.ContainsFunc(block.keys(), func(inner string) bool { return soundsProtecting(inner, block.at(inner)) }) {
-			return true
-		}
-	}
-	return false
+// soundsProtecting reports whether k has a prefix that is typical of security settings. A later release of Consul may have such a key.
+func soundsProtecting(k extraKey) bool {
+	name := lastName(k.name)
+	hasPrefix := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
+	decidedByCluster := slices.Contains([]string{stepKey, apiKey, certificateKey}, name)
+	return decidedByCluster || slices.ContainsFunc([]string{"acl_", "encrypt", "tls_", "verify_"}, hasPrefix)
 }

@@ -5,18 +5,107 @@ import (
 	"encoding/base64"
 	"slices"
 	"strings"
+
+	"lictor/internal/spelling"
 )
 
-// A closing brace that comes too late moves the next settings into the block before them:
+// This file finds security settings that are written in the wrong place. walkExtraKeys visits the keys that the schema does not have
+// at their place, and two rules say whether such a key is meant as a protecting key.
+//
+// An unknown key has no effect, so it counts as any protecting key of the same name: see unknown.misplaced.
+//
+// But maps and free-form blocks (kindAny) accept any key, and the agent drops some blocks. There, a key counts only if a closing brace
+// that comes too late explains it: see collectStrays. Such a brace moves the next settings into the block before them:
 //
 //	node_meta {
 //	  rack = "a"
 //	  bind_addr = "10.0.0.1"
 //	}
-//
-// In most blocks, the moved setting is an unknown key, which judgeUnknown reports. But maps and free-form blocks (kindAny)
-// accept any key, and the agent drops some blocks. So this file searches each source for moved security settings, before
-// anything is dropped.
+
+// extraKey is a key in a source that the schema does not have at that place.
+type extraKey struct {
+	name  string // in lower case
+	path  string // as it is written
+	value *treeNode
+	block string // the name of the object that contains the key
+	// known is the last key in path that the schema has, and depth is the number of keys between that key and this one. For the path
+	// service.proxy.config.bind_addr, known is service.proxy and depth is 1.
+	known *field
+	depth int
+}
+
+// walkExtraKeys calls visit for the extra keys in n, which is the value of the key f at path. It also walks the value of an extra key
+// if visit returns true.
+func walkExtraKeys(f *field, n *treeNode, path string, visit func(extraKey) bool) {
+	var walk func(f *field, n *treeNode, path, block string, depth int)
+	walk = func(f *field, n *treeNode, path, block string, depth int) {
+		// The keys of the schema stand directly in f. In a map of objects, they stand one level deeper, below each object's name.
+		hasKnownKeys := depth == 0
+		if f.kind == kindObjectMap {
+			hasKnownKeys = depth == 1
+		}
+		for _, object := range n.items() {
+			for _, key := range object.keys() {
+				name, value, path := strings.ToLower(key), object.at(key), subPath(path, key)
+				if child := f.children[name]; child != nil && hasKnownKeys {
+					walk(child, value, path, name, 0)
+				} else if visit(extraKey{name: name, path: path, value: value, block: block, known: f, depth: depth}) {
+					walk(f, value, path, lastName(name), depth+1)
+				}
+			}
+		}
+	}
+	walk(f, n, path, f.name(), 0)
+}
+
+// lastName returns a key in lower case. If it is written as a path, lastName returns the last part.
+func lastName(key string) string { return strings.ToLower(key[strings.LastIndexByte(key, '.')+1:]) }
+
+// keys returns u and all keys inside its value.
+func (u unknown) keys() []extraKey {
+	all := []extraKey{{name: u.key, path: u.path, value: u.value, block: u.parent.name(), known: u.parent}}
+	walkExtraKeys(&field{path: u.key}, u.value, u.path, func(k extraKey) bool {
+		all = append(all, k)
+		return true
+	})
+	return all
+}
+
+// misplaced returns the protecting key that the user has written in the wrong place, or nil if there is none. That key is the
+// unknown key u itself, or a key inside its value. user has the settings of all sources.
+func (u unknown) misplaced(user *treeNode) *field {
+	for _, k := range u.keys() {
+		for _, f := range protectingKeys()[lastName(k.name)] {
+			if u.isMeantAs(f, k, user) {
+				return f
+			}
+		}
+	}
+	return nil
+}
+
+// isMeantAs reports whether k is meant as the protecting key f, which has the same name. k is u, or a key nested in u.
+func (u unknown) isMeantAs(f *field, k extraKey, user *treeNode) bool {
+	isSet := func(key *field) bool { return user.get(key.path) != nil }
+	if u.parent.inDefinition() {
+		// In a service, a check or a watch, the key counts only if no protecting key of that name is set in its right place.
+		return f.hasDistinctiveName() && !f.quiet && f.fits(k.value) && !slices.ContainsFunc(protectingKeys()[f.name()], isSet)
+	}
+	if f.hasDistinctiveName() {
+		return true
+	}
+	// The name is a common word, so more evidence is needed. The examples below are for f = acl.enabled.
+	if isSet(f) || !f.fits(k.value) || isTurnedOff(f, user) {
+		return false
+	}
+	if isNested := k.value != u.value; isNested {
+		// The block must have the right name, or that name and one more word: acl_config { enabled = true }.
+		return k.block == f.parent.name() || spelling.LacksWord(f.parent.name(), k.block)
+	}
+	// The user has a block acl that lacks the key, or has written the key somewhere below acl.
+	top, _, _ := strings.Cut(f.path, ".")
+	return isSet(f.parent) || isBelow(u.parent.path, []string{top})
+}
 
 // stray is a protecting key (a security setting) that is nested too deeply.
 type stray struct {
@@ -27,30 +116,15 @@ type stray struct {
 	mayBeData bool
 }
 
-// collectStrays adds the strays in n, the value at path, to p.strays. f is the last key in path that the schema has, and depth is
-// the number of keys that follow f. For the path service.proxy.config, f is service.proxy and depth is 1.
-func (p *problems) collectStrays(f *field, n *treeNode, path string, depth int) {
-	// The keys of the schema stand directly in f. In a map of objects, they stand one level deeper, below each object's name.
-	hasKnownKeys := depth == 0
-	if f.kind == kindObjectMap {
-		hasKnownKeys = depth == 1
-	}
-	for _, object := range n.items() {
-		for _, key := range object.keys() {
-			name, value, path := strings.ToLower(key), object.at(key), subPath(path, key)
-			if child := f.children[name]; child != nil && hasKnownKeys {
-				p.collectStrays(child, value, path, 0)
-				continue
-			}
-			straysBefore := len(p.strays)
-			for _, intended := range f.outerKeys(name, depth) {
-				p.recordIfStray(stray{intended: intended, path: path, value: value, mayBeData: f.mayHaveData(intended, value, depth)})
-			}
-			if len(p.strays) == straysBefore { // the key is no stray, but its value may contain one
-				p.collectStrays(f, value, path, depth+1)
-			}
+// collectStrays adds the strays of one source to p.strays. It must run before problems.check drops anything.
+func (p *problems) collectStrays(src *treeNode) {
+	walkExtraKeys(schema(), src, "", func(k extraKey) bool {
+		straysBefore := len(p.strays)
+		for _, intended := range k.known.outerKeys(k.name, k.depth) {
+			p.recordIfStray(stray{intended: intended, path: k.path, value: k.value, mayBeData: k.known.mayHaveData(intended, k.value, k.depth)})
 		}
-	}
+		return len(p.strays) == straysBefore // the key is no stray, but its value may contain one
+	})
 }
 
 // outerKeys returns the keys of the schema that a misplaced name may stand for: those with this name in f and in the blocks

@@ -88,19 +88,12 @@ func (u unknown) String() string { return fmt.Sprintf("%s: unknown key %.128q", 
 // collectUnknownKeys records the unknown keys of n for judgeUnknown. f is an object that has no effect, but a misplaced
 // brace can put other settings into it.
 func (p *problems) collectUnknownKeys(f *field, n *treeNode, path string) {
-	if !f.isBlock() {
-		return
-	}
-	for _, block := range n.items() {
-		for _, key := range block.keys() {
-			name, value := strings.ToLower(key), block.at(key)
-			if child := f.children[name]; child != nil {
-				p.collectUnknownKeys(child, value, path+"."+key)
-			} else {
-				p.unknown = append(p.unknown, unknown{parent: f, key: name, path: path + "." + key, value: value})
-			}
+	walkExtraKeys(f, n, path, func(k extraKey) bool {
+		if k.known.isBlock() {
+			p.unknown = append(p.unknown, unknown{parent: k.known, key: k.name, path: k.path, value: k.value})
 		}
-	}
+		return false // judgeUnknown searches the value
+	})
 }
 
 // judgeUnknown judges the unknown keys that unknownKey has not refused. user has the settings of all sources.
