@@ -60,6 +60,32 @@ func TestCommandsOnAServerThatIsCutOff(t *testing.T) {
 	}
 }
 
+// Gossip may be late, and a token may lack the permission to read the Raft configuration.
+func TestTheAgentsReasonComesFirst(t *testing.T) {
+	const fromGossip = "No cluster leader: 2 of 3 servers are up, and bootstrap_expect waits for all of them. Start the others, and make them join this one.\n"
+	for text, want := range map[string]string{
+		"No cluster leader: 1 of 3 servers is up, 2 are needed.": "No cluster leader: 1 of 3 servers is up, 2 are needed. Start s2 and s3.\n",
+		"No cluster leader answers.":                             fromGossip,
+		"There is no leader.":                                    fromGossip,
+	} {
+		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			switch r.URL.Path {
+			case "/v1/agent/members":
+				_ = json.NewEncoder(w).Encode(serverMembers(2, 2, "3"))
+			case cli.FailingPath:
+				fmt.Fprintf(w, `{"Problems":[{"Kind":"no-leader","Text":%q,"Advice":"Start s2 and s3."}]}`, text)
+			default:
+				http.Error(w, "No cluster leader", http.StatusInternalServerError)
+			}
+		}))
+		t.Cleanup(srv.Close)
+		got := clitest.Run(t, nil, map[string]string{"LICTOR_HTTP_ADDR": srv.URL}, "kv", "get", "a")
+		if got.Status != 1 || got.ErrOut != want {
+			t.Errorf("%s: %+v, want %q", text, got, want)
+		}
+	}
+}
+
 func TestWithoutALeaderTheCommandSaysWhy(t *testing.T) {
 	var answer atomic.Value
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -3,17 +3,19 @@ package cli
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
+	"lictor/agent/telemetry/health"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
 
-// An error such as "No cluster leader" does not say what to do. This file asks the agent about the servers, and adds which of
-// them are down, and how many are needed to elect a leader.
+// An error such as "No cluster leader" does not say what to do. This file adds the reason that "lictor health" would show. If the
+// agent gives none, it counts the servers in gossip, and applies the same rule to that count.
 
 // whyNoLeader explains the errors for no leader, no server, an unknown datacenter and an unreachable leader. Where it can, it says how
 // many servers are up and how many are needed. It returns "" for other errors, and if the agent does not list its members.
@@ -30,7 +32,7 @@ func (h *HTTPClient) whyNoLeader(err error) string {
 	case IsKind(err, errLeaderCall) && IsKind(err, errDial):
 		text = "The leader does not answer"
 	case IsKind(err, errDial):
-		return h.whyCutOff()
+		return h.reportedReason()
 	case IsKind(err, wire.ErrNoServers):
 		text = string(wire.ErrNoServers)
 	case IsKind(err, wire.ErrNoLeader):
@@ -38,9 +40,8 @@ func (h *HTTPClient) whyNoLeader(err error) string {
 	default:
 		return ""
 	}
-	// First check whether the agent itself is cut off. Gossip then shows servers as failed that are up, so the count below
-	// would mislead.
-	if why := h.whyCutOff(); why != "" {
+	// The agent knows more than gossip does. If it is cut off, for example, gossip shows servers as failed that are up.
+	if why := h.reportedReason(); why != "" {
 		return text + ": " + why
 	}
 	list, err := h.Agent().MembersOpts(api.MembersOpts{})
@@ -61,15 +62,19 @@ func (h *HTTPClient) whyNoLeader(err error) string {
 	return text + ": " + quorumAdvice(list, raft.Servers)
 }
 
-// whyCutOff returns what is wrong and what to do if the agent, or the server that the agent asks, cannot reach the servers
-// or is not admitted to their cluster. Otherwise it returns "".
-func (h *HTTPClient) whyCutOff() string {
+// reportedReason returns what is wrong and what to do if the agent reports that too few servers are up, that they are electing a leader,
+// or that it, or the server that it asks, cannot reach the servers or is not admitted to their cluster. Otherwise it returns "".
+func (h *HTTPClient) reportedReason() string {
 	problems, _ := h.Problems(&api.QueryOptions{})
 	for _, p := range problems {
 		// The answer may also list other servers that are not admitted. Their problems do not stop writes.
 		isKeptOut := p.Kind == wire.ProblemKeptOut && p.StopsWrites
 		if isKeptOut || p.Kind == wire.ProblemCutOff || p.Kind == wire.ProblemUnreachable {
 			return Escape(p.Text + " " + p.Advice)
+		}
+		// The problem has no reason if the servers run Consul, or if the token may not read them.
+		if reason, hasReason := strings.CutPrefix(p.Text, string(wire.ErrNoLeader)+": "); hasReason && p.Kind == wire.ProblemNoLeader {
+			return Escape(reason + " " + p.Advice)
 		}
 	}
 	return ""
@@ -80,13 +85,13 @@ func (h *HTTPClient) whyCutOff() string {
 func quorumAdvice(gossipMembers []*api.AgentMember, raftServers []*api.RaftServer) string {
 	alive := map[string]bool{} // by node ID
 	var downServers []string
-	expect := 0 // the highest bootstrap_expect
+	var count health.Headcount
 	for _, m := range gossipMembers {
 		if !IsServer(m) || serf.MemberStatus(m.Status) == serf.StatusLeft {
 			continue
 		}
 		tags := members.ParseTags(m.Tags)
-		expect = max(expect, tags.Expect)
+		count.BootstrapExpect = max(count.BootstrapExpect, tags.Expect)
 		if serf.MemberStatus(m.Status) == serf.StatusAlive {
 			alive[tags.ID] = true
 		} else {
@@ -100,31 +105,18 @@ func quorumAdvice(gossipMembers []*api.AgentMember, raftServers []*api.RaftServe
 	if len(alive) == 0 {
 		return fmt.Sprintf("no server is up. Start %s.", plural.List(downServers))
 	}
-	voters := 0
-	var downVoters []string
+	count.LiveServers = len(alive)
 	for _, v := range raftServers {
 		if v == nil || !v.Voter {
 			continue
 		}
-		voters++
+		count.Voters++
 		if !alive[v.ID] {
-			downVoters = append(downVoters, voterName(v))
+			count.Missing = append(count.Missing, voterName(v))
 		}
 	}
-	if voters == 0 { // the cluster has probably never had a leader
-		if len(alive) < expect {
-			return fmt.Sprintf("%s, and bootstrap_expect waits for all of them. Start the others, and make them join this one.",
-				serversUpText(len(alive), expect))
-		}
-		return "the servers have not elected a first leader. Set bootstrap_expect on every server to the number of servers."
-	}
-	needed := voters/2 + 1
-	up := voters - len(downVoters)
-	if up >= needed {
-		return fmt.Sprintf("%s, which is enough to elect a leader. Try again in a few seconds. If the error stays, read the servers' logs.",
-			serversUpText(up, voters))
-	}
-	return fmt.Sprintf("%s, %d %s needed. Start %s.", serversUpText(up, voters), needed, plural.Pick(needed, "is", "are"), plural.List(downVoters))
+	reason, advice := count.Explain()
+	return reason + " " + advice
 }
 
 // voterName returns the name of a server, or its address if the server has not been seen in gossip since the agent started.
@@ -133,11 +125,6 @@ func voterName(v *api.RaftServer) string {
 		return v.Address
 	}
 	return v.Node
-}
-
-// serversUpText returns a text such as "1 of 3 servers is up".
-func serversUpText(up, total int) string {
-	return fmt.Sprintf("%d of %s %s up", up, plural.Count(total, "server"), plural.Pick(up, "is", "are"))
 }
 
 // IsServer reports whether a member announces itself as a server.

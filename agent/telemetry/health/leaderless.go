@@ -74,29 +74,57 @@ func (v View) whyNoLeader() wire.Problem {
 			return v.noHeartbeats(s)
 		}
 	}
-	voters := v.voters()
-	answering := voters - len(stopped) - len(silent)
+	count := Headcount{Voters: v.voters(), Missing: slices.Concat(stopped, silent)}
 	switch {
-	case v.Self.HasNoConfig || voters == 0:
-		return v.notBootstrapped(slices.Concat(stopped, silent))
-	case answering >= quorum(voters) && v.Self.FormerID != "" && !v.Self.Voter:
+	case v.Self.HasNoConfig || count.Voters == 0:
+		return v.notBootstrapped(count.Missing)
+	case count.hasQuorum() && v.Self.FormerID != "" && !v.Self.Voter:
 		return v.changedID()
-	case answering >= quorum(voters):
-		return v.noElection(answering, voters, slices.Concat(stopped, silent))
+	case count.hasQuorum():
+		return v.noElection(count)
 	case len(silent) > 0:
 		return v.cutOff(silent, stopped)
 	}
 	// There is no quorum, and every missing voter refuses connections.
-	advice := "Start " + plural.List(stopped) + "."
+	p := count.problem()
 	if !surelyStopped { // gossip is late, or a firewall rejects the connections
-		advice = "Connections to " + plural.List(stopped) + " are refused. " +
+		p.Advice = "Connections to " + plural.List(stopped) + " are refused. " +
 			"If a server does not run, start it. If it runs, check the firewall."
 	}
-	return wire.Problem{
-		Kind: wire.ProblemNoLeader, Others: stopped, Advice: advice,
-		Text: fmt.Sprintf("%s: %s, %d %s needed.",
-			wire.ErrNoLeader, areUp(answering, voters), quorum(voters), plural.Pick(quorum(voters), "is", "are")),
+	return p
+}
+
+// Headcount says how many servers of a datacenter without a leader are up. A server polls the others for it. The command line reads
+// it from gossip, if the agent is too old to give a reason, or runs Consul.
+type Headcount struct {
+	Voters  int      // 0 if there is no Raft configuration
+	Missing []string // the voters that are down
+	// LiveServers is the number of live servers in gossip, and BootstrapExpect is their highest bootstrap_expect.
+	LiveServers, BootstrapExpect int
+}
+
+func (h Headcount) hasQuorum() bool { return h.Voters-len(h.Missing) >= quorum(h.Voters) }
+
+// Explain returns a sentence that says how many servers are up and how many are needed to elect a leader, and what to do.
+func (h Headcount) Explain() (reason, advice string) {
+	up, needed := h.Voters-len(h.Missing), quorum(h.Voters)
+	switch {
+	case h.Voters == 0 && h.LiveServers < h.BootstrapExpect:
+		return areUp(h.LiveServers, h.BootstrapExpect) + ", and bootstrap_expect waits for all of them.",
+			"Start the others, and make them join this one."
+	case h.Voters == 0:
+		return "the servers have not elected a first leader.", "Set bootstrap_expect on every server to the number of servers."
+	case h.hasQuorum():
+		return areUp(up, h.Voters) + ", which is enough to elect a leader.",
+			"Try again in a few seconds. If this lasts, read the logs of the servers."
 	}
+	return fmt.Sprintf("%s, %d %s needed.", areUp(up, h.Voters), needed, plural.Pick(needed, "is", "are")),
+		"Start " + plural.List(h.Missing) + "."
+}
+
+func (h Headcount) problem() wire.Problem {
+	reason, advice := h.Explain()
+	return wire.Problem{Kind: wire.ProblemNoLeader, Others: h.Missing, Text: string(wire.ErrNoLeader) + ": " + reason, Advice: advice}
 }
 
 // noHeartbeats returns the problem of a server that reaches the leader, but gets no heartbeats from it.
@@ -146,10 +174,9 @@ func (v View) cutOff(silent, stopped []string) wire.Problem {
 	return p
 }
 
-// noElection returns the problem of a server that reaches a majority, but no leader. missingVoters has the voters that do not
-// answer.
-func (v View) noElection(answering, voters int, missingVoters []string) wire.Problem {
-	if slices.Contains(missingVoters, v.Self.Leader) {
+// noElection returns the problem of a server that reaches a majority, but no leader.
+func (v View) noElection(count Headcount) wire.Problem {
+	if slices.Contains(count.Missing, v.Self.Leader) {
 		return wire.Problem{
 			Kind: wire.ProblemCutOff, Node: v.Self.Name, Others: []string{v.Self.Leader}, Detail: v.pollFailure(),
 			Text: fmt.Sprintf("%s gets no answer from the leader %s.", v.Self.Name, v.Self.Leader),
@@ -157,13 +184,10 @@ func (v View) noElection(answering, voters int, missingVoters []string) wire.Pro
 				v.Self.Leader),
 		}
 	}
-	p := wire.Problem{
-		Kind: wire.ProblemNoLeader, Others: missingVoters, Detail: v.pollFailure(),
-		Text:   fmt.Sprintf("%s: %s, which is enough to elect one.", wire.ErrNoLeader, areUp(answering, voters)),
-		Advice: "Try again in a few seconds. If this lasts, read the logs of the servers.",
-	}
-	if len(missingVoters) > 0 {
-		p.Advice += " The leader may also be out of reach: there is no answer from " + plural.List(missingVoters) + "."
+	p := count.problem()
+	p.Detail = v.pollFailure()
+	if len(count.Missing) > 0 {
+		p.Advice += " The leader may also be out of reach: there is no answer from " + plural.List(count.Missing) + "."
 	}
 	return p
 }
@@ -197,7 +221,8 @@ func (v View) notBootstrapped(missingServers []string) wire.Problem {
 		p.Text = fmt.Sprintf("%s is in no cluster yet, and gets no answer from %s.", v.Self.Name, plural.List(missingServers))
 		p.Advice = "Check that the servers run, reach each other's RPC port (ports.server), and accept each other's certificates."
 	case v.LiveServers < v.BootstrapExpect:
-		p.Advice = areUp(v.LiveServers, v.BootstrapExpect) + ", and bootstrap_expect waits for all of them. Start the others, and make them join this one."
+		reason, advice := Headcount{LiveServers: v.LiveServers, BootstrapExpect: v.BootstrapExpect}.Explain()
+		p.Advice = reason + " " + advice
 	}
 	return p
 }
