@@ -16,8 +16,11 @@ import (
 // interval is the time over which Memory adds up the metrics.
 const interval = 10 * time.Second
 
-// Memory is the sink that the HTTP API reads. It gives the same summaries as metrics.InmemSink, which allocates up to a dozen times for
-// each value, only to build its name. Memory allocates once for each metric and interval. The zero value is ready to use.
+// Memory is the sink that the HTTP API reads. It allocates once for each metric and interval. The zero value is ready to use.
+//
+// It gives the same summaries as metrics.InmemSink, which allocates up to 15 times for each value, only to build its name. That would add
+// 2 µs (3 %) to the processor time of a KV read, and 12 µs (6 %) to that of a KV write, for which three servers report 11 values.
+// InmemSink also creates a channel for each interval, so it crashes tests that report metrics both inside and outside a synctest bubble.
 type Memory struct {
 	mu                sync.Mutex // guards the fields below, and the totals of the present interval
 	current, previous *totals    // nil until there has been such an interval
