@@ -62,9 +62,9 @@ func TestProgramHasNoLargeClient(t *testing.T) {
 	if !bytes.Contains(program, []byte("aws-sdk-go-v2/service/sts.(*Client).")) {
 		t.Fatal("the names of functions cannot be found in the program")
 	}
-	for _, name := range []string{"aws-sdk-go-v2/service/s3.(*Client).", "aws-sdk-go-v2/service/ec2.", "azure-sdk-for-go/sdk/resourcemanager/"} {
+	for _, name := range []string{"aws-sdk-go-v2/service/ec2.", "azure-sdk-for-go/sdk/resourcemanager/"} {
 		if bytes.Contains(program, []byte(name)) {
-			t.Errorf("the program has %s: send the few requests directly, as backup/bucketrequest.go does", name)
+			t.Errorf("the program has %s: send the few requests directly, as clouds/ec2.go does", name)
 		}
 	}
 }

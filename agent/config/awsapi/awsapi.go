@@ -1,6 +1,5 @@
-// Package awsapi applies the settings of the AWS tools to requests that Lictor sends itself. An AWS service client has
-// hundreds of calls, and the linker keeps them all. So Lictor uses the AWS SDK only to find credentials and endpoints,
-// to sign requests, and to decide when to retry.
+// Package awsapi applies the settings of the AWS tools to requests. The EC2 client of the AWS SDK has hundreds of calls, and the linker
+// would keep them all. So for EC2, Lictor uses the SDK only to find credentials and endpoints, to sign requests, and to decide when to retry.
 package awsapi
 
 import (

@@ -11,13 +11,16 @@ import (
 	"io"
 	"io/fs"
 	"net/http"
-	"net/url"
 	"os"
 	"strings"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	awsmiddleware "github.com/aws/aws-sdk-go-v2/aws/middleware"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"github.com/aws/smithy-go/middleware"
+	smithyhttp "github.com/aws/smithy-go/transport/http"
 )
 
 // bucket is a store with the protocol of Amazon S3. Only one goroutine may use it at a time.
@@ -25,56 +28,52 @@ type bucket struct {
 	settings Settings
 	tempDir  string
 
-	client      aws.HTTPClient
-	retryer     aws.Retryer
-	endpoint    s3.EndpointParameters
+	client      *s3.Client
 	source      aws.CredentialsProvider
 	credentials aws.Credentials // the last ones that source has given
 	secrets     []string        // all credentials that were used, which no error may show
 
 	// The fields below are learned from the store's responses.
-	pathStyle      bool          // the name of the bucket is in the path of a request, and not in its host name
-	hasVersions    bool          // the bucket has versioning, so a deletion only hides an object
-	hasGenerations bool          // the store is Google's, which names versions in its own way
-	skew           time.Duration // how far the store's clock is ahead; set when it refuses a request for clock skew
+	pathStyle      bool // the name of the bucket is in the path of a request, and not in its host name
+	hasVersions    bool // the bucket has versioning, so a deletion only hides an object
+	hasGenerations bool // the store is Google's, which names versions in its own way
 }
 
 // generationHeader has the generation of an object, which is Google's version number.
 const generationHeader = "X-Goog-Generation"
 
+// generationOf returns the generation in a response, or "".
+func generationOf(response middleware.Metadata) string {
+	return awsmiddleware.GetRawResponse(response).(*smithyhttp.Response).Header.Get(generationHeader)
+}
+
 func (b *bucket) key(name string) string { return b.settings.Prefix + name }
 
 func (b *bucket) name(key string) string { return strings.TrimPrefix(key, b.settings.Prefix) }
 
-// objectPage is an answer to ListObjects.
-type objectPage struct {
-	Contents []struct {
-		Key  string
-		Size int64
-	}
-	IsTruncated           bool
-	NextContinuationToken string
-}
-
 func (b *bucket) list(ctx context.Context, prefix string) (map[string]int64, error) {
 	sizes := map[string]int64{}
-	query := url.Values{"list-type": {"2"}, "prefix": {b.key(prefix)}}
+	request := &s3.ListObjectsV2Input{Bucket: &b.settings.Bucket, Prefix: new(b.key(prefix))}
+	marker := ""
 	for {
-		var page objectPage
-		if _, err := b.call(ctx, request{permission: "s3:ListBucket", method: http.MethodGet, query: query, into: &page}); err != nil {
+		page, err := call(ctx, b, "s3:ListBucket", b.client.ListObjectsV2, request, withQuery("marker", marker))
+		if err != nil {
 			return nil, err
+		}
+		if page.Name == nil && page.IsTruncated == nil && len(page.Contents) == 0 { // the SDK reads any text as an empty list
+			return nil, &bucketError{bucket: b.settings.Bucket, permission: "s3:ListBucket", status: http.StatusOK}
 		}
 		countBefore := len(sizes)
 		for _, o := range page.Contents {
-			sizes[b.name(o.Key)] = o.Size
+			sizes[b.name(aws.ToString(o.Key))] = aws.ToInt64(o.Size)
 		}
-		switch token := page.NextContinuationToken; {
-		case !page.IsTruncated:
+		switch token := aws.ToString(page.NextContinuationToken); {
+		case !aws.ToBool(page.IsTruncated):
 			return sizes, nil
-		case token != "" && token != query.Get("continuation-token"):
-			query.Set("continuation-token", token)
+		case token != "" && token != aws.ToString(request.ContinuationToken):
+			request.ContinuationToken = &token
 		case token == "" && len(sizes) > countBefore: // the store supports only version 1 of ListObjects
-			query.Set("marker", page.Contents[len(page.Contents)-1].Key)
+			marker = aws.ToString(page.Contents[len(page.Contents)-1].Key)
 		default:
 			return nil, fmt.Errorf("the bucket %s gives only the beginning of its list: lower backup.keep", b.settings.Bucket)
 		}
@@ -93,91 +92,66 @@ func (b *bucket) put(ctx context.Context, name string, write func(io.Writer) err
 		defer os.Remove(file.Name())
 	}
 	defer file.Close()
+	request := &s3.PutObjectInput{
+		Bucket: &b.settings.Bucket, Key: new(b.key(name)), ACL: types.ObjectCannedACL(b.settings.ACL),
+		ServerSideEncryption: types.ServerSideEncryption(b.settings.ServerSideEncryption),
+	}
+	if b.settings.KMSKeyID != "" {
+		request.SSEKMSKeyId = &b.settings.KMSKeyID
+	}
 	// Object Lock demands a checksum, and MD5 is the only one that all stores support. It detects damage, and is no
 	// security measure.
-	checksum, checksumHeader := md5.New(), "Content-Md5"
+	checksum, checksumField := md5.New(), &request.ContentMD5
 	if fips140.Enforced() {
-		checksum, checksumHeader = sha256.New(), "X-Amz-Checksum-Sha256"
+		checksum, checksumField = sha256.New(), &request.ChecksumSHA256
 	}
-	signedHash := sha256.New() // for the signature of the request
 	var size counter
-	if err := write(io.MultiWriter(file, checksum, signedHash, &size)); err != nil {
+	if err := write(io.MultiWriter(file, checksum, &size)); err != nil {
 		return err
 	}
-	header := b.uploadHeader()
-	header.Set(checksumHeader, base64.StdEncoding.EncodeToString(checksum.Sum(nil)))
-	answer, err := b.call(ctx, request{
-		permission: "s3:PutObject", method: http.MethodPut, key: b.key(name), header: header,
-		upload: &upload{data: file, size: int64(size), sha256: signedHash.Sum(nil)},
-	})
+	*checksumField = new(base64.StdEncoding.EncodeToString(checksum.Sum(nil)))
+	upload := func(ctx context.Context, request *s3.PutObjectInput, options ...func(*s3.Options)) (*s3.PutObjectOutput, error) {
+		request.Body = io.NewSectionReader(file, 0, int64(size)) // call may upload twice
+		return b.client.PutObject(ctx, request, options...)
+	}
+	response, err := call(ctx, b, "s3:PutObject", upload, request)
 	if err != nil {
 		return err
 	}
-	b.hasVersions = b.hasVersions || answer.Header.Get("X-Amz-Version-Id") != ""
-	b.hasGenerations = answer.Header.Get(generationHeader) != ""
+	b.hasVersions = b.hasVersions || aws.ToString(response.VersionId) != ""
+	b.hasGenerations = generationOf(response.ResultMetadata) != ""
 	return nil
 }
 
-// uploadHeader returns the headers that the settings ask for.
-func (b *bucket) uploadHeader() http.Header {
-	header := http.Header{"Content-Type": {"application/octet-stream"}}
-	for name, value := range map[string]string{
-		"X-Amz-Server-Side-Encryption":                b.settings.ServerSideEncryption,
-		"X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id": b.settings.KMSKeyID,
-		"X-Amz-Acl": b.settings.ACL,
-	} {
-		if value != "" {
-			header.Set(name, value)
-		}
-	}
-	return header
-}
-
 func (b *bucket) get(ctx context.Context, name string) (io.ReadCloser, error) {
-	answer, err := b.call(ctx, request{permission: "s3:GetObject", method: http.MethodGet, key: b.key(name), download: true})
+	response, err := call(ctx, b, "s3:GetObject", b.client.GetObject, &s3.GetObjectInput{Bucket: &b.settings.Bucket, Key: new(b.key(name))})
 	if refused, ok := errors.AsType[*bucketError](err); ok && refused.code == "NoSuchKey" {
 		return nil, fs.ErrNotExist
 	}
 	if err != nil {
 		return nil, err
 	}
-	return answer.Body, nil
+	return response.Body, nil
 }
 
 func (b *bucket) remove(ctx context.Context, name string) error {
-	query := url.Values{}
+	key, generation := b.key(name), ""
 	if b.hasGenerations { // without its generation, Google would keep the object as an old version
-		answer, err := b.call(ctx, request{permission: "s3:GetObject", method: http.MethodHead, key: b.key(name)})
+		response, err := call(ctx, b, "s3:GetObject", b.client.HeadObject, &s3.HeadObjectInput{Bucket: &b.settings.Bucket, Key: &key})
 		if err != nil {
 			return err
 		}
-		if generation := answer.Header.Get(generationHeader); generation != "" {
-			query.Set("generation", generation)
-		}
+		generation = generationOf(response.ResultMetadata)
 	}
-	answer, err := b.call(ctx, request{permission: "s3:DeleteObject", method: http.MethodDelete, key: b.key(name), query: query})
+	request := &s3.DeleteObjectInput{Bucket: &b.settings.Bucket, Key: &key}
+	response, err := call(ctx, b, "s3:DeleteObject", b.client.DeleteObject, request, withQuery("generation", generation))
 	if err != nil {
 		return err
 	}
-	if strings.EqualFold(answer.Header.Get("X-Amz-Delete-Marker"), "true") { // the only sign of suspended versioning
+	if aws.ToBool(response.DeleteMarker) { // the only sign of suspended versioning
 		b.hasVersions = true
 	}
 	return nil
-}
-
-// versionPage is an answer to ListObjectVersions.
-type versionPage struct {
-	Versions            []listedVersion `xml:"Version"`
-	DeleteMarkers       []listedVersion `xml:"DeleteMarker"`
-	IsTruncated         bool
-	NextKeyMarker       string
-	NextVersionIDMarker string `xml:"NextVersionIdMarker"`
-}
-
-type listedVersion struct {
-	Key      string
-	ID       string `xml:"VersionId"`
-	IsLatest bool
 }
 
 // listDeleted lists the deleted files whose names begin with prefix. A bucket with versioning only hides such a file behind a delete
@@ -189,10 +163,9 @@ func (b *bucket) listDeleted(ctx context.Context, prefix string) (map[string][]s
 	}
 	versions, markers := map[string][]string{}, map[string][]string{} // IDs by file name
 	isDeleted := map[string]bool{}
-	query := url.Values{"versions": {""}, "prefix": {b.key(prefix)}}
+	request := &s3.ListObjectVersionsInput{Bucket: &b.settings.Bucket, Prefix: new(b.key(prefix))}
 	for more := true; more; {
-		var page versionPage
-		_, err := b.call(ctx, request{permission: "s3:ListBucketVersions", method: http.MethodGet, query: query, into: &page})
+		page, err := call(ctx, b, "s3:ListBucketVersions", b.client.ListObjectVersions, request)
 		if refused, ok := errors.AsType[*bucketError](err); ok && refused.status == http.StatusNotImplemented {
 			return nil, nil // Cloudflare R2 sends version IDs, and keeps no versions
 		}
@@ -200,20 +173,22 @@ func (b *bucket) listDeleted(ctx context.Context, prefix string) (map[string][]s
 			return nil, err
 		}
 		for _, v := range page.Versions {
-			versions[b.name(v.Key)] = append(versions[b.name(v.Key)], v.ID)
+			name := b.name(aws.ToString(v.Key))
+			versions[name] = append(versions[name], aws.ToString(v.VersionId))
 		}
 		for _, m := range page.DeleteMarkers {
-			markers[b.name(m.Key)] = append(markers[b.name(m.Key)], m.ID)
-			if m.IsLatest {
-				isDeleted[b.name(m.Key)] = true
+			name := b.name(aws.ToString(m.Key))
+			markers[name] = append(markers[name], aws.ToString(m.VersionId))
+			if aws.ToBool(m.IsLatest) {
+				isDeleted[name] = true
 			}
 		}
-		advances := page.NextKeyMarker != query.Get("key-marker") || page.NextVersionIDMarker != query.Get("version-id-marker")
-		more = page.IsTruncated && page.NextKeyMarker != "" && advances
-		query.Set("key-marker", page.NextKeyMarker)
-		query.Del("version-id-marker")
-		if page.NextVersionIDMarker != "" { // Amazon refuses an empty one
-			query.Set("version-id-marker", page.NextVersionIDMarker)
+		nextKey, nextID := aws.ToString(page.NextKeyMarker), aws.ToString(page.NextVersionIdMarker)
+		advances := nextKey != aws.ToString(request.KeyMarker) || nextID != aws.ToString(request.VersionIdMarker)
+		more = aws.ToBool(page.IsTruncated) && nextKey != "" && advances
+		request.KeyMarker, request.VersionIdMarker = &nextKey, nil
+		if nextID != "" { // Amazon refuses an empty one
+			request.VersionIdMarker = &nextID
 		}
 	}
 	deleted := map[string][]string{}
@@ -226,9 +201,8 @@ func (b *bucket) listDeleted(ctx context.Context, prefix string) (map[string][]s
 // removeVersions permanently deletes the given versions of a file, in order. It stops at the first error.
 func (b *bucket) removeVersions(ctx context.Context, name string, ids []string) error {
 	for _, id := range ids {
-		_, err := b.call(ctx, request{
-			permission: "s3:DeleteObjectVersion", method: http.MethodDelete, key: b.key(name), query: url.Values{"versionId": {id}},
-		})
+		request := &s3.DeleteObjectInput{Bucket: &b.settings.Bucket, Key: new(b.key(name)), VersionId: &id}
+		_, err := call(ctx, b, "s3:DeleteObjectVersion", b.client.DeleteObject, request)
 		if refused, ok := errors.AsType[*bucketError](err); ok && refused.status == http.StatusForbidden && !isRetained(err) {
 			refused.locked = b.isLocked(ctx, name, id)
 		}
@@ -242,12 +216,12 @@ func (b *bucket) removeVersions(ctx context.Context, name string, ids []string) 
 // isLocked reports whether the store says that Object Lock protects a version. Some stores, such as SeaweedFS, refuse to delete
 // a locked version with the same error as for a missing permission.
 func (b *bucket) isLocked(ctx context.Context, name, id string) bool {
-	answer, err := b.call(ctx, request{
-		permission: "s3:GetObjectVersion", method: http.MethodHead, key: b.key(name), query: url.Values{"versionId": {id}},
-	})
+	request := &s3.HeadObjectInput{Bucket: &b.settings.Bucket, Key: new(b.key(name)), VersionId: &id}
+	response, err := call(ctx, b, "s3:GetObjectVersion", b.client.HeadObject, request)
 	if err != nil {
 		return false
 	}
-	until, _ := time.Parse(time.RFC3339, answer.Header.Get("X-Amz-Object-Lock-Retain-Until-Date")) // zero without a retention
-	return until.After(time.Now().Add(b.skew)) || answer.Header.Get("X-Amz-Object-Lock-Legal-Hold") == "ON"
+	skew, _ := awsmiddleware.GetAttemptSkew(response.ResultMetadata) // how far the store's clock is ahead
+	isRetained := aws.ToTime(response.ObjectLockRetainUntilDate).After(time.Now().Add(skew))
+	return isRetained || response.ObjectLockLegalHoldStatus == types.ObjectLockLegalHoldStatusOn
 }

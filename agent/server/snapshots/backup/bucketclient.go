@@ -1,28 +1,31 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/fips140"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
-	"github.com/aws/aws-sdk-go-v2/service/sts"
 	"github.com/aws/smithy-go/logging"
+	"github.com/aws/smithy-go/middleware"
+	smithyhttp "github.com/aws/smithy-go/transport/http"
 
 	"lictor/agent/config/awsapi"
 	"lictor/internal/plural"
 )
 
-// This file finds the region, the address and the credentials of a bucket.
+// This file sets up the S3 client of the AWS SDK, so that it also works with the stores of other providers.
 //
 // These are the values of backup.s3.endpoint for other providers. The region is "auto" for the first two, and otherwise REGION.
 //   - Google Cloud Storage: https://storage.googleapis.com
@@ -33,6 +36,9 @@ import (
 
 // responseTimeout is how long a bucket may take to begin its answer.
 const responseTimeout = time.Minute
+
+// maxAnswer limits a response that is not a backup, in bytes. A page of a list has 1000 names.
+const maxAnswer = 16 << 20
 
 // minFIPSSecret is the shortest secret key for fips140=only. The signing key is "AWS4" followed by the secret, and a
 // signing key of less than 112 bits causes a panic in that mode.
@@ -68,43 +74,110 @@ func openBucket(ctx context.Context, s Settings, tempDir string, transport ...fu
 		return nil, fmt.Errorf("the secret key for S3 is too short for fips140=only: use one with at least %s",
 			plural.Count(minFIPSSecret, "character"))
 	}
-	// The STS client resolves the settings that all AWS services share. Its package is linked anyway, for the credentials.
-	shared := sts.NewFromConfig(cfg).Options()
-	b := &bucket{
-		settings: s, tempDir: tempDir, pathStyle: s.Endpoint != "",
-		client: cfg.HTTPClient, retryer: shared.Retryer, source: cfg.Credentials, credentials: credentials,
-	}
+	b := &bucket{settings: s, tempDir: tempDir, pathStyle: s.Endpoint != "", source: cfg.Credentials, credentials: credentials}
 	if s.AddressingStyle != "" {
 		b.pathStyle = s.AddressingStyle == "path"
 	}
-	b.endpoint = s3.EndpointParameters{
-		Bucket:                      &s.Bucket,
-		UseFIPS:                     new(shared.EndpointOptions.UseFIPSEndpoint == aws.FIPSEndpointStateEnabled),
-		UseDualStack:                new(shared.EndpointOptions.UseDualStackEndpoint == aws.DualStackEndpointStateEnabled),
-		DisableS3ExpressSessionAuth: new(true),
-	}
-	// Amazon's tools read fips-us-east-1 and us-east-1-fips as the FIPS endpoint of us-east-1.
-	region := strings.NewReplacer("fips-", "", "-fips", "").Replace(cfg.Region)
-	if region != cfg.Region {
-		b.endpoint.UseFIPS = new(true)
-	}
-	if region != "" {
-		b.endpoint.Region = &region
-	}
-	if endpoint := cmp.Or(s.Endpoint, awsapi.ConfiguredURL(ctx, cfg, "S3")); endpoint != "" {
-		b.endpoint.Endpoint = &endpoint
-	}
+	b.client = s3.NewFromConfig(cfg, func(o *s3.Options) {
+		// For the SDK alone, an empty AWS_ENDPOINT_URL would hide the URL in Amazon's configuration file.
+		if endpoint := cmp.Or(s.Endpoint, awsapi.ConfiguredURL(ctx, cfg, "S3")); endpoint != "" {
+			o.BaseEndpoint = &endpoint
+		}
+		o.DisableS3ExpressSessionAuth = new(true)
+		// Many stores refuse the checksums and trailers that the SDK sends by default.
+		o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
+		o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
+		o.APIOptions = append(o.APIOptions, adaptToAllStores)
+	})
 	return b, nil
+}
+
+// call calls an operation of b.client, and explains its error. permission is the S3 permission that the operation needs.
+//
+// Self-hosted stores seldom have a host name for each bucket, so path-style addressing is tried first. If the store refuses that style,
+// call repeats the request in virtual-hosted style.
+func call[In, Out any](ctx context.Context, b *bucket, permission string,
+	operation func(context.Context, In, ...func(*s3.Options)) (Out, error), request In, options ...func(*s3.Options),
+) (Out, error) {
+	options = append(options, func(o *s3.Options) {
+		o.UsePathStyle = b.pathStyle
+		o.Credentials = aws.CredentialsProviderFunc(b.currentCredentials) // as an option of the client, it would run in another goroutine
+	})
+	response, err := operation(ctx, request, options...)
+	err = b.explain(permission, err)
+	mayChangeStyle := b.pathStyle && b.settings.AddressingStyle == ""
+	if refused, ok := errors.AsType[*bucketError](err); ok && mayChangeStyle && refused.matches(wrongStyle) {
+		b.pathStyle = false
+		response, err = operation(ctx, request, options...)
+		err = b.explain(permission, err)
+	}
+	return response, err
+}
+
+// adaptToAllStores changes the steps in which the SDK sends a request.
+func adaptToAllStores(stack *middleware.Stack) error {
+	// Google's front end and other proxies change Accept-Encoding, so exchange sets it after the request is signed.
+	_, removeErr := stack.Finalize.Remove("DisableAcceptEncodingGzip")
+	// Over TLS, the SDK would leave the body of an upload unsigned.
+	_, swapErr := stack.Finalize.Swap("ComputePayloadHash", &v4.ComputePayloadSHA256{})
+	return errors.Join(removeErr, swapErr,
+		setQuery("x-id", "")(stack), // Google refuses this parameter
+		stack.Deserialize.Add(middleware.DeserializeMiddlewareFunc("exchange", exchange), middleware.After))
+}
+
+// exchange sends a signed request. Unless the response is a backup, exchange reads it, so that its size is limited, and so that a
+// connection that breaks during the response counts as a connection error.
+func exchange(ctx context.Context, in middleware.DeserializeInput, next middleware.DeserializeHandler,
+) (middleware.DeserializeOutput, middleware.Metadata, error) {
+	header := in.Request.(*smithyhttp.Request).Header
+	header.Set("User-Agent", "lictor")
+	header.Set("Accept-Encoding", "identity") // without it, net/http would decompress a backup that is labelled as gzip
+	out, metadata, err := next.HandleDeserialize(ctx, in)
+	if err != nil {
+		return out, metadata, err
+	}
+	response := out.RawResponse.(*smithyhttp.Response)
+	accepted := response.StatusCode/100 == 2
+	if accepted && middleware.GetOperationName(ctx) == "GetObject" {
+		return out, metadata, nil
+	}
+	body, err := io.ReadAll(io.LimitReader(response.Body, maxAnswer))
+	response.Body.Close()
+	response.Body = io.NopCloser(bytes.NewReader(body))
+	if accepted && err != nil {
+		return out, metadata, &smithyhttp.RequestSendError{Err: err}
+	}
+	return out, metadata, nil
+}
+
+// withQuery adds a query parameter that the SDK does not know, unless value is "".
+func withQuery(name, value string) func(*s3.Options) { return s3.WithAPIOptions(setQuery(name, value)) }
+
+// setQuery returns a step that sets a query parameter, or removes it if value is "".
+func setQuery(name, value string) func(*middleware.Stack) error {
+	step := func(ctx context.Context, in middleware.BuildInput, next middleware.BuildHandler) (middleware.BuildOutput, middleware.Metadata, error) {
+		url := in.Request.(*smithyhttp.Request).URL
+		query := url.Query()
+		query.Del(name)
+		if value != "" {
+			query.Set(name, value)
+		}
+		url.RawQuery = query.Encode()
+		return next.HandleBuild(ctx, in)
+	}
+	return func(stack *middleware.Stack) error {
+		return stack.Build.Add(middleware.BuildMiddlewareFunc(name, step), middleware.After)
+	}
 }
 
 // currentCredentials renews the credentials and returns them. If that fails, it returns the previous credentials. If
 // those have expired, the S3 service says so in its answer.
-func (b *bucket) currentCredentials(ctx context.Context) aws.Credentials {
+func (b *bucket) currentCredentials(ctx context.Context) (aws.Credentials, error) {
 	if renewed, err := b.source.Retrieve(ctx); err == nil {
 		b.credentials = renewed
 	}
 	b.rememberSecrets(b.credentials)
-	return b.credentials
+	return b.credentials, nil
 }
 
 // rememberSecrets adds credentials to those that redact removes from error messages.

@@ -2,7 +2,6 @@ package backup
 
 import (
 	"context"
-	"encoding/xml"
 	"errors"
 	"fmt"
 	"net/http"
@@ -10,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/aws/smithy-go"
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 )
 
@@ -51,10 +51,6 @@ var advice = []struct {
 func (e *bucketError) matches(pattern string) bool {
 	return regexp.MustCompile(pattern).MatchString(e.code + " " + e.message)
 }
-
-// HTTPStatusCode and ErrorCode tell Amazon's library whether to try again.
-func (e *bucketError) HTTPStatusCode() int { return e.status }
-func (e *bucketError) ErrorCode() string   { return e.code }
 
 func (e *bucketError) advice() string {
 	for _, row := range advice {
@@ -99,37 +95,46 @@ func isRetained(err error) bool {
 	return refused.locked || refused.matches(retained)
 }
 
-// errorDocument is the body of a refusal.
-type errorDocument struct {
-	XMLName       xml.Name
-	Code, Message string
+// explain turns an error of the SDK into a message for the operator. The SDK's own text may quote the credentials.
+func (b *bucket) explain(permission string, err error) error {
+	unsent, wasNotSent := errors.AsType[*smithyhttp.RequestSendError](err)
+	response, hasResponse := errors.AsType[*smithyhttp.ResponseError](err)
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, context.DeadlineExceeded):
+		return fmt.Errorf("the bucket %s has not answered in time", b.settings.Bucket)
+	case errors.Is(err, context.Canceled):
+		return fmt.Errorf("the bucket %s cannot be reached: %w", b.settings.Bucket, context.Canceled)
+	case wasNotSent:
+		cause := unsent.Err
+		if withURL, ok := errors.AsType[*url.Error](err); ok {
+			cause = withURL.Err
+		}
+		return fmt.Errorf("the bucket %s cannot be reached: %w", b.settings.Bucket, cause)
+	case hasResponse:
+		return b.refusal(permission, response)
+	}
+	return fmt.Errorf("make a request for the bucket %s: %w", b.settings.Bucket, err)
 }
 
 // refusal returns the error for a response of the bucket. A response to HEAD, or from a proxy, has only a status.
-func (b *bucket) refusal(permission string, status int, doc errorDocument) *bucketError {
-	if doc.Code == "" && doc.Message == "" {
-		doc.Code = strings.ReplaceAll(http.StatusText(status), " ", "")
+func (b *bucket) refusal(permission string, response *smithyhttp.ResponseError) *bucketError {
+	status := response.HTTPStatusCode()
+	var code, message string
+	if document, ok := errors.AsType[smithy.APIError](response); ok {
+		code, message = document.ErrorCode(), document.ErrorMessage()
+	}
+	if message == "UnknownError" || message == http.StatusText(status) { // the SDK's substitutes for a missing message
+		message = ""
+	}
+	if code == "" && status != http.StatusOK {
+		code = strings.ReplaceAll(http.StatusText(status), " ", "")
 	}
 	return &bucketError{
 		bucket: b.settings.Bucket, permission: permission, status: status,
-		code: regexp.MustCompile(errorCode).FindString(b.redact(doc.Code)), message: b.redact(doc.Message),
+		code: regexp.MustCompile(errorCode).FindString(b.redact(code)), message: b.redact(message),
 	}
-}
-
-// explain turns a connection error into a message for the operator. It returns other errors unchanged.
-func (b *bucket) explain(err error) error {
-	unsent, ok := errors.AsType[*smithyhttp.RequestSendError](err)
-	if !ok {
-		return err
-	}
-	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the bucket %s has not answered in time", b.settings.Bucket)
-	}
-	cause := unsent.Err
-	if withURL, ok := errors.AsType[*url.Error](err); ok {
-		cause = withURL.Err
-	}
-	return fmt.Errorf("the bucket %s cannot be reached: %w", b.settings.Bucket, cause)
 }
 
 const (

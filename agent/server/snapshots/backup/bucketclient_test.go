@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -41,16 +42,13 @@ func bucketWith(t *testing.T, s Settings, env map[string]string, client answerin
 	opened, err := openBucket(t.Context(), s, t.TempDir())
 	must(t, err)
 	b := opened.(*bucket)
-	b.client = client
+	b.client = s3.New(b.client.Options(), func(o *s3.Options) { o.HTTPClient = client })
 	return b
 }
 
 var signatureScope = regexp.MustCompile(`Credential=\w+/\d+/([^,]+)`)
 
-// Amazon's client is the oracle for where a request goes, and for what it is signed.
-//
-// What we rely on in Amazon's SDK: its rules for the addresses of S3 work without its client, and call the signature "sigv4".
-// Why: the client would add 5 MB to the program.
+// Amazon's client with its default options is the oracle for where a request goes, and for what it is signed.
 func TestAddressesAreThoseOfAmazonsClient(t *testing.T) {
 	profile := filepath.Join(t.TempDir(), "config")
 	must(t, os.WriteFile(profile, []byte("[default]\nservices = own\n[services own]\ns3 =\n  endpoint_url = https://file.test\n"), 0o600))
@@ -84,7 +82,7 @@ func TestAddressesAreThoseOfAmazonsClient(t *testing.T) {
 				query.Del("x-id")
 				scope := signatureScope.FindStringSubmatch(r.Header.Get("Authorization"))[1]
 				sent = append(sent, fmt.Sprint(r.Method, r.URL.Scheme, "://", r.URL.Host, r.URL.EscapedPath(), "?", query.Encode(), " ", scope))
-				return answerWith(200, "<ListBucketResult/>"), nil
+				return answerWith(200, "<ListBucketResult><Name>backups</Name></ListBucketResult>"), nil
 			})
 			test.s.Prefix = "/a b//ä+%&?#=~:/../"
 			b := bucketWith(t, test.s, test.env, record)
@@ -116,7 +114,7 @@ func TestAddressesAreThoseOfAmazonsClient(t *testing.T) {
 }
 
 func TestWhichUploadsAreSentAgain(t *testing.T) {
-	data := bytes.Repeat([]byte("x"), continueFrom)
+	data := bytes.Repeat([]byte("x"), 2<<20) // from this size on, an upload waits until the store has accepted its headers
 	for _, test := range []struct {
 		name      string
 		first     *http.Response // nil breaks the connection
@@ -168,9 +166,39 @@ func TestWhichUploadsAreSentAgain(t *testing.T) {
 	}
 }
 
+// What we rely on in Amazon's SDK: the names of the steps that adaptToAllStores removes or replaces.
+// Why: the SDK has no options for these steps.
+func TestWhatIsSigned(t *testing.T) {
+	b := bucketWith(t, Settings{Bucket: "backups", Region: "r", Endpoint: "https://s3.test"}, nil, func(r *http.Request) (*http.Response, error) {
+		if got, want := r.Header.Get("X-Amz-Content-Sha256"), fmt.Sprintf("%x", sha256.Sum256([]byte("data"))); got != want {
+			t.Errorf("the body is signed as %q, want %q", got, want)
+		}
+		if signed := signedHeaders.FindString(r.Header.Get("Authorization")); strings.Contains(signed, "accept-encoding") {
+			t.Errorf("a header that proxies change is signed: %s", signed)
+		}
+		return answerWith(200, ""), nil
+	})
+	must(t, b.put(t.Context(), "name", func(w io.Writer) error {
+		_, err := io.WriteString(w, "data")
+		return err
+	}))
+}
+
+func TestRefusalsOfAProxy(t *testing.T) {
+	const want = "the bucket backups answers 401 Unauthorized (Unauthorized): check the credentials"
+	for _, body := range []string{"", "No entry", "<html><hr></html>"} {
+		b := bucketWith(t, Settings{Bucket: "backups", Region: "r"}, nil, func(*http.Request) (*http.Response, error) {
+			return answerWith(401, body), nil
+		})
+		if _, err := b.list(t.Context(), ""); err == nil || err.Error() != want {
+			t.Errorf("%q: %v, want %s", body, err, want)
+		}
+	}
+}
+
 // An empty list would let a new cluster believe that it is the first one.
 func TestAnAnswerThatIsNoList(t *testing.T) {
-	for _, body := range []string{"", "OK", "<html><p>Welcome</html>", "<ListBucketResult><Contents>"} {
+	for _, body := range []string{"", "OK", "<html><p>Welcome</html>", "<html></html>", "<ListBucketResult><Contents>"} {
 		b := bucketWith(t, Settings{Bucket: "backups", Region: "r"}, nil, func(*http.Request) (*http.Response, error) {
 			return answerWith(200, body), nil
 		})
