@@ -237,7 +237,7 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 		return err
 	}
 	// All ports are bound, but nothing is served yet, so the PID file exists before the first response.
-	if err := writePidFile(cfg.Node.PidFile); err != nil {
+	if err := datadir.WritePidFile(cfg.Node.PidFile); err != nil {
 		a.log.Error("the agent runs without its pid_file", "error", err)
 	}
 	a.runParts(cfg)

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"lictor/agent/identity/datadir"
 	"lictor/gossip"
 )
 
@@ -76,7 +77,7 @@ func (a *Agent) Shutdown() {
 	a.halt()
 	a.log.Info("agent stopped")
 	a.log.Close()
-	removePidFile(a.cfg.Load().Node.PidFile)
+	datadir.RemovePidFile(a.cfg.Load().Node.PidFile)
 }
 
 // finishRequests stops accepting requests and waits until those that have arrived are answered.

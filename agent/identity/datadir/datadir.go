@@ -1,5 +1,7 @@
 // Package datadir opens the directory in which an agent keeps its identity and its state. It makes sure that only one agent uses
 // the directory, and that no other user has led the agent elsewhere with a symlink. It does not check the content of the files.
+//
+// The package also writes the PID file, which tells scripts which process the agent is. That file need not be in the directory.
 package datadir
 
 import (

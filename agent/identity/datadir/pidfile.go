@@ -1,4 +1,4 @@
-package agent
+package datadir
 
 import (
 	"errors"
@@ -12,8 +12,8 @@ import (
 	"lictor/internal/atomicfile"
 )
 
-// writePidFile writes the PID of this process to path, unless path is "". path may be a file, a pipe or a device.
-func writePidFile(path string) error {
+// WritePidFile writes the PID of this process to path, unless path is "". path may be a file, a pipe or a device.
+func WritePidFile(path string) error {
 	if path == "" {
 		return nil
 	}
@@ -57,9 +57,9 @@ func writePidInto(path string) error {
 	return errors.Join(err, f.Close())
 }
 
-// removePidFile removes the file if it still has the PID of this process. It empties a file that cannot be removed, so that no
+// RemovePidFile removes the file if it still has the PID of this process. It empties a file that cannot be removed, so that no
 // script signals the next process with this PID.
-func removePidFile(path string) {
+func RemovePidFile(path string) {
 	if isPipeOrDevice(path) {
 		return
 	}

@@ -1,4 +1,4 @@
-package agent
+package datadir
 
 import (
 	"errors"
@@ -17,11 +17,11 @@ func TestPidFileThatCannotBeRemovedIsEmptied(t *testing.T) {
 			t.Skip("needs root")
 		}
 		err := errors.Join(os.Chdir(dir), os.Chmod(dir, 0o755), os.WriteFile("pid", nil, 0o644), os.Chmod("pid", 0o666),
-			syscall.Setfsuid(user), writePidFile("pid"))
+			syscall.Setfsuid(user), WritePidFile("pid"))
 		if got, _ := os.ReadFile("pid"); err != nil || string(got) != pidLine() {
 			t.Fatalf("the file has %q: %v", got, err)
 		}
-		removePidFile("pid")
+		RemovePidFile("pid")
 		if got, err := os.ReadFile("pid"); err != nil || len(got) > 0 {
 			t.Errorf("the file has %q: %v", got, err)
 		}

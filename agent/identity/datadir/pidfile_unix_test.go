@@ -1,6 +1,6 @@
 //go:build unix
 
-package agent
+package datadir
 
 import (
 	"io"
@@ -15,7 +15,7 @@ func TestPidFileDoesNotReplaceAPipe(t *testing.T) {
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if writePidFile(path) == nil {
+	if WritePidFile(path) == nil {
 		t.Fatal("success without a reader")
 	}
 	reader, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
@@ -23,13 +23,13 @@ func TestPidFileDoesNotReplaceAPipe(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	if err := writePidFile(path); err != nil {
+	if err := WritePidFile(path); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := io.ReadAll(reader); string(got) != pidLine() {
 		t.Errorf("the reader got %q, %v", got, err)
 	}
-	removePidFile(path)
+	RemovePidFile(path)
 	if _, err := os.Lstat(path); err != nil {
 		t.Error(err)
 	}
