@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/config"
 	"lictor/agent/httpapi"
 	"lictor/agent/members/userevents"
 	"lictor/agent/telemetry/logs"
@@ -258,7 +259,7 @@ func (a *Agent) Self() httpapi.Self {
 			Lictor:            version.String(),
 			BuildDate:         version.Get().BuildDate,
 		},
-		DebugConfig: debugConfig(a.listeners.withBoundHTTPS(cfg), a.nodeID, a.AccessControl().DefaultPolicy),
+		DebugConfig: config.DebugConfig(a.listeners.withBoundHTTPS(cfg), a.nodeID, a.AccessControl().DefaultPolicy),
 		Coord:       coord,
 		Meta:        nodeMeta(cfg),
 	}

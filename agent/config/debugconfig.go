@@ -1,4 +1,4 @@
-package agent
+package config
 
 import (
 	"maps"
@@ -6,14 +6,13 @@ import (
 	"strconv"
 	"strings"
 
-	"lictor/agent/config"
 	"lictor/version"
 )
 
-// debugConfig returns the configuration without secrets. For people, it lists every setting by its key. For monitoring
+// DebugConfig returns the configuration without secrets. For people, it lists every setting by its key. For monitoring
 // programs and schedulers, it lists settings under Consul's field names: such programs read a missing field as a
 // different value, and then send wrong requests.
-func debugConfig(cfg *config.Config, nodeID, defaultPolicy string) map[string]any {
+func DebugConfig(cfg *Config, nodeID, defaultPolicy string) map[string]any {
 	n, p := cfg.Network, cfg.Ports
 	out := map[string]any{
 		"AdvertiseAddrLAN": n.AdvertiseLAN.String(), "AdvertiseAddrWAN": n.AdvertiseWAN.String(), "BindAddr": n.Bind.String(),
@@ -43,7 +42,7 @@ func debugConfig(cfg *config.Config, nodeID, defaultPolicy string) map[string]an
 	return out
 }
 
-func debugTelemetry(t config.Telemetry) map[string]any {
+func debugTelemetry(t Telemetry) map[string]any {
 	retention := t.PrometheusRetention.String()
 	return map[string]any{
 		"Disable": false, "MetricsPrefix": t.Prefix, "DisableHostname": t.DisableHostname, "FilterDefault": t.FilterDefault,
@@ -57,7 +56,7 @@ func debugTelemetry(t config.Telemetry) map[string]any {
 }
 
 // debugSecurity shows the default policy that is in force: a client agent may have it from its servers.
-func debugSecurity(cfg *config.Config, defaultPolicy string) map[string]any {
+func debugSecurity(cfg *Config, defaultPolicy string) map[string]any {
 	acl, rpc := cfg.ACL, cfg.TLS.InternalRPC
 	return map[string]any{
 		"ACLEnableKeyListPolicy": acl.KeyListPolicy, "ACLTokenReplication": acl.TokenReplication,
@@ -77,7 +76,7 @@ func debugSecurity(cfg *config.Config, defaultPolicy string) map[string]any {
 	}
 }
 
-func debugCluster(cfg *config.Config) map[string]any {
+func debugCluster(cfg *Config) map[string]any {
 	j, s, pilot := cfg.Join, cfg.Server, cfg.Server.Autopilot
 	out := map[string]any{
 		"RetryJoinIntervalLAN": j.RetryIntervalLAN.String(), "RetryJoinIntervalWAN": j.RetryIntervalWAN.String(),
@@ -91,7 +90,7 @@ func debugCluster(cfg *config.Config) map[string]any {
 		"AutopilotMaxTrailingLogs": pilot.MaxTrailingLogs, "AutopilotMinQuorum": pilot.MinQuorum,
 		"AutopilotServerStabilizationTime": pilot.ServerStabilizationTime.String(),
 	}
-	for pool, timers := range map[string]config.GossipTimers{"GossipLAN": cfg.Gossip.LAN, "GossipWAN": cfg.Gossip.WAN} {
+	for pool, timers := range map[string]GossipTimers{"GossipLAN": cfg.Gossip.LAN, "GossipWAN": cfg.Gossip.WAN} {
 		out[pool+"GossipNodes"], out[pool+"GossipInterval"] = timers.GossipNodes, timers.GossipInterval.String()
 		out[pool+"ProbeInterval"], out[pool+"ProbeTimeout"] = timers.ProbeInterval.String(), timers.ProbeTimeout.String()
 		out[pool+"SuspicionMult"], out[pool+"RetransmitMult"] = timers.SuspicionMult, timers.RetransmitMult
@@ -99,7 +98,7 @@ func debugCluster(cfg *config.Config) map[string]any {
 	return out
 }
 
-func debugDNS(cfg *config.Config) map[string]any {
+func debugDNS(cfg *Config) map[string]any {
 	d, serviceTTL := cfg.DNS, map[string]string{}
 	for name, ttl := range d.ServiceTTL {
 		serviceTTL[name] = ttl.String()
@@ -113,7 +112,7 @@ func debugDNS(cfg *config.Config) map[string]any {
 	}
 }
 
-func debugAPI(cfg *config.Config) map[string]any {
+func debugAPI(cfg *Config) map[string]any {
 	h, l := cfg.HTTP, cfg.Limits
 	return map[string]any{
 		"HTTPBlockEndpoints": notNull(h.BlockEndpoints), "HTTPUseCache": h.UseCache, "HTTPMaxConnsPerClient": l.HTTPMaxConnsPerClient,
@@ -126,7 +125,7 @@ func debugAPI(cfg *config.Config) map[string]any {
 	}
 }
 
-func debugLog(l config.Log) map[string]any {
+func debugLog(l Log) map[string]any {
 	return map[string]any{"Logging": map[string]any{
 		"LogLevel": l.Level, "LogJSON": l.JSON, "LogFilePath": l.File, "EnableSyslog": l.Syslog, "SyslogFacility": l.SyslogFacility,
 		"LogRotateBytes": l.RotateBytes, "LogRotateDuration": l.RotateDuration.String(), "LogRotateMaxFiles": l.RotateMaxFiles,
