@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/config"
+	"lictor/agent/config/autoreload"
 	"lictor/agent/config/discover/clouds"
 	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
@@ -382,6 +383,6 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.startJoining(cfg)
 	a.lifecycle.Go("router", a.router.Run)
 	if cfg.RunTime.AutoReload && a.load != nil {
-		a.lifecycle.Every(autoReloadEvery, nil, a.autoReload(time.Now))
+		a.lifecycle.Every(autoreload.Interval, nil, a.autoReload(time.Now))
 	}
 }

@@ -7,10 +7,12 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/config"
+	"lictor/agent/config/autoreload"
 	"lictor/gossip"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
@@ -54,6 +56,15 @@ func (a *Agent) Reload(ctx context.Context, req wire.ReloadRequest) (*wire.Reloa
 	a.log.Info("configuration reloaded", "changed", strings.Join(r.report.Changed, ", "))
 	a.registry.AwaitAll(ctx)
 	return r.report, nil
+}
+
+// autoReload returns the task of auto_reload_config.
+func (a *Agent) autoReload(now func() time.Time) func() {
+	reload := func() error {
+		_, err := a.Reload(a.lifecycle.ctx, wire.ReloadRequest{})
+		return err
+	}
+	return autoreload.Watcher(autoreload.Config{Current: a.cfg.Load, Reload: reload, Now: now, Log: a.log})
 }
 
 // reloadSource has the steps in which an operator's reload differs from a step of the cluster.

@@ -44,6 +44,7 @@ var arrows = []struct {
 	{"lictor/agent/acl/login", []string{"lictor/agent/acl", "lictor/agent/config/decode", "lictor/rpc/wire/filter", "lictor/agent/acl/issuer", "lictor/rpc/wire", "lictor/tlsutil"}, "who somebody is does not depend on who asks"},
 	{"lictor/agent/config", []string{"lictor/rpc/wire/parselimit", "lictor/agent/dns", "lictor/agent/telemetry/audit", "lictor/agent/telemetry/logs", "lictor/agent/services/checks", "lictor/agent/acl/introtoken", "lictor/agent/acl/issuer", "lictor/agent/services/registry", "lictor/agent/services/watches", "lictor/tlsutil", "lictor/version"}, "the configuration starts nothing"},
 	{"lictor/agent/config/discover", []string{"lictor/agent/config/awsapi", "lictor/agent/config/discover"}, "a cloud is asked for addresses, whoever joins them"},
+	{"lictor/agent/config/autoreload", []string{"lictor/agent/config", "lictor/tlsutil"}, "it watches files, and does not know what a reload does"},
 	{"lictor/agent/config/awsapi", nil, "the settings of Amazon's tools are the same for all its services"},
 	{"lictor/agent/server/state", []string{"lictor/agent/acl", "lictor/rpc/wire", "lictor/version"}, "a store knows nothing of who asks it"},
 	{"lictor/agent/server/fsm", []string{"lictor/agent/acl", "lictor/agent/server/state", "lictor/rpc/memory", "lictor/rpc/wire"}, "what a log entry does depends on the store alone"},

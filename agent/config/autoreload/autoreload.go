@@ -1,4 +1,5 @@
-package agent
+// Package autoreload implements auto_reload_config: it watches the files of the configuration, and reloads the agent when they change.
+package autoreload
 
 import (
 	"io/fs"
@@ -7,14 +8,23 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"lictor/agent/config"
 	"lictor/internal/sleep"
-	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// autoReloadEvery is how often the agent looks for changed files.
-const autoReloadEvery = time.Second
+// Interval is how often the agent looks for changed files.
+const Interval = time.Second
+
+// Config configures a Watcher. All fields are required.
+type Config struct {
+	Current func() *config.Config // returns the configuration in force, which names the files
+	Reload  func() error          // logs its own error
+	Now     func() time.Time
+	Log     hclog.Logger
+}
 
 // fileState is the part of a file's metadata that changes when the file does.
 type fileState struct {
@@ -64,38 +74,38 @@ func watchedFiles(cfg *config.Config) map[string]fileState {
 	return states
 }
 
-// reloadBackoff spaces the retries of a failed reload.
-var reloadBackoff = sleep.Backoff{First: 5 * time.Second, Limit: 5 * time.Minute}
+// Backoff spaces the retries of a failed reload.
+var Backoff = sleep.Backoff{First: 5 * time.Second, Limit: 5 * time.Minute}
 
-// autoReload returns a function that reloads the configuration if a file has changed since the last reload. To avoid
+// Watcher returns a function that reloads the configuration if a file has changed since the last reload. To avoid
 // reading a half-written file, the function waits until the files are unchanged between two calls. It retries a failed
 // reload, because the cause may lie outside these files: a server may not have the new CA yet, or its clock may be
 // behind.
-func (a *Agent) autoReload(clock func() time.Time) func() {
-	loaded := watchedFiles(a.cfg.Load()) // the files at the last reload, even a failed one
-	previous := loaded                   // the files at the previous call
-	var backoff time.Duration            // backoff after the last reload; 0 if it succeeded
+func Watcher(c Config) func() {
+	loaded := watchedFiles(c.Current()) // the files at the last reload, even a failed one
+	previous := loaded                  // the files at the previous call
+	var backoff time.Duration           // backoff after the last reload; 0 if it succeeded
 	var lastAttempt time.Time
 	return func() {
-		current := watchedFiles(a.cfg.Load())
+		current := watchedFiles(c.Current())
 		settled := maps.Equal(current, previous)
 		previous = current
 		switch {
 		case !settled:
 			return
 		case !maps.Equal(current, loaded):
-			a.log.Info("configuration or certificate files have changed")
+			c.Log.Info("configuration or certificate files have changed")
 			backoff = 0
-		case backoff == 0 || clock().Sub(lastAttempt) < backoff: // no file has changed, and no retry is due
+		case backoff == 0 || c.Now().Sub(lastAttempt) < backoff: // no file has changed, and no retry is due
 			return
 		}
-		if _, err := a.Reload(a.lifecycle.ctx, wire.ReloadRequest{}); err != nil { // Reload has logged it
-			backoff = reloadBackoff.After(backoff)
+		if err := c.Reload(); err != nil {
+			backoff = Backoff.After(backoff)
 		} else {
 			backoff = 0
 		}
-		loaded = watchedFiles(a.cfg.Load())
-		lastAttempt = clock()
+		loaded = watchedFiles(c.Current())
+		lastAttempt = c.Now()
 		// The new configuration may name other files. Known files keep their state from before the reload, so that a change
 		// during the reload causes another one.
 		for path := range loaded {
