@@ -30,6 +30,7 @@ import (
 	"lictor/agent/localrpc"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
+	"lictor/agent/members/coordinates"
 	"lictor/agent/members/userevents"
 	"lictor/agent/server"
 	"lictor/agent/services/registry"
@@ -378,7 +379,12 @@ func (a *Agent) runParts(cfg *config.Config) {
 		a.lifecycle.Every(wire.ACLUseStep/2, nil, func() { a.access.checker.Present(a.lifecycle.ctx, a.registry.Needs()) })
 	}
 	if !cfg.HTTP.DisableCoordinates {
-		a.lifecycle.Go("coordinates", a.sendCoordinates)
+		a.lifecycle.Go("coordinates", func(ctx context.Context) error {
+			return coordinates.Send(ctx, coordinates.Config{
+				Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Interval: cfg.HTTP.CoordinateInterval, Rate: cfg.HTTP.CoordinateRate,
+				LAN: a.lan, Call: a.RPC, Tokens: registryTokens{a}, Log: a.log,
+			})
+		})
 	}
 	a.startJoining(cfg)
 	a.lifecycle.Go("router", a.router.Run)
