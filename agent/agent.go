@@ -30,6 +30,7 @@ import (
 	"lictor/agent/localrpc"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
+	"lictor/agent/members/calleraddr"
 	"lictor/agent/members/coordinates"
 	"lictor/agent/members/userevents"
 	"lictor/agent/server"
@@ -107,6 +108,7 @@ type Agent struct {
 	dns       dnsPart
 	events    *userevents.Ring
 	announcer *announcer
+	callsFrom *calleraddr.Tracker // the source addresses of this agent's calls
 	checkup   checkup
 	gatherer  *encryption.Gatherer // collects the encryption reports of the other agents
 	identity  *identity.Keeper
@@ -332,11 +334,15 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 
 // openRouter creates the connection pool, the stream client and the router, which this agent uses to call servers.
 func (a *Agent) openRouter(cfg *config.Config) {
+	a.callsFrom = calleraddr.New(calleraddr.Config{
+		Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server,
+		AdvertiseLAN: cfg.Network.AdvertiseLAN, AdvertiseWAN: cfg.Network.AdvertiseWAN, Changed: a.announcer.retagSoon, Log: a.log,
+	})
 	a.conns = rpc.NewPool(rpc.PoolConfig{
 		TLS:         a.tls,
 		Log:         a.log.Named("rpc"),
 		LocalAddr:   cfg.Network.Source(),
-		Introducer:  a.announcer.callsFrom,
+		Introducer:  a.callsFrom,
 		CallTimeout: cfg.Limits.RPCClientTimeout,
 		ReplyBytes:  maxResponse(cfg.Limits),
 	})
@@ -349,6 +355,7 @@ func (a *Agent) openRouter(cfg *config.Config) {
 		// A server learns from Raft who leads, and forwards requests itself.
 		FollowLeader: !cfg.Node.Server,
 	})
+	a.callsFrom.UseConnections(a.conns, a.router)
 	a.writer = a.router.Writer(func() bool { return members.TakeWriteIDs(a.lan.ServerMembers(), cfg.Node.Datacenter) })
 }
 
@@ -368,7 +375,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Go("expiry warnings", a.tls.WatchExpiry)
 	a.lifecycle.Go("identity", a.identity.Run)
 	a.lifecycle.tasks.Go(func() { a.api.FollowCA(a.lifecycle.ctx, a.identity.RenewalDelay) })
-	a.lifecycle.Go("address of calls", a.announcer.callsFrom.follow)
+	a.lifecycle.Go("address of calls", a.callsFrom.Run)
 	a.lifecycle.Every(retagEvery, a.announcer.retagRequested, a.announcer.updater())
 	a.lifecycle.Every(health.Round, nil, a.checkup.examine)
 	a.lifecycle.Go("encryption for the web pages", a.gatherer.Run)

@@ -25,7 +25,6 @@ import (
 type announcer struct {
 	a              *Agent
 	retagRequested chan struct{} // signaled to update the tags at once
-	callsFrom      *callerAddrs  // the source addresses of this agent's calls; see calleraddr.go
 	warnedTagsFull atomic.Bool   // the warning that the posture does not fit into the tags was logged
 	lanSize        atomic.Int64  // size of the LAN pool at the last update
 	// adoptionKey identifies the private key for which a client agent will request its first certificate.
@@ -36,7 +35,7 @@ type announcer struct {
 }
 
 func newAnnouncer(a *Agent) *announcer {
-	return &announcer{a: a, retagRequested: make(chan struct{}, 1), callsFrom: &callerAddrs{a: a, started: time.Now()}}
+	return &announcer{a: a, retagRequested: make(chan struct{}, 1)}
 }
 
 // retagEvery is how often this agent updates the posture in its gossip tags. The posture can change without a reload, for example
@@ -68,7 +67,7 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 		Protocol: strconv.Itoa(cmp.Or(cfg.Server.Protocol, version.ProtocolDefault)), Cluster: n.a.cluster(),
 	}
 	hasOtherDatacenters := kind != gossip.LAN
-	t.SetCallerAddrs(n.callsFrom.announced(hasOtherDatacenters))
+	t.SetCallerAddrs(n.a.callsFrom.Announced(hasOtherDatacenters))
 	if kind == gossip.LAN {
 		if name, fails := n.a.audit.FailingSink(); fails {
 			t.FailingSink = cmp.Or(name, "-") // "" would mean that no sink of the audit log fails

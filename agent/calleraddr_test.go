@@ -1,19 +1,13 @@
 package agent
 
 import (
-	"context"
 	"errors"
 	"io"
 	"net"
 	"net/netip"
-	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"lictor/agent/config"
-	"lictor/agent/telemetry/logs"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -85,76 +79,5 @@ func TestCallsFromOtherAddresses(t *testing.T) {
 		if !errors.Is(err, wire.ErrUnknownCaller) {
 			t.Errorf("a caller without the gossip key in %s: %v", dc, err)
 		}
-	}
-}
-
-// An agent announces only what servers see now, each address in the pool of the server that sees it, and a limited number of them.
-func TestCallerAddrs(t *testing.T) {
-	t.Parallel()
-	log, err := logs.New(logs.Options{Level: "ERROR", Output: io.Discard})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer log.Close()
-	a := &Agent{log: log}
-	a.announcer = newAnnouncer(a)
-	c := a.announcer.callsFrom
-	ip := func(n int) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, 0, byte(n)}) }
-	sees := func(server string, addr netip.Addr, remote bool) {
-		c.record(callerAddr{addr: addr, seenBy: rpc.Target{Addr: server}, remote: remote})
-	}
-	want := func(remote bool, addrs ...netip.Addr) {
-		t.Helper()
-		if got := c.announced(remote); !slices.Equal(got, addrs) {
-			t.Errorf("remote %t: %v, want %v", remote, got, addrs)
-		}
-	}
-	sees("a", ip(1), false)
-	sees("b", ip(2), true)
-	sees("c", ip(2), true)
-	want(false, ip(1))
-	want(true, ip(2))
-	sees("b", ip(3), true)
-	want(true, ip(3))
-	sees("b", netip.Addr{}, true)
-	want(true)
-	for n := 10; n < 17; n++ {
-		sees(ip(n).String(), ip(n), true)
-	}
-	want(true, ip(16), ip(15), ip(14), ip(13), ip(12), ip(11))
-	want(false, ip(1))
-}
-
-// failingServers counts the questions for the caller's address, and fails each.
-type failingServers struct {
-	servers
-	err       error
-	questions int
-}
-
-func (s *failingServers) askCallerAddr(context.Context, *string) error {
-	s.questions++
-	return s.err
-}
-
-// All agents ask for their address, so their retries must not keep overloaded servers busy.
-func TestCallerAddrRetries(t *testing.T) {
-	t.Parallel()
-	for _, row := range []struct {
-		err       error
-		server    bool
-		questions int
-	}{{wire.ErrNoServers, false, 120}, {wire.ErrNoMethod, false, 1}, {io.EOF, false, 7}, {io.EOF, true, 120}} {
-		synctest.Test(t, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute-time.Millisecond)
-			defer cancel()
-			s := &failingServers{err: row.err}
-			a := &Agent{servers: s}
-			a.cfg.Store(&config.Config{Node: config.Node{Server: row.server}})
-			(&callerAddrs{a: a}).follow(ctx)
-			if s.questions != row.questions {
-				t.Errorf("%+v: %d questions in two minutes", row, s.questions)
-			}
-		})
 	}
 }

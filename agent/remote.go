@@ -86,15 +86,6 @@ func (r remoteServers) resolveFingerprints(reply *wire.KeyringResponses, request
 	reply.RenameKeys(gossip.KeyFinder(requestedKey, r.a.lan))
 }
 
-// askCallerAddr asks the server in use for the source address of this agent's calls. All agents do that regularly, so the call must not
-// use FailFast, which connects to every server.
-func (r remoteServers) askCallerAddr(ctx context.Context, addr *string) error {
-	if r.noneKnown() {
-		return wire.ErrNoServers
-	}
-	return r.a.router.Call(ctx, wire.MethodStatusCallerAddress, &wire.Empty{}, addr, rpc.CallOptions{})
-}
-
 // serversTimeout limits the wait for the servers' answer about encryption. It is longer than a server waits for another datacenter.
 const serversTimeout = encryption.RowsTimeout + 5*time.Second
 

@@ -38,8 +38,6 @@ type servers interface {
 	proveGossipKey(claim string) []byte
 	// resolveFingerprints replaces the key fingerprints in a reply from a remote server with the gossip keys that this agent has.
 	resolveFingerprints(reply *wire.KeyringResponses, requestedKey string)
-	// askCallerAddr asks another server for the source address of this agent's calls.
-	askCallerAddr(ctx context.Context, addr *string) error
 	// askEncryption asks for the encryption status of the agents.
 	askEncryption(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error
 	// stateFor returns the state as the holder of a token may see it, or nil on a client agent, which has no state.
@@ -144,15 +142,6 @@ func (s localServer) stateFor(secret string) dns.State                 { return 
 func (localServer) noneKnown() bool                                    { return false }
 func (localServer) proveGossipKey(string) []byte                       { return nil }
 func (localServer) resolveFingerprints(*wire.KeyringResponses, string) {}
-
-func (s localServer) askCallerAddr(ctx context.Context, addr *string) error {
-	dc := s.a.cfg.Load().Node.Datacenter
-	others := s.a.router.Servers(dc)
-	if len(others) == 0 {
-		return wire.ErrNoServers
-	}
-	return s.a.router.CallServer(ctx, dc, others[0].Addr, wire.MethodStatusCallerAddress, &wire.Empty{}, addr)
-}
 
 func (s localServer) askEncryption(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error {
 	return s.Call(ctx, wire.MethodOperatorEncryptionStatus, req, reply)

@@ -1,4 +1,13 @@
-package agent
+// Package calleraddr finds out from which addresses the calls of this agent reach the servers.
+//
+// A server identifies a caller by its certificate or, failing that, by looking up the caller's source address in
+// gossip. Gossip has the address that an agent advertises. Behind NAT or a proxy, or on a machine with several
+// addresses, the source address is a different one. Only the called server sees it, and each server may see a different
+// address.
+//
+// So the agent asks servers for its source address and announces the answers in its gossip tags. It asks one server of
+// its datacenter periodically, and also any server that refuses a call from an unknown caller.
+package calleraddr
 
 import (
 	"context"
@@ -8,18 +17,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
-
-// A server identifies a caller by its certificate or, failing that, by looking up the caller's source address in
-// gossip. Gossip has the address that an agent advertises. Behind NAT or a proxy, or on a machine with several
-// addresses, the source address is a different one. Only the called server sees it, and each server may see a different
-// address.
-//
-// So the agent asks servers for its source address and announces the answers in its gossip tags. It asks one server of
-// its datacenter periodically, and also any server that refuses a call from an unknown caller.
 
 const (
 	// callerAddrEvery is how often the agent asks for its source address. A NAT address can change, and the old address
@@ -44,17 +47,38 @@ type callerAddr struct {
 	since  time.Time  // when the agent began to announce it
 }
 
-// callerAddrs tracks the source addresses of this agent's calls. It implements rpc.Introducer.
-type callerAddrs struct {
-	a       *Agent
+// Config configures a Tracker.
+type Config struct {
+	Datacenter                 string
+	Server                     bool
+	AdvertiseLAN, AdvertiseWAN netip.Addr
+	Changed                    func() // is called when the result of Announced has changed; must not block
+	Log                        hclog.Logger
+}
+
+// Tracker tracks the source addresses of this agent's calls. It implements rpc.Introducer.
+type Tracker struct {
+	cfg     Config
+	conns   *rpc.Pool
+	askAny  func(ctx context.Context, addr *string) error // calls askAnyServer, except in tests
 	started time.Time
 
 	mu   sync.Mutex   // guards list
 	list []callerAddr // the oldest comes first
 }
 
-// announced returns the addresses for the LAN pool or, with remote, for the pools that have other datacenters. The newest comes first.
-func (c *callerAddrs) announced(remote bool) (addrs []netip.Addr) {
+// New returns a Tracker. It needs UseConnections before its first call.
+func New(cfg Config) *Tracker { return &Tracker{cfg: cfg, started: time.Now()} }
+
+// UseConnections sets the pool and the router through which c calls servers. They are not in Config, because the pool is created
+// with the Tracker.
+func (c *Tracker) UseConnections(conns *rpc.Pool, router *rpc.Router) {
+	c.conns = conns
+	c.askAny = func(ctx context.Context, addr *string) error { return c.askAnyServer(ctx, router, addr) }
+}
+
+// Announced returns the addresses for the LAN pool or, with remote, for the pools that have other datacenters. The newest comes first.
+func (c *Tracker) Announced(remote bool) (addrs []netip.Addr) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, known := range slices.Backward(c.list) {
@@ -67,13 +91,13 @@ func (c *callerAddrs) announced(remote bool) (addrs []netip.Addr) {
 
 // Introduce implements rpc.Introducer. It is called after a server has refused a call from an unknown caller. It announces the
 // source address that this server sees, and reports whether the call should be retried.
-func (c *callerAddrs) Introduce(ctx context.Context, server rpc.Target) bool {
+func (c *Tracker) Introduce(ctx context.Context, server rpc.Target) bool {
 	announcedAt, err := c.ask(ctx, server)
 	if err == nil && pauseIfSpreading(ctx, announcedAt) {
 		return true
 	}
 	// Just after the start of a client agent, the servers may not know even its advertised address from gossip.
-	return !c.a.cfg.Load().Node.Server && pauseIfSpreading(ctx, c.started)
+	return !c.cfg.Server && pauseIfSpreading(ctx, c.started)
 }
 
 // pauseIfSpreading reports whether an announcement made at announcedAt may still be spreading through gossip. If
@@ -85,8 +109,8 @@ func pauseIfSpreading(ctx context.Context, announcedAt time.Time) bool {
 	return sleep.For(ctx, refusedCallPause)
 }
 
-// follow keeps the addresses up to date. It returns when ctx ends.
-func (c *callerAddrs) follow(ctx context.Context) error {
+// Run keeps the addresses up to date. It returns when ctx ends.
+func (c *Tracker) Run(ctx context.Context) error {
 	backoff := sleep.Backoff{First: callerAddrRetry, Limit: callerAddrEvery}
 	lastConfirmed, failures := time.Now(), 0
 	for ctx.Err() == nil {
@@ -96,7 +120,7 @@ func (c *callerAddrs) follow(ctx context.Context) error {
 			failures = 0
 		case errors.Is(err, wire.ErrNoServers): // no server was called
 			pause = callerAddrRetry
-		case c.a.cfg.Load().Node.Server: // Raft cannot use Introduce, and waits for this answer
+		case c.cfg.Server: // Raft cannot use Introduce, and waits for this answer
 			pause = callerAddrRetry
 		default:
 			failures++
@@ -117,12 +141,12 @@ func (c *callerAddrs) follow(ctx context.Context) error {
 // confirm checks that the addresses from Introduce are still right, by asking the same servers again. If a server does not
 // answer, confirm forgets the address that it has reported. If a second server still sees that address, the second server
 // refuses a call, and Introduce announces the address again.
-func (c *callerAddrs) confirm(ctx context.Context) {
+func (c *Tracker) confirm(ctx context.Context) {
 	c.mu.Lock()
 	list := slices.Clone(c.list)
 	c.mu.Unlock()
 	for _, known := range list {
-		if known.seenBy.Addr == "" { // this address is from the periodic query, which follow repeats
+		if known.seenBy.Addr == "" { // this address is from the periodic query, which Run repeats
 			continue
 		}
 		if _, err := c.ask(ctx, known.seenBy); err != nil {
@@ -134,12 +158,12 @@ func (c *callerAddrs) confirm(ctx context.Context) {
 // ask asks a server for the source address of this agent's calls, and records the answer. The zero Target means any
 // server of this datacenter. ask returns the time at which the agent began to announce that address, or the zero time
 // if it is the advertised address.
-func (c *callerAddrs) ask(ctx context.Context, server rpc.Target) (announcedAt time.Time, err error) {
+func (c *Tracker) ask(ctx context.Context, server rpc.Target) (announcedAt time.Time, err error) {
 	var text string
 	if server.Addr == "" {
-		err = c.a.servers.askCallerAddr(ctx, &text)
+		err = c.askAny(ctx, &text)
 	} else {
-		err = c.a.conns.Call(ctx, server, wire.MethodStatusCallerAddress, &wire.Empty{}, &text)
+		err = c.conns.Call(ctx, server, wire.MethodStatusCallerAddress, &wire.Empty{}, &text)
 	}
 	if err != nil {
 		return time.Time{}, err
@@ -148,12 +172,11 @@ func (c *callerAddrs) ask(ctx context.Context, server rpc.Target) (announcedAt t
 	if err != nil {
 		return time.Time{}, err
 	}
-	cfg := c.a.cfg.Load()
 	seen := callerAddr{addr: addr.Unmap().WithZone(""), seenBy: server, since: time.Now()}
-	advertised := cfg.Network.AdvertiseLAN
-	seen.remote = server.Addr != "" && server.Datacenter != cfg.Node.Datacenter
+	advertised := c.cfg.AdvertiseLAN
+	seen.remote = server.Addr != "" && server.Datacenter != c.cfg.Datacenter
 	if seen.remote {
-		advertised = cfg.Network.AdvertiseWAN
+		advertised = c.cfg.AdvertiseWAN
 	}
 	if seen.addr == advertised.Unmap() {
 		seen.addr = netip.Addr{} // gossip has this address already, so there is nothing to announce
@@ -161,16 +184,29 @@ func (c *callerAddrs) ask(ctx context.Context, server rpc.Target) (announcedAt t
 	return c.record(seen), nil
 }
 
+// askAnyServer asks one server of this datacenter for the source address of this agent's calls. A client agent asks the server in use.
+// All agents do that regularly, so the call must not use FailFast, which connects to every server.
+func (c *Tracker) askAnyServer(ctx context.Context, router *rpc.Router, addr *string) error {
+	servers := router.Servers(c.cfg.Datacenter) // on a server, only the others
+	if len(servers) == 0 {
+		return wire.ErrNoServers
+	}
+	if c.cfg.Server {
+		return router.CallServer(ctx, c.cfg.Datacenter, servers[0].Addr, wire.MethodStatusCallerAddress, &wire.Empty{}, addr)
+	}
+	return router.Call(ctx, wire.MethodStatusCallerAddress, &wire.Empty{}, addr, rpc.CallOptions{})
+}
+
 // record replaces the address that the server seen.seenBy reported earlier, and updates the gossip tags. seen.addr is
 // zero if there is nothing to announce for that server. record returns the time at which the agent began to announce
 // the address, or the zero time.
-func (c *callerAddrs) record(seen callerAddr) (announcedAt time.Time) {
+func (c *Tracker) record(seen callerAddr) (announcedAt time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	before := len(c.list)
 	c.list = slices.DeleteFunc(c.list, func(known callerAddr) bool { return known.seenBy == seen.seenBy && known.addr != seen.addr })
 	if len(c.list) < before {
-		c.a.announcer.retagSoon()
+		c.cfg.Changed()
 	}
 	if !seen.addr.IsValid() {
 		return time.Time{}
@@ -189,8 +225,8 @@ func (c *callerAddrs) record(seen callerAddr) (announcedAt time.Time) {
 		c.list = slices.Delete(c.list, samePool[0], samePool[0]+1)
 	}
 	c.list = append(c.list, seen)
-	c.a.log.Info("calls of this agent reach the servers from another address than the one that it advertises, so it announces both",
+	c.cfg.Log.Info("calls of this agent reach the servers from another address than the one that it advertises, so it announces both",
 		"address", seen.addr, "other_datacenter", seen.remote)
-	c.a.announcer.retagSoon()
+	c.cfg.Changed()
 	return seen.since
 }
