@@ -95,7 +95,6 @@ type Agent struct {
 	streams   *subscribe.Client // streams of service changes from servers
 	views     *views.Set        // nil on servers, and without use_streaming_backend
 	directory *members.Directory
-	home      *members.Home               // decides which cluster a client agent uses; nil on servers
 	cluster   func() wire.ClusterIdentity // returns the identity of this agent's cluster
 	servers   servers                     // this field and the next two hide whether the agent is a server: see servers.go
 	reports   roleReports
@@ -277,6 +276,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		return err
 	}
 	a.openRouter(cfg)
+	var home *members.Home // nil on servers
 	var raftLog *server.RaftLog
 	var ownServer identity.Server // nil on clients
 	if cfg.Node.Server {
@@ -291,14 +291,15 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		}()
 		a.cluster = raftLog.Cluster
 	} else {
-		a.loadHomeCluster(cfg)
+		home = members.LoadHome(homeFile(cfg), a.log)
+		a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{ID: home.Memory().Cluster} }
 	}
 	if err := a.openPools(ctx, cfg); err != nil {
 		return err
 	}
 	a.directory = members.NewDirectory(members.DirectoryConfig{
 		Datacenter: cfg.Node.Datacenter, NodeID: a.nodeID, LAN: a.lan, LeftAt: a.lan.LeftAt, Router: a.router, Conns: a.conns,
-		Home: a.home, Cluster: a.cluster,
+		Home: home, Cluster: a.cluster,
 		NeedsACLs: cfg.ACL.Enabled && !cfg.Node.Server,
 		Remote:    func() []serf.Member { return append(a.Members(gossip.WAN), a.areas.Members()...) },
 	})

@@ -3,12 +3,15 @@ package agent
 import (
 	"context"
 	"net/netip"
+	"path/filepath"
 	"strconv"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/config"
 	"lictor/agent/encryption"
+	"lictor/agent/identity"
 	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/telemetry/health"
@@ -29,7 +32,12 @@ const (
 func (r clientRole) run() {
 	r.a.lifecycle.Every(sendUsesEvery, nil, r.sendUses)
 	r.a.lifecycle.Go("answers of the servers", r.a.checkup.watchServers)
-	r.a.followHomeCluster()
+	homeChanged := func() {
+		r.a.announcer.retagSoon()
+		r.a.registry.SyncSoon()
+	}
+	recordHome := r.a.directory.HomeRecorder(r.a.lifecycle.ctx, homeFile(r.a.cfg.Load()), homeChanged, r.a.log)
+	r.a.lifecycle.Every(time.Minute, r.a.directory.Changed(), recordHome)
 }
 
 // sendUses sends this agent's observations in ACL report mode to the servers. Each observation is a use of a token: a request
@@ -108,3 +116,11 @@ func (r clientReports) WasRevoked(node string) bool { return r.a.identity.WasRev
 func (clientReports) AddTags(*members.Tags)                  {}
 func (clientReports) AddEncryption(*encryption.Parts)        {}
 func (clientReports) AddInventory(*wire.EncryptionInventory) {}
+
+// homeFile returns the file that has the agent's members.HomeMemory, or "" if it has no data_dir.
+func homeFile(cfg *config.Config) string {
+	if cfg.Node.StateDir() == "" {
+		return ""
+	}
+	return filepath.Join(cfg.Node.StateDir(), "serf", identity.HomeFile)
+}

@@ -26,7 +26,7 @@ type remoteServers struct{ a *Agent }
 func (r remoteServers) Call(ctx context.Context, method string, args, reply any) error {
 	err := r.a.writer.Call(ctx, method, args, reply)
 	r.a.checkup.noteAnswer(err)
-	return members.ExplainUnknown(method, r.a.explainNoServers(err), r.a.lan.ServerMembers)
+	return members.ExplainUnknown(method, r.a.directory.ExplainNoServers(err), r.a.lan.ServerMembers)
 }
 
 func (r remoteServers) Snapshot(ctx context.Context, req *wire.SnapshotRequest,
