@@ -256,8 +256,8 @@ func (a *Agent) SetToken(slot tokens.Slot, secret string) error {
 
 // tokensChanged makes the parts of the agent use the new tokens at once.
 func (a *Agent) tokensChanged() {
-	if a.dns.server != nil {
-		a.dns.server.Forget()
+	if a.dns != nil {
+		a.dns.Forget()
 	}
 	a.api.TokensChanged()
 	a.registry.SyncNow()

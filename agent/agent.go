@@ -20,10 +20,12 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/config/autoreload"
 	"lictor/agent/config/discover/clouds"
+	"lictor/agent/dns"
 	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi"
 	"lictor/agent/httpapi/inprocess"
+	"lictor/agent/httpapi/sockets"
 	"lictor/agent/httpapi/views"
 	"lictor/agent/identity"
 	"lictor/agent/identity/datadir"
@@ -85,7 +87,7 @@ type Agent struct {
 	dev       *identity.Dev // nil without Node.DevHTTPS. Only with Node.DevKeys is it used for more than HTTPS
 	earlier   devMemory
 	tls       *tlsutil.Configurator
-	listeners *listeners
+	listeners listenerSet
 	lan       *gossip.Pool
 	wan       *gossip.Pool // nil on clients and if federation is off
 	areas     *areas.Set   // nil on clients
@@ -104,7 +106,7 @@ type Agent struct {
 	watches   *watches.Set
 	api       *httpapi.API
 	localRPC  *localrpc.Server
-	dns       dnsPart
+	dns       *dns.Server // nil if there is no listener for DNS
 	events    *userevents.Ring
 	announcer *announcer
 	callsFrom *calleraddr.Tracker // the source addresses of this agent's calls
@@ -268,11 +270,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	}
 	// If the servers would refuse cert_file, the agent may fall back to a certificate from auto_encrypt.
 	a.autoEncrypt.TryFallback(ctx, identitySettings(cfg))
-	if a.listeners, err = bindListeners(ctx, cfg, a.log); err != nil {
-		return err
-	}
-	a.listeners.logLocalRPC(cfg.Network.Client, a.log)
-	if a.dns.listeners, err = bindDNS(ctx, cfg); err != nil {
+	if a.listeners.Set, err = sockets.Bind(ctx, listenerSettings(cfg), a.log); err != nil {
 		return err
 	}
 	a.openRouter(cfg)
@@ -367,7 +365,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Go("questions about tokens", a.access.resolver.Run)
 	a.role.run()
 	a.serveAPIs()
-	a.dns.serve(&a.lifecycle)
+	a.serveDNS()
 	if d := a.metrics.Dogstatsd; d != nil {
 		a.lifecycle.Go("dogstatsd", d.Run)
 	}

@@ -12,6 +12,8 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/listener"
+	"lictor/agent/httpapi/sockets"
 	"lictor/agent/localrpc"
 	"lictor/agent/telemetry/health"
 	"lictor/agent/ui"
@@ -161,10 +163,12 @@ func (a *Agent) newAPIs(cfg *config.Config) (err error) {
 
 // serveAPIs serves the HTTP API and the local RPC.
 func (a *Agent) serveAPIs() {
-	for _, ln := range a.listeners.ofKind(apiKinds...) {
-		a.serveAPI(ln)
-	}
-	for _, ln := range a.listeners.ofKind(listenLocalRPC) {
-		a.lifecycle.Go(string(listenLocalRPC), func(ctx context.Context) error { return a.localRPC.Serve(ctx, ln) })
+	a.listeners.ServeAPI(func(ln net.Listener, kind sockets.Kind) *listener.Listener {
+		served := a.api.Listener(ln, kind == sockets.HTTPS)
+		a.lifecycle.Go(string(kind), served.Serve)
+		return served
+	})
+	for _, ln := range a.listeners.Sockets(sockets.LocalRPC) {
+		a.lifecycle.Go(string(sockets.LocalRPC), func(ctx context.Context) error { return a.localRPC.Serve(ctx, ln) })
 	}
 }

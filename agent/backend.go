@@ -259,7 +259,7 @@ func (a *Agent) Self() httpapi.Self {
 			Lictor:            version.String(),
 			BuildDate:         version.Get().BuildDate,
 		},
-		DebugConfig: config.DebugConfig(a.listeners.withBoundHTTPS(cfg), a.nodeID, a.AccessControl().DefaultPolicy),
+		DebugConfig: config.DebugConfig(withBoundHTTPS(cfg, a.listeners.Set), a.nodeID, a.AccessControl().DefaultPolicy),
 		Coord:       coord,
 		Meta:        nodeMeta(cfg),
 	}

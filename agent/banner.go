@@ -1,8 +1,7 @@
 package agent
 
 import (
-	"net"
-	"strconv"
+	"lictor/agent/httpapi/sockets"
 )
 
 // Banner is the information in the start banner. It comes from the running listeners and
@@ -28,10 +27,10 @@ func (a *Agent) Banner() Banner {
 		Datacenter:    cfg.Node.Datacenter,
 		Server:        cfg.Node.Server,
 		Bootstrap:     cfg.Server.Bootstrap,
-		HTTP:          a.listeners.port(listenHTTP),
-		HTTPS:         a.listeners.port(listenHTTPS),
-		DNS:           a.dns.port(),
-		RPC:           a.listeners.port(listenLocalRPC),
+		HTTP:          a.listeners.Port(sockets.HTTP),
+		HTTPS:         a.listeners.Port(sockets.HTTPS),
+		DNS:           a.listeners.DNSPort(),
+		RPC:           a.listeners.Port(sockets.LocalRPC),
 		LAN:           -1,
 		WAN:           -1,
 		RPCTLS:        settings.VerifyOutgoing,
@@ -42,7 +41,7 @@ func (a *Agent) Banner() Banner {
 		b.ClientAddr = cfg.Network.Client[0].String()
 	}
 	if cfg.Node.Dev && cfg.HTTP.UIPath != "" {
-		b.Pages = pagesURL(a.listeners.ofKind(listenHTTP), cfg.HTTP.UIPath)
+		b.Pages = a.listeners.PagesURL(cfg.HTTP.UIPath)
 	}
 	m := a.lan.LocalMember()
 	b.ClusterAddr, b.LAN = m.Addr.String(), int(m.Port)
@@ -51,20 +50,4 @@ func (a *Agent) Banner() Banner {
 		b.GossipEncrypt = b.GossipEncrypt && a.wan.Encrypted()
 	}
 	return b
-}
-
-// pagesURL returns the URL at which a browser on this machine finds the web pages, or "" if no listener has a TCP port.
-func pagesURL(listeners []*listener, path string) string {
-	for _, l := range listeners {
-		addr, ok := l.Addr().(*net.TCPAddr)
-		if !ok {
-			continue
-		}
-		host := addr.IP.String()
-		if addr.IP.IsUnspecified() {
-			host = "localhost"
-		}
-		return "http://" + net.JoinHostPort(host, strconv.Itoa(addr.Port)) + path
-	}
-	return ""
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/httpapi/sockets"
 	"lictor/agent/members"
 	"lictor/agent/telemetry/health"
 	"lictor/internal/sleep"
@@ -163,7 +164,7 @@ func (c *checkup) examineTokens(now time.Time) {
 // examineCertificates reports the first certificate or CA that has expired, and the first that expires soon.
 func (c *checkup) examineCertificates(now time.Time) {
 	var expired, expiring error
-	servesHTTPS := len(c.a.listeners.ofKind(listenHTTPS)) > 0
+	servesHTTPS := c.a.listeners.Has(sockets.HTTPS)
 	for _, e := range slices.Backward(c.a.tls.OwnExpiries()) {
 		switch inUse := e.Kind != "https" || servesHTTPS; {
 		case inUse && now.After(e.NotAfter):

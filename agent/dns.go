@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"fmt"
 	"net/netip"
 	"time"
 
@@ -12,51 +11,16 @@ import (
 	"lictor/rpc/wire"
 )
 
-// dnsPart is the DNS server with its listeners. The server is nil if there are no
-// listeners.
-type dnsPart struct {
-	server    *dns.Server
-	listeners []*dns.Listener
-}
-
-// bindDNS binds every DNS address in cfg. If it fails, nothing stays bound.
-func bindDNS(ctx context.Context, cfg *config.Config) (_ []*dns.Listener, err error) {
-	var out []*dns.Listener
-	for _, addr := range cfg.Listeners.DNS {
-		l, err := dns.Listen(ctx, addr)
-		if err != nil {
-			dnsPart{listeners: out}.close()
-			return nil, fmt.Errorf("addresses.dns, ports.dns: %w", err)
-		}
-		out = append(out, l)
-	}
-	return out, nil
-}
-
-func (d dnsPart) close() {
-	for _, l := range d.listeners {
-		l.Close()
-	}
-}
-
-// port returns the port of the first listener, or -1 if there is none.
-func (d dnsPart) port() int {
-	if len(d.listeners) == 0 {
-		return -1
-	}
-	return int(d.listeners[0].Addr().Port())
-}
-
 // newDNS creates the DNS server, if there are listeners for it.
 func (a *Agent) newDNS(cfg *config.Config) (err error) {
-	if len(a.dns.listeners) == 0 {
+	if len(a.listeners.DNS()) == 0 {
 		return nil
 	}
 	var listening []netip.AddrPort
-	for _, l := range a.dns.listeners {
+	for _, l := range a.listeners.DNS() {
 		listening = append(listening, l.Addr())
 	}
-	a.dns.server, err = dns.New(dns.Config{
+	a.dns, err = dns.New(dns.Config{
 		Source: dnsSource{a}, Datacenter: cfg.Node.Datacenter, Node: cfg.Node.Name,
 		Domain: cfg.Node.Domain, AltDomain: cfg.Node.AltDomain, TranslateWAN: cfg.HTTP.TranslateWAN,
 		Listening: listening, Log: a.log.Named("dns"), Settings: cfg.DNS,
@@ -64,13 +28,13 @@ func (a *Agent) newDNS(cfg *config.Config) (err error) {
 	return err
 }
 
-func (d dnsPart) serve(tasks *lifecycle) {
-	if d.server == nil {
+func (a *Agent) serveDNS() {
+	if a.dns == nil {
 		return
 	}
-	tasks.Go("DNS cache", d.server.Run)
-	for _, l := range d.listeners {
-		tasks.Go("DNS", func(ctx context.Context) error { return d.server.Serve(ctx, l) })
+	a.lifecycle.Go("DNS cache", a.dns.Run)
+	for _, l := range a.listeners.DNS() {
+		a.lifecycle.Go("DNS", func(ctx context.Context) error { return a.dns.Serve(ctx, l) })
 	}
 }
 

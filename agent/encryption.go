@@ -25,7 +25,10 @@ func (a *Agent) encryptionSummary(kind gossip.Kind) members.Encryption {
 
 // encryptionParts returns the parts of this agent from which package encryption builds a report.
 func (a *Agent) encryptionParts() *encryption.Parts {
-	parts := &encryption.Parts{TLS: a.tls, LAN: a.lan, WAN: a.wan, Dialled: a.conns, API: a.apiListeners(), Ports: a.plainPorts()}
+	parts := &encryption.Parts{
+		TLS: a.tls, LAN: a.lan, WAN: a.wan, Dialled: a.conns,
+		API: a.listeners.DescribeAPI(a.tls.HTTPS()), Ports: a.listeners.PlainPorts(),
+	}
 	parts.IsEvicted = func(name string) bool {
 		return members.Revoked(a.reports.WasRevoked).IsEvicted(name, a.cfg.Load().Node.Datacenter, a.lan)
 	}
@@ -56,35 +59,6 @@ func (a *Agent) setupWith(peer netip.Addr) tlsutil.Setup {
 		return tlsutil.SetupOutside
 	}
 	return tlsutil.SetupByHand
-}
-
-// apiListeners describes the listeners of the HTTP API.
-func (a *Agent) apiListeners() (list []wire.EncryptionListener) {
-	for _, ln := range a.listeners.ofKind(apiKinds...) {
-		addr, isHTTPS := ln.Addr().String(), ln.kind == listenHTTPS
-		list = append(list, wire.EncryptionListener{
-			Kind: string(ln.kind), Addr: addr, Local: isLocal(addr),
-			VerifyIncoming: isHTTPS && a.tls.HTTPS().VerifyIncoming, AutoEncrypt: isHTTPS && a.tls.HTTPS().CertFromAutoEncrypt,
-		})
-	}
-	return list
-}
-
-// plainPorts says whether other machines can reach DNS and the local RPC (the port for the command line). Neither has TLS.
-func (a *Agent) plainPorts() (open wire.EncryptionPlainPorts) {
-	for _, l := range a.dns.listeners {
-		open.DNS = open.DNS || !isLocal(l.Addr().String())
-	}
-	for _, addr := range a.listeners.addrs(listenLocalRPC) {
-		open.Local = open.Local || !isLocal(addr)
-	}
-	return open
-}
-
-// isLocal returns whether the address of a listener can be reached only from this machine.
-func isLocal(addr string) bool {
-	addrPort, err := netip.ParseAddrPort(addr)
-	return err != nil || addrPort.Addr().Unmap().IsLoopback() // an address that does not parse is a unix socket
 }
 
 // secureGrace limits the wait for the progress of "lictor secure" once the reports are collected, because there may be no leader to

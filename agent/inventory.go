@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"lictor/agent/httpapi/sockets"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -12,7 +13,8 @@ const maxInventoryCAs = 16
 
 // inventory lists this agent's keys, certificates and listeners.
 func (a *Agent) inventory() *wire.EncryptionInventory {
-	inv := &wire.EncryptionInventory{Module: version.Crypto().String(), KeyBits: map[string]int{}, Listeners: a.apiListeners()}
+	inv := &wire.EncryptionInventory{Module: version.Crypto().String(), KeyBits: map[string]int{}}
+	inv.Listeners = append(a.listeners.DescribeAPI(a.tls.HTTPS()), a.listeners.DescribePlain()...)
 	for _, pool := range []*gossip.Pool{a.lan, a.wan} {
 		if pool != nil {
 			pool.AddKeyBits(inv.KeyBits)
@@ -33,17 +35,8 @@ func (a *Agent) inventory() *wire.EncryptionInventory {
 	}
 	const forRPC, forHTTPS = false, true
 	inv.RPC = tlsInventory(forRPC)
-	if len(a.listeners.ofKind(listenHTTPS)) > 0 {
+	if a.listeners.Has(sockets.HTTPS) {
 		inv.HTTPS = tlsInventory(forHTTPS)
-	}
-	for _, l := range a.dns.listeners {
-		addr := l.Addr().String()
-		inv.Listeners = append(inv.Listeners, wire.EncryptionListener{Kind: "dns", Addr: addr, Local: isLocal(addr)})
-	}
-	hasKey := !a.cfg.Load().HTTP.RPCAuthKey.Empty()
-	for _, addr := range a.listeners.addrs(listenLocalRPC) {
-		inv.Listeners = append(inv.Listeners,
-			wire.EncryptionListener{Kind: "local", Addr: addr, Local: isLocal(addr), VerifyIncoming: hasKey})
 	}
 	a.reports.AddInventory(inv)
 	return inv

@@ -13,6 +13,7 @@ import (
 
 	"lictor/agent/config"
 	"lictor/agent/config/autoreload"
+	"lictor/agent/httpapi/sockets"
 	"lictor/gossip"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
@@ -157,7 +158,7 @@ type reloading struct {
 	old, next *config.Config
 	keys      []string // the configuration keys whose values change
 	changes   []change // in the order in which they are applied
-	listen    *listenChange
+	listen    *sockets.Change
 	tls       *tlsChange
 	rpcBefore tlsutil.Settings // the TLS settings for RPC before the reload
 	report    *wire.ReloadReport
@@ -222,7 +223,7 @@ func (r *reloading) refuseIfRestartNeeded(prefix, consequence string) error {
 func (r *reloading) finish(announce func(*config.Config) error) {
 	a := r.a
 	a.renewConns(r.rpcBefore)
-	r.listen.serve()
+	r.listen.Serve()
 	for _, c := range r.changes {
 		c.Describe(r.report)
 	}
@@ -236,7 +237,7 @@ func (r *reloading) finish(announce func(*config.Config) error) {
 		r.report.Warnings = append(r.report.Warnings,
 			"could not update the gossip tags, so other agents see the old settings: "+err.Error())
 	}
-	r.listen.closeOld() // last, because the response to this reload may use an old listener
+	r.listen.CloseOld() // last, because the response to this reload may use an old listener
 }
 
 // addPosture adds the posture (the level of encryption) of gossip or RPC to the report, before and after the reload.
@@ -257,6 +258,27 @@ func (plainChange) Weakens() []string { return nil }
 
 // Describe implements change. It adds nothing, because the report already lists the keys of the changed settings.
 func (plainChange) Describe(*wire.ReloadReport) {}
+
+// prepareListeners prepares the change of the API's listeners. It refuses to open a listener while a changed setting of http_config
+// waits for a restart, because the new listener would be served with the old setting.
+func (r *reloading) prepareListeners() error {
+	r.listen = r.a.listeners.Prepare(r.a.lifecycle.ctx, listenerSettings(r.old), listenerSettings(r.next))
+	r.changes = append(r.changes, listenChange{r.listen})
+	if !r.listen.Opens() {
+		return nil
+	}
+	return r.refuseIfRestartNeeded("http_config.", "the API cannot listen on a new address")
+}
+
+// listenChange turns a sockets.Change into a change.
+type listenChange struct{ *sockets.Change }
+
+func (c listenChange) Apply() error {
+	if err := c.Bind(); err != nil {
+		return undo(c, err)
+	}
+	return nil
+}
 
 // prepareSettings prepares the change of the simple settings: see Agent.useSettings.
 func (r *reloading) prepareSettings() error {
@@ -309,8 +331,8 @@ func (a *Agent) useSettings(cfg *config.Config) error {
 	a.api.SetMaxConnsPerClient(cfg.Limits.HTTPMaxConnsPerClient)
 	a.api.SetEnableDebug(cfg.HTTP.EnableDebug)
 	a.api.SetCacheRate(cfg.HTTP.CacheFetchRate, cfg.HTTP.CacheFetchBurst)
-	if a.dns.server != nil {
-		a.dns.server.Reload(cfg.DNS)
+	if a.dns != nil {
+		a.dns.Reload(cfg.DNS)
 	}
 	return nil
 }

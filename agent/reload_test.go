@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"lictor/agent/config"
+	"lictor/agent/httpapi/sockets"
 	"lictor/agent/services/registry"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -201,9 +202,9 @@ func (n *node) state() string {
 
 func (n *node) open() string {
 	var all []string
-	for _, kind := range apiKinds {
-		for _, ln := range n.listeners.ofKind(kind) {
-			all = append(all, ln.name())
+	for _, kind := range []sockets.Kind{sockets.HTTP, sockets.HTTPS} {
+		for _, addr := range n.listeners.Addrs(kind) {
+			all = append(all, strings.ToUpper(string(kind))+" on "+addr)
 		}
 	}
 	return strings.Join(all, ", ")

@@ -12,6 +12,7 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/dns"
 	"lictor/agent/encryption"
+	"lictor/agent/httpapi/sockets"
 	"lictor/agent/identity"
 	"lictor/agent/identity/roster"
 	"lictor/agent/members"
@@ -137,7 +138,7 @@ type localServer struct {
 	a *Agent
 }
 
-func (s localServer) run()                                             { s.Run(&s.a.lifecycle, s.a.listeners.ofKind(listenRPC)[0]) }
+func (s localServer) run()                                             { s.Run(&s.a.lifecycle, s.a.listeners.Sockets(sockets.RPC)[0]) }
 func (s localServer) stateFor(secret string) dns.State                 { return s.ViewFor(secret) }
 func (localServer) noneKnown() bool                                    { return false }
 func (localServer) proveGossipKey(string) []byte                       { return nil }

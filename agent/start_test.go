@@ -27,7 +27,7 @@ func TestPartsExistBeforeTheyRun(t *testing.T) {
 	case <-time.After(30 * time.Second):
 		t.Error("a part runs already")
 	}
-	if n.dns.server == nil {
+	if n.dns == nil {
 		t.Error("there is no DNS server yet")
 	}
 	absent := []string{"onWait", "adjustLAN", "dev", "views", "audit"} // a server without -dev and an audit log has none

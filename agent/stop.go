@@ -85,12 +85,7 @@ func (a *Agent) finishRequests() {
 	ctx, cancel := context.WithTimeout(context.Background(), finishTimeout)
 	defer cancel()
 	var parts sync.WaitGroup
-	for _, ln := range a.listeners.ofKind(apiKinds...) {
-		parts.Go(func() { ln.api.Finish(ctx) })
-	}
-	for _, l := range a.dns.listeners {
-		parts.Go(func() { l.Finish(ctx) })
-	}
+	parts.Go(func() { a.listeners.Finish(ctx) })
 	parts.Go(func() { a.role.Finish(ctx) })
 	parts.Wait()
 }
@@ -102,8 +97,7 @@ func (a *Agent) halt() {
 	a.announcer.mu.Lock() // wait for a running tag update, which needs the pools
 	a.lifecycle.cancel()
 	a.announcer.mu.Unlock()
-	a.listeners.close()
-	a.dns.close()
+	a.listeners.Close()
 	a.areas.Shutdown()
 	for _, p := range []*gossip.Pool{a.wan, a.lan} {
 		if p != nil {

@@ -41,7 +41,7 @@ func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Repo
 		SelfReports: selfReports.Reports, Failed: selfReportsErr}
 	pc := proof.Config{
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Key: keyFingerprint, LAN: a.lan, TLS: a.tls, Source: cfg.Network.Source(),
-		HTTPPort: cmp.Or(max(cfg.Ports.HTTP, 0), defaultHTTPPort), HTTPSPort: a.listeners.withBoundHTTPS(cfg).Ports.HTTPS,
+		HTTPPort: cmp.Or(max(cfg.Ports.HTTP, 0), defaultHTTPPort), HTTPSPort: withBoundHTTPS(cfg, a.listeners.Set).Ports.HTTPS,
 		APIPorts: proof.APIPorts(rows), Says: witness.Says, Areas: a.areas.Members,
 	}
 	if a.wan != nil { // an interface with a nil pool would not be nil

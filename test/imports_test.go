@@ -38,6 +38,7 @@ var arrows = []struct {
 	{"lictor/rpc/wire/parselimit", nil, "a text is too deep or not, whoever has sent it"},
 	{"lictor/agent/httpapi/views", []string{"lictor/rpc"}, "it follows servers, and does not know who waits"},
 	{"lictor/agent/httpapi/listener", []string{"lictor/agent/telemetry/audit", "lictor/rpc", "lictor/tlsutil"}, "it owns connections, and knows no route"},
+	{"lictor/agent/httpapi/sockets", []string{"lictor/agent/dns", "lictor/agent/httpapi/listener", "lictor/agent/localrpc", "lictor/rpc/wire", "lictor/tlsutil"}, "it binds sockets, and does not know what is served on them"},
 	{"lictor/agent/httpapi/reads", []string{"lictor/rpc"}, "it keeps and shares answers, and does not know how they are fetched"},
 	{"lictor/agent/acl/issuer", []string{"lictor/rpc/wire/parselimit", "lictor/tlsutil"}, "a third party is asked for its keys, whoever trusts it"},
 	{"lictor/agent/acl/introtoken", []string{"lictor/rpc/wire", "lictor/agent/acl/issuer", "lictor/tlsutil"}, "a token is valid or not, whoever asks"},

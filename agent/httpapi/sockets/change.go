@@ -1,32 +1,32 @@
-package agent
+package sockets
 
 import (
+	"context"
 	"errors"
 	"net/netip"
 	"slices"
 	"strings"
 
-	"lictor/agent/config"
 	"lictor/rpc/wire"
 )
 
-// listenChange changes the addresses on which the API listens. Apply binds the new addresses while the old listeners
-// still answer. Then serve starts the API on the new listeners, and closeOld closes the old listeners.
-type listenChange struct {
-	a             *Agent
-	old, next     *config.Config
-	opening       []*listener // not bound until Apply
-	closing       []*listener
-	closedByApply []*listener // the subset of closing that Apply has closed to free an address
+// Change changes the addresses on which the API listens. Bind binds the new addresses while the old listeners
+// still answer. Then Serve starts the API on the new listeners, and CloseOld closes the old listeners.
+type Change struct {
+	set          *Set
+	ctx          context.Context // for binding
+	old, next    Config
+	opening      []*listener // not bound until Bind
+	closing      []*listener
+	closedByBind []*listener // the subset of closing that Bind has closed to free an address
 }
 
-// prepareListeners finds the listeners of the API that the reload opens and closes. It refuses to open a listener while a
-// changed setting of http_config waits for a restart, because the new listener would be served with the old setting.
-func (r *reloading) prepareListeners() error {
-	c := &listenChange{a: r.a, old: r.old, next: r.next}
+// Prepare finds the listeners of the API that a reload opens and closes. It changes nothing.
+func (l *Set) Prepare(ctx context.Context, old, next Config) *Change {
+	c := &Change{set: l, ctx: ctx, old: old, next: next}
 	for _, kind := range apiKinds {
-		addrs := wantedAddrs(r.next, kind)
-		open := r.a.listeners.ofKind(kind)
+		addrs := wantedAddrs(next, kind)
+		open := l.ofKind(kind)
 		for _, ln := range open {
 			if !slices.Contains(addrs, ln.addr) {
 				c.closing = append(c.closing, ln)
@@ -34,24 +34,23 @@ func (r *reloading) prepareListeners() error {
 		}
 		for _, addr := range addrs {
 			isOpen := slices.ContainsFunc(open, func(ln *listener) bool { return ln.addr == addr })
-			wasTried := isOptional(r.next, kind) && slices.Contains(wantedAddrs(r.old, kind), addr)
+			wasTried := isOptional(next, kind) && slices.Contains(wantedAddrs(old, kind), addr)
 			if !isOpen && !wasTried {
 				c.opening = append(c.opening, &listener{kind: kind, addr: addr})
 			}
 		}
 	}
-	r.listen, r.changes = c, append(r.changes, c)
-	if len(c.opening) == 0 {
-		return nil
-	}
-	return r.refuseIfRestartNeeded("http_config.", "the API cannot listen on a new address")
+	return c
 }
 
+// Opens reports whether the change opens a listener.
+func (c *Change) Opens() bool { return len(c.opening) > 0 }
+
 // conflictsWith returns the old listeners that must be closed before addr can be bound.
-func (c *listenChange) conflictsWith(addr string) []*listener {
+func (c *Change) conflictsWith(addr string) []*listener {
 	var found []*listener
 	for _, ln := range c.closing {
-		if !slices.Contains(c.closedByApply, ln) && overlap(ln.addr, addr) {
+		if !slices.Contains(c.closedByBind, ln) && overlap(ln.addr, addr) {
 			found = append(found, ln)
 		}
 	}
@@ -69,57 +68,57 @@ func overlap(x, y string) bool {
 	return errA == nil && errB == nil && a.Port() == b.Port() && hasWildcard
 }
 
-// Apply implements change.
-func (c *listenChange) Apply() error {
+// Bind binds the new addresses. After an error, the caller must call Undo.
+func (c *Change) Bind() error {
 	// Bind free addresses first, so that a failure there leaves all old listeners open.
 	slices.SortStableFunc(c.opening, func(x, y *listener) int { return len(c.conflictsWith(x.addr)) - len(c.conflictsWith(y.addr)) })
 	for _, ln := range c.opening {
 		for _, old := range c.conflictsWith(ln.addr) {
 			old.retire()
-			c.closedByApply = append(c.closedByApply, old)
+			c.closedByBind = append(c.closedByBind, old)
 		}
-		if err := ln.bindOrSkip(c.a.lifecycle.ctx, c.next, c.a.log); err != nil {
-			return undo(c, err)
+		if err := ln.bindOrSkip(c.ctx, c.next, c.set.log); err != nil {
+			return err
 		}
 	}
 	c.opening = slices.DeleteFunc(c.opening, func(ln *listener) bool { return !ln.isBound() })
 	return nil
 }
 
-// Undo implements change. It closes the new listeners, and binds again the addresses that Apply has freed.
-func (c *listenChange) Undo() error {
+// Undo closes the new listeners, and binds again the addresses that Bind has freed.
+func (c *Change) Undo() error {
 	for _, ln := range c.opening {
 		if ln.isBound() {
 			ln.Close()
 		}
 	}
 	var errs []error
-	for _, closed := range c.closedByApply {
+	for _, closed := range c.closedByBind {
 		ln := &listener{kind: closed.kind, addr: closed.addr}
-		if err := ln.bind(c.a.lifecycle.ctx, c.old); err != nil {
+		if err := ln.bind(c.ctx, c.old); err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		c.a.serveAPI(ln)
-		c.a.listeners.replace([]*listener{closed}, []*listener{ln})
+		c.set.serveAPI(ln)
+		c.set.replace([]*listener{closed}, []*listener{ln})
 	}
 	return errors.Join(errs...)
 }
 
-// Weakens implements change. A reload can expose the API in plaintext in two ways: it enables plain HTTP over TCP where
+// Weakens returns the ways in which the change exposes the API in plaintext. There are two: it enables plain HTTP over TCP where
 // only HTTPS was served, or it opens plain HTTP to other machines where it was served only locally.
-func (c *listenChange) Weakens() []string {
+func (c *Change) Weakens() []string {
 	isTCP := func(addr string) bool { return !strings.HasPrefix(addr, "unix://") }
 	isOpenToOthers := func(addr string) bool { return !isLocal(addr) }
 	var lines []string
 	reportEach := func(matches func(string) bool, transition string) {
-		for _, addr := range c.next.Listeners.HTTP {
+		for _, addr := range c.next.HTTP {
 			if matches(addr) {
 				lines = append(lines, "plain HTTP on "+addr+": "+transition)
 			}
 		}
 	}
-	switch old := c.old.Listeners; {
+	switch old := c.old; {
 	case !slices.ContainsFunc(old.HTTP, isTCP) && slices.ContainsFunc(old.HTTPS, isTCP):
 		reportEach(isTCP, "off -> on")
 	case !slices.ContainsFunc(old.HTTP, isOpenToOthers):
@@ -128,22 +127,23 @@ func (c *listenChange) Weakens() []string {
 	return lines
 }
 
-// serve starts the API on the new listeners.
-func (c *listenChange) serve() {
+// Serve starts the API on the new listeners.
+func (c *Change) Serve() {
 	for _, ln := range c.opening {
-		c.a.serveAPI(ln)
+		c.set.serveAPI(ln)
 	}
-	c.a.listeners.replace(c.closing, c.opening)
+	c.set.replace(c.closing, c.opening)
 }
 
-func (c *listenChange) closeOld() {
+// CloseOld closes the old listeners. The API still finishes the responses that are under way.
+func (c *Change) CloseOld() {
 	for _, ln := range c.closing {
 		ln.retire()
 	}
 }
 
-// Describe implements change.
-func (c *listenChange) Describe(rep *wire.ReloadReport) {
+// Describe adds the opened and closed listeners to the report.
+func (c *Change) Describe(rep *wire.ReloadReport) {
 	for _, ln := range c.opening {
 		rep.Changed = append(rep.Changed, ln.name()+": listening")
 	}
