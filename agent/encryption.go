@@ -119,3 +119,17 @@ func (a *Agent) encryptionRows(ctx context.Context) ([]wire.EncryptionRow, error
 func (a *Agent) encryptionRowsOf(ctx context.Context, wanted func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error) {
 	return a.gatherer.RowsOf(ctx, wanted)
 }
+
+// inventory lists this agent's keys, certificates and listeners.
+func (a *Agent) inventory() *wire.EncryptionInventory {
+	inv := a.encryptionParts().Inventory(a.listeners.DescribePlain())
+	a.reports.AddInventory(inv)
+	return inv
+}
+
+// localRow returns this agent's row of the encryption status, with its inventory.
+func (a *Agent) localRow() wire.EncryptionRow {
+	row := a.gatherer.Self()
+	row.Report.Inventory = a.inventory()
+	return row
+}

@@ -1,7 +1,8 @@
-package agent
+package encryption
 
 import (
-	"lictor/agent/httpapi/sockets"
+	"slices"
+
 	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -11,16 +12,16 @@ import (
 // maxInventoryCAs keeps an inventory within the size of a request, even if ca_path has all CAs of the system.
 const maxInventoryCAs = 16
 
-// inventory lists this agent's keys, certificates and listeners.
-func (a *Agent) inventory() *wire.EncryptionInventory {
+// Inventory lists this agent's keys, certificates and listeners. otherListeners are those that do not serve the API.
+func (p *Parts) Inventory(otherListeners []wire.EncryptionListener) *wire.EncryptionInventory {
 	inv := &wire.EncryptionInventory{Module: version.Crypto().String(), KeyBits: map[string]int{}}
-	inv.Listeners = append(a.listeners.DescribeAPI(a.tls.HTTPS()), a.listeners.DescribePlain()...)
-	for _, pool := range []*gossip.Pool{a.lan, a.wan} {
+	inv.Listeners = slices.Concat(p.API, otherListeners)
+	for _, pool := range []*gossip.Pool{p.LAN, p.WAN} {
 		if pool != nil {
 			pool.AddKeyBits(inv.KeyBits)
 		}
 	}
-	_, inv.KeysSince = a.lan.Keys()
+	_, inv.KeysSince = p.LAN.Keys()
 	describe := func(list []tlsutil.Description) (out []wire.CertificateDescription) {
 		inv.Cut = inv.Cut || len(list) > maxInventoryCAs
 		for _, d := range list[:min(len(list), maxInventoryCAs)] {
@@ -29,22 +30,14 @@ func (a *Agent) inventory() *wire.EncryptionInventory {
 		return out
 	}
 	tlsInventory := func(https bool) wire.TLSInventory {
-		t := a.tls.Inventory(https)
+		t := p.TLS.Inventory(https)
 		return wire.TLSInventory{Chain: describe(t.Chain), CAs: describe(t.CAs),
 			MinVersion: t.MinVersion, CipherSuites: t.CipherSuites, KeyExchanges: t.KeyExchanges}
 	}
 	const forRPC, forHTTPS = false, true
 	inv.RPC = tlsInventory(forRPC)
-	if a.listeners.Has(sockets.HTTPS) {
+	if slices.ContainsFunc(p.API, func(l wire.EncryptionListener) bool { return l.Kind == "https" }) {
 		inv.HTTPS = tlsInventory(forHTTPS)
 	}
-	a.reports.AddInventory(inv)
 	return inv
-}
-
-// localRow returns this agent's row of the encryption status, with its inventory.
-func (a *Agent) localRow() wire.EncryptionRow {
-	row := a.gatherer.Self()
-	row.Report.Inventory = a.inventory()
-	return row
 }
