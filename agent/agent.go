@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -112,6 +111,7 @@ type Agent struct {
 	callsFrom *calleraddr.Tracker // the source addresses of this agent's calls
 	checkup   checkup
 	gatherer  *encryption.Gatherer // collects the encryption reports of the other agents
+	verifier  *proof.Verifier
 	identity  *identity.Keeper
 	// autoEncrypt has the certificate of an agent with auto_encrypt.tls.
 	autoEncrypt *identity.AutoEncrypt
@@ -120,7 +120,6 @@ type Agent struct {
 	triedJoin atomic.Bool   // each address of retry_join was tried
 	joinedAll atomic.Bool   // each of them has answered in the latest round
 	joinAgain chan struct{} // starts a round of retry_join
-	verifying sync.Mutex    // held while VerifyEncryption runs
 	proofs    proof.Latest  // the latest results of VerifyEncryption
 	lifecycle lifecycle
 }
@@ -303,11 +302,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	})
 	a.tls.UseSetup(a.setupWith)
 	a.openViews(cfg)
-	gather := encryption.Config{Node: a.lan.LocalMember().Name, LAN: a.lan, Self: a.encryptionReport, Log: a.log.Named("encryption")}
-	if a.wan != nil { // an interface with a nil pool would not be nil
-		gather.WAN = a.wan
-	}
-	a.gatherer = encryption.New(gather)
+	a.openEncryptionReports(cfg)
 	if a.registry, err = a.newRegistry(cfg); err != nil {
 		return err
 	}

@@ -6,7 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"lictor/agent/config"
 	"lictor/agent/encryption"
+	"lictor/agent/encryption/proof"
 	"lictor/agent/members"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -110,16 +112,6 @@ func (a *Agent) secureProgress(ctx context.Context, req *wire.EncryptionRequest)
 	return out
 }
 
-// encryptionRows collects the encryption reports of this datacenter, one row for each agent.
-func (a *Agent) encryptionRows(ctx context.Context) ([]wire.EncryptionRow, error) {
-	return a.gatherer.Rows(ctx)
-}
-
-// encryptionRowsOf is like encryptionRows, but asks only some agents.
-func (a *Agent) encryptionRowsOf(ctx context.Context, wanted func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error) {
-	return a.gatherer.RowsOf(ctx, wanted)
-}
-
 // inventory lists this agent's keys, certificates and listeners.
 func (a *Agent) inventory() *wire.EncryptionInventory {
 	inv := a.encryptionParts().Inventory(a.listeners.DescribePlain())
@@ -132,4 +124,27 @@ func (a *Agent) localRow() wire.EncryptionRow {
 	row := a.gatherer.Self()
 	row.Report.Inventory = a.inventory()
 	return row
+}
+
+// openEncryptionReports creates the parts that collect the encryption reports of other agents, and that verify them.
+func (a *Agent) openEncryptionReports(cfg *config.Config) {
+	gather := encryption.Config{Node: a.lan.LocalMember().Name, LAN: a.lan, Self: a.encryptionReport, Log: a.log.Named("encryption")}
+	if a.wan != nil { // an interface with a nil pool would not be nil
+		gather.WAN = a.wan
+	}
+	a.gatherer = encryption.New(gather)
+	a.verifier = &proof.Verifier{
+		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Source: cfg.Network.Source(),
+		LAN: a.lan, WAN: a.wan, Areas: a.areas.Members, TLS: a.tls, Conns: a.conns, Gatherer: a.gatherer,
+		Call: a.RPC, Self: a.localRow, Latest: &a.proofs, Log: a.log,
+		Ports: func() (http, https int) {
+			ports := withBoundHTTPS(a.cfg.Load(), a.listeners.Set).Ports
+			return ports.HTTP, ports.HTTPS
+		},
+	}
+}
+
+// VerifyEncryption probes what the ports of every live member accept. It returns proof.ErrBusy if another call is running.
+func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error) {
+	return a.verifier.Verify(ctx, lanOnly)
 }

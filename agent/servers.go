@@ -93,8 +93,9 @@ func (a *Agent) partsForServer() server.AgentParts {
 		SeenStatement:     func() *roster.Statement { return a.identity.Statement() },
 		ManualCAs:         func() []byte { return identity.ManualCAs(identitySettings(a.cfg.Load()), a.tls) },
 		RotateKeysEvery:   func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
-		Encryption:        a.encryptionRows, EncryptionOf: a.encryptionRowsOf, LocalEncryption: a.localRow, VerifyEncryption: a.verifyEncryptionAsJSON,
-		Subscribe: a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.retagSoon, CloseRefused: a.closeRefused,
+		Encryption:        a.gatherer.Rows, EncryptionOf: a.gatherer.RowsOf, LocalEncryption: a.localRow,
+		VerifyEncryption: a.verifier.VerifyAsJSON,
+		Subscribe:        a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.retagSoon, CloseRefused: a.closeRefused,
 		AgentProblems: a.checkup.problems, OnRequestLimit: func(method string) { a.checkup.noteLimit(health.RequestLimit, method) },
 	}
 	if a.cfg.Load().Node.DevKeys {

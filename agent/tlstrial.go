@@ -118,7 +118,7 @@ func (r *reloading) agentsUnableToUseTLS(ctx context.Context, newTLS *tlsutil.Co
 	if len(addrs) == 0 {
 		return nil
 	}
-	rows, err := r.a.encryptionRows(ctx)
+	rows, err := r.a.gatherer.Rows(ctx)
 	if err != nil {
 		r.a.log.Warn("could not ask which agents have a certificate", "error", err)
 	}
