@@ -22,6 +22,7 @@ import (
 	"lictor/agent/dns"
 	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
+	"lictor/agent/encryption/status"
 	"lictor/agent/httpapi"
 	"lictor/agent/httpapi/inprocess"
 	"lictor/agent/httpapi/sockets"
@@ -111,6 +112,7 @@ type Agent struct {
 	callsFrom *calleraddr.Tracker // the source addresses of this agent's calls
 	checkup   checkup
 	gatherer  *encryption.Gatherer // collects the encryption reports of the other agents
+	status    *status.Reader
 	verifier  *proof.Verifier
 	identity  *identity.Keeper
 	// autoEncrypt has the certificate of an agent with auto_encrypt.tls.

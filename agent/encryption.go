@@ -4,11 +4,11 @@ import (
 	"context"
 	"net/netip"
 	"slices"
-	"time"
 
 	"lictor/agent/config"
 	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
+	"lictor/agent/encryption/status"
 	"lictor/agent/members"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -63,55 +63,6 @@ func (a *Agent) setupWith(peer netip.Addr) tlsutil.Setup {
 	return tlsutil.SetupByHand
 }
 
-// secureGrace limits the wait for the progress of "lictor secure" once the reports are collected, because there may be no leader to
-// report it.
-const secureGrace = time.Second
-
-// Encryption returns how agents encrypt their traffic, and a verdict on the cluster. req selects one datacenter or all
-// reachable datacenters. With selfOnly, the result covers only this agent. If no server answers, a client agent queries the
-// agents of its own datacenter directly, and marks the other datacenters as unreachable. Encryption returns an error
-// only if no query was possible.
-func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, selfOnly bool) (*wire.EncryptionStatus, error) {
-	reply := &wire.EncryptionStatus{}
-	if selfOnly {
-		reply.Rows = []wire.EncryptionRow{a.gatherer.Self()}
-		reply.Verdict = encryption.Judge(reply.Rows, time.Now())
-		return reply, nil
-	}
-	// Ask for the progress of "lictor secure" in the background, while the reports are collected.
-	progressCtx, cancelProgress := context.WithCancel(ctx)
-	defer cancelProgress()
-	progress := make(chan []wire.SecureSummary, 1)
-	go func() { progress <- a.secureProgress(progressCtx, &req) }()
-	if err := a.servers.askEncryption(ctx, &req, reply); err != nil {
-		return nil, err
-	}
-	defer time.AfterFunc(secureGrace, cancelProgress).Stop() // wait at most secureGrace for the progress
-	reply.Secure = <-progress
-	reply.Verdict = encryption.JudgeSecured(reply.Rows, reply.Secure, time.Now())
-	return reply, nil
-}
-
-// secureProgress asks the leader for the progress of "lictor secure". It returns nil if the command was never run, or
-// if the leader does not answer.
-func (a *Agent) secureProgress(ctx context.Context, req *wire.EncryptionRequest) []wire.SecureSummary {
-	var status wire.SecureStatus
-	statusReq := &wire.SecureStatusRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly || req.Datacenter != ""}
-	statusReq.SetToken(req.Token)
-	if err := a.RPC(ctx, wire.MethodSecureStatus, statusReq, &status); err != nil {
-		a.log.Debug("could not ask how far lictor secure is", "error", err)
-		return nil
-	}
-	var out []wire.SecureSummary
-	for i := range status.Datacenters {
-		if p := &status.Datacenters[i]; p.Plan.HasStep() {
-			// "lictor secure" has run in this datacenter.
-			out = append(out, p.Summary())
-		}
-	}
-	return out
-}
-
 // inventory lists this agent's keys, certificates and listeners.
 func (a *Agent) inventory() *wire.EncryptionInventory {
 	inv := a.encryptionParts().Inventory(a.listeners.DescribePlain())
@@ -133,6 +84,10 @@ func (a *Agent) openEncryptionReports(cfg *config.Config) {
 		gather.WAN = a.wan
 	}
 	a.gatherer = encryption.New(gather)
+	a.status = &status.Reader{
+		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Gatherer: a.gatherer, Router: a.router,
+		Call: a.RPC, Authorize: a.Authorize, Log: a.log,
+	}
 	a.verifier = &proof.Verifier{
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Source: cfg.Network.Source(),
 		LAN: a.lan, WAN: a.wan, Areas: a.areas.Members, TLS: a.tls, Conns: a.conns, Gatherer: a.gatherer,
@@ -142,6 +97,11 @@ func (a *Agent) openEncryptionReports(cfg *config.Config) {
 			return ports.HTTP, ports.HTTPS
 		},
 	}
+}
+
+// Encryption returns how agents encrypt their traffic, and a verdict on the cluster: see status.Reader.Read.
+func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, selfOnly bool) (*wire.EncryptionStatus, error) {
+	return a.status.Read(ctx, req, selfOnly)
 }
 
 // VerifyEncryption probes what the ports of every live member accept. It returns proof.ErrBusy if another call is running.

@@ -40,7 +40,7 @@ func TestTagsOfALargePool(t *testing.T) {
 			return s.RPC(t.Context(), wire.MethodSecureSet, &wire.SecureSetRequest{Target: step, Lower: true}, &wire.SecureSetReply{}) == nil
 		})
 		expect.Eventually(t, "the cluster is "+step.String(), func() bool {
-			progress := s.secureProgress(t.Context(), &wire.EncryptionRequest{})
+			progress := s.status.SecureProgress(t.Context(), &wire.EncryptionRequest{})
 			return len(progress) == 1 && progress[0].Done && progress[0].Step == step.String()
 		})
 	}

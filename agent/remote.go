@@ -7,11 +7,9 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"time"
 
 	"lictor/agent/acl"
 	"lictor/agent/dns"
-	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/gossip"
@@ -84,42 +82,4 @@ func (r remoteServers) noneKnown() bool {
 
 func (r remoteServers) resolveFingerprints(reply *wire.KeyringResponses, requestedKey string) {
 	reply.RenameKeys(gossip.KeyFinder(requestedKey, r.a.lan))
-}
-
-// serversTimeout limits the wait for the servers' answer about encryption. It is longer than a server waits for another datacenter.
-const serversTimeout = encryption.RowsTimeout + 5*time.Second
-
-// askEncryption asks the servers for the encryption status of the agents. If that call fails, it queries the agents of this datacenter
-// through gossip, unless the request is for another datacenter.
-func (r remoteServers) askEncryption(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error {
-	callCtx, cancel := context.WithTimeout(ctx, serversTimeout)
-	serversErr := r.a.router.Call(callCtx, wire.MethodOperatorEncryptionStatus, req, reply, rpc.CallOptions{FailFast: true})
-	cancel()
-	forOtherDatacenter := req.Datacenter != "" && req.Datacenter != r.a.cfg.Load().Node.Datacenter
-	if serversErr == nil || forOtherDatacenter {
-		return serversErr
-	}
-	if denied := r.authorizeEncryptionStatus(ctx, req.Token); denied != nil {
-		return denied
-	}
-	rows, gatherErr := r.a.gatherer.Rows(ctx)
-	if gatherErr != nil {
-		return errors.Join(serversErr, gatherErr)
-	}
-	reply.Rows = rows
-	// The request is also for the other datacenters, which only a server can ask.
-	if !req.LocalOnly && req.Datacenter == "" {
-		reply.Rows = append(reply.Rows, encryption.Unreachable("", nil, fmt.Errorf("no server answered: %w", serversErr))...)
-	}
-	return nil
-}
-
-// authorizeEncryptionStatus returns an error if the token may not read the encryption status of all agents. It is used only after
-// the call to the servers has failed. The token needs either agent:write on this agent, or operator:read.
-func (r remoteServers) authorizeEncryptionStatus(ctx context.Context, secret string) error {
-	c, err := r.a.Authorize(ctx, secret)
-	if err != nil || c.Rules().Allow(acl.Agent, r.a.cfg.Load().Node.Name, acl.Write) {
-		return err
-	}
-	return c.Require(acl.Operator, "", acl.Read)
 }

@@ -39,8 +39,6 @@ type servers interface {
 	proveGossipKey(claim string) []byte
 	// resolveFingerprints replaces the key fingerprints in a reply from a remote server with the gossip keys that this agent has.
 	resolveFingerprints(reply *wire.KeyringResponses, requestedKey string)
-	// askEncryption asks for the encryption status of the agents.
-	askEncryption(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error
 	// stateFor returns the state as the holder of a token may see it, or nil on a client agent, which has no state.
 	stateFor(secret string) dns.State
 }
@@ -129,6 +127,7 @@ func (a *Agent) startServer(cfg *config.Config, log *server.RaftLog) (identity.S
 	}
 	local := localServer{s, a}
 	a.servers, a.reports, a.role = local, local, local
+	a.status.OwnServer = s.Call
 	return s, nil
 }
 
@@ -144,7 +143,3 @@ func (s localServer) stateFor(secret string) dns.State                 { return 
 func (localServer) noneKnown() bool                                    { return false }
 func (localServer) proveGossipKey(string) []byte                       { return nil }
 func (localServer) resolveFingerprints(*wire.KeyringResponses, string) {}
-
-func (s localServer) askEncryption(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error {
-	return s.Call(ctx, wire.MethodOperatorEncryptionStatus, req, reply)
-}

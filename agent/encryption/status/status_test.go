@@ -1,10 +1,9 @@
-package agent
+package status
 
 import (
 	"testing"
 	"time"
 
-	"lictor/agent/config"
 	"lictor/agent/encryption"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
@@ -22,11 +21,11 @@ func TestAClientWaitsForASlowEncryptionStatus(t *testing.T) {
 		}})
 		pool := rpc.NewPool(rpc.PoolConfig{Dialer: network})
 		defer pool.Close()
-		a := &Agent{router: rpc.NewRouter("dc1", pool, rpc.RouterOptions{})}
-		a.router.SetServers("dc1", []rpc.Target{server.Target})
-		a.cfg.Store(&config.Config{}) // this agent is not in dc1, so it cannot fall back to a query of its own
+		// This agent is not in dc1, so it cannot fall back to a query of its own.
+		r := &Reader{Router: rpc.NewRouter("dc1", pool, rpc.RouterOptions{})}
+		r.Router.SetServers("dc1", []rpc.Target{server.Target})
 		var reply wire.EncryptionStatus
-		err := remoteServers{a}.askEncryption(t.Context(), &wire.EncryptionRequest{Datacenter: "dc1"}, &reply)
+		err := r.askServers(t.Context(), &wire.EncryptionRequest{Datacenter: "dc1"}, &reply)
 		if err != nil || len(reply.Rows) != 1 {
 			t.Errorf("got %+v, %v", reply.Rows, err)
 		}
