@@ -21,6 +21,7 @@ import (
 	"lictor/agent/config/discover/clouds"
 	"lictor/agent/dns"
 	"lictor/agent/encryption"
+	"lictor/agent/encryption/changes"
 	"lictor/agent/encryption/proof"
 	"lictor/agent/encryption/status"
 	"lictor/agent/httpapi"
@@ -113,6 +114,7 @@ type Agent struct {
 	checkup   checkup
 	gatherer  *encryption.Gatherer // collects the encryption reports of the other agents
 	status    *status.Reader
+	trials    *changes.Trials
 	verifier  *proof.Verifier
 	identity  *identity.Keeper
 	// autoEncrypt has the certificate of an agent with auto_encrypt.tls.
@@ -312,6 +314,10 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		if ownServer, err = a.startServer(cfg, raftLog); err != nil {
 			return err
 		}
+	}
+	a.trials = &changes.Trials{
+		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server,
+		TLS: a.tls, LAN: a.lan, Router: a.router, Conns: a.conns, Gatherer: a.gatherer, WouldRefuse: a.role.WouldRefuse, Log: a.log,
 	}
 	a.identity = a.newKeeper(ownServer)
 	if err := a.newAPIs(cfg); err != nil {

@@ -10,7 +10,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/internal/sleep"
-	"lictor/tlsutil"
 )
 
 // lifecycle runs the tasks of the agent, and says when the agent stops. It implements server.Tasks.
@@ -21,9 +20,8 @@ type lifecycle struct {
 	tasks  sync.WaitGroup
 	leave  func(context.Context) error // calls Agent.leave once; later callers wait for the same result
 
-	reloadMu   sync.Mutex       // one reload at a time; guards the two fields below
-	halted     bool             // set when the agent stops; no new reload may start
-	refusedTLS tlsutil.Settings // the last TLS settings that the servers refused: see tlstrial.go
+	reloadMu sync.Mutex // one reload at a time; guards halted and Agent.trials
+	halted   bool       // set when the agent stops; no new reload may start
 
 	// stopRequested is canceled when the agent asks its owner to call Shutdown: see Agent.Done. The tasks go on until ctx is
 	// canceled, too.

@@ -9,10 +9,10 @@ import (
 	"path/filepath"
 
 	"lictor/agent/config"
+	"lictor/agent/encryption/changes"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
 	"lictor/gossip"
-	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
@@ -124,13 +124,6 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 	return pc
 }
 
-// poolChange is the change of one pool's encryption by a reload.
-type poolChange struct {
-	*gossip.Change
-	kind          gossip.Kind
-	keyIsClusters bool // the operator has not set encrypt, and needs no advice about it
-}
-
 // preparePools prepares the change of the gossip keys and of the verify settings, in each pool.
 func (r *reloading) preparePools() error {
 	if !r.old.Gossip.Encrypt.Empty() && r.next.Gossip.Encrypt.Empty() && !r.next.Gossip.AllowPlaintext {
@@ -151,19 +144,7 @@ func (r *reloading) preparePools() error {
 				return err
 			}
 		}
-		r.changes = append(r.changes, poolChange{c, kind, config.ClusterKeepsGossipKey(r.old, r.next)})
+		r.changes = append(r.changes, changes.Pool{Change: c, Kind: kind, KeyIsClusters: config.ClusterKeepsGossipKey(r.old, r.next)})
 	}
 	return nil
-}
-
-// Describe implements change.
-func (c poolChange) Describe(rep *wire.ReloadReport) {
-	name := "gossip " + c.kind.String()
-	addPosture(rep, name, c.From, c.To)
-	if c.To == tlsutil.Plain && c.From != c.To {
-		rep.Warnings = append(rep.Warnings, fmt.Sprintf("%s%s: %s -> %s", securityLowered, name, c.From, c.To))
-	}
-	if !c.keyIsClusters {
-		rep.Warnings = append(rep.Warnings, c.Notes()...)
-	}
 }

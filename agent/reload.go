@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -13,9 +12,9 @@ import (
 
 	"lictor/agent/config"
 	"lictor/agent/config/autoreload"
+	"lictor/agent/encryption/changes"
 	"lictor/agent/httpapi/sockets"
 	"lictor/gossip"
-	"lictor/internal/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -85,7 +84,7 @@ func (a *Agent) reload(source reloadSource, req wire.ReloadRequest) (*reloading,
 		return nil, errors.New("this agent is stopping")
 	}
 	r, err := prepareReload(a, source, req)
-	// Remember which agents are cut off from this agent already, so that warnOfEarlyStep names only the agents that the reload
+	// Remember which agents are cut off from this agent already, so that the warnings name only the agents that the reload
 	// cuts off.
 	before := a.encryptionSummary(gossip.LAN)
 	brokenBefore := a.gatherer.Broken(before)
@@ -103,7 +102,7 @@ func (a *Agent) reload(source reloadSource, req wire.ReloadRequest) (*reloading,
 	}
 	r.finish(source.announce)
 	if after := a.encryptionSummary(gossip.LAN); after != before {
-		r.warnOfEarlyStep(brokenBefore, a.gatherer.Broken(after))
+		r.report.Warnings = append(r.report.Warnings, changes.EarlyStepWarnings(brokenBefore, a.gatherer.Broken(after))...)
 	}
 	return r, nil
 }
@@ -127,13 +126,13 @@ type change interface {
 }
 
 // applyAll applies the changes in order. If a change fails, applyAll undoes the earlier changes in reverse order.
-func applyAll(changes []change) error {
-	for i, c := range changes {
+func applyAll(list []change) error {
+	for i, c := range list {
 		err := c.Apply()
 		if err == nil {
 			continue
 		}
-		for _, applied := range slices.Backward(changes[:i]) {
+		for _, applied := range slices.Backward(list[:i]) {
 			err = undo(applied, err)
 		}
 		return err
@@ -159,7 +158,7 @@ type reloading struct {
 	keys      []string // the configuration keys whose values change
 	changes   []change // in the order in which they are applied
 	listen    *sockets.Change
-	tls       *tlsChange
+	tls       *changes.TLS
 	rpcBefore tlsutil.Settings // the TLS settings for RPC before the reload
 	report    *wire.ReloadReport
 }
@@ -199,14 +198,11 @@ func prepareReload(a *Agent, source reloadSource, req wire.ReloadRequest) (*relo
 			strings.Join(weakenings, "; "))
 	}
 	if len(weakenings) > 0 {
-		r.report.Warnings = append(r.report.Warnings, securityLowered+strings.Join(weakenings, "; "))
+		r.report.Warnings = append(r.report.Warnings, changes.SecurityLowered+strings.Join(weakenings, "; "))
 	}
 	r.report.Warnings = append(append(r.report.Warnings, r.next.Faults...), r.next.Warnings...)
 	return r, nil
 }
-
-// securityLowered begins the warning about a reload that has lowered security.
-const securityLowered = "SECURITY WAS LOWERED: "
 
 // refuseIfRestartNeeded returns an error if settings with this prefix have changed, but need a
 // restart. consequence says what the reload may not do before the restart.
@@ -240,15 +236,6 @@ func (r *reloading) finish(announce func(*config.Config) error) {
 	r.listen.CloseOld() // last, because the response to this reload may use an old listener
 }
 
-// addPosture adds the posture (the level of encryption) of gossip or RPC to the report, before and after the reload.
-func addPosture(rep *wire.ReloadReport, name string, before, after tlsutil.Posture) {
-	if before == after {
-		rep.Unchanged = append(rep.Unchanged, fmt.Sprintf("%s: %s", name, after))
-	} else {
-		rep.Changed = append(rep.Changed, fmt.Sprintf("%s: %s -> %s", name, before, after))
-	}
-}
-
 // plainChange turns a replacement into a change that has nothing of its own to report. If its settings lower security,
 // config.Weakened detects that.
 type plainChange struct{ replacement }
@@ -278,6 +265,25 @@ func (c listenChange) Apply() error {
 		return undo(c, err)
 	}
 	return nil
+}
+
+func (r *reloading) prepareTLS() (err error) {
+	keepsHTTPS := len(r.old.Listeners.HTTPS) > 0 && len(r.next.Listeners.HTTPS) > 0
+	if r.tls, err = changes.PrepareTLS(r.a.tls, r.a.tlsConfig(r.next), keepsHTTPS); err != nil {
+		return err
+	}
+	r.changes = append(r.changes, r.tls)
+	return nil
+}
+
+// tryTLS tests the new TLS settings against the servers.
+func (r *reloading) tryTLS(ctx context.Context) error {
+	if r.next.Member.Step != r.old.Member.Step {
+		return nil // the change is a step of "lictor secure", which the cluster has tried already
+	}
+	warnings, err := r.a.trials.Run(ctx, r.tls)
+	r.report.Warnings = append(r.report.Warnings, warnings...)
+	return err
 }
 
 // prepareSettings prepares the change of the simple settings: see Agent.useSettings.
@@ -335,23 +341,4 @@ func (a *Agent) useSettings(cfg *config.Config) error {
 		a.dns.Reload(cfg.DNS)
 	}
 	return nil
-}
-
-// maxCutOffWarnings is the maximum number of agents that warnOfEarlyStep names.
-const maxCutOffWarnings = 5
-
-// warnOfEarlyStep warns about each agent that this agent could talk to before the reload, but cannot talk to after it. Encryption
-// is turned on in steps. Two agents lose contact if one of them takes a step before the other is ready.
-//
-// brokenBefore and brokenAfter map node names to the reason why traffic with the node fails.
-func (r *reloading) warnOfEarlyStep(brokenBefore, brokenAfter map[string]string) {
-	cutOff := slices.DeleteFunc(slices.Sorted(maps.Keys(brokenAfter)), func(node string) bool { return brokenBefore[node] != "" })
-	for i, node := range cutOff {
-		if i == maxCutOffWarnings {
-			r.report.Warnings = append(r.report.Warnings,
-				fmt.Sprintf("this step was too early for %s: run lictor encryption status", plural.Count(len(cutOff)-i, "more agent")))
-			return
-		}
-		r.report.Warnings = append(r.report.Warnings, "this step was too early: "+brokenAfter[node])
-	}
 }

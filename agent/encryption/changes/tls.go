@@ -1,4 +1,4 @@
-package agent
+package changes
 
 import (
 	"cmp"
@@ -11,8 +11,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// tlsChange is the part of a reload that replaces the certificates and the TLS settings.
-type tlsChange struct {
+// TLS is the part of a reload that replaces the certificates and the TLS settings.
+type TLS struct {
 	*tlsutil.Replacement
 	protocols []protocolChange // RPC, and HTTPS if it is served before and after
 }
@@ -23,23 +23,24 @@ type protocolChange struct {
 	from, to tlsutil.Settings
 }
 
-func (r *reloading) prepareTLS() error {
-	current := r.a.tls
-	next, err := current.Prepare(r.a.tlsConfig(r.next))
+// PrepareTLS loads the files that cfg names, and changes nothing. keepsHTTPS means that HTTPS is served before and after the reload.
+func PrepareTLS(current *tlsutil.Configurator, cfg tlsutil.Config, keepsHTTPS bool) (*TLS, error) {
+	next, err := current.Prepare(cfg)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	c := &tlsChange{next, []protocolChange{{"RPC", current.RPC(), next.RPC()}}}
-	if len(r.old.Listeners.HTTPS) > 0 && len(r.next.Listeners.HTTPS) > 0 {
+	c := &TLS{next, []protocolChange{{"RPC", current.RPC(), next.RPC()}}}
+	if keepsHTTPS {
 		c.protocols = append(c.protocols, protocolChange{"HTTPS", current.HTTPS(), next.HTTPS()})
 	}
-	r.tls = c
-	r.changes = append(r.changes, c)
-	return nil
+	return c, nil
 }
 
-// Weakens implements change.
-func (c *tlsChange) Weakens() []string {
+// changesRPC reports whether the settings for RPC change.
+func (c *TLS) changesRPC() bool { return c.protocols[0].from != c.RPC() }
+
+// Weakens returns the ways in which the new settings are less secure.
+func (c *TLS) Weakens() []string {
 	var out []string
 	for _, p := range c.protocols {
 		out = append(out, p.weakens()...)
@@ -99,8 +100,8 @@ func (c protocolChange) describeMinVersion() string {
 	return fmt.Sprintf("%s tls_min_version: %s -> %s", c.name, tls.VersionName(c.from.MinVersion), tls.VersionName(c.to.MinVersion))
 }
 
-// Describe implements change.
-func (c *tlsChange) Describe(rep *wire.ReloadReport) {
+// Describe adds to the report what has changed.
+func (c *TLS) Describe(rep *wire.ReloadReport) {
 	addPosture(rep, "RPC", c.protocols[0].from.Posture(), c.protocols[0].to.Posture())
 	for _, p := range c.protocols {
 		for _, v := range p.toggles() {

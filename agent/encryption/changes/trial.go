@@ -1,4 +1,4 @@
-package agent
+package changes
 
 import (
 	"context"
@@ -10,9 +10,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/gossip"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -29,83 +32,98 @@ import (
 // unreachable.
 const trialTimeout = 3 * time.Second
 
-// tryTLS runs the trial, and adds warnings to the report of the reload. A server confirms the new settings by accepting them,
-// provided that the new certificate is valid already. tryTLS returns an error in three cases:
+// Trials runs the trials of one agent, and remembers their last refusal. The exported fields are required. Only one trial may run at a time.
+type Trials struct {
+	Node, Datacenter string
+	Server           bool
+	TLS              *tlsutil.Configurator // the settings in force
+	LAN              *gossip.Pool
+	Router           *rpc.Router
+	Conns            *rpc.Pool
+	Gatherer         *encryption.Gatherer
+	// WouldRefuse returns the connected callers that other TLS settings would refuse: those that use TLS, and those that do not.
+	WouldRefuse func(*tlsutil.Configurator) (refused, plaintext []netip.Addr)
+	Log         hclog.Logger
+
+	refused tlsutil.Settings // the last settings that the servers have refused
+}
+
+// Run runs the trial, and returns warnings for the report of the reload. A server confirms the new settings by accepting them,
+// provided that the new certificate is valid already. Run returns an error in three cases:
 //   - No server accepts the new settings, and at least one server refuses them but accepts the old settings.
 //   - No server confirms the new settings, and the servers have refused the same settings in an earlier trial.
 //   - No server confirms the new settings, verify_outgoing is on, and the CAs of this agent would stop verifying its certificate.
-func (r *reloading) tryTLS(ctx context.Context) error {
-	if r.tls == nil || r.tls.RPC() == r.rpcBefore {
-		return nil // the settings for RPC do not change
+func (t *Trials) Run(ctx context.Context, c *TLS) (warnings []string, err error) {
+	if !c.changesRPC() {
+		return nil, nil
 	}
-	if r.next.Member.Step != r.old.Member.Step {
-		return nil // the change is a step of "lictor secure", which the cluster has tried already
-	}
-	newTLS := r.tls.Trial()
-	anyAccepted, refusals := r.callServers(ctx, newTLS)
+	newTLS := c.Trial()
+	anyAccepted, refusals := t.callServers(ctx, newTLS)
 	if len(refusals) > 0 && !anyAccepted {
-		r.a.lifecycle.refusedTLS = r.tls.RPC()
-		return fmt.Errorf("with the new TLS settings, no server would talk to this agent any more, and now they do: %s. "+
+		t.refused = c.RPC()
+		return nil, fmt.Errorf("with the new TLS settings, no server would talk to this agent any more, and now they do: %s. "+
 			"To change the CA, first give all agents a ca_file with both CAs, and then the new certificates. "+
 			"If the agent has to change all the same, restart it",
 			strings.Join(refusals, "; "))
 	}
 	// If the new certificate is not valid yet, the trial has presented the old certificate, so its success does not confirm the
 	// new settings.
-	certNotValidYet := r.tls.Early()
+	certNotValidYet := c.Early()
 	isConfirmed := anyAccepted && !certNotValidYet
 	if isConfirmed {
-		r.a.lifecycle.refusedTLS = tlsutil.Settings{}
-	} else if err := r.checkUnconfirmedTLS(); err != nil {
-		return err
+		t.refused = tlsutil.Settings{}
+	} else if err := t.checkUnconfirmed(c); err != nil {
+		return nil, err
 	}
 	for _, refusal := range refusals {
-		r.report.Warnings = append(r.report.Warnings,
+		warnings = append(warnings,
 			"THIS AGENT IS CUT OFF from a server with which it could talk before this reload: "+refusal)
 	}
-	if r.old.Node.Server {
-		r.warnOfRefusedCallers(ctx, newTLS)
+	if t.Server {
+		warnings = append(warnings, t.warnOfRefusedCallers(ctx, newTLS)...)
 		if !anyAccepted {
-			r.warnOfOtherCA()
+			warnings = append(warnings, warnOfOtherCA(c)...)
 		}
 	}
-	return nil
+	return warnings, nil
 }
 
 // warnOfRefusedCallers warns about the agents that are connected to this server, and that newTLS would refuse. That is not an
 // error: a server cannot know whether its callers will get new certificates next, and the only server of a cluster may have to
 // change first.
-func (r *reloading) warnOfRefusedCallers(ctx context.Context, newTLS *tlsutil.Configurator) {
-	refusedTLSCallers, plaintextCallers := r.a.role.WouldRefuse(newTLS)
+func (t *Trials) warnOfRefusedCallers(ctx context.Context, newTLS *tlsutil.Configurator) (warnings []string) {
+	refusedTLSCallers, plaintextCallers := t.WouldRefuse(newTLS)
 	// A caller that uses plaintext may still have a certificate, and switch to TLS once plaintext is refused.
-	cutOff := slices.Concat(agentsAt(r.a.lan, refusedTLSCallers), r.agentsUnableToUseTLS(ctx, newTLS, plaintextCallers))
+	cutOff := slices.Concat(agentsAt(t.LAN, refusedTLSCallers), t.agentsUnableToUseTLS(ctx, newTLS, plaintextCallers))
 	if len(cutOff) > 0 {
-		r.report.Warnings = append(r.report.Warnings, fmt.Sprintf(
+		warnings = append(warnings, fmt.Sprintf(
 			"THIS SERVER NOW REFUSES AGENTS that it has accepted until now: %s. "+
 				"They are cut off until they have certificates from a CA in its ca_file",
 			strings.Join(cutOff, ", ")))
 	}
+	return warnings
 }
 
 // warnOfOtherCA warns if agents that still have the old CAs would refuse the new certificate of this server.
-func (r *reloading) warnOfOtherCA() {
-	oldCAsVerifyNewCert := r.tls.Known()
+func warnOfOtherCA(c *TLS) (warnings []string) {
+	oldCAsVerifyNewCert := c.Known()
 	if !oldCAsVerifyNewCert {
-		r.report.Warnings = append(r.report.Warnings,
+		warnings = append(warnings,
 			"THE NEW CERTIFICATE OF THIS SERVER IS FROM ANOTHER CA. "+
 				"Agents with the old ca_file are cut off until they have a ca_file with the new CA")
 	}
+	return warnings
 }
 
-// checkUnconfirmedTLS returns an error if the new settings are too risky to apply without a server that has accepted them.
-func (r *reloading) checkUnconfirmedTLS() error {
+// checkUnconfirmed returns an error if the new settings are too risky to apply without a server that has accepted them.
+func (t *Trials) checkUnconfirmed(c *TLS) error {
 	const restartAdvice = "If the agent has to change all the same, restart it"
-	switch newSettings := r.tls.RPC(); {
-	// If no settings were refused, refusedTLS is zero. newSettings is never zero, because it has a MinVersion.
-	case newSettings == r.a.lifecycle.refusedTLS:
+	switch newSettings := c.RPC(); {
+	// If no settings were refused, t.refused is zero. newSettings is never zero, because it has a MinVersion.
+	case newSettings == t.refused:
 		return errors.New("the servers have refused these TLS settings before, and none has accepted them since. " + restartAdvice)
 	// A certificate is foreign if none of this agent's own CAs has signed it. A change to such a certificate is often a mistake.
-	case newSettings.VerifyOutgoing && r.tls.TurnsForeign():
+	case newSettings.VerifyOutgoing && c.TurnsForeign():
 		return errors.New("the new cert_file is not signed by a CA in ca_file, and no server has accepted it. " + restartAdvice)
 	}
 	return nil
@@ -114,17 +132,17 @@ func (r *reloading) checkUnconfirmedTLS() error {
 // agentsUnableToUseTLS lists the agents at addrs that could not call this server over TLS once it uses newTLS, each with the
 // reason. It judges the encryption reports of the agents, by the same rules as "lictor encryption status". An agent without a
 // report is listed by its address.
-func (r *reloading) agentsUnableToUseTLS(ctx context.Context, newTLS *tlsutil.Configurator, addrs []netip.Addr) (list []string) {
+func (t *Trials) agentsUnableToUseTLS(ctx context.Context, newTLS *tlsutil.Configurator, addrs []netip.Addr) (list []string) {
 	if len(addrs) == 0 {
 		return nil
 	}
-	rows, err := r.a.gatherer.Rows(ctx)
+	rows, err := t.Gatherer.Rows(ctx)
 	if err != nil {
-		r.a.log.Warn("could not ask which agents have a certificate", "error", err)
+		t.Log.Warn("could not ask which agents have a certificate", "error", err)
 	}
-	self := r.a.gatherer.Self()
+	self := t.Gatherer.Self()
 	self.Trusts = slices.Concat(newTLS.Trust().CAs, newTLS.DatacenterCAs()) // as they will be after the reload
-	for i, name := range agentsAt(r.a.lan, addrs) {
+	for i, name := range agentsAt(t.LAN, addrs) {
 		rowIndex := slices.IndexFunc(rows, func(row wire.EncryptionRow) bool { return row.Node == name })
 		if rowIndex < 0 {
 			list = append(list, addrs[i].String())
@@ -137,18 +155,17 @@ func (r *reloading) agentsUnableToUseTLS(ctx context.Context, newTLS *tlsutil.Co
 
 // callServers reports whether any other server of this datacenter accepts the settings newTLS. refusals lists the
 // servers that refuse these settings but accept the current settings, each with the reason.
-func (r *reloading) callServers(ctx context.Context, newTLS *tlsutil.Configurator) (anyAccepted bool, refusals []string) {
-	a := r.a
+func (t *Trials) callServers(ctx context.Context, newTLS *tlsutil.Configurator) (anyAccepted bool, refusals []string) {
 	ctx, cancel := context.WithTimeout(ctx, trialTimeout)
 	defer cancel()
 	var mu sync.Mutex // guards the results
 	var calls sync.WaitGroup
-	for _, target := range a.router.Servers(r.old.Node.Datacenter) {
-		if r.old.Node.Server && target.Name == r.old.Node.Name {
+	for _, target := range t.Router.Servers(t.Datacenter) {
+		if t.Server && target.Name == t.Node {
 			continue
 		}
 		calls.Go(func() {
-			diagnosis, err := a.conns.Try(ctx, target, newTLS)
+			diagnosis, err := t.Conns.Try(ctx, target, newTLS)
 			if err == nil {
 				mu.Lock()
 				defer mu.Unlock()
@@ -158,7 +175,7 @@ func (r *reloading) callServers(ctx context.Context, newTLS *tlsutil.Configurato
 			if !diagnosis.Kind.Encryption() { // the failure has nothing to do with TLS: the server may be down
 				return
 			}
-			if _, err := a.conns.Try(ctx, target, a.tls); err == nil {
+			if _, err := t.Conns.Try(ctx, target, t.TLS); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				refusals = append(refusals, fmt.Sprintf("%s (%s): %s", target.Name, target.Addr, diagnosis))
