@@ -41,7 +41,7 @@ func (p *accessPart) token(slot tokens.Slot) string {
 	return secret
 }
 
-// checkTokensEvery is the longest time between two checks that the servers know this agent's tokens. See also checkup.examineTokens.
+// checkTokensEvery is the longest time between two checks that the servers know this agent's tokens. See also package checkup.
 const checkTokensEvery = 5 * time.Minute
 
 // open creates the slots for this agent's own tokens, the resolver for the tokens of callers, and the checker.
@@ -194,7 +194,7 @@ func (a *Agent) Authorize(ctx context.Context, secret string) (*acl.Caller, erro
 	}
 	caller, err := a.servers.Authorize(ctx, secret)
 	if errors.Is(err, wire.ErrACLNotFound) {
-		a.checkup.metUnknownToken.Store(true)
+		a.checkup.NoteUnknownToken()
 	}
 	return caller, err
 }

@@ -41,6 +41,7 @@ import (
 	"lictor/agent/services/watches"
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/audit"
+	"lictor/agent/telemetry/checkup"
 	"lictor/agent/telemetry/health"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
@@ -111,7 +112,8 @@ type Agent struct {
 	events    *userevents.Ring
 	announcer *announcer
 	callsFrom *calleraddr.Tracker // the source addresses of this agent's calls
-	checkup   checkup
+	checkup   *checkup.Checkup
+	examiner  *checkup.Examiner
 	gatherer  *encryption.Gatherer // collects the encryption reports of the other agents
 	status    *status.Reader
 	trials    *changes.Trials
@@ -134,7 +136,7 @@ type Agent struct {
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, earlier: o.Previous.memoryForRestart(), events: userevents.NewRing()}
 	a.asConsul, a.joinAgain = o.Program == "consul", make(chan struct{}, 1)
-	a.announcer, a.checkup.a = newAnnouncer(a), a
+	a.announcer, a.checkup = newAnnouncer(a), checkup.New(cfg.Node.Name)
 	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
 	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a}
@@ -315,6 +317,13 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 			return err
 		}
 	}
+	a.examiner = &checkup.Examiner{
+		Checkup: a.checkup, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server,
+		LAN: a.lan, WAN: a.wan, Router: a.router, TLS: a.tls, Registry: a.registry, Tokens: a.access.checker, CheckTokens: a.access.changed,
+		Faults:      func() []wire.EncryptionTrouble { return a.encryptionParts().Faults() },
+		ServesHTTPS: func() bool { return a.listeners.Has(sockets.HTTPS) },
+		WasRevoked:  a.reports.WasRevoked, Changed: a.announcer.retagSoon,
+	}
 	a.trials = &changes.Trials{
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server,
 		TLS: a.tls, LAN: a.lan, Router: a.router, Conns: a.conns, Gatherer: a.gatherer, WouldRefuse: a.role.WouldRefuse, Log: a.log,
@@ -379,7 +388,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.tasks.Go(func() { a.api.FollowCA(a.lifecycle.ctx, a.identity.RenewalDelay) })
 	a.lifecycle.Go("address of calls", a.callsFrom.Run)
 	a.lifecycle.Every(retagEvery, a.announcer.retagRequested, a.announcer.updater())
-	a.lifecycle.Every(health.Round, nil, a.checkup.examine)
+	a.lifecycle.Every(health.Round, nil, a.examiner.Examine)
 	a.lifecycle.Go("encryption for the web pages", a.gatherer.Run)
 	a.lifecycle.Go("services and checks", a.registry.Run)
 	a.lifecycle.Go("watches", a.watches.Run)

@@ -74,7 +74,7 @@ func (n *announcer) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 		}
 	}
 	if !cfg.Node.Server {
-		t.SetSymptoms(n.a.checkup.result().announced)
+		t.SetSymptoms(n.a.checkup.Announced())
 		t.ReconnectTimeout = cfg.Join.AdvertiseReconnectTimeout
 		t.AdoptionKey = n.adoptionKey.Fingerprint(identitySettings(cfg), n.a.log)
 		return t

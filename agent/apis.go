@@ -27,11 +27,11 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 	return httpapi.Config{
 		Backend:         a,
 		Log:             a.log.Named("http"),
-		OwnProblems:     a.checkup.problems,
+		OwnProblems:     a.checkup.Problems,
 		KnownProblems:   a.reports.KnownProblems,
-		UnansweredSince: a.checkup.unanswered,
+		UnansweredSince: a.checkup.UnansweredSince,
 		OnConnLimit: func(client net.Addr) {
-			a.checkup.note(health.ConnLimit, fmt.Errorf("the last one came from %s", client))
+			a.checkup.Note(health.ConnLimit, fmt.Errorf("the last one came from %s", client))
 		},
 		Audit:              a.audit,
 		TLS:                a.tls,

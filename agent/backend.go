@@ -194,7 +194,7 @@ func (a *Agent) RotateKeys(ctx context.Context, token string) (*wire.RotateKeysR
 func (a *Agent) RPC(ctx context.Context, method string, args, reply any) error {
 	err := a.servers.Call(ctx, method, args, reply)
 	if err != nil {
-		a.checkup.noteFailedCall(method, err)
+		a.checkup.NoteFailedCall(method, err)
 	} else if a.access.report.Observer() != nil {
 		a.access.needs.Note(a.cfg.Load().Node.Datacenter, method, args, reply)
 	}

@@ -31,7 +31,7 @@ const (
 
 func (r clientRole) run() {
 	r.a.lifecycle.Every(sendUsesEvery, nil, r.sendUses)
-	r.a.lifecycle.Go("answers of the servers", r.a.checkup.watchServers)
+	r.a.lifecycle.Go("answers of the servers", r.a.examiner.WatchServers)
 	homeChanged := func() {
 		r.a.announcer.retagSoon()
 		r.a.registry.SyncSoon()
@@ -108,7 +108,7 @@ func (r clientReports) AddStats(stats map[string]map[string]string) {
 }
 
 func (r clientReports) KnownProblems() wire.Problems {
-	return health.Merge(r.a.checkup.problems(), health.Announced(members.WithSymptoms(r.a.lan.FlaggedMembers())))
+	return health.Merge(r.a.checkup.Problems(), health.Announced(members.WithSymptoms(r.a.lan.FlaggedMembers())))
 }
 
 func (r clientReports) WasRevoked(node string) bool { return r.a.identity.WasRevoked(node) }

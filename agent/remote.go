@@ -23,7 +23,7 @@ type remoteServers struct{ a *Agent }
 // Call calls a method of a server.
 func (r remoteServers) Call(ctx context.Context, method string, args, reply any) error {
 	err := r.a.writer.Call(ctx, method, args, reply)
-	r.a.checkup.noteAnswer(err)
+	r.a.checkup.NoteAnswer(err)
 	return members.ExplainUnknown(method, r.a.directory.ExplainNoServers(err), r.a.lan.ServerMembers)
 }
 

@@ -94,7 +94,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		Encryption:        a.gatherer.Rows, EncryptionOf: a.gatherer.RowsOf, LocalEncryption: a.localRow,
 		VerifyEncryption: a.verifier.VerifyAsJSON,
 		Subscribe:        a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.retagSoon, CloseRefused: a.closeRefused,
-		AgentProblems: a.checkup.problems, OnRequestLimit: func(method string) { a.checkup.noteLimit(health.RequestLimit, method) },
+		AgentProblems: a.checkup.Problems, OnRequestLimit: func(method string) { a.checkup.NoteLimit(health.RequestLimit, method) },
 	}
 	if a.cfg.Load().Node.DevKeys {
 		parts.DevCA = a.dev.CA

@@ -30,7 +30,7 @@ func (a *Agent) newRegistry(cfg *config.Config) (*registry.Registry, error) {
 		RPC:               serverRPC{a},
 		Unanswered:        unanswered,
 		Reachable:         func() bool { return cfg.Node.Server || a.router.IsReachable(cfg.Node.Datacenter) },
-		OnNotSaved:        func(err error) { a.checkup.note(health.NotSaved, err) },
+		OnNotSaved:        func(err error) { a.checkup.Note(health.NotSaved, err) },
 		Tokens:            registryTokens{a},
 		MayRead:           registryTokens{a}.mayRead,
 		Log:               a.log.Named("registry"),

@@ -28,6 +28,7 @@ var arrows = []struct {
 	{"lictor/gossip", []string{"lictor/tlsutil", "lictor/version"}, "gossip knows nothing of the agent and nothing of rpc"},
 	{"lictor/agent/telemetry/logs", nil, "a log serves everyone"},
 	{"lictor/agent/telemetry/audit", []string{"lictor/agent/telemetry/logs", "lictor/rpc/wire"}, "it writes down requests, whoever serves them"},
+	{"lictor/agent/telemetry/checkup", []string{"lictor/agent/acl/tokens", "lictor/agent/members", "lictor/agent/services/registry", "lictor/agent/telemetry/health", "lictor/gossip", "lictor/rpc", "lictor/tlsutil", "lictor/version"}, "it looks at parts of the agent, never at the agent"},
 	{"lictor/agent/telemetry/health", []string{"lictor/rpc/wire"}, "its rules need no clock, network or disk"},
 	{"lictor/rpc/wire/answers", []string{"lictor/rpc/wire"}, "how an object is written depends on the object alone"},
 	{"lictor/agent/acl", []string{"lictor/rpc/wire"}, "a decision depends on the token and its rules alone"},

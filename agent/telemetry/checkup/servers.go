@@ -1,4 +1,4 @@
-package agent
+package checkup
 
 import (
 	"context"
@@ -14,8 +14,8 @@ import (
 // This file finds out whether a client agent is disconnected from its servers. A call without an answer only raises the suspicion,
 // because its caller may have given up, or it has waited for a leader.
 
-// noteAnswer records whether a server has answered a call.
-func (c *checkup) noteAnswer(err error) {
+// NoteAnswer records whether a server has answered a call.
+func (c *Checkup) NoteAnswer(err error) {
 	switch answered := err == nil || isRemote(err); {
 	case answered && c.unansweredSince.Load() != nil:
 		c.unansweredSince.Store(nil)
@@ -24,21 +24,21 @@ func (c *checkup) noteAnswer(err error) {
 	}
 }
 
-// unanswered returns since when the calls of a client agent have had no answer, or the zero time.
-func (c *checkup) unanswered() time.Time {
+// UnansweredSince returns since when the calls of a client agent have had no answer, or the zero time.
+func (c *Checkup) UnansweredSince() time.Time {
 	if since := c.unansweredSince.Load(); since != nil {
 		return *since
 	}
 	return time.Time{}
 }
 
-// watchServers maintains the symptom health.Disconnected until ctx ends.
-func (c *checkup) watchServers(ctx context.Context) error {
+// WatchServers maintains the symptom health.Disconnected until ctx ends.
+func (c *Examiner) WatchServers(ctx context.Context) error {
 	var failure error
 	var triedAt time.Time
 	for sleep.Tick(ctx, health.Round) {
 		wasDisconnected := failure != nil
-		since := c.unanswered()
+		since := c.UnansweredSince()
 		switch {
 		case since.IsZero():
 			failure = nil
@@ -48,20 +48,20 @@ func (c *checkup) watchServers(ctx context.Context) error {
 		}
 		c.symptoms.Set(health.Disconnected, since, failure)
 		if wasDisconnected && failure == nil {
-			c.a.registry.SyncSoon() // the catalog is out of date until then
+			c.Registry.SyncSoon() // the catalog is out of date until then
 		}
 	}
 	return nil
 }
 
 // tryServers returns an error if gossip has live servers, and none of them answers.
-func (c *checkup) tryServers(ctx context.Context) error {
-	err := members.AskForLeader(ctx, c.a.router, c.a.cfg.Load().Node.Datacenter)
+func (c *Examiner) tryServers(ctx context.Context) error {
+	err := members.AskForLeader(ctx, c.Router, c.Datacenter)
 	if errors.Is(err, wire.ErrNoLeader) {
 		err = nil
 	}
-	c.noteAnswer(err)
-	if c.unanswered().IsZero() || errors.Is(err, wire.ErrNoServers) {
+	c.NoteAnswer(err)
+	if c.UnansweredSince().IsZero() || errors.Is(err, wire.ErrNoServers) {
 		return nil
 	}
 	return err
