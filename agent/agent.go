@@ -32,6 +32,7 @@ import (
 	"lictor/agent/identity/datadir"
 	"lictor/agent/localrpc"
 	"lictor/agent/members"
+	"lictor/agent/members/announce"
 	"lictor/agent/members/areas"
 	"lictor/agent/members/calleraddr"
 	"lictor/agent/members/coordinates"
@@ -110,7 +111,7 @@ type Agent struct {
 	localRPC  *localrpc.Server
 	dns       *dns.Server // nil if there is no listener for DNS
 	events    *userevents.Ring
-	announcer *announcer
+	announcer *announce.Announcer
 	callsFrom *calleraddr.Tracker // the source addresses of this agent's calls
 	checkup   *checkup.Checkup
 	examiner  *checkup.Examiner
@@ -121,6 +122,8 @@ type Agent struct {
 	identity  *identity.Keeper
 	// autoEncrypt has the certificate of an agent with auto_encrypt.tls.
 	autoEncrypt *identity.AutoEncrypt
+	// adoptionKey identifies the private key for which a client agent will request its first certificate.
+	adoptionKey identity.AdoptionKey
 
 	cfg       atomic.Pointer[config.Config]
 	triedJoin atomic.Bool   // each address of retry_join was tried
@@ -136,7 +139,7 @@ type Agent struct {
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, earlier: o.Previous.memoryForRestart(), events: userevents.NewRing()}
 	a.asConsul, a.joinAgain = o.Program == "consul", make(chan struct{}, 1)
-	a.announcer, a.checkup = newAnnouncer(a), checkup.New(cfg.Node.Name)
+	a.checkup = checkup.New(cfg.Node.Name)
 	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
 	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a}
@@ -163,7 +166,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 			a.log.CloseFailed(err)
 		}
 	}()
-	a.lifecycle.log = a.log
+	a.lifecycle.log, a.announcer = a.log, announce.New(a.log)
 	// Faults are mistakes in the configuration that do not keep the agent from starting.
 	for _, f := range cfg.Faults {
 		a.log.Error(f)
@@ -262,7 +265,7 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 // other part, and Raft calls only parts that were created before it.
 func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	auditConfig := audit.Config{
-		Sinks: cfg.Audit, Identify: a.identify, IsSecret: a.isSecret, Changed: a.announcer.retagSoon, Log: a.log.Named("audit"),
+		Sinks: cfg.Audit, Identify: a.identify, IsSecret: a.isSecret, Changed: a.announcer.Soon, Log: a.log.Named("audit"),
 	}
 	if a.audit, err = audit.Open(auditConfig); err != nil {
 		return err
@@ -322,7 +325,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		LAN: a.lan, WAN: a.wan, Router: a.router, TLS: a.tls, Registry: a.registry, Tokens: a.access.checker, CheckTokens: a.access.changed,
 		Faults:      func() []wire.EncryptionTrouble { return a.encryptionParts().Faults() },
 		ServesHTTPS: func() bool { return a.listeners.Has(sockets.HTTPS) },
-		WasRevoked:  a.reports.WasRevoked, Changed: a.announcer.retagSoon,
+		WasRevoked:  a.reports.WasRevoked, Changed: a.announcer.Soon,
 	}
 	a.trials = &changes.Trials{
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server,
@@ -337,7 +340,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	}
 	a.watches = watches.New(watches.Config{API: inprocess.RoundTripper(a.api.Handler()), Log: a.log.Named("watches")})
 	a.watches.Replace(cfg.Watches)
-	if err := a.announcer.retag(cfg); err != nil {
+	if err := a.retag(); err != nil {
 		return fmt.Errorf("gossip tags: %w", err)
 	}
 	return nil
@@ -347,7 +350,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 func (a *Agent) openRouter(cfg *config.Config) {
 	a.callsFrom = calleraddr.New(calleraddr.Config{
 		Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server,
-		AdvertiseLAN: cfg.Network.AdvertiseLAN, AdvertiseWAN: cfg.Network.AdvertiseWAN, Changed: a.announcer.retagSoon, Log: a.log,
+		AdvertiseLAN: cfg.Network.AdvertiseLAN, AdvertiseWAN: cfg.Network.AdvertiseWAN, Changed: a.announcer.Soon, Log: a.log,
 	})
 	a.conns = rpc.NewPool(rpc.PoolConfig{
 		TLS:         a.tls,
@@ -387,7 +390,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Go("identity", a.identity.Run)
 	a.lifecycle.tasks.Go(func() { a.api.FollowCA(a.lifecycle.ctx, a.identity.RenewalDelay) })
 	a.lifecycle.Go("address of calls", a.callsFrom.Run)
-	a.lifecycle.Every(retagEvery, a.announcer.retagRequested, a.announcer.updater())
+	a.lifecycle.Every(retagEvery, a.announcer.Requested(), a.tagUpdater())
 	a.lifecycle.Every(health.Round, nil, a.examiner.Examine)
 	a.lifecycle.Go("encryption for the web pages", a.gatherer.Run)
 	a.lifecycle.Go("services and checks", a.registry.Run)

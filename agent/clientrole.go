@@ -33,7 +33,7 @@ func (r clientRole) run() {
 	r.a.lifecycle.Every(sendUsesEvery, nil, r.sendUses)
 	r.a.lifecycle.Go("answers of the servers", r.a.examiner.WatchServers)
 	homeChanged := func() {
-		r.a.announcer.retagSoon()
+		r.a.announcer.Soon()
 		r.a.registry.SyncSoon()
 	}
 	recordHome := r.a.directory.HomeRecorder(r.a.lifecycle.ctx, homeFile(r.a.cfg.Load()), homeChanged, r.a.log)

@@ -57,7 +57,7 @@ func (a *Agent) newKeeper(ownServer identity.Server) *identity.Keeper {
 func (a *Agent) followCluster(allowLowerSecurity bool) error {
 	load := func() (*config.Config, error) { return a.cfg.Load().Follow() }
 	// The cluster is waiting for this agent, so update the gossip tags in the background.
-	announceSoon := func(*config.Config) error { a.announcer.retagSoon(); return nil }
+	announceSoon := func() error { a.announcer.Soon(); return nil }
 	source := reloadSource{load: load, combine: config.Followed, announce: announceSoon}
 	_, err := a.reload(source, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity})
 	return err

@@ -387,8 +387,9 @@ func TestTagsOfStoppedAgent(t *testing.T) {
 	stop()
 	next := *s.cfg.Load()
 	next.ACL.Enabled = !next.ACL.Enabled // a tag says so
+	s.cfg.Store(&next)
 	tags := s.lan.LocalMember().Tags
-	if err := s.announcer.retag(&next); err != nil || !maps.Equal(s.lan.LocalMember().Tags, tags) {
+	if err := s.retag(); err != nil || !maps.Equal(s.lan.LocalMember().Tags, tags) {
 		t.Errorf("%v: the tags went from %v to %v", err, tags, s.lan.LocalMember().Tags)
 	}
 }

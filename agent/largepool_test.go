@@ -47,7 +47,7 @@ func TestTagsOfALargePool(t *testing.T) {
 	// announcing returns how many client agents have a tag with this posture for gossip, after they have looked at their tags.
 	announcing := func(p tlsutil.Posture) (count int) {
 		for _, c := range clients {
-			c.announcer.updater()()
+			c.tagUpdater()()
 			if members.ParseTags(c.lan.LocalMember().Tags).Encryption.Gossip == p {
 				count++
 			}

@@ -38,7 +38,7 @@ func (a *Agent) Reload(ctx context.Context, req wire.ReloadRequest) (*wire.Reloa
 	if a.load == nil {
 		return nil, errors.New("this agent has no configuration to read again")
 	}
-	r, err := a.reload(reloadSource{load: a.load, combine: config.Reloaded, announce: a.announcer.retag, readsFiles: true}, req)
+	r, err := a.reload(reloadSource{load: a.load, combine: config.Reloaded, announce: a.retag, readsFiles: true}, req)
 	if err != nil {
 		a.log.Error("reload refused", "error", err)
 		return nil, err
@@ -71,7 +71,7 @@ func (a *Agent) autoReload(now func() time.Time) func() {
 type reloadSource struct {
 	load     func() (*config.Config, error)
 	combine  func(old, loaded *config.Config) (next *config.Config, changed, restart []string, err error)
-	announce func(*config.Config) error // tells the other agents
+	announce func() error // tells the other agents
 	// readsFiles means that load reads the user's files. Their services, checks and tokens then come back if the API has removed them.
 	readsFiles bool
 }
@@ -216,7 +216,7 @@ func (r *reloading) refuseIfRestartNeeded(prefix, consequence string) error {
 
 // finish performs the steps that cannot be undone, and completes the report. It runs after every part has its new
 // settings.
-func (r *reloading) finish(announce func(*config.Config) error) {
+func (r *reloading) finish(announce func() error) {
 	a := r.a
 	a.renewConns(r.rpcBefore)
 	r.listen.Serve()
@@ -229,7 +229,7 @@ func (r *reloading) finish(announce func(*config.Config) error) {
 	if len(r.report.Changed) == 0 {
 		r.report.Changed = []string{"nothing"}
 	}
-	if err := announce(r.next); err != nil {
+	if err := announce(); err != nil {
 		r.report.Warnings = append(r.report.Warnings,
 			"could not update the gossip tags, so other agents see the old settings: "+err.Error())
 	}

@@ -46,7 +46,7 @@ func (a *Agent) checkJoinRound(answered int, failed []gossip.AddrError) error {
 	awaitedBefore := a.awaitsJoinAddress(cfg)
 	a.joinedAll.Store(len(failed) == 0)
 	if a.awaitsJoinAddress(cfg) != awaitedBefore {
-		a.announcer.retagSoon()
+		a.announcer.Soon()
 	}
 	// Each -dev server would found a cluster, so one that is started a moment too early waits for the agent that it is to join.
 	if waitsForAnswer := cfg.Node.Dev && !cfg.IsolatedDev(); answered > 0 || !waitsForAnswer {

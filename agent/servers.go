@@ -93,7 +93,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		RotateKeysEvery:   func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
 		Encryption:        a.gatherer.Rows, EncryptionOf: a.gatherer.RowsOf, LocalEncryption: a.localRow,
 		VerifyEncryption: a.verifier.VerifyAsJSON,
-		Subscribe:        a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.retagSoon, CloseRefused: a.closeRefused,
+		Subscribe:        a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.Soon, CloseRefused: a.closeRefused,
 		AgentProblems: a.checkup.Problems, OnRequestLimit: func(method string) { a.checkup.NoteLimit(health.RequestLimit, method) },
 	}
 	if a.cfg.Load().Node.DevKeys {

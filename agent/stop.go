@@ -94,9 +94,8 @@ func (a *Agent) finishRequests() {
 // some parts may be nil.
 func (a *Agent) halt() {
 	a.lifecycle.endReloads()
-	a.announcer.mu.Lock() // wait for a running tag update, which needs the pools
+	a.announcer.Stop()
 	a.lifecycle.cancel()
-	a.announcer.mu.Unlock()
 	a.listeners.Close()
 	a.areas.Shutdown()
 	for _, p := range []*gossip.Pool{a.wan, a.lan} {

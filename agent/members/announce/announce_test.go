@@ -1,4 +1,4 @@
-package agent
+package announce
 
 import (
 	"bytes"
@@ -22,7 +22,7 @@ func TestPostureGivesWayToOtherTags(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer log.Close()
-	a := newAnnouncer(&Agent{log: log})
+	a := New(log)
 	tags := members.Tags{Role: members.RoleClient, Datacenter: "dc1", Encryption: members.Encryption{
 		Gossip: tlsutil.Strict, Key: "00112233aabbccdd", RPC: tlsutil.Strict, Hostname: true, Role: "server", NotAfter: 20500}}
 
@@ -55,7 +55,7 @@ func TestPostureWarningOnlyIfPostureIsDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer log.Close()
-	a := newAnnouncer(&Agent{log: log})
+	a := New(log)
 	tags := members.Tags{Role: members.RoleClient, Datacenter: "dc1", FailingSink: "audit", AdoptionKey: "00112233aabbccdd",
 		Encryption: members.Encryption{Gossip: tlsutil.Strict, RPC: tlsutil.Strict}}
 	for size := range memberlist.MetaMaxSize {
