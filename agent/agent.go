@@ -36,6 +36,7 @@ import (
 	"lictor/agent/members/areas"
 	"lictor/agent/members/calleraddr"
 	"lictor/agent/members/coordinates"
+	"lictor/agent/members/join"
 	"lictor/agent/members/userevents"
 	"lictor/agent/server"
 	"lictor/agent/services/registry"
@@ -112,6 +113,7 @@ type Agent struct {
 	dns       *dns.Server // nil if there is no listener for DNS
 	events    *userevents.Ring
 	announcer *announce.Announcer
+	joiner    *join.Joiner
 	callsFrom *calleraddr.Tracker // the source addresses of this agent's calls
 	checkup   *checkup.Checkup
 	examiner  *checkup.Examiner
@@ -126,10 +128,7 @@ type Agent struct {
 	adoptionKey identity.AdoptionKey
 
 	cfg       atomic.Pointer[config.Config]
-	triedJoin atomic.Bool   // each address of retry_join was tried
-	joinedAll atomic.Bool   // each of them has answered in the latest round
-	joinAgain chan struct{} // starts a round of retry_join
-	proofs    proof.Latest  // the latest results of VerifyEncryption
+	proofs    proof.Latest // the latest results of VerifyEncryption
 	lifecycle lifecycle
 }
 
@@ -138,7 +137,7 @@ type Agent struct {
 // the data directory and the log are closed. The metric sinks belong to the process, and stay open.
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, earlier: o.Previous.memoryForRestart(), events: userevents.NewRing()}
-	a.asConsul, a.joinAgain = o.Program == "consul", make(chan struct{}, 1)
+	a.asConsul = o.Program == "consul"
 	a.checkup = checkup.New(cfg.Node.Name)
 	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
@@ -282,6 +281,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		return err
 	}
 	a.openRouter(cfg)
+	a.joiner = a.newJoiner(cfg)
 	var home *members.Home // nil on servers
 	var raftLog *server.RaftLog
 	var ownServer identity.Server // nil on clients
@@ -407,7 +407,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 			})
 		})
 	}
-	a.startJoining(cfg)
+	a.startJoining()
 	a.lifecycle.Go("router", a.router.Run)
 	if cfg.RunTime.AutoReload && a.load != nil {
 		a.lifecycle.Every(autoreload.Interval, nil, a.autoReload(time.Now))

@@ -76,8 +76,8 @@ func (a *Agent) Join(ctx context.Context, addrs []string, kind gossip.Kind) (int
 		a.log.Warn("join failed", "pool", kind, "addr", redact.Text(f.Addr), "error", redact.TextIf(f.Err.Error(), isFromCaller))
 		errs = append(errs, fmt.Errorf("%s: %w", f.Addr, f.Err))
 	}
-	if kind == gossip.LAN && a.metOtherCluster(failed) {
-		errs = append(errs, errDevIsolated)
+	if kind == gossip.LAN {
+		errs = append(errs, a.checkDevJoin(failed))
 	}
 	return joined, errors.Join(errs...)
 }

@@ -42,8 +42,11 @@ func (a *Agent) foreignServers() (addrs []string) {
 	return addrs
 }
 
-// metOtherCluster reports whether a join has reached a cluster that this agent cannot enter, because it has made its own keys. With
+// checkDevJoin returns errDevIsolated if a join has reached a cluster that this agent cannot enter, because it has made its own keys. With
 // the same gossip key, the join itself succeeds.
-func (a *Agent) metOtherCluster(failed []gossip.AddrError) bool {
-	return a.cfg.Load().IsolatedDev() && (slices.ContainsFunc(failed, gossip.AddrError.Refused) || len(a.foreignServers()) > 0)
+func (a *Agent) checkDevJoin(failed []gossip.AddrError) error {
+	if a.cfg.Load().IsolatedDev() && (slices.ContainsFunc(failed, gossip.AddrError.Refused) || len(a.foreignServers()) > 0) {
+		return errDevIsolated
+	}
+	return nil
 }

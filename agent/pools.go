@@ -7,12 +7,16 @@ import (
 	"iter"
 	"net/netip"
 	"path/filepath"
+	"slices"
 
 	"lictor/agent/config"
+	"lictor/agent/config/discover/clouds"
 	"lictor/agent/encryption/changes"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
+	"lictor/agent/members/join"
 	"lictor/gossip"
+	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
@@ -147,4 +151,45 @@ func (r *reloading) preparePools() error {
 		r.changes = append(r.changes, changes.Pool{Change: c, Kind: kind, KeyIsClusters: config.ClusterKeepsGossipKey(r.old, r.next)})
 	}
 	return nil
+}
+
+// newJoiner returns the part that joins the pools.
+func (a *Agent) newJoiner(cfg *config.Config) *join.Joiner {
+	j := cfg.Join
+	onlyJoins := cfg.Node.Server && !cfg.Server.Bootstrap && cfg.Server.BootstrapExpect == 0
+	jc := join.Config{
+		Datacenter: cfg.Node.Datacenter,
+		LAN:        gossip.RetryOptions{Addrs: slices.Concat(a.earlier.servers, j.RetryLAN), Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN},
+		WAN:        gossip.RetryOptions{Addrs: j.RetryWAN, Interval: j.RetryIntervalWAN, Max: j.RetryMaxWAN},
+		AwaitsAll:  onlyJoins && len(j.RetryLAN)+len(j.CloudLAN) > 0,
+		// Each -dev server would found a cluster, so one that is started a moment too early waits for the agent that it is to join.
+		NeedsAnswer: cfg.Node.Dev && !cfg.IsolatedDev(),
+		Check:       a.checkDevJoin, Changed: a.announcer.Soon,
+	}
+	if len(j.CloudLAN) > 0 {
+		jc.LAN.Find = clouds.Find(j.CloudLAN, a.log.Named("discover"))
+	}
+	if len(j.CloudWAN) > 0 {
+		jc.WAN.Find = clouds.Find(j.CloudWAN, a.log.Named("discover"))
+	}
+	return join.New(jc)
+}
+
+// startJoining starts retry_join for both pools, and the flooding of this datacenter's servers into the WAN pool.
+func (a *Agent) startJoining() {
+	a.lifecycle.Go("retry_join", func(ctx context.Context) error { return a.joiner.StayInLAN(ctx, a.lan, a.lacksLocalServers) })
+	if a.wan != nil {
+		a.lifecycle.Go("retry_join_wan", func(ctx context.Context) error { return a.joiner.StayInWAN(ctx, a.wan) })
+		a.lifecycle.Go("WAN flood", func(ctx context.Context) error { return gossip.Flood(ctx, a.lan, a.wan) })
+	}
+}
+
+// lacksLocalServers reports whether a client agent has no server to call, or a server has no leader.
+func (a *Agent) lacksLocalServers() bool {
+	if !a.cfg.Load().Node.Server {
+		return a.servers.noneKnown()
+	}
+	var leader string
+	err := a.servers.Call(a.lifecycle.ctx, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader)
+	return err == nil && leader == ""
 }

@@ -84,7 +84,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 	parts := server.AgentParts{
 		NodeID: a.nodeID, Log: a.log, TLS: a.tls, Router: a.router, Conns: a.conns,
 		Lookup:    lanLookup{a},
-		TriedJoin: a.triedJoin.Load, JoinedAll: a.joinedAll.Load, Rejoins: len(a.earlier.servers) > 0,
+		TriedJoin: a.joiner.HasTried, JoinedAll: a.joiner.HasJoinedAll, Rejoins: len(a.earlier.servers) > 0,
 		LAN: a.lan, WAN: a.wan, Areas: a.areas, Directory: a.directory,
 		Tokens: a.access.slots, Resolver: a.access.resolver, Report: &a.access.report,
 		StoredRevocations: func() []*wire.Revocation { return identity.StoredRevocations(identitySettings(a.cfg.Load())) },

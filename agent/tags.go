@@ -65,7 +65,7 @@ func (a *Agent) tags(cfg *config.Config, kind gossip.Kind) members.Tags {
 	if kind == gossip.LAN {
 		t.WANPort = uint16(max(cfg.Ports.SerfWAN, 0)) // a negative port turns the WAN pool off
 		t.ElectionTimeout, t.ExactChecks = electionTimeout(cfg), true
-		t.MayBeReplacement = t.Cluster == wire.NoCluster && a.awaitsJoinAddress(cfg)
+		t.MayBeReplacement = t.Cluster == wire.NoCluster && a.joiner.AwaitsAddress()
 		t.Backups = server.BackupSettings(cfg.Server.Backup).Encryption()
 	}
 	return t
