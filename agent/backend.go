@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
+	"lictor/agent/members/forceleave"
 	"lictor/agent/members/userevents"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
@@ -82,89 +82,22 @@ func (a *Agent) Join(ctx context.Context, addrs []string, kind gossip.Kind) (int
 	return joined, errors.Join(errs...)
 }
 
-// ForceLeave marks a failed member as left. With prune, it also removes the member from the list. In the LAN pool, it
-// also asks the leader to remove its own records of the node. If neither gossip nor the leader knows the node, the
-// error has the text that existing clients expect.
+// ForceLeave marks a failed member as left: see forceleave.Remover.
 func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune bool, kind gossip.Kind) error {
 	if err := a.authorizeForceLeave(ctx, token); err != nil {
 		return err
 	}
-	var found bool
-	var err error
-	if kind == gossip.WAN {
-		found, err = a.forceLeaveWAN(ctx, token, node, prune)
-	} else {
-		found, err = a.forceLeaveDatacenter(ctx, token, node, prune)
+	remover := forceleave.Remover{Datacenter: a.cfg.Load().Node.Datacenter, LAN: a.lan, WAN: a.wan, Call: a.RPC, Log: a.log}
+	if kind != gossip.WAN {
+		return remover.FromDatacenter(ctx, token, node, prune)
 	}
-	if err != nil {
+	if a.wan == nil {
+		return errNoWAN
+	}
+	if err := a.role.MayRemoveFromWAN(ctx, token, node); err != nil {
 		return err
 	}
-	if !found {
-		return fmt.Errorf("agent: No node found with name '%s'", node)
-	}
-	return nil
-}
-
-// forceLeaveWAN forces a member to leave the WAN pool only. The name of such a member has the form <node>.<datacenter>.
-func (a *Agent) forceLeaveWAN(ctx context.Context, token, member string, prune bool) (found bool, err error) {
-	pool, err := a.pool(gossip.WAN)
-	if err != nil {
-		return false, err
-	}
-	if err := a.role.MayRemoveFromWAN(ctx, token, member); err != nil {
-		return false, err
-	}
-	return forceLeavePool(pool, member, prune)
-}
-
-// forceLeaveDatacenter forces a node of this datacenter to leave each pool that this agent is in, and then tells the leader. found
-// reports whether a pool or the leader knew the node.
-func (a *Agent) forceLeaveDatacenter(ctx context.Context, token, node string, prune bool) (found bool, err error) {
-	inGossip := false
-	for kind, pool := range a.pools() {
-		member := node
-		if kind == gossip.WAN {
-			member = node + "." + a.cfg.Load().Node.Datacenter
-		}
-		inPool, err := forceLeavePool(pool, member, prune)
-		if err != nil {
-			return false, err
-		}
-		inGossip = inGossip || inPool
-	}
-	knownToLeader, err := a.forceLeaveAtLeader(ctx, token, node)
-	switch {
-	case err != nil && !inGossip:
-		return false, fmt.Errorf("agent: No node found with name '%s' in gossip, and the servers did not remove it: %w", node, err)
-	case err != nil: // operators also need force-leave while there is no leader
-		a.log.Warn("the leader has not heard of a force-leave: repeat it if lictor health still shows the node",
-			"node", node, "error", err)
-	}
-	return inGossip || knownToLeader, nil
-}
-
-// forceLeavePool forces a member to leave one pool. It is not an error if the pool has no such member.
-func forceLeavePool(pool *gossip.Pool, member string, prune bool) (found bool, err error) {
-	err = pool.ForceLeave(member, prune)
-	if errors.Is(err, gossip.ErrNoMember) {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// forceLeaveTimeout limits the wait for the leader, which may first have to ask a server that does not answer.
-const forceLeaveTimeout = 4 * time.Second
-
-// forceLeaveAtLeader tells the leader that a node is gone permanently, and returns whether the leader knew the node. If
-// the leader does not have the RPC method, known is false and there is no error.
-func (a *Agent) forceLeaveAtLeader(ctx context.Context, token, node string) (known bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, forceLeaveTimeout)
-	defer cancel()
-	req := wire.ForceLeaveRequest{Datacenter: a.cfg.Load().Node.Datacenter, Node: node, WriteRequest: wire.WriteRequest{Token: token}}
-	if err = a.RPC(ctx, wire.MethodOperatorForceLeave, &req, &known); errors.Is(err, wire.ErrNoMethod) {
-		return false, nil
-	}
-	return known, err
+	return remover.FromWAN(node, prune)
 }
 
 // Keyring runs a keyring operation on the LAN and WAN pools of all datacenters. A client agent has a server run it, and

@@ -74,6 +74,7 @@ var arrows = []struct {
 	{"lictor/agent/members/calleraddr", []string{"lictor/rpc"}, "it asks servers for an address, and does not know who announces it"},
 	{"lictor/agent/members/announce", []string{"lictor/agent/members", "lictor/gossip"}, "it sets tags, and does not know where their content comes from"},
 	{"lictor/agent/members/join", []string{"lictor/agent/members", "lictor/gossip"}, "it joins addresses, and does not know who has found them"},
+	{"lictor/agent/members/forceleave", []string{"lictor/gossip", "lictor/rpc/wire"}, "it removes a member, and does not know who may ask for that"},
 	{"lictor/agent/members", []string{"lictor/agent/telemetry/health", "lictor/rpc", "lictor/tlsutil", "lictor/version"}, "what a member announces does not depend on who reads it"},
 	{"lictor/agent/encryption", []string{"lictor/agent/members", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/version"}, "a verdict depends on what agents say alone"},
 	{"lictor/agent/identity/authority", []string{"lictor/rpc/wire", "lictor/tlsutil"}, "it makes certificates and does not know who asks for them"},
