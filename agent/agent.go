@@ -174,7 +174,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 		a.log.Warn(w)
 	}
 	a.dataDir.WarnOfRisks(a.log)
-	a.access.open(cfg, tokenRPC{a}, a.log)
+	a.access.Guard = a.newGuard(cfg)
 	if a.metrics, err = telemetry.Open(cfg.Telemetry,
 		telemetry.Agent{Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server},
 		a.log.Named("telemetry")); err != nil {
@@ -192,7 +192,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	if a.tls, err = tlsutil.New(a.tlsConfig(cfg), a.log.Named("tls")); err != nil {
 		return nil, err
 	}
-	a.autoEncrypt = identity.NewAutoEncrypt(a.tls, a.updateTLS, registryTokens{a}.ForNode, a.log)
+	a.autoEncrypt = identity.NewAutoEncrypt(a.tls, a.updateTLS, a.access.ForNode, a.log)
 	identity.ApplyStoredRevocations(identitySettings(cfg), a.tls, a.log) // refuse the certificates that are known to be revoked
 	return a, nil
 }
@@ -264,7 +264,7 @@ func (a *Agent) Start(ctx context.Context) (err error) {
 // other part, and Raft calls only parts that were created before it.
 func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	auditConfig := audit.Config{
-		Sinks: cfg.Audit, Identify: a.identify, IsSecret: a.isSecret, Changed: a.announcer.Soon, Log: a.log.Named("audit"),
+		Sinks: cfg.Audit, Identify: a.access.Identify, IsSecret: a.access.IsSecret, Changed: a.announcer.Soon, Log: a.log.Named("audit"),
 	}
 	if a.audit, err = audit.Open(auditConfig); err != nil {
 		return err
@@ -322,7 +322,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	}
 	a.examiner = &checkup.Examiner{
 		Checkup: a.checkup, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server,
-		LAN: a.lan, WAN: a.wan, Router: a.router, TLS: a.tls, Registry: a.registry, Tokens: a.access.checker, CheckTokens: a.access.changed,
+		LAN: a.lan, WAN: a.wan, Router: a.router, TLS: a.tls, Registry: a.registry, Tokens: a.access.Checker, CheckTokens: a.access.Recheck,
 		Faults:      func() []wire.EncryptionTrouble { return a.encryptionParts().Faults() },
 		ServesHTTPS: func() bool { return a.listeners.Has(sockets.HTTPS) },
 		WasRevoked:  a.reports.WasRevoked, Changed: a.announcer.Soon,
@@ -377,7 +377,7 @@ func (a *Agent) openRouter(cfg *config.Config) {
 // everything.
 func (a *Agent) runParts(cfg *config.Config) {
 	a.watchPools()
-	a.lifecycle.Go("questions about tokens", a.access.resolver.Run)
+	a.lifecycle.Go("questions about tokens", a.access.Resolver.Run)
 	a.role.run()
 	a.serveAPIs()
 	a.serveDNS()
@@ -396,14 +396,14 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Go("services and checks", a.registry.Run)
 	a.lifecycle.Go("watches", a.watches.Run)
 	if cfg.ACL.Enabled {
-		a.lifecycle.Every(checkTokensEvery, a.access.changed, func() { a.access.checker.Check(a.lifecycle.ctx) })
-		a.lifecycle.Every(wire.ACLUseStep/2, nil, func() { a.access.checker.Present(a.lifecycle.ctx, a.registry.Needs()) })
+		a.lifecycle.Every(checkTokensEvery, a.access.Recheck, func() { a.access.Checker.Check(a.lifecycle.ctx) })
+		a.lifecycle.Every(wire.ACLUseStep/2, nil, func() { a.access.Checker.Present(a.lifecycle.ctx, a.registry.Needs()) })
 	}
 	if !cfg.HTTP.DisableCoordinates {
 		a.lifecycle.Go("coordinates", func(ctx context.Context) error {
 			return coordinates.Send(ctx, coordinates.Config{
 				Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Interval: cfg.HTTP.CoordinateInterval, Rate: cfg.HTTP.CoordinateRate,
-				LAN: a.lan, Call: a.RPC, Tokens: registryTokens{a}, Log: a.log,
+				LAN: a.lan, Call: a.RPC, Tokens: a.access.Guard, Log: a.log,
 			})
 		})
 	}

@@ -10,6 +10,8 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/acl"
+	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
 	"lictor/agent/members/forceleave"
@@ -84,7 +86,7 @@ func (a *Agent) Join(ctx context.Context, addrs []string, kind gossip.Kind) (int
 
 // ForceLeave marks a failed member as left: see forceleave.Remover.
 func (a *Agent) ForceLeave(ctx context.Context, token, node string, prune bool, kind gossip.Kind) error {
-	if err := a.authorizeForceLeave(ctx, token); err != nil {
+	if err := a.access.AuthorizeForceLeave(ctx, token); err != nil {
 		return err
 	}
 	remover := forceleave.Remover{Datacenter: a.cfg.Load().Node.Datacenter, LAN: a.lan, WAN: a.wan, Call: a.RPC, Log: a.log}
@@ -128,8 +130,8 @@ func (a *Agent) RPC(ctx context.Context, method string, args, reply any) error {
 	err := a.servers.Call(ctx, method, args, reply)
 	if err != nil {
 		a.checkup.NoteFailedCall(method, err)
-	} else if a.access.report.Observer() != nil {
-		a.access.needs.Note(a.cfg.Load().Node.Datacenter, method, args, reply)
+	} else {
+		a.access.NoteCall(method, args, reply)
 	}
 	return err
 }
@@ -153,7 +155,7 @@ func (a *Agent) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEv
 	}
 	ownDC := a.cfg.Load().Node.Datacenter
 	dc = cmp.Or(dc, ownDC)
-	if dc == ownDC && !a.firesThroughServer() {
+	if dc == ownDC && !a.access.FiresThroughServer() {
 		const coalesce = false
 		if err := a.lan.UserEvent(wire.EventPrefix+ev.Name, payload, coalesce); err != nil {
 			return fmt.Errorf("error broadcasting event: %w", err)
@@ -225,4 +227,25 @@ func (a *Agent) info() wire.NodeStatus {
 		s.Certificate, s.CertNotAfter = settings.CertRole.String(), settings.CertNotAfter
 	}
 	return s
+}
+
+// AccessControl returns the settings for access control that the API shows.
+func (a *Agent) AccessControl() httpapi.AccessControl {
+	return httpapi.AccessControl{Enabled: a.cfg.Load().ACL.Enabled, DefaultPolicy: a.access.DefaultPolicy(), Report: a.access.InReportMode()}
+}
+
+// Authorize returns what the holder of a token may do on this agent. An empty secret means the anonymous token.
+func (a *Agent) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
+	return a.access.Authorize(ctx, secret)
+}
+
+// TokenFor returns the token that this agent uses for a purpose, and the slot that it comes from: most empty slots fall back to
+// the default token.
+func (a *Agent) TokenFor(slot tokens.Slot) (secret string, source tokens.Slot) {
+	return a.access.Slots.For(slot)
+}
+
+// SetToken changes the token in a slot.
+func (a *Agent) SetToken(slot tokens.Slot, secret string) error {
+	return a.access.SetToken(slot, secret)
 }

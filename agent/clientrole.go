@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/acl/guard"
 	"lictor/agent/config"
 	"lictor/agent/encryption"
 	"lictor/agent/identity"
@@ -23,14 +24,8 @@ import (
 // clientRole is the role of a client agent.
 type clientRole struct{ a *Agent }
 
-const (
-	// sendUsesEvery is how often a client agent in ACL report mode sends its observations to the servers.
-	sendUsesEvery = 10 * time.Second
-	maxUsesSent   = 1024 // in one request
-)
-
 func (r clientRole) run() {
-	r.a.lifecycle.Every(sendUsesEvery, nil, r.sendUses)
+	r.a.lifecycle.Every(guard.SendUsesEvery, nil, func() { r.a.access.SendUses(r.a.lifecycle.ctx, r.a.servers.Call) })
 	r.a.lifecycle.Go("answers of the servers", r.a.examiner.WatchServers)
 	homeChanged := func() {
 		r.a.announcer.Soon()
@@ -38,21 +33,6 @@ func (r clientRole) run() {
 	}
 	recordHome := r.a.directory.HomeRecorder(r.a.lifecycle.ctx, homeFile(r.a.cfg.Load()), homeChanged, r.a.log)
 	r.a.lifecycle.Every(time.Minute, r.a.directory.Changed(), recordHome)
-}
-
-// sendUses sends this agent's observations in ACL report mode to the servers. Each observation is a use of a token: a request
-// that the agent has permitted, or would have refused. After an error, the unsent observations are kept for the next call.
-func (r clientRole) sendUses() {
-	unsent := r.a.access.report.Take()
-	for len(unsent) > 0 {
-		batch := unsent[:min(len(unsent), maxUsesSent)]
-		if err := r.a.servers.Call(r.a.lifecycle.ctx, wire.MethodACLObserved, &wire.ACLObservedRequest{Uses: batch}, &wire.Empty{}); err != nil {
-			r.a.log.Debug("could not send the report about tokens to the servers, will retry", "error", err)
-			r.a.access.report.Add(unsent...)
-			return
-		}
-		unsent = unsent[len(batch):]
-	}
 }
 
 // selfReportTimeout limits the time for sending an encryption report.

@@ -52,7 +52,7 @@ const headStart = time.Second
 // RPC implements dns.Source. All queries have the rights of this agent's token for DNS.
 func (d dnsSource) RPC(ctx context.Context, method string, args, reply any) error {
 	if r, ok := args.(wire.WithToken); ok {
-		r.SetToken(d.a.access.token(tokens.DNS))
+		r.SetToken(d.a.access.Token(tokens.DNS))
 	}
 	if answerDNSFromView(ctx, d.a.views, method, args, reply) {
 		return nil
@@ -69,4 +69,4 @@ func (d dnsSource) RPC(ctx context.Context, method string, args, reply any) erro
 }
 
 // State implements dns.Source.
-func (d dnsSource) State() dns.State { return d.a.servers.stateFor(d.a.access.token(tokens.DNS)) }
+func (d dnsSource) State() dns.State { return d.a.servers.stateFor(d.a.access.Token(tokens.DNS)) }

@@ -65,7 +65,9 @@ func (a *Agent) handleEvent(ev serf.Event) {
 		}
 	case *serf.Query:
 		if e.Name == wire.ACLNeedsQuery {
-			a.answerNeedsQuery(e.Payload)
+			if answer := a.access.AcceptNeedsQuery(e.Payload, a.registry.Needs, a.servers.Call); answer != nil {
+				a.lifecycle.tasks.Go(func() { answer(a.lifecycle.ctx) })
+			}
 		} else if isEncryptionQuery := a.gatherer.Answer(e.Name, e.Payload, e.Respond); !isEncryptionQuery {
 			a.role.Notice(e)
 		}

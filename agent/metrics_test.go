@@ -140,7 +140,7 @@ func TestGaugesOutlastTheRetentionTime(t *testing.T) { // not parallel: the metr
 		"acl":       keys{"enabled": true, "default_policy": "allow", "tokens": keys{"dns": unknownToken}},
 		"telemetry": keys{"disable_hostname": true},
 	})
-	expect.Eventually(t, "the agent finds the dead token", func() bool { return n.access.checker.Err() != nil })
+	expect.Eventually(t, "the agent finds the dead token", func() bool { return n.access.Checker.Err() != nil })
 	takeGauges := func() (gauges []metrics.GaugeValue) {
 		// The bubble has another date, which ends the present interval at once.
 		synctest.Test(t, func(*testing.T) { gauges = n.metrics.Memory.Summary().Gauges })

@@ -293,7 +293,7 @@ func (r *reloading) prepareSettings() error {
 }
 
 func (r *reloading) prepareTokens() error {
-	r.changes = append(r.changes, &aclChange{r.a.access.slots.Prepare(configuredTokens(r.next.ACL)), r.a, r.old.ACL, r.next.ACL})
+	r.changes = append(r.changes, r.a.access.Prepare(r.old.ACL, r.next.ACL))
 	return nil
 }
 

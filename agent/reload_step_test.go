@@ -29,8 +29,8 @@ func TestStepKeepsWhatTheAPIHasRemoved(t *testing.T) {
 			func() bool { return n.registry.Checks()["disk"] != nil },
 		},
 		"token": {
-			func() error { return n.access.slots.Set(tokens.Default, "") },
-			func() bool { secret, _ := n.access.slots.For(tokens.Default); return secret != "" },
+			func() error { return n.access.Slots.Set(tokens.Default, "") },
+			func() bool { secret, _ := n.access.Slots.For(tokens.Default); return secret != "" },
 		},
 	} {
 		if err := c.remove(); err != nil || c.exists() {

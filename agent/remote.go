@@ -3,12 +3,10 @@ package agent
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
 
-	"lictor/agent/acl"
 	"lictor/agent/dns"
 	"lictor/agent/members"
 	"lictor/agent/server"
@@ -53,27 +51,9 @@ func (remoteServers) ImportCA(context.Context, []byte, wire.WriteRequest) error 
 	return fmt.Errorf("%w: only servers keep the private key of the CA. Run the command on a server", wire.ErrPermissionDenied)
 }
 
-// Authorize asks the servers, or the cache, what a token permits. In report mode, a token that the servers do not know is not
-// refused: it gets the rights of the anonymous token.
-func (r remoteServers) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
-	access := &r.a.access
-	caller, err := access.resolver.Resolve(ctx, secret)
-	inReportMode := func() bool { return access.report.Observer() != nil }
-	if errors.Is(err, wire.ErrACLNotFound) && inReportMode() {
-		if caller, err = access.resolver.Resolve(ctx, ""); err == nil {
-			caller = caller.AsUnknown()
-		}
-	}
-	if err != nil {
-		return nil, err
-	}
-	return access.report.Watch(caller), nil
-}
-
 // stateFor returns nil, because a client agent has no state.
 func (remoteServers) stateFor(string) dns.State { return nil }
 
-func (r remoteServers) Known(secret string) *acl.Caller    { return r.a.access.resolver.Known(secret) }
 func (r remoteServers) proveGossipKey(claim string) []byte { return r.a.lan.Prove(claim) }
 
 func (r remoteServers) noneKnown() bool {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/agent/acl"
 	"lictor/agent/config"
 	"lictor/agent/dns"
 	"lictor/agent/encryption"
@@ -30,8 +29,6 @@ type servers interface {
 	Call(ctx context.Context, method string, args, reply any) error
 	Snapshot(ctx context.Context, req *wire.SnapshotRequest, archive io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error)
 	ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error
-	Authorize(ctx context.Context, secret string) (*acl.Caller, error)
-	Known(secret string) *acl.Caller // like Authorize, but never blocks; nil if it would have to wait
 
 	// noneKnown reports whether no server of this datacenter is known.
 	noneKnown() bool
@@ -86,7 +83,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		Lookup:    lanLookup{a},
 		TriedJoin: a.joiner.HasTried, JoinedAll: a.joiner.HasJoinedAll, Rejoins: len(a.earlier.servers) > 0,
 		LAN: a.lan, WAN: a.wan, Areas: a.areas, Directory: a.directory,
-		Tokens: a.access.slots, Resolver: a.access.resolver, Report: &a.access.report,
+		Tokens: a.access.Slots, Resolver: a.access.Resolver, Report: &a.access.Report,
 		StoredRevocations: func() []*wire.Revocation { return identity.StoredRevocations(identitySettings(a.cfg.Load())) },
 		SeenStatement:     func() *roster.Statement { return a.identity.Statement() },
 		ManualCAs:         func() []byte { return identity.ManualCAs(identitySettings(a.cfg.Load()), a.tls) },
@@ -127,6 +124,7 @@ func (a *Agent) startServer(cfg *config.Config, log *server.RaftLog) (identity.S
 	}
 	local := localServer{s, a}
 	a.servers, a.reports, a.role = local, local, local
+	a.access.UseServer(local)
 	a.status.OwnServer = s.Call
 	return s, nil
 }
@@ -143,3 +141,9 @@ func (s localServer) stateFor(secret string) dns.State                 { return 
 func (localServer) noneKnown() bool                                    { return false }
 func (localServer) proveGossipKey(string) []byte                       { return nil }
 func (localServer) resolveFingerprints(*wire.KeyringResponses, string) {}
+
+// HasToken implements guard.Server.
+func (s localServer) HasToken(secret string) bool {
+	_, token := s.State().ACLTokenBySecret(nil, secret)
+	return token != nil
+}

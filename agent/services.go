@@ -1,18 +1,14 @@
 package agent
 
 import (
-	"context"
 	"crypto/tls"
-	"errors"
 	"maps"
-	"slices"
 	"strings"
 
-	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
+	"lictor/agent/members"
 	"lictor/agent/services/registry"
 	"lictor/agent/telemetry/health"
-	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 	"lictor/version"
@@ -20,6 +16,10 @@ import (
 
 // newRegistry returns the registry of this agent's own services and checks.
 func (a *Agent) newRegistry(cfg *config.Config) (*registry.Registry, error) {
+	mayRead := func(secret string, c *wire.HealthCheck) bool {
+		caller, err := a.Authorize(a.lifecycle.ctx, secret)
+		return err == nil && caller.MayReadCheck(c)
+	}
 	lc := registry.Config{
 		Node: wire.Node{
 			ID: a.nodeID, Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter,
@@ -27,12 +27,12 @@ func (a *Agent) newRegistry(cfg *config.Config) (*registry.Registry, error) {
 			TaggedAddresses: cfg.Network.TaggedAddrs,
 			Meta:            nodeMeta(cfg),
 		},
-		RPC:               serverRPC{a},
-		Unanswered:        unanswered,
+		RPC:               a.access.Guard,
+		Unanswered:        members.Unanswered,
 		Reachable:         func() bool { return cfg.Node.Server || a.router.IsReachable(cfg.Node.Datacenter) },
 		OnNotSaved:        func(err error) { a.checkup.Note(health.NotSaved, err) },
-		Tokens:            registryTokens{a},
-		MayRead:           registryTokens{a}.mayRead,
+		Tokens:            a.access.Guard,
+		MayRead:           mayRead,
 		Log:               a.log.Named("registry"),
 		Nodes:             a.lan.NumAlive,
 		AllowScripts:      cfg.Health.EnableScripts,
@@ -61,66 +61,5 @@ func nodeMeta(cfg *config.Config) map[string]string {
 	return meta
 }
 
-// serverRPC lets a part of the agent call the servers.
-type serverRPC struct{ a *Agent }
-
-// Call implements checks.RPC. A request without a token gets the default token, as a request to the HTTP API does.
-func (s serverRPC) Call(ctx context.Context, method string, args, reply any) error {
-	if r, ok := args.(wire.WithToken); ok && r.RequestToken() == "" {
-		r.SetToken(s.a.access.token(tokens.Default))
-	}
-	return s.a.RPC(ctx, method, args, reply)
-}
-
-// unanswered reports whether err means that no server handled the call. This includes a forwarded call that did not
-// reach a server of the other datacenter.
-func unanswered(err error) bool {
-	reasons := []error{
-		context.DeadlineExceeded, wire.ErrNoServers, wire.ErrNoPath, wire.ErrRemoteDCUnreachable,
-		wire.ErrNoLeader, wire.ErrRateLimited, wire.ErrLeaderBusy, rpc.ErrClosed,
-	}
-	return slices.ContainsFunc(reasons, func(e error) bool { return errors.Is(err, e) }) || rpc.NotSent(err) || rpc.Retryable(err)
-}
-
 // Registry returns the services and checks that were registered with this agent.
 func (a *Agent) Registry() *registry.Registry { return a.registry }
-
-// registryTokens has the tokens for what this agent registers with the servers.
-type registryTokens struct{ a *Agent }
-
-// ForNode implements registry.Tokens.
-func (t registryTokens) ForNode() string { return t.a.access.token(tokens.Agent) }
-
-// MemberKey implements registry.Tokens.
-func (t registryTokens) MemberKey() string {
-	if _, slot := t.a.TokenFor(tokens.Agent); slot == tokens.Agent {
-		return ""
-	}
-	return t.a.identity.MemberKey()
-}
-
-// ForService implements registry.Tokens.
-func (t registryTokens) ForService(fromFile bool) string {
-	if fromFile {
-		return t.a.access.token(tokens.Registration)
-	}
-	return t.a.access.token(tokens.Default)
-}
-
-// Accessor implements registry.Tokens. The text "anonymous token" must stay, because operators have alerts that match it.
-func (t registryTokens) Accessor(ctx context.Context, secret string) string {
-	if secret == "" {
-		return "anonymous token"
-	}
-	c, err := t.a.Authorize(ctx, secret)
-	if err != nil {
-		return "unknown token"
-	}
-	return c.Accessor
-}
-
-// mayRead returns whether the holder of a token may read a health check.
-func (t registryTokens) mayRead(secret string, c *wire.HealthCheck) bool {
-	caller, err := t.a.Authorize(t.a.lifecycle.ctx, secret)
-	return err == nil && caller.MayReadCheck(c)
-}

@@ -56,7 +56,7 @@ func (a *Agent) aclStats() map[string]string {
 	}
 	stats := map[string]string{"enabled": "true", "mode": c.Mode,
 		"default_policy": a.AccessControl().DefaultPolicy, "down_policy": c.DownPolicy}
-	a.access.checker.AddStats(stats)
+	a.access.Checker.AddStats(stats)
 	if items := a.registry.DeadTokens(); len(items) > 0 {
 		stats["registrations_with_unknown_tokens"] = strings.Join(items, ", ")
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/agent/members"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -84,13 +85,13 @@ func TestServersAreAway(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), limit)
 				defer cancel()
 				err := router.Call(ctx, "ACL.TokenRead", &wire.ACLTokenReadRequest{}, nil, rpc.CallOptions{Datacenter: dc})
-				if got := unanswered(err) || rpc.Lost(err); err == nil || got != row.unanswered {
+				if got := members.Unanswered(err) || rpc.Lost(err); err == nil || got != row.unanswered {
 					t.Errorf("unanswered is %v for %v", got, err)
 				}
 				if err == nil || dc == "dc1" {
 					return
 				}
-				if hopped := rpc.RemoteError("rpc error making call: " + err.Error()); unanswered(hopped) != row.unanswered {
+				if hopped := rpc.RemoteError("rpc error making call: " + err.Error()); members.Unanswered(hopped) != row.unanswered {
 					t.Errorf("after a hop, unanswered is %v for %v", !row.unanswered, err)
 				}
 			})

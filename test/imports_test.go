@@ -32,6 +32,7 @@ var arrows = []struct {
 	{"lictor/agent/telemetry/health", []string{"lictor/rpc/wire"}, "its rules need no clock, network or disk"},
 	{"lictor/rpc/wire/answers", []string{"lictor/rpc/wire"}, "how an object is written depends on the object alone"},
 	{"lictor/agent/acl", []string{"lictor/rpc/wire"}, "a decision depends on the token and its rules alone"},
+	{"lictor/agent/acl/guard", []string{"lictor/agent/acl", "lictor/agent/config", "lictor/agent/members", "lictor/agent/telemetry/audit", "lictor/rpc"}, "it says what a token permits, and does not know who asks"},
 	{"lictor/agent/acl/tokens", []string{"lictor/agent/acl", "lictor/rpc/wire"}, "it keeps tokens, and does not know who shows them"},
 	{"lictor/rpc/wire/filter", []string{"lictor/rpc/wire"}, "an expression is applied to values of any type"},
 	{"lictor/rpc/wire/redact", []string{"lictor/rpc/wire"}, "a secret looks the same, whoever has sent it"},

@@ -1,11 +1,14 @@
 package members
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -19,4 +22,14 @@ func ExplainUnknown(method string, err error, listServers func() []serf.Member) 
 		return fmt.Errorf("%w: %w", wire.ErrMayRollBack, err)
 	}
 	return err
+}
+
+// Unanswered reports whether err means that no server handled the call. This includes a forwarded call that did not
+// reach a server of the other datacenter.
+func Unanswered(err error) bool {
+	reasons := []error{
+		context.DeadlineExceeded, wire.ErrNoServers, wire.ErrNoPath, wire.ErrRemoteDCUnreachable,
+		wire.ErrNoLeader, wire.ErrRateLimited, wire.ErrLeaderBusy, rpc.ErrClosed,
+	}
+	return slices.ContainsFunc(reasons, func(e error) bool { return errors.Is(err, e) }) || rpc.NotSent(err) || rpc.Retryable(err)
 }

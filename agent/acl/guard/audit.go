@@ -1,4 +1,4 @@
-package agent
+package guard
 
 import (
 	"cmp"
@@ -11,20 +11,20 @@ import (
 // identifyTimeout is how long a request waits for the servers to identify its token for the audit log.
 const identifyTimeout = time.Second
 
-// identify implements audit.Config.Identify. It returns the token that has the given secret, or false if the token is unknown.
-// The result only names the caller in the audit log, so it may be out of date. identify tries three sources in order:
+// Identify implements audit.Config.Identify. It returns the token that has the given secret, or false if the token is unknown.
+// The result only names the caller in the audit log, so it may be out of date. Identify tries three sources in order:
 //   - the rights that are known without waiting;
 //   - the cache of the resolver, however old the entry is;
 //   - the servers, if mayAskServers is true and neither source has returned a caller.
 //
 // A caller with the flag Unknown has rights, but no identity: no server has identified its token.
-func (a *Agent) identify(ctx context.Context, secret string, mayAskServers bool) (audit.Token, bool) {
-	if !a.cfg.Load().ACL.Enabled {
+func (g *Guard) Identify(ctx context.Context, secret string, mayAskServers bool) (audit.Token, bool) {
+	if !g.cfg.ACL.Enabled {
 		return audit.Token{}, true
 	}
-	caller := a.servers.Known(secret)    // never blocks
+	caller := g.known(secret)            // never blocks
 	if caller == nil || caller.Unknown { // the cached permissions may have expired, or the servers may be unreachable
-		caller = cmp.Or(a.access.resolver.Last(secret), caller)
+		caller = cmp.Or(g.Resolver.Last(secret), caller)
 	}
 	unresolved := caller == nil || caller.Unknown
 	if secret == "" && unresolved {
@@ -33,7 +33,7 @@ func (a *Agent) identify(ctx context.Context, secret string, mayAskServers bool)
 	if caller == nil && mayAskServers {
 		ctx, cancel := context.WithTimeout(ctx, identifyTimeout)
 		defer cancel()
-		caller, _ = a.Authorize(ctx, secret) // the request itself reports the error
+		caller, _ = g.Authorize(ctx, secret) // the request itself reports the error
 	}
 	if caller == nil || caller.Unknown {
 		return audit.Token{}, false
@@ -41,14 +41,12 @@ func (a *Agent) identify(ctx context.Context, secret string, mayAskServers bool)
 	return audit.Token{Accessor: caller.Accessor, Description: caller.Description, Created: caller.Created}, true
 }
 
-// isSecret implements audit.Config.IsSecret. It reports whether text is the secret of a token. It asks no server, so a client
+// IsSecret implements audit.Config.IsSecret. It reports whether text is the secret of a token. It asks no server, so a client
 // agent knows only the tokens that it has seen.
-func (a *Agent) isSecret(text string) bool {
-	if local, ok := a.servers.(localServer); ok {
-		if _, token := local.State().ACLTokenBySecret(nil, text); token != nil {
-			return true
-		}
+func (g *Guard) IsSecret(text string) bool {
+	if g.server != nil && g.server.HasToken(text) {
+		return true
 	}
-	c := a.access.resolver.Last(text)
+	c := g.Resolver.Last(text)
 	return c != nil && !c.Unknown
 }
