@@ -54,7 +54,7 @@ func (d dnsSource) RPC(ctx context.Context, method string, args, reply any) erro
 	if r, ok := args.(wire.WithToken); ok {
 		r.SetToken(d.a.access.Token(tokens.DNS))
 	}
-	if answerDNSFromView(ctx, d.a.views, method, args, reply) {
+	if d.a.views.Answer(ctx, method, args, reply) {
 		return nil
 	}
 	if d.a.servers.noneKnown() {

@@ -1,4 +1,4 @@
-package agent
+package views
 
 import (
 	"bytes"
@@ -9,7 +9,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"lictor/agent/httpapi/views"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -36,25 +35,25 @@ func (*quietStream) Close() {}
 func TestServersAnswerWhatAViewCannot(t *testing.T) {
 	const after, wait = 9, time.Minute
 	for name, row := range map[string]struct {
-		stream     func(ctx context.Context) (views.Stream, error)
+		stream     func(ctx context.Context) (Stream, error)
 		index      uint64
 		atMostLeft time.Duration
 	}{
-		"view is behind": {func(ctx context.Context) (views.Stream, error) {
+		"view is behind": {func(ctx context.Context) (Stream, error) {
 			framed := subscribe.AppendEvent(nil, &subscribe.Event{Index: after - 1, EndOfSnapshot: true})
 			event, err := subscribe.ReadMessage(bytes.NewReader(framed), len(framed))
 			return &quietStream{ctx, event}, err
 		}, 0, 0},
-		"no view": {func(ctx context.Context) (views.Stream, error) { <-ctx.Done(); return nil, ctx.Err() }, after, wait - 3*time.Second},
+		"no view": {func(ctx context.Context) (Stream, error) { <-ctx.Done(); return nil, ctx.Err() }, after, wait - 3*time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				set := views.New(views.Config{Log: hclog.NewNullLogger(), Subscribe: func(ctx context.Context, _ int, _ *subscribe.Request) (views.Stream, error) {
+				set := New(Config{Log: hclog.NewNullLogger(), Subscribe: func(ctx context.Context, _ int, _ *subscribe.Request) (Stream, error) {
 					return row.stream(ctx)
 				}})
 				defer set.Close()
 				req := &wire.ServiceSpecificRequest{ServiceName: "web", QueryOptions: wire.QueryOptions{AllowStale: true, MinQueryIndex: after, MaxQueryTime: wait}}
-				if answerDNSFromView(t.Context(), set, "Health.ServiceNodes", req, &wire.IndexedCheckServiceNodes{}) {
+				if set.Answer(t.Context(), "Health.ServiceNodes", req, &wire.IndexedCheckServiceNodes{}) {
 					t.Fatal("the view has answered")
 				}
 				if req.MinQueryIndex != row.index || req.MaxQueryTime > row.atMostLeft || row.index > 0 && req.MaxQueryTime <= 0 {
