@@ -12,7 +12,6 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
-	"lictor/agent/config"
 	"lictor/agent/httpapi"
 	"lictor/agent/members/forceleave"
 	"lictor/agent/members/userevents"
@@ -20,34 +19,10 @@ import (
 	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/redact"
-	"lictor/version"
 )
 
 // This file has the methods that both the HTTP API and the local RPC call, so that a command gives the same answer over
 // either.
-
-// errNoWAN is returned for a WAN request if this agent is not in a WAN pool.
-var errNoWAN = errors.New("this agent is not in a WAN pool: only servers are, and only where ports.serf_wan is on")
-
-func (a *Agent) pool(kind gossip.Kind) (*gossip.Pool, error) {
-	if kind == gossip.LAN {
-		return a.lan, nil
-	}
-	if a.wan == nil {
-		return nil, errNoWAN
-	}
-	return a.wan, nil
-}
-
-// Members returns the members of a pool. It returns nil for the WAN pool if this agent is
-// not in one.
-func (a *Agent) Members(kind gossip.Kind) []serf.Member {
-	pool, err := a.pool(kind)
-	if err != nil {
-		return nil
-	}
-	return pool.Members()
-}
 
 // LocalMember returns this agent as a member of its LAN pool.
 func (a *Agent) LocalMember() serf.Member { return a.lan.LocalMember() }
@@ -123,19 +98,6 @@ func (a *Agent) RotateKeys(ctx context.Context, token string) (*wire.RotateKeysR
 	return reply, a.RPC(ctx, wire.MethodSecureRotateKeys, req, reply)
 }
 
-// RPC calls a method of this agent's own server or, on a client agent, of a server of its
-// datacenter. The server forwards requests for other datacenters. The caller must not
-// change what reply points to, because it may be shared.
-func (a *Agent) RPC(ctx context.Context, method string, args, reply any) error {
-	err := a.servers.Call(ctx, method, args, reply)
-	if err != nil {
-		a.checkup.NoteFailedCall(method, err)
-	} else {
-		a.access.NoteCall(method, args, reply)
-	}
-	return err
-}
-
 // Snapshot saves or restores the state of a datacenter. For a save, the result has the archive, which the caller must close.
 func (a *Agent) Snapshot(ctx context.Context, req *wire.SnapshotRequest, archive io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error) {
 	return a.servers.Snapshot(ctx, req, archive)
@@ -176,57 +138,6 @@ func (a *Agent) EventsChanged() <-chan struct{} { return a.events.Changed() }
 // Monitor starts a stream of this agent's log. The caller must close it.
 func (a *Agent) Monitor(level string, json bool) (*logs.Stream, error) {
 	return a.log.Monitor(level, json)
-}
-
-// Self returns this agent's configuration, without secrets, and its network coordinate.
-func (a *Agent) Self() httpapi.Self {
-	cfg := a.cfg.Load()
-	coord, _ := a.lan.Coordinate(cfg.Node.Name)
-	return httpapi.Self{
-		Config: httpapi.SelfConfig{
-			Datacenter:        cfg.Node.Datacenter,
-			PrimaryDatacenter: cfg.Node.PrimaryDatacenter,
-			NodeName:          cfg.Node.Name,
-			NodeID:            a.nodeID,
-			Revision:          version.Get().Revision,
-			Server:            cfg.Node.Server,
-			Version:           version.Level,
-			Lictor:            version.String(),
-			BuildDate:         version.Get().BuildDate,
-		},
-		DebugConfig: config.DebugConfig(withBoundHTTPS(cfg, a.listeners.Set), a.nodeID, a.AccessControl().DefaultPolicy),
-		Coord:       coord,
-		Meta:        nodeMeta(cfg),
-	}
-}
-
-// info returns what this agent tells other agents about itself.
-func (a *Agent) info() wire.NodeStatus {
-	cfg, settings := a.cfg.Load(), a.tls.RPC()
-	s := wire.NodeStatus{
-		Node:       cfg.Node.Name,
-		Datacenter: cfg.Node.Datacenter,
-		ID:         a.nodeID,
-		Address:    a.lan.LocalMember().Addr.String(),
-		Build:      version.Tag(),
-		Server:     cfg.Node.Server,
-		Place:      wire.PlaceStays, // the agent is not leaving the cluster
-		GossipLAN:  a.lan.Posture().String(),
-		RPC:        settings.Posture().String(),
-	}
-	if a.lan.Leaving() {
-		s.Place = wire.PlaceLeaves
-	}
-	if cfg.Node.Server {
-		s.Gossip = &wire.ServerGossip{Port: a.lan.LocalMember().Port, Cluster: a.cluster().String(), Withdrawn: a.lan.Withdrawn()}
-	}
-	if a.wan != nil {
-		s.GossipWAN = a.wan.Posture().String()
-	}
-	if settings.HasCert {
-		s.Certificate, s.CertNotAfter = settings.CertRole.String(), settings.CertNotAfter
-	}
-	return s
 }
 
 // AccessControl returns the settings for access control that the API shows.

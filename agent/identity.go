@@ -6,7 +6,7 @@ import (
 
 	"lictor/agent/config"
 	"lictor/agent/identity"
-	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // Enroll creates or joins a cluster, if cfg asks for that: see identity.Enroll. It must be called before New. If it returns true,
@@ -52,32 +52,19 @@ func (a *Agent) newKeeper(ownServer identity.Server) *identity.Keeper {
 	})
 }
 
-// followCluster applies the encryption settings that the cluster has decided on, as a reload does. If allowLowerSecurity is
-// true, the new settings may be less secure.
-func (a *Agent) followCluster(allowLowerSecurity bool) error {
-	load := func() (*config.Config, error) { return a.cfg.Load().Follow() }
-	// The cluster is waiting for this agent, so update the gossip tags in the background.
-	announceSoon := func() error { a.announcer.Soon(); return nil }
-	source := reloadSource{load: load, combine: config.Followed, announce: announceSoon}
-	_, err := a.reload(source, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity})
-	return err
+// tlsConfig returns the TLS settings of cfg, with the certificates of -dev or of auto_encrypt if the agent has them.
+func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
+	tc := cfg.TLSUtil()
+	if cfg.Node.DevHTTPS {
+		a.dev.ApplyHTTPS(&tc)
+	}
+	if cfg.Node.DevKeys {
+		a.dev.ApplyRPC(&tc)
+	}
+	verify := identity.VerifyIncoming{RPC: cfg.TLS.InternalRPC.VerifyIncoming, HTTPS: cfg.TLS.HTTPS.VerifyIncoming}
+	a.autoEncrypt.Apply(&tc, identitySettings(cfg), verify)
+	return tc
 }
 
 // updateTLS loads the certificates again. The caller must hold the reload lock.
 func (a *Agent) updateTLS() error { return a.tls.UpdateRenewed(a.tlsConfig(a.cfg.Load())) }
-
-// replaceTLS calls replace, which installs a new certificate, and then renews connections. Unlike a reload, it reads no
-// configuration. It does nothing if the agent is stopping.
-func (a *Agent) replaceTLS(replace func() error) error {
-	a.lifecycle.reloadMu.Lock()
-	defer a.lifecycle.reloadMu.Unlock()
-	if a.lifecycle.halted {
-		return nil
-	}
-	before := a.tls.RPC()
-	if err := replace(); err != nil {
-		return err
-	}
-	a.renewConns(before)
-	return nil
-}

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"path/filepath"
 	"slices"
 
 	"lictor/agent/config"
@@ -64,6 +65,14 @@ func enrollSettings(cfg *config.Config) *identity.EnrollSettings {
 		CA:                authority.Options(cfg.Server.Authority.CAOptions()),
 		CertificateTTL:    cfg.Server.Authority.CertificateTTL,
 	}
+}
+
+// homeFile returns the file that has the agent's members.HomeMemory, or "" if it has no data_dir.
+func homeFile(cfg *config.Config) string {
+	if cfg.Node.StateDir() == "" {
+		return ""
+	}
+	return filepath.Join(cfg.Node.StateDir(), "serf", identity.HomeFile)
 }
 
 // newDevIdentity creates the keys and certificates of a -dev agent.

@@ -2,22 +2,18 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"iter"
 	"net/netip"
 	"path/filepath"
 	"slices"
 
 	"lictor/agent/config"
 	"lictor/agent/config/discover/clouds"
-	"lictor/agent/encryption/changes"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
 	"lictor/agent/members/join"
 	"lictor/gossip"
 	"lictor/rpc/wire"
-	"lictor/tlsutil"
 )
 
 // openPools opens the LAN pool. On a server it also opens the WAN pool, if that is enabled, and creates the set of
@@ -51,15 +47,6 @@ func (a *Agent) openPools(ctx context.Context, cfg *config.Config) (err error) {
 		Log:     a.log.Named("area"),
 	})
 	return nil
-}
-
-// pools returns the pools that this agent is in, the LAN pool first.
-func (a *Agent) pools() iter.Seq2[gossip.Kind, *gossip.Pool] {
-	return func(yield func(gossip.Kind, *gossip.Pool) bool) {
-		if yield(gossip.LAN, a.lan) && a.wan != nil {
-			yield(gossip.WAN, a.wan)
-		}
-	}
 }
 
 // poolConfig returns the settings of the LAN pool or of the WAN pool.
@@ -126,31 +113,6 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		}
 	}
 	return pc
-}
-
-// preparePools prepares the change of the gossip keys and of the verify settings, in each pool.
-func (r *reloading) preparePools() error {
-	if !r.old.Gossip.Encrypt.Empty() && r.next.Gossip.Encrypt.Empty() && !r.next.Gossip.AllowPlaintext {
-		r.report.Warnings = append(r.report.Warnings,
-			"encrypt is not set any more: this agent goes on with the gossip keys in its data_dir. "+
-				"To stop the encryption of gossip, set encrypt_allow_plaintext = true")
-	}
-	for kind, pool := range r.a.pools() {
-		c, err := pool.Prepare(r.a.poolConfig(r.next, kind).Keyring)
-		if errors.Is(err, gossip.ErrLowered) {
-			return fmt.Errorf("this reload would lower security: %w", err)
-		}
-		if err != nil {
-			return err
-		}
-		if c.From == tlsutil.Plain { // the pool is not encrypted yet
-			if err := r.refuseIfRestartNeeded("disable_keyring_file", "the agent cannot take its first gossip key"); err != nil {
-				return err
-			}
-		}
-		r.changes = append(r.changes, changes.Pool{Change: c, Kind: kind, KeyIsClusters: config.ClusterKeepsGossipKey(r.old, r.next)})
-	}
-	return nil
 }
 
 // newJoiner returns the part that joins the pools.

@@ -67,6 +67,33 @@ func (a *Agent) autoReload(now func() time.Time) func() {
 	return autoreload.Watcher(autoreload.Config{Current: a.cfg.Load, Reload: reload, Now: now, Log: a.log})
 }
 
+// followCluster applies the encryption settings that the cluster has decided on, as a reload does. If allowLowerSecurity is
+// true, the new settings may be less secure.
+func (a *Agent) followCluster(allowLowerSecurity bool) error {
+	load := func() (*config.Config, error) { return a.cfg.Load().Follow() }
+	// The cluster is waiting for this agent, so update the gossip tags in the background.
+	announceSoon := func() error { a.announcer.Soon(); return nil }
+	source := reloadSource{load: load, combine: config.Followed, announce: announceSoon}
+	_, err := a.reload(source, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity})
+	return err
+}
+
+// replaceTLS calls replace, which installs a new certificate, and then renews connections. Unlike a reload, it reads no
+// configuration. It does nothing if the agent is stopping.
+func (a *Agent) replaceTLS(replace func() error) error {
+	a.lifecycle.reloadMu.Lock()
+	defer a.lifecycle.reloadMu.Unlock()
+	if a.lifecycle.halted {
+		return nil
+	}
+	before := a.tls.RPC()
+	if err := replace(); err != nil {
+		return err
+	}
+	a.renewConns(before)
+	return nil
+}
+
 // reloadSource has the steps in which an operator's reload differs from a step of the cluster.
 type reloadSource struct {
 	load     func() (*config.Config, error)
@@ -263,6 +290,31 @@ type listenChange struct{ *sockets.Change }
 func (c listenChange) Apply() error {
 	if err := c.Bind(); err != nil {
 		return undo(c, err)
+	}
+	return nil
+}
+
+// preparePools prepares the change of the gossip keys and of the verify settings, in each pool.
+func (r *reloading) preparePools() error {
+	if !r.old.Gossip.Encrypt.Empty() && r.next.Gossip.Encrypt.Empty() && !r.next.Gossip.AllowPlaintext {
+		r.report.Warnings = append(r.report.Warnings,
+			"encrypt is not set any more: this agent goes on with the gossip keys in its data_dir. "+
+				"To stop the encryption of gossip, set encrypt_allow_plaintext = true")
+	}
+	for kind, pool := range r.a.pools() {
+		c, err := pool.Prepare(r.a.poolConfig(r.next, kind).Keyring)
+		if errors.Is(err, gossip.ErrLowered) {
+			return fmt.Errorf("this reload would lower security: %w", err)
+		}
+		if err != nil {
+			return err
+		}
+		if c.From == tlsutil.Plain { // the pool is not encrypted yet
+			if err := r.refuseIfRestartNeeded("disable_keyring_file", "the agent cannot take its first gossip key"); err != nil {
+				return err
+			}
+		}
+		r.changes = append(r.changes, changes.Pool{Change: c, Kind: kind, KeyIsClusters: config.ClusterKeepsGossipKey(r.old, r.next)})
 	}
 	return nil
 }
