@@ -1,7 +1,34 @@
-// Package agent is one node of the cluster. It starts the parts of the node in order,
-// stops them in reverse, reloads them, and answers requests that concern several of them.
-// It has no protocol code: gossip, RPC, the HTTP API and the local RPC are packages of
-// their own, and each is given only the settings that it needs.
+// Package agent is one node of the cluster. It builds the parts of the node, runs them, reloads them, and stops them in reverse order.
+// It has no protocol code: each part is a package of its own, and gets only the settings and functions that it needs.
+//
+// The life of an agent:
+//
+//	agent.go       the Agent, which holds the parts
+//	start.go       New and Start: builds all parts, and then runs them
+//	reload.go      prepares, tries and applies new settings
+//	stop.go        Leave and Shutdown
+//	lifecycle.go   runs the tasks of the parts
+//
+// These files build a part, and connect it to the others:
+//
+//	accesscontrol.go   tokens
+//	apis.go            the HTTP API, the web pages and the local RPC
+//	calls.go           calls and streams to the servers
+//	dns.go             DNS
+//	encryption.go      reports about encryption
+//	identity.go        certificates, and joining with a token
+//	pools.go           the gossip pools, and retry_join
+//	services.go        services and checks
+//	*settings.go       select the settings of a part from the configuration
+//
+// These files concern several parts:
+//
+//	backend.go, localbackend.go   what the HTTP API and the local RPC ask of the agent
+//	describe.go                   the start banner, "lictor info" and /v1/agent/self
+//	gossipevents.go               passes gossip events to the parts
+//	tags.go                       the content of this agent's gossip tags
+//	servers.go                    hides whether the agent is a server: see serverrole.go and clientrole.go
+//	dev.go                        what differs with -dev
 package agent
 
 import (
@@ -70,57 +97,68 @@ type Options struct {
 // Agent is one running agent. Its methods may be called from any goroutine once Start has
 // returned.
 type Agent struct {
+	cfg       atomic.Pointer[config.Config]
 	load      func() (*config.Config, error)
 	onWait    func()               // see Options.Waits
 	adjustLAN func(*gossip.Config) // see Options.AdjustLAN
 	asConsul  bool                 // the program was called as consul
-	dataDir   *datadir.Dir
-	nodeID    string
-	log       *logs.Log
-	audit     *audit.Log // nil if it is off
-	metrics   *telemetry.Sinks
-	dev       *identity.Dev // nil without Node.DevHTTPS. Only with Node.DevKeys is it used for more than HTTPS
 	earlier   devMemory
-	tls       *tlsutil.Configurator
-	listeners listenerSet
+	lifecycle lifecycle
+
+	// Who the agent is.
+	dataDir     *datadir.Dir
+	nodeID      string
+	tls         *tlsutil.Configurator
+	identity    *identity.Keeper
+	autoEncrypt *identity.AutoEncrypt // has the certificate of an agent with auto_encrypt.tls
+	adoptionKey identity.AdoptionKey  // identifies the private key for which a client agent will request its first certificate
+	dev         *identity.Dev         // nil without Node.DevHTTPS. Only with Node.DevKeys is it used for more than HTTPS
+	access      accessPart
+
+	// Gossip.
 	lan       *gossip.Pool
 	wan       *gossip.Pool // nil on clients and if federation is off
 	areas     *areas.Set   // nil on clients
-	router    *rpc.Router
-	writer    *rpc.Writer // a client agent calls the router through it
-	conns     *rpc.Pool
-	streams   *subscribe.Client // streams of service changes from servers
-	views     *views.Set        // nil on servers, and without use_streaming_backend
+	joiner    *join.Joiner
+	announcer *announce.Announcer
+	events    *userevents.Ring
 	directory *members.Directory
 	cluster   func() wire.ClusterIdentity // returns the identity of this agent's cluster
-	servers   servers                     // this field and the next two hide whether the agent is a server: see servers.go
-	reports   roleReports
-	role      role
-	registry  *registry.Registry
-	access    accessPart
-	watches   *watches.Set
+
+	// Calls to the servers.
+	conns     *rpc.Pool
+	router    *rpc.Router
+	writer    *rpc.Writer         // a client agent calls the router through it
+	callsFrom *calleraddr.Tracker // the source addresses of this agent's calls
+	streams   *subscribe.Client   // streams of service changes from servers
+	views     *views.Set          // nil on servers, and without use_streaming_backend
+
+	// These fields hide whether the agent is a server: see servers.go.
+	servers servers
+	reports roleReports
+	role    role
+
+	// What the agent serves.
+	listeners listenerSet
 	api       *httpapi.API
 	localRPC  *localrpc.Server
 	dns       *dns.Server // nil if there is no listener for DNS
-	events    *userevents.Ring
-	announcer *announce.Announcer
-	joiner    *join.Joiner
-	callsFrom *calleraddr.Tracker // the source addresses of this agent's calls
-	checkup   *checkup.Checkup
-	examiner  *checkup.Examiner
-	gatherer  *encryption.Gatherer // collects the encryption reports of the other agents
-	status    *status.Reader
-	trials    *changes.Trials
-	verifier  *proof.Verifier
-	identity  *identity.Keeper
-	// autoEncrypt has the certificate of an agent with auto_encrypt.tls.
-	autoEncrypt *identity.AutoEncrypt
-	// adoptionKey identifies the private key for which a client agent will request its first certificate.
-	adoptionKey identity.AdoptionKey
+	registry  *registry.Registry
+	watches   *watches.Set
 
-	cfg       atomic.Pointer[config.Config]
-	proofs    proof.Latest // the latest results of VerifyEncryption
-	lifecycle lifecycle
+	// What the agent reports.
+	log      *logs.Log
+	audit    *audit.Log // nil if it is off
+	metrics  *telemetry.Sinks
+	checkup  *checkup.Checkup
+	examiner *checkup.Examiner
+
+	// The encryption of the cluster.
+	gatherer *encryption.Gatherer // collects the encryption reports of the other agents
+	status   *status.Reader
+	verifier *proof.Verifier
+	proofs   proof.Latest    // the latest results of verifier
+	trials   *changes.Trials // tries the TLS settings of a reload
 }
 
 // pools returns the pools that this agent is in, the LAN pool first.

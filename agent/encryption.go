@@ -15,7 +15,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file reports this agent's own encryption state, and collects the reports of all other agents.
+// This file connects package encryption to the parts of this agent that encrypt.
 
 // encryptionReport returns the current state of this agent's encryption.
 func (a *Agent) encryptionReport() *wire.EncryptionReport { return a.encryptionParts().Report() }
