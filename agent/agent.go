@@ -23,12 +23,12 @@
 //
 // These files concern several parts:
 //
-//	backend.go, localbackend.go   what the HTTP API and the local RPC ask of the agent
-//	describe.go                   the start banner, "lictor info" and /v1/agent/self
-//	gossipevents.go               passes gossip events to the parts
-//	tags.go                       the content of this agent's gossip tags
-//	servers.go                    hides whether the agent is a server: see serverrole.go and clientrole.go
-//	dev.go                        what differs with -dev
+//	backend.go        what the HTTP API and the local RPC ask of the agent
+//	describe.go       the start banner, "lictor info" and /v1/agent/self
+//	gossipevents.go   passes gossip events to the parts
+//	tags.go           the content of this agent's gossip tags
+//	servers.go        hides whether the agent is a server: see serverrole.go and clientrole.go
+//	dev.go            what differs with -dev
 package agent
 
 import (
@@ -40,6 +40,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/acl/guard"
 	"lictor/agent/config"
 	"lictor/agent/dns"
 	"lictor/agent/encryption"
@@ -47,6 +48,7 @@ import (
 	"lictor/agent/encryption/proof"
 	"lictor/agent/encryption/status"
 	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/sockets"
 	"lictor/agent/httpapi/views"
 	"lictor/agent/identity"
 	"lictor/agent/identity/datadir"
@@ -113,7 +115,7 @@ type Agent struct {
 	autoEncrypt *identity.AutoEncrypt // has the certificate of an agent with auto_encrypt.tls
 	adoptionKey identity.AdoptionKey  // identifies the private key for which a client agent will request its first certificate
 	dev         *identity.Dev         // nil without Node.DevHTTPS. Only with Node.DevKeys is it used for more than HTTPS
-	access      accessPart
+	access      *guard.Guard
 
 	// Gossip.
 	lan       *gossip.Pool
@@ -139,7 +141,7 @@ type Agent struct {
 	role    role
 
 	// What the agent serves.
-	listeners listenerSet
+	listeners *sockets.Set
 	api       *httpapi.API
 	localRPC  *localrpc.Server
 	dns       *dns.Server // nil if there is no listener for DNS

@@ -111,7 +111,7 @@ func (b localBackend) VerifyDatacenter(ctx context.Context, req wire.VerifyEncry
 func (b localBackend) Describe() *localrpc.Agent {
 	return &localrpc.Agent{
 		Name: b.cfg.Load().Node.Name, ID: b.nodeID, PID: os.Getpid(),
-		HTTP: b.listeners.addrs(listenHTTP), HTTPS: b.listeners.addrs(listenHTTPS),
+		HTTP: b.listeners.Addrs(sockets.HTTP), HTTPS: b.listeners.Addrs(sockets.HTTPS),
 	}
 }
 

@@ -131,7 +131,7 @@ func (a *Agent) Self() httpapi.Self {
 			Lictor:            version.String(),
 			BuildDate:         version.Get().BuildDate,
 		},
-		DebugConfig: config.DebugConfig(withBoundHTTPS(cfg, a.listeners.Set), a.nodeID, a.AccessControl().DefaultPolicy),
+		DebugConfig: config.DebugConfig(withBoundHTTPS(cfg, a.listeners), a.nodeID, a.AccessControl().DefaultPolicy),
 		Coord:       coord,
 		Meta:        nodeMeta(cfg),
 	}

@@ -93,7 +93,7 @@ func (a *Agent) openEncryptionReports(cfg *config.Config) {
 		LAN: a.lan, WAN: a.wan, Areas: a.areas.Members, TLS: a.tls, Conns: a.conns, Gatherer: a.gatherer,
 		Call: a.RPC, Self: a.localRow, Latest: &a.proofs, Log: a.log,
 		Ports: func() (http, https int) {
-			ports := withBoundHTTPS(a.cfg.Load(), a.listeners.Set).Ports
+			ports := withBoundHTTPS(a.cfg.Load(), a.listeners).Ports
 			return ports.HTTP, ports.HTTPS
 		},
 	}

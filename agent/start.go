@@ -77,7 +77,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 		a.log.Warn(w)
 	}
 	a.dataDir.WarnOfRisks(a.log)
-	a.access.Guard = a.newGuard(cfg)
+	a.access = a.newGuard(cfg)
 	if a.metrics, err = telemetry.Open(cfg.Telemetry,
 		telemetry.Agent{Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server},
 		a.log.Named("telemetry")); err != nil {
@@ -166,7 +166,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	}
 	// If the servers would refuse cert_file, the agent may fall back to a certificate from auto_encrypt.
 	a.autoEncrypt.TryFallback(ctx, identitySettings(cfg))
-	if a.listeners.Set, err = sockets.Bind(ctx, listenerSettings(cfg), a.log); err != nil {
+	if a.listeners, err = sockets.Bind(ctx, listenerSettings(cfg), a.log); err != nil {
 		return err
 	}
 	a.openRouter(cfg)
@@ -265,7 +265,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 		a.lifecycle.Go("coordinates", func(ctx context.Context) error {
 			return coordinates.Send(ctx, coordinates.Config{
 				Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Interval: cfg.HTTP.CoordinateInterval, Rate: cfg.HTTP.CoordinateRate,
-				LAN: a.lan, Call: a.RPC, Tokens: a.access.Guard, Log: a.log,
+				LAN: a.lan, Call: a.RPC, Tokens: a.access, Log: a.log,
 			})
 		})
 	}
