@@ -10,13 +10,13 @@
 //   - With ACLs, any caller may also use the commands that its own token permits (rights.go).
 //   - Every caller may ask for the agent's API addresses and process ID.
 //
-// The table in table.go has the access level of each command, and the right that a token needs
-// for it. A command without a row cannot be called.
+// The table in table.go has the access level of each command, and the permission that a token
+// needs for it. A command without a row cannot be called.
 //
-// The commands whose names begin with "lictor-" overlap with routes of the HTTP API, and need the
-// same rights from a token. But they are not requests to that API: an operator must be able to
-// reload the agent without a token, and whatever http_config blocks. TestWhoMayOperateAnAgent in
-// package agent compares the two. A new operation gets a route, and no command here.
+// The commands whose names begin with "lictor-" overlap with routes of the HTTP API. But they are
+// not requests to that API: an operator must be able to reload the agent without a token, even if
+// http_config blocks the route. TestWhoMayOperateAnAgent in package agent shows who may use each
+// of the two. For a new operation, add a route instead of a command.
 //
 // The protocol is that of the Serf agent: a stream of msgpack maps. A request is a header
 // {Command, Seq} and, for most commands, a body. An answer is a header {Seq, Error} and,
@@ -55,8 +55,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// Backend is the part of the agent that this package needs. Its methods are called from many goroutines. They check no
-// permission themselves, but pass a token on to the servers; "" means the anonymous token.
+// Backend is the part of the agent that this package needs. Its methods are called from many goroutines. This package
+// checks the caller's permissions first. A token is for further checks, mostly by the servers; "" means the anonymous token.
 type Backend interface {
 	// Members returns the members of a pool. It returns nil for the WAN pool if the agent
 	// is not in one.

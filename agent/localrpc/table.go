@@ -20,14 +20,16 @@ const (
 	accessBeforeAuth
 	// accessAnyone permits every caller. If the agent has an auth key, the caller must have presented it, as for all levels below.
 	accessAnyone
-	// accessRead permits callers whose token has the right of the row. Over TCP, the agent's default token counts too, and without ACLs
+	// accessRead permits callers whose token has the row's permission. Over TCP, the agent's default token counts too, and without ACLs
 	// every caller is permitted. On a unix socket, ACLs must be on, and the caller must send the token.
 	accessRead
-	// accessPrivileged permits, if ACLs are on, callers that send a token with the right of the row.
+	// accessPrivileged permits, if ACLs are on, callers that send a token with the row's permission.
 	accessPrivileged
 )
 
-// These are the rights that commands need. Each command needs the same right as its route in the HTTP API.
+// These are the permissions that commands need. They match those of the routes in the HTTP API, except for two reads (see mayRead):
+//   - The member list needs node:read on all nodes, because it is not filtered.
+//   - This agent's own encryption status accepts operator:read as well as agent:read.
 var (
 	// ignoresToken is for commands for which no permission matters: those open to every caller, and those that only Serf has.
 	ignoresToken = acl.Permission{}
@@ -95,7 +97,7 @@ func (r row) withRequestBodyOnlyForConsul() row {
 	return r
 }
 
-// rightFor returns the right that a request with this body needs.
+// rightFor returns the permission that a request with this body needs.
 func (r row) rightFor(body any) acl.Permission {
 	right := r.right
 	switch req := body.(type) {
