@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -56,7 +55,10 @@ func (a account) mayRequest(t *testing.T, network, addr, method, path string) bo
 		t.Fatal(err)
 	}
 	resp.Body.Close()
-	return resp.StatusCode != http.StatusForbidden
+	if resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusForbidden {
+		t.Errorf("%s %s: %s", method, path, resp.Status)
+	}
+	return resp.StatusCode == http.StatusOK
 }
 
 // Without access control, unix_sockets gives its user and its group rights on both kinds of sockets, and nowhere else.
@@ -74,6 +76,7 @@ func TestOwnersOfSockets(t *testing.T) {
 		tcp := someAddress()
 		startNode(t, true, keys{
 			"acl":          keys{"enabled": acls},
+			"encrypt":      "cg8StVXbQJ0gPvMd9o7yrg==",
 			"performance":  keys{"raft_multiplier": 1},
 			"addresses":    keys{"http": tcp + " unix://" + dir + "/http", "rpc": "unix://" + dir + "/rpc"},
 			"unix_sockets": keys{"user": fmt.Sprint(owner), "group": fmt.Sprint(group), "mode": "0666"},
@@ -100,7 +103,7 @@ func TestOwnersOfSockets(t *testing.T) {
 			client.Close()
 			got := []bool{
 				reloadErr == nil, c.mayRequest(t, "unix", dir+"/http", "PUT", "/v1/agent/reload"),
-				!strings.Contains(fmt.Sprint(keysErr), "Permission denied"), c.mayRequest(t, "unix", dir+"/http", "GET", "/v1/operator/keyring"),
+				keysErr == nil, c.mayRequest(t, "unix", dir+"/http", "GET", "/v1/operator/keyring"),
 				c.mayRequest(t, "tcp", tcp+":8500", "PUT", "/v1/agent/reload"),
 			}
 			want := []bool{c.reloads, c.reloads, c.listsKeys, c.listsKeys, false}

@@ -67,7 +67,16 @@ func TestRightsForIDsInAnotherCase(t *testing.T) {
 			} {
 				resp := do(t, "PUT", "http://"+addr+"/v1/agent/"+req.path, req.body, "X-Consul-Token", "web")
 				body, _ := io.ReadAll(resp.Body)
-				if refused := resp.StatusCode == http.StatusForbidden; refused != tc.same || req.created && !refused && resp.StatusCode != http.StatusOK {
+				want := http.StatusOK
+				switch {
+				case tc.same:
+					want = http.StatusForbidden
+				case tc.service == "" && !req.created: // the path lacks the ID
+					want = http.StatusBadRequest
+				case req.path == "check/deregister/"+service: // replace-existing-checks has removed it
+					want = http.StatusNotFound
+				}
+				if resp.StatusCode != want {
 					t.Errorf("%s %s: %d %s", req.path, req.body, resp.StatusCode, body)
 				}
 			}

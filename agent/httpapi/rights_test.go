@@ -173,7 +173,7 @@ func TestRightsThatTheAgentDecides(t *testing.T) {
 		{"GET /v1/agent/encryption", "", reads(agent)},
 		{"GET /v1/agent/metrics", "", reads(agent)},
 		{"GET /v1/agent/host", "", reads(operator)},
-		{"GET /debug/pprof/cmdline", "", reads(operator)},
+		{"GET /debug/pprof/symbol", "", reads(operator)},
 		{"PUT /v1/agent/join/10.0.0.1", "", agent},
 		{"PUT /v1/agent/leave", "", agent},
 		{"PUT /v1/agent/reload", "", agent},
@@ -221,7 +221,14 @@ func TestRightsThatTheAgentDecides(t *testing.T) {
 				}
 				continue
 			}
-			if refused := resp.StatusCode == http.StatusForbidden; refused != (c.want != "") || !strings.Contains(string(body), c.want) || resp.StatusCode == http.StatusInternalServerError {
+			status := http.StatusOK
+			switch {
+			case c.want != "":
+				status = http.StatusForbidden
+			case strings.HasPrefix(path, "/v1/agent/health/"): // the service is in maintenance
+				status = http.StatusServiceUnavailable
+			}
+			if resp.StatusCode != status || !strings.Contains(string(body), c.want) {
 				t.Errorf("%s with the token %q: %d %.200s, want %q", row.request, c.token, resp.StatusCode, body, c.want)
 			}
 			if got := resp.Header.Get("X-Consul-Default-Acl-Policy"); got != "deny" && !strings.HasPrefix(path, "/debug/") {

@@ -422,7 +422,7 @@ func TestKeyListPolicy(t *testing.T) {
 		token := servertest.GiveToken(t, r, rules, rules)
 		options := wire.QueryOptions{Token: token}
 		for method, req := range map[string]any{"KVS.List": &wire.KeyRequest{Key: "a", QueryOptions: options}, "KVS.ListKeys": &wire.KeyListRequest{Prefix: "a", QueryOptions: options}} {
-			if err := e.Call(servertest.Context(t), method, req, nil); errors.Is(err, wire.ErrPermissionDenied) == permitted {
+			if err := e.Call(servertest.Context(t), method, req, nil); (err == nil) != permitted || errors.Is(err, wire.ErrPermissionDenied) == permitted {
 				t.Errorf("%s with %s: %v", method, rules, err)
 			}
 		}

@@ -448,7 +448,7 @@ func TestDeleteTreeNeedsTheWholeTree(t *testing.T) {
 	} {
 		req := &wire.KVSRequest{Op: wire.KVDeleteTree, DirEnt: wire.DirEntry{Key: "app/"}}
 		req.Token = servertest.GiveToken(t, r, rules, rules)
-		if err := e.Call(servertest.Context(t), "KVS.Apply", req, nil); errors.Is(err, wire.ErrPermissionDenied) == allowed {
+		if err := e.Call(servertest.Context(t), "KVS.Apply", req, nil); (err == nil) != allowed || errors.Is(err, wire.ErrPermissionDenied) == allowed {
 			t.Errorf("%s: %v", rules, err)
 		}
 	}

@@ -355,6 +355,9 @@ func TestEveryMethodForEveryCaller(t *testing.T) {
 					continue
 				}
 				denied := strings.HasPrefix(string(remote), wire.ErrPermissionDenied.Error())
+				if !denied && (errors.Is(err, wire.ErrNoMethod) || rpc.Retryable(err)) { // the handler may find fault with the empty request
+					t.Errorf("%s has not run: %v", method, err)
+				}
 				if allowed := want[method]&c.classes != 0; allowed == denied {
 					t.Errorf("%s: denied %v (%v), want allowed %v", method, denied, err, allowed)
 				}

@@ -45,7 +45,14 @@ func TestReboundNames(t *testing.T) {
 				head = strings.ReplaceAll(head, "evil.example:8500", row.host)
 			}
 			code, text := replay(t, a, head)
-			if refused := code == http.StatusForbidden; refused != row.refused || refused && !strings.Contains(text, "http_config.allowed_hosts") {
+			want := http.StatusOK
+			switch {
+			case row.refused:
+				want = http.StatusForbidden
+			case strings.HasPrefix(head, "POST "): // the routes of these requests have no such method
+				want = http.StatusMethodNotAllowed
+			}
+			if code != want || row.refused && !strings.Contains(text, "http_config.allowed_hosts") {
 				t.Errorf("%s: %d %.200s\n%s", row.file, code, text, head)
 			}
 		}

@@ -1,6 +1,7 @@
 package encryption
 
 import (
+	"bufio"
 	"bytes"
 	"crypto/tls"
 	"fmt"
@@ -9,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"lictor/rpc"
+	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
 
@@ -92,9 +95,13 @@ func TestIntermediatesAndPEMForms(t *testing.T) {
 			for name, allowed := range map[string]bool{"server.dc1.consul": true, "client.dc1.consul": false} {
 				cert := harness.Issue(t, second, name)
 				cert.CertPEM = chain(cert, second, first)
-				answer := call(t, a.Addr(harness.RPCPort), cert, "Status.RaftStats")
-				if denied := strings.Contains(answer, "Permission denied"); denied == allowed {
-					t.Errorf("%s as %s: %q", a.Name, name, answer)
+				stats, err := raftStats(t, a.Addr(harness.RPCPort), cert)
+				const refusal = "Permission denied: Status.RaftStats may be called by server, and this connection is client"
+				switch {
+				case allowed && (err != nil || stats.LastContact == ""):
+					t.Errorf("%s as %s: %+v, %v; want the server's statistics", a.Name, name, stats, err)
+				case !allowed && !strings.HasPrefix(fmt.Sprint(err), refusal):
+					t.Errorf("%s as %s: %+v, %v; want %q", a.Name, name, stats, err, refusal)
 				}
 			}
 			short := harness.Issue(t, second, "server.dc1.consul") // the intermediates are not shown
@@ -112,9 +119,8 @@ func TestIntermediatesAndPEMForms(t *testing.T) {
 	})
 }
 
-// call makes one call of a method without arguments over TLS and returns the
-// answer as it is on the wire.
-func call(t testing.TB, addr string, cert *harness.Cert, method string) string {
+// raftStats calls Status.RaftStats over TLS with a certificate. The error is the one in the server's response.
+func raftStats(t testing.TB, addr string, cert *harness.Cert) (stats wire.RaftStats, err error) {
 	t.Helper()
 	raw, err := net.DialTimeout("tcp", addr, harness.Patience)
 	harness.Must(t, err)
@@ -125,12 +131,15 @@ func call(t testing.TB, addr string, cert *harness.Cert, method string) string {
 	pair, err := cert.TLS()
 	harness.Must(t, err)
 	conn := tls.Client(raw, &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}})
-	_, err = conn.Write(harness.Bytes(0, harness.RPCHeader(method), 0x80))
+	_, err = conn.Write(harness.Bytes(0, harness.RPCHeader(wire.MethodStatusRaftStats), 0x80))
 	harness.Must(t, err)
-	b := make([]byte, 4096)
-	n, err := conn.Read(b)
-	if err != nil {
-		t.Fatalf("%s: %v", method, err)
+	const limit = 64 << 10
+	response := bufio.NewReader(conn)
+	var header struct{ Error string }
+	harness.Must(t, rpc.ReadObject(response, limit, &header))
+	if header.Error != "" {
+		return stats, rpc.RemoteError(header.Error)
 	}
-	return string(b[:n])
+	harness.Must(t, rpc.ReadObject(response, limit, &stats))
+	return stats, nil
 }

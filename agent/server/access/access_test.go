@@ -1,6 +1,7 @@
 package access_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -79,6 +80,12 @@ func TestACLMethodsNeedRights(t *testing.T) {
 			"read ACL.BindingRuleList":    &wire.ACLListRequest{QueryOptions: q},
 		}
 	}
+	mistakes := map[string]string{ // in these requests, which the method finds if the token permits the call
+		"ACL.TokenDelete": "token does not exist", "ACL.PolicyDelete": "policy does not exist", "ACL.RoleDelete": "role does not exist",
+		"ACL.AuthMethodDelete": "auth method does not exist", "ACL.BindingRuleDelete": "binding rule does not exist",
+		"ACL.PolicySet": "Invalid Policy: no Name", "ACL.RoleSet": "Invalid Role: no Name",
+		"ACL.AuthMethodSet": "Invalid Auth Method: no Name", "ACL.BindingRuleSet": "cannot find auth method",
+	}
 	for who, c := range map[string]struct {
 		secret      string
 		read, write string // the error; "" if it is not one about rights
@@ -99,6 +106,9 @@ func TestACLMethodsNeedRights(t *testing.T) {
 			denied := err != nil && !errors.Is(err, wire.ErrNoACLObject) && (errors.Is(err, wire.ErrPermissionDenied) || errors.Is(err, wire.ErrACLNotFound))
 			if denied != (want != "") || denied && !strings.Contains(err.Error(), want) {
 				t.Errorf("%s as %s: %v, want %q", method, who, err, want)
+			}
+			if !denied && !strings.HasPrefix(fmt.Sprint(err), cmp.Or(mistakes[method], "<nil>")) {
+				t.Errorf("%s as %s: %v, want %q", method, who, err, mistakes[method])
 			}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http/httptest"
@@ -249,11 +250,13 @@ func TestWhoMaySaveAndRestore(t *testing.T) {
 		tlsutil.RoleNone: false, tlsutil.RoleClient: true, tlsutil.RoleCLI: true, tlsutil.RoleServer: true, tlsutil.RoleRemoteServer: true,
 	} {
 		e := serveSnapshots(t, n, rpc.Peer{Identity: tlsutil.Identity{Role: role}}, dialTCP, nil)
-		for _, op := range []int{wire.SnapshotSave, wire.SnapshotRestore} {
+		for op, want := range map[int]string{wire.SnapshotSave: "<nil>", wire.SnapshotRestore: "failed to decompress snapshot"} {
+			if !may {
+				want = "Permission denied"
+			}
 			_, _, err := e.call(t, &wire.SnapshotRequest{Op: op}, strings.NewReader("junk"))
-			denied := err != nil && strings.HasPrefix(err.Error(), "Permission denied")
-			if denied == may {
-				t.Errorf("%s, operation %d: %v", role, op, err)
+			if !strings.HasPrefix(fmt.Sprint(err), want) {
+				t.Errorf("%s, operation %d: %v, want %s", role, op, err, want)
 			}
 		}
 		for _, op := range []int{wire.SnapshotList, wire.SnapshotRoom} {
@@ -498,7 +501,7 @@ func TestServerNeedsATokenForBackups(t *testing.T) {
 					out.Close()
 				}
 				isSummary := summary && op == wire.SnapshotList
-				if denied := errors.Is(err, wire.ErrPermissionDenied); denied != (token != "root" && !isSummary) {
+				if denied := errors.Is(err, wire.ErrPermissionDenied); denied != (token != "root" && !isSummary) || !denied && err != nil {
 					t.Errorf("operation %d, summary %v, token %q: %v", op, summary, token, err)
 				}
 				tells := strings.Contains(string(answer), name) || strings.Contains(string(answer), folder) || string(answer) == "all tokens"
