@@ -114,6 +114,7 @@ func withOptions(request any, o wire.QueryOptions) wire.ReadRequest {
 // staleAnswers calls each method that the leader or the state answers, and whose request can ask for a stale read.
 func staleAnswers(t *testing.T, n *servertest.Node) map[string]string {
 	answers := map[string]string{}
+	table := methodTable()
 	for method, m := range requestExamples() {
 		request := m.requests[0]
 		if m.shuffles {
@@ -128,7 +129,7 @@ func staleAnswers(t *testing.T, n *servertest.Node) map[string]string {
 		if method == wire.MethodOperatorUsage {
 			reply = &wire.UsageResponse{}
 		}
-		if reply == nil || slices.Contains(neverStale, method) {
+		if reply == nil || table[method].neverStale {
 			continue
 		}
 		err := n.Call(t.Context(), method, withOptions(request, wire.QueryOptions{AllowStale: true}), reply)
@@ -141,9 +142,6 @@ func staleAnswers(t *testing.T, n *servertest.Node) map[string]string {
 	}
 	return answers
 }
-
-// neverStale has the methods that answer from the memory of the leader, and not from the state.
-var neverStale = []string{"Session.Renew", "Operator.ServerHealth", "Operator.AutopilotState", "ACL.ReplicationStatus", "Health.Servers", "Authority.ListMembers"}
 
 // A server that is behind passes every stale read on to the leader. Without a leader, it answers with what it has.
 func TestStaleReadsOfAServerThatIsBehind(t *testing.T) {
@@ -165,7 +163,7 @@ func TestStaleReadsOfAServerThatIsBehind(t *testing.T) {
 				t.Errorf("%s: the test cannot tell which server answers: %s", method, old[method])
 			}
 		}
-		if len(fresh) < len(waits)-5 {
+		if len(fresh) < 52 {
 			t.Errorf("found only %d methods", len(fresh))
 		}
 		want := func(when string, answers map[string]string) {
@@ -276,6 +274,7 @@ func TestWaitingQueriesMove(t *testing.T) {
 				defer calls.Wait()
 				defer cancel()
 				var waiting atomic.Int64
+				waits := blockingQueries()
 				for _, q := range waits {
 					req := withOptions(q.req, wire.QueryOptions{AllowStale: m.stale, MinQueryIndex: 1 << 40})
 					before := s.reads[m.first].Load()

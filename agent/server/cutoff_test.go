@@ -183,7 +183,7 @@ func TestQueriesDoNotMissARestore(t *testing.T) {
 			t.Fatal(err)
 		}
 		later := write()
-		for _, q := range waits {
+		for _, q := range blockingQueries() {
 			ask := func(index uint64) chan error {
 				done := make(chan error, 1)
 				go func() {

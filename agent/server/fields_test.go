@@ -28,7 +28,7 @@ import (
 )
 
 // A server that decodes a field and does not read it answers another question than the caller has asked. So each field of each
-// request must have an effect, or be in ignoredFields with the reason. A field in that list must have none.
+// request must have an effect, or be listed as ignored with the reason. A field that is listed so must have none.
 //
 // The test changes one field at a time in the examples of a method, and compares the outcomes. TestFieldsOfConsulAreDecoded in
 // package wire is about the fields that the request types do not have.
@@ -38,20 +38,22 @@ func TestEveryFieldOfARequestCounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &fieldTester{t: t}
 		p.reset()
-		methods := requestExamples()
-		for name := range p.server.Table() {
-			if _, ok := methods[name]; !ok && !slices.Contains(forwardedAsTheyAre, name) {
-				t.Errorf("%s has no row in requestExamples", name)
-			}
-		}
+		methods := methodTable()
+		maps.Copy(methods, otherExchanges())
+		lists := slices.Concat(commonlyIgnored, commonlyUnseen)
 		needed, count := map[*fieldList]bool{}, 0
 		for _, name := range slices.Sorted(maps.Keys(methods)) {
-			m := methods[name]
+			m := methods[name].examples
+			if len(m.requests) == 0 {
+				continue
+			}
+			ignored, unseen := methods[name].fieldLists()
+			lists = slices.Concat(lists, methods[name].ignores, methods[name].readsUnseen)
 			typ := reflect.TypeOf(m.requests[0]).Elem()
 			p.before = map[string]string{}
 			for _, f := range leafFields(typ, nil) {
 				count++
-				if row := findRow(shownElsewhere, name, f); row != nil {
+				if row := findRow(unseen, name, f); row != nil {
 					needed[row] = true
 					continue
 				}
@@ -61,23 +63,32 @@ func TestEveryFieldOfARequestCounts(t *testing.T) {
 				} else {
 					effect = source.reads(typ, f)
 				}
-				row := findRow(ignoredFields, name, f)
+				row := findRow(ignored, name, f)
 				needed[row] = true
 				switch {
 				case !effect && row == nil:
-					t.Errorf("%s ignores %s: read the field, or give the reason in ignoredFields", name, f.name())
+					t.Errorf("%s ignores %s. Read the field, or add to the method's row in methods_test.go: "+
+						"ignores: []*fieldList{because(%[2]q, REASON)}. fields_ignored_test.go has reasons that methods share", name, f.name())
+				case effect && slices.Contains(commonlyIgnored, row):
+					t.Errorf("%s reads %s. Add to its row in methods_test.go: uses: []string{%q}", name, f.name(), row.fields)
 				case effect && row != nil:
-					t.Errorf("%s reads %s, and ignoredFields says: %s", name, f.name(), row.reason)
+					t.Errorf("%s reads %s, and its row in methods_test.go says: %s", name, f.name(), row.reason)
 				}
 			}
 		}
-		for _, row := range slices.Concat(ignoredFields, shownElsewhere) {
+		for _, row := range lists {
 			if !needed[row] {
-				t.Errorf("no method needs the row %v", *row)
+				t.Errorf("no method needs the reason %v", *row)
 			}
 		}
 		t.Logf("%d fields of %d methods, %d calls", count, len(methods), p.calls)
 	})
+}
+
+// fieldLists returns the fields that the method ignores, and those that it reads in a way that the test cannot see.
+func (m method) fieldLists() (ignored, unseen []*fieldList) {
+	common := slices.DeleteFunc(slices.Clone(commonlyIgnored), func(l *fieldList) bool { return slices.Contains(m.uses, l.fields) })
+	return slices.Concat(m.ignores, common), slices.Concat(m.readsUnseen, commonlyUnseen)
 }
 
 // fieldList names fields of methods. Both are lists of patterns. A pattern that begins with "-" is an exception, and one for a

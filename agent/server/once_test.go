@@ -8,8 +8,6 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -20,26 +18,15 @@ import (
 	"lictor/rpc/wire"
 )
 
-// withoutWriteID has the methods that must not run twice, and take no ID.
-var withoutWriteID = []*fieldList{
-	{methods: "Agent.Monitor Internal.EventFire ACL.Observed Operator.TransferLeader", reason: "there is no log entry"},
-	{methods: "Operator.RaftRemovePeer* Operator.ForceLeave", reason: "Raft makes the entry"},
-	{methods: "ACL.AuthMethodDelete Authority.RotateCA Secure.RotateKeys", reason: "there are several entries"},
-	{methods: "Authority.CreateToken Operator.AreaApply", reason: "the leader decides, and the entry does not have the answer"},
-	{methods: "ACL.OIDCCallback", reason: "the login is in the memory of one leader"},
-	{methods: "Operator.AutopilotSetConfiguration", reason: "the leader's duties write the entry"},
-	{methods: strings.Join(forwardedAsTheyAre, " "), reason: "only Consul answers"},
-}
-
 // The second copy of each write goes to a new leader, which has only the log.
 func TestEveryWriteHappensOnce(t *testing.T) {
 	t.Parallel()
 	all := requestExamples()
 	all[wire.MethodACLLogin] = called[wire.ACLToken](&wire.ACLLoginRequest{AuthMethod: "m", BearerToken: signedJWT(t)})
-	for method, facts := range wire.Methods {
-		isExempt := slices.ContainsFunc(withoutWriteID, func(row *fieldList) bool { return matches(row.methods, method) })
+	for method, m := range methodTable() {
+		facts, isExempt := wire.Methods[method], m.withoutWriteID != "" || m.examples.forwarded
 		if want := !facts.Repeatable && !isExempt; facts.TakesWriteID != want {
-			t.Errorf("%s: TakesWriteID must be %t, or withoutWriteID must change", method, want)
+			t.Errorf("%s: TakesWriteID must be %t, or withoutWriteID in its row in methods_test.go must change", method, want)
 		}
 		if !facts.TakesWriteID {
 			continue

@@ -77,7 +77,13 @@ type need struct {
 	seen func() (reply any, count func() int)
 	// alternative has other rules, which permit the method without the first ones.
 	alternative string
+
+	// A method without rules has one of these.
+	free      bool   // it needs no token
+	elsewhere string // why other tests check its token, or which ones
 }
+
+func (n need) isStated() bool { return n.req != nil || n.free || n.elsewhere != "" }
 
 func shown[Reply any](count func(*Reply) int) func() (any, func() int) {
 	return func() (any, func() int) {
@@ -98,172 +104,15 @@ const (
 	both          = nodeRead + serviceRead
 )
 
-// needs has what a token must permit for each method. It is written by hand. Whoever adds a method
-// must add a line, or name it in free.
+// needs returns the column token of the methods for which it has rules.
 func needs() map[string]need {
-	query := wire.PreparedQuery{ID: "q-id", Name: "new", Service: wire.ServiceQuery{Service: "web"}}
-	instances := shown(func(r *wire.IndexedCheckServiceNodes) int { return len(r.Nodes) })
-	checks := shown(func(r *wire.IndexedHealthChecks) int { return len(r.HealthChecks) })
-	sessions := shown(func(r *wire.IndexedSessions) int { return len(r.Sessions) })
-	dump := shown(func(r *wire.IndexedNodeDump) int { return len(r.Dump) })
-	web := &wire.ServiceSpecificRequest{ServiceName: "web"}
-	n1 := &wire.NodeSpecificRequest{Node: "n1"}
-	return map[string]need{
-		"Internal.EventFire":        {&wire.EventFireRequest{Name: "deploy"}, `event "deploy" { policy = "write" }`, nil, ""},
-		"Internal.KeyringOperation": {&wire.KeyringRequest{Operation: "none"}, `keyring = "write"`, nil, ""}, // the server has no pool
-		"Internal.NodeInfo":         {n1, nodeRead, dump, ""},
-		"Internal.NodeDump":         {&wire.DCSpecificRequest{}, nodeRead, dump, ""},
-		"Internal.ServiceDump":      {&wire.ServiceDumpRequest{}, both, instances, ""},
-		"Internal.CatalogOverview":  {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
-
-		"Catalog.Register":      {&wire.RegisterRequest{Node: "n1", Address: "10.0.0.9", NodeMeta: map[string]string{"rack": "2"}, Service: &wire.NodeService{Service: "web"}}, nodeWrite + serviceWrite, nil, ""},
-		"Catalog.Deregister":    {&wire.DeregisterRequest{Node: "n1", ServiceID: "old"}, `service "old" { policy = "write" }`, nil, nodeWrite},
-		"Catalog.ListNodes":     {&wire.DCSpecificRequest{}, nodeRead, shown(func(r *wire.IndexedNodes) int { return len(r.Nodes) }), ""},
-		"Catalog.ListServices":  {&wire.DCSpecificRequest{}, both, shown(func(r *wire.IndexedServices) int { return len(r.Services) }), ""},
-		"Catalog.ServiceList":   {&wire.DCSpecificRequest{}, both, shown(func(r *wire.IndexedServiceList) int { return len(r.Services) }), ""},
-		"Catalog.ServiceNodes":  {web, both, shown(func(r *wire.IndexedServiceNodes) int { return len(r.ServiceNodes) }), ""},
-		"Catalog.AddressOwners": {&wire.ServiceSpecificRequest{ServiceAddress: "10.0.0.9"}, nodeRead, shown(func(r *wire.AddressOwners) int { return len(r.Node) + len(r.Services) }), ""},
-		"Catalog.NodeServices": {n1, nodeRead, shown(func(r *wire.IndexedNodeServices) int {
-			if r.NodeServices == nil {
-				return 0
-			}
-			return 1
-		}), ""},
-		"Catalog.NodeServiceList": {n1, both, shown(func(r *wire.IndexedNodeServiceList) int { return len(r.NodeServices.Services) }), ""},
-
-		"Health.ChecksInState": {&wire.ChecksInStateRequest{State: wire.HealthAny}, both, checks, ""},
-		"Health.NodeChecks":    {n1, both, checks, ""},
-		"Health.ServiceChecks": {web, both, checks, ""},
-		"Health.ServiceNodes":  {web, both, instances, ""},
-		"Health.ServiceNodesJSON": {&wire.ServiceNodesJSONRequest{ServiceSpecificRequest: *web}, both,
-			shown(func(r *wire.EncodedAnswer) int { return len(r.Body) - len("[]") }), ""},
-		"Health.Failing": {&wire.DCSpecificRequest{}, both, shown(func(r *wire.IndexedFailing) int { return len(r.Nodes) + len(r.Services) }), ""},
-
-		"KVS.Apply":    {&wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "a"}}, `key "a" { policy = "write" }`, nil, ""},
-		"KVS.Get":      {&wire.KeyRequest{Key: "a"}, `key "a" { policy = "read" }`, nil, ""},
-		"KVS.List":     {&wire.KeyRequest{}, `key "a" { policy = "read" }`, shown(func(r *wire.IndexedDirEntries) int { return len(r.Entries) }), ""},
-		"KVS.ListKeys": {&wire.KeyListRequest{}, `key "a" { policy = "read" }`, shown(func(r *wire.IndexedKeyList) int { return len(r.Keys) }), ""},
-		"Txn.Apply": {&wire.TxnRequest{Ops: []*wire.TxnOp{{KV: &wire.TxnKVOp{Verb: wire.KVSet, DirEnt: wire.DirEntry{Key: "a"}}}}},
-			`key "a" { policy = "write" }`, shown(func(r *wire.TxnResponse) int { return len(r.Results) }), ""},
-		"Txn.Read": {&wire.TxnReadRequest{Ops: []*wire.TxnOp{{KV: &wire.TxnKVOp{Verb: wire.KVGet, DirEnt: wire.DirEntry{Key: "a"}}}}},
-			`key "a" { policy = "read" }`, shown(func(r *wire.TxnReadResponse) int { return len(r.Results) }), ""},
-
-		"Session.Apply":        {&wire.SessionRequest{Op: wire.SessionCreate, Session: wire.Session{Node: "n1"}}, `session "n1" { policy = "write" }`, nil, ""},
-		"Session.Renew":        {&wire.SessionSpecificRequest{SessionID: givenSession}, `session "n1" { policy = "write" }`, nil, ""},
-		"Session.Get":          {&wire.SessionSpecificRequest{SessionID: givenSession}, `session "n1" { policy = "read" }`, sessions, ""},
-		"Session.List":         {&wire.SessionSpecificRequest{}, `session "n1" { policy = "read" }`, sessions, ""},
-		"Session.NodeSessions": {n1, `session "n1" { policy = "read" }`, sessions, ""},
-
-		"PreparedQuery.Apply": {&wire.PreparedQueryRequest{Op: wire.QueryUpdate, Query: query}, `query "new" { policy = "write" }`, nil, ""},
-		"PreparedQuery.List": {&wire.DCSpecificRequest{}, `query "q" { policy = "read" }`,
-			shown(func(r *wire.IndexedPreparedQueries) int { return len(r.Queries) }), aclWrite},
-		"PreparedQuery.Explain": {&wire.PreparedQueryExecuteRequest{QueryIDOrName: "q"}, `query "q" { policy = "read" }`, nil, aclWrite},
-		"PreparedQuery.Execute": {&wire.PreparedQueryExecuteRequest{QueryIDOrName: "q"}, both,
-			shown(func(r *wire.PreparedQueryExecuteResponse) int { return len(r.Nodes) }), ""},
-		"PreparedQuery.ExecuteRemote": {&wire.PreparedQueryExecuteRemoteRequest{Query: query}, both,
-			shown(func(r *wire.PreparedQueryExecuteResponse) int { return len(r.Nodes) }), ""},
-
-		"Coordinate.Update":    {&wire.CoordinateUpdateRequest{Node: "n1", Coord: coordinate.NewCoordinate(coordinate.DefaultConfig())}, nodeWrite, nil, ""},
-		"Coordinate.ListNodes": {&wire.DCSpecificRequest{}, nodeRead, shown(func(r *wire.IndexedCoordinates) int { return len(r.Coordinates) }), ""},
-		"Coordinate.Node":      {n1, nodeRead, nil, ""},
-
-		"ACL.Report":            {&wire.ACLReportRequest{LocalOnly: true}, aclRead, nil, ""},
-		"ACL.TokenSet":          {&wire.ACLSetRequest[wire.ACLToken]{}, aclWrite, nil, ""},
-		"ACL.TokenClone":        {&wire.ACLSetRequest[wire.ACLToken]{}, aclWrite, nil, ""},
-		"ACL.TokenDelete":       {&wire.ACLDeleteRequest[wire.ACLToken]{}, aclWrite, nil, ""},
-		"ACL.TokenList":         {&wire.ACLListRequest{}, aclRead, nil, ""},
-		"ACL.TokenBatchRead":    {&wire.ACLBatchReadRequest[wire.ACLToken]{}, aclRead, nil, ""},
-		"ACL.PolicySet":         {&wire.ACLSetRequest[wire.ACLPolicy]{}, aclWrite, nil, ""},
-		"ACL.PolicyDelete":      {&wire.ACLDeleteRequest[wire.ACLPolicy]{}, aclWrite, nil, ""},
-		"ACL.PolicyRead":        {&wire.ACLReadRequest[wire.ACLPolicy]{}, aclRead, nil, ""},
-		"ACL.PolicyList":        {&wire.ACLListRequest{}, aclRead, nil, ""},
-		"ACL.PolicyBatchRead":   {&wire.ACLBatchReadRequest[wire.ACLPolicy]{}, aclRead, nil, ""},
-		"ACL.RoleSet":           {&wire.ACLSetRequest[wire.ACLRole]{}, aclWrite, nil, ""},
-		"ACL.RoleDelete":        {&wire.ACLDeleteRequest[wire.ACLRole]{}, aclWrite, nil, ""},
-		"ACL.RoleRead":          {&wire.ACLReadRequest[wire.ACLRole]{}, aclRead, nil, ""},
-		"ACL.Permitted":         {&wire.ACLPermittedRequest{Resource: "key"}, aclRead, nil, ""},
-		"ACL.RoleList":          {&wire.ACLListRequest{}, aclRead, nil, ""},
-		"ACL.RoleBatchRead":     {&wire.ACLBatchReadRequest[wire.ACLRole]{}, aclRead, nil, ""},
-		"ACL.AuthMethodSet":     {&wire.ACLSetRequest[wire.ACLAuthMethod]{}, aclWrite, nil, ""},
-		"ACL.AuthMethodDelete":  {&wire.ACLDeleteRequest[wire.ACLAuthMethod]{}, aclWrite, nil, ""},
-		"ACL.AuthMethodRead":    {&wire.ACLReadRequest[wire.ACLAuthMethod]{}, aclRead, nil, ""},
-		"ACL.AuthMethodList":    {&wire.ACLListRequest{}, aclRead, nil, ""},
-		"ACL.BindingRuleSet":    {&wire.ACLSetRequest[wire.ACLBindingRule]{}, aclWrite, nil, ""},
-		"ACL.BindingRuleDelete": {&wire.ACLDeleteRequest[wire.ACLBindingRule]{}, aclWrite, nil, ""},
-		"ACL.BindingRuleRead":   {&wire.ACLReadRequest[wire.ACLBindingRule]{}, aclRead, nil, ""},
-		"ACL.BindingRuleList":   {&wire.ACLListRequest{}, aclRead, nil, ""},
-
-		"Authority.CreateToken":     {&wire.CreateJoinTokenRequest{Server: true}, operatorWrite + `keyring = "read" acl = "write"`, nil, ""},
-		"Authority.RevokeToken":     {&wire.RevokeJoinTokenRequest{ID: "t"}, operatorWrite, nil, ""},
-		"Authority.Revoke":          {&wire.RevokeRequest{Node: "n1"}, operatorWrite, nil, ""},
-		"Authority.TrustDatacenter": {&wire.TrustDatacenterRequest{JoinToken: "token"}, operatorWrite, nil, ""},
-		"Authority.ListMembers":     {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
-		"Authority.ListTokens":      {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
-		"Authority.RotateCA":        {&wire.RotateCARequest{}, operatorWrite, nil, ""},
-		"Authority.DropOldCAs":      {&wire.DropOldCAsRequest{}, operatorWrite, nil, ""},
-
-		"Secure.Set":        {&wire.SecureSetRequest{Target: wire.SecureReady}, operatorWrite, nil, ""},
-		"Secure.Status":     {&wire.SecureStatusRequest{}, operatorRead, nil, ""},
-		"Secure.RotateKeys": {&wire.RotateKeysRequest{}, `keyring = "write"`, nil, ""},
-		"Secure.Evict":      {&wire.EvictRequest{Node: "n1"}, operatorWrite + `keyring = "write"`, nil, ""},
-
-		"Operator.RaftGetConfiguration":      {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
-		"Operator.RaftRemovePeerByAddress":   {&wire.RaftRemovePeerRequest{}, operatorWrite, nil, ""},
-		"Operator.ForceLeave":                {&wire.ForceLeaveRequest{}, operatorWrite, nil, ""},
-		"Operator.RaftRemovePeerByID":        {&wire.RaftRemovePeerRequest{}, operatorWrite, nil, ""},
-		"Operator.TransferLeader":            {&wire.TransferLeaderRequest{}, operatorWrite, nil, ""},
-		"Operator.AutopilotGetConfiguration": {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
-		"Operator.AutopilotSetConfiguration": {&wire.AutopilotSetConfigRequest{}, operatorWrite, nil, ""},
-		"Operator.ServerHealth":              {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
-		"Operator.AutopilotState":            {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
-		"Operator.Usage":                     {&wire.UsageRequest{}, operatorRead, nil, ""},
-		"Operator.AreaApply":                 {&wire.AreaRequest{Op: wire.AreaCreate, Area: wire.Area{PeerDatacenter: "dc2"}}, operatorWrite, nil, ""},
-		"Operator.AreaList":                  {&wire.DCSpecificRequest{}, operatorRead, nil, ""},
-		"Operator.AreaMembers":               {&wire.AreaSpecificRequest{ID: "none"}, operatorRead, nil, ""},
-		"Operator.AreaJoin":                  {&wire.AreaSpecificRequest{ID: "none", Addresses: []string{"10.0.0.1"}}, operatorWrite, nil, ""},
-		"Operator.EncryptionStatus":          {&wire.EncryptionRequest{}, operatorRead, nil, ""},
-		"Operator.VerifyEncryption":          {&wire.VerifyEncryptionRequest{}, operatorWrite, nil, ""},
-
-		"ConfigEntry.Get":            {&wire.ConfigEntryQuery{Kind: "service-defaults", Name: "web"}, serviceRead, nil, operatorRead},
-		"ConfigEntry.List":           {&wire.ConfigEntryQuery{Kind: "service-defaults"}, serviceRead, shown(func(r *wire.ConfigEntryList) int { return len(r.Entries) }), operatorRead},
-		"ConfigEntry.ListAll":        {&wire.ConfigEntryQuery{}, serviceRead, shown(func(r *wire.AllConfigEntries) int { return len(r.Entries) }), operatorRead},
-		"Intention.List":             {&wire.IntentionQuery{}, serviceRead, shown(func(r *wire.IndexedIntentions) int { return len(r.Intentions) }), operatorRead},
-		"Intention.Get":              {&wire.IntentionQuery{Exact: &wire.IntentionEnds{SourceName: "old", DestinationName: "web"}}, serviceRead, nil, operatorRead},
-		"Intention.Match":            {&wire.IntentionQuery{Match: &wire.IntentionMatch{Type: wire.BySource, Entries: []wire.IntentionService{{Name: "web"}}}}, serviceRead, nil, operatorRead},
-		"Intention.Check":            {&wire.IntentionQuery{Check: &wire.IntentionEnds{SourceName: "old", DestinationName: "web"}}, serviceRead, nil, operatorRead},
-		"ConnectCA.ConfigurationGet": {&wire.DCSpecificRequest{}, operatorWrite, nil, ""},
-
-		"Takeover.Kept":              {&wire.MeshDataRequest{What: wire.MeshDataIntentions}, operatorRead, nil, ""},
-		"ConnectCA.SignIntermediate": {&wire.SignRequest{}, operatorWrite, nil, ""},
-		"Takeover.Finish":            {&wire.FinishTakeoverRequest{}, operatorWrite, nil, ""},
+	all := map[string]need{}
+	for name, m := range methodTable() {
+		if m.token.req != nil {
+			all[name] = m.token
+		}
 	}
-}
-
-// free has the methods for which no token is needed.
-var free = []string{
-	"Verification.Begin", "Verification.Digests",
-	"Status.WriteMark", "Status.ProbeDisk",
-	"Status.Ping", "Status.CallerAddress", "Status.Leader", "Status.Peers", "Status.RaftStats", "Internal.AgentInfo", "Internal.StateEncryption",
-	"Catalog.ListDatacenters", "Coordinate.ListDatacenters", "ConnectCA.Roots", "AutoEncrypt.Sign",
-	"AutoConfig.InitialConfiguration", "Authority.Join", "Authority.Renew", "Authority.Key", "Authority.UseCA",
-	"Roster.Enlist", "Roster.Write", "Roster.Statements", "Roster.Sign",
-	"Secure.Plan", "Secure.Confirm", "Secure.Adopt", "Secure.WANKeys", "Secure.GossipKey", "Secure.KeyPhase",
-	"Operator.AreaTryTLS", "Operator.EncryptionStatements", "ACL.BootstrapTokens", "ACL.Observed", "ACL.Needs", "ACL.ReplicationStatus", "ACL.TokensUsed", "ACL.AgentToken",
-	"ACL.Login", "ACL.Logout", "ACL.RenewLogin", "ACL.OIDCAuthURL", "ACL.OIDCCallback",
-	// Only a leader that runs Consul answers these, and it decides.
-	"ConfigEntry.Apply", "ConfigEntry.Delete", "ConfigEntry.ResolveServiceConfig", "Intention.Apply",
-	"ACL.Apply", "ACL.Get", "ACL.List", "ACL.GetPolicy",
-}
-
-// elsewhere has the methods with tests of their own.
-var elsewhere = []string{
-	"Agent.Monitor",     // a stream
-	"PreparedQuery.Get", // TestQueriesWithTokens
-	"Health.Servers",    // TestProblemsNeedRights
-	"ConnectCA.Sign",    // TestCertificateOfAServiceNeedsARight
-	// These tell what the caller's own token permits. Their tests are with the other methods about
-	// tokens.
-	"ACL.TokenRead", "ACL.PolicyResolve", "ACL.RoleResolve", "ACL.Authorize",
+	return all
 }
 
 // everythingBut returns rules that permit everything except what the given rules do.
@@ -334,14 +183,7 @@ func TestEveryMethodForEveryToken(t *testing.T) {
 		if err := r.FSM.State().ACLTokenDelete(1100, &state.ACLTokenDeleteRequest{TokenIDs: []string{"accessor-deleted"}}); err != nil {
 			t.Fatal(err)
 		}
-		for method := range e.Table() {
-			n, ok := known[method]
-			if !ok && !slices.Contains(free, method) && !slices.Contains(elsewhere, method) {
-				t.Errorf("%s: this test does not know what a token must permit", method)
-			}
-			if !ok {
-				continue
-			}
+		for method, n := range known {
 			enough := servertest.GiveToken(t, r, "enough-"+method, n.rules)
 			others := servertest.GiveToken(t, r, "others-"+method, everythingBut(t, n.rules+" "+n.alternative))
 			for name, token := range map[string]string{"no": "", "a wrong": "guessed", "an expired": expired, "a deleted": deleted, "every other": others} {

@@ -12,7 +12,9 @@ import (
 	"maps"
 	"math/big"
 	"net/netip"
+	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -24,197 +26,14 @@ import (
 	"lictor/tlsutil"
 )
 
-// The classes of callers, and sets of them. They are defined here again, so that a change
-// of the product's sets does not change the tests.
-const (
-	everybody = wire.AllowNobody | wire.AllowClient | wire.AllowCLI | wire.AllowServer | wire.AllowRemoteServer
-	agents    = wire.AllowClient | wire.AllowServer | wire.AllowRemoteServer
-	data      = agents | wire.AllowUnasked
-	withCLI   = agents | wire.AllowCLI
-)
-
-// want says who may call each method. It is written by hand. Whoever adds a method or
-// changes its row must change this list too.
-var want = map[string]wire.Access{
-	"Status.Ping":          everybody,
-	"Status.CallerAddress": everybody,
-	"Status.Leader":        everybody,
-	"Status.Peers":         everybody,
-	"Status.WriteMark":     data,
-	"Status.ProbeDisk":     wire.AllowServer,
-	"Status.RaftStats":     wire.AllowServer,
-	"Verification.Begin":   wire.AllowServer,
-	"Verification.Digests": wire.AllowServer,
-	"Internal.AgentInfo":   everybody,
-
-	"Internal.KeyringOperation": withCLI,
-	"Internal.EventFire":        withCLI,
-	"Internal.StateEncryption":  wire.AllowClient | wire.AllowServer,
-	"Agent.Monitor":             wire.AllowServer | wire.AllowCLI,
-
-	"Internal.NodeInfo":        data,
-	"Internal.NodeDump":        data,
-	"Internal.ServiceDump":     data,
-	"Internal.CatalogOverview": data,
-
-	"ACL.Report":   withCLI,
-	"ACL.Needs":    wire.AllowClient | wire.AllowServer,
-	"ACL.Observed": wire.AllowClient | wire.AllowServer,
-
-	"Catalog.Register":        data,
-	"Catalog.Deregister":      data,
-	"Catalog.ListDatacenters": data,
-	"Catalog.ListNodes":       data,
-	"Catalog.ListServices":    data,
-	"Catalog.ServiceList":     data,
-	"Catalog.ServiceNodes":    data,
-	"Catalog.AddressOwners":   data,
-	"Catalog.NodeServices":    data,
-	"Catalog.NodeServiceList": data,
-
-	"Health.ChecksInState":    data,
-	"Health.NodeChecks":       data,
-	"Health.ServiceChecks":    data,
-	"Health.ServiceNodes":     data,
-	"Health.ServiceNodesJSON": data,
-	"Health.Servers":          data,
-	"Health.Failing":          data,
-
-	"KVS.Apply":    data,
-	"KVS.Get":      data,
-	"KVS.List":     data,
-	"KVS.ListKeys": data,
-
-	"Session.Apply":        data,
-	"Session.Renew":        data,
-	"Session.Get":          data,
-	"Session.List":         data,
-	"Session.NodeSessions": data,
-
-	"PreparedQuery.Apply":         data,
-	"PreparedQuery.Get":           data,
-	"PreparedQuery.List":          data,
-	"PreparedQuery.Explain":       data,
-	"PreparedQuery.Execute":       data,
-	"PreparedQuery.ExecuteRemote": wire.AllowServer | wire.AllowRemoteServer,
-
-	"ACL.AgentToken":        wire.AllowServer,
-	"ACL.TokensUsed":        wire.AllowServer | wire.AllowRemoteServer,
-	"ACL.BootstrapTokens":   data,
-	"ACL.TokenSet":          data,
-	"ACL.TokenClone":        data,
-	"ACL.TokenDelete":       data,
-	"ACL.TokenRead":         data,
-	"ACL.TokenList":         data,
-	"ACL.TokenBatchRead":    data,
-	"ACL.PolicySet":         data,
-	"ACL.PolicyDelete":      data,
-	"ACL.PolicyRead":        data,
-	"ACL.PolicyList":        data,
-	"ACL.PolicyBatchRead":   data,
-	"ACL.PolicyResolve":     data,
-	"ACL.RoleSet":           data,
-	"ACL.RoleDelete":        data,
-	"ACL.RoleRead":          data,
-	"ACL.Permitted":         data,
-	"ACL.RoleList":          data,
-	"ACL.RoleBatchRead":     data,
-	"ACL.RoleResolve":       data,
-	"ACL.AuthMethodSet":     data,
-	"ACL.AuthMethodDelete":  data,
-	"ACL.AuthMethodRead":    data,
-	"ACL.AuthMethodList":    data,
-	"ACL.BindingRuleSet":    data,
-	"ACL.BindingRuleDelete": data,
-	"ACL.BindingRuleRead":   data,
-	"ACL.BindingRuleList":   data,
-	"ACL.Authorize":         data,
-	"ACL.Login":             data,
-	"ACL.Logout":            data,
-	"ACL.RenewLogin":        data,
-	"ACL.OIDCAuthURL":       data,
-	"ACL.OIDCCallback":      data,
-	"ACL.ReplicationStatus": data,
-
-	"ConnectCA.Roots": data,
-
-	"Takeover.Kept": data, "Takeover.Finish": wire.AllowClient | wire.AllowServer | wire.AllowCLI | wire.AllowRemoteServer,
-	"ConfigEntry.Apply": data, "ConfigEntry.Delete": data, "ConfigEntry.Get": data, "ConfigEntry.List": data, "ConfigEntry.ListAll": wire.AllowServer | wire.AllowRemoteServer,
-	"ConfigEntry.ResolveServiceConfig": data, "ConnectCA.ConfigurationGet": data,
-	"Intention.Apply": data, "Intention.Get": data, "Intention.List": data, "Intention.Match": data, "Intention.Check": data,
-	"ACL.Apply": data, "ACL.Get": data, "ACL.List": data, "ACL.GetPolicy": data,
-	"ConnectCA.SignIntermediate": wire.AllowServer | wire.AllowRemoteServer,
-	"ConnectCA.Sign":             wire.AllowClient | wire.AllowServer,
-	"AutoEncrypt.Sign":           wire.AllowJoining,
-
-	"AutoConfig.InitialConfiguration": wire.AllowJoining,
-
-	"Authority.Join":            wire.AllowJoining | wire.AllowServer,
-	"Authority.Renew":           wire.AllowJoining,
-	"Authority.CreateToken":     wire.AllowServer | wire.AllowCLI,
-	"Authority.RevokeToken":     wire.AllowServer | wire.AllowCLI,
-	"Authority.Revoke":          wire.AllowServer | wire.AllowCLI,
-	"Authority.TrustDatacenter": wire.AllowServer | wire.AllowCLI,
-	"Authority.ListMembers":     wire.AllowServer | wire.AllowCLI,
-	"Authority.ListTokens":      wire.AllowServer | wire.AllowCLI,
-	"Authority.Key":             wire.AllowServer,
-	"Authority.UseCA":           wire.AllowServer,
-	"Authority.RotateCA":        wire.AllowServer | wire.AllowCLI,
-	"Authority.DropOldCAs":      wire.AllowServer | wire.AllowCLI,
-
-	"Roster.Enlist":     wire.AllowJoining,
-	"Roster.Write":      wire.AllowServer,
-	"Roster.Statements": wire.AllowJoining,
-	"Roster.Sign":       wire.AllowServer,
-
-	"Secure.Plan":    wire.AllowClient | wire.AllowServer | wire.AllowUnasked,
-	"Secure.Confirm": wire.AllowClient | wire.AllowServer,
-	"Secure.Adopt":   wire.AllowJoining | wire.AllowClient | wire.AllowServer,
-	"Secure.WANKeys": wire.AllowJoining,
-	"Secure.Set":     withCLI,
-	"Secure.Status":  withCLI,
-
-	"Secure.GossipKey":  agents,
-	"Secure.KeyPhase":   wire.AllowServer | wire.AllowRemoteServer,
-	"Secure.RotateKeys": wire.AllowClient | wire.AllowServer | wire.AllowCLI,
-	"Secure.Evict":      wire.AllowServer | wire.AllowCLI,
-
-	"Txn.Apply": data,
-	"Txn.Read":  data,
-
-	"Coordinate.Update":          data,
-	"Coordinate.ListDatacenters": data,
-	"Coordinate.ListNodes":       data,
-	"Coordinate.Node":            data,
-
-	"Operator.RaftGetConfiguration":      data,
-	"Operator.RaftRemovePeerByAddress":   data,
-	"Operator.ForceLeave":                data,
-	"Operator.RaftRemovePeerByID":        data,
-	"Operator.TransferLeader":            data,
-	"Operator.AutopilotGetConfiguration": data,
-	"Operator.AutopilotSetConfiguration": data,
-	"Operator.ServerHealth":              data,
-	"Operator.AutopilotState":            data,
-	"Operator.Usage":                     data,
-	"Operator.AreaApply":                 data,
-	"Operator.AreaList":                  data,
-	"Operator.AreaMembers":               data,
-	"Operator.AreaJoin":                  data,
-	"Operator.AreaTryTLS":                wire.AllowServer,
-	"Operator.EncryptionStatus":          withCLI,
-	"Operator.EncryptionStatements":      wire.AllowClient | wire.AllowServer,
-	"Operator.VerifyEncryption":          withCLI,
-}
-
 // Only methods for the data of users accept large requests, and those that store or list objects of access control. An agent that
 // is still joining can send none.
 func TestWhichMethodsTakeLargeRequests(t *testing.T) {
 	large := regexp.MustCompile(`^(Catalog|Health|KVS|Txn|Session|PreparedQuery|Coordinate|Internal)\.|^ACL\..*(Set|Clone|BatchRead|Resolve|Needs)$`)
-	aboutTheCluster := regexp.MustCompile(`^Health.Servers$|^Internal.(AgentInfo|EventFire|KeyringOperation|StateEncryption)$`)
+	expected := methodTable()
 	for name, row := range servertest.Build(server.Config{}).Table() {
-		if row.Body != 0 != (large.MatchString(name) && !aboutTheCluster.MatchString(name)) {
-			t.Errorf("%s: the largest request has %d bytes", name, row.Body)
+		if row.Body != 0 != (large.MatchString(name) && !expected[name].smallRequests) {
+			t.Errorf("%s: the largest request has %d bytes; see the column smallRequests in methods_test.go", name, row.Body)
 		}
 		if row.Body != 0 && row.Access&wire.AllowJoining != 0 {
 			t.Errorf("%s takes large requests from agents that are joining", name)
@@ -222,22 +41,74 @@ func TestWhichMethodsTakeLargeRequests(t *testing.T) {
 	}
 }
 
-func TestEveryMethodSaysWhoMayCallIt(t *testing.T) {
-	table := servertest.Build(server.Config{}).Table()
-	for name, row := range table {
-		access, ok := want[name]
-		switch {
-		case !ok:
-			t.Errorf("%s: this test does not know who may call it", name)
-		case row.Access != access:
-			t.Errorf("%s: may be called by %s, want %s", name, row.Access, access)
+func TestEveryMethodHasARow(t *testing.T) {
+	table, expected := servertest.Build(server.Config{}).Table(), methodTable()
+	for name := range table {
+		if m := expected[name]; m.callers == 0 || !m.token.isStated() || len(m.examples.requests) == 0 && !m.examples.forwarded {
+			t.Errorf(`%s needs a row with three columns in methodTable in agent/server/methods_test.go. For example:
+	%[1]q: {
+		callers:  data,
+		token:    need{rules: operatorRead, req: &wire.YourRequest{}},
+		examples: called[wire.YourReply](&wire.YourRequest{}),
+	},`, name)
 		}
 	}
-	for _, names := range []iter.Seq[string]{maps.Keys(want), maps.Keys(wire.Methods)} {
+	for _, names := range []iter.Seq[string]{maps.Keys(expected), maps.Keys(wire.Methods)} {
 		for name := range names {
 			if _, ok := table[name]; !ok {
-				t.Errorf("%s: there is no such method", name)
+				t.Errorf("%s: no package of the server lists a handler for it", name)
 			}
+		}
+	}
+}
+
+func TestEveryMethodSaysWhoMayCallIt(t *testing.T) {
+	table := servertest.Build(server.Config{}).Table()
+	for name, m := range methodTable() {
+		if got := table[name].Access; got != m.callers {
+			t.Errorf("%s may be called by %s, and its row in methods_test.go says: %s", name, got, m.callers)
+		}
+	}
+}
+
+// The client may retry only methods that the server allows to run twice, and no writes.
+func TestWhatRoutersSendAgain(t *testing.T) {
+	for name, m := range methodTable() {
+		if repeatable := wire.Methods[name].Repeatable; repeatable == m.once {
+			t.Errorf("%s is sent again after a lost connection: %t; its row in methods_test.go says once: %t", name, repeatable, m.once)
+		}
+	}
+}
+
+// A method counts for a rate, or the manual says that it does not.
+func TestWhatIsNotCounted(t *testing.T) {
+	page, err := os.ReadFile("../../docs/reference/limits.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, m := range methodTable() {
+		if isUncounted := wire.Methods[name].Counted == wire.Uncounted; isUncounted != (m.uncounted != "") {
+			t.Errorf("%s is Uncounted in wire.Methods: %t; its row in methods_test.go says uncounted: %q", name, isUncounted, m.uncounted)
+		}
+		if m.uncounted != "" && !strings.Contains(string(page), "\n- "+string(m.uncounted)+"\n") {
+			t.Errorf("%s: limits.md does not list %q", name, m.uncounted)
+		}
+	}
+}
+
+// A change of the whole cluster is tried while agents are away, unless it leaves nobody out.
+func TestEachClusterChangeIsTriedWithAbsentees(t *testing.T) {
+	source, err := os.ReadFile("security/away_test.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, changes, _ := strings.Cut(string(source), "\nvar clusterChanges = ")
+	changes, _, _ = strings.Cut(changes, "\n}\n")
+	for name, m := range methodTable() {
+		service, rest, _ := strings.Cut(name, ".")
+		isTried := regexp.MustCompile(`": \{\s*wire\.Method` + service + rest + `,`).MatchString(changes)
+		if slices.Contains([]string{"Secure", "Authority", "Roster"}, service) && !isTried && m.leavesNobodyOut == "" {
+			t.Errorf("%s needs a test in clusterChanges in security/away_test.go, or leavesNobodyOut in its row in methods_test.go", name)
 		}
 	}
 }
@@ -292,6 +163,7 @@ func TestEveryMethodForEveryCaller(t *testing.T) {
 		cert := signNames(t, authority, names)
 		return tlsutil.Stanza{CAPEM: authority.Cert, CertPEM: cert.Cert, KeyPEM: cert.Key, VerifyOutgoing: true}
 	}
+	expected := methodTable()
 	const nobody, unasked = wire.AllowNobody, wire.AllowNobody | wire.AllowUnasked
 	strangers := func(netip.Addr) tlsutil.Role { return tlsutil.RoleNone }
 	at := func(r tlsutil.Role) func(netip.Addr) tlsutil.Role { return func(netip.Addr) tlsutil.Role { return r } }
@@ -347,7 +219,7 @@ func TestEveryMethodForEveryCaller(t *testing.T) {
 					return rpc.CallJoining(servertest.Context(t), netip.Addr{}, n.Target.Addr, conf, method, wire.Empty{}, nil)
 				}
 			}
-			for method := range n.Table() {
+			for method, m := range expected {
 				err := call(method)
 				var remote rpc.RemoteError
 				if err != nil && !errors.As(err, &remote) {
@@ -358,7 +230,7 @@ func TestEveryMethodForEveryCaller(t *testing.T) {
 				if !denied && (errors.Is(err, wire.ErrNoMethod) || rpc.Retryable(err)) { // the handler may find fault with the empty request
 					t.Errorf("%s has not run: %v", method, err)
 				}
-				if allowed := want[method]&c.classes != 0; allowed == denied {
+				if allowed := m.callers&c.classes != 0; allowed == denied {
 					t.Errorf("%s: denied %v (%v), want allowed %v", method, denied, err, allowed)
 				}
 			}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -23,82 +24,28 @@ import (
 	"lictor/rpc/wire"
 )
 
-// waits has all blocking queries, and the writes that must wake each of them. "key" means all writes of
-// keys, "key a" those of the key a, and "end key a" its deletion. Other writes must not wake the query.
-var waits = []struct {
-	method string
-	req    wire.ReadRequest
-	wakes  []string
-}{
-	{"KVS.Get", &wire.KeyRequest{Key: "a/b"}, []string{"key a/b"}},
-	{"KVS.List", &wire.KeyRequest{Key: "a/b/"}, []string{"key a/b/c"}},
-	{"KVS.List", &wire.KeyRequest{}, []string{"key"}},
-	{"KVS.ListKeys", &wire.KeyListRequest{Prefix: "a/b/"}, []string{"key a/b/c"}},
-
-	{"Session.Get", &wire.SessionSpecificRequest{SessionID: "s1"}, []string{"session s1"}},
-	{"Session.List", &wire.SessionSpecificRequest{}, []string{"session"}},
-	{"Session.NodeSessions", &wire.NodeSpecificRequest{Node: "n1"}, []string{"session s1", "end node n1"}},
-
-	{"Catalog.ListNodes", &wire.DCSpecificRequest{}, []string{"node"}},
-	{"Catalog.ListServices", &wire.DCSpecificRequest{}, []string{"new service", "end service", "new instance", "end instance"}},
-	{"Catalog.ServiceList", &wire.DCSpecificRequest{}, []string{"new service", "end service", "new instance", "end instance"}},
-	{"Catalog.ServiceNodes", &wire.ServiceSpecificRequest{ServiceName: "web"}, []string{"service web"}},
-	{"Catalog.AddressOwners", &wire.ServiceSpecificRequest{ServiceAddress: "10.0.0.1"}, []string{"node", "service", "instance"}},
-	{"Catalog.NodeServices", &wire.NodeSpecificRequest{Node: "n1"}, []string{"node n1", "instance n1"}},
-	{"Catalog.NodeServiceList", &wire.NodeSpecificRequest{Node: "n1"}, []string{"node n1", "instance n1"}},
-
-	{"Health.ChecksInState", &wire.ChecksInStateRequest{State: wire.HealthWarning}, []string{"nodecheck"}},
-	{"Health.NodeChecks", &wire.NodeSpecificRequest{Node: "n1"}, []string{"nodecheck n1", "end node n1"}},
-	{"Health.ServiceChecks", &wire.ServiceSpecificRequest{ServiceName: "web"}, []string{"check web", "end service web"}},
-	{"Health.ServiceNodes", &wire.ServiceSpecificRequest{ServiceName: "web"}, []string{"service web", "check web"}},
-	{"Health.ServiceNodesJSON", &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: wire.ServiceSpecificRequest{ServiceName: "web"}}, []string{"service web", "check web"}},
-	{"Health.Failing", &wire.DCSpecificRequest{}, []string{"nodecheck"}}, // the others pass
-
-	{"Internal.NodeInfo", &wire.NodeSpecificRequest{Node: "n1"}, []string{"node n1", "instance n1", "nodecheck n1"}},
-	{"Internal.NodeDump", &wire.DCSpecificRequest{}, []string{"node", "service", "check", "instance", "nodecheck"}},
-	{"Internal.ServiceDump", &wire.ServiceDumpRequest{}, []string{"node", "service", "check", "instance", "nodecheck"}},
-	{"Internal.CatalogOverview", &wire.DCSpecificRequest{}, []string{"node", "service", "check", "instance", "nodecheck"}},
-
-	{"Coordinate.ListNodes", &wire.DCSpecificRequest{}, []string{"coordinate", "end node"}},
-	{"Coordinate.Node", &wire.NodeSpecificRequest{Node: "n1"}, []string{"coordinate n1", "end node n1"}},
-
-	{"PreparedQuery.Get", &wire.PreparedQuerySpecificRequest{QueryID: "q1"}, []string{"query q1"}},
-	{"PreparedQuery.List", &wire.DCSpecificRequest{}, []string{"query"}},
-
-	{"ACL.TokenRead", &wire.ACLTokenReadRequest{TokenID: servertest.RootSecret, TokenIDType: "secret"}, nil}, // it must exist
-	{"ACL.TokenList", &wire.ACLListRequest{}, []string{"token", "policy", "role"}},                           // it shows the names of policies and roles
-	{"ACL.TokenBatchRead", &wire.ACLBatchReadRequest[wire.ACLToken]{IDs: []string{"t1"}}, []string{"token t1"}},
-	{"ACL.PolicyRead", &wire.ACLReadRequest[wire.ACLPolicy]{ID: "p1"}, []string{"policy p1"}},
-	{"ACL.PolicyRead", &wire.ACLReadRequest[wire.ACLPolicy]{Name: "p1"}, []string{"policy p1"}},
-	{"ACL.PolicyList", &wire.ACLListRequest{}, []string{"policy"}},
-	{"ACL.PolicyBatchRead", &wire.ACLBatchReadRequest[wire.ACLPolicy]{IDs: []string{"p1"}}, []string{"policy p1"}},
-	{"ACL.PolicyResolve", &wire.ACLPolicyResolveRequest{PolicyIDs: []string{wire.ACLManagementPolicy}}, nil},
-	{"ACL.RoleRead", &wire.ACLReadRequest[wire.ACLRole]{ID: "r1"}, []string{"role r1"}},
-	{"ACL.RoleRead", &wire.ACLReadRequest[wire.ACLRole]{Name: "r1"}, []string{"role r1"}},
-	{"ACL.RoleList", &wire.ACLListRequest{}, []string{"role", "policy"}},
-	{"ACL.Permitted", &wire.ACLPermittedRequest{Resource: "key"}, []string{"token", "policy", "role"}},
-	{"ACL.RoleBatchRead", &wire.ACLBatchReadRequest[wire.ACLRole]{IDs: []string{"r1"}}, []string{"role r1"}},
-	{"ACL.RoleResolve", &wire.ACLRoleResolveRequest{}, nil},
-	{"ACL.AuthMethodRead", &wire.ACLReadRequest[wire.ACLAuthMethod]{Name: "m1"}, []string{"method m1"}},
-	{"ACL.AuthMethodList", &wire.ACLListRequest{}, []string{"method"}},
-	{"ACL.BindingRuleRead", &wire.ACLReadRequest[wire.ACLBindingRule]{ID: "b1"}, []string{"rule b1"}},
-	{"ACL.BindingRuleList", &wire.ACLListRequest{}, []string{"rule"}},
-
-	{"Secure.Plan", &wire.SecurePlanRequest{}, []string{"plan", "ca", "revocation"}},
-	{"ConnectCA.Roots", &wire.DCSpecificRequest{}, []string{"ca"}},
-	{"Authority.ListTokens", &wire.DCSpecificRequest{}, []string{"jointoken"}},
-	{"Operator.AreaList", &wire.DCSpecificRequest{}, []string{"area"}},
-	{"Takeover.Kept", &wire.MeshDataRequest{What: "service-defaults"}, []string{"kept"}},
-	{"ConfigEntry.Get", &wire.ConfigEntryQuery{Kind: "service-defaults", Name: "a"}, []string{"kept"}},
-	{"ConfigEntry.List", &wire.ConfigEntryQuery{Kind: "service-defaults"}, []string{"kept"}},
-	{"ConfigEntry.ListAll", &wire.ConfigEntryQuery{}, []string{"kept"}},
-	{"Intention.List", &wire.IntentionQuery{}, []string{"kept"}},
-	{"Intention.Get", &wire.IntentionQuery{IntentionID: "a"}, []string{"kept"}},
-	{"Intention.Match", &wire.IntentionQuery{Match: &wire.IntentionMatch{Type: wire.BySource, Entries: []wire.IntentionService{{Name: "a"}}}}, []string{"kept"}},
+// wait is a blocking query, and the writes that must wake it. Other writes must not.
+type wait struct {
+	req wire.ReadRequest
+	// wakes names things of kinds. "key" means all writes of keys, "key a" those of the key a, and "end key a" its deletion.
+	wakes []string
 }
 
-// neverWait has the methods that are made like those in waits, but answer at once.
-var neverWait = []string{"Txn.Read", "Operator.Usage"}
+type methodWait struct {
+	method string
+	wait
+}
+
+// blockingQueries returns the column waits of all methods.
+func blockingQueries() (all []methodWait) {
+	table := methodTable()
+	for _, name := range slices.Sorted(maps.Keys(table)) {
+		for _, w := range table[name].waits {
+			all = append(all, methodWait{name, w})
+		}
+	}
+	return all
+}
 
 // kinds has all kinds of things that can be written, and names of them that differ little. The things
 // of a kind may need those of the kinds before it.
@@ -268,10 +215,10 @@ func (w *waiting) woken() bool {
 	return ran
 }
 
-// waitForAll starts all queries in waits, each at endpoints of its own.
+// waitForAll starts all blocking queries, each at endpoints of its own.
 func waitForAll(ctx context.Context, t *testing.T, r *servertest.FakeRaft) (all []*waiting) {
 	t.Helper()
-	for _, q := range waits {
+	for _, q := range blockingQueries() {
 		w := &waiting{name: fmt.Sprintf("%s, which waits for %q,", q.method, q.wakes), wakes: q.wakes, reads: new(atomic.Int64)}
 		e := servertest.New(r, nil, nil, servertest.Options{Datacenter: "dc1", ACL: access.Settings{Enabled: true}, Reads: w.reads})
 		o := q.req.Options()
@@ -360,12 +307,14 @@ func replaceState(t *testing.T, r *servertest.FakeRaft) {
 	}
 }
 
-// Whoever adds a blocking query must say in waits what wakes it.
+// Whoever adds a blocking query must say in the column waits what wakes it.
 func TestAllBlockingQueriesAreInWaits(t *testing.T) {
 	t.Parallel()
-	listed := slices.Clone(neverWait)
-	for _, q := range waits {
-		listed = append(listed, q.method)
+	var listed []string
+	for name, m := range methodTable() {
+		if len(m.waits) > 0 || m.neverWaits {
+			listed = append(listed, name)
+		}
 	}
 	files, err := filepath.Glob("*.go")
 	inSubfolders, err2 := filepath.Glob("*/*.go")
@@ -383,7 +332,8 @@ func TestAllBlockingQueriesAreInWaits(t *testing.T) {
 		for _, m := range made.FindAllSubmatch(source, -1) {
 			found++
 			if !slices.ContainsFunc(listed, func(name string) bool { return inCode.Replace(name) == string(m[1]) }) {
-				t.Errorf("%s: %s is not in waits", file, m[1])
+				t.Errorf(`%s: %s is a blocking query. Say in its row in methods_test.go what wakes it: waits: []wait{{REQUEST, []string{"node"}}}`,
+					file, m[1])
 			}
 		}
 	}

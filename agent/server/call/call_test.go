@@ -288,25 +288,6 @@ func TestOperatorMethods(t *testing.T) {
 	}
 }
 
-// The client may retry only methods that the server allows to run twice, and no writes.
-func TestWhatRoutersSendAgain(t *testing.T) {
-	e, _ := servertest.Alone(t)
-	writes := map[string]bool{
-		"Catalog.Register": true, "Catalog.Deregister": true, "KVS.Apply": true, "Session.Apply": true, "PreparedQuery.Apply": true, "Txn.Apply": true,
-		"Operator.RaftRemovePeerByAddress": true, "Operator.RaftRemovePeerByID": true, "Operator.TransferLeader": true, "Operator.ForceLeave": true,
-		"Operator.AutopilotSetConfiguration": true, "Internal.EventFire": true, "Agent.Monitor": true, "Authority.CreateToken": true, "Authority.RotateCA": true, "Secure.RotateKeys": true,
-		"ACL.TokenSet": true, "ACL.TokenClone": true, "ACL.TokenDelete": true, "ACL.PolicySet": true, "ACL.RoleSet": true, "ACL.BindingRuleSet": true,
-		"ACL.PolicyDelete": true, "ACL.RoleDelete": true, "ACL.AuthMethodDelete": true, "ACL.BindingRuleDelete": true,
-		"Operator.AreaApply": true, "ACL.Observed": true, "ACL.Login": true, "ACL.Logout": true, "ACL.OIDCCallback": true,
-		"ConfigEntry.Apply": true, "ConfigEntry.Delete": true, "Intention.Apply": true, "ACL.Apply": true,
-	}
-	for name := range e.Table() {
-		if repeatable := wire.Methods[name].Repeatable; repeatable == writes[name] {
-			t.Errorf("%s: sent again after a lost connection: %v", name, repeatable)
-		}
-	}
-}
-
 // Upper and lower case make no difference in the names of datacenters.
 func TestDatacenterInUpperCase(t *testing.T) {
 	e, _ := servertest.Alone(t)

@@ -3,8 +3,6 @@ package call_test
 import (
 	"bytes"
 	"errors"
-	"os"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -120,63 +118,6 @@ func TestWhatCountsAsRead(t *testing.T) {
 	for name, m := range wire.Methods {
 		if m.Counted == wire.Reads && !m.Repeatable {
 			t.Errorf("%s counts as a read", name)
-		}
-	}
-}
-
-// uncounted has the methods that count for no rate, by their item in the manual. The reasons are:
-//   - Under a flood, agents must stay in the cluster and keep their certificates. An operator must still be able to see what is
-//     wrong, repair the cluster, evict a machine and save a snapshot.
-//   - If lookups of rights were refused, acl.down_policy would decide, and a caller could cause that on purpose.
-//   - A join token writes once for each agent. The last use of a token, and more time for it, are written at most once an hour.
-var uncounted = map[string][]string{
-	"Raft, and joining and leaving": {
-		wire.MethodVerificationBegin, wire.MethodVerificationDigests, wire.MethodStatusProbeDisk,
-		wire.MethodStatusRaftStats, wire.MethodAuthorityJoin, wire.MethodAutoConfigInitialConfiguration, wire.MethodACLAgentToken,
-	},
-	"removing a server or a member, and handing over the leadership": {
-		wire.MethodOperatorRaftRemovePeerByAddress, wire.MethodOperatorRaftRemovePeerByID, wire.MethodOperatorForceLeave,
-		wire.MethodOperatorTransferLeader,
-	},
-	"certificates, join tokens, gossip keys and the steps of `lictor secure`": {
-		wire.MethodConnectCARoots, wire.MethodConnectCASign, wire.MethodConnectCASignIntermediate, wire.MethodAutoEncryptSign, wire.MethodAuthorityRenew,
-		wire.MethodAuthorityCreateToken, wire.MethodAuthorityRevokeToken, wire.MethodAuthorityRevoke, wire.MethodAuthorityListTokens,
-		wire.MethodAuthorityTrustDatacenter,
-		wire.MethodAuthorityListMembers, wire.MethodAuthorityKey, wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs,
-		wire.MethodInternalKeyringOperation, wire.MethodSecurePlan, wire.MethodSecureConfirm, wire.MethodSecureAdopt,
-		wire.MethodSecureWANKeys, wire.MethodSecureSet, wire.MethodSecureStatus, wire.MethodSecureGossipKey, wire.MethodSecureKeyPhase,
-		wire.MethodSecureRotateKeys, wire.MethodSecureEvict,
-		wire.MethodRosterEnlist, wire.MethodRosterWrite, wire.MethodRosterStatements, wire.MethodRosterSign,
-	},
-	"the rights of tokens": {
-		wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve, wire.MethodACLGetPolicy, wire.MethodACLObserved,
-		wire.MethodACLNeeds,
-	},
-	"the last use of a token": {wire.MethodACLTokensUsed},
-	"the status of a server, its log and its encryption": {
-		wire.MethodStatusWriteMark, wire.MethodHealthServers,
-		wire.MethodStatusPing, wire.MethodStatusCallerAddress, wire.MethodStatusLeader, wire.MethodStatusPeers, wire.MethodAgentMonitor,
-		wire.MethodInternalAgentInfo, wire.MethodInternalSelfReport, wire.MethodOperatorSelfReports,
-		wire.MethodOperatorAreaTryTLS,
-	},
-}
-
-// A method counts for a rate, or the manual says that it does not.
-func TestWhatIsNotCounted(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/reference/limits.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var listed []string
-	for row, methods := range uncounted {
-		if !strings.Contains(string(page), "\n- "+row+"\n") {
-			t.Errorf("limits.md does not list %q", row)
-		}
-		listed = append(listed, methods...)
-	}
-	for name, m := range wire.Methods {
-		if isListed := slices.Contains(listed, name); isListed != (m.Counted == wire.Uncounted) {
-			t.Errorf("%s: it is listed as not counted: %v; its row in wire.Methods says the opposite", name, isListed)
 		}
 	}
 }
