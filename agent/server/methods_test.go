@@ -138,14 +138,14 @@ func methodTable() map[string]method {
 		},
 		"ACL.TokenClone": {
 			callers:  data,
-			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLToken]{}},
+			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLToken]{}, fails: "does not exist"},
 			examples: called[wire.ACLToken](setting(wire.ACLToken{AccessorID: someToken})...),
 			ignores:  []*fieldList{because("Object -Object.AccessorID -Object.Description", "the clone has the rest from the original")},
 			once:     true,
 		},
 		"ACL.TokenDelete": {
 			callers:  data,
-			token:    need{rules: aclWrite, req: &wire.ACLDeleteRequest[wire.ACLToken]{}},
+			token:    need{rules: aclWrite, req: &wire.ACLDeleteRequest[wire.ACLToken]{}, fails: "does not exist"},
 			examples: deleting[wire.ACLToken](someToken),
 			once:     true,
 		},
@@ -171,13 +171,13 @@ func methodTable() map[string]method {
 		},
 		"ACL.PolicySet": {
 			callers:  data,
-			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLPolicy]{}},
+			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLPolicy]{}, fails: "no Name is set"},
 			examples: called[wire.ACLPolicy](setting(wire.ACLPolicy{Name: "new"})...),
 			once:     true,
 		},
 		"ACL.PolicyDelete": {
 			callers:  data,
-			token:    need{rules: aclWrite, req: &wire.ACLDeleteRequest[wire.ACLPolicy]{}},
+			token:    need{rules: aclWrite, req: &wire.ACLDeleteRequest[wire.ACLPolicy]{}, fails: "does not exist"},
 			examples: deleting[wire.ACLPolicy](somePolicy),
 			once:     true,
 		},
@@ -212,13 +212,13 @@ func methodTable() map[string]method {
 		},
 		"ACL.RoleSet": {
 			callers:  data,
-			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLRole]{}},
+			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLRole]{}, fails: "no Name is set"},
 			examples: called[wire.ACLRole](setting(wire.ACLRole{Name: "new", Policies: policyLinks, ACLIdentities: someIdentities})...),
 			once:     true,
 		},
 		"ACL.RoleDelete": {
 			callers:  data,
-			token:    need{rules: aclWrite, req: &wire.ACLDeleteRequest[wire.ACLRole]{}},
+			token:    need{rules: aclWrite, req: &wire.ACLDeleteRequest[wire.ACLRole]{}, fails: "does not exist"},
 			examples: deleting[wire.ACLRole](someRole),
 			once:     true,
 		},
@@ -262,12 +262,12 @@ func methodTable() map[string]method {
 		},
 		"ACL.AuthMethodSet": {
 			callers:  data,
-			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLAuthMethod]{}},
+			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLAuthMethod]{}, fails: "no Name is set"},
 			examples: called[wire.ACLAuthMethod](setting(wire.ACLAuthMethod{Name: "new", Type: "jwt", Config: jwtSettings})...),
 		},
 		"ACL.AuthMethodDelete": {
 			callers:        data,
-			token:          need{rules: aclWrite, req: &wire.ACLDeleteRequest[wire.ACLAuthMethod]{}},
+			token:          need{rules: aclWrite, req: &wire.ACLDeleteRequest[wire.ACLAuthMethod]{}, fails: "does not exist"},
 			examples:       deleting[wire.ACLAuthMethod]("m"),
 			once:           true,
 			withoutWriteID: "there are several entries",
@@ -287,7 +287,7 @@ func methodTable() map[string]method {
 		},
 		"ACL.BindingRuleSet": {
 			callers: data,
-			token:   need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLBindingRule]{}},
+			token:   need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLBindingRule]{}, fails: "cannot find auth method"},
 			examples: called[wire.ACLBindingRule](setting(wire.ACLBindingRule{
 				AuthMethod: "m", BindType: "templated-policy", BindName: "builtin/service", BindVars: &wire.ACLTemplateVariables{Name: "web"},
 			})...),
@@ -295,7 +295,7 @@ func methodTable() map[string]method {
 		},
 		"ACL.BindingRuleDelete": {
 			callers:  data,
-			token:    need{rules: aclWrite, req: &wire.ACLDeleteRequest[wire.ACLBindingRule]{}},
+			token:    need{rules: aclWrite, req: &wire.ACLDeleteRequest[wire.ACLBindingRule]{}, fails: "does not exist"},
 			examples: deleting[wire.ACLBindingRule](someRule),
 			once:     true,
 		},
@@ -408,8 +408,9 @@ func methodTable() map[string]method {
 			leavesNobodyOut: "an agent asks for itself",
 		},
 		"Authority.CreateToken": {
-			callers:         wire.AllowServer | wire.AllowCLI,
-			token:           need{rules: operatorWrite + `keyring = "read" acl = "write"`, req: &wire.CreateJoinTokenRequest{Server: true}},
+			callers: wire.AllowServer | wire.AllowCLI,
+			token: need{rules: operatorWrite + `keyring = "read" acl = "write"`, req: &wire.CreateJoinTokenRequest{Server: true},
+				fails: "no CA yet"},
 			examples:        partlyCalled(&wire.CreateJoinTokenRequest{}),
 			readsUnseen:     []*fieldList{refusedWithoutCA},
 			once:            true,
@@ -419,7 +420,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.RevokeToken": {
 			callers:         wire.AllowServer | wire.AllowCLI,
-			token:           need{rules: operatorWrite, req: &wire.RevokeJoinTokenRequest{ID: "t"}},
+			token:           need{rules: operatorWrite, req: &wire.RevokeJoinTokenRequest{ID: "t"}, fails: "there is no join token"},
 			examples:        partlyCalled(&wire.RevokeJoinTokenRequest{ID: "t"}),
 			uncounted:       forKeys,
 			leavesNobodyOut: "it is about one join token",
@@ -432,7 +433,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.TrustDatacenter": {
 			callers:         wire.AllowServer | wire.AllowCLI,
-			token:           need{rules: operatorWrite, req: &wire.TrustDatacenterRequest{JoinToken: "token"}},
+			token:           need{rules: operatorWrite, req: &wire.TrustDatacenterRequest{JoinToken: "token"}, fails: "not a join token"},
 			examples:        partlyCalled(&wire.TrustDatacenterRequest{JoinToken: "token"}),
 			uncounted:       forKeys,
 			leavesNobodyOut: "only servers deal with other datacenters",
@@ -472,7 +473,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.RotateCA": {
 			callers:        wire.AllowServer | wire.AllowCLI,
-			token:          need{rules: operatorWrite, req: &wire.RotateCARequest{}},
+			token:          need{rules: operatorWrite, req: &wire.RotateCARequest{}, fails: "no CA yet"},
 			examples:       partlyCalled(&wire.RotateCARequest{}),
 			once:           true,
 			withoutWriteID: "there are several entries",
@@ -480,7 +481,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.DropOldCAs": {
 			callers:   wire.AllowServer | wire.AllowCLI,
-			token:     need{rules: operatorWrite, req: &wire.DropOldCAsRequest{}},
+			token:     need{rules: operatorWrite, req: &wire.DropOldCAsRequest{}, fails: "no CA yet"},
 			examples:  partlyCalled(&wire.DropOldCAsRequest{}),
 			uncounted: forKeys,
 		},
@@ -639,13 +640,13 @@ func methodTable() map[string]method {
 		},
 		"ConnectCA.ConfigurationGet": {
 			callers:  data,
-			token:    need{rules: operatorWrite, req: &wire.DCSpecificRequest{}},
+			token:    need{rules: operatorWrite, req: &wire.DCSpecificRequest{}, fails: "no settings of Consul"},
 			examples: called[wire.CAConfiguration](ofDatacenter),
 			ignores:  []*fieldList{withoutBlocking, aboutServers},
 		},
 		"ConnectCA.SignIntermediate": {
 			callers:   wire.AllowServer | wire.AllowRemoteServer,
-			token:     need{rules: operatorWrite, req: &wire.SignRequest{}},
+			token:     need{rules: operatorWrite, req: &wire.SignRequest{}, fails: "no CA yet"},
 			examples:  partlyCalled(&wire.SignRequest{}),
 			uncounted: forKeys,
 		},
@@ -801,7 +802,7 @@ func methodTable() map[string]method {
 		},
 		"Internal.KeyringOperation": {
 			callers:  withCLI,
-			token:    need{rules: `keyring = "write"`, req: &wire.KeyringRequest{Operation: "none"}}, // the server has no pool
+			token:    need{rules: `keyring = "write"`, req: &wire.KeyringRequest{Operation: "none"}, fails: "invalid keyring operation"}, // the server has no pool
 			examples: partlyCalled(&wire.KeyringRequest{}),
 			ignores: []*fieldList{
 				notFromState,
@@ -812,7 +813,7 @@ func methodTable() map[string]method {
 		},
 		"Internal.EventFire": {
 			callers:        withCLI,
-			token:          need{rules: `event "deploy" { policy = "write" }`, req: &wire.EventFireRequest{Name: "deploy"}},
+			token:          need{rules: `event "deploy" { policy = "write" }`, req: &wire.EventFireRequest{Name: "deploy"}, fails: partMissing},
 			examples:       partlyCalled(&wire.EventFireRequest{}),
 			ignores:        []*fieldList{notFromState},
 			once:           true,
@@ -913,7 +914,7 @@ func methodTable() map[string]method {
 		},
 		"Operator.RaftRemovePeerByID": {
 			callers:        data,
-			token:          need{rules: operatorWrite, req: &wire.RaftRemovePeerRequest{}},
+			token:          need{rules: operatorWrite, req: &wire.RaftRemovePeerRequest{}, fails: "not found in the Raft configuration"},
 			examples:       partlyCalled(&wire.RaftRemovePeerRequest{}),
 			once:           true,
 			withoutWriteID: "Raft makes the entry",
@@ -929,7 +930,7 @@ func methodTable() map[string]method {
 		},
 		"Operator.AutopilotGetConfiguration": {
 			callers:  data,
-			token:    need{rules: operatorRead, req: &wire.DCSpecificRequest{}},
+			token:    need{rules: operatorRead, req: &wire.DCSpecificRequest{}, fails: partMissing},
 			examples: called[wire.AutopilotConfig](ofDatacenter),
 			ignores:  []*fieldList{withoutBlocking, aboutServers},
 		},
@@ -978,13 +979,14 @@ func methodTable() map[string]method {
 		},
 		"Operator.AreaMembers": {
 			callers:  data,
-			token:    need{rules: operatorRead, req: &wire.AreaSpecificRequest{ID: "none"}},
+			token:    need{rules: operatorRead, req: &wire.AreaSpecificRequest{ID: "none"}, fails: "no such network area"},
 			examples: partlyCalled(&wire.AreaSpecificRequest{}),
 			ignores:  []*fieldList{notFromState},
 		},
 		"Operator.AreaJoin": {
-			callers:  data,
-			token:    need{rules: operatorWrite, req: &wire.AreaSpecificRequest{ID: "none", Addresses: []string{"10.0.0.1"}}},
+			callers: data,
+			token: need{rules: operatorWrite, req: &wire.AreaSpecificRequest{ID: "none", Addresses: []string{"10.0.0.1"}},
+				fails: "no such network area"},
 			examples: partlyCalled(&wire.AreaSpecificRequest{ID: someArea, Addresses: []string{"127.0.0.1"}}),
 			ignores:  []*fieldList{notFromState},
 		},
@@ -1015,8 +1017,9 @@ func methodTable() map[string]method {
 		},
 
 		"PreparedQuery.Apply": {
-			callers:  data,
-			token:    need{rules: `query "new" { policy = "write" }`, req: &wire.PreparedQueryRequest{Op: wire.QueryUpdate, Query: newQuery}},
+			callers: data,
+			token: need{rules: `query "new" { policy = "write" }`, req: &wire.PreparedQueryRequest{Op: wire.QueryUpdate, Query: newQuery},
+				fails: "non-existent prepared query"},
 			examples: called[string](&wire.PreparedQueryRequest{Op: wire.QueryCreate, Query: failingOverQuery()}),
 			ignores: []*fieldList{
 				because("Query.TokenAccessor",
@@ -1141,7 +1144,7 @@ func methodTable() map[string]method {
 		},
 		"Secure.Set": {
 			callers:   withCLI,
-			token:     need{rules: operatorWrite, req: &wire.SecureSetRequest{Target: wire.SecureReady}},
+			token:     need{rules: operatorWrite, req: &wire.SecureSetRequest{Target: wire.SecureReady}, fails: "no CA yet"},
 			examples:  partlyCalled(&wire.SecureSetRequest{Target: wire.SecureReady}),
 			uncounted: forKeys,
 		},
@@ -1167,7 +1170,7 @@ func methodTable() map[string]method {
 		},
 		"Secure.RotateKeys": {
 			callers:        wire.AllowClient | wire.AllowServer | wire.AllowCLI,
-			token:          need{rules: `keyring = "write"`, req: &wire.RotateKeysRequest{}},
+			token:          need{rules: `keyring = "write"`, req: &wire.RotateKeysRequest{}, fails: partMissing},
 			examples:       partlyCalled(&wire.RotateKeysRequest{}),
 			once:           true,
 			withoutWriteID: "there are several entries",
@@ -1175,7 +1178,7 @@ func methodTable() map[string]method {
 		},
 		"Secure.Evict": {
 			callers:   wire.AllowServer | wire.AllowCLI,
-			token:     need{rules: operatorWrite + `keyring = "write"`, req: &wire.EvictRequest{Node: "n1"}},
+			token:     need{rules: operatorWrite + `keyring = "write"`, req: &wire.EvictRequest{Node: "n1"}, fails: partMissing},
 			examples:  partlyCalled(&wire.EvictRequest{Node: "n1"}),
 			uncounted: forKeys,
 		},

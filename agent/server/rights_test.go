@@ -77,6 +77,8 @@ type need struct {
 	seen func() (reply any, count func() int)
 	// alternative has other rules, which permit the method without the first ones.
 	alternative string
+	// fails is a part of the error, if the request fails on the server of guarded although the token permits it.
+	fails string
 
 	// A method without rules has one of these.
 	free      bool   // it needs no token
@@ -142,8 +144,12 @@ func everythingBut(t *testing.T, rules string) string {
 	return text
 }
 
+// partMissing is the error of the few methods that need a gossip pool or an authority, which the server of guarded does not have.
+// They get that far only if the token permits the call.
+const partMissing = "the server lacks a part"
+
 // attempt calls a method and reports whether the token did not permit it.
-func attempt(t *testing.T, e *server.Methods, method string, n need, token string) (refused bool) {
+func attempt(t *testing.T, e *server.Methods, method string, n need, token string) (refused bool, err error) {
 	t.Helper()
 	n.req.SetToken(token)
 	var reply any
@@ -151,20 +157,18 @@ func attempt(t *testing.T, e *server.Methods, method string, n need, token strin
 	if n.seen != nil {
 		reply, count = n.seen()
 	}
-	err := func() (err error) {
-		// A few methods need a gossip pool or an authority, which this server does not have. They
-		// get that far only if the token permits the call.
+	err = func() (err error) {
 		defer func() {
 			if recover() != nil {
-				err = nil
+				err = errors.New(partMissing)
 			}
 		}()
 		return e.Call(servertest.Context(t), method, n.req, reply)
 	}()
 	if errors.Is(err, wire.ErrPermissionDenied) || errors.Is(err, wire.ErrACLNotFound) && !errors.Is(err, wire.ErrNoACLObject) {
-		return true
+		return true, err
 	}
-	return n.seen != nil && count() <= 0
+	return n.seen != nil && count() <= 0, err
 }
 
 // Every method is called with tokens of every kind.
@@ -177,8 +181,8 @@ func TestEveryMethodForEveryToken(t *testing.T) {
 		})
 		deleted := servertest.GiveToken(t, r, "deleted", everythingBut(t, ""))
 		known := needs()
-		if attempt(t, e, "KVS.Get", known["KVS.Get"], deleted) {
-			t.Error("the token was refused before it was deleted")
+		if _, err := attempt(t, e, "KVS.Get", known["KVS.Get"], deleted); err != nil {
+			t.Errorf("before the token was deleted: %v", err)
 		}
 		if err := r.FSM.State().ACLTokenDelete(1100, &state.ACLTokenDeleteRequest{TokenIDs: []string{"accessor-deleted"}}); err != nil {
 			t.Fatal(err)
@@ -190,13 +194,16 @@ func TestEveryMethodForEveryToken(t *testing.T) {
 				for how, spell := range spellings {
 					other := n
 					other.req = respell(reflect.ValueOf(n.req), []string{"n1", "web", "old", "a", "q", "q-id", "new", givenSession}, spell).Interface().(wire.WithToken)
-					if !attempt(t, e, method, other, token) && (how == "as it is" || n.seen != nil) {
+					if refused, _ := attempt(t, e, method, other, token); !refused && (how == "as it is" || n.seen != nil) {
 						t.Errorf("%s: permitted with %s token, names in the form %q", method, name, how)
 					}
 				}
 			}
-			if attempt(t, e, method, n, enough) {
+			switch refused, err := attempt(t, e, method, n, enough); {
+			case refused:
 				t.Errorf("%s: refused with %s", method, n.rules)
+			case (err != nil) != (n.fails != "") || !strings.Contains(fmt.Sprint(err), n.fails):
+				t.Errorf("%s is permitted, and returns %v; its token in methods_test.go says fails: %q", method, err, n.fails)
 			}
 		}
 	})
