@@ -2,7 +2,6 @@ package httpapi
 
 import (
 	"crypto/tls"
-	"maps"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -10,54 +9,36 @@ import (
 	"testing"
 
 	"lictor/internal/peercred"
+	"lictor/test/harness/routetable"
 	"lictor/tlsutil"
 )
 
-// Every route says who may use it over plain HTTP. The test has its own list, so that
-// every change must be made twice.
+func TestEveryRouteHasARow(t *testing.T) {
+	routes := new(API).table()
+	for _, r := range routes {
+		if row := routetable.Find(r.path); row.Methods != strings.Join(r.methods, " ") {
+			t.Errorf("%s needs a row with its methods in test/harness/routetable/rows.go. For example:\n"+
+				"{Path: %[1]q, Methods: %q, Access: Anyone, Right: ByServers, NotCompared: OnlyLictor},", r.path, strings.Join(r.methods, " "))
+		}
+	}
+	for _, row := range routetable.Rows {
+		if !slices.ContainsFunc(routes, func(r route) bool { return r.path == row.Path }) {
+			t.Errorf("%s is in test/harness/routetable/rows.go, and is no route", row.Path)
+		}
+	}
+}
+
+// Every route says who may use it over plain HTTP. The tests have their own table, so that every change must be made twice.
 func TestWhoMayUseWhat(t *testing.T) {
 	a, _ := serve(t, Config{}, false)
-	want := map[string]access{
-		"/v1/operator/keyring":                 secrets,
-		"/v1/authority/import":                 authority,
-		"/v1/authority/revoke/":                authority,
-		"/v1/authority/rotate":                 authority,
-		"/v1/authority/finish":                 authority,
-		"/v1/authority/join-token":             authority,
-		"/v1/authority/join-token/":            authority,
-		"/v1/authority/trust":                  authority,
-		"/v1/authority/members":                authority,
-		"/v1/authority/join-tokens":            authority,
-		"/v1/agent/connect/ca/leaf/":           local,
-		"/v1/agent/leave":                      operators,
-		"/v1/agent/force-leave/":               operators,
-		"/v1/agent/join/":                      operators,
-		"/v1/agent/reload":                     operators,
-		"/v1/agent/monitor":                    operators,
-		"/v1/operator/encryption/verify":       operators,
-		"/v1/operator/raft/peer":               operators,
-		"/v1/operator/raft/transfer-leader":    operators,
-		"/v1/operator/autopilot/configuration": operatorWrites,
-		"/v1/operator/area":                    operatorWrites,
-		"/v1/operator/area/":                   operatorWrites,
-		"/v1/operator/keyring/rotate":          operators,
-		"/v1/operator/evict/":                  authority,
-		"/v1/operator/secure":                  operatorWrites,
-		"/v1/operator/secure/lower":            authority,
-		"/v1/snapshot":                         operatorWrites,
-		"/v1/operator/takeover/finish":         operators,
+	values := map[routetable.Access]access{
+		routetable.Anyone: anyone, routetable.Local: local, routetable.Operators: operators,
+		routetable.OperatorWrites: operatorWrites, routetable.Secrets: secrets, routetable.Authority: authority,
 	}
-	got := map[string]access{}
 	for _, row := range a.table() {
-		if row.access == 0 {
-			t.Errorf("%s does not say who may use it", row.path)
+		if want := routetable.Find(row.path).Access; row.access == 0 || row.access != values[want] {
+			t.Errorf("%s has another access than its row in test/harness/routetable/rows.go, which says %q", row.path, want)
 		}
-		if row.access != anyone {
-			got[row.path] = row.access
-		}
-	}
-	if !maps.Equal(got, want) {
-		t.Errorf("for operators are %v, want %v", got, want)
 	}
 	if err := a.checkAccess(httptest.NewRequest(http.MethodGet, "/", nil), &compiledRoute{}, credential{}); err == nil {
 		t.Error("a route that does not say who may use it is open")
@@ -67,15 +48,12 @@ func TestWhoMayUseWhat(t *testing.T) {
 // Of the routes for operators, the group of a unix socket may use those that give out or change no key and no token.
 func TestGroupOfTheSocket(t *testing.T) {
 	a, _ := serve(t, Config{}, false)
-	open := strings.Fields(`/v1/agent/leave /v1/agent/force-leave/ /v1/agent/join/ /v1/agent/reload /v1/agent/monitor
-		/v1/operator/encryption/verify /v1/operator/raft/peer /v1/operator/raft/transfer-leader /v1/operator/autopilot/configuration
-		/v1/operator/area /v1/operator/area/ /v1/operator/takeover/finish`)
 	for _, row := range a.table() {
 		if row.access == anyone || row.access == local { // every user of the machine may use these
 			continue
 		}
-		if err := refuseUser(peercred.User{Socket: true, InSocketGroup: true}, row); (err == nil) != slices.Contains(open, row.path) {
-			t.Errorf("%s: %v", row.path, err)
+		if err := refuseUser(peercred.User{Socket: true, InSocketGroup: true}, row); (err == nil) != routetable.Find(row.path).SocketGroup {
+			t.Errorf("%s: %v; see SocketGroup in test/harness/routetable", row.path, err)
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -11,6 +12,7 @@ import (
 	"lictor/agent/acl/tokens"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/services/checks"
+	"lictor/test/harness/routetable"
 )
 
 // A caller who is no operator may use each route for operators if he sends a token with the right, and in no other case.
@@ -19,11 +21,6 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 	a, _ := serve(t, Config{Backend: f}, false)
 	without, _ := serve(t, Config{}, false)
 	stranger := listener.WithConn(t.Context(), &listener.Conn{Conn: struct{ net.Conn }{}}) // its user is unknown
-	resources := map[string]acl.Resource{
-		"/v1/agent/join/": acl.Agent, "/v1/agent/leave": acl.Agent, "/v1/agent/reload": acl.Agent, "/v1/agent/monitor": acl.Agent,
-		"/v1/operator/keyring": acl.Keyring, "/v1/operator/keyring/rotate": acl.Keyring, "/v1/snapshot": acl.ACL,
-		"/v1/authority/import": acl.ACL, "/v1/agent/connect/ca/leaf/": acl.Service,
-	}
 	everything := acl.Merge(acl.Write, []acl.Rule{{Resource: acl.ACL, Level: acl.Write}})
 	observe := func(*acl.Caller, acl.Permission, bool) {}
 	for secret, change := range map[string]func(*acl.Caller){
@@ -47,10 +44,7 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 				continue
 			}
 			tried++
-			rule := acl.Rule{Resource: acl.Operator, Level: acl.Write}
-			if res, ok := resources[row.path]; ok {
-				rule.Resource = res
-			}
+			rule := acl.Rule{Resource: acl.ParseResource(cmp.Or(routetable.Find(row.path).UnlockedBy, "operator")), Level: acl.Write}
 			rule.Name = map[acl.Resource]string{acl.Agent: "node-0", acl.Service: "web"}[rule.Resource]
 			if method == http.MethodGet && rule.Resource != acl.Service {
 				rule.Level = acl.Read

@@ -22,6 +22,7 @@ import (
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/redact"
 	"lictor/test/harness/expect"
+	"lictor/test/harness/routetable"
 )
 
 func openAuditAt(t *testing.T, path string, isSecret func(string) bool) *audit.Log {
@@ -102,7 +103,7 @@ func checkAudit(t *testing.T, cases func(*API) []auditCase) {
 	}
 	log, text := openAudit(t, nil)
 	a, addr := serve(t, Config{Backend: f, Audit: log}, false)
-	all, withID := cases(a), strings.NewReplacer("$ID", objectID).Replace
+	all, withID := cases(a), strings.NewReplacer("$ID", objectID, "$FINGERPRINT", redact.Fingerprint(objectID)).Replace
 	for _, c := range all {
 		method, path, _ := strings.Cut(withID(c.request), " ")
 		resp := do(t, method, "http://"+addr+path, withID(c.body))
@@ -155,44 +156,12 @@ func TestAuditNamesEveryOperationOfATransaction(t *testing.T) {
 
 func TestAuditNamesTheObjectOfEveryWrite(t *testing.T) {
 	t.Parallel()
-	const key, gossipKey = `{"Key":"cg8StVXbQJ0gPvMd9o7yrg=="}`, `"gossip-key","name":"`
-	cases := []auditCase{
-		{"PUT /v1/agent/join/192.0.2.1", "", "join/192.0.2.1"},
-		{"PUT /v1/agent/token/default", "{}", "token/default"},
-		{"PUT /v1/agent/service/register", `{"Name":"db"}`, `"service","name":"db"`},
-		{"PUT /v1/agent/check/register", `{"Name":"disk","TTL":"1h"}`, `"check","name":"disk"`},
-		{"PUT /v1/catalog/register", `{"Datacenter":"dc2","Node":"db","ID":"$ID","Check":{"Name":"disk"}}`, `"dc2" "db" "$ID" "disk"`},
-		{"PUT /v1/catalog/deregister", `{"Datacenter":"dc2","Node":"db","ServiceID":"$ID"}`, `"dc2" "db" "$ID"`},
-		{"PUT /v1/coordinate/update", `{"Node":"db","Coord":{}}`, `"node","name":"db"`},
-		{"PUT /v1/kv/a?acquire=$ID", "", `kv/a "session","name":"$ID"`},
-		{"PUT /v1/txn", `[{"KV":{"Verb":"set","Key":"a"}}]`, `"key","name":"a"`},
-		{"PUT /v1/session/create", "", `"session","name":"$ID"`},
-		{"POST /v1/query", `{}`, `"query" hidden:` + redact.Fingerprint(objectID)},
-		{"PUT /v1/query/$ID", `{}`, `"query" hidden:` + redact.Fingerprint(objectID)},
-		{"DELETE /v1/query/$ID", "", `"query","name":"$ID"`},
-		{"POST /v1/operator/keyring", key, gossipKey}, {"PUT /v1/operator/keyring", key, gossipKey},
-		{"DELETE /v1/operator/keyring", key, gossipKey},
-		{"DELETE /v1/operator/raft/peer?id=$ID", "", `"server","name":"$ID"`},
-		{"POST /v1/operator/raft/transfer-leader?id=$ID", "", `"server","name":"$ID"`},
-		{"POST /v1/operator/area", `{"PeerDatacenter":"dc2"}`, `"dc2" "$ID"`},
-		{"PUT /v1/operator/area/$ID/join", `["192.0.2.1"]`, `$ID/join "192.0.2.1"`},
-		{"PUT /v1/operator/secure", `{"Target":"strict"}`, `"strict"`}, {"PUT /v1/operator/secure/lower", `{"Target":"plain"}`, `"plain"`},
-		{"PUT /v1/authority/join-token", "", `"join-token","name":"id1"`},
-		{"DELETE /v1/authority/join-token/id2", "", `"join-token","name":"id2"`},
-		{"PUT /v1/acl/bootstrap", "", `"token","name":"$ID"`},
-		{"POST /v1/acl/login", "{}", `"token","name":"$ID"`}, {"POST /v1/acl/oidc/callback", "{}", `"token","name":"$ID"`},
-		{"PUT /v1/acl/token", `{"AccessorID":"$ID"}`, `"token","name":"$ID"`},
-		{"PUT /v1/acl/token/$ID", "{}", `"token","name":"$ID"`}, {"DELETE /v1/acl/token/$ID", "", `"token","name":"$ID"`},
-		{"PUT /v1/acl/policy", `{"Name":"shop"}`, `"policy","name":"shop"`}, {"PUT /v1/acl/role", `{"Name":"shop"}`, `"role","name":"shop"`},
-		{"PUT /v1/acl/auth-method", `{"Name":"ci"}`, `"auth-method","name":"ci"`},
-		{"PUT /v1/acl/binding-rule", `{"AuthMethod":"ci"}`, `"auth-method","name":"ci"`},
+	var cases []auditCase
+	for _, row := range routetable.Rows {
+		for _, c := range row.Audit {
+			cases = append(cases, auditCase{c.Request, c.Body, c.Want})
+		}
 	}
-	// These change the agent, the cluster or the caller's token as a whole, or nothing.
-	withoutObject := strings.Fields(`/v1/agent/leave /v1/agent/reload /v1/agent/maintenance /v1/snapshot /v1/operator/takeover/finish
-		/v1/operator/keyring/rotate /v1/operator/encryption/verify /v1/operator/autopilot/configuration /v1/authority/import
-		/v1/authority/rotate /v1/authority/finish /v1/authority/trust /v1/acl/logout /v1/acl/login/renew /v1/acl/oidc/auth-url /v1/internal/acl/authorize
-		/v1/acl/templated-policy/preview/ /v1/config /v1/config/ /v1/connect/intentions /v1/connect/intentions/
-		/v1/connect/ca/configuration`)
 	checkAudit(t, func(a *API) []auditCase {
 		var deregistrations []auditCase // they come last, because other routes need the service and the check
 		for _, row := range a.table() {
@@ -203,14 +172,11 @@ func TestAuditNamesTheObjectOfEveryWrite(t *testing.T) {
 				})
 				inPath := auditCase{method + " " + row.path + "$ID?enable=true", `{}`, `"endpoint":"` + row.path + `$ID"`}
 				switch {
-				case method == http.MethodGet, hasCase, slices.Contains(withoutObject, row.path):
+				case method == http.MethodGet, hasCase, routetable.Find(row.path).NoObject:
 				case !strings.HasSuffix(row.path, "/"):
-					t.Errorf("%s %s has no case", method, row.path)
+					t.Errorf("%s %s needs Audit or NoObject in its row in test/harness/routetable/rows.go", method, row.path)
 				case strings.HasSuffix(row.path, "/deregister/"):
 					deregistrations = append(deregistrations, inPath)
-				case row.path == checkUpdatePath:
-					inPath.body = `{"Status":"passing"}`
-					fallthrough
 				default:
 					cases = append(cases, inPath)
 				}

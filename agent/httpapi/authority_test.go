@@ -10,6 +10,7 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/routetable"
 	"lictor/tlsutil"
 )
 
@@ -170,18 +171,13 @@ func TestRoutesOfServersOnAClientAgent(t *testing.T) {
 	f := newFake(t, 1)
 	f.client = true
 	_, addr := serve(t, Config{Backend: f}, false)
-	for request, what := range map[string]string{
-		"PUT /v1/authority/rotate":          "change its CA",
-		"PUT /v1/authority/finish":          "change its CA",
-		"PUT /v1/authority/revoke/n":        "revoke its certificates",
-		"PUT /v1/authority/join-token":      "manage its join tokens",
-		"DELETE /v1/authority/join-token/x": "manage its join tokens",
-		"PUT /v1/authority/trust":           "trust another datacenter",
-		"GET /v1/authority/members":         "list its roster",
-		"GET /v1/authority/join-tokens":     "manage its join tokens",
-		"PUT /v1/operator/evict/n":          "evict a machine",
-	} {
-		answerHas(t, addr, request, 403, "only the servers of a datacenter "+what)
+	for _, row := range routetable.Rows {
+		if row.OnlyServers == "" {
+			continue
+		}
+		for _, r := range row.Requests() {
+			answerHas(t, addr, r.Method+" "+strings.ReplaceAll(r.Path, "{}", "n"), 403, "only the servers of a datacenter "+row.OnlyServers)
+		}
 	}
 	golden{"PUT", "/v1/authority/finish", "{", 400, ""}.check(t, addr)
 }

@@ -1,23 +1,13 @@
 package httpapi
 
 import (
+	"net/http"
 	"os"
 	"regexp"
-	"strings"
 	"testing"
-)
 
-// notCompared matches the routes that cannot be compared with Consul's.
-var notCompared = regexp.MustCompile(`^(` + strings.Join([]string{
-	// Only Lictor has these.
-	`\w+ /v1/(authority|snapshot/backup|operator/(encryption|secure|evict|takeover|keyring/rotate)).*`,
-	`\w+ /v1/(agent/encryption|health/failing|acl/(report|permitted|login/renew))`,
-	// Only Consul Enterprise has these.
-	`\w+ /v1/(operator/area|acl/oidc/).*`,
-	// These only say that Lictor lacks the feature.
-	`(PUT|POST|DELETE) /v1/(config|connect/intentions|connect/ca/configuration)/?`, `GET /v1/operator/features`,
-	`GET /v1/(peerings|(ex|im)ported-services|health/ingress/|.*gateway.*)`,
-}, "|") + `)$`)
+	"lictor/test/harness/routetable"
+)
 
 // The tables from which test/consul/routes generates its requests have each method of each route that Consul has, too.
 func TestRoutesAreComparedWithConsul(t *testing.T) {
@@ -37,8 +27,10 @@ func TestRoutesAreComparedWithConsul(t *testing.T) {
 	}
 	for _, row := range a.table() {
 		for _, method := range row.methods {
-			if route := method + " " + row.path; compared[route] == notCompared.MatchString(route) {
-				t.Errorf("%s must be either in test/consul/routes/testdata or in notCompared", route)
+			reason := routetable.Find(row.path).NotCompared
+			wanted := reason == "" || reason == routetable.OnlyReads && method == http.MethodGet
+			if route := method + " " + row.path; compared[route] != wanted {
+				t.Errorf("%s needs either a request in test/consul/routes/testdata, or NotCompared in test/harness/routetable/rows.go", route)
 			}
 		}
 	}

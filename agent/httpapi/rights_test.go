@@ -12,6 +12,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
 	"lictor/rpc/wire"
+	"lictor/test/harness/routetable"
 )
 
 // fakeTokens implements Tokens. The zero value has no access control.
@@ -79,54 +80,19 @@ func controlled(t testing.TB, n int) *fake {
 	return f
 }
 
-// Every route says who decides about the token of a request. The test has its own list, so that
+// Every route says who decides about the token of a request. The tests have their own table, so that
 // every change must be made twice.
 func TestWhatATokenMustPermit(t *testing.T) {
 	a, _ := serve(t, Config{}, false)
-	want := map[right]string{
-		noRightNeeded: `/v1/agent/version /v1/catalog/datacenters /v1/connect/ca/roots /v1/agent/connect/ca/roots /v1/coordinate/datacenters
-			/v1/status/leader /v1/status/peers /v1/acl/bootstrap /v1/acl/login /v1/acl/oidc/auth-url /v1/acl/oidc/callback
-			/v1/acl/replication`,
-		agentRights: `/v1/agent/self /v1/agent/join/ /v1/agent/encryption /v1/agent/leave /v1/agent/reload /v1/agent/monitor
-			/v1/agent/metrics /v1/agent/metrics/stream /v1/agent/token/`,
-		nodeRights:     `/v1/agent/maintenance`,
-		operatorRights: `/v1/agent/host /v1/agent/force-leave/ /v1/authority /v1/operator/encryption/verify /v1/operator/features`,
-		aclRights:      `/v1/authority/import /v1/acl/templated-policies /v1/acl/templated-policy/name/`,
-		byHandler: `/v1/agent/members /v1/agent/services /v1/agent/service/ /v1/agent/service/register /v1/agent/service/deregister/
-			/v1/agent/service/maintenance/ /v1/agent/checks /v1/agent/check/register /v1/agent/check/deregister/ /v1/agent/check/pass/
-			/v1/agent/check/warn/ /v1/agent/check/fail/ /v1/agent/check/update/ /v1/agent/health/service/id/ /v1/agent/health/service/name/
-			/v1/agent/connect/ca/leaf/ /v1/event/list /v1/event/fire/ /v1/acl/templated-policy/preview/`,
-		byServers: `/v1/catalog/register /v1/catalog/deregister /v1/catalog/nodes /v1/catalog/services /v1/catalog/service/
-			/v1/catalog/node/ /v1/catalog/node-services/ /v1/health/node/ /v1/health/checks/ /v1/health/state/ /v1/health/service/ /v1/health/failing
-			/v1/kv/ /v1/txn /v1/authority/rotate /v1/authority/finish /v1/authority/revoke/ /v1/authority/trust /v1/authority/join-token
-			/v1/authority/join-token/ /v1/authority/join-tokens /v1/authority/members /v1/session/create /v1/session/destroy/ /v1/session/renew/
-			/v1/session/info/ /v1/session/list /v1/session/node/ /v1/query /v1/query/ /v1/coordinate/nodes /v1/coordinate/node/
-			/v1/coordinate/update /v1/operator/keyring /v1/operator/keyring/rotate /v1/operator/evict/ /v1/operator/raft/configuration
-			/v1/operator/raft/peer /v1/operator/raft/transfer-leader /v1/operator/autopilot/configuration /v1/operator/autopilot/health
-			/v1/operator/autopilot/state /v1/operator/usage /v1/operator/area /v1/operator/area/ /v1/operator/encryption /v1/operator/secure /v1/operator/secure/lower
-			/v1/snapshot /v1/snapshot/backups /v1/snapshot/backup/ /v1/internal/ui/nodes /v1/internal/ui/node/ /v1/internal/ui/services /v1/internal/ui/catalog-overview
-			/v1/internal/acl/authorize /v1/acl/report /v1/acl/permitted /v1/acl/logout /v1/acl/login/renew /v1/acl/tokens /v1/acl/token /v1/acl/token/ /v1/acl/policies /v1/acl/policy
-			/v1/acl/policy/ /v1/acl/policy/name/ /v1/acl/roles /v1/acl/role /v1/acl/role/ /v1/acl/role/name/ /v1/acl/auth-methods
-			/v1/acl/auth-method /v1/acl/auth-method/ /v1/acl/binding-rules /v1/acl/binding-rule /v1/acl/binding-rule/
-			/v1/connect/ca/configuration /v1/connect/intentions /v1/connect/intentions/ /v1/connect/intentions/match /v1/connect/intentions/check
-			/v1/config /v1/config/ /v1/operator/takeover/finish /v1/catalog/connect/ /v1/health/connect/ /v1/peerings /v1/exported-services
-			/v1/imported-services /v1/health/ingress/ /v1/catalog/gateway-services/ /v1/internal/ui/gateway-services-nodes/
-			/v1/internal/ui/gateway-intentions/ /v1/internal/federation-states/mesh-gateways`,
-	}
-	known := map[string]right{}
-	for r, paths := range want {
-		for _, path := range strings.Fields(paths) {
-			known[path] = r
-		}
+	values := map[routetable.Right]right{
+		routetable.NoRightNeeded: noRightNeeded, routetable.ByServers: byServers, routetable.ByHandler: byHandler,
+		routetable.AgentRights: agentRights, routetable.NodeRights: nodeRights, routetable.OperatorRights: operatorRights,
+		routetable.ACLRights: aclRights,
 	}
 	for _, row := range a.table() {
-		if r, ok := known[row.path]; !ok || r != row.right {
-			t.Errorf("%s has the right %+v, the test wants %+v", row.path, row.right, r)
+		if want := routetable.Find(row.path).Right; want == "" || row.right != values[want] {
+			t.Errorf("%s has another right than its row in test/harness/routetable/rows.go, which says %q", row.path, want)
 		}
-		delete(known, row.path)
-	}
-	if len(known) > 0 {
-		t.Errorf("there are no routes for %v", known)
 	}
 	for _, r := range []right{{}, {by: 99}, {resource: acl.Agent}} {
 		if err := a.authorize(&request{Request: httptest.NewRequest(http.MethodGet, "/", nil), row: &compiledRoute{route: route{right: r}}}); err == nil {

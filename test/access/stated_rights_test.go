@@ -11,9 +11,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"unicode"
 
 	"lictor/agent/acl"
 	"lictor/test/harness"
+	"lictor/test/harness/routetable"
 )
 
 // statedRoute is one method of a route in the manual.
@@ -57,25 +59,10 @@ var hideSilently = []string{"GET /v1/session/info/ID", "GET /v1/query"}
 
 const unknownID = "11111111-2222-3333-4444-555555555555"
 
-// validRequests has the query string and the body for the requests that are checked for mistakes before their token is.
-var validRequests = map[string]struct{ query, body string }{
-	"PUT /v1/agent/service/register":       {body: `{"Name": "other"}`},
-	"PUT /v1/agent/service/maintenance/ID": {query: "&enable=false"},
-	"PUT /v1/agent/check/register":         {body: `{"Name": "other", "TTL": "1h", "ServiceID": "web"}`},
-	"PUT /v1/agent/check/update/ID":        {body: `{"Status": "critical"}`},
-	"PUT /v1/catalog/register":             {body: `{"Node": "other", "Address": "127.0.0.1"}`},
-	"PUT /v1/catalog/deregister":           {body: `{"Node": "other"}`},
-	"PUT /v1/txn":                          {body: `[{"KV": {"Verb": "set", "Key": "a"}}]`},
-	"POST /v1/query":                       {body: `{"Name": "other", "Service": {"Service": "web"}}`},
-	"PUT /v1/query/ID":                     {body: `{"Name": "web", "Service": {"Service": "web"}}`},
-	"PUT /v1/coordinate/update":            {body: `{"Node": "server", "Coord": {"Vec": [0, 0, 0, 0, 0, 0, 0, 0]}}`},
-	"POST /v1/operator/keyring":            {body: `{"Key": "` + harness.GossipKey + `"}`},
-	"PUT /v1/operator/keyring":             {body: `{"Key": "` + harness.GossipKey + `"}`},
-	"DELETE /v1/operator/keyring":          {body: `{"Key": "` + harness.GossipKey + `"}`},
-	"DELETE /v1/operator/raft/peer":        {query: "&id=" + unknownID},
-	"POST /v1/operator/area":               {body: `{"PeerDatacenter": "dc3", "UseTLS": true}`},
-	"PUT /v1/operator/secure":              {body: `{"Target": "plain"}`},
-	"PUT /v1/operator/secure/lower":        {body: `{"Target": "plain"}`},
+// sampleFor returns the query string and the body for a request of the manual, from the route's row.
+func sampleFor(request string) routetable.Sample {
+	method, path, _ := strings.Cut(request, " ")
+	return routetable.Find(strings.TrimRightFunc(path, unicode.IsUpper)).Samples[method]
 }
 
 // The rights that the manual names for a route are enough, and each of them is necessary.
@@ -111,11 +98,11 @@ func TestRightsAsStated(t *testing.T) {
 			tokens[rules] = create(t, a, "PUT", "/v1/acl/token", fmt.Sprintf(`{"Policies": [{"ID": %q}]}`, policy.ID)).SecretID
 		}
 		method, path, _ := strings.Cut(names.Replace(request), " ")
-		valid := validRequests[request]
+		valid := sampleFor(request)
 		if method != http.MethodGet {
-			valid.body = cmp.Or(valid.body, "{}")
+			valid.Body = cmp.Or(valid.Body, "{}")
 		}
-		answer, header, err := a.Request(t.Context(), method, path+"?token="+tokens[rules]+valid.query, []byte(valid.body))
+		answer, header, err := a.Request(t.Context(), method, path+"?token="+tokens[rules]+valid.Query, []byte(valid.Body))
 		if _, answered := errors.AsType[*harness.StatusError](err); err != nil && !answered {
 			t.Fatalf("%s: %v", request, err)
 		}
@@ -136,8 +123,13 @@ func TestRightsAsStated(t *testing.T) {
 				t.Errorf("%s does not need %s: %v", route.request, right, err)
 			}
 		}
-		if refused, err := try(route.request, route.rights); refused {
+		refused, err := try(route.request, route.rights)
+		failure, failed := errors.AsType[*harness.StatusError](err)
+		switch {
+		case refused:
 			t.Errorf("%s needs more than %v: %v", route.request, route.rights, err)
+		case failed && failure.Code != sampleFor(route.request).Fails:
+			t.Errorf("%s fails although it is permitted: %v. See Samples in test/harness/routetable", route.request, err)
 		}
 	}
 }

@@ -4,22 +4,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"testing"
 
 	"lictor/test/harness"
+	"lictor/test/harness/routetable"
 )
-
-// routesOfOperators change the agent or the cluster. {} stands for a name.
-var routesOfOperators = [][2]string{
-	{"PUT", "/v1/agent/leave"}, {"PUT", "/v1/agent/reload"}, {"PUT", "/v1/agent/maintenance?enable=true"}, {"PUT", "/v1/agent/force-leave/{}"}, {"PUT", "/v1/agent/join/127.0.0.1"},
-	{"PUT", "/v1/agent/token/default"}, {"PUT", "/v1/operator/evict/{}"}, {"PUT", "/v1/operator/secure"}, {"PUT", "/v1/operator/secure/lower"}, {"PUT", "/v1/operator/keyring/rotate"},
-	{"POST", "/v1/operator/raft/transfer-leader"}, {"PUT", "/v1/operator/takeover/finish"}, {"PUT", "/v1/snapshot"}, {"POST", "/v1/operator/area"},
-	{"PUT", "/v1/acl/bootstrap"}, {"PUT", "/v1/acl/token"}, {"PUT", "/v1/acl/policy"}, {"PUT", "/v1/acl/role"}, {"PUT", "/v1/acl/auth-method"}, {"PUT", "/v1/acl/binding-rule"},
-	{"DELETE", "/v1/acl/token/{}"}, {"DELETE", "/v1/acl/policy/{}"}, {"POST", "/v1/acl/login"}, {"POST", "/v1/acl/logout"},
-}
 
 // Callers without a token, and with one that permits one small thing, try all routes of an agent about things that are not
 // theirs. Nothing changes.
@@ -66,11 +58,18 @@ func TestStrangersChangeNothing(t *testing.T) {
 	})
 	before := state()
 
-	routes, withBody := slices.Clone(routesOfOperators), map[string]bool{}
-	for _, row := range routesOfState {
-		routes = append(routes, [2]string{row.method, row.path})
-		withBody[row.path] = row.json
+	var routes, deregistrations []routetable.Request
+	for _, row := range routetable.Rows {
+		for _, r := range row.Requests() {
+			switch {
+			case strings.Contains(r.Path, "/deregister"):
+				deregistrations = append(deregistrations, r)
+			case row.NoBadInput == "" || r.Method != http.MethodGet:
+				routes = append(routes, r)
+			}
+		}
 	}
+	routes = append(routes, deregistrations...) // they come last, so that the weak token removes the service that it may register
 	bodies := []string{"",
 		`{"Node":%[1]q,"Address":"10.0.0.8","ServiceID":%[1]q,"CheckID":%[1]q,"Name":%[1]q,"ID":%[1]q,"Status":"critical"}`,
 		`{"Node":"ext","ServiceID":%[1]q}`, `{"Node":"ext","CheckID":%[1]q}`,
@@ -79,6 +78,7 @@ func TestStrangersChangeNothing(t *testing.T) {
 		`[{"Service":{"Verb":"delete","Node":"ext","Service":{"ID":%[1]q}}}]`, `[{"Check":{"Verb":"delete","Check":{"Node":"ext","CheckID":%[1]q}}}]`,
 		`[{"KV":{"Verb":"delete","Key":%[1]q}}]`, `[{"Session":{"Verb":"delete","Session":{"ID":%[1]q}}}]`, `[{"Node":{"Verb":"delete","Node":{"Node":%[1]q}}}]`,
 	}
+	sent := map[[3]string]bool{} // many requests contain no name
 	for _, name := range []string{"db-1", "db-ttl", "disk", "ext", "mail", "ping", "secret/app", session, query, a.Name} {
 		spellings := []string{name, strings.ToUpper(name), " " + name + " "}
 		if testing.Short() {
@@ -87,16 +87,19 @@ func TestStrangersChangeNothing(t *testing.T) {
 		for _, spelled := range spellings {
 			for _, token := range []string{"anonymous", weak} {
 				for _, row := range routes {
-					path := strings.ReplaceAll(row[1], "{}", strings.ReplaceAll(url.PathEscape(spelled), "%2F", "/"))
+					path := strings.ReplaceAll(row.Path, "{}", strings.ReplaceAll(url.PathEscape(spelled), "%2F", "/"))
 					path += map[bool]string{true: "&", false: "?"}[strings.Contains(path, "?")] + "token=" + token
 					for _, body := range bodies {
 						if body != "" {
 							body = fmt.Sprintf(body, spelled)
 						}
-						if body != "" && !withBody[row[1]] {
+						if body != "" && !row.JSON {
 							continue
 						}
-						_, _ = a.Do(row[0], path, []byte(body)) // most are refused
+						if request := [3]string{row.Method, path, body}; !sent[request] {
+							sent[request] = true
+							_, _ = a.Do(row.Method, path, []byte(body)) // most are refused
+						}
 					}
 				}
 				if after := state(); after != before {
