@@ -218,9 +218,7 @@ func TestAMemberAdvertisesAnotherAddress(t *testing.T) {
 				mover.Shutdown()
 				c.Advertise = netip.AddrPortFrom(newIP(), 8301)
 				mover = open(t, c)
-				network.mu.Lock()
-				network.hosts[c.Advertise] = network.hosts[c.Bind]
-				network.mu.Unlock()
+				network.Forward(c.Advertise, c.Bind)
 				join(t, mover, p)
 				time.Sleep(2 * mover.serf().DefaultQueryTimeout())
 				if hasStopped(mover) || !isAliveAt(p, "mover", c.Advertise) {

@@ -611,9 +611,9 @@ func TestFloodJoinsOnlyMissingServers(t *testing.T) {
 		wantJoins := func(when string, want int64) {
 			t.Helper()
 			synctest.Wait()
-			before := network.streams.Load()
+			before := network.Conns.Load()
 			complete := flood(t.Context(), lan, wan, &loglimit.Streak{})
-			if got := network.streams.Load() - before; got != want || !complete {
+			if got := network.Conns.Load() - before; got != want || !complete {
 				t.Errorf("%s: %d joins, want %d; complete: %t", when, got, want, complete)
 			}
 		}

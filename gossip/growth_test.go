@@ -49,6 +49,10 @@ func learnSilently(p *Pool, list []byte) {
 // allocatedByNews returns the bytes that one member of a pool allocates for each kind of news about another member.
 func allocatedByNews(t *testing.T, size int) map[string]uint64 {
 	network := newSimulated()
+	sender, err := network.ListenPacket(simulatedAddr(1))
+	if err != nil {
+		t.Fatal(err)
+	}
 	p := network.member(t, 0)
 	defer time.Sleep(time.Minute) // memberlist leaves suspicions behind
 	defer p.Shutdown()
@@ -93,7 +97,7 @@ func allocatedByNews(t *testing.T, size int) map[string]uint64 {
 			time.Sleep(time.Microsecond) // memberlist reserves the name of a failed member for a nanosecond
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			network.host(simulatedAddr(0)).packets <- packet{news.packet, simulatedAddr(1)}
+			sender.WriteToUDPAddrPort(news.packet, simulatedAddr(0))
 			synctest.Wait()
 			runtime.ReadMemStats(&after)
 			if i == 0 {

@@ -28,7 +28,7 @@ func TestFewMembersTryAFailedOne(t *testing.T) {
 			p.memberlistConfig.Events.NotifyJoin(node)
 			p.memberlistConfig.Events.NotifyLeave(node)
 			p.reconnectFor(encryptionChanged)
-			if tries := network.streams.Load(); tries != want {
+			if tries := network.Conns.Load(); tries != want {
 				t.Errorf("one of %d members tries %d times, want %d", size, tries, want)
 			}
 		}

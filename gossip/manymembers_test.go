@@ -94,7 +94,7 @@ func startTogether(t *testing.T, n int, within time.Duration) {
 		t.Errorf("10 s after the last start members do not see others in %d cases", pairs)
 	}
 	t.Logf("%d members see each other %s after the last start; %d packets, %d streams, %d KB in packets",
-		n, time.Since(begin), s.packets.Load(), s.streams.Load(), s.bytes.Load()>>10)
+		n, time.Since(begin), s.Packets.Load(), s.Conns.Load(), s.PacketBytes.Load()>>10)
 }
 
 // Each row has the number of members in each second, and the seconds in which a push/pull

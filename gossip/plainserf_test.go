@@ -3,6 +3,7 @@ package gossip
 import (
 	"crypto/fips140"
 	"encoding/base64"
+	"errors"
 	"io"
 	"log"
 	"maps"
@@ -84,7 +85,7 @@ func (p *plainTransport) DialTimeout(addr string, timeout time.Duration) (net.Co
 
 func (p *plainTransport) PacketCh() <-chan *memberlist.Packet { p.read.Store(true); return p.packets }
 func (p *plainTransport) StreamCh() <-chan net.Conn           { p.read.Store(true); return p.streams }
-func (p *plainTransport) Shutdown() error                     { return p.listener.Close() }
+func (p *plainTransport) Shutdown() error                     { return errors.Join(p.listener.Close(), p.socket.Close()) }
 
 // plainConfig returns the configuration of a Serf with this key, which may be nil.
 func plainConfig(t *testing.T, name string, key []byte) (*serf.Config, *plainTransport) {

@@ -288,7 +288,7 @@ func TestProbeOfSomethingElse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { streams.Close() })
+		t.Cleanup(func() { streams.Close(); packets.Close() })
 		return streams, packets, at
 	}
 	for name, answer := range map[string]func([]byte) []byte{

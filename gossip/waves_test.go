@@ -102,7 +102,7 @@ func (w *wavePool) timeUntil(is func(*Pool) bool) time.Duration {
 // measure calls change, which returns when all members know of the change. It then waits until the pool is quiet, and adds a row.
 func (w *wavePool) measure(what string, change func()) (untilQuiet time.Duration) {
 	begun := time.Now()
-	packets, inPackets, inStreams := w.net.packets.Load(), w.net.bytes.Load(), w.net.streamBytes.Load()
+	packets, inPackets, inStreams := w.net.Packets.Load(), w.net.PacketBytes.Load(), w.net.ConnBytes.Load()
 	var known atomic.Int64
 	go func() {
 		change()
@@ -111,11 +111,11 @@ func (w *wavePool) measure(what string, change func()) (untilQuiet time.Duration
 	n := int64(len(w.members))
 	var row string
 	for busyAt := begun; known.Load() == 0 || time.Since(busyAt) < quietFor; {
-		before := w.net.bytes.Load()
+		before := w.net.PacketBytes.Load()
 		time.Sleep(time.Second)
-		if w.net.bytes.Load()-before >= quietBytes*n || row == "" {
+		if w.net.PacketBytes.Load()-before >= quietBytes*n || row == "" {
 			busyAt, untilQuiet = time.Now(), time.Since(begun)
-			row = fmt.Sprintf("%d\t%d\t%d", (w.net.packets.Load()-packets)/n, (w.net.bytes.Load()-inPackets)/n>>10, (w.net.streamBytes.Load()-inStreams)/n>>10)
+			row = fmt.Sprintf("%d\t%d\t%d", (w.net.Packets.Load()-packets)/n, (w.net.PacketBytes.Load()-inPackets)/n>>10, (w.net.ConnBytes.Load()-inStreams)/n>>10)
 		}
 		if untilQuiet > waveLimit {
 			break

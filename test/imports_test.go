@@ -69,7 +69,7 @@ var arrows = []struct {
 	{"lictor/agent/server/leader", []string{"lictor/agent/telemetry/health", "lictor/agent/members", "lictor/agent/server/consensus", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/gossip", "lictor/rpc", "lictor/version"}, "the leader's duties do not depend on who calls the servers"},
 	{"lictor/agent/server/snapshots", []string{"lictor/agent/acl", "lictor/agent/server/access", "lictor/agent/server/call", "lictor/agent/server/consensus", "lictor/agent/server/fsm", "lictor/agent/server/state", "lictor/rpc"}, "a snapshot has the whole state, whatever it means"},
 	{"lictor/agent/server/takeover", []string{"lictor/agent/acl", "lictor/agent/members", "lictor/agent/server/call", "lictor/agent/server/fsm", "lictor/agent/server/snapshots/archive", "lictor/agent/server/state", "lictor/rpc"}, "it goes away with the last cluster of another program"},
-	{"lictor/agent/server/servertest", []string{"lictor/test/harness/expect", "lictor/agent/server", "lictor/agent/acl", "lictor/agent/members", "lictor/agent/identity/authority", "lictor/agent/identity/roster", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "only tests use it"},
+	{"lictor/agent/server/servertest", []string{"lictor/test/harness/expect", "lictor/test/harness/memnet", "lictor/agent/server", "lictor/agent/acl", "lictor/agent/members", "lictor/agent/identity/authority", "lictor/agent/identity/roster", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "only tests use it"},
 	{"lictor/agent/members/areas", []string{"lictor/agent/members", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it links servers, and does not know who created the link"},
 	{"lictor/agent/members/coordinates", []string{"lictor/gossip", "lictor/rpc/wire"}, "it sends a coordinate, and does not know who reads it"},
 	{"lictor/agent/members/calleraddr", []string{"lictor/rpc"}, "it asks servers for an address, and does not know who announces it"},
@@ -115,6 +115,8 @@ var arrows = []struct {
 	{"lictor/command/operator", belowCommands, "one subject does not know another"},
 	{"lictor/command/takeover", belowCommands, "one subject does not know another"},
 	{"lictor/command", []string{"lictor/version", "lictor/rpc/wire"}, "it is started by main"},
+	{"lictor/test/harness/memnet", nil, "the tests of every package may use it"},
+	{"lictor/test/harness/routetable", nil, "it says a second time what the product says"},
 	{"lictor/test", []string{"lictor/test", "lictor/rpc", "lictor/gossip", "lictor/tlsutil", "lictor/agent", "lictor/command", "lictor/version"}, "tests may know everything"},
 	{"lictor", []string{"lictor/command", "lictor/version"}, "main only wires"},
 }
