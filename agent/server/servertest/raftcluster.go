@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -14,7 +15,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	"github.com/hashicorp/serf/serf"
-	"google.golang.org/grpc/test/bufconn"
 
 	"lictor/agent/server"
 	"lictor/agent/server/consensus"
@@ -34,7 +34,7 @@ type RaftServer struct {
 	*consensus.Node
 	FSM    *fsm.FSM
 	Duties *leader.Leader
-	ln     *bufconn.Listener
+	ln     net.Listener
 	ID     string
 	Addr   string
 	Log    *expect.Log
@@ -46,8 +46,8 @@ type RaftServer struct {
 
 func (n *RaftServer) State() *state.Store { return n.FSM.State() }
 
-// ports gives each RaftServer a port number of its own. Nothing listens on these ports.
-var ports atomic.Uint32
+// raftNetwork is shared by all clusters, so that each RaftServer has an address of its own, and a test can mix two clusters.
+var raftNetwork Network
 
 // RaftCluster has servers that share one pool and call each other without a network.
 type RaftCluster struct {
@@ -98,20 +98,23 @@ func (c *RaftCluster) Call(ctx context.Context, addr, method string, _, reply an
 // Start starts a server. The server becomes a member of the pool with Join.
 func (c *RaftCluster) Start(id string, change func(*consensus.Config, *leader.Config)) *RaftServer {
 	c.t.Helper()
-	return c.startAt(id, fmt.Sprintf("127.0.0.1:%d", 10000+ports.Add(1)), change)
+	return c.startAt(id, anyPort, change)
 }
 
 // Restart stops a server, and starts another one with its ID and address. To keep the log, change must set the same DataDir as before.
 func (c *RaftCluster) Restart(n *RaftServer, change func(*consensus.Config, *leader.Config)) *RaftServer {
 	c.t.Helper()
 	n.end()
-	return c.startAt(n.ID, n.Addr, change)
+	return c.startAt(n.ID, netip.MustParseAddrPort(n.Addr), change)
 }
 
-func (c *RaftCluster) startAt(id, addr string, change func(*consensus.Config, *leader.Config)) *RaftServer {
+func (c *RaftCluster) startAt(id string, addr netip.AddrPort, change func(*consensus.Config, *leader.Config)) *RaftServer {
 	c.t.Helper()
-	ln := bufconn.Listen(64 << 10)
-	n := &RaftServer{ln: ln, ID: id, Addr: addr, Log: &expect.Log{}}
+	ln, err := raftNetwork.memory.Listen(addr)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	n := &RaftServer{ln: ln, ID: id, Addr: ln.Addr().String(), Log: &expect.Log{}}
 	log := hclog.New(&hclog.LoggerOptions{Level: hclog.Debug, Output: n.Log})
 	cc := consensus.Config{
 		NodeID: id, Address: n.Addr,
@@ -123,7 +126,7 @@ func (c *RaftCluster) startAt(id, addr string, change func(*consensus.Config, *l
 			if n == nil {
 				return nil, errGone
 			}
-			return n.ln.DialContext(ctx)
+			return raftNetwork.Dial(ctx, n.Addr)
 		},
 	}
 	lc := leader.Config{
