@@ -7,11 +7,10 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc/test/bufconn"
 )
 
 func scriptedLeader(t *testing.T, nw *network, dir string) *scripted {
-	trans := raft.NewNetworkTransport(dialer{bufconn.Listen(1), nw}, 1, 20*time.Second, nil)
+	trans := raft.NewNetworkTransport(dialer{nw.listen(), nw}, 1, 20*time.Second, nil)
 	t.Cleanup(func() { trans.Close() })
 	return &scripted{t: t, trans: trans, s: nw.start("b", dir, nil), term: 5}
 }

@@ -8,20 +8,20 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc/test/bufconn"
 
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/test/harness/expect"
+	"lictor/test/harness/memnet"
 )
 
 // machine is a state machine that remembers its entries, in order.
@@ -110,16 +110,16 @@ type server struct {
 	*consensus.Node
 	fsm  *machine
 	cfg  consensus.Config
-	ln   *bufconn.Listener
+	ln   net.Listener
 	addr string
 
 	encode func() *fsm.Prepared // the entries of a request; may be nil
 }
 
-// ports counts the ports of all servers.
-var ports atomic.Uint32
+// wires is shared by all tests, so that each server has an address of its own.
+var wires memnet.Network
 
-// network connects the servers of a test in memory, so that the test can have simulated time.
+// network has the servers of a test. They are connected in memory, so that the test can have simulated time.
 type network struct {
 	t  *testing.T
 	mu sync.Mutex
@@ -130,6 +130,15 @@ type network struct {
 
 func newNetwork(t *testing.T) *network {
 	return &network{t: t, by: map[string]*server{}, cut: map[string]bool{}}
+}
+
+// listen opens a free port.
+func (nw *network) listen() net.Listener {
+	ln, err := wires.Listen(netip.MustParseAddrPort("127.0.0.1:0"))
+	if err != nil {
+		nw.t.Fatal(err)
+	}
+	return ln
 }
 
 var errCut = errors.New("cut off")
@@ -145,7 +154,8 @@ func (nw *network) dial(from string) func(context.Context, string) (net.Conn, er
 		if to == nil {
 			return nil, syscall.ECONNREFUSED
 		}
-		return to.ln.DialContext(ctx)
+		// A server can announce another address than that of its listener, as after a restart.
+		return wires.Dial(ctx, netip.MustParseAddrPort("127.0.0.1:1"), to.ln.Addr().String())
 	}
 }
 
@@ -198,8 +208,8 @@ func (nw *network) candidates() []consensus.Candidate {
 // open starts a server. The function change can first change its configuration.
 func (nw *network) open(id, dir string, change func(*consensus.Config)) (*server, error) {
 	nw.t.Helper()
-	ln := bufconn.Listen(64 << 10)
-	addr := fmt.Sprintf("127.0.0.1:%d", 10000+ports.Add(1))
+	ln := nw.listen()
+	addr := ln.Addr().String()
 	s := &server{fsm: &machine{}, ln: ln, addr: addr}
 	s.cfg = consensus.Config{
 		NodeID: id, Address: addr, DataDir: dir, FSM: s.fsm,

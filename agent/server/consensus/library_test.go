@@ -15,7 +15,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc/test/bufconn"
 
 	"lictor/agent/server/consensus"
 	"lictor/test/harness/expect"
@@ -110,7 +109,7 @@ func TestALeaderStopsInTheMiddleOfASnapshot(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nw := newNetwork(t)
-		trans := raft.NewNetworkTransportWithLogger(dialer{bufconn.Listen(1), nw}, 1, time.Hour, hclog.NewNullLogger())
+		trans := raft.NewNetworkTransportWithLogger(dialer{nw.listen(), nw}, 1, time.Hour, hclog.NewNullLogger())
 		defer trans.Close()
 		l := &scripted{t: t, trans: trans, s: nw.start("b", "", nil), term: 5}
 		data, rest := io.Pipe()

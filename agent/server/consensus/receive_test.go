@@ -11,7 +11,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc/test/bufconn"
 
 	"lictor/agent/server/consensus"
 )
@@ -28,7 +27,7 @@ type addressee struct {
 
 func newAddressee(t *testing.T) *addressee {
 	s := &addressee{t: t, nw: newNetwork(t), dir: t.TempDir()}
-	s.trans = raft.NewNetworkTransportWithLogger(dialer{bufconn.Listen(1), s.nw}, 1, time.Minute, hclog.NewNullLogger())
+	s.trans = raft.NewNetworkTransportWithLogger(dialer{s.nw.listen(), s.nw}, 1, time.Minute, hclog.NewNullLogger())
 	t.Cleanup(func() { s.trans.Close() })
 	s.start()
 	return s

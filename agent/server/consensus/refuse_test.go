@@ -1,7 +1,6 @@
 package consensus_test
 
 import (
-	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc/test/bufconn"
 
 	"lictor/test/harness/expect"
 )
@@ -39,7 +37,7 @@ func (u *unsteady) answer(req *raft.AppendEntriesRequest) *raft.AppendEntriesRes
 
 // start makes u a follower of lead.
 func (u *unsteady) start(t *testing.T, nw *network, lead *server) {
-	ln := bufconn.Listen(64 << 10)
+	ln := nw.listen()
 	trans := raft.NewNetworkTransportWithLogger(dialer{ln, nw}, 1, 20*time.Second, hclog.NewNullLogger())
 	t.Cleanup(func() { trans.Close() })
 	go func() {
@@ -52,7 +50,7 @@ func (u *unsteady) start(t *testing.T, nw *network, lead *server) {
 			}
 		}
 	}()
-	addr := fmt.Sprintf("127.0.0.1:%d", 10000+ports.Add(1))
+	addr := ln.Addr().String()
 	nw.mu.Lock()
 	nw.by[addr] = &server{ln: ln, addr: addr}
 	nw.mu.Unlock()

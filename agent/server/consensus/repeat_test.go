@@ -10,10 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/test/harness/expect"
-
 	"github.com/hashicorp/raft"
-	"google.golang.org/grpc/test/bufconn"
+
+	"lictor/test/harness/expect"
 )
 
 // dialer is a raft.StreamLayer that only dials.
@@ -89,7 +88,7 @@ func TestRepeatedAfterSnapshot(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nw := newNetwork(t)
-		trans := raft.NewNetworkTransport(dialer{bufconn.Listen(1), nw}, 1, 20*time.Second, nil)
+		trans := raft.NewNetworkTransport(dialer{nw.listen(), nw}, 1, 20*time.Second, nil)
 		t.Cleanup(func() { trans.Close() })
 		l := &scripted{t: t, trans: trans, s: nw.start("b", t.TempDir(), nil), term: 5}
 		l.restores(10)
@@ -130,7 +129,7 @@ func TestALateSnapshotTakesNothingBack(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				nw := newNetwork(t)
-				trans := raft.NewNetworkTransport(dialer{bufconn.Listen(1), nw}, 1, 20*time.Second, nil)
+				trans := raft.NewNetworkTransport(dialer{nw.listen(), nw}, 1, 20*time.Second, nil)
 				t.Cleanup(func() { trans.Close() })
 				l := &scripted{t: t, trans: trans, s: nw.start("b", t.TempDir(), nil), term: 5}
 				has := func() string {

@@ -14,7 +14,6 @@ import (
 
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
-	"google.golang.org/grpc/test/bufconn"
 
 	"lictor/agent/server/consensus"
 	"lictor/test/harness/expect"
@@ -237,7 +236,7 @@ func TestTheOthersDoNotGetARestore(t *testing.T) {
 func TestAFollowerDiesWhenItGetsASnapshot(t *testing.T) {
 	kinds(t, func(t *testing.T, dir string) {
 		nw := newNetwork(t)
-		trans := raft.NewNetworkTransport(dialer{bufconn.Listen(1), nw}, 1, 20*time.Second, nil)
+		trans := raft.NewNetworkTransport(dialer{nw.listen(), nw}, 1, 20*time.Second, nil)
 		t.Cleanup(func() { trans.Close() })
 		l := &scripted{t: t, trans: trans, s: nw.start("b", dir, nil), term: 5}
 		if !l.sends(0, 0, 2) {
