@@ -7,10 +7,10 @@ package silencetest
 import (
 	"context"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -20,19 +20,18 @@ import (
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
+	"lictor/test/harness/memnet"
 	"lictor/tlsutil"
 )
 
 // server is a server, and the path from the client to it.
 type server struct {
 	rpc.Target
-	cluster  *cluster
-	accepted chan net.Conn
-	closed   chan struct{}
-	close    func()
-	alive    context.Context // its connections close when this ends
-	kill     func()
-	finish   func(context.Context) // see rpc.Server.Finish
+	cluster *cluster
+	net.Listener
+	alive  context.Context // its connections close when this ends
+	kill   func()
+	finish func(context.Context) // see rpc.Server.Finish
 
 	noDials     atomic.Bool  // dials hang
 	deaf, mute  atomic.Bool  // bytes to it, or from it, are dropped
@@ -49,29 +48,26 @@ func (s *server) vanish() { s.freeze(); s.noDials.Store(true) }
 func (s *server) forget() { s.forgottenTo.Store(s.dials.Load()) }
 func (s *server) heal()   { s.forget(); s.deaf.Store(false); s.mute.Store(false); s.noDials.Store(false) }
 
-func (s *server) Close() error   { s.close(); return nil }
-func (s *server) Addr() net.Addr { return tcpAddr(s.Target.Addr) }
+func (s *server) Addr() net.Addr { return s.Listener.Addr() }
+
+// Accept returns a connection that closes when the server is killed.
 func (s *server) Accept() (net.Conn, error) {
-	select {
-	case c := <-s.accepted:
-		return c, nil
-	case <-s.closed:
-		return nil, net.ErrClosed
+	conn, err := s.Listener.Accept()
+	if err == nil {
+		context.AfterFunc(s.alive, func() { conn.Close() })
 	}
+	return conn, err
 }
 
-func tcpAddr(s string) net.Addr { return net.TCPAddrFromAddrPort(netip.MustParseAddrPort(s)) }
-
-// clientConn is a server's end of a connection.
-type clientConn struct{ net.Conn }
-
-func (clientConn) RemoteAddr() net.Addr { return tcpAddr("10.0.1.1:40000") }
+// clientIP is the address of the client. Its port is the number of the connection to the server.
+var clientIP = netip.MustParseAddr("10.0.1.1")
 
 // cluster has three servers, and a client that uses the first one, which is also the leader.
 type cluster struct {
 	ctx     context.Context
 	dc      string
 	servers []*server
+	network memnet.Network
 	pool    *rpc.Pool
 	router  *rpc.Router
 	streams *subscribe.Client
@@ -102,6 +98,7 @@ func simulate(t *testing.T, s setup, test func(*testing.T, *cluster)) {
 		ctx, cancel := context.WithCancel(t.Context())
 		c := &cluster{ctx: ctx, dc: "dc1", changed: make(chan struct{})}
 		c.setDelay(func() time.Duration { return time.Millisecond })
+		c.network.Delay, c.network.Window = c.packetDelay, 1<<20
 		c.nodes.Store(int64(s.nodes))
 		if s.tls || s.ready {
 			c.tls = withTLS(t, s.tls)
@@ -156,9 +153,12 @@ func (c *cluster) dials() (n int64) {
 func serverAddr(i int) string { return fmt.Sprintf("10.0.0.%d:8300", i+1) }
 
 func (c *cluster) startServer(t *testing.T, i int) {
-	s := &server{cluster: c, accepted: make(chan net.Conn), closed: make(chan struct{})}
+	ln, err := c.network.Listen(netip.MustParseAddrPort(serverAddr(i)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &server{cluster: c, Listener: ln}
 	s.Target = rpc.Target{Addr: serverAddr(i), Datacenter: c.dc, Name: fmt.Sprint("s", i)}
-	s.close = sync.OnceFunc(func() { close(s.closed) })
 	s.alive, s.kill = context.WithCancel(c.ctx)
 	c.servers = append(c.servers, s)
 	table := rpc.Table{}
@@ -233,69 +233,59 @@ func (s *server) serveStreams(conn net.Conn, _ rpc.Allow) {
 		case <-r.Context().Done():
 		}
 	})}
-	ln := &server{Target: s.Target, accepted: make(chan net.Conn, 1), closed: make(chan struct{})}
-	ln.close = sync.OnceFunc(func() { close(ln.closed) })
-	ln.accepted <- conn
+	ln := &singleConn{Listener: s.Listener, next: make(chan net.Conn, 1)}
+	ln.next <- conn
 	context.AfterFunc(s.cluster.ctx, func() { h.Close() })
 	h.Serve(ln)
 	conn.Close()
 }
 
-func (c *cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	var s *server
-	for _, s = range c.servers {
-		if s.Target.Addr == addr {
-			break
-		}
+// singleConn hands one connection to an http.Server.
+type singleConn struct {
+	net.Listener // for its address
+	next         chan net.Conn
+}
+
+func (l *singleConn) Accept() (net.Conn, error) {
+	if conn, open := <-l.next; open {
+		return conn, nil
 	}
+	return nil, net.ErrClosed
+}
+
+func (l *singleConn) Close() error { close(l.next); return nil }
+
+func (c *cluster) serverAt(addr string) *server {
+	return c.servers[slices.IndexFunc(c.servers, func(s *server) bool { return s.Target.Addr == addr })]
+}
+
+func (c *cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	s := c.serverAt(addr)
 	number := s.dials.Add(1)
 	if s.noDials.Load() {
 		<-ctx.Done()
 		return nil, &net.OpError{Op: "dial", Err: ctx.Err()}
 	}
 	time.Sleep((*c.delay.Load())() + (*c.delay.Load())())
-	client, near := net.Pipe()
-	far, accepted := net.Pipe()
-	context.AfterFunc(s.alive, func() { near.Close(); far.Close() })
-	go c.carry(near, far, func() bool { return s.deaf.Load() || number <= s.forgottenTo.Load() })
-	go c.carry(far, near, func() bool { return s.mute.Load() || number <= s.forgottenTo.Load() })
-	select {
-	case s.accepted <- clientConn{accepted}:
-	case <-c.ctx.Done():
-	}
-	return client, nil
+	return c.network.Dial(c.ctx, netip.AddrPortFrom(clientIP, uint16(number)), addr)
 }
 
-// carry copies one direction of a connection, in order and with the delay. Once it has dropped a packet, nothing more arrives.
-func (c *cluster) carry(from io.Reader, to io.WriteCloser, drops func() bool) {
-	type packet struct {
-		data    []byte // nil: the end of the connection
-		arrives time.Time
+// packetDelay returns how long a packet takes. Once a connection has dropped a packet, nothing more arrives in that direction.
+func (c *cluster) packetDelay(from, to netip.AddrPort, _ int) time.Duration {
+	c.packets.Add(1)
+	client, server := from, to
+	if to.Addr() == clientIP {
+		client, server = to, from
 	}
-	queue := make(chan packet, 256)
-	go func() {
-		defer close(queue)
-		for buf := make([]byte, 4096); ; {
-			n, err := from.Read(buf)
-			c.packets.Add(1)
-			queue <- packet{append([]byte(nil), buf[:n]...), time.Now().Add((*c.delay.Load())())}
-			if err != nil {
-				return
-			}
-		}
-	}()
-	isBroken := false
-	for p := range queue {
-		time.Sleep(time.Until(p.arrives))
-		isBroken = isBroken || drops()
-		switch {
-		case isBroken:
-		case p.data == nil:
-			to.Close()
-		default:
-			to.Write(p.data)
-		}
+	s := c.serverAt(server.String())
+	isSilent := from == client && s.deaf.Load() || from == server && s.mute.Load()
+	switch {
+	case s.alive.Err() != nil: // the client notices at once that a server was killed
+		return 0
+	case isSilent || int64(client.Port()) <= s.forgottenTo.Load():
+		return memnet.Never
 	}
+	return (*c.delay.Load())()
 }
 
 // withTLS returns settings for both ends, with a certificate that is valid in simulated time.
