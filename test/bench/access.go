@@ -4,8 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"sync"
+
+	"lictor/test/harness/launch"
 )
 
 // What access control and the audit log cost: the same read at a server with the feature, and at one
@@ -39,10 +40,10 @@ func auditing(dir, bin, _ string) ([]row, error) {
 // featureCost compares a read at two servers with these configurations. It asks both at the same time, so that
 // whatever else the machine does disturbs both alike.
 func featureCost(dir, bin, with, without, what string, aim float64) ([]row, error) {
-	servers := map[string]*exec.Cmd{}
+	servers := map[string]*launch.Process{}
 	defer func() {
 		for _, s := range servers {
-			stop(s)
+			s.Kill()
 		}
 	}()
 	for ip, hcl := range map[string]string{openIP: without, guardedIP: with} {
@@ -60,8 +61,8 @@ func featureCost(dir, bin, with, without, what string, aim float64) ([]row, erro
 		var floor sync.WaitGroup
 		var f float64
 		var floorErr error
-		floor.Go(func() { f, floorErr = cost(get, openIP+":8500", []*exec.Cmd{servers[openIP]}) })
-		v, err := cost(get, guardedIP+":8500", []*exec.Cmd{servers[guardedIP]})
+		floor.Go(func() { f, floorErr = cost(get, openIP+":8500", []*launch.Process{servers[openIP]}) })
+		v, err := cost(get, guardedIP+":8500", []*launch.Process{servers[guardedIP]})
 		floor.Wait()
 		if err := errors.Join(err, floorErr); err != nil {
 			return nil, err

@@ -12,6 +12,7 @@ import (
 
 	"lictor/gossip"
 	"lictor/internal/atomicfile"
+	"lictor/test/harness/launch"
 )
 
 // fleet is a plaintext cluster, which becomes strict and then changes its gossip key.
@@ -41,26 +42,23 @@ func changing(dir, bin, _ string) (rows []row, err error) {
 }
 
 func (f *fleet) measure(dir, bin string) ([]row, error) {
-	var agents []*exec.Cmd
+	var agents []*launch.Process
 	defer func() {
 		for _, a := range agents {
-			a.Process.Kill()
-		}
-		for _, a := range agents {
-			a.Wait()
+			a.Kill()
 		}
 	}()
 	ip := func(dc, i int) string { return f.networks + strconv.Itoa(dc+1) + "." + strconv.Itoa(i+1) }
 	for dc, n := range f.dcs {
 		for i := range n {
 			name := fmt.Sprintf("agent-%d-%d", dc+1, i+1)
-			args := []string{"agent", "-node=" + name, fmt.Sprintf("-datacenter=dc%d", dc+1), "-bind=" + ip(dc, i), "-client=" + ip(dc, i),
+			args := []string{"-node=" + name, fmt.Sprintf("-datacenter=dc%d", dc+1), "-bind=" + ip(dc, i), "-client=" + ip(dc, i),
 				"-data-dir=" + filepath.Join(dir, name), "-log-level=warn", "-retry-join=" + ip(dc, 0)}
 			if i < 3 {
 				args = append(args, "-server", "-bootstrap-expect=3", "-retry-join-wan="+ip(0, 0))
 			}
-			cmd := exec.Command(bin, args...)
-			if err := cmd.Start(); err != nil {
+			cmd, err := launch.Agent{Program: bin, Flags: args}.Start()
+			if err != nil {
 				return nil, err
 			}
 			agents = append(agents, cmd)
@@ -130,7 +128,7 @@ func (f *fleet) measure(dir, bin string) ([]row, error) {
 }
 
 // calm waits until agents have told each other about the last change, and have little to do.
-func calm(agents []*exec.Cmd) error {
+func calm(agents []*launch.Process) error {
 	return within(time.Minute, func() error {
 		before, err := cpu(agents)
 		if err != nil {

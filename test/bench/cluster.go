@@ -17,6 +17,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"lictor/test/harness/launch"
 )
 
 // What a request costs a whole cluster: three servers and a client agent, strict
@@ -66,7 +68,7 @@ var works = []work{
 
 // cluster is the processes of a run.
 type cluster struct {
-	agents           []*exec.Cmd
+	agents           []*launch.Process
 	ips              []string // of agents
 	leader, follower string   // addresses
 	client           string
@@ -100,16 +102,16 @@ func requests(dir, bin string) (rows []row, err error) {
 			v, err := cost(w, w.at(c)+":8500", c.agents)
 			if err == nil {
 				var f float64
-				if f, err = cost(w, floorAddr, []*exec.Cmd{floor}); err == nil {
+				if f, err = cost(w, floorAddr, []*launch.Process{floor}); err == nil {
 					values, floors, ratios = append(values, v), append(floors, f), append(ratios, v/f)
 				}
 			}
 			if err != nil {
-				stop(floor)
+				floor.Kill()
 				return nil, fmt.Errorf("%s: %w", w.what, err)
 			}
 		}
-		stop(floor)
+		floor.Kill()
 		rows = append(rows, row{w.what + "; floor: a net/http handler that writes the same bytes (CPU of all agents)", "µs",
 			median(values), median(floors), median(ratios), w.aim})
 	}
@@ -188,32 +190,17 @@ func (l layout) start() (*cluster, error) {
 	return c, nil
 }
 
-func (l layout) startAgent(folder, name, ip string, logFile *os.File) (*exec.Cmd, error) {
-	conf := map[string]any{
-		"node_name": name, "data_dir": filepath.Join(folder, name), "bind_addr": ip, "client_addr": ip,
-		"retry_join": l.servers, "encrypt": l.key, "log_level": "WARN", "disable_update_check": true,
-		"verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true, "ca_file": "consul-agent-ca.pem",
-		"limits": map[string]any{"http_max_conns_per_client": 10000},
-	}
-	kind := "server"
+func (l layout) startAgent(folder, name, ip string, logFile *os.File) (*launch.Process, error) {
+	kind, ownKeys := "server", map[string]any{"bootstrap_expect": len(l.servers)}
 	if ip == l.client {
-		kind = "client"
-		maps.Copy(conf, l.clientConfig)
-	} else {
-		conf["server"], conf["bootstrap_expect"] = true, len(l.servers)
+		kind, ownKeys = "client", l.clientConfig
 	}
-	conf["cert_file"], conf["key_file"] = "consul-"+kind+"-dc1-0.pem", "consul-"+kind+"-dc1-0-key.pem"
-	b, err := json.Marshal(conf)
-	if err != nil {
-		return nil, err
-	}
-	file := filepath.Join(folder, name+".json")
-	if err := os.WriteFile(file, b, 0o600); err != nil {
-		return nil, err
-	}
-	cmd := exec.Command(l.bin, append([]string{"agent", "-config-file", file}, l.flags...)...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = l.dir, logFile, logFile
-	return cmd, cmd.Start()
+	conf := strictConfig(kind, name, ip, filepath.Join(folder, name), l.key)
+	conf["retry_join"], conf["log_level"] = l.servers, "WARN"
+	maps.Copy(conf, ownKeys)
+	return launch.Agent{
+		Program: l.bin, Dir: l.dir, ConfigFile: filepath.Join(folder, name+".json"), Config: conf, Flags: l.flags, Output: logFile,
+	}.Start()
 }
 
 // currentLeader asks the client agent for the leader's address.
@@ -234,11 +221,11 @@ func (c *cluster) currentLeader() (string, error) {
 }
 
 // process is the agent of an address.
-func (c *cluster) process(ip string) *exec.Cmd { return c.agents[slices.Index(c.ips, ip)] }
+func (c *cluster) process(ip string) *launch.Process { return c.agents[slices.Index(c.ips, ip)] }
 
 func (c *cluster) stop() {
 	for _, a := range c.agents {
-		stop(a)
+		a.Kill()
 	}
 }
 
@@ -295,18 +282,19 @@ func askWith(client *http.Client, method, url, body string) ([]byte, error) {
 }
 
 // startFloor starts this program again as a server that answers with body.
-func startFloor(body []byte) (*exec.Cmd, error) {
+func startFloor(body []byte) (*launch.Process, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.Command(self, "floor")
-	cmd.Stdin = bytes.NewReader(body)
-	if err := cmd.Start(); err != nil {
+	floor := exec.Command(self, "floor")
+	floor.Stdin = bytes.NewReader(body)
+	cmd, err := launch.Start(floor)
+	if err != nil {
 		return nil, err
 	}
 	if err := within(10*time.Second, func() error { _, err := ask("GET", "http://"+floorAddr, ""); return err }); err != nil {
-		stop(cmd)
+		cmd.Kill()
 		return nil, fmt.Errorf("the floor's server does not answer: %w", err)
 	}
 	return cmd, nil
@@ -326,7 +314,7 @@ func serveFloor() error {
 }
 
 // cost is the CPU time in µs that the processes take for one request.
-func cost(w work, addr string, processes []*exec.Cmd) (float64, error) {
+func cost(w work, addr string, processes []*launch.Process) (float64, error) {
 	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: concurrent}}
 	defer client.CloseIdleConnections()
 	var n atomic.Int64
@@ -384,10 +372,10 @@ func once(client *http.Client, w work, addr string) error {
 
 // cpu returns the time for which the threads of processes have run. /proc/PID/stat counts in steps of 10 ms, which is too coarse for an
 // idle agent.
-func cpu(processes []*exec.Cmd) (time.Duration, error) {
+func cpu(processes []*launch.Process) (time.Duration, error) {
 	var sum time.Duration
 	for _, p := range processes {
-		pattern := fmt.Sprintf("/proc/%d/task/*/schedstat", p.Process.Pid)
+		pattern := fmt.Sprintf("/proc/%d/task/*/schedstat", p.Pid)
 		threads, _ := filepath.Glob(pattern)
 		if len(threads) == 0 {
 			return 0, fmt.Errorf("there is no %s", pattern)

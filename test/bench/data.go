@@ -10,11 +10,12 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"lictor/test/harness/launch"
 )
 
 // What much data costs a single server: services that are registered one after
@@ -35,7 +36,7 @@ func dataRows(dir, bin, key string) (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { stop(server) }() // the one of now: it is restarted
+	defer func() { server.Kill() }() // the one of now: it is restarted
 
 	registration, err := registrationRow(server)
 	if err != nil {
@@ -52,13 +53,13 @@ func dataRows(dir, bin, key string) (rows []row, err error) {
 
 	var restarts []float64
 	for range rounds {
-		stop(server)
+		server.Kill()
 		again, _, err := start(dir, bin, "server", serverIP, key)
 		if err != nil {
 			return nil, err
 		}
 		server = again
-		used, err := cpu([]*exec.Cmd{server})
+		used, err := cpu([]*launch.Process{server})
 		if err != nil {
 			return nil, err
 		}
@@ -72,7 +73,7 @@ func dataRows(dir, bin, key string) (rows []row, err error) {
 
 // registrationRow compares registrations with writes of one key: both are one
 // entry of the log and its way to the disk.
-func registrationRow(server *exec.Cmd) (row, error) {
+func registrationRow(server *launch.Process) (row, error) {
 	const n = manyServices / rounds
 	put := func(int) work { return work{method: "PUT", path: "/v1/kv/one", body: "value"} }
 	var values, floors, ratios []float64
@@ -96,7 +97,7 @@ func registrationRow(server *exec.Cmd) (row, error) {
 
 // keysRow writes the keys. Its floor is a server that takes the same requests and
 // writes the same answers.
-func keysRow(server *exec.Cmd) (row, error) {
+func keysRow(server *launch.Process) (row, error) {
 	const n = manyKeys / keysPerTxn / rounds
 	sample := keysRequest(0)
 	answer, err := ask(sample.method, "http://"+serverIP+":8500"+sample.path, sample.body)
@@ -107,14 +108,14 @@ func keysRow(server *exec.Cmd) (row, error) {
 	if err != nil {
 		return row{}, err
 	}
-	defer stop(floor)
+	defer floor.Kill()
 	var values, floors, ratios []float64
 	for round := range rounds {
 		v, err := fixedCost(server, n, writers, func(i int) work { return keysRequest(round*n + i) })
 		if err != nil {
 			return row{}, err
 		}
-		f, err := cost(sample, floorAddr, []*exec.Cmd{floor})
+		f, err := cost(sample, floorAddr, []*launch.Process{floor})
 		if err != nil {
 			return row{}, err
 		}
@@ -129,8 +130,8 @@ func keysRow(server *exec.Cmd) (row, error) {
 
 // fixedCost is the CPU time in µs that the server takes for one of n requests,
 // until it has done all that follows from them.
-func fixedCost(server *exec.Cmd, n, clients int, request func(i int) work) (float64, error) {
-	before, err := cpu([]*exec.Cmd{server})
+func fixedCost(server *launch.Process, n, clients int, request func(i int) work) (float64, error) {
+	before, err := cpu([]*launch.Process{server})
 	if err != nil {
 		return 0, err
 	}
@@ -150,7 +151,7 @@ func fixedCost(server *exec.Cmd, n, clients int, request func(i int) work) (floa
 	if err := errors.Join(append(errs, settledCatalog())...); err != nil {
 		return 0, err
 	}
-	after, err := cpu([]*exec.Cmd{server})
+	after, err := cpu([]*launch.Process{server})
 	return float64((after - before).Microseconds()) / float64(n), err
 }
 
@@ -197,10 +198,10 @@ func keysRequest(i int) work {
 }
 
 // snapshotRow measures how the server saves its state.
-func snapshotRow(server *exec.Cmd) (row, error) {
+func snapshotRow(server *launch.Process) (row, error) {
 	var values, floors, ratios []float64
 	for range rounds {
-		before, err := cpu([]*exec.Cmd{server})
+		before, err := cpu([]*launch.Process{server})
 		if err != nil {
 			return row{}, err
 		}
@@ -217,7 +218,7 @@ func snapshotRow(server *exec.Cmd) (row, error) {
 		if err != nil {
 			return row{}, err
 		}
-		after, err := cpu([]*exec.Cmd{server})
+		after, err := cpu([]*launch.Process{server})
 		if err != nil {
 			return row{}, err
 		}
@@ -236,7 +237,7 @@ func snapshotRow(server *exec.Cmd) (row, error) {
 
 // packCost is the CPU time in ms that this process takes to hash and compress b.
 func packCost(b []byte) (float64, error) {
-	self := []*exec.Cmd{{Process: &os.Process{Pid: os.Getpid()}}}
+	self := []*launch.Process{{Pid: os.Getpid()}}
 	before, err := cpu(self)
 	if err != nil {
 		return 0, err

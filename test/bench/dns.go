@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"lictor/test/harness/launch"
 )
 
 // What a DNS query costs a whole cluster, in the CPU time of all its agents. The
@@ -98,14 +100,14 @@ func dnsRow(c *cluster, what, ip string, mix []dnsQuestion, aim float64) (row, e
 	if err != nil {
 		return row{}, err
 	}
-	defer stop(floor)
+	defer floor.Kill()
 	var values, floors, ratios []float64
 	for range rounds {
 		v, err := dnsCost(addr, queries, c.agents)
 		if err != nil {
 			return row{}, err
 		}
-		f, err := dnsCost(floorDNSAddr, queries, []*exec.Cmd{floor})
+		f, err := dnsCost(floorDNSAddr, queries, []*launch.Process{floor})
 		if err != nil {
 			return row{}, err
 		}
@@ -169,7 +171,7 @@ func sampleDNS(addr string, mix []dnsQuestion) (queries, answers [][]byte, err e
 }
 
 // dnsCost is the CPU time in µs that the processes take for one query.
-func dnsCost(addr string, queries [][]byte, processes []*exec.Cmd) (float64, error) {
+func dnsCost(addr string, queries [][]byte, processes []*launch.Process) (float64, error) {
 	next := func(n int) []byte { return queries[n%len(queries)] }
 	if _, err := dnsLoad(addr, next, span/4, 0); err != nil { // caches are warm
 		return 0, err
@@ -254,7 +256,7 @@ func dnsClient(addr string, next func() []byte, n *atomic.Int64) error {
 }
 
 // startDNSFloor starts this program again as a server with these answers.
-func startDNSFloor(mix []dnsQuestion, answers [][]byte) (*exec.Cmd, error) {
+func startDNSFloor(mix []dnsQuestion, answers [][]byte) (*launch.Process, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -263,13 +265,14 @@ func startDNSFloor(mix []dnsQuestion, answers [][]byte) (*exec.Cmd, error) {
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.Command(self, "dnsfloor")
-	cmd.Stdin, cmd.Stderr = strings.NewReader(string(b)), os.Stderr
-	if err := cmd.Start(); err != nil {
+	floor := exec.Command(self, "dnsfloor")
+	floor.Stdin, floor.Stderr = strings.NewReader(string(b)), os.Stderr
+	cmd, err := launch.Start(floor)
+	if err != nil {
 		return nil, err
 	}
 	if err := within(10*time.Second, func() error { _, _, err := sampleDNS(floorDNSAddr, mix); return err }); err != nil {
-		stop(cmd)
+		cmd.Kill()
 		return nil, fmt.Errorf("the floor's server does not answer: %w", err)
 	}
 	return cmd, nil
@@ -335,14 +338,14 @@ func manyNames(c *cluster, n int64) (rows []row, err error) {
 				return nil, fmt.Errorf("%s, after some %d different names: %w", p.what, step*n/10, err)
 			}
 			if n >= soakNames/10 {
-				rss, err := resident(proc.Process.Pid)
+				rss, err := resident(proc.Pid)
 				if err != nil {
 					return nil, err
 				}
 				fmt.Fprintf(os.Stderr, "%s: %.1f MiB after %d different names\n", p.what, rss/mebi, (step+1)*n/10)
 			}
 		}
-		rss, err := resident(proc.Process.Pid)
+		rss, err := resident(proc.Pid)
 		if err != nil {
 			return nil, err
 		}

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"lictor/test/harness/launch"
 )
 
 // newAgents is how many agents join at the same time.
@@ -59,20 +61,17 @@ func enrolCost() (micros float64, err error) {
 func joinTogether(dir, bin string) (seconds, each float64, err error) {
 	const network = "127.91.9."
 	server := network + "1"
-	var agents []*exec.Cmd
+	var agents []*launch.Process
 	defer func() {
 		for _, a := range agents {
-			a.Process.Kill()
-		}
-		for _, a := range agents {
-			a.Wait()
+			a.Kill()
 		}
 	}()
 	begin := func(i int, args ...string) error {
 		ip := network + strconv.Itoa(i)
-		cmd := exec.Command(bin, append([]string{"agent", "-node=agent-" + strconv.Itoa(i), "-bind=" + ip, "-client=" + ip,
-			"-data-dir=" + filepath.Join(dir, "joining", strconv.Itoa(i)), "-log-level=warn"}, args...)...)
-		err := cmd.Start()
+		flags := append([]string{"-node=agent-" + strconv.Itoa(i), "-bind=" + ip, "-client=" + ip,
+			"-data-dir=" + filepath.Join(dir, "joining", strconv.Itoa(i)), "-log-level=warn"}, args...)
+		cmd, err := launch.Agent{Program: bin, Flags: flags}.Start()
 		if err == nil {
 			agents = append(agents, cmd)
 		}

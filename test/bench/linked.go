@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"os/exec"
 	"time"
+
+	"lictor/test/harness/launch"
 )
 
 // What a request to another datacenter costs through a network area, against one through the WAN pool.
@@ -15,10 +17,10 @@ const (
 )
 
 func linked(dir, bin, _ string) ([]row, error) {
-	var servers []*exec.Cmd
+	var servers []*launch.Process
 	defer func() {
 		for _, s := range servers {
-			stop(s)
+			s.Kill()
 		}
 	}()
 	const noWAN = `ports { serf_wan = -1 }`
@@ -65,10 +67,11 @@ func linked(dir, bin, _ string) ([]row, error) {
 
 // single starts a server that encrypts nothing, and waits until it has taken a write. If that fails, the caller
 // still has to stop it, unless it is nil.
-func single(dir, bin, ip string, flags ...string) (*exec.Cmd, error) {
-	s := exec.Command(bin, append([]string{"agent", "-server", "-bootstrap", "-node=single-" + ip, "-data-dir=" + dir + "/single-" + ip,
-		"-bind=" + ip, "-client=" + ip}, flags...)...)
-	if err := s.Start(); err != nil {
+func single(dir, bin, ip string, flags ...string) (*launch.Process, error) {
+	flags = append([]string{"-server", "-bootstrap", "-node=single-" + ip, "-data-dir=" + dir + "/single-" + ip,
+		"-bind=" + ip, "-client=" + ip}, flags...)
+	s, err := launch.Agent{Program: bin, Flags: flags}.Start()
+	if err != nil {
 		return nil, err
 	}
 	if err := within(10*time.Second, func() error { _, err := ask("PUT", "http://"+ip+":8500/v1/kv/bench", "value"); return err }); err != nil {

@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"net"
-	"os/exec"
 	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
+
+	"lictor/test/harness/launch"
 )
 
 // lookup is a kind of DNS question about a service.
@@ -32,8 +33,8 @@ func lookups(dir, bin, key string) (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
-	defer stop(both[0])
-	defer stop(both[1])
+	defer both[0].Kill()
+	defer both[1].Kill()
 	if err := cmp.Or(registerAll("few", 500), registerAll("many", 5000)); err != nil {
 		return nil, err
 	}
@@ -58,7 +59,7 @@ func lookups(dir, bin, key string) (rows []row, err error) {
 }
 
 // cost returns the CPU time for one question in µs. One client asks, so that no two questions share a call to the server.
-func (l lookup) cost(agents []*exec.Cmd, service string) (float64, error) {
+func (l lookup) cost(agents []*launch.Process, service string) (float64, error) {
 	m := new(dns.Msg).SetQuestion(fmt.Sprintf(l.name, service), l.qtype).SetEdns0(ednsSize, false)
 	addr := net.JoinHostPort(clientIP, dnsPort)
 	if r, _, err := (&dns.Client{Timeout: dnsPatience}).Exchange(m, addr); err != nil || len(r.Answer) == 0 {

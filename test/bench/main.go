@@ -10,7 +10,6 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
 	"fmt"
 	"os"
@@ -21,6 +20,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"lictor/test/harness/launch"
 )
 
 func main() {
@@ -380,11 +381,11 @@ func starts(dir, bin, key string) ([]row, error) {
 		}
 		ready = append(ready, ms)
 		if i < times-1 {
-			stop(server)
+			server.Kill()
 			os.RemoveAll(filepath.Join(dir, "server"))
 			continue
 		}
-		defer stop(server)
+		defer server.Kill()
 	}
 	for range times {
 		client, ms, err := start(dir, bin, "client", clientIP, key)
@@ -392,7 +393,7 @@ func starts(dir, bin, key string) ([]row, error) {
 			return nil, err
 		}
 		answers = append(answers, ms)
-		stop(client)
+		client.Kill()
 	}
 	return []row{
 		{"size of the stripped binary", "MB", float64(st.Size()) / mega, 0, 0, 34},
@@ -415,24 +416,26 @@ func prepare(dir, bin string) (key string, err error) {
 	return strings.TrimSpace(string(out)), err
 }
 
+// strictConfig returns the configuration of a server or a client that is strict in everything, with the certificates of prepare. It is
+// valid for Lictor, and for Consul 1.7 and later.
+func strictConfig(kind, name, ip, dataDir, key string) map[string]any {
+	return map[string]any{
+		"node_name": name, "server": kind == "server", "data_dir": dataDir, "bind_addr": ip, "client_addr": ip,
+		"encrypt": key, "verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true,
+		"ca_file": "consul-agent-ca.pem", "cert_file": "consul-" + kind + "-dc1-0.pem", "key_file": "consul-" + kind + "-dc1-0-key.pem",
+		"limits": map[string]any{"http_max_conns_per_client": 10000}, "disable_update_check": true,
+	}
+}
+
 // start starts an agent and returns it with the milliseconds until its API
 // answered; a server's, until it has taken a write.
-func start(dir, bin, kind, ip, key string) (*exec.Cmd, float64, error) {
-	file := filepath.Join(dir, kind+".json")
-	conf := fmt.Sprintf(`{"node_name": %q, "server": %t, "data_dir": %q, "bind_addr": %q, "client_addr": %q,
-		"retry_join": [%q], "encrypt": %q, "verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true,
-		"bootstrap": %t, "limits": {"http_max_conns_per_client": 10000},
-		"ca_file": "consul-agent-ca.pem", "cert_file": "consul-%s-dc1-0.pem", "key_file": "consul-%s-dc1-0-key.pem"}`,
-		kind, kind == "server", filepath.Join(dir, kind), ip, ip, serverIP, key, kind == "server", kind, kind)
-	if err := os.WriteFile(file, []byte(conf), 0o600); err != nil {
-		return nil, 0, err
-	}
-	cmd := exec.Command(bin, "agent", "-config-file", file)
-	cmd.Dir = dir
+func start(dir, bin, kind, ip, key string) (*launch.Process, float64, error) {
+	conf := strictConfig(kind, kind, ip, filepath.Join(dir, kind), key)
+	conf["retry_join"], conf["bootstrap"] = []string{serverIP}, kind == "server"
 	var log bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &log, &log
 	begin := time.Now()
-	if err := cmd.Start(); err != nil {
+	cmd, err := launch.Agent{Program: bin, Dir: dir, ConfigFile: filepath.Join(dir, kind+".json"), Config: conf, Output: &log}.Start()
+	if err != nil {
 		return nil, 0, err
 	}
 	const patience = 10 * time.Second
@@ -446,13 +449,8 @@ func start(dir, bin, kind, ip, key string) (*exec.Cmd, float64, error) {
 		}
 		time.Sleep(time.Millisecond) // real time: the resolution of the measurement
 	}
-	stop(cmd)
+	cmd.Kill()
 	return nil, 0, fmt.Errorf("the %s's API did not answer:\n%s", kind, log.String())
-}
-
-func stop(cmd *exec.Cmd) {
-	cmd.Process.Kill()
-	cmd.Wait()
 }
 
 // settled is the resident memory once it has stopped growing: the same within
@@ -480,16 +478,6 @@ func resident(pid int) (float64, error) { return memoryField(pid, "VmRSS") }
 func anonymous(pid int) (float64, error) { return memoryField(pid, "RssAnon") }
 
 func memoryField(pid int, name string) (float64, error) {
-	f, err := os.Open(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return 0, err
-	}
-	defer f.Close()
-	for sc := bufio.NewScanner(f); sc.Scan(); {
-		if rest, ok := strings.CutPrefix(sc.Text(), name+":"); ok {
-			kb, err := strconv.ParseFloat(strings.TrimSpace(strings.TrimSuffix(strings.TrimSpace(rest), "kB")), 64)
-			return kb * 1024, err
-		}
-	}
-	return 0, fmt.Errorf("no %s in /proc", name)
+	size, err := launch.Memory(pid, name)
+	return float64(size), err
 }

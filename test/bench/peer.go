@@ -336,7 +336,7 @@ func (c *cluster) servers() []string {
 func (c *cluster) meanMemory(memoryOf func(pid int) (float64, error), ips ...string) (float64, error) {
 	var sum float64
 	for _, ip := range ips {
-		bytes, err := memoryOf(c.process(ip).Process.Pid)
+		bytes, err := memoryOf(c.process(ip).Pid)
 		if err != nil {
 			return 0, err
 		}

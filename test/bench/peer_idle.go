@@ -3,8 +3,9 @@ package main
 import (
 	"errors"
 	"fmt"
-	"os/exec"
 	"time"
+
+	"lictor/test/harness/launch"
 )
 
 // This file has the rows of the comparison for clusters that get no requests.
@@ -44,13 +45,13 @@ func (c *comparison) measureIdle(clusters []*cluster, started time.Time) (err er
 
 // measureIdleCPU measures all agents during the same time, because the cost of a wake-up depends on what else the machine does.
 func (c *comparison) measureIdleCPU(clusters []*cluster) (err error) {
-	before := map[*exec.Cmd]time.Duration{}
+	before := map[*launch.Process]time.Duration{}
 	for _, cl := range clusters {
 		if cl.leader, err = cl.currentLeader(); err != nil {
 			return err
 		}
 		for _, agent := range cl.agents {
-			if before[agent], err = cpu([]*exec.Cmd{agent}); err != nil {
+			if before[agent], err = cpu([]*launch.Process{agent}); err != nil {
 				return err
 			}
 		}
@@ -59,7 +60,7 @@ func (c *comparison) measureIdleCPU(clusters []*cluster) (err error) {
 	for i, cl := range clusters {
 		figures := c.contenders[i].figures
 		for k, agent := range cl.agents {
-			after, err := cpu([]*exec.Cmd{agent})
+			after, err := cpu([]*launch.Process{agent})
 			if err != nil {
 				return err
 			}
@@ -83,7 +84,7 @@ func (c *cluster) killLeader() (float64, error) {
 		return 0, err
 	}
 	killed := time.Now()
-	stop(c.process(c.leader))
+	c.process(c.leader).Kill()
 	written := make(chan time.Duration, 1)
 	for time.Since(killed) < time.Minute {
 		go func() {

@@ -56,8 +56,8 @@ func polls(dir, bin, key string) (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
-	defer stop(both[0])
-	defer stop(both[1])
+	defer both[0].Kill()
+	defer both[1].Kill()
 	if err := registerAll("waited", 40); err != nil {
 		return nil, err
 	}

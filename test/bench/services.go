@@ -6,9 +6,10 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"time"
+
+	"lictor/test/harness/launch"
 )
 
 // What thousands of services cost one agent. Ten times the services may cost a little more than ten times
@@ -56,18 +57,21 @@ func measureServiceSteps(dir, bin string, n int, costs [][]float64) error {
 	c := &serviceHost{n: n, file: filepath.Join(dir, "services.json")}
 	data := filepath.Join(dir, "services")
 	defer os.RemoveAll(data)
-	c.agent = exec.Command(bin, "agent", "-server", "-bootstrap", "-node=services", "-bind="+serverIP, "-client="+serverIP,
-		"-data-dir="+data, "-config-file="+c.file)
-	if err := errors.Join(c.write(n), c.agent.Start()); err != nil {
+	if err := c.write(n); err != nil {
 		return err
 	}
-	defer stop(c.agent)
+	flags := []string{"-server", "-bootstrap", "-node=services", "-bind=" + serverIP, "-client=" + serverIP, "-data-dir=" + data}
+	var err error
+	if c.agent, err = (launch.Agent{Program: bin, ConfigFile: c.file, Flags: flags}).Start(); err != nil {
+		return err
+	}
+	defer c.agent.Kill()
 	var before time.Duration
 	for i, step := range serviceSteps {
 		if err := step.do(c); err != nil {
 			return fmt.Errorf(step.what+": %w", n, err)
 		}
-		after, err := cpu([]*exec.Cmd{c.agent})
+		after, err := cpu([]*launch.Process{c.agent})
 		if err != nil {
 			return err
 		}
@@ -80,7 +84,7 @@ func measureServiceSteps(dir, bin string, n int, costs [][]float64) error {
 type serviceHost struct {
 	n     int
 	file  string
-	agent *exec.Cmd
+	agent *launch.Process
 }
 
 const serviceHostAPI = "http://" + serverIP + ":8500/v1/"

@@ -8,9 +8,10 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os/exec"
 	"sync"
 	"time"
+
+	"lictor/test/harness/launch"
 )
 
 const waitedPath = "/v1/health/service/waited"
@@ -47,8 +48,8 @@ func (w waiters) measure(dir, bin, key string) (got waitCost, err error) {
 	if err != nil {
 		return got, err
 	}
-	defer stop(both[0])
-	defer stop(both[1])
+	defer both[0].Kill()
+	defer both[1].Kill()
 	if err := registerAll("waited", w.instances); err != nil {
 		return got, err
 	}
@@ -101,7 +102,7 @@ func (w waiters) measure(dir, bin, key string) (got waitCost, err error) {
 	}
 	got.server, got.both = median(ofServer), median(ofBoth)
 	for _, cmd := range both {
-		memory, err := settled(cmd.Process.Pid)
+		memory, err := settled(cmd.Pid)
 		if err != nil {
 			return got, err
 		}
@@ -159,7 +160,7 @@ func waitAgain(conn net.Conn, target, index string, answered chan<- error, end <
 }
 
 // quiet waits until processes have nothing to do, and returns the time they have used.
-func quiet(processes []*exec.Cmd) (time.Duration, error) {
+func quiet(processes []*launch.Process) (time.Duration, error) {
 	const pause, idle = time.Second, 20 * time.Millisecond
 	last, err := cpu(processes)
 	for range 60 {

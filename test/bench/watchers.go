@@ -6,11 +6,12 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"lictor/test/harness/launch"
 )
 
 // The service that the callers wait for has watchedInstances instances. It changes watchedChanges times, once in changeInterval
@@ -27,8 +28,8 @@ func manyWatchers(dir, bin, key string) (rows []row, err error) {
 	if err != nil {
 		return nil, err
 	}
-	defer stop(both[0])
-	defer stop(both[1])
+	defer both[0].Kill()
+	defer both[1].Kill()
 	if err := registerAll("waited", watchedInstances); err != nil {
 		return nil, err
 	}
@@ -50,7 +51,7 @@ func manyWatchers(dir, bin, key string) (rows []row, err error) {
 }
 
 // startPair starts a server without data and a client agent. The caller stops both.
-func startPair(dir, bin, key string) ([]*exec.Cmd, error) {
+func startPair(dir, bin, key string) ([]*launch.Process, error) {
 	for _, kind := range []string{"server", "client"} { // what other rows have left
 		if err := os.RemoveAll(filepath.Join(dir, kind)); err != nil {
 			return nil, err
@@ -62,10 +63,10 @@ func startPair(dir, bin, key string) ([]*exec.Cmd, error) {
 	}
 	client, _, err := start(dir, bin, "client", clientIP, key)
 	if err != nil {
-		stop(server)
+		server.Kill()
 		return nil, err
 	}
-	return []*exec.Cmd{server, client}, nil
+	return []*launch.Process{server, client}, nil
 }
 
 // registerInstance registers an instance of a service on node i. Each version is a change.
@@ -92,7 +93,7 @@ func registerAll(service string, n int) error {
 }
 
 // watchersCost returns the CPU time for one change that n callers wait for at ip, and the time that its write takes, in ms.
-func watchersCost(agents []*exec.Cmd, ip string, n int) (cost, write float64, err error) {
+func watchersCost(agents []*launch.Process, ip string, n int) (cost, write float64, err error) {
 	index, err := waitedIndex()
 	if err != nil {
 		return 0, 0, err

@@ -7,13 +7,13 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"sync"
 	"time"
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/launch"
 	"lictor/tlsutil"
 )
 
@@ -32,7 +32,7 @@ func writing(dir, bin, key string) ([]row, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer stop(server)
+	defer server.Kill()
 	agents, err := planned(dir)
 	if err != nil {
 		return nil, err
@@ -73,10 +73,10 @@ func writing(dir, bin, key string) ([]row, error) {
 }
 
 // whileWaiting measures a request while n callers wait. Its floor is the same request while nobody does.
-func whileWaiting(server *exec.Cmd, request func(int) work, n int, wait func(ctx context.Context, i int) error) (row, error) {
+func whileWaiting(server *launch.Process, request func(int) work, n int, wait func(ctx context.Context, i int) error) (row, error) {
 	measure := func() (float64, error) {
 		const requests, clients = 2000, 1
-		if _, err := quiet([]*exec.Cmd{server}); err != nil {
+		if _, err := quiet([]*launch.Process{server}); err != nil {
 			return 0, err
 		}
 		if _, err := fixedCost(server, requests/4, clients, request); err != nil { // caches are warm

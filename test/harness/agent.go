@@ -2,20 +2,19 @@ package harness
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
+
+	"lictor/test/harness/launch"
 )
 
 // Agent is one agent, of lictor unless Run says otherwise: an address, a folder (its working folder, with the
@@ -45,10 +44,9 @@ type Agent struct {
 }
 
 type process struct {
-	cmd  *exec.Cmd
-	done chan struct{} // closed once it has exited
-	args []string      // of Launch
-	mark int           // where its log begins
+	*launch.Process
+	args []string // of Launch
+	mark int      // where its log begins
 
 	consul bool // the program is Consul
 }
@@ -105,11 +103,8 @@ func (a *Agent) Config(files map[string][]byte) error {
 	return nil
 }
 
-// writeOverlay writes the second configuration file and returns its path.
-func (a *Agent) writeOverlay() (string, error) {
-	if err := os.MkdirAll(filepath.Join(a.Dir, "consul.d"), 0o700); err != nil {
-		return "", err
-	}
+// localConfig returns the keys of the second configuration file.
+func (a *Agent) localConfig() map[string]any {
 	overlay := map[string]any{
 		"node_name":      a.Name,
 		"server":         a.Server,
@@ -135,12 +130,7 @@ func (a *Agent) writeOverlay() (string, error) {
 		}
 		overlay["autopilot"] = autopilot
 	}
-	b, err := json.MarshalIndent(overlay, "", "  ")
-	if err != nil {
-		return "", err
-	}
-	path := filepath.Join(a.Dir, "local.json")
-	return path, os.WriteFile(path, append(b, '\n'), 0o600)
+	return overlay
 }
 
 // DataDir is the agent's data folder, unless Set names another one.
@@ -201,17 +191,16 @@ func (a *Agent) Ready() error {
 
 // Launch starts the agent and does not wait for anything.
 func (a *Agent) Launch(args ...string) error {
-	full := []string{"agent"}
+	how := launch.Agent{Dir: a.Dir, Output: a.log}
 	if !a.Bare {
-		overlay, err := a.writeOverlay()
-		if err != nil {
+		if err := os.MkdirAll(filepath.Join(a.Dir, "consul.d"), 0o700); err != nil {
 			return err
 		}
-		full = append(full, "-config-dir=consul.d", "-config-file="+overlay)
+		how.ConfigDir, how.ConfigFile, how.Config = "consul.d", filepath.Join(a.Dir, "local.json"), a.localConfig()
 	}
 	for _, other := range a.c.Agents() {
 		if !a.Alone && !a.Bare && other != a && other.Server && other.Datacenter == a.Datacenter {
-			full = append(full, "-retry-join="+other.IP)
+			how.Flags = append(how.Flags, "-retry-join="+other.IP)
 		}
 	}
 	a.mu.Lock()
@@ -219,16 +208,11 @@ func (a *Agent) Launch(args ...string) error {
 	if a.proc != nil {
 		return fmt.Errorf("%s runs already", a.Name)
 	}
-	full = append(full, a.args...)
-	full = append(full, args...)
-	program := cmp.Or(a.program, filepath.Join(a.c.bin, "lictor"))
-	line := append(append(slices.Clone(a.wrap), program), full...)
+	how.Flags = slices.Concat(how.Flags, a.args, args)
+	how.Program, how.Wrap, how.Env = cmp.Or(a.program, filepath.Join(a.c.bin, "lictor")), a.wrap, a.env
 	if a.link.Namespace != "" { // ip executes the program: the process is the agent's own
-		line = append([]string{"ip", "netns", "exec", a.link.Namespace}, line...)
+		how.Wrap = append([]string{"ip", "netns", "exec", a.link.Namespace}, how.Wrap...)
 	}
-	cmd := exec.Command(line[0], line[1:]...)
-	cmd.Dir, cmd.Env = a.Dir, append(cleanEnv(), a.env...)
-	cmd.Stdout, cmd.Stderr = a.log, a.log
 	a.c.mu.Lock()
 	closed := a.c.closed
 	a.c.mu.Unlock()
@@ -236,29 +220,12 @@ func (a *Agent) Launch(args ...string) error {
 		return errors.New("the cluster is closed")
 	}
 	mark := a.log.Mark()
-	if err := cmd.Start(); err != nil {
+	p, err := how.Start()
+	if err != nil {
 		return err
 	}
-	p := &process{cmd: cmd, done: make(chan struct{}), args: args, mark: mark, consul: a.program != ""}
-	go func() {
-		cmd.Wait() // the status is read from ProcessState
-		close(p.done)
-	}()
-	a.proc = p
+	a.proc = &process{Process: p, args: args, mark: mark, consul: a.program != ""}
 	return nil
-}
-
-// cleanEnv is the environment without what would steer lictor. A program with the
-// race detector sleeps before it exits, by default for a second: every command
-// would.
-func cleanEnv() []string {
-	var env []string
-	for _, kv := range os.Environ() {
-		if !strings.HasPrefix(kv, "LICTOR_") && !strings.HasPrefix(kv, "CONSUL_") {
-			env = append(env, kv)
-		}
-	}
-	return append(env, "GORACE=halt_on_error=0 atexit_sleep_ms=20")
 }
 
 func (a *Agent) process() *process {
@@ -272,12 +239,12 @@ func (a *Agent) ready() error {
 	return Poll(a.Name+"'s API to answer", func() error {
 		p := a.process()
 		select {
-		case <-p.done:
+		case <-p.Done:
 			if startCrash.MatchString(a.log.Since(p.mark)) {
 				a.Kill()
 				return errors.Join(errors.New("it crashed, and starts again"), a.Launch(p.args...))
 			}
-			return stop{fmt.Errorf("%s has exited with status %d:\n%s", a.Name, p.cmd.ProcessState.ExitCode(), a.log.Tail(30))}
+			return stop{fmt.Errorf("%s has exited with status %d:\n%s", a.Name, p.ExitCode(), a.log.Tail(30))}
 		default:
 		}
 		var self struct{ Config struct{ NodeName string } }
@@ -294,7 +261,7 @@ func (a *Agent) Signal(sig syscall.Signal) error {
 	if sig == syscall.SIGINT && p.consul {
 		go p.insistOnEnd()
 	}
-	return p.cmd.Process.Signal(sig)
+	return p.Signal(sig)
 }
 
 // insistOnEnd ends a process of Consul that has got SIGINT, as a service manager would. Now and then, Consul 1.7 misses the
@@ -302,10 +269,10 @@ func (a *Agent) Signal(sig syscall.Signal) error {
 func (p *process) insistOnEnd() {
 	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
 		select {
-		case <-p.done:
+		case <-p.Done:
 			return
 		case <-time.After(15 * time.Second):
-			p.cmd.Process.Signal(sig)
+			p.Signal(sig)
 		}
 	}
 }
@@ -327,14 +294,13 @@ func (a *Agent) Wait() (int, error) {
 		return 0, fmt.Errorf("%s does not run", a.Name)
 	}
 	select {
-	case <-p.done:
+	case <-p.Done:
 	case <-time.After(Patience):
-		p.cmd.Process.Signal(syscall.SIGABRT) // shows what it is doing
+		p.Signal(syscall.SIGABRT) // shows what it is doing
 		select {
-		case <-p.done:
+		case <-p.Done:
 		case <-time.After(10 * time.Second):
-			p.cmd.Process.Kill()
-			<-p.done
+			p.Kill()
 		}
 		return 0, fmt.Errorf("%s had not ended after %s", a.Name, Patience)
 	}
@@ -342,7 +308,7 @@ func (a *Agent) Wait() (int, error) {
 	a.mu.Lock()
 	a.proc = nil
 	a.mu.Unlock()
-	return p.cmd.ProcessState.ExitCode(), nil
+	return p.ExitCode(), nil
 }
 
 // Exited reports whether the agent has no running process.
@@ -352,7 +318,7 @@ func (a *Agent) Exited() bool {
 		return true
 	}
 	select {
-	case <-p.done:
+	case <-p.Done:
 		return true
 	default:
 		return false
@@ -366,8 +332,7 @@ func (a *Agent) Kill() {
 		return
 	}
 	a.setUp(false)
-	p.cmd.Process.Kill()
-	<-p.done
+	p.Kill()
 	a.mu.Lock()
 	a.proc = nil
 	a.mu.Unlock()
@@ -465,19 +430,11 @@ func (a *Agent) RSS() (rss, vm int64, err error) {
 	if p == nil {
 		return 0, 0, fmt.Errorf("%s does not run", a.Name)
 	}
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
-	if err != nil {
+	if rss, err = launch.Memory(p.Pid, "VmRSS"); err != nil {
 		return 0, 0, err
 	}
-	for line := range strings.Lines(string(b)) {
-		var kb int64
-		if _, err := fmt.Sscanf(line, "VmRSS: %d kB", &kb); err == nil {
-			rss = kb << 10
-		} else if _, err := fmt.Sscanf(line, "VmSize: %d kB", &kb); err == nil {
-			vm = kb << 10
-		}
-	}
-	return rss, vm, nil
+	vm, err = launch.Memory(p.Pid, "VmSize")
+	return rss, vm, err
 }
 
 // Files is how many files the process has open. Linux only.
@@ -489,7 +446,7 @@ func (a *Agent) Files() (int, error) {
 // Pid is the process's id, 0 while it does not run.
 func (a *Agent) Pid() int {
 	if p := a.process(); p != nil {
-		return p.cmd.Process.Pid
+		return p.Pid
 	}
 	return 0
 }

@@ -13,6 +13,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"time"
+
+	"lictor/test/harness/launch"
 )
 
 // The ports that agents have for their API.
@@ -189,7 +191,7 @@ func runProgram(dir string, env []string, program string, args []string) (Result
 	ctx, cancel := context.WithTimeout(context.Background(), Patience)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Dir, cmd.Env = dir, append(cleanEnv(), env...)
+	cmd.Dir, cmd.Env = dir, append(launch.Environment(), env...)
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	err := cmd.Run()

@@ -4,8 +4,9 @@ import (
 	"fmt"
 	"os"
 	"runtime"
-	"strings"
 	"testing"
+
+	"lictor/test/harness/launch"
 )
 
 // PeakMemory returns the most resident memory that an agent has had, in bytes. It returns 0 on other systems than Linux.
@@ -14,12 +15,9 @@ func PeakMemory(t testing.TB, a *Agent) (bytes int64) {
 	if runtime.GOOS != "linux" {
 		return 0
 	}
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", a.Pid()))
+	bytes, err := launch.Memory(a.Pid(), "VmHWM")
 	Must(t, err)
-	_, peak, _ := strings.Cut(string(status), "VmHWM:")
-	_, err = fmt.Sscan(peak, &bytes)
-	Must(t, err)
-	return bytes << 10
+	return bytes
 }
 
 // ResetPeakMemory makes PeakMemory begin again at the memory that the agent has now.
