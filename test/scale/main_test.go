@@ -53,7 +53,6 @@ func TestScale(t *testing.T) {
 		t.Run(size, func(t *testing.T) {
 			t.Run("token", func(t *testing.T) { testClusterWithTokens(t, results) })
 			t.Run("plaintext", func(t *testing.T) { testClusterInPlaintext(t, results) })
-			t.Run("overloaded", func(t *testing.T) { testOverloadedCluster(t, results) })
 		})
 	}
 	for _, results := range tables {

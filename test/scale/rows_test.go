@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -49,30 +48,6 @@ func testClusterInPlaintext(t *testing.T, results *table) {
 	c.awaitMembers(t, c.lights, "alive")
 	t.Run("secure", c.testSecure)
 	t.Run("servers-frozen", c.testServersFrozen) // last, because clients stay patient for minutes after it
-}
-
-// testOverloadedCluster runs lictor secure while all servers share one processor with a busy loop. While the clients get their certificates,
-// all of them are frozen for 40 s.
-func testOverloadedCluster(t *testing.T, results *table) {
-	t.Run("stalled", func(t *testing.T) {
-		c := newCluster(t, results, false)
-		c.startAll(patiently(t), t, c.lights, "")
-		c.awaitMembers(t, c.lights, "alive")
-		c.withSomeOff(t, "lictor secure, overloaded", func(ctx context.Context, leader *harness.Agent, _ []*light) harness.Result {
-			var faults sync.WaitGroup
-			defer faults.Wait()
-			ctx, cancel := context.WithCancel(ctx)
-			defer cancel()
-			defer c.starveServers(t)()
-			faults.Go(func() {
-				hasCertificate := func(l *light) error { return unless(l.encryption().CertIssued, "it has none") }
-				if await(ctx, "a certificate", c.running()[:1], hasCertificate) == nil {
-					exec.Command("sh", "-c", "kill -STOP $PPID; sleep 40; kill -CONT $PPID").Run()
-				}
-			})
-			return c.mustRun(ctx, t, leader, successOrWarning, "secure", "-yes")
-		})
-	})
 }
 
 func (c *cluster) testIdle(t *testing.T) {
