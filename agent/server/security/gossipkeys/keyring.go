@@ -185,13 +185,11 @@ func (k *Manager) runOnAllPools(ctx context.Context, req *wire.KeyringRequest) [
 	var ops sync.WaitGroup
 	if k.includesWAN(req) {
 		ops.Go(func() {
-			const isWAN = true
-			results[0] = append(results[0], k.poolKeyring(k.cfg.WAN, isWAN, req, k.awayDatacenters(otherDatacenters)))
+			results[0] = append(results[0], k.poolKeyring(k.cfg.WAN, gossip.WAN, req, k.awayDatacenters(otherDatacenters)))
 		})
 	}
 	ops.Go(func() {
-		const isWAN = false
-		results[1] = append(results[1], k.poolKeyring(k.cfg.LAN, isWAN, req, k.cfg.Plan.Away()))
+		results[1] = append(results[1], k.poolKeyring(k.cfg.LAN, gossip.LAN, req, k.cfg.Plan.Away()))
 	})
 	for i, dc := range otherDatacenters {
 		ops.Go(func() { results[2+i] = k.remoteKeyring(ctx, dc, req) })
@@ -232,11 +230,11 @@ func (k *Manager) awayDatacenters(askedDatacenters []string) (away []wire.AwayAg
 	return away
 }
 
-// poolKeyring runs an operation on one pool of this server. isWAN and awayAgents are only copied into the response. awayAgents
+// poolKeyring runs an operation on one pool of this server. kind and awayAgents are only copied into the response. awayAgents
 // are the agents or datacenters that are down, but expected back.
-func (k *Manager) poolKeyring(pool *gossip.Pool, isWAN bool, req *wire.KeyringRequest, awayAgents []wire.AwayAgent) *wire.KeyringResponse {
+func (k *Manager) poolKeyring(pool *gossip.Pool, kind gossip.Kind, req *wire.KeyringRequest, awayAgents []wire.AwayAgent) *wire.KeyringResponse {
 	r, err := pool.Keyring(req.Operation, req.Key, req.RelayFactor)
-	resp := &wire.KeyringResponse{WAN: isWAN, Datacenter: k.cfg.Datacenter, Away: awayAgents}
+	resp := &wire.KeyringResponse{WAN: kind == gossip.WAN, Datacenter: k.cfg.Datacenter, Away: awayAgents}
 	if r != nil {
 		resp.Messages, resp.Keys, resp.PrimaryKeys, resp.NumNodes = r.Messages, r.Keys, r.PrimaryKeys, r.NumNodes
 	}
