@@ -84,6 +84,7 @@ func openBucket(ctx context.Context, s Settings, tempDir string, transport ...fu
 			o.BaseEndpoint = &endpoint
 		}
 		o.DisableS3ExpressSessionAuth = new(true)
+		o.AuthSchemePreference = nil // AWS_AUTH_SCHEME_PREFERENCE could make the SDK send requests without a signature
 		// Many stores refuse the checksums and trailers that the SDK sends by default.
 		o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 		o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired

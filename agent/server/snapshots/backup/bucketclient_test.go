@@ -207,3 +207,15 @@ func TestAnAnswerThatIsNoList(t *testing.T) {
 		}
 	}
 }
+
+// The AWS tools of the machine may be set up for other services.
+func TestRequestsAreSignedWhateverSchemeIsPreferred(t *testing.T) {
+	env := map[string]string{"AWS_AUTH_SCHEME_PREFERENCE": "noAuth,sigv4a"}
+	b := bucketWith(t, Settings{Bucket: "backups", Region: "r"}, env, func(r *http.Request) (*http.Response, error) {
+		if got := r.Header.Get("Authorization"); !strings.HasPrefix(got, "AWS4-HMAC-SHA256 ") {
+			t.Errorf("the signature is %q", got)
+		}
+		return answerWith(204, ""), nil
+	})
+	must(t, b.remove(t.Context(), "name"))
+}
