@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 	"slices"
 	"time"
 
@@ -128,6 +129,8 @@ func adaptToAllStores(stack *middleware.Stack) error {
 
 // exchange sends a signed request. Unless the response is a backup, exchange reads it, so that its size is limited, and so that a
 // connection that breaks during the response counts as a connection error.
+//
+// It removes the modification times from the response. Lictor does not use them, and the SDK fails if their format is not Amazon's.
 func exchange(ctx context.Context, in middleware.DeserializeInput, next middleware.DeserializeHandler,
 ) (middleware.DeserializeOutput, middleware.Metadata, error) {
 	header := in.Request.(*smithyhttp.Request).Header
@@ -138,12 +141,14 @@ func exchange(ctx context.Context, in middleware.DeserializeInput, next middlewa
 		return out, metadata, err
 	}
 	response := out.RawResponse.(*smithyhttp.Response)
+	response.Header.Del("Last-Modified")
 	accepted := response.StatusCode/100 == 2
 	if accepted && middleware.GetOperationName(ctx) == "GetObject" {
 		return out, metadata, nil
 	}
 	body, err := io.ReadAll(io.LimitReader(response.Body, maxAnswer))
 	response.Body.Close()
+	body = regexp.MustCompile(`<LastModified>[^<]*</LastModified>`).ReplaceAll(body, nil)
 	response.Body = io.NopCloser(bytes.NewReader(body))
 	if accepted && err != nil {
 		return out, metadata, &smithyhttp.RequestSendError{Err: err}

@@ -219,3 +219,23 @@ func TestRequestsAreSignedWhateverSchemeIsPreferred(t *testing.T) {
 	})
 	must(t, b.remove(t.Context(), "name"))
 }
+
+func TestTimesInOtherFormatsThanAmazons(t *testing.T) {
+	for _, modified := range []string{"", "2020-01-02T03:04:05.000+0000", "Thu, 2 Jan 2020 03:04:05 UTC"} {
+		b := bucketWith(t, Settings{Bucket: "backups", Region: "r"}, nil, func(r *http.Request) (*http.Response, error) {
+			if r.URL.Query().Has("list-type") {
+				object := "<Key>name</Key><LastModified>" + modified + "</LastModified><Size>4</Size>"
+				return answerWith(200, "<ListBucketResult><Contents>"+object+"</Contents></ListBucketResult>"), nil
+			}
+			response := answerWith(200, "data")
+			response.Header.Set("Last-Modified", modified)
+			return response, nil
+		})
+		if sizes, err := b.list(t.Context(), ""); err != nil || sizes["name"] != 4 {
+			t.Errorf("%q: the list is %v: %v", modified, sizes, err)
+		}
+		if _, err := b.get(t.Context(), "name"); err != nil {
+			t.Errorf("%q: download: %v", modified, err)
+		}
+	}
+}
