@@ -43,7 +43,7 @@ func NodeNames(c *api.Client, _ string) (names []string) {
 
 // MemberNames is like NodeNames, and adds the members that only gossip knows.
 func MemberNames(c *api.Client, word string) (names []string) {
-	members, _ := c.Agent().MembersOpts(api.MembersOpts{})
+	members, _ := c.Agent().Members(false) // the LAN pool
 	for _, m := range members {
 		if m != nil {
 			names = append(names, m.Name)

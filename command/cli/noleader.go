@@ -44,7 +44,7 @@ func (h *HTTPClient) whyNoLeader(err error) string {
 	if why := h.reportedReason(); why != "" {
 		return text + ": " + why
 	}
-	list, err := h.Agent().MembersOpts(api.MembersOpts{})
+	list, err := h.Agent().Members(false) // the LAN pool
 	if err != nil {
 		return ""
 	}

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
@@ -28,7 +27,7 @@ type takeoverClient struct {
 
 // clientsOf asks an agent for the client agents of its datacenter.
 func clientsOf(c *cli.HTTPClient) (clients []takeoverClient, _ error) {
-	list, err := c.Agent().MembersOpts(api.MembersOpts{})
+	list, err := c.Agent().Members(false) // the LAN pool
 	for _, m := range list {
 		tags := members.ParseTags(m.Tags)
 		if tags.Role == members.RoleClient && serf.MemberStatus(m.Status) == serf.StatusAlive {

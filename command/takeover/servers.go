@@ -36,7 +36,7 @@ func serversOf(c *cli.HTTPClient) ([]takeoverServer, error) {
 	if err != nil {
 		return nil, err
 	}
-	list, err := c.Agent().MembersOpts(api.MembersOpts{})
+	list, err := c.Agent().Members(false) // the LAN pool
 	if err != nil {
 		return nil, err
 	}
