@@ -14,6 +14,7 @@ import (
 //
 // The news itself is spread too. Each agent asks its server to hold the answer back for a random time, so that a server does not wake
 // thousands of queries at once, and changes that follow each other cost one answer. That time counts towards the wait for a step of the plan.
+// Without this delay, a change of the gossip key in make test-scale takes half as much processor time again, and times out.
 //
 // The rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
 // So when its slot for a handshake has come, an agent pings its server. If the answer is late, the agent draws another slot.
