@@ -319,6 +319,25 @@ func TestMachinesThatMissedTheSameRotation(t *testing.T) {
 	})
 }
 
+// A machine first meets only a server that has missed the end of the same rotation. It asks again when it meets the other servers.
+func TestOldKeyIsDroppedAfterAServerThatIsBehind(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		behind, m := keyCluster(t, 1, false)
+		for _, step := range []func(*Pool, []byte) error{(*Pool).InstallKey, (*Pool).UseKey} {
+			if err := errors.Join(step(behind[0].Pool, keyB), step(m.Pool, keyB)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		m.configure("start", keyB)
+		join(t, m.Pool, behind[0].Pool)
+		m.keepsKeys(keyB, keyA)
+		for _, name := range []string{"s1", "s2"} {
+			join(t, m.Pool, newMachine(t, name, true, keyB).Pool)
+		}
+		m.awaitKeys(keyB)
+	})
+}
+
 // A machine without addresses to join comes back through its snapshot, although the servers have forgotten it.
 func TestNewKeyAndOnlyASnapshot(t *testing.T) {
 	simulate(t, func(t *testing.T) {

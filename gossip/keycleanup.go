@@ -24,9 +24,15 @@ const (
 
 // keyCleanup is the state of cleanUpKeys. Only maintain uses it.
 type keyCleanup struct {
-	due      time.Time  // of the next attempt; zero if none is planned
-	running  chan *keys // has the result of the running attempt: the keyring if it needs no further attempt, or nil
-	finished *keys
+	due      time.Time           // of the next attempt; zero if none is planned
+	running  chan cleanupSubject // has the result of the running attempt: its subject, or the zero value if it must be repeated
+	finished cleanupSubject
+}
+
+// cleanupSubject says which keyring a cleanup has checked, and how many servers were alive at that time.
+type cleanupSubject struct {
+	keyring *keys
+	servers int
 }
 
 // isDue reports whether it is time for an attempt in a pool of this size. The first call for each attempt chooses a random time.
@@ -43,10 +49,10 @@ func (c *keyCleanup) isDue(poolSize int, now time.Time) bool {
 }
 
 // cleanUpKeys starts a cleanup if one is due. That is once for each keyring that no operator's command has confirmed, after this node has
-// met a server.
+// met a server. It is due again when the node meets more servers, because the first ones may have missed the same rotation.
 func (p *Pool) cleanUpKeys(c *keyCleanup) {
 	e := p.link.encryption.Load()
-	if e.follower == nil || len(e.keys.raw) < 2 || e.keys == c.finished || c.running != nil {
+	if e.follower == nil || len(e.keys.raw) < 2 || c.running != nil {
 		return
 	}
 	p.keyMu.Lock()
@@ -55,26 +61,28 @@ func (p *Pool) cleanUpKeys(c *keyCleanup) {
 	if len(older) == 0 {
 		return
 	}
+	alive := slices.DeleteFunc(p.shuffledOthers(p.ServerMembers()), func(m Member) bool { return m.Status != serf.StatusAlive })
+	isFinished := e.keys == c.finished.keyring && len(alive) <= c.finished.servers
+	if len(alive) == 0 || isFinished || !c.isDue(p.NumAlive(), time.Now()) {
+		return
+	}
 	var servers []string
-	for _, m := range p.shuffledOthers(p.ServerMembers()) {
-		if m.Status == serf.StatusAlive && len(strings.Join(servers, " "))+len(m.Name) <= maxFiltered {
+	for _, m := range alive {
+		if len(strings.Join(servers, " "))+len(m.Name) <= maxFiltered {
 			servers = append(servers, m.Name)
 		}
 	}
-	if len(servers) == 0 || !c.isDue(p.NumAlive(), time.Now()) {
-		return
-	}
-	result := make(chan *keys, 1)
+	result := make(chan cleanupSubject, 1)
 	c.running = result
 	p.loops.Go(func() {
 		if answers := p.keysOf(servers); answers.NumResp > 0 && p.dropRemovedKeys(e.keys, older, answers) {
-			result <- e.keys
+			result <- cleanupSubject{e.keys, len(alive)}
 			return
 		}
 		select {
 		case <-p.stop:
 		case <-time.After(keyCleanupPause):
-			result <- nil
+			result <- cleanupSubject{}
 		}
 	})
 }
