@@ -42,9 +42,8 @@ func (r *Router) failOver(monitor *livenessMonitor, check *livenessCheck) {
 		switch {
 		case !monitor.hasCalls(): // no call needs another server
 		case r.switchToWorkingServer(check.ctx, monitor.target):
-			monitor.moveSafeCalls(check)
-			writesHaveWaitedEnough := time.Since(check.asked) >= abandonAfter
-			if writesHaveWaitedEnough {
+			someCallsStay := monitor.moveSafeCalls(check)
+			if someCallsStay && time.Since(check.asked) >= abandonAfter {
 				monitor.abandon(check)
 			}
 		default:

@@ -367,17 +367,23 @@ func (m *livenessMonitor) suspect() {
 	}
 }
 
-// moveSafeCalls interrupts the calls that can safely be sent again on another connection, if check still has no answer.
-func (m *livenessMonitor) moveSafeCalls(check *livenessCheck) {
+// moveSafeCalls interrupts the calls that can safely be sent again on another connection, if check still has no answer. It reports
+// whether other calls stay, apart from those that only test the connection.
+func (m *livenessMonitor) moveSafeCalls(check *livenessCheck) (someStay bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.check != check {
-		return
+		return false
 	}
-	m.interruptLocked(func(call *pendingCall) bool {
+	for call := range m.calls {
 		isSafe := call.repeatable || !call.sent.Load()
-		return call.canFailOver && isSafe
-	})
+		if call.canFailOver && isSafe {
+			call.interrupt(errSilentServer)
+		} else if !call.testsConn {
+			someStay = true
+		}
+	}
+	return someStay
 }
 
 // moveQueries interrupts the blocking queries, so that the router sends them again. It does nothing if the pool has no router.

@@ -2,6 +2,7 @@ package silencetest
 
 import (
 	"crypto/x509"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -55,6 +56,36 @@ func TestNoNeedlessHandshakes(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// Calls leave a server that stalls. Unless a call cannot move, the connection stays, so that coming back costs no handshake.
+func TestConnectionOutlastsAStall(t *testing.T) {
+	for name, call := range map[string]func(*cluster) error{
+		"read": (*cluster).read, "blocking query": (*cluster).watch, "unsent write": (*cluster).write,
+	} {
+		for _, nodes := range []int{5, 5000} {
+			t.Run(fmt.Sprint(name, "/", nodes), func(t *testing.T) {
+				simulate(t, setup{tls: true, nodes: nodes}, func(t *testing.T, c *cluster) {
+					busy := c.servers[0]
+					c.read()
+					time.Sleep(time.Second)
+					c.router.ExpectBusyServers()
+					busy.lag.Store(int64(4 * time.Second))
+					go call(c)
+					time.Sleep(20 * time.Second)
+					if c.servers[1].reads.Load()+c.servers[1].writes.Load() != 1 {
+						t.Error("the call has not moved")
+					}
+					busy.lag.Store(0)
+					time.Sleep(10 * time.Second)
+					c.connectToAll(t)
+					if dials := busy.dials.Load(); dials != 1 {
+						t.Errorf("%d connections to the server", dials)
+					}
+				})
+			})
+		}
 	}
 }
 

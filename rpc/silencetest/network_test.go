@@ -40,6 +40,7 @@ type server struct {
 	writes      atomic.Int64 // calls of KVS.Apply that have arrived
 	reads       atomic.Int64 // the same for KVS.Get
 	readTime    atomic.Int64 // how long KVS.Get takes, as a time.Duration; pings are answered meanwhile
+	lag         atomic.Int64 // how much longer its packets take, as a time.Duration
 	unaware     atomic.Bool  // it refuses calls of KVS.Get until the client is introduced
 }
 
@@ -270,7 +271,8 @@ func (c *cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c.network.Dial(c.ctx, netip.AddrPortFrom(clientIP, uint16(number)), addr)
 }
 
-// packetDelay returns how long a packet takes. Once a connection has dropped a packet, nothing more arrives in that direction.
+// packetDelay returns how long a packet takes. A fault drops only the packets that are sent after it. Once a connection has dropped
+// a packet, nothing more arrives in that direction.
 func (c *cluster) packetDelay(from, to netip.AddrPort, _ int) time.Duration {
 	c.packets.Add(1)
 	client, server := from, to
@@ -285,7 +287,7 @@ func (c *cluster) packetDelay(from, to netip.AddrPort, _ int) time.Duration {
 	case isSilent || int64(client.Port()) <= s.forgottenTo.Load():
 		return memnet.Never
 	}
-	return (*c.delay.Load())()
+	return (*c.delay.Load())() + time.Duration(s.lag.Load())
 }
 
 // withTLS returns settings for both ends, with a certificate that is valid in simulated time.
