@@ -25,7 +25,18 @@ func TestEveryRouteHasARow(t *testing.T) {
 		if !slices.ContainsFunc(routes, func(r route) bool { return r.path == row.Path }) {
 			t.Errorf("%s is in test/harness/routetable/rows.go, and is no route", row.Path)
 		}
+		for _, request := range row.Requests() {
+			if !request.JSON && hasJSONExample(row, request.Method) {
+				t.Errorf("%s %s takes a body, so its row in test/harness/routetable/rows.go needs that method in JSON", request.Method, row.Path)
+			}
+		}
 	}
+}
+
+func hasJSONExample(row routetable.Route, method string) bool {
+	return strings.HasPrefix(row.Samples[method].Body, "{") || slices.ContainsFunc(row.Audit, func(a routetable.Audited) bool {
+		return strings.HasPrefix(a.Request, method+" ") && strings.HasPrefix(a.Body, "{")
+	})
 }
 
 // Every route says who may use it over plain HTTP. The tests have their own table, so that every change must be made twice.

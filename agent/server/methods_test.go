@@ -930,7 +930,7 @@ func methodTable() map[string]method {
 		},
 		"Operator.AutopilotGetConfiguration": {
 			callers:  data,
-			token:    need{rules: operatorRead, req: &wire.DCSpecificRequest{}, fails: partMissing},
+			token:    need{rules: operatorRead, req: &wire.DCSpecificRequest{}},
 			examples: called[wire.AutopilotConfig](ofDatacenter),
 			ignores:  []*fieldList{withoutBlocking, aboutServers},
 		},

@@ -144,8 +144,8 @@ func everythingBut(t *testing.T, rules string) string {
 	return text
 }
 
-// partMissing is the error of the few methods that need a gossip pool or an authority, which the server of guarded does not have.
-// They get that far only if the token permits the call.
+// partMissing stands for the panic of the few methods that need a gossip pool or an authority, which the server of guarded does not
+// have. They get that far only if the token permits the call.
 const partMissing = "the server lacks a part"
 
 // attempt calls a method and reports whether the token did not permit it.

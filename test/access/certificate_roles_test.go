@@ -32,6 +32,7 @@ func TestEveryMethodWithEveryRole(t *testing.T) {
 		harness.VerifyKeys(true, true, true))
 	harness.PutTLSFiles(t, s, harness.Issue(t, ca, "server.dc1.consul"), ca)
 	harness.Must(t, s.Start())
+	harness.AwaitLeader(t, s)
 	table := servertest.Build(server.Config{Datacenter: "dc1"}).Table()
 
 	roles := []struct {
@@ -67,6 +68,8 @@ func TestEveryMethodWithEveryRole(t *testing.T) {
 					switch {
 					case err != nil && !errors.As(err, &remote):
 						t.Errorf("%s with %T: %v", method, body, err)
+					case !denied && (errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoLeader)):
+						t.Errorf("%s with %T has not run: %v", method, body, err)
 					case denied == allowed:
 						t.Errorf("%s with %T: may be called by %s, and the answer is %v", method, body, table[method].Access, err)
 					}

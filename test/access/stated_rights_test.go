@@ -69,7 +69,7 @@ func sampleFor(request string) routetable.Sample {
 func TestRightsAsStated(t *testing.T) {
 	t.Parallel()
 	a := harness.NewChecked(t).AddServer("server")
-	harness.Configure(t, a, harness.Keys{"bootstrap_expect": 1, "acl": harness.Keys{"enabled": true, "default_policy": "deny",
+	harness.Configure(t, a, harness.Keys{"bootstrap_expect": 1, "encrypt": harness.GossipKey, "acl": harness.Keys{"enabled": true, "default_policy": "deny",
 		"tokens": harness.Keys{"initial_management": harness.RootToken, "default": harness.RootToken}}},
 		harness.TLSFiles, harness.VerifyKeys(true, true, true)) // join tokens need TLS
 	ca := harness.MustCA(t, "CA")
@@ -88,6 +88,7 @@ func TestRightsAsStated(t *testing.T) {
 	area := create(t, a, "POST", "/v1/operator/area", `{"PeerDatacenter": "dc2", "UseTLS": true}`).ID
 	names := strings.NewReplacer("service/ID", "service/web", "id/ID", "id/web", "info/ID", "info/"+session, "query/ID", "query/"+query,
 		"leave/NODE", "leave/other", "revoke/NODE", "revoke/other", "evict/NODE", "evict/other", "ADDRESS", a.Addr(harness.LANPort),
+		"pass/ID", "pass/web", "warn/ID", "warn/web", "fail/ID", "fail/web", "update/ID", "update/web", "maintenance/ID", "maintenance/web",
 		"area/ID", "area/"+area, "ID", unknownID, "NODE", a.Name, "SERVICE", "web", "STATE", "any")
 
 	tokens := map[string]string{} // by their rules
@@ -124,12 +125,15 @@ func TestRightsAsStated(t *testing.T) {
 			}
 		}
 		refused, err := try(route.request, route.rights)
-		failure, failed := errors.AsType[*harness.StatusError](err)
-		switch {
+		var failsWith int
+		if failure, failed := errors.AsType[*harness.StatusError](err); failed {
+			failsWith = failure.Code
+		}
+		switch want := sampleFor(route.request).Fails; {
 		case refused:
 			t.Errorf("%s needs more than %v: %v", route.request, route.rights, err)
-		case failed && failure.Code != sampleFor(route.request).Fails:
-			t.Errorf("%s fails although it is permitted: %v. See Samples in test/harness/routetable", route.request, err)
+		case failsWith != want:
+			t.Errorf("%s is permitted, and returns %v; Samples in test/harness/routetable says Fails: %d", route.request, err, want)
 		}
 	}
 }

@@ -109,19 +109,6 @@ func awaitWrites(t *testing.T, paths []responsePath) {
 	}
 }
 
-// peakMiB returns the most memory that an agent has used, or 0 on a system that does not report it.
-func peakMiB(t *testing.T, a *harness.Agent) int {
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", a.Pid()))
-	if err != nil {
-		return 0
-	}
-	_, rest, _ := strings.Cut(string(status), "VmHWM:")
-	var kib int
-	_, err = fmt.Sscan(rest, &kib)
-	harness.Must(t, err)
-	return kib >> 10
-}
-
 // Each of these responses is over a hundred times as large as the stored data, and exceeds the default limit on any machine.
 func TestResponsesThatRepeatStoredData(t *testing.T) {
 	harness.Long(t)
@@ -177,7 +164,7 @@ func TestResponsesThatRepeatStoredData(t *testing.T) {
 
 	before := map[*harness.Agent]int{}
 	for _, a := range c.Agents() {
-		before[a] = peakMiB(t, a)
+		before[a] = int(harness.PeakMemory(t, a) >> 20)
 	}
 	for _, p := range paths {
 		for name, r := range requests {
@@ -209,7 +196,7 @@ func TestResponsesThatRepeatStoredData(t *testing.T) {
 		t.Errorf("a transaction that was refused has written a key: status %d", status)
 	}
 	for _, a := range c.Agents() {
-		grown := peakMiB(t, a) - before[a]
+		grown := int(harness.PeakMemory(t, a)>>20) - before[a]
 		t.Logf("%s has grown by %d MiB", a.Name, grown)
 		if grown > 256 {
 			t.Errorf("the refused requests have taken %d MiB on %s", grown, a.Name)

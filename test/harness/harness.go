@@ -338,7 +338,7 @@ const raceMark = "WARNING: DATA RACE"
 // Healthy reports what no agent may ever have written: a data race, a panic, or that servers have different data.
 func (c *Cluster) Healthy() error {
 	var errs []error
-	marks := []string{raceMark, "\npanic: ", "\nfatal error: "}
+	marks := []string{raceMark, "\npanic: ", "\nfatal error: ", "panic in a method", "panic in the HTTP API"}
 	if !c.MayDiverge {
 		marks = append(marks, "other data than the majority", "have different data, and no majority")
 	}

@@ -10,7 +10,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -96,7 +95,7 @@ func TestMemoryOfRequests(t *testing.T) {
 		})
 	}
 	grown := heap(t, s) - before
-	t.Logf("%d queries of 1 MB: %d refused, the heap has grown by %d MiB, the server has taken %d MiB at most", *queries, refused.Load(), grown>>20, peak(t, s)>>20)
+	t.Logf("%d queries of 1 MB: %d refused, the heap has grown by %d MiB, the server has taken %d MiB at most", *queries, refused.Load(), grown>>20, harness.PeakMemory(t, s)>>20)
 	if grown > (64+32)<<20 { // what the waiting requests of one address may take, and buffers
 		t.Errorf("the heap has grown by %d MiB", grown>>20)
 	}
@@ -185,7 +184,7 @@ func TestHostileSnapshots(t *testing.T) {
 		})
 	}
 	uploads.Wait()
-	t.Logf("two archives of %d KB with %d MiB of state: the server has taken %d MiB at most", len(bomb)>>10, *state, peak(t, s)>>20)
+	t.Logf("two archives of %d KB with %d MiB of state: the server has taken %d MiB at most", len(bomb)>>10, *state, harness.PeakMemory(t, s)>>20)
 	if left := inDataDir(t, s); left != "" {
 		t.Errorf("there is still %s", left)
 	}
@@ -214,7 +213,7 @@ func TestHostileSnapshots(t *testing.T) {
 	for _, what := range []string{"an empty state", "the same state"} { // which is there until the new one is
 		_, err = s.Do(http.MethodPut, "/v1/snapshot", good)
 		harness.Must(t, err)
-		t.Logf("%d MiB restored over %s: the server has taken %d MiB at most", *honest, what, peak(t, s)>>20)
+		t.Logf("%d MiB restored over %s: the server has taken %d MiB at most", *honest, what, harness.PeakMemory(t, s)>>20)
 	}
 	value, err := s.Get("/v1/kv/restored/7?raw")
 	if err != nil || len(value) != 512<<10 {
@@ -223,19 +222,6 @@ func TestHostileSnapshots(t *testing.T) {
 	if left := inDataDir(t, s); left != "" {
 		t.Errorf("after a restore there is still %s", left)
 	}
-}
-
-// peak is the most memory that the agent's process has had.
-func peak(t *testing.T, a *harness.Agent) int64 {
-	t.Helper()
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", a.Pid()))
-	harness.Must(t, err)
-	_, rest, _ := strings.Cut(string(status), "VmHWM:")
-	var kb int64
-	if _, err := fmt.Sscan(rest, &kb); err != nil {
-		t.Fatalf("no VmHWM: %v", err)
-	}
-	return kb << 10
 }
 
 // inDataDir is a file or folder in data_dir that a restore has made, "" if there is none.

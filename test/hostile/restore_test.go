@@ -166,7 +166,7 @@ func restoreWithinLimit(t *testing.T, s *harness.Agent, archive []byte) error {
 	_, rest, _ := strings.Cut(string(status), "RssFile:")
 	var programKB int64
 	fmt.Sscan(rest, &programKB)
-	taken := peak(t, s) - programKB<<10
+	taken := harness.PeakMemory(t, s) - programKB<<10
 	t.Logf("refused: %t; peak %d MiB, heap %d MiB", refusal != nil, taken>>20, heap(t, s)>>20)
 	if taken > restoreLimit {
 		t.Errorf("the server has taken %d MiB, and its limit is %d MiB", taken>>20, restoreLimit>>20)

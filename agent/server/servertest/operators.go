@@ -99,7 +99,10 @@ func (o *Operators) TransferLeader(_ context.Context, req *wire.TransferLeaderRe
 
 // AutopilotGetConfiguration puts the server's ID into UpgradeVersionTag, so that a test can see which server has answered.
 func (o *Operators) AutopilotGetConfiguration(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.AutopilotConfig) error {
-	reply.MaxTrailingLogs, reply.UpgradeVersionTag = 250, o.raft.ID
+	reply.MaxTrailingLogs = 250
+	if o.raft != nil {
+		reply.UpgradeVersionTag = o.raft.ID
+	}
 	return nil
 }
 

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"lictor/test/harness"
+	"lictor/test/harness/launch"
 )
 
 // A client agent of another make, with its default settings, gives the answers of our
@@ -70,12 +70,13 @@ func startPeer(t *testing.T, bin string, s *harness.Agent) *harness.Agent {
 	dir := t.TempDir()
 	log, err := os.Create(filepath.Join(dir, "log"))
 	harness.Must(t, err)
-	cmd := exec.Command(bin, "agent", "-node=peer", "-bind="+ip, "-client="+ip, "-retry-join="+s.IP, "-data-dir="+filepath.Join(dir, "data"))
-	cmd.Stdout, cmd.Stderr = log, log
-	harness.Must(t, cmd.Start())
+	process, err := launch.Agent{Program: bin, Output: log, ConfigFile: filepath.Join(dir, "peer.json"), Config: keys{
+		"node_name": "peer", "bind_addr": ip, "client_addr": ip, "retry_join": []string{s.IP}, "data_dir": filepath.Join(dir, "data"),
+		"disable_update_check": true,
+	}}.Start()
+	harness.Must(t, err)
 	t.Cleanup(func() {
-		cmd.Process.Kill()
-		cmd.Wait()
+		process.Kill()
 		log.Close()
 		if t.Failed() {
 			b, err := os.ReadFile(log.Name())

@@ -103,7 +103,7 @@ type Samples map[string]Sample
 // Sample is a request of TestRightsAsStated.
 type Sample struct {
 	Query, Body string // the query begins with "&"
-	// Fails is the status with which the request may fail although its token permits it, mostly because its object does not exist.
+	// Fails is the status with which the request fails although its token permits it, mostly because its object does not exist.
 	Fails int
 }
 
