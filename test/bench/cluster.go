@@ -75,19 +75,7 @@ type cluster struct {
 }
 
 // requests measures every kind of work.
-func requests(dir, bin string) (rows []row, err error) {
-	c, err := startCluster(dir, bin)
-	if err != nil {
-		return nil, err
-	}
-	defer c.stop()
-	if err := c.fill(); err != nil {
-		return nil, err
-	}
-	dnsRows, err := dnsRows(c)
-	if err != nil {
-		return nil, err
-	}
+func requests(c *cluster) (rows []row, err error) {
 	for _, w := range works {
 		body, err := ask(w.method, "http://"+w.at(c)+":8500"+w.path, w.body)
 		if err != nil {
@@ -115,7 +103,22 @@ func requests(dir, bin string) (rows []row, err error) {
 		rows = append(rows, row{w.what + "; floor: a net/http handler that writes the same bytes (CPU of all agents)", "µs",
 			median(values), median(floors), median(ratios), w.aim})
 	}
-	return append(rows, dnsRows...), nil
+	return rows, nil
+}
+
+// withCluster measures in a new cluster that is filled with data.
+func withCluster(measure func(*cluster) ([]row, error)) measurement {
+	return func(dir, bin, _ string) ([]row, error) {
+		c, err := startCluster(dir, bin)
+		if err != nil {
+			return nil, err
+		}
+		defer c.stop()
+		if err := c.fill(); err != nil {
+			return nil, err
+		}
+		return measure(c)
+	}
 }
 
 // startCluster starts the servers and the client and waits for a leader.

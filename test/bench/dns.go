@@ -371,40 +371,12 @@ func distinct(from int64) func(int) []byte {
 	}
 }
 
-// dnsOnly prints the rows of DNS.
-func dnsOnly() error { return withCluster(dnsRows) }
-
 // soak is make soak: very many names.
-func soak(names int64) error {
+func soak(names int64) measurement {
 	return withCluster(func(c *cluster) ([]row, error) {
 		if err := c.fillDNS(); err != nil {
 			return nil, err
 		}
 		return manyNames(c, names)
 	})
-}
-
-// withCluster starts a cluster that is filled and prints what measure finds.
-func withCluster(measure func(*cluster) ([]row, error)) error {
-	dir, bin, err := build()
-	if dir != "" {
-		defer os.RemoveAll(dir)
-	}
-	if err != nil {
-		return err
-	}
-	if _, err := prepare(dir, bin); err != nil {
-		return err
-	}
-	c, err := startCluster(dir, bin)
-	if err != nil {
-		return err
-	}
-	defer c.stop()
-	if err := c.fill(); err != nil {
-		return err
-	}
-	rows, err := measure(c)
-	printRows(rows)
-	return err
 }
