@@ -74,10 +74,19 @@ func agentTags(i, key int) members.Tags {
 	return t
 }
 
+// waveName returns the name of a member. The names of the servers differ in length, and so do their announcements: memberlist's queue
+// can drop one of two messages of the same length (hashicorp/memberlist#324). A wave would then last until the next push/pull.
+func waveName(i int) string {
+	if i < waveServers {
+		return "server-" + strings.Repeat("i", i+1)
+	}
+	return fmt.Sprintf("machine-%05d", i)
+}
+
 func (w *wavePool) open(i int, simulation Simulation) *Pool {
 	tags := agentTags(i, 0)
 	p, err := Open(w.t.Context(), Config{
-		Node: fmt.Sprintf("machine-%05d", i), NodeID: tags.ID, Datacenter: "dc1", Server: i < waveServers, Tags: tags.Map(),
+		Node: waveName(i), NodeID: tags.ID, Datacenter: "dc1", Server: i < waveServers, Tags: tags.Map(),
 		Keyring: KeyringConfig{Key: keyA, VerifyIncoming: true, VerifyOutgoing: true}, Bind: simulatedAddr(i), Network: w.net, Simulation: simulation,
 	})
 	if err != nil {
@@ -149,7 +158,7 @@ func (w *wavePool) joinAll() {
 	w.timeUntil(w.knowsWhoRuns)
 }
 
-// form starts a quiet pool whose members know each other. The Simulation only keeps them from the push/pulls that follow joins.
+// form starts a quiet pool whose members know each other. The Simulation only keeps them from push/pulls.
 func (w *wavePool) form() {
 	var all []aliveMsg
 	for i := range w.members {
