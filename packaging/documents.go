@@ -17,8 +17,8 @@ var documentSources = []string{
 	"packaging/ansible", "packaging/Containerfile", "packaging/files/lictor.service",
 }
 
-// relativeLink finds the target of a link in Markdown, if it is another file.
-var relativeLink = regexp.MustCompile(`\]\([^):#\s]+[)#]`)
+// linkOrCode finds the target of a link in Markdown, if it is another file. It also finds code, because text in it can look like a link.
+var linkOrCode = regexp.MustCompile(`\]\([^):#\s]+[)#]` + "|(?ms:^ *```.*?^ *```)|`[^`\n]*`")
 
 // releasePath returns the name that a file of the repository has among the documents of a release.
 func releasePath(name string) string {
@@ -61,7 +61,10 @@ func documents() ([]entry, error) {
 // relink rewrites the relative links in a Markdown text, so that they work in a release. name is the path of the text in the
 // repository, and names has the paths of all documents.
 func relink(name string, text []byte, names []string) (_ []byte, err error) {
-	text = relativeLink.ReplaceAllFunc(text, func(link []byte) []byte {
+	text = linkOrCode.ReplaceAllFunc(text, func(link []byte) []byte {
+		if isCode := link[0] != ']'; isCode {
+			return link
+		}
 		last := len(link) - 1
 		target := path.Join(path.Dir(name), string(link[len("]("):last]))
 		relative, relErr := filepath.Rel(path.Dir(releasePath(name)), releasePath(target))
