@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"net/netip"
 	"runtime"
 	"slices"
 	"strings"
@@ -15,6 +17,8 @@ import (
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
+	"lictor/test/harness/expect"
+	"lictor/test/harness/memnet"
 )
 
 func TestLargeReplies(t *testing.T) {
@@ -64,20 +68,35 @@ func TestLargeReplies(t *testing.T) {
 }
 
 // A server that forwards reads must not receive large replies faster than it passes them on.
-func TestLargeRepliesTakeTurns(t *testing.T) {
+// The clock is simulated, because on a slow machine the last reply would wait too long for its turn.
+func TestLargeRepliesTakeTurns(t *testing.T) { expect.BubbleWithYamux(t, largeRepliesTakeTurns) }
+
+// memoryDialer connects a pool to a network in memory.
+type memoryDialer struct{ network *memnet.Network }
+
+func (d memoryDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	return d.network.Dial(ctx, netip.MustParseAddrPort("127.0.0.1:0"), addr)
+}
+
+func largeRepliesTakeTurns(t *testing.T) {
 	const mib, callers = 1 << 20, 4
+	network := new(memnet.Network)
 	sent := slices.Repeat([][]byte{make([]byte, mib)}, 17)
-	serveList := func(handle func(context.Context, *rpc.Call) error) (rpc.Target, *rpc.Pool) {
+	serveList := func(addr string, handle func(context.Context, *rpc.Call) error) (rpc.Target, *rpc.Pool) {
 		tbl := table()
 		tbl[wire.MethodKVSList] = rpc.Row{Access: wire.AllowAll, Handle: handle}
-		_, target := serve(t, rpc.ServerConfig{Table: tbl})
-		p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: 20 * mib})
+		ln, err := network.Listen(netip.MustParseAddrPort(addr))
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, target := serveOn(t, ln, rpc.ServerConfig{Table: tbl})
+		p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: 20 * mib, Dialer: memoryDialer{network}})
 		t.Cleanup(func() { p.Close() })
 		return target, p
 	}
-	leader, toLeader := serveList(func(_ context.Context, c *rpc.Call) error { return c.Reply(sent) })
+	leader, toLeader := serveList("127.0.0.2:8300", func(_ context.Context, c *rpc.Call) error { return c.Reply(sent) })
 	var inMemory atomic.Int32
-	follower, toFollower := serveList(func(ctx context.Context, c *rpc.Call) error {
+	follower, toFollower := serveList("127.0.0.3:8300", func(ctx context.Context, c *rpc.Call) error {
 		var got [][]byte
 		if err := toLeader.Call(ctx, leader, wire.MethodKVSList, echo{}, &got); err != nil {
 			return err
