@@ -179,9 +179,9 @@ func startRoster(t *testing.T, o servertest.Options) *rosterCluster {
 	}
 	o.Agents = func() []wire.EncryptionRow {
 		if otherAgents == nil {
-			return c.renewServers()
+			return c.serverReports()
 		}
-		return append(c.renewServers(), otherAgents()...)
+		return append(c.serverReports(), otherAgents()...)
 	}
 	var nodes []*servertest.Node
 	for _, name := range []string{"a", "b", "c"} {
@@ -232,17 +232,25 @@ func (c *rosterCluster) pool(m machine) *rpc.Pool {
 	return pool
 }
 
-// renewServers lets the servers that are not revoked follow the cluster's CAs, and returns their reports.
-func (c *rosterCluster) renewServers() (reports []wire.EncryptionRow) {
+func (c *rosterCluster) unrevokedServers() []*rosterServer {
+	return slices.DeleteFunc(slices.Clone(c.servers), func(s *rosterServer) bool { return c.state().Revocation(s.Raft.ID) != nil })
+}
+
+// renewServers lets the servers that are not revoked follow the cluster's CAs.
+func (c *rosterCluster) renewServers() {
 	c.renewing.Lock()
 	defer c.renewing.Unlock()
-	for _, s := range c.servers {
-		if c.state().Revocation(s.Raft.ID) != nil {
-			continue
-		}
+	for _, s := range c.unrevokedServers() {
 		if cas := s.Security.Plan.LocalCAs(); cas != s.cas && c.renewServer(s) == nil {
 			s.cas = cas
 		}
+	}
+}
+
+// serverReports renews the servers, and returns their reports.
+func (c *rosterCluster) serverReports() (reports []wire.EncryptionRow) {
+	c.renewServers()
+	for _, s := range c.unrevokedServers() {
 		trust := s.TLS.Trust()
 		reports = append(reports, wire.EncryptionRow{
 			Node: s.Raft.ID, ID: s.Raft.ID, Server: true, Status: serf.StatusAlive.String(), CertIssued: true, CA: trust.Signer, Trusts: trust.CAs,
