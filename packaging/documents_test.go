@@ -3,9 +3,9 @@ package main
 import "testing"
 
 func TestRelink(t *testing.T) {
-	names := []string{"README.md", "docs/README.md", "docs/guides/keys.md"}
+	names := []string{"README.md", "docs/README.md", "docs/topics/keys.md"}
 	for text, want := range map[string]string{
-		"[keys](docs/guides/keys.md#locks)":                 "[keys](guides/keys.md#locks)",
+		"[keys](docs/topics/keys.md#locks)":                 "[keys](topics/keys.md#locks)",
 		"[`the manual`](docs/README.md)":                    "[`the manual`](manual.md)",
 		"[a site](https://example.com/a.md), [here](#here)": "[a site](https://example.com/a.md), [here](#here)",
 		"`call[T](arg)`, [manual](docs/README.md)":          "`call[T](arg)`, [manual](manual.md)",
