@@ -30,7 +30,7 @@ func (a *Agent) tagUpdater() func() {
 		a.tls.MeasureExpiry()
 		err := a.retag()
 		if err != nil && !failedLastTime && a.lifecycle.ctx.Err() == nil {
-			a.log.Warn("could not update the gossip tags, so other agents see the old encryption of this one", "error", err)
+			a.log.Warn("could not update the gossip tags, so other agents see this agent's old encryption status", "error", err)
 		}
 		failedLastTime = err != nil
 	}

@@ -238,7 +238,7 @@ func (p *Pool) RetryJoin(ctx context.Context, o RetryOptions) error {
 		pause := o.pause(round, failed)
 		switch {
 		case alone && !wasAlone:
-			p.log.Info("no other agent is there yet; this one goes on looking", "pool", p.cfg.Kind.String())
+			p.log.Info("found no other agent yet, will keep trying", "pool", p.cfg.Kind.String())
 		case !alone && p.link.limit.Allow("no join", ""):
 			p.log.Log(level, "no address could be joined, will try again", "pool", p.cfg.Kind.String(), "in", pause)
 		}

@@ -210,7 +210,7 @@ func (p *Pool) follow(f *keyFollower, key []byte) bool {
 		err = p.setKeysLocked(next, new(keyFollower)) // the peers may have been the wrong ones, so the node can switch back
 	}
 	if err != nil {
-		p.log.Error("could not change to the gossip key of the others", "pool", p.cfg.Kind.String(), "key", Fingerprint(key), "error", err)
+		p.log.Error("could not switch to the gossip key that other members use", "pool", p.cfg.Kind.String(), "key", Fingerprint(key), "error", err)
 		return false
 	}
 	p.log.Info("this agent now encrypts with the gossip key that the other members use",

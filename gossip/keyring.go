@@ -82,7 +82,7 @@ func (p *Pool) persistKeyUse() {
 		return
 	}
 	if err := p.markTried(); err != nil && p.link.limit.Allow("marker", "") {
-		p.log.Error("could not note that the gossip key is in use", "pool", p.cfg.Kind.String(), "error", err)
+		p.log.Error("could not record that the gossip key is in use", "pool", p.cfg.Kind.String(), "error", err)
 	}
 }
 

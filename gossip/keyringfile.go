@@ -192,7 +192,7 @@ func (c Config) loadKeysFromDisk(log hclog.Logger) (_ *keys, untried bool, err e
 			return nil, false, err
 		}
 		if otherPoolKeys != nil {
-			log.Info("encrypt is not set, and this pool has no keyring file of its own: it begins with the keys of another one",
+			log.Info("encrypt is not set, and this pool has no keyring file: starting with another pool's keys",
 				"pool", c.Kind.String(), "file", path, "key", Fingerprint(otherPoolKeys.primary()))
 			return otherPoolKeys, true, nil
 		}

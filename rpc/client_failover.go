@@ -97,7 +97,7 @@ func (r *Router) avoidSilent(t Target) {
 	if isNews := slices.Contains(r.Servers(t.Datacenter), t) && !r.isSilent(t); isNews {
 		r.pool.health.setSilent(t, true)
 		if r.pool.logLimit.Allow("silent", t.Addr) {
-			r.pool.log.Info("a server has not answered for a second, so calls prefer the others", "server", t.Name, "addr", t.Addr)
+			r.pool.log.Info("a server has not responded for a second, so calls prefer other servers", "server", t.Name, "addr", t.Addr)
 		}
 	}
 	r.demote(t.Datacenter, t)

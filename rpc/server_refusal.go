@@ -91,7 +91,7 @@ func (s *Server) logDiagnosis(reason string, peer net.Addr, name, msg string, d 
 func (s *Server) countProbe(peer net.Addr, verified bool) {
 	ip := addrIP(peer)
 	if n := s.counters.countProbe(ip, verified); n > 0 && s.mayLog("probe", ip) {
-		s.log.Info("connections refused, as they should be", "from", peer, "count", n,
+		s.log.Info("connections refused, as expected", "from", peer, "count", n,
 			"reason", "lictor encryption verify or tls check tried them, and has shown a good certificate since")
 	}
 }

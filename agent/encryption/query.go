@@ -185,7 +185,7 @@ func (g *Gatherer) collect(ctx context.Context, rowsByNode map[string]*wire.Encr
 		}
 		responses, stop, err := g.send(q.encode(), params)
 		if err != nil {
-			g.cfg.Log.Warn("could not ask the agents for their encryption", "error", err)
+			g.cfg.Log.Warn("could not ask the agents for their encryption status", "error", err)
 			return spansTime
 		}
 		context.AfterFunc(ctx, stop)

@@ -116,7 +116,7 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 		}
 		err = k.adoptee(cfg).AdoptLate(ctx, cfg.Source, server.Addr, k.cfg.TLS.Roots(), retryJoin)
 		if err == nil {
-			k.log.Info("the cluster has begun to encrypt while this agent was down, and has given it its certificate now")
+			k.log.Info("the cluster started encrypting while this agent was down, and has now issued its certificate")
 			const mayLowerEncryption = false
 			if err := k.useMembership(mayLowerEncryption); err != nil {
 				return err

@@ -170,7 +170,7 @@ func (k *Keeper) takeGossipKeys(m *wire.Membership, statement *roster.Statement)
 		}
 		if replaced {
 			changed = true
-			k.log.Info("this agent had missed a change of the gossip keys, and has got the present ones from a server",
+			k.log.Info("this agent missed a gossip key rotation, and has fetched the current keys from a server",
 				"pool", kind.String(), "key", offered)
 		}
 	}

@@ -28,11 +28,11 @@ func (f *follower) followKeys(ctx context.Context, change *wire.KeyChange) (must
 	err := k.changeKeys(ctx, change)
 	confirmation := &wire.SecureConfirmation{Node: self.Node, Keys: change.Phase, Key: change.Key, Member: hasCertificate(k.cfg.Settings())}
 	if err != nil && f.failures == 0 { // the server may not have the key yet, so the leader is not told of the first failure
-		k.log.Debug("could not take part in a change of the gossip key at once; will try again", "key", change.Key, "error", err)
+		k.log.Debug("could not take part in the gossip key rotation at once; will try again", "key", change.Key, "error", err)
 		return true
 	}
 	if err != nil {
-		k.log.Warn("could not take part in a change of the gossip key; will try again", "key", change.Key, "error", err)
+		k.log.Warn("could not take part in the gossip key rotation; will try again", "key", change.Key, "error", err)
 		confirmation.Error = err.Error()
 	}
 	confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, confirmation, &wire.SecureConfirmReply{})

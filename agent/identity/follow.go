@@ -109,11 +109,11 @@ func (f *follower) followStep(ctx context.Context, r *wire.SecurePlanReply) (mus
 		return false
 	}
 	if err != nil && f.failures == 0 { // the servers may not be ready yet, so the first failure is not reported
-		k.log.Info("could not take a step of the cluster's encryption at once; will try again", "step", plan.Step, "error", err)
+		k.log.Info("could not apply the cluster's encryption step immediately; will try again", "step", plan.Step, "error", err)
 		return true
 	}
 	if err != nil {
-		k.log.Warn("could not take a step of the cluster's encryption; will try again", "step", plan.Step, "error", err)
+		k.log.Warn("could not apply the cluster's encryption step; will try again", "step", plan.Step, "error", err)
 		confirmation.Error = err.Error()
 	} else if next := plan.Step.Towards(plan.Target); next > plan.Step && next >= wire.SecureSending {
 		// The next step depends on TLS. The confirmation tells the leader which handshakes would fail, and the time on this machine.

@@ -25,7 +25,7 @@ func LoadHome(file string, log hclog.Logger) *Home {
 		err = json.Unmarshal(b, &memory)
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		log.Warn("could not read which cluster this agent belongs to, and takes the largest one", "file", file, "error", err)
+		log.Warn("could not read which cluster this agent belongs to, choosing the largest one", "file", file, "error", err)
 		memory = HomeMemory{}
 	}
 	return NewHome(memory)
@@ -55,7 +55,7 @@ func (d *Directory) HomeRecorder(ctx context.Context, file string, changed func(
 		}
 		b, _ := json.Marshal(current) // cannot fail: it has only strings
 		if err := atomicfile.Write(file, b, 0o600); err != nil {
-			log.Warn("could not note which cluster this agent belongs to, will try again", "error", err)
+			log.Warn("could not record which cluster this agent belongs to, will try again", "error", err)
 			return
 		}
 		stored = current

@@ -78,7 +78,7 @@ func (s *Server) followIdentity(ctx context.Context) error {
 			s.serversChanged()
 			if i.file != "" {
 				if err := atomicfile.Write(i.file, []byte(stored.String()), 0o600); err != nil {
-					s.cfg.Log.Warn("could not note which cluster this server belongs to", "error", err)
+					s.cfg.Log.Warn("could not record which cluster this server belongs to", "error", err)
 				}
 			}
 		}
@@ -145,7 +145,7 @@ func (s *Server) watchOtherClusters(ctx context.Context) error {
 		if foreignServers := s.foreignServers(); len(foreignServers) > 0 && s.isLoneFounder() {
 			retry = time.After(yieldRetry) // a server may not have answered, or this server is not the leader yet
 			if serverName := s.findServerToJoin(ctx, foreignServers); serverName != "" {
-				s.cfg.Log.Warn("this server has founded a second cluster, in which nothing is stored: it joins the first one",
+				s.cfg.Log.Warn("this server bootstrapped a second, empty cluster: joining the first one",
 					"server", serverName)
 				s.yieldsCluster.Store(true)
 				return ErrStartAgain

@@ -333,7 +333,7 @@ func (s *Server) HandOver(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
 	defer cancel()
 	if err := s.Leader.HandOver(ctx); err != nil {
-		s.cfg.Log.Warn("could not transfer the leadership: the other servers will elect a new leader", "error", err)
+		s.cfg.Log.Warn("could not transfer leadership: the other servers will elect a new leader", "error", err)
 	}
 }
 

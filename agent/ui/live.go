@@ -36,7 +36,7 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, subpath strin
 		s, _ := u.load(u.visit(r), p, subpath) // a new visit, because the visitor may have logged out
 		var b bytes.Buffer
 		if err := p.template().ExecuteTemplate(&b, "live", s); err != nil {
-			u.cfg.Log.Error("a page could not be made", "page", p.Title, "error", err)
+			u.cfg.Log.Error("could not render a page", "page", p.Title, "error", err)
 			return
 		}
 		line := []byte("event: alive\ndata:\n\n") // sent if the page has not changed

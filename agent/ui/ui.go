@@ -308,7 +308,7 @@ func (u *UI) write(w http.ResponseWriter, s pageData, code int) {
 	}
 	var b bytes.Buffer
 	if err := s.Page.template().Execute(&b, s); err != nil {
-		u.cfg.Log.Error("a page could not be made", "page", s.Page.Title, "error", err)
+		u.cfg.Log.Error("could not render a page", "page", s.Page.Title, "error", err)
 		http.Error(w, "This page could not be rendered. See the agent's log for details.", http.StatusInternalServerError)
 		return
 	}

@@ -238,14 +238,14 @@ func TestACLSettings(t *testing.T) {
 		root2.await(0, "", "acl token delete -accessor-id="+advised(t, root.await(0, "Initial", "acl whoami"), `AccessorID: (\S+)`))
 	}
 	deleteInitial()
-	warning := root.logged(root.restart(), "made another management token")
+	warning := root.logged(root.restart(), "created another management token")
 	root.set(advised(t, warning, `secret in (acl\.[a-z_.]+);.* remove the setting`), nil)
 	deleteInitial()
 	mark = root.restart()
 	root2.await(0, "", "kv put a c")
 	root2.await(0, "", "acl token create -service-identity=web -token-sink-file=web")
 	root2.await(0, "", "snapshot save backup.snap")
-	root.neverLogged(mark, "made another management token")
+	root.neverLogged(mark, "created another management token")
 
 	// A restore brings back a deleted token only if it is told to.
 	root2.await(0, "", "acl token delete -accessor-id="+advised(t, nobody.as("web").await(0, "", "acl whoami"), `AccessorID: (\S+)`))

@@ -26,7 +26,7 @@ func (on console) losesCAKey() {
 func TestAdviceForLostCAKey(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
-	const file, text = "data/authority/ca-key.pem", "no other server gives this one the private key"
+	const file, text = "data/authority/ca-key.pem", "could not get the CA's private key from any other server"
 	t.Run("import", func(t *testing.T) {
 		t.Parallel()
 		s := authorityConsole(t)

@@ -55,7 +55,7 @@ func TestAdviceForMemberWithStolenCA(t *testing.T) {
 
 			message := s.evictsAtOnce("s2")
 			advised(t, message, "remove the old CA from that file and reload the agent. If the file contains no other CA, remove the ca_file setting")
-			if isServer := owners[0].Server; isServer != strings.Contains(message, "The key of the new CA, which the servers have handed out") {
+			if isServer := owners[0].Server; isServer != strings.Contains(message, "The key of the new CA, which the servers shared") {
 				t.Errorf("a server accepts the stolen CA: %t. The output: %s", isServer, message)
 			}
 			for _, a := range owners {

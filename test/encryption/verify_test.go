@@ -37,7 +37,7 @@ func TestEncryptionVerify(t *testing.T) {
 	strict(c2, harness.Keys{"ports": harness.Keys{"http": 8555, "https": 8501}}) // another port than those who ask have
 	c.APICert(c2.Dir+"/cert.pem", c2.Dir+"/key.pem")
 	harness.Must(t, c.StartAll())
-	harness.WantLog(t, s1, 0, "this server leads now")
+	harness.WantLog(t, s1, 0, "this server is now the leader")
 	// The leader makes the cluster's CA, and announces it with the next update of its tags. After
 	// that, its tags stay the same. Each agent must have seen that update before the proof starts.
 	for _, a := range c.Agents() {
@@ -148,7 +148,7 @@ func TestEncryptionVerify(t *testing.T) {
 			t.Errorf("%s has faults: %+v", row.Node, row.Report.Troubles)
 		}
 	}
-	harness.WantLog(t, s1, marks[s1], `INFO.*connections refused, as they should be`)
+	harness.WantLog(t, s1, marks[s1], `INFO.*connections refused, as expected`)
 	// Whoever refused says so, and nobody was lost by it.
 	harness.WantLog(t, c2, marks[c2], `refused a test ping.*peer=`+s1.IP)
 	harness.Must(t, c.WaitMembers())

@@ -41,7 +41,7 @@ func TestServersThatStartInTurnDoNotWaitForTheNextRetry(t *testing.T) {
 		secondLogs string // after its first round of retry_join
 	}{
 		"founder first":  {[]int{0, 1, 2}, "joined"},
-		"founder second": {[]int{1, 0, 2}, "no other agent is there yet"},
+		"founder second": {[]int{1, 0, 2}, "found no other agent yet"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -194,7 +194,7 @@ func (m *mixed) givesWay(s *harness.Agent) {
 	mark := s.Log().Mark()
 	_, err = m.client.Do(http.MethodPost, "/v1/operator/raft/transfer-leader?id="+strings.TrimSpace(string(b)), nil)
 	harness.Must(m, err)
-	harness.WantLog(m, s, mark, "gave the leadership to a server of another program")
+	harness.WantLog(m, s, mark, "transferred leadership to a server that runs another program")
 	harness.Await(m, "a leader of Consul", func() error {
 		if m.leader() == s {
 			return errors.New(s.Name + " leads")

@@ -77,7 +77,7 @@ func TestRestartIsNoLeave(t *testing.T) {
 		leader := harness.LeaderOf(t, r.c)
 		mark := leader.Log().Mark()
 		r.restart(leader, "QUIT")
-		if !strings.Contains(leader.Log().Since(mark), "handed the leadership over") {
+		if !strings.Contains(leader.Log().Since(mark), "transferred leadership") {
 			return fmt.Errorf("%s has not", leader.Name)
 		}
 		return nil

@@ -130,12 +130,12 @@ func (r *Resolver) finishLookup(l *lookup, secret string, isGuess bool) {
 		}
 	case l.answered:
 		if state.serversAreDown() {
-			r.cfg.Log.Info("the servers answer questions about tokens again")
+			r.cfg.Log.Info("the servers can resolve tokens again")
 		}
 		state.silentSince, state.pausedUntil = time.Time{}, time.Time{}
 	case silentDuringLookup: // no other lookup was answered meanwhile
 		if !state.serversAreDown() {
-			r.cfg.Log.Warn("no server answers questions about tokens; acl.down_policy counts", "policy", r.cfg.DownPolicy, "error", l.err)
+			r.cfg.Log.Warn("no server can resolve tokens, so acl.down_policy applies", "policy", r.cfg.DownPolicy, "error", l.err)
 		}
 		state.pausedUntil = time.Now().Add(outagePause)
 	}

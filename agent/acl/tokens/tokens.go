@@ -206,7 +206,7 @@ func (s *Slots) setConfiguredLocked(configured map[Slot]string) {
 				continue
 			}
 			// Without a fingerprint, it is unknown which of the two tokens is newer.
-			s.opts.Log.Warn("a token was set with the API, and the configuration has another one; "+
+			s.opts.Log.Warn("a token that was set with the API differs from the one in the configuration; "+
 				"the one from the API counts until the configuration changes", "slot", slot)
 		}
 		t.configFingerprint = currentFingerprint
@@ -215,7 +215,7 @@ func (s *Slots) setConfiguredLocked(configured map[Slot]string) {
 	s.configured, s.fromAPI = maps.Clone(configured), kept
 	if mustSave {
 		if err := s.saveLocked(kept); err != nil {
-			s.opts.Log.Error("cannot update the tokens in the data directory; an old one may count again after a restart", "error", err)
+			s.opts.Log.Error("cannot update the tokens in the data directory; an old one may be used again after a restart", "error", err)
 		}
 	}
 }

@@ -182,7 +182,7 @@ func (c *Changes) compareCertificates(older, newer *Report) {
 		ofMembers = map[memberUse]Certificate{}
 		for _, cert := range r.Certificates {
 			if cert.Kind != kindMember {
-				cas = append(cas, fmt.Sprintf("%s (key ID %s, ends %s)", cert.Subject, cert.KeyID, date(cert.NotAfter)))
+				cas = append(cas, fmt.Sprintf("%s (key ID %s, expires %s)", cert.Subject, cert.KeyID, date(cert.NotAfter)))
 				continue
 			}
 			for _, use := range cert.Uses {

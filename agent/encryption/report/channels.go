@@ -80,20 +80,20 @@ var channels = []struct {
 	name, purpose string
 	properties    func(*agent) Properties
 }{
-	{"LAN gossip", "The agents of one datacenter tell each other who is a member and who is alive, and pass on events. UDP and TCP, " +
+	{"LAN gossip", "The agents of a datacenter exchange membership, liveness and events. UDP and TCP, " +
 		"port 8301 by default.", lanGossip},
 	{"WAN gossip", "The same between the servers of all datacenters. UDP and TCP, port 8302 by default.", wanGossip},
-	{"Area gossip", "The same between the servers of two datacenters that a network area links. It uses the port of RPC.", areaGossip},
+	{"Area gossip", "The same between the servers of two datacenters in a network area. It uses the RPC port.", areaGossip},
 	{"RPC", "Agents call servers, and servers copy the cluster's data to each other. It carries all stored data and access tokens. TCP, " +
 		"port 8300 of servers by default.", rpcTraffic},
-	{"HTTPS", "Programs and people use the API and the web pages of an agent, over TLS. TCP, usually port 8501.", httpsAPI},
-	{"HTTP", "The same API and web pages without TLS. It carries stored data and access tokens. TCP, port 8500 by default.", httpAPI},
-	{"gRPC", "Proxies of a service mesh get their configuration from an agent of Consul. Lictor has no such port. TCP, " +
+	{"HTTPS", "Programs and people use an agent's API and web UI over TLS. TCP, usually port 8501.", httpsAPI},
+	{"HTTP", "The same API and web UI without TLS. It carries stored data and access tokens. TCP, port 8500 by default.", httpAPI},
+	{"gRPC", "Service mesh proxies get their configuration from a Consul agent. Lictor has no such port. TCP, " +
 		"usually port 8502.", grpcPort},
 	{"DNS", "Programs look up the addresses of machines and services. UDP and TCP, port 8600 by default.", dnsPort},
 	{"Local port", "The command line controls the agent, and can read its gossip keys. TCP port 8400 by default, or a unix socket.",
 		localPort},
-	{"Backups", "The leading server sends copies of all stored data and access tokens to a bucket, with the protocol of Amazon S3.",
+	{"Backups", "The leader sends copies of all stored data and access tokens to an S3-compatible bucket.",
 		bucketTraffic},
 }
 

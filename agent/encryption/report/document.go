@@ -112,8 +112,8 @@ var limits = []Finding{
 	{Text: "Connections that members open, DNS, the local port, and ports that listen only to their own machine are not tested. " +
 		"What the report says about them is stated by the members."},
 	{Text: "A test records what one connection negotiated. It does not try every version and cipher suite that a port permits."},
-	{Text: "Not covered: the traffic of your own programs, health checks, metrics, forwarded DNS questions, " +
-		"other connections to third parties, and data on disks, backups in folders among them."},
+	{Text: "Not covered: the traffic of your own programs, health checks, metrics, forwarded DNS queries, " +
+		"other connections to third parties, and data on disk, including backups in folders."},
 }
 
 func (d *document) summary() {
@@ -221,12 +221,12 @@ func (d *document) keys() {
 		})
 	}
 	if len(rows) == 0 {
-		d.text("No member has stated one.")
+		d.text("No member reported one.")
 	} else {
 		d.table(rows, "Fingerprint", "Kind", "Gossip", "Main key of", "Also accepted by", "Held since")
-		d.text("A gossip key has no issuer and no end. Agents know only when their list of keys last changed, " +
+		d.text("A gossip key has no issuer and does not expire. Agents know only when their list of keys last changed, " +
 			"so a key can be older than it says here. " +
-			"The fingerprint does not give the key away.")
+			"The fingerprint does not reveal the key.")
 	}
 	d.heading(3, "Certificate authorities (CAs)")
 	signed := map[string]int{} // certificates of members, by the key ID of their signer
@@ -241,7 +241,7 @@ func (d *document) keys() {
 		}
 	}
 	if !slices.ContainsFunc(d.Certificates, func(c Certificate) bool { return c.Kind != kindMember }) {
-		d.text("No member has listed one.")
+		d.text("No member listed one.")
 	}
 }
 
@@ -292,7 +292,7 @@ func (d *document) memberCertificates() {
 		}
 		kind := "Issued by " + c.issuer() + ", with " + c.Signature + ". Keys: " + c.Key + ". An operator has to renew them."
 		if c.Issued {
-			kind = strings.Replace(kind, "An operator has to renew them", "The agents renew them by themselves", 1)
+			kind = strings.Replace(kind, "An operator has to renew them", "The agents renew them automatically", 1)
 		}
 		addFinding(&kinds, kind, "")
 		source := "stated"
@@ -308,7 +308,7 @@ func (d *document) memberCertificates() {
 		})
 	}
 	if len(kinds) == 0 {
-		d.text("No member has listed or shown one.")
+		d.text("No member listed or presented one.")
 	}
 	for _, kind := range mergeFindings(kinds) {
 		d.text(kind.Text)
@@ -335,9 +335,9 @@ var probes = map[string]struct{ tried, expected string }{
 func (d *document) tests() {
 	d.heading(2, "Tests and their results for each member")
 	d.text("For the tests, an agent connects to the ports of the running members of its datacenter, " +
-		"and tries what they have to refuse and to accept. " +
+		"and checks that they refuse and accept the right connections. " +
 		"It tries only the address that a member has for gossip: a port that is closed there can be open at another address, " +
-		"as the section Channels says. " +
+		"as listed under Channels. " +
 		"Members with the same results are listed together. To repeat the tests, run: lictor encryption verify")
 	var groups [][]Member
 	for _, m := range d.Members {

@@ -159,7 +159,7 @@ func (r *Report) warnOfSeveralCAs(agents []*agent) {
 		if hasOlderCAs[d.Name] {
 			addFinding(&r.Warnings, "The datacenter "+d.Name+" is changing its CA. Until that is done, the old CA is still trusted. Key IDs: "+cas, "")
 		} else if len(signers[d.Name]) > 1 {
-			addFinding(&r.Warnings, "The members of the datacenter "+d.Name+" have certificates from several CAs. Key IDs: "+cas, "")
+			addFinding(&r.Warnings, "The members of datacenter "+d.Name+" have certificates from several CAs. Key IDs: "+cas, "")
 		}
 	}
 }

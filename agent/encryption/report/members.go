@@ -244,14 +244,14 @@ func (r *Report) addMember(a *agent) {
 		worsen(NotProven)
 		addFinding(&r.NotTested, "The member was not tested from within its datacenter", a.name)
 	case a.Server && a.GossipWAN != "" && a.tests[wan] == nil:
-		addFinding(&r.NotTested, "WAN gossip was not tested, because only a server can do that. To include it, make the report on a server", a.name)
+		addFinding(&r.NotTested, "WAN gossip was not tested, because only a server can do that. To include it, create the report on a server", a.name)
 	}
 	switch {
 	case a.Source == wire.EncryptionFromNothing:
-		addFinding(&r.NotTested, "The member is an agent of Consul or of another version of Lictor, and does not state its settings, "+
+		addFinding(&r.NotTested, "The member runs Consul or another version of Lictor, and does not report its settings, "+
 			"keys and certificates", a.name)
 	case a.inventory == nil:
-		addFinding(&r.NotTested, "The member has not listed its certificates, the length of its keys, its DNS and its local port", a.name)
+		addFinding(&r.NotTested, "The member did not report its certificates, key lengths, DNS port and local port", a.name)
 	case a.inventory.Cut:
 		addFinding(&r.NotTested, "The member trusts more CAs than are listed here", a.name)
 	}

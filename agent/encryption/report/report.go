@@ -130,7 +130,7 @@ func (r *Report) listDatacenters(rows []wire.EncryptionRow) {
 			addFinding(&r.NotTested, "It is unknown whether there are other datacenters: "+row.Note, "")
 		case row.Node == "":
 			r.datacenter(row.Datacenter)
-			addFinding(&r.NotTested, "The client agents of the datacenter "+row.Datacenter+" are missing from this report: "+row.Note, "")
+			addFinding(&r.NotTested, "The client agents of datacenter "+row.Datacenter+" are missing from this report: "+row.Note, "")
 		case row.Source != wire.EncryptionUnreachable:
 			r.datacenter(row.Datacenter).Answered = true
 		}
@@ -156,9 +156,9 @@ func (r *Report) test(verify func(dc string) (*proof.Report, error)) (proofs []*
 		switch {
 		case err != nil:
 			why, _, _ := strings.Cut(err.Error(), "\n") // the rest is advice for the command line
-			addFinding(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": "+why, "")
+			addFinding(&r.NotTested, "The tests could not be run in datacenter "+d.Name+": "+why, "")
 		case p.Datacenter != d.Name:
-			addFinding(&r.NotTested, "The tests could not be run in the datacenter "+d.Name+": "+
+			addFinding(&r.NotTested, "The tests could not be run in datacenter "+d.Name+": "+
 				"the agent that was asked is too old to pass the request on", "")
 		default:
 			keep(p)
@@ -179,7 +179,7 @@ func (r *Report) addVerdict(v *wire.EncryptionVerdict, agents []*agent) {
 			if i := slices.IndexFunc(agents, func(a *agent) bool { return a.name == name }); i >= 0 {
 				addFinding(findings, capital(prefix+agents[i].withoutAddress(f.Why)), name)
 			} else if more, shortened := strings.CutPrefix(f.Why, "and "); shortened {
-				addFinding(findings, "This list is shortened. There are "+more+", and other members may be concerned too", "")
+				addFinding(findings, "This list is shortened. There are "+more+", and other members may be affected too", "")
 			} else {
 				addFinding(findings, capital(prefix+encryption.FindingText(f)), "")
 			}
@@ -231,7 +231,7 @@ func (r *Report) conclude(v *wire.EncryptionVerdict, proofs []*proof.Report) {
 		if !d.Answered {
 			say("The datacenter %s did not answer. Its client agents are not counted.", d.Name)
 		} else if d.TestedFrom == "" {
-			say("The tests could not be run in the datacenter %s.", d.Name)
+			say("The tests could not be run in datacenter %s.", d.Name)
 		}
 	}
 	for _, kind := range []struct {

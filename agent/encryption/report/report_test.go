@@ -159,7 +159,7 @@ func TestSaysWhatWasShown(t *testing.T) {
 		}, report.NotStrict, []string{"In plaintext on the network: LAN gossip (2 members), RPC (2 members)", "!AES", "!| encrypted |", "!the member itself"}},
 		{"too few rights", func(c *cluster, _ *member) {
 			c.refuses = map[string]error{"dc1": errors.New("Permission denied")}
-		}, report.NotProven, []string{"could not be run in the datacenter dc1: Permission denied", "!passed", "!TLS 1.2"}},
+		}, report.NotProven, []string{"could not be run in datacenter dc1: Permission denied", "!passed", "!TLS 1.2"}},
 		{"two datacenters", func(c *cluster, _ *member) { c.add("c1", "dc2", true) }, report.Strict, []string{"All 3 members are strict", "c1.dc1", "c1.dc2"}},
 		{"a datacenter does not answer", func(c *cluster, _ *member) {
 			c.members = append(c.members, &member{row: encryption.Unreachable("dc2", nil, errors.New("no path"))[0]})

@@ -225,7 +225,7 @@ func (c *Tracker) record(seen callerAddr) (announcedAt time.Time) {
 		c.list = slices.Delete(c.list, samePool[0], samePool[0]+1)
 	}
 	c.list = append(c.list, seen)
-	c.cfg.Log.Info("calls of this agent reach the servers from another address than the one that it advertises, so it announces both",
+	c.cfg.Log.Info("this agent's calls reach the servers from a different address than it advertises, so it announces both",
 		"address", seen.addr, "other_datacenter", seen.remote)
 	c.cfg.Changed()
 	return seen.since

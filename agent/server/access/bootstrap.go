@@ -68,13 +68,13 @@ func (e *Control) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapReq
 		return err
 	}
 	if isReset {
-		e.log.Warn("an operator of this machine made another management token; the old ones are still valid: "+
+		e.log.Warn("an operator of this machine created another management token; the old ones are still valid: "+
 			"delete those that are not needed (lictor acl token list)", "accessor", t.AccessorID)
 		if err := os.Remove(e.cfg.Settings.ResetFile); err != nil && !errors.Is(err, fs.ErrNotExist) && e.cfg.Settings.ResetFile != "" {
 			e.log.Warn("could not remove the file "+BootstrapResetFile+"; it has no effect any more", "error", err)
 		}
 	} else {
-		e.log.Info("made the first management token", "accessor", t.AccessorID)
+		e.log.Info("created the first management token", "accessor", t.AccessorID)
 	}
 	return tokenKind.readBack(e.cfg.State(), t.AccessorID, reply)
 }
@@ -175,7 +175,7 @@ func (e *Control) mayReset(req *wire.ACLBootstrapRequest, bootstrapIndex uint64)
 	if operatorNeedsNoSecret || knowsSecret {
 		return nil
 	}
-	e.log.Warn("refused to make another management token for a caller who may not be the one who wrote the file "+BootstrapResetFile,
+	e.log.Warn("refused to create another management token for a caller who may not be the one who wrote the file "+BootstrapResetFile,
 		"secret_in_file", secret != "")
 	return fmt.Errorf("%w (reset index: %d): call the leader's API as root or as the agent's own user on its machine, "+
 		"or write a new UUID after the number in %s, and send it as BootstrapSecret", errNotOperator, bootstrapIndex, BootstrapResetFile)

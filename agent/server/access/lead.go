@@ -55,7 +55,7 @@ func (e *Control) Lead(ctx context.Context) {
 			break
 		}
 		if ctx.Err() == nil {
-			e.log.Error("could not make the built-in policies and tokens, and tries again", "error", err)
+			e.log.Error("could not create the built-in policies and tokens, will try again", "error", err)
 			sleep.For(ctx, writeRetryPause)
 		}
 	}
@@ -161,10 +161,10 @@ func (e *Control) seedManagement(ctx context.Context) error {
 		return err
 	}
 	if bootstrapIndex == 0 {
-		e.log.Info("made the management token that acl.tokens.initial_management names", "accessor", t.AccessorID)
+		e.log.Info("created the management token from acl.tokens.initial_management", "accessor", t.AccessorID)
 		return nil
 	}
-	e.log.Warn("made another management token, because no token has the secret in acl.tokens.initial_management; "+
+	e.log.Warn("created another management token, because no token has the secret in acl.tokens.initial_management; "+
 		"if you have deleted that token, remove the setting from all servers, too", "accessor", t.AccessorID)
 	return nil
 }
@@ -174,7 +174,7 @@ func (e *Control) seedManagement(ctx context.Context) error {
 func (e *Control) deleteConsulServersToken(ctx context.Context) {
 	deletion := fsm.MetadataEntry(state.MetadataChange{Key: state.ManagementToken})
 	if _, err := e.cfg.Consensus.ApplyEntry(ctx, deletion); err != nil && ctx.Err() == nil {
-		e.log.Warn("could not delete the token of Consul's servers; it is not valid any more", "error", err)
+		e.log.Warn("could not delete the token of Consul's servers; it is no longer valid", "error", err)
 		sleep.For(ctx, writeRetryPause)
 	}
 }
@@ -186,7 +186,7 @@ func (e *Control) deleteExpiredTokens(ctx context.Context, s *state.Store, ws st
 	if len(accessors) > 0 {
 		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: accessors}); err != nil {
 			if ctx.Err() == nil {
-				e.log.Warn("could not delete tokens that have expired; they are not valid any more", "error", err)
+				e.log.Warn("could not delete expired tokens; they are no longer valid", "error", err)
 				sleep.For(ctx, writeRetryPause)
 			}
 			return

@@ -225,7 +225,7 @@ func (n *Node) applyEntry(ctx context.Context, entry []byte, term uint64) (any, 
 		return nil, fmt.Errorf("%w: %d bytes, at most %d are allowed", ErrEntryTooLarge, len(entry), maxEntrySize)
 	}
 	if len(entry) > warnEntrySize {
-		n.log.Warn("a large command holds up the others", "bytes", len(entry))
+		n.log.Warn("a large command is delaying other commands", "bytes", len(entry))
 	}
 	begun := time.Now()
 	defer metrics.MeasureSince([]string{"consensus", "apply"}, begun)

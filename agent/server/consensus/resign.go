@@ -40,7 +40,7 @@ const (
 )
 
 // errResigned is the error that the transport gives Raft for the messages of a term in which this server has resigned.
-var errResigned = errors.New("this server has given up the leadership")
+var errResigned = errors.New("this server has stepped down as leader")
 
 // timeLimit returns limit, or restoreLimit during a restore.
 func (n *Node) timeLimit(limit time.Duration) time.Duration {
@@ -144,7 +144,7 @@ func (n *Node) resign(term uint64, reason error) {
 		successor := n.nominateSuccessor(term)
 		metrics.IncrCounter([]string{"raft", "leader", "resigned"}, 1)
 		// This comes last, because the log file may be on the disk that hangs.
-		n.log.Error("this server has given up the leadership", "reason", reason, "successor", successor)
+		n.log.Error("this server has stepped down as leader", "reason", reason, "successor", successor)
 	}()
 }
 

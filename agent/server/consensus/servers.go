@@ -117,7 +117,7 @@ func (n *Node) Leave(ctx context.Context) error {
 	if err == nil || !n.IsLeader() {
 		return nil
 	}
-	n.log.Warn("could not hand the leadership over, leaving the cluster as its leader", "error", err)
+	n.log.Warn("could not transfer leadership, leaving the cluster as its leader", "error", err)
 	return n.RemoveServer(ctx, n.cfg.NodeID)
 }
 

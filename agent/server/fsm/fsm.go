@@ -172,11 +172,11 @@ func (f *FSM) beginEntry(entry *raft.Log) (cmd command, format1 bool, result any
 func (f *FSM) logSkipped(index uint64, t MessageType) {
 	switch {
 	case isPeering(t):
-		f.log.Warn("passed over a log entry about cluster peering, which this program does not have", "index", index)
+		f.log.Warn("skipped a log entry about cluster peering, which Lictor does not support", "index", index)
 	case t == featureGates:
 		f.log.Debug("passed over a log entry about feature gates, which this program does not have", "index", index)
 	default:
-		f.log.Warn("passed over a log entry of a type that only newer servers know", "index", index, "type", uint8(t))
+		f.log.Warn("skipped a log entry of a type that only newer servers know", "index", index, "type", uint8(t))
 	}
 }
 

@@ -390,7 +390,7 @@ func TestWhatIsNotUnderstoodHalts(t *testing.T) {
 				f.ApplyBatch([]*raft.Log{entry(t, 1, fsm.KVS, set("before", "v")), {Index: 2, Type: raft.LogCommand, Data: test.data}})
 			}()
 			if test.want == "" {
-				if p != nil || !strings.Contains(logged.String(), "passed over") {
+				if p != nil || !strings.Contains(logged.String(), "skipped a log entry") {
 					t.Errorf("%v, log %q", p, logged.String())
 				}
 				return

@@ -56,9 +56,9 @@ func TestLeadersKeepTheCA(t *testing.T) {
 		expect.Eventually(t, "the cluster has a CA", func() bool { return len(roots()) == 1 })
 		first := roots()[0]
 		n.Duties.Restored()
-		expect.Eventually(t, "the duties begin anew", func() bool { return strings.Count(n.Log.String(), "this server leads now") == 2 })
+		expect.Eventually(t, "the duties begin anew", func() bool { return strings.Count(n.Log.String(), "this server is now the leader") == 2 })
 		n.Duties.Restored() // the duties restart only after the first round has ended
-		expect.Eventually(t, "the duties begin anew", func() bool { return strings.Count(n.Log.String(), "this server leads now") == 3 })
+		expect.Eventually(t, "the duties begin anew", func() bool { return strings.Count(n.Log.String(), "this server is now the leader") == 3 })
 		if now := roots(); len(now) != 1 || now[0].ID != first.ID || made.Load() != 1 {
 			t.Errorf("%d CAs were made; the cluster has %+v, want %s", made.Load(), now, first.ID)
 		}

@@ -107,10 +107,10 @@ func (l *Leader) handOverIfDiskFull(ctx context.Context) {
 		if l.cfg.Raft.DiskPressure() <= l.DiskPressure() {
 			continue
 		}
-		l.log.Warn("the disk of this leader is nearly full, and other servers have room: handing over")
+		l.log.Warn("this leader's disk is nearly full, and other servers have free space: transferring leadership")
 		handOverCtx, cancel := context.WithTimeout(ctx, pressureHandOverTimeout)
 		if err := l.HandOver(handOverCtx); err != nil && ctx.Err() == nil {
-			l.log.Warn("could not hand the leadership over", "error", err)
+			l.log.Warn("could not transfer leadership", "error", err)
 		}
 		cancel()
 		wait = pressureRetry

@@ -31,7 +31,7 @@ func (l *Leader) HandOver(ctx context.Context) error {
 	if err := l.cfg.Raft.AwaitOtherLeader(ctx); err != nil {
 		return err
 	}
-	l.log.Info("handed the leadership over", "to", successorID, "took", time.Since(begin).Round(time.Millisecond))
+	l.log.Info("transferred leadership", "to", successorID, "took", time.Since(begin).Round(time.Millisecond))
 	return nil
 }
 

@@ -46,7 +46,7 @@ func (l *Leader) recordUnnamed(ctx context.Context, s members.Member) {
 func (l *Leader) writeIdentity(ctx context.Context, identity wire.ClusterIdentity) {
 	_, err := l.cfg.Raft.ApplyEntry(ctx, fsm.MetadataEntry(state.IdentityChange(identity)))
 	if err != nil && ctx.Err() == nil {
-		l.log.Warn("could not write the identity of the cluster", "error", err)
+		l.log.Warn("could not write the cluster ID", "error", err)
 	}
 }
 

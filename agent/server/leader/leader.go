@@ -222,7 +222,7 @@ func (l *Leader) lead(ctx context.Context) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	l.log.Info("this server leads now", "node", l.cfg.Node)
+	l.log.Info("this server is now the leader", "node", l.cfg.Node)
 	l.leadingSince.Store(new(time.Now()))
 	defer l.leadingSince.Store(nil)
 	defer l.addedAt.Clear()
@@ -267,7 +267,7 @@ func (l *Leader) lead(ctx context.Context) {
 func (l *Leader) announceLeader(node string) {
 	const coalesce = false
 	if err := l.cfg.LAN.UserEvent(wire.ElectedEvent, []byte(node), coalesce); err != nil {
-		l.log.Warn("could not tell the members who leads", "error", err)
+		l.log.Warn("could not announce the new leader", "error", err)
 	}
 }
 
@@ -309,7 +309,7 @@ func (l *Leader) seedCA(ctx context.Context) {
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		l.log.Error("could not make the cluster's CA, will try again", "error", err)
+		l.log.Error("could not create the cluster's CA, will try again", "error", err)
 		pauseCtx, cancel := context.WithTimeout(ctx, pause)
 		ws.WatchCtx(pauseCtx)
 		cancel()

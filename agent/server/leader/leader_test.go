@@ -333,7 +333,7 @@ func TestANewLeaderKeepsTheTimeOfOldSessions(t *testing.T) {
 		id := "00000000-0000-0000-0000-000000000001"
 		n.Session(t, id, "50ms") // the state store accepts a TTL below session_ttl_min
 		n.Duties.Restored()
-		expect.Eventually(t, "the duties begin anew", func() bool { return strings.Count(n.Log.String(), "this server leads now") == 2 })
+		expect.Eventually(t, "the duties begin anew", func() bool { return strings.Count(n.Log.String(), "this server is now the leader") == 2 })
 		expect.Eventually(t, "it is over", func() bool { return !n.HasSession(id) })
 	})
 }

@@ -37,7 +37,7 @@ import (
 func (l *Leader) watchLost(ctx context.Context) {
 	for sleep.Tick(ctx, l.cfg.Times.AutopilotHealth) {
 		if err := l.updateLost(ctx, nil); err != nil && ctx.Err() == nil {
-			l.log.Warn("could not note which servers are lost, will try again", "error", err)
+			l.log.Warn("could not record which servers are lost, will try again", "error", err)
 		}
 	}
 }

@@ -292,7 +292,7 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 	}
 	isExpected := errors.Is(err, errStillAnswers) || errors.Is(err, errAmbiguousNode) || errors.Is(err, errGossipInDoubt)
 	if err != nil && !isExpected && ctx.Err() == nil {
-		m.log.Warn("could not bring a member into the catalog, will try again", "member", member.Name, "error", err)
+		m.log.Warn("could not register a member in the catalog, will try again", "member", member.Name, "error", err)
 	}
 	return err == nil
 }
@@ -346,7 +346,7 @@ func (m *memberSync) checkMissing(ctx context.Context) bool {
 		if err == nil || ctx.Err() != nil {
 			return true
 		}
-		m.log.Warn("could not update a node that is not a member any more", "node", c.Node, "error", err)
+		m.log.Warn("could not update a node that is no longer a member", "node", c.Node, "error", err)
 		return false
 	})
 	return updated && !someMayJoin

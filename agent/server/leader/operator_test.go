@@ -82,7 +82,7 @@ func TestAServerThatAnswersStays(t *testing.T) {
 			tell func()
 			log  string
 		}{
-			{func() { c.LAN.Set(left, serf.EventMemberLeave) }, "it keeps its place in the cluster"},
+			{func() { c.LAN.Set(left, serf.EventMemberLeave) }, "so it stays in the cluster"},
 			{func() { c.LAN.Reap(left) }, ""},
 			{func() { c.LAN.Set(otherID, serf.EventMemberUpdate) }, "in gossip, and says at " + nodes[1].Addr},
 			{func() { c.LAN.Set(elsewhere, serf.EventMemberUpdate) }, "ask server node-b at 127.0.0.1:1 who it is"},

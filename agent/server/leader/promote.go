@@ -57,6 +57,6 @@ func (l *Leader) promote(ctx context.Context, id, name string) {
 	}
 	const anyPrevIndex, noTimeout = 0, 0
 	if err := l.pilotRaft.AddVoter(peer.ID, peer.Address, anyPrevIndex, noTimeout).Error(); err == nil {
-		l.log.Info("gave a vote to a server that is stable", "server", name, "id", id)
+		l.log.Info("promoted a stable server to voter", "server", name, "id", id)
 	}
 }

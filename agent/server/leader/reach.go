@@ -118,9 +118,9 @@ func (l *Leader) watchGossip(ctx context.Context) {
 		ownReach := l.testReach()
 		if successorReach > ownReach.level && ownReach.wasLowFor(blockedAfter) && time.Since(lastHandOver) >= handOverRetry {
 			lastHandOver = time.Now()
-			l.log.Warn("the gossip of this leader does not reach the other servers: handing over", "silent", ownReach.silent, "to", successor)
+			l.log.Warn("this leader's gossip does not reach the other servers: transferring leadership", "silent", ownReach.silent, "to", successor)
 			if err := l.cfg.Raft.TransferLeadership(ctx, successor); err != nil && ctx.Err() == nil {
-				l.log.Warn("could not hand the leadership over", "error", err)
+				l.log.Warn("could not transfer leadership", "error", err)
 			}
 		}
 	}

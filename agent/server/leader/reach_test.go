@@ -183,7 +183,7 @@ func (g *gossipNet) marked() string {
 
 func (g *gossipNet) handOvers() (n int) {
 	for _, node := range g.nodes {
-		n += strings.Count(node.Log.String(), "this server leads now")
+		n += strings.Count(node.Log.String(), "this server is now the leader")
 	}
 	return n - 1
 }

@@ -345,7 +345,7 @@ func (m *memberSync) removeServer(ctx context.Context, s members.Member) error {
 		}
 	case intentStays:
 		if isNew := m.recordRefusal(s.Name, errStillAnswers.Error()); isNew {
-			m.log.Warn("a server is said to have left, and answers: it keeps its place in the cluster. "+
+			m.log.Warn("a server that gossip lists as left still responds, so it stays in the cluster. "+
 				"To take it out, stop it, or run: lictor operator raft remove-peer -id="+shell.Word(s.ID), "member", s.Name)
 		}
 		return errStillAnswers

@@ -124,7 +124,7 @@ func (s *sessionTimers) expire(id string, t **time.Timer) {
 	backoff := sleep.Backoff{First: s.l.cfg.Times.SessionRetry, Limit: sessionRetryMax}
 	// If ctx ends, the next leader ends the session.
 	for wait := backoff.First; err != nil && ctx.Err() == nil; wait = backoff.After(wait) {
-		s.l.log.Warn("could not end a session whose time is over", "session", id, "error", err)
+		s.l.log.Warn("could not invalidate an expired session", "session", id, "error", err)
 		if sleep.For(ctx, wait) {
 			err = s.destroy(ctx, id)
 		}

@@ -27,7 +27,7 @@ func (l *Leader) markSilentVoters(ctx context.Context) {
 			err = l.updateVoterCheck(ctx, servers[i])
 		}
 		if err != nil && ctx.Err() == nil {
-			l.log.Warn("could not note which servers do not answer, will try again", "error", err)
+			l.log.Warn("could not record which servers do not answer, will try again", "error", err)
 		}
 	}
 }
@@ -42,7 +42,7 @@ func (l *Leader) updateVoterCheck(ctx context.Context, s wire.CheckServiceNode) 
 	mayClear := !isVoter || poll.everAnswered() // a new leader keeps a voter's check until the voter has answered
 	switch {
 	case silent && !hasCheck:
-		l.log.Warn("a server has a vote and does not answer", "server", s.Node.Node, "addr", peer.Address)
+		l.log.Warn("a voting server is not responding", "server", s.Node.Node, "addr", peer.Address)
 		return l.apply(ctx, fsm.Register, &wire.RegisterRequest{
 			Datacenter: l.cfg.Datacenter, Node: s.Node.Node, Address: s.Node.Address, SkipNodeUpdate: true,
 			Check: &wire.HealthCheck{

@@ -41,10 +41,10 @@ func (l *Leader) yieldToConsul(ctx context.Context) bool {
 		l.yieldTimes = append(l.yieldTimes, now)
 		// ctx ends with the leadership, so the transfer may return an error although it has succeeded.
 		if err := l.cfg.Raft.TransferLeadership(ctx, string(s.ID)); err != nil && l.cfg.Raft.IsLeader() {
-			l.log.Warn("could not give the leadership to a server of another program", "to", s.Address, "error", err)
+			l.log.Warn("could not transfer leadership to a server that runs another program", "to", s.Address, "error", err)
 			continue
 		}
-		l.log.Info("gave the leadership to a server of another program", "to", s.Address)
+		l.log.Info("transferred leadership to a server that runs another program", "to", s.Address)
 		return true
 	}
 	return false
@@ -116,7 +116,7 @@ func (l *Leader) watchConsulLeader(ctx context.Context) {
 		_, current := l.cfg.Raft.Leader()
 		hasNewLeader := current != "" && current != id
 		if !hasNewLeader && l.cfg.Raft.LastContact() >= leaderSilence {
-			l.log.Info("the leader, a server of Consul, has stopped: standing for election", "leader", addr)
+			l.log.Info("the leader, a Consul server, has stopped: starting an election", "leader", addr)
 			l.cfg.Raft.StartElection(ctx)
 		}
 	}

@@ -48,13 +48,13 @@ func TestALeaderGivesWay(t *testing.T) {
 				t.Fatal(err)
 			}
 			expect.Eventually(t, fmt.Sprintf("the leadership was given away %d times", n+1), func() bool {
-				return strings.Count(a.Log.String(), "gave the leadership to a server of another program") == n+1 && !a.IsLeader()
+				return strings.Count(a.Log.String(), "transferred leadership to a server that runs another program") == n+1 && !a.IsLeader()
 			})
 			if c.Leader(nodes...) == before {
 				t.Error("the server that gave the leadership away has got it back")
 			}
 		}
-		if strings.Contains(a.Log.String(), "could not give") {
+		if strings.Contains(a.Log.String(), "could not transfer leadership to") {
 			t.Error("the server says that it could not give the leadership away, and it has")
 		}
 	})

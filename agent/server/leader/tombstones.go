@@ -75,7 +75,7 @@ func (t *tombstones) load() (ages []indexAge) {
 		err = json.Unmarshal(b, &ages)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		t.l.log.Warn("could not read the ages of the tombstones, and counts them from now", "file", t.l.cfg.TombstoneFile, "error", err)
+		t.l.log.Warn("could not read the tombstones' ages, counting them from now", "file", t.l.cfg.TombstoneFile, "error", err)
 		return nil
 	}
 	// The log may have been replaced by a shorter one. Its next entries are new, whatever the file says.

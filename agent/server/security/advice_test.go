@@ -167,8 +167,8 @@ func TestAdviceForStolenCAInCAFile(t *testing.T) {
 	caFile.Store(c.root.RootCert)
 	reply, err := c.evict(t.Context(), "c", true)
 	must(t, err)
-	wantWayIn(t, reply, "while their ca_file had the old one. Remove that, and evict it again")
-	c.wantProblem("To look again: lictor evict c")
+	wantWayIn(t, reply, "while their ca_file still had the old CA. Remove the old CA, and evict it again")
+	c.wantProblem("To check again: lictor evict c")
 
 	caFile.Store("")
 	reply, err = c.evict(t.Context(), "c", false)

@@ -247,7 +247,7 @@ func (e *Enforcer) awaitAgents(
 			return nil, awayAgents, nil
 		}
 		if !slices.Equal(liveAgents, previousLiveAgents) {
-			e.log.Info("a change of the CA waits for agents", "missing", listOf(liveAgents))
+			e.log.Info("the CA rotation is waiting for agents", "missing", listOf(liveAgents))
 		}
 		pause := max(e.Plan.PauseBetweenPasses(minQueryPause), pausePerAgent*time.Duration(len(liveAgents)))
 		if !sleep.For(ctx, pause) {

@@ -423,7 +423,7 @@ func TestEvictionOutlastsItsLeader(t *testing.T) {
 	a.follower.Raft.See(a.leader.Raft.Members()...)
 	depose := background(t, a.leader.Security.Lead)
 	done := a.beginEviction("web")
-	expect.Eventually(t, "the gossip key changes", func() bool { return a.state().Evictions(nil)[0].NewKey != "" })
+	expect.Eventually(t, "rotating the gossip key", func() bool { return a.state().Evictions(nil)[0].NewKey != "" })
 	depose()
 	followKeyChange(t, a.leader, a.lan) // the next leader has the key
 	a.c.Lead(a.follower.Raft)

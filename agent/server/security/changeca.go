@@ -161,7 +161,7 @@ func (e *Enforcer) rotateCA(ctx context.Context) error {
 	if err := e.activateCA(ctx, root); err != nil {
 		return err
 	}
-	e.log.Info("made a new CA, which signs new certificates from now on", "name", root.Name, "id", root.ID)
+	e.log.Info("created a new CA, which signs new certificates from now on", "name", root.Name, "id", root.ID)
 	return nil
 }
 

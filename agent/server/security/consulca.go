@@ -66,10 +66,10 @@ func (e *Enforcer) replaceCAAfterTakeover(ctx context.Context) {
 			waitFor := slices.Concat(e.secondaries(ctx))
 			if len(waitFor) == 0 {
 				if _, err := e.replaceConsulCA(ctx); err != nil && ctx.Err() == nil {
-					e.log.Warn("could not replace the CA of Consul, will try again", "error", err)
+					e.log.Warn("could not replace Consul's CA, will try again", "error", err)
 				}
 			} else if !slices.Equal(waitFor, waitedFor) {
-				e.log.Info("the CA of Consul stays until other datacenters answer, and have finished their takeover", "datacenters", waitFor)
+				e.log.Info("keeping Consul's CA until the other datacenters respond and have finished their takeover", "datacenters", waitFor)
 			}
 			waitedFor = waitFor
 			e.consulCAWaitsFor.Store(&waitFor)
@@ -117,7 +117,7 @@ func (e *Enforcer) replaceConsulCA(ctx context.Context) (*wire.CARoot, error) {
 	if err := e.activateCA(ctx, root); err != nil {
 		return nil, err
 	}
-	e.log.Info("made a CA for the cluster, which replaces that of Consul", "name", root.Name, "id", root.ID)
+	e.log.Info("created a CA for the cluster to replace Consul's", "name", root.Name, "id", root.ID)
 	return e.Certificates.Signer()
 }
 

@@ -252,7 +252,7 @@ func TestPrimaryKeepsItsCAForASecondary(t *testing.T) {
 	secondary := secondaryOf(t, root, year).start(t, servertest.Options{Datacenter: "dc2"})
 	must(t, finishTakeover(t, primary))
 	stop := background(t, primary.Security.Lead)
-	expect.Eventually(t, "the leader waits", func() bool { return strings.Contains(log.String(), "the CA of Consul stays") })
+	expect.Eventually(t, "the leader waits", func() bool { return strings.Contains(log.String(), "keeping Consul's CA") })
 	stop()
 	primary.Router.SetServers("dc2", []rpc.Target{secondary.Target})
 	const refusal = "finish the takeover of dc2 first"

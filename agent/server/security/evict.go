@@ -280,7 +280,7 @@ func (e *Enforcer) ensureOtherLeader(ctx context.Context, node string, caller wi
 			return nil
 		case !transferRequested:
 			transferRequested = true
-			e.log.Info("the leader is to be evicted, so another server becomes the leader", "node", node)
+			e.log.Info("the leader is being evicted: transferring leadership", "node", node)
 			transferCtx, stop := e.calls.WhileLeader(ctx, leaderID, leaderCheck) // the request must not reach the next leader
 			transfer := &wire.TransferLeaderRequest{WriteRequest: caller}
 			transferErr = e.calls.Call(transferCtx, wire.MethodOperatorTransferLeader, transfer, &wire.TransferLeaderResponse{})

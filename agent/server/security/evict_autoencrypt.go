@@ -96,6 +96,6 @@ func (e *Enforcer) adviseJoinTokens(goal *wire.Eviction) string {
 	}
 	steps = append(steps,
 		"give each client with auto_encrypt a join token (lictor join-token create), and restart it with that token and without auto_encrypt.tls",
-		"set auto_encrypt.allow_tls = false on all servers, and restart one after the other")
+		"set auto_encrypt.allow_tls = false on all servers, and restart them one at a time")
 	return "First " + strings.Join(steps, ". Then ")
 }

@@ -127,7 +127,7 @@ func (e *Enforcer) takeEvictionStep(ctx context.Context, request int, goals []wi
 		goals = slices.DeleteFunc(goals, func(goal wire.Eviction) bool { return !isAmong(goal, open) })
 	}
 	if isNew := e.evictions.end(request, goals, err); isNew {
-		e.log.Warn("an eviction cannot go on yet; will try again", "nodes", listOf(roster.EvictedNames(goals)), "reason", err)
+		e.log.Warn("an eviction cannot continue yet; will try again", "nodes", listOf(roster.EvictedNames(goals)), "reason", err)
 	}
 	return err == nil
 }

@@ -77,7 +77,7 @@ func (e *Enforcer) recheckAll(ctx context.Context) {
 			continue
 		}
 		if _, err := e.recheck(ctx, goal); err != nil && ctx.Err() == nil {
-			e.log.Warn("could not record what remains of an eviction; will try again", "node", goal.Node, "error", err)
+			e.log.Warn("could not record the open items of an eviction; will try again", "node", goal.Node, "error", err)
 		}
 	}
 }
@@ -226,6 +226,6 @@ func (e *Enforcer) findOldTokens(ctx context.Context, goal *wire.Eviction) {
 	}
 	if e.cfg.Access.RecreatesInitialToken(cutoff) {
 		goal.TokenAdvice = append(goal.TokenAdvice, "The secret in acl.tokens.initial_management, for which each new leader creates a token. "+
-			"Remove that setting on all servers, and restart one after the other")
+			"Remove that setting on all servers, and restart them one at a time")
 	}
 }

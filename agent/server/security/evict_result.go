@@ -124,14 +124,14 @@ func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
 	isBoundToName := len(e.tokensUsedBy(goal.Node)) > 0 || e.cfg.AutoEncrypt && r.Tokens+r.TokensLeft > 0 // by its join token, or its ACL token
 	if r.Known && !r.Server && !r.ByHand && len(goal.Keys) == 0 && !isBoundToName {
 		wayIn("A certificate with another name, if its agent was renamed or copied. The cluster has no record of its key, as for agents of " +
-			"older releases. Evict the name with which it has joined, too")
+			"older releases. Also evict the name that it joined with")
 	}
 	if others := e.Plan.Datacenters(); r.Server && r.ByHand && len(others) > 0 {
 		wayIn("A manually created server certificate, because other datacenters do not learn of revocations (%s). "+
 			"Block the machine in their firewalls for as long as they trust that certificate's CA", listOf(others))
 	}
 	if roster.HasName(r.Admitted, goal.Node) {
-		wayIn("The certificate of an agent that has joined with its name during the eviction. If you have not let it in, evict it again")
+		wayIn("The certificate of an agent that joined under its name during the eviction. If that was not you, evict it again")
 	}
 	r.WaysIn = append(r.WaysIn, e.openWaysIn(goal, e.sharedTokens(goal))...)
 	return r
@@ -162,12 +162,12 @@ func (e *Enforcer) stillOpen(goal *wire.Eviction) []string {
 	}
 	ways := e.openWaysIn(goal, shared)
 	if tokens := max(goal.Result.OldTokenCount, goal.Result.TokensLeft); tokens > 0 {
-		ways = append(ways, fmt.Sprintf("%s that %s has known. Replace the tokens that were created before %s",
+		ways = append(ways, fmt.Sprintf("%s known to %s. Replace the tokens that were created before %s",
 			plural.Count(tokens, "ACL token"), goal.Node, e.aclCutoff(goal).Time.Format(time.RFC3339)))
 	}
 	// Only a repeated eviction asks the agents again, and that would evict a new member with this name.
 	if len(goal.Result.OldCAs) > 0 && e.wasEvictedSinceJoin(goal.Node) {
-		ways = append(ways, fmt.Sprintf("The old CA, which still counted at %s. To look again: lictor evict %s",
+		ways = append(ways, fmt.Sprintf("The old CA, which was still trusted by %s. To check again: lictor evict %s",
 			listOf(goal.Result.OldCAs), shell.Argument(goal.Node)))
 	}
 	return ways
@@ -177,7 +177,7 @@ func (e *Enforcer) stillOpen(goal *wire.Eviction) []string {
 func (e *Enforcer) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways []string) {
 	wayIn := func(format string, args ...any) { ways = append(ways, fmt.Sprintf(format, args...)) }
 	if roster.Overlap(e.Certificates.CAs(), goal.StolenCAs) {
-		wayIn("The key of the new CA, which the servers have handed out while their ca_file had the old one. Remove that, and evict it again")
+		wayIn("The key of the new CA, which the servers shared while their ca_file still had the old CA. Remove the old CA, and evict it again")
 	}
 	for _, s := range goal.KeyHolders {
 		ways = append(ways, e.describeKeyHolder(s))
@@ -192,7 +192,7 @@ func (e *Enforcer) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways 
 		wayIn("An intro token of auto_config, which works for any name: add a rule with ${node} to claim_assertions on all servers")
 	}
 	if len(sharedTokens) > 0 {
-		wayIn("An agent token that other nodes can use too: %s. Give those a new one, then run lictor acl token delete", listOf(sharedTokens))
+		wayIn("An agent token that other nodes can use too: %s. Give those nodes a new token, then run lictor acl token delete", listOf(sharedTokens))
 	}
 	if _, plan := e.cfg.State().SecurePlan(nil); plan != nil {
 		for _, dc := range plan.Datacenters {

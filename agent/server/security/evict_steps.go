@@ -171,7 +171,7 @@ func (s *evictionStep) makeCA(ctx context.Context) error {
 	if err := s.record(ctx, s.open, certificates.Fingerprint(root), reportNothing); err != nil {
 		return err
 	}
-	s.log.Info("made a new CA in place of one whose key was stolen", "name", root.Name, "id", root.ID)
+	s.log.Info("created a new CA to replace one whose key was stolen", "name", root.Name, "id", root.ID)
 	return s.activateCA(ctx, root)
 }
 

@@ -53,7 +53,7 @@ func (e *Enforcer) invite(ctx context.Context, rows []*wire.RosterRow) error {
 		names = append(names, call.Printable(row.Node))
 	}
 	if len(names) > 0 {
-		e.log.Info("the cluster goes on without client agents that are down; each gets its certificate when it is back",
+		e.log.Info("continuing without the client agents that are down; each gets its certificate when it returns",
 			"nodes", listOf(names), "until", time.Now().Add(wire.AdoptionPeriod).UTC().Format(time.RFC3339))
 	}
 	return nil

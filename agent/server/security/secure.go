@@ -266,7 +266,7 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	if err != nil {
 		return err
 	}
-	e.log.Info("an operator changes the encryption of the cluster",
+	e.log.Info("an operator is changing the cluster's encryption",
 		"target", req.Target, "except", call.Printable(strings.Join(req.Except, " ")))
 	if !forAllDatacenters {
 		return nil

@@ -54,7 +54,7 @@ func (e *Enforcer) adopt(ctx context.Context, peer rpc.Peer, req *wire.AdoptRequ
 		e.refusals.Log("get its first certificate", peer.IP().String(), err, "node", call.Printable(req.Node))
 		return nil, err
 	}
-	e.log.Info("gave an agent its first certificate", "node", req.Node, "server", req.Server, "from", peer.IP())
+	e.log.Info("issued an agent's first certificate", "node", req.Node, "server", req.Server, "from", peer.IP())
 	return reply, nil
 }
 
@@ -210,7 +210,7 @@ func (e *Enforcer) giveWANKeys(_ context.Context, peer rpc.Peer, _ *wire.Empty) 
 			if !plan.Changes() {
 				reply.Keys = reply.Keys[:1]
 			}
-			e.log.Info("gave the gossip keys to another datacenter", "datacenter", dc.Name, "from", peer.IP())
+			e.log.Info("sent the gossip keys to another datacenter", "datacenter", dc.Name, "from", peer.IP())
 			return reply, nil
 		}
 	}

@@ -135,7 +135,7 @@ func (e *Enforcer) logFailure(ctx context.Context, err error) (shouldRetry bool)
 	if err == nil || ctx.Err() != nil {
 		return false
 	}
-	e.log.Warn("could not go on with the change of the encryption or of the gossip key; will try again", "error", err)
+	e.log.Warn("could not continue the encryption change or gossip key rotation; will try again", "error", err)
 	return true
 }
 
@@ -173,9 +173,9 @@ func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, invitati
 	case err != nil:
 		return err
 	case plan.Step == plan.Target:
-		e.log.Info("the cluster has reached the target for its encryption", "step", plan.Step)
+		e.log.Info("the cluster has reached its encryption target", "step", plan.Step)
 	default:
-		e.log.Info("the cluster takes a step of its encryption", "from", plan.Step, "to", nextStep)
+		e.log.Info("the cluster is moving to the next encryption step", "from", plan.Step, "to", nextStep)
 	}
 	return nil
 }
@@ -208,7 +208,7 @@ func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) err
 		}
 		newIssuer = e.cfg.NodeID
 	}
-	e.log.Info("another server gives certificates to the servers now", "id", newIssuer)
+	e.log.Info("another server now issues the servers' certificates", "id", newIssuer)
 	return e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		if p.ModifyIndex == plan.ModifyIndex {
 			p.Issuer = newIssuer

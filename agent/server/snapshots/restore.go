@@ -80,7 +80,7 @@ func (s *Snapshots) restore(ctx context.Context, upload io.Reader, restoreACLs b
 		s.log.Warn("the restored snapshot has tokens, and this server lacks acl.enabled = true: anybody can read their secrets")
 	}
 	if len(report.LeftOut) > 0 {
-		s.log.Warn("the restore has left out a part of the snapshot", "left_out", report.LeftOut)
+		s.log.Warn("the restore skipped part of the snapshot", "left_out", report.LeftOut)
 	}
 	return &wire.SnapshotResponse{QueryMeta: wire.QueryMeta{Index: s.cfg.Raft.LastIndex(), KnownLeader: true}, Restored: report}, nil
 }

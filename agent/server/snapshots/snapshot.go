@@ -96,7 +96,7 @@ func New(cfg Config) *Snapshots {
 	s := &Snapshots{cfg: cfg, log: cfg.Log.Named("snapshot"), saves: newSaves()}
 	if cfg.DataDir != "" {
 		if err := os.RemoveAll(filepath.Join(cfg.DataDir, restoreFolder)); err != nil {
-			s.log.Warn("could not remove what a restore has left that ended with the process", "error", err)
+			s.log.Warn("could not clean up after an interrupted restore", "error", err)
 		}
 	}
 	s.Backups = s.newBackups()

@@ -160,7 +160,7 @@ func TestASnapshotIsSavedAndRestored(t *testing.T) {
 	if n.LastIndex() <= before {
 		t.Error("the index went backwards")
 	}
-	expect.Eventually(t, "the leader begins anew", func() bool { return strings.Count(n.Log.String(), "this server leads now") == 2 })
+	expect.Eventually(t, "the leader begins anew", func() bool { return strings.Count(n.Log.String(), "this server is now the leader") == 2 })
 	n.Put(t, "key", "newer")
 
 	// The same works from within the process.

@@ -57,7 +57,7 @@ func (reg *Registry) prepareService(svc *Service) (*Service, error) {
 // old registration may not expect that.
 func (reg *Registry) logReplaced(kind, old, id string) {
 	if old != id {
-		reg.log.Warn("upper and lower case do not count in IDs, so this "+kind+" replaces another one", kind, id, "replaced", old)
+		reg.log.Warn("IDs are case-insensitive, so this "+kind+" replaces another one", kind, id, "replaced", old)
 	}
 }
 

@@ -72,7 +72,7 @@ func (reg *Registry) saveStatuses() {
 		err = atomicfile.WriteUnsynced(reg.files.statusesPath(), b, 0o600)
 	}
 	if err != nil {
-		reg.log.Warn("cannot save the statuses of the checks, the next start will take them from the servers", "error", err)
+		reg.log.Warn("cannot save check statuses, the next start will fetch them from the servers", "error", err)
 	}
 }
 
@@ -85,7 +85,7 @@ func (f *store) takeStatuses() (statuses map[key]lastResult, tooOld bool) {
 		return nil, false
 	}
 	if err := errors.Join(err, remove(f.statusesPath())); err != nil {
-		f.log.Warn("cannot use the saved statuses of the checks, taking them from the servers", "file", f.statusesPath(), "error", err)
+		f.log.Warn("cannot use the saved check statuses, fetching them from the servers", "file", f.statusesPath(), "error", err)
 		return nil, false
 	}
 	if time.Since(saved.Stopped).Abs() > shortRestart {

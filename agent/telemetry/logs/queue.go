@@ -101,7 +101,7 @@ func (q *Queue) add(level hclog.Level, p []byte, evenIfFull bool) uint64 {
 		q.dropped++
 		if q.dropped == 1 {
 			// Log from a goroutine, because the caller holds the lock of the logger.
-			go q.log.Error("an output of the log does not take its lines, so new ones are dropped: check its reader or its disk")
+			go q.log.Error("a log output is blocked, so new lines are dropped: check its reader or its disk")
 		}
 		return 0
 	case last >= 0 && q.lines[last].open && len(q.lines[last].text)+len(p) <= q.batch: // the line fits into the last batch
@@ -206,11 +206,11 @@ func (q *Queue) account(n int, err error) {
 	q.mu.Unlock()
 	switch {
 	case err != nil && !wasFailing:
-		log.Error("cannot write to an output of the log, and will try again", "error", err)
+		log.Error("cannot write to a log output, will try again", "error", err)
 	case dropped > 0:
 		log.Error(linesDropped, "lines", dropped)
 	case err == nil && wasFailing:
-		log.Info("an output of the log works again")
+		log.Info("a log output works again")
 	}
 }
 

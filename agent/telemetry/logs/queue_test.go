@@ -71,7 +71,7 @@ func TestStuckOutput(t *testing.T) {
 			l.Info("line", "text", strings.Repeat("x", queueBytes/lines*2))
 			synctest.Wait()
 		}
-		if got := other.String(); strings.Count(got, "line: text=") != lines || strings.Count(got, "new ones are dropped") != 1 {
+		if got := other.String(); strings.Count(got, "line: text=") != lines || strings.Count(got, "new lines are dropped") != 1 {
 			t.Errorf("the other output has %d lines", strings.Count(got, "\n"))
 		}
 		close(stuck.stuck)

@@ -93,7 +93,7 @@ func TestInterruptedEvict(t *testing.T) {
 			out, err := c.lictor(operator, evict...)
 			c.t.Logf("the first lictor evict: %v\n%s", err == nil, out)
 		})
-		_, err := c.leader.Log().Wait(mark, "the gossip key changes")
+		_, err := c.leader.Log().Wait(mark, "rotating the gossip key")
 		harness.Must(c.t, err)
 		c.isolate(c.leader)
 		harness.Must(c.t, slow.Signal(syscall.SIGCONT))

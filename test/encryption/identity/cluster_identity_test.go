@@ -95,7 +95,7 @@ func TestReinstalledServer(t *testing.T) {
 			harness.Must(t, servers[0].Start())
 			hasKeyA(t, servers[0], "kept")
 			hasKeyA(t, client, "kept")
-			if log := servers[0].Log().Since(mark); strings.Contains(log, "bootstrapping the cluster:") || strings.Contains(log, "second cluster") {
+			if log := servers[0].Log().Since(mark); strings.Contains(log, "bootstrapping the cluster:") || strings.Contains(log, "a second, empty cluster") {
 				t.Errorf("it has founded a cluster:\n%s", log)
 			}
 		})
@@ -105,7 +105,7 @@ func TestReinstalledServer(t *testing.T) {
 			mark := reinstall(t, servers[0], sameID)
 			startCutOff(t, servers[0], []*harness.Agent{servers[1], servers[2], client}, func() {})
 			hasKeyA(t, servers[0], "kept")
-			harness.WantLog(t, servers[0], mark, "has founded a second cluster, in which nothing is stored")
+			harness.WantLog(t, servers[0], mark, "bootstrapped a second, empty cluster")
 		})
 	}
 	t.Run("a cluster with data stays apart", func(t *testing.T) {

@@ -52,7 +52,7 @@ func TestAgentThatMissedAKeyRotation(t *testing.T) {
 	}
 	harness.Must(t, c.WaitMembers())
 	for _, a := range late {
-		harness.WantLog(t, a, 0, "missed a change of the gossip keys")
+		harness.WantLog(t, a, 0, "missed a gossip key rotation")
 		ring, err := a.Keyring("local")
 		harness.Must(t, err)
 		if !strings.Contains(ring, harness.OtherGossipKey) || strings.Contains(ring, old) {

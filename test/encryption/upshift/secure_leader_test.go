@@ -104,7 +104,7 @@ func TestSecureLeaderKilledAtEachStep(t *testing.T) {
 		marks[s] = s.Log().Mark()
 	}
 	secure(t, clients[0], "strict")
-	for _, step := range []string{"to=servers", "to=ready", "to=sending", "to=strict", "has reached the target"} {
+	for _, step := range []string{"to=servers", "to=ready", "to=sending", "to=strict", "has reached its encryption target"} {
 		var lead *harness.Agent
 		harness.Must(t, harness.Poll("the step "+step, func() error {
 			for _, s := range servers {

@@ -118,7 +118,7 @@ func (g *Gate) Run(ctx context.Context) error {
 		case ctx.Err() != nil:
 			return nil
 		case errors.Is(err, errUnanswered):
-			g.cfg.Log.Warn("this server takes no data yet", "reason", err)
+			g.cfg.Log.Warn("this server is not accepting data yet", "reason", err)
 		case err != nil:
 			return err
 		}

@@ -62,7 +62,7 @@ func (st *Storage) CleanUpRestore() {
 		err = errors.Join(err, os.RemoveAll(folder+unfinishedSuffix))
 	}
 	if err != nil {
-		st.log.Warn("could not delete what is left of a restore", "error", err)
+		st.log.Warn("could not clean up after a restore", "error", err)
 	}
 }
 

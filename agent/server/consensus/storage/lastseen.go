@@ -61,7 +61,7 @@ func lastSeen(cfg *Config) (lastRun time.Time, err error) {
 	if m.LastSeen != 0 {
 		lastRun = time.Unix(m.LastSeen, 0)
 	} else { // readMetadata returns the zero value for a damaged file
-		cfg.Log.Warn("a file is damaged, so the time of the last write to the log says when this server last ran", "file", metadataFile)
+		cfg.Log.Warn("a file is damaged, so this server assumes that it last ran when its log was last written", "file", metadataFile)
 		datedFiles = append(datedFiles, filepath.Join(dir, endFile))
 		files, _ := folder.Entries(filepath.Join(dir, walDir)) // if the folder cannot be read, Open reports that
 		for _, f := range files {

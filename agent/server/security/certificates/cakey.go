@@ -29,7 +29,7 @@ import (
 func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.AuthorityKeyReply, error) {
 	if peer.Identity.Role != tlsutil.RoleServer {
 		if iss.logLimit.Allow("CA key", peer.IP().String()) {
-			iss.log.Warn("refused to give the private key of the CA", "to", peer.String(), "reason", call.ErrOnlyAddress)
+			iss.log.Warn("refused to send the CA's private key", "to", peer.String(), "reason", call.ErrOnlyAddress)
 		}
 		return nil, call.ErrOnlyAddress
 	}
@@ -106,7 +106,7 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 		default:
 			err := iss.askServersForKey(ctx, root)
 			if err == nil && iss.cfg.Authority.Has(root.ID) {
-				iss.log.Info("got the private key of the cluster's CA from another server")
+				iss.log.Info("received the CA's private key from another server")
 				continue
 			}
 			if err == nil { // the key has arrived, but is on standby
@@ -123,7 +123,7 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 			deservesWarning := level == hclog.Warn || damaged
 			if deservesWarning && !warned && ctx.Err() == nil {
 				warned = true
-				iss.log.Warn("no other server gives this one the private key of the cluster's CA; "+
+				iss.log.Warn("could not get the CA's private key from any other server; "+
 					"it cannot issue certificates yet, and goes on trying. "+
 					"If the server that had the key is lost, import your copy: lictor authority import CA.pem CA-key.pem. "+
 					"If it was lost during a change of the CA, run lictor authority rotate", "error", err)

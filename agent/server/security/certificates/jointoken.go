@@ -105,7 +105,7 @@ func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenReq
 	if _, err := iss.calls.WriteAs(ctx, fsm.JoinToken, &fsm.JoinTokenRequest{Create: t}, "create a join token"); err != nil {
 		return err
 	}
-	iss.log.Info("made a join token",
+	iss.log.Info("created a join token",
 		"token", t.ID, "server", t.Server, "node", t.Node, "uses", t.Uses, "expires", t.Expires.Format(time.RFC3339))
 	*reply = wire.CreateJoinTokenReply{ID: t.ID, Token: text, Expires: t.Expires}
 	return nil

@@ -92,7 +92,7 @@ func (iss *Issuer) lateAgentToken(ctx context.Context, row *wire.RosterRow) stri
 	defer cancel()
 	secret, err := iss.cfg.Access.AgentToken(ctx, node)
 	if err != nil && iss.logLimit.Allow("agent token", "") {
-		iss.log.Warn("could not make a token for an agent with auto_config", "node", node, "error", err)
+		iss.log.Warn("could not create a token for an agent with auto_config", "node", node, "error", err)
 	}
 	return secret
 }

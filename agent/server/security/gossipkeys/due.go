@@ -97,7 +97,7 @@ func (k *Manager) endOrphanedChange(ctx context.Context) (askAgain bool) {
 		return nil
 	})
 	if err != nil && !errors.Is(err, errChangeInProgress) && ctx.Err() == nil {
-		k.log.Warn("could not end a change of the gossip key that is over in the datacenter that led it; will try again",
+		k.log.Warn("could not finish a gossip key rotation that another datacenter has completed; will try again",
 			"datacenter", change.Origin, "error", err)
 	}
 	return err != nil
@@ -113,7 +113,7 @@ func (k *Manager) startScheduledRotation(ctx context.Context) bool {
 		_, err = k.StartRotation(ctx, nil, force)
 	}
 	if err != nil && ctx.Err() == nil {
-		k.log.Warn("the gossip key is due to be changed, but could not be; will try again", "error", err)
+		k.log.Warn("could not start the scheduled gossip key rotation; will try again", "error", err)
 	}
 	return err == nil
 }

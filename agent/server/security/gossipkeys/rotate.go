@@ -99,7 +99,7 @@ func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, evicte
 		return nil
 	})
 	if err == nil {
-		k.log.Info("the gossip key changes", "key", change.Key, "without", strings.Join(change.Without, " "))
+		k.log.Info("rotating the gossip key", "key", change.Key, "without", strings.Join(change.Without, " "))
 	}
 	return &change, err
 }
@@ -274,7 +274,7 @@ func (k *Manager) CatchUp(ctx context.Context, oldKey string, key []byte) error 
 	if err := k.beginLocalChange(ctx, oldKey, key, ""); err != nil {
 		return err
 	}
-	k.log.Info("this datacenter has missed a change of the gossip key, and follows the others", "key", gossip.Fingerprint(key))
+	k.log.Info("this datacenter missed a gossip key rotation, and is switching to the new key", "key", gossip.Fingerprint(key))
 	return k.AwaitEnd(ctx)
 }
 
@@ -284,7 +284,7 @@ func (k *Manager) Reunite(ctx context.Context, oldKey, remoteKey string) error {
 	if err := k.beginLocalChange(ctx, oldKey, key, remoteKey); err != nil {
 		return err
 	}
-	k.log.Info("two datacenters have changed the gossip key while they were apart, so both get a new one", "key", gossip.Fingerprint(key))
+	k.log.Info("two datacenters rotated the gossip key while they were disconnected, so both get a new one", "key", gossip.Fingerprint(key))
 	return k.AwaitEnd(ctx)
 }
 

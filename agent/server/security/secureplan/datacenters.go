@@ -53,7 +53,7 @@ func (s *Store) SaveDatacenters() {
 	s.refreshDatacenters()
 	err := s.seen.save()
 	if err != nil && !s.saveFailed {
-		s.log.Warn("could not note which other datacenters there are. "+
+		s.log.Warn("could not record which other datacenters there are. "+
 			"After a restart, changes of the gossip key and of the CA may not wait for them; will try again", "error", err)
 	}
 	s.saveFailed = err != nil
@@ -167,7 +167,7 @@ func (s *Store) PollDatacenters(ctx context.Context, plan *wire.SecurePlan) {
 			}
 			err := s.SetTarget(ctx, dc, &wire.SecureSetRequest{Target: plan.Target, Except: plan.Except})
 			if err != nil && ctx.Err() == nil {
-				s.log.Warn("could not give the target of the encryption to another datacenter; will try again",
+				s.log.Warn("could not send the encryption target to another datacenter; will try again",
 					"datacenter", dc, "error", err)
 			}
 		})

@@ -203,7 +203,7 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 	if s.Bucket != "" && errors.Is(err, errReadBack) {
 		retry = b.nextUploadPause(s.Interval)
 	}
-	b.cfg.Log.Error("no backup was made, will try again", "to", s.destination(), "in", retry, "error", err)
+	b.cfg.Log.Error("backup failed, will try again", "to", s.destination(), "in", retry, "error", err)
 	b.recordFailure(ctx, err)
 	return retry
 }
@@ -261,7 +261,7 @@ func (b *Backups) recordFailure(ctx context.Context, cause error) {
 	isOnPurpose := errors.Is(cause, errForeignBackups) || errors.Is(cause, errLessEncrypted)
 	err := b.updateNote(ctx, func(note *state.Backups) { note.Error, note.Held = cause.Error(), isOnPurpose })
 	if err != nil && ctx.Err() == nil {
-		b.cfg.Log.Warn("could not note why there is no backup", "error", err)
+		b.cfg.Log.Warn("could not record why there is no backup", "error", err)
 	}
 }
 
@@ -275,7 +275,7 @@ func (b *Backups) stepWithoutSettings(ctx context.Context) {
 	case err != nil: // the next step tries again
 	case list.Place != "": // another server has a backup block
 		err := fmt.Errorf("the leader, %s, has no backup block: give all servers the same one", b.cfg.Node)
-		b.cfg.Log.Error("no backup was made", "error", err)
+		b.cfg.Log.Error("backup failed", "error", err)
 		b.recordFailure(ctx, err)
 	case len(list.Missing) == 0: // all servers have answered, and none has a backup block
 		if b.updateNote(ctx, func(note *state.Backups) { note.Interval, note.Error, note.Held = 0, "", false }) == nil {
