@@ -5,7 +5,7 @@ import "embed"
 
 // Files are the pages of the manual in Markdown, and what they link to.
 //
-//go:embed README.md guides/*.md reference/*.md benchmarks.md examples monitoring pictures/overview-*.png pictures/*.svg
+//go:embed README.md guides/*.md reference/*.md benchmarks.md examples monitoring pictures
 var Files embed.FS
 
 // Contents is the page that lists all others in their groups.

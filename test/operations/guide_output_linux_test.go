@@ -68,6 +68,15 @@ func TestEachGuideWithOutputHasAStory(t *testing.T) {
 	}
 }
 
+func TestReadmeShowsCheckedOutput(t *testing.T) {
+	readme, guide := shownGuide{t: t, file: "../../README.md"}, shownGuide{t: t, file: guidesFolder + "/encryption.md"}
+	for _, e := range exchanges(readme.read()) {
+		if !strings.Contains(guide.read(), "$ "+e.command+e.output+"```") {
+			t.Errorf("the README's output of %s differs from that in %s, which a story checks", strings.TrimSpace(e.command), guide.file)
+		}
+	}
+}
+
 func firstClusterStory(s *site, shown shownGuides) {
 	m, g := s.add("laptop"), shown["first-cluster"]
 	m.sh(strings.TrimSpace(g.block("-authority")) + " >log 2>&1 &")
