@@ -781,7 +781,7 @@ tags l &
 meta m
 	A list and a map of strings that queries can filter on.
 enable_tag_override b
-	Keep tags that others change in the catalog.
+	Let other programs change the tags in the catalog, until the next registration or reload.
 weights o
 weights.passing i &
 weights.warning i

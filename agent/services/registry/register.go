@@ -270,14 +270,11 @@ func (reg *Registry) putServiceLocked(svc *Service) {
 		reg.notifyChangedLocked(anyUnregistered)
 	} else {
 		reg.logReplaced("service", e.id, svc.ID)
-		if e.ns.EnableTagOverride && ns.EnableTagOverride && slices.Equal(e.svc.Tags, svc.Tags) {
-			ns.Tags = e.ns.Tags // the tags may have been changed in the catalog
-		}
 	}
 	e.id, e.svc = svc.ID, svc
 	// The servers may have refused an unsent service, and this registration may have a better token. So replace e.ns even if its
-	// content is the same: push sends a new e.ns without waiting for the backoff.
-	if e.ns == nil || reg.unsentServices[e] || !sameService(e.ns, ns) {
+	// content is the same: push sends a new e.ns without waiting for the backoff. With EnableTagOverride, the catalog may have other tags.
+	if e.ns == nil || reg.unsentServices[e] || ns.EnableTagOverride || !sameService(e.ns, ns) {
 		reg.unsentServices.add(e)
 		reg.setServiceLocked(e, ns)
 	}

@@ -271,7 +271,8 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 			}
 			continue
 		}
-		if e.ns.EnableTagOverride && !slices.Equal(e.ns.Tags, r.Tags) {
+		registeredAgain := e.accepted && reg.unsentServices[e] // its tags are newer than the catalog's
+		if e.ns.EnableTagOverride && !registeredAgain && !slices.Equal(e.ns.Tags, r.Tags) {
 			ns := *e.ns
 			ns.Tags = r.Tags
 			reg.setServiceLocked(e, &ns)

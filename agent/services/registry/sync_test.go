@@ -342,39 +342,50 @@ func TestEnableTagOverride(t *testing.T) {
 	})
 }
 
-// Tags from outside outlast a reload. If the definition gets other tags, they count.
-func TestTagsFromOutsideAreKept(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newCatalog()
-		define := func(port int, tags ...string) *registry.Service {
-			svc := service("w1", &checks.Definition{TTL: time.Hour})
-			svc.EnableTagOverride, svc.Port, svc.Tags = true, port, tags
-			return svc
+// As in Consul, each registration sets the tags, whether or not the agent has seen that another program changed them.
+func TestRegistrationReplacesOverriddenTags(t *testing.T) {
+	ways := map[string]func(*testing.T, *registry.Registry, *registry.Service){
+		"API": func(t *testing.T, s *registry.Registry, svc *registry.Service) {
+			must(t, s.RegisterService(svc, false))
+		},
+		"reload": func(t *testing.T, s *registry.Registry, svc *registry.Service) {
+			reload(t, s, []*registry.Service{svc}, nil)
+		},
+	}
+	for way, register := range ways {
+		for _, tag := range []string{"replica", "new"} {
+			for _, pause := range []time.Duration{0, 2 * time.Minute} {
+				t.Run(fmt.Sprint(way, " with ", tag, " after ", pause), func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
+						tagged := func(tag string) *registry.Service {
+							svc := service("db", &checks.Definition{TTL: time.Hour})
+							svc.EnableTagOverride, svc.Tags = true, []string{tag}
+							return svc
+						}
+						c := newCatalog()
+						s := newRegistry(t, registry.Config{RPC: c})
+						defer start(t, s)()
+						register(t, s, tagged("replica"))
+						synctest.Wait()
+						c.with(func() {
+							ns := *c.services["db"]
+							ns.Tags = []string{"primary"}
+							c.services["db"] = &ns
+						})
+						time.Sleep(pause)
+						s.SyncNow() // a comparison may come before the registration is sent
+						register(t, s, tagged(tag))
+						time.Sleep(5 * time.Minute)
+						c.with(func() {
+							if got := c.services["db"].Tags; !slices.Equal(got, []string{tag}) {
+								t.Errorf("the catalog has the tags %q", got)
+							}
+						})
+					})
+				})
+			}
 		}
-		s := newRegistry(t, registry.Config{RPC: c, Services: []*registry.Service{define(80, "a")}})
-		defer start(t, s)()
-		settle(t, c, "+node", "+service w1", "+check service:w1")
-		c.with(func() {
-			ns := *c.services["w1"]
-			ns.Tags = []string{"theirs"}
-			c.services["w1"] = &ns
-		})
-		time.Sleep(2 * time.Minute)
-		synctest.Wait()
-		c.writes()
-		reload(t, s, []*registry.Service{define(80, "a")}, nil)
-		settle(t, c)
-		reload(t, s, []*registry.Service{define(81, "a")}, nil)
-		settle(t, c, "+service w1")
-		if got := c.services["w1"]; got.Port != 81 || !slices.Equal(got.Tags, []string{"theirs"}) {
-			t.Errorf("%+v", got)
-		}
-		reload(t, s, []*registry.Service{define(81, "b")}, nil)
-		synctest.Wait()
-		if got := c.services["w1"].Tags; !slices.Equal(got, []string{"b"}) {
-			t.Errorf("the definition has the new tag b, and the catalog has %q", got)
-		}
-	})
+	}
 }
 
 // A service may be registered while others are being sent. It is sent in the next round,
