@@ -437,7 +437,7 @@ func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 	sent, token := e.hc, reg.tokenOf(e.def.Token, e.def.Source)
 	req := reg.registrationLocked(token)
 	substitutes := reg.substitutesLocked(e)
-	if isAcceptedNodeCheck := e.accepted && sent.ServiceID == ""; isAcceptedNodeCheck { // as in substitutesLocked
+	if sent.ServiceID == "" && e.tokenHasWorked() { // as in substitutesLocked
 		req.MemberKey = reg.cfg.Tokens.MemberKey()
 	}
 	reg.mu.Unlock()

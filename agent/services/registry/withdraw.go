@@ -41,7 +41,7 @@ func (reg *Registry) mustWithdrawLocked(r *round, svc *service, c *check) bool {
 		return false
 	}
 	// If the token of the service has not been tried, it may be valid, and would register the service again at once.
-	triedServiceToken := c.accepted || reg.tokenOf(c.def.Token, c.def.Source) == reg.tokenOf(svc.svc.Token, svc.svc.Source)
+	triedServiceToken := c.tokenHasWorked() || reg.tokenOf(c.def.Token, c.def.Source) == reg.tokenOf(svc.svc.Token, svc.svc.Source)
 	refusals := errors.Join(r.refused[itemName("check", c.id)].err, r.refused[itemName("service", svc.id)].err)
 	return triedServiceToken && wire.RefusedByACLs(refusals)
 }

@@ -33,14 +33,15 @@ type revokedCase struct {
 	fail        func(*registry.Registry) error
 }
 
+var revocations = map[string]func(*guarded, string){
+	"deleted":        func(g *guarded, token string) { delete(g.tokens, token) },
+	"without rights": func(g *guarded, token string) { g.tokens[token] = nil },
+}
+
 func revokedCases() map[string]revokedCase {
 	cases := map[string]revokedCase{}
 	agents := map[string][]string{"node identity": {"read", "node"}, "only the node": {"node"}, "all rights": {"read", "node", "w"}}
 	owners := map[string][2]string{"token of the service": {"w", "service"}, "own token": {"w", "check"}, "check of the node": {"", "check"}}
-	revocations := map[string]func(*guarded, string){
-		"deleted":        func(g *guarded, token string) { delete(g.tokens, token) },
-		"without rights": func(g *guarded, token string) { g.tokens[token] = nil },
-	}
 	failures := map[string]func(*registry.Registry) error{
 		"fails":                      func(s *registry.Registry) error { return s.UpdateTTL("c", wire.HealthCritical, "") },
 		"maintenance":                func(s *registry.Registry) error { return s.ServiceMaintenance("w", true, "", "") },
@@ -51,10 +52,7 @@ func revokedCases() map[string]revokedCase {
 			for revocation, revoke := range revocations {
 				for failure, fail := range failures {
 					cases[fmt.Sprint(agent, ", ", owner, ", ", revocation, ", ", failure)] = revokedCase{rights, check[0], check[1], revoke, false, fail}
-					// After a restart, an agent that may not read a check cannot tell its revoked token from one that never worked.
-					if agent != "only the node" || owner == "token of the service" {
-						cases[fmt.Sprint(agent, ", ", owner, ", ", revocation, ", restart, ", failure)] = revokedCase{rights, check[0], check[1], revoke, true, fail}
-					}
+					cases[fmt.Sprint(agent, ", ", owner, ", ", revocation, ", restart, ", failure)] = revokedCase{rights, check[0], check[1], revoke, true, fail}
 				}
 			}
 		}
@@ -131,13 +129,55 @@ func TestCheckWithARevokedTokenUsesThatOfItsService(t *testing.T) {
 	})
 }
 
-// As in Consul, a check whose own token has never worked does not affect its service.
+// An agent that leaves is removed from the catalog, and registers everything anew when it is back.
+func TestSavedCheckWithARevokedTokenReturnsAfterALeave(t *testing.T) {
+	failed := func(serviceID string) func(*registry.Registry) error {
+		return func(s *registry.Registry) error {
+			return s.RegisterCheck(&checks.Definition{Name: "c", ServiceID: serviceID, TTL: time.Hour, Token: "operator"})
+		}
+	}
+	for name, takeOut := range map[string]func(*registry.Registry) error{
+		"service maintenance":  func(s *registry.Registry) error { return s.ServiceMaintenance("w", true, "", "operator") },
+		"node maintenance":     func(s *registry.Registry) error { return s.NodeMaintenance(true, "", "operator") },
+		"check of the service": failed("w"),
+		"check of the node":    failed(""),
+	} {
+		for revocation, revoke := range revocations {
+			t.Run(name+", "+revocation, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					tokens := map[string][]string{"agent": {"read", "node"}, "service": {"w"}, "operator": {"w", "node"}}
+					g := &guarded{catalog: newCatalog(), tokens: tokens}
+					cfg := registry.Config{RPC: g, Tokens: slots{node: "agent"}, DataDir: t.TempDir()}
+					s := newRegistry(t, cfg)
+					stop := start(t, s)
+					w := service("w")
+					w.Token = "service"
+					must(t, s.RegisterService(w, false))
+					must(t, takeOut(s))
+					synctest.Wait()
+					stop()
+
+					revoke(g, "operator")
+					g.catalog = newCatalog()
+					defer start(t, newRegistry(t, cfg))()
+					if synctest.Wait(); g.services["w"] == nil || g.offers("w") {
+						t.Errorf("the catalog has the services %v and the checks %v", g.services, g.checks)
+					}
+				})
+			})
+		}
+	}
+}
+
+// As in Consul, a check in a file whose own token has never worked does not affect its service.
 func TestCheckWithAWrongTokenRemovesNothing(t *testing.T) {
 	for _, token := range []string{"unknown", "no rights"} {
 		synctest.Test(t, func(t *testing.T) {
 			g := &guarded{catalog: newCatalog(), tokens: map[string][]string{"agent": {"read", "node"}, "service": {"w"}, "no rights": nil}}
 			s := newRegistry(t, registry.Config{RPC: g, Tokens: slots{node: "agent"}})
-			registerWithTokens(t, s, "service", "w", token)
+			w := service("w", &checks.Definition{ID: "c", TTL: time.Hour, Token: token})
+			w.Token = "service"
+			reload(t, s, []*registry.Service{w}, nil)
 			must(t, s.UpdateTTL("c", wire.HealthCritical, ""))
 			defer start(t, s)()
 			time.Sleep(5 * time.Minute)
