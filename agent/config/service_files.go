@@ -50,6 +50,11 @@ func readServices(paths []string, trim func(service *treeNode)) *builder {
 				b.errorf("%w", err)
 				continue
 			}
+			for _, key := range top.keys() {
+				if slices.Contains([]string{"check", "checks"}, strings.ToLower(key)) {
+					b.warnf("%s: a check outside a service is not registered; move it into its service", top.at(key).place)
+				}
+			}
 			top.keepOnly("service", "services")
 			found := false
 			for _, n := range top.parts().obj {

@@ -251,6 +251,19 @@ service {
 	}
 }
 
+func TestServiceFilesWarnOfChecksOutsideAService(t *testing.T) {
+	for name, text := range map[string]string{
+		"a.hcl":  `service { name = "web" } check { name = "c" service_id = "web" ttl = "1s" }`,
+		"b.hcl":  `services = [{ name = "web" }] checks = [{ name = "c" ttl = "1s" }]`,
+		"c.json": `{"Service": {"Name": "web"}, "Check": {"Name": "c", "ServiceID": "web", "TTL": "1s"}}`,
+	} {
+		services, warnings, err := ServiceFiles([]string{write(t, name, text)})
+		if err != nil || len(services) != 1 || len(warnings) != 1 || !strings.Contains(warnings[0], name+":1: a check outside a service") {
+			t.Errorf("%s: %d services, warnings %q, %v", text, len(services), warnings, err)
+		}
+	}
+}
+
 func TestDiffOfDefinitions(t *testing.T) {
 	dir := t.TempDir()
 	read := func(text string) *Config {

@@ -31,6 +31,7 @@ func TestFailingCheckIsLoggedOnce(t *testing.T) {
 		"no result":         {checks.Definition{TTL: time.Hour}, nil, 0, ""},
 		"reported":          {checks.Definition{TTL: time.Hour}, []string{"critical", "critical"}, 1, `output="disk\nfull"`},
 		"failed twice":      {checks.Definition{TTL: time.Hour}, []string{"critical", "passing", "critical"}, 2, ""},
+		"two kinds":         {checks.Definition{TCP: "127.0.0.1:1", UDP: "127.0.0.1:1", Interval: time.Second}, nil, 1, "only the first one runs"},
 		"warned":            {checks.Definition{TTL: time.Hour}, []string{"warning"}, 0, "Check is now warning: check=c"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -78,6 +78,10 @@ func (reg *Registry) newCheck(d *checks.Definition, savedResult *lastResult) *ch
 	if a := d.DeregisterCriticalAfter; a > 0 && a < checks.MinDeregister {
 		reg.log.Warn("raising deregister_critical_service_after to the minimum", "check", d.ID, "minimum", checks.MinDeregister)
 	}
+	if kinds := d.Kinds(); len(kinds) > 1 && d.Source != checks.SourceLocal { // the configuration warns of those in files
+		reg.log.Warn("a check has several kinds, but only the first one runs; register a separate check for each",
+			"check", d.ID, "kinds", strings.Join(kinds, ", "))
+	}
 	err := reg.checkScriptsAllowed(d)
 	if err == nil {
 		e.runner, err = checks.New(d, e.runnerOptions(savedResult))
