@@ -39,9 +39,9 @@ var lockCommand = &cli.Command{
 		"in its environment.\n" +
 		"If the lock is lost while CHILD runs, CHILD and all processes that it started get SIGTERM, and SIGKILL 5 seconds later. " +
 		"The same happens if lock gets SIGTERM, SIGHUP, SIGQUIT or an interrupt. A second signal kills them at once.\n" +
-		"The exit status is 0 if CHILD ran, even if it failed or a signal stopped lock; 2 if CHILD failed on its own and " +
-		"-child-exit-code is given; and 1 if the lock could not be acquired or was lost. If a signal arrives while lock is " +
-		"waiting, that signal terminates it.",
+		"The exit status is 0 if CHILD ran, even if it failed, or SIGTERM or an interrupt stopped it; 2 if CHILD failed on its own " +
+		"and -child-exit-code is given; and 1 if the lock could not be acquired or was lost. After SIGHUP, SIGQUIT, or any signal " +
+		"while lock is waiting, it is 128 plus the signal's number.",
 	Details: "The lock belongs to a session with a TTL of 15 seconds, and is lost if the agent does not respond for that long. " +
 		"If the session ends, the lock (or slot, with -n) stays held for another 15 seconds, so that its holder can stop CHILD. " +
 		"Consul's command and library can share the slots, but they cancel that delay for everyone. If the agent is down, lock " +
@@ -50,7 +50,8 @@ var lockCommand = &cli.Command{
 		"Ctrl-C, CHILD has 5 seconds to exit before it gets SIGTERM. Under nohup, lock ignores SIGHUP.\n\n" +
 		"Some processes keep running without the lock: background jobs of a CHILD that exits on its own, daemons that have left " +
 		"its session and, except on Linux, processes whose parent has exited. On Linux, lock finds those by LICTOR_CHILD_ID in " +
-		"their environment.",
+		"their environment. If lock gets SIGKILL, CHILD keeps running too, so run lock under a supervisor that stops the whole " +
+		"group, such as systemd.",
 	Example:        "lock service/db/leader 'run-leader --once'\nlock -n=3 -timeout=30s -shell=false batch/slots batch-job -v",
 	Reaches:        cli.TheServers,
 	HandlesSignals: true,
@@ -207,12 +208,20 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 	default:
 		say("Cleanup succeeded")
 	}
-	if status == childFailed && ctx.Err() != nil {
-		// The child was stopped, and has not failed by itself. systemd signals the child too, and the child may exit before
-		// this process sees the signal.
-		return 0
+	// systemd signals the child too, which may exit before this process sees the signal. So childFailed may be the result of a stop.
+	if ctx.Err() != nil && (status == 0 || status == childFailed) {
+		return statusAfterStop(in, stopSignal(ctx))
 	}
 	return status
+}
+
+// statusAfterStop returns the exit status after the signal s has stopped the child. As in Consul, only SIGTERM and an interrupt
+// count as a success, so that a systemd unit that was stopped is not a failed one.
+func statusAfterStop(in *cli.Invocation, s syscall.Signal) int {
+	if s == syscall.SIGTERM || s == syscall.SIGINT {
+		return 0
+	}
+	return in.EndBy(s)
 }
 
 // reportInterruptedWait returns the exit status after a signal has interrupted the wait for the lock. The process ends by that
@@ -325,7 +334,7 @@ func (o *lockOptions) runChild(ctx, killCtx context.Context, in *cli.Invocation,
 		return in.Fail("Lock lost, the child was stopped")
 	case ctx.Err() != nil:
 		reportStop(in, killCtx, err)
-		return 0 // as in Consul: a systemd unit that a signal has stopped must not count as failed
+		return 0
 	case errors.As(err, &exit):
 		in.UI.Error(fmt.Sprintf("Error running handler: %s", err))
 		if o.exitCode {
@@ -338,11 +347,12 @@ func (o *lockOptions) runChild(ctx, killCtx context.Context, in *cli.Invocation,
 	return 0
 }
 
-// reportStop prints how a child has ended after SIGTERM, unless that was as expected.
+// reportStop prints how a child has ended after SIGTERM.
 func reportStop(in *cli.Invocation, killCtx context.Context, err error) {
 	fatalSignal := killedBy(err)
 	switch {
 	case err == nil, endedByStopSignal(err), errors.Is(err, exec.ErrWaitDelay): // ErrWaitDelay: the child has left its output open
+		in.UI.Error("Shutdown triggered, the child was stopped")
 	case fatalSignal == syscall.SIGKILL && killCtx.Err() != nil:
 		in.UI.Error("The child was killed because of the second signal")
 	case fatalSignal == syscall.SIGKILL:

@@ -207,7 +207,7 @@ func TestStoppedLockEndsTheChildAndReleases(t *testing.T) {
 	pid := grandchild()
 	cancel()
 	got := <-done
-	if got.Status != 0 || got.ErrOut != "" || !strings.HasSuffix(got.Out, "releasing lock\nCleanup succeeded\n") {
+	if got.Status != 0 || !strings.Contains(got.ErrOut, "the child was stopped") || !strings.HasSuffix(got.Out, "releasing lock\nCleanup succeeded\n") {
 		t.Errorf("%+v", got)
 	}
 	isGone(t, pid)
@@ -235,23 +235,25 @@ func startLock(t *testing.T, addr, onTerm string, launcher ...string) (cmd *exec
 	return cmd, readPID(t, fifo), errOut
 }
 
-// If a signal stops the command, a supervisor such as systemd sees no failure. The exit status of the child does not count.
+// If SIGTERM or an interrupt stops the command, a supervisor such as systemd sees no failure, whatever the child's exit status is.
 func TestLockUnderASupervisor(t *testing.T) {
 	t.Parallel()
+	const stopped = "Shutdown triggered, the child was stopped\n"
 	for _, tt := range []struct {
 		name, onTerm string
 		signal       syscall.Signal
 		again        bool // send the signal until the child is gone
+		status       string
 		errOut       string
 	}{
-		{"ends well", "exit 0", syscall.SIGTERM, false, ""},
-		{"fails", "exit 7", syscall.SIGTERM, false, "Error running handler: exit status 7\n"},
-		{"ends by SIGTERM", "trap - TERM; kill $$", syscall.SIGTERM, false, ""},
-		{"ends by an interrupt", "trap - TERM; kill $$", syscall.SIGINT, false, ""},
-		{"loses its terminal", "trap - TERM; kill $$", syscall.SIGHUP, false, ""},
-		{"quits", "trap - TERM; kill $$", syscall.SIGQUIT, false, ""},
-		{"crashes", "kill -SEGV $$", syscall.SIGTERM, false, "Error running handler: signal: segmentation fault\n"},
-		{"does not end", ":", syscall.SIGTERM, true, "The child was killed because of the second signal\n"},
+		{"ends well", "exit 0", syscall.SIGTERM, false, "exit status 0", stopped},
+		{"fails", "exit 7", syscall.SIGTERM, false, "exit status 0", "Error running handler: exit status 7\n"},
+		{"ends by SIGTERM", "trap - TERM; kill $$", syscall.SIGTERM, false, "exit status 0", stopped},
+		{"ends by an interrupt", "trap - TERM; kill $$", syscall.SIGINT, false, "exit status 0", stopped},
+		{"loses its terminal", "trap - TERM; kill $$", syscall.SIGHUP, false, "signal: hangup", stopped},
+		{"quits", "trap - TERM; kill $$", syscall.SIGQUIT, false, "exit status 131", stopped},
+		{"crashes", "kill -SEGV $$", syscall.SIGTERM, false, "exit status 0", "Error running handler: signal: segmentation fault\n"},
+		{"does not end", ":", syscall.SIGTERM, true, "exit status 0", "The child was killed because of the second signal\n"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -270,8 +272,8 @@ func TestLockUnderASupervisor(t *testing.T) {
 			}
 			text := strings.ReplaceAll(errOut.String(), "Terminated\n", "") // from the shell, about its sleep
 			text = strings.ReplaceAll(text, " (core dumped)", "")           // if the system wants that
-			if got := cmd.ProcessState.String(); got != "exit status 0" || text != tt.errOut {
-				t.Errorf("it ended with %s and %q, want status 0 and %q", got, text, tt.errOut)
+			if got := cmd.ProcessState.String(); got != tt.status || text != tt.errOut {
+				t.Errorf("it ended with %s and %q, want %s and %q", got, text, tt.status, tt.errOut)
 			}
 			if keys, sessions := f.state(); len(keys) > 0 || len(sessions) > 0 {
 				t.Errorf("left behind: %v %v", keys, sessions)
