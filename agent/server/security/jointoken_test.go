@@ -1,9 +1,13 @@
 package security_test
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
+	"lictor/agent/identity/authority"
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
@@ -52,6 +56,41 @@ func TestJoinTokenWithTwoCAs(t *testing.T) {
 		}
 		if _, err := a.join(newNewcomer(t), a.follower, token, "web-2", nil); (err == nil) != acceptsOldCA {
 			t.Errorf("a %s is revoked, join at the old CA: %v", revoked, err)
+		}
+	}
+}
+
+// The servers have manually created certificates. With auto_encrypt, the cluster keeps its first CA for the clients, although no server
+// has a certificate from it.
+func TestJoinTokenWorksThroughImportAndRotations(t *testing.T) {
+	t.Parallel()
+	for _, autoEncrypt := range []bool{false, true} {
+		ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
+		if err != nil {
+			t.Fatal(err)
+		}
+		own := authority.New("", "")
+		first, err := own.Root()
+		if err != nil {
+			t.Fatal(err)
+		}
+		a := &authorityCluster{t: t, c: &servertest.Cluster{}, ca: ca}
+		n := servertest.StartNode(t, a.c, "a", servertest.Options{Authority: own, AutoEncrypt: autoEncrypt, Stanza: a.stanza(tlsutil.RoleServer)})
+		a.leader, a.follower = n, n
+		a.c.Lead(n.Raft)
+		if _, err := n.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{first}}); err != nil {
+			t.Fatal(err)
+		}
+		if err := n.Security.ImportCA(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err != nil {
+			t.Fatal(err)
+		}
+		for rotations := range 3 {
+			if rotations > 0 {
+				servertest.AnswerTo[wire.CAChangeReply](t, n.Methods, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
+			}
+			if _, err := a.join(newNewcomer(t), n, a.token(wire.CreateJoinTokenRequest{}), fmt.Sprint("web-", rotations), nil); err != nil {
+				t.Errorf("auto_encrypt %t, %d rotations: %v", autoEncrypt, rotations, err)
+			}
 		}
 	}
 }

@@ -114,17 +114,16 @@ func (iss *Issuer) createToken(ctx context.Context, req *wire.CreateJoinTokenReq
 // caHashForToken returns the PublicKeyHash of the CA by which a new agent recognizes the servers:
 //
 //   - Normally, that is the CA that has signed this server's certificate.
-//   - While the CA changes, the servers have certificates from different CAs. If the active CA is cross-signed, the oldest CA
-//     verifies all those certificates, so the token names the oldest CA.
+//   - While the CA changes, the servers have certificates from different CAs. An old CA has cross-signed its successors, so the token
+//     names the oldest CA that verifies this server. An even older one may serve only clients with auto_encrypt.
 //   - If a revoked server may have the key of the oldest CA, as after an interrupted eviction, the normal rule applies again. So once
 //     this server has renewed its certificate, its tokens cannot lead a new agent to the attacker.
 func (iss *Issuer) caHashForToken() (hash [sha256.Size]byte, err error) {
-	_, roots := iss.cfg.State().CARoots(nil)
 	var oldest *wire.CARoot
-	activeIsCrossSigned := slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return r.Active && len(r.IntermediateCerts) > 0 })
-	for _, r := range roots {
-		isOldestSoFar := oldest == nil || r.Replaced.Before(oldest.Replaced)
-		if activeIsCrossSigned && !r.Active && isOldestSoFar {
+	for _, r := range iss.OlderCAs() {
+		hash, err := keyHash(r)
+		verifiesThisServer := err == nil && iss.cfg.TLS.IsJoinTarget(hash)
+		if verifiesThisServer && (oldest == nil || r.Replaced.Before(oldest.Replaced)) {
 			oldest = r
 		}
 	}
