@@ -283,11 +283,11 @@ func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
 	return a.onlyOnServers(changeCA, finish)(w, r)
 }
 
-// changeCA calls a method that changes the CAs. The answer has a body only if there are agents to list.
+// changeCA calls a method that changes the CAs. The answer has a body only if there is something to report.
 func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any) error {
 	var reply wire.CAChangeReply
 	err := a.callServers(r, method, req, &reply)
-	if err == nil && len(reply.Away)+len(reply.OldCAInFile) > 0 {
+	if err == nil && (len(reply.Away)+len(reply.OldCAInFile) > 0 || reply.NoOldCA) {
 		return a.writeJSON(w, r, reply)
 	}
 	if errors.Is(err, wire.ErrOldCANeeded) {

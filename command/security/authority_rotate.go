@@ -33,13 +33,16 @@ var authorityRotateCommand = &cli.Command{
 			var reply wire.CAChangeReply
 			_, err := in.API().Raw().Write(path, map[string]bool{"Force": *force}, &reply, nil)
 			switch {
-			case err == nil, err == io.EOF: // the body is empty if there is no agent to list
+			case err == nil, err == io.EOF: // the body is empty if there is nothing to report
 			case cli.IsKind(err, wire.ErrOldCANeeded):
 				return in.Fail("Error rotating the CA: %s\n"+
 					"Nothing was changed. Start agents that are down, or remove them: %s force-leave NODE. With -force, all listed "+
 					"agents lose contact with the cluster and need a join token.", in.Reason(err), cli.Program)
 			default:
 				return in.Fail("Error rotating the CA: %s", in.Reason(err))
+			}
+			if reply.NoOldCA {
+				return in.Printf("Nothing was dropped, because no CA rotation is in progress. The cluster still uses its current CA.")
 			}
 			if *finish {
 				lostItsCA.warn(in, reply.Away)

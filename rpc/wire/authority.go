@@ -217,6 +217,8 @@ type CAChangeReply struct {
 	Away []AwayAgent `codec:",omitempty"` // the agents that are down, and have missed the change
 	// OldCAInFile names the agents that still accept a dropped CA, because their own ca_file or ca_path contains it.
 	OldCAInFile []string `codec:",omitempty" json:",omitempty"`
+	// NoOldCA means that there was nothing to drop: no rotation had begun, or it was finished already.
+	NoOldCA bool `codec:",omitempty" json:",omitempty"`
 }
 
 // DropOldCAsRequest ends a change of the CA: the agents no longer trust any CA but the active

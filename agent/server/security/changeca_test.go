@@ -186,6 +186,19 @@ func TestImportFirstCA(t *testing.T) {
 	}
 }
 
+func TestFinishSaysWhetherItDroppedACA(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, nil, nil)
+	hadNoOldCA := func() bool {
+		return servertest.AnswerTo[wire.CAChangeReply](t, a.leader.Methods, wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{Force: true}).NoOldCA
+	}
+	before := hadNoOldCA()
+	servertest.AnswerTo[wire.CAChangeReply](t, a.leader.Methods, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
+	if after, again := hadNoOldCA(), hadNoOldCA(); !before || after || !again {
+		t.Errorf("NoOldCA is %t before a rotation, %t after it, and %t after the drop", before, after, again)
+	}
+}
+
 // An operator changes the CA of a cluster whose first leader is about to make one.
 func TestRotateFirstCA(t *testing.T) {
 	t.Parallel()

@@ -21,7 +21,9 @@ import (
 // finishCAChange calls dropOldCAs for an operator. The reply names the agents that were away, because a forced drop may have cut them
 // off. It also names the agents that go on trusting an old CA because of their own configuration.
 func (e *Enforcer) finishCAChange(ctx context.Context, req *wire.DropOldCAsRequest, reply *wire.CAChangeReply) error {
-	if oldCAs := e.oldCAFingerprints(); len(oldCAs) > 0 {
+	oldCAs := e.oldCAFingerprints()
+	reply.NoOldCA = len(oldCAs) == 0
+	if len(oldCAs) > 0 {
 		reply.Away = e.Plan.Away()
 		rows, err := e.cfg.EncryptionOf(ctx, isAnyAgent)
 		if err != nil && !req.Force {
