@@ -113,7 +113,11 @@ func (o *restoreOptions) openBackup(in *cli.Invocation, name string) (io.ReadClo
 	}
 	in.UI.Output(fmt.Sprintf("%s was made by %s at %s.", cli.Escape(name), madeBy(list, b),
 		cli.SinceText(b.Time.Format(time.RFC3339), time.Now())))
-	if !o.yes && !in.Confirm("Replace the servers' state with it? Everything written since then will be lost.") {
+	question := "Replace the servers' state with it? Everything written since then will be lost."
+	if o.acl || b.Cluster != list.Cluster {
+		question += " ACL tokens that were deleted since then may work again."
+	}
+	if !o.yes && !in.Confirm(question) {
 		return nil, errDeclined
 	}
 	query := url.Values{}

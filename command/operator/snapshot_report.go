@@ -27,6 +27,15 @@ func restoreNotes(answer http.Header) (notes []string) {
 		}
 		return []string{restoredByConsul}
 	}
+	if r.Datacenter != "" {
+		notes = append(notes, "Warning: the snapshot is from another datacenter, "+cli.Escape(r.Datacenter)+". Its keys, nodes and services "+
+			"have replaced those of this datacenter. If that was a mistake, restore a snapshot of this datacenter.")
+	}
+	if len(r.Evicted) > 0 {
+		notes = append(notes, "Warning: deleted tokens work again, and these evicted machines may know them: "+
+			cli.Escape(plural.List(r.Evicted))+". Delete their tokens again: lictor acl token list shows the tokens, and lictor acl token delete "+
+			"removes one. An evicted server knows all older tokens.")
+	}
 	if len(r.LeftOut) > 0 {
 		notes = append(notes, "Not restored: "+kindsText(r.LeftOut)+". The cluster does not have them, or has a different version.")
 	}
@@ -47,17 +56,18 @@ func restoreNotes(answer http.Header) (notes []string) {
 	case cli.AsConsul:
 		return notes
 	case r.ACL == wire.ACLRestored:
-		notes = append(notes, "The tokens and policies were restored from the snapshot. Use one of its tokens from now on.")
+		notes = append(notes, "The tokens and policies were restored from the snapshot, including any that were deleted since. "+
+			"Use one of its tokens from now on.")
 	case r.ACL == wire.ACLLocalRestored:
-		notes = append(notes,
-			"The local tokens, auth methods and binding rules were restored from the snapshot. The rest comes from the primary datacenter.")
+		notes = append(notes, "The local tokens, auth methods and binding rules were restored from the snapshot, including any that "+
+			"were deleted since. The rest comes from the primary datacenter.")
 	}
 	if r.OtherCA {
 		notes = append(notes, "The cluster kept its own CA, and does not trust the snapshot's CA. An agent that trusts only "+
 			"that CA needs a join token.")
 	}
 	if r.NeedsJoinTokens {
-		notes = append(notes, "The snapshot is from another cluster. Each agent of that cluster needs a join token to join this one: "+
+		notes = append(notes, "The snapshot seems to be from another cluster. Each agent of that cluster needs a join token to join this one: "+
 			"lictor join-token create")
 	}
 	return notes

@@ -197,6 +197,8 @@ func TestSnapshotRestoreSaysWhatItLeftOut(t *testing.T) {
 		{"-acl", "acl", `{"ACL":"unusable"}`, "no management token"},
 		{"-acl", "acl", `{"ACL":"restored","OtherCA":true}`, `(?s)were restored from the snapshot.*its own CA`},
 		{"-acl", "acl", `{"ACL":"local-restored"}`, "local tokens"},
+		{"-acl", "acl", `{"ACL":"restored","Evicted":["c1","s2"]}`, "evicted machines may know them: c1 and s2"},
+		{"-yes", "", `{"Datacenter":"dc2"}`, "from another datacenter, dc2"},
 	} {
 		agent := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.RawQuery != test.query {

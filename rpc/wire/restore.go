@@ -15,9 +15,13 @@ type RestoreReport struct {
 	Kept map[string]int `json:",omitempty"`
 	// Unguarded says that the tokens of the snapshot were restored into a cluster without access control.
 	Unguarded bool `json:",omitempty"`
+	// Evicted names the evicted machines that may know a deleted token which the restore has brought back.
+	Evicted []string `json:",omitempty"`
+	// Datacenter is the datacenter of the snapshot. A server leaves it out if that is its own.
+	Datacenter string `json:",omitempty"`
 	// OtherCA says that the snapshot has CAs, and the cluster has none of them.
 	OtherCA bool `json:",omitempty"`
-	// NeedsJoinTokens says that the snapshot is from another cluster, whose members cannot follow this one even if they trust its CA.
+	// NeedsJoinTokens says that the snapshot seems to be from another cluster, whose members cannot follow this one even if they trust its CA.
 	NeedsJoinTokens bool `json:",omitempty"`
 }
 

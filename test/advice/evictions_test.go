@@ -131,3 +131,30 @@ func TestAdviceForEvictionWithoutDatacenter(t *testing.T) {
 	near.says("evict -yes "+advised(t, message, `run the command with (-\w+)`)+" s3", evictionDone)
 	near.writes()
 }
+
+func TestAdviceForRestoredTokensOfEvictedMachine(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	c := harness.NewChecked(t)
+	c.Token(harness.RootToken)
+	const root, secret = " -token=" + harness.RootToken, "22222222-2222-2222-2222-222222222222"
+	s := addConsole(t, c, "s1", harness.LongLease)
+	s.Alone = true
+	s.adds("acl.enabled = true")
+	s.adds(`acl.tokens.initial_management = "` + harness.RootToken + `"`)
+	s.restart("-authority")
+	s.runs("acl token create -node-identity=c1:dc1 -secret=" + secret + root)
+	stolen := addConsole(t, c, "c1")
+	stolen.adds("acl.enabled = true")
+	stolen.restart("-join-token=" + strings.Fields(s.runs("join-token create" + root))[0])
+	s.runs("snapshot save" + root + " before.snap")
+	stolen.Kill()
+	s.says("evict -yes"+root+" c1", evictionDone)
+
+	const useToken = "acl token read -self -token=" + secret
+	message := s.says("snapshot restore -acl"+root+" before.snap", "these evicted machines may know them: c1.")
+	s.runs(useToken)
+	accessor := advised(t, s.runs(s.command(message, "acl token list")+root), `.*AccessorID: (\S+) .*c1 \(Datacenter: dc1`)
+	s.runs(s.command(message, "acl token delete") + root + " -accessor-id=" + accessor)
+	s.says(useToken, "ACL not found")
+}

@@ -165,6 +165,7 @@ func TestMergeOfLocalTokens(t *testing.T) {
 	saved := snapshot(t, old)
 	apply(fsm.ACLTokenDelete, state.ACLTokenDeleteRequest{TokenIDs: []string{"deleted"}})
 	rebuilt, _ := start("copied later")
+	rebuilt.Apply(&raft.Log{Index: 9, Type: raft.LogCommand, Data: fsm.MetadataEntry(state.IdentityChange(wire.ClusterIdentity{ID: "b"}))})
 	for name, c := range map[string]struct {
 		now     *fsm.FSM
 		withACL bool

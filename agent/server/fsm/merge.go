@@ -23,8 +23,8 @@ import (
 // of a current token is locked out, including the operator.
 //
 // These rules have two exceptions:
-//   - The saved ACLs may replace the current ones if withACL is true, if the snapshot is from another cluster, or if this
-//     cluster has no ACLs of the same origin. writeAccessControl has the exact conditions.
+//   - The saved ACLs may replace the current ones if withACL is true, or if this cluster is new or a standby.
+//     writeAccessControl has the exact conditions.
 //   - If the snapshot has one of the current CAs, its revocations are added, and its encryption plan may be restored: see
 //     writeSavedTrust.
 //
@@ -56,6 +56,9 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 		m.writeSavedTrust(lastIndex)
 	} else if mayHaveRoster := !m.mayRollBack && !format1; mayHaveRoster && m.isOfOtherCluster() {
 		report.NeedsJoinTokens = !m.letLostMembersFollow(lastIndex)
+	}
+	if m.newestNode != nil { // older nodes may be left from the restore of another datacenter's snapshot
+		report.Datacenter = m.newestNode.Datacenter
 	}
 	if m.lostJoinTokens > 0 {
 		report.LeftOut["join token"] = m.lostJoinTokens
@@ -165,6 +168,7 @@ type merging struct {
 	joinTokens       map[string]bool // IDs of the join tokens
 	metadataKeys     map[string]bool // keys of the system metadata
 	metadata         []any           // metadata to keep; written late, because it follows the nodes in a snapshot
+	evictions        []wire.Eviction // both open and finished ones
 	memberCount      int             // number of members in the roster
 	hasPlan          bool            // the cluster has an encryption plan
 	mayRollBack      bool            // the cluster may roll back to Consul, so it gets no data that only Lictor has
@@ -179,6 +183,7 @@ type merging struct {
 	revocations    []any                 // the saved revocations of nodes that the current cluster has not revoked
 	savedRoster    []*state.ConsulObject // the saved notes of the roster that a new cluster inherits, and that the current cluster lacks
 	savedPlan      *wire.SecurePlan
+	newestNode     *wire.Node          // the node that was written last, of those that name their datacenter
 	consulServices []*wire.NodeService // the instances with the name "consul"
 
 	// createdByConsul is true if the merged state will show that Consul has created the cluster. One of these signs is enough:
@@ -192,6 +197,7 @@ type merging struct {
 type mergeSide struct {
 	acl             []any  // the objects of access control, and their indexes
 	bootstrapIndex  uint64 // the index of state.ACLBootstrapScope
+	lastACLChange   uint64 // the index of the last write to access control
 	anonymousToken  *wire.ACLToken
 	backupsID       string // state.Backups.Cluster
 	identity        wire.ClusterIdentity
@@ -203,6 +209,9 @@ func (s *mergeSide) addACL(obj any) {
 	s.acl = append(s.acl, obj)
 	if i, ok := obj.(*state.ScopeIndex); ok && i.Name == state.ACLBootstrapScope {
 		s.bootstrapIndex = i.Index
+	}
+	if i, ok := obj.(*state.ScopeIndex); ok && i.Name != state.ACLTokenUsesScope {
+		s.lastACLChange = max(s.lastACLChange, i.Index)
 	}
 	if t, ok := obj.(*wire.ACLToken); ok && t.AccessorID == wire.ACLAnonymousAccessor {
 		s.anonymousToken = t
@@ -261,6 +270,7 @@ func (m *merging) addCurrent(current *state.Snapshot) {
 		if state.MemberIn(stored) != nil {
 			m.memberCount++
 		}
+		m.evictions = append(m.evictions, state.EvictionsIn(stored)...)
 		m.metadataKeys[stored.MetadataKey()] = true
 		m.markedRestored = m.markedRestored || stored.MetadataKey() == state.RestoredKey
 		m.takeoverFinished = m.takeoverFinished || stored.MetadataKey() == state.FinishedKey
@@ -288,6 +298,11 @@ func (m *merging) addSaved(obj any) error {
 		} else {
 			// The index without a name is the header of the saved snapshot. The new snapshot has its own header.
 			writeNow = o.Name != "" && !indexSurvivesRestore(o.Name)
+		}
+	case *wire.Node:
+		writeNow = true
+		if o.Datacenter != "" && o.PeerName == "" && (m.newestNode == nil || o.ModifyIndex > m.newestNode.ModifyIndex) {
+			m.newestNode = o
 		}
 	case *state.Instance:
 		writeNow = true

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -11,20 +12,17 @@ import (
 // The "saved" objects are those in the snapshot, and the "current" objects are those that the cluster has before the restore.
 
 // writeAccessControl writes the ACL objects that the cluster has after a restore, and records the choice in report. The current
-// objects normally stay, so that a deleted token does not come back. The saved objects are wanted instead if the operator has
-// asked for them, or if the snapshot is from another cluster, of which this cluster is the successor or the standby.
+// objects stay, so that a deleted token does not come back, unless the operator asks for the saved ones or needsSavedACLs is true. Then:
 //
-//   - A snapshot with a management token replaces all objects if the saved ones are wanted, or if this cluster has no ACLs of
-//     the same origin.
-//   - In a secondary datacenter, a snapshot with local objects replaces only the local objects. It does so if the saved ones
-//     are wanted, or if the datacenter has no local objects.
+//   - A snapshot with a management token replaces all objects.
+//   - In a secondary datacenter, a snapshot with local objects replaces only the local objects.
 //   - Any other snapshot replaces nothing, even if the operator asks. After a restore of ACLs from before their bootstrap,
 //     anyone could bootstrap again and get a management token.
 func (m *merging) writeAccessControl(operatorAsked bool, report *wire.RestoreReport) {
-	wantsSaved := operatorAsked || m.isOfOtherCluster()
 	savedHasManagement := m.saved.bootstrapIndex != 0 && m.saved.anonymousToken != nil
 	// A secondary datacenter has no management token of its own, and copies all but its local objects from the primary one.
 	isSecondary := m.saved.bootstrapIndex == 0 && m.current.bootstrapIndex == 0
+	wantsSaved := operatorAsked || m.needsSavedACLs(isSecondary)
 	// saved and current are the objects that a restore can replace.
 	saved, current := m.saved.acl, m.current.acl
 	if isSecondary {
@@ -32,15 +30,17 @@ func (m *merging) writeAccessControl(operatorAsked bool, report *wire.RestoreRep
 	}
 	savedHasLocal := isSecondary && len(saved) > 0
 	switch {
-	case savedHasManagement && wantsSaved, savedHasManagement && m.haveUnrelatedACLs():
+	case savedHasManagement && wantsSaved:
 		// The saved objects replace all current ones.
+		report.ACL, report.Evicted = wire.ACLRestored, m.evictedWithTokens(saved)
 		m.write(saved...)
-		report.ACL = wire.ACLRestored
-	case savedHasLocal && wantsSaved, savedHasLocal && len(current) == 0:
-		// In a secondary datacenter, the replicated objects stay, and only the local ones are replaced.
+	case savedHasLocal && wantsSaved:
+		// In a secondary datacenter, the replicated objects stay, and only the local ones are replaced. The index of the tokens
+		// tells the next restore how new they are.
+		report.ACL, report.Evicted = wire.ACLLocalRestored, m.evictedWithTokens(saved)
 		m.write(slices.DeleteFunc(m.current.acl, isLocal)...)
+		m.write(&state.ScopeIndex{Name: state.ACLTokensScope, Index: max(m.saved.lastACLChange, m.current.lastACLChange)})
 		m.write(saved...)
-		report.ACL = wire.ACLLocalRestored
 	default:
 		// The current objects stay. If the saved ones differ, the report says whether the operator could have restored them.
 		m.write(m.current.acl...)
@@ -65,11 +65,48 @@ func (m *merging) isOfOtherCluster() bool {
 	return current.Named() && current.From != wire.FromUnnamed
 }
 
-// haveUnrelatedACLs reports whether the ACLs of the snapshot and those of the cluster were set up independently, or the
-// cluster has none yet. It compares the creation times of the anonymous tokens, which are never the same in two
-// clusters.
-func (m *merging) haveUnrelatedACLs() bool {
-	return m.current.bootstrapIndex == 0 || m.current.anonymousToken == nil || !m.current.anonymousToken.CreateTime.Equal(m.saved.anonymousToken.CreateTime)
+// needsSavedACLs reports whether a restore brings the saved ACLs although the operator has not asked for them. It does so in two cases:
+//   - The cluster is new: it does not have these ACLs in any version, so it cannot have deleted one of their tokens.
+//   - The cluster is a standby: the snapshot is from another cluster, and its ACLs are at least as new as the current ones. The
+//     indexes can be compared, because a restore moves the log past the snapshot, and so does every later change.
+func (m *merging) needsSavedACLs(isSecondary bool) bool {
+	if m.isNewToSavedACLs(isSecondary) {
+		return true
+	}
+	haveSameRole := (m.saved.bootstrapIndex == 0) == (m.current.bootstrapIndex == 0) // both are primary datacenters, or neither is
+	return m.isOfOtherCluster() && haveSameRole && m.saved.lastACLChange >= m.current.lastACLChange
+}
+
+// isNewToSavedACLs reports whether the ACLs of the snapshot and those of the cluster were set up independently, or the cluster has none
+// yet. The creation time of the anonymous token shows that, because it differs between clusters. A secondary datacenter
+// only replicates that token, so it counts as new until it has restored a snapshot of another cluster.
+func (m *merging) isNewToSavedACLs(isSecondary bool) bool {
+	if isSecondary {
+		return m.isOfOtherCluster() && m.current.identity.From == ""
+	}
+	saved, current := m.saved.anonymousToken, m.current.anonymousToken
+	return saved == nil || current == nil || !current.CreateTime.Equal(saved.CreateTime)
+}
+
+// evictedWithTokens returns the sorted names of the evicted machines that may know one of the deleted tokens among these objects.
+func (m *merging) evictedWithTokens(restored []any) (nodes []string) {
+	current, now := modifyIndexes(m.current.acl), time.Now()
+	oldest := now
+	for _, obj := range restored {
+		if t, ok := obj.(*wire.ACLToken); ok && !t.Expired(now) && t.CreateTime.Before(oldest) {
+			if _, exists := current[aclObject{"token", t.AccessorID}]; !exists {
+				oldest = t.CreateTime
+			}
+		}
+	}
+	for _, e := range m.evictions {
+		hasNoCutoff := e.ACLCutoff.Time.IsZero() // the eviction of a server is not finished, or an older release has recorded it
+		if oldest.Before(now) && (hasNoCutoff || oldest.Before(e.ACLCutoff.Time)) {
+			nodes = append(nodes, e.Node)
+		}
+	}
+	slices.Sort(nodes)
+	return slices.Compact(nodes)
 }
 
 // isLocal reports whether an ACL object is local to its datacenter, and not replicated from the primary datacenter.

@@ -101,3 +101,169 @@ func TestARestoreCountsWhatItLeavesOut(t *testing.T) {
 		t.Errorf("a snapshot without access control: %+v", r)
 	}
 }
+
+var tokenCreated = time.Unix(15e8, 0).UTC()
+
+// aclHistory is a cluster whose log goes on across restores, as it does in Raft.
+type aclHistory struct {
+	t         *testing.T
+	f         *fsm.FSM
+	index     uint64
+	secondary bool
+}
+
+// newACLHistory starts a cluster. All secondary datacenters, and the primary one with born = 0, have the same anonymous token.
+func newACLHistory(t *testing.T, id string, born int64, secondary bool) *aclHistory {
+	root := "root"
+	if secondary {
+		root, born = "", 0
+	}
+	f, _ := aclCluster(t, time.Unix(1e9+born, 0).UTC(), root)
+	h := &aclHistory{t: t, f: f, index: 10, secondary: secondary}
+	if id != "" {
+		h.note(state.IdentityChange(wire.ClusterIdentity{ID: id}))
+	}
+	return h
+}
+
+func (h *aclHistory) apply(mt fsm.MessageType, msg any) {
+	h.t.Helper()
+	h.index++
+	if err, ok := h.f.Apply(entry(h.t, h.index, mt, msg)).(error); ok {
+		h.t.Fatal(err)
+	}
+}
+
+func (h *aclHistory) note(change state.MetadataChange) {
+	h.index++
+	h.f.Apply(&raft.Log{Index: h.index, Type: raft.LogCommand, Data: fsm.MetadataEntry(change)})
+}
+
+func (h *aclHistory) create(accessor string) {
+	set := tokenSet(accessor)
+	set.Tokens[0].Local, set.Tokens[0].CreateTime = h.secondary, tokenCreated
+	h.apply(fsm.ACLToken, set)
+}
+
+func (h *aclHistory) remove(accessor string) {
+	h.apply(fsm.ACLTokenDelete, state.ACLTokenDeleteRequest{TokenIDs: []string{accessor}})
+}
+
+// save returns a copy of the cluster as it is now.
+func (h *aclHistory) save() *aclHistory {
+	h.index += 100
+	saved := *h
+	saved.f = restoreInto(h.t, h.f, snapshot(h.t, h.f), false, false, h.index)
+	return &saved
+}
+
+func (h *aclHistory) restore(saved *aclHistory) {
+	h.index = max(h.index, saved.index) + 1
+	h.f = restoreInto(h.t, h.f, snapshot(h.t, saved.f), false, false, h.index)
+}
+
+// Each history begins with a cluster that has the token "app", and a snapshot of it. It returns the cluster to look at.
+func TestRestoreRevivesNoTokenInAClusterInUse(t *testing.T) {
+	t.Parallel()
+	type cluster = *aclHistory
+	for name, test := range map[string]struct {
+		history  func(c, saved, fresh cluster) cluster
+		hasToken bool
+	}{
+		"its last token is deleted": {func(c, saved, _ cluster) cluster {
+			c.remove("app")
+			c.restore(saved)
+			return c
+		}, false},
+		"after a wrong restore was undone": {func(c, saved, other cluster) cluster {
+			c.note(state.IdentityChange(wire.ClusterIdentity{ID: "a", From: wire.FromUnnamed}))
+			undo := c.save()
+			c.restore(other.save())
+			c.restore(undo)
+			c.remove("app")
+			c.restore(saved)
+			return c
+		}, false},
+		"rebuilt": {func(_, saved, fresh cluster) cluster {
+			fresh.index += 1000
+			fresh.create("temporary")
+			fresh.restore(saved)
+			return fresh
+		}, true},
+		"rebuilt, and then in use": {func(_, saved, fresh cluster) cluster {
+			fresh.restore(saved)
+			fresh.remove("app")
+			fresh.restore(saved)
+			fresh.restore(saved)
+			return fresh
+		}, false},
+		"rebuilt, and then an older snapshot": {func(c, saved, fresh cluster) cluster {
+			c.create("other")
+			c.remove("app")
+			fresh.restore(c.save())
+			fresh.restore(saved)
+			return fresh
+		}, false},
+		"a standby with writes of its own": {func(c, saved, standby cluster) cluster {
+			c.create("other")
+			c.remove("app")
+			standby.restore(c.save())
+			standby.create("initial management")
+			c.index += 50
+			c.create("app")
+			standby.index += 60
+			standby.apply(fsm.ACLTokenUses, fsm.ACLTokenUsesRequest{Time: tokenCreated, TokenIDs: []string{"other"}})
+			standby.restore(c.save())
+			return standby
+		}, true},
+	} {
+		for _, secondary := range []bool{false, true} {
+			for _, id := range []string{"a", ""} { // "" is a cluster that Consul runs
+				c := newACLHistory(t, id, 0, secondary)
+				c.create("app")
+				got := accessors(test.history(c, c.save(), newACLHistory(t, "b", 1, secondary)).f)
+				if slices.Contains(got, "app") != test.hasToken {
+					t.Errorf("%s, secondary %t, ID %q: the tokens are %q", name, secondary, id, got)
+				}
+			}
+		}
+	}
+}
+
+// A secondary datacenter already replicates the tokens of the primary one, and has local tokens to lose.
+func TestSecondaryKeepsItsTokensForASnapshotOfThePrimary(t *testing.T) {
+	t.Parallel()
+	primary, secondary := newACLHistory(t, "a", 0, false), newACLHistory(t, "b", 0, true)
+	secondary.create("local")
+	primary.index += 100
+	primary.create("deleted")
+	secondary.restore(primary.save())
+	if got := accessors(secondary.f); !slices.Equal(got, []string{"local"}) {
+		t.Errorf("the tokens are %q", got)
+	}
+}
+
+func TestRestoreNamesEvictedMachinesWhoseTokensReturn(t *testing.T) {
+	t.Parallel()
+	evicted := func(node string, afterToken time.Duration) *wire.Eviction {
+		return &wire.Eviction{Node: node, ACLCutoff: wire.ACLCutoff{Time: tokenCreated.Add(afterToken)}}
+	}
+	for _, secondary := range []bool{false, true} {
+		c := newACLHistory(t, "a", 0, secondary)
+		c.create("app")
+		saved := snapshot(t, c.f)
+		c.note(state.FinishedEvictionChange("before", evicted("before", -time.Hour)))
+		c.note(state.FinishedEvictionChange("after", evicted("after", time.Hour)))
+		c.note(state.FinishedEvictionChange("its other name", evicted("after", time.Hour)))
+		c.note(state.EvictionsChange([]wire.Eviction{{Node: "open"}}))
+		if got := restoreReport(t, c.f, saved, true).Evicted; got != nil {
+			t.Errorf("secondary %t, no token was deleted: %q", secondary, got)
+		}
+		c.remove("app")
+		for withACL, want := range map[bool][]string{false: nil, true: {"after", "open"}} {
+			if got := restoreReport(t, c.f, saved, withACL).Evicted; !slices.Equal(got, want) {
+				t.Errorf("secondary %t, asked %t: %q", secondary, withACL, got)
+			}
+		}
+	}
+}

@@ -79,6 +79,15 @@ func (s *Snapshots) restore(ctx context.Context, upload io.Reader, restoreACLs b
 	if report.Unguarded {
 		s.log.Warn("the restored snapshot has tokens, and this server lacks acl.enabled = true: anybody can read their secrets")
 	}
+	if wire.SameName(report.Datacenter, s.cfg.Datacenter) {
+		report.Datacenter = ""
+	}
+	if report.Datacenter != "" {
+		s.log.Warn("the restored snapshot is from another datacenter", "datacenter", report.Datacenter)
+	}
+	if len(report.Evicted) > 0 {
+		s.log.Warn("the restore brought back deleted ACL tokens that evicted machines may know", "nodes", report.Evicted)
+	}
 	if len(report.LeftOut) > 0 {
 		s.log.Warn("the restore skipped part of the snapshot", "left_out", report.LeftOut)
 	}

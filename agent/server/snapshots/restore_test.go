@@ -89,3 +89,24 @@ func TestRestoreBringsBackNoJoinToken(t *testing.T) {
 		}
 	})
 }
+
+func TestRestoreNamesAnotherDatacenter(t *testing.T) {
+	t.Parallel()
+	n := servertest.NewRaftCluster(t).First(nil)
+	e := serveSnapshots(t, n, asServer, dialTCP, nil)
+	// The nodes add up, like those that a restore in the wrong datacenter leaves behind.
+	for i, test := range []struct{ dc, want string }{{"dc2", "dc2"}, {"", "dc2"}, {"DC1", ""}} {
+		n.Must(t, fsm.Register, &wire.RegisterRequest{Datacenter: test.dc, Node: fmt.Sprint("node-", i), Address: "127.0.0.1"})
+		saved, _, err := e.call(t, &wire.SnapshotRequest{Op: wire.SnapshotSave}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, resp, err := e.call(t, &wire.SnapshotRequest{Op: wire.SnapshotRestore}, bytes.NewReader(saved))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := resp.Restored.Datacenter; got != test.want {
+			t.Errorf("with a node of %q, the report names %q", test.dc, got)
+		}
+	}
+}

@@ -158,6 +158,19 @@ func (s *Store) Evictions(ws WatchSet) []wire.Eviction {
 	return readNote[[]wire.Eviction](metadata(s.read(ws), ws, evictionsKey))
 }
 
+// EvictionsIn returns the open or finished evictions in a note, if it has any.
+func EvictionsIn(note *ConsulObject) []wire.Eviction {
+	switch key := note.MetadataKey(); {
+	case key == evictionsKey:
+		return readNote[[]wire.Eviction](note)
+	case strings.HasPrefix(key, evictedPrefix):
+		if e := readNote[*wire.Eviction](note); e != nil {
+			return []wire.Eviction{*e}
+		}
+	}
+	return nil
+}
+
 // EvictionsChange returns the change that stores the result of Evictions.
 func EvictionsChange(list []wire.Eviction) MetadataChange {
 	if len(list) == 0 {
