@@ -45,6 +45,8 @@ var snapshotCAKeyCommand = &cli.Command{
 			if err != nil {
 				return in.Fail("Error writing the key: %s", err)
 			}
+			in.UI.Warn("This is the key that the CA had when the backup was made. After a CA rotation or the eviction of a server, " +
+				"the new key can take a minute to reach a backup.")
 			return in.Print("==> Saved " + string(out))
 		}
 	},
