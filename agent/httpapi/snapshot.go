@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"strings"
 	"time"
 
 	"lictor/rpc/wire"
@@ -81,6 +82,8 @@ func (a *API) askAboutBackups(r *request, op int, name string) (io.ReadCloser, e
 		return stream, nil
 	case errors.Is(err, wire.ErrNoSuchBackup), errors.Is(err, wire.ErrNoBackups):
 		return nil, failure(http.StatusNotFound, "%s", err)
+	case strings.Contains(err.Error(), "unrecognized snapshot op"): // a Consul server has answered
+		return nil, failure(http.StatusNotFound, "there are no backups, because %s", wire.ErrMayRollBack)
 	}
 	return nil, rpcError(err)
 }

@@ -69,6 +69,8 @@ func (t *takeover) tellHowToReplace(machine string) {
 	oldProgram, newProgram, signal := "consul", cli.Program, "KILL"
 	if t.rollback {
 		oldProgram, newProgram, signal = newProgram, oldProgram, "QUIT"
+		t.say("Consul does not start if its configuration has a key that only Lictor knows, such as backup or acl.mode. " +
+			"Before you stop Lictor, remove those, and check the rest with Consul's own binary: consul validate /etc/consul.d")
 		t.tellHowToReinstallConsul()
 		t.say("On %s:\n  %s", machine, toConsul)
 	} else {

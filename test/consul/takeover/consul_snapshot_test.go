@@ -85,6 +85,9 @@ func TestAdviceForRestoreByConsul(t *testing.T) {
 		return r.Stderr
 	}
 	snapshot("save")
+	if _, err := m.client.Get("/v1/snapshot/backups"); err == nil || !strings.Contains(err.Error(), "run lictor takeover to its end first") {
+		t.Errorf("the list of backups: %v", err)
+	}
 	begin := func() {
 		g := m.guide(m.client, "-servers-first")
 		g.next()
@@ -107,4 +110,25 @@ func TestAdviceForRestoreByConsul(t *testing.T) {
 	if _, err := m.client.Get(path); err == nil || m.cleanup() {
 		t.Errorf("the advice does not help: the token: %v; autopilot's cleanup: %t", err, m.cleanup())
 	}
+}
+
+// A server has got a setting of Lictor during the takeover. The operator removes it before the rollback.
+func TestAdviceForKeysThatConsulRefuses(t *testing.T) {
+	t.Parallel()
+	m := newCluster(t, false)
+	s := m.servers[0]
+	s.Flags(fmt.Sprintf("-hcl=backup { path = %q }", t.TempDir()))
+	m.exchange(lictor, s)
+	poll(t, "the client to see a server of Lictor", func() error {
+		members, err := m.client.Get("/v1/agent/members")
+		if err == nil && !strings.Contains(string(members), "lictor") {
+			err = fmt.Errorf("the members are %s", members)
+		}
+		return err
+	})
+	g := m.guide(m.client, "-back")
+	g.await("only Lictor knows, such as backup", 1)
+	s.Flags()
+	m.exchange(m.release.Program, g.next())
+	g.end(0, "All servers run Consul again.")
 }
