@@ -158,3 +158,48 @@ func TestAdviceForRestoredTokensOfEvictedMachine(t *testing.T) {
 	s.runs(s.command(message, "acl token delete") + root + " -accessor-id=" + accessor)
 	s.says(useToken, "ACL not found")
 }
+
+// One of three servers with manually created certificates is evicted. The other two cannot rejoin until there is a third.
+func TestAdviceForServersWithoutRow(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s1, stolenClient := byHandConsoles(t)
+	stolenClient.runs("leave")
+	s1.runs("authority import ca.pem ca-key.pem")
+	addByHand := func(name string) console {
+		s := addConsole(t, s1.c, name, harness.TLSFiles, harness.VerifyKeys(true, true, true), harness.Keys{"encrypt": harness.GossipKey})
+		s.put("ca.pem", s1.read("ca.pem"))
+		s.put("ca-key.pem", s1.read("ca-key.pem"))
+		s.installs("tls cert create -server")
+		s.restart()
+		return s
+	}
+	s2, stolen := addByHand("s2"), addByHand("s3")
+	harness.AwaitVoters(t, s1.Agent, 3)
+	harness.MakeLeader(t, s1.Agent)
+	stolen.Kill()
+	message := s1.says("evict -yes s3", "no server to spare")
+
+	// The operator rejoins s2 too early, and s2 names the way back.
+	token := harness.JoinToken(t, s1.c, s1.Agent, "-server")
+	s2.Kill()
+	harness.Must(t, s2.Launch("-join-token="+token))
+	s2.logs("restart it with its previous certificate and without the join token")
+	s2.restart()
+	s2.writes()
+
+	s4 := addConsole(t, s1.c, "s4")
+	s4.restart(s1.joinToken(message))
+	harness.AwaitVoters(t, s4.Agent, 3)
+	s4.says("evict -yes s3", "s2 (its certificate was created manually: rejoin it with a join token)")
+	for _, s := range []console{s2, s1} {
+		token := harness.JoinToken(t, s.c, s4.Agent, "-server")
+		s.Kill()
+		s4.says("evict -yes s3", s.Name+" (this server is down")
+		harness.Configure(t, s.Agent, harness.QuickProbes)
+		s.restart("-join-token=" + token)
+		s.writes()
+		harness.AwaitVoters(t, s4.Agent, 3)
+	}
+	s4.says("evict -yes s3", evictionDone)
+}

@@ -125,8 +125,15 @@ func (a Agent) Join(ctx context.Context, servers Servers, token *authority.JoinT
 	if err != nil {
 		return nil, err
 	}
-	m, server, err := servers.ask(ctx, a.targetOfToken(token), proof, wire.MethodAuthorityJoin,
-		&wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: a.Node, Server: a.Server, Request: request, KeepsKey: true})
+	req := &wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: a.Node, Server: a.Server, Request: request, KeepsKey: true}
+	m, server, err := servers.tryEach(ctx, func(addr string) (*wire.Membership, error) {
+		m, err := servers.call(ctx, addr, a.targetOfToken(token), proof, wire.MethodAuthorityJoin, req)
+		if a.Server && errors.Is(err, wire.ErrNoLeader) {
+			err = fmt.Errorf("%w. If the cluster needs this server for its quorum, restart it with its previous certificate and "+
+				"without the join token, and add another server first", err)
+		}
+		return m, err
+	})
 	if errors.Is(err, wire.ErrRevoked) { // an earlier attempt has got a row for this key, and the next one needs another
 		err = errors.Join(err, os.Remove(a.path(joiningName)))
 	}

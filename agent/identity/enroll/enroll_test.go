@@ -262,6 +262,21 @@ func TestJoinAgainAfterLostAnswer(t *testing.T) {
 	}
 }
 
+// The cluster may lack a leader just because this server waits with its token.
+func TestServerWithTokenWaitsForLeader(t *testing.T) {
+	t.Parallel()
+	for _, isServer := range []bool{true, false} {
+		f, a := newFake(t), newAgent(t)
+		f.fail, a.Server = []error{wire.ErrNoLeader}, isServer
+		var said []string
+		_, err := a.Join(t.Context(), servers(&said, f.addr), f.token)
+		must(t, err)
+		if strings.Contains(fmt.Sprint(said), "without the join token") != isServer {
+			t.Errorf("server: %t; it said %q", isServer, said)
+		}
+	}
+}
+
 func TestJoinRefused(t *testing.T) {
 	t.Parallel()
 	f, a := newFake(t), newAgent(t)

@@ -291,7 +291,8 @@ var clusterChanges = map[string]clusterChange{
 		if c.hasRow() {
 			t.Skip("this needs servers with rows too: see rosterCluster")
 		}
-		reply, err := c.evict(t.Context(), "s2", false)
+		force := c.server && c.away // see TestEvictionWaitsForServerWithoutRow
+		reply, err := c.evict(t.Context(), "s2", force)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -53,7 +53,8 @@ func isDisguisedServer(m *serf.Member, s *wire.RaftServer) bool {
 const enlistWait = 10 * time.Second
 
 // awaitRows waits until all live agents that depend on the cluster's CAs have rows. An agent without a row gets no certificate from a CA that
-// replaces a stolen one. With force, it waits only for servers of older releases: they would give the new CA to the thief.
+// replaces a stolen one. It also waits for servers that are down, because a new CA would invalidate the join token with which one is about to
+// rejoin. With force, it waits only for servers of older releases: they would give the new CA to the thief.
 func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 	ctx, cancel := context.WithTimeout(ctx, enlistWait)
 	defer cancel()
@@ -76,6 +77,7 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 			return err
 		}
 		var missing []string
+		advice, canSpareServer := "", hasServerToSpare(servers, agents)
 		for i := range agents {
 			a := &agents[i]
 			isInRaft := slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == a.ID })
@@ -87,6 +89,8 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 			case a.CertIssued && isInRaft:
 				missing = append(missing, a.Node+" (this server must be upgraded first, even with -force)")
 			case force:
+			case isInRaft && !canSpareServer && (e.cannotFollow(a.Node) || slices.Contains(cas, a.CA)):
+				missing, advice = append(missing, a.Node+" (this server must rejoin, but not yet)"), adviseSpareServer
 			case e.cannotFollow(a.Node):
 				missing = append(missing, a.Node+" (it cannot follow the servers: rejoin it with a join token)")
 			case a.CertIssued: // an older release, or an agent that is not back yet after a restore
@@ -95,6 +99,11 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 				missing = append(missing, a.Node+" (it does not report which CA it needs)")
 			case slices.Contains(cas, a.CA):
 				missing = append(missing, a.Node+" (its certificate was created manually: rejoin it with a join token)")
+			}
+		}
+		for _, a := range e.Plan.Away() {
+			if a.Server && !force && !hasRow[wire.Fold(a.Node)] && !roster.HasName(evicted, a.Node) && !e.wasEvictedSinceJoin(a.Node) {
+				missing = append(missing, a.Node+" (this server is down: start it, or remove it with lictor force-leave)")
 			}
 		}
 		if len(missing) == 0 && !force {
@@ -107,9 +116,28 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 			return nil
 		}
 		if !sleep.For(ctx, e.Plan.PauseBetweenPasses(time.Second)) {
-			return fmt.Errorf("these agents would get no certificate from a new CA: %s. If you can do without them, run it with -force", listOf(missing))
+			return fmt.Errorf("these agents would get no certificate from a new CA: %s. %sIf you can do without them, run it with -force",
+				listOf(missing), advice)
 		}
 	}
+}
+
+const adviseSpareServer = "A server can rejoin with a join token only while the others have a leader, and the cluster has no server to spare. " +
+	"First add servers (lictor join-token create -server), until this command tells you to rejoin. "
+
+// hasServerToSpare reports whether the voters keep their quorum if another one stops.
+func hasServerToSpare(servers []*wire.RaftServer, agents []wire.EncryptionRow) bool {
+	voters, alive := 0, 0
+	for _, s := range servers {
+		if !s.Voter {
+			continue
+		}
+		voters++
+		if slices.ContainsFunc(agents, func(a wire.EncryptionRow) bool { return a.ID == s.ID && !a.IsAway() }) {
+			alive++
+		}
+	}
+	return alive-1 > voters/2
 }
 
 // notBackFromUpgrade returns the agents for whose rows this leader has waited, and that have none yet. An upgrade or a rejoin stops an agent,
