@@ -24,6 +24,7 @@ const (
 		"Then remove that permission from the anonymous token"
 	adviseShared = "First give the other holders new tokens, one for each node (lictor acl set-agent-token agent). " +
 		"Then delete the old ones (lictor acl token delete)"
+	adviseEnforce = `First set acl.mode = "enforce" on the servers, and reload them. To see what they would then refuse: lictor acl report`
 )
 
 // checkAutoEncrypt returns an error if auto_encrypt would let an evicted machine in again. The error says how to change that.
@@ -69,6 +70,8 @@ func (e *Enforcer) checkOtherNames(goal *wire.Eviction) error {
 		return fmt.Errorf("%w, because %s. %s", errCertifiesMachine, reason, advice)
 	}
 	switch {
+	case e.cfg.Access.InReportMode() && !goal.Result.Server:
+		return refuse("access control is in report mode", adviseEnforce)
 	case !e.cfg.Access.DeniesByDefault():
 		return refuse("the servers do not deny requests without an ACL token", e.adviseJoinTokens(goal))
 	case goal.Result.Server:

@@ -197,7 +197,9 @@ func TestHealthNoticesReplacedTokens(t *testing.T) {
 func TestEvictionWithAutoEncrypt(t *testing.T) {
 	t.Parallel()
 	const allNodes, joinTokens = `node_prefix "" { policy = "write" }`, "give each client with auto_encrypt a join token"
-	deny := access.Settings{Enabled: true}
+	const enforce = `First set acl.mode = "enforce"`
+	deny, reporting := access.Settings{Enabled: true}, &acl.Report{}
+	reporting.Start()
 	for name, test := range map[string]struct {
 		acl             access.Settings
 		node            string
@@ -210,6 +212,7 @@ func TestEvictionWithAutoEncrypt(t *testing.T) {
 		"no access control":    {node: "web", advice: joinTokens},
 		"default allow":        {acl: access.Settings{Enabled: true, Default: acl.Write}, node: "web", advice: joinTokens},
 		"a server":             {acl: deny, node: "c", advice: joinTokens},
+		"report mode":          {acl: access.Settings{Enabled: true, Report: reporting}, node: "web", advice: enforce},
 		"anonymous writes":     {deny, "web", wire.ACLAnonymousAccessor, `node_prefix "db" { policy = "write" }`, "First give each agent a token"},
 		"a shared agent token": {deny, "web", "shared", allNodes, "First give the other holders new tokens"},
 	} {
@@ -237,9 +240,13 @@ func TestEvictionWithAutoEncrypt(t *testing.T) {
 			}
 			if test.advice != "" {
 				c.addToken("replacement", allNodes)
-				if test.accessor == wire.ACLAnonymousAccessor {
+				switch {
+				case test.advice == enforce:
+					c.deleteTokens("replacement")
+					reporting.Stop()
+				case test.accessor == wire.ACLAnonymousAccessor:
 					c.addToken(test.accessor, "")
-				} else {
+				default:
 					c.deleteTokens(test.accessor)
 				}
 				reply, err = evict(test.node)
