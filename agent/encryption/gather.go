@@ -334,6 +334,9 @@ func mayOmitPlainAPI(r *wire.EncryptionReport) bool {
 // pool. If dc is "", the first row stands for all other datacenters.
 func Unreachable(dc string, wan []serf.Member, cause error) []wire.EncryptionRow {
 	note := "it could not be queried: " + clip(cause.Error(), maxText)
+	if members.AwaitsTakeover(cause) {
+		note = members.NotTakenOver
+	}
 	rows := []wire.EncryptionRow{{Datacenter: dc, Source: wire.EncryptionUnreachable, Note: note}}
 	seen := map[string]bool{}
 	for _, m := range wan {

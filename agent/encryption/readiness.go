@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/members"
 	"lictor/internal/shell"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -196,6 +197,8 @@ func findObstacle(r *wire.EncryptionRow, facts clusterFacts) (why, fix string) {
 	hasManualCertificate := r.Certificate != "" && !r.CertIssued
 	needsClusterCA := stepOf(r) < wire.SecureStrict || namesNoRole(r)
 	switch {
+	case r.Source == wire.EncryptionUnreachable && r.Note == members.NotTakenOver && r.Node == "":
+		return r.Note, "Finish its takeover (lictor takeover), or the other datacenters will wait before the first step that would cut it off"
 	case r.Source == wire.EncryptionUnreachable && r.Node == "":
 		return r.Note, "Reconnect it, or the other datacenters will wait before the first step that would cut it off"
 	case r.Source == wire.EncryptionUnreachable:

@@ -76,3 +76,14 @@ func TestReadinessWithUnreachableDatacenter(t *testing.T) {
 		t.Errorf("%+v", found)
 	}
 }
+
+// A datacenter that runs Consul is connected, so reconnecting it would not help.
+func TestReadinessWithDatacenterThatRunsConsul(t *testing.T) {
+	for _, cause := range []error{wire.ErrNoMethod, wire.ErrNoService, wire.ErrMayRollBack} {
+		rows := append([]wire.EncryptionRow{rowAtSteps("s1", true, "plain", "plain")}, Unreachable("dc2", nil, cause)...)
+		found := NewReadiness(rows, nil, time.Unix(1000, 0)).Obstacles
+		if len(found) != 1 || !strings.Contains(found[0].Why, "Consul") || !strings.Contains(found[0].Fix, "lictor takeover") {
+			t.Errorf("%v: %+v", cause, found)
+		}
+	}
+}

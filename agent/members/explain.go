@@ -33,3 +33,11 @@ func Unanswered(err error) bool {
 	}
 	return slices.ContainsFunc(reasons, func(e error) bool { return errors.Is(err, e) }) || rpc.NotSent(err) || rpc.Retryable(err)
 }
+
+// NotTakenOver is the reason for a datacenter whose error satisfies AwaitsTakeover.
+const NotTakenOver = "it runs Consul, or its takeover is not finished"
+
+// AwaitsTakeover reports whether err means that another datacenter has answered, but cannot use a feature of Lictor yet.
+func AwaitsTakeover(err error) bool {
+	return wire.LacksMethod(err) || errors.Is(err, wire.ErrMayRollBack)
+}

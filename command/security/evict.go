@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/httpapi"
+	"lictor/agent/members"
 	"lictor/command/cli"
 	"lictor/gossip"
 	"lictor/internal/plural"
@@ -50,22 +51,23 @@ var evictCommand = &cli.Command{
 // which is 2 if the machine may still have a valid secret.
 func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 	c := in.API()
-	members, err := c.Members(in.Ctx, gossip.LAN)
+	lan, err := c.Members(in.Ctx, gossip.LAN)
 	if err != nil {
 		return in.Fail("Error listing the members: %s", err)
 	}
 	isMember, isServer := false, false
-	for _, m := range members {
+	for _, m := range lan {
 		if wire.SameName(m.Name, node) {
 			node, isMember, isServer = m.Name, true, cli.IsServer(m)
 		}
 	}
 	if !isMember {
 		in.UI.Warn(cli.EscapeText("No member is named " + node +
-			". Unless you have evicted it before, check the spelling: " + cli.Program + " members"))
+			". Unless you have evicted it before, check the spelling: " + cli.Program + " members\n" +
+			"To evict a machine of another datacenter, run this command on a server of that datacenter."))
 	}
 	agentName, _ := c.Identity()
-	talksToClientAgent := slices.ContainsFunc(members, func(m *api.AgentMember) bool { return m.Name == agentName && !cli.IsServer(m) })
+	talksToClientAgent := slices.ContainsFunc(lan, func(m *api.AgentMember) bool { return m.Name == agentName && !cli.IsServer(m) })
 	if talksToClientAgent {
 		return in.Fail("Only a server can evict a machine. Run the same command on a server.")
 	}
@@ -87,7 +89,9 @@ func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 	// they have missed the new CA too, and evictionText has named them already.
 	isNamed := func(a wire.AwayAgent) bool { return eviction.Server && a.Datacenter == eviction.Datacenter }
 	missesKey.warn(in, slices.DeleteFunc(eviction.GossipKey.Away, isNamed))
-	in.UI.Warn(nextAfterEviction(in, eviction.Server))
+	if eviction.Known {
+		in.UI.Warn(nextAfterEviction(in, eviction.Server))
+	}
 	if !complete {
 		return 2
 	}
@@ -131,8 +135,17 @@ func evictionPlan(node string, server bool) string {
 
 // evictionText says what was done. complete is false if the evicted machine may still have a valid key, certificate or token.
 func evictionText(node string, e *httpapi.Eviction) (text string, complete bool) {
-	complete = true
+	complete = e.Known
 	lines := []string{"", "The certificates and join tokens of " + node + " are no longer valid."}
+	if !e.Known {
+		lines = []string{"",
+			"Datacenter " + e.Datacenter + " has no record of " + node + ". It has only revoked its own certificates and join tokens " +
+				"with that name, if there are any.",
+			"If the name is mistyped, or the machine is in another datacenter, the machine is not evicted, and gets the new gossip " +
+				"key too. Correct the name, or run this command on a server of that datacenter.",
+			"If it was once a server of " + e.Datacenter + ", it holds the CA key, so rotate the CA too: " + cli.Program + " authority rotate",
+		}
+	}
 	addList := func(heading string, list []string) {
 		if len(list) > 0 {
 			lines = append(lines, heading, agentLines(list))
@@ -148,16 +161,11 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		lines = append(lines,
 			"An agent drops the old CA automatically when it renews its certificate. If it has its own ca_file, remove the "+
 				"old CA from that file and reload the agent. If the file contains no other CA, "+
-				"remove the ca_file setting instead.")
+				"remove the ca_file setting instead. Do not add the new CA to the file, because the eviction may replace that one too.")
 	case e.Server && e.ByHand:
 		lines = append(lines, "The cluster has replaced its own CA, but not the one in the servers' ca_file.")
 	case e.Server:
 		lines = append(lines, "The cluster has a new CA. No agent accepts the old one.")
-	}
-	if !e.Known && !e.Server {
-		complete = false
-		lines = append(lines, "The cluster no longer has a record of "+node+
-			". If it was a server, it holds the CA key, so rotate the CA too: "+cli.Program+" authority rotate")
 	}
 	if e.ByHand {
 		complete = false
@@ -198,8 +206,11 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 	addList("These members joined during the eviction. If you do not recognize one of them, evict it too:", e.Admitted)
 	if e.GossipKey.Done {
 		others := plural.Pick(e.GossipKey.Agents, "The other agent uses", "All "+plural.Count(e.GossipKey.Agents, "other agent")+" use")
-		if len(e.GossipKey.Left) > 0 {
+		switch {
+		case len(e.GossipKey.Left) > 0:
 			others = "The other agents that responded use"
+		case !e.Known: // the machine may be one of them
+			others = "All agents use"
 		}
 		lines = append(lines, fmt.Sprintf("%s only the new gossip key %s.", others, e.GossipKey.Key))
 	} else {
@@ -207,16 +218,26 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		lines = append(lines, pendingRotationText(e.GossipKey, "Until then, "+node+
 			" can read gossip. If you do not recognize one of them, or can do without it: "+
 			cli.Program+" evict -force "+shell.Argument(node)))
+		lines = append(lines, "With -force, an agent or datacenter without a certificate from the cluster is cut off until you give it "+
+			"the new key by hand.")
+		if slices.ContainsFunc(e.GossipKey.Waiting, func(w wire.SecureWaiting) bool { return w.Why == members.NotTakenOver }) {
+			lines = append(lines, "To keep a datacenter that runs Consul connected, finish its takeover instead: "+cli.Program+" takeover")
+		}
 	}
 	if len(e.GossipKey.Left) > 0 {
 		lines = append(lines,
 			"These members did not respond, and did not get the new key. An agent with a certificate from the cluster gets "+
 				"it automatically when it can reach a server:")
 		lines = append(lines, waitingLines(e.GossipKey.Left)...)
+		lines = append(lines, "Any other agent or datacenter is cut off until you put the key into encrypt on each agent, and "+
+			"reload it. With Consul, stop the agent, delete the keyring files in data_dir/serf, and start it. To see the key: "+
+			cli.Program+" keyring -list-primary -show-keys")
 	}
-	if e.Removed {
+	switch {
+	case !e.Known:
+	case e.Removed:
 		lines = append(lines, node+" is no longer in the member list or the catalog.")
-	} else {
+	default:
 		lines = append(lines, node+" is still in the member list, because the other members have not yet noticed that it is "+
 			"down. The leader will remove it when they do.")
 	}

@@ -25,3 +25,23 @@ func TestEvictListsOldTokens(t *testing.T) {
 		t.Errorf("complete: %t\n%s", complete, text)
 	}
 }
+
+// The name may be mistyped, or belong to a machine of another datacenter, which keeps all its access.
+func TestEvictClaimsNothingAboutUnknownName(t *testing.T) {
+	text, complete := evictionText("d1", &httpapi.Eviction{Datacenter: "dc1", Removed: true, GossipKey: &httpapi.KeyRotation{Done: true, Agents: 3}})
+	for part, want := range map[string]bool{
+		"no longer": false, "other agents": false, "dc1 has no record of d1": true, "on a server of that datacenter": true, "authority rotate": true,
+	} {
+		if strings.Contains(text, part) != want || complete {
+			t.Errorf("want %q: %t; complete: %t\n%s", part, want, complete, text)
+		}
+	}
+}
+
+// The operator learns what -force costs before using it.
+func TestEvictWarnsOfForce(t *testing.T) {
+	text, _ := evictionText("c2", &httpapi.Eviction{Known: true, GossipKey: &httpapi.KeyRotation{}})
+	if !strings.Contains(text, "is cut off") {
+		t.Error(text)
+	}
+}

@@ -151,7 +151,7 @@ func TestAdviceForEvictedServer(t *testing.T) {
 	stolen.writes()
 
 	s = stolen
-	unknown := s.says("evict -yes old", "If it was a server, it holds the CA key")
+	unknown := s.says("evict -yes old", "If it was once a server of dc1, it holds the CA key")
 	before := s.read("data/authority/ca-key.pem")
 	s.follows(unknown, "authority rotate")
 	if string(s.read("data/authority/ca-key.pem")) == string(before) {

@@ -1,6 +1,8 @@
 package advice
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -159,6 +161,23 @@ func TestAdviceForRestoredTokensOfEvictedMachine(t *testing.T) {
 	s.says(useToken, "ACL not found")
 }
 
+// The operator evicts a client of dc2 on a server of dc1.
+func TestAdviceForMachineOfAnotherDatacenter(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	c := harness.NewChecked(t)
+	near, far := addConsole(t, c, "s1", harness.LongLease), addConsole(t, c, "s2")
+	far.Set(harness.Keys{"datacenter": "dc2", "bootstrap": true, "retry_join_wan": []string{near.IP}, "retry_interval_wan": "500ms"})
+	stolen := addConsole(t, c, "c1")
+	stolen.Set(harness.Keys{"datacenter": "dc2"})
+	harness.Must(t, c.StartAll())
+	stolen.runs("kv put -datacenter=dc1 key")
+	near.runs("secure -yes")
+	near.says("evict -yes c1", "run this command on a server of that datacenter")
+	stolen.writes()
+	far.says("evict -yes c1", "The certificates and join tokens of c1 are no longer valid")
+}
+
 // One of three servers with manually created certificates is evicted. The other two cannot rejoin until there is a third.
 func TestAdviceForServersWithoutRow(t *testing.T) {
 	harness.Long(t)
@@ -202,4 +221,51 @@ func TestAdviceForServersWithoutRow(t *testing.T) {
 		harness.AwaitVoters(t, s4.Agent, 3)
 	}
 	s4.says("evict -yes s3", evictionDone)
+}
+
+// A client is evicted while another datacenter runs Consul, which cannot fetch the new gossip key.
+func TestAdviceForEvictionBesideConsul(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	consul := harness.Consul(t)
+	for name, follow := range map[string]func(near, far console, message string){
+		"takeover": func(near, far console, message string) {
+			near.says("secure", "Finish its takeover (lictor takeover)")
+			far.Kill()
+			far.Run("")
+			far.restart()
+			far.runs(far.command(message, "takeover") + " -yes")
+			near.says("evict -yes c1", evictionDone)
+		},
+		"force": func(near, far console, _ string) {
+			message := near.says("evict -yes -force c1", "delete the keyring files in data_dir/serf")
+			key := advised(near.t, near.follows(message, "keyring"), `\S{43}=`)
+			far.Kill()
+			for _, file := range []string{"local.keyring", "remote.keyring"} {
+				harness.Must(near.t, os.Remove(filepath.Join(far.Dir, "data", "serf", file)))
+			}
+			far.Set(harness.Keys{"encrypt": key})
+			far.restart()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			near, stolen := byHandConsoles(t)
+			far := console{near.c.AddServer("s2"), t, near.c}
+			far.Run(consul)
+			far.Set(harness.Keys{
+				"datacenter": "dc2", "bootstrap": true, "retry_join_wan": []string{near.IP}, "encrypt": harness.GossipKey,
+				"ca_file": "ca.pem", "cert_file": "cert.pem", "key_file": "key.pem", "verify_outgoing": true, "verify_incoming_rpc": true,
+			})
+			far.put("ca.pem", near.read("ca.pem"))
+			far.put("ca-key.pem", near.read("ca-key.pem"))
+			far.installs("tls cert create -server -dc=dc2")
+			far.restart()
+			near.runs("kv put -datacenter=dc2 key")
+			stolen.Kill()
+			follow(near, far, near.says("evict -yes c1", "dc2: it runs Consul, or its takeover is not finished"))
+			near.runs("kv put -datacenter=dc2 key")
+			near.says("members -wan -status=alive", far.IP)
+		})
+	}
 }

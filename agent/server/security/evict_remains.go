@@ -169,6 +169,8 @@ func (e *Enforcer) whyKeyMayRemain(ctx context.Context, s gossipServer, newKey s
 				return "it has another key"
 			}
 			return ""
+		case members.AwaitsTakeover(err):
+			return members.NotTakenOver
 		case !sleep.For(ctx, minQueryPause): // a connection may have closed with the old CA
 			return "it does not answer"
 		}
@@ -190,8 +192,8 @@ func (e *Enforcer) describeKeyHolder(s wire.SecureWaiting) string {
 	case s.Datacenter != e.cfg.Datacenter:
 		holder, removal = holder+" of datacenter "+s.Datacenter, "force-leave -wan "+shell.Argument(s.Node)
 	}
-	return fmt.Sprintf("The old gossip key, which %s may still use (%s). It gets the new key when it reaches the cluster. If it will not come back: lictor %s",
-		holder, s.Why, removal)
+	return fmt.Sprintf("The old gossip key, which %s may still use (%s). Without a certificate from the cluster, it is cut off "+
+		"until you give it the new key by hand. If it will not come back: lictor %s", holder, s.Why, removal)
 }
 
 // aclCutoff returns the moment up to which a machine may have learned of ACL tokens. Older releases have not recorded it.

@@ -142,7 +142,7 @@ func (h *history) finishEvictions() {
 		isUnknown := false
 		h.awaitWithAdvice("the eviction of "+victim.Name, func() error {
 			output, err := h.try(server, "evict -yes", victim.Name)
-			if isUnknown = victim.theft.undone && strings.Contains(output, "no longer has a record of "+victim.Name); isUnknown {
+			if isUnknown = victim.theft.undone && strings.Contains(output, "has no record of "+victim.Name); isUnknown {
 				return nil
 			}
 			return err

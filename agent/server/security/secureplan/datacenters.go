@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/members"
 	"lictor/internal/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -61,6 +62,9 @@ func (s *Store) SaveDatacenters() {
 
 // ExplainNoAnswer says why another datacenter could not be asked.
 func (s *Store) ExplainNoAnswer(dc string, err error) string {
+	if members.AwaitsTakeover(err) {
+		return members.NotTakenOver
+	}
 	why := "it could not be queried: " + err.Error()
 	if last := s.seen.lastSeen(dc); errors.Is(err, wire.ErrNoPath) && !last.IsZero() {
 		why += fmt.Sprintf(". Its servers were last seen on %s, and this datacenter waits for them until %s",
