@@ -32,6 +32,7 @@ func (a *Agent) newRegistry(cfg *config.Config) (*registry.Registry, error) {
 		Reachable:         func() bool { return cfg.Node.Server || a.router.IsReachable(cfg.Node.Datacenter) },
 		OnNotSaved:        func(err error) { a.checkup.Note(health.NotSaved, err) },
 		Tokens:            a.access,
+		APIIsGuarded:      cfg.ACL.Enabled && cfg.ACL.DownPolicy != "allow",
 		MayRead:           mayRead,
 		Log:               a.log.Named("registry"),
 		Nodes:             a.lan.NumAlive,

@@ -73,6 +73,8 @@ type Config struct {
 	// OnNotSaved is called whenever a change cannot be written to DataDir.
 	OnNotSaved func(error)
 	Tokens     Tokens
+	// APIIsGuarded means that the agent accepts a registration only with a token that may write it.
+	APIIsGuarded bool
 	// MayRead reports whether a token may read a check. An alias check shows the name and output of another check only
 	// if its token may read that check. If MayRead is nil, every check is readable. It may block, and is called without
 	// locks.

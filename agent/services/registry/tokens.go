@@ -94,9 +94,11 @@ func (reg *Registry) withToken(item, token string, substitutes []string, send fu
 	return err
 }
 
-// tokenHasWorked reports whether the token of e was once allowed to write it: the API authorizes each registration, while only the
-// servers can accept the token of a check in a file.
-func (e *check) tokenHasWorked() bool { return e.accepted || e.def.Source != checks.SourceLocal }
+// tokenHasWorked reports whether the servers or the agent's API have ever allowed the token of e to write it.
+func (e *check) tokenHasWorked() bool {
+	wasAuthorized := e.registry.cfg.APIIsGuarded && e.def.Source != checks.SourceLocal && e.def.Token != ""
+	return e.accepted || wasAuthorized
+}
 
 // substitutesLocked returns the tokens that may update the check e if ACLs refuse its own: that of its service, or that of the agent for
 // a check of the node. As in Consul, a check whose token has never worked stays out of the catalog.

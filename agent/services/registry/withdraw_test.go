@@ -75,7 +75,7 @@ func TestDeadServiceWithARevokedToken(t *testing.T) {
 				g := &guarded{catalog: newCatalog(), tokens: map[string][]string{
 					"agent": tc.agentRights, "service": {"w"}, "check": {"w", "node"}, "new": {"w", "node"},
 				}}
-				cfg := registry.Config{RPC: g, Tokens: slots{node: "agent"}, DataDir: t.TempDir()}
+				cfg := registry.Config{RPC: g, Tokens: slots{node: "agent"}, APIIsGuarded: true, DataDir: t.TempDir()}
 				s := newRegistry(t, cfg)
 				stop := start(t, s)
 				defer func() { stop() }()
@@ -147,7 +147,7 @@ func TestSavedCheckWithARevokedTokenReturnsAfterALeave(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					tokens := map[string][]string{"agent": {"read", "node"}, "service": {"w"}, "operator": {"w", "node"}}
 					g := &guarded{catalog: newCatalog(), tokens: tokens}
-					cfg := registry.Config{RPC: g, Tokens: slots{node: "agent"}, DataDir: t.TempDir()}
+					cfg := registry.Config{RPC: g, Tokens: slots{node: "agent"}, APIIsGuarded: true, DataDir: t.TempDir()}
 					s := newRegistry(t, cfg)
 					stop := start(t, s)
 					w := service("w")
@@ -169,20 +169,28 @@ func TestSavedCheckWithARevokedTokenReturnsAfterALeave(t *testing.T) {
 	}
 }
 
-// As in Consul, a check in a file whose own token has never worked does not affect its service.
+// As in Consul, a check whose own token has never worked does not affect its service. It may be in a file, or come through an API
+// that accepts any token.
 func TestCheckWithAWrongTokenRemovesNothing(t *testing.T) {
 	for _, token := range []string{"unknown", "no rights"} {
-		synctest.Test(t, func(t *testing.T) {
-			g := &guarded{catalog: newCatalog(), tokens: map[string][]string{"agent": {"read", "node"}, "service": {"w"}, "no rights": nil}}
-			s := newRegistry(t, registry.Config{RPC: g, Tokens: slots{node: "agent"}})
-			w := service("w", &checks.Definition{ID: "c", TTL: time.Hour, Token: token})
-			w.Token = "service"
-			reload(t, s, []*registry.Service{w}, nil)
-			must(t, s.UpdateTTL("c", wire.HealthCritical, ""))
-			defer start(t, s)()
-			time.Sleep(5 * time.Minute)
-			settle(t, g.catalog, "+node", "+service w")
-		})
+		for _, inFile := range []bool{true, false} {
+			synctest.Test(t, func(t *testing.T) {
+				g := &guarded{catalog: newCatalog(), tokens: map[string][]string{"agent": {"read", "node"}, "service": {"w"}, "no rights": nil}}
+				s := newRegistry(t, registry.Config{RPC: g, Tokens: slots{node: "agent"}, APIIsGuarded: inFile})
+				if inFile {
+					w := service("w")
+					w.Token = "service"
+					reload(t, s, []*registry.Service{w}, []*checks.Definition{{Name: "c", ServiceID: "w", TTL: time.Hour, Token: token}})
+				} else {
+					registerWithTokens(t, s, "service", "w", token)
+					must(t, s.NodeMaintenance(true, "", ""))
+				}
+				must(t, s.UpdateTTL("c", wire.HealthCritical, ""))
+				defer start(t, s)()
+				time.Sleep(5 * time.Minute)
+				settle(t, g.catalog, "+node", "+service w")
+			})
+		}
 	}
 }
 
