@@ -387,6 +387,7 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 			e.inCatalog, e.accepted, e.withdrawn = true, true, false
 			if e.ns == sent { // the service has not changed since it was sent
 				reg.unsentServices.remove(e)
+				e.newTags = false
 			}
 			for _, hc := range attempt.Checks {
 				v := versions[hc.CheckID]

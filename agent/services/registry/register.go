@@ -271,10 +271,10 @@ func (reg *Registry) putServiceLocked(svc *Service) {
 	} else {
 		reg.logReplaced("service", e.id, svc.ID)
 	}
-	e.id, e.svc = svc.ID, svc
+	e.id, e.svc, e.newTags = svc.ID, svc, ns.EnableTagOverride
 	// The servers may have refused an unsent service, and this registration may have a better token. So replace e.ns even if its
 	// content is the same: push sends a new e.ns without waiting for the backoff. With EnableTagOverride, the catalog may have other tags.
-	if e.ns == nil || reg.unsentServices[e] || ns.EnableTagOverride || !sameService(e.ns, ns) {
+	if e.ns == nil || reg.unsentServices[e] || e.newTags || !sameService(e.ns, ns) {
 		reg.unsentServices.add(e)
 		reg.setServiceLocked(e, ns)
 	}

@@ -192,6 +192,7 @@ type service struct {
 	ns        *wire.NodeService // the entry that the catalog should have
 	inCatalog bool              // the catalog has the service, maybe in an older version, as far as ACLs let the agent know
 	accepted  bool              // the servers have accepted a version; ACLs may hide it from a comparison
+	newTags   bool              // a registration has set tags that are not sent yet, so EnableTagOverride must not replace them
 	withdrawn bool              // the agent has removed the service from the catalog: see withdraw.go
 }
 

@@ -434,6 +434,9 @@ func (reg *Registry) restore(services []*Service, defs []*checks.Definition) (le
 		readEachFile(reg.files, reg.files.checks, reg.restoreCheck)
 	}
 	reg.mu.Lock()
+	for _, e := range reg.services {
+		e.newTags = false // as in Consul, a restart keeps overridden tags
+	}
 	for _, e := range reg.checks {
 		e.undecided = e.runsByItself() // a check that the agent runs has no reliable status yet: see restart.go
 	}

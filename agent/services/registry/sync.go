@@ -271,13 +271,13 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 			}
 			continue
 		}
-		registeredAgain := e.accepted && reg.unsentServices[e] // its tags are newer than the catalog's
-		if e.ns.EnableTagOverride && !registeredAgain && !slices.Equal(e.ns.Tags, r.Tags) {
+		if e.ns.EnableTagOverride && !e.newTags && !slices.Equal(e.ns.Tags, r.Tags) {
 			ns := *e.ns
 			ns.Tags = r.Tags
 			reg.setServiceLocked(e, &ns)
 		}
 		mustSend := !sameService(e.ns, r)
+		e.newTags = e.newTags && mustSend
 		reg.unsentServices.put(e, mustSend)
 	}
 	for k, e := range reg.services {

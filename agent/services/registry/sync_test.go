@@ -388,6 +388,35 @@ func TestRegistrationReplacesOverriddenTags(t *testing.T) {
 	}
 }
 
+func TestOverriddenTagsAfterARestart(t *testing.T) {
+	for registersAgain, want := range map[bool]string{false: "primary", true: "replica"} {
+		synctest.Test(t, func(t *testing.T) {
+			db := service("db")
+			db.EnableTagOverride, db.Tags = true, []string{"replica"}
+			c := newCatalog()
+			cfg := registry.Config{RPC: c, DataDir: t.TempDir()}
+			s := newRegistry(t, cfg)
+			stop := start(t, s)
+			must(t, s.RegisterService(db, false))
+			synctest.Wait()
+			stop()
+			c.services["db"].Tags = []string{"primary"}
+
+			s = newRegistry(t, cfg)
+			if registersAgain { // before the agent has reached a server
+				must(t, s.RegisterService(db, false))
+			}
+			defer start(t, s)()
+			time.Sleep(5 * time.Minute)
+			c.with(func() {
+				if got := c.services["db"].Tags; !slices.Equal(got, []string{want}) {
+					t.Errorf("registers again: %t; the catalog has the tags %q", registersAgain, got)
+				}
+			})
+		})
+	}
+}
+
 // A service may be registered while others are being sent. It is sent in the next round,
 // and before its check.
 func TestServiceIsSentBeforeItsCheck(t *testing.T) {
