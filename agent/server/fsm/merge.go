@@ -23,8 +23,8 @@ import (
 // of a current token is locked out, including the operator.
 //
 // These rules have two exceptions:
-//   - The saved ACLs may replace the current ones if withACL is true, or if this cluster is new or a standby.
-//     writeAccessControl has the exact conditions.
+//   - The saved ACLs may replace the current ones if withACL is true, if the snapshot is from another cluster, or if this
+//     cluster has no ACLs of the same origin. writeAccessControl has the exact conditions.
 //   - If the snapshot has one of the current CAs, its revocations are added, and its encryption plan may be restored: see
 //     writeSavedTrust.
 //
@@ -197,7 +197,6 @@ type merging struct {
 type mergeSide struct {
 	acl             []any  // the objects of access control, and their indexes
 	bootstrapIndex  uint64 // the index of state.ACLBootstrapScope
-	lastACLChange   uint64 // the index of the last write to access control
 	anonymousToken  *wire.ACLToken
 	backupsID       string // state.Backups.Cluster
 	identity        wire.ClusterIdentity
@@ -209,9 +208,6 @@ func (s *mergeSide) addACL(obj any) {
 	s.acl = append(s.acl, obj)
 	if i, ok := obj.(*state.ScopeIndex); ok && i.Name == state.ACLBootstrapScope {
 		s.bootstrapIndex = i.Index
-	}
-	if i, ok := obj.(*state.ScopeIndex); ok && i.Name != state.ACLTokenUsesScope {
-		s.lastACLChange = max(s.lastACLChange, i.Index)
 	}
 	if t, ok := obj.(*wire.ACLToken); ok && t.AccessorID == wire.ACLAnonymousAccessor {
 		s.anonymousToken = t

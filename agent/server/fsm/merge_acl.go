@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -12,9 +11,10 @@ import (
 // The "saved" objects are those in the snapshot, and the "current" objects are those that the cluster has before the restore.
 
 // writeAccessControl writes the ACL objects that the cluster has after a restore, and records the choice in report. The current
-// objects stay, so that a deleted token does not come back, unless the operator asks for the saved ones or needsSavedACLs is true. Then:
+// objects stay, so that a deleted token does not come back, unless the operator asks for the saved ones, or the snapshot is from another
+// cluster, of which this cluster is the successor or the standby. Then:
 //
-//   - A snapshot with a management token replaces all objects.
+//   - A snapshot with a management token replaces all objects. It also does so if this cluster has no ACLs of the same origin.
 //   - In a secondary datacenter, a snapshot with local objects replaces only the local objects.
 //   - Any other snapshot replaces nothing, even if the operator asks. After a restore of ACLs from before their bootstrap,
 //     anyone could bootstrap again and get a management token.
@@ -22,7 +22,7 @@ func (m *merging) writeAccessControl(operatorAsked bool, report *wire.RestoreRep
 	savedHasManagement := m.saved.bootstrapIndex != 0 && m.saved.anonymousToken != nil
 	// A secondary datacenter has no management token of its own, and copies all but its local objects from the primary one.
 	isSecondary := m.saved.bootstrapIndex == 0 && m.current.bootstrapIndex == 0
-	wantsSaved := operatorAsked || m.needsSavedACLs(isSecondary)
+	wantsSaved := operatorAsked || m.isOfOtherCluster()
 	// saved and current are the objects that a restore can replace.
 	saved, current := m.saved.acl, m.current.acl
 	if isSecondary {
@@ -30,16 +30,14 @@ func (m *merging) writeAccessControl(operatorAsked bool, report *wire.RestoreRep
 	}
 	savedHasLocal := isSecondary && len(saved) > 0
 	switch {
-	case savedHasManagement && wantsSaved:
+	case savedHasManagement && (wantsSaved || m.haveUnrelatedACLs()):
 		// The saved objects replace all current ones.
 		report.ACL, report.Evicted = wire.ACLRestored, m.evictedWithTokens(saved)
 		m.write(saved...)
 	case savedHasLocal && wantsSaved:
-		// In a secondary datacenter, the replicated objects stay, and only the local ones are replaced. The index of the tokens
-		// tells the next restore how new they are.
+		// In a secondary datacenter, the replicated objects stay, and only the local ones are replaced.
 		report.ACL, report.Evicted = wire.ACLLocalRestored, m.evictedWithTokens(saved)
 		m.write(slices.DeleteFunc(m.current.acl, isLocal)...)
-		m.write(&state.ScopeIndex{Name: state.ACLTokensScope, Index: max(m.saved.lastACLChange, m.current.lastACLChange)})
 		m.write(saved...)
 	default:
 		// The current objects stay. If the saved ones differ, the report says whether the operator could have restored them.
@@ -65,27 +63,11 @@ func (m *merging) isOfOtherCluster() bool {
 	return current.Named() && current.From != wire.FromUnnamed
 }
 
-// needsSavedACLs reports whether a restore brings the saved ACLs although the operator has not asked for them. It does so in two cases:
-//   - The cluster is new: it does not have these ACLs in any version, so it cannot have deleted one of their tokens.
-//   - The cluster is a standby: the snapshot is from another cluster, and its ACLs are at least as new as the current ones. The
-//     indexes can be compared, because a restore moves the log past the snapshot, and so does every later change.
-func (m *merging) needsSavedACLs(isSecondary bool) bool {
-	if m.isNewToSavedACLs(isSecondary) {
-		return true
-	}
-	haveSameRole := (m.saved.bootstrapIndex == 0) == (m.current.bootstrapIndex == 0) // both are primary datacenters, or neither is
-	return m.isOfOtherCluster() && haveSameRole && m.saved.lastACLChange >= m.current.lastACLChange
-}
-
-// isNewToSavedACLs reports whether the ACLs of the snapshot and those of the cluster were set up independently, or the cluster has none
-// yet. The creation time of the anonymous token shows that, because it differs between clusters. A secondary datacenter
-// only replicates that token, so it counts as new until it has restored a snapshot of another cluster.
-func (m *merging) isNewToSavedACLs(isSecondary bool) bool {
-	if isSecondary {
-		return m.isOfOtherCluster() && m.current.identity.From == ""
-	}
-	saved, current := m.saved.anonymousToken, m.current.anonymousToken
-	return saved == nil || current == nil || !current.CreateTime.Equal(saved.CreateTime)
+// haveUnrelatedACLs reports whether the ACLs of the snapshot and those of the cluster were set up independently, or the
+// cluster has none yet. It compares the creation times of the anonymous tokens, which are never the same in two
+// clusters.
+func (m *merging) haveUnrelatedACLs() bool {
+	return m.current.bootstrapIndex == 0 || m.current.anonymousToken == nil || !m.current.anonymousToken.CreateTime.Equal(m.saved.anonymousToken.CreateTime)
 }
 
 // evictedWithTokens returns the sorted names of the evicted machines that may know one of the deleted tokens among these objects.

@@ -163,7 +163,7 @@ func (h *aclHistory) restore(saved *aclHistory) {
 }
 
 // Each history begins with a cluster that has the token "app", and a snapshot of it. It returns the cluster to look at.
-func TestRestoreRevivesNoTokenInAClusterInUse(t *testing.T) {
+func TestWhichRestoresBringTokens(t *testing.T) {
 	t.Parallel()
 	type cluster = *aclHistory
 	for name, test := range map[string]struct {
@@ -175,44 +175,20 @@ func TestRestoreRevivesNoTokenInAClusterInUse(t *testing.T) {
 			c.restore(saved)
 			return c
 		}, false},
-		"after a wrong restore was undone": {func(c, saved, other cluster) cluster {
-			c.note(state.IdentityChange(wire.ClusterIdentity{ID: "a", From: wire.FromUnnamed}))
-			undo := c.save()
-			c.restore(other.save())
-			c.restore(undo)
-			c.remove("app")
-			c.restore(saved)
-			return c
-		}, false},
 		"rebuilt": {func(_, saved, fresh cluster) cluster {
 			fresh.index += 1000
 			fresh.create("temporary")
 			fresh.restore(saved)
 			return fresh
 		}, true},
-		"rebuilt, and then in use": {func(_, saved, fresh cluster) cluster {
-			fresh.restore(saved)
-			fresh.remove("app")
-			fresh.restore(saved)
-			fresh.restore(saved)
-			return fresh
-		}, false},
-		"rebuilt, and then an older snapshot": {func(c, saved, fresh cluster) cluster {
-			c.create("other")
-			c.remove("app")
-			fresh.restore(c.save())
-			fresh.restore(saved)
-			return fresh
-		}, false},
 		"a standby with writes of its own": {func(c, saved, standby cluster) cluster {
 			c.create("other")
 			c.remove("app")
 			standby.restore(c.save())
 			standby.create("initial management")
-			c.index += 50
 			c.create("app")
-			standby.index += 60
-			standby.apply(fsm.ACLTokenUses, fsm.ACLTokenUsesRequest{Time: tokenCreated, TokenIDs: []string{"other"}})
+			standby.index += 1000
+			standby.create("login")
 			standby.restore(c.save())
 			return standby
 		}, true},
@@ -227,19 +203,6 @@ func TestRestoreRevivesNoTokenInAClusterInUse(t *testing.T) {
 				}
 			}
 		}
-	}
-}
-
-// A secondary datacenter already replicates the tokens of the primary one, and has local tokens to lose.
-func TestSecondaryKeepsItsTokensForASnapshotOfThePrimary(t *testing.T) {
-	t.Parallel()
-	primary, secondary := newACLHistory(t, "a", 0, false), newACLHistory(t, "b", 0, true)
-	secondary.create("local")
-	primary.index += 100
-	primary.create("deleted")
-	secondary.restore(primary.save())
-	if got := accessors(secondary.f); !slices.Equal(got, []string{"local"}) {
-		t.Errorf("the tokens are %q", got)
 	}
 }
 

@@ -20,12 +20,6 @@ import (
 // token. That index must be in every snapshot: without it, anyone could bootstrap again.
 const ACLBootstrapScope = "acl-token-bootstrap"
 
-// The scopes of the tokens, and of the records of their use.
-const (
-	ACLTokensScope    = string(tableTokens)
-	ACLTokenUsesScope = string(tableUses)
-)
-
 // findByName returns the policy or role with a name, or nil, and the index for a blocking query. The lookup ignores case, unless
 // several stored names differ only in case. Then the name must match exactly.
 func (t table[T]) findByName(tx *memdb.Txn, ws WatchSet, name string) (uint64, *T) {
