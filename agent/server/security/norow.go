@@ -77,7 +77,7 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 			return err
 		}
 		var missing []string
-		advice, canSpareServer := "", hasServerToSpare(servers, agents)
+		advice, canSpareServer := adviseForce, hasServerToSpare(servers, agents)
 		for i := range agents {
 			a := &agents[i]
 			isInRaft := slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == a.ID })
@@ -116,14 +116,17 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 			return nil
 		}
 		if !sleep.For(ctx, e.Plan.PauseBetweenPasses(time.Second)) {
-			return fmt.Errorf("these agents would get no certificate from a new CA: %s. %sIf you can do without them, run it with -force",
-				listOf(missing), advice)
+			return fmt.Errorf("these agents would get no certificate from a new CA: %s. %s", listOf(missing), advice)
 		}
 	}
 }
 
-const adviseSpareServer = "A server can rejoin with a join token only while the others have a leader, and the cluster has no server to spare. " +
-	"First add servers (lictor join-token create -server), until this command tells you to rejoin. "
+const (
+	adviseForce = "Restart servers one at a time. If you can do without these agents, run it with -force"
+	// adviseSpareServer does not offer -force, which would cut off a server that the quorum needs.
+	adviseSpareServer = "A server can rejoin with a join token only while the others have a leader, and the cluster has no server to spare. " +
+		"First add servers (lictor join-token create -server), until this command tells you to rejoin"
+)
 
 // hasServerToSpare reports whether the voters keep their quorum if another one stops.
 func hasServerToSpare(servers []*wire.RaftServer, agents []wire.EncryptionRow) bool {

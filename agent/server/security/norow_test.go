@@ -26,7 +26,7 @@ func TestEvictionWaitsForServerWithoutRow(t *testing.T) {
 		want, avoid string
 	}{
 		"a server to spare":  {status: serf.StatusAlive, want: rejoin, avoid: addServer},
-		"no server to spare": {status: serf.StatusAlive, downVoters: 1, want: addServer, avoid: rejoin},
+		"no server to spare": {status: serf.StatusAlive, downVoters: 1, want: addServer, avoid: "-force"},
 		"failed":             {status: serf.StatusFailed, want: isDown, avoid: addServer},
 		"removed from Raft":  {want: isDown, avoid: addServer},
 	} {
