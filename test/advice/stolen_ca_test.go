@@ -75,7 +75,7 @@ func TestAdviceForMemberWithStolenCA(t *testing.T) {
 				a.runs("reload")
 			}
 			if test.hasOtherCA { // the exit status stays 2, because that CA may have signed a certificate of the machine
-				s.stopsSaying("evict -yes s2", "the old one")
+				s.stopsSaying("evict -yes s2", "still had the old CA")
 			} else {
 				s.runs("evict -yes s2")
 			}
