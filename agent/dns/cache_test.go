@@ -111,11 +111,11 @@ func TestCacheMakesOneCall(t *testing.T) {
 		get()
 		return r.cache.get(key{form: formService, text: "web"}, time.Now()) != nil
 	})
-	before := len(c.calledMethods())
+	before := c.lookupCount()
 	for range 50 {
 		get()
 	}
-	if n := len(c.calledMethods()) - before; n > 1 { // one may be the blocking query
+	if n := c.lookupCount() - before; n > 0 {
 		t.Errorf("%d calls for 50 questions", n)
 	}
 	// The cached answer is used while the servers do not answer.
@@ -148,11 +148,11 @@ func TestReloadDuringLookup(t *testing.T) {
 	r.Reload(settings)
 	r.cache.put(key{form: formService, text: "web"}, old, time.Now(), r.refreshEntry)
 	get()
-	before := len(c.calledMethods())
+	before := c.lookupCount()
 	for range 50 {
 		get()
 	}
-	if n := len(c.calledMethods()) - before; n > 1 { // one may be the blocking query
+	if n := c.lookupCount() - before; n > 0 {
 		t.Errorf("%d calls for 50 questions", n)
 	}
 }

@@ -29,6 +29,7 @@ type catalog struct {
 	fail          error
 	rights        string // if it is "nothing", the state shows nothing; "" if the servers must be asked
 	calls         []string
+	lookups       int           // calls that do not block
 	consulServers bool          // the servers have only the methods that Consul has
 	sent          int           // instances in all replies to calls that do not block
 	stall         chan struct{} // if not nil, calls wait until it is closed
@@ -124,6 +125,12 @@ func (c *catalog) calledMethods() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append([]string(nil), c.calls...)
+}
+
+// lookupCount leaves out blocking queries, which begin in the background at any time.
+func (c *catalog) lookupCount() (n int) {
+	c.locked(func() { n = c.lookups })
+	return n
 }
 
 func (c *catalog) State() State {
@@ -230,6 +237,9 @@ func (c *catalog) RPC(ctx context.Context, method string, args, reply any) error
 	o := req.Options()
 	c.mu.Lock()
 	c.calls = append(c.calls, method)
+	if o.MinQueryIndex == 0 {
+		c.lookups++
+	}
 	stall := c.stall
 	c.mu.Unlock()
 	if stall != nil {
