@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -216,6 +217,32 @@ func TestInitialStatusEndsNoFailureAfterAnAbsence(t *testing.T) {
 		time.Sleep(time.Minute)
 		r.wantAlways("after the start", wire.HealthCritical)
 	})
+}
+
+// The status in a registration says how the service was at that time. The status in a file is meant for every start.
+func TestInitialStatusAfterAnAbsence(t *testing.T) {
+	for name, absence := range map[string]func(*restarts){
+		"it has left":             leave,
+		"it was stopped for long": func(r *restarts) { r.start(); r.stop() },
+		"it has crashed":          (*restarts).crash,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := newCrashed(t, wire.HealthPassing, everyKind("file-"), everyKind("api-"))
+				absence(r)
+				time.Sleep(2 * time.Hour)
+				for id, hc := range newRegistry(t, r.cfg).Checks() {
+					want := wire.HealthCritical
+					if strings.HasPrefix(id, "service:file-") && strings.HasSuffix(id, wire.HealthPassing) {
+						want = wire.HealthPassing
+					}
+					if hc.Status != want {
+						t.Errorf("%s starts as %s, want %s", id, hc.Status, want)
+					}
+				}
+			})
+		})
+	}
 }
 
 func leave(r *restarts) {
