@@ -39,6 +39,7 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 	meant := nearest(parent, key)
 	u := unknown{parent: parent, key: strings.ToLower(key), path: path, value: value, meant: meant, hint: hintFor(parent, prefix, key, meant)}
 	isDefault := value.str == "" || value.str == "default"
+	mayHaveChecks := parent.children["checks"] != nil // a dropped check would make a dead service look healthy
 	switch {
 	case p.forRegistration && slices.Contains([]string{"namespace", "partition"}, u.key) && isDefault:
 		return ""
@@ -55,6 +56,9 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 	case parent.lictorOnly:
 		p.report(forbiddenKey, f, "%s%s", u, u.hint)
 		return ""
+	case mayHaveChecks && belongsInCheck(key, value):
+		p.report(forbiddenKey, f, "%s (did you mean %q?)", u, prefix+"check."+key)
+		return ""
 	case meant.mistyped:
 		kind := misplacedKey
 		if meant.sibling {
@@ -66,7 +70,7 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		case c.severity == fatal:
 			return ""
 		}
-	case parent.children["checks"] != nil && definesCheck(value): // without the check, a dead service would look healthy
+	case mayHaveChecks && definesCheck(value):
 		p.report(forbiddenKey, f, "%s (did you mean %q?)", u, prefix+"check")
 		return ""
 	}
@@ -74,6 +78,19 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 	// sources are read.
 	p.unknown = append(p.unknown, u)
 	return ""
+}
+
+// These keys of a health check say when it gets a result, and what it tests.
+var (
+	checkTriggers = []string{"interval", "ttl", "alias_node", "alias_service"}
+	checkTargets  = []string{"args", "http", "tcp", "udp", "grpc", "h2ping", "os_service"}
+)
+
+// belongsInCheck reports whether a key with this value is a setting that every health check of some kind needs.
+func belongsInCheck(key string, value *treeNode) bool {
+	name := schema().lookup("checks").keyForAPISpelling(key)
+	isNeeded := slices.Contains(checkTriggers, name) || slices.Contains(checkTargets, name) || strings.EqualFold(key, "script")
+	return isNeeded && (value.str != "" || len(value.list()) > 0 && value.list()[0].str != "")
 }
 
 // definesCheck reports whether n is a block that has only keys of a health check, and says when the check gets a result. n may also be
@@ -85,7 +102,7 @@ func definesCheck(n *treeNode) bool {
 		if name == "" {
 			return false
 		}
-		hasTrigger = hasTrigger || slices.Contains([]string{"interval", "ttl", "alias_node", "alias_service"}, name)
+		hasTrigger = hasTrigger || slices.Contains(checkTriggers, name)
 	}
 	return hasTrigger || slices.ContainsFunc(n.parts().list, definesCheck)
 }

@@ -189,6 +189,27 @@ func TestCheckUnderAnUnknownName(t *testing.T) {
 	}
 }
 
+// The settings of a check stand one level too high. The service must not be offered without the check.
+func TestCheckWithoutItsBlock(t *testing.T) {
+	for line, isCheck := range map[string]bool{
+		`"http": "http://localhost"`: true, `"tcp": "localhost:1"`: true, `"udp": "localhost:1"`: true, `"GRPC": "localhost:1"`: true,
+		`"h2ping": "localhost:1"`: true, `"args": ["true"]`: true, `"script": "true"`: true, `"os_service": "db"`: true,
+		`"TTL": "9s"`: true, `"interval": "9s"`: true, `"alias_service": "b"`: true, `"AliasNode": "b"`: true,
+		`"notes": "b"`: false, `"timeout": "9s"`: false, `"http": {"later": 1}`: false, `"ttl": null`: false, `"http": ""`: false,
+	} {
+		c, err := loadText(t, "a.json", `{"service": {"name": "a", `+line+`}}`)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if isRefused := len(c.Faults) > 0 && len(c.Services) == 0; isRefused != isCheck {
+			t.Errorf("%s in a service: faults %q, %d services", line, c.Faults, len(c.Services))
+		}
+		if _, err := loadText(t, "a.json", `{`+line+`}`); err == nil && isCheck {
+			t.Errorf("%s is accepted at the top", line)
+		}
+	}
+}
+
 // The check would connect in plaintext, so validate and a reload refuse the key. The service stays in the catalog.
 func TestUnknownKeyThatAsksACheckForTLS(t *testing.T) {
 	for line, faults := range map[string]int{"use_tls = true": 1, "UseTLS = true": 1, "tls = true": 1, "use_ssl = true": 1, "use_tls = false": 0} {
