@@ -223,6 +223,12 @@ func TestCacheMaxAge(t *testing.T) {
 	if m := r.get("web.service.consul.", dns.TypeA); m.Rcode != dns.RcodeServerFailure {
 		t.Errorf("an answer that is too old: %v", m)
 	}
+	// As in Consul, the cache answers at any age during an outage of the servers.
+	c.edit(func() {})
+	expect.Eventually(t, "the failure of the blocking query", func() bool { return r.cache.get(k, time.Now()).unreachableSince.Load() != 0 })
+	if m := r.get("web.service.consul.", dns.TypeA); len(m.Answer) != 1 {
+		t.Errorf("without servers: %v", m)
+	}
 }
 
 // waits is a blocking query that gets no response.

@@ -220,16 +220,15 @@ func (s *Server) canUseCached(g *generation, d *data) bool {
 		return false
 	}
 	now := s.now()
+	if since := d.unreachableSince.Load(); since != 0 { // as in Consul, data of any age is better than none
+		s.counters.countIfStale(d.lastContact + now.Sub(time.Unix(0, since)))
+		return true
+	}
 	// cache_max_age limits the lag of the server when it answered, plus the time since that answer.
 	if g.CacheMaxAge > 0 && d.lastContact > g.CacheMaxAge-now.Sub(time.Unix(0, d.confirmedAt.Load())) {
 		return false // too old, even if no change was reported: the server may hang
 	}
-	// For the metric, the time since the answer counts only while the servers are unreachable.
-	staleness := d.lastContact
-	if since := d.unreachableSince.Load(); since != 0 {
-		staleness += now.Sub(time.Unix(0, since))
-	}
-	s.counters.countIfStale(staleness)
+	s.counters.countIfStale(d.lastContact)
 	return true
 }
 
