@@ -14,6 +14,7 @@ var kvDeleteCommand = &cli.Command{
 	Summary: "Delete keys",
 	About: "Deletes a key or, with -recurse, all keys that begin with a prefix. An empty prefix deletes all keys. " +
 		"It is not an error if the key does not exist.",
+	Details: "One leading slash is ignored. So -recurse / deletes all keys, and -recurse // only those that begin with a slash.",
 	Example: "kv delete redis/config/connections\nkv delete -recurse redis/\nkv delete -cas -modify-index=844 redis/config/connections",
 	Reaches: cli.TheServers,
 	Names:   cli.NameSources{"1": cli.KeyNames},
