@@ -195,7 +195,9 @@ func (p *player) readViews() (views map[string]view, err error) {
 }
 
 func (p *player) restart(signal syscall.Signal) error {
-	if _, err := p.client.Stop(signal); err != nil {
+	if _, err := p.client.Stop(signal); err != nil && p.program == "Consul" {
+		return errors.Join(errLate, err) // 1.7 sometimes hangs in its shutdown
+	} else if err != nil {
 		return err
 	}
 	if signal == stopSignals["leave"] {
