@@ -461,7 +461,7 @@ dns_config.max_stale d =87600h R
 	Any server may answer, unless its data is older than this.
 dns_config.use_cache b R &
 dns_config.cache_max_age d R
-	Clients answer from their cache, even without servers, for this long after they last confirmed it.
+	Clients answer from their cache, and ask the servers again once it is this old. Without servers, any age will do.
 	Default: "false", no limit
 
 # http
@@ -812,7 +812,7 @@ name s
 	Required outside a service, unless there is an "id".
 	Default: from the service
 id s
-	Unique on the agent. Several checks of a service get ":1", ":2" and so on.
+	Replaces any check with this ID, also of another service. Several checks of a service get ":1", ":2" and so on.
 	Default: "service:ID" in a service, else "name"
 service_id s
 	Attaches a standalone check to a service.

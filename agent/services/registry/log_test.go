@@ -54,6 +54,24 @@ func TestFailingCheckIsLoggedOnce(t *testing.T) {
 	}
 }
 
+// A service that loses its check counts as healthy.
+func TestCheckThatMovesIsLogged(t *testing.T) {
+	for _, tc := range []struct {
+		from, to string
+		isLogged bool
+	}{{"w1", "w2", true}, {"w1", "", true}, {"", "w2", true}, {"w1", "w1", false}, {"", "", false}} {
+		var log bytes.Buffer
+		s := newRegistry(t, registry.Config{
+			Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn}), Services: []*registry.Service{service("w1"), service("w2")},
+		})
+		must(t, s.RegisterCheck(&checks.Definition{Name: "c", ServiceID: tc.from, TTL: time.Hour}))
+		must(t, s.RegisterCheck(&checks.Definition{Name: "c", ServiceID: tc.to, TTL: time.Minute}))
+		if strings.Contains(log.String(), "loses a check") != tc.isLogged {
+			t.Errorf("from %q to %q:\n%s", tc.from, tc.to, &log)
+		}
+	}
+}
+
 func TestNodeInCatalogIsLoggedOnce(t *testing.T) {
 	for name, node := range map[string]*wire.Node{"the agent registers it": nil, "the leader has registered it": new(nodeOne())} {
 		t.Run(name, func(t *testing.T) {

@@ -211,6 +211,10 @@ func (reg *Registry) applyLocked(svc *Service, entries []*check, droppedChecks [
 		}
 		if old != nil {
 			reg.logReplaced("check", old.id, e.id)
+			if old.service != e.service {
+				reg.log.Warn("a service or the node loses a check, because another check was registered with the same ID",
+					"check", e.id, "old_service", old.def.ServiceID, "new_service", e.def.ServiceID)
+			}
 			e.inheritStatusLocked(old)
 		}
 		if e.unusable {
