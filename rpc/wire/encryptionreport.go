@@ -34,6 +34,8 @@ type EncryptionStatus struct {
 	Verdict EncryptionVerdict
 	// AutoEncrypt is auto_encrypt.allow_tls of the server. It is set only for a request with Self.
 	AutoEncrypt bool `codec:",omitempty" json:",omitempty"`
+	// PermitsByDefault means that the server does not deny requests without an ACL token. It is set only for a request with Self.
+	PermitsByDefault bool `codec:",omitempty" json:",omitempty"`
 }
 
 // SelfReport is the request of Internal.StateEncryption: a client agent's answer

@@ -11,8 +11,10 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/server/consensus"
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/leader"
 	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -57,6 +59,30 @@ func TestKeptOutServerIsReported(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A manually created certificate may have no name, so that the server still answers after the revocation.
+func TestEvictedServerStaysOut(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.NewRaftCluster(t)
+		first, evicted := c.First(nil), c.Start("b", nil)
+		setEvictions := func(open ...wire.Eviction) {
+			if _, err := first.ApplyEntry(t.Context(), fsm.MetadataEntry(state.EvictionsChange(open))); err != nil {
+				t.Fatal(err)
+			}
+		}
+		setEvictions(wire.Eviction{Node: "NODE-B", Names: []string{"NODE-B"}, Revoked: true})
+		c.Join(evicted)
+		passes := c.LAN.Passes()
+		expect.Eventually(t, "more passes", func() bool { return c.LAN.Passes() > passes+40 })
+		if _, isAdded := first.Server(evicted.ID); isAdded {
+			t.Fatal("the leader has added the server during its eviction")
+		}
+		awaitProblem(t, first, wire.ProblemEviction, false, "NODE-B") // and no advice to repair the server
+		setEvictions()
+		expect.Eventually(t, "the name is free after the eviction", func() bool { _, isAdded := first.Server(evicted.ID); return isAdded })
+	})
 }
 
 // Servers of Consul and of older releases do not announce their cluster.

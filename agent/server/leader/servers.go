@@ -86,7 +86,7 @@ func isUnfitServer(err error) bool {
 
 // addServer adds a server that is alive to the cluster, or updates its address there.
 // Autopilot gives it a vote when it is stable. addServer does nothing for members that
-// are not servers.
+// are not servers, or are being evicted.
 //
 // It refuses a server that is incompatible, whose certificate was just revoked, that does not confirm its ID over RPC, or that
 // belongs to another cluster. A server that is new to the cluster is also refused if it protects the data less than the
@@ -104,6 +104,13 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 	if m.inClusterAtGossipAddr(s) {
 		m.clearRefusal(s.Name)
 		m.recordUnnamed(ctx, s)
+		return nil
+	}
+	// The revocation alone does not keep it out, because a manually created certificate may have no name.
+	if slices.ContainsFunc(m.state().EvictedNames(), func(name string) bool { return wire.SameName(name, s.Name) }) {
+		if isNew := m.recordRefusal(s.Name, "evicted"); isNew {
+			m.log.Warn("not adding a server to the cluster, because it is being evicted", "member", s.Name)
+		}
 		return nil
 	}
 	_, inRaftConfig := m.cfg.Raft.Server(s.ID) // if true, only the address of the server has changed

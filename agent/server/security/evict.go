@@ -148,14 +148,17 @@ func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle
 		if err := e.giveUpEvictions(ctx, func(other wire.Eviction) bool { return other.Node == goal.Node }); err != nil {
 			return err
 		}
-		next = "Then run this command again"
+		next = "Then run this command again: the leader has abandoned this eviction"
+	}
+	if goal.Revoked && goal.Result.Server && e.Certificates.AcceptsHandMade() {
+		next += ". Block port 8300 of the machine in a firewall, because a manually created certificate without its name still works"
 	}
 	return fmt.Errorf("%s: %v. %s", whatRemains(&goal), obstacle, next)
 }
 
 // addEviction writes the goal for a request, unless the cluster has reached it already.
 func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) error {
-	if _, err := e.Certificates.LastUsableTime(); err != nil && !roster.HasName(e.evictedNames(), req.Node) { // there are no certificates
+	if _, err := e.Certificates.LastUsableTime(); err != nil && !roster.HasName(e.cfg.State().EvictedNames(), req.Node) { // there are no certificates
 		if !e.refusesPlaintext() {
 			return errAcceptsAnybody
 		}

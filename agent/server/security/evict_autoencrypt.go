@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"lictor/agent/identity/roster"
@@ -24,13 +24,22 @@ const (
 		"Then remove that permission from the anonymous token"
 	adviseShared = "First give the other holders new tokens, one for each node (lictor acl set-agent-token agent). " +
 		"Then delete the old ones (lictor acl token delete)"
-	adviseEnforce = `First set acl.mode = "enforce" on the servers, and reload them. To see what they would then refuse: lictor acl report`
+	adviseEnforce  = `First set acl.mode = "enforce" on the servers, and reload them. To see what they would then refuse: lictor acl report`
+	adviseSameACLs = "First give them the acl settings of the leader, and restart them one at a time"
 )
 
 // checkAutoEncrypt returns an error if auto_encrypt would let an evicted machine in again. The error says how to change that.
 func (e *Enforcer) checkAutoEncrypt(ctx context.Context, goal *wire.Eviction) error {
-	if err := e.checkOtherNames(goal); err != nil && e.anyServerAllowsTLS(ctx, goal) {
+	err := e.checkOtherNames(goal)
+	if err != nil && e.cfg.AutoEncrypt {
 		return err
+	}
+	switch anyAllowsTLS, permissive := e.askAboutAutoEncrypt(ctx, goal); {
+	case err != nil && anyAllowsTLS:
+		return err
+	case len(permissive) > 0:
+		return fmt.Errorf("%w, because these servers do not deny requests without an ACL token: %s. %s",
+			errCertifiesMachine, listOf(permissive), adviseSameACLs)
 	}
 	return nil
 }
@@ -38,30 +47,35 @@ func (e *Enforcer) checkAutoEncrypt(ctx context.Context, goal *wire.Eviction) er
 // settingTimeout limits how long a silent server delays a step of an eviction.
 const settingTimeout = time.Second
 
-// anyServerAllowsTLS reports whether this server, or one that answers and is not being evicted, has auto_encrypt.allow_tls. The servers differ
-// while the operator restarts them.
-func (e *Enforcer) anyServerAllowsTLS(ctx context.Context, goal *wire.Eviction) bool {
-	if e.cfg.AutoEncrypt {
-		return true
-	}
+// askAboutAutoEncrypt asks the other servers that are not being evicted, because their settings differ while the operator changes them. It
+// reports whether one has auto_encrypt.allow_tls, and returns the names of those that also sign without an ACL token.
+func (e *Enforcer) askAboutAutoEncrypt(ctx context.Context, goal *wire.Eviction) (anyAllowsTLS bool, permissive []string) {
 	ctx, cancel := context.WithTimeout(ctx, settingTimeout)
 	defer cancel()
 	servers, _ := e.raftServers(ctx)
 	evicted := append(roster.EvictedNames(e.cfg.State().Evictions(nil)), goal.Names...)
-	var allows atomic.Bool
+	var mu sync.Mutex
 	var asked sync.WaitGroup
 	for _, s := range servers {
 		if s.ID == e.cfg.NodeID || roster.HasName(evicted, s.Node) {
 			continue
 		}
 		asked.Go(func() {
-			if status, err := e.askAboutItself(ctx, e.cfg.Datacenter, s.Address); err == nil && status.AutoEncrypt {
-				allows.Store(true)
+			status, err := e.askAboutItself(ctx, e.cfg.Datacenter, s.Address)
+			if err != nil || !status.AutoEncrypt {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			anyAllowsTLS = true
+			if status.PermitsByDefault {
+				permissive = append(permissive, s.Node)
 			}
 		})
 	}
 	asked.Wait()
-	return allows.Load()
+	slices.Sort(permissive)
+	return anyAllowsTLS, permissive
 }
 
 // checkOtherNames returns an error if access control would not keep a machine from a certificate for another name.

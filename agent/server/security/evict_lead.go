@@ -156,16 +156,6 @@ func (e *Enforcer) changeEvictions(ctx context.Context, change func([]wire.Evict
 	return e.calls.WriteNotes(context.WithoutCancel(ctx), state.EvictionsChange(next))
 }
 
-// evictedNames returns the names that open evictions have revoked, unless an agent has joined with such a name since.
-func (e *Enforcer) evictedNames() []string {
-	s := e.cfg.State()
-	revoked := slices.DeleteFunc(s.Evictions(nil), func(goal wire.Eviction) bool { return !goal.Revoked })
-	return slices.DeleteFunc(roster.EvictedNames(revoked), func(name string) bool {
-		r := s.Revocation(name)
-		return r != nil && e.hasRejoined(r)
-	})
-}
-
 // giveUpEvictions removes those open evictions that isMeant selects. It also removes the results of earlier evictions of these names, which
 // a waiting command would take for its own.
 func (e *Enforcer) giveUpEvictions(ctx context.Context, isMeant func(wire.Eviction) bool) error {

@@ -129,7 +129,7 @@ func (e *Enforcer) gossipServers(ctx context.Context) (servers []gossipServer) {
 
 // keyHolders asks the servers that mustAsk selects for their gossip keys. It returns those that may still have a key of the evicted machine.
 func (e *Enforcer) keyHolders(ctx context.Context, goal *wire.Eviction, mustAsk func(wire.SecureWaiting) bool) (holders []wire.SecureWaiting) {
-	evicted := append(e.evictedNames(), goal.Names...)
+	evicted := append(e.cfg.State().EvictedNames(), goal.Names...)
 	servers := slices.DeleteFunc(e.gossipServers(ctx), func(s gossipServer) bool {
 		return !mustAsk(s.SecureWaiting) || s.Datacenter == e.cfg.Datacenter && roster.HasName(evicted, s.Node)
 	})

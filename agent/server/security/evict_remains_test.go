@@ -275,3 +275,22 @@ func TestEvictionWaitsForAutoEncryptOfAFollower(t *testing.T) {
 	_, err = c.evict(t.Context(), "web", false)
 	must(t, err)
 }
+
+// The leader enforces access control, but a follower is still in report mode, and signs for any name.
+func TestEvictionWaitsForAccessControlOfAFollower(t *testing.T) {
+	t.Parallel()
+	c, evict := startRosterWithACLs(t, servertest.Options{
+		AutoEncrypt: true, ACL: access.Settings{Enabled: true}, Members: []serf.Member{strict(servertest.Client("web", "10.0.0.5"))},
+	})
+	var permits atomic.Bool
+	permits.Store(true)
+	follower := startStandIn(t, c.follower.TLS, wire.MethodOperatorEncryptionStatus, func() any {
+		return &wire.EncryptionStatus{Rows: []wire.EncryptionRow{{}}, AutoEncrypt: true, PermitsByDefault: permits.Load()}
+	})
+	c.leader.Raft.Operators.SetServers(append(c.leader.Raft.Operators.Servers, &wire.RaftServer{ID: "d", Node: "d", Address: follower.Addr}))
+	_, err := evict("web")
+	wantError(t, err, "these servers do not deny requests without an ACL token: d")
+	permits.Store(false)
+	_, err = evict("web")
+	must(t, err)
+}

@@ -70,7 +70,7 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 			}
 		}
 	}
-	evicted := s.evictedNames()
+	evicted := s.cfg.State().EvictedNames()
 	mustAsk := func(a *wire.EncryptionRow) bool {
 		wasAwaited := renewalHelps && hasRow[wire.Fold(a.Node)]
 		return !wasAwaited && !roster.HasName(evicted, a.Node)

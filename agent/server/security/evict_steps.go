@@ -133,7 +133,7 @@ func (s *evictionStep) checkObstacles(ctx context.Context) error {
 	if s.isForced() {
 		return nil
 	}
-	if why := s.Keys.TLSRotationObstacle(ctx, s.evictedNames()); why != "" {
+	if why := s.Keys.TLSRotationObstacle(ctx, s.cfg.State().EvictedNames()); why != "" {
 		return errors.New(why + ", so it would not get the new gossip key. Run lictor secure first. " +
 			"If you do not know that agent, or can do without it, run this command with -force")
 	}
@@ -321,7 +321,7 @@ func (s *evictionStep) makeGossipKey(ctx context.Context) error {
 	if _, plan := s.cfg.State().SecurePlan(nil); !s.Keys.LeadsChange(plan) && !s.isForced() {
 		s.Keys.AwaitStandstill(ctx) // another datacenter may be leading one
 	}
-	change, err := s.Keys.StartRotation(ctx, s.evictedNames(), s.isForced())
+	change, err := s.Keys.StartRotation(ctx, s.cfg.State().EvictedNames(), s.isForced())
 	if err != nil {
 		return err
 	}

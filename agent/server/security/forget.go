@@ -71,7 +71,7 @@ func (e *Enforcer) forgetRevoked(ctx context.Context) {
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		_, revoked := e.cfg.State().Revocations(ws)
-		recent := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool { return time.Since(r.Time) > forgetFor || e.hasRejoined(r) })
+		recent := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool { return time.Since(r.Time) > forgetFor || e.cfg.State().HasRejoined(r) })
 		if len(recent) == 0 {
 			ws.WatchCtx(ctx)
 			continue
@@ -81,16 +81,6 @@ func (e *Enforcer) forgetRevoked(ctx context.Context) {
 		}
 		ws.WatchFor(ctx, forgetEvery)
 	}
-}
-
-// hasRejoined reports whether a machine has joined again with a join token since its certificates were revoked.
-func (e *Enforcer) hasRejoined(r *wire.Revocation) bool {
-	_, tokens := e.cfg.State().JoinTokens(nil)
-	return slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
-		return slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool {
-			return wire.SameName(u.Node, r.Node) && u.Time.After(r.Time)
-		})
-	})
 }
 
 // forgetNode removes a node from each gossip pool in which it has failed or left. Once the LAN pool does not list the node, forgetNode

@@ -58,7 +58,7 @@ const enlistWait = 10 * time.Second
 func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 	ctx, cancel := context.WithTimeout(ctx, enlistWait)
 	defer cancel()
-	cas, evicted := e.Certificates.CAs(), e.evictedNames()
+	cas, evicted := e.Certificates.CAs(), e.cfg.State().EvictedNames()
 	servers, err := e.raftServers(ctx)
 	if err != nil {
 		return err

@@ -69,7 +69,7 @@ func (e *Enforcer) describeMachine(ctx context.Context, node string) (wire.Evict
 func (e *Enforcer) wasEvictedSinceJoin(node string) bool {
 	s := e.cfg.State()
 	revocation := s.Revocation(node)
-	return s.FinishedEviction(node) != nil && revocation != nil && !e.hasRejoined(revocation)
+	return s.FinishedEviction(node) != nil && revocation != nil && !s.HasRejoined(revocation)
 }
 
 // revokeMachine revokes the certificates of a machine. A server leaves the Raft configuration first, because it could not vote afterwards.

@@ -83,7 +83,7 @@ func (e *Enforcer) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire
 		return errNotAdopting
 	case !adoptionIsOpen:
 		return errNotAdopting
-	case roster.HasName(e.evictedNames(), req.Node):
+	case roster.HasName(e.cfg.State().EvictedNames(), req.Node):
 		return errBeingEvicted
 	case !e.GivesCertificates(plan):
 		return errNotIssuer

@@ -227,7 +227,7 @@ type stepProgress struct {
 // which the cluster waits, because they have not taken the step or are not ready for the next step.
 func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 	outlook := e.Plan.Outlook()
-	evicted := e.evictedNames()
+	evicted := e.cfg.State().EvictedNames()
 	for _, m := range e.Plan.Members() {
 		member := members.Parse(m)
 		if plan.Excepts(m.Name) || roster.HasName(evicted, m.Name) {

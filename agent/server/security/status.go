@@ -60,6 +60,7 @@ func (e *Enforcer) encryptionStatus(ctx context.Context, req *wire.EncryptionReq
 	}
 	if req.Self {
 		reply.Rows, reply.AutoEncrypt = []wire.EncryptionRow{e.cfg.LocalEncryption()}, e.cfg.AutoEncrypt
+		reply.PermitsByDefault = !e.cfg.Access.DeniesByDefault()
 		return nil
 	}
 	var otherDatacenters []string

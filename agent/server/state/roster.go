@@ -3,6 +3,7 @@ package state
 import (
 	"fmt"
 	"iter"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -156,6 +157,29 @@ func statementKey(number uint64) string { return statementPrefix + strconv.Forma
 // Evictions returns the evictions that are not finished. The caller may modify the result.
 func (s *Store) Evictions(ws WatchSet) []wire.Eviction {
 	return readNote[[]wire.Eviction](metadata(s.read(ws), ws, evictionsKey))
+}
+
+// EvictedNames returns the names that open evictions have revoked, unless an agent has joined with such a name since.
+func (s *Store) EvictedNames() (names []string) {
+	for _, goal := range s.Evictions(nil) {
+		if goal.Revoked {
+			names = append(names, goal.Names...)
+		}
+	}
+	return slices.DeleteFunc(names, func(name string) bool {
+		r := s.Revocation(name)
+		return r != nil && s.HasRejoined(r)
+	})
+}
+
+// HasRejoined reports whether a machine has joined again with a join token since its certificates were revoked.
+func (s *Store) HasRejoined(r *wire.Revocation) bool {
+	_, tokens := s.JoinTokens(nil)
+	return slices.ContainsFunc(tokens, func(t *wire.JoinToken) bool {
+		return slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool {
+			return wire.SameName(u.Node, r.Node) && u.Time.After(r.Time)
+		})
+	})
 }
 
 // EvictionsIn returns the open or finished evictions in a note, if it has any.
