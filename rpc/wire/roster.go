@@ -54,6 +54,11 @@ type FoundNode struct {
 	Owners []string `json:",omitempty"`
 }
 
+// Remains reports whether the catalog still has something of the node. f may be nil. oldest is the lowest CreateIndex of the node, its
+// services and its checks, or 0 if there is no such node. The node's own CreateIndex would not tell, because any agent can replace it by
+// renaming another node.
+func (f *FoundNode) Remains(oldest uint64) bool { return f != nil && oldest != 0 && oldest <= f.Index }
+
 // RosterMember is a row as operators see it. Authority.ListMembers replies with a RosterList.
 type RosterMember struct {
 	Node string

@@ -21,11 +21,5 @@ func OwnsNode(row *wire.RosterRow, found *wire.FoundNode, oldest uint64) bool {
 	if isRenamed && !row.NameWasFree {
 		return false
 	}
-	return !Remains(found, oldest) || slices.Contains(found.Owners, row.Key)
-}
-
-// Remains reports whether the catalog still has something of a node that a newcomer has found. The CreateIndex of the node alone would not
-// tell, because any agent can replace it by renaming another node.
-func Remains(found *wire.FoundNode, oldest uint64) bool {
-	return found != nil && oldest != 0 && oldest <= found.Index
+	return !found.Remains(oldest) || slices.Contains(found.Owners, row.Key)
 }

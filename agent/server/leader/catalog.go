@@ -271,6 +271,12 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	if name, isRenamed := m.renamed(member); isRenamed && (m.isAlive(name, member.ID) || !m.recordLeft(name)) {
 		return errAmbiguousNode
 	}
+	if m.isLeftBehind(member, e) {
+		if err := m.deleteIfUnchanged(ctx, e.node); err != nil {
+			return err
+		}
+		e = m.catalogEntryOf(member.Name)
+	}
 	if err := m.markReplacedNodeFailed(ctx, member, e); err != nil {
 		return err
 	}
@@ -292,15 +298,30 @@ func (m *memberSync) removeService(ctx context.Context, member members.Member, e
 	return m.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: m.cfg.Datacenter, Node: e.node.Node, ServiceID: e.service.ID})
 }
 
-// markReplacedNodeFailed handles a node that has the member's name, but belongs to another machine that is not alive in gossip.
-// The catalog has such a node after a restore from a backup, for example. markReplacedNodeFailed marks the node as critical,
-// because only then does the state store let the member's machine take the name.
+// isReplaced reports whether the node with the member's name belongs to another member that is not alive in gossip. The catalog has such a
+// node after a reinstallation, or a restore from a backup.
+func (m *memberSync) isReplaced(member members.Member, e catalogEntry) bool {
+	return e.health != nil && member.ID != "" && !e.belongsTo(member) && !m.isAlive(e.node.Node, e.node.ID)
+}
+
+// isLeftBehind reports whether the member has replaced a node that its certificate does not let it write (see roster.OwnsNode). The services
+// of that node would count as healthy again, and no agent would check or remove them.
+func (m *memberSync) isLeftBehind(member members.Member, e catalogEntry) bool {
+	s := m.state()
+	return m.isReplaced(member, e) && s.FoundNode(member.Name).Remains(s.OldestOfNode(nil, member.Name))
+}
+
+// deleteIfUnchanged deletes a node, unless an agent has registered it in the meantime.
+func (m *memberSync) deleteIfUnchanged(ctx context.Context, n *wire.Node) error {
+	m.log.Info("deregistering a node", "node", n.Node, "reason", "another machine has joined with its name")
+	op := &wire.TxnNodeOp{Verb: wire.VerbDeleteCAS, Node: wire.Node{Node: n.Node, RaftIndex: n.RaftIndex}}
+	return m.apply(ctx, fsm.Txn, &wire.TxnRequest{Datacenter: m.cfg.Datacenter, Ops: []*wire.TxnOp{{Node: op}}})
+}
+
+// markReplacedNodeFailed marks a node that the member has replaced as critical, because only then does the state store let the member's
+// machine take the name.
 func (m *memberSync) markReplacedNodeFailed(ctx context.Context, member members.Member, e catalogEntry) error {
-	if e.health == nil || e.health.Status == wire.HealthCritical {
-		return nil
-	}
-	isOtherMachine := member.ID != "" && !e.belongsTo(member)
-	if !isOtherMachine || m.isAlive(e.node.Node, e.node.ID) {
+	if !m.isReplaced(member, e) || e.health.Status == wire.HealthCritical {
 		return nil
 	}
 	m.log.Info("another machine has the name of a node, marking health critical", "member", member.Name, "was", e.node.ID, "is", member.ID)

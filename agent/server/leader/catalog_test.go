@@ -60,3 +60,47 @@ func TestAForeignMemberDoesNotStayInTheCatalog(t *testing.T) {
 		})
 	}
 }
+
+// A reinstalled machine joins with a join token. It may not write the node that it has found, so it cannot remove the old services.
+func TestServicesOfAReplacedMachine(t *testing.T) {
+	t.Parallel()
+	const oldID, newID = "11111111-0000-0000-0000-000000000001", "11111111-0000-0000-0000-000000000002"
+	for name, c := range map[string]struct {
+		id, serfHealth string // of the old node
+		wasFound       bool
+		stays          bool
+	}{
+		"it had not failed yet":    {oldID, wire.HealthPassing, true, false},
+		"it had failed":            {oldID, wire.HealthCritical, true, false},
+		"the agent can remove it":  {oldID, wire.HealthCritical, false, true},
+		"it is the same machine":   {newID, wire.HealthCritical, true, true},
+		"it has never been member": {"", "", true, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster := servertest.NewRaftCluster(t)
+				a, m := cluster.First(nil), servertest.Client("z", "127.0.0.1")
+				old := &wire.RegisterRequest{ID: c.id, Node: "z", Address: "127.0.0.1", Service: &wire.NodeService{ID: "web", Service: "web"}}
+				if c.serfHealth != "" {
+					old.Check = &wire.HealthCheck{Node: "z", CheckID: wire.SerfHealth, Status: c.serfHealth}
+				}
+				a.Must(t, fsm.Register, old)
+				if c.wasFound {
+					found := &wire.FoundNode{Node: "z", Index: a.State().OldestOfNode(nil, "z")}
+					if _, err := a.ApplyEntry(t.Context(), fsm.MetadataEntry(state.FoundNodeChange(found))); err != nil {
+						t.Fatal(err)
+					}
+				}
+				m.Tags["id"] = newID
+				cluster.LAN.Set(m, serf.EventMemberJoin)
+				expect.Eventually(t, "the new machine is alive", func() bool {
+					_, output := cluster.Health(a, "z")
+					return output == "Agent alive and reachable"
+				})
+				if stays := len(a.State().ServicesWithID("z", "web")) > 0; stays != c.stays {
+					t.Errorf("the service stays: %t", stays)
+				}
+			})
+		})
+	}
+}

@@ -64,7 +64,7 @@ func (iss *Issuer) recordFoundNode(ctx context.Context, node string) error {
 	defer iss.namingMember.Unlock()
 	found, oldest := s.FoundNode(node), s.OldestOfNode(nil, node)
 	switch {
-	case !iss.cfg.MayWriteNotes(), roster.Remains(found, oldest):
+	case !iss.cfg.MayWriteNotes(), found.Remains(oldest):
 		return nil
 	case oldest != 0 && iss.cfg.Access.Enabled():
 		next := &wire.FoundNode{Node: node, Index: max(oldest, iss.cfg.AppliedIndex())}
@@ -105,7 +105,7 @@ func (iss *Issuer) forgetFoundNodes(ctx context.Context) error {
 func (iss *Issuer) forgetFoundNode(ctx context.Context, node string) error {
 	iss.namingMember.Lock()
 	defer iss.namingMember.Unlock()
-	if s := iss.cfg.State(); roster.Remains(s.FoundNode(node), s.OldestOfNode(nil, node)) {
+	if s := iss.cfg.State(); s.FoundNode(node).Remains(s.OldestOfNode(nil, node)) {
 		return nil
 	}
 	return iss.calls.WriteNotes(ctx, state.FoundNodeDeletion(node))
