@@ -51,10 +51,7 @@ func restoreNotes(answer http.Header) (notes []string) {
 			"The cluster kept its own tokens and policies. To replace them with those in the snapshot, restore it with -acl.")
 	case r.ACL == wire.ACLUnusable:
 		notes = append(notes, "The cluster kept its own tokens and policies, because the snapshot contains no management token.")
-	// If the program was called as consul, the remaining notes are left out. In those cases Consul behaves the same, or has no
-	// such data.
-	case cli.AsConsul:
-		return notes
+	case cli.AsConsul: // in the remaining cases, Consul behaves the same
 	case r.ACL == wire.ACLRestored:
 		notes = append(notes, "The tokens and policies were restored from the snapshot, including any that were deleted since. "+
 			"Use one of its tokens from now on.")

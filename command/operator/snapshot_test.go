@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/server/snapshots/archive"
+	"lictor/command/cli"
 	"lictor/command/clitest"
 	"lictor/rpc/wire"
 )
@@ -211,5 +212,23 @@ func TestSnapshotRestoreSaysWhatItLeftOut(t *testing.T) {
 		if got.Status != 0 || got.Out != "Restored snapshot\n" || !regexp.MustCompile(cmp.Or(test.says, "^$")).MatchString(got.ErrOut) {
 			t.Errorf("%s: %+v", test.report, got)
 		}
+	}
+}
+
+// The container image calls the program consul, and the guide for a restore relies on this note.
+func TestSnapshotRestoreAsConsulNamesTheOtherCA(t *testing.T) {
+	cli.AsConsul = true
+	defer func() { cli.AsConsul = false }()
+	path := filepath.Join(t.TempDir(), "t.snap")
+	if err := os.WriteFile(path, []byte("an archive"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	agent := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set(wire.RestoreHeader, `{"ACL":"restored","OtherCA":true}`)
+	}))
+	defer agent.Close()
+	got := clitest.Run(t, nil, nil, "snapshot", "restore", "-http-addr="+agent.URL, "-yes", path)
+	if !strings.HasPrefix(got.ErrOut, "The cluster kept its own CA") {
+		t.Errorf("%+v", got)
 	}
 }
