@@ -31,9 +31,9 @@ func TestTwoDatacenters(t *testing.T) {
 	// Programs that wait for their next certificate get it from Consul.
 	var waiting []func()
 	for _, m := range both {
-		for _, client := range m.clients {
-			waiting = append(waiting, m.awaitNextLeaf(client))
-		}
+		// The second client runs Consul. With access control, 1.7 may miss a new CA after its servers have restarted, even if they all
+		// run Consul. So it is asked for another certificate, which must have a higher index too.
+		waiting = append(waiting, m.awaitNextLeaf(m.clients[0], "waiting"), m.awaitNextLeaf(m.clients[1], "another"))
 	}
 	for _, m := range both {
 		m.follow(m.guide(m.client, "-back"), m.release.Program).end(0, "All servers run Consul again")
@@ -156,14 +156,15 @@ func (m *cluster) leaf(a *harness.Agent, service string) (cert leaf) {
 	return cert
 }
 
-// awaitNextLeaf gets a certificate, and returns a function that waits for the next one. Only a higher index wakes a blocking query.
-func (m *cluster) awaitNextLeaf(a *harness.Agent) (await func()) {
+// awaitNextLeaf gets a certificate for the service "waiting", and returns a function that waits for a later one for service. Only a higher
+// index wakes a blocking query.
+func (m *cluster) awaitNextLeaf(a *harness.Agent, service string) (await func()) {
 	m.Helper()
 	first := m.leaf(a, "waiting")
 	return func() {
 		poll(m, "the next certificate at "+a.Name, func() error {
 			var next leaf
-			err := a.GetJSON(fmt.Sprintf("%swaiting?index=%d&wait=5s", leafPath, first.ModifyIndex), &next)
+			err := a.GetJSON(fmt.Sprintf("%s%s?index=%d&wait=5s", leafPath, service, first.ModifyIndex), &next)
 			if err == nil && next.ModifyIndex <= first.ModifyIndex {
 				err = fmt.Errorf("the index goes from %d to %d", first.ModifyIndex, next.ModifyIndex)
 			}
