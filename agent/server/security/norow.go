@@ -101,9 +101,12 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 				missing = append(missing, a.Node+" (its certificate was created manually: rejoin it with a join token)")
 			}
 		}
-		for _, a := range e.Plan.Away() {
-			if a.Server && !force && !hasRow[wire.Fold(a.Node)] && !roster.HasName(evicted, a.Node) && !e.wasEvictedSinceJoin(a.Node) {
-				missing = append(missing, a.Node+" (this server is down: start it, or remove it with lictor force-leave)")
+		if !force {
+			isSettled := func(node string) bool {
+				return hasRow[wire.Fold(node)] || roster.HasName(evicted, node) || e.wasEvictedSinceJoin(node)
+			}
+			for _, node := range e.downServers(servers, isSettled) {
+				missing = append(missing, node+" (this server is down: start it, or remove it with lictor force-leave)")
 			}
 		}
 		if len(missing) == 0 && !force {
@@ -119,6 +122,31 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 			return fmt.Errorf("these agents would get no certificate from a new CA: %s. %s", listOf(missing), advice)
 		}
 	}
+}
+
+// downServers returns the names of the failed servers that the cluster expects back: those in Raft, and those that it counts as lost. Gossip
+// keeps the former names of a server for days, so it leaves out a server if isSettled is true for any name with the same node ID.
+func (e *Enforcer) downServers(inRaft []*wire.RaftServer, isSettled func(node string) bool) (nodes []string) {
+	isExpected := map[string]bool{} // by node ID
+	for _, s := range inRaft {
+		isExpected[s.ID] = true
+	}
+	for _, s := range e.cfg.State().Lost().Servers {
+		isExpected[s.ID] = true
+	}
+	servers := slices.DeleteFunc(e.Plan.Members(), func(m serf.Member) bool { return m.Tags["role"] != members.RoleServer })
+	for _, m := range servers {
+		if m.Status == serf.StatusAlive || isSettled(m.Name) {
+			delete(isExpected, m.Tags["id"])
+		}
+	}
+	for _, m := range servers {
+		if m.Status == serf.StatusFailed && isExpected[m.Tags["id"]] {
+			nodes = append(nodes, m.Name)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
 }
 
 const (

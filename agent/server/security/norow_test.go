@@ -10,6 +10,7 @@ import (
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // A server without a row would get no certificate from the new CA. The eviction waits for it, even while it is down to rejoin, and
@@ -63,6 +64,26 @@ func TestEvictionWaitsForServerWithoutRow(t *testing.T) {
 			if strings.Contains(fmt.Sprint(err), test.avoid) || c.activeCA().ID != c.root.ID {
 				t.Errorf("the CA is replaced, or the error has %q: %v", test.avoid, err)
 			}
+		})
+	}
+}
+
+// Gossip shows the former name of a renamed server as failed for days. Nobody will start a server with that name.
+func TestEvictionIgnoresFormerNameOfServer(t *testing.T) {
+	t.Parallel()
+	for name, id := range map[string]string{"of a server with a row": "renamed", "of a server that is gone": "gone"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			former := strict(servertest.ServerMember("former", id, "127.0.0.1:1"))
+			present := strict(servertest.ServerMember("present", "renamed", "127.0.0.1:1"))
+			former.Status, present.Status = serf.StatusFailed, serf.StatusFailed
+			c := startRoster(t, servertest.Options{Members: []serf.Member{former, present}})
+			c.admit("present")
+			raft := &c.leader.Raft.Operators
+			raft.AfterRemove = nil
+			raft.SetServers(append(raft.Servers[:2:2], &wire.RaftServer{ID: "renamed", Node: "former", Address: "127.0.0.1:1"}))
+			go c.evict(t.Context(), "c", false)
+			expect.Eventually(t, "a new CA", func() bool { return c.activeCA().ID != c.root.ID })
 		})
 	}
 }
