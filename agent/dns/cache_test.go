@@ -220,14 +220,19 @@ func TestCacheMaxAge(t *testing.T) {
 		t.Errorf("%v", m)
 	}
 	r.cache.get(k, time.Now()).confirmedAt.Store(time.Now().Add(-2 * time.Minute).UnixNano())
-	if m := r.get("web.service.consul.", dns.TypeA); m.Rcode != dns.RcodeServerFailure {
-		t.Errorf("an answer that is too old: %v", m)
-	}
 	// As in Consul, the cache answers at any age during an outage of the servers.
-	c.edit(func() {})
-	expect.Eventually(t, "the failure of the blocking query", func() bool { return r.cache.get(k, time.Now()).unreachableSince.Load() != 0 })
 	if m := r.get("web.service.consul.", dns.TypeA); len(m.Answer) != 1 {
 		t.Errorf("without servers: %v", m)
+	}
+	c.locked(func() { c.fail = wire.ErrPermissionDenied })
+	if m := r.get("web.service.consul.", dns.TypeA); len(m.Answer) != 0 {
+		t.Errorf("with a token that is refused: %v", m)
+	}
+	// The first question after the outage gets fresh data.
+	c.locked(func() { c.fail = nil })
+	r.get("web.service.consul.", dns.TypeA)
+	if age := time.Since(time.Unix(0, r.cache.get(k, time.Now()).confirmedAt.Load())); age > time.Minute {
+		t.Errorf("after the outage, the data is %s old", age)
 	}
 }
 

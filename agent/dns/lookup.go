@@ -57,7 +57,30 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 	} else if cached != nil && s.canUseCached(g, cached) {
 		return cached, nil
 	}
-	// Ask the servers.
+	if isTooOld := g.UseCache && !isServerOfDC && cached != nil; isTooOld {
+		return s.refetch(ctx, q, k, cached)
+	}
+	return s.askServers(ctx, q, k, cached)
+}
+
+// refetchTimeout is shorter than the patience of resolvers.
+const refetchTimeout = time.Second
+
+// refetch asks the servers for data that is older than cache_max_age. As in Consul, that data is better than none if they do not answer.
+func (s *Server) refetch(ctx context.Context, q *query, k key, cached *data) (*data, error) {
+	ctx, cancel := context.WithTimeout(ctx, refetchTimeout)
+	defer cancel()
+	d, err := s.askServers(ctx, q, k, cached)
+	if err == nil || errors.Is(err, errWouldBlock) || wire.RefusedByACLs(err) {
+		return d, err
+	}
+	s.counters.countIfStale(cached.lastContact + s.now().Sub(time.Unix(0, cached.confirmedAt.Load())))
+	return cached, nil
+}
+
+// askServers is the part of find that calls the servers. cached may be nil.
+func (s *Server) askServers(ctx context.Context, q *query, k key, cached *data) (*data, error) {
+	g, isServerOfDC := q.settings, s.cfg.Source.State() != nil && k.dc == ""
 	var extraLimit *sharedLimit
 	if k.dc != "" {
 		extraLimit = &s.remoteLookups
@@ -220,15 +243,16 @@ func (s *Server) canUseCached(g *generation, d *data) bool {
 		return false
 	}
 	now := s.now()
-	if since := d.unreachableSince.Load(); since != 0 { // as in Consul, data of any age is better than none
-		s.counters.countIfStale(d.lastContact + now.Sub(time.Unix(0, since)))
-		return true
-	}
 	// cache_max_age limits the lag of the server when it answered, plus the time since that answer.
 	if g.CacheMaxAge > 0 && d.lastContact > g.CacheMaxAge-now.Sub(time.Unix(0, d.confirmedAt.Load())) {
 		return false // too old, even if no change was reported: the server may hang
 	}
-	s.counters.countIfStale(d.lastContact)
+	// For the metric, the time since the answer counts only while the servers are unreachable.
+	staleness := d.lastContact
+	if since := d.unreachableSince.Load(); since != 0 {
+		staleness += now.Sub(time.Unix(0, since))
+	}
+	s.counters.countIfStale(staleness)
 	return true
 }
 
