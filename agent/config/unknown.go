@@ -57,7 +57,7 @@ func (p *problems) unknownKey(parent *field, value *treeNode, prefix, key string
 		p.report(forbiddenKey, f, "%s%s", u, u.hint)
 		return ""
 	case mayHaveChecks && belongsInCheck(key, value):
-		p.report(forbiddenKey, f, "%s (did you mean %q?)", u, prefix+"check."+key)
+		p.report(forbiddenKey, f, "%s (does it belong in %q?)", u, prefix+"check")
 		return ""
 	case meant.mistyped:
 		kind := misplacedKey
@@ -90,7 +90,8 @@ var (
 func belongsInCheck(key string, value *treeNode) bool {
 	name := schema().lookup("checks").keyForAPISpelling(key)
 	isNeeded := slices.Contains(checkTriggers, name) || slices.Contains(checkTargets, name) || strings.EqualFold(key, "script")
-	return isNeeded && (value.str != "" || len(value.list()) > 0 && value.list()[0].str != "")
+	isBlock := value.kind == objectNode || slices.ContainsFunc(value.list(), (*treeNode).isListOrObject) // it may be from a later Consul
+	return isNeeded && !isBlock && !value.isEmpty()
 }
 
 // definesCheck reports whether n is a block that has only keys of a health check, and says when the check gets a result. n may also be
