@@ -822,7 +822,7 @@ token x
 	The ACL token that registers the check.
 	Default: as for the service
 status s
-	The status until the first result.
+	The status until the first result. If the check is from the API, it does not apply again after a restart.
 	Default: "critical"
 interval d
 	The pause between runs, at least 1s. Required, except for TTL and alias checks.

@@ -198,6 +198,9 @@ func TestAdviceForServersWithoutRow(t *testing.T) {
 	harness.MakeLeader(t, s1.Agent)
 	stolen.Kill()
 	message := s1.says("evict -yes s3", "no server to spare")
+	if !strings.Contains(message, "Block port 8300") { // the revocation misses its certificate, which has no name
+		t.Errorf("no advice about a firewall: %s", message)
+	}
 
 	// The operator rejoins s2 too early, and s2 names the way back.
 	token := harness.JoinToken(t, s1.c, s1.Agent, "-server")

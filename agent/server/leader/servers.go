@@ -106,10 +106,12 @@ func (m *memberSync) addServer(ctx context.Context, s members.Member) error {
 		m.recordUnnamed(ctx, s)
 		return nil
 	}
-	// The revocation alone does not keep it out, because a manually created certificate may have no name.
+	// A manually created certificate may have no name, and then outlives the revocation. This keeps out a machine that merely goes on
+	// running. Only a firewall stops a thief who renames it.
 	if slices.ContainsFunc(m.state().EvictedNames(), func(name string) bool { return wire.SameName(name, s.Name) }) {
 		if isNew := m.recordRefusal(s.Name, "evicted"); isNew {
-			m.log.Warn("not adding a server to the cluster, because it is being evicted", "member", s.Name)
+			m.log.Warn("not adding a server to the cluster, because it is being evicted. A replacement needs another name, or a join token",
+				"member", s.Name)
 		}
 		return nil
 	}

@@ -25,7 +25,7 @@ const (
 	adviseShared = "First give the other holders new tokens, one for each node (lictor acl set-agent-token agent). " +
 		"Then delete the old ones (lictor acl token delete)"
 	adviseEnforce  = `First set acl.mode = "enforce" on the servers, and reload them. To see what they would then refuse: lictor acl report`
-	adviseSameACLs = "First give them the acl settings of the leader, and restart them one at a time"
+	adviseSameACLs = "First give them the acl settings of the leader. A reload is enough for acl.mode. Otherwise restart them one at a time"
 )
 
 // checkAutoEncrypt returns an error if auto_encrypt would let an evicted machine in again. The error says how to change that.
