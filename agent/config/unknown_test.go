@@ -194,7 +194,8 @@ func TestCheckWithoutItsBlock(t *testing.T) {
 	for line, isCheck := range map[string]bool{
 		`"http": "http://localhost"`: true, `"tcp": "localhost:1"`: true, `"udp": "localhost:1"`: true, `"GRPC": "localhost:1"`: true,
 		`"h2ping": "localhost:1"`: true, `"args": ["true"]`: true, `"script": "true"`: true, `"os_service": "db"`: true,
-		`"TTL": "9s"`: true, `"interval": "9s"`: true, `"alias_service": "b"`: true, `"AliasNode": "b"`: true, `"ttl": 30`: true, `"tcp": 80`: true,
+		`"TTL": "9s"`: true, `"interval": "9s"`: true, `"alias_service": "b"`: true, `"AliasNode": "b"`: true,
+		`"ttl": 30`: true, `"tcp": 80`: true,
 		`"notes": "b"`: false, `"timeout": "9s"`: false, `"http": {"later": 1}`: false, `"ttl": null`: false, `"http": ""`: false,
 	} {
 		c, err := loadText(t, "a.json", `{"service": {"name": "a", `+line+`}}`)

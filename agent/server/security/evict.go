@@ -158,7 +158,8 @@ func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle
 
 // addEviction writes the goal for a request, unless the cluster has reached it already.
 func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) error {
-	if _, err := e.Certificates.LastUsableTime(); err != nil && !roster.HasName(e.cfg.State().EvictedNames(), req.Node) { // there are no certificates
+	isBeingEvicted := roster.HasName(e.cfg.State().EvictedNames(), req.Node)
+	if _, err := e.Certificates.LastUsableTime(); err != nil && !isBeingEvicted { // there are no certificates
 		if !e.refusesPlaintext() {
 			return errAcceptsAnybody
 		}

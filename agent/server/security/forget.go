@@ -69,9 +69,9 @@ func (e *Enforcer) announceLeave(node string) {
 // shows them as failed or left. It returns when ctx ends.
 func (e *Enforcer) forgetRevoked(ctx context.Context) {
 	for ctx.Err() == nil {
-		ws := state.NewWatchSet()
-		_, revoked := e.cfg.State().Revocations(ws)
-		recent := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool { return time.Since(r.Time) > forgetFor || e.cfg.State().HasRejoined(r) })
+		ws, s := state.NewWatchSet(), e.cfg.State()
+		_, revoked := s.Revocations(ws)
+		recent := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool { return time.Since(r.Time) > forgetFor || s.HasRejoined(r) })
 		if len(recent) == 0 {
 			ws.WatchCtx(ctx)
 			continue
