@@ -461,7 +461,7 @@ dns_config.max_stale d =87600h R
 	Any server may answer, unless its data is older than this.
 dns_config.use_cache b R &
 dns_config.cache_max_age d R
-	Clients answer from their cache, and ask the servers again once it is this old. Without servers, any age will do.
+	Clients answer from their cache, and ask the servers again once it is this old. If no server responds, they use the old data.
 	Default: "false", no limit
 
 # http
