@@ -8,7 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"lictor/agent/members"
 	"lictor/test/harness"
+	"lictor/test/harness/expect"
+	"lictor/tlsutil"
 )
 
 // Everything that a cluster in plaintext refuses works after the command that the refusals name.
@@ -73,6 +76,12 @@ func TestAdviceForAgentWithoutRole(t *testing.T) {
 	client.installs("tls cert create -client -domain=example")
 	client.restart()
 	client.writes()
+	expect.Eventually(t, "gossip to tell the server of the client's new certificate", func() bool {
+		list, _ := s.MemberList(false)
+		return slices.ContainsFunc(list, func(m harness.Member) bool {
+			return m.Name == client.Name && members.ParseTags(m.Tags).Encryption.Role == tlsutil.RoleNone.String()
+		})
+	})
 	s.admit("c2").Kill()
 	message := s.says("evict -yes c2", "so it would not get the new gossip key")
 	s.says(s.command(message, "secure")+" -yes", "trict")
