@@ -37,6 +37,9 @@ type absentee struct {
 	consul bool              // it does not announce its encryption
 	issued bool              // the cluster has issued its certificate
 	away   bool              // changes of the cluster must care
+
+	evicted   bool // a restore has brought its node back
+	successor bool // it has the name of a machine that was evicted before it joined
 }
 
 // hasRow reports whether the roster has the absentee. The others show their certificates in gossip.
@@ -58,6 +61,10 @@ var absentees = map[string]absentee{
 	"a client in the catalog without a certificate":  {health: wire.HealthCritical, away: true},
 	"a client in the catalog that nobody has missed": {health: wire.HealthPassing, away: true},
 	"a server in the catalog without a certificate":  {server: true, health: wire.HealthCritical, away: true},
+
+	"an evicted client in the catalog":    {health: wire.HealthPassing, evicted: true},
+	"an evicted server in the catalog":    {server: true, health: wire.HealthCritical, evicted: true},
+	"a client's successor in the catalog": {health: wire.HealthCritical, successor: true, away: true},
 }
 
 // awayCluster is a strict cluster with an absentee. Its gossip also has the leader, the server s2 and the client web.
@@ -97,7 +104,14 @@ func startWithAbsentee(t *testing.T, who absentee, o servertest.Options) *awayCl
 		_, err := a.leader.Raft.Apply(t.Context(), fsm.Register, req)
 		must(t, err)
 	}
+	finishEviction := func() {
+		cutoff := wire.ACLCutoff{Index: a.leader.Raft.AppliedIndex(), Time: time.Now()}
+		a.note(state.FinishedEvictionChange("absentee", &wire.Eviction{Node: "absentee", Names: []string{"absentee"}, ACLCutoff: cutoff}))
+	}
 	register(&wire.RegisterRequest{Node: "external", Address: "10.0.0.9"}) // no agent, so never away
+	if who.successor {
+		finishEviction()
+	}
 	if who.health != "" {
 		req := &wire.RegisterRequest{
 			Node: "absentee", Address: "10.0.0.3", Check: &wire.HealthCheck{Node: "absentee", CheckID: wire.SerfHealth, Status: who.health},
@@ -109,6 +123,9 @@ func startWithAbsentee(t *testing.T, who absentee, o servertest.Options) *awayCl
 		if who.hasRow() {
 			a.note(state.RowChange(&wire.RosterRow{Key: "key-of-absentee", Node: "absentee", CertName: "absentee", Server: who.server}))
 		}
+	}
+	if who.evicted {
+		finishEviction()
 	}
 	return &awayCluster{a, who}
 }
@@ -225,7 +242,7 @@ var clusterChanges = map[string]clusterChange{
 		func(t *testing.T, c *awayCluster) {
 			var reply wire.RotateKeysReply
 			err := c.leader.Call(t.Context(), wire.MethodSecureRotateKeys, &wire.RotateKeysRequest{}, &reply)
-			switch serverLosesContact := c.server && !c.issued; {
+			switch serverLosesContact := c.server && c.away && !c.issued; {
 			case serverLosesContact:
 				c.wantMentioned(err, true)
 			case err != nil:
@@ -275,7 +292,7 @@ var clusterChanges = map[string]clusterChange{
 			defer expiry.Wait()
 			defer cancel()
 			expiry.Go(func() { c.leader.Security.ExpireCAs(ctx) })
-			if c.issued { // its certificate has expired, too
+			if c.issued || !c.away { // an issued certificate has expired, too
 				expect.Eventually(t, "the old CA is gone", func() bool { return c.cas() == 1 })
 				return
 			}
@@ -300,7 +317,8 @@ var clusterChanges = map[string]clusterChange{
 	}},
 	"evict the absentee": {wire.MethodAuthorityRevoke, nil, func(t *testing.T, c *awayCluster) {
 		reply := servertest.AnswerTo[wire.RevokeReply](t, c.leader.Methods, wire.MethodAuthorityRevoke, &wire.RevokeRequest{Node: "absentee"})
-		if r := c.leader.Raft.FSM.State().Revocation("absentee"); !reply.Known || r.Server != c.server {
+		hasCAKey := c.server && !c.evicted
+		if r := c.leader.Raft.FSM.State().Revocation("absentee"); !reply.Known || r.Server != hasCAKey {
 			t.Errorf("%+v, %+v", reply, r) // the eviction of a server must replace the CA
 		}
 	}},
