@@ -37,9 +37,6 @@ type absentee struct {
 	consul bool              // it does not announce its encryption
 	issued bool              // the cluster has issued its certificate
 	away   bool              // changes of the cluster must care
-
-	evicted   bool // a restore has brought its node back
-	successor bool // it has the name of a machine that was evicted before it joined
 }
 
 // hasRow reports whether the roster has the absentee. The others show their certificates in gossip.
@@ -61,10 +58,6 @@ var absentees = map[string]absentee{
 	"a client in the catalog without a certificate":  {health: wire.HealthCritical, away: true},
 	"a client in the catalog that nobody has missed": {health: wire.HealthPassing, away: true},
 	"a server in the catalog without a certificate":  {server: true, health: wire.HealthCritical, away: true},
-
-	"an evicted client in the catalog":    {health: wire.HealthPassing, evicted: true},
-	"an evicted server in the catalog":    {server: true, health: wire.HealthCritical, evicted: true},
-	"a client's successor in the catalog": {health: wire.HealthCritical, successor: true, away: true},
 }
 
 // awayCluster is a strict cluster with an absentee. Its gossip also has the leader, the server s2 and the client web.
@@ -104,14 +97,7 @@ func startWithAbsentee(t *testing.T, who absentee, o servertest.Options) *awayCl
 		_, err := a.leader.Raft.Apply(t.Context(), fsm.Register, req)
 		must(t, err)
 	}
-	finishEviction := func() {
-		cutoff := wire.ACLCutoff{Index: a.leader.Raft.AppliedIndex(), Time: time.Now()}
-		a.note(state.FinishedEvictionChange("absentee", &wire.Eviction{Node: "absentee", Names: []string{"absentee"}, ACLCutoff: cutoff}))
-	}
 	register(&wire.RegisterRequest{Node: "external", Address: "10.0.0.9"}) // no agent, so never away
-	if who.successor {
-		finishEviction()
-	}
 	if who.health != "" {
 		req := &wire.RegisterRequest{
 			Node: "absentee", Address: "10.0.0.3", Check: &wire.HealthCheck{Node: "absentee", CheckID: wire.SerfHealth, Status: who.health},
@@ -123,9 +109,6 @@ func startWithAbsentee(t *testing.T, who absentee, o servertest.Options) *awayCl
 		if who.hasRow() {
 			a.note(state.RowChange(&wire.RosterRow{Key: "key-of-absentee", Node: "absentee", CertName: "absentee", Server: who.server}))
 		}
-	}
-	if who.evicted {
-		finishEviction()
 	}
 	return &awayCluster{a, who}
 }
@@ -242,7 +225,7 @@ var clusterChanges = map[string]clusterChange{
 		func(t *testing.T, c *awayCluster) {
 			var reply wire.RotateKeysReply
 			err := c.leader.Call(t.Context(), wire.MethodSecureRotateKeys, &wire.RotateKeysRequest{}, &reply)
-			switch serverLosesContact := c.server && c.away && !c.issued; {
+			switch serverLosesContact := c.server && !c.issued; {
 			case serverLosesContact:
 				c.wantMentioned(err, true)
 			case err != nil:
@@ -292,7 +275,7 @@ var clusterChanges = map[string]clusterChange{
 			defer expiry.Wait()
 			defer cancel()
 			expiry.Go(func() { c.leader.Security.ExpireCAs(ctx) })
-			if c.issued || !c.away { // an issued certificate has expired, too
+			if c.issued { // its certificate has expired, too
 				expect.Eventually(t, "the old CA is gone", func() bool { return c.cas() == 1 })
 				return
 			}
@@ -317,8 +300,7 @@ var clusterChanges = map[string]clusterChange{
 	}},
 	"evict the absentee": {wire.MethodAuthorityRevoke, nil, func(t *testing.T, c *awayCluster) {
 		reply := servertest.AnswerTo[wire.RevokeReply](t, c.leader.Methods, wire.MethodAuthorityRevoke, &wire.RevokeRequest{Node: "absentee"})
-		hasCAKey := c.server && !c.evicted
-		if r := c.leader.Raft.FSM.State().Revocation("absentee"); !reply.Known || r.Server != hasCAKey {
+		if r := c.leader.Raft.FSM.State().Revocation("absentee"); !reply.Known || r.Server != c.server {
 			t.Errorf("%+v, %+v", reply, r) // the eviction of a server must replace the CA
 		}
 	}},

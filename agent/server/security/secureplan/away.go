@@ -21,7 +21,7 @@ import (
 // Members returns the members of this datacenter. The list includes these agents as failed members:
 //
 //   - each lost server, which is one that is gone without having left (see state.Lost);
-//   - each agent that is in the catalog, but not in this server's gossip, unless it was evicted.
+//   - each agent that is in the catalog, but not in this server's gossip.
 //
 // "lictor force-leave" removes both kinds.
 func (s *Store) Members() []serf.Member {
@@ -54,7 +54,7 @@ func (s *Store) unlistedAgents(nodes []*wire.Node, list []serf.Member) (agents [
 			continue
 		}
 		isAgent := len(store.ChecksWithID(n.Node, wire.SerfHealth)) > 0 // other nodes were registered by hand
-		if !isAgent || s.wasEvicted(n) || s.cfg.IsInvited(store.RosterRow(wire.InvitationKey(n.Node)), plan) {
+		if !isAgent || s.cfg.IsInvited(store.RosterRow(wire.InvitationKey(n.Node)), plan) {
 			continue
 		}
 		tags := map[string]string{"role": members.RoleClient, "dc": s.cfg.Datacenter, "id": n.ID}
@@ -64,13 +64,6 @@ func (s *Store) unlistedAgents(nodes []*wire.Node, list []serf.Member) (agents [
 		agents = append(agents, serf.Member{Name: n.Node, Status: serf.StatusFailed, Tags: tags})
 	}
 	return agents
-}
-
-// wasEvicted reports whether a node is that of an evicted machine, which a restore has brought back into the catalog. The node of a later
-// machine with the same name is newer than the eviction.
-func (s *Store) wasEvicted(n *wire.Node) bool {
-	eviction := s.cfg.State().FinishedEviction(n.Node)
-	return eviction != nil && n.CreateIndex <= eviction.ACLCutoff.Index
 }
 
 // placeholder returns a member entry for a lost server that gossip has forgotten. The server's encryption tag is lost too, so
