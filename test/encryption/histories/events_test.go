@@ -121,6 +121,9 @@ func (h *history) saveSnapshot(server *machine) {
 func (h *history) restoreSnapshot(server *machine) {
 	h.record("restore %s on %s", h.snapshot, server.Name)
 	h.operate(server, "snapshot restore", h.snapshot)
+	for _, m := range h.evicted {
+		m.theft.restored = true
+	}
 	if h.oneIn(2) {
 		h.snapshot = ""
 	}

@@ -19,6 +19,7 @@ type theft struct {
 	certificate *tls.Certificate // nil if the machine had none on its disk
 	promisedAt  int              // history.moment when evict exited with 0; until then, it is 0 and the thief may have access
 	undone      bool             // a recovery has undone an eviction of the machine
+	restored    bool             // a later restore may have brought its node back into the catalog
 }
 
 // steal takes a victim from the honest members. It returns a machine with the victim's name, settings and a copy of its files. That
