@@ -7,7 +7,7 @@ set -eu
 
 programs=$(mktemp -d)
 trap 'rm -rf "$programs"' EXIT
-for program in go make sh awk basename cat chmod cmp cp cut date dd df diff dirname echo env expr false find getconf grep gzip head id kill \
+for program in go make sh awk basename cat chmod chown cmp cp cut date dd df diff dirname echo env expr false find getconf grep gzip head id kill \
 	ln ls mkdir mkfifo mktemp mv nohup od printf pwd rm rmdir sed sleep sort tail tar tee test touch tr true uname uniq wc xargs; do
 	if path=$(type -P "$program"); then ln -s "$path" "$programs/"; fi
 done
