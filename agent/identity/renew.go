@@ -174,7 +174,7 @@ func (k *Keeper) useRenewed(m *wire.Membership) error {
 		if err := k.cfg.UpdateTLS(); err != nil {
 			return err
 		}
-		ApplyStoredRevocations(k.cfg.Settings(), k.cfg.TLS, k.log)
+		k.revoked.applyStored(k)
 		return nil
 	})
 	if clockWarning := enroll.ClockWarning(m.Time, time.Now()); err == nil && clockWarning != "" {

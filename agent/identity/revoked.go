@@ -10,6 +10,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/identity/authority"
+	"lictor/agent/identity/enroll"
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -23,14 +25,15 @@ import (
 type revocations struct {
 	mu              sync.Mutex // guards the fields below
 	listFingerprint string     // "" before the first list
-	nodes           []string
+	list            []*wire.Revocation
+	changedAt       time.Time // when the agent got list
 	lastEviction    time.Time // when CheckEviction last accepted an event
 }
 
 func (r *revocations) has(node string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.ContainsFunc(r.nodes, func(name string) bool { return wire.SameName(name, node) })
+	return slices.ContainsFunc(r.list, func(revoked *wire.Revocation) bool { return wire.SameName(revoked.Node, node) })
 }
 
 func (r *revocations) fingerprint() string {
@@ -53,40 +56,60 @@ func (k *Keeper) serverAddrs(dc string) []string {
 }
 
 // applyList makes a client agent refuse the certificates that reply lists as revoked, and closes their connections. It does nothing on
-// a server, which has the revocations in its Raft state.
-func (r *revocations) applyList(k *Keeper, reply *wire.SecurePlanReply) {
+// a server, which has the revocations in its Raft state. mustAskAgain means that the agent has kept its list, because the server may lag.
+func (r *revocations) applyList(k *Keeper, reply *wire.SecurePlanReply) (mustAskAgain bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	list := reply.Revoked
-	self, fingerprint := k.cfg.Settings().Self, authority.RevocationsFingerprint(list)
-	if k.cfg.Server != nil || reply.SameRevoked || fingerprint == r.listFingerprint {
-		return
+	list, self := reply.Revoked, k.cfg.Settings().Self
+	if k.cfg.Server != nil || reply.SameRevoked || authority.RevocationsFingerprint(list) == r.listFingerprint {
+		return false
 	}
-	var stored []*wire.Revocation
-	if k.isMember() {
-		stored, _ = self.Revoked() // a damaged file is replaced
-		if !k.statements.get(self).AcceptsRevocations(list, stored) {
-			return
-		}
+	if roster.ServerMayLag(list, r.list, r.changedAt) {
+		return true
 	}
-	if isFirstList := r.listFingerprint == ""; isFirstList && len(list)+len(stored) == 0 { // saves a disk write in each start of an agent
-		r.listFingerprint = fingerprint
-		return
-	}
-	r.listFingerprint, r.nodes = fingerprint, nil
-	for _, revoked := range list {
-		r.nodes = append(r.nodes, revoked.Node)
+	hasRevocations := len(list)+len(r.list)+len(StoredRevocations(k.cfg.Settings())) > 0
+	if !hasRevocations { // saves a disk write in each start of an agent
+		r.use(k, list)
+		return false
 	}
 	// The file comes first, so that an agent which has refused a certificate also does so after a crash.
 	if k.isMember() { // other agents store nothing, and ask again after a restart
-		if err := self.SaveRevocations(list); err != nil {
+		verdict, err := self.TakeRevocations(k.statements.get(self), list)
+		if verdict != enroll.Accepted {
+			return verdict == enroll.Postponed
+		}
+		if err != nil {
 			k.log.Warn("could not write which certificates have been revoked; this agent may accept them for a moment after its next start",
 				"error", err)
 		}
 	}
-	k.cfg.TLS.RefuseRevoked(authority.Revoked(list, self.Datacenter, self.Domain))
+	r.use(k, list)
 	k.cfg.Conns.Recheck()
 	k.cfg.CloseRefused()
+	return false
+}
+
+// applyStored makes a client agent use the list that a renewal has left in its data directory.
+func (r *revocations) applyStored(k *Keeper) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	cfg := k.cfg.Settings()
+	if cfg.Self.Server || !cfg.usesClusterCertificate() {
+		return
+	}
+	if list, err := cfg.Self.Revoked(); err == nil && !roster.ServerMayLag(list, r.list, r.changedAt) {
+		r.use(k, list)
+	}
+}
+
+// use makes new connections refuse the certificates in list. The caller must hold r.mu.
+func (r *revocations) use(k *Keeper, list []*wire.Revocation) {
+	if fingerprint := authority.RevocationsFingerprint(list); fingerprint != r.listFingerprint {
+		r.listFingerprint, r.changedAt = fingerprint, time.Now()
+	}
+	r.list = list
+	self := k.cfg.Settings().Self
+	k.cfg.TLS.RefuseRevoked(authority.Revoked(list, self.Datacenter, self.Domain))
 }
 
 // Times of CheckEviction.

@@ -143,7 +143,7 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 	}
 	defer k.CheckNow()
 	w.index = 0
-	k.revoked.applyList(k, reply)
+	mustAskAgain := k.revoked.applyList(k, reply)
 	if w.serverMayLag(reply.Plan) {
 		reply.Plan = k.answers.plan()
 		k.answers.newest.Store(reply)
@@ -152,6 +152,9 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 	last := k.answers.newest.Swap(reply)
 	if last != nil && k.isUrgent(last, reply) {
 		k.interrupt()
+	}
+	if mustAskAgain {
+		return w.retry()
 	}
 	w.pause = 0
 	becameMember := member == nil && k.memberState() != nil                 // members get more in their answers

@@ -256,6 +256,11 @@ func (s *settings) setEncryption(m wire.MemberSettings, step wire.SecureStep) {
 // save writes the files of a member. s has the settings that are not in m. If the agent could not start with the certificate in m,
 // save returns an error and writes nothing.
 func (a Agent) save(m *wire.Membership, key []byte, s *settings) error {
+	return a.saveWith(m, key, s, func() error { return a.writeRevocations(m.Revoked) })
+}
+
+// saveWith is like save, but leaves the revocations to saveRevocations.
+func (a Agent) saveWith(m *wire.Membership, key []byte, s *settings, saveRevocations func() error) error {
 	a.Datacenter, a.Domain = m.Datacenter, m.Domain
 	if err := a.check(m, key); err != nil {
 		return err
@@ -272,10 +277,6 @@ func (a Agent) save(m *wire.Membership, key []byte, s *settings) error {
 	if err != nil {
 		return err
 	}
-	revoked, err := json.Marshal(m.Revoked)
-	if err != nil {
-		return err
-	}
 	// The agent must always trust the CA of its certificate, even after a crash between two writes. So save writes the old and the
 	// new CAs together, then the certificate, and then the new CAs alone.
 	roots := []byte(m.Roots)
@@ -289,7 +290,6 @@ func (a Agent) save(m *wire.Membership, key []byte, s *settings) error {
 		content []byte
 	}
 	list := []file{
-		{revokedName, revoked},
 		{keySinceName, []byte(m.GossipKeysSince.UTC().Format(time.RFC3339) + "\n")},
 		{rootsName, oldAndNewRoots},
 		{certName, slices.Concat([]byte(m.Certificate), key)},
@@ -298,6 +298,9 @@ func (a Agent) save(m *wire.Membership, key []byte, s *settings) error {
 		list = append(list, file{rootsName, roots})
 	}
 	if err := a.saveAccess(s.Access); err != nil {
+		return fmt.Errorf("write the membership: %w", err)
+	}
+	if err := saveRevocations(); err != nil {
 		return fmt.Errorf("write the membership: %w", err)
 	}
 	for _, f := range append(list, file{settingsName, text}) { // member.json comes last, because it makes the agent a member

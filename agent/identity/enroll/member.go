@@ -60,37 +60,6 @@ func (a Agent) KeySince() time.Time {
 	return since
 }
 
-// SaveRevocations keeps revocations for the next start of the agent.
-func (a Agent) SaveRevocations(list []*wire.Revocation) error {
-	text, err := json.Marshal(list)
-	if err != nil {
-		return err
-	}
-	return a.writeIfChanged(revokedName, text)
-}
-
-// Revoked returns the stored revocations.
-func (a Agent) Revoked() (list []*wire.Revocation, err error) {
-	b, err := os.ReadFile(a.path(revokedName))
-	if errors.Is(err, fs.ErrNotExist) { // an older version has written the membership
-		return nil, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &list)
-	}
-	return list, err
-}
-
-// revokedCheck returns a function that reports whether a stored revocation applies to a certificate. Renew checks the server's
-// certificate with it. A server that the operator has evicted may still run, and would give the agent the old CA and old revocations back.
-func (a Agent) revokedCheck() func(*x509.Certificate) bool {
-	list, err := a.Revoked()
-	if err != nil { // a damaged file must not stop the renewal that replaces it
-		list = nil
-	}
-	return authority.Revoked(list, a.Datacenter, a.Domain)
-}
-
 // RenewAt returns when to renew a certificate: between 50% and 60% of its lifetime. If that time has passed, for example after a power
 // failure, it returns a time within the first tenth of the remaining lifetime, so that the agents do not all renew at once. jitter is
 // a random number from 0 to 1.
@@ -222,10 +191,10 @@ func (a Agent) renew(
 		s.RetryJoin = retryJoin
 	}
 	keepHigherStep(m, s)
-	if revoked, _ := a.Revoked(); !cmp.Or(statementIn(m), a.Statement()).AcceptsRevocations(m.Revoked, revoked) { // a damaged file is replaced
-		m.Revoked = revoked
-	}
-	return m, a.save(m, key, s)
+	return m, a.saveWith(m, key, s, func() error {
+		_, err := a.TakeRevocations(cmp.Or(statementIn(m), a.Statement()), m.Revoked)
+		return err
+	})
 }
 
 // keepHigherStep makes sure that a renewal does not lower the agent's step of "lictor secure", because the answering server may lag.
