@@ -59,18 +59,27 @@ func signCA(parent *Pair, pub crypto.PublicKey, t *x509.Certificate) ([]byte, er
 // Trusts reports whether this agent accepts certificates from a CA for internal RPC: the CA is one of our CAs, or one of our
 // CAs has cross-signed it. ca is the certificate of the CA in PEM, followed by the certificates from CrossSign.
 func (c *Configurator) Trusts(ca []byte) bool {
+	m := c.state.Load().rpc
+	return trusts(ca, m.cas, m.pool, m.now())
+}
+
+// TrustsCA is like Configurator.Trusts, for an agent that has these CAs.
+func TrustsCA(ca []byte, cas []*x509.Certificate, now time.Time) bool {
+	return trusts(ca, cas, Pool(cas...), now)
+}
+
+func trusts(ca []byte, cas []*x509.Certificate, pool *x509.CertPool, now time.Time) bool {
 	certs, err := ParseCertificates(ca)
 	if err != nil {
 		return false
 	}
-	m := c.state.Load().rpc
 	caCert, crossCerts := certs[0], certs[1:]
-	if slices.ContainsFunc(m.cas, caCert.Equal) {
+	if slices.ContainsFunc(cas, caCert.Equal) {
 		return true
 	}
-	return m.pool != nil && slices.ContainsFunc(crossCerts, func(cross *x509.Certificate) bool {
+	return pool != nil && slices.ContainsFunc(crossCerts, func(cross *x509.Certificate) bool {
 		hasKeyOfCA := bytes.Equal(cross.RawSubjectPublicKeyInfo, caCert.RawSubjectPublicKeyInfo)
-		return hasKeyOfCA && verifyCerts(cross, crossCerts, m.pool, m.now(), x509.ExtKeyUsageAny) == nil
+		return hasKeyOfCA && verifyCerts(cross, crossCerts, pool, now, x509.ExtKeyUsageAny) == nil
 	})
 }
 

@@ -87,11 +87,8 @@ func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	storedCA, err := tlsutil.ParseCertificates([]byte(root.RootCert))
-	if err != nil {
-		return false, err
-	}
-	if !slices.ContainsFunc(trustedCAs, storedCA[0].Equal) {
+	// A cross-signature is enough: a server gets the key of a new CA before the CA is among those that it trusts.
+	if !tlsutil.TrustsCA(root.Bundle(), trustedCAs, time.Now()) {
 		return false, nil // the cluster uses another CA
 	}
 	oldCerts, err := a.readCertificates(certName)

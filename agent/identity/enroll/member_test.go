@@ -3,6 +3,7 @@ package enroll_test
 import (
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -50,6 +51,64 @@ func TestIssueSelfKeepsRevocations(t *testing.T) {
 				isRevoked := authority.Revoked([]*wire.Revocation{{Node: "s1", Time: revokedAt}}, "dc1", "consul")
 				if got := isRevoked(certs[0]); got != row.wantRevoked {
 					t.Errorf("revoked: %t, want %t", got, row.wantRevoked)
+				}
+			})
+		})
+	}
+}
+
+// A server may stop at any point of a change of the CA, and stay off until its certificate has expired. The others may need it for a quorum.
+func TestIssueSelfDuringAChangeOfTheCA(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		key, trusted string // the CA whose key the server has, and the CAs that it trusts
+		wantIssued   bool
+	}{
+		"it has neither the key nor the CA": {"first", "first", true},
+		"it has only the new key":           {"second", "first", true},
+		"it has only the key after that":    {"third", "first", true},
+		"it has only the new CA":            {"first", "first second", true},
+		"it has both":                       {"second", "first second", true},
+		"the old CA is dropped":             {"second", "second", true},
+		"its key is of a dropped CA":        {"second", "third", false},
+		"its key is of another cluster":     {"other", "first", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				a := enroll.Agent{DataDir: t.TempDir(), Node: "s1", Server: true, Datacenter: "dc1", Domain: "consul"}
+				must(t, a.CreateCluster(enroll.ClusterOptions{GossipKey: gossipKey, Lifetime: time.Hour}))
+				roots, keys, ca := map[string]*wire.CARoot{}, map[string][]byte{}, authority.New(a.DataDir, "")
+				for _, step := range []struct {
+					name    string
+					prepare func() (*wire.CARoot, error)
+				}{
+					{"first", ca.Root},
+					{"second", func() (*wire.CARoot, error) { return ca.PrepareSuccessor(roots["first"]) }},
+					{"third", func() (*wire.CARoot, error) { return ca.PrepareSuccessor(roots["second"]) }},
+					{"other", func() (*wire.CARoot, error) { return ca.PrepareUnsigned(roots["third"]) }},
+				} {
+					time.Sleep(time.Minute)
+					root, err := step.prepare()
+					must(t, err)
+					roots[step.name] = root
+					keys[step.name], err = ca.Export(root.ID)
+					must(t, err)
+				}
+				must(t, ca.Adopt(roots[row.key].ID, keys[row.key]))
+				var trusted []byte
+				for name := range strings.FieldsSeq(row.trusted) {
+					trusted = append(trusted, roots[name].RootCert...)
+				}
+				must(t, os.WriteFile(a.CAsFile(), trusted, tlsutil.KeyMode))
+
+				time.Sleep(40 * 24 * time.Hour)
+				if issued, err := a.IssueSelf(time.Hour); issued != row.wantIssued || err != nil {
+					t.Fatalf("issued: %t, %v", issued, err)
+				}
+				files := tlsutil.Stanza{CAFile: a.CAsFile(), CertFile: a.CertFile(), KeyFile: a.CertFile(), VerifyIncoming: true, VerifyOutgoing: true}
+				_, err := tlsutil.Check(tlsutil.Config{InternalRPC: files, Datacenter: "dc1", Domain: "consul", Server: true}, time.Now())
+				if row.wantIssued && (err != nil || files.HasForeignCert()) {
+					t.Errorf("the server cannot use its certificate: %v", err)
 				}
 			})
 		})
