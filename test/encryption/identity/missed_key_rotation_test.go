@@ -17,10 +17,14 @@ func TestAgentThatMissedAKeyRotation(t *testing.T) {
 	s1.Set(harness.QuickProbes)
 	harness.Must(t, s1.Start("-authority"))
 	harness.AwaitLeader(t, s1)
-	s2, client := c.AddServer("s2"), c.AddClient("c1")
-	harness.Must(t, s2.Start("-join-token="+harness.JoinToken(t, c, s1, "-server")))
+	s2, s3, client := c.AddServer("s2"), c.AddServer("s3"), c.AddClient("c1")
+	for _, server := range []*harness.Agent{s2, s3} {
+		server.Set(harness.QuickProbes)
+		harness.Must(t, server.Start("-join-token="+harness.JoinToken(t, c, s1, "-server")))
+	}
 	harness.Must(t, client.Start("-join-token="+harness.JoinToken(t, c, s1)))
 	harness.Must(t, c.WaitMembers())
+	harness.AwaitVoters(t, s1, 3) // a change of the key counts only if a majority of the voters has made it
 
 	late := []*harness.Agent{client, s2}
 	for _, a := range late {
@@ -30,7 +34,7 @@ func TestAgentThatMissedAKeyRotation(t *testing.T) {
 		harness.Await(t, "s1 to notice who is off", func() error {
 			members, err := s1.Members(wan)
 			for name, status := range members {
-				if (status == "alive") != strings.HasPrefix(name, "s1") {
+				if isOff := name == "c1" || strings.HasPrefix(name, "s2"); (status == "alive") == isOff {
 					err = fmt.Errorf("%s is %s", name, status)
 				}
 			}
