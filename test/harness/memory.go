@@ -9,10 +9,11 @@ import (
 	"lictor/test/harness/launch"
 )
 
-// PeakMemory returns the most resident memory that an agent has had, in bytes. It returns 0 on other systems than Linux.
+// PeakMemory returns the most resident memory that an agent has had, in bytes. It returns 0 on other systems than Linux, and under the race
+// detector, which takes several times the agent's own memory.
 func PeakMemory(t testing.TB, a *Agent) (bytes int64) {
 	t.Helper()
-	if runtime.GOOS != "linux" {
+	if runtime.GOOS != "linux" || Race {
 		return 0
 	}
 	bytes, err := launch.Memory(a.Pid(), "VmHWM")
