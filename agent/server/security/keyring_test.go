@@ -13,6 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/identity/roster"
 	"lictor/agent/server/servertest"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -63,6 +66,56 @@ func TestKeyringLocalOnly(t *testing.T) {
 	err := e.Call(t.Context(), wire.MethodInternalKeyringOperation, &wire.KeyringRequest{Operation: wire.KeyringList, LocalOnly: true}, &r)
 	if err != nil || len(r.Responses) != 1 || r.Responses[0].WAN {
 		t.Errorf("%+v, %v", r.Responses, err)
+	}
+}
+
+// The key of the trust statement would come back if a minority of the servers removed it. Any other removal needs no quorum, as in Consul.
+func TestMinorityKeepsKeyOfStatement(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		alive, servers int
+		statedKey      []byte // nil in a cluster without trust statements
+		isForwarded    bool
+		refusal        string
+	}{
+		"the only server":          {alive: 1, servers: 1, statedKey: keyA},
+		"two of three":             {alive: 2, servers: 3, statedKey: keyA},
+		"three of five":            {alive: 3, servers: 5, statedKey: keyA},
+		"one of two":               {alive: 1, servers: 2, statedKey: keyA, refusal: "only 1 of 2 servers"},
+		"one of three":             {alive: 1, servers: 3, statedKey: keyA, refusal: "only 1 of 3 servers"},
+		"two of five":              {alive: 2, servers: 5, statedKey: keyA, refusal: "only 2 of 5 servers"},
+		"from another datacenter":  {alive: 1, servers: 3, statedKey: keyA, isForwarded: true, refusal: "only 1 of 3 servers"},
+		"a key that was replaced":  {alive: 1, servers: 3, statedKey: keyB},
+		"without trust statements": {alive: 1, servers: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var statement *roster.Statement
+			if test.statedKey != nil {
+				statement = &roster.Statement{}
+				statement.GossipKey, statement.Servers = gossip.Fingerprint(test.statedKey), make([]wire.StatementServer, test.servers)
+			}
+			o := servertest.Options{Datacenter: "dc1", LAN: openPool(t, gossip.LAN), SeenStatement: func() *roster.Statement { return statement }}
+			for i := range test.servers {
+				node := "s" + strconv.Itoa(i)
+				m := servertest.ServerMember(node, node, netip.AddrPortFrom(newIP(), 8300).String())
+				if i >= test.alive {
+					m.Status = serf.StatusFailed
+				}
+				o.Members = append(o.Members, m)
+			}
+			e, _ := servertest.AloneWith(t, o)
+			run := func(op string, key []byte) error {
+				req := &wire.KeyringRequest{Operation: op, Key: base64.StdEncoding.EncodeToString(key), Forwarded: test.isForwarded}
+				return e.Call(t.Context(), wire.MethodInternalKeyringOperation, req, &wire.KeyringResponses{})
+			}
+			must(t, run(wire.KeyringInstall, keyB))
+			must(t, run(wire.KeyringUse, keyB))
+			wantError(t, run(wire.KeyringRemove, keyA), test.refusal)
+			if _, kept := o.LAN.Fingerprints(); (len(kept) > 0) != (test.refusal != "") {
+				t.Errorf("the keys besides the primary one are %v", kept)
+			}
+		})
 	}
 }
 

@@ -117,6 +117,9 @@ type Enforcer struct {
 
 // New returns an Enforcer, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Enforcer {
+	if cfg.SeenStatement == nil {
+		cfg.SeenStatement = func() *roster.Statement { return nil }
+	}
 	e := &Enforcer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
 	e.Certificates = certificates.New(certificates.Config{
 		Server: cfg.Server, LAN: cfg.LAN, RaftServers: e.raftServers, Access: cfg.Access, MayWriteNotes: cfg.MayWriteNotes,
@@ -127,7 +130,7 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 		IsInvited: e.isInvited, NamesWithRows: e.namesWithRows,
 	}, calls)
 	e.Keys = gossipkeys.New(gossipkeys.Config{
-		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan,
+		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan, SeenStatement: cfg.SeenStatement,
 		RefusesPlaintext: e.refusesPlaintext, ServersRefusingCA: e.serversRefusingCA, RotateEvery: cfg.RotateKeysEvery, Encryption: cfg.Encryption,
 		Statement: func(ctx context.Context) (*roster.Statement, error) { return e.Statements.Current(ctx) },
 		AwaitRemoteStatement: func(ctx context.Context, dc string, number uint64) (bool, error) {

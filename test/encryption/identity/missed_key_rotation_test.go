@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"lictor/agent/identity/enroll"
 	"lictor/test/harness"
 )
 
@@ -27,30 +28,9 @@ func TestAgentThatMissedAKeyRotation(t *testing.T) {
 	harness.AwaitVoters(t, s1, 3) // a change of the key counts only if a majority of the voters has made it
 
 	late := []*harness.Agent{client, s2}
-	for _, a := range late {
-		a.Kill()
-	}
-	for _, wan := range []bool{false, true} { // otherwise the commands wait for their answers
-		harness.Await(t, "s1 to notice who is off", func() error {
-			members, err := s1.Members(wan)
-			for name, status := range members {
-				if isOff := name == "c1" || strings.HasPrefix(name, "s2"); (status == "alive") == isOff {
-					err = fmt.Errorf("%s is %s", name, status)
-				}
-			}
-			return err
-		})
-	}
-	ring, err := s1.Keyring("local")
-	harness.Must(t, err)
-	old := strings.Trim(ring, `[]"`)
-	for _, step := range []string{"-install=" + harness.OtherGossipKey, "-use=" + harness.OtherGossipKey, "-remove=" + old} {
-		r, err := s1.CLI(c.Dir, "keyring", step)
-		harness.Must(t, err)
-		if r.Code != 0 {
-			t.Fatalf("keyring %s: %s", strings.SplitN(step, "=", 2)[0], r.Stderr)
-		}
-	}
+	killAndAwaitFailure(t, s1, late...)
+	old := onlyGossipKey(t, s1)
+	harness.Must(t, rotateByHand(c, s1, old))
 	for _, a := range late {
 		harness.Must(t, a.Start())
 	}
@@ -63,4 +43,84 @@ func TestAgentThatMissedAKeyRotation(t *testing.T) {
 			t.Errorf("%s has other keys than the cluster", a.Name)
 		}
 	}
+}
+
+// A rotation by hand fails while the majority of the servers is down, and succeeds when the operator follows the advice.
+func TestKeyRotationByHandWithoutQuorum(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	c := harness.NewChecked(t)
+	s1 := c.AddServer("s1")
+	s1.Set(harness.QuickProbes)
+	harness.Must(t, s1.Start("-authority"))
+	harness.AwaitLeader(t, s1)
+	s2 := c.AddServer("s2")
+	harness.Must(t, s2.Start("-join-token="+harness.JoinToken(t, c, s1, "-server")))
+	harness.AwaitVoters(t, s1, 2)
+	harness.Await(t, "a trust statement with both servers", func() error {
+		if addrs := (enroll.Agent{DataDir: s1.DataDir()}).Statement().Addrs(); len(addrs) != 2 {
+			return fmt.Errorf("it has %v", addrs)
+		}
+		return nil
+	})
+
+	killAndAwaitFailure(t, s1, s2)
+	old := onlyGossipKey(t, s1)
+	if err := rotateByHand(c, s1, old); err == nil || !strings.Contains(err.Error(), "Start them, and repeat lictor keyring -install") {
+		t.Fatalf("the rotation without a majority: %v", err)
+	}
+	harness.Must(t, s2.Start())
+	harness.Must(t, c.WaitMembers())
+	harness.AwaitLeader(t, s2)
+	harness.Await(t, "the repeated rotation", func() error { return rotateByHand(c, s1, old) })
+	for _, a := range []*harness.Agent{s1, s2} {
+		if onlyGossipKey(t, a) != harness.OtherGossipKey {
+			t.Errorf("%s does not use the new key", a.Name)
+		}
+	}
+}
+
+// killAndAwaitFailure kills agents, and waits until a server has noticed that. Until then, keyring commands would wait for their answers.
+func killAndAwaitFailure(t *testing.T, server *harness.Agent, agents ...*harness.Agent) {
+	t.Helper()
+	isOff := map[string]bool{}
+	for _, a := range agents {
+		a.Kill()
+		isOff[a.Name] = true
+	}
+	for _, wan := range []bool{false, true} {
+		harness.Await(t, server.Name+" to notice who is off", func() error {
+			members, err := server.Members(wan)
+			for name, status := range members {
+				if node, _, _ := strings.Cut(name, "."); (status == "alive") == isOff[node] {
+					err = fmt.Errorf("%s is %s", name, status)
+				}
+			}
+			return err
+		})
+	}
+}
+
+func onlyGossipKey(t *testing.T, a *harness.Agent) string {
+	t.Helper()
+	ring, err := a.Keyring("local")
+	harness.Must(t, err)
+	if strings.Contains(ring, ",") {
+		t.Fatalf("%s has several gossip keys", a.Name)
+	}
+	return strings.Trim(ring, `[]"`)
+}
+
+// rotateByHand replaces the old key with harness.OtherGossipKey. It stops at the first command that fails.
+func rotateByHand(c *harness.Cluster, a *harness.Agent, old string) error {
+	for _, step := range [][]string{{"-install", harness.OtherGossipKey}, {"-use", harness.OtherGossipKey}, {"-remove", old}} {
+		r, err := a.CLI(c.Dir, "keyring", step[0]+"="+step[1])
+		if err != nil {
+			return err
+		}
+		if r.Code != 0 {
+			return fmt.Errorf("keyring %s: %s", step[0], r.Stderr)
+		}
+	}
+	return nil
 }

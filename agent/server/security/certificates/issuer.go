@@ -62,7 +62,7 @@ type Settings struct {
 	// ManualCAs returns the CAs in this server's own configuration, in PEM. It returns nil if
 	// the server has its CAs from the cluster. The default is TLS.Roots.
 	ManualCAs func() []byte
-	// SeenStatement returns the trust statement that this server's agent follows, or nil. It may be nil.
+	// SeenStatement returns the trust statement that this server's agent follows, or nil.
 	SeenStatement func() *roster.Statement
 	// CertificateTTL is how long an issued certificate is valid; the default is 72h. A member may stay away for RenewExpiredFor, and an
 	// agent without a row can renew an expired certificate for that long; the default is 720h.
@@ -101,9 +101,6 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 	cfg.RenewExpiredFor = cmp.Or(cfg.RenewExpiredFor, renewExpiredFor)
 	if cfg.ManualCAs == nil && cfg.TLS != nil {
 		cfg.ManualCAs = cfg.TLS.Roots
-	}
-	if cfg.SeenStatement == nil {
-		cfg.SeenStatement = func() *roster.Statement { return nil }
 	}
 	if cfg.Authority != nil {
 		cfg.Authority.SetConsulCALookup(func(id string) string { return ConsulCAKeyPair(cfg.State(), id) })

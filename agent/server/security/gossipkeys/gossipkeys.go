@@ -39,6 +39,8 @@ type Config struct {
 	RotateEvery func() time.Duration
 	// Encryption asks the agents of this datacenter how they encrypt.
 	Encryption func(context.Context) ([]wire.EncryptionRow, error)
+	// SeenStatement returns the trust statement that this server's agent follows, or nil. It needs no leader.
+	SeenStatement func() *roster.Statement
 	// Statement and AwaitRemoteStatement are Current and AwaitRemote of statements.Publisher.
 	Statement            func(context.Context) (*roster.Statement, error)
 	AwaitRemoteStatement func(ctx context.Context, dc string, number uint64) (isLate bool, _ error)
