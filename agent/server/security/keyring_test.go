@@ -13,8 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/serf/serf"
-
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/servertest"
 	"lictor/gossip"
@@ -69,53 +67,56 @@ func TestKeyringLocalOnly(t *testing.T) {
 	}
 }
 
-// The key of the trust statement would come back if a minority of the servers removed it. Any other removal needs no quorum, as in Consul.
-func TestMinorityKeepsKeyOfStatement(t *testing.T) {
+// The key of the trust statement would come back if a minority of the servers removed it. Nothing else needs a leader, as in Consul.
+func TestKeyringWithoutLeader(t *testing.T) {
 	t.Parallel()
-	for name, test := range map[string]struct {
-		alive, servers int
-		statedKey      []byte // nil in a cluster without trust statements
-		isForwarded    bool
-		refusal        string
+	a := base64.StdEncoding.EncodeToString(keyA)
+	requests := map[string]struct {
+		wire.KeyringRequest
+		isForRemoval bool
 	}{
-		"the only server":          {alive: 1, servers: 1, statedKey: keyA},
-		"two of three":             {alive: 2, servers: 3, statedKey: keyA},
-		"three of five":            {alive: 3, servers: 5, statedKey: keyA},
-		"one of two":               {alive: 1, servers: 2, statedKey: keyA, refusal: "only 1 of 2 servers"},
-		"one of three":             {alive: 1, servers: 3, statedKey: keyA, refusal: "only 1 of 3 servers"},
-		"two of five":              {alive: 2, servers: 5, statedKey: keyA, refusal: "only 2 of 5 servers"},
-		"from another datacenter":  {alive: 1, servers: 3, statedKey: keyA, isForwarded: true, refusal: "only 1 of 3 servers"},
-		"a key that was replaced":  {alive: 1, servers: 3, statedKey: keyB},
-		"without trust statements": {alive: 1, servers: 3},
+		"list":                            {wire.KeyringRequest{Operation: wire.KeyringList}, false},
+		"install":                         {wire.KeyringRequest{Operation: wire.KeyringInstall, Key: a}, false},
+		"use":                             {wire.KeyringRequest{Operation: wire.KeyringUse, Key: a}, false},
+		"remove":                          {wire.KeyringRequest{Operation: wire.KeyringRemove, Key: a}, true},
+		"forwarded list":                  {wire.KeyringRequest{Operation: wire.KeyringList, Forwarded: true}, false},
+		"forwarded list before a removal": {wire.KeyringRequest{Operation: wire.KeyringList, Key: a, Forwarded: true}, true},
+		"forwarded remove":                {wire.KeyringRequest{Operation: wire.KeyringRemove, Key: a, Forwarded: true}, true},
+	}
+	statementWith := func(key []byte) *roster.Statement {
+		return &roster.Statement{Statement: wire.Statement{GossipKey: gossip.Fingerprint(key)}}
+	}
+	for name, cluster := range map[string]struct {
+		statement           *roster.Statement
+		hasLeader, keepsKey bool
+	}{
+		"the key of the statement": {statement: statementWith(keyA), keepsKey: true},
+		"the same with a leader":   {statement: statementWith(keyA), hasLeader: true},
+		"a key that was replaced":  {statement: statementWith(keyB)},
+		"no trust statements":      {},
 	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			var statement *roster.Statement
-			if test.statedKey != nil {
-				statement = &roster.Statement{}
-				statement.GossipKey, statement.Servers = gossip.Fingerprint(test.statedKey), make([]wire.StatementServer, test.servers)
-			}
-			o := servertest.Options{Datacenter: "dc1", LAN: openPool(t, gossip.LAN), SeenStatement: func() *roster.Statement { return statement }}
-			for i := range test.servers {
-				node := "s" + strconv.Itoa(i)
-				m := servertest.ServerMember(node, node, netip.AddrPortFrom(newIP(), 8300).String())
-				if i >= test.alive {
-					m.Status = serf.StatusFailed
+		for operation, req := range requests {
+			t.Run(name+"/"+operation, func(t *testing.T) {
+				t.Parallel()
+				lan := openPool(t, gossip.LAN)
+				must(t, lan.InstallKey(keyB))
+				must(t, lan.UseKey(keyB))
+				seen := func() *roster.Statement { return cluster.statement }
+				e, raft := servertest.AloneWith(t, servertest.Options{Datacenter: "dc1", LAN: lan, SeenStatement: seen})
+				if !cluster.hasLeader {
+					raft.Cluster.Lead(nil)
 				}
-				o.Members = append(o.Members, m)
-			}
-			e, _ := servertest.AloneWith(t, o)
-			run := func(op string, key []byte) error {
-				req := &wire.KeyringRequest{Operation: op, Key: base64.StdEncoding.EncodeToString(key), Forwarded: test.isForwarded}
-				return e.Call(t.Context(), wire.MethodInternalKeyringOperation, req, &wire.KeyringResponses{})
-			}
-			must(t, run(wire.KeyringInstall, keyB))
-			must(t, run(wire.KeyringUse, keyB))
-			wantError(t, run(wire.KeyringRemove, keyA), test.refusal)
-			if _, kept := o.LAN.Fingerprints(); (len(kept) > 0) != (test.refusal != "") {
-				t.Errorf("the keys besides the primary one are %v", kept)
-			}
-		})
+				refusal := ""
+				if cluster.keepsKey && req.isForRemoval {
+					refusal = "while dc1 has no leader"
+				}
+				wantError(t, e.Call(t.Context(), wire.MethodInternalKeyringOperation, &req.KeyringRequest, &wire.KeyringResponses{}), refusal)
+				wantRemoved := req.Operation == wire.KeyringRemove && refusal == ""
+				if _, others := lan.Fingerprints(); (len(others) == 0) != wantRemoved {
+					t.Errorf("the keys besides the primary one are %v", others)
+				}
+			})
+		}
 	}
 }
 

@@ -65,12 +65,18 @@ func TestKeyRotationByHandWithoutQuorum(t *testing.T) {
 	})
 
 	killAndAwaitFailure(t, s1, s2)
+	harness.Await(t, "s1 to step down", func() error {
+		if leader, err := s1.Get("/v1/status/leader"); strings.TrimSpace(string(leader)) != `""` {
+			return fmt.Errorf("the leader is %s, %v", leader, err)
+		}
+		return nil
+	})
 	old := onlyGossipKey(t, s1)
-	if err := rotateByHand(c, s1, old); err == nil || !strings.Contains(err.Error(), "Start them, and repeat lictor keyring -install") {
+	if err := rotateByHand(c, s1, old); err == nil || !strings.Contains(err.Error(), "Restore the quorum, and repeat") {
 		t.Fatalf("the rotation without a majority: %v", err)
 	}
 	harness.Must(t, s2.Start())
-	harness.Must(t, c.WaitMembers())
+	awaitOnlyOff(t, s1, nil)
 	harness.AwaitLeader(t, s2)
 	harness.Await(t, "the repeated rotation", func() error { return rotateByHand(c, s1, old) })
 	for _, a := range []*harness.Agent{s1, s2} {
@@ -88,6 +94,12 @@ func killAndAwaitFailure(t *testing.T, server *harness.Agent, agents ...*harness
 		a.Kill()
 		isOff[a.Name] = true
 	}
+	awaitOnlyOff(t, server, isOff)
+}
+
+// awaitOnlyOff waits until both pools of a server show exactly the other nodes as alive.
+func awaitOnlyOff(t *testing.T, server *harness.Agent, isOff map[string]bool) {
+	t.Helper()
 	for _, wan := range []bool{false, true} {
 		harness.Await(t, server.Name+" to notice who is off", func() error {
 			members, err := server.Members(wan)
@@ -105,7 +117,9 @@ func onlyGossipKey(t *testing.T, a *harness.Agent) string {
 	t.Helper()
 	ring, err := a.Keyring("local")
 	harness.Must(t, err)
-	if strings.Contains(ring, ",") {
+	wanRing, err := a.Keyring("remote")
+	harness.Must(t, err)
+	if strings.Contains(ring, ",") || wanRing != ring {
 		t.Fatalf("%s has several gossip keys", a.Name)
 	}
 	return strings.Trim(ring, `[]"`)

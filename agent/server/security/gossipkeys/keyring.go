@@ -130,7 +130,8 @@ func (k *Manager) keyring(ctx context.Context, req *wire.KeyringRequest, reply *
 			return err
 		}
 	}
-	if req.Operation == wire.KeyringRemove {
+	precedesRemoval := req.Operation == wire.KeyringList && req.Forwarded && req.Key != "" // see run
+	if req.Operation == wire.KeyringRemove || precedesRemoval {
 		if err := k.checkRemovalLasts(req.Key); err != nil {
 			return err
 		}
@@ -140,24 +141,17 @@ func (k *Manager) keyring(ctx context.Context, req *wire.KeyringRequest, reply *
 }
 
 // checkRemovalLasts returns an error if the agents would fetch a key again after its removal. They return to the key of the trust
-// statement, and only a majority of the servers can replace that key.
+// statement, and only a leader can publish a statement with another key.
 func (k *Manager) checkRemovalLasts(key string) error {
 	statement := k.cfg.SeenStatement()
 	if statement == nil || statement.GossipKey != gossip.KeyName(key) {
 		return nil
 	}
-	alive := 0
-	for _, server := range members.Servers(k.cfg.ServerMembers()) {
-		if server.Alive() {
-			alive++
-		}
-	}
-	if alive >= statement.Majority() {
+	if leader, _ := k.cfg.Consensus.Leader(); leader != "" {
 		return nil
 	}
-	return fmt.Errorf("the key was not removed in %s: only %d of %d servers %s alive, and the others would bring the key back. "+
-		"Start them, and repeat lictor keyring -install, -use and -remove",
-		k.cfg.Datacenter, alive, len(statement.Servers), plural.Pick(alive, "is", "are"))
+	return fmt.Errorf("the key cannot be removed while %s has no leader, because the missing servers would bring it back. "+
+		"Restore the quorum, and repeat lictor keyring -install, -use and -remove", k.cfg.Datacenter)
 }
 
 // requireEverywhere returns an error if a datacenter that shares the gossip keys denies the token this access to them.
