@@ -85,7 +85,14 @@ func TestAdviceForRestoreByConsul(t *testing.T) {
 		return r.Stderr
 	}
 	snapshot("save")
-	if _, err := m.client.Get("/v1/snapshot/backups"); err == nil || !strings.Contains(err.Error(), "run lictor takeover to its end first") {
+	// A Consul server sometimes resets the connection before its refusal of a snapshot request arrives, also at other Consul agents.
+	harness.Await(t, "an answer from Consul", func() error {
+		if _, err = m.client.Get("/v1/snapshot/backups"); strings.Contains(fmt.Sprint(err), syscall.ECONNRESET.Error()) {
+			return err
+		}
+		return nil
+	})
+	if err == nil || !strings.Contains(err.Error(), "run lictor takeover to its end first") {
 		t.Errorf("the list of backups: %v", err)
 	}
 	begin := func() {
