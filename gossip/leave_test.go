@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
@@ -100,6 +101,8 @@ func TestLeaveIsAnnouncedOnce(t *testing.T) {
 					back := open(t, leaver.cfg)
 					join(t, back, pools[0])
 					time.Sleep(2 * announceJoinWindow) // of the fake clock
+					// Gossip that is due at this moment could bring the join to the others before the stale leave.
+					synctest.Wait()
 					const joinedAt = 1000
 					back.memberlistConfig.Delegate.NotifyMsg(message(serfJoin, joinIntent{joinedAt, name}))
 					for _, p := range others {
