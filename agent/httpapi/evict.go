@@ -16,7 +16,7 @@ type Eviction struct {
 	GossipKey  *KeyRotation
 	Removed    bool // the machine was removed from the member list and the catalog
 	Tokens     int  // the number of deleted ACL tokens of this node
-	TokensLeft int  // the number of its tokens that only the primary datacenter can delete
+	TokensLeft int  // the number of its tokens that the operator must delete
 	KnowsAll   bool // the machine was a server, and may know the secrets of tokens that are still valid
 	Datacenter string
 

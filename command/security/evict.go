@@ -182,7 +182,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 	if e.TokensLeft > 0 {
 		complete = false
 		lines = append(lines,
-			fmt.Sprintf("The primary datacenter still has %s for this node. Find and delete %s there: "+
+			fmt.Sprintf("The cluster still has %s for this node. Find and delete %s, in the primary datacenter unless the token is local: "+
 				"%s acl token list, %s acl token delete",
 				plural.Count(e.TokensLeft, "valid token"), plural.Pick(e.TokensLeft, "it", "them"), cli.Program, cli.Program))
 	}

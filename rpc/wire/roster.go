@@ -214,8 +214,8 @@ type Eviction struct {
 	NewKey     string // the fingerprint of the gossip key that the leader has made
 	KeyChanged bool   // the agents use only NewKey
 
-	// LeftOpen means that the eviction has finished with a way in that only an operator can close. SharedTokens are the accessor IDs of the
-	// agent tokens among those.
+	// LeftOpen means that a finished eviction may have a way in that only an operator can close, so the leader keeps checking it.
+	// SharedTokens are the accessor IDs of the agent tokens among those.
 	LeftOpen     bool     `json:",omitempty"`
 	SharedTokens []string `json:",omitempty"`
 	// KeyHolders are the servers, of any datacenter, that may still have the old gossip key. TokenAdvice describes the ways in with ACL tokens

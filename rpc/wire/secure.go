@@ -306,8 +306,8 @@ type EvictReply struct {
 	Keys    *RotateKeysReply
 	Removed bool // the node was removed from the member list and the catalog
 	// Tokens is the number of access control tokens that were for this node, and are deleted. TokensLeft
-	// is the number of those that only the primary datacenter can delete. KnowsAll is true if the machine
-	// was a server, and may know the secrets of tokens that are still valid.
+	// is the number of those that are still valid: only the primary datacenter can delete them, or a restore has brought
+	// them back. KnowsAll is true if the machine was a server, and may know the secrets of tokens that are still valid.
 	Tokens, TokensLeft int
 	KnowsAll           bool
 	// OldTokenCount is the number of those tokens, once the eviction has finished. OldTokens are the accessor IDs of the first hundred, the

@@ -156,9 +156,13 @@ func TestAdviceForRestoredTokensOfEvictedMachine(t *testing.T) {
 	const useToken = "acl token read -self -token=" + secret
 	message := s.says("snapshot restore -acl"+root+" before.snap", "these evicted machines may know them: c1.")
 	s.runs(useToken)
+	s.says("health"+root, "An evicted machine may still have a way in: c1")
+	s.says("evict -yes"+root+" c1", "The cluster still has 1 valid token for this node")
 	accessor := advised(t, s.runs(s.command(message, "acl token list")+root), `.*AccessorID: (\S+) .*c1 \(Datacenter: dc1`)
 	s.runs(s.command(message, "acl token delete") + root + " -accessor-id=" + accessor)
 	s.says(useToken, "ACL not found")
+	s.stopsSaying("health"+root, "may still have a way in")
+	s.runs("evict -yes" + root + " c1")
 }
 
 // The operator evicts a client of dc2 on a server of dc1.

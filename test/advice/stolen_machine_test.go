@@ -190,7 +190,7 @@ func TestAdviceForTokenOfEvictedMachine(t *testing.T) {
 	secondary.says("acl token list", advised(t, primary.runs("acl token create -node-identity=c1:dc2"), `AccessorID: (\S+)`))
 	secondary.killsAndSees(stolen)
 
-	const text = "The primary datacenter still has 1 valid token for this node"
+	const text = "The cluster still has 1 valid token for this node"
 	message := secondary.says("evict -yes c1", text)
 	list := primary.follows(message, "acl token list")
 	accessor := advised(t, list, `.*AccessorID: (\S+) .*c1 \(Datacenter: dc2`)

@@ -67,6 +67,7 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 		dropLegacyRules(m.saved.acl)
 	}
 	m.writeAccessControl(withACL, report)
+	m.reopenEvictions(report.Evicted, lastIndex)
 	m.writeMetadata(format1, lastIndex)
 	return report, m.out.end()
 }

@@ -46,6 +46,17 @@ func (m *merging) isFarAhead() bool {
 	return m.current.statementNumber >= m.saved.statementNumber+wire.RestoreJump
 }
 
+// reopenEvictions makes the leader look for the restored ACL tokens that these evicted machines know, so that lictor health reports them.
+func (m *merging) reopenEvictions(nodes []string, lastIndex uint64) {
+	var changes []state.MetadataChange
+	for _, note := range m.metadata {
+		if change, ok := state.ReopenedEviction(note.(*state.ConsulObject), nodes); ok {
+			changes = append(changes, change)
+		}
+	}
+	m.setNotes(lastIndex, changes...)
+}
+
 // setNotes adds notes to the metadata that the cluster keeps, in place of any with the same keys.
 func (m *merging) setNotes(lastIndex uint64, changes ...state.MetadataChange) {
 	values := map[string]string{}

@@ -57,10 +57,9 @@ func (e *Enforcer) recheck(ctx context.Context, finished *wire.Eviction) (*wire.
 	if ctx.Err() != nil { // all servers have seemed silent
 		return nil, ctx.Err()
 	}
-	if reflect.DeepEqual(&goal, finished) {
+	if e.noteWhatIsOpen(&goal); reflect.DeepEqual(&goal, finished) {
 		return finished, nil
 	}
-	goal.LeftOpen = goal.Result.Known && len(e.stillOpen(&goal)) > 0
 	var changes []state.MetadataChange
 	for _, name := range goal.Names {
 		if reflect.DeepEqual(e.cfg.State().FinishedEviction(name), finished) { // a later eviction may have the name by now
@@ -70,10 +69,10 @@ func (e *Enforcer) recheck(ctx context.Context, finished *wire.Eviction) (*wire.
 	return &goal, e.calls.WriteNotes(ctx, changes...)
 }
 
-// recheckAll calls recheck for each finished eviction that lictor health shows because of its last result.
+// recheckAll calls recheck for each finished eviction that lictor health watches.
 func (e *Enforcer) recheckAll(ctx context.Context) {
 	for _, goal := range slices.Collect(e.cfg.State().FinishedEvictions()) {
-		if len(goal.KeyHolders)+len(goal.TokenAdvice)+goal.Result.OldTokenCount+goal.Result.TokensLeft == 0 {
+		if !goal.LeftOpen {
 			continue
 		}
 		if _, err := e.recheck(ctx, goal); err != nil && ctx.Err() == nil {
@@ -210,11 +209,9 @@ func (e *Enforcer) aclCutoff(goal *wire.Eviction) wire.ACLCutoff {
 // findOldTokens records the valid ACL tokens that the machine has had. A server has had all of them.
 func (e *Enforcer) findOldTokens(ctx context.Context, goal *wire.Eviction) {
 	r, cutoff := &goal.Result, e.aclCutoff(goal)
-	if r.TokensLeft > 0 {
-		r.TokensLeft = 0
-		for _, name := range goal.Names {
-			r.TokensLeft += e.cfg.Access.CountNodeTokens(name, cutoff)
-		}
+	r.TokensLeft = 0
+	for _, name := range goal.Names {
+		r.TokensLeft += e.cfg.Access.CountNodeTokens(name, cutoff)
 	}
 	if !r.Server {
 		return

@@ -226,6 +226,20 @@ func FinishedEvictionChange(node string, e *wire.Eviction) MetadataChange {
 	return noteChange(evictedPrefix+fold(node), e)
 }
 
+// ReopenedEviction returns the change that makes the leader check a finished eviction again. ok is false unless the note is the finished
+// eviction of one of these nodes.
+func ReopenedEviction(note *ConsulObject, nodes []string) (_ MetadataChange, ok bool) {
+	if !strings.HasPrefix(note.MetadataKey(), evictedPrefix) {
+		return MetadataChange{}, false
+	}
+	e := readNote[*wire.Eviction](note)
+	if e == nil || !slices.Contains(nodes, e.Node) {
+		return MetadataChange{}, false
+	}
+	e.LeftOpen = true
+	return noteChange(note.MetadataKey(), e), true
+}
+
 // RemoteTrust is what this datacenter has learned from the statements of another one.
 type RemoteTrust struct {
 	Trust        string   // its statement: see roster.EncodeTrust

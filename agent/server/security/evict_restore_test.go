@@ -1,0 +1,102 @@
+package security_test
+
+import (
+	"bytes"
+	"io"
+	"testing"
+
+	"lictor/agent/server/access"
+	"lictor/agent/server/fsm"
+	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
+	"lictor/tlsutil"
+)
+
+// saveSnapshot returns a function that restores the present state with its ACLs, as lictor snapshot restore -acl does.
+func (c *rosterCluster) saveSnapshot() (restore func()) {
+	c.t.Helper()
+	snapshot, err := c.leader.Raft.FSM.Snapshot()
+	must(c.t, err)
+	defer snapshot.Release()
+	var saved servertest.Sink
+	must(c.t, snapshot.Persist(&saved))
+	return func() {
+		c.t.Helper()
+		c.leader.Raft.Locked(func() { // no entry is applied meanwhile
+			const withACL, format1 = true, false
+			current := c.state().Snapshot()
+			defer current.Close()
+			var merged bytes.Buffer
+			_, err := fsm.Merge(&merged, &saved.Buffer, current, withACL, format1, c.leader.Raft.Applied)
+			must(c.t, err)
+			for _, server := range []*servertest.Node{c.leader, c.follower} {
+				must(c.t, server.Raft.FSM.Restore(io.NopCloser(bytes.NewReader(merged.Bytes()))))
+			}
+		})
+	}
+}
+
+// A restore brings back a token that an evicted machine knows. Neither lictor health nor lictor evict is content until it is deleted again.
+func TestRestoreReopensEviction(t *testing.T) {
+	t.Parallel()
+	const ownNode, allNodes = `node "web" { policy = "write" }`, `node_prefix "" { policy = "write" }`
+	for name, test := range map[string]struct {
+		node, rules   string
+		isDeletedLate bool   // the operator deletes the token after the eviction, and not before it
+		want          string // in lictor health after the restore
+	}{
+		"a client's own token":                   {"web", ownNode, true, "1 ACL token known to web"},
+		"a client's own token, deleted earlier":  {"web", ownNode, false, "1 ACL token known to web"},
+		"a shared agent token":                   {"web", allNodes, true, "other nodes can use too: old"},
+		"a shared agent token, deleted earlier":  {"web", allNodes, false, "other nodes can use too: old"},
+		"a token that a server has seen":         {"c", "", true, "ACL tokens known to c"},
+		"a token that the client has never seen": {"web", `node "db" { policy = "write" }`, true, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			if testing.Short() && name != "a client's own token" {
+				t.Skip("the leader checks only every ten seconds")
+			}
+			c, evict := startRosterWithACLs(t, servertest.Options{ACL: access.Settings{Enabled: true}})
+			must(t, c.enlist(c.forge("web", tlsutil.RoleClient), wire.EnlistRequest{Node: "web"}))
+			c.addToken(wire.ACLAnonymousAccessor, "")
+			_, err := c.leader.Raft.Apply(t.Context(), fsm.ACLBootstrap, &state.ACLBootstrapRequest{
+				Token: wire.ACLToken{AccessorID: "root", SecretID: "secret-of-root"},
+			})
+			must(t, err)
+			c.addToken("old", test.rules)
+			restore := c.saveSnapshot()
+			isComplete := func() bool {
+				reply, err := evict(test.node)
+				must(t, err)
+				return len(reply.WaysIn)+reply.TokensLeft+reply.OldTokenCount == 0
+			}
+			replaceTokens := func() {
+				t.Helper()
+				c.deleteTokens("old", "root", "operator")
+				c.addToken("operator", `operator = "write" keyring = "write"`)
+				if !isComplete() {
+					t.Fatal("the eviction is not complete without the old tokens")
+				}
+				c.wantProblem("")
+			}
+			if !test.isDeletedLate {
+				c.deleteTokens("old")
+			}
+			isComplete()
+			replaceTokens()
+
+			restore()
+			if test.want != "" {
+				expect.Eventually(t, "a problem", func() bool { return len(c.leader.Security.Problems()) > 0 })
+			}
+			c.wantProblem(test.want)
+			if got := isComplete(); got != (test.want == "") {
+				t.Errorf("after the restore, the repeated eviction is complete: %t", got)
+			}
+			replaceTokens()
+		})
+	}
+}
