@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
+	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/identity"
 	"lictor/tlsutil"
@@ -49,6 +50,7 @@ func (a *Agent) newKeeper(ownServer identity.Server) *identity.Keeper {
 		Server: ownServer, AutoEncrypt: a.autoEncrypt,
 		Call: a.RPC, FollowCluster: a.followCluster, ReplaceTLS: a.replaceTLS, UpdateTLS: a.updateTLS,
 		CloseRefused: a.closeRefused, Log: a.log,
+		DeadAgentToken: func() string { return a.access.Checker.DeadToken(tokens.Agent) },
 	})
 }
 

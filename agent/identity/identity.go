@@ -58,7 +58,9 @@ type Config struct {
 	UpdateTLS func() error
 	// CloseRefused closes the open connections that the current TLS settings would refuse.
 	CloseRefused func()
-	Log          hclog.Logger
+	// DeadAgentToken returns the secret of the agent's ACL token if the servers do not know it, and otherwise "".
+	DeadAgentToken func() string
+	Log            hclog.Logger
 }
 
 // Server is what a Keeper needs from the local server. A server agent reads from its own state what a client agent asks for by RPC.

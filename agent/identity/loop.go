@@ -65,7 +65,8 @@ const checkEvery = 5 * time.Second
 func (k *Keeper) Run(ctx context.Context) error {
 	return k.run(ctx, slices.Concat(
 		k.memberDuties(), []*duty{k.planDuty()}, // these come first: see interrupt
-		k.autoEncryptDuties(), k.catchUpDuties(k.catchUp), []*duty{k.lateAdoptionDuty(), k.enlistDuty(), k.removedKeyDuty(), k.oldKeysDuty()},
+		k.autoEncryptDuties(), k.catchUpDuties(k.catchUp),
+		[]*duty{k.lateAdoptionDuty(), k.enlistDuty(), k.removedKeyDuty(), k.oldKeysDuty(), k.agentTokenDuty()},
 	)...)
 }
 

@@ -23,14 +23,18 @@ type Checker struct {
 	Datacenter, PrimaryDatacenter string
 	Log                           hclog.Logger
 
-	dead atomic.Pointer[[]Slot]
+	dead atomic.Pointer[map[Slot]string] // the secrets
 }
 
-// isDead reports whether the last Check has found that the servers do not know the token of a slot.
-func (c *Checker) isDead(slot Slot) bool {
-	dead := c.dead.Load()
-	return dead != nil && slices.Contains(*dead, slot)
+// DeadToken returns the secret that a slot had at the last Check if the servers did not know it, and otherwise "".
+func (c *Checker) DeadToken(slot Slot) string {
+	if dead := c.dead.Load(); dead != nil {
+		return (*dead)[slot]
+	}
+	return ""
 }
+
+func (c *Checker) isDead(slot Slot) bool { return c.DeadToken(slot) != "" }
 
 // Err names the slots with a dead token, or returns nil. It leaves out the replication token, which most agents never use.
 func (c *Checker) Err() error {
@@ -48,7 +52,7 @@ func (c *Checker) Err() error {
 
 // Check asks the servers about each token. It must not be called from several goroutines.
 func (c *Checker) Check(ctx context.Context) {
-	var dead []Slot
+	dead := map[Slot]string{}
 	resultBySecret := map[string]error{} // by token, which may be in several slots
 	for _, s := range c.Slots.States() {
 		if s.Slot == Recovery {
@@ -63,13 +67,13 @@ func (c *Checker) Check(ctx context.Context) {
 		slot, wasDead := s.Slot, c.isDead(s.Slot)
 		switch {
 		case errors.Is(err, wire.ErrACLNotFound):
-			dead = append(dead, slot)
+			dead[slot] = secret
 			if !wasDead {
 				c.Log.Error("the servers do not know a token that this agent uses, so requests with it fail; "+
 					"set another one: lictor acl set-agent-token "+string(slot)+" @FILE", "slot", string(slot))
 			}
 		case err != nil && wasDead: // no answer: keep the last result
-			dead = append(dead, slot)
+			dead[slot] = c.DeadToken(slot)
 		case wasDead:
 			c.Log.Info("the servers know the token of this agent again", "slot", string(slot))
 		}

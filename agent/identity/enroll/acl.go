@@ -45,6 +45,12 @@ func (s *accessSettings) copyFrom(m *wire.Membership) {
 	s.ACL.TokenTTL, s.ACL.PolicyTTL, s.ACL.RoleTTL = m.ACL.TokenTTL.String(), m.ACL.PolicyTTL.String(), m.ACL.RoleTTL.String()
 }
 
+// AgentToken returns the secret of the ACL token that the agent has got from its servers, or "".
+func (a Agent) AgentToken() string {
+	s, _ := a.readAccess() // a renewal reports a damaged file
+	return s.ACL.Tokens.Agent
+}
+
 // readAccess reads acl.json. Without that file, the agent has got no access control.
 func (a Agent) readAccess() (s accessSettings, err error) {
 	text, err := os.ReadFile(a.path(accessName))

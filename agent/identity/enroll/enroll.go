@@ -45,6 +45,8 @@ type Agent struct {
 	AutoEncryptCert []byte
 	// AutoConfig means that the agent uses auto_config. It then copies the servers' ACL settings whenever it renews its certificate.
 	AutoConfig bool
+	// ReplacesToken makes a renewal of an agent with AutoConfig ask for an ACL token, although the agent has one.
+	ReplacesToken bool
 }
 
 // The files in the folder authority of the data directory.

@@ -176,7 +176,9 @@ func (a Agent) renew(
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", a.CertFile(), err)
 	}
-	m, err := issue(certAndKey, &wire.RenewRequest{Request: request, Node: a.Node, WantsToken: a.AutoConfig && s.Access.ACL.Tokens.Agent == ""})
+	// A token that works stays, because the operator may have given it further permissions.
+	wantsToken := a.AutoConfig && (s.Access.ACL.Tokens.Agent == "" || a.ReplacesToken)
+	m, err := issue(certAndKey, &wire.RenewRequest{Request: request, Node: a.Node, WantsToken: wantsToken})
 	if err != nil {
 		return nil, err
 	}

@@ -1,8 +1,11 @@
 package identity
 
 import (
+	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -164,4 +167,63 @@ func TestAutoConfigRefuses(t *testing.T) {
 	if _, err := careful.Stop(syscall.SIGTERM); err != nil {
 		t.Error(err)
 	}
+}
+
+// After the eviction of a server, the operator deletes all ACL tokens. A client replaces the one from auto_config, whether it runs or not.
+func TestAutoConfigReplacesDeletedToken(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	key, ca := tokentest.NewKey(t), harness.MustCA(t, "Consul Agent CA")
+	c := harness.NewChecked(t)
+	c.Token(harness.RootToken)
+	s, a := c.AddServer("s1"), c.AddClient("c1")
+	autoConfigServer(t, s, ca, tokentest.PublicPEM(t, key))
+	s.Set(harness.Keys{"acl": harness.Keys{
+		"enabled": true, "default_policy": "deny", "tokens": harness.Keys{"initial_management": harness.RootToken, "agent": harness.RootToken},
+	}})
+	settings := harness.Keys{"ca_file": "ca.pem", "auto_config": harness.Keys{"enabled": true, "server_addresses": []string{s.IP}}}
+	harness.Configure(t, a, settings)
+	harness.PutTLSFiles(t, a, nil, ca)
+	a.Env("CONSUL_INTRO_TOKEN=" + tokentest.Sign(t, "ES256", key, tokentest.Valid("c1", nil)))
+	harness.Must(t, s.Start())
+	harness.AwaitLeader(t, s)
+	harness.Must(t, a.Start())
+
+	deleteToken := func() {
+		t.Helper()
+		type token struct{ AccessorID, Description string }
+		var tokens []token
+		body, err := s.Get("/v1/acl/tokens")
+		harness.Must(t, err)
+		harness.Must(t, json.Unmarshal(body, &tokens))
+		tokens = slices.DeleteFunc(tokens, func(t token) bool { return !strings.Contains(t.Description, "c1") })
+		if len(tokens) != 1 {
+			t.Fatalf("the tokens of c1 are %v, want one", tokens)
+		}
+		_, err = s.Do("DELETE", "/v1/acl/token/"+tokens[0].AccessorID, nil)
+		harness.Must(t, err)
+	}
+	awaitRack := func(rack string) {
+		t.Helper()
+		harness.Await(t, "c1 to write its node", func() error {
+			node, err := s.Get("/v1/catalog/node/c1")
+			if err == nil && !strings.Contains(string(node), rack) {
+				err = fmt.Errorf("%s", node)
+			}
+			return err
+		})
+	}
+	setRack := func(rack string) { harness.Configure(t, a, settings, harness.Keys{"node_meta": harness.Keys{"rack": rack}}) }
+
+	deleteToken()
+	setRack("while-running")
+	harness.Must(t, a.Signal(syscall.SIGHUP))
+	awaitRack("while-running")
+
+	a.Kill()
+	deleteToken()
+	setRack("while-down")
+	a.Env("CONSUL_INTRO_TOKEN=expired")
+	harness.Must(t, a.Start())
+	awaitRack("while-down")
 }

@@ -80,7 +80,7 @@ func (iss *Issuer) updateRow(ctx context.Context, row *wire.RosterRow, peer rpc.
 	return nil
 }
 
-// lateAgentToken returns an ACL token for an agent that joined with auto_config and got no token then, or "". A renewal does not fail for
+// lateAgentToken returns an ACL token for an agent that joined with auto_config and has no valid token, or "". A renewal does not fail for
 // lack of a token: the agent asks again at its next renewal.
 func (iss *Issuer) lateAgentToken(ctx context.Context, row *wire.RosterRow) string {
 	// All agents with auto_config have the same fixed join time, so that time shows how an agent has joined.
