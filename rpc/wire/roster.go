@@ -214,7 +214,7 @@ type Eviction struct {
 	NewKey     string // the fingerprint of the gossip key that the leader has made
 	KeyChanged bool   // the agents use only NewKey
 
-	// LeftOpen means that a finished eviction may have a way in that only an operator can close, so the leader keeps checking it.
+	// LeftOpen means that a finished eviction may have a way in that only an operator can close, so lictor health watches it.
 	// SharedTokens are the accessor IDs of the agent tokens among those.
 	LeftOpen     bool     `json:",omitempty"`
 	SharedTokens []string `json:",omitempty"`

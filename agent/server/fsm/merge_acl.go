@@ -72,13 +72,17 @@ func (m *merging) haveUnrelatedACLs() bool {
 
 // evictedWithTokens returns the sorted names of the evicted machines that may know one of the deleted tokens among these objects.
 func (m *merging) evictedWithTokens(restored []any) (nodes []string) {
-	current, now := modifyIndexes(m.current.acl), time.Now()
+	isCurrent := map[string]bool{} // by secret: a replacement may have the same accessor ID, as those of auto_config do
+	for _, obj := range m.current.acl {
+		if t, ok := obj.(*wire.ACLToken); ok {
+			isCurrent[t.SecretID] = true
+		}
+	}
+	now := time.Now()
 	oldest := now
 	for _, obj := range restored {
-		if t, ok := obj.(*wire.ACLToken); ok && !t.Expired(now) && t.CreateTime.Before(oldest) {
-			if _, exists := current[aclObject{"token", t.AccessorID}]; !exists {
-				oldest = t.CreateTime
-			}
+		if t, ok := obj.(*wire.ACLToken); ok && !t.Expired(now) && !isCurrent[t.SecretID] && t.CreateTime.Before(oldest) {
+			oldest = t.CreateTime
 		}
 	}
 	for _, e := range m.evictions {

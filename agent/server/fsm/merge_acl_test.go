@@ -223,9 +223,20 @@ func TestRestoreNamesEvictedMachinesWhoseTokensReturn(t *testing.T) {
 			t.Errorf("secondary %t, no token was deleted: %q", secondary, got)
 		}
 		c.remove("app")
-		for withACL, want := range map[bool][]string{false: nil, true: {"after", "open"}} {
-			if got := restoreReport(t, c.f, saved, withACL).Evicted; !slices.Equal(got, want) {
-				t.Errorf("secondary %t, asked %t: %q", secondary, withACL, got)
+		for _, isReplaced := range []bool{false, true} {
+			if isReplaced {
+				c.apply(fsm.ACLToken, state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: "app", SecretID: "another", Local: secondary}}})
+			}
+			for withACL, want := range map[bool][]string{false: nil, true: {"after", "open"}} {
+				if got := restoreReport(t, c.f, saved, withACL).Evicted; !slices.Equal(got, want) {
+					t.Errorf("secondary %t, replaced %t, asked %t: %q", secondary, isReplaced, withACL, got)
+				}
+				restored := restoreInto(t, c.f, saved, withACL, false, c.index).State()
+				for name, reopens := range map[string]bool{"before": false, "after": withACL, "its other name": withACL} {
+					if got := restored.FinishedEviction(name).LeftOpen; got != reopens {
+						t.Errorf("secondary %t, replaced %t, asked %t: the eviction of %q is reopened: %t", secondary, isReplaced, withACL, name, got)
+					}
+				}
 			}
 		}
 	}

@@ -98,6 +98,9 @@ func (e *Enforcer) attemptEvictions(leaderCtx context.Context) {
 	defer cancel()
 	request, ws := e.evictions.begin(cancel), state.NewWatchSet()
 	if len(e.cfg.State().Evictions(ws)) == 0 {
+		if !e.term.hasRechecked.Load() {
+			e.recheckAll(ctx)
+		}
 		for ws.WatchFor(ctx, recheckEvery) != nil && ctx.Err() == nil {
 			e.recheckAll(ctx)
 		}

@@ -57,9 +57,11 @@ func (e *Enforcer) recheck(ctx context.Context, finished *wire.Eviction) (*wire.
 	if ctx.Err() != nil { // all servers have seemed silent
 		return nil, ctx.Err()
 	}
-	if e.noteWhatIsOpen(&goal); reflect.DeepEqual(&goal, finished) {
+	goal.SharedTokens = e.sharedTokens(&goal)
+	if reflect.DeepEqual(&goal, finished) {
 		return finished, nil
 	}
+	goal.LeftOpen = goal.Result.Known && len(e.stillOpen(&goal)) > 0
 	var changes []state.MetadataChange
 	for _, name := range goal.Names {
 		if reflect.DeepEqual(e.cfg.State().FinishedEviction(name), finished) { // a later eviction may have the name by now
@@ -69,15 +71,26 @@ func (e *Enforcer) recheck(ctx context.Context, finished *wire.Eviction) (*wire.
 	return &goal, e.calls.WriteNotes(ctx, changes...)
 }
 
-// recheckAll calls recheck for each finished eviction that lictor health watches.
+// recheckAll calls recheck for each finished eviction that lictor health shows because of its last result. Once in each term, it does so for
+// all that lictor health watches, because a restore may have brought back tokens. A restore starts a new term of the leader's duties.
 func (e *Enforcer) recheckAll(ctx context.Context) {
+	isFirstRound, hasFailed := !e.term.hasRechecked.Load(), false
 	for _, goal := range slices.Collect(e.cfg.State().FinishedEvictions()) {
-		if !goal.LeftOpen {
+		hasRemains := len(goal.KeyHolders)+len(goal.TokenAdvice)+goal.Result.OldTokenCount+goal.Result.TokensLeft > 0
+		if isDue := hasRemains || isFirstRound && goal.LeftOpen; !isDue {
 			continue
 		}
-		if _, err := e.recheck(ctx, goal); err != nil && ctx.Err() == nil {
+		_, err := e.recheck(ctx, goal)
+		if ctx.Err() != nil { // a new eviction may be waiting
+			return
+		}
+		if err != nil {
+			hasFailed = true
 			e.log.Warn("could not record the open items of an eviction; will try again", "node", goal.Node, "error", err)
 		}
+	}
+	if !hasFailed {
+		e.term.hasRechecked.Store(true)
 	}
 }
 

@@ -107,15 +107,18 @@ func startRosterWithACLs(t *testing.T, o servertest.Options) (c *rosterCluster, 
 	c.addToken("operator", `operator = "write" keyring = "write"`)
 	c.runAgents()
 	c.lead()
-	return c, func(node string) (*wire.EvictReply, error) {
-		ctx, cancel := context.WithTimeout(t.Context(), 2*expect.Patience)
-		defer cancel()
-		req, reply := &wire.EvictRequest{Node: node}, &wire.EvictReply{}
-		if _, token := c.state().ACLToken(nil, "operator"); token != nil {
-			req.Token = token.SecretID
-		}
-		return reply, c.leader.Call(ctx, wire.MethodSecureEvict, req, reply)
+	return c, c.evictAsOperator
+}
+
+// evictAsOperator evicts a node with the token whose accessor ID is "operator". The leader's duties must be running.
+func (c *rosterCluster) evictAsOperator(node string) (*wire.EvictReply, error) {
+	ctx, cancel := context.WithTimeout(c.t.Context(), 2*expect.Patience)
+	defer cancel()
+	req, reply := &wire.EvictRequest{Node: node}, &wire.EvictReply{}
+	if _, token := c.state().ACLToken(nil, "operator"); token != nil {
+		req.Token = token.SecretID
 	}
+	return reply, c.leader.Call(ctx, wire.MethodSecureEvict, req, reply)
 }
 
 // addToken creates a token with this accessor ID and a new secret.

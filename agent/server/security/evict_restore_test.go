@@ -2,7 +2,9 @@ package security_test
 
 import (
 	"bytes"
+	"context"
 	"io"
+	"sync"
 	"testing"
 
 	"lictor/agent/server/access"
@@ -24,7 +26,7 @@ func (c *rosterCluster) saveSnapshot() (restore func()) {
 	must(c.t, snapshot.Persist(&saved))
 	return func() {
 		c.t.Helper()
-		c.leader.Raft.Locked(func() { // no entry is applied meanwhile
+		c.leader.Raft.Locked(func() { // the agents write nothing meanwhile
 			const withACL, format1 = true, false
 			current := c.state().Snapshot()
 			defer current.Close()
@@ -36,6 +38,16 @@ func (c *rosterCluster) saveSnapshot() (restore func()) {
 			}
 		})
 	}
+}
+
+// leadOneTerm runs the leader's duties until end is called, or the test ends.
+func (c *rosterCluster) leadOneTerm() (end func()) {
+	ctx, cancel := context.WithCancel(c.t.Context())
+	var duties sync.WaitGroup
+	duties.Go(func() { c.leader.Security.Lead(ctx) })
+	end = func() { cancel(); duties.Wait() }
+	c.t.Cleanup(end)
+	return end
 }
 
 // A restore brings back a token that an evicted machine knows. Neither lictor health nor lictor evict is content until it is deleted again.
@@ -56,10 +68,10 @@ func TestRestoreReopensEviction(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			if testing.Short() && name != "a client's own token" {
-				t.Skip("the leader checks only every ten seconds")
-			}
-			c, evict := startRosterWithACLs(t, servertest.Options{ACL: access.Settings{Enabled: true}})
+			c := startRoster(t, servertest.Options{ACL: access.Settings{Enabled: true}})
+			c.addToken("operator", `operator = "write" keyring = "write"`)
+			c.runAgents()
+			endTerm := c.leadOneTerm()
 			must(t, c.enlist(c.forge("web", tlsutil.RoleClient), wire.EnlistRequest{Node: "web"}))
 			c.addToken(wire.ACLAnonymousAccessor, "")
 			_, err := c.leader.Raft.Apply(t.Context(), fsm.ACLBootstrap, &state.ACLBootstrapRequest{
@@ -69,7 +81,7 @@ func TestRestoreReopensEviction(t *testing.T) {
 			c.addToken("old", test.rules)
 			restore := c.saveSnapshot()
 			isComplete := func() bool {
-				reply, err := evict(test.node)
+				reply, err := c.evictAsOperator(test.node)
 				must(t, err)
 				return len(reply.WaysIn)+reply.TokensLeft+reply.OldTokenCount == 0
 			}
@@ -88,14 +100,16 @@ func TestRestoreReopensEviction(t *testing.T) {
 			isComplete()
 			replaceTokens()
 
+			endTerm()
 			restore()
-			if test.want != "" {
+			c.leadOneTerm()
+			if test.want != "" { // without a repeated eviction
 				expect.Eventually(t, "a problem", func() bool { return len(c.leader.Security.Problems()) > 0 })
 			}
-			c.wantProblem(test.want)
 			if got := isComplete(); got != (test.want == "") {
 				t.Errorf("after the restore, the repeated eviction is complete: %t", got)
 			}
+			c.wantProblem(test.want)
 			replaceTokens()
 		})
 	}

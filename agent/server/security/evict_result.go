@@ -148,7 +148,7 @@ func (e *Enforcer) sharedTokens(goal *wire.Eviction) (accessors []string) {
 	return slices.Compact(slices.Sorted(slices.Values(accessors)))
 }
 
-// noteWhatIsOpen records in an eviction what lictor health must watch.
+// noteWhatIsOpen records in an eviction that is about to finish what lictor health must watch.
 func (e *Enforcer) noteWhatIsOpen(goal *wire.Eviction) {
 	goal.SharedTokens = e.sharedTokens(goal)
 	goal.LeftOpen = goal.Result.Known && len(e.stillOpen(goal)) > 0

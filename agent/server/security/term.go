@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
@@ -24,6 +25,7 @@ type term struct {
 	announced     sync.Map                 // the nodes whose eviction was announced in gossip, and that are not revoked yet
 	upgrading     sync.Map                 // the names of the agents without a row that an eviction has waited for
 	lastStatus    sync.Map                 // the last status of each member that was alive or failed during a change, by name
+	hasRechecked  atomic.Bool              // see recheckAll
 }
 
 // probe is the gossip posture that a probe of an agent has found.
@@ -39,6 +41,7 @@ func (t *term) begin() {
 	t.probes.Clear()
 	t.announced.Clear()
 	t.lastStatus.Clear()
+	t.hasRechecked.Store(false)
 }
 
 // bindKey ties a node name to the first public key for which a certificate is requested, and reports whether keyHash is the hash of
