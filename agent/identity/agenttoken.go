@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -12,38 +13,53 @@ import (
 
 // agentTokenDuty fetches a new token if the servers do not know the one that they have issued. It leaves the operator's own tokens alone.
 func (k *Keeper) agentTokenDuty() *duty {
+	isFetched := false // the new token is stored, but not in use yet
 	check := func() *need {
-		cfg := k.cfg.Settings()
-		if !cfg.Self.AutoConfig || !cfg.isMember() {
-			return nil
-		}
-		if dead := k.cfg.DeadAgentToken(); dead == "" || dead != cfg.Self.AgentToken() {
+		if !isFetched && !k.issuedTokenIsDead() {
 			return nil
 		}
 		return &need{backoff: patient, share: renewalShare}
 	}
+	attempt := func(ctx context.Context) (err error) {
+		if !isFetched {
+			if isFetched, err = k.fetchAgentToken(ctx); err != nil {
+				return err
+			}
+		}
+		const mayLower = false
+		if err := k.cfg.FollowCluster(mayLower); err != nil {
+			return err
+		}
+		isFetched = false
+		k.log.Info("this agent has fetched a new ACL token, because the servers no longer know the one from auto_config")
+		return nil
+	}
 	const failed = "could not replace the ACL token of this agent (auto_config); will try again"
-	return &duty{check: check, attempt: k.replaceAgentToken, logFailure: k.logAt(hclog.Warn, failed)}
+	return &duty{check: check, attempt: attempt, logFailure: k.logAt(hclog.Warn, failed)}
 }
 
-// replaceAgentToken renews the certificate, because the answer to a renewal can carry a token.
-func (k *Keeper) replaceAgentToken(ctx context.Context) error {
+func (k *Keeper) issuedTokenIsDead() bool {
+	cfg := k.cfg.Settings()
+	if !cfg.Self.AutoConfig || !cfg.isMember() {
+		return false
+	}
+	dead := k.cfg.DeadAgentToken()
+	return dead != "" && dead == cfg.Self.AgentToken()
+}
+
+// fetchAgentToken renews the certificate, because the answer to a renewal can carry a token. isStored may be true even with an error.
+func (k *Keeper) fetchAgentToken(ctx context.Context) (isStored bool, _ error) {
 	cfg := *k.cfg.Settings()
 	cfg.Self.ReplacesToken = true
 	m, err := k.renewAtServers(ctx, &cfg)
 	if err != nil {
-		return err
+		return false, err
 	}
-	if err := k.useRenewed(m); err != nil {
-		return err
-	}
+	err = k.useRenewed(m)
 	if m.AgentToken == "" {
-		return errors.New("the server could not create a token: see its log")
+		return false, cmp.Or(err, errNoAgentToken)
 	}
-	const mayLower = false
-	if err := k.cfg.FollowCluster(mayLower); err != nil {
-		return err
-	}
-	k.log.Info("this agent has fetched a new ACL token, because the servers no longer know the one from auto_config")
-	return nil
+	return true, err
 }
+
+var errNoAgentToken = errors.New("the servers issued no token, which needs a leader, and token replication in a secondary datacenter")

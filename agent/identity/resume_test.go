@@ -37,6 +37,7 @@ type issuer struct {
 	token        *authority.JoinToken
 	checkRenewal func(context.Context) error      // may be nil
 	statement    atomic.Pointer[roster.Statement] // its newest one, or nil
+	agentToken   atomic.Pointer[string]           // the ACL token in its answers, or nil
 }
 
 func startIssuer(t *testing.T, checkRenewal func(context.Context) error) *issuer {
@@ -102,6 +103,9 @@ func (s *issuer) issue(_ []*x509.Certificate, request []byte) (*wire.Membership,
 	}
 	if statement := s.statement.Load(); statement != nil {
 		m.Statement = &wire.SignedStatement{Text: statement.Text}
+	}
+	if token := s.agentToken.Load(); token != nil {
+		m.AgentToken = *token
 	}
 	return m, err
 }

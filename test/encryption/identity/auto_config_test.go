@@ -213,7 +213,9 @@ func TestAutoConfigReplacesDeletedToken(t *testing.T) {
 			return err
 		})
 	}
-	setRack := func(rack string) { harness.Configure(t, a, settings, harness.Keys{"node_meta": harness.Keys{"rack": rack}}) }
+	setRack := func(rack string) {
+		harness.Configure(t, a, settings, harness.Keys{"node_meta": harness.Keys{"rack": rack}})
+	}
 
 	deleteToken()
 	setRack("while-running")
