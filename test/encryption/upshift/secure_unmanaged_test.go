@@ -57,8 +57,12 @@ func (i *inbox) StreamCh() <-chan net.Conn           { return i.streams }
 
 func newInbox(t testing.TB, ip string) *inbox {
 	t.Helper()
-	from, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{ip}, BindPort: 8301, Logger: log.New(io.Discard, "", 0)})
-	harness.Must(t, err)
+	// A parallel test may have forked before the previous socket was closed. Its child holds that socket until it calls exec.
+	var from *memberlist.NetTransport
+	harness.Await(t, "the gossip port to be free", func() (err error) {
+		from, err = memberlist.NewNetTransport(&memberlist.NetTransportConfig{BindAddrs: []string{ip}, BindPort: 8301, Logger: log.New(io.Discard, "", 0)})
+		return err
+	})
 	i := &inbox{from, make(chan struct{}), make(chan *memberlist.Packet), make(chan net.Conn)}
 	go pass(t.Context(), i.open, from.PacketCh(), i.packets)
 	go pass(t.Context(), i.open, from.StreamCh(), i.streams)
