@@ -3,6 +3,7 @@ package histories
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -184,9 +185,23 @@ func (h *history) jumpClock(m *machine) {
 }
 
 func (h *history) shiftAllClocks(by time.Duration) {
+	if by > 30*day {
+		h.awaitCAKeys()
+	}
 	h.record("shift all clocks by %d days", by/day)
 	h.ahead += by
 	h.restart(filter(h.members, isPresent)...)
+}
+
+// awaitCAKeys waits until each running server can issue its own certificate. Without a leader, the others do not renew one that expired
+// over 30 days ago. By default, a new server has ten seconds to fetch the key before the quorum needs it, but here it has 100 ms.
+func (h *history) awaitCAKeys() {
+	for _, s := range h.presentServers() {
+		h.await(s.Name+" to have the CA's key", func() error {
+			_, err := os.Stat(filepath.Join(s.DataDir(), "authority", "ca-key.pem"))
+			return err
+		})
+	}
 }
 
 func (h *history) restart(machines ...*machine) {
