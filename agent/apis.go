@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"net/http"
 	"os"
@@ -15,7 +14,6 @@ import (
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/httpapi/sockets"
 	"lictor/agent/localrpc"
-	"lictor/agent/telemetry/health"
 	"lictor/agent/ui"
 	"lictor/internal/peercred"
 	"lictor/rpc/memory"
@@ -25,14 +23,12 @@ import (
 
 func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 	return httpapi.Config{
-		Backend:         a,
-		Log:             a.log.Named("http"),
-		OwnProblems:     a.checkup.Problems,
-		KnownProblems:   a.reports.KnownProblems,
-		UnansweredSince: a.checkup.UnansweredSince,
-		OnConnLimit: func(client net.Addr) {
-			a.checkup.Note(health.ConnLimit, fmt.Errorf("the last one came from %s", client))
-		},
+		Backend:            a,
+		Log:                a.log.Named("http"),
+		OwnProblems:        a.checkup.Problems,
+		KnownProblems:      a.reports.KnownProblems,
+		UnansweredSince:    a.checkup.UnansweredSince,
+		OnLimit:            a.checkup.NoteLimit,
 		Audit:              a.audit,
 		TLS:                a.tls,
 		MaxConnsPerClient:  cfg.Limits.HTTPMaxConnsPerClient,

@@ -9,7 +9,7 @@ import (
 	"lictor/agent/identity"
 	"lictor/agent/identity/roster"
 	"lictor/agent/server"
-	"lictor/agent/telemetry/health"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -28,7 +28,8 @@ func (a *Agent) partsForServer() server.AgentParts {
 		Encryption:        a.gatherer.Rows, EncryptionOf: a.gatherer.RowsOf, LocalEncryption: a.localRow,
 		VerifyEncryption: a.verifier.VerifyAsJSON,
 		Subscribe:        a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.Soon, CloseRefused: a.closeRefused,
-		AgentProblems: a.checkup.Problems, OnRequestLimit: func(method string) { a.checkup.NoteLimit(health.RequestLimit, method) },
+		AgentProblems: a.checkup.Problems, Limits: a.checkup.NoteLimit,
+		OnRequestLimit: func(method string) { a.checkup.NoteRateLimit(limit.RequestLimits, method) },
 	}
 	if a.cfg.Load().Node.DevKeys {
 		parts.DevCA = a.dev.CA

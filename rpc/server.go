@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/internal/accept"
+	"lictor/internal/limit"
 	"lictor/internal/loglimit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -23,6 +24,8 @@ type ServerConfig struct {
 	TLS    *tlsutil.Configurator // nil means plaintext only
 	Limits Limits
 	Log    hclog.Logger // nil means no log
+	// OnLimit learns of each refusal by a limit. It may be nil.
+	OnLimit limit.Reporter
 
 	// AddrRole returns the role of the gossip member at an address. It must not block. A peer gets the role of its address in only
 	// two cases (see Peer.AddrRole):

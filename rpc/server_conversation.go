@@ -275,6 +275,7 @@ func (c *conversation) run(ctx context.Context, row Row, call *Call) (err error)
 
 // fail sends err as the answer to r.
 func (c *conversation) fail(r *request, err error) error {
+	c.s.cfg.OnLimit.Failed(err)
 	head := &responseHeader{ServiceMethod: clip(r.name, maxMethodName), Seq: r.seq, Error: errorText(err), WriteStatus: r.id.status()}
 	if err := c.w.compose(head, nil); err != nil {
 		return err

@@ -59,6 +59,7 @@ import (
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
+	"lictor/internal/limit"
 	"lictor/internal/loglimit"
 	"lictor/internal/peercred"
 	"lictor/rpc/wire"
@@ -145,10 +146,10 @@ type Config struct {
 	TLS     *tlsutil.Configurator // for HTTPS listeners
 
 	// These four functions may be nil.
-	OwnProblems     func() wire.Problems  // the problems that the agent finds in itself
-	KnownProblems   func() wire.Problems  // all problems that the agent knows without a call
-	UnansweredSince func() time.Time      // since when the agent's calls to its servers have had no answer
-	OnConnLimit     func(client net.Addr) // see listener.Config.OnLimit
+	OwnProblems     func() wire.Problems // the problems that the agent finds in itself
+	KnownProblems   func() wire.Problems // all problems that the agent knows without a call
+	UnansweredSince func() time.Time     // since when the agent's calls to its servers have had no answer
+	OnLimit         limit.Reporter       // learns of each refusal by a limit
 
 	MaxConnsPerClient  int // limits.http_max_conns_per_client
 	MaxConns           int // of all clients together; 0: 16384, which is also the maximum
@@ -282,7 +283,7 @@ func New(cfg Config) (*API, error) {
 	a.listeners = listener.NewGroup(listener.Config{
 		Handler: a.serveHTTP, Log: cfg.Log, TLS: cfg.TLS, OnServe: a.cache.Use, StopCtx: a.stopping, EndWaits: a.endWaits,
 		HeaderMemory: a.memory.headers, MaxHeaderBytes: cfg.MaxHeaderBytes,
-		MaxConnsPerClient: cfg.MaxConnsPerClient, MaxConns: cfg.MaxConns, OnLimit: cfg.OnConnLimit,
+		MaxConnsPerClient: cfg.MaxConnsPerClient, MaxConns: cfg.MaxConns, OnLimit: cfg.OnLimit,
 		HandshakeTimeout: cfg.HandshakeTimeout, HeaderTimeout: cfg.HeaderTimeout, IdleTimeout: cfg.IdleTimeout,
 		StallTimeout: cfg.StallTimeout, DrainTimeout: cfg.DrainTimeout,
 	})
@@ -328,6 +329,16 @@ func (e statusError) Is(target error) bool { return wire.Error(e.text).Is(target
 // failure returns an error that is answered with the HTTP status code.
 func failure(code int, format string, args ...any) error {
 	return statusError{code, fmt.Sprintf(format, args...)}
+}
+
+// withStatus returns an error with the text of err that is answered with the HTTP status code. If a limit has caused err, the result
+// says so too.
+func withStatus(code int, err error) error {
+	status := statusError{code, err.Error()}
+	if name := limit.Of(err); name != "" {
+		return name.Mark(status)
+	}
+	return status
 }
 
 // statusOf returns the status of the answer for an error.

@@ -15,6 +15,7 @@ import (
 	"lictor/agent/config/decode"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/script"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/parselimit"
 )
@@ -36,7 +37,7 @@ func tooLarge(n int64, row *compiledRoute) error {
 	if row.setting != "" {
 		text += " See " + row.setting + " in this agent's configuration."
 	}
-	return statusError{http.StatusRequestEntityTooLarge, text}
+	return limit.BodySize.Mark(statusError{http.StatusRequestEntityTooLarge, text})
 }
 
 // unprivilegedBodyBytes is how much of a body is read for any caller. The rest is read only if the token has some write permission,
@@ -149,7 +150,7 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 	for {
 		n, err := r.Body.Read(b[len(b):cap(b)])
 		b = b[:len(b)+n]
-		status, hasStatus := errors.AsType[statusError](err)
+		_, hasStatus := errors.AsType[statusError](err)
 		switch {
 		case err == io.EOF:
 			http.NewResponseController(w).SetReadDeadline(time.Time{})
@@ -159,7 +160,7 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 			}
 			return b, r.awaitWorkMemoryForBody(b)
 		case hasStatus:
-			return nil, status
+			return nil, err
 		case err != nil:
 			return nil, failure(http.StatusBadRequest, "Request body could not be read")
 		}
@@ -175,12 +176,12 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 // fitOutputs shortens the outputs of checks in a body that exceeds row.limitAfterCut. It returns an error if the body is still too
 // large. On routes without that limit, it returns the body unchanged.
 func fitOutputs(body []byte, row *compiledRoute) ([]byte, error) {
-	limit := row.limitAfterCut
-	if limit <= 0 || int64(len(body)) <= limit {
+	maxSize := row.limitAfterCut
+	if maxSize <= 0 || int64(len(body)) <= maxSize {
 		return body, nil
 	}
 	shortened := cutOutputs(body)
-	if int64(len(shortened)) > limit {
+	if int64(len(shortened)) > maxSize {
 		return nil, tooLarge(int64(len(body)), row)
 	}
 	return shortened, nil

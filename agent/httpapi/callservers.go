@@ -244,7 +244,7 @@ func rpcError(err error) error {
 		{wire.ErrTooLarge, http.StatusRequestEntityTooLarge},
 	} {
 		if errors.Is(err, row.kind) {
-			return statusError{row.code, err.Error()}
+			return withStatus(row.code, err)
 		}
 	}
 	return err

@@ -67,6 +67,7 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 	}
 	defer headerReservation.Release()
 	if err := a.dispatch(w, r); err != nil {
+		a.cfg.OnLimit.Failed(err)
 		writeText(w, statusOf(err), a.publicError(w, r, err))
 	}
 }

@@ -30,6 +30,7 @@ import (
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
+	"lictor/internal/limit"
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
@@ -81,6 +82,7 @@ type AgentParts struct {
 	Info func() wire.NodeStatus
 	// AgentProblems returns the problems that the agent finds in itself. It may be nil.
 	AgentProblems func() wire.Problems
+	Limits        limit.Reporter
 	// OnRequestLimit is called for each request that limits.request_limits refuses. It may be nil.
 	OnRequestLimit func(method string)
 	// Announce makes the agent update its gossip tags soon.
@@ -103,7 +105,7 @@ func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
 		Port: rpc.ServerConfig{
 			Limits: rpcLimits(s.Reloadable.Port), Log: a.Log.Named("rpc"),
 			AddrRole: a.Directory.Role, NameOf: a.Directory.Name, Gossip: a.Areas.Accept,
-			Open: a.gossipAcceptsPlaintext,
+			Open: a.gossipAcceptsPlaintext, OnLimit: a.Limits,
 		},
 		ACL:              a.accessSettings(s, raftLog.FSM.State),
 		Security:         securitySettings,

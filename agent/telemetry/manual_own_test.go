@@ -76,6 +76,7 @@ func TestManualOtherMetrics(t *testing.T) {
 		{`consensus\.apply`, "Time to commit and apply a write, in ms."},
 		{`acl\.dead_tokens`, "This agent's tokens that the servers do not know."},
 		{`agent\.log\.dropped`, "Dropped log lines, by `output`."},
+		{`limit\.refused`, "Refusals by a [limit](limits.md), by the name of the `limit`."},
 		{`dns\.query`, "DNS queries, by `type`."},
 		{`rpc\.(connections|open)`, "New and open RPC connections, by `direction` and `kind`: `plaintext`, `unverified` or `verified`."},
 		{`rpc\.refused`, "Refused RPC connections and calls, including tests, by `reason`."},

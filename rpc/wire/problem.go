@@ -14,6 +14,8 @@ type Problem struct {
 	// The place of the problem is an agent (Node), another Datacenter, or the Address of a peer. All are "" if it is the whole cluster.
 	Node                string `json:",omitempty"`
 	Datacenter, Address string `json:",omitempty" codec:",omitempty"`
+	// Limit is the name of the limit, for ProblemLimit and ProblemOverLimit.
+	Limit string `json:",omitempty" codec:",omitempty"`
 	// Since is when the problem began or, if that is unknown, when it was first seen, in RFC 3339. Text may contain it.
 	Since string `json:",omitempty" codec:",omitempty"`
 	// More means that the list leaves out further problems of this kind.
@@ -30,12 +32,12 @@ type Problem struct {
 
 // ProblemID is the same for all descriptions of one problem.
 type ProblemID struct {
-	kind                      ProblemKind
-	node, datacenter, address string
+	kind                             ProblemKind
+	node, datacenter, address, limit string
 }
 
 // ID returns the kind and the place of the problem.
-func (p Problem) ID() ProblemID { return ProblemID{p.Kind, p.Node, p.Datacenter, p.Address} }
+func (p Problem) ID() ProblemID { return ProblemID{p.Kind, p.Node, p.Datacenter, p.Address, p.Limit} }
 
 // Severity says whether a Problem makes a cluster unhealthy.
 type Severity string
@@ -100,6 +102,7 @@ var (
 	ProblemElections        = problemKind("elections", "The leader changes often.")
 	ProblemExpiry           = problemKind("expiry", "An agent's certificate expires soon.")
 	ProblemOutsider         = problemKind("outsider", "Gossip or RPC with a non-member is refused.")
+	ProblemOverLimit        = problemKind("over-limit", "An agent has refused a request that exceeds a limit.")
 	ProblemConsulKey        = problemKind("consul-key", "The takeover is finished, but snapshots still contain the key of Consul's CA.")
 	ProblemTakeoverDeadline = problemKind("takeover-deadline", "The takeover must be finished before the intermediate CA expires.")
 )
@@ -107,7 +110,7 @@ var (
 // Severity returns the severity of all problems of this kind.
 func (k ProblemKind) Severity() Severity {
 	switch k {
-	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemOutsider, ProblemConsulKey, ProblemTakeoverDeadline:
+	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemOutsider, ProblemOverLimit, ProblemConsulKey, ProblemTakeoverDeadline:
 		return SeverityNotice
 	}
 	return SeverityCritical

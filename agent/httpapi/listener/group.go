@@ -10,6 +10,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"fmt"
 	"net"
 	"net/http"
 	"sync"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/internal/limit"
 	"lictor/internal/loglimit"
 	"lictor/rpc"
 	"lictor/tlsutil"
@@ -38,8 +40,8 @@ type Config struct {
 	MaxHeaderBytes    int         // 0: 1 MiB
 	MaxConnsPerClient int         // 0: no limit
 	MaxConns          int         // of all clients together; 0: 16384, which is also the maximum
-	// OnLimit is called for each connection or stream that these two limits refuse. It may be nil.
-	OnLimit func(client net.Addr)
+	// OnLimit learns of each refusal by a limit. It may be nil.
+	OnLimit limit.Reporter
 
 	HandshakeTimeout time.Duration // 0: DefaultHandshakeTimeout
 	HeaderTimeout    time.Duration // for the header of a request to arrive; 0: 10s
@@ -93,9 +95,9 @@ func (g *Group) AdmitStream(r *http.Request) (done func(), ok bool) {
 	return g.admit(g.streams, ConnOf(r).Conn)
 }
 
-func (g *Group) admit(limit *connLimit, c net.Conn) (done func(), ok bool) {
-	if done, ok = limit.admitConn(c); !ok && g.cfg.OnLimit != nil {
-		g.cfg.OnLimit(c.RemoteAddr())
+func (g *Group) admit(count *connLimit, c net.Conn) (done func(), ok bool) {
+	if done, ok = count.admitConn(c); !ok {
+		g.cfg.OnLimit.Refused(limit.HTTPConnsPerClient, fmt.Errorf("the last one came from %s", c.RemoteAddr()))
 	}
 	return done, ok
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/agent/telemetry/health"
+	"lictor/internal/limit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -53,11 +54,14 @@ func (c *Checkup) Note(symptom health.Symptom, err error) {
 	c.symptoms.Occurred(symptom, time.Now(), err)
 }
 
-// NoteLimit records that a rate limit has refused a call. The calls of "lictor health" do not count: an operator who watches would keep
-// the problem alive.
-func (c *Checkup) NoteLimit(limit health.Symptom, method string) {
+// NoteLimit records that a limit has refused something. It is the agent's limit.Reporter.
+func (c *Checkup) NoteLimit(name limit.Name, cause error) { c.Note(health.AtLimit(name), cause) }
+
+// NoteRateLimit reports that a rate limit has refused a call. The calls of "lictor health" do not count: an operator who watches would
+// keep the problem alive.
+func (c *Checkup) NoteRateLimit(name limit.Name, method string) {
 	if method != wire.MethodHealthServers && method != wire.MethodHealthFailing {
-		c.Note(limit, nil)
+		limit.Reporter(c.NoteLimit).Refused(name, nil)
 	}
 }
 
@@ -70,7 +74,7 @@ func (c *Checkup) NoteFailedCall(method string, err error) {
 	case errors.Is(err, wire.ErrACLNotFound):
 		c.NoteUnknownToken()
 	case errors.Is(err, wire.ErrRateLimited) && !isRemote(err):
-		c.NoteLimit(health.RateLimit, method)
+		c.NoteRateLimit(limit.RPCRate, method)
 	}
 }
 

@@ -19,25 +19,24 @@ type Agent struct {
 // Symptom is a fault that an agent finds in itself. Its value stands in a gossip tag, so it is short, and never changes.
 type Symptom string
 
-// The symptoms.
+// The symptoms, apart from those of AtLimit.
 const (
 	Refused      Symptom = "tls"
 	Disconnected Symptom = "rpc"
 	Unsynced     Symptom = "sync"
 	DeadToken    Symptom = "token"
 	NotSaved     Symptom = "disk"
-	RateLimit    Symptom = "rate"
-	RequestLimit Symptom = "requests"
-	ConnLimit    Symptom = "conns"
 	Expired      Symptom = "expired"
 	Expiring     Symptom = "expires"
 )
 
-// symptomRules has the problem for each symptom. NODE stands for the name of the agent.
-var symptomRules = map[Symptom]struct {
+// symptomRule is the problem for a symptom. NODE stands for the name of the agent.
+type symptomRule struct {
 	kind         wire.ProblemKind
 	text, advice string
-}{
+}
+
+var symptomRules = map[Symptom]symptomRule{
 	Refused: {wire.ProblemRefused,
 		"RPC between NODE and all servers is refused, so its services are not updated in the catalog.",
 		"Run lictor health on NODE to see which setting is wrong."},
@@ -53,15 +52,6 @@ var symptomRules = map[Symptom]struct {
 	NotSaved: {wire.ProblemDataDir,
 		"NODE cannot save its services and checks.",
 		"Check the data_dir disk on NODE."},
-	RateLimit: {wire.ProblemLimit,
-		"NODE is refusing requests because its callers exceed limits.rpc_rate.",
-		"Slow down the programs on NODE, or raise the limit."},
-	RequestLimit: {wire.ProblemLimit,
-		"NODE is refusing requests because its callers exceed limits.request_limits.",
-		"Slow down the callers named in the log on NODE, or raise the limit."},
-	ConnLimit: {wire.ProblemLimit,
-		"NODE is refusing HTTP connections because its callers exceed limits.http_max_conns_per_client or the open file limit.",
-		"Make the callers open fewer connections, or raise the limit."},
 	Expired: {wire.ProblemCertificate,
 		"A certificate on NODE has expired.",
 		askForTheLink},
@@ -116,13 +106,13 @@ func (a Agent) Problems() (found wire.Problems) {
 	}
 	named := strings.NewReplacer("NODE", a.Name)
 	for _, o := range a.Symptoms {
-		if rule, known := symptomRules[o.Symptom]; known {
+		if rule, known := o.Symptom.rule(); known {
 			advice := named.Replace(rule.advice)
 			if f, ok := errors.AsType[Fixable](o.Err); ok {
 				advice = "For " + a.Name + ": " + f.Fix + "."
 			}
 			found = append(found, wire.Problem{
-				Kind: rule.kind, Node: a.Name, Since: timestamp(o.Since), Detail: errorText(o.Err),
+				Kind: rule.kind, Node: a.Name, Limit: string(o.Symptom.limit()), Since: timestamp(o.Since), Detail: errorText(o.Err),
 				Text: named.Replace(rule.text), Advice: advice,
 			})
 		}

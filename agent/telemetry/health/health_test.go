@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -134,11 +135,11 @@ func TestSymptomEndsWithItsCause(t *testing.T) {
 	}
 	for _, at := range []time.Time{start, start.Add(Round)} {
 		s.Set(Unsynced, at, errors.New("denied"))
-		s.Occurred(RateLimit, at, nil)
+		s.Occurred(AtLimit(limit.RPCRate), at, nil)
 	}
-	want(Round, RateLimit)
-	want(settleTime, RateLimit, Unsynced)
-	want(eventTime+Round, RateLimit, Unsynced)
+	want(Round, AtLimit(limit.RPCRate))
+	want(settleTime, AtLimit(limit.RPCRate), Unsynced)
+	want(eventTime+Round, AtLimit(limit.RPCRate), Unsynced)
 	want(time.Hour, Unsynced)
 	s.Set(Unsynced, start, nil)
 	want(time.Hour)

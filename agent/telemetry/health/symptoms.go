@@ -94,6 +94,7 @@ func (a *Announcement) Next(own []Observation, announcers []Agent, poolSize int,
 	for _, o := range own {
 		chance := enoughAnnouncers * math.Pow(chanceGrowth, float64(a.waited[o.Symptom])) / float64(poolSize)
 		switch isNeeded := countWith(announcers, o.Symptom) < enoughAnnouncers; {
+		case !o.Symptom.isAnnounced():
 		case slices.Contains(a.announced, o.Symptom), isNeeded && random < chance:
 			next.announced = append(next.announced, o.Symptom)
 		case isNeeded:

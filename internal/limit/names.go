@@ -1,0 +1,18 @@
+package limit
+
+// The limits that refuse ordinary work, because the agent is short of something or a setting says so.
+var (
+	RPCRate       = onLoad("rpc_rate", "is refusing requests", "Slow down the programs on NODE, or raise limits.rpc_rate.")
+	RequestLimits = onLoad("request_limits", "is refusing requests",
+		"Slow down the callers named in the log on NODE, or raise limits.request_limits.")
+
+	HTTPConnsPerClient = onLoad("http_max_conns_per_client", "is refusing HTTP connections",
+		"Make the caller open fewer connections, or raise limits.http_max_conns_per_client.")
+
+	Memory = onLoad("memory", "is refusing requests", "Give NODE more memory, or make its callers send fewer large requests at once.")
+)
+
+// The limits on a single request or object.
+var (
+	BodySize = onRequest("http_max_request_body_size")
+)
