@@ -132,7 +132,7 @@ var rows = []struct {
 	{"loop.service.consul.", dns.TypeSRV, 0, "loop.service.consul. SRV 1 1 90 w9.node.dc1.consul.", "*", false},
 	{"noport.service.consul.", dns.TypeSRV, 0, "noport.service.consul. SRV 1 1 0 w9.node.dc1.consul.", "*", false},
 	{"twice.service.consul.", dns.TypeSRV, 0, "twice.service.consul. SRV 1 1 1 w9.node.dc1.consul.|twice.service.consul. SRV 1 1 2 w9.node.dc1.consul.",
-		`w9.node.dc1.consul. A 10.0.0.9|w9.node.dc1.consul. TXT "rack=r9"`, false},
+		`w9.node.dc1.consul. A 10.0.0.9|w9.node.dc1.consul. A 10.0.0.9|w9.node.dc1.consul. TXT "rack=r9"`, false},
 	{"web.service.dc2.consul.", dns.TypeSRV, 0, "web.service.dc2.consul. SRV 1 9 809 w9.node.dc2.consul.",
 		`w9.node.dc2.consul. A 10.0.0.9|w9.node.dc2.consul. TXT "rack=r9"`, false},
 

@@ -42,7 +42,7 @@ func packName(name string) []byte {
 }
 
 // extra is a group of records for the additional section, all with the same owner name: the addresses of one target, or the
-// metadata of one node. Candidates with the same target or node point to the same group, and a message has each group once.
+// metadata of one node. Candidates with the same target or node point to the same group.
 type extra struct {
 	id       int // from 0 to recordSet.extraCount-1
 	owner    []byte
@@ -107,8 +107,7 @@ func (m bitset) add(n int) bool {
 }
 
 // assemble writes the answer p, to buf if buf is large enough. writer.plan decides how many candidates the answer has. The
-// remaining room goes to the addresses of their targets. The metadata of the nodes is added only if all picked candidates and
-// all addresses are in the message.
+// remaining room goes to their additional records.
 func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error) {
 	var nameBuf [256]byte
 	n, err := dns.PackDomainName(q.Name, nameBuf[:], 0, nil, false)
@@ -127,10 +126,7 @@ func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error)
 	w.b = buf[:0]
 	w.writeHeader(q, truncated, count)
 	w.writeAnswers(p, count)
-	allAddressesFit := w.writeExtras(p, count, targetAddresses)
-	if allAddressesFit && count == len(p.picked) {
-		w.writeAllMetadataOrNone(p)
-	}
+	w.writeAdditional(p, count)
 	if opt := q.answerOPT(); opt != nil {
 		size := dns.Len(opt)
 		w.b = append(w.b, make([]byte, size)...)
@@ -256,20 +252,34 @@ func (w *writer) writeAnswers(p *packedAnswer, count int) {
 	}
 }
 
-// writeAllMetadataOrNone writes the metadata of the nodes of all picked candidates. If a part does not fit, it writes nothing.
-func (w *writer) writeAllMetadataOrNone(p *packedAnswer) {
-	sizeBefore, countBefore := len(w.b), w.arCount
-	if allFit := w.writeExtras(p, len(p.picked), nodeMetadata); !allFit {
-		w.b, w.arCount = w.b[:sizeBefore], countBefore
+// writeAdditional writes the additional records of the first count candidates. As in Consul, each SRV record gets an address record, even
+// if several have the same target: HAProxy uses an address record for only one instance. If that takes too much room, each target gets
+// one. The metadata of the nodes is added only if nothing else is missing.
+func (w *writer) writeAdditional(p *packedAnswer, count int) {
+	isComplete := count == len(p.picked) && w.writeAllOrNone(p, addressPerRecord)
+	if isComplete {
+		w.writeAllOrNone(p, nodeMetadata)
+	} else {
+		w.writeExtras(p, count, addressPerTarget)
 	}
 }
 
-// extraKind selects one of the two groups of additional records that a candidate can have.
+// writeAllOrNone writes one kind of additional records for all picked candidates. If a part does not fit, it writes nothing.
+func (w *writer) writeAllOrNone(p *packedAnswer, kind extraKind) (allFit bool) {
+	sizeBefore, countBefore := len(w.b), w.arCount
+	if allFit = w.writeExtras(p, len(p.picked), kind); !allFit {
+		w.b, w.arCount = w.b[:sizeBefore], countBefore
+	}
+	return allFit
+}
+
+// extraKind selects additional records of the candidates.
 type extraKind uint8
 
 const (
-	targetAddresses extraKind = iota // candidate.addrs
-	nodeMetadata                     // candidate.txt
+	addressPerRecord extraKind = iota // candidate.addrs
+	addressPerTarget                  // candidate.addrs, each group once
+	nodeMetadata                      // candidate.txt, each group once
 )
 
 // writeExtras writes one kind of additional records for the first count candidates. It stops at the first group that does not fit.
@@ -285,7 +295,7 @@ func (w *writer) writeExtras(p *packedAnswer, count int, kind extraKind) (allFit
 		if kind == nodeMetadata {
 			e = c.txt
 		}
-		if e == nil || !seen.add(e.id) {
+		if e == nil || kind != addressPerRecord && !seen.add(e.id) {
 			continue
 		}
 		groupStart := len(w.b)
