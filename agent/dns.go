@@ -23,6 +23,7 @@ func (a *Agent) newDNS(cfg *config.Config) (err error) {
 	a.dns, err = dns.New(dns.Config{
 		Source: dnsSource{a}, Datacenter: cfg.Node.Datacenter, Node: cfg.Node.Name,
 		Domain: cfg.Node.Domain, AltDomain: cfg.Node.AltDomain, TranslateWAN: cfg.HTTP.TranslateWAN,
+		IsMember: func(addr netip.Addr) bool { return a.directory.Name(addr) != "" }, Limits: a.checkup.NoteLimit,
 		Listening: listening, Log: a.log.Named("dns"), Settings: cfg.DNS,
 	})
 	return err

@@ -26,15 +26,13 @@
 //
 // # Protection against abuse
 //
-// Anyone who can reach the port may send queries. Each address has a maximum rate of
-// queries. The numbers of connections, the lengths of names and messages, and all waiting
-// times are limited, too; see limit.go.
+// Anyone who can reach the port may send queries. The number of connections, the lengths of names and messages, and all waiting
+// times are limited; see limit.go.
 //
-// The source address of a UDP packet can be forged, to send large answers to a victim. An address is verified if it is
-// a loopback address, if the client uses TCP, or if the client has returned a DNS cookie (RFC 7873). All other
-// addresses get UDP answers of at most 1232 bytes. A network may receive three times the bytes that it sent. Bytes
-// beyond that count against a per-second budget of the network, and against a budget that all networks share. Once a
-// budget is spent, answers are empty and have the TC flag, which makes an honest client repeat its question over TCP.
+// The source address of a UDP packet can be forged, to send large answers to a victim. So a public network may receive only three times
+// the bytes that it sent. Bytes beyond that count against a per-second budget of the network, and against a budget that all networks
+// share. Once a budget is spent, answers are empty and have the TC flag, which makes an honest client repeat its question over TCP. The
+// budgets do not apply to the addresses of the site (site.go), or to a client that has returned a DNS cookie (RFC 7873).
 //
 // Answers are not signed with DNSSEC.
 //
@@ -52,6 +50,7 @@ package dns
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -63,10 +62,11 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sync/semaphore"
 
+	"lictor/internal/limit"
 	"lictor/rpc/flight"
 )
 
-// Config describes a Server. AltDomain, TranslateWAN and Log are optional.
+// Config describes a Server. AltDomain, TranslateWAN, IsMember, Limits and Log are optional.
 type Config struct {
 	Source       Source
 	Datacenter   string // of this agent
@@ -77,8 +77,11 @@ type Config struct {
 	// Listening has the addresses that the server will listen on. A recursor with one of
 	// them is ignored.
 	Listening []netip.AddrPort
-	Log       hclog.Logger
-	Settings  Settings
+	// IsMember reports whether an agent of the cluster has the address. It must not block.
+	IsMember func(netip.Addr) bool
+	Limits   limit.Reporter
+	Log      hclog.Logger
+	Settings Settings
 }
 
 // Settings are the options that Reload can change: dns_config and the recursors. Package config fills the fields by their
@@ -115,6 +118,7 @@ type Server struct {
 	now             func() time.Time
 	limits          *limits
 	cookies         *cookies
+	site            site
 	waiting         sharedLimit // limits queries that wait for servers or recursors
 	serverLookups   sharedLimit // limits queries that wait for servers
 	remoteLookups   sharedLimit // limits queries that wait for another datacenter
@@ -152,6 +156,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := &Server{
 		cfg: cfg, log: newLimitedLog(cfg.Log), now: time.Now, limits: newLimits(), cookies: newCookies(), cache: newCache(),
+		site:            site{isMember: cfg.IsMember, interfaceAddrs: net.InterfaceAddrs},
 		waiting:         sharedLimit{total: maxWaiting},
 		serverLookups:   sharedLimit{total: maxLookups},
 		remoteLookups:   sharedLimit{total: maxRemote},

@@ -48,6 +48,7 @@ func newServer(t testing.TB, c *catalog) *Server {
 	if err != nil {
 		t.Fatal(err)
 	}
+	s.site.interfaceAddrs = interfaces() // this machine may be in a network that the tests take for public
 	return s
 }
 
@@ -56,19 +57,12 @@ const (
 	neighbour = "203.0.113.99:5353" // in the same /24 network as stranger
 )
 
-func TestUnverifiedAddressesGetShortAnswers(t *testing.T) {
+// A client that returns its cookie has proved its address, and needs no budget.
+func TestCookies(t *testing.T) {
 	t.Parallel()
 	s := newServer(t, many(300))
-	m := withEDNS(question("many.service.consul.", dns.TypeSRV), 65000)
+	s.limits.excess = newBuckets(0, 0)
 	size := func(a *dns.Msg) int { a.Compress = true; return a.Len() }
-	if n := size(handled(t, s, m, stranger)); n > unverifiedSize || n < 800 {
-		t.Errorf("a stranger is sent %d bytes", n)
-	}
-	if n := size(handled(t, s, m, "127.0.0.1:5353")); n < 20000 {
-		t.Errorf("a program on this machine is sent %d bytes", n)
-	}
-
-	// A client that returns its cookie has proved its address.
 	client := "0102030405060708"
 	withCookie := func(cookie string) *dns.Msg {
 		return withEDNS(question("many.service.consul.", dns.TypeSRV), 65000, &dns.EDNS0_COOKIE{Code: dns.EDNS0COOKIE, Cookie: cookie})
@@ -83,7 +77,7 @@ func TestUnverifiedAddressesGetShortAnswers(t *testing.T) {
 	}
 	first := handled(t, s, withCookie(client), stranger)
 	given := cookie(first)
-	if size(first) > unverifiedSize || len(given) != 48 || !strings.HasPrefix(given, client) {
+	if !first.Truncated || len(given) != 48 || !strings.HasPrefix(given, client) {
 		t.Fatalf("%d bytes, cookie %q", size(first), given)
 	}
 	if n := size(handled(t, s, withCookie(given), stranger)); n < 20000 {
@@ -99,7 +93,7 @@ func TestUnverifiedAddressesGetShortAnswers(t *testing.T) {
 		"a forged one":    handled(t, s, withCookie(forged), stranger),
 		"another client":  handled(t, s, withCookie("1102030405060708"+given[16:]), stranger),
 	} {
-		if n := size(a); n > unverifiedSize {
+		if n := size(a); n > minUDP {
 			t.Errorf("%s: %d bytes", what, n)
 		}
 	}
@@ -115,7 +109,7 @@ func TestUnverifiedAddressesGetShortAnswers(t *testing.T) {
 		t.Errorf("after 45 minutes: %d bytes, the same cookie: %t", n, cookie(renewed) == given)
 	}
 	s.now = func() time.Time { return now.Add(2 * time.Hour) }
-	if n := size(handled(t, s, withCookie(given), stranger)); n > unverifiedSize {
+	if n := size(handled(t, s, withCookie(given), stranger)); n > minUDP {
 		t.Errorf("after two hours: %d bytes", n)
 	}
 }
@@ -170,35 +164,8 @@ func TestNetworkBudget(t *testing.T) {
 	}
 }
 
-func TestQueryRate(t *testing.T) {
+func TestVictimNetwork(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, testQueryRate) // no time passes, however busy the machine is
-}
-
-func testQueryRate(t *testing.T) {
-	l := newLimits()
-	asks := func(addr string, proven bool, n int) (ok int) {
-		a := netip.MustParseAddr(addr)
-		for range n {
-			if l.allowQuery(a, proven) {
-				ok++
-			}
-		}
-		return ok
-	}
-	if n := asks("203.0.113.7", false, 3*queryBurst); n < queryBurst || n > 2*queryBurst {
-		t.Errorf("%d of %d", n, 3*queryBurst)
-	}
-	// Queries with a forged sender do not use up the limit of the real one.
-	if n := asks("203.0.113.7", true, 100); n != 100 {
-		t.Errorf("over TCP: %d", n)
-	}
-	if n := asks("127.0.0.1", false, 3*queryBurst); n != 3*queryBurst {
-		t.Errorf("this machine: %d", n)
-	}
-	if n := asks("198.51.100.1", false, 100); n != 100 {
-		t.Errorf("another: %d", n)
-	}
 	if victimNetwork(netip.MustParseAddr("2001:db8:1:2ff::1")) != netip.MustParseAddr("2001:db8:1:200::") {
 		t.Error(victimNetwork(netip.MustParseAddr("2001:db8:1:2ff::1")))
 	}

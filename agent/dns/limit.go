@@ -36,9 +36,6 @@ const (
 	idleTimeout       = 8 * time.Second // until the next question has arrived completely
 	writeTimeout      = 4 * time.Second // until the client has accepted an answer
 
-	queryRate  = 20000 // queries a second from one address of another machine
-	queryBurst = 40000
-
 	// An attacker who forges the address of a victim can make this server send the victim answers that are larger than
 	// the questions (an amplification attack). A network may receive freeFactor times the bytes that it sent. The bytes
 	// beyond that are the excess. One network may receive excessRate bytes of excess a second, and all networks
@@ -48,9 +45,6 @@ const (
 	excessBurst    = 256 << 10
 	allExcessRate  = 1 << 20
 	allExcessBurst = 4 << 20
-	// unverifiedSize is the maximum size of an answer to an address that may be forged, in
-	// bytes. Packets of this size pass all networks without being fragmented.
-	unverifiedSize = 1232
 
 	bucketCount = 1 << 14
 	logEvery    = 10 * time.Second
@@ -63,7 +57,7 @@ type buckets struct {
 	rate, burst float64
 	seed        maphash.Seed
 	start       time.Time
-	table       func() *[bucketCount]bucket // allocates on first use, because most agents get only local queries
+	table       func() *[bucketCount]bucket // allocates on first use, because most agents get no queries from public addresses
 }
 
 type bucket struct {
@@ -94,10 +88,8 @@ func (b *buckets) takeTokens(addr netip.Addr, n float64) bool {
 	return true
 }
 
-// limits enforces the limits on query rates, answer bytes and TCP connections.
+// limits enforces the limits on answer bytes and TCP connections.
 type limits struct {
-	queries   *buckets      // queries of senders whose address may be forged
-	verified  *buckets      // queries of senders whose address is verified, by TCP or by a DNS cookie
 	excess    *buckets      // excess bytes of answers, by network: see freeFactor
 	allExcess *rate.Limiter // excess bytes of all networks together
 
@@ -109,29 +101,13 @@ type limits struct {
 
 func newLimits() *limits {
 	return &limits{
-		queries: newBuckets(queryRate, queryBurst), verified: newBuckets(queryRate, queryBurst),
+
 		excess: newBuckets(excessRate, excessBurst), allExcess: rate.NewLimiter(allExcessRate, allExcessBurst),
 	}
 }
 
-// allowQuery counts a query and reports whether it is within the limit of its sender. Queries
-// from this machine are not limited. Senders with a verified address are counted
-// separately, so that queries with a forged address do not use up the limit of its real
-// owner.
-func (l *limits) allowQuery(addr netip.Addr, verified bool) bool {
-	if verified {
-		return addr.IsLoopback() || l.verified.takeTokens(addr, 1)
-	}
-	return addr.IsLoopback() || l.queries.takeTokens(addr, 1)
-}
-
-// allowAnswer counts an answer to an address that may be forged, and reports whether it
-// may be sent. Both sizes are in bytes.
-func (l *limits) allowAnswer(addr netip.Addr, answerSize, questionSize int) bool {
-	excess := answerSize - freeFactor*questionSize
-	if excess <= 0 {
-		return true
-	}
+// allowExcess counts the excess bytes of an answer to an address that may be forged, and reports whether the answer may be sent.
+func (l *limits) allowExcess(addr netip.Addr, excess int) bool {
 	return l.excess.takeTokens(victimNetwork(addr), float64(excess)) && l.allExcess.AllowN(time.Now(), excess)
 }
 

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"lictor/internal/limit"
 )
 
 // This file parses a question, and packs its answer within the size that the sender may receive. respond.go decides what the answer
@@ -122,13 +124,6 @@ func wholeQuestion(raw []byte) bool {
 	return offset+1+4 <= len(raw) // the last byte of the name, and two bytes each for type and class
 }
 
-// fromLoopback reports whether the sender has a loopback address. Only programs on this
-// machine can send from one.
-func (q *query) fromLoopback() bool { return q.from.Addr().IsLoopback() }
-
-// verified reports whether the sender's address cannot be forged.
-func (q *query) verified() bool { return q.tcp || q.hasValidCookie || q.fromLoopback() }
-
 // Sizes of messages, in bytes.
 const (
 	minUDP = 512   // without EDNS (RFC 1035, section 4.2.1)
@@ -141,14 +136,10 @@ func (q *query) maxSize() int {
 	if q.tcp {
 		return maxTCP
 	}
-	size := minUDP
-	if q.opt != nil {
-		size = min(max(int(q.opt.UDPSize()), minUDP), maxUDP)
+	if q.opt == nil {
+		return minUDP
 	}
-	if !q.verified() {
-		size = min(size, unverifiedSize)
-	}
-	return size
+	return min(max(int(q.opt.UDPSize()), minUDP), maxUDP)
 }
 
 // smallUDP reports whether the client accepts only UDP answers of up to 512 bytes. Such answers have a limited number
@@ -227,14 +218,16 @@ func (q *query) pack(m *dns.Msg, buf []byte) ([]byte, error) {
 	return m.PackBuffer(buf)
 }
 
-// withinBudget returns answer if it may be sent to the sender of q. If the sender's address
-// may be forged and its network has received too much, it returns an empty answer with
-// the TC flag instead, which makes an honest client ask over TCP.
+// withinBudget returns answer if it may be sent to the sender of q. If the sender's address is public, may be forged, and its network
+// has received too much, it returns an empty answer with the TC flag instead, which makes an honest client ask over TCP.
 func (s *Server) withinBudget(q *query, answer, buf []byte) []byte {
-	if q.verified() || s.limits.allowAnswer(q.from.Addr(), len(answer), q.size) {
+	mayBeForged := !q.tcp && !q.hasValidCookie
+	excess := len(answer) - freeFactor*q.size
+	if !mayBeForged || excess <= 0 || s.site.contains(q.from.Addr()) || s.limits.allowExcess(q.from.Addr(), excess) {
 		return answer
 	}
-	s.log.warnLimited("a network receives too many bytes over UDP, telling its clients to use TCP", "peer", q.from.Addr())
+	s.cfg.Limits.Refused(limit.DNSPublicBytes, nil)
+	s.log.warnLimited("a public network receives too many bytes over UDP, telling its clients to use TCP", "peer", q.from.Addr())
 	short := q.reply()
 	short.Truncated = true
 	q.relayed = nil                // the client gets the recursor's options with the complete answer over TCP

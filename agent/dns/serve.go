@@ -99,20 +99,8 @@ func (s *Server) serveUDP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 			}
 			continue
 		}
-		start, from := s.now(), sender // copy sender, because the next read overwrites it
-		addr := normalized(from).Addr()
-		// The address of a UDP packet may be forged. If the address has used up its rate, a valid cookie gives the sender a second
-		// chance, with the separate rate of verified senders.
-		const verified, unverified = true, false
-		withinRate := s.limits.allowQuery(addr, unverified)
-		q, answer := s.parse(readBuf[:n], normalized(from), viaUDP, start, writeBuf)
-		if !withinRate && q != nil && q.hasValidCookie {
-			withinRate = s.limits.allowQuery(addr, verified)
-		}
-		if !withinRate {
-			s.log.warnLimited("an address exceeds the query rate, dropping its questions", "peer", addr)
-			continue
-		}
+		from := sender // a copy, because the next read overwrites sender
+		q, answer := s.parse(readBuf[:n], normalized(from), viaUDP, s.now(), writeBuf)
 		if q == nil { // the message is not a valid question, and answer is the refusal or nil
 			s.writeUDP(l, answer, from, oobBuf[:oobn])
 			continue

@@ -108,13 +108,7 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishCtx context.Conte
 			return
 		}
 		s.limits.markUsed(c)
-		start := s.now()
-		const verified = true // the address of a TCP client cannot be forged
-		if !s.limits.allowQuery(c.from.Addr(), verified) {
-			s.log.warnLimited("an address exceeds the query rate, closing its connection", "peer", c.from.Addr())
-			return
-		}
-		q, answer := s.parse(readBuf[:n], c.from, viaTCP, start, nil)
+		q, answer := s.parse(readBuf[:n], c.from, viaTCP, s.now(), nil)
 		if q != nil {
 			// Try to answer without waiting. If that is not possible, a new goroutine answers with waiting.
 			var err error

@@ -9,6 +9,9 @@ var (
 	HTTPConnsPerClient = onLoad("http_max_conns_per_client", "is refusing HTTP connections",
 		"Make the caller open fewer connections, or raise limits.http_max_conns_per_client.")
 
+	DNSPublicBytes = onLoad("dns_public_bytes", "is sending empty DNS answers to public addresses",
+		"Block the internet from the DNS port of NODE, or make the callers named in its log use TCP or DNS cookies.")
+
 	Memory = onLoad("memory", "is refusing requests", "Give NODE more memory, or make its callers send fewer large requests at once.")
 )
 

@@ -254,16 +254,11 @@ var table = []subject{
 			testedBy:   []string{"agent/dns/fit_test.go:TestAnswerSizes"},
 		},
 		{
-			name: "queries from one address", limit: "%s a second, and as many again over TCP or with a cookie", above: "dropped",
-			figures:  []figure{count("agent/dns.queryRate")},
-			testedBy: []string{"agent/dns/guard_test.go:TestQueryRate"},
-		},
-		{
-			name:     "UDP answers without a cookie",
+			name:     "UDP answers to [public addresses](dns.md#sizes), `dns_public_bytes`",
 			limit:    "%s times the query size, plus %s a second for each /24 or /56 network, and %s for all",
 			above:    "an empty answer with the TC flag",
 			figures:  []figure{count("agent/dns.freeFactor"), size("agent/dns.excessRate"), size("agent/dns.allExcessRate")},
-			testedBy: []string{"agent/dns/guard_test.go:TestNetworkBudget"},
+			testedBy: []string{"agent/dns/guard_test.go:TestNetworkBudget", "agent/dns/site_test.go:TestOnlyPublicAddressesHaveABudget"},
 		},
 		{
 			name: "TCP connections", limit: "%s", above: "the address with the most connections loses one",
