@@ -181,6 +181,13 @@ var table = []subject{
 			},
 		},
 		{
+			name: "concurrent lookups of tokens that are new to an agent", limit: "%s. Further ones wait, and cached tokens do not", above: "refused",
+			figures: []figure{count("agent/acl.MaxLookups")},
+			testedBy: []string{
+				"agent/acl/tokens/flood_test.go:TestFloodOfUnknownTokens", "agent/server/access/flood_test.go:TestWhoWaitsForALookupSlot",
+			},
+		},
+		{
 			name: "join tokens", limit: "%s at a time, each for %s agents and %s days", above: "refused",
 			figures: []figure{
 				count("agent/server/state.maxJoinTokens"),

@@ -15,6 +15,9 @@ import (
 // share one lookup. A lookup continues when its callers have given up, so that an outage is detected even if all callers have
 // short deadlines.
 //
+// A token that may not exist needs one of a limited number of slots. Its lookup, and with it every timeout in this package, begins only
+// when it has the slot. So a flood of unknown tokens makes new tokens wait, but does not look like an outage.
+//
 // The servers are "silent" from the start of a lookup until they answer any lookup. They count as "down" once a lookup has ended
 // without an answer during that silence. While they are down, at most one lookup starts per outagePause.
 
@@ -66,28 +69,50 @@ func (r *Resolver) Run(ctx context.Context) error {
 	return nil
 }
 
+// needsLookupSlot reports whether anybody could have made up a token. That does not apply to a cached token, to the anonymous token
+// and to this agent's own tokens. Their number is limited, and they must not wait behind a flood. oldEntry is the cache entry of the
+// token, or nil.
+func (r *Resolver) needsLookupSlot(secret string, oldEntry *cacheEntry) bool {
+	return oldEntry == nil && secret != wire.ACLAnonymousSecret && !r.cfg.Slots.contains(secret)
+}
+
+// awaitLookupSlot waits until a token may be looked up. Unless it returns an error, the caller holds a slot.
+func (r *Resolver) awaitLookupSlot(ctx context.Context, secret string) error {
+	if len(secret) > maxSecret {
+		return wire.ErrACLNotFound
+	}
+	if err := r.lookupSlots.Acquire(ctx); err != nil {
+		return err
+	}
+	if err := r.lookups.base.Err(); err != nil { // the agent stops, which must not give the queue the rights of the down policy
+		r.lookupSlots.Release()
+		return err
+	}
+	return nil
+}
+
 // startLookup returns the running lookup of a token, or starts one. It returns nil if no lookup may start, because the servers did
-// not answer a moment ago. The errors are those of acl.Guesses. oldEntry is the cache entry of the token, or nil.
-func (r *Resolver) startLookup(secret string, oldEntry *cacheEntry) (*lookup, error) {
+// not answer a moment ago. oldEntry is the cache entry of the token, or nil.
+//
+// If holdsSlot is true, startLookup takes over the caller's lookup slot. It releases the slot when the new lookup ends, or at once if
+// it starts none.
+func (r *Resolver) startLookup(secret string, oldEntry *cacheEntry, holdsSlot bool) *lookup {
+	releaseSlot := func() {
+		if holdsSlot {
+			r.lookupSlots.Release()
+		}
+	}
 	isRecovery := r.IsRecovery(secret)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	state, now := &r.lookups, time.Now()
 	if l := state.bySecret[secret]; l != nil {
-		return l, nil
+		releaseSlot()
+		return l
 	}
 	if now.Before(state.pausedUntil) || state.base.Err() != nil {
-		return nil, nil
-	}
-	// A token that is not in the cache may be a guess. The rate of such lookups is limited: see acl.Guesses.
-	isGuess := oldEntry == nil && !isRecovery && secret != wire.ACLAnonymousSecret
-	if isGuess {
-		if len(secret) > maxSecret {
-			return nil, wire.ErrACLNotFound
-		}
-		if err := r.guesses.Begin(secret, now); err != nil {
-			return nil, err
-		}
+		releaseSlot()
+		return nil
 	}
 	if state.serversAreDown() {
 		state.pausedUntil = now.Add(outagePause) // one lookup is enough to find out whether the servers are back
@@ -102,21 +127,18 @@ func (r *Resolver) startLookup(secret string, oldEntry *cacheEntry) (*lookup, er
 		lastDC = oldEntry.datacenter
 	}
 	state.running.Go(func() {
+		defer releaseSlot() // after finishLookup, so that the next caller knows whether the servers are down
 		ctx, cancel := context.WithTimeout(state.base, askTimeout)
 		defer cancel()
 		l.caller, l.err = r.ask(ctx, secret, lastDC, isRecovery)
 		l.answered = r.isAnswer(ctx, l.err)
-		r.finishLookup(l, secret, isGuess)
+		r.finishLookup(l, secret)
 	})
-	return l, nil
+	return l
 }
 
 // finishLookup wakes the callers of a lookup, and records whether the servers have answered.
-func (r *Resolver) finishLookup(l *lookup, secret string, isGuess bool) {
-	foundOrUnanswered := l.err == nil || !l.answered
-	if isGuess && foundOrUnanswered {
-		r.guesses.TakeBack(secret) // this lookup does not count toward the limit on guesses
-	}
+func (r *Resolver) finishLookup(l *lookup, secret string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	defer close(l.done)

@@ -89,9 +89,9 @@ type ResolverConfig struct {
 // A token that was changed or deleted keeps its old rights until the shortest of the three TTLs has passed. It keeps them longer
 // only while no server answers, and then acl.down_policy decides.
 type Resolver struct {
-	cfg     ResolverConfig
-	guesses acl.Guesses
-	shared  acl.Shared // lets the cached tokens share their rules
+	cfg         ResolverConfig
+	lookupSlots acl.LookupSlots // see needsLookupSlot
+	shared      acl.Shared      // lets the cached tokens share their rules
 
 	mu            sync.Mutex                          // guards the fields below
 	cache         *simplelru.LRU[string, *cacheEntry] // by secret
@@ -116,7 +116,7 @@ func NewResolver(cfg ResolverConfig) *Resolver {
 		cfg.Log = hclog.NewNullLogger()
 	}
 	cfg.MaxMemory = cmp.Or(cfg.MaxMemory, maxMemory)
-	r := &Resolver{cfg: cfg, lookups: lookups{bySecret: map[string]*lookup{}}}
+	r := &Resolver{cfg: cfg, lookupSlots: acl.NewLookupSlots(), lookups: lookups{bySecret: map[string]*lookup{}}}
 	r.cache, _ = simplelru.NewLRU(math.MaxInt, r.releaseMemoryLocked) // only MaxMemory limits it; a positive size causes no error
 	r.lookups.base, r.lookups.cancel = context.WithCancel(context.Background())
 	return r
@@ -138,10 +138,11 @@ func (r *Resolver) fallback() acl.Level {
 }
 
 // Resolve returns what the holder of a token may do. An empty secret means the anonymous token. The error is
-// wire.ErrACLNotFound if the servers do not know the token, and wire.ErrRateLimited if there were too many unknown tokens.
+// wire.ErrACLNotFound if the servers do not know the token, and wire.ErrRateLimited if limits.rpc_rate prevents the lookup.
 //
-// Resolve waits for the servers only for a limited time. If they do not answer, it returns no error, but the rights that the
-// down policy gives: see callerWhileDown.
+// A token that is new to this agent first waits for a lookup slot, until ctx ends if necessary. After that, Resolve waits for the
+// servers only for a limited time. If they do not answer, it returns no error, but the rights that the down policy gives: see
+// callerWhileDown.
 func (r *Resolver) Resolve(ctx context.Context, secret string) (*acl.Caller, error) {
 	secret = cmp.Or(secret, wire.ACLAnonymousSecret)
 	oldEntry, fresh := r.cached(secret)
@@ -155,10 +156,17 @@ func (r *Resolver) Resolve(ctx context.Context, secret string) (*acl.Caller, err
 			return c, nil
 		}
 	}
-	l, err := r.startLookup(secret, oldEntry)
-	if err != nil {
-		return nil, err
+	holdsSlot := r.needsLookupSlot(secret, oldEntry)
+	if holdsSlot {
+		if err := r.awaitLookupSlot(ctx, secret); err != nil {
+			return nil, err
+		}
+		if oldEntry, fresh = r.cached(secret); fresh { // another caller with this token was ahead in the queue
+			r.lookupSlots.Release()
+			return oldEntry.caller, nil
+		}
 	}
+	l := r.startLookup(secret, oldEntry, holdsSlot)
 	byDownPolicy, maxWait := r.callerWhileDown(secret, oldEntry)
 	if l == nil { // the servers count as down
 		return byDownPolicy, nil
@@ -189,16 +197,19 @@ func (r *Resolver) remainingWait(l *lookup, maxWait time.Duration) time.Duration
 //   - the rights from the down policy, if the servers are down, or have not answered for as long as a caller would wait;
 //   - the old rights from the cache, if the down policy is "async-cache", or if their TTL ended a moment ago;
 //   - nil, which means that the caller must use Resolve.
+//
+// It also returns nil if the lookup would have to wait for a slot.
 func (r *Resolver) Known(secret string) *acl.Caller {
 	secret = cmp.Or(secret, wire.ACLAnonymousSecret)
 	oldEntry, fresh := r.cached(secret)
 	if fresh {
 		return oldEntry.caller
 	}
-	l, err := r.startLookup(secret, oldEntry)
-	if err != nil {
+	holdsSlot := r.needsLookupSlot(secret, oldEntry)
+	if holdsSlot && (len(secret) > maxSecret || !r.lookupSlots.TryAcquire()) {
 		return nil
 	}
+	l := r.startLookup(secret, oldEntry, holdsSlot)
 	byDownPolicy, maxWait := r.callerWhileDown(secret, oldEntry)
 	switch {
 	case l == nil, r.silence() >= maxWait:

@@ -455,8 +455,7 @@ func TestAnotherDatacenterIsAway(t *testing.T) {
 	})
 }
 
-// A new token works at once, even if it was tried before it existed. Guesses cannot flood the
-// servers, and cannot keep others from using their tokens for long.
+// A new token works at once, even if it was tried before it existed.
 func TestUnknownTokens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServers()
@@ -470,32 +469,6 @@ func TestUnknownTokens(t *testing.T) {
 		try("new", wire.ErrACLNotFound)
 		s.grant("new", "web")
 		try("new", nil)
-		s.called()
-
-		for range 10000 { // a program with a dead token
-			if _, err := r.Resolve(t.Context(), "dead"); !errors.Is(err, wire.ErrACLNotFound) {
-				t.Fatal(err)
-			}
-		}
-		if n := s.called(); n > 300 {
-			t.Errorf("the servers got %d questions about one dead token", n)
-		}
-		s.grant("other", "web")
-		try("other", nil)
-
-		limited := 0
-		for i := range 10000 {
-			if _, err := r.Resolve(t.Context(), fmt.Sprint("guess", i)); errors.Is(err, wire.ErrRateLimited) {
-				limited++
-			}
-		}
-		if n := s.called(); n > 500 || limited < 9500 {
-			t.Errorf("the servers got %d questions about 10000 guesses, and %d were refused", n, limited)
-		}
-		try("new", nil)
-		time.Sleep(time.Second)
-		s.grant("newest", "web")
-		try("newest", nil)
 	})
 }
 

@@ -7,6 +7,7 @@
 package tokens
 
 import (
+	"crypto/subtle"
 	"maps"
 	"slices"
 	"sync"
@@ -108,6 +109,15 @@ func (s *Slots) For(slot Slot) (secret string, sourceSlot Slot) {
 		return t, slot
 	}
 	return s.tokenLocked(Default), Default
+}
+
+// contains reports whether secret, which is not empty, is the token of any slot.
+func (s *Slots) contains(secret string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(All, func(slot Slot) bool {
+		return subtle.ConstantTimeCompare([]byte(s.tokenLocked(slot)), []byte(secret)) == 1
+	})
 }
 
 func (s *Slots) tokenLocked(slot Slot) string {

@@ -79,7 +79,7 @@ type Control struct {
 	writeLock    chan struct{}
 	authMethods  authMethods
 	tokenLookups flight.Group[string, bool] // running lookups of unknown tokens at the leader or the primary datacenter
-	guesses      acl.Guesses                // limits the lookups of unknown tokens in the primary datacenter
+	lookupSlots  acl.LookupSlots            // see needsLookupSlot
 	replication  replicationState           // used on the leader of a secondary datacenter
 	needsRounds  sync.Map                   // of *needsRound, by ID: the reports that wait for the needs of agents
 
@@ -90,7 +90,7 @@ type Control struct {
 
 // New returns the access control of a server. It starts no goroutines.
 func New(cfg Config) *Control {
-	e := &Control{cfg: cfg, log: cfg.Log, writeLock: make(chan struct{}, 1)}
+	e := &Control{cfg: cfg, log: cfg.Log, writeLock: make(chan struct{}, 1), lookupSlots: acl.NewLookupSlots()}
 	e.callers.known, e.callers.limit = map[string]*resolvedCaller{}, maxCacheBytes
 	e.callersFromLeader.known, e.callersFromLeader.limit = map[string]*resolvedCaller{}, maxCacheBytes/8
 	e.authMethods.known = map[string]*authMethod{}

@@ -147,6 +147,9 @@ func (e *Control) tokenReadMethod() call.Method {
 			// control is off: client agents would then permit everything. After ErrNoLeader, they try again.
 			return wire.ErrNoLeader
 		}
+		if req.TokenIDType == "secret" {
+			ctx = asAgentLookup(ctx)
+		}
 		err := next(ctx, req, reply)
 		if err == nil && req.AllowStale && rpc.FromRemote(ctx) && revealsLocalToken(req, reply) {
 			return errNoToken
@@ -323,15 +326,11 @@ func (e *Control) RemoteToken(ctx context.Context, secret string) (token string,
 const primaryTimeout = newTokenTimeout * 3 / 5
 
 // awaitTokenFromPrimary reports whether the primary datacenter has a global token with the secret. If so, it first waits until the
-// token is replicated to this server. It returns wire.ErrRateLimited after too many unknown tokens. If the primary does not answer,
-// the token counts as unknown.
+// token is replicated to this server. If the primary does not answer, the token counts as unknown.
 func (e *Control) awaitTokenFromPrimary(secret string) (bool, error) {
 	primary := wire.Fold(e.cfg.Settings.PrimaryDatacenter)
 	if len(e.cfg.Router.Servers(primary)) == 0 {
 		return false, nil
-	}
-	if err := e.guesses.Begin(secret, time.Now()); err != nil {
-		return false, err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), newTokenTimeout)
 	defer cancel()
@@ -345,7 +344,6 @@ func (e *Control) awaitTokenFromPrimary(secret string) (bool, error) {
 	if err != nil || reply.Token == nil || reply.Token.Local {
 		return false, nil
 	}
-	e.guesses.TakeBack(secret) // the token exists, so the lookup does not count against the limit
 	if !e.awaitToken(ctx, secret) {
 		return false, fmt.Errorf("%w: this datacenter has not replicated the token from %s yet; see /v1/acl/replication for the reason",
 			wire.ErrACLNotFound, req.Datacenter)

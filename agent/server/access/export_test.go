@@ -1,5 +1,7 @@
 package access
 
+import "lictor/agent/acl"
+
 // Cached returns the number of tokens whose rights are in the cache, and the bytes that they take.
 func (e *Control) Cached() (tokens, bytes int) {
 	e.callers.mu.RLock()
@@ -13,3 +15,6 @@ func (e *Control) LimitCache(bytes int) {
 	defer e.callers.mu.Unlock()
 	e.callers.limit = bytes
 }
+
+// LookupSlots returns the slots for the lookups of unknown tokens.
+func (e *Control) LookupSlots() acl.LookupSlots { return e.lookupSlots }

@@ -190,6 +190,9 @@ func resolveMethod[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](
 		}
 		return query(t, s, ws, req, reply)
 	})
+	m = call.Wrap(m, func(ctx context.Context, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
+		return next(asAgentLookup(ctx), req, reply)
+	})
 	m = atHome[Reply, Req, P](e, m, homeForRead(e, homeOfCaller[Req, P](e)))
 	if !e.lacksGlobalTokens() || e.cfg.Settings.PrimaryKnown == nil {
 		return m

@@ -192,6 +192,15 @@ func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToke
 //  2. A server of a secondary datacenter asks the primary, because a global token may exist only there.
 //  3. In report mode, the token gets the rights of the anonymous token. That also holds if a rate limit has prevented step 2.
 func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
+	if e.needsLookupSlot(ctx) {
+		if err := e.lookupSlots.Acquire(ctx); err != nil {
+			return nil, err
+		}
+		defer e.lookupSlots.Release()
+		if c, err := e.resolveCached(e.cfg.State(), ws, secret); !errors.Is(err, wire.ErrACLNotFound) {
+			return c, err // the token has arrived during the wait
+		}
+	}
 	reporting := e.InReportMode()
 	if !e.lacksGlobalTokens() { // otherwise the leader has no global tokens either, so only the primary datacenter is asked
 		exists, err := e.leaderHasToken(ctx, secret)
@@ -215,6 +224,23 @@ func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secre
 		return e.resolveAsAnonymous(ctx, ws)
 	}
 	return nil, notFound
+}
+
+// needsLookupSlot reports whether a request with an unknown token must wait its turn before the primary datacenter is asked. Without
+// token replication, Settings.Primary has slots of its own.
+//
+// The lookup of another agent never waits here. It has waited for a slot at that agent, which would take a second wait for an outage
+// and apply acl.down_policy.
+func (e *Control) needsLookupSlot(ctx context.Context) bool {
+	isAgentLookup := ctx.Value(agentLookupKey{}) != nil
+	return e.Secondary() && !e.lacksGlobalTokens() && !isAgentLookup
+}
+
+type agentLookupKey struct{}
+
+// asAgentLookup marks a call as one with which agents resolve a token: see needsLookupSlot.
+func asAgentLookup(ctx context.Context) context.Context {
+	return context.WithValue(ctx, agentLookupKey{}, true)
 }
 
 // resolveAsAnonymous returns a caller that has the rights of the anonymous token, and is marked as the holder of an unknown token.
@@ -343,7 +369,7 @@ func (r *resolvedCaller) valid(s *state.Store) bool {
 }
 
 // maxCacheBytes is how much memory the token cache may take. Only existing tokens are cached, so nobody can fill the cache with
-// guesses.
+// unknown ones.
 const maxCacheBytes = 128 << 20
 
 // callerCache caches the rights of tokens by secret.

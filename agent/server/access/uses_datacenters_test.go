@@ -3,12 +3,10 @@ package access_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/netip"
 	"testing"
 	"time"
 
-	"lictor/agent/acl"
 	"lictor/agent/acl/introtoken/tokentest"
 	"lictor/agent/server"
 	"lictor/agent/server/access"
@@ -129,38 +127,6 @@ func TestRemoteServersTellOnlyOfGlobalTokens(t *testing.T) {
 	s := n.Raft.FSM.State()
 	if s.ACLTokenLastUse("global").IsZero() || !s.ACLTokenLastUse("local").IsZero() {
 		t.Errorf("recorded uses: global %v, local %v", s.ACLTokenLastUse("global"), s.ACLTokenLastUse("local"))
-	}
-}
-
-// Nobody can flood the primary datacenter with unknown tokens through another one. In report mode, every
-// text is accepted as a token all the same.
-func TestGuessesInASecondaryAreLimited(t *testing.T) {
-	t.Parallel()
-	report := &acl.Report{}
-	d := startDatacenters(t, func(ac *access.Settings) { ac.Report = report })
-	d.lead(d.west[0])
-	west := d.west[0].Methods
-	useIn(t, west, servertest.RootSecret)
-	begin, asked := time.Now(), 0
-	const guesses = 2000
-	for i := range guesses {
-		_, err := west.Access.Authorize(servertest.Context(t), fmt.Sprint("guess", i))
-		switch {
-		case errors.Is(err, wire.ErrACLNotFound):
-			asked++
-		case !errors.Is(err, wire.ErrRateLimited):
-			t.Fatal(err)
-		}
-	}
-	if most := 201 + int(20*time.Since(begin).Seconds()); asked > most || asked < 100 {
-		t.Errorf("the primary datacenter was asked about %d of %d guesses, want at most %d", asked, guesses, most)
-	}
-	useIn(t, west, servertest.RootSecret)
-	report.Start()
-	for i := range 300 {
-		if _, err := west.Access.Authorize(servertest.Context(t), fmt.Sprint("text", i)); err != nil {
-			t.Fatalf("in report mode: %v", err)
-		}
 	}
 }
 
