@@ -106,6 +106,7 @@ type Agent struct {
 	asConsul  bool                 // the program was called as consul
 	earlier   devMemory
 	lifecycle lifecycle
+	memory    *rpc.Budget // for the requests of all callers
 
 	// Who the agent is.
 	dataDir     *datadir.Dir

@@ -16,7 +16,6 @@ import (
 	"lictor/agent/localrpc"
 	"lictor/agent/ui"
 	"lictor/internal/peercred"
-	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
@@ -38,7 +37,7 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 		IdleTimeout:        cfg.HTTP.IdleTimeout,
 		MaxBodyBytes:       int64(cfg.Limits.HTTPMaxBodySize),
 		MaxHeaderBytes:     cfg.HTTP.MaxHeaderBytes,
-		MaxMemory:          memory.ForRequests(),
+		Memory:             a.memory,
 		BlockEndpoints:     cfg.HTTP.BlockEndpoints,
 		ResponseHeaders:    cfg.HTTP.ResponseHeaders,
 		AllowWriteHTTPFrom: cfg.HTTP.AllowWriteHTTPFrom,

@@ -9,6 +9,7 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server"
+	"lictor/rpc"
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
@@ -65,7 +66,7 @@ func reloadableServerSettings(cfg *config.Config) server.Reloadable {
 		Protections: protections(cfg),
 		Backup:      server.BackupSettings(cfg.Server.Backup),
 		Port: server.PortLimits{
-			LargestValue: max(l.KVMaxValueSize, l.TxnMaxReqLen, l.HTTPMaxBodySize),
+			LargestValue: largestValue(l),
 			MaxConns:     l.RPCMaxConns, MaxConnsPerClient: l.RPCMaxConnsPerClient, HandshakeTimeout: l.RPCHandshakeTimeout,
 			MaxHeaderBytes: l.RPCMaxHeaderBytes, MaxResponse: maxResponse(l),
 		},
@@ -156,8 +157,20 @@ func takeoverBlockers(differences []config.Difference) (blockers []string) {
 	return blockers
 }
 
+func largestValue(l config.Limits) int {
+	return max(l.KVMaxValueSize, l.TxnMaxReqLen, l.HTTPMaxBodySize)
+}
+
+// newMemoryBudget returns the budget for the requests of all callers. It has room for a few of the largest requests that the settings
+// permit, also on a machine with little memory.
+func newMemoryBudget(l config.Limits) *rpc.Budget {
+	const largestRequests = 8
+	total := max(memory.ForRequests(), largestRequests*int64(largestValue(l)))
+	return rpc.NewBudget(total, total)
+}
+
 // maxResponse returns limits.max_response_size, or its default for this machine. An agent that receives a response has it in memory
 // twice, as bytes and decoded. Both together are to fit into one budget for requests.
 func maxResponse(l config.Limits) int {
-	return cmp.Or(l.MaxResponseSize, max(int(memory.ForRequests()/2), wire.DefaultResponseLimit))
+	return cmp.Or(l.MaxResponseSize, max(int(memory.ForRequests()/4), wire.DefaultResponseLimit))
 }

@@ -42,6 +42,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, earlier: o.Previous.memoryForRestart(), events: userevents.NewRing()}
 	a.asConsul = o.Program == "consul"
 	a.checkup = checkup.New(cfg.Node.Name)
+	a.memory = newMemoryBudget(cfg.Limits)
 	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
 	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a}

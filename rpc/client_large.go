@@ -2,10 +2,10 @@ package rpc
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"time"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -26,7 +26,8 @@ func (p *Pool) awaitTurn(ctx context.Context, size int64) (*Reservation, error) 
 	defer cancel()
 	turn := &Reservation{Budget: p.largeReplies}
 	if turn.Wait(ctx, size) != nil {
-		return nil, unfit{fmt.Errorf("%w: other large responses take the %d bytes of limits.max_response_size", wire.ErrBusy, p.cfg.ReplyBytes)}
+		return nil, unfit{limit.LargeResponses.Errorf("%w: other large responses take the %d bytes of limits.max_response_size",
+			wire.ErrBusy, p.cfg.ReplyBytes)}
 	}
 	return turn, nil
 }

@@ -28,6 +28,7 @@ type routedCall struct {
 
 // round is the state of the retries. A blocking query begins a new round each time that it has waited at a server.
 type round struct {
+	begun        time.Time
 	holdEnd      time.Time     // the end of the hold timeout
 	pause        time.Duration // the last one, without its jitter
 	demotions    int
@@ -78,7 +79,8 @@ func (r *Router) callWithRetries(ctx context.Context, dc string, req clientReque
 }
 
 func (r *Router) newRound() round {
-	return round{holdEnd: time.Now().Add(r.opts.HoldTimeout)}
+	now := time.Now()
+	return round{begun: now, holdEnd: now.Add(r.opts.HoldTimeout)}
 }
 
 // try picks a server and sends the call.
@@ -141,6 +143,11 @@ func (c *routedCall) takeStep(ctx context.Context, next step, a attempt) error {
 			return nil
 		}
 		return r.unansweredError(c.dc, a.err)
+	case awaitTurn:
+		c.holdEnd = c.begun.Add(max(r.opts.HoldTimeout, MemoryWait))
+		if c.backOff(ctx, a) {
+			return nil
+		}
 	case move:
 		c.moves++
 		c.holdEnd, c.skipsLeader = time.Now().Add(r.opts.HoldTimeout), false

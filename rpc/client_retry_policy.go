@@ -28,6 +28,7 @@ const (
 	// The call has not run.
 	unknownCaller // the server knows no member at this agent's address
 	refused       // the server has no leader, or is busy
+	noMemory      // the server has no free memory for the request
 	cutOff        // the server has ended a blocking query, because it has lost its leader
 	unavailable   // the server is stopping, or the request could not be sent
 	movedUnsent   // the call was taken off a silent or draining connection before it was sent
@@ -48,6 +49,7 @@ const (
 	giveUp                     // return the error, as that of a datacenter that does not answer
 	introduce                  // let the Introducer announce this agent's address, and try again
 	backOff                    // try again after a pause, until the hold timeout has passed
+	awaitTurn                  // like backOff, for MemoryWait if that is longer
 	tryNext                    // try the next server at once, and back off when all have been tried
 	move                       // try again at once, with a new hold timeout
 	resume                     // start afresh when this agent may dial
@@ -74,6 +76,7 @@ var retryPolicy = [numFailures]retryRule{
 
 	unknownCaller: {introduce, introduce, introduce, false},
 	refused:       {backOff, backOff, resume, true},
+	noMemory:      {awaitTurn, awaitTurn, resume, false},
 	cutOff:        {backOff, backOff, findLeader, false},
 	unavailable:   {tryNext, tryNext, resume, true},
 	movedUnsent:   {move, move, move, false}, // failOver has put a working server first
@@ -148,6 +151,8 @@ func classifyAnswer(err error) failure {
 		return cutOff
 	case errors.Is(err, wire.ErrStopping):
 		return unavailable
+	case errors.Is(err, wire.ErrNoMemory):
+		return noMemory
 	case Retryable(err):
 		return refused
 	case isAnyOf(err, leaderLosses):

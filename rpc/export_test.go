@@ -1,7 +1,5 @@
 package rpc
 
-const FreeBytes = unreservedBytes
-
 // Open is the number of open connections, as in the metric rpc.open.
 type Open struct{ Plaintext, Unverified, Verified int }
 

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -24,6 +25,8 @@ type ServerConfig struct {
 	TLS    *tlsutil.Configurator // nil means plaintext only
 	Limits Limits
 	Log    hclog.Logger // nil means no log
+	// Memory counts the memory of requests and replies. If it is nil, the server has a budget of its own: see Limits.TotalMemory.
+	Memory *Budget
 	// OnLimit learns of each refusal by a limit. It may be nil.
 	OnLimit limit.Reporter
 
@@ -68,8 +71,6 @@ type Server struct {
 	lim      atomic.Pointer[Limits]
 	logLimit loglimit.Limiter // limits log lines that peers can cause
 	counters *trafficCounters
-	budget   *Budget // memory for requests and answers
-	waiting  *Budget // the part of budget that blocking queries may hold while they wait; see Call.AdmitWait
 	// finishing ends when Finish is called. The server then accepts nothing new.
 	finishing context.Context
 	endAccept context.CancelFunc
@@ -106,8 +107,9 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	}
 	s.finishing, s.endAccept = context.WithCancel(context.Background())
 	s.SetLimits(cfg.Limits)
-	s.budget = NewBudget(s.limits().PeerMemory, s.limits().TotalMemory)
-	s.waiting = NewBudget(s.limits().PeerMemory/2, s.limits().TotalMemory/2)
+	if l := s.limits(); cfg.Memory == nil {
+		s.cfg.Memory = NewBudget(cmp.Or(l.PeerMemory, l.TotalMemory), l.TotalMemory)
+	}
 	return s, nil
 }
 

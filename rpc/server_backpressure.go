@@ -44,7 +44,7 @@ func newBackpressureConn(ctx context.Context, s *Server, sc *serverConn, conn ne
 	ctx, end := context.WithCancel(ctx)
 	return &backpressureConn{
 		Conn: conn, s: s, ctx: ctx, end: end, streamRead: make(chan struct{}, 1),
-		memory: Reservation{Budget: s.budget, Peer: sc.budgetAddr(sc.peer())},
+		memory: Reservation{Budget: s.cfg.Memory, Use: ForCall, Peer: sc.budgetAddr(sc.peer())},
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"net/netip"
 	"runtime"
 	"strings"
 	"testing"
@@ -15,10 +14,7 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
-	"lictor/test/harness/expect"
 )
-
-const busy = "rate limit exceeded, try again later or against a different server"
 
 // A method says how large its requests may be. A larger one is refused with both sizes, and
 // the stream goes on.
@@ -55,14 +51,14 @@ func TestMemoryOfRequests(t *testing.T) {
 		<-end
 		return nil
 	}}
-	_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{PeerMemory: 1 << 20}})
+	_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 1 << 20}})
 	p := pool(t, nil)
 	large := echo{Bytes: make([]byte, 300<<10)}
 	first := make(chan error, 1)
 	go func() { first <- p.Call(withTimeout(t), target, "KVS.Apply", large, nil) }()
 	<-began
 	err := p.Call(withTimeout(t), target, "KVS.Apply", large, nil)
-	if err == nil || !rpc.Retryable(err) || !strings.Contains(err.Error(), "one address may take 1 MiB") {
+	if err == nil || !rpc.Retryable(err) || !strings.Contains(err.Error(), "may take 1 MiB") {
 		t.Errorf("the second one: %v", err)
 	}
 	// Many empty elements take more memory than bytes.
@@ -124,19 +120,14 @@ func request(method string) []byte {
 // An answer that nobody reads is counted until it is given up. Others wait for that.
 func TestMemoryOfAnswers(t *testing.T) {
 	t.Parallel()
-	began, end := make(chan struct{}), make(chan struct{})
 	tbl := table()
 	answer := func(_ context.Context, c *rpc.Call) error { return c.Reply(echo{Bytes: make([]byte, 600<<10)}) }
 	tbl["KVS.List"] = rpc.Row{Access: wire.AllowAll, Handle: answer}
 	tbl["KVS.Apply"] = rpc.Row{Access: wire.AllowAll, Handle: answer}
-	tbl["KVS.Wait"] = rpc.Row{Access: wire.AllowAll, Body: rpc.AnyBody, Handle: func(context.Context, *rpc.Call) error {
-		began <- struct{}{}
-		<-end
-		return nil
-	}}
-	_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{PeerMemory: 1 << 20, WriteTimeout: time.Second}})
+	budget := rpc.NewBudget(mib, mib)
+	_, target := serve(t, rpc.ServerConfig{Table: tbl, Memory: budget, Limits: rpc.Limits{WriteTimeout: time.Second}})
 	p := pool(t, nil)
-	for range 3 {
+	for range 4 {
 		lazy, err := openStreams(t, target).OpenStream()
 		if err != nil {
 			t.Fatal(err)
@@ -152,27 +143,18 @@ func TestMemoryOfAnswers(t *testing.T) {
 		t.Errorf("an answer after those that nobody reads: %v", err)
 	}
 
-	// While there is no room for longer than an answer may take, calls are refused.
-	done := make(chan error, 1)
-	expect.Eventually(t, "the last answer that nobody reads is given up", func() bool {
-		go func() { done <- p.Call(withTimeout(t), target, "KVS.Wait", echo{Bytes: make([]byte, 300<<10)}, nil) }()
-		select {
-		case <-began:
-			return true
-		case <-done:
-			return false
-		}
-	})
-	if err := p.Call(withTimeout(t), target, "KVS.List", echo{}, nil); err == nil || !rpc.Retryable(err) {
+	// While there is no room for longer than an answer may take, reads are refused.
+	all, overdraft := rpc.Reservation{Budget: budget}, rpc.Reservation{Budget: budget, Use: rpc.ForReply}
+	if err := errors.Join(all.Wait(withTimeout(t), mib), overdraft.Wait(withTimeout(t), mib)); err != nil {
+		t.Fatal(err)
+	}
+	written := make(chan error, 1)
+	go func() { written <- p.Call(withTimeout(t), target, "KVS.Apply", echo{}, nil) }()
+	if err := p.Call(withTimeout(t), target, "KVS.List", echo{}, nil); !errors.Is(err, wire.ErrNoMemory) || !rpc.Retryable(err) {
 		t.Errorf("without room: %v", err)
 	}
-	// What cannot be done again must not look as if it had not been done.
-	if err := p.Call(withTimeout(t), target, "KVS.Apply", echo{}, nil); err == nil || rpc.Retryable(err) || !strings.Contains(err.Error(), "was done") {
-		t.Errorf("the answer to a write: %v", err)
-	}
-	end <- struct{}{}
-	if err := <-done; err != nil {
-		t.Error(err)
+	if err := <-written; err != nil {
+		t.Errorf("a write has happened, and its answer is %v", err)
 	}
 }
 
@@ -182,7 +164,7 @@ func TestRequestsThatNobodyReads(t *testing.T) {
 	began, ended := make(chan struct{}, 100), make(chan error, 100)
 	_, target := serve(t, rpc.ServerConfig{
 		Table:  waiting(began, ended),
-		Limits: rpc.Limits{PeerMemory: 1 << 20, RequestTimeout: 100 * time.Millisecond},
+		Limits: rpc.Limits{TotalMemory: 1 << 20, RequestTimeout: 100 * time.Millisecond},
 	})
 	session := openStreams(t, target)
 	for range 20 {
@@ -201,7 +183,7 @@ func TestRequestsThatNobodyReads(t *testing.T) {
 	case <-time.After(patience):
 		t.Error("the session is still open")
 	}
-	_, target = serve(t, rpc.ServerConfig{Limits: rpc.Limits{PeerMemory: 1 << 20}}) // a busy machine needs more than 100 ms for a request
+	_, target = serve(t, rpc.ServerConfig{Limits: rpc.Limits{TotalMemory: 1 << 20}}) // a busy machine needs more than 100 ms for a request
 	p := pool(t, nil)
 	for range 100 {
 		if err := p.Call(withTimeout(t), target, "Status.Ping", echo{Bytes: make([]byte, 70<<10)}, nil); err != nil {
@@ -254,61 +236,6 @@ func TestIdleStreamsHoldLittle(t *testing.T) {
 	}
 }
 
-func TestBudget(t *testing.T) {
-	b := rpc.NewBudget(4<<20, 6<<20)
-	one, two, three := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2"), netip.Addr{}
-	first, second := rpc.Reservation{Budget: b, Peer: one}, rpc.Reservation{Budget: b, Peer: one}
-	if err := first.Cover(3 << 20); err != nil {
-		t.Fatal(err)
-	}
-	if err := second.Cover(2 << 20); err == nil || !strings.Contains(err.Error(), busy+": requests and answers of one address may take 4 MiB") {
-		t.Errorf("over the limit of one address: %v", err)
-	}
-	other := rpc.Reservation{Budget: b, Peer: two}
-	if err := other.Cover(4 << 20); err == nil || !strings.Contains(err.Error(), "of all clients may take 6 MiB") {
-		t.Errorf("over the limit of all: %v", err)
-	}
-	server := rpc.Reservation{Budget: b, Peer: three}
-	if err := server.Cover(3 << 20); err != nil {
-		t.Errorf("a server: %v", err)
-	}
-	waited := make(chan error, 1)
-	go func() { waited <- other.Wait(t.Context(), 8<<20) }() // as much as one may have
-	server.Release()
-	first.Release()
-	if err := <-waited; err != nil {
-		t.Errorf("waited for room: %v", err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := second.Wait(ctx, 3<<20); err == nil {
-		t.Error("there is room for more than all may have")
-	}
-	other.Release()
-	if err := second.Cover(4 << 20); err != nil {
-		t.Errorf("once all is given back: %v", err)
-	}
-}
-
-// Where some addresses take all that they can get, there is room for one more.
-func TestBudgetForNewcomers(t *testing.T) {
-	b := rpc.NewBudget(128<<20, 512<<20)
-	addr := netip.MustParseAddr("192.0.2.0")
-	for range 8 {
-		addr = addr.Next()
-		for size := int64(64 << 20); size > rpc.FreeBytes; {
-			greedy := rpc.Reservation{Budget: b, Peer: addr}
-			if greedy.Cover(size) != nil {
-				size /= 2
-			}
-		}
-	}
-	honest := rpc.Reservation{Budget: b, Peer: addr.Next()}
-	if err := honest.Cover(4 << 20); err != nil {
-		t.Error(err)
-	}
-}
-
 // An agent that cannot look up a token applies acl.down_policy. Its callers must not bring that about by filling the memory.
 func TestTokenLookupsNeedNoFreeMemory(t *testing.T) {
 	lookups := []string{wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve}
@@ -316,7 +243,7 @@ func TestTokenLookupsNeedNoFreeMemory(t *testing.T) {
 	for _, method := range lookups {
 		tbl[method] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return nil }}
 	}
-	_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{PeerMemory: 1}})
+	_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 1}})
 	p := pool(t, nil)
 	longest := strings.Repeat("x", 4<<10) // agents look up no longer secret
 	req := &wire.ACLTokenReadRequest{TokenID: longest, TokenIDType: "secret", QueryOptions: wire.QueryOptions{Token: longest}}

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"time"
-
-	"lictor/rpc/wire"
 )
 
 // Call is one request while its handler runs. Only the handler's goroutine may use it,
@@ -38,10 +36,6 @@ func (c *Call) StillAccepted() error {
 // errReplied means that a handler replied twice, or sent a frame before its reply.
 var errReplied = errors.New("rpc: a call has one reply, and frames only after it")
 
-// errReplyTooLarge answers a write that has succeeded, but whose answer needs too much
-// memory. The caller must not repeat it.
-var errReplyTooLarge = errors.New("the request was done, but its answer needs more memory than a server may use for it")
-
 // Reply sends v as the answer. If a handler returns nil without calling Reply, the answer is an empty map. A second call of Reply
 // returns an error. For a method whose row has Stream set, v is ignored: the answer is empty, and Send sends the data.
 func (c *Call) Reply(v any) error {
@@ -53,9 +47,6 @@ func (c *Call) Reply(v any) error {
 	}
 	head := &responseHeader{ServiceMethod: c.Method, Seq: c.seq, WriteStatus: c.id.status()}
 	composed, err := c.conv.encode(head, v)
-	if errors.Is(err, wire.ErrBusy) && !wire.Methods[c.Method].Repeatable {
-		return errReplyTooLarge // wire.ErrBusy would make the caller repeat the write
-	}
 	if err != nil {
 		return err
 	}
@@ -66,11 +57,12 @@ func (c *Call) Reply(v any) error {
 	return c.conv.flush()
 }
 
-// AdmitWait must be called before a blocking query waits for a change. Waiting requests may use only half of the memory for
-// requests, so that the other half stays free for calls that end soon. AdmitWait counts this request against that half, and
+// AdmitWait must be called before a blocking query waits for a change. Such requests may use only a part of the memory for
+// requests (ForLasting), so that the rest stays free for calls that end soon. AdmitWait moves this request into that part, and
 // returns an error if there is no room. Without an error, the handler must call done after its wait.
 func (c *Call) AdmitWait() (done func(), err error) {
-	reservation := &Reservation{Budget: c.conv.s.waiting, Peer: c.conv.request.Peer}
+	reservation := &Reservation{Budget: c.conv.request.Budget, Use: ForLasting, Peer: c.conv.request.Peer}
+	c.conv.request.Release()
 	// A request beyond ShortBody consists of long names, and the state store keeps more copies of a name that a query waits for.
 	const copiesOfNames = 3
 	longNames := max(0, c.conv.w.scan.length()-ShortBody)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -34,7 +35,7 @@ type conversation struct {
 // stream of its session. The caller must release its wireState.
 func newConversation(s *Server, sc *serverConn, conn net.Conn) *conversation {
 	c := &conversation{s: s, sc: sc, conn: conn, w: getWire(conn)}
-	c.request.Budget, c.answer.Budget = s.budget, s.budget
+	c.request, c.answer = Reservation{Budget: s.cfg.Memory, Use: ForCall}, Reservation{Budget: s.cfg.Memory, Use: ForReply}
 	c.w.out.reserve = c.reserveBuffer
 	return c
 }
@@ -154,9 +155,10 @@ func (c *conversation) refuseBody(r *request, limitErr error, beforeBlock func()
 	switch {
 	case keepsEarlierRefusal:
 	case errors.Is(limitErr, errTooDeep):
-		r.refusal = fmt.Errorf("%w: a request for %s is nested more than %d levels deep", wire.ErrOverLimit, r.name, maxDepth)
+		r.refusal = limit.Nesting.Errorf("%w: a request for %s is nested more than %d levels deep", wire.ErrOverLimit, r.name, maxDepth)
 	case errors.Is(limitErr, errTooMany):
-		r.refusal = fmt.Errorf("%w: a request for %s may have at most %d names and values", wire.ErrTooLarge, r.name, c.s.limits().elements())
+		r.refusal = limit.CallSize.Errorf("%w: a request for %s may have at most %d names and values",
+			wire.ErrTooLarge, r.name, c.s.limits().elements())
 	default:
 		r.refusal = c.tooLarge(r)
 	}
@@ -174,7 +176,7 @@ func (c *conversation) bodyLimit(r *request) int {
 
 // tooLarge returns the error for a body that exceeds bodyLimit.
 func (c *conversation) tooLarge(r *request) error {
-	return fmt.Errorf("%w: a request for %s may have %d bytes, and this one has at least %d",
+	return limit.CallSize.Errorf("%w: a request for %s may have %d bytes, and this one has at least %d",
 		wire.ErrTooLarge, r.name, c.bodyLimit(r), c.w.scan.length())
 }
 
@@ -202,7 +204,7 @@ func (c *conversation) admitBody(r *request) error {
 	if c.w.scan.length() > c.bodyLimit(r) {
 		return c.tooLarge(r)
 	}
-	need, limit := c.w.scan.memory(), c.request.limit()
+	need, largest := c.w.scan.memory(), c.request.largest()
 	// Small token lookups bypass the budget. Otherwise any caller could fill the budget, so that the lookups fail and agents
 	// apply acl.down_policy.
 	isSmallTokenLookup := need <= unreservedLookupBytes && slices.Contains(tokenLookups, r.name)
@@ -210,9 +212,9 @@ func (c *conversation) admitBody(r *request) error {
 		return nil
 	}
 	err := c.request.Cover(need)
-	if err != nil && need > limit { // the request can never fit, and wire.ErrBusy would make the caller retry
-		return fmt.Errorf("%w: the request for %s needs more than the %d MiB of memory that its sender may take",
-			wire.ErrTooLarge, r.name, limit>>20)
+	if err != nil && need > largest { // the request can never fit, and wire.ErrBusy would make the caller retry
+		return limit.CallSize.Errorf("%w: the request for %s needs more than the %d MiB of memory that this server has for requests",
+			wire.ErrTooLarge, r.name, largest>>20)
 	}
 	return err
 }

@@ -27,9 +27,9 @@ type Limits struct {
 	BodyBytes       int // request body; 1 MiB
 	// ReplyBytes is limits.max_response_size: the largest reply body. Lists of keys and the replies to writes are exempt; no limit.
 	ReplyBytes int
-	// PeerMemory and TotalMemory limit the memory for requests and responses in progress, in bytes: for one address, and in
-	// total. Servers of this datacenter forward the requests of many agents, so only TotalMemory applies to them.
-	PeerMemory, TotalMemory int64 // 128 MiB, 512 MiB; read only by NewServer
+	// TotalMemory is the size of the budget in bytes, unless ServerConfig.Memory has one; 512 MiB. PeerMemory limits the part of one
+	// address in that budget, except for servers of this datacenter; no limit. Neither may change after NewServer.
+	PeerMemory, TotalMemory int64
 }
 
 func (l Limits) withDefaults() Limits {
@@ -46,7 +46,6 @@ func (l Limits) withDefaults() Limits {
 	setDefault(&l.MaxTotalStreams, 65536)
 	setDefault(&l.HeaderBytes, 512)
 	setDefault(&l.BodyBytes, 1<<20)
-	setDefault(&l.PeerMemory, 128<<20)
 	setDefault(&l.TotalMemory, 512<<20)
 	return l
 }

@@ -66,7 +66,11 @@ func (c *conversation) encode(head *responseHeader, body any) (composed bool, er
 	ctx, cancel := context.WithTimeout(c.s.finishing, answerRounds*c.s.limits().WriteTimeout)
 	defer cancel()
 	// The reply needs no large buffer, but its objects stay in memory until the peer has read it.
-	return false, c.answer.Wait(ctx, int64(c.s.budget.ResponseShare(size)))
+	err = c.answer.Wait(ctx, int64(c.answer.Budget.ResponseShare(size)))
+	if hasHappened := !wire.Methods[head.ServiceMethod].Repeatable; hasHappened { // the caller of a write needs its result
+		return false, nil
+	}
+	return false, err
 }
 
 // flush writes the composed message to the connection.

@@ -22,7 +22,6 @@ import (
 )
 
 func TestLargeReplies(t *testing.T) {
-	const mib = 1 << 20
 	value := bytes.Repeat([]byte("x"), mib)
 	for name, row := range map[string]struct {
 		method                   string
@@ -40,7 +39,7 @@ func TestLargeReplies(t *testing.T) {
 			sent := slices.Repeat([][]byte{value}, 24)
 			tbl := table()
 			tbl[row.method] = rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error { return c.Reply(sent) }}
-			_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{PeerMemory: 4 * mib, ReplyBytes: row.serverLimit}})
+			_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 4 * mib, ReplyBytes: row.serverLimit}})
 			p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: row.clientLimit})
 			defer p.Close()
 			var before, after runtime.MemStats
@@ -79,7 +78,7 @@ func (d memoryDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 func largeRepliesTakeTurns(t *testing.T) {
-	const mib, callers = 1 << 20, 4
+	const callers = 4
 	network := new(memnet.Network)
 	sent := slices.Repeat([][]byte{make([]byte, mib)}, 17)
 	serveList := func(addr string, handle func(context.Context, *rpc.Call) error) (rpc.Target, *rpc.Pool) {

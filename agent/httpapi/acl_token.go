@@ -12,7 +12,9 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/agent/httpapi/listener"
 	"lictor/agent/services/checks"
+	"lictor/internal/peercred"
 	"lictor/rpc/wire"
 )
 
@@ -230,4 +232,10 @@ func (a *API) agentToken(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	return writeEmpty(w, rpcError(a.cfg.Backend.SetToken(slot, body.Token)))
+}
+
+// fromOperator returns whether an operator of this machine sent the request.
+func (r *request) fromOperator() bool {
+	c := listener.ConnOf(r.Request)
+	return c != nil && peercred.Identify(c.Conn).Operator
 }

@@ -62,6 +62,7 @@ import (
 	"lictor/internal/limit"
 	"lictor/internal/loglimit"
 	"lictor/internal/peercred"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -160,7 +161,7 @@ type Config struct {
 	DrainTimeout       time.Duration // for requests to finish when new settings close their connection or listener; 0: 5s
 	MaxHeaderBytes     int           // 0: 1 MiB
 	MaxBodyBytes       int64         // limits.http_max_request_body_size; 0: 512 KiB. For keys and transactions, see the field Data
-	MaxMemory          int64         // bytes for each of two budgets, arriving bodies and running requests (memory.go); 0: 512 MiB
+	Memory             *rpc.Budget   // for requests and answers (memory.go); nil: a budget of its own
 	BlockEndpoints     []string
 	ResponseHeaders    map[string]string
 	AllowWriteHTTPFrom []netip.Prefix // empty: everyone
@@ -239,7 +240,6 @@ type API struct {
 	logLimit       loglimit.Limiter // limits log lines that clients can cause
 	router         *router
 	listeners      *listener.Group
-	memory         memory
 	shared         reads.Sharer
 	encode         reads.Encoders
 	compressor     compressor
@@ -274,7 +274,10 @@ func New(cfg Config) (*API, error) {
 	cfg.MaxBodyBytes = cmp.Or(cfg.MaxBodyBytes, maxBodyBytes)
 	cfg.DrainTimeout = cmp.Or(cfg.DrainTimeout, drainTimeout)
 	cfg.Data = cfg.Data.withDefaults()
-	a := &API{cfg: cfg, log: cfg.Log, memory: newMemory(&cfg), encode: reads.NewEncoders()}
+	if cfg.Memory == nil {
+		cfg.Memory = rpc.NewBudget(defaultMemory, defaultMemory)
+	}
+	a := &API{cfg: cfg, log: cfg.Log, encode: reads.NewEncoders()}
 	a.stopping, a.endWaits = context.WithCancel(context.Background())
 	a.cache = reads.NewCache(reads.CacheConfig{
 		MaxQueryTime: cfg.Data.MaxQueryTime, ConfirmAfter: cfg.Data.ConfirmAfter, StopCtx: a.stopping,
@@ -282,7 +285,7 @@ func New(cfg Config) (*API, error) {
 	})
 	a.listeners = listener.NewGroup(listener.Config{
 		Handler: a.serveHTTP, Log: cfg.Log, TLS: cfg.TLS, OnServe: a.cache.Use, StopCtx: a.stopping, EndWaits: a.endWaits,
-		HeaderMemory: a.memory.headers, MaxHeaderBytes: cfg.MaxHeaderBytes,
+		Memory: cfg.Memory, MaxHeaderBytes: cfg.MaxHeaderBytes,
 		MaxConnsPerClient: cfg.MaxConnsPerClient, MaxConns: cfg.MaxConns, OnLimit: cfg.OnLimit,
 		HandshakeTimeout: cfg.HandshakeTimeout, HeaderTimeout: cfg.HeaderTimeout, IdleTimeout: cfg.IdleTimeout,
 		StallTimeout: cfg.StallTimeout, DrainTimeout: cfg.DrainTimeout,

@@ -165,12 +165,23 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 			return nil, failure(http.StatusBadRequest, "Request body could not be read")
 		}
 		if len(b) == cap(b) {
-			if err := r.memory.body.Cover(int64(arrivingMemory * len(b))); err != nil {
-				return nil, rpcError(err)
+			size := nextBufferSize(len(b), r.ContentLength)
+			if err := r.awaitBufferMemory(w, size); err != nil {
+				closeGently(w)
+				return nil, err
 			}
-			b = append(b, 0)[:len(b)] // let append grow the buffer
+			b = append(make([]byte, 0, size), b...)
 		}
 	}
+}
+
+// nextBufferSize returns the size of the buffer that replaces a full one. It trusts the announced length of a body only for twice the
+// bytes that have arrived, so a client that sends nothing takes no memory.
+func nextBufferSize(arrived int, announced int64) int {
+	if isKnown := announced >= int64(arrived); isKnown {
+		return int(min(2*int64(arrived), announced+1)) // the read that finds the end needs room too
+	}
+	return 2 * arrived
 }
 
 // fitOutputs shortens the outputs of checks in a body that exceeds row.limitAfterCut. It returns an error if the body is still too

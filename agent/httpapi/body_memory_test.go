@@ -133,7 +133,7 @@ func TestMemoryOfJSON(t *testing.T) {
 		"a transaction": list(`{"KV":{"Verb":"set","Key":"app/config/name","Value":"` + strings.Repeat("dGVzdGRhdGFz", 300) + `","Flags":0}},`),
 		"a report":      `{"Status":"passing","Output":"` + strings.Repeat("a line, and more\n", 10000) + `"}`,
 	} {
-		if estimate := decodedSize([]byte(text)); estimate > jsonMemory*len(text) {
+		if estimate := decodedSize([]byte(text)); estimate > 16*len(text) {
 			t.Errorf("%s: the estimate is %d times the size", name, estimate/len(text))
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -46,7 +47,7 @@ func TestListsThatAreSentInParts(t *testing.T) {
 	for i := range count {
 		f.apply(setKey(fmt.Sprint("large/", i), value))
 	}
-	_, addr := serve(t, Config{Backend: f, MaxMemory: 1, Data: Data{MaxResponse: 1 << 20}}, false)
+	_, addr := serve(t, Config{Backend: f, Memory: rpc.NewBudget(16<<20, 16<<20), Data: Data{MaxResponse: 1 << 20}}, false)
 	const read, write = `{"KV":{"Verb":"get-tree","Key":"large/"}}`, `{"KV":{"Verb":"delete","Key":"other"}}`
 	for _, row := range []struct{ method, path, body, encoding string }{
 		{"GET", "/v1/kv/large?recurse", "", "identity"},

@@ -2,149 +2,119 @@ package httpapi
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"net/http"
-	"net/netip"
 	"time"
 
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/httpapi/reads"
-	"lictor/internal/peercred"
 	"lictor/rpc"
 )
 
-// This file keeps clients from exhausting the memory of the agent. A request reserves memory in up to three budgets (see the type
-// memory). If a budget has no room, the request waits or is refused.
-//
-//   - headers: to parse a large header, or a large form of the web UI.
-//   - bodies: to receive the body.
-//   - work: to decode the body, to wait for a change, and to send a large answer.
+// This file keeps clients from exhausting the memory of the agent. A request reserves memory in the agent's budget (Config.Memory) to
+// receive its body, to decode it, and to send a large answer. If there is no room, the request waits its turn. Only blocking queries
+// and large headers are refused at once, because the memory that they would wait for may be held for minutes.
 
-// maxMemory is the default of Config.MaxMemory. One client address may use half of it. All programs on this machine share one
-// address.
-const maxMemory = 512 << 20
+// defaultMemory is the size of the budget if Config.Memory is nil.
+const defaultMemory = 512 << 20
 
-// These factors say how much memory the body of a request needs, in multiples of its size.
-//
-// jsonMemory is a rule of thumb, and only converts a limit on the size of bodies into a limit on memory. An actual JSON body
-// reserves the sum of two estimates from its text: decodedSize and longListsSize.
-const (
-	arrivingMemory = 2  // an arriving body is copied whenever its buffer grows
-	valueMemory    = 3  // a KV value is copied into the message for a server
-	jsonMemory     = 16 // usual JSON, decoded into maps and lists
-)
+// valueMemory is how much memory a KV value needs besides its body, in multiples of its size: it is copied into the message for a server.
+const valueMemory = 3
 
 // headerMemory is how much memory the header of a waiting request needs, in multiples of
 // its size: as text, as parameters, and in the message for a server.
 const headerMemory = 4
 
-// memory limits the memory that clients can make the API use.
-type memory struct {
-	// work counts requests that are running, and their answers.
-	work *rpc.Budget
-	// bodies counts the parts of bodies that have arrived. It is separate from work, and counts no byte before it arrives. So a
-	// client that announces a body and does not send it delays nobody.
-	bodies *rpc.Budget
-	// headers counts large headers, and large forms of the web UI. Usual requests do not use this budget, so they work even if it is full.
-	headers *rpc.Budget
-}
-
-func newMemory(cfg *Config) memory {
-	// One address may use half of a budget. So a budget is at least twice the largest reservation that the settings permit, even if
-	// MaxMemory is lower.
-	budget := func(largest int64) *rpc.Budget {
-		total := max(cmp.Or(cfg.MaxMemory, maxMemory), 2*largest)
-		return rpc.NewBudget(total/2, total)
-	}
-	maxValue, maxJSON := cfg.Data.KVMaxValueSize, max(cfg.Data.TxnMaxReqLen, cfg.MaxBodyBytes, maxBodyBytes)
-	// The largest body is a form of the web UI with a KV value, a JSON request, or check results whose output is not shortened yet.
-	largestBody := max(largestForm(maxValue), maxJSON, maxReportBytes)
-	headers := max(cmp.Or(cfg.MaxMemory, maxMemory)/4, 4*listener.MaxHeaderCost)
-	return memory{
-		headers: rpc.NewBudget(headers/2, headers),
-		work:    budget(max(valueMemory*maxValue, jsonMemory*maxJSON)),
-		bodies:  budget(arrivingMemory * largestBody),
-	}
-}
-
 // requestMemory is the memory that one request has reserved.
 type requestMemory struct {
-	work, body  rpc.Reservation // in the budgets memory.work and memory.bodies
-	waitTimeout time.Duration   // how long to wait for other requests to release memory
+	body, work, lasting rpc.Reservation
+	waitTimeout         time.Duration // how long to wait for other requests to release memory
 
 	answerSize int   // the bytes that the handler last tried to reserve for its answer
 	answerErr  error // why that reservation failed; nil if it succeeded, or if none was needed
-	waited     bool  // serveWhenMemoryIsFree has reserved memory for the answer, and runs the handler again
+	waited     bool  // awaitMemoryForAnswer has reserved memory for the answer, and the read runs again
 }
 
-func (a *API) newRequestMemory(r *http.Request) requestMemory {
-	peer := listener.BudgetAddr(remoteAddr(r))
+func (a *API) newRequestMemory() requestMemory {
 	return requestMemory{
-		work: rpc.Reservation{Budget: a.memory.work, Peer: peer}, body: rpc.Reservation{Budget: a.memory.bodies, Peer: peer},
+		body: a.reservation(rpc.ForBody), work: a.reservation(rpc.ForWork), lasting: a.reservation(rpc.ForLasting),
 		waitTimeout: a.cfg.StallTimeout,
 	}
 }
 
+func (a *API) reservation(use rpc.Use) rpc.Reservation {
+	return rpc.Reservation{Budget: a.cfg.Memory, Use: use}
+}
+
 func (m *requestMemory) release() {
-	m.work.Release()
 	m.body.Release()
+	m.work.Release()
+	m.lasting.Release()
 }
 
-// reserveWorkMemory grows the request's reservation in the work budget to a total of n bytes: calls do not add up. It returns an error
-// that names the limit if there is no room.
-func (r *request) reserveWorkMemory(n int) error { return r.growReservation(&r.memory.work, n) }
-
-// growReservation grows a reservation to n bytes. It returns an error if there is no room.
-func (r *request) growReservation(reservation *rpc.Reservation, n int) error {
-	err := reservation.Cover(int64(n))
-	if err != nil && r.fromOperator() {
-		// Other users of this machine must not lock out its operators, so only the total
-		// limit applies to operators.
-		reservation.Release()
-		reservation.Peer = netip.Addr{} // the zero address has no limit of its own
-		err = reservation.Cover(int64(n))
+// awaitMemory grows one of the request's reservations to n bytes. If there is no room, it waits for at most waitTimeout.
+func (r *request) awaitMemory(reservation *rpc.Reservation, n int) error {
+	if reservation.Cover(int64(n)) == nil {
+		return nil
 	}
-	return rpcError(err)
+	ctx, cancel := context.WithTimeout(r.Context(), r.memory.waitTimeout)
+	defer cancel()
+	return rpcError(reservation.Wait(ctx, int64(n)))
 }
 
-// reserveForAnswer reserves work memory for an answer of n bytes. If it returns an error, the handler must return that error without
-// writing anything. API.run then lets a read wait for memory, and refuses any other request.
+// awaitBufferMemory is awaitMemory for the buffer of a body that is still arriving. After a wait, the client gets a new deadline for
+// the rest of the body.
+func (r *request) awaitBufferMemory(w http.ResponseWriter, n int) error {
+	if r.memory.body.Cover(int64(n)) == nil {
+		return nil
+	}
+	conn := http.NewResponseController(w)
+	conn.SetReadDeadline(time.Time{})
+	defer func() { conn.SetReadDeadline(time.Now().Add(r.memory.waitTimeout)) }()
+	return r.awaitMemory(&r.memory.body, n)
+}
+
+// reserveForAnswer reserves memory for an answer of n bytes. If it returns an error, the handler must write nothing, and drop the answer.
+// After awaitMemoryForAnswer, the read runs again. API.run does that for a GET request.
 func (r *request) reserveForAnswer(n int) error {
 	if !r.needsReservation(n) {
 		return nil
 	}
-	r.memory.answerSize = r.memory.work.Budget.ResponseShare(n)
-	r.memory.answerErr = r.reserveWorkMemory(r.memory.answerSize)
+	return r.coverAnswer(&r.memory.work, n)
+}
+
+// coverAnswer is reserveForAnswer for any reservation.
+func (r *request) coverAnswer(reservation *rpc.Reservation, n int) error {
+	r.memory.answerSize = reservation.Budget.ResponseShare(n)
+	r.memory.answerErr = rpcError(reservation.Cover(int64(r.memory.answerSize)))
 	return r.memory.answerErr
 }
 
 // needsReservation reports whether an answer of n bytes must reserve memory. For small answers, the limit on connections is enough.
 func (r *request) needsReservation(n int) bool { return n >= reads.LargeAnswer && !r.memory.waited }
 
-// serveWhenMemoryIsFree waits for memory, and then calls the handler of a read again. Memory gets short when many callers wait for the
-// same change, and are all answered at the same time. The handler's first answer is dropped, so that it takes no memory during the
-// wait.
+// awaitMemoryForAnswer waits for the memory that reserveForAnswer has not found. Memory gets short when many callers wait for the same
+// change, and are all answered at the same time.
+func (r *request) awaitMemoryForAnswer() error {
+	r.memory.answerErr, r.memory.waited = nil, true
+	return r.awaitMemory(&r.memory.work, r.memory.answerSize)
+}
+
+// serveWhenMemoryIsFree waits for memory, and then calls the handler of a read again.
 func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *request) error {
-	r.memory.work.Release()
-	if err := r.awaitWorkMemory(r.memory.answerSize); err != nil {
+	if err := r.awaitMemoryForAnswer(); err != nil {
 		return err
 	}
-	r.memory.waited = true
 	// The change that the caller waited for has happened: answer at once.
 	r.q = r.q.without("index", "hash")
 	return a.authorizeAndHandle(w, r)
 }
 
-// fromOperator returns whether an operator of this machine sent the request.
-func (r *request) fromOperator() bool {
-	c := listener.ConnOf(r.Request)
-	return c != nil && peercred.Identify(c.Conn).Operator
-}
-
-// reserveWorkMemoryForWait reserves the memory that a request occupies while it waits for a change: the copies of its header.
-func (r *request) reserveWorkMemoryForWait() error {
-	return r.reserveWorkMemory(headerMemory * headerSize(r.Request))
+// reserveForWait reserves the memory that a request occupies while it waits for a change: the copies of its header. reserveForHeader
+// has counted a large header already.
+func (r *request) reserveForWait() error {
+	size := headerSize(r.Request)
+	return rpcError(r.memory.lasting.Cover(int64(headerMemory*size) - listener.HeaderCost(size)))
 }
 
 // headerSize returns the size of a request's header with its URL, in bytes.
@@ -158,33 +128,36 @@ func headerSize(r *http.Request) int {
 	return n
 }
 
-// reserveInHeadersBudget reserves memory for a header or a form of n bytes: enough to parse the text, and for an answer that quotes it.
-// A text of usual size needs no reservation. If the budget is full, the request fails at once, because the text has been read already
-// and would occupy memory during a wait. Without an error, the caller must release the reservation.
-func (a *API) reserveInHeadersBudget(r *http.Request, n int) (reservation rpc.Reservation, err error) {
-	if cost := listener.HeaderCost(n); cost > 0 {
-		reservation = rpc.Reservation{Budget: a.memory.headers, Peer: listener.BudgetAddr(remoteAddr(r))}
-		err = rpcError(reservation.Cover(cost))
-	}
-	return reservation, err
+// reserveForHeader reserves memory to parse a large header, and for an answer that quotes it. If there is no room, the request fails
+// at once, because the header has been read and would occupy memory during a wait. The caller must release the reservation.
+func (a *API) reserveForHeader(r *http.Request) (rpc.Reservation, error) {
+	reservation := a.reservation(rpc.ForLasting)
+	err := reservation.Cover(listener.HeaderCost(headerSize(r)))
+	return reservation, rpcError(err)
 }
+
+// unprivilegedListMemory is the memory for long lists that a body may need without write permission.
+const unprivilegedListMemory = 8 << 20
 
 // awaitWorkMemoryForBody waits until there is memory to process a body that has arrived.
 func (r *request) awaitWorkMemoryForBody(b []byte) error {
-	if r.row.path == kvPath {
-		return r.awaitWorkMemory(valueMemory * len(b))
+	switch r.row.path {
+	case kvPath:
+		return r.awaitMemory(&r.memory.work, valueMemory*len(b))
+	case formPath: // a form is parsed like a header, and the API counts the page's own requests
+		return r.awaitMemory(&r.memory.body, cap(b)+int(listener.HeaderCost(len(b))))
 	}
 	listMemory := longListsSize(b)
 	// A body beyond unprivilegedBodyBytes needs some write permission. A smaller body with very long lists can take as much memory, so
 	// it needs that permission too.
-	needsWritePermission := listMemory > jsonMemory*unprivilegedBodyBytes
+	needsWritePermission := listMemory > unprivilegedListMemory
 	body, hasSizeLimit := r.Body.(*limitedBody) // limitBody wraps every body except a snapshot, which is not kept in memory
 	if hasSizeLimit && needsWritePermission {
 		if err := body.api.requireSomeWrite(r); err != nil {
 			return err
 		}
 	}
-	return r.awaitWorkMemory(decodedSize(b) + listMemory)
+	return r.awaitMemory(&r.memory.work, decodedSize(b)+listMemory)
 }
 
 // longListsSize estimates the memory that long lists in a JSON text need in addition to decodedSize. The two bytes "{}" can become a
@@ -207,7 +180,7 @@ func longListsSize(b []byte) int {
 		}
 	}
 	size := perObject*int64(max(0, objects-freeObjects)) + perElement*int64(max(0, elements-freeElements))
-	return int(min(size, maxMemory))
+	return int(min(size, defaultMemory))
 }
 
 // decodedSize estimates how much memory a JSON text needs when it is decoded into maps and lists. A text that consists mostly of
@@ -215,15 +188,4 @@ func longListsSize(b []byte) int {
 func decodedSize(b []byte) int {
 	const perByte, perObject, perList, perElement = 3, 400, 64, 128
 	return perByte*len(b) + perObject*bytes.Count(b, []byte("{")) + perList*bytes.Count(b, []byte("[")) + perElement*bytes.Count(b, []byte(","))
-}
-
-// awaitWorkMemory is like reserveWorkMemory. If there is no room, it waits until other requests release memory, for at most
-// waitTimeout.
-func (r *request) awaitWorkMemory(n int) error {
-	if r.reserveWorkMemory(n) == nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(r.Context(), r.memory.waitTimeout)
-	defer cancel()
-	return rpcError(r.memory.work.Wait(ctx, int64(n)))
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"lictor/rpc"
 )
 
 // Answers that nobody reads and bodies that do not arrive use a limited part of the
@@ -16,9 +18,7 @@ import (
 func TestMemoryOfCallers(t *testing.T) {
 	f := newFake(t, 1)
 	f.apply(setKey("large", make([]byte, 2900<<10)))
-	// One address may use as much as one transaction needs, 8 MiB. The test runs as an
-	// operator and may use the total of 16 MiB.
-	_, addr := serve(t, Config{Backend: f, MaxMemory: 1}, false)
+	_, addr := serve(t, Config{Backend: f, Memory: rpc.NewBudget(16<<20, 16<<20)}, false)
 	url := "http://" + addr
 	ask := func(text string) net.Conn {
 		c, err := net.Dial("tcp", addr)
@@ -83,7 +83,7 @@ func TestMemoryOfCallers(t *testing.T) {
 
 // Clients that announce a body and do not send it delay nobody.
 func TestBodiesThatDoNotArrive(t *testing.T) {
-	_, addr := serve(t, Config{Backend: newFake(t, 1), MaxMemory: 1, StallTimeout: time.Hour}, false)
+	_, addr := serve(t, Config{Backend: newFake(t, 1), Memory: rpc.NewBudget(1<<20, 1<<20), StallTimeout: time.Hour}, false)
 	for range 3 {
 		c, err := net.Dial("tcp", addr)
 		if err != nil {

@@ -9,10 +9,14 @@ import (
 	"strings"
 
 	"lictor/agent/services/checks"
+	"lictor/rpc"
 )
 
 // This file hands requests to the web pages (package ui). A page gets its data by calling this API inside the process. The checks that
 // depend on the visitor's browser are made here, before the page runs.
+
+// formPath stands for all web pages, where a route is needed.
+const formPath = "form"
 
 // servePage checks a request for a web page, reads its body, and passes it to Config.Pages. A page that waits for changes in the
 // cluster ends when the agent stops.
@@ -34,9 +38,13 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	// The largest form has the value of a KV entry. So the request body is limited, and its memory is counted, as for a KV write.
-	row := &compiledRoute{route: route{path: kvPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: "limits.kv_max_value_size"}
-	req := &request{Request: r, credential: a.pageCredential(r), row: row, memory: a.newRequestMemory(r)}
+	if r.Method == http.MethodGet { // a page may wait for minutes, and must hold no memory meanwhile
+		r.Body = http.NoBody
+	}
+	// The largest form has the value of a KV entry.
+	row := &compiledRoute{route: route{path: formPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: "limits.kv_max_value_size"}
+	req := &request{Request: r, credential: a.pageCredential(r), row: row, memory: a.newRequestMemory()}
+	req.memory.body.Use = rpc.ForForm
 	defer req.memory.release()
 	if err := a.limitBody(w, req); err != nil {
 		return err
@@ -45,11 +53,6 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return a.explainRefusal(req, err)
 	}
-	formMemory, err := a.reserveInHeadersBudget(r, len(body))
-	if err != nil {
-		return err
-	}
-	defer formMemory.Release()
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(a.stopping, cancel)()

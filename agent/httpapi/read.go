@@ -111,10 +111,8 @@ func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read r
 func (a *API) writeReserved(w http.ResponseWriter, r *request, answer *reads.Answer) error {
 	if r.needsReservation(answer.Size()) {
 		reserve := func(shared *rpc.Reservation) error {
-			*shared = rpc.Reservation{Budget: r.memory.work.Budget, Peer: r.memory.work.Peer}
-			r.memory.answerSize = shared.Budget.ResponseShare(answer.Size())
-			r.memory.answerErr = r.growReservation(shared, r.memory.answerSize)
-			return r.memory.answerErr
+			*shared = a.reservation(rpc.ForWork)
+			return r.coverAnswer(shared, answer.Size())
 		}
 		if err := answer.Hold(reserve); err != nil {
 			return err

@@ -60,8 +60,9 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 		}
 		defer done()
 	}
-	headerReservation, err := a.reserveInHeadersBudget(r, headerSize(r))
+	headerReservation, err := a.reserveForHeader(r)
 	if err != nil {
+		a.cfg.OnLimit.Failed(err)
 		writeError(w, err)
 		return
 	}
@@ -237,7 +238,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 		// In report mode, ACLs record what they would refuse. The records need the address, to tell apart clients without a token.
 		credential.from = acl.Sender(remoteAddr(r), a.cfg.Data.Node)
 	}
-	req := &request{Request: r, credential: credential, row: row, q: q, head: head, memory: a.newRequestMemory(r), audit: w.audit}
+	req := &request{Request: r, credential: credential, row: row, q: q, head: head, memory: a.newRequestMemory(), audit: w.audit}
 	defer req.memory.release()
 	if err := a.limitBody(w, req); err != nil {
 		return err
@@ -246,7 +247,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 		// The listener can park a waiting request, and hands it to this API again when the wait ends (listener/parked.go). Such a
 		// request brings the state of its first pass.
 		req.resumed = listener.TakeResumed(r)
-		if err := req.reserveWorkMemoryForWait(); err != nil {
+		if err := req.reserveForWait(); err != nil {
 			return err
 		}
 		// The handler may add the request to a group of blocking queries, and sets req.pacing then (see joinPacing).

@@ -180,12 +180,13 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 	}
 	if readOnly {
 		req := &wire.TxnReadRequest{Datacenter: r.dc(), Ops: ops}
-		reply, err := readFromServers[wire.TxnReadResponse](a, w, r, plainRead, wire.MethodTxnRead, req)
-		if err != nil {
+		if err := a.readTxn(w, r, req); r.memory.answerErr == nil {
 			return err
 		}
-		reply.ConsistencyLevel = "" // Consul leaves this field empty in the answer to a transaction
-		return a.writeTxn(w, r, &reply.TxnResponse, &reply.QueryMeta)
+		if err := r.awaitMemoryForAnswer(); err != nil {
+			return err
+		}
+		return a.readTxn(w, r, req)
 	}
 	req := &wire.TxnRequest{Datacenter: r.dc(), Ops: ops, WriteRequest: r.withToken()}
 	var reply wire.TxnResponse
@@ -193,6 +194,16 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	return a.writeTxn(w, r, &reply, nil)
+}
+
+// readTxn answers a transaction that changes nothing.
+func (a *API) readTxn(w http.ResponseWriter, r *request, req *wire.TxnReadRequest) error {
+	reply, err := readFromServers[wire.TxnReadResponse](a, w, r, plainRead, wire.MethodTxnRead, req)
+	if err != nil {
+		return err
+	}
+	reply.ConsistencyLevel = "" // Consul leaves this field empty in the answer to a transaction
+	return a.writeTxn(w, r, &reply.TxnResponse, &reply.QueryMeta)
 }
 
 // txnResultSize is about the size of the result of a write to a key, in bytes.
@@ -217,7 +228,7 @@ func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnRespons
 	}
 	if meta != nil {
 		b = appendMeta(b, meta)
-		// Only a read may be refused for lack of memory. A write has already happened, and the client needs its result.
+		// Only a read waits for memory. A write has already happened, and the client needs its result.
 		if err := r.reserveForAnswer(unencoded + len(b)); err != nil {
 			return err
 		}

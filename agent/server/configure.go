@@ -82,7 +82,9 @@ type AgentParts struct {
 	Info func() wire.NodeStatus
 	// AgentProblems returns the problems that the agent finds in itself. It may be nil.
 	AgentProblems func() wire.Problems
-	Limits        limit.Reporter
+	// Memory is the agent's budget for requests, and OnLimit learns of each refusal by a limit. Both may be nil.
+	Memory  *rpc.Budget
+	OnLimit limit.Reporter
 	// OnRequestLimit is called for each request that limits.request_limits refuses. It may be nil.
 	OnRequestLimit func(method string)
 	// Announce makes the agent update its gossip tags soon.
@@ -105,7 +107,7 @@ func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
 		Port: rpc.ServerConfig{
 			Limits: rpcLimits(s.Reloadable.Port), Log: a.Log.Named("rpc"),
 			AddrRole: a.Directory.Role, NameOf: a.Directory.Name, Gossip: a.Areas.Accept,
-			Open: a.gossipAcceptsPlaintext, OnLimit: a.Limits,
+			Open: a.gossipAcceptsPlaintext, Memory: a.Memory, OnLimit: a.OnLimit,
 		},
 		ACL:              a.accessSettings(s, raftLog.FSM.State),
 		Security:         securitySettings,

@@ -93,15 +93,9 @@ const (
 	bodyOverhead = 256 << 10
 )
 
-// requestMemory is the lowest memory limit for one peer address, in multiples of the largest request. A request needs
-// memory both for its bytes and for its decoded form.
-const requestMemory = 4
-
 // rpcLimits combines the configured limits with those that follow from the machine's memory.
 func rpcLimits(l PortLimits) rpc.Limits {
 	bodyBytes := max(minBody, l.LargestValue+bodyOverhead)
-	totalMemory := memory.ForRequests()
-	perPeer := max(totalMemory/4, requestMemory*int64(bodyBytes))
 	conns := memory.Conns()
 	if l.MaxConns > 0 {
 		conns = min(conns, l.MaxConns)
@@ -109,7 +103,7 @@ func rpcLimits(l PortLimits) rpc.Limits {
 	return rpc.Limits{
 		MaxConns: conns, MaxTotalStreams: memory.Streams(),
 		HandshakeTimeout: l.HandshakeTimeout, MaxConnsPerClient: l.MaxConnsPerClient, HeaderBytes: l.MaxHeaderBytes,
-		BodyBytes: bodyBytes, ReplyBytes: l.MaxResponse, PeerMemory: perPeer, TotalMemory: max(totalMemory, 2*perPeer),
+		BodyBytes: bodyBytes, ReplyBytes: l.MaxResponse,
 	}
 }
 

@@ -12,10 +12,14 @@ var (
 	DNSPublicBytes = onLoad("dns_public_bytes", "is sending empty DNS answers to public addresses",
 		"Block the internet from the DNS port of NODE, or make the callers named in its log use TCP or DNS cookies.")
 
-	Memory = onLoad("memory", "is refusing requests", "Give NODE more memory, or make its callers send fewer large requests at once.")
+	Memory         = onLoad("memory", "is refusing requests", "Give NODE more memory, or make its callers send fewer large requests at once.")
+	LargeResponses = onLoad("large_responses", "is refusing reads with very large responses",
+		"Make the callers read less at once, or raise limits.max_response_size.")
 )
 
 // The limits on a single request or object.
 var (
 	BodySize = onRequest("http_max_request_body_size")
+	CallSize = onRequest("rpc_request_size")
+	Nesting  = onRequest("nesting")
 )

@@ -47,18 +47,17 @@ func heapLimit(root fs.FS) int64 {
 	return math.MaxInt64
 }
 
-// One budget for requests is the memory divided by shareOfMemory, and at most maxShare. There are three such budgets: two in the HTTP
-// API (for bodies that arrive, and for requests that are being answered), and one in the RPC server. The garbage collector lets the
-// heap grow to twice the memory in use, so the three together may take up to three quarters of the memory.
+// The budget for requests and responses is a quarter of the memory, from minForRequests to maxForRequests. The garbage collector lets
+// the heap grow to twice the memory in use, or up to the limit of LimitHeap.
 const (
-	shareOfMemory = 8
-	maxShare      = 512 << 20
+	minForRequests = 64 << 20
+	maxForRequests = 1 << 30
 )
 
-// ForRequests returns how many bytes one budget for requests may have.
+// ForRequests returns how many bytes the requests and responses of all callers may take together.
 func ForRequests() int64 { return share(total()) }
 
-func share(total uint64) int64 { return int64(min(total/shareOfMemory, maxShare)) }
+func share(total uint64) int64 { return int64(min(max(total/4, minForRequests), maxForRequests)) }
 
 // A connection with one waiting query takes up to connBytes, and each further stream up to streamBytes. Connections may take half of
 // the memory, and so may the streams of each protocol. A small machine is still permitted minConns and minStreams.
@@ -82,10 +81,14 @@ func fitting(totalBytes, objectBytes uint64, minCount int) int {
 	return max(int(totalBytes/2/objectBytes), minCount)
 }
 
+// total returns the memory from which budgets are derived. GOMEMLIMIT lowers it.
 func total() uint64 {
 	size, err := Read()
 	if err != nil {
-		return assumedTotal
+		size.Total = assumedTotal
+	}
+	if os.Getenv("GOMEMLIMIT") != "" {
+		return min(size.Total, uint64(debug.SetMemoryLimit(-1))) // -1 only reads the limit
 	}
 	return size.Total
 }

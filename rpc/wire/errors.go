@@ -33,6 +33,8 @@ const (
 	// ErrBusy means that the server had no memory for the call, or that limits.request_limits does not
 	// permit more calls.
 	ErrBusy Error = "rate limit exceeded, try again later or against a different server"
+	// ErrNoMemory is the ErrBusy of an agent that is short of memory. Routers keep trying for longer than the hold timeout.
+	ErrNoMemory = ErrBusy + ": no free memory for requests and responses"
 	// ErrLeaderBusy is like ErrBusy, for a call that only the leader can answer.
 	ErrLeaderBusy Error = "rate limit exceeded for operation that can only be performed by the leader, try again later"
 	// ErrNoLeader means that there is no leader. Routers try the call again.

@@ -79,7 +79,7 @@ func TestMemoryOfRequests(t *testing.T) {
 					err := pool.Call(ctx, target, "KVS.Get", map[string]any{
 						"Datacenter": "dc1", "Key": key, "MinQueryIndex": 1 << 40, "MaxQueryTime": 10 * time.Minute,
 					}, nil)
-					if err != nil && strings.Contains(err.Error(), "MiB of memory here at one time") {
+					if err != nil && strings.Contains(err.Error(), string(wire.ErrNoMemory)) {
 						refused.Add(1)
 						return
 					}

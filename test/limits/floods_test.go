@@ -60,8 +60,7 @@ func floods() []flood {
 func TestFloods(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
-	// One address may fill half of a share of 512 MiB, and the garbage collector doubles that.
-	c := startCluster(t, setup{memory: 704 << 20, everyPath: true})
+	c := startCluster(t, setup{memory: 512 << 20, everyPath: true})
 	const atOnce = 200
 	harness.Must(t, entrance{agent: c.client}.send("PUT", "agent/token/agent", object{"Token": rootToken}))
 	harness.Must(t, entrance{agent: c.client}.send("PUT", "agent/token/default", object{"Token": ""}))

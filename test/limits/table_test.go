@@ -35,7 +35,7 @@ var table = []subject{
 		{
 			name:  "server response, or transaction result",
 			limit: "1/16 of the memory, from %s to %s (`limits.max_response_size`)", above: "413. `kv export` reads in parts",
-			figures:    []figure{size("rpc/wire.DefaultResponseLimit"), size("rpc/memory.maxShare").halved()},
+			figures:    []figure{size("rpc/wire.DefaultResponseLimit"), size("rpc/memory.maxForRequests").dividedBy(4)},
 			alsoCovers: []string{"agent/httpapi/views.maxStreamBytes"},
 			testedBy: []string{
 				"test/api/responses_test.go:TestResponsesThatRepeatStoredData", "test/api/responses_test.go:TestKeysBeyondTheResponseLimit",
@@ -61,8 +61,7 @@ var table = []subject{
 		},
 		{
 			name: "memory for requests and responses", limit: "[see below](#memory)", above: "429, after 30 seconds",
-			testedBy:   []string{"agent/httpapi/memory_test.go:TestMemoryOfCallers", "rpc/server_budget_test.go:TestMemoryOfRequests"},
-			alsoCovers: []string{"agent/httpapi.maxMemory", "rpc/memory.maxShare"},
+			testedBy: []string{"agent/httpapi/turns_test.go:TestLargeRequestsTakeTurns", "rpc/budget_test.go:TestLevelsOfTheBudget"},
 		},
 	}},
 
@@ -323,7 +322,7 @@ func in(unit time.Duration, constant string) figure {
 }
 
 func (f figure) inBytes() figure            { f.isSize = true; return f }
-func (f figure) halved() figure             { f.divisor = 2; return f }
+func (f figure) dividedBy(n int) figure     { f.divisor = n; return f }
 func (f figure) cut() figure                { f.isCut = true; return f }
 func (f figure) named(text string) figure   { f.inMessage = text; return f }
 func (f figure) raised() figure             { f.isRaised = true; return f }

@@ -123,7 +123,7 @@ func (l *limitListener) accept() {
 			continue
 		}
 		if !l.secure {
-			l.deliver(accepted{conn: &Conn{Conn: c, done: done, headers: l.group.newHeaderMeter(c), listener: l}})
+			l.deliver(accepted{conn: &Conn{Conn: c, done: done, headers: l.group.newHeaderMeter(), listener: l}})
 			continue
 		}
 		l.startHandshake(c, done)
@@ -134,7 +134,7 @@ func (l *limitListener) accept() {
 // early if l.socketsCtx ends, or if the listener stops during the handshake. done is called when the connection is closed.
 func (l *limitListener) startHandshake(raw net.Conn, done func()) {
 	stopWatching := context.AfterFunc(l.socketsCtx, func() { raw.Close() })
-	c := &Conn{Conn: raw, done: func() { stopWatching(); done() }, headers: l.group.newHeaderMeter(raw)}
+	c := &Conn{Conn: raw, done: func() { stopWatching(); done() }, headers: l.group.newHeaderMeter()}
 	l.handshakes.Add(1)
 	l.pending.Go(func() {
 		defer l.handshakes.Done()

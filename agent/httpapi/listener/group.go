@@ -36,7 +36,7 @@ type Config struct {
 	StopCtx  context.Context
 	EndWaits func()
 
-	HeaderMemory      *rpc.Budget // counts large headers while they arrive
+	Memory            *rpc.Budget // counts large headers while they arrive
 	MaxHeaderBytes    int         // 0: 1 MiB
 	MaxConnsPerClient int         // 0: no limit
 	MaxConns          int         // of all clients together; 0: 16384, which is also the maximum

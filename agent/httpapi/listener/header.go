@@ -3,11 +3,9 @@ package listener
 import (
 	"bytes"
 	"fmt"
-	"net"
-	"net/netip"
 	"sync"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 	"lictor/rpc"
 )
 
@@ -24,15 +22,14 @@ const freeHeader = 64 << 10
 // of its size.
 const textGrowth = 16
 
-// HeaderCost returns the memory that is counted for a header of n bytes. It is never more than MaxHeaderCost.
-func HeaderCost(n int) int64 { return min(textGrowth*int64(max(0, n-freeHeader)), MaxHeaderCost) }
-
-// MaxHeaderCost is the least memory that Config.HeaderMemory must have for one address.
-const MaxHeaderCost = textGrowth * maxHeaderBytes
+// HeaderCost returns the memory that is counted for a header of n bytes. It is never more than for a header of the default limit.
+func HeaderCost(n int) int64 { return textGrowth * int64(min(max(0, n-freeHeader), maxHeaderBytes)) }
 
 // headerMeter counts the memory of request headers on a connection. These are the bytes that arrive while no handler runs. A
 // handler counts the memory of its request itself.
 type headerMeter struct {
+	onLimit limit.Reporter
+
 	mu       sync.Mutex // guards the fields below
 	reserved rpc.Reservation
 	bytes    int
@@ -45,8 +42,8 @@ type headerMeter struct {
 	http2 bool
 }
 
-func (g *Group) newHeaderMeter(c net.Conn) *headerMeter {
-	return &headerMeter{reserved: rpc.Reservation{Budget: g.cfg.HeaderMemory, Peer: BudgetAddr(connlimit.AddrPort(c.RemoteAddr()).Addr())}}
+func (g *Group) newHeaderMeter() *headerMeter {
+	return &headerMeter{reserved: rpc.Reservation{Budget: g.cfg.Memory, Use: rpc.ForLasting}, onLimit: g.cfg.OnLimit}
 }
 
 // add counts n bytes that have arrived, unless a handler runs. It returns an error if there is no memory for them.
@@ -62,6 +59,7 @@ func (m *headerMeter) add(n int) error {
 		cost /= textGrowth
 	}
 	m.refusal = m.reserved.Cover(cost)
+	m.onLimit.Failed(m.refusal)
 	return m.refusal
 }
 
@@ -96,12 +94,4 @@ func (c *Conn) Write(p []byte) (int, error) {
 			"in the configuration of this agent.\n", c.listener.group.cfg.MaxHeaderBytes)
 	}
 	return n, err
-}
-
-// BudgetAddr returns the address under which the memory of a client is counted.
-func BudgetAddr(client netip.Addr) netip.Addr {
-	if client.IsLoopback() {
-		return netip.IPv6Loopback() // a local user can use millions of loopback addresses
-	}
-	return client
 }

@@ -1,7 +1,6 @@
 package listener
 
 import (
-	"net/netip"
 	"testing"
 
 	"lictor/rpc"
@@ -9,10 +8,8 @@ import (
 
 // Headers that are not complete yet count as memory, until their handler begins or the client hangs up.
 func TestUnfinishedHeadersAreCounted(t *testing.T) {
-	budget := rpc.NewBudget(MaxHeaderCost, MaxHeaderCost)
-	client := func() *headerMeter {
-		return &headerMeter{reserved: rpc.Reservation{Budget: budget, Peer: netip.IPv6Loopback()}}
-	}
+	budget := rpc.NewBudget(64<<20, 64<<20) // the smallest that an agent has
+	client := (&Group{cfg: Config{Memory: budget}}).newHeaderMeter
 	first, second, small := client(), client(), client()
 	if err := first.add(900 << 10); err != nil {
 		t.Fatal(err)

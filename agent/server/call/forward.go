@@ -249,8 +249,9 @@ func (ms *Methods) forwardToLeader(ctx context.Context, c LeaderCall, leaderPeri
 	case ctx.Err() != nil, rpc.Unfit(err): // Unfit: the request cannot be encoded, or the reply cannot be decoded
 		retry = false
 	case isRemoteError:
-		// Retryable means that the leader did not run the call. That includes ErrBusy, but a retry would reach the same overloaded leader.
-		retry = rpc.Retryable(err) && !errors.Is(err, wire.ErrBusy) || c.hasID(ctx) && rpc.LeaderLost(err)
+		// Retryable means that the leader did not run the call. That includes its rate limit, but a retry would reach the same leader.
+		isRateLimited := errors.Is(err, wire.ErrBusy) && !errors.Is(err, wire.ErrNoMemory)
+		retry = rpc.Retryable(err) && !isRateLimited || c.hasID(ctx) && rpc.LeaderLost(err)
 	default: // the connection has failed
 		retry = c.repeatable(ctx) || rpc.NotSent(err)
 	}
