@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/internal/limit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -458,5 +459,33 @@ func TestAReadThatConsulHasLost(t *testing.T) {
 			r.SetServers("dc1", []rpc.Target{target})
 			callLeader(t, r, "KVS.Get")
 		})
+	}
+}
+
+// A server that is short of memory discards a request. The call then waits its turn, also beyond the hold timeout.
+func TestCallsWaitForTheMemoryOfAServer(t *testing.T) {
+	t.Parallel()
+	const refusalsToOutlast = 8 // the pauses between them are more than a hold timeout
+	budget, refusals := rpc.NewBudget(mib, mib), 0
+	other := rpc.Reservation{Budget: budget}
+	if err := other.Cover(mib); err != nil {
+		t.Fatal(err)
+	}
+	var mu sync.Mutex
+	_, target := serve(t, rpc.ServerConfig{
+		Table:  rpc.Table{"KVS.Apply": {Access: wire.AllowAll, Body: rpc.AnyBody, Handle: func(context.Context, *rpc.Call) error { return nil }}},
+		Memory: budget,
+		OnLimit: func(name limit.Name, _ error) {
+			mu.Lock()
+			defer mu.Unlock()
+			if refusals++; name == limit.Memory && refusals == refusalsToOutlast {
+				other.Release()
+			}
+		},
+	})
+	r := rpc.NewRouter("dc1", pool(t, nil), rpc.RouterOptions{HoldTimeout: 20 * time.Millisecond})
+	r.SetServers("dc1", []rpc.Target{target})
+	if err := r.Call(withTimeout(t), "KVS.Apply", echo{Bytes: make([]byte, 300<<10)}, nil, rpc.CallOptions{}); err != nil {
+		t.Error(err)
 	}
 }
