@@ -67,6 +67,7 @@ import (
 	"lictor/agent/telemetry/checkup"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
+	"lictor/internal/connlimit"
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
@@ -142,6 +143,8 @@ type Agent struct {
 	role    role
 
 	// What the agent serves.
+	openConns *connlimit.Conns // the accepted connections of HTTP, HTTPS, RPC and DNS
+	openCalls *connlimit.Calls // the calls that share those connections
 	listeners *sockets.Set
 	api       *httpapi.API
 	localRPC  *localrpc.Server

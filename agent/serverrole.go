@@ -28,7 +28,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 		Encryption:        a.gatherer.Rows, EncryptionOf: a.gatherer.RowsOf, LocalEncryption: a.localRow,
 		VerifyEncryption: a.verifier.VerifyAsJSON,
 		Subscribe:        a.subscribe, Monitor: a.log.Monitor, Info: a.info, Announce: a.announcer.Soon, CloseRefused: a.closeRefused,
-		AgentProblems: a.checkup.Problems, Memory: a.memory, OnLimit: a.checkup.NoteLimit,
+		AgentProblems: a.checkup.Problems, Memory: a.memory, OnLimit: a.checkup.NoteLimit, OpenConns: a.openConns, OpenCalls: a.openCalls,
 		OnRequestLimit: func(method string) { a.checkup.NoteRateLimit(limit.RequestLimits, method) },
 	}
 	if a.cfg.Load().Node.DevKeys {

@@ -66,8 +66,8 @@ func reloadableServerSettings(cfg *config.Config) server.Reloadable {
 		Protections: protections(cfg),
 		Backup:      server.BackupSettings(cfg.Server.Backup),
 		Port: server.PortLimits{
-			LargestValue: largestValue(l),
-			MaxConns:     l.RPCMaxConns, MaxConnsPerClient: l.RPCMaxConnsPerClient, HandshakeTimeout: l.RPCHandshakeTimeout,
+			LargestValue:      largestValue(l),
+			MaxConnsPerClient: l.RPCMaxConnsPerClient, HandshakeTimeout: l.RPCHandshakeTimeout,
 			MaxHeaderBytes: l.RPCMaxHeaderBytes, MaxResponse: maxResponse(l),
 		},
 		Requests: requestLimits(l.Requests),

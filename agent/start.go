@@ -31,6 +31,8 @@ import (
 	"lictor/agent/telemetry/health"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
+	"lictor/internal/connlimit"
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -43,6 +45,8 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a.asConsul = o.Program == "consul"
 	a.checkup = checkup.New(cfg.Node.Name)
 	a.memory = newMemoryBudget(cfg.Limits)
+	a.openConns = connlimit.NewConns(min(cfg.Limits.FilesForConns, memory.Conns()), a.checkup.NoteLimit)
+	a.openCalls = connlimit.NewCalls(memory.Streams())
 	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
 	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a}

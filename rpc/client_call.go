@@ -144,9 +144,9 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error
 		endTurn(ctx, turn)
 	}
 	// If ctx ended just as the answer arrived, stop returns false. The AfterFunc may then still set its deadline, which would
-	// break the next call on this stream. A server closes the stream after a call of an unknown method.
+	// break the next call on this stream. A server closes the stream after a call of an unknown method, and if it has no room for it.
 	deadlineIsSafe := stop()
-	serverClosesStream := errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService)
+	serverClosesStream := errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService) || errors.Is(err, wire.ErrBusy)
 	reusable := deadlineIsSafe && !serverClosesStream
 	if err != nil && !isRemote(err) {
 		return markOutcomeUnknown(method, p.failCall(ctx, s, cs, method, err))

@@ -30,7 +30,7 @@ func (s *Server) Stats() Stats {
 		pending += s.conns[g].pending.Len()
 	}
 	return Stats{
-		Conns: len(s.connsLocked()), Pending: pending, Streams: s.streams,
+		Conns: len(s.connsLocked()), Pending: pending, Streams: int(s.streams.Total()),
 		Accepted: all.Plaintext + all.Unverified + all.Verified + all.Refused + all.Probes,
 	}
 }

@@ -138,18 +138,3 @@ func TestVerifyIncomingTurnedOnUnderACall(t *testing.T) {
 		t.Error("a new plaintext connection was accepted")
 	}
 }
-
-// One address cannot take all the streams that there are.
-func TestStreamsPerClient(t *testing.T) {
-	entered, gate := make(chan struct{}, 4), make(chan struct{})
-	defer close(gate)
-	_, target := serve(t, rpc.ServerConfig{Table: gated(entered, gate), Limits: rpc.Limits{MaxStreamsPerClient: 2}})
-	for range 2 { // two sessions: the bound is not one of a session
-		p := pool(t, nil)
-		go p.Call(withTimeout(t), target, "Slow.Gate", echo{}, nil)
-		<-entered
-	}
-	if err := pool(t, nil).Call(withTimeout(t), target, "Status.Ping", echo{}, nil); err == nil {
-		t.Error("a third stream was served")
-	}
-}

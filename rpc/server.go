@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/internal/accept"
+	"lictor/internal/connlimit"
 	"lictor/internal/limit"
 	"lictor/internal/loglimit"
 	"lictor/rpc/wire"
@@ -27,6 +28,11 @@ type ServerConfig struct {
 	Log    hclog.Logger // nil means no log
 	// Memory counts the memory of requests and replies. If it is nil, the server has a budget of its own: see Limits.TotalMemory.
 	Memory *Budget
+	// Conns and Calls count the connections and the streams together with those of an agent's other ports. If Conns is nil, only
+	// Limits.MaxConns applies, with a default of 32768. If Calls is nil, there is room for 65536 streams, or for Limits.MaxTotalStreams if
+	// that is set when NewServer is called.
+	Conns *connlimit.Conns
+	Calls *connlimit.Calls
 	// OnLimit learns of each refusal by a limit. It may be nil.
 	OnLimit limit.Reporter
 
@@ -71,6 +77,9 @@ type Server struct {
 	lim      atomic.Pointer[Limits]
 	logLimit loglimit.Limiter // limits log lines that peers can cause
 	counters *trafficCounters
+	streams  connlimit.Counter // the open streams, by address
+	// defaultMaxConns is the default of Limits.MaxConns.
+	defaultMaxConns int
 	// finishing ends when Finish is called. The server then accepts nothing new.
 	finishing context.Context
 	endAccept context.CancelFunc
@@ -79,9 +88,7 @@ type Server struct {
 	listeners map[net.Listener]struct{}
 	// conns has the open connections by priority group: servers, other members, unknown peers, and possible servers (see
 	// peerGroup). At a limit, the group decides which connections a new connection may evict.
-	conns       [numGroups]groupConns
-	streams     int                // open streams
-	streamsFrom map[netip.Addr]int // open streams by address; see countingAddr
+	conns [numGroups]groupConns
 }
 
 // NewServer checks cfg and returns a server that does not listen yet.
@@ -100,8 +107,9 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	}
 	s := &Server{
 		cfg: cfg, log: cfg.Log, counters: newTrafficCounters("in", cfg.NameOf),
-		listeners: map[net.Listener]struct{}{}, streamsFrom: map[netip.Addr]int{},
+		listeners: map[net.Listener]struct{}{},
 	}
+	s.shareCounts()
 	for g := range numGroups {
 		s.conns[g].handshakes = newHandshakePermits()
 	}
@@ -113,6 +121,23 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	return s, nil
 }
 
+// shareCounts sets the default of Limits.MaxConns, and gives a server that is not part of an agent counts of its own.
+func (s *Server) shareCounts() {
+	const connsAlone, callsAlone = 32768, 65536
+	if s.cfg.Conns == nil {
+		s.cfg.Conns, s.defaultMaxConns = connlimit.NewConns(connlimit.NoLimit, nil), connsAlone
+	} else {
+		s.defaultMaxConns = s.cfg.Conns.MaxLasting()
+	}
+	switch {
+	case s.cfg.Calls != nil:
+	case s.cfg.Limits.MaxTotalStreams != 0:
+		s.cfg.Calls = connlimit.NewCalls(connlimit.NoLimit)
+	default:
+		s.cfg.Calls = connlimit.NewCalls(callsAlone)
+	}
+}
+
 func (s *Server) limits() *Limits { return s.lim.Load() }
 
 // MaxConns returns the Limits.MaxConns that is in force.
@@ -122,6 +147,7 @@ func (s *Server) MaxConns() int { return s.limits().MaxConns }
 // new limits permit.
 func (s *Server) SetLimits(l Limits) {
 	l = l.withDefaults()
+	setDefault(&l.MaxConns, s.defaultMaxConns)
 	s.lim.Store(&l)
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -26,6 +27,9 @@ import (
 //
 //   - At MaxPending, the new connection is admitted anyway, so that many honest agents can connect at the same moment.
 //   - At MaxConns, the new connection is refused, unless it qualifies for groupCandidates.
+//
+// The connections also count in ServerConfig.Conns, which the agent's other ports share. There, an unknown peer is treated like a caller of
+// the HTTP API, and members and servers displace such callers.
 
 // peerGroup classifies a connection by its peer. At Limits.MaxConns, it decides which connections a new connection may evict (see
 // chooseVictimLocked). The first three groups are in the order of rising priority. groupCandidates is outside that order.
@@ -68,15 +72,12 @@ const (
 	overHandshakes = "too many TLS handshakes wait for a processor"
 )
 
-// countingAddr returns the address under which connections from ip are counted, and whether ip belongs to a member. A member is
-// counted by its full address, because a whole datacenter may share one network. Any other peer is counted by its IPv4 address or
-// its IPv6 network.
-func (s *Server) countingAddr(ip netip.Addr) (countedAddr netip.Addr, isMember bool) {
-	if s.cfg.NameOf(ip) != "" {
-		return ip, true
-	}
-	return connlimit.Network(ip), false
+var limitOfReason = map[string]limit.Name{
+	overPerClient: limit.RPCConnsPerClient, overTotal: limit.Connections, overPending: limit.RPCPendingConns, overHandshakes: limit.RPCHandshakes,
 }
+
+// isMember reports whether gossip knows a member at ip.
+func (s *Server) isMember(ip netip.Addr) bool { return s.cfg.NameOf(ip) != "" }
 
 func (s *Server) connsLocked() (conns []*serverConn) {
 	for g := range numGroups {
@@ -97,7 +98,7 @@ func (s *Server) establishedConns() []*serverConn {
 // nil if it has closed the new connection.
 func (s *Server) admit(raw net.Conn) *serverConn {
 	sc := &serverConn{s: s, raw: raw, ip: addrIP(raw.RemoteAddr()), gone: make(chan struct{}), evicted: make(chan struct{})}
-	sc.from, sc.member = s.countingAddr(sc.ip)
+	sc.member, sc.calls.Calls = s.isMember(sc.ip), s.cfg.Calls
 	role := tlsutil.RoleNone
 	if s.cfg.AddrRole != nil {
 		role = s.cfg.AddrRole(sc.ip)
@@ -105,13 +106,11 @@ func (s *Server) admit(raw net.Conn) *serverConn {
 	isServer := classOf[role]&wire.AllowServers != 0
 	mayProveServer := role == tlsutil.RoleNone && s.cfg.TLS != nil
 
-	s.mu.Lock()
-	victim, reason := s.assignSlotLocked(sc, sc.groupAs(isServer))
+	victim, reason := s.enterGroup(sc, sc.groupAs(isServer))
 	foundNoSlot := victim == sc && reason == overTotal
 	if foundNoSlot && mayProveServer {
-		victim, reason = s.assignSlotLocked(sc, groupCandidates)
+		victim, reason = s.enterGroup(sc, groupCandidates)
 	}
-	s.mu.Unlock()
 	s.evict(victim, reason)
 	if victim == sc {
 		return nil
@@ -140,14 +139,38 @@ func (s *Server) regroup(sc *serverConn) bool {
 		s.mu.Unlock()
 		return true
 	}
-	if !s.removeLocked(sc) { // evicted during the handshake
-		s.mu.Unlock()
+	wasEvicted := !s.removeLocked(sc)
+	s.mu.Unlock()
+	if wasEvicted {
 		return false
 	}
-	victim, reason := s.assignSlotLocked(sc, provenGroup)
-	s.mu.Unlock()
+	sc.slot.Release()
+	victim, reason := s.enterGroup(sc, provenGroup)
 	s.evict(victim, reason)
 	return victim != sc
+}
+
+// enterGroup counts a connection in ServerConfig.Conns, and then in group g. Its results are those of assignSlotLocked.
+func (s *Server) enterGroup(sc *serverConn, g peerGroup) (victim *serverConn, reason string) {
+	var err error
+	switch g {
+	case groupCandidates:
+		sc.slot = nil // the agent reserves files for these
+	case groupUnknown:
+		sc.slot, err = s.cfg.Conns.Admit(sc.ip, func() { sc.raw.Close() })
+	default:
+		sc.slot = s.cfg.Conns.AdmitMember(sc.ip)
+	}
+	if err != nil {
+		return sc, overTotal
+	}
+	s.mu.Lock()
+	victim, reason = s.assignSlotLocked(sc, g)
+	s.mu.Unlock()
+	if victim == sc {
+		sc.slot.Release()
+	}
+	return victim, reason
 }
 
 // evict closes a connection that has no slot, and logs the reason. It does nothing if sc is nil. evict must run only once for
@@ -164,6 +187,7 @@ func (s *Server) evict(sc *serverConn, reason string) {
 		line = append(line, "fix", fix)
 	}
 	s.logRefusal(reason, sc.raw.RemoteAddr(), "connection refused", line...)
+	s.cfg.OnLimit.Refused(limitOfReason[reason], fmt.Errorf("the last one came from %s", sc.ip))
 }
 
 // MoreConnsAdvice tells an operator how a server gets room for more connections.
@@ -175,10 +199,10 @@ func (s *Server) assignSlotLocked(sc *serverConn, g peerGroup) (victim *serverCo
 	l, peers := s.limits(), &s.conns[g]
 	total := s.conns[groupUnknown].all.Len() + s.conns[groupMembers].all.Len() + s.conns[groupServers].all.Len()
 	switch {
-	case l.MaxConnsPerClient > 0 && peers.all.Count(sc.from) >= l.MaxConnsPerClient:
+	case l.MaxConnsPerClient > 0 && peers.all.Count(sc.ip) >= l.MaxConnsPerClient:
 		// A local user on an agent's machine may hold connections open without sending anything. The agent must still be able
 		// to connect, so a pending connection of the same address is evicted. If there is none, victim stays nil.
-		victim, _ = peers.pending.Oldest(sc.from)
+		victim, _ = peers.pending.Oldest(sc.ip)
 		reason = overPerClient
 	case g == groupCandidates:
 		if peers.all.Len() >= maxCandidates {
@@ -201,8 +225,8 @@ func (s *Server) assignSlotLocked(sc *serverConn, g peerGroup) (victim *serverCo
 		s.removeLocked(victim)
 	}
 	sc.group = g
-	peers.all.Add(sc.from, sc)
-	peers.pending.Add(sc.from, sc)
+	peers.all.Add(sc.ip, sc)
+	peers.pending.Add(sc.ip, sc)
 	return victim, reason
 }
 
@@ -250,6 +274,7 @@ func (s *Server) removeConn(sc *serverConn) {
 	sc.raw.Close()
 	sc.markRequested()
 	sc.countClosed()
+	sc.slot.Release()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.removeLocked(sc)

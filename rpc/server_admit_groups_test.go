@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lictor/internal/connlimit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -247,19 +248,27 @@ func TestAPeerThatStallsHasNoSlot(t *testing.T) {
 	})
 }
 
-// A follower forwards the blocking queries of all its clients over one session.
-func TestStreamsOfServers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := newPort(t, Limits{MaxTotalStreams: 100_000})
-		for role, want := range map[tlsutil.Role]int{tlsutil.RoleServer: 100_000, tlsutil.RoleClient: 8192} {
-			if err := p.ping(p.dial(nth(clientNet, want/1000)), role); err != nil {
+// A follower forwards the calls of all its clients over one session.
+func TestPriorityOfStreams(t *testing.T) {
+	for _, row := range []struct {
+		from         string
+		role         tlsutil.Role
+		priority     connlimit.Priority
+		sessionLimit int
+	}{
+		{clientNet, tlsutil.RoleServer, connlimit.Server, 1000},
+		{clientNet, tlsutil.RoleClient, connlimit.Member, 10},
+		{strangerNet, tlsutil.RoleClient, connlimit.Caller, 10},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p := newPort(t, Limits{MaxStreams: 10, MaxTotalStreams: 1000})
+			if err := p.ping(p.dial(nth(row.from, 1)), row.role); err != nil {
 				t.Fatal(err)
 			}
-			for _, sc := range p.establishedConns() {
-				if ofSession, ofPeer, _ := p.streamLimits(sc, p.limits()); sc.ip == nth(clientNet, want/1000) && min(ofSession, ofPeer) != want {
-					t.Errorf("a %s may have %d streams in a session and %d in all, want %d", role, ofSession, ofPeer, want)
-				}
+			priority := p.establishedConns()[0].streamPriority()
+			if sessionLimit, _, _ := p.limits().forStreams(priority); priority != row.priority || sessionLimit != row.sessionLimit {
+				t.Errorf("%+v: the priority is %d, and a session may have %d streams", row, priority, sessionLimit)
 			}
-		}
-	})
+		})
+	}
 }

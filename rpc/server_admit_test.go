@@ -63,14 +63,13 @@ func nth(first string, n int) netip.Addr {
 	return addr
 }
 
-// Silent connections, of few addresses or of an IPv6 network, keep nobody out and close
-// nobody else's.
+// Silent connections of a few addresses keep nobody out, and close nobody else's.
 func TestSilentConnectionsMakeRoom(t *testing.T) {
 	d := newGate(t, Limits{MaxPending: 50, MaxConnsPerClient: 20}, "192.0.2.10", "192.0.2.20")
 	_, stranger := d.come(nth("192.0.2.1", 0))
 	_, member := d.come(nth("192.0.2.10", 0))
 	for i := range 1000 {
-		for _, from := range []netip.Addr{nth("198.51.100.1", i%7), nth("2001:db8::1", i)} {
+		for _, from := range []netip.Addr{nth("198.51.100.1", i%7), nth("2001:db8::1", i%2)} {
 			if sc, _ := d.come(from); sc == nil {
 				t.Fatalf("number %d from %s was refused", i, from)
 			}
@@ -148,9 +147,8 @@ func TestAllAgentsConnectAtOnce(t *testing.T) {
 	}
 }
 
-// In IPv6 a stranger is a whole network, and a member an address: all members may be in
-// one network.
-func TestIPv6NetworksAreCounted(t *testing.T) {
+// All agents of a site may be in one IPv6 network, and connect before gossip knows them.
+func TestIPv6AddressesAreCounted(t *testing.T) {
 	d := newGate(t, Limits{MaxConnsPerClient: 10}, "2001:db8:0:1::", "2001:db8:0:1::ff")
 	established := func(first string, n int) (open int) {
 		for i := range n {
@@ -161,13 +159,13 @@ func TestIPv6NetworksAreCounted(t *testing.T) {
 		}
 		return open
 	}
-	if n := established("2001:db8:0:2::1", 100); n != 10 {
-		t.Errorf("a stranger with 100 addresses has %d connections, want 10", n)
+	if n := established("2001:db8:0:2::1", 100); n != 100 {
+		t.Errorf("100 unknown peers of one network have %d connections", n)
 	}
 	if n := established("2001:db8:0:1::1", 100); n != 100 {
 		t.Errorf("100 members of one network have %d connections", n)
 	}
-	// What is remembered of strangers is bounded in the same way.
+	// What is remembered of strangers is bounded by network.
 	for i := range 100 {
 		d.counters.countOpened(nth("2001:db8:0:3::1", i), kindPlaintext)
 		d.counters.countOpened(nth("2001:db8:0:1::1", i), kindPlaintext)

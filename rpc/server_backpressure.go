@@ -22,10 +22,7 @@ const (
 	maxUnread        = 8 << 20
 )
 
-var (
-	errUnread      = errors.New("the peer sends requests without waiting for the answers")
-	errManyStreams = errors.New("the peer does not close refused streams")
-)
+var errUnread = errors.New("the peer sends requests without waiting for the answers")
 
 // backpressureConn is the connection under a server's yamux session. It counts the unread bytes of all streams.
 type backpressureConn struct {

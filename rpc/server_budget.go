@@ -23,7 +23,7 @@ func (sc *serverConn) budgetAddr(p Peer) netip.Addr {
 	if sc.s.limits().PeerMemory == 0 || p.Classes()&wire.AllowServer != 0 {
 		return netip.Addr{}
 	}
-	return sc.from
+	return sc.ip
 }
 
 // Size limits for request bodies, for Row.Body. Limits.BodyBytes applies to all methods.

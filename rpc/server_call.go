@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"lictor/internal/connlimit"
 )
 
 // Call is one request while its handler runs. Only the handler's goroutine may use it,
@@ -57,16 +59,24 @@ func (c *Call) Reply(v any) error {
 	return c.conv.flush()
 }
 
-// AdmitWait must be called before a blocking query waits for a change. Such requests may use only a part of the memory for
-// requests (ForLasting), so that the rest stays free for calls that end soon. AdmitWait moves this request into that part, and
+// AdmitWait must be called before a blocking query waits for a change. Such requests may use only a part of the streams, and of the
+// memory for requests (ForLasting), so that the rest stays free for calls that end soon. AdmitWait moves this request into that part, and
 // returns an error if there is no room. Without an error, the handler must call done after its wait.
 func (c *Call) AdmitWait() (done func(), err error) {
+	endWait, err := c.conv.beginWait(connlimit.Blocking)
+	if err != nil {
+		return nil, err
+	}
 	reservation := &Reservation{Budget: c.conv.request.Budget, Use: ForLasting, Peer: c.conv.request.Peer}
 	c.conv.request.Release()
 	// A request beyond ShortBody consists of long names, and the state store keeps more copies of a name that a query waits for.
 	const copiesOfNames = 3
 	longNames := max(0, c.conv.w.scan.length()-ShortBody)
-	return reservation.Release, reservation.Cover(c.conv.w.scan.memory() + copiesOfNames*int64(longNames))
+	if err := reservation.Cover(c.conv.w.scan.memory() + copiesOfNames*int64(longNames)); err != nil {
+		endWait()
+		return nil, err
+	}
+	return func() { reservation.Release(); endWait() }, nil
 }
 
 // UntilGone returns a context for a handler that may wait for a long time. The context

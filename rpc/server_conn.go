@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"lictor/internal/connlimit"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -23,9 +24,12 @@ type serverConn struct {
 	s      *Server
 	raw    net.Conn
 	ip     netip.Addr
-	from   netip.Addr // the address under which the connection is counted; see countingAddr
-	member bool       // the address belonged to a gossip member when the connection was accepted
-	group  peerGroup  // its priority at the connection limit; guarded by Server.mu
+	member bool      // the address belonged to a gossip member when the connection was accepted
+	group  peerGroup // its priority at the connection limit; guarded by Server.mu
+	// slot is its place in ServerConfig.Conns. It is nil in groupCandidates, and does not change after the handshake.
+	slot    *connlimit.Slot
+	calls   connlimit.ConnCalls // counts the streams of its session in ServerConfig.Calls
+	streams atomic.Int64        // the streams that admitStream has counted
 	// joining means that the first byte was ByteJoining, so the peer's certificate is not verified (see Peer.Joining). The
 	// handshake sets it.
 	joining bool
@@ -216,6 +220,7 @@ func (sc *serverConn) markRequested() {
 		return
 	}
 	sc.raw.SetDeadline(time.Time{})
+	sc.slot.MarkBusy()
 	sc.s.mu.Lock()
 	sc.s.conns[sc.group].pending.Remove(sc)
 	sc.s.mu.Unlock()

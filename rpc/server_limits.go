@@ -1,6 +1,9 @@
 package rpc
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 const maxMethodName = 256
 
@@ -13,15 +16,14 @@ type Limits struct {
 	WriteTimeout      time.Duration // to write 1 MiB of a response or frame; 10s
 	DrainTimeout      time.Duration // to finish calls on a connection that Recheck refuses; 5s
 	MaxConnsPerClient int           // limits.rpc_max_conns_per_client; 100, negative means no limit
-	MaxConns          int           // all connections; 32768
+	MaxConns          int           // all connections; what ServerConfig.Conns has room for
 	// MaxPending bounds the connections that have not sent a request header yet. At this limit, each address may still have four
 	// such connections. The default is 512.
 	MaxPending int
-	MaxStreams int // open streams of one session; 8192, because a client agent has one session
-	// MaxStreamsPerClient bounds the open streams of all sessions from one
-	// address; 8192.
-	MaxStreamsPerClient int
-	// MaxTotalStreams bounds the open streams of all sessions. For peers that are servers, it replaces the two limits above; 65536.
+	// The next three limits are optional, and apply in addition to ServerConfig.Calls.
+	MaxStreams          int // open streams of one session; no limit
+	MaxStreamsPerClient int // open streams of all sessions from one address; no limit
+	// MaxTotalStreams bounds the open streams of all sessions. For peers that are servers, it replaces the two limits above; no limit.
 	MaxTotalStreams int
 	HeaderBytes     int // request header; 512
 	BodyBytes       int // request body; 1 MiB
@@ -39,11 +41,10 @@ func (l Limits) withDefaults() Limits {
 	setDefault(&l.WriteTimeout, 10*time.Second)
 	setDefault(&l.DrainTimeout, 5*time.Second)
 	setDefault(&l.MaxConnsPerClient, 100)
-	setDefault(&l.MaxConns, 32768)
 	setDefault(&l.MaxPending, 512)
-	setDefault(&l.MaxStreams, 8192)
-	setDefault(&l.MaxStreamsPerClient, 8192)
-	setDefault(&l.MaxTotalStreams, 65536)
+	setDefault(&l.MaxStreams, math.MaxInt)
+	setDefault(&l.MaxStreamsPerClient, math.MaxInt)
+	setDefault(&l.MaxTotalStreams, math.MaxInt)
 	setDefault(&l.HeaderBytes, 512)
 	setDefault(&l.BodyBytes, 1<<20)
 	setDefault(&l.TotalMemory, 512<<20)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
+	"lictor/internal/connlimit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -31,10 +32,12 @@ func (s *Server) logRefusal(reason string, peer net.Addr, msg string, args ...an
 	}
 }
 
-// mayLog reports whether a line about a peer may be logged now.
+// mayLog reports whether a line about a peer may be logged now. The peers of an IPv6 network count as one, unless they are members.
 func (s *Server) mayLog(reason string, ip netip.Addr) bool {
-	from, _ := s.countingAddr(ip)
-	return s.logLimit.Allow(reason, from.String())
+	if !s.isMember(ip) {
+		ip = connlimit.Network(ip)
+	}
+	return s.logLimit.Allow(reason, ip.String())
 }
 
 func countRefusal(reason string) {

@@ -196,7 +196,7 @@ func (b *builder) build() *Config {
 	c.Listeners = b.listeners(c)
 	b.dns(&c.DNS, c.Listeners.DNS)
 	b.gossip(&c.Gossip)
-	b.limits(&c.Limits, c.Node)
+	b.limits(&c.Limits)
 	b.log(&c.Log)
 	c.Audit = b.audit()
 	b.telemetry(&c.Telemetry)
@@ -307,7 +307,7 @@ func (b *builder) gossipKey() Secret {
 }
 
 // limits completes the limits. It lowers the limits on connections to what the process's limit on open files allows.
-func (b *builder) limits(l *Limits, node Node) {
+func (b *builder) limits(l *Limits) {
 	l.HTTPMaxConnsPerClient = connLimit(b.num("limits.http_max_conns_per_client"))
 	l.RPCMaxConnsPerClient = connLimit(b.num("limits.rpc_max_conns_per_client"))
 	l.RPCRate, l.RPCMaxBurst = max(l.RPCRate, 0), b.positiveNum("limits.rpc_max_burst")
@@ -330,40 +330,24 @@ func (b *builder) limits(l *Limits, node Node) {
 	const reserved = 20 // files and connections besides those of the HTTP API
 	maxFiles, limited := b.env.maxFiles()
 	if !limited {
-		return
+		maxFiles = math.MaxInt32
 	}
 	files := int(min(maxFiles, math.MaxInt32))
-	if availableFiles := max(files-reserved, 1); l.HTTPMaxConnsPerClient > availableFiles {
+	if availableFiles := max(files-reserved, 1); limited && l.HTTPMaxConnsPerClient > availableFiles {
 		b.warnf("%s is %d, but this process can open only %d files and needs %d of them for itself; "+
 			"lower the setting, or raise the limit with ulimit -n, or LimitNOFILE in the systemd unit",
 			b.keyAt("limits.http_max_conns_per_client"), l.HTTPMaxConnsPerClient, maxFiles, reserved)
 		l.HTTPMaxConnsPerClient = availableFiles
 	}
-	l.divideFiles(files, node.Server)
+	l.FilesForConns = filesForConns(files)
 }
 
-// How an agent divides its limit of open files.
-const (
-	// A server reserves half of its files for the HTTP API, up to preferredHTTPFiles, but at least a quarter. A client agent
-	// reserves half.
-	preferredHTTPFiles = 4096
-	// maxHTTPFiles is the most files that a server reserves for the HTTP API.
-	maxHTTPFiles = 16384
-	// A server keeps an eighth, and at most maxOtherFiles, for the disk, gossip, DNS and the connections that it opens itself.
-	maxOtherFiles = 8192
-)
-
-// divideFiles sets the numbers of connections that a process with this limit of open files accepts.
-func (l *Limits) divideFiles(files int, server bool) {
-	http := files / 2
-	if server {
-		http = min(http, preferredHTTPFiles)
-		http = max(http, files/4)
-		http = min(http, maxHTTPFiles)
-		other := min(files/8, maxOtherFiles)
-		l.RPCMaxConns = max(files-http-other, 1)
-	}
-	l.HTTPMaxConns = max(http, l.HTTPMaxConnsPerClient)
+// filesForConns returns how many connections a process with this limit of open files may accept. The agent keeps an eighth of the files for
+// the disk, gossip, health checks, the connections that it opens itself, and those of operators and of new servers.
+func filesForConns(files int) int {
+	const leastReserve, largestReserve = 128, 8192
+	reserve := min(max(files/8, leastReserve), largestReserve)
+	return max(files-reserve, files/2, 1)
 }
 
 const requestLimitsMode = "limits.request_limits.mode"

@@ -234,8 +234,7 @@ type TLS struct {
 // Limits has the limits on connections, rates, sizes and times.
 type Limits struct {
 	HTTPMaxConnsPerClient int
-	RPCMaxConns           int           // of a server, derived from the limit on open files; 0 = no limit
-	HTTPMaxConns          int           // for all clients together, derived from the limit on open files; 0 = no limit
+	FilesForConns         int           // how many connections of all ports the limit on open files has room for
 	HTTPSHandshakeTimeout time.Duration `key:"limits.https_handshake_timeout"`
 	RPCHandshakeTimeout   time.Duration `key:"limits.rpc_handshake_timeout"`
 	RPCClientTimeout      time.Duration `key:"limits.rpc_client_timeout"`

@@ -707,17 +707,10 @@ func TestDefaultsAreInRange(t *testing.T) {
 	}
 }
 
-func TestDivisionOfFiles(t *testing.T) {
-	for _, row := range []struct {
-		files     int
-		server    bool
-		http, rpc int
-	}{
-		{1024, false, 512, 0}, {1024, true, 512, 384}, {8192, true, 4096, 3072}, {32768, true, 8192, 20480}, {262144, true, 16384, 237568},
-	} {
-		var l Limits
-		if l.divideFiles(row.files, row.server); l.HTTPMaxConns != row.http || l.RPCMaxConns != row.rpc {
-			t.Errorf("%+v: %d for HTTP and %d for RPC", row, l.HTTPMaxConns, l.RPCMaxConns)
+func TestFilesForConnections(t *testing.T) {
+	for files, want := range map[int]int{1: 1, 200: 100, 512: 384, 1024: 896, 16384: 14336, 1 << 20: 1<<20 - 8192} {
+		if got := filesForConns(files); got != want {
+			t.Errorf("%d connections with %d files, want %d", got, files, want)
 		}
 	}
 }

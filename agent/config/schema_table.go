@@ -479,7 +479,7 @@ http_config.max_header_bytes i P
 	The largest request header.
 	Default: 1 MiB
 http_config.read_header_timeout d =10s P &
-http_config.idle_timeout d =120s
+http_config.idle_timeout d =15m
 	How long to wait for a header, and for the next request.
 http_config.use_cache b
 	Honor "?cached".

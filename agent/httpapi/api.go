@@ -59,6 +59,7 @@ import (
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
+	"lictor/internal/connlimit"
 	"lictor/internal/limit"
 	"lictor/internal/loglimit"
 	"lictor/internal/peercred"
@@ -152,11 +153,12 @@ type Config struct {
 	UnansweredSince func() time.Time     // since when the agent's calls to its servers have had no answer
 	OnLimit         limit.Reporter       // learns of each refusal by a limit
 
-	MaxConnsPerClient  int // limits.http_max_conns_per_client
-	MaxConns           int // of all clients together; 0: 16384, which is also the maximum
+	MaxConnsPerClient  int              // limits.http_max_conns_per_client
+	Conns              *connlimit.Conns // the agent's count of connections; nil: no limit
+	Calls              *connlimit.Calls // the agent's count of calls, for HTTP/2; nil: no limit
 	HandshakeTimeout   time.Duration
 	HeaderTimeout      time.Duration // for the header of a request to arrive; 0: 10s
-	IdleTimeout        time.Duration // for the next request of a connection to begin; 0: 2m
+	IdleTimeout        time.Duration // for the next request of a connection to begin; 0: 15m
 	StallTimeout       time.Duration // for a body to arrive, and for a client to accept what is written; 0: 30s
 	DrainTimeout       time.Duration // for requests to finish when new settings close their connection or listener; 0: 5s
 	MaxHeaderBytes     int           // 0: 1 MiB
@@ -286,7 +288,7 @@ func New(cfg Config) (*API, error) {
 	a.listeners = listener.NewGroup(listener.Config{
 		Handler: a.serveHTTP, Log: cfg.Log, TLS: cfg.TLS, OnServe: a.cache.Use, StopCtx: a.stopping, EndWaits: a.endWaits,
 		Memory: cfg.Memory, MaxHeaderBytes: cfg.MaxHeaderBytes,
-		MaxConnsPerClient: cfg.MaxConnsPerClient, MaxConns: cfg.MaxConns, OnLimit: cfg.OnLimit,
+		MaxConnsPerClient: cfg.MaxConnsPerClient, Conns: cfg.Conns, Calls: cfg.Calls, OnLimit: cfg.OnLimit,
 		HandshakeTimeout: cfg.HandshakeTimeout, HeaderTimeout: cfg.HeaderTimeout, IdleTimeout: cfg.IdleTimeout,
 		StallTimeout: cfg.StallTimeout, DrainTimeout: cfg.DrainTimeout,
 	})

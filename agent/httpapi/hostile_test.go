@@ -19,7 +19,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/agent/httpapi/listener"
 	"lictor/agent/telemetry"
 	"lictor/rpc/wire"
 )
@@ -224,27 +223,6 @@ func h2Ends(t testing.TB, c io.Reader, stream uint32) (reset bool, body []byte) 
 				return false, body
 			}
 		}
-	}
-}
-
-// The number of waiting HTTP/2 requests is limited for each client, even if they all use
-// few connections.
-func TestHTTP2RequestsOfOneClient(t *testing.T) {
-	conf, _ := secure(t, false)
-	_, addr := serve(t, Config{TLS: conf, MaxConnsPerClient: 2}, true)
-	over, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := h2Start(t, over, 1<<20)
-	const most = 2*listener.StreamsPerConn + listener.OperatorConns // this process is an operator
-	for i := range most + 1 {
-		if _, err := c.Write(h2Request(uint32(2*i+1), "GET", "/v1/event/list?index=1&wait=1m", true)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if _, body := h2Ends(t, c, 0); !strings.Contains(string(body), "limits.http_max_conns_per_client") {
-		t.Errorf("one request too many is answered %q", body)
 	}
 }
 

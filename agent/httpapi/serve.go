@@ -51,15 +51,6 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	if r.ProtoMajor > 1 { // one HTTP/2 connection carries many requests, so each request counts like a connection
-		done, ok := a.listeners.AdmitStream(r)
-		if !ok {
-			writeError(w, failure(http.StatusTooManyRequests, "Too many requests at once from this address: "+
-				"the limit is %d times limits.http_max_conns_per_client on the agent", listener.StreamsPerConn))
-			return
-		}
-		defer done()
-	}
 	headerReservation, err := a.reserveForHeader(r)
 	if err != nil {
 		a.cfg.OnLimit.Failed(err)
@@ -247,6 +238,13 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 		// The listener can park a waiting request, and hands it to this API again when the wait ends (listener/parked.go). Such a
 		// request brings the state of its first pass.
 		req.resumed = listener.TakeResumed(r)
+		if beginsWait := req.isRead() && !req.resumed.WasParked(); beginsWait {
+			done, err := listener.AdmitWait(w, r)
+			if err != nil {
+				return withStatus(http.StatusTooManyRequests, err)
+			}
+			defer done()
+		}
 		if err := req.reserveForWait(); err != nil {
 			return err
 		}

@@ -169,7 +169,7 @@ func TestHeaderAndIdleTimeouts(t *testing.T) {
 	t.Parallel()
 	const request = "GET /v1/event/list%s HTTP/1.1\r\nHost: localhost\r\n"
 	for _, row := range []struct{ header, idle, wantHeader, wantIdle time.Duration }{
-		{0, 0, 10 * time.Second, 2 * time.Minute},
+		{0, 0, 10 * time.Second, 15 * time.Minute},
 		{2 * time.Second, 3 * time.Second, 2 * time.Second, 3 * time.Second},
 		{time.Hour, 2 * time.Hour, time.Hour, 2 * time.Hour},
 	} {

@@ -30,6 +30,7 @@ import (
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
+	"lictor/internal/connlimit"
 	"lictor/internal/limit"
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
@@ -85,6 +86,9 @@ type AgentParts struct {
 	// Memory is the agent's budget for requests, and OnLimit learns of each refusal by a limit. Both may be nil.
 	Memory  *rpc.Budget
 	OnLimit limit.Reporter
+	// OpenConns and OpenCalls are the counts that the RPC port shares with the agent's other ports.
+	OpenConns *connlimit.Conns
+	OpenCalls *connlimit.Calls
 	// OnRequestLimit is called for each request that limits.request_limits refuses. It may be nil.
 	OnRequestLimit func(method string)
 	// Announce makes the agent update its gossip tags soon.
@@ -107,7 +111,7 @@ func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
 		Port: rpc.ServerConfig{
 			Limits: rpcLimits(s.Reloadable.Port), Log: a.Log.Named("rpc"),
 			AddrRole: a.Directory.Role, NameOf: a.Directory.Name, Gossip: a.Areas.Accept,
-			Open: a.gossipAcceptsPlaintext, Memory: a.Memory, OnLimit: a.OnLimit,
+			Open: a.gossipAcceptsPlaintext, Memory: a.Memory, OnLimit: a.OnLimit, Conns: a.OpenConns, Calls: a.OpenCalls,
 		},
 		ACL:              a.accessSettings(s, raftLog.FSM.State),
 		Security:         securitySettings,

@@ -105,7 +105,7 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		Server: server, Duties: raft.Duties, Access: m.Access, Remote: cfg.remotePools,
 		SessionTTLMin: cfg.SessionTTLMin, NoStreaming: cfg.NoStreaming, Subscribe: cfg.Subscribe,
 		FailoverNext: cfg.FailoverNext, FailoverTotal: cfg.FailoverTotal,
-		BackupProblem: backupProblem, MaxResponse: cfg.Port.Limits.ReplyBytes,
+		BackupProblem: backupProblem, MaxResponse: cfg.Port.Limits.ReplyBytes, OpenCalls: cfg.Port.Calls, OnLimit: cfg.Port.OnLimit,
 	}, m.calls)
 	cluster.New(cluster.Config{
 		Server: server, Node: cfg.ACL.Node, TLS: cfg.TLS, LAN: cfg.LAN, Areas: cfg.Areas,

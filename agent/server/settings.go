@@ -15,7 +15,6 @@ import (
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/snapshots/backup"
 	"lictor/rpc"
-	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
 
@@ -78,7 +77,6 @@ type Reloadable struct {
 // PortLimits holds the configured limits of the RPC port.
 type PortLimits struct {
 	LargestValue      int // bytes of the largest value, transaction or HTTP body that the configuration permits
-	MaxConns          int // 0 means that only the memory limits the connections
 	MaxConnsPerClient int
 	MaxHeaderBytes    int
 	MaxResponse       int // bytes
@@ -96,12 +94,7 @@ const (
 // rpcLimits combines the configured limits with those that follow from the machine's memory.
 func rpcLimits(l PortLimits) rpc.Limits {
 	bodyBytes := max(minBody, l.LargestValue+bodyOverhead)
-	conns := memory.Conns()
-	if l.MaxConns > 0 {
-		conns = min(conns, l.MaxConns)
-	}
 	return rpc.Limits{
-		MaxConns: conns, MaxTotalStreams: memory.Streams(),
 		HandshakeTimeout: l.HandshakeTimeout, MaxConnsPerClient: l.MaxConnsPerClient, HeaderBytes: l.MaxHeaderBytes,
 		BodyBytes: bodyBytes, ReplyBytes: l.MaxResponse,
 	}

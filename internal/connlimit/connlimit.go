@@ -1,5 +1,7 @@
 // Package connlimit limits what peers can hold, and decides which connection to close when there are too many.
 //
+// An agent has one Conns for the connections of all its ports, and one Calls for the calls that share a connection.
+//
 // A listener has a limited number of slots for unauthenticated connections. If it refused new connections while all slots are
 // taken, an attacker could lock out all clients by opening connections and sending nothing. So the listener accepts the new
 // connection, and closes the oldest connection of the network that has the most. A Set finds that connection without a scan of

@@ -8,6 +8,12 @@ var (
 
 	HTTPConnsPerClient = onLoad("http_max_conns_per_client", "is refusing HTTP connections",
 		"Make the caller open fewer connections, or raise limits.http_max_conns_per_client.")
+	RPCConnsPerClient = onLoad("rpc_max_conns_per_client", "is refusing RPC connections",
+		"If many agents call from the address named in the log on NODE, raise limits.rpc_max_conns_per_client.")
+	RPCHandshakes = onLoad("rpc_handshakes", "is refusing RPC connections", "If this lasts, give NODE more processors.")
+	Connections   = onLoad("connections", "is refusing or closing connections",
+		"Raise the limit of open files on NODE (LimitNOFILE in the systemd unit, or ulimit -n), or give it more memory.")
+	Calls = onLoad("calls", "is refusing calls, beginning with blocking queries", "Give NODE more memory, or make its callers watch less.")
 
 	DNSPublicBytes = onLoad("dns_public_bytes", "is sending empty DNS answers to public addresses",
 		"Block the internet from the DNS port of NODE, or make the callers named in its log use TCP or DNS cookies.")
@@ -19,6 +25,8 @@ var (
 
 // The limits on a single request or object.
 var (
+	RPCPendingConns = onRequest("rpc_pending_connections")
+
 	BodySize = onRequest("http_max_request_body_size")
 	CallSize = onRequest("rpc_request_size")
 	Nesting  = onRequest("nesting")

@@ -59,27 +59,23 @@ func ForRequests() int64 { return share(total()) }
 
 func share(total uint64) int64 { return int64(min(max(total/4, minForRequests), maxForRequests)) }
 
-// A connection with one waiting query takes up to connBytes, and each further stream up to streamBytes. Connections may take half of
-// the memory, and so may the streams of each protocol. A small machine is still permitted minConns and minStreams.
+// A TLS connection with one blocking query takes about connBytes, and each further call on it about streamBytes. Connections may take a
+// quarter of the memory, and calls a third.
 const (
-	connBytes   = 128 << 10
+	connBytes   = 64 << 10
 	streamBytes = 32 << 10
-	minConns    = 4096
-	minStreams  = 65536
 	// assumedTotal is the memory of a machine whose operating system does not report the size.
 	assumedTotal = 8 << 30
 )
 
-// Conns returns how many connections of agents a server has memory for.
-func Conns() int { return fitting(total(), connBytes, minConns) }
+// Conns returns how many connections an agent has memory for, on all its ports together.
+func Conns() int { return connsIn(total()) }
 
-// Streams returns how many streams of one protocol a server has memory for.
-func Streams() int { return fitting(total(), streamBytes, minStreams) }
+// Streams returns how many calls an agent has memory for, if they share their connections: HTTP/2 requests, and streams of yamux and gRPC.
+func Streams() int { return streamsIn(total()) }
 
-// fitting returns how many objects fit into half of totalBytes, but at least minCount.
-func fitting(totalBytes, objectBytes uint64, minCount int) int {
-	return max(int(totalBytes/2/objectBytes), minCount)
-}
+func connsIn(totalBytes uint64) int   { return int(totalBytes / 4 / connBytes) }
+func streamsIn(totalBytes uint64) int { return int(totalBytes / 3 / streamBytes) }
 
 // total returns the memory from which budgets are derived. GOMEMLIMIT lowers it.
 func total() uint64 {

@@ -83,10 +83,10 @@ func TestShareForRequests(t *testing.T) {
 	}
 }
 
-func TestConnectionsThatFit(t *testing.T) {
-	for total, want := range map[uint64]int{256 << 20: 4096, 1 << 30: 4096, 5 << 30: 20480, 64 << 30: 262144} {
-		if got := fitting(total, connBytes, minConns); got != want {
-			t.Errorf("%d connections in %d MiB, want %d", got, total>>20, want)
+func TestConnectionsAndStreamsThatFit(t *testing.T) {
+	for total, want := range map[uint64][2]int{512 << 20: {2048, 5461}, 1 << 30: {4096, 10922}, 48 << 30: {196608, 524288}} {
+		if got := [2]int{connsIn(total), streamsIn(total)}; got != want {
+			t.Errorf("connections and streams in %d MiB: %d, want %d", total>>20, got, want)
 		}
 	}
 }

@@ -2,11 +2,13 @@ package listener
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"sync"
-	"time"
 
 	"lictor/internal/accept"
+	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 )
 
 // socket is a listening socket that knows whether it was closed. The error of Accept does not always tell a close from a failure.
@@ -62,10 +64,6 @@ type accepted struct {
 	err  error
 }
 
-const tooManyConnsAnswer = "HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain; charset=utf-8\r\nX-Content-Type-Options: nosniff\r\n" +
-	"Connection: close\r\nContent-Length: 98\r\n\r\n" +
-	"Too many connections from this address: the limit is limits.http_max_conns_per_client on the agent"
-
 func (l *limitListener) Accept() (net.Conn, error) {
 	select {
 	case a := <-l.ready:
@@ -113,28 +111,34 @@ func (l *limitListener) accept() {
 			l.deliver(accepted{err: err})
 			return
 		}
-		done, ok := l.group.admit(l.group.conns, c)
-		if !ok {
-			c.SetWriteDeadline(time.Now().Add(time.Second))
-			if !l.secure {
-				c.Write([]byte(tooManyConnsAnswer))
-			}
-			c.Close()
-			continue
-		}
-		if !l.secure {
-			l.deliver(accepted{conn: &Conn{Conn: c, done: done, headers: l.group.newHeaderMeter(), listener: l}})
-			continue
-		}
-		l.startHandshake(c, done)
+		l.admit(c)
+	}
+}
+
+// admit passes an accepted socket on to the HTTP server, or refuses it.
+func (l *limitListener) admit(raw net.Conn) {
+	g := l.group
+	c := &Conn{Conn: raw, group: g, headers: g.newHeaderMeter(), calls: connlimit.ConnCalls{Calls: g.cfg.Calls}}
+	if !l.secure {
+		c.listener = l
+	}
+	var err error
+	switch c.done, err = g.admitConn(c); {
+	case err != nil:
+		g.cfg.OnLimit.Refused(limit.Of(err), fmt.Errorf("the last one came from %s", raw.RemoteAddr()))
+		c.refuse(err)
+	case l.secure:
+		l.startHandshake(c)
+	default:
+		l.deliver(accepted{conn: c})
 	}
 }
 
 // startHandshake runs the TLS handshake of an accepted socket in the background, and then delivers the connection. The socket is closed
-// early if l.socketsCtx ends, or if the listener stops during the handshake. done is called when the connection is closed.
-func (l *limitListener) startHandshake(raw net.Conn, done func()) {
-	stopWatching := context.AfterFunc(l.socketsCtx, func() { raw.Close() })
-	c := &Conn{Conn: raw, done: func() { stopWatching(); done() }, headers: l.group.newHeaderMeter()}
+// early if l.socketsCtx ends, or if the listener stops during the handshake.
+func (l *limitListener) startHandshake(c *Conn) {
+	stopWatching, uncount := context.AfterFunc(l.socketsCtx, func() { c.Conn.Close() }), c.done
+	c.done = func() { stopWatching(); uncount() }
 	l.handshakes.Add(1)
 	l.pending.Go(func() {
 		defer l.handshakes.Done()

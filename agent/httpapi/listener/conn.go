@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"lictor/agent/telemetry/audit"
+	"lictor/internal/connlimit"
 	"lictor/internal/peercred"
 )
 
@@ -18,8 +19,15 @@ const StatusHungUp = 499
 // Conn is an accepted connection, below TLS. It counts against the connection limits until it is closed.
 type Conn struct {
 	net.Conn
-	done    func() // removes the connection from the counts of connLimit
+	group   *Group
+	done    func() // removes the connection from the counts of Group.admitConn
 	headers *headerMeter
+
+	slot          *connlimit.Slot     // nil for one of OperatorConns
+	calls         connlimit.ConnCalls // the HTTP/2 requests
+	hadRequest    atomic.Bool
+	checkOperator sync.Once // sets fromOperator
+	fromOperator  bool
 
 	// The following fields are for a "parked" request: a blocking query that waits outside the HTTP server, to save memory. After the
 	// wait, the server gets the connection back, and reads the same request again: see parked.go.

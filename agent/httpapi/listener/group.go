@@ -1,6 +1,6 @@
 // Package listener runs the HTTP servers of the API on their sockets, and owns the connections. It knows no route.
 //
-// It limits the connections of each client and of all clients, the memory of request headers, and the time of a TLS handshake. It
+// It limits connections and HTTP/2 requests, the memory of request headers, and the time of a TLS handshake. It
 // closes HTTPS connections that new TLS settings refuse. A listener can be retired: it closes its socket, but still answers the
 // requests that are on their way.
 // A request that waits for a change can be parked, which frees most of its memory: see parked.go.
@@ -10,14 +10,14 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"fmt"
-	"net"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/internal/connlimit"
 	"lictor/internal/limit"
 	"lictor/internal/loglimit"
 	"lictor/rpc"
@@ -39,13 +39,15 @@ type Config struct {
 	Memory            *rpc.Budget // counts large headers while they arrive
 	MaxHeaderBytes    int         // 0: 1 MiB
 	MaxConnsPerClient int         // 0: no limit
-	MaxConns          int         // of all clients together; 0: 16384, which is also the maximum
+	// Conns and Calls count the connections and the HTTP/2 requests together with those of the agent's other ports. nil: no limit.
+	Conns *connlimit.Conns
+	Calls *connlimit.Calls
 	// OnLimit learns of each refusal by a limit. It may be nil.
 	OnLimit limit.Reporter
 
 	HandshakeTimeout time.Duration // 0: DefaultHandshakeTimeout
 	HeaderTimeout    time.Duration // for the header of a request to arrive; 0: 10s
-	IdleTimeout      time.Duration // for the next request of a connection to begin; 0: 2m
+	IdleTimeout      time.Duration // for the next request of a connection to begin; 0: 15m
 	StallTimeout     time.Duration // for an HTTP/2 client to accept what is written
 	DrainTimeout     time.Duration // for running answers when Recheck refuses a connection or a listener is retired
 }
@@ -57,16 +59,18 @@ const (
 	ShutdownGrace = 2 * time.Second
 
 	headerTimeout = 10 * time.Second
-	idleTimeout   = 2 * time.Minute
-	maxConns      = 16384
+	idleTimeout   = 15 * time.Minute // longer than that of usual load balancers, so that they close a connection first
 )
 
 // Group is a set of listeners that share one handler and one set of limits. It is safe for concurrent use.
 type Group struct {
 	cfg      Config
 	logLimit loglimit.Limiter // limits log lines that clients can cause
-	conns    *connLimit
-	streams  *connLimit // limits the running requests over HTTP/2: see AdmitStream
+
+	maxPerClient atomic.Int64      // 0 or less: no limit
+	byClient     connlimit.Counter // the open connections, except those in operators
+	operators    chan struct{}     // a semaphore for OperatorConns
+	refusals     chan struct{}     // a semaphore for maxRefusals
 
 	mu     sync.Mutex                // guards secure
 	secure map[*tls.Conn]*secureConn // the open HTTPS connections
@@ -75,32 +79,12 @@ type Group struct {
 // NewGroup returns a Group without listeners.
 func NewGroup(cfg Config) *Group {
 	cfg.MaxHeaderBytes = cmp.Or(cfg.MaxHeaderBytes, maxHeaderBytes)
-	return &Group{
-		cfg:     cfg,
-		conns:   newConnLimit(cfg.MaxConnsPerClient, min(cmp.Or(cfg.MaxConns, maxConns), maxConns)),
-		streams: newConnLimit(cfg.MaxConnsPerClient*StreamsPerConn, maxConns),
-		secure:  map[*tls.Conn]*secureConn{},
+	cfg.Conns = cmp.Or(cfg.Conns, connlimit.NewConns(connlimit.NoLimit, nil))
+	cfg.Calls = cmp.Or(cfg.Calls, connlimit.NewCalls(connlimit.NoLimit))
+	g := &Group{
+		cfg: cfg, secure: map[*tls.Conn]*secureConn{},
+		operators: make(chan struct{}, OperatorConns), refusals: make(chan struct{}, maxRefusals),
 	}
+	g.SetMaxConnsPerClient(cfg.MaxConnsPerClient)
+	return g
 }
-
-// SetMaxConnsPerClient changes the limit for new connections.
-func (g *Group) SetMaxConnsPerClient(n int) {
-	g.conns.setPerClient(n)
-	g.streams.setPerClient(n * StreamsPerConn)
-}
-
-// AdmitStream counts a request over HTTP/2 like a connection. It returns false if the client has too many requests. Otherwise the
-// caller must call done when the request ends.
-func (g *Group) AdmitStream(r *http.Request) (done func(), ok bool) {
-	return g.admit(g.streams, ConnOf(r).Conn)
-}
-
-func (g *Group) admit(count *connLimit, c net.Conn) (done func(), ok bool) {
-	if done, ok = count.admitConn(c); !ok {
-		g.cfg.OnLimit.Refused(limit.HTTPConnsPerClient, fmt.Errorf("the last one came from %s", c.RemoteAddr()))
-	}
-	return done, ok
-}
-
-// OpenConns returns how many connections count against the limits.
-func (g *Group) OpenConns() int { return int(g.conns.open.Total()) }

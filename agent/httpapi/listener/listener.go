@@ -167,7 +167,12 @@ func (l *Listener) newServer(base context.Context, handlers *sync.WaitGroup) *ht
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			handlers.Add(1)
 			defer handlers.Done()
-			headers := ConnOf(r).headers
+			c := ConnOf(r)
+			if stillAdmitted := c.slot.MarkBusy(); !stillAdmitted {
+				panic(http.ErrAbortHandler)
+			}
+			c.hadRequest.Store(true)
+			headers := c.headers
 			headers.addHandlers(1) // while a handler runs, arriving bytes do not count as a header
 			defer headers.addHandlers(-1)
 			l.running.Add(1)
@@ -178,7 +183,11 @@ func (l *Listener) newServer(base context.Context, handlers *sync.WaitGroup) *ht
 				w.Header().Set("Connection", "close")
 			default:
 			}
-			g.cfg.Handler(w, r)
+			if r.ProtoMajor > 1 {
+				g.serveStream(w, r)
+			} else {
+				g.cfg.Handler(w, r)
+			}
 		}),
 		ReadHeaderTimeout: cmp.Or(g.cfg.HeaderTimeout, headerTimeout),
 		IdleTimeout:       cmp.Or(g.cfg.IdleTimeout, idleTimeout),
@@ -194,8 +203,9 @@ func (l *Listener) newServer(base context.Context, handlers *sync.WaitGroup) *ht
 			case http.StateNew:
 				l.lastActive.Store(time.Now().UnixNano())
 				l.open.Add(1)
-			case http.StateIdle: // the server may have discarded a body, which was counted like a header
-				belowTLS(c).headers.release()
+			case http.StateIdle:
+				belowTLS(c).headers.release() // the server may have discarded a body, which was counted like a header
+				belowTLS(c).slot.MarkIdle()
 			case http.StateClosed, http.StateHijacked:
 				l.open.Add(-1)
 			}

@@ -119,8 +119,7 @@ func TestForwardedBlockingQuery(t *testing.T) {
 		t.Errorf("got %+v, %v", reply, err)
 	}
 
-	// More than a thousand queries are given up. If their streams stayed open, the session
-	// would refuse new ones (Limits.MaxStreams).
+	// More than a thousand queries are given up. The session must still take new calls.
 	for range 12 {
 		var callers sync.WaitGroup
 		for range 100 {

@@ -126,6 +126,12 @@ func unary(ms *Methods, sig signature, right Right, run untypedFunc) Method {
 				var stop func()
 				ctx, stop = c.UntilGone(ctx)
 				defer stop()
+			} else if r, ok := req.(hasDatacenter); ok && !ms.Here(r.RequestDatacenter()) {
+				done, err := c.AdmitRemote()
+				if err != nil {
+					return err
+				}
+				defer done()
 			}
 			err := run(ctx, req, reply)
 			switch {

@@ -16,6 +16,8 @@ import (
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/gossip"
+	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
@@ -52,6 +54,10 @@ type Config struct {
 	MaxResponse   int           // limits.max_response_size; the default is wire.DefaultResponseLimit
 	// NoStreaming turns off the streams over which client agents follow services.
 	NoStreaming bool
+	// OpenCalls counts those streams together with the agent's other calls. The default is no limit.
+	OpenCalls *connlimit.Calls
+	// OnLimit learns of each stream that is refused. It may be nil.
+	OnLimit limit.Reporter
 	// Subscribe opens a stream to a server of the datacenter that the request names. attempt selects the server that is tried first.
 	Subscribe func(ctx context.Context, attempt int, r *subscribe.Request) (*subscribe.Stream, error)
 	// FailoverNext is how long a prepared query waits for one datacenter before it also asks the next. The default is

@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -15,8 +16,8 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/agent/server/call"
+	"lictor/internal/connlimit"
 	"lictor/rpc"
-	"lictor/rpc/memory"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -27,11 +28,8 @@ import (
 
 // Limits of the streams over which client agents follow services.
 const (
-	// maxSubscriptions limits the open streams of one connection. It also limits the streams from one address, unless
-	// the peer is a server.
-	maxSubscriptions = 8192
-	requestTimeout   = 10 * time.Second // for a request to arrive
-	sendTimeout      = 30 * time.Second // for a message to be sent
+	requestTimeout = 10 * time.Second // for a request to arrive
+	sendTimeout    = 30 * time.Second // for a message to be sent
 	// A connection that is silent for pingAfter must answer a ping within pingTimeout.
 	pingAfter   = time.Minute
 	pingTimeout = 20 * time.Second
@@ -49,22 +47,20 @@ var subscribeAccess = wire.Methods[wire.MethodHealthServiceNodes].Access
 // Subscriptions serves the streams of package subscribe. It gets its connections from the
 // RPC server.
 type Subscriptions struct {
-	e    *API
-	log  hclog.Logger
-	http *http.Server
-	// maxOpen limits the open streams of all clients together.
-	maxOpen int
+	e     *API
+	log   hclog.Logger
+	http  *http.Server
+	calls *connlimit.Calls
 
 	accepted chan net.Conn
 	closed   chan struct{}
 	serving  sync.WaitGroup
 	conns    atomic.Int64 // open connections
 
-	mu         sync.Mutex // guards the fields below
-	closing    bool       // Close was called
-	open       int
-	openByHost map[string]int // number of open streams, by the client's address
-	topics     map[string]*topic
+	mu      sync.Mutex // guards the fields below
+	closing bool       // Close was called
+	open    int
+	topics  map[string]*topic
 }
 
 // NewSubscriptions returns a server for streams that follow the state of e. The caller
@@ -72,7 +68,7 @@ type Subscriptions struct {
 func NewSubscriptions(e *API) *Subscriptions {
 	s := &Subscriptions{
 		e: e, log: e.log.Named("subscribe"), accepted: make(chan net.Conn), closed: make(chan struct{}),
-		openByHost: map[string]int{}, topics: map[string]*topic{}, maxOpen: memory.Streams(),
+		topics: map[string]*topic{}, calls: cmp.Or(e.cfg.OpenCalls, connlimit.NewCalls(connlimit.NoLimit)),
 	}
 	protocols := new(http.Protocols)
 	protocols.SetUnencryptedHTTP2(true) // the RPC server has done the TLS handshake
@@ -80,7 +76,7 @@ func NewSubscriptions(e *API) *Subscriptions {
 		Handler: s, Protocols: protocols, MaxHeaderBytes: subscribe.MaxRequest,
 		ErrorLog: s.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 		HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams: maxSubscriptions, MaxReceiveBufferPerConnection: streamWindow, MaxReceiveBufferPerStream: streamWindow,
+			MaxConcurrentStreams: s.calls.Max(), MaxReceiveBufferPerConnection: streamWindow, MaxReceiveBufferPerStream: streamWindow,
 			SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: sendTimeout,
 		},
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
@@ -96,7 +92,7 @@ func NewSubscriptions(e *API) *Subscriptions {
 func (s *Subscriptions) Accept(c net.Conn, allow rpc.Allow) {
 	s.conns.Add(1)
 	metrics.IncrCounterWithLabels([]string{"grpc", "server", "connection", "count"}, 1, internalLabel)
-	c = &subscriberConn{Conn: c, allow: allow, closed: sync.OnceFunc(func() { s.conns.Add(-1) })}
+	c = &subscriberConn{Conn: c, allow: allow, closed: sync.OnceFunc(func() { s.conns.Add(-1) }), calls: connlimit.ConnCalls{Calls: s.calls}}
 	select {
 	case s.accepted <- c:
 	case <-s.closed:
@@ -119,6 +115,7 @@ type subscriberConn struct {
 	net.Conn
 	allow  rpc.Allow
 	closed func()
+	calls  connlimit.ConnCalls
 }
 
 func (c *subscriberConn) Close() error {
@@ -158,6 +155,16 @@ func (l *handedListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 // ServeHTTP implements http.Handler.
 func (s *Subscriptions) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	conn := r.Context().Value(connKey{}).(*subscriberConn)
+	priority := connlimit.Caller
+	if rpc.IsFromServer(conn.Conn) {
+		priority = connlimit.Server
+	}
+	if err := conn.calls.Begin(priority); err != nil {
+		s.e.cfg.OnLimit.Failed(err)
+		panic(http.ErrAbortHandler) // a response would take memory until the client reads it
+	}
+	defer connlimit.AfterStream(w, conn.calls.End)
 	w.Header().Set("Content-Type", subscribe.ContentType)
 	w.WriteHeader(http.StatusOK)
 	out := &eventWriter{w: w, control: http.NewResponseController(w)}
@@ -194,9 +201,10 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 	if err := s.e.calls.Admit(wire.MethodHealthServiceNodes, peerAddr.Addr()); err != nil {
 		return subscribe.Status(subscribe.ResourceExhausted, "%s", err)
 	}
-	release, ok := s.admitStream(r.RemoteAddr, rpc.IsFromServer(conn.Conn))
-	if !ok {
-		return subscribe.Status(subscribe.ResourceExhausted, "too many open streams")
+	release, err := s.admitStream(conn)
+	if err != nil {
+		s.e.cfg.OnLimit.Failed(err)
+		return subscribe.Status(subscribe.ResourceExhausted, "%s", err)
 	}
 	defer release()
 	out.control.SetReadDeadline(time.Now().Add(requestTimeout))
@@ -231,33 +239,26 @@ func (s *Subscriptions) serve(r *http.Request, out *eventWriter) error {
 	return s.followHere(r.Context(), req, client)
 }
 
-// admitStream counts a new stream. The caller calls release when the stream has ended. ok is false if there are too many streams.
-// Servers are exempt from the limit for one address, because a server forwards the streams of all its agents.
-func (s *Subscriptions) admitStream(remote string, fromServer bool) (release func(), ok bool) {
-	host, _, err := net.SplitHostPort(remote)
-	if err != nil {
-		host = remote
-	}
+// admitStream admits a stream like a blocking query. Without an error, the caller must call release when the stream has ended.
+func (s *Subscriptions) admitStream(conn *subscriberConn) (release func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	atAddressLimit := !fromServer && s.openByHost[host] >= maxSubscriptions
-	if s.closing || s.open >= s.maxOpen || atAddressLimit {
-		return nil, false
+	if s.closing {
+		return nil, wire.ErrStopping
+	}
+	if err := conn.calls.BeginWait(connlimit.Blocking); err != nil {
+		return nil, err
 	}
 	s.open++
-	s.openByHost[host]++
 	metrics.IncrCounterWithLabels([]string{"grpc", "server", "stream", "count"}, 1, internalLabel)
 	s.serving.Add(1)
 	return func() {
 		defer s.serving.Done()
+		conn.calls.EndWait()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.open--
-		s.openByHost[host]--
-		if s.openByHost[host] == 0 {
-			delete(s.openByHost, host)
-		}
-	}, true
+	}, nil
 }
 
 // forwardToDatacenter is like forward, for another datacenter. A token that is local to this datacenter is not forwarded.

@@ -13,45 +13,35 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
+	"lictor/internal/connlimit"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
 
-// A single client cannot use up all streams.
+// The streams of one connection may use the room that the agent has for blocking queries.
 func TestStreamsAreBounded(t *testing.T) {
+	const room = 9000
 	s := NewSubscriptions(New(Config{Server: call.Server{Log: hclog.NewNullLogger()}}, call.New(call.Config{})))
 	defer s.Close()
-	var leave []func()
-	enter := func(from string) bool {
-		done, ok := s.admitStream(from, false)
-		if ok {
-			leave = append(leave, done)
+	conn := &subscriberConn{calls: connlimit.ConnCalls{Calls: connlimit.NewCalls(room * 4 / 3)}}
+	for i := range room + 1 {
+		if err := conn.calls.Begin(connlimit.Caller); err != nil {
+			t.Fatal(err)
 		}
-		return ok
-	}
-	for i := range maxSubscriptions {
-		if !enter("10.0.0.1:4711") {
-			t.Fatalf("stream %d is refused", i)
+		release, err := s.admitStream(conn)
+		if (err == nil) != (i < room) {
+			t.Errorf("stream %d: %v", i, err)
+		}
+		if err == nil {
+			defer release()
 		}
 	}
-	if enter("10.0.0.1:4712") {
-		t.Error("there is no bound for one address")
-	}
-	if done, ok := s.admitStream("10.0.0.1:4712", true); ok {
-		done()
-	} else {
-		t.Error("a server, which forwards the streams of many clients, has the bound of one")
-	}
-	if !enter("10.0.0.2:4711") {
-		t.Error("another address is refused")
-	}
-	for _, done := range leave {
-		done()
-	}
-	if !enter("10.0.0.1:4711") {
-		t.Error("there is no room after all streams have ended")
-	}
-	leave[len(leave)-1]()
+}
+
+// newStreamRequest returns a request on a connection of its own, whose peer may do everything.
+func newStreamRequest(s *Subscriptions, method string) *http.Request {
+	conn := &subscriberConn{allow: func(string, wire.Access) error { return nil }, calls: connlimit.ConnCalls{Calls: s.calls}}
+	return httptest.NewRequestWithContext(context.WithValue(context.Background(), connKey{}, conn), http.MethodPost, method, nil)
 }
 
 // A new stream counts as a read for limits.request_limits.
@@ -60,8 +50,7 @@ func TestStreamsCountAsReads(t *testing.T) {
 	calls.SetLimits(call.RequestLimits{ReadRate: 1e-4, Enforce: true})
 	s := NewSubscriptions(New(Config{Server: call.Server{Log: hclog.NewNullLogger()}}, calls))
 	defer s.Close()
-	r := httptest.NewRequest(http.MethodPost, subscribe.Method, nil)
-	r = r.WithContext(context.WithValue(r.Context(), connKey{}, &subscriberConn{allow: func(string, wire.Access) error { return nil }}))
+	r := newStreamRequest(s, subscribe.Method)
 	for i, limited := range []bool{false, true} {
 		err := s.serve(r, &eventWriter{control: http.NewResponseController(httptest.NewRecorder())})
 		var status *subscribe.StatusError
@@ -77,7 +66,7 @@ func TestTransferOfTheLeadershipOverGRPC(t *testing.T) {
 		s := NewSubscriptions(New(Config{Server: call.Server{Log: hclog.NewNullLogger()}, NoStreaming: off}, call.New(call.Config{})))
 		defer s.Close()
 		answer := httptest.NewRecorder()
-		s.ServeHTTP(answer, httptest.NewRequest(http.MethodPost, transferMethod, nil))
+		s.ServeHTTP(answer, newStreamRequest(s, transferMethod))
 		var status *subscribe.StatusError
 		if err := subscribe.ReadStatus(answer.Result().Trailer); !errors.As(err, &status) || status.Code != subscribe.Unimplemented || !strings.Contains(status.Text, "HTTP API of a Lictor server") {
 			t.Errorf("streaming off: %t: %v", off, err)

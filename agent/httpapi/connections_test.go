@@ -1,0 +1,212 @@
+package httpapi
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"lictor/internal/connlimit"
+	"lictor/internal/limit"
+	"lictor/test/harness/memnet"
+)
+
+const (
+	blockingPath = "/v1/event/list?index=1&wait=5m"
+	shortPath    = "/v1/status/peers"
+)
+
+// remoteAPI is an API that other machines call over a simulated network. It must be used in a bubble.
+type remoteAPI struct {
+	t       *testing.T
+	network memnet.Network
+
+	mu       sync.Mutex
+	reported map[limit.Name]int
+}
+
+func serveRemotely(t *testing.T, cfg Config) *remoteAPI {
+	r := &remoteAPI{t: t, reported: map[limit.Name]int{}}
+	cfg.Backend = newFake(t, 1)
+	cfg.TLS, _ = secure(t, false)
+	cfg.OnLimit = func(name limit.Name, _ error) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.reported[name]++
+	}
+	a, err := New(cfg)
+	must(t, err)
+	ctx, cancel := context.WithCancel(context.Background())
+	var serving sync.WaitGroup
+	for addr, isSecure := range map[string]bool{"10.0.0.1:8500": false, "10.0.0.1:8501": true} {
+		ln, err := r.network.Listen(netip.MustParseAddrPort(addr))
+		must(t, err)
+		serving.Go(func() { a.Listener(ln, isSecure).Serve(ctx) })
+	}
+	t.Cleanup(func() {
+		cancel()
+		serving.Wait()
+		time.Sleep(time.Minute) // the clients notice that their connections are closed
+	})
+	return r
+}
+
+// reports returns how often a limit was reported, once all goroutines wait.
+func (r *remoteAPI) reports(name limit.Name) int {
+	synctest.Wait()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.reported[name]
+}
+
+func (r *remoteAPI) dial(host int, port string) net.Conn {
+	conn, err := r.network.Dial(r.t.Context(), netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 1, 0, byte(host)}), 1), "10.0.0.1:"+port)
+	must(r.t, err)
+	r.t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+// connect opens a connection from a host. get sends a request on it, and returns the status and the body. They are "waits" if there is no
+// answer once all goroutines wait.
+func (r *remoteAPI) connect(host int, http2 bool) (get func(path string) string) {
+	var protocols http.Protocols
+	protocols.SetHTTP1(!http2)
+	protocols.SetHTTP2(http2)
+	scheme, port := "http", "8500"
+	if http2 {
+		scheme, port = "https", "8501"
+	}
+	transport := &http.Transport{
+		Protocols: &protocols, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
+		DialContext: func(context.Context, string, string) (net.Conn, error) { return r.dial(host, port), nil },
+	}
+	return func(path string) string {
+		answer := make(chan string, 1)
+		go func() {
+			req, _ := http.NewRequestWithContext(r.t.Context(), "GET", scheme+"://localhost"+path, nil)
+			resp, err := transport.RoundTrip(req)
+			if err != nil {
+				answer <- err.Error()
+				return
+			}
+			defer resp.Body.Close()
+			body, _ := io.ReadAll(resp.Body)
+			answer <- fmt.Sprintf("%d %s", resp.StatusCode, body)
+		}()
+		if synctest.Wait(); len(answer) == 0 {
+			return "waits"
+		}
+		return <-answer
+	}
+}
+
+// Blocking queries may use the room of the whole agent, from one address or from many. Beyond that they are refused, and other requests
+// still get through.
+func TestRoomForBlockingQueries(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		http2   bool
+		perHost int // limits.http_max_conns_per_client
+		waiting int
+		limit   limit.Name
+	}{{false, 200, 60, limit.Connections}, {true, 5, 120, limit.Calls}} {
+		for _, hosts := range []int{1, 4} {
+			synctest.Test(t, func(t *testing.T) {
+				api := serveRemotely(t, Config{MaxConnsPerClient: row.perHost, Conns: connlimit.NewConns(64, nil), Calls: connlimit.NewCalls(160)})
+				var callers []func(string) string
+				for n := range 4 {
+					callers = append(callers, api.connect(n%hosts, row.http2))
+				}
+				const tooMany = 20
+				for n := range row.waiting + tooMany {
+					got := callers[n%4](blockingPath)
+					isRefused := strings.HasPrefix(got, "429 ") && strings.Contains(got, "limit "+string(row.limit))
+					if n < row.waiting && got != "waits" || n >= row.waiting && !isRefused {
+						t.Fatalf("%+v, %d hosts: blocking query %d: %s", row, hosts, n, got)
+					}
+				}
+				if got := callers[0](shortPath); !strings.HasPrefix(got, "200 ") || api.reports(row.limit) != tooMany {
+					t.Errorf("%+v, %d hosts: %d reports, and another request gets %s", row, hosts, api.reports(row.limit), got)
+				}
+			})
+		}
+	}
+}
+
+// An agent that is full closes idle and silent connections for new ones. It refuses a connection only if all others serve a request.
+func TestRoomForConnections(t *testing.T) {
+	t.Parallel()
+	const room = 16
+	for _, row := range []struct {
+		others, send string
+		want         int // the status for a further caller
+		wantFirst    string
+	}{
+		{"silent", "", 200, "HTTP/1.1 429 "},
+		{"idle", "GET " + shortPath + " HTTP/1.1\r\nHost: localhost\r\n\r\n", 200, "HTTP/1.1 200 "},
+		{"busy", "PUT /v1/event/fire/e HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n", 429, ""},
+	} {
+		for _, hosts := range []int{1, room} {
+			synctest.Test(t, func(t *testing.T) {
+				conns := connlimit.NewConns(room, nil)
+				api := serveRemotely(t, Config{Conns: conns})
+				var others []net.Conn
+				for n := range room {
+					others = append(others, api.dial(n%hosts, "8500"))
+					io.WriteString(others[n], row.send)
+					synctest.Wait()
+				}
+				last := api.dial(0, "8500")
+				io.WriteString(last, "GET "+shortPath+" HTTP/1.1\r\nHost: localhost\r\n\r\n")
+				resp, err := http.ReadResponse(bufio.NewReader(last), nil)
+				if err != nil || resp.StatusCode != row.want || conns.Open() != room {
+					t.Fatalf("%s connections of %d hosts: %v, %v, with %d connections", row.others, hosts, resp, err, conns.Open())
+				}
+				if row.want == 429 {
+					if api.reports(limit.Connections) != 1 {
+						t.Error("the refusal is not reported")
+					}
+					return
+				}
+				got, err := io.ReadAll(others[0])
+				if err != nil || !strings.HasPrefix(string(got), row.wantFirst) || strings.Count(string(got), "HTTP/1.1") != 1 {
+					t.Errorf("the oldest %s connection has got %q, %v", row.others, got, err)
+				}
+			})
+		}
+	}
+}
+
+// A request counts until the client has taken its answer, although its handler has returned. Such a client holds up no other one.
+func TestHTTP2AnswersThatAreNotTaken(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		calls := connlimit.NewCalls(160)
+		api := serveRemotely(t, Config{Calls: calls})
+		const noWindow, requests = 0, 200
+		c := h2Start(t, api.dial(0, "8501"), noWindow)
+		go io.Copy(io.Discard, c)
+		for i := range uint32(requests) {
+			c.Write(h2Request(2*i+1, "GET", shortPath, true))
+		}
+		if refused := api.reports(limit.Calls); calls.Open() != 140 || refused != requests-140 {
+			t.Errorf("%d requests are counted, and %d refused", calls.Open(), refused)
+		}
+		if got := api.connect(0, true)(shortPath); !strings.HasPrefix(got, "200 ") {
+			t.Errorf("another connection: %s", got)
+		}
+		c.Close()
+		if synctest.Wait(); calls.Open() != 0 {
+			t.Errorf("%d requests are counted after the connection has ended", calls.Open())
+		}
+	})
+}

@@ -1,0 +1,90 @@
+package connlimit
+
+import (
+	"sync/atomic"
+
+	"lictor/internal/limit"
+)
+
+// Calls counts the calls that share a connection with other calls, for a whole agent: HTTP/2 requests, and the streams of yamux and gRPC.
+// It is safe for concurrent use.
+//
+// No caller has a share of its own. As the count rises, the kinds of calls are refused in the order of their Priority. Blocking queries
+// lose first, so that writes, token lookups and session renewals still get through.
+type Calls struct {
+	max  int64
+	open atomic.Int64
+}
+
+// NewCalls returns a count that has room for max calls.
+func NewCalls(max int) *Calls { return &Calls{max: int64(max)} }
+
+// Max returns how many calls there is room for.
+func (c *Calls) Max() int { return int(c.max) }
+
+// Open returns how many calls are counted.
+func (c *Calls) Open() int { return int(c.open.Load()) }
+
+// Priority says how full Calls may be for a call to be admitted, in sixteenths.
+type Priority int64
+
+const (
+	Blocking Priority = 12 // a call that waits for a change, whoever has sent it
+	Remote   Priority = 13 // a call that waits for another datacenter
+	Caller   Priority = 14 // a call of a program, or of a peer that is no member
+	Member   Priority = 15
+	Server   Priority = 16 // a call of a server, or of an operator on this machine
+)
+
+// room returns how many calls may be open if the newest has the priority p.
+func (c *Calls) room(p Priority) int64 { return c.max * int64(p) / int64(Server) }
+
+func (c *Calls) refusal(p Priority) error {
+	return limit.Calls.Errorf("too many calls at once: this agent has room for %d, and for %d if they are like this one (limit %s). "+
+		"Give it more memory", c.max, c.room(p), limit.Calls)
+}
+
+// fewCalls is how many short calls a connection may have before it competes with all other connections.
+const fewCalls = 4
+
+// ConnCalls counts the calls of one connection in Calls. It must not be copied after its first use.
+type ConnCalls struct {
+	Calls *Calls
+	short atomic.Int64 // the calls of this connection that are not in a wait
+}
+
+// Begin counts a new call, or returns an error of the limit limit.Calls. Without an error, the caller must call End.
+//
+// A connection with calls that hang must not hold up the other connections. So the first few calls of a connection are preferred: those
+// of a member or server are always admitted, and those of other callers get the priority Member.
+func (c *ConnCalls) Begin(p Priority) error {
+	isAmongFirst := c.short.Add(1) <= fewCalls
+	isGuaranteed := isAmongFirst && p >= Member
+	if isAmongFirst {
+		p = max(p, Member)
+	}
+	if c.Calls.open.Add(1) > c.Calls.room(p) && !isGuaranteed {
+		c.End()
+		return c.Calls.refusal(p)
+	}
+	return nil
+}
+
+// End removes a call from the count.
+func (c *ConnCalls) End() {
+	c.short.Add(-1)
+	c.Calls.open.Add(-1)
+}
+
+// BeginWait must be called when a call that Begin has counted turns out to be one that may wait for a long time. It returns an error of
+// the limit limit.Calls if there is no room for the priority p. Otherwise the caller must call EndWait before End.
+func (c *ConnCalls) BeginWait(p Priority) error {
+	if c.Calls.open.Load() > c.Calls.room(p) {
+		return c.Calls.refusal(p)
+	}
+	c.short.Add(-1)
+	return nil
+}
+
+// EndWait records that a wait is over.
+func (c *ConnCalls) EndWait() { c.short.Add(1) }

@@ -1,0 +1,126 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"lictor/internal/connlimit"
+	"lictor/internal/limit"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+)
+
+// This file counts the streams of yamux sessions in ServerConfig.Calls, and against the optional limits of Limits. A call that finds no
+// room is answered with wire.ErrBusy, so its caller knows that it has not run, and may try another server.
+
+// errOverStreamLimits refuses a stream that exceeds one of the optional limits.
+var errOverStreamLimits = limit.Calls.Errorf("too many open streams")
+
+// busy returns the refusal of a limit as an error after which callers try again.
+func busy(refusal error) error { return fmt.Errorf("%w: %w", wire.ErrBusy, refusal) }
+
+// streamPriority returns the priority of a new stream. It can change while the connection is open, because members come and go.
+func (sc *serverConn) streamPriority() connlimit.Priority {
+	switch {
+	case sc.peer().isServer():
+		return connlimit.Server
+	case sc.s.isMember(sc.ip):
+		return connlimit.Member
+	}
+	return connlimit.Caller
+}
+
+// forStreams returns the optional limits for a new stream: for the streams of its session, of its address, and of all peers. Servers get
+// higher limits, because they forward the calls of all their agents. The last quarter of the total is reserved for members.
+func (l *Limits) forStreams(p connlimit.Priority) (sessionLimit, addrLimit, totalLimit int) {
+	switch p {
+	case connlimit.Server:
+		return l.MaxTotalStreams, l.MaxTotalStreams, math.MaxInt
+	case connlimit.Member:
+		return l.MaxStreams, l.MaxStreamsPerClient, l.MaxTotalStreams
+	}
+	return l.MaxStreams, l.MaxStreamsPerClient, l.MaxTotalStreams - l.MaxTotalStreams/4
+}
+
+// admitStream counts a new stream, or returns the error with which its request must be answered.
+func (s *Server) admitStream(sc *serverConn, l *Limits) error {
+	priority := sc.streamPriority()
+	if err := sc.calls.Begin(priority); err != nil {
+		return busy(err)
+	}
+	sessionLimit, addrLimit, totalLimit := l.forStreams(priority)
+	hasRoom := func(open connlimit.Usage) bool {
+		return int(sc.streams.Load()) < sessionLimit && int(open.ByAddr) < addrLimit && int(open.Total) < totalLimit
+	}
+	if !s.streams.TryAdd(sc.ip, 1, hasRoom) {
+		sc.calls.End()
+		return busy(errOverStreamLimits)
+	}
+	sc.streams.Add(1)
+	return nil
+}
+
+// releaseStream removes a stream from the counts of admitStream.
+func (s *Server) releaseStream(sc *serverConn) {
+	sc.streams.Add(-1)
+	s.streams.Release(sc.ip, 1)
+	sc.calls.End()
+}
+
+// refuseRequest answers the first request of a stream with an error. It keeps nothing of the body.
+func (c *conversation) refuseRequest(refusal error) error {
+	l := c.s.limits()
+	c.conn.SetReadDeadline(time.Now().Add(l.RequestTimeout))
+	var head requestHeader
+	if err := c.w.readHeader(l.HeaderBytes, nil, &head); err != nil {
+		return err
+	}
+	c.sc.markRequested()
+	c.w.scan.reset(l.BodyBytes, l.elements())
+	if err := skipRest(c.w.br, &c.w.scan, nil); err != nil {
+		return err
+	}
+	r := request{seq: head.Seq}
+	r.name, r.id = head.parse()
+	return c.fail(&r, refusal)
+}
+
+// maxUncountedStreams limits the streams that yamux keeps for a session, and that no conversation serves. Up to 256 of them wait to be
+// accepted. The server has closed the others, and yamux keeps them until the peer closes them too.
+const maxUncountedStreams = 512
+
+var errManyStreams = errors.New("the peer does not close its streams")
+
+// awaitClosingStreams returns when the session has at most maxUncountedStreams. A peer that is merely busy is slowed down by that. After
+// Limits.RequestTimeout it returns errManyStreams.
+func (s *Server) awaitClosingStreams(ctx context.Context, sc *serverConn, session *mux) error {
+	const pause = 10 * time.Millisecond // yamux does not signal the end of a stream
+	for waited := time.Duration(0); session.NumStreams()-int(sc.streams.Load()) > maxUncountedStreams; waited += pause {
+		if waited >= s.limits().RequestTimeout {
+			return errManyStreams
+		}
+		if session.IsClosed() || !sleep.For(ctx, pause) {
+			break // AcceptStream returns the reason
+		}
+	}
+	return nil
+}
+
+// beginWait checks that there is room for a call that may wait for a long time. Without an error, the caller must call done after the wait.
+func (c *conversation) beginWait(p connlimit.Priority) (done func(), err error) {
+	if c.dedicated { // the call is counted as its connection
+		return func() {}, nil
+	}
+	if err := c.sc.calls.BeginWait(p); err != nil {
+		return nil, busy(err)
+	}
+	return c.sc.calls.EndWait, nil
+}
+
+// AdmitRemote must be called before a handler passes a call on to another datacenter, unless it has called AdmitWait. When calls run short,
+// such calls are refused before those that this datacenter answers. So a datacenter that hangs holds up only the calls to it. Without an
+// error, the handler must call done when it has the answer.
+func (c *Call) AdmitRemote() (done func(), err error) { return c.conv.beginWait(connlimit.Remote) }
