@@ -51,7 +51,7 @@ func BenchmarkAnswer(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
 				q, _ := s.parse(raw, from, false, time.Now(), buf)
-				if out, err = s.answer(b.Context(), q, false, buf); err != nil {
+				if out, err = s.answer(b.Context(), q, buf); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -358,7 +358,7 @@ func TestCallsAreShared(t *testing.T) {
 				t.Fatal(err)
 			}
 			ask := func() {
-				q := &query{settings: s.settings.Load(), start: s.now(), mayWait: true}
+				q := waitingQuery(t, s)
 				if d, err := s.find(t.Context(), q, key{form: formService, text: "nope"}); err != nil || !d.empty() {
 					t.Errorf("%v, error %v", d, err)
 				}

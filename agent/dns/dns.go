@@ -17,9 +17,7 @@
 // use_cache is set. So the answer is as fresh as one without a cache.
 //
 // A query that can be answered without waiting is answered by the goroutine that read it. Queries that have to wait for
-// servers or recursors get goroutines of their own. Their number is limited, and queries beyond the limit are answered
-// with SERVFAIL. Lower limits apply to queries to recursors, to queries about other datacenters, and to each client
-// network, so that no single group can take all slots.
+// servers or recursors get goroutines of their own, as many as fit into a budget of memory (waiting.go).
 //
 // So a query may be answered in two attempts. In the first, any step that would have to wait returns errWouldBlock. The second attempt
 // starts again from the beginning, in a new goroutine, and may wait.
@@ -60,10 +58,10 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/miekg/dns"
-	"golang.org/x/sync/semaphore"
 
 	"lictor/internal/limit"
 	"lictor/rpc/flight"
+	"lictor/rpc/memory"
 )
 
 // Config describes a Server. AltDomain, TranslateWAN, IsMember, Limits and Log are optional.
@@ -112,22 +110,22 @@ type SOA struct {
 
 // Server answers queries on any number of listeners. It is safe for concurrent use.
 type Server struct {
-	cfg             Config
-	log             *limitedLog
-	zones           []zone // sorted by the length of the name, longest first
-	now             func() time.Time
-	limits          *limits
-	cookies         *cookies
-	site            site
-	waiting         sharedLimit // limits queries that wait for servers or recursors
-	serverLookups   sharedLimit // limits queries that wait for servers
-	remoteLookups   sharedLimit // limits queries that wait for another datacenter
-	preparedQueries sharedLimit // limits queries that wait for a prepared query
-	catalogScans    catalogScans
-	counters        counters
-	cache           *cache
-	lookups         flight.Group[lookup, result]
-	upstream        upstreamQuestions
+	cfg      Config
+	log      *limitedLog
+	zones    []zone // sorted by the length of the name, longest first
+	now      func() time.Time
+	limits   *limits
+	cookies  *cookies
+	site     site
+	waiting  waitingRoom
+	counters counters
+	cache    *cache
+	lookups  flight.Group[lookup, result]
+	// recursions lets clients that ask the same question share one question to the recursors. This also ends loops: a forwarded
+	// question that returns to this server through other resolvers waits for its own answer until it times out.
+	recursions flight.Group[string, *dns.Msg]
+	// scanUntil is when Catalog.AddressOwners is tried again after a server did not know it, in Unix nanoseconds.
+	scanUntil atomic.Int64
 
 	settings atomic.Pointer[generation]
 }
@@ -156,15 +154,11 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := &Server{
 		cfg: cfg, log: newLimitedLog(cfg.Log), now: time.Now, limits: newLimits(), cookies: newCookies(), cache: newCache(),
-		site:            site{isMember: cfg.IsMember, interfaceAddrs: net.InterfaceAddrs},
-		waiting:         sharedLimit{total: maxWaiting},
-		serverLookups:   sharedLimit{total: maxLookups},
-		remoteLookups:   sharedLimit{total: maxRemote},
-		preparedQueries: sharedLimit{total: maxPrepared},
-		catalogScans:    catalogScans{running: semaphore.NewWeighted(maxScans), waiting: sharedLimit{total: maxScansWaiting}},
-		upstream:        upstreamQuestions{questions: sharedLimit{total: maxRecursions}, clients: sharedLimit{total: maxForwards}},
-		counters:        counters{domain: timer{key: keyDomain}, ptr: timer{key: keyPTR}},
+		site:     site{isMember: cfg.IsMember, interfaceAddrs: net.InterfaceAddrs},
+		counters: counters{domain: timer{key: keyDomain}, ptr: timer{key: keyPTR}},
 	}
+	// DNS has a budget of its own, so that a flood of packets, which needs no token, cannot hold up requests to the API.
+	s.waiting = waitingRoom{budget: int(memory.ForRequests() / 2), refused: s.reportFull, queues: map[destination]*queue{}}
 	for i, d := range []string{cfg.Domain, cfg.AltDomain} {
 		if d == "" && i > 0 {
 			continue

@@ -3,11 +3,11 @@ package dns
 import (
 	"cmp"
 	"context"
-	"errors"
 	"sort"
-	"sync"
 
 	"github.com/miekg/dns"
+
+	"lictor/internal/limit"
 )
 
 // This file chooses the records of an answer about a service, and makes answers fit into the size that the client accepts. A service
@@ -19,10 +19,6 @@ const (
 	maxAnswers         = 4096
 	maxSRVAnswers      = 1024
 )
-
-// maxHostLookups is the maximum number of host names that are looked up for one answer with
-// SRV records.
-const maxHostLookups = 5
 
 // maxRecords returns the maximum number of records in the answer to q, if each record has size bytes.
 func (q *query) maxRecords(size int) int {
@@ -54,80 +50,16 @@ func (s *Server) choose(ctx context.Context, q *query, set *recordSet, ttl uint3
 	return s.chooseHosts(ctx, q, p, ttl)
 }
 
-// chooseHosts is like choose, but for SRV records whose targets are host names, so that
-// their addresses have to be looked up.
-func (s *Server) chooseHosts(ctx context.Context, q *query, p *packedAnswer, ttl uint32) (*dns.Msg, error) {
-	m := q.authoritative()
-	m.Answer = withOwners(p.set.candidates, p.picked, q.Name)
-	// Add the addresses of the targets to the additional section: first the known ones, then those that have to be looked up.
-	seen := map[string]bool{}
-	var hosts []string
-	for _, index := range p.picked {
-		c := &p.set.candidates[index]
-		target := c.host
-		if srv, ok := c.rr.(*dns.SRV); ok {
-			target = srv.Target
-		}
-		if seen[target] {
-			continue
-		}
-		seen[target] = true
-		if c.host == "" {
-			m.Extra = append(m.Extra, c.addrs.records()...)
-			continue
-		}
-		if len(hosts) < maxHostLookups {
-			hosts = append(hosts, c.host)
-		}
+// omits is called for an answer that has count of the eligible records of a service, and reports whether it gets the TC flag. As in Consul,
+// a client learns of missing instances only with enable_truncate. If a larger size would not help the client, omits tells the operator.
+func (s *Server) omits(q *query, count, eligible int) (setsTC bool) {
+	if count == eligible {
+		return false
 	}
-	chains, err := s.chaseAll(ctx, q, hosts, ttl)
-	if err != nil {
-		return nil, err
+	if q.tcp || q.Qtype == dns.TypeSRV && count == maxSRVAnswers {
+		s.cfg.Limits.Refused(limit.DNSRecords, nil)
 	}
-	m.Extra = append(m.Extra, chains...)
-	// Add the metadata of the nodes, but only if all of it fits.
-	addedTXT := map[*extra]bool{}
-	lenWithoutTXT := len(m.Extra)
-	for _, index := range p.picked {
-		if t := p.set.candidates[index].txt; t != nil && !addedTXT[t] {
-			addedTXT[t] = true
-			m.Extra = append(m.Extra, t.records()...)
-		}
-	}
-	if sizeLimit := q.maxSize() - q.optSize(); !fits(m, sizeLimit) {
-		m.Extra = m.Extra[:lenWithoutTXT]
-	}
-	droppedAnswers := s.dropUntilFits(q, m)
-	incomplete := droppedAnswers || len(p.picked) < p.eligible
-	reportsIncomplete := incomplete && q.settings.EnableTruncate
-	m.Truncated = len(m.Answer) == 0 || reportsIncomplete
-	return m, nil
-}
-
-// chaseAll returns the records that host names lead to. It gives up after
-// chaseTimeout, because clients can ask for missing addresses themselves. A failed lookup is only logged.
-// The only error is errWouldBlock: a lookup would have to wait, and q.mayWait forbids that.
-func (s *Server) chaseAll(ctx context.Context, q *query, hosts []string, ttl uint32) ([]dns.RR, error) {
-	ctx, cancel := context.WithTimeout(ctx, chaseTimeout)
-	defer cancel()
-	chains, errs := make([][]dns.RR, len(hosts)), make([]error, len(hosts))
-	const depth = 1 // the chain has gone through the name of the service
-	var tasks sync.WaitGroup
-	for i, host := range hosts {
-		tasks.Go(func() { chains[i], errs[i] = s.chase(ctx, q, host, dns.TypeANY, ttl, depth) })
-	}
-	tasks.Wait()
-	var all []dns.RR
-	for i, err := range errs {
-		if errors.Is(err, errWouldBlock) {
-			return nil, err
-		}
-		if err != nil {
-			s.log.warnLimited("cannot resolve the target of an SRV record, answering without its address", "error", err)
-		}
-		all = append(all, withoutLoop(chains[i])...)
-	}
-	return dns.Dedup(all, nil), nil // two chains may end at the same name
+	return count == 0 || q.settings.EnableTruncate
 }
 
 // withOwners returns the records of the candidates at the given indexes, with owner as their
@@ -174,10 +106,15 @@ func (s *Server) dropUntilFits(q *query, m *dns.Msg) (droppedAnswers bool) {
 		return false
 	}
 	answers := m.Answer
-	n := sort.Search(len(answers), func(n int) bool {
-		m.Answer = answers[:n+1]
-		return !fits(m, sizeLimit)
+	n := largest(len(answers), func(n int) bool {
+		m.Answer = answers[:n]
+		return fits(m, sizeLimit)
 	})
 	m.Answer = answers[:n]
 	return true
+}
+
+// largest returns the largest number from 1 to n that is small enough, or 0 if there is none.
+func largest(n int, isSmallEnough func(int) bool) int {
+	return sort.Search(n, func(i int) bool { return !isSmallEnough(i + 1) })
 }

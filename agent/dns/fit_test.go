@@ -212,11 +212,10 @@ func TestHostTargetsFit(t *testing.T) {
 	}
 }
 
-// The limit of lookups for one answer counts only targets that are host names.
 func TestHostsAmongAddresses(t *testing.T) {
 	t.Parallel()
 	c := newCatalog(true)
-	for i := range 2 * maxHostLookups {
+	for i := range 10 {
 		c.service("server-1", "mixed", 1000+i, withAddress(fmt.Sprintf("10.2.0.%d", i)))
 	}
 	c.node("alias", "10.3.3.3", nil)

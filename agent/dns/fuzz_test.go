@@ -35,7 +35,7 @@ func FuzzMessage(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte, tcp bool) {
 		q, out := s.parse(raw, netip.MustParseAddrPort(stranger), tcp, time.Now(), nil)
 		if q != nil {
-			out, _ = s.answer(t.Context(), q, true, nil)
+			out = answered(t.Context(), s, q)
 			if out == nil {
 				t.Fatal("a question without an answer")
 			}

@@ -1,13 +1,12 @@
 package dns
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"net/netip"
 	"runtime"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -38,8 +37,29 @@ func handledRaw(t testing.TB, s *Server, raw []byte, from string) []byte {
 	if q == nil {
 		return out
 	}
-	out, _ = s.answer(t.Context(), q, true, nil)
+	return answered(t.Context(), s, q)
+}
+
+// answered makes both attempts to answer q, as a listener does.
+func answered(ctx context.Context, s *Server, q *query) []byte {
+	out, err := s.answer(ctx, q, nil)
+	if err == nil {
+		return out
+	}
+	ctx, leave, ok := s.admit(ctx, q)
+	if !ok {
+		return s.servfail(q, nil)
+	}
+	defer leave()
+	out, _ = s.answer(ctx, q, nil)
 	return out
+}
+
+// waitingQuery returns a query that may wait.
+func waitingQuery(t testing.TB, s *Server) *query {
+	q := &query{settings: s.settings.Load(), start: s.now(), place: s.waiting.enter(destination{}, placeBytes, func() {})}
+	t.Cleanup(q.place.leave)
+	return q
 }
 
 func newServer(t testing.TB, c *catalog) *Server {
@@ -369,26 +389,17 @@ func TestReverseLookupsLeaveRoomForOthers(t *testing.T) {
 		ask(1) // learns that the method is missing
 		c.locked(func() { c.stall = stall })
 		before := len(c.calledMethods())
-		var refused atomic.Int32
-		var questions sync.WaitGroup
-		for i := range 3 * maxScansWaiting {
-			questions.Go(func() {
-				if ask(i).Rcode == dns.RcodeServerFailure {
-					refused.Add(1)
-				}
-			})
+		failures := burst(t, s, stranger, "%d."+zone4, 400)
+		if running := len(c.calledMethods()) - before; running != maxScans {
+			t.Errorf("%d searches run", running)
 		}
-		synctest.Wait() // those beyond the limit fail at once
-		if n := refused.Load(); n != 2*maxScansWaiting {
-			t.Errorf("%d questions were refused", n)
-		}
-		if running, waiting := len(c.calledMethods())-before, s.serverLookups.taken(); running != maxScans || waiting != maxScansWaiting {
-			t.Errorf("%d searches run, and %d questions wait", running, waiting)
+		otherFailures := burst(t, s, stranger, "s%d.service.consul.", 1)
+		if running := len(c.calledMethods()) - before; running != maxScans+1 {
+			t.Errorf("another lookup has no turn: %d calls run", running)
 		}
 		close(stall)
-		questions.Wait()
-		if n := refused.Load(); n != 2*maxScansWaiting {
-			t.Errorf("at the end %d questions were refused", n)
+		if n := failures() + otherFailures(); n > 0 {
+			t.Errorf("%d questions failed", n)
 		}
 	})
 }

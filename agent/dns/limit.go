@@ -17,24 +17,13 @@ import (
 const (
 	maxQuery = 4096 // size of a question in bytes
 
-	// How many queries may wait at the same time: in total, and by what they wait for.
-	maxWaiting      = maxLookups + maxForwards
-	maxLookups      = 1024           // for servers
-	maxRemote       = maxLookups / 4 // for servers of another datacenter, which may hang
-	maxPrepared     = maxLookups / 2 // for the result of a prepared query, which may hang, too
-	maxForwards     = 2048           // for recursors
-	maxScansWaiting = 64             // for a search of the whole catalog, or while it runs
-
-	maxScans      = 8    // searches of the whole catalog that run at the same time
-	maxRecursions = 1024 // different questions to recursors at the same time
-
 	lookupTimeout = 4 * time.Second // for the answer of the servers
+	ownersTimeout = 2 * time.Second // the same for a reverse lookup with recursors, which need the rest of the client's five seconds
 	chaseTimeout  = time.Second     // for the addresses of SRV targets; an answer without them is still valid
 
-	maxConns          = 1024            // TCP connections from other machines; the same number from this machine
-	maxWaitingPerConn = 16              // queries of one connection that wait for servers or recursors
-	idleTimeout       = 8 * time.Second // until the next question has arrived completely
-	writeTimeout      = 4 * time.Second // until the client has accepted an answer
+	maxConns     = 1024            // TCP connections from other machines; the same number from this machine
+	idleTimeout  = 8 * time.Second // until the next question has arrived completely
+	writeTimeout = 4 * time.Second // until the client has accepted an answer
 
 	// An attacker who forges the address of a victim can make this server send the victim answers that are larger than
 	// the questions (an amplification attack). A network may receive freeFactor times the bytes that it sent. The bytes

@@ -131,7 +131,7 @@ func listensOn(listening []netip.AddrPort, addr netip.AddrPort) bool {
 
 // isLocal reports whether addr is an address of this machine.
 func isLocal(addr netip.Addr) bool {
-	// After an error, this server may not notice that a recursor is the server itself. upstreamQuestions ends such a forwarding loop.
+	// After an error, this server may not notice that a recursor is the server itself. Server.recursions ends such a forwarding loop.
 	ownAddrs, _ := net.InterfaceAddrs()
 	return addr.IsLoopback() || slices.ContainsFunc(ownAddrs, func(a net.Addr) bool {
 		n, ok := a.(*net.IPNet)

@@ -12,7 +12,7 @@ import (
 )
 
 // This file reads nodes and services from the catalog. It has three sources: the cache (cache.go), a server's own state, and calls to
-// the servers. Only the calls wait. The number of queries that wait is limited (shares.go), and identical lookups share one call.
+// the servers. Only the calls wait. They wait for their turn (waiting.go), and identical lookups share one call.
 
 // errNoDatacenter is returned if the servers do not know the datacenter of a name.
 var errNoDatacenter = errors.New("dns: no such datacenter")
@@ -81,17 +81,17 @@ func (s *Server) refetch(ctx context.Context, q *query, k key, cached *data) (*d
 // askServers is the part of find that calls the servers. cached may be nil.
 func (s *Server) askServers(ctx context.Context, q *query, k key, cached *data) (*data, error) {
 	g, isServerOfDC := q.settings, s.cfg.Source.State() != nil && k.dc == ""
-	var extraLimit *sharedLimit
-	if k.dc != "" {
-		extraLimit = &s.remoteLookups
-	}
-	ctx, done, err := s.beginLookup(ctx, q, extraLimit)
-	if err != nil {
+	if err := q.waitFor(destination{kind: toServers, dc: k.dc}); err != nil {
 		return nil, err
 	}
-	defer done()
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
 	needsNewCall := !g.AllowStale // a call that began before this query arrived may return stale data
 	found, err := s.lookups.Do(ctx, lookup{k, g}, needsNewCall, func() (result, error) {
+		if err := q.place.takeTurn(ctx); err != nil {
+			return result{}, err
+		}
+		defer q.place.endTurn()
 		if g.UseCache && !isServerOfDC {
 			return s.fetchAndKeepFresh(ctx, g, k, q.start)
 		}
@@ -123,27 +123,18 @@ func (s *Server) updateAndCache(ctx context.Context, g *generation, k key, cache
 	return found, nil
 }
 
-// beginLookup acquires a slot for q in s.serverLookups, and another in extraLimit unless that is nil. It returns the context for the
-// calls, and a function that releases the slots. It returns errWouldBlock if q may not wait, and errBusy if no slot is free.
-func (s *Server) beginLookup(ctx context.Context, q *query, extraLimit *sharedLimit) (_ context.Context, done func(), err error) {
-	client := q.from.Addr()
-	switch {
-	case !q.mayWait:
-		return nil, nil, errWouldBlock
-	case !s.serverLookups.acquire(client):
-		return nil, nil, errBusy
-	case extraLimit != nil && !extraLimit.acquire(client):
-		s.serverLookups.release(client)
-		return nil, nil, errBusy
+// beginLookup waits for the turn of q at a destination, for calls that q does not share with other queries. It returns the context for
+// the calls, and a function that ends the turn. It returns errWouldBlock if q may not wait.
+func beginLookup(ctx context.Context, q *query, to destination) (_ context.Context, done func(), err error) {
+	if err := q.waitFor(to); err != nil {
+		return nil, nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
-	return ctx, func() {
+	if err := q.place.takeTurn(ctx); err != nil {
 		cancel()
-		if extraLimit != nil {
-			extraLimit.release(client)
-		}
-		s.serverLookups.release(client)
-	}, nil
+		return nil, nil, err
+	}
+	return ctx, func() { cancel(); q.place.endTurn() }, nil
 }
 
 // tooStale reports whether the leader has to be asked, because a server's state is older than max_stale. If so, it logs a warning.
@@ -208,7 +199,7 @@ func (s *Server) hasDatacenter(ctx context.Context, q *query, dc string) (bool, 
 	if dc == "" || dc == s.cfg.Datacenter {
 		return true, nil
 	}
-	ctx, done, err := s.beginLookup(ctx, q, nil)
+	ctx, done, err := beginLookup(ctx, q, destination{kind: toServers})
 	if err != nil {
 		return false, err
 	}

@@ -31,9 +31,9 @@ type query struct {
 	hasValidCookie bool     // the sender returned a valid cookie, so its address is not forged
 
 	settings *generation // as they were when the question arrived
-	// mayWait means that the answer may wait for servers or recursors. Otherwise, a step that would have to wait
-	// returns errWouldBlock.
-	mayWait bool
+	// place lets the answer wait for servers or recursors. If it is nil, a step that would have to wait returns errWouldBlock.
+	place    *place
+	waitsFor destination // of the latest such step
 	// perClient means that the answer depends on the client's network. answerOPT tells that to caches, as the scope of the client subnet.
 	perClient bool
 	timer     *timer        // measures this query
@@ -43,7 +43,7 @@ type query struct {
 	relayed *dns.OPT
 }
 
-// errWouldBlock is returned if answering would have to wait, but query.mayWait is false. It is not a failure: the
+// errWouldBlock is returned if answering would have to wait, but the query has no place. It is not a failure: the
 // listener answers the query again, in a goroutine that may wait.
 var errWouldBlock = errors.New("dns: answering needs to wait")
 
@@ -160,14 +160,9 @@ func (q *query) reply() *dns.Msg {
 	return m
 }
 
-// Values for the argument mayWait of answer.
-const withWaiting, withoutWaiting = true, false
-
-// answer returns the packed answer to q. It writes it to buf if buf is large enough. If
-// mayWait is false and the answer needs a wait, it returns errWouldBlock. After any other
-// error it returns a SERVFAIL answer and no error.
-func (s *Server) answer(ctx context.Context, q *query, mayWait bool, buf []byte) ([]byte, error) {
-	q.mayWait = mayWait
+// answer returns the packed answer to q. It writes it to buf if buf is large enough. If q has no place and the answer needs a wait, it
+// returns errWouldBlock. After any other error it returns a SERVFAIL answer and no error.
+func (s *Server) answer(ctx context.Context, q *query, buf []byte) ([]byte, error) {
 	m, err := s.respond(ctx, q)
 	if errors.Is(err, errWouldBlock) {
 		return nil, err

@@ -74,7 +74,7 @@ const manyInstances = 512
 // execute asks the servers to run a prepared query. The result is neither cached nor
 // shared with other clients, because it depends on the client and on chance.
 func (s *Server) execute(ctx context.Context, q *query, n name, limit int) (*wire.PreparedQueryExecuteResponse, error) {
-	ctx, done, err := s.beginLookup(ctx, q, &s.preparedQueries)
+	ctx, done, err := beginLookup(ctx, q, destination{kind: toPreparedQuery, dc: n.dc, query: n.text})
 	if err != nil {
 		return nil, err
 	}

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/miekg/dns"
+
+	"lictor/internal/limit"
 )
 
 // This file forwards questions about other domains to the recursors. It also resolves the host names that the catalog has in place of
@@ -25,9 +27,6 @@ const chainStart = 0
 // forward sends the question to the recursors and relays the answer. If q must not wait, forward returns errWouldBlock, and the
 // listener tries again in a goroutine that may wait.
 func (s *Server) forward(ctx context.Context, q *query) (*dns.Msg, error) {
-	if !q.mayWait {
-		return nil, errWouldBlock
-	}
 	question := &dns.Msg{Question: q.msg.Question}
 	question.RecursionDesired, question.CheckingDisabled, question.AuthenticatedData =
 		q.msg.RecursionDesired, q.msg.CheckingDisabled, q.msg.AuthenticatedData
@@ -91,15 +90,15 @@ func (s *Server) chase(ctx context.Context, q *query, host string, qtype uint16,
 	if len(q.settings.recursors) == 0 {
 		return nil, nil
 	}
-	if !q.mayWait {
-		return nil, errWouldBlock
-	}
 	question := new(dns.Msg)
 	question.SetQuestion(host, qtype)
 	if qtype == dns.TypeANY { // the caller wants an address of the host
 		question.Question[0].Qtype = dns.TypeA
 	}
 	answer, err := s.askRecursors(ctx, q, question, "udp")
+	if errors.Is(err, errWouldBlock) {
+		return nil, err
+	}
 	if err == nil && answer.Truncated {
 		if whole, err := s.askRecursors(ctx, q, question, "tcp"); err == nil {
 			answer = whole
@@ -149,7 +148,9 @@ func (s *Server) follow(ctx context.Context, q *query, answer *dns.Msg, qtype ui
 			rest, err := s.chase(ctx, q, target, qtype, ttl, depth+1)
 			return append(out, rest...), err
 		}
-		name = target
+		if name = target; len(out) == maxRecords {
+			s.cfg.Limits.Refused(limit.DNSChain, nil)
+		}
 	}
 	return out, nil
 }
@@ -157,6 +158,7 @@ func (s *Server) follow(ctx context.Context, q *query, answer *dns.Msg, qtype ui
 // chaseInZone is like chase for a host name that is the name n in the zone z. The records have the TTL that is configured for n.
 func (s *Server) chaseInZone(ctx context.Context, q *query, z zone, n name, host string, qtype uint16, depth int) ([]dns.RR, error) {
 	if depth > maxZoneNames {
+		s.cfg.Limits.Refused(limit.DNSChain, nil)
 		s.log.warnLimited("Infinite recursion detected", "name", host) // the text that Consul logs
 		return nil, nil
 	}

@@ -7,11 +7,9 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
-	"golang.org/x/sync/semaphore"
 
 	"lictor/rpc/wire"
 )
@@ -67,13 +65,17 @@ func isNetwork(name string) bool {
 }
 
 // respondReverse answers with the names of the node or services that have addr. These are PTR records, whatever type the question asks
-// for. If the catalog does not have addr, or addr is invalid, the question goes to the recursors.
+// for. If the catalog does not have addr or cannot be read, or addr is invalid, the question goes to the recursors.
 func (s *Server) respondReverse(ctx context.Context, q *query, addr netip.Addr) (*dns.Msg, error) {
 	z := s.mainZone()
 	names := s.targetNames(z, "") // of this datacenter
 	var targets []string
 	if addr.IsValid() {
 		node, services, err := s.owners(ctx, q, addr)
+		if err != nil && !errors.Is(err, errWouldBlock) && ctx.Err() == nil && len(q.settings.recursors) > 0 {
+			s.log.warnLimited("cannot search the catalog for an address, asking the recursors", "error", err)
+			return s.forward(ctx, q)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -113,14 +115,15 @@ func (s *Server) owners(ctx context.Context, q *query, addr netip.Addr) (node st
 	if local := s.cfg.Source.State(); local != nil && s.canUseState(q.settings, local) {
 		return local.Owners(addr)
 	}
-	ctx, done, err := s.beginLookup(ctx, q, nil)
-	if err != nil {
-		return "", nil, err
+	timeout := lookupTimeout
+	if len(q.settings.recursors) > 0 {
+		timeout = ownersTimeout
 	}
-	defer done()
-	found, err := s.askOwners(ctx, q.from.Addr(), addr, wire.QueryOptions{AllowStale: q.settings.AllowStale})
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	found, err := s.askOwners(ctx, q, addr, wire.QueryOptions{AllowStale: q.settings.AllowStale})
 	if err == nil && s.tooStale(q.settings, found.LastContact) {
-		found, err = s.askOwners(ctx, q.from.Addr(), addr, wire.QueryOptions{})
+		found, err = s.askOwners(ctx, q, addr, wire.QueryOptions{})
 	}
 	if err != nil {
 		return "", nil, err
@@ -129,39 +132,31 @@ func (s *Server) owners(ctx context.Context, q *query, addr netip.Addr) (node st
 	return found.Node, found.Services, nil
 }
 
-// catalogScans limits scans of the whole catalog. Consul's servers lack the method Catalog.AddressOwners, so a reverse
-// lookup has to scan. A scan costs a server as much as a hundred other lookups, so only a few may run or wait at a
-// time.
-type catalogScans struct {
-	running            *semaphore.Weighted
-	waiting            sharedLimit
-	methodMissingUntil atomic.Int64 // until then the method is not tried again, in Unix nanoseconds
-}
-
 // retryMethodAfter is how long Catalog.AddressOwners is not tried after a server did not
 // know it.
 const retryMethodAfter = time.Minute
 
-// askOwners asks the servers for the owners of addr. If they lack the method for that, it scans the catalog. clientAddr is the
-// address of the DNS client, by which the waiting scans are counted.
-func (s *Server) askOwners(ctx context.Context, clientAddr, addr netip.Addr, o wire.QueryOptions) (*wire.AddressOwners, error) {
-	if s.now().UnixNano() >= s.catalogScans.methodMissingUntil.Load() {
+// askOwners asks the servers for the owners of addr. Consul's servers lack the method for that, so it then scans the catalog.
+func (s *Server) askOwners(ctx context.Context, q *query, addr netip.Addr, o wire.QueryOptions) (*wire.AddressOwners, error) {
+	if s.now().UnixNano() >= s.scanUntil.Load() {
+		ctx, done, err := beginLookup(ctx, q, destination{kind: toServers})
+		if err != nil {
+			return nil, err
+		}
 		found := &wire.AddressOwners{}
-		err := s.cfg.Source.RPC(ctx, wire.MethodCatalogAddressOwners,
+		err = s.cfg.Source.RPC(ctx, wire.MethodCatalogAddressOwners,
 			&wire.ServiceSpecificRequest{ServiceAddress: addr.String(), QueryOptions: o}, found)
+		done()
 		if !errors.Is(err, wire.ErrNoMethod) {
 			return found, err
 		}
-		s.catalogScans.methodMissingUntil.Store(s.now().Add(retryMethodAfter).UnixNano())
+		s.scanUntil.Store(s.now().Add(retryMethodAfter).UnixNano())
 	}
-	if !s.catalogScans.waiting.acquire(clientAddr) {
-		return nil, errBusy
-	}
-	defer s.catalogScans.waiting.release(clientAddr)
-	if err := s.catalogScans.running.Acquire(ctx, 1); err != nil {
+	ctx, done, err := beginLookup(ctx, q, destination{kind: toCatalogScan})
+	if err != nil {
 		return nil, err
 	}
-	defer s.catalogScans.running.Release(1)
+	defer done()
 	return s.scan(ctx, addr, o)
 }
 

@@ -106,20 +106,20 @@ func (s *Server) serveUDP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 			continue
 		}
 		// Try to answer without waiting. If that is not possible, a new goroutine answers with waiting.
-		answer, err = s.answer(ctx, q, withoutWaiting, writeBuf)
+		answer, err = s.answer(ctx, q, writeBuf)
 		if !errors.Is(err, errWouldBlock) {
 			s.writeUDP(l, answer, from, oobBuf[:oobn])
 			continue
 		}
-		if !s.waiting.acquire(q.from.Addr()) {
-			s.log.warnLimited("too many questions wait for servers or recursors, sending SERVFAIL")
+		waitCtx, leave, ok := s.admit(ctx, q)
+		if !ok {
 			s.writeUDP(l, s.servfail(q, writeBuf), from, oobBuf[:oobn])
 			continue
 		}
 		oob := append([]byte(nil), oobBuf[:oobn]...)
 		tasks.Go(func() {
-			defer s.waiting.release(q.from.Addr())
-			answer, _ := s.answer(ctx, q, withWaiting, nil)
+			defer leave()
+			answer, _ := s.answer(waitCtx, q, nil)
 			s.writeUDP(l, answer, from, oob)
 		})
 	}

@@ -57,13 +57,11 @@ func interfaces(networks ...string) func() ([]net.Addr, error) {
 // forEachCaller runs test on the simulated clock for each of callers, with a new server that has the networks and members of that table.
 func forEachCaller(t *testing.T, newCatalog func() *catalog, test func(t *testing.T, s *Server, from string, isPublic bool)) {
 	for _, caller := range callers {
-		t.Run(caller.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := newServer(t, newCatalog())
-				s.site.interfaceAddrs = interfaces("192.0.2.1/24", "2001:db8:1::1/64", "172.17.0.1/16")
-				s.site.isMember = func(a netip.Addr) bool { return a.String() == "198.51.100.9" || a.String() == "2001:db8:2::9" }
-				test(t, s, normalized(netip.AddrPortFrom(netip.MustParseAddr(caller.addr), 5353)).String(), caller.isPublic)
-			})
+		runSimulated(t, caller.name, func(t *testing.T) {
+			s := newServer(t, newCatalog())
+			s.site.interfaceAddrs = interfaces("192.0.2.1/24", "2001:db8:1::1/64", "172.17.0.1/16")
+			s.site.isMember = func(a netip.Addr) bool { return a.String() == "198.51.100.9" || a.String() == "2001:db8:2::9" }
+			test(t, s, normalized(netip.AddrPortFrom(netip.MustParseAddr(caller.addr), 5353)).String(), caller.isPublic)
 		})
 	}
 }
@@ -93,12 +91,7 @@ func TestOnlyPublicAddressesHaveABudget(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		excess, emptied, reported := 0, 0, 0
-		s.cfg.Limits = func(name limit.Name, _ error) {
-			if name == limit.DNSPublicBytes {
-				reported++
-			}
-		}
+		excess, emptied, reported := 0, 0, countReports(s, limit.DNSPublicBytes)
 		for range 1000 {
 			switch answer := handledRaw(t, s, raw, from); {
 			case answer[7] == 100: // the number of records
@@ -112,8 +105,8 @@ func TestOnlyPublicAddressesHaveABudget(t *testing.T) {
 		if isPublic && excess > excessBurst || !isPublic && emptied > 0 {
 			t.Errorf("%d answers were emptied, and the others have %d bytes of excess", emptied, excess)
 		}
-		if reported != emptied {
-			t.Errorf("%d of %d empty answers were reported", reported, emptied)
+		if reported.Load() != int64(emptied) {
+			t.Errorf("%d of %d empty answers were reported", reported.Load(), emptied)
 		}
 	})
 }

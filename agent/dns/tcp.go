@@ -11,8 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	"lictor/internal/accept"
 	"lictor/internal/connlimit"
 )
@@ -20,14 +18,13 @@ import (
 // conn is the TCP connection of a client.
 type conn struct {
 	net.Conn
-	from    netip.AddrPort
-	waiting *semaphore.Weighted // limits its questions that wait for servers or recursors
+	from netip.AddrPort
 
 	mu sync.Mutex // held while an answer is written
 }
 
 func newConn(c net.Conn) *conn {
-	return &conn{Conn: c, from: connlimit.AddrPort(c.RemoteAddr()), waiting: semaphore.NewWeighted(maxWaitingPerConn)}
+	return &conn{Conn: c, from: connlimit.AddrPort(c.RemoteAddr())}
 }
 
 // readFull fills b. Once Listener.Finish has canceled finishCtx, a failed read is repeated, because the short deadline
@@ -82,10 +79,12 @@ func (s *Server) serveTCP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 }
 
 // serveConn answers the questions of one connection until it is idle for too long. A question that has to wait does not
-// delay later questions (RFC 7766, section 6.2.1.1), unless too many are waiting.
+// delay later questions (RFC 7766, section 6.2.1.1), unless the connection has taken about half of the memory for waiting. Its further
+// questions then stay unread for a while, which is better than SERVFAIL.
 func (s *Server) serveConn(ctx context.Context, c *conn, finishCtx context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
+	waiting := make(chan struct{}, max(1, s.waiting.budget/2/placeBytes))
 	readBuf := make([]byte, 2, 512)
 	for {
 		// The deadline is for the whole question, so a client cannot keep the connection by
@@ -112,16 +111,19 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishCtx context.Conte
 		if q != nil {
 			// Try to answer without waiting. If that is not possible, a new goroutine answers with waiting.
 			var err error
-			answer, err = s.answer(ctx, q, withoutWaiting, nil)
-			if errors.Is(err, errWouldBlock) {
-				if c.waiting.Acquire(ctx, 1) != nil {
-					return
+			if answer, err = s.answer(ctx, q, nil); errors.Is(err, errWouldBlock) {
+				waiting <- struct{}{}
+				if waitCtx, leave, ok := s.admit(ctx, q); ok {
+					tasks.Go(func() {
+						answer, _ := s.answer(waitCtx, q, nil)
+						leave()
+						s.send(c, answer)
+						<-waiting
+					})
+					continue
 				}
-				tasks.Go(func() {
-					defer c.waiting.Release(1)
-					s.send(c, s.answerWaiting(ctx, q))
-				})
-				continue
+				<-waiting
+				answer = s.servfail(q, nil)
 			}
 		}
 		if len(answer) == 0 || !s.send(c, answer) {
@@ -130,27 +132,26 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishCtx context.Conte
 	}
 }
 
-// send writes an answer. If that fails, it closes the connection and returns false.
-func (s *Server) send(c *conn, answer []byte) bool {
-	lengthPrefix := binary.BigEndian.AppendUint16(make([]byte, 0, 2+len(answer)), uint16(len(answer)))
-	s.limits.markUsed(c)
+// send writes an answer. If that fails, it closes the connection and returns false. The answer needs a place, because it stays in memory
+// while the client does not read.
+func (s *Server) send(c *conn, answer []byte) (ok bool) {
+	if p := s.waiting.enter(destination{kind: toClient, client: c}, placeBytes+cap(answer), func() { c.Close() }); p != nil {
+		defer p.leave()
+		s.limits.markUsed(c)
+		ok = c.write(answer) == nil
+	}
+	if !ok {
+		c.Close()
+	}
+	return ok
+}
+
+// write writes a message with its length.
+func (c *conn) write(message []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.SetWriteDeadline(time.Now().Add(writeTimeout))
-	if _, err := c.Write(append(lengthPrefix, answer...)); err != nil {
-		c.Close()
-		return false
-	}
-	return true
-}
-
-// answerWaiting returns the answer to a question that has to wait.
-func (s *Server) answerWaiting(ctx context.Context, q *query) []byte {
-	if !s.waiting.acquire(q.from.Addr()) {
-		s.log.warnLimited("too many questions wait for servers or recursors, sending SERVFAIL")
-		return s.servfail(q, nil)
-	}
-	defer s.waiting.release(q.from.Addr())
-	answer, _ := s.answer(ctx, q, withWaiting, nil)
-	return answer
+	parts := net.Buffers{binary.BigEndian.AppendUint16(nil, uint16(len(message))), message}
+	_, err := parts.WriteTo(c.Conn)
+	return err
 }

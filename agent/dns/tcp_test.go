@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/netip"
@@ -15,6 +16,8 @@ import (
 
 	"github.com/miekg/dns"
 )
+
+var thisMachine = netip.MustParseAddr("127.0.0.1")
 
 func TestTCP(t *testing.T) {
 	t.Parallel()
@@ -194,4 +197,63 @@ type pipe struct {
 
 func (p pipe) RemoteAddr() net.Addr {
 	return net.TCPAddrFromAddrPort(netip.AddrPortFrom(p.from, 1))
+}
+
+// serveInProcess serves TCP until the test ends.
+func serveInProcess(t *testing.T, s *Server) inProcess {
+	dialed := make(inProcess)
+	l := &Listener{tcp: dialed}
+	l.finishCtx, l.finish = context.WithCancel(t.Context())
+	var tasks sync.WaitGroup
+	tasks.Go(func() { s.serveTCP(t.Context(), l, &tasks) })
+	t.Cleanup(func() { close(dialed); tasks.Wait() })
+	return dialed
+}
+
+// A resolver may send all its questions over one connection. More of them than fit into memory wait unread, and those that hang do not
+// hold up the others.
+func TestManyQuestionsOnOneConnection(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const hanging, healthy = 100, 1000
+		s := newSlowServer(t, newCatalog(false))
+		s.waiting.budget = 400 * placeBytes
+		c := serveInProcess(t, s).dial()
+		go func() {
+			for i := range hanging {
+				c.WriteMsg(question(fmt.Sprintf("s%d.service.hangs.consul.", i), dns.TypeA))
+			}
+			for i := range healthy {
+				c.WriteMsg(question(fmt.Sprintf("s%d.service.consul.", i), dns.TypeA))
+			}
+		}()
+		for i := range healthy {
+			if m, err := c.ReadMsg(); err != nil || m.Rcode != dns.RcodeNameError {
+				t.Fatalf("answer %d: %v, %v", i, m, err)
+			}
+		}
+	})
+}
+
+// Answers that nobody reads count against the memory for waiting, and do not keep out a client that reads.
+func TestUnreadAnswersAreBounded(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const room = 10
+		s := newServer(t, filled(true))
+		s.waiting.budget = room * (placeBytes + 1024)
+		l := serveInProcess(t, s)
+		var last *dns.Conn
+		for range 10 * room {
+			last = l.dial()
+			last.WriteMsg(question("web.service.consul.", dns.TypeA))
+			synctest.Wait()
+		}
+		if n := s.waiting.places(); n != room {
+			t.Errorf("%d answers wait", n)
+		}
+		if m, err := last.ReadMsg(); err != nil || len(m.Answer) != 1 {
+			t.Errorf("%v, %v", m, err)
+		}
+	})
 }

@@ -12,39 +12,7 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
-
-	"lictor/rpc/flight"
 )
-
-// upstreamQuestions lets clients that ask the same question share one question to the
-// recursors. This also ends loops: a forwarded question that returns to this server
-// through other resolvers waits for its own answer until it times out.
-type upstreamQuestions struct {
-	running   flight.Group[string, *dns.Msg]
-	questions sharedLimit // limits different questions to the recursors
-	clients   sharedLimit // limits clients that wait for these answers
-}
-
-// errBusy is returned if a limit for waiting questions is reached.
-var errBusy = errors.New("dns: too many questions wait")
-
-// do returns the answer that ask gets. If the same question, identified by k, is already
-// being asked, it waits for that answer instead. The answer is shared and must not be
-// changed.
-func (u *upstreamQuestions) do(ctx context.Context, k string, client netip.Addr, ask func() (*dns.Msg, error)) (*dns.Msg, error) {
-	if !u.clients.acquire(client) {
-		return nil, errBusy
-	}
-	defer u.clients.release(client)
-	const needsNewCall = false
-	return u.running.Do(ctx, k, needsNewCall, func() (*dns.Msg, error) {
-		if !u.questions.acquire(client) {
-			return nil, errBusy
-		}
-		defer u.questions.release(client)
-		return ask()
-	})
-}
 
 // resolver is a recursor, with the state of its recent answers.
 type resolver struct {
@@ -89,8 +57,11 @@ func (g *generation) orderedRecursors() []*resolver {
 }
 
 // askRecursors sends m to the recursors, one after the other, until one of them answers. The
-// answer is shared and must not be changed.
+// answer is shared and must not be changed. It returns errWouldBlock if q may not wait.
 func (s *Server) askRecursors(ctx context.Context, q *query, m *dns.Msg, network string) (*dns.Msg, error) {
+	if err := q.waitFor(destination{kind: toRecursors}); err != nil {
+		return nil, err
+	}
 	// Resolvers may change the case of letters in a name. A question that returns through
 	// them is still the same question.
 	canonical := *m
@@ -104,7 +75,12 @@ func (s *Server) askRecursors(ctx context.Context, q *query, m *dns.Msg, network
 	if _, hasDeadline := ctx.Deadline(); hasDeadline {
 		k += "brief" // a query without a deadline must not share a call that gives up early
 	}
-	return s.upstream.do(ctx, k, q.from.Addr(), func() (*dns.Msg, error) {
+	const needsNewCall = false
+	return s.recursions.Do(ctx, k, needsNewCall, func() (*dns.Msg, error) {
+		if err := q.place.takeTurn(ctx); err != nil {
+			return nil, fmt.Errorf("wait for the recursors: %w", err)
+		}
+		defer q.place.endTurn()
 		var errs []error
 		for _, r := range q.settings.orderedRecursors() {
 			answer, err := r.exchange(ctx, q.settings.RecursorTimeout, m, network)

@@ -272,73 +272,12 @@ func TestEqualQuestionsAreShared(t *testing.T) {
 			}
 		})
 	}
-	expect.Eventually(t, "all of them", func() bool { return r.upstream.clients.taken() == 20 })
+	expect.Eventually(t, "all of them", func() bool { return r.waiting.places() == 20 })
 	close(release)
 	tasks.Wait()
 	if n := u.asked.Load(); n > 10 { // some may not yet have looked whether the question is already asked
 		t.Errorf("asked %d times", n)
 	}
-}
-
-func TestRecursionLimit(t *testing.T) {
-	t.Parallel()
-	u := startRecursor(t, silent)
-	r := start(t, filled(true), func(c *Config) {
-		c.Settings.Recursors, c.Settings.RecursorTimeout = []netip.AddrPort{u.addr}, time.Hour // nobody waits for that
-	})
-	fill(t, &r.upstream.questions, maxRecursions)
-	if m := r.get("x.example.", dns.TypeA); m.Rcode != dns.RcodeServerFailure {
-		t.Errorf("%v", m)
-	}
-	expect.Eventually(t, "the end of the previous question", func() bool { return r.waiting.taken() == 0 })
-	fill(t, &r.waiting, maxWaiting)
-	if m := r.get("y.example.", dns.TypeA); m.Rcode != dns.RcodeServerFailure {
-		t.Errorf("%v", m)
-	}
-}
-
-// A datacenter that hangs does not block lookups in this one.
-func TestAnotherDatacenterHangs(t *testing.T) {
-	t.Parallel()
-	s := newServer(t, filled(false))
-	fill(t, &s.remoteLookups, maxRemote)
-	fill(t, &s.serverLookups, maxRemote)
-	for name, want := range map[string]int{"web.service.dc2.consul.": dns.RcodeServerFailure, "web.service.dc1.consul.": 0, "web.service.consul.": 0} {
-		if m := handled(t, s, question(name, dns.TypeA), stranger); m.Rcode != want {
-			t.Errorf("%v", m)
-		}
-	}
-}
-
-// Servers that hang do not block questions to recursors, and the reverse.
-func TestLookupsAndForwardsHaveSeparateLimits(t *testing.T) {
-	t.Parallel()
-	u := startRecursor(t, replying(dns.RcodeSuccess, "x.example. 9 IN A 192.0.2.1"))
-	r := start(t, filled(false), func(c *Config) { c.Settings.Recursors = []netip.AddrPort{u.addr} })
-	own := []*dns.Msg{question("web.service.consul.", dns.TypeA), question("1.0.0.10.in-addr.arpa.", dns.TypePTR)}
-	other := question("x.example.", dns.TypeA)
-	check := func(m *dns.Msg, rcode int) {
-		t.Helper()
-		for _, network := range []string{"udp", "tcp"} {
-			if a := r.ask(m, network); a.Rcode != rcode {
-				t.Errorf("over %s: %v", network, a)
-			}
-		}
-	}
-	fill(t, &r.waiting, maxLookups)
-	fill(t, &r.serverLookups, maxLookups)
-	check(own[0], dns.RcodeServerFailure)
-	check(own[1], dns.RcodeServerFailure)
-	check(other, dns.RcodeSuccess)
-	for range maxLookups {
-		r.waiting.release(thisMachine)
-		r.serverLookups.release(thisMachine)
-	}
-	fill(t, &r.waiting, maxForwards)
-	fill(t, &r.upstream.clients, maxForwards)
-	check(own[0], dns.RcodeSuccess)
-	check(own[1], dns.RcodeSuccess)
-	check(other, dns.RcodeServerFailure)
 }
 
 // askedByName returns a server whose recursors are functions of the name in the question. One that returns
@@ -364,7 +303,7 @@ func askedByName(t *testing.T, recursors ...func(name string) bool) (s *Server, 
 // forwarded asks the recursors of s for a name.
 func forwarded(t *testing.T, s *Server, name string) {
 	t.Helper()
-	m, err := s.askRecursors(t.Context(), &query{settings: s.settings.Load()}, question(name, dns.TypeA), "udp")
+	m, err := s.askRecursors(t.Context(), waitingQuery(t, s), question(name, dns.TypeA), "udp")
 	if err != nil || len(m.Answer) != 1 {
 		t.Errorf("%v, %v", m, err)
 	}
@@ -408,25 +347,6 @@ func TestSlowName(t *testing.T) {
 			t.Errorf("asked %d times", counts[0])
 		}
 	})
-}
-
-// One host cannot use all places for questions to recursors.
-func TestRecursionLimitPerHost(t *testing.T) {
-	t.Parallel()
-	u := startRecursor(t, replying(dns.RcodeSuccess))
-	s := newServer(t, filled(true))
-	with := defaults()
-	with.Recursors = []netip.AddrPort{u.addr}
-	s.Reload(with)
-	held := 0
-	for s.upstream.clients.acquire(netip.MustParseAddrPort(stranger).Addr()) { // as if this host already had the maximum of waiting queries
-		held++
-	}
-	for from, want := range map[string]int{stranger: dns.RcodeServerFailure, neighbour: dns.RcodeSuccess, "127.0.0.1:53": dns.RcodeSuccess} {
-		if m := handled(t, s, question("x.example.", dns.TypeA), from); m.Rcode != want {
-			t.Errorf("%s: %v", from, m)
-		}
-	}
 }
 
 // The client subnet and extended errors of a recursor's answer reach the client.

@@ -116,9 +116,7 @@ func (s *Server) assemble(q *query, p *packedAnswer, buf []byte) ([]byte, error)
 	}
 	w := writer{compress: !q.settings.DisableCompression, question: nameBuf[:n], sizeLimit: q.maxSize() - q.optSize()}
 	count, size := w.plan(p, q.tcp)
-	reportsOmissions := count < p.eligible && q.settings.EnableTruncate
-	nothingFits := count == 0 && len(p.picked) > 0
-	truncated := reportsOmissions || nothingFits
+	truncated := s.omits(q, count, p.eligible)
 
 	if cap(buf) < size {
 		buf = make([]byte, 0, size+q.optSize())

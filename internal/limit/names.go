@@ -15,6 +15,8 @@ var (
 		"Raise the limit of open files on NODE (LimitNOFILE in the systemd unit, or ulimit -n), or give it more memory.")
 	Calls = onLoad("calls", "is refusing calls, beginning with blocking queries", "Give NODE more memory, or make its callers watch less.")
 
+	DNSPending = onLoad("dns_pending_queries", "is failing DNS queries",
+		"The log on NODE says what the queries wait for. Repair that, or give NODE more memory.")
 	DNSPublicBytes = onLoad("dns_public_bytes", "is sending empty DNS answers to public addresses",
 		"Block the internet from the DNS port of NODE, or make the callers named in its log use TCP or DNS cookies.")
 
@@ -30,4 +32,8 @@ var (
 	BodySize = onRequest("http_max_request_body_size")
 	CallSize = onRequest("rpc_request_size")
 	Nesting  = onRequest("nesting")
+
+	DNSChain      = onRequest("dns_cname_chain")
+	DNSRecords    = onRequest("dns_records")
+	DNSTargetTime = onRequest("dns_srv_target_time")
 )

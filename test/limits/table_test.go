@@ -246,7 +246,7 @@ var table = []subject{
 
 	{"dns", []row{
 		{
-			name: "CNAME chain", limit: "%s aliases in the catalog; %s records from a recursor, or %s without EDNS", above: "the chain ends there",
+			name: "CNAME chain, `dns_cname_chain`", limit: "%s aliases in the catalog; %s records from a recursor, or %s without EDNS", above: "the chain ends there",
 			figures: []figure{
 				count("agent/dns.maxZoneNames").cut().stores((*cluster).aliases),
 				count("agent/dns.maxChainEDNS"), count("agent/dns.maxChainNoEDNS"),
@@ -254,7 +254,7 @@ var table = []subject{
 			testedBy: []string{"agent/dns/chain_test.go:TestChainsEnd", "agent/dns/chain_test.go:TestChains"},
 		},
 		{
-			name: "records in an answer", limit: "%s addresses or %s SRV records, and [fewer over UDP](dns.md#sizes)", above: "instances are omitted",
+			name: "records in an answer, `dns_records`", limit: "%s addresses or %s SRV records, and [fewer over UDP](dns.md#sizes)", above: "instances are omitted",
 			figures:    []figure{count("agent/dns.maxAnswers"), count("agent/dns.maxSRVAnswers")},
 			alsoCovers: []string{"agent/dns.maxSmallUDPAnswers", "agent/dns.maxUDP", "agent/dns.maxTCP"},
 			testedBy:   []string{"agent/dns/fit_test.go:TestAnswerSizes"},
@@ -272,13 +272,22 @@ var table = []subject{
 			testedBy: []string{"agent/dns/tcp_test.go:TestConnectionsAreBounded"},
 		},
 		{
-			name: "pending queries", limit: "%s for servers, %s of them for other datacenters; %s for recursors", above: "SERVFAIL",
-			figures: []figure{count("agent/dns.maxLookups"), count("agent/dns.maxRemote"), count("agent/dns.maxForwards")},
-			alsoCovers: []string{
-				"agent/dns.maxWaiting", "agent/dns.maxPrepared", "agent/dns.maxScans", "agent/dns.maxScansWaiting", "agent/dns.maxRecursions",
-				"agent/dns.maxWaitingPerConn",
-			},
-			testedBy: []string{"agent/dns/upstream_test.go:TestLookupsAndForwardsHaveSeparateLimits"},
+			name: "pending queries, `dns_pending_queries`", limit: "an eighth of the [memory](#memory), from 32 to 512 MiB, at about %s each",
+			above:    "SERVFAIL for the oldest query, or for the new one if its destination has a quarter of that memory",
+			figures:  []figure{size("agent/dns.placeBytes")},
+			testedBy: []string{"agent/dns/waiting_test.go:TestWhatHangsHoldsUpOnlyItself", "test/api/dns/flood_test.go:TestFloods"},
+		},
+		{
+			name:     "calls at once, `dns_pending_queries`",
+			limit:    "%s for each datacenter or prepared query, %s for the recursors, %s reverse lookups at Consul servers",
+			above:    "queries wait their turn, and get SERVFAIL if it does not come",
+			figures:  []figure{count("agent/dns.maxLookups"), count("agent/dns.maxRecursions"), count("agent/dns.maxScans")},
+			testedBy: []string{"agent/dns/waiting_test.go:TestEveryCallerMaySendABurst"},
+		},
+		{
+			name: "looking up the host names in an SRV answer, `dns_srv_target_time`", limit: "%s s", above: "their addresses are omitted",
+			figures:  []figure{in(time.Second, "agent/dns.chaseTimeout")},
+			testedBy: []string{"agent/dns/srv_test.go:TestSRVWithTargetsThatHang"},
 		},
 	}},
 }
