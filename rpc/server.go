@@ -43,6 +43,8 @@ type ServerConfig struct {
 	//
 	// Besides that, a connection from the address of a server is always admitted for its handshake, even at a connection limit.
 	AddrRole func(netip.Addr) tlsutil.Role
+	// AddrRoles is like AddrRole, but returns the roles of all members that use the address. If it is set, AddrRole is not called.
+	AddrRoles func(netip.Addr) tlsutil.Roles
 	// Open reports whether any host can become a member, because gossip accepts plaintext. A nil Open means false. If
 	// verify_incoming is off too, a peer does not have to prove a role: it may call the methods that have wire.AllowUnasked, even
 	// if it is not a member (see Peer.Unasked). Open must not block.
@@ -101,6 +103,9 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	}
 	if cfg.Open == nil {
 		cfg.Open = func() bool { return false }
+	}
+	if cfg.AddrRoles == nil {
+		cfg.AddrRoles = onlyRole(cfg.AddrRole)
 	}
 	if cfg.NameOf == nil {
 		cfg.NameOf = func(netip.Addr) string { return "" }

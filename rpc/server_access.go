@@ -69,6 +69,8 @@ type Peer struct {
 	//   - The peer's certificate does not settle its role alone, and tlsutil.Identity.At finds that the certificate may be used in the
 	//     role of that member. An example is a certificate with only a host name, at the address of a client agent.
 	AddrRole tlsutil.Role
+	// otherClasses has the classes of further members at the peer's address, as far as the peer may be one of them.
+	otherClasses wire.Access
 	// Unasked is true if the settings do not ask the peer to prove its role. There are two cases:
 	//   - verify_incoming is off and gossip accepts plaintext, so any host can become a member.
 	//   - verify_server_hostname is off, and the peer has a certificate that names no role. The holder of any certificate from the CA
@@ -83,7 +85,41 @@ type Peer struct {
 	Presented []*x509.Certificate
 }
 
-// isRemoteServer reports whether the peer is a server of another datacenter.
+// memberRoles lists the roles that an address can have. The first one that a peer gets is its main role.
+var memberRoles = [...]tlsutil.Role{tlsutil.RoleServer, tlsutil.RoleClient, tlsutil.RoleRemoteServer, tlsutil.RoleCLI}
+
+// addRolesOfAddr gives the peer the roles of the members at its address, as far as its certificate permits them (see tlsutil.Identity.At).
+// If trustsAddr is true, a peer whose certificate names no role gets all of them.
+func (p *Peer) addRolesOfAddr(roles tlsutil.Roles, trustsAddr bool) {
+	certified, hasMainRole := p.Identity, false
+	for _, role := range memberRoles {
+		if !roles.Has(role) {
+			continue
+		}
+		identity, addrRole := certified.At(role)
+		if addrAloneDecides := identity.Role == tlsutil.RoleNone && trustsAddr; addrAloneDecides {
+			addrRole = role
+		}
+		switch isPermitted := identity.Role == role || addrRole == role; {
+		case isPermitted && hasMainRole:
+			p.otherClasses |= classOf[role]
+		case isPermitted:
+			p.Identity, p.AddrRole, hasMainRole = identity, addrRole, true
+		}
+	}
+}
+
+// onlyRole converts a ServerConfig.AddrRole, which may be nil, into a ServerConfig.AddrRoles.
+func onlyRole(roleAt func(netip.Addr) tlsutil.Role) func(netip.Addr) tlsutil.Roles {
+	return func(addr netip.Addr) tlsutil.Roles {
+		if roleAt == nil {
+			return 0
+		}
+		return tlsutil.RolesOf(roleAt(addr)) &^ tlsutil.RolesOf(tlsutil.RoleNone)
+	}
+}
+
+// isRemoteServer reports whether the peer is a server of another datacenter, and cannot be an agent of this one.
 func (p Peer) isRemoteServer() bool { return p.role() == tlsutil.RoleRemoteServer && !p.Local }
 
 // isServer reports whether the peer is a server of any datacenter.
@@ -104,8 +140,9 @@ type remoteKey struct{}
 // this datacenter. Forwarding it again could cause a loop when servers disagree about where a datacenter is.
 func FromRemote(ctx context.Context) bool { return ctx.Value(remoteKey{}) != nil }
 
-// Classes returns the access classes that the peer belongs to. They follow from one role: AddrRole if it is set, and otherwise the
-// role in the certificate. Classes need not compare the two, because AddrRole is set only to a role that the certificate permits.
+// Classes returns the access classes that the peer belongs to. They follow from its main role: AddrRole if it is set, and otherwise
+// the role in the certificate. Classes need not compare the two, because AddrRole is set only to a role that the certificate permits. If
+// several members use the peer's address, their classes are added on the same condition.
 func (p Peer) Classes() wire.Access {
 	if p.Local {
 		return wire.AllowServer
@@ -113,7 +150,7 @@ func (p Peer) Classes() wire.Access {
 	if p.Joining {
 		return wire.AllowJoining
 	}
-	class := classOf[p.role()]
+	class := classOf[p.role()] | p.otherClasses
 	if p.Identity.Role == tlsutil.RoleCLI {
 		// An operator's certificate keeps its class even if AddrRole has replaced its role, as for a client agent that runs with it.
 		return class | wire.AllowCLI

@@ -10,7 +10,6 @@ import (
 
 	"lictor/internal/connlimit"
 	"lictor/internal/limit"
-	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
@@ -99,12 +98,9 @@ func (s *Server) establishedConns() []*serverConn {
 func (s *Server) admit(raw net.Conn) *serverConn {
 	sc := &serverConn{s: s, raw: raw, ip: addrIP(raw.RemoteAddr()), gone: make(chan struct{}), evicted: make(chan struct{})}
 	sc.member, sc.calls.Calls = s.isMember(sc.ip), s.cfg.Calls
-	role := tlsutil.RoleNone
-	if s.cfg.AddrRole != nil {
-		role = s.cfg.AddrRole(sc.ip)
-	}
-	isServer := classOf[role]&wire.AllowServers != 0
-	mayProveServer := role == tlsutil.RoleNone && s.cfg.TLS != nil
+	roles := s.cfg.AddrRoles(sc.ip)
+	isServer := roles.Has(tlsutil.RoleServer) || roles.Has(tlsutil.RoleRemoteServer)
+	mayProveServer := roles == 0 && s.cfg.TLS != nil
 
 	victim, reason := s.enterGroup(sc, sc.groupAs(isServer))
 	foundNoSlot := victim == sc && reason == overTotal

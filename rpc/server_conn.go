@@ -17,7 +17,7 @@ import (
 
 // This file has the state of one accepted connection: who the peer is, how the traffic counters list the connection, and
 // how many calls are in progress. The peer's certificate is evaluated after the handshake and when the TLS settings change
-// (identify). The role that gossip gives to the peer's address is added for each call (peer).
+// (identify). The roles that gossip gives to the peer's address are added for each call (peer).
 
 // serverConn is one accepted connection.
 type serverConn struct {
@@ -183,20 +183,9 @@ func (sc *serverConn) peer() Peer {
 	if !p.Unasked {
 		p.Unasked = sc.trustsAddr.Load() && sc.s.cfg.Open()
 	}
-	if p.Joining || sc.s.cfg.AddrRole == nil {
-		return p
-	}
-	addrMatters := sc.trustsAddr.Load() || p.Identity.NeedsAddr()
-	if !addrMatters {
-		return p
-	}
-	addrRole := sc.s.cfg.AddrRole(sc.ip)
-	// Identity.At grants addrRole only as far as the certificate permits. With verify_incoming off, a peer without a role from a
-	// certificate gets addrRole in any case.
-	p.Identity, p.AddrRole = p.Identity.At(addrRole)
-	addrAloneDecides := p.Identity.Role == tlsutil.RoleNone && sc.trustsAddr.Load()
-	if addrAloneDecides {
-		p.AddrRole = addrRole
+	addrMatters := !p.Joining && (sc.trustsAddr.Load() || p.Identity.NeedsAddr())
+	if addrMatters {
+		p.addRolesOfAddr(sc.s.cfg.AddrRoles(sc.ip), sc.trustsAddr.Load())
 	}
 	return p
 }

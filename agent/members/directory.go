@@ -17,8 +17,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file turns the gossip member lists into two things that RPC needs: the servers that this agent may call, and the role of
-// the caller at an address. A member "answers" if gossip has it as alive or leaving.
+// This file turns the gossip member lists into two things that RPC needs: the servers that this agent may call, and the roles of
+// the callers at an address. A member "answers" if gossip has it as alive or leaving.
 
 // DirectoryConfig configures a Directory.
 type DirectoryConfig struct {
@@ -57,12 +57,10 @@ type serverAddrs struct {
 	remote map[netip.Addr]entry // the servers of other datacenters
 }
 
-// entry is the member at an address.
+// entry describes the members that use an address.
 type entry struct {
-	name string
-	role tlsutil.Role // the role of a caller at this address; RoleNone if the member has failed, for example
-	// roleExpiry is when the role of a client agent that has left expires. It is zero for other members.
-	roleExpiry time.Time
+	name  string        // of one of them
+	roles tlsutil.Roles // of all that answer
 }
 
 // leaveGrace is how long a client agent may still call the servers after it has left. It needs that time to finish the requests
@@ -70,14 +68,14 @@ type entry struct {
 const leaveGrace = 10 * time.Second
 
 // roleOf converts the tag "role" of an agent of this datacenter into the role that the RPC server uses.
-func roleOf(tag string) tlsutil.Role {
+func roleOf(tag string) tlsutil.Roles {
 	switch tag {
 	case RoleServer:
-		return tlsutil.RoleServer
+		return tlsutil.RolesOf(tlsutil.RoleServer)
 	case RoleClient:
-		return tlsutil.RoleClient
+		return tlsutil.RolesOf(tlsutil.RoleClient)
 	}
-	return tlsutil.RoleNone
+	return 0
 }
 
 // NewDirectory returns a directory without servers. Refresh adds them.
@@ -87,53 +85,50 @@ func NewDirectory(cfg DirectoryConfig) *Directory {
 	return d
 }
 
-// Role returns the role of the member at addr, or RoleNone if no member there is alive or leaving. A client agent that has left
-// keeps its role for leaveGrace. The RPC server needs Role if verify_incoming is off: callers then need no certificate, and are
-// known only by their address.
-func (d *Directory) Role(addr netip.Addr) tlsutil.Role {
-	if d.servers.Load().local[addr.Unmap()] {
-		return tlsutil.RoleServer
-	}
-	found := d.entryAt(addr)
-	if !found.roleExpiry.IsZero() && time.Now().After(found.roleExpiry) {
-		return tlsutil.RoleNone
-	}
-	return found.role
-}
+// Roles returns the roles of all members that use addr, and are alive or leaving. Several members can use one address: a gateway that runs
+// an agent may also lend its address to the servers of another datacenter. A client agent that has left keeps its role for leaveGrace. The
+// RPC server needs Roles if verify_incoming is off: callers then need no certificate, and are known only by their address.
+func (d *Directory) Roles(addr netip.Addr) tlsutil.Roles { return d.entryAt(addr).roles }
 
 // Name returns the name of the member at addr, even if it has failed or left, or "" if
 // there is none.
 func (d *Directory) Name(addr netip.Addr) string { return d.entryAt(addr).name }
 
-// entryAt returns the member at addr. Several members may use one address, so entryAt looks in three places, and a later match
-// overrides an earlier one. It does not give RoleServer to the advertised address of a local server: Role checks that first.
+// entryAt looks for the members at addr in three places. The name of a later match overrides that of an earlier one.
 func (d *Directory) entryAt(addr netip.Addr) entry {
 	if !addr.IsValid() {
 		return entry{}
 	}
 	// First, the servers of other datacenters.
-	found := d.servers.Load().remote[addr.Unmap()]
+	servers := d.servers.Load()
+	found := servers.remote[addr.Unmap()]
 	// Second, the members of this datacenter that say they call from addr, besides the address that they advertise (see
-	// CallerAddrs). Among those, a server takes precedence.
+	// CallerAddrs). Among those, the name of a server takes precedence.
 	for _, m := range d.cfg.LAN.MembersCallingFrom(addr) {
-		if answers(m.Status) && found.role != tlsutil.RoleServer {
-			found = entry{name: m.Name, role: roleOf(m.Tags["role"])}
-		}
-	}
-	// Third, the members that advertise addr. Each of them sets the name, but only a client agent sets the role.
-	for _, m := range d.cfg.LAN.MembersAt(addr) {
-		found.name = m.Name
-		if m.Tags["role"] != RoleClient {
+		if !answers(m.Status) {
 			continue
 		}
-		switch {
-		case answers(m.Status):
-			found.role, found.roleExpiry = tlsutil.RoleClient, time.Time{}
-		case m.Status == serf.StatusLeft && found.role == tlsutil.RoleNone && d.cfg.LeftAt != nil:
-			found.role, found.roleExpiry = tlsutil.RoleClient, d.cfg.LeftAt(m.Name).Add(leaveGrace)
+		if !found.roles.Has(tlsutil.RoleServer) {
+			found.name = m.Name
+		}
+		found.roles |= roleOf(m.Tags["role"])
+	}
+	// Third, the members that advertise addr. A server among them gets its role from the last Refresh.
+	for _, m := range d.cfg.LAN.MembersAt(addr) {
+		found.name = m.Name
+		if m.Tags["role"] == RoleClient && (answers(m.Status) || d.hasJustLeft(m)) {
+			found.roles |= tlsutil.RolesOf(tlsutil.RoleClient)
 		}
 	}
+	if servers.local[addr.Unmap()] {
+		found.roles |= tlsutil.RolesOf(tlsutil.RoleServer)
+	}
 	return found
+}
+
+// hasJustLeft reports whether a member has left within leaveGrace.
+func (d *Directory) hasJustLeft(m serf.Member) bool {
+	return m.Status == serf.StatusLeft && d.cfg.LeftAt != nil && time.Since(d.cfg.LeftAt(m.Name)) <= leaveGrace
 }
 
 // addrsOf indexes the servers of this datacenter (local) and of other datacenters (remote) by address. The advertised address of
@@ -145,14 +140,14 @@ func addrsOf(local, remote []Member) *serverAddrs {
 	}
 	for _, s := range filterMembers(remote, Member.Answers) {
 		for _, callerAddr := range CallerAddrs(s.Member.Tags) {
-			addrs.remote[callerAddr] = entry{name: s.Name, role: tlsutil.RoleRemoteServer}
+			addrs.remote[callerAddr] = entry{name: s.Name, roles: tlsutil.RolesOf(tlsutil.RoleRemoteServer)}
 		}
 	}
 	for _, s := range remote { // advertised addresses take precedence, so they come last
 		found := addrs.remote[s.RPCAddr.Addr()]
 		found.name = s.Name
 		if s.Answers() {
-			found.role = tlsutil.RoleRemoteServer
+			found.roles = tlsutil.RolesOf(tlsutil.RoleRemoteServer)
 		}
 		addrs.remote[s.RPCAddr.Addr()] = found
 	}

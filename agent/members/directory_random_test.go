@@ -17,12 +17,11 @@ import (
 
 // caller is what a directory says about an address.
 type caller struct {
-	name    string
-	role    tlsutil.Role
-	expired bool // the role is that of a client which has left long ago
+	name  string
+	roles tlsutil.Roles
 }
 
-// allCallers builds the table of all addresses from all members. Later entries count more.
+// allCallers builds the table of all addresses from all members. An address has the roles of all its members, and the name of the last one.
 func allCallers(lan, wan []serf.Member, leftLongAgo func(name string) bool) map[netip.Addr]caller {
 	local := members.Servers(lan)
 	remote := slices.DeleteFunc(members.Servers(wan), func(s members.Member) bool {
@@ -30,44 +29,40 @@ func allCallers(lan, wan []serf.Member, leftLongAgo func(name string) bool) map[
 		return s.Datacenter == "dc1" || slices.ContainsFunc(local, sameAddr)
 	})
 	table := map[netip.Addr]caller{}
+	add := func(addr netip.Addr, name string, roles tlsutil.Roles, applies bool) {
+		if !applies {
+			roles = 0
+		}
+		table[addr] = caller{name, table[addr].roles | roles}
+	}
 	for _, s := range remote {
 		for _, from := range members.CallerAddrs(s.Member.Tags) {
 			if s.Answers() {
-				table[from] = caller{name: s.Name, role: tlsutil.RoleRemoteServer}
+				add(from, s.Name, asRemote, true)
 			}
 		}
 	}
 	for _, s := range remote {
-		at := caller{name: s.Name, role: table[s.RPCAddr.Addr()].role}
-		if s.Answers() {
-			at.role = tlsutil.RoleRemoteServer
-		}
-		table[s.RPCAddr.Addr()] = at
+		add(s.RPCAddr.Addr(), s.Name, asRemote, s.Answers())
 	}
-	roles := map[string]tlsutil.Role{members.RoleServer: tlsutil.RoleServer, members.RoleClient: tlsutil.RoleClient}
+	roles := map[string]tlsutil.Roles{members.RoleServer: asServer, members.RoleClient: asClient}
 	for _, m := range lan {
 		for _, from := range members.CallerAddrs(m.Tags) {
-			if members.Parse(m).Answers() && table[from].role != tlsutil.RoleServer {
-				table[from] = caller{name: m.Name, role: roles[m.Tags["role"]]}
+			name := m.Name
+			if table[from].roles&asServer != 0 {
+				name = table[from].name
+			}
+			if members.Parse(m).Answers() {
+				add(from, name, roles[m.Tags["role"]], true)
 			}
 		}
 	}
 	for _, m := range lan {
-		addr := netip.MustParseAddr(m.Addr.String())
-		at, isClient := table[addr], m.Tags["role"] == members.RoleClient
-		at.name = m.Name
-		switch {
-		case isClient && members.Parse(m).Answers():
-			at.role, at.expired = tlsutil.RoleClient, false
-		case isClient && m.Status == serf.StatusLeft && at.role == tlsutil.RoleNone:
-			at.role, at.expired = tlsutil.RoleClient, leftLongAgo(m.Name)
-		}
-		table[addr] = at
+		mayCall := members.Parse(m).Answers() || m.Status == serf.StatusLeft && !leftLongAgo(m.Name)
+		add(netip.MustParseAddr(m.Addr.String()), m.Name, asClient, m.Tags["role"] == members.RoleClient && mayCall)
 	}
 	for _, s := range local {
-		if s.Answers() {
-			table[s.RPCAddr.Addr()] = caller{name: table[s.RPCAddr.Addr()].name, role: tlsutil.RoleServer}
-		}
+		add(s.RPCAddr.Addr(), table[s.RPCAddr.Addr()].name, asServer, s.Answers())
 	}
 	return table
 }
@@ -123,12 +118,8 @@ func TestDirectoryEqualsATableOfAllMembers(t *testing.T) {
 		}
 		table := allCallers(lan, wan, leftLongAgo)
 		for i := range addrs {
-			want := table[addr(i)]
-			if want.expired {
-				want.role = tlsutil.RoleNone
-			}
-			if name, role := d.Name(addr(i)), d.Role(addr(i)); name != want.name || role != want.role {
-				t.Fatalf("step %d: %s is %q, %s, want %+v\nLAN: %v\nWAN: %v", step, addr(i), name, role, want, lan, wan)
+			if got, want := (caller{d.Name(addr(i)), d.Roles(addr(i))}), table[addr(i)]; got != want {
+				t.Fatalf("step %d: %s is %+v, want %+v\nLAN: %v\nWAN: %v", step, addr(i), got, want, lan, wan)
 			}
 		}
 	}

@@ -25,6 +25,12 @@ func member(name, ip string, status serf.MemberStatus, t members.Tags) serf.Memb
 	return serf.Member{Name: name, Addr: net.ParseIP(ip), Status: status, Tags: t.Map()}
 }
 
+var (
+	asServer = tlsutil.RolesOf(tlsutil.RoleServer)
+	asClient = tlsutil.RolesOf(tlsutil.RoleClient)
+	asRemote = tlsutil.RolesOf(tlsutil.RoleRemoteServer)
+)
+
 func TestDirectory(t *testing.T) {
 	server := func(dc string) members.Tags {
 		return members.Tags{Role: members.RoleServer, Datacenter: dc, RPCPort: 8300}
@@ -35,7 +41,7 @@ func TestDirectory(t *testing.T) {
 		member("me", "10.0.0.1", serf.StatusAlive, server("dc1")), member("s2", "10.0.0.2", serf.StatusLeaving, server("dc1")),
 		member("s3", "10.0.0.3", serf.StatusFailed, server("dc1")), member("c4", "10.0.0.4", serf.StatusAlive, client),
 		member("c5", "10.0.0.5", serf.StatusFailed, client), member("c11", "10.0.0.11", serf.StatusLeft, client), member("c12", "10.0.0.12", serf.StatusLeft, client),
-		// Agents behind NAT, or with a second address. Nobody takes the address that another one advertises.
+		// Agents behind NAT, or with a second address. An address has the roles of all members that use it.
 		member("c6", "10.0.0.6", serf.StatusAlive, from(client, "10.1.0.1")), member("c7", "10.0.0.7", serf.StatusAlive, from(client, "10.1.0.2")),
 		member("s8", "10.0.0.8", serf.StatusFailed, from(server("dc1"), "10.1.0.3")), member("s9", "10.0.0.9", serf.StatusAlive, from(server("dc1"), "10.1.0.1")),
 		member("c10", "10.0.0.10", serf.StatusAlive, from(client, "10.0.0.2")),
@@ -46,7 +52,7 @@ func TestDirectory(t *testing.T) {
 		member("s1.dc3", "10.3.0.1", serf.StatusAlive, server("dc3")), member("s2.dc3", "10.3.0.2", serf.StatusFailed, server("dc3")),
 		member("s1.dc4", "10.4.0.1", serf.StatusFailed, from(server("dc4"), "10.4.1.1")),
 	}
-	behindNAT := server("dc3") // it cannot take the address of a member of this datacenter
+	behindNAT := server("dc3") // one of its addresses is that of a gateway with a client agent
 	behindNAT.SetCallerAddrs([]netip.Addr{netip.MustParseAddr("10.3.1.1"), netip.MustParseAddr("10.0.0.4"), netip.MustParseAddr("2001:db8::1")})
 	wan[2].Tags = member("s1.dc3", "", 0, behindNAT).Tags
 	conns := rpc.NewPool(rpc.PoolConfig{})
@@ -56,7 +62,7 @@ func TestDirectory(t *testing.T) {
 	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", NodeID: "id-me", LAN: lan.lookup(), Remote: wan.Members, Router: router, Conns: conns, LeftAt: func(name string) time.Time {
 		return map[string]time.Time{"c11": time.Now(), "c12": time.Now().Add(-time.Hour)}[name]
 	}})
-	if d.Role(netip.MustParseAddr("10.0.0.1")) != tlsutil.RoleNone {
+	if d.Roles(netip.MustParseAddr("10.0.0.1")) != 0 {
 		t.Error("it knows a server before the first refresh")
 	}
 	d.Refresh()
@@ -73,23 +79,23 @@ func TestDirectory(t *testing.T) {
 		}
 	}
 	for ip, want := range map[string]struct {
-		name string
-		role tlsutil.Role
+		name  string
+		roles tlsutil.Roles
 	}{
-		"10.0.0.1": {"me", tlsutil.RoleServer}, "::ffff:10.0.0.2": {"s2", tlsutil.RoleServer}, "10.0.0.3": {"s3", tlsutil.RoleNone},
-		"10.0.0.4": {"c4", tlsutil.RoleClient}, "10.0.0.5": {"c5", tlsutil.RoleNone},
-		"10.3.0.1": {"s1.dc3", tlsutil.RoleRemoteServer}, "10.3.0.2": {"s2.dc3", tlsutil.RoleNone}, "10.0.0.99": {"", tlsutil.RoleNone},
-		"10.0.0.11": {"c11", tlsutil.RoleClient}, "10.0.0.12": {"c12", tlsutil.RoleNone}, // they have left, one of them long ago
+		"10.0.0.1": {"me", asServer}, "::ffff:10.0.0.2": {"s2", asServer | asClient}, "10.0.0.3": {"s3", 0},
+		"10.0.0.4": {"c4", asClient | asRemote}, "10.0.0.5": {"c5", 0},
+		"10.3.0.1": {"s1.dc3", asRemote}, "10.3.0.2": {"s2.dc3", 0}, "10.0.0.99": {"", 0},
+		"10.0.0.11": {"c11", asClient}, "10.0.0.12": {"c12", 0}, // they have left, one of them long ago
 
-		"10.1.0.1": {"s9", tlsutil.RoleServer}, "10.1.0.2": {"c7", tlsutil.RoleClient}, "10.1.0.3": {"", tlsutil.RoleNone},
-		"10.3.1.1": {"s1.dc3", tlsutil.RoleRemoteServer}, "2001:db8::1": {"s1.dc3", tlsutil.RoleRemoteServer}, "10.4.1.1": {"", tlsutil.RoleNone},
+		"10.1.0.1": {"s9", asServer | asClient}, "10.1.0.2": {"c7", asClient}, "10.1.0.3": {"", 0},
+		"10.3.1.1": {"s1.dc3", asRemote}, "2001:db8::1": {"s1.dc3", asRemote}, "10.4.1.1": {"", 0},
 	} {
 		addr := netip.MustParseAddr(ip)
-		if name, role := d.Name(addr), d.Role(addr); name != want.name || role != want.role {
-			t.Errorf("%s is %q, %s, want %q, %s", ip, name, role, want.name, want.role)
+		if name, roles := d.Name(addr), d.Roles(addr); name != want.name || roles != want.roles {
+			t.Errorf("%s is %q, %b, want %q, %b", ip, name, roles, want.name, want.roles)
 		}
 	}
-	if d.Role(netip.Addr{}) != tlsutil.RoleNone {
+	if d.Roles(netip.Addr{}) != 0 {
 		t.Error("no address has a role")
 	}
 }

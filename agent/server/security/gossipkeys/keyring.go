@@ -36,7 +36,7 @@ func (k *Manager) keyringMethod() call.Method {
 	m := call.Unary(k.calls, wire.MethodInternalKeyringOperation, call.Needs(mayUseKeyring), k.keyring)
 	m.Handle = call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
 		trusted := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
-		pool := k.sharedPool(peer)
+		pool := k.sharedPool(peer, req)
 		isConsulMember := !trusted && len(req.Proof) == 0 && isConsulWithKey(ctx, pool, peer)
 		if !trusted && !isConsulMember {
 			if err := k.authorizeKeyChange(peer, pool, req); err != nil {
@@ -74,9 +74,11 @@ var errNoProof = errors.New("the gossip keys were not changed: the requesting ag
 	"run the command on a server in this datacenter, or on an agent in its gossip pool")
 
 // sharedPool returns the pool that a peer shares with this server: the LAN pool for a client agent, the WAN pool for a
-// server of another datacenter. It may be nil.
-func (k *Manager) sharedPool(peer rpc.Peer) *gossip.Pool {
-	if peer.Classes()&wire.AllowRemoteServer != 0 {
+// server of another datacenter. If the peer's address belongs to both, its proof decides. The result may be nil.
+func (k *Manager) sharedPool(peer rpc.Peer, req *wire.KeyringRequest) *gossip.Pool {
+	mayBeRemote, mayBeClient := peer.Classes()&wire.AllowRemoteServer != 0, peer.Classes()&wire.AllowClient != 0
+	provesWAN := func() bool { return k.cfg.WAN != nil && k.cfg.WAN.Proves(req.Claim(), req.Proof) }
+	if mayBeRemote && (!mayBeClient || provesWAN()) {
 		return k.cfg.WAN
 	}
 	return k.cfg.LAN
