@@ -69,6 +69,8 @@ func run(args []string) error {
 		return serveFloor()
 	case "dnsfloor":
 		return serveDNSFloor()
+	case "dnsbursts":
+		return sendBursts(os.Stdout, args[len(args)-1])
 	case "peer":
 		return comparePeer(args[1:])
 	case "soak":

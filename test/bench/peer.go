@@ -35,6 +35,7 @@ func peerRows(keys int) []peerRow {
 		{"members", "`/v1/agent/members` at the client agent", "µs", 0.5},
 		{"health", fmt.Sprintf("health of %d instances through the client agent", healthInstances), "µs", 0.5},
 		{"dns", "DNS at the client agent: A, SRV, node, unknown name", "µs", 0.5},
+		{burstRow, fmt.Sprintf("DNS from another host, in bursts of %d questions", burstSize), "µs", 0.25},
 		{"register", "registration of a service with a check at the client agent", "µs", 0.5},
 		{"register" + latencySuffix, "latency of that registration", "ms", 1},
 		{"txn", fmt.Sprintf("transaction that writes %d of %s keys", keysPerTxn, withCommas(keys)), "µs", 0.5},
@@ -138,6 +139,9 @@ func (c *comparison) measureBusy() error {
 	if err := c.measureRequests(); err != nil {
 		return err
 	}
+	if err := c.measureBursts(); err != nil {
+		return err
+	}
 	return c.measureKeys()
 }
 
@@ -168,6 +172,10 @@ func parseComparison(args []string) (c *comparison, agentFlags []string, err err
 		if !slices.Contains(names, name) {
 			return nil, nil, fmt.Errorf("there is no row %q: name some of %s, after the flags", name, strings.Join(names, ", "))
 		}
+	}
+	if len(c.selected) == 0 && os.Geteuid() != 0 {
+		progress("leaving out the row %s, which needs root", burstRow)
+		c.selected = slices.DeleteFunc(names, func(name string) bool { return name == burstRow })
 	}
 	if *hcl != "" {
 		agentFlags = []string{"-hcl", *hcl}
