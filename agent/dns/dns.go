@@ -46,6 +46,7 @@
 package dns
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -59,12 +60,13 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/miekg/dns"
 
+	"lictor/internal/connlimit"
 	"lictor/internal/limit"
 	"lictor/rpc/flight"
 	"lictor/rpc/memory"
 )
 
-// Config describes a Server. AltDomain, TranslateWAN, IsMember, Limits and Log are optional.
+// Config describes a Server. Source, Datacenter, Node, Domain and Settings are required.
 type Config struct {
 	Source       Source
 	Datacenter   string // of this agent
@@ -77,9 +79,12 @@ type Config struct {
 	Listening []netip.AddrPort
 	// IsMember reports whether an agent of the cluster has the address. It must not block.
 	IsMember func(netip.Addr) bool
-	Limits   limit.Reporter
-	Log      hclog.Logger
-	Settings Settings
+	Conns    *connlimit.Conns // the agent's count of connections
+	// RecursorFiles is how many files the questions to recursors may open. 0 means maxRecursions, which is never exceeded.
+	RecursorFiles int
+	Limits        limit.Reporter
+	Log           hclog.Logger
+	Settings      Settings
 }
 
 // Settings are the options that Reload can change: dns_config and the recursors. Package config fills the fields by their
@@ -152,6 +157,7 @@ func New(cfg Config) (*Server, error) {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
+	cfg.Conns = cmp.Or(cfg.Conns, connlimit.NewConns(connlimit.NoLimit, nil))
 	s := &Server{
 		cfg: cfg, log: newLimitedLog(cfg.Log), now: time.Now, limits: newLimits(), cookies: newCookies(), cache: newCache(),
 		site:     site{isMember: cfg.IsMember, interfaceAddrs: net.InterfaceAddrs},
@@ -159,6 +165,10 @@ func New(cfg Config) (*Server, error) {
 	}
 	// DNS has a budget of its own, so that a flood of packets, which needs no token, cannot hold up requests to the API.
 	s.waiting = waitingRoom{budget: int(memory.ForRequests() / 2), refused: s.reportFull, queues: map[destination]*queue{}}
+	s.waiting.turns = [destinationKinds]int{
+		toServers: maxLookups, toPreparedQuery: maxLookups, toCatalogScan: maxScans,
+		toRecursors: min(cmp.Or(cfg.RecursorFiles, maxRecursions), maxRecursions),
+	}
 	for i, d := range []string{cfg.Domain, cfg.AltDomain} {
 		if d == "" && i > 0 {
 			continue

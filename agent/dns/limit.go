@@ -9,7 +9,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/time/rate"
 
-	"lictor/internal/connlimit"
 	"lictor/rpc/wire/redact"
 )
 
@@ -21,7 +20,6 @@ const (
 	ownersTimeout = 2 * time.Second // the same for a reverse lookup with recursors, which need the rest of the client's five seconds
 	chaseTimeout  = time.Second     // for the addresses of SRV targets; an answer without them is still valid
 
-	maxConns     = 1024            // TCP connections from other machines; the same number from this machine
 	idleTimeout  = 8 * time.Second // until the next question has arrived completely
 	writeTimeout = 4 * time.Second // until the client has accepted an answer
 
@@ -77,22 +75,14 @@ func (b *buckets) takeTokens(addr netip.Addr, n float64) bool {
 	return true
 }
 
-// limits enforces the limits on answer bytes and TCP connections.
+// limits enforces the budgets against amplification.
 type limits struct {
 	excess    *buckets      // excess bytes of answers, by network: see freeFactor
 	allExcess *rate.Limiter // excess bytes of all networks together
-
-	mu sync.Mutex // guards the fields below
-	// TCP connections from this machine and from other machines. Within each network, the connection that has been idle
-	// longest comes first.
-	local, others connlimit.Set[*conn]
 }
 
 func newLimits() *limits {
-	return &limits{
-
-		excess: newBuckets(excessRate, excessBurst), allExcess: rate.NewLimiter(allExcessRate, allExcessBurst),
-	}
+	return &limits{excess: newBuckets(excessRate, excessBurst), allExcess: rate.NewLimiter(allExcessRate, allExcessBurst)}
 }
 
 // allowExcess counts the excess bytes of an answer to an address that may be forged, and reports whether the answer may be sent.
@@ -108,42 +98,6 @@ func victimNetwork(addr netip.Addr) netip.Addr {
 		bits = 24
 	}
 	return netip.PrefixFrom(addr.WithZone(""), bits).Masked().Addr()
-}
-
-// connsLocked returns the set to which a connection belongs.
-func (l *limits) connsLocked(c *conn) *connlimit.Set[*conn] {
-	if c.from.Addr().IsLoopback() {
-		return &l.local
-	}
-	return &l.others
-}
-
-// admit adds a connection. If there are too many, it closes the longest idle connection of the network that has the
-// most connections, and returns true.
-func (l *limits) admit(c *conn) (closedAnother bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	conns := l.connsLocked(c)
-	closedAnother = conns.Len() >= maxConns
-	if closedAnother {
-		conns.Evict().Close()
-	}
-	conns.Add(connlimit.Network(c.from.Addr()), c)
-	return closedAnother
-}
-
-// markUsed records that a connection is used now.
-func (l *limits) markUsed(c *conn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.connsLocked(c).Renew(c)
-}
-
-// remove removes a connection that has ended.
-func (l *limits) remove(c *conn) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.connsLocked(c).Remove(c)
 }
 
 // limitedLog rate-limits the warnings that clients can cause. It logs each message at most once in logEvery, with the

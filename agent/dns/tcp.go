@@ -19,6 +19,8 @@ import (
 type conn struct {
 	net.Conn
 	from netip.AddrPort
+	// slot is never marked as busy: anyone can ask questions that hang, and could then take the slots of the agent's other ports.
+	slot *connlimit.Slot
 
 	mu sync.Mutex // held while an answer is written
 }
@@ -63,11 +65,14 @@ func (s *Server) serveTCP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 			return fmt.Errorf("dns: accept: %w", err)
 		}
 		c := newConn(accepted)
-		if closedAnother := s.limits.admit(c); closedAnother {
-			s.log.warnLimited("too many TCP connections, closing the one that was idle for longest", "peer", c.from.Addr())
+		if c.slot, err = s.cfg.Conns.Admit(c.from.Addr(), func() { c.Close() }); err != nil {
+			s.cfg.Limits.Failed(err)
+			s.log.warnLimited("refusing a TCP connection", "peer", c.from.Addr(), "error", err)
+			c.Close()
+			continue
 		}
 		tasks.Go(func() {
-			defer s.limits.remove(c)
+			defer c.slot.Release()
 			defer c.Close()
 			stop := context.AfterFunc(ctx, func() { c.Close() })
 			defer stop()
@@ -106,7 +111,7 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishCtx context.Conte
 		if err := c.readFull(readBuf[:n], finishCtx); err != nil {
 			return
 		}
-		s.limits.markUsed(c)
+		c.slot.MarkIdle()
 		q, answer := s.parse(readBuf[:n], c.from, viaTCP, s.now(), nil)
 		if q != nil {
 			// Try to answer without waiting. If that is not possible, a new goroutine answers with waiting.
@@ -137,7 +142,7 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishCtx context.Conte
 func (s *Server) send(c *conn, answer []byte) (ok bool) {
 	if p := s.waiting.enter(destination{kind: toClient, client: c}, placeBytes+cap(answer), func() { c.Close() }); p != nil {
 		defer p.leave()
-		s.limits.markUsed(c)
+		c.slot.MarkIdle()
 		ok = c.write(answer) == nil
 	}
 	if !ok {

@@ -15,6 +15,9 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 )
 
 var thisMachine = netip.MustParseAddr("127.0.0.1")
@@ -90,21 +93,14 @@ func TestTCPAnswersOutOfOrder(t *testing.T) {
 	}
 }
 
-// If there are too many connections, the one that was idle for longest is closed. The time is fake:
-// on a busy machine, opening so many takes longer than a connection may be idle.
+// If there are too many connections, the one that was idle for longest is closed.
 func TestIdleConnectionsMakeRoom(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		dialed := make(inProcess)
-		l := &Listener{tcp: dialed}
-		l.finishCtx, l.finish = context.WithCancel(t.Context())
+		const maxConns = 20
 		s := newServer(t, filled(true))
-		var tasks sync.WaitGroup
-		tasks.Go(func() {
-			if err := s.serveTCP(t.Context(), l, &tasks); err != nil {
-				t.Error(err)
-			}
-		})
+		s.cfg.Conns = connlimit.NewConns(maxConns, nil)
+		dialed := serveInProcess(t, s)
 		ask := func(c *dns.Conn) error {
 			if err := c.WriteMsg(question("web.service.consul.", dns.TypeA)); err != nil {
 				return err
@@ -132,9 +128,6 @@ func TestIdleConnectionsMakeRoom(t *testing.T) {
 		if err := ask(open[1]); err != nil {
 			t.Errorf("another: %v", err)
 		}
-		l.finish()
-		close(dialed)
-		tasks.Wait()
 	})
 }
 
@@ -142,8 +135,12 @@ func TestIdleConnectionsMakeRoom(t *testing.T) {
 type inProcess chan net.Conn
 
 func (l inProcess) dial() *dns.Conn {
+	return l.dialFrom(thisMachine)
+}
+
+func (l inProcess) dialFrom(addr netip.Addr) *dns.Conn {
 	near, far := net.Pipe()
-	l <- pipe{far, thisMachine}
+	l <- pipe{far, addr}
 	return &dns.Conn{Conn: near}
 }
 
@@ -157,36 +154,35 @@ func (l inProcess) Accept() (net.Conn, error) {
 func (l inProcess) Close() error   { return nil }
 func (l inProcess) Addr() net.Addr { return &net.TCPAddr{} }
 
-// If there are too many connections, only networks with the most of them lose some.
-// Connections from other machines do not affect those from this machine.
-func TestConnectionsAreBounded(t *testing.T) {
+// Every caller may have all connections that the agent has room for. A further one is refused only if the other ports have no idle one.
+func TestEveryCallerMayUseAllConnections(t *testing.T) {
 	t.Parallel()
-	v4 := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{198, 51, 100, byte(i % 9)}) }
-	v6 := func(i int) netip.Addr {
-		return netip.AddrFrom16([16]byte{0: 0x20, 1: 1, 14: byte(i >> 8), 15: byte(i)})
-	}
-	l := newLimits()
-	come := func(addr netip.Addr) *conn {
-		near, far := net.Pipe()
-		t.Cleanup(func() { near.Close(); far.Close() })
-		c := newConn(pipe{near, addr})
-		l.admit(c)
-		return c
-	}
-	own, other := come(thisMachine), come(netip.MustParseAddrPort(stranger).Addr())
-	var last *conn
-	for i := range 2 * maxConns {
-		come(v4(i))
-		last = come(v6(i))
-	}
-	if l.others.Len() != maxConns || l.local.Len() != 1 {
-		t.Errorf("%d connections of others, and %d of this machine", l.others.Len(), l.local.Len())
-	}
-	for what, c := range map[string]*conn{"this machine's": own, "the only one of its network": other, "the last one": last} {
-		if !l.connsLocked(c).Remove(c) {
-			t.Errorf("%s was closed", what)
+	const room = 30
+	forEachCaller(t, func() *catalog { return filled(true) }, func(t *testing.T, s *Server, from string, _ bool) {
+		s.cfg.Conns = connlimit.NewConns(room, nil)
+		reports := countReports(s, limit.Connections)
+		l, addr := serveInProcess(t, s), netip.MustParseAddrPort(from).Addr()
+		isServed := func(c *dns.Conn) bool {
+			c.WriteMsg(question("web.service.consul.", dns.TypeA))
+			m, err := c.ReadMsg()
+			return err == nil && len(m.Answer) == 1
 		}
-	}
+		var open []*dns.Conn
+		for range room {
+			open = append(open, l.dialFrom(addr))
+		}
+		for i, c := range open {
+			if !isServed(c) {
+				t.Fatalf("connection %d is not served", i)
+			}
+		}
+		for range room {
+			s.cfg.Conns.AdmitMember(addr)
+		}
+		if isServed(open[0]) || isServed(l.dialFrom(addr)) || reports.Load() != 1 {
+			t.Errorf("the agent is full of members, and has reported %d refusals", reports.Load())
+		}
+	})
 }
 
 // pipe is a connection that claims to come from any address.

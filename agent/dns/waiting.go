@@ -31,6 +31,7 @@ const (
 	toCatalogScan                   // see askOwners
 	toRecursors
 	toClient // a TCP client that has yet to accept an answer
+	destinationKinds
 )
 
 // How many calls a destination gets at the same time.
@@ -40,16 +41,9 @@ const (
 	maxRecursions = 1024 // each needs a socket
 )
 
-// destinationKinds has the name of each kind for messages, and its number of calls at the same time.
-var destinationKinds = [...]struct {
-	name  string
-	turns int
-}{
-	toServers:       {"servers", maxLookups},
-	toPreparedQuery: {"a prepared query", maxLookups},
-	toCatalogScan:   {"a search of the catalog", maxScans},
-	toRecursors:     {"recursors", maxRecursions},
-	toClient:        {"a TCP client", 0},
+var destinationNames = [destinationKinds]string{
+	toServers: "servers", toPreparedQuery: "a prepared query", toCatalogScan: "a search of the catalog", toRecursors: "recursors",
+	toClient: "a TCP client",
 }
 
 // placeBytes is the memory of a place apart from its message: a goroutine, its contexts, and a call.
@@ -57,7 +51,8 @@ const placeBytes = 32 << 10
 
 // waitingRoom has the places of all questions that wait. It is safe for concurrent use.
 type waitingRoom struct {
-	budget  int // in bytes
+	budget  int                   // in bytes
+	turns   [destinationKinds]int // how many calls a destination gets at the same time
 	refused func(destination)
 
 	mu     sync.Mutex // guards the fields below, and those of places and queues that say so
@@ -144,7 +139,7 @@ func (w *waitingRoom) addLocked(to destination, bytes int, stop func()) *place {
 
 func (p *place) joinQueueLocked(to destination) {
 	if p.queue = p.room.queues[to]; p.queue == nil {
-		p.queue = &queue{to: to, turns: make(chan struct{}, destinationKinds[to.kind].turns)}
+		p.queue = &queue{to: to, turns: make(chan struct{}, p.room.turns[to.kind])}
 		p.room.queues[to] = p.queue
 	}
 	p.queue.bytes += p.bytes
@@ -238,5 +233,5 @@ func (q *query) waitingBytes() int {
 func (s *Server) reportFull(to destination) {
 	s.cfg.Limits.Refused(limit.DNSPending, nil)
 	s.log.warnLimited("too many questions wait, giving up on some", "limit", limit.DNSPending,
-		"waiting_for", destinationKinds[to.kind].name, "datacenter", cmp.Or(to.dc, s.cfg.Datacenter))
+		"waiting_for", destinationNames[to.kind], "datacenter", cmp.Or(to.dc, s.cfg.Datacenter))
 }

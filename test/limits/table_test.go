@@ -267,11 +267,6 @@ var table = []subject{
 			testedBy: []string{"agent/dns/guard_test.go:TestNetworkBudget", "agent/dns/site_test.go:TestOnlyPublicAddressesHaveABudget"},
 		},
 		{
-			name: "TCP connections", limit: "%s", above: "the address with the most connections loses one",
-			figures:  []figure{count("agent/dns.maxConns")},
-			testedBy: []string{"agent/dns/tcp_test.go:TestConnectionsAreBounded"},
-		},
-		{
 			name: "pending queries, `dns_pending_queries`", limit: "an eighth of the [memory](#memory), from 32 to 512 MiB, at about %s each",
 			above:    "SERVFAIL for the oldest query, or for the new one if its destination has a quarter of that memory",
 			figures:  []figure{size("agent/dns.placeBytes")},
@@ -279,10 +274,10 @@ var table = []subject{
 		},
 		{
 			name:     "calls at once, `dns_pending_queries`",
-			limit:    "%s for each datacenter or prepared query, %s for the recursors, %s reverse lookups at Consul servers",
+			limit:    "%s for each datacenter or prepared query, %s for the recursors (fewer below 20,000 open files), %s reverse lookups at Consul servers",
 			above:    "queries wait their turn, and get SERVFAIL if it does not come",
 			figures:  []figure{count("agent/dns.maxLookups"), count("agent/dns.maxRecursions"), count("agent/dns.maxScans")},
-			testedBy: []string{"agent/dns/waiting_test.go:TestEveryCallerMaySendABurst"},
+			testedBy: []string{"agent/dns/waiting_test.go:TestEveryCallerMaySendABurst", "agent/dns/upstream_test.go:TestRecursorFiles"},
 		},
 		{
 			name: "looking up the host names in an SRV answer, `dns_srv_target_time`", limit: "%s s", above: "their addresses are omitted",

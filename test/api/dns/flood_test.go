@@ -78,7 +78,7 @@ func TestFloods(t *testing.T) {
 		{"UDP with invented datacenters", "udp", 4, 25_000, named("s.service.dc#.consul.")},
 		{"UDP with many options", "udp", 4, 5000, withOptions},
 		{"UDP with host names", "udp", 4, 2500, named("hosts.service.consul.")},
-		{"TCP", "tcp", 2000, 50, hanging},
+		{"TCP", "tcp", 4000, 25, hanging},
 		{"TCP with large answers", "tcp", 500, 50, named("big.service.consul.", "hosts.service.consul.")},
 	} {
 		t.Run(f.name, func(t *testing.T) {
@@ -99,6 +99,10 @@ func TestFloods(t *testing.T) {
 					}
 					return err
 				})
+			}
+			const conns, recursors, others = (memory - program) / 4 / (64 << 10), 1024, 100
+			if n := p.files(t); n > conns+recursors+others {
+				t.Errorf("the agent has %d open files", n)
 			}
 			time.Sleep(4 * time.Second) // real time: the senders keep their connections for as long as a question may wait
 			peak := harness.PeakMemory(t, client)

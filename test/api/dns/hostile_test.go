@@ -298,7 +298,7 @@ func connections(t *testing.T, p *place) {
 }
 
 // slowClients: connections that are opened and not used, used very slowly, or not
-// read from are bounded for one address, do not keep out another, and end.
+// read from do not keep out another address, and end.
 func slowClients(t *testing.T, p *place) {
 	base := p.files(t)
 	dial := func(from string) (net.Conn, error) {
@@ -306,7 +306,7 @@ func slowClients(t *testing.T, p *place) {
 		return d.Dial("tcp", p.agent.Addr(dnsPort))
 	}
 	slow, other := p.cluster.IP(120), p.cluster.IP(121)
-	const many, places = 1300, 1024 // places are those for connections from this machine
+	const many = 1300
 	var conns []net.Conn
 	defer func() {
 		for _, c := range conns {
@@ -343,12 +343,6 @@ func slowClients(t *testing.T, p *place) {
 	harness.Must(t, co.WriteMsg(question("svcip.service.consul.", dns.TypeA)))
 	if r, err := co.ReadMsg(); err != nil || len(r.Answer) != 1 {
 		t.Errorf("another address: %v, %v", r, err)
-	}
-	// Connections are accepted in the order in which they come, so all have been by now.
-	held := p.files(t) - base
-	t.Logf("%d connections from one address: %d are held", many, held)
-	if held > places+10 {
-		t.Errorf("%d of %d connections are held", held, many)
 	}
 	if r := p.over(t, "udp", question("svcip.service.consul.", dns.TypeA)); len(r.Answer) != 1 {
 		t.Errorf("%s", r)
