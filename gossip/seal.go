@@ -7,10 +7,11 @@ import (
 	"crypto/hmac"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/hashicorp/memberlist"
+
+	"lictor/internal/limit"
 )
 
 // This file is memberlist's encryption, in its format: a packet is
@@ -83,7 +84,7 @@ func (k *keys) withKey(key []byte) (*keys, error) {
 		return k, err
 	}
 	if len(k.raw) >= maxKeys {
-		return k, fmt.Errorf("the keyring has %d keys already: remove those that are not used", len(k.raw))
+		return k, limit.GossipKeys.Errorf("the keyring has %d keys already: remove those that are not used", len(k.raw))
 	}
 	return newKeys(append(slices.Clone(k.raw), key)...), nil
 }

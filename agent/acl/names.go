@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"strings"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -43,7 +44,7 @@ func checkName(name string, maxLength int, pattern *regexp.Regexp, patternInWord
 	case name == "":
 		return errors.New("no Name is set")
 	case len(name) > maxLength:
-		return fmt.Errorf("the name %s is longer than %d characters", quoteShort(name), maxLength)
+		return limit.NameLength.Errorf("the name %s is longer than %d characters", quoteShort(name), maxLength)
 	case !pattern.MatchString(name):
 		return fmt.Errorf("the name %s is not valid: a name has only %s", quoteShort(name), patternInWords)
 	}

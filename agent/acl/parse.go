@@ -9,6 +9,7 @@ import (
 	hclparser "github.com/hashicorp/hcl/hcl/parser"
 	"github.com/hashicorp/hcl/hcl/token"
 
+	"lictor/internal/limit"
 	"lictor/internal/spelling"
 )
 
@@ -42,7 +43,7 @@ func ParseLegacy(text string) ([]Rule, error) {
 func parse(text string, read func(string) ([]entry, error), p policyParser) ([]Rule, error) {
 	entries, err := readSafely(read, text)
 	if err != nil {
-		return nil, syntaxError(err)
+		return nil, limit.Of(err).Mark(syntaxError(err))
 	}
 	for _, e := range entries {
 		if err := p.resource(e); err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/hcl/hcl/token"
 	jsonparser "github.com/hashicorp/hcl/json/parser"
 
+	"lictor/internal/limit"
 	"lictor/internal/textfile"
 	"lictor/rpc/wire/parselimit"
 )
@@ -51,7 +52,7 @@ const (
 // readNew reads the text of a new policy. The entries have positions, also in JSON.
 func readNew(text string) ([]entry, error) {
 	if len(text) > maxSize {
-		return nil, fmt.Errorf("the text has %d bytes, and at most %d are permitted", len(text), maxSize)
+		return nil, limit.PolicySize.Errorf("the text has %d bytes, and at most %d are permitted", len(text), maxSize)
 	}
 	if textfile.IsJSON([]byte(text)) {
 		return readJSON(text)

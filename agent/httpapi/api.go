@@ -331,19 +331,9 @@ func (e statusError) Error() string { return e.text }
 // Is reports whether the text of e contains target, if target is a wire.Error. Errors of the servers cross the wire as text.
 func (e statusError) Is(target error) bool { return wire.Error(e.text).Is(target) }
 
-// failure returns an error that is answered with the HTTP status code.
+// failure returns an error that is answered with the HTTP status code. If a limit has caused one of args, the result says so too.
 func failure(code int, format string, args ...any) error {
-	return statusError{code, fmt.Sprintf(format, args...)}
-}
-
-// withStatus returns an error with the text of err that is answered with the HTTP status code. If a limit has caused err, the result
-// says so too.
-func withStatus(code int, err error) error {
-	status := statusError{code, err.Error()}
-	if name := limit.Of(err); name != "" {
-		return name.Mark(status)
-	}
-	return status
+	return limit.Among(args).Mark(statusError{code, fmt.Sprintf(format, args...)})
 }
 
 // statusOf returns the status of the answer for an error.

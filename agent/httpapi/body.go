@@ -15,7 +15,6 @@ import (
 	"lictor/agent/config/decode"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/script"
-	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/parselimit"
 )
@@ -34,10 +33,8 @@ func tooLarge(n int64, row *compiledRoute) error {
 		text += "(" + strconv.FormatInt(n, 10) + " bytes)"
 	}
 	text += " too large, max size: " + strconv.FormatInt(cmp.Or(row.limitAfterCut, row.limit), 10) + " bytes."
-	if row.setting != "" {
-		text += " See " + row.setting + " in this agent's configuration."
-	}
-	return limit.BodySize.Mark(statusError{http.StatusRequestEntityTooLarge, text})
+	text += " See limits." + string(row.setting) + " in this agent's configuration."
+	return row.setting.Mark(statusError{http.StatusRequestEntityTooLarge, text})
 }
 
 // unprivilegedBodyBytes is how much of a body is read for any caller. The rest is read only if the token has some write permission,

@@ -244,7 +244,7 @@ func rpcError(err error) error {
 		{wire.ErrTooLarge, http.StatusRequestEntityTooLarge},
 	} {
 		if errors.Is(err, row.kind) {
-			return withStatus(row.code, err)
+			return failure(row.code, "%s", err)
 		}
 	}
 	return err

@@ -4,13 +4,14 @@ import (
 	"errors"
 	"net/http"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )
 
-var errFilterLength = failure(http.StatusBadRequest,
+var errFilterLength = limit.Filter.Mark(failure(http.StatusBadRequest,
 	"The filter is too long: at most %d bytes are read. A regular expression (matches) may be shorter than many comparisons",
-	filter.MaxLength)
+	filter.MaxLength))
 
 // filterText returns the expression in ?filter, or an error if it is too long or nested too deeply. Such an expression never
 // reaches a server, so this also protects servers of Consul.

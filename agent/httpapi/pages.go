@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"lictor/agent/services/checks"
+	"lictor/internal/limit"
 	"lictor/rpc"
 )
 
@@ -42,7 +43,7 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 		r.Body = http.NoBody
 	}
 	// The largest form has the value of a KV entry.
-	row := &compiledRoute{route: route{path: formPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: "limits.kv_max_value_size"}
+	row := &compiledRoute{route: route{path: formPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: limit.ValueSize}
 	req := &request{Request: r, credential: a.pageCredential(r), row: row, memory: a.newRequestMemory()}
 	req.memory.body.Use = rpc.ForForm
 	defer req.memory.release()

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
@@ -15,6 +14,7 @@ import (
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/httpapi/reads"
 	"lictor/agent/telemetry/audit"
+	"lictor/internal/limit"
 )
 
 // request is an HTTP request with its parsed query parameters.
@@ -48,7 +48,7 @@ type param struct{ name, value string }
 // maxParams is the maximum number of parameters in a request.
 const maxParams = 256
 
-var errManyParams = fmt.Errorf("more than %d parameters; send several requests", maxParams)
+var errManyParams = limit.URLParameters.Errorf("more than %d parameters; send several requests", maxParams)
 
 // parseParams parses a query string. Unlike net/url, it returns an error if any parameter
 // is invalid, and does not skip it.

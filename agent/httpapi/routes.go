@@ -6,6 +6,7 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -266,10 +267,10 @@ func (a *API) table() []route {
 // compiledRoute is a route with the settings that follow from it.
 type compiledRoute struct {
 	route
-	allow   []string // value of the Allow header
-	limit   int64    // maximum size of a body in bytes; negative for no limit
-	setting string   // configuration key that changes limit
-	stream  bool     // the answer is an endless stream
+	allow   []string   // value of the Allow header
+	limit   int64      // maximum size of a body in bytes; negative for no limit
+	setting limit.Name // its name, which is also its key in the block "limits" of the configuration
+	stream  bool       // the answer is an endless stream
 
 	// limitAfterCut is set for routes whose body may have the outputs of checks, and is 0 for all others. Such a body may be as
 	// large as limit when it arrives, and must fit into limitAfterCut after cutOutputs has shortened the outputs.
@@ -280,13 +281,13 @@ type compiledRoute struct {
 
 func (a *API) compile(r route) *compiledRoute {
 	c := &compiledRoute{
-		route: r, allow: []string{allow(r)}, limit: a.cfg.MaxBodyBytes, setting: "limits.http_max_request_body_size", metricLabels: r.labels(),
+		route: r, allow: []string{allow(r)}, limit: a.cfg.MaxBodyBytes, setting: limit.BodySize, metricLabels: r.labels(),
 	}
 	switch r.path {
 	case kvPath:
-		c.limit, c.setting = a.cfg.Data.KVMaxValueSize, "limits.kv_max_value_size"
+		c.limit, c.setting = a.cfg.Data.KVMaxValueSize, limit.ValueSize
 	case txnPath:
-		c.limit, c.setting = a.cfg.Data.TxnMaxReqLen, "limits.txn_max_req_len"
+		c.limit, c.setting = a.cfg.Data.TxnMaxReqLen, limit.TxnSize
 	case snapshotPath:
 		c.limit = -1 // the body is forwarded and not kept
 	case monitorPath, metricsStreamPath:

@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/httpapi/listener"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/redact"
 )
@@ -47,6 +48,7 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 	}
 	if a.cfg.Audit != nil {
 		if err := a.beginAudit(w, r); err != nil {
+			a.cfg.OnLimit.Refused(limit.AuditLog, nil)
 			writeError(w, err)
 			return
 		}
@@ -241,7 +243,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 		if beginsWait := req.isRead() && !req.resumed.WasParked(); beginsWait {
 			done, err := listener.AdmitWait(w, r)
 			if err != nil {
-				return withStatus(http.StatusTooManyRequests, err)
+				return failure(http.StatusTooManyRequests, "%s", err)
 			}
 			defer done()
 		}

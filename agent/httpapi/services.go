@@ -148,7 +148,7 @@ func writeRegistryResult(w http.ResponseWriter, err error) error {
 		writeText(w, http.StatusOK, err.Error())
 		return nil
 	case errors.Is(err, registry.ErrInvalid):
-		return statusError{http.StatusBadRequest, err.Error()}
+		return failure(http.StatusBadRequest, "%s", err)
 	case errors.Is(err, registry.ErrUnknownService), errors.Is(err, registry.ErrUnknownCheck):
 		return statusError{http.StatusNotFound, err.Error()}
 	}

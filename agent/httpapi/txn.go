@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"lictor/agent/config/decode"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -97,8 +98,8 @@ func parseTxn(b []byte, maxValue int64) (ops []*wire.TxnOp, readOnly bool, err e
 	}
 	for _, op := range ops {
 		if op.KV != nil && int64(len(op.KV.DirEnt.Value)) > maxValue {
-			return nil, false, failure(http.StatusRequestEntityTooLarge, "Value for key %.200q is too large (%d > %d bytes)",
-				op.KV.DirEnt.Key, len(op.KV.DirEnt.Value), maxValue)
+			return nil, false, limit.ValueSize.Mark(failure(http.StatusRequestEntityTooLarge, "Value for key %.200q is too large (%d > %d bytes)",
+				op.KV.DirEnt.Key, len(op.KV.DirEnt.Value), maxValue))
 		}
 	}
 	return ops, !slices.ContainsFunc(ops, txnOpWrites), nil
@@ -133,7 +134,7 @@ func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
 		return nil, failure(http.StatusBadRequest, "Failed to parse body: it must be a list of operations")
 	}
 	if len(list) > maxTxnOps {
-		return nil, failure(http.StatusRequestEntityTooLarge, "Transaction contains too many operations (%d > %d)", len(list), maxTxnOps)
+		return nil, limit.TxnOperations.Mark(failure(http.StatusRequestEntityTooLarge, "Transaction contains too many operations (%d > %d)", len(list), maxTxnOps))
 	}
 	for i, v := range list {
 		var body txnBody

@@ -105,9 +105,11 @@ func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
 	}
 	return Config{
 		AgentParts: a, Datacenter: s.Datacenter, RaftLog: raftLog,
-		Leader:    a.leaderConfig(s, securitySettings.Authority),
-		Snapshots: snapshots.Config{Node: s.Node, DataDir: s.DataDir, HoldTimeout: s.RPCHoldTimeout, Dial: a.snapshotDialer(s.Datacenter)},
-		Backup:    s.Reloadable.Backup,
+		Leader: a.leaderConfig(s, securitySettings.Authority),
+		Snapshots: snapshots.Config{
+			Node: s.Node, DataDir: s.DataDir, HoldTimeout: s.RPCHoldTimeout, Dial: a.snapshotDialer(s.Datacenter), OnLimit: a.OnLimit,
+		},
+		Backup: s.Reloadable.Backup,
 		Port: rpc.ServerConfig{
 			Limits: rpcLimits(s.Reloadable.Port), Log: a.Log.Named("rpc"),
 			AddrRoles: a.Directory.Roles, NameOf: a.Directory.Name, Gossip: a.Areas.Accept,

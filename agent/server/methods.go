@@ -72,7 +72,7 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 	m, log := &Methods{cfg: cfg, raft: raft}, cfg.Log.Named("server")
 	server := call.Server{
 		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft,
-		State: raft.State, Lookup: cfg.Lookup, Log: log,
+		State: raft.State, Lookup: cfg.Lookup, Log: log, OnLimit: cfg.Port.OnLimit,
 	}
 	control := access.Config{Server: server, Settings: cfg.ACL}
 	if cfg.LAN != nil {
@@ -85,7 +85,7 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 	common := call.Config{
 		Server: server, AllServers: m.allServers, HasCertificate: m.hasServerCertificate,
 		ListKeys: cfg.ACL.ListKeys, Report: cfg.ACL.Report, CallRemote: m.Access.CallRemote, Refuse: m.checkDiskSpace,
-		FSM: raft.FSM, ReplayTxn: data.ReplayTxn, OnLimit: cfg.OnRequestLimit,
+		FSM: raft.FSM, ReplayTxn: data.ReplayTxn, OnRequestLimit: cfg.OnRequestLimit,
 		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
 	}
 	if cfg.ACL.Enabled {

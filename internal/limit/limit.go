@@ -19,10 +19,10 @@ type Name string
 // agent that refuses reports the refusal.
 func (n Name) Errorf(format string, args ...any) error { return n.Mark(fmt.Errorf(format, args...)) }
 
-// Mark returns err as a refusal by this limit, with the same text. It returns nil if err is nil.
+// Mark returns err as a refusal by this limit, with the same text. It returns err unchanged if that is nil, or if n is "".
 func (n Name) Mark(err error) error {
-	if err == nil {
-		return nil
+	if err == nil || n == "" {
+		return err
 	}
 	return refusal{n, err}
 }
@@ -38,6 +38,16 @@ func (r refusal) Unwrap() error { return r.error }
 func Of(err error) Name {
 	r, _ := errors.AsType[refusal](err)
 	return r.name
+}
+
+// Among is Of for the arguments of a format. It is for errors that quote their cause, and do not wrap it.
+func Among(args []any) Name {
+	for _, arg := range args {
+		if err, _ := arg.(error); Of(err) != "" {
+			return Of(err)
+		}
+	}
+	return ""
 }
 
 // Reporter tells an agent's health about refusals. cause may be nil, and must contain no secret. A Reporter is called from any

@@ -29,11 +29,40 @@ var (
 var (
 	RPCPendingConns = onRequest("rpc_pending_connections")
 
-	BodySize = onRequest("http_max_request_body_size")
-	CallSize = onRequest("rpc_request_size")
-	Nesting  = onRequest("nesting")
+	HeaderSize    = onRequest("max_header_bytes")
+	URLParameters = onRequest("url_parameters")
+	BodySize      = onRequest("http_max_request_body_size")
+	CallSize      = onRequest("rpc_request_size")
+	ResponseSize  = onRequest("max_response_size")
+
+	ValueSize     = onRequest("kv_max_value_size")
+	TxnSize       = onRequest("txn_max_req_len")
+	TxnOperations = onRequest("txn_operations")
+	SessionTTL    = onRequest("session_ttl")
+	NameLength    = onRequest("name_length")
+	Metadata      = onRequest("metadata")
+	UserEvent     = onRequest("user_event")
+	PreparedQuery = onRequest("prepared_query")
+
+	Filter  = onRequest("filter")
+	Regexps = onRequest("regexps")
+	Nesting = onRequest("nesting")
+
+	PolicySize    = onRequest("policy_size")
+	LoginSize     = onRequest("login_size")
+	JoinTokens    = onRequest("join_tokens")
+	GossipKeys    = onRequest("gossip_keys")
+	AreaAddresses = onRequest("area_addresses")
+	SnapshotSaves = onRequest("snapshot_saves")
+	RestoreSize   = onRequest("restore_size")
 
 	DNSChain      = onRequest("dns_cname_chain")
 	DNSRecords    = onRequest("dns_records")
 	DNSTargetTime = onRequest("dns_srv_target_time")
+)
+
+// The limits whose cause "lictor health" reports as a problem of its own, for as long as it lasts.
+var (
+	FreeDisk = onRequest("raft_min_free_disk_mb")
+	AuditLog = onRequest("audit_log")
 )

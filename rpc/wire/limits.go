@@ -1,8 +1,9 @@
 package wire
 
 import (
-	"fmt"
 	"strings"
+
+	"lictor/internal/limit"
 )
 
 // Limits of nodes and services, whether an agent registers them or a caller of the catalog.
@@ -36,14 +37,14 @@ func CheckNodeMeta(meta map[string]string) error {
 // checkMeta returns an error if meta is too large. pairs is how many of its pairs count against MaxMetaPairs.
 func checkMeta(meta map[string]string, pairs int) error {
 	if pairs > MaxMetaPairs {
-		return fmt.Errorf("%d pairs, at most %d are allowed", pairs, MaxMetaPairs)
+		return limit.Metadata.Errorf("%d pairs, at most %d are allowed", pairs, MaxMetaPairs)
 	}
 	for name, value := range meta {
 		switch {
 		case len(name) > MaxMetaName:
-			return fmt.Errorf("the name %.32q... is longer than %d bytes", name, MaxMetaName)
+			return limit.Metadata.Errorf("the name %.32q... is longer than %d bytes", name, MaxMetaName)
 		case len(value) > MaxMetaValue:
-			return fmt.Errorf("the value of %q is longer than %d bytes", name, MaxMetaValue)
+			return limit.Metadata.Errorf("the value of %q is longer than %d bytes", name, MaxMetaValue)
 		}
 	}
 	return nil
@@ -55,8 +56,9 @@ const DefaultResponseLimit = 64 << 20
 // AskForLess is part of every error for a response that is too large, also in earlier releases.
 const AskForLess = "ask for less at a time"
 
-// ResponseTooLarge returns the error for a response of more than limit bytes.
-func ResponseTooLarge(limit int) error {
-	return fmt.Errorf("%w: the limit is %d bytes (limits.max_response_size): %s, or raise the limit on the agent and on the servers",
-		ErrResponseTooLarge, limit, AskForLess)
+// ResponseTooLarge returns the error for a response of more than maxBytes.
+func ResponseTooLarge(maxBytes int) error {
+	return limit.ResponseSize.Errorf(
+		"%w: the limit is %d bytes (limits.max_response_size): %s, or raise the limit on the agent and on the servers",
+		ErrResponseTooLarge, maxBytes, AskForLess)
 }

@@ -2,9 +2,10 @@ package wire
 
 import (
 	"errors"
-	"fmt"
 	"math"
 	"reflect"
+
+	"lictor/internal/limit"
 )
 
 // MeshSettings are the settings of a service that only Consul's service mesh uses. Lictor
@@ -43,7 +44,7 @@ const maxFreeFormDepth = 16
 // unreadable.
 const MaxStoredDepth = 10_000 + 64
 
-var errFreeForm = fmt.Errorf("Invalid Service.Proxy: its settings are nested too deep (at most %d levels), "+
+var errFreeForm = limit.Nesting.Errorf("Invalid Service.Proxy: its settings are nested too deep (at most %d levels), "+
 	"or hold a value that has no form in JSON", maxFreeFormDepth)
 
 // Check returns an error if the settings could be stored, but not read back.

@@ -95,7 +95,11 @@ func (a *Agent) do(ctx context.Context, method, url string, body []byte) ([]byte
 		tc.Certificates = []tls.Certificate{cert}
 	}
 	// Under the race detector an agent takes milliseconds to compress an answer.
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: tc, DisableKeepAlives: true, DisableCompression: true}}
+	transport := &http.Transport{TLSClientConfig: tc, DisableKeepAlives: true, DisableCompression: true}
+	if from := a.c.CallFrom; from != nil {
+		transport.DialContext = (&net.Dialer{LocalAddr: &net.TCPAddr{IP: from}}).DialContext
+	}
+	client := &http.Client{Transport: transport}
 	resp, err := client.Do(req)
 	if err != nil {
 		return nil, nil, err

@@ -121,6 +121,8 @@ type Cluster struct {
 	MayDiverge bool
 	// MayNotDecode is set by a test that sends Consul a message which it cannot decode. All other tests fail on DecodingErrors.
 	MayNotDecode bool
+	// CallFrom is the source address of the test's requests to the HTTP API. If it is nil, the system chooses.
+	CallFrom net.IP
 
 	t      testing.TB
 	prefix string // "127.x.y.", or that of its network

@@ -46,6 +46,7 @@ type cluster struct {
 	client, leader, follower, remote *harness.Agent
 	// authority is a cluster of its own, because join tokens need encryption.
 	authority *harness.Agent
+	apart     []*harness.Agent // authority, and any other agent that is a cluster of its own
 	// pool calls servers as a client agent of Consul does, which leaves the limits to them.
 	pool     *rpc.Pool
 	loginKey *ecdsa.PrivateKey // signs the tokens for the auth method "jwt"
@@ -69,6 +70,7 @@ func startCluster(t *testing.T, s setup) *cluster {
 		c.remote.Set(object{"bootstrap": true, "datacenter": "dc2", "retry_join_wan": []string{c.leader.IP}})
 		c.authority = harness.NewChecked(t).AddServer("authority")
 		c.authority.Flags("-authority")
+		c.apart = append(c.apart, c.authority)
 		others, datacenters = append(others, c.follower, c.remote, c.authority), append(datacenters, "dc2")
 	}
 	c.leader.Set(object{"bootstrap": true})
@@ -110,6 +112,7 @@ func (c *cluster) configure(a *harness.Agent) {
 	a.Set(harness.SteadyLeader)
 	a.Set(object{"acl": object{"enabled": true, "default_policy": "deny", "tokens": tokens}, "ui_config": object{"enabled": true}})
 	a.Set(object{"dns_config": object{"allow_stale": false}}) // a trial asks for what it has just written
+	a.Set(object{"telemetry": object{"prometheus_retention_time": "1h"}})
 	if a != c.authority {
 		a.Set(object{"encrypt": harness.GossipKey})
 	}

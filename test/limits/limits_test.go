@@ -2,10 +2,10 @@
 // its figures are read from the constants in the source. A constant that looks like a limit needs a row, or a line in
 // testdata/unlisted.txt.
 //
-// For each figure, whole agents with a cap on their memory show three things:
+// For each figure, whole agents with a cap on their memory show these things:
 //
 //   - The largest input passes, on each path that reaches the limit.
-//   - One more is refused at once, and the error names the limit.
+//   - One more is refused at once, and the error names the limit. So do the metric limit.refused and "lictor health".
 //   - What has passed can be read through a client, also after a restart of that client and after the restore of a snapshot.
 //
 // Where whole agents would take too long to reach a limit, the table names the test that covers it. test/hostile has the limits of
@@ -121,7 +121,7 @@ func (c *cluster) try(row row, f figure, n int, send trial) error {
 	if err := send(n); err != nil {
 		return fmt.Errorf("%d is refused: %w", n, err)
 	}
-	began := time.Now()
+	refusals, began := c.countRefusals(row.id), time.Now()
 	err := send(n + 1)
 	took := time.Since(began)
 	status := regexp.MustCompile(`^[45]\d\d\b`).FindString(row.above)
@@ -137,6 +137,8 @@ func (c *cluster) try(row row, f figure, n int, send trial) error {
 		return fmt.Errorf("the refusal does not name the limit of %s: %v", f.format(n), err)
 	case took > refusalTime && !harness.Busy(began):
 		return fmt.Errorf("the refusal took %s", took)
+	case isFromAnAgent(err):
+		return c.checkReported(row.id, refusals)
 	}
 	return nil
 }

@@ -1,25 +1,33 @@
 package limits
 
-import "time"
+import (
+	"time"
+
+	"lictor/internal/limit"
+)
 
 // table has every limit that a user can meet. Each subject is a table in docs/reference/limits.md: run "make docs" after a change.
 var table = []subject{
 	{"requests", []row{
 		{
+			id:   limit.HeaderSize,
 			name: "request header, including the URL", limit: "%s (`http_config.max_header_bytes`)", above: "431",
 			figures: []figure{size("agent/httpapi/listener.maxHeaderBytes").stores((*cluster).headers)},
 		},
 		{
+			id:   limit.URLParameters,
 			name: "URL parameters", limit: "%s", above: "400",
 			figures: []figure{count("agent/httpapi.maxParams").storesNothing((*cluster).parameters)},
 		},
 		{
+			id:   limit.BodySize,
 			name: "request body", limit: "%s (`limits.http_max_request_body_size`), except snapshots",
 			above:      "413, or 403 for a read-only token",
 			figures:    []figure{size("agent/httpapi.maxBodyBytes").raised().stores((*cluster).bodies)},
 			alsoCovers: []string{"agent/httpapi.maxReportBytes"}, // before the outputs of checks are cut
 		},
 		{
+			id:    limit.CallSize,
 			name:  "request from an agent to a server",
 			limit: "%s and %s values (about 1500 health checks). Both grow with the size settings",
 			above: "413",
@@ -29,10 +37,12 @@ var table = []subject{
 			},
 		},
 		{
+			id:   limit.CallSize,
 			name: "cluster management request, or login", limit: "%s", above: "413",
 			figures: []figure{size("rpc.ShortBody").storesNothing((*cluster).shortCalls)},
 		},
 		{
+			id:    limit.ResponseSize,
 			name:  "server response, or transaction result",
 			limit: "1/16 of the memory, from %s to %s (`limits.max_response_size`)", above: "413. `kv export` reads in parts",
 			figures:    []figure{size("rpc/wire.DefaultResponseLimit"), size("rpc/memory.maxForRequests").dividedBy(4)},
@@ -42,10 +52,12 @@ var table = []subject{
 			},
 		},
 		{
+			id:   limit.LargeResponses,
 			name: "concurrent server responses", limit: "large ones share `limits.max_response_size`",
 			above: "429, after 8 seconds", testedBy: []string{"rpc/server_reply_test.go:TestLargeRepliesTakeTurns"},
 		},
 		{
+			id:   limit.HTTPConnsPerClient,
 			name: "API connections from one address", limit: "%s (`limits.http_max_conns_per_client`)",
 			above:   "429. Local operators get 16 more",
 			figures: []figure{literal(200).named("http_max_conns_per_client").storesNothing((*cluster).apiConnections)},
@@ -56,10 +68,12 @@ var table = []subject{
 			figures: []figure{literal(100).cut().storesNothing((*cluster).serverConnections)},
 		},
 		{
+			id:   limit.RequestLimits,
 			name: "requests per second", limit: "[none by default](#requests-per-second)", above: "429 or 503",
 			testedBy: []string{"agent/server/call/limits_test.go:TestRequestLimits", "agent/server/call/limits_test.go:TestEveryWriteIsLimited"},
 		},
 		{
+			id:   limit.Memory,
 			name: "memory for requests and responses", limit: "[see below](#memory)", above: "429, after 30 seconds",
 			testedBy: []string{"agent/httpapi/turns_test.go:TestLargeRequestsTakeTurns", "rpc/budget_test.go:TestLevelsOfTheBudget"},
 		},
@@ -67,32 +81,40 @@ var table = []subject{
 
 	{"data", []row{
 		{
+			id:   limit.ValueSize,
 			name: "key value", limit: "%s (`limits.kv_max_value_size`)", above: "413",
 			figures:    []figure{literal(512 << 10).inBytes().raised().stores((*cluster).values)},
 			alsoCovers: []string{"agent/server/consensus.maxEntrySize"}, // if the setting is 64 MiB or more
 			testedBy:   []string{"agent/server/consensus/node_test.go:TestACommandThatTheLogCouldNotHoldIsRefused"},
 		},
 		{
-			name: "transaction", limit: "%s (`limits.txn_max_req_len`) and %s operations", above: "413",
-			figures: []figure{
-				literal(512 << 10).inBytes().raised().stores((*cluster).transactions),
-				count("agent/httpapi.maxTxnOps", "agent/server/data.maxTxnOps", "agent/ui.maxOps").stores((*cluster).operations),
-			},
+			id:   limit.TxnSize,
+			name: "transaction", limit: "%s (`limits.txn_max_req_len`)", above: "413",
+			figures: []figure{literal(512 << 10).inBytes().raised().stores((*cluster).transactions)},
 		},
 		{
+			id:   limit.TxnOperations,
+			name: "operations in a transaction", limit: "%s", above: "413",
+			figures: []figure{count("agent/httpapi.maxTxnOps", "agent/server/data.maxTxnOps", "agent/ui.maxOps").stores((*cluster).operations)},
+		},
+		{
+			id:   limit.TxnOperations,
 			name: "keys that a transaction lists more than once", limit: "%s", above: "409",
 			figures:    []figure{count("agent/server/state.MaxRelistedKeys").storesNothing((*cluster).relistedKeys)},
 			alsoCovers: []string{"agent/server/state.maxTxnResults"},
 		},
 		{
+			id:   limit.SessionTTL,
 			name: "session TTL", limit: "%s hours", above: "500",
 			figures: []figure{in(time.Hour, "agent/server/data.sessionTTLMax").named("24h0m0s").stores((*cluster).sessionTTLs)},
 		},
 		{
+			id:   limit.NameLength,
 			name: "node name", limit: "%s characters", above: "400",
 			figures: []figure{count("rpc/wire.MaxNodeName").stores((*cluster).nodeNames)},
 		},
 		{
+			id:   limit.Metadata,
 			name: "service or node metadata", limit: "%s pairs, with names of %s and values of %s",
 			above: "400. In a file, the pair is omitted",
 			figures: []figure{
@@ -103,6 +125,7 @@ var table = []subject{
 			alsoCovers: []string{"rpc/wire.maxReservedPairs"},
 		},
 		{
+			id:   limit.Nesting,
 			name: "nesting in a service's `Proxy`", limit: "%s levels", above: "refused",
 			figures: []figure{count("rpc/wire.maxFreeFormDepth").stores((*cluster).proxySettings)},
 		},
@@ -111,10 +134,12 @@ var table = []subject{
 			figures: []figure{size("agent/services/checks.DefaultMaxOutput").cut().stores((*cluster).outputs)},
 		},
 		{
+			id:   limit.UserEvent,
 			name: "user event", limit: "%s with its name and filters", above: "500. Consul relays about 400 bytes between datacenters",
 			figures: []figure{size("agent/members/userevents.maxSize").storesNothing((*cluster).events)},
 		},
 		{
+			id:   limit.PreparedQuery,
 			name: "prepared query", limit: "%s, and %s for `Template.Regexp`", above: "413",
 			figures: []figure{
 				size("agent/server/data.maxPreparedQuery", "agent/server/data/template.maxGenerated").stores((*cluster).largeQueries),
@@ -122,6 +147,7 @@ var table = []subject{
 			},
 		},
 		{
+			id:   limit.NameLength,
 			name: "prepared query name", limit: "%s", above: "500",
 			figures: []figure{size("agent/server/data/template.MaxName").stores((*cluster).queryNames)},
 		},
@@ -129,6 +155,7 @@ var table = []subject{
 
 	{"expressions", []row{
 		{
+			id:   limit.Filter,
 			name: "filter, or binding rule selector", limit: "%s, and %s levels of parentheses or %s with `not`", above: "refused",
 			figures: []figure{
 				size("rpc/wire/filter.MaxLength").stores((*cluster).longExpressions),
@@ -138,11 +165,13 @@ var table = []subject{
 			alsoCovers: []string{"rpc/wire/filter.maxFilterSteps"},
 		},
 		{
+			id:   limit.Filter,
 			name: "filter run time", limit: "%s seconds", above: "400",
 			figures:  []figure{in(time.Second, "rpc/wire/filter.maxFilterTime")},
 			testedBy: []string{"rpc/wire/filter/time_test.go:TestAFilterHasABoundForItsTime"},
 		},
 		{
+			id:   limit.Regexps,
 			name: "regular expressions in one request", limit: "%s classes such as `\\pL`, and about %s characters repeated with `{}`", above: "refused",
 			figures: []figure{
 				count("rpc/wire/parselimit.maxWideClasses").stores((*cluster).wideClasses),
@@ -150,10 +179,12 @@ var table = []subject{
 			},
 		},
 		{
+			id:   limit.Regexps,
 			name: "`Template.Regexp`", limit: "about %s characters repeated with `{}`", above: "500",
 			figures: []figure{count("agent/server/data/template.maxRepeated").stores((*cluster).repetitionsInTemplates)},
 		},
 		{
+			id:   limit.Nesting,
 			name: "nesting in JSON, HCL, filters and regular expressions", limit: "%s levels", above: "refused",
 			figures: []figure{count("rpc/wire/parselimit.MaxDepth", "rpc.maxDepth").storesNothing((*cluster).nesting)},
 		},
@@ -161,18 +192,22 @@ var table = []subject{
 
 	{"security", []row{
 		{
+			id:   limit.PolicySize,
 			name: "policy rules", limit: "the request body limit, and at most %s", above: "refused",
 			figures: []figure{size("agent/acl.maxSize").behindRaisedLimits().stores((*cluster).policies)},
 		},
 		{
+			id:   limit.NameLength,
 			name: "policy name", limit: "%s characters", above: "refused",
 			figures: []figure{literal(128).stores((*cluster).policyNames)},
 		},
 		{
+			id:   limit.NameLength,
 			name: "role, auth method or identity name", limit: "%s characters", above: "refused",
 			figures: []figure{literal(256).stores((*cluster).roleNames)},
 		},
 		{
+			id:   limit.LoginSize,
 			name: "login or `auto_config` credential", limit: "%s, and %s for a login's `Meta`", above: "refused",
 			figures: []figure{
 				size("agent/acl/issuer.maxTokenBytes", "agent/acl/login.maxAccountJWT").storesNothing((*cluster).loginTokens),
@@ -187,6 +222,7 @@ var table = []subject{
 			},
 		},
 		{
+			id:   limit.JoinTokens,
 			name: "join tokens", limit: "%s at a time, each for %s agents and %s days", above: "refused",
 			figures: []figure{
 				count("agent/server/state.maxJoinTokens"),
@@ -196,11 +232,13 @@ var table = []subject{
 			testedBy: []string{"agent/server/state/jointoken_test.go:TestEndedJoinTokensAreRemoved"},
 		},
 		{
+			id:   limit.GossipKeys,
 			name: "gossip keys", limit: "%s", above: "refused",
 			figures:    []figure{count("gossip.maxKeys").storesNothing((*cluster).gossipKeys)},
 			alsoCovers: []string{"gossip.maxKeyringBytes"},
 		},
 		{
+			id:   limit.AreaAddresses,
 			name: "addresses to join a network area", limit: "%s", above: "refused",
 			figures: []figure{count("agent/server/cluster.maxJoinAddrs").stores((*cluster).areaAddresses)},
 		},
@@ -224,6 +262,7 @@ var table = []subject{
 			figures: []figure{size("command/cli.MaxSecretFile").storesNothing((*cluster).tokenFiles)},
 		},
 		{
+			id:    limit.RestoreSize,
 			name:  "state to restore from a snapshot",
 			limit: "%s/5 of every server's free memory, and 1/%s of the leader's free disk. At most %s, or the leader's memory if that is more",
 			above: "refused",
@@ -238,6 +277,7 @@ var table = []subject{
 			},
 		},
 		{
+			id:   limit.SnapshotSaves,
 			name: "concurrent snapshot saves", limit: "%s", above: "refused",
 			figures:  []figure{count("agent/server/snapshots.maxSaves")},
 			testedBy: []string{"agent/server/snapshots/snapshot_test.go:TestSlowReadersOfSnapshots"},
@@ -295,8 +335,9 @@ type subject struct {
 // row is a row in the manual. Constants are written as FOLDER.NAME.
 type row struct {
 	name       string
-	limit      string // with one %s for each figure
-	above      string // if it begins with a status, the API must respond with that one
+	id         limit.Name // in metrics and in "lictor health"; "" if no running agent refuses anything
+	limit      string     // with one %s for each figure
+	above      string     // if it begins with a status, the API must respond with that one
 	figures    []figure
 	alsoCovers []string // constants that belong to this limit, and that the manual leaves out
 	testedBy   []string // FILE:TEST, for the figures that have no trials

@@ -24,6 +24,7 @@ import (
 	"github.com/go-jose/go-jose/v4"
 	"github.com/hashicorp/cap/jwt"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire/parselimit"
 	"lictor/tlsutil"
 )
@@ -208,10 +209,10 @@ func (v *Verifier) Claims(ctx context.Context, token string) (map[string]any, er
 	case token == "":
 		return nil, &InvalidError{Missing, "there is none"}
 	case len(token) > maxTokenBytes:
-		return nil, &InvalidError{Malformed, fmt.Sprintf("it has more than %d bytes", maxTokenBytes)}
+		return nil, limit.LoginSize.Mark(&InvalidError{Malformed, fmt.Sprintf("it has more than %d bytes", maxTokenBytes)})
 	}
 	if err := checkDepth(token); err != nil {
-		return nil, &InvalidError{Malformed, "its " + err.Error()}
+		return nil, limit.Nesting.Mark(&InvalidError{Malformed, "its " + err.Error()})
 	}
 	// A token that cannot be valid does not make the server ask the issuer.
 	if err := checkForm(token, joseAlgorithms(v.expected.SigningAlgorithms)); err != nil {

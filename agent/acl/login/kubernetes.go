@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"lictor/agent/acl/issuer"
+	"lictor/internal/limit"
 )
 
 // kubernetes asks the API server of a Kubernetes cluster about the tokens of its service accounts.
@@ -116,7 +117,7 @@ func (k *kubernetes) verify(ctx context.Context, bearer string) (*Identity, erro
 	case bearer == "":
 		return nil, &RefusedError{issuer.Missing, "there is no bearer token"}
 	case len(bearer) > maxAccountJWT:
-		return nil, &RefusedError{issuer.Malformed, fmt.Sprintf("the bearer token has more than %d bytes", maxAccountJWT)}
+		return nil, limit.LoginSize.Mark(&RefusedError{issuer.Malformed, fmt.Sprintf("the bearer token has more than %d bytes", maxAccountJWT)})
 	case !jsonWebToken.MatchString(bearer):
 		return nil, &RefusedError{issuer.Malformed, "the bearer token is not the token of a service account"}
 	}

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"lictor/agent/acl/issuer"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -141,7 +142,7 @@ func convertIssuerError(err error) error {
 		return &ProviderError{keys.Err}
 	}
 	if invalid, ok := errors.AsType[*issuer.InvalidError](err); ok {
-		return &RefusedError{invalid.Reason, "the bearer token is not accepted: " + invalid.Error()}
+		return limit.Of(err).Mark(&RefusedError{invalid.Reason, "the bearer token is not accepted: " + invalid.Error()})
 	}
 	return err
 }

@@ -67,7 +67,7 @@ func (c *Conn) Close() error {
 	}
 	c.audit.Swap(nil).End(StatusHungUp)
 	defer c.done()
-	c.headers.release() // releases the memory of an unfinished header
+	c.headers.close()
 	return c.Conn.Close()
 }
 

@@ -28,7 +28,8 @@ func HeaderCost(n int) int64 { return textGrowth * int64(min(max(0, n-freeHeader
 // headerMeter counts the memory of request headers on a connection. These are the bytes that arrive while no handler runs. A
 // handler counts the memory of its request itself.
 type headerMeter struct {
-	onLimit limit.Reporter
+	maxBytes int
+	onLimit  limit.Reporter
 
 	mu       sync.Mutex // guards the fields below
 	reserved rpc.Reservation
@@ -43,7 +44,9 @@ type headerMeter struct {
 }
 
 func (g *Group) newHeaderMeter() *headerMeter {
-	return &headerMeter{reserved: rpc.Reservation{Budget: g.cfg.Memory, Use: rpc.ForLasting}, onLimit: g.cfg.OnLimit}
+	return &headerMeter{
+		maxBytes: g.cfg.MaxHeaderBytes, reserved: rpc.Reservation{Budget: g.cfg.Memory, Use: rpc.ForLasting}, onLimit: g.cfg.OnLimit,
+	}
 }
 
 // add counts n bytes that have arrived, unless a handler runs. It returns an error if there is no memory for them.
@@ -77,6 +80,18 @@ func (m *headerMeter) addHandlers(n int) {
 	m.handlers += n
 	m.bytes = 0
 	m.reserved.Release()
+}
+
+// close releases the memory of an unfinished header. net/http tells no handler of a header that exceeds maxBytes, and closes the
+// connection, so close reports that.
+func (m *headerMeter) close() {
+	m.mu.Lock()
+	exceeded := m.bytes > m.maxBytes
+	m.mu.Unlock()
+	if exceeded {
+		m.onLimit.Refused(limit.HeaderSize, nil)
+	}
+	m.release()
 }
 
 // release releases the counted memory.

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/go-uuid"
 
+	"lictor/internal/limit"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/parselimit"
@@ -83,7 +84,7 @@ func checkSize(size int) error {
 	if size <= maxSize {
 		return nil
 	}
-	return fmt.Errorf("user event exceeds configured limit of %d bytes before encoding: it has %d with its name and filters; "+
+	return limit.UserEvent.Errorf("user event exceeds configured limit of %d bytes before encoding: it has %d with its name and filters; "+
 		"store the data as a key, and send its name", maxSize, size)
 }
 

@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/redact"
 )
@@ -104,7 +105,7 @@ func checkLoginMeta(req *wire.ACLLoginRequest) error {
 		size += len(k) + len(v)
 	}
 	if size > maxLoginMeta {
-		return fmt.Errorf("Meta is %d bytes, but at most %d are allowed", size, maxLoginMeta)
+		return limit.LoginSize.Errorf("Meta is %d bytes, but at most %d are allowed", size, maxLoginMeta)
 	}
 	return nil
 }

@@ -61,8 +61,8 @@ func (ms *Methods) Admit(method string, sender netip.Addr) error {
 	if !l.limits.Enforce {
 		return nil
 	}
-	if ms.cfg.OnLimit != nil {
-		ms.cfg.OnLimit(method)
+	if ms.cfg.OnRequestLimit != nil {
+		ms.cfg.OnRequestLimit(method)
 	}
 	kind, noun := wire.ErrBusy, "reads"
 	if m.Counted == wire.Writes {

@@ -23,6 +23,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/limit"
 	"lictor/internal/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -65,6 +66,7 @@ type Server struct {
 	Consensus  Consensus
 	State      func() *state.Store // returns the current store; a restore replaces it
 	Log        hclog.Logger
+	OnLimit    limit.Reporter // for refusals that are not the error of a call; may be nil
 	// Lookup finds the members of the LAN pool.
 	members.Lookup
 }
@@ -97,8 +99,8 @@ type Config struct {
 
 	DefaultQueryTime time.Duration // default_query_time; the default is 300s
 	MaxQueryTime     time.Duration // max_query_time; the default is 600s
-	// OnLimit is called for each request that the RequestLimits refuse. It may be nil.
-	OnLimit func(method string)
+	// OnRequestLimit is called for each request that the RequestLimits refuse. It may be nil.
+	OnRequestLimit func(method string)
 }
 
 // Methods has the RPC methods of one server. It is safe for concurrent use after the last call of Add.

@@ -18,6 +18,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/gossip"
+	"lictor/internal/limit"
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -92,8 +93,8 @@ func badArea(format string, args ...any) error {
 // without a port.
 func (e *admin) checkJoinAddrs(list []string) error {
 	if len(list) > maxJoinAddrs {
-		return badArea("%d addresses to join are too many, at most %d are allowed: those of a few servers are enough",
-			len(list), maxJoinAddrs)
+		return limit.AreaAddresses.Mark(badArea("%d addresses to join are too many, at most %d are allowed: those of a few servers are enough",
+			len(list), maxJoinAddrs))
 	}
 	for _, addr := range list {
 		host, port, err := net.SplitHostPort(addr)

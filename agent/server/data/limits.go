@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"lictor/agent/server/state"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -53,7 +54,7 @@ func checkNodeLimits(s *state.Store, name string, meta map[string]string) error 
 	_, stored := s.Node(nil, name)
 	switch {
 	case stored == nil && length > wire.MaxNodeName:
-		return fmt.Errorf("Invalid Node: %w: its name has %d characters, at most %d are allowed",
+		return limit.NameLength.Errorf("Invalid Node: %w: its name has %d characters, at most %d are allowed",
 			wire.ErrOverLimit, length, wire.MaxNodeName)
 	case metaErr == nil, stored != nil && maps.Equal(stored.Meta, meta):
 		return nil

@@ -12,6 +12,7 @@ import (
 	"lictor/agent/server/data/template"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -58,7 +59,7 @@ func checkPreparedQuery(req *wire.PreparedQueryRequest) error {
 	case q.Name == "" && q.Template.Type == "" && q.Session == "":
 		return invalidQuery("Must be bound to a session, or have a Name")
 	case len(q.Name) > template.MaxName:
-		return invalidQuery("Name has %d bytes, at most %d are allowed", len(q.Name), template.MaxName)
+		return limit.NameLength.Mark(invalidQuery("Name has %d bytes, at most %d are allowed", len(q.Name), template.MaxName))
 	case q.Template.Type != "" && q.Template.Type != wire.TemplateNamePrefix:
 		return invalidQuery("Bad Template.Type '%.64s', the only one is '%s'", q.Template.Type, wire.TemplateNamePrefix)
 	}
@@ -66,8 +67,8 @@ func checkPreparedQuery(req *wire.PreparedQueryRequest) error {
 		return err
 	}
 	if b, err := json.Marshal(q); err != nil || len(b) > maxPreparedQuery {
-		return invalidQuery("%w: it has %d bytes as JSON, and at most %d are allowed; store several smaller ones",
-			wire.ErrTooLarge, len(b), maxPreparedQuery)
+		return limit.PreparedQuery.Mark(invalidQuery("%w: it has %d bytes as JSON, and at most %d are allowed; store several smaller ones",
+			wire.ErrTooLarge, len(b), maxPreparedQuery))
 	}
 	if err := template.CheckTexts(q); err != nil {
 		return invalidTemplate(err)

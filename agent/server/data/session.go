@@ -11,6 +11,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -81,7 +82,7 @@ func (e *API) sessionTTL(s *wire.Session) (time.Duration, error) {
 	}
 	outOfRange := ttl < e.cfg.SessionTTLMin || ttl > sessionTTLMax
 	if ttl != 0 && outOfRange {
-		return 0, fmt.Errorf("Invalid Session TTL '%d', must be between [%s=%s]", ttl, e.cfg.SessionTTLMin, sessionTTLMax)
+		return 0, limit.SessionTTL.Errorf("Invalid Session TTL '%d', must be between [%s=%s]", ttl, e.cfg.SessionTTLMin, sessionTTLMax)
 	}
 	return ttl, nil
 }

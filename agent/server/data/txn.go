@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -44,7 +45,7 @@ func checkTxn(req *wire.TxnRequest) error { return checkOps(req.Ops) }
 
 func checkOps(ops []*wire.TxnOp) error {
 	if len(ops) > maxTxnOps {
-		return fmt.Errorf("Transaction contains too many operations (%d > %d)", len(ops), maxTxnOps)
+		return limit.TxnOperations.Errorf("Transaction contains too many operations (%d > %d)", len(ops), maxTxnOps)
 	}
 	if i := slices.IndexFunc(ops, hasSeveralObjects); i >= 0 {
 		return fmt.Errorf("operation %d has more than one of KV, Node, Service, Check and Session: send each as an operation of its own", i)
@@ -115,11 +116,12 @@ func (e *API) prepareTxn(ctx context.Context, a *call.Asker, requested []*wire.T
 		completed, err := e.checkOp(op)
 		toRun.ops[i] = completed
 		if err != nil {
+			e.cfg.OnLimit.Failed(err)
 			opErrors = append(opErrors, &wire.TxnError{OpIndex: toRun.positions[i], What: err.Error()})
 		}
 	}
 	if opErrors == nil {
-		opErrors = toRun.mapErrorsToRequest(checkListedKeys(a.State, toRun.ops))
+		opErrors = toRun.mapErrorsToRequest(e.checkListedKeys(a.State, toRun.ops))
 	}
 	if opErrors == nil {
 		err = e.checkResultsAhead(a, toRun.ops)
@@ -144,8 +146,9 @@ func (e *API) runTxn(ctx context.Context, dc string, ops []*wire.TxnOp) (reply w
 }
 
 // checkListedKeys returns an error for the operation with which a transaction lists too many keys. See state.Store.FirstOpOverListLimit.
-func checkListedKeys(s *state.Store, ops []*wire.TxnOp) []*wire.TxnError {
+func (e *API) checkListedKeys(s *state.Store, ops []*wire.TxnOp) []*wire.TxnError {
 	if i := s.FirstOpOverListLimit(ops); i >= 0 {
+		e.cfg.OnLimit.Refused(limit.TxnOperations, nil)
 		const text = "the transaction lists the same keys too often (at most %d more than are stored): list them once, or in several transactions"
 		return []*wire.TxnError{{OpIndex: i, What: fmt.Sprintf(text, state.MaxRelistedKeys)}}
 	}
@@ -256,7 +259,7 @@ func (e *API) txnRead(
 		}
 	}
 	if opErrors == nil {
-		opErrors = toRun.mapErrorsToRequest(checkListedKeys(s, toRun.ops))
+		opErrors = toRun.mapErrorsToRequest(e.checkListedKeys(s, toRun.ops))
 	}
 	if opErrors != nil {
 		reply.Errors = opErrors

@@ -3,7 +3,6 @@ package leader
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -13,6 +12,7 @@ import (
 	autopilot "github.com/hashicorp/raft-autopilot"
 
 	"lictor/agent/server/consensus/storage"
+	"lictor/internal/limit"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -89,7 +89,8 @@ func (l *Leader) DiskPressure() storage.DiskPressure {
 // DiskFullError returns the error for a write that is refused because the disks are full.
 func (l *Leader) DiskFullError() error {
 	names := cmp.Or(strings.Join(l.view().votersLowOnDisk(), ", "), l.cfg.Node)
-	return fmt.Errorf("%w: make room on the disk that has the data_dir of %s, or delete what is not needed", wire.ErrNoRoom, names)
+	return limit.FreeDisk.Errorf("%w: make room on the disk that has the data_dir of %s, or delete what is not needed",
+		wire.ErrNoRoom, names)
 }
 
 // Intervals of handOverIfDiskFull.

@@ -10,6 +10,7 @@ import (
 
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
+	"lictor/internal/limit"
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
@@ -49,6 +50,9 @@ func (s *Snapshots) restore(ctx context.Context, upload io.Reader, restoreACLs b
 		}
 	}()
 	a, err := open(upload, dir)
+	if errors.Is(err, archive.ErrTooLarge) {
+		s.cfg.OnLimit.Refused(limit.RestoreSize, nil)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -13,6 +13,7 @@ import (
 
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
+	"lictor/internal/limit"
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
@@ -54,12 +55,14 @@ func (s *Snapshots) tryRestore(ctx context.Context, a *archive.Archive) error {
 	meter := s.cfg.NewMeter()
 	need, err := fsm.TryRestore(a.State(), current, meter)
 	if err != nil && meter.Err() != nil {
+		s.cfg.OnLimit.Refused(limit.RestoreSize, nil)
 		return fmt.Errorf("%w on the server %s: %s", err, s.cfg.Node, advice)
 	}
 	if err != nil {
 		return err
 	}
 	if short := s.serversWithoutRoom(ctx, need); len(short) > 0 {
+		s.cfg.OnLimit.Refused(limit.RestoreSize, nil)
 		return fmt.Errorf("it needs %d MiB of memory, and %s: %s", need>>20, strings.Join(short, ", and "), advice)
 	}
 	return nil

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"lictor/internal/limit"
 )
 
 // maxSaves is how many snapshots can be saved at the same time. Each of them keeps a copy
@@ -31,7 +33,7 @@ func newSaves() *saves {
 
 // acquireSlot waits for a free slot, and returns a function that releases the slot. While it waits, it regularly aborts the
 // slowest running save.
-func (s *saves) acquireSlot(ctx context.Context, abortEvery time.Duration) (release func(), err error) {
+func (s *saves) acquireSlot(ctx context.Context, abortEvery time.Duration, onLimit limit.Reporter) (release func(), err error) {
 	for {
 		select {
 		case s.slots <- struct{}{}:
@@ -39,6 +41,7 @@ func (s *saves) acquireSlot(ctx context.Context, abortEvery time.Duration) (rele
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		case <-time.After(abortEvery):
+			onLimit.Refused(limit.SnapshotSaves, nil)
 			s.abortSlowest()
 		}
 	}

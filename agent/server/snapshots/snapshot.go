@@ -27,6 +27,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
 	"lictor/agent/server/snapshots/backup"
+	"lictor/internal/limit"
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/memory"
@@ -43,6 +44,8 @@ type Config struct {
 	Servers func(dc string) []string
 	// Dial opens a connection with the first byte rpc.ByteSnapshot to the server at addr.
 	Dial func(ctx context.Context, dc, addr string) (net.Conn, error)
+	// OnLimit learns of each refusal by a limit. It may be nil.
+	OnLimit limit.Reporter
 	// Restored is called after a restore. It is usually leader.Leader.Restored.
 	Restored func()
 	// Authorize returns what the holder of a token may do. The default permits everything.
@@ -437,7 +440,7 @@ func (s *Snapshots) save(ctx context.Context, stale bool) (_ *wire.SnapshotRespo
 	if err := s.cfg.FSM.MaySnapshot(); err != nil { // Raft would log this as an error
 		return nil, nil, err
 	}
-	releaseSlot, err := s.saves.acquireSlot(ctx, s.cfg.HoldTimeout)
+	releaseSlot, err := s.saves.acquireSlot(ctx, s.cfg.HoldTimeout, s.cfg.OnLimit)
 	if err != nil {
 		return nil, nil, err
 	}

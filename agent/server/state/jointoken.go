@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -95,7 +96,7 @@ func (w *Write) JoinTokenCreate(idx uint64, t *wire.JoinToken) error {
 		}
 	}
 	if len(tokens)-len(removable) >= maxJoinTokens {
-		return fmt.Errorf("there are already %d join tokens: revoke those that nobody needs (see lictor join-token list)", len(tokens))
+		return limit.JoinTokens.Errorf("there are already %d join tokens: revoke those that nobody needs (see lictor join-token list)", len(tokens))
 	}
 	for _, old := range removable {
 		tableJoinTokens.remove(w, old)

@@ -28,6 +28,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/services/checks"
+	"lictor/internal/limit"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -56,7 +57,7 @@ func (e kindError) Error() string { return e.text }
 func (e kindError) Unwrap() error { return e.kind }
 
 func invalid(format string, args ...any) error {
-	return kindError{fmt.Sprintf(format, args...), ErrInvalid}
+	return limit.Among(args).Mark(kindError{fmt.Sprintf(format, args...), ErrInvalid})
 }
 
 // Config has what New needs from the agent. All fields except Node and RPC are

@@ -11,6 +11,7 @@ import (
 
 	"lictor/agent/config/decode"
 	"lictor/agent/services/checks"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -142,10 +143,13 @@ func (s *Service) Validate() error {
 }
 
 func validMeta(meta map[string]string) error {
+	const rule = "names must be 1 to %d of A-Z, a-z, 0-9, - and _"
 	for k := range meta {
 		switch {
-		case len(k) > wire.MaxMetaName || !metaKey.MatchString(k):
-			return fmt.Errorf("names must be 1 to %d of A-Z, a-z, 0-9, - and _", wire.MaxMetaName)
+		case len(k) > wire.MaxMetaName:
+			return limit.Metadata.Errorf(rule, wire.MaxMetaName)
+		case !metaKey.MatchString(k):
+			return fmt.Errorf(rule, wire.MaxMetaName)
 		case strings.HasPrefix(k, wire.ReservedMeta):
 			return errors.New(`names that begin with "consul-" are reserved`)
 		}

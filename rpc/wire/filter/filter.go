@@ -11,6 +11,7 @@ import (
 	"reflect"
 	"time"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -18,7 +19,8 @@ import (
 // KiB could take minutes on the outputs of some thousand checks.
 const maxFilterTime = 5 * time.Second
 
-var errFilterTime = fmt.Errorf("filter: %w: the expression takes longer than %s; use fewer regular expressions", wire.ErrOverLimit, maxFilterTime)
+var errFilterTime = limit.Filter.Errorf("filter: %w: the expression takes longer than %s; use fewer regular expressions",
+	wire.ErrOverLimit, maxFilterTime)
 
 // List returns a new list with the elements that match the expression. Without an
 // expression it returns l. If the expression does not fit the type T, it returns l and

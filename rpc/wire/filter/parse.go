@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/go-bexpr"
 	"github.com/hashicorp/go-bexpr/grammar"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/parselimit"
 )
@@ -27,7 +28,7 @@ const (
 	stepsPerByte   = 32       // further steps for each byte of the expression, so that a long list of comparisons can be read
 )
 
-var errTooComplex = fmt.Errorf("%w: the expression is too complex; use at most five levels of parentheses, or four with \"not\"",
+var errTooComplex = limit.Filter.Errorf("%w: the expression is too complex; use at most five levels of parentheses, or four with \"not\"",
 	wire.ErrOverLimit)
 
 // maxSteps returns how many steps the parser may take for an expression.
@@ -53,7 +54,7 @@ func quotePaths(expr string) string {
 // Check returns an error if an expression is too long or nested too deeply. It is cheap, and does not parse the expression.
 func Check(expr string) error {
 	if len(expr) > MaxLength {
-		return fmt.Errorf(`%w: the expression has %d bytes, at most %d are allowed; "matches" with a regular expression may be shorter`,
+		return limit.Filter.Errorf(`%w: the expression has %d bytes, at most %d are allowed; "matches" with a regular expression may be shorter`,
 			wire.ErrOverLimit, len(expr), MaxLength)
 	}
 	if err := parselimit.Filter(expr); err != nil {

@@ -5,13 +5,17 @@
 // its parser sees it. These functions do not recurse, and do not validate: they leave other mistakes to the parser.
 package parselimit
 
-import "fmt"
+import (
+	"fmt"
+
+	"lictor/internal/limit"
+)
 
 // MaxDepth is how many levels any text may have inside each other.
 const MaxDepth = 32
 
 // ErrTooDeep means that a text has more than MaxDepth levels. The errors of this package put a subject before it.
-var ErrTooDeep = fmt.Errorf("nested more than %d levels deep", MaxDepth)
+var ErrTooDeep = limit.Nesting.Errorf("nested more than %d levels deep", MaxDepth)
 
 // depth counts the levels that are open at a place in a text.
 type depth int

@@ -1,11 +1,12 @@
 package parselimit
 
 import (
-	"fmt"
 	"regexp"
 	"regexp/syntax"
 	"strings"
 	"unicode/utf8"
+
+	"lictor/internal/limit"
 )
 
 // Limits for all regular expressions of one request together. Package regexp has limits of its own, but they permit
@@ -23,8 +24,8 @@ const (
 )
 
 var (
-	errWideClasses = fmt.Errorf("regular expressions have more than %d classes of Unicode characters", maxWideClasses)
-	errSteps       = fmt.Errorf("regular expressions repeat more than %d characters: use smaller numbers in {}", maxRepeated)
+	errWideClasses = limit.Regexps.Errorf("regular expressions have more than %d classes of Unicode characters", maxWideClasses)
+	errSteps       = limit.Regexps.Errorf("regular expressions repeat more than %d characters: use smaller numbers in {}", maxRepeated)
 	ignoresCase    = regexp.MustCompile(`\(\?[msU]*i`)
 	// charClass matches a class at the start of a text, also one without an end. "]" does not end the class if it is the first
 	// character, is escaped, or ends a name such as [:alpha:].

@@ -23,6 +23,7 @@ import (
 	"strconv"
 	"strings"
 
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/parselimit"
 )
@@ -42,7 +43,8 @@ const extraSteps = 2 * maxRepeated
 // CheckTexts is the cheap part of Check. Of the regular expression, it checks only the length.
 func CheckTexts(q *wire.PreparedQuery) error {
 	if len(q.Template.Regexp) > maxRegexp {
-		return fmt.Errorf("%w: Template.Regexp has %d bytes, at most %d are allowed", wire.ErrTooLarge, len(q.Template.Regexp), maxRegexp)
+		return limit.PreparedQuery.Errorf("%w: Template.Regexp has %d bytes, at most %d are allowed",
+			wire.ErrTooLarge, len(q.Template.Regexp), maxRegexp)
 	}
 	if q.Template.Type == "" { // the query is no template, so nothing is compiled or replaced
 		return nil
@@ -70,7 +72,7 @@ func Check(q *wire.PreparedQuery) error {
 		return fmt.Errorf("Template.Regexp: %w", err)
 	}
 	if steps(tree) > len(q.Template.Regexp)+extraSteps { // estimated without compiling, which can take a second
-		return fmt.Errorf("Template.Regexp is too complex: it repeats more than %d characters; use smaller numbers in {}", maxRepeated)
+		return limit.Regexps.Errorf("Template.Regexp is too complex: it repeats more than %d characters; use smaller numbers in {}", maxRepeated)
 	}
 	_, err = Generate(q, q.Name, "")
 	return err
@@ -201,7 +203,7 @@ func (v *variables) write(out *strings.Builder, text string) {
 	v.bytesLeft -= len(text)
 	if v.bytesLeft < 0 {
 		if v.err == nil {
-			v.err = fmt.Errorf("the template makes a query of more than %d bytes", maxGenerated)
+			v.err = limit.PreparedQuery.Errorf("the template makes a query of more than %d bytes", maxGenerated)
 		}
 		return
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
 
@@ -67,9 +67,9 @@ const (
 func (iss *Issuer) checkCreateToken(req *wire.CreateJoinTokenRequest) error {
 	switch {
 	case req.TTL < 0 || req.TTL > maxJoinTokenTTL:
-		return fmt.Errorf("a join token can be valid for up to a year (%d days)", maxJoinTokenTTL/(24*time.Hour))
+		return limit.JoinTokens.Errorf("a join token can be valid for up to a year (%d days)", maxJoinTokenTTL/(24*time.Hour))
 	case req.Uses < 0 || req.Uses > maxJoinTokenUse:
-		return fmt.Errorf("a join token can be used by 1 to %d agents", maxJoinTokenUse)
+		return limit.JoinTokens.Errorf("a join token can be used by 1 to %d agents", maxJoinTokenUse)
 	case !iss.cfg.TLS.RPC().VerifyOutgoing:
 		return errPlaintext
 	case req.Node != "":

@@ -1,0 +1,65 @@
+package limits
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+
+	"lictor/internal/limit"
+	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/test/harness"
+)
+
+// This file checks that a limit says so when it refuses: in the metric limit.refused, and in "lictor health".
+
+// refusalCounts has the value of limit.refused at each agent, for one limit.
+type refusalCounts map[*harness.Agent]int
+
+func (c *cluster) countRefusals(name limit.Name) refusalCounts {
+	series := regexp.MustCompile(`(?m)^consul_limit_refused\{.*limit="` + string(name) + `".*\} (\d+)$`)
+	counts := refusalCounts{}
+	for _, a := range c.agents() {
+		metrics, err := a.Get("/v1/agent/metrics?format=prometheus&token=" + rootToken)
+		harness.Must(c.t, err)
+		if match := series.FindSubmatch(metrics); match != nil {
+			counts[a], _ = strconv.Atoi(string(match[1]))
+		}
+	}
+	return counts
+}
+
+// agents returns all running agents, also those that are a cluster of their own.
+func (c *cluster) agents() []*harness.Agent { return append(c.Running(), c.apart...) }
+
+// checkReported returns an error unless an agent has counted a refusal since before, and names the limit in its health.
+func (c *cluster) checkReported(name limit.Name, before refusalCounts) error {
+	for a, count := range c.countRefusals(name) {
+		if count == before[a] {
+			continue
+		}
+		response, err := a.Get("/v1/health/failing?explain&token=" + rootToken)
+		harness.Must(c.t, err)
+		var health struct{ Problems, Notices wire.Problems }
+		harness.Must(c.t, json.Unmarshal(response, &health))
+		namesLimit := func(p wire.Problem) bool {
+			isOneOfMany := p.Limit != "" && p.More // a list has room for ten, and the trials meet more limits within seconds
+			return p.Limit == string(name) && p.Node == a.Name || isOneOfMany
+		}
+		if !slices.ContainsFunc(slices.Concat(health.Problems, health.Notices), namesLimit) {
+			return fmt.Errorf("the health of %s does not name the limit %s: %+v", a.Name, name, health)
+		}
+		return nil
+	}
+	return fmt.Errorf("no agent has counted a refusal by the limit %s", name)
+}
+
+// isFromAnAgent reports whether a running agent has refused a trial, and not a command that reads a file.
+func isFromAnAgent(refusal error) bool {
+	_, overHTTP := errors.AsType[*harness.StatusError](refusal)
+	_, overRPC := errors.AsType[rpc.RemoteError](refusal)
+	return overHTTP || overRPC
+}
