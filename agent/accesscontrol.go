@@ -5,6 +5,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/guard"
+	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 )
 
@@ -20,7 +21,7 @@ func (a *Agent) newGuard(cfg *config.Config) *guard.Guard {
 		OnUnknownToken:  a.checkup.NoteUnknownToken,
 		OnTokensChanged: func() { // the parts must use the new tokens at once
 			if a.dns != nil {
-				a.dns.Forget()
+				a.dns.UseToken(a.access.Token(tokens.DNS))
 			}
 			a.api.TokensChanged()
 			a.registry.SyncNow()

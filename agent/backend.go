@@ -142,7 +142,10 @@ func (a *Agent) Monitor(level string, json bool) (*logs.Stream, error) {
 
 // AccessControl returns the settings for access control that the API shows.
 func (a *Agent) AccessControl() httpapi.AccessControl {
-	return httpapi.AccessControl{Enabled: a.cfg.Load().ACL.Enabled, DefaultPolicy: a.access.DefaultPolicy(), Report: a.access.InReportMode()}
+	cfg := &a.cfg.Load().ACL
+	return httpapi.AccessControl{
+		Enabled: cfg.Enabled, DefaultPolicy: a.access.DefaultPolicy(), Report: a.access.InReportMode(), AllowWhileDown: cfg.DownPolicy == "allow",
+	}
 }
 
 // Authorize returns what the holder of a token may do on this agent. An empty secret means the anonymous token.

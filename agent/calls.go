@@ -93,8 +93,9 @@ func (a *Agent) openViews(cfg *config.Config) {
 				}
 				return a.subscribe(ctx, attempt, r)
 			},
-			Nodes: func() int { return a.lan.NumAlive() },
-			Log:   a.log.Named("views"),
+			Nodes:   func() int { return a.lan.NumAlive() },
+			OnLimit: a.checkup.NoteLimit,
+			Log:     a.log.Named("views"),
 		})
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/dns"
+	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 )
 
@@ -25,9 +26,27 @@ func (a *Agent) newDNS(cfg *config.Config) (err error) {
 		Domain: cfg.Node.Domain, AltDomain: cfg.Node.AltDomain, TranslateWAN: cfg.HTTP.TranslateWAN,
 		IsMember: func(addr netip.Addr) bool { return a.directory.Name(addr) != "" }, Limits: a.checkup.NoteLimit,
 		Conns: a.openConns, RecursorFiles: 1 + cfg.Limits.FilesForConns/16, // less than half of the files that are not for connections
+		Rights:    a.dnsRights,
 		Listening: listening, Log: a.log.Named("dns"), Settings: cfg.DNS,
 	})
+	if err == nil {
+		a.dns.UseToken(a.access.Token(tokens.DNS))
+	}
 	return err
+}
+
+// dnsRights is dns.Config.Rights. While no server can resolve the token, acl.down_policy decides as it does for ?cached.
+func (a *Agent) dnsRights(ctx context.Context) (uint64, error) {
+	c, err := a.access.Authorize(ctx, a.access.Token(tokens.DNS))
+	switch {
+	case err != nil:
+		return 0, err
+	case !c.Unknown:
+		return c.Stamp(), nil
+	case a.AccessControl().AllowWhileDown:
+		return 0, nil
+	}
+	return 0, wire.ErrPermissionDenied
 }
 
 func (a *Agent) serveDNS() {
@@ -47,10 +66,6 @@ type dnsSource struct{ a *Agent }
 // as joining takes. It does not wait longer, because the resolver that sent it has other agents to ask.
 const joinWait = 500 * time.Millisecond
 
-// headStart is how long a DNS query waits for one server before it is also sent to other servers. A server that hangs
-// must not use up the whole timeout of the query.
-const headStart = time.Second
-
 // RPC implements dns.Source. All queries have the rights of this agent's token for DNS.
 func (d dnsSource) RPC(ctx context.Context, method string, args, reply any) error {
 	if r, ok := args.(wire.WithToken); ok {
@@ -65,7 +80,7 @@ func (d dnsSource) RPC(ctx context.Context, method string, args, reply any) erro
 		defer cancel()
 	}
 	if r, ok := args.(wire.ReadRequest); ok {
-		r.Options().HeadStart = headStart
+		r.Options().HeadStart = refresh.HeadStart // a server that hangs must not use up the whole timeout of the query
 	}
 	return d.a.RPC(ctx, method, args, reply)
 }

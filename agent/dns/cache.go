@@ -1,37 +1,35 @@
 package dns
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
 	"time"
+	"unsafe"
 
+	"lictor/internal/limit"
+	"lictor/rpc/memory"
 	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 )
 
 // This file caches the results of lookups, one entry for each. An entry stays current in one of three ways:
 //   - On a server, the entry is valid until the state store signals a change (data.watch).
-//   - On a client agent with use_cache, blocking queries update the entry (Server.refreshEntry).
+//   - On a client agent with use_cache, blocking queries update the entry (Server.refreshEntry). An entry without such queries is
+//     only for outages (outage.go).
 //   - On a client agent without use_cache, a server confirms the entry for each query (Server.update).
 
-// Limits of the cache. A query adds an entry only for a name that exists, because anyone can ask for any number of names
-// that do not. A client that asks for every existing name and tag can fill the cache, but then each new entry evicts
-// another.
 const (
-	maxEntries       = 2048
-	maxInstances     = 1 << 15 // in all entries together; a service with more instances is still cached, by itself
-	maxRefreshed     = 256     // entries that are kept up to date by blocking queries
-	entryIdleTimeout = 10 * time.Minute
-
-	refreshWait     = time.Minute      // duration of one blocking query
-	refreshSlack    = 15 * time.Second // added to its timeout
-	refreshMaxPause = 30 * time.Second // after repeated errors
+	refreshIdleAfter = 10 * time.Minute // an entry is refreshed for this long after its last use
+	refreshWait      = time.Minute      // duration of one blocking query
+	refreshSlack     = 15 * time.Second // added to its timeout
+	refreshMaxPause  = 30 * time.Second // after repeated errors
 )
 
 // key identifies a lookup. Its texts are in lower case.
 type key struct {
-	form form // formNode or formService
+	form form // formNode or formService; for the others, see outage.go
 	dc   string
 	text string // the name of the node or the service
 	tag  string
@@ -40,17 +38,20 @@ type key struct {
 // data is the result of a lookup, with the records made from it. It is immutable, except for
 // its atomic and lazy fields.
 type data struct {
-	settings      *generation             // the version of the DNS settings at the lookup; only queries with the same version use the data
+	settings      *generation             // the version of the DNS settings that instances and the records are for
 	node          *wire.Node              // nil if there is none
 	hasNodesBelow bool                    // set if node is nil, but another node's name ends in a dot and this name
 	instances     []wire.CheckServiceNode // only healthy ones
-	registered    int                     // number of instances, healthy or not
+	registered    []wire.CheckServiceNode // all instances, healthy or not
+	reply         any                     // for a lookup that is not of a node or a service: see outage.go
 	sorted        bool                    // answers keep the order of the instances
 	watch         []<-chan struct{}       // only for data from this server's own state; one is closed when the data may have changed
 	rights        uint64                  // identifies the ACL permissions that the data was read with: State.Rights if watch is set, else wire.QueryMeta.Rights
 	lastContact   time.Duration           // age of the server's state when it answered
 	index         uint64
 	epoch         uint64 // the same epoch and index mean the same instances; 0 if the server makes no such promise
+
+	usage *usage // nil unless the data, or the data that it is derived from, is in the cache
 
 	confirmedAt      atomic.Int64                   // when servers last confirmed the data, in Unix nanoseconds
 	unreachableSince atomic.Int64                   // when servers stopped answering, in Unix nanoseconds; 0 while they answer
@@ -63,10 +64,28 @@ type data struct {
 func (d *data) empty() bool { return d.node == nil && len(d.instances) == 0 }
 
 // exists reports whether the catalog has the node or the service, even if no instance is healthy.
-func (d *data) exists() bool { return d.node != nil || d.registered > 0 }
+func (d *data) exists() bool { return d.node != nil || len(d.registered) > 0 }
 
 // confirmable reports whether a server can confirm that d is still current, so that it need not send the data again.
 func (d *data) confirmable() bool { return d.epoch != 0 && d.exists() }
+
+// under returns the same result for other settings, without records.
+func (d *data) under(g *generation) *data {
+	next := &data{
+		settings: g, node: d.node, hasNodesBelow: d.hasNodesBelow, registered: d.registered, reply: d.reply,
+		instances: healthy(d.registered, g.OnlyPassing),
+		watch:     d.watch, rights: d.rights, lastContact: d.lastContact, index: d.index, epoch: d.epoch,
+	}
+	next.confirmedAt.Store(d.confirmedAt.Load())
+	next.unreachableSince.Store(d.unreachableSince.Load())
+	return next
+}
+
+// derive returns data with some of the instances of d. Its records count as memory of d.
+func (d *data) derive(instances []wire.CheckServiceNode) *data {
+	d.usage.add(dataBytes + cap(instances)*instanceBytes)
+	return &data{settings: d.settings, instances: instances, usage: d.usage}
+}
 
 // lazy is a value that is computed when a query first needs it. Concurrent queries wait for that computation.
 type lazy[T any] struct {
@@ -91,40 +110,100 @@ func (d *data) changed() bool {
 	return false
 }
 
+// Sizes in bytes, without what the values refer to.
+const (
+	dataBytes     = int(unsafe.Sizeof(data{}))
+	instanceBytes = int(unsafe.Sizeof(wire.CheckServiceNode{}))
+)
+
+// usage counts the memory of cached data, which grows as questions need its records. cache.storing guards it.
+type usage struct {
+	cache *cache
+	entry *cacheEntry
+	size  refresh.Size
+}
+
+// add counts more memory. It does nothing if u is nil.
+func (u *usage) add(bytes int) {
+	if u == nil {
+		return
+	}
+	u.cache.storing.Lock()
+	defer u.cache.storing.Unlock()
+	u.size.Bytes += bytes
+	if u.entry.Value.Load().usage == u {
+		u.cache.entries.Resize(u.entry, u.size)
+	}
+}
+
+// sizeOf returns the size of an entry whose data has no records yet.
+func sizeOf(d *data) refresh.Size {
+	const watchBytes, queryNameBytes = 128, 256 // the texts of a key are parts of the name in a question
+	size := refresh.Size{Empty: !d.exists()}
+	size.Bytes = dataBytes + queryNameBytes + len(d.watch)*watchBytes + cap(d.instances)*instanceBytes +
+		memory.SizeOf(d.node) + memory.SizeOfList(d.registered)
+	if d.reply != nil {
+		size.Bytes, size.Empty = size.Bytes+memory.SizeOf(d.reply), !isFound(d.reply)
+	}
+	return size
+}
+
 // cacheEntry has the latest result of one lookup.
 type cacheEntry = refresh.Entry[key, *atomic.Pointer[data]]
 
-// cache keeps the results of lookups. The size of an entry is its number of instances.
+// cache keeps the results of lookups.
 type cache struct {
 	entries *refresh.Cache[key, *atomic.Pointer[data]]
 	storing sync.Mutex // held while new data is compared with the stored data, and replaces it
 }
 
-func newCache() *cache {
-	limits := refresh.Config{MaxEntries: maxEntries, MaxSize: maxInstances, MaxRefreshed: maxRefreshed, MaxPause: refreshMaxPause}
-	return &cache{entries: refresh.New[key, *atomic.Pointer[data]](limits)}
-}
-
-// get returns the cached data for k, or nil.
-func (c *cache) get(k key, now time.Time) *data {
-	if entry := c.entries.Get(k, now); entry != nil {
-		return entry.Value.Load()
+func (s *Server) newCache() *cache {
+	onFull := func() {
+		if s.settings.Load().UseCache { // otherwise the cache only saves work
+			s.cfg.Limits.Refused(limit.DNSCache, nil)
+		}
 	}
-	return nil
+	cfg := refresh.Config{Bytes: cmp.Or(s.cfg.CacheBytes, memory.DNSCache.Bytes()), IdleAfter: refreshIdleAfter, OnFull: onFull}
+	return &cache{entries: refresh.New[key, *atomic.Pointer[data]](cfg)}
 }
 
-// put stores d. If query is not nil, it keeps the entry up to date in the background. If that is not possible, because the server does
-// not run or has too many such entries, put stores nothing.
-func (c *cache) put(k key, d *data, now time.Time, query refresh.Query[key, *atomic.Pointer[data]]) {
+// get returns the cached data for a query, or nil, and whether blocking queries keep it up to date.
+func (c *cache) get(q *query, k key) (_ *data, isRefreshed bool) {
+	entry := c.entries.Get(k, q.start)
+	if entry == nil {
+		return nil, false
+	}
+	d := entry.Value.Load()
+	switch {
+	case d.settings == q.settings:
+	case d.settings.token != q.settings.token:
+		return nil, false
+	default:
+		next := d.under(q.settings)
+		c.storing.Lock()
+		defer c.storing.Unlock()
+		if entry.Value.Load() == d {
+			c.storeLocked(entry, next)
+		}
+		d = next
+	}
+	return d, entry.IsRefreshed()
+}
+
+// put stores d, which no other goroutine may use yet, and returns its entry.
+func (c *cache) put(k key, d *data) *cacheEntry {
 	c.storing.Lock()
 	defer c.storing.Unlock()
-	if old := c.entries.Get(k, now); old != nil && old.IsRefreshed() && old.Value.Load().settings == d.settings {
-		c.replaceLocked(old, nil, d) // keep the entry, so that its blocking query goes on
-		return
+	entry := c.entries.Get(k, time.Now())
+	if entry != nil && entry.IsRefreshed() && entry.Value.Load().settings.token == d.settings.token {
+		c.replaceLocked(entry, nil, d) // keep the entry, so that its blocking query goes on
+		return entry
 	}
+	d.usage = &usage{cache: c, size: sizeOf(d)}
 	latest := new(atomic.Pointer[data])
 	latest.Store(d)
-	c.entries.Add(k, latest, len(d.instances), now, query)
+	d.usage.entry = c.entries.Add(k, latest, d.usage.size)
+	return d.usage.entry
 }
 
 // replace stores d in entry, unless the entry has newer data. outdated is the data that d is known to follow, or nil. That data is
@@ -137,30 +216,43 @@ func (c *cache) replace(entry *cacheEntry, outdated, d *data) {
 
 func (c *cache) replaceLocked(entry *cacheEntry, outdated, d *data) {
 	if current := entry.Value.Load(); current == outdated || d.index >= current.index {
-		entry.Value.Store(d)
-		c.entries.SetSize(entry, len(d.instances))
+		c.storeLocked(entry, d)
 	}
 }
 
-// refreshEntry waits for a change with one blocking query, and stores the new data in the entry. It is a refresh.Query.
+func (c *cache) storeLocked(entry *cacheEntry, d *data) {
+	d.usage = &usage{cache: c, entry: entry, size: sizeOf(d)}
+	entry.Value.Store(d)
+	c.entries.Resize(entry, d.usage.size)
+}
+
+// keepFresh starts the blocking queries for an entry, if the cache has room for them.
+func (s *Server) keepFresh(entry *cacheEntry) {
+	s.cache.entries.Refresh(entry, func(ctx context.Context) {
+		refresh.Repeat(ctx, refreshMaxPause, func() (bool, error) { return s.refreshEntry(ctx, entry) })
+	})
+}
+
+// refreshEntry waits for a change with one blocking query, and stores the new data in the entry.
 func (s *Server) refreshEntry(ctx context.Context, entry *cacheEntry) (hasChanged bool, err error) {
-	oldData := entry.Value.Load()
+	oldData, g := entry.Value.Load(), s.settings.Load()
+	if !g.UseCache || g.token != oldData.settings.token { // the lookup has outlasted a reload
+		s.cache.entries.Drop(entry, refresh.ErrDropped)
+		return false, refresh.ErrDropped
+	}
 	query := readOptions{minIndex: oldData.index, rights: oldData.rights, wait: refreshWait}
 	if oldData.unreachableSince.Load() != 0 {
 		query = readOptions{} // do not wait for the old index: the servers may come back with an older state
 	}
 	callCtx, cancel := context.WithTimeout(ctx, refreshWait+refreshWait/16+refreshSlack) // servers add up to 1/16 as jitter
 	defer cancel()
-	d, err := s.fetch(callCtx, oldData.settings, entry.Key, query)
+	d, err := s.fetch(callCtx, g, entry.Key, query)
 	switch {
 	case ctx.Err() != nil:
 		return false, ctx.Err()
-	case wire.RefusedByACLs(err):
-		// The token was refused, so the data that was read with it must not be served any more.
-		s.cache.entries.Drop(entry, err)
-		return false, err
 	case err != nil:
-		oldData.unreachableSince.CompareAndSwap(0, s.now().UnixNano())
+		s.dropIfRefused(entry.Key, err)
+		entry.Value.Load().unreachableSince.CompareAndSwap(0, s.now().UnixNano())
 		return false, err
 	}
 	s.cache.replace(entry, oldData, d) // even if the index is the same: the token's permissions may have changed

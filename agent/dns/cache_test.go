@@ -64,7 +64,7 @@ func TestLostRights(t *testing.T) {
 	c = filled(false)
 	r = start(t, c, func(c *Config) { c.Settings.UseCache = true })
 	expect.Eventually(t, "the slot", func() bool {
-		return rcode(r) == 0 && r.cache.get(key{form: formService, text: "web"}, time.Now()) != nil
+		return rcode(r) == 0 && r.isRefreshed()
 	})
 	c.locked(func() { c.fail = wire.ErrACLNotFound })
 	c.edit(func() {})
@@ -72,10 +72,10 @@ func TestLostRights(t *testing.T) {
 
 	c.locked(func() { c.fail = nil })
 	expect.Eventually(t, "the slot", func() bool {
-		return rcode(r) == 0 && r.cache.get(key{form: formService, text: "web"}, time.Now()) != nil
+		return rcode(r) == 0 && r.isRefreshed()
 	})
 	c.locked(func() { c.rights = "nothing" }) // the agent has another token
-	r.Forget()
+	r.UseToken("other")
 	if got := rcode(r); got != dns.RcodeNameError {
 		t.Errorf("after a change of the token, the answer is %s", dns.RcodeToString[got])
 	}
@@ -109,7 +109,7 @@ func TestCacheMakesOneCall(t *testing.T) {
 	}
 	expect.Eventually(t, "the slot", func() bool { // Run may not have begun yet
 		get()
-		return r.cache.get(key{form: formService, text: "web"}, time.Now()) != nil
+		return r.isRefreshed()
 	})
 	before := c.lookupCount()
 	for range 50 {
@@ -131,30 +131,40 @@ func TestCacheMakesOneCall(t *testing.T) {
 	}
 }
 
-// A lookup that begins before a reload and ends after it must not block the cache for
-// later lookups.
-func TestReloadDuringLookup(t *testing.T) {
-	t.Parallel()
-	c := filled(false)
-	r := start(t, c, func(c *Config) { c.Settings.UseCache = true })
-	get := func() *data {
-		r.get("web.service.consul.", dns.TypeA)
-		return r.cache.get(key{form: formService, text: "web"}, time.Now())
+// cached returns the data in the cache, or nil.
+func (s *Server) cached(k key) *data {
+	if entry := s.cache.entries.Get(k, time.Now()); entry != nil {
+		return entry.Value.Load()
 	}
-	expect.Eventually(t, "the slot", func() bool { return get() != nil }) // Run may not have begun yet
-	old := get()
-	settings := r.settings.Load().Settings
-	settings.OnlyPassing = true
-	r.Reload(settings)
-	r.cache.put(key{form: formService, text: "web"}, old, time.Now(), r.refreshEntry)
-	get()
-	before := c.lookupCount()
-	for range 50 {
-		get()
-	}
-	if n := c.lookupCount() - before; n > 0 {
-		t.Errorf("%d calls for 50 questions", n)
-	}
+	return nil
+}
+
+// isRefreshed reports whether blocking queries keep the service "web" up to date.
+func (s *Server) isRefreshed() bool {
+	entry := s.cache.entries.Get(key{form: formService, text: "web"}, time.Now())
+	return entry != nil && entry.IsRefreshed()
+}
+
+// A lookup that begins with one token and ends after the agent has got another one answers no later question, and does not block the
+// cache for later lookups.
+func TestNewTokenDuringLookup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCachingClient(t, smallCache)
+		c.suffer(failsAfter(time.Second, nil))
+		go c.ask("web.service.consul.", dns.TypeA)
+		synctest.Wait()
+		c.server.UseToken("other")
+		c.suffer(outages["servers refuse connections"])
+		time.Sleep(time.Second)
+		if got, _ := c.ask("web.service.consul.", dns.TypeA); got != "SERVFAIL[]" {
+			t.Errorf("with the new token: %s", got)
+		}
+		c.suffer(nil)
+		time.Sleep(time.Second)
+		if c.ask("web.service.consul.", dns.TypeA); !c.server.isRefreshed() {
+			t.Error("the new answer is not refreshed")
+		}
+	})
 }
 
 // Without allow_stale, the cache is kept up to date by consistent reads.
@@ -165,31 +175,14 @@ func TestCacheWithoutStaleReads(t *testing.T) {
 	r := start(t, c, func(c *Config) { c.Settings.UseCache, c.Settings.AllowStale = true, false })
 	kept := func() *data {
 		r.get("web.service.consul.", dns.TypeA)
-		return r.cache.get(key{form: formService, text: "web"}, time.Now())
+		return r.cached(key{form: formService, text: "web"})
 	}
-	expect.Eventually(t, "the slot", func() bool { return kept() != nil }) // Run may not have begun yet
+	expect.Eventually(t, "the slot", func() bool { return kept() != nil && r.isRefreshed() }) // Run may not have begun yet
 	was := kept()
 	c.edit(func() {})
 	expect.Eventually(t, "the news", func() bool { return kept().index != was.index })
 	if d := kept(); d.lastContact != 0 {
 		t.Errorf("kept fresh by an answer that was %s old", d.lastContact)
-	}
-}
-
-// A reload that changes no DNS settings, as most do, keeps the cache.
-func TestReloadWithoutChange(t *testing.T) {
-	t.Parallel()
-	r := start(t, filled(false), func(c *Config) { c.Settings.UseCache = true })
-	kept := func() *data { return r.cache.get(key{form: formService, text: "web"}, time.Now()) }
-	expect.Eventually(t, "the slot", func() bool { r.get("web.service.consul.", dns.TypeA); return kept() != nil })
-	same := defaults()
-	same.UseCache = true
-	if r.Reload(same); kept() == nil {
-		t.Errorf("kept: %v", kept())
-	}
-	same.OnlyPassing = true
-	if r.Reload(same); kept() != nil {
-		t.Errorf("after a change, kept: %v", kept())
 	}
 }
 
@@ -200,12 +193,12 @@ func TestCacheMaxAge(t *testing.T) {
 	k := key{form: formService, text: "web"}
 	expect.Eventually(t, "the slot", func() bool {
 		r.get("web.service.consul.", dns.TypeA)
-		return r.cache.get(k, time.Now()) != nil
+		return r.isRefreshed()
 	})
 	// The server hangs and reports no changes: data that is too old is fetched again.
 	before := len(c.calledMethods())
 	for range 2 {
-		r.cache.get(k, time.Now()).confirmedAt.Store(time.Now().Add(-2 * time.Minute).UnixNano())
+		r.cached(k).confirmedAt.Store(time.Now().Add(-2 * time.Minute).UnixNano())
 		for range 5 {
 			if m := r.get("web.service.consul.", dns.TypeA); len(m.Answer) != 1 {
 				t.Errorf("%v", m)
@@ -219,7 +212,7 @@ func TestCacheMaxAge(t *testing.T) {
 	if m := r.get("web.service.consul.", dns.TypeA); len(m.Answer) != 1 {
 		t.Errorf("%v", m)
 	}
-	r.cache.get(k, time.Now()).confirmedAt.Store(time.Now().Add(-2 * time.Minute).UnixNano())
+	r.cached(k).confirmedAt.Store(time.Now().Add(-2 * time.Minute).UnixNano())
 	// As in Consul, the cache answers at any age during an outage of the servers.
 	if m := r.get("web.service.consul.", dns.TypeA); len(m.Answer) != 1 {
 		t.Errorf("without servers: %v", m)
@@ -231,15 +224,9 @@ func TestCacheMaxAge(t *testing.T) {
 	// The first question after the outage gets fresh data.
 	c.locked(func() { c.fail = nil })
 	r.get("web.service.consul.", dns.TypeA)
-	if age := time.Since(time.Unix(0, r.cache.get(k, time.Now()).confirmedAt.Load())); age > time.Minute {
+	if age := time.Since(time.Unix(0, r.cached(k).confirmedAt.Load())); age > time.Minute {
 		t.Errorf("after the outage, the data is %s old", age)
 	}
-}
-
-// waits is a blocking query that gets no response.
-func waits(ctx context.Context, _ *cacheEntry) (hasChanged bool, err error) {
-	<-ctx.Done()
-	return false, ctx.Err()
 }
 
 // The late result of a blocking query does not replace newer data.
@@ -249,10 +236,11 @@ func TestLateRefresh(t *testing.T) {
 	stop := s.cache.entries.Use()
 	defer stop()
 	k := key{form: formNode, text: "n"}
-	first, second, late := &data{index: 5}, &data{index: 9}, &data{index: 7}
-	s.cache.put(k, first, time.Now(), waits)
-	s.cache.put(k, second, time.Now(), waits)
-	entry := s.cache.entries.Get(k, time.Now())
+	g := s.settings.Load()
+	first, second, late := &data{settings: g, index: 5}, &data{settings: g, index: 9}, &data{settings: g, index: 7}
+	entry := s.cache.put(k, first)
+	s.cache.entries.Refresh(entry, func(ctx context.Context) { <-ctx.Done() })
+	s.cache.put(k, second)
 	if s.cache.replace(entry, first, late); entry.Value.Load() != second {
 		t.Errorf("index %d", entry.Value.Load().index)
 	}
@@ -307,8 +295,8 @@ func TestStaleAnswers(t *testing.T) {
 			before = len(c.calledMethods())
 			get()
 			k := key{form: formService, text: "web"}
-			kept := s.cache.get(k, time.Now())
-			if m := get(); len(m.Answer) != 1 || len(c.calledMethods()) != before || kept == nil || s.cache.get(k, time.Now()) != kept {
+			kept := s.cached(k)
+			if m := get(); len(m.Answer) != 1 || len(c.calledMethods()) != before || kept == nil || s.cached(k) != kept {
 				t.Errorf("the leader: %v after %d calls", m, len(c.calledMethods())-before)
 			}
 		})
@@ -381,44 +369,6 @@ func TestCallsAreShared(t *testing.T) {
 	}
 }
 
-func TestCacheLimits(t *testing.T) {
-	t.Parallel()
-	c := newCatalog(false)
-	s := newServer(t, c)
-	stop := s.cache.entries.Use()
-	defer stop()
-	now := time.Now()
-	for i := range 3 * maxRefreshed {
-		s.cache.put(key{form: formNode, text: fmt.Sprint(i)}, &data{}, now, waits)
-	}
-	if n, _ := s.cache.entries.Size(); n != maxRefreshed {
-		t.Errorf("%d kept fresh", n)
-	}
-	// A slot that was not used lately makes room.
-	s.cache.put(key{form: formNode, text: "new"}, &data{}, now.Add(time.Minute), waits)
-	if n, _ := s.cache.entries.Size(); s.cache.get(key{form: formNode, text: "new"}, now) == nil || n != maxRefreshed {
-		t.Errorf("%d kept fresh", n)
-	}
-	s.cache.entries.DropUnused(now.Add(entryIdleTimeout))
-	if n, _ := s.cache.entries.Size(); n != 0 {
-		t.Errorf("%d slots are left that nobody asks for", n)
-	}
-	some := many(300).instances[:500]
-	for i := range 2 * maxEntries {
-		s.cache.put(key{form: formService, text: fmt.Sprint(i)}, &data{instances: some}, now, nil)
-	}
-	if n, instances := s.cache.entries.Size(); n > maxEntries || instances > maxInstances || instances != len(some)*n {
-		t.Errorf("%d slots with %d instances", n, instances)
-	}
-	s.cache.entries.Clear()
-	for i := range maxRefreshed {
-		s.cache.put(key{form: formNode, text: fmt.Sprint(i)}, &data{}, now, waits)
-	}
-	if n, instances := s.cache.entries.Size(); instances != 0 || n != maxRefreshed {
-		t.Errorf("after it was cleared: %d instances, and room for %d that are kept fresh", instances, n)
-	}
-}
-
 // Big services are cached, too, because reading them for each question is expensive.
 func TestBigServicesAreCached(t *testing.T) {
 	t.Parallel()
@@ -426,21 +376,19 @@ func TestBigServicesAreCached(t *testing.T) {
 	for _, name := range []string{"small", "big"} {
 		c.service("server-1", name, 1)
 	}
+	const more = 5000
 	big := slices.IndexFunc(c.instances, func(in wire.CheckServiceNode) bool { return in.Service.Service == "big" })
-	c.edit(func() { c.instances = append(c.instances, slices.Repeat(c.instances[big:big+1], maxInstances)...) })
+	c.edit(func() { c.instances = append(c.instances, slices.Repeat(c.instances[big:big+1], more)...) })
 	s := newServer(t, c)
 	kept := func(name string) *data {
 		handled(t, s, question(name+".service.consul.", dns.TypeA), stranger)
-		return s.cache.get(key{form: formService, text: name}, time.Now())
+		return s.cached(key{form: formService, text: name})
 	}
-	if d := kept("big"); d == nil || len(d.instances) != maxInstances+1 || kept("big") != d {
+	if d := kept("big"); d == nil || len(d.instances) != more+1 || kept("big") != d {
 		t.Error("it is read again for each question")
 	}
 	if d := kept("small"); d == nil || kept("small") != d {
 		t.Error("it keeps out others")
-	}
-	if _, n := s.cache.entries.Size(); n > 2*maxInstances {
-		t.Errorf("%d instances are kept", n)
 	}
 }
 
@@ -459,13 +407,14 @@ func TestCacheAfterAnOutage(t *testing.T) {
 		c := filled(false)
 		c.fail = wire.ErrNoServers
 		s := newServer(t, c)
+		s.Reload(Settings{UseCache: true})
 		defer s.cache.entries.Use()()
 		k := key{form: formService, text: "web"}
-		s.cache.put(k, &data{settings: &generation{}, index: 1 << 40}, time.Now(), s.refreshEntry)
+		s.keepFresh(s.cache.put(k, &data{settings: s.settings.Load(), index: 1 << 40}))
 		synctest.Wait()
 		c.locked(func() { c.fail = nil })
 		time.Sleep(2 * refresh.Pause)
-		if d := s.cache.get(k, time.Now()); len(d.instances) == 0 {
+		if d := s.cached(k); len(d.instances) == 0 {
 			t.Errorf("the cache still has the index %d", d.index)
 		}
 	})

@@ -10,8 +10,8 @@
 // # Speed
 //
 // The records of a node or service that was asked for are cached in wire format until the
-// Source reports a change. Only names that exist are cached, in a table of limited size,
-// so queries for millions of random names do not fill memory.
+// Source reports a change. The cache has a budget of memory, and names that do not exist never
+// evict names that do.
 //
 // On a client agent, each query asks a server whether the cached service has changed, unless
 // use_cache is set. So the answer is as fresh as one without a cache.
@@ -47,6 +47,7 @@ package dns
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -54,6 +55,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -82,9 +84,13 @@ type Config struct {
 	Conns    *connlimit.Conns // the agent's count of connections
 	// RecursorFiles is how many files the questions to recursors may open. 0 means maxRecursions, which is never exceeded.
 	RecursorFiles int
-	Limits        limit.Reporter
-	Log           hclog.Logger
-	Settings      Settings
+	// Rights returns a number that changes with the permissions of the token that Source reads with, or 0 if the cache may be used whatever
+	// they are. If the token is not valid, the error satisfies wire.RefusedByACLs.
+	Rights     func(context.Context) (uint64, error)
+	CacheBytes int // 0: the cache's share of the agent's memory
+	Limits     limit.Reporter
+	Log        hclog.Logger
+	Settings   Settings
 }
 
 // Settings are the options that Reload can change: dns_config and the recursors. Package config fills the fields by their
@@ -132,13 +138,15 @@ type Server struct {
 	// scanUntil is when Catalog.AddressOwners is tried again after a server did not know it, in Unix nanoseconds.
 	scanUntil atomic.Int64
 
-	settings atomic.Pointer[generation]
+	reloading sync.Mutex // held while settings is replaced
+	settings  atomic.Pointer[generation]
 }
 
 // generation is one version of the settings, with the values computed from them. It is immutable. A query keeps the generation with
-// which it began, and uses only cached data of that generation.
+// which it began, and uses only records of that generation.
 type generation struct {
 	Settings
+	token     *token
 	nodeTTL   uint32
 	recursors []*resolver // excludes recursors that point to this server itself
 }
@@ -159,7 +167,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	cfg.Conns = cmp.Or(cfg.Conns, connlimit.NewConns(connlimit.NoLimit, nil))
 	s := &Server{
-		cfg: cfg, log: newLimitedLog(cfg.Log), now: time.Now, limits: newLimits(), cookies: newCookies(), cache: newCache(),
+		cfg: cfg, log: newLimitedLog(cfg.Log), now: time.Now, limits: newLimits(), cookies: newCookies(),
 		site:     site{isMember: cfg.IsMember, interfaceAddrs: net.InterfaceAddrs},
 		counters: counters{domain: timer{key: keyDomain}, ptr: timer{key: keyPTR}},
 	}
@@ -182,16 +190,23 @@ func New(cfg Config) (*Server, error) {
 		}
 	}
 	slices.SortStableFunc(s.zones, func(a, b zone) int { return len(b.name) - len(a.name) })
+	s.cache = s.newCache()
 	s.Reload(cfg.Settings)
 	return s, nil
 }
 
-// Reload uses settings for all later queries. If the settings are the same, the cache stays.
+// Reload uses settings for all later queries. The cache keeps its data, unless use_cache is turned off.
 func (s *Server) Reload(settings Settings) {
-	if old := s.settings.Load(); old != nil && reflect.DeepEqual(old.Settings, settings) {
+	s.reloading.Lock()
+	defer s.reloading.Unlock()
+	old := s.settings.Load()
+	if old != nil && reflect.DeepEqual(old.Settings, settings) {
 		return
 	}
-	g := &generation{Settings: settings, nodeTTL: ttlSeconds(settings.NodeTTL)}
+	g := &generation{Settings: settings, token: &token{}, nodeTTL: ttlSeconds(settings.NodeTTL)}
+	if old != nil {
+		g.token = old.token
+	}
 	for _, r := range settings.Recursors {
 		if listensOn(s.cfg.Listening, r) {
 			s.log.Warn("ignoring a recursor that is this agent itself, remove it from recursors", "recursor", r)
@@ -199,19 +214,10 @@ func (s *Server) Reload(settings Settings) {
 		}
 		g.recursors = append(g.recursors, &resolver{addr: r, send: exchangeWith})
 	}
-	s.setGeneration(g)
-}
-
-func (s *Server) setGeneration(g *generation) {
 	s.settings.Store(g)
-	s.cache.entries.Clear() // it has records made with the other settings
-}
-
-// Forget drops all cached lookups. The agent calls it when its token changes, because the source may then give
-// different answers.
-func (s *Server) Forget() {
-	next := *s.settings.Load() // a new generation, so that the results of lookups that are still running are not reused
-	s.setGeneration(&next)
+	if old != nil && old.UseCache && !g.UseCache {
+		s.cache.entries.Clear() // ends the blocking queries
+	}
 }
 
 // ttlSeconds converts a duration to a TTL. It rounds down.

@@ -251,7 +251,7 @@ func TestShuffleAllocatesLittle(t *testing.T) { // not parallel: it measures all
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	for range questions {
-		shuffled(maxInstances/4, maxSmallUDPAnswers)
+		shuffled(8192, maxSmallUDPAnswers)
 	}
 	runtime.ReadMemStats(&after)
 	if n := (after.TotalAlloc - before.TotalAlloc) / questions; n > 2048 {

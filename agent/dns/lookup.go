@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
 
@@ -18,7 +19,7 @@ import (
 var errNoDatacenter = errors.New("dns: no such datacenter")
 
 // lookup identifies a call to the servers. Many clients may ask at the same time for a big
-// service, or for one that does not exist, which is not cached. They share one call.
+// service, or for one that does not exist. They share one call.
 type lookup struct {
 	key
 	settings *generation
@@ -39,10 +40,7 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 		k.dc = ""
 	}
 	g := q.settings
-	cached := s.cache.get(k, q.start)
-	if cached != nil && cached.settings != g { // the entry was cached under other settings than those of this query
-		cached = nil
-	}
+	cached, isRefreshed := s.cache.get(q, k)
 	// First try the ways that need no wait.
 	ownState := s.cfg.Source.State()
 	isServerOfDC := ownState != nil && k.dc == "" // false on a client agent, and for a name in another datacenter
@@ -52,30 +50,14 @@ func (s *Server) find(ctx context.Context, q *query, k key) (*data, error) {
 			if fromOwnState && cached.rights == ownState.Rights() && !cached.changed() {
 				return cached, nil
 			}
-			return s.findInState(g, ownState, k, q.start)
+			return s.findInState(g, ownState, k)
 		}
-	} else if cached != nil && s.canUseCached(g, cached) {
+	} else if isRefreshed && s.canUseCached(g, cached) {
 		return cached, nil
-	}
-	if isTooOld := g.UseCache && !isServerOfDC && cached != nil; isTooOld {
-		return s.refetch(ctx, q, k, cached)
+	} else if g.UseCache {
+		return s.liveOrKept(ctx, q, k, cached, func(ctx context.Context, q *query) (*data, error) { return s.askServers(ctx, q, k, nil) })
 	}
 	return s.askServers(ctx, q, k, cached)
-}
-
-// refetchTimeout is shorter than the patience of resolvers.
-const refetchTimeout = time.Second
-
-// refetch asks the servers for data that is older than cache_max_age. As in Consul, that data is better than none if they do not answer.
-func (s *Server) refetch(ctx context.Context, q *query, k key, cached *data) (*data, error) {
-	ctx, cancel := context.WithTimeout(ctx, refetchTimeout)
-	defer cancel()
-	d, err := s.askServers(ctx, q, k, cached)
-	if err == nil || errors.Is(err, errWouldBlock) || wire.RefusedByACLs(err) {
-		return d, err
-	}
-	s.counters.countIfStale(cached.lastContact + s.now().Sub(time.Unix(0, cached.confirmedAt.Load())))
-	return cached, nil
 }
 
 // askServers is the part of find that calls the servers. cached may be nil.
@@ -93,32 +75,35 @@ func (s *Server) askServers(ctx context.Context, q *query, k key, cached *data) 
 		}
 		defer q.place.endTurn()
 		if g.UseCache && !isServerOfDC {
-			return s.fetchAndKeepFresh(ctx, g, k, q.start)
+			return s.fetchAndKeepFresh(ctx, g, k)
 		}
-		return s.updateAndCache(ctx, g, k, cached, q.start)
+		return s.updateAndCache(ctx, g, k, cached)
 	})
 	s.counters.countIfStale(found.lastContact)
 	return found.data, err
 }
 
-// fetchAndKeepFresh asks the servers for k. If k exists, it caches the result, with a background task that keeps the entry up to date.
-func (s *Server) fetchAndKeepFresh(ctx context.Context, g *generation, k key, now time.Time) (result, error) {
+// fetchAndKeepFresh asks the servers for k, and caches the result. If k exists, a background task keeps the entry up to date.
+func (s *Server) fetchAndKeepFresh(ctx context.Context, g *generation, k key) (result, error) {
 	found, err := s.update(ctx, g, k, nil)
-	if err == nil && found.data.exists() {
-		s.cache.put(k, found.data, now, s.refreshEntry)
+	if err != nil {
+		return found, err
 	}
-	return found, err
+	if entry := s.cache.put(k, found.data); found.data.exists() {
+		s.keepFresh(entry)
+	}
+	return found, nil
 }
 
 // updateAndCache calls update, and caches new data without a background task. Such an entry is useful only if the next query can
 // ask a server to confirm that it is still current. Data that cannot be confirmed is stored only to replace an outdated entry.
-func (s *Server) updateAndCache(ctx context.Context, g *generation, k key, cached *data, now time.Time) (result, error) {
+func (s *Server) updateAndCache(ctx context.Context, g *generation, k key, cached *data) (result, error) {
 	found, err := s.update(ctx, g, k, cached)
 	if err != nil || found.data == cached {
 		return found, err
 	}
 	if cached != nil || found.data.confirmable() {
-		s.cache.put(k, found.data, now, nil)
+		s.cache.put(k, found.data)
 	}
 	return found, nil
 }
@@ -153,7 +138,7 @@ func (s *Server) findService(ctx context.Context, q *query, n name) (*data, erro
 		return nil, err
 	}
 	if n.nativeOnly {
-		d = d.native.get(func() *data { return &data{settings: d.settings, instances: wire.NativeInstances(d.instances)} })
+		d = d.native.get(func() *data { return d.derive(wire.NativeInstances(d.instances)) })
 	}
 	return d.withPort(n.port), nil
 }
@@ -181,7 +166,7 @@ func (s *Server) update(ctx context.Context, g *generation, k key, cached *data)
 		return result{latest, latest.lastContact}, nil
 	case latest.epoch == cached.epoch && latest.index == cached.index: // nothing has changed
 		return result{cached, latest.lastContact}, nil
-	case latest.epoch == cached.epoch && latest.index > cached.index && cached.registered >= largeService:
+	case latest.epoch == cached.epoch && latest.index > cached.index && len(cached.registered) >= largeService:
 		// A large service has changed. Wait for latest.index with a blocking query, because the Source answers such queries
 		// from its stream of changes if it can. A stale read is fresh enough once it has reached that index.
 		const allowStale = true
@@ -199,14 +184,19 @@ func (s *Server) hasDatacenter(ctx context.Context, q *query, dc string) (bool, 
 	if dc == "" || dc == s.cfg.Datacenter {
 		return true, nil
 	}
+	known, err := s.datacentersOrRecall(ctx, q)
+	return err == nil && slices.Contains(*known, dc), err
+}
+
+// datacenters asks the servers which datacenters they know.
+func (s *Server) datacenters(ctx context.Context, q *query) (known []string, err error) {
 	ctx, done, err := beginLookup(ctx, q, destination{kind: toServers})
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	defer done()
-	var known []string
 	err = s.cfg.Source.RPC(ctx, wire.MethodCatalogListDatacenters, &wire.DatacentersRequest{}, &known)
-	return slices.Contains(known, dc), err
+	return known, err
 }
 
 // canUseState reports whether this server's own state may be used for an answer. If that
@@ -229,8 +219,7 @@ func (s *Server) canUseState(g *generation, ownState State) bool {
 // canUseCached reports whether cached data from the servers may be used for an answer. If
 // it is old, the answer is counted as stale.
 func (s *Server) canUseCached(g *generation, d *data) bool {
-	fromOwnState := d.watch != nil
-	if !g.UseCache || fromOwnState {
+	if !g.UseCache {
 		return false
 	}
 	now := s.now()
@@ -248,7 +237,7 @@ func (s *Server) canUseCached(g *generation, d *data) bool {
 }
 
 // findInState reads this server's own state.
-func (s *Server) findInState(g *generation, ownState State, k key, now time.Time) (*data, error) {
+func (s *Server) findInState(g *generation, ownState State, k key) (*data, error) {
 	d := &data{settings: g, rights: ownState.Rights()}
 	var err error
 	switch k.form {
@@ -260,13 +249,13 @@ func (s *Server) findInState(g *generation, ownState State, k key, now time.Time
 	default:
 		var all []wire.CheckServiceNode
 		all, d.watch, err = ownState.Service(k.text, k.tag)
-		d.instances, d.registered = healthy(all, g.OnlyPassing), len(all)
+		d.instances, d.registered = healthy(all, g.OnlyPassing), all
 	}
 	if err != nil {
 		return nil, err
 	}
 	if d.exists() {
-		s.cache.put(k, d, now, nil)
+		s.cache.put(k, d)
 	}
 	return d, nil
 }
@@ -315,7 +304,7 @@ func (s *Server) call(ctx context.Context, g *generation, k key, r readOptions, 
 		if err := s.cfg.Source.RPC(ctx, wire.MethodHealthServiceNodes, req, &reply); err != nil {
 			return nil, err
 		}
-		d.instances, d.registered, d.epoch = healthy(reply.Nodes, g.OnlyPassing), len(reply.Nodes), reply.Epoch
+		d.instances, d.registered, d.epoch = healthy(reply.Nodes, g.OnlyPassing), reply.Nodes, reply.Epoch
 		meta = &reply.QueryMeta
 	}
 	d.lastContact, d.index, d.rights = meta.LastContact, max(meta.Index, 1), meta.Rights
@@ -358,10 +347,13 @@ func (d *data) byPort() map[string]*data {
 				s.TaggedAddresses[tag] = wire.ServiceAddress{Address: a.Address}
 			}
 			if byName[name] == nil {
-				byName[name] = &data{settings: d.settings}
+				byName[name] = d.derive(nil)
 			}
 			byName[name].instances = append(byName[name].instances, wire.CheckServiceNode{Node: instance.Node, Service: &s, Checks: instance.Checks})
 		}
+	}
+	for _, port := range byName {
+		d.usage.add(memory.SizeOfList(port.instances)) // a little too much, because the nodes are shared
 	}
 	return byName
 }
@@ -377,6 +369,7 @@ func (d *data) hasTagBelow(tag string) bool {
 				}
 			}
 		}
+		d.usage.add(memory.SizeOf(suffixes))
 		return suffixes
 	})[tag]
 }

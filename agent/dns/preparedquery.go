@@ -46,7 +46,7 @@ func (s *Server) runQuery(ctx context.Context, q *query, z zone, n name, qtype u
 
 // queryInstances is like runQuery, but asks with one fixed limit on the number of instances.
 func (s *Server) queryInstances(ctx context.Context, q *query, n name, limit int) (*data, name, uint32, error) {
-	reply, err := s.execute(ctx, q, n, limit)
+	reply, err := s.executeOrRecall(ctx, q, n, limit)
 	if err != nil {
 		return nil, n, 0, err
 	}
@@ -71,7 +71,7 @@ func (s *Server) queryInstances(ctx context.Context, q *query, n name, limit int
 // address or none of the type that was asked for.
 const manyInstances = 512
 
-// execute asks the servers to run a prepared query. The result is neither cached nor
+// execute asks the servers to run a prepared query. Except in an outage, the result is not
 // shared with other clients, because it depends on the client and on chance.
 func (s *Server) execute(ctx context.Context, q *query, n name, limit int) (*wire.PreparedQueryExecuteResponse, error) {
 	ctx, done, err := beginLookup(ctx, q, destination{kind: toPreparedQuery, dc: n.dc, query: n.text})

@@ -115,6 +115,15 @@ func (s *Server) owners(ctx context.Context, q *query, addr netip.Addr) (node st
 	if local := s.cfg.Source.State(); local != nil && s.canUseState(q.settings, local) {
 		return local.Owners(addr)
 	}
+	found, err := s.ownersOrRecall(ctx, q, addr)
+	if err != nil {
+		return "", nil, err
+	}
+	return found.Node, found.Services, nil
+}
+
+// ownersFromServers asks any server for the owners of addr, or the leader if the settings demand it.
+func (s *Server) ownersFromServers(ctx context.Context, q *query, addr netip.Addr) (*wire.AddressOwners, error) {
 	timeout := lookupTimeout
 	if len(q.settings.recursors) > 0 {
 		timeout = ownersTimeout
@@ -126,10 +135,10 @@ func (s *Server) owners(ctx context.Context, q *query, addr netip.Addr) (node st
 		found, err = s.askOwners(ctx, q, addr, wire.QueryOptions{})
 	}
 	if err != nil {
-		return "", nil, err
+		return nil, err
 	}
 	s.counters.countIfStale(found.LastContact)
-	return found.Node, found.Services, nil
+	return found, nil
 }
 
 // retryMethodAfter is how long Catalog.AddressOwners is not tried after a server did not

@@ -21,9 +21,11 @@ import (
 func (s *Server) Run(ctx context.Context) error {
 	stop := s.cache.entries.Use()
 	defer stop()
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	watching.Go(func() { s.watchRights(ctx) })
 	for sleep.Tick(ctx, flushEvery) {
 		s.counters.flush()
-		s.cache.entries.DropUnused(s.now().Add(-entryIdleTimeout))
 	}
 	s.counters.flush()
 	return nil

@@ -3,6 +3,7 @@ package dns
 import (
 	"github.com/miekg/dns"
 
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
 
@@ -20,6 +21,9 @@ func (s *Server) recordSet(d *data, z zone, n name, kind recordKind, ttl uint32)
 			set = s.addressRecords(d, n, kind, wan, ttl)
 		}
 		set.sorted = d.sorted
+		if d.usage != nil {
+			d.usage.add(memory.SizeOfList(set.candidates) + memory.SizeOfList(set.aliases))
+		}
 		return set
 	})
 }

@@ -112,6 +112,13 @@ func (w *waitingRoom) enterIfIdle(to destination, bytes int, stop func()) *place
 	return w.addLocked(to, bytes, stop)
 }
 
+// isHalfFull reports whether half of the budget is in use.
+func (w *waitingRoom) isHalfFull() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.used > w.budget/2
+}
+
 // mayEvictLocked reports whether a new question for a destination may take the place of another. A destination with a quarter of the
 // budget may not: a flood of its questions would replace all places faster than a distant datacenter can answer.
 func (w *waitingRoom) mayEvictLocked(to destination) bool {

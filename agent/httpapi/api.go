@@ -208,6 +208,7 @@ type Data struct {
 	MaxResponse       int           // limits.max_response_size, bytes
 	MaxCheckOutput    int           // check_output_max_size, bytes
 	CheckKeys         bool          // disable_kv_key_validation is false: see checkKey
+	CacheBytes        int           // the memory for ?cached; 0: its share of the agent's memory
 	CacheRate         float64       // cache.entry_fetch_rate; 0: no limit. See SetCacheRate
 	CacheBurst        int           // cache.entry_fetch_max_burst
 	ConfirmAfter      time.Duration // how long the cache uses the result of a prepared query before it checks the token's rights again; 0: no limit
@@ -282,6 +283,7 @@ func New(cfg Config) (*API, error) {
 	a := &API{cfg: cfg, log: cfg.Log, encode: reads.NewEncoders()}
 	a.stopping, a.endWaits = context.WithCancel(context.Background())
 	a.cache = reads.NewCache(reads.CacheConfig{
+		Bytes: cfg.Data.CacheBytes, OnLimit: cfg.OnLimit,
 		MaxQueryTime: cfg.Data.MaxQueryTime, ConfirmAfter: cfg.Data.ConfirmAfter, StopCtx: a.stopping,
 		AccessControl: func() bool { return cfg.Backend.AccessControl().Enabled },
 	})
@@ -294,7 +296,7 @@ func New(cfg Config) (*API, error) {
 	})
 	a.debug.Store(cfg.EnableDebug)
 	a.SetCacheRate(cfg.Data.CacheRate, cfg.Data.CacheBurst)
-	a.leaves = leaf.New(leaf.Config{Datacenter: cfg.Data.Datacenter, RPC: cfg.Backend.RPC})
+	a.leaves = leaf.New(leaf.Config{Datacenter: cfg.Data.Datacenter, RPC: cfg.Backend.RPC, OnLimit: cfg.OnLimit})
 	a.router = a.newRouter()
 	return a, nil
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"lictor/agent/httpapi/reads"
+	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -40,8 +41,9 @@ func serveOne(t *testing.T, a *API, path string, header ...string) *http.Respons
 
 // The cache keeps its size limit for any requests (CVE-2020-13250).
 func TestCacheIsBounded(t *testing.T) {
-	a, f := cachedAPI(t, Data{})
-	for i := range 3 * reads.CacheEntries {
+	const budget, refreshed = 1 << 20, 16
+	a, f := cachedAPI(t, Data{CacheBytes: budget})
+	for i := range 500 {
 		for _, path := range []string{
 			"/v1/health/service/s" + strconv.Itoa(i) + "?cached",
 			"/v1/health/service/web?cached&tag=" + strings.Repeat("x", 1000) + strconv.Itoa(i),
@@ -53,10 +55,10 @@ func TestCacheIsBounded(t *testing.T) {
 			}
 		}
 	}
-	if n, b := a.cache.Size(); n > reads.CacheEntries || b > reads.CacheBytes || n < reads.CacheEntries/2 {
+	if n, b := a.cache.Size(); b > budget || b < budget/2 {
 		t.Errorf("%d entries, %d bytes", n, b)
 	}
-	expect.Eventually(t, "the cache no longer refreshes dropped entries", func() bool { return f.waits() <= reads.CacheEntries })
+	expect.Eventually(t, "the cache refreshes only a few entries", func() bool { return f.waits() <= refreshed })
 }
 
 // With use_cache=false, there are no entries.
@@ -115,7 +117,7 @@ func TestCacheAgesAndRecovers(t *testing.T) {
 		time.Sleep(2 * reads.RefreshMaxPause)
 		synctest.Wait()
 		want("HIT", "0")
-		time.Sleep(reads.CacheTTL + time.Hour)
+		time.Sleep(refresh.KeepFor + time.Hour)
 		synctest.Wait()
 		if n, _ := a.cache.Size(); n != 0 {
 			t.Errorf("%d entries that nobody asks for", n)
@@ -186,9 +188,9 @@ func TestCachedQueryBlocks(t *testing.T) {
 		start = time.Now()
 		waiting = wait("999")
 		time.Sleep(50 * time.Second)
-		for i := range reads.CacheEntries { // these entries evict the one of the read
-			serveOne(t, a, "/v1/catalog/datacenters?cached&token="+strconv.Itoa(i))
-		}
+		f.control.Enabled = true // the token gets other permissions, and the next request drops the entry
+		f.holder("")
+		serveOne(t, a, path)
 		resp = <-waiting
 		if took := time.Since(start); resp.StatusCode != 200 || took > 64*time.Second {
 			t.Errorf("after a drop: %s after %s", resp.Status, took)
@@ -268,10 +270,10 @@ func TestTooStaleAtTheEndOfTheWait(t *testing.T) {
 // An answer that is too large for the cache can be watched, too.
 func TestLargeCachedAnswerBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, f := cachedAPI(t, Data{})
-		const instances = 32
+		const budget, instances = 1 << 20, 32
+		a, f := cachedAPI(t, Data{CacheBytes: budget})
 		for i := range instances {
-			f.register(&wire.RegisterRequest{Node: fmt.Sprint("n", i), Address: "10.0.0.1", Service: &wire.NodeService{Service: "web", Tags: []string{strings.Repeat("x", reads.CacheAnswer/instances)}}})
+			f.register(&wire.RegisterRequest{Node: fmt.Sprint("n", i), Address: "10.0.0.1", Service: &wire.NodeService{Service: "web", Tags: []string{strings.Repeat("x", budget/instances)}}})
 		}
 		const path = "/v1/catalog/service/web?cached"
 		index := serveOne(t, a, path).Header.Get("X-Consul-Index")

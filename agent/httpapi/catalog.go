@@ -90,8 +90,7 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
 		}
 		return a.writeAnswer(w, r, got)
 	}
-	const anyRights = 0 // the list is the same for all tokens
-	got, age, hit, err := a.cache.Get(r.Context(), anyRights, read)
+	got, age, hit, err := a.cache.Get(r.Context(), reads.AnyRights, read) // the list is the same for all tokens
 	if err != nil {
 		return err
 	}

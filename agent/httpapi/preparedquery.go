@@ -157,7 +157,9 @@ func (a *API) queryExecute(w http.ResponseWriter, r *request, req *wire.Prepared
 }
 
 func encodeExecuted(a *API, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {
-	return a.newLimitedAnswer(reads.Weight(reply), func(b []byte) ([]byte, error) { return a.appendExecuted(b, reply) })
+	answer, err := a.newLimitedAnswer(reads.Weight(reply), func(b []byte) ([]byte, error) { return a.appendExecuted(b, reply) })
+	answer.FoundNothing = len(reply.Nodes) == 0 // a template answers for any name
+	return answer, err
 }
 
 func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) ([]byte, error) {

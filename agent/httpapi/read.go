@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"lictor/agent/acl"
 	"lictor/agent/httpapi/reads"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -146,7 +147,11 @@ func (a *API) serveCached(w http.ResponseWriter, r *request, read reads.Read) er
 	if err != nil {
 		return err
 	}
-	answer, age, hit, err := a.cache.Get(r.Context(), c.Stamp(), read)
+	rights := c.Stamp()
+	if a.isAllowedByDownPolicy(c) {
+		rights = reads.AnyRights
+	}
+	answer, age, hit, err := a.cache.Get(r.Context(), rights, read)
 	if err != nil {
 		setUnknownMeta(w.Header())
 		return err
@@ -155,6 +160,12 @@ func (a *API) serveCached(w http.ResponseWriter, r *request, read reads.Read) er
 	setCacheHeaders(w.Header(), hit, age)
 	// writeAnswer would store a compressed copy in the answer, and the cache would not count the memory of that copy.
 	return a.writeEncoded(w, r, http.StatusOK, answer.Body)
+}
+
+// isAllowedByDownPolicy reports whether no server has resolved the caller's token, and acl.down_policy permits everything meanwhile.
+// With any other down policy, such a token may have expired, and gets no cached answers.
+func (a *API) isAllowedByDownPolicy(c *acl.Caller) bool {
+	return c.Unknown && a.cfg.Backend.AccessControl().AllowWhileDown
 }
 
 func setCacheHeaders(h http.Header, hit bool, age time.Duration) {

@@ -25,6 +25,7 @@ import (
 // Views keeps the instances of services up to date. *views.Set implements it.
 type Views interface {
 	Get(ctx context.Context, service views.Service, minIndex uint64, wait time.Duration) (*views.Revision, error)
+	GetCached(ctx context.Context, service views.Service, minIndex uint64, wait time.Duration) (*views.Revision, error)
 	Queue(service views.Service, minIndex uint64) *views.Ticket
 }
 
@@ -45,8 +46,11 @@ func (a *API) mayReadAllInstances(r *request, req *wire.ServiceSpecificRequest) 
 		return true
 	}
 	c, err := a.caller(r)
+	if err != nil || c.Unknown && !a.isAllowedByDownPolicy(c) {
+		return false
+	}
 	inLocalDC := a.isLocal(req.Datacenter) // rights may differ in another datacenter
-	return err == nil && inLocalDC && c.May(acl.Service, req.ServiceName, acl.Read) && c.SeesAll(acl.Node)
+	return inLocalDC && c.May(acl.Service, req.ServiceName, acl.Read) && c.SeesAll(acl.Node)
 }
 
 // answerFromView answers a request from this agent's view of the service, or parks the request. In both cases it returns true. It returns
@@ -67,10 +71,14 @@ func (a *API) answerFromView(w http.ResponseWriter, r *request, read reads.Read,
 		return true, nil
 	}
 	r.pacing.AwaitResume(r.Context())
-	revision, err := a.cfg.Views.Get(r.Context(), service, minIndex, time.Until(deadline))
+	get := a.cfg.Views.Get
+	if o.UseCache {
+		get = a.cfg.Views.GetCached
+	}
+	revision, err := get(r.Context(), service, minIndex, time.Until(deadline))
 	if r.Context().Err() != nil { // the agent stops: answer now, as if the wait were over
 		const lowestIndex, noWait = 1, 0 // Get returns the current instances at once
-		revision, err = a.cfg.Views.Get(context.WithoutCancel(r.Context()), service, lowestIndex, noWait)
+		revision, err = get(context.WithoutCancel(r.Context()), service, lowestIndex, noWait)
 	}
 	switch {
 	case errors.Is(err, views.ErrBehind): // the view has not reached the caller's index
@@ -97,7 +105,10 @@ func (a *API) writeRevision(w http.ResponseWriter, r *request, revision *views.R
 			return err
 		}
 	}
-	answer := revision.Once(key, func() any { return a.encodeRevision(revision, req, onlyPassing) }).(*reads.Answer)
+	answer := revision.Once(key, func() (any, int) {
+		answer := a.encodeRevision(revision, req, onlyPassing)
+		return answer, cap(answer.Body) + len(answer.Body)/4 // writeAnswer may add a compressed copy
+	}).(*reads.Answer)
 	if answer.Err != nil {
 		setUnknownMeta(w.Header())
 		return answer.Err

@@ -16,9 +16,10 @@ import (
 
 // AccessControl has the settings of the configuration block acl that the API shows or needs.
 type AccessControl struct {
-	Enabled       bool
-	DefaultPolicy string // allow or deny: applies if no rule matches
-	Report        bool   // acl.mode is report: ACLs record what they would refuse
+	Enabled        bool
+	DefaultPolicy  string // allow or deny: applies if no rule matches
+	Report         bool   // acl.mode is report: ACLs record what they would refuse
+	AllowWhileDown bool   // acl.down_policy is allow
 }
 
 // Tokens is the part of the agent that knows tokens. Its methods are called for each request,

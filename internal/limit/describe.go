@@ -33,6 +33,15 @@ func onRequest(name Name) Name {
 	return name
 }
 
+// onCache defines the limit on the memory of a cache. It refuses nothing, but an outage would show what the cache has evicted.
+func onCache(name Name, content string) Name {
+	descriptions[name] = Description{
+		Text:   "NODE has reached the limit " + string(name) + ", and has evicted " + content + " that it could serve without servers.",
+		Advice: "Give NODE more memory, or find the program that asks for so many different things.",
+	}
+	return name
+}
+
 // Describe returns the description of a limit. known is false for a name that only another release has.
 func (n Name) Describe() (_ Description, known bool) {
 	d, known := descriptions[n]

@@ -66,3 +66,10 @@ var (
 	FreeDisk = onRequest("raft_min_free_disk_mb")
 	AuditLog = onRequest("audit_log")
 )
+
+// The memory of the caches that carry an agent through an outage.
+var (
+	DNSCache         = onCache("dns_cache", "DNS answers")
+	HTTPCache        = onCache("http_cache", "API responses")
+	CertificateCache = onCache("certificate_cache", "service certificates")
+)

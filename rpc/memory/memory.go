@@ -1,4 +1,4 @@
-// Package memory says how much memory this process may use, and how much of it is for requests, connections and streams.
+// Package memory says how much memory this process may use, and how much of it is for requests, connections, streams and caches.
 package memory
 
 import (

@@ -1,41 +1,64 @@
-// Package refresh has a cache whose entries can be kept up to date by blocking queries. DNS uses it, and so does the HTTP API for
-// requests with ?cached.
+// Package refresh has the cache that carries an agent through an outage of its servers. DNS uses it, and so does the HTTP API.
 //
-// The cache limits the number and the size of its entries, and repeats the query of each entry until that entry is dropped. It does not
-// look into the values. So its owner decides whether a value may still be served, and drops an entry whose token has lost its permissions.
+// An entry is in one of two states:
+//   - It is refreshed while a task in the background keeps it up to date, usually with blocking queries. Its owner serves it at once.
+//   - Otherwise it is only kept. Its owner first asks the servers with Cache.TryLive, and serves the entry only if none answers.
+//
+// Idleness and the number of tasks end the refreshing of an entry, not the entry. The cache drops an entry only when it is out of memory,
+// or after KeepFor without use. It does not look into the values, so its owner drops those that the token may not see any more.
 package refresh
 
 import (
+	"container/list"
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
-
-	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"lictor/internal/sleep"
 )
 
-// Pause is the pause after a response without changes, in case the server does not block. It is also the first pause after an error.
-const Pause = time.Second
+// KeepFor is how long an entry is kept after its last use.
+const KeepFor = 72 * time.Hour
 
-// protectedFor is how long after its last use an entry keeps its place among Config.MaxRefreshed.
-const protectedFor = 15 * time.Second
+const (
+	// entryBytes is the memory that the cache itself needs for an entry.
+	entryBytes = 512
+	// taskBytes is the memory of a task: its goroutine, and its call or stream.
+	taskBytes = 16 << 10
+	// protectedFor is how long after its last use an entry does not lose its task to another entry. Without it, a program that polls
+	// more names than there are tasks would start and stop a task with each request.
+	protectedFor = 15 * time.Second
+	// sweepEvery is how often the cache looks for idle and expired entries.
+	sweepEvery = time.Minute
+)
 
-// ErrDropped is the reason for which the cache itself drops an entry: it needs the room, the entry is unused, or the cache is cleared.
-var ErrDropped = errors.New("the cache entry was dropped")
+// The reasons for which the cache itself drops an entry.
+var (
+	ErrDropped = errors.New("the cache entry was dropped")
+	ErrNoRoom  = errors.New("the cache has no room for the entry")
+)
 
-// Config has the limits of a Cache. Beyond MaxEntries or MaxSize, the cache drops the least recently used entries.
+// Config configures a Cache.
 type Config struct {
-	MaxEntries   int           // must be positive
-	MaxSize      int           // of all entries together, in a unit of the owner's choice; a larger entry is cached by itself
-	MaxRefreshed int           // how many entries may have a Query; 0 means all
-	MaxPause     time.Duration // the longest pause after repeated errors
+	// Bytes is the memory of the cache. A quarter of it is for tasks, unless IdleAfter is 0.
+	Bytes int
+	// IdleAfter is how long an entry is refreshed after its last use. It is 0 for a cache that refreshes nothing.
+	IdleAfter time.Duration
+	// OnFull is called when an entry that is not empty was dropped for lack of memory. It may be nil.
+	OnFull func()
+	// OnSweep is called every minute while the cache is in use, with the number of entries that have expired. It may be nil.
+	OnSweep func(expired int)
 }
 
-// Query sends one blocking query for an entry, and stores the response in the entry's value. ctx ends when the entry is dropped.
-// hasChanged is false if the response has brought nothing new.
-type Query[K comparable, V any] func(ctx context.Context, e *Entry[K, V]) (hasChanged bool, err error)
+// Size describes the key and the value of an entry.
+type Size struct {
+	Bytes int
+	// Empty means that the value only says that nothing was found. Anyone can ask for any number of names that do not exist, so an
+	// empty entry never takes memory or a task from one that is not empty.
+	Empty bool
+}
 
 // Entry is a value in a Cache. Key and Value never change, so a value that is refreshed must be a pointer.
 type Entry[K comparable, V any] struct {
@@ -44,15 +67,20 @@ type Entry[K comparable, V any] struct {
 
 	ctx         context.Context // ends when the entry is dropped, with the reason as its cause
 	cancel      context.CancelCauseFunc
-	isRefreshed bool
+	isRefreshed atomic.Bool
 
 	// Cache.mu guards these fields.
-	size     int
-	lastUsed time.Time
+	size      Size // includes entryBytes
+	lastUsed  time.Time
+	holders   int
+	stopTask  context.CancelFunc
+	stoppedAt time.Time
+	inQueue   *list.Element // in Cache.queueOf; nil while the entry is held
+	inTasks   *list.Element // in Cache.refreshed; nil while the entry is held or has no task
 }
 
-// IsRefreshed reports whether the entry has a Query.
-func (e *Entry[K, V]) IsRefreshed() bool { return e.isRefreshed }
+// IsRefreshed reports whether the entry has a task.
+func (e *Entry[K, V]) IsRefreshed() bool { return e.isRefreshed.Load() }
 
 // Dropped returns a channel that is closed when the entry is dropped.
 func (e *Entry[K, V]) Dropped() <-chan struct{} { return e.ctx.Done() }
@@ -62,33 +90,31 @@ func (e *Entry[K, V]) Err() error { return context.Cause(e.ctx) }
 
 // Cache is safe for concurrent use. It never calls its owner while it holds its lock.
 type Cache[K comparable, V any] struct {
-	cfg Config
+	cfg        Config
+	entryLimit int // in bytes, for all entries
+	taskLimit  int // the number of tasks of entries that nobody holds
 
-	mu        sync.Mutex // guards the fields below
-	entries   *simplelru.LRU[K, *Entry[K, V]]
-	size      int             // of all entries
-	refreshed int             // the number of entries that have a Query
-	users     int             // callers of Use that have not called done
-	ctx       context.Context // ends with the last user
-	stop      context.CancelFunc
+	mu      sync.Mutex // guards the fields below
+	entries map[K]*Entry[K, V]
+	// The lists have the entries that nobody holds, the most recently used one first.
+	filled, empty, refreshed list.List
+	bytes, emptyBytes        int
+	users                    int             // callers of Use that have not called done
+	ctx                      context.Context // ends with the last user
+	stop                     context.CancelFunc
+	live                     liveReads
 
 	tasks sync.WaitGroup
 }
 
 // New returns an empty cache.
 func New[K comparable, V any](cfg Config) *Cache[K, V] {
-	c := &Cache[K, V]{cfg: cfg}
-	c.entries, _ = simplelru.NewLRU(cfg.MaxEntries, c.noteDroppedLocked) // fails only if MaxEntries is not positive
-	return c
-}
-
-// noteDroppedLocked is called for each entry that leaves c.entries.
-func (c *Cache[K, V]) noteDroppedLocked(_ K, e *Entry[K, V]) {
-	e.cancel(ErrDropped) // does nothing if Drop has given another reason
-	c.size -= e.size
-	if e.isRefreshed {
-		c.refreshed--
+	c := &Cache[K, V]{cfg: cfg, entryLimit: cfg.Bytes, entries: map[K]*Entry[K, V]{}}
+	c.live.destinations = map[string]*destination{}
+	if cfg.IdleAfter > 0 {
+		c.entryLimit, c.taskLimit = cfg.Bytes-cfg.Bytes/4, cfg.Bytes/4/taskBytes
 	}
+	return c
 }
 
 // Use permits work in the background until done is called. The last call of done clears the cache and waits for that work.
@@ -97,14 +123,20 @@ func (c *Cache[K, V]) Use() (done func()) {
 	defer c.mu.Unlock()
 	c.users++
 	if c.users == 1 {
-		c.ctx, c.stop = context.WithCancel(context.Background())
+		ctx, stop := context.WithCancel(context.Background())
+		c.ctx, c.stop = ctx, stop
+		c.tasks.Go(func() {
+			for sleep.Tick(ctx, sweepEvery) {
+				c.sweep()
+			}
+		})
 	}
 	return func() {
 		c.mu.Lock()
 		c.users--
 		isLast := c.users == 0
 		if isLast {
-			c.entries.Purge()
+			c.clearLocked()
 			c.stop()
 		}
 		c.mu.Unlock()
@@ -121,95 +153,148 @@ func (c *Cache[K, V]) InUse() bool {
 	return c.users > 0
 }
 
-// Go runs task in the background, with a context that ends with the last user. If the cache is not in use, it only returns false.
-func (c *Cache[K, V]) Go(task func(context.Context)) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.users == 0 {
-		return false
-	}
-	ctx := c.ctx
-	c.tasks.Go(func() { task(ctx) })
-	return true
-}
-
 // Get returns the entry of key, or nil, and records that it is used now.
 func (c *Cache[K, V]) Get(key K, now time.Time) *Entry[K, V] {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e, found := c.entries.Get(key)
-	if found {
-		e.lastUsed = now
-	}
-	return e
-}
-
-// Add drops the entry of key, and adds a new one. If query is not nil, the cache repeats it until the new entry is dropped. If that is
-// not possible, because the cache is not in use or has reached MaxRefreshed, Add adds nothing and returns nil.
-func (c *Cache[K, V]) Add(key K, value V, size int, now time.Time, query Query[K, V]) *Entry[K, V] {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.entries.Remove(key)
-	if query != nil && (c.users == 0 || !c.makeRoomForQueryLocked(now)) {
+	e := c.entries[key]
+	if e == nil {
 		return nil
 	}
-	e := &Entry[K, V]{Key: key, Value: value, isRefreshed: query != nil, lastUsed: now}
-	e.ctx, e.cancel = context.WithCancelCause(context.Background())
-	c.entries.Add(key, e)
-	if e.isRefreshed {
-		c.refreshed++
-		c.tasks.Go(func() { c.repeat(query, e) })
+	e.lastUsed = now
+	if e.inQueue != nil {
+		c.queueOf(e).MoveToFront(e.inQueue)
 	}
-	c.setSizeLocked(e, size)
+	if e.inTasks != nil {
+		c.refreshed.MoveToFront(e.inTasks)
+	}
 	return e
 }
 
-// makeRoomForQueryLocked reports whether one more entry may have a Query. At MaxRefreshed, it drops one that was not used lately.
-func (c *Cache[K, V]) makeRoomForQueryLocked(now time.Time) bool {
-	if c.cfg.MaxRefreshed == 0 || c.refreshed < c.cfg.MaxRefreshed {
-		return true
+// Add drops the entry of key, and adds one that is not refreshed. If there is no room, the new entry is dropped with ErrNoRoom.
+func (c *Cache[K, V]) Add(key K, value V, size Size) *Entry[K, V] {
+	e := &Entry[K, V]{Key: key, Value: value, lastUsed: time.Now()}
+	e.ctx, e.cancel = context.WithCancelCause(context.Background())
+	c.mu.Lock()
+	if old := c.entries[key]; old != nil {
+		c.dropLocked(old, ErrDropped)
 	}
-	for _, e := range c.entries.Values() { // the least recently used one first
-		if e.isRefreshed && now.Sub(e.lastUsed) > protectedFor {
-			c.entries.Remove(e.Key)
+	c.entries[key] = e
+	e.inQueue = c.queueOf(e).PushFront(e)
+	isFull := c.resizeLocked(e, size)
+	c.mu.Unlock()
+	c.reportIf(isFull)
+	return e
+}
+
+// Resize records the new size of an entry, and drops entries until all fit. It ignores a dropped entry.
+func (c *Cache[K, V]) Resize(e *Entry[K, V], size Size) {
+	c.mu.Lock()
+	isFull := e.Err() == nil && c.resizeLocked(e, size)
+	c.mu.Unlock()
+	c.reportIf(isFull)
+}
+
+func (c *Cache[K, V]) reportIf(isFull bool) {
+	if isFull && c.cfg.OnFull != nil {
+		c.cfg.OnFull()
+	}
+}
+
+// resizeLocked is Resize. It reports whether it has evicted an entry that was not empty, and had not expired.
+func (c *Cache[K, V]) resizeLocked(e *Entry[K, V], size Size) (isFull bool) {
+	size.Bytes += entryBytes
+	if size.Bytes > c.entryLimit {
+		c.dropLocked(e, ErrNoRoom)
+		return !size.Empty
+	}
+	changesQueue := e.inQueue != nil && size.Empty != e.size.Empty
+	if changesQueue {
+		c.queueOf(e).Remove(e.inQueue)
+	}
+	c.setSizeLocked(e, size)
+	if changesQueue {
+		e.inQueue = c.queueOf(e).PushFront(e)
+	}
+	for c.bytes > c.entryLimit || c.emptyBytes > c.entryLimit/4 {
+		victim := leastRecent(&c.empty, e)
+		if victim == nil && (size.Empty || c.bytes <= c.entryLimit) {
+			break // e stays until another entry needs the room
+		}
+		if victim == nil {
+			victim = leastRecent(&c.filled, e)
+		}
+		if victim == nil { // all other entries are held
+			c.dropLocked(e, ErrNoRoom)
 			return true
 		}
+		isFull = isFull || !victim.size.Empty && time.Since(victim.lastUsed) < KeepFor
+		c.dropLocked(victim, ErrDropped)
 	}
-	return false
+	return isFull
 }
 
-// repeat runs the query of an entry until the entry is dropped. After errors it backs off.
-func (c *Cache[K, V]) repeat(query Query[K, V], e *Entry[K, V]) {
-	backoff, failures := sleep.Backoff{First: Pause, Limit: c.cfg.MaxPause}, 0
-	for e.Err() == nil {
-		hasChanged, err := query(e.ctx, e)
-		if err != nil {
-			failures++
-			sleep.For(e.ctx, sleep.Jitter(backoff.Nth(failures), 0.5, 1))
-			continue
-		}
-		failures = 0
-		if !hasChanged {
-			sleep.For(e.ctx, Pause)
-		}
+func (c *Cache[K, V]) setSizeLocked(e *Entry[K, V], size Size) {
+	if e.size.Empty {
+		c.emptyBytes -= e.size.Bytes
 	}
+	if size.Empty {
+		c.emptyBytes += size.Bytes
+	}
+	c.bytes += size.Bytes - e.size.Bytes
+	e.size = size
 }
 
-// SetSize records the new size of an entry, and drops entries until the cache is within MaxSize. It ignores a dropped entry.
-func (c *Cache[K, V]) SetSize(e *Entry[K, V], size int) {
+// queueOf returns the list from which e is evicted.
+func (c *Cache[K, V]) queueOf(e *Entry[K, V]) *list.List {
+	if e.size.Empty {
+		return &c.empty
+	}
+	return &c.filled
+}
+
+// leastRecent returns the last entry of a list other than except, or nil.
+func leastRecent[K comparable, V any](entries *list.List, except *Entry[K, V]) *Entry[K, V] {
+	for element := entries.Back(); element != nil; element = element.Prev() {
+		if e := element.Value.(*Entry[K, V]); e != except {
+			return e
+		}
+	}
+	return nil
+}
+
+// Hold records that a caller waits for the entry, until it calls Release. A held entry keeps its task, and is not evicted for another
+// entry. Its task does not count against the cache's memory, because the caller would otherwise need a call of its own.
+func (c *Cache[K, V]) Hold(e *Entry[K, V]) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e.Err() == nil {
-		c.setSizeLocked(e, size)
+	e.holders++
+	c.unlistLocked(e)
+}
+
+// Release ends a Hold.
+func (c *Cache[K, V]) Release(e *Entry[K, V]) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e.holders--
+	if e.holders > 0 || e.Err() != nil {
+		return
+	}
+	e.lastUsed = time.Now()
+	e.inQueue = c.queueOf(e).PushFront(e)
+	if e.IsRefreshed() && !c.admitTaskLocked(e) {
+		c.stopTaskLocked(e)
 	}
 }
 
-func (c *Cache[K, V]) setSizeLocked(e *Entry[K, V], size int) {
-	c.size += size - e.size
-	e.size = size
-	for c.size > c.cfg.MaxSize && c.entries.Len() > 1 {
-		c.entries.RemoveOldest()
+func (c *Cache[K, V]) unlistLocked(e *Entry[K, V]) {
+	if e.inQueue != nil {
+		c.queueOf(e).Remove(e.inQueue)
 	}
+	if e.inTasks != nil {
+		c.refreshed.Remove(e.inTasks)
+	}
+	e.inQueue, e.inTasks = nil, nil
 }
 
 // Drop removes an entry, unless it was dropped before. e.Err then returns reason.
@@ -217,35 +302,61 @@ func (c *Cache[K, V]) Drop(e *Entry[K, V], reason error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e.Err() == nil {
-		e.cancel(reason)
-		c.entries.Remove(e.Key)
+		c.dropLocked(e, reason)
 	}
 }
 
-// DropUnused drops the entries that were not used since the given time, and returns their number.
-func (c *Cache[K, V]) DropUnused(since time.Time) (dropped int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for {
-		_, oldest, found := c.entries.GetOldest()
-		if !found || !oldest.lastUsed.Before(since) {
-			return dropped
-		}
-		c.entries.RemoveOldest()
-		dropped++
-	}
+func (c *Cache[K, V]) dropLocked(e *Entry[K, V], reason error) {
+	e.cancel(reason) // also ends the task
+	e.isRefreshed.Store(false)
+	c.unlistLocked(e)
+	c.setSizeLocked(e, Size{})
+	delete(c.entries, e.Key)
 }
 
 // Clear drops all entries.
 func (c *Cache[K, V]) Clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.entries.Purge()
+	c.clearLocked()
 }
 
-// Size returns the number of entries, and their size.
-func (c *Cache[K, V]) Size() (entries, size int) {
+func (c *Cache[K, V]) clearLocked() {
+	for _, e := range c.entries {
+		c.dropLocked(e, ErrDropped)
+	}
+}
+
+// sweep stops the tasks of idle entries, and drops the entries that have expired.
+func (c *Cache[K, V]) sweep() {
+	c.mu.Lock()
+	c.forEachUnusedLocked(&c.refreshed, c.cfg.IdleAfter, c.stopTaskLocked)
+	before := len(c.entries)
+	for _, queue := range []*list.List{&c.filled, &c.empty} {
+		c.forEachUnusedLocked(queue, KeepFor, func(e *Entry[K, V]) { c.dropLocked(e, ErrDropped) })
+	}
+	expired := before - len(c.entries)
+	c.live.forgetQuiet()
+	c.mu.Unlock()
+	if c.cfg.OnSweep != nil {
+		c.cfg.OnSweep(expired)
+	}
+}
+
+// forEachUnusedLocked calls remove for the entries of a list that were not used for the given time. remove must take them off the list.
+func (c *Cache[K, V]) forEachUnusedLocked(entries *list.List, unusedFor time.Duration, remove func(*Entry[K, V])) {
+	for {
+		e := leastRecent[K, V](entries, nil)
+		if e == nil || time.Since(e.lastUsed) < unusedFor {
+			return
+		}
+		remove(e)
+	}
+}
+
+// Size returns the number of entries, and their size in bytes.
+func (c *Cache[K, V]) Size() (entries, bytes int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.entries.Len(), c.size
+	return len(c.entries), c.bytes
 }

@@ -3,7 +3,9 @@ package refresh_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"math/rand/v2"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,52 +13,187 @@ import (
 	"lictor/rpc/refresh"
 )
 
-type entry = refresh.Entry[string, int]
+type (
+	cache = refresh.Cache[string, int]
+	entry = refresh.Entry[string, int]
+)
 
-func waitForever(ctx context.Context, _ *entry) (bool, error) {
-	<-ctx.Done()
-	return false, ctx.Err()
+// A cache of testBytes has room for two tasks, and for three entries of the size large.
+const (
+	testBytes    = 128 << 10
+	entriesBytes = testBytes * 3 / 4
+)
+
+var (
+	small = refresh.Size{Bytes: 1}
+	large = refresh.Size{Bytes: 30 << 10}
+	empty = refresh.Size{Bytes: 1, Empty: true}
+)
+
+// newCache returns a cache that is in use, and the number of times that it has been full.
+func newCache(t *testing.T) (_ *cache, timesFull *int) {
+	timesFull = new(int)
+	c := refresh.New[string, int](refresh.Config{Bytes: testBytes, IdleAfter: 10 * time.Minute, OnFull: func() { *timesFull++ }})
+	t.Cleanup(c.Use())
+	return c, timesFull
 }
 
-func TestTheLeastRecentlyUsedEntryIsDropped(t *testing.T) {
+func waitForever(ctx context.Context) { <-ctx.Done() }
+
+func TestWhichEntryIsEvicted(t *testing.T) {
 	t.Parallel()
-	for name, needRoom := range map[string]func(c *refresh.Cache[string, int], first *entry){
-		"too many":  func(c *refresh.Cache[string, int], _ *entry) { c.Add("third", 0, 1, time.Now(), nil) },
-		"one grows": func(c *refresh.Cache[string, int], first *entry) { c.SetSize(first, 10) },
+	for name, row := range map[string]struct {
+		needRoom func(c *cache, a, b, third *entry)
+		evicted  string
+	}{
+		"the least recently used": {func(c *cache, _, _, _ *entry) { c.Get("a", time.Now()); c.Add("d", 0, large) }, "b"},
+		"not the one that grows":  {func(c *cache, a, _, _ *entry) { c.Resize(a, refresh.Size{Bytes: 40 << 10}) }, "b"},
+		"not one that is held":    {func(c *cache, a, _, _ *entry) { c.Hold(a); c.Add("d", 0, large) }, "b"},
+		"one that has become empty": {func(c *cache, _, _, third *entry) {
+			c.Resize(third, refresh.Size{Bytes: 20 << 10, Empty: true})
+			c.Add("d", 0, large)
+		}, "c"},
+		"the one that grows, if the others are held": {func(c *cache, a, b, third *entry) {
+			c.Hold(a)
+			c.Hold(b)
+			c.Resize(third, refresh.Size{Bytes: 40 << 10})
+		}, "c"},
+		"only the one that can never fit": {func(c *cache, _, b, _ *entry) { c.Resize(b, refresh.Size{Bytes: testBytes}) }, "b"},
+		"none for empty ones": {func(c *cache, _, _, _ *entry) {
+			for i := range 1000 {
+				c.Add(fmt.Sprint(i), 0, refresh.Size{Bytes: 10 * i, Empty: true})
+			}
+		}, ""},
 	} {
-		c := refresh.New[string, int](refresh.Config{MaxEntries: 2, MaxSize: 10})
-		first, second := c.Add("first", 0, 1, time.Now(), nil), c.Add("second", 0, 1, time.Now(), nil)
-		c.Get("first", time.Now())
-		needRoom(c, first)
-		if first.Err() != nil || !errors.Is(second.Err(), refresh.ErrDropped) || c.Get("second", time.Now()) != nil {
-			t.Errorf("%s: the first entry has the error %v, and the second %v", name, first.Err(), second.Err())
+		c, timesFull := newCache(t)
+		entries := []*entry{c.Add("a", 0, large), c.Add("b", 0, large), c.Add("c", 0, large)}
+		row.needRoom(c, entries[0], entries[1], entries[2])
+		evicted := ""
+		for _, e := range entries {
+			if e.Err() != nil {
+				evicted += e.Key
+			}
+		}
+		isLoss := evicted != "" && name != "one that has become empty"
+		if evicted != row.evicted || isLoss != (*timesFull == 1) {
+			t.Errorf("%s: evicted %q, want %q; full %d times", name, evicted, row.evicted, *timesFull)
 		}
 	}
 }
 
-// The query of an entry may end after a new entry has taken its key.
+// Whatever its owner does, the cache stays within its limits, and counts nothing once it is empty.
+func TestRandomUse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := newCache(t)
+		random := rand.New(rand.NewPCG(1, 2))
+		all, held := []*entry{c.Add("0", 0, small)}, []*entry{}
+		for range 20_000 {
+			e, key := all[len(all)-1-random.IntN(min(len(all), 30))], fmt.Sprint(random.IntN(30))
+			size := refresh.Size{Bytes: random.IntN(20 << 10)}
+			if random.IntN(3) == 0 {
+				size = empty
+			}
+			switch random.IntN(8) {
+			case 0, 1:
+				all = append(all, c.Add(key, 0, size))
+			case 2:
+				c.Resize(e, size)
+			case 3:
+				c.Refresh(e, waitForever)
+			case 4:
+				c.Hold(e)
+				held = append(held, e)
+			case 5:
+				for _, e := range held {
+					c.Release(e)
+				}
+				held = nil
+			case 6:
+				c.Drop(e, io.EOF)
+			case 7:
+				c.Get(key, time.Now())
+				time.Sleep(5 * time.Second)
+			}
+			tasks := 0
+			for _, e := range all[max(len(all)-100, 0):] {
+				if e.IsRefreshed() {
+					tasks++
+				}
+			}
+			const emptyBytes = 513 // an empty entry that is new or held may exceed the limit
+			if _, bytes := c.Size(); bytes > entriesBytes+emptyBytes*(1+len(held)) || tasks > 2+len(held) {
+				t.Fatalf("%d bytes and %d tasks, with %d held entries", bytes, tasks, len(held))
+			}
+		}
+		c.Clear()
+		if n, bytes := c.Size(); n != 0 || bytes != 0 {
+			t.Errorf("%d entries and %d bytes are left", n, bytes)
+		}
+	})
+}
+
+func TestIdlenessEndsOnlyTheRefreshing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, timesFull := newCache(t)
+		idle, held := c.Add("idle", 0, small), c.Add("held", 0, small)
+		c.Hold(held)
+		c.Refresh(idle, waitForever)
+		c.Refresh(held, waitForever)
+		time.Sleep(refresh.KeepFor - time.Minute)
+		if idle.IsRefreshed() || idle.Err() != nil || !held.IsRefreshed() {
+			t.Errorf("idle: refreshed %t, error %v; held: refreshed %t", idle.IsRefreshed(), idle.Err(), held.IsRefreshed())
+		}
+		time.Sleep(3 * time.Minute)
+		if idle.Err() == nil || held.Err() != nil || *timesFull > 0 {
+			t.Errorf("after 72 hours: idle %v, held %v, full %d times", idle.Err(), held.Err(), *timesFull)
+		}
+	})
+}
+
+func TestWhichEntryGetsATask(t *testing.T) {
+	for name, row := range map[string]struct {
+		oldest, next refresh.Size
+		unusedFor    time.Duration
+		want         bool
+	}{
+		"the others are in use":       {small, small, 0, false},
+		"one was not used lately":     {small, small, time.Minute, true},
+		"one is empty":                {empty, small, 0, true},
+		"an empty one displaces none": {small, empty, time.Minute, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, _ := newCache(t)
+			oldest := c.Add("oldest", 0, row.oldest)
+			c.Refresh(oldest, waitForever)
+			c.Refresh(c.Add("other", 0, small), waitForever)
+			time.Sleep(row.unusedFor)
+			if got := c.Refresh(c.Add("next", 0, row.next), waitForever); got != row.want || oldest.IsRefreshed() == got || oldest.Err() != nil {
+				t.Errorf("%s: started %t; the oldest: refreshed %t, error %v", name, got, oldest.IsRefreshed(), oldest.Err())
+			}
+		})
+	}
+}
+
+// The task of an entry may end after a new entry has taken its key.
 func TestADroppedEntryDoesNotAffectItsSuccessor(t *testing.T) {
 	t.Parallel()
-	c := refresh.New[string, int](refresh.Config{MaxEntries: 2, MaxSize: 10})
-	old, successor := c.Add("key", 1, 1, time.Now(), nil), c.Add("key", 2, 2, time.Now(), nil)
-	c.SetSize(old, 100)
+	c, _ := newCache(t)
+	old, successor := c.Add("key", 1, large), c.Add("key", 2, small)
+	c.Resize(old, large)
 	c.Drop(old, io.EOF)
-	if n, size := c.Size(); n != 1 || size != 2 || c.Get("key", time.Now()) != successor {
+	if n, size := c.Size(); n != 1 || size >= large.Bytes || c.Get("key", time.Now()) != successor {
 		t.Errorf("%d entries of the size %d", n, size)
 	}
 	c.Drop(successor, io.EOF)
-	if n, size := c.Size(); n != 0 || size != 0 || successor.Err() != io.EOF {
+	if n, size := c.Size(); n != 0 || size != 0 || !errors.Is(successor.Err(), io.EOF) {
 		t.Errorf("%d entries of the size %d, and the reason %v", n, size, successor.Err())
 	}
 }
 
-func TestQueriesRunOnlyWhileTheCacheIsInUse(t *testing.T) {
+func TestTasksRunOnlyWhileTheCacheIsInUse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // fails if a goroutine is left
-		c := refresh.New[string, int](refresh.Config{MaxEntries: 1, MaxSize: 10})
-		startsWork := func() bool {
-			hasAdded := c.Add("key", 0, 1, time.Now(), waitForever) != nil
-			return c.Go(func(ctx context.Context) { <-ctx.Done() }) || hasAdded
-		}
+		c := refresh.New[string, int](refresh.Config{Bytes: testBytes, IdleAfter: time.Minute})
+		startsWork := func() bool { return c.Refresh(c.Add("key", 0, small), waitForever) }
 		before := startsWork()
 		done := c.Use()
 		during := startsWork()
@@ -79,20 +216,18 @@ func TestPausesBetweenQueries(t *testing.T) {
 			{false, io.EOF, s / 2, s}, {false, io.EOF, s, 2 * s}, {false, io.EOF, 3 * s / 2, 3 * s}, {false, io.EOF, 3 * s / 2, 3 * s},
 			{true, nil, 0, 0}, {false, io.EOF, s / 2, s},
 		}
-		c := refresh.New[string, int](refresh.Config{MaxEntries: 1, MaxSize: 10, MaxPause: 3 * s})
-		done := c.Use()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
 		var begun []time.Time
-		e := c.Add("key", 0, 1, time.Now(), func(_ context.Context, e *entry) (bool, error) {
+		refresh.Repeat(ctx, 3*s, func() (bool, error) {
 			i := len(begun)
 			begun = append(begun, time.Now())
 			if i == len(steps) {
-				c.Drop(e, io.EOF)
+				cancel()
 				return true, nil
 			}
 			return steps[i].hasChanged, steps[i].err
 		})
-		<-e.Dropped()
-		done()
 		for i, step := range steps {
 			if pause := begun[i+1].Sub(begun[i]); pause < step.shortest || pause > step.longest {
 				t.Errorf("the pause after query %d is %s, want %s to %s", i, pause, step.shortest, step.longest)

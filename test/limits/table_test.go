@@ -325,6 +325,25 @@ var table = []subject{
 			testedBy: []string{"agent/dns/srv_test.go:TestSRVWithTargetsThatHang"},
 		},
 	}},
+	{"caches", []row{
+		{
+			name: "DNS answers, `dns_cache`", limit: "1/32 of the memory, up to %s", above: "the least recently used entry is evicted",
+			figures:  []figure{size("rpc/memory.maxForCaches").dividedBy(4)},
+			testedBy: []string{"agent/dns/outage_test.go:TestCacheStaysWithinItsMemory"},
+		},
+		{
+			name: "responses for `?cached`, `http_cache`", limit: "1/32 of the memory, up to %s. As much again for streamed services",
+			above:    "the least recently used entry is evicted",
+			figures:  []figure{size("rpc/memory.maxForCaches").dividedBy(4)},
+			testedBy: []string{"agent/httpapi/outage_test.go:TestCacheStaysWithinItsMemory"},
+		},
+		{
+			name: "service certificates, `certificate_cache`", limit: "1/128 of the memory, up to %s",
+			above:    "the least recently used one is evicted",
+			figures:  []figure{size("rpc/memory.maxForCaches").dividedBy(16)},
+			testedBy: []string{"agent/httpapi/leaf/leaf_test.go:TestMemoryOfCertificatesIsLimited"},
+		},
+	}},
 }
 
 type subject struct {

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"lictor/agent/acl"
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
 
@@ -49,8 +50,6 @@ const (
 	// maxSecret is the length of the longest token that is looked up. The servers refuse requests that are too long, and such a
 	// refusal must not look like an outage.
 	maxSecret = 4 << 10
-	// maxMemory is how many bytes the rights of tokens may take.
-	maxMemory = 64 << 20
 	// entryBytes is the memory of a cache entry, without its secret and its rules.
 	entryBytes = 512
 )
@@ -78,7 +77,7 @@ type ResolverConfig struct {
 	DownPolicy    string
 	// TokenTTL, PolicyTTL and RoleTTL are how long an answer of the servers is cached.
 	TokenTTL, PolicyTTL, RoleTTL time.Duration
-	// MaxMemory is how many bytes the rights of tokens may take; 64 MiB if it is 0.
+	// MaxMemory is how many bytes the rights of tokens may take; their share of the agent's memory if it is 0.
 	MaxMemory int
 	Log       hclog.Logger
 }
@@ -115,7 +114,7 @@ func NewResolver(cfg ResolverConfig) *Resolver {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
-	cfg.MaxMemory = cmp.Or(cfg.MaxMemory, maxMemory)
+	cfg.MaxMemory = cmp.Or(cfg.MaxMemory, memory.Rights.Bytes())
 	r := &Resolver{cfg: cfg, lookupSlots: acl.NewLookupSlots(), lookups: lookups{bySecret: map[string]*lookup{}}}
 	r.cache, _ = simplelru.NewLRU(math.MaxInt, r.releaseMemoryLocked) // only MaxMemory limits it; a positive size causes no error
 	r.lookups.base, r.lookups.cancel = context.WithCancel(context.Background())

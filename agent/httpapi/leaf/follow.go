@@ -25,7 +25,7 @@ func (c *Certs) Follow(ctx context.Context, delay func() time.Duration) {
 			continue
 		}
 		if signers(current) != signers(known) && sleep.For(ctx, delay()) {
-			c.outdate()
+			c.caChanged.Raise()
 		}
 		known, pause = current, followBackoff.First
 	}

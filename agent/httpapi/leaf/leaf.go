@@ -6,21 +6,20 @@
 package leaf
 
 import (
+	"cmp"
 	"context"
+	"strings"
 	"sync"
 	"time"
 
-	"github.com/hashicorp/golang-lru/v2/simplelru"
-
+	"lictor/internal/limit"
 	"lictor/internal/sleep"
 	"lictor/rpc/flight"
+	"lictor/rpc/memory"
+	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
-
-// maxCerts is how many certificates are kept. Each requested service name gets one. Beyond the limit, the least recently used certificate is
-// evicted.
-const maxCerts = 1024
 
 // retryPause is how long a certificate that could not be renewed is used before the next
 // attempt.
@@ -40,6 +39,9 @@ type Config struct {
 	Datacenter string
 	// RPC calls a method of a server.
 	RPC func(ctx context.Context, method string, args, reply any) error
+	// Bytes is the memory of the certificates; 0 means their share of the agent's memory. Each requested service name gets one.
+	Bytes   int
+	OnLimit limit.Reporter
 }
 
 // Certs has the certificates of the services on this machine. Its methods may be called from
@@ -51,32 +53,32 @@ type Certs struct {
 	firstIssue sync.Once
 	firstCAs   chan *wire.IndexedCARoots // gives Follow the CAs from before the first certificate
 
-	mu        sync.Mutex                     // guards certs
-	certs     *simplelru.LRU[string, *entry] // by service
-	caChanged sleep.Signal                   // outdate raises it while it holds mu
+	certs     *refresh.Cache[string, *entry] // by service
+	caChanged sleep.Signal                   // makes all certificates due for renewal
 }
 
 type entry struct {
-	cert    *Cert
-	renewAt time.Time // when to renew cert; zero means at once
+	cert      *Cert
+	renewAt   time.Time
+	caChanged <-chan struct{} // from before cert was requested
+}
+
+// isDue reports whether the certificate has to be renewed.
+func (e *entry) isDue(now time.Time) bool {
+	select {
+	case <-e.caChanged:
+		return true
+	default:
+		return !now.Before(e.renewAt)
+	}
 }
 
 // New returns an empty set of certificates.
 func New(cfg Config) *Certs {
-	certs, _ := simplelru.NewLRU[string, *entry](maxCerts, nil) // a positive size causes no error
+	certs := refresh.New[string, *entry](refresh.Config{
+		Bytes: cmp.Or(cfg.Bytes, memory.Certificates.Bytes()), OnFull: func() { cfg.OnLimit.Refused(limit.CertificateCache, nil) },
+	})
 	return &Certs{cfg: cfg, certs: certs, firstCAs: make(chan *wire.IndexedCARoots, 1)}
-}
-
-// outdate marks all certificates for renewal, because the CA has changed. The next request for a certificate gets a new one, and
-// so do running blocking queries.
-func (c *Certs) outdate() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, service := range c.certs.Keys() { // the least recently used one first, so the order stays
-		e, _ := c.certs.Peek(service)
-		c.certs.Add(service, &entry{cert: e.cert}) // a new entry, because renewAt is read without the lock
-	}
-	c.caChanged.Raise()
 }
 
 // Request asks for the certificate of a service.
@@ -94,7 +96,6 @@ type Request struct {
 func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 	timeout := time.After(r.Wait)
 	for {
-		caChanged := c.caChanged.Next()
 		e, err := c.getOrRenew(ctx, r.Service, r.Token)
 		if err != nil {
 			return nil, err
@@ -103,7 +104,7 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 			select {
 			case <-time.After(time.Until(e.renewAt)):
 				continue
-			case <-caChanged:
+			case <-e.caChanged:
 				continue
 			case <-timeout:
 			case <-ctx.Done():
@@ -117,16 +118,16 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 // still valid, getOrRenew returns the old certificate, and tries again after retryPause, or when that certificate expires.
 func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, error) {
 	now := time.Now()
-	c.mu.Lock()
-	old, _ := c.certs.Get(service)
-	caChanged := c.caChanged.Next()
-	c.mu.Unlock()
-	if old != nil && now.Before(old.renewAt) {
+	var old *entry
+	if kept := c.certs.Get(service, now); kept != nil {
+		old = kept.Value
+	}
+	if old != nil && !old.isDue(now) {
 		return old, nil
 	}
 	const needsNewCall = false // a renewal that is already running will do
 	return c.renewal.Do(ctx, service, needsNewCall, func() (*entry, error) {
-		next := &entry{}
+		next := &entry{caChanged: c.caChanged.Next()}
 		cert, err := c.issue(ctx, service, token)
 		switch {
 		case err == nil:
@@ -140,7 +141,7 @@ func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, 
 		default:
 			return nil, err
 		}
-		c.store(service, next, caChanged)
+		c.certs.Add(strings.Clone(service), next, refresh.Size{Bytes: len(service) + memory.SizeOf(next)})
 		return next, nil
 	})
 }
@@ -163,15 +164,4 @@ func (c *Certs) issue(ctx context.Context, service, token string) (*Cert, error)
 		return nil, err
 	}
 	return cert, nil
-}
-
-// store stores the entry of a service. At maxCerts, it first evicts the least recently used entry. caChanged is the channel of
-// c.caChanged from before the certificate was requested.
-func (c *Certs) store(service string, e *entry, caChanged <-chan struct{}) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if caChanged != c.caChanged.Next() { // the CA has changed meanwhile, so the old CA may have signed the certificate
-		e.renewAt = time.Time{}
-	}
-	c.certs.Add(service, e)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"lictor/agent/httpapi/leaf"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -156,21 +157,6 @@ func TestExpiredCertificateIsNeverReturned(t *testing.T) {
 	}
 }
 
-// Every user of the machine can ask for any name. That must not fill the memory.
-func TestManyNamesNeedLittleMemory(t *testing.T) {
-	t.Parallel()
-	s := &servers{}
-	c := leaf.New(leaf.Config{Datacenter: "dc1", RPC: s.rpc})
-	const names = 1100 // more than are kept
-	first := get(t, c, "web-0", 0, 0)
-	for i := range names {
-		get(t, c, fmt.Sprintf("web-%d", i), 0, 0)
-	}
-	if get(t, c, "web-0", 0, 0) == first {
-		t.Error("the oldest certificate is still there")
-	}
-}
-
 func TestPrivateKeyIsNotPrinted(t *testing.T) {
 	t.Parallel()
 	cert := get(t, leaf.New(leaf.Config{Datacenter: "dc1", RPC: (&servers{}).rpc}), "web", 0, 0)
@@ -201,18 +187,18 @@ func TestRenewalDoesNotHideANewCA(t *testing.T) {
 }
 
 // Programs can ask for any number of services. The agent keeps the certificates that are in use, and forgets the others.
-func TestNumberOfCertificatesIsLimited(t *testing.T) {
+func TestMemoryOfCertificatesIsLimited(t *testing.T) {
 	t.Parallel()
-	const limit = 1024
-	c := leaf.New(leaf.Config{Datacenter: "dc1", RPC: new(servers).rpc})
+	var hit limit.Name
+	c := leaf.New(leaf.Config{Datacenter: "dc1", RPC: new(servers).rpc, Bytes: 32 << 10, OnLimit: func(name limit.Name, _ error) { hit = name }})
 	inUse, unused := get(t, c, "in-use", 0, 0), get(t, c, "unused", 0, 0)
-	for i := range limit - 1 {
+	for i := range 64 {
 		get(t, c, fmt.Sprint("service-", i), 0, 0)
 		if get(t, c, "in-use", 0, 0) != inUse {
 			t.Fatalf("a certificate that is in use was replaced after %d others", i+1)
 		}
 	}
-	if get(t, c, "unused", 0, 0) == unused {
-		t.Errorf("more than %d certificates are kept", limit)
+	if get(t, c, "unused", 0, 0) == unused || hit != limit.CertificateCache {
+		t.Errorf("all certificates are kept, or the limit is not named: %q", hit)
 	}
 }

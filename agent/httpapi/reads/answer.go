@@ -13,6 +13,8 @@ type Answer struct {
 	Meta wire.QueryMeta
 	Body []byte
 	Err  error // to answer with in place of a body
+	// FoundNothing means that Body is an object around an empty list.
+	FoundNothing bool
 
 	// Write replaces Body for a very large list, which is encoded while it is sent. It writes WriteSize bytes. The Cache takes no such answer.
 	Write     func(io.Writer) error
@@ -28,6 +30,9 @@ type Answer struct {
 
 // Size returns the size of the body in bytes.
 func (a *Answer) Size() int { return len(a.Body) + a.WriteSize }
+
+// isEmpty reports whether the answer says that nothing was found.
+func (a *Answer) isEmpty() bool { return a.FoundNothing || len(a.Body) <= len("[]") }
 
 // Compressed returns the compressed Body. Only the first call runs compress.
 func (a *Answer) Compressed(compress func([]byte) []byte) []byte {

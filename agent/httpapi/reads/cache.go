@@ -1,6 +1,7 @@
 package reads
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -11,34 +12,34 @@ import (
 	"github.com/hashicorp/go-metrics"
 	"golang.org/x/time/rate"
 
+	"lictor/internal/limit"
 	"lictor/internal/sleep"
+	"lictor/rpc/flight"
+	"lictor/rpc/memory"
 	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 )
 
-// This file has the cache for requests with ?cached. Blocking queries keep the answer of each entry fresh (see refresh.Cache). The
-// exception is a Volatile read, whose answer has no index to wait on (see cache_volatile.go). If the servers are unreachable, an entry
-// keeps its last answer.
+// This file has the cache for requests with ?cached. Blocking queries keep as many answers fresh as the cache has room for. The other
+// answers are served only if no server answers (package refresh). A Volatile read has no index to wait on: see cache_volatile.go.
 //
 // An answer must not outlive the rights with which it was read. So the token is part of the key, and an entry is dropped when the
 // token's rights change on this agent, or when the servers refuse the token. A value named rights is a stamp: a number that changes
 // when the rights of the token do. There are two stamps: this agent computes cachedRead.rights, and the servers report Meta.Rights with
 // each answer.
 
-// Limits of the agent's cache. Every new combination of parameters creates an entry, so a client can create as many as it likes
-// (CVE-2020-13250). Beyond the limits, each new entry evicts the least recently used one.
-const (
-	CacheEntries = 256
-	CacheBytes   = 32 << 20
-	CacheAnswer  = CacheBytes / 4 // a larger answer is not kept
-	CacheTTL     = 72 * time.Hour // after the last request for an entry
-)
+// AnyRights stands for the rights of a caller that may have an answer, whatever the rights were with which its token has read it.
+const AnyRights = 0
 
 // RefreshMaxPause is the longest pause between two blocking queries of an entry, after repeated errors.
 const RefreshMaxPause = time.Minute
 
 // CacheConfig configures a Cache.
 type CacheConfig struct {
+	// Bytes is the memory of the cache; 0 means its share of the agent's memory. Every new combination of parameters creates an entry,
+	// so a client can create as many as it likes (CVE-2020-13250).
+	Bytes         int
+	OnLimit       limit.Reporter
 	MaxQueryTime  time.Duration   // the wait time of the blocking queries that keep entries fresh
 	ConfirmAfter  time.Duration   // how long the answer to a Volatile read is used without a check of its rights; 0: no limit
 	AccessControl func() bool     // reports whether access control is on
@@ -47,8 +48,11 @@ type CacheConfig struct {
 
 // NewCache returns an empty cache, without a limit on its rate.
 func NewCache(cfg CacheConfig) *Cache {
-	limits := refresh.Config{MaxEntries: CacheEntries, MaxSize: CacheBytes, MaxPause: RefreshMaxPause}
-	c := &Cache{cfg: cfg, entries: refresh.New[string, *cachedRead](limits)}
+	c := &Cache{cfg: cfg}
+	c.entries = refresh.New[string, *cachedRead](refresh.Config{
+		Bytes: cmp.Or(cfg.Bytes, memory.HTTPCache.Bytes()), IdleAfter: refresh.KeepFor,
+		OnFull: func() { cfg.OnLimit.Refused(limit.HTTPCache, nil) }, OnSweep: c.countExpired,
+	})
 	const noLimit, burst = 0, 1
 	c.SetRate(noLimit, burst)
 	return c
@@ -73,6 +77,7 @@ type Cache struct {
 	cfg       CacheConfig
 	fetchRate atomic.Pointer[fetchRate] // see SetRate
 	entries   *refresh.Cache[string, *cachedRead]
+	loads     flight.Group[entryID, *cacheEntry]
 
 	mu sync.Mutex // guards the fields of each cachedRead, and makes the lookup and the addition of an entry one step
 }
@@ -83,16 +88,19 @@ type fetchRate struct {
 	burst int
 }
 
-type (
-	cacheEntry   = refresh.Entry[string, *cachedRead]
-	refreshQuery = refresh.Query[string, *cachedRead]
-)
+type cacheEntry = refresh.Entry[string, *cachedRead]
+
+// entryID is what a request needs of an entry.
+type entryID struct {
+	key    string
+	rights uint64
+}
 
 // cachedRead is what the cache knows about one read.
 type cachedRead struct {
 	rights uint64 // identifies the rights that the token had on this agent when the entry was made
 
-	answer    *Answer   // nil until the first answer
+	answer    *Answer
 	fetchedAt time.Time // when answer was fetched
 	lostAt    time.Time // when the servers stopped answering; zero if they answer
 	resets    int       // counts the answers with a lower index than the one before, as after a restore, or with other rights
@@ -101,13 +109,8 @@ type cachedRead struct {
 	restoredAt uint64
 	changed    sleep.Signal // raised when answer is replaced
 
-	// The following fields are for the entries of Volatile reads, which are not refreshed in the background: see confirm.
-	confirmAskedAt time.Time     // when the servers were last asked whether the rights behind answer still hold
-	confirmDone    chan struct{} // closed when the servers have answered; nil if no such request is running
+	confirmedAt time.Time // for a Volatile read: when the servers were last asked whether the rights behind answer still hold
 }
-
-// errTooLarge is the reason for dropping an entry whose answer is larger than CacheAnswer.
-var errTooLarge = errors.New("httpapi: the answer is too large for the cache")
 
 // Use keeps the cache working until done is called. The last call of done empties the
 // cache and waits for its goroutines.
@@ -124,69 +127,88 @@ func (c *Cache) updateGauge() {
 	metrics.SetGauge([]string{"cache", "entries_count"}, float32(entries))
 }
 
-// lookupOrAdd returns the entry of key, and whether it has created the entry. It returns nil if the cache is not in use. If query is
-// not nil, it keeps a new entry fresh.
-//
-// If the token's rights on this agent have changed, lookupOrAdd replaces the entry: the servers may not have reported the change yet,
-// or may be unreachable.
-func (c *Cache) lookupOrAdd(key string, rights uint64, query refreshQuery) (e *cacheEntry, created bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if !c.entries.InUse() {
-		return nil, false
+func (c *Cache) countExpired(expired int) {
+	if expired > 0 {
+		metrics.IncrCounter([]string{"cache", "evict_expired"}, float32(expired))
+		c.updateGauge()
 	}
-	if e := c.entries.Get(key, time.Now()); e != nil && e.Value.rights == rights {
-		return e, false
-	}
-	e = c.entries.Add(key, &cachedRead{rights: rights}, len(key), time.Now(), query)
-	c.updateGauge()
-	return e, e != nil
 }
 
-// put replaces the answer of an entry, and wakes the callers that wait. If the answer is larger than CacheAnswer, these callers get it,
-// but the entry is dropped. The entry may also have been dropped before.
-func (c *Cache) put(e *cacheEntry, answer *Answer) {
+// lookup returns an entry, or nil. It drops the entry if the token's rights on this agent have changed: the servers may not have
+// reported the change yet, or may be unreachable.
+func (c *Cache) lookup(id entryID) *cacheEntry {
+	e := c.entries.Get(id.key, time.Now())
+	if e != nil && id.rights != AnyRights && id.rights != e.Value.rights {
+		c.entries.Drop(e, refresh.ErrDropped)
+		return nil
+	}
+	return e
+}
+
+// store puts an answer into its entry, which it creates if there is none. The cache may drop that entry at once, for lack of room.
+func (c *Cache) store(id entryID, answer *Answer) *cacheEntry {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e := c.lookup(id); e != nil {
+		c.putLocked(e, answer)
+		return e
+	}
+	cached := &cachedRead{rights: id.rights}
+	cached.setAnswer(answer)
+	defer c.updateGauge()
+	return c.entries.Add(id.key, cached, entrySize(id.key, answer))
+}
+
+// putLocked replaces the answer of an entry, and wakes the callers that wait. They get the answer even if the cache has no room for it.
+func (c *Cache) putLocked(e *cacheEntry, answer *Answer) {
+	e.Value.setAnswer(answer)
+	c.entries.Resize(e, entrySize(e.Key, answer))
+	c.updateGauge()
+}
+
+func (r *cachedRead) setAnswer(answer *Answer) {
+	if old := r.answer; old != nil {
+		// After a restore or a change of the rights, an index no longer tells whether a caller has this answer.
+		if answer.Meta.Index < old.Meta.Index || wire.RightsDiffer(old.Meta.Rights, answer.Meta.Rights) {
+			r.resets++
+			r.restoredAt = max(r.restoredAt, old.Meta.Index) // servers of Consul do not report RestoredAt
+		}
+	}
+	r.restoredAt = max(r.restoredAt, answer.Meta.RestoredAt)
+	now := time.Now()
+	r.answer, r.fetchedAt, r.confirmedAt, r.lostAt = answer, now, now, time.Time{}
+	r.changed.Raise()
+}
+
+// entrySize counts the key twice, because the request with which the entry is refreshed has the same strings.
+func entrySize(key string, answer *Answer) refresh.Size {
+	const structs = 512
+	return refresh.Size{Bytes: structs + 2*len(key) + cap(answer.Body), Empty: answer.isEmpty()}
+}
+
+// dropIfRefused drops the entry of key if err means that its token may not have the answer.
+func (c *Cache) dropIfRefused(key string, err error) {
+	if !refresh.Refused(err) {
+		return
+	}
+	if e := c.entries.Get(key, time.Now()); e != nil {
+		c.entries.Drop(e, err)
+		c.updateGauge()
+	}
+}
+
+// markLost records that the answer of an entry may be outdated from the given time on, unless an earlier time is known.
+func (c *Cache) markLost(e *cacheEntry, at time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	cached := e.Value
-	if old := cached.answer; old != nil {
-		// After a restore or a change of the rights, an index no longer tells whether a caller has this answer.
-		if answer.Meta.Index < old.Meta.Index || wire.RightsDiffer(old.Meta.Rights, answer.Meta.Rights) {
-			cached.resets++
-			cached.restoredAt = max(cached.restoredAt, old.Meta.Index) // servers of Consul do not report RestoredAt
-		}
+	switch {
+	case !cached.lostAt.IsZero():
+	case at.After(cached.fetchedAt):
+		cached.lostAt = at
+	default:
+		cached.lostAt = cached.fetchedAt
 	}
-	cached.restoredAt = max(cached.restoredAt, answer.Meta.RestoredAt)
-	cached.confirmAskedAt = time.Now()
-	cached.answer, cached.fetchedAt, cached.lostAt = answer, time.Now(), time.Time{}
-	cached.changed.Raise()
-	if len(answer.Body) > CacheAnswer {
-		c.entries.Drop(e, errTooLarge)
-	} else {
-		c.entries.SetSize(e, len(e.Key)+len(answer.Body))
-	}
-	c.updateGauge()
-}
-
-// recordFailure records that a fetch has failed. It drops an entry without an answer, so that the next request tries again. It also drops
-// an entry whose token has lost access to the answer.
-func (c *Cache) recordFailure(e *cacheEntry, err error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if e.Value.answer == nil || accessWithdrawn(err) {
-		c.entries.Drop(e, err)
-		c.updateGauge()
-		return
-	}
-	if e.Value.lostAt.IsZero() {
-		e.Value.lostAt = time.Now()
-	}
-}
-
-// accessWithdrawn reports whether an error of the servers means that the caller has lost access to the cached answer. A prepared
-// query that the caller may not see is reported as not found.
-func accessWithdrawn(err error) bool {
-	return wire.RefusedByACLs(err) || errors.Is(err, wire.ErrQueryNotFound)
 }
 
 // unstampedWait limits the blocking queries to servers that do not say with which rights they have answered (wire.QueryMeta.Rights is
@@ -196,22 +218,36 @@ const unstampedWait = time.Minute
 // refresher sends the blocking queries that keep one entry fresh.
 type refresher struct {
 	cache   *Cache
+	entry   *cacheEntry
 	read    Read // its options are those of the next query
 	limiter *rate.Limiter
 }
 
-func (c *Cache) newRefresher(read Read) *refresher {
-	read = read.clone()
-	o := read.Req.Options()
-	o.AllowStale, o.MaxStaleDuration = true, 0              // any server may answer
-	o.MinQueryIndex, o.MaxQueryTime = 0, c.cfg.MaxQueryTime // the first read does not block
-	return &refresher{cache: c, read: read}
+// keepFresh starts to refresh an entry, if the cache has room for that.
+func (c *Cache) keepFresh(e *cacheEntry, read Read) {
+	r := &refresher{cache: c, entry: e, read: read.forAnyServer()}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e.Value.lostAt.IsZero() { // otherwise the first query does not block: the servers may come back with an older state
+		r.waitAfter(e.Value.answer)
+	}
+	c.entries.Refresh(e, func(ctx context.Context) {
+		refresh.Repeat(ctx, RefreshMaxPause, func() (bool, error) { return r.query(ctx) })
+	})
 }
 
-// query is the refresh.Query of the entry.
-func (r *refresher) query(ctx context.Context, e *cacheEntry) (hasChanged bool, err error) {
+// waitAfter makes the next query wait until the index or the rights differ from those of an answer.
+func (r *refresher) waitAfter(answer *Answer) {
+	o := r.read.Req.Options()
+	o.MinQueryIndex, o.KnownRights, o.MaxQueryTime = answer.Meta.Index, answer.Meta.Rights, r.cache.cfg.MaxQueryTime
+	if answer.Meta.Rights == 0 && r.cache.cfg.AccessControl() {
+		o.MaxQueryTime = min(o.MaxQueryTime, unstampedWait)
+	}
+}
+
+// query sends one blocking query, and stores its answer.
+func (r *refresher) query(ctx context.Context) (hasChanged bool, err error) {
 	c, o := r.cache, r.read.Req.Options()
-	defer c.dropUnused()
 	if p := c.fetchRate.Load(); r.limiter == nil || r.limiter.Limit() != p.limit || r.limiter.Burst() != p.burst {
 		r.limiter = rate.NewLimiter(p.limit, p.burst)
 	}
@@ -223,26 +259,61 @@ func (r *refresher) query(ctx context.Context, e *cacheEntry) (hasChanged bool, 
 		return false, ctx.Err()
 	}
 	if err != nil {
-		c.recordFailure(e, err)
+		c.dropIfRefused(r.entry.Key, err)
+		c.markLost(r.entry, time.Now())
 		o.MinQueryIndex = 0 // the servers may come back with an older state
 		return false, err
 	}
 	hasChanged = got.Meta.Index > o.MinQueryIndex
-	o.MinQueryIndex, o.KnownRights = got.Meta.Index, got.Meta.Rights // the next read waits until one of them changes
-	o.MaxQueryTime = c.cfg.MaxQueryTime
-	if got.Meta.Rights == 0 && c.cfg.AccessControl() {
-		o.MaxQueryTime = min(o.MaxQueryTime, unstampedWait)
-	}
-	c.put(e, got)
+	r.waitAfter(got)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.putLocked(r.entry, got)
 	return hasChanged, nil
 }
 
-// dropUnused drops the entries that nobody has used for CacheTTL.
-func (c *Cache) dropUnused() {
-	if dropped := c.entries.DropUnused(time.Now().Add(-CacheTTL)); dropped > 0 {
-		metrics.IncrCounter([]string{"cache", "evict_expired"}, float32(dropped))
-		c.updateGauge()
+// load reads an answer from the servers, stores it, and starts to refresh it. Requests for the same entry share one call.
+func (c *Cache) load(ctx context.Context, id entryID, read Read) (*cacheEntry, error) {
+	const needsNewCall = false
+	return c.loads.Do(ctx, id, needsNewCall, func() (*cacheEntry, error) {
+		if e := c.lookup(id); e != nil && e.IsRefreshed() { // a call has ended since the caller looked
+			return e, nil
+		}
+		got, err := read.forAnyServer().fetchCounted(ctx)
+		if err != nil {
+			c.dropIfRefused(id.key, err)
+			return nil, err
+		}
+		e := c.store(id, got)
+		c.keepFresh(e, read)
+		return e, nil
+	})
+}
+
+// usableEntry returns an entry whose answer may be served. hit is false if the servers have just sent that answer.
+func (c *Cache) usableEntry(ctx context.Context, id entryID, read Read) (_ *cacheEntry, hit bool, err error) {
+	kept := c.lookup(id)
+	if kept == nil {
+		e, err := c.load(ctx, id, read)
+		return e, false, err
 	}
+	if kept.IsRefreshed() {
+		return kept, true, nil
+	}
+	var loaded *cacheEntry
+	read = read.clone() // the read may outlast the request
+	err = c.entries.TryLive(ctx, read.Req.RequestDatacenter(), func(ctx context.Context) (err error) {
+		loaded, err = c.load(ctx, id, read)
+		return err
+	})
+	switch {
+	case errors.Is(err, refresh.ErrNoServer):
+		c.markLost(kept, c.entries.StoppedAt(kept))
+		return kept, true, nil
+	case err != nil:
+		return nil, false, err
+	}
+	return loaded, false, nil
 }
 
 // wait returns the answer of an entry as soon as its index is above minIndex. It also returns after a reset, which is a restore of the
@@ -263,19 +334,18 @@ func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 			resetsAtStart = cached.resets
 		}
 		reset := cached.resets != resetsAtStart
-		if answer != nil && wire.RolledBack(minIndex, answer.Meta.Index, cached.restoredAt) {
+		if wire.RolledBack(minIndex, answer.Meta.Index, cached.restoredAt) {
 			reset = true
 		}
 		c.mu.Unlock()
 		age = AgeSince(lostAt)
-		hasHigherIndex := answer != nil && answer.Meta.Index > minIndex
-		hasNews := minIndex == 0 || hasHigherIndex || reset
+		hasNews := minIndex == 0 || answer.Meta.Index > minIndex || reset
 		switch {
-		case err != nil && err != errTooLarge:
+		case err != nil && err != refresh.ErrNoRoom:
 			return nil, 0, false, err
-		case answer != nil && hasNews:
+		case hasNews:
 			return answer, age, firstRound, nil
-		case err == errTooLarge:
+		case err == refresh.ErrNoRoom:
 			return nil, 0, false, refresh.ErrDropped
 		}
 		select {
@@ -284,9 +354,6 @@ func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 		case <-ctx.Done():
 			return nil, 0, false, ctx.Err()
 		case <-timeout:
-			if answer == nil { // this error makes Get ask the servers itself
-				return nil, 0, false, refresh.ErrDropped
-			}
 			return answer, age, false, nil
 		}
 	}
@@ -317,36 +384,22 @@ func (rd Read) fetchCounted(ctx context.Context) (*Answer, error) {
 // Get returns the answer to a read from the cache. A blocking query waits in the cache. If the cache is not in use, or drops the entry
 // meanwhile, Get asks the servers directly.
 //
-// rights identifies the token's rights on this agent (acl.Caller.Stamp). hit is true if the cache already had the answer.
+// rights identifies the token's rights on this agent (acl.Caller.Stamp), or is AnyRights. hit is true if the cache already had the answer.
 func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer, age time.Duration, hit bool, err error) {
-	key, err := read.key(clearFreshnessOptions)
+	key, err := read.CacheKey()
 	if err != nil {
 		return nil, 0, false, err
 	}
-	o := read.Req.Options()
-	var query refreshQuery
-	if !read.Volatile {
-		query = c.newRefresher(read).query
-	}
+	id, o := entryID{key, rights}, read.Req.Options()
 	deadline := time.Now().Add(o.MaxQueryTime)
-	e, created := c.lookupOrAdd(key, rights, query)
 	switch {
-	case e != nil && read.Volatile:
-		return c.getVolatile(ctx, e, read, c.cfg.ConfirmAfter)
-	case e != nil:
-		var timeout <-chan time.Time
-		if o.MinQueryIndex > 0 {
-			timeout = time.After(WithJitter(o.MaxQueryTime))
-		}
-		got, age, hit, err = c.wait(ctx, e, o.MinQueryIndex, timeout)
-		if err != nil && c.cfg.StopCtx.Err() != nil { // the agent stops: answer now, as if the wait were over
-			got, age, hit, err = c.wait(ctx, e, 0, nil)
-		}
+	case !c.entries.InUse():
+	case read.Volatile:
+		return c.getVolatile(ctx, id, read)
+	default:
+		got, age, hit, err = c.getRefreshed(ctx, id, read, deadline)
 		if !errors.Is(err, refresh.ErrDropped) {
-			return got, age, hit && !created, err
-		}
-		if last, _ := c.lastAnswer(e); last != nil {
-			o.KnownRights = last.Meta.Rights // the servers answer at once if the rights have changed since
+			return got, age, hit, err
 		}
 	}
 	// The cache is not in use, or the entry was dropped: ask the servers, for the rest of the wait.
@@ -356,7 +409,35 @@ func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer,
 	return got, 0, false, err
 }
 
-// lastAnswer returns the answer of an entry, which may be nil, and the time since that answer was fetched.
+// getRefreshed is Get for a read that is not Volatile. It returns refresh.ErrDropped if the caller has to ask the servers.
+func (c *Cache) getRefreshed(ctx context.Context, id entryID, read Read,
+	deadline time.Time) (got *Answer, age time.Duration, hit bool, err error) {
+	e, wasCached, err := c.usableEntry(ctx, id, read)
+	if err != nil {
+		return nil, 0, false, err
+	}
+	o := read.Req.Options()
+	var timeout <-chan time.Time
+	if o.MinQueryIndex > 0 {
+		timeout = time.After(WithJitter(max(time.Until(deadline), 0)))
+		c.entries.Hold(e)
+		defer c.entries.Release(e)
+		if !e.IsRefreshed() {
+			c.keepFresh(e, read)
+		}
+	}
+	got, age, hit, err = c.wait(ctx, e, o.MinQueryIndex, timeout)
+	if err != nil && c.cfg.StopCtx.Err() != nil { // the agent stops: answer now, as if the wait were over
+		got, age, hit, err = c.wait(ctx, e, 0, nil)
+	}
+	if errors.Is(err, refresh.ErrDropped) {
+		last, _ := c.lastAnswer(e)
+		o.KnownRights = last.Meta.Rights // the servers answer at once if the rights have changed since
+	}
+	return got, age, hit && wasCached, err
+}
+
+// lastAnswer returns the answer of an entry, and the time since that answer was fetched.
 func (c *Cache) lastAnswer(e *cacheEntry) (*Answer, time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

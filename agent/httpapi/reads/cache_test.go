@@ -3,7 +3,6 @@ package reads
 import (
 	"context"
 	"fmt"
-	"strconv"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -11,31 +10,6 @@ import (
 
 	"lictor/rpc/wire"
 )
-
-func TestCacheIsBoundedInBytes(t *testing.T) {
-	c := NewCache(CacheConfig{})
-	done := c.Use()
-	for i := range 20 {
-		e, _ := c.lookupOrAdd(strconv.Itoa(i), 0, nil)
-		if e == nil {
-			t.Fatal("the cache does not work")
-		}
-		c.put(e, &Answer{Body: make([]byte, CacheAnswer-100)})
-		if n, b := c.Size(); b > CacheBytes || n > 5 {
-			t.Fatalf("%d entries, %d bytes", n, b)
-		}
-	}
-	e, _ := c.lookupOrAdd("large", 0, nil)
-	c.put(e, &Answer{Body: make([]byte, CacheAnswer+1)})
-	if c.entries.Get("large", time.Now()) != nil || e.Value.answer == nil {
-		t.Error("a large answer was kept, or not given out")
-	}
-	done()
-	defer c.Use()()
-	if n, b := c.Size(); n != 0 || b != 0 {
-		t.Errorf("after it was emptied: %d entries, %d bytes", n, b)
-	}
-}
 
 // After many requests for the same read have ended, nothing is left running.
 func TestCacheEndsWithItsUsers(t *testing.T) {
@@ -54,23 +28,19 @@ func TestCacheEndsWithItsUsers(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 50 {
 			wg.Go(func() {
-				e, _ := c.lookupOrAdd(fmt.Sprint(i%5), 0, c.newRefresher(newRead(fmt.Sprint(i))).query)
-				if e == nil {
-					t.Error("the cache does not work")
-					return
-				}
-				if answer, _, _, err := c.wait(context.Background(), e, 0, nil); err != nil || string(answer.Body) != "x" {
+				if answer, _, _, err := c.Get(t.Context(), 1, newRead(fmt.Sprint(i%5))); err != nil || string(answer.Body) != "x" {
 					t.Errorf("%v, %v", answer, err)
 				}
 			})
 		}
 		wg.Wait()
 		done()
-		if e, _ := c.lookupOrAdd("0", 0, nil); e == nil {
+		if _, _, hit, _ := c.Get(t.Context(), 1, newRead("0")); !hit {
 			t.Error("the first of two users ended it")
 		}
 		done2() // returns once all refreshers have
-		if e, _ := c.lookupOrAdd("0", 0, nil); e != nil {
+		c.Get(t.Context(), 1, newRead("0"))
+		if n, _ := c.Size(); n != 0 {
 			t.Error("it works without a user")
 		}
 	})

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 )
 
@@ -50,7 +51,7 @@ func TestCacheConfirmsRights(t *testing.T) {
 					case want == "":
 					case err != nil || string(got.Body) != want:
 						t.Errorf("got %+v, %v, want %q", got, err, want)
-					case len(calls) != wantCalls || time.Since(begun) > confirmTimeout:
+					case len(calls) != wantCalls || time.Since(begun) > refresh.Patience:
 						t.Errorf("%d calls, and an answer after %s", len(calls), time.Since(begun))
 					}
 				}

@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
 	"lictor/internal/sleep"
+	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 )
 
@@ -61,6 +62,15 @@ func (rd Read) key(clearIgnored func(*wire.QueryOptions)) (string, error) {
 // clone returns the read with a copy of its request, whose options may be changed.
 func (rd Read) clone() Read {
 	rd.Req = wire.CopyRead(rd.Req)
+	return rd
+}
+
+// forAnyServer returns a copy of the read that any server may answer, and that does not block.
+func (rd Read) forAnyServer() Read {
+	rd = rd.clone()
+	o := rd.Req.Options()
+	o.AllowStale, o.MaxStaleDuration, o.HeadStart = true, 0, refresh.HeadStart
+	o.MinQueryIndex, o.MaxQueryTime = 0, 0
 	return rd
 }
 

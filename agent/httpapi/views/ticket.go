@@ -4,7 +4,7 @@ package views
 // nothing to wait for.
 type Ticket struct {
 	set     *Set
-	e       *entry
+	v       *view
 	changed <-chan struct{} // the channel of view.changed when the ticket was made
 	resets  int             // the value of view.resets when the ticket was made
 	wake    func()
@@ -13,17 +13,17 @@ type Ticket struct {
 // Queue returns a ticket if Get would have to wait now, and nil otherwise. The caller
 // must call Leave on the ticket.
 func (s *Set) Queue(service Service, minIndex uint64) *Ticket {
-	e := s.enter(service)
-	if e == nil {
+	v := s.enter(service)
+	if v == nil {
 		return nil
 	}
-	e.mu.Lock()
-	t := &Ticket{set: s, e: e, changed: e.changed.Next(), resets: e.resets}
-	waits := e.latest != nil && !e.unavailable && !e.hasNewsLocked(minIndex)
-	e.awaited = max(e.awaited, minIndex)
-	e.mu.Unlock()
+	v.mu.Lock()
+	t := &Ticket{set: s, v: v, changed: v.changed.Next(), resets: v.resets}
+	waits := v.latest != nil && !v.unavailable && !v.hasNewsLocked(minIndex)
+	v.awaited = max(v.awaited, minIndex)
+	v.mu.Unlock()
 	if !waits {
-		s.leave(e)
+		s.leave(v)
 		return nil
 	}
 	return t
@@ -36,14 +36,14 @@ func (t *Ticket) Notify(wake func()) {
 		wake()
 		return
 	}
-	t.e.mu.Lock()
-	defer t.e.mu.Unlock()
-	if t.e.changed.Next() != t.changed {
+	t.v.mu.Lock()
+	defer t.v.mu.Unlock()
+	if t.v.changed.Next() != t.changed {
 		wake()
 		return
 	}
 	t.wake = wake
-	t.e.queue[t] = struct{}{}
+	t.v.queue[t] = struct{}{}
 }
 
 // Leave ends the wait: wake is not called any more. It reports whether the state of the
@@ -53,10 +53,10 @@ func (t *Ticket) Leave() (replaced bool) {
 	if t == nil {
 		return false
 	}
-	t.e.mu.Lock()
-	delete(t.e.queue, t)
-	replaced = t.e.resets != t.resets
-	t.e.mu.Unlock()
-	t.set.leave(t.e)
+	t.v.mu.Lock()
+	delete(t.v.queue, t)
+	replaced = t.v.resets != t.resets
+	t.v.mu.Unlock()
+	t.set.leave(t.v)
 	return replaced
 }

@@ -1,15 +1,19 @@
 package views
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"lictor/internal/sleep"
+	"lictor/rpc/memory"
+	"lictor/rpc/refresh"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/redact"
@@ -21,10 +25,14 @@ import (
 // view has the instances of one service as this agent knows them.
 type view struct {
 	lostAfter time.Duration // how long the view stays available without a server; from Config.LostAfter
+	cache     *refresh.Cache[Service, *atomic.Pointer[view]]
+	entry     *entry
 
 	mu          sync.Mutex   // guards the fields below
 	changed     sleep.Signal // raised when a field below changes
 	latest      *Revision    // nil until a server has answered
+	inherited   *Revision    // what the previous view of the service knew; nil once a server has answered
+	incoming    int          // the bytes of a snapshot that is not complete yet
 	resets      int          // counts the resets: restores of the servers, and changes of the token's rights
 	restoredAt  uint64       // highest index that a restore may have undone: see wire.RolledBack
 	awaited     uint64       // highest minIndex that a caller has asked for since the last wakeLocked
@@ -39,6 +47,68 @@ func newView(lostAfter time.Duration) *view {
 	v := &view{lostAfter: lostAfter, lostSince: time.Now(), queue: map[*Ticket]struct{}{}}
 	v.timer = time.AfterFunc(lostAfter, v.setUnavailable)
 	return v
+}
+
+// start makes v the view of an entry, in place of one whose stream has ended.
+func (v *view) start(cache *refresh.Cache[Service, *atomic.Pointer[view]], e *entry) {
+	previous := e.Value.Load()
+	previous.markDisconnected()
+	inherited, _ := previous.lastKnown()
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.cache, v.entry, v.inherited = cache, e, inherited
+	e.Value.Store(v)
+	v.resizeLocked()
+}
+
+// resizeLocked tells the cache how much memory the view takes.
+func (v *view) resizeLocked() {
+	if v.entry.Value.Load() != v {
+		return
+	}
+	const structs = 1024
+	key := v.entry.Key
+	size := refresh.Size{Bytes: structs + len(key.Datacenter) + 2*len(key.Name) + len(key.Token) + v.incoming, Empty: v.incoming == 0}
+	if known := cmp.Or(v.latest, v.inherited); known != nil {
+		size.Bytes += int(known.shared.bytes.Load())
+		size.Empty = size.Empty && len(known.Nodes) == 0
+	}
+	v.cache.Resize(v.entry, size)
+}
+
+// setIncoming counts the memory of a snapshot while it arrives.
+func (v *view) setIncoming(bytes int) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.incoming = bytes
+	v.resizeLocked()
+}
+
+// newShared returns the shared part of a revision whose instances take the given memory. It does not refer to v, because later views
+// may inherit the revision.
+func (v *view) newShared(bytes int) *shared {
+	latest := v.entry.Value
+	s := &shared{results: map[string]func() any{}, hasGrown: func() {
+		v := latest.Load()
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		v.resizeLocked()
+	}}
+	s.bytes.Store(int64(bytes))
+	return s
+}
+
+// lastKnown returns the instances that a server has last sent to this view or an earlier one, or nil. changed is closed when the view
+// has found a server again, or has dropped the instances.
+func (v *view) lastKnown() (_ *Revision, changed <-chan struct{}) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.latest == nil {
+		return v.inherited, v.changed.Next()
+	}
+	known := *v.latest
+	known.Lost = v.lostSince
+	return &known, v.changed.Next()
 }
 
 // wakeLocked wakes all callers that wait.
@@ -61,11 +131,12 @@ func (v *view) markDisconnected() {
 	}
 }
 
-// dropInstances makes the view unavailable at once, and drops its instances, because the servers have withdrawn the permission to read
-// them.
+// dropInstances makes the view unavailable at once, and drops its instances, because a server has answered, and will not send them.
 func (v *view) dropInstances() {
 	v.mu.Lock()
-	v.latest = nil
+	v.latest, v.inherited = nil, nil
+	v.resizeLocked()
+	v.changed.Raise()
 	v.mu.Unlock()
 	v.abandon()
 }
@@ -88,6 +159,7 @@ func (v *view) setUnavailable() {
 	defer v.mu.Unlock()
 	if !v.lostSince.IsZero() && !v.unavailable {
 		v.unavailable = true
+		v.timer.Stop() // it would keep an evicted view in memory
 		v.wakeLocked()
 	}
 }
@@ -97,11 +169,13 @@ func (v *view) setUnavailable() {
 //
 // reset means that the state of the servers was replaced, or that the token has other rights, so the index may be lower than before.
 // Without a reset, the view keeps its index if that is higher.
-func (v *view) publish(index, rights, restoredAt uint64, nodes []wire.CheckServiceNode, reset bool) {
+func (v *view) publish(state *streamState, reset bool) {
+	index, rights, restoredAt, nodes := state.index, state.rights, state.restoredAt, state.nodes
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.timer.Stop()
-	v.lostSince, v.unavailable = time.Time{}, false
+	wasUnavailable := v.unavailable
+	v.lostSince, v.unavailable, v.inherited, v.incoming = time.Time{}, false, nil, 0
 	if reset {
 		v.resets++
 	}
@@ -115,11 +189,12 @@ func (v *view) publish(index, rights, restoredAt uint64, nodes []wire.CheckServi
 		index = max(index, v.latest.Index)
 	}
 	if !unchanged || v.latest.Index != index || v.latest.Rights != rights {
-		v.latest = &Revision{Index: index, Rights: rights, Nodes: nodes, shared: &shared{results: map[string]func() any{}}}
+		v.latest = &Revision{Index: index, Rights: rights, Nodes: nodes, shared: v.newShared(state.bytes)}
 	}
+	v.resizeLocked()
 	// After a change of server, the instances are usually the same, and nobody has to be woken. The exception is a caller whose index was
 	// higher than the view's. That caller has read from a server directly, so its instances may differ from the view's.
-	if !unchanged || reset || callerIsAhead {
+	if !unchanged || reset || callerIsAhead || wasUnavailable {
 		v.wakeLocked()
 	}
 }
@@ -231,6 +306,7 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 		}
 		v.markDisconnected()
 		status, byServer := errors.AsType[*subscribe.StatusError](err)
+		isOverLimit := errors.Is(err, errLarge) || byServer && status.Code == subscribe.ResourceExhausted
 		switch {
 		case byServer && status.Code == subscribe.Aborted: // the server's state or the token's rights have changed
 			f.reset = true
@@ -239,11 +315,13 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 			}
 		case byServer && status.Code == subscribe.Unimplemented:
 			s.markUnsupported()
-			v.abandon()
+			v.dropInstances()
 		case byServer && refuses(status):
 			v.dropInstances()
+		case isOverLimit && v.current() == nil:
+			v.dropInstances() // the servers answer, so the inherited instances must not be served
 		case v.current() == nil:
-			v.abandon() // there is nothing to keep, and the servers can tell the callers what is wrong
+			v.abandon() // the servers can tell the callers what is wrong
 		}
 		s.cfg.Log.Debug("the stream for a service ended, will retry",
 			"service", redact.Text(service.Name), "error", redact.Text(fmt.Sprint(err)))
@@ -272,16 +350,25 @@ type subscription struct {
 	hasSnapshot  bool // the stream has sent all instances, and now sends changes
 	hasPublished bool // the view has instances from this stream
 
-	// What the stream has sent so far.
+	streamState
+}
+
+// streamState is what a stream has sent so far.
+type streamState struct {
 	index      uint64
 	rights     uint64                  // hash of the token's ACL rights: see wire.QueryMeta.Rights
 	restoredAt uint64                  // see view.restoredAt
-	nodes      []wire.CheckServiceNode // sorted if hasSnapshot is true; shared with the view
+	nodes      []wire.CheckServiceNode // sorted once the snapshot is complete; shared with the view
+	bytes      int                     // the memory of nodes
 }
 
 // follow opens a stream and applies its events until it ends.
 func (f *subscription) follow(ctx context.Context) error {
-	f.hasSnapshot, f.hasPublished, f.nodes = false, false, nil
+	f.hasSnapshot, f.hasPublished = false, false
+	defer func() {
+		f.nodes, f.bytes = nil, 0
+		f.view.setIncoming(0)
+	}()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	snapshotTimer := time.AfterFunc(snapshotTimeout, cancel)
@@ -312,6 +399,9 @@ func (f *subscription) follow(ctx context.Context) error {
 			return err
 		}
 		if !f.apply(event) {
+			if !f.hasSnapshot {
+				f.view.setIncoming(f.bytes)
+			}
 			continue
 		}
 		snapshotTimer.Stop()
@@ -326,7 +416,7 @@ func (f *subscription) follow(ctx context.Context) error {
 func (f *subscription) apply(e *subscribe.Event) bool {
 	switch {
 	case e.NewSnapshotToFollow:
-		f.hasSnapshot, f.nodes = false, nil
+		f.hasSnapshot, f.nodes, f.bytes = false, nil, 0
 		return false
 	case e.EndOfSnapshot:
 		slices.SortFunc(f.nodes, compare)
@@ -356,9 +446,16 @@ func (f *subscription) change(c *subscribe.InstanceChange) {
 	}
 	if !f.hasSnapshot {
 		f.nodes = append(f.nodes, c.Instance)
+		f.bytes += memory.SizeOf(&c.Instance)
 		return
 	}
 	i, found := slices.BinarySearchFunc(f.nodes, c.Instance, compare)
+	if found {
+		f.bytes -= memory.SizeOf(&f.nodes[i])
+	}
+	if !c.Gone {
+		f.bytes += memory.SizeOf(&c.Instance)
+	}
 	switch {
 	case c.Gone && found:
 		f.nodes = slices.Delete(f.nodes, i, i+1)
@@ -400,6 +497,6 @@ func (f *subscription) publish() error {
 	f.reset = false
 	f.laggingSince = time.Time{}
 	f.hasPublished = true
-	f.view.publish(f.index, f.rights, f.restoredAt, f.nodes, reset)
+	f.view.publish(&f.streamState, reset)
 	return nil
 }

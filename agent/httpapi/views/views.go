@@ -2,10 +2,11 @@
 // of the instances of one service, which a stream from a server updates. All callers that ask
 // for the same service with the same token share one view.
 //
-// A view lives for some minutes after its last caller has left. If it loses its server,
-// it keeps its instances. If it finds no other server within seconds, it becomes
-// unavailable, and callers have to ask the servers themselves. A view without instances
-// becomes unavailable as soon as a stream fails.
+// If a view loses its server, it keeps its instances. If it finds no other server within seconds, it becomes unavailable, and callers
+// have to ask the servers themselves. A view without instances becomes unavailable as soon as a stream fails.
+//
+// The stream of a view ends some minutes after its last caller has left, or sooner if there are many views. The next caller starts a
+// new view, which inherits the old instances. Set.GetCached returns these if no server answers: see package refresh.
 //
 // The index of a view goes down only in a reset. A view is reset if the token's rights have
 // changed, or if the servers were restored from a snapshot. It assumes a restore in three cases:
@@ -21,21 +22,23 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/internal/limit"
+	"lictor/rpc/memory"
+	"lictor/rpc/refresh"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
 
 const (
-	// maxViews is the maximum number of views. It is needed because any client of the HTTP
-	// API can ask for new ones.
-	maxViews = 1024
-	// keepFor is how long a view lives without callers.
-	keepFor = 5 * time.Minute
+	// idleAfter is how long a view without callers keeps its stream.
+	idleAfter = 5 * time.Minute
 	// defaultLostAfter is the default of Config.LostAfter.
 	defaultLostAfter = 3 * time.Second
 	// unsupportedFor is how long no view is created after a server answered that it does
@@ -65,7 +68,10 @@ type Config struct {
 	// Nodes returns the number of nodes in the cluster. The more there are, the longer a view may
 	// pause before it reconnects. If the function is nil, the number is 1.
 	Nodes func() int
-	Log   hclog.Logger
+	// Bytes is the memory of all views, which any client of the HTTP API can ask for. 0 means their share of the agent's memory.
+	Bytes   int
+	OnLimit limit.Reporter
+	Log     hclog.Logger
 }
 
 // Stream has the messages of a server. *subscribe.Stream implements it.
@@ -84,23 +90,16 @@ type Service struct {
 
 // Set has the views of an agent. It is safe for concurrent use.
 type Set struct {
-	cfg    Config
-	ctx    context.Context // canceled by Close
-	cancel context.CancelFunc
-	tasks  sync.WaitGroup
+	cfg   Config
+	views *refresh.Cache[Service, *atomic.Pointer[view]]
+	stop  func()
 
-	mu               sync.Mutex // guards the fields below
-	views            map[Service]*entry
+	mu               sync.Mutex // guards unsupportedUntil, and makes the lookup and the start of a view one step
 	unsupportedUntil time.Time
 }
 
-// entry is a view with its callers.
-type entry struct {
-	*view
-	cancel    context.CancelFunc
-	callers   int
-	idleSince time.Time // when the last caller left
-}
+// entry has the latest view of a service. The view has a stream while the entry is refreshed.
+type entry = refresh.Entry[Service, *atomic.Pointer[view]]
 
 // New returns a Set without views. The caller must close it.
 func New(cfg Config) *Set {
@@ -108,20 +107,17 @@ func New(cfg Config) *Set {
 	if cfg.Nodes == nil {
 		cfg.Nodes = func() int { return 1 }
 	}
-	s := &Set{cfg: cfg, views: map[Service]*entry{}}
-	s.ctx, s.cancel = context.WithCancel(context.Background())
-	s.tasks.Go(s.removeIdleViews)
+	s := &Set{cfg: cfg}
+	s.views = refresh.New[Service, *atomic.Pointer[view]](refresh.Config{
+		Bytes: cmp.Or(cfg.Bytes, memory.Views.Bytes()), IdleAfter: idleAfter, OnFull: func() { cfg.OnLimit.Refused(limit.HTTPCache, nil) },
+	})
+	s.stop = sync.OnceFunc(s.views.Use())
 	return s
 }
 
 // Close stops all views and returns when they have ended. Callers that wait get
 // ErrNoView.
-func (s *Set) Close() {
-	s.mu.Lock()
-	s.cancel()
-	s.mu.Unlock()
-	s.tasks.Wait()
-}
+func (s *Set) Close() { s.stop() }
 
 // Get returns the instances of a service as soon as their index is higher than minIndex. If
 // that does not happen within wait, it returns the current instances. If minIndex is 0, Get
@@ -136,92 +132,128 @@ func (s *Set) Get(ctx context.Context, service Service, minIndex uint64, wait ti
 // answer. If the view has another hash, GetWithRights returns ErrBehind at once, because only the servers know which of the two is
 // current. A hash of 0 matches any other, and a minIndex of 0 skips the comparison.
 func (s *Set) GetWithRights(ctx context.Context, service Service, minIndex, rights uint64, wait time.Duration) (*Revision, error) {
-	e := s.enter(service)
-	if e == nil {
+	v := s.enter(service)
+	if v == nil {
 		return nil, ErrNoView
 	}
-	defer s.leave(e)
-	return e.get(ctx, minIndex, rights, wait)
+	defer s.leave(v)
+	return v.get(ctx, minIndex, rights, wait)
 }
 
-// enter adds a caller to the view of a service, which it creates if there is none. The
-// caller must call leave. It returns nil if no view is possible.
-func (s *Set) enter(service Service) *entry {
+// GetCached is like Get, for a caller that prefers old instances to none. If no server answers, it returns the last known instances,
+// with Revision.Lost set.
+func (s *Set) GetCached(ctx context.Context, service Service, minIndex uint64, wait time.Duration) (*Revision, error) {
+	deadline := time.Now().Add(wait)
+	if old := s.keptInOutage(ctx, service); old != nil && (minIndex == 0 || old.Index > minIndex) {
+		return old, nil
+	}
+	v := s.enter(service)
+	if v == nil {
+		return nil, ErrNoView
+	}
+	defer s.leave(v)
+	for {
+		const unknownRights = 0
+		revision, err := v.get(ctx, minIndex, unknownRights, time.Until(deadline))
+		if !errors.Is(err, ErrNoView) {
+			return revision, err
+		}
+		old, changed := v.lastKnown()
+		switch {
+		case old == nil || v.entry.Err() != nil:
+			return nil, ErrNoView
+		case old.Lost.IsZero(): // the view has just found a server
+			continue
+		case minIndex == 0 || old.Index > minIndex || !time.Now().Before(deadline):
+			return old, nil
+		}
+		select {
+		case <-changed:
+		case <-v.entry.Dropped():
+		case <-time.After(time.Until(deadline)):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// keptInOutage returns the instances that an earlier stream has left, if a new stream finds no server. Otherwise it returns nil.
+func (s *Set) keptInOutage(ctx context.Context, service Service) *Revision {
+	e := s.views.Get(s.keyOf(service), time.Now())
+	if e == nil {
+		return nil
+	}
+	v := e.Value.Load()
+	isUpToDate := e.IsRefreshed() && v.current() != nil
+	if isUpToDate {
+		return nil
+	}
+	if old, _ := v.lastKnown(); old == nil {
+		return nil
+	}
+	err := s.views.TryLive(ctx, e.Key.Datacenter, func(ctx context.Context) error {
+		_, err := s.Get(ctx, service, 0, 0)
+		if old, _ := e.Value.Load().lastKnown(); old == nil || e.Err() != nil { // a server has refused the stream, or has sent too much
+			return nil
+		}
+		return err
+	})
+	if !errors.Is(err, refresh.ErrNoServer) {
+		return nil
+	}
+	old, _ := e.Value.Load().lastKnown()
+	return old
+}
+
+// keyOf returns the same value for all spellings of a service.
+func (s *Set) keyOf(service Service) Service {
 	if service.Datacenter == s.cfg.Datacenter {
 		service.Datacenter = ""
 	}
-	key := Service{service.Datacenter, wire.Fold(service.Name), service.Token}
+	service.Name = wire.Fold(service.Name)
+	return service
+}
+
+// enter adds a caller to the view of a service, which it starts if none is running. The
+// caller must call leave. It returns nil if no view is possible.
+func (s *Set) enter(service Service) *view {
+	key, now := s.keyOf(service), time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	e := s.views[key]
+	e := s.views.Get(key, now)
+	if e != nil {
+		s.views.Hold(e)
+		if e.IsRefreshed() {
+			return e.Value.Load()
+		}
+	}
+	if now.Before(s.unsupportedUntil) {
+		if e != nil {
+			s.views.Drop(e, refresh.ErrDropped) // the servers answer, but not with a stream
+		}
+		return nil
+	}
+	v := newView(s.cfg.LostAfter)
 	if e == nil {
-		if s.ctx.Err() != nil || time.Now().Before(s.unsupportedUntil) || !s.makeRoomLocked() {
-			return nil
-		}
-		ctx, cancel := context.WithCancel(s.ctx)
-		e = &entry{view: newView(s.cfg.LostAfter), cancel: cancel}
-		s.views[key] = e
-		s.tasks.Go(func() {
-			defer e.abandon()
-			s.run(ctx, service, e.view)
-		})
+		latest := new(atomic.Pointer[view])
+		latest.Store(v)
+		key = Service{strings.Clone(key.Datacenter), strings.Clone(key.Name), strings.Clone(key.Token)} // they are parts of a request
+		e = s.views.Add(key, latest, refresh.Size{Empty: true})
+		s.views.Hold(e)
 	}
-	e.callers++
-	return e
+	v.start(s.views, e)
+	service = Service{e.Key.Datacenter, strings.Clone(service.Name), e.Key.Token}
+	isStarted := s.views.Refresh(e, func(ctx context.Context) {
+		defer v.abandon()
+		s.run(ctx, service, v)
+	})
+	if !isStarted {
+		v.abandon()
+	}
+	return v
 }
 
-func (s *Set) leave(e *entry) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	e.callers--
-	if e.callers == 0 {
-		e.idleSince = time.Now()
-	}
-}
-
-// makeRoomLocked makes room for one more view: at maxViews, it removes the view that has been
-// without callers for the longest time. It returns false if it cannot, because all have callers.
-func (s *Set) makeRoomLocked() bool {
-	if len(s.views) < maxViews {
-		return true
-	}
-	var oldest Service
-	var found *entry
-	for service, e := range s.views {
-		isOlder := found == nil || e.idleSince.Before(found.idleSince)
-		if e.callers == 0 && isOlder {
-			oldest, found = service, e
-		}
-	}
-	if found == nil {
-		return false
-	}
-	found.cancel()
-	delete(s.views, oldest)
-	return true
-}
-
-// removeIdleViews removes views that had no callers for keepFor. It returns when the set is
-// closed.
-func (s *Set) removeIdleViews() {
-	tick := time.NewTicker(keepFor / 5)
-	defer tick.Stop()
-	for {
-		select {
-		case <-s.ctx.Done():
-			return
-		case <-tick.C:
-		}
-		s.mu.Lock()
-		for service, e := range s.views {
-			if e.callers == 0 && time.Since(e.idleSince) >= keepFor {
-				e.cancel()
-				delete(s.views, service)
-			}
-		}
-		s.mu.Unlock()
-	}
-}
+func (s *Set) leave(v *view) { s.views.Release(v.entry) }
 
 // markUnsupported records that a server does not support streams.
 func (s *Set) markUnsupported() {
@@ -246,6 +278,9 @@ type Revision struct {
 
 // shared has the results that were computed from a revision.
 type shared struct {
+	bytes    atomic.Int64 // the memory of the instances and the results
+	hasGrown func()       // counts bytes against the memory of the views
+
 	mu      sync.Mutex // guards results
 	results map[string]func() any
 }
@@ -254,17 +289,27 @@ type shared struct {
 // ask for any number with different filters.
 const maxResults = 16
 
-// Once returns the result of compute. All callers with the same key share one call of it.
-// If there are too many keys, compute may run again.
-func (r *Revision) Once(key string, compute func() any) any {
-	r.shared.mu.Lock()
-	result := r.shared.results[key]
+// Once returns the result of compute, which also returns the size of that result in bytes. All callers with the same key share one
+// call of it. If there are too many keys, compute may run again.
+func (r *Revision) Once(key string, compute func() (any, int)) any {
+	shared := r.shared
+	shared.mu.Lock()
+	result := shared.results[key]
 	if result == nil {
-		result = sync.OnceValue(compute)
-		if len(r.shared.results) < maxResults {
-			r.shared.results[key] = result
+		isKept := len(shared.results) < maxResults
+		result = sync.OnceValue(func() any {
+			value, size := compute()
+			if isKept {
+				const structs = 512
+				shared.bytes.Add(int64(structs + len(key) + size))
+				shared.hasGrown()
+			}
+			return value
+		})
+		if isKept {
+			shared.results[key] = result
 		}
 	}
-	r.shared.mu.Unlock()
+	shared.mu.Unlock()
 	return result()
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -369,25 +370,48 @@ func TestEndlessChanges(t *testing.T) {
 	t.Error("the view took 128 MiB from one stream")
 }
 
-// A view without callers makes room for a new one. Any client can ask for new views.
-func TestNumberOfViewsIsLimited(t *testing.T) {
-	t.Parallel()
-	s := newServers(t, time.Minute)
-	first := s.ask(0, 0)
-	st := s.next()
-	st.send(end(1))
-	s.want(first, result{index: 1})
-	gone, cancel := context.WithCancel(t.Context())
-	cancel()
-	for i := range 1024 {
-		if _, err := s.set.Get(gone, views.Service{Name: fmt.Sprint(i)}, 1, time.Minute); !errors.Is(err, context.Canceled) {
-			t.Fatal(err)
+// Any client can ask for new views. Only as many as the memory permits keep their streams without a caller.
+func TestNumberOfStreamsIsLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &servers{t: t, requested: make(chan *stream)}
+		s.set = views.New(views.Config{Bytes: 1 << 20, Log: hclog.NewNullLogger(), Subscribe: s.subscribe})
+		defer s.set.Close()
+		var streams []*stream
+		for i := range 100 {
+			go s.set.Get(t.Context(), views.Service{Name: fmt.Sprint(i)}, 0, 0)
+			streams = append(streams, s.next())
+			streams[i].send(change(7, "a", false), end(7))
 		}
-	}
-	select {
-	case <-st.ctx.Done():
-	case <-time.After(patience):
-		t.Error("the oldest view still has its stream")
+		countOpen := func() int {
+			synctest.Wait()
+			return len(slices.DeleteFunc(slices.Clone(streams), func(st *stream) bool { return st.ctx.Err() != nil }))
+		}
+		if n := countOpen(); n != 16 {
+			t.Errorf("%d streams are open", n)
+		}
+		time.Sleep(10 * time.Minute)
+		if n := countOpen(); n != 0 {
+			t.Errorf("%d idle streams are open", n)
+		}
+	})
+}
+
+// A server that cannot stream is no outage. The caller has to ask it, and does not get the instances of an earlier stream.
+func TestOldInstancesAreOnlyForOutages(t *testing.T) {
+	for failure, want := range map[error]error{
+		io.ErrUnexpectedEOF:                                 nil,
+		subscribe.Status(subscribe.Unimplemented, "no"):     views.ErrNoView,
+		subscribe.Status(subscribe.ResourceExhausted, "no"): views.ErrNoView,
+		subscribe.Status(subscribe.PermissionDenied, "no"):  views.ErrNoView,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s, _ := startView(t)
+			time.Sleep(time.Hour)
+			go func() { s.next().send(failure) }()
+			if _, err := s.set.GetCached(t.Context(), views.Service{Name: "web"}, 0, 0); !errors.Is(err, want) {
+				t.Errorf("after %v: %v, want %v", failure, err, want)
+			}
+		})
 	}
 }
 

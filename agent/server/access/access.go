@@ -20,6 +20,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/internal/loglimit"
 	"lictor/rpc/flight"
+	"lictor/rpc/memory"
 )
 
 // Config configures Control. All fields but Query are required.
@@ -91,8 +92,8 @@ type Control struct {
 // New returns the access control of a server. It starts no goroutines.
 func New(cfg Config) *Control {
 	e := &Control{cfg: cfg, log: cfg.Log, writeLock: make(chan struct{}, 1), lookupSlots: acl.NewLookupSlots()}
-	e.callers.known, e.callers.limit = map[string]*resolvedCaller{}, maxCacheBytes
-	e.callersFromLeader.known, e.callersFromLeader.limit = map[string]*resolvedCaller{}, maxCacheBytes/8
+	e.callers.known, e.callers.limit = map[string]*resolvedCaller{}, memory.LocalRights.Bytes()
+	e.callersFromLeader.known, e.callersFromLeader.limit = map[string]*resolvedCaller{}, memory.LeaderRights.Bytes()
 	e.authMethods.known = map[string]*authMethod{}
 	return e
 }

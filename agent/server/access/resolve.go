@@ -368,11 +368,7 @@ func (r *resolvedCaller) valid(s *state.Store) bool {
 	return true
 }
 
-// maxCacheBytes is how much memory the token cache may take. Only existing tokens are cached, so nobody can fill the cache with
-// unknown ones.
-const maxCacheBytes = 128 << 20
-
-// callerCache caches the rights of tokens by secret.
+// callerCache caches the rights of tokens by secret. Only existing tokens are cached, so nobody can fill it with unknown ones.
 type callerCache struct {
 	mu     sync.RWMutex // guards the fields below
 	known  map[string]*resolvedCaller

@@ -19,6 +19,7 @@ import (
 	"lictor/internal/connlimit"
 	"lictor/internal/limit"
 	"lictor/rpc"
+	"lictor/rpc/memory"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -82,7 +83,7 @@ func New(cfg Config, calls *call.Methods) *API {
 	cfg.MaxResponse = cmp.Or(cfg.MaxResponse, wire.DefaultResponseLimit)
 	cfg.FailoverNext = cmp.Or(cfg.FailoverNext, time.Second)
 	cfg.FailoverTotal = cmp.Or(cfg.FailoverTotal, 7*time.Second)
-	e := &API{cfg: cfg, log: cfg.Log, calls: calls}
+	e := &API{cfg: cfg, log: cfg.Log, calls: calls, encoded: newEncodedAnswers(memory.EncodedAnswers.Bytes())}
 	for _, methods := range [][]call.Method{
 		e.catalogMethods(), e.dumpMethods(), e.healthMethods(), e.kvsMethods(), e.sessionMethods(),
 		e.preparedQueryMethods(), e.txnMethods(), e.coordinateMethods(), e.needsMethods(),

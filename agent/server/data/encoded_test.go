@@ -9,6 +9,7 @@ import (
 
 	"lictor/agent/server"
 	"lictor/agent/server/servertest"
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -115,7 +116,7 @@ func TestEncodedAnswersAreToldApart(t *testing.T) {
 	}
 }
 
-// The cache keeps a limited number of answers, and all answers are correct.
+// The cache stays within its memory, and all answers are correct.
 func TestEncodedAnswersAreBounded(t *testing.T) {
 	e, _ := servertest.Alone(t)
 	fill(t, e)
@@ -123,9 +124,6 @@ func TestEncodedAnswersAreBounded(t *testing.T) {
 		req := wire.ServiceNodesJSONRequest{ServiceSpecificRequest: wire.ServiceSpecificRequest{ServiceName: "web", TagFilter: true, ServiceTags: []string{fmt.Sprint(i)}}}
 		if got := encodedAsPlain(t, e, req); got != "[]" {
 			t.Fatalf("tag %d: %s", i, got)
-		}
-		if n, _ := e.Data.CachedAnswers(); n > 256 {
-			t.Fatalf("%d answers are kept", n)
 		}
 	}
 	for i := range 60 {
@@ -138,7 +136,7 @@ func TestEncodedAnswersAreBounded(t *testing.T) {
 		if got := servertest.AnswerTo[wire.EncodedAnswer](t, e, "Health.ServiceNodesJSON", &req); len(got.Body) < 600_000 {
 			t.Fatalf("%d bytes", len(got.Body))
 		}
-		if n, size := e.Data.CachedAnswers(); size > 32<<20 || n == 0 {
+		if n, size := e.Data.CachedAnswers(); size > memory.EncodedAnswers.Bytes() || n == 0 {
 			t.Fatalf("%d answers of %d bytes are kept", n, size)
 		}
 	}

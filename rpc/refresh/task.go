@@ -1,0 +1,87 @@
+package refresh
+
+import (
+	"context"
+	"time"
+
+	"lictor/internal/sleep"
+)
+
+// This file starts and stops the tasks that keep entries up to date.
+
+// Refresh runs task in the background, with a context that ends when the entry is dropped or is not to be refreshed any more. It
+// reports whether it has started the task. It does not if the entry has one, if there is no room for one, or if the cache is not in use.
+// There is always room for the task of a held entry.
+func (c *Cache[K, V]) Refresh(e *Entry[K, V], task func(context.Context)) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.users == 0 || e.Err() != nil || e.IsRefreshed() {
+		return false
+	}
+	if e.holders == 0 && !c.admitTaskLocked(e) {
+		return false
+	}
+	ctx, stop := context.WithCancel(e.ctx)
+	e.stopTask = stop
+	e.isRefreshed.Store(true)
+	c.tasks.Go(func() { task(ctx) })
+	return true
+}
+
+// admitTaskLocked counts the task of an entry that nobody holds. At the limit, it stops the task of the least recently used entry. It
+// returns false if that entry has the better claim.
+func (c *Cache[K, V]) admitTaskLocked(e *Entry[K, V]) bool {
+	if c.refreshed.Len() >= c.taskLimit {
+		other := leastRecent(&c.refreshed, e)
+		if other == nil || !other.givesWayTo(e) {
+			return false
+		}
+		c.stopTaskLocked(other)
+	}
+	e.inTasks = c.refreshed.PushFront(e)
+	return true
+}
+
+func (e *Entry[K, V]) givesWayTo(other *Entry[K, V]) bool {
+	if e.size.Empty != other.size.Empty {
+		return e.size.Empty
+	}
+	return time.Since(e.lastUsed) > protectedFor
+}
+
+func (c *Cache[K, V]) stopTaskLocked(e *Entry[K, V]) {
+	if e.inTasks != nil {
+		c.refreshed.Remove(e.inTasks)
+	}
+	e.stopTask()
+	e.isRefreshed.Store(false)
+	e.inTasks, e.stopTask, e.stoppedAt = nil, nil, time.Now()
+}
+
+// StoppedAt returns when the last task of an entry was stopped, or the zero time.
+func (c *Cache[K, V]) StoppedAt(e *Entry[K, V]) time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return e.stoppedAt
+}
+
+// Pause is the pause after a response without changes, in case the server does not block. It is also the first pause after an error.
+const Pause = time.Second
+
+// Repeat is the usual task: it calls query, which sends one blocking query and stores the response, until ctx ends. hasChanged is false
+// if the response has brought nothing new. After errors, Repeat backs off for up to maxPause.
+func Repeat(ctx context.Context, maxPause time.Duration, query func() (hasChanged bool, err error)) {
+	backoff, failures := sleep.Backoff{First: Pause, Limit: maxPause}, 0
+	for ctx.Err() == nil {
+		hasChanged, err := query()
+		if err != nil {
+			failures++
+			sleep.For(ctx, sleep.Jitter(backoff.Nth(failures), 0.5, 1))
+			continue
+		}
+		failures = 0
+		if !hasChanged {
+			sleep.For(ctx, Pause)
+		}
+	}
+}
