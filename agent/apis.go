@@ -48,6 +48,7 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 		EnableDebug:        cfg.HTTP.EnableDebug,
 		Pretty:             cfg.Node.Dev,
 		Metrics:            a.metrics.Memory,
+		Addrs:              a.apiAddrs,
 		Proofs:             &a.proofs,
 		Prometheus:         a.metrics.Gatherer(),
 		Data: httpapi.Data{
@@ -70,6 +71,11 @@ func (a *Agent) apiConfig(cfg *config.Config) httpapi.Config {
 			DiscoveryMaxStale: cfg.HTTP.DiscoveryMaxStale,
 		},
 	}
+}
+
+// apiAddrs returns the addresses of the HTTP and HTTPS listeners.
+func (a *Agent) apiAddrs() (plain, secure []string) {
+	return a.listeners.Addrs(sockets.HTTP), a.listeners.Addrs(sockets.HTTPS)
 }
 
 // socketOwners returns the user and the group that get rights from unix_sockets. With access control, the result is empty,
@@ -139,6 +145,7 @@ func (a *Agent) newAPIs(cfg *config.Config) (err error) {
 	}
 	a.localRPC, err = localrpc.New(localrpc.Config{
 		Backend:      localBackend{a},
+		API:          a.api,
 		Node:         cfg.Node.Name,
 		Datacenter:   cfg.Node.Datacenter,
 		Authorize:    authorize,

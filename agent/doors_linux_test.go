@@ -19,8 +19,9 @@ import (
 	"lictor/test/harness/expect"
 )
 
-// This file states who may operate an agent through the local RPC, and who through the HTTP API. The two ask a token for the same
-// permissions. They differ in who needs no token, and the settings that restrict the HTTP API do not apply to the local RPC.
+// This file states who may operate an agent through the local RPC, and who through the HTTP API. Ordinary users get the same answer from
+// both. Only on the local RPC, operators need no token for the agent itself, and the settings that restrict the HTTP API do not apply.
+// TestOneCallerGetsOneAnswer in test/access adds the web pages and other machines.
 
 // operation is something that both the local RPC and the HTTP API can do.
 type operation struct {
@@ -191,7 +192,7 @@ func TestWhoMayOperateAnAgent(t *testing.T) {
 	)
 	// m: members, i: information about the agent, a: its encryption status, c: that of the cluster, r: reload,
 	// v: verify the encryption, f: force a member to leave, e: fire an event, l: list gossip keys, k: install one
-	const all, nothing, reads, allButKeys = "miacrvfelk", "----------", "miac------", "miacrvfe--"
+	const all, nothing, reads, open, allButKeys = "miacrvfelk", "----------", "miac------", "miac---e--", "miacrvfe--"
 	const authKey, unknownToken = "the auth key of the local RPC", "99999999-2222-3333-4444-555555555555"
 	acls := func(policy, mode, defaultToken string) keys {
 		return keys{"enabled": true, "default_policy": policy, "mode": mode,
@@ -209,22 +210,22 @@ func TestWhoMayOperateAnAgent(t *testing.T) {
 		"defaults": {nil, []row{
 			{visitor{root, loopback, "", ""}, "", all, all},
 			{visitor{root, unixSocket, "", ""}, "", all, all},
-			{visitor{other, loopback, "", ""}, "", reads, "miac---e--"},
-			{visitor{other, loopback, "", managementToken}, "", reads, "miac---e--"},
-			{visitor{other, unixSocket, "", ""}, "", nothing, "miac---e--"},
+			{visitor{other, loopback, "", ""}, "", open, open},
+			{visitor{other, loopback, "", managementToken}, "", open, open},
+			{visitor{other, unixSocket, "", ""}, "", open, open},
 			{visitor{owner, unixSocket, "", ""}, "", all, all},
-			{visitor{owner, loopback, "", ""}, "", reads, "miac---e--"},
+			{visitor{owner, loopback, "", ""}, "", open, open},
 			{visitor{group, unixSocket, "", ""}, "", allButKeys, allButKeys},
 		}},
 		"auth key": {keys{"rpc_auth_key": authKey}, []row{
 			{visitor{root, loopback, "", ""}, "", nothing, all},
 			{visitor{group, unixSocket, "", ""}, "", nothing, allButKeys},
-			{visitor{other, loopback, authKey, ""}, "", all, "miac---e--"},
+			{visitor{other, loopback, authKey, ""}, "", all, open},
 			{visitor{group, unixSocket, authKey, ""}, "", all, allButKeys},
 		}},
 		"blocked endpoints": {keys{"http_config": keys{"block_endpoints": []string{"/v1/agent", "/v1/operator", "/v1/event"}}}, []row{
 			{visitor{root, loopback, "", ""}, "", all, nothing},
-			{visitor{other, loopback, "", ""}, "", reads, nothing},
+			{visitor{other, loopback, "", ""}, "", nothing, nothing},
 		}},
 		"writes from other addresses": {keys{"http_config": keys{"allow_write_http_from": []string{"192.0.2.0/24"}}}, []row{
 			{visitor{root, loopback, "", ""}, "", all, "miac----l-"},
@@ -248,7 +249,7 @@ func TestWhoMayOperateAnAgent(t *testing.T) {
 			{visitor{other, loopback, "", managementToken}, "", all, all},
 			{visitor{other, unixSocket, "", managementToken}, "", all, all},
 			{visitor{other, loopback, "", ""}, `node_prefix "" { policy = "read" }`, "m---------", "m---------"},
-			{visitor{other, unixSocket, "", ""}, `node "n" { policy = "read" }`, nothing, "m---------"},
+			{visitor{other, unixSocket, "", ""}, `node "n" { policy = "read" }`, "m---------", "m---------"},
 			{visitor{other, loopback, "", ""}, `agent "n" { policy = "read" }`, "-ia-------", "-ia-------"},
 			{visitor{other, unixSocket, "", ""}, `agent "n" { policy = "write" }`, "-ia-r-----", "-ia-r-----"},
 			{visitor{other, loopback, "", ""}, `agent "another" { policy = "write" }`, nothing, nothing},
@@ -267,22 +268,22 @@ func TestWhoMayOperateAnAgent(t *testing.T) {
 		"ACLs deny, and a default token": {keys{"acl": acls("deny", "enforce", managementToken)}, []row{
 			{visitor{root, loopback, "", ""}, "", all, all},
 			{visitor{root, loopback, "", unknownToken}, "", "mia-rv----", nothing},
-			{visitor{other, loopback, "", ""}, "", reads, "miac---e--"},
+			{visitor{other, loopback, "", ""}, "", open, open},
 			{visitor{other, loopback, "", unknownToken}, "", nothing, nothing},
-			{visitor{other, unixSocket, "", ""}, "", nothing, "miac---e--"},
+			{visitor{other, unixSocket, "", ""}, "", open, open},
 		}},
 		"ACLs allow": {keys{"acl": acls("allow", "enforce", "")}, []row{
 			{visitor{root, loopback, "", ""}, "", all, all},
-			{visitor{other, loopback, "", ""}, "", reads, "miac---e--"},
-			{visitor{other, loopback, "", "anonymous"}, "", reads, "miac---e--"},
-			{visitor{other, unixSocket, "", ""}, "", nothing, "miac---e--"},
+			{visitor{other, loopback, "", ""}, "", open, open},
+			{visitor{other, loopback, "", "anonymous"}, "", open, open},
+			{visitor{other, unixSocket, "", ""}, "", open, open},
 			{visitor{other, unixSocket, "", ""}, `keyring = "deny"`, allButKeys, allButKeys},
 		}},
 		"ACLs report": {keys{"acl": acls("deny", "report", "")}, []row{
 			{visitor{root, loopback, "", ""}, "", all, all},
-			{visitor{other, loopback, "", ""}, "", reads, "miac---e--"},
-			{visitor{other, loopback, "", unknownToken}, "", reads, "miac---e--"},
-			{visitor{other, unixSocket, "", ""}, `keyring = "read"`, "miac----l-", "miac---el-"},
+			{visitor{other, loopback, "", ""}, "", open, open},
+			{visitor{other, loopback, "", unknownToken}, "", open, open},
+			{visitor{other, unixSocket, "", ""}, `keyring = "read"`, "miac---el-", "miac---el-"},
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -11,20 +11,21 @@ import (
 )
 
 // This file decides whether a caller may use a route, by the caller's user, machine and certificate. The check applies with and without
-// ACLs. rights.go has the second check, which looks at the ACL token.
+// ACLs, and to the web pages and the local RPC too. rights.go has the second check, which looks at the ACL token.
 
 // access says who may use a route. With ACLs, a caller that access refuses is still let in if it sends a token with the permission for
 // the route: see acceptToken. API.table shows the same rules as a table.
 type access uint8
 
 // Over HTTPS, all these values but authority permit every caller. On a unix socket, the user in the setting unix_sockets counts as
-// root. So do the members of the group in that setting, except on the routes for which concernsSecrets is true.
+// root. So do the members of the group in that setting, except on the routes for which concernsSecrets is true. Every user of this
+// machine may do what otherMachinesMay.
 const (
 	_ access = iota // a route with this zero value is a bug, and nobody may use that route
 	// anyone permits every caller that the listener's address and allow_write_http_from let in.
 	anyone
-	// operators permits, over plain HTTP on this machine, only root and the agent's own user. It permits all callers on other
-	// machines: their users are unknown, and the operator has explicitly opened plain HTTP to them.
+	// operators permits everybody once the operator has opened the API to other machines, whose users are unknown. Until then it
+	// permits, over plain HTTP, only root and the agent's own user, if the system can identify them.
 	operators
 	// operatorWrites means anyone for GET and operators for other methods.
 	operatorWrites
@@ -39,11 +40,17 @@ const (
 	local
 )
 
+// isControl reports whether other machines may use a restricted route over plain HTTP.
+func (need access) isControl() bool { return need == operators || need == operatorWrites }
+
+// isOpen reports whether a method of a route is open to anyone.
+func (row route) isOpen(method string) bool {
+	return row.access == anyone || row.access == operatorWrites && method == http.MethodGet
+}
+
 // checkAccess returns an error if the route's access does not allow the request.
 func (a *API) checkAccess(r *http.Request, row *compiledRoute, sent credential) error {
-	openToAll := row.access == anyone
-	openForReads := row.access == operatorWrites && r.Method == http.MethodGet
-	if openToAll || openForReads {
+	if row.isOpen(r.Method) {
 		return nil
 	}
 	err := a.accessRefusal(r, row, sent)
@@ -56,10 +63,13 @@ func (a *API) checkAccess(r *http.Request, row *compiledRoute, sent credential) 
 // errFromHealthCheck refuses a request that a health check of an agent has sent: see accessRefusal.
 var errFromHealthCheck = failure(http.StatusForbidden, "Permission denied: a health check may not use this path")
 
+// errNoAccessRule refuses a request if the table of routes does not say who may send it.
+var errNoAccessRule = failure(http.StatusForbidden, "Permission denied")
+
 // accessRefusal returns why the caller may not use a route that is not open to anyone, or nil if the caller may.
 func (a *API) accessRefusal(r *http.Request, row *compiledRoute, sent credential) error {
-	if row.access == 0 { // the table of routes does not say who may use this one
-		return failure(http.StatusForbidden, "Permission denied")
+	if row.access == 0 {
+		return errNoAccessRule
 	}
 	// Anyone may register a health check. The agent sends the request of the check as its
 	// own user and with its own certificate, and the check's output would show the
@@ -91,7 +101,7 @@ func (a *API) refuseCaller(r *http.Request, row *compiledRoute) error {
 		}
 		return nil
 	}
-	return refuseUser(a.cfg.SocketOwners.Identify(conn.Conn), row.route)
+	return a.refuseUser(a.cfg.SocketOwners.Identify(conn.Conn), row.route, r.Method)
 }
 
 // concernsSecrets reports whether a route that is not open to anyone can give out or change a gossip key, the key of a CA, or a token.
@@ -106,32 +116,46 @@ func concernsSecrets(row route) bool {
 }
 
 // refuseUser is the part of refuseCaller for plain HTTP.
-func refuseUser(user peercred.User, row route) error {
+func (a *API) refuseUser(user peercred.User, row route, method string) error {
 	need := row.access
-	onOtherMachine := errors.Is(user.Unknown, peercred.ErrRemotePeer)
-	mustStayOnMachine := need == secrets || need == authority
-	anyUserMay := need == local && !onOtherMachine
+	if errors.Is(user.Unknown, peercred.ErrRemotePeer) {
+		return refuseOtherMachine(need)
+	}
+	systemHidesUsers := errors.Is(user.Unknown, peercred.ErrNoLookup) // a refusal would then hit the administrators too
 	switch {
-	case user.Operator, anyUserMay:
+	case user.Operator, need == local, a.otherMachinesMay(need, method):
+		return nil
+	case systemHidesUsers && need.isControl():
 		return nil
 	case user.InSocketGroup && !concernsSecrets(row):
 		return nil
 	case user.InSocketGroup:
 		return failure(http.StatusForbidden, "Permission denied: the group in unix_sockets cannot read or change keys and tokens. "+
 			"Run the command as root, as the agent's own user, or as the user in unix_sockets")
+	}
+	return errOnlyOperators(user)
+}
+
+// refuseOtherMachine returns an error if the answer of a restricted route must not cross the network in plaintext.
+func refuseOtherMachine(need access) error {
+	switch {
+	case need.isControl():
+		return nil
 	case need == local:
 		return failure(http.StatusForbidden, "Permission denied: private keys are not sent over the network in plaintext. "+
 			"Use HTTPS, or send the request to an agent on the same machine")
-	case onOtherMachine && !mustStayOnMachine: // see the comment on operators
-		return nil
-	case onOtherMachine:
-		return failure(http.StatusForbidden, "Permission denied: gossip keys and join tokens are not sent over the network in plaintext. "+
-			"Use HTTPS, or send the request from the agent's own machine")
-	case user.Unknown != nil:
-		return failure(http.StatusForbidden, "Permission denied: over plain HTTP only root and the agent's own user can do this, "+
+	}
+	return failure(http.StatusForbidden, "Permission denied: gossip keys and join tokens are not sent over the network in plaintext. "+
+		"Use HTTPS, or send the request from the agent's own machine")
+}
+
+// errOnlyOperators returns the refusal of a user of this machine who is not an operator.
+func errOnlyOperators(user peercred.User) error {
+	if user.Unknown != nil {
+		return failure(http.StatusForbidden, "Permission denied: only root and the agent's own user can do this, "+
 			"and the caller's user is unknown: %s. Use HTTPS or a unix:// socket", user.Unknown)
 	}
-	return failure(http.StatusForbidden, "Permission denied: over plain HTTP only root and the agent's own user can do this, not %s. "+
+	return failure(http.StatusForbidden, "Permission denied: only root and the agent's own user can do this, not %s. "+
 		"Use HTTPS, or run the command as root", user.Name)
 }
 

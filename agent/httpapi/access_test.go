@@ -2,8 +2,10 @@ package httpapi
 
 import (
 	"crypto/tls"
+	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -63,7 +65,7 @@ func TestGroupOfTheSocket(t *testing.T) {
 		if row.access == anyone || row.access == local { // every user of the machine may use these
 			continue
 		}
-		if err := refuseUser(peercred.User{Socket: true, InSocketGroup: true}, row); (err == nil) != routetable.Find(row.path).SocketGroup {
+		if err := a.refuseUser(peercred.User{Socket: true, InSocketGroup: true}, row, http.MethodPut); (err == nil) != routetable.Find(row.path).SocketGroup {
 			t.Errorf("%s: %v; see SocketGroup in test/harness/routetable", row.path, err)
 		}
 	}
@@ -123,6 +125,64 @@ func TestOnlyServersAndOperatorsManageTokensOverHTTPS(t *testing.T) {
 				}
 			}
 			tr.CloseIdleConnections()
+		}
+	}
+}
+
+// An ordinary user of this machine may use a restricted route if any other machine may. The local RPC gets the same answers, unless the
+// user cannot reach the API at all.
+func TestLocalUsersMayWhatOtherMachinesMay(t *testing.T) {
+	ca := newCA()
+	own, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Days: 1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const loopback, network, socket = "127.0.0.1:8500", "[::]:8500", "unix:///run/api"
+	ordinary, overSocket := peercred.User{Name: "user 7"}, peercred.User{Name: "user 7", Socket: true}
+	outsideLinux, hungUp := peercred.User{Unknown: peercred.ErrNoLookup}, peercred.User{Unknown: net.ErrClosed}
+	requests := []struct{ letter, method, path string }{
+		{"r", "GET", "/v1/agent/self"}, {"w", "PUT", "/v1/event/fire/x"}, {"m", "GET", monitorPath}, {"c", "PUT", "/v1/agent/leave"},
+		{"s", "GET", keyringPath}, {"a", "PUT", "/v1/authority/join-token"}, {"?", "GET", "/v1/nothing"},
+	}
+	for _, c := range []struct {
+		user                  peercred.User
+		plain, secure, writer string
+		certificates          bool
+		want                  string
+	}{
+		{user: ordinary, plain: loopback, want: "rw"},
+		{user: ordinary, plain: loopback, secure: loopback, want: "rw"},
+		{user: ordinary, plain: network, want: "rwmc"},
+		{user: ordinary, plain: network, writer: "0.0.0.0/0", want: "rwmc"},
+		{user: ordinary, plain: network, writer: "127.0.0.0/8", want: "rwm"},
+		{user: ordinary, plain: loopback, secure: network, want: "rwmcs"},
+		{user: ordinary, plain: loopback, secure: network, certificates: true, want: "rw"},
+		{user: ordinary, secure: network, certificates: true, want: "r"},
+		{user: ordinary, plain: socket, want: "r"},
+		{user: overSocket, plain: socket, want: "rw"},
+		{user: overSocket, want: "r"},
+		{user: outsideLinux, plain: loopback, want: "rwmc"},
+		{user: outsideLinux, secure: network, certificates: true, want: "r"},
+		{user: hungUp, plain: loopback, want: "rw"},
+	} {
+		stanza := tlsutil.Stanza{CAPEM: ca.Cert, CertPEM: own.Cert, KeyPEM: own.Key, VerifyIncoming: c.certificates}
+		conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul", HTTPS: stanza}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		cfg := Config{TLS: conf, Addrs: func() (_, _ []string) { return strings.Fields(c.plain), strings.Fields(c.secure) }}
+		if c.writer != "" {
+			cfg.AllowWriteHTTPFrom = []netip.Prefix{netip.MustParsePrefix(c.writer)}
+		}
+		a, _ := serve(t, cfg, false)
+		got := ""
+		for _, r := range requests {
+			if a.CheckUser(r.method, r.path, c.user) == nil {
+				got += r.letter
+			}
+		}
+		if got != c.want {
+			t.Errorf("%+v: the user may %q", c, got)
 		}
 	}
 }

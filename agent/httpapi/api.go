@@ -174,6 +174,8 @@ type Config struct {
 
 	// SocketOwners get rights on a unix socket: the user is an operator, and the group may do all that does not concern gossip keys or tokens.
 	SocketOwners peercred.SocketOwners
+	// Addrs returns where the API listens at the moment, as host:port or unix:///path. If it is nil, no listener is known.
+	Addrs func() (plain, secure []string)
 
 	Metrics    Metrics
 	Prometheus prometheus.Gatherer // nil: off

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"strings"
 
-	"lictor/agent/services/checks"
 	"lictor/internal/limit"
 	"lictor/rpc"
 )
@@ -24,10 +23,7 @@ const formPath = "form"
 func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	// A site may have CORS access to the API (response_headers). It must not read the pages, which contain CSRF tokens.
 	maps.DeleteFunc(w.Header(), func(name string, _ []string) bool { return strings.HasPrefix(name, "Access-Control-") })
-	// The page's own requests to this API do not carry the visitor's headers, so these checks must be made here.
-	if len(r.Header[checks.Mark]) > 0 {
-		return errFromHealthCheck
-	}
+	// The page's own requests to this API do not carry the browser's headers, so this check must be made here.
 	if a.isCrossSite(r) && r.Header.Get("Sec-Fetch-Mode") != "navigate" { // another site may have links to the pages
 		return errOtherSite
 	}
@@ -88,10 +84,3 @@ const formGrowth = 3
 
 // largestForm returns how many bytes a form with a value of the given size can have.
 func largestForm(value int64) int64 { return formGrowth*value + firstBufferSize }
-
-// isLogin reports whether a request only begins or ends a login on the web pages.
-func (a *API) isLogin(path string) bool {
-	page, ok := strings.CutPrefix(path, a.cfg.PagesPath)
-	isLoginPage := page == "access" || page == "access/logout"
-	return a.cfg.Pages != nil && ok && isLoginPage
-}

@@ -30,9 +30,9 @@ func TestWhoSeesPages(t *testing.T) {
 		{"GET", "/", "", nil, 200, rootText},
 		{"GET", "/ui/", "", []string{"Sec-Fetch-Site", "cross-site", "Sec-Fetch-Mode", "navigate"}, 200, "page"}, // a link
 		{"GET", "/ui/", "", []string{"Sec-Fetch-Site", "cross-site", "Sec-Fetch-Mode", "cors"}, 403, "another web site"},
-		{"GET", "/ui/", "", []string{checks.Mark, "1"}, 403, "health check"},
-		{"POST", "/ui/access", "token=x", nil, 200, "page /ui/access token=x"}, // allow_write_http_from does not apply
-		{"POST", "/ui/keys/x", "value=x", nil, 403, "restricted"},
+		{"GET", "/ui/", "", []string{checks.Mark, "1"}, 200, "page"},
+		{"POST", "/ui/access", "token=x", nil, 200, "page /ui/access token=x"}, // allow_write_http_from applies to the page's own requests
+		{"PUT", "/v1/kv/x", "x", nil, 403, "restricted"},
 		{"POST", "/ui/access", "token=x", []string{"Origin", "http://evil.example"}, 403, "another web site"},
 		{"POST", "/ui/access", large, nil, 413, "too large"},
 	} {

@@ -47,7 +47,7 @@ func named(description string, h handler) handler {
 }
 
 // table returns all routes. There are no others. A request must pass two checks, access and right. Before both, allow_write_http_from
-// applies to all methods except GET, HEAD and OPTIONS.
+// applies to all methods except GET, HEAD and OPTIONS. The table also decides for the web pages and the local RPC.
 //
 // The column access says who may call a route without a token (access.go):
 //
@@ -58,7 +58,9 @@ func named(description string, h handler) handler {
 //	secrets     root, the agent's user     nobody                      everybody
 //	authority   root, the agent's user     nobody                      the certificate of a server or an operator
 //
-// operatorWrites selects a line by the method: anyone for GET, and operators for other methods. There are three exceptions:
+// operatorWrites selects a line by the method: anyone for GET, and operators for other methods. There are four exceptions:
+//   - If a listener lets other machines pass without a certificate, all users of this machine pass too (access_local.go). Outside
+//     Linux they always pass in the line operators, because the system does not identify them.
 //   - With ACLs, a caller passes in every cell if it sends a token with the permission for the route (access_token.go). The token also
 //     overrides "nobody" and the certificate. Only the import of a CA is never accepted over plain HTTP from another machine.
 //   - On a unix socket, the user in unix_sockets counts as root. So does the group there, except on routes for keys and tokens.

@@ -154,20 +154,33 @@ func (a *API) admit(r *http.Request, path string) error {
 	if err := a.refuseBlocked(path); err != nil {
 		return err
 	}
-	switch r.Method {
-	case http.MethodGet, http.MethodHead, http.MethodOptions:
+	if !mayWrite(r.Method) {
 		return nil
 	}
-	containsClient := func(p netip.Prefix) bool { return p.Contains(remoteAddr(r)) }
-	isRestricted := len(a.cfg.AllowWriteHTTPFrom) > 0 && !a.isLogin(path)
-	if isRestricted && !slices.ContainsFunc(a.cfg.AllowWriteHTTPFrom, containsClient) {
-		return failure(http.StatusForbidden, "Access is restricted")
+	// A form changes something only through its own requests to the API, which come from the visitor's address too.
+	if err := a.refuseWriteFrom(r.Method, remoteAddr(r)); err != nil && !a.isPage(path) {
+		return err
 	}
 	if a.isCrossSite(r) && !a.siteMayWrite(r) {
 		if a.isPage(path) {
 			return errFormOfOtherSite
 		}
 		return errOtherSite
+	}
+	return nil
+}
+
+// mayWrite reports whether a request with this method may change something.
+func mayWrite(method string) bool {
+	return method != http.MethodGet && method != http.MethodHead && method != http.MethodOptions
+}
+
+// refuseWriteFrom returns an error if http_config.allow_write_http_from forbids a method to an address.
+func (a *API) refuseWriteFrom(method string, from netip.Addr) error {
+	writers := a.cfg.AllowWriteHTTPFrom
+	isWriter := len(writers) == 0 || slices.ContainsFunc(writers, func(p netip.Prefix) bool { return p.Contains(from) })
+	if mayWrite(method) && !isWriter {
+		return failure(http.StatusForbidden, "Access is restricted")
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ import (
 // HTTP request: a GET if it reads, and a PUT if it changes something. beginAudit returns nil if the audit log is off, and for
 // commands that only set up a connection or stop a stream. See audit.Log.Begin for the error.
 func (c *session) beginAudit(ctx context.Context, head *requestHeader, r row, body any) (*audit.Entry, error) {
-	onlyManagesConnection := r.access == accessBeforeAuth || r.access == accessAnyone || head.Command == cmdStop
+	onlyManagesConnection := r.access == accessBeforeAuth || r.access == accessAnyone
 	if c.s.audit == nil || onlyManagesConnection {
 		return nil, nil
 	}

@@ -53,6 +53,8 @@ var ErrStreamEnded = errors.New("localrpc: the agent ended the log stream")
 type Client struct {
 	// BeforeChange is called before each request that changes the agent or its cluster. It may be nil.
 	BeforeChange func()
+	// Filtered becomes true if ACLs have hidden some members from Members.
+	Filtered bool
 
 	token    string
 	conn     net.Conn
@@ -100,6 +102,7 @@ func (c *Client) Members(ctx context.Context, kind gossip.Kind) ([]Member, error
 		cmd = cmdMembersWAN
 	}
 	res, err := ask[membersResponse](ctx, c, shortTimeout, cmd, nil)
+	c.Filtered = c.Filtered || res.Filtered
 	return res.Members, err
 }
 

@@ -68,14 +68,14 @@ func stopStream(_ context.Context, c *session, _ *requestHeader, req *stopReques
 	return nil, nil
 }
 
-func listMembers(_ context.Context, c *session, h *requestHeader, _ *noRequestBody) (any, error) {
-	kind := gossip.LANOrWAN(h.Command == cmdMembersWAN)
-	return &membersResponse{Members: toMembers(c.s.backend.Members(kind))}, nil
+func listMembers(ctx context.Context, c *session, h *requestHeader, _ *noRequestBody) (any, error) {
+	visible, someHidden, err := c.visibleMembers(ctx, h, gossip.LANOrWAN(h.Command == cmdMembersWAN))
+	return bodyOrError(&membersResponse{Members: toMembers(visible), Filtered: someHidden}, err)
 }
 
 // membersFiltered lists the LAN members whose status, name and tags match the regular expressions of the request. An
 // expression must match the whole value. An empty expression for the status or the name matches every member.
-func membersFiltered(_ context.Context, c *session, _ *requestHeader, req *membersFilteredRequest) (any, error) {
+func membersFiltered(ctx context.Context, c *session, h *requestHeader, req *membersFilteredRequest) (any, error) {
 	anchored := func(expr string) string { return "^(?:" + expr + ")$" }
 	exprs := []string{anchored(req.Status), anchored(req.Name)}
 	for _, expr := range req.Tags {
@@ -97,7 +97,11 @@ func membersFiltered(_ context.Context, c *session, _ *requestHeader, req *membe
 	if compileErr != nil {
 		return nil, fmt.Errorf("Failed to compile regex: %w", compileErr) // Serf's text
 	}
-	found := slices.DeleteFunc(slices.Clone(c.s.backend.Members(gossip.LAN)), func(m serf.Member) bool {
+	visible, someHidden, err := c.visibleMembers(ctx, h, gossip.LAN)
+	if err != nil {
+		return nil, err
+	}
+	found := slices.DeleteFunc(visible, func(m serf.Member) bool {
 		otherStatus := req.Status != "" && !status.MatchString(m.Status.String())
 		otherName := req.Name != "" && !name.MatchString(m.Name)
 		if otherStatus || otherName {
@@ -110,7 +114,7 @@ func membersFiltered(_ context.Context, c *session, _ *requestHeader, req *membe
 		}
 		return false
 	})
-	return &membersResponse{Members: toMembers(found)}, nil
+	return &membersResponse{Members: toMembers(found), Filtered: someHidden}, nil
 }
 
 func getCoordinate(_ context.Context, c *session, _ *requestHeader, req *coordinateRequest) (any, error) {
@@ -128,7 +132,7 @@ func stats(_ context.Context, c *session, _ *requestHeader, _ *noRequestBody) (a
 // describeAgent says which agent this is. Only trusted callers and users in the unix socket's group get its node name and ID.
 func describeAgent(_ context.Context, c *session, _ *requestHeader, _ *noRequestBody) (any, error) {
 	a := c.s.backend.Describe()
-	if !c.trusted && !c.caller.InSocketGroup {
+	if !c.operatesAgent() {
 		a.Name, a.ID = "", ""
 	}
 	return a, nil
@@ -148,7 +152,7 @@ func leave(ctx context.Context, c *session, _ *requestHeader, _ *noRequestBody) 
 
 func forceLeave(ctx context.Context, c *session, h *requestHeader, req *forceLeaveRequest) (any, error) {
 	token := c.s.tokenOrDefault(h)
-	if err := c.s.requireWrite(ctx, token, acl.Operator, ""); err != nil {
+	if err := c.s.require(ctx, token, operatorWrite); err != nil {
 		return nil, err
 	}
 	return nil, c.s.backend.ForceLeave(ctx, token, req.Node, req.Prune, gossip.LANOrWAN(req.WAN))
@@ -194,7 +198,7 @@ func fireSerfEvent(_ context.Context, c *session, _ *requestHeader, req *eventRe
 func fireEvent(ctx context.Context, c *session, h *requestHeader, req *eventFireRequest) (any, error) {
 	token := c.s.tokenOrDefault(h)
 	if req.Datacenter == "" || req.Datacenter == c.s.datacenter { // another datacenter checks the token itself
-		if err := c.s.requireWrite(ctx, token, acl.Event, req.Event.Name); err != nil {
+		if err := c.s.require(ctx, token, acl.Permission{Resource: acl.Event, Name: req.Event.Name, Level: acl.Write}); err != nil {
 			return nil, err
 		}
 	}

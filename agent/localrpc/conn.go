@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"sync"
 	"time"
@@ -35,6 +36,7 @@ type session struct {
 	s                       *Server
 	nc                      net.Conn
 	caller                  peercred.User
+	addr                    netip.Addr // the caller's; the zero Addr on a unix socket
 	opened                  time.Time
 	handshakeDone           bool
 	trusted                 bool   // the caller may use every command: it has the auth key or, if none is set, is an operator
@@ -56,6 +58,9 @@ func (s *Server) handle(ctx, forceCtx context.Context, nc net.Conn) {
 	defer nc.Close()
 	defer s.conns.Add(-1)
 	c := &session{s: s, nc: nc, opened: time.Now(), caller: s.socketOwners.Identify(nc)}
+	if tcp, ok := nc.RemoteAddr().(*net.TCPAddr); ok {
+		c.addr = tcp.AddrPort().Addr().Unmap().WithZone("")
+	}
 	// Without an auth key, an operator is trusted at once. With a key, every caller is
 	// untrusted until it presents the key.
 	c.trusted = s.keySum == nil && c.caller.Operator

@@ -2,11 +2,13 @@ package localrpc
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"net/netip"
 	"path/filepath"
 	"sync"
@@ -19,6 +21,7 @@ import (
 	"lictor/agent/encryption/proof"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
+	"lictor/internal/peercred"
 	"lictor/rpc/wire"
 )
 
@@ -54,6 +57,23 @@ const (
 	readsAgent   = `agent "n1" { policy = "read" }`
 )
 
+// closedAPI is an API that only operators may operate. Other users may read, except for the log and the gossip keys.
+type closedAPI struct{}
+
+func (closedAPI) CheckSettings(string, string, netip.Addr) error { return nil }
+
+func (closedAPI) CheckUser(method, path string, user peercred.User) error {
+	if r := (route{method, path}); method == http.MethodGet && r != monitorRoute && r != listKeysRoute {
+		return nil
+	}
+	return fmt.Errorf("%w: not for %s", wire.ErrPermissionDenied, user.Name)
+}
+
+// openAPI is an API that every user may operate.
+type openAPI struct{ closedAPI }
+
+func (openAPI) CheckUser(string, string, peercred.User) error { return nil }
+
 // authorizeByText is a Config.Authorize for which a token is the text of its rules.
 func authorizeByText(_ context.Context, token string) (*acl.Caller, error) {
 	rules, err := acl.Parse(token)
@@ -62,7 +82,7 @@ func authorizeByText(_ context.Context, token string) (*acl.Caller, error) {
 
 // withACLs returns a server of the agent n1 that uses authorizeByText.
 func withACLs(defaultToken string) *Server {
-	return &Server{node: "n1", authorize: authorizeByText, defaultToken: func() (string, string) { return defaultToken, "default" }}
+	return &Server{node: "n1", api: closedAPI{}, authorize: authorizeByText, defaultToken: func() (string, string) { return defaultToken, "default" }}
 }
 
 func (f *fakeAgent) LAN() *gossip.Pool { return f.pool }
@@ -183,6 +203,7 @@ func newFake(t testing.TB) *fakeAgent {
 // error.
 func serve(t testing.TB, cfg Config, ln net.Listener) *Server {
 	t.Helper()
+	cfg.API = cmp.Or[API](cfg.API, closedAPI{})
 	s, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)

@@ -233,7 +233,7 @@ func TestAuthWithoutAKeySet(t *testing.T) {
 // A row that does not say who may use the command would be a security hole.
 func TestEveryCommandSaysWhoMay(t *testing.T) {
 	t.Parallel()
-	levels := map[string]access{cmdHandshake: accessBeforeAuth, cmdAuth: accessBeforeAuth, cmdAgent: accessAnyone, cmdStop: accessRead}
+	levels := map[string]access{cmdHandshake: accessBeforeAuth, cmdAuth: accessBeforeAuth, cmdAgent: accessAnyone, cmdStop: accessAnyone}
 	readers := map[string]string{ // the commands with accessRead, and the token that permits each
 		cmdStats: readsAgent, cmdEncryption: readsAgent, cmdGetCoordinate: readsMembers,
 		cmdMembers: readsMembers, cmdMembersFiltered: readsMembers, cmdMembersLAN: readsMembers, cmdMembersWAN: readsMembers,
@@ -251,8 +251,8 @@ func TestEveryCommandSaysWhoMay(t *testing.T) {
 		}
 		for _, may := range []string{"", readsMembers, readsAgent} { // the default token
 			stranger := session{caller: peercred.User{Name: "user 7"}, s: withACLs(may)}
-			permitted := want == accessBeforeAuth || want == accessAnyone || name == cmdStop || want == accessRead && may == readers[name]
-			if err := stranger.checkCaller(t.Context(), &requestHeader{Command: name}, r); (err == nil) != permitted {
+			permitted := want == accessBeforeAuth || want == accessAnyone || want == accessRead && may == readers[name]
+			if err := stranger.mayRun(t.Context(), &requestHeader{Command: name}, r, nil); (err == nil) != permitted {
 				t.Errorf("%s for a stranger who may read %q: %v", name, may, err)
 			}
 		}
@@ -263,12 +263,12 @@ func TestEveryCommandSaysWhoMay(t *testing.T) {
 func TestUnknownCallerIsTold(t *testing.T) {
 	t.Parallel()
 	s := session{caller: peercred.User{Name: "unknown user", Unknown: peercred.ErrNoLookup}}
-	err := s.checkCaller(t.Context(), &requestHeader{Command: cmdLeave}, table[cmdLeave])
+	err := s.mayRun(t.Context(), &requestHeader{Command: cmdTags}, table[cmdTags], nil)
 	if err == nil || !strings.Contains(err.Error(), "rpc_auth_key") || !strings.Contains(err.Error(), "unix://") {
 		t.Fatal(err)
 	}
 	s.s = withACLs(readsMembers)
-	if err := s.checkCaller(t.Context(), &requestHeader{Command: cmdMembers}, table[cmdMembers]); err != nil {
+	if err := s.mayRun(t.Context(), &requestHeader{Command: cmdMembers}, table[cmdMembers], nil); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -6,17 +6,15 @@
 //   - Root, the agent's own user and, on a unix socket, the user in unix_sockets are trusted.
 //     The kernel tells the user for a unix socket and, on Linux, for a loopback connection.
 //   - On a unix socket, the group in unix_sockets may do all that does not concern gossip keys.
-//   - Other callers over TCP may read membership and statistics, unless ACLs forbid that.
-//   - With ACLs, any caller may also use the commands that its own token permits (rights.go).
+//   - Every other caller gets the answer that the HTTP API would give to the same request (rights.go).
 //   - Every caller may ask for the agent's API addresses and process ID.
 //
-// The table in table.go has the access level of each command, and the permission that a token
-// needs for it. A command without a row cannot be called.
+// The table in table.go has the route of the HTTP API that decides about each command, and the
+// permission that a token needs. A command without a route is only for the callers in the first two rules.
 //
-// The commands whose names begin with "lictor-" overlap with routes of the HTTP API. But they are
-// not requests to that API: an operator must be able to reload the agent without a token, even if
-// http_config blocks the route. TestWhoMayOperateAnAgent in package agent shows who may use each
-// of the two. For a new operation, add a route instead of a command.
+// Trusted callers are exempt from the rules of the HTTP API: an operator must be able to reload the
+// agent without a token, even if http_config blocks the route. TestWhoMayOperateAnAgent in package
+// agent shows both ports side by side. For a new operation, add a route instead of a command.
 //
 // The protocol is that of the Serf agent: a stream of msgpack maps. A request is a header
 // {Command, Seq} and, for most commands, a body. An answer is a header {Seq, Error} and,
@@ -39,6 +37,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
+	"net/netip"
 	"sync/atomic"
 	"time"
 
@@ -85,9 +84,18 @@ type Backend interface {
 	LAN() *gossip.Pool
 }
 
+// API is the HTTP API, whose table of routes decides about the callers that are not trusted.
+type API interface {
+	// CheckSettings returns an error if http_config forbids a request. No token overrides that.
+	CheckSettings(method, path string, from netip.Addr) error
+	// CheckUser returns an error if the user needs a token of their own for a request.
+	CheckUser(method, path string, user peercred.User) error
+}
+
 // Config configures a Server. Backend is required.
 type Config struct {
 	Backend Backend
+	API     API // nil: only trusted callers and the group of the socket may run commands
 	// Node and Datacenter are those of this agent.
 	Node, Datacenter string
 	// AuthKey is a secret. If it is set, callers must present it before anything else,
@@ -127,6 +135,7 @@ const (
 // from any goroutine.
 type Server struct {
 	backend  Backend
+	api      API
 	keySum   []byte // SHA-256 of the auth key, so that a comparison takes the same time for any length; nil without a key
 	log      hclog.Logger
 	limits   Limits
@@ -149,6 +158,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := &Server{
 		backend:      cfg.Backend,
+		api:          cfg.API,
 		log:          cmp.Or(cfg.Log, hclog.NewNullLogger()),
 		logLimit:     rate.NewLimiter(1, 10),
 		audit:        cfg.Audit,

@@ -119,7 +119,10 @@ type membersFilteredRequest struct {
 	Name   string
 }
 
-type membersResponse struct{ Members []Member }
+type membersResponse struct {
+	Members  []Member
+	Filtered bool `codec:",omitempty"` // ACLs hide further members
+}
 
 // Member is a member of a pool, as the protocol has it.
 type Member struct {

@@ -112,7 +112,7 @@ func TestOtherUserMayOnlyRead(t *testing.T) {
 	}
 }
 
-func TestOtherUserOnASocketMayNothing(t *testing.T) {
+func TestOtherUserOnASocketMayOnlyRead(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "rpc")
 	if err != nil {
@@ -130,7 +130,7 @@ func TestOtherUserOnASocketMayNothing(t *testing.T) {
 	f := newFake(t)
 	serve(t, Config{Backend: f}, ln)
 	for cmd, got := range asOtherUser(t, addr) {
-		if !strings.Contains(got, "not for user 65534") {
+		if reads := cmd == "members" || cmd == "stats"; reads == strings.Contains(got, "not for user 65534") {
 			t.Errorf("%s: %s", cmd, got)
 		}
 	}

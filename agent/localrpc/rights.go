@@ -4,53 +4,61 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
+	"lictor/gossip"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// mayRun returns an error unless the caller may run a request. Each of these three rules can permit the request:
-//  1. The caller is in the group of the unix socket, and the request does not concern gossip keys.
-//  2. checkCaller permits the request.
-//  3. ACLs are on, and the caller has sent a token that permits the request.
+// mayRun returns an error unless the caller may run a request. The session must be ready.
 func (c *session) mayRun(ctx context.Context, head *requestHeader, r row, body any) error {
-	if c.caller.InSocketGroup && !concernsGossipKeys(r, body) {
-		return nil
-	}
-	refusal := c.checkCaller(ctx, head, r)
-	aclsAreOff := c.s.authorize == nil
-	if refusal == nil || aclsAreOff || head.token() == "" {
-		return refusal
-	}
 	switch {
-	case head.Command == cmdStop: // stop needs no permission, because it ends only the caller's own streams
+	case r.access == accessBeforeAuth, r.access == accessAnyone, c.trusted:
 		return nil
-	case r.access == accessPrivileged && r.right != ignoresToken:
-		return c.s.requireOwnToken(ctx, head.token(), r.rightFor(body))
-	case r.access == accessRead && c.caller.Socket: // for a caller over TCP, checkCaller has already checked the token
-		return c.s.mayRead(ctx, head.token(), r.right.Resource)
+	case c.caller.InSocketGroup && !concernsGossipKeys(r, body):
+		return nil
 	}
-	return refusal
+	route, hasRoute := r.routeFor(head, body)
+	if !hasRoute || c.s.api == nil {
+		return c.errOnlyTrusted(head.Command)
+	}
+	return c.checkLikeAPI(ctx, head, route, r.rightFor(body))
 }
 
-// checkCaller permits the requests for which a caller need not send a token, and returns the refusal for all others:
-//   - Every caller may use the commands with accessBeforeAuth and accessAnyone.
-//   - A trusted caller may use every command. That is a caller with rpc_auth_key or, if none is set, root, the agent's own user, or
-//     the user in unix_sockets.
-//   - An untrusted caller over TCP may stop its own streams, and may read what its token permits, or else the agent's default token.
-func (c *session) checkCaller(ctx context.Context, head *requestHeader, r row) error {
-	command := head.Command
-	overTCP := !c.caller.Socket
-	stopsOwnStream := command == cmdStop && overTCP
+// checkLikeAPI returns an error unless the HTTP API would let the caller use a route, for which a token needs the permission right.
+func (c *session) checkLikeAPI(ctx context.Context, head *requestHeader, route route, right acl.Permission) error {
+	if err := c.s.api.CheckSettings(route.method, route.path, c.addr); err != nil {
+		return fmt.Errorf("%w: http_config forbids %s, except for root and the agent's own user: %w", wire.ErrPermissionDenied, head.Command, err)
+	}
+	if right.Resource == acl.Agent {
+		right.Name = c.s.node
+	}
+	refusal := c.s.api.CheckUser(route.method, route.path, c.caller)
+	aclsAreOff := c.s.authorize == nil
 	switch {
-	case r.access == accessBeforeAuth, r.access == accessAnyone, c.trusted, stopsOwnStream:
-		return nil
-	case r.access == accessRead && overTCP:
-		return c.s.mayRead(ctx, c.s.tokenOrDefault(head), r.right.Resource)
+	case aclsAreOff:
+		return refusal
+	case refusal == nil:
+		return c.s.require(ctx, c.s.tokenOrDefault(head), right)
+	case head.token() == "":
+		return fmt.Errorf("%w. Or send a token with %s", refusal, right)
+	}
+	// The caller is admitted only because of its token.
+	holder, err := c.s.authorize(ctx, head.token())
+	if err != nil {
+		return err
+	}
+	return holder.RequireWithKnownToken(right)
+}
+
+// errOnlyTrusted returns the refusal of a command that the HTTP API does not have.
+func (c *session) errOnlyTrusted(command string) error {
+	switch {
 	case c.caller.InSocketGroup: // mayRun has already permitted all other commands of this group
 		return fmt.Errorf("Permission denied: %s can read or change gossip keys, which the group in unix_sockets may not do. "+
 			"Run the command as root, as the agent's own user, or as the user in unix_sockets", command)
@@ -63,6 +71,9 @@ func (c *session) checkCaller(ctx context.Context, head *requestHeader, r row) e
 		command, c.caller.Name)
 }
 
+// operatesAgent reports whether the caller needs no token for the commands that concern only this agent.
+func (c *session) operatesAgent() bool { return c.trusted || c.caller.InSocketGroup }
+
 // tokenOrDefault returns the token of a request, or the agent's default token if the request has none.
 func (s *Server) tokenOrDefault(head *requestHeader) string {
 	token := head.token()
@@ -72,52 +83,53 @@ func (s *Server) tokenOrDefault(head *requestHeader) string {
 	return token
 }
 
-// requireOwnToken checks the token of a caller who is admitted only because of that token. ACLs must be on.
-func (s *Server) requireOwnToken(ctx context.Context, token string, right acl.Permission) error {
-	holder, err := s.authorize(ctx, token)
-	if err != nil {
-		return err
-	}
-	if right.Resource == acl.Agent {
-		right.Name = s.node
-	}
-	return holder.RequireWithKnownToken(right)
-}
-
-// requireWrite returns an error if ACLs are on and the token may not write an object. It is for commands that affect the whole cluster
-// without passing through a server. Trusted callers need a token for those too.
-func (s *Server) requireWrite(ctx context.Context, token string, res acl.Resource, name string) error {
+// holderOf returns what a token permits.
+func (s *Server) holderOf(ctx context.Context, token string) (*acl.Caller, error) {
 	if s.authorize == nil {
-		return nil
+		return acl.Unrestricted(), nil
 	}
 	holder, err := s.authorize(ctx, token)
-	if err != nil {
-		return err
-	}
-	return holder.Require(res, name, acl.Write)
-}
-
-// mayRead returns an error if ACLs are on and the token may not read the member list (acl.Node), the information about this agent
-// (acl.Agent), or the encryption status (acl.Operator). agent:read is enough for the encryption status, because the servers check the
-// token again for that of other agents.
-func (s *Server) mayRead(ctx context.Context, token string, res acl.Resource) error {
-	if s.authorize == nil {
-		return nil
-	}
-	holder, err := s.authorize(ctx, token)
-	if err != nil {
-		return err
-	}
-	if holder.Observe != nil { // in report mode, no other request shares holder
+	if err == nil && holder.Observe != nil { // in report mode, no other request shares holder
 		holder.From = acl.Sender(netip.Addr{}, s.node)
 	}
+	return holder, err
+}
+
+// require returns an error unless a token has a permission. The commands that affect the whole cluster without passing through a
+// server call it for trusted callers too.
+func (s *Server) require(ctx context.Context, token string, right acl.Permission) error {
+	holder, err := s.holderOf(ctx, token)
 	switch {
-	case res == acl.Node:
-		return holder.RequireAll(acl.Node, "", acl.Read)
-	case res == acl.Agent || holder.Rules().Allow(acl.Agent, s.node, acl.Read):
-		return holder.Require(acl.Agent, s.node, acl.Read)
+	case err != nil:
+		return err
+	case right == nodeRead && holder.MaySome(acl.Node, "", acl.Read): // visibleMembers leaves out the other nodes
+		return nil
+	case right == operatorRead && holder.Rules().Allow(acl.Agent, s.node, acl.Read):
+		// That is enough for this agent's encryption status, and the servers check the token again for that of other agents.
+		return nil
 	}
-	return holder.Require(res, "", acl.Read)
+	return holder.Require(right.Resource, right.Name, right.Level)
+}
+
+// visibleMembers returns the members of a pool that the caller may read. someHidden is true if there are others.
+func (c *session) visibleMembers(ctx context.Context, head *requestHeader, kind gossip.Kind) (_ []serf.Member, someHidden bool, _ error) {
+	all := c.s.backend.Members(kind)
+	visible := slices.Clone(all)
+	if c.operatesAgent() {
+		return visible, false, nil
+	}
+	holder, err := c.s.holderOf(ctx, c.s.tokenOrDefault(head))
+	if err != nil {
+		return nil, false, err
+	}
+	visible = slices.DeleteFunc(visible, func(m serf.Member) bool {
+		node := m.Name
+		if kind == gossip.WAN {
+			node = strings.TrimSuffix(node, "."+m.Tags["dc"])
+		}
+		return !holder.May(acl.Node, node, acl.Read)
+	})
+	return visible, len(visible) < len(all), nil
 }
 
 // concernsGossipKeys reports whether a request can read or change gossip keys.
@@ -128,12 +140,12 @@ func concernsGossipKeys(r row, body any) bool {
 	return r.right.Resource == acl.Keyring
 }
 
-// hangUpWhenRefused ends the connection when the token that has opened a stream loses the right to it. The protocol has no record
-// that ends a single stream. hangUpWhenRefused also returns when ctx ends.
-func (c *session) hangUpWhenRefused(ctx context.Context, head *requestHeader, right acl.Permission) {
+// hangUpWhenRefused ends the connection when the caller loses the right to the log stream that head has opened. The protocol has no
+// record that ends a single stream. hangUpWhenRefused also returns when ctx ends.
+func (c *session) hangUpWhenRefused(ctx context.Context, head *requestHeader) {
 	for sleep.For(ctx, acl.RecheckEvery) {
-		if err := c.s.requireOwnToken(ctx, head.token(), right); wire.RefusedByACLs(err) {
-			c.s.warn("connection closed: the token has lost its right", "command", head.Command, "from", c.caller.Name, "err", err)
+		if err := c.checkLikeAPI(ctx, head, monitorRoute, agentRead); wire.RefusedByACLs(err) {
+			c.s.warn("connection closed: the caller has lost its right", "command", head.Command, "from", c.caller.Name, "err", err)
 			c.hangUp()
 			return
 		}

@@ -1,9 +1,11 @@
 package localrpc
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 
+	"lictor/gossip"
 	"lictor/internal/peercred"
 	"lictor/rpc/wire"
 )
@@ -25,7 +27,7 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 		stranger := session{caller: peercred.User{Name: "user 7", Socket: socket}, s: s}
 		return stranger.mayRun(t.Context(), &requestHeader{Command: command, Token: &token}, table[command], body) == nil
 	}
-	controlled, uncontrolled := withACLs(""), &Server{}
+	controlled, uncontrolled := withACLs(""), &Server{api: closedAPI{}}
 	for name, r := range table {
 		if r.access != accessPrivileged {
 			continue
@@ -45,16 +47,63 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 	if !may(controlled, false, cmdKeyring, readsKeys, &wire.KeyringRequest{Operation: wire.KeyringList}) {
 		t.Error("a list of the keys needs more than keyring:read")
 	}
-	if !may(controlled, true, cmdMembers, readsMembers, nil) || may(controlled, true, cmdStats, readsMembers, nil) ||
-		may(uncontrolled, true, cmdMembers, readsMembers, nil) {
+	if !may(controlled, true, cmdMembers, readsMembers, nil) || may(controlled, true, cmdStats, readsMembers, nil) {
 		t.Error("the token does not decide what a caller may read over the socket")
+	}
+}
+
+// If the API lets every user in, ACLs still decide, and the commands that the API lacks stay with the operators.
+func TestCommandsOfAnOpenAgent(t *testing.T) {
+	t.Parallel()
+	onlySerfHas := []string{cmdTags, cmdEvent, cmdQuery, cmdRespond, cmdStream}
+	keyCommands := []string{cmdInstallKey, cmdUseKey, cmdRemoveKey, cmdListKeys}
+	denying := withACLs("")
+	denying.api = openAPI{}
+	for name, r := range table {
+		if r.access == accessBeforeAuth || r.access == accessAnyone {
+			continue
+		}
+		for _, inSerfDialect := range []bool{false, true} {
+			head := &requestHeader{Command: name}
+			if !inSerfDialect {
+				head.Token = new("")
+			}
+			may := func(s *Server) bool {
+				return (&session{caller: peercred.User{Name: "user 7"}, s: s}).mayRun(t.Context(), head, r, r.body(head)) == nil
+			}
+			forOperators := slices.Contains(onlySerfHas, name) || inSerfDialect && slices.Contains(keyCommands, name)
+			if got := may(&Server{api: openAPI{}}); got == forOperators {
+				t.Errorf("%s, in Serf's dialect %t: permitted is %t", name, inSerfDialect, got)
+			}
+			if may(denying) {
+				t.Errorf("%s, in Serf's dialect %t: permitted to a token without rights", name, inSerfDialect)
+			}
+		}
+	}
+}
+
+// Like the API, the member lists have only the nodes that the token may read.
+func TestMembersAreFiltered(t *testing.T) {
+	t.Parallel()
+	f := newFake(t)
+	c := &session{s: withACLs("")}
+	c.s.backend = f
+	own := f.Members(gossip.LAN)[0].Name
+	for _, command := range []string{cmdMembers, cmdMembersLAN, cmdMembersFiltered} {
+		for node, visible := range map[string]int{own: 1, "another": 0} {
+			token := fmt.Sprintf(`node %q { policy = "read" }`, node)
+			res, err := table[command].run(t.Context(), c, &requestHeader{Command: command, Token: &token}, nil)
+			if got, _ := res.(*membersResponse); err != nil || len(got.Members) != visible || got.Filtered != (visible == 0) {
+				t.Errorf("%s with %s: %+v, %v", command, token, res, err)
+			}
+		}
 	}
 }
 
 // The group of the socket may use every command, except to read or change gossip keys.
 func TestGroupOfTheSocket(t *testing.T) {
 	t.Parallel()
-	member := session{caller: peercred.User{Name: "user 7", Socket: true, InSocketGroup: true}, s: &Server{}}
+	member := session{caller: peercred.User{Name: "user 7", Socket: true, InSocketGroup: true}, s: &Server{api: closedAPI{}}}
 	may := func(command string, body any) bool {
 		return member.mayRun(t.Context(), &requestHeader{Command: command}, table[command], body) == nil
 	}

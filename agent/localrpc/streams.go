@@ -119,11 +119,11 @@ func monitor(_ context.Context, c *session, h *requestHeader, req *monitorReques
 	if err != nil {
 		return nil, err
 	}
-	permittedOnlyByToken := !c.trusted && !c.caller.InSocketGroup
+	mayLoseRight := !c.operatesAgent()
 	c.streams.start(h, func(ctx context.Context, send func(any) error) {
 		defer lines.Close()
-		if permittedOnlyByToken {
-			c.streams.done.Go(func() { c.hangUpWhenRefused(ctx, h, agentRead) })
+		if mayLoseRight {
+			c.streams.done.Go(func() { c.hangUpWhenRefused(ctx, h) })
 		}
 		sendLines(ctx, lines, send)
 	})

@@ -138,7 +138,7 @@ func newAccessPage(v *visit, kind aclKind) *accessPage {
 	err = v.call(http.MethodPost, "/v1/internal/acl/authorize", nil, `[{"Resource":"acl","Access":"write"}]`, &answers)
 	answeredNo := len(answers) == 1 && !answers[0].Allow // old servers of Consul do not answer this question
 	refused := denied(err) || answeredNo
-	p.MayChange = v.checkMayWrite() == nil && !refused
+	p.MayChange = !refused
 	return p
 }
 

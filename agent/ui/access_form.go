@@ -283,8 +283,8 @@ func (p *accessPage) save(v *visit, id string) (string, error) {
 
 // write sends the form to the API, unless somebody else has changed the object since the form was made.
 func (p *accessPage) write(v *visit, saved any) (err error) {
-	if err := v.checkMayWrite(); err != nil {
-		return err
+	if v.loginErr != nil { // it explains more than the refusal of the first read would
+		return v.loginErr
 	}
 	f := p.Form
 	if f.TTL != "" {

@@ -250,9 +250,6 @@ func (p *accessPage) isNeededToManageACLs(v *visit) bool {
 
 // delete deletes an object, unless the object has changed since the visitor was asked to confirm.
 func (p *accessPage) delete(v *visit, id string) (string, error) {
-	if err := v.checkMayWrite(); err != nil {
-		return "", err
-	}
 	o, err := p.read(v, p.Kind, id, withoutFallback)
 	if err != nil {
 		return "", err

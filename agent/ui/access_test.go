@@ -4,28 +4,11 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 	"testing"
 )
 
 // test/api/pages tries Access with real servers. These tests have what those cannot show.
-
-// The default token of an agent may permit everything. A browser on another machine still needs a login.
-func TestAccessIsNotChangedFromAfar(t *testing.T) {
-	u, a := pagesOf(t, map[string]string{"GET /v1/acl/role/r": `{"ID":"r"}`, "PUT /v1/acl/token": "{}", "DELETE /v1/acl/role/r": "true"})
-	version := (&aclObject{}).Version()
-	for page, form := range map[string]url.Values{"access/tokens": {"Description": {"typed"}}, "access/roles/r": {"delete": {"1"}, "version": {version}}} {
-		changes := func(from string) bool {
-			a.asked = nil
-			ask(u, from, "POST", page, form, nil)
-			return slices.ContainsFunc(a.asked, func(r string) bool { return strings.HasPrefix(r, "PUT") || strings.HasPrefix(r, "DELETE") })
-		}
-		if fromFar, fromNear := changes(far), changes(near); fromFar || !fromNear {
-			t.Errorf("%s changes something from afar: %v; from the agent's machine: %v", page, fromFar, fromNear)
-		}
-	}
-}
 
 func TestManyTokensHavePages(t *testing.T) {
 	list := make([]string, 2*perPage+1)

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"strconv"
 )
 
 // This file protects forms against cross-site request forgery (CSRF), with a form token that is an HMAC of a cookie. SameSite is not
@@ -36,7 +35,7 @@ func (v *visit) sessionFormToken() string { return v.sign("session", v.sessionID
 // attacker could fetch a cookie with its form token, and plant that cookie from another site in the same domain. So the HMAC also
 // covers the sources of the visitor's rights: the address, the connection, and the ACL token that a proxy has added.
 func (v *visit) browserFormToken() string {
-	return v.sign("browser", v.browserID, v.from.binding(), strconv.FormatBool(v.mayWriteWithoutToken()), v.r.Header.Get(tokenHeader))
+	return v.sign("browser", v.browserID, v.from.binding(), v.standing(), v.r.Header.Get(tokenHeader))
 }
 
 func (v *visit) sign(fields ...string) string {

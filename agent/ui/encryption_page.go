@@ -2,7 +2,6 @@ package ui
 
 import (
 	"cmp"
-	"errors"
 	"net/http"
 	"net/url"
 	"slices"
@@ -112,7 +111,6 @@ type encryptionPage struct {
 	OnlyStep   string      // the name of the step to which the visitor has limited the table; "" for all
 	Refusals   []*refusal
 	Proof      *proof.Outcome // the result of the last test of the ports; nil if there is none
-	MayProve   bool           // the visitor may start such a test
 	Everywhere bool           // the page has agents of other datacenters, too
 }
 
@@ -126,7 +124,7 @@ func (u *UI) encryption(v *visit) (any, error) {
 	}
 	p := &encryptionPage{
 		Conclusion: encryption.Conclude(&s.EncryptionStatus), Details: encryption.DetailsOf(&s.EncryptionStatus, u.cfg.Program),
-		Refusals: refusals(s.Rows), Proof: s.Verified, MayProve: v.checkMayWrite() == nil,
+		Refusals: refusals(s.Rows), Proof: s.Verified,
 	}
 	p.listMembers(v, s.Rows)
 	p.Everywhere = slices.ContainsFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Datacenter != v.datacenter() })
@@ -260,9 +258,6 @@ func (u *UI) downloadReport(v *visit) error {
 	}
 	r := report.Make(report.Source{From: u.cfg.Node + "." + u.cfg.Datacenter, Status: &status,
 		Verify: func(dc string) (p *proof.Report, err error) {
-			if err := v.checkMayWrite(); err != nil {
-				return nil, errors.New("the web UI user was neither logged in nor on the agent's machine")
-			}
 			p = &proof.Report{}
 			return p, v.call(http.MethodPut, "/v1/operator/encryption/verify", url.Values{"dc": {dc}}, "", p)
 		}}, time.Now())
@@ -273,9 +268,6 @@ func (u *UI) downloadReport(v *visit) error {
 
 // prove tests the ports of all agents, as "lictor encryption verify" does.
 func (u *UI) prove(v *visit, _ string) (string, error) {
-	if err := v.checkMayWrite(); err != nil {
-		return "", err
-	}
 	if err := v.call(http.MethodPut, "/v1/operator/encryption/verify", nil, "", nil); err != nil {
 		return "", err
 	}

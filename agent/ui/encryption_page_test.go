@@ -21,7 +21,7 @@ import (
 
 func TestReportDownload(t *testing.T) {
 	const verify = "PUT /v1/operator/encryption/verify"
-	for from, tests := range map[string]bool{near: true, far: false} {
+	for _, from := range []string{near, far} {
 		u, a := pagesOf(t, map[string]string{
 			"GET /v1/operator/encryption": `{"Rows": [{"Node": "n1", "Datacenter": "dc1", "Status": "alive"}]}`,
 			verify:                        `{"Node": "n1", "Datacenter": "dc1"}`,
@@ -31,7 +31,7 @@ func TestReportDownload(t *testing.T) {
 			if !strings.HasPrefix(w.Body.String(), begin) || !strings.HasSuffix(w.Header().Get("Content-Disposition"), "."+format+`"`) {
 				t.Errorf("%s: %v\n%s", format, w.Header(), w.Body)
 			}
-			if slices.Contains(a.asked, verify+" ") != tests || strings.Contains(w.Body.String(), "neither logged in") == tests {
+			if !slices.Contains(a.asked, verify+" ") {
 				t.Errorf("from %s, the API was asked %q:\n%s", from, a.asked, w.Body)
 			}
 		}

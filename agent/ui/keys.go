@@ -27,11 +27,10 @@ type keysPage struct {
 	Entries []keyLink
 	Count   int
 	pagination
-	Value    *keyValue           // nil if the page shows a folder
-	Other    *keyValue           // the value that another writer has saved since the form was rendered; nil if there is no conflict
-	Delete   *deleteConfirmation // nil unless the visitor has asked to delete the folder
-	Typed    *keyValue           // what the visitor has typed for a new key, if its name was refused; otherwise nil
-	MayWrite bool
+	Value  *keyValue           // nil if the page shows a folder
+	Other  *keyValue           // the value that another writer has saved since the form was rendered; nil if there is no conflict
+	Delete *deleteConfirmation // nil unless the visitor has asked to delete the folder
+	Typed  *keyValue           // what the visitor has typed for a new key, if its name was refused; otherwise nil
 }
 
 // Subject returns the title for the browser's tab, or "" if the name in the URL is enough.
@@ -109,7 +108,7 @@ func (u *UI) keys(v *visit, key string) (any, error) {
 		if err != nil {
 			return nil, err
 		}
-		return keyPage(v, value), nil
+		return keyPage(value), nil
 	case query.Has("delete") && key != "":
 		return askToDelete(v, key)
 	}
@@ -117,7 +116,7 @@ func (u *UI) keys(v *visit, key string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &keysPage{Folder: key, Parents: parents(key), Count: len(keys), MayWrite: v.checkMayWrite() == nil}
+	p := &keysPage{Folder: key, Parents: parents(key), Count: len(keys)}
 	keys, p.pagination = paginate(v.r.URL, keys)
 	for _, k := range keys {
 		l := keyLink{Name: strings.TrimPrefix(k, key), Key: k, Folder: strings.HasSuffix(k, "/")}
@@ -148,7 +147,7 @@ func askToDelete(v *visit, folder string) (*keysPage, error) {
 		return nil, err
 	}
 	listed, more := head(keys, maxNamed)
-	return &keysPage{Folder: folder, Parents: parents(folder), MayWrite: v.checkMayWrite() == nil,
+	return &keysPage{Folder: folder, Parents: parents(folder),
 		Delete: &deleteConfirmation{Keys: listed, Count: len(keys), More: more, Index: v.lastIndex}}, nil
 }
 
@@ -202,8 +201,8 @@ func txnFailure(err error) string {
 	return err.Error()
 }
 
-func keyPage(v *visit, value *keyValue) *keysPage {
-	return &keysPage{Parents: parents(value.Key), Value: value, MayWrite: v.checkMayWrite() == nil}
+func keyPage(value *keyValue) *keysPage {
+	return &keysPage{Parents: parents(value.Key), Value: value}
 }
 
 // maxLinkedFolder is the length of the longest folder that gets a link above a key, in bytes. Each link has the whole name of its
@@ -266,25 +265,15 @@ func isText(b []byte) bool {
 // changeKey writes or deletes a key. It uses check-and-set, so it changes nothing if the key has changed since the page was rendered.
 //
 // The form of a folder creates a key in that folder, or deletes the whole folder. If a write fails, the error carries the form with the
-// visitor's text. That is why a visitor who may not write is refused only after the form has been read.
+// visitor's text.
 func (u *UI) changeKey(v *visit, key string) (string, error) {
 	form := v.r.PostForm
-	errDenied := v.checkMayWrite()
-	deletes := form.Has("folder") || form.Has("delete") // "folder" asks to delete a folder, and "delete" one key
-	if errDenied != nil && deletes {                    // a deletion has no text to show again, so refuse it at once
-		return "", errDenied
-	}
 	if form.Has("folder") && strings.HasSuffix(key, "/") {
 		return u.deleteFolder(v, key, form.Get("index"))
 	}
 	value, err := submittedValue(form, key)
 	if err != nil {
 		return "", err
-	}
-	if errDenied != nil {
-		p := keyPage(v, value)
-		p.MayWrite = true // keep the form usable: the visitor may log in with it, and save again
-		return "", formError{failure{statusOf(errDenied), errDenied.Error() + " Nothing was written. Your value is below."}, p}
 	}
 	if form.Has("delete") {
 		return u.deleteKey(v, value)
@@ -334,7 +323,7 @@ func (u *UI) saveKey(v *visit, value *keyValue) (string, error) {
 	query := url.Values{"cas": {strconv.FormatUint(value.Index, 10)}, "flags": {strconv.FormatUint(value.Flags, 10)}}
 	var applied bool
 	if err := v.call(http.MethodPut, keyPath+value.Key, query, value.Text, &applied); err != nil {
-		return "", formError{err, keyPage(v, value)}
+		return "", formError{err, keyPage(value)}
 	}
 	if !applied {
 		return "", u.saveConflict(v, value)
@@ -358,13 +347,13 @@ func (u *UI) deleteConflict(v *visit, key string) error {
 	if err != nil {
 		return conflict
 	}
-	return formError{conflict, keyPage(v, current)}
+	return formError{conflict, keyPage(current)}
 }
 
 // saveConflict returns the error for a key that has changed since its form was rendered. The error's page shows both
 // values. Saving that page overwrites only the version that the page shows.
 func (u *UI) saveConflict(v *visit, submitted *keyValue) error {
-	p := keyPage(v, submitted)
+	p := keyPage(submitted)
 	current, err := u.value(v, submitted.Key)
 	var text string
 	switch {

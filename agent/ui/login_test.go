@@ -280,7 +280,6 @@ func TestRefusedFormSurvivesTheLogin(t *testing.T) {
 				continue
 			}
 			c, w := refused()
-			c.from = []string{near} // here a visitor may write without a token, but not after a failed login
 			w = c.submit(t, u, w, passwordField, token("mistyped"))
 			wants(t, w, "This token was not found", "my text</textarea>")
 			w = c.follow(u, c.submit(t, u, w, passwordField, token("typed")))

@@ -97,7 +97,6 @@ func TestSetupsOfOperators(t *testing.T) {
 		noACLs, logsIn bool
 		writeFrom      string
 		token          string // with which the key is saved
-		refusal        string // a part of the page, if the key is not saved
 	}
 	setups := map[string]setup{
 		"a local proxy":                      {client: client{from: local, header: forwarded}, noACLs: true},
@@ -109,13 +108,6 @@ func TestSetupsOfOperators(t *testing.T) {
 		"a client certificate":               {client: client{from: remote, tls: verified}, noACLs: true},
 		"a token from the proxy":             {client: client{from: balancer, header: forwarded + "X-Consul-Token: added"}, token: "added"},
 		"a login and a token from the proxy": {client: client{from: remote, header: "X-Consul-Token: added"}, logsIn: true, token: "typed"},
-
-		"a proxy that no setting names": {client: client{from: remote, header: forwarded}, noACLs: true, refusal: "allow_write_http_from"},
-		"another network may write":     {client: client{from: remote}, noACLs: true, writeFrom: "10.0.0.0/8", refusal: "allow_write_http_from"},
-		"HTTPS without a certificate":   {client: client{from: remote, tls: &tls.ConnectionState{}}, noACLs: true, refusal: "allow_write_http_from"},
-		"a token that nobody checks":    {client: client{from: remote, header: "X-Consul-Token: any"}, noACLs: true, refusal: "allow_write_http_from"},
-		"the anonymous token":           {client: client{from: remote, header: "X-Consul-Token: anonymous"}, refusal: "log in with a token"},
-		"a visitor who could log in":    {client: client{from: remote, tls: verified}, writeFrom: "192.0.2.0/24", refusal: "log in with a token"},
 	}
 	for _, header := range []string{forwarded, "Forwarded: for=198.51.100.7", "Via: 1.1 balancer", "X-Real-IP: 198.51.100.7",
 		"X-Forwarded-Proto: http", "X-Forwarded-Host: keys.internal"} {
@@ -133,14 +125,6 @@ func TestSetupsOfOperators(t *testing.T) {
 			}
 			formToken := s.formToken(u)
 			w := s.saveKey(u, formToken)
-			if s.refusal != "" {
-				wants(t, w, s.refusal)
-				asksForLogin := strings.Contains(strings.ToLower(w.Body.String()), "log in")
-				if w.Code != http.StatusForbidden || asksForLogin == s.noACLs {
-					t.Errorf("status %d, asks for a login: %t", w.Code, asksForLogin)
-				}
-				return
-			}
 			if w.Code != http.StatusSeeOther || !slices.Contains(a.asked, "PUT /v1/kv/x "+s.token) {
 				t.Errorf("status %d after %q", w.Code, a.asked)
 			}

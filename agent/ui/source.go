@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
@@ -9,7 +10,7 @@ import (
 	"strings"
 )
 
-// This file tells where a request comes from, and whether its visitor may change something.
+// This file tells where a request comes from. What its visitor may do is up to the HTTP API alone.
 //
 // Any program can send the headers of a proxy, so these headers never give a right. They only affect the sender's own login, and the
 // text of a page.
@@ -42,42 +43,11 @@ func (s source) binding() string {
 	return s.addr.String()
 }
 
-// checkMayWrite returns an error if the pages are read-only for the visitor. Without an error, the visitor's changes go to the API,
-// which may still refuse them.
-func (v *visit) checkMayWrite() error {
-	switch {
-	case v.loginErr != nil:
-		return v.loginErr
-	case v.HasToken(), v.mayWriteWithoutToken():
-		return nil
-	case v.u.cfg.NoACLs:
-		return failure{http.StatusForbidden, "To make changes, open this page on the agent's own machine, or list " +
-			v.from.addr.String() + " in the agent's http_config.allow_write_http_from."}
-	}
-	return failure{http.StatusForbidden, "To make changes, log in with a token, or open this page on the agent's own machine."}
-}
-
-// WhyReadOnly returns the text of the error of checkMayWrite, or "" if there is none.
-func (v *visit) WhyReadOnly() string {
-	if err := v.checkMayWrite(); err != nil {
-		return err.Error()
-	}
-	return ""
-}
-
-// mayWriteWithoutToken reports whether the connection alone lets the visitor change something. That is true for a connection from the
-// agent's machine, even from a proxy. Without access control nobody can log in, so a verified client certificate or an address in
-// allow_write_http_from is then enough too.
-func (v *visit) mayWriteWithoutToken() bool {
-	if v.connectsLocally() {
-		return true
-	}
-	if !v.u.cfg.NoACLs {
-		return false
-	}
+// standing describes what, besides a token, the API may base the visitor's rights on. The pages never decide by it: see browserFormToken.
+func (v *visit) standing() string {
 	hasClientCertificate := v.r.TLS != nil && len(v.r.TLS.VerifiedChains) > 0
 	isListed := slices.ContainsFunc(v.u.cfg.AllowWriteFrom, func(p netip.Prefix) bool { return p.Contains(v.from.addr) })
-	return hasClientCertificate || isListed
+	return fmt.Sprint(v.connectsLocally(), hasClientCertificate, isListed)
 }
 
 // connectsLocally reports whether the connection comes from a browser or a proxy on the agent's machine.

@@ -16,6 +16,7 @@ import (
 	"embed"
 	"errors"
 	"html/template"
+	"io"
 	"io/fs"
 	"net/http"
 	"net/netip"
@@ -30,6 +31,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/encryption"
+	"lictor/agent/services/checks"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
@@ -49,7 +51,7 @@ type Config struct {
 	DNSPort                  int    // 0 or less: none
 
 	NoACLs         bool           // access control is off, so nobody can log in
-	AllowWriteFrom []netip.Prefix // http_config.allow_write_http_from
+	AllowWriteFrom []netip.Prefix // http_config.allow_write_http_from; the API applies it
 
 	// LeftAt returns when this agent learned that a node of its datacenter has left, or the zero time if it never did.
 	LeftAt func(node string) time.Time
@@ -148,6 +150,12 @@ func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	name, subpath, _ := strings.Cut(relativePath, "/")
 	query := r.URL.Query()
 	subpath = cmp.Or(query.Get("key"), query.Get("name"), subpath) // a name that cannot be part of a path is a parameter: see pageURL
+	if isHealthCheck := len(r.Header[checks.Mark]) > 0; isHealthCheck && relativePath == "" && r.Method != http.MethodPost {
+		// The check is about this agent's pages. It must not fail or time out because the front page waits for the servers.
+		h.Set("Content-Type", "text/plain; charset=utf-8")
+		io.WriteString(w, "The web UI is available.\n")
+		return
+	}
 	v := u.visit(r)
 	p := u.pageNamed(name)
 	if p == nil {

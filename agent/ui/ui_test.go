@@ -20,6 +20,7 @@ import (
 	"github.com/hashicorp/serf/coordinate"
 	"lictor/agent/config"
 	"lictor/agent/encryption"
+	"lictor/agent/services/checks"
 )
 
 // api answers like the HTTP API of an agent: texts by method and path. It records the requests.
@@ -100,30 +101,29 @@ func ask(u *UI, from, method, path string, form url.Values, before *httptest.Res
 
 const near, far, farther = "127.0.0.1:1000", "192.0.2.1:1000", "192.0.2.2:1000"
 
-func TestOnlyTokensWriteFromAfar(t *testing.T) {
+// The pages refuse nobody themselves. They call the API with the token of the visitor's login, or else without one.
+func TestFormsGoToTheAPIWithTheLogin(t *testing.T) {
 	u, a := pagesOf(t, map[string]string{"PUT /v1/kv/x": "true", "GET /v1/acl/token/self": "{}"})
-	form := url.Values{"index": {"0"}, "value": {"v"}}
-	wantCode := func(what string, w *httptest.ResponseRecorder, want int) {
+	savesWith := func(what, from string, login *httptest.ResponseRecorder, token string) {
 		t.Helper()
-		if w.Code != want {
-			t.Errorf("%s: %d, want %d\n%s", what, w.Code, want, w.Body)
+		w := ask(u, from, "POST", "keys/x", url.Values{"index": {"0"}, "value": {"v"}}, login)
+		if last := a.asked[len(a.asked)-1]; w.Code != http.StatusSeeOther || last != "PUT /v1/kv/x "+token {
+			t.Errorf("%s: status %d after %q", what, w.Code, last)
 		}
 	}
-	wantCode("from the agent's machine", ask(u, near, "POST", "keys/x", form, nil), http.StatusSeeOther)
-	wantCode("from afar", ask(u, far, "POST", "keys/x", form, nil), http.StatusForbidden)
+	savesWith("from the agent's machine", near, nil, "")
+	savesWith("from afar", far, nil, "")
 	login := ask(u, far, "POST", "access", url.Values{"token": {"secret"}}, nil)
-	wantCode("logging in", login, http.StatusSeeOther)
-	wantCode("from afar with a token", ask(u, far, "POST", "keys/x", form, login), http.StatusSeeOther)
-	if last := a.asked[len(a.asked)-1]; last != "PUT /v1/kv/x secret" {
-		t.Errorf("the API was asked: %s", last)
-	}
+	savesWith("after a login", far, login, "secret")
 	if c := login.Header().Get("Set-Cookie"); strings.Contains(c, "secret") || !strings.Contains(c, "HttpOnly") || !strings.Contains(c, "SameSite=Strict") {
 		t.Errorf("the cookie is %s", c)
 	}
-	wantCode("with the cookie of somebody else", ask(u, farther, "POST", "keys/x", form, login), http.StatusForbidden)
+	savesWith("with the cookie of somebody else", farther, login, "")
 	ask(u, far, "POST", "access/logout", url.Values{}, login)
-	wantCode("with the token of everybody", ask(u, far, "POST", "access", url.Values{"token": {"anonymous"}}, nil), http.StatusBadRequest)
-	wantCode("after logging out", ask(u, far, "POST", "keys/x", form, login), http.StatusForbidden)
+	if w := ask(u, far, "POST", "access", url.Values{"token": {"anonymous"}}, nil); w.Code != http.StatusBadRequest {
+		t.Errorf("a login with the token of everybody: %d", w.Code)
+	}
+	savesWith("after logging out", far, login, "")
 }
 
 func TestSessionsEnd(t *testing.T) {
@@ -371,7 +371,6 @@ func TestFoldersAreDeletedAsNamed(t *testing.T) {
 	if want := `[{"KV":{"Verb":"delete","Key":"f/a"}},{"KV":{"Verb":"delete","Key":"f/b"}},{"KV":{"Verb":"delete","Key":"f/new"}}]`; a.sent != want {
 		t.Errorf("the API got %s", a.sent)
 	}
-	wants(t, ask(u, far, "POST", "keys/f/", form, nil), "To make changes, log in")
 }
 
 // An open page is made again when the API has news, but not for each change of a burst, and rarely if nothing happens.
@@ -426,7 +425,7 @@ func TestOddKeysHaveAddresses(t *testing.T) {
 }
 
 func TestTypedTextIsNotLost(t *testing.T) {
-	u, _ := pagesOf(t, map[string]string{"PUT /v1/kv/x": "false", "GET /v1/kv/x": `[{"Value":"b3RoZXI=","ModifyIndex":9}]`})
+	u, a := pagesOf(t, map[string]string{"PUT /v1/kv/x": "false", "GET /v1/kv/x": `[{"Value":"b3RoZXI=","ModifyIndex":9}]`})
 	typed := func(index, name string) url.Values {
 		return url.Values{"index": {index}, "value": {"what I typed"}, "name": {name}}
 	}
@@ -441,11 +440,24 @@ func TestTypedTextIsNotLost(t *testing.T) {
 		{"the login has ended, a new key", far, "keys/f/", typed("0", "new"), http.StatusForbidden, `action="/ui/keys/f/new"`},
 		{"a new key without a name", near, "keys/f/", typed("0", "sub/"), http.StatusBadRequest, `name="name" required value="sub/"`},
 	} {
+		u.cfg.API = a
+		if c.code == http.StatusForbidden {
+			u.cfg.API = guardedAPI{a}
+		}
 		w := ask(u, c.from, "POST", c.page, c.form, nil)
 		if w.Code != c.code {
 			t.Errorf("%s: %d, want %d", c.what, w.Code, c.code)
 		}
 		wants(t, w, "what I typed</textarea>", " in dc1</button>", c.has)
+	}
+}
+
+// A health check of the front page passes whatever the servers do.
+func TestHealthCheckNeedsNoServers(t *testing.T) {
+	u, a := pagesOf(t, nil)
+	check := client{from: []string{near}, header: checks.Mark + ": 1"}
+	if w := check.send(u, "", nil); w.Code != http.StatusOK || len(a.asked) > 0 {
+		t.Errorf("status %d after %q", w.Code, a.asked)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"lictor/agent/httpapi/inprocess"
+	"lictor/agent/services/checks"
 	"lictor/rpc/wire"
 )
 
@@ -74,6 +75,9 @@ var exactPath = strings.NewReplacer("//", "/%2F", "/.", "/%2E")
 // call sends a request to this agent's API, on behalf of the visitor and with the visitor's token. result may be nil, a
 // *[]byte for the raw answer, or a value into which the JSON is decoded.
 func (v *visit) call(method, path string, query url.Values, body string, result any) error {
+	if v.loginErr != nil && method != http.MethodGet { // the visitor wanted to make the change with another token
+		return v.loginErr
+	}
 	if query == nil {
 		query = url.Values{}
 	}
@@ -91,6 +95,7 @@ func (v *visit) call(method, path string, query url.Values, body string, result 
 	for _, name := range proxyHeaders { // the audit log records some of them
 		req.Header[name] = v.r.Header[name]
 	}
+	req.Header[checks.Mark] = v.r.Header[checks.Mark] // a health check must not reach restricted routes through a page
 	if token := v.token(); token != "" {
 		req.Header.Set(tokenHeader, token)
 	}

@@ -98,15 +98,17 @@ func (in *Invocation) close() {
 	if in.client != nil {
 		in.client.Close()
 	}
-	if in.http == nil {
-		return
+	rpcClient, usesRPC := in.client.(*RPCClient)
+	filtered := usesRPC && rpcClient.Filtered
+	if in.http != nil {
+		in.http.Close()
+		filtered = filtered || in.http.Filtered.Load()
 	}
-	in.http.Close()
-	if in.http.notSaved.Load() {
+	if in.http != nil && in.http.notSaved.Load() {
 		in.UI.Warn("The change is in effect, but was not saved: the agent cannot write to its data_dir. Until it can, a restart " +
 			"will undo the change.")
 	}
-	if in.http.Filtered.Load() && !AsConsul {
+	if filtered && !AsConsul {
 		in.UI.Warn("Some results are missing, because the token is not allowed to read everything. " +
 			"To see its permissions: " + Program + " acl whoami")
 	}

@@ -13,10 +13,9 @@ import (
 	"lictor/test/harness"
 )
 
-// Another user of the machine asks the API over plain HTTP for the gossip keys, and
-// for what ends or changes agents: by loopback, by the machine's own address, and by
-// a health check, which the agent runs as its own user. Root may. Other machines may
-// what allow_write_http_from leaves to them, but get no key.
+// Another user of the machine asks the API over plain HTTP for the gossip keys and the join tokens: by loopback, by the machine's own
+// address, and by a health check, which the agent runs as its own user. Only root may. Other machines may operate the agent, but get
+// no key. TestOneCallerGetsOneAnswer has the routes that operate the agent.
 func TestAPIOtherUsersOfTheMachine(t *testing.T) {
 	t.Parallel()
 	c := harness.NewNetwork(t, t.TempDir())
@@ -43,11 +42,7 @@ func TestAPIOtherUsersOfTheMachine(t *testing.T) {
 	for _, host := range []string{"http://127.0.0.1:8500", "http://" + a.Addr(harness.HTTPPort)} {
 		for _, row := range []struct{ method, path, body string }{
 			{"GET", "/v1/operator/keyring", ""}, {"POST", "/v1/operator/keyring", key}, {"PUT", "/v1/operator/keyring", key}, {"DELETE", "/v1/operator/keyring", key},
-			{"PUT", "/v1/agent/force-leave/nobody", ""}, {"PUT", "/v1/agent/join/127.0.0.9", ""}, {"PUT", "/v1/agent/reload", ""},
-			{"PUT", "/v1/snapshot", "x"}, {"PUT", "/v1/operator/autopilot/configuration", "{}"},
-			{"DELETE", "/v1/operator/raft/peer?id=nobody", ""}, {"POST", "/v1/operator/raft/transfer-leader?id=nobody", ""},
 			{"PUT", "/v1/authority/join-token", "{}"}, {"GET", "/v1/authority/join-tokens", ""}, {"GET", "/v1/authority/members", ""}, {"DELETE", "/v1/authority/join-token/00", ""},
-			{"PUT", "/v1/agent/leave", ""},
 		} {
 			if code, text := ask(stranger, row.method, host+row.path, row.body); code != http.StatusForbidden || !strings.Contains(text, "not user 65534") {
 				t.Errorf("%s %s%s as another user: %d %.200s", row.method, host, row.path, code, text)

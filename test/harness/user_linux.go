@@ -12,13 +12,19 @@ import (
 
 // Client returns an HTTP client on the agent's own machine whose connections belong
 // to a user. It needs root.
-func (a *Agent) Client(uid int) *http.Client {
+func (a *Agent) Client(uid int) *http.Client { return a.ClientFrom(uid, "") }
+
+// ClientFrom is like Client, with a source address for TCP connections. If source is "", the kernel chooses one.
+func (a *Agent) ClientFrom(uid int, source string) *http.Client {
 	dialer := &net.Dialer{Control: func(_, _ string, conn syscall.RawConn) (err error) {
 		if ctlErr := conn.Control(func(fd uintptr) { err = unix.Fchown(int(fd), uid, -1) }); ctlErr != nil {
 			return ctlErr
 		}
 		return err
 	}}
+	if source != "" {
+		dialer.LocalAddr = &net.TCPAddr{IP: net.ParseIP(source)}
+	}
 	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if a.link.Namespace == "" {
 			return dialer.DialContext(ctx, network, addr)
