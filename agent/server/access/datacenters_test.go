@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"lictor/agent/acl"
@@ -41,15 +42,23 @@ type datacenters struct {
 // startDatacenters starts both, and makes the first token. change changes the settings of west.
 func startDatacenters(t *testing.T, change func(*access.Settings)) *datacenters {
 	t.Helper()
+	return startDatacentersOn(t, nil, change)
+}
+
+// startDatacentersOn is like startDatacenters, on a simulated network. If network is nil, the servers use TCP.
+func startDatacentersOn(t *testing.T, network *servertest.Network, change func(*access.Settings)) *datacenters {
+	t.Helper()
 	d := &datacenters{t: t, eastC: &servertest.Cluster{}, westC: &servertest.Cluster{}}
-	d.east = servertest.StartNode(t, d.eastC, "e", servertest.Options{Datacenter: "dc1", ACL: access.Settings{Enabled: true, PrimaryDatacenter: "dc1"}})
+	d.east = servertest.StartNode(t, d.eastC, "e", servertest.Options{
+		Datacenter: "dc1", Network: network, ACL: access.Settings{Enabled: true, PrimaryDatacenter: "dc1"},
+	})
 	d.eastC.Lead(d.east.Raft)
 	ac := access.Settings{Enabled: true, PrimaryDatacenter: "dc1", ReplicateTokens: true, ReplicationToken: func() string { return d.replication }}
 	if change != nil {
 		change(&ac)
 	}
 	for _, id := range []string{"w1", "w2"} {
-		d.west = append(d.west, servertest.StartNode(t, d.westC, id, servertest.Options{Datacenter: "dc2", ACL: ac}))
+		d.west = append(d.west, servertest.StartNode(t, d.westC, id, servertest.Options{Datacenter: "dc2", Network: network, ACL: ac}))
 	}
 	d.connect()
 	if err := d.east.Methods.Access.Seed(servertest.Context(t)); err != nil {
@@ -119,6 +128,30 @@ func TestTokenOfThePrimaryHasOwnDefaultPolicy(t *testing.T) {
 			t.Errorf("asked for %s: token from %s, default policy %s of %q", dc, got.SourceDatacenter, got.AgentACLDefaultPolicy, got.DefaultPolicyOf)
 		}
 	}
+}
+
+// Replication pauses only after a burst of changes, so a program can use a policy that it has just created.
+func TestReplicationPausesOnlyAfterABurst(t *testing.T) {
+	expect.BubbleWithYamux(t, func(t *testing.T) {
+		d := startDatacentersOn(t, &servertest.Network{}, nil)
+		d.lead(d.west[0])
+		time.Sleep(30 * time.Second) // of the fake clock
+		isCopied := func(id string) bool {
+			synctest.Wait()
+			_, p := d.west[0].Raft.FSM.State().ACLPolicy(nil, id)
+			return p != nil
+		}
+		atOnce, last := 0, ""
+		for i := range 100 {
+			if last = newPolicy(t, d.east.Methods, fmt.Sprint("p", i), "").ID; isCopied(last) {
+				atOnce++
+			}
+		}
+		time.Sleep(time.Second)
+		if atOnce < 20 || atOnce > 25 || !isCopied(last) {
+			t.Errorf("%d of 100 policies were copied at once, and the last one after the pause: %t", atOnce, isCopied(last))
+		}
+	})
 }
 
 func TestReplication(t *testing.T) {

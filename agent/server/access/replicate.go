@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-metrics"
+	"golang.org/x/time/rate"
 
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
@@ -29,7 +30,9 @@ import (
 const (
 	// copyWait is the wait time of the blocking query. The copies are compared after each query, even if nothing has changed.
 	copyWait = time.Minute
-	// copyPause is the pause after each comparison, so that one comparison handles a burst of changes.
+	// A change is copied at once, because a program may use it with its next request. Each round lists all objects, so after copyBurst
+	// rounds in quick succession, rounds are copyPause apart, and each handles many changes.
+	copyBurst = 20
 	copyPause = 500 * time.Millisecond
 	// maxSampledTokens is how many replicated tokens checkPrimary looks for in the primary datacenter.
 	maxSampledTokens = 256
@@ -94,6 +97,7 @@ func (e *Control) replicate(ctx context.Context) {
 // replicateKind replicates the objects of one kind until ctx ends, with a backoff after failures.
 func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 	failures, loggedError := 0, ""
+	rounds := rate.NewLimiter(rate.Every(copyPause), copyBurst)
 	for knownIndex := uint64(0); ctx.Err() == nil; {
 		idx, err := replicateOnce(ctx, e, c, knownIndex)
 		if ctx.Err() != nil {
@@ -106,7 +110,7 @@ func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 				e.log.Info("replicating "+c.kind+" from the primary datacenter again", "datacenter", e.cfg.Settings.PrimaryDatacenter)
 			}
 			knownIndex, failures, loggedError = idx, 0, ""
-			sleep.For(ctx, copyPause)
+			sleep.For(ctx, rounds.Reserve().Delay())
 			continue
 		}
 		if err.Error() != loggedError { // the first error after a start is often only that the primary is not known yet
