@@ -388,6 +388,7 @@ func (a *Agent) useSettings(cfg *config.Config) error {
 	a.router.SetRate(cfg.Limits.RPCRate, cfg.Limits.RPCMaxBurst)
 	a.api.SetMaxConnsPerClient(cfg.Limits.HTTPMaxConnsPerClient)
 	a.api.SetEnableDebug(cfg.HTTP.EnableDebug)
+	a.api.SetAllowedHosts(cfg.HTTP.AllowedHosts)
 	a.api.SetCacheRate(cfg.HTTP.CacheFetchRate, cfg.HTTP.CacheFetchBurst)
 	if a.dns != nil {
 		a.dns.Reload(cfg.DNS)

@@ -471,7 +471,7 @@ http_config.block_endpoints l P
 http_config.allow_write_http_from l P
 	The networks that may write.
 	Default: all
-http_config.allowed_hosts l
+http_config.allowed_hosts l R
 	More host names for [browsers](http-api.md#browsers), such as "*.example.com".
 http_config.response_headers m P
 	Headers for every response.

@@ -252,9 +252,10 @@ type API struct {
 	members        memberCache
 	cache          *reads.Cache
 	defaultToken   defaultToken
-	leaves         *leaf.Certs // leaf certificates of services
-	debug          atomic.Bool // enable_debug
-	missingMethods sync.Map    // by methodInDC: the time.Time at which a server lacked that method
+	leaves         *leaf.Certs              // leaf certificates of services
+	debug          atomic.Bool              // enable_debug
+	allowed        atomic.Pointer[[]string] // http_config.allowed_hosts
+	missingMethods sync.Map                 // by methodInDC: the time.Time at which a server lacked that method
 	// stopping is a context that ends when the agent begins to stop. Requests then no longer wait for changes.
 	stopping context.Context
 	endWaits context.CancelFunc // cancels the context a.stopping
@@ -297,6 +298,7 @@ func New(cfg Config) (*API, error) {
 		StallTimeout: cfg.StallTimeout, DrainTimeout: cfg.DrainTimeout,
 	})
 	a.debug.Store(cfg.EnableDebug)
+	a.SetAllowedHosts(cfg.Hosts.Allowed)
 	a.SetCacheRate(cfg.Data.CacheRate, cfg.Data.CacheBurst)
 	a.leaves = leaf.New(leaf.Config{Datacenter: cfg.Data.Datacenter, RPC: cfg.Backend.RPC, OnLimit: cfg.OnLimit})
 	a.router = a.newRouter()

@@ -24,6 +24,11 @@ type Hosts struct {
 	Allowed []string // http_config.allowed_hosts; may include the names of proxies in front of the agent
 }
 
+// SetAllowedHosts replaces Hosts.Allowed for new requests.
+func (a *API) SetAllowedHosts(names []string) { a.allowed.Store(&names) }
+
+func (a *API) allowedHosts() []string { return *a.allowed.Load() }
+
 // reservedDomains has the domains in which nobody can register a name: those of RFC 6761, 6762
 // and 8375, and .internal, which ICANN has reserved. It does not have domains that merely
 // do not exist today, such as .svc and .lan.
@@ -36,7 +41,7 @@ func (a *API) checkHost(r *http.Request) error {
 	}
 	return failure(http.StatusForbidden,
 		"A browser asked for %.100q, which is not a known name for this agent. "+
-			"If the name is correct, add it to http_config.allowed_hosts in the agent's configuration; the agent's IP address always works", r.Host)
+			"If the name is correct, add it to http_config.allowed_hosts and reload the agent; its IP address always works", r.Host)
 }
 
 // fromBrowser reports whether a browser may have sent these headers. The sign is Accept-Language, which a page cannot remove.
@@ -58,7 +63,7 @@ func (a *API) knownHost(hostport string) bool {
 	if _, err := netip.ParseAddr(name); err == nil || !strings.Contains(name, ".") {
 		return true
 	}
-	if matchHost(reservedDomains, name) || matchHost(a.cfg.Hosts.Own, name) || matchHost(a.cfg.Hosts.Allowed, name) {
+	if matchHost(reservedDomains, name) || matchHost(a.cfg.Hosts.Own, name) || matchHost(a.allowedHosts(), name) {
 		return true
 	}
 	return a.cfg.TLS != nil && a.cfg.TLS.HasName(name)
@@ -121,7 +126,7 @@ func (a *API) originIsProxy(r *http.Request, origin *url.URL) bool {
 	case r.Method == http.MethodPost && a.isPage(r.URL.Path):
 		// The pages also check the CSRF token of the form, so any sign of a proxy is enough.
 		onlyPortRemoved := r.Host == strings.TrimSuffix(origin.Host, ":"+origin.Port())
-		return onlyPortRemoved || r.Header.Get("X-Forwarded-Host") == origin.Host || matchHost(a.cfg.Hosts.Allowed, originName)
+		return onlyPortRemoved || r.Header.Get("X-Forwarded-Host") == origin.Host || matchHost(a.allowedHosts(), originName)
 	}
 	return a.isListedProxy(r, originName)
 }
@@ -130,13 +135,13 @@ func (a *API) originIsProxy(r *http.Request, origin *url.URL) bool {
 // needed over plain HTTP, where browsers send no Sec-Fetch-Site. The list must have the exact name, because "*.example.com" matches
 // other sites too. The site in Access-Control-Allow-Origin never counts as a proxy.
 func (a *API) isListedProxy(r *http.Request, origin string) bool {
-	if !slices.Contains(a.cfg.Hosts.Allowed, origin) || a.isCORSOrigin(r) {
+	if !slices.Contains(a.allowedHosts(), origin) || a.isCORSOrigin(r) {
 		return false
 	}
 	requestedHost, _ := hostName(r.Host)
 	onlyPortRemoved := r.Host == origin
 	// If Host is another name in allowed_hosts, the browser has used that name, and origin is the name of another site.
-	return onlyPortRemoved || !slices.Contains(a.cfg.Hosts.Allowed, requestedHost)
+	return onlyPortRemoved || !slices.Contains(a.allowedHosts(), requestedHost)
 }
 
 // responseHeader returns a value of http_config.response_headers, or "".

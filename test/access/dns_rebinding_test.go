@@ -24,9 +24,13 @@ func TestReboundNames(t *testing.T) {
 	t.Parallel()
 	c := harness.NewChecked(t)
 	a := c.AddServer("s1")
-	harness.Configure(t, a, harness.Keys{"bootstrap": true, "http_config": harness.Keys{"allowed_hosts": []string{"ui.example.org"}}})
+	harness.Configure(t, a, harness.Keys{"bootstrap": true, "http_config": harness.Keys{"allowed_hosts": []string{"evil.example"}}})
 	harness.Must(t, a.Start())
 	harness.Await(t, "a leader", func() error { _, err := a.Do("PUT", "/v1/kv/x", nil); return err })
+	// A reload replaces the list of names.
+	harness.Configure(t, a, harness.Keys{"bootstrap": true, "http_config": harness.Keys{"allowed_hosts": []string{"ui.example.org"}}})
+	_, err := a.Do("PUT", "/v1/agent/reload", nil)
+	harness.Must(t, err)
 
 	for _, row := range []struct {
 		file, host string // host replaces the name that was asked for; "" leaves it
