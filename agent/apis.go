@@ -128,7 +128,7 @@ func (a *Agent) newAPIs(cfg *config.Config) (err error) {
 		pages := ui.New(ui.Config{
 			// The API serves the pages, and the pages call the API. a.api is not set yet, so each request looks it up.
 			API:  http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { a.api.Handler().ServeHTTP(w, r) }),
-			Path: cfg.HTTP.UIPath, Log: a.log.Named("ui"),
+			Path: cfg.HTTP.UIPath, Log: a.log.Named("ui"), OnLimit: a.checkup.NoteLimit,
 			Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain, DNSPort: cfg.Ports.DNS,
 			Version: version.String(), Program: "lictor",
 			NoACLs: !cfg.ACL.Enabled, AllowWriteFrom: cfg.HTTP.AllowWriteHTTPFrom,
@@ -152,6 +152,7 @@ func (a *Agent) newAPIs(cfg *config.Config) (err error) {
 		SocketOwners: socketOwners(cfg),
 		AuthKey:      cfg.HTTP.RPCAuthKey.Bytes(),
 		Log:          a.log.Named("local_rpc"),
+		OnLimit:      a.checkup.NoteLimit,
 		Audit:        a.audit,
 		DefaultToken: func() (string, string) {
 			secret, slot := a.TokenFor(tokens.Default)

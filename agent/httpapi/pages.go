@@ -55,7 +55,7 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	defer context.AfterFunc(a.stopping, cancel)()
 	r = r.Clone(ctx)
 	r.Header.Set(tokenHeader, proxyToken)
-	r.Body = io.NopCloser(bytes.NewReader(body))
+	r.Body = http.MaxBytesReader(w, io.NopCloser(bytes.NewReader(body)), row.limit) // otherwise ParseForm has a limit of its own
 	a.cfg.Pages.ServeHTTP(w, r)
 	return nil
 }
@@ -79,8 +79,8 @@ func (a *API) pageCredential(r *http.Request) credential {
 	return a.agentCredential()
 }
 
-// formGrowth is the factor by which a value can grow when a browser sends it in a form.
-const formGrowth = 3
+// formGrowth is the factor by which a value can grow when a browser sends it in a form. A line feed becomes %0D%0A.
+const formGrowth = 6
 
 // largestForm returns how many bytes a form with a value of the given size can have.
 func largestForm(value int64) int64 { return formGrowth*value + firstBufferSize }

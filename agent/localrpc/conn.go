@@ -13,7 +13,9 @@ import (
 	"sync"
 	"time"
 
+	"lictor/internal/limit"
 	"lictor/internal/peercred"
+	"lictor/rpc"
 	"lictor/rpc/wire/redact"
 )
 
@@ -69,8 +71,9 @@ func (s *Server) handle(ctx, forceCtx context.Context, nc net.Conn) {
 		untrustedConns := s.untrusted.Add(1)
 		c.stopCountingAsUntrusted = sync.OnceFunc(func() { s.untrusted.Add(-1) })
 		defer c.stopCountingAsUntrusted()
-		if limit := s.limits.MaxConns / 2; untrustedConns > limit && !c.caller.Operator {
-			s.warn("connection refused: too many from callers that are not trusted", "from", c.caller.Name, "limit", limit)
+		if half := s.limits.MaxConns / 2; untrustedConns > half && !c.caller.Operator {
+			s.warn("connection refused: too many from callers that are not trusted", "from", c.caller.Name, "limit", half)
+			s.onLimit.Refused(limit.LocalRPCConns, nil)
 			return
 		}
 	}
@@ -88,6 +91,9 @@ func (s *Server) handle(ctx, forceCtx context.Context, nc net.Conn) {
 	defer context.AfterFunc(ctx, c.hangUp)()
 
 	err := c.serve(forceCtx)
+	if errors.Is(err, rpc.ErrBadObject) { // the request is too large, nested too deeply, or malformed
+		s.onLimit.Refused(limit.LocalRPCRequests, nil)
+	}
 	switch {
 	case err == nil, ctx.Err() != nil, errors.Is(err, errHangUp), errors.Is(err, io.EOF), isReset(err):
 		// These are the normal ways for a connection to end, so nothing is logged.
@@ -187,9 +193,9 @@ func (c *session) readError(err error) error {
 	return err
 }
 
-// serveRequest reads the rest of a request, of at most limit bytes, runs the command, and
+// serveRequest reads the rest of a request, of at most maxBytes, runs the command, and
 // answers. An error ends the connection.
-func (c *session) serveRequest(ctx context.Context, br *bufio.Reader, head *requestHeader, limit int) error {
+func (c *session) serveRequest(ctx context.Context, br *bufio.Reader, head *requestHeader, maxBytes int) error {
 	row, known := table[head.Command]
 	switch {
 	case !known:
@@ -202,7 +208,7 @@ func (c *session) serveRequest(ctx context.Context, br *bufio.Reader, head *requ
 	// Read the body even if the request is refused, because the next request follows it.
 	body := row.body(head)
 	if body != nil {
-		if _, err := readInto(br, body, limit); err != nil {
+		if _, err := readInto(br, body, maxBytes); err != nil {
 			return c.readError(fmt.Errorf("body of %s: %w", head.Command, err))
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/internal/limit"
 	"lictor/internal/peercred"
 )
 
@@ -182,6 +183,22 @@ func TestWithoutTheKeyOnlyHalfOfThePlaces(t *testing.T) {
 	dialRaw(t, "tcp", own.Addr().String()).handshake()
 	dialRaw(t, "tcp", own.Addr().String()).handshake()
 	dialRaw(t, "tcp", own.Addr().String()).closedRoughly()
+}
+
+func TestStreamLimit(t *testing.T) {
+	t.Parallel()
+	refused := make(chan limit.Name, 1)
+	c := dialRaw(t, "tcp", start(t, Config{Backend: newFake(t), OnLimit: func(name limit.Name, _ error) { refused <- name }}))
+	c.handshake()
+	for i := range maxStreams + 1 {
+		c.send(&requestHeader{Command: cmdStream, Seq: uint64(10 + i)}, &streamRequest{Type: "user"})
+		if h := c.answer(nil); (h.Error == "") != (i < maxStreams) {
+			t.Fatalf("stream %d: %q", i, h.Error)
+		}
+	}
+	if name := <-refused; name != limit.LocalRPCRequests {
+		t.Errorf("the refusal is reported as %s", name)
+	}
 }
 
 func TestAuthKey(t *testing.T) {

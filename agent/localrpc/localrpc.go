@@ -50,6 +50,7 @@ import (
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
+	"lictor/internal/limit"
 	"lictor/internal/peercred"
 	"lictor/rpc/wire"
 )
@@ -103,6 +104,7 @@ type Config struct {
 	AuthKey []byte
 	Log     hclog.Logger // nil: no log
 	Limits  Limits
+	OnLimit limit.Reporter
 	Audit   *audit.Log // nil: off
 	// DefaultToken returns the token for callers that send none, and its name in acl.tokens. It may be nil.
 	DefaultToken func() (secret, slot string)
@@ -126,6 +128,7 @@ const (
 	idleTimeout   = 10 * time.Minute // between requests if no stream is open
 	writeTimeout  = 10 * time.Second // to write one answer
 	streamTimeout = 10 * time.Minute // to write one record of a stream, so that a reader may pause
+	maxConns      = 128              // the default of Limits.MaxConns
 	maxStreams    = 16               // monitors, event streams and queries per connection
 	maxQueries    = 256              // received queries that wait for the client's answer, per connection
 	requestBytes  = 64 << 10         // size of a request with its header
@@ -139,6 +142,7 @@ type Server struct {
 	keySum   []byte // SHA-256 of the auth key, so that a comparison takes the same time for any length; nil without a key
 	log      hclog.Logger
 	limits   Limits
+	onLimit  limit.Reporter
 	logLimit *rate.Limiter // limits log lines that callers can cause
 
 	socketOwners peercred.SocketOwners
@@ -162,6 +166,7 @@ func New(cfg Config) (*Server, error) {
 		log:          cmp.Or(cfg.Log, hclog.NewNullLogger()),
 		logLimit:     rate.NewLimiter(1, 10),
 		audit:        cfg.Audit,
+		onLimit:      cfg.OnLimit,
 		defaultToken: cfg.DefaultToken,
 		authorize:    cfg.Authorize,
 		node:         cfg.Node,
@@ -172,7 +177,7 @@ func New(cfg Config) (*Server, error) {
 			RequestTimeout:   cmp.Or(cfg.Limits.RequestTimeout, 10*time.Second),
 			AuthDelay:        cmp.Or(cfg.Limits.AuthDelay, 500*time.Millisecond),
 			StopTimeout:      cmp.Or(cfg.Limits.StopTimeout, 5*time.Second),
-			MaxConns:         cmp.Or(cfg.Limits.MaxConns, 128),
+			MaxConns:         cmp.Or(cfg.Limits.MaxConns, maxConns),
 		},
 	}
 	if len(cfg.AuthKey) > 0 {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/internal/accept"
+	"lictor/internal/limit"
 )
 
 // Serve serves connections from ln until ctx is done. It returns an error only if ln
@@ -40,6 +41,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		case s.conns.Add(1) > s.limits.MaxConns: // handle decrements the count when the connection ends
 			s.conns.Add(-1)
 			s.warn("connection refused: too many", "limit", s.limits.MaxConns)
+			s.onLimit.Refused(limit.LocalRPCConns, nil)
 			nc.Close()
 		default:
 			conns.Go(func() { s.handle(ctx, forceCtx, nc) })

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/telemetry/logs"
+	"lictor/internal/limit"
 )
 
 // A stream is a command that keeps sending records after its answer: monitor sends log lines, stream sends gossip events, and
@@ -79,6 +80,7 @@ func (s *streams) checkCanOpen(h *requestHeader) error {
 		return errors.New(errStreamExists)
 	}
 	if len(s.open) >= maxStreams {
+		s.c.s.onLimit.Refused(limit.LocalRPCRequests, nil)
 		return errTooManyStreams
 	}
 	return nil

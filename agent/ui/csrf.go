@@ -19,7 +19,7 @@ const formTokenField = "form_token"
 
 var errForeignForm = failure{http.StatusForbidden,
 	"Nothing was changed: this form came from another site, or was loaded before you logged in. Reload the page and try again. " +
-		"If that does not help, a load balancer may have sent the form to another agent: enable sticky sessions."}
+		"If that does not help, a load balancer may have sent the form to another agent: make it forward the Host header."}
 
 // FormToken returns the value of formTokenField for this visitor. Other sites can neither read nor guess it.
 func (v *visit) FormToken() string {
@@ -74,7 +74,7 @@ func (v *visit) checkForm(isLogin bool) error {
 		return errForeignForm
 	case v.browserID != "" && v.hasFormToken(v.browserFormToken()):
 		return nil
-	case v.certainlyOwnOrigin(): // this proof still works after a restart, which changes formKey and so all form tokens
+	case v.certainlyOwnOrigin(): // this proof needs no formKey, so it also works after a restart, and at another agent
 		return nil
 	}
 	return errForeignForm
@@ -85,12 +85,17 @@ func (v *visit) hasFormToken(want string) bool {
 }
 
 // certainlyOwnOrigin reports whether the request comes from a page with the same host and port, or from a program that is
-// not a browser. All browsers send Accept-Language, and no page can remove that header.
+// not a browser. All browsers send Accept-Language, and no page can remove that header. Nor can a page set Sec-Fetch-Site, or send
+// X-Forwarded-Host to another site. The API has already refused an origin that may be due to DNS rebinding.
 func (v *visit) certainlyOwnOrigin() bool {
 	origin := v.r.Header.Get("Origin")
 	if origin == "" {
 		return len(v.r.Header["Accept-Language"]) == 0
 	}
 	u, err := url.Parse(origin)
-	return err == nil && u.Host == v.r.Host
+	if err != nil || u.Host == "" {
+		return false
+	}
+	browserConfirms := v.r.Header.Get("Sec-Fetch-Site") == "same-origin"
+	return u.Host == v.r.Host || u.Host == v.r.Header.Get("X-Forwarded-Host") || browserConfirms
 }

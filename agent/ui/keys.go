@@ -60,7 +60,7 @@ type keyValue struct {
 	Text    string // "" if the value is binary
 	Hex     string // the first bytes of a binary value, as a hex dump
 	Size    int
-	Cut     bool // the value is longer than what is shown
+	Cut     bool // Hex shows only a part of the value
 	Index   uint64
 	Flags   uint64
 	Session string
@@ -69,11 +69,8 @@ type keyValue struct {
 	Unsaved bool         // Text is from a form, and the size and the lock of the stored value are unknown
 }
 
-// Limits of what the page shows of a value, in bytes.
-const (
-	maxText = 256 << 10
-	maxHex  = 4 << 10
-)
+// maxHex is how many bytes the page shows of a binary value.
+const maxHex = 4 << 10
 
 const keyPath = "/v1/kv/"
 
@@ -245,7 +242,7 @@ func (u *UI) value(v *visit, key string) (*keyValue, error) {
 	}
 	if isText(e.Value) {
 		out.CRLF = bytes.Contains(e.Value, []byte("\r\n"))
-		out.Text, out.Cut = string(e.Value[:min(len(e.Value), maxText)]), len(e.Value) > maxText
+		out.Text = string(e.Value)
 	} else {
 		out.Hex, out.Cut = hex.Dump(e.Value[:min(len(e.Value), maxHex)]), len(e.Value) > maxHex
 	}

@@ -23,7 +23,7 @@ func TestConflictsOnAKey(t *testing.T) {
 	}{
 		"text":    {stored("<theirs>"), save, []string{"&lt;theirs&gt;</pre>", "8 bytes", mine, newIndex, `value="42"`, "Locked by"}},
 		"binary":  {stored("\x00\x01"), save, []string{"00000000  00 01", "2 bytes", mine, newIndex}},
-		"long":    {stored(strings.Repeat("x", maxText+1)), save, []string{"too long to show in full", "262145 bytes", mine, "Save in"}},
+		"long":    {stored(strings.Repeat("\x00", maxHex+1)), save, []string{"too long to show in full", "4097 bytes", mine, "Save in"}},
 		"gone":    {"", save, []string{"else deleted", mine, `name="index" value="0"`}},
 		"unknown": {"no JSON", save, []string{"cannot be read", mine, `name="index" value="7"`}},
 		"new key": {stored("theirs"), create, []string{"already exists", "theirs</pre>", "6 bytes", mine}},

@@ -12,17 +12,22 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"lictor/internal/limit"
 )
 
 // This file has the login sessions of visitors, and their cookies.
 
 const (
-	sessionIdle = time.Hour
 	maxSessions = 1000
+	// abandonedAfter is how long a session must be unused before it is the first to make room for a new one.
+	abandonedAfter = time.Hour
 )
 
 // sessions holds the tokens of visitors who have logged in. The tokens are only in memory, and never in a file or in the browser.
 type sessions struct {
+	onLimit limit.Reporter
+
 	mu   sync.Mutex // guards byID
 	byID map[string]*session
 }
@@ -34,8 +39,6 @@ type session struct {
 	from     source
 	lastUsed time.Time
 }
-
-func (s *session) expired() bool { return time.Since(s.lastUsed) > sessionIdle }
 
 // acceptsSource reports whether a request may use the session. The request must come from the address of the login, unless both have
 // come through a proxy.
@@ -51,49 +54,51 @@ func (s *session) owner() string {
 	return s.from.addr.String()
 }
 
-// begin creates a session and returns its ID. It removes expired sessions, and keeps at most maxSessions.
+// begin creates a session and returns its ID. It keeps at most maxSessions.
 func (s *sessions) begin(token string, from source) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.byID == nil {
 		s.byID = map[string]*session{}
 	}
-	maps.DeleteFunc(s.byID, func(_ string, login *session) bool { return login.expired() })
 	if len(s.byID) >= maxSessions {
 		s.evictLocked()
 	}
 	id := rand.Text()
-	s.byID[id] = &session{token, from, time.Now()}
+	s.byID[id] = &session{strings.Clone(token), from, time.Now()} // token may be a part of a large form
 	return id
 }
 
-// evictLocked removes the least recently used session of the owner who has the most. So a visitor who logs in again and again does
-// not end the sessions of others.
+// evictLocked removes the least recently used session if it is abandoned, and otherwise that of the owner who has the most. So a visitor
+// who logs in again and again does not end the sessions that others use.
 func (s *sessions) evictLocked() {
+	byLastUse := func(a, b string) int { return s.byID[a].lastUsed.Compare(s.byID[b].lastUsed) }
+	if oldest := slices.MinFunc(slices.Collect(maps.Keys(s.byID)), byLastUse); time.Since(s.byID[oldest].lastUsed) > abandonedAfter {
+		delete(s.byID, oldest)
+		return
+	}
+	s.onLimit.Refused(limit.UILogins, nil)
 	byOwner := map[string][]string{}
 	for id, login := range s.byID {
 		owner := login.owner()
 		byOwner[owner] = append(byOwner[owner], id)
 	}
 	largestGroup := slices.MaxFunc(slices.Collect(maps.Values(byOwner)), func(a, b []string) int { return cmp.Compare(len(a), len(b)) })
-	delete(s.byID, slices.MinFunc(largestGroup, func(a, b string) int { return s.byID[a].lastUsed.Compare(s.byID[b].lastUsed) }))
+	delete(s.byID, slices.MinFunc(largestGroup, byLastUse))
 }
 
-// token returns the token of a session, or "" if the session is unknown, has expired, or is bound to another source. If extend
-// is set, the session's idle time starts again.
-func (s *sessions) token(id string, from source, extend bool) (token string, otherSource bool) {
+// token returns the token of a session, or "" if the session is unknown, or is bound to another source.
+func (s *sessions) token(id string, from source) (token string, otherSource bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	login := s.byID[id]
 	switch {
-	case login == nil || login.expired():
-		delete(s.byID, id)
+	case login == nil:
 		return "", false
 	case !login.acceptsSource(from):
 		return "", true
-	case extend:
-		login.lastUsed = time.Now()
 	}
+	login.lastUsed = time.Now()
 	return login.token, false
 }
 
@@ -108,9 +113,7 @@ func (v *visit) resumeSession() {
 	otherSource := false
 	if c, err := v.r.Cookie(v.cookieName()); err == nil {
 		v.sessionID = c.Value
-		// The live updates of an open page do not extend the session.
-		extendsSession := !v.r.URL.Query().Has("live")
-		v.loginToken, otherSource = v.u.sessions.token(v.sessionID, v.from, extendsSession)
+		v.loginToken, otherSource = v.u.sessions.token(v.sessionID, v.from)
 	}
 	switch {
 	case v.LoggedIn():

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 )
 
 const markup = `<b>"&'`
@@ -91,11 +90,7 @@ const passwordField = `type="password"`
 
 func token(secret string) url.Values { return url.Values{"token": {secret}} }
 
-func expireLogins(u *UI) {
-	for _, s := range u.sessions.byID {
-		s.lastUsed = time.Now().Add(-2 * sessionIdle)
-	}
-}
+func expireLogins(u *UI) { clear(u.sessions.byID) }
 
 // wantsReturnTo follows each offer to log in on the page that open returns. It mistypes the token at first.
 func wantsReturnTo(t *testing.T, u *UI, want string, open func() (*client, *httptest.ResponseRecorder)) {

@@ -43,8 +43,9 @@ func (c *client) send(u *UI, page string, form url.Values) *httptest.ResponseRec
 		r.Header.Set("Origin", "http://keys.internal")
 	}
 	for line := range strings.Lines(c.header) {
-		name, value, _ := strings.Cut(strings.TrimSpace(line), ": ")
-		r.Header.Set(name, value)
+		if name, value, ok := strings.Cut(strings.TrimSpace(line), ": "); ok {
+			r.Header.Set(name, value)
+		}
 	}
 	if c.cookies == nil {
 		c.cookies = map[string]*http.Cookie{}
@@ -134,12 +135,34 @@ func TestSetupsOfOperators(t *testing.T) {
 			for name, cookie := range attacker.cookies {
 				s.cookies[name] = cookie
 			}
+			s.header += "\nOrigin: http://wiki.internal"
 			for _, forged := range []string{"", fetched} {
 				if w := s.saveKey(u, forged); w.Code != http.StatusForbidden {
 					t.Errorf("a form of another site with the form token %q: status %d", forged, w.Code)
 				}
 			}
 		})
+	}
+}
+
+// A load balancer that replaces Host may send a form to another agent than the one that has rendered it.
+func TestFormsAtAnotherAgent(t *testing.T) {
+	for header, want := range map[string]int{
+		"X-Forwarded-Host: keys.internal":           http.StatusSeeOther,
+		"Sec-Fetch-Site: same-origin":               http.StatusSeeOther,
+		"X-Forwarded-Host: other.internal":          http.StatusForbidden,
+		"X-Forwarded-Host: keys.internal:8080":      http.StatusForbidden,
+		"Sec-Fetch-Site: same-site":                 http.StatusForbidden,
+		"Origin: null\nSec-Fetch-Site: same-origin": http.StatusForbidden,
+		"Origin: null":                              http.StatusForbidden,
+		forwarded:                                   http.StatusForbidden,
+	} {
+		first, _ := pagesWithKey(t)
+		second, _ := pagesWithKey(t)
+		c := client{from: []string{far}, header: header}
+		if w := c.saveKey(second, c.formToken(first)); w.Code != want {
+			t.Errorf("%q: status %d, want %d", header, w.Code, want)
+		}
 	}
 }
 
@@ -212,7 +235,7 @@ func TestVisitorsOfOneProxyKeepTheirLogins(t *testing.T) {
 		s.begin("of a program that logs in again and again", proxy)
 	}
 	for i, id := range ids {
-		if token, _ := s.token(id, proxy, false); token == "" {
+		if token, _ := s.token(id, proxy); token == "" {
 			t.Fatalf("the login of visitor %d has ended", i)
 		}
 	}

@@ -32,6 +32,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/agent/services/checks"
+	"lictor/internal/limit"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
 )
@@ -41,9 +42,10 @@ var files embed.FS
 
 // Config configures a UI. All fields are required.
 type Config struct {
-	API  http.Handler // the HTTP API of this agent
-	Path string       // of the front page, such as /ui/
-	Log  hclog.Logger
+	API     http.Handler // the HTTP API of this agent
+	Path    string       // of the front page, such as /ui/
+	Log     hclog.Logger
+	OnLimit limit.Reporter
 
 	Node, Datacenter, Domain string // of this agent
 	Version                  string // of the program
@@ -100,7 +102,7 @@ func withoutSubpages(load func(*visit) (any, error)) func(*visit, string) (any, 
 
 // New returns a UI.
 func New(cfg Config) *UI {
-	u := &UI{cfg: cfg}
+	u := &UI{cfg: cfg, sessions: sessions{onLimit: cfg.OnLimit}}
 	rand.Read(u.formKey[:])
 	u.pages = []*page{
 		{Name: "", Title: "Overview", load: withoutSubpages(u.overview), act: u.prove,

@@ -21,6 +21,7 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/encryption"
 	"lictor/agent/services/checks"
+	"lictor/internal/limit"
 )
 
 // api answers like the HTTP API of an agent: texts by method and path. It records the requests.
@@ -127,10 +128,11 @@ func TestFormsGoToTheAPIWithTheLogin(t *testing.T) {
 }
 
 func TestSessionsEnd(t *testing.T) {
-	var s sessions
+	refusals := 0
+	s := sessions{onLimit: func(limit.Name, error) { refusals++ }}
 	from, elsewhere := source{addr: addrOf(far)}, source{addr: addrOf(near)}
 	lives := func(id string, from source) bool {
-		token, _ := s.token(id, from, true)
+		token, _ := s.token(id, from)
 		return token != ""
 	}
 	other := s.begin("of somebody else", elsewhere)
@@ -145,17 +147,28 @@ func TestSessionsEnd(t *testing.T) {
 	if len(s.byID) > maxSessions || lives(first, from) {
 		t.Errorf("%d sessions are kept, and the oldest is among them: %t", len(s.byID), lives(first, from))
 	}
-	last := s.begin("last", from)
-	s.byID[last].lastUsed = time.Now().Add(-2 * sessionIdle)
-	if lives(last, from) {
-		t.Error("a session did not end")
+	if refusals == 0 {
+		t.Error("the limit was not reported")
+	}
+
+	// An unused session ends only if another one needs its place, which is no refusal.
+	refusals = 0
+	s.byID[other].lastUsed = time.Now().Add(-1000 * time.Hour)
+	if !lives(other, elsewhere) {
+		t.Error("a session has ended because it was not used")
+	}
+	s.byID[other].lastUsed = time.Now().Add(-2 * abandonedAfter)
+	s.begin("last", from)
+	if lives(other, elsewhere) || refusals > 0 {
+		t.Errorf("the abandoned session has not made room; %d refusals", refusals)
 	}
 }
 
 func TestValuesKeepTheirBytes(t *testing.T) {
 	for value, want := range map[string]struct{ text, crlf bool }{
 		"": {true, false}, "a\nb\n": {true, false}, "a\r\nb\r\n": {true, true}, "a\r\nb\n": {false, true}, "a\rb": {false, false},
-		"\x00": {false, false}, strings.Repeat("a", 5000) + "\x00": {false, false}, "\xff": {false, false}, "Grüße\t☃": {true, false}, "\nfirst line is empty": {true, false},
+		"\x00": {false, false}, strings.Repeat("a", 5000) + "\x00": {false, false}, "\xff": {false, false}, "Grüße\t☃": {true, false},
+		strings.Repeat("a\n", 256<<10): {true, false}, "\nfirst line is empty": {true, false},
 	} {
 		value = strings.Clone(value)
 		list, _ := json.Marshal([]map[string]any{{"Value": []byte(value), "ModifyIndex": 7}})
@@ -167,7 +180,7 @@ func TestValuesKeepTheirBytes(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got = k.Text; (k.Hex == "") != want.text || want.text && (got != value || k.CRLF != want.crlf) {
-			t.Errorf("%q is shown as %+v", value, k)
+			t.Errorf("%.100q is shown as %.100q, %.100q", value, k.Text, k.Hex)
 		}
 	}
 }

@@ -20,6 +20,10 @@ var (
 	DNSPublicBytes = onLoad("dns_public_bytes", "is sending empty DNS answers to public addresses",
 		"Block the internet from the DNS port of NODE, or make the callers named in its log use TCP or DNS cookies.")
 
+	LocalRPCConns = onLoad("local_rpc_conns", "is refusing connections to the local RPC",
+		"Stop the programs on NODE that keep them open, or make them use the HTTP API.")
+	UILogins = onLoad("ui_logins", "is logging visitors out of the web UI", "Make the programs that log in there use the HTTP API.")
+
 	Memory         = onLoad("memory", "is refusing requests", "Give NODE more memory, or make its callers send fewer large requests at once.")
 	LargeResponses = onLoad("large_responses", "is refusing reads with very large responses",
 		"Make the callers read less at once, or raise limits.max_response_size.")
@@ -44,9 +48,10 @@ var (
 	UserEvent     = onRequest("user_event")
 	PreparedQuery = onRequest("prepared_query")
 
-	Filter  = onRequest("filter")
-	Regexps = onRequest("regexps")
-	Nesting = onRequest("nesting")
+	Filter           = onRequest("filter")
+	Regexps          = onRequest("regexps")
+	LocalRPCRequests = onRequest("local_rpc_requests")
+	Nesting          = onRequest("nesting")
 
 	PolicySize    = onRequest("policy_size")
 	LoginSize     = onRequest("login_size")

@@ -222,6 +222,26 @@ var table = []subject{
 			},
 		},
 		{
+			id:   limit.UILogins,
+			name: "logins to the web UI at one agent", limit: "%s. A further one replaces the one that is least in use", above: "refused",
+			figures: []figure{count("agent/ui.maxSessions")}, testedBy: []string{"agent/ui/ui_test.go:TestSessionsEnd"},
+		},
+		{
+			id:   limit.LocalRPCConns,
+			name: "connections to the local RPC", limit: "%s, and half of them for ordinary users. An idle one is closed after %s minutes",
+			above:   "refused",
+			figures: []figure{count("agent/localrpc.maxConns"), in(time.Minute, "agent/localrpc.idleTimeout")},
+			testedBy: []string{
+				"agent/localrpc/hostile_test.go:TestConnectionLimit", "agent/localrpc/hostile_test.go:TestWithoutTheKeyOnlyHalfOfThePlaces",
+			},
+		},
+		{
+			id:   limit.LocalRPCRequests,
+			name: "requests on such a connection", limit: "%s each, and %s open streams", above: "refused",
+			figures:  []figure{size("agent/localrpc.requestBytes"), count("agent/localrpc.maxStreams")},
+			testedBy: []string{"agent/localrpc/hostile_test.go:TestHostileCallers", "agent/localrpc/hostile_test.go:TestStreamLimit"},
+		},
+		{
 			id:   limit.JoinTokens,
 			name: "join tokens", limit: "%s at a time, each for %s agents and %s days", above: "refused",
 			figures: []figure{
