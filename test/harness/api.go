@@ -95,10 +95,7 @@ func (a *Agent) do(ctx context.Context, method, url string, body []byte) ([]byte
 		tc.Certificates = []tls.Certificate{cert}
 	}
 	// Under the race detector an agent takes milliseconds to compress an answer.
-	transport := &http.Transport{TLSClientConfig: tc, DisableKeepAlives: true, DisableCompression: true}
-	if from := a.c.CallFrom; from != nil {
-		transport.DialContext = (&net.Dialer{LocalAddr: &net.TCPAddr{IP: from}}).DialContext
-	}
+	transport := &http.Transport{DialContext: a.c.Dial, TLSClientConfig: tc, DisableKeepAlives: true, DisableCompression: true}
 	client := &http.Client{Transport: transport}
 	resp, err := client.Do(req)
 	if err != nil {

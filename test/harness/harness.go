@@ -14,6 +14,7 @@
 package harness
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -121,8 +122,8 @@ type Cluster struct {
 	MayDiverge bool
 	// MayNotDecode is set by a test that sends Consul a message which it cannot decode. All other tests fail on DecodingErrors.
 	MayNotDecode bool
-	// CallFrom is the source address of the test's requests to the HTTP API. If it is nil, the system chooses.
-	CallFrom net.IP
+	// Dial opens the connections for the test's requests to the HTTP API. It may be nil.
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 
 	t      testing.TB
 	prefix string // "127.x.y.", or that of its network

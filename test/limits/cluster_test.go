@@ -2,6 +2,7 @@ package limits
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -31,10 +32,37 @@ type object = map[string]any
 
 // setup says which cluster a test needs.
 type setup struct {
-	memory    int64 // the most that one agent may take, in bytes
-	everyPath bool  // adds a follower, another datacenter, and a cluster with a CA
-	slow      bool  // adds the trials that take seconds
-	raisedTo  int   // the settings for the sizes of values, transactions and bodies; 0 for the defaults
+	memory    int64  // the most that one agent may take, in bytes
+	everyPath bool   // adds a follower, another datacenter, and a cluster with a CA
+	slow      bool   // adds the trials that take seconds
+	raisedTo  int    // the settings for the sizes of values, transactions and bodies; 0 for the defaults
+	origin    origin // the default is the cluster's own network
+}
+
+// origin is the network from which a test calls the HTTP API and DNS.
+type origin struct {
+	name     string
+	network  string // the beginning of its addresses, which end in firstCaller to lastCaller
+	isPublic bool
+	host     func(work func()) // runs work on the machine that has these addresses; nil for the agents' own
+}
+
+const firstCaller, lastCaller = 200, 206
+
+// dialer returns a function that connects from the address with the number from.
+func (o origin) dialer(from int) func(ctx context.Context, network, addr string) (net.Conn, error) {
+	ip := net.ParseIP(fmt.Sprint(o.network, from))
+	return func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
+		dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: ip}}
+		if network == "udp" {
+			dialer.LocalAddr = &net.UDPAddr{IP: ip}
+		}
+		if o.host == nil {
+			return dialer.DialContext(ctx, network, addr)
+		}
+		o.host(func() { conn, err = dialer.DialContext(ctx, network, addr) })
+		return conn, err
+	}
 }
 
 // cluster has a leader and a client. With everyPath, it has each kind of connection that callers share: from the client to the leader,
@@ -64,6 +92,11 @@ func startCluster(t *testing.T, s setup) *cluster {
 	}
 	c := &cluster{Cluster: harness.NewChecked(t), setup: s, t: t, emptySnapshots: map[entrance][]byte{}}
 	c.leader, c.client = c.AddServer("s1"), c.AddClient("c1")
+	c.origin.network = cmp.Or(c.origin.network, strings.TrimSuffix(c.IP(0), "0"))
+	c.Dial = c.origin.dialer(lastCaller)
+	ca := harness.MustCA(t, "CA")
+	harness.PutTLSFiles(t, c.client, harness.Issue(t, ca, "localhost"), ca)
+	c.client.Set(object{"ports": object{"https": 8501}, "tls": object{"https": harness.TLSFiles}})
 	others, datacenters := []*harness.Agent{c.client}, []string{""}
 	if s.everyPath {
 		c.follower, c.remote = c.AddServer("s2"), c.AddServer("remote")
@@ -112,7 +145,7 @@ func (c *cluster) configure(a *harness.Agent) {
 	a.Set(harness.SteadyLeader)
 	a.Set(object{"acl": object{"enabled": true, "default_policy": "deny", "tokens": tokens}, "ui_config": object{"enabled": true}})
 	a.Set(object{"dns_config": object{"allow_stale": false}}) // a trial asks for what it has just written
-	a.Set(object{"telemetry": object{"prometheus_retention_time": "1h"}})
+	a.Set(object{"telemetry": object{"prometheus_retention_time": "1h", "disable_hostname": true}})
 	if a != c.authority {
 		a.Set(object{"encrypt": harness.GossipKey})
 	}
@@ -211,7 +244,7 @@ func (e entrance) ask(method, path string, body any) ([]byte, error) {
 
 // sendRaw sends bytes to the API of the client from the address with the number from, on a connection that stays open.
 func (c *cluster) sendRaw(from int, text string) error {
-	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.IP(from))}}).Dial("tcp", c.client.Addr(harness.HTTPPort))
+	conn, err := c.origin.dialer(from)(c.t.Context(), "tcp", c.client.Addr(harness.HTTPPort))
 	harness.Must(c.t, err)
 	c.t.Cleanup(func() { conn.Close() })
 	conn.SetDeadline(time.Now().Add(harness.Patience))

@@ -359,8 +359,7 @@ func (c *cluster) aliases() paths {
 			harness.Must(c.t, entrance{agent: c.client}.send("PUT", "catalog/register", object{"Node": first, "Address": address}))
 			address = first + ".node.consul"
 		}
-		client := dns.Client{Timeout: harness.Patience}
-		answer, _, err := client.Exchange(new(dns.Msg).SetQuestion(address+".", dns.TypeA), c.client.Addr("8600"))
+		answer, err := c.askDNS(address+".", dns.TypeA)
 		harness.Must(c.t, err)
 		if !strings.Contains(answer.String(), "10.0.0.7") {
 			return errCut

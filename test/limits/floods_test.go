@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -61,7 +60,7 @@ func TestFloods(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
 	c := startCluster(t, setup{memory: 512 << 20, everyPath: true})
-	const atOnce = 200
+	const callersAtOnce = 200
 	harness.Must(t, entrance{agent: c.client}.send("PUT", "agent/token/agent", object{"Token": rootToken}))
 	harness.Must(t, entrance{agent: c.client}.send("PUT", "agent/token/default", object{"Token": ""}))
 	stopWriters := c.startHonestWriters()
@@ -72,7 +71,7 @@ func TestFloods(t *testing.T) {
 			if status := c.statusOf(210+i, text); status != f.status {
 				c.t.Fatalf("one request gets the status %d, want %d", status, f.status)
 			}
-			statuses := make([]int, atOnce)
+			statuses := make([]int, callersAtOnce)
 			var callers sync.WaitGroup
 			for n := range statuses {
 				callers.Go(func() { statuses[n] = c.statusOf(210+i, text) })
@@ -93,7 +92,7 @@ func TestFloods(t *testing.T) {
 
 // statusOf sends a request to the client from the address with the number from. It returns 0 if there is no answer.
 func (c *cluster) statusOf(from int, request []byte) int {
-	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.IP(from))}}).Dial("tcp", c.client.Addr(harness.HTTPPort))
+	conn, err := c.origin.dialer(from)(c.t.Context(), "tcp", c.client.Addr(harness.HTTPPort))
 	if err != nil {
 		return 0
 	}

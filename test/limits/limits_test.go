@@ -127,8 +127,10 @@ func (c *cluster) try(row row, f figure, n int, send trial) error {
 	status := regexp.MustCompile(`^[45]\d\d\b`).FindString(row.above)
 	answer, overHTTP := errors.AsType[*harness.StatusError](err)
 	switch {
-	case errors.Is(err, errCut) && f.isCut:
+	case errors.Is(err, errCut) && f.isCut && row.id == "":
 		return nil
+	case errors.Is(err, errCut) && f.isCut:
+		return c.checkReported(row.id, refusals)
 	case !isRefusal(err):
 		return fmt.Errorf("%d gives %v, want a refusal", n+1, err)
 	case overHTTP && status != "" && strconv.Itoa(answer.Code) != status:

@@ -19,17 +19,28 @@ import (
 // refusalCounts has the value of limit.refused at each agent, for one limit.
 type refusalCounts map[*harness.Agent]int
 
+// anyLimit matches the names of all limits.
+const anyLimit = `\w+`
+
 func (c *cluster) countRefusals(name limit.Name) refusalCounts {
-	series := regexp.MustCompile(`(?m)^consul_limit_refused\{.*limit="` + string(name) + `".*\} (\d+)$`)
 	counts := refusalCounts{}
 	for _, a := range c.agents() {
-		metrics, err := a.Get("/v1/agent/metrics?format=prometheus&token=" + rootToken)
-		harness.Must(c.t, err)
-		if match := series.FindSubmatch(metrics); match != nil {
-			counts[a], _ = strconv.Atoi(string(match[1]))
+		if n := c.metric(a, `consul_limit_refused\{limit="`+string(name)+`"\}`); n > 0 {
+			counts[a] = n
 		}
 	}
 	return counts
+}
+
+// metric returns the sum of an agent's series that match a regular expression.
+func (c *cluster) metric(a *harness.Agent, series string) (sum int) {
+	metrics, err := a.Get("/v1/agent/metrics?format=prometheus&token=" + rootToken)
+	harness.Must(c.t, err)
+	for _, match := range regexp.MustCompile(`(?m)^`+series+` (\d+)$`).FindAllSubmatch(metrics, -1) {
+		n, _ := strconv.Atoi(string(match[1]))
+		sum += n
+	}
+	return sum
 }
 
 // agents returns all running agents, also those that are a cluster of their own.

@@ -3,7 +3,6 @@ package limits
 import (
 	"encoding/base64"
 	"fmt"
-	"net"
 	"runtime"
 	"strings"
 	"time"
@@ -121,7 +120,7 @@ func (c *cluster) shortCalls() paths {
 
 func (c *cluster) apiConnections() paths {
 	return paths{"API": func(n int) (err error) {
-		if runtime.GOOS == "linux" { // where the agent knows that we are operators
+		if isOperator := runtime.GOOS == "linux" && strings.HasPrefix(c.origin.network, "127."); isOperator {
 			n += 16
 		}
 		for i := 0; i < n && err == nil; i++ {
@@ -133,9 +132,9 @@ func (c *cluster) apiConnections() paths {
 
 func (c *cluster) serverConnections() paths {
 	return paths{"RPC": func(n int) error {
-		from := &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.IP(204 + n%2))}}
+		dial := c.origin.dialer(204 + n%2)
 		for range n {
-			conn, err := from.Dial("tcp", c.leader.Addr(harness.RPCPort))
+			conn, err := dial(c.t.Context(), "tcp", c.leader.Addr(harness.RPCPort))
 			harness.Must(c.t, err)
 			defer conn.Close()
 			conn.SetDeadline(time.Now().Add(harness.Patience))
