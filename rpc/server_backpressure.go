@@ -103,13 +103,18 @@ func (c *backpressureConn) catchUp() error {
 // countedStream is a stream that subtracts the bytes read from the unread count of its connection.
 type countedStream struct {
 	*muxStream
-	sessionConn     *backpressureConn
-	readSinceShrink int // in bytes
+	sessionConn   *backpressureConn
+	readSinceIdle int // in bytes
 }
 
 func (s *countedStream) Read(p []byte) (int, error) {
 	n, err := s.muxStream.Read(p)
-	s.readSinceShrink += n
+	// yamux keeps the buffer of a stream when it is empty, and nothing counts that memory. A large request would hold it while it waits
+	// for its next frame. Shrink frees only an empty buffer.
+	s.readSinceIdle += n
+	if s.readSinceIdle > maxIdleBuffer {
+		s.Shrink()
+	}
 	s.sessionConn.unread.Add(-int64(n))
 	if s.sessionConn.catchingUp.Load() {
 		sleep.Wake(s.sessionConn.streamRead)
@@ -129,12 +134,4 @@ func (s *countedStream) end() {
 	}
 	sharedBuffers.Put(rest)
 	s.Close()
-}
-
-// shrink frees the stream's buffer if it may have grown large.
-func (s *countedStream) shrink() {
-	if s.readSinceShrink > maxIdleBuffer {
-		s.Shrink()
-	}
-	s.readSinceShrink = 0
 }

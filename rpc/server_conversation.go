@@ -45,7 +45,7 @@ func newConversation(s *Server, sc *serverConn, conn net.Conn) *conversation {
 func (c *conversation) releaseBuffers() {
 	c.w.trim()
 	if st, ok := c.conn.(*countedStream); ok {
-		st.shrink()
+		st.readSinceIdle = 0
 	}
 }
 
