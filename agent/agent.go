@@ -143,7 +143,7 @@ type Agent struct {
 	role    role
 
 	// What the agent serves.
-	openConns *connlimit.Conns // the accepted connections of HTTP, HTTPS, RPC and DNS
+	openConns *connlimit.Conns // the accepted connections of HTTP, HTTPS, RPC and DNS, and gossip streams of non-members
 	openCalls *connlimit.Calls // the calls that share those connections
 	listeners *sockets.Set
 	api       *httpapi.API

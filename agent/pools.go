@@ -13,6 +13,7 @@ import (
 	"lictor/agent/members/areas"
 	"lictor/agent/members/join"
 	"lictor/gossip"
+	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
 
@@ -67,6 +68,9 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		KeyOf:            a.announcer.KeyOf,
 		CallsFrom:        func(m gossip.Member) []netip.Addr { return members.CallerAddrs(m.Tags) },
 		Flagged:          members.AnnouncesFault,
+		BufferBytes:      memory.ForGossip(),
+		Conns:            a.openConns,
+		OnLimit:          a.checkup.NoteLimit,
 		Log:              a.log.Named("lan"),
 	}
 	fileName := "local" // begins the names of the pool's files

@@ -1,12 +1,14 @@
 package gossip
 
 import (
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
 	"sync"
 
 	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 )
 
 // This file decides which incoming TCP streams the link, memberlist's transport, accepts. Any host can connect to the gossip port,
@@ -16,6 +18,9 @@ import (
 // for one exchange, for which memberlist allows 10 s. Pools of thousands of members need far fewer streams. At the
 // limit, a new stream evicts the oldest stream of the busiest address.
 const maxStreams = 1024
+
+// streamsWhenFull replaces maxStreams for other addresses while the agent has no room for a connection. New members can still join then.
+const streamsWhenFull = 16
 
 const (
 	reasonNotAllowed     = "its address is not in serf_lan_allowed_cidrs / serf_wan_allowed_cidrs"
@@ -27,16 +32,6 @@ func (l *link) permits(addr netip.Addr) bool {
 	return len(l.allowed) == 0 || slices.ContainsFunc(l.allowed, func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
-// quotaAddr returns the address under which limits count a peer, and whether the peer is a member. A member counts
-// under its full address, because a whole datacenter may share one IPv6 network. Other peers count under their network.
-func (l *link) quotaAddr(addr netip.Addr) (countedAddr netip.Addr, isMember bool) {
-	_, isMember = l.index.memberAt(addr)
-	if isMember {
-		return addr, true
-	}
-	return connlimit.Network(addr), false
-}
-
 // admit registers an incoming stream. It returns nil if the address may not connect. If there are too many streams, it
 // evicts another stream.
 func (l *link) admit(c net.Conn) *stream {
@@ -46,29 +41,36 @@ func (l *link) admit(c net.Conn) *stream {
 		l.logRefusedStream(c, reasonNotAllowed)
 		return nil
 	}
-	countedAddr, isMember := l.quotaAddr(addr)
-	openStreams := &l.nonMemberStreams
-	if isMember {
-		openStreams = &l.memberStreams
+	_, isMember := l.index.memberAt(addr)
+	openStreams, room := &l.memberStreams, maxStreams
+	var slot *connlimit.Slot // the streams of members use the files that the agent keeps for itself
+	if !isMember {
+		openStreams = &l.nonMemberStreams
+		var err error
+		if slot, err = l.conns.Admit(addr, func() { c.Close() }); err != nil {
+			room = streamsWhenFull
+		}
 	}
 	counted := &countedConn{Conn: c}
 	counted.done = sync.OnceFunc(func() {
+		slot.Release()
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		openStreams.Remove(counted)
 	})
 	l.mu.Lock()
-	openStreams.Add(countedAddr, counted)
+	openStreams.Add(addr, counted)
 	var evicted *countedConn
-	if openStreams.Len() > maxStreams {
+	if openStreams.Len() > room {
 		evicted = openStreams.Evict()
 	}
 	l.mu.Unlock()
 	if evicted != nil {
 		evicted.Close()
 		l.logRefusedStream(evicted, reasonTooManyStreams)
+		l.onLimit.Refused(limit.GossipStreams, fmt.Errorf("the last one came from %s", evicted.RemoteAddr()))
 	}
-	return newStream(l, counted, quotaKey{countedAddr, isMember}, incomingStream)
+	return newStream(l, counted, quotaKey{addr, isMember}, incomingStream)
 }
 
 func (l *link) logRefusedStream(c net.Conn, reason string) {

@@ -6,6 +6,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
+
+	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 )
 
 // Kind is the kind of a pool.
@@ -73,6 +76,12 @@ type Config struct {
 	// Managed reports whether this node gets its key from the servers of its cluster. The advice for a refused peer is then a join
 	// token. Managed may be nil.
 	Managed func() bool
+	// BufferBytes limits the memory for stream messages that have not arrived completely; 0: 128 MiB, which is also the maximum.
+	BufferBytes int
+	// Conns counts the streams of peers that are no members, together with the connections of an agent's other ports. It may be nil.
+	Conns *connlimit.Conns
+	// OnLimit learns of each refusal by a limit. It may be nil.
+	OnLimit limit.Reporter
 	// Network opens the pool's sockets; nil: the host's network.
 	Network Network
 	// Simulation is nil, except in tests of very many agents.

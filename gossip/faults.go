@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"time"
 
+	"lictor/internal/connlimit"
 	"lictor/internal/peerfault"
 )
 
@@ -73,7 +74,10 @@ func (t *faultTable) accepted(from netip.AddrPort) {
 
 // refuse counts, records and logs a refused message. peerValues has the values from the peer that the reason quotes.
 func (l *link) refuse(k trafficKind, from netip.AddrPort, r *reason, peerValues ...any) {
-	countedAddr, _ := l.quotaAddr(from.Addr())
+	countedAddr := from.Addr()
+	if _, isMember := l.index.memberAt(countedAddr); !isMember {
+		countedAddr = connlimit.Network(countedAddr)
+	}
 	l.counts.add(k, countedAddr)
 	name, text := l.recordFault(incomingExchange, from, r, peerValues...)
 	l.logFault(incomingExchange, from, r, name, text)

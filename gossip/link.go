@@ -18,6 +18,7 @@ import (
 
 	"lictor/internal/accept"
 	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 	"lictor/internal/loglimit"
 	"lictor/internal/sleep"
 	"lictor/tlsutil"
@@ -55,7 +56,10 @@ type link struct {
 	untried        atomic.Bool    // no other member has used any of this node's keys yet; see keyringfile.go
 	self           netip.AddrPort // this node's address, as it sees itself in packets
 	// buffered counts the bytes of stream messages that are not complete yet.
-	buffered connlimit.Counter
+	buffered    connlimit.Counter
+	bufferBytes int // the limit of buffered
+	conns       *connlimit.Conns
+	onLimit     limit.Reporter
 
 	packets     chan *memberlist.Packet
 	streams     chan net.Conn
@@ -77,7 +81,8 @@ func listen(ctx context.Context, cfg Config, keys *keys, follower *keyFollower) 
 		return nil, err
 	}
 	l := newLink(cfg.Log)
-	l.allowed = cfg.Allowed
+	l.allowed, l.onLimit, l.conns = cfg.Allowed, cfg.OnLimit, cmp.Or(cfg.Conns, l.conns)
+	l.bufferBytes = min(cmp.Or(cfg.BufferBytes, maxBuffered), maxBuffered)
 	l.encryption.Store(&encryption{
 		keys: keys, follower: follower, verifyIncoming: cfg.Keyring.VerifyIncoming, verifyOutgoing: cfg.Keyring.VerifyOutgoing,
 	})
@@ -105,6 +110,7 @@ func listen(ctx context.Context, cfg Config, keys *keys, follower *keyFollower) 
 func newLink(log hclog.Logger) *link {
 	l := &link{
 		log: log, limit: new(loglimit.Limiter), counts: newTrafficCounters(), faults: new(faultTable),
+		bufferBytes: maxBuffered, conns: connlimit.NewConns(connlimit.NoLimit, nil),
 		index:         newMemberIndex(nil, nil),
 		setupWith:     func(netip.Addr) tlsutil.Setup { return tlsutil.SetupByHand },
 		onStart:       func() {},

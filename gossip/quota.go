@@ -3,35 +3,37 @@ package gossip
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"net/netip"
 
 	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 )
 
 // This file limits the memory that streams use. A message can be decrypted only when it is complete, so until then the
 // pool buffers the bytes of a peer that may not have the gossip key.
 
-// Limits on the bytes of incomplete messages, in total and for each peer. The limits are many times what all members of
-// a large pool send at once. connlimit.Share keeps a few peers from using up the total.
-const (
-	maxBuffered        = 128 << 20
-	maxBufferedPerPeer = maxBuffered / 4
-)
+// maxBuffered is the highest limit on the bytes of incomplete messages: see Config.BufferBytes. It is many times what all members of a large
+// pool send at once. connlimit.Share keeps a few peers from using it up.
+const maxBuffered = 128 << 20
 
 var errBufferQuota = errors.New("too much is being received on gossip streams")
 
-// quotaKey identifies the peer to which the bytes of a stream are charged. See link.quotaAddr.
+// quotaKey identifies the peer to which the bytes of a stream are charged.
 type quotaKey struct {
-	from   netip.Addr // a member's address, or the network of any other peer
-	member bool       // the peer is a member of the pool, and may also use the part of maxBuffered that is reserved for members
+	from   netip.Addr
+	member bool // the peer is a member of the pool, and may also use the part of the limit that is reserved for members
 }
 
 // reserve counts n more buffered bytes and reports whether they are within the limits. The caller has to release them in either case.
 func (l *link) reserve(key quotaKey, n int64) bool {
 	before := l.buffered.Add(key.from, n)
-	limit := min(maxBufferedPerPeer, connlimit.Share(maxBuffered, int(before.Total), key.member))
-	return before.ByAddr+n <= int64(limit)
+	hasRoom := before.ByAddr+n <= int64(connlimit.Share(l.bufferBytes, int(before.Total), key.member))
+	if !hasRoom {
+		l.onLimit.Refused(limit.GossipBytes, fmt.Errorf("the last stream came from %s", key.from))
+	}
+	return hasRoom
 }
 
 // readWithinQuota reads a message of n bytes, and charges them to the peer's quota while it reads. It allocates memory

@@ -498,7 +498,7 @@ func TestAnnouncedLengths(t *testing.T) {
 		return err
 	}
 	stranger := func(n byte) quotaKey { return quotaKey{from: netip.AddrFrom4([4]byte{192, 0, 2, n})} }
-	p.link.reserve(stranger(1), maxBufferedPerPeer)
+	p.link.reserve(stranger(1), maxBuffered/4)
 	if err := from(stranger(1)); !errors.Is(err, errBufferQuota) {
 		t.Errorf("one peer over its bound: %v", err)
 	}
@@ -507,7 +507,7 @@ func TestAnnouncedLengths(t *testing.T) {
 	}
 	// Several peers send as much as they can.
 	const part = 64 << 10
-	parts := map[quotaKey]int64{stranger(1): maxBufferedPerPeer}
+	parts := map[quotaKey]int64{stranger(1): maxBuffered / 4}
 	for n := byte(2); n < 20; n++ {
 		for ok := true; ok; {
 			ok = p.link.reserve(stranger(n), part)

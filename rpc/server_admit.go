@@ -183,7 +183,7 @@ func (s *Server) evict(sc *serverConn, reason string) {
 		line = append(line, "fix", fix)
 	}
 	s.logRefusal(reason, sc.raw.RemoteAddr(), "connection refused", line...)
-	s.cfg.OnLimit.Refused(limitOfReason[reason], fmt.Errorf("the last one came from %s", sc.ip))
+	s.report(limitOfReason[reason], sc)
 }
 
 // MoreConnsAdvice tells an operator how a server gets room for more connections.

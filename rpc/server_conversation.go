@@ -52,12 +52,18 @@ func (c *conversation) releaseBuffers() {
 // errConversationEnded ends a conversation on which no further request may follow.
 var errConversationEnded = errors.New("rpc: conversation ended")
 
+// errIdle marks a timeout between two requests.
+var errIdle = errors.New("no request has begun")
+
 // serve answers requests until the peer or the server ends the conversation. It returns
 // the reason, which is io.EOF if the peer had no more requests.
 func (c *conversation) serve(ctx context.Context) error {
 	ctx = context.WithValue(ctx, forwardedKey{}, &c.forwarded)
 	for {
 		if err := c.serveRequest(ctx); err != nil {
+			if hasStalled := isTimeout(err) && !errors.Is(err, errIdle) && !c.sc.pending(); hasStalled {
+				c.s.report(limit.RPCStall, c.sc)
+			}
 			return err
 		}
 		// If changed TLS settings refuse the connection (see Server.Recheck), each stream answers only the request
@@ -105,7 +111,9 @@ func (c *conversation) read() (r request, err error) {
 	// pending connection keeps its handshake deadline instead.
 	if c.w.br.Buffered() == 0 {
 		c.releaseBuffers()
-		if _, err := c.w.br.Peek(1); err != nil {
+		if _, err := c.w.br.Peek(1); isTimeout(err) {
+			return r, fmt.Errorf("%w: %w", errIdle, err)
+		} else if err != nil {
 			return r, err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -30,6 +31,11 @@ func (s *Server) logRefusal(reason string, peer net.Addr, msg string, args ...an
 	if s.mayLog(reason, addrIP(peer)) {
 		s.log.Warn(msg, append([]any{"from", peer}, args...)...)
 	}
+}
+
+// report reports that a limit has refused or closed a connection or a stream.
+func (s *Server) report(name limit.Name, sc *serverConn) {
+	s.cfg.OnLimit.Refused(name, fmt.Errorf("the last one came from %s", sc.ip))
 }
 
 // mayLog reports whether a line about a peer may be logged now. The peers of an IPv6 network count as one, unless they are members.
@@ -102,6 +108,9 @@ func (s *Server) countProbe(peer net.Addr, verified bool) {
 // logHandshakeFailure logs why a connection ended before its first request.
 func (s *Server) logHandshakeFailure(sc *serverConn, err error) {
 	peer := sc.raw.RemoteAddr()
+	if isTimeout(err) {
+		s.report(limit.RPCHandshakeTimeout, sc)
+	}
 	switch {
 	case sc.isEvicted():
 		return // evict has logged the reason
@@ -138,7 +147,10 @@ func (s *Server) logConnEnd(sc *serverConn, err error) {
 		s.log.Debug("connection closed before its first request", "from", peer)
 	case sc.pending():
 		s.logHandshakeFailure(sc, fmt.Errorf("%w: %w", errNoRequest, err))
-	case malformed(err), errors.Is(err, errUnread), errors.Is(err, errManyStreams):
+	case errors.Is(err, errUnread), errors.Is(err, errManyStreams):
+		s.report(limit.RPCStall, sc)
+		fallthrough
+	case malformed(err):
 		s.logRefusal("malformed", peer, "connection closed", "reason", err)
 	case isTimeout(err):
 		s.log.Debug("idle connection closed", "from", peer)

@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/yamux"
+
+	"lictor/internal/limit"
 )
 
 // This file serves yamux sessions. server_streams.go limits their streams.
@@ -69,6 +71,7 @@ func (s *Server) converse(sc *serverConn, stream *countedStream, run func(*conve
 	case malformed(err): // a malformed message does not affect the other streams
 		s.logRefusal("malformed", sc.raw.RemoteAddr(), "stream closed", "reason", err)
 	case errors.Is(err, yamux.ErrConnectionWriteTimeout):
+		s.report(limit.RPCStall, sc)
 		session.Close() // yamux itself would keep the data that it could not send
 	}
 }

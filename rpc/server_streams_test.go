@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -213,6 +214,34 @@ func TestConnectionsOfOtherPorts(t *testing.T) {
 			agent.Close()
 			if synctest.Wait(); row.served && conns.Open() != room-1 {
 				t.Errorf("%+v: %d connections are left", row, conns.Open())
+			}
+		})
+	}
+}
+
+// A timeout is reported under its name if it ends a request, and not if the peer only pauses.
+func TestTimeoutsAreReported(t *testing.T) {
+	const ping = "\x81\xadServiceMethod\xabStatus.Ping\x80"
+	for send, want := range map[string][]limit.Name{
+		"\x00":                   {limit.RPCHandshakeTimeout},
+		"\x00" + ping[:5]:        {limit.RPCHandshakeTimeout},
+		"\x00" + ping:            nil,
+		"\x00" + ping + ping[:5]: {limit.RPCStall},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			var got []limit.Name
+			network := &memnet.Network{}
+			ln, _ := network.Listen(netip.MustParseAddrPort("10.0.0.1:8300"))
+			_, target := serveOn(t, ln, rpc.ServerConfig{OnLimit: func(name limit.Name, _ error) { got = append(got, name) }})
+			conn, err := siteHost{network, 0}.Dial(t.Context(), target.Addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			io.WriteString(conn, send)
+			io.Copy(io.Discard, conn)
+			conn.Close()
+			if synctest.Wait(); !slices.Equal(got, want) {
+				t.Errorf("%q: %v are reported, want %v", send, got, want)
 			}
 		})
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"strconv"
 	"time"
 	"unicode/utf8"
@@ -15,6 +16,7 @@ import (
 	"lictor/agent/config/decode"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/script"
+	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/parselimit"
 )
@@ -158,6 +160,8 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 			return b, r.awaitWorkMemoryForBody(b)
 		case hasStatus:
 			return nil, err
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			return nil, limit.HTTPStall.Mark(failure(http.StatusBadRequest, "Request body could not be read: it has not arrived in time"))
 		case err != nil:
 			return nil, failure(http.StatusBadRequest, "Request body could not be read")
 		}

@@ -36,7 +36,7 @@ type remoteAPI struct {
 
 func serveRemotely(t *testing.T, cfg Config) *remoteAPI {
 	r := &remoteAPI{t: t, reported: map[limit.Name]int{}}
-	cfg.Backend = newFake(t, 1)
+	cfg.Backend = newFake(t, 100)
 	cfg.TLS, _ = secure(t, false)
 	cfg.OnLimit = func(name limit.Name, _ error) {
 		r.mu.Lock()
@@ -209,4 +209,52 @@ func TestHTTP2AnswersThatAreNotTaken(t *testing.T) {
 			t.Errorf("%d requests are counted after the connection has ended", calls.Open())
 		}
 	})
+}
+
+// A timeout is reported under its name if it ends a request, and not if the client only pauses.
+func TestTimeoutsAreReported(t *testing.T) {
+	t.Parallel()
+	const header = "GET " + shortPath + " HTTP/1.1\r\nHost: localhost\r\n"
+	for _, row := range []struct {
+		port, send string
+		want       limit.Name
+	}{
+		{"8501", "", limit.HTTPSHandshakeTimeout},
+		{"8500", "", limit.HTTPHeaderTimeout},
+		{"8500", header, limit.HTTPHeaderTimeout},
+		{"8500", header + "\r\n" + header, limit.HTTPHeaderTimeout},
+		{"8500", "PUT /v1/event/fire/e HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n", limit.HTTPStall},
+		{"8500", header + "\r\n", ""},
+		{"8500", header + "Connection: close\r\n\r\n", ""},
+		{"8500", "GET " + blockingPath + " HTTP/1.1\r\nHost: localhost\r\n\r\n", ""},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			api := serveRemotely(t, Config{})
+			conn := api.dial(0, row.port)
+			for part := range strings.SplitAfterSeq(row.send, "\r\n\r\n") {
+				io.WriteString(conn, part)
+				synctest.Wait()
+			}
+			io.Copy(io.Discard, conn)
+			api.wantOnlyReport(row.want, row.send)
+		})
+	}
+	synctest.Test(t, func(t *testing.T) {
+		api := serveRemotely(t, Config{})
+		const noWindow = 0
+		c := h2Start(t, api.dial(0, "8501"), noWindow)
+		c.SetDeadline(time.Time{})
+		c.Write(h2Request(1, "GET", "/v1/agent/members", true))
+		io.Copy(io.Discard, c)
+		api.wantOnlyReport(limit.HTTPStall, "an answer that is not taken")
+	})
+}
+
+// wantOnlyReport checks that a limit was reported, and no other. name is "" for none.
+func (r *remoteAPI) wantOnlyReport(name limit.Name, what string) {
+	for _, other := range limit.Names() {
+		if got := r.reports(other); (got > 0) != (other == name) {
+			r.t.Errorf("%q: %s is reported %d times, want only %q", what, other, got, name)
+		}
+	}
 }

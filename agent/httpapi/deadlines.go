@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"lictor/agent/telemetry/audit"
+	"lictor/internal/limit"
 )
 
 // This file keeps slow clients from holding a request forever.
@@ -17,6 +18,7 @@ import (
 func (a *API) withDeadlines(w http.ResponseWriter, r *http.Request) *timedWriter {
 	t := &timedWriter{
 		ResponseWriter: w, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout, isHTTP2: r.ProtoMajor > 1, stopping: a.stopping,
+		onLimit: a.cfg.OnLimit,
 	}
 	if r.ContentLength != 0 {
 		t.rc.SetReadDeadline(time.Now().Add(t.timeout))
@@ -35,6 +37,7 @@ type timedWriter struct {
 	// stream, so each deadline is removed after its write.
 	isHTTP2  bool
 	stopping context.Context // ends when the agent begins to stop
+	onLimit  limit.Reporter
 
 	status int          // the HTTP status of the answer; 0 until the answer begins
 	audit  *audit.Entry // nil without an audit log, and after the request was parked (see listener.Parkable)
@@ -62,12 +65,17 @@ func (w *timedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 func (w *timedWriter) finish() { w.rc.SetWriteDeadline(time.Now().Add(w.timeout)) }
 
 // timed runs one write with a deadline.
-func (w *timedWriter) timed(write func()) {
-	w.rc.SetWriteDeadline(time.Now().Add(w.timeout))
-	write()
+func (w *timedWriter) timed(write func() error) error {
+	deadline := time.Now().Add(w.timeout)
+	w.rc.SetWriteDeadline(deadline)
+	err := write()
+	if err != nil && !time.Now().Before(deadline) { // HTTP/2 does not always say why a stream has ended
+		w.onLimit.Refused(limit.HTTPStall, nil)
+	}
 	if w.isHTTP2 {
 		w.rc.SetWriteDeadline(time.Time{})
 	}
+	return err
 }
 
 // timedPart is how many bytes a client must accept within the deadline of a write. Each part gets a
@@ -79,9 +87,11 @@ func (w *timedWriter) Write(b []byte) (n int, err error) {
 	w.closeIfStopping()
 	for {
 		part := b[n:min(n+timedPart, len(b))]
-		var written int
-		w.timed(func() { written, err = w.ResponseWriter.Write(part) })
-		n += written
+		err = w.timed(func() error {
+			written, err := w.ResponseWriter.Write(part)
+			n += written
+			return err
+		})
 		if err != nil || n == len(b) {
 			return n, err
 		}
@@ -89,7 +99,4 @@ func (w *timedWriter) Write(b []byte) (n int, err error) {
 }
 
 // FlushError is called by http.ResponseController.
-func (w *timedWriter) FlushError() (err error) {
-	w.timed(func() { err = w.rc.Flush() })
-	return err
-}
+func (w *timedWriter) FlushError() error { return w.timed(w.rc.Flush) }

@@ -31,7 +31,14 @@ var (
 
 // The limits on a single request or object.
 var (
-	RPCPendingConns = onRequest("rpc_pending_connections")
+	RPCPendingConns       = onRequest("rpc_pending_connections")
+	RPCHandshakeTimeout   = onRequest("rpc_handshake_timeout")
+	RPCStall              = onRequest("rpc_stall")
+	HTTPSHandshakeTimeout = onRequest("https_handshake_timeout")
+	HTTPHeaderTimeout     = onRequest("read_header_timeout")
+	HTTPStall             = onRequest("http_stall")
+	GossipStreams         = onRequest("gossip_streams")
+	GossipBytes           = onRequest("gossip_bytes")
 
 	HeaderSize    = onRequest("max_header_bytes")
 	URLParameters = onRequest("url_parameters")

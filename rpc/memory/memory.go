@@ -59,6 +59,13 @@ func ForRequests() int64 { return share(total()) }
 
 func share(total uint64) int64 { return int64(min(max(total/4, minForRequests), maxForRequests)) }
 
+// minForGossip is enough for the member list of 5000 agents.
+const minForGossip = 32 << 20
+
+// ForGossip returns how many bytes a gossip pool may buffer: a sixteenth of the memory. Peers send these bytes before they are
+// authenticated, so they must not compete with requests.
+func ForGossip() int { return int(max(ForRequests()/4, minForGossip)) }
+
 // A TLS connection with one blocking query takes about connBytes, and each further call on it about streamBytes. Connections may take a
 // quarter of the memory, and calls a third.
 const (

@@ -63,6 +63,7 @@ var table = []subject{
 			figures: []figure{literal(200).named("http_max_conns_per_client").storesNothing((*cluster).apiConnections)},
 		},
 		{
+			id:   limit.RPCConnsPerClient,
 			name: "RPC connections from one address", limit: "%s (`limits.rpc_max_conns_per_client`)",
 			above:   "the oldest unused one is closed, or else the new one",
 			figures: []figure{literal(100).cut().storesNothing((*cluster).serverConnections)},
@@ -76,6 +77,98 @@ var table = []subject{
 			id:   limit.Memory,
 			name: "memory for requests and responses", limit: "[see below](#memory)", above: "429, after 30 seconds",
 			testedBy: []string{"agent/httpapi/turns_test.go:TestLargeRequestsTakeTurns", "rpc/budget_test.go:TestLevelsOfTheBudget"},
+		},
+	}},
+
+	{"connections", []row{
+		{
+			id:   limit.Connections,
+			name: "connections on all ports, `connections`", limit: "7/8 of the open files, and 4096 per GiB of [memory](#memory)",
+			above:    "an idle one is closed, or else the new one gets 429",
+			testedBy: []string{"internal/connlimit/conns_test.go:TestFullConns", "agent/httpapi/connections_test.go:TestRoomForConnections"},
+		},
+		{
+			id:   limit.Calls,
+			name: "calls that share a connection: RPC, and HTTP/2, `calls`", limit: "about 10,900 per GiB of memory", above: "429",
+			alsoCovers: []string{"agent/httpapi/listener.maxRefusals"},
+			testedBy:   []string{"rpc/server_streams_test.go:TestWhenCallsRunShort", "agent/httpapi/connections_test.go:TestRoomForBlockingQueries"},
+		},
+		{
+			id:   limit.RPCPendingConns,
+			name: "RPC connections without a request yet, `rpc_pending_connections`", limit: "%s, or %s for each address if that is more",
+			above:   "the address with the most loses its oldest",
+			figures: []figure{literal(512), count("rpc.protectedPending")}, alsoCovers: []string{"rpc.maxCandidates"},
+			testedBy: []string{"rpc/server_admit_test.go:TestSilentConnectionsMakeRoom", "test/hostile/inputs_test.go:TestConnectionCaps"},
+		},
+		{
+			id:   limit.GossipStreams,
+			name: "gossip streams of a pool, `gossip_streams`", limit: "%s from members, and as many from others", above: "the address with the most loses its oldest",
+			figures: []figure{count("gossip.maxStreams")}, testedBy: []string{"gossip/admit_test.go:TestStreamsOfNonMembers"},
+		},
+		{
+			id:   limit.GossipBytes,
+			name: "incomplete gossip messages of a pool, `gossip_bytes`", limit: "1/16 of the memory, from %s to %s. One address can use up to a fifth",
+			above: "the stream is closed", figures: []figure{size("rpc/memory.minForGossip"), size("gossip.maxBuffered")},
+			testedBy: []string{"gossip/reconfigure_test.go:TestAnnouncedLengths"},
+		},
+		{
+			name: "source addresses of an agent [without a certificate](#callers-behind-nat)", limit: "%s besides its advertised one",
+			above: "a new one replaces the oldest", figures: []figure{count("agent/members/calleraddr.maxCallerAddrs")},
+			testedBy: []string{"agent/members/calleraddr/calleraddr_test.go:TestCallerAddrs"},
+		},
+	}},
+
+	{"timeouts", []row{
+		{
+			id:   limit.HTTPSHandshakeTimeout,
+			name: "HTTPS handshake, `https_handshake_timeout`", limit: "%s seconds (`limits.https_handshake_timeout`)", above: "closed",
+			figures:  []figure{in(time.Second, "agent/httpapi/listener.DefaultHandshakeTimeout")},
+			testedBy: []string{"agent/httpapi/connections_test.go:TestTimeoutsAreReported"},
+		},
+		{
+			id:   limit.HTTPHeaderTimeout,
+			name: "sending a request header, `read_header_timeout`", limit: "%s seconds (`http_config.read_header_timeout`)", above: "closed",
+			figures:  []figure{in(time.Second, "agent/httpapi/listener.headerTimeout")},
+			testedBy: []string{"agent/httpapi/stall_test.go:TestHeaderAndIdleTimeouts"},
+		},
+		{
+			id:   limit.HTTPStall,
+			name: "sending a body other than a snapshot, or reading 64 KiB of a response, `http_stall`", limit: "%s seconds", above: "400, or closed",
+			figures:  []figure{in(time.Second, "agent/httpapi.stallTimeout")},
+			testedBy: []string{"agent/httpapi/connections_test.go:TestTimeoutsAreReported"},
+		},
+		{
+			name: "idle HTTP connection", limit: "%s minutes (`http_config.idle_timeout`)", above: "closed",
+			figures:  []figure{in(time.Minute, "agent/httpapi/listener.idleTimeout")},
+			testedBy: []string{"agent/httpapi/stall_test.go:TestHeaderAndIdleTimeouts"},
+		},
+		{
+			id:   limit.RPCHandshakeTimeout,
+			name: "RPC handshake and first request, `rpc_handshake_timeout`", limit: "5 seconds (`limits.rpc_handshake_timeout`)", above: "closed",
+			testedBy: []string{"rpc/server_streams_test.go:TestTimeoutsAreReported"},
+		},
+		{
+			id:   limit.RPCHandshakes,
+			name: "RPC handshake that waits for a processor, `rpc_handshakes`", limit: "%s seconds", above: "closed, and the agent tries again",
+			figures:  []figure{in(time.Second, "rpc.maxPermitWait")},
+			testedBy: []string{"rpc/server_admit_groups_test.go:TestAHandshakeGivesUpItsWait"},
+		},
+		{
+			id:   limit.RPCStall,
+			name: "sending an RPC request, or reading 1 MiB of a response, `rpc_stall`", limit: "10 seconds", above: "closed",
+			testedBy: []string{"rpc/server_streams_test.go:TestTimeoutsAreReported"},
+		},
+		{
+			id:   limit.RPCStall,
+			name: "unread requests, or unclosed streams, of an RPC connection, `rpc_stall`", limit: "%s, or %s streams, for 10 seconds", above: "closed",
+			figures: []figure{size("rpc.maxUnread"), count("rpc.maxUncountedStreams")},
+			testedBy: []string{
+				"rpc/server_budget_test.go:TestRequestsThatNobodyReads", "rpc/server_streams_test.go:TestStreamsThatThePeerDoesNotClose",
+			},
+		},
+		{
+			name: "idle RPC connection that carries one call at a time", limit: "60 seconds", above: "closed",
+			testedBy: []string{"rpc/server_streams_test.go:TestTimeoutsAreReported"},
 		},
 	}},
 

@@ -2,7 +2,6 @@ package listener
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"sync"
 
@@ -125,7 +124,7 @@ func (l *limitListener) admit(raw net.Conn) {
 	var err error
 	switch c.done, err = g.admitConn(c); {
 	case err != nil:
-		g.cfg.OnLimit.Refused(limit.Of(err), fmt.Errorf("the last one came from %s", raw.RemoteAddr()))
+		g.report(limit.Of(err), c)
 		c.refuse(err)
 	case l.secure:
 		l.startHandshake(c)

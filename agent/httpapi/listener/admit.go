@@ -2,6 +2,7 @@ package listener
 
 import (
 	"fmt"
+	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -47,6 +48,11 @@ func (g *Group) admitConn(c *Conn) (done func(), err error) {
 		c.slot.Release()
 		g.byClient.Release(from, 1)
 	}), nil
+}
+
+// report reports that a limit has refused or closed a connection.
+func (g *Group) report(name limit.Name, c net.Conn) {
+	g.cfg.OnLimit.Refused(name, fmt.Errorf("the last one came from %s", c.RemoteAddr()))
 }
 
 // admitOperator admits a connection that a limit has refused, if it gets one of OperatorConns. Otherwise it returns the refusal.

@@ -3,13 +3,16 @@ package listener
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"net"
 	"net/http"
+	"os"
 	"sync"
 	"sync/atomic"
 
 	"lictor/agent/telemetry/audit"
 	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 	"lictor/internal/peercred"
 )
 
@@ -26,7 +29,9 @@ type Conn struct {
 	slot          *connlimit.Slot     // nil for one of OperatorConns
 	calls         connlimit.ConnCalls // the HTTP/2 requests
 	hadRequest    atomic.Bool
-	checkOperator sync.Once // sets fromOperator
+	phase         atomic.Int32 // awaitsHeader, inHandler or betweenRequests
+	readTimedOut  atomic.Bool  // the last Read has reached its deadline
+	checkOperator sync.Once    // sets fromOperator
 	fromOperator  bool
 
 	// The following fields are for a "parked" request: a blocking query that waits outside the HTTP server, to save memory. After the
@@ -40,6 +45,13 @@ type Conn struct {
 	identify sync.Once                   // sets userName
 	userName string
 }
+
+// The phases of a connection. They tell a header that has not arrived in time from an idle connection.
+const (
+	awaitsHeader = iota
+	inHandler
+	betweenRequests
+)
 
 func (c *Conn) Read(p []byte) (int, error) {
 	if len(c.replay) > 0 {
@@ -55,6 +67,10 @@ func (c *Conn) Read(p []byte) (int, error) {
 		return 0, refusal
 	}
 	n, err := c.Conn.Read(p)
+	if n > 0 {
+		c.phase.CompareAndSwap(betweenRequests, awaitsHeader)
+	}
+	c.readTimedOut.Store(errors.Is(err, os.ErrDeadlineExceeded))
 	if noMemory := c.headers.add(n); noMemory != nil {
 		return 0, noMemory
 	}
@@ -69,6 +85,30 @@ func (c *Conn) Close() error {
 	defer c.done()
 	c.headers.close()
 	return c.Conn.Close()
+}
+
+// noteState follows the connection through the states of the HTTP server.
+func (c *Conn) noteState(s http.ConnState) {
+	switch s {
+	case http.StateIdle:
+		c.phase.Store(betweenRequests)
+		c.headers.release() // the server may have discarded a body, which was counted like a header
+		c.slot.MarkIdle()
+	case http.StateClosed:
+		if c.phase.Load() == awaitsHeader && c.readTimedOut.Load() {
+			c.group.report(limit.HTTPHeaderTimeout, c)
+		}
+	}
+}
+
+// beginRequest records that the handler is about to run. It returns false if the connection has been evicted.
+func (c *Conn) beginRequest() bool {
+	c.phase.Store(inHandler)
+	if !c.slot.MarkBusy() {
+		return false
+	}
+	c.hadRequest.Store(true)
+	return true
 }
 
 // connKey finds the connection of a request in its context: a *Conn, or for HTTPS a *tls.Conn over one.

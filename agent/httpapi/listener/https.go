@@ -6,9 +6,11 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"os"
 	"time"
 
 	"lictor/internal/connlimit"
+	"lictor/internal/limit"
 	"lictor/tlsutil"
 )
 
@@ -38,6 +40,9 @@ func (g *Group) startTLS(c net.Conn) (net.Conn, error) {
 		if errors.As(err, &header) && header.Conn != nil && looksLikeHTTP(header.RecordHeader) {
 			c.Write([]byte(plainAnswer))
 			err = errPlainHTTP
+		}
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			g.report(limit.HTTPSHandshakeTimeout, c)
 		}
 		g.logRefusal(c.RemoteAddr(), err)
 		return nil, err

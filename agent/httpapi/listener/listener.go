@@ -168,10 +168,9 @@ func (l *Listener) newServer(base context.Context, handlers *sync.WaitGroup) *ht
 			handlers.Add(1)
 			defer handlers.Done()
 			c := ConnOf(r)
-			if stillAdmitted := c.slot.MarkBusy(); !stillAdmitted {
+			if stillAdmitted := c.beginRequest(); !stillAdmitted {
 				panic(http.ErrAbortHandler)
 			}
-			c.hadRequest.Store(true)
 			headers := c.headers
 			headers.addHandlers(1) // while a handler runs, arriving bytes do not count as a header
 			defer headers.addHandlers(-1)
@@ -199,13 +198,11 @@ func (l *Listener) newServer(base context.Context, handlers *sync.WaitGroup) *ht
 		ErrorLog:    g.cfg.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 		ConnState: func(c net.Conn, s http.ConnState) {
 			g.connState(c, s)
+			belowTLS(c).noteState(s)
 			switch s {
 			case http.StateNew:
 				l.lastActive.Store(time.Now().UnixNano())
 				l.open.Add(1)
-			case http.StateIdle:
-				belowTLS(c).headers.release() // the server may have discarded a body, which was counted like a header
-				belowTLS(c).slot.MarkIdle()
 			case http.StateClosed, http.StateHijacked:
 				l.open.Add(-1)
 			}
