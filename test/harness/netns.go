@@ -89,6 +89,13 @@ type Link struct {
 // Link returns the agent's link. It is empty unless the cluster is from NewNetwork.
 func (a *Agent) Link() Link { return a.link }
 
+// AddMachine adds a machine without an agent to a cluster from NewNetwork. Its address is IP(n).
+func (c *Cluster) AddMachine(n int) (Link, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.net.join(c.IP(n))
+}
+
 // join makes a namespace that has an address on the bridge.
 func (n *network) join(addr string) (Link, error) {
 	k := len(n.spaces) + 1

@@ -29,22 +29,27 @@ func (a *Agent) ClientFrom(uid int, source string) *http.Client {
 		if a.link.Namespace == "" {
 			return dialer.DialContext(ctx, network, addr)
 		}
-		type result struct {
-			conn net.Conn
-			err  error
-		}
-		done := make(chan result)
-		go func() {
-			runtime.LockOSThread() // and never unlocked: the thread ends with the goroutine
-			conn, err := net.Conn(nil), enter(a.link.Namespace)
-			if err == nil {
-				conn, err = dialer.DialContext(ctx, network, addr)
-			}
-			done <- result{conn, err}
-		}()
-		r := <-done
-		return r.conn, r.err
+		var conn net.Conn
+		err := InNamespace(a.link.Namespace, func() (err error) {
+			conn, err = dialer.DialContext(ctx, network, addr)
+			return err
+		})
+		return conn, err
 	}}}
+}
+
+// InNamespace calls f in a network namespace. The sockets that f opens stay in that namespace, but goroutines that it starts are outside.
+func InNamespace(space string, f func() error) error {
+	done := make(chan error)
+	go func() {
+		runtime.LockOSThread() // and never unlocked: the thread ends with the goroutine
+		err := enter(space)
+		if err == nil {
+			err = f()
+		}
+		done <- err
+	}()
+	return <-done
 }
 
 // enter puts the calling thread into a network namespace.

@@ -17,21 +17,14 @@ import (
 
 	"lictor/test/harness"
 	"lictor/test/harness/expect"
+	"lictor/test/harness/manual"
 	"lictor/tlsutil"
 )
 
 // fromGuide returns the first block of code in a language from the guide's section about proxies.
 func fromGuide(t *testing.T, language string) string {
 	t.Helper()
-	guide, err := os.ReadFile("../../../docs/guides/web-pages.md")
-	must(t, err)
-	_, section, _ := strings.Cut(string(guide), "## Behind a proxy")
-	_, block, _ := strings.Cut(section, "```"+language+"\n")
-	code, _, found := strings.Cut(block, "```")
-	if !found {
-		t.Fatalf("the guide has no block of %s", language)
-	}
-	return code
+	return manual.Block(t, "guides/web-pages.md", "Behind a proxy", language)
 }
 
 // findNginx returns the path of nginx, or skips the test.

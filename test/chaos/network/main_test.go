@@ -26,46 +26,31 @@
 package network
 
 import (
-	"errors"
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
-	"runtime"
-	"slices"
-	"syscall"
 	"testing"
 
 	"lictor/test/harness"
+	"lictor/test/harness/isolated"
 )
-
-// isolatedEnv is set in the process that runs in the new namespaces.
-const isolatedEnv = "LICTOR_TEST_ISOLATED"
 
 // clustersAtOnce suits two processors: a cluster waits most of the time.
 const clustersAtOnce = 6
-
-// unshare is the command that runs its arguments in the new namespaces. The folder /run is private, because ip
-// keeps the names of network namespaces there.
-var unshare = []string{
-	"unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--mount-proc",
-	"sh", "-c", `mount -t tmpfs none /run && ip link set lo up && exec "$@"`, "sh",
-}
 
 // unavailable is the reason why this machine cannot run the tests, or nil.
 var unavailable error
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if os.Getenv(isolatedEnv) != "" && os.Getpid() == 1 {
+	if isolated.Inside() {
 		harness.Parallel(clustersAtOnce)
 		os.Exit(harness.Main(m))
 	}
-	os.Setenv("PATH", os.Getenv("PATH")+":/usr/sbin:/sbin") // ip and nft are there, and most users lack these folders
 	if unavailable = tryNamespaces(); unavailable != nil {
 		os.Exit(m.Run())
 	}
-	if err := runIsolated(); err != nil {
+	if err := isolated.Rerun(); err != nil {
 		fmt.Fprintln(os.Stderr, "the tests in their namespaces:", err)
 		os.Exit(1)
 	}
@@ -84,33 +69,5 @@ func tryNamespaces() error {
 	const script = `ip netns add try && ip link add hub type bridge && ip link add outer type veth peer name inner netns try &&
 		ip netns exec try nft 'add table ip try; add chain ip try in { type nat hook prerouting priority 0; }' &&
 		nft 'add table bridge try; add chain bridge try through { type filter hook forward priority 0; }'`
-	_, err := run("", slices.Concat(unshare, []string{"sh", "-c", script})...)
-	return err
-}
-
-// runIsolated runs this program again, as the first process of the new namespaces.
-func runIsolated() error {
-	dir, err := os.MkdirTemp("", "lictor-network-")
-	if err != nil {
-		return err
-	}
-	// The janitor removes the folder when the last holder of this pipe has ended, also if that was by a kill.
-	ended, running, err := os.Pipe()
-	if err != nil {
-		return errors.Join(err, os.Remove(dir))
-	}
-	janitor := exec.Command("sh", "-c", `read -r line; rm -rf "$0"`, dir)
-	janitor.Stdin, janitor.SysProcAttr = ended, &syscall.SysProcAttr{Setsid: true}
-	if err := janitor.Start(); err != nil {
-		return errors.Join(err, os.Remove(dir))
-	}
-	defer janitor.Wait()
-	defer running.Close()
-
-	runtime.LockOSThread() // the kernel sends Pdeathsig when the thread ends that has started the process
-	cmd := exec.Command(unshare[0], slices.Concat(unshare[1:], os.Args)...)
-	cmd.Env = append(os.Environ(), isolatedEnv+"=1", "TMPDIR="+dir, "GOTMPDIR="+dir)
-	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = os.Stdout, os.Stderr, []*os.File{running}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	return cmd.Run()
+	return isolated.Try(script)
 }

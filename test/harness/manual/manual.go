@@ -1,4 +1,4 @@
-// Package manual keeps the generated tables of the manual equal to the tables in the code.
+// Package manual lets tests read the examples in the manual, and keeps its generated tables equal to the tables in the code.
 //
 // A page marks the place of a table with two comments:
 //
