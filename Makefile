@@ -79,8 +79,8 @@ SOURCE_FOLDERS = $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))
 lint:
 	@unformatted=$$(gofmt -l *.go $(SOURCE_FOLDERS)) || exit; \
 	 if [ -n "$$unformatted" ]; then echo "not gofmt-ed:"; echo "$$unformatted"; exit 1; fi
-	$(GO) vet -tags network,scale,image ./...
-	$(GO) tool staticcheck -tags network,scale,image ./...
+	$(GO) vet -tags network,scale,image,site ./...
+	$(GO) tool staticcheck -tags network,scale,image,site ./...
 
 MANUAL_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func TestManual' $(SOURCE_FOLDERS:%/=./%))))
 
@@ -91,7 +91,7 @@ docs:
 	$(GO) test -vet=off -count 1 ./docs -run '^TestWidth$$' -wrap
 
 STAGES ?= test-programs test-bare test-long simulate-short test-consul test-nomad test-upgrade test-backup test-guides test-network \
-          test-health test-scale-short test-histories cross test-dist race test-fips-short fuzz-short
+          test-site test-health test-scale-short test-histories cross test-dist race test-fips-short fuzz-short
 
 ## test-all: runs everything that is checked before a release, or some stages: STAGES="race cross"
 test-all: export MAKE := $(MAKE)

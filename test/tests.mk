@@ -1,8 +1,8 @@
 # The tests that take long, or need other programs. The Makefile includes this file, so paths begin at the top of the repository.
 
 .PHONY: test-programs test-bare test-long test-consul test-takeovers test-nomad test-backup test-upgrade test-patroni test-guides \
-        test-histories test-disasters test-network test-network-short test-health test-scale test-scale-short test-waves good-day \
-        test-fips test-fips-short flaky short bench screenshots chaos simulate simulate-short soak fuzz fuzz-short cross
+        test-histories test-disasters test-network test-network-short test-site test-health test-scale test-scale-short test-waves \
+        good-day test-fips test-fips-short flaky short bench screenshots chaos simulate simulate-short soak fuzz fuzz-short cross
 
 # The packages of whole agents run few tests at once, because they run side by side (harness.ShareMachine). ALONE is for a single one.
 ALONE    = -parallel 4
@@ -22,16 +22,17 @@ test-long: build
 
 # Other programs come from conda-forge, unless their variable names one: LICTOR_TEST_CONSUL=/path/to/consul make test-consul
 # This release of Consul has the license MPL-2.0.
-CONSUL    = bin/programs/consul-1.7.3
-NOMAD     = bin/programs/nomad-1.11.3
-SEAWEEDFS = bin/programs/seaweedfs-4.18
+CONSUL     = bin/programs/consul-1.7.3
+NOMAD      = bin/programs/nomad-1.11.3
+PROMETHEUS = bin/programs/prometheus-2.34.0
+SEAWEEDFS  = bin/programs/seaweedfs-4.18
 
 bin/programs/%:
 	@command -v micromamba >/dev/null || { echo "Install micromamba to get $*, or name your copy: docs/development/testing.md"; exit 1; }
 	micromamba create -y -q -p $(CURDIR)/$@ -c conda-forge $(subst -,=,$*) || { rm -rf $@; exit 1; }
 
-test-consul test-takeovers test-guides test-dist test-image: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
-test-consul test-takeovers test-guides test-dist test-image: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
+test-consul test-takeovers test-guides test-site test-dist test-image: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
+test-consul test-takeovers test-guides test-site test-dist test-image: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
 
 ## test-consul: compares Lictor with the real Consul, and takes over its clusters
 # The tests with the real Consul, which make test skips unless the variable is set.
@@ -119,6 +120,13 @@ NETWORK = -tags network -count 1 ./test/chaos/network
 test-network-short: RUN = ^TestFaults$$/^(leader-killed|leader-vanishes|clients-without-leader)$$/^acl$$
 test-network test-network-short: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(NETWORK) -run '$(RUN)' -skip '^TestHealth$$'
+
+## test-site: lets HAProxy, unbound, Prometheus, nginx and locks judge a site through deployments and faults
+# A site with Consul runs beside it, as a control. RUN selects a site or a step: RUN=lictor, RUN=./reload
+# Debian's Prometheus cannot discover services in Consul.
+test-site: export LICTOR_TEST_PROMETHEUS := $(or $(LICTOR_TEST_PROMETHEUS),$(CURDIR)/$(PROMETHEUS)/bin/prometheus)
+test-site: build $(if $(LICTOR_TEST_PROMETHEUS),,$(PROMETHEUS))
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags site -vet=off -count 1 -timeout 10m ./test/site -run '^TestSite$$/$(RUN)'
 
 ## test-health: checks that lictor health, the front page and the alerts name each fault within 30 seconds
 # On the same network: lictor health, the front page and the alerts name each fault, and are content with each working setup. It also

@@ -1,0 +1,157 @@
+//go:build linux && site
+
+package site
+
+import (
+	"slices"
+	"syscall"
+	"time"
+
+	"lictor/test/harness"
+)
+
+var opening = step{name: "open", do: (*site).open}
+
+// steps run in this order. Each leaves the site with all its agents, and can also run alone.
+var steps = []step{
+	{name: "deploy", do: deploy},
+	{name: "crash-instances", do: crashInstances},
+	{name: "drain", do: drain},
+	{
+		name: "kill-leader", do: killLeader,
+		needsItsAgent: []subject{scrapes},
+		// Calls fail with "connection refused" until the election is over.
+		consulFails: []subject{writes, reads, discovery, commandLock, commandWaiter, libraryWaiter},
+	},
+	{
+		name: "restart-servers", do: restartServers,
+		needsItsAgent: []subject{scrapes},
+		// Calls that a stopping server has accepted fail with "EOF". DNS gets SERVFAIL. A starting server can answer "ACL not found",
+		// at which the holders give up their locks.
+		consulFails: []subject{
+			writes, reads, staleReads, watches, lookups, discovery, commandLock, commandWaiter, libraryLock, libraryWaiter,
+		},
+	},
+	{
+		name: "restart-clients", do: restartClients,
+		// The library does not retry while it waits for a lock.
+		needsItsAgent: []subject{scrapes, discovery, lookups, frontPage, servicePage, libraryWaiter},
+		// A restarted agent reports its checks as critical until they have run again.
+		consulFails: []subject{haproxyInstances, resolverInstances, prometheusInstances, apiInstances, commandWaiter},
+	},
+	{name: "reload", do: reload},
+	{
+		name: "lose-quorum", do: loseQuorum,
+		needsItsAgent: []subject{scrapes},
+		// The Services page is a read that the leader answers. The lock command must stop its child when it cannot renew its session
+		// for 15 seconds. The session of the library's lock has no TTL, so that lock must stay.
+		needsQuorum: []subject{writes, reads, servicePage, commandLock, commandWaiter, libraryWaiter},
+		// Blocking queries end with their server. DNS gets SERVFAIL when the servers come back.
+		consulFails: []subject{lookups, discovery},
+	},
+}
+
+// deploy replaces all instances, a third at a time.
+func deploy(s *site) {
+	for range 3 {
+		s.replaceInstances(instancesPerClient / 3)
+	}
+}
+
+// crashInstances stops instances without telling their agents. Only the health checks can notice.
+func crashInstances(s *site) {
+	const perClient = 2
+	for _, h := range s.clients() {
+		victims := s.fleet.liveOn(h)[:perClient]
+		s.fleet.setLive(false, victims)
+		s.fleet.crashed = append(s.fleet.crashed, victims...)
+		s.stopInstances(victims)
+	}
+	s.settle()
+	for _, i := range s.fleet.crashed {
+		s.deregister(i.client, []*instance{i})
+		s.register(i.client, s.startInstances(i.client, 1))
+	}
+	s.fleet.crashed = nil
+}
+
+// drain puts the machine with the lock holders into maintenance, and takes it out again. Its instances keep running.
+func drain(s *site) {
+	instances := s.fleet.liveOn(s.app)
+	s.fleet.setLive(false, instances)
+	s.operate(s.app, "maint", "-enable", "-reason=new disk")
+	s.settle()
+	s.fleet.setLive(true, instances)
+	s.operate(s.app, "maint", "-disable")
+}
+
+// killLeader deploys while the old leader is down.
+func killLeader(s *site) {
+	leader := s.leader()
+	s.stopAgent(leader, syscall.SIGKILL)
+	s.replaceInstances(1)
+	s.startAgents(leader)
+	s.awaitSpareServer()
+}
+
+func restartServers(s *site) {
+	for _, h := range s.servers {
+		s.stopAgent(h, s.restartSignal)
+		s.startAgents(h)
+		s.awaitSpareServer()
+	}
+	s.replaceInstances(1)
+}
+
+func restartClients(s *site) {
+	for _, h := range s.clients() {
+		s.stopAgent(h, s.restartSignal)
+		s.startAgents(h)
+		s.settle()
+	}
+	s.replaceInstances(1)
+}
+
+// reload reloads each agent. The clients find one more instance in their files, and lose it with a second reload.
+func reload(s *site) {
+	var added []*instance
+	for _, h := range s.clients() {
+		i := s.startInstances(h, 1)[0]
+		service := i.definition()
+		service["token"] = s.fleet.token
+		s.configure(h, "web.json", string(s.encode(harness.Keys{"service": service})))
+		added = append(added, i)
+	}
+	s.fleet.setLive(true, added)
+	for _, h := range s.agentHosts() {
+		s.operate(h, "reload")
+	}
+	s.settle()
+
+	s.fleet.setLive(false, added)
+	for _, h := range s.clients() {
+		s.configure(h, "web.json", "{}")
+		s.operate(h, "reload")
+	}
+	s.settle()
+	s.stopInstances(added)
+}
+
+// loseQuorum kills the leader and a follower, and starts them a minute later.
+func loseQuorum(s *site) {
+	leader := s.leader()
+	follower := s.servers[(slices.Index(s.servers, leader)+1)%len(s.servers)]
+	s.record.beginOutage(nil)
+	s.stopAgent(follower, syscall.SIGKILL)
+	s.stopAgent(leader, syscall.SIGKILL)
+	time.Sleep(time.Minute) // real time: the length of the fault
+	s.settle()
+
+	s.startAgents(leader, follower)
+	for _, h := range s.servers {
+		harness.AwaitLeader(s.t, h.agent)
+	}
+	s.record.endOutage(nil)
+	s.awaitSpareServer()
+	s.replaceInstances(1)
+}
