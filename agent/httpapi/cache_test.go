@@ -188,7 +188,9 @@ func TestCachedQueryBlocks(t *testing.T) {
 		start = time.Now()
 		waiting = wait("999")
 		time.Sleep(50 * time.Second)
+		f.tokensMu.Lock()
 		f.control.Enabled = true // the token gets other permissions, and the next request drops the entry
+		f.tokensMu.Unlock()
 		f.holder("")
 		serveOne(t, a, path)
 		resp = <-waiting

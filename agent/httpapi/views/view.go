@@ -45,6 +45,8 @@ type view struct {
 
 func newView(lostAfter time.Duration) *view {
 	v := &view{lostAfter: lostAfter, lostSince: time.Now(), queue: map[*Ticket]struct{}{}}
+	v.mu.Lock() // setUnavailable uses the timer
+	defer v.mu.Unlock()
 	v.timer = time.AfterFunc(lostAfter, v.setUnavailable)
 	return v
 }
