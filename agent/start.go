@@ -256,6 +256,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Go("expiry warnings", a.tls.WatchExpiry)
 	a.lifecycle.Go("identity", a.identity.Run)
 	a.lifecycle.tasks.Go(func() { a.api.FollowCA(a.lifecycle.ctx, a.identity.RenewalDelay) })
+	a.lifecycle.Go("HTTP cache", a.api.KeepCache)
 	a.lifecycle.Go("address of calls", a.callsFrom.Run)
 	a.lifecycle.Every(retagEvery, a.announcer.Requested(), a.tagUpdater())
 	a.lifecycle.Every(health.Round, nil, a.examiner.Examine)

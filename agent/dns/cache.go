@@ -46,7 +46,7 @@ type data struct {
 	reply         any                     // for a lookup that is not of a node or a service: see outage.go
 	sorted        bool                    // answers keep the order of the instances
 	watch         []<-chan struct{}       // only for data from this server's own state; one is closed when the data may have changed
-	rights        uint64                  // identifies the ACL permissions that the data was read with: State.Rights if watch is set, else wire.QueryMeta.Rights
+	rights        uint64                  // the permissions that it was read with: State.Rights if watch is set, else wire.QueryMeta.Rights
 	lastContact   time.Duration           // age of the server's state when it answered
 	index         uint64
 	epoch         uint64 // the same epoch and index mean the same instances; 0 if the server makes no such promise

@@ -322,6 +322,13 @@ func (a *API) Recheck() { a.listeners.Recheck() }
 // SetEnableDebug turns /debug/pprof on or off for new requests.
 func (a *API) SetEnableDebug(on bool) { a.debug.Store(on) }
 
+// KeepCache keeps the answers for ?cached until ctx ends, even while a reload has closed all listeners.
+func (a *API) KeepCache(ctx context.Context) error {
+	defer a.cache.Use()()
+	<-ctx.Done()
+	return nil
+}
+
 // SetCacheRate limits how often per second the cache refreshes one entry. After a quiet time, it may refresh burst times at once.
 // A perSecond of 0 means no limit.
 func (a *API) SetCacheRate(perSecond float64, burst int) { a.cache.SetRate(perSecond, burst) }

@@ -28,7 +28,7 @@ import (
 type cachingAgent struct {
 	*fake
 	api         *API
-	emptyCaches func()
+	stopServing func() // as when the last listener closes
 
 	faultMu   sync.Mutex // guards the fields below
 	fault     fault
@@ -88,8 +88,8 @@ func newCachingAgent(t *testing.T, streamed bool, budget int) *cachingAgent {
 	a.api, err = New(cfg)
 	must(t, err)
 	done := a.api.cache.Use()
-	a.emptyCaches = sync.OnceFunc(func() { done(); closeViews() })
-	t.Cleanup(a.emptyCaches)
+	a.stopServing = sync.OnceFunc(func() { done(); closeViews() })
+	t.Cleanup(a.stopServing)
 	return a
 }
 
@@ -282,6 +282,24 @@ func TestCacheCarriesThroughAnOutage(t *testing.T) {
 	}
 }
 
+// A reload that moves the API to an overlapping address closes the old listener first.
+func TestCacheOutlivesTheListeners(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		a := newCachingAgent(t, false, testBudget)
+		go a.api.KeepCache(t.Context())
+		synctest.Wait()
+		a.getAll()
+		a.stopServing()
+		a.suffer(outages["servers are dead"])
+		for i, got := range a.getAll() {
+			if got.status != http.StatusOK {
+				t.Errorf("%s: %d", cachedPaths[i], got.status)
+			}
+		}
+	})
+}
+
 // A program that polls one name after the other does not wait for the servers each time. The headers say that the answers are old.
 func TestAllNamesOfASiteAreAnsweredSoon(t *testing.T) {
 	t.Parallel()
@@ -410,7 +428,7 @@ func TestCacheStaysWithinItsMemory(t *testing.T) {
 				a.get("/v1/health/service/web?cached&" + fmt.Sprintf(format, i+1))
 			}
 			full := heap()
-			a.emptyCaches()
+			a.stopServing()
 			if taken := full - heap(); taken > testBudget || taken < testBudget/3 {
 				t.Errorf("the cache takes %d bytes, with a budget of %d", taken, testBudget)
 			}

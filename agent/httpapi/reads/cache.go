@@ -72,7 +72,7 @@ func (c *Cache) SetRate(perSecond float64, burst int) {
 func (c *Cache) Size() (entries, bytes int) { return c.entries.Size() }
 
 // Cache keeps encoded answers for requests with ?cached, and refreshes them in the background with blocking queries. It works
-// while at least one listener uses it. Otherwise, every read goes to the servers.
+// while it is in use: see Use. Otherwise, every read goes to the servers.
 type Cache struct {
 	cfg       CacheConfig
 	fetchRate atomic.Pointer[fetchRate] // see SetRate
