@@ -16,6 +16,7 @@ import (
 
 	"lictor/internal/limit"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // cachingClient is a client agent with use_cache on the simulated clock, and its servers.
@@ -403,7 +404,9 @@ func (s copyingSource) RPC(ctx context.Context, method string, args, reply any) 
 }
 
 // The budget covers the instances and the records made from them, and the cache names its limit when that is not enough.
-func TestCacheStaysWithinItsMemory(t *testing.T) {
+func TestCacheStaysWithinItsMemory(t *testing.T) { expect.InOwnProcess(t, measureFullCache) }
+
+func measureFullCache(t *testing.T) {
 	heap := func() int {
 		var m runtime.MemStats
 		synctest.Wait()

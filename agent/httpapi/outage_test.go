@@ -22,6 +22,7 @@ import (
 	"lictor/internal/limit"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // cachingAgent is an agent with access control on the simulated clock, whose servers can fail.
@@ -409,7 +410,9 @@ func TestCacheControlInAnOutage(t *testing.T) {
 }
 
 // Any caller can ask with ever new parameters or tokens (CVE-2020-13250). The budget covers all that the cache keeps for them.
-func TestCacheStaysWithinItsMemory(t *testing.T) {
+func TestCacheStaysWithinItsMemory(t *testing.T) { expect.InOwnProcess(t, measureFullCache) }
+
+func measureFullCache(t *testing.T) {
 	heap := func() int {
 		var m runtime.MemStats
 		synctest.Wait()
