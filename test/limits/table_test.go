@@ -252,8 +252,8 @@ var table = []subject{
 			name: "filter, or binding rule selector", limit: "%s, and %s levels of parentheses or %s with `not`", above: "refused",
 			figures: []figure{
 				size("rpc/wire/filter.MaxLength").stores((*cluster).longExpressions),
-				literal(5).named("five levels").stores((*cluster).parentheses),
-				literal(4).named("four with").stores((*cluster).negatedParentheses),
+				literal(6).named("six levels").stores((*cluster).parentheses),
+				literal(5).named("five with").stores((*cluster).negatedParentheses),
 			},
 			alsoCovers: []string{"rpc/wire/filter.maxFilterSteps"},
 		},

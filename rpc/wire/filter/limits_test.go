@@ -17,9 +17,10 @@ func TestLevelsOfParentheses(t *testing.T) {
 		levels int
 		want   error
 	}{
-		{`(Address != "x" or %s)`, 5, nil},
-		{`not (%s)`, 4, nil},
-		{`(Address != "x" or %s)`, 6, wire.ErrOverLimit},
+		{`(Address != "x" or %s)`, 6, nil},
+		{`not (%s)`, 5, nil},
+		{`Address == "x" or (Address != "x" and %s)`, 5, nil},
+		{`(Address != "x" or %s)`, 7, wire.ErrOverLimit},
 	} {
 		expr := `"192.0.2.1" not in Address`
 		for range tt.levels {

@@ -23,18 +23,14 @@ import (
 // Limits of a filter expression. They are needed because the cost of an expression can be
 // much higher than its length suggests: the parser backtracks.
 const (
-	MaxLength      = 32 << 10 // bytes; enough to name some 700 nodes by their IDs
-	maxFilterSteps = 500_000  // steps of the parser; each level of parentheses takes up to four times as many
-	stepsPerByte   = 32       // further steps for each byte of the expression, so that a long list of comparisons can be read
+	MaxLength = 32 << 10 // bytes; enough to name some 700 nodes by their IDs
+	// maxFilterSteps limits the steps of the parser. It is enough for a list of comparisons of MaxLength. Each level of parentheses takes
+	// up to four times as many steps.
+	maxFilterSteps = 1_600_000
 )
 
-var errTooComplex = limit.Filter.Errorf("%w: the expression is too complex; use at most five levels of parentheses, or four with \"not\"",
+var errTooComplex = limit.Filter.Errorf("%w: the expression is too complex; use at most six levels of parentheses, or five with \"not\"",
 	wire.ErrOverLimit)
-
-// maxSteps returns how many steps the parser may take for an expression.
-func maxSteps(expr string) uint64 {
-	return maxFilterSteps + stepsPerByte*uint64(min(len(expr), MaxLength))
-}
 
 // stringLiteral matches a string in an expression, in backquotes or in double quotes.
 var stringLiteral = regexp.MustCompile("`[^`]*`|\"[^\"]*\"")
@@ -74,7 +70,7 @@ func Parse(expr string) (*bexpr.Evaluator, error) {
 func ParseTree(expr string) (eval *bexpr.Evaluator, tree grammar.Expression, err error) {
 	eval, err = parseAndBuild(expr, func(parsed grammar.Expression) (*bexpr.Evaluator, error) {
 		tree = parsed
-		return bexpr.CreateEvaluator(quotePaths(expr), bexpr.WithMaxExpressions(maxSteps(expr)))
+		return bexpr.CreateEvaluator(quotePaths(expr), bexpr.WithMaxExpressions(maxFilterSteps))
 	})
 	return eval, tree, err
 }
@@ -121,7 +117,7 @@ func parseThrottled(text string) (tree grammar.Expression, release func(), err e
 		}
 	}
 	costlySlots <- struct{}{}
-	tree, err = parseWithin(text, maxSteps(text))
+	tree, err = parseWithin(text, maxFilterSteps)
 	return tree, func() { <-costlySlots }, err
 }
 

@@ -23,10 +23,10 @@ func TestFiltersPastALimit(t *testing.T) {
 		return strings.Repeat("("+comparison+" or ", levels) + comparison + strings.Repeat(")", levels)
 	}
 	pastLimits := map[string]string{ // by the words that name the limit
-		"at most 32768 bytes":        strings.Repeat(comparison+" or ", 4000) + comparison,
-		"more than 32 levels":        nested(33),
-		"five levels of parentheses": nested(8),
-		"8192 characters":            "ID matches `" + strings.Repeat("a{1000}", 17) + "`",
+		"at most 32768 bytes":       strings.Repeat(comparison+" or ", 4000) + comparison,
+		"more than 32 levels":       nested(33),
+		"six levels of parentheses": nested(8),
+		"8192 characters":           "ID matches `" + strings.Repeat("a{1000}", 17) + "`",
 	}
 	moreRoutes := []route{{path: "health/failing"}, {path: "health/connect/web", cached: true}, {path: "catalog/connect/web", cached: true}}
 	for _, r := range slices.Concat(routes, moreRoutes) {
