@@ -14,8 +14,8 @@ import (
 // This file limits the memory that streams use. A message can be decrypted only when it is complete, so until then the
 // pool buffers the bytes of a peer that may not have the gossip key.
 
-// maxBuffered is the highest limit on the bytes of incomplete messages: see Config.BufferBytes. It is many times what all members of a large
-// pool send at once. connlimit.Share keeps a few peers from using it up.
+// maxBuffered is the highest limit on the bytes of incomplete messages: see Config.BufferBytes. It is many times what all members of a
+// large pool send at once. connlimit.Share keeps a few peers from using it up.
 const maxBuffered = 128 << 20
 
 var errBufferQuota = errors.New("too much is being received on gossip streams")

@@ -72,7 +72,8 @@ const (
 )
 
 var limitOfReason = map[string]limit.Name{
-	overPerClient: limit.RPCConnsPerClient, overTotal: limit.Connections, overPending: limit.RPCPendingConns, overHandshakes: limit.RPCHandshakes,
+	overPerClient: limit.RPCConnsPerClient, overTotal: limit.Connections,
+	overPending: limit.RPCPendingConns, overHandshakes: limit.RPCHandshakes,
 }
 
 // isMember reports whether gossip knows a member at ip.

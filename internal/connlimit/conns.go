@@ -70,7 +70,8 @@ func (c *Conns) Admit(from netip.Addr, evict func()) (*Slot, error) {
 
 // ErrFull returns the error of the limit limit.Connections, for a caller whose connection is refused or evicted.
 func (c *Conns) ErrFull() error {
-	return limit.Connections.Errorf("too many connections: this agent has room for %d (limit %s). %s", c.max, limit.Connections, moreConnsAdvice)
+	return limit.Connections.Errorf("too many connections: this agent has room for %d (limit %s). %s",
+		c.max, limit.Connections, moreConnsAdvice)
 }
 
 const moreConnsAdvice = "Raise its limit of open files, or give it more memory"
