@@ -31,30 +31,53 @@ func headStart(dc string, args any) time.Duration {
 // attempt ends when first answers or fails, or when another server succeeds. sendHedged returns that server, and demotes those that it
 // has overtaken.
 func (r *Router) sendHedged(ctx context.Context, dc string, first Target, req clientRequest, headStart time.Duration) (Target, error) {
-	servers := slices.Insert(r.serversExcept(dc, first), 0, first)
-	servers = servers[:min(len(servers), maxHedgedCalls)]
-	type outcome struct {
-		reply any
-		err   error
-	}
-	winner, result, _ := race(ctx, servers, headStart, func(ctx context.Context, t Target) (outcome, error) {
-		own := req
-		own.reply = reflect.New(reflect.TypeOf(req.reply).Elem()).Interface()
-		if t == first {
-			// A failure ends the race too, so that the retry policy decides what follows.
-			return outcome{own.reply, r.pool.send(ctx, t, own)}, nil
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	// first nearly always answers in time, so its call needs no goroutine, and the others need only a timer.
+	var other overtaker
+	hedgeEnded := make(chan struct{})
+	hedge := time.AfterFunc(headStart, func() {
+		defer close(hedgeEnded)
+		if other = r.askOthers(ctx, dc, first, req, headStart); other.reply != nil {
+			cancel()
 		}
-		if err := r.checkRateLimit(); err != nil {
-			return outcome{}, err
-		}
-		return outcome{reply: own.reply}, r.pool.call(ctx, t, own)
 	})
-	if result.err != nil {
-		return first, result.err
+	err := r.pool.send(ctx, first, req)
+	cancel()
+	if !hedge.Stop() {
+		<-hedgeEnded
 	}
-	for _, t := range servers[:slices.Index(servers, winner)] {
+	if err == nil || other.reply == nil {
+		return first, err // after a failure, the retry policy decides what follows
+	}
+	for _, t := range other.overtaken {
 		r.demote(dc, t)
 	}
-	reflect.ValueOf(req.reply).Elem().Set(reflect.ValueOf(result.reply).Elem())
-	return winner, nil
+	reflect.ValueOf(req.reply).Elem().Set(reflect.ValueOf(other.reply).Elem())
+	return other.server, nil
+}
+
+// overtaker is a server that has answered before those that were asked earlier.
+type overtaker struct {
+	server    Target
+	reply     any
+	overtaken []Target
+}
+
+// askOthers sends req to the servers of dc other than first, one more after each headStart. It returns the zero value if none succeeds.
+func (r *Router) askOthers(ctx context.Context, dc string, first Target, req clientRequest, headStart time.Duration) overtaker {
+	others := r.serversExcept(dc, first)
+	others = others[:min(len(others), maxHedgedCalls-1)]
+	winner, reply, err := race(ctx, others, headStart, func(ctx context.Context, t Target) (any, error) {
+		if err := r.checkRateLimit(); err != nil {
+			return nil, err
+		}
+		own := req
+		own.reply = reflect.New(reflect.TypeOf(req.reply).Elem()).Interface()
+		return own.reply, r.pool.call(ctx, t, own)
+	})
+	if err != nil {
+		return overtaker{}
+	}
+	return overtaker{winner, reply, append([]Target{first}, others[:slices.Index(others, winner)]...)}
 }
