@@ -172,11 +172,7 @@ func New(cfg Config) (*Server, error) {
 		counters: counters{domain: timer{key: keyDomain}, ptr: timer{key: keyPTR}},
 	}
 	// DNS has a budget of its own, so that a flood of packets, which needs no token, cannot hold up requests to the API.
-	s.waiting = waitingRoom{budget: int(memory.ForRequests() / 2), refused: s.reportFull, queues: map[destination]*queue{}}
-	s.waiting.turns = [destinationKinds]int{
-		toServers: maxLookups, toPreparedQuery: maxLookups, toCatalogScan: maxScans,
-		toRecursors: min(cmp.Or(cfg.RecursorFiles, maxRecursions), maxRecursions),
-	}
+	s.waiting = waitingRoom{budget: int(memory.ForRequests() / 2), turnsAt: s.turnsAt, refused: s.reportFull, queues: map[destination]*queue{}}
 	for i, d := range []string{cfg.Domain, cfg.AltDomain} {
 		if d == "" && i > 0 {
 			continue

@@ -121,6 +121,7 @@ func (s *Server) serveUDP(ctx context.Context, l *Listener, tasks *sync.WaitGrou
 		oob := append([]byte(nil), oobBuf[:oobn]...)
 		tasks.Go(func() {
 			defer leave()
+			growStack()
 			answer, _ := s.answer(waitCtx, q, nil)
 			s.writeUDP(l, answer, from, oob)
 		})
@@ -157,3 +158,15 @@ func replyControl(oob []byte) []byte {
 		return (&ipv6.ControlMessage{Src: ownAddr}).Marshal()
 	}
 }
+
+// growStack gives a new goroutine the stack that a call to the servers needs. The runtime would otherwise copy the stack several times, in
+// the middle of that call, when it has the most frames to adjust.
+//
+//go:noinline
+func growStack() {
+	var frame [12 << 10]byte
+	keepFrame(frame[:])
+}
+
+//go:noinline
+func keepFrame([]byte) {}

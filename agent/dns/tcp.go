@@ -120,6 +120,7 @@ func (s *Server) serveConn(ctx context.Context, c *conn, finishCtx context.Conte
 				waiting <- struct{}{}
 				if waitCtx, leave, ok := s.admit(ctx, q); ok {
 					tasks.Go(func() {
+						growStack()
 						answer, _ := s.answer(waitCtx, q, nil)
 						leave()
 						s.send(c, answer)

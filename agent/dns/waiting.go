@@ -31,17 +31,30 @@ const (
 	toCatalogScan                   // see askOwners
 	toRecursors
 	toClient // a TCP client that has yet to accept an answer
-	destinationKinds
 )
 
-// How many calls a destination gets at the same time.
+// The results of turnsAt.
 const (
-	maxLookups    = 256
-	maxScans      = 8    // a scan costs a server as much as a hundred lookups
-	maxRecursions = 1024 // each needs a socket
+	maxLookups       = 64   // as many streams as an RPC session keeps open; more would be opened and closed for each burst
+	maxRemoteLookups = 256  // for another datacenter or a prepared query, whose answers take longer
+	maxScans         = 8    // a scan costs a server as much as a hundred lookups
+	maxRecursions    = 1024 // each needs a socket
 )
 
-var destinationNames = [destinationKinds]string{
+// turnsAt returns how many calls a destination gets at the same time.
+func (s *Server) turnsAt(to destination) int {
+	switch {
+	case to.kind == toRecursors:
+		return min(cmp.Or(s.cfg.RecursorFiles, maxRecursions), maxRecursions)
+	case to.kind == toCatalogScan:
+		return maxScans
+	case to.kind == toServers && to.dc == "":
+		return maxLookups
+	}
+	return maxRemoteLookups
+}
+
+var destinationNames = [...]string{
 	toServers: "servers", toPreparedQuery: "a prepared query", toCatalogScan: "a search of the catalog", toRecursors: "recursors",
 	toClient: "a TCP client",
 }
@@ -51,8 +64,8 @@ const placeBytes = 32 << 10
 
 // waitingRoom has the places of all questions that wait. It is safe for concurrent use.
 type waitingRoom struct {
-	budget  int                   // in bytes
-	turns   [destinationKinds]int // how many calls a destination gets at the same time
+	budget  int // in bytes
+	turnsAt func(destination) int
 	refused func(destination)
 
 	mu     sync.Mutex // guards the fields below, and those of places and queues that say so
@@ -146,7 +159,7 @@ func (w *waitingRoom) addLocked(to destination, bytes int, stop func()) *place {
 
 func (p *place) joinQueueLocked(to destination) {
 	if p.queue = p.room.queues[to]; p.queue == nil {
-		p.queue = &queue{to: to, turns: make(chan struct{}, p.room.turns[to.kind])}
+		p.queue = &queue{to: to, turns: make(chan struct{}, p.room.turnsAt(to))}
 		p.room.queues[to] = p.queue
 	}
 	p.queue.bytes += p.bytes

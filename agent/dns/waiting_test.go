@@ -176,7 +176,8 @@ func TestFloodDoesNotEvictSlowAnswers(t *testing.T) {
 // Evicted questions hold memory until their goroutines have run, so a reader must not evict faster than that.
 func TestEvictionsAreBounded(t *testing.T) {
 	t.Parallel()
-	w := waitingRoom{budget: 100 * placeBytes, refused: func(destination) {}, queues: map[destination]*queue{}}
+	w := &newServer(t, newCatalog(false)).waiting
+	w.budget = 100 * placeBytes
 	admitted := 0
 	for i := range 1000 {
 		if w.enter(destination{dc: fmt.Sprint(i)}, placeBytes, func() {}) != nil {

@@ -426,10 +426,12 @@ var table = []subject{
 			testedBy: []string{"agent/dns/waiting_test.go:TestWhatHangsHoldsUpOnlyItself", "test/api/dns/flood_test.go:TestFloods"},
 		},
 		{
-			name:     "calls at once, `dns_pending_queries`",
-			limit:    "%s for each datacenter or prepared query, %s for the recursors (fewer below 20,000 open files), %s reverse lookups at Consul servers",
-			above:    "queries wait their turn, and get SERVFAIL if it does not come",
-			figures:  []figure{count("agent/dns.maxLookups"), count("agent/dns.maxRecursions"), count("agent/dns.maxScans")},
+			name:  "calls at once, `dns_pending_queries`",
+			limit: "%s for this datacenter, %s for each other one or prepared query, %s for the recursors (fewer below 20,000 open files), %s reverse lookups at Consul servers",
+			above: "queries wait their turn, and get SERVFAIL if it does not come",
+			figures: []figure{
+				count("agent/dns.maxLookups"), count("agent/dns.maxRemoteLookups"), count("agent/dns.maxRecursions"), count("agent/dns.maxScans"),
+			},
 			testedBy: []string{"agent/dns/waiting_test.go:TestEveryCallerMaySendABurst", "agent/dns/upstream_test.go:TestRecursorFiles"},
 		},
 		{
