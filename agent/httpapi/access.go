@@ -63,6 +63,14 @@ func (a *API) checkAccess(r *http.Request, row *compiledRoute, sent credential) 
 // errFromHealthCheck refuses a request that a health check of an agent has sent: see accessRefusal.
 var errFromHealthCheck = failure(http.StatusForbidden, "Permission denied: a health check may not use this path")
 
+// checkedPageKey marks the context of a page that a health check has requested.
+type checkedPageKey struct{}
+
+// fromHealthCheck reports whether a health check has sent a request, itself or through a page.
+func fromHealthCheck(r *http.Request) bool {
+	return len(r.Header[checks.Mark]) > 0 || r.Context().Value(checkedPageKey{}) != nil
+}
+
 // errNoAccessRule refuses a request if the table of routes does not say who may send it.
 var errNoAccessRule = failure(http.StatusForbidden, "Permission denied")
 
@@ -74,7 +82,7 @@ func (a *API) accessRefusal(r *http.Request, row *compiledRoute, sent credential
 	// Anyone may register a health check. The agent sends the request of the check as its
 	// own user and with its own certificate, and the check's output would show the
 	// answer.
-	if len(r.Header[checks.Mark]) > 0 {
+	if fromHealthCheck(r) {
 		return errFromHealthCheck
 	}
 	if a.isCrossSite(r) { // GET is refused too, because response_headers may let other sites read answers

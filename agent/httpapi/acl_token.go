@@ -13,7 +13,6 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/httpapi/listener"
-	"lictor/agent/services/checks"
 	"lictor/internal/peercred"
 	"lictor/rpc/wire"
 )
@@ -177,8 +176,7 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 // their secret.
 func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 	// A health check does not count as an operator: the agent sends its requests, and anybody may register a check.
-	byHealthCheck := len(r.Header[checks.Mark]) > 0
-	byOperator := !byHealthCheck && !a.isCrossSite(r.Request) && r.fromOperator()
+	byOperator := !fromHealthCheck(r.Request) && !a.isCrossSite(r.Request) && r.fromOperator()
 	var body struct {
 		BootstrapSecret string
 		Reset           bool

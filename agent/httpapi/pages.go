@@ -27,6 +27,14 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	if a.isCrossSite(r) && r.Header.Get("Sec-Fetch-Mode") != "navigate" { // another site may have links to the pages
 		return errOtherSite
 	}
+	if fromHealthCheck(r) {
+		if r.URL.Path == a.cfg.PagesPath && !mayWrite(r.Method) {
+			// The check is about this agent. It must not fail or time out because the front page waits for the servers.
+			writeText(w, http.StatusOK, "The web UI is available.\n")
+			return nil
+		}
+		r = r.WithContext(context.WithValue(r.Context(), checkedPageKey{}, true))
+	}
 	if strings.Count(r.URL.RawQuery, "&") >= maxParams {
 		return failure(http.StatusBadRequest, "Invalid query string: %s", errManyParams)
 	}

@@ -30,7 +30,8 @@ func TestWhoSeesPages(t *testing.T) {
 		{"GET", "/", "", nil, 200, rootText},
 		{"GET", "/ui/", "", []string{"Sec-Fetch-Site", "cross-site", "Sec-Fetch-Mode", "navigate"}, 200, "page"}, // a link
 		{"GET", "/ui/", "", []string{"Sec-Fetch-Site", "cross-site", "Sec-Fetch-Mode", "cors"}, 403, "another web site"},
-		{"GET", "/ui/", "", []string{checks.Mark, "1"}, 200, "page"},
+		{"GET", "/ui/", "", []string{checks.Mark, "1"}, 200, "is available"}, // the page itself would need the servers
+		{"GET", "/ui/keys", "", []string{checks.Mark, "1"}, 200, "page /ui/keys"},
 		{"POST", "/ui/access", "token=x", nil, 200, "page /ui/access token=x"}, // allow_write_http_from applies to the page's own requests
 		{"PUT", "/v1/kv/x", "x", nil, 403, "restricted"},
 		{"POST", "/ui/access", "token=x", []string{"Origin", "http://evil.example"}, 403, "another web site"},

@@ -16,7 +16,6 @@ import (
 	"embed"
 	"errors"
 	"html/template"
-	"io"
 	"io/fs"
 	"net/http"
 	"net/netip"
@@ -31,7 +30,6 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/encryption"
-	"lictor/agent/services/checks"
 	"lictor/internal/limit"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
@@ -152,12 +150,6 @@ func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	name, subpath, _ := strings.Cut(relativePath, "/")
 	query := r.URL.Query()
 	subpath = cmp.Or(query.Get("key"), query.Get("name"), subpath) // a name that cannot be part of a path is a parameter: see pageURL
-	if isHealthCheck := len(r.Header[checks.Mark]) > 0; isHealthCheck && relativePath == "" && r.Method != http.MethodPost {
-		// The check is about this agent's pages. It must not fail or time out because the front page waits for the servers.
-		h.Set("Content-Type", "text/plain; charset=utf-8")
-		io.WriteString(w, "The web UI is available.\n")
-		return
-	}
 	v := u.visit(r)
 	p := u.pageNamed(name)
 	if p == nil {

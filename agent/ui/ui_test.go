@@ -20,7 +20,6 @@ import (
 	"github.com/hashicorp/serf/coordinate"
 	"lictor/agent/config"
 	"lictor/agent/encryption"
-	"lictor/agent/services/checks"
 	"lictor/internal/limit"
 )
 
@@ -462,15 +461,6 @@ func TestTypedTextIsNotLost(t *testing.T) {
 			t.Errorf("%s: %d, want %d", c.what, w.Code, c.code)
 		}
 		wants(t, w, "what I typed</textarea>", " in dc1</button>", c.has)
-	}
-}
-
-// A health check of the front page passes whatever the servers do.
-func TestHealthCheckNeedsNoServers(t *testing.T) {
-	u, a := pagesOf(t, nil)
-	check := client{from: []string{near}, header: checks.Mark + ": 1"}
-	if w := check.send(u, "", nil); w.Code != http.StatusOK || len(a.asked) > 0 {
-		t.Errorf("status %d after %q", w.Code, a.asked)
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"lictor/agent/httpapi/inprocess"
-	"lictor/agent/services/checks"
 	"lictor/rpc/wire"
 )
 
@@ -95,7 +94,6 @@ func (v *visit) call(method, path string, query url.Values, body string, result 
 	for _, name := range proxyHeaders { // the audit log records some of them
 		req.Header[name] = v.r.Header[name]
 	}
-	req.Header[checks.Mark] = v.r.Header[checks.Mark] // a health check must not reach restricted routes through a page
 	if token := v.token(); token != "" {
 		req.Header.Set(tokenHeader, token)
 	}
