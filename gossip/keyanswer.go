@@ -131,6 +131,7 @@ func (p *Pool) runKeyQuery(op string, payload []byte) (a keyAnswer, err error) {
 	}[op]
 	return a, p.changeKeys(func(k *keys) (*keys, error) {
 		changed, err := change(k, request.Key)
+		p.cfg.OnLimit.Failed(err) // the answer carries only its text
 		if changed != k {
 			p.log.Info("asked to "+op, "pool", p.cfg.Kind.String(), "key", Fingerprint(request.Key))
 		}

@@ -251,6 +251,7 @@ func (c *session) serveRequest(ctx context.Context, br *bufio.Reader, head *requ
 func (c *session) answer(head *requestHeader, err error, body any) error {
 	res := responseHeader{Seq: head.Seq}
 	if err != nil {
+		c.s.onLimit.Failed(err)
 		res.Error = err.Error()
 		if len(res.Error) > maxErrorText {
 			res.Error = res.Error[:maxErrorText] + "..."

@@ -145,7 +145,7 @@ func (c *cluster) configure(a *harness.Agent) {
 	a.Set(harness.SteadyLeader)
 	a.Set(object{"acl": object{"enabled": true, "default_policy": "deny", "tokens": tokens}, "ui_config": object{"enabled": true}})
 	a.Set(object{"dns_config": object{"allow_stale": false}}) // a trial asks for what it has just written
-	a.Set(object{"telemetry": object{"prometheus_retention_time": "1h", "disable_hostname": true}})
+	a.Set(object{"telemetry": metricsForTrials})
 	if a != c.authority {
 		a.Set(object{"encrypt": harness.GossipKey})
 	}

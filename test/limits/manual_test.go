@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/internal/limit"
 	"lictor/test/harness"
 	"lictor/test/harness/manual"
 )
@@ -26,24 +27,49 @@ import (
 
 func TestManualLimits(t *testing.T) {
 	for _, subject := range table {
-		rows := [][]string{{"", "limit", "above it"}}
+		rows := [][]string{{"", "limit", "above it", "name"}}
 		for _, row := range subject.rows {
 			var figures []any
 			for _, f := range row.figures {
 				figures = append(figures, f.format(f.value(t)))
 			}
-			limit := fmt.Sprintf(row.limit, figures...)
-			if strings.Contains(limit, "%!") {
-				t.Errorf("%s: the text does not fit the figures: %s", row.name, limit)
+			text := fmt.Sprintf(row.limit, figures...)
+			if strings.Contains(text, "%!") {
+				t.Errorf("%s: the text does not fit the figures: %s", row.name, text)
 			}
-			rows = append(rows, []string{row.name, limit, row.above})
+			name := ""
+			if row.id != "" {
+				name = "`" + string(row.id) + "`"
+			}
+			rows = append(rows, []string{row.name, text, row.above, name})
+		}
+		const aboveColumn, nameColumn = 2, 3
+		if !slices.ContainsFunc(subject.rows, func(r row) bool { return r.id != "" }) {
+			dropColumn(rows, nameColumn)
 		}
 		if !slices.ContainsFunc(subject.rows, func(r row) bool { return r.above != "refused" }) { // the page says that once
-			for i := range rows {
-				rows[i] = rows[i][:2]
-			}
+			dropColumn(rows, aboveColumn)
 		}
 		manual.Table(t, "reference/limits.md", subject.name, rows)
+	}
+}
+
+func dropColumn(rows [][]string, column int) {
+	for i := range rows {
+		rows[i] = slices.Delete(rows[i], column, column+1)
+	}
+}
+
+// An operator who meets a name in a metric or in "lictor health" finds it in the manual.
+func TestEveryNameHasARow(t *testing.T) {
+	missing := limit.Names()
+	for _, subject := range table {
+		for _, row := range subject.rows {
+			missing = slices.DeleteFunc(missing, func(name limit.Name) bool { return name == row.id })
+		}
+	}
+	if len(missing) > 0 {
+		t.Errorf("table_test.go has no row with the id %q", missing)
 	}
 }
 

@@ -16,6 +16,9 @@ import (
 
 // This file checks that a limit says so when it refuses: in the metric limit.refused, and in "lictor health".
 
+// metricsForTrials is the telemetry block of each agent. Only the counters for Prometheus are never reset.
+var metricsForTrials = object{"prometheus_retention_time": "1h", "disable_hostname": true}
+
 // refusalCounts has the value of limit.refused at each agent, for one limit.
 type refusalCounts map[*harness.Agent]int
 

@@ -147,8 +147,10 @@ func (c *cluster) gossipKeys() paths {
 	return c.ifSlow(paths{"API": func(n int) error {
 		if server == nil {
 			server = harness.NewChecked(c.t).AddServer("keys")
-			server.Set(object{"bootstrap": true, "encrypt": harness.GossipKey})
+			server.Set(object{"bootstrap": true, "encrypt": harness.GossipKey, "telemetry": metricsForTrials})
 			harness.Must(c.t, server.Start())
+			c.apart = append(c.apart, server)
+			c.t.Cleanup(func() { c.apart = c.apart[:len(c.apart)-1] })
 			harness.AwaitLeader(c.t, server)
 		}
 		for ; installed < n; installed++ {

@@ -74,6 +74,11 @@ var table = []subject{
 			testedBy: []string{"agent/server/call/limits_test.go:TestRequestLimits", "agent/server/call/limits_test.go:TestEveryWriteIsLimited"},
 		},
 		{
+			id:   limit.RPCRate,
+			name: "calls per second from an agent", limit: "none by default (`limits.rpc_rate`)", above: "429",
+			testedBy: []string{"rpc/rpc_test.go:TestRateLimit"},
+		},
+		{
 			id:   limit.Memory,
 			name: "memory for requests and responses", limit: "[see below](#memory)", above: "429, after 30 seconds",
 			testedBy: []string{"agent/httpapi/turns_test.go:TestLargeRequestsTakeTurns", "rpc/budget_test.go:TestLevelsOfTheBudget"},
@@ -83,31 +88,31 @@ var table = []subject{
 	{"connections", []row{
 		{
 			id:   limit.Connections,
-			name: "connections on all ports, `connections`", limit: "7/8 of the open files, and 4096 per GiB of [memory](#memory)",
+			name: "connections on all ports", limit: "7/8 of the open files, and 4096 per GiB of [memory](#memory)",
 			above:    "an idle one is closed, or else the new one gets 429",
 			testedBy: []string{"internal/connlimit/conns_test.go:TestFullConns", "agent/httpapi/connections_test.go:TestRoomForConnections"},
 		},
 		{
 			id:   limit.Calls,
-			name: "calls that share a connection: RPC, and HTTP/2, `calls`", limit: "about 10,900 per GiB of memory", above: "429",
+			name: "calls that share a connection: RPC, and HTTP/2", limit: "about 10,900 per GiB of memory", above: "429",
 			alsoCovers: []string{"agent/httpapi/listener.maxRefusals"},
 			testedBy:   []string{"rpc/server_streams_test.go:TestWhenCallsRunShort", "agent/httpapi/connections_test.go:TestRoomForBlockingQueries"},
 		},
 		{
 			id:   limit.RPCPendingConns,
-			name: "RPC connections without a request yet, `rpc_pending_connections`", limit: "%s, or %s for each address if that is more",
+			name: "RPC connections without a request yet", limit: "%s, or %s for each address if that is more",
 			above:   "the address with the most loses its oldest",
 			figures: []figure{literal(512), count("rpc.protectedPending")}, alsoCovers: []string{"rpc.maxCandidates"},
 			testedBy: []string{"rpc/server_admit_test.go:TestSilentConnectionsMakeRoom", "test/hostile/inputs_test.go:TestConnectionCaps"},
 		},
 		{
 			id:   limit.GossipStreams,
-			name: "gossip streams of a pool, `gossip_streams`", limit: "%s from members, and as many from others", above: "the address with the most loses its oldest",
+			name: "gossip streams of a pool", limit: "%s from members, and as many from others", above: "the address with the most loses its oldest",
 			figures: []figure{count("gossip.maxStreams")}, testedBy: []string{"gossip/admit_test.go:TestStreamsOfNonMembers"},
 		},
 		{
 			id:   limit.GossipBytes,
-			name: "incomplete gossip messages of a pool, `gossip_bytes`", limit: "1/16 of the memory, from %s to %s. One address can use up to a fifth",
+			name: "incomplete gossip messages of a pool", limit: "1/16 of the memory, from %s to %s. One address can use up to a fifth",
 			above: "the stream is closed", figures: []figure{size("rpc/memory.minForGossip"), size("gossip.maxBuffered")},
 			testedBy: []string{"gossip/reconfigure_test.go:TestAnnouncedLengths"},
 		},
@@ -121,19 +126,19 @@ var table = []subject{
 	{"timeouts", []row{
 		{
 			id:   limit.HTTPSHandshakeTimeout,
-			name: "HTTPS handshake, `https_handshake_timeout`", limit: "%s seconds (`limits.https_handshake_timeout`)", above: "closed",
+			name: "HTTPS handshake", limit: "%s seconds (`limits.https_handshake_timeout`)", above: "closed",
 			figures:  []figure{in(time.Second, "agent/httpapi/listener.DefaultHandshakeTimeout")},
 			testedBy: []string{"agent/httpapi/connections_test.go:TestTimeoutsAreReported"},
 		},
 		{
 			id:   limit.HTTPHeaderTimeout,
-			name: "sending a request header, `read_header_timeout`", limit: "%s seconds (`http_config.read_header_timeout`)", above: "closed",
+			name: "sending a request header", limit: "%s seconds (`http_config.read_header_timeout`)", above: "closed",
 			figures:  []figure{in(time.Second, "agent/httpapi/listener.headerTimeout")},
 			testedBy: []string{"agent/httpapi/stall_test.go:TestHeaderAndIdleTimeouts"},
 		},
 		{
 			id:   limit.HTTPStall,
-			name: "sending a body other than a snapshot, or reading 64 KiB of a response, `http_stall`", limit: "%s seconds", above: "400, or closed",
+			name: "sending a body other than a snapshot, or reading 64 KiB of a response", limit: "%s seconds", above: "400, or closed",
 			figures:  []figure{in(time.Second, "agent/httpapi.stallTimeout")},
 			testedBy: []string{"agent/httpapi/connections_test.go:TestTimeoutsAreReported"},
 		},
@@ -144,23 +149,23 @@ var table = []subject{
 		},
 		{
 			id:   limit.RPCHandshakeTimeout,
-			name: "RPC handshake and first request, `rpc_handshake_timeout`", limit: "5 seconds (`limits.rpc_handshake_timeout`)", above: "closed",
+			name: "RPC handshake and first request", limit: "5 seconds (`limits.rpc_handshake_timeout`)", above: "closed",
 			testedBy: []string{"rpc/server_streams_test.go:TestTimeoutsAreReported"},
 		},
 		{
 			id:   limit.RPCHandshakes,
-			name: "RPC handshake that waits for a processor, `rpc_handshakes`", limit: "%s seconds", above: "closed, and the agent tries again",
+			name: "RPC handshake that waits for a processor", limit: "%s seconds", above: "closed, and the agent tries again",
 			figures:  []figure{in(time.Second, "rpc.maxPermitWait")},
 			testedBy: []string{"rpc/server_admit_groups_test.go:TestAHandshakeGivesUpItsWait"},
 		},
 		{
 			id:   limit.RPCStall,
-			name: "sending an RPC request, or reading 1 MiB of a response, `rpc_stall`", limit: "10 seconds", above: "closed",
+			name: "sending an RPC request, or reading 1 MiB of a response", limit: "10 seconds", above: "closed",
 			testedBy: []string{"rpc/server_streams_test.go:TestTimeoutsAreReported"},
 		},
 		{
 			id:   limit.RPCStall,
-			name: "unread requests, or unclosed streams, of an RPC connection, `rpc_stall`", limit: "%s, or %s streams, for 10 seconds", above: "closed",
+			name: "unread requests, or unclosed streams, of an RPC connection", limit: "%s, or %s streams, for 10 seconds", above: "closed",
 			figures: []figure{size("rpc.maxUnread"), count("rpc.maxUncountedStreams")},
 			testedBy: []string{
 				"rpc/server_budget_test.go:TestRequestsThatNobodyReads", "rpc/server_streams_test.go:TestStreamsThatThePeerDoesNotClose",
@@ -390,8 +395,18 @@ var table = []subject{
 			},
 		},
 		{
+			id:   limit.FreeDisk,
+			name: "free disk of the servers", limit: "room for the next snapshot and log files (`raft_min_free_disk_mb`)", above: "507 for writes",
+			testedBy: []string{"agent/server/consensus/storage/diskspace_test.go:TestDiskPressure"},
+		},
+		{
+			id:   limit.AuditLog,
+			name: "an enforced [audit log](../guides/audit.md)", limit: "must be writable", above: "503 for every request",
+			testedBy: []string{"test/access/audit_log_test.go:TestAuditLogHasEveryAuthor"},
+		},
+		{
 			id:   limit.SnapshotSaves,
-			name: "concurrent snapshot saves", limit: "%s", above: "refused",
+			name: "concurrent snapshot saves", limit: "%s", above: "the slowest one is ended",
 			figures:  []figure{count("agent/server/snapshots.maxSaves")},
 			testedBy: []string{"agent/server/snapshots/snapshot_test.go:TestSlowReadersOfSnapshots"},
 		},
@@ -399,7 +414,8 @@ var table = []subject{
 
 	{"dns", []row{
 		{
-			name: "CNAME chain, `dns_cname_chain`", limit: "%s aliases in the catalog; %s records from a recursor, or %s without EDNS", above: "the chain ends there",
+			id:   limit.DNSChain,
+			name: "CNAME chain", limit: "%s aliases in the catalog; %s records from a recursor, or %s without EDNS", above: "the chain ends there",
 			figures: []figure{
 				count("agent/dns.maxZoneNames").cut().stores((*cluster).aliases),
 				count("agent/dns.maxChainEDNS"), count("agent/dns.maxChainNoEDNS"),
@@ -407,26 +423,30 @@ var table = []subject{
 			testedBy: []string{"agent/dns/chain_test.go:TestChainsEnd", "agent/dns/chain_test.go:TestChains"},
 		},
 		{
-			name: "records in an answer, `dns_records`", limit: "%s addresses or %s SRV records, and [fewer over UDP](dns.md#sizes)", above: "instances are omitted",
+			id:   limit.DNSRecords,
+			name: "records in an answer", limit: "%s addresses or %s SRV records, and [fewer over UDP](dns.md#sizes)", above: "instances are omitted",
 			figures:    []figure{count("agent/dns.maxAnswers"), count("agent/dns.maxSRVAnswers")},
 			alsoCovers: []string{"agent/dns.maxSmallUDPAnswers", "agent/dns.maxUDP", "agent/dns.maxTCP"},
 			testedBy:   []string{"agent/dns/fit_test.go:TestAnswerSizes"},
 		},
 		{
-			name:     "UDP answers to [public addresses](dns.md#sizes), `dns_public_bytes`",
+			id:       limit.DNSPublicBytes,
+			name:     "UDP answers to [public addresses](dns.md#sizes)",
 			limit:    "%s times the query size, plus %s a second for each /24 or /56 network, and %s for all",
 			above:    "an empty answer with the TC flag",
 			figures:  []figure{count("agent/dns.freeFactor"), size("agent/dns.excessRate"), size("agent/dns.allExcessRate")},
 			testedBy: []string{"agent/dns/guard_test.go:TestNetworkBudget", "agent/dns/site_test.go:TestOnlyPublicAddressesHaveABudget"},
 		},
 		{
-			name: "pending queries, `dns_pending_queries`", limit: "an eighth of the [memory](#memory), from 32 to 512 MiB, at about %s each",
+			id:   limit.DNSPending,
+			name: "pending queries", limit: "an eighth of the [memory](#memory), from 32 to 512 MiB, at about %s each",
 			above:    "SERVFAIL for the oldest query, or for the new one if its destination has a quarter of that memory",
 			figures:  []figure{size("agent/dns.placeBytes")},
 			testedBy: []string{"agent/dns/waiting_test.go:TestWhatHangsHoldsUpOnlyItself", "test/api/dns/flood_test.go:TestFloods"},
 		},
 		{
-			name:  "calls at once, `dns_pending_queries`",
+			id:    limit.DNSPending,
+			name:  "calls at once",
 			limit: "%s for this datacenter, %s for each other one or prepared query, %s for the recursors (fewer below 20,000 open files), %s reverse lookups at Consul servers",
 			above: "queries wait their turn, and get SERVFAIL if it does not come",
 			figures: []figure{
@@ -435,28 +455,78 @@ var table = []subject{
 			testedBy: []string{"agent/dns/waiting_test.go:TestEveryCallerMaySendABurst", "agent/dns/upstream_test.go:TestRecursorFiles"},
 		},
 		{
-			name: "looking up the host names in an SRV answer, `dns_srv_target_time`", limit: "%s s", above: "their addresses are omitted",
+			id:   limit.DNSTargetTime,
+			name: "looking up the host names in an SRV answer", limit: "%s s", above: "their addresses are omitted",
 			figures:  []figure{in(time.Second, "agent/dns.chaseTimeout")},
 			testedBy: []string{"agent/dns/srv_test.go:TestSRVWithTargetsThatHang"},
 		},
 	}},
 	{"caches", []row{
 		{
-			name: "DNS answers, `dns_cache`", limit: "1/32 of the memory, up to %s", above: "the least recently used entry is evicted",
+			id:   limit.DNSCache,
+			name: "DNS answers", limit: "1/32 of the memory, up to %s", above: "the least recently used entry is evicted",
 			figures:  []figure{size("rpc/memory.maxForCaches").dividedBy(4)},
 			testedBy: []string{"agent/dns/outage_test.go:TestCacheStaysWithinItsMemory"},
 		},
 		{
-			name: "responses for `?cached`, `http_cache`", limit: "1/32 of the memory, up to %s. As much again for streamed services",
+			id:   limit.HTTPCache,
+			name: "responses for `?cached`", limit: "1/32 of the memory, up to %s. As much again for streamed services",
 			above:    "the least recently used entry is evicted",
 			figures:  []figure{size("rpc/memory.maxForCaches").dividedBy(4)},
 			testedBy: []string{"agent/httpapi/outage_test.go:TestCacheStaysWithinItsMemory"},
 		},
 		{
-			name: "service certificates, `certificate_cache`", limit: "1/128 of the memory, up to %s",
+			id:   limit.CertificateCache,
+			name: "service certificates", limit: "1/128 of the memory, up to %s",
 			above:    "the least recently used one is evicted",
 			figures:  []figure{size("rpc/memory.maxForCaches").dividedBy(16)},
 			testedBy: []string{"agent/httpapi/leaf/leaf_test.go:TestMemoryOfCertificatesIsLimited"},
+		},
+	}},
+
+	{"background", []row{
+		{
+			name: "callers who watch one path", limit: "%s", above: "each further change reaches them up to a second later",
+			figures:  []figure{count("agent/httpapi/reads.SmallGroup")},
+			testedBy: []string{"agent/httpapi/pacing_test.go:TestLargeGroupsArePaced"},
+		},
+		{
+			name: "silence of a server", limit: "%s second", above: "calls move to another server",
+			figures:  []figure{in(time.Second, "rpc.silentAfter")},
+			testedBy: []string{"rpc/silencetest/silence_test.go:TestEveryWaitLeavesASilentServer"},
+		},
+		{
+			name: "silence of a datacenter in a prepared query", limit: "1 second, and 7 for all", above: "the next datacenter is asked too",
+			testedBy: []string{"agent/server/data/preparedquery_test.go:TestFailoverPassesWhoHangs"},
+		},
+		{
+			name: "writes whose IDs a server remembers", limit: "at least %s", above: "an older write is not sent again, and fails",
+			figures:  []figure{count("agent/server/fsm.generationWrites")},
+			testedBy: []string{"agent/server/fsm/recent_internal_test.go:TestRecentWritesKnowWhatTheyForget"},
+		},
+		{
+			name: "redirects of an HTTP check", limit: "%s", above: "the check is critical",
+			figures:  []figure{count("agent/services/checks.maxRedirects")},
+			testedBy: []string{"agent/services/checks/check_test.go:TestRedirectToAnotherAddress"},
+		},
+		{
+			name: "page that an HTTP check must have read at its timeout", limit: "%s, or all of it", above: "the status code decides",
+			figures:  []figure{size("agent/services/checks.largePage")},
+			testedBy: []string{"agent/services/checks/large_test.go:TestLargePages"},
+		},
+		{
+			name: "user events that an agent keeps", limit: "%s", above: "the oldest is dropped",
+			figures:  []figure{count("agent/members/userevents.maxEvents")},
+			testedBy: []string{"agent/members/userevents/userevents_test.go:TestEventRingKeepsTheLast"},
+		},
+		{
+			name: "gossip tags of an agent", limit: "512 bytes", above: "optional tags are omitted",
+			testedBy: []string{"agent/members/tags_test.go:TestFitsTags"},
+		},
+		{
+			name: "log lines that wait for an output", limit: "%s", above: "dropped, and counted in `agent.log.dropped`",
+			figures:  []figure{size("agent/telemetry/logs.queueBytes")},
+			testedBy: []string{"agent/telemetry/logs/queue_test.go:TestStuckOutput"},
 		},
 	}},
 }
@@ -469,7 +539,7 @@ type subject struct {
 // row is a row in the manual. Constants are written as FOLDER.NAME.
 type row struct {
 	name       string
-	id         limit.Name // in metrics and in "lictor health"; "" if no running agent refuses anything
+	id         limit.Name // in metrics and in "lictor health"; "" if the limit refuses no request of a running agent
 	limit      string     // with one %s for each figure
 	above      string     // if it begins with a status, the API must respond with that one
 	figures    []figure
