@@ -67,7 +67,7 @@ import (
 	"lictor/agent/telemetry/checkup"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"

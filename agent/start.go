@@ -31,7 +31,7 @@ import (
 	"lictor/agent/telemetry/health"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

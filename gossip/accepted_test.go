@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 )
 
 // rulesFor returns the rules of a node in dc1 that knows no members. Its name is also its ID.

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"sync"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 )
 
 // This file decides which incoming TCP streams the link, memberlist's transport, accepts. Any host can connect to the gossip port,

@@ -7,8 +7,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 )
 
 // Kind is the kind of a pool.

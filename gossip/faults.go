@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"time"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 	"lictor/internal/peerfault"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 )
 
 // This file adds the servers of a datacenter to the WAN pool and to the pools of its network areas. An operator joins one

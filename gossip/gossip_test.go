@@ -20,7 +20,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/test/harness/expect"
 
 	"github.com/hashicorp/go-hclog"

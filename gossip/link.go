@@ -17,9 +17,9 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"lictor/internal/accept"
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/connlimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/internal/sleep"
 	"lictor/tlsutil"
 )

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"golang.org/x/time/rate"
 
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 )
 
 // This file adapts the log lines of Serf and memberlist to the agent's log. It lowers the level of routine lines, drops

@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 )
 
 // mergeRules refuses members that do not belong in the pool. Serf calls it for every

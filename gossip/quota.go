@@ -7,8 +7,8 @@ import (
 	"io"
 	"net/netip"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 )
 
 // This file limits the memory that streams use. A message can be decrypted only when it is complete, so until then the

@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 	"lictor/tlsutil"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 )
 
 // This file makes a link the transport of memberlist.

@@ -13,9 +13,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/internal/accept"
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/connlimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

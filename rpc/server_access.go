@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

@@ -8,8 +8,8 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 	"lictor/tlsutil"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

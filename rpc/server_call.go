@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 )
 
 // Call is one request while its handler runs. Only the handler's goroutine may use it,

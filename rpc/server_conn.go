@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

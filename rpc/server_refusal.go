@@ -9,8 +9,8 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

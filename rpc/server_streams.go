@@ -7,8 +7,8 @@ import (
 	"math"
 	"time"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )

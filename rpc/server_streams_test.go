@@ -15,8 +15,8 @@ import (
 
 	"github.com/hashicorp/yamux"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"

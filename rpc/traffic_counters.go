@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 	"lictor/internal/peerfault"
 	"lictor/tlsutil"
 )

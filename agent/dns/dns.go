@@ -62,8 +62,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/miekg/dns"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 	"lictor/rpc/flight"
 	"lictor/rpc/memory"
 )

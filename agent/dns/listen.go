@@ -12,7 +12,7 @@ import (
 	"golang.org/x/net/ipv4"
 	"golang.org/x/net/ipv6"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 )
 
 // Listener has the UDP and the TCP socket of one address.

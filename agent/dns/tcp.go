@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"lictor/internal/accept"
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 )
 
 // conn is the TCP connection of a client.

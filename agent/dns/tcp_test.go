@@ -16,8 +16,8 @@ import (
 
 	"github.com/miekg/dns"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 )
 
 var thisMachine = netip.MustParseAddr("127.0.0.1")

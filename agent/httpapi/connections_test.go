@@ -15,8 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 	"lictor/test/harness/memnet"
 )
 

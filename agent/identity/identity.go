@@ -28,7 +28,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/gossip"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

@@ -29,7 +29,7 @@ import (
 	"lictor/agent/server/takeover"
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/health"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"

@@ -90,7 +90,7 @@ var table = []subject{
 			id:   limit.Connections,
 			name: "connections on all ports", limit: "7/8 of the open files, and 4096 per GiB of [memory](#memory)",
 			above:    "an idle one is closed, or else the new one gets 429",
-			testedBy: []string{"internal/connlimit/conns_test.go:TestFullConns", "agent/httpapi/connections_test.go:TestRoomForConnections"},
+			testedBy: []string{"internal/limit/connlimit/conns_test.go:TestFullConns", "agent/httpapi/connections_test.go:TestRoomForConnections"},
 		},
 		{
 			id:   limit.Calls,

@@ -6,8 +6,8 @@ import (
 	"sync"
 
 	"lictor/internal/accept"
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 )
 
 // socket is a listening socket that knows whether it was closed. The error of Accept does not always tell a close from a failure.

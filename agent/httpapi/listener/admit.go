@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 	"lictor/internal/peercred"
 )
 

@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 
 	"lictor/agent/telemetry/audit"
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 	"lictor/internal/peercred"
 )
 

@@ -17,9 +17,9 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/connlimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/rpc"
 	"lictor/tlsutil"
 )

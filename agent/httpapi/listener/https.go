@@ -9,8 +9,8 @@ import (
 	"os"
 	"time"
 
-	"lictor/internal/connlimit"
 	"lictor/internal/limit"
+	"lictor/internal/limit/connlimit"
 	"lictor/tlsutil"
 )
 

@@ -20,7 +20,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/gossip"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

@@ -18,7 +18,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/rpc/flight"
 	"lictor/rpc/memory"
 )

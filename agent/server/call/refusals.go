@@ -6,7 +6,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/rpc"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/agent/server/call"
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"

@@ -13,7 +13,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )

@@ -35,7 +35,7 @@ import (
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/security/statements"
 	"lictor/gossip"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/rpc/wire"
 )
 

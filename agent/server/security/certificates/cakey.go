@@ -12,7 +12,7 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"

@@ -21,7 +21,7 @@ import (
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/call"
 	"lictor/gossip"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

@@ -21,7 +21,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/security/secureplan"
 	"lictor/gossip"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/rpc/wire"
 )
 

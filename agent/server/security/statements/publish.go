@@ -15,7 +15,7 @@ import (
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/state"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

@@ -21,7 +21,7 @@ import (
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/state"
 	"lictor/gossip"
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 )
 
 const (

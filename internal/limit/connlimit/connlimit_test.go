@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"lictor/internal/connlimit"
+	"lictor/internal/limit/connlimit"
 )
 
 func TestNetwork(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/internal/loglimit"
+	"lictor/internal/limit/loglimit"
 )
 
 func TestOneLineForEachReasonAndPeer(t *testing.T) {
