@@ -43,6 +43,7 @@ func memoryServer(t *testing.T, more ...harness.Keys) (*harness.Agent, *rpc.Pool
 	harness.Configure(t, s, append([]harness.Keys{{"encrypt": harness.GossipKey, "bootstrap": true, "enable_debug": true}, harness.TLSFiles,
 		harness.VerifyKeys(true, true, true)}, more...)...)
 	harness.PutTLSFiles(t, s, harness.Issue(t, ca, "server.dc1.consul"), ca)
+	s.Env("GOMEMLIMIT=1GiB") // the budget for requests is a quarter of that
 	harness.Must(t, s.Start())
 	harness.Must(t, s.RPC())
 	return s, harness.DialAs(t, ca, "client.dc1.consul"), rpc.Target{Addr: s.Addr(harness.RPCPort), Datacenter: "dc1", Name: "s1"}
@@ -96,7 +97,7 @@ func TestMemoryOfRequests(t *testing.T) {
 	}
 	grown := heap(t, s) - before
 	t.Logf("%d queries of 1 MB: %d refused, the heap has grown by %d MiB, the server has taken %d MiB at most", *queries, refused.Load(), grown>>20, harness.PeakMemory(t, s)>>20)
-	if grown > (64+32)<<20 { // what the waiting requests of one address may take, and buffers
+	if grown > (64+32)<<20 { // what all waiting requests may take, and buffers
 		t.Errorf("the heap has grown by %d MiB", grown>>20)
 	}
 	cancel()
@@ -247,7 +248,7 @@ func TestWaitingReadsLeaveMemoryForWrites(t *testing.T) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	defer cancel()
-	// The server counts about half a MiB for each query, and an agent has at most 128 MiB.
+	// The server counts about half a MiB for each query, and all of them may take 64 MiB.
 	const sent = 300
 	query := map[string]any{
 		"Datacenter": "dc1", "Key": "k", "MinQueryIndex": 1 << 40, "MaxQueryTime": 10 * time.Minute, "Junk": make([]struct{}, 1000),
