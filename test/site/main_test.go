@@ -16,7 +16,8 @@
 // At no time may a request fail, a lock move, or a program drop a live instance or go back to a dead one. The only exceptions are those
 // in the step's row. A busy machine is no excuse, so run the test on a quiet one.
 //
-// A second site runs Consul beside the first, as a control: a failure that both have is probably not Lictor's.
+// A second site runs Consul beside the first, as a control: a failure that both have is probably not Lictor's. The programs must recover
+// there, too, but what they notice during a step with an outage is only logged.
 //
 //	make test-site                       both sites
 //	make test-site RUN=lictor/reload     one step of one site

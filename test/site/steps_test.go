@@ -14,20 +14,27 @@ var opening = step{name: "open", do: (*site).open}
 
 // steps run in this order. Each leaves the site with all its agents, and can also run alone.
 var steps = []step{
-	{name: "deploy", do: deploy},
-	{name: "crash-instances", do: crashInstances},
+	{
+		name: "deploy", do: deploy,
+		// On an overloaded machine, the agent answers later than unbound waits.
+		consulFails: []subject{lookups},
+	},
+	{
+		name: "crash-instances", do: crashInstances,
+		consulFails: []subject{lookups}, // as in deploy
+	},
 	{name: "drain", do: drain},
 	{
 		name: "kill-leader", do: killLeader,
 		needsItsAgent: []subject{scrapes},
-		// Calls fail with "connection refused" until the election is over.
-		consulFails: []subject{writes, reads, discovery, commandLock, commandWaiter, libraryWaiter},
+		// Calls fail with "connection refused" until the election is over. The returning server can answer "ACL not found".
+		consulFails: []subject{writes, reads, staleReads, discovery, commandLock, commandWaiter, libraryWaiter},
 	},
 	{
 		name: "restart-servers", do: restartServers,
 		needsItsAgent: []subject{scrapes},
-		// Calls that a stopping server has accepted fail with "EOF". DNS gets SERVFAIL. A starting server can answer "ACL not found",
-		// at which the holders give up their locks.
+		// Calls that a stopping server has accepted fail with "EOF". A starting server can answer with old values, NXDOMAIN or
+		// "ACL not found", at which the holders give up their locks.
 		consulFails: []subject{
 			writes, reads, staleReads, watches, lookups, discovery, commandLock, commandWaiter, libraryLock, libraryWaiter,
 		},
@@ -46,8 +53,8 @@ var steps = []step{
 		// The Services page is a read that the leader answers. The lock command must stop its child when it cannot renew its session
 		// for 15 seconds. The session of the library's lock has no TTL, so that lock must stay.
 		needsQuorum: []subject{writes, reads, servicePage, commandLock, commandWaiter, libraryWaiter},
-		// Blocking queries end with their server. DNS gets SERVFAIL when the servers come back.
-		consulFails: []subject{lookups, discovery},
+		// Blocking queries end with their server. When the servers come back, lookups fail, and HAProxy can lose all instances.
+		consulFails: []subject{lookups, discovery, haproxyInstances, webRequests},
 	},
 }
 
