@@ -84,6 +84,7 @@ type Reservation struct {
 	Peer netip.Addr
 
 	taken     int64  // the reserved bytes
+	counted   int64  // the part of taken that is no overdraft
 	ticket    uint64 // the place in the queue, from the first wait until Release
 	overdraws bool
 }
@@ -149,10 +150,10 @@ func (r *Reservation) Release() {
 	b := r.Budget
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.resizeLocked(r, 0)
 	if r.overdraws {
 		r.overdraws, b.overdrawn[r.Use] = false, false
 	}
+	b.resizeLocked(r, 0)
 	b.queue = slices.DeleteFunc(b.queue, func(w *waiter) bool {
 		granted := b.grantLocked(w.r, w.n)
 		if granted {
@@ -215,8 +216,12 @@ func (b *Budget) fitsLocked(r *Reservation, n int64) bool {
 }
 
 func (b *Budget) resizeLocked(r *Reservation, n int64) {
-	more := n - r.taken
 	r.taken = n
+	if r.overdraws { // an overdraft takes no room from other uses
+		return
+	}
+	more := n - r.counted
+	r.counted = n
 	b.used += more
 	b.usedFor[r.Use] += more
 	if r.Peer.IsValid() {

@@ -59,6 +59,19 @@ func TestLevelsOfTheBudget(t *testing.T) {
 	}
 }
 
+// Slow readers of the largest HTTP responses, one of which overdraws the budget, leave room for the calls of agents.
+func TestOverdraftTakesNoRoomFromOthers(t *testing.T) {
+	b := rpc.NewBudget(128*mib, 128*mib)
+	for range 4 {
+		if err := (&rpc.Reservation{Budget: b, Use: rpc.ForWork}).Wait(t.Context(), int64(b.ResponseShare(1<<30))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, got := fill(b, rpc.ForCall); got != 16*mib {
+		t.Errorf("calls get %d MiB", got/mib)
+	}
+}
+
 // Requests of random sizes grow step by step, and wait while they hold memory. All of them finish, within the budget and one overdraft
 // for each use.
 func TestGrowingRequestsFinish(t *testing.T) {

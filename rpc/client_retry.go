@@ -118,6 +118,7 @@ func (c *routedCall) describe(ctx context.Context, a attempt) failedAttempt {
 	return failedAttempt{
 		err:        a.err,
 		repeatable: c.repeatable,
+		isLookup:   isTokenLookup(c.method) && !isBlocking(c.args),
 		waited:     isBlocking(c.args) && c.router.Interrupted(c.query.options, a.err, a.begun),
 		cancelled:  ctx.Err() != nil,
 		timedOut:   deadlinePassed(ctx),

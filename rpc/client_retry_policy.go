@@ -29,6 +29,7 @@ const (
 	unknownCaller // the server knows no member at this agent's address
 	refused       // the server has no leader, or is busy
 	noMemory      // the server has no free memory for the request
+	lookupRefused // the server is too busy for a token lookup, whose caller would take a wait for an outage
 	cutOff        // the server has ended a blocking query, because it has lost its leader
 	unavailable   // the server is stopping, or the request could not be sent
 	movedUnsent   // the call was taken off a silent or draining connection before it was sent
@@ -77,6 +78,7 @@ var retryPolicy = [numFailures]retryRule{
 	unknownCaller: {introduce, introduce, introduce, false},
 	refused:       {backOff, backOff, resume, true},
 	noMemory:      {awaitTurn, awaitTurn, resume, false},
+	lookupRefused: {fail, fail, fail, true},
 	cutOff:        {backOff, backOff, findLeader, false},
 	unavailable:   {tryNext, tryNext, resume, true},
 	movedUnsent:   {move, move, move, false}, // failOver has put a working server first
@@ -91,6 +93,7 @@ type failedAttempt struct {
 	err        error
 	repeatable bool // see callTraits
 	waited     bool // see retryRule
+	isLookup   bool // see tokenLookups
 	cancelled  bool // the caller's context has ended
 	timedOut   bool // the caller's deadline has passed
 	overdue    bool // the server has had enough time for an answer
@@ -126,6 +129,8 @@ func (a failedAttempt) classify() failure {
 		return cancelled
 	case Unfit(a.err):
 		return finalError
+	case isRemote(a.err) && a.isLookup && errors.Is(a.err, wire.ErrBusy):
+		return lookupRefused
 	case isRemote(a.err):
 		return classifyAnswer(a.err)
 	case wasMoved && NotSent(a.err):

@@ -32,6 +32,7 @@ func TestRetryPolicy(t *testing.T) {
 		unknownCaller: {always(introduce), false, []failedAttempt{answer(wire.ErrUnknownCaller)}},
 		refused:       {[3]step{backOff, backOff, resume}, true, []failedAttempt{answer(wire.ErrNoLeader), answer(wire.ErrBusy)}},
 		noMemory:      {[3]step{awaitTurn, awaitTurn, resume}, false, []failedAttempt{answer(wire.ErrNoMemory)}},
+		lookupRefused: {[3]step{fail, fail, fail}, true, []failedAttempt{{err: RemoteError(wire.ErrBusy), isLookup: true}}},
 		cutOff:        {[3]step{backOff, backOff, findLeader}, false, []failedAttempt{answer(wire.ErrCutOff), answer(wire.ErrCutOffStale)}},
 		unavailable: {[3]step{tryNext, tryNext, resume}, true, []failedAttempt{
 			answer(wire.ErrStopping), {err: noConnection}, {err: notSent{lost{io.EOF}}}, {err: silentDial, moves: maxMoves},

@@ -74,12 +74,14 @@ type Allow func(method string, classes wire.Access) error
 
 // Server serves the RPC port. Its methods may be called from any goroutine.
 type Server struct {
-	cfg      ServerConfig
-	log      hclog.Logger
-	lim      atomic.Pointer[Limits]
-	logLimit loglimit.Limiter // limits log lines that peers can cause
-	counters *trafficCounters
-	streams  connlimit.Counter // the open streams, by address
+	cfg         ServerConfig
+	log         hclog.Logger
+	lim         atomic.Pointer[Limits]
+	logLimit    loglimit.Limiter // limits log lines that peers can cause
+	counters    *trafficCounters
+	openStreams *connlimit.Calls  // the streams of all sessions, with the idle ones
+	refusals    chan struct{}     // a semaphore for the streams that wait for their refusal
+	streams     connlimit.Counter // the open streams, by address
 	// defaultMaxConns is the default of Limits.MaxConns.
 	defaultMaxConns int
 	// finishing ends when Finish is called. The server then accepts nothing new.
@@ -141,6 +143,8 @@ func (s *Server) shareCounts() {
 	default:
 		s.cfg.Calls = connlimit.NewCalls(callsAlone)
 	}
+	s.openStreams = connlimit.NewCalls(streamsPerCall * min(s.cfg.Calls.Max(), connlimit.NoLimit/streamsPerCall))
+	s.refusals = make(chan struct{}, maxRefusals)
 }
 
 func (s *Server) limits() *Limits { return s.lim.Load() }

@@ -98,7 +98,7 @@ func (s *Server) establishedConns() []*serverConn {
 // nil if it has closed the new connection.
 func (s *Server) admit(raw net.Conn) *serverConn {
 	sc := &serverConn{s: s, raw: raw, ip: addrIP(raw.RemoteAddr()), gone: make(chan struct{}), evicted: make(chan struct{})}
-	sc.member, sc.calls.Calls = s.isMember(sc.ip), s.cfg.Calls
+	sc.member, sc.calls.Calls, sc.openStreams.Calls = s.isMember(sc.ip), s.cfg.Calls, s.openStreams
 	roles := s.cfg.AddrRoles(sc.ip)
 	isServer := roles.Has(tlsutil.RoleServer) || roles.Has(tlsutil.RoleRemoteServer)
 	mayProveServer := roles == 0 && s.cfg.TLS != nil

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"time"
-
-	"lictor/internal/limit/connlimit"
 )
 
 // Call is one request while its handler runs. Only the handler's goroutine may use it,
@@ -59,11 +57,11 @@ func (c *Call) Reply(v any) error {
 	return c.conv.flush()
 }
 
-// AdmitWait must be called before a blocking query waits for a change. Such requests may use only a part of the streams, and of the
+// AdmitWait must be called before a blocking query waits for a change. Such requests may use only a part of the calls, and of the
 // memory for requests (ForLasting), so that the rest stays free for calls that end soon. AdmitWait moves this request into that part, and
 // returns an error if there is no room. Without an error, the handler must call done after its wait.
 func (c *Call) AdmitWait() (done func(), err error) {
-	endWait, err := c.conv.beginWait(connlimit.Blocking)
+	endWait, err := c.conv.beginWait()
 	if err != nil {
 		return nil, err
 	}

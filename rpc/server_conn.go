@@ -27,9 +27,10 @@ type serverConn struct {
 	member bool      // the address belonged to a gossip member when the connection was accepted
 	group  peerGroup // its priority at the connection limit; guarded by Server.mu
 	// slot is its place in ServerConfig.Conns. It is nil in groupCandidates, and does not change after the handshake.
-	slot    *connlimit.Slot
-	calls   connlimit.ConnCalls // counts the streams of its session in ServerConfig.Calls
-	streams atomic.Int64        // the streams that admitStream has counted
+	slot        *connlimit.Slot
+	calls       connlimit.ConnCalls // counts the running calls of its session in ServerConfig.Calls
+	openStreams connlimit.ConnCalls // counts the streams of its session in Server.openStreams
+	streams     atomic.Int64        // the streams that admitStream has counted
 	// joining means that the first byte was ByteJoining, so the peer's certificate is not verified (see Peer.Joining). The
 	// handshake sets it.
 	joining bool

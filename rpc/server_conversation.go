@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"runtime/debug"
-	"slices"
 	"strings"
 	"time"
 
@@ -26,6 +25,7 @@ type conversation struct {
 	w    *wireState
 	// dedicated is true if the conversation has a connection to itself. Limits.IdleTimeout then applies.
 	dedicated bool
+	isCounted bool // the current request is counted in ServerConfig.Calls
 	// request and answer are the memory that the current request and its answer have reserved in the server's Budget.
 	request, answer Reservation
 	forwarded       forwardedReply
@@ -76,6 +76,7 @@ func (c *conversation) serve(ctx context.Context) error {
 
 // serveRequest reads one request and answers it.
 func (c *conversation) serveRequest(ctx context.Context) error {
+	defer c.endCall()
 	defer c.request.Release()
 	defer c.answer.Release()
 	r, err := c.read()
@@ -131,6 +132,9 @@ func (c *conversation) read() (r request, err error) {
 	}
 	c.sc.markRequested() // a complete header ends the handshake phase
 	r = c.authorize(head)
+	if r.refusal == nil {
+		r.refusal = c.beginCall(r.name)
+	}
 	c.w.scan.reset(l.BodyBytes, l.elements())
 	// readObject calls keepBody after each part of the body. Once the request is refused, the rest is read but not stored.
 	keepBody := func() bool {
@@ -215,7 +219,7 @@ func (c *conversation) admitBody(r *request) error {
 	need, largest := c.w.scan.memory(), c.request.largest()
 	// Small token lookups bypass the budget. Otherwise any caller could fill the budget, so that the lookups fail and agents
 	// apply acl.down_policy.
-	isSmallTokenLookup := need <= unreservedLookupBytes && slices.Contains(tokenLookups, r.name)
+	isSmallTokenLookup := need <= unreservedLookupBytes && isTokenLookup(r.name)
 	if isSmallTokenLookup {
 		return nil
 	}

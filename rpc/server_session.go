@@ -46,9 +46,18 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 		}
 		counted := &countedStream{muxStream: stream, sessionConn: sessionConn}
 		if refusal := s.admitStream(sc, l); refusal != nil {
-			// There is no room for another goroutine. If the peer is slow to send its request, only its own new streams wait.
 			s.logRefusal("streams", sc.raw.RemoteAddr(), "stream refused", "reason", refusal)
-			s.converse(sc, counted, func(c *conversation) error { return c.refuseRequest(refusal) })
+			// The refusal must not run in this loop. The streams behind it would stay unread, and their bytes could stop the session.
+			select {
+			case s.refusals <- struct{}{}:
+				streams.Go(func() {
+					defer func() { <-s.refusals }()
+					s.converse(sc, counted, func(c *conversation) error { return c.refuseRequest(refusal) })
+				})
+			default:
+				s.cfg.OnLimit.Failed(refusal)
+				counted.end()
+			}
 			continue
 		}
 		streams.Go(func() {

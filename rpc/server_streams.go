@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
+	"strings"
 	"time"
 
 	"lictor/internal/limit"
@@ -13,8 +15,15 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file counts the streams of yamux sessions in ServerConfig.Calls, and against the optional limits of Limits. A call that finds no
-// room is answered with wire.ErrBusy, so its caller knows that it has not run, and may try another server.
+// This file counts the running calls of yamux sessions in ServerConfig.Calls, and limits their streams. A call that finds no room is
+// answered with wire.ErrBusy, so its caller knows that it has not run, and may try another server.
+
+// streamsPerCall is how many streams may be open for each call that there is room for. Agents keep the streams of a burst for their next
+// calls, and an idle stream takes about a third of the memory of a call.
+const streamsPerCall = 3
+
+// maxRefusals is how many refused streams may wait for their answer. A further one is closed without an answer.
+const maxRefusals = 256
 
 // errOverStreamLimits refuses a stream that exceeds one of the optional limits.
 var errOverStreamLimits = limit.Calls.Errorf("too many open streams")
@@ -48,7 +57,7 @@ func (l *Limits) forStreams(p connlimit.Priority) (sessionLimit, addrLimit, tota
 // admitStream counts a new stream, or returns the error with which its request must be answered.
 func (s *Server) admitStream(sc *serverConn, l *Limits) error {
 	priority := sc.streamPriority()
-	if err := sc.calls.Begin(priority); err != nil {
+	if err := sc.openStreams.Begin(priority); err != nil {
 		return busy(err)
 	}
 	sessionLimit, addrLimit, totalLimit := l.forStreams(priority)
@@ -56,7 +65,7 @@ func (s *Server) admitStream(sc *serverConn, l *Limits) error {
 		return int(sc.streams.Load()) < sessionLimit && int(open.ByAddr) < addrLimit && int(open.Total) < totalLimit
 	}
 	if !s.streams.TryAdd(sc.ip, 1, hasRoom) {
-		sc.calls.End()
+		sc.openStreams.End()
 		return busy(errOverStreamLimits)
 	}
 	sc.streams.Add(1)
@@ -67,7 +76,7 @@ func (s *Server) admitStream(sc *serverConn, l *Limits) error {
 func (s *Server) releaseStream(sc *serverConn) {
 	sc.streams.Add(-1)
 	s.streams.Release(sc.ip, 1)
-	sc.calls.End()
+	sc.openStreams.End()
 }
 
 // refuseRequest answers the first request of a stream with an error. It keeps nothing of the body.
@@ -109,18 +118,54 @@ func (s *Server) awaitClosingStreams(ctx context.Context, sc *serverConn, sessio
 	return nil
 }
 
-// beginWait checks that there is room for a call that may wait for a long time. Without an error, the caller must call done after the wait.
-func (c *conversation) beginWait(p connlimit.Priority) (done func(), err error) {
-	if c.dedicated { // the call is counted as its connection
+// isTokenLookup reports whether a method is one of tokenLookups.
+func isTokenLookup(method string) bool { return slices.Contains(tokenLookups, method) }
+
+// beginCall counts a request until endCall, or returns the error with which it must be answered. A request on a dedicated connection is
+// counted as that connection.
+func (c *conversation) beginCall(method string) error {
+	if c.dedicated {
+		return nil
+	}
+	priority := c.sc.streamPriority()
+	if isTokenLookup(method) && priority == connlimit.Member {
+		priority = connlimit.Server
+	}
+	if err := c.sc.calls.Begin(priority); err != nil {
+		c.s.logRefusal("streams", c.sc.raw.RemoteAddr(), "call refused", "reason", err)
+		return busy(err)
+	}
+	c.isCounted = true
+	return nil
+}
+
+func (c *conversation) endCall() {
+	if c.isCounted {
+		c.isCounted = false
+		c.sc.calls.End()
+	}
+}
+
+// beginWait checks that there is room for a blocking query. Without an error, the caller must call done after the wait.
+func (c *conversation) beginWait() (done func(), err error) {
+	if !c.isCounted {
 		return func() {}, nil
 	}
-	if err := c.sc.calls.BeginWait(p); err != nil {
+	if err := c.sc.calls.BeginWait(); err != nil {
 		return nil, busy(err)
 	}
 	return c.sc.calls.EndWait, nil
 }
 
-// AdmitRemote must be called before a handler passes a call on to another datacenter, unless it has called AdmitWait. When calls run short,
-// such calls are refused before those that this datacenter answers. So a datacenter that hangs holds up only the calls to it. Without an
-// error, the handler must call done when it has the answer.
-func (c *Call) AdmitRemote() (done func(), err error) { return c.conv.beginWait(connlimit.Remote) }
+// AdmitRemote must be called before a handler passes a call on to the datacenter dc, unless it has called AdmitWait. It refuses the call
+// if calls run short and many wait for that datacenter. So a datacenter that hangs holds up only the calls to it. Without an error, the
+// handler must call done when it has the answer.
+func (c *Call) AdmitRemote(dc string) (done func(), err error) {
+	if !c.conv.isCounted || isTokenLookup(c.Method) {
+		return func() {}, nil
+	}
+	if done, err = c.conv.sc.calls.BeginRemote(strings.ToLower(dc)); err != nil {
+		return nil, busy(err)
+	}
+	return done, nil
+}

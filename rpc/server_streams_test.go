@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -48,8 +49,20 @@ func newSite(t *testing.T, cfg rpc.ServerConfig) *site {
 		}}
 	}
 	cfg.Table = table()
-	cfg.Table["Hang.Blocking"], cfg.Table["Hang.Remote"] = hang((*rpc.Call).AdmitWait), hang((*rpc.Call).AdmitRemote)
+	cfg.Table["Hang.Blocking"], cfg.Table["Hang.Remote"] = hang((*rpc.Call).AdmitWait), hang(toDatacenter("dead"))
 	cfg.Table["Hang.Short"] = hang(func(*rpc.Call) (func(), error) { return func() {}, nil })
+	answer := func(admit func(*rpc.Call) (func(), error)) rpc.Row {
+		return rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
+			done, err := admit(c)
+			if err == nil {
+				time.Sleep(time.Millisecond)
+				done()
+			}
+			return err
+		}}
+	}
+	cfg.Table["Answer.Blocking"], cfg.Table["Answer.Remote"] = answer((*rpc.Call).AdmitWait), answer(toDatacenter("healthy"))
+	cfg.Table[wire.MethodACLTokenRead] = answer(toDatacenter("dead"))
 	cfg.NameOf = func(netip.Addr) string { return "a member" }
 	cfg.OnLimit = func(name limit.Name, _ error) {
 		if name == limit.Calls {
@@ -62,6 +75,10 @@ func newSite(t *testing.T, cfg rpc.ServerConfig) *site {
 	}
 	s.server, s.target = serveOn(t, ln, cfg)
 	return s
+}
+
+func toDatacenter(dc string) func(*rpc.Call) (func(), error) {
+	return func(c *rpc.Call) (func(), error) { return c.AdmitRemote(dc) }
 }
 
 // siteHost is the machine with a number.
@@ -93,7 +110,7 @@ func (s *site) flood(from spread, method string, n int) (agents []*rpc.Pool) {
 	for i := range n {
 		go func() {
 			err := agents[i%from.agents].Call(s.t.Context(), s.target, method, echo{}, nil)
-			if s.t.Context().Err() == nil && !errors.Is(err, wire.ErrBusy) {
+			if err != nil && s.t.Context().Err() == nil && !errors.Is(err, wire.ErrBusy) {
 				s.t.Errorf("%s: %v", method, err)
 			}
 		}()
@@ -121,9 +138,9 @@ func TestCallsHaveNoShares(t *testing.T) {
 // When calls run short, the calls that wait are refused, and the same agents can still write. Calls that hang for another reason hold up
 // only their own agents.
 func TestWhenCallsRunShort(t *testing.T) {
-	const room, calls = 160, 700
+	const room, calls = 160, 400
 	for name, from := range spreads {
-		for method, most := range map[string]int64{"Hang.Blocking": 120, "Hang.Remote": 130, "Hang.Short": 150 + 4*4} {
+		for method, most := range map[string]int64{"Hang.Blocking": 120, "Hang.Remote": 80, "Hang.Short": 150 + 4*4} {
 			t.Run(name+", "+method, func(t *testing.T) {
 				expect.BubbleWithYamux(t, func(t *testing.T) {
 					s := newSite(t, rpc.ServerConfig{Calls: connlimit.NewCalls(room)})
@@ -137,10 +154,69 @@ func TestWhenCallsRunShort(t *testing.T) {
 					if err := s.call(s.agentAt(0)); err != nil {
 						t.Errorf("a call of another agent at the same address: %v", err)
 					}
+					mustWork := []string{wire.MethodACLTokenRead} // or the agent would apply acl.down_policy
+					if method == "Hang.Remote" {
+						mustWork = append(mustWork, "Answer.Remote", "Answer.Blocking")
+					}
+					for _, other := range mustWork {
+						if err := agents[0].Call(t.Context(), s.target, other, echo{}, nil); err != nil {
+							t.Errorf("%s of the same agent: %v", other, err)
+						}
+					}
 				})
 			})
 		}
 	}
+}
+
+// Agents keep the streams of a burst for their next calls. Such streams take no room from calls, but they have a limit, too.
+func TestIdleStreamsAreNoCalls(t *testing.T) {
+	expect.BubbleWithYamux(t, func(t *testing.T) {
+		const room, burst = 160, 60
+		s := newSite(t, rpc.ServerConfig{Calls: connlimit.NewCalls(room)})
+		for range 6 {
+			s.flood(spreads["one agent"], "Answer.Blocking", burst)
+		}
+		if open := s.server.Stats().Streams; open <= room || s.refused.Load() > 0 {
+			t.Errorf("%d streams are open, and %d calls were refused", open, s.refused.Load())
+		}
+		for range 6 {
+			s.flood(spreads["one agent"], "Answer.Blocking", burst)
+		}
+		if open := s.server.Stats().Streams; open > 3*room || s.refused.Load() == 0 {
+			t.Errorf("%d streams are open, and %d calls were refused", open, s.refused.Load())
+		}
+	})
+}
+
+// The unread bodies of refused streams do not end the session, which carries other calls too.
+func TestRefusalsOfLargeRequests(t *testing.T) {
+	expect.BubbleWithYamux(t, func(t *testing.T) {
+		s := newSite(t, rpc.ServerConfig{Limits: rpc.Limits{MaxStreams: 1}})
+		agent := s.flood(spreads["one agent"], "Hang.Blocking", 1)[0]
+		var calls sync.WaitGroup
+		for range 60 {
+			calls.Go(func() {
+				if err := agent.Call(t.Context(), s.target, "Status.Ping", echo{Bytes: make([]byte, 400<<10)}, nil); !errors.Is(err, wire.ErrBusy) {
+					t.Errorf("got %v, want a refusal", err)
+				}
+			})
+		}
+		calls.Wait()
+	})
+}
+
+// An agent must learn of a refused token lookup before it takes the silence for an outage.
+func TestRefusedTokenLookupsFailAtOnce(t *testing.T) {
+	expect.BubbleWithYamux(t, func(t *testing.T) {
+		s := newSite(t, rpc.ServerConfig{Limits: rpc.Limits{MaxStreams: 1}})
+		r := rpc.NewRouter("dc1", s.flood(spreads["one agent"], "Hang.Blocking", 1)[0], rpc.RouterOptions{})
+		r.SetServers("dc1", []rpc.Target{s.target})
+		err := r.Call(t.Context(), wire.MethodACLTokenRead, &wire.ACLTokenReadRequest{}, nil, rpc.CallOptions{})
+		if !errors.Is(err, wire.ErrBusy) || s.refused.Load() != 1 {
+			t.Errorf("after %d attempts: %v", s.refused.Load(), err)
+		}
+	})
 }
 
 func TestOptionalLimitsOfStreams(t *testing.T) {

@@ -72,7 +72,7 @@ func (a *API) failingWithProblems(r *request, req wire.DCSpecificRequest) (*wire
 	if err == nil && reply == nil { // writes fail, or a new problem has ended the read
 		reply, err = a.readDespiteProblems(r.Context(), req, report.Problems)
 	}
-	if isLimited(err) && r.q.flag("explain") {
+	if wire.RefusedByLoad(err) && r.q.flag("explain") {
 		report = a.addVisible(r.Context(), r, cmp.Or(report, &wire.ServerProblems{}), a.ownProblems(r))
 		if slices.ContainsFunc(report.Problems, func(p wire.Problem) bool { return p.Kind == wire.ProblemLimit }) {
 			reply, err = catalogNotRead(), nil

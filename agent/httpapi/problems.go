@@ -121,11 +121,6 @@ func (a *API) noAnswerProblem(ctx context.Context, r *request, err error) *wire.
 	return a.addVisible(ctx, r, &wire.ServerProblems{}, facts.Problems())
 }
 
-// isLimited reports whether a rate limit of this agent or of a server has refused a call.
-func isLimited(err error) bool {
-	return errors.Is(err, wire.ErrRateLimited) || errors.Is(err, wire.ErrBusy) || errors.Is(err, wire.ErrLeaderBusy)
-}
-
 // unansweredError returns the error for a problem that has prevented a read. It begins like the error of any other read, because
 // programs search for these words.
 func (a *API) unansweredError(dc string, p wire.Problem) error {

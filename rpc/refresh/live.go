@@ -12,7 +12,7 @@ import (
 //
 // Servers that hang, or that have no leader, take longer to fail than a resolver waits. So a caller waits only for Patience, and the
 // read goes on without it. The destination is then silent until a server answers. For a silent destination, one read at a time tests
-// whether the servers are back, and the other callers do not wait.
+// whether the servers are back, and the other callers do not wait. Servers that stay too busy for all of Patience count as silent too.
 
 const (
 	// HeadStart is how long a live read should wait for one server before it asks the others, too: see wire.QueryOptions.
@@ -34,11 +34,6 @@ var ErrNoServer = errors.New("no server has answered")
 // A prepared query that the caller may not see is reported as not found.
 func Refused(err error) bool {
 	return wire.RefusedByACLs(err) || errors.Is(err, wire.ErrQueryNotFound) || errors.Is(err, wire.ErrResponseTooLarge)
-}
-
-// isRateLimit reports whether a limit has refused a read. That alone is no outage, or any caller could cause one.
-func isRateLimit(err error) bool {
-	return errors.Is(err, wire.ErrRateLimited) || errors.Is(err, wire.ErrBusy) || errors.Is(err, wire.ErrLeaderBusy)
 }
 
 // liveReads has what a cache knows about its running and failed reads. Cache.mu guards it.
@@ -161,7 +156,7 @@ func (c *Cache[K, V]) endRead(name string, r *liveRead, err error, wasCanceled b
 	case err == nil || Refused(err):
 		r.err = err
 		delete(c.live.destinations, name)
-	case isRateLimit(err) && !r.to.isSilent:
+	case wire.RefusedByLoad(err) && !r.to.isSilent: // a refusal within Patience is no outage
 		r.err = err
 	default:
 		r.err = ErrNoServer

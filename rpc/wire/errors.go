@@ -177,6 +177,11 @@ func WithoutACLs(err error) bool {
 // LacksMethod reports whether err means that the server does not know a method, because it runs an older release or Consul.
 func LacksMethod(err error) bool { return errors.Is(err, ErrNoMethod) || errors.Is(err, ErrNoService) }
 
+// RefusedByLoad reports whether err means that a limit on the load of this agent or of a server has refused a call.
+func RefusedByLoad(err error) bool {
+	return errors.Is(err, ErrRateLimited) || errors.Is(err, ErrBusy) || errors.Is(err, ErrLeaderBusy)
+}
+
 // RefusedByACLs reports whether err means that a token does not permit a request, or that the
 // servers do not know the token.
 func RefusedByACLs(err error) bool {

@@ -146,7 +146,7 @@ func (r *Resolver) finishLookup(l *lookup, secret string) {
 	delete(state.bySecret, secret)
 	silentDuringLookup := !state.silentSince.IsZero() && !state.silentSince.After(l.begun)
 	switch {
-	case state.base.Err() != nil, errors.Is(l.err, wire.ErrRateLimited): // a shutdown or a rate limit is no sign of an outage
+	case state.base.Err() != nil, wire.RefusedByLoad(l.err): // a shutdown or a rate limit is no sign of an outage
 		if state.silentSince.Equal(l.begun) { // the silence began with this lookup
 			state.silentSince = time.Time{}
 		}
@@ -200,5 +200,5 @@ func (r *Resolver) isAnswer(ctx context.Context, err error) bool {
 // unanswered reports whether err means that no server has answered. A rate limit is an answer: otherwise a caller could trigger
 // the down policy by sending many requests.
 func (r *Resolver) unanswered(err error) bool {
-	return err != nil && !errors.Is(err, wire.ErrRateLimited) && r.cfg.Unanswered(err)
+	return err != nil && !wire.RefusedByLoad(err) && r.cfg.Unanswered(err)
 }

@@ -137,7 +137,7 @@ func (r *Resolver) fallback() acl.Level {
 }
 
 // Resolve returns what the holder of a token may do. An empty secret means the anonymous token. The error is
-// wire.ErrACLNotFound if the servers do not know the token, and wire.ErrRateLimited if limits.rpc_rate prevents the lookup.
+// wire.ErrACLNotFound if the servers do not know the token, and one of wire.RefusedByLoad if a limit prevents the lookup.
 //
 // A token that is new to this agent first waits for a lookup slot, until ctx ends if necessary. After that, Resolve waits for the
 // servers only for a limited time. If they do not answer, it returns no error, but the rights that the down policy gives: see
@@ -282,7 +282,7 @@ func (r *Resolver) ask(ctx context.Context, secret, lastDC string, isRecovery bo
 	case errors.Is(err, wire.ErrACLNotFound) && secret == wire.ACLAnonymousSecret: // the cluster has no tokens yet
 		entry.caller = acl.NewCaller(wire.ACLAnonymousAccessor, acl.Merge(r.fallback()))
 		entry.caller.Anonymous = true
-	case !r.isAnswer(ctx, err), errors.Is(err, wire.ErrRateLimited):
+	case !r.isAnswer(ctx, err), wire.RefusedByLoad(err):
 		return nil, err
 	default:
 		r.forget(secret)

@@ -364,21 +364,25 @@ func TestNobodyIsRefusedAtTheStart(t *testing.T) {
 }
 
 // A question that this agent could not send says nothing about the servers.
-func TestOwnRateLimit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newServers()
-		s.grant("a", "web")
-		r := newResolver(t, s, func(c *tokens.ResolverConfig) { c.DownPolicy = "allow" })
-		s.fail = wire.ErrRateLimited
-		if c, err := r.Resolve(t.Context(), "a"); !errors.Is(err, wire.ErrRateLimited) {
-			t.Errorf("got %+v, %v", c, err)
-		}
-		time.Sleep(time.Minute)
-		s.with(func() { s.fail, s.slow = nil, time.Second })
-		if c := resolve(t, r, "a"); c.Accessor != "accessor of a" {
-			t.Errorf("the down policy counts although the servers answer: %+v", c)
-		}
-	})
+func TestRateLimitsAreNoOutage(t *testing.T) {
+	for _, refusal := range []wire.Error{wire.ErrRateLimited, wire.ErrBusy, wire.ErrNoMemory, wire.ErrLeaderBusy} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newServers()
+			s.grant("a", "web")
+			r := newResolver(t, s, func(c *tokens.ResolverConfig) {
+				c.DownPolicy, c.Unanswered = "allow", func(err error) bool { return !wire.RefusedByACLs(err) }
+			})
+			s.fail = refusal
+			if c, err := r.Resolve(t.Context(), "a"); !errors.Is(err, refusal) {
+				t.Errorf("%s: got %+v, %v", refusal, c, err)
+			}
+			time.Sleep(time.Minute)
+			s.with(func() { s.fail, s.slow = nil, time.Second })
+			if c := resolve(t, r, "a"); c.Accessor != "accessor of a" {
+				t.Errorf("%s: the down policy counts although the servers answer: %+v", refusal, c)
+			}
+		})
+	}
 }
 
 // The first DNS query after a quiet night is not answered with the rights of the day before.

@@ -135,7 +135,7 @@ func AdmitWait(w http.ResponseWriter, r *http.Request) (done func(), err error) 
 	switch {
 	case c == nil: // the caller is in this process
 	case r.ProtoMajor > 1:
-		if err := c.calls.BeginWait(connlimit.Blocking); err != nil {
+		if err := c.calls.BeginWait(); err != nil {
 			return nil, err
 		}
 		return c.calls.EndWait, nil

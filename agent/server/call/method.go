@@ -127,7 +127,7 @@ func unary(ms *Methods, sig signature, right Right, run untypedFunc) Method {
 				ctx, stop = c.UntilGone(ctx)
 				defer stop()
 			} else if r, ok := req.(hasDatacenter); ok && !ms.Here(r.RequestDatacenter()) {
-				done, err := c.AdmitRemote()
+				done, err := c.AdmitRemote(r.RequestDatacenter())
 				if err != nil {
 					return err
 				}

@@ -246,7 +246,7 @@ func (s *Subscriptions) admitStream(conn *subscriberConn) (release func(), err e
 	if s.closing {
 		return nil, wire.ErrStopping
 	}
-	if err := conn.calls.BeginWait(connlimit.Blocking); err != nil {
+	if err := conn.calls.BeginWait(); err != nil {
 		return nil, err
 	}
 	s.open++

@@ -124,7 +124,7 @@ func (s *syncLoop) mayReadStale() bool {
 // recordFailure plans the next attempt after a failed round. It logs err, unless that would repeat the last log line.
 func (s *syncLoop) recordFailure(err error) {
 	s.hasCompared = false
-	s.overloaded = errors.Is(err, wire.ErrRateLimited) || errors.Is(err, wire.ErrBusy) || errors.Is(err, wire.ErrLeaderBusy)
+	s.overloaded = wire.RefusedByLoad(err)
 	s.plan.onFailure()
 	if !s.reg.cfg.Unanswered(err) {
 		s.reg.setRefusal(err)

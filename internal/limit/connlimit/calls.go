@@ -1,12 +1,13 @@
 package connlimit
 
 import (
+	"sync"
 	"sync/atomic"
 
 	"lictor/internal/limit"
 )
 
-// Calls counts the calls that share a connection with other calls, for a whole agent: HTTP/2 requests, and the streams of yamux and gRPC.
+// Calls counts the calls that share a connection with other calls, for a whole agent: HTTP/2 requests, and the calls over yamux and gRPC.
 // It is safe for concurrent use.
 //
 // No caller has a share of its own. As the count rises, the kinds of calls are refused in the order of their Priority. Blocking queries
@@ -14,10 +15,13 @@ import (
 type Calls struct {
 	max  int64
 	open atomic.Int64
+
+	mu     sync.Mutex       // guards remote
+	remote map[string]int64 // the calls that wait for another datacenter, by its name
 }
 
 // NewCalls returns a count that has room for max calls.
-func NewCalls(max int) *Calls { return &Calls{max: int64(max)} }
+func NewCalls(max int) *Calls { return &Calls{max: int64(max), remote: map[string]int64{}} }
 
 // Max returns how many calls there is room for.
 func (c *Calls) Max() int { return int(c.max) }
@@ -29,8 +33,8 @@ func (c *Calls) Open() int { return int(c.open.Load()) }
 type Priority int64
 
 const (
-	Blocking Priority = 12 // a call that waits for a change, whoever has sent it
-	Remote   Priority = 13 // a call that waits for another datacenter
+	remote   Priority = 8  // a call that waits for a datacenter for which many others wait
+	blocking Priority = 12 // a call that waits for a change, whoever has sent it
 	Caller   Priority = 14 // a call of a program, or of a peer that is no member
 	Member   Priority = 15
 	Server   Priority = 16 // a call of a server, or of an operator on this machine
@@ -76,14 +80,37 @@ func (c *ConnCalls) End() {
 	c.Calls.open.Add(-1)
 }
 
-// BeginWait must be called when a call that Begin has counted turns out to be one that may wait for a long time. It returns an error of
-// the limit limit.Calls if there is no room for the priority p. Otherwise the caller must call EndWait before End.
-func (c *ConnCalls) BeginWait(p Priority) error {
-	if c.Calls.open.Load() > c.Calls.room(p) {
-		return c.Calls.refusal(p)
+// BeginWait must be called when a call that Begin has counted turns out to be a blocking query. It returns an error of the limit
+// limit.Calls if there is no room for one. Otherwise the caller must call EndWait before End.
+func (c *ConnCalls) BeginWait() error {
+	if c.Calls.open.Load() > c.Calls.room(blocking) {
+		return c.Calls.refusal(blocking)
 	}
 	c.short.Add(-1)
 	return nil
+}
+
+// BeginRemote is like BeginWait, for a call that waits for the datacenter dc. The caller must call done instead of EndWait.
+//
+// The calls to a datacenter that hangs stop at half of the room, so they push out neither blocking queries nor other datacenters.
+func (c *ConnCalls) BeginRemote(dc string) (done func(), err error) {
+	calls := c.Calls
+	calls.mu.Lock()
+	defer calls.mu.Unlock()
+	manyWaitForIt := calls.remote[dc] > calls.max/16
+	if manyWaitForIt && calls.open.Load() > calls.room(remote) {
+		return nil, calls.refusal(remote)
+	}
+	calls.remote[dc]++
+	c.short.Add(-1)
+	return func() {
+		c.EndWait()
+		calls.mu.Lock()
+		defer calls.mu.Unlock()
+		if calls.remote[dc]--; calls.remote[dc] == 0 {
+			delete(calls.remote, dc)
+		}
+	}, nil
 }
 
 // EndWait records that a wait is over.

@@ -18,14 +18,12 @@ func TestCallsByPriority(t *testing.T) {
 			t.Errorf("priority %d: %d calls, want %d, and then: %v", priority, conn.Calls.Open(), want, err)
 		}
 	}
-	for priority, want := range map[Priority]int{Blocking: 120, Remote: 130} {
-		conn, waiting := ConnCalls{Calls: NewCalls(160)}, 0
-		for conn.Begin(Server) == nil && conn.BeginWait(priority) == nil {
-			waiting++
-		}
-		if waiting != want {
-			t.Errorf("priority %d: %d calls wait, want %d", priority, waiting, want)
-		}
+	conn, waiting := ConnCalls{Calls: NewCalls(160)}, 0
+	for conn.Begin(Server) == nil && conn.BeginWait() == nil {
+		waiting++
+	}
+	if waiting != 120 {
+		t.Errorf("%d blocking queries wait, want 120", waiting)
 	}
 }
 
@@ -36,7 +34,7 @@ func TestFirstCallsOfAConnection(t *testing.T) {
 		greedy, modest := ConnCalls{Calls: calls}, ConnCalls{Calls: calls}
 		for range 10 { // blocking queries are not among the few
 			modest.Begin(priority)
-			modest.BeginWait(Blocking)
+			modest.BeginWait()
 		}
 		for greedy.Begin(priority) == nil {
 		}
