@@ -83,6 +83,9 @@ func (h *HTTPClient) reportedReason() string {
 // quorumAdvice returns a sentence that says how many servers are up, how many are needed to elect a leader, and what to do.
 // Gossip says which servers are up, and raftServers says which of them vote. raftServers is empty if the Raft configuration is unknown.
 func quorumAdvice(gossipMembers []*api.AgentMember, raftServers []*api.RaftServer) string {
+	if seesNoNode := len(gossipMembers) == 0; seesNoNode { // an agent lists at least itself
+		return "this token may not see which servers are up. Run " + Program + " health with a token that has node:read."
+	}
 	alive := map[string]bool{} // by node ID
 	var downServers []string
 	var count health.Headcount

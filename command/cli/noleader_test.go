@@ -28,6 +28,7 @@ func TestQuorum(t *testing.T) {
 		"not founded":                {serverMembers(2, 2, "3"), nil, "2 of 3 servers are up, and bootstrap_expect waits for all of them."},
 		"nobody founds":              {serverMembers(2, 2, ""), nil, "Set bootstrap_expect on every server"},
 		"all down":                   {append(serverMembers(0, 2, ""), client), voters(2), "no server is up. Start s1 and s2."},
+		"a token without node:read":  {nil, nil, "this token may not see which servers are up"},
 		"a client that never joined": {[]*api.AgentMember{client}, nil, "this agent does not know any servers. Join a cluster with lictor join"},
 	} {
 		if got := quorumAdvice(c.members, c.voters); !strings.Contains(got, c.want) {
