@@ -94,7 +94,7 @@ var documented = []metric{
 	{gauge, servers, "server.isLeader", "", "1 if this server is the leader."},
 	{gauge, servers, "server.writes_fail", "", "1 if a write through this server would fail."},
 	{gauge, servers, "server.problem", "",
-		"1 for each problem or notice that lictor health reports, by kind and agent."},
+		"1 for each problem or notice that lictor health reports, except over-limit, by kind and agent."},
 	{gauge, leaders, "autopilot.healthy", "", "1 if all servers are healthy."},
 	{gauge, leaders, "autopilot.failure_tolerance", "", "How many servers can fail without losing quorum."},
 	{gauge, servers, "members.servers", "datacenter", "Live servers in the LAN pool."},

@@ -192,6 +192,9 @@ func TestAlertsFire(t *testing.T) {
 	}
 	kinds := map[wire.Severity]int{}
 	for kind := range wire.ProblemKinds {
+		if hasNoSeries := kind == wire.ProblemOverLimit; hasNoSeries {
+			continue
+		}
 		kinds[kind.Severity()]++
 		add("consul_server_problem", fmt.Sprintf("kind=%q", kind))
 	}

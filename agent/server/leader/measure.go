@@ -114,7 +114,9 @@ func (l *Leader) MeasureProblems(ctx context.Context, interval time.Duration) {
 		}
 		current := map[series]bool{}
 		for _, p := range problems {
-			current[series{string(p.Kind), cmp.Or(p.Node, l.cfg.Node)}] = true
+			if anyCallerCanCauseIt := p.Kind == wire.ProblemOverLimit; !anyCallerCanCauseIt { // so it is no reason for an alert
+				current[series{string(p.Kind), cmp.Or(p.Node, l.cfg.Node)}] = true
+			}
 		}
 		for s := range current {
 			setGauge(s, 1)
