@@ -22,6 +22,8 @@ var (
 
 	LocalRPCConns = onLoad("local_rpc_conns", "is refusing connections to the local RPC",
 		"Stop the programs on NODE that keep them open, or make them use the HTTP API.")
+	TokenLookups = onLoad("token_lookups", "is refusing requests with tokens that are new to it",
+		"Stop the programs that send expired or deleted tokens to the datacenter of NODE.")
 	UILogins = onLoad("ui_logins", "is logging visitors out of the web UI", "Make the programs that log in there use the HTTP API.")
 
 	Memory         = onLoad("memory", "is refusing requests", "Give NODE more memory, or make its callers send fewer large requests at once.")

@@ -320,6 +320,15 @@ var table = []subject{
 			},
 		},
 		{
+			id:   limit.TokenLookups,
+			name: "waiting for such a lookup at a server of a secondary datacenter", limit: "%s seconds",
+			above:   "refused",
+			figures: []figure{in(time.Second, "agent/server/access.maxSlotWait")},
+			testedBy: []string{
+				"agent/server/access/flood_test.go:TestTheWaitForALookupSlotEnds", "agent/server/access/flood_test.go:TestFloodWhileThePrimaryHangs",
+			},
+		},
+		{
 			id:   limit.UILogins,
 			name: "logins to the web UI at one agent", limit: "%s. A further one replaces the one that is least in use", above: "refused",
 			figures: []figure{count("agent/ui.maxSessions")}, testedBy: []string{"agent/ui/ui_test.go:TestSessionsEnd"},

@@ -80,9 +80,13 @@ type Control struct {
 	writeLock    chan struct{}
 	authMethods  authMethods
 	tokenLookups flight.Group[string, bool] // running lookups of unknown tokens at the leader or the primary datacenter
-	lookupSlots  acl.LookupSlots            // see needsLookupSlot
 	replication  replicationState           // used on the leader of a secondary datacenter
 	needsRounds  sync.Map                   // of *needsRound, by ID: the reports that wait for the needs of agents
+
+	// In a secondary datacenter with token replication:
+	lookupSlots   acl.LookupSlots                // see needsLookupSlot
+	queuedLookups flight.Group[string, struct{}] // lookups that wait for a slot or hold one, by secret
+	primaryIsDown atomic.Bool                    // the primary datacenter has not answered the last lookup
 
 	// While this server is behind the leader:
 	callersFromLeader callerCache                       // caches the leader's answers

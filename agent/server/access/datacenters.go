@@ -341,6 +341,7 @@ func (e *Control) awaitTokenFromPrimary(secret string) (bool, error) {
 	callCtx, cancelCall := context.WithTimeout(ctx, primaryTimeout)
 	defer cancelCall()
 	err := e.cfg.Router.Call(callCtx, wire.MethodACLTokenRead, req, &reply, rpc.CallOptions{Datacenter: primary})
+	e.primaryIsDown.Store(err != nil && !isUnknownToken(err))
 	if err != nil || reply.Token == nil || reply.Token.Local {
 		return false, nil
 	}

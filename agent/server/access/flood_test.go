@@ -7,11 +7,16 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/server/access"
 	"lictor/agent/server/servertest"
+	"lictor/internal/limit"
+	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // A secondary datacenter gives every unknown token the same answer, however many there are.
@@ -34,6 +39,80 @@ func TestFloodOfUnknownTokensInASecondary(t *testing.T) {
 	callers.Wait()
 	if n := wrong.Load(); n > 0 {
 		t.Errorf("%d unknown tokens were not refused as unknown", n)
+	}
+}
+
+// patience is longer than a call may wait for the lookup of its token, in simulated time.
+const patience = 15 * time.Second
+
+// While the primary datacenter hangs, calls with unknown tokens do not pile up, and calls with the same token share one slot.
+func TestFloodWhileThePrimaryHangs(t *testing.T) {
+	const callers = 8 * acl.MaxLookups
+	for name, c := range map[string]struct{ server, tokens int }{
+		"one token at the leader": {0, 1}, "many tokens at the leader": {0, callers},
+		"one token at a follower": {1, 1}, "many tokens at a follower": {1, callers},
+	} {
+		t.Run(name, func(t *testing.T) {
+			expect.BubbleWithYamux(t, func(t *testing.T) {
+				network := &servertest.Network{}
+				d := startDatacentersOn(t, network, nil)
+				d.westC.Lead(d.west[0].Raft)
+				hangs, err := network.Listen() // it takes no connection
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer hangs.Close()
+				for _, n := range d.west {
+					n.Router.SetServers("dc1", []rpc.Target{{Addr: hangs.Addr().String(), Datacenter: "dc1", Name: "hangs"}})
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				defer cancel()
+				server := d.west[c.server].Access
+				var running sync.WaitGroup
+				var wrong atomic.Int32
+				for i := range callers {
+					running.Go(func() {
+						if _, err := server.Authorize(ctx, fmt.Sprint("dead ", i%c.tokens)); !errors.Is(err, wire.ErrACLNotFound) {
+							wrong.Add(1)
+						}
+					})
+				}
+				synctest.Wait()
+				if taken := len(server.LookupSlots()); taken != min(c.tokens, acl.MaxLookups) {
+					t.Errorf("%d tokens have taken %d slots", c.tokens, taken)
+				}
+				running.Wait()
+				if n := wrong.Load(); n > 0 {
+					t.Errorf("%d of %d calls were not refused as unknown", n, callers)
+				}
+			})
+		})
+	}
+}
+
+// If the primary datacenter answers, a call that gets no slot is refused by a limit. It is not told that its token is unknown.
+func TestTheWaitForALookupSlotEnds(t *testing.T) {
+	for _, replicates := range []bool{true, false} {
+		t.Run(fmt.Sprint("token replication=", replicates), func(t *testing.T) {
+			expect.BubbleWithYamux(t, func(t *testing.T) {
+				d := startDatacentersOn(t, &servertest.Network{}, func(s *access.Settings) {
+					s.ReplicateTokens = replicates
+					s.Primary = func(ctx context.Context, _ string) (*acl.Caller, error) { // a resolver without a free slot
+						<-ctx.Done()
+						return nil, ctx.Err()
+					}
+				})
+				d.lead(d.west[0])
+				server := d.west[0].Access
+				for server.LookupSlots().TryAcquire() {
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				defer cancel()
+				if _, err := server.Authorize(ctx, "new"); !errors.Is(err, wire.ErrBusy) || limit.Of(err) != limit.TokenLookups {
+					t.Errorf("a token that has got no slot: %v", err)
+				}
+			})
+		})
 	}
 }
 

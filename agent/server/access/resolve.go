@@ -190,63 +190,37 @@ func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToke
 //
 //  1. A follower asks the leader, because a very new token may have reached only the leader.
 //  2. A server of a secondary datacenter asks the primary, because a global token may exist only there.
-//  3. In report mode, the token gets the rights of the anonymous token. That also holds if a rate limit has prevented step 2.
-func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
-	if e.needsLookupSlot(ctx) {
-		if err := e.lookupSlots.Acquire(ctx); err != nil {
-			return nil, err
-		}
-		defer e.lookupSlots.Release()
-		if c, err := e.resolveCached(e.cfg.State(), ws, secret); !errors.Is(err, wire.ErrACLNotFound) {
-			return c, err // the token has arrived during the wait
-		}
+//  3. In report mode, the token gets the rights of the anonymous token. That also holds if a limit has prevented the lookup.
+func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secret string) (c *acl.Caller, err error) {
+	if e.lacksGlobalTokens() { // the leader has no global tokens either, so only the primary datacenter is asked
+		c, err = e.resolveInPrimary(ctx, secret)
+	} else if err = e.lookUpInTurn(ctx, secret); err == nil {
+		c, err = e.resolveCached(e.cfg.State(), ws, secret)
 	}
-	reporting := e.InReportMode()
-	if !e.lacksGlobalTokens() { // otherwise the leader has no global tokens either, so only the primary datacenter is asked
-		exists, err := e.leaderHasToken(ctx, secret)
-		if err != nil {
-			return nil, err
-		}
-		if exists {
-			return e.resolveCached(e.cfg.State(), ws, secret)
-		}
-	}
-	notFound := error(wire.ErrACLNotFound)
-	if e.Secondary() {
-		c, err := e.resolveInPrimary(ctx, ws, secret)
-		limitedInReportMode := reporting && errors.Is(err, wire.ErrRateLimited)
-		if !errors.Is(err, wire.ErrACLNotFound) && !limitedInReportMode {
-			return c, err
-		}
-		notFound = err // it may add a reason to wire.ErrACLNotFound
-	}
-	if reporting {
+	isLimited := errors.Is(err, wire.ErrRateLimited) || errors.Is(err, wire.ErrBusy)
+	if (errors.Is(err, wire.ErrACLNotFound) || isLimited) && e.InReportMode() {
 		return e.resolveAsAnonymous(ctx, ws)
 	}
-	return nil, notFound
+	return c, err
 }
 
-// needsLookupSlot reports whether a request with an unknown token must wait its turn before the primary datacenter is asked. Without
-// token replication, Settings.Primary has slots of its own.
-//
-// The lookup of another agent never waits here. It has waited for a slot at that agent, which would take a second wait for an outage
-// and apply acl.down_policy.
-func (e *Control) needsLookupSlot(ctx context.Context) bool {
-	isAgentLookup := ctx.Value(agentLookupKey{}) != nil
-	return e.Secondary() && !e.lacksGlobalTokens() && !isAgentLookup
-}
-
-type agentLookupKey struct{}
-
-// asAgentLookup marks a call as one with which agents resolve a token: see needsLookupSlot.
-func asAgentLookup(ctx context.Context) context.Context {
-	return context.WithValue(ctx, agentLookupKey{}, true)
+// lookUp asks the leader for a token, and then the primary datacenter. It returns nil once the token is in this server's state, and
+// wire.ErrACLNotFound if neither has the token.
+func (e *Control) lookUp(ctx context.Context, secret string) error {
+	exists, err := e.leaderHasToken(ctx, secret)
+	if err == nil && !exists && e.Secondary() {
+		exists, err = e.tokenLookups.Do(ctx, "primary "+secret, joinRunning, func() (bool, error) { return e.awaitTokenFromPrimary(secret) })
+	}
+	if err == nil && !exists {
+		return wire.ErrACLNotFound
+	}
+	return err
 }
 
 // resolveAsAnonymous returns a caller that has the rights of the anonymous token, and is marked as the holder of an unknown token.
 func (e *Control) resolveAsAnonymous(ctx context.Context, ws state.WatchSet) (c *acl.Caller, err error) {
 	if e.lacksGlobalTokens() {
-		c, err = e.resolveInPrimary(ctx, ws, "")
+		c, err = e.resolveInPrimary(ctx, "")
 	} else {
 		c, err = e.resolveCached(e.cfg.State(), ws, "")
 	}
@@ -256,28 +230,21 @@ func (e *Control) resolveAsAnonymous(ctx context.Context, ws state.WatchSet) (c 
 	return c.AsUnknown(), nil
 }
 
-// resolveInPrimary looks for a token in the primary datacenter. Without token replication, the primary's answer gives the rights.
-// With token replication, it waits until the token is replicated, and then resolves the token from this server's state.
-func (e *Control) resolveInPrimary(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
-	if e.lacksGlobalTokens() {
-		if e.cfg.Settings.Primary == nil {
-			return nil, wire.ErrACLNotFound
-		}
-		c, err := e.cfg.Settings.Primary(ctx, secret)
-		if err != nil {
-			return nil, err
-		}
-		return e.cfg.Settings.Report.Watch(c), nil
-	}
-	fromPrimary := func() (bool, error) { return e.awaitTokenFromPrimary(secret) }
-	exists, err := e.tokenLookups.Do(ctx, "primary "+secret, joinRunning, fromPrimary)
-	if err != nil {
-		return nil, err
-	}
-	if !exists {
+// resolveInPrimary returns the rights that the primary datacenter gives a token. It is for a datacenter without token replication.
+func (e *Control) resolveInPrimary(ctx context.Context, secret string) (*acl.Caller, error) {
+	if e.cfg.Settings.Primary == nil {
 		return nil, wire.ErrACLNotFound
 	}
-	return e.resolveCached(e.cfg.State(), ws, secret)
+	limited, cancel := context.WithTimeout(ctx, maxSlotWait) // Settings.Primary has lookup slots of its own
+	defer cancel()
+	c, err := e.cfg.Settings.Primary(limited, secret)
+	switch {
+	case errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil:
+		return nil, errNoLookupSlot
+	case err != nil:
+		return nil, err
+	}
+	return e.cfg.Settings.Report.Watch(c), nil
 }
 
 // joinRunning is the value for the argument fresh of flight.Group.Do with which a caller accepts the result of a running lookup.

@@ -15,8 +15,8 @@ type Network struct{ memory memnet.Network }
 // All servers have the loopback address, and so have their callers, because a server judges callers by their address.
 var anyPort, callerAddr = netip.MustParseAddrPort("127.0.0.1:0"), netip.MustParseAddrPort("127.0.0.1:40000")
 
-// listen opens a free port. For a nil Network, that is a real one.
-func (n *Network) listen() (net.Listener, error) {
+// Listen opens a free port. For a nil Network, that is a real one.
+func (n *Network) Listen() (net.Listener, error) {
 	if n == nil {
 		return net.Listen("tcp", anyPort.String())
 	}

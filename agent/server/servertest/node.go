@@ -100,7 +100,7 @@ func StartNode(t testing.TB, c *Cluster, id string, o Options) *Node {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ln, err := o.Network.listen()
+	ln, err := o.Network.Listen()
 	if err != nil {
 		t.Fatal(err)
 	}
