@@ -19,7 +19,7 @@ type access uint8
 
 // Over HTTPS, all these values but authority permit every caller. On a unix socket, the user in the setting unix_sockets counts as
 // root. So do the members of the group in that setting, except on the routes for which concernsSecrets is true. Every user of this
-// machine may do what otherMachinesMay.
+// machine may use a route for which isOpenOnNetwork is true.
 const (
 	_ access = iota // a route with this zero value is a bug, and nobody may use that route
 	// anyone permits every caller that the listener's address and allow_write_http_from let in.
@@ -131,7 +131,7 @@ func (a *API) refuseUser(user peercred.User, row route, method string) error {
 	}
 	systemHidesUsers := errors.Is(user.Unknown, peercred.ErrNoLookup) // a refusal would then hit the administrators too
 	switch {
-	case user.Operator, need == local, a.otherMachinesMay(need, method):
+	case user.Operator, need == local, a.isOpenOnNetwork(need, method):
 		return nil
 	case systemHidesUsers && need.isControl():
 		return nil

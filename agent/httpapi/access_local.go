@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"net"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -10,7 +11,7 @@ import (
 )
 
 // This file decides about the ordinary users of this machine, by two rules:
-//   - They may do whatever any other machine may do. Refusing them would protect nothing.
+//   - They may do whatever another machine could do from this machine's network address. Refusing them would protect nothing.
 //   - The local RPC gives them the answer of this API. It asks with CheckSettings and CheckUser.
 
 // CheckSettings returns an error if block_endpoints or allow_write_http_from forbid a request. No token overrides this refusal. from is
@@ -50,17 +51,41 @@ func (a *API) listensFor(user peercred.User) bool {
 	})
 }
 
-// otherMachinesMay reports whether another machine may use a restricted route without a client certificate or a token of its own.
-func (a *API) otherMachinesMay(need access, method string) bool {
-	writers := a.cfg.AllowWriteHTTPFrom
-	onlyLoopbackWrites := len(writers) > 0 && !slices.ContainsFunc(writers, func(p netip.Prefix) bool { return !p.Addr().IsLoopback() })
-	if need == authority || mayWrite(method) && onlyLoopbackWrites {
+// isOpenOnNetwork reports whether a caller at one of this machine's network addresses may use a restricted route as other machines do:
+// without a client certificate or a token of its own.
+func (a *API) isOpenOnNetwork(need access, method string) bool {
+	if need == authority {
 		return false
 	}
+	isOpen := func(addr string) bool {
+		listener, err := netip.ParseAddrPort(addr)
+		isBeyondLoopback := err == nil && !listener.Addr().IsLoopback()
+		return isBeyondLoopback && (!mayWrite(method) || a.ownAddressMayWrite(listener.Addr()))
+	}
 	plain, secure := a.listenersWithoutCertificates()
-	overHTTPS := slices.ContainsFunc(secure, isBeyondLoopback)
-	overPlainHTTP := need.isControl() && slices.ContainsFunc(plain, isBeyondLoopback)
+	overHTTPS := slices.ContainsFunc(secure, isOpen)
+	overPlainHTTP := need.isControl() && slices.ContainsFunc(plain, isOpen)
 	return overHTTPS || overPlainHTTP
+}
+
+// ownAddressMayWrite reports whether allow_write_http_from lets this machine write to a listener from an address beyond loopback. If
+// the setting names only other hosts, it gives the users of this machine nothing.
+func (a *API) ownAddressMayWrite(listener netip.Addr) bool {
+	writers := a.cfg.AllowWriteHTTPFrom
+	if len(writers) == 0 {
+		return true
+	}
+	interfaceAddrs, _ := a.interfaceAddrs() // after an error, no address counts
+	return slices.ContainsFunc(interfaceAddrs, func(addr net.Addr) bool {
+		network, err := netip.ParsePrefix(addr.String())
+		own := network.Addr()
+		needsZone := own.Is6() && own.IsLinkLocalUnicast() // no network contains an address with a zone
+		if err != nil || own.IsLoopback() || needsZone {
+			return false
+		}
+		reachesListener := own.Is4() == listener.Is4() || listener == netip.IPv6Unspecified()
+		return reachesListener && slices.ContainsFunc(writers, func(p netip.Prefix) bool { return p.Contains(own) })
+	})
 }
 
 // listenersWithoutCertificates returns the addresses of the HTTP and HTTPS listeners that ask for no client certificate.
@@ -73,10 +98,4 @@ func (a *API) listenersWithoutCertificates() (plain, secure []string) {
 		return plain, nil
 	}
 	return plain, secure
-}
-
-// isBeyondLoopback reports whether other machines can connect to the address of a listener.
-func isBeyondLoopback(addr string) bool {
-	tcp, err := netip.ParseAddrPort(addr)
-	return err == nil && !tcp.Addr().IsLoopback()
 }

@@ -129,8 +129,8 @@ func TestOnlyServersAndOperatorsManageTokensOverHTTPS(t *testing.T) {
 	}
 }
 
-// An ordinary user of this machine may use a restricted route if any other machine may. The local RPC gets the same answers, unless the
-// user cannot reach the API at all.
+// An ordinary user of this machine may use a restricted route if another machine could from this machine's address. The local RPC gets
+// the same answers, unless the user cannot reach the API at all.
 func TestLocalUsersMayWhatOtherMachinesMay(t *testing.T) {
 	ca := newCA()
 	own, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Days: 1})
@@ -155,6 +155,13 @@ func TestLocalUsersMayWhatOtherMachinesMay(t *testing.T) {
 		{user: ordinary, plain: network, want: "rwmc"},
 		{user: ordinary, plain: network, writer: "0.0.0.0/0", want: "rwmc"},
 		{user: ordinary, plain: network, writer: "127.0.0.0/8", want: "rwm"},
+		{user: ordinary, plain: network, writer: "127.0.0.0/8 10.0.0.5/32", want: "rwm"},
+		{user: ordinary, plain: network, writer: "127.0.0.0/8 10.0.0.1/32", want: "rwmc"},
+		{user: ordinary, plain: network, writer: "127.0.0.0/8 fe80::/10", want: "rwm"},
+		{user: ordinary, plain: network, writer: "127.0.0.0/8 fd00::/8", want: "rwmc"},
+		{user: ordinary, plain: "10.0.0.1:8500", writer: "127.0.0.0/8 fd00::/8", want: "rwm"},
+		{user: ordinary, plain: loopback, writer: "127.0.0.0/8 10.0.0.0/8", want: "rw"},
+		{user: ordinary, plain: loopback, secure: network, writer: "127.0.0.0/8 10.0.0.5/32", want: "rwms"},
 		{user: ordinary, plain: loopback, secure: network, want: "rwmcs"},
 		{user: ordinary, plain: loopback, secure: network, certificates: true, want: "rw"},
 		{user: ordinary, secure: network, certificates: true, want: "r"},
@@ -171,10 +178,17 @@ func TestLocalUsersMayWhatOtherMachinesMay(t *testing.T) {
 			t.Fatal(err)
 		}
 		cfg := Config{TLS: conf, Addrs: func() (_, _ []string) { return strings.Fields(c.plain), strings.Fields(c.secure) }}
-		if c.writer != "" {
-			cfg.AllowWriteHTTPFrom = []netip.Prefix{netip.MustParsePrefix(c.writer)}
+		for _, writer := range strings.Fields(c.writer) {
+			cfg.AllowWriteHTTPFrom = append(cfg.AllowWriteHTTPFrom, netip.MustParsePrefix(writer))
 		}
 		a, _ := serve(t, cfg, false)
+		a.interfaceAddrs = func() (addrs []net.Addr, _ error) {
+			for _, addr := range []string{"127.0.0.1/8", "10.0.0.1/24", "::1/128", "fe80::1/64", "fd00::1/64"} {
+				ip, network, _ := net.ParseCIDR(addr)
+				addrs = append(addrs, &net.IPNet{IP: ip, Mask: network.Mask})
+			}
+			return addrs, nil
+		}
 		got := ""
 		for _, r := range requests {
 			if a.CheckUser(r.method, r.path, c.user) == nil {

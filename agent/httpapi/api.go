@@ -252,10 +252,11 @@ type API struct {
 	members        memberCache
 	cache          *reads.Cache
 	defaultToken   defaultToken
-	leaves         *leaf.Certs              // leaf certificates of services
-	debug          atomic.Bool              // enable_debug
-	allowed        atomic.Pointer[[]string] // http_config.allowed_hosts
-	missingMethods sync.Map                 // by methodInDC: the time.Time at which a server lacked that method
+	leaves         *leaf.Certs                // leaf certificates of services
+	debug          atomic.Bool                // enable_debug
+	allowed        atomic.Pointer[[]string]   // http_config.allowed_hosts
+	missingMethods sync.Map                   // by methodInDC: the time.Time at which a server lacked that method
+	interfaceAddrs func() ([]net.Addr, error) // net.InterfaceAddrs, except in tests
 	// stopping is a context that ends when the agent begins to stop. Requests then no longer wait for changes.
 	stopping context.Context
 	endWaits context.CancelFunc // cancels the context a.stopping
@@ -283,7 +284,7 @@ func New(cfg Config) (*API, error) {
 	if cfg.Memory == nil {
 		cfg.Memory = rpc.NewBudget(defaultMemory, defaultMemory)
 	}
-	a := &API{cfg: cfg, log: cfg.Log, encode: reads.NewEncoders()}
+	a := &API{cfg: cfg, log: cfg.Log, encode: reads.NewEncoders(), interfaceAddrs: net.InterfaceAddrs}
 	a.stopping, a.endWaits = context.WithCancel(context.Background())
 	a.cache = reads.NewCache(reads.CacheConfig{
 		Bytes: cfg.Data.CacheBytes, OnLimit: cfg.OnLimit,

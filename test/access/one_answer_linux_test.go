@@ -70,7 +70,13 @@ var doorCallers = []doorCaller{
 }
 
 // The values of allow_write_http_from. The test's machines have addresses in 10.0.0.0/8.
-const everyone, onlyLoopback, onlyNetwork = "", "127.0.0.0/8", "10.0.0.0/8"
+const (
+	everyone           = ""
+	onlyLoopback       = "127.0.0.0/8"
+	onlyNetwork        = "10.0.0.0/8"
+	loopbackAndNetwork = onlyLoopback + " " + onlyNetwork
+	loopbackAndOneHost = onlyLoopback + " 192.0.2.5/32" // an administrator's machine, which is none of the callers
+)
 
 // doorSetup is the configuration of an agent, and the token of its callers.
 type doorSetup struct {
@@ -85,10 +91,13 @@ func (s doorSetup) tokenPermits() bool { return !s.acls || s.token != "" || s.an
 
 func (s doorSetup) mayDo(c doorCaller, op doorOperation) bool {
 	writes := !strings.HasPrefix(op.api, "GET ")
-	addressMay := !writes || s.writeFrom == everyone || (s.writeFrom == onlyLoopback) == c.loopback
-	otherMachinesMay := s.onNetwork && (!writes || s.writeFrom != onlyLoopback)
+	mayCallFrom := func(network string) bool {
+		return !writes || s.writeFrom == everyone || strings.Contains(s.writeFrom, network)
+	}
+	addressMay := c.loopback && mayCallFrom(onlyLoopback) || !c.loopback && mayCallFrom(onlyNetwork)
+	openOnNetwork := s.onNetwork && mayCallFrom(onlyNetwork)
 	isRoot := c.uid == 0 && !c.remote
-	callerMay := op.kind == openRoute || op.kind == controlRoute && otherMachinesMay || isRoot || s.token != ""
+	callerMay := op.kind == openRoute || op.kind == controlRoute && openOnNetwork || isRoot || s.token != ""
 	return addressMay && callerMay && s.tokenPermits()
 }
 
@@ -96,10 +105,14 @@ func TestOneCallerGetsOneAnswer(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
 	for _, onNetwork := range []bool{false, true} {
+		writers := []string{everyone, onlyLoopback, onlyNetwork}
+		if onNetwork {
+			writers = append(writers, loopbackAndNetwork, loopbackAndOneHost)
+		}
 		for _, acls := range []bool{false, true} {
-			for _, writeFrom := range []string{everyone, onlyLoopback, onlyNetwork} {
+			for _, writeFrom := range writers {
 				s := doorSetup{onNetwork: onNetwork, acls: acls, writeFrom: writeFrom}
-				t.Run(fmt.Sprintf("network=%t,acls=%t,write=%s", onNetwork, acls, strings.TrimSuffix(writeFrom, "/8")), func(t *testing.T) {
+				t.Run(fmt.Sprintf("network=%t,acls=%t,write=%s", onNetwork, acls, strings.ReplaceAll(writeFrom, "/", "-")), func(t *testing.T) {
 					t.Parallel()
 					a := s.start(t)
 					s.compareDoors(t, a)
@@ -120,16 +133,13 @@ func TestOneCallerGetsOneAnswer(t *testing.T) {
 
 func (s doorSetup) start(t *testing.T) *harness.Agent {
 	a := harness.NewNetwork(t, t.TempDir()).AddServer("s1")
-	listen, writeFrom := "127.0.0.1", []string{}
+	listen := "127.0.0.1"
 	if s.onNetwork {
 		listen = "0.0.0.0"
 	}
-	if s.writeFrom != everyone {
-		writeFrom = []string{s.writeFrom}
-	}
 	a.Set(harness.Keys{"client_addr": listen})
 	harness.Configure(t, a, harness.Keys{
-		"bootstrap": true, "encrypt": harness.GossipKey, "http_config": harness.Keys{"allow_write_http_from": writeFrom},
+		"bootstrap": true, "encrypt": harness.GossipKey, "http_config": harness.Keys{"allow_write_http_from": strings.Fields(s.writeFrom)},
 		"acl": harness.Keys{"enabled": s.acls, "default_policy": "deny", "tokens": harness.Keys{"initial_management": harness.RootToken}},
 	})
 	harness.Must(t, a.Launch()) // Start would call the API from another machine, without a token
