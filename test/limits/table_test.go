@@ -313,6 +313,11 @@ var table = []subject{
 			},
 		},
 		{
+			name: "token secret that an agent looks up", limit: "%s. A longer one counts as unknown", above: "refused",
+			figures:  []figure{size("agent/acl/tokens.maxSecret")},
+			testedBy: []string{"agent/acl/guard/guard_test.go:TestLongSecretsAreNotLookedUp"},
+		},
+		{
 			name: "concurrent lookups of tokens that are new to an agent", limit: "%s. Further ones wait, and cached tokens do not", above: "refused",
 			figures: []figure{count("agent/acl.MaxLookups")},
 			testedBy: []string{
@@ -507,6 +512,31 @@ var table = []subject{
 		{
 			name: "silence of a datacenter in a prepared query", limit: "1 second, and 7 for all", above: "the next datacenter is asked too",
 			testedBy: []string{"agent/server/data/preparedquery_test.go:TestFailoverPassesWhoHangs"},
+		},
+		{
+			name:  "silence of the servers about a token",
+			limit: "%s second if cached permissions apply, %s if everything is allowed, or else %s", above: "`acl.down_policy` applies",
+			figures: []figure{
+				in(time.Second, "agent/acl/tokens.cachedRightsWait"), in(time.Second, "agent/acl/tokens.permitWait"),
+				in(time.Second, "agent/acl/tokens.askTimeout"),
+			},
+			testedBy: []string{"agent/acl/tokens/resolver_test.go:TestDownPolicy"},
+		},
+		{
+			name: "silence of the primary datacenter about a token that is not replicated yet", limit: "%s seconds",
+			above:    "the token counts as unknown",
+			figures:  []figure{in(time.Second, "agent/server/access.primaryTimeout")},
+			testedBy: []string{"agent/server/access/datacenters_test.go:TestUnknownTokenWhileThePrimaryHangs"},
+		},
+		{
+			name: "requests for the keys of a JWT issuer", limit: "%s at once, then one per %s second", above: "a login with a new key fails",
+			figures:  []figure{count("agent/acl/issuer.requestBurst"), in(time.Second, "agent/acl/issuer.requestInterval")},
+			testedBy: []string{"agent/acl/issuer/client_test.go:TestRequestsToTheIssuerAreLimited"},
+		},
+		{
+			name: "concurrent requests of a Kubernetes auth method", limit: "%s", above: "further logins wait",
+			figures:  []figure{count("agent/acl/login.maxReviews")},
+			testedBy: []string{"agent/acl/login/reviews_test.go:TestTokenReviewsWaitTheirTurn"},
 		},
 		{
 			name: "writes whose IDs a server remembers", limit: "at least %s", above: "an older write is not sent again, and fails",
