@@ -26,6 +26,7 @@ install -d -o lictor /var/log/lictor /var/lib/lictor-backups
 echo 0 >/proc/sys/net/ipv4/ip_unprivileged_port_start
 echo 127.0.0.1 localhost s3.example.com company-backups.s3.example.com vault.example.com >/etc/hosts
 ip route add prohibit 10.0.0.2/31
+ip address add 172.17.0.1/32 dev lo
 export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_EC2_METADATA_DISABLED=true
 `)
 	agree := func(name, file, text string) (isValid bool) {
