@@ -107,7 +107,7 @@ type Config struct {
 type Methods struct {
 	cfg      Config
 	rows     map[string]Method
-	blocked  atomic.Int64                   // number of blocking queries that wait now
+	blocked  blockedQueries
 	queries  atomic.Int64                   // number of reads since the last call of Measure
 	limiter  atomic.Pointer[requestLimiter] // nil if there is no limit for requests
 	logLimit loglimit.Limiter               // limits log lines that callers can cause

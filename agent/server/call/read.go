@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
@@ -394,9 +395,18 @@ func linger(ctx context.Context, moved <-chan struct{}, d time.Duration) time.Du
 	return time.Since(begun)
 }
 
+// blockedQueries counts the blocking queries that wait. Its lock keeps an older count from being the last one in the gauge.
+type blockedQueries struct {
+	mu    sync.Mutex
+	count int64
+}
+
 // countBlocking adds n to the number of waiting queries, and updates its gauge.
 func (ms *Methods) countBlocking(n int64) {
-	metrics.SetGauge([]string{"rpc", "queries_blocking"}, float32(ms.blocked.Add(n)))
+	ms.blocked.mu.Lock()
+	defer ms.blocked.mu.Unlock()
+	ms.blocked.count += n
+	metrics.SetGauge([]string{"rpc", "queries_blocking"}, float32(ms.blocked.count))
 }
 
 // Meta sets the index of an answer, and how fresh it is. The index is never 0, because a
