@@ -84,7 +84,7 @@ func (h *HTTPClient) reportedReason() string {
 // Gossip says which servers are up, and raftServers says which of them vote. raftServers is empty if the Raft configuration is unknown.
 func quorumAdvice(gossipMembers []*api.AgentMember, raftServers []*api.RaftServer) string {
 	if seesNoNode := len(gossipMembers) == 0; seesNoNode { // an agent lists at least itself
-		return "this token may not see which servers are up. Run " + Program + " health with a token that has node:read."
+		return "this token may not see which servers are up, because it lacks node:read."
 	}
 	alive := map[string]bool{} // by node ID
 	var downServers []string
