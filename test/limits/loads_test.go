@@ -47,8 +47,12 @@ func (c *cluster) tryOrdinaryLoads() {
 				return
 			}
 			harness.Must(c.t, load.send())
-			for a, count := range c.countRefusals(anyLimit) {
-				c.t.Errorf("%s has counted %d refusals", a.Name, count)
+			for a := range c.countRefusals(anyLimit) {
+				for _, name := range limit.Names() {
+					if count := c.countRefusals(name)[a]; count > 0 {
+						c.t.Errorf("%s has counted %d refusals by the limit %s", a.Name, count, name)
+					}
+				}
 			}
 		})
 	}
@@ -95,8 +99,11 @@ func (c *cluster) overHTTP1() api {
 	return api{"http://" + c.client.Addr(harness.HTTPPort), c.httpClient(firstCaller)}
 }
 
+// overHTTP2 returns an API whose connection is open. Without one, Go's client would dial for each request of a burst.
 func (c *cluster) overHTTP2() api {
-	return api{"https://" + c.client.Addr(harness.HTTPSPort), c.httpClient(firstCaller)}
+	through := api{"https://" + c.client.Addr(harness.HTTPSPort), c.httpClient(firstCaller)}
+	harness.Must(c.t, through.expect(c.t.Context(), http.StatusOK, "GET", "status/leader", ""))
+	return through
 }
 
 // httpClient returns a client at the address with the number from. Its connections are closed when the current subtest ends.
@@ -136,7 +143,11 @@ func (c *cluster) writeAtOnce(through api, count int) error {
 
 // watchAtOnce lets count queries wait at the server, each for a key of its own.
 func (c *cluster) watchAtOnce(count int) error {
-	through := c.overHTTP2()
+	const streamsPerConn = 200
+	conns := make([]api, 1+count/streamsPerConn)
+	for i := range conns {
+		conns[i] = c.overHTTP2()
+	}
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
@@ -144,7 +155,8 @@ func (c *cluster) watchAtOnce(count int) error {
 	var refusal atomic.Pointer[error]
 	for n := range count {
 		watchers.Go(func() {
-			refusal.CompareAndSwap(nil, new(through.expect(ctx, http.StatusOK, "GET", fmt.Sprint("kv/watched/", n, "?index=99999999"), "")))
+			err := conns[n/streamsPerConn].expect(ctx, http.StatusOK, "GET", fmt.Sprint("kv/watched/", n, "?index=99999999"), "")
+			refusal.CompareAndSwap(nil, &err)
 		})
 	}
 	harness.Await(c.t, "the queries to wait", func() error {
