@@ -18,9 +18,10 @@ type Conns struct {
 	max     int
 	onLimit limit.Reporter
 
-	mu         sync.Mutex // guards the fields below, and Slot.state
-	open       int
-	idle, busy Set[*Slot] // the slots that can be taken away
+	mu        sync.Mutex // guards the fields below, and Slot.state
+	open      int
+	ofCallers Set[*Slot] // the slots that can be taken away, busy or idle
+	idle      Set[*Slot]
 }
 
 // NoLimit is a size for NewConns and NewCalls that is never reached.
@@ -92,8 +93,8 @@ func (c *Conns) add(slot *Slot, state slotState) bool {
 	switch {
 	case isFull && c.idle.Len() > 0:
 		victim = c.idle.Evict()
-	case isFull && c.busy.Len() > 0 && state == slotOfMember:
-		victim = c.busy.Evict()
+	case isFull && c.ofCallers.Len() > 0 && state == slotOfMember:
+		victim = c.ofCallers.Evict()
 	}
 	if victim != nil {
 		victim.moveLocked(slotFree)
@@ -117,19 +118,19 @@ func (s *Slot) moveLocked(to slotState) {
 	switch s.state {
 	case slotFree:
 		c.open++
+		if to != slotOfMember {
+			c.ofCallers.Add(s.from, s)
+		}
 	case slotIdle:
 		c.idle.Remove(s)
-	case slotBusy:
-		c.busy.Remove(s)
 	}
 	s.state = to
 	switch to {
 	case slotFree:
 		c.open--
+		c.ofCallers.Remove(s)
 	case slotIdle:
 		c.idle.Add(s.from, s)
-	case slotBusy:
-		c.busy.Add(s.from, s)
 	}
 }
 
