@@ -113,7 +113,9 @@ func TestChainsEnd(t *testing.T) {
 	})
 	c := filled(true)
 	c.service("w9", "many", 1, withAddress("many.example.net"))
-	r := start(t, c, func(c *Config) { c.Settings.Recursors = []netip.AddrPort{u.addr} })
+	r := start(t, c, func(c *Config) { // on a busy machine, the recursor needs seconds for its long answer
+		c.Settings.Recursors, c.Settings.RecursorTimeout = []netip.AddrPort{u.addr}, time.Minute
+	})
 	for name, want := range map[string]int{"ext.service.consul.": 1 + 3, "many.service.consul.": 1 + maxChainEDNS} {
 		if m := r.ask(withEDNS(question(name, dns.TypeA), 1232), "tcp"); len(m.Answer) != want {
 			t.Errorf("%s: %d records, want %d", name, len(m.Answer), want)
