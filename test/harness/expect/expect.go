@@ -1,4 +1,5 @@
-// Package expect has what the tests of all packages share: waits for a state, logs that a test can read, and random numbers with a seed.
+// Package expect has what the tests of all packages share: waits for a state, logs that a test can read, random numbers with a seed, and
+// the list of known faults.
 package expect
 
 import (
