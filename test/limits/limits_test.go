@@ -5,7 +5,7 @@
 // For each figure, whole agents with a cap on their memory show these things:
 //
 //   - The largest input passes, on each path that reaches the limit.
-//   - One more is refused at once, and the error names the limit. So do the metric limit.refused and "lictor health".
+//   - One more is refused without a retry, and the error names the limit. So do the metric limit.refused and "lictor health".
 //   - What has passed can be read through a client, also after a restart of that client and after the restore of a snapshot.
 //
 // Where whole agents would take too long to reach a limit, the table names the test that covers it. test/hostile has the limits of
@@ -23,7 +23,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"lictor/rpc"
 	"lictor/test/harness"
@@ -113,17 +112,13 @@ func (f figure) valueIn(c *cluster) (n int, applies bool) {
 	return f.value(c.t), f.needsRaisedLimits
 }
 
-// refusalTime is how long a refusal may take. It is less than any time for which an agent retries, or waits for memory.
-const refusalTime = 5 * time.Second
-
 // try runs a trial with the size n, which must pass, and with the next size, which must not.
 func (c *cluster) try(row row, f figure, n int, send trial) error {
 	if err := send(n); err != nil {
 		return fmt.Errorf("%d is refused: %w", n, err)
 	}
-	refusals, began := c.countRefusals(row.id), time.Now()
+	refusals := c.countRefusals(row.id)
 	err := send(n + 1)
-	took := time.Since(began)
 	status := regexp.MustCompile(`^[45]\d\d\b`).FindString(row.above)
 	answer, overHTTP := errors.AsType[*harness.StatusError](err)
 	switch {
@@ -137,10 +132,8 @@ func (c *cluster) try(row row, f figure, n int, send trial) error {
 		return fmt.Errorf("%d gives %v, want the status %s", n+1, err, status)
 	case !f.isNamedIn(err.Error(), n):
 		return fmt.Errorf("the refusal does not name the limit of %s: %v", f.format(n), err)
-	case took > refusalTime && !harness.Busy(began):
-		return fmt.Errorf("the refusal took %s", took)
 	case isFromAnAgent(err):
-		return c.checkReported(row.id, refusals)
+		return errors.Join(c.checkNotRetried(row.id, refusals), c.checkReported(row.id, refusals))
 	}
 	return nil
 }

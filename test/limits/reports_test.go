@@ -71,6 +71,21 @@ func (c *cluster) checkReported(name limit.Name, before refusalCounts) error {
 	return fmt.Errorf("no agent has counted a refusal by the limit %s", name)
 }
 
+// checkNotRetried returns an error if an agent has counted more refusals since before than one request causes. Retries would only
+// delay the error.
+func (c *cluster) checkNotRetried(name limit.Name, before refusalCounts) error {
+	most := 1
+	if name == limit.GossipKeys {
+		most = 2 // a server refuses a key in its LAN pool and in its WAN pool
+	}
+	for a, count := range c.countRefusals(name) {
+		if added := count - before[a]; added > most {
+			return fmt.Errorf("%s has counted %d refusals by the limit %s for one request, want at most %d", a.Name, added, name, most)
+		}
+	}
+	return nil
+}
+
 // isFromAnAgent reports whether a running agent has refused a trial, and not a command that reads a file.
 func isFromAnAgent(refusal error) bool {
 	_, overHTTP := errors.AsType[*harness.StatusError](refusal)
