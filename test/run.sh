@@ -6,13 +6,15 @@
 #	test/run.sh -busy N COMMAND...  N runs, while something else takes a processor and keeps the disk busy
 #
 # The first form keeps its temporary files in memory, unless TMPDIR is set.
+# The first two repeat an inconclusive test once, alone (harness.FailSince). In the third, such a test fails.
 # If no test has run, the script prints a line that begins with "SKIPPED: ", which test/all.sh looks for.
+# It lists the skipped tests in bin/skipped.txt, and appends all results to the file that LICTOR_TEST_RESULTS names.
 set -u
 
 # Only the tests get GOFIPS140. With it, Go would compile gotestsum a second time.
 gotestsum() { GOFIPS140= "${GO:-go}" tool -modfile=test/tools.mod gotestsum "$@"; }
 tmp=$(mktemp -d) || exit
-memory=
+here=$(dirname "$0") memory=
 trap 'rm -rf "$tmp" ${memory:+"$memory"}' EXIT # this ends the loops in the background, too
 trap 'exit 130' INT TERM
 running() { test -d "$tmp" && kill -0 $$; }
@@ -28,9 +30,44 @@ use_memory() {
 	echo '#!/bin/sh' >"$memory/probe" && chmod +x "$memory/probe" && "$memory/probe" && export TMPDIR="$memory"
 }
 
-runs=1 format=pkgname
+# run_tests NAME COMMAND... runs the tests, and keeps their events in NAME.json. inconclusive is the list for harness.FailSince, or empty.
+run_tests() {
+	events=$tmp/$1.json
+	shift
+	gotestsum --format "$format" --format-hide-empty-pkg --hide-summary skipped --jsonfile "$events" --ignore-non-json-output-lines \
+		--raw-command -- env GOFIPS140="${GOFIPS140:-}" LICTOR_TEST_INCONCLUSIVE="$inconclusive" "$@"
+}
+
+# repeat_alone NAME PACKAGE PATTERN COMMAND... runs the command with only this package and test. It fails unless that test passes.
+repeat_alone() {
+	name=$1 package=$2 pattern=$3 inconclusive=
+	shift 3
+	for argument; do
+		shift
+		case $argument in
+		./*) set -- "$@" ${package:+"$package"} && package= ;;
+		*) set -- "$@" "$argument" ;;
+		esac
+	done
+	run_tests "$name" "$@" -run "$pattern" </dev/null && awk -f "$here/events.awk" "$tmp/$name.json" >/dev/null
+}
+
+# repeat_inconclusive COMMAND... fails unless each inconclusive test passes alone.
+repeat_inconclusive() {
+	tab=$(printf '\t') repeated=0 status=0
+	awk -F "$tab" '!seen[$1, $2]++' "$tmp/inconclusive" >"$tmp/repeat"
+	while IFS=$tab read -r folder test reason; do
+		repeated=$((repeated + 1))
+		printf '\nINCONCLUSIVE: %s %s: %s\nThe machine has paused, so this test runs once more, alone.\n' "${folder#"$PWD"/}" "$test" "$reason"
+		repeat_alone "alone-$repeated" "$folder" "$test" "$@" || status=1
+	done <"$tmp/repeat"
+	return $status
+}
+
+: >"$tmp/inconclusive"
+runs=1 format=pkgname inconclusive=$tmp/inconclusive
 if [ "$1" = -busy ]; then
-	runs=$2 format=none
+	runs=$2 format=none inconclusive=
 	shift 2
 	while running; do :; done >/dev/null 2>&1 &
 	while running; do dd if=/dev/urandom of="$tmp/disk" bs=1048576 count=8 conv=fsync,notrunc; done >/dev/null 2>&1 &
@@ -51,19 +88,20 @@ run=0 passed=0
 while [ "$run" -lt "$runs" ]; do
 	run=$((run + 1))
 	[ "$runs" = 1 ] || echo "run $run of $runs"
-	gotestsum --format "$format" --format-hide-empty-pkg --hide-summary skipped --jsonfile "$tmp/$run.json" \
-		--ignore-non-json-output-lines --raw-command -- env GOFIPS140="${GOFIPS140:-}" "$@" && passed=$((passed + 1))
+	run_tests "$run" "$@" && passed=$((passed + 1))
 done
+repeat_inconclusive "$@" || passed=0
 cat "$tmp"/*.json >"$tmp/all"
 
 mkdir -p bin
-gotestsum --format none --hide-summary failed,errors --no-color --raw-command -- cat "$tmp/all" 2>/dev/null >bin/skipped.txt
-if [ "$passed" = "$runs" ] && ! awk -f "$(dirname "$0")/ran.awk" "$tmp/all"; then
+awk -f "$here/events.awk" "$tmp/all" >"$tmp/results" && has_run=yes || has_run=no
+cat "$tmp/results" >>"${LICTOR_TEST_RESULTS:-/dev/null}"
+sed -n 's/^skip //p' "$tmp/results" >bin/skipped.txt
+if [ "$passed" = "$runs" ] && [ "$has_run" = no ]; then
 	cat bin/skipped.txt
 	echo "SKIPPED: no test has run in: $*"
-elif grep -q '^=== SKIP: ' bin/skipped.txt; then
-	echo "The skipped tests are long, or need another program. bin/skipped.txt has each one with its reason."
-	echo "make test-all runs most of them, and make help lists the targets for the others."
+elif [ -s bin/skipped.txt ]; then
+	echo "bin/skipped.txt lists the skipped tests, each with its reason or with the target that runs it."
 fi
 
 if [ "$runs" != 1 ]; then

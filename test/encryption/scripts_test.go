@@ -264,7 +264,7 @@ func (s *script) observing(ts *testscript.TestScript, args []string) error {
 		s.observer = s.c.StartObserver()
 		ts.Defer(func() {
 			if s.observer != nil {
-				s.observer.Stop()
+				s.observer.Cancel()
 			}
 		})
 		return nil

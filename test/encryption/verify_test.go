@@ -154,13 +154,8 @@ func TestEncryptionVerify(t *testing.T) {
 	harness.Must(t, c.WaitMembers())
 	for a, mark := range marks {
 		log := a.Log().Since(mark)
-		suspects := strings.Contains(log, "uspect")
-		if suspects && harness.Busy(begin) { // an agent that stalls is rightly suspected
-			t.Logf("the machine was too busy to judge that %s has suspected a member", a.Name)
-			suspects = false
-		}
-		if suspects || strings.Contains(log, "EventMember") {
-			t.Errorf("%s was not left alone:\n%s", a.Name, log)
+		if strings.Contains(log, "uspect") || strings.Contains(log, "EventMember") {
+			harness.FailSince(t, begin, fmt.Errorf("%s has logged a change of a member, want none:\n%s", a.Name, log))
 		}
 	}
 

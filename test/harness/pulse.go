@@ -5,9 +5,8 @@ import (
 	"time"
 )
 
-// On a busy machine, agents may get no processor time for seconds. Then others rightly see them as
-// failed, and requests rightly run into a timeout: that is no fault. Agents sleep most of the time,
-// as the pulse of the test program does, so when the pulse comes late, the agents do, too.
+// On a busy machine, agents may get no processor time for seconds. Others then rightly see them as failed, and requests rightly time
+// out. Agents sleep most of the time, as the pulse of the test program does, so when the pulse comes late, the agents do, too.
 
 const (
 	pulseEvery = 50 * time.Millisecond
@@ -41,9 +40,8 @@ func (p *pulse) beat() {
 	}
 }
 
-// Busy reports whether the machine may have been too busy for the agents shortly before since, or
-// at any time from then until now. What was seen meanwhile proves nothing against them.
-func Busy(since time.Time) bool {
+// pausedSince reports whether the machine has paused shortly before since, or at any time from then until now.
+func pausedSince(since time.Time) bool {
 	time.Sleep(pulseEvery) // real time: a beat that should come now may be the late one
 	heart.mu.Lock()
 	defer heart.mu.Unlock()

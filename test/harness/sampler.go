@@ -16,23 +16,22 @@ var ErrNoSample = errors.New("no sample")
 // maxListedFaults limits the length of a message.
 const maxListedFaults = 20
 
-// Sampler repeats checks that must never fail. It discards a failure that a busy machine can explain (see Busy). Such a check must pass
-// again, unless it no longer applies. A discarded sample is not counted, so it never helps a test to pass.
+// Sampler repeats checks that must never fail.
 type Sampler struct {
-	t        testing.TB
-	busy     func(since time.Time) bool
-	stopping chan struct{}
-	checks   sync.WaitGroup
+	t           testing.TB
+	pausedSince func(time.Time) bool
+	stopping    chan struct{}
+	checks      sync.WaitGroup
 
-	mu        sync.Mutex     // guards the fields below
-	judged    map[string]int // the number of samples of each kind, without the discarded ones
-	faults    []string
-	discarded []string
+	mu         sync.Mutex     // guards the fields below
+	samples    map[string]int // the number of samples of each kind
+	faults     []string
+	conclusive bool // a check has failed without a pause of the machine
 }
 
-// NewSampler returns a sampler without checks. The test must call Stop once.
+// NewSampler returns a sampler without checks. The test must call Stop or Cancel once.
 func NewSampler(t testing.TB) *Sampler {
-	return &Sampler{t: t, busy: Busy, stopping: make(chan struct{}), judged: map[string]int{}}
+	return &Sampler{t: t, pausedSince: pausedSince, stopping: make(chan struct{}), samples: map[string]int{}}
 }
 
 // Every calls check at an interval until Stop. Several checks can be of one kind, such as the same request to different agents.
@@ -42,112 +41,84 @@ func (s *Sampler) Every(interval time.Duration, kind string, check func() error)
 	s.checks.Go(func() {
 		tick := time.NewTicker(interval)
 		defer tick.Stop()
-		last := ErrNoSample // the result of the last sample that applied
-		for {
+		for hasSample := false; ; {
 			select {
-			case <-s.stopping:
-				s.finish(kind, check, last)
-				return
 			case <-tick.C:
-			}
-			err := s.sample(check)
-			if err == nil {
-				s.count(kind, 1)
-			}
-			if !errors.Is(err, ErrNoSample) {
-				last = err
+				hasSample = s.sample(kind, check) || hasSample
+			case <-s.stopping:
+				if !hasSample {
+					s.sample(kind, check)
+				}
+				return
 			}
 		}
 	})
 }
 
-// sample calls check once. It returns nil if the result could be judged, as a success or as a fault, and otherwise the error of check.
-func (s *Sampler) sample(check func() error) (unjudged error) {
+// sample calls check once, and records the result. It returns false if the check does not apply.
+func (s *Sampler) sample(kind string, check func() error) bool {
 	begin := time.Now()
 	err := check()
-	switch {
-	case err == nil, errors.Is(err, ErrNoSample):
-		return err
-	case s.busy(begin):
-		s.record(&s.discarded, err)
-		return err
-	default:
-		s.record(&s.faults, err)
-		return nil
+	if errors.Is(err, ErrNoSample) {
+		return false
 	}
-}
-
-// finish repeats a check whose last sample is missing or was discarded, until it passes, or fails on a quiet machine. A failure that lasts
-// for Patience is a fault on any machine. A success after Stop does not make up for samples that were discarded before.
-func (s *Sampler) finish(kind string, check func() error, last error) {
-	if last == nil {
-		return
-	}
-	hadNoSample := errors.Is(last, ErrNoSample)
-	err := Poll("a failure on a busy machine to end", func() error {
-		if len(s.Faults()) > 0 {
-			return nil // the test fails anyway
-		}
-		err := s.sample(check)
-		if err == nil && hadNoSample {
-			s.count(kind, 1)
-		}
-		if errors.Is(err, ErrNoSample) {
-			return nil
-		}
-		return err
-	})
+	s.count(kind, 1)
 	if err != nil {
-		s.record(&s.faults, err)
+		s.recordFault(time.Now().Format("15:04:05.000 ")+err.Error(), !s.pausedSince(begin))
 	}
+	return true
 }
 
 func (s *Sampler) count(kind string, samples int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.judged[kind] += samples
+	s.samples[kind] += samples
 }
 
-func (s *Sampler) record(list *[]string, err error) {
+func (s *Sampler) recordFault(fault string, conclusive bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	*list = append(*list, time.Now().Format("15:04:05.000 ")+err.Error())
+	s.faults = append(s.faults, fault)
+	s.conclusive = s.conclusive || conclusive
 }
 
-// Faults returns the faults until now.
+// Faults returns the failed samples until now.
 func (s *Sampler) Faults() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.faults)
 }
 
-// HasSamples returns an error unless a sample of each kind was judged.
+// HasSamples returns an error unless there is a sample of each kind.
 func (s *Sampler) HasSamples() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for kind, samples := range s.judged {
+	for kind, samples := range s.samples {
 		if samples == 0 {
-			return fmt.Errorf("no sample of the kind %q was judged, and %d were discarded in all", kind, len(s.discarded))
+			return fmt.Errorf("there is no sample of the kind %q", kind)
 		}
 	}
 	return nil
 }
 
-// Stop ends the checks, and logs what was judged and discarded. It returns an error if there was a fault, or a kind without samples.
-func (s *Sampler) Stop() error {
-	s.t.Helper()
+// Cancel ends the checks without a verdict, for a test that expects faults.
+func (s *Sampler) Cancel() {
 	close(s.stopping)
 	s.checks.Wait()
-	s.t.Logf("judged samples: %v", s.judged)
-	if len(s.discarded) > 0 {
-		s.t.Logf("the machine was too busy to judge %s", listFailures(s.discarded))
-	}
-	if len(s.faults) > 0 {
-		return errors.New(listFailures(s.faults))
-	}
-	return s.HasSamples()
 }
 
-func listFailures(all []string) string {
-	return fmt.Sprintf("%d failed samples:\n%s", len(all), strings.Join(all[:min(len(all), maxListedFaults)], "\n"))
+// Stop ends the checks. It returns an error if a check has failed, or a kind has no sample. If the machine has paused at each failure,
+// Stop reports an inconclusive run instead, as FailSince does.
+func (s *Sampler) Stop() error {
+	s.t.Helper()
+	s.Cancel()
+	s.t.Logf("samples: %v", s.samples)
+	if len(s.faults) > 0 {
+		err := fmt.Errorf("%d failed samples:\n%s", len(s.faults), strings.Join(s.faults[:min(len(s.faults), maxListedFaults)], "\n"))
+		if s.conclusive {
+			return err
+		}
+		failInconclusively(s.t, err)
+	}
+	return s.HasSamples()
 }

@@ -87,12 +87,8 @@ func (l *callers) finish() {
 	for client, id := range l.sessions {
 		var found []struct{ ID string }
 		l.c.await("the session of "+client.Name, func() error { return client.GetJSON("/v1/session/info/"+id, &found) })
-		switch {
-		case len(found) == 1:
-		case harness.Busy(l.begun):
-			t.Logf("the machine was too busy to judge that %s was critical", client.Name)
-		default:
-			t.Errorf("%s was critical, and has lost its session, although it was healthy all the time", client.Name)
+		if len(found) != 1 {
+			harness.FailSince(t, l.begun, fmt.Errorf("%s was critical, and has lost its session, although it was healthy all the time", client.Name))
 		}
 	}
 }

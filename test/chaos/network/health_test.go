@@ -149,7 +149,7 @@ func (c *cluster) inTime(what string, since time.Time, ok func() error) string {
 	}
 	took := fmt.Sprintf("%.0f s", time.Since(since).Seconds())
 	if late != nil {
-		c.failUnlessBusy(since, fmt.Errorf("waited %s for %s. After %s: %w", took, what, promised, late))
+		harness.FailSince(c.t, since, fmt.Errorf("waited %s for %s. After %s: %w", took, what, promised, late))
 	}
 	return took
 }
@@ -159,16 +159,8 @@ func (c *cluster) keeps(what string, end time.Time, ok func() error) {
 	for since := time.Now(); time.Now().Before(end); {
 		time.Sleep(3 * askEvery) // real time: the interval between samples
 		if err := ok(); err != nil {
-			c.failUnlessBusy(since, fmt.Errorf("%s has not lasted: %w", what, err))
+			harness.FailSince(c.t, since, fmt.Errorf("%s has not lasted: %w", what, err))
 			c.eventually(what+" to return", ok)
 		}
-	}
-}
-
-func (c *cluster) failUnlessBusy(since time.Time, err error) {
-	if harness.Busy(since) {
-		c.t.Log("the machine was too busy to judge:", err)
-	} else {
-		c.t.Error(err)
 	}
 }

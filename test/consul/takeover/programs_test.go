@@ -119,8 +119,8 @@ func (p *programs) do(method, path, body string) (string, error) {
 	}
 	p.longest = max(p.longest, time.Since(begin))
 	p.mu.Unlock()
-	if err != nil && !p.excused(method, begin, err) && !harness.Busy(begin) {
-		p.m.Errorf("%s %s %s: %v", time.Now().Format(time.TimeOnly), method, path, err)
+	if err != nil && !p.excused(method, begin, err) {
+		harness.FailSince(p.m, begin, fmt.Errorf("%s %s %s: %w", time.Now().Format(time.TimeOnly), method, path, err))
 	} else if err != nil {
 		p.m.Logf("%s %s %s: %v", time.Now().Format(time.TimeOnly), method, path, err)
 	}

@@ -106,16 +106,14 @@ func TestStepsTakenTooEarly(t *testing.T) {
 		early(t, f.to(c2, rungs{"strict", "plain"}, false, strict), c1.Name+": it has no key, and cannot read the encrypted gossip of "+c2.Name)
 		broken(t, s1, c2.Name, "perhaps because it refuses plaintext, which "+c1.Name+" and "+s1.Name+" send")
 		broken(t, c1, c2.Name, " send; if it is running, bring "+c1.Name)
-		// The observer of the other tests would see such a fault. It judges nothing while the machine is busy.
+		// The observer of the other tests would see such a fault.
 		harness.Must(t, harness.Poll("the observer to see "+c2.Name+" as failed", func() error {
 			if seen := w.observer.Faults(); !strings.Contains(strings.Join(seen, "\n"), "sees "+c2.Name+" as failed") {
 				return fmt.Errorf("it has seen %q", seen)
 			}
 			return nil
 		}))
-		if err := w.observer.Stop(); err == nil {
-			t.Error("the observer ended without an error")
-		}
+		w.observer.Cancel()
 		f.to(c2, rungs{"ready", "plain"}, true, ready)
 		unsafe(t, f.healed(c2), "gossip", "ready", c1)
 	})

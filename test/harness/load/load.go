@@ -5,7 +5,7 @@
 // the long queries wait for, and each must answer with that change. Short queries show whether a query keeps its deadline: see
 // deadline.go.
 //
-// A failure does not count if the caller's own agent was stopped meanwhile, or if the machine was too busy (harness.Busy).
+// A failure does not count if the caller's own agent was stopped meanwhile.
 package load
 
 import (
@@ -141,12 +141,7 @@ func (l *Load) sleep(d time.Duration) bool {
 	}
 }
 
-// fail reports a fault that was seen at a time. The load goes on.
-func (l *Load) fail(seen time.Time, format string, args ...any) {
-	text := time.Now().Format("15:04:05.000 ") + fmt.Sprintf(format, args...)
-	if harness.Busy(seen) {
-		l.t.Log("the machine was too busy to judge:", text)
-		return
-	}
-	l.t.Error(text)
+// fail reports a fault that began at a time. The load goes on.
+func (l *Load) fail(since time.Time, format string, args ...any) {
+	harness.FailSince(l.t, since, fmt.Errorf("%s %s", time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...)))
 }

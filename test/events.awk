@@ -1,4 +1,5 @@
-# Reads the events of "go test -json", and exits with 0 if a test has run and passed.
+# Reads the events of "go test -json", and prints "pass PACKAGE TEST" or "skip PACKAGE TEST REASON" for each test that did not fail. The exit
+# status is 0 if a test has run and passed.
 #
 # Go lets a test pass whose subtests were all skipped, or were all left out by -run. So only a test without subtests counts, and only in a
 # package in which -run has selected something.
@@ -11,10 +12,20 @@ function field(name,    rest) {
 
 /"Output":"testing: warning: no tests to run/ && field("Test") == "" { nothing_selected[field("Package")] = 1 }
 
+match($0, /"Output":" +[^ ]+\.go:[0-9]+: /) {
+	message = substr($0, RSTART + RLENGTH)
+	sub(/\\n"[,}].*/, "", message)
+	last_message[field("Package"), field("Test")] = message
+}
+
 /"Action":"(pass|skip)"/ && field("Test") != "" {
 	package = field("Package")
 	test = field("Test")
-	if (field("Action") == "pass") passed[package, test] = package
+	if (field("Action") == "skip") print "skip", package, test, last_message[package, test]
+	else {
+		print "pass", package, test
+		passed[package, test] = package
+	}
 	while (sub("/[^/]*$", "", test)) has_subtests[package, test] = 1
 }
 
