@@ -57,7 +57,7 @@ func TestReasonForALostConnectionIsItsFirstFailure(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			if name == "silent server" && testing.Short() {
-				t.Skip("a ping takes 10 s to time out")
+				t.Skip("make test-long runs it") // a ping takes 10 s to time out
 			}
 			near, _ := net.Pipe()
 			conn := &faultyConn{Conn: near, readErr: make(chan error, 2), writeErr: make(chan error, 1)}

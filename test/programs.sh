@@ -8,8 +8,8 @@ PATH=$PATH:/usr/sbin:/sbin
 
 missing=
 for pair in bindfs:bindfs buildah:buildah busybox:busybox-static chromium:chromium curl:curl dig:bind9-dnsutils gcc:build-essential \
-	dnf:dnf git:git gpg:gnupg gpgv:gpgv haproxy:haproxy ip:iproute2 lintian:lintian nft:nftables \
-	nginx:nginx prometheus:prometheus rpm:rpm runc:runc strace:strace systemd-analyze:systemd unbound:unbound unzip:unzip zsh:zsh; do
+	dnf:dnf dnsmasq:dnsmasq-base git:git gpg:gnupg gpgv:gpgv haproxy:haproxy ip:iproute2 lintian:lintian nft:nftables \
+	named:bind9 nginx:nginx prometheus:prometheus rpm:rpm runc:runc strace:strace systemd-analyze:systemd unbound:unbound unzip:unzip zsh:zsh; do
 	command -v "${pair%:*}" >/dev/null || missing="$missing ${pair#*:}"
 done
 if [ -n "$missing" ] && [ "${1:-}" = -install ]; then
@@ -26,4 +26,4 @@ if [ "$(id -u)" != 0 ] || ! unshare --map-root-user --net nft 'add table bridge 
 	echo "Some tests skip themselves unless they run as root, on a kernel with user namespaces, network namespaces and nftables." >&2
 	exit 1
 fi
-echo "This machine has what the tests need. Forwarding from dnsmasq and BIND is tested only if you install them, too."
+echo "This machine has what the tests need."

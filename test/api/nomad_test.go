@@ -128,7 +128,7 @@ func isolated(t *testing.T) bool {
 func TestNomad(t *testing.T) {
 	program := os.Getenv("LICTOR_TEST_NOMAD")
 	if program == "" {
-		t.Skip("This test needs Nomad: LICTOR_TEST_NOMAD=/path/to/nomad")
+		t.Skip("make test-nomad runs it")
 	}
 	if !isolated(t) {
 		return

@@ -227,19 +227,14 @@ func finalReads(t *testing.T, servers []*harness.Agent, h *history, id int) {
 	}
 }
 
+// On a machine that cannot create network namespaces, no links are cut.
 func TestLinearizable(t *testing.T) {
 	t.Parallel()
-	c := harness.NewNetwork(t, t.TempDir())
-	run(t, c, faultsOf(true))
-}
-
-// The same where there is no network to cut, so that it is tested at all where
-// namespaces cannot be made.
-func TestLinearizableOnLoopback(t *testing.T) {
 	if harness.CanNetwork() {
-		t.Skip("TestLinearizable has every fault of this test and more")
+		run(t, harness.NewNetwork(t, t.TempDir()), faultsOf(true))
+	} else {
+		run(t, harness.New(t, t.TempDir()), faultsOf(false))
 	}
-	run(t, harness.New(t, t.TempDir()), faultsOf(false))
 }
 
 // A leader that was cut off answers no consistent read and takes no write; it

@@ -16,7 +16,7 @@ func Consul(t testing.TB) string {
 	t.Helper()
 	program := os.Getenv("LICTOR_TEST_CONSUL")
 	if program == "" {
-		t.Skip("This test needs the real Consul: LICTOR_TEST_CONSUL=/path/to/consul")
+		t.Skip("make test-consul runs it, with the real Consul")
 	}
 	program, err := exec.LookPath(program)
 	if err != nil {

@@ -30,7 +30,7 @@ const s3Key, s3Secret = "AKIATESTACCESSKEY123", "the-secret-key-of-the-test"
 func seaweed(t *testing.T) string {
 	weed := os.Getenv("LICTOR_TEST_SEAWEEDFS")
 	if weed == "" {
-		t.Skip("make test-backup runs this test")
+		t.Skip("make test-backup runs it")
 	}
 	return weed
 }

@@ -22,7 +22,7 @@ const commitWithForks = "a1d8a85a"
 func TestUpgradeWithForks(t *testing.T) {
 	old := olderProgram(t)
 	if !strings.HasPrefix(os.Getenv("LICTOR_TEST_OLD_COMMIT"), commitWithForks) {
-		t.Skip("The older program stores no forks")
+		t.Skip("make test-upgrade-older runs it, for the release that stores forks")
 	}
 	t.Parallel()
 	c := harness.NewChecked(t)

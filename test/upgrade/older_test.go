@@ -12,7 +12,7 @@ import (
 func olderProgram(t *testing.T) string {
 	t.Helper()
 	if os.Getenv("LICTOR_TEST_OLD") == "" || os.Getenv("LICTOR_TEST_OLD_COMMIT") == "" {
-		t.Skip("This test needs an older program and its commit: make test-upgrade")
+		t.Skip("make test-upgrade runs it")
 	}
 	return os.Getenv("LICTOR_TEST_OLD")
 }

@@ -98,7 +98,7 @@ func TestUnitsRestartSoonAfterACrash(t *testing.T) {
 func TestUpgradeIsNoLeave(t *testing.T) {
 	old := os.Getenv("LICTOR_TEST_OLD")
 	if old == "" {
-		t.Skip("This test needs an older program: make test-upgrade")
+		t.Skip("make test-upgrade runs it")
 	}
 	t.Parallel()
 	r := newRestarted(t, 1, func(a *harness.Agent) { harness.RunOlder(a, old) })

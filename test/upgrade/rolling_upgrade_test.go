@@ -59,7 +59,7 @@ func TestUpgradeFailsNoRequest(t *testing.T) {
 func TestUpgradeWithAccessControl(t *testing.T) {
 	old := os.Getenv("LICTOR_TEST_OLD")
 	if old == "" {
-		t.Skip("This test needs an older program: make test-upgrade")
+		t.Skip("make test-upgrade runs it")
 	}
 	t.Parallel()
 	for name, order := range map[string][][]string{

@@ -12,7 +12,7 @@ import (
 func TestUpgradeToRoster(t *testing.T) {
 	old := olderProgram(t)
 	if olderProgramHasRoster(t) {
-		t.Skip("The older program has a roster already")
+		t.Skip("make test-upgrade-older runs it, for the releases without a roster")
 	}
 	t.Parallel()
 	c := harness.NewChecked(t)

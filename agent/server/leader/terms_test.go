@@ -206,7 +206,7 @@ func TestWhenAMissingNodeFails(t *testing.T) {
 // Each tombstone keeps the index of its prefix for the whole TTL, and then goes, although no process runs for that long.
 func TestTombstonesInRollingRestarts(t *testing.T) {
 	if testing.Short() {
-		t.Skip("each restart opens a log on the disk")
+		t.Skip("make test-long runs it") // each restart opens a log on the disk
 	}
 	t.Parallel()
 	for _, servers := range []int{1, 3} {

@@ -288,9 +288,6 @@ var clusterChanges = map[string]clusterChange{
 		c.wantMentioned(reply.Waiting, false) // the thief has the old key
 	}},
 	"evict a server": {wire.MethodSecureEvict, withGossip, func(t *testing.T, c *awayCluster) {
-		if c.hasRow() {
-			t.Skip("this needs servers with rows too: see rosterCluster")
-		}
 		force := c.server && c.away // see TestEvictionWaitsForServerWithoutRow
 		reply, err := c.evict(t.Context(), "s2", force)
 		if err != nil {
@@ -311,6 +308,9 @@ func TestChangesWhileAgentsAreAway(t *testing.T) {
 	t.Parallel()
 	for name, change := range clusterChanges {
 		for who, absentee := range absentees {
+			if change.method == wire.MethodSecureEvict && absentee.hasRow() {
+				continue // the servers would need rows too: the tests with rosterCluster cover that
+			}
 			t.Run(name+" with "+who, func(t *testing.T) {
 				t.Parallel()
 				var o servertest.Options

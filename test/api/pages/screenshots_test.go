@@ -30,7 +30,7 @@ var screenshots = flag.String("screenshots", "", "`folder` for pictures of the p
 // TestScreenshots makes the pictures of the README. They are to be looked at, so only make screenshots runs it.
 func TestScreenshots(t *testing.T) {
 	if *screenshots == "" {
-		t.Skip("no folder was given: make screenshots runs this")
+		t.Skip("make screenshots runs it")
 	}
 	t.Run("secure", secureScreenshot)
 	t.Run("pages", pageScreenshots)

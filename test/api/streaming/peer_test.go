@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -14,19 +13,12 @@ import (
 	"lictor/test/harness/launch"
 )
 
-// A client agent of another make, with its default settings, gives the answers of our
-// server. LICTOR_TEST_CONSUL is its program.
+// A client agent of Consul 1.15 or later, with its default settings, gives the answers of our server.
 func TestPeerAsClient(t *testing.T) {
 	t.Parallel()
-	bin := os.Getenv("LICTOR_TEST_CONSUL")
+	bin := os.Getenv("LICTOR_TEST_NEWER_CONSUL")
 	if bin == "" {
-		t.Skip("LICTOR_TEST_CONSUL is not set: it names the program of Consul, here 1.15 or later")
-	}
-	version, err := exec.Command(bin, "version").Output()
-	harness.Must(t, err)
-	var major, minor int
-	if _, err := fmt.Sscanf(string(version), "Consul v%d.%d", &major, &minor); err == nil && major == 1 && minor < 15 {
-		t.Skipf("this test needs Consul 1.15 or later, and has %d.%d", major, minor)
+		t.Skip("make test-newer-consul runs it, if LICTOR_TEST_NEWER_CONSUL names Consul 1.15 or later")
 	}
 	s := oneServer(t, nil)
 	peer := startPeer(t, bin, s)

@@ -101,7 +101,7 @@ func releases(t *testing.T) (old, today *release) {
 	t.Helper()
 	old = &release{commit: os.Getenv("LICTOR_TEST_OLD_COMMIT"), program: os.Getenv("LICTOR_TEST_OLD"), dir: t.TempDir()}
 	if old.commit == "" || old.program == "" {
-		t.Skip("This test needs an older release: make test-upgrade")
+		t.Skip("make test-upgrade runs it")
 	}
 	root, err := filepath.Abs("../../..")
 	harness.Must(t, err)

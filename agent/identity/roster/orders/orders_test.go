@@ -165,7 +165,7 @@ func TestEachRuleIsNeeded(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			if testing.Short() && tc.bound > tc.in.short {
-				t.Skipf("needs %d disturbances", tc.bound)
+				t.Skipf("make test-long runs it, with %d disturbances", tc.bound)
 			}
 			states, v := explore(tc.in, tc.without, tc.bound, tc.want)
 			if v == nil || v.breach != tc.want {
