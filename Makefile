@@ -21,7 +21,7 @@ export CGO_ENABLED GOFLAGS
 # The compiler and the linker need less CPU if they collect garbage less often. Tests and their agents keep Go's default.
 FAST_TOOLS = -toolexec 'env GOGC=400'
 
-.PHONY: all build run test race lint docs test-all clean help
+.PHONY: all build run test race lint vulnerabilities docs clean help
 
 all: build
 
@@ -52,7 +52,7 @@ LONGEST = ./test/encryption ./test/encryption/identity ./test/encryption/upshift
 ALL      = $(if $(filter ./...,$(PKG)),$(LONGEST)) $(PKG)
 TESTS    = $(GO) test $(FAST_TOOLS) -json -vet=off -count 1 -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
 PROGRESS = GORACE=atexit_sleep_ms=20 GO='$(GO)' sh test/run.sh
-# go test -v for a stage of test-all, which learns from test/run.sh whether a test has run.
+# go test -v for a stage of test-all, which learns from test/run.sh which tests have run.
 VERBOSE_TESTS = $(PROGRESS) -v $(GO) test -json
 
 ## test: runs all but the long tests, or all of one package: PKG=./gossip RUN=TestJoin
@@ -75,12 +75,24 @@ race:
 
 SOURCE_FOLDERS = $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))
 
-## lint: runs gofmt, go vet and staticcheck
+TAGS = lint,network,scale,image,site
+
+## lint: runs gofmt, go vet and staticcheck, and checks the manual, the imports and the makefiles
+# The tests with the tag lint read only source files. The folder packaging is a module of its own.
+lint: export GOGC = 400
 lint:
 	@unformatted=$$(gofmt -l *.go $(SOURCE_FOLDERS)) || exit; \
 	 if [ -n "$$unformatted" ]; then echo "not gofmt-ed:"; echo "$$unformatted"; exit 1; fi
-	$(GO) vet -tags network,scale,image,site ./...
-	$(GO) tool staticcheck -tags network,scale,image,site ./...
+	$(GO) vet -tags $(TAGS) ./...
+	$(GO) vet -C packaging .
+	$(GO) tool staticcheck -tags $(TAGS) ./...
+	staticcheck=$$($(GO) tool -n staticcheck) && cd packaging && "$$staticcheck" .
+	$(GO) test -tags lint -vet=off -count 1 ./docs ./test
+	$(GO) test -tags lint -vet=off -count 1 ./test/advice -run '^(TestAdviceIsListed|TestAdvisedCommandsExist|TestAdvisedSettingsExist)$$'
+
+## vulnerabilities: asks Go's vulnerability database about the code that the program calls
+vulnerabilities:
+	$(GO) tool -modfile=test/tools.mod govulncheck .
 
 MANUAL_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func TestManual' $(SOURCE_FOLDERS:%/=./%))))
 
@@ -88,15 +100,7 @@ MANUAL_PACKAGES = $(sort $(dir $(shell grep -rl --include='*_test.go' '^func Tes
 # Two packages may write the same page, so one runs at a time. test/harness/manual says how a test makes a table.
 docs:
 	LICTOR_WRITE_DOCS=1 $(GO) test -vet=off -count 1 -p 1 -run '^TestManual' $(MANUAL_PACKAGES)
-	$(GO) test -vet=off -count 1 ./docs -run '^TestWidth$$' -wrap
-
-STAGES ?= test-programs test-bare test-long simulate-short test-consul test-nomad test-upgrade test-backup test-guides test-network \
-          test-site test-health test-scale-short test-histories cross test-dist race test-fips-short fuzz-short
-
-## test-all: runs everything that is checked before a release, or some stages: STAGES="race cross"
-test-all: export MAKE := $(MAKE)
-test-all:
-	@sh test/all.sh $(STAGES)
+	$(GO) test -tags lint -vet=off -count 1 ./docs -run '^TestWidth$$' -wrap
 
 ## clean: removes bin/ and dist/
 clean:
@@ -108,4 +112,5 @@ help:
 	  /^## / { target = $$2; sub(/:/, "", target); sub(/^## [^ ]* /, ""); printf "  %-20s%s\n", target, $$0 }' $(MAKEFILE_LIST)
 
 include test/tests.mk
+include test/pieces.mk
 include packaging/release.mk

@@ -1,3 +1,5 @@
+//go:build lint
+
 package docs_test
 
 import (
@@ -30,7 +32,7 @@ func TestWidth(t *testing.T) {
 			switch wrapped := wrap(string(b)); {
 			case wrapped == string(b):
 			case !*rewrite:
-				t.Errorf("%s has lines of more than %d characters. To wrap them: go test ./docs -wrap", file, width)
+				t.Errorf("%s has lines of more than %d characters. To wrap them: make docs", file, width)
 			default:
 				if err := os.WriteFile(file, []byte(wrapped), 0o644); err != nil {
 					t.Error(err)

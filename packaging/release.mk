@@ -1,6 +1,6 @@
 # Makes the packages of a release, and tests them. The Makefile includes this file, so paths begin at the top of the repository.
 
-.PHONY: release dist test-ansible test-dist test-image
+.PHONY: release dist test-ansible test-dist test-reproducible test-image
 
 # release makes the binary whose size docs/benchmarks.md gives.
 # With FIPS=1 it has Go's frozen cryptographic module, and FIPS 140-3 mode is on by default.
@@ -38,21 +38,24 @@ dist: release
 test-ansible: build
 	packaging/test-ansible.sh bin/lictor
 
-## test-dist: builds the packages twice, compares, installs and removes them, and runs the images
-# test-dist checks that a second make dist gives the same bytes, and verifies a signed release. Then it installs, upgrades and
-# removes the packages in a copy of this machine's root, and runs the images. It needs root, on Debian or Ubuntu.
-test-dist: HERE = linux/$(shell $(GO) env GOARCH)
+HERE = linux/$(shell $(GO) env GOARCH)
+
+## test-dist: builds the packages, installs and removes them, and runs the images
+# It installs, upgrades and removes the packages in a copy of this machine's root. It needs root, on Debian or Ubuntu.
 test-dist:
-	$(GO) vet -C packaging .
 	$(PROGRESS) -v $(GO) test -C packaging -json .
+	$(MAKE) --no-print-directory dist PLATFORMS=$(HERE)
+	packaging/test-packages.sh dist/lictor_*.deb dist/lictor_*.rpm dist/lictor_*.oci.tar
+	packaging/test-consul-package.sh dist "$$LICTOR_TEST_CONSUL"
+	$(MAKE) --no-print-directory test-image
+
+## test-reproducible: checks that a second make dist gives the same bytes, and verifies a signed release
+test-reproducible:
 	$(MAKE) --no-print-directory dist PLATFORMS=$(HERE)
 	mv dist/SHA256SUMS bin/SHA256SUMS
 	$(MAKE) --no-print-directory dist PLATFORMS=$(HERE)
 	cmp bin/SHA256SUMS dist/SHA256SUMS
 	packaging/test-signatures.sh $(HERE) $(PACKAGING)
-	packaging/test-packages.sh dist/lictor_*.deb dist/lictor_*.rpm dist/lictor_*.oci.tar
-	packaging/test-consul-package.sh dist "$$LICTOR_TEST_CONSUL"
-	$(MAKE) --no-print-directory test-image
 
 ## test-image: runs the images that make dist has written
 # It needs root and runc.

@@ -1,7 +1,10 @@
-// Package test checks the repository itself: its imports and its Makefile. The folders below it test whole agents, each on one subject.
+//go:build lint
+
 package test
 
 import (
+	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -75,6 +78,80 @@ func TestHelpHasEachTarget(t *testing.T) {
 	}
 	if targets, listed := names(ruleWithRecipe), names(helpComment); !slices.Equal(targets, listed) {
 		t.Errorf("each target needs one comment \"## TARGET: what it does\"\ntargets:  %v\ncomments: %v", targets, listed)
+	}
+}
+
+// piecesOf returns the stages of each piece.
+func piecesOf(t *testing.T, makefile string) map[string][]string {
+	t.Helper()
+	value := func(variable string) []string {
+		match := regexp.MustCompile(`(?m)^` + variable + ` += (.+)$`).FindStringSubmatch(makefile)
+		if match == nil {
+			t.Fatalf("the makefiles do not set %s", variable)
+		}
+		return strings.Fields(match[1])
+	}
+	pieces := map[string][]string{}
+	for _, piece := range value("PIECES") {
+		pieces[piece] = value(piece + "_STAGES")
+	}
+	return pieces
+}
+
+// make succeeds for a phony target without a recipe, so a stage that has lost its recipe would pass. So would one whose tests all
+// skip themselves outside of run.sh.
+func TestEachStageHasARecipe(t *testing.T) {
+	makefile := readMakefile(t)
+	for _, stages := range piecesOf(t, makefile) {
+		for _, stage := range stages {
+			recipe := regexp.MustCompile(`(?m)^([\w-]+ )*` + stage + `( [\w-]+)*:.*(\n\t.*)+`).FindString(makefile)
+			if recipe == "" {
+				t.Errorf("the stage %s has no recipe", stage)
+			}
+			for line := range strings.Lines(recipe) {
+				if strings.Contains(line, "go test") && !strings.Contains(line, "test/run.sh") {
+					t.Errorf("the stage %s runs go test without test/run.sh: %s", stage, line)
+				}
+			}
+		}
+	}
+}
+
+func TestWorkflowRunsEachPiece(t *testing.T) {
+	workflow, err := os.ReadFile("../.github/workflows/pieces.yml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, match := range regexp.MustCompile(`(?m)^ +- ([\w-]+)$`).FindAllStringSubmatch(string(workflow), -1) {
+		got = append(got, match[1])
+	}
+	slices.Sort(got)
+	if want := slices.Sorted(maps.Keys(piecesOf(t, readMakefile(t)))); !slices.Equal(got, want) {
+		t.Errorf("the workflow runs the pieces %v, want %v", got, want)
+	}
+}
+
+// test/all.sh accepts a skipped test whose message names another target.
+func TestSkippedTestsNameATarget(t *testing.T) {
+	makefile, claim := readMakefile(t), regexp.MustCompile(`\.Skipf?\(".*make ([a-z-]+) runs it`)
+	err := filepath.WalkDir("..", func(path string, entry fs.DirEntry, err error) error {
+		if path == filepath.Join("..", "bin") {
+			return fs.SkipDir
+		}
+		if err != nil || filepath.Ext(path) != ".go" {
+			return err
+		}
+		source, err := os.ReadFile(path)
+		for _, match := range claim.FindAllStringSubmatch(string(source), -1) {
+			if !strings.Contains(makefile, "\n## "+match[1]+": ") {
+				t.Errorf("%s skips a test because make %s runs it, but there is no such target", path, match[1])
+			}
+		}
+		return err
+	})
+	if err != nil {
+		t.Error(err)
 	}
 }
 

@@ -1,3 +1,5 @@
+// Package test checks the repository itself: its imports, its makefiles and its scripts. The folders below it test whole agents, each on
+// one subject.
 package test
 
 import (
@@ -40,18 +42,15 @@ func runWithFakes(t *testing.T, fakes map[string]string, script string, args ...
 }
 
 func TestStatusOfCINamesTheStep(t *testing.T) {
-	for _, c := range []struct {
-		failing, output string
-		status          int
-	}{
-		{"build", "made build\n", 10},
-		{"lint", "made build\nmade lint\n", 11},
-		{"test", "made build\nmade lint\nmade test\n", 12},
-		{"nothing", "made build\nmade lint\nmade test\n", 0},
-	} {
-		if output, status := runWithFakeMake(t, c.failing, "../.ci/run"); output != c.output || status != c.status {
-			t.Errorf("%s fails: status %d and %q, want %d and %q", c.failing, status, output, c.status, c.output)
+	steps := []string{"build", "lint", "test", "RUN=TestSecureTwoDatacenters", "PLATFORMS=linux/amd64", "cross-short"} // last arguments of make
+	for i, failing := range steps {
+		output, status := runWithFakeMake(t, failing, "../.ci/run")
+		if !strings.HasSuffix(output, "made "+failing+"\n") || status != 10+i {
+			t.Errorf("%s fails: the status is %d, want %d, and no further step in the output:\n%s", failing, status, 10+i, output)
 		}
+	}
+	if output, status := runWithFakeMake(t, "nothing", "../.ci/run"); strings.Count(output, "made ") != len(steps) || status != 0 {
+		t.Errorf("the status is %d, want 0 and %d steps in the output:\n%s", status, len(steps), output)
 	}
 }
 
@@ -77,54 +76,82 @@ while [ "$1" != -- ]; do [ "$1" != --jsonfile ] || events=$2; shift; done
 shift
 "$@" >"$events"`
 
-func TestAStageWithoutATestIsSkipped(t *testing.T) {
+// event returns a shell command that prints an event of go test -json.
+func event(action, pkg, test string) string {
+	return fmt.Sprintf(`echo '{"Action":%q,"Package":%q,"Test":%q,"Elapsed":0}';`, action, pkg, test)
+}
+
+// skip returns a shell command that prints the events of a test of package a that skips itself.
+func skip(test, reason string) string {
+	output := fmt.Sprintf(`{"Action":"output","Package":"a","Test":%q,"Output":"    a_test.go:1: %s\n"}`, test, reason)
+	return `printf '%s\n' '` + output + "';" + event("skip", "a", test)
+}
+
+// runStages runs test/all.sh with the stages first and second. Each one is a call of test/run.sh, with a script in place of go test.
+func runStages(t *testing.T, first, second string) (output string, status int) {
+	t.Helper()
 	runScript, err := filepath.Abs("run.sh")
 	if err != nil {
 		t.Fatal(err)
 	}
-	event := func(action, pkg, test string) string {
-		return fmt.Sprintf(`echo '{"Action":%q,"Package":%q,"Test":%q,"Elapsed":0}';`, action, pkg, test)
-	}
-	const (
-		packagePasses   = `echo '{"Action":"pass","Package":"a","Elapsed":0}';`
-		nothingSelected = `echo '{"Action":"output","Package":"a","Output":"testing: warning: no tests to run"}';`
-	)
-	parentPasses := event("pass", "a", "TestA")
+	return runWithFakes(t, map[string]string{
+		"make": "for stage; do :; done\nsh '" + runScript + "' -v $stage -race ./a ./b -run . -seed 7",
+		"go":   fakeGotestsum, "first": first, "second": second,
+	}, "all.sh", "first", "second")
+}
+
+func TestResultOfAStage(t *testing.T) {
+	const nothingSelected = `echo '{"Action":"output","Package":"a","Output":"testing: warning: no tests to run"}';`
+	passes := event("pass", "a", "TestA")
+	elsewhere := func(test string) string { return skip(test, "make third runs it") }
 	for _, c := range []struct{ name, tests, result string }{
-		{"one test passes", event("skip", "a", "TestAB") + parentPasses, "passed"},
-		{"one subtest passes", event("skip", "a", "TestA/x") + event("pass", "a", "TestA/y") + parentPasses, "passed"},
-		{"another package has a test", event("skip", "a", "TestA/x") + nothingSelected + event("pass", "b", "TestA"), "passed"},
+		{"one test passes", elsewhere("TestAB") + passes, "passed"},
+		{"one subtest passes", elsewhere("TestA/x") + event("pass", "a", "TestA/y") + passes, "passed"},
+		{"another package has a test", elsewhere("TestA/x") + nothingSelected + event("pass", "b", "TestA"), "passed"},
 		{"there is no test", "", "skipped"},
-		{"all tests skip", event("skip", "a", "TestA"), "skipped"},
-		{"all subtests skip", event("skip", "a", "TestA/x/y/z") + event("pass", "a", "TestA/x") + parentPasses, "skipped"},
-		{"no subtest is selected", parentPasses + nothingSelected, "skipped"},
+		{"all tests skip", elsewhere("TestA"), "skipped"},
+		{"all subtests skip", elsewhere("TestA/x/y/z") + event("pass", "a", "TestA/x") + passes, "skipped"},
+		{"no subtest is selected", passes + nothingSelected, "skipped"},
+		{"a test lacks a program", skip("TestB", "dig is not installed") + passes, "skipped"},
+		{"a test skips without a reason", event("skip", "a", "TestB") + passes, "skipped"},
+		{"a test is a known fault", skip("TestB", "known fault: example") + passes, "passed"},
+		{"a test passes in another stage", skip("TestOfSecond", "it needs Consul") + passes, "passed"},
+		{"another stage should run a test, and does not", skip("TestB", "make second runs it") + passes, "skipped"},
+		{"a stage skips its own test", skip("TestB", "make first runs it") + passes, "skipped"},
 		{"the tests do not build", "exit 1;", "FAILED"},
 	} {
-		fakes := map[string]string{"make": "sh '" + runScript + "' -v tests", "go": fakeGotestsum, "tests": c.tests + packagePasses}
-		output, status := runWithFakes(t, fakes, "all.sh", "only")
-		if !regexp.MustCompile(`\nonly +`+c.result).MatchString(output) || (status == 0) != (c.result == "passed") {
-			t.Errorf("%s: want the result %s, but the status is %d, and the output is\n%s", c.name, c.result, status, output)
-		}
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			output, status := runStages(t, c.tests+`echo '{"Action":"pass","Package":"a","Elapsed":0}'`, event("pass", "a", "TestOfSecond"))
+			if !regexp.MustCompile(`\nfirst +`+c.result).MatchString(output) || (status == 0) != (c.result == "passed") {
+				t.Errorf("want the result %s, but the status is %d, and the output is\n%s", c.result, status, output)
+			}
+		})
 	}
 }
 
-// make succeeds for a phony target without a recipe, so a stage that has lost its recipe would pass. So would one whose tests all
-// skip themselves outside of run.sh.
-func TestEachStageHasARecipe(t *testing.T) {
-	makefile := readMakefile(t)
-	stages := regexp.MustCompile(`(?m)^STAGES \?= (.+)$`).FindStringSubmatch(makefile)
-	if stages == nil {
-		t.Fatal("the Makefile has no STAGES")
-	}
-	for stage := range strings.FieldsSeq(stages[1]) {
-		recipe := regexp.MustCompile(`(?m)^([\w-]+ )*` + stage + `( [\w-]+)*:.*(\n\t.*)+`).FindString(makefile)
-		if recipe == "" {
-			t.Errorf("the stage %s has no recipe", stage)
-		}
-		for line := range strings.Lines(recipe) {
-			if strings.Contains(line, "go test") && !strings.Contains(line, "test/run.sh") {
-				t.Errorf("the stage %s runs go test without test/run.sh: %s", stage, line)
+func TestInconclusiveTestIsRepeatedOnceAlone(t *testing.T) {
+	passes := event("pass", "a", "TestA/x")
+	const inconclusive = `printf '/src/a\t^TestA$/^x$\ta timeout\n' >>"$LICTOR_TEST_INCONCLUSIVE";`
+	for _, c := range []struct{ name, together, alone, result string }{
+		{"it passes alone", passes, passes, "passed"},
+		{"it fails alone", passes, "exit 1", "FAILED"},
+		{"it does not run alone", passes, event("skip", "a", "TestA/x"), "FAILED"},
+		{"another test has failed", passes + "exit 1", passes, "FAILED"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			first := `if [ -n "$LICTOR_TEST_INCONCLUSIVE" ]; then ` + inconclusive + inconclusive + c.together + "\n" +
+				`else echo "alone: $*" >&2; ` + c.alone + "\nfi"
+			output, status := runStages(t, first, passes)
+			if !regexp.MustCompile(`\nfirst +`+c.result).MatchString(output) || (status == 0) != (c.result == "passed") {
+				t.Errorf("want the result %s, but the status is %d, and the output is\n%s", c.result, status, output)
 			}
-		}
+			for _, want := range []string{"alone: -race /src/a -run . -seed 7 -run ^TestA$/^x$\n", "first: INCONCLUSIVE: /src/a ^TestA$/^x$: a timeout\n"} {
+				if strings.Count(output, want) != 1 {
+					t.Errorf("want the line %q once, but the output is\n%s", want, output)
+				}
+			}
+		})
 	}
 }

@@ -1,11 +1,17 @@
 # The tests that take long, or need other programs. The Makefile includes this file, so paths begin at the top of the repository.
 
-.PHONY: test-programs test-bare test-long test-consul test-takeovers test-nomad test-backup test-upgrade test-patroni test-guides \
-        test-histories test-disasters test-network test-network-short test-site test-health test-scale test-scale-short test-waves \
-        good-day test-fips test-fips-short flaky short bench screenshots chaos simulate simulate-short soak fuzz fuzz-short cross
+.PHONY: test-programs test-bare test-long test-consul test-newer-consul test-takeovers test-nomad test-backup test-upgrade \
+        test-upgrade-last test-upgrade-older test-patroni test-guides test-histories test-histories-short test-disasters \
+        test-disasters-short test-network test-network-short test-site test-health test-scale test-scale-short test-waves good-day \
+        test-fips test-fips-short flaky short bench screenshots chaos simulate simulate-short soak fuzz fuzz-short cross cross-short
 
 # The packages of whole agents run few tests at once, because they run side by side (harness.ShareMachine). ALONE is for a single one.
 ALONE    = -parallel 4
+
+# Seeds count up from SEED. Its default comes from the clock, so that each run tries others.
+NOW := $(shell date +%s)
+SEED ?= $(NOW)000
+PRINT_SEED = @echo "SEED=$(SEED)"
 
 ## test-programs: fails if tests would skip themselves for lack of a program, root or namespaces
 test-programs:
@@ -36,15 +42,22 @@ test-consul test-takeovers test-guides test-site test-dist test-image: $(if $(LI
 
 ## test-consul: compares Lictor with the real Consul, and takes over its clusters
 # The tests with the real Consul, which make test skips unless the variable is set.
-test-consul:
-	@$(MAKE) --no-print-directory test PKG=./test/consul/...
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/upgrade -run '^TestTakeoverIsNoLeave$$'
+test-consul: build
+	$(PRINT_SEED)
+	@LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_SEED=$(SEED) $(PROGRESS) $(TESTS) ./test/consul/...
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/upgrade ./test/advice \
+	  -run '^(TestTakeoverIsNoLeave|TestAdviceForEvictionBesideConsul)$$'
 
-# Each takeover has a seed of its own, from SEED upwards. test-consul has the first two.
+## test-newer-consul: streams to a client of Consul 1.15 or later, which LICTOR_TEST_NEWER_CONSUL names
+test-newer-consul: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/api/streaming -run '^TestPeerAsClient$$'
+
+# Each takeover has a seed of its own, from SEED upwards. test-consul has two.
 TAKEOVERS ?= 20
 
 ## test-takeovers: follows lictor takeover and its rollback through random events and writes
 test-takeovers: build
+	$(PRINT_SEED)
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) -timeout 0 ./test/consul/takeover -run '^TestRandomTakeovers$$' \
 	  -takeovers $(TAKEOVERS) -seed $(SEED)
 
@@ -61,7 +74,9 @@ test-backup: build $(if $(LICTOR_TEST_SEAWEEDFS),,$(SEAWEEDFS))
 
 # For each of the older commits: an upgrade from it, agent by agent, and a check that nothing is gone which programs may use.
 # It builds these commits, so it needs the history.
-OLD ?= 8190aae 7cecea04 74cbb9f8 a1d8a85a
+EARLIER_RELEASES = 8190aae 7cecea04 74cbb9f8 a1d8a85a
+LAST_RELEASE = c49219dd
+OLD ?= $(EARLIER_RELEASES) $(LAST_RELEASE)
 
 # Without the build tag hashicorpmetrics, the metrics of Raft 1.7.3 would not reach these releases.
 bin/old/%/lictor: test/upgrade/source.sh
@@ -78,6 +93,14 @@ test-upgrade: build $(OLD:%=bin/old/%/lictor)
 	    $(TESTS) ./test/upgrade ./test/encryption/identity ./test/upgrade/promise \
 	    -run '^(TestUpgradeWithAccessControl|TestEncryptionWithMixedVersions|TestUpgradeIsNoLeave|TestDowngradeKeepsTransactions|TestUpgradeToRoster|TestUpgradeWithForks|TestLongLivedCluster|TestNothingIsGone)$$' || exit 1; \
 	done
+
+## test-upgrade-last: runs test-upgrade for the last release
+test-upgrade-last:
+	@$(MAKE) --no-print-directory test-upgrade OLD=$(LAST_RELEASE)
+
+## test-upgrade-older: runs test-upgrade for the releases before the last
+test-upgrade-older:
+	@$(MAKE) --no-print-directory test-upgrade OLD='$(EARLIER_RELEASES)'
 
 # Patroni keeps its primary while all agents are upgraded from the last of OLD, and while the leader dies DEATHS times. It takes
 # some minutes, and skips itself without Debian's packages patroni, python3-consul and postgresql.
@@ -97,17 +120,22 @@ test-guides: build
 HISTORIES ?= 300
 EVENTS ?= 12
 
-## test-histories: takes clusters through random evictions, rotations and restarts, and then runs test-disasters
-test-histories: build
+## test-histories: takes clusters through random evictions, rotations and restarts
+## test-histories-short: runs 24 histories
+test-histories-short: HISTORIES = 24
+test-histories test-histories-short: build
+	$(PRINT_SEED)
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -parallel 8 -timeout 0 ./test/encryption/histories -run '^TestHistories$$' \
 	  -histories $(HISTORIES) -events $(EVENTS) -seed $(SEED)
-	@$(if $(filter 0,$(DISASTERS)),,$(MAKE) --no-print-directory test-disasters)
 
 # These histories drop packets, so they get a network namespace of their own. They need Linux with user namespaces, iproute2 and nftables.
 DISASTERS ?= 60
 
 ## test-disasters: takes clusters through random partitions, thefts and recoveries
-test-disasters: build
+## test-disasters-short: runs 8 disasters
+test-disasters-short: DISASTERS = 8
+test-disasters test-disasters-short: build
+	$(PRINT_SEED)
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -parallel 6 -timeout 0 -exec $(CURDIR)/test/private-network.sh \
 	  ./test/encryption/histories -run '^TestDisasters$$' -disasters $(DISASTERS) -seed $(SEED)
 
@@ -210,10 +238,10 @@ screenshots:
 # cluster goes from plaintext to strict, or back, while its agents are killed.
 FAULTS ?= 200
 TURNS ?= 20
-SEED ?= 1
 
 ## chaos: kills and pauses whole agents, and checks that no data is lost
 chaos:
+	$(PRINT_SEED)
 	$(RACE) $(GO) test -race -timeout 4h -v ./test/chaos -faults $(FAULTS) -seed $(SEED)
 	$(RACE) $(GO) test -race -timeout 1h -v ./test/encryption/upshift -run '^TestSecureRandomKills$$' -turns $(TURNS)
 
@@ -226,6 +254,7 @@ simulate: SEEDS = 20
 simulate-short: FAULTS = 1000
 simulate-short: SEEDS = 5
 simulate simulate-short:
+	$(PRINT_SEED)
 	$(VERBOSE_TESTS) -count 1 -timeout 0 ./test/chaos/simulation -run '^(TestSimulation|TestNoWorseThanWaiting)$$' \
 	  -faults $(FAULTS) -seeds $(SEEDS) -seed $(SEED)
 
@@ -266,10 +295,17 @@ fuzz fuzz-short:
 	  done; \
 	done
 
-## cross: compiles and vets for Linux, macOS, FreeBSD and Windows
-cross: export GOGC = 400
-cross:
-	@for os in linux darwin freebsd windows; do \
-	  echo "build $$os/amd64"; GOOS=$$os GOARCH=amd64 $(GO) build -o /dev/null . || exit 1; \
-	  GOOS=$$os GOARCH=amd64 $(GO) vet ./agent/... ./command/... ./gossip/... ./rpc/... ./tlsutil/... || exit 1; \
+UNOPTIMIZED = -gcflags 'all=-N -l -dwarf=false'
+
+## cross: compiles for each platform that we ship (PLATFORMS), and vets for each operating system
+## cross-short: compiles for each other operating system, one of them on arm64
+# These programs never run, so the compiler need not optimize them.
+cross-short: PLATFORMS = darwin/arm64 freebsd/amd64 windows/amd64
+cross cross-short: export GOGC = 400
+cross cross-short:
+	@for platform in $(PLATFORMS); do \
+	  echo "compile for $$platform"; \
+	  export GOOS=$${platform%/*} GOARCH=$${platform#*/}; \
+	  $(GO) build $(UNOPTIMIZED) -ldflags '-s -w' -o /dev/null . || exit 1; \
+	  [ $@/$$GOARCH != cross/amd64 ] || $(GO) vet $(UNOPTIMIZED) ./agent/... ./command/... ./gossip/... ./rpc/... ./tlsutil/... || exit 1; \
 	done

@@ -7,7 +7,7 @@
 //
 // To see all advice, and how much of it is followed:
 //
-//	go test ./test/advice -run '^TestAdviceIsListed$' -v
+//	go test -tags lint ./test/advice -run '^TestAdviceIsListed$' -v
 package advice
 
 import (

@@ -13,14 +13,26 @@
 package consul
 
 import (
+	"cmp"
+	"os"
 	"os/exec"
 	"regexp"
+	"strconv"
 	"testing"
 
 	"golang.org/x/mod/semver"
 
 	"lictor/test/harness"
 )
+
+// DefaultSeed is the default of a -seed flag: the seed that make test-consul has chosen for this run, or 1.
+func DefaultSeed() uint64 {
+	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("LICTOR_TEST_SEED"), "1"), 10, 64)
+	if err != nil {
+		panic("LICTOR_TEST_SEED must be a number: " + err.Error())
+	}
+	return seed
+}
 
 // Release is a release of the real Consul.
 type Release struct {

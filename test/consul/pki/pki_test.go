@@ -27,7 +27,7 @@ import (
 )
 
 var (
-	seed   = flag.Uint64("seed", 1, "the first seed")
+	seed   = flag.Uint64("seed", consul.DefaultSeed(), "the first seed")
 	times  = flag.Uint64("times", 1, "the number of seeds")
 	listed = flag.String("setup", "", "run only these setups, separated by spaces")
 	steps  = flag.Bool("steps", false, "log how each step has ended")

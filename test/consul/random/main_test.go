@@ -1,5 +1,5 @@
 // Package random_test sends the same random requests to one server of the real Consul and one of Lictor, and compares what
-// they answer and what they store. The requests follow from a seed, so each run sends the same ones unless flags say otherwise:
+// they answer and what they store. The requests follow from a seed. make test-consul takes a new one in each run, and flags choose others:
 //
 //	LICTOR_TEST_CONSUL=/path/to/consul go test ./test/consul/random -v -seed=7 -times=10
 //
@@ -19,11 +19,12 @@ import (
 	"strings"
 	"testing"
 
+	"lictor/test/consul"
 	"lictor/test/harness"
 )
 
 var (
-	seed  = flag.Uint64("seed", 1, "the seed of the random requests")
+	seed  = flag.Uint64("seed", consul.DefaultSeed(), "the seed of the random requests")
 	times = flag.Int("times", 1, "send this many times as many requests")
 	only  = flag.Int("round", 0, "run only the round with this number")
 )

@@ -13,11 +13,12 @@ import (
 	"testing"
 	"time"
 
+	"lictor/test/consul"
 	"lictor/test/harness"
 )
 
 var (
-	firstSeed = flag.Uint64("seed", 1, "the seed of the first random takeover; the next ones count up from it")
+	firstSeed = flag.Uint64("seed", consul.DefaultSeed(), "the seed of the first random takeover; the next ones count up from it")
 	takeovers = flag.Uint64("takeovers", 2, "the number of random takeovers")
 )
 

@@ -16,9 +16,10 @@
 // a stolen majority, older disks and restores into a new cluster. One cluster in four denies by default, and has clients with auto_encrypt
 // and auto_config. After a recovery, the operator repeats the evictions that the servers have forgotten.
 //
-//	make test-histories                                    300 histories of 12 events, and 60 with disasters; make test has two short ones
-//	make test-histories SEED=17 HISTORIES=1 DISASTERS=0    repeats one
-//	make test-disasters SEED=17 DISASTERS=1                repeats one with disasters
+//	make test-histories                        300 histories of 12 events; make test has two short ones
+//	make test-disasters                        60 with disasters
+//	make test-histories SEED=17 HISTORIES=1    repeats one
+//	make test-disasters SEED=17 DISASTERS=1    repeats one with disasters
 //
 // One history in four has a second datacenter. No history evicts a majority of the servers that a stopped agent knows. Thieves forge
 // nothing. A clock jumps only at the start of an agent, and only on linux/amd64.
@@ -70,7 +71,7 @@ func TestHistories(t *testing.T) {
 	for _, seed := range seeds {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
 			t.Parallel()
-			t.Logf("to repeat: make test-histories SEED=%d HISTORIES=1 EVENTS=%d DISASTERS=0", seed, length)
+			t.Logf("to repeat: make test-histories SEED=%d HISTORIES=1 EVENTS=%d", seed, length)
 			h := newHistory(t, seed, clocks)
 			h.createCluster()
 			for range length {
