@@ -16,8 +16,8 @@ type Attempts struct {
 
 // Failed records the error of an attempt.
 func (a *Attempts) Failed(err error) {
-	// IdempotentWrite marks the repeatable methods that write for a user. NotSent and Retryable both mean that the attempt did not run.
-	if wire.Methods[a.Method].IdempotentWrite && !NotSent(err) && !Retryable(err) {
+	// IdempotentWrite marks the repeatable methods that write for a user. The other conditions each mean that the attempt did not run.
+	if wire.Methods[a.Method].IdempotentWrite && !NotSent(err) && !Retryable(err) && !HasNoRole(err) {
 		a.mayHaveWritten = true
 	}
 }

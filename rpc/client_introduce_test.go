@@ -6,9 +6,12 @@ import (
 	"net/netip"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
+	"lictor/test/harness/memnet"
 	"lictor/tlsutil"
 )
 
@@ -30,7 +33,8 @@ func (i *introducer) role(netip.Addr) tlsutil.Role {
 	return tlsutil.RoleRemoteServer
 }
 
-// A call is repeated only if the server does not know the caller, and only while the Introducer asks for that.
+// A call is repeated only if the server does not know the caller, and while the Introducer asks for that. The router's hold timeout has
+// passed at the first refusal.
 func TestIntroducer(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
@@ -50,16 +54,62 @@ func TestIntroducer(t *testing.T) {
 			p := rpc.NewPool(rpc.PoolConfig{Introducer: i})
 			var err error
 			if routed {
-				r := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
+				r := rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: time.Nanosecond})
 				r.SetServers("dc1", []rpc.Target{target})
 				err = r.Call(withTimeout(t), row.method, &echo{}, &echo{}, rpc.CallOptions{})
 			} else {
 				err = p.Call(withTimeout(t), target, row.method, &echo{}, &echo{})
 			}
 			if !errors.Is(err, row.want) || i.calls.Load() != row.calls {
-				t.Errorf("%+v, routed %t: %v after %d introductions", row, routed, err, i.calls.Load())
+				t.Errorf("%s, willing %t, routed %t: got %v after %d introductions, want %v after %d",
+					row.method, row.willing, routed, err, i.calls.Load(), row.want, row.calls)
 			}
 			p.Close()
 		}
+	}
+}
+
+// Gossip can tell an agent of a server before it tells that server of the agent: after a join, or when the agent refutes that it has failed
+// or left. The Introducer has nothing to announce then.
+func TestACallWaitsUntilGossipKnowsTheCaller(t *testing.T) {
+	const hold, soon = 7 * time.Second, 2 * time.Second // simulated
+	for _, row := range []struct {
+		name, method string
+		role         tlsutil.Role
+		knownAfter   time.Duration
+		open         bool // gossip accepts plaintext
+		want         error
+		least, most  time.Duration
+	}{
+		{"a client", "For.Client", tlsutil.RoleClient, soon, false, nil, soon, hold},
+		{"a client, with plaintext gossip", "For.Client", tlsutil.RoleClient, soon, true, nil, soon, hold},
+		{"a remote server", "For.Remote", tlsutil.RoleRemoteServer, soon, false, nil, soon, hold},
+		{"a stranger", "For.Client", tlsutil.RoleNone, 0, false, wire.ErrUnknownCaller, hold, hold},
+		{"a client that calls a method for servers", "For.Server", tlsutil.RoleClient, 0, false, wire.ErrPermissionDenied, 0, 0},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			expect.BubbleWithYamux(t, func(t *testing.T) {
+				network, begun := new(memnet.Network), time.Now()
+				ln, err := network.Listen(netip.MustParseAddrPort("127.0.0.2:8300"))
+				if err != nil {
+					t.Fatal(err)
+				}
+				role := func(netip.Addr) tlsutil.Role {
+					if time.Since(begun) < row.knownAfter {
+						return tlsutil.RoleNone
+					}
+					return row.role
+				}
+				_, target := serveOn(t, ln, rpc.ServerConfig{AddrRole: role, Open: func() bool { return row.open }})
+				p := rpc.NewPool(rpc.PoolConfig{Dialer: memoryDialer{network}, Introducer: &introducer{}})
+				defer p.Close()
+				r := rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: hold})
+				r.SetServers("dc1", []rpc.Target{target})
+				err = r.Call(t.Context(), row.method, &echo{}, &echo{}, rpc.CallOptions{})
+				if took := time.Since(begun); !errors.Is(err, row.want) || took < row.least || took > row.most {
+					t.Errorf("got %v after %s, want %v after %s to %s", err, took, row.want, row.least, row.most)
+				}
+			})
+		})
 	}
 }

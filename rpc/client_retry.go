@@ -138,6 +138,9 @@ func (c *routedCall) takeStep(ctx context.Context, next step, a attempt) error {
 		if r.pool.introduce(ctx, a.server, c.method, &c.unknownSince) {
 			return nil
 		}
+		if gossipMayBeLate := r.pool.cfg.Introducer != nil && HasNoRole(a.err); gossipMayBeLate && c.backOff(ctx, a) {
+			return nil
+		}
 	case tryNext, backOff:
 		skipsPause := next == tryNext && c.demotions < a.numServers
 		if skipsPause || c.backOff(ctx, a) {

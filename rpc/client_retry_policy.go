@@ -3,6 +3,7 @@ package rpc
 import (
 	"errors"
 	"slices"
+	"strings"
 
 	"lictor/rpc/wire"
 )
@@ -48,7 +49,7 @@ type step int
 const (
 	fail       step = iota + 1 // return the error
 	giveUp                     // return the error, as that of a datacenter that does not answer
-	introduce                  // let the Introducer announce this agent's address, and try again
+	introduce                  // let the Introducer announce this agent's address, or back off until gossip knows this agent
 	backOff                    // try again after a pause, until the hold timeout has passed
 	awaitTurn                  // like backOff, for MemoryWait if that is longer
 	tryNext                    // try the next server at once, and back off when all have been tried
@@ -179,6 +180,17 @@ var leaderLosses = []wire.Error{
 
 // Retryable reports whether err is the error of a server that did not run the call, so that it may be sent again.
 func Retryable(err error) bool { return isAnyOf(err, retryable) }
+
+// HasNoRole reports whether a server did not run a call because neither a certificate nor gossip gives the caller any role. For an
+// agent, that ends when the server hears that it has joined, or that it is alive after all. So the call may be sent again.
+func HasNoRole(err error) bool {
+	if !errors.Is(err, wire.ErrPermissionDenied) || !errors.Is(err, wire.ErrUnknownCaller) {
+		return false
+	}
+	// The error ends with all classes of the caller (see Server.allow), and a role would follow the text of ErrUnknownCaller.
+	text := strings.TrimSuffix(err.Error(), ", "+wire.AllowUnasked.String())
+	return strings.HasSuffix(text, string(wire.ErrUnknownCaller))
+}
 
 func isAnyOf(err error, kinds []wire.Error) bool {
 	return slices.ContainsFunc(kinds, func(kind wire.Error) bool { return errors.Is(err, kind) })

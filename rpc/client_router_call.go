@@ -27,9 +27,10 @@ type CallOptions struct {
 // Call calls method on a server. If only the leader can answer, Call asks the leader first, provided that the leader is known
 // and the cluster is not too large. Other servers forward the call to the leader.
 //
-// Call tries other servers if the call was not sent or is repeatable (see wire.Methods and WriteID). If there is no leader, it waits and
-// retries until the hold timeout has passed. It tries each known server once, even after that. If no server accepts a
-// connection, waitsForServers decides whether Call waits. client_failover.go says what happens if a server goes silent.
+// Call tries other servers if the call was not sent or is repeatable (see wire.Methods and WriteID). If there is no leader, or the server
+// does not know this agent (see HasNoRole), it waits and retries until the hold timeout has passed. It tries each known server once, even
+// after that. If no server accepts a connection, waitsForServers decides whether Call waits. client_failover.go says what happens if a
+// server goes silent.
 func (r *Router) Call(ctx context.Context, method string, args, reply any, o CallOptions) error {
 	dc := cmp.Or(o.Datacenter, r.local)
 	if method == wire.MethodStatusWriteMark {

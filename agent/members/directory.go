@@ -60,23 +60,12 @@ type serverAddrs struct {
 // entry describes the members that use an address.
 type entry struct {
 	name  string        // of one of them
-	roles tlsutil.Roles // of all that answer
+	roles tlsutil.Roles // of all that may call
 }
 
 // leaveGrace is how long a client agent may still call the servers after it has left. It needs that time to finish the requests
 // that it has accepted.
 const leaveGrace = 10 * time.Second
-
-// roleOf converts the tag "role" of an agent of this datacenter into the role that the RPC server uses.
-func roleOf(tag string) tlsutil.Roles {
-	switch tag {
-	case RoleServer:
-		return tlsutil.RolesOf(tlsutil.RoleServer)
-	case RoleClient:
-		return tlsutil.RolesOf(tlsutil.RoleClient)
-	}
-	return 0
-}
 
 // NewDirectory returns a directory without servers. Refresh adds them.
 func NewDirectory(cfg DirectoryConfig) *Directory {
@@ -85,9 +74,12 @@ func NewDirectory(cfg DirectoryConfig) *Directory {
 	return d
 }
 
-// Roles returns the roles of all members that use addr, and are alive or leaving. Several members can use one address: a gateway that runs
-// an agent may also lend its address to the servers of another datacenter. A client agent that has left keeps its role for leaveGrace. The
-// RPC server needs Roles if verify_incoming is off: callers then need no certificate, and are known only by their address.
+// Roles returns the roles of all members that use addr. Several members can use one address: a gateway that runs an agent may also lend its
+// address to the servers of another datacenter. The RPC server needs Roles if verify_incoming is off: callers then need no certificate, and
+// are known only by their address.
+//
+// A server has its role only while it answers. That role needs no ACL token, so it must not pass to the next owner of a dead server's
+// address. For client agents, see isClient.
 func (d *Directory) Roles(addr netip.Addr) tlsutil.Roles { return d.entryAt(addr).roles }
 
 // Name returns the name of the member at addr, even if it has failed or left, or "" if
@@ -105,18 +97,24 @@ func (d *Directory) entryAt(addr netip.Addr) entry {
 	// Second, the members of this datacenter that say they call from addr, besides the address that they advertise (see
 	// CallerAddrs). Among those, the name of a server takes precedence.
 	for _, m := range d.cfg.LAN.MembersCallingFrom(addr) {
-		if !answers(m.Status) {
+		var role tlsutil.Role
+		switch {
+		case m.Tags["role"] == RoleServer && answers(m.Status):
+			role = tlsutil.RoleServer
+		case d.isClient(m):
+			role = tlsutil.RoleClient
+		default:
 			continue
 		}
 		if !found.roles.Has(tlsutil.RoleServer) {
 			found.name = m.Name
 		}
-		found.roles |= roleOf(m.Tags["role"])
+		found.roles |= tlsutil.RolesOf(role)
 	}
 	// Third, the members that advertise addr. A server among them gets its role from the last Refresh.
 	for _, m := range d.cfg.LAN.MembersAt(addr) {
 		found.name = m.Name
-		if m.Tags["role"] == RoleClient && (answers(m.Status) || d.hasJustLeft(m)) {
+		if d.isClient(m) {
 			found.roles |= tlsutil.RolesOf(tlsutil.RoleClient)
 		}
 	}
@@ -126,9 +124,13 @@ func (d *Directory) entryAt(addr netip.Addr) entry {
 	return found
 }
 
-// hasJustLeft reports whether a member has left within leaveGrace.
-func (d *Directory) hasJustLeft(m serf.Member) bool {
-	return m.Status == serf.StatusLeft && d.cfg.LeftAt != nil && time.Since(d.cfg.LeftAt(m.Name)) <= leaveGrace
+// isClient reports whether a member may call as a client agent, which it may until leaveGrace after it has left. That includes a failed
+// member, because gossip also marks an agent as failed that is only short of processor time, or loses packets.
+func (d *Directory) isClient(m serf.Member) bool {
+	if m.Tags["role"] != RoleClient {
+		return false
+	}
+	return m.Status != serf.StatusLeft || d.cfg.LeftAt != nil && time.Since(d.cfg.LeftAt(m.Name)) <= leaveGrace
 }
 
 // addrsOf indexes the servers of this datacenter (local) and of other datacenters (remote) by address. The advertised address of

@@ -46,20 +46,23 @@ func allCallers(lan, wan []serf.Member, leftLongAgo func(name string) bool) map[
 		add(s.RPCAddr.Addr(), s.Name, asRemote, s.Answers())
 	}
 	roles := map[string]tlsutil.Roles{members.RoleServer: asServer, members.RoleClient: asClient}
+	mayCall := func(m serf.Member) bool {
+		isGone := m.Status == serf.StatusLeft && leftLongAgo(m.Name)
+		return members.Parse(m).Answers() || m.Tags["role"] == members.RoleClient && !isGone
+	}
 	for _, m := range lan {
 		for _, from := range members.CallerAddrs(m.Tags) {
 			name := m.Name
 			if table[from].roles&asServer != 0 {
 				name = table[from].name
 			}
-			if members.Parse(m).Answers() {
+			if mayCall(m) {
 				add(from, name, roles[m.Tags["role"]], true)
 			}
 		}
 	}
 	for _, m := range lan {
-		mayCall := members.Parse(m).Answers() || m.Status == serf.StatusLeft && !leftLongAgo(m.Name)
-		add(netip.MustParseAddr(m.Addr.String()), m.Name, asClient, m.Tags["role"] == members.RoleClient && mayCall)
+		add(netip.MustParseAddr(m.Addr.String()), m.Name, asClient, m.Tags["role"] == members.RoleClient && mayCall(m))
 	}
 	for _, s := range local {
 		add(s.RPCAddr.Addr(), table[s.RPCAddr.Addr()].name, asServer, s.Answers())

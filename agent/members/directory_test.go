@@ -67,7 +67,7 @@ func TestDirectory(t *testing.T) {
 	}
 	d.Refresh()
 	if got := router.Datacenters(); !slices.Equal(got, []string{"dc1", "dc3"}) {
-		t.Errorf("datacenters %v", got)
+		t.Errorf("the datacenters are %v, want dc1 and dc3", got)
 	}
 	for dc, want := range map[string][]rpc.Target{
 		"dc1": {{Addr: "10.0.0.2:8300", Datacenter: "dc1", Name: "s2"}, {Addr: "10.0.0.9:8300", Datacenter: "dc1", Name: "s9"}},
@@ -83,7 +83,7 @@ func TestDirectory(t *testing.T) {
 		roles tlsutil.Roles
 	}{
 		"10.0.0.1": {"me", asServer}, "::ffff:10.0.0.2": {"s2", asServer | asClient}, "10.0.0.3": {"s3", 0},
-		"10.0.0.4": {"c4", asClient | asRemote}, "10.0.0.5": {"c5", 0},
+		"10.0.0.4": {"c4", asClient | asRemote}, "10.0.0.5": {"c5", asClient},
 		"10.3.0.1": {"s1.dc3", asRemote}, "10.3.0.2": {"s2.dc3", 0}, "10.0.0.99": {"", 0},
 		"10.0.0.11": {"c11", asClient}, "10.0.0.12": {"c12", 0}, // they have left, one of them long ago
 

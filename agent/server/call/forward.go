@@ -251,7 +251,7 @@ func (ms *Methods) forwardToLeader(ctx context.Context, c LeaderCall, leaderPeri
 	case isRemoteError:
 		// Retryable means that the leader did not run the call. That includes its rate limit, but a retry would reach the same leader.
 		isRateLimited := errors.Is(err, wire.ErrBusy) && !errors.Is(err, wire.ErrNoMemory)
-		retry = rpc.Retryable(err) && !isRateLimited || c.hasID(ctx) && rpc.LeaderLost(err)
+		retry = rpc.Retryable(err) && !isRateLimited || rpc.HasNoRole(err) || c.hasID(ctx) && rpc.LeaderLost(err)
 	default: // the connection has failed
 		retry = c.repeatable(ctx) || rpc.NotSent(err)
 	}

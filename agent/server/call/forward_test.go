@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/netip"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,6 +17,8 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
+	"lictor/tlsutil"
 )
 
 var someWrite = &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "a"}}
@@ -58,6 +62,31 @@ func TestAWriteLeavesAFrozenLeader(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
+}
+
+// Without certificates, the leader refuses a follower that gossip has marked as failed, until the follower refutes that.
+func TestAFollowerHoldsCallsUntilTheLeaderKnowsIt(t *testing.T) {
+	expect.BubbleWithYamux(t, func(t *testing.T) {
+		const refutation = 2 * time.Second // simulated
+		var failedAt atomic.Pointer[time.Time]
+		failedAt.Store(&time.Time{})
+		role := func(netip.Addr) tlsutil.Role {
+			if time.Since(*failedAt.Load()) < refutation {
+				return tlsutil.RoleNone
+			}
+			return tlsutil.RoleServer
+		}
+		c, network := &servertest.Cluster{}, &servertest.Network{}
+		leader := servertest.StartNode(t, c, "a", servertest.Options{Network: network, AddrRole: role})
+		follower := servertest.StartNode(t, c, "b", servertest.Options{Network: network, Hold: 7 * time.Second})
+		c.Lead(leader.Raft)
+		for method, req := range map[string]any{wire.MethodKVSApply: someWrite, wire.MethodKVSGet: &wire.KeyRequest{Key: "a"}} {
+			failedAt.Store(new(time.Now()))
+			if err := follower.Call(t.Context(), method, req, nil); err != nil {
+				t.Errorf("%s: got %v, want success after the refutation", method, err)
+			}
+		}
+	})
 }
 
 // A server that cannot reach the leader does not hold the calls of other agents, which can ask another server.
