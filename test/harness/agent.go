@@ -26,6 +26,9 @@ type Agent struct {
 	Datacenter    string
 	Alone         bool // it is not told to join the other servers
 	Bare          bool // it gets no configuration files at all: flags only
+	// DefaultTimers is for tests of a claim that no request fails. The agent keeps the defaults of performance, gossip_lan and
+	// gossip_wan, whatever Set is given, and the harness changes neither retry_interval nor autopilot.
+	DefaultTimers bool
 
 	c    *Cluster
 	log  *Log
@@ -122,7 +125,11 @@ func (a *Agent) localConfig() map[string]any {
 	}
 	maps.Copy(overlay, a.overlay)
 	a.mu.Unlock()
-	if a.Server {
+	if a.DefaultTimers {
+		for _, key := range []string{"performance", "gossip_lan", "gossip_wan", "retry_interval", "retry_interval_wan"} {
+			delete(overlay, key)
+		}
+	} else if a.Server {
 		// On a busy machine, a server needs so long to start again that the others would take it out of the cluster.
 		autopilot := map[string]any{"cleanup_dead_servers": false}
 		if set, ok := overlay["autopilot"].(map[string]any); ok {

@@ -58,6 +58,13 @@ var AreaKeys = Keys{
 	"gossip_wan": Keys{"gossip_interval": "100ms", "probe_interval": "500ms", "probe_timeout": "300ms", "suspicion_mult": 10},
 }
 
+// UseDefaultTimers sets DefaultTimers for agents that have not started yet.
+func UseDefaultTimers(agents ...*Agent) {
+	for _, a := range agents {
+		a.DefaultTimers = true
+	}
+}
+
 // ShortenRPCHold has an agent give up an RPC that cannot work sooner than by default.
 func ShortenRPCHold(a *Agent) {
 	a.Set(Keys{"performance": Keys{"rpc_hold_timeout": "500ms", "leave_drain_time": "100ms"}})

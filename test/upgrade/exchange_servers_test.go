@@ -54,7 +54,7 @@ func TestExchange(t *testing.T) {
 		m.exchange(s, false)
 	}
 	if err := cmd.Wait(); err != nil || strings.Count(out.String(), "has the same state") != len(m.servers) {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("takeover ended with %v, want success and the same state on each server:\n%s", err, out)
 	}
 	programs.Stop()
 	for _, s := range m.servers {
@@ -102,13 +102,6 @@ type mixed struct {
 	client  *harness.Agent
 }
 
-// nobodyFails keeps gossip from marking a server as failed, however long its restart takes. That would end the sessions
-// of its node, and one of those in the data deletes its keys then.
-var nobodyFails = harness.Keys{
-	"gossip_lan": harness.Keys{"probe_interval": "300ms", "probe_timeout": "200ms", "suspicion_mult": 1000},
-	"gossip_wan": harness.QuickProbes["gossip_wan"],
-}
-
 // newMixed makes three stand-ins with the data of a cluster of Consul, and a client agent. They do not run yet.
 func newMixed(t *testing.T, standIn string) *mixed {
 	t.Helper()
@@ -117,14 +110,12 @@ func newMixed(t *testing.T, standIn string) *mixed {
 	for _, name := range []string{"t1", "t2", "t3"} {
 		harness.Must(t, os.RemoveAll(filepath.Join(m.dir, name, "serf"))) // it has addresses that may be another cluster's
 		s := takeOver(c, name, filepath.Join(m.dir, name), 3)
-		s.Set(nobodyFails)
 		s.Set(harness.Keys{"raft_snapshot_threshold": 100, "raft_snapshot_interval": "1s", "raft_trailing_logs": 50,
 			"raft_logstore": harness.Keys{"wal": harness.Keys{"segment_size_mb": 1}}})
 		m.servers = append(m.servers, s)
 	}
 	m.client = c.AddClient("c1")
-	m.client.Set(nobodyFails)
-	m.client.Set(harness.Keys{"performance": harness.Keys{"rpc_hold_timeout": "1m"}}) // on a busy machine, an election can take long
+	harness.UseDefaultTimers(c.Agents()...)
 	return m
 }
 

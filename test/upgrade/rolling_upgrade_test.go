@@ -13,18 +13,16 @@ import (
 )
 
 // An upgrade restarts one server after the other, the leader last, as docs/guides/upgrade.md says. Programs that use a client agent
-// do not notice.
+// do not notice, with default timers.
 func TestUpgradeFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	c := harness.NewChecked(t)
 	servers := []*harness.Agent{c.AddServer("s1"), c.AddServer("s2"), c.AddServer("s3")}
 	client := c.AddClient("c1")
-	// On a busy machine, an election can take longer than the 7 seconds that a request waits for a leader.
-	patient := harness.Keys{"performance": harness.Keys{"rpc_hold_timeout": "1m"}}
+	harness.UseDefaultTimers(c.Agents()...)
 	for _, s := range servers {
-		harness.Configure(t, s, harness.Keys{"bootstrap_expect": 3}, patient)
+		harness.Configure(t, s, harness.Keys{"bootstrap_expect": 3})
 	}
-	harness.Configure(t, client, patient)
 	harness.Must(t, c.StartAll())
 	healthy := func() error {
 		var h struct {
@@ -32,7 +30,7 @@ func TestUpgradeFailsNoRequest(t *testing.T) {
 			FailureTolerance int
 		}
 		if err := client.GetJSON("/v1/operator/autopilot/health", &h); err != nil || !h.Healthy || h.FailureTolerance < 1 {
-			return fmt.Errorf("%+v, %w", h, err)
+			return fmt.Errorf("autopilot reports %+v and the error %w, want healthy servers that tolerate a failure", h, err)
 		}
 		return nil
 	}

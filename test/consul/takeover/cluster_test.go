@@ -39,13 +39,22 @@ type cluster struct {
 	clients []*harness.Agent
 	client  *harness.Agent // the one that programs and the command use
 	secured *secured       // nil without encryption and access control
+
+	defaultTimers bool // see harness.Agent.DefaultTimers
 }
 
 // newCluster starts a cluster of Consul, and stores something of each kind in it.
 func newCluster(t *testing.T, secure bool) *cluster {
 	t.Helper()
-	m := &cluster{T: t, release: consul.Find(t), agents: harness.New(t, t.TempDir())}
-	m.agents.CheckAtEnd()
+	return startCluster(&cluster{T: t}, secure)
+}
+
+// startCluster is newCluster, for a cluster that has only its test and its options.
+func startCluster(m *cluster, secure bool) *cluster {
+	m.Helper()
+	t := m.T
+	m.release = consul.Find(t)
+	m.agents = harness.NewChecked(t)
 	if secure {
 		m.secured = newSecured(m)
 	}
@@ -71,7 +80,8 @@ func newCluster(t *testing.T, secure bool) *cluster {
 // add configures an agent, which runs Consul.
 func (m *cluster) add(a *harness.Agent) *harness.Agent {
 	a.Run(m.release.Program)
-	// On a busy machine, an election can take long.
+	a.DefaultTimers = m.defaultTimers
+	// Consul needs 5 to 10 seconds for an election by default, which would make most tests much longer.
 	a.Set(keys{"performance": keys{"raft_multiplier": 1, "leave_drain_time": "100ms", "rpc_hold_timeout": "25s"}})
 	if m.secured != nil {
 		m.secured.configure(a)

@@ -18,14 +18,14 @@ import (
 	"lictor/test/harness"
 )
 
-// An operator does what lictor takeover says, and then what lictor takeover -back says. Programs use a client all the while. They
-// lose nothing, and Consul finds everything as it has left it.
+// An operator does what lictor takeover says, and then what lictor takeover -back says. Programs use a client all the while. With
+// default timers, they lose nothing, and Consul finds everything as it has left it.
 func TestThereAndBack(t *testing.T) {
 	t.Parallel()
 	for name, secure := range map[string]bool{"plain": false, "secured": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			thereAndBack(newCluster(t, secure))
+			thereAndBack(startCluster(&cluster{T: t, defaultTimers: true}, secure))
 		})
 	}
 }

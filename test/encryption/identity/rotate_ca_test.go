@@ -67,7 +67,7 @@ func wantSameCAKey(t *testing.T, servers ...*harness.Agent) {
 }
 
 // The CA of a cluster changes while it works. Its servers and a client have certificates that
-// were made by hand, and two clients have issued ones. No call fails.
+// were made by hand, and two clients have issued ones. With default timers, no call fails.
 func TestRotateCAOfTheGuide(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
@@ -75,11 +75,12 @@ func TestRotateCAOfTheGuide(t *testing.T) {
 	harness.Must(t, err)
 	c := harness.NewChecked(t)
 	byHand := func(a *harness.Agent, kind tlsutil.Role) {
+		a.DefaultTimers = true
 		more := harness.Keys{"encrypt": harness.GossipKey}
 		if a.Server {
 			more["bootstrap_expect"] = 3
 		}
-		harness.Configure(t, a, more, harness.LongLease, harness.TLSFiles, harness.VerifyKeys(true, true, true))
+		harness.Configure(t, a, more, harness.TLSFiles, harness.VerifyKeys(true, true, true))
 		cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: kind, Datacenter: "dc1", Domain: "consul", Days: 10})
 		harness.Must(t, err)
 		harness.Must(t, a.Put(map[string][]byte{"ca.pem": ca.Cert, "cert.pem": cert.Cert, "key.pem": cert.Key}))
@@ -99,18 +100,20 @@ func TestRotateCAOfTheGuide(t *testing.T) {
 	_, err = c.OK(c.Dir, "authority", "import", "-http-addr="+s.Addr(harness.HTTPPort), "ca.pem", "ca-key.pem")
 	harness.Must(t, err)
 	for _, name := range []string{"c1", "c2"} {
-		harness.Must(t, c.AddClient(name).Start("-join-token="+harness.JoinToken(t, c, s)))
+		client := c.AddClient(name)
+		client.DefaultTimers = true
+		harness.Must(t, client.Start("-join-token="+harness.JoinToken(t, c, s)))
 	}
 	harness.Must(t, c.WaitMembers())
 
 	programs := load.Start(t, c.Agents()...)
 	if r := rotate(t, c, s); r.Code != 0 {
-		t.Fatalf("rotate: %+v", r)
+		t.Fatalf("rotate returned %+v, want exit status 0", r)
 	}
 	waitCAs(t, s, "s1", "s2", "s3", "stock")
 	harness.Must(t, c.AddClient("c3").Start("-join-token="+harness.JoinToken(t, c, s)))
 	if r := rotate(t, c, s, "-finish"); r.Code != 1 || !strings.Contains(r.Stderr, "stock (its certificate is from another CA)") {
-		t.Errorf("finish while agents need the old CA: %+v", r)
+		t.Errorf("rotate -finish returned %+v, want a refusal that names the agent stock", r)
 	}
 	programs.Stop()
 	proveStrict(t, c, s, 7)
@@ -127,16 +130,16 @@ func TestRotateCACompletely(t *testing.T) {
 	t.Parallel()
 	c := harness.NewChecked(t)
 	s := c.AddServer("s1")
-	s.Set(harness.LongLease)
+	s.DefaultTimers = true
 	s.Set(harness.Keys{"autopilot": harness.Keys{"server_stabilization_time": "200ms"}})
 	harness.Must(t, s.Start("-authority"))
 	for _, name := range []string{"s2", "s3"} {
 		other := c.AddServer(name)
-		other.Set(harness.LongLease)
+		other.DefaultTimers = true
 		harness.Must(t, other.Start("-join-token="+harness.JoinToken(t, c, s, "-server")))
 	}
 	client := c.AddClient("c1")
-	client.Set(harness.LongLease)
+	client.DefaultTimers = true
 	client.Set(harness.Keys{"leave_on_terminate": false})
 	harness.Must(t, client.Start("-join-token="+harness.JoinToken(t, c, s)))
 	harness.Must(t, c.WaitMembers())
@@ -145,12 +148,12 @@ func TestRotateCACompletely(t *testing.T) {
 
 	programs := load.Start(t, c.Agents()...)
 	if r := rotate(t, c, s); r.Code != 0 {
-		t.Fatalf("rotate: %+v", r)
+		t.Fatalf("rotate returned %+v, want exit status 0", r)
 	}
 	wantSameCAKey(t, c.Agents()[:3]...)
 	waitCAs(t, s)
 	if r := rotate(t, c, s, "-finish"); r.Code != 0 {
-		t.Errorf("finish: %+v", r)
+		t.Errorf("rotate -finish returned %+v, want exit status 0", r)
 	}
 	harness.Await(t, "the old certificate to be refused", func() error {
 		if old.callWith(old.member, s) == nil {

@@ -38,8 +38,8 @@ func secured(a *harness.Agent, step string, datacenters int) error {
 }
 
 // The headline: servers and clients of two datacenters go from plaintext to strict with one command,
-// while services and locks are in use. No member is seen failed, and no call fails. On the wire, there
-// is no name in clear afterwards.
+// while services and locks are in use. With default timers, no member is seen failed, and no call fails.
+// On the wire, there is no name in clear afterwards.
 func TestSecureTwoDatacenters(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
@@ -51,7 +51,7 @@ func TestSecureTwoDatacenters(t *testing.T) {
 		for n := range count {
 			more := keys{"bootstrap_expect": count}
 			if i > 0 {
-				more["retry_join_wan"], more["retry_interval_wan"] = []string{first[0].IP}, "500ms"
+				more["retry_join_wan"] = []string{first[0].IP}
 			}
 			s := f.add(fmt.Sprintf("s%d%d", i+1, n+1), dc, true, more)
 			if agents = append(agents, s); n == 0 {
@@ -64,6 +64,7 @@ func TestSecureTwoDatacenters(t *testing.T) {
 	}
 	// Its calls come from another address than the one that gossip knows, as behind NAT.
 	behind := f.add("nat", "dc1", false, keys{"serf_lan": f.IP(200), "advertise_addr": f.IP(200)})
+	harness.UseDefaultTimers(f.Agents()...)
 	capture, noCapture := startCapture(t, f.Cluster)
 	harness.Must(t, f.StartAll())
 	f.settled()
@@ -76,12 +77,13 @@ func TestSecureTwoDatacenters(t *testing.T) {
 		f.rungs[a] = rungs{"strict", "strict"}
 	}
 	s := f.told(first[1])
-	if noCapture == "" { // while the watch makes calls: there would be few without it
-		s.Rows = slices.DeleteFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Node == behind.Name }) // the capture does not know its second address
+	t.Run("on the wire", func(t *testing.T) { // while the watch makes calls: there would be few without it
+		if noCapture != "" {
+			t.Skip(noCapture)
+		}
+		// The capture does not know the second address of the agent behind NAT.
+		s.Rows = slices.DeleteFunc(s.Rows, func(r wire.EncryptionRow) bool { return r.Node == behind.Name })
 		onWire(t, capture, agents, s)
-	}
+	})
 	w.stop(t)
-	if noCapture != "" {
-		t.Skip(noCapture)
-	}
 }
