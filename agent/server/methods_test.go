@@ -813,7 +813,7 @@ func methodTable() map[string]method {
 		},
 		"Internal.EventFire": {
 			callers:        withCLI,
-			token:          need{rules: `event "deploy" { policy = "write" }`, req: &wire.EventFireRequest{Name: "deploy"}, fails: partMissing},
+			token:          need{rules: `event "deploy" { policy = "write" }`, req: &wire.EventFireRequest{Name: "deploy"}},
 			examples:       partlyCalled(&wire.EventFireRequest{}),
 			ignores:        []*fieldList{notFromState},
 			once:           true,
@@ -1052,7 +1052,7 @@ func methodTable() map[string]method {
 		},
 		"PreparedQuery.Execute": {
 			callers: data,
-			token: need{rules: both, req: &wire.PreparedQueryExecuteRequest{QueryIDOrName: "q"},
+			token: need{rules: both, req: &wire.PreparedQueryExecuteRequest{QueryIDOrName: "q"}, hides: wire.ErrQueryNotFound,
 				seen: shown(func(r *wire.PreparedQueryExecuteResponse) int { return len(r.Nodes) })},
 			examples: called[wire.PreparedQueryExecuteResponse](executeRequests()...).shuffled(),
 			uses:     []string{"Source.Ip"},
@@ -1170,7 +1170,7 @@ func methodTable() map[string]method {
 		},
 		"Secure.RotateKeys": {
 			callers:        wire.AllowClient | wire.AllowServer | wire.AllowCLI,
-			token:          need{rules: `keyring = "write"`, req: &wire.RotateKeysRequest{}, fails: partMissing},
+			token:          need{rules: `keyring = "write"`, req: &wire.RotateKeysRequest{}},
 			examples:       partlyCalled(&wire.RotateKeysRequest{}),
 			once:           true,
 			withoutWriteID: "there are several entries",
@@ -1178,7 +1178,7 @@ func methodTable() map[string]method {
 		},
 		"Secure.Evict": {
 			callers:   wire.AllowServer | wire.AllowCLI,
-			token:     need{rules: operatorWrite + `keyring = "write"`, req: &wire.EvictRequest{Node: "n1"}, fails: partMissing},
+			token:     need{rules: operatorWrite + `keyring = "write"`, req: &wire.EvictRequest{Node: "n1"}, fails: "keeps no record of its members"},
 			examples:  partlyCalled(&wire.EvictRequest{Node: "n1"}),
 			uncounted: forKeys,
 		},

@@ -146,7 +146,7 @@ func TestCallersWithoutRightsChangeNothing(t *testing.T) {
 					req.SetToken(token)
 					before := r.Applies
 					err := func() (err error) {
-						defer func() { // see attempt
+						defer func() { // this server has no gossip pool
 							if p := recover(); p != nil {
 								t.Errorf("%s gets as far as a part that this server does not have: %v", a.method, p)
 							}

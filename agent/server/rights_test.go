@@ -24,6 +24,7 @@ import (
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
+	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -31,6 +32,12 @@ import (
 // guarded returns the endpoints of a single server with access control. It has some objects that
 // tokens may or may not see.
 func guarded(t testing.TB, ac access.Settings) (*server.Methods, *servertest.FakeRaft) {
+	t.Helper()
+	return guardedWithPool(t, ac, nil)
+}
+
+// guardedWithPool is guarded for a server with a LAN pool.
+func guardedWithPool(t testing.TB, ac access.Settings, lan *gossip.Pool) (*server.Methods, *servertest.FakeRaft) {
 	t.Helper()
 	r, router := servertest.OnlyLeader(t)
 	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 1})
@@ -58,7 +65,7 @@ func guarded(t testing.TB, ac access.Settings) (*server.Methods, *servertest.Fak
 	w.Commit()
 	ac.Enabled, ac.Node = true, "a"
 	return servertest.Build(server.Config{
-		AgentParts: server.AgentParts{NodeID: "a", Router: router, TLS: tls, Lookup: members.List(func() []serf.Member { return nil }), Info: func() wire.NodeStatus { return wire.NodeStatus{} }},
+		AgentParts: server.AgentParts{NodeID: "a", Router: router, TLS: tls, LAN: lan, Lookup: members.List(func() []serf.Member { return nil }), Info: func() wire.NodeStatus { return wire.NodeStatus{} }},
 		Datacenter: "dc1", StandIn: server.RaftParts{Raft: r, State: r.FSM.State, Duties: r, Operator: &servertest.Operators{}},
 		Security: security.Settings{Settings: certificates.Settings{TLS: tls, Authority: authority.New("", "")}}, ACL: ac,
 	}).Methods, r
@@ -75,6 +82,8 @@ type need struct {
 	// seen is set if the reply is shortened, and the call not refused. It makes a reply, and counts
 	// what a reply shows.
 	seen func() (reply any, count func() int)
+	// hides is the error with which the method refuses a caller that may not learn that the object exists.
+	hides error
 	// alternative has other rules, which permit the method without the first ones.
 	alternative string
 	// fails is a part of the error, if the request fails on the server of guarded although the token permits it.
@@ -144,10 +153,6 @@ func everythingBut(t *testing.T, rules string) string {
 	return text
 }
 
-// partMissing stands for the panic of the few methods that need a gossip pool or an authority, which the server of guarded does not
-// have. They get that far only if the token permits the call.
-const partMissing = "the server lacks a part"
-
 // attempt calls a method and reports whether the token did not permit it.
 func attempt(t *testing.T, e *server.Methods, method string, n need, token string) (refused bool, err error) {
 	t.Helper()
@@ -157,24 +162,20 @@ func attempt(t *testing.T, e *server.Methods, method string, n need, token strin
 	if n.seen != nil {
 		reply, count = n.seen()
 	}
-	err = func() (err error) {
-		defer func() {
-			if recover() != nil {
-				err = errors.New(partMissing)
-			}
-		}()
-		return e.Call(servertest.Context(t), method, n.req, reply)
-	}()
+	err = e.Call(servertest.Context(t), method, n.req, reply)
 	if errors.Is(err, wire.ErrPermissionDenied) || errors.Is(err, wire.ErrACLNotFound) && !errors.Is(err, wire.ErrNoACLObject) {
 		return true, err
 	}
-	return n.seen != nil && count() <= 0, err
+	if err != nil {
+		return errors.Is(err, n.hides), err
+	}
+	return n.seen != nil && count() <= 0, nil
 }
 
 // Every method is called with tokens of every kind.
 func TestEveryMethodForEveryToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // some methods wait for a leader that can do more
-		e, r := guarded(t, access.Settings{})
+		e, r := guardedWithPool(t, access.Settings{}, servertest.SimulatedPool(t, "a"))
 		expired := servertest.GiveToken(t, r, "expired", `acl = "write"`+everythingBut(t, ""), func(t *wire.ACLToken) {
 			past := time.Now().Add(-time.Minute)
 			t.ExpirationTime = &past
@@ -182,7 +183,7 @@ func TestEveryMethodForEveryToken(t *testing.T) {
 		deleted := servertest.GiveToken(t, r, "deleted", everythingBut(t, ""))
 		known := needs()
 		if _, err := attempt(t, e, "KVS.Get", known["KVS.Get"], deleted); err != nil {
-			t.Errorf("before the token was deleted: %v", err)
+			t.Errorf("before the token was deleted: got %v, want success", err)
 		}
 		if err := r.FSM.State().ACLTokenDelete(1100, &state.ACLTokenDeleteRequest{TokenIDs: []string{"accessor-deleted"}}); err != nil {
 			t.Fatal(err)
@@ -194,14 +195,15 @@ func TestEveryMethodForEveryToken(t *testing.T) {
 				for how, spell := range spellings {
 					other := n
 					other.req = respell(reflect.ValueOf(n.req), []string{"n1", "web", "old", "a", "q", "q-id", "new", givenSession}, spell).Interface().(wire.WithToken)
-					if refused, _ := attempt(t, e, method, other, token); !refused && (how == "as it is" || n.seen != nil) {
-						t.Errorf("%s: permitted with %s token, names in the form %q", method, name, how)
+					refused, err := attempt(t, e, method, other, token)
+					if mustRefuse := how == "as it is" || n.seen != nil && err == nil; mustRefuse && !refused {
+						t.Errorf("%s with %s token, names in the form %q: got the error %v, want a refusal", method, name, how, err)
 					}
 				}
 			}
 			switch refused, err := attempt(t, e, method, n, enough); {
 			case refused:
-				t.Errorf("%s: refused with %s", method, n.rules)
+				t.Errorf("%s: refused with %v, want that %s permits it", method, err, n.rules)
 			case (err != nil) != (n.fails != "") || !strings.Contains(fmt.Sprint(err), n.fails):
 				t.Errorf("%s is permitted, and returns %v; its token in methods_test.go says fails: %q", method, err, n.fails)
 			}

@@ -19,7 +19,7 @@ import (
 )
 
 // Every RPC method of a real server, called with a certificate of each role: who may
-// call gets an answer or an error of the method, who may not is refused by name. The first
+// call gets the expected answer to an empty request, who may not is refused by name. The first
 // role that may call a method sends it bodies that are none, too, and the process lives. Which
 // roles may call is the table's word here; a hand-written list beside the table checks that.
 func TestEveryMethodWithEveryRole(t *testing.T) {
@@ -61,34 +61,123 @@ func TestEveryMethodWithEveryRole(t *testing.T) {
 				if allowed && !tried[method] {
 					list, tried[method] = bodies, true
 				}
-				for _, body := range list {
+				for i, body := range list {
 					err := callOnce(pool, target, method, body, table[method].Stream)
 					denied := err != nil && strings.Contains(err.Error(), "Permission denied")
 					var remote rpc.RemoteError
 					switch {
 					case err != nil && !errors.As(err, &remote):
-						t.Errorf("%s with %T: %v", method, body, err)
+						t.Errorf("%s with %T: got %v, want an answer from the server", method, body, err)
 					case !denied && (errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoLeader)):
 						t.Errorf("%s with %T has not run: %v", method, body, err)
 					case denied == allowed:
 						t.Errorf("%s with %T: may be called by %s, and the answer is %v", method, body, table[method].Access, err)
+					case allowed && i == 0:
+						wantAnswerToEmptyRequest(t, method, role.name, err)
 					}
 				}
 			}
 			err := callOnce(pool, target, "Internal.NoSuchMethod", struct{}{}, false)
 			if err == nil || !strings.Contains(err.Error(), "rpc: can't find method Internal.NoSuchMethod") {
-				t.Errorf("a method that is not there: %v", err)
+				t.Errorf("a method that does not exist: got %v, want an error that names it", err)
 			}
 			if conn, err := pool.Dial(context.Background(), target, rpc.ByteRaft); err == nil {
 				// The port takes the byte; only a server of the datacenter is heard.
 				heard := answersRaft(t, conn)
 				if heard != (role.class == wire.AllowServer) {
-					t.Errorf("Raft speaks with it: %t", heard)
+					t.Errorf("Raft answers this role: %t, want %t", heard, !heard)
 				}
 			}
 		})
 	}
 	harness.Must(t, s.RPC())
+}
+
+// emptyRequestErrors has a part of the error with which a method answers an empty request, for all roles or for one. An empty string
+// means success. So does a missing row, except for the methods of ACLs, which are off.
+var emptyRequestErrors = map[string]string{
+	"ACL.Observed":                           "",
+	"ACL.TokensUsed":                         "",
+	"ACL.Needs":                              "this server is not in report mode",
+	"Agent.Monitor":                          "Unknown log level",
+	"Authority.CreateToken":                  "do not trust the cluster's own CA",
+	"Authority.Join":                         "a node name must be",
+	"Authority.Revoke":                       "a node name must be",
+	"Authority.RevokeToken":                  "the join token ID is missing",
+	"Authority.RotateCA":                     "do not trust the cluster's own CA",
+	"Authority.TrustDatacenter":              "this is not a join token",
+	"Authority.UseCA":                        "not all agents trust this CA",
+	"Catalog.AddressOwners":                  "Must provide an IP address",
+	"Catalog.Deregister":                     "Must provide node",
+	"Catalog.NodeServiceList":                "Must provide node",
+	"Catalog.NodeServices":                   "Must provide node",
+	"Catalog.Register":                       "Must provide node",
+	"Catalog.ServiceNodes":                   "Must provide service name",
+	"ConfigEntry.Apply":                      "Lictor has no service mesh",
+	"ConfigEntry.Delete":                     "Lictor has no service mesh",
+	"ConfigEntry.Get":                        "invalid config entry kind",
+	"ConfigEntry.List":                       "invalid config entry kind",
+	"ConfigEntry.ResolveServiceConfig":       "Lictor has no service mesh",
+	"ConnectCA.ConfigurationGet":             "has no settings of Consul",
+	"ConnectCA.Sign":                         "the certificate request is malformed",
+	"ConnectCA.SignIntermediate":             "does not sign intermediate CAs",
+	"Coordinate.Node":                        "Must provide node",
+	"Coordinate.Update":                      "Must provide node",
+	"Health.ChecksInState":                   "Must provide check state",
+	"Health.NodeChecks":                      "Must provide node",
+	"Health.ServiceChecks":                   "Must provide service name",
+	"Health.ServiceNodes":                    "Must provide service name",
+	"Health.ServiceNodesJSON":                "Must provide service name",
+	"Intention.Apply":                        "Lictor has no service mesh",
+	"Intention.Check":                        "Check must be specified",
+	"Intention.Get":                          "Intention not found",
+	"Intention.Match":                        "Match.Type must be",
+	"Internal.KeyringOperation":              "invalid keyring operation",
+	"Internal.NodeInfo":                      "Must provide node",
+	"Internal.StateEncryption":               "self-report is not known here",
+	"KVS.Apply":                              "Invalid KVS operation",
+	"Operator.AreaApply":                     "Invalid network area",
+	"Operator.AreaJoin":                      "Invalid network area",
+	"Operator.AreaMembers":                   "no such network area",
+	"Operator.AreaTryTLS":                    "no such network area",
+	"Operator.RaftRemovePeerByAddress":       "not found in the Raft configuration",
+	"Operator.RaftRemovePeerByID":            "not found in the Raft configuration",
+	"Operator.TransferLeader":                "this is the only voter",
+	"PreparedQuery.Apply":                    "Invalid prepared query operation",
+	"PreparedQuery.Execute":                  "Must provide the ID or the name",
+	"PreparedQuery.Explain":                  "Must provide the ID or the name",
+	"PreparedQuery.Get":                      "Query not found",
+	"Roster.Write":                           "a node name must be",
+	"Secure.Adopt":                           "only while lictor secure is running",
+	"Secure.Confirm as client.dc1.consul":    "can confirm steps only for itself",
+	"Secure.Evict":                           "a node name must be",
+	"Secure.GossipKey":                       "only for agents that have a certificate and the current key",
+	"Secure.RotateKeys as client.dc1.consul": "did not prove that it has one of them",
+	"Secure.Set":                             "the target must be plain",
+	"Secure.Set as client.dc1.consul":        "only a server can change its encryption",
+	"Session.Apply":                          "Invalid session operation",
+	"Session.Get":                            "Missing session",
+	"Session.NodeSessions":                   "Must provide node",
+	"Session.Renew":                          "Missing session",
+	"Verification.Digests":                   "the state at this index was not kept",
+}
+
+// wantAnswerToEmptyRequest checks the result of an empty request from a caller that may call the method.
+func wantAnswerToEmptyRequest(t *testing.T, method, role string, err error) {
+	t.Helper()
+	want, isListed := emptyRequestErrors[method+" as "+role]
+	if !isListed {
+		want, isListed = emptyRequestErrors[method]
+	}
+	if !isListed && strings.HasPrefix(method, "ACL.") {
+		want = "ACL support disabled"
+	}
+	switch {
+	case want == "" && err != nil:
+		t.Errorf("%s with an empty request: got %v, want success, or a row in emptyRequestErrors", method, err)
+	case want != "" && (err == nil || !strings.Contains(err.Error(), want)):
+		t.Errorf("%s with an empty request: got %v, want the error %q", method, err, want)
+	}
 }
 
 func callOnce(pool *rpc.Pool, target rpc.Target, method string, body any, stream bool) error {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -22,6 +23,9 @@ func badInputRequests() (all []routetable.Request) {
 	}
 	return all
 }
+
+// badName matches the errors about a name that have status 500.
+var badName = regexp.MustCompile(`non-existent prepared query|a node name must be|user event exceeds configured limit`)
 
 // Every route of a real server, over HTTPS with a certificate of each role and
 // without one, with what it does not expect: the answer says whose fault it is,
@@ -102,15 +106,16 @@ func TestEveryRouteWithBadInput(t *testing.T) {
 				}
 				code, text, err := ask(operator, row.Method, path, []byte(bad))
 				if err != nil || code < 400 && !(bad == "" && strings.HasPrefix(path, "/v1/session")) || code >= 500 && bad != "" {
-					t.Errorf("body %q: %s %s: %d %.100q, %v", bad, row.Method, path, code, text, err)
+					t.Errorf("body %q: %s %s: got %d %.100q, %v; want a status from 400 to 499", bad, row.Method, path, code, text, err)
 				}
 			}
 		}
 		if strings.Contains(row.Path, "{}") {
 			for _, name := range names {
 				code, text, err := ask(operator, row.Method, strings.ReplaceAll(row.Path, "{}", name), nil)
-				if err != nil || code > 500 && code != 503 {
-					t.Errorf("a name: %s %.60s: %d %.100q, %v", row.Method, strings.ReplaceAll(row.Path, "{}", name), code, text, err)
+				if err != nil || code >= 500 && !(code == 500 && badName.MatchString(text)) {
+					t.Errorf("%s %.60s: got %d %.100q, %v; want a response that is no fault of the server",
+						row.Method, strings.ReplaceAll(row.Path, "{}", name), code, text, err)
 				}
 			}
 		}
@@ -135,8 +140,8 @@ func TestEveryRouteWithBadInput(t *testing.T) {
 				continue
 			}
 			path := strings.ReplaceAll(row.Path, "{}", "x")
-			if code, text, err := ask(cl, row.Method, path, nil); err != nil || code >= 500 && code != 503 {
-				t.Errorf("%s: GET %s: %d %.100q, %v", role, path, code, text, err)
+			if code, text, err := ask(cl, row.Method, path, nil); err != nil || code >= 500 {
+				t.Errorf("%s: GET %s: got %d %.100q, %v; want a status below 500", role, path, code, text, err)
 			}
 		}
 	}
@@ -144,7 +149,7 @@ func TestEveryRouteWithBadInput(t *testing.T) {
 		"a certificate of another CA": client(harness.Issue(t, harness.MustCA(t, "other"), "cli.dc1.consul"))} {
 		for _, row := range badInputRequests() {
 			if code, _, err := ask(cl, row.Method, strings.ReplaceAll(row.Path, "{}", "x"), nil); err == nil {
-				t.Errorf("%s: %s %s: %d", what, row.Method, row.Path, code)
+				t.Errorf("%s: %s %s: got status %d, want a refused handshake", what, row.Method, row.Path, code)
 			}
 		}
 	}

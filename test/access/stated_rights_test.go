@@ -79,14 +79,25 @@ func TestRightsAsStated(t *testing.T) {
 	create(t, a, "PUT", "/v1/agent/service/register", `{"Name": "web", "Connect": {"Native": true}, "Check": {"CheckID": "web", "TTL": "1h"}}`)
 	harness.Await(t, "the check in the catalog", func() error {
 		if checks, err := a.Get("/v1/health/checks/web"); !strings.Contains(string(checks), `"web"`) {
-			return fmt.Errorf("%s, %v", checks, err)
+			return fmt.Errorf("got the checks %s and the error %v, want the check web", checks, err)
 		}
 		return nil
 	})
 	session := create(t, a, "PUT", "/v1/session/create", `{"NodeChecks": []}`).ID
 	query := create(t, a, "POST", "/v1/query", `{"Name": "web", "Service": {"Service": "web"}}`).ID
 	area := create(t, a, "POST", "/v1/operator/area", `{"PeerDatacenter": "dc2", "UseTLS": true}`).ID
-	names := strings.NewReplacer("service/ID", "service/web", "id/ID", "id/web", "info/ID", "info/"+session, "query/ID", "query/"+query,
+	create(t, a, "PUT", "/v1/agent/service/register", `{"Name": "spare"}`)
+	create(t, a, "PUT", "/v1/agent/check/register", `{"Name": "spare", "TTL": "1h", "ServiceID": "web"}`)
+	createACL := func(kind, name string) string {
+		return create(t, a, "PUT", "/v1/acl/"+kind, fmt.Sprintf(`{"Name": %q}`, name)).ID
+	}
+	createACL("policy", "NAME")
+	createACL("role", "NAME")
+	names := strings.NewReplacer("policy/ID", "policy/"+createACL("policy", "spare"), "role/ID", "role/"+createACL("role", "spare"),
+		"acl/token/ID", "acl/token/"+create(t, a, "PUT", "/v1/acl/token", "{}").AccessorID, "KIND", "dns",
+		"templated-policy/name/NAME", "templated-policy/name/builtin/dns", "preview/NAME", "preview/builtin/dns",
+		"deregister/ID", "deregister/spare", "renew/ID", "renew/"+session,
+		"service/ID", "service/web", "id/ID", "id/web", "info/ID", "info/"+session, "query/ID", "query/"+query,
 		"leave/NODE", "leave/other", "revoke/NODE", "revoke/other", "evict/NODE", "evict/other", "ADDRESS", a.Addr(harness.LANPort),
 		"pass/ID", "pass/web", "warn/ID", "warn/web", "fail/ID", "fail/web", "update/ID", "update/web", "maintenance/ID", "maintenance/web",
 		"area/ID", "area/"+area, "ID", unknownID, "NODE", a.Name, "SERVICE", "web", "STATE", "any")
@@ -125,21 +136,23 @@ func TestRightsAsStated(t *testing.T) {
 			}
 		}
 		refused, err := try(route.request, route.rights)
-		var failsWith int
-		if failure, failed := errors.AsType[*harness.StatusError](err); failed {
-			failsWith = failure.Code
-		}
-		switch want := sampleFor(route.request).Fails; {
+		failure, failed := errors.AsType[*harness.StatusError](err)
+		switch want := sampleFor(route.request); {
 		case refused:
 			t.Errorf("%s needs more than %v: %v", route.request, route.rights, err)
-		case failsWith != want:
-			t.Errorf("%s is permitted, and returns %v; Samples in test/harness/routetable says Fails: %d", route.request, err, want)
+		case want.Fails >= http.StatusInternalServerError && want.Says == "":
+			t.Errorf("%s has Fails: %d in test/harness/routetable, want Says too", route.request, want.Fails)
+		case want.Fails == 0 && failed:
+			t.Errorf("%s is permitted, and returns %v; want success (see Samples in test/harness/routetable)", route.request, err)
+		case want.Fails != 0 && (!failed || failure.Code != want.Fails || !strings.Contains(failure.Body, want.Says)):
+			t.Errorf("%s is permitted, and returns %v; want status %d with %q (see Samples in test/harness/routetable)",
+				route.request, err, want.Fails, want.Says)
 		}
 	}
 }
 
 // create makes an object with the agent's default token.
-func create(t *testing.T, a *harness.Agent, method, path, body string) (made struct{ ID, SecretID string }) {
+func create(t *testing.T, a *harness.Agent, method, path, body string) (made struct{ ID, AccessorID, SecretID string }) {
 	t.Helper()
 	answer, err := a.Do(method, path, []byte(body))
 	harness.Must(t, err)

@@ -4,7 +4,10 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"testing"
+	"time"
 
+	"lictor/gossip"
 	"lictor/test/harness/memnet"
 )
 
@@ -26,4 +29,37 @@ func (n *Network) Listen() (net.Listener, error) {
 // Dial implements rpc.Dialer.
 func (n *Network) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return n.memory.Dial(ctx, callerAddr, addr)
+}
+
+// SimulatedPool opens an encrypted LAN pool whose only member is a server with this name. It is for tests on the simulated clock.
+func SimulatedPool(t *testing.T, name string) *gossip.Pool {
+	t.Helper()
+	pool, err := gossip.Open(t.Context(), gossip.Config{
+		Kind: gossip.LAN, Node: name, NodeID: name, Datacenter: "dc1", Server: true,
+		Tags:    map[string]string{"role": "consul", "dc": "dc1", "id": name, "port": "8300"},
+		Bind:    netip.MustParseAddrPort("127.0.0.1:8301"),
+		Keyring: gossip.KeyringConfig{Key: make([]byte, 32), VerifyIncoming: true, VerifyOutgoing: true},
+		Network: &gossipNetwork{},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { pool.Shutdown() })
+	return pool
+}
+
+// gossipNetwork implements gossip.Network in memory.
+type gossipNetwork struct{ memory memnet.Network }
+
+func (n *gossipNetwork) Listen(at netip.AddrPort) (net.Listener, gossip.PacketSocket, error) {
+	streams, err := n.memory.Listen(at)
+	if err != nil {
+		return nil, nil, err
+	}
+	packets, err := n.memory.ListenPacket(at)
+	return streams, packets, err
+}
+
+func (n *gossipNetwork) Dial(ctx context.Context, _ *net.TCPAddr, target string, _ time.Duration) (net.Conn, error) {
+	return n.memory.Dial(ctx, callerAddr, target)
 }

@@ -103,8 +103,10 @@ type Samples map[string]Sample
 // Sample is a request of TestRightsAsStated.
 type Sample struct {
 	Query, Body string // the query begins with "&"
-	// Fails is the status with which the request fails although its token permits it, mostly because its object does not exist.
+	// Fails is the status with which the request fails although its token permits it, and Says is a part of that response.
+	// A status alone would not do: as in Consul, most mistakes in a request get 500, and so does a fault of the server.
 	Fails int
+	Says  string
 }
 
 // Request is one method of a route.
