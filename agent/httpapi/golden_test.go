@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bufio"
 	"encoding/json"
 	"errors"
 	"io"
@@ -304,14 +305,18 @@ func TestBodiesAreBounded(t *testing.T) {
 		if !strings.HasSuffix(row.path, "/") {
 			req.URL.Path = row.path
 		}
-		resp, err := http.DefaultTransport.RoundTrip(req)
+		// net/http's client can report a failed write instead of the response, if the server answers before it has read the body.
+		conn, err := net.Dial("tcp", addr)
+		must(t, err)
+		go req.Write(conn)
+		resp, err := http.ReadResponse(bufio.NewReader(conn), req)
 		if err != nil {
-			continue // the connection was closed while the client was still sending
+			t.Fatalf("%s %s: got %v, want a response", method, row.path, err)
 		}
 		b, _ := io.ReadAll(resp.Body)
-		resp.Body.Close()
+		conn.Close()
 		if resp.StatusCode == http.StatusOK && (row.path == kvPath || row.path == txnPath) || resp.StatusCode >= 500 {
-			t.Errorf("%s %s: %d %q", method, row.path, resp.StatusCode, b)
+			t.Errorf("%s %s: got %d %q, want that the body is refused or ignored", method, row.path, resp.StatusCode, b)
 		}
 	}
 
@@ -323,7 +328,7 @@ func TestBodiesAreBounded(t *testing.T) {
 	c.SetDeadline(time.Now().Add(patience))
 	b, err := io.ReadAll(c)
 	if err != nil || !strings.HasPrefix(string(b), "HTTP/1.1 413 ") {
-		t.Errorf("%q, %v", b, err)
+		t.Errorf("a declared length above the limit: got %q, %v; want status 413", b, err)
 	}
 }
 

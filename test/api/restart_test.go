@@ -99,7 +99,7 @@ func leaveUnderLoad(t *testing.T, a *harness.Agent) {
 				b, err := io.ReadAll(resp.Body)
 				resp.Body.Close()
 				if err != nil || strings.TrimSpace(string(b)) != "true" {
-					t.Errorf("program %d, write %d: %s %q, %v", i, n, resp.Status, b, err)
+					t.Errorf("program %d, write %d: got %s %q, %v; want true", i, n, resp.Status, b, err)
 					return
 				}
 				answered.Add(1)
@@ -113,15 +113,15 @@ func leaveUnderLoad(t *testing.T, a *harness.Agent) {
 	}
 	harness.Must(t, harness.Poll("writes", func() error {
 		if n := answered.Load(); n < 50 && !t.Failed() {
-			return fmt.Errorf("%d", n)
+			return fmt.Errorf("%d writes were answered, want 50", n)
 		}
 		return nil
 	}))
 	if status, err := a.Stop(syscall.SIGTERM); err != nil || status != 0 {
-		t.Errorf("it ended with status %d, %v", status, err)
+		t.Errorf("the agent ended with status %d and the error %v, want status 0", status, err)
 	}
 	programs.Wait()
-	if told.Load()+late.Load() != 8 {
-		t.Errorf("%d of 8 programs were told to go, %d came late", told.Load(), late.Load())
+	if told.Load() == 0 || told.Load()+late.Load() != 8 {
+		t.Errorf("%d of 8 programs were told to go and %d came late, want at least one told and no other outcome", told.Load(), late.Load())
 	}
 }

@@ -302,14 +302,11 @@ func TestWithoutServers(t *testing.T) {
 // must not be one query that never ends.
 func recursesToItself(t *testing.T, p *place) {
 	base := p.files(t)
-	if err := p.reloadErr(t, keys{"recursors": []string{p.agent.Addr(dnsPort)}, "dns_config": keys{"recursor_timeout": "300ms"}}); err != nil {
-		t.Logf("it is refused: %v", err)
-		return
-	}
+	p.reload(t, keys{"recursors": []string{p.agent.Addr(dnsPort)}, "dns_config": keys{"recursor_timeout": "300ms"}})
 	for i := range 5 {
 		r := p.over(t, "udp", question(fmt.Sprintf("loop%d.example.com.", i), dns.TypeA))
 		if r.Rcode != dns.RcodeServerFailure && r.Rcode != dns.RcodeRefused {
-			t.Errorf("%s", r)
+			t.Errorf("got %s, want SERVFAIL or REFUSED", r)
 		}
 	}
 	p.own(t)

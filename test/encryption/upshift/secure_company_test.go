@@ -120,17 +120,26 @@ func TestSecureWaitsUntilAllTrustTheNewCA(t *testing.T) {
 				return err
 			}
 			harness.Must(t, harness.Poll("a write to dc2", writeToDC2))
+			// A renewal would bring the server's new ca_file to the client, so the server issues no certificates for now.
+			allowTLS := func(allow bool) {
+				s1.Set(keys{"auto_encrypt": keys{"allow_tls": allow}})
+				s1.Kill()
+				harness.Must(t, s1.Start())
+				harness.AwaitLeader(t, s1)
+				harness.Must(t, f.WaitMembers())
+			}
+			allowTLS(false)
 			trustOwnCA(t, s1, ca)
+			harness.Await(t, "a write to dc2", writeToDC2)
 			for _, path := range []string{"/v1/operator/secure", "/v1/operator/secure/lower"} {
 				_, err := s1.Do("PUT", path, []byte(`{"Target": "strict"}`))
-				if err == nil && trustedCAs(t, c) > 1 {
-					break // the client has renewed its certificate, and got the server's ca_file with it
-				}
 				if err == nil || !strings.Contains(err.Error(), c.Name+" does not trust") {
-					t.Fatalf("%s before the client trusts the new CA: %v", path, err)
+					t.Fatalf("%s before the client trusts the new CA: got %v, want a refusal that names the client", path, err)
 				}
 			}
 			trustOwnCA(t, c, ca)
+			allowTLS(true)
+			harness.Await(t, "a write to dc2", writeToDC2)
 			harness.Must(t, harness.Poll("the change to begin", begin))
 			harness.Must(t, harness.Poll("dc1 to wait for dc2", func() error {
 				status, err := s1.Get("/v1/operator/secure")
@@ -168,12 +177,4 @@ func trustOwnCA(t *testing.T, a *harness.Agent, company *harness.CA) {
 	}))
 	_, err := byAPI(a, false)
 	harness.Must(t, err)
-}
-
-// trustedCAs returns how many CAs an agent trusts.
-func trustedCAs(t *testing.T, a *harness.Agent) int {
-	t.Helper()
-	var status wire.EncryptionStatus
-	harness.Must(t, a.GetJSON("/v1/agent/encryption", &status))
-	return len(status.Rows[0].Trusts)
 }
