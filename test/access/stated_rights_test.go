@@ -116,7 +116,7 @@ func TestRightsAsStated(t *testing.T) {
 		}
 		answer, header, err := a.Request(t.Context(), method, path+"?token="+tokens[rules]+valid.Query, []byte(valid.Body))
 		if _, answered := errors.AsType[*harness.StatusError](err); err != nil && !answered {
-			t.Fatalf("%s: %v", request, err)
+			t.Fatalf("%s: got %v, want a response", request, err)
 		}
 		hidden := header.Get("X-Consul-Results-Filtered-By-Acls") != "" || header.Get("X-Lictor-Sees-Nothing") != ""
 		if slices.Contains(hideSilently, request) {
