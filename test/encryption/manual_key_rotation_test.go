@@ -26,7 +26,7 @@ func TestKeyRotationUnderLoad(t *testing.T) {
 			a.Server = true
 			a.Set(harness.Keys{"bootstrap_expect": 3})
 		}
-		a.Set(harness.SteadyLeader)
+		a.DefaultTimers = true
 		// With the default, gossip itself misses one member in fifty.
 		harness.Configure(t, a, harness.Keys{"encrypt": harness.GossipKey, "gossip_lan": harness.Keys{"retransmit_mult": 10}})
 	}

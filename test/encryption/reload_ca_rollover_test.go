@@ -66,6 +66,7 @@ func TestReloadCARollover(t *testing.T) {
 	cfg := []harness.Keys{{"encrypt": harness.GossipKey}, harness.TLSFiles, harness.VerifyKeys(true, true, true)}
 	certs := map[string]*harness.Cert{}
 	for _, a := range agents {
+		a.DefaultTimers = true
 		harness.Configure(t, a, cfg...)
 		a.Set(harness.Keys{"bootstrap": a == s1})
 		certs[a.Name] = harness.Issue(t, oldCA, name(a))

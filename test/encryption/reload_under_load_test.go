@@ -176,7 +176,7 @@ func TestReloadTurnsTLSOnAndOff(t *testing.T) {
 	s1, client := agents[0], agents[3]
 	base := harness.Keys{"encrypt": harness.GossipKey}
 	for _, a := range agents {
-		a.Set(harness.SteadyLeader)
+		a.DefaultTimers = true
 		harness.Configure(t, a, base, harness.Keys{"bootstrap_expect": 3})
 		if !a.Server {
 			harness.Configure(t, a, base)
@@ -265,7 +265,7 @@ func TestReloadEncryptsGossip(t *testing.T) {
 		return k
 	}
 	for _, a := range agents {
-		a.Set(harness.SteadyLeader)
+		a.DefaultTimers = true
 		harness.Configure(t, a, own(a))
 	}
 	harness.Must(t, c.StartAll())

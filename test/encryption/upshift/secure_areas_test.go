@@ -16,10 +16,10 @@ import (
 func TestSecureWithNetworkArea(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t)
-	settings := keys{"bootstrap": true, "ports": keys{"serf_wan": -1}, "retry_interval_wan": "500ms",
-		"gossip_wan": keys{"gossip_interval": "100ms", "probe_interval": "500ms", "probe_timeout": "300ms"}}
+	settings := keys{"bootstrap": true, "ports": keys{"serf_wan": -1}}
 	s1, t1 := f.add("s1", "dc1", true, settings), f.add("t1", "dc2", true, settings)
 	c1 := f.add("c1", "dc1", false, nil)
+	harness.UseDefaultTimers(f.Agents()...)
 	harness.Must(t, f.StartAll())
 	for _, a := range []*harness.Agent{s1, t1} {
 		harness.Must(t, harness.Poll("a key in "+a.Datacenter, func() error {
