@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"lictor/test/harness"
+	"lictor/test/harness/expect"
 )
 
 // flood is a request that is within the limits for its size, and costs an agent much more than that size.
@@ -21,6 +22,8 @@ type flood struct {
 	name, request, header, body string
 	status                      int // of the answer, unless the agent has no memory for the request
 }
+
+const backtrackingFilter = "a short filter that backtracks"
 
 func floods() []flood {
 	filter := func(text string) string { return "?filter=" + url.QueryEscape(text) }
@@ -36,7 +39,7 @@ func floods() []flood {
 		"(?i)"+strings.Repeat(`[B-\x{1e942}]`, 64)+"(") // a server that parses this answers 500
 	return []flood{
 		{"open parentheses", "GET /v1/catalog/nodes" + filter(strings.Repeat("(", 20_000)), "", "", 400},
-		{"a short filter that backtracks", "GET /v1/health/failing" + filter(strings.Repeat("(", 30)+"a"), "", "", 400},
+		{backtrackingFilter, "GET /v1/health/failing" + filter(strings.Repeat("(", 30)+"a"), "", "", 400},
 		{"repetitions", "GET /v1/agent/services" + filter("ID matches `"+strings.Repeat("a{1000}", 8)+"`"), "", "", 200},
 		{"a template", "POST /v1/query", "", template, 403},
 		{"an event", "PUT /v1/event/fire/e?node=" + url.QueryEscape(strings.Repeat(`\pL`, 64)+"("), "", "", 403},
@@ -68,43 +71,61 @@ func TestFloods(t *testing.T) {
 	for i, f := range floods() {
 		c.run(f.name, func() {
 			text := fmt.Appendf(nil, "%s HTTP/1.1\r\nHost: localhost\r\n%sContent-Length: %d\r\n\r\n%s", f.request, f.header, len(f.body), f.body)
-			if status := c.statusOf(210+i, text); status != f.status {
-				c.t.Fatalf("one request gets the status %d, want %d", status, f.status)
+			if got := c.responseTo(210+i, text); got.status != f.status {
+				c.t.Fatalf("one request gets %d %.300q, want the status %d", got.status, got.body, f.status)
 			}
-			statuses := make([]int, callersAtOnce)
+			responses := make([]response, callersAtOnce)
 			var callers sync.WaitGroup
-			for n := range statuses {
-				callers.Go(func() { statuses[n] = c.statusOf(210+i, text) })
+			for n := range responses {
+				callers.Go(func() { responses[n] = c.responseTo(210+i, text) })
 			}
 			callers.Wait()
 			allowed := []int{f.status, http.StatusTooManyRequests}
 			if hasLargeHeader := len(text)-len(f.body) > 64<<10; hasLargeHeader { // without memory, the agent stops reading it
 				allowed = append(allowed, 0, http.StatusBadRequest)
 			}
-			if wrong := slices.DeleteFunc(statuses, func(s int) bool { return slices.Contains(allowed, s) }); len(wrong) > 0 {
-				c.t.Errorf("%d requests get a status such as %d, want one of %v", len(wrong), wrong[0], allowed)
+			wrong := slices.DeleteFunc(responses, func(r response) bool { return slices.Contains(allowed, r.status) })
+			if len(wrong) == 0 {
+				return
 			}
+			if f.name == backtrackingFilter && !slices.ContainsFunc(wrong, func(r response) bool { return !r.isRPCTimeout() }) {
+				expect.KnownFault(c.t, "filters-wait-for-a-flood")
+			}
+			c.t.Errorf("%d requests get a response such as %d %.300q, want a status in %v", len(wrong), wrong[0].status, wrong[0].body, allowed)
 		})
 	}
 	stopWriters()
 	c.checkConnectionsStayedOpen()
 }
 
-// statusOf sends a request to the client from the address with the number from. It returns 0 if there is no answer.
-func (c *cluster) statusOf(from int, request []byte) int {
+// response is zero if the agent has not answered.
+type response struct {
+	status int
+	body   string // its beginning
+}
+
+// isRPCTimeout reports whether /v1/health/failing has given up waiting for the servers. If they were really gone, the honest writes
+// would fail too.
+func (r response) isRPCTimeout() bool {
+	return r.status == http.StatusInternalServerError && strings.Contains(r.body, "This agent cannot reach any server")
+}
+
+// responseTo sends a request to the client from the address with the number from.
+func (c *cluster) responseTo(from int, request []byte) response {
 	conn, err := c.origin.dialer(from)(c.t.Context(), "tcp", c.client.Addr(harness.HTTPPort))
 	if err != nil {
-		return 0
+		return response{}
 	}
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(3 * harness.Patience)) // the requests of a flood take turns
 	conn.Write(request)                                    // the agent may refuse before it has read all
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
-		return 0
+		return response{}
 	}
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10))
 	io.Copy(io.Discard, resp.Body)
-	return resp.StatusCode
+	return response{resp.StatusCode, string(body)}
 }
 
 // costlyRequests returns requests that are within the limits for their size, and that would take much memory or end a

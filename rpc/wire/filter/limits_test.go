@@ -37,7 +37,7 @@ func TestLevelsOfParentheses(t *testing.T) {
 
 // A list of names takes the parser milliseconds, and a filter that backtracks takes it a hundred times as long.
 func TestALongFilterDoesNotWaitForAFlood(t *testing.T) {
-	expect.KnownFault(t, "long-filter-waits-for-a-flood")
+	expect.KnownFault(t, "filters-wait-for-a-flood")
 	flood := 20 * cap(costlySlots)
 	ended := make(chan error, flood)
 	var callers sync.WaitGroup
