@@ -3,7 +3,6 @@ module lictor/packaging
 go 1.26.7
 
 require (
-	github.com/google/licensecheck v0.3.1
 	github.com/goreleaser/nfpm/v2 v2.48.0
 	golang.org/x/crypto/x509roots/fallback v0.0.0-20261030153154-30a33513ff6d
 )

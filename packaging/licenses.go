@@ -2,6 +2,8 @@ package main
 
 import (
 	"bytes"
+	"crypto/sha256"
+	_ "embed"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,15 +12,55 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/google/licensecheck"
 )
 
 // acceptedLicenses are the SPDX identifiers of the licenses whose conditions a release meets. Read a license before you add it.
 var acceptedLicenses = []string{"Apache-2.0", "BSD-2-Clause", "BSD-3-Clause", "ISC", "MIT", "MPL-2.0"}
 
-// minKnownPercent is how much of a license file must be the text of known licenses. The rest is for titles and lists of files.
-const minKnownPercent = 75
+// licenseTable lists the license files that a person has read.
+//
+//go:embed licenses.txt
+var licenseTable string
+
+// moduleFile names a file by the path of its module, and its path in that module.
+type moduleFile struct{ module, name string }
+
+// review is what licenses.txt says about a file.
+type review struct {
+	hash     string   // the result of textHash
+	licenses []string // SPDX identifiers
+}
+
+// reviews are the lines of licenses.txt.
+type reviews map[moduleFile]review
+
+func parseReviews(table string) (reviews, error) {
+	r := reviews{}
+	for line := range strings.Lines(table) {
+		fields := strings.Fields(line)
+		if len(fields) == 0 || strings.HasPrefix(line, "#") {
+			continue
+		}
+		if len(fields) < 4 {
+			return nil, fmt.Errorf("packaging/licenses.txt: the line %q is not MODULE FILE HASH LICENSES", strings.TrimSpace(line))
+		}
+		module, file, hash := fields[0], fields[1], fields[2]
+		licenses := strings.Split(strings.Join(fields[3:], " "), " AND ")
+		for _, id := range licenses {
+			if !slices.Contains(acceptedLicenses, id) {
+				return nil, fmt.Errorf("packaging/licenses.txt: the license %s of %s is not among acceptedLicenses in packaging/licenses.go", id, module)
+			}
+		}
+		r[moduleFile{module, file}] = review{hash, licenses}
+	}
+	return r, nil
+}
+
+// textHash identifies the text of a notice.
+func textHash(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return fmt.Sprintf("%x", sum[:8])
+}
 
 var (
 	// licenseFile matches the files that state a license.
@@ -35,8 +77,8 @@ type notice struct {
 }
 
 // readNotices returns the notices that apply to some packages of a module: those in their folders, and in all folders above.
-// It returns an error if the module has no license, or one that is not accepted.
-func readNotices(source fs.FS, packages []string) ([]notice, error) {
+// It returns an error if the module has no license, or a license file that is not reviewed.
+func (r reviews) readNotices(module string, source fs.FS, packages []string) ([]notice, error) {
 	folders := map[string]bool{".": true}
 	for _, dir := range packages {
 		for dir = path.Clean(dir); !folders[dir]; dir = path.Dir(dir) {
@@ -45,7 +87,7 @@ func readNotices(source fs.FS, packages []string) ([]notice, error) {
 	}
 	var notices []notice
 	for _, dir := range slices.Sorted(maps.Keys(folders)) {
-		found, err := noticesIn(source, dir)
+		found, err := r.noticesIn(module, source, dir)
 		if err != nil {
 			return nil, err
 		}
@@ -58,7 +100,7 @@ func readNotices(source fs.FS, packages []string) ([]notice, error) {
 }
 
 // noticesIn returns the notices in one folder.
-func noticesIn(source fs.FS, dir string) ([]notice, error) {
+func (r reviews) noticesIn(module string, source fs.FS, dir string) ([]notice, error) {
 	files, err := fs.ReadDir(source, dir)
 	if err != nil {
 		return nil, err
@@ -77,8 +119,8 @@ func noticesIn(source fs.FS, dir string) ([]notice, error) {
 		}
 		n := notice{name: name, text: strings.TrimSpace(string(text))}
 		if isLicense {
-			if n.licenses, err = identifyLicenses(text); err != nil {
-				return nil, fmt.Errorf("%s: %w", name, err)
+			if n.licenses, err = r.licensesIn(moduleFile{module, name}, n.text); err != nil {
+				return nil, err
 			}
 		}
 		notices = append(notices, n)
@@ -86,20 +128,19 @@ func noticesIn(source fs.FS, dir string) ([]notice, error) {
 	return notices, nil
 }
 
-// identifyLicenses returns the SPDX identifiers of the licenses in a text.
-func identifyLicenses(text []byte) ([]string, error) {
-	known := licensecheck.Scan(text)
-	if known.Percent < minKnownPercent {
-		return nil, fmt.Errorf("unknown license: only %.0f %% of the text is that of a known one", known.Percent)
+// licensesIn returns the SPDX identifiers of the licenses in a file, if exactly this text was reviewed.
+func (r reviews) licensesIn(file moduleFile, text string) ([]string, error) {
+	hash := textHash(text)
+	line := fmt.Sprintf("%s %s %s LICENSES", file.module, file.name, hash)
+	switch reviewed, ok := r[file]; {
+	case !ok:
+		return nil, fmt.Errorf("%s is not reviewed: read it, and add this line with its SPDX identifiers to packaging/licenses.txt: %s", file.name, line)
+	case reviewed.hash != hash:
+		return nil, fmt.Errorf("%s has changed since its review as %s: read it, and replace its line in packaging/licenses.txt: %s",
+			file.name, strings.Join(reviewed.licenses, " AND "), line)
+	default:
+		return reviewed.licenses, nil
 	}
-	var ids []string
-	for _, match := range known.Match {
-		if !slices.Contains(acceptedLicenses, match.ID) {
-			return nil, fmt.Errorf("the license %s is not among acceptedLicenses in packaging/licenses.go", match.ID)
-		}
-		ids = append(ids, match.ID)
-	}
-	return ids, nil
 }
 
 // licensesOf returns the SPDX identifiers of all licenses in notices, sorted.

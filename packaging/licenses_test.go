@@ -3,53 +3,111 @@ package main
 import (
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"testing/fstest"
 )
 
-func TestLicensesOfAModule(t *testing.T) {
-	ours, err := os.ReadFile("../LICENSE")
+func mustParseReviews(t *testing.T, table string) reviews {
+	t.Helper()
+	reviewed, err := parseReviews(table)
 	if err != nil {
 		t.Fatal(err)
 	}
-	apache := string(ours)
-	const (
-		mozilla = "This Source Code Form is subject to the terms of the Mozilla Public License, v. 2.0. " +
-			"If a copy of the MPL was not distributed with this file, You can obtain one at http://mozilla.org/MPL/2.0/."
-		gnu = "This program is free software: you can redistribute it and/or modify it under the terms of the GNU General Public License " +
-			"as published by the Free Software Foundation, either version 3 of the License, or (at your option) any later version."
-		unknown = "You may use this software only after you have paid for it, and never to compete with its authors."
-	)
+	return reviewed
+}
+
+func TestLicensesOfAModule(t *testing.T) {
+	const apache, mozilla, gnu = "text of Apache", "text of MPL", "text of GPL"
+	reviewed := mustParseReviews(t, fmt.Sprintf(`# a comment
+
+example.com/m LICENSE %[1]s Apache-2.0
+example.com/m a/LICENSE %[1]s Apache-2.0
+example.com/m a/COPYING %[2]s MPL-2.0
+example.com/m a/b/LICENSE %[2]s MIT AND MPL-2.0
+example.com/other LICENSE.md %[1]s Apache-2.0
+`, textHash(apache), textHash(mozilla)))
 	type files = map[string]string
 	for name, c := range map[string]struct {
 		files files
-		want  string
+		want  string // a regular expression
 	}{
-		"at the top":            {files{"LICENSE.md": apache, "NOTICE": "Made by us"}, "[Apache-2.0] in 2"},
-		"beside the package":    {files{"LICENSE": apache, "a/b/LICENSE": mozilla}, "[Apache-2.0 MPL-2.0] in 2"},
-		"above the package":     {files{"LICENSE": apache, "a/COPYING": mozilla}, "[Apache-2.0 MPL-2.0] in 2"},
-		"of unlinked packages":  {files{"LICENSE": apache, "a/b/c/LICENSE": gnu, "d/LICENSE": gnu}, "[Apache-2.0] in 1"},
-		"none":                  {files{"NOTICE": "Made by us"}, "no license file"},
-		"only in a subfolder":   {files{"a/LICENSE": apache}, "no license file"},
-		"empty":                 {files{"LICENSE": ""}, "LICENSE: unknown license"},
-		"unknown":               {files{"LICENSE": apache, "a/LICENSE": unknown}, "a/LICENSE: unknown license"},
-		"with other conditions": {files{"LICENSE": mozilla + "\n" + unknown}, "LICENSE: unknown license"},
-		"not accepted":          {files{"LICENSE": apache + "\n" + gnu}, "LICENSE: the license GPL-3.0"},
+		"at the top":                  {files{"LICENSE": apache + "\n", "NOTICE": "Made by us"}, `^Apache-2.0 in 2$`},
+		"beside the package":          {files{"LICENSE": apache, "a/b/LICENSE": mozilla}, `^Apache-2.0 AND MIT AND MPL-2.0 in 2$`},
+		"above the package":           {files{"LICENSE": apache, "a/COPYING": mozilla}, `^Apache-2.0 AND MPL-2.0 in 2$`},
+		"of unlinked packages":        {files{"LICENSE": apache, "a/b/c/LICENSE": gnu, "d/LICENSE": gnu}, `^Apache-2.0 in 1$`},
+		"none":                        {files{"NOTICE": "Made by us"}, `^no license file`},
+		"only in a subfolder":         {files{"a/LICENSE": apache}, `^no license file`},
+		"a further file":              {files{"LICENSE": apache, "a/b/COPYING": gnu}, `^a/b/COPYING is not reviewed`},
+		"reviewed for another module": {files{"LICENSE.md": apache}, `^LICENSE.md is not reviewed.*: example.com/m LICENSE.md ` + textHash(apache)},
+		"changed":                     {files{"LICENSE": gnu}, `^LICENSE has changed since its review as Apache-2.0.*: example.com/m LICENSE ` + textHash(gnu)},
 	} {
 		source := fstest.MapFS{"a/b/license.go": {}}
 		for file, text := range c.files {
 			source[file] = &fstest.MapFile{Data: []byte(text)}
 		}
-		notices, err := readNotices(source, []string{"./a/b"})
-		got := fmt.Sprint(licensesOf(notices), " in ", len(notices))
+		notices, err := reviewed.readNotices("example.com/m", source, []string{"./a/b"})
+		got := fmt.Sprint(module{notices: notices}.licenseExpression(), " in ", len(notices))
 		if err != nil {
 			got = err.Error()
 		}
-		if !strings.HasPrefix(got, c.want) {
-			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		if !regexp.MustCompile(c.want).MatchString(got) {
+			t.Errorf("%s: got %q, want a match of %q", name, got, c.want)
 		}
+	}
+}
+
+func TestBadLinesOfTheLicenseTable(t *testing.T) {
+	for line, want := range map[string]string{
+		"example.com/m LICENSE 0123":                 "is not MODULE FILE HASH LICENSES",
+		"example.com/m LICENSE 0123 MIT AND GPL-3.0": "the license GPL-3.0 of example.com/m is not among acceptedLicenses",
+	} {
+		if _, err := parseReviews(line); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got the error %v, want %q", line, err, want)
+		}
+	}
+}
+
+// The table has the license files of all platforms that a release has, and no others. The test compiles nothing.
+func TestLicenseTableFitsAllPlatforms(t *testing.T) {
+	makefile, err := os.ReadFile("release.mk")
+	if err != nil {
+		t.Fatal(err)
+	}
+	platforms := regexp.MustCompile(`(?m)^PLATFORMS \?= (.+)`).FindSubmatch(makefile)
+	if platforms == nil {
+		t.Fatal("release.mk does not set PLATFORMS")
+	}
+	reviewed := mustParseReviews(t, licenseTable)
+	unused, problems := maps.Clone(reviewed), map[string]bool{}
+	delete(unused, moduleFile{stdlibPath, "LICENSE"})
+	for name := range strings.FieldsSeq(string(platforms[1])) {
+		system, arch, _ := strings.Cut(name, "/")
+		folders, err := moduleFolders(platform{system, arch}.environment())
+		if err != nil {
+			t.Fatal(err)
+		}
+		delete(folders, "lictor")
+		delete(folders, "") // the standard library
+		for path, folder := range folders {
+			notices, err := reviewed.readNotices(path, os.DirFS(folder.root), folder.packages)
+			if err != nil {
+				problems[fmt.Sprintf("%s: %v", folder.root, err)] = true
+			}
+			for _, n := range notices {
+				delete(unused, moduleFile{path, n.name})
+			}
+		}
+	}
+	if len(problems) > 0 {
+		t.Fatal(strings.Join(slices.Sorted(maps.Keys(problems)), "\n"))
+	}
+	for file := range unused {
+		t.Errorf("no platform has %s of %s: remove its line from licenses.txt", file.name, file.module)
 	}
 }
 
@@ -88,7 +146,7 @@ func TestBothFilesDescribeEachModule(t *testing.T) {
 }
 
 func TestScannersFindTheStandardLibrary(t *testing.T) {
-	library, err := standardLibrary("go1.26.8")
+	library, err := standardLibrary(mustParseReviews(t, licenseTable), "go1.26.8")
 	if err != nil {
 		t.Fatal(err)
 	}

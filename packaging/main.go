@@ -37,6 +37,11 @@ type release struct {
 // platform is one operating system and processor, as Go names them.
 type platform struct{ os, arch string }
 
+// environment returns the environment in which go builds for p.
+func (p platform) environment() []string {
+	return append(os.Environ(), "CGO_ENABLED=0", "GOOS="+p.os, "GOARCH="+p.arch)
+}
+
 func main() {
 	var r release
 	flag.StringVar(&r.out, "out", "../dist", "Write the files to this `folder`.")
@@ -134,7 +139,7 @@ func (r *release) build(p platform) error {
 	}
 	defer os.RemoveAll(work)
 	binary := filepath.Join(work, "lictor")
-	env := append(os.Environ(), "CGO_ENABLED=0", "GOOS="+p.os, "GOARCH="+p.arch)
+	env := p.environment()
 
 	compile := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-ldflags", r.ldflags, "-o", binary, ".")
 	compile.Dir, compile.Env, compile.Stderr = repository, env, os.Stderr

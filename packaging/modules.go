@@ -64,19 +64,23 @@ func linkedModules(binary string, env []string) ([]module, error) {
 	if err != nil {
 		return nil, err
 	}
-	std, err := standardLibrary(info.GoVersion)
+	reviewed, err := parseReviews(licenseTable)
+	if err != nil {
+		return nil, err
+	}
+	std, err := standardLibrary(reviewed, info.GoVersion)
 	if err != nil {
 		return nil, err
 	}
 	modules := []module{std}
 	for _, m := range info.Deps {
 		folder := folders[m.Path]
+		notices, err := reviewed.readNotices(m.Path, os.DirFS(folder.root), folder.packages)
+		if err != nil {
+			return nil, fmt.Errorf("module %s in %s: %w", m.Path, folder.root, err)
+		}
 		if m.Replace != nil {
 			m = m.Replace
-		}
-		notices, err := readNotices(os.DirFS(folder.root), folder.packages)
-		if err != nil {
-			return nil, fmt.Errorf("module %s %s: %w", m.Path, m.Version, err)
 		}
 		modules = append(modules, module{m.Path, m.Version, m.Sum, notices})
 	}
@@ -85,12 +89,12 @@ func linkedModules(binary string, env []string) ([]module, error) {
 
 // standardLibrary describes Go's own code. Its subfolders are left out: they repeat Go's license, or have that of BoringSSL,
 // which is not linked without cgo.
-func standardLibrary(goVersion string) (module, error) {
+func standardLibrary(reviewed reviews, goVersion string) (module, error) {
 	root, err := output("go", "env", "GOROOT")
 	if err != nil {
 		return module{}, err
 	}
-	notices, err := readNotices(os.DirFS(strings.TrimSpace(string(root))), nil)
+	notices, err := reviewed.readNotices(stdlibPath, os.DirFS(strings.TrimSpace(string(root))), nil)
 	if err != nil {
 		return module{}, fmt.Errorf("GOROOT: %w", err)
 	}
