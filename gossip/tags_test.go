@@ -2,13 +2,18 @@ package gossip
 
 import (
 	"errors"
+	"fmt"
 	"maps"
+	"net/netip"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"lictor/test/harness/expect"
 )
 
 // An agent sets its tags before it answers anything, and it may have rejoined its cluster by then. It
@@ -112,6 +117,72 @@ func TestTagsWithoutAnEvent(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// A member passes on the new tags of two others whose announcements have the same length.
+//
+// memberlist's queue tells such messages apart by a counter, and resets the counter whenever the queue is empty for a moment
+// (hashicorp/memberlist#324). That happens when an announcement replaces the only queued one.
+func TestSimultaneousTagChangesArePassedOn(t *testing.T) {
+	t.Parallel()
+	t.Run("different lengths", func(t *testing.T) { simulate(t, func(t *testing.T) { passOnTagChanges(t, "a", "bb") }) })
+	t.Run("equal lengths", func(t *testing.T) {
+		expect.KnownFault(t, "gossip-drops-announcement")
+		simulate(t, func(t *testing.T) { passOnTagChanges(t, "a", "b") })
+	})
+}
+
+func passOnTagChanges(t *testing.T, first, second string) {
+	network := newSimulated()
+	c, _ := config("relay", nil)
+	c.Network, c.Timers = network, Timers{GossipInterval: time.Second, ProbeInterval: time.Hour, RetransmitMult: 10}
+	relay := open(t, c)
+	announce := func(at int, name string, incarnation uint32) aliveMsg {
+		return announcementAt(at, name, incarnation, map[string]string{"role": "node", "dc": "dc1", "id": name, "tag": fmt.Sprint(incarnation)})
+	}
+	var passedOn sync.Map // the names whose last announcement the relay has sent
+	const last = 3
+	listen := func(at netip.AddrPort) PacketSocket {
+		socket, err := network.ListenPacket(at)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { socket.Close() })
+		go func() {
+			for packet := make([]byte, 1<<16); ; {
+				n, _, err := socket.ReadFromUDPAddrPort(packet)
+				if err != nil {
+					return
+				}
+				everyMessage(packet[:n], func(kind byte, body []byte) bool {
+					var alive aliveMsg
+					if kind == msgAlive && decode(body, &alive) == nil && alive.Incarnation == last {
+						passedOn.Store(alive.Node, true)
+					}
+					return true
+				})
+			}
+		}()
+		return socket
+	}
+	sender := listen(simulatedAddr(1))
+	listen(simulatedAddr(2))
+	send := func(alive aliveMsg) {
+		sender.WriteToUDPAddrPort(message(msgAlive, alive), c.Bind)
+		synctest.Wait()
+	}
+	learnSilently(relay, listOfMembers([]aliveMsg{announce(1, first, 1), announce(2, second, 1)}))
+
+	send(announce(1, first, 2))
+	time.Sleep(c.Timers.GossipInterval * 5 / 2) // between two rounds; the relay has sent this announcement, and still has it in its queue
+	send(announce(1, first, last))
+	send(announce(2, second, last))
+	time.Sleep(10 * c.Timers.GossipInterval)
+	for _, name := range []string{first, second} {
+		if _, ok := passedOn.Load(name); !ok {
+			t.Errorf("the relay has never sent the new tags of %s, want those of both members", name)
+		}
 	}
 }
 

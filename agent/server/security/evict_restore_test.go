@@ -6,6 +6,7 @@ import (
 	"io"
 	"sync"
 	"testing"
+	"time"
 
 	"lictor/agent/server/access"
 	"lictor/agent/server/fsm"
@@ -113,4 +114,33 @@ func TestRestoreReopensEviction(t *testing.T) {
 			replaceTokens()
 		})
 	}
+}
+
+// A snapshot from before an eviction has the machine's node. The cluster does not keep it, however late the restore comes.
+func TestRestoreDoesNotBringBackAnEvictedNode(t *testing.T) {
+	t.Parallel()
+	t.Run("at once", func(t *testing.T) { restoreAfterEviction(t, 0) })
+	t.Run("two hours later", func(t *testing.T) {
+		expect.KnownFault(t, "late-restore-brings-back-evicted-node")
+		restoreAfterEviction(t, 2*time.Hour)
+	})
+}
+
+func restoreAfterEviction(t *testing.T, delay time.Duration) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	must(t, c.leader.Call(t.Context(), wire.MethodCatalogRegister, &wire.RegisterRequest{Node: "web", Address: "10.0.0.5"}, nil))
+	restore := c.saveSnapshot()
+
+	evictedAt := time.Now().Add(-delay)
+	_, err := c.leader.Raft.Apply(t.Context(), fsm.Revocation, &wire.Revocation{Node: "web", Known: true, Time: evictedAt, Until: evictedAt.Add(33 * day)})
+	must(t, err)
+	must(t, c.leader.Call(t.Context(), wire.MethodCatalogDeregister, &wire.DeregisterRequest{Node: "web"}, nil))
+
+	restore()
+	c.leadOneTerm()
+	expect.Eventually(t, "the evicted node is not in the catalog", func() bool {
+		_, node := c.state().Node(nil, "web")
+		return node == nil
+	})
 }

@@ -31,12 +31,13 @@ type history struct {
 	access      *accessControl // nil in a cluster without access control
 	healthAsked time.Time      // when followAdvice last ran lictor health
 
-	serial   int           // the last number in a name, an address or a file name
-	moment   int           // a counter that orders admissions, evictions and backups
-	fresh    int           // the value of the key "fresh"
-	snapshot string        // the file of the last snapshot
-	oldCAs   int           // the rotations of the CA since the last -finish
-	ahead    time.Duration // how far all clocks have jumped for good
+	serial     int           // the last number in a name, an address or a file name
+	moment     int           // a counter that orders admissions, evictions and backups
+	fresh      int           // the value of the key "fresh"
+	snapshot   string        // the file of the last snapshot
+	inSnapshot []*machine    // the members when it was saved
+	oldCAs     int           // the rotations of the CA since the last -finish
+	ahead      time.Duration // how far all clocks have jumped for good
 }
 
 // machine is an agent, and what the test knows about it.
@@ -51,6 +52,7 @@ type machine struct {
 	knownServers   []*machine
 	knownAddresses []string
 	admittedAt     int // history.moment at its admission
+	launchMark     int // the position in its log at its last start
 
 	theft *theft // nil for an honest machine
 	seen  progress
@@ -136,6 +138,9 @@ func (h *history) await(what string, ok func() error) {
 		}
 		h.checkStatementNumbers()
 		err := ok()
+		if err != nil {
+			h.endIfQuorumLacksCAKey()
+		}
 		if err != nil && time.Since(began) > *within {
 			h.recordHealth()
 			h.t.Fatalf("waited %s for %s: %v", *within, what, err)
@@ -258,6 +263,7 @@ func (h *history) launch(m *machine, join []string, flags ...string) {
 	if off := h.ahead + m.clockError; off != 0 && h.clocks != nil {
 		h.clocks.Set(m.Agent, off)
 	}
+	m.launchMark = m.Log().Mark()
 	harness.Must(h.t, m.Launch(flags...))
 	m.running = true
 }

@@ -3,7 +3,6 @@ package histories
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -115,6 +114,7 @@ func (h *history) rotateCA(server *machine) {
 
 func (h *history) saveSnapshot(server *machine) {
 	h.snapshot = fmt.Sprint("snapshot-", h.nextSerial())
+	h.inSnapshot = slices.Clone(h.members)
 	h.record("save %s on %s", h.snapshot, server.Name)
 	h.operate(server, "snapshot save", h.snapshot)
 }
@@ -123,7 +123,7 @@ func (h *history) restoreSnapshot(server *machine) {
 	h.record("restore %s on %s", h.snapshot, server.Name)
 	h.operate(server, "snapshot restore", h.snapshot)
 	for _, m := range h.evicted {
-		m.theft.restored = true
+		m.theft.restored = m.theft.restored || slices.Contains(h.inSnapshot, m)
 	}
 	if h.oneIn(2) {
 		h.snapshot = ""
@@ -185,23 +185,9 @@ func (h *history) jumpClock(m *machine) {
 }
 
 func (h *history) shiftAllClocks(by time.Duration) {
-	if by > 30*day {
-		h.awaitCAKeys()
-	}
 	h.record("shift all clocks by %d days", by/day)
 	h.ahead += by
 	h.restart(filter(h.members, isPresent)...)
-}
-
-// awaitCAKeys waits until each running server can issue its own certificate. Without a leader, the others do not renew one that expired
-// over 30 days ago. By default, a new server has ten seconds to fetch the key before the quorum needs it, but here it has 100 ms.
-func (h *history) awaitCAKeys() {
-	for _, s := range h.presentServers() {
-		h.await(s.Name+" to have the CA's key", func() error {
-			_, err := os.Stat(filepath.Join(s.DataDir(), "authority", "ca-key.pem"))
-			return err
-		})
-	}
 }
 
 func (h *history) restart(machines ...*machine) {

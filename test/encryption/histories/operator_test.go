@@ -41,23 +41,10 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 				_, err := h.command(server, "join-token revoke", unused[1])
 				h.record("revoke an unused join token, as the command advises: %v", err)
 			}
-			h.removeRestoredNodes(server, output)
+			h.endIfWaitingForRestoredNode(output)
 			return output, err
 		case <-time.After(time.Second):
 			h.followAdvice()
-		}
-	}
-}
-
-// removeRestoredNodes runs force-leave for the evicted machines for which the output of a command advises it. Only a restore may make
-// that necessary: the leader removes an evicted machine by itself for an hour, and a restore can come later.
-func (h *history) removeRestoredNodes(server *machine, output string) {
-	for _, m := range filter(h.evicted, func(m *machine) bool { return m.theft.restored }) {
-		for _, name := range append([]string{m.Name}, m.formerNames...) {
-			if strings.Contains(output, "(lictor force-leave "+name+")") {
-				_, err := h.command(server, "force-leave", name)
-				h.record("force-leave %s, as the command advises: %v", name, err)
-			}
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"lictor/test/harness"
 )
@@ -19,7 +20,8 @@ type theft struct {
 	certificate *tls.Certificate // nil if the machine had none on its disk
 	promisedAt  int              // history.moment when evict exited with 0; until then, it is 0 and the thief may have access
 	undone      bool             // a recovery has undone an eviction of the machine
-	restored    bool             // a later restore may have brought its node back into the catalog
+	restored    bool             // a snapshot from before the theft was restored after it
+	ahead       time.Duration    // history.ahead at the theft
 }
 
 // steal takes a victim from the honest members. It returns a machine with the victim's name, settings and a copy of its files. That
@@ -32,7 +34,7 @@ func (h *history) steal(victim *machine) *machine {
 	}
 	h.copyFolder(victim.DataDir(), thief.DataDir())
 	h.copyFolder(filepath.Join(victim.Dir, "consul.d"), filepath.Join(thief.Dir, "consul.d"))
-	victim.theft = &theft{name: victim.Name}
+	victim.theft = &theft{name: victim.Name, ahead: h.ahead}
 	thief.theft, thief.cutOff = victim.theft, victim.cutOff
 	file := filepath.Join(thief.DataDir(), "authority", "member.pem")
 	if certificate, err := tls.LoadX509KeyPair(file, file); err == nil {
