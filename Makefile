@@ -77,7 +77,7 @@ SOURCE_FOLDERS = $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))
 
 TAGS = lint,network,scale,image,site
 
-## lint: runs gofmt, go vet and staticcheck, and checks the manual, the imports and the makefiles
+## lint: runs gofmt, go vet and staticcheck, and checks the manual, the imports, the makefiles and the licenses
 # The tests with the tag lint read only source files. The folder packaging is a module of its own.
 lint: export GOGC = 400
 lint:
@@ -88,6 +88,7 @@ lint:
 	$(GO) tool staticcheck -tags $(TAGS) ./...
 	staticcheck=$$($(GO) tool -n staticcheck) && cd packaging && "$$staticcheck" .
 	$(GO) test -tags lint -vet=off -count 1 ./docs ./test
+	$(GO) test -C packaging -vet=off -count 1 .
 	$(GO) test -tags lint -vet=off -count 1 ./test/advice -run '^(TestAdviceIsListed|TestAdvisedCommandsExist|TestAdvisedSettingsExist)$$'
 
 ## vulnerabilities: asks Go's vulnerability database about the code that the program calls

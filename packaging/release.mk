@@ -43,7 +43,6 @@ HERE = linux/$(shell $(GO) env GOARCH)
 ## test-dist: builds the packages, installs and removes them, and runs the images
 # It installs, upgrades and removes the packages in a copy of this machine's root. It needs root, on Debian or Ubuntu.
 test-dist:
-	$(PROGRESS) -v $(GO) test -C packaging -json .
 	$(MAKE) --no-print-directory dist PLATFORMS=$(HERE)
 	packaging/test-packages.sh dist/lictor_*.deb dist/lictor_*.rpm dist/lictor_*.oci.tar
 	packaging/test-consul-package.sh dist "$$LICTOR_TEST_CONSUL"
