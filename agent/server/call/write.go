@@ -82,7 +82,7 @@ func runWriter(ctx context.Context, run func(context.Context) error) error {
 		return err
 	}
 	NoteWrite(ctx) // for an outer handler that has called this one
-	if err != nil && rpc.Retryable(err) {
+	if rpc.Retryable(err) || rpc.HasNoRole(err) {
 		return errPartlyDone
 	}
 	return err
