@@ -96,7 +96,7 @@ func reloadSamples(t *testing.T, n *node) map[string]reloadSample {
 func TestReloadWithoutAProtection(t *testing.T) {
 	t.Parallel()
 	if fips140.Enabled() {
-		t.Skip("some of the settings are not approved in FIPS 140-3 mode")
+		t.Skip("some of the settings are not approved in FIPS 140-3 mode; make test-long runs it")
 	}
 	// The server never leads, so it makes no backups. It opens nothing on 127.0.0.1 without client_addr.
 	n := newFiles(t, true)

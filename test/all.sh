@@ -28,12 +28,13 @@ run_stage() {
 }
 
 # unexplained_skips STAGE prints each test that the stage has skipped, unless it is a known fault, it has passed in another stage, or its
-# message names a target that is not part of this run: "make test-guides runs it".
+# message names a target that is not part of this run: "make test-guides runs it". A stage such as simulate-short also stands for simulate.
 unexplained_skips() {
-	for other in $stages; do cat "$logs/$other.results"; done | awk -v stages=" $stages " '
+	targets="$stages $(echo "$stages " | sed -E 's/-(short|last|older) / /g')"
+	for other in $stages; do cat "$logs/$other.results"; done | awk -v targets=" $targets" '
 		FILENAME != own { if ($1 == "pass") passed[$2, $3] = 1; next }
 		$1 != "skip" || ($2, $3) in passed || $4 " " $5 == "known fault:" { next }
-		match($0, /make [a-z-]+ runs it/) && !index(stages, substr($0, RSTART + 4, RLENGTH - 11)) { next }
+		match($0, /make [a-z-]+ runs it/) && !index(targets, substr($0, RSTART + 4, RLENGTH - 11)) { next }
 		{ sub(/^skip/, "SKIPPED:"); print }' own="$logs/$1.results" - "$logs/$1.results"
 }
 

@@ -12,8 +12,10 @@ function field(name,    rest) {
 
 /"Output":"testing: warning: no tests to run/ && field("Test") == "" { nothing_selected[field("Package")] = 1 }
 
-match($0, /"Output":" +[^ ]+\.go:[0-9]+: /) {
-	message = substr($0, RSTART + RLENGTH)
+# The reason is the last message. But a known fault can end a test in the middle, and its cleanup may log more.
+/"Output":" +[^ ]+\.go:[0-9]+: / && last_message[field("Package"), field("Test")] !~ /^known fault: / {
+	message = $0
+	sub(/.*"Output":" +[^ ]+\.go:[0-9]+: /, "", message)
 	sub(/\\n"[,}].*/, "", message)
 	last_message[field("Package"), field("Test")] = message
 }

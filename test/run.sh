@@ -38,7 +38,8 @@ run_tests() {
 		--raw-command -- env GOFIPS140="${GOFIPS140:-}" LICTOR_TEST_INCONCLUSIVE="$inconclusive" "$@"
 }
 
-# repeat_alone NAME PACKAGE PATTERN COMMAND... runs the command with only this package and test. It fails unless that test passes.
+# repeat_alone NAME PACKAGE PATTERN COMMAND... runs the command with only this package and test. It fails unless that test passes, and
+# skips nothing that the first run has not skipped.
 repeat_alone() {
 	name=$1 package=$2 pattern=$3 inconclusive=
 	shift 3
@@ -49,7 +50,9 @@ repeat_alone() {
 		*) set -- "$@" "$argument" ;;
 		esac
 	done
-	run_tests "$name" "$@" -run "$pattern" </dev/null && awk -f "$here/events.awk" "$tmp/$name.json" >/dev/null
+	run_tests "$name" "$@" -run "$pattern" </dev/null && awk -f "$here/events.awk" "$tmp/$name.json" >"$tmp/alone" || return
+	awk -f "$here/events.awk" "$tmp/1.json" >"$tmp/first"
+	! grep '^skip ' "$tmp/alone" | grep -v -x -F -f "$tmp/first"
 }
 
 # repeat_inconclusive COMMAND... fails unless each inconclusive test passes alone.

@@ -81,13 +81,16 @@ func event(action, pkg, test string) string {
 	return fmt.Sprintf(`echo '{"Action":%q,"Package":%q,"Test":%q,"Elapsed":0}';`, action, pkg, test)
 }
 
-// skip returns a shell command that prints the events of a test of package a that skips itself.
-func skip(test, reason string) string {
-	output := fmt.Sprintf(`{"Action":"output","Package":"a","Test":%q,"Output":"    a_test.go:1: %s\n"}`, test, reason)
-	return `printf '%s\n' '` + output + "';" + event("skip", "a", test)
+// skip returns a shell command that prints the events of a test of package a that logs some messages and skips itself.
+func skip(test string, messages ...string) (command string) {
+	for _, message := range messages {
+		output := fmt.Sprintf(`{"Action":"output","Package":"a","Test":%q,"Output":"    a_test.go:1: %s\n"}`, test, message)
+		command += `printf '%s\n' '` + output + "';"
+	}
+	return command + event("skip", "a", test)
 }
 
-// runStages runs test/all.sh with the stages first and second. Each one is a call of test/run.sh, with a script in place of go test.
+// runStages runs test/all.sh with the stages first and second-short. Each one calls test/run.sh, with a script in place of go test.
 func runStages(t *testing.T, first, second string) (output string, status int) {
 	t.Helper()
 	runScript, err := filepath.Abs("run.sh")
@@ -96,8 +99,8 @@ func runStages(t *testing.T, first, second string) (output string, status int) {
 	}
 	return runWithFakes(t, map[string]string{
 		"make": "for stage; do :; done\nsh '" + runScript + "' -v $stage -race ./a ./b -run . -seed 7",
-		"go":   fakeGotestsum, "first": first, "second": second,
-	}, "all.sh", "first", "second")
+		"go":   fakeGotestsum, "first": first, "second-short": second,
+	}, "all.sh", "first", "second-short")
 }
 
 func TestResultOfAStage(t *testing.T) {
@@ -114,10 +117,11 @@ func TestResultOfAStage(t *testing.T) {
 		{"no subtest is selected", passes + nothingSelected, "skipped"},
 		{"a test lacks a program", skip("TestB", "dig is not installed") + passes, "skipped"},
 		{"a test skips without a reason", event("skip", "a", "TestB") + passes, "skipped"},
-		{"a test is a known fault", skip("TestB", "known fault: example") + passes, "passed"},
+		{"a test is a known fault", skip("TestB", "before", "known fault: example", "cleanup") + passes, "passed"},
 		{"a test passes in another stage", skip("TestOfSecond", "it needs Consul") + passes, "passed"},
-		{"another stage should run a test, and does not", skip("TestB", "make second runs it") + passes, "skipped"},
+		{"another stage should run a test, and does not", skip("TestB", "make second-short runs it") + passes, "skipped"},
 		{"a stage skips its own test", skip("TestB", "make first runs it") + passes, "skipped"},
+		{"a short form skips the test of its full form", skip("TestB", "make second runs it") + passes, "skipped"},
 		{"the tests do not build", "exit 1;", "FAILED"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -137,6 +141,7 @@ func TestInconclusiveTestIsRepeatedOnceAlone(t *testing.T) {
 		{"it passes alone", passes, passes, "passed"},
 		{"it fails alone", passes, "exit 1", "FAILED"},
 		{"it does not run alone", passes, event("skip", "a", "TestA/x"), "FAILED"},
+		{"a part does not run alone", passes, event("skip", "a", "TestA/x/y") + event("pass", "a", "TestA/x/z") + passes, "FAILED"},
 		{"another test has failed", passes + "exit 1", passes, "FAILED"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

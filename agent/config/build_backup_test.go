@@ -70,7 +70,7 @@ func TestBackupsInsideDataDir(t *testing.T) {
 
 func TestBackupRecipients(t *testing.T) {
 	if fips140.Enabled() {
-		t.Skip("age uses algorithms that FIPS 140-3 does not approve")
+		t.Skip("age uses algorithms that FIPS 140-3 does not approve; make test-long runs it")
 	}
 	classic, err := age.GenerateX25519Identity()
 	if err != nil {

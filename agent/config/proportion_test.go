@@ -76,7 +76,7 @@ func largeShapes() []shape {
 // The test counts all allocations, including garbage, so it also notices most kinds of repeated work. It is not parallel for that reason.
 func TestLoadingIsInProportionToTheFile(t *testing.T) {
 	if harness.Race {
-		t.Skip("with the race detector, sync.Pool drops buffers, so allocations cannot be judged")
+		t.Skip("with the race detector, sync.Pool drops buffers, so allocations cannot be judged; make test-long runs it")
 	}
 	const maxPerByte = 300
 	allocated := func(t *testing.T, name, text string) int {

@@ -225,7 +225,7 @@ func TestSlipsInProtections(t *testing.T) {
 			case !ok:
 				t.Fatal("add a sample to protectionSamples")
 			case f.path == "backup.encrypt_to" && fips140.Enabled():
-				t.Skip("age uses algorithms that FIPS 140-3 does not approve")
+				t.Skip("age uses algorithms that FIPS 140-3 does not approve; make test-long runs it")
 			}
 			keys.Add(1)
 			for _, format := range []string{"hcl", "json"} {

@@ -88,7 +88,7 @@ const rootToken = "root"
 
 func startCluster(t *testing.T, s setup) *cluster {
 	if harness.Race {
-		t.Skip("with the race detector, the largest requests outlast their timeouts, and memory cannot be judged")
+		t.Skip("with the race detector, the largest requests outlast their timeouts, and memory cannot be judged; make test-long runs it")
 	}
 	c := &cluster{Cluster: harness.NewChecked(t), setup: s, t: t, emptySnapshots: map[entrance][]byte{}}
 	c.leader, c.client = c.AddServer("s1"), c.AddClient("c1")
@@ -180,17 +180,21 @@ func (c *cluster) run(name string, work func()) {
 		for _, a := range c.Running() {
 			harness.ResetPeakMemory(t, a)
 		}
+		defer c.checkPeakMemory() // also if work ends the subtest
 		work()
-		var highest int64
-		for _, a := range c.Running() {
-			peak := harness.PeakMemory(t, a)
-			if peak > c.memory {
-				t.Errorf("%s took %d MiB, and its cap is %d MiB", a.Name, peak>>20, c.memory>>20)
-			}
-			highest = max(highest, peak)
-		}
-		t.Logf("the highest peak is %d MiB", highest>>20)
 	})
+}
+
+func (c *cluster) checkPeakMemory() {
+	var highest int64
+	for _, a := range c.Running() {
+		peak := harness.PeakMemory(c.t, a)
+		if peak > c.memory {
+			c.t.Errorf("%s took %d MiB, and its cap is %d MiB", a.Name, peak>>20, c.memory>>20)
+		}
+		highest = max(highest, peak)
+	}
+	c.t.Logf("the highest peak is %d MiB", highest>>20)
 }
 
 // ifSlow returns the trials if the cluster runs those that take seconds.

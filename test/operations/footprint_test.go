@@ -26,7 +26,7 @@ var initLine = regexp.MustCompile(`(?m)^init (\S+) .* (\d+) bytes`)
 
 func TestInitializationAllocatesLittle(t *testing.T) {
 	if harness.Race {
-		t.Skip("the race detector changes what is allocated")
+		t.Skip("the race detector changes what is allocated; make test-long runs it")
 	}
 	t.Parallel()
 	const mostOfOurPackage, mostOfAll = 128 << 10, 2200 << 10

@@ -21,7 +21,7 @@ func TestFloods(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
 	if harness.Race {
-		t.Skip("with the race detector, memory cannot be judged")
+		t.Skip("with the race detector, memory cannot be judged; make test-long runs it")
 	}
 	const memory, program = 512 << 20, 64 << 20
 	c := harness.New(t, t.TempDir())

@@ -15,7 +15,7 @@ const FIPSOnly = "GODEBUG=fips140=only"
 func NotApproved(t testing.TB, what string) {
 	t.Helper()
 	if fips140.Enabled() {
-		t.Skip("FIPS 140-3 excludes " + what)
+		t.Skip("FIPS 140-3 excludes " + what + "; make test-long runs it")
 	}
 }
 

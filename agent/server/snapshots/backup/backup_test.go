@@ -344,7 +344,7 @@ func TestTheScheduleOutlivesALeader(t *testing.T) {
 
 func TestEncryptedBackups(t *testing.T) {
 	if fips140.Enforced() {
-		t.Skip("age uses algorithms that FIPS 140-3 does not approve")
+		t.Skip("age uses algorithms that FIPS 140-3 does not approve; make test-long runs it")
 	}
 	classic, err := age.GenerateX25519Identity()
 	must(t, err)

@@ -107,7 +107,7 @@ func TestStores(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			if test.store.onlyMD5 && fips140.Enforced() {
-				t.Skip("MD5 is not approved by FIPS 140-3")
+				t.Skip("MD5 is not approved by FIPS 140-3; make test-long runs it")
 			}
 			c := newCluster(t, "")
 			store, log := c.useStandIn(test.endpoint, test.store), c.warnings()

@@ -27,7 +27,7 @@ func (c *cluster) newestFile() []byte {
 
 func newIdentity(t *testing.T) *age.X25519Identity {
 	if fips140.Enforced() {
-		t.Skip("age uses algorithms that FIPS 140-3 does not approve")
+		t.Skip("age uses algorithms that FIPS 140-3 does not approve; make test-long runs it")
 	}
 	id, err := age.GenerateX25519Identity()
 	must(t, err)
