@@ -12,8 +12,8 @@ function field(name,    rest) {
 
 /"Output":"testing: warning: no tests to run/ && field("Test") == "" { nothing_selected[field("Package")] = 1 }
 
-# The reason is the last message. But a known fault can end a test in the middle, and its cleanup may log more.
-/"Output":" +[^ ]+\.go:[0-9]+: / && last_message[field("Package"), field("Test")] !~ /^known fault: / {
+# The reason is the last message. But the cleanup of a test may log more after one of the reasons that test/all.sh accepts.
+/"Output":" +[^ ]+\.go:[0-9]+: / && last_message[field("Package"), field("Test")] !~ /^known fault: |make [a-z-]+ runs it/ {
 	message = $0
 	sub(/.*"Output":" +[^ ]+\.go:[0-9]+: /, "", message)
 	sub(/\\n"[,}].*/, "", message)
