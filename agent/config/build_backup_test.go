@@ -97,7 +97,7 @@ func TestBackupRecipients(t *testing.T) {
 				t.Errorf("%v, want %q", err, tc.refused)
 			}
 		case err != nil:
-			t.Errorf("%s: %v", tc.value, err)
+			t.Errorf("%s: got %v, want no error", tc.value, err)
 		case c.Server.Backup.EncryptTo != tc.want || len(c.Faults) > 0:
 			t.Errorf("%s: the keys are %q, faults %q", tc.value, c.Server.Backup.EncryptTo, c.Faults)
 		}

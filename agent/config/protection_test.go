@@ -641,7 +641,7 @@ func TestCancelledProtections(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !strings.Contains(fmt.Sprint(c.Warnings), row.want) || row.want == "" && len(c.Warnings) > 0 {
-			t.Errorf("%q: %q", row, c.Warnings)
+			t.Errorf("%q: got the warnings %q, want %q", row, c.Warnings, row.want)
 		}
 	}
 }

@@ -490,23 +490,23 @@ func TestTranslateWAN(t *testing.T) {
 		}
 		nodes, meta, err := c.Catalog().Nodes(q)
 		if err != nil || nodes[0].Address != node || !meta.AddressTranslationEnabled {
-			t.Errorf("%s: %+v, %v", dc, nodes[0], err)
+			t.Errorf("%s: got the node %+v and %v, want the translated address %s", dc, nodes[0], err, node)
 		}
 		s, _, err := c.Catalog().Service("web", "", q)
 		if err != nil || s[0].Address != node || s[0].ServiceAddress != addr || s[0].ServicePort != port {
-			t.Errorf("%s: %+v, %v", dc, s[0], err)
+			t.Errorf("%s: got the service %+v and %v, want %s:%d on %s", dc, s[0], err, addr, port, node)
 		}
 		n, _, err := c.Catalog().Node("n1", q)
 		if err != nil || n.Node.Address != node || n.Services["w1"].Address != addr || n.Services["w1"].Port != port {
-			t.Errorf("%s: %+v, %v", dc, n, err)
+			t.Errorf("%s: got the node %+v and %v, want %s:%d on %s", dc, n, err, addr, port, node)
 		}
 		l, _, err := c.Catalog().NodeServiceList("n1", q)
 		if err != nil || l.Node.Address != node || l.Services[0].Address != addr {
-			t.Errorf("%s: %+v, %v", dc, l, err)
+			t.Errorf("%s: got the list %+v and %v, want %s on %s", dc, l, err, addr, node)
 		}
 		h, _, err := c.Health().Service("web", "", false, q)
 		if err != nil || h[0].Node.Address != node || h[0].Service.Address != addr || h[0].Service.Port != port {
-			t.Errorf("%s: %+v, %v", dc, h[0], err)
+			t.Errorf("%s: got the instance %+v and %v, want %s:%d on %s", dc, h[0], err, addr, port, node)
 		}
 	}
 }
@@ -533,7 +533,7 @@ func TestOddRequests(t *testing.T) {
 			}
 			for query, code := range map[string]int{"%zz": 400, "ns=other": 400, "a;b": 400} {
 				if resp := do(t, method, path+"?"+query, ""); resp.StatusCode != code {
-					t.Errorf("%s %s?%s: %s", method, row.path, query, resp.Status)
+					t.Errorf("%s %s?%s: got %s, want %d", method, row.path, query, resp.Status, code)
 				}
 			}
 			if !strings.HasSuffix(row.path, "/") {
@@ -541,12 +541,12 @@ func TestOddRequests(t *testing.T) {
 			}
 			for _, name := range names {
 				if resp := do(t, method, path+name+"?enable=true", "{}"); resp.StatusCode >= 500 {
-					t.Errorf("%s %s%.40s: %s", method, row.path, name, resp.Status)
+					t.Errorf("%s %s%.40s: got %s, want no server error", method, row.path, name, resp.Status)
 				}
 			}
 			for _, name := range []string{"%00", "a%0d%0ab", "a%7f"} {
 				if resp := do(t, method, path+name, ""); resp.StatusCode != 400 {
-					t.Errorf("%s %s%s: %s", method, row.path, name, resp.Status)
+					t.Errorf("%s %s%s: got %s, want 400", method, row.path, name, resp.Status)
 				}
 			}
 		}

@@ -117,7 +117,7 @@ func TestStreamsReadable(t *testing.T) {
 	}{{"1.21.4:abc", serf.StatusAlive, true}, {"1.22.0:abc", serf.StatusAlive, false}, {"1.22.0:abc", serf.StatusFailed, true}} {
 		lan[0].Tags["build"], lan[0].Status = row.build, row.status
 		if d.Refresh(); d.StreamsReadable() != row.want {
-			t.Errorf("%+v", row)
+			t.Errorf("%+v: StreamsReadable is %v, want %v", row, !row.want, row.want)
 		}
 	}
 }

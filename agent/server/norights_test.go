@@ -81,7 +81,7 @@ func TestCallersWithoutRightsChangeNothing(t *testing.T) {
 				reply = &id
 			}
 			if err := e.Call(servertest.Context(t), method, req, reply); err != nil {
-				t.Fatalf("%s: %v", method, err)
+				t.Fatalf("%s: got %v, want no error", method, err)
 			}
 			return id
 		}

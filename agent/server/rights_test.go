@@ -277,7 +277,7 @@ func TestRegistrationsStayWithinTheirToken(t *testing.T) {
 	} {
 		method.req.SetToken(thief)
 		if err := e.Call(servertest.Context(t), method.name, method.req, nil); !errors.Is(err, wire.ErrPermissionDenied) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want a refusal", name, err)
 		}
 	}
 	own := &wire.RegisterRequest{Node: "n1", Address: "10.0.0.9", NodeMeta: map[string]string{"rack": "n1"},
@@ -300,7 +300,7 @@ func TestDeleteTreeNeedsTheWholeTree(t *testing.T) {
 		req := &wire.KVSRequest{Op: wire.KVDeleteTree, DirEnt: wire.DirEntry{Key: "app/"}}
 		req.Token = servertest.GiveToken(t, r, rules, rules)
 		if err := e.Call(servertest.Context(t), "KVS.Apply", req, nil); (err == nil) != allowed || errors.Is(err, wire.ErrPermissionDenied) == allowed {
-			t.Errorf("%s: %v", rules, err)
+			t.Errorf("%s: got %v, want the write to be allowed: %v", rules, err, allowed)
 		}
 	}
 }
@@ -319,7 +319,7 @@ func TestFoldersOfKeys(t *testing.T) {
 	} {
 		req := &wire.KeyListRequest{Prefix: "d/", Seperator: "/", QueryOptions: wire.QueryOptions{Token: servertest.GiveToken(t, r, rules, rules)}}
 		if got := servertest.AnswerTo[wire.IndexedKeyList](t, e, "KVS.ListKeys", req); len(got.Keys) != 1 || got.Keys[0] != "d/open/" || !got.ResultsFilteredByACLs {
-			t.Errorf("%s: %+v", rules, got)
+			t.Errorf("%s: got %+v, want only d/open/, marked as filtered", rules, got)
 		}
 	}
 }

@@ -119,7 +119,7 @@ func isolated(t *testing.T) bool {
 		"sh", "-c", `ip link set lo up && mount -t tmpfs none /sys/fs/cgroup && "$@"; exit`, "sh", os.Args[0], "-test.run=^"+t.Name()+"$")
 	cmd.Env = append(os.Environ(), "LICTOR_TEST_ISOLATED=1", "LICTOR_TEST_BIN="+bin)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("the test has failed in its namespaces: %v\n%s", err, out)
 	}
 	return false
 }

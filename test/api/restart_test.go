@@ -54,7 +54,7 @@ func TestServersRestartOneAfterTheOther(t *testing.T) {
 		harness.Must(t, harness.Poll("every server to be healthy and to vote", func() error {
 			health, err := e.Operator().AutopilotServerHealth(nil)
 			if err == nil && (!health.Healthy || len(health.Servers) != 3 || health.FailureTolerance != 1) {
-				err = fmt.Errorf("%+v", health)
+				err = fmt.Errorf("got %+v, want three healthy servers, of which one may fail", health)
 			}
 			return err
 		}))

@@ -402,7 +402,7 @@ func TestReloads(t *testing.T) {
 		for _, a := range agents {
 			harness.Configure(t, a, append(states[i%2], words, own(a, i%2))...)
 			if out := harness.ReloadByCommand(t, a); !strings.Contains(out, "certificates: ") {
-				t.Errorf("%s: %s", a.Name, out)
+				t.Errorf("%s: want the reload to report its certificates, got %s", a.Name, out)
 			}
 		}
 	}

@@ -71,7 +71,7 @@ func TestEncryptionVerify(t *testing.T) {
 			out := ask(from, want, append(args, "-json")...)
 			r = &proof.Report{}
 			if err := json.Unmarshal([]byte(out), r); err != nil {
-				t.Fatalf("%v:\n%s", err, out)
+				t.Fatalf("want a report in JSON, got %v:\n%s", err, out)
 			}
 			if text = strings.Join(r.Verdict, "\n"); strings.Contains(text, "did not report their API ports") {
 				return errors.New(text)

@@ -174,7 +174,7 @@ func (c *cluster) tryCostlyRequests() {
 func (c *cluster) checkConnectionsStayedOpen() {
 	for _, server := range []*harness.Agent{c.leader, c.follower, c.remote} {
 		if line := regexp.MustCompile(`.*WARN.* (connection|stream) closed.*`).FindString(server.Log().String()); line != "" {
-			c.t.Errorf("%s: %s", server.Name, line)
+			c.t.Errorf("%s has closed a connection, want all to stay open: %s", server.Name, line)
 		}
 	}
 }

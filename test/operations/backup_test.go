@@ -92,7 +92,7 @@ func backupAfterNow(t *testing.T, a *harness.Agent, flags ...string) (list wire.
 			seen[list.Latest] = true
 		}
 		if len(seen) < 3 {
-			return fmt.Errorf("%v: %+v", err, r)
+			return fmt.Errorf("want three backups, have seen %d; the last response is %+v, %v", len(seen), r, err)
 		}
 		return nil
 	})

@@ -529,7 +529,7 @@ func TestSecondaryOfAPrimaryWithoutAccessControl(t *testing.T) {
 	} {
 		err := west.Call(servertest.Context(t), method, req, nil)
 		if !errors.Is(err, wire.ErrACLNotFound) || errors.Is(err, wire.ErrACLDisabled) || !strings.Contains(err.Error(), "set acl.enabled on the servers of dc1") {
-			t.Errorf("%s: %v", method, err)
+			t.Errorf("%s: got %v, want an unknown token, and the advice to set acl.enabled", method, err)
 		}
 	}
 }

@@ -119,7 +119,7 @@ func TestAServerWithoutAConnectionGivesCallsBack(t *testing.T) {
 		"a blocking query": {wire.MethodKVSGet, &wire.KeyRequest{Key: "a", QueryOptions: wire.QueryOptions{MinQueryIndex: 1}}},
 	} {
 		if err := n.Pool.Call(servertest.Context(t), n.Target, row.method, row.req, nil); !rpc.Retryable(err) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got %v, want an error that permits a retry", name, err)
 		}
 	}
 }

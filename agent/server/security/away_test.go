@@ -298,7 +298,7 @@ var clusterChanges = map[string]clusterChange{
 	"evict the absentee": {wire.MethodAuthorityRevoke, nil, func(t *testing.T, c *awayCluster) {
 		reply := servertest.AnswerTo[wire.RevokeReply](t, c.leader.Methods, wire.MethodAuthorityRevoke, &wire.RevokeRequest{Node: "absentee"})
 		if r := c.leader.Raft.FSM.State().Revocation("absentee"); !reply.Known || r.Server != c.server {
-			t.Errorf("%+v, %+v", reply, r) // the eviction of a server must replace the CA
+			t.Errorf("got %+v and the revocation %+v, want a known node with Server = %v", reply, r, c.server) // a server's eviction replaces the CA
 		}
 	}},
 }

@@ -95,7 +95,7 @@ func TestFloods(t *testing.T) {
 				harness.Await(t, "an answer from the cache", func() error { // the kernel drops packets during the flood
 					r, _, err := (&dns.Client{Net: network}).Exchange(question("big.service.consul.", dns.TypeA), client.Addr(dnsPort))
 					if err == nil && len(r.Answer) == 0 {
-						err = fmt.Errorf("%s", r)
+						err = fmt.Errorf("want a record, got %s", r)
 					}
 					return err
 				})

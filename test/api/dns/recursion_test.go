@@ -119,7 +119,7 @@ func TestWithoutServers(t *testing.T) {
 		for _, network := range []string{"udp", "tcp"} {
 			r, err := exchange(network, net.JoinHostPort(another, dnsPort), question("0a000001.addr.consul.", dns.TypeA))
 			if err != nil || len(r.Answer) != 1 {
-				t.Errorf("%v, %s", err, r)
+				t.Errorf("want one record, got %v and %s", err, r)
 			}
 		}
 	})
@@ -141,7 +141,7 @@ func TestWithoutServers(t *testing.T) {
 			all.Go(func() {
 				r, err := p.try(q.name, q.qtype)
 				if err != nil || r.Rcode != q.rcode || r.RecursionAvailable || r.Authoritative != (q.rcode == dns.RcodeSuccess || q.rcode == dns.RcodeNameError) {
-					t.Errorf("%s: %v, %s", q.name, err, r)
+					t.Errorf("%s: want %s without recursion, got %v and %s", q.name, dns.RcodeToString[q.rcode], err, r)
 				} else if q.rcode == dns.RcodeServerFailure && len(r.Answer) > 0 {
 					t.Errorf("an answer with a failure: %s", r)
 				}
@@ -172,7 +172,7 @@ func TestWithoutServers(t *testing.T) {
 			before := second.asked()
 			for i := range 8 {
 				if got, r := address(t, network, fmt.Sprintf("n%d.example.com.", i)); got != first.self {
-					t.Errorf("%s", r)
+					t.Errorf("want the first recursor's answer, got %s", r)
 				}
 			}
 			if second.asked() != before {
@@ -190,11 +190,11 @@ func TestWithoutServers(t *testing.T) {
 		for _, label := range []string{"servfail", "refused", "silent", "wrongid", "wrongname", "garbage"} {
 			name := label + ".example.com."
 			if got, r := address(t, "udp", name); got != second.self {
-				t.Errorf("%s: %s", label, r)
+				t.Errorf("%s: want the second recursor's answer, got %s", label, r)
 			}
 		}
 		if got, r := address(t, "tcp", "servfail.example.com."); got != second.self {
-			t.Errorf("%s", r)
+			t.Errorf("over TCP: want the second recursor's answer, got %s", r)
 		}
 	})
 	t.Run("answers that are passed on", func(t *testing.T) {
@@ -224,7 +224,7 @@ func TestWithoutServers(t *testing.T) {
 		harness.Must(t, harness.Poll("both to be asked first", func() error {
 			got, _ := address(t, "udp", "random.example.com.")
 			if seen[got] = true; len(seen) != 2 {
-				return fmt.Errorf("%v", seen)
+				return fmt.Errorf("got answers of %v, want both recursors", seen)
 			}
 			return nil
 		}))
@@ -233,7 +233,7 @@ func TestWithoutServers(t *testing.T) {
 		recursors(t, keys{"recursor_timeout": "200ms"}, first.addr, net.JoinHostPort(c.IP(102), "5300"))
 		for _, label := range []string{"servfail", "silent", "garbage"} {
 			if got, r := address(t, "udp", label+".example.com."); got != "" || r.Rcode != dns.RcodeServerFailure {
-				t.Errorf("%s: %s", label, r)
+				t.Errorf("%s: want SERVFAIL, got %s", label, r)
 			}
 		}
 	})
@@ -245,7 +245,7 @@ func TestWithoutServers(t *testing.T) {
 	t.Run("taken away", func(t *testing.T) {
 		p.reload(t, keys{})
 		if r := p.over(t, "udp", question("n1.example.com.", dns.TypeA)); r.Rcode != dns.RcodeRefused || r.RecursionAvailable {
-			t.Errorf("%s", r)
+			t.Errorf("without recursors: want REFUSED, got %s", r)
 		}
 	})
 	t.Run("stopped with questions open", func(t *testing.T) {

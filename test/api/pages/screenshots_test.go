@@ -59,7 +59,7 @@ func secureScreenshot(t *testing.T) {
 	secure.Stdin = strings.NewReader("y\n")
 	out, err := secure.CombinedOutput()
 	if err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("lictor secure has failed: %v\n%s", err, out)
 	}
 	const question = "[y/N] "
 	shown := "$ lictor secure\n" + strings.Replace(string(out), question, question+"y\n", 1) // as the operator sees the answer

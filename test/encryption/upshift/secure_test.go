@@ -31,7 +31,7 @@ func secured(a *harness.Agent, step string, datacenters int) error {
 	}
 	for _, dc := range s.Datacenters {
 		if !dc.Done || dc.Step != step {
-			err = errors.Join(err, fmt.Errorf("%+v", dc))
+			err = errors.Join(err, fmt.Errorf("got %+v, want it to be done with the step %s", dc, step))
 		}
 	}
 	return err
