@@ -36,8 +36,6 @@ test-all:
 # The four stages with the race detector have each package once.
 CORE_PACKAGES       = ./rpc/... ./gossip/... ./tlsutil/... ./internal/... ./agent/server/consensus/... ./agent/identity/...
 ENCRYPTION_PACKAGES = ./test/encryption/... ./test/advice/...
-list_packages       = $(patsubst lictor%,.%,$(shell $(GO) list $1))
-packages_without    = $(filter-out $(call list_packages,$2),$(call list_packages,$1))
 
 ## race-core: runs race for the transport, gossip, TLS, Raft and the agent's identity
 ## race-packages: runs race for the program's other packages

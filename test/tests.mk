@@ -8,6 +8,10 @@
 # The packages of whole agents run few tests at once, because they run side by side (harness.ShareMachine). ALONE is for a single one.
 ALONE    = -parallel 4
 
+# $(call packages_without,PATTERNS,PATTERNS) lists the packages of the first patterns that the second do not match.
+list_packages    = $(patsubst lictor%,.%,$(shell $(GO) list $1))
+packages_without = $(filter-out $(call list_packages,$2),$(call list_packages,$1))
+
 # Seeds count up from SEED. Its default comes from the clock, so that each run tries others.
 NOW := $(shell date +%s)
 SEED ?= $(NOW)000
@@ -21,10 +25,10 @@ test-programs:
 test-bare:
 	@bash test/bare.sh $(MAKE) --no-print-directory test
 
-## test-long: runs all tests in their full forms, with the long ones
+## test-long: runs all tests in their full forms, with the long ones, except those of test-consul
 # harness.Long marks the tests that make test leaves out.
 test-long: build
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALL)
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(LONGEST) $(call packages_without,./...,./test/consul/...)
 
 # Other programs come from conda-forge, unless their variable names one: LICTOR_TEST_CONSUL=/path/to/consul make test-consul
 # This release of Consul has the license MPL-2.0.
@@ -192,7 +196,7 @@ DURATION ?= 30m
 good-day: build
 	LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -timeout 0 $(NETWORK) -run '^TestGoodDay$$/($(RUN))' -good-day $(DURATION)
 
-## test-fips: runs test-long with only the algorithms that FIPS 140-3 approves
+## test-fips: runs all tests with only the algorithms that FIPS 140-3 approves
 # The same tests where Go refuses each algorithm that FIPS 140-3 does not approve, in them and in all agents that they start.
 # A test that needs such an algorithm skips itself, and says which. They have the frozen module of a release:
 # the toolchain's own takes its entropy from the clock, and panics in tests whose clock stands still.
@@ -209,7 +213,7 @@ test-fips-short:
 # end it lists the slowest tests, and how often each one failed.
 N ?= 20
 
-## flaky: runs test-long N times on a busy machine, and lists how often each test failed
+## flaky: runs all tests, or those of PKG, N times on a busy machine, and lists how often each test failed
 flaky: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) -busy $(N) $(TESTS) -ldflags '-s -w' $(ALL)
 
