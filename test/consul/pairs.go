@@ -127,10 +127,12 @@ func Start(c *harness.Cluster) error {
 		for _, a := range c.Agents() {
 			err := harness.Poll(from.Name+" to find "+a.Name+" in the catalog", func() error {
 				var found struct{ Node struct{ Meta keys } }
-				var checks []struct{ Status string }
+				var checks []struct{ CheckID string }
 				err := errors.Join(from.GetJSON("/v1/catalog/node/"+a.Name+"?dc="+a.Datacenter, &found), from.GetJSON("/v1/health/node/"+a.Name+"?dc="+a.Datacenter, &checks))
-				if err == nil && (found.Node.Meta["rack"] == nil || len(checks) == 0) {
-					return fmt.Errorf("it has %v and the checks %v", found, checks)
+				// The agent can sync its own checks before gossip has told the leader that it has joined.
+				hasJoined := slices.Contains(checks, struct{ CheckID string }{"serfHealth"})
+				if err == nil && (found.Node.Meta["rack"] == nil || !hasJoined) {
+					return fmt.Errorf("it has %v and the checks %v, want its metadata and serfHealth", found, checks)
 				}
 				return err
 			})

@@ -75,7 +75,7 @@ var reasons = []Reason{
 	{Request: LictorClient + `GET /v1/session/info/<disk>`, Where: `body\[\].NodeChecks\[\]`, Consul: absent,
 		Why: "an empty list of checks under one name does not drop those that the caller has given under the other name"},
 	{Request: LictorClient + `POST /v1/query/\S+/execute`, Where: `header.Allow`, Why: "all paths of a query are one route"},
-	{Request: AnyPair + `GET (.*\?cached|/v1/health/service/\w+\?index=.*)`, Where: `header.(X-Consul-Effective-Consistency|X-Cache|Age)`, Lictor: `"(stale|HIT|text)"`,
+	{Request: AnyPair + `GET (.*\?cached|/v1/health/service/[\w-]+\?(.*&)?index=.*)`, Where: `header.(X-Consul-Effective-Consistency|X-Cache|Age)`, Lictor: `"(stale|HIT|text)"`,
 		Why: "any server may fill the cache, which blocking queries share, and the answer says so"},
 	{Request: LictorClient + `GET .*\?cached.*`, Where: `header.X-Consul-(Index|Knownleader|Lastcontact)`, Lictor: absent, Why: "the agent refuses an unknown token before it asks its cache"},
 	{Request: AnyPair + `PUT /v1/txn.*|.* /v1/(catalog|health)/service/t`, Where: `.*\.Datacenter`, Why: "a node is in the datacenter that stores it, and not in that of the agent that was asked"},

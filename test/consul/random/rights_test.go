@@ -305,14 +305,15 @@ func (s *store) useCluster() request {
 // Patterns for the operations of a transaction.
 const (
 	txnGet     = `\d (KV|Node|Service|Check) get`
+	txnGetTree = `\d KV get-tree`
 	txnCatalog = `\d (Node|Service|Check) (set|cas|delete|delete-cas)`
 	refused    = `"403 Permission denied"`
 )
 
-// txnRefuses returns the reasons for transactions of which only Lictor refuses some operations.
+// txnRefuses returns the reasons for transactions of which only Lictor refuses some operations. It may refuse a get-tree in any of them.
 func txnRefuses(facts, ops, why string) []consul.Reason {
 	return []consul.Reason{
-		{Request: "PUT /v1/txn .*" + facts, Where: "status", Consul: `"(200|409) .*`, Lictor: `"403 map\[(` + ops + `:Permission denied ?)+\]"`, Why: why},
+		{Request: "PUT /v1/txn .*" + facts, Where: "status", Consul: `"(200|409) .*`, Lictor: `"403 map\[((` + ops + "|" + txnGetTree + `):Permission denied ?)+\]"`, Why: why},
 		{Request: "PUT /v1/txn .*" + facts, Where: `body\.` + ops, Consul: consul.Absent, Lictor: `"Permission denied"`, Why: why},
 	}
 }
@@ -326,7 +327,7 @@ const (
 var rightsReasons = slices.Concat(
 	txnRefuses(`\((replaces another's|ID of another node)\).*`, txnCatalog, whyOwner),
 	txnRefuses(`\(missing\).*`, txnCatalog, whyMissing),
-	txnRefuses("", `\d KV get-tree`, "with enable_key_list_policy, Lictor asks for key:list in a transaction, too"),
+	txnRefuses("", txnGetTree, "with enable_key_list_policy, Lictor asks for key:list in a transaction, too"),
 	[]consul.Reason{
 		{Request: `PUT /v1/catalog/register .*\((replaces another's|ID of another node)\).*`, Where: "status", Consul: `"(200|500) .*`, Lictor: refused, Why: whyOwner},
 		{Request: `PUT /v1/(session/destroy|catalog/deregister).* \(missing\)`, Where: "status", Consul: `"200 true"`, Lictor: refused, Why: whyMissing},
