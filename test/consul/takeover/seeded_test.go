@@ -29,6 +29,7 @@ var (
 // The seed chooses the events and the writes, but not the leaders, so a failure may need several runs. Even seeds have encryption and
 // access control.
 func TestRandomTakeovers(t *testing.T) {
+	harness.Consul(t) // without Consul, the whole test is skipped, whatever its seeds
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+*takeovers; seed++ {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
