@@ -507,24 +507,23 @@ func (w *vaults) deleteQueries() {
 }
 
 // try tries each withdrawal with all ways to answer.
-//
-// Nothing shows from outside that a request has begun to wait, and one that begins after the withdrawal rightly goes on waiting.
-// So a withdrawal that fails is tried once more, with enough time for the requests on a busy machine.
 func (w *vaults) try(all ...withdrawal) {
 	for _, how := range all {
-		cases, err := w.tryOnce(how, 300*time.Millisecond, 15*time.Second)
+		began := time.Now()
+		cases, err := w.withdraw(how)
 		if err != nil {
-			w.t.Logf("%s, first attempt:\n%v", how.name, err)
-			_, err = w.tryOnce(how, 10*time.Second, harness.Patience)
-		}
-		if err != nil {
-			w.t.Errorf("%s:\n%v", how.name, err)
+			harness.FailSince(w.t, began, fmt.Errorf("%s: %w", how.name, err))
 		}
 		w.t.Logf("%s: %d cases", how.name, cases)
 	}
 }
 
-func (w *vaults) tryOnce(how withdrawal, headStart, patience time.Duration) (cases int, err error) {
+// headStart is the time in which a request must begin to wait. Nothing shows that from outside, and a request that begins after the
+// withdrawal rightly goes on waiting.
+const headStart = time.Second
+
+// withdraw opens each answer that the withdrawal concerns, withdraws the right, and waits until all of them have ended.
+func (w *vaults) withdraw(how withdrawal) (cases int, err error) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	defer cancel()
 	client := &http.Client{Transport: &http.Transport{}}
@@ -561,21 +560,20 @@ func (w *vaults) tryOnce(how withdrawal, headStart, patience time.Duration) (cas
 		bystanders = append(bystanders, done)
 	}
 	cases = len(open)
-	time.Sleep(headStart) // real time: nothing shows that a request has begun to wait (see try)
+	time.Sleep(headStart) // real time: see headStart
 	g.withdraw()
 
-	var faults []error
-	// Real time: unlike harness.Poll, the first attempt gives up early.
-	for end := time.Now().Add(patience); len(open) > 0 && time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
-		faults = nil
+	faults := []error{harness.Poll("the answers to end", func() error {
+		var goOn []error
 		open = slices.DeleteFunc(open, func(a openAnswer) bool {
 			err := a.ended()
 			if err != nil {
-				faults = append(faults, fmt.Errorf("%s: %w", a.name, err))
+				goOn = append(goOn, fmt.Errorf("%s: %w", a.name, err))
 			}
 			return err == nil
 		})
-	}
+		return errors.Join(goOn...)
+	})}
 	for i, done := range bystanders {
 		if len(done) > 0 && !how.everybody {
 			faults = append(faults, fmt.Errorf("the query of another token at %s has ended, too", w.places[i].agent.Name))

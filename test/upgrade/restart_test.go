@@ -16,6 +16,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 	"google.golang.org/grpc"
@@ -73,15 +74,12 @@ func TestRestartIsNoLeave(t *testing.T) {
 		r.restart(r.client, name)
 		r.restart(r.follower(), name)
 	}
-	harness.Await(t, "a leader to hand over", func() error { // on a busy machine, it may have lost an election before
-		leader := harness.LeaderOf(t, r.c)
-		mark := leader.Log().Mark()
-		r.restart(leader, "QUIT")
-		if !strings.Contains(leader.Log().Since(mark), "transferred leadership") {
-			return fmt.Errorf("%s has not", leader.Name)
-		}
-		return nil
-	})
+	began, leader := time.Now(), harness.LeaderOf(t, r.c)
+	mark := leader.Log().Mark()
+	r.restart(leader, "QUIT")
+	if !strings.Contains(leader.Log().Since(mark), "transferred leadership") {
+		harness.FailSince(t, began, fmt.Errorf("%s has stopped without a transfer of its leadership", leader.Name))
+	}
 }
 
 // After a crash, systemd must start the agent before lictor lock gives up, which takes three seconds. With so short a pause, the

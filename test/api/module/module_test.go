@@ -16,7 +16,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -25,6 +24,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"lictor/test/harness"
 )
@@ -37,7 +37,7 @@ const parallel = "16"
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
-// TestClientModule has a subtest for each test of the module that is not in leftOut.
+// Each test of the module passes, unless it is in leftOut.
 func TestClientModule(t *testing.T) {
 	harness.Long(t)
 	dir := moduleDir(t)
@@ -49,35 +49,23 @@ func TestClientModule(t *testing.T) {
 		}
 	}
 	races := t.TempDir()
-	results := runModule(t, dir, races, parallel, "-skip="+exactly(left))
-	// These tests give an agent a few seconds of wall time to start, and some need more
-	// when other packages' tests keep the machine busy. Those run once more, by themselves.
-	var failed []string
-	for name, r := range results {
-		if r.action == "fail" {
-			failed = append(failed, name)
-		}
-	}
-	if len(failed) > 0 {
-		t.Logf("these failed at first: %v", failed)
-		maps.Copy(results, runModule(t, dir, races, "1", "-run="+exactly(failed)))
-	}
+	began, results := time.Now(), runModule(t, dir, races, left)
+	var failures []error
 	for _, name := range names {
-		if slices.Contains(left, name) {
-			continue
+		switch r := results[name]; {
+		case slices.Contains(left, name):
+		case r == nil || r.action == "run":
+			failures = append(failures, fmt.Errorf("the module's tests ended before %s did; see the one that panicked", name))
+		case r.action == "skip":
+			t.Errorf("%s skipped itself: run it, or put it into leftOut with the reason\n%s", name, r.output.String())
+		case r.action != "pass":
+			failures = append(failures, fmt.Errorf("%s did not pass\n%s", name, r.output.String()))
 		}
-		t.Run(name, func(t *testing.T) {
-			r := results[name]
-			switch {
-			case r == nil || r.action == "run":
-				t.Error("the module's tests ended before this one did; see the one that panicked")
-			case r.action == "skip":
-				t.Errorf("it skipped itself: run it, or put it into leftOut with the reason\n%s", r.output.String())
-			case r.action != "pass":
-				t.Errorf("it did not pass\n%s", r.output.String())
-			}
-		})
 	}
+	if len(failures) > 0 { // these tests give an agent only a few seconds to start
+		harness.FailSince(t, began, errors.Join(failures...))
+	}
+	t.Logf("%d tests of the module have run", len(results))
 	reports, err := filepath.Glob(filepath.Join(races, "*"))
 	harness.Must(t, err)
 	for _, file := range reports {
@@ -133,16 +121,12 @@ type result struct {
 	output bytes.Buffer
 }
 
-// exactly returns an expression for the tests with these names.
-func exactly(names []string) string { return "^(" + strings.Join(names, "|") + ")$" }
-
-// runModule runs the module's tests that the flag which selects, so many of a package at
-// once, and returns their results by name. Agents write reports of data races to files in
-// the folder races.
-func runModule(t *testing.T, dir, races, parallel, which string) map[string]*result {
+// runModule runs the module's tests except those in left, and returns their results by name. Agents write reports of data races to
+// files in the folder races.
+func runModule(t *testing.T, dir, races string, left []string) map[string]*result {
 	t.Helper()
 	cmd := exec.Command("go", "test", "-json", "-count=1", "-vet=off", "-timeout=25m", "-parallel="+parallel,
-		which, ".", "./watch")
+		"-skip=^("+strings.Join(left, "|")+")$", ".", "./watch")
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "PATH="+programDir(t)+string(os.PathListSeparator)+os.Getenv("PATH"),
 		"GOFLAGS=-trimpath", "CGO_ENABLED=0", // as in the Makefile, so that the standard library is compiled already
