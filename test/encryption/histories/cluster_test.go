@@ -46,6 +46,7 @@ type machine struct {
 	running     bool
 	cutOff      bool // a partition separates it from the operator and the quorum
 	autoEncrypt bool
+	isForgotten bool // the servers have gone back to a time before its admission
 	formerNames []string
 	clockError  time.Duration // the difference from the other clocks
 	// The servers of dc1 and their addresses, when the machine was stopped.

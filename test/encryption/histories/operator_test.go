@@ -42,6 +42,10 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 				h.record("revoke an unused join token, as the command advises: %v", err)
 			}
 			h.endIfWaitingForRestoredNode(output)
+			if h.onlyLacksRecordOfVictim(output) {
+				h.record("  the eviction is as complete as it can be: the servers have lost the ACL token of the machine")
+				return output, nil
+			}
 			return output, err
 		case <-time.After(time.Second):
 			h.followAdvice()
