@@ -94,7 +94,7 @@ func printFigure(what string, value float64, unit string, aim float64) {
 // TestTimes measures, and judges nothing. Each trial has a new cluster.
 func TestTimes(t *testing.T) {
 	if !*measure {
-		t.Skip("go run ./test/bench failover runs it")
+		t.Skip("make bench runs it")
 	}
 	needNamespaces(t)
 	idle := newCluster(t, encrypted)
