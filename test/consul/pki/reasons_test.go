@@ -65,6 +65,8 @@ var reasons = []consul.Reason{
 	{Request: given("(caller-is-trusted|caller-auto-encrypts|callee-asks-no-certificate)"), Where: `snapshot from .*`,
 		Consul: `"refused: failed to decode response: .*connection reset by peer"`, Lictor: accepted, Before: described,
 		Why: "Consul 1.7 resets some connections for snapshots after both ends have accepted each other"},
+	{Request: given("caller-is-trusted", "caller-constrained-without-names"), Consul: refusal, Lictor: accepted, Before: described,
+		Why: "the Go of Consul 1.7 takes a common name for a host name, and so refuses a certificate without other names under name constraints"},
 }
 
 // given returns a pattern for facts that have these words, in this order.
@@ -87,6 +89,7 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 		leaf := callers.issued[caller.name].cert
 		note("caller-verifies-nothing", !caller.has("verify_outgoing") && !caller.has("verify_server_hostname"))
 		note("caller-is-trusted", !caller.noCertificate && callers.isVerified(caller, callees.pool(callee.trusts), clientAuth))
+		note("caller-constrained-without-names", caller.isNamedOnlyInCN() && callers.hasNameConstraints(caller, callees.pool(callee.trusts)))
 		note("caller-auto-encrypts", callers.autoEncrypts(caller.name))
 		note("caller-lacks-its-name", leaf.VerifyHostname(callers.expand(caller.roleName())) != nil)
 		note("caller-named-client-or-cli", slices.ContainsFunc(leaf.DNSNames, clientOrCLI.MatchString))
@@ -101,16 +104,29 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 	note("callee-asks-certificate", asksCertificate)
 	note("callee-asks-no-certificate", !asksCertificate)
 	note("callee-verifies-names", asksCertificate && callee.has("verify_server_hostname"))
-	note("callee-named-only-in-cn", len(callee.DNSNames)+len(callee.IPAddresses)+len(callee.URIs) == 0)
+	note("callee-named-only-in-cn", callee.isNamedOnlyInCN())
 	note("sha1", hasSHA1)
 	note("reloaded-too-early", tooEarly)
 	return strings.Join(words, " ")
 }
 
 func (k *pki) isVerified(h *holder, roots *x509.CertPool, usage x509.ExtKeyUsage) bool {
-	_, err := k.issued[h.name].cert.Verify(x509.VerifyOptions{Roots: roots, Intermediates: k.pool(h.chain), KeyUsages: []x509.ExtKeyUsage{usage}})
-	return err == nil
+	return len(k.verifiedChains(h, roots, usage)) > 0
 }
+
+func (k *pki) verifiedChains(h *holder, roots *x509.CertPool, usage x509.ExtKeyUsage) [][]*x509.Certificate {
+	options := x509.VerifyOptions{Roots: roots, Intermediates: k.pool(h.chain), KeyUsages: []x509.ExtKeyUsage{usage}}
+	chains, _ := k.issued[h.name].cert.Verify(options) // after an error, there are none
+	return chains
+}
+
+func (k *pki) hasNameConstraints(h *holder, roots *x509.CertPool) bool {
+	return slices.ContainsFunc(slices.Concat(k.verifiedChains(h, roots, clientAuth)...), func(c *x509.Certificate) bool {
+		return len(c.PermittedDNSDomains)+len(c.ExcludedDNSDomains) > 0
+	})
+}
+
+func (h *holder) isNamedOnlyInCN() bool { return len(h.DNSNames)+len(h.IPAddresses)+len(h.URIs) == 0 }
 
 func (h *holder) asksCertificate() bool {
 	return h.has("verify_incoming") || h.has("verify_incoming_rpc")
