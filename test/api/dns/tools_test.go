@@ -2,11 +2,13 @@ package dns_test
 
 import (
 	"bytes"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -60,14 +62,23 @@ func tool(t *testing.T, name, debian string) string {
 	return path
 }
 
-// freePort is a port of 127.0.0.1 on which nobody listens.
-func freePort(t testing.TB) string {
+// freePort returns a port on 127.0.0.1 that is free for TCP and UDP. It is below the ephemeral ports, one of which any outgoing connection
+// may take before the caller listens.
+func freePort(t testing.TB) (port string) {
 	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	harness.Must(t, err)
-	defer ln.Close()
-	_, port, err := net.SplitHostPort(ln.Addr().String())
-	harness.Must(t, err)
+	harness.Await(t, "a free port", func() error {
+		port = strconv.Itoa(20000 + rand.IntN(10000))
+		tcp, err := net.Listen("tcp", "127.0.0.1:"+port)
+		if err != nil {
+			return err
+		}
+		defer tcp.Close()
+		udp, err := net.ListenPacket("udp", "127.0.0.1:"+port)
+		if err != nil {
+			return err
+		}
+		return udp.Close()
+	})
 	return port
 }
 
