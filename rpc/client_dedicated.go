@@ -7,6 +7,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"lictor/tlsutil"
 )
@@ -18,7 +19,7 @@ import (
 // uses TLS because the server refuses plaintext. The caller closes the connection.
 //
 // If the pool has a Router, a connection for snapshots, gRPC or ByteRPC gets a watchdog, which pings the server, and closes the
-// connection when the server goes silent.
+// connection when the server goes silent. Recheck closes the connection if new TLS settings do not permit it.
 func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, error) {
 	conf, err := p.outgoingTLS(t)
 	mayFallBack := err == nil && conf == nil && p.cfg.TLS != nil && p.cfg.TLS.FallbackRPC() != nil
@@ -100,8 +101,13 @@ func (p *Pool) dialWithoutWatchdog(ctx context.Context, t Target, protocol byte,
 	if err != nil {
 		return nil, p.explainDialError(t, err)
 	}
-	d := &dialledConn{p: p, target: t, protocol: protocol, plaintext: tlsConn == nil, watchedConn: watchedConn{Conn: conn}}
+	d := &dialledConn{p: p, target: t, protocol: protocol, watchedConn: watchedConn{Conn: conn}}
+	if tlsConn != nil {
+		d.tlsState = new(tlsConn.ConnectionState())
+	}
 	p.count(&d.watchedConn, t, tlsConn != nil, allFaults)
+	p.dedicated.Store(d, nil)
+	d.recheck() // the settings may have changed during the dial
 	return d, nil
 }
 
@@ -112,12 +118,19 @@ type dialledConn struct {
 	p              *Pool
 	target         Target
 	protocol       byte
-	plaintext      bool
+	tlsState       *tls.ConnectionState // nil for plaintext
 	logRefusalOnce sync.Once
 
 	stopWatchdog context.CancelFunc // nil if the connection has no watchdog
 	transferred  atomic.Int64       // bytes read and written
 	abandoned    atomic.Bool        // the watchdog has closed the connection
+}
+
+// recheck closes the connection after a grace period, if the current settings do not permit it.
+func (c *dialledConn) recheck() {
+	if grace, isRefused := c.p.graceIfRefused(c.target, c.tlsState); isRefused {
+		time.AfterFunc(grace, func() { c.watchedConn.Close() })
+	}
 }
 
 func (c *dialledConn) Write(b []byte) (int, error) {
@@ -158,7 +171,7 @@ func (c *dialledConn) Read(b []byte) (int, error) {
 
 // explainEnd returns the likely reason why the server has closed the connection without an answer.
 func (c *dialledConn) explainEnd(err error) *endError {
-	if c.plaintext {
+	if c.tlsState == nil {
 		d := refusedPlaintext
 		if c.protocol == ByteRaft {
 			d.Reason += "; or it does not have our address as that of a server"
@@ -183,6 +196,7 @@ func (c *dialledConn) Close() error {
 	if c.stopWatchdog != nil {
 		c.stopWatchdog()
 	}
+	c.p.dedicated.Delete(c)
 	go c.watchedConn.Close()
 	return nil
 }

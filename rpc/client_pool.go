@@ -82,6 +82,7 @@ type Pool struct {
 	tlsOnly      atomic.Pointer[map[string]bool] // addresses of the servers that refuse plaintext; see SetTLSOnly
 	router       atomic.Pointer[Router]          // handles the calls on silent connections; nil if there is no router
 	monitors     sync.Map                        // a set of *livenessMonitor: of all dials and open sessions, including retired ones
+	dedicated    sync.Map                        // a set of *dialledConn: the open connections from Dial
 	pacing       pacing
 	health       healthTable
 	largeReplies *Budget
@@ -415,7 +416,12 @@ const RevokedGrace = time.Second
 //   - The session is in plaintext, which is still permitted: keep.
 //
 // If the pool has a Router, the blocking queries of a draining session are interrupted at once and sent again.
+//
+// In the first two cases, Recheck also closes a connection from Dial, after the same grace period.
 func (p *Pool) Recheck() {
+	for key := range p.dedicated.Range {
+		key.(*dialledConn).recheck()
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	// Dials in progress may use the old settings. Remove their entries, so that Pool.open retires each session when its
@@ -425,17 +431,26 @@ func (p *Pool) Recheck() {
 		return
 	}
 	for _, s := range p.openSessions() {
-		isPermitted := func() bool { return p.cfg.TLS.Recheck(s.tlsState(), outgoingConn, s.target.Datacenter) == nil }
-		switch {
-		case p.cfg.TLS.IsRevoked(s.tlsState()):
-			s.drain(RevokedGrace)
-		case !isPermitted():
-			s.drain(p.cfg.DrainGrace)
+		switch grace, isRefused := p.graceIfRefused(s.target, s.tlsState()); {
+		case isRefused:
+			s.drain(grace)
 		case s.settings.DialsLike(p.cfg.TLS.RPC()):
 		case s.tls != nil, p.isForbiddenPlaintext(s):
 			s.drain(unlimitedGrace)
 		}
 	}
+}
+
+// graceIfRefused reports whether the current settings refuse an open connection to t, and how long it may still be used. cs is nil for
+// plaintext.
+func (p *Pool) graceIfRefused(t Target, cs *tls.ConnectionState) (grace time.Duration, isRefused bool) {
+	switch {
+	case p.cfg.TLS == nil:
+		return 0, false
+	case p.cfg.TLS.IsRevoked(cs):
+		return RevokedGrace, true
+	}
+	return p.cfg.DrainGrace, p.cfg.TLS.Recheck(cs, outgoingConn, t.Datacenter) != nil
 }
 
 // openSessions returns all sessions whose connection is open. Retired sessions are among them: a blocking query can keep one open for

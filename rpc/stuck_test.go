@@ -42,7 +42,7 @@ func TestClosingAConnectionDoesNotWait(t *testing.T) {
 	returned := make(chan struct{})
 	go func() {
 		(&handedConn{Conn: conn, done: func() { close(done) }}).Close()
-		(&dialledConn{watchedConn: watchedConn{Conn: conn}}).Close()
+		(&dialledConn{p: &Pool{}, watchedConn: watchedConn{Conn: conn}}).Close()
 		close(returned)
 	}()
 	select {

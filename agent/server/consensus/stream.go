@@ -8,7 +8,6 @@ import (
 	"net"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -32,7 +31,6 @@ type streams struct {
 	hungUp   chan struct{}   // receives a value when an incoming connection has ended
 	runCtx   context.Context // ends at Close
 	cancel   context.CancelFunc
-	closings atomic.Int64 // counts the calls of closeAll
 
 	mu   sync.Mutex // guards open
 	open map[*stream]struct{}
@@ -86,11 +84,8 @@ func (s *streams) handOver(conn net.Conn) {
 	}
 }
 
-// closeAll closes all open connections, and makes the dials in progress begin again. Raft then opens new connections.
-func (s *streams) closeAll() {
-	s.closings.Add(1)
-	s.closeIf(func(*stream) bool { return true })
-}
+// closeAll closes all open connections. Raft then opens new ones.
+func (s *streams) closeAll() { s.closeIf(func(*stream) bool { return true }) }
 
 // closeDialedBefore closes the outgoing connections that Raft may keep for reuse, and that were opened before t.
 func (s *streams) closeDialedBefore(t time.Time) {
@@ -143,18 +138,11 @@ func (s *streams) connect(addr raft.ServerAddress, timeout time.Duration, pooled
 	}
 	ctx, cancel := context.WithTimeout(s.runCtx, timeout)
 	defer cancel()
-	for {
-		closingsBefore := s.closings.Load()
-		conn, err := s.dial(ctx, string(addr))
-		if err != nil {
-			return nil, err
-		}
-		// From here on, closeAll finds the connection. If it has run during the dial, the handshake may have used old TLS settings.
-		if conn, err = s.outbound(conn, pooled); err != nil || s.closings.Load() == closingsBefore {
-			return conn, err
-		}
-		conn.Close()
+	conn, err := s.dial(ctx, string(addr))
+	if err != nil {
+		return nil, err
 	}
+	return s.outbound(conn, pooled)
 }
 
 func (s *streams) outbound(conn net.Conn, pooled bool) (net.Conn, error) {

@@ -1,7 +1,6 @@
 package consensus
 
 import (
-	"context"
 	"errors"
 	"io"
 	"net"
@@ -97,30 +96,4 @@ func TestARequestThatHasStalledWhileItWaitedFailsSoon(t *testing.T) {
 			t.Errorf("waited %s more: %v", took, err)
 		}
 	})
-}
-
-// A dial takes the TLS settings at its beginning, and lasts for seconds while a link is down. If its connection outlived a change of the
-// settings, the leader would go on sending its log to a server that it must refuse.
-func TestADialInProgressDoesNotOutliveCloseAll(t *testing.T) {
-	var s *streams
-	var peers []net.Conn
-	s = newStreams(&Config{Address: "127.0.0.1:8300", Dial: func(context.Context, string) (net.Conn, error) {
-		near, far := net.Pipe()
-		if peers = append(peers, far); len(peers) == 1 {
-			s.closeAll()
-		}
-		return near, nil
-	}})
-	defer s.Close()
-	conn, err := s.Dial("127.0.0.2:8300", time.Minute)
-	if err != nil || len(peers) != 2 {
-		t.Fatalf("Dial has opened %d connections and returned the error %v, want a second connection and no error", len(peers), err)
-	}
-	if _, err := peers[0].Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("the peer of the first connection reads the error %v, want EOF", err)
-	}
-	go conn.Write([]byte{0})
-	if _, err := peers[1].Read(make([]byte, 1)); err != nil {
-		t.Errorf("the peer of the second connection reads the error %v, want a byte", err)
-	}
 }
