@@ -62,8 +62,8 @@ func tool(t *testing.T, name, debian string) string {
 	return path
 }
 
-// freePort returns a port on 127.0.0.1 that is free for TCP and UDP. It is below the ephemeral ports, one of which any outgoing connection
-// may take before the caller listens.
+// freePort returns a port on 127.0.0.1 that is free for TCP and UDP. It avoids the ephemeral range, where an outgoing connection could take
+// the port first.
 func freePort(t testing.TB) (port string) {
 	t.Helper()
 	harness.Await(t, "a free port", func() error {

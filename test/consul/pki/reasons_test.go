@@ -65,8 +65,9 @@ var reasons = []consul.Reason{
 	{Request: given("(caller-is-trusted|caller-auto-encrypts|callee-asks-no-certificate)"), Where: `snapshot from .*`,
 		Consul: `"refused: failed to decode response: .*connection reset by peer"`, Lictor: accepted, Before: described,
 		Why: "Consul 1.7 resets some connections for snapshots after both ends have accepted each other"},
-	{Request: given("caller-is-trusted", "caller-constrained-without-names"), Consul: refusal, Lictor: accepted, Before: described,
-		Why: "the Go of Consul 1.7 takes a common name for a host name, and so refuses a certificate without other names under name constraints"},
+	{Request: given("caller-is-trusted", "caller-constrained-without-names", "callee-asks-certificate"), Consul: refusal, Lictor: accepted,
+		Before: described,
+		Why:    "the Go of Consul 1.7 takes a common name for a host name, and so refuses a certificate without other names under name constraints"},
 }
 
 // given returns a pattern for facts that have these words, in this order.

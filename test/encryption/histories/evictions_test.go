@@ -135,8 +135,9 @@ func (h *history) tryEviction(server, victim *machine, force bool) bool {
 var evictedWithoutRecord = regexp.MustCompile(`(\S+) can still get in if it has one of these:\n  A certificate with another name.*\n` +
 	`All .* use only the new gossip key .*\n\S+ is no longer in the member list or the catalog\.\n`)
 
-// onlyLacksRecordOfVictim reports whether evict rightly exits with 2 each time. A client with auto_encrypt has no row in the roster, and only
-// its ACL token binds it to a name. The servers lose that token if they go back to a time before its admission.
+// onlyLacksRecordOfVictim reports whether an eviction is complete, except that the servers have no record of the victim. A client with
+// auto_encrypt has no row in the roster, and only its ACL token binds it to a name. The servers lose that token if they go back to a time
+// before its admission.
 func (h *history) onlyLacksRecordOfVictim(output string) bool {
 	match := evictedWithoutRecord.FindStringSubmatch(output)
 	return match != nil && slices.ContainsFunc(h.evicted, func(m *machine) bool { return m.Name == match[1] && m.autoEncrypt && m.isForgotten })

@@ -43,6 +43,9 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 			}
 			h.endIfWaitingForRestoredNode(output)
 			if h.onlyLacksRecordOfVictim(output) {
+				if err == nil || !strings.Contains(err.Error(), "exit 2:") {
+					h.t.Errorf("evict names a way in, and ends with the error %v, want the status 2", err)
+				}
 				h.record("  the eviction is as complete as it can be: the servers have lost the ACL token of the machine")
 				return output, nil
 			}
