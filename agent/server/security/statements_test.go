@@ -2,6 +2,7 @@ package security_test
 
 import (
 	"bytes"
+	"context"
 	"slices"
 	"testing"
 	"time"
@@ -162,6 +163,25 @@ func TestPlanForAMember(t *testing.T) {
 		if reply.MustEnlist != test.mustEnlist || len(reply.Statements) != test.statements {
 			t.Errorf("%s: it must enlist: %t, and gets %d statements", name, reply.MustEnlist, len(reply.Statements))
 		}
+	}
+}
+
+// A member's blocking query moves to a server that has gone back to an older state. Its index is one that this server will not reach soon.
+func TestQueryForThePlanDoesNotWaitWithALostStatement(t *testing.T) {
+	expect.KnownFault(t, "member-waits-for-a-lost-index")
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	c.publish(c.leader)
+	lost := wire.StatementRef{Number: statements.Newest(c.state()).Number + 1, Hash: "lost"}
+	req := &wire.SecurePlanRequest{
+		Member:       &wire.MemberState{Key: "key", Node: "web", Statements: wire.KnownStatements{Current: lost}},
+		QueryOptions: wire.QueryOptions{MinQueryIndex: 1 << 30, MaxQueryTime: 10 * time.Minute},
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), expect.Patience)
+	defer cancel()
+	var reply wire.SecurePlanReply
+	if err := c.leader.Methods.Call(ctx, wire.MethodSecurePlan, req, &reply); err != nil || len(reply.Statements) != 1 {
+		t.Errorf("the query ends with %d statements and the error %v, want the server's newest statement", len(reply.Statements), err)
 	}
 }
 
