@@ -57,3 +57,15 @@ func (s *site) createConsulCluster() {
 		`-rules=node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }`)
 	s.operate(s.servers[0], "acl", "token", "update", "-id=anonymous", "-policy-name=dns")
 }
+
+// awaitTokenOnConsulServers waits until each server has a new token. A client of Consul asks any server, and remembers for 30 seconds that
+// a token was not found. With Lictor, a new token must work at once.
+func (s *site) awaitTokenOnConsulServers(accessorID string) {
+	s.t.Helper()
+	for _, h := range s.servers {
+		harness.Await(s.t, "a new token on "+h.name, func() error {
+			_, err := h.agent.Get("/v1/acl/token/" + accessorID + "?stale")
+			return err
+		})
+	}
+}

@@ -116,8 +116,11 @@ func (s *site) encode(value any) []byte {
 func (s *site) createToken(name, rules string) string {
 	s.t.Helper()
 	s.put("/v1/acl/policy", harness.Keys{"Name": name, "Rules": rules})
-	var token struct{ SecretID string }
+	var token struct{ AccessorID, SecretID string }
 	s.must(json.Unmarshal(s.put("/v1/acl/token", harness.Keys{"Policies": []harness.Keys{{"Name": name}}}), &token))
+	if s.isControl {
+		s.awaitTokenOnConsulServers(token.AccessorID)
+	}
 	return token.SecretID
 }
 
