@@ -20,10 +20,10 @@ const commitWithForks = "a1d8a85a"
 // Members with forks are upgraded one by one. An old leader and a new leader each evict a machine meanwhile. No member goes back to an
 // earlier statement, and one that was down all the time comes back, although the server of its fork runs again.
 func TestUpgradeWithForks(t *testing.T) {
-	old := olderProgram(t)
 	if !strings.HasPrefix(os.Getenv("LICTOR_TEST_OLD_COMMIT"), commitWithForks) {
 		t.Skip("make test-upgrade-older runs it, for the release that stores forks")
 	}
+	old := olderProgram(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	c.Logs.Before = true

@@ -2,6 +2,7 @@ package upgrade
 
 import (
 	"net/http"
+	"os"
 	"testing"
 
 	"lictor/test/harness"
@@ -10,10 +11,10 @@ import (
 // The data of a release without a roster opens: its revocations count, and a member that was off during the upgrade gets a row. With that
 // row, it comes back after the eviction of a server.
 func TestUpgradeToRoster(t *testing.T) {
-	old := olderProgram(t)
-	if olderProgramHasRoster(t) {
+	if os.Getenv("LICTOR_TEST_OLD_COMMIT") == "" || olderProgramHasRoster(t) {
 		t.Skip("make test-upgrade-older runs it, for the releases without a roster")
 	}
+	old := olderProgram(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	c.Logs.Before = true
