@@ -29,7 +29,7 @@ func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, err
 	if err != nil {
 		return nil, err
 	}
-	return p.dialWith(ctx, t, protocol, conf)
+	return p.dialWith(ctx, dedication{target: t, protocol: protocol}, conf)
 }
 
 // fallbackFor is for an agent that has verify_outgoing off, but could use TLS. It returns the TLS settings for t if the pooled
@@ -67,7 +67,7 @@ func (p *Pool) DialVerified(ctx context.Context, t Target, protocol byte) (net.C
 	if err != nil {
 		return nil, err
 	}
-	return p.dialWith(ctx, t, protocol, conf)
+	return p.dialWith(ctx, dedication{target: t, protocol: protocol, alwaysVerifies: true}, conf)
 }
 
 // CallVerified makes one call to t over a new connection from DialVerified. So each end identifies the other by its
@@ -80,12 +80,19 @@ func (p *Pool) CallVerified(ctx context.Context, t Target, method string, args, 
 	return markOutcomeUnknown(method, callOnce(ctx, conn, method, args, reply))
 }
 
+// dedication is what a dedicated connection is for.
+type dedication struct {
+	target         Target
+	protocol       byte
+	alwaysVerifies bool // the connection is from DialVerified
+}
+
 // dialWith opens a connection for Dial. conf is nil for plaintext.
-func (p *Pool) dialWith(ctx context.Context, t Target, protocol byte, conf *tls.Config) (net.Conn, error) {
-	if needsWatchdog(protocol) && p.router.Load() != nil {
-		return p.dialWithWatchdog(ctx, t, protocol, conf)
+func (p *Pool) dialWith(ctx context.Context, use dedication, conf *tls.Config) (net.Conn, error) {
+	if needsWatchdog(use.protocol) && p.router.Load() != nil {
+		return p.dialWithWatchdog(ctx, use, conf)
 	}
-	conn, err := p.dialWithoutWatchdog(ctx, t, protocol, conf)
+	conn, err := p.dialWithoutWatchdog(ctx, use, conf)
 	if err != nil {
 		return nil, err
 	}
@@ -93,15 +100,16 @@ func (p *Pool) dialWith(ctx context.Context, t Target, protocol byte, conf *tls.
 }
 
 // dialWithoutWatchdog opens a dedicated connection, and adds it to the traffic counters.
-func (p *Pool) dialWithoutWatchdog(ctx context.Context, t Target, protocol byte, conf *tls.Config) (*dialledConn, error) {
-	conn, tlsConn, err := p.dial(ctx, t, protocol, conf)
+func (p *Pool) dialWithoutWatchdog(ctx context.Context, use dedication, conf *tls.Config) (*dialledConn, error) {
+	t := use.target
+	conn, tlsConn, err := p.dial(ctx, t, use.protocol, conf)
 	if err != nil && wasAbandoned(ctx) {
 		return nil, unreached{silentError(t)}
 	}
 	if err != nil {
 		return nil, p.explainDialError(t, err)
 	}
-	d := &dialledConn{p: p, target: t, protocol: protocol, watchedConn: watchedConn{Conn: conn}}
+	d := &dialledConn{p: p, dedication: use, watchedConn: watchedConn{Conn: conn}}
 	if tlsConn != nil {
 		d.tlsState = new(tlsConn.ConnectionState())
 	}
@@ -115,34 +123,47 @@ func (p *Pool) dialWithoutWatchdog(ctx context.Context, t Target, protocol byte,
 // handshake ends before the server has checked the client's certificate.
 type dialledConn struct {
 	watchedConn
+	dedication
 	p              *Pool
-	target         Target
-	protocol       byte
 	tlsState       *tls.ConnectionState // nil for plaintext
 	logRefusalOnce sync.Once
 
-	stopWatchdog context.CancelFunc // nil if the connection has no watchdog
-	transferred  atomic.Int64       // bytes read and written
-	abandoned    atomic.Bool        // the watchdog has closed the connection
+	stopWatchdog context.CancelFunc   // nil if the connection has no watchdog
+	transferred  atomic.Int64         // bytes read and written
+	abandoned    atomic.Pointer[lost] // why the pool has closed the connection, or nil
 }
 
 // recheck closes the connection after a grace period, if the current settings do not permit it.
 func (c *dialledConn) recheck() {
-	if grace, isRefused := c.p.graceIfRefused(c.target, c.tlsState); isRefused {
-		time.AfterFunc(grace, func() { c.watchedConn.Close() })
+	if c.p.cfg.TLS == nil {
+		return
 	}
+	refusal := c.p.cfg.TLS.Recheck(c.tlsState, outgoingConn, c.target.Datacenter)
+	if c.alwaysVerifies {
+		refusal = c.p.cfg.TLS.RecheckVerifying(c.tlsState, c.target.Datacenter)
+	}
+	if refusal != nil {
+		reason := fmt.Errorf("rpc: closed the connection to %s (%s) after a change of the TLS settings: %v", c.target.Name, c.target.Addr, refusal)
+		time.AfterFunc(c.p.graceAfterRefusal(c.tlsState), func() { c.abandon(reason) })
+	}
+}
+
+// abandon closes the connection while its caller may still use it. Read and Write then return the reason, as an error for which Lost is true.
+func (c *dialledConn) abandon(reason error) {
+	c.abandoned.CompareAndSwap(nil, &lost{reason})
+	c.watchedConn.Close()
 }
 
 func (c *dialledConn) Write(b []byte) (int, error) {
 	n, err := c.watchedConn.Write(b)
 	c.transferred.Add(int64(n))
-	if err != nil && c.abandoned.Load() {
-		err = lost{silentError(c.target)}
+	if reason := c.abandoned.Load(); err != nil && reason != nil {
+		err = *reason
 	}
 	return n, err
 }
 
-// Read reads from the connection. It replaces the error with a better explanation in two cases: the watchdog has closed the
+// Read reads from the connection. It replaces the error with a better explanation in two cases: the pool has closed the
 // connection, or the server has closed it before its first answer.
 func (c *dialledConn) Read(b []byte) (int, error) {
 	n, err := c.watchedConn.Read(b)
@@ -150,8 +171,8 @@ func (c *dialledConn) Read(b []byte) (int, error) {
 		c.noteAnswer()
 		c.transferred.Add(int64(n))
 	}
-	if err != nil && c.abandoned.Load() {
-		return n, lost{silentError(c.target)}
+	if reason := c.abandoned.Load(); err != nil && reason != nil {
+		return n, *reason
 	}
 	if c.answered.Load() {
 		return n, err

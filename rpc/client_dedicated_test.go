@@ -4,10 +4,14 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"net"
+	"os"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"lictor/rpc"
@@ -38,64 +42,90 @@ func TestFirstDialFallsBackToTLS(t *testing.T) {
 }
 
 // No dedicated connection outlives settings that refuse its server, whether it is open at the change or still being dialled. A dial takes
-// the settings at its beginning, and lasts for seconds while a link is down.
+// the settings at its beginning, and lasts for seconds while a link is down. The caller learns why the connection has ended, and that its
+// request may have run.
 func TestRecheckEndsRefusedDedicatedConnections(t *testing.T) {
 	t.Parallel()
-	stanzaOf := func(authority *ca) tlsutil.Stanza {
-		return authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), false, true, true)
-	}
-	authority := newCA(t)
-	verifying := stanzaOf(authority)
-	server := configurator(t, stanzaOf(authority))
-	for _, change := range []struct {
-		name                 string
-		before, after        tlsutil.Stanza
-		revokes, isPermitted bool
-	}{
-		{name: "the CA is dropped", before: verifying, after: stanzaOf(newCA(t))},
-		{name: "the server is revoked", before: verifying, after: verifying, revokes: true},
-		{name: "verify_outgoing is turned on", after: verifying},
-		{name: "the certificate is renewed", before: verifying, after: stanzaOf(authority), isPermitted: true},
-	} {
-		for _, protocol := range []byte{rpc.ByteRPC, rpc.ByteRaft, rpc.ByteSnapshot, rpc.ByteGossip, rpc.ByteGRPC} {
-			for _, isDuringDial := range []bool{false, true} {
-				t.Run(fmt.Sprintf("%s/protocol %d/during the dial: %t", change.name, protocol, isDuringDial), func(t *testing.T) {
-					t.Parallel()
-					conf, dialer := configurator(t, change.before), &echoDialer{server: server}
-					p := rpc.NewPool(rpc.PoolConfig{TLS: conf, DrainGrace: time.Nanosecond, Dialer: dialer})
-					defer p.Close()
-					applyChange := func() {
-						if err := conf.Update(tlsutil.Config{InternalRPC: change.after, Datacenter: "dc1", Domain: "consul"}); err != nil {
-							t.Error(err)
-						}
-						conf.RefuseRevoked(func(*x509.Certificate) bool { return change.revokes })
-						p.Recheck()
+	synctest.Test(t, func(t *testing.T) {
+		stanzaOf := func(authority *ca, verifies bool) tlsutil.Stanza {
+			return authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), false, verifies, verifies)
+		}
+		authority := newCA(t)
+		strict, lax := stanzaOf(authority, true), stanzaOf(authority, false)
+		server := configurator(t, strict)
+		for _, change := range []tlsChange{
+			{name: "the CA is dropped", before: strict, after: stanzaOf(newCA(t), true), reason: "authority"},
+			{name: "the CA of DialVerified is dropped", before: lax, after: stanzaOf(newCA(t), false), dialsVerified: true, reason: "authority"},
+			{name: "the server is revoked", before: strict, after: strict, revokes: true, reason: "revoked"},
+			{name: "verify_outgoing is turned on", after: strict, reason: "verify_outgoing"},
+			{name: "the certificate is renewed", before: strict, after: stanzaOf(authority, true)},
+			{name: "the certificate of DialVerified is renewed", before: lax, after: stanzaOf(authority, false), dialsVerified: true},
+		} {
+			for _, protocol := range []byte{rpc.ByteRPC, rpc.ByteRaft, rpc.ByteSnapshot, rpc.ByteGossip, rpc.ByteGRPC} {
+				for _, isDuringDial := range []bool{false, true} {
+					if err := change.try(t, server, protocol, isDuringDial); err != nil {
+						t.Errorf("%s, protocol %d, during the dial: %t: %v", change.name, protocol, isDuringDial, err)
 					}
-					if isDuringDial {
-						dialer.beforeDial = applyChange
-					}
-					c, err := p.Dial(withTimeout(t), rpc.Target{Addr: "127.0.0.1:8300", Datacenter: "dc1"}, protocol)
-					if handshakeRefuses := change.revokes && isDuringDial; handshakeRefuses != (err != nil) {
-						t.Fatalf("Dial returns the error %v, want one: %t", err, handshakeRefuses)
-					} else if handshakeRefuses {
-						return
-					}
-					defer c.Close()
-					if !isDuringDial {
-						applyChange()
-					}
-					if !change.isPermitted {
-						closed(t, c)
-						return
-					}
-					go c.Write([]byte{1})
-					if _, err := io.ReadFull(c, make([]byte, 2)); err != nil {
-						t.Errorf("a connection that the new settings permit has the error %v, want the echo of two bytes", err)
-					}
-				})
+				}
 			}
 		}
+	})
+}
+
+// tlsChange is a change of the TLS settings of a pool.
+type tlsChange struct {
+	name          string
+	before, after tlsutil.Stanza
+	revokes       bool   // the change revokes the server's certificate
+	dialsVerified bool   // the connection is from DialVerified
+	reason        string // a word of the error with which the connection ends, or "" if it stays open
+}
+
+// try makes the change while a dedicated connection is open or being dialled. It returns an error if the result is not the expected one.
+func (change tlsChange) try(t *testing.T, server *tlsutil.Configurator, protocol byte, isDuringDial bool) error {
+	conf, dialer := configurator(t, change.before), &echoDialer{server: server}
+	p := rpc.NewPool(rpc.PoolConfig{TLS: conf, Dialer: dialer})
+	defer p.Close()
+	apply := func() {
+		if err := conf.Update(tlsutil.Config{InternalRPC: change.after, Datacenter: "dc1", Domain: "consul"}); err != nil {
+			t.Error(err)
+		}
+		conf.RefuseRevoked(func(*x509.Certificate) bool { return change.revokes })
+		p.Recheck()
 	}
+	if isDuringDial {
+		dialer.beforeDial = apply
+	}
+	dial := p.Dial
+	if change.dialsVerified {
+		dial = p.DialVerified
+	}
+	c, err := dial(withTimeout(t), rpc.Target{Addr: "127.0.0.1:8300", Datacenter: "dc1"}, protocol)
+	if handshakeRefuses := change.revokes && isDuringDial; handshakeRefuses != (err != nil) {
+		return fmt.Errorf("the dial returns the error %v, want one: %t", err, handshakeRefuses)
+	} else if handshakeRefuses {
+		return nil
+	}
+	defer c.Close()
+	if !isDuringDial {
+		apply()
+	}
+
+	c.SetReadDeadline(time.Now().Add(time.Minute))
+	_, readErr := io.Copy(io.Discard, c)
+	if change.reason == "" {
+		if !errors.Is(readErr, os.ErrDeadlineExceeded) {
+			return fmt.Errorf("the connection ends with %v, want it open for a minute", readErr)
+		}
+		return nil
+	}
+	_, writeErr := c.Write([]byte{1})
+	for _, err := range []error{readErr, writeErr} {
+		if !rpc.Lost(err) || !strings.Contains(err.Error(), change.reason) {
+			return fmt.Errorf("the connection ends with %v, want a lost connection and the reason %q", err, change.reason)
+		}
+	}
+	return nil
 }
 
 // echoDialer connects to a server that sends everything back, and never closes a connection.

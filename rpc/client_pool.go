@@ -431,9 +431,9 @@ func (p *Pool) Recheck() {
 		return
 	}
 	for _, s := range p.openSessions() {
-		switch grace, isRefused := p.graceIfRefused(s.target, s.tlsState()); {
-		case isRefused:
-			s.drain(grace)
+		switch cs := s.tlsState(); {
+		case p.cfg.TLS.Recheck(cs, outgoingConn, s.target.Datacenter) != nil:
+			s.drain(p.graceAfterRefusal(cs))
 		case s.settings.DialsLike(p.cfg.TLS.RPC()):
 		case s.tls != nil, p.isForbiddenPlaintext(s):
 			s.drain(unlimitedGrace)
@@ -441,16 +441,12 @@ func (p *Pool) Recheck() {
 	}
 }
 
-// graceIfRefused reports whether the current settings refuse an open connection to t, and how long it may still be used. cs is nil for
-// plaintext.
-func (p *Pool) graceIfRefused(t Target, cs *tls.ConnectionState) (grace time.Duration, isRefused bool) {
-	switch {
-	case p.cfg.TLS == nil:
-		return 0, false
-	case p.cfg.TLS.IsRevoked(cs):
-		return RevokedGrace, true
+// graceAfterRefusal returns how long a connection that the settings refuse may still be used. cs is nil for plaintext.
+func (p *Pool) graceAfterRefusal(cs *tls.ConnectionState) time.Duration {
+	if p.cfg.TLS.IsRevoked(cs) {
+		return RevokedGrace
 	}
-	return p.cfg.DrainGrace, p.cfg.TLS.Recheck(cs, outgoingConn, t.Datacenter) != nil
+	return p.cfg.DrainGrace
 }
 
 // openSessions returns all sessions whose connection is open. Retired sessions are among them: a blocking query can keep one open for

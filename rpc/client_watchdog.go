@@ -38,7 +38,8 @@ func needsWatchdog(protocol byte) bool {
 }
 
 // dialWithWatchdog is dialWith for a protocol that needs a watchdog.
-func (p *Pool) dialWithWatchdog(ctx context.Context, t Target, protocol byte, conf *tls.Config) (net.Conn, error) {
+func (p *Pool) dialWithWatchdog(ctx context.Context, use dedication, conf *tls.Config) (net.Conn, error) {
+	t, protocol := use.target, use.protocol
 	// Ping once before the dial. No request has been sent yet, so the caller of a snapshot or a stream can still choose another
 	// server. The call of CallVerified, which has the protocol ByteRPC, is meant for this server only.
 	canUseOtherServer := protocol != ByteRPC
@@ -50,7 +51,7 @@ func (p *Pool) dialWithWatchdog(ctx context.Context, t Target, protocol byte, co
 	defer cancelDial(nil)
 	opened := make(chan *dialledConn, 1)
 	go p.runWatchdog(watchdogCtx, t, protocol, opened, cancelDial)
-	conn, err := p.dialWithoutWatchdog(dialCtx, t, protocol, conf)
+	conn, err := p.dialWithoutWatchdog(dialCtx, use, conf)
 	if err != nil {
 		stop()
 		return nil, err
@@ -85,8 +86,7 @@ func (p *Pool) runWatchdog(ctx context.Context, t Target, protocol byte, openedC
 		case !isStream && conn.transferred.Load() != transferredBeforePing:
 			// The connection stays open, because it still transfers data. On a slow link, a snapshot's own traffic can delay the pings.
 		default:
-			conn.abandoned.Store(true)
-			conn.Close()
+			conn.abandon(silentError(t))
 			return
 		}
 	}

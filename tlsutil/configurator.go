@@ -197,8 +197,7 @@ func (c *Configurator) VerifyingRPC(dc string) (*tls.Config, error) {
 	if st.forServersOf(dc).pool == nil {
 		return nil, errors.New("tlsutil: no CA is configured (ca_file, ca_path)")
 	}
-	const verifyName = true
-	return c.outgoing(st, st.serverClaim(dc, verifyName)), nil
+	return c.outgoing(st, st.verifyingRPCGate(dc).claim), nil
 }
 
 // FallbackRPC returns the tls.Config for a server that refuses plaintext although

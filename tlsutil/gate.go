@@ -29,6 +29,12 @@ func (st *state) outgoingRPCGate(dc string) gate {
 	return gate{st.rpc, "verify_outgoing", s.VerifyOutgoing, st.serverClaim(dc, s.VerifyServerHostname)}
 }
 
+// verifyingRPCGate requires the server's chain and name, whatever the verify settings are.
+func (st *state) verifyingRPCGate(dc string) gate {
+	const verifies, verifyName = true, true
+	return gate{st.rpc, "verify_outgoing", verifies, st.serverClaim(dc, verifyName)}
+}
+
 // serverClaim returns the claim of a server of the datacenter dc that we have dialed, without its chain.
 func (st *state) serverClaim(dc string, verifyName bool) claim {
 	if verifyName {
@@ -55,6 +61,12 @@ func (c *Configurator) Recheck(cs *tls.ConnectionState, incoming bool, dc string
 		return c.verifier(st).recheck(st.incomingRPCGate(), cs)
 	}
 	return c.verifier(st).recheck(st.outgoingRPCGate(dc), cs)
+}
+
+// RecheckVerifying is like Recheck, for a connection that was dialed with VerifyingRPC.
+func (c *Configurator) RecheckVerifying(cs *tls.ConnectionState, dc string) error {
+	st := c.state.Load()
+	return c.verifier(st).recheck(st.verifyingRPCGate(dc), cs)
 }
 
 // RecheckHTTPS is like Recheck, for a connection to the HTTPS API.
