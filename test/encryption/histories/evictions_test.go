@@ -2,11 +2,13 @@ package histories
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"lictor/test/harness"
 )
@@ -63,7 +65,7 @@ func (h *history) evictWithout(awaited []*machine, server, victim *machine, name
 	for _, m := range awaited {
 		h.start(m)
 	}
-	h.operate(server, "evict -yes", name)
+	h.repeatUntilDone(server, "evict -yes", name)
 	h.promise(victim)
 	h.checkPromises()
 	for _, m := range awaited {
@@ -82,18 +84,19 @@ func (h *history) interruptEviction(leader *machine, name string) {
 		_, err := h.command(leader, "evict -yes", name)
 		result <- err
 	}
+	began := time.Now()
 	go run()
-	var lastError error
 	h.await("the eviction to begin", func() error {
+		hasEnded := len(result) > 0 // before the look at the secrets, because the command may change them and end meanwhile
 		if h.secretsOf(leader) != before {
 			return nil
 		}
-		select {
-		case lastError = <-result:
+		if hasEnded {
+			harness.FailSince(h.t, began, fmt.Errorf("evict has ended with the error %v, want a new CA or gossip key first", <-result))
+			began = time.Now()
 			go run()
-		default:
 		}
-		return errors.Join(errors.New("the CA and the gossip keys are unchanged"), lastError)
+		return errors.New("the CA and the gossip keys are unchanged")
 	})
 	h.restart(leader)
 	<-result

@@ -57,8 +57,24 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 	}
 }
 
-// operate repeats a command until it exits with 0: on a busy machine, the leader can change at any time.
+// operate runs a command that must exit with 0 at the first attempt, unless it asks the operator to give a member a join token.
 func (h *history) operate(server *machine, words string, args ...string) {
+	h.t.Helper()
+	began := time.Now()
+	output, err := h.try(server, words, args...)
+	if err == nil {
+		return
+	}
+	if asksForToken := slices.ContainsFunc(h.members, func(m *machine) bool { return advisesToken(output, m) }); asksForToken {
+		h.record("  asks for a join token: %v", err)
+	} else {
+		harness.FailSince(h.t, began, fmt.Errorf("%s must succeed at the first attempt: %w", words, err))
+	}
+	h.repeatUntilDone(server, words, args...)
+}
+
+// repeatUntilDone repeats a command until it exits with 0. It is for a command that waits for members which are on their way back.
+func (h *history) repeatUntilDone(server *machine, words string, args ...string) {
 	h.t.Helper()
 	lastError := ""
 	h.awaitWithAdvice(words+" to succeed", func() error {
