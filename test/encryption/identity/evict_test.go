@@ -232,16 +232,15 @@ func evictOne(t *testing.T, servers, clients int, before func(*harness.Agent), d
 	c := harness.NewChecked(t)
 	s1 := c.AddServer("s1")
 	s1.Set(harness.Keys{"autopilot": harness.Keys{"server_stabilization_time": "200ms"}})
-	s1.Set(harness.QuickProbes)
-	s1.Set(harness.LongLease)
+	harness.UseDefaultTimers(s1)
 	harness.Must(t, s1.Start("-authority"))
 	harness.AwaitLeader(t, s1)
 	var token string
 	join := func(a *harness.Agent, args ...string) {
-		a.Set(harness.QuickProbes)
-		harness.Configure(t, a, harness.LongLease) // impatient replaces the block in the other file
-		if len(c.Agents()) == servers+clients {
-			harness.ShortenRPCHold(a) // this one is going to be stolen
+		if willBeStolen := len(c.Agents()) == servers+clients; willBeStolen {
+			harness.ShortenRPCHold(a)
+		} else {
+			harness.UseDefaultTimers(a)
 		}
 		token = harness.JoinToken(t, c, s1, args...)
 		harness.Must(t, a.Start("-join-token="+token))
@@ -328,7 +327,7 @@ func TestEvictClient(t *testing.T) {
 			"ghost does not call the servers over TLS.* If you do not know that agent, or can do without it, run this command with -force")
 		r = evict("-force", next.Name)
 		t.Logf("exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
-		harness.WantMatch(t, "the answer", r.Stdout, "other agents? uses? only the new gossip key")
+		harness.WantMatch(t, "the answer", r.Stdout, "other agents?( that responded)? uses? only the new gossip key")
 		oneNewKey(t, others[:len(others)-1], used)
 		th.refused(th.member, s1)
 	})
