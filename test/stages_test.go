@@ -42,7 +42,7 @@ func runWithFakes(t *testing.T, fakes map[string]string, script string, args ...
 }
 
 func TestStatusOfCINamesTheStep(t *testing.T) {
-	steps := []string{"build", "lint", "test", "RUN=TestSecureTwoDatacenters", "PLATFORMS=linux/amd64", "cross-short"} // last arguments of make
+	steps := []string{"build", "lint", "test", "test-secure", "PLATFORMS=linux/amd64", "cross-short"} // last arguments of make
 	for i, failing := range steps {
 		output, status := runWithFakeMake(t, failing, "../.ci/run")
 		if !strings.HasSuffix(output, "made "+failing+"\n") || status != 10+i {

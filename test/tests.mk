@@ -1,9 +1,10 @@
 # The tests that take long, or need other programs. The Makefile includes this file, so paths begin at the top of the repository.
 
-.PHONY: test-programs test-bare test-long test-consul test-newer-consul test-takeovers test-nomad test-backup test-upgrade \
+.PHONY: test-programs test-bare test-secure test-long test-consul test-newer-consul test-takeovers test-nomad test-backup test-upgrade \
         test-upgrade-last test-upgrade-older test-patroni test-guides test-histories test-histories-short test-disasters \
         test-disasters-short test-network test-network-short test-site test-health test-scale test-scale-short test-waves good-day \
-        test-fips test-fips-short flaky short bench screenshots chaos simulate simulate-short soak fuzz fuzz-short cross cross-short
+        test-fips test-fips-short flaky short bench screenshots chaos chaos-short simulate simulate-short soak fuzz fuzz-short cross \
+        cross-short
 
 # The packages of whole agents run few tests at once, because they run side by side (harness.ShareMachine). ALONE is for a single one.
 ALONE    = -parallel 4
@@ -24,6 +25,10 @@ test-programs:
 ## test-bare: runs make test without a C compiler, git and /dev/shm
 test-bare:
 	@bash test/bare.sh $(MAKE) --no-print-directory test
+
+## test-secure: encrypts two running datacenters, and checks that no request fails
+test-secure: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/encryption/upshift -run '^TestSecureTwoDatacenters$$'
 
 ## test-long: runs all tests in their full forms, with the long ones, except those of test-consul
 # harness.Long marks the tests that make test leaves out.
@@ -248,6 +253,12 @@ chaos:
 	$(PRINT_SEED)
 	$(RACE) $(GO) test -race -timeout 4h -v ./test/chaos -faults $(FAULTS) -seed $(SEED)
 	$(RACE) $(GO) test -race -timeout 1h -v ./test/encryption/upshift -run '^TestSecureRandomKills$$' -turns $(TURNS)
+
+## chaos-short: runs 60 faults of chaos, without the race detector
+chaos-short: FAULTS = 60
+chaos-short: build
+	$(PRINT_SEED)
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) ./test/chaos -run '^TestLinearizable$$' -faults $(FAULTS) -seed $(SEED)
 
 ## simulate: injects 100,000 faults into servers on a simulated clock, network and disk
 ## simulate-short: runs simulate with 1,000 faults
