@@ -7,9 +7,11 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
+	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
 
@@ -31,15 +33,28 @@ func (m *machine) allowGoingBack() {
 	clear(m.seen.refuses)
 }
 
-// statementNumber returns the number of the statement in a data directory, or 0 if there is none.
-func statementNumber(dataDir string) uint64 {
+// storedStatement returns the statement in a data directory. It is empty if there is none.
+func storedStatement(dataDir string) wire.Statement {
 	var stored struct{ Current string }
-	var statement struct{ Number uint64 }
+	var statement wire.Statement
 	text, err := os.ReadFile(filepath.Join(dataDir, "authority", "statements.json"))
 	if err != nil || json.Unmarshal(text, &stored) != nil || json.Unmarshal([]byte(stored.Current), &statement) != nil {
-		return 0
+		return wire.Statement{}
 	}
-	return statement.Number
+	return statement
+}
+
+func statementNumber(dataDir string) uint64 { return storedStatement(dataDir).Number }
+
+// isDeciding reports whether too few of the servers in a client's statement are left to sign the next one. The client then gives the others
+// roster.Patience to answer, and confirms nothing meanwhile.
+func (h *history) isDeciding(client *machine) bool {
+	known := storedStatement(client.DataDir()).Servers
+	signers := filter(h.servers(), func(s *machine) bool {
+		id, _ := os.ReadFile(filepath.Join(s.DataDir(), "node-id"))
+		return slices.ContainsFunc(known, func(server wire.StatementServer) bool { return server.ID == string(id) })
+	})
+	return len(known) > 0 && 2*len(signers) <= len(known)
 }
 
 func (h *history) checkStatementNumbers() {

@@ -88,9 +88,8 @@ func (h *history) endIfWaitingForRestoredNode(output string) {
 // has not noticed that they have gone back. The client has run since before that, and its log gives no advice.
 func (h *history) endIfWaitingForUnawareClient(output string) {
 	for _, m := range filter(h.clients(), isPresent) {
-		isAwaited := strings.Contains(output, " "+m.Name+": it has not responded yet")
 		hasRunSince := m.token.possible && m.launchMark < m.token.logMark
-		if isAwaited && hasRunSince && m.token.hasLostStatement && !tokenAdvice.MatchString(m.Log().Since(m.token.logMark)) {
+		if awaitsResponse(output, m) && hasRunSince && m.token.hasLostStatement && !tokenAdvice.MatchString(m.Log().Since(m.token.logMark)) {
 			h.record("the command waits for %s, which has not noticed that the servers have gone back", m.Name)
 			expect.KnownFault(h.t, "member-waits-for-a-lost-index")
 		}

@@ -44,7 +44,7 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 			h.endIfWaitingForRestoredNode(output)
 			h.endIfWaitingForUnawareClient(output)
 			if h.onlyLacksRecordOfVictim(output) {
-				if err == nil || !strings.Contains(err.Error(), "exit 2:") {
+				if !exitsWith2(err) {
 					h.t.Errorf("evict names a way in, and ends with the error %v, want the status 2", err)
 				}
 				h.record("  the eviction is as complete as it can be: the servers have lost the ACL token of the machine")
@@ -57,20 +57,30 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 	}
 }
 
-// operate runs a command that must exit with 0 at the first attempt, unless it asks the operator to give a member a join token.
+// operate runs a command that must exit with 0 at the first attempt. It may ask the operator to give a member a join token, and it may stop
+// waiting for a client that is deciding, because that takes longer than a command waits.
 func (h *history) operate(server *machine, words string, args ...string) {
 	h.t.Helper()
-	began := time.Now()
+	began, deciding := time.Now(), filter(filter(h.clients(), isPresent), h.isDeciding)
 	output, err := h.try(server, words, args...)
-	if err == nil {
+	switch {
+	case err == nil:
 		return
-	}
-	if asksForToken := slices.ContainsFunc(h.members, func(m *machine) bool { return advisesToken(output, m) }); asksForToken {
+	case slices.ContainsFunc(h.members, func(m *machine) bool { return advisesToken(output, m) }):
 		h.record("  asks for a join token: %v", err)
-	} else {
+	case exitsWith2(err) && slices.ContainsFunc(deciding, func(m *machine) bool { return awaitsResponse(output, m) }):
+		h.record("  waits for a client that is deciding: %v", err)
+	default:
 		harness.FailSince(h.t, began, fmt.Errorf("%s must succeed at the first attempt: %w", words, err))
 	}
 	h.repeatUntilDone(server, words, args...)
+}
+
+func exitsWith2(err error) bool { return err != nil && strings.Contains(err.Error(), "exit 2:") }
+
+// awaitsResponse reports whether the output of a command says that it waits for a member to respond.
+func awaitsResponse(output string, m *machine) bool {
+	return strings.Contains(output, " "+m.Name+": it has not responded yet")
 }
 
 // repeatUntilDone repeats a command until it exits with 0. It is for a command that waits for members which are on their way back.
