@@ -61,10 +61,7 @@ func TestAutoEncryptRenewal(t *testing.T) {
 	call()
 
 	// The server's ca_file gets a second CA. That is not in Raft, and the client's query for the plan must end all the same.
-	second, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
-	if err != nil {
-		t.Fatal(err)
-	}
+	second := createCA(t)
 	s.write("both.pem", append(s.tls.Roots(), second.Cert...))
 	s.reloads(append(serverSettings, keys{"ca_file": s.path("both.pem")})...)
 	expect.Eventually(t, "the client trusts the second CA", func() bool { return c.tls.Trusts(second.Cert) })
@@ -80,44 +77,58 @@ func TestAutoEncryptRenewal(t *testing.T) {
 	}
 }
 
-// A client agent has auto_encrypt, and a cert_file from the CA of the servers. RPC uses the file until it is about to expire.
-func TestAutoEncryptReplacesAnExpiringFile(t *testing.T) {
-	t.Parallel()
+// issuedFiles writes a certificate from ca to a file, and returns the settings of an agent that has it and trusts ca.
+func issuedFiles(t *testing.T, ca *tlsutil.Pair, role tlsutil.Role, lifetime time.Duration) keys {
+	t.Helper()
+	cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: role, Datacenter: "dc1", Domain: "consul", Lifetime: lifetime})
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := newFiles(t, false)
+	n.write("ca.pem", ca.Cert)
+	n.write("cert.pem", slices.Concat(cert.Cert, cert.Key))
+	return keys{"ca_file": n.path("ca.pem"), "cert_file": n.path("cert.pem"), "key_file": n.path("cert.pem"), "verify_outgoing": true}
+}
+
+func createCA(t *testing.T) *tlsutil.Pair {
+	t.Helper()
 	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
-	issue := func(role tlsutil.Role, lifetime time.Duration) keys {
-		cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: role, Datacenter: "dc1", Domain: "consul", Lifetime: lifetime})
-		if err != nil {
-			t.Fatal(err)
-		}
-		n := newFiles(t, false)
-		n.write("ca.pem", ca.Cert)
-		n.write("cert.pem", slices.Concat(cert.Cert, cert.Key))
-		return keys{"ca_file": n.path("ca.pem"), "cert_file": n.path("cert.pem"), "key_file": n.path("cert.pem"), "verify_outgoing": true}
-	}
+	return ca
+}
+
+// usesFile reports whether RPC has the certificate in cert_file, which HTTPS always has.
+func (n *node) usesFile() bool { return n.tls.RPC().CertNotAfter.Equal(n.tls.HTTPS().CertNotAfter) }
+
+// getsRootsFrom reports whether a server answers a call of this node with the CAs of the cluster.
+func (n *node) getsRootsFrom(server *node) bool {
+	var roots wire.IndexedCARoots
+	err := n.router.CallServer(n.t.Context(), "dc1", server.ip+":8300", wire.MethodConnectCARoots, &wire.DCSpecificRequest{}, &roots)
+	return err == nil && len(roots.Roots) > 0
+}
+
+// A client agent has auto_encrypt, and a cert_file from the CA of the servers. RPC uses the file until it is about to expire.
+func TestAutoEncryptReplacesAnExpiringFile(t *testing.T) {
+	t.Parallel()
+	ca := createCA(t)
+	issue := func(role tlsutil.Role, lifetime time.Duration) keys { return issuedFiles(t, ca, role, lifetime) }
 	s := startNode(t, true, issue(tlsutil.RoleServer, time.Hour), keys{"verify_incoming": true, "auto_encrypt": keys{"allow_tls": true}})
-	reachesServer := func(c *node) bool {
-		var roots wire.IndexedCARoots
-		err := c.router.CallServer(t.Context(), "dc1", s.ip+":8300", wire.MethodConnectCARoots, &wire.DCSpecificRequest{}, &roots)
-		return err == nil && len(roots.Roots) > 0
-	}
-	usesFile := func(c *node) bool { return c.tls.RPC().CertNotAfter.Equal(c.tls.HTTPS().CertNotAfter) }
 	on, join := keys{"auto_encrypt": keys{"tls": true}}, keys{"retry_join": []string{s.ip}}
 
 	name := keys{"node_name": "running"}
 	c := startNode(t, false, name, on, join, issue(tlsutil.RoleClient, time.Hour))
-	expect.Eventually(t, "the cluster has a CA", func() bool { return reachesServer(c) })
-	if !usesFile(c) {
+	expect.Eventually(t, "the cluster has a CA", func() bool { return c.getsRootsFrom(s) })
+	if !c.usesFile() {
 		t.Error("the client does not use a valid file")
 	}
 	c.reloads(name, on, join, issue(tlsutil.RoleClient, 4*time.Minute))
 	c.identity.CheckNow()
-	expect.Eventually(t, "a running client replaces the file", func() bool { return !usesFile(c) && reachesServer(c) })
+	expect.Eventually(t, "a running client replaces the file", func() bool { return !c.usesFile() && c.getsRootsFrom(s) })
 
 	expiring := issue(tlsutil.RoleClient, 4*time.Minute)
-	if c := startNode(t, false, keys{"node_name": "starting"}, on, join, expiring); usesFile(c) || !reachesServer(c) {
+	if c := startNode(t, false, keys{"node_name": "starting"}, on, join, expiring); c.usesFile() || !c.getsRootsFrom(s) {
 		t.Error("a client starts with a file that is about to expire")
 	}
 	if c := startNode(t, false, keys{"node_name": "alone"}, on, expiring); !strings.Contains(c.log.String(), "cert_file is not valid for RPC") {
@@ -131,7 +142,26 @@ func TestAutoEncryptReplacesAnExpiringFile(t *testing.T) {
 	}
 	expect.Eventually(t, "a client replaces the file when it has found a server", func() bool {
 		late.identity.CheckNow()
-		return !usesFile(late)
+		return !late.usesFile()
+	})
+}
+
+// A client agent has auto_encrypt, and a cert_file from a second CA. The servers stop trusting that CA while the client runs.
+func TestAutoEncryptReplacesARefusedFile(t *testing.T) {
+	t.Parallel()
+	first, second, folder := createCA(t), createCA(t), newFiles(t, false)
+	folder.write("both.pem", slices.Concat(first.Cert, second.Cert))
+	bothCAs := keys{"ca_file": folder.path("both.pem")}
+	serverFiles, allow := issuedFiles(t, first, tlsutil.RoleServer, time.Hour), keys{"verify_incoming": true, "auto_encrypt": keys{"allow_tls": true}}
+	s := startNode(t, true, serverFiles, allow, bothCAs)
+	c := startNode(t, false, issuedFiles(t, second, tlsutil.RoleClient, time.Hour), bothCAs,
+		keys{"node_name": "c", "retry_join": []string{s.ip}, "auto_encrypt": keys{"tls": true}})
+	expect.Eventually(t, "the client reaches the server with its file", func() bool { return c.usesFile() && c.getsRootsFrom(s) })
+
+	s.reloads(serverFiles, allow)
+	expect.Eventually(t, "the client reaches the server with a certificate from auto_encrypt", func() bool {
+		c.identity.CheckNow()
+		return !c.usesFile() && c.getsRootsFrom(s)
 	})
 }
 
@@ -139,10 +169,7 @@ func TestAutoEncryptReplacesAnExpiringFile(t *testing.T) {
 // operator's CA, so one file verifies all agents. The certificate does not open an API that asks for one.
 func TestAutoEncryptServesHTTPS(t *testing.T) {
 	t.Parallel()
-	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
-	if err != nil {
-		t.Fatal(err)
-	}
+	ca := createCA(t)
 	cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Days: 1})
 	if err != nil {
 		t.Fatal(err)

@@ -115,6 +115,7 @@ var rowOfReason = map[string]string{
 	"Lictor keeps the files that work":                  "a reload with files with which connections would fail",
 	"Lictor presents its old certificate":               "a reload with a certificate that is not valid yet",
 	"without verify_outgoing, Lictor calls again":       "calls again with TLS",
+	"a client that prefers its file":                    "`auto_encrypt` beside a `cert_file`",
 
 	// Checks.
 	"Consul does not notice that a program hangs": "a page that hangs after its header",

@@ -55,6 +55,11 @@ var reasons = []consul.Reason{
 		Lictor: `.*is not signed by the CA in .*`,
 		Why:    "a certificate that the server's own CAs do not verify would cut it off from all agents with the same ca_file; a restart takes it"},
 
+	// The client has auto_encrypt and a file, and a reload has made the servers refuse the file.
+	{Request: given("caller-auto-encrypts", "caller-file-is-no-longer-trusted", "callee-asks-certificate"), Where: `snapshot from .*`,
+		Consul: accepted, Lictor: `.*the peer does not trust our certificate's CA.*`,
+		Why: "a client that prefers its file starts even if no server answers; it turns to auto_encrypt when its calls have failed for seconds"},
+
 	// The caller is one that Consul's settings permit, and Consul's own caller does not get through.
 	{Request: given("caller-verifies-nothing", "caller-is-trusted", "callee-asks-certificate"), Where: rpcCall, Consul: refusal,
 		Lictor: accepted,
@@ -89,9 +94,11 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 		caller := callers.holders[s.from.name]
 		leaf := callers.issued[caller.name].cert
 		note("caller-verifies-nothing", !caller.has("verify_outgoing") && !caller.has("verify_server_hostname"))
-		note("caller-is-trusted", !caller.noCertificate && callers.isVerified(caller, callees.pool(callee.trusts), clientAuth))
+		note("caller-is-trusted", callers.isTrusted(caller.name, callees, callee.name))
 		note("caller-constrained-without-names", caller.isNamedOnlyInCN() && callers.hasNameConstraints(caller, callees.pool(callee.trusts)))
 		note("caller-auto-encrypts", callers.autoEncrypts(caller.name))
+		note("caller-file-is-no-longer-trusted",
+			files[atStart].isTrusted(caller.name, files[atStart], callee.name) && !callers.isTrusted(caller.name, callees, callee.name))
 		note("caller-lacks-its-name", leaf.VerifyHostname(callers.expand(caller.roleName())) != nil)
 		note("caller-named-client-or-cli", slices.ContainsFunc(leaf.DNSNames, clientOrCLI.MatchString))
 		note("callee-verifies-less", caller.verifiesMoreThan(callee))
@@ -109,6 +116,12 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 	note("sha1", hasSHA1)
 	note("reloaded-too-early", tooEarly)
 	return strings.Join(words, " ")
+}
+
+// isTrusted reports whether a caller has a certificate in a file that the CAs of a callee verify.
+func (k *pki) isTrusted(caller string, callees *pki, callee string) bool {
+	h := k.holders[caller]
+	return !h.noCertificate && k.isVerified(h, callees.pool(callees.holders[callee].trusts), clientAuth)
 }
 
 func (k *pki) isVerified(h *holder, roots *x509.CertPool, usage x509.ExtKeyUsage) bool {
