@@ -57,6 +57,7 @@ var rowOfReason = map[string]string{
 	"Lictor keeps config entries and intentions":       "changes of config entries and intentions",
 	"if a transaction or a registration that would":    "a failed transaction or registration that would",
 	"if the name and the ID of a node mean different":  "whose name and ID mean different nodes",
+	"a transaction that wants the lock of another":     "a transaction that wants a lock that another",
 	"Consul 1.7 drops the tagged addresses":            "`TaggedAddresses` of a service in a transaction",
 	"weights without Passing":                          "`Weights` without `Passing`",
 	"the service filter of an event":                   "matches the ID or the name",

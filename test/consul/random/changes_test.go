@@ -243,6 +243,9 @@ func (s *store) transaction() request {
 			continue // Consul would refuse the other operations with it
 		}
 		ops, kind = append(ops, object{subject: op}), fmt.Sprint("txn ", subject, " ", op["Verb"])
+		if subject == "Node" && op["Verb"] == "cas" && strings.Contains(s.facts, idOfAnotherNode) {
+			break // it may succeed in one program only (whyNodeCAS), and later operations would meet different states
+		}
 	}
 	if len(ops) > 1 {
 		kind = "txn of several"
@@ -290,6 +293,8 @@ func (s *store) operation(subject string) object {
 	return op
 }
 
+const idOfAnotherNode = "ID of another node"
+
 // noteOwner notes the fact that an object replaces one that belongs to something else. old may be nil.
 func (s *store) noteOwner(subject string, target object, old any) {
 	owner := map[string]string{"Service": "Service", "Check": "ServiceID"}[subject]
@@ -298,7 +303,7 @@ func (s *store) noteOwner(subject string, target object, old any) {
 	}
 	for name, node := range s.state.Nodes {
 		if id := field(target, "ID"); subject == "Node" && id != "" && id == field(node, "ID") && name != target["Node"] {
-			s.fact("ID of another node")
+			s.fact(idOfAnotherNode)
 		}
 	}
 }
@@ -318,6 +323,9 @@ func (s *store) keyOperation() object {
 		op["Key"] = s.prefix()
 	case "cas", "check-index", "delete-cas":
 		op["Index"] = s.index(s.state.Keys[field(op, "Key")])
+	}
+	if holder := field(s.state.Keys[field(op, "Key")], "Session"); verb == "lock" && holder != "" && holder != op["Session"] {
+		s.fact("lock of another session")
 	}
 	return op
 }

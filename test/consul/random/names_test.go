@@ -348,7 +348,7 @@ var nameReasons = []consul.Reason{
 		Why: "Consul follows an alias to addresses, whatever the type of the question",
 	},
 	{
-		Request: `\w+ (AAAA|TXT|SRV|MX|HTTPS|CNAME|PTR) .*`, Where: "Chain", Consul: `"\S+ 0 A [^;]*"`, Lictor: `""|"\S+ 0 TXT .*`,
+		Request: `\w+ (AAAA|TXT|SRV|MX|HTTPS|CNAME|PTR) .*`, Where: "Chain", Consul: `"\S+ 0 A [^;]*"`, Lictor: `""|"\S+ 0 (AAAA|TXT) .*`,
 		Why: "Consul follows an alias to addresses, whatever the type of the question",
 	},
 	{

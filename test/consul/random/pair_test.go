@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"net/netip"
 	"strings"
 	"sync"
 	"testing"
@@ -52,7 +53,7 @@ func newPair(t *testing.T, config object, reasons []consul.Reason) *pair {
 		c.Token(management)
 		a := c.AddServer(serverName)
 		a.Run(program)
-		a.Set(object{"bootstrap": true, "performance": object{"raft_multiplier": 1}, "log_level": "error"})
+		a.Set(object{"bootstrap": true, "performance": object{"raft_multiplier": 1}, "log_level": "error", "node_id": serverID(a)})
 		a.Set(config)
 		harness.Must(t, a.Launch())
 		p.sides[i] = &side{Agent: a}
@@ -68,6 +69,11 @@ func newPair(t *testing.T, config object, reasons []consul.Reason) *pair {
 		}))
 	}
 	return p
+}
+
+// serverID returns a node ID that does not begin with "db". If no node is named "db1", Consul takes that name for the beginning of an ID.
+func serverID(a *harness.Agent) string {
+	return fmt.Sprintf("99999999-0000-0000-0000-%012x", netip.MustParseAddr(a.IP).As4())
 }
 
 // rounds calls play n times, or as often as the flags say.

@@ -231,9 +231,10 @@ func (s *store) useQuery() request {
 // agentServices are registered with the agent. They get to the catalog later, so they have names of their own.
 var agentServices = []string{"web-local", "spool"}
 
+// registerWithAgent may give a service another name. It replaces the checks, because one that stayed would keep the old name in Consul 1.7.
 func (s *store) registerWithAgent() request {
-	id := pick(s.dice, "l1", "l2")
-	return put("/v1/agent/service/register", object{"ID": id, "Name": pick(s.dice, agentServices...), "Check": object{"TTL": "1h"}}).as("agent: register service")
+	service := object{"ID": pick(s.dice, "l1", "l2"), "Name": pick(s.dice, agentServices...), "Check": object{"TTL": "1h"}}
+	return put("/v1/agent/service/register?replace-existing-checks=true", service).as("agent: register service")
 }
 
 func (s *store) atAgent(path string) []string { return strings.Fields(field(s.state.Others, path)) }
@@ -332,6 +333,10 @@ var rightsReasons = slices.Concat(
 		{Request: `PUT /v1/catalog/register .*\((replaces another's|ID of another node)\).*`, Where: "status", Consul: `"(200|500) .*`, Lictor: refused, Why: whyOwner},
 		{Request: `PUT /v1/(session/destroy|catalog/deregister).* \(missing\)`, Where: "status", Consul: `"200 true"`, Lictor: refused, Why: whyMissing},
 		{
+			Request: `PUT /v1/catalog/register .*`, Where: "status", Consul: `"500 Unknown service .* for check .*`, Lictor: refused,
+			Why: whyMissing,
+		},
+		{
 			Request: `PUT /v1/catalog/deregister .* \(missing\)`, Where: "status", Consul: `"500 Unknown (service|check) .*`, Lictor: `"200 true"|` + refused,
 			Why: "with access control, Consul reports an error for the removal of what does not exist; Lictor does not tell whether it does",
 		},
@@ -350,7 +355,7 @@ var rightsReasons = slices.Concat(
 			Why: "Lictor shows the check of a service only to those who may read its node, in a transaction as in lists",
 		},
 		{
-			Request: `(POST|PUT|DELETE) /v1/query.*(\(without a name\)|"Name":"".*)`, Where: "status", Consul: `"200 .*`, Lictor: refused,
+			Request: `(POST|PUT|DELETE) /v1/query.*(\(without a name\)|"Name":"".*)`, Where: "status", Consul: `"(200|500 name) .*`, Lictor: refused,
 			Why: "in Lictor, a prepared query without a name belongs to its session",
 		},
 		{

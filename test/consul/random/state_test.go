@@ -133,7 +133,8 @@ func (s *store) send(r request) (status int, changed bool) {
 		return lictor.Status, false
 	}
 	// If only one server has accepted the request, the reason for that is the one for the states, too.
-	if consulState, lictorState := s.readStates(); s.apart && consul.Status == lictor.Status {
+	onlyOneAccepted := (consul.Status == http.StatusOK) != (lictor.Status == http.StatusOK)
+	if consulState, lictorState := s.readStates(); s.apart && !onlyOneAccepted {
 		s.compare(text, consulState, lictorState)
 	}
 	return lictor.Status, !reflect.DeepEqual(before, s.state)

@@ -31,6 +31,7 @@ func TestWrites(t *testing.T) {
 
 const (
 	whyNodeCAS = "if the name and the ID of a node mean different nodes, cas looks at the index of the first in Consul, and of the second in Lictor"
+	whyTaken   = "a transaction that wants the lock of another session fails in Lictor before its operations run, so other errors may be missing"
 	whySkipped = "Consul 1.7 and 1.8 skip this operation if its node or service is missing, and report success; Lictor fails the transaction"
 )
 
@@ -53,6 +54,7 @@ var writeReasons = []consul.Reason{
 	{
 		Request: `PUT /v1/txn .*\(ID of another node\).*`, Where: "status", Consul: `"200 .*|"409 map\[\d Node cas:[^:]*\]"`, Lictor: `"200 .*|"409 map\[\d Node cas:[^:]*\]"`, Why: whyNodeCAS,
 	},
+	{Request: `PUT /v1/txn .*\(lock of another session\).*`, Where: `body\.\d .*`, Lictor: consul.Absent, Why: whyTaken},
 	{
 		Request: "PUT /v1/catalog/register .*", Where: "body", Consul: `"(Unknown service .* for check .*|failed inserting check: Missing service registration.*)"`, Lictor: `"Missing service registration"`,
 		Why: "a check of a service that does not exist is refused in other words",
