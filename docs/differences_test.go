@@ -90,7 +90,6 @@ var rowOfReason = map[string]string{
 	"the names of auth methods":                    "the name of an auth method",
 	"a login that is refused":                      "a login with a bad credential",
 	"a bad credential is the caller's fault":       "a login with a bad credential",
-	"a token from a login ends":                    "tokens from a login without `MaxTokenTTL`",
 	"a token from a login gets a name":             "the name of a token from a login",
 	"a policy that stands for an identity":         "a policy that stands for an identity",
 	"the agent refuses an unknown token before":    "`?cached` with an unknown token",

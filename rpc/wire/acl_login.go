@@ -1,8 +1,8 @@
 package wire
 
 // ACLRenewLoginRequest is the request of ACL.RenewLogin. The token in its WriteRequest must be from
-// a login. BearerToken is a new credential for the same auth method, and a secret. It may be missing
-// if the method limits only how long tokens are unused (MaxTokenTTL is 0).
+// a login. BearerToken is a new credential for the same auth method, and a secret. If the method has no
+// MaxTokenTTL, it may be missing, and the token then stays as it is.
 type ACLRenewLoginRequest struct {
 	BearerToken string
 	Datacenter  string

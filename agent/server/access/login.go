@@ -1,7 +1,6 @@
 package access
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -21,10 +20,6 @@ import (
 
 // This file issues tokens to people and programs that prove their identity with a credential of a third party. Package login
 // verifies the credential.
-
-// loginIdleTimeout is how long an unused login token stays valid if its auth method has no MaxTokenTTL. Programs often exit
-// without a logout. A token that is in use is extended automatically (see extendLogin).
-const loginIdleTimeout = 30 * 24 * time.Hour
 
 // maxLoginMeta limits the size of the metadata that a login adds to the description of its token.
 const maxLoginMeta = 4 << 10
@@ -144,9 +139,10 @@ func (e *Control) logLoginError(m *authMethod, err error) error {
 func (e *Control) createLogin(
 	ctx context.Context, m *authMethod, identity *login.Identity, meta map[string]string, reply *wire.ACLToken,
 ) error {
+	now := time.Now().UTC()
 	t := &wire.ACLToken{
 		AccessorID: call.NewID(), SecretID: call.NewID(), AuthMethod: m.Name, Description: "token created via login",
-		Name: identity.TokenName(m.stored), CreateTime: time.Now().UTC(),
+		Name: identity.TokenName(m.stored), CreateTime: now, ExpirationTime: loginExpiry(m.stored, now),
 		// A secondary datacenter makes only local tokens, even with a global method from a time when it was a primary.
 		Local: m.stored.TokenLocality != "global" || e.Secondary(),
 	}
@@ -194,7 +190,6 @@ func (e *Control) grantAndWriteLogin(ctx context.Context, m *authMethod, identit
 		e.log.Warn("a login grants fewer permissions than its binding rules specify, because roles or policies do not exist",
 			"method", m.Name, "missing", missing)
 	}
-	t.ExpirationTime = loginExpiry(m.stored, t.Local, time.Now())
 	if err := e.writeLogin(ctx, t); err != nil {
 		if errors.Is(err, wire.ErrPermissionDenied) {
 			return fmt.Errorf("%w: the login is refused (reason: no-rights): "+
@@ -206,12 +201,11 @@ func (e *Control) grantAndWriteLogin(ctx context.Context, m *authMethod, identit
 }
 
 // loginExpiry returns when a login token expires, or nil if it never does.
-func loginExpiry(m *wire.ACLAuthMethod, local bool, now time.Time) *time.Time {
-	if m.MaxTokenTTL == 0 && !local {
-		return nil // a datacenter that is cut off from the primary could not extend a global token
+func loginExpiry(m *wire.ACLAuthMethod, now time.Time) *time.Time {
+	if m.MaxTokenTTL == 0 {
+		return nil
 	}
-	expiry := now.Add(cmp.Or(m.MaxTokenTTL, loginIdleTimeout)).UTC()
-	return &expiry
+	return new(now.Add(m.MaxTokenTTL).UTC())
 }
 
 // writeLogin writes a new or renewed login token. It returns wire.ErrPermissionDenied if the token would have no rights.
@@ -254,8 +248,8 @@ func (e *Control) logout(ctx context.Context, req *wire.ACLDeleteRequest[wire.AC
 	return err
 }
 
-// renewLogin extends a login token, and updates its rights if the request has a credential. The secret stays the same, so services
-// that use the token need no change.
+// renewLogin gives a login token the rights and the expiration time that a new login with the request's credential would get. The
+// secret stays the same, so services that use the token need no change.
 func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest, reply *wire.ACLToken) error {
 	old, err := e.loginOf(req.Token)
 	if err != nil {
@@ -265,23 +259,16 @@ func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest
 	if err != nil {
 		return err
 	}
+	if req.BearerToken == "" && m.stored.MaxTokenTTL == 0 {
+		return e.readBackLogin(old.AccessorID, reply) // nothing changes: a token cannot extend itself
+	}
+	identity, err := m.Verify(ctx, req.BearerToken)
+	if err != nil {
+		return e.logLoginError(m, err)
+	}
 	t := *old
-	// A token must not outlive MaxTokenTTL by renewing itself.
-	needsCredential := m.stored.MaxTokenTTL != 0
-	if req.BearerToken != "" || needsCredential {
-		identity, err := m.Verify(ctx, req.BearerToken)
-		if err != nil {
-			return e.logLoginError(m, err)
-		}
-		return e.grantAndWriteLogin(ctx, m, identity, &t, reply)
-	}
-	if t.ExpirationTime != nil {
-		t.ExpirationTime = loginExpiry(m.stored, t.Local, time.Now())
-		if err := e.writeLogin(ctx, &t); err != nil {
-			return err
-		}
-	}
-	return e.readBackLogin(t.AccessorID, reply)
+	t.ExpirationTime = loginExpiry(m.stored, time.Now())
+	return e.grantAndWriteLogin(ctx, m, identity, &t, reply)
 }
 
 // readBackLogin sets reply to the token as it is stored.
@@ -290,40 +277,6 @@ func (e *Control) readBackLogin(accessor string, reply *wire.ACLToken) error {
 		return fmt.Errorf("%w: the token was deleted at the same time", wire.ErrACLNotFound)
 	}
 	return nil
-}
-
-// extendLoginInterval is how often a server tries to extend a token.
-const extendLoginInterval = time.Hour
-
-// extendLogin extends a login token that is in use, if its auth method has no MaxTokenTTL and half of loginIdleTimeout has passed.
-// It does not wait for the leader. It returns the time at which it must be called again if the token is still in use; zero means
-// never.
-//
-// The auth method of a global token is in the primary datacenter, so a secondary does not extend such a token. It reports
-// the use to the primary, which then calls extendLogin (see tokensUsed).
-func (e *Control) extendLogin(t *wire.ACLToken) time.Time {
-	belongsToPrimary := !t.Local && e.Secondary()
-	if t.AuthMethod == "" || t.ExpirationTime == nil || belongsToPrimary {
-		return time.Time{}
-	}
-	_, m := e.cfg.State().ACLAuthMethod(nil, t.AuthMethod)
-	if m == nil || m.MaxTokenTTL != 0 {
-		return time.Time{}
-	}
-	if due := t.ExpirationTime.Add(-loginIdleTimeout / 2); time.Now().Before(due) {
-		return due
-	}
-	req := &wire.ACLRenewLoginRequest{WriteRequest: wire.WriteRequest{Token: t.SecretID}}
-	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-		defer cancel()
-		err := e.calls.Call(ctx, wire.MethodACLRenewLogin, req, &wire.ACLToken{})
-		if err != nil && e.logLimit.Allow("time of a login", "") {
-			e.log.Warn("could not extend a token that is in use",
-				"accessor", t.AccessorID, "expires", t.ExpirationTime, "error", err)
-		}
-	}()
-	return time.Now().Add(extendLoginInterval)
 }
 
 // beginLogin starts an OIDC login. The reply is the URL at which the user logs in with the provider.

@@ -74,12 +74,12 @@ func TestGlobalLoginInASecondary(t *testing.T) {
 	ac := access.Settings{Enabled: true, PrimaryDatacenter: "dc0", ReplicateTokens: true}
 	e, _, _, bearer := loginServerWith(t, ac, func(m *wire.ACLAuthMethod) { m.TokenLocality = "global" })
 	token := servertest.AnswerTo[wire.ACLToken](t, e, "ACL.Login", &wire.ACLLoginRequest{AuthMethod: "ci", BearerToken: bearer("ann")})
-	if !token.Local || token.ExpirationTime == nil {
-		t.Errorf("the token is not a local one that ends when nobody uses it: %+v", token)
+	if !token.Local || token.ExpirationTime != nil {
+		t.Errorf("the token is not a local one that never expires: %+v", token)
 	}
 	renewed := servertest.AnswerTo[wire.ACLToken](t, e, "ACL.RenewLogin", &wire.ACLRenewLoginRequest{WriteRequest: wire.WriteRequest{Token: token.SecretID}})
-	if renewed.ExpirationTime == nil {
-		t.Errorf("the renewed token never ends: %+v", renewed)
+	if renewed.SecretID != token.SecretID || renewed.ExpirationTime != nil {
+		t.Errorf("a renewal without a credential has changed the token: %+v", renewed)
 	}
 }
 
@@ -187,32 +187,20 @@ func TestRenewLogin(t *testing.T) {
 	}
 }
 
-// A token without a MaxTokenTTL lives as long as somebody uses it.
-func TestUnusedLogins(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		e, r, _, bearer := loginServer(t, nil)
-		login := func() string {
-			return servertest.AnswerTo[wire.ACLToken](t, e, "ACL.Login", &wire.ACLLoginRequest{AuthMethod: "ci", BearerToken: bearer("ann")}).SecretID
-		}
-		used, unused := login(), login()
-		stored := func(secret string) *wire.ACLToken {
-			_, t := r.FSM.State().ACLTokenBySecret(nil, secret)
-			return t
-		}
-		for range 100 {
-			time.Sleep(24 * time.Hour)
-			if _, err := e.Access.Authorize(t.Context(), used); err != nil {
-				t.Fatalf("a token that is in use: %v", err)
+// Without a MaxTokenTTL, a token never expires, whether it is used or not.
+func TestLoginsWithoutMaxTokenTTLStay(t *testing.T) {
+	for _, locality := range []string{"local", "global"} {
+		synctest.Test(t, func(t *testing.T) {
+			e, _, _, bearer := loginServer(t, func(m *wire.ACLAuthMethod) { m.TokenLocality = locality })
+			token := servertest.AnswerTo[wire.ACLToken](t, e, "ACL.Login", &wire.ACLLoginRequest{AuthMethod: "ci", BearerToken: bearer("ann")})
+			for _, pause := range []time.Duration{14 * day, 31 * day} {
+				time.Sleep(pause)
+				if _, err := e.Access.Authorize(t.Context(), token.SecretID); err != nil {
+					t.Errorf("locality %q, after %s without use: %v", locality, pause, err)
+				}
 			}
-			synctest.Wait()
-		}
-		if stored(unused) != nil {
-			t.Error("a token that nobody has used for 100 days is still valid")
-		}
-		if n := r.Applies; n > 20 {
-			t.Errorf("%d writes for one token", n)
-		}
-	})
+		})
+	}
 }
 
 // A secondary datacenter of Consul copies a token again only if its hash is new.

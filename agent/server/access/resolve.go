@@ -106,8 +106,7 @@ func (e *Control) resolveCached(s *state.Store, ws state.WatchSet, secret string
 	return e.cfg.Settings.Report.Watch(entry.caller), nil
 }
 
-// resolve reads a token with its roles and policies, and returns a new entry for the cache. If the token is from a login and its
-// lifetime is due to be extended, resolve also starts that extension in the background.
+// resolve reads a token with its roles and policies, and returns a new entry for the cache.
 func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error) {
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	ws := state.NewWatchSet()
@@ -138,12 +137,7 @@ func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error
 	}
 	entry := &resolvedCaller{caller: c, store: s, watches: ws, changed: ws.Channels()}
 	if token.ExpirationTime != nil {
-		entry.expires = *token.ExpirationTime
-		// The cache entry of a login token expires early, so that a later request comes here again and extends the token.
-		if nextExtension := e.extendLogin(token); !nextExtension.IsZero() && nextExtension.Before(entry.expires) {
-			entry.expires = nextExtension
-		}
-		c.Until = entry.expires
+		entry.expires, c.Until = *token.ExpirationTime, *token.ExpirationTime
 	}
 	return entry, nil
 }

@@ -111,7 +111,6 @@ func (e *Control) tokensUsed(ctx context.Context, req *wire.ACLTokensUsedRequest
 			local = append(local, id)
 		default:
 			global = append(global, id)
-			e.extendLogin(t) // may postpone the expiry of a login token; for a global token, only the primary datacenter can do that
 		}
 	}
 	if !e.Secondary() {

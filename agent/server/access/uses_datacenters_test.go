@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"lictor/agent/acl/introtoken/tokentest"
 	"lictor/agent/server"
 	"lictor/agent/server/access"
 	"lictor/agent/server/fsm"
@@ -67,38 +66,6 @@ func TestUsesOfGlobalTokensReachThePrimary(t *testing.T) {
 	}
 	if _, known := useOf(t, west, local.AccessorID).UnusedSince(); !known {
 		t.Error("a datacenter does not know since when its local token is unused")
-	}
-}
-
-// A login that is in use only in another datacenter gets more time.
-func TestGlobalLoginInUseElsewhere(t *testing.T) {
-	t.Parallel()
-	d := startDatacenters(t, nil)
-	applyTo(t, d.east.Raft, fsm.ACLAuthMethod, &state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{{
-		Name: "ci", Type: "jwt", TokenLocality: "global",
-		Config: map[string]any{"JWTValidationPubKeys": []any{tokentest.PublicPEM(t, tokentest.NewKey(t))}, "JWTSupportedAlgs": []any{"ES256"}},
-	}}})
-	soon := time.Now().Add(time.Hour)
-	login := func(id string) *wire.ACLToken {
-		return &wire.ACLToken{AccessorID: id, SecretID: "secret of " + id, AuthMethod: "ci", ExpirationTime: &soon, Policies: []wire.ACLLink{{ID: wire.ACLManagementPolicy}}}
-	}
-	applyTo(t, d.east.Raft, fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{login("used"), login("unused")}})
-	d.lead(d.west[0])
-	west := d.west[1].Methods
-	useIn(t, west, "secret of used")
-	west.Access.FlushTokenUses(servertest.Context(t))
-	ends := func(n *servertest.Node, id string) *time.Time {
-		_, tok := n.Raft.FSM.State().ACLToken(nil, id)
-		if tok == nil {
-			t.Fatalf("token %s is gone", id)
-		}
-		return tok.ExpirationTime
-	}
-	for _, n := range []*servertest.Node{d.east, d.west[1]} {
-		expect.Eventually(t, "the login has more time", func() bool { at := ends(n, "used"); return at == nil || at.After(soon) })
-	}
-	if at := ends(d.east, "unused"); at == nil || !at.Equal(soon) {
-		t.Errorf("a login that nobody uses ends at %v", at)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -78,10 +79,17 @@ func (m *merging) evictedWithTokens(restored []any) (nodes []string) {
 			isCurrent[t.SecretID] = true
 		}
 	}
+	methods := map[string]*wire.ACLAuthMethod{}
+	for _, obj := range restored {
+		if method, ok := obj.(*wire.ACLAuthMethod); ok {
+			methods[method.Name] = method
+		}
+	}
 	now := time.Now()
+	willWork := func(t *wire.ACLToken) bool { return !t.Expired(now) || state.HasIdleExpiry(t, methods[t.AuthMethod]) }
 	oldest := now
 	for _, obj := range restored {
-		if t, ok := obj.(*wire.ACLToken); ok && !t.Expired(now) && !isCurrent[t.SecretID] && t.CreateTime.Before(oldest) {
+		if t, ok := obj.(*wire.ACLToken); ok && willWork(t) && !isCurrent[t.SecretID] && t.CreateTime.Before(oldest) {
 			oldest = t.CreateTime
 		}
 	}

@@ -241,3 +241,22 @@ func TestRestoreNamesEvictedMachinesWhoseTokensReturn(t *testing.T) {
 		}
 	}
 }
+
+// The leader removes the idle expiry from restored tokens, so such a token works again even if that time has passed.
+func TestRestoreNamesEvictedMachinesWhoseExpiredLoginsReturn(t *testing.T) {
+	t.Parallel()
+	for maxTokenTTL, want := range map[time.Duration][]string{0: {"stolen"}, time.Hour: nil} {
+		c := newACLHistory(t, "a", 0, false)
+		method := &wire.ACLAuthMethod{Name: "m", Type: "jwt", MaxTokenTTL: maxTokenTTL}
+		c.apply(fsm.ACLAuthMethod, state.ACLAuthMethodSetRequest{AuthMethods: []*wire.ACLAuthMethod{method}})
+		c.apply(fsm.ACLToken, state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{
+			AccessorID: "app", SecretID: "s", AuthMethod: "m", Local: true, CreateTime: tokenCreated, ExpirationTime: new(tokenCreated.AddDate(0, 0, 30)),
+		}}})
+		saved := snapshot(t, c.f)
+		c.note(state.FinishedEvictionChange("stolen", &wire.Eviction{Node: "stolen", ACLCutoff: wire.ACLCutoff{Time: tokenCreated.Add(time.Hour)}}))
+		c.remove("app")
+		if got := restoreReport(t, c.f, saved, true).Evicted; !slices.Equal(got, want) {
+			t.Errorf("MaxTokenTTL %s: the report names %q, want %q", maxTokenTTL, got, want)
+		}
+	}
+}

@@ -93,7 +93,6 @@ var recordedReasons = []consul.Reason{
 	{Request: `ACL\.TokenList .*`, Where: `reply\.Redacted`, Why: "the reply has the form of that to ACL.TokenBatchRead"},
 	{Request: `.*(ID:notauuid|Policy:nope|TokenID:clone).*`, Where: "status", Consul: `"error"`, Why: "an ID that is no UUID is one that does not exist"},
 	{Request: `ACL\.Login .*`, Where: "status", Consul: `"error"`, Lictor: `"Permission denied"`, Why: "a bad credential is the caller's fault"},
-	{Request: `ACL\.(Login|TokenRead|TokenList) .*`, Where: `reply\.(Token\.|Tokens\[\]\.)?ExpirationTime`, Consul: consul.Absent, Why: "a token from a login ends if nobody uses it"},
 	{Where: `reply\.ExpandedPolicies\[\]\.(ID|Name|Description)`, Consul: `"(0a[0-9a-f]{64,}|synthetic.policy.*)"`, Why: "a policy that stands for an identity has a shorter ID"},
 	{Where: `.*\.(Name|TokenNameFormat)`, Consul: `"(jwt-jwt2?-\d+|\$\{auth_method_type\}-\$\{auth_method_name\})"`, Lictor: consul.Absent,
 		Why: "a token from a login gets a name only if its auth method says which"},

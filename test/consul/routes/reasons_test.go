@@ -86,8 +86,6 @@ var reasons = []consul.Reason{
 		Why: "all boolean parameters are read in one way"},
 	{Request: lictorClient + with(`cached`), Where: `header.(Age|X-Cache|X-Consul-Effective-Consistency)|body.ConsistencyLevel`,
 		Why: "any server may fill the cache, and other requests share its entries"},
-	{Request: lictorServer + `\w+ /v1/acl/(login|tokens|token/<login>).*`, Where: `body(.\(<login>\))?.ExpirationTime`, Consul: consul.Absent,
-		Why: "a token from a login ends if nobody uses it"},
 }
 
 const (
