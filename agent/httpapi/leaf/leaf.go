@@ -25,6 +25,9 @@ import (
 // attempt.
 const retryPause = time.Minute
 
+// checkEvery is how often a blocking query looks at the clock. A timer for the renewal would stop while the machine is suspended.
+const checkEvery = time.Minute
+
 // Cert is the certificate of a service. It is immutable.
 type Cert struct {
 	wire.IssuedCert
@@ -42,6 +45,7 @@ type Config struct {
 	// Bytes is the memory of the certificates; 0 means their share of the agent's memory. Each requested service name gets one.
 	Bytes   int
 	OnLimit limit.Reporter
+	Now     func() time.Time // nil means time.Now
 }
 
 // Certs has the certificates of the services on this machine. Its methods may be called from
@@ -59,7 +63,7 @@ type Certs struct {
 
 type entry struct {
 	cert      *Cert
-	renewAt   time.Time
+	renewAt   time.Time       // by the wall clock, like the certificate's dates: it has no monotonic reading
 	caChanged <-chan struct{} // from before cert was requested
 }
 
@@ -75,6 +79,9 @@ func (e *entry) isDue(now time.Time) bool {
 
 // New returns an empty set of certificates.
 func New(cfg Config) *Certs {
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
 	certs := refresh.New[string, *entry](refresh.Config{
 		Bytes: cmp.Or(cfg.Bytes, memory.Certificates.Bytes()), OnFull: func() { cfg.OnLimit.Refused(limit.CertificateCache, nil) },
 	})
@@ -100,24 +107,27 @@ func (c *Certs) Get(ctx context.Context, r Request) (*Cert, error) {
 		if err != nil {
 			return nil, err
 		}
-		if r.After > 0 && e.cert.ModifyIndex == r.After {
-			select {
-			case <-time.After(time.Until(e.renewAt)):
-				continue
-			case <-e.caChanged:
-				continue
-			case <-timeout:
-			case <-ctx.Done():
-			}
+		if r.After == 0 || e.cert.ModifyIndex != r.After {
+			return e.cert, nil
 		}
-		return e.cert, nil
+		select {
+		case <-time.After(min(e.renewAt.Sub(c.cfg.Now()), checkEvery)):
+		case <-e.caChanged:
+		case <-timeout:
+			if c.cfg.Now().Before(e.cert.ValidBefore) {
+				return e.cert, nil
+			}
+			r.After = 0 // the clock has jumped: renew the certificate, and wait no longer
+		case <-ctx.Done():
+			return e.cert, nil
+		}
 	}
 }
 
 // getOrRenew returns the certificate of a service, and renews it first if it is due. If the renewal fails while the old certificate is
 // still valid, getOrRenew returns the old certificate, and tries again after retryPause, or when that certificate expires.
 func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, error) {
-	now := time.Now()
+	now := c.cfg.Now()
 	var old *entry
 	if kept := c.certs.Get(service, now); kept != nil {
 		old = kept.Value
@@ -135,9 +145,9 @@ func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, 
 				cert.ModifyIndex = max(cert.ModifyIndex, old.cert.ModifyIndex+1)
 			}
 			half := max(cert.ValidBefore.Sub(now)/2, 0) // never negative, even if the clock of this machine is ahead
-			next.cert, next.renewAt = cert, now.Add(sleep.Jitter(half, 1, 1.25))
+			next.cert, next.renewAt = cert, cert.ValidBefore.Add(-sleep.Jitter(half, 0.75, 1)).Round(0)
 		case old != nil && now.Before(old.cert.ValidBefore):
-			next.cert, next.renewAt = old.cert, now.Add(min(retryPause, old.cert.ValidBefore.Sub(now)))
+			next.cert, next.renewAt = old.cert, now.Add(min(retryPause, old.cert.ValidBefore.Sub(now))).Round(0)
 		default:
 			return nil, err
 		}

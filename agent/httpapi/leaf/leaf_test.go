@@ -25,7 +25,10 @@ type servers struct {
 	ca     atomic.Int64              // counts the changes of the CA
 	asked  atomic.Int64              // counts the queries for the CAs
 	index  func(signed int64) uint64 // of a certificate; nil means its number
+	jump   atomic.Int64              // how far the wall clock is ahead of the timers, as a time.Duration
 }
+
+func (s *servers) now() time.Time { return time.Now().Add(time.Duration(s.jump.Load())) }
 
 func (s *servers) rpc(_ context.Context, method string, args, reply any) error {
 	switch {
@@ -44,7 +47,7 @@ func (s *servers) rpc(_ context.Context, method string, args, reply any) error {
 	}
 	out := reply.(*wire.IssuedCert)
 	out.Service, out.ServiceURI = r.Service, r.URI("id.consul").String()
-	out.ValidAfter, out.ValidBefore = time.Now(), time.Now().Add(life)
+	out.ValidAfter, out.ValidBefore = s.now(), s.now().Add(life)
 	out.ModifyIndex = uint64(s.signed.Add(1))
 	if s.index != nil {
 		out.ModifyIndex = s.index(s.signed.Load())
@@ -80,6 +83,36 @@ func TestCertificateIsRenewedInTime(t *testing.T) {
 		}
 		if n := s.signed.Load(); n != 2 {
 			t.Errorf("%d certificates were signed", n)
+		}
+	})
+}
+
+// Timers stop while a machine is suspended. No program gets the expired certificate afterwards, even if it was waiting for the next one.
+func TestCertificateIsRenewedAfterASuspension(t *testing.T) {
+	for _, wait := range []time.Duration{2 * time.Second, 10 * time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &servers{}
+			c := leaf.New(leaf.Config{Datacenter: "dc1", RPC: s.rpc, Now: s.now})
+			first, start := get(t, c, "web", 0, 0), time.Now()
+			time.AfterFunc(time.Second, func() { s.jump.Store(int64(2 * life)) })
+			next := get(t, c, "web", first.ModifyIndex, wait)
+			if waited := time.Since(start); !next.ValidBefore.After(s.now()) || waited > time.Minute {
+				t.Errorf("after %s of %s, at %s, the program gets a certificate that expires at %s", waited, wait, s.now(), next.ValidBefore)
+			}
+		})
+	}
+}
+
+// A clock that was ahead and is corrected does not postpone the renewal.
+func TestCertificateIsRenewedAfterTheClockGoesBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ahead := 10 * life
+		c := leaf.New(leaf.Config{Datacenter: "dc1", RPC: (&servers{}).rpc, Now: func() time.Time { return time.Now().Add(ahead) }})
+		get(t, c, "web", 0, 0)
+		ahead = 0
+		time.Sleep(life)
+		if cert := get(t, c, "web", 0, 0); !cert.ValidBefore.After(time.Now()) {
+			t.Errorf("the certificate expired at %s", cert.ValidBefore)
 		}
 	})
 }
