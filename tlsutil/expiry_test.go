@@ -313,9 +313,9 @@ func TestSightingsAreBounded(t *testing.T) {
 // A server can have more peers than it records. It keeps the certificates that are closest to a warning.
 func TestFullTableTakesUrgentCertificates(t *testing.T) {
 	ca := caFor(t, mustCA(t), "root", validity{-day, 400 * day})
-	expiringIn := func(days time.Duration, uris ...*url.URL) *x509.Certificate {
+	expiringIn := func(days time.Duration) *x509.Certificate {
 		return leafOf(t, issueRaw(t, ca, &x509.Certificate{
-			NotBefore: time.Now(), NotAfter: time.Now().Add(days * day), DNSNames: []string{"client.dc1.consul"}, URIs: uris,
+			NotBefore: time.Now(), NotAfter: time.Now().Add(days * day), DNSNames: []string{"client.dc1.consul"},
 		}))
 	}
 	kinds := []struct {
@@ -323,7 +323,6 @@ func TestFullTableTakesUrgentCertificates(t *testing.T) {
 		cert    *x509.Certificate
 		urgency int
 	}{
-		{"renews itself", expiringIn(2, &url.URL{Scheme: "spiffe", Host: "x.consul", Path: "/agent/client/dc/dc1/id/c1"}), 0},
 		{"has 300 days", expiringIn(300), 0},
 		{"has 80 days", expiringIn(80), 1},
 		{"has 20 days", expiringIn(20), 2},
@@ -389,6 +388,40 @@ func TestRenewedCertificateCausesNoEarlyWarning(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// A peer renews a certificate from the cluster by itself, and may have left by the time that the one it has presented expires.
+func TestPeerWithClusterCertificateCausesNoWarning(t *testing.T) {
+	for _, path := range []string{"/agent/client/dc/dc1/id/c1", "/agent/server/dc/dc1/id/s1"} {
+		synctest.Test(t, func(t *testing.T) {
+			sink := metrics.NewInmemSink(time.Hour, time.Hour)
+			if _, err := metrics.NewGlobal(&metrics.Config{FilterDefault: true}, sink); err != nil {
+				t.Fatal(err)
+			}
+			defer metrics.NewGlobal(&metrics.Config{}, &metrics.BlackholeSink{})
+			var log book
+			c, err := New(rpcConfig(nil, nil, false, false, false), hclog.New(&hclog.LoggerOptions{Output: &log}))
+			if err != nil {
+				t.Fatal(err)
+			}
+			byHand := &x509.Certificate{Raw: []byte("by hand"), NotAfter: time.Now().Add(2 * day)} // the peer's earlier certificate
+			issued := &x509.Certificate{Raw: []byte(path), NotAfter: time.Now().Add(3 * day), URIs: []*url.URL{{Scheme: "spiffe", Path: path}}}
+			for addr, certs := range map[string][]*x509.Certificate{"192.0.2.1": {issued}, "192.0.2.2": {byHand, issued}} {
+				for _, cert := range certs {
+					c.RecordPeer(netip.MustParseAddr(addr), &tls.ConnectionState{PeerCertificates: []*x509.Certificate{cert}})
+				}
+			}
+			go c.WatchExpiry(t.Context())
+			time.Sleep(3*day + 2*time.Hour)
+			if text := log.take(); text != "" {
+				t.Errorf("%s: the log has a warning:\n%s", path, text)
+			}
+			c.MeasureExpiry()
+			if g, ok := sink.Data()[0].Gauges["tls.certificate_days_left;kind=peer"]; ok {
+				t.Errorf("%s: the gauge says that a peer's certificate has %v days left", path, g.Value)
+			}
+		})
+	}
 }
 
 // The gauge shows the peer certificate that expires first. An expired certificate counts for one more day.

@@ -48,16 +48,23 @@ type peerCerts struct {
 // RecordPeer records the certificate that the peer at addr has presented to internal RPC or
 // to the HTTPS API, so that Expiries lists it. The caller must have verified the
 // certificate.
+//
+// A certificate that the servers have issued to an agent is not recorded. That agent renews it and reports a failure itself, and this
+// agent cannot tell whether a peer that stays away still uses it.
 func (c *Configurator) RecordPeer(addr netip.Addr, cs *tls.ConnectionState) {
 	if cs == nil || len(cs.PeerCertificates) == 0 || !addr.IsValid() {
 		return
 	}
 	st, now := c.state.Load(), c.Now()
 	cfg, leaf := st.cfg, cs.PeerCertificates[0]
-	seen := peerCert{presented: append([]*x509.Certificate{leaf}, possibleIssuers(leaf, cs.PeerCertificates[1:])...), lastSeen: now}
-	seen.end = st.endingOfPeer(seen.presented)
 	role, _ := roleOf(leaf.DNSNames, cfg.Datacenter, cfg.Domain)
 	k := peerKey{addr, role}
+	if isClusterIssued(leaf) {
+		c.peers.forget(k) // it may replace a hand-made certificate
+		return
+	}
+	seen := peerCert{presented: append([]*x509.Certificate{leaf}, possibleIssuers(leaf, cs.PeerCertificates[1:])...), lastSeen: now}
+	seen.end = st.endingOfPeer(seen.presented)
 	// A stage is the last warning threshold that a certificate has reached, such as 7 days. A longer stage is less urgent.
 	stageOf := func(cert peerCert) time.Duration { return cfg.thresholds().stageOfPeer(cert, now) }
 	stage := stageOf(seen)
@@ -103,13 +110,19 @@ func (p *peerCerts) update(k peerKey, old peerCert, end ending, forget bool) {
 	}
 }
 
+func (p *peerCerts) forget(k peerKey) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.certs, k)
+}
+
 // noStage stands for a certificate that needs no warning. It is longer than the remaining time of every stage.
 const noStage = time.Duration(math.MaxInt64)
 
 // stageOfPeer returns the last warning threshold that a certificate has reached. It returns noStage if the certificate has
-// reached none, or if its agent renews it by itself.
+// reached none.
 func (t Thresholds) stageOfPeer(p peerCert, now time.Time) time.Duration {
-	if stage, reached := t.stage(p.end.notAfter().Sub(now)); reached && !isClusterIssued(p.presented[0]) {
+	if stage, reached := t.stage(p.end.notAfter().Sub(now)); reached {
 		return stage
 	}
 	return noStage

@@ -70,7 +70,7 @@ func TestManualOtherMetrics(t *testing.T) {
 		delete(names, name)
 	}
 	explain(t, "other", names, []explanation{
-		{`tls\.certificate_days_left`, "Days until a certificate chain expires, by `kind`: `rpc`, `https` or `peer`. " +
+		{`tls\.certificate_days_left`, "Days until a certificate chain expires, by `kind`: `rpc`, `https`, or `peer` (not from the cluster). " +
 			"`ca` is the CA of the agent's certificate, or else the trusted CA that lasts longest."},
 		{`raft\.disk_free`, "Free bytes on a server's disk."},
 		{`consensus\.apply`, "Time to commit and apply a write, in ms."},
