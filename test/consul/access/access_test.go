@@ -185,6 +185,32 @@ func TestPrimaryMovesFirst(t *testing.T) {
 	c.Tour("moved", c.Agents()...)
 }
 
+// A program logs in during a takeover, and the operator rolls back. Consul extends no token, so this one must not expire.
+func TestLoginOutlastsARollback(t *testing.T) {
+	c, release := withConsul(t, false)
+	s := c.Server("server", "dc1", 1)
+	run := func(program string) {
+		s.Kill()
+		s.Run(program)
+		c.Start(s)
+	}
+	s.Run(release.Program)
+	c.Start(s)
+	c.Grant(s, "web")
+	Put(t, s, "auth-method", Object{"Name": "pods", "Type": "kubernetes", "Config": c.provider})
+	Put(t, s, "binding-rule", Object{"AuthMethod": "pods", "BindType": "role", "BindName": "web"})
+	run("")
+	login := Manage("POST", "login", Object{"AuthMethod": "pods", "BearerToken": c.bearer})
+	login.Token = ""
+	secret := Expect(t, s, login, http.StatusOK).(Object)["SecretID"].(string)
+	run(release.Program)
+	Works(t, c.Running(), secret, "web")
+	token := Expect(t, s, consul.Request{Method: "GET", Path: "/v1/acl/token/self", Token: secret}, http.StatusOK).(Object)
+	if end := token["ExpirationTime"]; end != nil {
+		t.Errorf("after the rollback, the token expires at %v", end)
+	}
+}
+
 // newerFields asks for what not every release knows. via runs Lictor, and its leader Consul.
 func newerFields(c *Cluster, release consul.Release, via *harness.Agent) {
 	t := c.t
