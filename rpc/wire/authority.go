@@ -62,6 +62,10 @@ type JoinToken struct {
 	RaftIndex
 }
 
+// IsForFleet reports whether machines keep joining with the token, as with autoscaling. A token for one machine or one day is for an
+// installation, and is meant to expire.
+func (t *JoinToken) IsForFleet() bool { return t.Uses > 1 && t.Expires.Sub(t.Created) > 24*time.Hour }
+
 // JoinTokenUse says which agent has used a join token. The token works again for the same
 // public key, because the answer may have been lost.
 type JoinTokenUse struct {

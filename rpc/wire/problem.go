@@ -105,12 +105,17 @@ var (
 	ProblemOverLimit        = problemKind("over-limit", "An agent has refused a request that exceeds a limit.")
 	ProblemConsulKey        = problemKind("consul-key", "The takeover is finished, but snapshots still contain the key of Consul's CA.")
 	ProblemTakeoverDeadline = problemKind("takeover-deadline", "The takeover must be finished before the intermediate CA expires.")
+	ProblemJoinToken        = problemKind("join-token", "A join token for a fleet expires soon.")
+	ProblemAbsent           = problemKind("absent", "A member has been down for so long that it will soon need a join token.")
+	ProblemKeyRotation      = problemKind("key-rotation", "The scheduled rotation of the gossip key is overdue.")
 )
 
 // Severity returns the severity of all problems of this kind.
 func (k ProblemKind) Severity() Severity {
 	switch k {
 	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemOutsider, ProblemOverLimit, ProblemConsulKey, ProblemTakeoverDeadline:
+		return SeverityNotice
+	case ProblemJoinToken, ProblemAbsent, ProblemKeyRotation: // reminders of a time that the operator has chosen
 		return SeverityNotice
 	}
 	return SeverityCritical

@@ -188,11 +188,17 @@ func TestAdviceForDueGossipKey(t *testing.T) {
 	s.restart()
 	s.writes()
 	restartWithOldKey()
-	s.runs(s.command(s.logs("not all agents can get a new key over TLS"), "secure") + " -yes")
+	const cause, overdue = "not all agents can get a new key over TLS", "The rotation of the gossip key is overdue"
+	s.logs(cause)
+	s.says("health", cause)
+	notice := s.runs("health") // a notice does not change the exit status
+	advised(t, notice, overdue)
+	s.runs(s.command(notice, "secure") + " -yes")
 	const list = "keyring -list -show-keys"
 	key := advised(t, s.runs(list), `\S{43}=`)
 	restartWithOldKey()
 	s.stopsSaying(list, key)
+	s.stopsSaying("health", overdue)
 }
 
 // A follower in plaintext forwards a command that the leader accepts only from a caller with a certificate.

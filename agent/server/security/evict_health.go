@@ -24,12 +24,13 @@ func whatRemains(goal *wire.Eviction) string {
 	return revoked + "not all agents have applied the change yet"
 }
 
-// Problems returns what remains of evictions and of a takeover, if this server is the leader.
+// Problems returns what remains of evictions and of a takeover, and the reminders, if this server is the leader.
 func (e *Enforcer) Problems() wire.Problems {
 	if !e.cfg.Consensus.IsLeader() {
 		return nil
 	}
-	return slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.strandedMembers(), e.unrenewedConsulCA(), e.keptConsulCA())
+	found := slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.strandedMembers(), e.unrenewedConsulCA(), e.keptConsulCA())
+	return slices.Concat(found, e.expiringJoinTokens(), e.absentMembers(), e.Keys.OverdueRotation())
 }
 
 // waysLeftOpen returns a problem if evicted machines can get in until an operator acts.

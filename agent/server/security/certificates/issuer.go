@@ -89,6 +89,7 @@ type Issuer struct {
 	calls        *call.Methods
 	started      time.Time
 	lastSigner   atomic.Pointer[hashedCA] // cache of SignerHash
+	endingRows   atomic.Pointer[[]string] // the keys of the rows that will soon end, while AgeRows runs
 	joins        joinQueue
 	changingRow  sync.Mutex   // held while a row is read, changed and written
 	namingMember sync.Mutex   // held while a wire.FoundNode is read and written

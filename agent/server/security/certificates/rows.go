@@ -246,6 +246,7 @@ func (iss *Issuer) ageInterval(led time.Duration) time.Duration {
 // AgeRows ends the rows of members that stay away for RenewExpiredFor. It counts only the time for which it has slept itself, so the clock
 // does not matter. The leader runs it until ctx ends.
 func (iss *Issuer) AgeRows(ctx context.Context) {
+	defer iss.endingRows.Store(nil)
 	for led := time.Duration(0); ; {
 		interval := iss.ageInterval(led)
 		if !sleep.For(ctx, interval) {
@@ -262,6 +263,7 @@ func (iss *Issuer) ageRowsBy(ctx context.Context, elapsed time.Duration) error {
 	s := iss.cfg.State()
 	rows := slices.Collect(s.RosterRows())
 	age, away := s.RosterAge()+elapsed, iss.AwayKeys(rows)
+	iss.recordEndingRows(rows, away)
 	isAging := func(row *wire.RosterRow) bool {
 		return !row.Ended && (away[row.Key] || row.AwaySince != 0 || row.InvitedKey != "")
 	}

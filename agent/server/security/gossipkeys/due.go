@@ -23,6 +23,8 @@ const (
 	rotationStagger = 10 * time.Minute
 	// maxStaggers limits how many times rotationStagger is added.
 	maxStaggers = 6
+	// rotationGrace is how late a scheduled rotation may be before "lictor health" reports it.
+	rotationGrace = 10 * time.Minute
 )
 
 // WatchAndRotate waits until ws fires or ctx ends. Meanwhile it starts a change of the gossip key when that is due, and then
@@ -47,13 +49,25 @@ func (k *Manager) WatchAndRotate(ctx context.Context, ws state.WatchSet) {
 // rotateIfDue starts a rotation if the gossip key is due, and reports whether it has started one. wait is the time after which the
 // leader should check the age of the key again.
 func (k *Manager) rotateIfDue(ctx context.Context) (wait time.Duration, started bool) {
-	if k.cfg.RotateEvery == nil {
+	due := k.rotationDue()
+	if due.IsZero() {
 		return rotationCheck, false
 	}
-	interval := k.cfg.RotateEvery()
+	if timeLeft := time.Until(due); timeLeft > 0 {
+		k.rotationErr.Store(nil)
+		return min(rotationCheck, timeLeft), false
+	}
+	return rotationCheck, k.startScheduledRotation(ctx)
+}
+
+// rotationDue returns when this datacenter should rotate the gossip key, or the zero time if no rotation is scheduled.
+func (k *Manager) rotationDue() time.Time {
+	if k.cfg.RotateEvery == nil || k.cfg.RotateEvery() <= 0 {
+		return time.Time{}
+	}
 	_, keysChangedAt := k.cfg.LAN.Keys()
-	if interval <= 0 || keysChangedAt.IsZero() {
-		return rotationCheck, false
+	if keysChangedAt.IsZero() {
+		return time.Time{}
 	}
 	earlierDatacenters := 0
 	for _, dc := range k.cfg.Plan.GossipDatacenters() {
@@ -62,10 +76,24 @@ func (k *Manager) rotateIfDue(ctx context.Context) (wait time.Duration, started 
 		}
 	}
 	stagger := time.Duration(min(earlierDatacenters, maxStaggers)) * rotationStagger
-	if timeLeft := time.Until(keysChangedAt.Add(interval + stagger)); timeLeft > 0 {
-		return min(rotationCheck, timeLeft), false
+	return keysChangedAt.Add(k.cfg.RotateEvery() + stagger)
+}
+
+// OverdueRotation returns a notice if the scheduled rotation has not happened. Only the leader calls it.
+func (k *Manager) OverdueRotation() wire.Problems {
+	due := k.rotationDue()
+	if due.IsZero() || time.Since(due) < rotationGrace {
+		return nil
 	}
-	return rotationCheck, k.startScheduledRotation(ctx)
+	p := wire.Problem{
+		Kind: wire.ProblemKeyRotation, Since: due.UTC().Format(time.RFC3339),
+		Advice: "Fix the cause, which is also in the leader's log. The leader retries the gossip key rotation automatically.",
+	}
+	p.Text = "The rotation of the gossip key is overdue: encrypt_rotate_interval asked for one at " + p.Since + "."
+	if err := k.rotationErr.Load(); err != nil {
+		p.Detail = (*err).Error()
+	}
+	return wire.Problems{p}
 }
 
 // orphanCheck is how often endOrphanedChange asks the other datacenter.
@@ -113,6 +141,7 @@ func (k *Manager) startScheduledRotation(ctx context.Context) bool {
 		_, err = k.StartRotation(ctx, nil, force)
 	}
 	if err != nil && ctx.Err() == nil {
+		k.rotationErr.Store(&err)
 		k.log.Warn("could not start the scheduled gossip key rotation; will try again", "error", err)
 	}
 	return err == nil

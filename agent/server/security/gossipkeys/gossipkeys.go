@@ -56,6 +56,7 @@ type Manager struct {
 
 	generatedKey atomic.Pointer[[]byte]             // the new key, if this server generated it
 	lastPhase    atomic.Pointer[wire.KeyPhaseReply] // the outcome of the last attempt at a phase
+	rotationErr  atomic.Pointer[error]              // why the scheduled rotation that is due could not start
 
 	askedOrigin time.Time // when endOrphanedChange last asked the origin of a change; only the leader's loop uses it
 
@@ -80,4 +81,5 @@ func New(cfg Config, calls *call.Methods) *Manager {
 func (k *Manager) Reset() {
 	k.Confirmed.Reset()
 	k.lastPhase.Store(nil)
+	k.rotationErr.Store(nil)
 }
