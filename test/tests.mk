@@ -2,9 +2,9 @@
 
 .PHONY: test-programs test-bare test-secure test-long test-consul test-newer-consul test-takeovers test-nomad test-backup test-upgrade \
         test-upgrade-last test-upgrade-older test-patroni test-guides test-histories test-histories-short test-disasters \
-        test-disasters-short test-network test-network-short test-site test-health test-scale test-scale-short test-waves good-day \
-        test-fips test-fips-short flaky short bench screenshots chaos chaos-short simulate simulate-short soak fuzz fuzz-short cross \
-        cross-short
+        test-disasters-short test-network test-network-short test-site test-month test-health test-scale test-scale-short test-waves \
+        good-day test-fips test-fips-short flaky short bench screenshots chaos chaos-short simulate simulate-short soak fuzz fuzz-short \
+        cross cross-short
 
 # The packages of whole agents run few tests at once, because they run side by side (harness.ShareMachine). ALONE is for a single one.
 ALONE    = -parallel 4
@@ -46,8 +46,8 @@ bin/programs/%:
 	@command -v micromamba >/dev/null || { echo "Install micromamba to get $*, or name your copy: docs/development/testing.md"; exit 1; }
 	micromamba create -y -q -p $(CURDIR)/$@ -c conda-forge $(subst -,=,$*) || { rm -rf $@; exit 1; }
 
-test-consul test-takeovers test-guides test-site test-dist test-image: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
-test-consul test-takeovers test-guides test-site test-dist test-image: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
+test-consul test-takeovers test-guides test-site test-month test-dist test-image: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
+test-consul test-takeovers test-guides test-site test-month test-dist test-image: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
 
 ## test-consul: compares Lictor with the real Consul, and takes over its clusters
 # The tests with the real Consul, which make test skips unless the variable is set.
@@ -164,6 +164,19 @@ test-network test-network-short: build
 test-site: export LICTOR_TEST_PROMETHEUS := $(or $(LICTOR_TEST_PROMETHEUS),$(CURDIR)/$(PROMETHEUS)/bin/prometheus)
 test-site: build $(if $(LICTOR_TEST_PROMETHEUS),,$(PROMETHEUS))
 	LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags site -vet=off -count 1 -timeout 10m ./test/site -run '^TestSite$$/$(RUN)'
+
+# Today's wrongclock around the program of another commit, and that program itself.
+bin/month/%/wrongclock: test/upgrade/source.sh $(wildcard test/harness/wrongclock/*)
+	rm -rf $(@D) && mkdir -p $(@D)/src
+	GO='$(GO)' sh test/upgrade/source.sh $* $(@D)/src
+	cp -R test/harness/wrongclock $(@D)/src/test/harness
+	$(GO) build -C $(@D)/src -buildvcs=false -o .. . ./test/harness/wrongclock
+	rm -rf $(@D)/src
+
+## test-month: runs each command that changes the cluster's trust, and checks that programs still work 35 days later
+# RUN selects some commands: RUN=rotate. AGAINST tests the program of another commit: AGAINST=c49219dd
+test-month: $(if $(AGAINST),bin/month/$(AGAINST)/wrongclock,build)
+	@LICTOR_TEST_BIN=$(CURDIR)/bin$(AGAINST:%=/month/%) $(PROGRESS) $(TESTS) -tags month ./test/operations/month -run '^TestMonth$$/$(RUN)'
 
 ## test-health: checks that lictor health, the front page and the alerts name each fault within 30 seconds
 # On the same network: lictor health, the front page and the alerts name each fault, and are content with each working setup. It also

@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
@@ -12,11 +13,16 @@ import (
 type Clocks struct{ program string }
 
 // WrongClocks builds the program for agents with a wrong clock. It skips t where the clock of one process
-// cannot be changed.
+// cannot be changed. If the folder in LICTOR_TEST_BIN contains that program, as built from another commit, that one is used.
 func WrongClocks(t testing.TB) *Clocks {
 	t.Helper()
 	if runtime.GOOS != "linux" || runtime.GOARCH != "amd64" {
 		t.Skip("test/harness/wrongclock can change the clock of a process only on linux/amd64")
+	}
+	if dir := os.Getenv("LICTOR_TEST_BIN"); dir != "" {
+		if program, err := exec.LookPath(filepath.Join(dir, "wrongclock")); err == nil {
+			return &Clocks{program: program}
+		}
 	}
 	c := &Clocks{program: filepath.Join(t.TempDir(), "wrongclock")}
 	args := []string{"build", "-o", c.program}

@@ -20,6 +20,7 @@ TEXT wrongTime<>(SB), NOSPLIT|NOFRAME, $0
 	CMPL DI, $0
 	JNE done
 	MOVQ ·offSeconds(SB), CX
+	MOVQ 0(CX), CX
 	ADDQ CX, 0(SI)
 done:
 	RET
