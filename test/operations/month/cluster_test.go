@@ -161,17 +161,17 @@ func (c *cluster) exchange(a *harness.Agent, program string) {
 
 func (c *cluster) runsConsul() bool { return c.server.RunsConsul() }
 
-func (c *cluster) restart() {
+// restart stops agents together, and starts them again.
+func (c *cluster) restart(agents ...*harness.Agent) {
 	c.Helper()
-	running := c.agents.Running()
-	for _, a := range slices.Backward(running) {
+	for _, a := range agents {
 		_, err := a.Stop(syscall.SIGQUIT)
 		c.must(err)
 	}
-	for _, a := range running {
+	for _, a := range agents {
 		c.must(a.Launch())
 	}
-	for _, a := range running {
+	for _, a := range agents {
 		c.must(a.Ready())
 	}
 	c.awaitLeader()
@@ -251,17 +251,33 @@ func (c *cluster) awaitActiveCA() {
 	})
 }
 
-// awaitOneCA waits until the servers have dropped their old CAs, and the client knows that.
-func (c *cluster) awaitOneCA() {
+// letOldCAsGo waits until the servers have dropped their old CAs. The leader looks for those within a minute after its start, and then
+// every ten minutes of real time. So the servers restart, and do so again if the leader has looked before it has met the client.
+func (c *cluster) letOldCAsGo() {
 	c.Helper()
+	servers := slices.DeleteFunc(c.agents.Running(), func(a *harness.Agent) bool { return !a.Server })
+	marks := map[*harness.Agent]int{}
+	restart := func() {
+		for _, s := range servers {
+			marks[s] = s.Log().Mark()
+		}
+		c.restart(servers...)
+	}
+	hasGivenUp := func(s *harness.Agent) bool {
+		return strings.Contains(s.Log().Since(marks[s]), "could not drop the old CA")
+	}
+
+	restart()
 	harness.Await(c, "the old CA to be dropped", func() error {
 		roots, err := fetchRoots(c.client)
-		if err == nil && len(roots) != 1 {
-			err = fmt.Errorf("there are %d CAs", len(roots))
+		if err != nil || len(roots) == 1 {
+			return err
 		}
-		return err
+		if slices.ContainsFunc(servers, hasGivenUp) {
+			restart()
+		}
+		return fmt.Errorf("there are %d CAs", len(roots))
 	})
-	c.awaitActiveCA()
 }
 
 func (c *cluster) awaitCertificates(what string, check func(*x509.Certificate) error) {

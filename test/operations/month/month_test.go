@@ -7,7 +7,7 @@
 // what the command's row says that it takes away. That must be gone.
 //
 // The days pass by test/harness/wrongclock, which moves the wall clock of the running agents. Timers on the monotonic clock do not move.
-// The leader looks for old CAs with such a timer, and when it starts, so the last day ends with a restart of all agents.
+// The leader looks for old CAs with such a timer, and when it starts, so all agents restart on day 35.
 //
 // The test leaves out:
 //
@@ -52,6 +52,9 @@ func TestMain(m *testing.M) {
 // because an agent that renews again and again within minutes of real time doubles its pause each time.
 var days = []int{2, 13, 24, 35}
 
+// lastDay brings one more renewal, so that no agent has a certificate from before the restarts.
+const lastDay = 37
+
 func TestMonth(t *testing.T) {
 	clocks := harness.WrongClocks(t)
 	for _, command := range commands {
@@ -76,9 +79,10 @@ func TestMonth(t *testing.T) {
 				c.moveTo(n)
 				p.call(fmt.Sprint("on day ", n))
 			}
-			c.restart()
-			c.awaitOneCA()
-			const last = "after the restart on the last day"
+			c.letOldCAsGo()
+			c.restart(c.client)
+			c.moveTo(lastDay)
+			const last = "after the restarts"
 			p.call(last)
 			p.useIdleToken(last)
 			p.addMachine(last)
