@@ -64,7 +64,7 @@ func enrollSettings(cfg *config.Config) *identity.EnrollSettings {
 		Bootstrap:         cfg.Server.Bootstrap,
 		BootstrapExpect:   cfg.Server.BootstrapExpect,
 		CA:                authority.Options(cfg.Server.Authority.CAOptions()),
-		CertificateTTL:    cfg.Server.Authority.CertificateTTL,
+		CertificateTTL:    authority.Lifetimes(cfg.Server.Authority.Lifetimes()).Member(),
 	}
 }
 

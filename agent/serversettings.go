@@ -37,7 +37,7 @@ func serverSettings(cfg *config.Config) server.Settings {
 		ACL:          serverACLSettings(cfg),
 		Certificates: server.CertificateSettings{
 			Domain: cfg.Node.Domain, AltDomain: cfg.Node.AltDomain,
-			CertificateTTL: ca.CertificateTTL, RenewExpiredFor: ca.RenewExpiredFor, AutoEncrypt: cfg.AutoEncrypt.AllowTLS,
+			Lifetimes: authority.Lifetimes(ca.Lifetimes()), AutoEncrypt: cfg.AutoEncrypt.AllowTLS,
 		},
 		IntroTokens:         cfg.AutoConfig.Authorization,
 		ReconnectTimeoutLAN: cfg.Join.ReconnectTimeoutLAN,

@@ -219,6 +219,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		LAN: a.lan, WAN: a.wan, Router: a.router, TLS: a.tls, Registry: a.registry, Tokens: a.access.Checker, CheckTokens: a.access.Recheck,
 		Faults:      func() []wire.EncryptionTrouble { return a.encryptionParts().Faults() },
 		ServesHTTPS: func() bool { return a.listeners.Has(sockets.HTTPS) },
+		Renewal:     func() error { return a.identity.OverdueRenewal() },
 		WasRevoked:  a.reports.WasRevoked, Changed: a.announcer.Soon,
 	}
 	a.trials = &changes.Trials{

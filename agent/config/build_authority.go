@@ -2,7 +2,7 @@ package config
 
 import "time"
 
-// minCertificateTTL is the shortest lifetime of a certificate. Agents renew at half of the lifetime, and new
+// minCertificateTTL is the shortest lifetime of a certificate. Agents renew such a certificate halfway, and new
 // certificates are backdated by some minutes.
 const minCertificateTTL = time.Hour
 
@@ -16,6 +16,9 @@ func (b *builder) authority(a *Authority) {
 		!b.boolean("auto_config.authorization.enabled", false)
 	if a.CertificateTTL < minCertificateTTL {
 		b.errorf("%s must be 1h or more", b.keyAt(ttl))
+	}
+	if !b.configured(ttl) {
+		a.CertificateTTL = 0 // the default depends on the kind of certificate
 	}
 	if b.boolean("connect.enabled", false) {
 		b.warnf("%s: Lictor has no service mesh; this setting only gives the cluster a CA", b.keyAt("connect.enabled"))

@@ -38,6 +38,14 @@ func (a Authority) CAOptions() CAOptions {
 	return CAOptions{a.ClusterID, own.Cert.Bytes(), own.Key.Bytes(), a.KeyType, a.KeyBits, a.CALifetime}
 }
 
+// Lifetimes has the fields of authority.Lifetimes.
+type Lifetimes struct{ CertificateTTL, LeafCertTTL, RenewExpiredFor time.Duration }
+
+// Lifetimes returns the settings for the lifetimes of certificates.
+func (a Authority) Lifetimes() Lifetimes {
+	return Lifetimes{a.CertificateTTL, a.LeafCertTTL, a.RenewExpiredFor}
+}
+
 // caConfigKeys maps each name in caKeys that the user has set to the full key in the user's spelling, such as "root_cert" to
 // "connect.ca_config.RootCert". It warns about the keys in connect.ca_config that have no effect.
 func (b *builder) caConfigKeys() map[string]string {
@@ -75,10 +83,7 @@ func (b *builder) caConfig(a *Authority) {
 			b.errorf("%s must be a UUID, or another name that can be part of a DNS name", b.keyAt(key))
 		}
 	}
-	// Lictor's own setting, authority.certificate_ttl, takes precedence over Consul's leaf_cert_ttl.
-	if ttl := b.caLifetime(userKeys["leaf_cert_ttl"]); !b.configured("authority.certificate_ttl") {
-		a.CertificateTTL = cmp.Or(ttl, a.CertificateTTL)
-	}
+	a.LeafCertTTL = b.caLifetime(userKeys["leaf_cert_ttl"])
 	a.CALifetime = b.caLifetime(userKeys["root_cert_ttl"])
 	b.caKeyType(a, userKeys["private_key_type"], userKeys["private_key_bits"])
 	if cert, key := userKeys["root_cert"], userKeys["private_key"]; cert != "" || key != "" {

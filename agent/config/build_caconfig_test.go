@@ -28,7 +28,7 @@ func TestCAConfig(t *testing.T) {
 	for name, row := range map[string]struct {
 		text, more string // two sources
 		want       CAOptions
-		ttl        time.Duration // 0 means the default
+		ttl        time.Duration // LeafCertTTL
 		says       string
 	}{
 		"a CA":              {text: connect("root_cert = %q private_key = %q", ca.Cert, ca.Key), want: own},
@@ -38,7 +38,7 @@ func TestCAConfig(t *testing.T) {
 		"empty values":      {text: connect(`root_cert = "" private_key = "" leaf_cert_ttl = ""`)},
 		"the provider":      {text: `connect { ca_provider = "consul" }`},
 		"leaf_cert_ttl":     {text: connect(`leaf_cert_ttl = "8760h"`), ttl: 8760 * time.Hour},
-		"certificate_ttl":   {text: connect(`LeafCertTTL = "2h"`), more: `authority { certificate_ttl = "3h" }`, ttl: 3 * time.Hour},
+		"LeafCertTTL":       {text: connect(`LeafCertTTL = "2h"`), ttl: 2 * time.Hour},
 		"root_cert_ttl":     {text: connect(`root_cert_ttl = "48h"`), want: CAOptions{Lifetime: 48 * time.Hour}},
 		"RSA":               {text: connect(`private_key_type = "rsa" private_key_bits = 4096`), want: CAOptions{KeyType: "rsa", KeyBits: 4096}},
 		"bits in quotes":    {text: connect(`private_key_bits = "384"`), want: CAOptions{KeyBits: 384}},
@@ -62,10 +62,7 @@ func TestCAConfig(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		if row.ttl == 0 {
-			row.ttl = 72 * time.Hour
-		}
-		if a := c.Server.Authority; !reflect.DeepEqual(a.CAOptions(), row.want) || a.CertificateTTL != row.ttl {
+		if a := c.Server.Authority; !reflect.DeepEqual(a.CAOptions(), row.want) || a.LeafCertTTL != row.ttl {
 			t.Errorf("%s: %+v", name, a)
 		}
 		said := strings.Join(slices.Concat(c.Faults, c.Warnings), "\n")

@@ -284,8 +284,9 @@ type ServerOptions struct {
 // and "connect".
 type Authority struct {
 	Off             bool          // connect.enabled = false: the cluster gets no CA
-	CertificateTTL  time.Duration `key:"authority.certificate_ttl"`   // lifetime of a new certificate
-	RenewExpiredFor time.Duration `key:"authority.renew_expired_for"` // how long after its expiry a certificate can be renewed
+	CertificateTTL  time.Duration `key:"authority.certificate_ttl"` // lifetime of all new certificates; 0 if it is not set
+	LeafCertTTL     time.Duration // connect.ca_config.leaf_cert_ttl; 0 if it is not set
+	RenewExpiredFor time.Duration `key:"authority.renew_expired_for"` // how long a member can stay away
 
 	// The fields below are from connect.ca_config, for a new CA: see authority.Options.
 	ClusterID  string

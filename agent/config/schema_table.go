@@ -207,8 +207,9 @@ authority o P own
 authority.enabled b P
 	A new server without a join token creates a cluster with its own CA and gossip key. If "retry_join" names other agents and
 	"bootstrap_expect" is not 1, it waits for "lictor init".
-authority.certificate_ttl d =72h P
-	The lifetime of new certificates, at least 1h. Agents renew them halfway.
+authority.certificate_ttl d =720h P
+	The lifetime of members' certificates, at least 1h. If you set it, it applies to all certificates. Agents renew their own halfway, or
+	after 36 hours if that is sooner.
 authority.renew_expired_for d =720h >0 P
 	How long an agent can be down and still renew its certificate.
 connect o
@@ -217,7 +218,8 @@ connect.enabled b P
 	Default: "true"
 connect.ca_config any
 	For a new CA: "root_cert" and "private_key" (your own, in PEM), "private_key_type" ("ec" or "rsa"), "private_key_bits" (256),
-	"root_cert_ttl" (87600h), "cluster_id" (random). "leaf_cert_ttl" is the default for "authority.certificate_ttl".
+	"root_cert_ttl" (87600h), "cluster_id" (random). "leaf_cert_ttl" (72h) is the lifetime of certificates for services,
+	"auto_encrypt" and "auto_config".
 auto_encrypt o P
 auto_encrypt.allow_tls b P
 	Servers issue certificates to clients with "node:write". Without access control, anyone gets one.

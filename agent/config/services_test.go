@@ -76,7 +76,7 @@ func TestServerSettings(t *testing.T) {
 		Raft: Raft{SnapshotThreshold: 16384, SnapshotInterval: 30 * time.Second, TrailingLogs: 10240, MinFreeDiskMB: -1, SegmentSizeMB: 64,
 			Verify: true, VerifyInterval: time.Minute},
 		Autopilot: Autopilot{CleanupDeadServers: true, LastContactThreshold: 200 * time.Millisecond, MaxTrailingLogs: 250, ServerStabilizationTime: 10 * time.Second},
-		Authority: Authority{CertificateTTL: 72 * time.Hour, RenewExpiredFor: 720 * time.Hour}}
+		Authority: Authority{RenewExpiredFor: 720 * time.Hour}}
 	if c.Server != want {
 		t.Errorf("%+v", c.Server)
 	}

@@ -225,7 +225,7 @@ func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *Settings, s enro
 func (k *Keeper) autoEncryptDuties() []*duty {
 	e := k.cfg.AutoEncrypt
 	validity := func() (notBefore, notAfter time.Time) { return e.issued.Load().notBefore, e.issued.Load().expires }
-	r := &renewal{k: k, inUse: e.hasCertificate, validity: validity, renew: k.renewAutoEncrypt}
+	r := &renewal{k: k, inUse: e.hasCertificate, validity: validity, renew: k.renewAutoEncrypt, overdue: &k.overdue.autoEncrypt}
 	check := func() *need {
 		n := cmp.Or(r.check(), k.checkAutoEncryptRescue())
 		if n != nil && k.isMember() {

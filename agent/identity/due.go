@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"lictor/agent/identity/enroll"
@@ -14,8 +15,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file decides when a certificate is due, both for members and for auto_encrypt: after about half of its lifetime, when the servers
-// name other CAs, and when the state of a server has other revocations than its files.
+// This file decides when a certificate is due, both for members and for auto_encrypt: at the age that enroll.RenewAt says, when the
+// servers name other CAs, and when the state of a server has other revocations than its files.
 
 const renewalFailed = "could not renew the certificate of this agent, will try again"
 
@@ -28,6 +29,7 @@ type renewal struct {
 	inUse    func() bool // reports whether the agent has the certificate
 	validity func() (notBefore, notAfter time.Time)
 	renew    func(context.Context) error
+	overdue  *atomic.Pointer[error] // gets the error of the last attempt, if the certificate was overdue then
 
 	// The certificate needs no renewal between these two times. due is zero while the agent has none.
 	validFrom, due    time.Time
@@ -43,6 +45,18 @@ func (k *Keeper) RenewSoon() {
 	k.CheckNow()
 }
 
+// OverdueRenewal returns an error if the agent should have replaced the certificate that it uses for RPC, and its last attempt has failed.
+func (k *Keeper) OverdueRenewal() error {
+	overdue := &k.overdue.autoEncrypt
+	if k.isMember() {
+		overdue = &k.overdue.member
+	}
+	if err := overdue.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
 func (r *renewal) check() *need {
 	k, now := r.k, time.Now()
 	if !r.inUse() {
@@ -50,7 +64,7 @@ func (r *renewal) check() *need {
 		return nil
 	}
 	if r.due.IsZero() {
-		r.readValidity()
+		r.schedule(r.validity())
 	}
 	n := need{backoff: insistent, share: renewalShare}
 	newCAs, requests := r.newCAs(), k.requestedRenewals.Load()
@@ -114,22 +128,32 @@ func (r *renewal) attempt(ctx context.Context) error {
 	_, r.wasRefused = errors.AsType[*enroll.RefusedError](err)
 	r.metOtherStatement = errors.Is(err, enroll.ErrOtherStatement)
 	if err != nil {
+		if notBefore, notAfter := r.validity(); ctx.Err() == nil && time.Now().After(enroll.OverdueAt(notBefore, notAfter)) {
+			r.overdue.Store(new(fmt.Errorf("the certificate is valid until %s: %w", notAfter.UTC().Format(time.RFC3339), err)))
+		}
 		return err
 	}
 	r.requests = requests
 	if newCAs != nil {
 		r.cas = newCAs
 	}
-	r.readValidity()
-	if ownClockIsBehind := time.Now().Before(r.validFrom); ownClockIsBehind { // the servers accept the certificate, and another would be no better
+	// If this agent's clock is wrong, another certificate would be no better than the one that the servers have just issued.
+	notBefore, notAfter := r.validity()
+	now := time.Now()
+	if ownClockIsAhead := now.After(enroll.OverdueAt(notBefore, notAfter)); ownClockIsAhead {
+		notBefore = now.Round(0) // the wall clock, like the dates of a certificate
+	}
+	r.schedule(notBefore, notAfter)
+	if ownClockIsBehind := now.Before(notBefore); ownClockIsBehind {
 		r.validFrom = time.Time{}
 	}
 	return nil
 }
 
-func (r *renewal) readValidity() {
-	notBefore, notAfter := r.validity()
+// schedule sets the times for the renewal of a certificate that the agent has begun to use.
+func (r *renewal) schedule(notBefore, notAfter time.Time) {
 	r.validFrom, r.due = notBefore, enroll.RenewAt(notBefore, notAfter, time.Now(), rand.Float64())
+	r.overdue.Store(nil)
 	r.k.log.Info("this agent renews its certificate by itself",
 		"expires", notAfter.UTC().Format(time.RFC3339), "renewal", r.due.UTC().Format(time.RFC3339))
 }

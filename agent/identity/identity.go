@@ -106,6 +106,8 @@ type Keeper struct {
 	revoked    revocations
 	statements statements
 
+	overdue struct{ member, autoEncrypt atomic.Pointer[error] } // see OverdueRenewal
+
 	requestedRenewals atomic.Int64  // counts the calls of RenewSoon
 	refusedAtPlan     atomic.Uint64 // the ModifyIndex of the plan at which all servers have refused a late adoption for good
 

@@ -3,6 +3,7 @@ package identity
 import (
 	"context"
 	"crypto/x509"
+	"errors"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -100,7 +101,7 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 			Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Log: hclog.NewNullLogger(),
 		})
 		k.revoked.applyList(k, &wire.SecurePlanReply{})
-		r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, cas: []string{"old", ""}}
+		r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, overdue: &k.overdue.member, cas: []string{"old", ""}}
 		r.renew = func(context.Context) error { renewals++; return nil }
 		renew := &duty{check: r.check, attempt: r.attempt}
 		for item := range strings.FieldsSeq(news) {
@@ -134,4 +135,82 @@ func TestRenewalAfterTheClockWasSetBack(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A renewal that keeps failing is reported long before the certificate expires, and until an attempt succeeds.
+func TestOverdueRenewal(t *testing.T) {
+	t.Parallel()
+	const month = 720 * time.Hour
+	member := startIssuer(t, nil).newMember(t)
+	for name, row := range map[string]struct {
+		isMember, usesAutoEncrypt bool
+		lifetime, overdueAfter    time.Duration
+		isReported                bool
+	}{
+		"a member":                          {true, false, month, 48 * time.Hour, true},
+		"a short certificate_ttl":           {true, false, 3 * time.Hour, 2 * time.Hour, true},
+		"auto_encrypt":                      {false, true, 72 * time.Hour, 48 * time.Hour, true},
+		"auto_encrypt, which a member left": {true, true, 72 * time.Hour, 48 * time.Hour, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			cfg := *member
+			cfg.Enrolled = row.isMember
+			k := New(Config{Settings: func() *Settings { return &cfg }, Server: &failingServer{}, Log: hclog.NewNullLogger()})
+			issuedAt, failure := time.Now(), error(wire.ErrNoLeader)
+			r := &renewal{k: k, overdue: &k.overdue.member, inUse: func() bool { return true }}
+			if row.usesAutoEncrypt {
+				r.overdue = &k.overdue.autoEncrypt
+			}
+			r.validity = func() (_, _ time.Time) { return issuedAt, issuedAt.Add(row.lifetime) }
+			r.renew = func(context.Context) error {
+				if failure == nil {
+					issuedAt = time.Now()
+				}
+				return failure
+			}
+			reportAfter := func(d time.Duration) error {
+				time.Sleep(d)
+				if r.check() == nil {
+					t.Errorf("%s: no renewal is due after %s", name, time.Since(issuedAt))
+				}
+				r.attempt(t.Context())
+				return k.OverdueRenewal()
+			}
+			r.check()
+			if err := reportAfter(row.overdueAfter - time.Minute); err != nil {
+				t.Errorf("%s: reported too early: %v", name, err)
+			}
+			if err := reportAfter(2 * time.Minute); errors.Is(err, wire.ErrNoLeader) != row.isReported {
+				t.Errorf("%s: got %v, want a report: %t", name, err, row.isReported)
+			}
+			failure = nil
+			if err := reportAfter(0); err != nil {
+				t.Errorf("%s: after the renewal: %v", name, err)
+			}
+		})
+	}
+}
+
+// By a clock that is days ahead, each new certificate is overdue already. The agent still renews no more often than the others.
+func TestRenewalWithAClockThatIsAhead(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		k := New(Config{Settings: func() *Settings { return &Settings{} }, Log: hclog.NewNullLogger()})
+		issuedAt := time.Now().Add(-96 * time.Hour)
+		r := &renewal{k: k, overdue: &k.overdue.member, inUse: func() bool { return true }, renew: func(context.Context) error { return nil }}
+		r.validity = func() (_, _ time.Time) { return issuedAt, issuedAt.Add(720 * time.Hour) }
+		if r.check() == nil {
+			t.Error("the overdue certificate is not renewed at once")
+		}
+		must(t, r.attempt(t.Context()))
+		for _, step := range []struct {
+			after time.Duration
+			isDue bool
+		}{{35 * time.Hour, false}, {9 * time.Hour, true}} {
+			time.Sleep(step.after)
+			if isDue := r.check() != nil; isDue != step.isDue {
+				t.Errorf("after another %s, due is %t", step.after, isDue)
+			}
+		}
+	})
 }

@@ -97,7 +97,7 @@ type EnrollSettings struct {
 	Bootstrap       bool
 	BootstrapExpect int
 	CA              authority.Options
-	CertificateTTL  time.Duration
+	CertificateTTL  time.Duration // also for a server that renews its own certificate before it starts
 }
 
 // mayMissSteps reports whether the cluster can take steps of "lictor secure" without this agent, after which it would refuse the agent.

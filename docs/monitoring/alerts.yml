@@ -1,9 +1,9 @@
 # Alert rules for Prometheus. ../guides/monitoring.md has the scrape job that they need.
 #
-# They assume three or more servers, an encrypted cluster, and the default telemetry.metrics_prefix and authority.certificate_ttl.
+# They assume three or more servers, an encrypted cluster, the default telemetry.metrics_prefix, and the default lifetimes of certificates.
 # - With a single server, remove LictorNoServerMayFail. In a cluster that stays unencrypted, remove LictorAcceptsPlaintext.
-# - With another certificate_ttl, change two numbers of days: the 1 in LictorCertificateEnds to a third of it, and the 3 in
-#   LictorCertificateNeedsRenewal to all of it.
+# - If agents get certificates for less than 3 days, change the 1 in LictorCertificateEnds to a third of their lifetime. If they get them
+#   for 3 to 12 days, remove LictorCertificateNeedsRenewal.
 groups:
   - name: lictor
     rules:
@@ -24,7 +24,7 @@ groups:
           description: "Run lictor health on that server for the cause and the fix."
 
       - alert: LictorServerProblem
-        expr: max by (datacenter, server, kind) (consul_server_problem{job="lictor", kind!~"no-spare|join-token|absent|key-rotation|elections|expiry|outsider|consul-key|takeover-deadline"}) == 1
+        expr: max by (datacenter, server, kind) (consul_server_problem{job="lictor", kind!~"no-spare|join-token|absent|key-rotation|elections|expiry|renewal|outsider|consul-key|takeover-deadline"}) == 1
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -131,7 +131,15 @@ groups:
           summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of its open file limit"
           description: "Find the program that is opening so many connections, or raise LimitNOFILE."
 
-      # Certificates from the cluster are valid for 3 days, and are renewed while more than one day is left.
+      # Members have certificates for 30 days, and clients with auto_encrypt or auto_config for 3 days. All renew them within 2 days.
+      - alert: LictorRenewalOverdue
+        expr: max by (datacenter) (consul_server_problem{job="lictor", kind="renewal"}) == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "An agent in {{ $labels.datacenter }} cannot renew its certificate"
+          description: "Run lictor health to see which agent. Run it on that agent for the error, and for the time that is left."
+
       - alert: LictorCertificateEnds
         expr: min by (datacenter, instance) (consul_tls_certificate_days_left{job="lictor", kind=~"rpc|https"}) < 1
         for: 5m
@@ -140,8 +148,9 @@ groups:
           summary: "A certificate on {{ $labels.instance }} expires in less than a day"
           description: "If the agent should renew it automatically, see its log for why renewal is failing."
 
+      # LictorNotice reports a manually created certificate earlier, 30 days before it expires.
       - alert: LictorCertificateNeedsRenewal
-        expr: 3 < consul_tls_certificate_days_left{job="lictor", kind=~"rpc|https"} < 30
+        expr: 3 < consul_tls_certificate_days_left{job="lictor", kind=~"rpc|https"} < 10
         for: 1h
         labels: { severity: warning }
         annotations:

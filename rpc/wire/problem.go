@@ -101,6 +101,7 @@ var (
 	ProblemNoSpare          = problemKind("no-spare", "The cluster stops if one more server fails.")
 	ProblemElections        = problemKind("elections", "The leader changes often.")
 	ProblemExpiry           = problemKind("expiry", "An agent's certificate expires soon.")
+	ProblemRenewal          = problemKind("renewal", "The renewal of an agent's certificate is overdue.")
 	ProblemOutsider         = problemKind("outsider", "Gossip or RPC with a non-member is refused.")
 	ProblemOverLimit        = problemKind("over-limit", "An agent has refused a request that exceeds a limit.")
 	ProblemConsulKey        = problemKind("consul-key", "The takeover is finished, but snapshots still contain the key of Consul's CA.")
@@ -113,7 +114,8 @@ var (
 // Severity returns the severity of all problems of this kind.
 func (k ProblemKind) Severity() Severity {
 	switch k {
-	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemOutsider, ProblemOverLimit, ProblemConsulKey, ProblemTakeoverDeadline:
+	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemRenewal, ProblemOutsider, ProblemOverLimit, ProblemConsulKey,
+		ProblemTakeoverDeadline:
 		return SeverityNotice
 	case ProblemJoinToken, ProblemAbsent, ProblemKeyRotation: // reminders of a time that the operator has chosen
 		return SeverityNotice

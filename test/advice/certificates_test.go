@@ -279,6 +279,33 @@ func TestAdviceAboutExpiry(t *testing.T) {
 	}
 }
 
+// A client cannot renew its certificate while its only server is down. It starts all the same, and says for how long it can go on.
+func TestAdviceAboutAnOverdueRenewal(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	clocks, s := harness.WrongClocks(t), authorityConsole(t)
+	client := s.admit("c1")
+	f := &certFixture{T: t}
+	health := func() string { return f.ask(client.Agent, "health") }
+	for _, a := range []*harness.Agent{client.Agent, s.Agent} {
+		a.Kill()
+		clocks.Set(a, 10*24*time.Hour)
+	}
+	harness.Must(t, client.Start())
+	const overdue = "c1 cannot renew its certificate"
+	f.awaitText("health", overdue, health)
+	f.awaitText("health", "the certificate is valid until", health)
+
+	s.restart()
+	harness.Await(t, "health to be content", func() error {
+		if text := health(); strings.Contains(text, overdue) {
+			return errors.New(text)
+		}
+		return nil
+	})
+	client.writes()
+}
+
 // Both commands that sign say when their CA shortens a certificate, or has expired.
 func TestAdviceOfTheCommandsThatSign(t *testing.T) {
 	harness.Long(t)

@@ -177,12 +177,6 @@ func (q promQuery) check(served map[string][]map[string]string) error {
 // Prometheus fires an alert for each kind of problem and for writes that fail, and none for a problem that soon ends.
 func TestAlertsFire(t *testing.T) {
 	t.Parallel()
-	promtool, err := exec.LookPath("promtool")
-	if err != nil {
-		t.Skip("promtool is not installed")
-	}
-	rules, err := filepath.Abs(alertsFile)
-	harness.Must(t, err)
 	var input []harness.Keys
 	add := func(metric, labels string) { // the problem lasts on s1, and is brief on s2
 		for server, values := range map[string]string{"s1": "1x12", "s2": "0x8 1x3"} {
@@ -203,14 +197,43 @@ func TestAlertsFire(t *testing.T) {
 	firing := harness.Keys{"expr": `count by (alertname, server) (ALERTS{alertstate="firing"})`, "eval_time": "3m",
 		"exp_samples": []harness.Keys{
 			{"labels": `{alertname="LictorServerProblem", server="s1"}`, "value": kinds[wire.SeverityCritical]},
-			{"labels": `{alertname="LictorNotice"}`, "value": kinds[wire.SeverityNotice]},
+			{"labels": `{alertname="LictorNotice"}`, "value": kinds[wire.SeverityNotice] - 1},
+			{"labels": `{alertname="LictorRenewalOverdue"}`, "value": 1},
 			{"labels": `{alertname="LictorWritesFail", server="s1"}`, "value": 1},
 			{"labels": `{alertname="LictorServersDiffer", server="s1"}`, "value": 1}, // the servers have compared twice, so it fires at once
 			{"labels": `{alertname="LictorServersDiffer", server="s2"}`, "value": 1},
 			{"labels": `{alertname="LictorNoLeader"}`, "value": 1},
 		}}
-	test := harness.Keys{"interval": "15s", "input_series": input, "promql_expr_test": []harness.Keys{firing}}
-	b, err := json.Marshal(harness.Keys{"rule_files": []string{rules}, "evaluation_interval": "15s", "tests": []harness.Keys{test}})
+	testRules(t, "15s", input, firing)
+}
+
+// A certificate that its agent renews in time raises no alert, also if an older release renews it only halfway.
+func TestAlertsAboutCertificates(t *testing.T) {
+	t.Parallel()
+	var input []harness.Keys
+	for instance, daysLeft := range map[string]string{"member": "28.2", "older": "11.9", "auto_encrypt": "1.2", "neglected": "9", "ending": "0.9"} {
+		series := fmt.Sprintf(`consul_tls_certificate_days_left{job="lictor", datacenter="dc1", instance=%q, kind="rpc"}`, instance)
+		input = append(input, harness.Keys{"series": series, "values": daysLeft + "+0x70"})
+	}
+	testRules(t, "1m", input, harness.Keys{
+		"expr": `count by (alertname, instance) (ALERTS{alertstate="firing"})`, "eval_time": "65m",
+		"exp_samples": []harness.Keys{
+			{"labels": `{alertname="LictorCertificateNeedsRenewal", instance="neglected"}`, "value": 1},
+			{"labels": `{alertname="LictorCertificateEnds", instance="ending"}`, "value": 1},
+		},
+	})
+}
+
+// testRules lets promtool evaluate the alert rules on the input series, and compare the result of an expression.
+func testRules(t *testing.T, interval string, input []harness.Keys, expression harness.Keys) {
+	promtool, err := exec.LookPath("promtool")
+	if err != nil {
+		t.Skip("promtool is not installed")
+	}
+	rules, err := filepath.Abs(alertsFile)
+	harness.Must(t, err)
+	test := harness.Keys{"interval": interval, "input_series": input, "promql_expr_test": []harness.Keys{expression}}
+	b, err := json.Marshal(harness.Keys{"rule_files": []string{rules}, "evaluation_interval": interval, "tests": []harness.Keys{test}})
 	harness.Must(t, err)
 	file := filepath.Join(t.TempDir(), "tests.yml")
 	harness.Must(t, os.WriteFile(file, b, 0o600))

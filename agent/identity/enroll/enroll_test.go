@@ -390,19 +390,23 @@ func TestRenewHalfWritten(t *testing.T) {
 func TestRenewAt(t *testing.T) {
 	t.Parallel()
 	begin := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	end := begin.Add(100 * time.Hour)
+	const short, month = 60 * time.Hour, 720 * time.Hour
 	for _, row := range []struct {
-		now         time.Duration
-		jitter      float64
-		want        time.Duration
-		description string
+		lifetime, now time.Duration
+		jitter        float64
+		want          time.Duration
+		description   string
 	}{
-		{time.Hour, 0, 50 * time.Hour, "half of its life"},
-		{time.Hour, 0.5, 55 * time.Hour, "and a tenth of it"},
-		{80 * time.Hour, 0.5, 81 * time.Hour, "late: a tenth of what is left"},
-		{200 * time.Hour, 0.5, 200 * time.Hour, "expired: at once"},
+		{short, time.Hour, 0, 30 * time.Hour, "half of its life"},
+		{short, time.Hour, 0.5, 33 * time.Hour, "and up to a tenth of it"},
+		{short, 36 * time.Hour, 1, 37 * time.Hour, "late: well before it is overdue"},
+		{short, 200 * time.Hour, 0.5, 200 * time.Hour, "expired: at once"},
+		{month, time.Hour, 0, 36 * time.Hour, "a long life: as for three days"},
+		{month, time.Hour, 1, 43*time.Hour + 12*time.Minute, "a long life: as for three days, at the latest"},
+		{month, 44 * time.Hour, 1, 45 * time.Hour, "a long life, late: well before it is overdue"},
+		{month, 49 * time.Hour, 1, 49 * time.Hour, "a long life, overdue: at once"},
 	} {
-		if got := enroll.RenewAt(begin, end, begin.Add(row.now), row.jitter).Sub(begin); got != row.want {
+		if got := enroll.RenewAt(begin, begin.Add(row.lifetime), begin.Add(row.now), row.jitter).Sub(begin); got != row.want {
 			t.Errorf("%s: after %s, want %s", row.description, got, row.want)
 		}
 	}

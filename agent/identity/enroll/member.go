@@ -60,16 +60,26 @@ func (a Agent) KeySince() time.Time {
 	return since
 }
 
-// RenewAt returns when to renew a certificate: between 50% and 60% of its lifetime. If that time has passed, for example after a power
-// failure, it returns a time within the first tenth of the remaining lifetime, so that the agents do not all renew at once. jitter is
-// a random number from 0 to 1.
+// RenewAt returns when to renew a certificate: between 50% and 60% of its lifetime, or of authority.BaseTTL if that is shorter. If that time
+// has passed, for example after a power failure, it returns a time before OverdueAt, so that the agents do not all renew at once. An
+// overdue certificate is renewed now. jitter is a random number from 0 to 1.
 func RenewAt(notBefore, notAfter, now time.Time, jitter float64) time.Time {
-	lifetime := notAfter.Sub(notBefore)
-	due := notBefore.Add(lifetime/2 + time.Duration(jitter*float64(lifetime/10)))
+	period := renewalPeriod(notBefore, notAfter)
+	due := notBefore.Add(period/2 + time.Duration(jitter*float64(period/10)))
 	if due.After(now) {
 		return due
 	}
-	return now.Add(time.Duration(jitter * float64(max(0, notAfter.Sub(now))/10)))
+	return now.Add(time.Duration(jitter * float64(max(0, OverdueAt(notBefore, notAfter).Sub(now))/4)))
+}
+
+// OverdueAt returns the time by which a certificate should have been renewed, even if the first attempts have failed.
+func OverdueAt(notBefore, notAfter time.Time) time.Time {
+	return notBefore.Add(renewalPeriod(notBefore, notAfter) * 2 / 3)
+}
+
+// renewalPeriod returns the part of a certificate's lifetime that decides about its renewal. The rest is a reserve for outages.
+func renewalPeriod(notBefore, notAfter time.Time) time.Duration {
+	return min(notAfter.Sub(notBefore), authority.BaseTTL)
 }
 
 // IssueSelf renews the certificate of a server that does not run yet and has the key of the CA. It returns false if the agent must ask

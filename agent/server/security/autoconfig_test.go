@@ -134,6 +134,9 @@ func TestAutoConfig(t *testing.T) {
 	if !slices.Equal(old.DNSNames, renewed.DNSNames) || fmt.Sprint(old.IPAddresses, old.URIs) != fmt.Sprint(renewed.IPAddresses, renewed.URIs) || len(m.GossipKeys) != 1 {
 		t.Errorf("renewed %q %v as %q %v", old.DNSNames, old.IPAddresses, renewed.DNSNames, renewed.IPAddresses)
 	}
+	if first, next := time.Until(old.NotAfter).Round(time.Hour), time.Until(renewed.NotAfter).Round(time.Hour); first != 3*day || next != 3*day {
+		t.Errorf("the certificates are valid for %s and %s, want three days, as in Consul", first, next)
+	}
 }
 
 // The clock of the server that has issued a certificate does not save it from a revocation. Nor

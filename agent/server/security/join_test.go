@@ -186,7 +186,7 @@ func TestAgentJoinsAndRenews(t *testing.T) {
 		if want := []string{"web-1.client.dc1.consul", "client.dc1.consul", "localhost"}; !slices.Equal(cert.DNSNames, want) || cert.IsCA {
 			t.Errorf("issued for %q, CA %t", cert.DNSNames, cert.IsCA)
 		}
-		if left := time.Until(cert.NotAfter); left > 72*time.Hour || left < 71*time.Hour {
+		if left := time.Until(cert.NotAfter); left > 720*time.Hour || left < 719*time.Hour {
 			t.Errorf("valid for %s", left)
 		}
 		if m.Datacenter != "dc1" || m.Domain != "consul" || m.Roots != a.root.RootCert || len(m.GossipKeys) != 1 || !bytes.Equal(m.GossipKeys[0], keyA) ||

@@ -83,7 +83,7 @@ func TestAMonthPasses(t *testing.T) {
 			now := parse(t, client)
 			time.Sleep(time.Until(enroll.RenewAt(now.NotBefore, now.NotAfter, time.Now(), 0.5)))
 			for _, cert := range []string{client, serverCert} {
-				if left := time.Until(parse(t, cert).NotAfter); left < 24*time.Hour {
+				if left := time.Until(parse(t, cert).NotAfter); renewals > 0 && left < 28*day {
 					t.Fatalf("after %s, a certificate is valid for %s", time.Since(begin), left)
 				}
 			}
@@ -96,11 +96,11 @@ func TestAMonthPasses(t *testing.T) {
 		if renewals < 15 || renewals > 25 {
 			t.Errorf("%d renewals in a month", renewals)
 		}
-		time.Sleep(20 * 24 * time.Hour)
+		time.Sleep(time.Until(parse(t, away).NotBefore.Add(33*day + time.Hour)))
 		if !hasRow(client) || hasRow(away) {
 			t.Errorf("the live client has a row: %t; the one that is off: %t", hasRow(client), hasRow(away))
 		}
-		_, err = tls.IdentifyMember([]*x509.Certificate{parse(t, away)}, 30*24*time.Hour)
+		_, err = issuer.RenewSelf([]*x509.Certificate{parse(t, away)}, awayKey.request)
 		if err == nil || !wire.Error(err.Error()).Is(wire.ErrTooLate) {
 			t.Errorf("a machine that was off for too long: %v", err)
 		}

@@ -114,7 +114,7 @@ func TestRenewalByRow(t *testing.T) {
 			if !slices.Equal(got.DNSNames, want.DNSNames) || got.URIs[0].String() != want.URIs[0].String() || c.keyID(renewed) != row.Key {
 				t.Errorf("issued for %q and %v, want %q and %v", got.DNSNames, got.URIs, want.DNSNames, want.URIs)
 			}
-			if !tlsutil.MemberSince(got).Equal(tlsutil.MemberSince(want)) || time.Until(got.NotAfter).Round(day) != 3*day {
+			if !tlsutil.MemberSince(got).Equal(tlsutil.MemberSince(want)) || time.Until(got.NotAfter).Round(day) != 30*day {
 				t.Errorf("a member since %s, valid until %s", tlsutil.MemberSince(got), got.NotAfter)
 			}
 

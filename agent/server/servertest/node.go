@@ -65,6 +65,7 @@ type Options struct {
 	Agents      func() []wire.EncryptionRow // how the agents encrypt; may be nil
 	ACL         access.Settings
 	TTL         time.Duration // the lifetime of certificates, and how long an expired one can still be renewed; 0 means the default
+	LeafTTL     time.Duration // leaf_cert_ttl
 	Hold        time.Duration // how long calls wait for a leader; 0 means two seconds
 	Reads       *atomic.Int64 // counts how often the state is read; may be nil
 	// Failover is how long a prepared query waits for a datacenter before it asks the next one, too. 0 means one hour, so that
@@ -172,7 +173,7 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 		Security: security.Settings{
 			Datacenters: o.Datacenters,
 			Settings: certificates.Settings{
-				Authority: o.Authority, CertificateTTL: o.TTL, RenewExpiredFor: o.TTL,
+				Authority: o.Authority, Lifetimes: authority.Lifetimes{CertificateTTL: o.TTL, LeafCertTTL: o.LeafTTL, RenewExpiredFor: o.TTL},
 				Domain: "consul", AutoEncrypt: o.AutoEncrypt, AutoConfig: o.AutoConfig, ManualCAs: o.ManualCAs, TLS: tls,
 				SeenStatement: o.SeenStatement,
 			},

@@ -35,7 +35,8 @@ type Examiner struct {
 	Faults      func() []wire.EncryptionTrouble
 	WasRevoked  func(node string) bool
 	ServesHTTPS func() bool
-	Changed     func() // is called when the result of Announced has changed
+	Renewal     func() error // returns an error while the renewal of the agent's certificate is overdue
+	Changed     func()       // is called when the result of Announced has changed
 
 	// Only Examine uses these fields.
 	announcement    health.Announcement
@@ -54,6 +55,7 @@ func (c *Examiner) Examine() {
 	c.symptoms.Set(health.Unsynced, now, c.Registry.Refusal())
 	c.examineTokens(now)
 	c.examineCertificates(now)
+	c.symptoms.Set(health.Overdue, now, c.Renewal())
 	if !c.Server { // the leader polls a server
 		var announcers []health.Agent
 		own := c.symptoms.At(now)

@@ -28,6 +28,7 @@ const (
 	NotSaved     Symptom = "disk"
 	Expired      Symptom = "expired"
 	Expiring     Symptom = "expires"
+	Overdue      Symptom = "renewal"
 )
 
 // symptomRule is the problem for a symptom. NODE stands for the name of the agent.
@@ -58,6 +59,9 @@ var symptomRules = map[Symptom]symptomRule{
 	Expiring: {wire.ProblemExpiry,
 		"A certificate on NODE expires soon.",
 		askForTheLink},
+	Overdue: {wire.ProblemRenewal,
+		"NODE cannot renew its certificate.",
+		"Fix the error that lictor health shows on NODE. The agent retries every few minutes, and works until its certificate expires."},
 }
 
 // askForTheLink is the advice for an agent that has only announced its symptom. A renewal does not help if a CA is the cause.

@@ -65,6 +65,7 @@ var causes = map[wire.ProblemKind][]wire.ProblemKind{
 	wire.ProblemSilent:       {wire.ProblemLost},
 	wire.ProblemDisconnected: {wire.ProblemRefused, wire.ProblemCertificate},
 	wire.ProblemUnsynced:     {wire.ProblemRefused, wire.ProblemDisconnected},
+	wire.ProblemRenewal:      {wire.ProblemCertificate},
 	wire.ProblemOutsider:     {wire.ProblemRefused, wire.ProblemGossip},
 }
 

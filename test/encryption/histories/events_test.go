@@ -156,7 +156,7 @@ func (h *history) moveDataFolder(m *machine) {
 }
 
 // jumpClock sets the clock of one machine ahead for a moment, or all clocks for a moment or for good. An agent gets another clock
-// only at its start. Four days outlast a certificate, and forty days outlast the absence that the roster allows.
+// only at its start. Four days make a renewal overdue. Forty days outlast a certificate, and the absence that the roster allows.
 func (h *history) jumpClock(m *machine) {
 	jump := pick(h, []time.Duration{4 * day, 40 * day})
 	if h.oneIn(3) {

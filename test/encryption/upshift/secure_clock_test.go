@@ -9,8 +9,8 @@ import (
 	"lictor/test/harness"
 )
 
-// The clock of a machine is two days off, while the cluster encrypts. Certificates are valid for three
-// days, so some of them would work there for now, and the machine would be cut off later. The plan names it.
+// The clock of a machine is two days off, while the cluster encrypts. Some certificates would work there
+// for now, and the machine would be cut off later. The plan names it.
 // The cluster waits for it at a step where all agents hear each other, until its clock is right or it is
 // left out.
 //
@@ -66,7 +66,7 @@ func TestSecureWrongClock(t *testing.T) {
 		}
 	})
 
-	// The clients have certificates that are valid for one day more. They take the leader's clock for the
+	// The clients have certificates that are two days old already. They take the leader's clock for the
 	// right one, because nobody can know better.
 	t.Run("leader", func(t *testing.T) {
 		t.Parallel()

@@ -33,6 +33,9 @@ const badTokenPause = time.Second
 // revocation yet.
 var autoConfigJoinTime = time.Unix(0, 0)
 
+// joinedWithAutoConfig reports whether a join time is that of an agent with auto_config.
+func joinedWithAutoConfig(since time.Time) bool { return since.Equal(autoConfigJoinTime) }
+
 // initialConfiguration answers a client agent that has no certificate yet.
 func (iss *Issuer) initialConfiguration(ctx context.Context, peer rpc.Peer, req *wire.AutoConfigRequest) (*wire.AutoConfigReply, error) {
 	reply, err := iss.introduce(ctx, peer, req)

@@ -189,7 +189,7 @@ func (iss *Issuer) AwaitCA(ctx context.Context) {
 }
 
 // LastUsableTime returns the time after which no existing certificate can be used or renewed. No certificate is valid for
-// longer than its CA, and an agent can renew an expired certificate for RenewExpiredFor.
+// longer than its CA, and an agent can renew an expired certificate for no longer than it may stay away.
 func (iss *Issuer) LastUsableTime() (expiry time.Time, err error) {
 	bundle, err := iss.memberCAs(nil)
 	if err != nil {
@@ -204,12 +204,12 @@ func (iss *Issuer) LastUsableTime() (expiry time.Time, err error) {
 			expiry = ca.NotAfter
 		}
 	}
-	return expiry.Add(iss.cfg.RenewExpiredFor).UTC(), nil
+	return expiry.Add(iss.cfg.Lifetimes.Absence()).UTC(), nil
 }
 
 // RenewableFor returns for how long after its issue a certificate can be renewed, even if it has expired meanwhile.
 func (iss *Issuer) RenewableFor() time.Duration {
-	return iss.cfg.CertificateTTL + iss.cfg.RenewExpiredFor
+	return iss.cfg.Lifetimes.RenewableFor()
 }
 
 // hashedCA is the certificate of a CA in PEM, with its PublicKeyHash.

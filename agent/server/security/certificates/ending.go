@@ -24,7 +24,7 @@ func (iss *Issuer) recordEndingRows(rows []*wire.RosterRow, away map[string]bool
 	isReplaced := roster.Away(rows, func(string) bool { return true })
 	var keys []string
 	for _, row := range rows {
-		isNearEnd := away[row.Key] && iss.TimeLeft(row) <= min(rowWarning, iss.cfg.RenewExpiredFor/4)
+		isNearEnd := away[row.Key] && iss.TimeLeft(row) <= min(rowWarning, iss.cfg.Lifetimes.Absence()/4)
 		if isNearEnd && !isReplaced[row.Key] && !isFleetToken[row.Token] {
 			keys = append(keys, row.Key)
 		}

@@ -7,7 +7,6 @@
 package certificates
 
 import (
-	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -64,21 +63,14 @@ type Settings struct {
 	ManualCAs func() []byte
 	// SeenStatement returns the trust statement that this server's agent follows, or nil.
 	SeenStatement func() *roster.Statement
-	// CertificateTTL is how long an issued certificate is valid; the default is 72h. A member may stay away for RenewExpiredFor, and an
-	// agent without a row can renew an expired certificate for that long; the default is 720h.
-	CertificateTTL, RenewExpiredFor time.Duration
+	// Lifetimes says how long certificates are valid, and how long a member may stay away.
+	Lifetimes authority.Lifetimes
 	// AutoEncrypt is auto_encrypt.allow_tls: client agents get certificates without a join token.
 	AutoEncrypt bool
 	// AutoConfig verifies the tokens of client agents with auto_config. It is nil if this server
 	// gives them no configuration.
 	AutoConfig *introtoken.Verifier
 }
-
-// Defaults of Settings.
-const (
-	certificateTTL  = 72 * time.Hour
-	renewExpiredFor = 720 * time.Hour
-)
 
 // Issuer gives out certificates. It is safe for concurrent use.
 type Issuer struct {
@@ -98,8 +90,6 @@ type Issuer struct {
 
 // New returns an Issuer, and adds its methods to calls. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Issuer {
-	cfg.CertificateTTL = cmp.Or(cfg.CertificateTTL, certificateTTL)
-	cfg.RenewExpiredFor = cmp.Or(cfg.RenewExpiredFor, renewExpiredFor)
 	if cfg.ManualCAs == nil && cfg.TLS != nil {
 		cfg.ManualCAs = cfg.TLS.Roots
 	}

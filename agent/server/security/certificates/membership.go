@@ -13,7 +13,11 @@ import (
 
 // Membership issues a certificate, and returns it with everything else that a member needs.
 func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authority.Member) (*wire.Membership, error) {
-	cert, err := iss.cfg.Authority.Issue(root, pub, m, iss.cfg.CertificateTTL)
+	lifetime := iss.cfg.Lifetimes.Member()
+	if joinedWithAutoConfig(m.Since) {
+		lifetime = iss.cfg.Lifetimes.Leaf()
+	}
+	cert, err := iss.cfg.Authority.Issue(root, pub, m, lifetime)
 	if errors.Is(err, authority.ErrNoKey) {
 		return nil, wire.ErrNoCAKey
 	}
@@ -50,9 +54,8 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 		serverSettings := out.Settings
 		out.Step, out.Settings = plan.Step, plan.Settings()
 		// A plan may begin with weaker settings than the servers have. An agent with auto_config has no stricter settings in its own
-		// files, so with the plan's settings alone, the servers would refuse it. All such agents have the same fixed join time.
-		joinedWithAutoConfig := m.Since.Equal(autoConfigJoinTime)
-		if joinedWithAutoConfig && !plan.Lowering {
+		// files, so with the plan's settings alone, the servers would refuse it.
+		if joinedWithAutoConfig(m.Since) && !plan.Lowering {
 			out.Settings = out.Settings.AtLeast(serverSettings)
 		}
 	}

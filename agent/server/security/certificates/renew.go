@@ -83,9 +83,8 @@ func (iss *Issuer) updateRow(ctx context.Context, row *wire.RosterRow, peer rpc.
 // lateAgentToken returns an ACL token for an agent that joined with auto_config and has no valid token, or "". A renewal does not fail for
 // lack of a token: the agent asks again at its next renewal.
 func (iss *Issuer) lateAgentToken(ctx context.Context, row *wire.RosterRow) string {
-	// All agents with auto_config have the same fixed join time, so that time shows how an agent has joined.
-	node, joinedWithAutoConfig := row.CertName, row.Since.Equal(autoConfigJoinTime)
-	if row.Server || !joinedWithAutoConfig {
+	node := row.CertName
+	if row.Server || !joinedWithAutoConfig(row.Since) {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
@@ -173,7 +172,7 @@ func (iss *Issuer) identifyByCertificate(peer rpc.Peer) (_ tlsutil.Role, node st
 	if err := iss.checkRosterOpen(); err != nil {
 		return tlsutil.RoleNone, "", err
 	}
-	id, err := iss.cfg.TLS.IdentifyMember(peer.Presented, iss.cfg.RenewExpiredFor)
+	id, err := iss.cfg.TLS.IdentifyMember(peer.Presented, iss.graceAfterExpiry(cert))
 	if err != nil {
 		return tlsutil.RoleNone, "", err
 	}
@@ -184,6 +183,14 @@ func (iss *Issuer) identifyByCertificate(peer rpc.Peer) (_ tlsutil.Role, node st
 		return tlsutil.RoleNone, "", errHandMade
 	}
 	return id.Role, node, nil
+}
+
+// graceAfterExpiry returns for how long an agent without a row can renew cert after it has expired.
+func (iss *Issuer) graceAfterExpiry(cert *x509.Certificate) time.Duration {
+	if joinedWithAutoConfig(tlsutil.MemberSince(cert)) {
+		return iss.cfg.Lifetimes.Absence()
+	}
+	return iss.cfg.Lifetimes.MemberGrace(cert.NotAfter.Sub(cert.NotBefore) - tlsutil.Backdate)
 }
 
 // reissue identifies a peer, and issues a new certificate with the same identity.

@@ -229,7 +229,7 @@ func (iss *Issuer) AwayKeys(rows []*wire.RosterRow) map[string]bool {
 
 // TimeLeft returns how much longer the member of a row can stay away.
 func (iss *Issuer) TimeLeft(row *wire.RosterRow) time.Duration {
-	return roster.TimeLeft(*row, iss.cfg.State().RosterAge(), iss.cfg.RenewExpiredFor)
+	return roster.TimeLeft(*row, iss.cfg.State().RosterAge(), iss.cfg.Lifetimes.Absence())
 }
 
 const firstAgeInterval = 5 * time.Second
@@ -240,11 +240,11 @@ const firstAgeInterval = 5 * time.Second
 func (iss *Issuer) ageInterval(led time.Duration) time.Duration {
 	shortest := max(min(led, time.Minute), firstAgeInterval, time.Minute-time.Since(iss.started))
 	interval := min(max(led/32, shortest), time.Hour)
-	return max(min(interval, iss.cfg.RenewExpiredFor/4), time.Second)
+	return max(min(interval, iss.cfg.Lifetimes.Absence()/4), time.Second)
 }
 
-// AgeRows ends the rows of members that stay away for RenewExpiredFor. It counts only the time for which it has slept itself, so the clock
-// does not matter. The leader runs it until ctx ends.
+// AgeRows ends the rows of members that stay away for too long. It counts only the time for which it has slept itself, so the clock does
+// not matter. The leader runs it until ctx ends.
 func (iss *Issuer) AgeRows(ctx context.Context) {
 	defer iss.endingRows.Store(nil)
 	for led := time.Duration(0); ; {
@@ -272,7 +272,7 @@ func (iss *Issuer) ageRowsBy(ctx context.Context, elapsed time.Duration) error {
 	}
 	for _, row := range rows {
 		err := iss.changeRow(ctx, row.Key, func(row wire.RosterRow) (wire.RosterRow, bool) {
-			return roster.Age(row, away[row.Key], age, iss.cfg.RenewExpiredFor)
+			return roster.Age(row, away[row.Key], age, iss.cfg.Lifetimes.Absence())
 		})
 		if err != nil {
 			return err

@@ -95,7 +95,7 @@ func (iss *Issuer) certificateIndex() uint64 {
 // AdvanceIndex makes certificateIndex rise between two renewals of a certificate, even if nobody writes. The leader runs it. It returns when
 // ctx ends, or the takeover is finished.
 func (iss *Issuer) AdvanceIndex(ctx context.Context) {
-	for sleep.For(ctx, iss.cfg.CertificateTTL/8) && iss.cfg.State().MayRollBack() {
+	for sleep.For(ctx, iss.cfg.Lifetimes.Leaf()/8) && iss.cfg.State().MayRollBack() {
 		_, _ = iss.cfg.Consensus.ApplyEntry(ctx, fsm.AdvanceIndex()) // further attempts come before a certificate is due
 	}
 }
