@@ -123,7 +123,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	// The leader, the snapshots and the methods call each other. The closures below refer to parts that are built further down,
 	// which is safe because nothing calls the closures before Run.
 	lc := cfg.Leader
-	lc.Raft, lc.FSM, lc.Announced = s.Raft, machine, cfg.RaftLog.Cluster
+	lc.Raft, lc.FSM, lc.Announced, lc.AccessControl = s.Raft, machine, cfg.RaftLog.Cluster, cfg.ACL.Enabled
 	if dir := cfg.RaftLog.dataDir; dir != "" {
 		lc.TombstoneFile = filepath.Join(dir, "raft", "tombstones.json")
 	}

@@ -146,8 +146,7 @@ const (
 	ErrNodeTaken Error = "another live member has this node name: choose another name, " +
 		"or wait until the cluster has noticed that the member is gone"
 	// ErrOlderNode is part of a denial: a member may not write the node with its name, because that node was there first.
-	ErrOlderNode Error = "The node was in the catalog before this agent had its name. If this lasts, choose another name, " +
-		"or discard the old entries: run lictor leave on this agent, and start it again"
+	ErrOlderNode Error = "The node was in the catalog before this agent had its name"
 	// ErrCANotTrusted means that agents do not trust a CA that an operator wants to import.
 	ErrCANotTrusted Error = "not all agents trust this CA, and the present CA could not sign it: " +
 		"add its certificate to the file in tls.internal_rpc.ca_file of every agent, and reload the agents"

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -122,10 +123,22 @@ func TestJoinTokenOpensNoOlderNode(t *testing.T) {
 	c, s1, _, addClient := startMembers(t)
 	registerOld(t, s1, "db")
 	db := addClient("db")
-	harness.WantLog(t, db, 0, "Node info update blocked by ACLs.*run lictor leave on this agent, and start it again")
+	harness.WantLog(t, db, 0, "Node info update blocked by ACLs.*delete that node with PUT /v1/catalog/deregister")
+	harness.WantLog(t, s1, 0, "a node that was registered for another machine.* member=db .* node_addr=192.0.2.1")
 	harness.AwaitOutput(t, s1, 2, "The servers reject services or checks from db", "health", "-token="+harness.RootToken)
 	awaitNode(t, s1, "db", "", true)
+	_, err := s1.Do(http.MethodPut, "/v1/catalog/deregister", []byte(`{"Node": "db"}`))
+	harness.Must(t, err)
+	awaitNode(t, s1, "db", "a", false)
 
+	// The machine gets a new key, and keeps its node ID.
+	db.Kill()
+	registerOld(t, s1, "db")
+	harness.WantLog(t, s1, 0, "member failed, marking health critical: member=db")
+	harness.Must(t, os.RemoveAll(filepath.Join(db.DataDir(), "authority")))
+	mark := db.Log().Mark()
+	harness.Must(t, db.Start("-join-token="+harness.JoinToken(t, c, s1, "-token="+harness.RootToken)))
+	harness.WantLog(t, db, mark, "Node info update blocked by ACLs.*run lictor leave on this agent, and start it again")
 	r, err := db.CLI(c.Dir, "leave")
 	if err != nil || r.Code != 0 {
 		t.Fatalf("%+v, %v", r, err)
@@ -136,9 +149,10 @@ func TestJoinTokenOpensNoOlderNode(t *testing.T) {
 	awaitNode(t, s1, "db", "a", false)
 
 	// The machine is set up again under its name, as tokens.md advises.
+	mark = s1.Log().Mark()
 	db.Kill()
 	registerOld(t, s1, "db")
-	harness.WantLog(t, s1, 0, "member failed, marking health critical: member=db")
+	harness.WantLog(t, s1, mark, "member failed, marking health critical: member=db")
 	harness.RunWithToken(t, c, s1, harness.RootToken, "force-leave", "-prune", "db")
 	harness.Must(t, os.RemoveAll(db.DataDir()))
 	harness.Must(t, db.Start("-join-token="+harness.JoinToken(t, c, s1, "-token="+harness.RootToken)))
@@ -165,4 +179,30 @@ func TestRenameToTheNameOfAnotherMember(t *testing.T) {
 	harness.RunWithToken(t, c, s1, harness.RootToken, "acl token create -node-identity=db:dc1 -token-sink-file="+file)
 	harness.RunWithToken(t, c, web, harness.RootToken, "acl set-agent-token", "agent", "@"+file)
 	awaitNode(t, s1, "db", "a", false)
+}
+
+// A member without an ACL token crashes, and comes back at another address, and then with another name.
+func TestMemberMovesAndIsRenamed(t *testing.T) {
+	t.Parallel()
+	harness.Long(t)
+	c, s1, _, addClient := startMembers(t)
+	web := addClient("web")
+	awaitNode(t, s1, "web", "a", false)
+	for i, name := range []string{"web", "shop"} {
+		web.Kill()
+		addr := c.IP(100 + i)
+		harness.Must(t, web.Launch("-node="+name, "-bind="+addr, "-advertise="+addr))
+		harness.Await(t, name+" is alive at "+addr, func() error {
+			var node wire.NodeServices
+			var checks []wire.HealthCheck
+			if err := errors.Join(s1.GetJSON("/v1/catalog/node/"+name, &node), s1.GetJSON("/v1/health/node/"+name, &checks)); err != nil {
+				return err
+			}
+			if node.Node == nil || node.Node.Address != addr || len(checks) != 1 || checks[0].Status != wire.HealthPassing {
+				return fmt.Errorf("got %+v with the checks %+v", node.Node, checks)
+			}
+			return nil
+		})
+		awaitNode(t, s1, name, "a", false)
+	}
 }

@@ -20,7 +20,7 @@ import (
 	"lictor/version"
 )
 
-// This file writes one gossip member into the catalog: as alive, as failed or as gone. members.go decides when.
+// This file writes one gossip member into the catalog: as alive, as failed or as gone. members.go decides when, and claims.go whether.
 
 // Texts of the check serfHealth. Existing tools match them.
 const (
@@ -250,14 +250,24 @@ func (m *memberSync) serviceOf(server members.Member, e catalogEntry) *wire.Node
 	return svc
 }
 
-// registerAlive registers a member that is alive, unless the catalog is up to date.
+// errNotItsNode means that gossip may not change the node that a member claims. The check is repeated, because the member's agent may
+// register the node itself.
+var errNotItsNode = errors.New("the catalog has its name or its ID for another machine")
+
+// registerAlive registers a member that is alive, unless the catalog is up to date, or the node is not the member's: see claims.go.
 func (m *memberSync) registerAlive(ctx context.Context, member members.Member) error {
 	e := m.catalogEntryOf(member.Name)
+	c := m.claimOf(member, e)
+	verdict := c.decide()
+	if verdict == refuse || verdict == markDown {
+		return m.refuseClaim(ctx, c, verdict)
+	}
+	m.refusedClaims.Delete(member.Name)
 	// Any member can claim in gossip that it is a server. Register the service only for
 	// servers in the Raft configuration. Those have answered over RPC, with a verified certificate
 	// if the settings require one.
 	var svc *wire.NodeService
-	if member.RPCAddr.IsValid() && m.inClusterAtGossipAddr(member) {
+	if c.isInRaft {
 		svc = m.serviceOf(member, e)
 	}
 	if err := m.removeService(ctx, member, e); err != nil {
@@ -268,14 +278,16 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 		return nil
 	}
 	// An agent registers its new name itself, and that may reach the leader before gossip has the name.
-	if name, isRenamed := m.renamed(member); isRenamed && (m.isAlive(name, member.ID) || !m.recordLeft(name)) {
+	if old := c.sameID.node; old != nil && (m.isAlive(old.Node, member.ID) || !m.recordLeft(old.Node)) {
 		return errAmbiguousNode
 	}
-	if m.isLeftBehind(member, e) {
+	if verdict == replaceNode {
 		if err := m.deleteIfUnchanged(ctx, e.node); err != nil {
 			return err
 		}
-		e = m.catalogEntryOf(member.Name)
+		if e = m.catalogEntryOf(member.Name); e.node != nil { // an agent has just registered it
+			return errAmbiguousNode
+		}
 	}
 	if err := m.markReplacedNodeFailed(ctx, member, e); err != nil {
 		return err
@@ -284,6 +296,21 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	req := m.registration(member, e, wire.HealthPassing, serfAlive)
 	req.Service = svc
 	return m.apply(ctx, fsm.Register, req)
+}
+
+// refuseClaim logs once that a live member does not get a node, and marks that node as failed if the verdict says so.
+func (m *memberSync) refuseClaim(ctx context.Context, c claim, v verdict) error {
+	if _, isLogged := m.refusedClaims.LoadOrStore(c.member.Name, true); !isLogged {
+		node := cmp.Or(c.sameID.node, c.named.node)
+		m.log.Warn("a member has the name or the ID of a node that was registered for another machine. "+
+			"The node stays as it is, unless the member's agent is permitted to register it",
+			"member", c.member.Name, "member_id", c.member.ID, "member_addr", memberAddr(c.member.Member),
+			"node", node.Node, "node_id", node.ID, "node_addr", node.Address)
+	}
+	if v == markDown && c.named.health.Status != wire.HealthCritical {
+		return cmp.Or(m.markMissing(ctx, c.named.health), errNotItsNode)
+	}
+	return errNotItsNode
 }
 
 // removeService removes the service "consul" from the node of a client agent that used to be a server. The agent does
@@ -298,30 +325,19 @@ func (m *memberSync) removeService(ctx context.Context, member members.Member, e
 	return m.apply(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: m.cfg.Datacenter, Node: e.node.Node, ServiceID: e.service.ID})
 }
 
-// isReplaced reports whether the node with the member's name belongs to another member that is not alive in gossip. The catalog has such a
-// node after a reinstallation, or a restore from a backup.
-func (m *memberSync) isReplaced(member members.Member, e catalogEntry) bool {
-	return e.health != nil && member.ID != "" && !e.belongsTo(member) && !m.isAlive(e.node.Node, e.node.ID)
-}
-
-// isLeftBehind reports whether the member has replaced a node that its certificate does not let it write (see roster.OwnsNode). The services
-// of that node would count as healthy again, and no agent would check or remove them.
-func (m *memberSync) isLeftBehind(member members.Member, e catalogEntry) bool {
-	s := m.state()
-	return m.isReplaced(member, e) && s.FoundNode(member.Name).Remains(s.OldestOfNode(nil, member.Name))
-}
-
 // deleteIfUnchanged deletes a node, unless an agent has registered it in the meantime.
 func (m *memberSync) deleteIfUnchanged(ctx context.Context, n *wire.Node) error {
-	m.log.Info("deregistering a node", "node", n.Node, "reason", "another machine has joined with its name")
+	m.log.Info("deregistering a node", "node", n.Node, "reason", "a member has its name, with another ID or address")
 	op := &wire.TxnNodeOp{Verb: wire.VerbDeleteCAS, Node: wire.Node{Node: n.Node, RaftIndex: n.RaftIndex}}
 	return m.apply(ctx, fsm.Txn, &wire.TxnRequest{Datacenter: m.cfg.Datacenter, Ops: []*wire.TxnOp{{Node: op}}})
 }
 
-// markReplacedNodeFailed marks a node that the member has replaced as critical, because only then does the state store let the member's
-// machine take the name.
+// markReplacedNodeFailed marks the node with the member's name as critical, if it belongs to another member that is not alive in gossip.
+// The catalog has such a node after a reinstallation, or a restore from a backup. Only then does the state store let the member's machine
+// take the name.
 func (m *memberSync) markReplacedNodeFailed(ctx context.Context, member members.Member, e catalogEntry) error {
-	if !m.isReplaced(member, e) || e.health.Status == wire.HealthCritical {
+	isReplaced := e.health != nil && member.ID != "" && !e.belongsTo(member) && !m.isAlive(e.node.Node, e.node.ID)
+	if !isReplaced || e.health.Status == wire.HealthCritical {
 		return nil
 	}
 	m.log.Info("another machine has the name of a node, marking health critical", "member", member.Name, "was", e.node.ID, "is", member.ID)
@@ -341,6 +357,9 @@ func (m *memberSync) inClusterAtGossipAddr(s members.Member) bool {
 // failuretests.go). In both cases the member is checked again later.
 func (m *memberSync) markFailed(ctx context.Context, member members.Member) error {
 	e := m.catalogEntryOf(member.Name)
+	if m.claimOf(member, e).decide() != follow {
+		return nil
+	}
 	if e.node != nil && !e.belongsTo(member) {
 		return m.markReplacedNodeFailed(ctx, member, e)
 	}
@@ -379,6 +398,9 @@ func (m *memberSync) removeLeft(ctx context.Context, member members.Member) erro
 		return err
 	}
 	e := m.catalogEntryOf(member.Name)
+	if m.claimOf(member, e).decide() != follow {
+		return nil
+	}
 	nodeBelongsToMember := e.node != nil && e.belongsTo(member)
 	if !nodeBelongsToMember {
 		if e.health == nil {

@@ -28,6 +28,7 @@
 //	changes.go       collects gossip events
 //	members.go       checks the members in rounds
 //	catalog.go       writes one member into the catalog
+//	claims.go        decides what gossip may do to a node
 //	failuretests.go  pings a member before it is marked as failed
 //	reach.go         makes sure that the leader's own gossip works
 //	rejoin.go        reconnects with servers that are missing from gossip

@@ -41,7 +41,9 @@ type Config struct {
 	Datacenter string
 	// Bootstrap means that this server was started with "bootstrap", to create a cluster alone.
 	Bootstrap bool
-	LAN       Gossip
+	// AccessControl means that ACLs are enabled, so gossip may not change every node: see claims.go.
+	AccessControl bool
+	LAN           Gossip
 	// Contacts pings single members of the LAN pool. If it is nil, the leader trusts every failure that gossip reports,
 	// and this server does not try to reconnect with missing servers.
 	Contacts Contacts

@@ -29,6 +29,11 @@ type memberSync struct {
 	// it.
 	lastSeenMembers map[string]serf.Member
 
+	// rowsByName returns the result of memberRowsByName for the running round. Most rounds do not need it.
+	rowsByName func() map[string][]*wire.RosterRow
+	// refusedClaims has the names of the live members about which refuseClaim has logged its warning.
+	refusedClaims sync.Map
+
 	changes      *changes
 	failureTests *failureTests
 
@@ -181,6 +186,7 @@ const checksAtOnce = 128
 // that server, which can take until a timeout. So the checks of clients do not wait for those of servers. Otherwise, anybody
 // with the gossip key could delay them by announcing many fake servers that never answer.
 func (m *memberSync) checkEach(ctx context.Context, list []serf.Member) bool {
+	m.rowsByName = sync.OnceValue(func() map[string][]*wire.RosterRow { return memberRowsByName(m.state()) })
 	var servers, clients []serf.Member
 	// Clients with the same name or ID as an earlier member. They are checked one by one, so that each check sees what the
 	// previous one has written.
@@ -251,6 +257,7 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 	}
 	if !member.Alive() {
 		m.addErrors.Delete(member.Name)
+		m.refusedClaims.Delete(member.Name)
 	}
 	var err error
 	switch member.Status {
@@ -290,7 +297,8 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 	case serf.StatusLeft:
 		err = m.removeLeft(ctx, member)
 	}
-	isExpected := errors.Is(err, errStillAnswers) || errors.Is(err, errAmbiguousNode) || errors.Is(err, errGossipInDoubt)
+	isExpected := errors.Is(err, errStillAnswers) || errors.Is(err, errAmbiguousNode) || errors.Is(err, errNotItsNode) ||
+		errors.Is(err, errGossipInDoubt)
 	if err != nil && !isExpected && ctx.Err() == nil {
 		m.log.Warn("could not register a member in the catalog, will try again", "member", member.Name, "error", err)
 	}

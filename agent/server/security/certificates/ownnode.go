@@ -35,8 +35,11 @@ func (iss *Issuer) OwnsNode(s *state.Store, ws state.WatchSet, key, node string)
 	switch {
 	case roster.OwnsNode(row, found, oldest):
 		return true, ""
+	case roster.OwnsNode(row, nil, 0) && len(s.ChecksWithID(node, wire.SerfHealth)) == 0: // gossip does not delete such a node
+		return false, string(wire.ErrOlderNode) + ". Choose another name, or delete that node with PUT /v1/catalog/deregister"
 	case roster.OwnsNode(row, nil, 0):
-		return false, string(wire.ErrOlderNode)
+		return false, string(wire.ErrOlderNode) +
+			". If this lasts, choose another name, or discard the old entries: run lictor leave on this agent, and start it again"
 	}
 	return false, fmt.Sprintf("Another member may have had the name %s when this agent took it. Give this agent a token for "+
 		"its node: lictor acl set-agent-token agent @FILE", row.Node)
