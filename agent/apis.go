@@ -15,6 +15,7 @@ import (
 	"lictor/agent/httpapi/sockets"
 	"lictor/agent/localrpc"
 	"lictor/agent/ui"
+	"lictor/gossip"
 	"lictor/internal/peercred"
 	"lictor/rpc/wire"
 	"lictor/version"
@@ -97,7 +98,7 @@ func ownHosts(cfg *config.Config) []string {
 	return names
 }
 
-// localBackend adds to the agent the two methods that only the local RPC needs.
+// localBackend adds to the agent the methods that only the local RPC needs.
 type localBackend struct{ *Agent }
 
 // VerifyDatacenter implements localrpc.Backend.
@@ -107,6 +108,15 @@ func (b localBackend) VerifyDatacenter(ctx context.Context, req wire.VerifyEncry
 		return nil, err
 	}
 	return proof.ParseReport(req.Datacenter, &reply)
+}
+
+// CheckKeyRemoval implements localrpc.Backend.
+func (b localBackend) CheckKeyRemoval(ctx context.Context, key string) error {
+	hasLeader := func() bool {
+		var leader string
+		return b.RPC(ctx, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader) == nil && leader != ""
+	}
+	return b.identity.Statement().CheckKeyRemoval(gossip.KeyName(key), b.cfg.Load().Node.Datacenter, hasLeader)
 }
 
 // Describe implements localrpc.Backend.

@@ -262,6 +262,11 @@ func keyCommand(ctx context.Context, c *session, h *requestHeader, req *keyReque
 		}
 		return consulKeys(reply.Responses), nil
 	}
+	if op == wire.KeyringRemove { // Serf's dialect has no token for the servers, so this agent applies their rule
+		if err := c.s.backend.CheckKeyRemoval(ctx, req.Key); err != nil {
+			return &keyResponse{}, err
+		}
+	}
 	const relayFactor = 0
 	r, err := c.s.backend.LAN().Keyring(op, req.Key, relayFactor)
 	res := &keyResponse{Messages: r.Messages, NumNodes: r.NumNodes, NumErr: r.NumErr, NumResp: r.NumResp}

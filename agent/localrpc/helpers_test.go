@@ -30,6 +30,9 @@ const patience = 20 * time.Second
 
 const testKey = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
+// guardedKey is a key that fakeAgent does not permit to remove.
+const guardedKey = "Z2dnZ2dnZ2dnZ2dnZ2dnZw=="
+
 // fakeAgent is a Backend with a real LAN pool and log. It records calls.
 type fakeAgent struct {
 	pool *gossip.Pool
@@ -86,6 +89,14 @@ func withACLs(defaultToken string) *Server {
 }
 
 func (f *fakeAgent) LAN() *gossip.Pool { return f.pool }
+
+// CheckKeyRemoval refuses guardedKey.
+func (f *fakeAgent) CheckKeyRemoval(_ context.Context, key string) error {
+	if key == guardedKey {
+		return errors.New("there is no leader")
+	}
+	return nil
+}
 
 func (f *fakeAgent) Members(kind gossip.Kind) []serf.Member {
 	if kind == gossip.WAN {

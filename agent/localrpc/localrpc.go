@@ -71,6 +71,8 @@ type Backend interface {
 	Stats() map[string]map[string]string
 	Describe() *Agent
 	Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error)
+	// CheckKeyRemoval returns the error with which Keyring would refuse to remove a key, in base64, for lack of a leader.
+	CheckKeyRemoval(ctx context.Context, key string) error
 	// Encryption returns how the agents that req selects encrypt their traffic. If thisAgentOnly is set, it describes only this agent.
 	Encryption(ctx context.Context, req wire.EncryptionRequest, thisAgentOnly bool) (*wire.EncryptionStatus, error)
 	// VerifyEncryption probes what the ports of every live member accept.

@@ -135,6 +135,24 @@ func TestSerfClientKeys(t *testing.T) {
 	}
 }
 
+// Neither the command nor the query behind it removes a key that the agent guards.
+func TestSerfClientKeepsAGuardedKey(t *testing.T) {
+	t.Parallel()
+	c := dialSerf(t, start(t, Config{Backend: newFake(t)}), "")
+	if msgs, err := c.InstallKey(guardedKey); err != nil {
+		t.Fatal(msgs, err)
+	}
+	if _, err := c.RemoveKey(guardedKey); err == nil || err.Error() != "there is no leader" {
+		t.Errorf("the command: got %v", err)
+	}
+	if err := c.Query(&client.QueryParam{Name: "_serf_remove-key"}); err == nil || !strings.Contains(err.Error(), "would skip the checks") {
+		t.Errorf("the query: got %v", err)
+	}
+	if keys, _, _, err := c.ListKeys(); err != nil || keys[guardedKey] != 1 {
+		t.Errorf("the keys are %v, %v", keys, err)
+	}
+}
+
 func TestSerfClientMonitor(t *testing.T) {
 	t.Parallel()
 	f := newFake(t)

@@ -280,6 +280,9 @@ func query(_ context.Context, c *session, h *requestHeader, req *queryRequest) (
 	if req.Timeout < 0 || req.Timeout > maxQueryTime {
 		return nil, fmt.Errorf("query timeout %s is not between 0 and %s", req.Timeout, maxQueryTime)
 	}
+	if req.Name == serf.InternalQueryPrefix+cmdRemoveKey {
+		return nil, fmt.Errorf("the query %s would skip the checks of the %s command", req.Name, cmdRemoveKey)
+	}
 	if err := c.streams.checkCanOpen(h); err != nil {
 		return nil, err
 	}

@@ -1,6 +1,7 @@
 package roster
 
 import (
+	"fmt"
 	"slices"
 
 	"lictor/rpc/wire"
@@ -57,6 +58,16 @@ func stateGossipKeys(s *wire.Statement, facts Facts) {
 // ReplacesGossipKey reports whether s names a key as an old one. s may be nil.
 func (s *Statement) ReplacesGossipKey(key string) bool {
 	return s != nil && slices.Contains(s.OldGossipKeys, key)
+}
+
+// CheckKeyRemoval returns an error if the members would fetch a key again after an operator has removed it. They return to the key of s,
+// and only a leader can publish a statement with another key. s may be nil.
+func (s *Statement) CheckKeyRemoval(key, datacenter string, hasLeader func() bool) error {
+	if s == nil || s.GossipKey != key || hasLeader() {
+		return nil
+	}
+	return fmt.Errorf("the key cannot be removed while %s has no leader, because the missing servers would bring it back. "+
+		"Restore the quorum, and repeat lictor keyring -install, -use and -remove", datacenter)
 }
 
 // MissesGossipKey reports whether a member with this primary key needs the key of s. If s does not name the member's key, that may be the

@@ -49,28 +49,7 @@ func TestAgentThatMissedAKeyRotation(t *testing.T) {
 func TestKeyRotationByHandWithoutQuorum(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
-	c := harness.NewChecked(t)
-	s1 := c.AddServer("s1")
-	s1.Set(harness.QuickProbes)
-	harness.Must(t, s1.Start("-authority"))
-	harness.AwaitLeader(t, s1)
-	s2 := c.AddServer("s2")
-	harness.Must(t, s2.Start("-join-token="+harness.JoinToken(t, c, s1, "-server")))
-	harness.AwaitVoters(t, s1, 2)
-	harness.Await(t, "a trust statement with both servers", func() error {
-		if addrs := (enroll.Agent{DataDir: s1.DataDir()}).Statement().Addrs(); len(addrs) != 2 {
-			return fmt.Errorf("it has %v", addrs)
-		}
-		return nil
-	})
-
-	killAndAwaitFailure(t, s1, s2)
-	harness.Await(t, "s1 to step down", func() error {
-		if leader, err := s1.Get("/v1/status/leader"); strings.TrimSpace(string(leader)) != `""` {
-			return fmt.Errorf("the leader is %s, %v", leader, err)
-		}
-		return nil
-	})
+	c, s1, s2 := startWithoutQuorum(t)
 	old := onlyGossipKey(t, s1)
 	if err := rotateByHand(c, s1, old); err == nil || !strings.Contains(err.Error(), "Restore the quorum, and repeat") {
 		t.Fatalf("the rotation without a majority: %v", err)
@@ -84,6 +63,40 @@ func TestKeyRotationByHandWithoutQuorum(t *testing.T) {
 			t.Errorf("%s does not use the new key", a.Name)
 		}
 	}
+}
+
+// startWithoutQuorum starts two servers and some clients, kills s2, and waits until s1 has stepped down.
+func startWithoutQuorum(t *testing.T, clients ...string) (c *harness.Cluster, s1, s2 *harness.Agent) {
+	t.Helper()
+	c = harness.NewChecked(t)
+	s1 = c.AddServer("s1")
+	s1.Set(harness.QuickProbes)
+	harness.Must(t, s1.Start("-authority"))
+	harness.AwaitLeader(t, s1)
+	s2 = c.AddServer("s2")
+	harness.Must(t, s2.Start("-join-token="+harness.JoinToken(t, c, s1, "-server")))
+	harness.AwaitVoters(t, s1, 2)
+	for _, name := range clients {
+		harness.Must(t, c.AddClient(name).Start("-join-token="+harness.JoinToken(t, c, s1)))
+	}
+	harness.Must(t, c.WaitMembers())
+	for _, a := range c.Agents() {
+		harness.Await(t, "a trust statement with both servers", func() error {
+			if addrs := (enroll.Agent{DataDir: a.DataDir()}).Statement().Addrs(); len(addrs) != 2 {
+				return fmt.Errorf("%s has %v", a.Name, addrs)
+			}
+			return nil
+		})
+	}
+
+	killAndAwaitFailure(t, s1, s2)
+	harness.Await(t, "s1 to step down", func() error {
+		if leader, err := s1.Get("/v1/status/leader"); strings.TrimSpace(string(leader)) != `""` {
+			return fmt.Errorf("the leader is %s, %v", leader, err)
+		}
+		return nil
+	})
+	return c, s1, s2
 }
 
 // killAndAwaitFailure kills agents, and waits until a server has noticed that. Until then, keyring commands would wait for their answers.

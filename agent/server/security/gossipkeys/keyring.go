@@ -134,26 +134,13 @@ func (k *Manager) keyring(ctx context.Context, req *wire.KeyringRequest, reply *
 	}
 	precedesRemoval := req.Operation == wire.KeyringList && req.Forwarded && req.Key != "" // see run
 	if req.Operation == wire.KeyringRemove || precedesRemoval {
-		if err := k.checkRemovalLasts(req.Key); err != nil {
+		hasLeader := func() bool { leader, _ := k.cfg.Consensus.Leader(); return leader != "" }
+		if err := k.cfg.SeenStatement().CheckKeyRemoval(gossip.KeyName(req.Key), k.cfg.Datacenter, hasLeader); err != nil {
 			return err
 		}
 	}
 	*reply = wire.KeyringResponses{Responses: k.run(ctx, req)}
 	return nil
-}
-
-// checkRemovalLasts returns an error if the agents would fetch a key again after its removal. They return to the key of the trust
-// statement, and only a leader can publish a statement with another key.
-func (k *Manager) checkRemovalLasts(key string) error {
-	statement := k.cfg.SeenStatement()
-	if statement == nil || statement.GossipKey != gossip.KeyName(key) {
-		return nil
-	}
-	if leader, _ := k.cfg.Consensus.Leader(); leader != "" {
-		return nil
-	}
-	return fmt.Errorf("the key cannot be removed while %s has no leader, because the missing servers would bring it back. "+
-		"Restore the quorum, and repeat lictor keyring -install, -use and -remove", k.cfg.Datacenter)
 }
 
 // requireEverywhere returns an error if a datacenter that shares the gossip keys denies the token this access to them.
