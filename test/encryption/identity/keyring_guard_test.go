@@ -106,6 +106,7 @@ func TestEveryWayToChangeKeysHasTheSameGuard(t *testing.T) {
 	}
 
 	// With a leader, Serf's command removes the key too.
+	harness.Must(t, keyChanges["the HTTP API"](s1, "use", guarded)) // Serf's dialect has left the WAN pool with another key than the LAN pool
 	harness.Must(t, s2.Start())
 	awaitOnlyOff(t, s1, nil)
 	harness.AwaitLeader(t, agents[1])
