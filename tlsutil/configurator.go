@@ -24,6 +24,7 @@ type Configurator struct {
 
 	peers     peerCerts
 	extraCAs  extraCAs
+	formerCAs atomic.Pointer[[]*x509.Certificate]          // nil until PresentFormerCAs is called
 	isRevoked atomic.Pointer[func(*x509.Certificate) bool] // nil until RefuseRevoked is called
 	setupWith atomic.Pointer[func(netip.Addr) Setup]       // nil until UseSetup is called
 	changed   chan struct{}                                // receives a value when WatchExpiry should check the certificates again

@@ -215,7 +215,7 @@ func (c *Configurator) IncomingJoining() (*tls.Config, error) {
 	}
 	cert := *m.presentedAt(m.now())
 	cert.Certificate = slices.Clone(cert.Certificate)
-	for _, ca := range m.cas {
+	for _, ca := range slices.Concat(m.cas, c.formerCAsBeyond(m.intermediates)) {
 		if !slices.ContainsFunc(cert.Certificate, func(raw []byte) bool { return bytes.Equal(raw, ca.Raw) }) {
 			cert.Certificate = append(cert.Certificate, ca.Raw)
 		}
@@ -240,6 +240,33 @@ func (c *Configurator) IncomingJoining() (*tls.Config, error) {
 		return nil, nil // nil keeps withCertRequest
 	}
 	return withCertRequest, nil
+}
+
+// PresentFormerCAs makes IncomingJoining send these CAs too, in place of those of an earlier call. They are in PEM, and may be none. An
+// agent whose join token names such a CA can then verify this server through a cross-signature. This server does not trust them.
+func (c *Configurator) PresentFormerCAs(cas []byte) (err error) {
+	var certs []*x509.Certificate
+	if len(cas) > 0 {
+		if certs, err = ParseCertificates(cas); err != nil {
+			return err
+		}
+	}
+	c.formerCAs.Store(&certs)
+	return nil
+}
+
+// formerCAsBeyond returns the CAs of PresentFormerCAs whose keys a chain lacks. A peer takes any certificate with the key for that CA, and
+// looks at no more than maxIntermediates.
+func (c *Configurator) formerCAsBeyond(chain []*x509.Certificate) []*x509.Certificate {
+	cas := c.formerCAs.Load()
+	if cas == nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(*cas), func(ca *x509.Certificate) bool {
+		return slices.ContainsFunc(chain, func(link *x509.Certificate) bool {
+			return bytes.Equal(link.RawSubjectPublicKeyInfo, ca.RawSubjectPublicKeyInfo)
+		})
+	})
 }
 
 // extendedMasterSecret is the number of an extension of TLS (RFC 7627).

@@ -33,6 +33,12 @@ type CARoot struct {
 // Bundle returns the certificate of the CA, followed by IntermediateCerts.
 func (r *CARoot) Bundle() []byte { return []byte(r.RootCert + strings.Join(r.IntermediateCerts, "")) }
 
+// CrossSignature is a certificate through which programs that trust an earlier CA verify the certificates of a later one.
+type CrossSignature struct {
+	Issuer   string    // the name of the earlier CA
+	NotAfter time.Time // when it expires, or a newer one that it needs
+}
+
 // CARootsRequest replaces all roots. It succeeds only if Index is the highest ModifyIndex
 // of the present roots, or 0 if there are none.
 type CARootsRequest struct {
@@ -45,6 +51,12 @@ type IndexedCARoots struct {
 	ActiveRootID string
 	TrustDomain  string // the host of the SPIFFE IDs that the CA vouches for
 	Roots        []*CARoot
+	// Former are CAs that agents do not trust, but from which services may still have certificates.
+	Former []*CARoot `codec:",omitempty"`
+	// CrossSignatures are those of the active CA, the newest first.
+	CrossSignatures []CrossSignature `codec:",omitempty"`
+	// Exposed means that the active CA is the one that the cluster has kept from Consul, whose key is in snapshots.
+	Exposed bool `codec:",omitempty"`
 	QueryMeta
 }
 
@@ -216,13 +228,27 @@ type RotateCARequest struct {
 	WriteRequest
 }
 
-// CAChangeReply is the reply of Authority.RotateCA and Authority.DropOldCAs.
+// CAChangeReply is the reply of Authority.RotateCA, Authority.DropOldCAs and Authority.DropCrossSignatures.
 type CAChangeReply struct {
 	Away []AwayAgent `codec:",omitempty"` // the agents that are down, and have missed the change
 	// OldCAInFile names the agents that still accept a dropped CA, because their own ca_file or ca_path contains it.
 	OldCAInFile []string `codec:",omitempty" json:",omitempty"`
 	// NoOldCA means that there was nothing to drop: no rotation had begun, or it was finished already.
 	NoOldCA bool `codec:",omitempty" json:",omitempty"`
+	// OpenTokens has the IDs of the join tokens that go on working after a rotation. RevokedTokens has those that the change has revoked,
+	// because they name a CA whose cross-signature is gone.
+	OpenTokens, RevokedTokens []string `codec:",omitempty" json:",omitempty"`
+}
+
+// IsEmpty reports whether there is nothing to tell the operator.
+func (r *CAChangeReply) IsEmpty() bool {
+	return len(r.Away)+len(r.OldCAInFile)+len(r.OpenTokens)+len(r.RevokedTokens) == 0 && !r.NoOldCA
+}
+
+// DropCrossSignaturesRequest cuts off the programs and the join tokens that know only an earlier CA.
+type DropCrossSignaturesRequest struct {
+	Datacenter string
+	WriteRequest
 }
 
 // DropOldCAsRequest ends a change of the CA: the agents no longer trust any CA but the active

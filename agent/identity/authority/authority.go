@@ -7,6 +7,7 @@
 //     Servers give the key to each other, and put it into encrypted backups. It is in no Raft entry, snapshot, log line, or other
 //     answer.
 //   - The key of a CA that the cluster has inherited from Consul is in the Raft state, where Consul has put it: see SetConsulCALookup.
+//     It moves into the file when the takeover is finished.
 //
 // A server has one current CA. A CA that will replace it is first stored beside it, as a "prepared" CA: see prepare.go.
 package authority
@@ -267,9 +268,8 @@ func describe(ca []byte) (*wire.CARoot, error) {
 	if err != nil {
 		return nil, err
 	}
-	id := sha256.Sum256(cert.Raw)
 	root := &wire.CARoot{
-		ID: colonHex(id[:]), Name: cert.Subject.CommonName, SerialNumber: cert.SerialNumber.Uint64() & math.MaxInt64,
+		ID: idOf(cert), Name: cert.Subject.CommonName, SerialNumber: cert.SerialNumber.Uint64() & math.MaxInt64,
 		SigningKeyID: colonHex(cert.SubjectKeyId), NotBefore: cert.NotBefore, NotAfter: cert.NotAfter,
 		RootCert: certPEM(cert),
 		Active:   true, PrivateKeyType: "ec", PrivateKeyBits: 256,
@@ -295,6 +295,12 @@ func describe(ca []byte) (*wire.CARoot, error) {
 		root.ExternalTrustDomain = strings.TrimSuffix(cert.URIs[0].Host, "."+trustDomainSuffix)
 	}
 	return root, nil
+}
+
+// idOf returns the ID of a CA in the Raft state.
+func idOf(ca *x509.Certificate) string {
+	sum := sha256.Sum256(ca.Raw)
+	return colonHex(sum[:])
 }
 
 func certPEM(c *x509.Certificate) string {

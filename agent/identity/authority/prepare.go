@@ -50,19 +50,13 @@ func (a *Authority) Prepare(caPEM []byte, signer *wire.CARoot) (*wire.CARoot, er
 		return nil, fmt.Errorf("authority: %w", err)
 	}
 	if signer != nil {
-		root.IntermediateCerts = signer.IntermediateCerts // if the new CA is signer itself, it only keeps this chain
-		if signer.ID != root.ID {
-			signerPEM, err := a.keyPair(signer.ID)
-			if err != nil {
-				return nil, err
-			}
-			crossCert, err := tlsutil.CrossSign(&tlsutil.Pair{Cert: signerPEM, Key: signerPEM}, []byte(root.RootCert))
-			if err != nil {
-				return nil, fmt.Errorf("authority: %w", err)
-			}
-			root.IntermediateCerts = append([]string{string(crossCert)}, signer.IntermediateCerts...)
+		chain, err := a.chainBelow(signer, root)
+		if err != nil {
+			return nil, err
 		}
-		caPEM = slices.Concat(caPEM, []byte("\n"), []byte(strings.Join(root.IntermediateCerts, "")))
+		ownChain := slices.DeleteFunc(root.IntermediateCerts, func(cert string) bool { return slices.Contains(chain, cert) })
+		root.IntermediateCerts = slices.Concat(chain, ownChain)
+		caPEM = slices.Concat(caPEM, []byte("\n"), []byte(strings.Join(chain, "")))
 	}
 	if err := checkValidNow(root); err != nil {
 		return nil, fmt.Errorf("authority: %w", err)
@@ -83,6 +77,51 @@ func (a *Authority) Prepare(caPEM []byte, signer *wire.CARoot) (*wire.CARoot, er
 		return nil, fmt.Errorf("authority: %w", err)
 	}
 	return &rootCopy, nil
+}
+
+// chainBelow cross-signs newCA, and returns the certificates that lead from it to signer and to the CAs before that one.
+func (a *Authority) chainBelow(signer, newCA *wire.CARoot) ([]string, error) {
+	if signer.ID == newCA.ID {
+		return signer.IntermediateCerts, nil
+	}
+	signerPEM, err := a.keyPair(signer.ID)
+	if err != nil {
+		return nil, err
+	}
+	crossCert, err := tlsutil.CrossSign(&tlsutil.Pair{Cert: signerPEM, Key: signerPEM}, []byte(newCA.RootCert))
+	if err != nil {
+		return nil, fmt.Errorf("authority: %w", err)
+	}
+	chain := append([]string{string(crossCert)}, signer.IntermediateCerts...)
+	return chain[:min(len(chain), maxCrossSignatures)], nil
+}
+
+// PrepareInherited prepares the CA that Consul has left in the state, so that its key can leave the state. The prepared CA has the ID of
+// OwnRecord. The error is ErrNoKey unless the state has a key that can sign as the root itself, which only a primary datacenter has.
+func (a *Authority) PrepareInherited(root *wire.CARoot) error {
+	caPEM, err := a.keyPair(root.ID)
+	if err != nil {
+		return err
+	}
+	signer, err := describe(caPEM)
+	if err != nil {
+		return fmt.Errorf("authority: %w", err)
+	}
+	if signer.ID != OwnRecord(root).ID || time.Now().After(signer.NotAfter) {
+		return ErrNoKey
+	}
+	_, err = a.Prepare(slices.Concat(caPEM, []byte("\n"), []byte(strings.Join(root.IntermediateCerts, ""))), nil)
+	return err
+}
+
+// OwnRecord returns Lictor's record of a CA from Consul. It differs from Consul's record in the ID.
+func OwnRecord(root *wire.CARoot) *wire.CARoot {
+	own := *root
+	own.ExternalTrustDomain = ClusterID(root)
+	if certs, err := tlsutil.ParseCertificates([]byte(root.RootCert)); err == nil {
+		own.ID = idOf(certs[0])
+	}
+	return &own
 }
 
 const (

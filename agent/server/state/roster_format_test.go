@@ -31,6 +31,8 @@ func TestStoredRosterLosesNoField(t *testing.T) {
 		"lictor/roster/member/a1":             s.RosterRow("a1"),
 		"lictor/roster/member/invited/laptop": invitations[0],
 		"lictor/roster/found-node/db":         s.FoundNode("Db"),
+		"lictor/roster/former-ca/ca0":         s.FormerCAs()[0],
+		"lictor/roster/exposed-ca":            s.ExposedCA(),
 		"lictor/roster/age":                   s.RosterAge(),
 		"lictor/roster/statement/12":          s.Statement(nil, 12),
 		"lictor/roster/newest":                newest,
