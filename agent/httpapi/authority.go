@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
 	"time"
 
 	"lictor/rpc/wire"
@@ -45,17 +46,18 @@ func (a *API) writeCARoots(w http.ResponseWriter, r *request, dc string) error {
 	if err != nil {
 		return err
 	}
+	listed := slices.Concat(reply.Roots, reply.Former)
 	if r.q.flag("pem") {
 		if len(reply.Roots) == 0 { // a script would save an empty answer as its CA file
 			return failure(http.StatusServiceUnavailable, "the cluster has no CA yet: try again in a few seconds")
 		}
 		w.Header().Set("Content-Type", "application/pem-certificate-chain")
-		for _, root := range reply.Roots {
+		for _, root := range listed {
 			io.WriteString(w, root.RootCert)
 		}
 		return nil
 	}
-	roots := convert(reply.Roots, func(c *wire.CARoot) caRoot {
+	roots := convert(listed, func(c *wire.CARoot) caRoot {
 		return caRoot{
 			ID: c.ID, Name: c.Name, SerialNumber: c.SerialNumber, SigningKeyID: c.SigningKeyID, ExternalTrustDomain: c.ExternalTrustDomain,
 			NotBefore: c.NotBefore, NotAfter: c.NotAfter, DaysRemaining: int(time.Until(c.NotAfter) / (24 * time.Hour)),
@@ -77,6 +79,10 @@ type AuthorityStatus struct {
 	// OpenTokens is the number of join tokens with which agents can join. Only servers of the
 	// datacenter know it; it is nil on other agents.
 	OpenTokens *int
+	// CrossSignatures are those of the CA that signs new certificates, the newest first.
+	CrossSignatures []wire.CrossSignature `json:",omitempty"`
+	// Exposed means that this CA is from Consul, and that snapshots contain its key.
+	Exposed bool `json:",omitempty"`
 }
 
 // AuthorityCA is a CA that the agents trust, or are about to trust.
@@ -114,7 +120,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	status := AuthorityStatus{CAs: []AuthorityCA{}, Agents: []AuthorityAgent{}}
+	status := AuthorityStatus{CAs: []AuthorityCA{}, Agents: []AuthorityAgent{}, CrossSignatures: roots.CrossSignatures, Exposed: roots.Exposed}
 	var activeCA string // the fingerprint of the CA that signs new certificates
 	var oldCAs []string // the fingerprints of all other CAs
 	for _, root := range roots.Roots {
@@ -283,11 +289,17 @@ func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
 	return a.onlyOnServers(changeCA, finish)(w, r)
 }
 
+// authorityDropCrossSignatures cuts off the programs that trust only an earlier CA.
+func (a *API) authorityDropCrossSignatures(w http.ResponseWriter, r *request) error {
+	req := &wire.DropCrossSignaturesRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}
+	return a.changeCA(w, r, wire.MethodAuthorityDropCrossSignatures, req)
+}
+
 // changeCA calls a method that changes the CAs. The answer has a body only if there is something to report.
 func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any) error {
 	var reply wire.CAChangeReply
 	err := a.callServers(r, method, req, &reply)
-	if err == nil && (len(reply.Away)+len(reply.OldCAInFile) > 0 || reply.NoOldCA) {
+	if err == nil && !reply.IsEmpty() {
 		return a.writeJSON(w, r, reply)
 	}
 	if errors.Is(err, wire.ErrOldCANeeded) {

@@ -182,6 +182,8 @@ func (a *API) table() []route {
 			doc{"", "operator:write", "creates a new CA"}},
 		{"/v1/authority/finish", put, authority, byServers, a.authorityFinish,
 			doc{"", "operator:write", "drops the old CA; 409 while agents need it, unless the body sets `Force`"}},
+		{"/v1/authority/drop-cross-signatures", put, authority, byServers, a.onlyOnServers(changeCA, a.authorityDropCrossSignatures),
+			doc{"", "operator:write", "cuts off programs and join tokens that know only an earlier CA; 409 during a rotation"}},
 		{"/v1/authority/revoke/", put, authority, byServers,
 			named("node name", a.onlyOnServers(revokeCertificates, a.authorityRevoke)),
 			doc{"NODE", "operator:write", "revokes certificates. `Known` is false for an unknown name"}},

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -90,9 +91,9 @@ func (r *renewal) check() *need {
 	return &n
 }
 
-// casIn identifies the CAs that come with a certificate from the server that has sent an answer.
+// casIn identifies the CAs and the chain that come with a certificate from the server that has sent an answer.
 func casIn(answer *wire.SecurePlanReply) []string {
-	return append(slices.Clone(answer.Roots), answer.ConfiguredCAs)
+	return append(slices.Clone(answer.Roots), answer.ConfiguredCAs, strconv.Itoa(answer.Intermediates))
 }
 
 // newCAs returns the result of casIn if it has changed since the last renewal, and otherwise nil.

@@ -479,6 +479,12 @@ func methodTable() map[string]method {
 			withoutWriteID: "there are several entries",
 			uncounted:      forKeys,
 		},
+		"Authority.DropCrossSignatures": {
+			callers:   wire.AllowServer | wire.AllowCLI,
+			token:     need{rules: operatorWrite, req: &wire.DropCrossSignaturesRequest{}, fails: "no CA yet"},
+			examples:  partlyCalled(&wire.DropCrossSignaturesRequest{}),
+			uncounted: forKeys,
+		},
 		"Authority.DropOldCAs": {
 			callers:   wire.AllowServer | wire.AllowCLI,
 			token:     need{rules: operatorWrite, req: &wire.DropOldCAsRequest{}, fails: "no CA yet"},

@@ -193,6 +193,7 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 	// The state says which certificates are valid, so it must be read before the first connection is accepted.
 	s.follow(tasks, "revocations", s.refuseRevoked())
 	s.follow(tasks, "CAs of other datacenters", s.trustDatacenters())
+	s.follow(tasks, "former CAs", s.Security.Certificates.PresentFormerCAs)
 	if s.cfg.Security.AutoEncrypt || s.cfg.Security.AutoConfig != nil {
 		s.follow(tasks, "certificates of client agents", s.acceptIssued())
 	}
@@ -211,6 +212,7 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 	tasks.Go("network areas", s.cfg.Areas.Run)
 	s.follow(tasks, "list of network areas", s.useAreas)
 	tasks.Go("CA key", s.Security.Certificates.FetchCAKey)
+	tasks.Go("key of Consul's CA", s.Security.Certificates.CopyConsulCAKey)
 	tasks.Go("uses of tokens", s.Access.FollowTokenUses)
 	tasks.Go("comparison of the state", func(ctx context.Context) error {
 		return s.Takeover.CompareState(ctx, func(result string) {

@@ -19,7 +19,8 @@ var authorityStatusCommand = &cli.Command{
 	Name:    "authority status",
 	Summary: "Show the cluster's CA, and which agents have a certificate from it",
 	About: "Prints the CAs of the agent's datacenter and when they expire, which agents do not trust the CA that signs new certificates, " +
-		"how many agents have a certificate that the servers issued or one that was created manually, and how many join tokens are open.",
+		"how many agents have a certificate that the servers issued or one that was created manually, how many join tokens are open, " +
+		"and which earlier CAs programs can still use.",
 	Reaches: cli.TheAPI,
 	Define: func(fs *flag.FlagSet) cli.Action {
 		format := cli.FormatFlag(fs)
@@ -66,8 +67,10 @@ var authorityImportCommand = &cli.Command{
 			map[string]string{"Cert": string(ca.Cert), "Key": string(ca.Key)}, nil, nil); err != nil {
 			return in.Fail("Error importing the CA: %s", in.Reason(err))
 		}
-		return in.Print("The servers now issue certificates from this CA. Keep your copy of the key in a safe place, and " +
+		code := in.Print("The servers now issue certificates from this CA. Keep your copy of the key in a safe place, and " +
 			"remove it from this machine.")
+		in.UI.Warn(adviceForPrograms(in))
+		return code
 	},
 }
 
@@ -82,7 +85,11 @@ func authorityText(s *httpapi.AuthorityStatus, term cli.Terminal) string {
 	if len(s.CAs) > 1 {
 		trust = oldCAText(s.Agents, term)
 	}
-	return strings.Join([]string{cli.Table(cas), cli.Table(certificateRows(s.Agents)), trust + "\n" + openTokensText(s.OpenTokens)}, "\n\n")
+	parts := []string{cli.Table(cas), cli.Table(certificateRows(s.Agents)), trust + "\n" + openTokensText(s.OpenTokens)}
+	if len(s.CrossSignatures) > 0 {
+		parts = append(parts, crossSignaturesText(s.CrossSignatures))
+	}
+	return strings.Join(parts, "\n\n")
 }
 
 // oldCAText says which agents still need an old CA.

@@ -40,6 +40,12 @@ var authorityCreateCommand = &cli.Command{
 				return in.Print("All agents trust the cluster's CA, and the servers issue certificates from it. To add an agent: " +
 					cli.Program + " join-token create")
 			}
+			if status.Exposed { // it would stay in the agents' files for years
+				if _, err := in.API().Raw().Write("/v1/authority/rotate", nil, nil, nil); err != nil {
+					return in.Fail("Error replacing Consul's CA, whose key is in snapshots: %s", in.Reason(err))
+				}
+				defer in.UI.Warn(adviceForPrograms(in))
+			}
 			roots, _, err := in.API().Connect().CARoots(nil)
 			if err != nil {
 				return in.Fail("Error reading the CA certificate: %s", in.Reason(err))

@@ -11,9 +11,9 @@ import (
 var authorityRotateCommand = &cli.Command{
 	Name:    "authority rotate",
 	Summary: "Replace the CA of a running cluster",
-	About: "Creates a new CA, which signs new certificates from then on. The old CA signs the new one, so agents keep accepting each " +
-		"other. Agents with a certificate from the servers renew it within minutes, and trust both CAs.\n" +
-		"The servers drop the old CA when its last certificate expires, which takes about a month because of machines that are down. " +
+	About: "Creates a new CA, which signs new certificates from then on. The old CA cross-signs the new one, so programs and join tokens " +
+		"keep working, also after the rotation. Agents with a certificate from the servers renew it within minutes, and trust both CAs.\n" +
+		"The agents stop trusting the old CA after about a month, because of machines that are down. " +
 		"To drop it earlier, use -finish. If agents still need the old CA or are down, -finish lists them and changes nothing. Give " +
 		"each agent with a manually created certificate a join token or a new certificate. If an agent with a certificate from the " +
 		"cluster has left, it gets a new one when it returns.\n" +
@@ -53,6 +53,7 @@ var authorityRotateCommand = &cli.Command{
 				in.UI.Output("The cluster has a new CA, and the agents are renewing their certificates. To see their progress: " +
 					cli.Program + " authority status")
 			}
+			tellJoinTokens(in, &reply)
 			const replaced = true
 			in.UI.Warn(nextAfterNewCA(in, replaced))
 			return 0

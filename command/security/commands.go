@@ -16,7 +16,8 @@ func Commands() []*cli.Command {
 		secureCommand, evictCommand, keygenCommand, keyringCommand,
 		encryptionStatusCommand, encryptionVerifyCommand, encryptionReportCommand, encryptionKitCommand,
 		authorityStatusCommand, authorityMembersCommand, authorityCreateCommand,
-		authorityImportCommand, authorityRotateCommand, authorityRevokeCommand, authorityTrustCommand,
+		authorityImportCommand, authorityRotateCommand, authorityDropCrossSignaturesCommand,
+		authorityRevokeCommand, authorityTrustCommand,
 		joinTokenCreateCommand, joinTokenListCommand, joinTokenRevokeCommand,
 		tlsCACreateCommand, tlsCertCreateCommand, tlsCertInspectCommand, tlsCertRenewCommand, tlsCheckCommand,
 	}

@@ -1,20 +1,25 @@
 package security
 
 import (
+	"slices"
+
 	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/command/cli"
 	"lictor/gossip"
+	"lictor/rpc/wire"
 )
 
 // A restore into a new cluster needs the private key of the CA, and a snapshot that knows this CA. The commands that change
 // either one end with a text from this file. They print it to standard error, because programs read their standard output.
 
-// nextAfterNewCA says what to save when the cluster has begun to use a CA. replaced means that it has used another one before.
+// nextAfterNewCA says what programs need, and what to save, when the cluster has begun to use a CA. replaced means that it has used another
+// one before.
 func nextAfterNewCA(in *cli.Invocation, replaced bool) string {
-	text := "\nIf all servers are lost, a restore needs the CA's private key."
+	text := adviceForPrograms(in) + "\n\nIf all servers are lost, a restore needs the CA's private key."
 	if replaced {
 		text += " A copy of the old key will not work."
 	}
@@ -26,6 +31,14 @@ func nextAfterNewCA(in *cli.Invocation, replaced bool) string {
 		text += "1. Snapshots do not contain the key. Copy this file from a server to a safe place:\n\tDATA_DIR/authority/ca-key.pem\n"
 	}
 	return text + "2. Save a snapshot that includes this change:\n\t" + cli.Program + " snapshot save FILE"
+}
+
+// adviceForPrograms returns cli.NewCAAdvice for the CA that the agent's datacenter has. If the agent cannot tell, it assumes the worst.
+func adviceForPrograms(in *cli.Invocation) string {
+	var cas wire.IndexedCARoots
+	_, _ = in.API().Raw().Query("/v1/connect/ca/roots", &cas, nil)
+	isCrossSigned := func(r *wire.CARoot) bool { return r.Active && len(authority.CrossSignatures(r)) > 0 }
+	return cli.NewCAAdvice(slices.ContainsFunc(cas.Roots, isCrossSigned))
 }
 
 // nextAfterEviction says what to save when a machine was evicted.

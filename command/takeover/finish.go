@@ -73,8 +73,9 @@ func (t *takeover) tellOwnCA() {
 	_, _ = t.c.Raw().Query("/v1/connect/ca/roots", &cas, nil) // fails in a cluster without a CA
 	if slices.ContainsFunc(cas.Roots, func(r *wire.CARoot) bool { return r.Active && authority.IsSecondary(r) }) {
 		t.say("When the takeover finishes, this datacenter gets its own CA, unless its servers have the primary datacenter's root in " +
-			"connect.ca_config. Services that use mutual TLS between datacenters then need both roots: /v1/connect/ca/roots?dc=NAME. " +
-			"Programs that verify the HTTPS certificates of auto_encrypt clients also need the new root.")
+			"connect.ca_config. Services that use mutual TLS between datacenters then need both roots: /v1/connect/ca/roots?dc=NAME.")
+		const isCrossSigned = false // an intermediate CA cannot sign another CA
+		t.say("%s", cli.NewCAAdvice(isCrossSigned))
 	}
 }
 

@@ -28,6 +28,7 @@ func (r *CoordinateUpdateRequest) RequestDatacenter() string           { return 
 func (r *CreateJoinTokenRequest) RequestDatacenter() string            { return r.Datacenter }
 func (r *DCSpecificRequest) RequestDatacenter() string                 { return r.Datacenter }
 func (r *DeregisterRequest) RequestDatacenter() string                 { return r.Datacenter }
+func (r *DropCrossSignaturesRequest) RequestDatacenter() string        { return r.Datacenter }
 func (r *DropOldCAsRequest) RequestDatacenter() string                 { return r.Datacenter }
 func (r *EncryptionRequest) RequestDatacenter() string                 { return r.Datacenter }
 func (r *EventFireRequest) RequestDatacenter() string                  { return r.Datacenter }

@@ -251,7 +251,8 @@ var (
 	MethodAuthorityRotateCA    = row("Authority.RotateCA", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityDropOldCAs  = row("Authority.DropOldCAs", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
 
-	MethodAuthorityTrustDatacenter = row("Authority.TrustDatacenter", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityDropCrossSignatures = row("Authority.DropCrossSignatures", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityTrustDatacenter     = row("Authority.TrustDatacenter", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
 
 	// The roster of the members, and the trust statements: see RosterRow and Statement. A statement has no secret, and proves itself.
 	MethodRosterEnlist     = row("Roster.Enlist", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)

@@ -104,7 +104,9 @@ var (
 	ProblemRenewal          = problemKind("renewal", "The renewal of an agent's certificate is overdue.")
 	ProblemOutsider         = problemKind("outsider", "Gossip or RPC with a non-member is refused.")
 	ProblemOverLimit        = problemKind("over-limit", "An agent has refused a request that exceeds a limit.")
-	ProblemConsulKey        = problemKind("consul-key", "The takeover is finished, but snapshots still contain the key of Consul's CA.")
+	ProblemConsulKey        = problemKind("consul-key", "The cluster uses Consul's CA, whose key is in snapshots.")
+	ProblemStolenCA         = problemKind("stolen-ca", "Programs may still trust a CA whose key was stolen.")
+	ProblemCrossSignature   = problemKind("cross-signature", "Programs that trust an earlier CA will stop working when its cross-signature expires.")
 	ProblemTakeoverDeadline = problemKind("takeover-deadline", "The takeover must be finished before the intermediate CA expires.")
 	ProblemJoinToken        = problemKind("join-token", "A join token for a fleet expires soon.")
 	ProblemAbsent           = problemKind("absent", "A member has been down for so long that it will soon need a join token.")
@@ -118,6 +120,8 @@ func (k ProblemKind) Severity() Severity {
 		ProblemTakeoverDeadline:
 		return SeverityNotice
 	case ProblemJoinToken, ProblemAbsent, ProblemKeyRotation: // reminders of a time that the operator has chosen
+		return SeverityNotice
+	case ProblemStolenCA, ProblemCrossSignature:
 		return SeverityNotice
 	}
 	return SeverityCritical

@@ -351,6 +351,8 @@ type SecurePlanReply struct {
 	CA      [sha256.Size]byte // hash of the public key of the CA that signs new certificates
 	Roots   []string          // IDs of all CAs of the cluster
 	Revoked []*Revocation
+	// Intermediates is the number of certificates that follow each new certificate. It falls when cross-signatures are dropped.
+	Intermediates int `codec:",omitempty"`
 	// SameRevoked means that Revoked is left out, because the caller has that list.
 	SameRevoked bool `codec:",omitempty"`
 	// GossipKey is the fingerprint of the key with which the server encrypts its gossip. A change of it does not end a blocking query.

@@ -30,12 +30,6 @@ func (a *Authority) SigningCert(root *wire.CARoot) (*x509.Certificate, error) {
 	return tlsutil.ParseCA(caPEM)
 }
 
-// CanCrossSign reports whether this server can sign a successor of root.
-func (a *Authority) CanCrossSign(root *wire.CARoot) bool {
-	signer, err := a.SigningCert(root)
-	return err == nil && !signer.MaxPathLenZero && time.Now().Before(signer.NotAfter)
-}
-
 // IssueIntermediate returns the intermediate CA for a secondary datacenter, in PEM. request is a certificate request in PEM.
 func (a *Authority) IssueIntermediate(root *wire.CARoot, request string, lifetime time.Duration) ([]byte, error) {
 	caPEM, err := a.keyPair(root.ID)

@@ -1,6 +1,7 @@
 package security
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -18,10 +20,10 @@ import (
 // The others are the old CAs. A change has three stages:
 //
 //   - A server prepares the new CA: it stores the private key in its own data directory. Normally the active CA cross-signs the new CA,
-//     so that all agents accept certificates from the new CA at once.
+//     so that all agents and programs accept certificates from the new CA at once.
 //   - The leader activates the new CA in Raft. The other servers fetch its key. The agents renew their certificates, and
 //     trust both CAs.
-//   - The leader drops the old CAs when no agent needs them: see dropcas.go.
+//   - The leader drops the old CAs when no agent needs them: see dropcas.go. Programs can go on trusting them: see formercas.go.
 
 func (e *Enforcer) caMethods() []call.Method {
 	operatorWrite := call.To(acl.Operator, acl.Write)
@@ -29,6 +31,7 @@ func (e *Enforcer) caMethods() []call.Method {
 		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityUseCA, call.Free, nil, e.useCA)), // only for servers
 		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityRotateCA, operatorWrite, nil, e.rotateCAEverywhere)),
 		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityDropOldCAs, operatorWrite, nil, e.finishCAChange)),
+		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityDropCrossSignatures, operatorWrite, nil, e.dropCrossSignatures)),
 	}
 }
 
@@ -132,7 +135,14 @@ func (e *Enforcer) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot, 
 			return nil, fmt.Errorf("%s does not trust it: %w", agents[i].Node, wire.ErrCANotTrusted)
 		}
 	}
-	return e.cfg.Authority.Prepare(ca, nil) // no CA cross-signs it
+	root, err := e.cfg.Authority.Prepare(ca, nil)
+	// Services may have certificates from the active CA. But a cross-signature would lead OpenSSL away from the root of an intermediate CA.
+	if unusedCA, _ := e.Certificates.Signer(); err == nil && unusedCA != nil && !trustsActiveCA && len(root.IntermediateCerts) == 0 {
+		if crossSigned, err := e.cfg.Authority.Prepare(ca, unusedCA); err == nil {
+			return crossSigned, nil
+		}
+	}
+	return root, err
 }
 
 // rotateCAEverywhere calls rotateCA for an operator, and then waits until all live servers have the new private key.
@@ -145,13 +155,21 @@ func (e *Enforcer) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCAReque
 		return err
 	}
 	reply.Away = e.Plan.Away() // the agents that cannot take part in the change now, such as failed ones
+	for _, t := range e.Certificates.OpenTokens() {
+		if len(t.UsedBy) < t.Uses {
+			reply.OpenTokens = append(reply.OpenTokens, t.ID)
+		}
+	}
 	return e.awaitKeyCopies(ctx)
 }
 
 // rotateCA generates a new CA, and activates it.
 func (e *Enforcer) rotateCA(ctx context.Context) error {
-	activeCA, err := e.Certificates.MemberSigner()
+	activeCA, err := e.Certificates.Signer()
 	if err != nil {
+		return err
+	}
+	if err := e.yieldToKeyHolder(ctx, activeCA); err != nil {
 		return err
 	}
 	root, err := e.prepareSuccessor(activeCA)
@@ -172,14 +190,17 @@ func (e *Enforcer) mayBeInUse(root *wire.CARoot) bool {
 }
 
 // prepareSuccessor prepares a new CA that activeCA cross-signs. If this server lacks that key, an old CA cross-signs instead. That happens if
-// a server is lost just after it has changed the CA.
+// a server is lost just after it has changed the CA. If none can, and the servers do not depend on activeCA, the new CA goes without.
 func (e *Enforcer) prepareSuccessor(activeCA *wire.CARoot) (*wire.CARoot, error) {
-	if root, err := e.cfg.Authority.PrepareSuccessor(activeCA); !errors.Is(err, authority.ErrNoKey) {
+	root, err := e.cfg.Authority.PrepareSuccessor(activeCA)
+	if err != nil && !e.cfg.TLS.Trusts(activeCA.Bundle()) {
+		return e.cfg.Authority.PrepareUnsigned(activeCA)
+	}
+	if !errors.Is(err, authority.ErrNoKey) {
 		return root, err
 	}
-	_, roots := e.cfg.State().CARoots(nil)
-	for _, r := range roots {
-		if !r.Active && e.cfg.TLS.Trusts(r.Bundle()) && e.cfg.Authority.Has(r.ID) {
+	for _, r := range e.Certificates.OlderCAs() {
+		if e.cfg.TLS.Trusts(r.Bundle()) && e.cfg.Authority.Has(r.ID) {
 			return e.cfg.Authority.PrepareSuccessor(r)
 		}
 	}
@@ -191,7 +212,13 @@ func (e *Enforcer) useCA(ctx context.Context, req *wire.UseCARequest, _ *wire.Em
 	if req.Root == nil || !e.acceptsCA(req.Root.Bundle()) {
 		return wire.ErrCANotTrusted
 	}
-	return e.activateCA(ctx, req.Root)
+	if err := e.activateCA(ctx, req.Root); err != nil {
+		return err
+	}
+	if e.Certificates.IsExposed(req.Root) { // the operator has chosen this CA
+		return e.calls.WriteNotes(ctx, state.ExposedCAChange(""))
+	}
+	return nil
 }
 
 // activateCA makes root the active CA. CAs from which agents may have certificates stay in the list.
@@ -199,22 +226,25 @@ func (e *Enforcer) activateCA(ctx context.Context, root *wire.CARoot) error {
 	newCA := *root
 	newCA.Active = true
 	return e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
-		list := []*wire.CARoot{&newCA}
+		list, unused := []*wire.CARoot{&newCA}, []*wire.CARoot{}
 		for _, r := range roots {
-			if r.ID == newCA.ID || !e.mayBeInUse(r) {
-				continue
-			}
 			oldCA := *r
 			if oldCA.Active {
 				oldCA.Active, oldCA.Replaced = false, time.Now().UTC()
 			}
-			list = append(list, &oldCA)
+			switch {
+			case r.ID == newCA.ID:
+			case e.mayBeInUse(r):
+				list = append(list, &oldCA)
+			default:
+				unused = append(unused, &oldCA)
+			}
 		}
 		if len(list) > maxCAs && !e.Certificates.ReplacesStolenCA() { // an eviction drops all of them in a moment
 			return nil, errManyCAs
 		}
 		newCA.ExternalTrustDomain = clusterIDFor(&newCA, roots)
-		return list, nil
+		return list, e.recordFormerCAs(ctx, unused)
 	})
 }
 
@@ -253,31 +283,34 @@ func (e *Enforcer) changeCAs(ctx context.Context, editList func([]*wire.CARoot) 
 	return nil
 }
 
-// ensureLeaderHasCAKey prepares the leader for issuing the first certificates of "lictor secure". The leader may lack the private key
-// of the active CA, because servers without certificates cannot exchange it. The first of these remedies that applies is used:
-//
-//   - If Lictor has generated the CA, and this server does not trust it yet, a new CA replaces it. Clients with auto_encrypt or
-//     auto_config may have certificates from the replaced CA, so activateCA keeps it as an old CA for them: see mayBeInUse.
-//   - If this server has a certificate, it will fetch the key soon. The result is wire.ErrNoCAKey, and the caller retries.
-//   - The leadership is transferred to a server that has the key.
+// ensureLeaderHasCAKey prepares the leader for issuing the first certificates of "lictor secure". If no live server has the private key of
+// the active CA, a new CA replaces it, provided that Lictor has generated it and that the servers do not trust it yet.
 func (e *Enforcer) ensureLeaderHasCAKey(ctx context.Context) error {
 	root, err := e.Certificates.Signer()
-	if err != nil {
+	if err != nil || e.cfg.Authority.Has(root.ID) {
 		return err
 	}
-	if e.cfg.Authority.Has(root.ID) {
-		return nil
+	if err := e.yieldToKeyHolder(ctx, root); err != nil {
+		return err
 	}
-	isReplaceable := authority.IsGeneratedByLictor(root) && !e.cfg.TLS.Trusts(root.Bundle())
-	if isReplaceable {
+	if isReplaceable := authority.IsGeneratedByLictor(root) && !e.cfg.TLS.Trusts(root.Bundle()); isReplaceable {
 		newCA, err := e.cfg.Authority.PrepareUnsigned(root)
 		if err != nil {
 			return err
 		}
 		return e.activateCA(ctx, newCA)
 	}
-	if e.calls.HasCertificate() {
+	if e.calls.HasCertificate() { // this server fetches the key when its holder is back
 		return wire.ErrNoCAKey
+	}
+	return errors.New("no live server has the imported CA's private key: run lictor authority import again")
+}
+
+// yieldToKeyHolder transfers the leadership if this server lacks the private key of root, and another live server has it. Servers without
+// certificates cannot exchange that key. After a transfer the error is wire.ErrNoLeader, with which a call goes on to the next leader.
+func (e *Enforcer) yieldToKeyHolder(ctx context.Context, root *wire.CARoot) error {
+	if e.cfg.Authority.Has(root.ID) {
+		return nil
 	}
 	fingerprint, agents, err := e.askServersAboutCA(ctx, []byte(root.RootCert))
 	if err != nil {
@@ -288,8 +321,9 @@ func (e *Enforcer) ensureLeaderHasCAKey(ctx context.Context) error {
 		isServerWithKey := agent.Server && agent.LacksCAKey(fingerprint) == "" // LacksCAKey returns a reason, or ""
 		if isServerWithKey {
 			e.log.Info("another server has the private key of the cluster's CA, and becomes the leader", "server", agent.Node)
-			return e.cfg.Raft.TransferLeader(ctx, &wire.TransferLeaderRequest{ID: agent.ID}, &wire.TransferLeaderResponse{})
+			err := e.cfg.Raft.TransferLeader(ctx, &wire.TransferLeaderRequest{ID: agent.ID}, &wire.TransferLeaderResponse{})
+			return cmp.Or(err, error(wire.ErrNoLeader))
 		}
 	}
-	return errors.New("no live server has the imported CA's private key: run lictor authority import again")
+	return nil
 }

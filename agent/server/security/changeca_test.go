@@ -350,7 +350,7 @@ func TestRotateCA(t *testing.T) {
 		t.Fatal(err)
 	}
 	roots = servertest.AnswerTo[wire.IndexedCARoots](t, a.leader.Methods, "ConnectCA.Roots", &wire.DCSpecificRequest{})
-	if len(roots.Roots) != 1 || roots.ActiveRootID != active.ID || len(roots.Roots[0].IntermediateCerts) != 0 {
+	if len(roots.Roots) != 1 || roots.ActiveRootID != active.ID || len(roots.CrossSignatures) != 1 {
 		t.Errorf("in the end: %+v", roots)
 	}
 }
@@ -454,16 +454,16 @@ func takeCAOver(t *testing.T, n *servertest.Node) *wire.CARoot {
 		t.Fatal(err)
 	}
 	w := store().Begin()
-	w.PutConsulObject(1, state.KindCARoot, root.ID, map[string]any{"ID": root.ID, "Name": "Consul CA", "RootCert": root.RootCert, "Active": true, "ExternalTrustDomain": root.ExternalTrustDomain})
+	w.PutConsulObject(1, state.KindCARoot, "sha1", map[string]any{"ID": "sha1", "Name": "Consul CA", "RootCert": root.RootCert, "Active": true, "ExternalTrustDomain": root.ExternalTrustDomain})
 	w.PutConsulObject(1, state.KindCAKey, "1", map[string]any{"ID": "1", "RootCert": root.RootCert, "PrivateKey": strings.TrimPrefix(string(key), root.RootCert)})
 	w.PutConsulObject(1, state.KindCAConfig, "", map[string]any{"Provider": "consul"})
 	w.Commit()
-	return root
+	return certificates.ActiveRoot(store(), nil)
 }
 
 // A cluster with certificates that were made by hand has the CA of Consul only for its client agents with auto_encrypt. When
-// the takeover ends, it gets another one. The old one, with the private key that is in the state, goes when no client needs it.
-func TestEndOfATakeoverReplacesTheCA(t *testing.T) {
+// the takeover ends, it keeps that CA. After the rotation that health advises, the old one goes when no client needs it.
+func TestAdviceForConsulsCA(t *testing.T) {
 	t.Parallel()
 	byHand, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
 	if err != nil {
@@ -496,11 +496,11 @@ func TestEndOfATakeoverReplacesTheCA(t *testing.T) {
 	defer cancel()
 
 	servertest.AnswerTo[wire.Empty](t, n.Methods, "Takeover.Finish", &wire.FinishTakeoverRequest{})
-	var roots wire.IndexedCARoots
-	expect.Eventually(t, "there is another CA", func() bool {
-		roots = servertest.AnswerTo[wire.IndexedCARoots](t, n.Methods, "ConnectCA.Roots", &wire.DCSpecificRequest{})
-		return roots.ActiveRootID != old.ID
-	})
+	expect.Eventually(t, "the key leaves the state", func() bool { return store().SharedCAKey(old) == "" })
+	wantNotice(t, n, wire.ProblemConsulKey, "lictor authority rotate")
+	servertest.AnswerTo[wire.CAChangeReply](t, n.Methods, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
+	wantNotice(t, n, "", "")
+	roots := rootsAt(t, n)
 	if len(roots.Roots) != 2 || roots.TrustDomain != authority.TrustDomain(old.ExternalTrustDomain) || certificates.ConsulCAKeyPair(store(), roots.ActiveRootID) != "" {
 		t.Fatalf("the cluster is another one, or its clients are refused: %+v", roots)
 	}
@@ -523,8 +523,8 @@ func TestEndOfATakeoverReplacesTheCA(t *testing.T) {
 	if err := drop(); err != nil {
 		t.Error(err)
 	}
-	if caCount(t, n) != 1 || store().SharedCAKey(old) != "" {
-		t.Error("the private key of the old CA is still in the state")
+	if caCount(t, n) != 1 {
+		t.Error("the old CA is still in the state")
 	}
 }
 
@@ -558,6 +558,7 @@ func TestEndOfATakeoverKeepsTheConfiguredCA(t *testing.T) {
 	if len(roots.Roots) != 1 || roots.Roots[0].RootCert != string(ca.Cert) || roots.TrustDomain != "id.consul" {
 		t.Fatalf("%+v", roots)
 	}
+	wantNotice(t, n, "", "")
 	if store().SharedCAKey(roots.Roots[0]) != "" || !own.Has(roots.ActiveRootID) {
 		t.Error("the private key is still in the state, or the server has lost it")
 	}

@@ -14,13 +14,15 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file replaces the CA that a cluster has inherited from Consul. In a takeover, Lictor's servers replace the servers of a running
-// Consul cluster. Until the operator finishes the takeover, a rollback to Consul must stay possible, so Consul's CA stays active.
+// This file ends the use of Consul's records of the CA. In a takeover, Lictor's servers replace the servers of a running Consul cluster.
+// Until the operator finishes the takeover, a rollback to Consul must stay possible, so those records stay.
 //
-// Consul keeps the private key of its CA in the Raft state, and so in the log and in all snapshots. That is the reason to replace the
-// CA. The state deletes Consul's keys when the last of Consul's CAs is dropped.
+// Consul keeps the private key of its CA in the Raft state, and so in the log and in all snapshots. The state deletes that key when the
+// last of Consul's records is gone.
 //
-// A secondary datacenter gets its own CA when its takeover is finished. The primary datacenter comes last: see secondaries.
+// Programs trust the CA, so the primary datacenter keeps it under a record of its own. Because of the snapshots, it counts as exposed until
+// "lictor secure" or a rotation replaces it. A secondary datacenter lacks the root's key, and gets its own CA. The primary datacenter comes
+// last: see secondaries.
 
 // FinishIfSigning calls finish, which ends the takeover, and makes sure that the datacenter signs certificates. If Consul's CA fails,
 // the way back stays open. The exception is a secondary datacenter that has not got an intermediate: Consul could not sign there either,
@@ -38,18 +40,18 @@ func (e *Enforcer) FinishIfSigning(ctx context.Context, finish func() error) err
 	if err := finish(); err != nil {
 		return err
 	}
-	if _, err := e.replaceConsulCA(ctx); err != nil {
+	if err := e.inheritConsulCA(ctx); err != nil {
 		return err
 	}
 	return e.Certificates.TrySigning(ctx)
 }
 
-// consulCARetry is how often the leader checks whether Consul's CA can be replaced.
+// consulCARetry is how often the leader checks whether Consul's records can go.
 const consulCARetry = 10 * time.Second
 
-// replaceCAAfterTakeover calls replaceConsulCA when the operator has finished the takeover. Until then, a secondary datacenter
-// watches the root of the primary one. It returns when the active CA is not Consul's, or when ctx ends.
-func (e *Enforcer) replaceCAAfterTakeover(ctx context.Context) {
+// inheritCAAfterTakeover calls inheritConsulCA when the operator has finished the takeover. Until then, a secondary datacenter
+// watches the root of the primary one. It returns when the active CA's record is not Consul's, or when ctx ends.
+func (e *Enforcer) inheritCAAfterTakeover(ctx context.Context) {
 	var waitedFor []string
 	defer e.consulCAWaitsFor.Store(nil)
 	defer e.primaryRotated.Store(false)
@@ -65,8 +67,8 @@ func (e *Enforcer) replaceCAAfterTakeover(ctx context.Context) {
 		if isTakeoverFinished {
 			waitFor := slices.Concat(e.secondaries(ctx))
 			if len(waitFor) == 0 {
-				if _, err := e.replaceConsulCA(ctx); err != nil && ctx.Err() == nil {
-					e.log.Warn("could not replace Consul's CA, will try again", "error", err)
+				if err := e.inheritConsulCA(ctx); err != nil && ctx.Err() == nil {
+					e.log.Warn("could not move the key of Consul's CA out of Raft, will try again", "error", err)
 				}
 			} else if !slices.Equal(waitFor, waitedFor) {
 				e.log.Info("keeping Consul's CA until the other datacenters respond and have finished their takeover", "datacenters", waitFor)
@@ -89,63 +91,95 @@ func (e *Enforcer) warnOfUnusedCA(activeCA *wire.CARoot) {
 	}
 }
 
-// replaceConsulCA replaces Consul's CA by a generated CA, unless the operator has configured Consul's CA: see keepConfiguredCA. It
-// changes nothing if the active CA is not Consul's. It returns the CA that is active afterwards.
-func (e *Enforcer) replaceConsulCA(ctx context.Context) (*wire.CARoot, error) {
+// inheritConsulCA replaces Consul's records, if the active CA has one. The CA itself stays if this datacenter can sign with its root.
+func (e *Enforcer) inheritConsulCA(ctx context.Context) error {
 	e.replacingCA.Lock()
 	defer e.replacingCA.Unlock()
 	activeCA, err := e.Certificates.Signer()
-	if err != nil {
-		return nil, err
-	}
-	if !certificates.IsFromConsul(e.cfg.State(), activeCA) {
-		return activeCA, nil
+	if err != nil || !certificates.IsFromConsul(e.cfg.State(), activeCA) {
+		return err
 	}
 	if e.cfg.Authority.IsConfigured(activeCA) {
 		return e.keepConfiguredCA(ctx, activeCA)
 	}
-	// Consul's CA cross-signs the new CA only if agents may have certificates from Consul's CA, and so rely on it. The intermediate of
-	// a secondary datacenter cannot do that. Its clients stay connected, because the servers accept them under both CAs.
-	prepare := e.cfg.Authority.PrepareUnsigned
-	if e.mayBeInUse(activeCA) && e.cfg.Authority.CanCrossSign(activeCA) {
-		prepare = e.cfg.Authority.PrepareSuccessor
+	err = e.cfg.Authority.PrepareInherited(activeCA)
+	if errors.Is(err, authority.ErrNoKey) {
+		return e.replaceConsulCA(ctx, activeCA)
 	}
-	root, err := prepare(activeCA)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if err := e.activateCA(ctx, root); err != nil {
-		return nil, err
+	if err := e.calls.WriteNotes(ctx, state.ExposedCAChange(certificates.Fingerprint(activeCA))); err != nil {
+		return err
 	}
-	e.log.Info("created a CA for the cluster to replace Consul's", "name", root.Name, "id", root.ID)
-	return e.Certificates.Signer()
+	return e.replaceRecords(ctx, activeCA, authority.OwnRecord(activeCA))
 }
 
-// keepConfiguredCA is replaceConsulCA for a CA that the operator has given to Consul in connect.ca_config. Programs trust that CA, so
-// it stays. Only Consul's record of the CA is replaced by a record of Lictor, which has the same certificate but another ID. The state
-// deletes the private key when no record of Consul is left.
-func (e *Enforcer) keepConfiguredCA(ctx context.Context, activeCA *wire.CARoot) (*wire.CARoot, error) {
+// replaceExposedCA replaces the active CA if it is Consul's, unless the operator has configured it.
+func (e *Enforcer) replaceExposedCA(ctx context.Context) error {
+	if err := e.inheritConsulCA(ctx); err != nil {
+		return err
+	}
+	e.replacingCA.Lock()
+	defer e.replacingCA.Unlock()
+	activeCA, err := e.Certificates.Signer()
+	if err != nil || !e.Certificates.IsExposed(activeCA) {
+		return err
+	}
+	if err := e.yieldToKeyHolder(ctx, activeCA); err != nil {
+		return err
+	}
+	return e.replaceConsulCA(ctx, activeCA)
+}
+
+// replaceConsulCA activates a generated CA, which Consul's CA cross-signs if it can. The intermediate of a secondary datacenter cannot. Its
+// clients stay connected, because the servers accept them under both CAs.
+func (e *Enforcer) replaceConsulCA(ctx context.Context, consulCA *wire.CARoot) error {
+	root, err := e.cfg.Authority.PrepareSuccessor(consulCA)
+	if err != nil {
+		root, err = e.cfg.Authority.PrepareUnsigned(consulCA)
+	}
+	if err != nil {
+		return err
+	}
+	if err := e.activateCA(ctx, root); err != nil {
+		return err
+	}
+	e.log.Info("created a CA for the cluster to replace Consul's", "name", root.Name, "id", root.ID)
+	return nil
+}
+
+// keepConfiguredCA is inheritConsulCA for a CA that the operator has given to Consul in connect.ca_config. A secondary datacenter keeps that
+// CA too.
+func (e *Enforcer) keepConfiguredCA(ctx context.Context, activeCA *wire.CARoot) error {
 	configuredCA := e.cfg.Authority.Configured()
 	if configuredCA.ID == activeCA.ID { // Consul has copied the record from a primary datacenter that runs Lictor
-		return activeCA, nil
+		return nil
 	}
 	configuredCA.ExternalTrustDomain = authority.ClusterID(activeCA)
 	if !authority.IsSecondary(activeCA) { // a secondary datacenter stops using its intermediates
 		configuredCA.IntermediateCerts = slices.Concat(configuredCA.IntermediateCerts, activeCA.IntermediateCerts)
 	}
+	return e.replaceRecords(ctx, activeCA, configuredCA)
+}
+
+// replaceRecords replaces Consul's record of the active CA by record, and those of old CAs by their copies.
+func (e *Enforcer) replaceRecords(ctx context.Context, activeCA, record *wire.CARoot) error {
 	err := e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
-		i := slices.IndexFunc(roots, func(r *wire.CARoot) bool { return r.Active && r.ID == activeCA.ID })
-		if i < 0 {
-			return nil, errOtherChange
+		list := []*wire.CARoot{record}
+		for _, r := range roots {
+			if !r.Active {
+				list = append(list, authority.OwnRecord(r))
+			} else if r.ID != activeCA.ID {
+				return nil, errOtherChange
+			}
 		}
-		return slices.Replace(slices.Clone(roots), i, i+1, configuredCA), nil
+		return list, nil
 	})
-	if err != nil {
-		return nil, err
+	if err == nil {
+		e.log.Info("the cluster keeps its CA; the private key has left Raft, but older snapshots contain it", "name", record.Name)
 	}
-	e.log.Info("the cluster keeps the CA in connect.ca_config; snapshots from the time of Consul have its private key",
-		"name", configuredCA.Name)
-	return e.Certificates.Signer()
+	return err
 }
 
 // datacenterTimeout is how long rootsOf waits.
@@ -244,14 +278,15 @@ func (e *Enforcer) rootsOf(ctx context.Context, dc string) ([]*wire.CARoot, erro
 	return reply.Roots, nil
 }
 
-// keptConsulCA returns a notice if the takeover is finished, and Consul's CA stays for the sake of other datacenters.
+// keptConsulCA returns a notice if the takeover is finished, and the cluster still signs with Consul's CA.
 func (e *Enforcer) keptConsulCA() wire.Problems {
-	waitsFor := e.consulCAWaitsFor.Load()
-	if waitsFor == nil || len(*waitsFor) == 0 {
+	p := wire.Problem{Kind: wire.ProblemConsulKey, Text: wire.ProblemKinds[wire.ProblemConsulKey]}
+	if waitsFor := e.consulCAWaitsFor.Load(); waitsFor != nil && len(*waitsFor) > 0 {
+		p.Advice = "You can replace that CA when these datacenters are reachable and have finished their takeover: " + listOf(*waitsFor) + "."
+	} else if root, err := e.Certificates.Signer(); err == nil && e.Certificates.IsExposed(root) {
+		p.Advice = "To replace that CA, run lictor authority rotate on the leader. lictor secure replaces it too. Programs keep working."
+	} else {
 		return nil
 	}
-	return wire.Problems{{
-		Kind: wire.ProblemConsulKey, Text: wire.ProblemKinds[wire.ProblemConsulKey],
-		Advice: "The leader replaces that CA when these datacenters are reachable and have finished their takeover: " + listOf(*waitsFor) + ".",
-	}}
+	return wire.Problems{p}
 }

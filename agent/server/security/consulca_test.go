@@ -25,6 +25,7 @@ import (
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
+	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -100,11 +101,11 @@ func finishTakeover(t *testing.T, n *servertest.Node) error {
 	return n.Call(t.Context(), wire.MethodTakeoverFinish, &wire.FinishTakeoverRequest{}, &wire.Empty{})
 }
 
-// awaitOwnCA runs the leader's duties until they have replaced Consul's CA.
+// awaitOwnCA runs the leader's duties until they have replaced Consul's record of the CA.
 func awaitOwnCA(t *testing.T, n *servertest.Node) *wire.CARoot {
 	t.Helper()
 	defer background(t, n.Security.Lead)()
-	expect.Eventually(t, "there is another CA", func() bool { return certificates.ActiveRoot(n.State(), nil).ID != "sha1" })
+	expect.Eventually(t, "the CA has Lictor's record", func() bool { return certificates.ActiveRoot(n.State(), nil).ID != "sha1" })
 	return certificates.ActiveRoot(n.State(), nil)
 }
 
@@ -116,7 +117,7 @@ func signFor(t *testing.T, n *servertest.Node, owner tlsutil.Subject) wire.Issue
 	return servertest.AnswerTo[wire.IssuedCert](t, n.Methods, wire.MethodConnectCASign, &wire.SignRequest{CSR: string(request)})
 }
 
-// Each form of Consul's CA signs each kind of certificate, and is replaced at the end. One that cannot sign keeps the way back open.
+// Each form of Consul's CA signs each kind of certificate, and a primary datacenter keeps it at the end. One that cannot sign keeps the way back open.
 func TestEachCAOfConsul(t *testing.T) {
 	t.Parallel()
 	oldRoot, root := newConsulRoot(t), newConsulRoot(t)
@@ -136,7 +137,7 @@ func TestEachCAOfConsul(t *testing.T) {
 	}{
 		"primary":                        {ca: primaryOf(root), trusted: root.Cert, stillVerifies: true},
 		"primary with a second root":     {ca: primaryOf(root, cross), trusted: oldRoot.Cert, stillVerifies: true},
-		"primary with path length 0":     {ca: consulCA{root: secondary.intermediate, key: secondary.key}, trusted: secondary.intermediate},
+		"primary with path length 0":     {ca: consulCA{root: secondary.intermediate, key: secondary.key}, trusted: secondary.intermediate, stillVerifies: true},
 		"secondary":                      {ca: secondary, trusted: root.Cert},
 		"secondary with a second root":   {ca: secondaryOf(t, root, year, cross), trusted: oldRoot.Cert},
 		"secondary that has renewed":     {ca: secondaryOf(t, root, year, expired.intermediate), trusted: root.Cert},
@@ -173,6 +174,13 @@ func TestEachCAOfConsul(t *testing.T) {
 			must(t, tlsutil.VerifyIssued(issued, []byte(own.RootCert)))
 			if err := tlsutil.VerifyIssued(issued, test.trusted); (err == nil) != test.stillVerifies {
 				t.Errorf("a program with the old CA: %v", err)
+			}
+			isKept := strings.TrimSpace(own.RootCert) == strings.TrimSpace(string(test.ca.root))
+			if _, keys := n.State().ConsulObjects(nil, state.KindCAKey); isKept != test.stillVerifies || isKept && len(keys) > 0 {
+				t.Errorf("the CA is kept: %t, and the state has %d private keys", isKept, len(keys))
+			}
+			if isExposed := isKept && test.configured.Cert == nil; rootsAt(t, n).Exposed != isExposed {
+				t.Errorf("the CA counts as exposed: %t", !isExposed)
 			}
 			if authority.IsSecondary(own) || authority.ClusterID(own) != consulCluster {
 				t.Errorf("the new CA is %+v", own)
@@ -313,5 +321,60 @@ func TestIndexOfCertificates(t *testing.T) {
 	must(t, finishTakeover(t, n))
 	if last := index(); last <= renewed {
 		t.Errorf("the index falls from %d to %d", renewed, last)
+	}
+}
+
+// What replaces the CA that the cluster has kept from Consul, and what makes it the operator's own.
+func TestExposedCA(t *testing.T) {
+	t.Parallel()
+	root := newConsulRoot(t)
+	for name, test := range map[string]struct {
+		command    func(*servertest.Node) error
+		isReplaced bool
+	}{
+		"rotate": {func(n *servertest.Node) error {
+			return n.Call(t.Context(), wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{})
+		}, true},
+		"secure": {func(n *servertest.Node) error {
+			return n.Call(t.Context(), wire.MethodSecureSet, &wire.SecureSetRequest{Target: wire.SecureStrict}, &wire.SecureSetReply{})
+		}, true},
+		"import": {func(n *servertest.Node) error {
+			return n.Security.ImportCA(t.Context(), slices.Concat(root.Cert, root.Key), wire.WriteRequest{})
+		}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := primaryOf(root).start(t, servertest.Options{LAN: openPool(t, gossip.LAN)})
+			must(t, finishTakeover(t, n))
+			kept := awaitOwnCA(t, n)
+			wantNotice(t, n, wire.ProblemConsulKey, "lictor secure")
+			must(t, test.command(n))
+			wantNotice(t, n, "", "")
+			if isReplaced := rootsAt(t, n).ActiveRootID != kept.ID; isReplaced != test.isReplaced {
+				t.Errorf("the CA is replaced: %t", isReplaced)
+			}
+			must(t, tlsutil.VerifyIssued([]byte(signFor(t, n, tlsutil.Subject{Service: "web"}).CertPEM), root.Cert))
+		})
+	}
+}
+
+// A follower without a certificate cannot fetch the key later, so it copies the key from its own state. Consul's old roots do not hold the
+// key there.
+func TestEachServerKeepsTheKeyOfConsulsCA(t *testing.T) {
+	t.Parallel()
+	dataDir := t.TempDir()
+	ca, own := primaryOf(newConsulRoot(t)), authority.New(dataDir, "")
+	leader, follower := ca.start(t, servertest.Options{}), ca.start(t, servertest.Options{Authority: own})
+	w := leader.State().Begin()
+	w.PutConsulObject(3, state.KindCARoot, "older", map[string]any{"RootCert": string(newConsulRoot(t).Cert)})
+	w.Commit()
+	background(t, func(ctx context.Context) { _ = follower.Security.Certificates.CopyConsulCAKey(ctx) })
+	expect.Eventually(t, "the follower has a file with the key", func() bool { return len(authority.KeyFiles(dataDir)) > 0 })
+	must(t, finishTakeover(t, leader))
+	kept := awaitOwnCA(t, leader)
+	if !authority.New(dataDir, "").Has(kept.ID) {
+		t.Error("after a restart, the follower lacks the key")
+	}
+	if leader.State().SharedCAKey(kept) != "" || caCount(t, leader) != 2 {
+		t.Errorf("the state has the key, or has lost the old root: %+v", rootsAt(t, leader).Roots)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,7 +17,7 @@ import (
 
 // This file has the last stage of a change of the CA (see changeca.go): it drops the old CAs, so that only the active CA remains. That
 // cuts off every agent that still depends on an old CA. So the leader first asks the agents and the other datacenters. It drops old
-// CAs when an operator asks for that, or by itself after some time.
+// CAs when an operator asks for that, or by itself after some time. Their cross-signatures stay: see formercas.go.
 
 // finishCAChange calls dropOldCAs for an operator. The reply names the agents that were away, because a forced drop may have cut them
 // off. It also names the agents that go on trusting an old CA because of their own configuration.
@@ -35,7 +36,11 @@ func (e *Enforcer) finishCAChange(ctx context.Context, req *wire.DropOldCAsReque
 			}
 		}
 	}
-	return e.dropOldCAs(ctx, dropOptions{force: req.Force})
+	err := e.dropOldCAs(ctx, dropOptions{force: req.Force})
+	if err == nil {
+		reply.RevokedTokens, err = e.revokeDeadTokens(ctx)
+	}
+	return err
 }
 
 func (e *Enforcer) oldCAFingerprints() (fingerprints []string) {
@@ -77,7 +82,7 @@ func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
 		return fmt.Errorf("%w, because other datacenters would refuse this datacenter's servers: %s",
 			wire.ErrOldCANeeded, strings.Join(refusers, ", "))
 	}
-	return e.keepOnlyCA(ctx, activeCA)
+	return e.keepOnlyCA(ctx, activeCA, options)
 }
 
 // serverRenewalsWait limits how long a forced drop waits for the servers.
@@ -97,17 +102,19 @@ func (e *Enforcer) letServersFollow(ctx context.Context, activeCA *wire.CARoot) 
 	}
 }
 
-// keepOnlyCA removes all CAs except activeCA. It fails if another CA has become active meanwhile.
-func (e *Enforcer) keepOnlyCA(ctx context.Context, activeCA *wire.CARoot) error {
+// keepOnlyCA removes all CAs except activeCA. It fails if another CA has become active meanwhile. Only a command takes a CA from
+// services before their certificates have expired.
+func (e *Enforcer) keepOnlyCA(ctx context.Context, activeCA *wire.CARoot, options dropOptions) error {
 	err := e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
-		for _, r := range roots {
-			if r.ID == activeCA.ID && r.Active {
-				remainingCA := *r
-				remainingCA.IntermediateCerts = nil
-				return []*wire.CARoot{&remainingCA}, nil
-			}
+		i := slices.IndexFunc(roots, func(r *wire.CARoot) bool { return r.ID == activeCA.ID && r.Active })
+		if i < 0 {
+			return nil, errOtherChange
 		}
-		return nil, errOtherChange
+		err := e.recordFormerCAs(ctx, slices.Concat(roots[:i], roots[i+1:]))
+		if isCommand := !options.retentionIsOver; isCommand && err == nil {
+			err = e.unlistFormerCAs(ctx)
+		}
+		return roots[i : i+1], err
 	})
 	if err == nil {
 		e.log.Info("dropped the old CAs; an agent still accepts them if they are in its own ca_file", "name", activeCA.Name, "id", activeCA.ID)
@@ -122,8 +129,8 @@ const dropEvery = 10 * time.Minute
 // short, because a client with auto_encrypt that is away needs no certificate to come back.
 const clientCARetention = dropEvery
 
-// ExpireCAs drops old CAs when their retention is over (see oldCARetentionIsOver), and no agent needs them. It acts only while this
-// server is the leader. It returns when ctx ends.
+// ExpireCAs drops old CAs when their retention is over (see oldCARetentionIsOver) and no agent needs them, and cross-signatures when they
+// have expired. It acts only while this server is the leader. It returns when ctx ends.
 func (e *Enforcer) ExpireCAs(ctx context.Context) error {
 	lastLoggedError := ""
 	for ctx.Err() == nil {
@@ -131,16 +138,27 @@ func (e *Enforcer) ExpireCAs(ctx context.Context) error {
 		pause := dropEvery
 		if !e.cfg.Consensus.IsLeader() {
 			pause = sleep.Jitter(time.Minute, 0.5, 1) // so that a short term, or a short run of this server, has a check too
-		} else if e.oldCARetentionIsOver(ws, time.Now()) {
-			err := e.dropOldCAs(ctx, dropOptions{retentionIsOver: true})
-			if err != nil && err.Error() != lastLoggedError && ctx.Err() == nil {
-				lastLoggedError = err.Error()
-				e.log.Warn("could not drop the old CA; will try again", "error", err)
-			}
+		} else if err := e.dropExpired(ctx, ws); err != nil && err.Error() != lastLoggedError && ctx.Err() == nil {
+			lastLoggedError = err.Error()
+			e.log.Warn("could not drop the old CA; will try again", "error", err)
 		}
 		ws.WatchFor(ctx, pause)
 	}
 	return nil
+}
+
+// dropExpired is one pass of ExpireCAs.
+func (e *Enforcer) dropExpired(ctx context.Context, ws state.WatchSet) error {
+	if err := e.dropExpiredCrossSignatures(ctx); err != nil {
+		return err
+	}
+	if e.oldCARetentionIsOver(ws, time.Now()) {
+		if err := e.dropOldCAs(ctx, dropOptions{retentionIsOver: true}); err != nil {
+			return err
+		}
+	}
+	_, err := e.revokeDeadTokens(ctx)
+	return err
 }
 
 // oldCARetentionIsOver reports whether there are old CAs, and each was replaced so long ago that the cluster stops waiting for agents

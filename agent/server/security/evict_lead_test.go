@@ -75,7 +75,7 @@ func interruptEviction(t *testing.T, node string, lastWrite int32) int32 {
 
 	c.follower.Raft.See(c.leader.Raft.Members()...)
 	c.c.Lead(c.follower.Raft)
-	problems := c.follower.Security.Problems()
+	problems := criticalProblems(c.follower)
 	if !isFinished() && (len(problems) != 1 || problems[0].Kind != wire.ProblemEviction || !slices.Contains(problems[0].Others, node)) {
 		t.Errorf("while the eviction is open, the problems are %+v", problems)
 	}
@@ -99,7 +99,7 @@ func interruptEviction(t *testing.T, node string, lastWrite int32) int32 {
 	if !reply.Known || reply.Server != isServer || slices.Contains(reply.ComeBack, "off") != isServer || len(reply.OldCAs)+len(reply.WaysIn) > 0 {
 		t.Errorf("%+v", reply)
 	}
-	if problems := c.follower.Security.Problems(); len(problems) > 0 {
+	if problems := criticalProblems(c.follower); len(problems) > 0 {
 		t.Errorf("in the end: %+v", problems)
 	}
 	if c.isOpen(fleetToken.ID) {

@@ -23,9 +23,15 @@ import (
 )
 
 // wantProblem checks that lictor health shows one problem with this detail. With "", there must be none.
+// criticalProblems returns what a leader reports, without the notices.
+func criticalProblems(leader *servertest.Node) wire.Problems {
+	critical, _ := leader.Security.Problems().Split()
+	return critical
+}
+
 func (c *rosterCluster) wantProblem(detail string) {
 	c.t.Helper()
-	problems := c.leader.Security.Problems()
+	problems := criticalProblems(c.leader)
 	if len(problems) != min(len(detail), 1) || detail != "" && !strings.Contains(problems[0].Detail, detail) {
 		c.t.Errorf("the problems are %+v, want %q", problems, detail)
 	}
@@ -193,7 +199,7 @@ func TestHealthNoticesReplacedTokens(t *testing.T) {
 	c.wantProblem("1 ACL token")
 	c.deleteTokens("operator")
 	c.addToken("operator", `operator = "write" keyring = "write"`)
-	expect.Eventually(t, "no problem", func() bool { return len(c.leader.Security.Problems()) == 0 })
+	expect.Eventually(t, "no problem", func() bool { return len(criticalProblems(c.leader)) == 0 })
 }
 
 // With auto_encrypt, an eviction goes on only if the machine can get no certificate under another name. Otherwise it revokes nothing.

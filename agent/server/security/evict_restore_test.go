@@ -105,7 +105,7 @@ func TestRestoreReopensEviction(t *testing.T) {
 			restore()
 			c.leadOneTerm()
 			if test.want != "" { // without a repeated eviction
-				expect.Eventually(t, "a problem", func() bool { return len(c.leader.Security.Problems()) > 0 })
+				expect.Eventually(t, "a problem", func() bool { return len(criticalProblems(c.leader)) > 0 })
 			}
 			if got := isComplete(); got != (test.want == "") {
 				t.Errorf("after the restore, the repeated eviction is complete: %t", got)

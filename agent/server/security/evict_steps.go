@@ -160,11 +160,7 @@ func (s *evictionStep) makeCA(ctx context.Context) error {
 			return err
 		}
 	}
-	prepare := s.cfg.Authority.PrepareUnsigned
-	if s.mayBeInUse(stolenCA) {
-		prepare = s.prepareSuccessor
-	}
-	root, err := prepare(stolenCA)
+	root, err := s.prepareSuccessor(stolenCA)
 	if err != nil {
 		return err
 	}
@@ -241,7 +237,7 @@ func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
 	if err := s.announceCA(ctx, newCA); err != nil {
 		return err
 	}
-	return s.keepOnlyCA(ctx, newCA)
+	return s.keepOnlyCA(ctx, newCA, dropOptions{})
 }
 
 // Reasons why an agent accepts a stolen CA. Only the first one ends without an operator.

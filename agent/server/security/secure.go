@@ -96,6 +96,9 @@ func (e *Enforcer) securePlan(
 	reply.CA, err = e.Certificates.SignerHash(s)
 	for _, root := range roots {
 		reply.Roots = append(reply.Roots, root.ID)
+		if root.Active {
+			reply.Intermediates = len(root.IntermediateCerts)
+		}
 	}
 	if e.cfg.LAN != nil {
 		reply.GossipKey, _ = e.cfg.LAN.Fingerprints()
@@ -232,14 +235,14 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	issuesCertificates := !req.Lower || changesCertificates
 	if issuesCertificates && !req.Hold {
 		// The agents are about to get certificates. Their CA must be one that all agents accept, and must not be a CA left by
-		// Consul, whose private key is in the Raft log.
+		// Consul, whose private key is in snapshots.
 		if err := e.checkAgentsTrust(ctx, root); err != nil {
 			return err
 		}
 		if err := e.checkNoSecondaries(ctx, req.Except...); err != nil {
 			return err
 		}
-		if _, err := e.replaceConsulCA(ctx); err != nil {
+		if err := e.replaceExposedCA(ctx); err != nil {
 			return err
 		}
 	}

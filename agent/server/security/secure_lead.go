@@ -53,7 +53,7 @@ func (e *Enforcer) Lead(ctx context.Context) {
 	tasks.Go(func() { e.Certificates.AgeRows(ctx) })
 	tasks.Go(func() { e.Certificates.AdvanceIndex(ctx) })
 	tasks.Go(func() { e.forgetRevoked(ctx) })
-	tasks.Go(func() { e.replaceCAAfterTakeover(ctx) })
+	tasks.Go(func() { e.inheritCAAfterTakeover(ctx) })
 	tasks.Go(func() { e.withdrawInvitations(ctx) })
 	e.requestConfirmations(ctx)
 	var lastPoll time.Time // when the other datacenters were last polled
@@ -134,6 +134,9 @@ func (e *Enforcer) requestConfirmations(ctx context.Context) {
 func (e *Enforcer) logFailure(ctx context.Context, err error) (shouldRetry bool) {
 	if err == nil || ctx.Err() != nil {
 		return false
+	}
+	if errors.Is(err, wire.ErrNoLeader) { // the next leader goes on
+		return true
 	}
 	e.log.Warn("could not continue the encryption change or gossip key rotation; will try again", "error", err)
 	return true

@@ -113,6 +113,8 @@ var Rows = []Route{
 	{Path: "/v1/agent/version", Methods: "GET", Access: Anyone, Right: NoRightNeeded},
 
 	{Path: "/v1/authority", Methods: "GET", Access: Anyone, Right: OperatorRights, NotCompared: OnlyLictor},
+	{Path: "/v1/authority/drop-cross-signatures", Methods: "PUT", Access: Authority, Right: ByServers,
+		OnlyServers: "change its CA", NotCompared: OnlyLictor, NoObject: true},
 	{Path: "/v1/authority/finish", Methods: "PUT", Access: Authority, Right: ByServers,
 		OnlyServers: "change its CA", NotCompared: OnlyLictor, NoObject: true},
 	{Path: "/v1/authority/import", Methods: "PUT", Access: Authority, Right: ACLRights,

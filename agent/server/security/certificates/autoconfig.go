@@ -111,7 +111,7 @@ func (iss *Issuer) introduce(ctx context.Context, peer rpc.Peer, req *wire.AutoC
 		return nil, err
 	}
 	reply := &wire.AutoConfigReply{Certificate: *cert, ExtraCACertificates: []string{membership.Roots}}
-	_, err = caRoots(iss.cfg.State(), nil, nil, &reply.CARoots)
+	_, err = iss.caRoots(iss.cfg.State(), nil, nil, &reply.CARoots)
 	membership.Certificate, membership.Roots = "", "" // the reply has both in fields of their own
 	reply.Config = *membership
 	return reply, err

@@ -38,11 +38,18 @@ func (iss *Issuer) checkAuthority(*wire.DCSpecificRequest) error {
 	return nil
 }
 
-func caRoots(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedCARoots) (idx uint64, _ error) {
+func (iss *Issuer) caRoots(s *state.Store, ws state.WatchSet, _ *wire.DCSpecificRequest, reply *wire.IndexedCARoots) (idx uint64, _ error) {
 	idx, reply.Roots = s.CARoots(ws)
 	for _, r := range reply.Roots {
 		if r.Active {
 			reply.ActiveRootID, reply.TrustDomain = r.ID, authority.TrustDomain(authority.ClusterID(r))
+			reply.CrossSignatures, reply.Exposed = CrossSignatures(s, r), iss.IsExposed(r)
+		}
+	}
+	reply.Former = nil
+	for _, former := range FormerCAs(s) {
+		if time.Now().Before(former.ListedUntil) {
+			reply.Former = append(reply.Former, former.Root)
 		}
 	}
 	return idx, nil
@@ -57,6 +64,31 @@ func ActiveRoot(s *state.Store, ws state.WatchSet) *wire.CARoot {
 		}
 	}
 	return nil
+}
+
+// FormerCAs returns the CAs that the cluster has dropped.
+func FormerCAs(s *state.Store) []*state.FormerCA {
+	_, roots := s.CARoots(nil)
+	return slices.DeleteFunc(s.FormerCAs(), func(former *state.FormerCA) bool {
+		return slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return Fingerprint(r) == former.Fingerprint })
+	})
+}
+
+// CrossSignatures is like authority.CrossSignatures, but returns none for a record of Consul, which only Consul may change.
+func CrossSignatures(s *state.Store, root *wire.CARoot) []wire.CrossSignature {
+	if root == nil || len(root.IntermediateCerts) == 0 || IsFromConsul(s, root) {
+		return nil
+	}
+	return authority.CrossSignatures(root)
+}
+
+// CrossSigners returns the former CAs that have made a cross-signature of the active CA.
+func CrossSigners(s *state.Store, ws state.WatchSet) []*state.FormerCA {
+	root := ActiveRoot(s, ws)
+	if root == nil || len(root.IntermediateCerts) == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(FormerCAs(s), func(former *state.FormerCA) bool { return !authority.HasCrossSigned(former.Root, root) })
 }
 
 // CAs returns the fingerprints of the cluster's CAs.
@@ -156,6 +188,13 @@ func IsFromConsul(s *state.Store, root *wire.CARoot) bool {
 	return slices.ContainsFunc(records, func(r *state.ConsulObject) bool { return r.Key == root.ID })
 }
 
+// IsExposed reports whether root is the CA that the cluster has kept from Consul, and the operator has not chosen it since, by an import
+// or in connect.ca_config. Snapshots from the time of Consul contain its key.
+func (iss *Issuer) IsExposed(root *wire.CARoot) bool {
+	exposed := iss.cfg.State().ExposedCA()
+	return exposed != "" && exposed == Fingerprint(root) && !iss.cfg.Authority.IsConfigured(root)
+}
+
 // signerFor returns the CA that signs the certificates of agents with this role. It is like MemberSigner, with one exception. A
 // server that issues certificates to client agents (auto_config, auto_encrypt) accepts client agents with a certificate from the
 // cluster's CA, even if the server's own ca_file has only another CA.
@@ -211,6 +250,10 @@ func (iss *Issuer) LastUsableTime() (expiry time.Time, err error) {
 func (iss *Issuer) RenewableFor() time.Duration {
 	return iss.cfg.Lifetimes.RenewableFor()
 }
+
+// ServicesNeedCAFor returns for how long after its replacement services need a CA among the roots. As in Consul, that is twice the
+// lifetime of their certificates.
+func (iss *Issuer) ServicesNeedCAFor() time.Duration { return 2 * iss.cfg.Lifetimes.Leaf() }
 
 // hashedCA is the certificate of a CA in PEM, with its PublicKeyHash.
 type hashedCA struct {

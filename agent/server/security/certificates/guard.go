@@ -134,7 +134,7 @@ var (
 	guardedMethods = []string{
 		wire.MethodAuthorityJoin, wire.MethodAuthorityCreateToken, wire.MethodRosterWrite, wire.MethodSecureSet,
 		wire.MethodAuthorityUseCA, wire.MethodAuthorityRotateCA, wire.MethodAuthorityDropOldCAs, wire.MethodConnectCASignIntermediate,
-		wire.MethodAuthorityTrustDatacenter,
+		wire.MethodAuthorityDropCrossSignatures, wire.MethodAuthorityTrustDatacenter,
 	}
 	guardedAfterLog = []string{
 		wire.MethodAutoEncryptSign, wire.MethodAutoConfigInitialConfiguration, wire.MethodConnectCASign, wire.MethodSecureAdopt,

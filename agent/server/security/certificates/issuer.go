@@ -102,7 +102,7 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 		call.Needs(mayCreateJoinToken), iss.checkCreateToken, iss.createToken)
 	revokeToken := call.Routed(calls, wire.MethodAuthorityRevokeToken, call.To(acl.Operator, acl.Write), checkRevokeToken, iss.revokeToken)
 	calls.Add(
-		call.Read(calls, wire.MethodConnectCARoots, call.Free, iss.checkAuthority, caRoots),
+		call.Read(calls, wire.MethodConnectCARoots, call.Free, iss.checkAuthority, iss.caRoots),
 		iss.signMethod(),
 		call.Routed(calls, wire.MethodConnectCASignIntermediate, call.To(acl.Operator, acl.Write), nil, iss.signIntermediate),
 		// The callers of the next methods have no ACL token yet. The request or the connection proves their identity.

@@ -133,6 +133,17 @@ func (iss *Issuer) caHashForToken() (hash [sha256.Size]byte, err error) {
 	return keyHash(oldest)
 }
 
+// PresentFormerCAs makes this server show joining agents the former CAs that their tokens may name. It adds watches to ws.
+func (iss *Issuer) PresentFormerCAs(s *state.Store, ws state.WatchSet) error {
+	var cas []byte
+	for _, former := range CrossSigners(s, ws) {
+		if former.InJoinTokens {
+			cas = append(cas, former.Root.RootCert...)
+		}
+	}
+	return iss.cfg.TLS.PresentFormerCAs(cas)
+}
+
 // mayBeStolen reports whether a revoked server may have the private key of a CA: the server was revoked after the CA's NotBefore.
 //
 // NotBefore is backdated, so the result is also true for the CA that the eviction of that server has made. That mistake costs little:

@@ -82,6 +82,29 @@ func (iss *Issuer) TrySigning(ctx context.Context) error {
 	return tlsutil.VerifyIssued([]byte(issued.CertPEM), []byte(root.RootCert))
 }
 
+// CopyConsulCAKey prepares Consul's CA on this server, so that the server keeps the key when it leaves the Raft state. Servers without
+// certificates could not fetch it from each other afterwards. CopyConsulCAKey returns when ctx ends.
+func (iss *Issuer) CopyConsulCAKey(ctx context.Context) error {
+	copiedID := ""
+	for ctx.Err() == nil && iss.cfg.Authority != nil {
+		ws, s := state.NewWatchSet(), iss.cfg.State()
+		root := ActiveRoot(s, ws)
+		needsCopy := root != nil && root.ID != copiedID && IsFromConsul(s, root) && s.SharedCAKey(root) != "" && !authority.IsSecondary(root)
+		if needsCopy && !iss.cfg.Consensus.CaughtUp() { // while the log is replayed, the copy could overwrite the key of a later CA
+			ws.WatchFor(ctx, keyRetryFirst/4)
+			continue
+		}
+		if needsCopy {
+			copiedID = root.ID
+			if err := iss.cfg.Authority.PrepareInherited(root); err != nil {
+				iss.log.Warn("could not copy the private key of Consul's CA into data_dir", "error", err)
+			}
+		}
+		ws.WatchCtx(ctx)
+	}
+	return nil
+}
+
 // certificateIndex returns the index for a new certificate. A client of Consul wakes the programs that wait for a certificate when that
 // index rises. The time rises without a write, but Consul's servers use the index of the Raft log, and would never overtake it. So the
 // log counts while they may come back.

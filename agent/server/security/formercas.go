@@ -1,0 +1,152 @@
+package security
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"lictor/agent/identity/authority"
+	"lictor/agent/identity/roster"
+	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// This file keeps programs working after the agents have stopped trusting a CA. Programs have a copy of that former CA, and the cluster
+// cannot tell when they get a new one. So the active CA keeps its cross-signatures until they expire, or until an operator drops them.
+//
+// A note about each former CA has its certificate. A joining agent needs that, because its token has only a hash. Services need it among
+// the roots, for as long as their peers may have certificates from it.
+
+// recordFormerCAs writes the notes about CAs that are about to be dropped.
+func (e *Enforcer) recordFormerCAs(ctx context.Context, cas []*wire.CARoot) error {
+	if !e.cfg.MayWriteNotes() {
+		return nil
+	}
+	stolen := roster.ReplacedCAs(e.cfg.State().Evictions(nil))
+	if len(stolen) > 0 { // by the cross-signatures, the thief can deceive those who trust an earlier CA too
+		if err := e.unlistFormerCAs(ctx); err != nil {
+			return err
+		}
+	}
+	var changes []state.MetadataChange
+	for _, ca := range cas {
+		former := &state.FormerCA{Fingerprint: certificates.Fingerprint(ca), Root: ca}
+		former.Stolen = slices.Contains(stolen, former.Fingerprint)
+		if !former.Stolen { // an eviction revokes all join tokens
+			former.InJoinTokens = e.cfg.TLS.Trusts(ca.Bundle())
+			former.ListedUntil = ca.Replaced.Add(e.Certificates.ServicesNeedCAFor())
+		}
+		changes = append(changes, former.Change())
+	}
+	return e.calls.WriteNotes(ctx, changes...)
+}
+
+// unlistFormerCAs removes the former CAs from the roots that services get. The next change of the CAs wakes the queries for those.
+func (e *Enforcer) unlistFormerCAs(ctx context.Context) error {
+	var changes []state.MetadataChange
+	for _, former := range e.cfg.State().FormerCAs() {
+		if !former.ListedUntil.IsZero() {
+			former.ListedUntil = time.Time{}
+			changes = append(changes, former.Change())
+		}
+	}
+	return e.calls.WriteNotes(ctx, changes...)
+}
+
+var errUnfinishedChange = fmt.Errorf("%w: finish the rotation first (lictor authority rotate -finish)", wire.ErrOldCANeeded)
+
+// dropCrossSignatures cuts off the programs and the join tokens that know only a former CA. The agents then renew their certificates.
+func (e *Enforcer) dropCrossSignatures(ctx context.Context, _ *wire.DropCrossSignaturesRequest, reply *wire.CAChangeReply) error {
+	activeCA, err := e.Certificates.Signer()
+	if err != nil {
+		return err
+	}
+	err = e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
+		if len(roots) != 1 || roots[0].ID != activeCA.ID {
+			return nil, errUnfinishedChange
+		}
+		if certificates.IsFromConsul(e.cfg.State(), activeCA) {
+			return nil, errors.New("the CA is still Consul's: finish the takeover in all datacenters first")
+		}
+		return []*wire.CARoot{authority.KeepCrossSignatures(roots[0], 0)}, e.unlistFormerCAs(ctx)
+	})
+	if err != nil {
+		return err
+	}
+	e.log.Info("dropped the cross-signatures of the cluster's CA", "name", activeCA.Name, "id", activeCA.ID)
+	reply.RevokedTokens, err = e.revokeDeadTokens(ctx)
+	return err
+}
+
+// dropExpiredCrossSignatures removes what helps no program. Older TLS libraries even refuse a chain with an expired certificate that they do
+// not need.
+func (e *Enforcer) dropExpiredCrossSignatures(ctx context.Context) error {
+	s := e.cfg.State()
+	activeCA := certificates.ActiveRoot(s, nil)
+	hasExpired := func(signature wire.CrossSignature) bool { return time.Now().After(signature.NotAfter) }
+	valid := slices.IndexFunc(certificates.CrossSignatures(s, activeCA), hasExpired)
+	if valid < 0 {
+		return nil
+	}
+	return e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
+		i := slices.Index(roots, activeCA)
+		if i < 0 {
+			return nil, errOtherChange
+		}
+		return slices.Replace(slices.Clone(roots), i, i+1, authority.KeepCrossSignatures(activeCA, valid)), nil
+	})
+}
+
+// revokeDeadTokens revokes the join tokens with which no agent can recognize the servers, so that they are not listed as open. A token names
+// the oldest CA that the cluster has at its creation: see caHashForToken. It returns the IDs of those with uses left.
+func (e *Enforcer) revokeDeadTokens(ctx context.Context) ([]string, error) {
+	s := e.cfg.State()
+	activeCA := certificates.ActiveRoot(s, nil)
+	if activeCA == nil {
+		return nil, nil
+	}
+	var deadBefore uint64 // a Raft index
+	for _, former := range certificates.FormerCAs(s) {
+		if former.InJoinTokens && !authority.HasCrossSigned(former.Root, activeCA) {
+			deadBefore = max(deadBefore, former.CreateIndex)
+		}
+	}
+	return e.Certificates.RevokeTokens(ctx, func(t *wire.JoinToken) bool { return t.CreateIndex < deadBefore })
+}
+
+// crossSignatureWarning is how long before its expiry health reports a cross-signature.
+const crossSignatureWarning = 90 * 24 * time.Hour
+
+// crossSignatureNotices reports a cross-signature from a stolen CA, and one that expires soon.
+func (e *Enforcer) crossSignatureNotices() (notices wire.Problems) {
+	s := e.cfg.State()
+	signatures := certificates.CrossSignatures(s, certificates.ActiveRoot(s, nil))
+	if len(signatures) == 0 {
+		return nil
+	}
+	const advice = "Give all programs that verify HTTPS or services' certificates only the current CA (/v1/connect/ca/roots?pem=true). " +
+		"Then run lictor authority drop-cross-signatures on a server."
+	var stolen []string
+	for _, former := range certificates.CrossSigners(s, nil) {
+		if former.Stolen {
+			stolen = append(stolen, former.Root.Name)
+		}
+	}
+	if len(stolen) > 0 {
+		notices = append(notices, wire.Problem{
+			Kind: wire.ProblemStolenCA, Advice: advice,
+			Text: "An evicted server can deceive programs that still trust a CA whose key it had, or an earlier one: " + listOf(stolen) + ".",
+		})
+	}
+	if oldest := signatures[len(signatures)-1]; time.Until(oldest.NotAfter) <= crossSignatureWarning {
+		notices = append(notices, wire.Problem{
+			Kind: wire.ProblemCrossSignature, Advice: advice,
+			Text: "Programs and join tokens that know only an earlier CA stop working at " + oldest.NotAfter.UTC().Format(time.RFC3339) +
+				", when its cross-signature expires: " + oldest.Issuer + ".",
+		})
+	}
+	return notices
+}

@@ -1,0 +1,13 @@
+package cli
+
+// NewCAAdvice says what to do for programs when a datacenter gets a new CA. isCrossSigned means that an earlier CA has signed it.
+func NewCAAdvice(isCrossSigned bool) string {
+	const fetch = "Give them the new CA: /v1/connect/ca/roots?pem=true"
+	text := "\nFor programs that verify HTTPS or the certificates of services:\n- "
+	if !isCrossSigned {
+		return text + fetch + "\n- A copy of an earlier CA does not verify the new certificates."
+	}
+	return text + "They keep working with the earlier CA until it expires, because it has cross-signed the new one.\n" +
+		"- " + fetch + "\n" +
+		"- If the earlier CA's key may be stolen, replace that CA in the programs now. Then run: " + Program + " authority drop-cross-signatures"
+}
