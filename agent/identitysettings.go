@@ -18,7 +18,7 @@ func identitySettings(cfg *config.Config) *identity.Settings {
 		Self: enroll.Agent{
 			DataDir: cfg.Node.DataDir, Node: cfg.Node.Name, ChosenNode: cfg.Member.Node, Server: cfg.Node.Server,
 			Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain, KeyExchanges: rpc.KeyExchanges(),
-			AutoConfig: cfg.AutoConfig.Enabled,
+			Addr: cfg.Network.AdvertiseLAN, AutoConfig: cfg.AutoConfig.Enabled,
 		},
 		Dev:                 cfg.Node.Dev,
 		Enrolled:            cfg.Member.File != "",
@@ -28,7 +28,6 @@ func identitySettings(cfg *config.Config) *identity.Settings {
 		CertFile:            rpc.CertFile,
 		CAFile:              rpc.CAFile,
 		Source:              cfg.Network.Source(),
-		AdvertiseAddr:       cfg.Network.AdvertiseLAN,
 		RPCPort:             cfg.Ports.Server,
 		RetryJoin:           identity.Addresses{Fixed: cfg.Join.RetryLAN, Clouds: cfg.Join.CloudLAN},
 		RetryInterval:       cfg.Join.RetryIntervalLAN,

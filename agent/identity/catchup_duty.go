@@ -209,7 +209,7 @@ func (k *Keeper) otherServers(ctx context.Context) ([]enroll.Server, error) {
 			found = append(found, enroll.Server{Addr: addr})
 		}
 	}
-	ownAddr := netip.AddrPortFrom(cfg.AdvertiseAddr, uint16(cfg.RPCPort)).String()
+	ownAddr := netip.AddrPortFrom(cfg.Self.Addr, uint16(cfg.RPCPort)).String()
 	seen := map[string]bool{ownAddr: cfg.Self.Server} // a server counts its own address as a duplicate
 	return slices.DeleteFunc(found, func(s enroll.Server) bool {
 		isDuplicate := seen[s.Addr]

@@ -27,9 +27,8 @@ type Settings struct {
 	// CertFile and CAFile are the files that RPC uses. They may be the cluster's or the operator's.
 	CertFile, CAFile string
 
-	Source        netip.Addr // the source address of outgoing connections; the zero address means any
-	AdvertiseAddr netip.Addr
-	RPCPort       int // ports.server
+	Source  netip.Addr // the source address of outgoing connections; the zero address means any
+	RPCPort int        // ports.server
 
 	RetryJoin     Addresses
 	RetryInterval time.Duration

@@ -156,6 +156,7 @@ type JoinRequest struct {
 	Node    string // the agent's name
 	Server  bool   // the agent will be a server
 	Request []byte // certificate request in DER; only its public key is used
+	Addr    string `codec:",omitempty"` // the agent's advertised address, for its certificate; older releases send none
 	// From is the address that the agent called from. A server sets it when it forwards the request. A value from the agent is
 	// ignored.
 	From     string
@@ -166,8 +167,9 @@ type JoinRequest struct {
 // the TLS handshake. That certificate may have expired.
 type RenewRequest struct {
 	Request []byte // certificate request in DER; only its public key is used
-	// Node is the agent's present name. Agents of older releases send none.
+	// Node is the agent's present name, and Addr its advertised address. Agents of older releases send none.
 	Node string `codec:",omitempty"`
+	Addr string `codec:",omitempty"`
 	// WantsToken asks for Membership.AgentToken. Only an agent that has joined with auto_config gets one.
 	WantsToken bool `codec:",omitempty"`
 }

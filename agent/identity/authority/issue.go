@@ -6,7 +6,9 @@ import (
 	"crypto/x509"
 	"fmt"
 	"net"
+	"net/netip"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,6 +26,18 @@ type Member struct {
 	Since      time.Time // when the agent became a member; the zero time means now
 	DNSNames   []string  // additional SANs
 	IPs        []net.IP  // additional SANs
+	// Addr is the agent's advertised address, or zero. It becomes a SAN, so that programs can verify the agent's HTTPS API by address. Unlike
+	// IPs, it follows the agent to another address.
+	Addr netip.Addr
+}
+
+// Addresses returns IPs and Addr. It leaves Addr out if that is a loopback address, which identifies no machine.
+func (m Member) Addresses() []net.IP {
+	ip := net.IP(m.Addr.Unmap().AsSlice())
+	if !m.Addr.IsValid() || ip.IsLoopback() || slices.ContainsFunc(m.IPs, ip.Equal) {
+		return m.IPs
+	}
+	return append(slices.Clip(m.IPs), ip)
 }
 
 // Issue returns a certificate in PEM for an agent with the public key pub, followed by root.IntermediateCerts. root is the CA that
@@ -36,7 +50,7 @@ func (a *Authority) Issue(root *wire.CARoot, pub crypto.PublicKey, m Member, lif
 	}
 	r := tlsutil.CertRequest{
 		Kind: m.Role, Datacenter: m.Datacenter, Domain: m.Domain, Lifetime: lifetime,
-		Open: m.Open, Since: m.Since, DNSNames: m.DNSNames, IPs: m.IPs,
+		Open: m.Open, Since: m.Since, DNSNames: m.DNSNames, IPs: m.Addresses(),
 	}
 	if tlsutil.IsDNSName(m.Node) {
 		r.Node = m.Node

@@ -32,7 +32,8 @@ func (a Agent) Introduce(ctx context.Context, servers Servers, intro Introductio
 		return nil, err
 	}
 	// The agent does not know the cluster's trust domain yet, so the request has a placeholder.
-	key, request, err := a.NamedRequest("unknown", intro.DNSNames, intro.IPs)
+	ips := authority.Member{IPs: intro.IPs, Addr: a.Addr}.Addresses() // as in each renewal
+	key, request, err := a.NamedRequest("unknown", intro.DNSNames, ips)
 	if err != nil {
 		return nil, fmt.Errorf("create a certificate request: %w", err)
 	}

@@ -18,6 +18,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -36,6 +37,7 @@ type Agent struct {
 	ChosenNode         string // the node name that the user has set; "" if it is the host name
 	Server             bool
 	Datacenter, Domain string
+	Addr               netip.Addr    // the advertised address, which the certificate gets
 	KeyExchanges       []tls.CurveID // the TLS key exchanges that the agent permits for RPC
 	// The agent's gossip settings before its adoption. The adoption does not weaken them.
 	GossipVerifyIncoming, GossipVerifyOutgoing bool
@@ -70,6 +72,14 @@ const (
 )
 
 func (a Agent) path(name string) string { return filepath.Join(a.DataDir, "authority", name) }
+
+// addrText returns Addr for a request, or "" if it is not known.
+func (a Agent) addrText() string {
+	if !a.Addr.IsValid() {
+		return ""
+	}
+	return a.Addr.String()
+}
 
 // CertFile returns the name of the file with the agent's certificate and key.
 func (a Agent) CertFile() string { return a.path(certName) }
@@ -116,7 +126,7 @@ func (a Agent) issue(ca *authority.Authority, root *wire.CARoot, request []byte,
 	if err != nil {
 		return nil, err
 	}
-	server.Role, server.Datacenter, server.Domain = tlsutil.RoleServer, a.Datacenter, a.Domain
+	server.Role, server.Datacenter, server.Domain, server.Addr = tlsutil.RoleServer, a.Datacenter, a.Domain, a.Addr
 	return ca.Issue(root, pub, server, lifetime)
 }
 
@@ -127,7 +137,9 @@ func (a Agent) Join(ctx context.Context, servers Servers, token *authority.JoinT
 	if err != nil {
 		return nil, err
 	}
-	req := &wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: a.Node, Server: a.Server, Request: request, KeepsKey: true}
+	req := &wire.JoinRequest{
+		TokenID: token.ID, Secret: token.Secret(), Node: a.Node, Addr: a.addrText(), Server: a.Server, Request: request, KeepsKey: true,
+	}
 	m, server, err := servers.tryEach(ctx, func(addr string) (*wire.Membership, error) {
 		m, err := servers.call(ctx, addr, a.targetOfToken(token), proof, wire.MethodAuthorityJoin, req)
 		if a.Server && errors.Is(err, wire.ErrNoLeader) {

@@ -188,7 +188,7 @@ func (a Agent) renew(
 	}
 	// A token that works stays, because the operator may have given it further permissions.
 	wantsToken := a.AutoConfig && (s.Access.ACL.Tokens.Agent == "" || a.ReplacesToken)
-	m, err := issue(certAndKey, &wire.RenewRequest{Request: request, Node: a.Node, WantsToken: wantsToken})
+	m, err := issue(certAndKey, &wire.RenewRequest{Request: request, Node: a.Node, Addr: a.addrText(), WantsToken: wantsToken})
 	if err != nil {
 		return nil, err
 	}

@@ -1,6 +1,8 @@
 package enroll_test
 
 import (
+	"fmt"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -125,4 +127,22 @@ func TestFormerName(t *testing.T) {
 			t.Errorf("as %s: %q, %v; want %q", nodeName, got, err, want)
 		}
 	}
+}
+
+// Programs verify a server by its address, also while it has a certificate that it has issued before its start.
+func TestOwnCertificatesHaveTheAddress(t *testing.T) {
+	t.Parallel()
+	a := enroll.Agent{DataDir: t.TempDir(), Node: "s1", Server: true, Datacenter: "dc1", Domain: "consul", Addr: netip.MustParseAddr("192.0.2.1")}
+	wantAddress := func(which string) {
+		certs, err := tlsutil.ParseCertificates([]byte(read(t, a, "member.pem")))
+		must(t, err)
+		if got := fmt.Sprint(certs[0].IPAddresses); got != "[192.0.2.1 127.0.0.1]" {
+			t.Errorf("the %s certificate is valid for %s", which, got)
+		}
+	}
+	must(t, a.CreateCluster(enroll.ClusterOptions{GossipKey: gossipKey, Lifetime: time.Hour}))
+	wantAddress("first")
+	_, err := a.IssueSelf(time.Hour)
+	must(t, err)
+	wantAddress("second")
 }

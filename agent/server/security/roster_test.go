@@ -74,6 +74,35 @@ func (m machine) withCertificate(t testing.TB, model machine, issuer *tlsutil.Pa
 	return machine{m.newcomer, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))}
 }
 
+// The first certificate has the address that renewals will have. The row does not, so a machine that moves leaves the address behind.
+func TestAddressInTheFirstCertificate(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	for node, want := range map[string]struct {
+		from        string
+		isServer    bool
+		isCertified bool
+	}{"client": {"10.0.0.5", false, true}, "impostor": {"10.0.0.6", false, false}, "server": {"10.0.0.6", true, true}} {
+		n, token := newNewcomer(t), c.token(wire.CreateJoinTokenRequest{Server: want.isServer})
+		m, err := c.leader.Security.Certificates.Enroll(t.Context(), &wire.JoinRequest{
+			TokenID: token.ID, Secret: token.Secret(), Node: node, Server: want.isServer, Request: n.request, KeepsKey: true,
+			Addr: "10.0.0.5", From: want.from,
+		})
+		must(t, err)
+		cert, row := parse(t, m.Certificate), c.row(machine{n, m.Certificate})
+		if isCertified := cert.VerifyHostname("10.0.0.5") == nil; isCertified != want.isCertified || len(row.IPs) > 0 {
+			t.Errorf("%s: the certificate has %v, and the row %v", node, cert.IPAddresses, row.IPs)
+		}
+	}
+
+	// Only a server can say where a request comes from.
+	m, err := c.join(newNewcomer(t), c.follower, c.token(wire.CreateJoinTokenRequest{}), "liar", func(r *wire.JoinRequest) { r.Addr = r.From })
+	must(t, err)
+	if ips := parse(t, m.Certificate).IPAddresses; len(ips) != 1 {
+		t.Errorf("the certificate has %v, want only loopback", ips)
+	}
+}
+
 // A member gets the certificate that its row describes, whatever it presents with its key. Without a row, the old certificate must be good.
 func TestRenewalByRow(t *testing.T) {
 	t.Parallel()

@@ -97,6 +97,9 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 			return nil, err
 		}
 	}
+	advertised, _ := netip.ParseAddr(req.Addr)
+	caller, _ := netip.ParseAddr(req.From)
+	identity.Addr = provenAddr(identity.Role, advertised, caller)
 	membership, err := iss.Membership(root, pub, identity)
 	if err == nil {
 		level := hclog.Info

@@ -4,6 +4,7 @@ import (
 	"crypto"
 	"crypto/sha256"
 	"errors"
+	"net/netip"
 	"time"
 
 	"lictor/agent/identity/authority"
@@ -75,6 +76,17 @@ func (iss *Issuer) NewMember(node string, isServer bool) authority.Member {
 	return m
 }
 
+// provenAddr returns the advertised address of a member if its certificate may have it, and otherwise the zero address. A client must call
+// from there, or it could impersonate another machine. A server needs no proof, because it gets the key of the CA anyway.
+//
+// The result must not depend on gossip: an agent also renews its certificate before it has joined, and programs rely on the address.
+func provenAddr(role tlsutil.Role, advertised, caller netip.Addr) netip.Addr {
+	if role == tlsutil.RoleServer || advertised.Unmap() == caller.Unmap() {
+		return advertised
+	}
+	return netip.Addr{}
+}
+
 // AdoptSelf gives this server its first certificate, if this server gives certificates to the others during "lictor secure"
 // (wire.SecurePlan.Issuer). request is a certificate request in DER. The result has no gossip key if the cluster has none yet.
 func (iss *Issuer) AdoptSelf(node string, request []byte) (*wire.Membership, error) {
@@ -87,7 +99,17 @@ func (iss *Issuer) AdoptSelf(node string, request []byte) (*wire.Membership, err
 		return nil, err
 	}
 	const isServer = true
-	return iss.Membership(root, pub, iss.NewMember(node, isServer))
+	identity := iss.NewMember(node, isServer)
+	identity.Addr = iss.ownAddr()
+	return iss.Membership(root, pub, identity)
+}
+
+// ownAddr returns the address that this server advertises.
+func (iss *Issuer) ownAddr() (addr netip.Addr) {
+	if iss.cfg.LAN != nil {
+		addr, _ = netip.AddrFromSlice(iss.cfg.LAN.LocalMember().Addr)
+	}
+	return addr
 }
 
 // KeyAndHash returns the public key in a certificate request, and its PublicKeyHash.

@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/roster"
-	"lictor/agent/members"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -218,9 +216,7 @@ func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 		// the names do not come from the request. So the check of the token's rights is skipped.
 		iss.addNames(&identity, applicant{identity.Node, peer.IP(), acl.Unrestricted()}, row.DNSNames, row.IPs)
 	}
-	if ip := iss.addressForCertificate(peer, row.Node); ip != nil && !slices.ContainsFunc(identity.IPs, ip.Equal) {
-		identity.IPs = append(identity.IPs, ip)
-	}
+	identity.Addr = provenAddr(identity.Role, iss.advertisedAddr(peer, req, row.Node), peer.IP())
 	membership, err := iss.Membership(root, pub, identity)
 	if err == nil {
 		iss.log.Debug("renewed a certificate", "node", identity.Node, "role", identity.Role, "from", peer.String())
@@ -228,20 +224,18 @@ func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 	return membership, row, err
 }
 
-// addressForCertificate returns the IP address to add to a node's certificate, so that programs can verify the agent's HTTPS API by
-// address. That is the node's address in gossip, if the peer calls from there or is this server itself. The result is nil for any other
-// peer, for a node that is not alive, and for a loopback address.
-func (iss *Issuer) addressForCertificate(peer rpc.Peer, node string) net.IP {
-	if iss.cfg.Lookup == nil { // only in tests, which have no member list
-		return nil
+// advertisedAddr returns the address that a renewing agent advertises, or the zero address. An agent of an older release does not say,
+// so it has that address only while gossip lists it as alive.
+func (iss *Issuer) advertisedAddr(peer rpc.Peer, req *wire.RenewRequest, node string) netip.Addr {
+	if peer.Local {
+		return iss.ownAddr()
 	}
-	m := iss.liveMember(node)
-	if m == nil {
-		return nil
+	addr, err := netip.ParseAddr(req.Addr)
+	if err == nil || iss.cfg.Lookup == nil { // only tests have no member list
+		return addr
 	}
-	ownsAddress := peer.Local || members.HasAddr(m, peer.IP())
-	if !ownsAddress || m.Addr.IsLoopback() {
-		return nil
+	if m := iss.liveMember(node); m != nil {
+		addr, _ = netip.AddrFromSlice(m.Addr)
 	}
-	return m.Addr
+	return addr
 }
