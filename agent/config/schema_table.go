@@ -219,7 +219,7 @@ connect.enabled b P
 connect.ca_config any
 	For a new CA: "root_cert" and "private_key" (your own, in PEM), "private_key_type" ("ec" or "rsa"), "private_key_bits" (256),
 	"root_cert_ttl" (87600h), "cluster_id" (random). "leaf_cert_ttl" (72h) is the lifetime of certificates for services,
-	"auto_encrypt" and "auto_config".
+	"auto_encrypt" and "auto_config". After a takeover, another "LeafCertTTL" that Consul has stored takes precedence.
 auto_encrypt o P
 auto_encrypt.allow_tls b P
 	Servers issue certificates to clients with "node:write". Without access control, anyone gets one.

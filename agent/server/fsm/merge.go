@@ -106,6 +106,10 @@ func (m *merging) writeMetadata(format1 bool, lastIndex uint64) {
 	if hasBackups := m.saved.backupsID != "" || m.current.backupsID != ""; hasBackups && mayWriteNotes {
 		m.writeNotesForBackups(raftIndex)
 	}
+	if m.current.leafTTL == 0 && m.saved.leafTTL != 0 && mayWriteNotes { // a new cluster serves the programs of the old one
+		change := state.LeafTTLChange(m.saved.leafTTL)
+		m.write(state.NewMetadata(change.Key, string(change.Value), raftIndex))
+	}
 }
 
 // writeNotesForBackups records the restore, which makes a backup due, and whether the data comes from another cluster.
@@ -130,7 +134,7 @@ func indexSurvivesRestore(name string) bool {
 func objectSurvivesRestore(stored *state.ConsulObject) bool {
 	switch stored.MetadataKey() {
 	case state.ManagementToken, state.FinishedKey, state.LostKey, state.BackupsKey,
-		state.RestoredKey, state.RestoresKey, state.IdentityKey, state.LeftBehindKey:
+		state.RestoredKey, state.RestoresKey, state.IdentityKey, state.LeftBehindKey, state.LeafTTLKey:
 		return true
 	}
 	if strings.HasPrefix(stored.MetadataKey(), state.RosterPrefix) {
@@ -201,7 +205,8 @@ type mergeSide struct {
 	anonymousToken  *wire.ACLToken
 	backupsID       string // state.Backups.Cluster
 	identity        wire.ClusterIdentity
-	statementNumber uint64 // of the newest trust statement, or of the one that is due
+	leafTTL         time.Duration // see state.Store.LeafTTL
+	statementNumber uint64        // of the newest trust statement, or of the one that is due
 }
 
 // addACL adds an object of access control, or one of their indexes.
@@ -215,9 +220,10 @@ func (s *mergeSide) addACL(obj any) {
 	}
 }
 
-// readNote records the ID of the cluster's backups, its identity or the number of its statement, if the object is a note that has one.
+// readNote records the ID of the cluster's backups, its identity, the number of its statement or its LeafCertTTL, if the object has one.
 func (s *mergeSide) readNote(stored *state.ConsulObject) {
 	s.statementNumber = max(s.statementNumber, state.StatementNumberIn(stored))
+	s.leafTTL = cmp.Or(s.leafTTL, state.LeafTTLIn(stored))
 	switch stored.MetadataKey() {
 	case state.BackupsKey:
 		s.backupsID = cmp.Or(s.backupsID, state.BackupsIn(stored).Cluster)

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -220,6 +221,50 @@ func TestRestoreKeepsTheEndOfATakeover(t *testing.T) {
 		load(t, f, merged.Bytes())
 		if got := f.State().MayRollBack(); got != test.goBack {
 			t.Errorf("a snapshot %s: the cluster may go back: %t", name, got)
+		}
+	}
+}
+
+// The LeafCertTTL of Consul survives every restore, also into a new cluster.
+func TestRestoreKeepsTheLeafTTL(t *testing.T) {
+	const week, month = 168 * time.Hour, 720 * time.Hour
+	ofConsul := func(ttl string) *fsm.FSM {
+		f := newFSM(t)
+		w := f.State().Begin()
+		w.PutConsulObject(2, state.KindFederation, "dc1", map[string]any{"Datacenter": "dc1"})
+		w.PutConsulObject(2, state.KindCAConfig, "", map[string]any{"Config": map[string]any{"LeafCertTTL": ttl}})
+		w.Commit()
+		return f
+	}
+	noted := func(ttl time.Duration) *fsm.FSM {
+		f := newFSM(t)
+		f.Apply(&raft.Log{Index: 3, Type: raft.LogCommand, Data: fsm.MetadataEntry(state.LeafTTLChange(ttl))})
+		return f
+	}
+	for name, test := range map[string]struct {
+		now, saved *fsm.FSM
+		want       time.Duration
+		wantNote   bool
+	}{
+		"during a takeover":                        {ofConsul("720h"), ofConsul("168h"), month, false},
+		"during a takeover, with the default":      {ofConsul("72h"), ofConsul("168h"), 0, false},
+		"Consul's snapshot after the finish":       {noted(month), ofConsul("168h"), month, true},
+		"another cluster's snapshot":               {noted(month), noted(week), month, true},
+		"a snapshot without it":                    {noted(month), newFSM(t), month, true},
+		"Consul's snapshot into a new cluster":     {newFSM(t), ofConsul("168h"), week, true},
+		"a later snapshot into a new cluster":      {newFSM(t), noted(week), week, true},
+		"the default of Consul into a new cluster": {newFSM(t), ofConsul("72h"), 0, false},
+	} {
+		now := test.now.State().Snapshot()
+		var merged bytes.Buffer
+		if _, err := fsm.Merge(&merged, bytes.NewReader(snapshotOf(t, test.saved)), now, false, false, 9); err != nil {
+			t.Fatal(name, err)
+		}
+		now.Close()
+		f := newFSM(t)
+		load(t, f, merged.Bytes())
+		if got, isNoted := f.State().LeafTTL(); got != test.want || isNoted != test.wantNote {
+			t.Errorf("%s: %s, in a note: %t; want %s, %t", name, got, isNoted, test.want, test.wantNote)
 		}
 	}
 }

@@ -273,6 +273,9 @@ func (e *Enforcer) changeCAs(ctx context.Context, editList func([]*wire.CARoot) 
 	if err != nil {
 		return err
 	}
+	if err := e.Certificates.KeepLeafTTL(ctx); err != nil {
+		return err
+	}
 	result, err := e.calls.WriteAs(ctx, fsm.CARoots, req, "change the CA")
 	if err != nil {
 		return err

@@ -14,12 +14,13 @@ import (
 // Backups have several notes, so that the two writers cannot overwrite each other: the leader writes BackupsKey, and a restore writes
 // RestoredKey and RestoresKey.
 const (
-	FinishedKey = LictorPrefix + "only"             // an operator has finished the takeover
-	LostKey     = LictorPrefix + "lost/servers"     // see Lost
-	BackupsKey  = LictorPrefix + "backups/status"   // see Backups
-	IdentityKey = LictorPrefix + "cluster/identity" // see Store.Identity
-	RestoredKey = LictorPrefix + "backups/restored" // see WasRestored
-	RestoresKey = LictorPrefix + "backups/restores" // see Restores
+	FinishedKey = LictorPrefix + "only"                 // an operator has finished the takeover
+	LostKey     = LictorPrefix + "lost/servers"         // see Lost
+	BackupsKey  = LictorPrefix + "backups/status"       // see Backups
+	IdentityKey = LictorPrefix + "cluster/identity"     // see Store.Identity
+	RestoredKey = LictorPrefix + "backups/restored"     // see WasRestored
+	RestoresKey = LictorPrefix + "backups/restores"     // see Restores
+	LeafTTLKey  = LictorPrefix + "consul/leaf-cert-ttl" // see Store.LeafTTL
 )
 
 // readNote decodes the note in k. The result is empty if k is nil or cannot be read: the next note then replaces it.

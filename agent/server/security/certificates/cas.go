@@ -248,7 +248,7 @@ func (iss *Issuer) LastUsableTime() (expiry time.Time, err error) {
 
 // RenewableFor returns for how long after its issue a certificate can be renewed, even if it has expired meanwhile.
 func (iss *Issuer) RenewableFor() time.Duration {
-	return iss.cfg.Lifetimes.RenewableFor()
+	return iss.lifetimes().RenewableFor()
 }
 
 // ServicesNeedCAFor returns for how long after its replacement services need a CA among the roots. As in Consul, that is twice the

@@ -16,7 +16,7 @@ import (
 func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authority.Member) (*wire.Membership, error) {
 	lifetime := iss.cfg.Lifetimes.Member()
 	if joinedWithAutoConfig(m.Since) {
-		lifetime = iss.cfg.Lifetimes.Leaf()
+		lifetime = iss.lifetimes().Leaf()
 	}
 	cert, err := iss.cfg.Authority.Issue(root, pub, m, lifetime)
 	if errors.Is(err, authority.ErrNoKey) {

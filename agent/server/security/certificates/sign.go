@@ -171,12 +171,12 @@ func (iss *Issuer) sign(ctx context.Context, rights *acl.Caller, req *wire.SignR
 	}
 	var cert []byte
 	if r.Node == "" { // the certificate is for a service, or for a server of Consul
-		cert, err = iss.cfg.Authority.IssueForSubject(root, r.Key, r.Subject, iss.cfg.Domain, iss.cfg.Lifetimes.Leaf())
+		cert, err = iss.cfg.Authority.IssueForSubject(root, r.Key, r.Subject, iss.cfg.Domain, iss.lifetimes().Leaf())
 	} else { // it is for a client agent with auto_encrypt
 		// Open marks the certificate as one that does not prove membership.
 		m := authority.Member{Role: tlsutil.RoleClient, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: r.Node, Open: true}
 		iss.addNames(&m, applicant{r.Node, applicantAddr(ctx), rights}, r.DNSNames, r.IPs)
-		cert, err = iss.cfg.Authority.Issue(root, r.Key, m, iss.cfg.Lifetimes.Leaf())
+		cert, err = iss.cfg.Authority.Issue(root, r.Key, m, iss.lifetimes().Leaf())
 	}
 	if errors.Is(err, authority.ErrNoKey) {
 		return wire.ErrNoCAKey

@@ -1,6 +1,7 @@
 package certificates
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -30,7 +31,7 @@ func (iss *Issuer) signIntermediate(_ context.Context, req *wire.SignRequest, re
 	if !IsFromConsul(s, root) {
 		return errOwnCA
 	}
-	cert, err := iss.cfg.Authority.IssueIntermediate(root, req.CSR, intermediateTTL(s))
+	cert, err := iss.cfg.Authority.IssueIntermediate(root, req.CSR, cmp.Or(s.CALifetime("IntermediateCertTTL"), defaultIntermediateTTL))
 	if err != nil {
 		return err
 	}
@@ -45,22 +46,21 @@ func (iss *Issuer) signIntermediate(_ context.Context, req *wire.SignRequest, re
 
 const defaultIntermediateTTL = 365 * 24 * time.Hour
 
-// intermediateTTL returns the lifetime of intermediate CAs in Consul's configuration of the CA.
-func intermediateTTL(s *state.Store) time.Duration {
-	const key = "IntermediateCertTTL"
-	_, stored := s.ConsulObjects(nil, state.KindCAConfig)
-	for _, obj := range stored {
-		body, _ := obj.Body.(map[string]any)
-		settings, _ := body["Config"].(map[string]any)
-		ttl, err := time.ParseDuration(state.Text(settings, key))
-		if err != nil {
-			ttl = time.Duration(state.Number(settings, key))
-		}
-		if ttl > 0 {
-			return ttl
-		}
+// lifetimes returns the lifetimes of certificates. As in Consul, the cluster's own LeafCertTTL takes precedence over that in the files.
+func (iss *Issuer) lifetimes() authority.Lifetimes {
+	l := iss.cfg.Lifetimes
+	stored, _ := iss.cfg.State().LeafTTL()
+	l.LeafCertTTL = cmp.Or(stored, l.LeafCertTTL)
+	return l
+}
+
+// KeepLeafTTL copies Consul's LeafCertTTL to a note. The leader must call it before it changes the CAs, which may delete Consul's records.
+func (iss *Issuer) KeepLeafTTL(ctx context.Context) error {
+	ttl, isNoted := iss.cfg.State().LeafTTL()
+	if ttl == 0 || isNoted || !iss.cfg.MayWriteNotes() {
+		return nil
 	}
-	return defaultIntermediateTTL
+	return iss.calls.WriteNotes(ctx, state.LeafTTLChange(ttl))
 }
 
 // TrySigning signs the certificate of a service, verifies it as a program would, and discards it. Without the private key, it returns
@@ -118,7 +118,7 @@ func (iss *Issuer) certificateIndex() uint64 {
 // AdvanceIndex makes certificateIndex rise between two renewals of a certificate, even if nobody writes. The leader runs it. It returns when
 // ctx ends, or the takeover is finished.
 func (iss *Issuer) AdvanceIndex(ctx context.Context) {
-	for sleep.For(ctx, iss.cfg.Lifetimes.Leaf()/8) && iss.cfg.State().MayRollBack() {
+	for sleep.For(ctx, iss.lifetimes().Leaf()/8) && iss.cfg.State().MayRollBack() {
 		_, _ = iss.cfg.Consensus.ApplyEntry(ctx, fsm.AdvanceIndex()) // further attempts come before a certificate is due
 	}
 }
