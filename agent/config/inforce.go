@@ -55,6 +55,8 @@ acl.enable_key_list_policy ACLEnableKeyListPolicy noticed
 acl.enable_token_persistence ACLEnableTokenPersistence,ACLTokens.EnablePersistence
 acl_enforce_version_8 ACLEnforceVersion8
 auto_encrypt.tls AutoEncryptTLS
+auto_encrypt.dns_san AutoEncryptDNSSAN
+auto_encrypt.ip_san AutoEncryptIPSAN
 auto_config.enabled AutoConfig.Enabled
 connect.enabled ConnectEnabled
 tls.internal_rpc.ca_file CAFile,TLS.InternalRPC.CAFile

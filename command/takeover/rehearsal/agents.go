@@ -28,7 +28,8 @@ type agent struct {
 	isServer, hasACLs bool
 	settings          config.InForce // nil if the agent has not answered
 	dataDir           string
-	isContact         bool // the command talks to this agent
+	tokenSecret       string // the token in its files with which it asks for a certificate; "" if that is unknown
+	isContact         bool   // the command talks to this agent
 }
 
 // selfAnswer is the part of /v1/agent/self that is needed here.
@@ -56,9 +57,12 @@ func (r *run) consulAgents(ctx context.Context) ([]*agent, error) {
 	for _, m := range list {
 		tags := members.ParseTags(m.Tags)
 		a := &agent{name: m.Name, addr: m.Addr, isServer: tags.Role != members.RoleClient, hasACLs: tags.ACLs}
+		if serf.MemberStatus(m.Status) != serf.StatusAlive {
+			continue
+		}
+		r.live = append(r.live, serf.Member{Name: m.Name, Addr: net.ParseIP(m.Addr), Tags: m.Tags, Status: serf.StatusAlive})
 		switch {
-		case serf.MemberStatus(m.Status) != serf.StatusAlive, version.OfMember(tags.Build) != "":
-			// Skip members that are not alive, and those that run Lictor already.
+		case version.OfMember(tags.Build) != "": // it runs Lictor already
 		case a.isServer:
 			servers = append(servers, a)
 		default:

@@ -23,6 +23,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/hashicorp/serf/serf"
 	"golang.org/x/sync/errgroup"
 
 	"lictor/agent/server/fsm"
@@ -107,8 +108,9 @@ func newRun(cluster API, opts Options) *run {
 type run struct {
 	cluster API
 	opts    Options
-	seesAll bool    // the token is known to permit everything
-	unsaved unsaved // the fields that a snapshot does not preserve, and that are therefore not compared
+	seesAll bool          // the token is known to permit everything
+	unsaved unsaved       // the fields that a snapshot does not preserve, and that are therefore not compared
+	live    []serf.Member // the live members of the datacenter; consulAgents sets it
 
 	mu       sync.Mutex // guards the fields below
 	report   Report

@@ -109,9 +109,14 @@ func restore(ctx context.Context, a *archive.Archive) (*standby, error) {
 	return s, err
 }
 
+// withDefaultPolicy returns the methods of a server with the standby's state, and a default ACL policy.
+func (s *standby) withDefaultPolicy(defaultPolicy acl.Level) (*server.Methods, error) {
+	return newServer(func() *state.Store { return s.state }, defaultPolicy)
+}
+
 // enforcing returns the API of an agent with a default ACL policy, and with a default token, which may be "".
 func (s *standby) enforcing(defaultPolicy acl.Level, defaultSecret string) (API, error) {
-	methods, err := newServer(func() *state.Store { return s.state }, defaultPolicy)
+	methods, err := s.withDefaultPolicy(defaultPolicy)
 	if err != nil {
 		return API{}, err
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 
+	"lictor/agent/acl"
 	"lictor/agent/acl/login"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
@@ -71,6 +72,7 @@ func (r *run) compareSettings(ctx context.Context, getStandby func() (*standby, 
 			withUnreadFiles = append(withUnreadFiles, a.name)
 			continue
 		}
+		a.tokenSecret = string(nextConfig.ACL.Tokens.Agent.Bytes())
 		r.compareTokens(ctx, a, nextConfig)
 	}
 	if len(unanswered) > 0 {
@@ -89,6 +91,7 @@ func (r *run) compareSettings(ctx context.Context, getStandby func() (*standby, 
 		return err
 	}
 	if !slices.ContainsFunc(agents, func(a *agent) bool { return a.isServer && a.hasACLs }) {
+		r.findOmittedNames(agents, func(*agent) (*acl.Caller, bool) { return acl.Unrestricted(), true })
 		return nil
 	}
 	if err := r.findAuthMethods(ctx); err != nil {
@@ -102,6 +105,11 @@ func (r *run) compareSettings(ctx context.Context, getStandby func() (*standby, 
 		inferred := config.InForce{"acl.enabled": {"true"}, "acl.default_policy": {"allow"}}
 		r.compareAgent(&agent{name: "the servers", isServer: true, settings: inferred})
 	}
+	defaultPolicy := acl.Deny
+	if permitsByDefault {
+		defaultPolicy = acl.Write
+	}
+	r.findOmittedNames(agents, func(a *agent) (*acl.Caller, bool) { return agentRights(ctx, a, getStandby, defaultPolicy) })
 	return err
 }
 

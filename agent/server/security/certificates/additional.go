@@ -64,19 +64,43 @@ func (a applicant) sharesMachineWith(m *serf.Member) bool {
 // addNames adds the names and addresses that the applicant may have to m, which describes the certificate to issue. It logs the
 // refused ones.
 func (iss *Issuer) addNames(m *authority.Member, a applicant, names []string, ips []net.IP) {
-	leaveOut := func(name, reason string) {
+	for _, omitted := range iss.nameRules().grant(m, a, names, ips) {
 		if iss.logLimit.Allow("additional name", a.node) {
 			iss.log.Warn("the certificate of a client agent lacks a name that it has asked for",
-				"node", a.node, "name", call.Printable(name), "reason", reason)
+				"node", a.node, "name", call.Printable(omitted.Name), "reason", omitted.Reason)
 		}
 	}
+}
+
+// NameRules has the facts about a cluster that decide about additional names.
+type NameRules struct {
+	Datacenter, Domain, AltDomain string
+	members.Lookup
+}
+
+func (iss *Issuer) nameRules() NameRules {
+	return NameRules{iss.cfg.Datacenter, iss.cfg.Domain, iss.cfg.AltDomain, iss.cfg.Lookup}
+}
+
+// OmittedName is a name or an address that a certificate does not get.
+type OmittedName struct{ Name, Reason string }
+
+// Omitted returns the names and addresses that servers would not give to the client agent named node. It calls from addr, with a token
+// that has these rights.
+func (r NameRules) Omitted(node string, addr netip.Addr, rights *acl.Caller, names []string, ips []net.IP) []OmittedName {
+	return r.grant(&authority.Member{}, applicant{node, addr, rights}, names, ips)
+}
+
+// grant adds the names and addresses that the applicant may have to m, and returns the others.
+func (r NameRules) grant(m *authority.Member, a applicant, names []string, ips []net.IP) (omitted []OmittedName) {
+	leaveOut := func(name, reason string) { omitted = append(omitted, OmittedName{name, reason}) }
 	// Authority.Issue puts these names and 127.0.0.1 into every certificate, so they are skipped here.
-	defaultNames := []string{"localhost", iss.clientName(), normalizeName(a.node) + "." + iss.clientName()}
+	defaultNames := []string{"localhost", r.clientName(), normalizeName(a.node) + "." + r.clientName()}
 	for _, name := range names {
 		if slices.Contains(defaultNames, normalizeName(name)) {
 			continue
 		}
-		if reason := iss.nameConflict(a, name); reason != "" {
+		if reason := r.nameConflict(a, name); reason != "" {
 			leaveOut(name, reason)
 			continue
 		}
@@ -87,7 +111,7 @@ func (iss *Issuer) addNames(m *authority.Member, a applicant, names []string, ip
 			continue
 		}
 		addr, _ := netip.AddrFromSlice(ip)
-		liveMembers := members.Live(iss.cfg.MembersAt(addr.Unmap()))
+		liveMembers := members.Live(r.MembersAt(addr.Unmap()))
 		ownerIndex := slices.IndexFunc(liveMembers, func(o serf.Member) bool { return !a.sharesMachineWith(&o) })
 		if ownerIndex >= 0 && !ip.IsLoopback() {
 			leaveOut(ip.String(), "it is the address of the live member "+liveMembers[ownerIndex].Name)
@@ -95,6 +119,7 @@ func (iss *Issuer) addNames(m *authority.Member, a applicant, names []string, ip
 		}
 		m.IPs = append(m.IPs, ip)
 	}
+	return omitted
 }
 
 // KeepNames copies the additional names of certPEM, a client agent's certificate from auto_encrypt, to m, which describes the agent's
@@ -116,7 +141,7 @@ func (iss *Issuer) KeepNames(m *authority.Member, peer rpc.Peer, certPEM []byte)
 // nameConflict returns why the applicant cannot have a DNS name, or "" if it can. A name that the cluster's DNS resolves to a
 // service, a prepared query or another node needs the right to write that object. A name that may mean a live member on another
 // machine is refused.
-func (iss *Issuer) nameConflict(a applicant, name string) string {
+func (r NameRules) nameConflict(a applicant, name string) string {
 	if strings.Contains(name, "*") {
 		return "a wildcard is also valid for the names of other agents"
 	}
@@ -126,7 +151,7 @@ func (iss *Issuer) nameConflict(a applicant, name string) string {
 	name = normalizeName(name)
 	host, _, _ := strings.Cut(name, ".")
 	nodes := []string{name, host} // the node names that name may stand for, such as "web1.example.com" and "web1"
-	if subdomain, ok := iss.cutDomain(name); ok {
+	if subdomain, ok := r.cutDomain(name); ok {
 		labels := strings.Split(subdomain, ".")
 		if isRoleName(labels) {
 			return "names of this form grant a role in the cluster"
@@ -134,7 +159,7 @@ func (iss *Issuer) nameConflict(a applicant, name string) string {
 		resource, object, dc := objectOfDNSName(labels)
 		switch {
 		case resource == 0: // the cluster's DNS finds no object under this name
-		case dc != "" && dc != iss.cfg.Datacenter:
+		case dc != "" && dc != r.Datacenter:
 			return "it is a name in another datacenter"
 		case resource == acl.Node && wire.SameName(object, a.node):
 			return ""
@@ -147,7 +172,7 @@ func (iss *Issuer) nameConflict(a applicant, name string) string {
 		}
 	}
 	for _, node := range nodes {
-		if m := iss.liveMember(node); m != nil && !a.sharesMachineWith(m) {
+		if m := liveMember(r, node); m != nil && !a.sharesMachineWith(m) {
 			return "it is the name of the live member " + m.Name
 		}
 	}
@@ -155,8 +180,8 @@ func (iss *Issuer) nameConflict(a applicant, name string) string {
 }
 
 // cutDomain returns the part of a name before the cluster's domain. If both Domain and AltDomain match, the longer domain is cut off.
-func (iss *Issuer) cutDomain(name string) (subdomain string, found bool) {
-	for _, domain := range []string{iss.cfg.Domain, iss.cfg.AltDomain} {
+func (r NameRules) cutDomain(name string) (subdomain string, found bool) {
+	for _, domain := range []string{r.Domain, r.AltDomain} {
 		prefix, matches := strings.CutSuffix(name, "."+normalizeName(domain))
 		isLongestDomain := !found || len(prefix) < len(subdomain)
 		if matches && isLongestDomain {

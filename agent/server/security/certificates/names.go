@@ -14,9 +14,11 @@ import (
 )
 
 // clientName returns the name that makes a certificate that of a client agent.
-func (iss *Issuer) clientName() string {
-	return "client." + iss.cfg.Datacenter + "." + strings.ToLower(iss.cfg.Domain)
+func (r NameRules) clientName() string {
+	return "client." + r.Datacenter + "." + strings.ToLower(r.Domain)
 }
+
+func (iss *Issuer) clientName() string { return iss.nameRules().clientName() }
 
 // HasName reports whether a peer has the certificate of the client agent named node.
 func (iss *Issuer) HasName(peer rpc.Peer, node string) bool {
@@ -34,9 +36,11 @@ func (iss *Issuer) HasOtherName(peer rpc.Peer, node string) bool {
 }
 
 // liveMember returns the live member with a name, or nil.
-func (iss *Issuer) liveMember(name string) *serf.Member {
-	return members.Named(members.Live(iss.cfg.MembersNamed(name)), name)
+func liveMember(pool members.Lookup, name string) *serf.Member {
+	return members.Named(members.Live(pool.MembersNamed(name)), name)
 }
+
+func (iss *Issuer) liveMember(name string) *serf.Member { return liveMember(iss.cfg.Lookup, name) }
 
 var errNodeName = fmt.Errorf("a node name must be 1 to %d printable characters, without spaces or slashes", wire.MaxNodeName)
 
