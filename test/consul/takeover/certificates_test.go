@@ -82,9 +82,8 @@ func TestCertificatesThroughATakeover(t *testing.T) {
 	wantMissing("with the permission", "*.example.org")
 
 	poll(t, "Consul's records of its CA to go", func() error {
-		_, dropErr := m.run(s, "authority", "rotate", "-finish")
-		if _, err := s.Get("/v1/connect/ca/configuration"); err == nil {
-			return fmt.Errorf("the configuration is still there: %v", dropErr)
+		if b, err := s.Get("/v1/connect/ca/configuration"); err == nil {
+			return fmt.Errorf("its configuration is %s", b)
 		}
 		return nil
 	})
