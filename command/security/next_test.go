@@ -4,7 +4,11 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/hashicorp/consul/api"
@@ -12,8 +16,10 @@ import (
 
 	"lictor/agent/httpapi"
 	"lictor/agent/members"
+	"lictor/command/cli"
 	"lictor/command/clitest"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 func TestCommandsSayWhatToSaveNext(t *testing.T) {
@@ -62,6 +68,54 @@ func TestCommandsSayWhatToSaveNext(t *testing.T) {
 		}
 		if got.Status != 0 || says != test.says || strings.Contains(got.Out, "Next:") {
 			t.Errorf("%+v: %+v", test, got)
+		}
+	}
+}
+
+// "authority create" creates a CA only in place of Consul's, which the agents must not come to trust.
+func TestCommandsSayWhatProgramsNeed(t *testing.T) {
+	t.Parallel()
+	first, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	second, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	cross, err := tlsutil.CrossSign(first, second.Cert)
+	if err != nil {
+		t.Fatal(err)
+	}
+	keyFile := filepath.Join(t.TempDir(), "ca.pem")
+	if err := os.WriteFile(keyFile, slices.Concat(second.Cert, second.Key), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, chain := range [][]string{nil, {string(cross)}} {
+		for _, args := range [][]string{
+			{"secure"}, {"authority", "rotate"}, {"authority", "import", keyFile, keyFile}, {"evict", "-yes", "server"},
+			{"authority", "create", "-out", filepath.Join(t.TempDir(), "new.pem")},
+		} {
+			var isRotated atomic.Bool
+			routes := http.NewServeMux()
+			routes.Handle("/", &secureAgent{step: wire.SecureStrict, target: wire.SecureStrict})
+			routes.HandleFunc("/v1/authority/rotate", func(http.ResponseWriter, *http.Request) { isRotated.Store(true) })
+			for path, answer := range map[string]any{
+				"/v1/authority":             httpapi.AuthorityStatus{Agents: []httpapi.AuthorityAgent{{Certificate: httpapi.CertificateIssued}}, Exposed: true},
+				"/v1/connect/ca/roots":      map[string]any{"Roots": []wire.CARoot{{RootCert: string(second.Cert), IntermediateCerts: chain, Active: true}}},
+				"/v1/operator/evict/server": httpapi.Eviction{Known: true, Server: true, GossipKey: &httpapi.KeyRotation{Done: true}},
+			} {
+				routes.HandleFunc(path, func(w http.ResponseWriter, _ *http.Request) { json.NewEncoder(w).Encode(answer) })
+			}
+			agent := httptest.NewServer(routes)
+			got := clitest.Run(t, nil, map[string]string{"LICTOR_HTTP_ADDR": agent.URL}, args...)
+			agent.Close()
+			if want := cli.NewCAAdvice(chain != nil); got.Status != 0 || !strings.Contains(got.ErrOut, want) {
+				t.Errorf("%q: got %+v, want %q", args, got, want)
+			}
+			if slices.Contains(args, "create") && !isRotated.Load() {
+				t.Error("authority create has written Consul's CA")
+			}
 		}
 	}
 }
