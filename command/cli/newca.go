@@ -2,10 +2,10 @@ package cli
 
 // NewCAAdvice says what to do for programs when a datacenter gets a new CA. isCrossSigned means that an earlier CA has signed it.
 func NewCAAdvice(isCrossSigned bool) string {
-	const fetch = "Give them the new CA: /v1/connect/ca/roots?pem=true"
+	const fetch = "Give them the current CA: /v1/connect/ca/roots?pem=true"
 	text := "\nFor programs that verify HTTPS or the certificates of services:\n- "
 	if !isCrossSigned {
-		return text + fetch + "\n- A copy of an earlier CA does not verify the new certificates."
+		return text + fetch + "\n- No earlier CA of the cluster verifies the new certificates."
 	}
 	return text + "They keep working with the earlier CA until it expires, because it has cross-signed the new one.\n" +
 		"- " + fetch + "\n" +

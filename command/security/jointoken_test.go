@@ -93,7 +93,7 @@ func TestAuthorityImport(t *testing.T) {
 	const put = "PUT /v1/authority/import"
 	done := map[string]string{put: ""}
 	clitest.RunAPICases(t, []clitest.APICase{
-		{Name: "import", Args: []string{"authority", "import", cert, key}, Answers: done, Out: "The servers now issue certificates from this CA. Keep your copy of the key in a safe place, and remove it from this machine.\n"},
+		{Name: "import", Args: []string{"authority", "import", cert, key}, Answers: done, ErrOut: "~For programs", Out: "The servers now issue certificates from this CA. Keep your copy of the key in a safe place, and remove it from this machine.\n"},
 		{Name: "an error", Args: []string{"authority", "import", cert, key}, Status: 1, ErrOut: "Error importing the CA: boom\n"},
 		{Name: "one file", Args: []string{"authority", "import", cert}, Answers: done, Status: 1, ErrOut: "~Specify the CA certificate file", Asked: []string{}},
 		{Name: "no such file", Args: []string{"authority", "import", cert, key + "x"}, Answers: done, Status: 1, ErrOut: "~no such file", Asked: []string{}},

@@ -53,7 +53,7 @@ func TestAdviceForProgramsAfterARotation(t *testing.T) {
 	joined := addConsole(t, s.c, "c2")
 	harness.Must(t, joined.Start(fleet))
 	joined.writes()
-	newCA, err := s.Get(advised(t, rotated, `Give them the new CA: (\S+)`))
+	newCA, err := s.Get(advised(t, rotated, `Give them the current CA: (\S+)`))
 	harness.Must(t, err)
 	agents := []console{s, client, joined}
 	for _, a := range agents {
