@@ -23,6 +23,8 @@ type Expiry struct {
 	Link     Link   // the link that expires at NotAfter; LinkCA for the kind "ca"
 	LinkName string // the common name of the certificate at that link
 	Fix      string // what to do about it
+	// IsClusterCA is set for the kind "ca" if the cluster's servers have issued our certificate from it.
+	IsClusterCA bool
 }
 
 const day = 24 * time.Hour
@@ -40,6 +42,9 @@ func DefaultThresholds() Thresholds {
 func (t Thresholds) Soon() time.Duration {
 	return time.Duration(max(t.WarningDays, t.CriticalDays)) * day
 }
+
+// Critical returns the remaining time below which an operator must act at once.
+func (t Thresholds) Critical() time.Duration { return time.Duration(t.CriticalDays) * day }
 
 // justExpired is the remaining time of a certificate that has just expired. A certificate is valid until the end of its
 // last second.
@@ -139,7 +144,7 @@ func (st *state) listOwnExpiries() (list []expiring) {
 		if ca := m.neededCA(); ca != nil && isInUse && !slices.ContainsFunc(cas, ca.Equal) {
 			cas = append(cas, ca)
 			e := st.expiryOf("ca", "", ca, ending{LinkCA, ca})
-			e.Fix = m.caAdvice()
+			e.Fix, e.IsClusterCA = m.caAdvice(), m.needsClusterCA()
 			list = append(list, e)
 		}
 	}

@@ -193,7 +193,7 @@ func TestWatchExpiry(t *testing.T) {
 			t.Errorf("list: %q, want %q", kinds, want)
 		}
 		want := Expiry{"peer", "client.dc1.consul", "192.0.2.1", "client of dc1", "the CA", client.NotAfter, client.SerialNumber.Text(16), false,
-			LinkOwn, "client.dc1.consul", forPeer + LinkOwn.Advice(false)}
+			LinkOwn, "client.dc1.consul", forPeer + LinkOwn.Advice(false), false}
 		if list[0] != want {
 			t.Errorf("got %+v, want %+v", list[0], want)
 		}

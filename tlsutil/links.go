@@ -39,7 +39,7 @@ func (l Link) Advice(issued bool) string {
 	case l == LinkOwn:
 		return "renew it (lictor tls cert renew FILE) and reload the agent"
 	case issued:
-		return "replace the cluster's CA before it expires (lictor authority rotate)"
+		return "replace the cluster's CA before it expires (lictor authority rotate); after that date, follow guides/expired-ca.md in the manual"
 	case l == LinkIntermediate:
 		return "get a new intermediate CA, renew the certificate with it (lictor tls cert renew -ca=CA_FILE -key=CA_KEY FILE), and reload the agent"
 	}
@@ -159,8 +159,11 @@ func (m *material) neededCA() *x509.Certificate {
 // hasIssuedCert reports whether the servers of the cluster have issued our certificate.
 func (m *material) hasIssuedCert() bool { return m.cert != nil && isClusterIssued(m.cert.Leaf) }
 
+// needsClusterCA reports whether neededCA is the cluster's own CA.
+func (m *material) needsClusterCA() bool { return m.hasIssuedCert() && m.chain.root != nil }
+
 // caAdvice says what to do if neededCA expires.
-func (m *material) caAdvice() string { return LinkCA.Advice(m.hasIssuedCert() && m.chain.root != nil) }
+func (m *material) caAdvice() string { return LinkCA.Advice(m.needsClusterCA()) }
 
 // ExpiryOfIssued says when a certificate stops working that IssueCertificate or Renew has returned. caCert is the certificate of the CA,
 // perhaps followed by the CAs above it. Both are in PEM. Kind and Role are not set.

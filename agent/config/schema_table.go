@@ -615,7 +615,7 @@ telemetry.certificate.enabled b =true R
 telemetry.certificate.info_threshold_days i =90 0..36500 R &
 telemetry.certificate.warning_threshold_days i =30 0..36500 R &
 telemetry.certificate.critical_threshold_days i =7 0..36500 R
-	How many days ahead to log it. 0 means never.
+	How many days ahead to log it. 0 means never. "lictor health" fails when the cluster's CA reaches the last threshold.
 
 # old or without effect
 server_name s quiet

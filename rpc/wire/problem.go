@@ -96,6 +96,7 @@ var (
 	ProblemDataDir      = problemKind("data-dir", "An agent cannot save its services and checks.")
 	ProblemLimit        = problemKind("limit", "An agent refuses requests because of a limit.")
 	ProblemCertificate  = problemKind("certificate", "An agent's certificate has expired.")
+	ProblemCAExpiry     = problemKind("ca-expiry", "The cluster's CA expires within days.")
 	ProblemStranded     = problemKind("stranded", "A member needs a join token to follow the servers.")
 
 	ProblemNoSpare          = problemKind("no-spare", "The cluster stops if one more server fails.")

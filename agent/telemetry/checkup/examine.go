@@ -122,20 +122,24 @@ func (c *Examiner) examineTokens(now time.Time) {
 	}
 }
 
-// examineCertificates reports the first certificate or CA that has expired, and the first that expires soon.
+// examineCertificates reports the first certificate or CA that has expired, and the first that expires soon. The last days of the
+// cluster's CA are a symptom of their own, because the whole cluster stops with that CA.
 func (c *Examiner) examineCertificates(now time.Time) {
-	var expired, expiring error
+	var expired, expiring, caExpiring error
 	servesHTTPS := c.ServesHTTPS()
 	for _, e := range slices.Backward(c.TLS.OwnExpiries()) {
 		switch inUse := e.Kind != "https" || servesHTTPS; {
 		case inUse && now.After(e.NotAfter):
 			expired = expiryError(e)
+		case e.IsClusterCA && e.NotAfter.Sub(now) < c.TLS.Thresholds().Critical():
+			caExpiring = expiryError(e)
 		case inUse && !e.Issued && e.NotAfter.Sub(now) < c.TLS.Thresholds().Soon():
 			expiring = expiryError(e)
 		}
 	}
 	c.symptoms.Set(health.Expired, now, expired)
 	c.symptoms.Set(health.Expiring, now, expiring)
+	c.symptoms.Set(health.CAExpiring, now, caExpiring)
 }
 
 func expiryError(e tlsutil.Expiry) error {

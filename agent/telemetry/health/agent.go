@@ -29,6 +29,7 @@ const (
 	Expired      Symptom = "expired"
 	Expiring     Symptom = "expires"
 	Overdue      Symptom = "renewal"
+	CAExpiring   Symptom = "ca"
 )
 
 // symptomRule is the problem for a symptom. NODE stands for the name of the agent.
@@ -62,6 +63,9 @@ var symptomRules = map[Symptom]symptomRule{
 	Overdue: {wire.ProblemRenewal,
 		"NODE cannot renew its certificate.",
 		"Fix the error that lictor health shows on NODE. The agent retries every few minutes, and works until its certificate expires."},
+	CAExpiring: {wire.ProblemCAExpiry,
+		"The cluster's CA on NODE expires within days, and the cluster stops when it does.",
+		"Replace the CA before it expires: lictor authority rotate"},
 }
 
 // askForTheLink is the advice for an agent that has only announced its symptom. A renewal does not help if a CA is the cause.
