@@ -110,6 +110,20 @@ func (a *Authority) Root() (*wire.CARoot, error) {
 	return &root, nil
 }
 
+// Current is like Root, but returns ErrNoKey if this server has no CA. The cluster may have replaced that CA.
+func (a *Authority) Current() (*wire.CARoot, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch err := a.loadLocked(); {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, ErrNoKey
+	case err != nil:
+		return nil, fmt.Errorf("authority: %w", err)
+	}
+	root := *a.ca.root
+	return &root, nil
+}
+
 // ErrNoKey means that this server does not have the private key of the CA in question.
 var ErrNoKey = errors.New("authority: this server does not have the private key of the cluster's CA")
 

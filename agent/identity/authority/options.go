@@ -112,6 +112,20 @@ func checkValidNow(root *wire.CARoot) error {
 	return nil
 }
 
+// HasExpired reports whether a CA has expired. root may be nil.
+func HasExpired(root *wire.CARoot) bool { return root != nil && CheckExpiry(root.NotAfter) != nil }
+
+// CheckExpiry returns an error with the way back if the cluster's CA, which is valid until notAfter, has expired. The zero time means that
+// the date is not known.
+func CheckExpiry(notAfter time.Time) error {
+	now := time.Now()
+	if notAfter.IsZero() || !now.After(notAfter) {
+		return nil
+	}
+	return fmt.Errorf("the cluster's CA expired at %s (now %s), and can sign nothing. To give the servers a new CA and keep the data, "+
+		"follow guides/expired-ca.md in the manual", notAfter.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+}
+
 // days returns how long a new CA is valid.
 func (o Options) days() int {
 	const day = 24 * time.Hour

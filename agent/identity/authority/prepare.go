@@ -64,6 +64,9 @@ func (a *Authority) Prepare(caPEM []byte, signer *wire.CARoot) (*wire.CARoot, er
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	rootCopy := *root
+	if isCurrent := a.loadLocked() == nil && a.ca.root.ID == root.ID; isCurrent {
+		return &rootCopy, nil // a second file would outlive this CA, and replace its successor when a starting server replays its log
+	}
 	if a.file == "" { // the CAs are kept only in memory
 		a.prepared = append(a.prepared, &ca{slices.Clone(caPEM), root})
 		return &rootCopy, nil

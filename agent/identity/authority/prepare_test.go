@@ -124,7 +124,8 @@ func TestPreparedFiles(t *testing.T) {
 // CA before it still accept its certificates.
 func TestPrepareAgain(t *testing.T) {
 	t.Parallel()
-	a := authority.New(t.TempDir(), clusterID)
+	dir := t.TempDir()
+	a := authority.New(dir, clusterID)
 	before := root(t, a)
 	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
 	if err != nil {
@@ -137,6 +138,9 @@ func TestPrepareAgain(t *testing.T) {
 	again, err := a.Prepare(slices.Concat(ca.Cert, ca.Key), first)
 	if err != nil || !slices.Equal(again.IntermediateCerts, first.IntermediateCerts) {
 		t.Errorf("the old CA has not signed the new one any more: %v", err)
+	}
+	if files := authority.KeyFiles(dir); len(files) != 1 {
+		t.Errorf("the key is in %q, want one file", files)
 	}
 }
 

@@ -120,11 +120,14 @@ func (e *Enforcer) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot, 
 			return root, nil
 		}
 		if !isTrustedHere { // the second way would fail too
-			return nil, crossSignErr
+			return nil, cmp.Or(authority.CheckExpiry(activeCA.NotAfter), crossSignErr)
 		}
 	}
 	if !isTrustedHere {
 		return nil, wire.ErrCANotTrusted
+	}
+	if trustsActiveCA && authority.HasExpired(activeCA) { // no agent can be cut off any more, and the next statement tells members the new CA
+		return e.cfg.Authority.Prepare(ca, nil)
 	}
 	fingerprint, agents, err := e.askAgentsAboutCA(ctx, ca)
 	if err != nil {
@@ -184,9 +187,10 @@ func (e *Enforcer) rotateCA(ctx context.Context) error {
 }
 
 // mayBeInUse reports whether agents may have certificates from a CA. That is so if this server trusts the CA. With auto_encrypt and
-// auto_config, clients have such certificates even if the servers trust only a hand-made CA.
+// auto_config, clients have such certificates even if the servers trust only a hand-made CA. An expired CA is of no use to a
+// member, but its key could still forge a certificate that an agent without a row may renew.
 func (e *Enforcer) mayBeInUse(root *wire.CARoot) bool {
-	return e.cfg.AutoEncrypt || e.cfg.AutoConfig != nil || e.cfg.TLS.Trusts(root.Bundle())
+	return !authority.HasExpired(root) && (e.cfg.AutoEncrypt || e.cfg.AutoConfig != nil || e.cfg.TLS.Trusts(root.Bundle()))
 }
 
 // prepareSuccessor prepares a new CA that activeCA cross-signs. If this server lacks that key, an old CA cross-signs instead. That happens if
@@ -195,6 +199,9 @@ func (e *Enforcer) prepareSuccessor(activeCA *wire.CARoot) (*wire.CARoot, error)
 	root, err := e.cfg.Authority.PrepareSuccessor(activeCA)
 	if err != nil && !e.cfg.TLS.Trusts(activeCA.Bundle()) {
 		return e.cfg.Authority.PrepareUnsigned(activeCA)
+	}
+	if err := authority.CheckExpiry(activeCA.NotAfter); err != nil {
+		return nil, err
 	}
 	if !errors.Is(err, authority.ErrNoKey) {
 		return root, err

@@ -87,8 +87,8 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 		switch {
 		case iss.cfg.Authority == nil:
 			return nil
-		case root == nil || iss.cfg.Authority.Has(root.ID):
-			// There is nothing to fetch. Wait until the CAs change.
+		case root == nil || iss.cfg.Authority.Has(root.ID) || authority.HasExpired(root):
+			// There is nothing to fetch: the key of an expired CA would overwrite that of its successor. Wait until the CAs change.
 			pause, warned = keyRetryFirst, false
 			failures.End()
 			iss.storeConfiguredCA(root, previousCA)

@@ -48,7 +48,7 @@ func (iss *Issuer) caRoots(s *state.Store, ws state.WatchSet, _ *wire.DCSpecific
 	}
 	reply.Former = nil
 	for _, former := range FormerCAs(s) {
-		if time.Now().Before(former.ListedUntil) {
+		if time.Now().Before(former.ListedUntil) && !authority.HasExpired(former.Root) {
 			reply.Former = append(reply.Former, former.Root)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/identity/roster"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -43,13 +44,18 @@ func (iss *Issuer) checkLeader() error {
 }
 
 // trustsDroppedCA reports whether this server is a member that still accepts a CA which its cluster has dropped. That ends with its next
-// renewal, which is a moment away.
+// renewal, which is a moment away. If the cluster's CA has expired, the operator has given the servers its successor, which the cluster does
+// not have yet. Only the statement tells that CA from a dropped one.
 func (iss *Issuer) trustsDroppedCA() bool {
 	if !iss.cfg.Consensus.CaughtUp() {
 		return false
 	}
 	inUse := iss.CAs()
-	return len(inUse) > 0 && slices.ContainsFunc(iss.trustedAsMember(), func(ca string) bool { return !slices.Contains(inUse, ca) })
+	awaitsSuccessor := authority.HasExpired(ActiveRoot(iss.cfg.State(), nil))
+	isDropped := func(ca string) bool {
+		return !slices.Contains(inUse, ca) && (!awaitsSuccessor || iss.cfg.SeenStatement().Retires(ca))
+	}
+	return len(inUse) > 0 && slices.ContainsFunc(iss.trustedAsMember(), isDropped)
 }
 
 // trustedAsMember returns the fingerprints of the CAs that this server trusts, without those in its own configuration.
