@@ -27,6 +27,7 @@ func identitySettings(cfg *config.Config) *identity.Settings {
 		Outdated:            cfg.Outdated,
 		CertFile:            rpc.CertFile,
 		CAFile:              rpc.CAFile,
+		CertificateTTL:      authority.Lifetimes(cfg.Server.Authority.Lifetimes()).Member(),
 		Source:              cfg.Network.Source(),
 		RPCPort:             cfg.Ports.Server,
 		RetryJoin:           identity.Addresses{Fixed: cfg.Join.RetryLAN, Clouds: cfg.Join.CloudLAN},
@@ -63,7 +64,6 @@ func enrollSettings(cfg *config.Config) *identity.EnrollSettings {
 		Bootstrap:         cfg.Server.Bootstrap,
 		BootstrapExpect:   cfg.Server.BootstrapExpect,
 		CA:                authority.Options(cfg.Server.Authority.CAOptions()),
-		CertificateTTL:    authority.Lifetimes(cfg.Server.Authority.Lifetimes()).Member(),
 	}
 }
 

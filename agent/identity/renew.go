@@ -1,8 +1,10 @@
 package identity
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"strconv"
@@ -63,10 +65,32 @@ func (k *Keeper) renewMember(ctx context.Context) error {
 	if errors.Is(err, wire.ErrNoCAKey) || errors.Is(err, enroll.ErrOtherStatement) {
 		m, err = k.renewAtServers(ctx, cfg)
 	}
+	if err != nil && k.cfg.Server != nil && !k.hasValidCertificate() {
+		if fallback, fallbackErr := k.renewWithoutState(ctx, cfg); fallbackErr == nil {
+			m, err = fallback, nil
+		} else {
+			err = fmt.Errorf("%w; from another server: %w", err, fallbackErr)
+		}
+	}
 	if err != nil {
-		return err
+		return cmp.Or(cfg.Self.CheckCAExpiry(), err)
 	}
 	return k.useRenewed(m)
+}
+
+func (k *Keeper) hasValidCertificate() bool {
+	notBefore, notAfter := k.memberValidity()
+	now := time.Now()
+	return !now.Before(notBefore) && !now.After(notAfter)
+}
+
+// renewWithoutState gets a certificate for a server as a restart would. A server that has crashed has no Raft state until it has a leader, and
+// cannot elect one without a valid certificate.
+func (k *Keeper) renewWithoutState(ctx context.Context, cfg *Settings) (*wire.Membership, error) {
+	if issued, err := cfg.Self.IssueSelf(cfg.CertificateTTL); issued || err != nil {
+		return &wire.Membership{}, err
+	}
+	return cfg.Self.RenewInvalid(ctx, k.renewalServers(cfg))
 }
 
 // checkRetiredCAs lets a client agent drop the CAs that its statement has dropped, if its certificate is from the CA that remains. That saves

@@ -124,11 +124,13 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 func TestRenewalAfterTheClockWasSetBack(t *testing.T) {
 	t.Parallel()
 	cfg, lan, issuedAt := startIssuer(t, nil).newMember(t), lonePool(t), time.Now()
+	cfg.RetryJoin = Addresses{} // there is no other server to ask
 	for setBack, want := range map[time.Duration]int32{0: 0, tlsutil.Backdate / 2: 0, 96 * time.Hour: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			time.Sleep(time.Until(issuedAt) - setBack)
 			server := &failingServer{err: wire.ErrNoLeader}
-			k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Server: server, Log: hclog.NewNullLogger()})
+			router := rpc.NewRouter("dc1", nil, rpc.RouterOptions{})
+			k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Router: router, Server: server, Log: hclog.NewNullLogger()})
 			attendFor(t, k, time.Millisecond, k.memberDuties()...)
 			if got := server.renewals.Load(); got != want {
 				t.Errorf("set back by %s: %d renewals, want %d", setBack, got, want)

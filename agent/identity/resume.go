@@ -170,10 +170,10 @@ func (r *resumption) renewIfNeeded(ctx context.Context, found enroll.Findings, c
 			}
 			return find(ctx)
 		}
-		return true, r.replaceCertificate(ctx, servers)
+		return true, r.replaceCertificate(ctx, servers, found)
 	case now.Before(cert.NotBefore):
 		r.Say(fmt.Sprintf("This agent's certificate is not valid before %s. Renewing it", cert.NotBefore.UTC().Format(time.RFC3339)))
-		return true, r.replaceCertificate(quickCtx, quickServers)
+		return true, r.replaceCertificate(quickCtx, quickServers, found)
 	}
 	if formerName, _ := self.FormerName(); formerName != "" && errors.Is(self.Enlist(quickCtx, quickServers), wire.ErrClone) {
 		return false, wire.ErrClone
@@ -181,12 +181,20 @@ func (r *resumption) renewIfNeeded(ctx context.Context, found enroll.Findings, c
 	return false, err
 }
 
-// replaceCertificate gets a certificate in place of one that is not valid now. A server with the key of the CA issues its own.
-func (r *resumption) replaceCertificate(ctx context.Context, servers enroll.Servers) error {
-	if issued, err := r.cfg.Self.IssueSelf(r.settings.CertificateTTL); issued || err != nil {
+// replaceCertificate gets a certificate in place of one that is not valid now. If the cluster's CA has expired, the agent waits until the
+// servers have a new one. A server does that only if another server has answered: otherwise it stops, so that its operator sees the error.
+func (r *resumption) replaceCertificate(ctx context.Context, servers enroll.Servers, found enroll.Findings) error {
+	self := r.cfg.Self
+	if issued, err := self.IssueSelf(r.cfg.CertificateTTL); issued || err != nil {
 		return err
 	}
-	m, err := r.cfg.Self.Renew(ctx, servers, nil)
+	if err := self.CheckCAExpiry(); err != nil {
+		if self.Server && !slices.ContainsFunc(found.Answers, func(a enroll.Answer) bool { return a.Err == nil }) {
+			return fmt.Errorf("%w. If the other servers have a new CA already, start them first", err)
+		}
+		r.Say(fmt.Sprintf("This agent is waiting for the servers to get a new CA: %s", err))
+	}
+	m, err := self.RenewInvalid(ctx, servers)
 	if err == nil {
 		tellClock(m, r.Say)
 	}

@@ -26,6 +26,8 @@ type Settings struct {
 	Outdated []string
 	// CertFile and CAFile are the files that RPC uses. They may be the cluster's or the operator's.
 	CertFile, CAFile string
+	// CertificateTTL is the lifetime of a certificate that a server issues to itself.
+	CertificateTTL time.Duration
 
 	Source  netip.Addr // the source address of outgoing connections; the zero address means any
 	RPCPort int        // ports.server
@@ -96,7 +98,6 @@ type EnrollSettings struct {
 	Bootstrap       bool
 	BootstrapExpect int
 	CA              authority.Options
-	CertificateTTL  time.Duration // also for a server that renews its own certificate before it starts
 }
 
 // mayMissSteps reports whether the cluster can take steps of "lictor secure" without this agent, after which it would refuse the agent.

@@ -407,6 +407,13 @@ func methodTable() map[string]method {
 			uncounted:       forKeys,
 			leavesNobodyOut: "an agent asks for itself",
 		},
+		"Authority.RenewForElection": {
+			callers:         wire.AllowJoining,
+			token:           free,
+			examples:        inSource[wire.RenewRequest](),
+			uncounted:       forKeys,
+			leavesNobodyOut: "a server asks for itself",
+		},
 		"Authority.CreateToken": {
 			callers: wire.AllowServer | wire.AllowCLI,
 			token: need{rules: operatorWrite + `keyring = "read" acl = "write"`, req: &wire.CreateJoinTokenRequest{Server: true},

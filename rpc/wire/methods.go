@@ -240,6 +240,8 @@ var (
 	// request. A server forwards Authority.Join to the leader.
 	MethodAuthorityJoin  = row("Authority.Join", leader, repeatable, Uncounted, AllowJoining|AllowServer, LictorFeature)
 	MethodAuthorityRenew = row("Authority.Renew", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
+	// A server whose certificate has expired asks for a new one, to take part in an election. The Membership in the reply has no CAs and no keys.
+	MethodAuthorityRenewForElection = row("Authority.RenewForElection", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
 	// Client agents may not create join tokens: with a token for a server, they could get the rights of a server.
 	MethodAuthorityCreateToken = row("Authority.CreateToken", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityRevokeToken = row("Authority.RevokeToken", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)

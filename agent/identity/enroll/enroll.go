@@ -67,7 +67,6 @@ const (
 	// adoptionName is like joiningName, for an agent that gets its first certificate without a token. A client agent creates the
 	// file at its first start.
 	adoptionName = "adoption.pem"
-	caName       = "ca-key.pem" // the CA with its private key; package authority writes it
 	tokenName    = "join-token" // the ID of the last join token that the agent has seen
 )
 

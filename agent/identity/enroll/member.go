@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"slices"
 	"strings"
@@ -82,24 +81,27 @@ func renewalPeriod(notBefore, notAfter time.Time) time.Duration {
 	return min(notAfter.Sub(notBefore), authority.BaseTTL)
 }
 
-// IssueSelf renews the certificate of a server that does not run yet and has the key of the CA. It returns false if the agent must ask
-// a server instead: it is a client, has no such key, or has the key of a CA that it no longer trusts.
+// IssueSelf renews the certificate of a server with the key of the CA in its files, and needs no Raft state. It returns false if the agent
+// must ask a server instead: it is a client, has no such key, or has the key of a CA that has expired or that it no longer trusts.
 func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
-	if _, err := os.Stat(a.path(caName)); errors.Is(err, fs.ErrNotExist) || !a.Server {
+	if !a.Server {
 		return false, nil
+	}
+	ca := authority.New(a.DataDir, "")
+	root, err := ca.Current()
+	if errors.Is(err, authority.ErrNoKey) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
 	}
 	trustedCAs, err := a.roots()
 	if err != nil {
 		return false, err
 	}
-	ca := authority.New(a.DataDir, "")
-	root, err := ca.Root()
-	if err != nil {
-		return false, err
-	}
 	// A cross-signature is enough: a server gets the key of a new CA before the CA is among those that it trusts.
-	if !tlsutil.TrustsCA(root.Bundle(), trustedCAs, time.Now()) {
-		return false, nil // the cluster uses another CA
+	if !tlsutil.TrustsCA(root.Bundle(), trustedCAs, time.Now()) || authority.HasExpired(root) {
+		return false, nil // the cluster may use another CA
 	}
 	oldCerts, err := a.readCertificates(certName)
 	if err != nil {
@@ -120,7 +122,12 @@ func (a Agent) IssueSelf(lifetime time.Duration) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return true, atomicfile.Write(a.CertFile(), slices.Concat(cert, key), tlsutil.KeyMode)
+	return true, a.saveCertificate(string(cert), key)
+}
+
+// saveCertificate replaces the agent's certificate, and no other file.
+func (a Agent) saveCertificate(cert string, key []byte) error {
+	return atomicfile.Write(a.CertFile(), slices.Concat([]byte(cert), key), tlsutil.KeyMode)
 }
 
 // Renew gets a new certificate from a server. It stores the certificate, and the CAs, revocations and settings that come with it.
@@ -141,14 +148,21 @@ func (a Agent) RenewFrom(ctx context.Context, servers Servers, target tlsutil.Jo
 func (a Agent) renewFrom(ctx context.Context, servers Servers, target func() tlsutil.JoinTarget, retryJoin []string) (*wire.Membership, error) {
 	return a.renew(retryJoin, func(certAndKey []byte, req *wire.RenewRequest) (*wire.Membership, error) {
 		m, _, err := servers.tryEach(ctx, func(addr string) (*wire.Membership, error) {
-			m, err := servers.call(ctx, addr, target(), certAndKey, wire.MethodAuthorityRenew, req)
-			if err != nil {
-				return nil, rewordWithoutToken(err)
-			}
-			return m, a.checkStatement(m)
+			return a.askToRenew(ctx, servers, addr, target(), certAndKey, req)
 		})
 		return m, err
 	})
+}
+
+// askToRenew calls Authority.Renew on the server at addr.
+func (a Agent) askToRenew(
+	ctx context.Context, servers Servers, addr string, target tlsutil.JoinTarget, certAndKey []byte, req *wire.RenewRequest,
+) (*wire.Membership, error) {
+	m, err := servers.call(ctx, addr, target, certAndKey, wire.MethodAuthorityRenew, req)
+	if err != nil {
+		return nil, rewordWithoutToken(err)
+	}
+	return m, a.checkStatement(m)
 }
 
 // RenewWith is like Renew, for a server that issues its certificate itself. issue gets the
@@ -191,6 +205,12 @@ func (a Agent) renew(
 	m, err := issue(certAndKey, &wire.RenewRequest{Request: request, Node: a.Node, Addr: a.addrText(), WantsToken: wantsToken})
 	if err != nil {
 		return nil, err
+	}
+	if isCertificateAlone(m) {
+		if err := a.checkCertificateAlone(m, key); err != nil {
+			return nil, err
+		}
+		return m, a.saveCertificate(m.Certificate, key)
 	}
 	// An agent that has joined with a token follows the servers' ACL settings only if it has got such settings before.
 	if a.AutoConfig || s.Access.ACL.Enabled {

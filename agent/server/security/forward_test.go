@@ -1,17 +1,21 @@
 package security_test
 
 import (
+	"crypto/x509"
+	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/security/statements"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/gossip"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // This file has the servers' side of the rule that trust only moves forward.
@@ -175,4 +179,72 @@ func TestEvictionNamesMembersThatAreNotBack(t *testing.T) {
 	if !slices.Equal(reply.ComeBack, []string{"back"}) || len(reply.Rejoin) != 1 || !strings.HasPrefix(reply.Rejoin[0], "inherited (") {
 		t.Errorf("%q come back by themselves, and %q need a token", reply.ComeBack, reply.Rejoin)
 	}
+}
+
+// Without a leader, a server renews the certificate of another one from its files. Its statement must name both that server and the CA.
+func TestRenewalForElection(t *testing.T) {
+	t.Parallel()
+	var seen atomic.Pointer[roster.Statement]
+	c := startRoster(t, servertest.Options{SeenStatement: seen.Load})
+	client, server := c.admit("web"), c.servers[2].machine
+	c.publish(c.leader)
+	stated := statements.Newest(c.state())
+	seen.Store(stated)
+	expired := server.withCertificate(t, server, c.ca, -365*day)
+	renew := func(m machine) (reply wire.Membership, err error) {
+		err = c.callJoining(c.follower, m, wire.MethodAuthorityRenewForElection, &wire.RenewRequest{Request: m.request}, &reply)
+		return reply, err
+	}
+	_, err := renew(expired)
+	wantError(t, err, "has a leader")
+
+	c.follower.Raft.Locked(func() { c.follower.Raft.CutOff = true })
+	reply, err := renew(expired)
+	must(t, err)
+	got, want := parse(t, reply.Certificate), parse(t, server.cert)
+	must(t, tlsutil.VerifyIssued([]byte(reply.Certificate), c.ca.Cert))
+	if tlsutil.KeyIDOf(got) != c.keyID(server) || !slices.Equal(got.DNSNames, want.DNSNames) || !tlsutil.MemberSince(got).Equal(tlsutil.MemberSince(want)) {
+		t.Errorf("issued for %q, a member since %s", got.DNSNames, tlsutil.MemberSince(got))
+	}
+	if rest := (wire.Membership{Certificate: reply.Certificate, Time: reply.Time}); !reflect.DeepEqual(reply, rest) {
+		t.Error("the reply has more than the certificate")
+	}
+
+	after := func(facts roster.Facts) *roster.Statement {
+		next, err := roster.Next(stated, facts, "")
+		must(t, err)
+		return next
+	}
+	otherCA, err := authority.New("", "").Root()
+	must(t, err)
+	forOtherKey := machine{server.newcomer, server.cert}
+	forOtherKey.request = client.request
+	const notStated, otherKey = "does not name the caller", "names another CA"
+	for name, test := range map[string]struct {
+		caller    machine
+		statement *roster.Statement
+		want      string
+	}{
+		"a client":                      {client, stated, notStated},
+		"a client that claims the role": {client.withCertificate(t, server, c.ca, 0), stated, notStated},
+		"another key with the name":     {c.forge("c", tlsutil.RoleServer), stated, notStated},
+		"a request for another key":     {forOtherKey, stated, "has not proved"},
+		"no statement":                  {server, nil, notStated},
+		"an evicted server":             {server, after(roster.Facts{CAs: stated.CAs, Servers: stated.Servers[:2]}), notStated},
+		"a key of another CA":           {server, after(roster.Facts{CAs: otherCA.RootCert, Servers: stated.Servers}), otherKey},
+		"a key of a stolen CA": {
+			server, after(roster.Facts{CAs: stated.CAs, StolenCAs: roster.Fingerprints(stated.CAs), Servers: stated.Servers}), otherKey,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			seen.Store(test.statement)
+			_, err := renew(test.caller)
+			wantError(t, err, test.want)
+		})
+	}
+
+	seen.Store(stated)
+	c.follower.TLS.RefuseRevoked(func(*x509.Certificate) bool { return true })
+	_, err = renew(server)
+	wantError(t, err, "revoked")
 }

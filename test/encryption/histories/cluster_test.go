@@ -139,9 +139,6 @@ func (h *history) await(what string, ok func() error) {
 		}
 		h.checkStatementNumbers()
 		err := ok()
-		if err != nil {
-			h.endIfQuorumLacksCAKey()
-		}
 		if err != nil && time.Since(began) > *within {
 			h.recordHealth()
 			h.t.Fatalf("waited %s for %s: %v", *within, what, err)
