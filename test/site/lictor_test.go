@@ -31,11 +31,7 @@ var lictor = product{
 // createLictorCluster follows the guides servers.md, access-control.md and https.md.
 func (s *site) createLictorCluster() {
 	for _, h := range s.agentHosts() {
-		example := "examples/client.hcl"
-		if h.agent.Server {
-			example = "examples/server.hcl"
-		}
-		s.configure(h, "lictor.hcl", s.withServerIPs(s.adapt(manual.Read(s.t, example), "/var/lib/lictor", h.agent.DataDir())))
+		s.configureFromExample(h)
 	}
 	s.configureForPrograms()
 	s.configure(s.app, "pages.hcl", manual.Block(s.t, "guides/web-pages.md", "Behind a proxy", "hcl"))
@@ -51,10 +47,7 @@ func (s *site) createLictorCluster() {
 	s.operate(first, "acl", "token", "update", "-accessor-id=anonymous", "-append-templated-policy=builtin/dns")
 
 	for _, h := range s.agentHosts()[1:] {
-		token, err := s.cli(s.ctx, first, s.managementToken, "join-token", "create", fmt.Sprint("-server=", h.agent.Server)).Output()
-		s.must(err)
-		s.write(h, "data/join-token", string(token))
-		s.must(h.agent.Launch())
+		s.join(h)
 	}
 	for _, h := range s.agentHosts() {
 		s.operateUntilOK(h, "catalog", "nodes")
@@ -70,6 +63,22 @@ func (s *site) createLictorCluster() {
 	s.must(err)
 }
 
+func (s *site) configureFromExample(h *host) {
+	example := "examples/client.hcl"
+	if h.agent.Server {
+		example = "examples/server.hcl"
+	}
+	s.configure(h, "lictor.hcl", s.withServerIPs(s.adapt(manual.Read(s.t, example), "/var/lib/lictor", h.agent.DataDir())))
+}
+
+// join starts a new agent with a join token.
+func (s *site) join(h *host) {
+	token, err := s.cli(s.ctx, s.servers[0], s.managementToken, "join-token", "create", fmt.Sprint("-server=", h.agent.Server)).Output()
+	s.must(err)
+	s.write(h, "data/join-token", string(token))
+	s.must(h.agent.Launch())
+}
+
 // configure adds a file to the configuration of an agent, or replaces it.
 func (s *site) configure(h *host, file, content string) {
 	s.t.Helper()
@@ -79,11 +88,15 @@ func (s *site) configure(h *host, file, content string) {
 // configureForPrograms adds the settings that are the same for Lictor and Consul.
 func (s *site) configureForPrograms() {
 	for _, h := range s.agentHosts() {
-		s.configure(h, "host.hcl", fmt.Sprintf("node_name = %q\nbind_addr = %q\n", h.name, h.ip))
+		s.configure(h, "host.hcl", hostSettings(h))
 		s.configure(h, "telemetry.hcl", manual.Block(s.t, "guides/monitoring.md", "Set up alerts and a dashboard", "hcl"))
 	}
 	s.configure(s.docker, "dns.hcl", manual.Block(s.t, "guides/programs.md", "HAProxy", "hcl"))
 	s.configure(s.app, "dns.hcl", "dns_config { enable_truncate = true }\n") // "Get all instances" in dns.md
+}
+
+func hostSettings(h *host) string {
+	return fmt.Sprintf("node_name = %q\nbind_addr = %q\n", h.name, h.ip)
 }
 
 func httpsOnNetwork(h *host) string {

@@ -7,7 +7,7 @@
 //	docker        a client agent, and containers on a bridge: HAProxy, and 30 instances of the service web
 //	app           a client agent, 30 more instances, unbound, nginx, and the holders of two locks
 //	monitor       Prometheus, which calls the agents over HTTPS with a saved copy of the CA
-//	workstation   the users of HAProxy, unbound and nginx
+//	workstation   the users of HAProxy, unbound and nginx, and curl with a saved copy of the CA
 //
 // The configuration of Lictor and of the programs is read from the manual. The instances and the users are goroutines of the test, with
 // their sockets in the namespace of their host.
@@ -52,6 +52,9 @@ func TestSite(t *testing.T) {
 			s := newSite(t, p)
 			s.run(t, opening)
 			for _, step := range steps {
+				if step.needsLictor && p.isControl {
+					continue
+				}
 				t.Run(step.name, func(t *testing.T) { s.run(t, step) })
 				if s.abandoned {
 					t.Fatalf("the site has not recovered from %s, so the remaining steps cannot run", step.name)

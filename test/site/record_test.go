@@ -22,6 +22,7 @@ const (
 	watches     subject = "blocking queries through nginx"
 	discovery   subject = "service discovery of Prometheus"
 	scrapes     subject = "scrapes of agents"
+	scripts     subject = "calls with curl"
 
 	haproxyStatus       subject = "status requests to HAProxy"
 	prometheusStatus    subject = "status requests to Prometheus"

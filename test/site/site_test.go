@@ -42,7 +42,7 @@ type site struct {
 	monitor, workstation *host
 
 	managementToken string
-	ca              []byte // the copy that the operator saved for the programs
+	ca              []byte // the copy that the operator saved for the programs at the start, and never replaces
 
 	fleet     fleet
 	record    record
@@ -84,6 +84,7 @@ func (s *site) open() {
 	s.startResolver()
 	s.startPrometheus()
 	s.startNginx()
+	s.startCurl()
 	s.startLocks()
 	if !s.isControl {
 		s.addJudge(healthReport, s.checkHealth)

@@ -24,6 +24,9 @@ var steps = []step{
 		consulFails: []subject{lookups}, // as in deploy
 	},
 	{name: "drain", do: drain},
+	// These come before the restarts, after which nginx and Prometheus must connect again with their old copy of the CA.
+	{name: "rotate-ca", do: rotateCA, needsLictor: true},
+	{name: "evict", do: evict, needsLictor: true},
 	{
 		name: "kill-leader", do: killLeader,
 		needsItsAgent: []subject{scrapes},
@@ -91,6 +94,30 @@ func drain(s *site) {
 	s.settle()
 	s.fleet.setLive(true, instances)
 	s.operate(s.app, "maint", "-disable")
+}
+
+// rotateCA follows "Rotate the CA" in certificates.md. No program gets the new CA.
+func rotateCA(s *site) {
+	s.operate(s.servers[0], "authority", "rotate")
+	s.replaceInstances(1)
+	harness.Await(s.t, "the agents to need the old CA no longer", func() error {
+		return s.tryToOperate(s.servers[0], "authority", "rotate", "-finish")
+	})
+	s.replaceInstances(1)
+}
+
+// evict adds a client, and evicts it while it runs. All other agents get a new gossip key.
+func evict(s *site) {
+	stolen := s.hostOf(s.cluster.AddClient("stolen"))
+	s.configureFromExample(stolen)
+	s.configure(stolen, "host.hcl", hostSettings(stolen))
+	s.join(stolen)
+	s.operateUntilOK(stolen, "catalog", "nodes")
+	s.settle()
+
+	s.operate(s.servers[0], "evict", "-yes", stolen.name)
+	s.replaceInstances(1)
+	stolen.agent.Kill()
 }
 
 // killLeader deploys while the old leader is down.

@@ -14,6 +14,8 @@ import (
 type step struct {
 	name string
 	do   func(*site)
+	// needsLictor is set if Consul lacks the command, so that the control leaves the step out.
+	needsLictor bool
 
 	// needsItsAgent may fail while the one agent that it calls is down, and needsQuorum while the servers have no quorum.
 	needsItsAgent, needsQuorum []subject
