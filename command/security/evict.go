@@ -200,7 +200,11 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 	}
 	complete = complete && !e.KnowsAll && len(e.WaysIn) == 0
 	addList(node+" can still get in if it has one of these:", e.WaysIn)
-	addList("These agents have no certificate from the new CA. Give each of them a join token:", e.Rejoin)
+	if e.Server {
+		addList("These agents have no certificate from the new CA. Give each of them a join token:", e.Rejoin)
+	} else {
+		addList("These agents are shut out too. If one of them is another machine of yours, restart it with a join token:", e.Rejoin)
+	}
 	addList("These members are down, and will get a new certificate automatically. If you do not expect one of them back, "+
 		"evict it too:", e.ComeBack)
 	addList("These members joined during the eviction. If you do not recognize one of them, evict it too:", e.Admitted)

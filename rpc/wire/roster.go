@@ -222,6 +222,9 @@ type Eviction struct {
 	// that Result cannot list. The leader keeps both up to date after the eviction has finished.
 	KeyHolders  []SecureWaiting `json:",omitempty"`
 	TokenAdvice []string        `json:",omitempty"`
+	// AbsentServers are the names of the servers that have missed the eviction, and could form a quorum with the machine. The leader removes
+	// each when it is back.
+	AbsentServers []string `json:",omitempty"`
 	// ACLCutoff is the beginning of the eviction for a client agent, and its end for a server.
 	ACLCutoff ACLCutoff `json:",omitzero"`
 

@@ -302,7 +302,7 @@ type EvictReply struct {
 	// name, that certificate is still valid.
 	ByHand  bool
 	OldCAs  []string // live agents that still accept the old CA, each with the reason
-	Rejoin  []string // agents that were down while the CA changed, and need a join token
+	Rejoin  []string // agents that need a join token, each with the reason: they have missed the new CA, or are copies of the machine
 	Keys    *RotateKeysReply
 	Removed bool // the node was removed from the member list and the catalog
 	// Tokens is the number of access control tokens that were for this node, and are deleted. TokensLeft

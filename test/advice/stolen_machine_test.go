@@ -3,6 +3,7 @@ package advice
 import (
 	"encoding/pem"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -94,6 +95,59 @@ func TestAdviceForAgentThatMissedAnEviction(t *testing.T) {
 	down.rejoinsWithToken(s)
 	s.says("authority members", " c1 client")
 	s.stopsSaying("evict -yes s2", "Give each of them a join token")
+}
+
+// One of three servers is off, and out of Raft, when another one is evicted. The stolen one is off too, as if it were blocked.
+func TestAdviceForServerThatMissedAnEviction(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	for name, follow := range map[string]func(s, off console, message string){
+		"start it": func(_, off console, _ string) { off.restart(); off.writes() },
+		"revoke it": func(s, off console, message string) {
+			harness.Must(s.t, os.RemoveAll(off.DataDir()))
+			s.runs(advised(s.t, message, `erase its data_dir, and run: lictor (authority revoke s2)`))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := authorityConsole(t)
+			off, stolen := s.admit("s2"), s.admit("s3")
+			harness.AwaitVoters(t, s.Agent, 3)
+			harness.MakeLeader(t, s.Agent)
+			s.killsAndSees(off)
+			s.runs("force-leave s2")
+			harness.AwaitVoters(t, s.Agent, 2)
+			message := s.await("evict -yes s3", "exit with 2", func(status int, _ string) bool { return status == 2 })
+			advised(t, message, "A quorum with server s2.* First block s3 in a firewall, and only then start s2")
+			s.says("health", "An evicted machine may still have a way in: s3")
+			stolen.Kill()
+			follow(s, off, message)
+			s.runs("evict -yes s3")
+		})
+	}
+}
+
+// Two machines have run from copies of one data directory.
+func TestAdviceForCopyOfAnEvictedMachine(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s := authorityConsole(t)
+	image := s.admit("image")
+	s.killsAndSees(image)
+	honest, stolen := addConsole(t, s.c, "c1"), addConsole(t, s.c, "c2")
+	for _, a := range []console{honest, stolen} {
+		harness.Must(t, os.CopyFS(a.DataDir(), os.DirFS(image.DataDir())))
+		harness.Must(t, os.Remove(filepath.Join(a.DataDir(), "node-id")))
+		a.restart()
+		s.says("authority members", " "+a.Name+" client")
+		s.killsAndSees(a)
+	}
+	message := s.says("evict -yes c2", "restart it with a join token: c1 (it has used the key")
+	if strings.Contains(message, "automatically") {
+		t.Errorf("evict promises that c1 comes back by itself: %s", message)
+	}
+	honest.rejoinsWithToken(s)
+	s.stopsSaying("evict -yes c2", "shut out too")
 }
 
 // The new gossip key waits for a client that is alive, but cannot call the servers.

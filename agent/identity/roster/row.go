@@ -5,7 +5,7 @@
 //   - node.go: which node of the catalog is a member's own.
 //   - statement.go: what the servers publish about their CAs and their keys. gossipkey.go and revocations.go have the rest.
 //   - trust.go: which statements a member believes.
-//   - eviction.go: the leader's next step after a machine was stolen.
+//   - eviction.go: the leader's next step after a machine was stolen. absent.go finds the servers that its thief could still win.
 //
 // A member is an agent with a certificate from the cluster. It keeps its identity key, in authority/member.pem, for as long as it is a
 // member. Its row has its names, its role, its join token, and the CAs whose key it has had. A server that joins again as a client deletes

@@ -37,6 +37,7 @@ func (e *Enforcer) findRemains(ctx context.Context, goal *wire.Eviction) {
 		goal.ACLCutoff = e.cfg.Access.Cutoff(e.cfg.AppliedIndex())
 	}
 	goal.KeyHolders = e.keyHolders(ctx, goal, func(wire.SecureWaiting) bool { return true })
+	goal.AbsentServers = e.findAbsentServers(goal)
 	e.findOldTokens(ctx, goal)
 }
 
@@ -53,6 +54,7 @@ func (e *Enforcer) recheck(ctx context.Context, finished *wire.Eviction) (*wire.
 		goal.Result.Keys = new(*keys)
 		goal.Result.Keys.Left = slices.DeleteFunc(slices.Clone(keys.Left), hasFollowed)
 	}
+	goal.AbsentServers = e.stillAbsent(ctx, goal.AbsentServers)
 	e.findOldTokens(ctx, &goal)
 	if ctx.Err() != nil { // all servers have seemed silent
 		return nil, ctx.Err()
@@ -76,7 +78,7 @@ func (e *Enforcer) recheck(ctx context.Context, finished *wire.Eviction) (*wire.
 func (e *Enforcer) recheckAll(ctx context.Context) {
 	isFirstRound, hasFailed := !e.term.hasRechecked.Load(), false
 	for _, goal := range slices.Collect(e.cfg.State().FinishedEvictions()) {
-		hasRemains := len(goal.KeyHolders)+len(goal.TokenAdvice)+goal.Result.OldTokenCount+goal.Result.TokensLeft > 0
+		hasRemains := len(goal.KeyHolders)+len(goal.AbsentServers)+len(goal.TokenAdvice)+goal.Result.OldTokenCount+goal.Result.TokensLeft > 0
 		if isDue := hasRemains || isFirstRound && goal.LeftOpen; !isDue {
 			continue
 		}

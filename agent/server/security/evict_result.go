@@ -41,6 +41,7 @@ func (e *Enforcer) nameMembers(goal *wire.Eviction) {
 			r.ComeBack = append(r.ComeBack, row.Node+" (it has had no certificate yet)")
 		}
 	}
+	r.ComeBack = slices.DeleteFunc(r.ComeBack, func(name string) bool { return roster.HasName(goal.AbsentServers, name) }) // it may follow the thief
 	slices.Sort(r.Admitted)
 	slices.Sort(r.ComeBack)
 }
@@ -104,7 +105,7 @@ func (e *Enforcer) dropSettled(r *wire.EvictReply, goal wire.Eviction) {
 	r.ComeBack, r.Admitted = keepOnly(r.ComeBack, goal.Result.ComeBack), keepOnly(r.Admitted, goal.Result.Admitted)
 	hasRow := e.namesWithRows()
 	r.Rejoin = slices.DeleteFunc(slices.Clone(r.Rejoin), func(line string) bool {
-		node := line[:max(strings.LastIndex(line, " ("), 0)]
+		node := nodeIn(line)
 		isBack := hasRow[wire.Fold(node)] && !e.isStranded(node)
 		return isBack || e.wasEvictedSinceJoin(node)
 	})
@@ -114,6 +115,9 @@ func (e *Enforcer) dropSettled(r *wire.EvictReply, goal wire.Eviction) {
 	})
 	r.Keys = &keys
 }
+
+// nodeIn returns the node name in a line of wire.EvictReply.Rejoin, which has the form "name (reason)".
+func nodeIn(line string) string { return line[:max(strings.LastIndex(line, " ("), 0)] }
 
 // resultOf returns what an eviction has done, and which ways into the cluster are open for the machine now.
 func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
@@ -178,6 +182,9 @@ func (e *Enforcer) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways 
 	wayIn := func(format string, args ...any) { ways = append(ways, fmt.Sprintf(format, args...)) }
 	if roster.Overlap(e.Certificates.CAs(), goal.StolenCAs) {
 		wayIn("The key of the new CA, which the servers shared while their ca_file still had the old CA. Remove the old CA, and evict it again")
+	}
+	for _, server := range goal.AbsentServers {
+		ways = append(ways, describeAbsentServer(server, goal.Node))
 	}
 	for _, s := range goal.KeyHolders {
 		ways = append(ways, e.describeKeyHolder(s))

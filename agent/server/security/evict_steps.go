@@ -370,6 +370,7 @@ func (s *evictionStep) finish(ctx context.Context) (pending error) {
 		if err := s.nameDependents(ctx, &done); err != nil {
 			return err
 		}
+		s.nameCopies(&done)
 		if len(done.Result.OldCAs) > 0 && !done.Force {
 			pending = &pendingError{oldCAs: done.Result.OldCAs}
 		} else if err := s.close(ctx, goal, &done); err != nil {

@@ -3,6 +3,7 @@ package state
 import (
 	"fmt"
 	"iter"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -142,6 +143,21 @@ func NewestStatementChange(number uint64) MetadataChange { return noteChange(new
 // Statement returns the statement with a number, or nil.
 func (s *Store) Statement(ws WatchSet, number uint64) *wire.SignedStatement {
 	return readNote[*wire.SignedStatement](metadata(s.read(ws), ws, statementKey(number)))
+}
+
+// PublishedStatements returns the published statements that the cluster has kept, the newest first.
+func (s *Store) PublishedStatements() (list []wire.SignedStatement) {
+	_, newest := s.NewestStatement(nil)
+	byNumber := map[uint64]wire.SignedStatement{}
+	for note := range notesBelow(s, statementPrefix, func(note *ConsulObject) *ConsulObject { return note }) {
+		if number, err := strconv.ParseUint(strings.TrimPrefix(note.MetadataKey(), statementPrefix), 10, 64); err == nil && number <= newest {
+			byNumber[number] = readNote[wire.SignedStatement](note)
+		}
+	}
+	for _, number := range slices.Backward(slices.Sorted(maps.Keys(byNumber))) {
+		list = append(list, byNumber[number])
+	}
+	return list
 }
 
 // StatementChange returns the change that stores the statement with a number, or deletes it if statement is nil.

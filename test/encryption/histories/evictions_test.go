@@ -39,8 +39,9 @@ func (h *history) evict(victim *machine) {
 
 // awaitedBy returns the stopped members without which the eviction of a victim may remain incomplete. dc2 trusts a stolen CA while
 // it is off. The statement that removes a server needs the signatures of a majority of all servers, and the victim signs nothing.
+// A server that is off may be able to form a quorum with a stolen one.
 func (h *history) awaitedBy(victim *machine) (awaited []*machine) {
-	if !h.mayBeAbsent(victim) {
+	if victim.Server || !h.mayBeAbsent(victim) {
 		awaited = filter(h.servers(), isAbsent)
 	}
 	if h.remoteIsAbsent() {

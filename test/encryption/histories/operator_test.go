@@ -41,6 +41,7 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 				_, err := h.command(server, "join-token revoke", unused[1])
 				h.record("revoke an unused join token, as the command advises: %v", err)
 			}
+			h.revokeLostServers(server, output)
 			h.endIfWaitingForRestoredNode(output)
 			h.endIfWaitingForUnawareClient(output)
 			if h.onlyLacksRecordOfVictim(output) {
@@ -68,12 +69,33 @@ func (h *history) operate(server *machine, words string, args ...string) {
 		return
 	case slices.ContainsFunc(h.members, func(m *machine) bool { return advisesToken(output, m) }):
 		h.record("  asks for a join token: %v", err)
+	case exitsWith2(err) && len(h.lostServersIn(output)) > 0:
+		h.record("  names a server that will not come back: %v", err)
 	case exitsWith2(err) && slices.ContainsFunc(deciding, func(m *machine) bool { return awaitsResponse(output, m) }):
 		h.record("  waits for a client that is deciding: %v", err)
 	default:
 		harness.FailSince(h.t, began, fmt.Errorf("%s must succeed at the first attempt: %w", words, err))
 	}
 	h.repeatUntilDone(server, words, args...)
+}
+
+var quorumAdvice = regexp.MustCompile(`A quorum with server (\S+), which has missed the eviction`)
+
+// lostServersIn returns the servers that are no members any more, of those that evict has named as partners of a thief.
+func (h *history) lostServersIn(output string) (names []string) {
+	for _, match := range quorumAdvice.FindAllStringSubmatch(output, -1) {
+		if !slices.ContainsFunc(h.members, func(m *machine) bool { return m.Name == match[1] }) {
+			names = append(names, match[1])
+		}
+	}
+	return names
+}
+
+func (h *history) revokeLostServers(server *machine, output string) {
+	for _, name := range h.lostServersIn(output) {
+		_, err := h.command(server, "authority revoke", name)
+		h.record("revoke the lost server %s, as the command advises: %v", name, err)
+	}
 }
 
 func exitsWith2(err error) bool { return err != nil && strings.Contains(err.Error(), "exit 2:") }
