@@ -158,7 +158,7 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 	}
 	w.pause = 0
 	becameMember := member == nil && k.memberState() != nil                 // members get more in their answers
-	hasOwnIndex := last == nil || last.ConfiguredCAs == reply.ConfiguredCAs // see Enforcer.securePlan
+	hasOwnIndex := last == nil || last.ConfiguredCAs == reply.ConfiguredCAs // otherwise a server of an older release has made one up
 	if hasOwnIndex && !becameMember {
 		w.index = reply.Index
 	}

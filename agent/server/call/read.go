@@ -39,6 +39,13 @@ type ReadReply[Reply any] interface {
 // for a missing object goes on waiting if only other objects are created.
 var ErrNothing = errors.New("nothing there")
 
+// ErrAnswerNow is returned by a query, together with an index, to end a blocking query although that index is not higher than the
+// caller's. The caller of the method gets the reply and no error.
+var ErrAnswerNow = errors.New("answer without waiting")
+
+// hasReply reports whether a query that has returned err has filled its reply.
+func hasReply(err error) bool { return err == nil || err == ErrNothing || err == ErrAnswerNow }
+
 // Query reads the store s and fills reply. It adds to ws the channels of everything that it has read, and returns the index
 // that a blocking query compares. It runs again after each change, each time with an empty reply.
 type Query[Req, Reply any] = func(s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)
@@ -77,11 +84,11 @@ func queryWithRights(ms *Methods, r Right, query untypedQuery) untypedQuery {
 			// The caller may read none of the data, and gets the answer of an empty cluster: see OnlyIf.
 			_, err = query(a, emptyStore(), nil, req, reply)
 			reply.Meta().SeesNothing = true
-		} else if idx, err = query(a, s, ws, req, reply); err == nil || err == ErrNothing {
+		} else if idx, err = query(a, s, ws, req, reply); hasReply(err) {
 			r.hideUnreadable(a, req, reply)
 		}
-		if expr := req.Options().Filter; err == nil && expr != "" && r.filter != nil {
-			err = r.filter(reply, expr)
+		if expr := req.Options().Filter; hasReply(err) && err != ErrNothing && expr != "" && r.filter != nil {
+			err = cmp.Or(r.filter(reply, expr), err)
 		}
 		return idx, err
 	}
@@ -291,7 +298,7 @@ func (ms *Methods) query(
 		return err
 	}
 	idx, err := run(a, nil)
-	if err != nil && err != ErrNothing {
+	if !hasReply(err) {
 		return err
 	}
 	ms.Meta(m, idx)
@@ -304,6 +311,7 @@ func (ms *Methods) query(
 // It answers as soon as one of these holds:
 //
 //   - The index is higher than o.MinQueryIndex, unless the requested object was missing and still is.
+//   - The query returns ErrAnswerNow.
 //   - The caller's rights have changed.
 //   - The wait time is over.
 //   - A snapshot is restored during the wait. The query then runs once more, on the new store.
@@ -343,7 +351,7 @@ func (ms *Methods) blockingQuery(
 			return err
 		}
 		idx, err := run(a, ws)
-		if err != nil && err != ErrNothing {
+		if !hasReply(err) {
 			return err
 		}
 		ms.Meta(meta, idx)
@@ -351,7 +359,7 @@ func (ms *Methods) blockingQuery(
 		meta.RightsChanged = knownRights != a.Stamp()
 		// If the object is still missing, only other objects have raised the index: see ErrNothing.
 		stillMissing := knownMissing && err == ErrNothing
-		hasNews := idx > o.MinQueryIndex && !stillMissing
+		hasNews := (idx > o.MinQueryIndex && !stillMissing) || err == ErrAnswerNow
 		meta.RestoredAt, meta.Lingered = s.RestoredAt, lingered
 		if isLastRun || hasNews || meta.RightsChanged || wire.RolledBack(o.MinQueryIndex, meta.Index, s.RestoredAt) {
 			return nil

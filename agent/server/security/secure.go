@@ -110,12 +110,16 @@ func (e *Enforcer) securePlan(
 	}
 	ws.Add(e.newConfiguredCAs.Next())
 	reply.ConfiguredCAs, _ = e.configuredCAs.Load().(string)
-	if known := req.KnownConfiguredCAs; known != nil && *known != reply.ConfiguredCAs {
-		idx = max(idx, req.MinQueryIndex+1) // those CAs are not in Raft. The caller does not use this index for its next query
-	}
 	if req.Member != nil {
 		reply.Statements = statements.Missing(s, req.Member.Statements.Current)
 		reply.MustEnlist = certificates.MustEnlist(s, req.Member)
+	}
+	hasOtherCAs := req.KnownConfiguredCAs != nil && *req.KnownConfiguredCAs != reply.ConfiguredCAs // those are not in Raft
+	// The servers may have gone back to older disks, and would not reach the member's index for a long time. If this server only lags, the
+	// member's next query waits for it.
+	memberIsAhead := req.Member != nil && req.MinQueryIndex > max(idx, 1)
+	if err == nil && (hasOtherCAs || memberIsAhead) {
+		err = call.ErrAnswerNow
 	}
 	return idx, err
 }

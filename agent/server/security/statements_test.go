@@ -167,21 +167,39 @@ func TestPlanForAMember(t *testing.T) {
 }
 
 // A member's blocking query moves to a server that has gone back to an older state. Its index is one that this server will not reach soon.
+// The answer has the server's own index, so that the next query waits, and misses no change.
 func TestQueryForThePlanDoesNotWaitWithALostStatement(t *testing.T) {
-	expect.KnownFault(t, "member-waits-for-a-lost-index")
 	t.Parallel()
 	c := startRoster(t, servertest.Options{})
 	c.publish(c.leader)
-	lost := wire.StatementRef{Number: statements.Newest(c.state()).Number + 1, Hash: "lost"}
-	req := &wire.SecurePlanRequest{
-		Member:       &wire.MemberState{Key: "key", Node: "web", Statements: wire.KnownStatements{Current: lost}},
-		QueryOptions: wire.QueryOptions{MinQueryIndex: 1 << 30, MaxQueryTime: 10 * time.Minute},
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), expect.Patience)
-	defer cancel()
-	var reply wire.SecurePlanReply
-	if err := c.leader.Methods.Call(ctx, wire.MethodSecurePlan, req, &reply); err != nil || len(reply.Statements) != 1 {
-		t.Errorf("the query ends with %d statements and the error %v, want the server's newest statement", len(reply.Statements), err)
+	own := statements.Newest(c.state()).Ref()
+	for name, test := range map[string]struct {
+		known      wire.StatementRef
+		statements int
+	}{
+		"a statement is lost":   {wire.StatementRef{Number: own.Number + 1, Hash: "lost"}, 1},
+		"only the plan is lost": {own, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			ask := func(index uint64, wait time.Duration) (reply wire.SecurePlanReply) {
+				ctx, cancel := context.WithTimeout(t.Context(), expect.Patience)
+				defer cancel()
+				must(t, c.leader.Methods.Call(ctx, wire.MethodSecurePlan, &wire.SecurePlanRequest{
+					Member:       &wire.MemberState{Key: "key", Node: "web", Statements: wire.KnownStatements{Current: test.known}},
+					QueryOptions: wire.QueryOptions{MinQueryIndex: index, MaxQueryTime: wait},
+				}, &reply))
+				return reply
+			}
+			index, reply := ask(0, 0).Index, ask(1<<30, 10*time.Minute)
+			if len(reply.Statements) != test.statements || reply.Index != index {
+				t.Errorf("got %d statements at index %d, want %d at index %d", len(reply.Statements), reply.Index, test.statements, index)
+			}
+			const wait = 20 * time.Millisecond
+			began := time.Now()
+			if ask(reply.Index, wait); time.Since(began) < wait {
+				t.Error("the next query does not wait")
+			}
+		})
 	}
 }
 

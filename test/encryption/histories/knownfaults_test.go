@@ -21,15 +21,3 @@ func (h *history) endIfWaitingForRestoredNode(output string) {
 		}
 	}
 }
-
-// endIfWaitingForUnawareClient ends the history if a command has given up on a client that is at a later statement than the servers, and
-// has not noticed that they have gone back. The client has run since before that, and its log gives no advice.
-func (h *history) endIfWaitingForUnawareClient(output string) {
-	for _, m := range filter(h.clients(), isPresent) {
-		hasRunSince := m.token.possible && m.launchMark < m.token.logMark
-		if awaitsResponse(output, m) && hasRunSince && m.token.hasLostStatement && !tokenAdvice.MatchString(m.Log().Since(m.token.logMark)) {
-			h.record("the command waits for %s, which has not noticed that the servers have gone back", m.Name)
-			expect.KnownFault(h.t, "member-waits-for-a-lost-index")
-		}
-	}
-}

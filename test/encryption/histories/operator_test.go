@@ -43,7 +43,6 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 			}
 			h.revokeLostServers(server, output)
 			h.endIfWaitingForRestoredNode(output)
-			h.endIfWaitingForUnawareClient(output)
 			if h.onlyLacksRecordOfVictim(output) {
 				if !exitsWith2(err) {
 					h.t.Errorf("evict names a way in, and ends with the error %v, want the status 2", err)
@@ -138,8 +137,6 @@ type tokenNeed struct {
 	possible      bool // it has auto_encrypt, or the servers have gone back to a time before its statement or admission
 	logMark       int  // earlier advice in its log is out of date
 	toldByCommand bool
-	// hasLostStatement means that the servers have gone back to a time before its statement.
-	hasLostStatement bool
 }
 
 // adviceInterval is how long the operator waits before looking for advice, and between two looks.

@@ -36,8 +36,7 @@ func (h *history) goBackTo(then past) {
 	h.stopThieves(asServer)
 	for _, m := range slices.Concat(h.clients(), filter(h.members, func(m *machine) bool { return m == h.remote })) {
 		m.isForgotten = m.isForgotten || m.admittedAt > then.moment
-		m.token.hasLostStatement = statementNumber(m.DataDir()) > then.statement
-		if m == h.remote || m.admittedAt > then.moment || m.token.hasLostStatement {
+		if m == h.remote || m.admittedAt > then.moment || statementNumber(m.DataDir()) > then.statement {
 			m.token.possible, m.token.logMark = true, m.Log().Mark()
 		}
 	}
