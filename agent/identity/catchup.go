@@ -3,7 +3,9 @@ package identity
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"lictor/agent/identity/enroll"
@@ -52,6 +54,30 @@ func (c *catchUp) survey(ctx context.Context, addrs []string) (enroll.Findings, 
 	found := survey.Run(ctx, current)
 	found.Answers = slices.DeleteFunc(found.Answers, func(a enroll.Answer) bool { return a.KeyID != "" && a.KeyID == c.ownKey })
 	return found, c.statements.advance(self, current, found.Statement)
+}
+
+// showStatement shows the agent's statement to the servers that are at another one. They may have gone back to older disks, even if some
+// server still confirms the statement. A server that only lags ignores the call. showStatement reports whether the caller should ask again.
+func (c *catchUp) showStatement(ctx context.Context, found enroll.Findings) bool {
+	dissenters, signed := found.Dissenters(), found.Statement.Signed()
+	if len(dissenters) == 0 || signed == nil {
+		return false
+	}
+	_ = c.reportStranded(ctx, dissenters, signed) // the next survey shows the result
+	return true
+}
+
+// reportStranded calls enroll.Agent.ReportStranded for some servers at the same time, so that a thief among them delays no other.
+func (c *catchUp) reportStranded(ctx context.Context, servers []enroll.Answer, shown *wire.SignedStatement) error {
+	ctx, cancel := context.WithTimeout(ctx, enlistTimeout)
+	defer cancel()
+	errs := make([]error, len(servers))
+	var calls sync.WaitGroup
+	for i, a := range servers {
+		calls.Go(func() { errs[i] = c.cfg.Self.ReportStranded(ctx, serversWithoutRetry(c.cfg, sayNothing), a, shown) })
+	}
+	calls.Wait()
+	return errors.Join(errs...)
 }
 
 // addrsWith returns the RPC addresses of servers, and of the servers in the stored statement.

@@ -139,6 +139,9 @@ func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) 
 		addrs = c.addrsWith(servers)
 	}
 	found, err := c.survey(ctx, addrs)
+	if err == nil && k.isReportDue() && c.showStatement(ctx, found) {
+		found, err = c.survey(ctx, addrs)
+	}
 	if err == nil {
 		err = k.renewIfBehind(ctx, c, found)
 	}
@@ -151,35 +154,45 @@ func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) 
 	case len(strangers) == 0 || !c.cfg.isMember():
 		k.strangersSince = time.Time{}
 	case !isConfirmed:
-		k.reportStrangers(ctx, strangers)
+		k.reportStrangers(ctx, c, strangers)
 		err = errStranded
 	case k.strangersSince.IsZero(): // an evicted server confirms the old statement until it misses its leader
 		k.strangersSince = time.Now()
 	case time.Since(k.strangersSince) > roster.Patience:
-		k.reportStrangers(ctx, strangers)
+		k.reportStrangers(ctx, c, strangers)
 	}
 	return found.Unreached(), err
 }
 
 var errStranded = errors.New("the servers are at a trust statement that this agent cannot follow")
 
+// strandedReport is the last call of reportStrangers that has done something.
+type strandedReport struct {
+	statement wire.StatementRef // the agent's own
+	repeatAt  time.Time
+}
+
+// isReportDue reports whether the agent may tell servers that it cannot follow them.
+func (k *Keeper) isReportDue() bool {
+	return k.isMember() && (k.lastReport.statement != k.Statement().Ref() || time.Now().After(k.lastReport.repeatAt))
+}
+
 // reportStrangers says in the log that this agent may need a join token, and tells the servers whose statements it cannot follow.
-func (k *Keeper) reportStrangers(ctx context.Context, strangers []enroll.Answer) {
-	if time.Since(k.reportedStrangers) < patient.Limit {
+func (k *Keeper) reportStrangers(ctx context.Context, c *catchUp, strangers []enroll.Answer) {
+	if !k.isReportDue() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, enlistTimeout)
-	defer cancel()
-	cfg := k.cfg.Settings()
+	own, pause := k.Statement().Ref(), patient.Limit
 	for _, a := range strangers {
 		k.log.Warn("this agent is ignoring a server whose trust statements do not continue its own. If that server is yours, and is "+
 			"not about to restore a snapshot, restart this agent with a new join token (lictor join-token create)",
-			"server", a.Addr, "its_statement", a.Newest.Number, "own_statement", k.statements.get(cfg.Self).Ref().Number)
-		if err := cfg.Self.ReportStranded(ctx, serversWithoutRetry(cfg, sayNothing), a); err != nil {
-			k.log.Debug("could not tell a server that this agent cannot follow it", "server", a.Addr, "error", err)
-		}
+			"server", a.Addr, "its_statement", a.Newest.Number, "own_statement", own.Number)
 	}
-	k.reportedStrangers = time.Now()
+	if err := c.reportStranded(ctx, strangers, nil); err != nil {
+		k.log.Debug("could not tell a server that this agent cannot follow it", "error", err)
+		pause = roster.Patience
+	}
+	k.lastReport = strandedReport{own, time.Now().Add(pause)}
 }
 
 // renewIfBehind renews the certificate if a survey calls for that, and then joins the gossip of a real server if the agent is not in it.

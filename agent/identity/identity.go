@@ -112,9 +112,9 @@ type Keeper struct {
 	refusedAtPlan     atomic.Uint64 // the ModifyIndex of the plan at which all servers have refused a late adoption for good
 
 	// Only the goroutine of Run uses the fields below.
-	unconfirmed       bool      // the agent has taken a step, and has not confirmed it to the leader yet
-	strangersSince    time.Time // since when each survey has found servers that the agent cannot follow, or zero
-	reportedStrangers time.Time // when reportStrangers last did
+	unconfirmed    bool      // the agent has taken a step, and has not confirmed it to the leader yet
+	strangersSince time.Time // since when each survey has found servers that the agent cannot follow, or zero
+	lastReport     strandedReport
 }
 
 // New returns a Keeper. It does nothing until Run is called.

@@ -164,7 +164,12 @@ func (r *resumption) renewIfNeeded(ctx context.Context, found enroll.Findings, c
 		find := servers.Find
 		r.isPatient = true
 		servers.Find = func(ctx context.Context) ([]enroll.Server, error) {
-			if len(r.surveyAll(ctx).Strangers()) > 0 { // the servers may come back with another CA
+			found := r.surveyAll(ctx) // the servers may come back with another CA
+			if r.showStatement(ctx, found) {
+				found = r.surveyAll(ctx)
+			}
+			if strangers := found.Strangers(); len(strangers) > 0 {
+				_ = r.reportStranded(ctx, strangers, nil) // the next round tries again
 				r.Say("This agent is ignoring a server whose trust statements do not continue its own. If that server is yours, " +
 					"restart this agent with a new join token (lictor join-token create)")
 			}

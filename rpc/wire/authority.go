@@ -161,6 +161,8 @@ type JoinRequest struct {
 	// ignored.
 	From     string
 	KeepsKey bool `codec:",omitempty"` // the agent keeps this key across renewals, and so gets a RosterRow; false in older releases
+	// Statement is the trust statement of an agent that joins again. Older releases send none.
+	Statement StatementRef `codec:",omitempty"`
 }
 
 // RenewRequest asks for a new certificate in place of the one that the caller presents in

@@ -93,6 +93,8 @@ type EnlistRequest struct {
 	// Statement is the member's trust statement. IsStranded means that it has found no way from there to the statements of this server.
 	Statement  StatementRef
 	IsStranded bool `codec:",omitempty"`
+	// Signed is the statement of a stranded member, which asks the servers to jump ahead of it. Older releases keep no signatures.
+	Signed *SignedStatement `codec:",omitempty"`
 }
 
 // WriteRowRequest takes an EnlistRequest from the server that has identified the member to the leader.
@@ -104,7 +106,7 @@ type WriteRowRequest struct {
 // Statement is a trust statement: it says what a member must trust. Each change of the cluster's trust gets a new one.
 type Statement struct {
 	Chain    string // a random ID, which all statements of a cluster share
-	Number   uint64 // 1 for the first statement; it jumps at a restore into a new cluster
+	Number   uint64 // 1 for the first statement; it jumps at a restore into a new cluster, and after a rollback
 	Previous string // the hash of the statement before
 
 	CAs    string // the cluster's CAs in PEM
@@ -123,7 +125,15 @@ type Statement struct {
 	Revocations string `json:",omitempty"`
 	// RevokedTokens are the IDs of the latest join tokens that were revoked. An evicted server may still accept them.
 	RevokedTokens []string `json:",omitempty"`
+
+	// Branch is a random ID, which changes when the servers learn that they have lost statements. Jumps are the latest gaps in the
+	// numbers that they have left for that reason, the oldest first.
+	Branch string          `json:",omitempty"`
+	Jumps  []StatementJump `json:",omitempty"`
 }
+
+// StatementJump says that the statement with the number To comes right after the one with the number From.
+type StatementJump struct{ From, To uint64 }
 
 // RestoreJump is more than the number of statements that a cluster publishes between its last snapshot and its loss.
 const RestoreJump = 1_000_000

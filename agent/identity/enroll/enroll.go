@@ -138,6 +138,7 @@ func (a Agent) Join(ctx context.Context, servers Servers, token *authority.JoinT
 	}
 	req := &wire.JoinRequest{
 		TokenID: token.ID, Secret: token.Secret(), Node: a.Node, Addr: a.addrText(), Server: a.Server, Request: request, KeepsKey: true,
+		Statement: a.Statement().Ref(),
 	}
 	m, server, err := servers.tryEach(ctx, func(addr string) (*wire.Membership, error) {
 		m, err := servers.call(ctx, addr, a.targetOfToken(token), proof, wire.MethodAuthorityJoin, req)

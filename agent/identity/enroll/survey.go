@@ -77,18 +77,23 @@ func (f Findings) HasOwnServers() bool {
 	return len(f.Witnesses()) > 0 || slices.ContainsFunc(f.Answers, isStarting)
 }
 
-// Strangers returns the answers of working servers whose statements the caller cannot follow. They belong to a thief, or else the caller
-// needs a join token. A server in the caller's statement that merely lags behind the others is not among them.
-func (f Findings) Strangers() []Answer {
-	current := f.Statement
-	if current == nil || f.Undecided {
+// Dissenters returns the answers of working servers that are at another statement than the one to follow.
+func (f Findings) Dissenters() []Answer {
+	if f.Statement == nil || f.Undecided {
 		return nil
 	}
-	isAtCurrent := func(a Answer) bool { return a.Err == nil && a.Newest == current.Ref() }
-	isConfirmed := slices.ContainsFunc(f.Answers, isAtCurrent)
 	return slices.DeleteFunc(slices.Clone(f.Answers), func(a Answer) bool {
-		mayLag := isConfirmed && a.Newest.Number < current.Number && (current.HasServer(a.KeyID) || len(current.Servers) == 0)
-		return a.Err != nil || a.Revoked || !a.HasLeader || a.Newest.Number == 0 || isAtCurrent(a) || mayLag
+		return a.Err != nil || a.Revoked || !a.HasLeader || a.Newest.Number == 0 || a.Newest == f.Statement.Ref()
+	})
+}
+
+// Strangers returns the Dissenters whose statements the caller cannot follow. They belong to a thief, or else the caller needs a join token.
+// A server in the caller's statement that merely lags behind the others is not among them.
+func (f Findings) Strangers() []Answer {
+	current := f.Statement
+	isConfirmed := slices.ContainsFunc(f.Answers, func(a Answer) bool { return a.Err == nil && a.Newest == current.Ref() })
+	return slices.DeleteFunc(f.Dissenters(), func(a Answer) bool {
+		return isConfirmed && a.Newest.Number < current.Number && (current.HasServer(a.KeyID) || len(current.Servers) == 0)
 	})
 }
 

@@ -41,7 +41,7 @@ func (a Agent) startTrustAt(m *wire.Membership) error {
 // statementIn returns the statement of the server that has sent m, or nil.
 func statementIn(m *wire.Membership) (s *roster.Statement) {
 	if m.Statement != nil {
-		s, _ = roster.Parse(m.Statement.Text)
+		s, _ = roster.ParseSigned(*m.Statement)
 	}
 	return s
 }
@@ -132,16 +132,16 @@ func (a Agent) Enlist(ctx context.Context, servers Servers) error {
 	return err
 }
 
-// ReportStranded tells one of Findings.Strangers that this agent cannot follow it, so that its cluster can name the agent. The call proves
-// the agent's key, and reveals only its certificate.
-func (a Agent) ReportStranded(ctx context.Context, servers Servers, to Answer) error {
+// ReportStranded tells one of Findings.Dissenters that this agent cannot follow it, so that its cluster can name the agent. If shown, the
+// agent's statement, is not nil, that cluster may jump ahead of it instead. The call proves the agent's key, and reveals no secret.
+func (a Agent) ReportStranded(ctx context.Context, servers Servers, to Answer, shown *wire.SignedStatement) error {
 	certAndKey, err := os.ReadFile(a.CertFile())
 	if err != nil {
 		return err
 	}
 	target := a.Survey().Target
 	target.AnyCA, target.Key = true, to.KeyID
-	req := &wire.EnlistRequest{Node: a.Node, Statement: a.Statement().Ref(), IsStranded: true}
+	req := &wire.EnlistRequest{Node: a.Node, Statement: a.Statement().Ref(), IsStranded: true, Signed: shown}
 	_, err = servers.call(ctx, to.Addr, target, certAndKey, wire.MethodRosterEnlist, req)
 	return err
 }

@@ -14,6 +14,7 @@ import (
 type Statement struct {
 	wire.Statement
 	Text, Hash string
+	Signatures map[string][]byte // those with which it has arrived, if any: see wire.SignedStatement
 }
 
 // Parse parses the text of a statement. It does not verify anything.
@@ -23,6 +24,23 @@ func Parse(text string) (*Statement, error) {
 		return nil, fmt.Errorf("a trust statement is malformed: %w", err)
 	}
 	return s, nil
+}
+
+// ParseSigned is like Parse, and keeps the signatures.
+func ParseSigned(signed wire.SignedStatement) (*Statement, error) {
+	s, err := Parse(signed.Text)
+	if err == nil {
+		s.Signatures = signed.Signatures
+	}
+	return s, err
+}
+
+// Signed is the reverse of ParseSigned. It returns nil if s is nil, or has no signatures.
+func (s *Statement) Signed() *wire.SignedStatement {
+	if s == nil || len(s.Signatures) == 0 {
+		return nil
+	}
+	return &wire.SignedStatement{Text: s.Text, Signatures: s.Signatures}
 }
 
 func hashOf(text string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(text))) }
@@ -184,21 +202,31 @@ func Fingerprints(cas string) (list []string) {
 // MaxOffered is how many consecutive statements Missing returns. A caller that lacks more asks again.
 const MaxOffered = 32
 
-// Missing returns the statements that follow the one that a caller has. If there is no way from that one to the newest, it returns the
-// newest alone. newest is the number of the newest published statement, and read returns the statement with a number, or nil.
+// Missing returns the statements that follow the one that a caller has. If the cluster has not published that one, they begin at the next
+// jump, and end with the newest. If there is no way from the caller's statement, Missing returns the newest alone. newest is the number of
+// the newest published statement, and read returns the statement with a number, or nil.
 func Missing(known wire.StatementRef, newest uint64, read func(number uint64) *wire.SignedStatement) (list []wire.SignedStatement) {
-	if IsInChain(known, newest, read) {
-		for number := known.Number + 1; number <= min(known.Number+MaxOffered, newest); number++ {
-			if s := read(number); s != nil {
-				list = append(list, *s)
-			}
-		}
-		if len(list) > 0 || known.Number == newest {
-			return list
-		}
+	isInChain, last := IsInChain(known, newest, read), read(newest)
+	if last == nil || (isInChain && known.Number == newest) {
+		return nil
 	}
-	if s := read(newest); s != nil {
-		list = append(list, *s)
+	parsed, _ := Parse(last.Text) // a malformed statement has no jumps
+	number := parsed.numberAfter(known.Number)
+	if !isInChain {
+		jump, hasJumped := parsed.jumpPast(known.Number)
+		if !hasJumped || known.Number == 0 {
+			return []wire.SignedStatement{*last}
+		}
+		number = jump.To
+	}
+	for range MaxOffered {
+		if s := read(number); s != nil && number <= newest {
+			list = append(list, *s)
+		}
+		number = parsed.numberAfter(number)
+	}
+	if len(list) == 0 || (!isInChain && list[len(list)-1].Text != last.Text) {
+		list = append(list, *last)
 	}
 	return list
 }

@@ -16,6 +16,8 @@ import (
 // make such a statement, although he has the key of the CA. Sometimes the honest servers cannot make one either: after the eviction of one
 // of two servers, a recovery with peers.json, or a restore into a new cluster. A member follows such a statement only after it has asked
 // the other servers. That decision is final: a better signed chain that turns up later may come from servers that were evicted meanwhile.
+//
+// Servers that have gone back to older disks come forward to their members: see rollback.go.
 
 // Patience is how long a member gives the other servers to answer, before it follows a statement that is not proven.
 const Patience = 30 * time.Second
@@ -37,7 +39,7 @@ func Follow(current *Statement, offer Offer) *Statement {
 		return Last(offer.Statements)
 	}
 	for _, signed := range offer.Statements {
-		s, err := Parse(signed.Text)
+		s, err := ParseSigned(signed)
 		if err != nil || !s.follows(current) {
 			continue
 		}
@@ -62,7 +64,7 @@ func Last(list []wire.SignedStatement) *Statement {
 	if len(list) == 0 {
 		return nil
 	}
-	s, _ := Parse(list[len(list)-1].Text)
+	s, _ := ParseSigned(list[len(list)-1])
 	return s
 }
 
@@ -80,7 +82,7 @@ type Asker struct {
 func Decide(current *Statement, offers []Offer, asker Asker) (next *Statement, mustWait bool) {
 	next = current
 	for _, offer := range offers {
-		if s := Follow(current, offer); s.Ref().Number > next.Ref().Number {
+		if s := Follow(current, offer); s.outranks(next, current) {
 			next = s
 		}
 	}
@@ -95,6 +97,15 @@ func Decide(current *Statement, offers []Offer, asker Asker) (next *Statement, m
 	default:
 		return unproven, false
 	}
+}
+
+// outranks reports whether a member at current prefers s to other, if both are proven. They are usually of one history. If not, then the
+// servers have gone back, and somebody replays what they have lost. The history in which they have learned of that loss wins.
+func (s *Statement) outranks(other, current *Statement) bool {
+	if current != nil && (s.Branch == current.Branch) != (other.Branch == current.Branch) {
+		return s.Branch != current.Branch
+	}
+	return s.Ref().Number > other.Ref().Number
 }
 
 // isConfirmed reports whether the servers in s still work as a cluster at s: a majority of them is there, or one that has a leader.
@@ -133,14 +144,13 @@ func (s *Statement) onlyUnproven(offers []Offer, asker Asker) (only *Statement) 
 // through, and that may lack its revocations.
 func (s *Statement) unprovenIn(offer Offer, asker Asker) *Statement {
 	for _, signed := range offer.Statements {
-		next, err := Parse(signed.Text)
+		next, err := ParseSigned(signed)
 		if err != nil {
 			continue
 		}
-		isFarAhead := next.Number > s.Number && next.Number-s.Number >= Kept
 		hasGoneBack := offer.FromServer && offer.HasLeader && next.Ref() == offer.Newest && next.Hash != s.Hash
 		switch {
-		case next.follows(s) && (offer.FromServer || s.hasSigners(signed, 1)), isFarAhead && offer.FromServer:
+		case next.follows(s) && (offer.FromServer || s.hasSigners(signed, 1)), next.isFarAheadOf(s.Number) && offer.FromServer && !next.skips(s):
 			return next
 		case asker.IsDatacenter && hasGoneBack && !Overlap(Fingerprints(next.CAs), s.RetiredCAs):
 			return next
@@ -165,17 +175,32 @@ func (s *Statement) MakesMembersWait(next *Statement, signatures int) bool {
 	return len(s.Servers) > 0 && signatures < s.Majority()
 }
 
-// follows reports whether s is a successor of last, which may be nil.
+// follows reports whether s is a successor of last, which may be nil. The statement at the end of a jump also follows those lost
+// statements whose trust it keeps.
 func (s *Statement) follows(last *Statement) bool {
-	return last != nil && s.Previous == last.Hash && s.Number == last.Number+1 && s.Chain == last.Chain
+	if last == nil || s.Chain != last.Chain {
+		return false
+	}
+	if jump, hasJumped := s.jumpPast(last.Number); hasJumped && jump.To == s.Number {
+		return s.Previous == last.Hash || s.keepsTrustOf(last)
+	}
+	return s.Previous == last.Hash && s.Number == last.Number+1
+}
+
+// isFarAheadOf reports whether the cluster of s no longer keeps the statements that follow the one with a number.
+func (s *Statement) isFarAheadOf(number uint64) bool {
+	return s.Number > number && s.Number-number >= Kept
 }
 
 // storedTrust is the format in which a member stores its statement. Older files also have Forks, which do not count.
-type storedTrust struct{ Current string }
+type storedTrust struct {
+	Current    string
+	Signatures map[string][]byte `json:",omitempty"`
+}
 
 // EncodeTrust returns the stored form of a statement.
 func EncodeTrust(s *Statement) []byte {
-	text, _ := json.Marshal(storedTrust{s.Text}) // a string always encodes
+	text, _ := json.Marshal(storedTrust{s.Text, s.Signatures}) // strings and bytes always encode
 	return text
 }
 
@@ -186,6 +211,6 @@ func DecodeTrust(text []byte) *Statement {
 	if json.Unmarshal(text, &stored) != nil {
 		return nil
 	}
-	s, _ := Parse(stored.Current)
+	s, _ := ParseSigned(wire.SignedStatement{Text: stored.Current, Signatures: stored.Signatures})
 	return s
 }

@@ -131,11 +131,7 @@ func TestStrandedMemberIsNamed(t *testing.T) {
 	t.Parallel()
 	c := startRoster(t, servertest.Options{})
 	c.publish(c.leader)
-	isNamed := func(node string) bool {
-		return slices.ContainsFunc(c.leader.Security.Problems(), func(p wire.Problem) bool {
-			return p.Kind == wire.ProblemStranded && slices.Contains(p.Others, node)
-		})
-	}
+	isNamed := c.namesAsStranded
 	own, other := statements.Newest(c.state()).Ref(), wire.StatementRef{Number: 99, Hash: "other"}
 	for node, end := range map[string]func(m machine, node string){
 		"follows": func(m machine, node string) { must(t, c.enlist(m, wire.EnlistRequest{Node: node, Statement: own})) },

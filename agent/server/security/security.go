@@ -124,6 +124,9 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 	e.Certificates = certificates.New(certificates.Config{
 		Server: cfg.Server, LAN: cfg.LAN, RaftServers: e.raftServers, Access: cfg.Access, MayWriteNotes: cfg.MayWriteNotes,
 		AppliedIndex: cfg.AppliedIndex, Settings: cfg.Settings.Settings,
+		LeaveBehind: func(ctx context.Context, lost wire.StatementRef, shown *wire.SignedStatement) (bool, error) {
+			return e.Statements.LeaveBehind(ctx, lost, shown)
+		},
 	}, calls)
 	e.Plan = secureplan.New(secureplan.Config{
 		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, Memory: cfg.Datacenters,

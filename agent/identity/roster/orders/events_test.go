@@ -38,6 +38,7 @@ func progressIn(sc scenario) (events []event) {
 	return slices.Concat(events,
 		each(nodes&^sc.stolen, "starts", (*world).resume),
 		isReconnected(nodes&^sc.longOutages),
+		list(event{"the thief shows a lost statement", (*world).thiefShowsStatement}),
 		each(nodes&^sc.stolen, "is no longer slow", func(w *world, n node) { w.agents[n].slow = false }),
 		each(nodes&^sc.stolen, "tries to catch up", func(w *world, n node) { w.catchUp(n, impatient) }),
 		each(nodes&^sc.stolen&allServers, "is elected", func(w *world, n node) {
@@ -126,6 +127,10 @@ func getsOlderDisk(nodes ...node) []event {
 	return each(setOf(nodes...), "gets an older disk", (*world).restoreDisk)
 }
 
+func getsToken(nodes ...node) []event {
+	return each(setOf(nodes...), "is restarted with a join token at once", (*world).giveTokenUnasked)
+}
+
 // getsPeersJSON leaves out a server whose log is ahead of its keyring: see the package comment.
 func getsPeersJSON(nodes ...node) []event {
 	return each(setOf(nodes...), "becomes the only server with peers.json", func(w *world, n node) {
@@ -166,7 +171,12 @@ func thiefLies() (events []event) {
 }
 
 var (
-	newCluster  = list(event{"all servers are lost, and a snapshot is restored on s4", (*world).restoreIntoNewCluster})
+	newCluster = list(event{"all servers are lost, and a snapshot is restored on s4", (*world).restoreIntoNewCluster})
+	olderDisks = list(event{"all servers get older disks", (*world).restoreAllDisks})
+	// sameTrust stands for a server that leaves and comes back, or gets another address.
+	sameTrust = byLeader(dc1, "needs a statement that changes no trust", func(w *world, dc dcID) {
+		w.commit(dc, func(l *log) { l.minNumber = l.chain.Number + 1 })
+	})
 	keyRotation = byLeader(dc1, "rotates the gossip key", (*world).rotateGossipKey)
 	caRotation  = slices.Concat(byLeader(dc1, "rotates the CA", (*world).rotateCA), byLeader(dc1, "drops the old CAs", (*world).finishRotation))
 

@@ -37,9 +37,13 @@ func (w *world) restartWithToken(n node) {
 
 // join replaces the files of an agent by those that come with a join token. The model does not give the agent a new identity key.
 func (w *world) join(n, leader node) {
+	if former := w.agents[n].statement; former != nil && w.obeys(branchBeforeJoin) {
+		w.leaveBehind(n.dc(), former, nil)
+	}
 	w.commit(n.dc(), func(l *log) { l.rows, l.stranded = l.rows|setOf(n), l.stranded&^setOf(n) })
 	a, l := &w.agents[n], w.agents[leader].log
 	a.statement, a.revoked, a.keyring = l.chain.statement, l.revoked, w.agents[leader].keyring
+	a.hasRejoined = w.lost != nil
 	a.takeCertificate(l)
 }
 
@@ -48,6 +52,11 @@ func (w *world) store(n node, s *statement) {
 	a := &w.agents[n]
 	if s.Number < a.statement.Number {
 		w.note(numberGoesDown)
+	}
+	if !n.isServer() && w.isLost(a.statement) {
+		w.checkTrustStays(a.statement, s)
+	} else if !n.isServer() && w.isLost(s) {
+		w.checkNoReplay(n)
 	}
 	a.statement = s
 }
@@ -214,6 +223,10 @@ func (w *world) catchUp(n node, p patience) {
 		return
 	}
 	found := w.survey(n, p)
+	if w.showStatement(n, a.statement, a.provenBy(), found.dissenters) {
+		found = w.survey(n, p)
+		a.told = a.told || w.isLost(a.statement) && found.dissenters&w.honest() != 0 // by lictor health
+	}
 	w.renewIfBehind(n, found)
 	a.inDoubt = a.inDoubt && found.witnesses == 0
 	a.told = a.told || found.strangers&w.honest() != 0

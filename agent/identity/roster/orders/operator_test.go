@@ -76,6 +76,13 @@ func (w *world) needsRecovery() bool {
 	return !w.isQuorum(dc1, usable) || hasLog&l.voters == 0
 }
 
+// giveTokenUnasked restarts a member with a join token before anybody has advised that.
+func (w *world) giveTokenUnasked(n node) {
+	if leader := w.dcs[n.dc()].leader; w.isLost(w.agents[n].statement) && leader != nobody && w.isCurrent(leader) && w.isRosterOpen(leader) {
+		w.restartWithToken(n)
+	}
+}
+
 // giveToken follows the advice to restart a member with a join token.
 func (w *world) giveToken(n node) {
 	a, leader := &w.agents[n], w.dcs[n.dc()].leader
@@ -122,6 +129,18 @@ func (w *world) restoreDisk(n node) {
 	}
 }
 
+// restoreAllDisks gives all servers of dc1 the disks that they had at the start.
+func (w *world) restoreAllDisks() {
+	old := w.start.dcs[dc1].committed
+	if w.dcs[dc1].committed == old || old.voters&^w.honest() != 0 {
+		return
+	}
+	w.replaceLog(old, true)
+	for n := range old.voters.all {
+		w.restoreDisk(n)
+	}
+}
+
 // restoreIntoNewCluster replaces all servers of dc1 by s4, which gets the key of the first CA, and a snapshot from the start.
 func (w *world) restoreIntoNewCluster() {
 	if w.dcs[dc1].committed.rows.has(s4) {
@@ -144,7 +163,14 @@ func (w *world) restoreIntoNewCluster() {
 
 // replaceLog makes l the committed log of dc1.
 func (w *world) replaceLog(l *log, losesEntries bool) {
+	before := w.dcs[dc1].committed.chain
 	w.dcs[dc1] = datacenter{committed: l, leader: nobody}
+	if l.chain.statement != before.statement {
+		w.lost = before
+		for n := range nodeCount {
+			w.agents[n].hasRejoined = false
+		}
+	}
 	if losesEntries {
 		w.wentBack = true
 		w.forgetPromises()

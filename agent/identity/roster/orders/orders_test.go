@@ -15,6 +15,7 @@ type scenario struct {
 	stolen       set[node] // those of them that are stolen at once
 	later        set[node] // machines that a disturbance adds
 	longOutages  set[node] // these are reconnected only when nothing else can happen
+	lie          *lie      // what the thief answers from the start, or nil
 	disturbances []event
 	short, long  int // how many disturbances a history may have, with and without -short
 }
@@ -57,6 +58,22 @@ var (
 		name: "an older disk on the only server", nodes: setOf(s1, c1, c2), short: 2, long: 3,
 		disturbances: slices.Concat(getsOlderDisk(s1, c1), keyRotation, caRotation, isStolen(c2)),
 	}
+	rolledBack = scenario{
+		name: "older disks on all servers", nodes: setOf(s1, s2, s3, c1), short: 2, long: 4,
+		disturbances: slices.Concat(sameTrust, olderDisks, keyRotation, stops(c1)),
+	}
+	lostEviction = scenario{
+		name: "older disks lose an eviction", nodes: setOf(s1, c1, c2), short: 3, long: 4,
+		disturbances: slices.Concat(sameTrust, olderDisks, isStolen(c2), stops(c1)),
+	}
+	replayedLoss = scenario{
+		name: "a replay of lost statements", nodes: setOf(s1, c1, c2), lie: replay, short: 3, long: 4,
+		disturbances: slices.Concat(sameTrust, olderDisks, keyRotation, getsToken(c1), stops(c2)),
+	}
+	remoteLoss = scenario{
+		name: "two datacenters and older disks", nodes: setOf(s1, c1, r1), short: 2, long: 4,
+		disturbances: slices.Concat(sameTrust, olderDisks, surveysOfDatacenters, keyRotation),
+	}
 	staleRecovery = scenario{
 		name: "peers.json, or an older disk, on one server of three", nodes: setOf(s1, s2, s3, c1, c2), stolen: setOf(c2), short: 2, long: 3,
 		disturbances: slices.Concat(getsPeersJSON(s3), getsOlderDisk(s3), isCutOff(s3), isSlow(s3)),
@@ -79,7 +96,7 @@ var (
 	}
 
 	scenarios = list(stolenClient, forcedEviction, changingKeys, stolenServer, lyingServer, oneOfTwo, twoOfThree, secondTheft,
-		olderDisk, staleRecovery, newStart, twoDatacenters, twoThefts, remoteTheft)
+		olderDisk, rolledBack, lostEviction, replayedLoss, remoteLoss, staleRecovery, newStart, twoDatacenters, twoThefts, remoteTheft)
 )
 
 func (sc scenario) bound() int {
@@ -124,6 +141,9 @@ const (
 	tokenResetsTrust
 	recoveryResetsTrust
 	jumpAfterRestore
+	jumpAfterRollback
+	branchAfterRollback
+	branchBeforeJoin
 	nameStrandedMembers
 	awaitRemoteStatement
 	reuniteDatacenters
@@ -159,6 +179,9 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		{"a join token resets trust after peers.json", tokenResetsTrust, staleRecovery, 2, tokenDoesNotHelp},
 		{"peers.json resets the trust of its server", recoveryResetsTrust, oneOfTwo, 3, neverEnds},
 		{"the numbers jump after a restore", jumpAfterRestore, newStart, 1, needlessToken},
+		{"the numbers jump after a rollback", jumpAfterRollback, rolledBack, 2, needlessToken},
+		{"the servers leave a statement from which they have lost others", branchAfterRollback, replayedLoss, 2, memberIsReplayed},
+		{"they do so before a join token resets trust", branchBeforeJoin, replayedLoss, 3, memberIsReplayed},
 		{"evict names the members that need a join token", nameStrandedMembers, newStart, 3, promiseIsFalse},
 		{"a datacenter follows the statements before it takes part", awaitRemoteStatement, remoteTheft, 3, otherDCTrustsCA},
 		{"datacenters with different keys get a new one", reuniteDatacenters, twoThefts, 3, datacentersPart},

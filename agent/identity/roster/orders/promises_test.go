@@ -25,6 +25,8 @@ const (
 	memberGoesBack     breach = "promise 1: a member accepts the thief again"
 	memberForgets      breach = "promise 1: a member forgets the thief's revocation"
 	memberIsMisled     breach = "promise 1: a member follows the thief, although it could know better"
+	memberIsReplayed   breach = "promise 2: a member follows a replay of lost statements, although it could know better"
+	trustGoesBack      breach = "promise 2: a member forgets a CA, a key or a revocation of its statement without a join token"
 	numberGoesDown     breach = "promise 2: a statement number goes down without a join token"
 	neverEnds          breach = "promise 3: an eviction or a change of the gossip key does not end"
 	memberStaysOut     breach = "promise 3: a member stays out, and is not told why"
@@ -36,7 +38,7 @@ const (
 )
 
 // momentaryBreaches are those that happen in an event, and that the next state would not show.
-var momentaryBreaches = list(numberGoesDown, serverHasKeyAtExit, memberIsUndecided, memberForgets, needlessToken)
+var momentaryBreaches = list(numberGoesDown, serverHasKeyAtExit, memberIsUndecided, memberForgets, needlessToken, memberIsReplayed, trustGoesBack)
 
 func (w *world) note(b breach) { w.broken |= 1 << slices.Index(momentaryBreaches, b) }
 
@@ -64,12 +66,22 @@ func (w *world) checkRevocationsStay(n node, next set[node]) {
 	}
 }
 
-// checkTokenIsDue runs before an agent gets a join token. The reasons are a thief who answers, servers that have gone back in time, and a
+// checkTrustStays runs before a client replaces a lost statement. Those of a new cluster, and those of the thief, may say anything.
+func (w *world) checkTrustStays(old, next *statement) {
+	if old.Chain != next.Chain || old.isForged() || next.isForged() {
+		return
+	}
+	if old.revoked&^next.revoked != 0 || old.retired&^next.retired != 0 || old.cas&^(next.cas|next.retired) != 0 || next.key < old.key {
+		w.note(trustGoesBack)
+	}
+}
+
+// checkTokenIsDue runs before an agent gets a join token. The reasons are a thief who answers, servers that have lost some trust, and a
 // new cluster that no longer has the CA of the member.
 func (w *world) checkTokenIsDue(n node) {
 	a, l := &w.agents[n], w.dcs[n.dc()].committed
 	isFromLostCluster := l.stranded.has(n) || !l.rows.has(n)
-	if w.thief.lie == nil && !w.wentBack && !(isFromLostCluster && a.cas&l.cas == 0) {
+	if w.thief.lie == nil && (!w.wentBack || w.hasLostNothing(n)) && !(isFromLostCluster && a.cas&l.cas == 0) {
 		w.note(needlessToken)
 	}
 }

@@ -42,13 +42,13 @@ type serverView struct {
 
 // findings stands for enroll.Findings. The sets do not have the caller.
 type findings struct {
-	statement                                   *statement
-	answered, atStatement, witnesses, strangers set[node]
+	statement                                               *statement
+	answered, atStatement, witnesses, dissenters, strangers set[node]
 }
 
 // ask lets n ask all servers of a datacenter.
 func (w *world) ask(n node, q question) findings {
-	q.self, q.liar = n, w.liarIn(q.dc)
+	q.self, q.liar = n, w.liarIn(q.dc, n)
 	q.without = w.without & (decideOnce | trustStatedServers) // other rules would only split the cache
 	for server := range (w.reachable(n) & allServers & nodesIn[q.dc]).all {
 		a := &w.agents[server]
@@ -82,7 +82,10 @@ var runSurvey = memoize(func(q question) findings {
 	}
 	real.Answers = slices.DeleteFunc(real.Answers, func(a enroll.Answer) bool { return a.Addr == q.self.String() })
 	atStatement := slices.DeleteFunc(slices.Clone(real.Answers), func(a enroll.Answer) bool { return a.Newest != current.Ref() })
-	return findings{current, sendersOf(real.Answers), sendersOf(atStatement), sendersOf(real.Witnesses()), sendersOf(real.Strangers())}
+	return findings{
+		current, sendersOf(real.Answers), sendersOf(atStatement),
+		sendersOf(real.Witnesses()), sendersOf(real.Dissenters()), sendersOf(real.Strangers()),
+	}
 })
 
 func sendersOf(answers []enroll.Answer) set[node] {

@@ -69,15 +69,19 @@ func (w *world) collectLoot() {
 // liar is the thief as he answers in a survey. He knows the real chain, because it is public.
 type liar struct {
 	lie          *lie // nil if he does not answer
-	real         *chain
+	real, lost   *chain
 	keys         set[node] // of the stolen servers
 	forgeableCAs set[ca]
 }
 
-func (w *world) liarIn(dc dcID) liar {
+// liarIn returns the thief as n meets him when it asks the servers of a datacenter.
+func (w *world) liarIn(dc dcID, n node) liar {
 	t := &w.thief
-	if keys := t.stolen & allServers & nodesIn[dc]; t.lie != nil && keys != 0 {
-		return liar{t.lie, w.dcs[dc].committed.chain, keys, t.forgeableCAs()}
+	switch keys := t.stolen & allServers & nodesIn[dc]; {
+	case t.lie == replay && dc == dc1 && w.lost != nil && !n.isServer():
+		return liar{t.lie, w.dcs[dc].committed.chain, w.lost, keys, t.forgeableCAs()}
+	case t.lie != replay && t.lie != nil && keys != 0:
+		return liar{t.lie, w.dcs[dc].committed.chain, nil, keys, t.forgeableCAs()}
 	}
 	return liar{}
 }

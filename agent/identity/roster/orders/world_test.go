@@ -12,14 +12,16 @@ import (
 // world is one state of the search. Its pointers lead to immutable values, and equal values have the same pointer. So an assignment
 // copies a world, and == compares two.
 type world struct {
-	agents  [nodeCount]agent
-	dcs     [2]datacenter
-	thief   thiefState
-	lastCA  ca
-	lastKey gossipKey
+	agents     [nodeCount]agent
+	dcs        [2]datacenter
+	thief      thiefState
+	lastCA     ca
+	lastKey    gossipKey
+	lastBranch int
 
-	wentBack bool  // the servers of dc1 have lost committed entries
-	broken   uint8 // the breaches that world.note has recorded
+	lost     *chain // the statements of dc1 before its servers last went back, or nil
+	wentBack bool   // the servers of dc1 have lost committed entries
+	broken   uint8  // the breaches that world.note has recorded
 	without  rules
 	start    *world // the state from which the backups are
 }
@@ -31,6 +33,7 @@ type datacenter struct {
 	lacksCAKey    bool           // the key of the signer was lost with a leader
 	generated     set[gossipKey] // see Manager.generatedKey; at most one
 	publishesLate bool           // the leader publishes only when another of its loops demands that
+	hasBranched   bool           // see Publisher.branchedAt
 }
 
 // log is the state of a server after it has applied some prefix of the Raft log.
@@ -74,10 +77,11 @@ type agent struct {
 	wasRecovered bool // with peers.json, at this start
 
 	// The fields below are what an observer knows about the agent.
-	told     bool // a message has said that it needs a join token
-	promised bool // evict has said that it comes back by itself
-	excused  bool // it has followed the thief in a case that cannot be solved
-	sawEnd   bool // it has worked with the servers after the last eviction
+	told        bool // a message has said that it needs a join token
+	promised    bool // evict has said that it comes back by itself
+	excused     bool // it has followed the thief in a case that cannot be solved
+	sawEnd      bool // it has worked with the servers after the last eviction
+	hasRejoined bool // it has got a join token since the servers last went back
 }
 
 // disk is the data directory of an agent.
@@ -110,7 +114,7 @@ func onlyKey(k gossipKey) keyring { return keyring{k, setOf(k)} }
 
 // newWorld returns healthy datacenters, right after the thefts of a scenario.
 func newWorld(sc scenario, without rules) world {
-	w := world{without: without, lastCA: 1, thief: thiefState{gossipKeys: setOf(thiefKey)}}
+	w := world{without: without, lastCA: 1, thief: thiefState{lie: sc.lie, gossipKeys: setOf(thiefKey)}}
 	for dc := range dcID(2) {
 		w.dcs[dc].leader = nobody
 		if nodes := sc.nodes & nodesIn[dc]; nodes != 0 {
@@ -243,7 +247,9 @@ func (w *world) elect(n node) {
 }
 
 // changeLeader drops what the last leader had only in its memory.
-func (d *datacenter) changeLeader(n node) { d.leader, d.newCA, d.generated = n, 0, 0 }
+func (d *datacenter) changeLeader(n node) {
+	d.leader, d.newCA, d.generated, d.hasBranched = n, 0, 0, false
+}
 
 // replicate sends the committed log to the leader's followers. A leader without a quorum steps down.
 func (w *world) replicate(dc dcID) {

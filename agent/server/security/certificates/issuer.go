@@ -37,6 +37,8 @@ type Config struct {
 	MayWriteNotes func() bool
 	// AppliedIndex returns the index of the last log entry that this server has applied.
 	AppliedIndex func() uint64
+	// LeaveBehind is statements.Publisher.LeaveBehind.
+	LeaveBehind func(ctx context.Context, lost wire.StatementRef, shown *wire.SignedStatement) (canFollow bool, _ error)
 
 	Settings
 }

@@ -92,6 +92,9 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 	if err := iss.recordUse(ctx, attempt); err != nil {
 		return nil, err
 	}
+	if err := iss.leaveFormerStatement(ctx, req.Statement); err != nil {
+		return nil, err
+	}
 	if req.KeepsKey {
 		if err := iss.Admit(ctx, keyHash, identity, req.TokenID); err != nil {
 			return nil, err

@@ -22,14 +22,38 @@ func hasComeBack(s *state.Store, m *wire.MemberState) bool {
 	return s.StrandedMember(m.Node) != nil && isInChain(s, m.Statements.Current)
 }
 
-// recordStranded runs on the leader, for a member that has said that it is stranded. The server that it has met may merely lag.
+// recordStranded runs on the leader, for a member that has said that it is stranded. The server that it has met may merely lag, and the
+// leader may be able to come forward to the member.
 func (iss *Issuer) recordStranded(ctx context.Context, req *wire.WriteRowRequest) error {
-	s, node := iss.cfg.State(), req.Row.Node // not the name in the request, which the member has not proved
-	if known := s.StrandedMember(node); isInChain(s, req.Statement) || (known != nil && known.HasAsked) {
+	node := req.Row.Node // not the name in the request, which the member has not proved
+	if req.Signed != nil {
+		shown, err := roster.Parse(req.Signed.Text)
+		if err != nil {
+			return err
+		}
+		req.Statement = shown.Ref()
+	}
+	if isInChain(iss.cfg.State(), req.Statement) {
+		return nil
+	}
+	if canFollow, err := iss.cfg.LeaveBehind(ctx, req.Statement, req.Signed); canFollow || err != nil {
+		return err
+	}
+	if known := iss.cfg.State().StrandedMember(node); known != nil && known.HasAsked {
 		return nil
 	}
 	iss.log.Warn("a member cannot follow the trust statements of this cluster, and needs a join token", "node", node)
 	return iss.calls.WriteNotes(ctx, state.StrandedChange(state.Stranded{Node: node, HasAsked: true}))
+}
+
+// leaveFormerStatement runs on the leader before a join token resets the trust of an agent. If the servers have lost the agent's former
+// statement, the agent must not start at the one before the loss, from which a thief could lead it back to the lost ones.
+func (iss *Issuer) leaveFormerStatement(ctx context.Context, former wire.StatementRef) error {
+	if former.Number == 0 || isInChain(iss.cfg.State(), former) || !iss.cfg.MayWriteNotes() {
+		return nil
+	}
+	_, err := iss.cfg.LeaveBehind(ctx, former, nil)
+	return err
 }
 
 // ForgetStranded ends the record of a node, if there is one. Only the leader may call it.

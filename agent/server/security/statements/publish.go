@@ -85,6 +85,10 @@ func (p *Publisher) inputs(ctx context.Context, ws state.WatchSet) inputs {
 func (p *Publisher) Publish(ctx context.Context) error {
 	p.publishing.Lock()
 	defer p.publishing.Unlock()
+	return p.publishLocked(ctx)
+}
+
+func (p *Publisher) publishLocked(ctx context.Context) error {
 	for p.cfg.MayWriteNotes() && p.cfg.State().HasRoster() {
 		last := Newest(p.cfg.State())
 		facts, err := p.facts(ctx, last)
@@ -233,8 +237,8 @@ var ErrNotProven = errors.New("a trust statement lacks signatures")
 func (p *Publisher) completeProofs(ctx context.Context, newest uint64, servers []wire.StatementServer) error {
 	s := p.cfg.State()
 	for number := max(p.completeUpTo, newest-min(newest, roster.MaxOffered)) + 1; number <= newest; number++ {
-		last, signed := parse(s.Statement(nil, number-1)), s.Statement(nil, number)
-		if signed != nil && !last.HasEnough(len(signed.Signatures), servers) {
+		signed := s.Statement(nil, number)
+		if last := predecessor(s, signed); last != nil && !last.HasEnough(len(signed.Signatures), servers) {
 			silent := p.addSignatures(ctx, signed, last, servers)
 			if !last.HasEnough(len(signed.Signatures), servers) {
 				return fmt.Errorf("%w: start the servers at %s, or remove them (lictor force-leave)", ErrNotProven, strings.Join(silent, ", "))
@@ -244,6 +248,14 @@ func (p *Publisher) completeProofs(ctx context.Context, newest uint64, servers [
 			}
 		}
 		p.completeUpTo = number
+	}
+	return nil
+}
+
+// predecessor returns the statement whose servers sign another one, or nil. signed may be nil.
+func predecessor(s *state.Store, signed *wire.SignedStatement) *roster.Statement {
+	if statement := parse(signed); statement != nil {
+		return parse(s.Statement(nil, statement.NumberBefore()))
 	}
 	return nil
 }

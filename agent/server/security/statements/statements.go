@@ -50,6 +50,7 @@ type Publisher struct {
 
 	publishing   sync.Mutex // held by Publish, and guards the fields below
 	completeUpTo uint64     // the statements up to this number need no further signatures
+	branchedAt   time.Time  // when this server last began a branch without a jump
 
 	unprovenAt atomic.Pointer[time.Time] // see MembersMayBeDeciding
 
