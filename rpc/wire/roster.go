@@ -133,7 +133,10 @@ type Statement struct {
 }
 
 // StatementJump says that the statement with the number To comes right after the one with the number From.
-type StatementJump struct{ From, To uint64 }
+type StatementJump struct {
+	From, To   uint64
+	LostBranch string `json:",omitempty"` // the Branch of the lost statement that a member has shown
+}
 
 // RestoreJump is more than the number of statements that a cluster publishes between its last snapshot and its loss.
 const RestoreJump = 1_000_000

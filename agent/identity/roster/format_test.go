@@ -64,6 +64,11 @@ func TestStoredChainIsProven(t *testing.T) {
 	}
 }
 
+func TestStatementAfterARollback(t *testing.T) {
+	const text = `{"Chain":"fixed","Number":9,"Previous":"2","CAs":"","Signer":"","Branch":"b","Jumps":[{"From":2,"To":9,"LostBranch":"a"}]}`
+	expect(t, "the fields", string(must(json.Marshal(must(roster.Parse(text)).Statement))), text)
+}
+
 // A signed statement has these fields too. Agents of all releases must compute the same hash of its revocations.
 func TestStatementWithRevocations(t *testing.T) {
 	const text = `{"Chain":"fixed","Number":7,"Previous":"6","CAs":"","Signer":"","GossipKey":"c","OldGossipKeys":["a","b"],` +

@@ -52,7 +52,8 @@ func (s *Statement) Jump(shown *wire.SignedStatement, branch string, now time.Ti
 	if lost == nil || s.isFarAheadOf(lost.Number) {
 		return nil
 	}
-	jump := wire.StatementJump{From: s.Number, To: max(s.Number, lost.Number) + uint64(max(now.Unix(), wire.RestoreJump))}
+	distance := uint64(max(now.Unix(), wire.RestoreJump))
+	jump := wire.StatementJump{From: s.Number, To: max(s.Number, lost.Number) + distance, LostBranch: lost.Branch}
 	jumps := append(slices.Clone(s.Jumps), jump)
 	return s.repeat(jump.To, branch, jumps[max(0, len(jumps)-maxJumps):])
 }

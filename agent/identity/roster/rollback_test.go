@@ -79,7 +79,7 @@ func TestJumpLosesNoTrust(t *testing.T) {
 			expect(t, "it is admitted", tc.newest.Admits(proof), tc.jumps)
 			expect(t, "the leader jumps", tc.newest.Jump(proof, "b", today) != nil, tc.jumps)
 
-			harmless := tc.newest.BranchOff(tc.newest.Ref(), "lost")
+			harmless := tc.newest.BranchOff(tc.newest.Ref(), tc.newest.Branch)
 			jump := tc.newest.Jump(shown(harmless, s1, s2, s3), "b", today)
 			want := map[bool]*roster.Statement{true: jump, false: tc.lost}[tc.jumps]
 			expect(t, "with a proof", roster.Follow(tc.lost, fromAnybody(signedBy(jump, s1, s2))).Ref(), want.Ref())
@@ -180,6 +180,7 @@ func TestMissingAcrossJumps(t *testing.T) {
 func TestReplayOfLostStatements(t *testing.T) {
 	s, proven := history(3)
 	branch := s[0].BranchOff(s[2].Ref(), "b")
+	lostJump := s[0].Jump(shown(s[0].BranchOff(s[0].Ref(), ""), s1, s2), "lost", today)
 	honest, thief := withLeader(answerOf(s1, branch, signedBy(branch, s1, s2))), fromAnybody(proven...)
 	for _, tc := range []struct {
 		name    string
@@ -187,6 +188,7 @@ func TestReplayOfLostStatements(t *testing.T) {
 		offers  []roster.Offer
 	}{
 		{"after a join token", branch, list(thief)},
+		{"a jump that a second rollback has lost", branch, list(fromAnybody(signedBy(lostJump, s1, s2)))},
 		{"a member that was off", s[0], list(thief, honest)},
 		{"the servers answer first", s[0], list(honest, thief)},
 	} {

@@ -175,14 +175,14 @@ func (s *Statement) MakesMembersWait(next *Statement, signatures int) bool {
 	return len(s.Servers) > 0 && signatures < s.Majority()
 }
 
-// follows reports whether s is a successor of last, which may be nil. The statement at the end of a jump also follows those lost
-// statements whose trust it keeps.
+// follows reports whether s is a successor of last, which may be nil. The statement at the end of a jump also follows those
+// statements of the lost branch whose trust it keeps. It follows no later branch, because a second rollback can lose the jump too.
 func (s *Statement) follows(last *Statement) bool {
 	if last == nil || s.Chain != last.Chain {
 		return false
 	}
 	if jump, hasJumped := s.jumpPast(last.Number); hasJumped && jump.To == s.Number {
-		return s.Previous == last.Hash || s.keepsTrustOf(last)
+		return s.Previous == last.Hash || (jump.LostBranch == last.Branch && s.keepsTrustOf(last))
 	}
 	return s.Previous == last.Hash && s.Number == last.Number+1
 }

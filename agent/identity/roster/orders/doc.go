@@ -27,8 +27,8 @@
 //
 //   - A member may follow the thief if he has a majority of the servers that it knew, or if it reaches no working cluster when it decides. It
 //     must then come back with a join token.
-//   - A member that is at the last statement before a loss may follow a replay until the servers know of that loss, and while it reaches
-//     none of them.
+//   - A member that is at the last statement before a loss may follow a replay until the servers know of that loss, while it reaches
+//     none of them, and if a second rollback has lost the statement in which they knew of the first.
 //   - An eviction no longer counts when the operator puts the servers back to a time before its end. The operator then evicts again.
 //
 // # What the model leaves out

@@ -100,11 +100,10 @@ var replay = &lie{"replays the lost statements", func(l liar, current *statement
 	return l.lost.missing(current)
 }}
 
-// checkNoReplay runs before a client follows a replay. It cannot tell that from news while the servers know of no loss, or while it
-// reaches none of them. After a join token, it needs no server for that.
+// checkNoReplay runs before a client follows a replay. The package comment says when it cannot know better. After a join token, it always can.
 func (w *world) checkNoReplay(n node) {
-	leader := w.dcs[dc1].leader
-	couldKnow := leader != nobody && w.reachable(n).has(leader) && w.dcs[dc1].committed.chain.Branch != w.start.dcs[dc1].committed.chain.Branch
+	d, own := &w.dcs[dc1], w.agents[n].statement
+	couldKnow := d.leader != nobody && w.reachable(n).has(d.leader) && d.committed.chain.Branch != own.Branch && w.lost.Branch == own.Branch
 	if w.agents[n].hasRejoined || couldKnow {
 		w.note(memberIsReplayed)
 	}
