@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
 
@@ -16,13 +17,13 @@ import (
 // past is a time to which a recovery takes the servers back.
 type past struct {
 	moment    int
-	statement uint64
+	statement wire.Statement
 }
 
 // now returns the present time of a server that has applied all changes.
 func (h *history) now(server *machine) past {
 	h.checkPromises()
-	return past{h.nextMoment(), statementNumber(server.DataDir())}
+	return past{h.nextMoment(), storedStatement(server.DataDir())}
 }
 
 // goBackTo notes that the servers forget what has happened since a time. Later evictions are void, so the operator blocks their
@@ -36,7 +37,7 @@ func (h *history) goBackTo(then past) {
 	h.stopThieves(asServer)
 	for _, m := range slices.Concat(h.clients(), filter(h.members, func(m *machine) bool { return m == h.remote })) {
 		m.isForgotten = m.isForgotten || m.admittedAt > then.moment
-		if m == h.remote || m.admittedAt > then.moment || statementNumber(m.DataDir()) > then.statement {
+		if m == h.remote || m.admittedAt > then.moment || statementNumber(m.DataDir()) > then.statement.Number {
 			m.token.possible, m.token.logMark = true, m.Log().Mark()
 		}
 	}
@@ -157,12 +158,28 @@ func (h *history) restoreDisk(server *machine) {
 	server.allowGoingBack()
 }
 
+// leaveAndReturn restarts a server that leaves the cluster when it stops. That causes statements which change no trust.
+func (h *history) leaveAndReturn(server *machine) {
+	h.record("%s leaves", server.Name)
+	h.operate(server, "leave")
+	h.stop(server, syscall.SIGKILL)
+	h.start(server)
+	h.checkPromises()
+}
+
+func hasSameTrust(a, b wire.Statement) bool {
+	return a.CAs == b.CAs && a.GossipKey == b.GossipKey && a.Revocations == b.Revocations
+}
+
 // olderDisks takes all servers back to earlier copies of their disks.
 func (h *history) olderDisks(server *machine) {
 	h.startAbsent()
 	then, servers := h.now(server), h.servers()
 	for _, s := range servers {
 		h.copyDisk(s)
+	}
+	if len(servers) > 2 {
+		h.leaveAndReturn(without(servers, server)[0])
 	}
 	h.changeTrust(1 + h.random.IntN(2))
 	if len(servers) > 2 && h.oneIn(2) && h.access == nil { // the older disks know this server as a voter
@@ -172,12 +189,26 @@ func (h *history) olderDisks(server *machine) {
 	if h.remote != nil {
 		h.watch(5 * time.Second) // dc2 may learn only now that a CA was dropped
 	}
+	var followers []*machine // the clients that need no join token. One that is off may come after the next revocation
+	if hasSameTrust(storedStatement(server.DataDir()), then.statement) {
+		followers = filter(h.clients(), func(m *machine) bool { return isPresent(m) && m.admittedAt < then.moment && !m.token.possible })
+	}
 	for _, s := range h.servers() {
 		h.restoreDisk(s)
 	}
 	h.goBackTo(then)
 	for _, s := range h.servers() {
 		h.start(s)
+	}
+	for _, m := range followers {
+		m.token = tokenNeed{}
+		h.await(m.Name+" to follow the older disks", func() error {
+			own, theirs := statementNumber(m.DataDir()), statementNumber(server.DataDir())
+			if own != 0 && own != theirs { // a client with auto_encrypt has no statement
+				return fmt.Errorf("it is at statement %d, and %s at %d", own, server.Name, theirs)
+			}
+			return nil
+		})
 	}
 	if len(h.servers()) < len(servers) {
 		if h.remote != nil && !h.remote.running { // the eviction waits for it
