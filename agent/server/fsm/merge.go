@@ -37,7 +37,7 @@ import (
 // The cluster keeps its identity, and adds a reference to the cluster of the snapshot, so that the client agents of
 // that cluster may move to this one.
 func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, format1 bool, lastIndex uint64) (*wire.RestoreReport, error) {
-	m := &merging{out: newWriter(dst, format1, lastIndex), mayRollBack: current.MayRollBack()}
+	m := &merging{out: newWriter(dst, format1, lastIndex), mayRollBack: current.MayRollBack(), removed: removedMachinesIn(current)}
 	m.addCurrent(current)
 	if _, err := readRecords(saved, func(r Record) error { return r.putObjects(m.addSaved) }); err != nil {
 		return nil, err
@@ -52,9 +52,10 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 	}
 	// The remaining decisions need facts from the whole snapshot.
 	report := &wire.RestoreReport{LeftOut: map[string]int{}, Kept: map[string]int{}, OtherCA: m.hasCA && !m.sameCA}
+	mayHaveRoster := !m.mayRollBack && !format1
 	if m.sameCA {
 		m.writeSavedTrust(lastIndex)
-	} else if mayHaveRoster := !m.mayRollBack && !format1; mayHaveRoster && m.isOfOtherCluster() {
+	} else if mayHaveRoster && m.isOfOtherCluster() {
 		report.NeedsJoinTokens = !m.letLostMembersFollow(lastIndex)
 	}
 	if m.newestNode != nil { // older nodes may be left from the restore of another datacenter's snapshot
@@ -68,6 +69,9 @@ func Merge(dst io.Writer, saved io.Reader, current *state.Snapshot, withACL, for
 	}
 	m.writeAccessControl(withACL, report)
 	m.reopenEvictions(report.Evicted, lastIndex)
+	if mayHaveRoster {
+		m.noteEvictedNodes(lastIndex)
+	}
 	m.writeMetadata(format1, lastIndex)
 	return report, m.out.end()
 }
@@ -174,6 +178,7 @@ type merging struct {
 	metadataKeys     map[string]bool // keys of the system metadata
 	metadata         []any           // metadata to keep; written late, because it follows the nodes in a snapshot
 	evictions        []wire.Eviction // both open and finished ones
+	removed          removedMachines // see merge_evicted.go
 	memberCount      int             // number of members in the roster
 	hasPlan          bool            // the cluster has an encryption plan
 	mayRollBack      bool            // the cluster may roll back to Consul, so it gets no data that only Lictor has
@@ -293,6 +298,7 @@ func (m *merging) addCurrent(current *state.Snapshot) {
 
 // addSaved handles one object of the saved snapshot. The object is written, dropped, or set aside until the whole snapshot is read.
 func (m *merging) addSaved(obj any) error {
+	m.removed.addSaved(obj)
 	writeNow := false
 	switch o := obj.(type) {
 	case *state.ScopeIndex:

@@ -141,3 +141,34 @@ func TestRestoreOfSnapshotWithoutTheCA(t *testing.T) {
 		}
 	}
 }
+
+// A restore records the node of an evicted machine for the leader, if the snapshot is from this cluster or from its predecessor.
+func TestRestoreNotesEvictedNodes(t *testing.T) {
+	t.Parallel()
+	node := &wire.RegisterRequest{Node: "Web", Address: "10.0.0.5"}
+	saved := clusterWithNotes(t, "a", "ca", 100)
+	saved.Apply(entry(t, 110, fsm.Register, node))
+	for name, test := range map[string]struct {
+		id, from, ca       string
+		keepsNode, isNoted bool
+	}{
+		"the same cluster":                  {id: "a", ca: "new", isNoted: true},
+		"a new cluster":                     {id: "b", ca: "ca", isNoted: true},
+		"a new cluster that has a new CA":   {id: "b", from: "a", ca: "new", isNoted: true},
+		"an unrelated cluster":              {id: "b", ca: "new"},
+		"the machine has a new certificate": {id: "a", ca: "ca", keepsNode: true},
+	} {
+		current := clusterWithNotes(t, test.id, test.ca, 10)
+		identity := state.IdentityChange(wire.ClusterIdentity{ID: test.id, From: test.from})
+		current.Apply(&raft.Log{Index: 20, Type: raft.LogCommand, Data: fsm.MetadataEntry(identity)})
+		if test.keepsNode {
+			current.Apply(entry(t, 21, fsm.Register, node))
+		}
+		current.Apply(entry(t, 22, fsm.Revocation, &wire.Revocation{Node: "web", Time: time.Now(), Until: time.Now().Add(time.Hour)}))
+		const withACL, format1 = false, false
+		got := restoreInto(t, current, snapshotOf(t, saved), withACL, format1, 9000).State().EvictedNodes()
+		if isNoted := got["Web"] == 110; isNoted != test.isNoted {
+			t.Errorf("%s: the note is %v", name, got)
+		}
+	}
+}

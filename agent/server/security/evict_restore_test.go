@@ -3,7 +3,9 @@ package security_test
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -32,7 +34,7 @@ func (c *rosterCluster) saveSnapshot() (restore func()) {
 			current := c.state().Snapshot()
 			defer current.Close()
 			var merged bytes.Buffer
-			_, err := fsm.Merge(&merged, &saved.Buffer, current, withACL, format1, c.leader.Raft.Applied)
+			_, err := fsm.Merge(&merged, bytes.NewReader(saved.Bytes()), current, withACL, format1, c.leader.Raft.Applied)
 			must(c.t, err)
 			for _, server := range []*servertest.Node{c.leader, c.follower} {
 				must(c.t, server.Raft.FSM.Restore(io.NopCloser(bytes.NewReader(merged.Bytes()))))
@@ -116,31 +118,73 @@ func TestRestoreReopensEviction(t *testing.T) {
 	}
 }
 
-// A snapshot from before an eviction has the machine's node. The cluster does not keep it, however late the restore comes.
+// A snapshot from before an eviction has the machine's node. The cluster does not keep it, however late the restore comes. It keeps any other
+// node with that name.
 func TestRestoreDoesNotBringBackAnEvictedNode(t *testing.T) {
 	t.Parallel()
-	t.Run("at once", func(t *testing.T) { restoreAfterEviction(t, 0) })
-	t.Run("two hours later", func(t *testing.T) {
-		expect.KnownFault(t, "late-restore-brings-back-evicted-node")
-		restoreAfterEviction(t, 2*time.Hour)
-	})
+	for name, test := range map[string]struct {
+		history string
+		stays   bool
+	}{
+		"before the eviction":   {"register save revoke forget restore", false},
+		"during the eviction":   {"register revoke save forget restore", false},
+		"between two evictions": {"revoke register save revoke forget restore", false},
+		"twice":                 {"register save revoke forget restore lead restore", false},
+		"before the eviction and a new registration":  {"register save revoke forget register restore", false},
+		"the name is registered anew":                 {"register revoke forget register", true},
+		"after a new registration":                    {"register revoke forget register save restore", true},
+		"after a new registration that is gone again": {"register revoke forget register save forget restore", true},
+		"a new registration follows the restore":      {"register save revoke forget restore lead register", true},
+		"it comes before the leader's duties":         {"register save revoke forget restore register", true},
+		"the name is admitted again":                  {"register save revoke forget admit restore", true},
+		"an agent with the name runs":                 {"register save revoke forget gossip restore", true},
+	} {
+		for when, age := range map[string]time.Duration{"at once": 0, "two hours later": 2 * time.Hour} {
+			t.Run(when+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				c := startRoster(t, servertest.Options{})
+				c.playRestore(test.history+" lead", age)
+				if _, node := c.state().Node(nil, "web"); (node != nil) != test.stays {
+					t.Errorf("the node is %+v", node)
+				}
+			})
+		}
+	}
 }
 
-func restoreAfterEviction(t *testing.T, delay time.Duration) {
-	t.Parallel()
-	c := startRoster(t, servertest.Options{})
-	must(t, c.leader.Call(t.Context(), wire.MethodCatalogRegister, &wire.RegisterRequest{Node: "web", Address: "10.0.0.5"}, nil))
-	restore := c.saveSnapshot()
-
-	evictedAt := time.Now().Add(-delay)
-	_, err := c.leader.Raft.Apply(t.Context(), fsm.Revocation, &wire.Revocation{Node: "web", Known: true, Time: evictedAt, Until: evictedAt.Add(33 * day)})
-	must(t, err)
-	must(t, c.leader.Call(t.Context(), wire.MethodCatalogDeregister, &wire.DeregisterRequest{Node: "web"}, nil))
-
-	restore()
-	c.leadOneTerm()
-	expect.Eventually(t, "the evicted node is not in the catalog", func() bool {
-		_, node := c.state().Node(nil, "web")
-		return node == nil
-	})
+// playRestore runs steps for the node "web". age is how long ago its revocations were.
+func (c *rosterCluster) playRestore(steps string, age time.Duration) {
+	c.t.Helper()
+	var restore func()
+	for i, step := range strings.Fields(steps) {
+		revoke := func(node string, age time.Duration) {
+			at := time.Now().Add(-age)
+			c.apply(fsm.Revocation, &wire.Revocation{Node: node, Known: true, Time: at, Until: at.Add(33 * day)})
+		}
+		switch step {
+		case "register":
+			c.apply(fsm.Register, &wire.RegisterRequest{Node: "web", Address: fmt.Sprint("10.0.0.", i+1)})
+		case "forget":
+			c.apply(fsm.Deregister, &wire.DeregisterRequest{Node: "web"})
+		case "revoke":
+			revoke("web", age)
+		case "admit":
+			c.admit("web")
+		case "gossip":
+			c.leader.Raft.See(append(c.leader.Raft.Members(), servertest.Client("web", "10.0.0.1"))...)
+		case "save":
+			restore = c.saveSnapshot()
+		case "restore":
+			restore()
+		case "lead": // the leader goes by name, so it has looked at "web" when "zzz" is gone
+			c.apply(fsm.Register, &wire.RegisterRequest{Node: "zzz", Address: "10.0.1.1"})
+			revoke("zzz", 0)
+			end := c.leadOneTerm()
+			expect.Eventually(c.t, "the leader has removed revoked machines", func() bool {
+				_, node := c.state().Node(nil, "zzz")
+				return node == nil
+			})
+			end()
+		}
+	}
 }

@@ -21,7 +21,7 @@ import (
 const (
 	forgetWait  = 20 * time.Second // how long evict waits until the machine is gone
 	forgetEvery = time.Second      // between two attempts of the leader to remove the machine
-	forgetFor   = time.Hour        // how long after a revocation the leader removes the machine; a later failure is an ordinary outage
+	forgetFor   = time.Hour        // how long after a revocation a failure in gossip is the machine's end; a later one is an ordinary outage
 )
 
 // forgetWaitPerAgent is added to forgetWait for each agent, because gossip suspects a member for longer in a larger pool.
@@ -42,8 +42,7 @@ func (e *Enforcer) awaitForgotten(ctx context.Context, names []string) bool {
 
 // listsNode reports whether the member list, the catalog or the record of lost servers has a node.
 func (e *Enforcer) listsNode(node string) bool {
-	_, catalogNode := e.cfg.State().Node(nil, node)
-	return catalogNode != nil || len(e.cfg.MembersNamed(node)) > 0 || e.isLost(node)
+	return e.nodeOfMachine(node) != nil || len(e.cfg.MembersNamed(node)) > 0 || e.isLost(node)
 }
 
 func (e *Enforcer) isLost(node string) bool {
@@ -66,8 +65,10 @@ func (e *Enforcer) announceLeave(node string) {
 }
 
 // forgetRevoked removes machines whose certificates were revoked from the gossip pools and from the catalog, as soon as gossip
-// shows them as failed or left. It returns when ctx ends.
+// shows them as failed or left. It returns when ctx ends. A restore starts it again.
 func (e *Enforcer) forgetRevoked(ctx context.Context) {
+	for !e.forgetRestored(ctx) && sleep.For(ctx, forgetEvery) {
+	}
 	for ctx.Err() == nil {
 		ws, s := state.NewWatchSet(), e.cfg.State()
 		_, revoked := s.Revocations(ws)
@@ -83,8 +84,26 @@ func (e *Enforcer) forgetRevoked(ctx context.Context) {
 	}
 }
 
-// forgetNode removes a node from each gossip pool in which it has failed or left. Once the LAN pool does not list the node, forgetNode
-// also removes it from the catalog.
+// forgetRestored deletes the nodes of evicted machines that a restore has brought back, unless somebody has taken their place. It returns
+// false if it must be repeated.
+func (e *Enforcer) forgetRestored(ctx context.Context) (done bool) {
+	restored := e.cfg.State().EvictedNodes()
+	if len(restored) == 0 {
+		return true
+	}
+	rows := e.Certificates.MemberRows()
+	for name, index := range restored {
+		_, node := e.cfg.State().Node(nil, name)
+		isMember := len(e.cfg.MembersNamed(name)) > 0 || slices.ContainsFunc(rows, func(row *wire.RosterRow) bool { return wire.SameName(row.Node, name) })
+		if node != nil && node.ModifyIndex == index && !isMember && !e.deregister(ctx, node) {
+			return false
+		}
+	}
+	return e.calls.WriteNotes(ctx, state.EvictedNodes{}.Change()) == nil
+}
+
+// forgetNode removes a revoked machine from each gossip pool in which it has failed or left. Once the LAN pool does not list the machine,
+// forgetNode also removes its node from the catalog.
 func (e *Enforcer) forgetNode(ctx context.Context, node string) {
 	removeFromPool := func(pool *gossip.Pool, name string) {
 		m := members.Named(pool.MembersNamed(name), name)
@@ -100,13 +119,28 @@ func (e *Enforcer) forgetNode(ctx context.Context, node string) {
 	for _, p := range e.cfg.Remote() {
 		removeFromPool(p, node+"."+e.cfg.Datacenter)
 	}
-	_, catalogNode := e.cfg.State().Node(nil, node)
-	if catalogNode == nil || len(e.cfg.MembersNamed(node)) > 0 {
-		return
+	if catalogNode := e.nodeOfMachine(node); catalogNode != nil && len(e.cfg.MembersNamed(node)) == 0 {
+		e.deregister(ctx, catalogNode)
 	}
-	req := &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: catalogNode.Node}
+}
+
+// nodeOfMachine returns the catalog's node with the name of a machine. It returns nil if there is none, or if the node was registered through
+// the API after the machine's revocation.
+func (e *Enforcer) nodeOfMachine(name string) *wire.Node {
+	s := e.cfg.State()
+	_, node := s.Node(nil, name)
+	if r := s.Revocation(name); node != nil && r != nil && node.ModifyIndex > r.ModifyIndex && len(s.ChecksWithID(name, wire.SerfHealth)) == 0 {
+		return nil
+	}
+	return node
+}
+
+// deregister deletes a node from the catalog, and reports whether that has succeeded.
+func (e *Enforcer) deregister(ctx context.Context, node *wire.Node) bool {
+	req := &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: node.Node}
 	err := e.calls.Call(call.ByServer(ctx), wire.MethodCatalogDeregister, req, nil)
 	if err != nil && ctx.Err() == nil {
-		e.log.Warn("could not remove a machine from the catalog", "node", catalogNode.Node, "error", err)
+		e.log.Warn("could not remove a machine from the catalog", "node", node.Node, "error", err)
 	}
+	return err == nil
 }

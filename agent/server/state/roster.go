@@ -19,14 +19,15 @@ import (
 const RosterPrefix = LictorPrefix + "roster/"
 
 const (
-	rowPrefix        = RosterPrefix + "member/"     // followed by the key ID
-	rosterAgeKey     = RosterPrefix + "age"         // see RosterAge
-	statementPrefix  = RosterPrefix + "statement/"  // followed by the number
-	newestKey        = RosterPrefix + "newest"      // see NewestStatement
-	evictionsKey     = RosterPrefix + "evictions"   // the evictions that are not finished
-	evictedPrefix    = RosterPrefix + "evicted/"    // followed by the node name in lower case
-	foundNodePrefix  = RosterPrefix + "found-node/" // followed by the node name in lower case
-	datacenterPrefix = RosterPrefix + "datacenter/" // followed by the name of another datacenter
+	rowPrefix        = RosterPrefix + "member/"        // followed by the key ID
+	rosterAgeKey     = RosterPrefix + "age"            // see RosterAge
+	statementPrefix  = RosterPrefix + "statement/"     // followed by the number
+	newestKey        = RosterPrefix + "newest"         // see NewestStatement
+	evictionsKey     = RosterPrefix + "evictions"      // the evictions that are not finished
+	evictedPrefix    = RosterPrefix + "evicted/"       // followed by the node name in lower case
+	evictedNodesKey  = RosterPrefix + "restored-nodes" // see EvictedNodes
+	foundNodePrefix  = RosterPrefix + "found-node/"    // followed by the node name in lower case
+	datacenterPrefix = RosterPrefix + "datacenter/"    // followed by the name of another datacenter
 )
 
 // IsInheritedRosterKey reports whether a new cluster takes the note with this key from the snapshot that it restores.
@@ -254,6 +255,23 @@ func ReopenedEviction(note *ConsulObject, nodes []string) (_ MetadataChange, ok 
 	}
 	e.LeftOpen = true
 	return noteChange(note.MetadataKey(), e), true
+}
+
+// EvictedNodes is the note about the nodes of evicted machines that a restore has brought back, and that the leader has not deleted yet. It
+// has the ModifyIndex of each node, by its name.
+type EvictedNodes map[string]uint64
+
+// EvictedNodes returns that note.
+func (s *Store) EvictedNodes() EvictedNodes {
+	return readNote[EvictedNodes](metadata(s.read(nil), nil, evictedNodesKey))
+}
+
+// Change returns the change that stores nodes.
+func (nodes EvictedNodes) Change() MetadataChange {
+	if len(nodes) == 0 {
+		return MetadataChange{Key: evictedNodesKey}
+	}
+	return noteChange(evictedNodesKey, nodes)
 }
 
 // RemoteTrust is what this datacenter has learned from the statements of another one.

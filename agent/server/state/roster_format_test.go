@@ -40,6 +40,7 @@ func TestStoredRosterLosesNoField(t *testing.T) {
 		"lictor/roster/stranded/web":          s.StrandedMember("WEB"),
 		"lictor/roster/evictions":             s.Evictions(nil),
 		"lictor/roster/evicted/db":            s.FinishedEviction("DB"),
+		"lictor/roster/restored-nodes":        s.EvictedNodes(),
 		"lictor/roster/datacenter/dc2":        s.RemoteTrust("dc2"),
 	})
 	for path, want := range jsonValuesByPath(t, notes) {

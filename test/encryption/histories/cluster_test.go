@@ -31,13 +31,12 @@ type history struct {
 	access      *accessControl // nil in a cluster without access control
 	healthAsked time.Time      // when followAdvice last ran lictor health
 
-	serial     int           // the last number in a name, an address or a file name
-	moment     int           // a counter that orders admissions, evictions and backups
-	fresh      int           // the value of the key "fresh"
-	snapshot   string        // the file of the last snapshot
-	inSnapshot []*machine    // the members when it was saved
-	oldCAs     int           // the rotations of the CA since the last -finish
-	ahead      time.Duration // how far all clocks have jumped for good
+	serial   int           // the last number in a name, an address or a file name
+	moment   int           // a counter that orders admissions, evictions and backups
+	fresh    int           // the value of the key "fresh"
+	snapshot string        // the file of the last snapshot
+	oldCAs   int           // the rotations of the CA since the last -finish
+	ahead    time.Duration // how far all clocks have jumped for good
 }
 
 // machine is an agent, and what the test knows about it.

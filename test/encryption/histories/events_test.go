@@ -114,7 +114,6 @@ func (h *history) rotateCA(server *machine) {
 
 func (h *history) saveSnapshot(server *machine) {
 	h.snapshot = fmt.Sprint("snapshot-", h.nextSerial())
-	h.inSnapshot = slices.Clone(h.members)
 	h.record("save %s on %s", h.snapshot, server.Name)
 	h.operate(server, "snapshot save", h.snapshot)
 }
@@ -122,9 +121,6 @@ func (h *history) saveSnapshot(server *machine) {
 func (h *history) restoreSnapshot(server *machine) {
 	h.record("restore %s on %s", h.snapshot, server.Name)
 	h.operate(server, "snapshot restore", h.snapshot)
-	for _, m := range h.evicted {
-		m.theft.restored = m.theft.restored || slices.Contains(h.inSnapshot, m)
-	}
 	if h.oneIn(2) {
 		h.snapshot = ""
 	}

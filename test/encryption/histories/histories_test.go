@@ -7,7 +7,7 @@
 // A thief is an unmodified agent that runs on the files of an evicted machine. It must read no new data, and have no current gossip key.
 // An honest agent must read new data and be alive in gossip, also if an evicted server is first in its retry_join. The seed and the exit
 // statuses of evict decide the events. Timing, and which server leads, can differ between two runs. A failure prints the seed, the events
-// and the logs. A history that runs into a known fault of the product is skipped: see knownfaults_test.go.
+// and the logs.
 //
 // TestHistories has admissions, stops, kills, starts, new leaders, new gossip keys and CAs, evictions, restores, renames, new addresses,
 // copied data directories and jumps of the clock. The servers keep a quorum except during restarts, and no member gets a second token.

@@ -42,7 +42,6 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 				h.record("revoke an unused join token, as the command advises: %v", err)
 			}
 			h.revokeLostServers(server, output)
-			h.endIfWaitingForRestoredNode(output)
 			if h.onlyLacksRecordOfVictim(output) {
 				if !exitsWith2(err) {
 					h.t.Errorf("evict names a way in, and ends with the error %v, want the status 2", err)

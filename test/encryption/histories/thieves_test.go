@@ -9,7 +9,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"lictor/test/harness"
 )
@@ -20,8 +19,6 @@ type theft struct {
 	certificate *tls.Certificate // nil if the machine had none on its disk
 	promisedAt  int              // history.moment when evict exited with 0; until then, it is 0 and the thief may have access
 	undone      bool             // a recovery has undone an eviction of the machine
-	restored    bool             // a snapshot from before the theft was restored after it
-	ahead       time.Duration    // history.ahead at the theft
 }
 
 // steal takes a victim from the honest members. It returns a machine with the victim's name, settings and a copy of its files. That
@@ -34,7 +31,7 @@ func (h *history) steal(victim *machine) *machine {
 	}
 	h.copyFolder(victim.DataDir(), thief.DataDir())
 	h.copyFolder(filepath.Join(victim.Dir, "consul.d"), filepath.Join(thief.Dir, "consul.d"))
-	victim.theft = &theft{name: victim.Name, ahead: h.ahead}
+	victim.theft = &theft{name: victim.Name}
 	thief.theft, thief.cutOff = victim.theft, victim.cutOff
 	file := filepath.Join(thief.DataDir(), "authority", "member.pem")
 	if certificate, err := tls.LoadX509KeyPair(file, file); err == nil {
