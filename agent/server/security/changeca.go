@@ -319,7 +319,7 @@ func (e *Enforcer) ensureLeaderHasCAKey(ctx context.Context) error {
 // yieldToKeyHolder transfers the leadership if this server lacks the private key of root, and another live server has it. Servers without
 // certificates cannot exchange that key. After a transfer the error is wire.ErrNoLeader, with which a call goes on to the next leader.
 func (e *Enforcer) yieldToKeyHolder(ctx context.Context, root *wire.CARoot) error {
-	if e.cfg.Authority.Has(root.ID) {
+	if e.cfg.Authority.Has(root.ID) || authority.HasExpired(root) { // an expired CA signs nothing, wherever its key is
 		return nil
 	}
 	fingerprint, agents, err := e.askServersAboutCA(ctx, []byte(root.RootCert))
