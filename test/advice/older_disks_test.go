@@ -56,10 +56,14 @@ func copyPrivately(from, to string) error {
 
 const statementFile = "data/authority/statements.json"
 
-// awaitStatement waits until the agent has stored a statement with a text.
+// hasStated reports whether the agent's stored statement contains a text.
+func (on console) hasStated(text string) bool {
+	return bytes.Contains(on.read(statementFile), []byte(text))
+}
+
 func (on console) awaitStatement(text string) {
 	on.t.Helper()
-	expect.Eventually(on.t, on.Name+" has a statement with "+text, func() bool { return bytes.Contains(on.read(statementFile), []byte(text)) })
+	expect.Eventually(on.t, on.Name+" has a statement with "+text, func() bool { return on.hasStated(text) })
 }
 
 func TestClientsFollowOlderDisks(t *testing.T) {
@@ -71,12 +75,16 @@ func TestClientsFollowOlderDisks(t *testing.T) {
 	running, offBefore, offSince := s.admit("c1"), s.admit("c2"), s.admit("c3")
 	rollBack := snapshotDisks(t, servers...)
 	offBefore.stop()
-	lost := s.admit("s4")
+	rebooted := servers[2]
+	addr := rebooted.Addr(harness.RPCPort)
+	rebooted.runs("leave")
 	for _, client := range []console{running, offSince} {
-		client.awaitStatement(lost.Addr(harness.RPCPort))
+		expect.Eventually(t, client.Name+" sees a server leave", func() bool { return !client.hasStated(addr) })
 	}
+	rebooted.restart()
+	running.awaitStatement(addr)
+	offSince.awaitStatement(addr)
 	offSince.stop()
-	lost.Kill()
 	rollBack()
 
 	running.awaitStatement("Jumps")
