@@ -188,7 +188,7 @@ func TestRenewalForElection(t *testing.T) {
 	seen.Store(stated)
 	expired := server.withCertificate(t, server, c.ca, -365*day)
 	renew := func(m machine) (reply wire.Membership, err error) {
-		err = c.callJoining(c.follower, m, wire.MethodAuthorityRenewForElection, &wire.RenewRequest{Request: m.request}, &reply)
+		err = c.callJoining(c.follower, m, wire.MethodAuthorityRenewForElection, &wire.RenewRequest{Request: m.request, Addr: "192.0.2.1"}, &reply)
 		return reply, err
 	}
 	_, err := renew(expired)
@@ -202,6 +202,7 @@ func TestRenewalForElection(t *testing.T) {
 	if tlsutil.KeyIDOf(got) != c.keyID(server) || !slices.Equal(got.DNSNames, want.DNSNames) || !tlsutil.MemberSince(got).Equal(tlsutil.MemberSince(want)) {
 		t.Errorf("issued for %q, a member since %s", got.DNSNames, tlsutil.MemberSince(got))
 	}
+	must(t, got.VerifyHostname("192.0.2.1"))
 	if rest := (wire.Membership{Certificate: reply.Certificate, Time: reply.Time}); !reflect.DeepEqual(reply, rest) {
 		t.Error("the reply has more than the certificate")
 	}

@@ -253,7 +253,7 @@ func (iss *Issuer) RenewableFor() time.Duration {
 
 // ServicesNeedCAFor returns for how long after its replacement services need a CA among the roots. As in Consul, that is twice the
 // lifetime of their certificates.
-func (iss *Issuer) ServicesNeedCAFor() time.Duration { return 2 * iss.cfg.Lifetimes.Leaf() }
+func (iss *Issuer) ServicesNeedCAFor() time.Duration { return 2 * iss.lifetimes().Leaf() }
 
 // hashedCA is the certificate of a CA in PEM, with its PublicKeyHash.
 type hashedCA struct {

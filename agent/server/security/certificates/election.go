@@ -3,6 +3,7 @@ package certificates
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -57,6 +58,7 @@ func (iss *Issuer) renewForElection(_ context.Context, peer rpc.Peer, req *wire.
 		Role: tlsutil.RoleServer, Datacenter: dc, Domain: domain,
 		Node: authority.NodeName(old, tlsutil.RoleServer, dc, domain), Since: tlsutil.MemberSince(old),
 	}
+	server.Addr, _ = netip.ParseAddr(req.Addr) // as in each renewal: see provenAddr
 	cert, err := iss.cfg.Authority.Issue(root, old.PublicKey, server, iss.cfg.Lifetimes.Member())
 	if err != nil {
 		return nil, err
