@@ -9,7 +9,6 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"lictor/agent/identity/roster"
@@ -386,10 +385,8 @@ func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire
 		return ctx.Err()
 	}
 	s.noteWhatIsOpen(done)
-	var announcing sync.WaitGroup
-	defer announcing.Wait()
 	for _, name := range goal.Names {
-		announcing.Go(func() { s.announceLeave(name) })
+		s.announceLeave(name) // first, because the command returns when it sees the note
 		if err := s.calls.WriteNotes(ctx, state.FinishedEvictionChange(name, done)); err != nil {
 			return err
 		}
