@@ -58,6 +58,18 @@ func TestTwoDatacenters(t *testing.T) {
 		t.Errorf("a new CA for dc1: %v", err)
 	}
 	dc2.guide(dc2.client, "-yes").end(0, "this datacenter gets its own CA")
+	poll(t, "Consul's records to leave dc1", func() error {
+		if _, err := dc1.leader().Get("/v1/connect/ca/configuration"); err == nil {
+			return errors.New("it has Consul's configuration of the CA")
+		}
+		return nil
+	})
+	if dc1.activeRoot() != shared {
+		t.Error("the finish in dc2 has changed the CA of dc1")
+	}
+	dc1.signs(dc1)
+	_, err = dc1.run(dc1.leader(), "authority", "rotate")
+	must(t, err)
 	for _, m := range both {
 		poll(t, "a CA of its own", func() error {
 			if m.activeRoot() == shared {

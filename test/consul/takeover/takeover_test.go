@@ -176,8 +176,8 @@ func TestInterruptions(t *testing.T) {
 	p.check()
 }
 
-// The operator asks a client of Consul, which cannot end the takeover. At the end, the cluster has a CA of its own, and the
-// private key of Consul's is deleted.
+// The operator asks a client of Consul, which cannot end the takeover. At the end, the cluster still has Consul's CA, with its key in
+// a file on each server, until the operator follows the advice of lictor health.
 func TestStay(t *testing.T) {
 	t.Parallel()
 	m := newCluster(t, true)
@@ -201,13 +201,12 @@ func TestStay(t *testing.T) {
 	poll(t, "the second built-in policy", func() error { _, err := s.Get("/v1/acl/policy/00000000-0000-0000-0000-000000000002"); return err })
 
 	m.exchange(lictor, m.clients...)
-	poll(t, "another CA", func() error {
-		if roots, err := m.roots(s); err != nil || slices.Equal(roots, old) {
-			return fmt.Errorf("%d CAs, %w", len(roots), err)
+	poll(t, "the advice to replace the CA", func() error {
+		if out, err := m.run(s, "health"); err != nil || !strings.Contains(out, "authority rotate") {
+			return fmt.Errorf("%s%w", out, err)
 		}
 		return nil
 	})
-	poll(t, "the old CA to go", func() error { _, err := m.run(s, "authority", "rotate", "-finish"); return err })
 	m.exchange(lictor, m.servers...)
 	m.write(m.client, http.MethodPut, "/v1/kv/restarted", "")
 	m.same()
@@ -218,9 +217,18 @@ func TestStay(t *testing.T) {
 		m.enforces(s)
 		roots, err := m.roots(s)
 		must(t, err)
-		if b, err := s.Get("/v1/connect/ca/configuration?stale"); err == nil || slices.Contains(roots, old[0]) {
-			t.Errorf("%s still has the CA of Consul: %s", s.Name, b)
+		if b, err := s.Get("/v1/connect/ca/configuration?stale"); err == nil || !slices.Equal(roots, old) {
+			t.Errorf("%s has Consul's records of the CA, or another CA: %s", s.Name, b)
 		}
+		if key, err := os.ReadFile(filepath.Join(s.DataDir(), "authority", "ca-key.pem")); !strings.Contains(string(key), strings.TrimSpace(old[0])) {
+			t.Errorf("%s lacks the key of the CA: %v", s.Name, err)
+		}
+	}
+	_, err = m.run(s, "authority", "rotate")
+	must(t, err)
+	poll(t, "the old CA to go", func() error { _, err := m.run(s, "authority", "rotate", "-finish"); return err })
+	if roots, err := m.roots(s); err != nil || slices.Contains(roots, old[0]) {
+		t.Errorf("the cluster still has the CA of Consul: %v", err)
 	}
 	_, err = m.run(s, "secure", "-yes")
 	must(t, err)
