@@ -209,6 +209,7 @@ func (a *Authority) useLocked(c *ca) error {
 		return fmt.Errorf("authority: %w", err)
 	}
 	a.standby = nil
+	a.discardInheritedLocked()
 	return nil
 }
 

@@ -61,25 +61,30 @@ func (a *Authority) Prepare(caPEM []byte, signer *wire.CARoot) (*wire.CARoot, er
 	if err := checkValidNow(root); err != nil {
 		return nil, fmt.Errorf("authority: %w", err)
 	}
+	rootCopy := *root
+	return &rootCopy, a.storePrepared(&ca{slices.Clone(caPEM), root}, preparedSuffix+"-"+strings.ReplaceAll(root.ID, ":", "")[:16])
+}
+
+// storePrepared stores a prepared CA beside the key file, with a suffix to its name.
+func (a *Authority) storePrepared(prepared *ca, suffix string) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	rootCopy := *root
-	if isCurrent := a.loadLocked() == nil && a.ca.root.ID == root.ID; isCurrent {
-		return &rootCopy, nil // a second file would outlive this CA, and replace its successor when a starting server replays its log
+	if isCurrent := a.loadLocked() == nil && a.ca.root.ID == prepared.root.ID; isCurrent {
+		return nil // a second file would outlive this CA, and replace its successor when a starting server replays its log
 	}
 	if a.file == "" { // the CAs are kept only in memory
-		a.prepared = append(a.prepared, &ca{slices.Clone(caPEM), root})
-		return &rootCopy, nil
+		a.prepared = append(a.prepared, prepared)
+		return nil
 	}
 	for _, file := range a.preparedFiles() {
 		if info, err := os.Lstat(file); err == nil && time.Since(info.ModTime()) > preparedRetention {
 			_ = os.Remove(file) // if this fails, the next call tries again
 		}
 	}
-	if err := store(a.file+preparedSuffix+"-"+strings.ReplaceAll(root.ID, ":", "")[:16], caPEM); err != nil {
-		return nil, fmt.Errorf("authority: %w", err)
+	if err := store(a.file+suffix, prepared.pem); err != nil {
+		return fmt.Errorf("authority: %w", err)
 	}
-	return &rootCopy, nil
+	return nil
 }
 
 // chainBelow cross-signs newCA, and returns the certificates that lead from it to signer and to the CAs before that one.
@@ -106,6 +111,7 @@ func (a *Authority) PrepareInherited(root *wire.CARoot) error {
 	if err != nil {
 		return err
 	}
+	caPEM = slices.Concat(caPEM, []byte("\n"), []byte(strings.Join(root.IntermediateCerts, "")))
 	signer, err := describe(caPEM)
 	if err != nil {
 		return fmt.Errorf("authority: %w", err)
@@ -113,8 +119,15 @@ func (a *Authority) PrepareInherited(root *wire.CARoot) error {
 	if signer.ID != OwnRecord(root).ID || time.Now().After(signer.NotAfter) {
 		return ErrNoKey
 	}
-	_, err = a.Prepare(slices.Concat(caPEM, []byte("\n"), []byte(strings.Join(root.IntermediateCerts, ""))), nil)
-	return err
+	return a.storePrepared(&ca{caPEM, signer}, inheritedSuffix)
+}
+
+// discardInheritedLocked removes the file of PrepareInherited when this server gets another CA. A server that was down while that CA was
+// active would otherwise keep the file, and a replay of its log could put it in the place of the later key.
+func (a *Authority) discardInheritedLocked() {
+	if a.file != "" {
+		_ = os.Remove(a.file + inheritedSuffix) // usually there is none
+	}
 }
 
 // OwnRecord returns Lictor's record of a CA from Consul. It differs from Consul's record in the ID.
@@ -130,6 +143,8 @@ func OwnRecord(root *wire.CARoot) *wire.CARoot {
 const (
 	// preparedSuffix is appended to the name of the key file for prepared CAs.
 	preparedSuffix = ".next"
+	// inheritedSuffix is that of the CA from Consul.
+	inheritedSuffix = preparedSuffix + "-consul"
 	// preparedRetention is the minimum time for which a prepared CA is kept. No Raft write takes that long.
 	preparedRetention = time.Hour
 )
@@ -168,6 +183,7 @@ func (a *Authority) promotePreparedLocked(id string) (bool, error) {
 			return false, err
 		}
 		a.ca = prepared
+		a.discardInheritedLocked()
 		return true, nil
 	}
 	return false, loadErrs

@@ -371,8 +371,16 @@ func TestEachServerKeepsTheKeyOfConsulsCA(t *testing.T) {
 	expect.Eventually(t, "the follower has a file with the key", func() bool { return len(authority.KeyFiles(dataDir)) > 0 })
 	must(t, finishTakeover(t, leader))
 	kept := awaitOwnCA(t, leader)
+	missesIt := t.TempDir()
+	must(t, os.CopyFS(missesIt, os.DirFS(dataDir)))
 	if !authority.New(dataDir, "").Has(kept.ID) {
 		t.Error("after a restart, the follower lacks the key")
+	}
+	later := newConsulRoot(t)
+	laterID, restarted := authority.OwnRecord(&wire.CARoot{RootCert: string(later.Cert)}).ID, authority.New(missesIt, "")
+	must(t, restarted.Adopt(laterID, slices.Concat(later.Cert, later.Key)))
+	if restarted.Has(kept.ID) || !restarted.Has(laterID) {
+		t.Error("a replay of the log puts the copy in the place of a later CA")
 	}
 	if leader.State().SharedCAKey(kept) != "" || caCount(t, leader) != 2 {
 		t.Errorf("the state has the key, or has lost the old root: %+v", rootsAt(t, leader).Roots)
