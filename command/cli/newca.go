@@ -9,5 +9,6 @@ func NewCAAdvice(isCrossSigned bool) string {
 	}
 	return text + "They keep working with the earlier CA until it expires, because it has cross-signed the new one.\n" +
 		"- " + fetch + "\n" +
-		"- If the earlier CA's key may be stolen, replace that CA in the programs now. Then run: " + Program + " authority drop-cross-signatures"
+		"- If the earlier CA's key may be stolen, do that right after " + Program + " authority rotate -finish, which removes it from that answer. " +
+		"Then run: " + Program + " authority drop-cross-signatures"
 }

@@ -18,7 +18,7 @@ var authorityCreateCommand = &cli.Command{
 	Summary: "Let the servers of a running cluster issue certificates from their own CA",
 	About: "The servers have a CA, but they issue certificates to new agents only after the existing agents trust it. This " +
 		"command writes the CA certificate to a file, and lists the agents that do not trust it yet. Run it again after you " +
-		"update those agents.\n" +
+		"update those agents. If the CA is still Consul's, whose key is in snapshots, it first replaces that CA.\n" +
 		"If you have the private key of the CA that your agents already trust, use \"" + cli.Program +
 		" authority import\" instead: then no agent needs to change.",
 	Reaches:    cli.TheAPI,

@@ -30,7 +30,8 @@ var authorityDropCrossSignaturesCommand = &cli.Command{
 func tellJoinTokens(in *cli.Invocation, reply *wire.CAChangeReply) {
 	if len(reply.OpenTokens) > 0 {
 		in.UI.Warn("\nThese join tokens keep working: " + in.Env.Terminal().SomeOf(reply.OpenTokens) + ".\n" +
-			"If the old CA's key may be stolen, replace them, because they name that CA: " + cli.Program + " join-token revoke ID")
+			"They name the old CA, as will all tokens until the rotation is finished. If its key may be stolen, revoke them: " +
+			cli.Program + " join-token revoke ID")
 	}
 	if len(reply.RevokedTokens) > 0 {
 		in.UI.Warn("\nThese join tokens named an earlier CA, and are revoked: " + in.Env.Terminal().SomeOf(reply.RevokedTokens) + ".\n" +

@@ -42,6 +42,7 @@ var authorityRotateCommand = &cli.Command{
 				return in.Fail("Error rotating the CA: %s", in.Reason(err))
 			}
 			if reply.NoOldCA {
+				defer tellJoinTokens(in, &reply)
 				return in.Printf("Nothing was dropped, because no CA rotation is in progress. The cluster still uses its current CA.\n" +
 					"If you have finished a rotation, and an agent has its own ca_file, make sure that the old CA is no longer in it.")
 			}

@@ -107,7 +107,7 @@ var (
 	ProblemOverLimit        = problemKind("over-limit", "An agent has refused a request that exceeds a limit.")
 	ProblemConsulKey        = problemKind("consul-key", "The cluster uses Consul's CA, whose key is in snapshots.")
 	ProblemStolenCA         = problemKind("stolen-ca", "Programs may still trust a CA whose key was stolen.")
-	ProblemCrossSignature   = problemKind("cross-signature", "Programs that trust an earlier CA will stop working when its cross-signature expires.")
+	ProblemCrossSignature   = problemKind("cross-signature", "Programs that trust an earlier CA will stop working when its cross-signature ends.")
 	ProblemTakeoverDeadline = problemKind("takeover-deadline", "The takeover must be finished before the intermediate CA expires.")
 	ProblemJoinToken        = problemKind("join-token", "A join token for a fleet expires soon.")
 	ProblemAbsent           = problemKind("absent", "A member has been down for so long that it will soon need a join token.")

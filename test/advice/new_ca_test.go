@@ -1,6 +1,7 @@
 package advice
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -49,12 +50,16 @@ func TestAdviceForProgramsAfterARotation(t *testing.T) {
 	s.follows(rotated, "join-token revoke", "ID", leaked)
 	drop := s.command(rotated, "authority drop-cross-signatures")
 	s.follows(s.says(drop, "finish the rotation first"), "authority rotate")
+	s.runs(advised(t, rotated, `right after lictor (authority rotate -finish)`))
 	s.says("authority status", "Cross-signed by")
 	joined := addConsole(t, s.c, "c2")
 	harness.Must(t, joined.Start(fleet))
 	joined.writes()
 	newCA, err := s.Get(advised(t, rotated, `Give them the current CA: (\S+)`))
 	harness.Must(t, err)
+	if bytes.Contains(newCA, oldCA) {
+		t.Error("the programs would get the old CA again")
+	}
 	agents := []console{s, client, joined}
 	for _, a := range agents {
 		a.awaitTrust(newCA, true)

@@ -17,6 +17,11 @@ import (
 // which are the two CAs of a rotation. A further CA displaces the oldest cross-signature.
 const maxCrossSignatures = 6
 
+// DisplacesCrossSignature reports whether the successor of root would lose a cross-signature that root has.
+func DisplacesCrossSignature(root *wire.CARoot) bool {
+	return len(root.IntermediateCerts) >= maxCrossSignatures
+}
+
 // splitChain returns the two parts of root.IntermediateCerts. own leads from an intermediate CA to its root. cross has all other
 // certificates, the newest first. Each of those works only together with the newer ones.
 func splitChain(root *wire.CARoot) (own, cross []*x509.Certificate) {

@@ -158,6 +158,10 @@ func (e *Enforcer) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCAReque
 		return err
 	}
 	reply.Away = e.Plan.Away() // the agents that cannot take part in the change now, such as failed ones
+	var err error
+	if reply.RevokedTokens, err = e.revokeDeadTokens(ctx); err != nil { // the new cross-signature may have displaced the oldest
+		return err
+	}
 	for _, t := range e.Certificates.OpenTokens() {
 		if len(t.UsedBy) < t.Uses {
 			reply.OpenTokens = append(reply.OpenTokens, t.ID)
@@ -174,6 +178,9 @@ func (e *Enforcer) rotateCA(ctx context.Context) error {
 	}
 	if err := e.yieldToKeyHolder(ctx, activeCA); err != nil {
 		return err
+	}
+	if isOnlyForPrograms := !e.cfg.TLS.Trusts(activeCA.Bundle()); isOnlyForPrograms && !e.cfg.Authority.Has(activeCA.ID) {
+		return wire.ErrNoCAKey // its holder may only be restarting, and programs need a cross-signature
 	}
 	root, err := e.prepareSuccessor(activeCA)
 	if err != nil {

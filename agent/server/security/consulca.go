@@ -284,7 +284,7 @@ func (e *Enforcer) keptConsulCA() wire.Problems {
 	if waitsFor := e.consulCAWaitsFor.Load(); waitsFor != nil && len(*waitsFor) > 0 {
 		p.Advice = "You can replace that CA when these datacenters are reachable and have finished their takeover: " + listOf(*waitsFor) + "."
 	} else if root, err := e.Certificates.Signer(); err == nil && e.Certificates.IsExposed(root) {
-		p.Advice = "To replace that CA, run lictor authority rotate on the leader. lictor secure replaces it too. Programs keep working."
+		p.Advice = "To replace that CA, run lictor authority rotate on the leader. lictor secure replaces it too."
 	} else {
 		return nil
 	}

@@ -23,7 +23,7 @@ import (
 // off. It also names the agents that go on trusting an old CA because of their own configuration.
 func (e *Enforcer) finishCAChange(ctx context.Context, req *wire.DropOldCAsRequest, reply *wire.CAChangeReply) error {
 	oldCAs := e.oldCAFingerprints()
-	reply.NoOldCA = len(oldCAs) == 0
+	reply.NoOldCA = len(oldCAs) == 0 && len(certificates.ListedFormerCAs(e.cfg.State())) == 0
 	if len(oldCAs) > 0 {
 		reply.Away = e.Plan.Away()
 		rows, err := e.cfg.EncryptionOf(ctx, isAnyAgent)

@@ -97,6 +97,11 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 	if _, err := s.Certificates.RevokeTokens(ctx, func(t *wire.JoinToken) bool { return slices.Contains(result.JoinTokens, t.ID) }); err != nil {
 		return err
 	}
+	tokens, err := s.markFormerCAsStolen(ctx, goal)
+	if err != nil {
+		return err
+	}
+	result.JoinTokens = slices.Concat(result.JoinTokens, tokens)
 	if err := s.revokeMachine(ctx, &goal); err != nil {
 		return err
 	}

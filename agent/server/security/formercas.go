@@ -44,6 +44,25 @@ func (e *Enforcer) recordFormerCAs(ctx context.Context, cas []*wire.CARoot) erro
 	return e.calls.WriteNotes(ctx, changes...)
 }
 
+// markFormerCAsStolen records the former CAs whose keys an evicted machine has had from its time as a server. Agents need no new CA then,
+// but programs and join tokens do. It returns the result of revokeDeadTokens.
+func (e *Enforcer) markFormerCAsStolen(ctx context.Context, goal wire.Eviction) ([]string, error) {
+	s := e.cfg.State()
+	for _, former := range certificates.FormerCAs(s) {
+		hasHadKey := func(key string) bool {
+			row := s.RosterRow(key)
+			return row != nil && slices.Contains(row.FormerCAs, former.Fingerprint)
+		}
+		if !former.Stolen && slices.ContainsFunc(goal.Keys, hasHadKey) {
+			former.Stolen, former.ListedUntil = true, time.Time{}
+			if err := e.calls.WriteNotes(ctx, former.Change()); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return e.revokeDeadTokens(ctx)
+}
+
 // unlistFormerCAs removes the former CAs from the roots that services get. The next change of the CAs wakes the queries for those.
 func (e *Enforcer) unlistFormerCAs(ctx context.Context) error {
 	var changes []state.MetadataChange
@@ -100,8 +119,8 @@ func (e *Enforcer) dropExpiredCrossSignatures(ctx context.Context) error {
 	})
 }
 
-// revokeDeadTokens revokes the join tokens with which no agent can recognize the servers, so that they are not listed as open. A token names
-// the oldest CA that the cluster has at its creation: see caHashForToken. It returns the IDs of those with uses left.
+// revokeDeadTokens revokes the join tokens with which no agent can recognize the servers, or tell them from a thief. A token names the
+// oldest CA that the cluster has at its creation: see caHashForToken. It returns the IDs of those with uses left.
 func (e *Enforcer) revokeDeadTokens(ctx context.Context) ([]string, error) {
 	s := e.cfg.State()
 	activeCA := certificates.ActiveRoot(s, nil)
@@ -110,7 +129,7 @@ func (e *Enforcer) revokeDeadTokens(ctx context.Context) ([]string, error) {
 	}
 	var deadBefore uint64 // a Raft index
 	for _, former := range certificates.FormerCAs(s) {
-		if former.InJoinTokens && !authority.HasCrossSigned(former.Root, activeCA) {
+		if former.InJoinTokens && (former.Stolen || !authority.HasCrossSigned(former.Root, activeCA)) {
 			deadBefore = max(deadBefore, former.CreateIndex)
 		}
 	}
@@ -120,10 +139,11 @@ func (e *Enforcer) revokeDeadTokens(ctx context.Context) ([]string, error) {
 // crossSignatureWarning is how long before its expiry health reports a cross-signature.
 const crossSignatureWarning = 90 * 24 * time.Hour
 
-// crossSignatureNotices reports a cross-signature from a stolen CA, and one that expires soon.
+// crossSignatureNotices reports a cross-signature from a stolen CA, and one that is about to end.
 func (e *Enforcer) crossSignatureNotices() (notices wire.Problems) {
 	s := e.cfg.State()
-	signatures := certificates.CrossSignatures(s, certificates.ActiveRoot(s, nil))
+	activeCA := certificates.ActiveRoot(s, nil)
+	signatures := certificates.CrossSignatures(s, activeCA)
 	if len(signatures) == 0 {
 		return nil
 	}
@@ -141,12 +161,17 @@ func (e *Enforcer) crossSignatureNotices() (notices wire.Problems) {
 			Text: "An evicted server can deceive programs that still trust a CA whose key it had, or an earlier one: " + listOf(stolen) + ".",
 		})
 	}
-	if oldest := signatures[len(signatures)-1]; time.Until(oldest.NotAfter) <= crossSignatureWarning {
-		notices = append(notices, wire.Problem{
-			Kind: wire.ProblemCrossSignature, Advice: advice,
-			Text: "Programs and join tokens that know only an earlier CA stop working at " + oldest.NotAfter.UTC().Format(time.RFC3339) +
-				", when its cross-signature expires: " + oldest.Issuer + ".",
-		})
+	oldest, end := signatures[len(signatures)-1], ""
+	switch {
+	case time.Until(oldest.NotAfter) <= crossSignatureWarning:
+		end = "at " + oldest.NotAfter.UTC().Format(time.RFC3339) + ", when its cross-signature expires"
+	case authority.DisplacesCrossSignature(activeCA):
+		end = "at the next change of the CA, which displaces its cross-signature"
+	default:
+		return notices
 	}
-	return notices
+	return append(notices, wire.Problem{
+		Kind: wire.ProblemCrossSignature, Advice: advice,
+		Text: "Programs and join tokens that know only an earlier CA stop working " + end + ": " + oldest.Issuer + ".",
+	})
 }

@@ -74,8 +74,8 @@ func TestProgramsOutliveEachChangeOfCA(t *testing.T) {
 			changeCA(t, c.leader, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
 			rotateAndFinish(t, c.leader)
 		}},
-		"six rotations": {change: func(t *testing.T, c *rosterCluster) {
-			for range 6 {
+		"five rotations": {change: func(t *testing.T, c *rosterCluster) {
+			for range 5 {
 				rotateAndFinish(t, c.leader)
 			}
 		}},
@@ -89,6 +89,12 @@ func TestProgramsOutliveEachChangeOfCA(t *testing.T) {
 			rotateAndFinish(t, c.leader)
 			restore()
 		}},
+		"a rotation, and the eviction of a client that was a server": {isTheft: true, change: func(t *testing.T, c *rosterCluster) {
+			must(t, c.enlist(c.admit("x"), wire.EnlistRequest{Node: "x", HasCAKey: true}))
+			rotateAndFinish(t, c.leader)
+			_, err := c.evict(t.Context(), "x", false)
+			must(t, err)
+		}},
 		"an eviction and a rotation": {isTheft: true, change: func(t *testing.T, c *rosterCluster) {
 			_, err := c.evict(t.Context(), "c", false)
 			must(t, err)
@@ -98,10 +104,11 @@ func TestProgramsOutliveEachChangeOfCA(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := startRoster(t, servertest.Options{})
-			firstCA, fleet := []byte(c.root.RootCert), c.token(wire.CreateJoinTokenRequest{Uses: 10})
+			firstCA, token := []byte(c.root.RootCert), c.token(wire.CreateJoinTokenRequest{Node: "first"})
+			fleet := c.token(wire.CreateJoinTokenRequest{Uses: 10})
 			test.change(t, c)
 
-			member, err := c.joinWith(fleet, "first")
+			member, err := c.joinWith(token, "first")
 			if (err != nil) != test.isTheft || c.isOpen(fleet.ID) == test.isTheft {
 				t.Fatalf("with the first join token: %v; it is open: %t", err, c.isOpen(fleet.ID))
 			}
@@ -153,8 +160,15 @@ func TestRotationsAndJoinTokens(t *testing.T) {
 	changeCA(t, c.leader, wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{})
 	c.renewServers()
 	second := c.token(wire.CreateJoinTokenRequest{})
-	for range 6 {
+	for range 5 {
 		rotateAndFinish(t, c.leader)
+	}
+	wantNotice(t, c.leader, wire.ProblemCrossSignature, "only the current CA")
+	_, err = c.joinWith(fleet, "last")
+	must(t, err)
+	reply := changeCA(t, c.leader, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
+	if !slices.Contains(reply.RevokedTokens, fleet.ID) || !slices.Equal(reply.OpenTokens, []string{second.ID}) {
+		t.Errorf("the seventh rotation has revoked %q, and kept %q", reply.RevokedTokens, reply.OpenTokens)
 	}
 	if _, err := c.joinWith(second, "web"); err != nil || c.isOpen(fleet.ID) || len(rootsAt(t, c.leader).CrossSignatures) != 6 {
 		t.Errorf("with the second token: %v; the first is open: %t", err, c.isOpen(fleet.ID))
@@ -236,7 +250,11 @@ func TestLeaderWithoutTheKeyYields(t *testing.T) {
 	c, holderCA := &servertest.Cluster{}, authority.New("", "")
 	root, err := holderCA.Root()
 	must(t, err)
+	isUp := false
 	reports := func() []wire.EncryptionRow {
+		if !isUp {
+			return nil
+		}
 		return []wire.EncryptionRow{{Node: "a", ID: "a", Server: true, Report: &wire.EncryptionReport{CAKey: certificates.Fingerprint(root)}}}
 	}
 	holder := servertest.StartNode(t, c, "a", servertest.Options{Authority: holderCA, Agents: reports})
@@ -245,8 +263,10 @@ func TestLeaderWithoutTheKeyYields(t *testing.T) {
 	c.Lead(leader.Raft)
 	_, err = leader.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{root}})
 	must(t, err)
-	err = leader.Call(t.Context(), wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{})
-	wantError(t, err, "run the command on the server that leads")
+	for _, refusal := range []string{wire.ErrNoCAKey.Error(), "run the command on the server that leads"} {
+		wantError(t, leader.Call(t.Context(), wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{}), refusal)
+		isUp = true
+	}
 	changeCA(t, holder, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
 	must(t, tlsutil.VerifyIssued(serviceCertificate(t, holder), []byte(root.RootCert)))
 }

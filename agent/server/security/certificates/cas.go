@@ -46,12 +46,7 @@ func (iss *Issuer) caRoots(s *state.Store, ws state.WatchSet, _ *wire.DCSpecific
 			reply.CrossSignatures, reply.Exposed = CrossSignatures(s, r), iss.IsExposed(r)
 		}
 	}
-	reply.Former = nil
-	for _, former := range FormerCAs(s) {
-		if time.Now().Before(former.ListedUntil) && !authority.HasExpired(former.Root) {
-			reply.Former = append(reply.Former, former.Root)
-		}
-	}
+	reply.Former = ListedFormerCAs(s)
 	return idx, nil
 }
 
@@ -72,6 +67,16 @@ func FormerCAs(s *state.Store) []*state.FormerCA {
 	return slices.DeleteFunc(s.FormerCAs(), func(former *state.FormerCA) bool {
 		return slices.ContainsFunc(roots, func(r *wire.CARoot) bool { return Fingerprint(r) == former.Fingerprint })
 	})
+}
+
+// ListedFormerCAs returns the former CAs from which services may still have certificates.
+func ListedFormerCAs(s *state.Store) (roots []*wire.CARoot) {
+	for _, former := range FormerCAs(s) {
+		if time.Now().Before(former.ListedUntil) && !authority.HasExpired(former.Root) {
+			roots = append(roots, former.Root)
+		}
+	}
+	return roots
 }
 
 // CrossSignatures is like authority.CrossSignatures, but returns none for a record of Consul, which only Consul may change.

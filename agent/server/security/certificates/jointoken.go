@@ -137,7 +137,7 @@ func (iss *Issuer) caHashForToken() (hash [sha256.Size]byte, err error) {
 func (iss *Issuer) PresentFormerCAs(s *state.Store, ws state.WatchSet) error {
 	var cas []byte
 	for _, former := range CrossSigners(s, ws) {
-		if former.InJoinTokens {
+		if former.InJoinTokens && !former.Stolen {
 			cas = append(cas, former.Root.RootCert...)
 		}
 	}
