@@ -487,10 +487,11 @@ func methodTable() map[string]method {
 			uncounted:      forKeys,
 		},
 		"Authority.DropCrossSignatures": {
-			callers:   wire.AllowServer | wire.AllowCLI,
-			token:     need{rules: operatorWrite, req: &wire.DropCrossSignaturesRequest{}, fails: "no CA yet"},
-			examples:  partlyCalled(&wire.DropCrossSignaturesRequest{}),
-			uncounted: forKeys,
+			callers:         wire.AllowServer | wire.AllowCLI,
+			token:           need{rules: operatorWrite, req: &wire.DropCrossSignaturesRequest{}, fails: "no CA yet"},
+			examples:        partlyCalled(&wire.DropCrossSignaturesRequest{}),
+			leavesNobodyOut: "it comes after the rotation, and an agent that is away learns the CA from the statements",
+			uncounted:       forKeys,
 		},
 		"Authority.DropOldCAs": {
 			callers:   wire.AllowServer | wire.AllowCLI,

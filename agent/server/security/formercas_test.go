@@ -13,6 +13,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -243,8 +244,8 @@ func TestImportedCAKeepsItsParents(t *testing.T) {
 	}
 }
 
-// In a cluster without certificates, only the first leader has the CA's key. A later leader lets that one change the CA, so that programs get a
-// cross-signature.
+// In a cluster without certificates, a new server lacks the key of Consul's CA. As the leader, it lets another one change the CA, so that
+// programs get a cross-signature.
 func TestLeaderWithoutTheKeyYields(t *testing.T) {
 	t.Parallel()
 	c, holderCA := &servertest.Cluster{}, authority.New("", "")
@@ -262,6 +263,8 @@ func TestLeaderWithoutTheKeyYields(t *testing.T) {
 	leader.Raft.Operators.HandOver = func(string) { c.Lead(holder.Raft) }
 	c.Lead(leader.Raft)
 	_, err = leader.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{root}})
+	must(t, err)
+	_, err = leader.Raft.ApplyEntry(t.Context(), fsm.MetadataEntry(state.ExposedCAChange(certificates.Fingerprint(root))))
 	must(t, err)
 	for _, refusal := range []string{wire.ErrNoCAKey.Error(), "run the command on the server that leads"} {
 		wantError(t, leader.Call(t.Context(), wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{}), refusal)
