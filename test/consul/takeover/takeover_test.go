@@ -227,9 +227,12 @@ func TestStay(t *testing.T) {
 	_, err = m.run(s, "authority", "rotate")
 	must(t, err)
 	poll(t, "the old CA to go", func() error { _, err := m.run(s, "authority", "rotate", "-finish"); return err })
-	if roots, err := m.roots(s); err != nil || slices.Contains(roots, old[0]) {
-		t.Errorf("the cluster still has the CA of Consul: %v", err)
-	}
+	poll(t, s.Name+" to apply that", func() error {
+		if roots, err := m.roots(s); err != nil || slices.Contains(roots, old[0]) {
+			return fmt.Errorf("%d CAs, %w", len(roots), err)
+		}
+		return nil
+	})
 	_, err = m.run(s, "secure", "-yes")
 	must(t, err)
 }
