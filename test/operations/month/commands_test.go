@@ -4,10 +4,13 @@ package month
 
 import (
 	"context"
+	"fmt"
 	"os/exec"
 	"path/filepath"
+	"slices"
 
 	"lictor/test/harness"
+	"lictor/version"
 )
 
 // command is something that an operator does once.
@@ -55,6 +58,16 @@ func replaceConsul(c *cluster) {
 	c.exchange(c.client, lictor)
 	c.exchange(c.server, lictor)
 	c.awaitLeader()
+	runsConsul := func(m harness.Member) bool { return version.OfMember(m.Tags["build"]) == "" }
+	for _, a := range c.agents.Running() { // lictor takeover reads that from gossip
+		harness.Await(c, a.Name+" to hear that all agents run Lictor", func() error {
+			list, err := a.MemberList(false)
+			if err == nil && slices.ContainsFunc(list, runsConsul) {
+				err = fmt.Errorf("the members are %+v", list)
+			}
+			return err
+		})
+	}
 }
 
 func takeOver(c *cluster) {
