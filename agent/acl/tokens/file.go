@@ -39,7 +39,7 @@ type stored struct {
 	Registration string `json:"config_file_service_registration,omitempty"`
 	DNS          string `json:"dns,omitempty"`
 
-	OldRecovery string `json:"agent_master,omitempty"` // the name of Recovery in old releases of Consul; it is only read
+	OldRecovery string `json:"agent_master,omitempty"` // a copy of Recovery, under the name that Consul reads before 1.11
 }
 
 // slots returns the fields by their slot.
@@ -144,6 +144,7 @@ func (s *Slots) saveLocked(apiTokens map[Slot]apiToken) error {
 			sources[slot] = source{Token: t.ownFingerprint(), Configured: t.configFingerprint, Since: t.since}
 		}
 	}
+	tokens.OldRecovery = tokens.Recovery
 	for _, f := range []struct {
 		name string
 		v    any

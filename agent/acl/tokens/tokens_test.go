@@ -98,7 +98,7 @@ func TestTokensFile(t *testing.T) {
 		set(t, s, slot, "t-"+string(slot))
 	}
 	const want = `{"replication":"t-replication","agent_recovery":"t-agent_recovery","default":"t-default","agent":"t-agent",` +
-		`"config_file_service_registration":"t-config_file_service_registration","dns":"t-dns"}`
+		`"config_file_service_registration":"t-config_file_service_registration","dns":"t-dns","agent_master":"t-agent_recovery"}`
 	if b, err := os.ReadFile(path); err != nil || string(b) != want {
 		t.Errorf("the file has %s, %v", b, err)
 	}

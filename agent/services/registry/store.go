@@ -47,7 +47,7 @@ type storedService struct {
 }
 
 type storedCheck struct {
-	Check   *storedNames
+	Check   *storedEntry
 	ChkType map[string]any
 	Token   string
 	Source  string
@@ -55,7 +55,18 @@ type storedCheck struct {
 
 // storedFrom returns what is stored of a check.
 func storedFrom(d *checks.Definition) storedCheck {
-	return storedCheck{&storedNames{d.ID, d.Name, d.Notes, d.ServiceID, d.Status}, d.Stored(), d.Token, d.Source}
+	entry := &storedEntry{d.ID, d.Name, d.Notes, d.ServiceID, d.Status, d.Kind(), durationText(d.Interval), durationText(d.Timeout)}
+	if isMaintenance(keyOf(d.ID)) && d.Kind() == "" {
+		entry.Type = kindMaintenance
+		return storedCheck{entry, nil, d.Token, d.Source} // Consul drops a check whose ChkType has nothing to run
+	}
+	return storedCheck{entry, d.Stored(), d.Token, d.Source}
+}
+
+// isOfEarlierRelease reports whether an earlier release of Lictor wrote the file. Consul restores no maintenance mode from such a file, and
+// no type of a check. stored.Check must be set.
+func (stored *storedCheck) isOfEarlierRelease() bool {
+	return stored.Check.Type == "" && stored.ChkType["CheckID"] == stored.Check.CheckID
 }
 
 // definition returns the check that was stored, with the reason in Fault if it is not valid. Such a check never runs, and is always
@@ -78,9 +89,10 @@ func (stored *storedCheck) definition() *checks.Definition {
 	return d
 }
 
-// storedNames has the fields of the check in the catalog that are read from the file.
-type storedNames struct {
+// storedEntry has the fields of the check in the catalog that are read from the file.
+type storedEntry struct {
 	CheckID, Name, Notes, ServiceID, Status string
+	Type, Interval, Timeout                 string `json:",omitempty"` // for Consul, which does not derive them from ChkType
 }
 
 type storedReport struct {
@@ -103,14 +115,21 @@ func openStore(dataDir string, log hclog.Logger) (*store, error) {
 			return nil, fmt.Errorf("data_dir: %w", err)
 		}
 	}
-	for _, dir := range []string{f.services, f.checks} {
-		entries, _ := os.ReadDir(dir) // readEachFile reports this error later
-		f.md5 = f.md5 || slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
-			sum, err := hex.DecodeString(e.Name())
-			return err == nil && len(sum) == md5.Size
-		})
-	}
+	// A report with an MD5 name may be left from before an upgrade of Consul, so it counts only if no file has a newer name.
+	f.md5 = hasHashNames(md5.Size, f.services, f.checks) ||
+		hasHashNames(md5.Size, f.reports) && !hasHashNames(sha256.Size, f.services, f.checks, f.reports)
 	return f, nil
+}
+
+// hasHashNames reports whether a file in one of the directories is named by a hash with this number of bytes.
+func hasHashNames(size int, dirs ...string) bool {
+	return slices.ContainsFunc(dirs, func(dir string) bool {
+		entries, _ := os.ReadDir(dir) // the reading of the files reports this error later
+		return slices.ContainsFunc(entries, func(e fs.DirEntry) bool {
+			sum, err := hex.DecodeString(e.Name())
+			return err == nil && len(sum) == size
+		})
+	})
 }
 
 // path returns the file for an ID. Old releases of Consul name files by the MD5 of the ID. They read files with any
@@ -250,7 +269,7 @@ func mergeServiceFile(oldJSON, newJSON []byte) []byte {
 // so they are kept only if the check has not changed.
 func mergeCheckFile(oldJSON, newJSON []byte) []byte {
 	var stored storedCheck
-	if json.Unmarshal(oldJSON, &stored) != nil || stored.Check == nil {
+	if json.Unmarshal(oldJSON, &stored) != nil || stored.Check == nil || stored.isOfEarlierRelease() {
 		return newJSON
 	}
 	if reencoded, err := json.Marshal(storedFrom(stored.definition())); err == nil && bytes.Equal(reencoded, newJSON) {
@@ -492,6 +511,11 @@ func (reg *Registry) restoreCheck(path string, stored *storedCheck) error {
 			return reg.files.removeChecks([]string{d.ID})
 		}
 		return ignoreNotSaved(reg.register(nil, []*checks.Definition{d}, keepOtherChecks))
+	}
+	if stored.isOfEarlierRelease() && d.Fault == "" && d.ID == stored.Check.CheckID {
+		if err := reg.files.register(nil, []*checks.Definition{d}, "", nil); err != nil {
+			reg.outdated.checks.add(d.ID) // saveOutdated tries again
+		}
 	}
 	e := reg.newCheck(d, nil)
 	// As in Consul, a saved check does not get its initial status again. But a TTL check may have had no other status yet, and has none to

@@ -375,3 +375,56 @@ func TestRemovedCheckWithASubstituteIDStaysRemoved(t *testing.T) {
 		}
 	}
 }
+
+// Releases up to c49219dd wrote files from which Consul restores no maintenance mode, and no type of a check.
+func TestFilesOfEarlierReleasesAreRewritten(t *testing.T) {
+	dir := t.TempDir()
+	must(t, newRegistry(t, registry.Config{DataDir: dir}).RegisterService(service("w"), false))
+	files := []struct{ id, earlier, want string }{
+		{
+			"_node_maintenance",
+			`{"Check":{"CheckID":"_node_maintenance","Name":"M","Notes":"why","ServiceID":"","Status":"critical"},` +
+				`"ChkType":{"CheckID":"_node_maintenance","Name":"M","Notes":"why","Status":"critical"},"Token":"t","Source":"remote"}`,
+			`{"Check":{"CheckID":"_node_maintenance","Name":"M","Notes":"why","ServiceID":"","Status":"critical","Type":"maintenance"},` +
+				`"ChkType":null,"Token":"t","Source":"remote"}`,
+		},
+		{
+			"c",
+			`{"Check":{"CheckID":"c","Name":"C","Notes":"","ServiceID":"w","Status":""},` +
+				`"ChkType":{"CheckID":"c","Interval":1000000000,"Name":"C","ServiceID":"w","TCP":"h:1"},"Token":"","Source":"remote"}`,
+			`{"Check":{"CheckID":"c","Name":"C","Notes":"","ServiceID":"w","Status":"","Type":"tcp","Interval":"1s"},` +
+				`"ChkType":{"CheckID":"c","Interval":1000000000,"Name":"C","ServiceID":"w","TCP":"h:1"},"Token":"","Source":"remote"}`,
+		},
+	}
+	for _, f := range files {
+		must(t, os.WriteFile(hashed(dir, "checks", f.id), []byte(f.earlier), 0o600))
+	}
+	s := newRegistry(t, registry.Config{DataDir: dir})
+	for _, f := range files {
+		if got, err := os.ReadFile(hashed(dir, "checks", f.id)); s.Checks()[f.id] == nil || string(got) != f.want {
+			t.Errorf("%s is %+v, and its file has %s, %v; want %s", f.id, s.Checks()[f.id], got, err, f.want)
+		}
+	}
+}
+
+// If all checks are in configuration files, only the reports show how Consul names its files.
+func TestReportOfAnOldConsulForAConfiguredCheck(t *testing.T) {
+	dir := t.TempDir()
+	file := filepath.Join(dir, "checks", "state", "7b8b965ad4bca0e41ab51de7b31363a1") // the MD5 of "n"
+	must(t, os.MkdirAll(filepath.Dir(file), 0o700))
+	must(t, os.WriteFile(file, []byte(`{"CheckID":"n","Status":"passing","Expires":99999999999}`), 0o600))
+	s := newRegistry(t, registry.Config{DataDir: dir, Checks: []*checks.Definition{{Name: "n", TTL: time.Hour}}})
+	if hc := s.Checks()["n"]; hc.Status != "passing" {
+		t.Errorf("the report of Consul is lost: %+v", hc)
+	}
+	must(t, s.UpdateTTL("n", "critical", ""))
+	if got, err := os.ReadFile(file); !bytes.Contains(got, []byte("critical")) {
+		t.Errorf("after a rollback, Consul would read %s, %v", got, err)
+	}
+
+	must(t, os.WriteFile(hashed(dir, "checks/state", "n"), []byte(`{"CheckID":"n","Status":"warning","Expires":99999999999}`), 0o600))
+	s = newRegistry(t, registry.Config{DataDir: dir, Checks: []*checks.Definition{{Name: "n", TTL: time.Hour}}})
+	if hc := s.Checks()["n"]; hc.Status != "warning" {
+		t.Errorf("the report of a later Consul is lost: %+v", hc)
+	}
+}
