@@ -15,18 +15,27 @@ import (
 type kind[T any] struct {
 	name         string // for errors
 	byID, byName func(*state.Store, state.WatchSet, string) (uint64, *T)
-	withNames    func(*state.Store, *T) *T // fills in the names of an object's links; nil if the objects have no links
-	link         func(*T) wire.ACLLink     // returns a link to an object; nil if nothing links to the objects
+	withNames    func(*state.Store, *T) *T                     // fills in the names of an object's links; nil if the objects have no links
+	linksIndex   func(*state.Store, state.WatchSet, *T) uint64 // see watchLinks; nil if the objects have no links
+	link         func(*T) wire.ACLLink                         // returns a link to an object; nil if nothing links to the objects
 }
 
 var (
-	tokenKind  = kind[wire.ACLToken]{name: "token", byID: (*state.Store).ACLToken, withNames: (*state.Store).ACLTokenWithNames}
+	tokenKind = kind[wire.ACLToken]{
+		name: "token", byID: (*state.Store).ACLToken, withNames: (*state.Store).ACLTokenWithNames,
+		linksIndex: func(s *state.Store, ws state.WatchSet, t *wire.ACLToken) uint64 {
+			return watchLinks(s, ws, t.Policies, t.Roles)
+		},
+	}
 	policyKind = kind[wire.ACLPolicy]{
 		name: "policy", byID: (*state.Store).ACLPolicy, byName: (*state.Store).ACLPolicyByName,
 		link: func(p *wire.ACLPolicy) wire.ACLLink { return wire.ACLLink{ID: p.ID, Name: p.Name} },
 	}
 	roleKind = kind[wire.ACLRole]{
 		name: "role", byID: (*state.Store).ACLRole, byName: (*state.Store).ACLRoleByName, withNames: (*state.Store).ACLRoleWithNames,
+		linksIndex: func(s *state.Store, ws state.WatchSet, r *wire.ACLRole) uint64 {
+			return watchLinks(s, ws, r.Policies, nil)
+		},
 		link: func(r *wire.ACLRole) wire.ACLLink { return wire.ACLLink{ID: r.ID, Name: r.Name} },
 	}
 	authMethodKind = kind[wire.ACLAuthMethod]{
@@ -43,9 +52,24 @@ func (k kind[T]) find(s *state.Store, ws state.WatchSet, id, name string) (uint6
 	}
 	idx, object := lookUp(s, ws, id)
 	if object != nil && k.withNames != nil {
+		idx = max(idx, k.linksIndex(s, ws, object))
 		object = k.withNames(s, object)
 	}
 	return idx, object
+}
+
+// watchLinks adds the linked policies and roles to ws, and returns their highest index. An answer shows their names, so it changes
+// with them. The answer must be read after this call, so that it is not older than the index.
+func watchLinks(s *state.Store, ws state.WatchSet, policies, roles []wire.ACLLink) (highestIndex uint64) {
+	for _, l := range policies {
+		idx, _ := s.ACLPolicy(ws, l.ID)
+		highestIndex = max(highestIndex, idx)
+	}
+	for _, l := range roles {
+		idx, _ := s.ACLRole(ws, l.ID)
+		highestIndex = max(highestIndex, idx)
+	}
+	return highestIndex
 }
 
 func (k kind[T]) read(s *state.Store, ws state.WatchSet, req *wire.ACLReadRequest[T], reply *wire.ACLReadReply[T]) (idx uint64, _ error) {

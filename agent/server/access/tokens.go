@@ -221,11 +221,16 @@ func (e *Control) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, re
 	if t == nil || t.Expired(time.Now()) {
 		return 0, errNoToken
 	}
+	idx = max(idx, tokenKind.linksIndex(s, ws, t))
 	reply.Token, reply.Use = s.ACLTokenWithNames(t), e.tokenUse(s, t)
 	if !knowsSecret && !a.May(acl.ACL, "", acl.Write) {
 		reply.Token.SecretID, reply.Redacted = wire.HiddenToken, true
 	}
 	if req.Expanded {
+		for _, l := range t.Roles {
+			roleIndex, _ := roleKind.find(s, ws, l.ID, "") // with the policies of the role
+			idx = max(idx, roleIndex)
+		}
 		reply.ExpandedPolicies, reply.ExpandedRoles = expand(s, ws, t)
 		reply.AgentACLDownPolicy, reply.ResolvedByAgent = e.cfg.Settings.Down, e.cfg.Settings.Node
 	}

@@ -337,17 +337,19 @@ func allInstances(s *state.Store, ws state.WatchSet, meta map[string]string) (ui
 }
 
 // nodeName returns the name of the node that a request gives by its name or its ID. A name wins over an ID. An ID is not
-// resolved if the caller may not read that node.
-func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, nameOrID string) string {
+// resolved if the caller may not read that node. unresolvedAt is the index for an ID that is not resolved, and otherwise 0.
+func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, nameOrID string) (name string, unresolvedAt uint64) {
 	if _, err := uuid.ParseUUID(nameOrID); err != nil {
-		return nameOrID
+		return nameOrID, 0
 	}
-	if _, nodeWithName := s.Node(ws, nameOrID); nodeWithName == nil {
-		if n := s.NodeByID(ws, nameOrID); n != nil && a.May(acl.Node, n.Node, acl.Read) {
-			return n.Node
-		}
+	if _, nodeWithName := s.Node(ws, nameOrID); nodeWithName != nil {
+		return nameOrID, 0
 	}
-	return nameOrID
+	idx, n := s.NodeByIDAt(ws, nameOrID)
+	if n == nil || !a.May(acl.Node, n.Node, acl.Read) {
+		return nameOrID, idx
+	}
+	return n.Node, 0
 }
 
 // maxBelow limits the names in IndexedNodeServices.Below. The caller needs only one name, but may lack the right to see
@@ -386,7 +388,7 @@ func readNode(s *state.Store, ws state.WatchSet, name string, nodeOnly bool) (ui
 func (e *API) nodeServices(
 	a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedNodeServices,
 ) (uint64, error) {
-	name := nodeName(a, s, ws, req.Node)
+	name, unresolvedAt := nodeName(a, s, ws, req.Node)
 	reply.SeesNothing = !a.May(acl.Node, name, acl.Read)
 	if reply.SeesNothing {
 		name = "" // no node has this name, so the reply is that for a missing node
@@ -394,7 +396,7 @@ func (e *API) nodeServices(
 	idx, ns := readNode(s, ws, name, req.NodeOnly)
 	if ns == nil {
 		reply.Below = readableNodesBelow(a, s, req.Node)
-		return idx, cmp.Or(filter.Validate[*wire.NodeService](req.Filter), call.ErrNothing)
+		return max(idx, unresolvedAt), cmp.Or(filter.Validate[*wire.NodeService](req.Filter), call.ErrNothing)
 	}
 	services := ns.Services
 	if !a.SeesAll(acl.Service) {

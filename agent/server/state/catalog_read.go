@@ -176,6 +176,13 @@ func (s *Store) NodeByID(ws WatchSet, id string) *wire.Node {
 	return tableNodes.watch(s.read(ws), ws, byUUID, fold(id))
 }
 
+// NodeByIDAt is like NodeByID, and also returns the index of the last change of any node. A blocking query needs that index if it finds
+// no node, because a node can lose its ID without being deleted.
+func (s *Store) NodeByIDAt(ws WatchSet, id string) (uint64, *wire.Node) {
+	tx := s.read(ws)
+	return lastIndex(tx, nil, scopeNodes), tableNodes.watch(tx, ws, byUUID, fold(id))
+}
+
 // ServicesWithID returns the services of a node whose ID equals id, ignoring case. There can be several if a cluster of
 // format 1 has registered IDs that differ only in case.
 func (s *Store) ServicesWithID(node, id string) (found []*wire.NodeService) {

@@ -98,6 +98,9 @@ func (t table[T]) remove(w *Write, obj *T) { w.remove(string(t), obj) }
 // put writes obj with the log entry at idx. It replaces old, which is nil for a new object.
 func (t table[T]) put(w *Write, idx uint64, old, obj *T) {
 	setRaftIndexes(indexesOf(obj), indexesOf(old).CreateIndex, idx)
+	if old != nil { // readers may wait for a key that only old has, such as its name
+		w.changes = append(w.changes, change{string(t), old})
+	}
 	t.insert(w, obj)
 	w.touch(idx, string(t))
 }

@@ -73,7 +73,7 @@ type Write struct {
 	tombstonesChanged bool       // the field tombstones is valid, even if it is nil
 }
 
-// change is an object that was written or deleted.
+// change is an object that was written, replaced or deleted.
 type change struct {
 	table string
 	obj   any
