@@ -13,6 +13,7 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
 	"lictor/agent/identity/datadir"
+	"lictor/agent/server/snapshots/backup"
 	"lictor/agent/services/registry"
 	"lictor/command/cli"
 )
@@ -45,6 +46,9 @@ var validateCommand = &cli.Command{
 				return in.Fail("-config-format must be either 'hcl' or 'json'")
 			}
 			cfg, warnings, err := loadAndCheck(in.Args, *format)
+			if err == nil { // an agent would start, and report that its backups fail
+				err = backup.CheckBucket(in.Ctx, backup.Settings(cfg.Server.Backup))
+			}
 			// cfg.Unprotected has the warnings about protections that the files ask for, and that need more settings to take
 			// effect. Without -partial, these warnings are an error.
 			lacksProtection := err == nil && len(cfg.Unprotected) > 0 && !*partial

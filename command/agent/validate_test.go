@@ -20,6 +20,18 @@ func TestValidateOfServicesAlone(t *testing.T) {
 	}
 }
 
+func TestValidateOfARegionThatAmazonCannotHave(t *testing.T) {
+	t.Setenv("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "true")
+	dir := t.TempDir()
+	text := `server = true data_dir = "` + filepath.ToSlash(dir) + `" backup { s3 { bucket = "backups" region = "site_1" } }`
+	if err := os.WriteFile(filepath.Join(dir, "a.hcl"), []byte(text+` bind_addr = "127.0.0.1"`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if got := clitest.Run(t, nil, nil, "validate", dir); got.Status != 1 || !strings.Contains(got.ErrOut, "invalid input region") {
+		t.Errorf("%+v", got)
+	}
+}
+
 // The last line and the exit status agree with the warnings before them.
 func TestValidateOfWhatWouldNotStart(t *testing.T) {
 	t.Parallel()
@@ -30,6 +42,8 @@ func TestValidateOfWhatWouldNotStart(t *testing.T) {
 		out            string
 	}{
 		{`bind_addr = "127.0.0.1"`, "", 0, "Configuration is valid!\n"},
+		{`bind_addr = "127.0.0.1" server = true backup { s3 { bucket = "b" region = "site_1" endpoint = "https://s3.test" } }`, "", 0,
+			"Configuration is valid!\n"},
 		{incomplete, "", 2, ""},
 		{incomplete, "-quiet", 2, ""},
 		{incomplete, "-partial", 0, "Configuration is valid, but not complete.\n"},

@@ -86,7 +86,7 @@ type Config struct {
 const (
 	retryPause     = time.Minute      // after a failure, unless the interval is shorter
 	maxUploadPause = time.Hour        // see nextUploadPause
-	attemptTimeout = 15 * time.Minute // for one backup, unless the interval is longer
+	attemptTimeout = 15 * time.Minute // for one backup in a folder, unless the interval is longer
 	listTimeout    = 20 * time.Second // for the list of a folder or a bucket
 )
 
@@ -292,9 +292,12 @@ func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, c
 	if err := b.checkOtherServers(s); err != nil {
 		return err
 	}
-	limit := max(attemptTimeout, s.Interval)
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s did not accept the backup within %s", s.destination(), limit))
-	defer cancel()
+	if s.Bucket == "" { // each request to a bucket has a watchdog instead, so a slow upload can finish
+		limit := max(attemptTimeout, s.Interval)
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s did not accept the backup within %s", s.destination(), limit))
+		defer cancel()
+	}
 	restores := b.cfg.State().Restores() // read before the snapshot is taken, so that a restore in between gets its own backup
 	newBackup := wire.Backup{Time: time.Now().UTC(), Cluster: note.Cluster, Encrypted: s.EncryptTo != "", Restored: b.cfg.State().WasRestored()}
 	var dest store

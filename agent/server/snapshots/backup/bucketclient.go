@@ -11,7 +11,7 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
-	"time"
+	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	v4 "github.com/aws/aws-sdk-go-v2/aws/signer/v4"
@@ -35,8 +35,8 @@ import (
 //   - Alibaba OSS: https://oss-REGION.aliyuncs.com
 //   - Tencent COS: https://cos.REGION.myqcloud.com
 
-// responseTimeout is how long a bucket may take to begin its answer.
-const responseTimeout = time.Minute
+// defaultRegion is for stores without regions, because a signature needs one.
+const defaultRegion = "us-east-1"
 
 // maxAnswer limits a response that is not a backup, in bytes. A page of a list has 1000 names.
 const maxAnswer = 16 << 20
@@ -53,13 +53,13 @@ func openBucket(ctx context.Context, s Settings, tempDir string, transport ...fu
 		config.WithRegion(s.Region),
 		config.WithLogger(logging.Nop{}),
 		config.WithHTTPClient(awshttp.NewBuildableClient().WithTransportOptions(func(t *http.Transport) {
-			t.ResponseHeaderTimeout, t.DisableKeepAlives = responseTimeout, true
+			t.DisableKeepAlives = true
 		}).WithTransportOptions(transport...)),
 	}
 	if s.Endpoint == "" { // the bucket is Amazon's, so an EC2 machine may supply the region
 		options = append(options, config.WithEC2IMDSRegion())
 	} else {
-		options = append(options, config.WithDefaultRegion("us-east-1")) // a signature needs a region
+		options = append(options, config.WithDefaultRegion(defaultRegion))
 	}
 	cfg, err := config.LoadDefaultConfig(ctx, options...)
 	if err != nil {
@@ -75,15 +75,29 @@ func openBucket(ctx context.Context, s Settings, tempDir string, transport ...fu
 		return nil, fmt.Errorf("the S3 secret key is too short for fips140=only: use one with at least %s",
 			plural.Count(minFIPSSecret, "character"))
 	}
-	b := &bucket{settings: s, tempDir: tempDir, pathStyle: s.Endpoint != "", source: cfg.Credentials, credentials: credentials}
-	if s.AddressingStyle != "" {
-		b.pathStyle = s.AddressingStyle == "path"
-	}
-	b.client = s3.NewFromConfig(cfg, func(o *s3.Options) {
+	b := &bucket{settings: s, tempDir: tempDir, pathStyle: s.beginsWithPathStyle(), source: cfg.Credentials, credentials: credentials}
+	b.client = newClient(ctx, s, cfg)
+	return b, nil
+}
+
+// beginsWithPathStyle reports whether the first request has the name of the bucket in its path.
+func (s Settings) beginsWithPathStyle() bool {
+	return s.AddressingStyle == "path" || s.AddressingStyle == "" && s.Endpoint != ""
+}
+
+// newClient returns the client for a bucket. It sends no request.
+func newClient(ctx context.Context, s Settings, cfg aws.Config) *s3.Client {
+	return s3.NewFromConfig(cfg, func(o *s3.Options) {
 		// For the SDK alone, an empty AWS_ENDPOINT_URL would hide the URL in Amazon's configuration file.
 		if endpoint := cmp.Or(s.Endpoint, awsapi.ConfiguredURL(ctx, cfg, "S3")); endpoint != "" {
 			o.BaseEndpoint = &endpoint
+			// The SDK refuses a region that could not be part of a host name. With an endpoint, only the signature needs the region.
+			if o.Region != "" && !smithyhttp.ValidHostLabel(o.Region) || strings.HasPrefix(o.Region, "-") {
+				s3.WithSigV4SigningRegion(o.Region)(o)
+				o.Region = defaultRegion
+			}
 		}
+		o.UseARNRegion = true // an access point may be in another region
 		o.DisableS3ExpressSessionAuth = new(true)
 		o.AuthSchemePreference = nil // AWS_AUTH_SCHEME_PREFERENCE could make the SDK send requests without a signature
 		// Many stores refuse the checksums and trailers that the SDK sends by default.
@@ -91,7 +105,6 @@ func openBucket(ctx context.Context, s Settings, tempDir string, transport ...fu
 		o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
 		o.APIOptions = append(o.APIOptions, adaptToAllStores)
 	})
-	return b, nil
 }
 
 // call calls an operation of b.client, and explains its error. permission is the S3 permission that the operation needs.
@@ -103,6 +116,7 @@ func call[In, Out any](ctx context.Context, b *bucket, permission string,
 ) (Out, error) {
 	options = append(options, func(o *s3.Options) {
 		o.UsePathStyle = b.pathStyle
+		o.HTTPClient = watchedClient{o.HTTPClient, b.settings.Bucket}
 		o.Credentials = aws.CredentialsProviderFunc(b.currentCredentials) // as an option of the client, it would run in another goroutine
 	})
 	response, err := operation(ctx, request, options...)
@@ -179,6 +193,8 @@ func setQuery(name, value string) func(*middleware.Stack) error {
 // currentCredentials renews the credentials and returns them. If that fails, it returns the previous credentials. If
 // those have expired, the S3 service says so in its answer.
 func (b *bucket) currentCredentials(ctx context.Context) (aws.Credentials, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
 	if renewed, err := b.source.Retrieve(ctx); err == nil {
 		b.credentials = renewed
 	}

@@ -99,9 +99,12 @@ func isRetained(err error) bool {
 func (b *bucket) explain(permission string, err error) error {
 	unsent, wasNotSent := errors.AsType[*smithyhttp.RequestSendError](err)
 	response, hasResponse := errors.AsType[*smithyhttp.ResponseError](err)
+	stall, hasStalled := errors.AsType[*stallError](err)
 	switch {
 	case err == nil:
 		return nil
+	case hasStalled:
+		return stall
 	case errors.Is(err, context.DeadlineExceeded):
 		return fmt.Errorf("the bucket %s did not respond in time", b.settings.Bucket)
 	case errors.Is(err, context.Canceled):
