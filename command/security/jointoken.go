@@ -10,8 +10,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/hashicorp/consul/api"
+
 	"lictor/agent/httpapi"
 	"lictor/agent/identity/authority"
+	"lictor/agent/members"
 	"lictor/command/cli"
 	"lictor/internal/plural"
 	"lictor/internal/shell"
@@ -63,35 +66,62 @@ func (o *joinTokenOptions) create(in *cli.Invocation) int {
 		return in.PrintJSON(token, 2)
 	}
 	in.UI.Output(token.Token)
-	server := ""
-	if o.server {
-		server = " -server"
-	}
-	in.UI.Error(cli.EscapeText(fmt.Sprintf("This token is valid for %s until %s. Write it to a file on the new machine, and run "+
-		"there:\n"+
-		"\t%s agent%s -retry-join=%s -join-token-file=FILE -data-dir=DIR\n"+
-		"To revoke the token: %s join-token revoke %s",
-		o.holder(), cli.FormatTime(token.Expires), cli.Program, server,
-		shell.Word(joinAddress(in.API())), cli.Program, shell.Word(token.ID))))
+	in.UI.Error(cli.EscapeText(fmt.Sprintf("This token is valid for %s until %s. %s\nTo revoke the token: %s join-token revoke %s",
+		o.holder(), cli.FormatTime(token.Expires), o.howToJoin(askServer(in.API())), cli.Program, shell.Word(token.ID))))
 	return 0
 }
 
-// defaultGossipPort is the port that agents add to an address without one.
-const defaultGossipPort = 8301
-
-// joinAddress returns the address at which other agents can join the agent, or the placeholder "ADDRESS" if the agent does
-// not report its address.
-func joinAddress(h *cli.HTTPClient) string {
-	self, _ := h.Agent().Self()
-	addr, _ := self["Member"]["Addr"].(string)
-	port, _ := self["Member"]["Port"].(float64)
-	switch {
-	case addr == "":
-		return "ADDRESS"
-	case port == defaultGossipPort:
-		return addr
+// howToJoin says how to start the new agent. A client gets its ACL settings from the servers. A server does not, and the cluster refuses
+// a server that lacks them.
+func (o *joinTokenOptions) howToJoin(server serverFacts) string {
+	var flags []string
+	if o.server {
+		flags = append(flags, "-server")
 	}
-	return net.JoinHostPort(addr, strconv.Itoa(int(port)))
+	if o.node != "" {
+		flags = append(flags, "-node="+shell.Word(o.node))
+	}
+	flags = append(flags, "-retry-join="+shell.Word(server.joinAddress))
+	if server.rpcPort != defaultRPCPort { // a new agent assumes that the servers use its own ports.server
+		flags = append(flags, fmt.Sprint("-server-port=", server.rpcPort))
+	}
+	line := strings.Join(flags, " ") + " -join-token-file=FILE"
+	if o.server && server.needsSettings {
+		return "Write it to a file on the new machine. Give that server the same acl and primary_datacenter settings as this one, " +
+			"and start it with these flags:\n\t" + line
+	}
+	return fmt.Sprintf("Write it to a file on the new machine, and run there:\n\t%s agent %s -data-dir=DIR", cli.Program, line)
+}
+
+// The ports that an agent uses unless its configuration has others.
+const defaultRPCPort, defaultGossipPort = 8300, 8301
+
+// serverFacts is what a new agent must know about the server that has created its token.
+type serverFacts struct {
+	joinAddress   string
+	rpcPort       int
+	needsSettings bool // it has access control, or is in a secondary datacenter
+}
+
+// askServer returns the facts about the server behind h. If the server does not tell them, for example because the caller's ACL token
+// lacks agent:read, the address is a placeholder.
+func askServer(h *cli.HTTPClient) serverFacts {
+	var self struct {
+		Config httpapi.SelfConfig
+		Member api.AgentMember
+	}
+	if _, err := h.Raw().Query("/v1/agent/self", &self, nil); err != nil {
+		return serverFacts{joinAddress: "ADDRESS", rpcPort: defaultRPCPort, needsSettings: true}
+	}
+	tags := members.ParseTags(self.Member.Tags)
+	facts := serverFacts{
+		joinAddress: self.Member.Addr, rpcPort: cmp.Or(int(tags.RPCPort), defaultRPCPort),
+		needsSettings: tags.ACLs || self.Config.PrimaryDatacenter != self.Config.Datacenter,
+	}
+	if self.Member.Port != defaultGossipPort {
+		facts.joinAddress = net.JoinHostPort(self.Member.Addr, strconv.Itoa(int(self.Member.Port)))
+	}
+	return facts
 }
 
 // holder says who may use the token.
