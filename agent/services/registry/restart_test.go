@@ -292,6 +292,44 @@ func TestTTLOutlastsARestart(t *testing.T) {
 	}
 }
 
+// As in Consul, only a report that has not expired, or the status in a file, makes a TTL check pass after a reboot.
+func TestTTLAfterAReboot(t *testing.T) {
+	const passing, critical = wire.HealthPassing, wire.HealthCritical
+	reboot := func(r *restarts, down time.Duration) { r.stop(); r.crash(); time.Sleep(down); r.start() }
+	for name, tc := range map[string]struct {
+		event            func(*restarts)
+		silent, reported string // the status of a check from the API, without and with a report
+	}{
+		"reload":               {func(r *restarts) { reload(r.T, r.Registry, r.cfg.Services, nil) }, passing, passing},
+		"restart":              {func(r *restarts) { r.stop(); r.start() }, passing, passing},
+		"shutdown":             {func(r *restarts) { r.stop(); time.Sleep(time.Minute); r.start() }, critical, passing},
+		"unnoticed power loss": {func(r *restarts) { reboot(r, time.Second) }, critical, passing},
+		"power loss":           {func(r *restarts) { r.setSerfHealth(passing, 10); reboot(r, time.Minute) }, critical, passing},
+		"long power loss":      {func(r *restarts) { reboot(r, 2*time.Hour) }, critical, critical},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				ttl := func(id string) *registry.Service {
+					return service(id, &checks.Definition{ID: id, TTL: time.Hour, Status: passing})
+				}
+				r := newRestarts(t, []*registry.Service{ttl("silent-file"), ttl("reported-file")}, nil)
+				r.start()
+				defer func() { r.stop() }()
+				must(t, errors.Join(r.RegisterService(ttl("silent"), false), r.RegisterService(ttl("reported"), false)))
+				must(t, errors.Join(r.UpdateTTL("reported", passing, ""), r.UpdateTTL("reported-file", passing, "")))
+				synctest.Wait()
+				tc.event(r)
+				synctest.Wait()
+				for id, want := range map[string]string{"silent": tc.silent, "reported": tc.reported, "silent-file": passing, "reported-file": passing} {
+					if local, remote := r.Checks()[id].Status, r.catalog.checks[id].Status; local != want || remote != want {
+						t.Errorf("%s is %s at the agent and %s in the catalog, want %s", id, local, remote, want)
+					}
+				}
+			})
+		})
+	}
+}
+
 // The first result after a restart has to repeat as often as any other one.
 func TestThresholdsOutlastARestart(t *testing.T) {
 	for was, program := range map[string]string{wire.HealthPassing: "no-such-program", wire.HealthCritical: "true"} {

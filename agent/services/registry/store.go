@@ -518,11 +518,7 @@ func (reg *Registry) restoreCheck(path string, stored *storedCheck) error {
 		}
 	}
 	e := reg.newCheck(d, nil)
-	// As in Consul, a saved check does not get its initial status again. But a TTL check may have had no other status yet, and has none to
-	// resume.
-	if awaitsFirstReport := d.Kind() == checks.KindTTL && !exists(reg.files.path(reg.files.reports, d.ID)); !awaitsFirstReport {
-		e.hc.Status = wire.HealthCritical
-	}
+	e.hc.Status = wire.HealthCritical // as in Consul, a saved check does not get its initial status again
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
 	reg.applyLocked(nil, []*check{e}, nil)

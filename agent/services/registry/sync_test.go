@@ -751,6 +751,11 @@ func TestNothingIsWrittenAfterATakeover(t *testing.T) {
 	must(t, err)
 	var answers map[string]struct{ Body json.RawMessage }
 	_ = json.Unmarshal(b, &answers) // one value has another form
+
+	// The passing TTL check in the archive has had no report. Without one, Consul would start it as critical too.
+	report, reports := `{"CheckID":"service:web-1","Output":"","Status":"passing","Expires":4000000000}`, filepath.Join("checks", "state")
+	must(t, os.MkdirAll(filepath.Join(dir, "t1", reports), 0o700))
+	must(t, os.WriteFile(hashed(filepath.Join(dir, "t1"), reports, "service:web-1"), []byte(report), 0o600))
 	for servers, sent := range map[string]func(wire.MeshSettings) wire.MeshSettings{
 		"Lictor":          wire.MeshSettings.Normal,
 		"Consul, as JSON": func(m wire.MeshSettings) wire.MeshSettings { return m },

@@ -174,6 +174,7 @@ func (l *longLived) useEverything() {
 		return created.ID + created.AccessorID
 	}
 	do("PUT", "/v1/agent/service/register", `{"Name": "shop", "Port": 80, "Check": {"TTL": "24h", "Status": "passing"}}`)
+	do("PUT", "/v1/agent/check/pass/service:shop", "") // without a report, the check is critical after a long stop
 	do("PUT", "/v1/catalog/register", `{"Node": "printer", "Address": "192.0.2.1", "Service": {"Service": "print", "Port": 9100}}`)
 	harness.Await(t, "the service in the catalog", func() error {
 		var instances []any
