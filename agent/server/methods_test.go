@@ -534,6 +534,12 @@ func methodTable() map[string]method {
 			examples: called[wire.Empty](&wire.DeregisterRequest{Node: "n2"}),
 			once:     true,
 		},
+		"Catalog.SetCheckResult": {
+			callers:  data,
+			token:    need{rules: nodeWrite, req: &wire.CheckResultRequest{Node: "n1", CheckID: "disk", ServiceID: "web", Status: wire.HealthWarning}},
+			examples: called[wire.Empty](&wire.CheckResultRequest{Node: "n1", CheckID: wire.NodeMaint, Status: wire.HealthCritical}),
+			once:     true,
+		},
 		"Catalog.ListDatacenters": {
 			callers:  data,
 			token:    free,

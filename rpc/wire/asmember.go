@@ -18,6 +18,7 @@ type WithMember interface {
 }
 
 func (r *RegisterRequest) RequestNode() string         { return r.Node }
+func (r *CheckResultRequest) RequestNode() string      { return r.Node }
 func (r *DeregisterRequest) RequestNode() string       { return r.Node }
 func (r *CoordinateUpdateRequest) RequestNode() string { return r.Node }
 func (r *NodeSpecificRequest) RequestNode() string     { return r.Node }

@@ -209,6 +209,29 @@ type RegisterRequest struct {
 	RaftIndex
 }
 
+// CheckResultRequest is the request of Catalog.SetCheckResult. It sets the status and the output of a check that the catalog has, or
+// starts maintenance mode. It registers no other check, and changes no definition, whatever its token permits.
+type CheckResultRequest struct {
+	Datacenter string
+	Node       string
+	CheckID    string
+	ServiceID  string
+	Status     string
+	Output     string
+	Reason     string // only for a maintenance check
+	AsMember
+	WriteRequest
+}
+
+// Result returns the request that sets the result of c, without a datacenter and a token.
+func (c *HealthCheck) Result() *CheckResultRequest {
+	req := &CheckResultRequest{Node: c.Node, CheckID: c.CheckID, ServiceID: c.ServiceID, Status: c.Status, Output: c.Output}
+	if IsMaintenance(c.CheckID) {
+		req.Reason = c.Notes
+	}
+	return req
+}
+
 // DeregisterRequest is the request of Catalog.Deregister. It removes the service if
 // ServiceID is set, else the check if CheckID is set, else the node.
 type DeregisterRequest struct {

@@ -23,6 +23,7 @@ func (r *AreaRequest) RequestDatacenter() string                       { return 
 func (r *AreaSpecificRequest) RequestDatacenter() string               { return r.Datacenter }
 func (r *AutopilotSetConfigRequest) RequestDatacenter() string         { return r.Datacenter }
 func (r *ChecksInStateRequest) RequestDatacenter() string              { return r.Datacenter }
+func (r *CheckResultRequest) RequestDatacenter() string                { return r.Datacenter }
 func (r *ConfigEntryQuery) RequestDatacenter() string                  { return r.Datacenter }
 func (r *CoordinateUpdateRequest) RequestDatacenter() string           { return r.Datacenter }
 func (r *CreateJoinTokenRequest) RequestDatacenter() string            { return r.Datacenter }

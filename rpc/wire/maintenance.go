@@ -11,6 +11,15 @@ func IsMaintenance(checkID string) bool {
 	return id == NodeMaint || strings.HasPrefix(id, ServiceMaintPrefix)
 }
 
+// MaintenanceCheck returns the check that puts an instance into maintenance mode, or the node if serviceID is "".
+func MaintenanceCheck(node, serviceID, reason string) *HealthCheck {
+	c := &HealthCheck{Node: node, CheckID: NodeMaint, Name: "Node Maintenance Mode", Status: HealthCritical, Notes: reason, Type: HealthMaint}
+	if serviceID != "" {
+		c.CheckID, c.Name, c.ServiceID = ServiceMaintPrefix+serviceID, "Service Maintenance Mode", serviceID
+	}
+	return c
+}
+
 // Maintenance is a set of nodes and instances that are in maintenance mode. The zero value is empty.
 type Maintenance struct {
 	covered map[maintenanceKey]bool

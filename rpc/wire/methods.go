@@ -111,6 +111,7 @@ var (
 
 	MethodCatalogRegister        = row("Catalog.Register", leader, withID, Writes, dataAccess, AnyProgram, "catalog", "register")
 	MethodCatalogDeregister      = row("Catalog.Deregister", leader, withID, Writes, dataAccess, AnyProgram, "catalog", "deregister")
+	MethodCatalogSetCheckResult  = row("Catalog.SetCheckResult", leader, withID, Writes, dataAccess, LictorMethod)
 	MethodCatalogListDatacenters = row("Catalog.ListDatacenters", anyServer, repeatable, Reads, dataAccess, AnyProgram)
 	MethodCatalogListNodes       = row("Catalog.ListNodes", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodCatalogListServices    = row("Catalog.ListServices", leader, repeatable, Reads, dataAccess, AnyProgram)

@@ -113,6 +113,7 @@ var emptyRequestErrors = map[string]string{
 	"Catalog.NodeServices":                   "Must provide node",
 	"Catalog.Register":                       "Must provide node",
 	"Catalog.ServiceNodes":                   "Must provide service name",
+	"Catalog.SetCheckResult":                 "Must provide node",
 	"ConfigEntry.Apply":                      "Lictor has no service mesh",
 	"ConfigEntry.Delete":                     "Lictor has no service mesh",
 	"ConfigEntry.Get":                        "invalid config entry kind",

@@ -26,6 +26,7 @@ func (e *API) catalogMethods() []call.Method {
 	return []call.Method{
 		call.Routed(e.calls, wire.MethodCatalogRegister, call.InHandler, checkRegister, e.register),
 		call.Routed(e.calls, wire.MethodCatalogDeregister, call.InHandler, checkDeregister, e.deregister),
+		call.Routed(e.calls, wire.MethodCatalogSetCheckResult, call.InHandler, checkResultRequest, e.setCheckResult),
 		call.Unary(e.calls, wire.MethodCatalogListDatacenters, call.Free, e.listDatacenters),
 		call.Read(e.calls, wire.MethodCatalogListNodes,
 			call.OnlyIf(seesSome[wire.DCSpecificRequest](acl.Node), readableNodes), nil, e.listNodes),
@@ -188,6 +189,11 @@ func (e *API) register(ctx context.Context, original *wire.RegisterRequest, _ *w
 	if err := checkRegisterLimits(a.State, original); err != nil {
 		return err
 	}
+	return e.commitRegistration(ctx, a, original)
+}
+
+// commitRegistration writes a registration that the caller may make.
+func (e *API) commitRegistration(ctx context.Context, a *call.Asker, original *wire.RegisterRequest) error {
 	req := *original // a copy, because the caller may use its request again
 	req.Datacenter = e.cfg.Datacenter
 	if req.Service != nil {
@@ -195,10 +201,10 @@ func (e *API) register(ctx context.Context, original *wire.RegisterRequest, _ *w
 	}
 	req.Check, req.Checks = nil, checksOf(original)
 	for i, c := range req.Checks {
-		req.Checks[i] = completedCheck(c, req.Node)
+		req.Checks[i] = completedCheck(cmp.Or(asResult(a, req.Node, c), c), req.Node)
 	}
 	req.ExactChecks = len(req.Checks) > 0 && e.serversTakeExactChecks()
-	_, err = e.calls.WriteAs(ctx, fsm.Register, &req, "raft apply failed")
+	_, err := e.calls.WriteAs(ctx, fsm.Register, &req, "raft apply failed")
 	return err
 }
 

@@ -232,8 +232,12 @@ func mayChangeCheck(a *call.Asker, node, id string) error {
 	return nil
 }
 
-// maySetCheck requires the right for c, and for the check that c replaces.
+// maySetCheck requires the right for c, and for the check that c replaces. node:write is enough for a new result, if the write then
+// stores what asResult returns.
 func maySetCheck(a *call.Asker, node string, c *wire.HealthCheck) error {
+	if asResult(a, node, c) != nil {
+		return a.Require(acl.Node, node, acl.Write) // so that report mode records the permission
+	}
 	if err := mayChangeCheck(a, node, c.IDOrName()); err != nil {
 		return err
 	}

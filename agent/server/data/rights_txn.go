@@ -1,6 +1,7 @@
 package data
 
 import (
+	"cmp"
 	"fmt"
 
 	"lictor/agent/acl"
@@ -46,8 +47,8 @@ func (t *txnOps) mapErrorsToRequest(errs []*wire.TxnError) []*wire.TxnError {
 //   - If only the stored object shows that, as with the ID of a forbidden service, the read is replaced by one that fails as if the
 //     object did not exist.
 //
-// permittedOps also normalizes two kinds of operations: a node that is given by both ID and name, and the letter case of a
-// session ID.
+// permittedOps also normalizes three kinds of operations: a node that is given by both ID and name, the letter case of a
+// session ID, and a check of which the caller may set only the result.
 func permittedOps(a *call.Asker, requested []*wire.TxnOp) (toRun txnOps, refused []*wire.TxnError) {
 	for i, op := range requested {
 		switch err := mayRunOp(a, op); {
@@ -73,6 +74,10 @@ func permittedOps(a *call.Asker, requested []*wire.TxnOp) (toRun txnOps, refused
 			kv := *op.KV
 			kv.DirEnt.Session = canonicalSessionID(a.State, kv.DirEnt.Session)
 			toRun.add(&wire.TxnOp{KV: &kv}, i, "")
+		case op != nil && op.Check != nil && isSetVerb(op.Check.Verb):
+			checkOp, c := *op.Check, &op.Check.Check
+			checkOp.Check = *cmp.Or(asResult(a, c.Node, c), c)
+			toRun.add(&wire.TxnOp{Check: &checkOp}, i, "")
 		default:
 			toRun.add(op, i, "")
 		}

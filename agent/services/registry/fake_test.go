@@ -24,7 +24,7 @@ type catalog struct {
 	checks   map[string]*wire.HealthCheck
 	calls    map[string]int
 	log      [][]string // the writes of each call, such as "+service web"
-	old      bool       // does not have the method Catalog.NodeServiceList
+	old      bool       // has neither Catalog.NodeServiceList nor Catalog.SetCheckResult
 	fail     error
 	newer    bool // names a missing service as Consul 1.21 does
 	requests []*wire.RegisterRequest
@@ -67,6 +67,11 @@ func (c *catalog) Call(ctx context.Context, method string, args, reply any) erro
 		reply.(*wire.IndexedHealthChecks).HealthChecks = slices.Collect(maps.Values(c.checks))
 	case "Catalog.Register":
 		return c.register(args.(*wire.RegisterRequest))
+	case "Catalog.SetCheckResult":
+		if c.old {
+			return wire.Error("rpc: can't find method " + method)
+		}
+		return c.setResult(args.(*wire.CheckResultRequest))
 	case "Catalog.Deregister":
 		req := args.(*wire.DeregisterRequest)
 		switch {
@@ -119,6 +124,19 @@ func (c *catalog) register(req *wire.RegisterRequest) error {
 		c.checks[wire.Fold(hc.CheckID)] = &own
 	}
 	return nil
+}
+
+func (c *catalog) setResult(req *wire.CheckResultRequest) error {
+	hc := c.checks[wire.Fold(req.CheckID)]
+	if wire.IsMaintenance(req.CheckID) {
+		hc = wire.MaintenanceCheck(req.Node, req.ServiceID, req.Reason)
+	}
+	if hc == nil {
+		return wire.ErrPermissionDenied
+	}
+	updated := *hc
+	updated.Status, updated.Output = req.Status, req.Output
+	return c.register(&wire.RegisterRequest{SkipNodeUpdate: true, Check: &updated})
 }
 
 // with calls fn with the mutex held.

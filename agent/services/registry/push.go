@@ -77,7 +77,6 @@ func (reg *Registry) push(ctx context.Context, lastRefusals map[string]refusal) 
 	reg.pushRemovals(ctx, r)
 	reg.pushServices(ctx, r)
 	reg.pushChecks(ctx, r)
-	reg.pushWithdrawals(ctx, r)
 	for reason, items := range r.toLog {
 		reg.log.Warn("the servers refused registrations of this agent, will retry",
 			"items", strings.Join(items[:min(len(items), maxNamed)], ", "), "count", len(items), "error", reason)
@@ -231,17 +230,14 @@ func (reg *Registry) write(ctx context.Context, method string, req any) error {
 	return err
 }
 
-// deregisterRemote removes a service or a check from the catalog. It tries the agent's token first, and then itemToken, which
+// deregisterRemote removes a service or a check from the catalog. It tries the node's permission first, and then itemToken, which
 // belongs to that service or check and may have been deleted.
 func (reg *Registry) deregisterRemote(ctx context.Context, itemToken, service, check string) error {
-	send := func(token string) error {
-		req := &wire.DeregisterRequest{Datacenter: reg.cfg.Node.Datacenter, Node: reg.cfg.Node.Node, ServiceID: service, CheckID: check}
-		req.Token, req.MemberKey = token, reg.cfg.Tokens.MemberKey()
-		return reg.write(ctx, wire.MethodCatalogDeregister, req)
-	}
-	err := send(reg.cfg.Tokens.ForNode())
+	req := &wire.DeregisterRequest{Datacenter: reg.cfg.Node.Datacenter, Node: reg.cfg.Node.Node, ServiceID: service, CheckID: check}
+	err := reg.writeAsNode(ctx, wire.MethodCatalogDeregister, req)
 	if itemToken != "" && wire.RefusedByACLs(err) {
-		err = send(itemToken)
+		req.Token = itemToken
+		err = reg.write(ctx, wire.MethodCatalogDeregister, req)
 	}
 	if err == nil {
 		reg.log.Info("deregistered", "service", service, "check", check)
@@ -273,12 +269,31 @@ func (reg *Registry) registrationLocked(token string) *wire.RegisterRequest {
 	return req
 }
 
+// sendFunc sends a registration to the servers.
+type sendFunc func(context.Context, *wire.RegisterRequest) error
+
+// sendWithOwnToken sends req with the token that it contains.
+func (reg *Registry) sendWithOwnToken(ctx context.Context, req *wire.RegisterRequest) error {
+	return reg.write(ctx, wire.MethodCatalogRegister, req)
+}
+
+func (reg *Registry) sendAsNode(ctx context.Context, req *wire.RegisterRequest) error {
+	return reg.writeAsNode(ctx, wire.MethodCatalogRegister, req)
+}
+
+// sendResult sends only the result of req.Check, with the node's permission.
+func (reg *Registry) sendResult(ctx context.Context, req *wire.RegisterRequest) error {
+	result := req.Check.Result()
+	result.Datacenter = req.Datacenter
+	return reg.writeAsNode(ctx, wire.MethodCatalogSetCheckResult, result)
+}
+
 // registerRemote sends one registration. If it is too large for the servers, registerRemote shrinks req and sends it again. If the
 // servers accept it, it calls onAccepted with reg.mu held.
-func (reg *Registry) registerRemote(ctx context.Context, req *wire.RegisterRequest, onAccepted func()) error {
-	err := reg.write(ctx, wire.MethodCatalogRegister, req)
+func (reg *Registry) registerRemote(ctx context.Context, send sendFunc, req *wire.RegisterRequest, onAccepted func()) error {
+	err := send(ctx, req)
 	for errors.Is(err, wire.ErrTooLarge) && shrink(req) {
-		err = reg.write(ctx, wire.MethodCatalogRegister, req)
+		err = send(ctx, req)
 	}
 	if err != nil {
 		if errors.Is(err, wire.ErrMissingService) || errors.Is(err, wire.ErrUnknownService) {
@@ -322,9 +337,9 @@ func (reg *Registry) pushNode(ctx context.Context, r *round) {
 	if inSync {
 		return
 	}
-	req.SkipNodeUpdate, req.MemberKey = false, reg.cfg.Tokens.MemberKey()
+	req.SkipNodeUpdate = false
 	sendEach(r, "node", map[string]*wire.Node{"": node}, func(string) error {
-		err := reg.registerRemote(ctx, req, func() {
+		err := reg.registerRemote(ctx, reg.sendAsNode, req, func() {
 			reg.nodeInCatalog = true
 			reg.nodeInSync = reg.node == node // a reload may have replaced the node during the call
 			reg.nodeOwnedByOther, reg.nodeBlockedByACLs = false, false
@@ -377,24 +392,22 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 	}
 	slices.SortFunc(req.Checks, func(a, b *wire.HealthCheck) int { return cmp.Compare(a.CheckID, b.CheckID) })
 	reg.mu.Unlock()
-	err := reg.withToken("service "+id, token, nil, func(token string) error {
-		ns, attempt := *sent, *req // copies, because a server in this process may set empty fields
-		if ns.TaggedAddresses == nil {
-			ns.TaggedAddresses = map[string]wire.ServiceAddress{} // as Consul's agent sends it; for the servers, nil would be a change
+	req.Service = new(*sent) // a copy, because a server in this process may set empty fields
+	if sent.TaggedAddresses == nil {
+		req.Service.TaggedAddresses = map[string]wire.ServiceAddress{} // as Consul's agent sends it; for the servers, nil would be a change
+	}
+	err := reg.registerRemote(ctx, reg.sendWithOwnToken, req, func() {
+		e.inCatalog, e.accepted = true, true
+		if e.ns == sent { // the service has not changed since it was sent
+			reg.unsentServices.remove(e)
+			e.newTags = false
 		}
-		attempt.Service, attempt.Token = &ns, token
-		return reg.registerRemote(ctx, &attempt, func() {
-			e.inCatalog, e.accepted, e.withdrawn = true, true, false
-			if e.ns == sent { // the service has not changed since it was sent
-				reg.unsentServices.remove(e)
-				e.newTags = false
-			}
-			for _, hc := range attempt.Checks {
-				v := versions[hc.CheckID]
-				v.check.markSentLocked(v.hc)
-			}
-		})
+		for _, hc := range req.Checks {
+			v := versions[hc.CheckID]
+			v.check.markSentLocked(v.hc)
+		}
 	})
+	reg.noteToken("service "+id, token, err)
 	if err == nil {
 		reg.log.Debug("registered", "service", id)
 	}
@@ -427,7 +440,8 @@ func (reg *Registry) pushChecks(ctx context.Context, r *round) {
 	sendEach(r, "check", pending, func(id string) error { return reg.pushCheck(ctx, id) })
 }
 
-// pushCheck registers a check, unless it was removed in the meantime.
+// pushCheck registers a check, unless it was removed in the meantime. If ACLs refuse the token of the check, pushCheck sends its result
+// with the node's permission, so that the catalog follows a service that outlives its token. Consul's servers lack the method for that.
 func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 	reg.mu.Lock()
 	e := reg.checks[keyOf(id)]
@@ -437,18 +451,32 @@ func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 	}
 	sent, token := e.hc, reg.tokenOf(e.def.Token, e.def.Source)
 	req := reg.registrationLocked(token)
-	substitutes := reg.substitutesLocked(e)
-	if sent.ServiceID == "" && e.tokenHasWorked() { // as in substitutesLocked
-		req.MemberKey = reg.cfg.Tokens.MemberKey()
-	}
+	req.Check = new(*sent)
+	// Only an API that checks tokens has made sure that the caller may start maintenance mode.
+	maySendResult := !reg.nodeOwnedByOther && (reg.cfg.APIIsGuarded || !isMaintenance(e.key))
 	reg.mu.Unlock()
-	err := reg.withToken("check "+id, token, substitutes, func(token string) error {
-		hc, attempt := *sent, *req
-		attempt.Check, attempt.Token = &hc, token
-		return reg.registerRemote(ctx, &attempt, func() { e.markSentLocked(sent) })
-	})
+	err := reg.registerRemote(ctx, reg.sendWithOwnToken, req, func() { e.markSentLocked(sent) })
+	reg.noteToken("check "+id, token, err)
+	if wire.RefusedByACLs(err) && maySendResult {
+		resultErr := reg.registerRemote(ctx, reg.sendResult, req, func() {
+			e.markSentLocked(sent)
+			e.logRefusedTokenLocked(err)
+		})
+		if !wire.RefusedByACLs(resultErr) && !wire.LacksMethod(resultErr) {
+			return resultErr
+		}
+	}
 	if err == nil {
 		reg.log.Debug("registered", "check", id)
 	}
 	return reg.wrapACLRefusal(ctx, err, "Check registration blocked by ACLs", "check", id, token)
+}
+
+// logRefusedTokenLocked warns once that the servers take only the results of e. If the catalog loses the check, it does not come back.
+func (e *check) logRefusedTokenLocked(err error) {
+	if !e.tokenRefused {
+		e.tokenRefused = true
+		e.registry.log.Warn("ACLs refuse the token of a check, so the agent updates only its status and output: register it again with a valid token",
+			"check", e.id, "error", err)
+	}
 }

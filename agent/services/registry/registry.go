@@ -194,7 +194,6 @@ type service struct {
 	inCatalog bool              // the catalog has the service, maybe in an older version, as far as ACLs let the agent know
 	accepted  bool              // the servers have accepted a version; ACLs may hide it from a comparison
 	newTags   bool              // a registration has set tags that are not sent yet, so EnableTagOverride must not replace them
-	withdrawn bool              // the agent has removed the service from the catalog: see withdraw.go
 }
 
 // check is a registered check with its status. def and hc are immutable, but hc can be
@@ -212,6 +211,7 @@ type check struct {
 	cancel           context.CancelFunc
 	outputTimer      *time.Timer // sends a new output to the servers; nil if there is none to send
 	accepted         bool        // the servers have accepted a version
+	tokenRefused     bool        // the agent has had to send a result with the permission of its node
 	hadOutput        bool        // the check has reported an output before
 	undecided        bool        // loaded at startup and without enough results yet; may take its status from the catalog
 	undecidedResults int         // number of results while undecided

@@ -17,8 +17,6 @@ const reapInterval = 30 * time.Second
 // saveAgainEvery is how often the agent tries to save the changes that it could not save.
 const saveAgainEvery = 10 * time.Second
 
-const kindMaintenance = "maintenance"
-
 // Run runs the checks and keeps the catalog of the servers up to date until ctx ends. It
 // returns when all of this has stopped. It must be called only once.
 func (reg *Registry) Run(ctx context.Context) error {
@@ -72,7 +70,7 @@ func (reg *Registry) newCheck(d *checks.Definition, savedResult *lastResult) *ch
 	}
 	// A maintenance check has nothing to run. It is critical for as long as it is registered.
 	if isMaintenance(e.key) && d.Kind() == "" {
-		hc.Type = kindMaintenance
+		hc.Type = wire.HealthMaint
 		return e
 	}
 	if a := d.DeregisterCriticalAfter; a > 0 && a < checks.MinDeregister {
@@ -209,10 +207,7 @@ func (reg *Registry) ServiceMaintenance(id string, enable bool, reason, token st
 		return kindError{"Unknown service ID \"" + id + "\". Ensure that the service ID is passed, not the service name.",
 			ErrUnknownService}
 	}
-	return reg.maintenance(&checks.Definition{
-		ID: wire.ServiceMaintPrefix + e.id, Name: "Service Maintenance Mode", Notes: reason, ServiceID: e.id,
-		Token: cmp.Or(token, e.svc.Token),
-	}, enable, "service")
+	return reg.maintenance(e.id, enable, reason, cmp.Or(token, e.svc.Token))
 }
 
 // NodeMaintenance starts or ends maintenance mode for the whole node, which makes it
@@ -220,12 +215,17 @@ func (reg *Registry) ServiceMaintenance(id string, enable bool, reason, token st
 func (reg *Registry) NodeMaintenance(enable bool, reason, token string) error {
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
-	return reg.maintenance(
-		&checks.Definition{ID: wire.NodeMaint, Name: "Node Maintenance Mode", Notes: reason, Token: token}, enable, "node")
+	return reg.maintenance("", enable, reason, token)
 }
 
-// maintenance registers or removes the check d, also if it returns ErrNotSaved. The caller holds reg.registering.
-func (reg *Registry) maintenance(d *checks.Definition, enable bool, kind string) error {
+// maintenance registers or removes the maintenance check of a service, or of the node if serviceID is "". It does so also if it returns
+// ErrNotSaved. The caller holds reg.registering.
+func (reg *Registry) maintenance(serviceID string, enable bool, reason, token string) error {
+	hc, kind := wire.MaintenanceCheck(reg.cfg.Node.Node, serviceID, reason), "node"
+	if serviceID != "" {
+		kind = "service"
+	}
+	d := &checks.Definition{ID: hc.CheckID, Name: hc.Name, Notes: reason, ServiceID: serviceID, Token: token}
 	if !enable {
 		if _, err := reg.checkEntry(d.ID); err != nil {
 			if reg.outdated.checks[d.ID] {

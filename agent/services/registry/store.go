@@ -57,7 +57,7 @@ type storedCheck struct {
 func storedFrom(d *checks.Definition) storedCheck {
 	entry := &storedEntry{d.ID, d.Name, d.Notes, d.ServiceID, d.Status, d.Kind(), durationText(d.Interval), durationText(d.Timeout)}
 	if isMaintenance(keyOf(d.ID)) && d.Kind() == "" {
-		entry.Type = kindMaintenance
+		entry.Type = wire.HealthMaint
 		return storedCheck{entry, nil, d.Token, d.Source} // Consul drops a check whose ChkType has nothing to run
 	}
 	return storedCheck{entry, d.Stored(), d.Token, d.Source}

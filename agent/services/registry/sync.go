@@ -281,14 +281,10 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 		reg.unsentServices.put(e, mustSend)
 	}
 	for k, e := range reg.services {
-		mayBeHidden := maybeFiltered && !inCatalog[k]
-		if !mayBeHidden {
+		if mayBeHidden := maybeFiltered && !inCatalog[k]; !mayBeHidden {
 			e.inCatalog = inCatalog[k]
 		}
 		e.accepted = e.accepted || e.inCatalog
-		if e.inCatalog || mayBeHidden {
-			e.withdrawn = false // a restore may have brought the service back, also where this agent cannot see it
-		}
 		if !inCatalog[k] {
 			reg.unsentServices.add(e)
 		}

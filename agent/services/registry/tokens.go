@@ -16,7 +16,7 @@ import (
 // anonymous token. The methods may be called from any goroutine.
 type Tokens interface {
 	// ForNode returns the agent's token. It is used to write the node's own entry in the catalog, to read the node's
-	// services and checks there, and to remove them.
+	// services and checks there, to remove them, and to set the results of checks whose own token is refused.
 	ForNode() string
 	// MemberKey returns the value of wire.AsMember for those calls. It is "" if the agent has a token of its own.
 	MemberKey() string
@@ -61,55 +61,15 @@ func (reg *Registry) wrapACLRefusal(ctx context.Context, err error, text, kind, 
 	return &blockedError{err, text, kind, id, reg.cfg.Tokens.Accessor(ctx, token)}
 }
 
-// withToken calls send with the token of a service or a check. If ACLs refuse that token, it retries with the substitutes. If the
-// servers no longer know the token, it also retries with the agent's own token. Otherwise a revoked token would leave a catalog entry
-// that is never updated. The retries are safe because the agent authorized the token when the item was registered. If all tokens are
-// refused, withToken returns the first error: see withdraw.go.
-//
-// withToken also keeps the list of DeadTokens up to date. item is the name for that list, such as "service web".
-func (reg *Registry) withToken(item, token string, substitutes []string, send func(token string) error) error {
-	err := send(token)
-	tokenIsUnknown := token != "" && errors.Is(err, wire.ErrACLNotFound)
+// noteToken keeps the list of DeadTokens up to date. err is the answer to the registration of item, such as "service web", with token.
+func (reg *Registry) noteToken(item, token string, err error) {
 	reg.mu.Lock()
-	if tokenIsUnknown {
+	defer reg.mu.Unlock()
+	if token != "" && errors.Is(err, wire.ErrACLNotFound) {
 		reg.deadTokens[keyOf(item)] = item
 	} else if err == nil {
 		delete(reg.deadTokens, keyOf(item))
 	}
-	reg.mu.Unlock()
-	if !wire.RefusedByACLs(err) {
-		return err
-	}
-	if agentToken := reg.cfg.Tokens.ForNode(); tokenIsUnknown && agentToken != "" {
-		substitutes = append(substitutes, agentToken)
-	}
-	for _, substitute := range slices.Compact(substitutes) {
-		if substitute == token {
-			continue
-		}
-		if retryErr := send(substitute); !wire.RefusedByACLs(retryErr) {
-			return retryErr
-		}
-	}
-	return err
-}
-
-// tokenHasWorked reports whether the servers or the agent's API have ever allowed the token of e to write it.
-func (e *check) tokenHasWorked() bool {
-	wasAuthorized := e.registry.cfg.APIIsGuarded && e.def.Source != checks.SourceLocal && e.def.Token != ""
-	return e.accepted || wasAuthorized
-}
-
-// substitutesLocked returns the tokens that may update the check e if ACLs refuse its own: that of its service, or that of the agent for
-// a check of the node. As in Consul, a check whose token has never worked stays out of the catalog.
-func (reg *Registry) substitutesLocked(e *check) []string {
-	if !e.tokenHasWorked() {
-		return nil
-	}
-	if svc := reg.services[e.service]; svc != nil {
-		return []string{reg.tokenOf(svc.svc.Token, svc.svc.Source)}
-	}
-	return []string{reg.cfg.Tokens.ForNode()}
 }
 
 // DeadTokens returns the services and checks whose token the servers do not know.
@@ -117,6 +77,25 @@ func (reg *Registry) DeadTokens() []string {
 	reg.mu.Lock()
 	defer reg.mu.Unlock()
 	return slices.Sorted(maps.Values(reg.deadTokens))
+}
+
+// nodeRequest is a write that needs permission for the node.
+type nodeRequest interface {
+	wire.WithToken
+	wire.WithMember
+}
+
+// writeAsNode sends a change with the agent's permission for its node. A member has that permission without a token, so an unknown default
+// token must not get in its way.
+func (reg *Registry) writeAsNode(ctx context.Context, method string, req nodeRequest) error {
+	req.SetToken(reg.cfg.Tokens.ForNode())
+	*req.Member() = reg.cfg.Tokens.MemberKey()
+	err := reg.write(ctx, method, req)
+	if errors.Is(err, wire.ErrACLNotFound) && reg.cfg.Tokens.MemberKey() != "" {
+		req.SetToken(wire.ACLAnonymousSecret)
+		err = reg.write(ctx, method, req)
+	}
+	return err
 }
 
 // read reads the catalog data of this node. If the servers do not know the agent's token, it retries with the anonymous

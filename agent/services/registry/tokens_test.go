@@ -45,8 +45,11 @@ func (g *guarded) Call(ctx context.Context, method string, args, reply any) erro
 		if !req.SkipNodeUpdate {
 			need = "node"
 		}
-	case *wire.DeregisterRequest:
+	case *wire.DeregisterRequest, *wire.CheckResultRequest:
 		need = "node"
+	}
+	if *args.(wire.WithMember).Member() != "" {
+		rights = append([]string{"read", "node"}, rights...)
 	}
 	if need != "read" {
 		g.used = append(g.used, need+" "+secret)
@@ -76,10 +79,10 @@ func (g *guarded) usedTokens() string {
 }
 
 // slots are the tokens of the agent.
-type slots struct{ node, file, api string }
+type slots struct{ node, file, api, memberKey string }
 
-func (s slots) ForNode() string { return s.node }
-func (slots) MemberKey() string { return "" }
+func (s slots) ForNode() string   { return s.node }
+func (s slots) MemberKey() string { return s.memberKey }
 func (s slots) ForService(fromFile bool) string {
 	if fromFile {
 		return s.file
@@ -91,7 +94,7 @@ func (slots) Accessor(_ context.Context, token string) string { return "accessor
 func TestEachRegistrationHasItsToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &guarded{catalog: newCatalog(), tokens: map[string][]string{"agent": {"read", "node"}, "file": {"f"}, "api": {"a"}, "own": {"o"}}}
-		reg := newRegistry(t, registry.Config{RPC: g, Tokens: slots{"agent", "file", "api"}, Services: []*registry.Service{service("f")}})
+		reg := newRegistry(t, registry.Config{RPC: g, Tokens: slots{node: "agent", file: "file", api: "api"}, Services: []*registry.Service{service("f")}})
 		own := service("o", &checks.Definition{TTL: time.Hour})
 		own.Token = "own"
 		must(t, reg.RegisterService(own, false))
@@ -167,7 +170,7 @@ func TestRegistrationsBlockedByACLs(t *testing.T) {
 	})
 }
 
-// A service outlives the deletion of its token: the agent's token keeps its entry up to date.
+// A service outlives the deletion of its token: the agent keeps its checks up to date, and names the token as dead.
 func TestServiceWithDeadToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := &guarded{catalog: newCatalog(), tokens: map[string][]string{"agent": {"read", "node", "w"}, "own": {"w"}}}
