@@ -96,6 +96,7 @@ var rowOfReason = map[string]string{
 	"without access control, nobody has the right": "the token of a query",
 	"a caller who may read neither a query":        "neither it nor its service",
 	"Lictor does not tell that a query exists":     "neither it nor its service",
+	"in Lictor, node:write permits a new result":   "a new status or output for an existing check",
 	"to replace an object":                         "CVE-2026-115804",
 	"for an object that does not exist":            "the right for some object of its kind",
 	"with access control, Consul reports an error": "removing an object that does not exist",

@@ -295,11 +295,13 @@ func (s *store) operation(subject string) object {
 
 const idOfAnotherNode = "ID of another node"
 
-// noteOwner notes the fact that an object replaces one that belongs to something else. old may be nil.
+// noteOwner notes the fact that an object replaces one that belongs to something else, or a check of the same service. old may be nil.
 func (s *store) noteOwner(subject string, target object, old any) {
 	owner := map[string]string{"Service": "Service", "Check": "ServiceID"}[subject]
 	if old != nil && field(old, owner) != field(target, owner) {
 		s.fact("replaces another's")
+	} else if old != nil && subject == "Check" && field(old, owner) != "" {
+		s.fact("known check of a service")
 	}
 	for name, node := range s.state.Nodes {
 		if id := field(target, "ID"); subject == "Node" && id != "" && id == field(node, "ID") && name != target["Node"] {

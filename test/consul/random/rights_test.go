@@ -322,6 +322,7 @@ func txnRefuses(facts, ops, why string) []consul.Reason {
 const (
 	whyOwner   = "to replace an object, Lictor asks for the right for the old one, too (CVE-2026-115804)"
 	whyMissing = "for an object that does not exist, Lictor asks for the right for some other one of its kind"
+	whyResult  = "in Lictor, node:write permits a new result for the check of a service"
 	whyHidden  = "a transaction does not tell whether an object exists that the caller may not read"
 )
 
@@ -342,6 +343,8 @@ var rightsReasons = slices.Concat(
 		},
 		{Request: `PUT /v1/txn .*\(missing\).*`, Where: "status", Consul: `"403 map\[(` + txnCatalog + `:Permission denied ?)+\]"`, Lictor: `"(200|409) .*`, Why: whyMissing},
 		{Request: `PUT /v1/txn .*\(missing\).*`, Where: `body\.` + txnCatalog, Consul: `"Permission denied"`, Lictor: consul.Absent, Why: whyMissing},
+		{Request: `PUT /v1/(catalog/register|txn) .*\(known check of a service\).*`, Where: "status", Consul: `"403 .*`, Lictor: `"(200|409|500) .*`, Why: whyResult},
+		{Request: `PUT /v1/txn .*\(known check of a service\).*`, Where: `body\.\d Check (set|cas)`, Consul: `"Permission denied"`, Lictor: consul.Absent, Why: whyResult},
 		{Where: "status", Consul: `"200 .*`, Lictor: `"409 map\[(\d (Node|Service|Check) get:[^:]* doesn't exist ?)+\]"`, Why: whyHidden},
 		{Where: `body\.\d (Node|Service|Check) get`, Consul: consul.Absent, Lictor: `".* doesn't exist"`, Why: whyHidden},
 		{Where: "status", Consul: `"409 map\[(` + txnGet + `:[^:]* doesn't exist ?)+\]"`, Lictor: `"200 .*`, Why: whyHidden},
