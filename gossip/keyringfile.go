@@ -293,7 +293,7 @@ func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
 		}
 	}
 	mark := Fingerprint(keys.primary())
-	if untried {
+	if untried && c.Keyring.Path != "" { // without a keyring file, each start has untried keys, and would have to rewrite the marker
 		mark += markUntried
 	}
 	return c.writeMarker(mark)

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"lictor/internal/atomicfile"
 	"lictor/tlsutil"
 )
 
@@ -32,7 +33,11 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 	addrWarnings, err := missingAddrs(c, e)
 	warnings, errs = append(warnings, addrWarnings...), append(errs, err)
 	if dir := c.Node.DataDir; dir != "" {
-		errs = append(errs, checkWritable("data_dir", dir))
+		if err := checkWritable("data_dir", dir); atomicfile.IsDiskFull(err) { // an agent starts there, unless it has something new to store
+			warnings = append(warnings, err.Error())
+		} else {
+			errs = append(errs, err)
+		}
 	}
 	if f := c.Node.PidFile; f != "" {
 		errs = append(errs, c.checkFolder("pid_file", f))

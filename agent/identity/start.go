@@ -21,6 +21,8 @@ import (
 	"lictor/agent/identity/datadir"
 	"lictor/agent/identity/enroll"
 	"lictor/gossip"
+	"lictor/internal/atomicfile"
+	"lictor/internal/folder"
 	"lictor/internal/folder/fileowner"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -67,6 +69,9 @@ func Enroll(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed 
 	switch {
 	case cfg.Enrolled:
 		endedBootstrap, err := self.EndBootstrap()
+		if atomicfile.IsDiskFull(err) && folder.HasFiles(filepath.Join(self.DataDir, "raft")) {
+			endedBootstrap, err = false, nil // a server with Raft data creates no second cluster, and its next start tries again
+		}
 		if err != nil {
 			return false, err
 		}

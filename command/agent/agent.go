@@ -23,6 +23,7 @@ import (
 	"lictor/agent/telemetry/logs"
 	"lictor/command/agent/winservice"
 	"lictor/command/cli"
+	"lictor/internal/atomicfile"
 	"lictor/internal/folder/fileowner"
 	"lictor/internal/sleep"
 	"lictor/rpc/memory"
@@ -251,11 +252,12 @@ func (r *agentRun) reportFailedStart(prefix string, err error) int {
 	return r.in.Fail("%s%s%s", prefix, fileowner.Explain(err), startHint(err))
 }
 
-// startHint says what to do if the agent cannot listen on an address. It returns "" for
-// other errors.
+// startHint says what to do if the disk is full, or if the agent cannot listen on an address. It returns "" for other errors.
 func startHint(err error) string {
 	var network *net.OpError
 	switch {
+	case atomicfile.IsDiskFull(err):
+		return "\nThe disk of that file is full. Free up space or inodes there (see df -h and df -i), but do not delete files in data_dir."
 	case errors.Is(err, syscall.EACCES) && errors.As(err, &network):
 		return "\nOnly root can use ports below 1024. In the systemd unit, set AmbientCapabilities=CAP_NET_BIND_SERVICE, or choose " +
 			"other ports with \"ports\" in the configuration."

@@ -5,7 +5,9 @@
 package atomicfile
 
 import (
+	"bytes"
 	"errors"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -16,9 +18,13 @@ import (
 // Write writes a file with the given mode, whatever the umask is. When Write returns nil, the file is durable. Other
 // programs never see partial content, and never see the new content of a secret file with a wider mode. If path is a
 // symlink, Write replaces the symlink and not its target.
+//
+// A file that has this content already is kept, with its modification time. That needs no room on the disk.
 func Write(path string, b []byte, mode fs.FileMode) error {
-	if err := write(path, b, mode, (*os.File).Sync); err != nil {
-		return err
+	if !keep(path, b, mode, (*os.File).Sync) {
+		if err := write(path, b, mode, (*os.File).Sync); err != nil {
+			return err
+		}
 	}
 	return SyncDir(filepath.Dir(path))
 }
@@ -41,7 +47,36 @@ func WriteLike(path string, b []byte, model fs.FileInfo) error {
 // WriteUnsynced is like Write, but does not wait for the disk. After a crash of the machine, and not only
 // of the program, the file may have its old content or be empty.
 func WriteUnsynced(path string, b []byte, mode fs.FileMode) error {
-	return write(path, b, mode, func(*os.File) error { return nil })
+	skipSync := func(*os.File) error { return nil }
+	if keep(path, b, mode, skipSync) {
+		return nil
+	}
+	return write(path, b, mode, skipSync)
+}
+
+// keep reports whether path is a file of this user with the content b. It gives such a file the mode, and calls finish.
+func keep(path string, b []byte, mode fs.FileMode, finish func(*os.File) error) bool {
+	info, err := os.Lstat(path)
+	if err != nil || !info.Mode().IsRegular() || info.Size() != int64(len(b)) || !isOurs(info) {
+		return false
+	}
+	f, err := os.OpenFile(path, os.O_RDWR|syscall.O_NONBLOCK, 0) // Windows syncs only a file that is open for writing
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	if opened, err := f.Stat(); err != nil || !os.SameFile(info, opened) {
+		return false
+	}
+	if present, err := io.ReadAll(f); err != nil || !bytes.Equal(present, b) {
+		return false
+	}
+	return (info.Mode() == mode || f.Chmod(mode) == nil) && finish(f) == nil
+}
+
+// IsDiskFull reports whether err means that a disk has no space or no inodes left, or that the user's quota is used up.
+func IsDiskFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
 // write writes b to a temporary file beside path, and renames that file to path. It calls finish before it closes the file.

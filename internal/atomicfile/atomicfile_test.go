@@ -55,3 +55,35 @@ func testWrite(t *testing.T, write func(path string, b []byte, mode fs.FileMode)
 		t.Errorf("%v, %v: want 3 entries, and no temporary file", list, err)
 	}
 }
+
+// A full disk has no room for a second copy.
+func TestAnUnchangedFileIsKept(t *testing.T) {
+	t.Parallel()
+	for name, write := range map[string]func(string, []byte, fs.FileMode) error{
+		"Write": atomicfile.Write, "WriteUnsynced": atomicfile.WriteUnsynced, "WritePrepared": atomicfile.WritePrepared,
+	} {
+		path := filepath.Join(t.TempDir(), "file")
+		stat := func(content string, mode fs.FileMode) fs.FileInfo {
+			if err := write(path, []byte(content), mode); err != nil {
+				t.Fatal(err)
+			}
+			info, err := os.Lstat(path)
+			if b, _ := os.ReadFile(path); err != nil || string(b) != content || info.Mode() != mode {
+				t.Fatalf("%s: the file has %q and is %v (%v), want %q with mode %v", name, b, info, err, content, mode)
+			}
+			return info
+		}
+		if !os.SameFile(stat("one", 0o644), stat("one", 0o600)) {
+			t.Errorf("%s has replaced a file with the same content", name)
+		}
+		stat("two", 0o600)
+		stat("tw", 0o600)
+
+		link := path + "-link"
+		if err := os.Symlink(path, link); err != nil {
+			t.Fatal(err)
+		}
+		path = link
+		stat("tw", 0o600) // a link to the same content is replaced
+	}
+}

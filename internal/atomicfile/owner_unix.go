@@ -21,6 +21,9 @@ func chownLike(f *os.File, model fs.FileInfo) error {
 	return f.Chown(int(want.Uid), int(want.Gid))
 }
 
+// isOurs reports whether a file belongs to the user of this process.
+func isOurs(info fs.FileInfo) bool { return int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid() }
+
 // isOursOrRoots reports whether a file belongs to the user of this process, or to root.
 func isOursOrRoots(info fs.FileInfo) bool {
 	owner := int(info.Sys().(*syscall.Stat_t).Uid)

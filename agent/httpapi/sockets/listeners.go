@@ -17,6 +17,7 @@ import (
 	"lictor/agent/dns"
 	apilistener "lictor/agent/httpapi/listener"
 	"lictor/agent/localrpc"
+	"lictor/internal/atomicfile"
 )
 
 // Config has the addresses to listen on, as "ip:port" or "unix:///path".
@@ -96,7 +97,9 @@ func Bind(ctx context.Context, cfg Config, log hclog.Logger) (_ *Set, err error)
 	for _, kind := range []Kind{HTTP, HTTPS, LocalRPC} {
 		for _, addr := range wantedAddrs(cfg, kind) {
 			ln := &listener{kind: kind, addr: addr}
-			if err := ln.bindOrSkip(ctx, cfg, log); err != nil {
+			if err := ln.bindOrSkip(ctx, cfg, log); atomicfile.IsDiskFull(err) { // DNS and the other addresses do not need the disk
+				log.Error("the agent runs without a unix socket: free up space or inodes on its disk, and restart the agent", "error", err)
+			} else if err != nil {
 				return nil, err
 			}
 			if ln.isBound() {

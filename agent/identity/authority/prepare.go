@@ -84,6 +84,7 @@ func (a *Authority) storePrepared(prepared *ca, suffix string) error {
 	if err := store(a.file+suffix, prepared.pem); err != nil {
 		return fmt.Errorf("authority: %w", err)
 	}
+	_ = os.Chtimes(a.file+suffix, time.Time{}, time.Now()) // the retention begins again if the file was there already
 	return nil
 }
 

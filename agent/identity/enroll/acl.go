@@ -74,5 +74,5 @@ func (a Agent) saveAccess(s accessSettings) error {
 	if err != nil {
 		return err
 	}
-	return a.writeIfChanged(accessName, append(text, '\n'))
+	return a.write(accessName, append(text, '\n'))
 }

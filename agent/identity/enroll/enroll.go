@@ -318,23 +318,16 @@ func (a Agent) saveWith(m *wire.Membership, key []byte, s *settings, saveRevocat
 		return fmt.Errorf("write the membership: %w", err)
 	}
 	for _, f := range append(list, file{settingsName, text}) { // member.json comes last, because it makes the agent a member
-		if err := a.writeIfChanged(f.name, f.content); err != nil {
+		if err := a.write(f.name, f.content); err != nil {
 			return fmt.Errorf("write the membership: %w", err)
 		}
 	}
 	return nil
 }
 
-// writeIfChanged writes a file, unless it has this content and mode already. A renewal usually changes only one of five files, and each write
-// syncs the disk twice.
-func (a Agent) writeIfChanged(name string, content []byte) error {
-	path := a.path(name)
-	if info, err := os.Lstat(path); err == nil && info.Mode() == tlsutil.KeyMode {
-		if present, err := os.ReadFile(path); err == nil && bytes.Equal(present, content) {
-			return nil
-		}
-	}
-	return atomicfile.Write(path, content, tlsutil.KeyMode)
+// write replaces a file in the folder authority, unless it has this content already.
+func (a Agent) write(name string, content []byte) error {
+	return atomicfile.Write(a.path(name), content, tlsutil.KeyMode)
 }
 
 // check returns an error if the certificate in m would not work here.

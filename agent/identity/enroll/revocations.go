@@ -50,7 +50,7 @@ func (a Agent) writeRevocations(list []*wire.Revocation) error {
 	if err != nil {
 		return err
 	}
-	return a.writeIfChanged(revokedName, text)
+	return a.write(revokedName, text)
 }
 
 // revocationsChangedAt returns when the stored revocations last changed, or the zero time.

@@ -30,7 +30,7 @@ func (a Agent) SaveStatement(s *roster.Statement) error {
 	if s == nil {
 		return os.RemoveAll(a.path(trustName))
 	}
-	return a.writeIfChanged(trustName, roster.EncodeTrust(s))
+	return a.write(trustName, roster.EncodeTrust(s))
 }
 
 // startTrustAt replaces the stored statement by the one in m, which is the answer of a server that an operator has chosen.
@@ -106,7 +106,7 @@ func (a Agent) DropRetiredCAs(statement *roster.Statement) bool {
 	for _, ca := range kept {
 		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Raw})...)
 	}
-	return a.writeIfChanged(rootsName, text) == nil
+	return a.write(rootsName, text) == nil
 }
 
 // withoutRetired returns those of cas that a statement, which may be nil, has not retired.

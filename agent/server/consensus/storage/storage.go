@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
-	"syscall"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
@@ -140,7 +139,7 @@ func Open(cfg Config) (_ *Storage, err error) {
 	if log, ok := diskLog.(*walLog); ok {
 		// All checks have passed, so the files may be changed. A full disk does not stop the start: then the repair has only failed
 		// to create the next file, and the next write tries again.
-		if err := log.repair(); err != nil && !errors.Is(err, syscall.ENOSPC) {
+		if err := log.repair(); err != nil && !atomicfile.IsDiskFull(err) {
 			return nil, fmt.Errorf("consensus: prepare the log in %s for writes: %w", folder, err)
 		}
 	}
@@ -160,7 +159,7 @@ func Open(cfg Config) (_ *Storage, err error) {
 // openSnapshots opens the snapshot store, and lists the snapshots that may be used, the newest first. snapshotIndex is the
 // result of checkSnapshots.
 func (st *Storage) openSnapshots(cfg *Config, snapshotIndex, firstLogIndex, lastLogIndex uint64) (raft.SnapshotStore, []*raft.SnapshotMeta, error) {
-	snapshotStore, err := raft.NewFileSnapshotStoreWithLogger(st.Dir, snapshotsKept, cfg.Log)
+	snapshotStore, err := openSnapshotStore(st.Dir, cfg.Log)
 	if err != nil {
 		return nil, nil, fmt.Errorf("consensus: snapshots in %s: %w", st.Dir, err)
 	}
