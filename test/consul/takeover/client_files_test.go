@@ -86,7 +86,9 @@ func TestConsulReadsTheFilesOfAClient(t *testing.T) {
 // replaceClient stops a client as the guides do, so that it stays a member, and starts a program there.
 func (m *cluster) replaceClient(c *harness.Agent, program string) {
 	m.Helper()
-	var self struct{ Member struct{ Tags map[string]string } }
+	var self struct {
+		Member struct{ Tags map[string]string }
+	}
 	must(m, c.GetJSON("/v1/agent/self", &self))
 	if runsLictor := self.Member.Tags["enc"] != ""; runsLictor {
 		_, err := c.Stop(syscall.SIGQUIT)
