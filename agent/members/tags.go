@@ -92,6 +92,8 @@ type Tags struct {
 	// Compared says whether this server has the same state as the other servers. A server announces it only while its cluster is
 	// being taken over from Consul: see takeover.Manager.CompareState.
 	Compared string
+	// StartedEmpty means that Lictor has created this server's log, which Consul may not read. It is announced together with Compared.
+	StartedEmpty bool
 }
 
 // The names of the tags that only Lictor has, besides EncryptionTag.
@@ -104,6 +106,7 @@ const (
 	writeIDsTag    = "lictor_id"
 	exactChecksTag = "lictor_chk"
 	comparedTag    = "lictor_state"
+	emptyStartTag  = "lictor_new"
 	protectionsTag = "lictor_acl"
 	backupsTag     = "lictor_bak"
 	failingSinkTag = "lictor_audit"
@@ -147,7 +150,7 @@ func ParseTags(m map[string]string) Tags {
 	t.ReconnectTimeout = parseOptional(m["rc_tm"], time.ParseDuration)
 	t.ElectionTimeout = max(parseOptional(m[electionTag], time.ParseDuration), 0)
 	t.Expect = parseOptional(m["expect"], strconv.Atoi)
-	t.MayBeReplacement = m[replacementTag] == "1"
+	t.MayBeReplacement, t.StartedEmpty = m[replacementTag] == "1", m[emptyStartTag] == "1"
 	t.Cluster = wire.ParseClusterIdentity(m[clusterTag])
 	t.Compared, t.FailingSink, t.Symptoms = m[comparedTag], m[failingSinkTag], m[symptomsTag]
 	t.LogFormat = parseOptional(m[logFormatTag], strconv.Atoi)
@@ -206,6 +209,7 @@ func (t Tags) Map() map[string]string {
 	add(exactChecksTag, "1", t.ExactChecks)
 	add(replacementTag, "1", t.MayBeReplacement)
 	add(comparedTag, t.Compared, t.Compared != "")
+	add(emptyStartTag, "1", t.StartedEmpty)
 	add(logFormatTag, strconv.Itoa(t.LogFormat), t.LogFormat > 0)
 	return m
 }

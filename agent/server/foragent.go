@@ -65,6 +65,7 @@ func (s *Server) AddStats(stats map[string]map[string]string) {
 // AddTags adds the gossip tags in which this server announces its state to the LAN pool. t.Encryption must be set already.
 func (s *Server) AddTags(t *members.Tags) {
 	t.Compared = s.comparedTag()
+	t.StartedEmpty = t.Compared != "" && s.Raft.StartedEmpty()
 	if t.Encryption.Known() {
 		t.Encryption.MemberTrust = s.MemberTrust() // only agents of older releases read it
 	}

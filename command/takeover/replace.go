@@ -1,6 +1,7 @@
 package takeover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -94,7 +95,7 @@ func (t *takeover) findObstacle(servers []takeoverServer) error {
 }
 
 // obstacleToStopping returns why next must not be stopped now, or nil. Besides the quorum, a takeover needs each Lictor server to have the
-// same state as the others. A rollback does not wait for that.
+// same state as the others. A rollback does not wait for that, but needs logs that Consul reads.
 func (t *takeover) obstacleToStopping(next takeoverServer, servers []takeoverServer) error {
 	for _, s := range servers {
 		switch {
@@ -108,7 +109,7 @@ func (t *takeover) obstacleToStopping(next takeoverServer, servers []takeoverSer
 				"Leave it running, and check its log", s.Name, s.Address, s.State)
 		}
 	}
-	return quorumObstacle(next, servers)
+	return cmp.Or(t.checkLogs(servers), quorumObstacle(next, servers))
 }
 
 // beginReplacement says what to type on the next server. If that server is the leader, it first moves the leadership to another

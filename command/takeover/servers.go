@@ -23,6 +23,7 @@ type takeoverServer struct {
 	Leader, Voter bool
 	Healthy       bool
 	State         string // how the server's state compares with that of the other servers; "" for Consul's servers
+	StartedEmpty  bool   // Lictor has created its log; see rollback.go
 	id            string
 	release       string // of Consul; "" for Lictor's servers
 	raftProtocol  string // version of the Raft protocol
@@ -51,7 +52,7 @@ func serversOf(c *cli.HTTPClient) ([]takeoverServer, error) {
 			if m.Tags["id"] == s.ID {
 				server.Name, server.Lictor = m.Name, version.OfMember(m.Tags["build"]) != ""
 				tags := members.ParseTags(m.Tags)
-				server.State = tags.Compared
+				server.State, server.StartedEmpty = tags.Compared, tags.StartedEmpty
 				if !server.Lictor {
 					server.release = tags.Release()
 				}

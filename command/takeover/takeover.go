@@ -1,6 +1,7 @@
 package takeover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -140,11 +141,18 @@ func (t *takeover) run(ctx context.Context) int {
 	cannotRollBack := t.rollback && t.leaderRefusesRollback(servers)
 	if cannotRollBack || t.hasEnded(ctx, servers) {
 		if t.rollback {
-			t.in.Fail("This cluster is committed to Lictor: its servers cannot roll back to Consul.")
+			t.in.Fail("This cluster is committed to Lictor: its servers cannot roll back to Consul. To return through a snapshot, see " +
+				"guides/rollback.md#if-the-takeover-is-finished in the manual.")
 			return 2
 		}
 		t.say("This cluster runs Lictor. There is nothing to take over.")
 		return 0
+	}
+	if t.rollback {
+		servers = t.awaitTags(ctx, servers)
+		if err := cmp.Or(ctx.Err(), t.checkLogs(servers)); err != nil {
+			return t.reportStop(err)
+		}
 	}
 	t.findAutoConfig()
 	allRunConsul := !slices.ContainsFunc(servers, func(s takeoverServer) bool { return s.Lictor })

@@ -31,6 +31,9 @@ func (n *Node) IsEmpty() bool {
 	return err == nil && listErr == nil && last == 0 && len(snapshots) == 0
 }
 
+// StartedEmpty reports whether Lictor, not Consul, has created the log of this server.
+func (n *Node) StartedEmpty() bool { return n.store.StartedEmpty }
+
 // hasEntries reports whether Raft has any entry, in the log or in a snapshot. If so, this server belongs to a cluster.
 func (n *Node) hasEntries() bool { return n.raft.LastIndex() > 0 }
 

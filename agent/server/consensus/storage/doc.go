@@ -30,6 +30,7 @@
 //	endfile.go           end.json, which shows whether the end of the log was lost
 //	startcheck.go        decides whether a server may start with its data
 //	lastseen.go          when the server last ran, for server_rejoin_age_max
+//	origin.go            whether Lictor or Consul has created the log
 //	peersjson.go         parses peers.json
 //	recovery.go          applies peers.json
 //

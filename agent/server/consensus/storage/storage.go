@@ -21,6 +21,8 @@ type Storage struct {
 	Logs        raft.LogStore    // the journal, usually with a cache in front of it
 	Stable      raft.StableStore // the term and the vote
 	PreviousRun Progress         // how far this server had applied its log when it stopped; zero after a crash
+	// StartedEmpty means that Lictor, not Consul, has created the log, so Consul may not read it (see origin.go).
+	StartedEmpty bool
 
 	log        hclog.Logger
 	dataDir    string
@@ -85,6 +87,7 @@ func Open(cfg Config) (_ *Storage, err error) {
 	if !hasRaftDB && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("consensus: %w", err)
 	}
+	st.StartedEmpty = !hasRaftDB && createdByLictor(st.Dir)
 	folder := filepath.Join(st.Dir, walDir)
 	if hasRaftDB {
 		folder = st.Dir

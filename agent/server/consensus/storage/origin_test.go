@@ -1,0 +1,36 @@
+package storage
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestStartedEmpty(t *testing.T) {
+	startedEmpty := func(dir string) bool {
+		st, err := Open(*storageConfig(dir))
+		noError(t, err)
+		defer st.Close()
+		return st.StartedEmpty
+	}
+	withInfo := func(dir, text string) string {
+		noError(t, os.MkdirAll(filepath.Join(dir, "raft"), 0o700))
+		noError(t, os.WriteFile(filepath.Join(dir, "raft", peersInfo), []byte(text), 0o600))
+		return dir
+	}
+	const ofConsul = "\nAs of Consul 0.7.0, ..."
+
+	dir := t.TempDir()
+	if !startedEmpty(dir) || !startedEmpty(withInfo(dir, peersInfoText)) {
+		t.Error("a new log counts as Consul's")
+	}
+	if startedEmpty(withInfo(dir, ofConsul)) {
+		t.Error("Consul's folder wal counts as new")
+	}
+	if dir := withInfo(t.TempDir(), ofConsul); !startedEmpty(dir) || !startedEmpty(dir) {
+		t.Error("the log counts as Consul's, although an operator has deleted Consul's")
+	}
+	if s := newBoltServer(t); s.StartedEmpty {
+		t.Error("raft.db counts as new")
+	}
+}
