@@ -36,7 +36,8 @@ to_lictor() { exchange lictor-consul "\.$format"; }
 to_consul() { exchange consul VERSION; }
 
 upgrade() {
-	if [ "$format" = deb ]; then dpkg --install lictor-consul.deb; else rpm --upgrade --replacepkgs lictor-consul.rpm; fi
+	local package=${1:-lictor-consul}.$format
+	if [ "$format" = deb ]; then dpkg --install "$package"; else rpm --upgrade --replacepkgs "$package"; fi
 }
 
 # machine prints what no exchange of the packages may change. rpm leaves Consul's samples as .rpmnew, which no agent reads.
@@ -196,6 +197,28 @@ over_both_packages() {
 	[ /usr/bin/lictor -ef /usr/bin/consul ] || fail "lictor and consul are different programs"
 }
 
+# commands_under prints the shell commands in a section of a guide.
+commands_under() { awk -v title="## $2" '/^## / { here = $0 == title } here && /^```/ { code = !code; next } here && code' "$1"; }
+
+# beside_consul runs Lictor in the unit of Consul's package, and then takes the last step of the guide.
+beside_consul() {
+	step "" "$manager" install -y "./consul.$format" "./lictor.$format"
+	start_agent
+	step "SIGKILL start" eval "$(commands_under moving-by-hand.md 'With Lictor installed beside Consul')"
+	await consul kv get kept
+	step "" upgrade lictor
+	grep -q 'systemctl restart consul' step.log || fail "the upgrade does not say that the old version still runs"
+	machine >before
+	last_step=$(commands_under moving.md 'Replace the package')
+	step "" eval "$(grep " $manager install" <<<"$last_step" | sed "s/\.\/lictor-consul_\*/-y .\/lictor-consul/")"
+	step "" eval "$(tail -n 1 <<<"$last_step")"
+	[ "$format" = rpm ] || step "" apt purge -y consul lictor
+	unchanged "the last step"
+	step "SIGQUIT start" systemctl restart consul
+	await consul kv get kept
+	grep -qa '^/usr/bin/consul' "/proc/$(cat pid)/cmdline" || fail "the unit does not start the program of lictor-consul"
+}
+
 # prepare_copy keeps the package managers away from the repositories and habits of this machine.
 prepare_copy() {
 	rm -rf /usr/sbin/policy-rc.d /etc/dpkg/dpkg.cfg.d/* /etc/apt/sources.list* /etc/yum.repos.d /var/lib/man-db/auto-update \
@@ -237,7 +260,7 @@ packaging=$(dirname "$(realpath "$0")") dist=$(realpath "$1") consul=$(realpath 
 trap 'rm -rf "$work"' EXIT
 cd "$work"
 mkdir copy test
-cp "$packaging"/{test-consul-package.sh,lictor-consul/testdata/systemctl,../docs/guides/{moving-by-hand,rollback}.md} test/
+cp "$packaging"/{test-consul-package.sh,lictor-consul/testdata/systemctl,../docs/guides/{moving,moving-by-hand,rollback}.md} test/
 for file in lictor.{deb,rpm} lictor-consul.{deb,rpm,zip}; do cp "$dist/${file%.*}"_*."${file#*.}" "test/$file"; done
 (cd test && HOME=$work "$packaging/lictor-consul/testdata/stand-ins.sh" "$consul") >log 2>&1 || fail "$(cat log)"
 
@@ -255,6 +278,7 @@ for format in deb rpm; do
 	run $format stopped_agent enable
 	run $format stopped_agent disable
 	run $format over_both_packages
+	run $format beside_consul
 	[ $format = deb ] || run rpm without_the_guide dnf install -y --allowerasing
 done
 run deb purge_of_consul running

@@ -64,6 +64,7 @@ func (t *takeover) finish(servers []takeoverServer) int {
 		return t.in.Fail("The takeover is finished, but autopilot's cleanup could not be turned on: %s", err)
 	}
 	t.say("The takeover is finished. If the traffic between agents is not encrypted yet, run: %s secure", cli.Program)
+	t.tellLastStep()
 	return 0
 }
 

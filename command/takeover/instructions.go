@@ -50,10 +50,17 @@ const (
 		keepingTheAgent + "dnf install --allowerasing consul-VERSION && " + reloadUnits
 )
 
-// isInstalledAsConsul reports whether this machine has the package lictor-consul, or calls this program consul, as its zip does.
-func isInstalledAsConsul() bool {
-	_, err := os.Stat("/usr/share/lictor-consul")
+// replacesConsulBinary reports whether Lictor is, or should be, installed in place of Consul on this machine: Consul's unit is from
+// the package consul or lictor-consul, or this program is called consul, as in the zip.
+func replacesConsulBinary() bool {
+	_, err := os.Stat("/usr/lib/systemd/system/consul.service")
 	return err == nil || cli.AsConsul
+}
+
+// tellLastStep is for the end of a takeover. The command cannot see how Lictor is installed on other machines, so it always says this.
+func (t *takeover) tellLastStep() {
+	t.say("If Lictor runs beside the consul package on some machines, install lictor-consul there, or removing that package will stop " +
+		"the agent: see guides/moving.md#replace-the-package in the manual.")
 }
 
 // tellHowToReinstallConsul says what must come before a restart can bring Consul back. The command cannot see how Lictor is installed
@@ -75,10 +82,13 @@ func (t *takeover) tellHowToReplace(machine string) {
 		t.say("On %s:\n  %s", machine, toConsul)
 	} else {
 		if t.installedAsConsul {
-			t.say("If you use the lictor-consul package and it is not installed there yet, run one of these. Consul keeps running.\n  %s",
-				installLictorConsul)
+			t.say("If Consul is installed there from HashiCorp's package, replace that with the lictor-consul package. Run one of these. "+
+				"Consul keeps running.\n  %s", installLictorConsul)
 			t.say("On %s, if that package or its zip has replaced the consul binary:\n  %s", machine, toLictorAsConsul)
 			t.say("The next commands are only for a machine that has Lictor installed alongside Consul.")
+		} else {
+			t.say("If Consul is installed from HashiCorp's package, use the lictor-consul package instead of the next commands: see " +
+				"guides/moving-by-hand.md in the manual.")
 		}
 		t.say("If Consul runs with arguments other than -config-dir=/etc/consul.d (see systemctl cat consul), put them in ExecStart below.")
 		t.say("On %s, if Consul's configuration is in /etc/consul.d:\n  %s", machine, toLictor)

@@ -56,6 +56,7 @@ func TestTheGuideHasTheSameCommands(t *testing.T) {
 	}
 	for page, printed := range map[string][]string{
 		"moving-by-hand.md": {toLictor, toLictorAsConsul, installLictorConsul},
+		"moving.md":         {installLictorConsul},
 		"rollback.md":       {toConsul, reinstallConsul},
 	} {
 		guide, err := os.ReadFile("../../docs/guides/" + page)

@@ -61,7 +61,7 @@ var takeoverCommand = &cli.Command{
 		fs.BoolVar(&t.json, "json", false,
 			"Print only the servers and their progress, as JSON, and change nothing. With -rehearse: print its result as JSON.")
 		return func(in *cli.Invocation) int {
-			t.in, t.installedAsConsul = in, isInstalledAsConsul()
+			t.in, t.installedAsConsul = in, replacesConsulBinary()
 			hasOtherMode := t.snapshotFile != "" || t.rollback
 			if *rehearse && hasOtherMode {
 				return in.Misuse("-rehearse cannot be used with -check or -back")
@@ -101,7 +101,7 @@ type takeover struct {
 	serversFirst bool
 	options      rehearsal.Options
 
-	installedAsConsul bool // on this machine, and so probably on the others; see instructions.go
+	installedAsConsul bool // now or soon, on this machine, and so probably on the others; see instructions.go
 
 	// These decide whether the clients or the servers come first; see order.go.
 	usesAutoConfig      bool

@@ -41,7 +41,7 @@ contents:
   - { src: lictor.1.gz, dst: /usr/share/man/man1/consul.1.gz, type: symlink }
   - { src: lictor-consul/consul.service, dst: /usr/lib/systemd/system/consul.service, file_info: { mode: 0644 } }
   - { dst: /usr/share/doc/lictor-consul, type: dir }
-  - { dst: /usr/share/lictor-consul, type: dir } # lictor takeover looks for it
+  - { dst: /usr/share/lictor-consul, type: dir }
   - { src: lictor-consul/consul.hcl, dst: /usr/share/lictor-consul/consul.hcl, file_info: { mode: 0644 } }
   - { src: lictor-consul/needrestart.conf, dst: /etc/needrestart/conf.d/lictor-consul.conf, type: config, packager: deb, file_info: { mode: 0644 } }
   - { src: lictor-consul/lintian-overrides, dst: /usr/share/lintian/overrides/lictor-consul, packager: deb, file_info: { mode: 0644 } }

@@ -33,14 +33,22 @@ if [ -d /run/systemd/system ]; then
 	rm -f /run/systemd/system/lictor.service.d/zzz_upgrade.conf
 	systemctl daemon-reload
 fi
+sudo=${SUDO_USER:+sudo }
 case "$1 $2" in
 "configure " | "1 ")
 	# Only root and the user lictor may read the configuration.
-	sudo=${SUDO_USER:+sudo }
 	cat <<-END
 		lictor is installed. To start the agent:
 		  1. Edit /etc/lictor.d/lictor.hcl, and check it: ${sudo}lictor validate /etc/lictor.d
 		  2. Start it now and at each boot: ${sudo}systemctl enable --now lictor
 	END
+	;;
+*)
+	if grep -rqs '^ExecStart=.*lictor' /etc/systemd/system/consul.service /etc/systemd/system/consul.service.d; then
+		cat <<-END
+			lictor: consul.service starts Lictor, and was not restarted. To run this version: ${sudo}systemctl restart consul
+			  Removing the package consul would stop that agent. To replace that package, see /usr/share/doc/lictor/guides/moving.md
+		END
+	fi
 	;;
 esac
