@@ -50,7 +50,6 @@ func (b *builder) member(c *Config) Member {
 		b.errorf("%s is true, but \"connect.enabled\" is false, which leaves the cluster without a CA; remove one of them",
 			b.keyAt(enabled))
 	}
-	isMember := m.File != ""
 	// b.dev is set only for a -dev agent that runs alone. With a join token from a flag or the environment, devMember is set instead.
 	switch {
 	case b.dev && m.HasToken():
@@ -64,10 +63,6 @@ func (b *builder) member(c *Config) Member {
 	case b.dev && m.CreatesCluster:
 		b.warnf("%s has no effect with -dev, which encrypts without it", b.keyAt(enabled))
 		m.CreatesCluster = false
-	case !isMember && m.HasToken() && len(c.Join.RetryLAN)+len(c.Join.CloudLAN) == 0:
-		b.machineErrorf(
-			"there is a join token, but \"retry_join\" is not set; set it, or the -retry-join flag, " +
-				"to the address of a server in the cluster")
 	}
 	return m
 }

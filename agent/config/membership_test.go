@@ -243,8 +243,6 @@ func TestJoinSettings(t *testing.T) {
 	}
 	for args, want := range map[string]string{
 		"-authority":                                     `flag -authority: key "authority.enabled" needs "server"`,
-		"-join-token=x":                                  `"retry_join" is not set`,
-		"-join-token-file=x":                             `"retry_join" is not set`,
 		"-dev -hcl=join_token_file=\"x\"":                `key "join_token_file" cannot be used with -dev`,
 		`-hcl=authority{certificate_ttl="59m"}`:          `key "authority.certificate_ttl" must be 1h or more`,
 		"-server -authority -hcl=connect{enabled=false}": `"connect.enabled" is false`,

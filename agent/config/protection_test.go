@@ -90,7 +90,7 @@ func protectionSamples(t *testing.T) map[string]protectionSample {
 		"authority.enabled":                     {value: true, needs: server},
 		"authority.certificate_ttl":             {value: "2h", void: []any{"0s"}},
 		"authority.renew_expired_for":           {value: "2h", void: []any{"0s"}},
-		"join_token_file":                       {value: "token", needs: settings{"retry_join": []any{"s1"}}},
+		"join_token_file":                       {value: "token"},
 		"auto_encrypt.tls":                      {value: true, needs: client},
 		"auto_encrypt.allow_tls":                {value: true, needs: server},
 		"connect.enabled":                       {value: false},

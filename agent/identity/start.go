@@ -99,7 +99,12 @@ func CheckEnroll(cfg *EnrollSettings, initCommand string) (waitsFor string, err 
 		if err := checkJoinPorts(cfg); err != nil {
 			return "", err
 		}
-		switch err := checkTokenFile(cfg.JoinTokenFile); {
+		err := checkTokenFile(cfg.JoinTokenFile)
+		mayBeFirstServer := cfg.Self.Server && errors.Is(err, errNoTokenYet)
+		switch {
+		case cfg.RetryJoin.isEmpty() && !mayBeFirstServer:
+			return "", errors.New("there is a join token, but \"retry_join\" is not set; set it, or the -retry-join flag, " +
+				"to the address of a server in the cluster")
 		case err == nil:
 			return "", nil
 		case !errors.Is(err, errNoTokenYet):
