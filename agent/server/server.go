@@ -134,6 +134,7 @@ func (s *Server) startRaft(cfg *Config) error {
 	}
 	if cfg.LAN != nil { // it is nil in tests with simulated gossip, which has no keys to manage
 		lc.Duties = append(lc.Duties, func(ctx context.Context) { s.Security.Lead(ctx) })
+		lc.UnprovenAt = func() time.Time { return s.Security.Statements.UnprovenAt() }
 	}
 	lc.AddFacts = s.addFacts
 	lc.Yields = func(ctx context.Context) bool { return s.findServerToJoin(ctx, s.foreignServers()) != "" }

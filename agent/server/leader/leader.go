@@ -71,6 +71,9 @@ type Config struct {
 	Announced func() wire.ClusterIdentity
 	// Yields reports whether this server is about to give up its empty cluster for another one. It may be nil.
 	Yields func(context.Context) bool
+	// UnprovenAt returns when this server last published a trust statement that members follow only after a wait, such as the first
+	// one after a restore into a new cluster. It may be nil.
+	UnprovenAt func() time.Time
 	// Ended is called when all duties have returned. It may be nil.
 	Ended func()
 	// AddFacts adds what the other parts of the agent know to this server's view. It must not block, and may be nil.
@@ -168,6 +171,9 @@ func New(cfg Config) *Leader {
 	}
 	if cfg.Announced == nil {
 		cfg.Announced = func() wire.ClusterIdentity { return wire.NoCluster }
+	}
+	if cfg.UnprovenAt == nil {
+		cfg.UnprovenAt = func() time.Time { return time.Time{} }
 	}
 	if cfg.Remote == nil {
 		cfg.Remote = func() []Gossip { return nil }

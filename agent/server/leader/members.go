@@ -305,6 +305,10 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 	return err == nil
 }
 
+// returnTime is how long members can take to follow a statement without a proof, and to get the gossip key: their patience, and the
+// spread of a large cluster. Their services stay on offer meanwhile.
+const returnTime = 2 * time.Minute
+
 // checkMissing checks the nodes of the catalog that were members once and are missing from gossip. Either gossip
 // removed them while there was no leader, or this server has just started and has not heard of them yet. A node that is
 // still missing at the third retry, after about 20 seconds, is marked as failed. By then, a live client has looked for its servers twice.
@@ -314,7 +318,7 @@ func (m *memberSync) checkMissing(ctx context.Context) bool {
 	_, checks := m.state().ChecksInState(nil, wire.HealthAny, nil)
 	var due []*wire.HealthCheck // the health checks of the nodes that must be deleted, or marked as failed
 	missing, toDelete := map[string]bool{}, map[*wire.HealthCheck]bool{}
-	someMayJoin := false
+	someMayJoin, membersAreReturning := false, time.Since(m.cfg.UnprovenAt()) < returnTime
 	for _, c := range checks {
 		if !wire.SameName(c.CheckID, wire.SerfHealth) || wire.SameName(c.Node, m.cfg.Node) || ctx.Err() != nil {
 			continue
@@ -332,7 +336,7 @@ func (m *memberSync) checkMissing(ctx context.Context) bool {
 		mustDelete := time.Since(since) >= m.cfg.Times.Forget && !m.mayReconnect(c)
 		switch {
 		case !mustDelete && sameCheck(c, wire.HealthCritical, serfFailed) && c.Notes != "": // markFailed or markMissing has marked it already
-		case !mustDelete && time.Since(since) < 4*m.cfg.Times.Retry:
+		case membersAreReturning, !mustDelete && time.Since(since) < 4*m.cfg.Times.Retry:
 			someMayJoin = true
 		case m.checkOwnGossip() != nil:
 			m.missingSince[name] = time.Now() // this server's own gossip may be broken, so the wait starts again

@@ -182,25 +182,38 @@ func TestDutiesInShortTerms(t *testing.T) {
 // But if it has died meanwhile, its services must not be offered until the next periodic check.
 func TestWhenAMissingNodeFails(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := &restless{RaftCluster: servertest.NewRaftCluster(t), t: t}
-		c.servers = c.Three(func(_ *consensus.Config, lc *leader.Config) {
-			lc.Times.Reconcile, lc.Times.Retry, lc.Times.Forget = time.Minute, 3*time.Second, time.Hour
+	for name, row := range map[string]struct {
+		isRestored  bool
+		least, most time.Duration
+	}{
+		"after an election":              {false, 20 * time.Second, 25 * time.Second},
+		"while members follow a restore": {true, 2 * time.Minute, 3 * time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := &restless{RaftCluster: servertest.NewRaftCluster(t), t: t}
+				c.servers = c.Three(func(_ *consensus.Config, lc *leader.Config) {
+					lc.Times.Reconcile, lc.Times.Retry, lc.Times.Forget = time.Minute, 3*time.Second, time.Hour
+					if published := time.Now(); row.isRestored {
+						lc.UnprovenAt = func() time.Time { return published }
+					}
+				})
+				c.lead().Must(t, fsm.Register, &wire.RegisterRequest{
+					Node: "late", Address: "10.1.2.3", Check: &wire.HealthCheck{CheckID: wire.SerfHealth, Status: wire.HealthPassing},
+				})
+				hasFailed := func() bool { status, _ := c.Health(c.lead(), "late"); return status == wire.HealthCritical }
+				c.transfer()
+				began := time.Now()
+				c.transfer()
+				for !hasFailed() {
+					time.Sleep(100 * time.Millisecond)
+				}
+				if took := time.Since(began); took < row.least || took > row.most {
+					t.Errorf("it has failed after %s, want %s to %s", took, row.least, row.most)
+				}
+			})
 		})
-		c.lead().Must(t, fsm.Register, &wire.RegisterRequest{
-			Node: "late", Address: "10.1.2.3", Check: &wire.HealthCheck{CheckID: wire.SerfHealth, Status: wire.HealthPassing},
-		})
-		hasFailed := func() bool { status, _ := c.Health(c.lead(), "late"); return status == wire.HealthCritical }
-		c.transfer()
-		began := time.Now()
-		c.transfer()
-		for !hasFailed() {
-			time.Sleep(100 * time.Millisecond)
-		}
-		if took := time.Since(began); took < 20*time.Second || took > 25*time.Second {
-			t.Errorf("it has failed after %s", took)
-		}
-	})
+	}
 }
 
 // Each tombstone keeps the index of its prefix for the whole TTL, and then goes, although no process runs for that long.

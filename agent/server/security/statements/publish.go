@@ -123,9 +123,14 @@ func (p *Publisher) publishLocked(ctx context.Context) error {
 const decisionTime = roster.Patience + 15*time.Second
 
 // MembersMayBeDeciding reports whether this server has published a statement without a proof so recently that members may still wait.
-func (p *Publisher) MembersMayBeDeciding() bool {
-	at := p.unprovenAt.Load()
-	return at != nil && time.Since(*at) < decisionTime
+func (p *Publisher) MembersMayBeDeciding() bool { return time.Since(p.UnprovenAt()) < decisionTime }
+
+// UnprovenAt returns when this server last published such a statement, or the zero time.
+func (p *Publisher) UnprovenAt() time.Time {
+	if at := p.unprovenAt.Load(); at != nil {
+		return *at
+	}
+	return time.Time{}
 }
 
 // Current publishes the present facts, and returns the newest statement, even if it lacks signatures. It returns nil in a cluster without a
