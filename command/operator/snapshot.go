@@ -19,6 +19,7 @@ import (
 	"lictor/agent/server/snapshots/archive"
 	"lictor/agent/server/snapshots/backup"
 	"lictor/command/cli"
+	"lictor/command/cli/backupfile"
 	"lictor/internal/atomicfile"
 )
 
@@ -270,7 +271,7 @@ var snapshotRestoreCommand = &cli.Command{
 	Takes:      cli.OneOperand("Missing FILE argument"),
 	Define: func(fs *flag.FlagSet) cli.Action {
 		o := &restoreOptions{}
-		identityFlag(fs, &o.identity)
+		backupfile.IdentityFlag(fs, &o.identity)
 		fs.BoolVar(&o.acl, "acl", false,
 			"Also restore tokens, policies, roles, auth methods and binding rules. Deleted tokens work again, and newer ones "+
 				"are lost, possibly including yours.")
@@ -289,12 +290,12 @@ type restoreOptions struct {
 func (o *restoreOptions) open(in *cli.Invocation, name string) (source io.ReadCloser, ok bool) {
 	file, err := in.OpenInput(name)
 	if err == nil {
-		if name == latestBackup && !cli.AsConsul {
+		if name == backup.Latest && !cli.AsConsul {
 			in.UI.Warn("Restoring the file ./latest, not the servers' newest backup")
 		}
 		return file, true
 	}
-	if mayBeBackup := errors.Is(err, os.ErrNotExist) && isBackupName(name); !mayBeBackup {
+	if mayBeBackup := errors.Is(err, os.ErrNotExist) && backupfile.IsName(name); !mayBeBackup {
 		in.Fail("Error opening snapshot file: %s", err)
 		return nil, false
 	}
@@ -314,11 +315,11 @@ func (o *restoreOptions) run(in *cli.Invocation) int {
 		return 1
 	}
 	defer source.Close()
-	snapshot, encrypted, err := decryptIfNeeded(source, o.identity)
+	file, err := backupfile.Read(source, o.identity)
 	if err != nil {
 		return in.Fail("Error reading snapshot: %s", err)
 	}
-	if !encrypted && o.identity != "" {
+	if !file.Encrypted && o.identity != "" {
 		in.UI.Warn("This snapshot is not encrypted, so -identity is not used")
 	}
 	ctx := context.Background()
@@ -326,7 +327,7 @@ func (o *restoreOptions) run(in *cli.Invocation) int {
 		ctx = cli.WithParameter("acl")
 	}
 	var responseHeader http.Header
-	if err := in.API().Snapshot().Restore(new(api.WriteOptions).WithContext(cli.WithResponseHeader(ctx, &responseHeader)), snapshot); err != nil {
+	if err := in.API().Snapshot().Restore(new(api.WriteOptions).WithContext(cli.WithResponseHeader(ctx, &responseHeader)), file.Archive); err != nil {
 		return in.Fail("Error restoring snapshot: %s", err)
 	}
 	in.UI.Output("Restored snapshot")
@@ -335,6 +336,3 @@ func (o *restoreOptions) run(in *cli.Invocation) int {
 	}
 	return 0
 }
-
-// isBackupName reports whether name has the form of a backup's name, or stands for the latest backup.
-func isBackupName(name string) bool { return name == latestBackup || backup.IsName(name) }

@@ -1,31 +1,24 @@
 package operator
 
 import (
-	"bufio"
-	"crypto/fips140"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"net/url"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	agefile "filippo.io/age"
-
+	"lictor/agent/server/snapshots/backup"
 	"lictor/command/cli"
+	"lictor/command/cli/backupfile"
 	"lictor/rpc/wire"
 )
 
-// The servers can save snapshots on a schedule; these are called backups. This file lists the backups, downloads one for
-// "snapshot restore", and decrypts those that are encrypted with age (filippo.io/age). An "identity" is age's word for a
-// private key.
-
-// latestBackup is the argument of snapshot restore that means the newest backup.
-const latestBackup = "latest"
+// The servers can save snapshots on a schedule; these are called backups. This file lists the backups, and downloads one for
+// "snapshot restore".
 
 var snapshotListCommand = &cli.Command{
 	Name:    "snapshot list",
@@ -95,7 +88,7 @@ func (o *restoreOptions) openBackup(in *cli.Invocation, name string) (io.ReadClo
 	if err != nil {
 		return nil, err
 	}
-	if name == latestBackup {
+	if name == backup.Latest {
 		name = list.Latest
 		if name == "" {
 			return nil, fmt.Errorf("Cannot tell which backup is the latest, because %s. To restore one, use its name from: %s "+
@@ -109,7 +102,7 @@ func (o *restoreOptions) openBackup(in *cli.Invocation, name string) (io.ReadClo
 	}
 	b := list.Backups[i]
 	if b.Encrypted && o.identity == "" {
-		return nil, fmt.Errorf("Error restoring %s: %w", cli.Escape(name), errNoIdentity)
+		return nil, fmt.Errorf("Error restoring %s: %w", cli.Escape(name), backupfile.ErrNoIdentity)
 	}
 	in.UI.Output(fmt.Sprintf("%s was made by %s at %s.", cli.Escape(name), madeBy(list, b),
 		cli.SinceText(b.Time.Format(time.RFC3339), time.Now())))
@@ -129,65 +122,4 @@ func (o *restoreOptions) openBackup(in *cli.Invocation, name string) (io.ReadClo
 		return nil, fmt.Errorf("Error reading the backup: %w", err)
 	}
 	return resp.Body, nil
-}
-
-func identityFlag(fs *flag.FlagSet, path *string) {
-	fs.StringVar(path, "identity", "",
-		"Decrypt an encrypted backup with the private key in this `file`, as written by age-keygen. The key is not sent to the agent.")
-}
-
-var errNoIdentity = errors.New("it is encrypted: specify the private key file with -identity=FILE")
-
-// ageMagic begins each file that age has encrypted.
-const ageMagic = "age-encryption.org/"
-
-// peekEncrypted reports whether age has encrypted r. The returned reader has all bytes of r.
-func peekEncrypted(r io.Reader) (io.Reader, bool) {
-	in := bufio.NewReader(r)
-	head, _ := in.Peek(len(ageMagic))
-	return in, string(head) == ageMagic
-}
-
-// decryptIfNeeded returns the archive in r, and whether it was encrypted.
-func decryptIfNeeded(r io.Reader, identityFile string) (_ io.Reader, encrypted bool, err error) {
-	r, encrypted = peekEncrypted(r)
-	if !encrypted {
-		return r, false, nil
-	}
-	identities, err := readIdentities(identityFile)
-	if err != nil {
-		return nil, true, err
-	}
-	plain, err := agefile.Decrypt(r, identities...)
-	return plain, true, explainIdentity(err, identityFile)
-}
-
-// readIdentities returns the private keys for an encrypted backup.
-func readIdentities(identityFile string) ([]agefile.Identity, error) {
-	if fips140.Enabled() {
-		return nil, errors.New("it is encrypted with age, which FIPS 140-3 mode does not allow: run this command with GODEBUG=fips140=off")
-	}
-	if identityFile == "" {
-		return nil, errNoIdentity
-	}
-	// Both errors omit their details, which could show a private key: one that was given in place of a file name, or a line of the
-	// file.
-	keys, err := os.Open(identityFile)
-	if err != nil {
-		return nil, fmt.Errorf("open the -identity file: %w", errors.Unwrap(err))
-	}
-	defer keys.Close()
-	identities, err := agefile.ParseIdentities(keys)
-	if err != nil {
-		return nil, fmt.Errorf("%s is not an age private key file, whose lines begin with AGE-SECRET-KEY-", identityFile)
-	}
-	return identities, nil
-}
-
-// explainIdentity names the file if err says that none of its keys fits.
-func explainIdentity(err error, identityFile string) error {
-	if _, ok := errors.AsType[*agefile.NoIdentityMatchError](err); ok {
-		return fmt.Errorf("it is encrypted to a key that is not in %s", identityFile)
-	}
-	return err
 }

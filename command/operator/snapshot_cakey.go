@@ -10,6 +10,7 @@ import (
 
 	"lictor/agent/server/snapshots/backup"
 	"lictor/command/cli"
+	"lictor/command/cli/backupfile"
 	"lictor/tlsutil"
 )
 
@@ -25,7 +26,7 @@ var snapshotCAKeyCommand = &cli.Command{
 	Takes:      cli.OneOperand("Missing FILE argument"),
 	Define: func(fs *flag.FlagSet) cli.Action {
 		var identity string
-		identityFlag(fs, &identity)
+		backupfile.IdentityFlag(fs, &identity)
 		out := cli.DestinationFlag("ca-key.pem")
 		fs.Var(&out, "out", "Write the key to this `file`, which must not exist.")
 		return func(in *cli.Invocation) int {
@@ -53,18 +54,15 @@ var snapshotCAKeyCommand = &cli.Command{
 }
 
 // caKeyIn returns the certificate and the key of the CA in a backup. identityFile has the private key that decrypts the backup.
-func caKeyIn(file io.Reader, identityFile string) ([]byte, error) {
-	r, encrypted := peekEncrypted(file)
-	if !encrypted {
-		return nil, errors.New("it is not encrypted, and only backups from servers with backup.encrypt_to contain the CA key")
-	}
-	identities, err := readIdentities(identityFile)
-	if err != nil {
+func caKeyIn(r io.Reader, identityFile string) ([]byte, error) {
+	switch file, err := backupfile.Read(r, identityFile); {
+	case err != nil:
 		return nil, err
+	case !file.Encrypted:
+		return nil, errors.New("it is not encrypted, and only backups from servers with backup.encrypt_to contain the CA key")
+	case file.CAKey == nil:
+		return nil, fmt.Errorf("%w: the leader at the time did not have the key, or ran an older release. Try another backup", backup.ErrNoCAKey)
+	default:
+		return file.CAKey, nil
 	}
-	key, err := backup.ReadCAKey(r, identities...)
-	if errors.Is(err, backup.ErrNoCAKey) {
-		return nil, fmt.Errorf("%w: the leader at the time did not have the key, or ran an older release. Try another backup", err)
-	}
-	return key, explainIdentity(err, identityFile)
 }

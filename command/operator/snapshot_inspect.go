@@ -18,6 +18,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
 	"lictor/command/cli"
+	"lictor/command/cli/backupfile"
 	"lictor/rpc/memory"
 )
 
@@ -41,7 +42,7 @@ var snapshotInspectCommand = &cli.Command{
 		fs.IntVar(&o.kv.Depth, "kvdepth", 2, "Group keys by this `number` of leading path segments. Needs -kvdetails.")
 		fs.StringVar(&o.kv.Filter, "kvfilter", "", "Count only keys that begin with this `prefix`. Needs -kvdetails.")
 		o.format = cli.FormatFlag(fs)
-		identityFlag(fs, &o.identity)
+		backupfile.IdentityFlag(fs, &o.identity)
 		return o.run
 	},
 }
@@ -134,11 +135,11 @@ func openSnapshot(in *cli.Invocation, path, identity string) (meta *raft.Snapsho
 		return meta, file, func() { file.Close() }, nil
 	}
 	defer file.Close()
-	plain, _, err := decryptIfNeeded(file, identity)
+	plain, err := backupfile.Read(file, identity)
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	a, err := archive.Open(plain, "", archive.AnySize)
+	a, err := archive.Open(plain.Archive, "", archive.AnySize)
 	if errors.Is(err, gzip.ErrHeader) {
 		return nil, nil, nil, fmt.Errorf("%s is not a snapshot: %w", path, err)
 	}
@@ -174,7 +175,7 @@ var snapshotDecodeCommand = &cli.Command{
 	Takes:      cli.OneOperand("Missing FILE argument"),
 	Define: func(fs *flag.FlagSet) cli.Action {
 		var identity string
-		identityFlag(fs, &identity)
+		backupfile.IdentityFlag(fs, &identity)
 		return func(in *cli.Invocation) int {
 			meta, state, closeSnapshot, err := openSnapshot(in, in.Args[0], identity)
 			if err != nil {

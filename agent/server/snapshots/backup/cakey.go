@@ -47,24 +47,31 @@ var ErrNoCAKey = errors.New("this backup does not contain the CA key")
 
 // ReadCAKey returns the certificate and the private key of the CA in an encrypted backup. It reads only the beginning of the file.
 func ReadCAKey(encrypted io.Reader, identities ...age.Identity) ([]byte, error) {
+	_, caKey, err := Decrypt(encrypted, identities...)
+	if err == nil && caKey == nil {
+		return nil, ErrNoCAKey
+	}
+	return caKey, err
+}
+
+// Decrypt returns the snapshot in an encrypted backup, and the result of ReadCAKey, or nil if the backup has no key.
+func Decrypt(encrypted io.Reader, identities ...age.Identity) (snapshot io.Reader, caKey []byte, err error) {
 	var sealed []byte
 	var finders []age.Identity
 	for _, id := range identities {
 		finders = append(finders, stanzaFinder{id, &sealed})
 	}
-	// This call is made only for the header: the finders set sealed while age tries them on the stanzas. Decrypt also verifies
-	// that nobody has changed the header.
-	if _, err := age.Decrypt(encrypted, finders...); err != nil {
-		return nil, err
-	}
-	if sealed == nil {
-		return nil, ErrNoCAKey
+	// The finders set sealed while age tries them on the stanzas. age also verifies that nobody has changed the header.
+	snapshot, err = age.Decrypt(encrypted, finders...)
+	if err != nil || sealed == nil {
+		return snapshot, nil, err
 	}
 	plain, err := age.Decrypt(bytes.NewReader(sealed), identities...)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return io.ReadAll(plain)
+	caKey, err = io.ReadAll(plain)
+	return snapshot, caKey, err
 }
 
 // stanzaFinder is an identity that also keeps the body of the stanza with the key of the CA.
