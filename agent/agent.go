@@ -8,6 +8,7 @@
 //	reload.go      prepares, tries and applies new settings
 //	stop.go        Leave and Shutdown
 //	lifecycle.go   runs the tasks of the parts
+//	restore.go     builds a server's data directory from a snapshot, before its first start
 //
 // These files build a part, and connect it to the others:
 //

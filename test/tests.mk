@@ -158,7 +158,7 @@ test-network-short: RUN = ^TestFaults$$/^(leader-killed|leader-vanishes|clients-
 test-network test-network-short: build
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(NETWORK) -run '$(RUN)' -skip '^TestHealth$$'
 
-## test-site: lets HAProxy, unbound, Prometheus, nginx and locks judge a site through deployments, faults, a new CA and an eviction
+## test-site: lets HAProxy, unbound, Prometheus, nginx and locks judge a site through deployments, faults, a new CA, an eviction and a restore
 # A site with Consul runs beside it, as a control. RUN selects a site or a step: RUN=lictor, RUN=./reload
 # Debian's Prometheus cannot discover services in Consul.
 test-site: export LICTOR_TEST_PROMETHEUS := $(or $(LICTOR_TEST_PROMETHEUS),$(CURDIR)/$(PROMETHEUS)/bin/prometheus)

@@ -26,11 +26,11 @@ const cannotCreate = "cannot create a new cluster (authority): "
 // stopped, or may wait in Enroll.
 func CreateCluster(ctx context.Context, cfg *EnrollSettings, say func(string)) error {
 	errMember := fmt.Errorf(cannotCreate+"the server with data_dir %s already belongs to a cluster", cfg.Self.DataDir)
-	switch {
-	case cfg.Enrolled:
+	if cfg.Enrolled {
 		return errMember
-	case cfg.HasJoinToken && !errors.Is(checkTokenFile(cfg.JoinTokenFile), errNoTokenYet):
-		return errors.New(cannotCreate + "this server has a join token for another cluster. If it should not join that cluster, delete the token")
+	}
+	if err := checkNoJoinToken(cfg); err != nil {
+		return fmt.Errorf(cannotCreate+"%w", err)
 	}
 	if err := checkNoCluster(ctx, cfg); err != nil {
 		return err
@@ -46,6 +46,15 @@ func CreateCluster(ctx context.Context, cfg *EnrollSettings, say func(string)) e
 	return createCluster(cfg, say)
 }
 
+func checkNoJoinToken(cfg *EnrollSettings) error {
+	if cfg.HasJoinToken && !errors.Is(checkTokenFile(cfg.JoinTokenFile), errNoTokenYet) {
+		return errors.New("this server has a join token for another cluster. If it should not join that cluster, delete the token")
+	}
+	return nil
+}
+
+var errOwnCertificate = errors.New("cert_file is set, but the cluster issues its own certificates. Remove the TLS files from the configuration")
+
 // checkFirstServer returns an error if the settings or the data of this server do not suit the first server of a new cluster.
 func checkFirstServer(cfg *EnrollSettings) error {
 	switch dataDir := cfg.Self.DataDir; {
@@ -53,8 +62,7 @@ func checkFirstServer(cfg *EnrollSettings) error {
 		return fmt.Errorf(cannotCreate+"data_dir %s contains data from a server that already belongs to a cluster. Start it without "+
 			"authority.enabled, or give this server a new data_dir", dataDir)
 	case cfg.CertFile != "":
-		return errors.New(cannotCreate + "cert_file is set, but the cluster issues its own certificates. " +
-			"Remove the TLS files from the configuration")
+		return fmt.Errorf(cannotCreate+"%w", errOwnCertificate)
 	case cfg.BootstrapExpect > 1:
 		return fmt.Errorf(cannotCreate+"bootstrap_expect is %d, but the first server starts alone. Remove the setting, "+
 			"and add the other servers with join tokens", cfg.BootstrapExpect)
@@ -77,16 +85,20 @@ func checkNoCluster(ctx context.Context, cfg *EnrollSettings) error {
 
 // createCluster writes the CA, the gossip key and the certificate of the first server. The caller must have locked data_dir.
 func createCluster(cfg *EnrollSettings, say func(string)) error {
-	key := cfg.GossipKey
-	if key == nil {
-		key = gossip.NewKey()
-	}
-	if err := cfg.Self.CreateCluster(enroll.ClusterOptions{CA: cfg.CA, GossipKey: key, Lifetime: cfg.CertificateTTL}); err != nil {
+	if err := cfg.Self.CreateCluster(clusterOptions(cfg)); err != nil {
 		return fmt.Errorf("create the cluster: %w", err)
 	}
 	say(fmt.Sprintf("Created a new cluster in datacenter %s. It has its own CA, and encrypts gossip and RPC", cfg.Self.Datacenter))
 	say("To add an agent, create a join token for it: lictor join-token create (for a server: -server)")
 	return nil
+}
+
+func clusterOptions(cfg *EnrollSettings) enroll.ClusterOptions {
+	key := cfg.GossipKey
+	if key == nil {
+		key = gossip.NewKey()
+	}
+	return enroll.ClusterOptions{CA: cfg.CA, GossipKey: key, Lifetime: cfg.CertificateTTL}
 }
 
 // serverSearchTimeout limits the search of runningServer.

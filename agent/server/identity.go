@@ -52,6 +52,14 @@ func (i *identity) load(dataDir string, logIsEmpty bool) error {
 	return err
 }
 
+// save writes c to the file, if there is one.
+func (i *identity) save(c wire.ClusterIdentity) error {
+	if i.file == "" {
+		return nil
+	}
+	return atomicfile.Write(i.file, []byte(c.String()), 0o600)
+}
+
 // Cluster returns the identity of this server's cluster, or wire.NoCluster if it has no data yet.
 func (l *RaftLog) Cluster() wire.ClusterIdentity { return *l.identity.current.Load() }
 
@@ -76,10 +84,8 @@ func (s *Server) followIdentity(ctx context.Context) error {
 			s.cfg.Announce()
 			s.cfg.Directory.Refresh()
 			s.serversChanged()
-			if i.file != "" {
-				if err := atomicfile.Write(i.file, []byte(stored.String()), 0o600); err != nil {
-					s.cfg.Log.Warn("could not record which cluster this server belongs to", "error", err)
-				}
+			if err := i.save(stored); err != nil {
+				s.cfg.Log.Warn("could not record which cluster this server belongs to", "error", err)
 			}
 		}
 		// Autopilot's configuration cannot be watched, so a server without data polls.

@@ -27,7 +27,7 @@ func (on console) rebuild() {
 	on.writes()
 }
 
-// misses suspends an agent during some steps. The guide keeps clients away by binding the new server to loopback.
+// misses suspends an agent during some steps.
 func (on console) misses(steps func()) {
 	on.t.Helper()
 	harness.Must(on.t, on.Signal(syscall.SIGSTOP))

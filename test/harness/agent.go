@@ -2,6 +2,7 @@ package harness
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -194,6 +195,18 @@ func (a *Agent) Ready() error {
 	}
 	a.setUp(true)
 	return nil
+}
+
+// Init runs "lictor init" in the agent's folder, with the configuration that Launch would give it.
+func (a *Agent) Init(args ...string) (Result, error) {
+	config, err := json.Marshal(a.localConfig())
+	if err == nil {
+		err = errors.Join(os.MkdirAll(filepath.Join(a.Dir, "consul.d"), 0o700), a.Put(map[string][]byte{"local.json": config}))
+	}
+	if err != nil {
+		return Result{}, err
+	}
+	return a.c.CLI(a.Dir, append([]string{"init", "-config-dir=consul.d", "-config-file=local.json"}, args...)...)
 }
 
 // Launch starts the agent and does not wait for anything.

@@ -25,7 +25,7 @@ var stories = map[string]struct {
 }{
 	"first-cluster": {"first-cluster", firstClusterStory},
 	"use":           {"servers join-tokens production tokens locked-out keys services dns outages maintenance", useStory},
-	"operate":       {"certificates https key-rotation backups restore-backup stolen-machine lost-server quorum", operateStory},
+	"operate":       {"certificates https key-rotation backups restore-backup restore stolen-machine lost-server quorum", operateStory},
 	"secure":        {"encryption check-encryption", secureStory},
 	"by-hand":       {"own-certificates encryption-by-hand", byHandStory},
 	"report":        {"access-control", reportStory},
@@ -131,6 +131,14 @@ func operateStory(s *site, shown shownGuides) {
 	}
 	shown["backups"].awaits(s1, `\.snap`)
 	shown["restore-backup"].types(s1, 2)
+
+	spare := s.add("spare")
+	s1.sh(shown["restore"].block("snapshot save"))
+	s1.copyTo(spare, "backup.snap")
+	s1.copyTo(spare, "ca-key.pem")
+	spare.sh("grep -v retry_join server.hcl >/etc/lictor.d/server.hcl")
+	shown["restore"].types(spare, 1)
+	spare.sh("! find /var/lib/lictor ! -user lictor | grep .")
 
 	s1.until("lictor health", "Everything is healthy")
 	shown["stolen-machine"].types(s1, 1)

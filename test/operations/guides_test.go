@@ -104,35 +104,27 @@ lictor kv put greeting hello`)
 	r.open("restore.md")
 	r.follow(s1, "snapshot save")
 	r.sh(client, "lictor kv put later lost")
-	restore := func(withCA bool) {
+	restore := func(caFlag string) {
 		for _, s := range []*harness.Agent{s1, s2, s3} {
 			s.Kill()
 			harness.Must(t, os.RemoveAll(s.DataDir()))
 		}
 		r.open("restore.md")
-		if withCA {
-			prometheus.finds(`ALERTS{alertname="LictorNoLeader", alertstate="firing"}`)
-			r.follow(s1, "install -d")
-		}
-		r.env = nil
-		r.follow(s1, "-bind=127.0.0.1")
-		harness.WantMatch(t, "the restored services", r.follow(s1, "snapshot restore"), `(?m)^web$`)
-		_, err := s1.Stop(syscall.SIGINT)
-		harness.Must(t, err)
-		r.follow(s1, "systemctl enable")
+		prometheus.finds(`ALERTS{alertname="LictorNoLeader", alertstate="firing"}`)
+		r.sh(s1, strings.Replace(r.block("systemctl enable"), "-ca-key=ca-key.pem", caFlag, 1))
+		harness.WantMatch(t, "the restored services", r.sh(s1, "lictor catalog services"), `(?m)^web$`)
 	}
-	restore(true)
-	r.until(client, "lictor kv get -recurse -token-file=management-token", `^greeting:hello\n$`)
+	restore("-ca-key=ca-key.pem")
+	r.until(client, "lictor kv get -recurse", `^greeting:hello\n$`)
 	r.addServers(s1, s2, r.machine(c.AddServer("server-4")))
 	r.open("restore.md")
-	r.follow(s1, "force-leave")
-	r.until(s1, "lictor health", "Everything is healthy")
+	r.until(s1, r.block("force-leave"), "Everything is healthy")
 	r.until(s1, "lictor members", `(?m)^client +\S+ +alive`) // its calls work before gossip has told the new servers of it
-	harness.WantMatch(t, "the proof", r.follow(s1, "encryption verify"), "Strict: all 4 live members")
+	harness.WantMatch(t, "the proof", r.sh(s1, "lictor encryption verify"), "Strict: all 4 live members")
 	passing(true)
 
 	c.Agents()[4].Kill()
-	restore(false)
+	restore("-new-ca")
 	r.follow(s1, "-uses=200")
 	r.sh(client, "systemctl stop lictor\nlictor agent -retry-join=10.0.0.1 -join-token-file=token")
 	harness.WantLog(t, client, 0, "This agent is rejoining with the new join token")
@@ -233,8 +225,8 @@ func (r *guideReader) until(a *harness.Agent, commands, expr string) {
 // try runs commands line by line, with the folders and addresses of the test. The harness takes the place of systemd.
 func (r *guideReader) try(a *harness.Agent, commands string) (out string, err error) {
 	here := strings.NewReplacer(
-		"lictor init", "lictor init -server -data-dir="+a.DataDir()+" -bind="+a.IP+" -node="+a.Name,
-		"sudo -u lictor ", "", " -o lictor", "", " -g lictor", "", " -config-dir=/etc/lictor.d", "", "/var/lib/lictor", a.DataDir(), "$PWD", r.c.Dir,
+		"lictor init", "lictor init -server -hcl='acl { enabled = true }' -data-dir="+a.DataDir()+" -bind="+a.IP+" -node="+a.Name,
+		"sudo -u lictor ", "", " -o lictor", "", " -config-dir=/etc/lictor.d", "", "/var/lib/lictor", a.DataDir(), "$PWD", r.c.Dir,
 		"10.0.0.1", r.c.IP(1), "127.0.0.1", r.c.IP(99), "-join-token-file=", "-join-token-file="+r.c.Dir+"/",
 	)
 	for line := range strings.Lines(here.Replace(commands)) {
@@ -246,10 +238,6 @@ func (r *guideReader) try(a *harness.Agent, commands string) (out string, err er
 		case "systemctl stop":
 			_, err = a.Stop(syscall.SIGTERM)
 		default:
-			if words[0] == "export" {
-				r.env = words[1:]
-				continue
-			}
 			var b []byte
 			b, err = r.shell(a, line)
 			out += string(b)

@@ -3,6 +3,7 @@
 package site
 
 import (
+	"os"
 	"slices"
 	"syscall"
 	"time"
@@ -59,6 +60,12 @@ var steps = []step{
 		// Blocking queries end with their server.
 		// When the servers come back, DNS fails or is out of date, and HAProxy can lose all instances.
 		consulFails: []subject{lookups, resolverInstances, discovery, haproxyInstances, webRequests},
+	},
+	{
+		name: "lose-servers", do: loseServers, needsLictor: true,
+		needsItsAgent: []subject{scrapes},
+		// With no server at all, stale reads fail too. HAProxy and Prometheus must keep their instances.
+		needsQuorum: []subject{writes, reads, staleReads, watches, servicePage, commandLock, commandWaiter, libraryWaiter},
 	},
 }
 
@@ -187,6 +194,33 @@ func loseQuorum(s *site) {
 		harness.AwaitLeader(s.t, h.agent)
 	}
 	s.record.endOutage(nil)
+	s.awaitSpareServer()
+	s.replaceInstances(1)
+}
+
+// loseServers takes all servers and their disks away, and follows restore.md half a minute later.
+func loseServers(s *site) {
+	first := s.servers[0]
+	s.operate(first, "snapshot", "save", "backup.snap")
+	s.shell(first, "cp data/authority/ca-key.pem .")
+	s.record.beginOutage(nil)
+	for _, h := range s.servers {
+		s.stopAgent(h, syscall.SIGKILL)
+		s.must(os.RemoveAll(h.agent.DataDir()))
+	}
+	time.Sleep(30 * time.Second) // real time: the length of the fault
+
+	s.operate(first, "init", "-config-dir="+configDir, "-restore=backup.snap", "-ca-key=ca-key.pem")
+	s.startAgents(first)
+	for _, h := range s.clients() {
+		harness.AwaitLeader(s.t, h.agent)
+	}
+	s.record.endOutage(nil)
+	for _, h := range s.servers[1:] {
+		s.join(h)
+		s.must(h.agent.Ready())
+		s.record.endOutage(h)
+	}
 	s.awaitSpareServer()
 	s.replaceInstances(1)
 }

@@ -191,6 +191,24 @@ func (a *Authority) Adopt(id string, caPEM []byte) error {
 	return a.useLocked(adopted)
 }
 
+// Install stores a CA from a copy of a server's key file, as the current CA. It does not replace another CA.
+func (a *Authority) Install(caPEM []byte) error {
+	root, err := describe(caPEM)
+	if err != nil {
+		return err
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch err := a.loadLocked(); {
+	case errors.Is(err, fs.ErrNotExist):
+		return a.useLocked(&ca{slices.Clone(caPEM), root})
+	case err == nil && a.ca.root.ID != root.ID:
+		return fmt.Errorf("%s has the key of another CA: move that file away", a.file)
+	default:
+		return err
+	}
+}
+
 // parseReceived parses a CA that another server has sent. Its certificate must have this ID.
 func parseReceived(id string, caPEM []byte) (*ca, error) {
 	root, err := describe(caPEM)

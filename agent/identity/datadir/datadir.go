@@ -47,7 +47,12 @@ func Open(dir string) (*Dir, error) {
 	if err != nil && !errors.Is(err, errNoLocks) {
 		return nil, err
 	}
-	return &Dir{path: dir, lock: f, lockErr: err}, nil
+	d := &Dir{path: dir, lock: f, lockErr: err}
+	if err := checkFinished(dir); err != nil {
+		d.Close()
+		return nil, err
+	}
+	return d, nil
 }
 
 // Close releases the lock.

@@ -86,39 +86,6 @@ func (a Agent) CertFile() string { return a.path(certName) }
 // CAsFile returns the name of the file with the CAs that the agent trusts.
 func (a Agent) CAsFile() string { return a.path(rootsName) }
 
-// ClusterOptions has the settings for a new cluster.
-type ClusterOptions struct {
-	CA        authority.Options
-	GossipKey []byte
-	Lifetime  time.Duration // of the server's certificate
-}
-
-// CreateCluster makes the agent the first server of a new cluster. All agents of the cluster encrypt
-// gossip and RPC from the start.
-func (a Agent) CreateCluster(o ClusterOptions) error {
-	ca := authority.NewWith(a.DataDir, o.CA)
-	root, err := ca.Root()
-	if err != nil {
-		return err
-	}
-	key, request, err := tlsutil.NewRequest()
-	if err != nil {
-		return err
-	}
-	cert, err := a.issue(ca, root, request, authority.Member{Node: a.Node}, o.Lifetime)
-	if err != nil {
-		return err
-	}
-	m := &wire.Membership{
-		Datacenter: a.Datacenter, Domain: a.Domain, Certificate: string(cert), Roots: root.RootCert,
-		GossipKeys: [][]byte{o.GossipKey}, Time: time.Now(),
-		Settings: wire.MemberSettings{
-			VerifyIncoming: true, VerifyOutgoing: true, VerifyServerHostname: true, GossipVerifyIncoming: true, GossipVerifyOutgoing: true,
-		},
-	}
-	return a.save(m, key, &settings{NodeName: a.ChosenNode, BootstrapExpect: 1})
-}
-
 // issue returns a certificate that this server issues to itself for a request. server has its name and its join time.
 func (a Agent) issue(ca *authority.Authority, root *wire.CARoot, request []byte, server authority.Member, lifetime time.Duration) ([]byte, error) {
 	pub, err := tlsutil.RequestedKey(request)

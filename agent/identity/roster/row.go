@@ -23,11 +23,13 @@
 package roster
 
 import (
+	"crypto/x509"
 	"net"
 	"slices"
 	"time"
 
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // HasName reports whether names has name, in any case.
@@ -38,6 +40,14 @@ func HasName(names []string, name string) bool {
 // IsMember reports whether the holder of the key of row may renew its certificate. row may be nil.
 func IsMember(row *wire.RosterRow, revocations []*wire.Revocation) bool {
 	return row != nil && !row.Ended && row.InvitedKey == "" && !IsRevoked(row, revocations)
+}
+
+// RowOf returns the row of the agent that has a certificate with this node name and role.
+func RowOf(cert *x509.Certificate, node string, role tlsutil.Role) *wire.RosterRow {
+	return &wire.RosterRow{
+		Key: tlsutil.KeyIDOf(cert), Node: node, CertName: node, Server: role == tlsutil.RoleServer, Since: tlsutil.MemberSince(cert),
+		DNSNames: cert.DNSNames, IPs: cert.IPAddresses,
+	}
 }
 
 // Invitation returns the row that lets a client agent get its first certificate for an announced key. Its join time is so early that every

@@ -31,11 +31,24 @@ func makeRestoreFolder(dataDir string) (string, error) {
 	return dir, errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700))
 }
 
+// RestoreFirst restores an archive with its ACLs, on the leader of a cluster that has served nobody yet. It needs no token. prepare reads the
+// archive's state, and gives the cluster what a restore keeps, such as its CA.
+func (s *Snapshots) RestoreFirst(ctx context.Context, upload io.Reader, prepare func(saved io.Reader) error) (*wire.RestoreReport, error) {
+	const restoreACLs = true
+	resp, err := s.restore(ctx, upload, restoreACLs, prepare)
+	if err != nil {
+		return nil, err
+	}
+	return resp.Restored, nil
+}
+
 // restore checks an archive, and then replaces the state of the cluster by the one in it.
 // The check includes a trial restore of the state, because Raft cannot undo a restore
 // that fails, or that exhausts the memory. The cluster usually keeps its current tokens and policies; restoreACLs asks for those of the archive instead.
-// fsm.Merge has the exact rules.
-func (s *Snapshots) restore(ctx context.Context, upload io.Reader, restoreACLs bool) (_ *wire.SnapshotResponse, err error) {
+// fsm.Merge has the exact rules. prepare, which may be nil, reads the archive's state before the check.
+func (s *Snapshots) restore(
+	ctx context.Context, upload io.Reader, restoreACLs bool, prepare func(saved io.Reader) error,
+) (_ *wire.SnapshotResponse, err error) {
 	if !s.restoring.TryLock() {
 		return nil, errRestoring
 	}
@@ -57,6 +70,11 @@ func (s *Snapshots) restore(ctx context.Context, upload io.Reader, restoreACLs b
 		return nil, err
 	}
 	defer a.Close()
+	if prepare != nil {
+		if err := prepare(a.State()); err != nil {
+			return nil, err
+		}
+	}
 	if err := s.tryRestore(ctx, a); err != nil {
 		return nil, fmt.Errorf("the snapshot cannot be restored, and nothing was changed: %w", err)
 	}

@@ -416,7 +416,7 @@ func (s *Snapshots) handleLocally(ctx context.Context, req *wire.SnapshotRequest
 		return s.answerAboutBackups(ctx, req)
 	}
 	if req.Op == wire.SnapshotRestore {
-		resp, err := s.restore(ctx, upload, req.RestoreACL)
+		resp, err := s.restore(ctx, upload, req.RestoreACL, nil)
 		return resp, io.NopCloser(strings.NewReader("")), err
 	}
 	if !req.Local { // another server that asks may be the one for which this server waits

@@ -2,6 +2,7 @@ package state
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"lictor/rpc/wire"
@@ -30,14 +31,20 @@ type FormerCA struct {
 // FormerCAs returns all such notes. The caller may modify them. A note is written before its CA is dropped, and an operator may import that
 // CA again, so CARoots may have it too.
 func (s *Store) FormerCAs() []*FormerCA {
-	return slices.Collect(notesBelow(s, formerCAPrefix, func(note *ConsulObject) *FormerCA {
-		former := readNote[*FormerCA](note)
-		if former == nil || former.Root == nil {
-			return nil
-		}
-		former.CreateIndex = note.CreateIndex
-		return former
-	}))
+	return slices.Collect(notesBelow(s, formerCAPrefix, FormerCAIn))
+}
+
+// FormerCAIn returns the former CA in a note, or nil if the note is about something else.
+func FormerCAIn(note *ConsulObject) *FormerCA {
+	if !strings.HasPrefix(note.MetadataKey(), formerCAPrefix) {
+		return nil
+	}
+	former := readNote[*FormerCA](note)
+	if former == nil || former.Root == nil {
+		return nil
+	}
+	former.CreateIndex = note.CreateIndex
+	return former
 }
 
 // Change returns the change that stores f.

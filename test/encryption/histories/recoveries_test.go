@@ -255,12 +255,30 @@ func (h *history) restoreIntoNewCluster(old *machine) {
 	h.record("create a new cluster on %s at the address of %s, with the old CA", server.Name, old.Name)
 	harness.Must(h.t, os.MkdirAll(filepath.Join(server.DataDir(), "authority"), 0o700))
 	harness.Must(h.t, os.WriteFile(filepath.Join(server.DataDir(), "authority", "ca-key.pem"), key, 0o600))
-	h.block([]*machine{server}, slices.Concat(h.members, h.thieves), "") // the guide binds it to loopback
+	if h.ahead != 0 || h.oneIn(4) { // only agents get the wrong clock
+		h.restoreThroughAgent(server)
+	} else {
+		h.restoreWithInit(server)
+	}
+	h.finishRecovery(lost)
+	h.startAbsent()
+}
+
+func (h *history) restoreWithInit(server *machine) {
+	h.record("init -restore=%s on %s", h.snapshot, server.Name)
+	r, err := server.Init("-restore=" + filepath.Join(h.cluster.Dir, h.snapshot))
+	if err != nil || r.Code != 0 {
+		h.t.Fatalf("init exits with %d (%v): %s", r.Code, err, r.Stderr)
+	}
+	h.launch(server, nil)
+}
+
+// restoreThroughAgent creates an empty cluster that nobody can reach, and restores the snapshot through its API.
+func (h *history) restoreThroughAgent(server *machine) {
+	h.block([]*machine{server}, slices.Concat(h.members, h.thieves), "")
 	h.launch(server, nil, "-authority", "-bootstrap-expect=1")
 	h.await("a leader", func() error { return harness.ReachesLeader(server.Agent) })
 	h.restoreSnapshot(server)
 	h.restart(server)
 	h.reconnect()
-	h.finishRecovery(lost)
-	h.startAbsent()
 }

@@ -5,6 +5,7 @@ package month
 import (
 	"context"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -44,6 +45,11 @@ var commands = []command{
 		takes: []holding{firstServiceCertificate, fleetToken},
 	},
 	{name: "restore", start: startWithSnapshot, run: restore},
+	{
+		name: "total-loss", start: withServers(1), run: restoreAfterTotalLoss,
+		// The snapshot cannot know which uses of a join token were left.
+		takes: []holding{fleetToken},
+	},
 }
 
 func withServers(n int) func(*cluster) { return func(c *cluster) { c.startWithAuthority(n) } }
@@ -135,3 +141,15 @@ func startWithSnapshot(c *cluster) {
 }
 
 func restore(c *cluster) { c.operate("snapshot restore", "-yes", "old.snap") }
+
+func restoreAfterTotalLoss(c *cluster) {
+	c.operate("snapshot save", "backup.snap")
+	c.server.Kill()
+	c.must(os.Rename(c.server.DataDir(), filepath.Join(c.server.Dir, "lost")))
+	r, err := c.server.Init("-restore=../backup.snap", "-ca-key=lost/authority/ca-key.pem")
+	if err != nil || r.Code != 0 {
+		c.Fatalf("init exits with %d (%v): %s", r.Code, err, r.Stderr)
+	}
+	c.must(c.server.Start())
+	c.awaitLeader()
+}

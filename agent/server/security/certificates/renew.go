@@ -145,10 +145,7 @@ func (iss *Issuer) identify(peer rpc.Peer) (*wire.RosterRow, error) {
 	if err != nil {
 		return nil, err
 	}
-	row := &wire.RosterRow{
-		Key: tlsutil.KeyIDOf(cert), Node: node, CertName: node, Server: role == tlsutil.RoleServer, Since: tlsutil.MemberSince(cert),
-		DNSNames: cert.DNSNames, IPs: cert.IPAddresses,
-	}
+	row := roster.RowOf(cert, node, role)
 	// The TLS settings learn of a revocation a moment later than the state.
 	if _, revocations := iss.cfg.State().Revocations(nil); roster.IsRevoked(row, revocations) {
 		return nil, errKeyRevoked
