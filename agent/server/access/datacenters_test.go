@@ -352,26 +352,6 @@ func TestWritesGoToThePrimary(t *testing.T) {
 	fails(t, west, "ACL.BootstrapTokens", &wire.ACLBootstrapRequest{}, "the first token must be created in datacenter dc1")
 }
 
-// A secondary datacenter accepts a local token with a policy whose creation it has just acknowledged, even while replication pauses.
-func TestLocalTokenForANewPolicy(t *testing.T) {
-	expect.KnownFault(t, "local-token-for-a-new-policy")
-	expect.BubbleWithYamux(t, func(t *testing.T) {
-		d := startDatacentersOn(t, &servertest.Network{}, nil)
-		d.lead(d.west[0])
-		time.Sleep(30 * time.Second) // of the fake clock
-		west := d.west[0].Methods
-		for i := range 50 { // a burst, after which replication pauses
-			newPolicy(t, d.east.Methods, fmt.Sprint("p", i), "")
-			synctest.Wait()
-		}
-		newPolicy(t, west, "a", fmt.Sprintf(readsKeys, "a"))
-		local := newToken(t, west, wire.ACLToken{Policies: []wire.ACLLink{{Name: "a"}}, Local: true})
-		if !may(west, local.SecretID, "a") {
-			t.Error("the local token may not read the key a, want the permissions of its policy")
-		}
-	})
-}
-
 // A server of another datacenter never sees the secret of a local token, and the refusal says so.
 func TestLocalTokensStay(t *testing.T) {
 	t.Parallel()

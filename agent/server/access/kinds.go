@@ -14,6 +14,7 @@ import (
 // token or a role to a policy or a role.
 type kind[T any] struct {
 	name         string // for errors
+	readMethod   string // the RPC method that reads an object; only for objects that can be linked to
 	byID, byName func(*state.Store, state.WatchSet, string) (uint64, *T)
 	withNames    func(*state.Store, *T) *T                     // fills in the names of an object's links; nil if the objects have no links
 	linksIndex   func(*state.Store, state.WatchSet, *T) uint64 // see watchLinks; nil if the objects have no links
@@ -28,11 +29,12 @@ var (
 		},
 	}
 	policyKind = kind[wire.ACLPolicy]{
-		name: "policy", byID: (*state.Store).ACLPolicy, byName: (*state.Store).ACLPolicyByName,
+		name: "policy", readMethod: wire.MethodACLPolicyRead, byID: (*state.Store).ACLPolicy, byName: (*state.Store).ACLPolicyByName,
 		link: func(p *wire.ACLPolicy) wire.ACLLink { return wire.ACLLink{ID: p.ID, Name: p.Name} },
 	}
 	roleKind = kind[wire.ACLRole]{
-		name: "role", byID: (*state.Store).ACLRole, byName: (*state.Store).ACLRoleByName, withNames: (*state.Store).ACLRoleWithNames,
+		name: "role", readMethod: wire.MethodACLRoleRead, byID: (*state.Store).ACLRole, byName: (*state.Store).ACLRoleByName,
+		withNames: (*state.Store).ACLRoleWithNames,
 		linksIndex: func(s *state.Store, ws state.WatchSet, r *wire.ACLRole) uint64 {
 			return watchLinks(s, ws, r.Policies, nil)
 		},

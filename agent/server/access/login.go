@@ -169,6 +169,7 @@ func (e *Control) grantAndWriteLogin(ctx context.Context, m *authMethod, identit
 	if err != nil {
 		return e.logLoginError(m, err)
 	}
+	e.awaitLoginLinks(ctx, rights.Policies, rights.Roles)
 	t.ACLIdentities = mergeIdentities(rights.ACLIdentities)
 	t.Roles, t.Policies = nil, nil
 	var missing []string

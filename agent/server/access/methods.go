@@ -21,21 +21,21 @@ func (e *Control) methods() []call.Method {
 		// The bootstrap needs no token, because it works only once.
 		call.Routed(e.calls, wire.MethodACLBootstrapTokens, call.Free, ifEnabled[wire.ACLBootstrapRequest](e), e.bootstrapTokens),
 		setMethod(e, wire.MethodACLTokenSet, e.homeOfSet, e.tokenSet),
-		setMethod(e, wire.MethodACLTokenClone, e.homeOfClone, e.tokenClone),
+		setMethod(e, wire.MethodACLTokenClone, e.homeOfClone, serialized(e, e.tokenClone)),
 		deleteMethod(e, wire.MethodACLTokenDelete, e.homeOfDelete, e.tokenDelete, wire.ErrNoTokenToDelete),
 		e.tokenReadMethod(),
 		e.agentTokenMethod(),
 		tokenListMethod(e, wire.MethodACLTokenList, e.tokenList),
 		tokenListMethod(e, wire.MethodACLTokenBatchRead, tokenKind.batchRead).WithBody(batchReadBodyLimit),
 
-		setMethod(e, wire.MethodACLPolicySet, inPrimary, e.policySet),
+		setMethod(e, wire.MethodACLPolicySet, inPrimary, serialized(e, e.policySet)),
 		deleteMethod(e, wire.MethodACLPolicyDelete, inPrimary, e.policyDelete, nil),
 		readMethod(e, wire.MethodACLPolicyRead, mayRead, policyKind.read),
 		readMethod(e, wire.MethodACLPolicyList, mayRead, policyList),
 		readMethod(e, wire.MethodACLPolicyBatchRead, mayRead, policyKind.batchRead).WithBody(batchReadBodyLimit),
 		resolveMethod(e, wire.MethodACLPolicyResolve, policyResolve).AskAgain().WithBody(batchReadBodyLimit),
 
-		setMethod(e, wire.MethodACLRoleSet, inPrimary, e.roleSet),
+		setMethod(e, wire.MethodACLRoleSet, inPrimary, serialized(e, e.roleSet)),
 		deleteMethod(e, wire.MethodACLRoleDelete, inPrimary, e.roleDelete, nil),
 		readMethod(e, wire.MethodACLRoleRead, mayRead, roleKind.read),
 		readMethod(e, wire.MethodACLRoleList, mayRead, roleList),
@@ -90,12 +90,12 @@ func tokenListMethod[Req any, P movableRead[Req]](e *Control, name string,
 
 // setMethod returns a method that creates or replaces an object, in the datacenter that homeOf names.
 func setMethod[T any](e *Control, name string, homeOf findHome[wire.ACLSetRequest[T]], run call.Func[wire.ACLSetRequest[T], T]) call.Method {
-	m := call.Routed(e.calls, name, mayWrite, ifEnabled[wire.ACLSetRequest[T]](e), serialized(e, run))
+	m := call.Routed(e.calls, name, mayWrite, ifEnabled[wire.ACLSetRequest[T]](e), run)
 	return atHome[T](e, m.WithBody(rpc.AnyBody), homeOf)
 }
 
 // loginConfigSetMethod returns a method that creates or replaces an auth method or a binding rule, always in this datacenter. The
-// datacenter must be able to have local tokens. Unlike setMethod, it does not take the write lock for run (see serialized).
+// datacenter must be able to have local tokens.
 func loginConfigSetMethod[T any](e *Control, name string, run call.Func[wire.ACLSetRequest[T], T]) call.Method {
 	check := func(*wire.ACLSetRequest[T]) error { return e.checkLogins() }
 	return call.Routed(e.calls, name, mayWrite, check, run).WithBody(rpc.AnyBody)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-metrics"
@@ -99,6 +100,7 @@ func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 	failures, loggedError := 0, ""
 	rounds := rate.NewLimiter(rate.Every(copyPause), copyBurst)
 	for knownIndex := uint64(0); ctx.Err() == nil; {
+		hurry := e.replication.hurry.Next()
 		idx, err := replicateOnce(ctx, e, c, knownIndex)
 		if ctx.Err() != nil {
 			return
@@ -110,7 +112,10 @@ func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 				e.log.Info("replicating "+c.kind+" from the primary datacenter again", "datacenter", e.cfg.Settings.PrimaryDatacenter)
 			}
 			knownIndex, failures, loggedError = idx, 0, ""
-			sleep.For(ctx, rounds.Reserve().Delay())
+			next := rounds.Reserve()
+			if !pause(ctx, next.Delay(), hurry) {
+				next.Cancel() // or the pauses that were cut short would add up
+			}
 			continue
 		}
 		if err.Error() != loggedError { // the first error after a start is often only that the primary is not known yet
@@ -120,8 +125,19 @@ func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
 		}
 		knownIndex = 0
 		failures++
-		sleep.For(ctx, sleep.Jitter(copyBackoff.Nth(failures), 0.5, 1))
+		pause(ctx, sleep.Jitter(copyBackoff.Nth(failures), 0.5, 1), hurry)
 	}
+}
+
+// pause waits for d. It returns false if ctx ends or hurry is closed first.
+func pause(ctx context.Context, d time.Duration, hurry <-chan struct{}) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-hurry:
+	case <-ctx.Done():
+	}
+	return false
 }
 
 // measureCopy sets the replication gauges of a kind: whether the last round succeeded, and the index that it reached in the
@@ -452,6 +468,9 @@ func (e *Control) tokenReplicator() replicator[wire.ACLToken] {
 
 // replicationState is the progress of replication on the leader of a secondary datacenter. The zero value is ready to use.
 type replicationState struct {
+	hurry sleep.Signal // ends the pauses between rounds, because a request waits for a copy
+	hangs atomic.Bool  // a request has waited for the primary or for a copy until its timeout, and no round has succeeded since
+
 	mu        sync.Mutex // guards the fields below
 	status    wire.ACLReplicationStatus
 	succeeded map[string]bool          // by kind: whether the last attempt succeeded; nil while replication does not run
@@ -485,6 +504,7 @@ func (c *replicationState) recordAttempt(kind string, idx uint64, err error) {
 		return
 	}
 	c.status.LastSuccess = time.Now()
+	c.hangs.Store(false)
 	switch kind {
 	case "policies":
 		c.status.ReplicatedIndex = idx

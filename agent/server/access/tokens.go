@@ -21,6 +21,13 @@ var errNoToken = tokenKind.errNotFound()
 
 // tokenSet creates a token, or replaces the mutable fields of an existing token.
 func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
+	if err := e.awaitTokenLinks(ctx, &req.Object); err != nil {
+		return err
+	}
+	return serialized(e, e.tokenSetLocked)(ctx, req, reply)
+}
+
+func (e *Control) tokenSetLocked(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
 	s, t := e.cfg.State(), req.Object
 	if t.Local && e.lacksGlobalTokens() {
 		return errNoLocalTokens
@@ -29,7 +36,16 @@ func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACL
 	if hasLegacyFields {
 		return errors.New("Rules cannot be specified for this token: create a policy with them")
 	}
+	// The token is checked before its links: a secondary datacenter forwards the update of a token that it does not have (see atHome).
 	var err error
+	if createsToken(req) {
+		err = completeToken(s, &t, time.Now())
+	} else {
+		err = keepImmutableFields(s, &t)
+	}
+	if err != nil {
+		return err
+	}
 	t.Policies, err = policyKind.resolveLinks(s, t.Policies)
 	if err != nil {
 		return err
@@ -39,14 +55,6 @@ func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACL
 		return err
 	}
 	t.ACLIdentities, err = normalizeIdentities(t.ACLIdentities)
-	if err != nil {
-		return err
-	}
-	if createsToken(req) {
-		err = completeToken(s, &t, time.Now())
-	} else {
-		err = keepImmutableFields(s, &t)
-	}
 	if err != nil {
 		return err
 	}
