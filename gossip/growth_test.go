@@ -5,7 +5,6 @@ import (
 	"io"
 	"math"
 	"net"
-	"reflect"
 	"runtime"
 	"testing"
 	"testing/synctest"
@@ -42,13 +41,9 @@ func learnSilently(p *Pool, list []byte) {
 	p.link.streams <- far
 	near.Write(list)
 	io.Copy(io.Discard, near) // memberlist closes the stream when it has merged the list
-	queueOf(p).Reset()
-}
-
-// queueOf returns memberlist's queue of news about members.
-func queueOf(p *Pool) *memberlist.TransmitLimitedQueue {
-	queue := reflect.ValueOf(p.serf().Memberlist()).Elem().FieldByName("broadcasts")
-	return (*memberlist.TransmitLimitedQueue)(queue.UnsafePointer())
+	queue := newsQueue(p.serf().Memberlist())
+	queue.Reset()
+	queue.QueueBroadcast(placeholder{})
 }
 
 // allocatedByNews returns the bytes that one member of a pool allocates for each kind of news about another member.

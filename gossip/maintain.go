@@ -17,6 +17,8 @@ func (p *Pool) maintain() {
 	defer tick.Stop()
 	recheck := time.NewTimer(sleep.Aligned(recheckInterval))
 	defer recheck.Stop()
+	measure := time.NewTimer(sleep.Aligned(queueMetricInterval))
+	defer measure.Stop()
 	var cleanup keyCleanup
 	for {
 		select {
@@ -25,6 +27,10 @@ func (p *Pool) maintain() {
 		case <-recheck.C:
 			recheck.Reset(sleep.Aligned(recheckInterval))
 			p.recheckFaults()
+			continue
+		case <-measure.C:
+			measure.Reset(sleep.Aligned(queueMetricInterval))
+			p.measureNewsQueue()
 			continue
 		case <-p.joinSucceeded:
 			p.cleanUpKeys(&cleanup)

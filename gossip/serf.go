@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"cmp"
+	"math"
 	"net"
 	"strings"
 	"sync"
@@ -31,6 +32,7 @@ func (p *Pool) startSerf() (*serf.Serf, error) {
 	if err != nil {
 		return nil, err
 	}
+	newsQueue(s.Memberlist()).QueueBroadcast(placeholder{})
 	p.loops.Go(func() { p.publish(events, s.ShutdownCh()) })
 	return s, nil
 }
@@ -82,6 +84,7 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 	}
 	mc.AdvertisePort = int(c.announced().Port())
 	mc.UDPBufferSize = packetBudget
+	mc.QueueCheckInterval = math.MaxInt64    // see measureNewsQueue
 	mc.DeadNodeReclaimTime = time.Nanosecond // moveTracker reserves the names of failed members; 0 would reserve them for ever
 	for _, a := range c.Allowed {
 		a = a.Masked()

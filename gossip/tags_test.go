@@ -12,8 +12,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
-	"lictor/test/harness/expect"
 )
 
 // An agent sets its tags before it answers anything, and it may have rejoined its cluster by then. It
@@ -121,23 +119,17 @@ func TestTagsWithoutAnEvent(t *testing.T) {
 }
 
 // A member passes on the new tags of two others whose announcements have the same length.
-//
-// memberlist's queue tells such messages apart by a counter, and resets the counter whenever the queue is empty for a moment
-// (hashicorp/memberlist#324). That happens when an announcement replaces the only queued one.
 func TestSimultaneousTagChangesArePassedOn(t *testing.T) {
 	t.Parallel()
 	t.Run("different lengths", func(t *testing.T) { simulate(t, func(t *testing.T) { passOnTagChanges(t, "a", "bb") }) })
-	t.Run("equal lengths", func(t *testing.T) {
-		expect.KnownFault(t, "gossip-drops-announcement")
-		simulate(t, func(t *testing.T) { passOnTagChanges(t, "a", "b") })
-	})
+	t.Run("equal lengths", func(t *testing.T) { simulate(t, func(t *testing.T) { passOnTagChanges(t, "a", "b") }) })
 }
 
 func passOnTagChanges(t *testing.T, first, second string) {
 	network := newSimulated()
 	c, _ := config("relay", nil)
 	c.Network, c.Timers = network, Timers{GossipInterval: time.Second, ProbeInterval: time.Hour, RetransmitMult: 10}
-	relay := open(t, c)
+	open(t, c)
 	announce := func(at int, name string, incarnation uint32) aliveMsg {
 		return announcementAt(at, name, incarnation, map[string]string{"role": "node", "dc": "dc1", "id": name, "tag": fmt.Sprint(incarnation)})
 	}
@@ -172,7 +164,9 @@ func passOnTagChanges(t *testing.T, first, second string) {
 		sender.WriteToUDPAddrPort(message(msgAlive, alive), c.Bind)
 		synctest.Wait()
 	}
-	learnSilently(relay, listOfMembers([]aliveMsg{announce(1, first, 1), announce(2, second, 1)}))
+	send(announce(1, first, 1))
+	send(announce(2, second, 1))
+	time.Sleep(time.Minute) // the relay passes this news on, until none is left
 
 	send(announce(1, first, 2))
 	time.Sleep(c.Timers.GossipInterval * 5 / 2) // between two rounds; the relay has sent this announcement, and still has it in its queue

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"reflect"
 	"runtime"
 	"slices"
 	"strconv"
@@ -26,7 +25,6 @@ import (
 
 	"lictor/agent/members"
 	"lictor/rpc/wire"
-	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 	"lictor/version"
 )
@@ -56,9 +54,6 @@ type wavePool struct {
 	net     *simulated
 	members []*Pool // those that run; the servers come first
 	table   *tabwriter.Writer
-	// lostNews is set when memberlist has dropped the announcement of a server in the present wave, and a member has missed it.
-	lostNews atomic.Bool
-	spoiled  []string // the waves in which that has happened
 }
 
 // agentTags returns the tags of a member of a secured cluster. key stands for the fingerprint of its gossip key.
@@ -129,10 +124,6 @@ func (w *wavePool) measure(what string, change func()) (untilQuiet time.Duration
 	untilKnown := time.Duration(known.Load())
 	if untilKnown == 0 || untilKnown >= waveLimit || untilQuiet > waveLimit {
 		w.t.Fatalf("%s: the pool has not settled after %s", what, waveLimit)
-	}
-	if w.lostNews.Swap(false) {
-		w.spoiled = append(w.spoiled, what)
-		what += " (some members have missed it)"
 	}
 	fmt.Fprintf(w.table, "%s\t%.0f\t%.0f\t%s\n", what, untilKnown.Seconds(), untilQuiet.Seconds(), row)
 	return untilQuiet
@@ -252,8 +243,7 @@ func (w *wavePool) onEvents(handle func(*Pool, serf.Event)) (stop func()) {
 	return stop
 }
 
-// announceKey makes w.members[from:to] announce a key, and returns when all members have their new tags. If only the servers
-// announce it, announceKey does not wait for an announcement that is lost, but sets lostNews.
+// announceKey makes w.members[from:to] announce a key, and returns when all members have their new tags.
 func (w *wavePool) announceKey(from, to, key int) {
 	changed := w.members[from:to]
 	for i, p := range changed {
@@ -261,30 +251,12 @@ func (w *wavePool) announceKey(from, to, key int) {
 			w.t.Error(err)
 		}
 	}
-	fingerprint, begun := agentTags(0, key).Encryption.Key, time.Now()
+	fingerprint := agentTags(0, key).Encryption.Key
 	w.timeUntil(func(p *Pool) bool {
 		return !slices.ContainsFunc(changed, func(other *Pool) bool {
-			isMissing := !strings.Contains(p.MembersNamed(other.cfg.Node)[0].Tags[members.EncryptionTag], fingerprint)
-			if isMissing && to == waveServers && time.Since(begun) > quietFor && w.hasLostNewsOf(other.cfg.Node) {
-				w.lostNews.Store(true)
-				return false
-			}
-			return isMissing
+			return !strings.Contains(p.MembersNamed(other.cfg.Node)[0].Tags[members.EncryptionTag], fingerprint)
 		})
 	})
-}
-
-// hasLostNewsOf reports whether no member has any news left to send, and one of them has dropped its last message about a node. A
-// dropped message is missing from memberlist's queue, but stays in the queue's index by name.
-func (w *wavePool) hasLostNewsOf(node string) bool {
-	isIndexed := func(p *Pool) bool {
-		queue := reflect.ValueOf(queueOf(p)).Elem()
-		mu := (*sync.Mutex)(queue.FieldByName("mu").Addr().UnsafePointer())
-		mu.Lock()
-		defer mu.Unlock()
-		return queue.FieldByName("tm").MapIndex(reflect.ValueOf(node)).IsValid()
-	}
-	return w.all(func(p *Pool) bool { return queueOf(p).NumQueued() == 0 }) && slices.ContainsFunc(w.members, isIndexed)
 }
 
 // timeOfEvent sends a user event, and returns how long it takes until all members have it.
@@ -345,21 +317,12 @@ func TestWaves(t *testing.T) {
 		if err != nil || n < 4*waveServers {
 			t.Fatalf("-members: %q is not a number of %d or more", size, 4*waveServers)
 		}
-		t.Run(size, func(t *testing.T) {
-			var spoiled []string
-			synctest.Test(t, func(t *testing.T) { spoiled = measureWaves(t, n) })
-			t.Run("announcements", func(t *testing.T) {
-				if len(spoiled) > 0 {
-					expect.KnownFault(t, "gossip-drops-announcement")
-					t.Errorf("members have missed a server's tags in the waves %q, want gossip to reach all", spoiled)
-				}
-			})
-		})
+		t.Run(size, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { measureWaves(t, n) }) })
 	}
 }
 
-// measureWaves prints the table for a pool of n members. It returns the waves in which the announcement of a server was lost.
-func measureWaves(t *testing.T, n int) (spoiled []string) {
+// measureWaves prints the table for a pool of n members.
+func measureWaves(t *testing.T, n int) {
 	w := &wavePool{t: t, net: newSimulated(), members: make([]*Pool, n), table: tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)}
 	defer func() {
 		w.table.Flush()
@@ -385,7 +348,7 @@ func measureWaves(t *testing.T, n int) (spoiled []string) {
 		t.Errorf("gossip is quiet only %s after a change", longest)
 	}
 	if n > maxForFloods {
-		return w.spoiled
+		return
 	}
 	var event time.Duration
 	w.measure("all drop an old key", func() {
@@ -401,5 +364,4 @@ func measureWaves(t *testing.T, n int) (spoiled []string) {
 		shutDown(failing)
 		w.timeUntil(w.knowsWhoRuns)
 	})
-	return w.spoiled
 }
