@@ -41,7 +41,7 @@ unexplained_skips() {
 for stage; do run_stage "$stage"; done
 
 printf '\n==== Known faults\n'
-grep -v '^#' "$(dirname "$0")/harness/expect/known-faults.txt"
+grep -v '^#' "$(dirname "$0")/harness/expect/known-faults.txt" || echo none
 printf '\n==== Seeds, and tests that were skipped or repeated\n'
 row() { printf '%-24s %-8s %8s  %s\n' "$@"; }
 table=$(row stage result seconds output) failed=0 skipped=0 total=0

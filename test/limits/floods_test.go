@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"lictor/test/harness"
-	"lictor/test/harness/expect"
 )
 
 // flood is a request that is within the limits for its size, and costs an agent much more than that size.
@@ -22,8 +21,6 @@ type flood struct {
 	name, request, header, body string
 	status                      int // of the answer, unless the agent has no memory for the request
 }
-
-const backtrackingFilter = "a short filter that backtracks"
 
 func floods() []flood {
 	filter := func(text string) string { return "?filter=" + url.QueryEscape(text) }
@@ -39,7 +36,7 @@ func floods() []flood {
 		"(?i)"+strings.Repeat(`[B-\x{1e942}]`, 64)+"(") // a server that parses this answers 500
 	return []flood{
 		{"open parentheses", "GET /v1/catalog/nodes" + filter(strings.Repeat("(", 20_000)), "", "", 400},
-		{backtrackingFilter, "GET /v1/health/failing" + filter(strings.Repeat("(", 30)+"a"), "", "", 400},
+		{"a short filter that backtracks", "GET /v1/health/failing" + filter(strings.Repeat("(", 30)+"a"), "", "", 400},
 		{"repetitions", "GET /v1/agent/services" + filter("ID matches `"+strings.Repeat("a{1000}", 8)+"`"), "", "", 200},
 		{"a template", "POST /v1/query", "", template, 403},
 		{"an event", "PUT /v1/event/fire/e?node=" + url.QueryEscape(strings.Repeat(`\pL`, 64)+"("), "", "", 403},
@@ -88,9 +85,6 @@ func TestFloods(t *testing.T) {
 			if len(wrong) == 0 {
 				return
 			}
-			if f.name == backtrackingFilter && !slices.ContainsFunc(wrong, func(r response) bool { return !r.isRPCTimeout() }) {
-				expect.KnownFault(c.t, "filters-wait-for-a-flood")
-			}
 			c.t.Errorf("%d requests get a response such as %d %.300q, want a status in %v", len(wrong), wrong[0].status, wrong[0].body, allowed)
 		})
 	}
@@ -102,12 +96,6 @@ func TestFloods(t *testing.T) {
 type response struct {
 	status int
 	body   string // its beginning
-}
-
-// isRPCTimeout reports whether /v1/health/failing has given up waiting for the servers. If they were really gone, the honest writes
-// would fail too.
-func (r response) isRPCTimeout() bool {
-	return r.status == http.StatusInternalServerError && strings.Contains(r.body, "This agent cannot reach any server")
 }
 
 // responseTo sends a request to the client from the address with the number from.

@@ -4,11 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"testing"
+	"testing/synctest"
 
 	"lictor/rpc/wire"
-	"lictor/test/harness/expect"
 )
 
 // The manual and errTooComplex say how many levels of parentheses the parser's steps are enough for. The library has no exported
@@ -35,24 +34,51 @@ func TestLevelsOfParentheses(t *testing.T) {
 	}
 }
 
-// A list of names takes the parser milliseconds, and a filter that backtracks takes it a hundred times as long.
-func TestALongFilterDoesNotWaitForAFlood(t *testing.T) {
-	expect.KnownFault(t, "filters-wait-for-a-flood")
-	flood := 20 * cap(costlySlots)
-	ended := make(chan error, flood)
-	var callers sync.WaitGroup
-	defer callers.Wait()
-	for range flood {
-		callers.Go(func() { ended <- Validate[wire.Node](strings.Repeat("(", 30) + "a") })
+// While the parser is busy, filters within the limits overtake those with too many parentheses, which are refused in the end.
+func TestFiltersDoNotWaitForAFlood(t *testing.T) {
+	nested := func(levels int) string {
+		return strings.Repeat("(", levels) + `Node == "a"` + strings.Repeat(")", levels)
 	}
-	for range 3 * cap(costlySlots) { // the others have had their cheap attempt by then
-		<-ended
-	}
-	if err := Validate[wire.Node](strings.Repeat(`Node == "a" or `, 100) + `Node == "a"`); err != nil {
-		t.Fatalf("the long filter gives %v, want no error", err)
-	}
-	if waitedFor := len(ended); waitedFor > flood/2 {
-		t.Errorf("the long filter has waited for %d of %d filters that backtrack, want at most half", waitedFor, flood)
+	for name, expr := range map[string]string{
+		"a long filter": strings.Repeat(`Node == "a" or `, 100) + `Node == "a"`,
+		"five levels":   nested(5),
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				for range costlySlots.size {
+					costlySlots.acquire(0, nil)
+				}
+				const flood = 2
+				refused := make(chan error, flood)
+				for range flood {
+					go func() { refused <- Validate[wire.Node](strings.Repeat("(", 30) + "a") }()
+					synctest.Wait()
+				}
+				accepted := make(chan func())
+				go func() {
+					_, release, err := parseThrottled(expr)
+					if err != nil {
+						t.Errorf("the filter gives %v, want no error", err)
+					}
+					accepted <- release
+				}()
+				synctest.Wait()
+				costlySlots.release()
+				release := <-accepted
+				if len(refused) > 0 {
+					t.Errorf("the filter has waited for %d filters of the flood, want none", len(refused))
+				}
+				for range flood {
+					if err := <-refused; !errors.Is(err, errTooComplex) {
+						t.Errorf("a filter of the flood gives %v, want %v", err, errTooComplex)
+					}
+				}
+				release()
+				for range costlySlots.size - 1 {
+					costlySlots.release()
+				}
+			})
+		})
 	}
 }
 

@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/hashicorp/go-bexpr"
 	"github.com/hashicorp/go-bexpr/grammar"
@@ -27,6 +27,11 @@ const (
 	// maxFilterSteps limits the steps of the parser. It is enough for a list of comparisons of MaxLength. Each level of parentheses takes
 	// up to four times as many steps.
 	maxFilterSteps = 1_600_000
+	// supportedLevels is how many levels of parentheses maxFilterSteps is enough for. Some expressions with more levels work too.
+	supportedLevels = 6
+	// tooDeepWait is how long an expression with more levels waits for the parser, before it is refused like those that need too many
+	// steps. It is well below the default of rpc_client_timeout, so that the caller gets the reason.
+	tooDeepWait = 10 * time.Second
 )
 
 var errTooComplex = limit.Filter.Errorf("%w: the expression is too complex; use at most six levels of parentheses, or five with \"not\"",
@@ -93,32 +98,45 @@ func parseAndBuild[T any](expr string, build func(grammar.Expression) (T, error)
 	return build(tree)
 }
 
-// costlySlots is a semaphore, with a slot for each costly expression that is being parsed. Parsing such an expression takes megabytes and
-// up to a second, and a caller may send hundreds at once. Half of the processors stay free for other work.
-var costlySlots = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
+// costlySlots has a slot for each costly expression that is being parsed. Parsing such an expression takes megabytes and up to a second,
+// and a caller may send hundreds at once.
+var costlySlots = newSlots()
 
 // cheapSteps is how many steps the parser may take without a slot in costlySlots. It is enough for three levels of parentheses.
 const cheapSteps = 100_000
 
 // cheapSlots is the semaphore for the first attempt, which is limited to cheapSteps. An attempt takes only milliseconds. But with
 // hundreds at once, the goroutines of Raft would wait for a processor until the leader is lost.
-var cheapSlots = make(chan struct{}, cap(costlySlots))
+var cheapSlots = newSlots()
 
 // parseThrottled returns the syntax tree of an expression. Unless the expression is cheap, it takes a slot in costlySlots, and returns
 // with the slot still taken: the caller builds an evaluator next, which can cost as much again. After that the caller must call
 // release. It must also do so after an error.
 func parseThrottled(text string) (tree grammar.Expression, release func(), err error) {
+	levels, _ := parselimit.FilterLevels(text) // Check has reported the error
 	if isShort := len(text) <= maxRecentLength; isShort {
-		cheapSlots <- struct{}{}
+		if !cheapSlots.acquire(levels, waitLimit(levels)) {
+			return nil, func() {}, errTooComplex
+		}
 		tree, err := parseWithin(text, cheapSteps)
-		<-cheapSlots
+		cheapSlots.release()
 		if err == nil && !slices.ContainsFunc(appendRegexps(nil, tree), parselimit.SlowRegexp) {
 			return tree, func() {}, nil
 		}
 	}
-	costlySlots <- struct{}{}
+	if !costlySlots.acquire(levels, waitLimit(levels)) {
+		return nil, func() {}, errTooComplex
+	}
 	tree, err = parseWithin(text, maxFilterSteps)
-	return tree, func() { <-costlySlots }, err
+	return tree, costlySlots.release, err
+}
+
+// waitLimit returns the timeout of a wait for a slot. It is nil for an expression with a supported number of levels.
+func waitLimit(levels int) <-chan time.Time {
+	if levels <= supportedLevels {
+		return nil
+	}
+	return time.After(tooDeepWait)
 }
 
 // parseWithin returns the syntax tree of an expression, or errTooComplex if the parser needs more than the given number of steps.

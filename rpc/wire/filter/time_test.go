@@ -40,8 +40,8 @@ func TestCostlyExpressionsTakeTurns(t *testing.T) {
 		"A matches `(?i)[B-\\x{1e942}]`":                                   1,
 	} {
 		_, done, _ := parseThrottled(text)
-		if len(costlySlots) != slots {
-			t.Errorf("%.70s takes %d slots, want %d", text, len(costlySlots), slots)
+		if costlySlots.taken != slots {
+			t.Errorf("%.70s takes %d slots, want %d", text, costlySlots.taken, slots)
 		}
 		done()
 	}

@@ -7,6 +7,12 @@ import "strings"
 // The parser also descends for each "and" and "or". Callers list thousands of names in that way, so only the length of an
 // expression limits such a chain. See filter.ParseTree for the memory that it takes.
 func Filter(text string) error {
+	_, err := FilterLevels(text)
+	return err
+}
+
+// FilterLevels is like Filter, and also returns how many levels of brackets the expression has.
+func FilterLevels(text string) (levels int, _ error) {
 	var brackets, negations depth
 	for text != "" {
 		var token string
@@ -16,19 +22,20 @@ func Filter(text string) error {
 			continue
 		case "not":
 			if !negations.open() {
-				return tooDeep(`negations ("not")`)
+				return 0, tooDeep(`negations ("not")`)
 			}
 			continue
 		case "(", "{":
 			if !brackets.open() {
-				return tooDeep("parentheses")
+				return 0, tooDeep("parentheses")
 			}
+			levels = max(levels, int(brackets))
 		case ")", "}":
 			brackets.close()
 		}
 		negations = 0 // any other token ends a row of "not"
 	}
-	return nil
+	return levels, nil
 }
 
 // nextToken cuts a string, a word or a single byte from the beginning of an expression. Strings have no escapes.
