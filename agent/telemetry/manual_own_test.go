@@ -52,7 +52,7 @@ func TestManualEncryptionMetrics(t *testing.T) {
 
 // libraryMetrics belong to Raft and memberlist, whose metrics the manual does not list. Lictor sets them where it does their work.
 var libraryMetrics = []string{
-	"memberlist.udp.received", "raft.rpc.requestPreVote", "raft.verify_leader",
+	"memberlist.queue.broadcasts", "memberlist.udp.received", "raft.rpc.requestPreVote", "raft.verify_leader",
 	"raft.transition.heartbeat_timeout", "raft.transition.leader_lease_timeout",
 }
 
