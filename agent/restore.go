@@ -10,7 +10,6 @@ import (
 	"lictor/agent/identity"
 	"lictor/agent/identity/datadir"
 	"lictor/agent/server"
-	"lictor/agent/server/fsm"
 )
 
 // RestoredCluster is the result of RestoreCluster.
@@ -23,7 +22,7 @@ type RestoredCluster struct {
 // it was.
 func RestoreCluster(ctx context.Context, cfg *config.Config, archive io.Reader, o identity.RestoreOptions) (r RestoredCluster, err error) {
 	settings := enrollSettings(cfg)
-	found := func(saved fsm.SavedTrust) (f server.Founding, err error) {
+	found := func(saved server.SavedTrust) (f server.Founding, err error) {
 		r.Successor, err = identity.NewSuccessor(settings, identity.LostCluster(saved), o, !cfg.Server.Authority.Off)
 		if f.CA = r.CA; r.Member != nil {
 			f.Row = r.Member.Row

@@ -20,6 +20,9 @@ import (
 // This file restores a snapshot into an empty data directory, without an agent. Only Raft runs, with this server as its one voter. It opens
 // no port and calls nobody, so no program can see the empty store, and no duty of a leader acts on the restored one.
 
+// SavedTrust is what a snapshot says about the CAs and the members of its cluster.
+type SavedTrust = fsm.SavedTrust
+
 // Founding is what a new cluster has before its first restore, which keeps it: see fsm.Merge.
 type Founding struct {
 	CA  *wire.CARoot    // may be nil
@@ -36,7 +39,7 @@ type Restored struct {
 // RestoreOffline creates the Raft data of a cluster with one server, from an archive. found learns of the archive's cluster, and returns the
 // beginnings of the new one. After an error, the caller must remove the data.
 func RestoreOffline(
-	ctx context.Context, nodeID string, s Settings, archive io.Reader, found func(fsm.SavedTrust) (Founding, error),
+	ctx context.Context, nodeID string, s Settings, archive io.Reader, found func(SavedTrust) (Founding, error),
 ) (*Restored, error) {
 	rc, log := s.Raft, hclog.NewNullLogger()
 	rc.NodeID, rc.DataDir, rc.Settings, rc.Bootstrap = nodeID, s.DataDir, s.Reloadable.Raft, consensus.Bootstrap{Alone: true}
