@@ -93,6 +93,7 @@ func (a *API) sendSnapshot(w http.ResponseWriter, r *request, contentType string
 	w.WriteHeader(http.StatusOK)
 	if _, err := io.Copy(w, archive); err != nil {
 		a.log.Warn("a snapshot was not sent completely", "to", r.RemoteAddr, "error", err)
+		_ = http.NewResponseController(w).Flush() // without a header, the caller could not tell that an agent has responded
 		// Abort the answer, so that half an archive does not look complete.
 		panic(http.ErrAbortHandler)
 	}

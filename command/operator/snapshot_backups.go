@@ -121,5 +121,16 @@ func (o *restoreOptions) openBackup(in *cli.Invocation, name string) (io.ReadClo
 	if err != nil {
 		return nil, fmt.Errorf("Error reading the backup: %w", err)
 	}
-	return resp.Body, nil
+	return backupDownload{resp.Body}, nil
+}
+
+// backupDownload explains a download that breaks off. The agent cannot send the reason after its response has begun.
+type backupDownload struct{ io.ReadCloser }
+
+func (d backupDownload) Read(p []byte) (int, error) {
+	n, err := d.ReadCloser.Read(p)
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		err = errors.New("the download of the backup broke off: check the bucket or folder that has it, and the logs of the servers")
+	}
+	return n, err
 }
