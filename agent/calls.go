@@ -100,9 +100,9 @@ func (a *Agent) openViews(cfg *config.Config) {
 	}
 }
 
-// recheckEvery is how often the agent looks for open connections whose certificate has
-// expired.
-const recheckEvery = time.Minute
+// recheckHTTPSEvery is how often the agent closes the HTTPS connections whose certificate has expired. RPC connections stay open: see
+// tlsutil.OpenConn.
+const recheckHTTPSEvery = time.Minute
 
 // closeRefused closes the connections that the current TLS settings would refuse. Calls in progress finish first.
 func (a *Agent) closeRefused() {
@@ -111,11 +111,11 @@ func (a *Agent) closeRefused() {
 }
 
 // renewConns replaces connections after a change of the TLS settings: connections that the new settings refuse, and
-// long-lived connections that were opened with the old settings.
+// long-lived connections whose handshake would now be different. The others stay, because their peer's certificate may have expired.
 func (a *Agent) renewConns(oldRPCSettings tlsutil.Settings) {
 	a.conns.Recheck()
 	a.closeRefused()
-	if oldRPCSettings == a.tls.RPC() {
+	if oldRPCSettings.DialsLike(a.tls.RPC()) {
 		return
 	}
 	a.streams.Reset()

@@ -253,7 +253,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 		a.lifecycle.Go("dogstatsd", d.Run)
 	}
 	a.lifecycle.Every(telemetry.GaugeInterval, nil, a.conns.Measure)
-	a.lifecycle.Every(recheckEvery, nil, a.closeRefused)
+	a.lifecycle.Every(recheckHTTPSEvery, nil, a.api.Recheck)
 	a.lifecycle.Go("expiry warnings", a.tls.WatchExpiry)
 	a.lifecycle.Go("identity", a.identity.Run)
 	a.lifecycle.tasks.Go(func() { a.api.FollowCA(a.lifecycle.ctx, a.identity.RenewalDelay) })

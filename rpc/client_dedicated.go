@@ -109,7 +109,7 @@ func (p *Pool) dialWithoutWatchdog(ctx context.Context, use dedication, conf *tl
 	if err != nil {
 		return nil, p.explainDialError(t, err)
 	}
-	d := &dialledConn{p: p, dedication: use, watchedConn: watchedConn{Conn: conn}}
+	d := &dialledConn{p: p, dedication: use, opened: p.cfg.TLS.Now(), watchedConn: watchedConn{Conn: conn}}
 	if tlsConn != nil {
 		d.tlsState = new(tlsConn.ConnectionState())
 	}
@@ -126,6 +126,7 @@ type dialledConn struct {
 	dedication
 	p              *Pool
 	tlsState       *tls.ConnectionState // nil for plaintext
+	opened         time.Time            // when the handshake ended, by the clock of PoolConfig.TLS
 	logRefusalOnce sync.Once
 
 	stopWatchdog context.CancelFunc   // nil if the connection has no watchdog
@@ -133,16 +134,21 @@ type dialledConn struct {
 	abandoned    atomic.Pointer[lost] // why the pool has closed the connection, or nil
 }
 
-// recheck closes the connection after a grace period, if the current settings do not permit it.
+// recheck closes the connection if the current settings do not permit it. Only Raft gets no grace period: it repeats what was lost.
 func (c *dialledConn) recheck() {
 	if c.p.cfg.TLS == nil {
 		return
 	}
-	refusal := c.p.cfg.TLS.Recheck(c.tlsState, outgoingConn, c.target.Datacenter)
+	judge := c.p.cfg.TLS.OpenSince(c.opened)
+	refusal := judge.Recheck(c.tlsState, outgoingConn, c.target.Datacenter)
 	if c.alwaysVerifies {
-		refusal = c.p.cfg.TLS.RecheckVerifying(c.tlsState, c.target.Datacenter)
+		refusal = judge.RecheckVerifying(c.tlsState, c.target.Datacenter)
 	}
-	if refusal != nil {
+	switch {
+	case refusal == nil:
+	case c.protocol == ByteRaft:
+		c.Close()
+	default:
 		reason := fmt.Errorf("rpc: closed the connection to %s (%s) after a change of the TLS settings: %v", c.target.Name, c.target.Addr, refusal)
 		time.AfterFunc(c.p.graceAfterRefusal(c.tlsState), func() { c.abandon(reason) })
 	}

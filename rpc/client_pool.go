@@ -386,7 +386,7 @@ func (p *Pool) start(t Target, conf *tls.Config) (*session, error) {
 	}
 	s := &session{
 		target: t, conn: &watchedConn{Conn: conn}, tls: tlsConn, conf: p.cfg.TLS, settings: settings,
-		dialled: dialled, lastUsed: time.Now(),
+		dialled: dialled, opened: p.cfg.TLS.Now(), lastUsed: time.Now(),
 	}
 	s.conn.onGoAway = func() { s.drain(p.cfg.DrainGrace) }
 	s.mux, err = newMux(p.base, s.conn, muxConfig(p.log, 10*time.Second), yamux.Client)
@@ -417,7 +417,9 @@ const RevokedGrace = time.Second
 //
 // If the pool has a Router, the blocking queries of a draining session are interrupted at once and sent again.
 //
-// In the first two cases, Recheck also closes a connection from Dial, after the same grace period.
+// In the first two cases, Recheck also closes a connection from Dial, after the same grace period. One of Raft ends at once.
+//
+// A certificate that has expired since the handshake is no reason to close: see tlsutil.OpenConn.
 func (p *Pool) Recheck() {
 	for key := range p.dedicated.Range {
 		key.(*dialledConn).recheck()
@@ -432,7 +434,7 @@ func (p *Pool) Recheck() {
 	}
 	for _, s := range p.openSessions() {
 		switch cs := s.tlsState(); {
-		case p.cfg.TLS.Recheck(cs, outgoingConn, s.target.Datacenter) != nil:
+		case p.cfg.TLS.OpenSince(s.opened).Recheck(cs, outgoingConn, s.target.Datacenter) != nil:
 			s.drain(p.graceAfterRefusal(cs))
 		case s.settings.DialsLike(p.cfg.TLS.RPC()):
 		case s.tls != nil, p.isForbiddenPlaintext(s):

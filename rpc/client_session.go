@@ -28,6 +28,7 @@ type session struct {
 	conf     *tlsutil.Configurator
 	settings tlsutil.Settings // the TLS settings at the time of the dial
 	dialled  time.Time        // when the dial began
+	opened   time.Time        // when the handshake ended, by the clock of conf
 	mux      *mux
 
 	mu       sync.Mutex // guards the fields below

@@ -1,5 +1,7 @@
 package rpc
 
+import "net"
+
 // Open is the number of open connections, as in the metric rpc.open.
 type Open struct{ Plaintext, Unverified, Verified int }
 
@@ -40,3 +42,10 @@ func (p *Pool) CloseSessions() { p.retireIf(func(s *session) bool { s.close(); r
 
 // IgnoreSilence keeps calls on their connection when a ping is late. It must be called after NewRouter.
 func (p *Pool) IgnoreSilence() { p.router.Store(nil) }
+
+// CallOn makes one call on a connection from Dial, and leaves it open.
+func CallOn(conn net.Conn, method string, args, reply any) error {
+	w := getWire(conn)
+	defer w.release()
+	return w.exchange(conn, method, 1, nil, args, ShortBody, reply, nil)
+}

@@ -232,7 +232,7 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 	}
 	sc.establish(conn)
 	// The settings may have changed while the handshake ran.
-	if err := sc.recheck(); err != nil {
+	if err := sc.recheck(sc.opened); err != nil {
 		s.logHandshakeFailure(sc, err)
 		return
 	}

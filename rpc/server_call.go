@@ -23,14 +23,20 @@ type Call struct {
 // called more than once.
 func (c *Call) Decode(v any) error { return c.conv.w.decode(c.conv.w.body, v) }
 
-// StillAccepted returns an error if the current TLS settings would refuse this connection. After a change of the settings,
-// such a connection stays open while it drains. Methods that return keys or certificates call StillAccepted first.
+// StillAccepted returns an error if the call would be refused on a new connection. A connection stays open while it drains after a change
+// of the TLS settings, and after its certificate has expired. Methods that return keys or certificates call StillAccepted before they
+// read c.Peer: if verify_incoming is off, it replaces a peer whose certificate has expired with one that has only its address.
 func (c *Call) StillAccepted() error {
-	sc := c.conv.sc
-	if err := sc.recheck(); err != nil {
-		return sc.s.cfg.TLS.Diagnose(err, incomingConn).Err()
+	sc, s := c.conv.sc, c.conv.sc.s
+	if err := sc.recheck(time.Time{}); err != nil {
+		return s.cfg.TLS.Diagnose(err, incomingConn).Err()
 	}
-	return nil
+	hasLostIdentity := kindOf(&c.Peer) == kindVerified && s.cfg.TLS.Identify(sc.tlsState()).Serial == ""
+	if !hasLostIdentity {
+		return nil
+	}
+	c.Peer = sc.withAddrRoles(Peer{Addr: c.Peer.Addr, TLS: true})
+	return s.allow(c.Peer, c.Method, s.cfg.Table[c.Method].Access)
 }
 
 // errReplied means that a handler replied twice, or sent a frame before its reply.

@@ -34,11 +34,14 @@ type serverConn struct {
 	// joining means that the first byte was ByteJoining, so the peer's certificate is not verified (see Peer.Joining). The
 	// handshake sets it.
 	joining bool
+	// opened is when the handshake ended, by the clock of ServerConfig.TLS. It does not change once the connection is established.
+	opened time.Time
 
 	gone       chan struct{}        // closed when the connection has ended
 	evicted    chan struct{}        // closed when the connection was evicted at a limit; see server_admit.go
 	requested  atomic.Bool          // the peer has sent a complete request header, or its equivalent in another protocol
 	handedOver atomic.Bool          // passed to the handler of another protocol
+	isRaft     atomic.Bool          // that protocol is Raft
 	draining   atomic.Bool          // closes when its calls have ended
 	identified atomic.Pointer[Peer] // the peer as its certificate identifies it; the method peer adds the role of the address
 	// trustsAddr means that verify_incoming was off when the peer was identified, so the peer's address can give it a role. If
@@ -57,7 +60,7 @@ type serverConn struct {
 // establish sets the connection after the handshake, and identifies the peer.
 func (sc *serverConn) establish(conn net.Conn) {
 	sc.mu.Lock()
-	sc.conn = conn
+	sc.conn, sc.opened = conn, sc.s.cfg.TLS.Now()
 	sc.mu.Unlock()
 	sc.identify()
 }
@@ -80,13 +83,13 @@ func (sc *serverConn) tlsState() *tls.ConnectionState {
 	return &cs
 }
 
-// recheck returns an error if the current TLS settings refuse the connection. The settings do not apply to a joining agent:
-// see Peer.Joining.
-func (sc *serverConn) recheck() error {
+// recheck returns an error if the current TLS settings refuse the connection. It accepts certificates that have expired since openSince:
+// see tlsutil.OpenConn. The settings do not apply to a joining agent: see Peer.Joining.
+func (sc *serverConn) recheck(openSince time.Time) error {
 	if sc.joining || sc.s.cfg.TLS == nil {
 		return nil
 	}
-	return sc.s.cfg.TLS.Recheck(sc.tlsState(), incomingConn, "")
+	return sc.s.cfg.TLS.OpenSince(openSince).Recheck(sc.tlsState(), incomingConn, "")
 }
 
 // identify decides who the peer is under the current settings. It runs after the handshake, and again when the settings change.
@@ -104,7 +107,7 @@ func (sc *serverConn) identify() {
 	sc.trustsAddr.Store(!conf.VerifyIncoming)
 	if cs := sc.tlsState(); cs != nil {
 		p.TLS = true
-		p.Identity = sc.s.cfg.TLS.Identify(cs)
+		p.Identity = sc.s.cfg.TLS.OpenSince(sc.opened).Identify(cs)
 	}
 	// Without verify_server_hostname, the holder of a certificate from our CA that names no role need not prove a role.
 	certLeavesRoleToAddr := p.Identity.Role == tlsutil.RoleNone && p.Identity.AddrRoles != 0
@@ -177,8 +180,10 @@ func (sc *serverConn) noteMethod(method string) {
 
 // peer returns the current identity of the peer. If the peer's address can give it a role, that role is looked up on each
 // call, because members come and go.
-func (sc *serverConn) peer() Peer {
-	p := *sc.identified.Load()
+func (sc *serverConn) peer() Peer { return sc.withAddrRoles(*sc.identified.Load()) }
+
+// withAddrRoles returns p with the roles that the connection's address gives it.
+func (sc *serverConn) withAddrRoles(p Peer) Peer {
 	// If verify_incoming is off and gossip accepts plaintext, any host could become a member. So the peer need not prove a
 	// role.
 	if !p.Unasked {

@@ -111,9 +111,14 @@ func checkProtocol(protocol byte) error {
 	return fmt.Errorf("first byte %d selects no protocol of this port", protocol)
 }
 
+const raftIsForServers = "Raft is for servers of this datacenter"
+
+func (p Peer) maySpeakRaft() bool { return p.Classes()&wire.AllowServer != 0 }
+
 // handOver passes a connection to ServerConfig.Raft, Snapshot or Gossip, and returns when that handler has closed it. It calls
 // cancelCloseOnStop, so that the connection is not closed when the context of Serve ends.
 func (s *Server) handOver(sc *serverConn, conn net.Conn, protocol byte, cancelCloseOnStop func() bool) {
+	sc.isRaft.Store(protocol == ByteRaft) // before the peer is read, so that Recheck sees the flag or this function sees the new role
 	peer := sc.peer()
 	serve, name := s.cfg.Raft, "Raft"
 	switch protocol {
@@ -122,12 +127,12 @@ func (s *Server) handOver(sc *serverConn, conn net.Conn, protocol byte, cancelCl
 	case ByteGossip:
 		serve, name = s.cfg.Gossip, "the gossip of network areas"
 	}
-	isRaftFromNonServer := protocol == ByteRaft && peer.Classes()&wire.AllowServer == 0
+	isRaftFromNonServer := protocol == ByteRaft && !peer.maySpeakRaft()
 	switch {
 	case serve == nil:
 		s.logRefusal("protocol", peer.Addr, "connection refused", "reason", name+" is not served on this port")
 	case isRaftFromNonServer:
-		d := s.diagnoseRole("Raft is for servers of this datacenter", peer)
+		d := s.diagnoseRole(raftIsForServers, peer)
 		s.logTLSRefusal("access", peer.Addr, "connection refused", d, "peer", peer.String())
 	default:
 		if protocol == ByteRaft {

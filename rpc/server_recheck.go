@@ -10,21 +10,41 @@ import (
 // This file compares the open connections with changed TLS settings.
 
 // Recheck applies changed TLS settings to the open connections. It identifies their peers again, and closes connections that
-// the new settings would refuse. Calls on those connections may finish within Limits.DrainTimeout. Recheck does not wait for
-// them.
+// the new settings would refuse. Calls on those connections may finish within Limits.DrainTimeout, but a connection of Raft ends at once.
+// Recheck does not wait for the calls. A certificate that has expired since the handshake is no reason to close: see tlsutil.OpenConn.
 func (s *Server) Recheck() {
 	if s.cfg.TLS == nil {
 		return
 	}
 	for _, sc := range s.establishedConns() { // handle checks the other connections after their handshake
-		if err := sc.recheck(); err != nil {
-			reason := s.cfg.TLS.Diagnose(err, incomingConn).String()
-			s.log.Info("closing a connection that the new settings do not permit", "from", sc.raw.RemoteAddr(), "reason", reason)
-			sc.drain(s.limits().DrainTimeout)
+		err := sc.recheck(sc.opened)
+		if err == nil {
+			sc.identify()
+			err = sc.recheckRaftRole()
+		}
+		if err == nil {
 			continue
 		}
-		sc.identify()
+		reason := s.cfg.TLS.Diagnose(err, incomingConn).String()
+		s.log.Info("closing a connection that the new settings do not permit", "from", sc.raw.RemoteAddr(), "reason", reason)
+		if sc.isRaft.Load() {
+			sc.raw.Close()
+		} else {
+			sc.drain(s.limits().DrainTimeout)
+		}
 	}
+}
+
+// recheckRaftRole returns an error if the connection carries Raft, and its peer no longer counts as a server. Calls need no such check,
+// because each of them is checked.
+func (sc *serverConn) recheckRaftRole() error {
+	if !sc.isRaft.Load() {
+		return nil
+	}
+	if peer := sc.peer(); !peer.maySpeakRaft() {
+		return sc.s.diagnoseRole(raftIsForServers, peer).Err()
+	}
+	return nil
 }
 
 // WouldRefuse returns the addresses of the peers that would lose all their open connections under the settings of conf.
@@ -39,7 +59,7 @@ func (s *Server) WouldRefuse(conf *tlsutil.Configurator) (tlsPeers, plaintextPee
 	bestRank := map[netip.Addr]int{} // the best rank among the connections of each peer
 	for _, sc := range s.establishedConns() {
 		rank := plaintextRefused
-		if cs := sc.tlsState(); conf.Recheck(cs, incomingConn, "") == nil {
+		if cs := sc.tlsState(); conf.OpenSince(sc.opened).Recheck(cs, incomingConn, "") == nil {
 			rank = permitted
 		} else if cs != nil {
 			rank = tlsRefused

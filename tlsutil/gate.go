@@ -3,6 +3,7 @@ package tlsutil
 import (
 	"crypto/tls"
 	"fmt"
+	"time"
 )
 
 // This file says what the settings require of a connection. An incoming handshake and the later checks of an open connection ask the
@@ -52,21 +53,15 @@ func (v verifier) admit(g gate, cs *tls.ConnectionState) error {
 	return v.check(g.claim)
 }
 
-// Recheck returns an error if the current settings would refuse a connection that is
-// already open. dc is the datacenter of the server, for an outgoing connection. cs is nil
-// for a plaintext connection.
+// Recheck returns an error if the current settings would refuse a new connection like one that is already open. dc is the datacenter of
+// the server, for an outgoing connection. cs is nil for a plaintext connection. It refuses an expired certificate: see OpenSince.
 func (c *Configurator) Recheck(cs *tls.ConnectionState, incoming bool, dc string) error {
-	st := c.state.Load()
-	if incoming {
-		return c.verifier(st).recheck(st.incomingRPCGate(), cs)
-	}
-	return c.verifier(st).recheck(st.outgoingRPCGate(dc), cs)
+	return c.OpenSince(time.Time{}).Recheck(cs, incoming, dc)
 }
 
 // RecheckVerifying is like Recheck, for a connection that was dialed with VerifyingRPC.
 func (c *Configurator) RecheckVerifying(cs *tls.ConnectionState, dc string) error {
-	st := c.state.Load()
-	return c.verifier(st).recheck(st.verifyingRPCGate(dc), cs)
+	return c.OpenSince(time.Time{}).RecheckVerifying(cs, dc)
 }
 
 // RecheckHTTPS is like Recheck, for a connection to the HTTPS API.

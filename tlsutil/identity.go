@@ -85,10 +85,18 @@ func quoteNames(names []string) string {
 // or revoked, or if cs is nil (plaintext), Identify returns the zero Identity, which has no role. If the certificate's CA is not
 // trusted for the role that the certificate names, the identity has the names but no role.
 func (c *Configurator) Identify(cs *tls.ConnectionState) Identity {
-	if cs == nil {
-		return Identity{}
-	}
-	v, caller := c.verifier(c.state.Load()), claim{as: asCaller, chain: cs.PeerCertificates}
+	return c.OpenSince(time.Time{}).Identify(cs)
+}
+
+// IdentifyCaller is like Identify, for a chain without its connection. The result says who owns the certificate. It does not prove that
+// the sender of the chain has the private key.
+func (c *Configurator) IdentifyCaller(chain []*x509.Certificate) Identity {
+	return c.verifier(c.state.Load()).identifyCaller(claim{as: asCaller, chain: chain})
+}
+
+// identifyConn is like identifyCaller, for the peer of an incoming TLS connection.
+func (v verifier) identifyConn(cs *tls.ConnectionState) Identity {
+	caller := claim{as: asCaller, chain: cs.PeerCertificates}
 	// The role depends on the CA, and our CAs give the most. A reload may have brought one that the handshake did not know. The chains of
 	// the handshake would not show that CA, so they are not used then.
 	ours := v.st.rpc
@@ -97,12 +105,6 @@ func (c *Configurator) Identify(cs *tls.ConnectionState) Identity {
 		caller.verified = cs.VerifiedChains
 	}
 	return v.identifyCaller(caller)
-}
-
-// IdentifyCaller is like Identify, for a chain without its connection. The result says who owns the certificate. It does not prove that
-// the sender of the chain has the private key.
-func (c *Configurator) IdentifyCaller(chain []*x509.Certificate) Identity {
-	return c.verifier(c.state.Load()).identifyCaller(claim{as: asCaller, chain: chain})
 }
 
 // identifyCaller returns the identity of a caller of the RPC port, or the zero Identity if the verifier refuses the claim.

@@ -122,7 +122,7 @@ func verdicts(chain, cas []*x509.Certificate, dc, domain string, now time.Time) 
 		agent := &state{cfg: Config{Datacenter: dc, Domain: domain}, rpc: new(material).withCAs(cas)}
 		agent.addExtraCAs(nil, nil)
 		const https = false
-		j = verifier{agent, now, nil}.judge(chain, https, serverName) // only a running agent knows revocations
+		j = verifier{st: agent, now: now}.judge(chain, https, serverName) // only a running agent knows revocations
 	}
 	text := func(err error) string {
 		if unverified, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {

@@ -172,7 +172,7 @@ func (t JoinTarget) verify(chain []*x509.Certificate) error {
 			server.chain = append(server.chain, cert)
 		}
 	}
-	v := verifier{&state{cfg: Config{Datacenter: t.Datacenter, Domain: t.Domain}}, time.Now(), t.IsRevoked}
+	v := verifier{st: &state{cfg: Config{Datacenter: t.Datacenter, Domain: t.Domain}}, now: time.Now(), isRevoked: t.IsRevoked}
 	err := v.check(server)
 	if errors.Is(err, errNoCA) {
 		return ErrOtherCluster

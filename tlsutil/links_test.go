@@ -145,7 +145,7 @@ func TestEveryReportNamesTheLinkThatExpires(t *testing.T) {
 
 			// The verifier agrees with the date, and its refusal has the same advice.
 			end := c.RPC().CertNotAfter
-			if err := (verifier{c.state.Load(), end, nil}).check(claim{as: asServer, chain: presented}); err != nil {
+			if err := (verifier{st: c.state.Load(), now: end}).check(claim{as: asServer, chain: presented}); err != nil {
 				t.Errorf("in its last second: %v", err)
 			}
 			cfg.Clock = func() time.Time { return end.Add(time.Second) }

@@ -182,7 +182,7 @@ func TestIdentify(t *testing.T) {
 	}
 }
 
-// An open connection may stay until one of the certificates between the peer and our CA expires.
+// A peer is accepted until one of the certificates between it and our CA expires. A connection that was open at that time stays accepted.
 func TestRecheckWhenCertificatesExpire(t *testing.T) {
 	t.Parallel()
 	ca := mustCA(t)
@@ -214,6 +214,11 @@ func TestRecheckWhenCertificatesExpire(t *testing.T) {
 			now = begun.Add(after)
 			if err := server.Recheck(&cs, true, ""); (err == nil) != valid || (server.Identify(&cs).Role == RoleClient) != valid {
 				t.Errorf("%s, after %s: %v, %s", name, after, err, server.Identify(&cs))
+			}
+			now = begun.Add(3 * time.Hour) // both have expired
+			open := server.OpenSince(begun.Add(after))
+			if err := open.Recheck(&cs, true, ""); (err == nil) != valid || (open.Identify(&cs).Role == RoleClient) != valid {
+				t.Errorf("%s, opened after %s: %v, %s", name, after, err, open.Identify(&cs))
 			}
 		}
 	}

@@ -102,11 +102,13 @@ type verifier struct {
 	st        *state
 	now       time.Time
 	isRevoked func(*x509.Certificate) bool // nil if no revocations are known
+	// openSince is when the peer's connection was opened, or zero. A certificate or a CA that has expired since then is accepted.
+	openSince time.Time
 }
 
 // verifier returns a verifier with the settings st, the present time, and the present revocations.
 func (c *Configurator) verifier(st *state) verifier {
-	return verifier{st, st.rpc.now(), c.isRevokedCert}
+	return verifier{st: st, now: st.rpc.now(), isRevoked: c.isRevokedCert}
 }
 
 var (
@@ -134,7 +136,7 @@ func (v verifier) verify(c claim) ([][]*x509.Certificate, error) {
 		opts.CurrentTime = leaf.NotAfter // the last moment at which it was valid
 	}
 
-	chains, err := trusted.chainsOf(c, opts)
+	chains, err := trusted.chainsSince(v.openSince, c, opts)
 	if err != nil {
 		return nil, &tls.CertificateVerificationError{UnverifiedCertificates: c.chain, Err: err}
 	}
@@ -188,6 +190,31 @@ func (v verifier) trusted(cas caRule, c claim) *material {
 func (v verifier) namesServerOf(leaf *x509.Certificate, dc string) bool {
 	role, roleDC := roleOf(leaf.DNSNames, v.st.cfg.Datacenter, v.st.cfg.Domain)
 	return (role == RoleServer || role == RoleRemoteServer) && roleDC == strings.ToLower(dc)
+}
+
+// chainsSince is like chainsOf, and adds the chains that have expired since the time begin, unless that time is zero. If there is no chain,
+// the error is that for the earliest time, so it does not blame such an expiry.
+func (m *material) chainsSince(begin time.Time, c claim, opts x509.VerifyOptions) ([][]*x509.Certificate, error) {
+	chains, err := m.chainsOf(c, opts)
+	if begin.IsZero() {
+		return chains, err
+	}
+	// A chain was last valid when one of its links was.
+	links := slices.Concat(c.chain[:1], possibleIssuers(c.chain[0], c.chain[1:]), m.cas)
+	expired := slices.DeleteFunc(links, func(link *x509.Certificate) bool {
+		return link.NotAfter.Before(begin) || !opts.CurrentTime.After(link.NotAfter)
+	})
+	slices.SortFunc(expired, byExpiry)
+	for _, link := range slices.Backward(expired) {
+		var earlier [][]*x509.Certificate
+		opts.CurrentTime = link.NotAfter
+		earlier, err = m.chainsOf(c, opts)
+		chains = append(chains, earlier...)
+	}
+	if len(chains) == 0 {
+		return nil, err
+	}
+	return chains, nil
 }
 
 // chainsOf returns the chains from the peer's certificate to the CAs of m. It checks signatures only if no chain of the handshake will do.

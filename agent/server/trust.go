@@ -37,7 +37,6 @@ func (s *Server) refuseRevoked() stateConsumer {
 		if len(list) > 0 {
 			s.cfg.Conns.Recheck() // outgoing RPC connections
 			s.cfg.CloseRefused()  // incoming connections
-			s.RenewConns()        // Raft's connections
 		}
 		return nil
 	}

@@ -1,7 +1,6 @@
 package certificates
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -148,7 +147,7 @@ var (
 )
 
 // GuardMethods adds the checks of this file to the methods, which must have been added before. These methods also refuse a connection that
-// was opened with a certificate from a CA that this server no longer trusts.
+// was opened with a certificate that has expired since, or whose CA this server no longer trusts.
 func (iss *Issuer) GuardMethods() {
 	isOpen := func(rpc.Peer) error { return iss.checkRosterOpen() }
 	hasLeader := func(peer rpc.Peer) error {
@@ -179,12 +178,15 @@ func (iss *Issuer) guard(method string, checks ...func(rpc.Peer) error) {
 			if c.Peer.Local {
 				return next(ctx, c)
 			}
+			if err := c.StillAccepted(); err != nil {
+				return err
+			}
 			for _, check := range checks {
 				if err := check(c.Peer); err != nil {
 					return err
 				}
 			}
-			if err := cmp.Or(iss.checkCurrent(), c.StillAccepted()); err != nil {
+			if err := iss.checkCurrent(); err != nil {
 				return err
 			}
 			return next(ctx, c)
