@@ -134,7 +134,7 @@ type dialledConn struct {
 	abandoned    atomic.Pointer[lost] // why the pool has closed the connection, or nil
 }
 
-// recheck closes the connection if the current settings do not permit it. Only Raft gets no grace period: it repeats what was lost.
+// recheck closes the connection after a grace period, if the current settings do not permit it.
 func (c *dialledConn) recheck() {
 	if c.p.cfg.TLS == nil {
 		return
@@ -144,14 +144,15 @@ func (c *dialledConn) recheck() {
 	if c.alwaysVerifies {
 		refusal = judge.RecheckVerifying(c.tlsState, c.target.Datacenter)
 	}
-	switch {
-	case refusal == nil:
-	case c.protocol == ByteRaft:
-		c.Close()
-	default:
-		reason := fmt.Errorf("rpc: closed the connection to %s (%s) after a change of the TLS settings: %v", c.target.Name, c.target.Addr, refusal)
-		time.AfterFunc(c.p.graceAfterRefusal(c.tlsState), func() { c.abandon(reason) })
+	if refusal == nil {
+		return
 	}
+	reason := fmt.Errorf("rpc: closed the connection to %s (%s) after a change of the TLS settings: %v", c.target.Name, c.target.Addr, refusal)
+	grace := c.p.graceAfterRefusal(c.tlsState)
+	if c.protocol == ByteRaft { // Raft repeats what was lost. net.ErrClosed tells it that the peer has not failed
+		grace, reason = 0, fmt.Errorf("%w (%w)", reason, net.ErrClosed)
+	}
+	time.AfterFunc(grace, func() { c.abandon(reason) })
 }
 
 // abandon closes the connection while its caller may still use it. Read and Write then return the reason, as an error for which Lost is true.
