@@ -270,12 +270,14 @@ func (m *memberSync) registerAlive(ctx context.Context, member members.Member) e
 	if c.isInRaft {
 		svc = m.serviceOf(member, e)
 	}
-	if err := m.removeService(ctx, member, e); err != nil {
-		return err
-	}
-	isUpToDate := e.node != nil && m.isNodeUpToDate(member, e.node) && sameCheck(e.health, wire.HealthPassing, serfAlive) && e.hasService(svc)
-	if isUpToDate {
-		return nil
+	if verdict == follow {
+		if err := m.removeService(ctx, member, e); err != nil {
+			return err
+		}
+		isUpToDate := e.node != nil && m.isNodeUpToDate(member, e.node) && sameCheck(e.health, wire.HealthPassing, serfAlive) && e.hasService(svc)
+		if isUpToDate {
+			return nil
+		}
 	}
 	// An agent registers its new name itself, and that may reach the leader before gossip has the name.
 	if old := c.sameID.node; old != nil && (m.isAlive(old.Node, member.ID) || !m.recordLeft(old.Node)) {
@@ -327,7 +329,7 @@ func (m *memberSync) removeService(ctx context.Context, member members.Member, e
 
 // deleteIfUnchanged deletes a node, unless an agent has registered it in the meantime.
 func (m *memberSync) deleteIfUnchanged(ctx context.Context, n *wire.Node) error {
-	m.log.Info("deregistering a node", "node", n.Node, "reason", "a member has its name, with another ID or address")
+	m.log.Info("deregistering a node", "node", n.Node, "reason", "another machine has its name")
 	op := &wire.TxnNodeOp{Verb: wire.VerbDeleteCAS, Node: wire.Node{Node: n.Node, RaftIndex: n.RaftIndex}}
 	return m.apply(ctx, fsm.Txn, &wire.TxnRequest{Datacenter: m.cfg.Datacenter, Ops: []*wire.TxnOp{{Node: op}}})
 }

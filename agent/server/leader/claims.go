@@ -24,12 +24,13 @@ type claim struct {
 	accessControl bool
 	// rowsNamed returns the rows of the roster's members that have a name. The first call in a round reads the whole roster.
 	rowsNamed func(name string) []*wire.RosterRow
-	// found is set if named was in the catalog before an agent got its name, with a join token or by a rename.
-	found *wire.FoundNode
+	// wasFound is set if named was in the catalog before an agent got its name, with a join token or by a rename.
+	wasFound bool
 
-	isLeader     bool // the member is this server
-	isInRaft     bool // the member is a server that has confirmed its ID and its address over RPC
-	ownerIsAlive bool // gossip has a live member with the name, the ID and the address of named
+	isLeader      bool // the member is this server
+	isInRaft      bool // the member is a server that has confirmed its ID and its address over RPC
+	ownerIsAlive  bool // gossip has a live member with the name, the ID and the address of named
+	serverIsAlive bool // gossip has a live server with the name of named
 }
 
 // A verdict is what the leader does about a claim.
@@ -55,10 +56,10 @@ func (c claim) decide() verdict {
 		return follow // that changes neither an address nor an ID
 	case c.sameID.node != nil && !c.mayRename():
 		return refuse
+	case c.replacesServer():
+		return replaceNode
 	case node == nil, c.hasAddressOf(node) && c.fitsIDOf(node):
 		return follow
-	case c.isReinstalled():
-		return replaceNode
 	case len(c.rowsNamed(node.Node)) == 0, c.isServerOfRoster():
 		return follow
 
@@ -92,18 +93,11 @@ func (c claim) mayRename() bool {
 	return !c.isExternal(old) && (c.hasAddressOf(old.node) || len(c.rowsNamed(old.node.Node)) == 0)
 }
 
-// isReinstalled reports whether another machine has got the name of the node with a join token. Its certificate does not let it write that
-// node (see roster.OwnsNode). So the old services would count as healthy again, and no agent would check or remove them.
-func (c claim) isReinstalled() bool {
-	node := c.named.node
-	if c.found == nil || c.ownerIsAlive || c.member.ID == "" || c.fitsIDOf(node) {
-		return false
-	}
-	isNewcomer := func(row *wire.RosterRow) bool {
-		return wire.SameName(row.CertName, node.Node) && !slices.Contains(c.found.Owners, row.Key)
-	}
-	rows := c.rowsNamed(node.Node)
-	return len(rows) == 0 || slices.ContainsFunc(rows, isNewcomer) // agents of older releases have no row
+// replacesServer reports whether a client has got the name of a server's node, whatever its ID is. Its certificate does not let it write that
+// node (see roster.OwnsNode). So the old services would count as healthy again, and no agent would check or remove them. The node of a
+// client is already deleted when the join token is used.
+func (c claim) replacesServer() bool {
+	return c.wasFound && c.named.service != nil && c.member.Role == members.RoleClient && !c.serverIsAlive
 }
 
 // isServerOfRoster reports whether Raft vouches for the member's ID and address, and the roster for its name.
@@ -140,11 +134,12 @@ func (m *memberSync) claimOf(member members.Member, e catalogEntry) claim {
 	if e.node == nil {
 		return c
 	}
-	if found := s.FoundNode(member.Name); found != nil && found.Remains(s.OldestOfNode(nil, member.Name)) {
-		c.found = found
+	if found := s.FoundNode(member.Name); found != nil {
+		c.wasFound = found.Remains(s.OldestOfNode(nil, member.Name))
 	}
 	for _, other := range members.Live(m.cfg.LAN.MembersNamed(member.Name)) {
 		c.ownerIsAlive = c.ownerIsAlive || wire.SameName(other.Tags["id"], e.node.ID) && memberAddr(other) == e.node.Address
+		c.serverIsAlive = c.serverIsAlive || other.Tags["role"] == members.RoleServer
 	}
 	return c
 }

@@ -150,6 +150,7 @@ func TestWhatGossipMayDoToANode(t *testing.T) {
 		withoutACLs bool
 		// The node "db" before.
 		hasNoID    bool
+		wasServer  bool
 		serfHealth string
 		meta       map[string]string
 		roster     notes
@@ -209,12 +210,14 @@ func TestWhatGossipMayDoToANode(t *testing.T) {
 		"it moves after the leader has registered it as failed": {
 			hasNoID: true, serfHealth: critical, meta: byLeader, roster: member, id: dbID, addr: webAddr, want: catalogNode{dbID, webAddr, passing, false}},
 		"another machine has its name": {serfHealth: critical, meta: byLeader, roster: member, id: webID, addr: webAddr, want: isDown},
-		"a machine is reinstalled with a join token": {
-			serfHealth: critical, meta: byAgent, roster: notes{member[0], rowOf("later", "db", "db"), foundBy("key")},
+		"a server is reinstalled as a client": {
+			wasServer: true, serfHealth: critical, meta: byAgent, roster: notes{member[0], rowOf("later", "db", "db"), foundBy("key")},
 			id: webID, addr: webAddr, want: catalogNode{webID, webAddr, passing, false}},
-		"it is reinstalled before it has failed, and gets no row": {
-			serfHealth: passing, meta: byAgent, roster: notes{foundBy()}, id: webID, addr: dbAddr, want: catalogNode{webID, dbAddr, passing, false}},
-		"the same machine joins with a token": {
+		"it keeps its ID and its address, and has not been marked as failed": {
+			wasServer: true, serfHealth: passing, meta: byAgent, roster: notes{foundBy()}, id: dbID, addr: dbAddr, want: catalogNode{dbID, dbAddr, passing, false}},
+		"a server becomes a client without a join token": {
+			wasServer: true, serfHealth: critical, meta: byAgent, roster: member, id: dbID, addr: dbAddr, want: catalogNode{dbID, dbAddr, passing, true}},
+		"a client that does not own its node returns": {
 			serfHealth: critical, meta: byAgent, roster: notes{member[0], foundBy()}, id: dbID, addr: dbAddr, want: catalogNode{dbID, dbAddr, passing, true}},
 		"a join token for a node without serfHealth": {
 			roster: notes{member[0], foundBy()}, id: webID, addr: webAddr, want: catalogNode{dbID, dbAddr, "", true}},
@@ -227,6 +230,10 @@ func TestWhatGossipMayDoToANode(t *testing.T) {
 				}
 				c.note(test.roster...)
 				c.register(nodeID, dbAddr, test.serfHealth, test.meta)
+				if test.wasServer {
+					consul := &wire.NodeService{ID: wire.ConsulService, Service: wire.ConsulService}
+					c.leader.Must(t, fsm.Register, &wire.RegisterRequest{Node: "db", SkipNodeUpdate: true, Service: consul})
+				}
 				c.announce(gossipMember(cmp.Or(test.name, "db"), test.id, test.addr, cmp.Or(test.status, serf.StatusAlive)))
 				c.want("db", test.want)
 				c.want("web", test.wantWeb)

@@ -139,6 +139,11 @@ func TestWhoOwnsANode(t *testing.T) {
 			c.apply(fsm.Deregister, &wire.DeregisterRequest{Node: "db"})
 			return m
 		}, true},
+		"a join token for the node of a member that is down": {func(c *rosterCluster) machine {
+			c.admit("db")
+			c.apply(fsm.Register, &wire.RegisterRequest{Node: "db", Address: "192.0.2.7", Check: &wire.HealthCheck{CheckID: wire.SerfHealth}})
+			return c.admit("db")
+		}, true},
 		"a server in place of another": {func(c *rosterCluster) machine {
 			c.fill("db")
 			n, token := newNewcomer(c.t), c.token(wire.CreateJoinTokenRequest{Server: true})
@@ -198,6 +203,59 @@ func TestWhoOwnsANode(t *testing.T) {
 			m := row.history(c)
 			c.wantOwner(row.owns, m, m, "db")
 		})
+	}
+}
+
+// A machine that joins with a token under the name of a member that is down does not inherit that member's services.
+func TestJoinTokenUnderAnOldName(t *testing.T) {
+	t.Parallel()
+	for _, accessControl := range []bool{true, false} {
+		c := startRoster(t, servertest.Options{ACL: access.Settings{Enabled: accessControl}})
+		if accessControl {
+			c.addToken(wire.ACLAnonymousAccessor, `operator = "write" keyring = "write" acl = "write"`)
+		}
+		for name, row := range map[string]struct {
+			before func(node string) (joins newcomer) // runs before the node is registered
+			token  wire.CreateJoinTokenRequest
+			edit   func(*wire.JoinRequest)
+			// The node before.
+			isExternal, isServer bool
+
+			isRefused, stays bool
+		}{
+			"after-a-member":     {before: func(node string) newcomer { c.admit(node); return newNewcomer(t) }},
+			"after-a-revocation": {before: func(node string) newcomer { c.admit(node); c.revoke(node); return newNewcomer(t) }},
+			"after-no-member":    {},
+			"older-release":      {edit: func(r *wire.JoinRequest) { r.KeepsKey = false }},
+			"as-a-server":        {token: wire.CreateJoinTokenRequest{Server: true}, edit: func(r *wire.JoinRequest) { r.Server = true }},
+
+			"same-key":        {before: func(node string) newcomer { return c.admit(node).newcomer }, stays: true},
+			"external-node":   {isExternal: true, stays: true},
+			"node-of-servers": {isServer: true, stays: true}, // the leader needs its ID to remove that server from Raft
+			"wrong-token":     {edit: func(r *wire.JoinRequest) { r.TokenID = "unknown" }, isRefused: true, stays: true},
+		} {
+			n := newNewcomer(t)
+			if row.before != nil {
+				n = row.before(name)
+			}
+			c.fill(name)
+			req := &wire.RegisterRequest{Node: name, SkipNodeUpdate: true}
+			if !row.isExternal {
+				req.Check = &wire.HealthCheck{CheckID: wire.SerfHealth, Status: wire.HealthPassing}
+			}
+			if row.isServer {
+				req.Service = &wire.NodeService{ID: wire.ConsulService, Service: wire.ConsulService}
+			}
+			c.apply(fsm.Register, req)
+			_, err := c.join(n, c.follower, c.token(row.token), name, func(r *wire.JoinRequest) {
+				if r.KeepsKey = true; row.edit != nil {
+					row.edit(r)
+				}
+			})
+			if stays := len(c.leader.State().ServicesWithID(name, "web")) > 0; stays != row.stays || (err != nil) != row.isRefused {
+				t.Errorf("%s, access control %t: the service stays: %t, want %t; the error is %v", name, accessControl, stays, row.stays, err)
+			}
+		}
 	}
 }
 

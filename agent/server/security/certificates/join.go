@@ -2,6 +2,7 @@ package certificates
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"net/netip"
 
@@ -90,6 +91,9 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 		}
 	}
 	if err := iss.recordUse(ctx, attempt); err != nil {
+		return nil, err
+	}
+	if err := iss.deleteFormerNode(ctx, req.Node, hex.EncodeToString(keyHash[:])); err != nil {
 		return nil, err
 	}
 	if err := iss.leaveFormerStatement(ctx, req.Statement); err != nil {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"lictor/agent/identity/roster"
+	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -79,6 +80,22 @@ func (iss *Issuer) recordFoundNode(ctx context.Context, node string) error {
 		return iss.calls.WriteNotes(ctx, state.FoundNodeDeletion(node))
 	}
 	return nil
+}
+
+// deleteFormerNode deletes the node of the machine that had a name, after another key has spent a join token on that name. Gossip would
+// mark the node as healthy when the newcomer appears, and no agent would check or remove its services. The newcomer has not started yet,
+// so it loses nothing. The token gains no power by this: its holder could also tell gossip that the old member has left.
+//
+// A node that was never a member's stays. So does that of a server, because the leader needs it to remove the server from Raft.
+func (iss *Issuer) deleteFormerNode(ctx context.Context, node, key string) error {
+	s := iss.cfg.State()
+	wasClient := len(s.ChecksWithID(node, wire.SerfHealth)) > 0 && len(s.ServicesWithID(node, wire.ConsulService)) == 0
+	if !wasClient || iss.IsKeyOf(node, key) || iss.liveMember(node) != nil {
+		return nil
+	}
+	iss.log.Info("deregistering a node", "node", node, "reason", "another machine joins under its name")
+	_, err := iss.calls.Write(ctx, fsm.Deregister, &wire.DeregisterRequest{Datacenter: iss.cfg.Datacenter, Node: node})
+	return err
 }
 
 // prepareRename completes a claim that gives the member in row another name, unless roster.Update will refuse it.
