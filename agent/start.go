@@ -220,7 +220,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		Faults:      func() []wire.EncryptionTrouble { return a.encryptionParts().Faults() },
 		ServesHTTPS: func() bool { return a.listeners.Has(sockets.HTTPS) },
 		Renewal:     func() error { return a.identity.OverdueRenewal() },
-		WasRevoked:  a.reports.WasRevoked, Changed: a.announcer.Soon,
+		WasRevoked:  a.reports.WasRevoked, OtherCluster: a.directory.CheckCluster, Changed: a.announcer.Soon,
 	}
 	a.trials = &changes.Trials{
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server,

@@ -88,6 +88,14 @@ func (d *Directory) knowsOnlyForeignServers() bool {
 	return len(d.cfg.Router.Servers(d.cfg.Datacenter)) == 0 && d.OtherServers() != ""
 }
 
+// CheckCluster returns an error if this agent uses no server, because those in gossip belong to another cluster.
+func (d *Directory) CheckCluster() error {
+	if d.knowsOnlyForeignServers() {
+		return wire.ErrOtherCluster
+	}
+	return nil
+}
+
 // ExplainNoServers adds to the error of a call why the servers in gossip were not asked.
 func (d *Directory) ExplainNoServers(err error) error {
 	if errors.Is(err, wire.ErrNoServers) && d.knowsOnlyForeignServers() {

@@ -1,6 +1,7 @@
 package advice
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -106,6 +107,45 @@ func TestAdviceForTwoClusters(t *testing.T) {
 	goes.restart()
 	goes.says("kv get owner", stays.Name)
 	stays.stopsSaying("health", text)
+}
+
+// The only server is lost, and a new one has another name and another address. The client waits for its own cluster.
+func TestAdviceForClientsOfALostCluster(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	for _, hasSnapshot := range []bool{true, false} {
+		t.Run(fmt.Sprint("with a snapshot: ", hasSnapshot), func(t *testing.T) {
+			t.Parallel()
+			lost, client := plainConsoles(t)
+			harness.AwaitIdentity(t, lost.Agent)
+			harness.Await(t, "the client to record its cluster", func() error {
+				if b, err := os.ReadFile(filepath.Join(client.DataDir(), "serf", "cluster.json")); !bytes.Contains(b, []byte(`"Cluster"`)) {
+					return fmt.Errorf("the file contains %q (%v)", b, err)
+				}
+				return nil
+			})
+			snapshot := filepath.Join(lost.Dir, "cluster.snap")
+			lost.runs("snapshot save " + snapshot)
+			lost.Kill()
+
+			s := addConsole(t, lost.c, "s2", harness.Keys{"bootstrap_expect": 1})
+			s.Alone = true
+			s.restart()
+			s.runs("join " + client.IP)
+			const text = "c1 ignores these servers"
+			message := s.says("health", text)
+			if hasSnapshot {
+				s.follows(message, "snapshot restore", "FILE", snapshot)
+			} else {
+				client.Kill()
+				file := advised(t, message, `stop c1, delete data_dir/(\S+),`)
+				harness.Must(t, os.Remove(filepath.Join(client.DataDir(), file)))
+				client.restart("-retry-join=" + s.IP)
+			}
+			client.writes()
+			s.stopsSaying("health", text)
+		})
+	}
 }
 
 // The agents have the same two keys, but encrypt with different ones.

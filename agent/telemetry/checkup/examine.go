@@ -36,7 +36,9 @@ type Examiner struct {
 	WasRevoked  func(node string) bool
 	ServesHTTPS func() bool
 	Renewal     func() error // returns an error while the renewal of the agent's certificate is overdue
-	Changed     func()       // is called when the result of Announced has changed
+	// OtherCluster returns an error while all live servers in gossip belong to another cluster than this client agent.
+	OtherCluster func() error
+	Changed      func() // is called when the result of Announced has changed
 
 	// Only Examine uses these fields.
 	announcement    health.Announcement
@@ -57,6 +59,7 @@ func (c *Examiner) Examine() {
 	c.examineCertificates(now)
 	c.symptoms.Set(health.Overdue, now, c.Renewal())
 	if !c.Server { // the leader polls a server
+		c.symptoms.Set(health.OtherCluster, now, c.OtherCluster())
 		var announcers []health.Agent
 		own := c.symptoms.At(now)
 		if len(own) > 0 {

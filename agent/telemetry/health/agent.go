@@ -23,6 +23,7 @@ type Symptom string
 const (
 	Refused      Symptom = "tls"
 	Disconnected Symptom = "rpc"
+	OtherCluster Symptom = "cluster"
 	Unsynced     Symptom = "sync"
 	DeadToken    Symptom = "token"
 	NotSaved     Symptom = "disk"
@@ -45,6 +46,10 @@ var symptomRules = map[Symptom]symptomRule{
 	Disconnected: {wire.ProblemDisconnected,
 		"Gossip with NODE works, but no server responds to its RPCs, so its services are not updated in the catalog.",
 		"Check that NODE can reach the servers' RPC port (ports.server)."},
+	OtherCluster: {wire.ProblemDisconnected,
+		"NODE ignores these servers because it belongs to another cluster, so its services are missing from the catalog.",
+		"Start the servers of that cluster. If they are gone for good, first restore its snapshot or backup here, and its clients follow: " +
+			"lictor snapshot restore FILE. If you have none, stop NODE, delete data_dir/serf/cluster.json, and start it again."},
 	Unsynced: {wire.ProblemUnsynced,
 		"The servers reject services or checks from NODE, so they are missing from the catalog or out of date.",
 		"Fix the token or the definition named in the log on NODE."},
