@@ -131,32 +131,57 @@ func TestJoinTokenOpensNoOlderNode(t *testing.T) {
 	harness.Must(t, err)
 	awaitNode(t, s1, "db", "a", false)
 
-	// The machine gets a new key, and keeps its node ID.
-	db.Kill()
-	registerOld(t, s1, "db")
-	harness.WantLog(t, s1, 0, "member failed, marking health critical: member=db")
-	harness.Must(t, os.RemoveAll(filepath.Join(db.DataDir(), "authority")))
-	mark := db.Log().Mark()
-	harness.Must(t, db.Start("-join-token="+harness.JoinToken(t, c, s1, "-token="+harness.RootToken)))
-	harness.WantLog(t, db, mark, "Node info update blocked by ACLs.*run lictor leave on this agent, and start it again")
-	r, err := db.CLI(c.Dir, "leave")
+	// If the older node has the check serfHealth, gossip deletes it when the agent leaves.
+	registerOld(t, s1, "web")
+	web := addClient("web")
+	web.Kill()
+	_, err = s1.Do(http.MethodPut, "/v1/catalog/register", []byte(`{"Node": "web", "Address": "192.0.2.1", "Check": {"CheckID": "serfHealth"}}`))
+	harness.Must(t, err)
+	mark := web.Log().Mark()
+	harness.Must(t, web.Return())
+	harness.WantLog(t, web, mark, "Node info update blocked by ACLs.*run lictor leave on this agent, and start it again")
+	r, err := web.CLI(c.Dir, "leave")
 	if err != nil || r.Code != 0 {
 		t.Fatalf("%+v, %v", r, err)
 	}
-	_, err = db.Stop(syscall.SIGTERM)
+	_, err = web.Stop(syscall.SIGTERM)
 	harness.Must(t, err)
-	harness.Must(t, db.Start())
-	awaitNode(t, s1, "db", "a", false)
+	harness.Must(t, web.Start())
+	awaitNode(t, s1, "web", "a", false)
+}
 
-	// The machine is set up again under its name, as tokens.md advises.
-	mark = s1.Log().Mark()
-	db.Kill()
-	registerOld(t, s1, "db")
-	harness.WantLog(t, s1, mark, "member failed, marking health critical: member=db")
-	harness.RunWithToken(t, c, s1, harness.RootToken, "force-leave", "-prune", "db")
-	harness.Must(t, os.RemoveAll(db.DataDir()))
-	harness.Must(t, db.Start("-join-token="+harness.JoinToken(t, c, s1, "-token="+harness.RootToken)))
-	awaitNode(t, s1, "db", "a", false)
+// A machine is set up again under its name. It gets the node, without the services of the old installation.
+func TestReinstalledMachineInheritsNoServices(t *testing.T) {
+	t.Parallel()
+	harness.Long(t)
+	c, s1, s2, addClient := startMembers(t)
+	token := "-token=" + harness.RootToken
+	s3 := c.AddServer("s3")
+	harness.Configure(t, s3, harness.Keys{"acl": harness.Keys{"enabled": true, "default_policy": "deny"}, "node_meta": harness.Keys{"rack": "a"}})
+	harness.Must(t, s3.Start("-join-token="+harness.JoinToken(t, c, s1, "-server", token)))
+	harness.AwaitVoters(t, s1, 3)
+	sameID, newID, pruned := addClient("same-id"), addClient("new-id"), addClient("pruned")
+	machines := []*harness.Agent{sameID, newID, pruned, s2}
+	for _, a := range machines {
+		awaitNode(t, s1, a.Name, "a", false)
+		a.Kill()
+		registerOld(t, s1, a.Name)
+	}
+	for _, a := range machines {
+		harness.WantLog(t, s1, 0, "member failed, marking health critical: member="+a.Name)
+		id, err := os.ReadFile(filepath.Join(a.DataDir(), "node-id"))
+		harness.Must(t, err)
+		harness.Must(t, os.RemoveAll(a.DataDir()))
+		if a == pruned {
+			harness.RunWithToken(t, c, s1, harness.RootToken, "force-leave", "-prune", a.Name)
+		}
+		flags := []string{"-join-token=" + harness.JoinToken(t, c, s1, fmt.Sprint("-server=", a.Server), token)}
+		if a != newID {
+			flags = append(flags, "-node-id="+strings.TrimSpace(string(id)))
+		}
+		harness.Must(t, a.Start(flags...))
+		awaitNode(t, s1, a.Name, "a", false)
+	}
 }
 
 // A member takes the name of another one that has left. It writes that node when it has followed the advice in its log.
