@@ -36,6 +36,8 @@ func (s *site) createLictorCluster() {
 	s.configureForPrograms()
 	s.configure(s.app, "pages.hcl", manual.Block(s.t, "guides/web-pages.md", "Behind a proxy", "hcl"))
 
+	s.configure(s.app, "cache.hcl", "dns_config { use_cache = true }\n") // dns.md; HAProxy's agent keeps the default
+
 	first := s.servers[0]
 	s.operate(first, "init", "-config-dir="+configDir)
 	s.must(first.agent.Launch())

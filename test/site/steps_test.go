@@ -64,8 +64,8 @@ var steps = []step{
 	{
 		name: "lose-servers", do: loseServers, needsLictor: true,
 		needsItsAgent: []subject{scrapes},
-		// With no server at all, stale reads fail too. HAProxy and Prometheus must keep their instances.
-		needsQuorum: []subject{writes, reads, staleReads, watches, servicePage, commandLock, commandWaiter, libraryWaiter},
+		// With no server at all, stale reads fail too. HAProxy and Prometheus must keep their instances, and unbound has use_cache.
+		needsQuorum: []subject{writes, reads, staleReads, watches, discovery, servicePage, commandLock, commandWaiter, libraryWaiter},
 	},
 }
 
