@@ -89,6 +89,17 @@ func TestNodeWriteSetsTheResultsOfItsChecks(t *testing.T) {
 	}
 }
 
+func TestResultWithoutAStatusIsCritical(t *testing.T) {
+	for way, set := range waysToSetACheck {
+		e, r, _ := withCheck(t)
+		c := wire.HealthCheck{Node: "n1", CheckID: "alive", ServiceID: "web", Output: "new", RaftIndex: checkOfN1(r.FSM.State(), "alive").RaftIndex}
+		err := set(t, e, servertest.GiveToken(t, r, "agent", nodeWrite), c)
+		if got := checkOfN1(r.FSM.State(), "alive"); err != nil || got.Status != wire.HealthCritical || got.Notes != "notes" {
+			t.Errorf("%s: got %+v and the error %v", way, got, err)
+		}
+	}
+}
+
 func TestNodeWriteStartsAndEndsMaintenance(t *testing.T) {
 	for way, set := range waysToSetACheck {
 		e, r, _ := withCheck(t)

@@ -65,6 +65,7 @@ func withResult(s *state.Store, node string, c *wire.HealthCheck) *wire.HealthCh
 }
 
 // asResult returns the check to store in place of c, if only the rule of this file lets the caller write c. Otherwise it returns nil.
+// The status and the output always come from c. As in any registration, an omitted status means critical.
 func asResult(a *call.Asker, node string, c *wire.HealthCheck) *wire.HealthCheck {
 	if c.ServiceID == "" || !a.Permits(acl.Node, node, acl.Write) {
 		return nil
