@@ -46,7 +46,7 @@ func TestFiltersDoNotWaitForAFlood(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				for range costlySlots.size {
-					costlySlots.acquire(0, nil)
+					costlySlots.acquire(0)
 				}
 				const flood = 2
 				refused := make(chan error, flood)

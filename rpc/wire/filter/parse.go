@@ -115,7 +115,7 @@ var cheapSlots = newSlots()
 func parseThrottled(text string) (tree grammar.Expression, release func(), err error) {
 	levels, _ := parselimit.FilterLevels(text) // Check has reported the error
 	if isShort := len(text) <= maxRecentLength; isShort {
-		if !cheapSlots.acquire(levels, waitLimit(levels)) {
+		if !cheapSlots.acquire(levels) {
 			return nil, func() {}, errTooComplex
 		}
 		tree, err := parseWithin(text, cheapSteps)
@@ -124,19 +124,11 @@ func parseThrottled(text string) (tree grammar.Expression, release func(), err e
 			return tree, func() {}, nil
 		}
 	}
-	if !costlySlots.acquire(levels, waitLimit(levels)) {
+	if !costlySlots.acquire(levels) {
 		return nil, func() {}, errTooComplex
 	}
 	tree, err = parseWithin(text, maxFilterSteps)
 	return tree, costlySlots.release, err
-}
-
-// waitLimit returns the timeout of a wait for a slot. It is nil for an expression with a supported number of levels.
-func waitLimit(levels int) <-chan time.Time {
-	if levels <= supportedLevels {
-		return nil
-	}
-	return time.After(tooDeepWait)
 }
 
 // parseWithin returns the syntax tree of an expression, or errTooComplex if the parser needs more than the given number of steps.

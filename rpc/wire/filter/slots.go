@@ -5,29 +5,25 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"lictor/rpc/wire/parselimit"
 )
 
-// slots is a semaphore for parsing. A free slot goes to the waiting expression with the fewest levels of parentheses, because the
-// parser's cost multiplies with each level. So a flood of expressions with too many levels does not hold up the others.
+// slots is a semaphore for parsing. An expression with more than supportedLevels gets a slot only when no other one waits, so a flood of
+// such expressions does not hold up those within the limits.
 type slots struct {
 	size int
 
-	mu      sync.Mutex // guards the fields below
-	taken   int
-	waiting [parselimit.MaxDepth + 1][]chan struct{} // by levels, in the order of arrival; closing a channel hands over a slot
+	mu    sync.Mutex // guards the fields below
+	taken int
+	// The queues are in the order of arrival. Closing a channel hands over a slot.
+	supported, tooDeep []chan struct{}
 }
-
-// usualLevels is how many levels count as none. Otherwise a busy agent would never parse an ordinary expression with parentheses.
-const usualLevels = 3
 
 // newSlots returns slots for half of the processors, so that the rest stay free for other work.
 func newSlots() *slots { return &slots{size: max(1, runtime.GOMAXPROCS(0)/2)} }
 
-// acquire waits for a slot. It returns false if timeout comes first. A nil timeout never comes.
-func (s *slots) acquire(levels int, timeout <-chan time.Time) bool {
-	levels = max(levels, usualLevels)
+// acquire waits for a slot for an expression with this many levels of parentheses. It returns false if the expression is too deep, and
+// has waited for tooDeepWait.
+func (s *slots) acquire(levels int) bool {
 	s.mu.Lock()
 	if s.taken < s.size {
 		s.taken++
@@ -35,32 +31,40 @@ func (s *slots) acquire(levels int, timeout <-chan time.Time) bool {
 		return true
 	}
 	turn := make(chan struct{})
-	s.waiting[levels] = append(s.waiting[levels], turn)
+	if levels <= supportedLevels {
+		s.supported = append(s.supported, turn)
+		s.mu.Unlock()
+		<-turn
+		return true
+	}
+	s.tooDeep = append(s.tooDeep, turn)
 	s.mu.Unlock()
 	select {
 	case <-turn:
 		return true
-	case <-timeout:
+	case <-time.After(tooDeepWait):
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i := slices.Index(s.waiting[levels], turn)
+	i := slices.Index(s.tooDeep, turn)
 	if i < 0 { // the slot has come at the same time
 		return true
 	}
-	s.waiting[levels] = slices.Delete(s.waiting[levels], i, i+1)
+	s.tooDeep = slices.Delete(s.tooDeep, i, i+1)
 	return false
 }
 
 func (s *slots) release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for levels, queue := range s.waiting {
-		if len(queue) > 0 {
-			close(queue[0])
-			s.waiting[levels] = queue[1:]
-			return
-		}
+	switch {
+	case len(s.supported) > 0:
+		close(s.supported[0])
+		s.supported = s.supported[1:]
+	case len(s.tooDeep) > 0:
+		close(s.tooDeep[0])
+		s.tooDeep = s.tooDeep[1:]
+	default:
+		s.taken--
 	}
-	s.taken--
 }
