@@ -293,7 +293,8 @@ func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
 		}
 	}
 	mark := Fingerprint(keys.primary())
-	if untried && c.Keyring.Path != "" { // without a keyring file, each start has untried keys, and would have to rewrite the marker
+	// Without a keyring file, each start calls its keys untried. If the marker knows better, it stays, and needs no room on the disk.
+	if present, _ := c.readMarker(); untried && (c.Keyring.Path != "" || present != mark) {
 		mark += markUntried
 	}
 	return c.writeMarker(mark)
