@@ -229,7 +229,13 @@ func TestJoinTokenUnderAnOldName(t *testing.T) {
 			"older-release":      {edit: func(r *wire.JoinRequest) { r.KeepsKey = false }},
 			"as-a-server":        {token: wire.CreateJoinTokenRequest{Server: true}, edit: func(r *wire.JoinRequest) { r.Server = true }},
 
-			"same-key":        {before: func(node string) newcomer { return c.admit(node).newcomer }, stays: true},
+			"same-key": {before: func(node string) newcomer { return c.admit(node).newcomer }, stays: true},
+			"revoked-key": {before: func(node string) newcomer {
+				stolen := c.admit(node)
+				c.revoke(node)
+				c.admit(node)
+				return stolen.newcomer
+			}, isRefused: true, stays: true},
 			"external-node":   {isExternal: true, stays: true},
 			"node-of-servers": {isServer: true, stays: true}, // the leader needs its ID to remove that server from Raft
 			"wrong-token":     {edit: func(r *wire.JoinRequest) { r.TokenID = "unknown" }, isRefused: true, stays: true},

@@ -90,7 +90,8 @@ func (iss *Issuer) recordFoundNode(ctx context.Context, node string) error {
 func (iss *Issuer) deleteFormerNode(ctx context.Context, node, key string) error {
 	s := iss.cfg.State()
 	wasClient := len(s.ChecksWithID(node, wire.SerfHealth)) > 0 && len(s.ServicesWithID(node, wire.ConsulService)) == 0
-	if !wasClient || iss.IsKeyOf(node, key) || iss.liveMember(node) != nil {
+	isNewKey := s.RosterRow(key) == nil // an evicted machine may repeat its join
+	if !wasClient || !isNewKey || iss.liveMember(node) != nil {
 		return nil
 	}
 	iss.log.Info("deregistering a node", "node", node, "reason", "another machine joins under its name")
