@@ -311,22 +311,7 @@ func TestCallerRefusals(t *testing.T) {
 	harness.PutTLSFiles(t, s, harness.Issue(t, good, "server.dc1.consul", "localhost"), good)
 	harness.Must(t, s.Start())
 
-	// An agent does not start with an expired certificate. This one's expires
-	// while it runs.
-	var expires time.Time
-	late := c.AddClient("expired")
-	harness.ShortenRPCHold(late)
-	harness.Configure(t, late, harness.Keys{"encrypt": harness.GossipKey}, harness.TLSFiles, harness.VerifyKeys(false, true, true))
-	harness.Await(t, "an agent to start before its certificate expires", func() error {
-		expires = time.Now().Add(8 * time.Second)
-		harness.PutTLSFiles(t, late, harness.IssueUntil(t, good, expires, "client.dc1.consul"), good)
-		err := late.Start()
-		if err != nil {
-			late.Kill()
-		}
-		return err
-	})
-
+	expires := time.Now().Add(-time.Hour)
 	caOnly := harness.Keys{"ca_file": "ca.pem"}
 	rows := []struct {
 		name           string
@@ -349,7 +334,8 @@ func TestCallerRefusals(t *testing.T) {
 			harness.Issue(t, evil, "client.dc1.consul"), []*harness.CA{good, evil},
 			`the peer does not trust our certificate's CA`,
 			`the peer's certificate is not signed by our CA .*: presented names \["client\.dc1\.consul"\], .*issuer "evil CA"`},
-		{"expired", nil, nil, nil, // the agent that was started above
+		{"expired", []harness.Keys{harness.TLSFiles, harness.VerifyKeys(false, true, true)},
+			harness.IssueUntil(t, good, expires, "client.dc1.consul"), []*harness.CA{good},
 			`the peer says that our certificate has expired: compare the clocks`,
 			`the peer's certificate has expired or is not valid yet: our clock says \S+, presented names \["client\.dc1\.consul"\], .* to ` + expires.UTC().Format(time.RFC3339)},
 	}
@@ -357,27 +343,12 @@ func TestCallerRefusals(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			// Agents call their servers by themselves, and the log has one line for
 			// a reason in a while: what counts is what is said from the start on.
-			a, at, serverMark := late, time.Now(), s.Log().Mark()
+			a, at, serverMark := c.AddClient(row.name), time.Now(), s.Log().Mark()
+			harness.ShortenRPCHold(a)
+			harness.Configure(t, a, append(row.keys, harness.Keys{"encrypt": harness.GossipKey})...)
+			harness.PutTLSFiles(t, a, row.cert, row.cas...)
 			mark := a.Log().Mark()
-			if row.name == "expired" {
-				harness.Await(t, "the certificate to expire", func() error {
-					if !time.Now().After(expires.Add(time.Second)) { // certificates know whole seconds
-						return fmt.Errorf("it is good until %s", expires)
-					}
-					return nil
-				})
-				// The server looks at its connections at a reload, and every minute.
-				if r, err := s.CLI(c.Dir, "reload"); err != nil || r.Code != 0 {
-					t.Fatalf("reload: %+v, %v", r, err)
-				}
-			} else {
-				a = c.AddClient(row.name)
-				harness.ShortenRPCHold(a)
-				harness.Configure(t, a, append(row.keys, harness.Keys{"encrypt": harness.GossipKey})...)
-				harness.PutTLSFiles(t, a, row.cert, row.cas...)
-				mark = a.Log().Mark()
-				harness.Must(t, a.Start())
-			}
+			harness.Must(t, a.Start())
 			answer := harness.AwaitRefusal(t, a)
 			harness.WantMatch(t, "the answer", answer, row.caller)
 			checkMistake(t, mistake{a, mark, at, s.IP, row.caller, same})
