@@ -24,7 +24,7 @@ func RestoreCluster(ctx context.Context, cfg *config.Config, archive io.Reader, 
 	settings := enrollSettings(cfg)
 	found := func(saved server.SavedTrust) (f server.Founding, err error) {
 		r.Successor, err = identity.NewSuccessor(settings, identity.LostCluster(saved), o, !cfg.Server.Authority.Off)
-		if f.CA = r.CA; r.Member != nil {
+		if f.CA, f.Plan = r.CA, r.Plan; r.Member != nil {
 			f.Row = r.Member.Row
 		}
 		return f, err
@@ -40,10 +40,10 @@ func RestoreCluster(ctx context.Context, cfg *config.Config, archive io.Reader, 
 		if r.Restored, err = server.RestoreOffline(ctx, nodeID, serverSettings(cfg), archive, found); err != nil {
 			return err
 		}
-		if err := checkSameSettings(cfg, r.Restored); err != nil || r.Member == nil {
+		if err := checkSameSettings(cfg, r.Restored); err != nil {
 			return err
 		}
-		return r.Member.Save(r.Plan) // last, because an agent that waits for its cluster starts when it is a member
+		return r.Save(settings) // last, because an agent that waits for its cluster starts when it is a member
 	})
 	return r, err
 }

@@ -6,13 +6,16 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
 	"lictor/agent/identity/roster"
+	"lictor/gossip"
 	"lictor/internal/folder"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // This file gives a server the identity with which it succeeds a cluster that has lost all its servers.
@@ -28,7 +31,8 @@ type LostCluster struct {
 	CAs         []*wire.CARoot // the active one, and those that it has replaced
 	Rows        []*wire.RosterRow
 	Revocations []*wire.Revocation
-	Plan        *wire.SecurePlan // may be nil
+	Plan        *wire.SecurePlan      // may be nil
+	Statement   *wire.SignedStatement // the newest one, or nil
 }
 
 // countMembers returns the numbers of servers and of clients that had a certificate from the cluster.
@@ -50,10 +54,37 @@ func (c LostCluster) countMembers() (servers, clients int) {
 // certifiedServers reports whether the servers got their certificates from the cluster.
 func (c LostCluster) certifiedServers() bool {
 	if c.Plan.HasStep() {
-		return c.Plan.Step > wire.SecurePlain
+		return c.Plan.Step >= wire.SecureReady
 	}
 	servers, _ := c.countMembers()
 	return servers > 0
+}
+
+// domain returns the domain in the certificates of the servers of a datacenter, or "" if no row shows it.
+func (c LostCluster) domain(datacenter string) string {
+	for _, row := range c.Rows {
+		for _, name := range row.DNSNames {
+			if domain, ok := strings.CutPrefix(name, tlsutil.ServerName(datacenter, "")); ok && row.Server {
+				return domain
+			}
+		}
+	}
+	return ""
+}
+
+// planToContinue returns the encryption of the restored cluster, or nil for that of a new one. It stays at the saved step, because the
+// clients are there, and does not go on with a change. The other datacenters do not know a new CA, so their CAs are dropped with the old one.
+func (c LostCluster) planToContinue(origin CAOrigin) *wire.SecurePlan {
+	if !c.Plan.HasStep() || c.Plan.Step < wire.SecureReady {
+		return nil
+	}
+	plan := *c.Plan
+	plan.Target, plan.Settled, plan.Lowering = plan.Step, true, false
+	plan.Keys, plan.RaftIndex = wire.KeyChange{}, wire.RaftIndex{}
+	if origin != SameCA {
+		plan.Origin, plan.Datacenters = "", nil
+	}
+	return &plan
 }
 
 // CAOrigin says how the CA of a restored cluster relates to the snapshot.
@@ -74,6 +105,24 @@ type Successor struct {
 	Origin CAOrigin
 	// Member is nil if the servers get no certificates from the cluster: they use their own, or plaintext.
 	Member *enroll.FirstServer
+	Plan   *wire.SecurePlan // nil unless "lictor secure" has encrypted the lost cluster
+	// NewGossipKey is the key that takes the place of encrypt, or nil. UnknownGossipKey means that encrypt stays, although the snapshot's
+	// cluster had another key.
+	NewGossipKey     []byte
+	UnknownGossipKey bool
+}
+
+// Save makes the server a member, if it is to be one.
+func (s Successor) Save(cfg *EnrollSettings) error {
+	if s.Member == nil {
+		return nil
+	}
+	if s.NewGossipKey != nil {
+		if err := overruleEncrypt(cfg.Self, s.NewGossipKey); err != nil {
+			return err
+		}
+	}
+	return s.Member.Save(s.Plan)
 }
 
 // CheckRestore returns an error if this server must not succeed a cluster. The caller must have locked data_dir.
@@ -107,14 +156,47 @@ func NewSuccessor(cfg *EnrollSettings, lost LostCluster, o RestoreOptions, hasCA
 	if s.CA, s.Origin, err = chooseCA(authority.NewWith(cfg.Self.DataDir, cfg.CA), lost, o); err != nil {
 		return s, err
 	}
-	if _, clients := lost.countMembers(); isMember && s.Origin == NewCA && clients > 0 && !o.NewCA {
+	if !isMember {
+		return s, nil
+	}
+	if _, clients := lost.countMembers(); s.Origin == NewCA && clients > 0 && !o.NewCA {
 		return s, fmt.Errorf("the snapshot has %s that would refuse a new CA. Pass your copy of the servers' authority/ca-key.pem "+
 			"with -ca-key. If that key is lost or stolen, pass -new-ca, and give each client a join token", plural.Count(clients, "client"))
 	}
-	if isMember {
-		s.Member, err = cfg.Self.NewFirstServer(s.CA, clusterOptions(cfg))
+	if domain := lost.domain(cfg.Self.Datacenter); domain != "" && !strings.EqualFold(domain, cfg.Self.Domain) && cfg.ChosenDomain == "" {
+		return s, fmt.Errorf("the snapshot is from a cluster with the domain %q. Set domain in this server's configuration", domain)
 	}
+	options := clusterOptions(cfg)
+	if err := s.judgeEncrypt(cfg, lost, o); err != nil {
+		return s, err
+	}
+	if s.NewGossipKey != nil {
+		options.GossipKey = s.NewGossipKey
+	}
+	s.Plan = lost.planToContinue(s.Origin)
+	s.Member, err = cfg.Self.NewFirstServer(s.CA, options)
 	return s, err
+}
+
+// judgeEncrypt decides about the gossip key in the configuration. The clients follow the new server to its key, so that must not be one
+// that a thief may have: a key that the cluster has replaced, or any old key if the CA must be new.
+func (s *Successor) judgeEncrypt(cfg *EnrollSettings, lost LostCluster, o RestoreOptions) error {
+	if cfg.GossipKey == nil {
+		return nil
+	}
+	var statement *roster.Statement
+	if lost.Statement != nil {
+		statement, _ = roster.ParseSigned(*lost.Statement)
+	}
+	switch key := gossip.Fingerprint(cfg.GossipKey); {
+	case !o.NewCA && !statement.ReplacesGossipKey(key):
+		s.UnknownGossipKey = statement != nil && statement.GossipKey != key
+	case cfg.KeepsKeyring:
+		s.NewGossipKey = gossip.NewKey()
+	default:
+		return errors.New("encrypt has a gossip key that the restored cluster must not use again. Remove that setting")
+	}
+	return nil
 }
 
 // chooseCA returns the CA of the restored cluster, whose key is then in ca.

@@ -25,15 +25,15 @@ type SavedTrust = fsm.SavedTrust
 
 // Founding is what a new cluster has before its first restore, which keeps it: see fsm.Merge.
 type Founding struct {
-	CA  *wire.CARoot    // may be nil
-	Row *wire.RosterRow // of this server; may be nil
+	CA   *wire.CARoot     // may be nil
+	Row  *wire.RosterRow  // of this server; may be nil
+	Plan *wire.SecurePlan // may be nil
 }
 
 // Restored describes the state after RestoreOffline.
 type Restored struct {
 	*wire.RestoreReport
 	Nodes, Services, Keys, Tokens int
-	Plan                          *wire.SecurePlan // may be nil
 }
 
 // RestoreOffline creates the Raft data of a cluster with one server, from an archive. found learns of the archive's cluster, and returns the
@@ -79,7 +79,7 @@ func RestoreOffline(
 	return describeRestored(store, report), l.identity.save(store.Identity(nil))
 }
 
-// writeFounding writes what the first leader of a cluster would: its identity, its CA and its own row.
+// writeFounding writes what the first leader of a cluster would: its identity, its own row, its plan and its CA.
 func (l *RaftLog) writeFounding(ctx context.Context, f Founding) error {
 	notes := []state.MetadataChange{state.IdentityChange(wire.ClusterIdentity{ID: wire.NewClusterID()})}
 	if f.Row != nil {
@@ -87,6 +87,11 @@ func (l *RaftLog) writeFounding(ctx context.Context, f Founding) error {
 	}
 	for _, note := range notes {
 		if _, err := l.node.ApplyEntry(ctx, fsm.MetadataEntry(note)); err != nil {
+			return err
+		}
+	}
+	if f.Plan != nil {
+		if _, err := l.node.Apply(ctx, fsm.SecurePlan, f.Plan); err != nil {
 			return err
 		}
 	}
@@ -100,9 +105,7 @@ func (l *RaftLog) writeFounding(ctx context.Context, f Founding) error {
 func describeRestored(store *state.Store, report *wire.RestoreReport) *Restored {
 	_, usage := store.Usage(nil)
 	_, tokens := store.ACLTokens(nil, &wire.ACLListRequest{})
-	_, plan := store.SecurePlan(nil)
 	return &Restored{
-		RestoreReport: report, Plan: plan,
-		Nodes: usage.Nodes, Services: usage.Services, Keys: store.KVSCount("", math.MaxInt), Tokens: len(tokens),
+		RestoreReport: report, Nodes: usage.Nodes, Services: usage.Services, Keys: store.KVSCount("", math.MaxInt), Tokens: len(tokens),
 	}
 }

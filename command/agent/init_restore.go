@@ -95,9 +95,9 @@ func (f *restoreFlags) open(in *cli.Invocation, cfg *config.Config) (io.ReadClos
 }
 
 func reportRestored(in *cli.Invocation, cfg *config.Config, r agent.RestoredCluster) {
-	in.UI.Output(fmt.Sprintf("Restored %s in datacenter %s", plural.List([]string{
+	in.UI.Output(fmt.Sprintf("Restored %s in datacenter %s, domain %s", plural.List([]string{
 		plural.Count(r.Nodes, "node"), plural.Count(r.Services, "service"), plural.Count(r.Keys, "key"), plural.Count(r.Tokens, "ACL token"),
-	}), cfg.Node.Datacenter))
+	}), cfg.Node.Datacenter, cfg.Node.Domain))
 	if r.Datacenter != "" {
 		in.UI.Warn("Warning: the snapshot is from another datacenter, " + cli.Escape(r.Datacenter))
 	}
@@ -116,9 +116,15 @@ func reportRestored(in *cli.Invocation, cfg *config.Config, r agent.RestoredClus
 	case r.Origin == identity.NewCA:
 		in.UI.Output("The cluster has a new CA. That matters only if services or agents with auto_encrypt have certificates from the old one")
 	}
+	if r.NewGossipKey != nil {
+		in.UI.Output("The cluster has a new gossip key, because a thief may have the one in encrypt")
+	}
+	if r.UnknownGossipKey {
+		in.UI.Warn("Warning: the gossip key in encrypt is not that of the snapshot. That is fine if it is newer")
+	}
 	if isMember {
-		in.UI.Output("Start this server. To add another one, create a join token for it: lictor join-token create -server")
+		in.UI.Output("Unless this is a rehearsal, start this server. To add another one: lictor join-token create -server")
 	} else {
-		in.UI.Output("Start this server, and then the others. They encrypt only as their configuration says, without certificates from the cluster")
+		in.UI.Output("Unless this is a rehearsal, start this server, and then the others. They encrypt only as their configuration says")
 	}
 }

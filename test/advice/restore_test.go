@@ -174,13 +174,18 @@ func TestRestoreWithOneCommand(t *testing.T) {
 			s.savesAndDies()
 			return s.restores(withKey, keepsCA)
 		}, joinsWithToken},
+		"halfway to strict": {plainConsoles, func(s console) string {
+			s.runs("secure -yes -to=ready")
+			s.savesAndDies()
+			return s.restores(withKey, keepsCA)
+		}, joinsWithToken},
 		"plaintext": {plainConsoles, func(s console) string {
 			s.savesAndDies()
 			return s.restores("-restore=backup.snap", "They encrypt only as their configuration says")
 		}, func(s console, _ string) { harness.Must(s.t, addConsole(s.t, s.c, "s2").Start()) }},
 		"own certificates": {ownCertificates(false), func(s console) string {
 			s.savesAndDies()
-			return s.restores("-restore=backup.snap -bootstrap-expect=3", "Start this server, and then the others")
+			return s.restores("-restore=backup.snap -bootstrap-expect=3", "start this server, and then the others")
 		}, startsPrepared},
 		"auto_encrypt": {ownCertificates(true), func(s console) string {
 			s.savesAndDies()
@@ -335,13 +340,57 @@ func TestRestoreAdviceForANewCA(t *testing.T) {
 	client.says("kv get key", "value")
 }
 
+// The files of all agents still have the gossip key that an eviction has replaced.
+func TestRestoreAdviceForAnOldGossipKey(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	const withKey = "-restore=backup.snap -ca-key=ca-key.pem"
+	oldKey := harness.Keys{"encrypt": harness.GossipKey}
+	s := authorityConsole(t, oldKey)
+	client, stolen := s.admit("c1", oldKey), s.admit("c2", oldKey)
+	stolen.Kill()
+	s.runs("evict -yes c2")
+	s.savesAndDies()
+	s.cannotRestore(withKey+" -disable-keyring-file", "Remove that setting")
+	s.restores(withKey+" -hcl=encrypt=\""+harness.OtherGossipKey+"\"", "That is fine if it is newer")
+	s.dies()
+	s.restores(withKey, "a new gossip key")
+	harness.Must(t, s.Start())
+	s.says("members", "c1 "+client.Addr(harness.LANPort)+" alive")
+	for _, a := range []console{s, client} {
+		if keys := string(a.read("data/serf/local.keyring")); strings.Contains(keys, harness.GossipKey) {
+			t.Errorf("%s has the old gossip key again", a.Name)
+		}
+	}
+}
+
+// With any CA, the first start obeys the cluster's decision about the API.
+func TestRestoreKeepsOnlyHTTPS(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s := authorityConsole(t)
+	s.runs("secure -yes -api=only-https")
+	s.savesAndDies()
+	for _, caFlag := range []string{"-ca-key=ca-key.pem", "-new-ca"} {
+		s.restores("-restore=backup.snap "+caFlag, "Restored")
+		mark := s.Log().Mark()
+		harness.Must(t, s.Start())
+		harness.WantLog(t, s.Agent, mark, `Client Addr: .* HTTPS: 8501`)
+		s.says("encryption status -json", "only-https")
+		s.dies()
+	}
+}
+
 // The configuration of the new server lacks a setting of the lost one.
 func TestRestoreAdviceForMissingSettings(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
 	for advice, settings := range map[string]harness.Keys{
-		"Set datacenter in this server's configuration":      {"datacenter": "east"},
-		"Give this server the acl block of the lost servers": {"acl": harness.Keys{"enabled": true, "tokens": harness.Keys{"initial_management": harness.RootToken}}},
+		"Set domain in this server's configuration":     {"domain": "corp"},
+		"Set datacenter in this server's configuration": {"datacenter": "east"},
+		"Give this server the acl block of the lost servers": {"acl": harness.Keys{
+			"enabled": true, "default_policy": "allow", "tokens": harness.Keys{"initial_management": harness.RootToken},
+		}},
 	} {
 		t.Run(advice, func(t *testing.T) {
 			t.Parallel()

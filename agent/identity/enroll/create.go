@@ -66,7 +66,7 @@ func (a Agent) NewFirstServer(root *wire.CARoot, o ClusterOptions) (*FirstServer
 // Save makes the agent a member. plan is what the cluster has decided about its encryption, or nil. The agent obeys it from its first start.
 func (f *FirstServer) Save(plan *wire.SecurePlan) error {
 	if plan.HasStep() {
-		f.membership.Step, f.membership.Settings.API = plan.Step, plan.API
+		f.membership.Step, f.membership.Settings = plan.Step, plan.Settings()
 	}
 	return f.agent.save(f.membership, f.key, &settings{NodeName: f.agent.ChosenNode, BootstrapExpect: 1})
 }

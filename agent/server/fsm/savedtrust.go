@@ -13,11 +13,13 @@ type SavedTrust struct {
 	Rows []*wire.RosterRow
 	// Revocations apply to some of the rows.
 	Revocations []*wire.Revocation
-	Plan        *wire.SecurePlan // nil if nobody has run "lictor secure"
+	Plan        *wire.SecurePlan      // nil if nobody has run "lictor secure"
+	Statement   *wire.SignedStatement // the newest one, or nil
 }
 
 // ReadTrust reads the state in an operator's snapshot.
 func ReadTrust(saved io.Reader) (t SavedTrust, err error) {
+	var newest uint64
 	add := func(obj any) error {
 		switch o := obj.(type) {
 		case *wire.CARoot:
@@ -32,6 +34,8 @@ func ReadTrust(saved io.Reader) (t SavedTrust, err error) {
 			} else if former := state.FormerCAIn(o); former != nil {
 				former.Root.Active = false
 				t.CAs = append(t.CAs, former.Root)
+			} else if number, statement := state.StatementIn(o); number > newest {
+				newest, t.Statement = number, statement
 			}
 		}
 		return nil

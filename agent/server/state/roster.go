@@ -169,6 +169,16 @@ func StatementChange(number uint64, statement *wire.SignedStatement) MetadataCha
 	return noteChange(statementKey(number), statement)
 }
 
+// StatementIn returns the statement in a note with its number, or 0 and nil if the note is about something else.
+func StatementIn(note *ConsulObject) (uint64, *wire.SignedStatement) {
+	text, isStatement := strings.CutPrefix(note.MetadataKey(), statementPrefix)
+	number, err := strconv.ParseUint(text, 10, 64)
+	if !isStatement || err != nil {
+		return 0, nil
+	}
+	return number, readNote[*wire.SignedStatement](note)
+}
+
 func statementKey(number uint64) string { return statementPrefix + strconv.FormatUint(number, 10) }
 
 // Evictions returns the evictions that are not finished. The caller may modify the result.
