@@ -65,22 +65,18 @@ type round struct {
 	err          error               // set if no server answers, which ends the round
 }
 
-// push sends everything that is not in sync to the servers: first the node, then a service before its checks. Checks are removed last,
-// so that a service does not look healthy while its checks are replaced. lastRefusals has the refusals of the previous round. It returns
-// the remaining refusals, and an error if no server answers.
+// push sends everything that is not in sync to the servers: first the node, then removals, and a
+// service before its checks. lastRefusals has the refusals of the previous round. It returns the
+// remaining refusals, and an error if no server answers.
 func (reg *Registry) push(ctx context.Context, lastRefusals map[string]refusal) (map[string]refusal, error) {
 	r := &round{
 		log: reg.log, unanswered: reg.cfg.Unanswered, maxPause: max(syncRetry, spread(reg.cfg.Nodes())),
 		lastRefusals: lastRefusals, refused: map[string]refusal{}, toLog: map[string][]string{},
 	}
 	reg.pushNode(ctx, r)
-	reg.pushServiceRemovals(ctx, r)
+	reg.pushRemovals(ctx, r)
 	reg.pushServices(ctx, r)
-	reg.pushSuspensions(ctx, r) // before a passing result can make the catalog offer an old address
 	reg.pushChecks(ctx, r)
-	reg.pushSuspensions(ctx, r)
-	reg.pushCheckRemovals(ctx, r)
-	reg.saveSuspensions()
 	for reason, items := range r.toLog {
 		reg.log.Warn("the servers refused registrations of this agent, will retry",
 			"items", strings.Join(items[:min(len(items), maxNamed)], ", "), "count", len(items), "error", reason)
@@ -174,9 +170,9 @@ func nextRetry(refused map[string]refusal) time.Time {
 	return first.retryAt
 }
 
-// pushServiceRemovals removes services from the catalog. It removes nothing while the node in the catalog belongs
+// pushRemovals removes services and checks from the catalog. It removes nothing while the node in the catalog belongs
 // to another agent with the same name, because the services on that node belong to the other agent too.
-func (reg *Registry) pushServiceRemovals(ctx context.Context, r *round) {
+func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	services, checks, nodeOwnedByOther := byID(reg.removedServices), byID(reg.removedChecks), reg.nodeOwnedByOther
 	if len(services)+len(checks) == 0 { // iterating over a map costs as much as its peak size, so replace the empty maps
@@ -202,21 +198,10 @@ func (reg *Registry) pushServiceRemovals(ctx context.Context, r *round) {
 			if k := keyOf(check); reg.removedChecks[k].service == service {
 				delete(reg.removedChecks, k)
 			}
+			delete(checks, check)
 		}
 		return nil
 	})
-}
-
-// pushCheckRemovals is like pushServiceRemovals, for checks. A suspension stays while its reason lasts, or may last.
-func (reg *Registry) pushCheckRemovals(ctx context.Context, r *round) {
-	reg.mu.Lock()
-	checks, toSuspend := byID(reg.removedChecks), reg.servicesToSuspendLocked(r)
-	maps.DeleteFunc(checks, func(_ string, c removal) bool {
-		_, goesWithService := reg.removedServices[c.service]
-		isNeeded := c.suspends && (toSuspend[c.service] || reg.isWithheldLocked(c.service))
-		return reg.nodeOwnedByOther || goesWithService || isNeeded
-	})
-	reg.mu.Unlock()
 	sendEach(r, "removal of check", checks, func(id string) error {
 		if err := reg.deregisterRemote(ctx, checks[id].token, "", id); err != nil {
 			return err
@@ -412,7 +397,7 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 		req.Service.TaggedAddresses = map[string]wire.ServiceAddress{} // as Consul's agent sends it; for the servers, nil would be a change
 	}
 	err := reg.registerRemote(ctx, reg.sendWithOwnToken, req, func() {
-		e.inCatalog, e.accepted, e.listed = true, true, sent
+		e.inCatalog, e.accepted = true, true
 		if e.ns == sent { // the service has not changed since it was sent
 			reg.unsentServices.remove(e)
 			e.newTags = false

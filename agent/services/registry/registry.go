@@ -113,7 +113,6 @@ type Registry struct {
 	clusterCompareRequested chan struct{} // capacity 1; like compareRequested, for an event that all agents see
 	sending                 chan struct{} // capacity 1; full while sync talks to the servers
 	left                    atomic.Bool   // the agent leaves the cluster, and sync sends nothing more
-	savedSuspensions        []string      // see saveSuspensions; guarded by sending
 	tasks                   sync.WaitGroup
 
 	queue queue // locked before registering
@@ -192,7 +191,6 @@ type service struct {
 	id        string            // as it was registered
 	svc       *Service          // the registration, with all IDs set
 	ns        *wire.NodeService // the entry that the catalog should have
-	listed    *wire.NodeService // the entry that the catalog had last; nil if unknown
 	inCatalog bool              // the catalog has the service, maybe in an older version, as far as ACLs let the agent know
 	accepted  bool              // the servers have accepted a version; ACLs may hide it from a comparison
 	newTags   bool              // a registration has set tags that are not sent yet, so EnableTagOverride must not replace them
@@ -226,7 +224,6 @@ type removal struct {
 	id, token string
 	service   key  // the service of a removed check
 	inCatalog bool // the catalog is known to have the item
-	suspends  bool // the item is a check that the agent has created to suspend its service: see suspend.go
 }
 
 // New returns a registry with the services and checks of cfg and of the data directory. It logs and skips invalid
@@ -265,9 +262,6 @@ func New(cfg Config) (*Registry, error) {
 		return nil, fmt.Errorf("%w; correct service_id, or remove the check", leftOut)
 	}
 	reg.logLeftOut(leftOut)
-	if reg.files != nil {
-		reg.loadSuspensions()
-	}
 	return reg, nil
 }
 

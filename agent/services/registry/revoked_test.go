@@ -203,18 +203,27 @@ func TestMaintenanceWithARevokedTokenReturnsAfterALeave(t *testing.T) {
 	}
 }
 
-// As in Consul, a check with a wrong token does not affect its service, if it comes through an API that accepts any token.
+// As in Consul, a check whose own token has never worked does not affect its service. It may be in a file, or come through an API
+// that accepts any token.
 func TestCheckWithAWrongTokenStaysOutOfTheCatalog(t *testing.T) {
 	for _, token := range []string{"unknown", "no rights"} {
-		synctest.Test(t, func(t *testing.T) {
-			g := &guarded{catalog: newCatalog(), tokens: map[string][]string{"agent": {"read", "node", "w"}, "service": {"w"}, "no rights": nil}}
-			s := newRegistry(t, registry.Config{RPC: g, Tokens: slots{node: "agent"}})
-			registerWithTokens(t, s, "service", "w", token)
-			must(t, s.NodeMaintenance(true, "", ""))
-			must(t, s.UpdateTTL("c", wire.HealthCritical, ""))
-			defer start(t, s)()
-			time.Sleep(5 * time.Minute)
-			settle(t, g.catalog, "+node", "+service w")
-		})
+		for _, inFile := range []bool{true, false} {
+			synctest.Test(t, func(t *testing.T) {
+				g := &guarded{catalog: newCatalog(), tokens: map[string][]string{"agent": {"read", "node", "w"}, "service": {"w"}, "no rights": nil}}
+				s := newRegistry(t, registry.Config{RPC: g, Tokens: slots{node: "agent"}, APIIsGuarded: inFile})
+				if inFile {
+					w := service("w")
+					w.Token = "service"
+					reload(t, s, []*registry.Service{w}, []*checks.Definition{{Name: "c", ServiceID: "w", TTL: time.Hour, Token: token}})
+				} else {
+					registerWithTokens(t, s, "service", "w", token)
+					must(t, s.NodeMaintenance(true, "", ""))
+				}
+				must(t, s.UpdateTTL("c", wire.HealthCritical, ""))
+				defer start(t, s)()
+				time.Sleep(5 * time.Minute)
+				settle(t, g.catalog, "+node", "+service w")
+			})
+		}
 	}
 }

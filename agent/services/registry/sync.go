@@ -276,7 +276,6 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 			ns.Tags = r.Tags
 			reg.setServiceLocked(e, &ns)
 		}
-		e.listed = r
 		mustSend := !sameService(e.ns, r)
 		e.newTags = e.newTags && mustSend
 		reg.unsentServices.put(e, mustSend)
@@ -324,12 +323,9 @@ func (reg *Registry) compareChecksLocked(catalogChecks []*wire.HealthCheck, mayb
 			reg.unsentChecks.add(e)
 		}
 	}
-	for k, item := range reg.removedChecks {
+	for k := range reg.removedChecks {
 		if !inCatalog[k] && !maybeFiltered {
 			delete(reg.removedChecks, k)
-		} else if !inCatalog[k] && item.suspends {
-			item.inCatalog = false // like everything that ACLs may hide, it is sent again
-			reg.removedChecks[k] = item
 		}
 	}
 }

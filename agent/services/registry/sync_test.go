@@ -87,7 +87,7 @@ func TestSyncCorrectsTheCatalog(t *testing.T) {
 			s := newRegistry(t, registry.Config{RPC: c, Services: []*registry.Service{service("w1"), service("w2")}})
 			stop := start(t, s)
 			defer stop()
-			settle(t, c, "-service stray", "+service w2", "-check old")
+			settle(t, c, "-service stray", "-check old", "+service w2")
 			for _, req := range c.requests {
 				if !req.SkipNodeUpdate {
 					t.Errorf("the node was in sync: %+v", req)
