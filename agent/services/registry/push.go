@@ -397,7 +397,7 @@ func (reg *Registry) pushService(ctx context.Context, id string) error {
 		req.Service.TaggedAddresses = map[string]wire.ServiceAddress{} // as Consul's agent sends it; for the servers, nil would be a change
 	}
 	err := reg.registerRemote(ctx, reg.sendWithOwnToken, req, func() {
-		e.inCatalog, e.accepted = true, true
+		e.inCatalog, e.accepted, e.listed = true, true, sent
 		if e.ns == sent { // the service has not changed since it was sent
 			reg.unsentServices.remove(e)
 			e.newTags = false
@@ -454,6 +454,9 @@ func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 	req.Check = new(*sent)
 	// Only an API that checks tokens has made sure that the caller may start maintenance mode.
 	maySendResult := !reg.nodeOwnedByOther && (reg.cfg.APIIsGuarded || !isMaintenance(e.key))
+	if svc := reg.services[e.service]; svc != nil && svc.hasMoved() && sent.Status != wire.HealthCritical {
+		maySendResult = false // it would make the catalog offer the old address
+	}
 	reg.mu.Unlock()
 	err := reg.registerRemote(ctx, reg.sendWithOwnToken, req, func() { e.markSentLocked(sent) })
 	reg.noteToken("check "+id, token, err)
@@ -470,6 +473,11 @@ func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 		reg.log.Debug("registered", "check", id)
 	}
 	return reg.wrapACLRefusal(ctx, err, "Check registration blocked by ACLs", "check", id, token)
+}
+
+// hasMoved reports whether the catalog is known to have another address for the service.
+func (e *service) hasMoved() bool {
+	return e.listed != nil && (e.listed.Address != e.ns.Address || e.listed.Port != e.ns.Port || e.listed.SocketPath != e.ns.SocketPath)
 }
 
 // logRefusedTokenLocked warns once that the servers take only the results of e. If the catalog loses the check, it does not come back.

@@ -191,6 +191,7 @@ type service struct {
 	id        string            // as it was registered
 	svc       *Service          // the registration, with all IDs set
 	ns        *wire.NodeService // the entry that the catalog should have
+	listed    *wire.NodeService // the entry that the catalog had last; nil if unknown
 	inCatalog bool              // the catalog has the service, maybe in an older version, as far as ACLs let the agent know
 	accepted  bool              // the servers have accepted a version; ACLs may hide it from a comparison
 	newTags   bool              // a registration has set tags that are not sent yet, so EnableTagOverride must not replace them

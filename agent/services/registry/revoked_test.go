@@ -227,3 +227,33 @@ func TestCheckWithAWrongTokenStaysOutOfTheCatalog(t *testing.T) {
 		}
 	}
 }
+
+// The servers refuse the new address of a service. A success of its check there says nothing about the address in the catalog.
+func TestASuccessDoesNotReviveAnOldAddress(t *testing.T) {
+	t.Parallel()
+	for change, isReachable := range map[string]bool{"port": false, "address": false, "tags": true} {
+		for name, tc := range revokedCases() {
+			if tc.checkToken != "service" {
+				continue
+			}
+			t.Run(change+", "+name, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					a, w := tc.start(t), service("w")
+					switch w.Token = "service"; change {
+					case "port":
+						w.Port++
+					case "address":
+						w.Address = "10.0.0.2"
+					case "tags":
+						w.Tags = nil
+					}
+					must(t, a.RegisterService(w, false))
+					a.expect("a failure", a.UpdateTTL("c", wire.HealthCritical, ""), false)
+					a.expect("a success", a.UpdateTTL("c", wire.HealthPassing, ""), isReachable)
+					w.Token = "all"
+					a.expect("a valid token", a.RegisterService(w, false), true)
+				})
+			})
+		}
+	}
+}

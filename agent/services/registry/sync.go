@@ -276,6 +276,7 @@ func (reg *Registry) compareServicesLocked(catalogServices []*wire.NodeService, 
 			ns.Tags = r.Tags
 			reg.setServiceLocked(e, &ns)
 		}
+		e.listed = r
 		mustSend := !sameService(e.ns, r)
 		e.newTags = e.newTags && mustSend
 		reg.unsentServices.put(e, mustSend)
