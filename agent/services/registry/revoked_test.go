@@ -251,7 +251,9 @@ func TestASuccessDoesNotReviveAnOldAddress(t *testing.T) {
 					a.expect("a failure", a.UpdateTTL("c", wire.HealthCritical, ""), false)
 					a.expect("a success", a.UpdateTTL("c", wire.HealthPassing, ""), isReachable)
 					w.Token = "all"
-					a.expect("a valid token", a.RegisterService(w, false), true)
+					must(t, a.RegisterService(w, false))
+					time.Sleep(time.Minute) // the check still has the revoked token, and waits for its next attempt
+					a.expect("a valid token", nil, true)
 				})
 			})
 		}
