@@ -15,6 +15,7 @@ import (
 // A server that stops tells the others which tokens it has seen in use. They still know it after all
 // servers were stopped.
 func TestTokenUseOutlivesServers(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	const root = "aaaaaaaa-0000-4000-8000-000000000001"
 	c := harness.NewChecked(t)

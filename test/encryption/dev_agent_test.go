@@ -68,6 +68,7 @@ func TestDevAgent(t *testing.T) {
 // A second -dev agent on the same addresses takes other ports. With a join token of the first one, it joins it, and
 // leaves no files.
 func TestSecondDevAgent(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	first, second := c.AddServer("first"), c.AddClient("second")

@@ -27,6 +27,7 @@ func devAgentNamed(t *testing.T, c *harness.Cluster, program, node string) *harn
 
 // The tests of other projects start two datacenters like this, wait for a line in the log, and call without a token.
 func TestDevAgentsCalledAsConsulFederate(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	north, south := devAgentNamed(t, c, "consul", "north"), devAgentNamed(t, c, "consul", "south")

@@ -109,6 +109,7 @@ func TestEncryptionStatus(t *testing.T) {
 
 // While "lictor secure" changes the cluster, the status names the agent for which all others wait.
 func TestEncryptionStatusOfSecure(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	s1, c2, c3 := c.AddServer("s1"), c.AddClient("c2"), c.AddClient("c3")
@@ -162,6 +163,7 @@ func TestEncryptionStatusOfSecure(t *testing.T) {
 // An agent with another gossip key sees itself alone, and does not call that
 // strict. Those that refuse it stay so.
 func TestEncryptionStatusApart(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	ca, more := harness.MustCA(t, "CA"), harness.Keys{"bootstrap": true, "ports": harness.Keys{"https": -1}}

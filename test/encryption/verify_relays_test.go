@@ -19,6 +19,7 @@ import (
 // each who lets only encrypted traffic through. From outside they look strict. What they
 // say themselves, to those to whom they show their certificates, is that they are not.
 func TestEncryptionVerifyThroughRelays(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	s1, s2, c1 := c.AddServer("s1"), c.AddServer("s2"), c.AddClient("c1")

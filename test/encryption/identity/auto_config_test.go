@@ -137,6 +137,7 @@ func expire(t *testing.T, s *harness.Agent, file string, names ...string) (key [
 
 // Agents with a bad token get nothing. Both ends say why.
 func TestAutoConfigRefuses(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	key, ca := tokentest.NewKey(t), harness.MustCA(t, "Consul Agent CA")
 	c := harness.NewChecked(t)

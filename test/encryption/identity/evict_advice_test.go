@@ -37,6 +37,7 @@ func awaitWrite(t *testing.T, a *harness.Agent) {
 
 // Without access control, auto_encrypt would let the machine in again. The other client stays in the cluster through all steps of the advice.
 func TestEvictAdviceForAutoEncrypt(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	for _, hasCAKey := range []bool{true, false} {
 		t.Run(fmt.Sprint("the operator has the key of the CA: ", hasCAKey), func(t *testing.T) {
@@ -98,6 +99,7 @@ func TestEvictAdviceForAutoEncrypt(t *testing.T) {
 
 // The operator replaces each ACL token that the eviction of a server lists. Then the command exits with 0.
 func TestEvictAdviceForTokens(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	addServer := func(name string) *harness.Agent {

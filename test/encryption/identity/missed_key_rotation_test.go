@@ -12,6 +12,7 @@ import (
 // A client and a server are off while the cluster changes its gossip key and removes the old
 // one. They come back without anybody's help, and forget the old key too.
 func TestAgentThatMissedAKeyRotation(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	s1 := c.AddServer("s1")

@@ -145,6 +145,7 @@ func TestRotateKeysWhenDue(t *testing.T) {
 
 // The commands that give out a new key over TLS go on without a client that is down, and name it.
 func TestNewKeyNamesAClientThatIsDown(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	c := harness.NewChecked(t)
 	s, down, stolen := c.AddServer("s1"), c.AddClient("c1"), c.AddClient("c2")

@@ -74,6 +74,7 @@ func early(t testing.TB, said, want string) {
 // holds it back; said to be what is broken after, by name; and a reload puts it
 // right.
 func TestStepsTakenTooEarly(t *testing.T) {
+	harness.Long(t)
 	t.Parallel()
 	f := newFleet(t)
 	s1 := f.add("s1", "dc1", true, keys{"bootstrap": true})
