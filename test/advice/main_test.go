@@ -18,6 +18,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	harness.ShareMachine()
+	harness.Parallel(5) // most tests wait for timers, such as the patience of a member
 	os.Exit(harness.Main(m))
 }

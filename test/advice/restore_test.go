@@ -230,8 +230,8 @@ func TestRestoreAdvice(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
 	const withKey = "-restore=backup.snap -ca-key=ca-key.pem"
-	for name, follow := range map[string]func(s, client console){
-		"the agent runs": func(s, _ console) {
+	for name, follow := range map[string]func(s console){
+		"the agent runs": func(s console) {
 			s.runs("snapshot save backup.snap")
 			if status, output := s.init("-restore=backup.snap"); status != 1 || !strings.Contains(output, "another agent is running") {
 				s.t.Fatalf("exit %d: %s", status, output)
@@ -243,7 +243,7 @@ func TestRestoreAdvice(t *testing.T) {
 			harness.Must(s.t, os.Rename(s.DataDir(), s.DataDir()+".old"))
 			s.restores(withKey, "Restored")
 		},
-		"bad files": func(s, _ console) {
+		"bad files": func(s console) {
 			s.savesAndDies()
 			whole := s.read("backup.snap")
 			s.put("half.snap", whole[:len(whole)/2])
@@ -266,12 +266,12 @@ func TestRestoreAdvice(t *testing.T) {
 			}
 			s.restores(withKey, "Restored")
 		},
-		"no key": func(s, _ console) {
+		"no key": func(s console) {
 			s.savesAndDies()
 			flag := advised(s.t, s.cannotRestore("-restore=backup.snap", "1 client that would refuse"), "ca-key.pem with (-[a-z-]+)")
 			s.restores("-restore=backup.snap "+flag+"=ca-key.pem", "Restored")
 		},
-		"replaced key": func(s, _ console) {
+		"replaced key": func(s console) {
 			s.put("first.pem", s.read("data/authority/ca-key.pem"))
 			s.runs("authority rotate")
 			s.runs("snapshot save rotating.snap")
@@ -287,7 +287,7 @@ func TestRestoreAdvice(t *testing.T) {
 			harness.Must(s.t, os.Remove(filepath.Join(s.DataDir(), "authority", "ca-key.pem")))
 			s.restores(withKey, "Restored")
 		},
-		"interrupted": func(s, _ console) {
+		"interrupted": func(s console) {
 			s.savesAndDies()
 			s.restores(withKey, "Restored")
 			s.put("data/unfinished-restore", nil)
@@ -297,7 +297,7 @@ func TestRestoreAdvice(t *testing.T) {
 			s.dies()
 			s.restores(withKey, "Restored")
 		},
-		"rehearsal": func(s, _ console) {
+		"rehearsal": func(s console) {
 			s.runs("snapshot save backup.snap")
 			s.put("ca-key.pem", s.read("data/authority/ca-key.pem"))
 			spare := fmt.Sprintf(`%s -hcl=data_dir="spare/data" -join-token-file=spare/data/join-token`, withKey)
@@ -315,10 +315,10 @@ func TestRestoreAdvice(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s, client := authorityConsoles(t)
-			follow(s, client)
+			s, _ := authorityConsoles(t)
+			follow(s)
 			harness.Must(t, s.Start())
-			client.writes()
+			s.says("kv get key", "value")
 		})
 	}
 }
