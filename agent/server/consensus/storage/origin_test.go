@@ -27,8 +27,11 @@ func TestStartedEmpty(t *testing.T) {
 	if startedEmpty(withInfo(dir, ofConsul)) {
 		t.Error("Consul's folder wal counts as new")
 	}
-	if dir := withInfo(t.TempDir(), ofConsul); !startedEmpty(dir) || !startedEmpty(dir) {
-		t.Error("the log counts as Consul's, although an operator has deleted Consul's")
+	dir = withInfo(t.TempDir(), ofConsul)
+	for _, start := range []string{"first", "second"} {
+		if !startedEmpty(dir) {
+			t.Errorf("at the %s start, the log counts as Consul's, although an operator has deleted Consul's", start)
+		}
 	}
 	if s := newBoltServer(t); s.StartedEmpty {
 		t.Error("raft.db counts as new")
