@@ -91,6 +91,7 @@ func TestRefusalExplainsTheSilence(t *testing.T) {
 	for peer, says := range map[string]string{"192.0.2.2": "set encrypt", "192.0.2.9": "can reach it"} {
 		v := healthyView()
 		v.Self.Addr, v.Others[0].Leads, v.Found = "192.0.2.1:8300", true, refusedBy(peer)
+		v.Others[0].InGossip = true
 		wantProblems(t, v.Leaderless(), "cut-off s1!", says)
 	}
 }

@@ -151,11 +151,12 @@ func (v View) noHeartbeats(leading Server) wire.Problem {
 		Text:   fmt.Sprintf("%s is cut off: it gets no heartbeats from the leader %s.", v.Self.Name, leader),
 		Advice: fmt.Sprintf("Check that %s can reach it at %s, and that lictor members lists it as alive there.", leader, v.Self.Addr),
 	}
-	if v.Self.Addr == "" {
+	// Raft may stop sending to a server before that server has the entry that removes it. Then only gossip shows that it has left.
+	if hasJoined := leading.InGossip || leading.FailedInGossip; v.Self.Addr == "" || !hasJoined {
 		if addr, err := netip.ParseAddrPort(leader); err == nil { // that is the RPC port, and lictor join needs the gossip port
 			leader = addr.Addr().String()
 		}
-		p.Advice = "It was removed from the cluster. Rejoin it to " + leader + " with lictor join."
+		p.Advice = "It was removed from the cluster, or has left its gossip pool. Rejoin it to " + leader + " with lictor join."
 	}
 	return p
 }
