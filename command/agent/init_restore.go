@@ -122,9 +122,12 @@ func reportRestored(in *cli.Invocation, cfg *config.Config, r agent.RestoredClus
 	if r.UnknownGossipKey {
 		in.UI.Warn("Warning: the gossip key in encrypt is not that of the snapshot. That is fine if it is newer")
 	}
-	if isMember {
+	switch hasJoinTokens := r.Plan == nil || r.Plan.Step >= wire.SecureSending; {
+	case isMember && hasJoinTokens:
 		in.UI.Output("Unless this is a rehearsal, start this server. To add another one: lictor join-token create -server")
-	} else {
+	case isMember:
+		in.UI.Output("Unless this is a rehearsal, start this server. Others can join when the encryption is complete: lictor secure")
+	default:
 		in.UI.Output("Unless this is a rehearsal, start this server, and then the others. They encrypt only as their configuration says")
 	}
 }

@@ -178,7 +178,10 @@ func TestRestoreWithOneCommand(t *testing.T) {
 			s.runs("secure -yes -to=ready")
 			s.savesAndDies()
 			return s.restores(withKey, keepsCA)
-		}, joinsWithToken},
+		}, func(s console, advice string) {
+			s.runs(s.command(advice, "secure") + " -yes")
+			joinsWithToken(s, "lictor join-token create -server")
+		}},
 		"plaintext": {plainConsoles, func(s console) string {
 			s.savesAndDies()
 			return s.restores("-restore=backup.snap", "They encrypt only as their configuration says")
