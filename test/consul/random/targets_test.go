@@ -43,6 +43,14 @@ func TestCheckTargets(t *testing.T) {
 		}
 
 		former := p.sides[0]
+		for _, statuses := range ofConsul { // without a report, any restart makes a TTL check from the API critical
+			for id, status := range statuses {
+				if strings.HasPrefix(id, "api-ttl-") {
+					_, err := former.Do(http.MethodPut, "/v1/agent/check/update/"+id, fmt.Appendf(nil, `{"Status": %q}`, status))
+					harness.Must(t, err)
+				}
+			}
+		}
 		former.Kill() // with these checks, Consul takes minutes to stop
 		former.Run("")
 		harness.Must(t, former.Start())

@@ -139,6 +139,7 @@ func (m *cluster) fill() {
 	put("/v1/catalog/register", `{"Node": "outside", "Address": "192.0.2.1", "Service": {"Service": "db", "Port": 5432, "Tags": ["a"]}, "Check": {"Name": "up", "Status": "passing", "ServiceID": "db"}}`)
 	put("/v1/kv/kept/lock?acquire="+put("/v1/session/create", `{"Name": "kept", "Node": "outside", "NodeChecks": ["up"]}`), "held")
 	put("/v1/agent/service/register", `{"Name": "web", "Port": 80, "Check": {"TTL": "1h", "Status": "passing"}}`)
+	put("/v1/agent/check/pass/service:web", "") // without a report, any restart makes the check critical
 	put("/v1/agent/service/register", `{"Name": "gone"}`)
 	put("/v1/config", `{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}`)
 	m.write(m.client, http.MethodPost, "/v1/query", `{"Name": "kept", "Service": {"Service": "db"}}`)
