@@ -45,6 +45,8 @@ func TestFiltersDoNotWaitForAFlood(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
+				defer func(shared *slots) { costlySlots = shared }(costlySlots)
+				costlySlots = newSlots() // waiting for it lets the simulated time pass
 				for range costlySlots.size {
 					costlySlots.acquire(0)
 				}

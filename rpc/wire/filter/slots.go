@@ -2,7 +2,6 @@ package filter
 
 import (
 	"runtime"
-	"slices"
 	"sync"
 	"time"
 )
@@ -12,14 +11,23 @@ import (
 type slots struct {
 	size int
 
-	mu    sync.Mutex // guards the fields below
-	taken int
-	// The queues are in the order of arrival. Closing a channel hands over a slot.
-	supported, tooDeep []chan struct{}
+	mu                 sync.Mutex // guards taken, and the queues
+	taken              int
+	supported, tooDeep queue
+}
+
+// queue hands slots to those who wait, in the order of arrival. It has one channel for all of them: the slots belong to the whole
+// process, and a channel that a waiter creates in a synctest bubble could not be used outside it.
+type queue struct {
+	waiting int // not counting those for whom turns has a slot
+	turns   chan struct{}
 }
 
 // newSlots returns slots for half of the processors, so that the rest stay free for other work.
-func newSlots() *slots { return &slots{size: max(1, runtime.GOMAXPROCS(0)/2)} }
+func newSlots() *slots {
+	size := max(1, runtime.GOMAXPROCS(0)/2)
+	return &slots{size: size, supported: queue{turns: make(chan struct{}, size)}, tooDeep: queue{turns: make(chan struct{}, size)}}
+}
 
 // acquire waits for a slot for an expression with this many levels of parentheses. It returns false if the expression is too deep, and
 // has waited for tooDeepWait.
@@ -30,41 +38,38 @@ func (s *slots) acquire(levels int) bool {
 		s.mu.Unlock()
 		return true
 	}
-	turn := make(chan struct{})
 	if levels <= supportedLevels {
-		s.supported = append(s.supported, turn)
+		s.supported.waiting++
 		s.mu.Unlock()
-		<-turn
+		<-s.supported.turns
 		return true
 	}
-	s.tooDeep = append(s.tooDeep, turn)
+	s.tooDeep.waiting++
 	s.mu.Unlock()
 	select {
-	case <-turn:
+	case <-s.tooDeep.turns:
 		return true
 	case <-time.After(tooDeepWait):
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	i := slices.Index(s.tooDeep, turn)
-	if i < 0 { // the slot has come at the same time
+	if s.tooDeep.waiting == 0 { // the slot has come at the same time
+		<-s.tooDeep.turns
 		return true
 	}
-	s.tooDeep = slices.Delete(s.tooDeep, i, i+1)
+	s.tooDeep.waiting--
 	return false
 }
 
 func (s *slots) release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch {
-	case len(s.supported) > 0:
-		close(s.supported[0])
-		s.supported = s.supported[1:]
-	case len(s.tooDeep) > 0:
-		close(s.tooDeep[0])
-		s.tooDeep = s.tooDeep[1:]
-	default:
-		s.taken--
+	for _, q := range []*queue{&s.supported, &s.tooDeep} {
+		if q.waiting > 0 {
+			q.waiting--
+			q.turns <- struct{}{}
+			return
+		}
 	}
+	s.taken--
 }
