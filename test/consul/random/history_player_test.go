@@ -203,10 +203,13 @@ func (p *player) restart(signal syscall.Signal) error {
 	if signal == stopSignals["leave"] {
 		err := harness.Poll("the client to leave the catalog", func() error {
 			node, err := p.server.must(get("/v1/catalog/node/" + clientName))
-			if err == nil && node != nil {
-				return errors.New("it is still there")
+			if err != nil || node == nil {
+				return err
 			}
-			return err
+			if p.program == "Consul" { // 1.7 can lose the news of a leave soon after a start, and then takes the client for failed
+				_, err = p.server.must(request{method: http.MethodPut, path: "/v1/agent/force-leave/" + clientName})
+			}
+			return errors.Join(errors.New("it is still there"), err)
 		})
 		if err != nil {
 			return err
