@@ -16,6 +16,9 @@ import (
 // A handshake holds a permit from the arrival of its complete ClientHello until it sends its answer. It never waits for the
 // peer in that time, so a silent peer delays no other handshake. Each peerGroup has its own permits: servers do not wait for
 // clients, and members do not wait for unknown peers.
+//
+// A handshake that would come too late gets no permit, and so costs no cryptography: it has waited for maxPermitWait, or its client has
+// given up. After a stall, the kernel's queue can hold thousands of those.
 
 // maxPermitWait is how long a handshake waits for a permit. Clients give up after 10 s, so a later handshake would be wasted.
 const maxPermitWait = 8 * time.Second
@@ -54,7 +57,10 @@ func (s *Server) acquirePermit(ctx context.Context, sc *serverConn) (handshakePe
 	defer timer.Stop()
 	select {
 	case handshakes <- struct{}{}:
-		return handshakes, nil
+		if !peerHasClosed(sc.raw) {
+			return handshakes, nil
+		}
+		<-handshakes
 	case <-sc.evicted:
 	case <-ctx.Done():
 	case <-timer.C:
