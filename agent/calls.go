@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"lictor/agent/config"
@@ -39,9 +40,17 @@ func (a *Agent) openRouter(cfg *config.Config) {
 		Nodes:       func() int { return a.lan.NumAlive() }, // the pool is opened later
 		// A server learns from Raft who leads, and forwards requests itself.
 		FollowLeader: !cfg.Node.Server,
+		Gossip:       lanPinger{a},
 	})
 	a.callsFrom.UseConnections(a.conns, a.router)
 	a.writer = a.router.Writer(func() bool { return members.TakeWriteIDs(a.lan.ServerMembers(), cfg.Node.Datacenter) })
+}
+
+// lanPinger implements rpc.Pinger with the agent's LAN pool, which is opened after the router.
+type lanPinger struct{ a *Agent }
+
+func (p lanPinger) Ping(server string) bool {
+	return slices.ContainsFunc(p.a.lan.MembersNamed(server), p.a.lan.AnswersOverUDP)
 }
 
 // RPC calls a method of this agent's own server or, on a client agent, of a server of its

@@ -53,7 +53,6 @@ func (r clientRole) Notice(ev serf.Event) {
 	if !ok {
 		return
 	}
-	r.a.router.ExpectBusyServers() // the other client agents have got the query too
 	r.a.lifecycle.tasks.Go(func() {
 		err := r.a.gatherer.Deliver(r.a.lifecycle.ctx, selfReport.Round, func() error {
 			ctx, cancel := context.WithTimeout(r.a.lifecycle.ctx, selfReportTimeout)

@@ -20,11 +20,13 @@ import (
 // one probe interval at most. Gossip messages are piggybacked on the ping and its answer.
 func (p *Pool) Answers(m Member) bool {
 	deadline := time.Now().Add(p.memberlistConfig.ProbeInterval)
-	addr := addrPort(&m)
-	if _, err := p.serf().Memberlist().Ping(m.Name, net.UDPAddrFromAddrPort(addr)); err == nil {
-		return true
-	}
-	return p.answersOverTCP(addr, m.Name, deadline)
+	return p.AnswersOverUDP(m) || p.answersOverTCP(addrPort(&m), m.Name, deadline)
+}
+
+// AnswersOverUDP is like Answers, but opens no connection. It takes one probe timeout at most.
+func (p *Pool) AnswersOverUDP(m Member) bool {
+	_, err := p.serf().Memberlist().Ping(m.Name, net.UDPAddrFromAddrPort(addrPort(&m)))
+	return err == nil
 }
 
 // answersOverTCP is the part of Answers that sends a ping over a stream.

@@ -32,7 +32,10 @@ var errClosesAtOnce = errors.New("the server closes connections as soon as they 
 func (p *Pool) acquire(ctx context.Context, t Target, waiter *pendingCall) (*poolEntry, *callStream, error) {
 	lastEndReason := errClosesAtOnce
 	for tried := 1; ; tried++ {
-		e, err := p.entryFor(t)
+		if err := p.checkDial(ctx, t, waiter.callTraits); err != nil {
+			return nil, nil, err
+		}
+		e, err := p.entryFor(t, waiter.callTraits)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -111,7 +114,7 @@ func (p *Pool) introduce(ctx context.Context, t Target, method string, unknownSi
 func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error) {
 	defer func() { req.id.noteAttempt(err) }()
 	method := req.method
-	waiter := &pendingCall{urgency: urgencyOf(method, req.args), callTraits: req.callTraits}
+	waiter := &pendingCall{urgency: urgencyOf(method, req.args), callTraits: req.callTraits, isWrite: !req.repeatable || req.id != nil}
 	ctx, waiter.interrupt = context.WithCancelCause(ctx)
 	defer waiter.interrupt(nil)
 	e, cs, err := p.acquire(ctx, t, waiter)
@@ -126,7 +129,7 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error
 	}
 	// A write that is lost in a dead connection is in doubt, so the server must first prove that it is alive. A call
 	// that only tests the connection always pings, to measure the round trip time.
-	if !waiter.repeatable || req.id != nil || waiter.testsConn {
+	if waiter.isWrite || waiter.testsConn {
 		if err := e.confirmAlive(ctx, deadline, waiter.testsConn); err != nil {
 			return notSent{p.failCall(ctx, s, cs, method, err)}
 		}
@@ -152,7 +155,7 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error
 		return markOutcomeUnknown(method, p.failCall(ctx, s, cs, method, err))
 	}
 	s.conn.noteAnswer()
-	p.health.noteAnswer(t)
+	p.health.forget(t)
 	if reusable {
 		s.put(cs)
 	} else {

@@ -157,17 +157,6 @@ func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
 	p.log.Warn(msg, line...)
 }
 
-// noteSessionEnd tells the dial backoff if the server has closed or refused a new session. It is called once for each session, also if all its
-// calls have given up or moved. If another server has answered meanwhile, the session may only have been left unused.
-func (p *Pool) noteSessionEnd(s *session) {
-	if p.health.hadAnswerSince(s.dialled) {
-		return
-	}
-	if reason, refused := s.endReason(io.EOF); s.wasClosedByServer() || refused {
-		p.health.noteFailure(s.target, reason, p.pacing.nodes.Load())
-	}
-}
-
 // logLost logs why a connection ended. If the reason has to do with encryption or identity, it also counts a refusal.
 func (p *Pool) logLost(t Target, reason error) {
 	d := tlsutil.Diagnosis{Reason: reason.Error()}

@@ -35,17 +35,21 @@ func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, err
 // fallbackFor is for an agent that has verify_outgoing off, but could use TLS. It returns the TLS settings for t if the pooled
 // session to t has fallen back to TLS (see Pool.connect), and otherwise nil. It opens the session if necessary.
 func (p *Pool) fallbackFor(ctx context.Context, t Target, protocol byte) (*tls.Config, error) {
-	e, err := p.entryFor(t)
+	ping := newPing(needsWatchdog(protocol))
+	if err := p.checkDial(ctx, t, ping.callTraits); err != nil {
+		return nil, err
+	}
+	e, err := p.entryFor(t, ping.callTraits)
 	if err != nil {
 		return nil, err
 	}
 	sessionHasAnswered := e.dialEnded() && e.err == nil && e.s.conn.answered.Load()
 	if !sessionHasAnswered {
 		// Open the session with a ping, because the server would log a session without any request as suspicious.
-		if err := p.call(ctx, t, newPing(needsWatchdog(protocol))); err != nil {
+		if err := p.call(ctx, t, ping); err != nil {
 			return nil, err
 		}
-		e, err = p.entryFor(t)
+		e, err = p.entryFor(t, ping.callTraits)
 		if err != nil {
 			return nil, err
 		}

@@ -14,9 +14,8 @@ import (
 // after a ping (see client_liveness.go). The router searches for a server that answers. To move a call means to interrupt it,
 // so that the router sends it again over another connection.
 //
-//   - New calls go to other servers at once.
-//   - Repeatable and unsent calls move as soon as another connection works. If no connection works, they lose nothing by
-//     waiting.
+//   - Repeatable and unsent calls move as soon as another connection works, and new calls follow them. If no connection works, they
+//     lose nothing by waiting.
 //   - A write without an ID cannot move once it is sent, because it may have run. The router can only abandon it, which fails the
 //     call. It does that at once if the server has been replaced as the leader, or if gossip has dropped the server. Otherwise it
 //     waits for abandonAfter.
@@ -27,9 +26,6 @@ const (
 	abandonAfter = 2250 * time.Millisecond
 	// searchPause is the time between two searches while calls wait on a silent connection.
 	searchPause = 100 * time.Millisecond
-	// After a failed search, the pause grows by a random time of up to searchPausePerNode for each agent of the cluster.
-	// maxSearchSpread limits that time.
-	searchPausePerNode, maxSearchSpread = 2 * time.Millisecond, 15 * time.Second
 	// remoteLeaderInterval is the minimum time between two queries for the leader of another datacenter.
 	remoteLeaderInterval = 10 * time.Second
 )
@@ -47,20 +43,12 @@ func (r *Router) failOver(monitor *livenessMonitor, check *livenessCheck) {
 				monitor.abandon(check)
 			}
 		default:
-			pause = pauseAfterFailedSearch(r.opts.Nodes())
+			pause += sleep.Jitter(r.pool.spread(), 0, 1)
 		}
 		if !sleep.For(check.ctx, pause) {
 			return
 		}
 	}
-}
-
-// pauseAfterFailedSearch returns how long an agent waits after no server has answered. The servers may be silent because they
-// are overloaded, and each search costs each server a TLS handshake. So the pause is random, and grows with the number of
-// nodes.
-func pauseAfterFailedSearch(nodes int) time.Duration {
-	spread := min(time.Duration(nodes)*searchPausePerNode, maxSearchSpread)
-	return searchPause + sleep.Jitter(spread, 0, 1)
 }
 
 // switchToWorkingServer looks for a server that answers in the datacenter of silentServer, and reports whether it has found one.
@@ -70,12 +58,13 @@ func (r *Router) switchToWorkingServer(ctx context.Context, silentServer Target)
 	dc := silentServer.Datacenter
 	servers := append(r.serversExcept(dc, silentServer), silentServer)
 	// By the end of this time, each connection that was tried has answered, or is silent and will be replaced in the next search.
-	ctx, cancel := context.WithTimeout(ctx, r.pool.pacing.patientSilentAfter()+time.Duration(len(servers))*r.pool.pacing.searchStagger())
+	ctx, cancel := context.WithTimeout(ctx, r.pool.dialPatience()+time.Duration(len(servers))*r.pool.searchStagger())
 	defer cancel()
-	t, leader, err := race(ctx, servers, r.pool.pacing.searchStagger(), r.queryLeader)
+	t, leader, err := race(ctx, servers, r.pool.searchStagger(), r.queryLeader)
 	if err != nil {
 		return false
 	}
+	r.demote(dc, silentServer)
 	r.prefer(dc, t)
 	r.SetLeaderAddr(dc, leader)
 	return true
@@ -92,15 +81,21 @@ func (r *Router) queryLeader(ctx context.Context, t Target) (addr string, err er
 	return addr, err
 }
 
-// avoidSilent marks a server as silent and demotes it.
-func (r *Router) avoidSilent(t Target) {
+// noteSilent marks a server as silent.
+func (r *Router) noteSilent(t Target) {
 	if isNews := slices.Contains(r.Servers(t.Datacenter), t) && !r.isSilent(t); isNews {
-		r.pool.health.setSilent(t, true)
+		r.pool.health.update(t, func(s *serverHealth) { s.silent = true })
 		if r.pool.logLimit.Allow("silent", t.Addr) {
-			r.pool.log.Info("a server has not responded for a second, so calls prefer other servers", "server", t.Name, "addr", t.Addr)
+			r.pool.log.Info("a server has not responded for a second, so calls move to another server if one does", "server", t.Name, "addr", t.Addr)
 		}
 	}
-	r.demote(t.Datacenter, t)
+}
+
+// returnTo is called when a silent connection answers after all. Calls come back to it, unless they have found another server.
+func (r *Router) returnTo(t Target) {
+	if servers := r.Servers(t.Datacenter); len(servers) > 0 && !r.pool.isConnected(servers[0]) {
+		r.prefer(t.Datacenter, t)
+	}
 }
 
 func (r *Router) isSilent(t Target) bool { return r.pool.health.lookup(t).silent }

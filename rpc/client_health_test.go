@@ -4,46 +4,12 @@ import (
 	"context"
 	"io"
 	"net"
-	"os"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"lictor/rpc/wire"
 )
-
-// Each event changes only its part of a server's health.
-func TestServerHealth(t *testing.T) {
-	t.Parallel()
-	a, b := Target{Addr: "a"}, Target{Addr: "b"}
-	const rtt = time.Second
-	for name, row := range map[string]struct {
-		event     func(*healthTable)
-		want      serverHealth
-		isStalled bool
-	}{
-		"it answers":          {func(h *healthTable) { h.noteAnswer(a) }, serverHealth{false, rtt}, false},
-		"another one answers": {func(h *healthTable) { h.noteAnswer(b) }, serverHealth{true, rtt}, false},
-		"a faster ping":       {func(h *healthTable) { h.notePing(a, rtt/2) }, serverHealth{true, rtt / 2}, true},
-		"a slower ping":       {func(h *healthTable) { h.notePing(a, 2*rtt) }, serverHealth{true, rtt}, true},
-		"a timeout":           {func(h *healthTable) { h.noteFailure(a, os.ErrDeadlineExceeded, 0) }, serverHealth{true, rtt}, true},
-		"a refusal":           {func(h *healthTable) { h.noteFailure(a, io.EOF, 0) }, serverHealth{true, rtt}, false},
-		"gossip drops it":     {func(h *healthTable) { h.noteDropped(a) }, serverHealth{}, true},
-		"it is gone for good": {func(h *healthTable) { h.noteDropped(a); h.noteAnswer(b) }, serverHealth{}, false},
-	} {
-		var h healthTable
-		h.setSilent(a, true)
-		h.noteFailure(a, errLateRequest, 0)
-		h.noteFailure(b, errLateRequest, 0)
-		h.notePing(a, rtt)
-		row.event(&h)
-		got, isKept := h.servers[a.key()]
-		_, isStalled := h.backoff.stalls[a.key()]
-		if got != row.want || isKept == (got == serverHealth{}) || isStalled != row.isStalled || h.seemsOverloaded() != isStalled {
-			t.Errorf("%s: %+v with the stalls %v (kept: %t), want %+v", name, got, h.backoff.stalls, isKept, row.want)
-		}
-	}
-}
 
 // scriptedDialer gives each dial the next function that it receives.
 type scriptedDialer chan func() (net.Conn, error)

@@ -28,10 +28,9 @@ const (
 )
 
 const (
-	// The monitor pings after the connection has been quiet for urgentPingInterval, or for pacing.blockingPingInterval if no call is that urgent.
+	// The monitor pings after the connection has been quiet for urgentPingInterval, or for Pool.blockingPingInterval if no call is that urgent.
 	urgentPingInterval = 250 * time.Millisecond
-	// silentAfter is how long a server may take for a ping or a handshake before its connection counts as silent. In a large cluster,
-	// client_pacing.go can extend that time.
+	// silentAfter is how long a server may take for a ping before its connection counts as silent. For a dial, see Pool.dialPatience.
 	silentAfter = time.Second
 	// A write is sent without a ping if bytes have arrived within trustedFor plus trustedTrips round trips. So a caller that
 	// writes continuously spends only a small part of its time on pings.
@@ -84,12 +83,13 @@ type livenessCheck struct {
 
 	// livenessMonitor.mu guards these fields.
 	silent    bool // the timer has fired before any answer
-	suspected bool // gossip or Raft says that the server has failed, or that it has been replaced as the leader
+	suspected bool // there is more evidence that the server has failed: see livenessMonitor.suspect
 }
 
 // pendingCall is a call that waits for a connection, or for its answer.
 type pendingCall struct {
 	urgency urgency
+	isWrite bool
 	callTraits
 
 	sent atomic.Bool // the request may have been sent
@@ -136,7 +136,10 @@ func (m *livenessMonitor) noteReceived() {
 	m.scheduleLocked(urgentPingInterval)
 	m.mu.Unlock()
 	if wasSilent {
-		m.pool.health.setSilent(m.target, false)
+		m.pool.health.forget(m.target)
+		if r := m.pool.router.Load(); r != nil {
+			r.returnTo(m.target)
+		}
 	}
 }
 
@@ -149,9 +152,6 @@ func (m *livenessMonitor) quietFor() time.Duration {
 func (m *livenessMonitor) close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.session != nil && !m.closed {
-		m.pool.noteSessionEnd(m.session)
-	}
 	m.closed = true
 	m.endCheckLocked()
 	if m.timer != nil {
@@ -170,12 +170,8 @@ func (m *livenessMonitor) add(call *pendingCall) {
 	case urgencyImmediate:
 		m.lastImmediateCall = time.Since(m.created)
 		m.scheduleLocked(urgentPingInterval)
-		// An open check may have begun for less urgent calls, with a longer timeout. Shorten that timeout, unless it has fired.
-		if check := m.check; check != nil && !check.suspected && check.timer.Stop() {
-			check.timer.Reset(m.silentAfterLocked() - time.Since(check.asked))
-		}
 	case urgencyBlocking:
-		m.scheduleLocked(m.pool.pacing.blockingPingInterval())
+		m.scheduleLocked(m.pool.blockingPingInterval())
 	}
 }
 
@@ -211,7 +207,7 @@ func (m *livenessMonitor) pingIfQuiet() {
 	case m.isUrgentLocked():
 		limit = urgentPingInterval
 	case m.waiting[urgencyBlocking] > 0:
-		limit = m.pool.pacing.blockingPingInterval()
+		limit = m.pool.blockingPingInterval()
 	default:
 		return
 	}
@@ -229,21 +225,15 @@ func (m *livenessMonitor) startCheckLocked() *livenessCheck {
 	}
 	check := &livenessCheck{asked: time.Now()}
 	check.ctx, check.end = context.WithCancel(m.pool.base)
-	check.timer = time.AfterFunc(m.silentAfterLocked(), func() { m.markSilent(check) })
 	m.check = check
 	m.checking.Store(true)
+	patience := m.pool.dialPatience()
 	if m.session != nil {
+		patience = silentAfter
 		go m.ping(m.session)
 	}
+	check.timer = time.AfterFunc(patience, func() { m.markSilent(check) })
 	return check
-}
-
-// silentAfterLocked returns how long the server may take to answer a check.
-func (m *livenessMonitor) silentAfterLocked() time.Duration {
-	if m.session != nil && m.isUrgentLocked() {
-		return m.pool.pacing.silentAfter()
-	}
-	return m.pool.pacing.patientSilentAfter()
 }
 
 // isUrgentLocked reports whether a call of urgencyImmediate has no answer. That includes a call whose caller has given up, if no byte
@@ -256,7 +246,6 @@ func (m *livenessMonitor) endCheckLocked() {
 	if check := m.check; check != nil {
 		check.timer.Stop()
 		check.end()
-		m.pool.pacing.noteWait(time.Since(check.asked))
 	}
 	m.check = nil
 	m.checking.Store(false)
@@ -269,17 +258,11 @@ func (m *livenessMonitor) ping(s *session) {
 		return
 	}
 	rtt := time.Since(begun)
-	// Only a ping on an established session ends the dial backoff. An overloaded server may answer a ping on a new session,
-	// and still close that session at its handshake timeout.
-	if begun.Sub(s.dialled) >= establishedAfter {
-		m.pool.health.noteAnswer(m.target)
-	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.hasRTT || rtt < m.minRTT {
 		m.minRTT, m.hasRTT = rtt, true
 	}
-	m.pool.health.notePing(m.target, rtt)
 }
 
 // confirmAlive pings the server, unless bytes have arrived a moment ago and alwaysPing is false. It returns a channel that is
@@ -306,12 +289,14 @@ func (m *livenessMonitor) markSilent(check *livenessCheck) {
 		return
 	}
 	check.silent = true
-	m.pool.pacing.noteWait(time.Since(check.asked))
 	suspected := check.suspected
 	m.mu.Unlock()
 	r := m.pool.router.Load()
 	if r != nil {
-		r.avoidSilent(m.target) // before a call is interrupted, and picks its next server
+		r.noteSilent(m.target) // before a call is interrupted, and picks its next server
+		if getsNoSearch := suspected || !m.hasCalls(); getsNoSearch {
+			r.demote(m.target.Datacenter, m.target)
+		}
 	}
 	if suspected {
 		m.abandon(check)
@@ -321,13 +306,15 @@ func (m *livenessMonitor) markSilent(check *livenessCheck) {
 	}
 }
 
-func (m *livenessMonitor) isSilent() bool {
+// silence reports whether the connection is silent, and whether it is also abandoned.
+func (m *livenessMonitor) silence() (silent, abandoned bool) {
 	if !m.checking.Load() {
-		return false
+		return false, false
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.isSilentLocked()
+	silent = m.isSilentLocked()
+	return silent, silent && m.check.suspected
 }
 
 func (m *livenessMonitor) isSilentLocked() bool { return m.check != nil && m.check.silent }
@@ -344,9 +331,9 @@ func (m *livenessMonitor) hasCalls() bool {
 	return false
 }
 
-// suspect pings the server, and abandons the connection if the ping has no answer. A server that answers keeps its calls:
-// gossip can be wrong, and a leader that hands over finishes its writes. If a check is already open, unsent calls that can
-// fail over do so at once.
+// suspect is called if gossip has dropped the server, another server has replaced it as the leader, or a keep-alive ping has had no answer.
+// It pings the server, and abandons the connection if the ping has no answer. A server that answers keeps its calls: gossip can be wrong, and
+// a leader that hands over finishes its writes. If a check is already open, unsent calls that can fail over do so at once.
 func (m *livenessMonitor) suspect() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -362,8 +349,7 @@ func (m *livenessMonitor) suspect() {
 	case check.silent:
 		m.abandonLocked()
 	case check.timer.Stop():
-		// In a large cluster, pacing may have given a busy server more time to answer. A suspected server gets only silentAfter.
-		check.timer.Reset(silentAfter - time.Since(check.asked))
+		check.timer.Reset(silentAfter - time.Since(check.asked)) // a dial may have had more time
 	}
 }
 
@@ -396,7 +382,8 @@ func (m *livenessMonitor) moveQueries() {
 	m.interruptLocked(func(call *pendingCall) bool { return call.urgency != urgencyImmediate })
 }
 
-// abandon interrupts all calls and aborts the connection, if check still has no answer.
+// abandon interrupts all calls, if check still has no answer. The connection takes new calls only when it has answered. It stays open for that
+// case, unless a write is on its way, which must not reach the server minutes later.
 func (m *livenessMonitor) abandon(check *livenessCheck) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -406,8 +393,13 @@ func (m *livenessMonitor) abandon(check *livenessCheck) {
 }
 
 func (m *livenessMonitor) abandonLocked() {
-	m.interruptLocked(func(*pendingCall) bool { return true })
-	if m.session != nil {
+	m.check.suspected = true
+	hasSentWrite := false
+	for call := range m.calls {
+		call.interrupt(errSilentServer)
+		hasSentWrite = hasSentWrite || call.isWrite && call.sent.Load()
+	}
+	if hasSentWrite {
 		m.session.abort()
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/internal/limit/loglimit"
+	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -83,7 +84,8 @@ type Pool struct {
 	router       atomic.Pointer[Router]          // handles the calls on silent connections; nil if there is no router
 	monitors     sync.Map                        // a set of *livenessMonitor: of all dials and open sessions, including retired ones
 	dedicated    sync.Map                        // a set of *dialledConn: the open connections from Dial
-	pacing       pacing
+	nodes        atomic.Int64                    // the size of the cluster; a client agent's router sets it for each call
+	gossipPings  flight.Group[serverKey, bool]
 	health       healthTable
 	largeReplies *Budget
 
@@ -167,28 +169,37 @@ func (p *Pool) SetCallTimeout(d time.Duration) {
 // that is off. The dial goes on without them.
 const slowDialWait = 250 * time.Millisecond
 
-// entryFor returns the entry for t, and starts a dial if there is no usable session. A silent session is replaced, but its
-// calls in progress go on.
-func (p *Pool) entryFor(t Target) (*poolEntry, error) {
+// serves reports whether e, which may be nil, can take a call without a new dial. A call that can fail over waits on a silent connection
+// too, until the router has found one that works.
+func (e *poolEntry) serves(call callTraits) bool {
+	switch {
+	case e != nil && !e.dialEnded():
+		return true
+	case !e.isOpen():
+		return false
+	}
+	silent, abandoned := e.monitor.silence()
+	return !silent || call.canFailOver && !abandoned
+}
+
+// wouldDial reports whether a call to t needs a new connection.
+func (p *Pool) wouldDial(t Target, call callTraits) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return !p.sessions[t.key()].serves(call)
+}
+
+// entryFor returns the entry for a call to t, and starts a dial if necessary. A session that it replaces keeps its calls in progress.
+func (p *Pool) entryFor(t Target, call callTraits) (*poolEntry, error) {
 	key := t.key()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed {
-		return nil, ErrClosed
-	}
 	e := p.sessions[key]
-	if e != nil && !e.dialEnded() {
-		return e, nil
-	}
-	if e.isOpen() && !e.monitor.isSilent() {
-		return e, nil
-	}
-	backoffErr := p.health.permitDial(t, p.pacing.nodes.Load())
 	switch {
-	case backoffErr != nil && e.isOpen(): // a silent session is better than none
+	case p.closed:
+		return nil, ErrClosed
+	case e.serves(call):
 		return e, nil
-	case backoffErr != nil:
-		return nil, unreached{fmt.Errorf("rpc: %s (%s) seems overloaded, and is dialled again later: %w", t.Name, t.Addr, backoffErr)}
 	case e.isOpen():
 		e.s.retire(unlimitedGrace)
 	}
@@ -206,16 +217,12 @@ func (p *Pool) lastDialFailed(t Target) bool {
 	return p.sessions[t.key()].lastDial().err != nil
 }
 
-// firstOpenSession returns the session to the first of the servers that has one, or nil.
-func (p *Pool) firstOpenSession(servers []Target) *session {
+// isConnected reports whether the pool has a session to t, or is dialling it.
+func (p *Pool) isConnected(t Target) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, t := range servers {
-		if e := p.sessions[t.key()]; e.isOpen() {
-			return e.s
-		}
-	}
-	return nil
+	e := p.sessions[t.key()]
+	return e.isOpen() || e != nil && !e.dialEnded()
 }
 
 // session waits until the dial has ended, and returns its result. If the previous dial was slow and failed, session waits only
@@ -246,7 +253,6 @@ func (p *Pool) open(e *poolEntry, key serverKey, t Target) {
 	var err error
 	e.s, err = p.connect(t)
 	if err != nil {
-		p.health.noteFailure(t, err, p.pacing.nodes.Load())
 		e.monitor.close()
 		e.err = p.explainDialError(t, err)
 		e.dial = dialResult{err: e.err, took: time.Since(begun)}
@@ -302,7 +308,7 @@ func (p *Pool) connect(t Target) (*session, error) {
 	refusal, _ := s.endReason(err)
 	s.close()
 	mayHaveTimedOut := errors.Is(refusal, errLateRequest)
-	if isLargeCluster := p.pacing.nodes.Load() > backoffMinNodes; mayHaveTimedOut && isLargeCluster {
+	if mayHaveTimedOut && p.nodes.Load() > maxSmallCluster {
 		return nil, refusal // a handshake of each agent would add to the overload
 	}
 	if ended, ok := errors.AsType[*endError](refusal); ok {
@@ -389,7 +395,7 @@ func (p *Pool) start(t Target, conf *tls.Config) (*session, error) {
 		dialled: dialled, opened: p.cfg.TLS.Now(), lastUsed: time.Now(),
 	}
 	s.conn.onGoAway = func() { s.drain(p.cfg.DrainGrace) }
-	s.mux, err = newMux(p.base, s.conn, muxConfig(p.log, 10*time.Second), yamux.Client)
+	s.mux, err = newMux(p.base, s.conn, muxConfig(p.log, 10*time.Second), yamux.Client, s.suspect)
 	if err != nil {
 		conn.Close()
 		return nil, err

@@ -90,9 +90,9 @@ func (c *routedCall) try(ctx context.Context) attempt {
 	if a.err != nil {
 		return a
 	}
-	// Only client agents slow their pings in a large cluster (see client_pacing.go). Servers are too few to need that.
+	// Only client agents adapt to a large cluster (see client_largecluster.go). Servers are too few to need that.
 	if isClientAgent := r.opts.FollowLeader; isClientAgent {
-		r.pool.pacing.nodes.Store(int64(r.opts.Nodes()))
+		r.pool.nodes.Store(int64(r.opts.Nodes()))
 	}
 	if c.dc != r.local && !c.repeatable {
 		r.learnRemoteLeader(a.server)
@@ -157,7 +157,6 @@ func (c *routedCall) takeStep(ctx context.Context, next step, a attempt) error {
 		c.holdEnd, c.skipsLeader = time.Now().Add(r.opts.HoldTimeout), false
 		return nil
 	case resume:
-		r.awaitRedial(ctx, c.dc, c.query.options.WaitEnd)
 		c.query.beginOutage(r.opts.HoldTimeout)
 		return c.startAfresh(ctx)
 	case findLeader:

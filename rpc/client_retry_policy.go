@@ -54,7 +54,7 @@ const (
 	awaitTurn                  // like backOff, for MemoryWait if that is longer
 	tryNext                    // try the next server at once, and back off when all have been tried
 	move                       // try again at once, with a new hold timeout
-	resume                     // start afresh when this agent may dial
+	resume                     // start afresh
 	findLeader                 // start afresh at a server that has a leader, if there is one
 )
 

@@ -26,6 +26,14 @@ type RouterOptions struct {
 	Nodes func() int
 	// FollowLeader makes Run ask the servers of the local datacenter who the leader is.
 	FollowLeader bool
+	// Gossip lets a client agent of a large cluster find out without a handshake whether a server is worth one. It may be nil.
+	Gossip Pinger
+}
+
+// Pinger tests servers without a connection.
+type Pinger interface {
+	// Ping reports whether the server of the local datacenter with this node name answers within about half a second.
+	Ping(server string) bool
 }
 
 // Router knows the servers of every datacenter and picks one for each call. Its methods
@@ -54,7 +62,6 @@ type Router struct {
 	remoteLeaderAskedAt map[string]time.Time
 	// leaderlessAt has the time at which a majority of the voters last had no leader, by datacenter.
 	leaderlessAt map[string]time.Time
-	redialAt     time.Time // the random time at which this agent may dial after it has lost a server: see awaitRedial
 }
 
 // NewRouter returns a router for an agent of localDC. The caller calls Run. The router registers itself with the pool, which
@@ -92,24 +99,39 @@ func (r *Router) SetRate(perSecond float64, burst int) {
 }
 
 // SetServers replaces the list of servers of dc. Servers that were in the list keep their order. New servers are inserted at
-// random positions, so that clients spread over them. The calls to a dropped server end, unless that server answers a ping.
+// random positions, so that clients spread over them. But that costs no handshake: see connectedServer. The calls to a dropped server
+// end, unless that server answers a ping.
 func (r *Router) SetServers(dc string, servers []Target) {
-	dropped, hasNew := r.replaceServers(dc, servers)
+	dropped := r.replaceServers(dc, servers, r.connectedServer(dc, servers))
 	if r.pool == nil {
 		return
 	}
 	for _, t := range dropped {
 		r.pool.suspect(dc, t.Addr)
-		r.pool.health.noteDropped(t)
-	}
-	// The dial backoff is for overloaded servers. A server that comes back was frozen or cut off instead, so it is dialled soon.
-	if hasNew {
-		r.pool.health.shortenBackoff(r.pool.pacing.reconnectPause())
+		r.pool.health.forget(t)
 	}
 }
 
-// replaceServers replaces the list of servers of dc, and returns those that it has dropped, and whether it has added any.
-func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target, hasNew bool) {
+// connectedServer returns the server that must come first in the next list of dc, or the zero Target. That is the server in use if the
+// pool is connected to it, or else a new server whose connection has outlasted its absence.
+func (r *Router) connectedServer(dc string, next []Target) (connected Target) {
+	current := r.Servers(dc)
+	for _, t := range next {
+		position := slices.Index(current, t)
+		switch isInUse := position == 0; {
+		case position > 0, r.pool == nil, !r.pool.isConnected(t):
+		case isInUse:
+			return t
+		default:
+			connected = t
+		}
+	}
+	return connected
+}
+
+// replaceServers replaces the list of servers of dc, and returns those that it has dropped. If it adds servers, first comes first, unless
+// it is zero.
+func (r *Router) replaceServers(dc string, servers []Target, first Target) (dropped []Target) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var list []Target
@@ -122,12 +144,9 @@ func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target, 
 	}
 	for _, t := range servers {
 		if !slices.Contains(list, t) {
-			list = slices.Insert(list, rand.IntN(len(list)+1), t)
-			hasNew = true
+			list = withFirst(slices.Insert(list, rand.IntN(len(list)+1), t), first)
+			r.serverAdded.Raise()
 		}
-	}
-	if hasNew {
-		r.serverAdded.Raise()
 	}
 	// The new server may be the leader.
 	if dc == r.local && len(list) > len(r.servers[dc]) {
@@ -136,13 +155,13 @@ func (r *Router) replaceServers(dc string, servers []Target) (dropped []Target, 
 	if len(list) > 0 {
 		r.servers[dc] = list
 		delete(r.unreachable, dc)
-		return dropped, hasNew
+		return dropped
 	}
 	if _, had := r.servers[dc]; had {
 		delete(r.servers, dc)
 		r.unreachable[dc] = true
 	}
-	return dropped, hasNew
+	return dropped
 }
 
 // Forget removes a datacenter. Calls to it then fail with wire.ErrNoPath.
@@ -182,7 +201,7 @@ func (r *Router) awaitServer(ctx context.Context, dc string, limit time.Duration
 		hasServer, added := len(r.servers[dc]) > 0, r.serverAdded.Next()
 		r.mu.Unlock()
 		if hasServer { // all agents may have waited for it
-			return sleep.For(ctx, min(r.pool.pacing.reconnectPause(), limit))
+			return sleep.For(ctx, min(r.pool.reconnectPause(), limit))
 		}
 		select {
 		case <-added:
@@ -205,12 +224,6 @@ func (r *Router) Datacenters() []string {
 	defer r.mu.Unlock()
 	return slices.Sorted(maps.Keys(r.servers))
 }
-
-// maxNodesToPreferLeader is the size of the cluster up to which agents call the leader directly. A follower would forward the
-// call over a second TLS connection, which costs more. But each agent then keeps a connection to the leader. The leader pays
-// for the TLS state and keep-alives of these connections. After an election it does all their handshakes at once, which takes
-// half a second of a core. In larger clusters the connections therefore stay spread over all servers.
-const maxNodesToPreferLeader = 512
 
 // SetLeader sets the name of the leader of the local datacenter, or "" if the leader is not known. A wrong name does no harm,
 // because a follower forwards the call. The calls to the previous leader end, unless that server answers a ping.
@@ -254,10 +267,11 @@ func (r *Router) knowsLeaderOf(dc string) bool {
 }
 
 // pick returns the server of dc to call next, and how many servers dc has. Normally it picks the first server of the list. With
-// leaderFirst it picks the leader, if the leader is known and not silent, and the cluster is not too large.
+// leaderFirst it picks the leader, if the leader is known and not silent, because a follower would only forward the call. In a large cluster
+// it does not: after an election, the leader would have to do the handshakes of all agents at once.
 func (r *Router) pick(dc string, leaderFirst bool) (Target, int, error) {
 	// The order of these conditions matters: opts.Nodes must not be called before the first server is known, nor with the lock held.
-	leaderFirst = leaderFirst && r.knowsLeaderOf(dc) && r.opts.Nodes() <= maxNodesToPreferLeader
+	leaderFirst = leaderFirst && r.knowsLeaderOf(dc) && r.opts.Nodes() <= maxSmallCluster
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	list := r.servers[dc]
@@ -292,10 +306,17 @@ func (r *Router) Avoid(dc, name string) {
 func (r *Router) prefer(dc string, t Target) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	list := r.servers[dc]
-	if i := slices.Index(list, t); i > 0 {
-		r.servers[dc] = slices.Insert(slices.Delete(slices.Clone(list), i, i+1), 0, t)
+	if list, known := r.servers[dc]; known {
+		r.servers[dc] = withFirst(list, t)
 	}
+}
+
+// withFirst returns list with t at its front, if it contains t. It does not change list.
+func withFirst(list []Target, t Target) []Target {
+	if i := slices.Index(list, t); i > 0 {
+		return slices.Concat([]Target{t}, list[:i], list[i+1:])
+	}
+	return list
 }
 
 // demote moves a server to the end of its list, usually because it did not answer. If the server was the presumed leader, it
@@ -366,7 +387,7 @@ func (r *Router) Run(ctx context.Context) error {
 			}
 			// In a large cluster, calls do not prefer the leader, so the query can wait. While an agent starts, each new server may
 			// become the server in use. After the pause the agent knows all servers, so the query and the first calls share a connection.
-			if r.opts.Nodes() > maxNodesToPreferLeader && !sleep.For(ctx, findLeaderPause) {
+			if r.opts.Nodes() > maxSmallCluster && !sleep.For(ctx, findLeaderPause) {
 				return nil
 			}
 			refreshLeader()
@@ -397,7 +418,7 @@ func (r *Router) askLeader(ctx context.Context) (done bool) {
 	if !r.opts.FollowLeader || len(list) < 2 {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(ctx, max(pingTimeout, r.pool.pacing.patientSilentAfter()))
+	ctx, cancel := context.WithTimeout(ctx, max(pingTimeout, r.pool.dialPatience()))
 	defer cancel()
 	addr, err := r.queryLeader(ctx, list[0])
 	if err != nil {
@@ -411,7 +432,7 @@ func (r *Router) askLeader(ctx context.Context) (done bool) {
 	}
 	leader := list[i]
 	r.SetLeader(leader.Name)
-	if !r.isSilent(leader) || r.opts.Nodes() > maxNodesToPreferLeader {
+	if !r.isSilent(leader) || r.opts.Nodes() > maxSmallCluster {
 		return true
 	}
 	if _, err := r.queryLeader(ctx, leader); err != nil {

@@ -22,8 +22,6 @@ const (
 	// leader. That time doubles while no server has a leader.
 	minLeaveAfter = 250 * time.Millisecond
 	maxLeaveAfter = 16 * time.Second
-	// redialCheckInterval is how often a query that waits to dial looks whether another call has connected.
-	redialCheckInterval = 500 * time.Millisecond
 )
 
 // blockingQuery is the state of a blocking query across its rounds.
@@ -66,30 +64,6 @@ func (r *Router) Interrupted(o *wire.QueryOptions, err error, attemptStart time.
 	}
 	beganInTime := o.WaitEnd.IsZero() || attemptStart.Before(o.WaitEnd)
 	return waited >= minWaited && beganInTime
-}
-
-// awaitRedial keeps the thousands of agents that have lost a server from all dialling the other servers at the same moment. It waits
-// until a random time, which all queries of the agent share. The wait also ends at waitEnd, which may be zero, and when
-// another call has connected or ctx ends.
-func (r *Router) awaitRedial(ctx context.Context, dc string, waitEnd time.Time) {
-	r.mu.Lock()
-	if now := time.Now(); now.After(r.redialAt) {
-		r.redialAt = now.Add(r.pool.pacing.reconnectPause())
-	}
-	dialAt := r.redialAt
-	r.mu.Unlock()
-	if !waitEnd.IsZero() && waitEnd.Before(dialAt) {
-		dialAt = waitEnd
-	}
-	needsDial := func() bool {
-		servers := r.Servers(dc)
-		return len(servers) > 0 && r.pool.firstOpenSession(servers[:1]) == nil
-	}
-	for time.Now().Before(dialAt) && needsDial() {
-		if !sleep.For(ctx, min(time.Until(dialAt), redialCheckInterval)) {
-			return
-		}
-	}
 }
 
 // leaveCutOffServer prepares the next attempt of a query whose server is cut off from the leader. It prefers a server that has

@@ -47,7 +47,7 @@ func (s *session) ended() bool {
 	return s.retired || s.mux.IsClosed()
 }
 
-// unused reports whether the session has no calls, and none has completed for the time d.
+// unused reports whether the session has no calls, and none has ended for the time d.
 func (s *session) unused(d time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -161,8 +161,7 @@ func (cs *callStream) wasRefused(err error) bool {
 func (s *session) put(cs *callStream) {
 	cs.w.trim()
 	s.mu.Lock()
-	s.lastUsed = time.Now()
-	cs.idleSince = s.lastUsed
+	cs.idleSince = time.Now()
 	keep := !s.retired && len(s.idle) < maxIdleStreams
 	if keep {
 		s.idle = append(s.idle, cs)
@@ -211,6 +210,7 @@ func (cs *callStream) close() {
 func (s *session) endCall() {
 	s.mu.Lock()
 	s.active--
+	s.lastUsed = time.Now()
 	wasLastCall := s.retired && s.active == 0
 	s.mu.Unlock()
 	if wasLastCall {
@@ -262,6 +262,13 @@ func (s *session) drain(grace time.Duration) {
 	s.retire(grace)
 	if monitor := s.conn.monitor.Load(); monitor != nil {
 		monitor.moveQueries()
+	}
+}
+
+// suspect ends the calls of the session, unless the server answers a ping.
+func (s *session) suspect() {
+	if monitor := s.conn.monitor.Load(); monitor != nil {
+		monitor.suspect()
 	}
 }
 

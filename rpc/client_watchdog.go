@@ -27,7 +27,7 @@ import (
 // misses.
 func (p *Pool) watchdogPause(isStream bool) time.Duration {
 	if isStream {
-		return p.pacing.blockingPingInterval() * 9 / 10
+		return p.blockingPingInterval() * 9 / 10
 	}
 	return 250 * time.Millisecond
 }

@@ -203,7 +203,7 @@ func over(t testing.TB, p *Pool, conn net.Conn) (*session, Target) {
 	target := Target{Addr: "127.0.0.1:1", Datacenter: "dc1", Name: "server"}
 	s := &session{target: target, conn: &watchedConn{Conn: conn}, lastUsed: time.Now()}
 	var err error
-	if s.mux, err = newMux(p.base, s.conn, muxConfig(p.log, time.Second), yamux.Client); err != nil {
+	if s.mux, err = newMux(p.base, s.conn, muxConfig(p.log, time.Second), yamux.Client, nil); err != nil {
 		t.Fatal(err)
 	}
 	ready := make(chan struct{})

@@ -30,13 +30,19 @@ type mux struct {
 	connErr      atomic.Pointer[error]
 	started      time.Time
 	lastReceived atomic.Int64 // when the last bytes arrived, as the time since started
+	onSilence    func()       // see newMux
 
 	mu      sync.Mutex // guards the field below
 	streams map[*muxStream]struct{}
 }
 
-// keepAlive is how long a connection may be quiet before it gets a ping. If the ping has no answer, the connection is closed.
-const keepAlive = 30 * time.Second
+const (
+	// keepAlive is how long a connection may be quiet before it gets a ping.
+	keepAlive = 30 * time.Second
+	// maxSilentIntervals is for how many times keepAlive a connection stays open while nothing arrives. So a shorter stall of either end
+	// costs no handshake.
+	maxSilentIntervals = 3
+)
 
 // maxSkippedPings limits how many keep-alive intervals may pass without a ping while bytes keep arriving.
 const maxSkippedPings = 4
@@ -44,9 +50,10 @@ const maxSkippedPings = 4
 // startSession is yamux.Client or yamux.Server.
 type startSession func(io.ReadWriteCloser, *yamux.Config) (*yamux.Session, error)
 
-// newMux starts a session on conn. The session ends with ctx at the latest.
-func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startSession) (*mux, error) {
-	m := &mux{started: time.Now(), streams: map[*muxStream]struct{}{}}
+// newMux starts a session on conn. The session ends with ctx at the latest. It calls onSilence, which may be nil, for each keep-alive ping
+// without an answer.
+func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startSession, onSilence func()) (*mux, error) {
+	m := &mux{started: time.Now(), onSilence: onSilence, streams: map[*muxStream]struct{}{}}
 	conf.EnableKeepAlive = false // yamux's keep-alive would close the session without unblocking the streams first
 	m.conn = &batchConn{Conn: &muxConn{conn, m}}
 	session, err := start(m.conn, conf)
@@ -58,7 +65,7 @@ func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startS
 	return m, nil
 }
 
-// watch closes the session when ctx ends, or if the other end does not answer a ping. It
+// watch closes the session when ctx ends, or if the other end has stopped answering pings. It
 // returns when the session ends.
 func (m *mux) watch(ctx context.Context, interval time.Duration) {
 	defer context.AfterFunc(ctx, func() { m.Close() })()
@@ -74,10 +81,18 @@ func (m *mux) watch(ctx context.Context, interval time.Duration) {
 			continue
 		}
 		lastPing = time.Now()
-		if _, err := m.Ping(); err != nil {
+		_, err := m.Ping()
+		if err == nil {
+			continue
+		}
+		mayBeStall := errors.Is(err, yamux.ErrTimeout) && m.quietFor() >= interval && m.quietFor() < maxSilentIntervals*interval
+		if !mayBeStall {
 			m.fail(fmt.Errorf("no answer to a keep-alive ping: %w", err))
 			m.Close()
 			return
+		}
+		if m.onSilence != nil {
+			m.onSilence()
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn) error {
 	l := s.limits()
 	sessionConn := newBackpressureConn(ctx, s, sc, conn)
-	session, err := newMux(ctx, sessionConn, muxConfig(s.log, l.WriteTimeout), yamux.Server)
+	session, err := newMux(ctx, sessionConn, muxConfig(s.log, l.WriteTimeout), yamux.Server, nil)
 	if err != nil {
 		return err
 	}

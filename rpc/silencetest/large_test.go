@@ -1,10 +1,9 @@
 package silencetest
 
 import (
+	"context"
 	"crypto/x509"
 	"fmt"
-	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -18,15 +17,20 @@ func (c *cluster) setRoundTrip(d time.Duration) { c.setDelay(func() time.Duratio
 func TestNoNeedlessHandshakes(t *testing.T) {
 	for name, run := range map[string]func(*cluster){
 		"the first handshake is slow": func(c *cluster) { c.setRoundTrip(1500 * time.Millisecond) },
-		"the cluster changes": func(c *cluster) {
+		"all servers become slow": func(c *cluster) {
 			c.read()
-			c.router.ExpectBusyServers()
 			c.setRoundTrip(3 * time.Second)
+			for end := time.Now().Add(10 * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
+				c.read()
+			}
 		},
-		"the server lags": func(c *cluster) {
-			c.read()
-			c.setRoundTrip(3 * time.Second)
-			c.router.ServerLags(c.ctx)
+		"gossip finds more servers": func(c *cluster) {
+			for range 20 {
+				c.gossip(c.servers[0])
+				c.read()
+				c.gossip(c.servers...)
+				c.read()
+			}
 		},
 		"only blocking queries wait": func(c *cluster) {
 			go c.watch()
@@ -70,7 +74,6 @@ func TestConnectionOutlastsAStall(t *testing.T) {
 					busy := c.servers[0]
 					c.read()
 					time.Sleep(time.Second)
-					c.router.ExpectBusyServers()
 					busy.lag.Store(int64(4 * time.Second))
 					go call(c)
 					time.Sleep(20 * time.Second)
@@ -89,13 +92,13 @@ func TestConnectionOutlastsAStall(t *testing.T) {
 	}
 }
 
-// A call does not inherit the patience of a ping that was sent for blocking queries.
-func TestCallDuringAPatientPing(t *testing.T) {
+// The pings for blocking queries are rare in a large cluster. Other calls do not wait for the next one.
+func TestCallBetweenRarePings(t *testing.T) {
 	simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
 		go c.watch()
 		time.Sleep(time.Second)
 		c.servers[0].freeze()
-		time.Sleep(9*time.Second + 200*time.Millisecond)
+		time.Sleep(5 * time.Second)
 		begun := time.Now()
 		if err := c.read(); err != nil || time.Since(begun) > 2*time.Second {
 			t.Errorf("a read has taken %s: %v", time.Since(begun), err)
@@ -103,213 +106,159 @@ func TestCallDuringAPatientPing(t *testing.T) {
 	})
 }
 
-// No server finishes a handshake. An agent of a large cluster dials seldom, and comes back later. One of a small cluster comes back at once.
-func TestStalledHandshakesAreNotRepeatedAtOnce(t *testing.T) {
-	for _, row := range []struct {
-		nodes, maxDials int
-		backAfter       time.Duration
-	}{{500, 1000, 11 * time.Second}, {5000, 28, 131 * time.Second}} {
-		simulate(t, setup{tls: true, nodes: row.nodes}, func(t *testing.T, c *cluster) {
+// stall makes all servers stop for some time, as SIGSTOP does. What TCP carries arrives afterwards, and gossip pings are lost.
+func (c *cluster) stall(d time.Duration) {
+	c.noUDP.Store(true)
+	time.AfterFunc(d+5*time.Millisecond, func() { c.noUDP.Store(false) })
+	end := time.Now().Add(d)
+	c.setDelay(func() time.Duration { return max(time.Until(end), time.Millisecond) })
+}
+
+// All servers stall, whatever the agent is doing, and whatever gossip makes of it. Afterwards, the agent goes on with the connection that it had.
+func TestAStallCostsNoHandshake(t *testing.T) {
+	repeat := func(call func(*cluster) error) func(*cluster) {
+		return func(c *cluster) {
+			for ; c.ctx.Err() == nil; time.Sleep(time.Second) {
+				call(c)
+			}
+		}
+	}
+	work := map[string]func(*cluster){
+		"idle":           repeat(func(c *cluster) error { return c.call(wire.MethodSecurePlan, untilChange) }),
+		"blocking query": repeat((*cluster).watch),
+		"reads":          repeat((*cluster).read),
+		"writes":         repeat((*cluster).write),
+		"hedged reads": repeat(func(c *cluster) error {
+			args := &wire.KeyRequest{QueryOptions: wire.QueryOptions{HeadStart: 500 * time.Millisecond}}
+			return c.router.Call(c.ctx, wire.MethodKVSGet, args, new(any), rpc.CallOptions{})
+		}),
+	}
+	for name, run := range work {
+		for _, length := range []time.Duration{3 * time.Second, 20 * time.Second, 50 * time.Second} {
+			for _, gossipDrops := range []bool{false, true} {
+				t.Run(fmt.Sprintf("%s/%s/dropped=%t", name, length, gossipDrops), func(t *testing.T) {
+					simulate(t, setup{tls: true, nodes: 5000}, func(t *testing.T, c *cluster) {
+						c.running.Go(func() { run(c) })
+						time.Sleep(2500 * time.Millisecond)
+						c.stall(length)
+						for i := range c.servers {
+							if time.Sleep(length / 3); gossipDrops {
+								c.gossip(c.servers[i+1:]...)
+							}
+						}
+						time.Sleep(10 * time.Millisecond)
+						c.gossip(c.servers...)
+						time.Sleep(15 * time.Second)
+						if err := c.read(); err != nil || c.dials() != 1 {
+							t.Errorf("%d connections: %v", c.dials(), err)
+						}
+						if pings := c.pings.Load(); pings > 6+2*int64(length.Seconds()) {
+							t.Errorf("%d gossip pings", pings)
+						}
+					})
+				})
+			}
+		}
+	}
+}
+
+// Whichever server answers gossip first after a stall, the agent goes to that one, and to no other.
+func TestOneServerComesBack(t *testing.T) {
+	for _, frozenFor := range []time.Duration{5 * time.Second, time.Minute, 10 * time.Minute} {
+		for back := range 3 {
+			simulate(t, setup{tls: true, nodes: 5000}, func(t *testing.T, c *cluster) {
+				c.read()
+				for _, s := range c.servers {
+					s.freeze()
+				}
+				for end := time.Now().Add(frozenFor); time.Now().Before(end); time.Sleep(time.Second) {
+					ctx, cancel := context.WithDeadline(c.ctx, end)
+					c.router.Call(ctx, wire.MethodKVSGet, &wire.KeyRequest{}, nil, rpc.CallOptions{})
+					cancel()
+				}
+				c.servers[back].heal()
+				begun := time.Now()
+				for c.read() != nil && time.Since(begun) < time.Minute {
+					time.Sleep(100 * time.Millisecond)
+				}
+				// An agent without a connection dials one server at a time, each for 10 s.
+				maxDials := 3 + int64(max(frozenFor-time.Minute, 0)/(10*time.Second))
+				if took := time.Since(begun); took > 25*time.Second || c.dials() > maxDials {
+					t.Errorf("s%d is back after %s: reads have failed for %s, with %d dials", back, frozenFor, took, c.dials())
+				}
+			})
+		}
+	}
+}
+
+// A program must learn that it may have lost its lock, although the agent keeps the connection, and gossip knows nothing.
+func TestBlockingQueryFailsInAPartition(t *testing.T) {
+	for _, nodes := range []int{5, 5000} {
+		simulate(t, setup{tls: true, nodes: nodes}, func(t *testing.T, c *cluster) {
+			c.read()
 			for _, s := range c.servers {
-				s.freeze()
+				s.vanish()
 			}
-			for end := time.Now().Add(10 * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
-				c.read()
-			}
-			if c.dials() > int64(row.maxDials) {
-				t.Errorf("one of %d agents has dialled %d times", row.nodes, c.dials())
-			}
-			if !c.router.ServerLags(c.ctx) {
-				t.Error("work that can wait adds its handshakes")
-			}
-			for _, s := range c.servers {
-				s.heal()
-			}
-			time.Sleep(row.backAfter)
-			c.connectToAll(t)
-			if c.router.ServerLags(c.ctx) {
-				t.Error("the work waits on")
+			begun := time.Now()
+			if err := c.watch(); err == nil || time.Since(begun) > time.Minute {
+				t.Errorf("with %d agents, the query has ended after %s: %v", nodes, time.Since(begun), err)
 			}
 		})
 	}
 }
 
-// Everything is so slow that the servers close each connection before its first request arrives, and some dials time out.
-func TestBackoffAtEachPosture(t *testing.T) {
-	for name, row := range map[string]struct {
-		setup
-		roundTrip time.Duration
-	}{
-		"plain":                     {setup{}, 11 * time.Second},
-		"plain, a ping is answered": {setup{}, 4 * time.Second},
-		"ready":                     {setup{ready: true}, 11 * time.Second},
-		"ready, a ping is answered": {setup{ready: true}, 4 * time.Second},
-		"strict":                    {setup{tls: true}, 11 * time.Second},
-		"strict, TLS seems to work": {setup{tls: true}, 4 * time.Second},
-	} {
-		t.Run(name, func(t *testing.T) {
-			row.nodes = 5000
-			simulate(t, row.setup, func(t *testing.T, c *cluster) {
-				c.setRoundTrip(row.roundTrip)
-				for begun := time.Now(); time.Since(begun) < 30*time.Minute; time.Sleep(time.Second) {
-					for _, server := range c.servers {
-						server.noDials.Store(time.Since(begun)%(4*time.Minute) > 2*time.Minute)
-					}
-					if err := c.write(); err == nil || strings.Contains(err.Error(), "verify_outgoing") {
-						t.Errorf("a write: %v", err)
-						break
-					}
-				}
-				if c.dials() > 90 {
-					t.Errorf("%d dials in half an hour", c.dials())
-				}
-				c.setRoundTrip(time.Millisecond)
-				for _, server := range c.servers {
-					server.noDials.Store(false)
-				}
-				time.Sleep(3 * time.Minute)
-				c.connectToAll(t)
-			})
+// Without UDP, an agent of a large cluster leaves a frozen server when the connection ends. A small cluster does not need gossip for that.
+func TestFailoverWithoutUDP(t *testing.T) {
+	for nodes, limit := range map[int]time.Duration{500: 1500 * time.Millisecond, 5000: 2 * time.Minute} {
+		simulate(t, setup{tls: true, nodes: nodes}, func(t *testing.T, c *cluster) {
+			c.noUDP.Store(true)
+			c.read()
+			c.servers[0].freeze()
+			begun := time.Now()
+			for c.read() != nil && time.Since(begun) < limit {
+				time.Sleep(time.Second)
+			}
+			if took := time.Since(begun); took > limit {
+				t.Errorf("with %d agents, reads have failed for %s", nodes, took)
+			}
 		})
 	}
 }
 
-// The servers are not overloaded any more, but no call on a new connection gets an answer.
-func TestBackoffEndsWithoutAnAnswer(t *testing.T) {
-	for name, after := range map[string]func(*cluster){
-		"the servers refuse the agent": func(c *cluster) {
-			for _, server := range c.servers {
-				server.kill()
+// A server closes a connection in plaintext after seconds. That may be a slow refusal, so an agent tries TLS. In a large cluster it is more
+// likely overload, and the agent does not.
+func TestFallbackAfterALateClose(t *testing.T) {
+	for nodes, want := range map[int]int64{500: 2, 20_000: 1} {
+		simulate(t, setup{ready: true, nodes: nodes}, func(t *testing.T, c *cluster) {
+			c.read() // the pool learns the size of the cluster
+			server := c.servers[1]
+			server.deaf.Store(true)
+			c.pool.Call(c.ctx, server.Target, wire.MethodStatusPing, &wire.Empty{}, nil)
+			time.Sleep(time.Minute)
+			if got := server.dials.Load(); got != want {
+				t.Errorf("one of %d agents has dialled %d times, want %d", nodes, got, want)
 			}
-			for end := time.Now().Add(7 * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
-				c.read()
-			}
-		},
-		"only a blocking query waits": func(c *cluster) {
-			time.Sleep(3 * time.Minute)
-			go c.watch()
-			time.Sleep(2 * time.Minute)
-			for _, server := range c.servers {
-				server.vanish()
-				server.kill()
-			}
-			time.Sleep(time.Second)
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
-				c.setRoundTrip(11 * time.Second)
-				c.read()
-				time.Sleep(time.Minute)
-				if !c.router.ServerLags(c.ctx) {
-					t.Fatal("the agent does not back off")
-				}
-				c.setRoundTrip(time.Millisecond)
-				if after(c); c.router.ServerLags(c.ctx) {
-					t.Error("the agent still backs off")
-				}
-			})
-		})
-	}
-}
-
-// These faults cost the servers no handshakes. So an agent of a large cluster is back as soon as they end.
-func TestNoBackoffWithoutOverload(t *testing.T) {
-	for name, row := range map[string]struct {
-		tls   bool
-		fault func(*server)
-	}{
-		"a partition, with TLS":        {true, (*server).vanish},
-		"a partition, in plaintext":    {false, (*server).vanish},
-		"frozen servers, in plaintext": {false, (*server).freeze},
-	} {
-		t.Run(name, func(t *testing.T) {
-			simulate(t, setup{tls: row.tls, nodes: 20_000}, func(t *testing.T, c *cluster) {
-				for _, server := range c.servers {
-					row.fault(server)
-				}
-				for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(time.Second) {
-					if err := c.read(); err == nil || strings.Contains(err.Error(), "overloaded") {
-						t.Fatalf("a read: %v", err)
-					}
-				}
-			})
 		})
 	}
 }
 
 func TestServerLags(t *testing.T) {
 	simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
-		if c.router.ServerLags(c.ctx) || c.dials() > 0 {
-			t.Errorf("without a connection, the server lags or is dialled (%d)", c.dials())
-		}
-		c.read()
-		c.router.ServerLags(c.ctx) // the shortest round trip
-		for trip, want := range map[time.Duration]bool{time.Millisecond: false, 80 * time.Millisecond: false, time.Second: true} {
-			c.setRoundTrip(trip)
-			if got := c.router.ServerLags(c.ctx); got != want {
-				t.Errorf("with a round trip of %s: %t", trip, got)
+		want := func(when string, lags bool) {
+			if got := c.router.ServerLags(c.ctx); got != lags {
+				t.Errorf("%s: got %t", when, got)
 			}
-			time.Sleep(trip)
 		}
-	})
-}
-
-// An agent that is far from its servers takes them for lagging at most once.
-func TestDistanceIsNoLag(t *testing.T) {
-	simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
-		c.setRoundTrip(200 * time.Millisecond)
-		c.read()
-		c.router.ServerLags(c.ctx)
+		want("without a connection", false)
+		go c.watch()
 		time.Sleep(time.Second)
-		if c.router.ServerLags(c.ctx) {
-			t.Error("the server lags")
-		}
+		want("while a query waits", false)
+		c.stall(time.Minute)
+		time.Sleep(55 * time.Second)
+		want("during a stall", true)
+		time.Sleep(6 * time.Second)
+		want("after it", false)
 	})
-}
-
-// Two frozen servers do not keep an agent from dialling the third.
-func TestBackoffSparesOtherServers(t *testing.T) {
-	simulate(t, setup{tls: true, nodes: 20_000}, func(t *testing.T, c *cluster) {
-		c.gossip(c.servers[:2]...)
-		c.servers[0].freeze()
-		c.servers[1].freeze()
-		c.read()
-		time.Sleep(10 * time.Second)
-		c.gossip(c.servers...)
-		if err := c.read(); err != nil {
-			t.Error(err)
-		}
-	})
-}
-
-// The agents that lose a server dial the next one at different times, however many queries each has. Small clusters do not wait.
-func TestReconnectsAreSpread(t *testing.T) {
-	untilNextDial := func(nodes int) (took time.Duration) {
-		simulate(t, setup{nodes: nodes}, func(t *testing.T, c *cluster) {
-			for range 30 {
-				go c.watch()
-			}
-			time.Sleep(time.Second)
-			lost := time.Now()
-			c.servers[0].kill()
-			for c.servers[1].dials.Load() == 0 && time.Since(lost) < time.Minute {
-				time.Sleep(10 * time.Millisecond)
-			}
-			took = time.Since(lost)
-		})
-		return took
-	}
-	if took := untilNextDial(1000); took > 100*time.Millisecond {
-		t.Errorf("one of 1,000 agents waits %s", took)
-	}
-	var times []time.Duration
-	for range 16 {
-		times = append(times, untilNextDial(5000))
-	}
-	if last := slices.Max(times); last < time.Second || last > 5*time.Second {
-		t.Errorf("some of 5,000 agents wait %v", times)
-	}
 }
 
 // A session that was silent for a moment is replaced, but keeps its calls. A revocation must end those too.

@@ -79,6 +79,8 @@ type cluster struct {
 	delay   atomic.Pointer[func() time.Duration] // of each packet
 	cutOff  atomic.Pointer[error]                // ends the blocking queries: see loseLeader
 	packets atomic.Int64
+	pings   atomic.Int64  // of gossip
+	noUDP   atomic.Bool   // a firewall drops them
 	changed chan struct{} // answers all blocking queries and streams
 	running sync.WaitGroup
 
@@ -112,7 +114,9 @@ func simulate(t *testing.T, s setup, test func(*testing.T, *cluster)) {
 		if s.remote {
 			local = "dc2"
 		}
-		c.router = rpc.NewRouter(local, c.pool, rpc.RouterOptions{FollowLeader: !s.remote, Nodes: func() int { return int(c.nodes.Load()) }})
+		c.router = rpc.NewRouter(local, c.pool, rpc.RouterOptions{
+			FollowLeader: !s.remote, Nodes: func() int { return int(c.nodes.Load()) }, Gossip: c,
+		})
 		c.streams = subscribe.NewClient(c.pool.Dial)
 		c.leader.Store(c.servers[0])
 		c.gossip(c.servers...)
@@ -269,6 +273,19 @@ func (c *cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	time.Sleep((*c.delay.Load())() + (*c.delay.Load())())
 	return c.network.Dial(c.ctx, netip.AddrPortFrom(clientIP, uint16(number)), addr)
+}
+
+// Ping is the ping of gossip.
+func (c *cluster) Ping(name string) bool {
+	const timeout = 500 * time.Millisecond
+	c.pings.Add(1)
+	s := c.servers[slices.IndexFunc(c.servers, func(s *server) bool { return s.Name == name })]
+	roundTrip := 2 * ((*c.delay.Load())() + time.Duration(s.lag.Load()))
+	if c.noUDP.Load() || s.deaf.Load() || s.mute.Load() || s.alive.Err() != nil {
+		roundTrip = timeout
+	}
+	time.Sleep(min(roundTrip, timeout))
+	return roundTrip < timeout
 }
 
 // packetDelay returns how long a packet takes. A fault drops only the packets that are sent after it. Once a connection has dropped

@@ -372,7 +372,7 @@ func TestTheCostOfPings(t *testing.T) {
 	}
 }
 
-// All servers of a large cluster are so busy that each answer takes three seconds. An agent soon keeps its connection, because its
+// All servers of a large cluster are so busy that each answer takes three seconds. An agent keeps its connection, because its
 // handshakes would keep them busy. Afterwards it leaves a frozen server as fast as before.
 func TestBusyServersGetFewHandshakes(t *testing.T) {
 	simulate(t, setup{tls: true, nodes: 5000}, func(t *testing.T, c *cluster) {
@@ -383,34 +383,16 @@ func TestBusyServersGetFewHandshakes(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if dials := c.dials(); dials > 4 {
+		if dials := c.dials(); dials > 1 {
 			t.Errorf("%d connections in a minute", dials)
 		}
 
 		c.setDelay(func() time.Duration { return time.Millisecond })
-		time.Sleep(2 * time.Minute)
+		time.Sleep(time.Minute)
 		inUse := c.router.Servers(c.dc)[0]
 		c.servers[slices.IndexFunc(c.servers, func(s *server) bool { return s.Target == inUse })].freeze()
 		begun := time.Now()
 		if err := c.read(); err != nil || time.Since(begun) > 2*time.Second {
-			t.Errorf("a read has taken %s: %v", time.Since(begun), err)
-		}
-	})
-}
-
-// The servers of a large cluster have been slow, so the agent is patient. It still leaves a frozen server as soon as gossip drops it.
-func TestGossipEndsThePatienceWithBusyServers(t *testing.T) {
-	simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
-		c.read()
-		c.setDelay(func() time.Duration { return 400 * time.Millisecond })
-		time.Sleep(time.Second)
-		c.read()
-		c.setDelay(func() time.Duration { return time.Millisecond })
-		c.servers[0].freeze()
-		const dropped = 5 * time.Second
-		time.AfterFunc(dropped, func() { c.gossip(c.servers[1:]...) })
-		begun := time.Now()
-		if err := c.read(); err != nil || time.Since(begun).Truncate(time.Second) != dropped {
 			t.Errorf("a read has taken %s: %v", time.Since(begun), err)
 		}
 	})
