@@ -18,7 +18,7 @@ func (k *Keeper) agentTokenDuty() *duty {
 		if !isFetched && !k.issuedTokenIsDead() {
 			return nil
 		}
-		return &need{backoff: patient, share: renewalShare}
+		return &need{backoff: patient, share: handshakeShare}
 	}
 	attempt := func(ctx context.Context) (err error) {
 		if !isFetched {

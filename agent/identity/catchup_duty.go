@@ -19,7 +19,7 @@ import (
 
 const (
 	// surveyShare is the time that the servers need when one agent asks three of them: see spread.go.
-	surveyShare = 3 * renewalShare
+	surveyShare = 3 * handshakeShare
 	// surveyTimeout limits one round of questions, and surveyStragglers the wait after the first answer.
 	surveyTimeout, surveyStragglers = 8 * time.Second, 3 * time.Second
 	// maxIgnoredKeys limits how often in a row the agent takes the word of its own server that an unknown gossip key is the peer's fault.
@@ -28,6 +28,8 @@ const (
 	// strandedPause is the time between two attempts while only servers answer that the agent cannot follow. They may be about to restore a
 	// snapshot of its cluster.
 	strandedPause = 10 * time.Second
+	// maxStall limits for how long an agent takes silence for a stall of the servers. A stolen server can be silent too.
+	maxStall = 2 * time.Minute
 )
 
 // askServers asks at addrs, or at all known addresses if addrs is nil. It returns those that it could not connect to. The error is
@@ -42,8 +44,9 @@ type doubts struct {
 	unreached  []string
 	isStranded bool
 
-	// mustAsk and metOtherKey are what the last check has found: a sure reason to ask, and a peer with an unknown gossip key.
-	mustAsk, metOtherKey bool
+	// These are what the last check has found: a sure reason to ask, a peer with an unknown gossip key, and that the only reason is
+	// one that all agents may have.
+	mustAsk, metOtherKey, isCommon bool
 
 	keysSince   time.Time // unknown gossip keys count from this time
 	ignoredKeys int       // see maxIgnoredKeys
@@ -79,12 +82,12 @@ func (t *doubts) check() *need {
 	inDoubt := k.statements.inDoubt.Load()
 	hasOwnReason := missesKey || inDoubt
 	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
-	t.mustAsk = hasOwnReason || isCutOff
+	t.mustAsk, t.isCommon = hasOwnReason || isCutOff, !hasOwnReason && !t.metOtherKey
 	if !t.mustAsk && !t.metOtherKey {
 		t.unreached, t.isStranded = nil, false
 		return nil
 	}
-	n := &need{cause: fmt.Sprint(statement.Ref().Hash, inDoubt), backoff: patient, share: surveyShare, isCommon: !hasOwnReason && !t.metOtherKey}
+	n := &need{cause: fmt.Sprint(statement.Ref().Hash, inDoubt), backoff: patient, share: surveyShare, isCommon: t.isCommon}
 	if t.isStranded && isCutOff {
 		n.cause, n.backoff = "stranded", every(strandedPause)
 	}
@@ -92,6 +95,9 @@ func (t *doubts) check() *need {
 }
 
 func (t *doubts) askAll(ctx context.Context) error {
+	if t.isCommon && t.k.isCutOffByStall(ctx) {
+		return nil
+	}
 	t.keysSince = time.Now()
 	if !t.mustAsk && t.k.serverHasOwnKey() && t.ignoredKeys < maxIgnoredKeys {
 		t.ignoredKeys++
@@ -111,10 +117,19 @@ func (t *doubts) checkUnreached() *need {
 	if !t.mustAsk || len(t.unreached) == 0 {
 		return nil
 	}
-	return &need{backoff: every(checkEvery), share: reconnectShare, delay: checkEvery}
+	return &need{backoff: every(checkEvery), share: handshakeShare, delay: checkEvery}
 }
 
 func (t *doubts) askUnreached(ctx context.Context) error { return t.askAt(ctx, t.unreached) }
+
+// isCutOffByStall reports whether the servers of a large cluster are only slow, or answer again. The handshakes of all their agents would
+// then bring nothing but the next stall.
+func (k *Keeper) isCutOffByStall(ctx context.Context) bool {
+	if k.window(surveyShare) == 0 || k.answers.latest() == nil || k.answers.missingFor() > maxStall {
+		return false
+	}
+	return k.cfg.Router.ServerLags(ctx) || k.refreshPlan(ctx) == nil
+}
 
 // serverHasOwnKey reports whether this is a client agent whose server answers, and has named the agent's gossip key in its last answer.
 func (k *Keeper) serverHasOwnKey() bool {

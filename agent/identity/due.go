@@ -67,7 +67,7 @@ func (r *renewal) check() *need {
 	if r.due.IsZero() {
 		r.schedule(r.validity())
 	}
-	n := need{backoff: insistent, share: renewalShare}
+	n := need{backoff: insistent, share: handshakeShare}
 	newCAs, requests := r.newCAs(), k.requestedRenewals.Load()
 	newTrust, hasOldTrust := k.serverTrustIsOld()
 	switch clockWasSetBack := now.Before(r.validFrom); {

@@ -38,7 +38,7 @@ func (f *follower) rehearse(ctx context.Context) []string {
 // server is not an error here, because encryption is not the cause.
 // A client agent tries the servers of its datacenter, and a server tries those of all datacenters.
 func (k *Keeper) rehearse(ctx context.Context) []string {
-	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout+spreadWindow(k.cfg.LAN.NumAlive(), reconnectShare))
+	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout+spreadWindow(k.cfg.LAN.NumAlive(), handshakeShare))
 	defer cancel()
 	dcs := []string{k.cfg.Settings().Self.Datacenter}
 	// Among thousands of agents, a client tries only one server, if possible the one in use. That shows that the client will not be cut

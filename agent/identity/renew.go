@@ -30,7 +30,7 @@ func (k *Keeper) memberDuties() []*duty {
 		return err
 	}}
 	checkRenewal := func() *need {
-		if dropComesFirst := !dropCAs.slot.at.IsZero() && dropCAs.attempts == 0; dropComesFirst {
+		if dropComesFirst := !dropCAs.slot.IsZero() && dropCAs.attempts == 0; dropComesFirst {
 			return nil
 		}
 		return r.check()
@@ -104,7 +104,7 @@ func (k *Keeper) checkRetiredCAs() *need {
 	if !statement.Outdates(own.CAs) || own.Signer != statement.Signer {
 		return nil
 	}
-	return &need{cause: statement.Signer, backoff: patient, delay: k.spreadDelay(reconnectShare)} // the agent opens its streams again
+	return &need{cause: statement.Signer, backoff: patient, delay: k.spreadDelay(handshakeShare)} // the agent opens its streams again
 }
 
 func (k *Keeper) dropRetiredCAs() error {

@@ -1,7 +1,6 @@
 package identity
 
 import (
-	"context"
 	"time"
 
 	"lictor/internal/sleep"
@@ -15,16 +14,12 @@ import (
 // The news itself is spread too. Each agent asks its server to hold the answer back for a random time, so that a server does not wake
 // thousands of queries at once, and changes that follow each other cost one answer. That time counts towards the wait for a step of the plan.
 // Without this delay, a change of the gossip key in make test-scale takes half as much processor time again, and times out.
-//
-// The rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
-// So when its slot for a handshake has come, an agent pings its server. If the answer is late, the agent draws another slot.
 
 // A share is the part of the window for one agent: the time that the servers get for its work.
 const (
-	adoptionShare  = 6 * time.Millisecond // a certificate from the leader, a new connection, and the rehearsal
-	renewalShare   = 3 * time.Millisecond // a certificate, and a new connection
-	reconnectShare = 2 * time.Millisecond // a new connection
 	callShare      = time.Millisecond     // one or two calls on an open connection
+	handshakeShare = 3 * time.Millisecond // a new connection, and perhaps a certificate
+	adoptionShare  = 2 * handshakeShare   // a certificate from the leader, and the rehearsal
 )
 
 const (
@@ -55,7 +50,7 @@ func (k *Keeper) spreadDelay(share time.Duration) time.Duration {
 }
 
 // RenewalDelay returns how long this agent waits after a change of the CA, before it renews the certificates of its services.
-func (k *Keeper) RenewalDelay() time.Duration { return serverLag + k.spreadDelay(renewalShare) }
+func (k *Keeper) RenewalDelay() time.Duration { return serverLag + k.spreadDelay(handshakeShare) }
 
 // ownDelay is like spreadDelay, but always returns the same part of the window. So a wait for one share is the beginning of that for a larger one.
 func (k *Keeper) ownDelay(share time.Duration) time.Duration {
@@ -65,34 +60,6 @@ func (k *Keeper) ownDelay(share time.Duration) time.Duration {
 // newsShare returns the share by which the answers to the query for the plan are spread.
 func (k *Keeper) newsShare() time.Duration {
 	return min(callShare, maxNewsDelay/time.Duration(max(k.cfg.LAN.NumAlive()-spreadThreshold, 1)))
-}
-
-// maxPostponements is how often an agent postpones its slot. Without a limit, a server could keep its agents from following the cluster.
-const maxPostponements = 32
-
-// timeSlot is the moment at which an agent may make an attempt. The zero value means that it has none.
-type timeSlot struct {
-	at            time.Time
-	postponements int // how often the agent has postponed this work
-}
-
-// postpone is called when a slot has come. If the work needs a handshake and the server lags, it moves the slot, and returns true. For less
-// work, a ping for each slot would cost a lagging server more than the work itself.
-func (k *Keeper) postpone(ctx context.Context, t *timeSlot, share time.Duration) bool {
-	if share <= callShare || k.window(share) == 0 || t.postponements == maxPostponements || !k.serverLags(ctx) {
-		return false
-	}
-	t.postponements++
-	t.at = time.Now().Add(k.spreadDelay(share))
-	return true
-}
-
-// scheduleWithin sets the slot to maxDelay from now, unless an earlier slot is set already. So a plan that keeps changing does not
-// postpone the slot again and again.
-func (t *timeSlot) scheduleWithin(maxDelay time.Duration) {
-	if latest := time.Now().Add(maxDelay); t.at.IsZero() || latest.Before(t.at) {
-		t.at = latest
-	}
 }
 
 // shareOf returns the share for the work that a new version of the plan causes on a client agent. ownStep is the agent's step.
@@ -107,7 +74,7 @@ func shareOf(plan *wire.SecurePlan, ownStep wire.SecureStep, hasOutdatedSettings
 	case takesSteps && !plan.Lowering && plan.Step == wire.SecureReady: // the agent rehearses the next step
 		return adoptionShare
 	case takesSteps && ownStep != plan.Step:
-		return reconnectShare
+		return handshakeShare
 	case takesSteps, hasOutdatedSettings, plan.Keys.Phase != wire.KeysSettled:
 		return callShare
 	}

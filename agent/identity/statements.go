@@ -159,7 +159,7 @@ func (k *Keeper) enlistDuty() *duty {
 		if !k.isMember() || (!isAsked && !hasCAKeys) {
 			return nil
 		}
-		n := need{backoff: patient, share: renewalShare, isCommon: isAsked}
+		n := need{backoff: patient, share: handshakeShare, isCommon: isAsked}
 		if isAsked { // the statement that follows a server's row makes the client agents try again
 			n.cause = strconv.FormatUint(answer.Index, 10)
 		}

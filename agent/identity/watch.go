@@ -83,7 +83,7 @@ func (k *Keeper) ClusterChanged() {
 
 // refreshPlan makes sure that the latest answer, which must exist, is current. A blocking query that stays silent does not prove that.
 func (k *Keeper) refreshPlan(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, cutOffAfter+k.window(reconnectShare))
+	ctx, cancel := context.WithTimeout(ctx, cutOffAfter+k.window(handshakeShare))
 	defer cancel()
 	known := k.answers.latest()
 	reply, err := k.queryPlan(ctx, k.memberState(), 0, 0)
@@ -134,12 +134,9 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 		return 0
 	case errors.Is(err, errClusterChanged):
 		w.index = 0
-		return k.spreadDelay(reconnectShare)
+		return k.spreadDelay(callShare)
 	case err != nil:
 		return w.retry()
-	}
-	if allAgentsWillReact := w.index != 0 && reply.Index > w.index; allAgentsWillReact {
-		k.cfg.Router.ExpectBusyServers()
 	}
 	defer k.CheckNow()
 	w.index = 0
@@ -174,7 +171,7 @@ func (k *Keeper) isUrgent(last, next *wire.SecurePlanReply) bool {
 
 func (w *planWatch) retry() time.Duration {
 	w.pause = eager.After(w.pause)
-	return sleep.Jitter(w.pause, 0.5, 1.5) + w.k.spreadDelay(reconnectShare)
+	return sleep.Jitter(w.pause, 0.5, 1.5) + w.k.spreadDelay(callShare)
 }
 
 // serverMayLag reports whether the agent should ignore a plan, because it has seen a newer one. No server lags for long. If older plans keep
