@@ -63,7 +63,7 @@ func TestReasonForALostConnectionIsItsFirstFailure(t *testing.T) {
 			conn := &faultyConn{Conn: near, readErr: make(chan error, 2), writeErr: make(chan error, 1)}
 			p := NewPool(PoolConfig{Dialer: conn})
 			defer p.Close()
-			s, err := p.start(Target{Addr: "192.0.2.1:8300"}, nil)
+			s, err := p.start(t.Context(), Target{Addr: "192.0.2.1:8300"}, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

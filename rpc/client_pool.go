@@ -296,7 +296,7 @@ func (p *Pool) connect(t Target) (*session, error) {
 		conf = fallback
 		p.logFallback(t)
 	}
-	s, err := p.start(t, conf)
+	s, err := p.start(p.base, t, conf)
 	if err != nil || s.tls != nil || fallback == nil {
 		return s, err
 	}
@@ -314,7 +314,7 @@ func (p *Pool) connect(t Target) (*session, error) {
 	if ended, ok := errors.AsType[*endError](refusal); ok {
 		p.counters.countRefused(parseIP(t.Addr), t.Name, ended.Diagnosis)
 	}
-	s, err = p.start(t, fallback)
+	s, err = p.start(p.base, t, fallback)
 	if mayHaveTimedOut { // so no refusal is reported
 		return s, err
 	}
@@ -378,15 +378,15 @@ func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope faultScope) {
 	c.onAnswer = func() { p.counters.resolveFault(ip, scope) }
 }
 
-// start dials t and starts a session on the connection.
-func (p *Pool) start(t Target, conf *tls.Config) (*session, error) {
+// start dials t and starts a session on the connection. ctx limits only the dial.
+func (p *Pool) start(ctx context.Context, t Target, conf *tls.Config) (*session, error) {
 	var settings tlsutil.Settings
 	if p.cfg.TLS != nil {
 		// Read the settings before the dial. If they change meanwhile, Recheck sees that the session has the old ones.
 		settings = p.cfg.TLS.RPC()
 	}
 	dialled := time.Now()
-	conn, tlsConn, err := p.dial(p.base, t, ByteMux, conf)
+	conn, tlsConn, err := p.dial(ctx, t, ByteMux, conf)
 	if err != nil {
 		return nil, err
 	}

@@ -101,6 +101,25 @@ func (s *session) stream(ctx context.Context, limit time.Duration) (*callStream,
 	}
 }
 
+// callOnce makes a short call on this very session, which the pool does not replace or watch meanwhile. If the connection ends, the
+// error is its first failure, such as the server's TLS alert.
+func (s *session) callOnce(ctx context.Context, method string, args, reply any) error {
+	ctx, cancel := context.WithTimeout(ctx, joiningTimeout)
+	defer cancel()
+	cs, err := s.stream(ctx, joiningTimeout)
+	if err == nil {
+		defer s.drop(cs)
+		cs.SetDeadline(time.Time{})
+		defer context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })()
+		cs.seq++
+		err = cs.w.exchange(cs, method, cs.seq, nil, args, ShortBody, reply, nil)
+	}
+	if cause := s.endCause(); err != nil && !isRemote(err) && cause != nil {
+		return *cause
+	}
+	return err
+}
+
 // errHangs means that yamux opens no more streams, because the server has not acknowledged the earlier ones.
 var errHangs = errors.New("the server hangs: it accepts no new calls")
 

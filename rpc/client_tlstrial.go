@@ -45,6 +45,9 @@ func (p *Pool) Try(ctx context.Context, t Target, conf *tlsutil.Configurator) (t
 // Rehearse calls a server over TLS and verifies its certificate and name, whatever the pool's verify settings are. It returns
 // the reason if that fails. It returns nil for a server that accepts no TCP connection, because encryption would not make that
 // worse.
+//
+// If the pool has a session to t, and the certificate of a client agent, the new connection replaces that session. Recheck keeps it when
+// the settings begin to require verified servers, so that change costs no further handshake. Any other change of the settings ends it.
 func (p *Pool) Rehearse(ctx context.Context, t Target) error {
 	if err := p.RehearseFirst(ctx, []Target{t}); !errors.Is(err, errNoneReached) {
 		return err
@@ -57,11 +60,19 @@ var errNoneReached = errors.New("TLS could not be tried, because no server accep
 // RehearseFirst is like Rehearse, with the first of the servers that accepts a TCP connection. It returns an error if none does.
 func (p *Pool) RehearseFirst(ctx context.Context, servers []Target) error {
 	for _, t := range servers {
+		settings := p.verifyingSettings() // before conf, so that replaceSession notices a reload
 		conf, err := p.cfg.TLS.VerifyingRPC(t.Datacenter)
 		if err != nil {
 			return err
 		}
-		switch err := p.pingOnce(ctx, t, conf); {
+		s, err := p.start(ctx, t, conf)
+		if err == nil {
+			s.settings = settings
+			if err = s.callOnce(ctx, wire.MethodStatusPing, &wire.Empty{}, nil); err != nil || !p.replaceSession(s) {
+				s.close()
+			}
+		}
+		switch {
 		case err == nil:
 			return nil
 		case !isDialError(err):
@@ -69,6 +80,41 @@ func (p *Pool) RehearseFirst(ctx context.Context, servers []Target) error {
 		}
 	}
 	return errNoneReached
+}
+
+// verifyingSettings returns the settings with which the pool would dial as Rehearse does.
+func (p *Pool) verifyingSettings() tlsutil.Settings {
+	settings := p.cfg.TLS.RPC()
+	settings.VerifyOutgoing, settings.VerifyServerHostname = true, true
+	return settings
+}
+
+// replaceSession puts the session of a successful rehearsal in the place of a weaker one to the same server. It reports whether it has
+// done so.
+func (p *Pool) replaceSession(s *session) bool {
+	// Over TLS, the certificate decides about the caller's rights instead of the address. A ping does not show that those are the same.
+	if s.settings.CertRole != tlsutil.RoleClient {
+		return false
+	}
+	p.mu.Lock() // a later change of the settings is followed by a Recheck that sees s
+	defer p.mu.Unlock()
+	t, old := s.target, p.sessions[s.target.key()]
+	if hasWeakerSession := old.isOpen() && !old.s.settings.DialsLike(s.settings); !hasWeakerSession {
+		return false
+	}
+	refusal := p.cfg.TLS.OpenSince(s.opened).RecheckVerifying(s.tlsState(), t.Datacenter)
+	if isOutdated := refusal != nil || !s.settings.DialsLike(p.verifyingSettings()); isOutdated {
+		return false
+	}
+	e := &poolEntry{ready: make(chan struct{}), s: s, monitor: newLivenessMonitor(p, t)}
+	close(e.ready)
+	p.monitors.Store(e.monitor, nil)
+	p.count(s.conn, t, s.tls != nil, allButRoleFaults)
+	s.conn.noteAnswer()
+	e.monitor.connected(s)
+	p.sessions[t.key()] = e
+	old.s.drain(unlimitedGrace)
+	return true
 }
 
 // pingOnce calls a server on a connection that is only for this call. conf is nil for plaintext.

@@ -1,9 +1,16 @@
 package rpc_test
 
 import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"strings"
 	"testing"
+	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
@@ -29,5 +36,111 @@ func TestTryOtherTLSSettings(t *testing.T) {
 		if (err == nil) != row.works || (why.Reason == "") != row.works {
 			t.Errorf("%s: %v, with the diagnosis %+v", name, err, why)
 		}
+	}
+}
+
+// A client agent needs one handshake from the step ready to the step strict. Its blocking queries leave the plaintext session at once.
+func TestRehearsalOpensTheNextSession(t *testing.T) {
+	t.Parallel()
+	authority := newCA(t)
+	serverCert, clientCert := authority.issue(t, tlsutil.RoleServer, "dc1"), authority.issue(t, tlsutil.RoleClient, "dc1")
+	serverConf := configurator(t, authority.stanza(serverCert, false, false, false))
+	conf := configurator(t, authority.stanza(clientCert, false, false, false))
+	queriesOverTLS, methods := make(chan bool, 8), table()
+	methods[wire.MethodKVSGet] = rpc.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpc.Call) error {
+		ctx, stop := c.UntilGone(ctx)
+		defer stop()
+		queriesOverTLS <- c.Peer.TLS
+		<-ctx.Done()
+		return ctx.Err()
+	}}
+	s, target := serve(t, rpc.ServerConfig{TLS: serverConf, Table: methods})
+	p := pool(t, conf)
+	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
+	router.SetServers("dc1", []rpc.Target{target})
+	query := &wire.KeyRequest{QueryOptions: wire.QueryOptions{MinQueryIndex: 1}}
+	go router.Call(t.Context(), wire.MethodKVSGet, query, nil, rpc.CallOptions{})
+	wantQuery := func(when string, overTLS bool, connections uint64) {
+		t.Helper()
+		select {
+		case got := <-queriesOverTLS:
+			if accepted := s.Stats().Accepted; got != overTLS || accepted != connections {
+				t.Fatalf("%s: the query uses TLS: %t, after %d connections; want %t and %d", when, got, accepted, overTLS, connections)
+			}
+		case <-time.After(patience):
+			t.Fatalf("%s: the query has not moved", when)
+		}
+		expect.Eventually(t, "the other connections close", func() bool { return s.Stats().Conns == 1 })
+	}
+	takeStep := func(step wire.SecureStep) {
+		t.Helper()
+		m := step.Settings()
+		for conf, cert := range map[*tlsutil.Configurator]*tlsutil.Pair{conf: clientCert, serverConf: serverCert} {
+			stanza := authority.stanza(cert, m.VerifyIncoming, m.VerifyOutgoing, m.VerifyServerHostname)
+			if err := conf.Update(tlsutil.Config{InternalRPC: stanza, Datacenter: "dc1", Domain: "consul"}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		p.Recheck()
+		s.Recheck()
+	}
+	rehearse := func() {
+		t.Helper()
+		if err := p.Rehearse(withTimeout(t), target); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	wantQuery("ready", false, 1)
+	rehearse()
+	wantQuery("after the rehearsal", true, 2)
+	takeStep(wire.SecureSending)
+	takeStep(wire.SecureStrict)
+	if err := p.Call(withTimeout(t), target, "For.Client", echo{}, nil); err != nil || s.Stats().Accepted != 2 {
+		t.Fatalf("strict: %v, after %d connections; want 2", err, s.Stats().Accepted)
+	}
+	rehearse() // an open session does not show that a new handshake would work
+	takeStep(wire.SecureReady)
+	wantQuery("back at ready", false, 4)
+}
+
+// A rehearsal names what would fail. The pool goes on in plaintext after a failure, and if its certificate might get it fewer rights.
+func TestRehearsalsThatLeaveTheSessionAlone(t *testing.T) {
+	t.Parallel()
+	authority, other := newCA(t), newCA(t)
+	ready := func(c *ca, role tlsutil.Role, dc string) tlsutil.Stanza {
+		return c.stanza(c.issue(t, role, dc), false, false, false)
+	}
+	server, client := ready(authority, tlsutil.RoleServer, "dc1"), ready(authority, tlsutil.RoleClient, "dc1")
+	for name, row := range map[string]struct {
+		server, own tlsutil.Stanza
+		revokesUs   bool
+		want        string // in the error
+	}{
+		"a server of another CA":   {server: ready(other, tlsutil.RoleServer, "dc1"), own: client, want: "CA"},
+		"a server without name":    {server: client, own: client, want: "server.dc1.consul"},
+		"a server without TLS":     {own: client, want: "closed the connection"},
+		"a server that refuses us": {server: server, own: client, revokesUs: true, want: "our certificate"},
+		"we are a server":          {server: server, own: server},
+		"we have another role":     {server: server, own: ready(authority, tlsutil.RoleServer, "dc2")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			serverConf := configurator(t, row.server)
+			serverConf.RefuseRevoked(func(*x509.Certificate) bool { return row.revokesUs })
+			s, target := serve(t, rpc.ServerConfig{TLS: serverConf})
+			p := pool(t, configurator(t, row.own))
+			callInPlaintext := func() {
+				t.Helper()
+				if err := p.Call(withTimeout(t), target, "For.Nobody", echo{}, nil); err != nil {
+					t.Fatal(err)
+				}
+			}
+			callInPlaintext()
+			if err := p.Rehearse(withTimeout(t), target); (err == nil) != (row.want == "") || !strings.Contains(fmt.Sprint(err), row.want) {
+				t.Errorf("got %v, want %q", err, row.want)
+			}
+			callInPlaintext()
+			expect.Eventually(t, "the rehearsal closes its connection", func() bool { return s.Stats().Conns == 1 })
+		})
 	}
 }
