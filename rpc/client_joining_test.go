@@ -80,3 +80,50 @@ func TestJoiningMethodsNeedTheirOwnConnection(t *testing.T) {
 		t.Errorf("%v, want permission denied", err)
 	}
 }
+
+// A call for the session goes only to a server that a joining agent would accept, however little the pool itself verifies.
+func TestCallOnSession(t *testing.T) {
+	t.Parallel()
+	ca := newCA(t)
+	cas, err := tlsutil.ParseCertificates(ca.pair.Cert)
+	if err != nil {
+		t.Fatal(err)
+	}
+	stranger := tlsutil.JoinTarget{Datacenter: "dc1", Domain: "consul"}
+	cluster := stranger.WithCAs(cas)
+	for name, row := range map[string]struct {
+		serverRole tlsutil.Role
+		overTLS    bool
+		target     tlsutil.JoinTarget
+		isSent     bool
+	}{
+		"a server":                      {tlsutil.RoleServer, true, cluster, true},
+		"plaintext":                     {tlsutil.RoleServer, false, cluster, false},
+		"a client that poses as one":    {tlsutil.RoleClient, true, cluster, false},
+		"a CA that only the pool knows": {tlsutil.RoleServer, true, stranger, false},
+	} {
+		methods, presented := table(), make(chan int, 2)
+		methods["Count.Presented"] = rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
+			presented <- len(c.Presented())
+			return nil
+		}}
+		server := configurator(t, ca.stanza(ca.issue(t, row.serverRole, "dc1"), false, false, false))
+		s, target := serve(t, rpc.ServerConfig{Table: methods, TLS: server})
+		p := pool(t, configurator(t, ca.stanza(ca.issue(t, tlsutil.RoleClient, "dc1"), false, row.overTLS, false)))
+		call := func() error {
+			return p.CallOnSession(withTimeout(t), target.Addr, row.target, "Count.Presented", echo{}, nil)
+		}
+		if err := call(); !rpc.NotSent(err) || s.Stats().Accepted != 0 {
+			t.Errorf("%s, without a session: %v, after %d connections", name, err, s.Stats().Accepted)
+		}
+		if err := p.Call(withTimeout(t), target, "Count.Presented", echo{}, nil); err != nil {
+			t.Fatal(err)
+		}
+		if n := <-presented; (n > 0) != row.overTLS {
+			t.Errorf("%s: the handler sees %d certificates", name, n)
+		}
+		if err := call(); (len(presented) > 0) != row.isSent || rpc.NotSent(err) == row.isSent {
+			t.Errorf("%s: %v, after %d calls", name, err, len(presented))
+		}
+	}
+}

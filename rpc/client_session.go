@@ -114,8 +114,12 @@ func (s *session) callOnce(ctx context.Context, method string, args, reply any) 
 		cs.seq++
 		err = cs.w.exchange(cs, method, cs.seq, nil, args, ShortBody, reply, nil)
 	}
-	if cause := s.endCause(); err != nil && !isRemote(err) && cause != nil {
+	switch cause := s.endCause(); {
+	case err == nil, isRemote(err):
+	case cause != nil:
 		return *cause
+	case ctx.Err() != nil:
+		return fmt.Errorf("rpc: %s on %s: %w", method, s.target.Addr, ctx.Err())
 	}
 	return err
 }

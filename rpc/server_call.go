@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"time"
 )
@@ -37,6 +38,14 @@ func (c *Call) StillAccepted() error {
 	}
 	c.Peer = sc.withAddrRoles(Peer{Addr: c.Peer.Addr, TLS: true})
 	return s.allow(c.Peer, c.Method, s.cfg.Table[c.Method].Access)
+}
+
+// Presented is like Peer.Presented, for any connection. It returns nil if the caller has presented no certificate.
+func (c *Call) Presented() []*x509.Certificate {
+	if cs := c.conv.sc.tlsState(); cs != nil {
+		return cs.PeerCertificates
+	}
+	return nil
 }
 
 // errReplied means that a handler replied twice, or sent a frame before its reply.

@@ -199,9 +199,14 @@ func (c *Configurator) IsJoinTarget(ca [sha256.Size]byte) bool {
 	if st.rpc.cert == nil {
 		return false
 	}
-	presented := slices.Concat([]*x509.Certificate{st.rpc.cert.Leaf}, st.rpc.intermediates, st.rpc.cas)
 	target := JoinTarget{CAHash: ca, Datacenter: st.cfg.Datacenter, Domain: st.cfg.Domain, IsRevoked: c.isRevokedCert}
-	return target.verify(presented) == nil
+	return c.MatchesTarget(target, slices.Concat([]*x509.Certificate{st.rpc.cert.Leaf}, st.rpc.intermediates))
+}
+
+// MatchesTarget reports whether a connection with target.Config would accept a server with this chain now. The chain is that of an ordinary
+// handshake, which has no CA. Our CAs fill that gap, and count only if target trusts them.
+func (c *Configurator) MatchesTarget(target JoinTarget, chain []*x509.Certificate) bool {
+	return len(chain) > 0 && target.verify(slices.Concat(chain, c.state.Load().rpc.cas)) == nil
 }
 
 // IncomingJoining returns the settings for connections of agents that join or renew their

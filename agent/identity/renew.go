@@ -174,6 +174,9 @@ func (k *Keeper) joinAddrs() []string {
 // renewalServers returns the servers to ask for a renewal: those that the router knows, or those in retry_join if it knows none.
 func (k *Keeper) renewalServers(cfg *Settings) enroll.Servers {
 	s := serversWithoutRetry(cfg, func(line string) { k.log.Debug("renewal of the certificate: " + line) })
+	if k.cfg.Server == nil {
+		s.Conns = k.cfg.Conns
+	}
 	findInRetryJoin := s.Find
 	s.Find = func(ctx context.Context) (list []enroll.Server, err error) {
 		for _, addr := range k.serverAddrs(cfg.Self.Datacenter) {

@@ -34,6 +34,8 @@ func must(t *testing.T, err error) {
 type issuer struct {
 	ca           *tlsutil.Pair
 	port         int
+	accepted     atomic.Int32          // counts its connections
+	sessionErr   atomic.Pointer[error] // its answer to a renewal on a session, or nil
 	token        *authority.JoinToken
 	checkRenewal func(context.Context) error      // may be nil
 	statement    atomic.Pointer[roster.Statement] // its newest one, or nil
@@ -64,15 +66,33 @@ func startIssuerOf(t *testing.T, ca *tlsutil.Pair, node string, checkRenewal fun
 	server, err := rpc.NewServer(rpc.ServerConfig{TLS: conf, Table: rpc.Table{
 		wire.MethodAuthorityJoin:  {Access: wire.AllowJoining, Handle: s.answer},
 		wire.MethodAuthorityRenew: {Access: wire.AllowJoining, Handle: s.answer},
+		wire.MethodStatusPing:     {Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return nil }},
+		wire.MethodAuthorityRenewOnSession: {Access: wire.AllowClient, Handle: func(ctx context.Context, c *rpc.Call) error {
+			if err := s.sessionErr.Load(); err != nil {
+				return *err
+			}
+			return s.answer(ctx, c)
+		}},
 		wire.MethodRosterStatements: {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpc.Call) error {
 			return c.Reply(&wire.StatementsReply{Newest: s.statement.Load().Ref(), HasLeader: true})
 		}},
 	}})
 	must(t, err)
 	done := make(chan error, 1)
-	go func() { done <- server.Serve(t.Context(), ln) }()
+	go func() { done <- server.Serve(t.Context(), countingListener{ln, &s.accepted}) }()
 	t.Cleanup(func() { <-done })
 	return s
+}
+
+type countingListener struct {
+	net.Listener
+	accepted *atomic.Int32
+}
+
+func (l countingListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	l.accepted.Add(1)
+	return conn, err
 }
 
 func (s *issuer) answer(ctx context.Context, c *rpc.Call) error {

@@ -407,6 +407,13 @@ func methodTable() map[string]method {
 			uncounted:       forKeys,
 			leavesNobodyOut: "an agent asks for itself",
 		},
+		"Authority.RenewOnSession": {
+			callers:         wire.AllowClient,
+			token:           free,
+			examples:        inSource[wire.RenewRequest](),
+			uncounted:       forKeys,
+			leavesNobodyOut: "an agent asks for itself",
+		},
 		"Authority.RenewForElection": {
 			callers:         wire.AllowJoining,
 			token:           free,

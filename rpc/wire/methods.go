@@ -241,6 +241,8 @@ var (
 	// request. A server forwards Authority.Join to the leader.
 	MethodAuthorityJoin  = row("Authority.Join", leader, repeatable, Uncounted, AllowJoining|AllowServer, LictorFeature)
 	MethodAuthorityRenew = row("Authority.Renew", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
+	// A client agent renews over the TLS session that it has, which saves a handshake.
+	MethodAuthorityRenewOnSession = row("Authority.RenewOnSession", anyServer, repeatable, Uncounted, AllowClient, LictorFeature)
 	// A server whose certificate has expired asks for a new one, to take part in an election. The Membership in the reply has no CAs and no keys.
 	MethodAuthorityRenewForElection = row("Authority.RenewForElection", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
 	// Client agents may not create join tokens: with a token for a server, they could get the rights of a server.

@@ -102,6 +102,7 @@ var emptyRequestErrors = map[string]string{
 	"Agent.Monitor":                          "Unknown log level",
 	"Authority.CreateToken":                  "do not trust the cluster's own CA",
 	"Authority.Join":                         "a node name must be",
+	"Authority.RenewOnSession":               "the certificate request is malformed",
 	"Authority.Revoke":                       "a node name must be",
 	"Authority.RevokeToken":                  "the join token ID is missing",
 	"Authority.RotateCA":                     "do not trust the cluster's own CA",

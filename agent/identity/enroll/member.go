@@ -154,10 +154,21 @@ func (a Agent) renewFrom(ctx context.Context, servers Servers, target func() tls
 	})
 }
 
-// askToRenew calls Authority.Renew on the server at addr.
+// askToRenew asks the server at addr for a new certificate. It prefers the agent's session. If there is none, or the server refuses the call
+// there, it opens a connection for joining agents: that also works with an expired certificate, and with a server of an older release.
 func (a Agent) askToRenew(
 	ctx context.Context, servers Servers, addr string, target tlsutil.JoinTarget, certAndKey []byte, req *wire.RenewRequest,
 ) (*wire.Membership, error) {
+	if servers.Conns != nil {
+		m := &wire.Membership{}
+		err := servers.Conns.CallOnSession(ctx, addr, target, wire.MethodAuthorityRenewOnSession, req, m)
+		if err == nil {
+			return m, a.checkStatement(m)
+		}
+		if errors.Is(err, context.DeadlineExceeded) { // a new connection to this server would be no faster
+			return nil, err
+		}
+	}
 	m, err := servers.call(ctx, addr, target, certAndKey, wire.MethodAuthorityRenew, req)
 	if err != nil {
 		return nil, rewordWithoutToken(err)

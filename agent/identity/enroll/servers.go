@@ -49,6 +49,8 @@ type Servers struct {
 	// Stagger makes the calls of a round overlap: the next server is asked after this time at the latest. With 0, the agent waits for
 	// each answer.
 	Stagger time.Duration
+	// Conns has the sessions of a running client agent, over which it can renew its certificate. It may be nil.
+	Conns *rpc.Pool
 }
 
 // RefusedError means that the cluster has refused the agent. Trying again does not help.

@@ -35,11 +35,15 @@ func TestLateServerHandsOutNothing(t *testing.T) {
 		return func() error { return c.pool(m).Call(t.Context(), c.follower.Target, method, wire.Empty{}, nil) }
 	}
 	forClients := map[string]func() error{
-		"a renewal":     joining(client, wire.MethodAuthorityRenew),
-		"auto_encrypt":  joining(client, wire.MethodAutoEncryptSign),
-		"auto_config":   joining(client, wire.MethodAutoConfigInitialConfiguration),
-		"an adoption":   joining(client, wire.MethodSecureAdopt),
-		"the WAN key":   joining(client, wire.MethodSecureWANKeys),
+		"a renewal":    joining(client, wire.MethodAuthorityRenew),
+		"auto_encrypt": joining(client, wire.MethodAutoEncryptSign),
+		"auto_config":  joining(client, wire.MethodAutoConfigInitialConfiguration),
+		"an adoption":  joining(client, wire.MethodSecureAdopt),
+		"the WAN key":  joining(client, wire.MethodSecureWANKeys),
+		"on a session": func() error {
+			req := &wire.RenewRequest{Request: client.request}
+			return c.pool(client).Call(t.Context(), c.follower.Target, wire.MethodAuthorityRenewOnSession, req, nil)
+		},
 		"a new key":     asMember(client, wire.MethodSecureGossipKey),
 		"a certificate": asMember(client, wire.MethodConnectCASign),
 	}

@@ -103,6 +103,29 @@ func TestAddressInTheFirstCertificate(t *testing.T) {
 	}
 }
 
+// A renewal on an ordinary connection proves the same as one on a connection for joining agents.
+func TestRenewalOnASession(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{})
+	web, db, forged := c.admit("web"), c.admit("db"), c.forge("web", tlsutil.RoleClient)
+	renew := func(pool *rpc.Pool, request []byte) (m wire.Membership, err error) {
+		err = pool.Call(t.Context(), c.follower.Target, wire.MethodAuthorityRenewOnSession, &wire.RenewRequest{Request: request}, &m)
+		return m, err
+	}
+	session := c.pool(web)
+	_, err := renew(session, db.request)
+	wantError(t, err, "has not proved")
+
+	c.closeRoster()
+	m, err := renew(session, web.request)
+	must(t, err)
+	if got, want := parse(t, m.Certificate), parse(t, web.cert); tlsutil.KeyIDOf(got) != c.keyID(web) || !slices.Equal(got.DNSNames, want.DNSNames) {
+		t.Errorf("issued for %q and the key %s, want %q and %s", got.DNSNames, tlsutil.KeyIDOf(got), want.DNSNames, c.keyID(web))
+	}
+	_, err = renew(c.pool(forged), forged.request)
+	wantError(t, err, rosterClosed)
+}
+
 // A member gets the certificate that its row describes, whatever it presents with its key. Without a row, the old certificate must be good.
 func TestRenewalByRow(t *testing.T) {
 	t.Parallel()

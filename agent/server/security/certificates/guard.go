@@ -169,6 +169,7 @@ func (iss *Issuer) GuardMethods() {
 	iss.guard(wire.MethodAuthorityKey, iss.checkServerKey)
 	iss.guard(wire.MethodSecureEvict, iss.checkServerKey)
 	iss.guard(wire.MethodRosterEnlist)
+	iss.guard(wire.MethodAuthorityRenewOnSession)
 }
 
 // guard makes a method refuse remote callers unless this server is current, and all checks pass.

@@ -112,6 +112,7 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 		call.Raw(wire.MethodAutoConfigInitialConfiguration, call.Free, calls.AfterLog(call.WithPeer(iss.initialConfiguration))),
 		call.Raw(wire.MethodAuthorityJoin, call.Free, call.WithPeer(iss.join)),
 		call.Raw(wire.MethodAuthorityRenew, call.Free, call.WithPeer(iss.renew)),
+		call.Raw(wire.MethodAuthorityRenewOnSession, call.Free, iss.renewOnSession),
 		call.Raw(wire.MethodAuthorityRenewForElection, call.Free, call.WithPeer(iss.renewForElection)),
 		call.Raw(wire.MethodAuthorityKey, call.Free, calls.AfterLog(call.WithPeer(iss.giveCAKey))), // only for servers
 		call.Raw(wire.MethodRosterEnlist, call.Free, calls.AfterLog(call.WithPeer(iss.enlist))),

@@ -13,6 +13,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/roster"
+	"lictor/agent/server/call"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -51,6 +52,18 @@ func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequ
 		reply.AgentToken = iss.lateAgentToken(ctx, row)
 	}
 	return reply, nil
+}
+
+// renewOnSession is renew for a client agent on an ordinary connection. Its class of caller proves nothing here, because an address may have
+// given it. As on a connection for joining agents, only the key of the handshake counts. The new certificate must be for that key.
+func (iss *Issuer) renewOnSession(ctx context.Context, c *rpc.Call) error {
+	return call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
+		peer.Presented = c.Presented()
+		if err := tlsutil.CheckKeyProof(peer.Presented, req.Request); err != nil {
+			return nil, err
+		}
+		return iss.renew(ctx, peer, req)
+	})(ctx, c)
 }
 
 // leaderTimeout limits how long a renewal waits for the leader.
