@@ -18,6 +18,10 @@ type pingMsg struct {
 	Probe bool
 }
 
+// morePingsFollow is the SourceNode of a ping after which the prober has another one for the same stream. memberlist does not use that
+// field in a stream. A new field would not do, because isProbe of older releases would take the ping for plaintext gossip.
+const morePingsFollow = "(more pings follow)"
+
 func encodePing(seq uint32, targetName, sourceName string) []byte {
 	return message(msgPing, pingMsg{SeqNo: seq, Node: targetName, SourceNode: sourceName, Probe: true})
 }

@@ -47,11 +47,9 @@ func (p *Pool) HasKey(ctx context.Context, m Member) bool {
 	if pr.keys == nil {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTCP)
-	defer cancel()
-	ping := pr.attempts()[tryKey]
-	pr.stream(ctx, &ping)
-	return ping.outcome.Answered()
+	pings := pr.attempts()
+	pr.stream(ctx, pings[tryKey:])
+	return pings[tryKey].outcome.Answered()
 }
 
 // KeysByFingerprint returns this agent's keys in base64, by fingerprint.

@@ -10,7 +10,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -60,7 +59,7 @@ type ProbeResult struct {
 	UDP, TCP Pings
 }
 
-// Limits of a Probe. Over TCP it sends each ping once.
+// Limits of a Probe.
 const (
 	probeTries = 3        // how often each ping is sent over UDP, at most
 	probeBytes = 64 << 10 // largest size of an answer
@@ -68,14 +67,14 @@ const (
 
 // How long a Probe waits.
 const (
-	probeInterval = 300 * time.Millisecond // between tries over UDP
-	probeGrace    = 300 * time.Millisecond // for more answers after the first one
-	probeUDP      = 2 * time.Second        // in total
-	probeTCP      = 3 * time.Second        // in total
+	probeInterval = 300 * time.Millisecond // for an answer over UDP, before the next try
+	probeGrace    = 300 * time.Millisecond // for more answers after the last one
+	probeUDP      = 2 * time.Second        // for the first answer
+	probeTCP      = 3 * time.Second        // for one stream
 )
 
 // Probe tests whether m's gossip port accepts plaintext, another key, and this pool's key,
-// over UDP and TCP. It takes at most three seconds. It changes nothing at m, but m logs what
+// over UDP and TCP. It takes at most six seconds. It changes nothing at m, but m logs what
 // it refuses. The pool's key is never sent.
 func (p *Pool) Probe(ctx context.Context, m Member) ProbeResult {
 	pr := p.prober(m)
@@ -150,7 +149,8 @@ func pingsOf(a [pingKinds]attempt, detail string) Pings {
 	return Pings{a[tryPlain].outcome, a[tryOther].outcome, a[tryKey].outcome, a[tryKey].key, detail}
 }
 
-// udp sends the pings over one socket, in up to probeTries rounds.
+// udp sends the pings over one socket, in probeTries rounds. A round ends when the ping under the pool's key is answered, so that
+// ping is sent in each round.
 func (p prober) udp(ctx context.Context) Pings {
 	pings := p.attempts()
 	// The socket is not connected, because a member with several addresses may answer from
@@ -178,22 +178,22 @@ func (p prober) udp(ctx context.Context) Pings {
 	start, sendFailure := time.Now(), ""
 	for round := 0; round < probeTries && ctx.Err() == nil; round++ {
 		for i, packet := range packets {
-			if packet == nil || pings[i].outcome.Answered() {
+			if packet == nil || (i != tryKey && pings[i].outcome.Answered()) {
 				continue
 			}
 			if _, err := conn.WriteToUDPAddrPort(packet, p.to); err != nil {
 				sendFailure = errorCause(err)
 			}
 		}
-		reader.readUntil(ctx, start.Add(time.Duration(round+1)*probeInterval))
+		reader.awaitKeyedAnswer(ctx, time.Now().Add(probeInterval))
 	}
 	// Wait for the first answer, and then for a grace period: only then does the silence
 	// after another ping mean that it was ignored.
-	for end := start.Add(probeUDP); reader.firstAnswerAt.IsZero() && time.Now().Before(end) && ctx.Err() == nil; {
-		reader.readUntil(ctx, time.Now().Add(probeInterval))
+	for end := start.Add(probeUDP); reader.answeredAt.IsZero() && time.Now().Before(end) && ctx.Err() == nil; {
+		reader.awaitKeyedAnswer(ctx, time.Now().Add(probeInterval))
 	}
-	if !reader.firstAnswerAt.IsZero() {
-		reader.readUntil(ctx, reader.firstAnswerAt.Add(probeGrace))
+	for end := reader.answeredAt.Add(probeGrace); time.Now().Before(end) && ctx.Err() == nil; {
+		reader.awaitKeyedAnswer(ctx, end)
 	}
 	// A failed send is reported only if the member has answered neither ping that it could accept.
 	if sendFailure != "" && !pings[tryPlain].outcome.Answered() && !pings[tryKey].outcome.Answered() {
@@ -205,16 +205,15 @@ func (p prober) udp(ctx context.Context) Pings {
 // answerReader reads the answers to the pings of one socket.
 type answerReader struct {
 	prober
-	conn          probeSocket
-	pings         *[pingKinds]attempt
-	buf           []byte
-	firstAnswerAt time.Time // when the first answer came; zero if there is none
+	conn       probeSocket
+	pings      *[pingKinds]attempt
+	buf        []byte
+	answeredAt time.Time // when the latest answer came; zero if there is none
 }
 
-// readUntil reads answers until the deadline, or until all pings have been answered.
-func (l *answerReader) readUntil(ctx context.Context, deadline time.Time) {
-	isPending := func(t attempt) bool { return t.outcome != NotSent && !t.outcome.Answered() }
-	for slices.ContainsFunc(l.pings[:], isPending) {
+// awaitKeyedAnswer reads answers until one is for the ping under the pool's key, or until the deadline.
+func (l *answerReader) awaitKeyedAnswer(ctx context.Context, deadline time.Time) {
+	for answered := (*attempt)(nil); answered != &l.pings[tryKey]; {
 		l.conn.SetReadDeadline(deadline)
 		if ctx.Err() != nil {
 			return
@@ -230,21 +229,21 @@ func (l *answerReader) readUntil(ctx context.Context, deadline time.Time) {
 			}
 			return
 		}
-		if isAnswer := l.handleDatagram(l.buf[:n], from); isAnswer && l.firstAnswerAt.IsZero() {
-			l.firstAnswerAt = time.Now()
+		if answered = l.handleDatagram(l.buf[:n], from); answered != nil {
+			l.answeredAt = time.Now()
 		}
 	}
 }
 
-// handleDatagram processes one datagram, and reports whether it acknowledges a ping. Any other datagram is recorded
+// handleDatagram processes one datagram, and returns the ping that it acknowledges, or nil. Any other datagram is recorded
 // only if it comes from the member's address, because any host can send to the socket.
-func (l *answerReader) handleDatagram(packet []byte, from netip.AddrPort) bool {
+func (l *answerReader) handleDatagram(packet []byte, from netip.AddrPort) *attempt {
 	plain, key := l.open(packet, nil)
 	reply := parseReply(plain)
 	for i := range l.pings {
 		if t := &l.pings[i]; reply.acked && t.outcome != NotSent && t.seq == reply.seq {
 			t.recordAnswer(key)
-			return true
+			return t
 		}
 	}
 	// The datagram acknowledges no ping. Record it for the ping that the member was most likely to answer: the one under the
@@ -256,7 +255,7 @@ func (l *answerReader) handleDatagram(packet []byte, from netip.AddrPort) bool {
 	if t.outcome == Ignored && netip.AddrPortFrom(from.Addr().Unmap(), from.Port()) == l.to {
 		t.outcome = AnsweredOtherwise
 	}
-	return false
+	return nil
 }
 
 // recordAnswer records the answer to a ping. key is the fingerprint of the key that encrypted the answer, or "" for plaintext.
@@ -281,49 +280,84 @@ func (p prober) source() netip.Addr {
 	return p.local.Unmap()
 }
 
-// tcp sends each ping over its own stream.
+// tcp sends the pings over one stream, for as long as the member keeps it open. A strict member does that to the end, unless it runs
+// Consul or an older release. Each remaining ping gets a stream of its own.
 func (p prober) tcp(ctx context.Context) Pings {
-	ctx, cancel := context.WithTimeout(ctx, probeTCP)
-	defer cancel()
 	a := p.attempts()
+	pings := a[:]
+	if a[tryKey].outcome == NotSent {
+		pings = a[:tryKey]
+	}
 	var details [pingKinds]string
+	var decided int
+	decided, details[tryPlain] = p.stream(ctx, pings)
 	var wg sync.WaitGroup
-	for i := range a {
-		if a[i].outcome != NotSent {
-			wg.Go(func() { details[i] = p.stream(ctx, &a[i]) })
-		}
+	for i := decided; i < len(pings); i++ {
+		wg.Go(func() { _, details[i] = p.stream(ctx, pings[i:i+1]) })
 	}
 	wg.Wait()
 	return pingsOf(a, cmp.Or(details[tryPlain], details[tryKey]))
 }
 
-// stream sends one ping over TCP, and sets t.outcome. memberlist closes the stream after its answer. If the member is
-// unreachable, stream returns the cause.
-func (p prober) stream(ctx context.Context, t *attempt) (detail string) {
+// stream sends pings over one stream, each after the answer to the one before. It returns how many of them have their outcome, at
+// least one. If the member is unreachable, it also returns the cause.
+func (p prober) stream(ctx context.Context, pings []attempt) (decided int, detail string) {
+	ctx, cancel := context.WithTimeout(ctx, probeTCP)
+	defer cancel()
 	var from *net.TCPAddr
 	if s := p.source(); s.IsValid() {
 		from = net.TCPAddrFromAddrPort(netip.AddrPortFrom(s, 0))
 	}
 	conn, err := p.network.Dial(ctx, from, p.to.String(), probeTCP)
 	if err != nil {
-		t.outcome = Unreachable
-		return errorCause(err)
+		for i := range pings {
+			pings[i].outcome = Unreachable
+		}
+		return len(pings), errorCause(err)
 	}
 	defer conn.Close()
-	if end, ok := ctx.Deadline(); ok {
-		conn.SetDeadline(end)
-	}
 	defer context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })()
-	frame := encodePing(t.seq, p.node, p.from)
-	if t.seal != nil {
-		header := frameFor(frame)
-		frame = t.seal.sealProbe(header, frame, header[:frameHeader:frameHeader])
+	for i := range pings {
+		t, source := &pings[i], p.from
+		if i+1 < len(pings) {
+			source = morePingsFollow
+		}
+		frame := encodePing(t.seq, p.node, source)
+		if t.seal != nil {
+			header := frameFor(frame)
+			frame = t.seal.sealProbe(header, frame, header[:frameHeader:frameHeader])
+		}
+		answer, err := exchangeFrame(conn, frame)
+		if i > 0 && !isEncryptedFrame(answer) { // the member may have closed the stream before this ping
+			return i, ""
+		}
+		p.recordStreamAnswer(t, frame, answer, err)
+		if t.outcome.Answered() || !isEncryptedFrame(answer) {
+			return i + 1, ""
+		}
 	}
-	if _, err := conn.Write(frame); err != nil {
-		t.outcome = Refused
-		return ""
+	return len(pings), ""
+}
+
+// exchangeFrame sends a ping, and returns the answer: one encrypted message, or else all that comes until the stream ends.
+func exchangeFrame(conn net.Conn, ping []byte) ([]byte, error) {
+	if _, err := conn.Write(ping); err != nil {
+		return nil, err
 	}
-	answer, err := io.ReadAll(io.LimitReader(conn, probeBytes))
+	answer := &io.LimitedReader{R: conn, N: frameHeader}
+	head, err := io.ReadAll(answer)
+	if len(head) < frameHeader {
+		return head, err
+	}
+	if answer.N = probeBytes; head[0] == msgEncrypted {
+		answer.N = min(probeBytes, int64(binary.BigEndian.Uint32(head[1:])))
+	}
+	rest, err := io.ReadAll(answer)
+	return append(head, rest...), err
+}
+
+// recordStreamAnswer sets the outcome of a ping from the results of exchangeFrame.
+func (p prober) recordStreamAnswer(t *attempt, ping, answer []byte, err error) {
 	answer, key := p.openStream(answer)
 	reply := parseReply(answer)
 	switch {
@@ -335,12 +369,11 @@ func (p prober) stream(ctx context.Context, t *attempt) (detail string) {
 		t.recordAnswer(key)
 	case reply.refusal:
 		t.outcome = Refused
-	case key == "" && isEncryptedFrame(answer) && !bytes.Equal(answer, frame): // an echo of the ping is no answer
+	case key == "" && isEncryptedFrame(answer) && !bytes.Equal(answer, ping): // an echo of the ping is no answer
 		t.outcome = AnsweredUnknown
 	default:
 		t.outcome = AnsweredOtherwise
 	}
-	return ""
 }
 
 // errorCause returns the text of a network error without the addresses in it.

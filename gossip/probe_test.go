@@ -259,7 +259,7 @@ func TestProbeOfSomethingElse(t *testing.T) {
 		c, _ := config("prober", keyA)
 		start := time.Now()
 		r := open(t, c).Probe(t.Context(), Member{Name: "member", Addr: at.Addr().AsSlice(), Port: at.Port(), Status: serf.StatusAlive})
-		if took := time.Since(start); took > probeTCP {
+		if took := time.Since(start); took > 2*probeTCP {
 			t.Errorf("the probe took %s", took)
 		}
 		for _, o := range []Outcome{r.UDP.Plain, r.UDP.OtherKey, r.UDP.Key, r.TCP.Plain, r.TCP.OtherKey, r.TCP.Key} {

@@ -19,8 +19,8 @@ import (
 
 // stream is one TCP exchange. memberlist reads and writes plaintext messages, and the stream encrypts and decrypts them
 // with the pool's current encryption settings, even if they have changed since the stream was opened. An exchange has one
-// message in each direction, and memberlist writes a message with a single Write. A stream has one reader and one
-// writer.
+// message in each direction (but see refuseProbe), and memberlist writes a message with a single Write. A stream has one
+// reader and one writer.
 type stream struct {
 	net.Conn
 	in       *bufio.Reader // reads Conn
@@ -29,10 +29,11 @@ type stream struct {
 	quotaKey quotaKey
 	incoming bool
 
-	body        io.Reader // the unread rest of the message; nil before the first Read
-	receiveErr  error     // why the message could not be received
-	plainBytes  int64     // bytes of plaintext that were read
-	releaseOnce sync.Once // makes Close release the stream's quota only once
+	body         io.Reader // the unread rest of the message; nil before the first Read
+	receiveErr   error     // why the message could not be received
+	plainBytes   int64     // bytes of plaintext that were read
+	refusedPings int       // of a Probe
+	releaseOnce  sync.Once // makes Close release the stream's quota only once
 }
 
 // Values for the last argument of newStream.
@@ -159,8 +160,7 @@ func (s *stream) readPing() (io.Reader, error) {
 	case isProbe(msg):
 		s.link.counts.add(probed, s.peer)
 		if refuses {
-			s.Write(errorMessage(errPlaintext.Error()))
-			return nil, io.EOF
+			return s.refuseProbe(errPlaintext, bytes.Contains(msg, []byte(morePingsFollow)))
 		}
 	case refuses:
 		return nil, s.refuse(refusedPlain, reasonPlain, errPlaintext)
@@ -168,6 +168,16 @@ func (s *stream) readPing() (io.Reader, error) {
 		s.link.counts.add(plainStream, s.peer)
 	}
 	return io.MultiReader(bytes.NewReader(msg), plaintextReader{s}), nil
+}
+
+// refuseProbe refuses a ping of a Probe. If more pings follow, it receives the next message like the first one of a new stream, which
+// saves the prober a connection. That needs an encrypted refusal, because a plaintext message ends only with its stream.
+func (s *stream) refuseProbe(err error, moreFollow bool) (io.Reader, error) {
+	s.Write(errorMessage(err.Error()))
+	if s.refusedPings++; moreFollow && s.refusedPings < pingKinds && s.link.encryption.Load().encrypts() {
+		return s.receive()
+	}
+	return nil, io.EOF
 }
 
 // readEncrypted reads and decrypts a whole encrypted message. head has its first byte. Without keys, it reads only a message that
@@ -195,9 +205,7 @@ func (s *stream) readEncrypted(head [frameHeader]byte) (io.Reader, error) {
 		// The pool's keys cannot decrypt the message, but wrongKey can. A Probe uses that well-known key for the ping that it
 		// expects to be refused.
 		s.link.noteRefusedProbe(s.peer, s.RemoteAddr().String())
-		s.Write(errorMessage(err.Error()))
-		s.linger()
-		return nil, io.EOF
+		return s.refuseProbe(err, s.refusedPings > 0)
 	case enc.keys == nil:
 		return nil, s.refuse(refusedKey, reasonNoKey, errNoKeyHere)
 	default:
