@@ -13,7 +13,7 @@ import (
 
 // This file decides how many members are probed at the same time, and which members are probed again.
 
-// The probes of one member mostly wait, for about a second, and need up to six sockets. So a fixed share of the members, 1/batches, is
+// The probes of one member mostly wait, for a third of a second, and need up to five sockets. So a fixed share of the members, 1/batches, is
 // probed at the same time, and a larger cluster takes no longer. That holds up to maxParallel members at a time, which limits the
 // number of open sockets.
 const (
@@ -67,8 +67,7 @@ func (cfg Config) probePass(ctx context.Context, jobs []*job, concurrency int) {
 			return
 		}
 		running.Go(func() {
-			defer func() { <-semaphore }()
-			seen := cfg.probe(ctx, j.pool, j.member, j.m)
+			seen := cfg.probe(ctx, j.pool, j.member, j.m, func() { <-semaphore })
 			j.m.Checks, j.m.Why = nil, nil
 			j.m.judge(seen)
 			missesAnswer := seen.missesKeyedAnswer() || seen.missesRPCAnswer()

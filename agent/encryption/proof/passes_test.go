@@ -13,6 +13,7 @@ import (
 
 	"lictor/gossip"
 	"lictor/rpc"
+	"lictor/rpc/wire"
 )
 
 // The agent gets only some answers a second, and the other pings time out. That must not keep a strict cluster from being proven.
@@ -98,4 +99,30 @@ func TestBusyServerIsProbedAgain(t *testing.T) {
 			t.Errorf("at first %s: %s is strict: %t %v", name, server.Name, server.Strict, server.Why)
 		}
 	}
+}
+
+// The self-reports of a large cluster take seconds. The probes do not wait for them.
+func TestProbesRunWhileSelfReportsArrive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const collection = 2 * batches * time.Second
+		lan := &pool{probe: func(gossip.Member) gossip.ProbeResult {
+			time.Sleep(time.Second) // simulated
+			return *strictGossip()
+		}}
+		for i := range 200 {
+			lan.members = append(lan.members, member(fmt.Sprint("c", i), "10.0.0.9", false, serf.StatusAlive))
+		}
+		start := time.Now()
+		says := func(ctx context.Context, m gossip.Member) ([]wire.EncryptionReport, error) {
+			time.Sleep(time.Until(start.Add(collection))) // simulated
+			return saysStrict(ctx, m)
+		}
+		r, err := Run(t.Context(), Config{Node: "c0", Datacenter: "dc1", Key: "key", LAN: lan, Says: says}, true)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if took := time.Since(start); !r.Strict || took != collection {
+			t.Errorf("strict: %t after %s, want true after %s", r.Strict, took, collection)
+		}
+	})
 }

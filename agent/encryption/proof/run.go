@@ -131,9 +131,10 @@ func memberOf(gm gossip.Member, kind gossip.Kind) Member {
 }
 
 // probe probes all ports of one member at the same time. pool is nil for a member of a network area, which has no gossip port.
-func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Member) evidence {
+// It calls portsDone when it waits only for the member's own report.
+func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Member, portsDone func()) evidence {
 	var found evidence
-	var wg sync.WaitGroup
+	var wg, asking sync.WaitGroup
 	if pool != nil {
 		wg.Go(func() {
 			r := pool.Probe(ctx, gm)
@@ -155,7 +156,7 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 	if isFirstPoolOfMember {
 		found.selfReport = &selfReport{err: errors.New("it was not asked")}
 		if cfg.Says != nil {
-			wg.Go(func() { found.selfReport.reports, found.selfReport.err = cfg.Says(ctx, gm) })
+			asking.Go(func() { found.selfReport.reports, found.selfReport.err = cfg.Says(ctx, gm) })
 		}
 	}
 	if m.Server && isFirstPoolOfMember {
@@ -176,6 +177,8 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 		startTCPProbe(&api[i], port, isAPIPort)
 	}
 	wg.Wait()
+	portsDone()
+	asking.Wait()
 	for i, r := range api {
 		found.apiHandshake = cmp.Or(found.apiHandshake, handshakeOf(r))
 		// r.Behind says which protocol the port speaks. A port with the number of this agent's HTTPS port is always judged as HTTPS. Any

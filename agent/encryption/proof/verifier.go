@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"net/netip"
 	"strings"
 	"sync"
@@ -45,24 +46,20 @@ func (v *Verifier) Verify(ctx context.Context, lanOnly bool) (*Report, error) {
 		return nil, ErrBusy
 	}
 	defer v.running.Unlock()
-	// Before the probes, collect what the agents report about themselves, in two ways at the same time: the self-reports that
-	// client agents send to the servers, and the rows that come over gossip.
-	var selfReports wire.SelfReports
-	var selfReportsErr error
-	var asked sync.WaitGroup
-	asked.Go(func() {
-		selfReportsErr = v.Call(ctx, wire.MethodOperatorSelfReports, &wire.EncryptionRequest{}, &selfReports)
-	})
+	// The client agents of a large cluster take seconds to send their self-reports to the servers, so the probes run meanwhile.
+	var collecting sync.WaitGroup
+	defer collecting.Wait()
+	selfReports := sync.OnceValues(func() (map[string][]*wire.SelfReport, error) { return v.collectSelfReports(ctx) })
+	collecting.Go(func() { _, _ = selfReports() }) // the witness gets the results
+	// The rows come over gossip, and say which ports to probe.
 	rows, err := v.Gatherer.Rows(ctx)
-	asked.Wait()
 	if err != nil {
 		return nil, err
 	}
 	httpPort, httpsPort := v.Ports()
 	keyFingerprint, _ := v.LAN.Fingerprints()
 	// The witness supplies what each agent says about itself, as opposed to what the probes find.
-	witness := Witness{Node: v.LAN.LocalMember().Name, Self: v.Self, TLS: v.TLS, Conns: v.Conns,
-		SelfReports: selfReports.Reports, Failed: selfReportsErr}
+	witness := Witness{Node: v.LAN.LocalMember().Name, Self: v.Self, TLS: v.TLS, Conns: v.Conns, SelfReports: selfReports}
 	pc := Config{
 		Node: v.Node, Datacenter: v.Datacenter, Key: keyFingerprint, LAN: v.LAN, TLS: v.TLS, Source: v.Source,
 		HTTPPort: cmp.Or(max(httpPort, 0), defaultHTTPPort), HTTPSPort: httpsPort,
@@ -85,6 +82,19 @@ func (v *Verifier) Verify(ctx context.Context, lanOnly bool) (*Report, error) {
 	v.Latest.Keep(v.Datacenter, report)
 	v.Log.Info("encryption verified from outside", "strict", report.Strict, "members", len(report.Members))
 	return report, nil
+}
+
+// collectSelfReports implements Witness.SelfReports.
+func (v *Verifier) collectSelfReports(ctx context.Context) (map[string][]*wire.SelfReport, error) {
+	var reply wire.SelfReports
+	if err := v.Call(ctx, wire.MethodOperatorSelfReports, &wire.EncryptionRequest{}, &reply); err != nil {
+		return nil, fmt.Errorf("the servers did not ask it: %w", err)
+	}
+	byNode := map[string][]*wire.SelfReport{}
+	for i, s := range reply.Reports {
+		byNode[s.Node] = append(byNode[s.Node], &reply.Reports[i])
+	}
+	return byNode, nil
 }
 
 // VerifyAsJSON is Verify for an operator who asks through another agent. The result is JSON.

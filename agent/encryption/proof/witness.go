@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
-	"sync"
 	"time"
 
 	"lictor/agent/members"
@@ -23,25 +22,9 @@ type Witness struct {
 	Self  func() wire.EncryptionRow // its own report
 	TLS   *tlsutil.Configurator
 	Conns *rpc.Pool
-	// SelfReports are the reports that the client agents have sent to the servers. Failed is the error if the servers could not
-	// collect them.
-	SelfReports []wire.SelfReport
-	Failed      error
-
-	indexed sync.Once
-	byNode  map[string][]*wire.SelfReport
-}
-
-// selfReportsOf returns the self-reports that were sent under this node name, whether authenticated or not.
-func (w *Witness) selfReportsOf(node string) []*wire.SelfReport {
-	w.indexed.Do(func() {
-		w.byNode = map[string][]*wire.SelfReport{}
-		for i := range w.SelfReports {
-			s := &w.SelfReports[i]
-			w.byNode[s.Node] = append(w.byNode[s.Node], s)
-		}
-	})
-	return w.byNode[node]
+	// SelfReports waits for the reports that the client agents send to the servers, and returns them by node name, whether
+	// authenticated or not.
+	SelfReports func() (map[string][]*wire.SelfReport, error)
 }
 
 // reportTimeout limits how long one server may take to report how it encrypts.
@@ -56,10 +39,8 @@ func (w *Witness) Says(ctx context.Context, m gossip.Member) (reports []wire.Enc
 		return []wire.EncryptionReport{*w.Self().Report}, nil
 	case s.RPCAddr.IsValid(): // only servers have an RPC address
 		reports, err = w.serverReport(ctx, s)
-	case w.Failed != nil:
-		err = fmt.Errorf("the servers did not ask it: %w", w.Failed)
 	default:
-		reports, err = authenticatedReports(w.selfReportsOf(m.Name))
+		reports, err = w.clientReports(m.Name)
 	}
 	if settings := w.TLS.RPC(); !settings.VerifyOutgoing || !settings.VerifyServerHostname {
 		err = errors.New("this agent does not verify the servers that it calls, " +
@@ -68,11 +49,15 @@ func (w *Witness) Says(ctx context.Context, m gossip.Member) (reports []wire.Enc
 	return reports, err
 }
 
-// authenticatedReports returns the reports that a client agent has sent with a certificate. If there are none, it returns the unauthenticated
+// clientReports returns the reports that a client agent has sent with a certificate. If there are none, it returns the unauthenticated
 // reports and an error.
-func authenticatedReports(selfReports []*wire.SelfReport) ([]wire.EncryptionReport, error) {
+func (w *Witness) clientReports(node string) ([]wire.EncryptionReport, error) {
+	selfReports, err := w.SelfReports()
+	if err != nil {
+		return nil, err
+	}
 	var authenticated, unauthenticated []wire.EncryptionReport
-	for _, st := range selfReports {
+	for _, st := range selfReports[node] {
 		if st.Certificate != "" {
 			authenticated = append(authenticated, st.Report)
 		} else {
