@@ -14,6 +14,8 @@ import (
 
 // This file switches a node to the primary key of the other members. A node has another primary key than the rest of the
 // pool if the setting encrypt has changed, or if the node was down while an operator rotated the key.
+//
+// Members of a roster also get the key from a server. But a client gets none while the servers have no leader, so members follow, too.
 
 // keyFollower detects that the pool encrypts with another key than this node's primary key. It follows only to a key of the keyring,
 // or to the candidate. An operator's change of the keyring takes precedence, and removes the keyFollower.

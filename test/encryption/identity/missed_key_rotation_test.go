@@ -14,20 +14,7 @@ import (
 func TestAgentThatMissedAKeyRotation(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
-	c := harness.NewChecked(t)
-	s1 := c.AddServer("s1")
-	s1.Set(harness.QuickProbes)
-	harness.Must(t, s1.Start("-authority"))
-	harness.AwaitLeader(t, s1)
-	s2, s3, client := c.AddServer("s2"), c.AddServer("s3"), c.AddClient("c1")
-	for _, server := range []*harness.Agent{s2, s3} {
-		server.Set(harness.QuickProbes)
-		harness.Must(t, server.Start("-join-token="+harness.JoinToken(t, c, s1, "-server")))
-	}
-	harness.Must(t, client.Start("-join-token="+harness.JoinToken(t, c, s1)))
-	harness.Must(t, c.WaitMembers())
-	harness.AwaitVoters(t, s1, 3) // a change of the key counts only if a majority of the voters has made it
-
+	c, s1, s2, _, client := startThreeServersAndClient(t)
 	late := []*harness.Agent{client, s2}
 	killAndAwaitFailure(t, s1, late...)
 	old := onlyGossipKey(t, s1)
@@ -44,6 +31,81 @@ func TestAgentThatMissedAKeyRotation(t *testing.T) {
 			t.Errorf("%s has other keys than the cluster", a.Name)
 		}
 	}
+}
+
+// A member is off during some commands of a rotation by hand, and ends up with the cluster's keyring. The trust statement is not enough
+// for that: it names no key that was only installed, and without a leader no client gets a key from a server.
+func TestMemberThatMissedKeyringCommands(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	const next, spare = harness.OtherGossipKey, harness.GossipKey
+	install, use, removeOld := "-install="+next, "-use="+next, "-remove=OLD"
+	for name, row := range map[string]struct {
+		seen, missed []string
+		losesLeader  bool
+	}{
+		"use":                    {seen: []string{install}, missed: []string{use, removeOld}},
+		"use, and no leader":     {seen: []string{install}, missed: []string{use, removeOld}, losesLeader: true},
+		"removal of the old key": {seen: []string{install, use}, missed: []string{removeOld}},
+		"removal of a spare key": {seen: []string{"-install=" + spare, install, use}, missed: []string{removeOld, "-remove=" + spare}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c, s1, s2, s3, client := startThreeServersAndClient(t)
+			old := onlyGossipKey(t, s1)
+			run := func(flags []string) {
+				for _, flag := range flags {
+					harness.AwaitOutput(t, s1, 0, "", "keyring", strings.Replace(flag, "=OLD", "="+old, 1))
+				}
+			}
+			run(row.seen)
+			late := []*harness.Agent{client, s2}
+			killAndAwaitFailure(t, s1, late...)
+			harness.AwaitLeader(t, s1)
+			run(row.missed)
+			if row.losesLeader {
+				s3.Kill()
+				awaitNoLeader(t, s1)
+				late = late[:1]
+			}
+			for _, a := range late {
+				harness.Must(t, a.Start())
+				pools := []string{"local"}
+				if a.Server {
+					pools = append(pools, "remote")
+				}
+				for _, pool := range pools {
+					harness.Await(t, a.Name+" to have only the new key in "+pool+".keyring", func() error {
+						if ring, err := a.Keyring(pool); strings.Trim(ring, `[]"`) != next {
+							return fmt.Errorf("it has %s, %v", ring, err)
+						}
+						return nil
+					})
+				}
+			}
+			if !row.losesLeader {
+				harness.Must(t, c.WaitMembers())
+			}
+		})
+	}
+}
+
+func startThreeServersAndClient(t *testing.T) (c *harness.Cluster, s1, s2, s3, client *harness.Agent) {
+	t.Helper()
+	c = harness.NewChecked(t)
+	s1 = c.AddServer("s1")
+	s1.Set(harness.QuickProbes)
+	harness.Must(t, s1.Start("-authority"))
+	harness.AwaitLeader(t, s1)
+	s2, s3, client = c.AddServer("s2"), c.AddServer("s3"), c.AddClient("c1")
+	for _, server := range []*harness.Agent{s2, s3} {
+		server.Set(harness.QuickProbes)
+		harness.Must(t, server.Start("-join-token="+harness.JoinToken(t, c, s1, "-server")))
+	}
+	harness.Must(t, client.Start("-join-token="+harness.JoinToken(t, c, s1)))
+	harness.Must(t, c.WaitMembers())
+	harness.AwaitVoters(t, s1, 3) // a change of the key counts only if a majority of the voters has made it
+	return c, s1, s2, s3, client
 }
 
 // A rotation by hand fails while the majority of the servers is down, and succeeds when the operator follows the advice.
@@ -91,13 +153,18 @@ func startWithoutQuorum(t *testing.T, clients ...string) (c *harness.Cluster, s1
 	}
 
 	killAndAwaitFailure(t, s1, s2)
-	harness.Await(t, "s1 to step down", func() error {
-		if leader, err := s1.Get("/v1/status/leader"); strings.TrimSpace(string(leader)) != `""` {
+	awaitNoLeader(t, s1)
+	return c, s1, s2
+}
+
+func awaitNoLeader(t *testing.T, server *harness.Agent) {
+	t.Helper()
+	harness.Await(t, server.Name+" to have no leader", func() error {
+		if leader, err := server.Get("/v1/status/leader"); strings.TrimSpace(string(leader)) != `""` {
 			return fmt.Errorf("the leader is %s, %v", leader, err)
 		}
 		return nil
 	})
-	return c, s1, s2
 }
 
 // killAndAwaitFailure kills agents, and waits until a server has noticed that. Until then, keyring commands would wait for their answers.
