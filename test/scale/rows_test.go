@@ -27,7 +27,7 @@ var success, successOrWarning = []int{0}, []int{0, 2}
 
 func testClusterWithTokens(t *testing.T, results *table) {
 	c := newCluster(t, results, true)
-	c.measure(t, "all join with a token", 120*time.Second, func(ctx context.Context) { c.startAll(ctx, t, c.lights, c.token) })
+	c.measure(t, "all join with a token", 70*time.Second, func(ctx context.Context) { c.startAll(ctx, t, c.lights, c.token) })
 	c.awaitMembers(t, c.lights, "alive")
 	t.Run("idle", c.testIdle)
 	t.Run("front-page", c.testFrontPage)
@@ -47,7 +47,8 @@ func testClusterInPlaintext(t *testing.T, results *table) {
 	c.measure(t, "all join in plaintext", 0, func(ctx context.Context) { c.startAll(ctx, t, c.lights, "") })
 	c.awaitMembers(t, c.lights, "alive")
 	t.Run("secure", c.testSecure)
-	t.Run("servers-frozen", c.testServersFrozen) // last, because clients stay patient for minutes after it
+	t.Run("servers-frozen", c.testServersFrozen)
+	t.Run("evict-after-stall", c.testEvictAfterStall)
 }
 
 func (c *cluster) testIdle(t *testing.T) {
@@ -141,8 +142,8 @@ func (c *cluster) noteSteps(ctx context.Context) {
 	begin, dials := time.Now(), tcpDials()
 	isStrict := func(l *light) error { return unless(l.encryption().RPC == "strict", "%s is not", l.name) }
 	if await(ctx, "strict agents", c.running(), isStrict) == nil {
-		c.results.note("In lictor secure, all agents were strict after %.0f s and %d connections. The rest is the verification.",
-			time.Since(begin).Seconds(), tcpDials()-dials)
+		c.results.note("In lictor secure, all agents were strict after %.0f s and %.2f connections for each. The rest is the verification.",
+			time.Since(begin).Seconds(), float64(tcpDials()-dials)/float64(len(c.lights)))
 	}
 }
 
@@ -205,20 +206,43 @@ func (c *cluster) testEvictServer(t *testing.T) {
 	}
 }
 
-// testServersFrozen stops all servers for longer than any client waits for a ping or a handshake. When they continue, they find
-// the connections that have queued up meanwhile. The row's time includes the freeze.
+// testServersFrozen stops all servers for so long that gossip drops them, and the clients give up their calls. The row's time includes
+// the freeze.
 func (c *cluster) testServersFrozen(t *testing.T) {
-	const frozenFor = 40 * time.Second
+	c.measure(t, "all servers are frozen for 40 s: all connected", frozenFor+20*time.Second, func(ctx context.Context) {
+		c.freezeServers(t)
+		c.awaitConnected(ctx, t, "witness-of-freeze")
+	})
+}
+
+const frozenFor = 40 * time.Second
+
+func (c *cluster) freezeServers(t *testing.T) {
 	signalAll := func(signal syscall.Signal) {
 		for _, s := range c.servers.Running() {
 			harness.Must(t, s.Signal(signal))
 		}
 	}
-	c.measure(t, "all servers are frozen for 40 s: all connected", 0, func(ctx context.Context) {
-		signalAll(syscall.SIGSTOP)
-		time.Sleep(frozenFor) // real time: the length of the fault
-		signalAll(syscall.SIGCONT)
-		c.awaitConnected(ctx, t, "witness-of-freeze")
+	signalAll(syscall.SIGSTOP)
+	time.Sleep(frozenFor) // real time: the length of the fault
+	signalAll(syscall.SIGCONT)
+}
+
+// testEvictAfterStall evicts a client as soon as the servers have a leader again. The row's time includes the freeze.
+func (c *cluster) testEvictAfterStall(t *testing.T) {
+	if encryptionOf(t, c.leader(t)).RPC != "strict" {
+		t.Skip("it follows secure")
+	}
+	stolen := c.switchOff(t, 1)[0]
+	c.measure(t, "all servers are frozen for 40 s: a client is evicted", frozenFor+time.Minute, func(ctx context.Context) {
+		c.freezeServers(t)
+		harness.Must(t, await(ctx, "a write", c.servers.Running(), func(s *harness.Agent) error {
+			_, _, err := s.Request(ctx, http.MethodPut, "/v1/kv/thawed", nil)
+			return err
+		}))
+		leader := c.leader(t)
+		c.changeKey(ctx, t, leader, success, "evict", "-yes", stolen.name)
+		awaitEncryption(ctx, t, c.running(), leader)
 	})
 }
 

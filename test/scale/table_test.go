@@ -57,7 +57,7 @@ func (t *table) print(w io.Writer, first *table) {
 	line := func(cells ...string) { fmt.Fprintf(out, "| %s\t|\n", strings.Join(cells, "\t| ")) }
 	head := []string{
 		fmt.Sprintf("%d agents, %d services", t.agents, t.agents/instances), "time", "aim", "CPU of servers", "CPU of agents",
-		"largest server", "agents' process", "new tags", "new connections",
+		"largest server", "agents' process", "new tags", "new connections for each agent",
 	}
 	if t != first {
 		head = append(head, fmt.Sprintf("CPU of servers / that with %d", first.agents))
@@ -72,7 +72,8 @@ func (t *table) print(w io.Writer, first *table) {
 		}
 		cells := []string{
 			r.name, r.time(), aim, fmt.Sprintf("%.3f s", r.serverCPU.Seconds()), fmt.Sprintf("%.1f s", r.agentCPU.Seconds()),
-			fmt.Sprintf("%d MiB", r.serverMemory>>20), fmt.Sprintf("%d MiB", r.agentMemory>>20), fmt.Sprint(r.newTags), fmt.Sprint(r.dials),
+			fmt.Sprintf("%d MiB", r.serverMemory>>20), fmt.Sprintf("%d MiB", r.agentMemory>>20), fmt.Sprint(r.newTags),
+			fmt.Sprintf("%.2f", float64(r.dials)/float64(t.agents)),
 		}
 		if t != first {
 			cells = append(cells, first.ratio(r))
