@@ -298,13 +298,14 @@ func TestCallsOutlastAPauseOfAllServers(t *testing.T) {
 	})
 }
 
-// lossy returns the delay of a packet if a fifth of all are lost, at most maxLosses times in a row, and TCP sends them again.
+// lossy returns the delay of a packet if a fifth of all are lost, at most maxLosses times in a row. TCP sends them again at a steady
+// pace: see retransmitSteadily.
 func lossy(maxLosses int) func() time.Duration {
 	random := expect.Random(1)
 	return func() time.Duration {
 		delay := time.Millisecond
 		for losses := 0; losses < maxLosses && random.IntN(5) == 0; losses++ {
-			delay += 200 * time.Millisecond << losses
+			delay += 200 * time.Millisecond
 		}
 		return delay
 	}
