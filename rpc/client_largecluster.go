@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"lictor/internal/sleep"
@@ -12,7 +13,7 @@ import (
 // This file has what a client agent does differently in a large cluster. There, a stall of the servers reaches thousands of agents at
 // once. If all of them looked for a better server, their handshakes would keep the servers stalled. Two rules prevent that:
 //
-//   - An agent that is waiting for one server dials only a server that answers a gossip ping. So if all servers are slow, nobody dials.
+//   - An agent that finds one server slow dials only a server that answers a gossip ping. So if all servers are slow, nobody dials.
 //   - What all agents do at the same event is spread over a time that grows with their number.
 
 const (
@@ -47,13 +48,11 @@ func (p *Pool) reconnectPause() time.Duration {
 
 var errNoBetterServer = errors.New("it does not answer gossip pings, and another connection is slow too: the servers may be overloaded")
 
-// checkDial returns an error if a call must not dial t, because nothing suggests that t is faster than the server that this agent
-// is waiting for.
+// checkDial returns an error if a call must not dial t, because a server is slow, and nothing suggests that t is faster.
 func (p *Pool) checkDial(ctx context.Context, t Target, traits callTraits) error {
 	r := p.router.Load()
 	isLargeCluster := r != nil && r.opts.Gossip != nil && p.nodes.Load() > maxSmallCluster
-	awaitsAnswer := func(m *livenessMonitor) bool { return m.checking.Load() }
-	if !isLargeCluster || !p.wouldDial(t, traits) || !p.hasConnection(awaitsAnswer) {
+	if !isLargeCluster || !p.wouldDial(t, traits) || !p.hasSlowServer() {
 		return nil
 	}
 	const needsFreshResult = false
@@ -67,29 +66,41 @@ func (p *Pool) checkDial(ctx context.Context, t Target, traits callTraits) error
 		}
 		return answers, nil
 	})
-	if err == nil && !answers {
+	if err == nil && !answers && p.wouldDial(t, traits) { // the connection to t may have answered meanwhile
 		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, errNoBetterServer)}
 	}
-	return ctx.Err() // the slow connection may have answered meanwhile, which ends a search
+	return ctx.Err()
 }
 
-// hasConnection reports whether an open session or a dial is in a state.
-func (p *Pool) hasConnection(inState func(*livenessMonitor) bool) bool {
-	for key := range p.monitors.Range {
-		if inState(key.(*livenessMonitor)) {
+// hasSlowServer reports whether a ping or a dial has no answer yet, or a recent handshake has stalled.
+func (p *Pool) hasSlowServer() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, e := range p.sessions {
+		hasStalled := e.dialEnded() && (e.dial.took >= stalledAfter || e.s != nil && e.s.hasStalled())
+		if hasStalled || e.monitor.checking.Load() {
 			return true
 		}
 	}
 	return false
 }
 
-// ServerLags reports whether a server is slow to answer: a session or a dial is silent. Handshakes that can wait should then wait.
-// ServerLags does not block.
-func (r *Router) ServerLags(context.Context) bool {
-	return r.pool.hasConnection(func(m *livenessMonitor) bool {
-		silent, _ := m.silence()
-		return silent
-	})
+// maxLag is how much longer than the shortest ping a ping may take. The limit is relative, so that a distant server does not seem to lag.
+const maxLag = 100 * time.Millisecond
+
+// ServerLags reports whether the server in use is slow to answer a ping. Handshakes that can wait should then wait. ServerLags opens no
+// connection. If there is none, it reports whether another server is slow.
+func (r *Router) ServerLags(ctx context.Context) bool {
+	p, servers := r.pool, r.Servers(r.local)
+	p.mu.Lock()
+	i := slices.IndexFunc(servers, func(t Target) bool { return p.sessions[t.key()].isOpen() })
+	if i < 0 {
+		p.mu.Unlock()
+		return p.hasSlowServer()
+	}
+	monitor := p.sessions[servers[i].key()].monitor
+	p.mu.Unlock()
+	return !monitor.answersWithin(ctx, maxLag)
 }
 
 // ExpectBusyServers does nothing.

@@ -280,6 +280,22 @@ func (m *livenessMonitor) confirmAlive(alwaysPing bool) <-chan struct{} {
 	return nil
 }
 
+// answersWithin pings the server, and reports whether the answer takes less than lag longer than the fastest one.
+func (m *livenessMonitor) answersWithin(ctx context.Context, lag time.Duration) bool {
+	m.mu.Lock()
+	check, limit := m.startCheckLocked(), m.minRTT+lag
+	m.mu.Unlock()
+	if check == nil {
+		return false
+	}
+	select {
+	case <-check.ctx.Done():
+	case <-ctx.Done():
+	case <-time.After(limit - time.Since(check.asked)):
+	}
+	return time.Since(check.asked) < limit
+}
+
 // markSilent runs when a check has had no answer in time. It abandons the connection if the server is suspected. It then lets
 // the router handle the calls, and returns only when the check has ended.
 func (m *livenessMonitor) markSilent(check *livenessCheck) {

@@ -28,8 +28,6 @@ const (
 	// strandedPause is the time between two attempts while only servers answer that the agent cannot follow. They may be about to restore a
 	// snapshot of its cluster.
 	strandedPause = 10 * time.Second
-	// maxStall limits for how long an agent takes silence for a stall of the servers. A stolen server can be silent too.
-	maxStall = 2 * time.Minute
 )
 
 // askServers asks at addrs, or at all known addresses if addrs is nil. It returns those that it could not connect to. The error is
@@ -95,7 +93,7 @@ func (t *doubts) check() *need {
 }
 
 func (t *doubts) askAll(ctx context.Context) error {
-	if t.isCommon && t.k.isCutOffByStall(ctx) {
+	if t.isCommon && t.k.serversAreBack(ctx) {
 		return nil
 	}
 	t.keysSince = time.Now()
@@ -122,13 +120,10 @@ func (t *doubts) checkUnreached() *need {
 
 func (t *doubts) askUnreached(ctx context.Context) error { return t.askAt(ctx, t.unreached) }
 
-// isCutOffByStall reports whether the servers of a large cluster are only slow, or answer again. The handshakes of all their agents would
-// then bring nothing but the next stall.
-func (k *Keeper) isCutOffByStall(ctx context.Context) bool {
-	if k.window(surveyShare) == 0 || k.answers.latest() == nil || k.answers.missingFor() > maxStall {
-		return false
-	}
-	return k.cfg.Router.ServerLags(ctx) || k.refreshPlan(ctx) == nil
+// serversAreBack reports whether the servers of a large cluster answer again. After a stall, the surveys of all their agents would bring
+// nothing but the next stall.
+func (k *Keeper) serversAreBack(ctx context.Context) bool {
+	return k.window(surveyShare) > 0 && k.answers.latest() != nil && k.refreshPlan(ctx) == nil
 }
 
 // serverHasOwnKey reports whether this is a client agent whose server answers, and has named the agent's gossip key in its last answer.

@@ -235,40 +235,55 @@ func TestStatementThatCannotBeStored(t *testing.T) {
 	}
 }
 
-// An agent among thousands does not ask servers that are only slow, or that answer again. It asks if they refuse it, and at last in any case.
-func TestCatchUpWaitsForStalledServers(t *testing.T) {
+// Among thousands of agents, each leaves overloaded servers alone. It asks once they refuse it promptly, and at last in any case.
+func TestCatchUpWaitsForOverloadedServers(t *testing.T) {
 	t.Parallel()
-	const never = time.Hour
-	for name, row := range map[string]struct {
-		agents           int
-		isFrozen         bool
-		planErr          error
-		earliest, latest time.Duration
+	for _, row := range []struct {
+		agents                    int
+		lagsFor, earliest, latest time.Duration
 	}{
-		"few agents":        {10, true, wire.ErrNoServers, 0, 0},
-		"they refuse":       {5000, false, wire.ErrNoServers, 0, 45 * time.Second},
-		"they stay silent":  {5000, true, wire.ErrNoServers, maxStall - 2*cutOffAfter, 3 * maxStall},
-		"they answer again": {5000, false, nil, never, never},
+		{10, time.Hour, 0, 0},
+		{5000, 0, 0, 45 * time.Second},
+		{5000, time.Minute, time.Minute, time.Minute + maxSpread},
+		{5000, time.Hour, 2 * time.Minute, 28 * time.Minute},
 	} {
 		simulateClient(t, row.agents, func(t *testing.T, c *simulatedClient) {
 			cfg := c.cfg.Settings()
 			cfg.Enrolled, cfg.Step = true, wire.SecureReady.String()
-			c.cfg.Call = func(context.Context, string, any, any) error { return row.planErr }
-			if row.isFrozen {
-				c.freezeServers(t)
-			}
-			c.answers.newest.Store(&wire.SecurePlanReply{})
-			c.answers.missingSince.Store(new(time.Now().Add(-2 * cutOffAfter)))
+			c.answers.missingSince.Store(new(time.Now().Add(-time.Hour)))
 			begun, asked := time.Now(), false
 			duties := c.catchUpDuties(func(context.Context, []string, bool) ([]string, error) {
 				asked = true
 				return nil, nil
 			})
 			for !asked && time.Since(begun) <= row.latest {
+				c.lags.Store(time.Since(begun) < row.lagsFor)
 				attendFor(t, c.Keeper, time.Second, duties...)
 			}
-			if asked != (row.latest != never) || time.Since(begun) < row.earliest {
-				t.Errorf("%s: has asked after %s: %t", name, time.Since(begun), asked)
+			if !asked || time.Since(begun) < row.earliest {
+				t.Errorf("%+v: has asked after %s: %t", row, time.Since(begun), asked)
+			}
+		})
+	}
+}
+
+// After a stall, an agent's slot for a survey may come before its next query for the plan.
+func TestNoSurveyIfTheServersAreBack(t *testing.T) {
+	t.Parallel()
+	for _, planErr := range []error{nil, wire.ErrNoServers} {
+		simulateClient(t, 5000, func(t *testing.T, c *simulatedClient) {
+			cfg := c.cfg.Settings()
+			cfg.Enrolled, cfg.Step = true, wire.SecureReady.String()
+			c.cfg.Call = func(context.Context, string, any, any) error { return planErr }
+			c.answers.newest.Store(&wire.SecurePlanReply{})
+			c.answers.missingSince.Store(new(time.Now().Add(-time.Minute)))
+			asked := false
+			attendFor(t, c.Keeper, time.Minute, c.catchUpDuties(func(context.Context, []string, bool) ([]string, error) {
+				asked = true
+				return nil, nil
+			})...)
+			if asked != (planErr != nil) {
+				t.Errorf("the query for the plan returns %v, and the agent has asked: %t", planErr, asked)
 			}
 		})
 	}

@@ -91,10 +91,11 @@ type Server interface {
 
 // Keeper keeps the credentials of a running agent valid. Its methods may be called from any goroutine.
 type Keeper struct {
-	cfg      Config
-	log      hclog.Logger
-	logLimit loglimit.Limiter
-	position float64 // random, between 0 and 1: see ownDelay
+	cfg        Config
+	log        hclog.Logger
+	logLimit   loglimit.Limiter
+	serverLags func(context.Context) bool // reports whether the agent's server answers a ping late
+	position   float64                    // random, between 0 and 1: see ownDelay
 
 	wake     chan struct{}                           // see CheckNow
 	endPass  atomic.Pointer[context.CancelFunc]      // see interrupt
@@ -118,7 +119,7 @@ type Keeper struct {
 
 // New returns a Keeper. It does nothing until Run is called.
 func New(cfg Config) *Keeper {
-	return &Keeper{cfg: cfg, log: cfg.Log, position: rand.Float64(), wake: make(chan struct{}, 1)}
+	return &Keeper{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, position: rand.Float64(), wake: make(chan struct{}, 1)}
 }
 
 // servers returns the servers that gossip knows in this datacenter, in any status.

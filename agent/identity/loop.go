@@ -24,9 +24,9 @@ type duty struct {
 	// logFailure logs a failed attempt, with args as the line's keys and values. It may be nil.
 	logFailure func(args ...any)
 
-	need     need      // the last one
-	attempts int       // how many were made for that need
-	slot     time.Time // when the agent may make the next one; zero if it has no slot
+	need     need // the last one
+	attempts int  // how many were made for that need
+	slot     timeSlot
 	// pause is the backoff after the last attempt, and pausedUntil its end. Both outlive a need, so that one that comes and goes backs off too.
 	pause       time.Duration
 	pausedUntil time.Time
@@ -129,12 +129,15 @@ func (k *Keeper) CheckNow() {
 func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err error) {
 	n := d.check()
 	if n == nil {
-		d.slot, d.attempts = time.Time{}, 0
+		d.slot, d.attempts = timeSlot{}, 0
 		return checkEvery, nil
 	}
 	k.schedule(d, *n)
-	if wait := max(time.Until(d.slot), time.Until(d.pausedUntil)); wait > 0 {
+	if wait := max(time.Until(d.slot.at), time.Until(d.pausedUntil)); wait > 0 {
 		return wait, nil
+	}
+	if k.postpone(ctx, &d.slot, n.share) {
+		return 0, nil
 	}
 
 	if time.Since(d.pausedUntil) > n.backoff.Limit && d.attempts == 0 {
@@ -143,11 +146,11 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 	err = d.attempt(ctx)
 	d.attempts++
 	d.pause = n.backoff.After(d.pause)
-	d.pausedUntil, d.slot = time.Now().Add(sleep.Jitter(d.pause, 0.5, 1.5)), time.Time{}
+	d.pausedUntil, d.slot = time.Now().Add(sleep.Jitter(d.pause, 0.5, 1.5)), timeSlot{}
 	retryAt := d.pausedUntil
 	if again := d.check(); again != nil && again.cause == n.cause {
 		retryAt = retryAt.Add(k.spreadDelay(again.share))
-		d.slot, d.need = retryAt, *again
+		d.slot.at, d.need = retryAt, *again
 	} else {
 		d.attempts = 0
 	}
@@ -162,19 +165,17 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 func (k *Keeper) schedule(d *duty, n need) {
 	if n.cause != d.need.cause {
 		if d.attempts > 0 {
-			d.slot = time.Time{}
+			d.slot = timeSlot{}
 		}
 		d.attempts, d.pause, d.pausedUntil = 0, 0, time.Time{}
 	}
 	isMoreUrgent := n.share < d.need.share || (d.need.isCommon && !n.isCommon)
-	if d.slot.IsZero() || isMoreUrgent {
+	if d.slot.at.IsZero() || isMoreUrgent {
 		delay := n.delay
 		if n.isCommon {
 			delay += k.spreadDelay(n.share)
 		}
-		if next := time.Now().Add(delay); d.slot.IsZero() || next.Before(d.slot) {
-			d.slot = next
-		}
+		d.slot.scheduleWithin(delay)
 	}
 	d.need = n
 }

@@ -30,7 +30,7 @@ func (k *Keeper) memberDuties() []*duty {
 		return err
 	}}
 	checkRenewal := func() *need {
-		if dropComesFirst := !dropCAs.slot.IsZero() && dropCAs.attempts == 0; dropComesFirst {
+		if dropComesFirst := !dropCAs.slot.at.IsZero() && dropCAs.attempts == 0; dropComesFirst {
 			return nil
 		}
 		return r.check()

@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"lictor/gossip"
+	"lictor/internal/sleep"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -26,8 +27,8 @@ import (
 // simulatedClient is a client agent on a simulated network and clock. Its three servers refuse TLS.
 type simulatedClient struct {
 	*Keeper
-	frozen atomic.Bool
-	down   sync.Map // a set of addresses
+	lags atomic.Bool
+	down sync.Map // a set of addresses
 }
 
 // simulateClient runs test with one of so many agents.
@@ -41,7 +42,7 @@ func simulateClient(t *testing.T, agents int, test func(*testing.T, *simulatedCl
 	defer lan.Shutdown()
 	synctest.Test(t, func(t *testing.T) {
 		c, conf := &simulatedClient{}, clientTLS(t)
-		conns := rpc.NewPool(rpc.PoolConfig{Dialer: c, TLS: conf, DialTimeout: time.Hour})
+		conns := rpc.NewPool(rpc.PoolConfig{Dialer: c, TLS: conf})
 		defer conns.Close()
 		router := rpc.NewRouter("dc1", conns, rpc.RouterOptions{})
 		var servers []rpc.Target
@@ -57,6 +58,7 @@ func simulateClient(t *testing.T, agents int, test func(*testing.T, *simulatedCl
 			Call:  func(context.Context, string, any, any) error { return wire.ErrNoService },
 			Pools: func() iter.Seq2[gossip.Kind, *gossip.Pool] { return maps.All(map[gossip.Kind]*gossip.Pool{}) },
 		})
+		c.serverLags = func(ctx context.Context) bool { return c.lags.Load() && sleep.For(ctx, 100*time.Millisecond) }
 		test(t, c)
 	})
 }
@@ -73,18 +75,7 @@ func clientTLS(t *testing.T) *tlsutil.Configurator {
 	return conf
 }
 
-// freezeServers makes all dials hang, and keeps one of them silent until the test ends.
-func (c *simulatedClient) freezeServers(t *testing.T) {
-	c.frozen.Store(true)
-	go c.cfg.Conns.Call(t.Context(), c.cfg.Router.Servers("dc1")[0], wire.MethodStatusPing, &wire.Empty{}, nil)
-	time.Sleep(2 * time.Second)
-}
-
-func (c *simulatedClient) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	if c.frozen.Load() {
-		<-ctx.Done()
-		return nil, ctx.Err()
-	}
+func (c *simulatedClient) Dial(_ context.Context, addr string) (net.Conn, error) {
 	if _, isDown := c.down.Load(addr); isDown {
 		return nil, &net.OpError{Op: "dial", Err: errors.New("connection refused")}
 	}

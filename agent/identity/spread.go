@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"context"
 	"time"
 
 	"lictor/internal/sleep"
@@ -14,12 +15,14 @@ import (
 // The news itself is spread too. Each agent asks its server to hold the answer back for a random time, so that a server does not wake
 // thousands of queries at once, and changes that follow each other cost one answer. That time counts towards the wait for a step of the plan.
 // Without this delay, a change of the gossip key in make test-scale takes half as much processor time again, and times out.
+//
+// The rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
+// So when its slot for a handshake has come, an agent pings its server. If the answer is late, the agent draws another slot.
 
 // A share is the part of the window for one agent: the time that the servers get for its work.
 const (
 	callShare      = time.Millisecond     // one or two calls on an open connection
 	handshakeShare = 3 * time.Millisecond // a new connection, and perhaps a certificate
-	adoptionShare  = 2 * handshakeShare   // a certificate from the leader, and the rehearsal
 )
 
 const (
@@ -62,18 +65,42 @@ func (k *Keeper) newsShare() time.Duration {
 	return min(callShare, maxNewsDelay/time.Duration(max(k.cfg.LAN.NumAlive()-spreadThreshold, 1)))
 }
 
+// maxPostponements is how often an agent postpones its slot. Without a limit, a server could keep its agents from following the cluster.
+const maxPostponements = 32
+
+// timeSlot is the moment at which an agent may make an attempt. The zero value means that it has none.
+type timeSlot struct {
+	at            time.Time
+	postponements int // how often the agent has postponed this work
+}
+
+// postpone is called when a slot has come. If the work needs a handshake and the server lags, it moves the slot, and returns true. For less
+// work, a ping for each slot would cost a lagging server more than the work itself.
+func (k *Keeper) postpone(ctx context.Context, t *timeSlot, share time.Duration) bool {
+	if share <= callShare || k.window(share) == 0 || t.postponements == maxPostponements || !k.serverLags(ctx) {
+		return false
+	}
+	t.postponements++
+	t.at = time.Now().Add(k.spreadDelay(share))
+	return true
+}
+
+// scheduleWithin sets the slot to maxDelay from now, unless an earlier slot is set already. So a plan that keeps changing does not
+// postpone the slot again and again.
+func (t *timeSlot) scheduleWithin(maxDelay time.Duration) {
+	if latest := time.Now().Add(maxDelay); t.at.IsZero() || latest.Before(t.at) {
+		t.at = latest
+	}
+}
+
 // shareOf returns the share for the work that a new version of the plan causes on a client agent. ownStep is the agent's step.
 // hasOutdatedSettings means that the agent must report settings that are weaker than the plan. The result is 0 if the agent need not
 // call a server.
 func shareOf(plan *wire.SecurePlan, ownStep wire.SecureStep, hasOutdatedSettings bool) time.Duration {
 	takesSteps := plan.Changes() && !waitsForServers(plan)
-	lacksCertificate := ownStep < wire.SecureReady
+	rehearses := !plan.Lowering && plan.Step == wire.SecureReady
 	switch {
-	case takesSteps && !plan.Lowering && lacksCertificate:
-		return adoptionShare
-	case takesSteps && !plan.Lowering && plan.Step == wire.SecureReady: // the agent rehearses the next step
-		return adoptionShare
-	case takesSteps && ownStep != plan.Step:
+	case takesSteps && (rehearses || ownStep != plan.Step):
 		return handshakeShare
 	case takesSteps, hasOutdatedSettings, plan.Keys.Phase != wire.KeysSettled:
 		return callShare

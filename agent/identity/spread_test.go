@@ -1,7 +1,9 @@
 package identity
 
 import (
+	"context"
 	"math/rand/v2"
+	"sync"
 	"testing"
 	"time"
 )
@@ -12,7 +14,7 @@ func spreadOver(agents int, share time.Duration) time.Duration {
 
 // Whatever the size of the cluster, the servers get about the same number of agents in a second. Small clusters do not wait.
 func TestSpreadKeepsTheRate(t *testing.T) {
-	for _, share := range []time.Duration{adoptionShare, handshakeShare, callShare} {
+	for _, share := range []time.Duration{handshakeShare, callShare} {
 		if wait := spreadOver(spreadThreshold, share); wait != 0 {
 			t.Errorf("one of %d agents waits %s", spreadThreshold, wait)
 		}
@@ -30,5 +32,61 @@ func TestSpreadKeepsTheRate(t *testing.T) {
 		if wait := spreadOver(1<<30, share); wait > maxSpread {
 			t.Errorf("invented members make an agent wait %s", wait)
 		}
+	}
+}
+
+// slowServers is a model of servers that do the agents' work in the order of arrival.
+type slowServers struct {
+	mu        sync.Mutex // guards the fields below
+	busyUntil time.Time
+	longest   time.Duration // the longest wait for an answer
+}
+
+func (s *slowServers) enqueue(work time.Duration) (wait time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	wait = max(time.Until(s.busyUntil), 0) + work
+	s.busyUntil, s.longest = time.Now().Add(wait), max(s.longest, wait)
+	return wait
+}
+
+// serve makes so many copies of c do work that costs the servers cost. It returns when all are done.
+func (s *slowServers) serve(t *testing.T, c *simulatedClient, agents int, n need, cost time.Duration) {
+	const lag = 100 * time.Millisecond
+	c.serverLags = func(context.Context) bool {
+		wait := s.enqueue(0)
+		time.Sleep(min(wait, lag))
+		return wait >= lag
+	}
+	var running sync.WaitGroup
+	for range agents {
+		running.Go(func() {
+			pending := &n
+			d := &duty{check: func() *need { return pending }, attempt: func(context.Context) error {
+				time.Sleep(s.enqueue(cost))
+				pending = nil
+				return nil
+			}}
+			for pending != nil {
+				wait, _ := c.attend(t.Context(), d)
+				time.Sleep(wait)
+			}
+		})
+	}
+	running.Wait()
+}
+
+// These servers need several times the share for each agent. With the window alone, most agents would wait for longer than their timeouts.
+func TestSlowServersCatchUp(t *testing.T) {
+	const agents, timeout = 5000, 5 * time.Second
+	for _, share := range []time.Duration{handshakeShare} {
+		simulateClient(t, agents, func(t *testing.T, c *simulatedClient) {
+			servers, begin, cost := &slowServers{}, time.Now(), 8*share
+			servers.serve(t, c, agents, need{backoff: eager, share: share, isCommon: true}, cost)
+			latestEnd := agents*cost*11/10 + c.window(share) // the last agent may have drawn a late slot
+			if took := time.Since(begin); servers.longest > timeout || took > latestEnd {
+				t.Errorf("with a share of %s, all are done after %s, and one has waited %s for its answer", share, took, servers.longest)
+			}
+		})
 	}
 }

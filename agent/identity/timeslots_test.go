@@ -87,14 +87,19 @@ func (s *planSource) counts() (queries, confirmations int) {
 	return s.queries, s.confirmed
 }
 
-// forEachWait runs test for each size of a cluster. The slots are random, so it repeats each case.
+// forEachWait runs test for each size of a cluster, with a quick and with a lagging server. The slots are random, so it repeats each case.
 func forEachWait(t *testing.T, test func(*testing.T, *simulatedClient)) {
 	for _, agents := range []int{3, 5000, 50_000} {
-		t.Run(fmt.Sprint("agents=", agents), func(t *testing.T) {
-			for range 3 {
-				simulateClient(t, agents, test)
-			}
-		})
+		for _, lags := range []bool{false, true} {
+			t.Run(fmt.Sprintf("agents=%d,lags=%t", agents, lags), func(t *testing.T) {
+				for range 3 {
+					simulateClient(t, agents, func(t *testing.T, c *simulatedClient) {
+						c.lags.Store(lags)
+						test(t, c)
+					})
+				}
+			})
+		}
 	}
 }
 
@@ -110,7 +115,7 @@ func TestForcedKeyChangeIsFollowedInTime(t *testing.T) {
 	})
 }
 
-// A phase of a key change is one call or two, so its window is short.
+// A phase of a key change is one call or two, so an agent does not wait for a lagging server.
 func TestKeyChangeTakesOneSlot(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
@@ -158,7 +163,7 @@ func TestNewsIsSpread(t *testing.T) {
 	}
 }
 
-// While an agent waits for its first slot or a retry, it learns of revocations, and drops a plan that has been replaced.
+// While an agent waits for its first slot, another one, or a retry, it learns of revocations, and drops a plan that has been replaced.
 func TestWaitingAgentWatchesThePlan(t *testing.T) {
 	t.Parallel()
 	for _, refusal := range []error{nil, wire.ErrNoLeader} {
@@ -180,33 +185,40 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 	}
 }
 
-// An agent takes a step in its first slot, which costs the server no query for the plan.
-func TestStepTakesOneSlot(t *testing.T) {
+// A server that always lags delays its agents, but does not stop them. A slot costs it no query for the plan.
+func TestPostponementsEnd(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
-		source := followKeyChange(t, c, stepPlan, nil)
-		time.Sleep(c.window(adoptionShare) + time.Second)
-		const ofAnIdleAgent = 3 // at the start, for the change, and after it
+		source, window := followKeyChange(t, c, stepPlan, nil), spreadWindow(c.cfg.LAN.NumAlive(), handshakeShare)
+		time.Sleep(window + time.Second)
+		yields := c.lags.Load() && window > 0
+		if _, n := source.counts(); (n == 0) != yields {
+			t.Errorf("%d confirmations after the first slot", n)
+		}
+		rest := maxPostponements * (maxSpread + time.Second)
+		time.Sleep(rest)
+		ofAnIdleAgent := 3 + int((window+rest)/planWait) // at the start, for the change, and after it
 		if queries, n := source.counts(); n != 1 || queries > ofAnIdleAgent {
 			t.Errorf("%d confirmations after %d queries", n, queries)
 		}
 	})
 }
 
-// A duty that waits for its slot, or that fails, does not hold up the others.
+// A duty that lets slots pass, or that fails, does not hold up the others.
 func TestDutiesDoNotWaitForEachOther(t *testing.T) {
 	t.Parallel()
 	simulateClient(t, 5000, func(t *testing.T, c *simulatedClient) {
+		c.lags.Store(true)
 		attempts := map[time.Duration]int{}
-		failing := func(delay time.Duration) *duty {
+		failing := func(share time.Duration) *duty {
 			return &duty{
-				check:   func() *need { return &need{backoff: every(time.Second), delay: delay} },
-				attempt: func(context.Context) error { attempts[delay]++; return wire.ErrNoLeader },
+				check:   func() *need { return &need{backoff: every(time.Second), share: share} },
+				attempt: func(context.Context) error { attempts[share]++; return wire.ErrNoLeader },
 			}
 		}
-		attendFor(t, c.Keeper, time.Minute, failing(time.Hour), failing(0))
-		if attempts[time.Hour] != 0 || attempts[0] < 35 {
-			t.Errorf("attempts by delay: %v", attempts)
+		attendFor(t, c.Keeper, time.Minute, failing(handshakeShare), failing(0))
+		if attempts[handshakeShare] != 0 || attempts[0] < 35 {
+			t.Errorf("attempts by share: %v", attempts)
 		}
 	})
 }

@@ -242,22 +242,54 @@ func TestFallbackAfterALateClose(t *testing.T) {
 	}
 }
 
+// Everything is so slow that the servers close each connection before its first request arrives. The agent tries again about twice a minute.
+func TestStalledHandshakesAreRare(t *testing.T) {
+	for posture, s := range map[string]setup{"plain": {}, "ready": {ready: true}, "strict": {tls: true}} {
+		for _, roundTrip := range []time.Duration{4 * time.Second, 7 * time.Second, 11 * time.Second} {
+			t.Run(fmt.Sprint(posture, "/", roundTrip), func(t *testing.T) {
+				s.nodes = 5000
+				simulate(t, s, func(t *testing.T, c *cluster) {
+					c.setRoundTrip(roundTrip)
+					for begun := time.Now(); time.Since(begun) < 10*time.Minute; time.Sleep(time.Second) {
+						c.write()
+					}
+					if c.dials() > 25 {
+						t.Errorf("%d dials in ten minutes", c.dials())
+					}
+					c.setRoundTrip(time.Millisecond)
+					time.Sleep(15 * time.Second)
+					if err := c.write(); err != nil {
+						t.Errorf("afterwards: %v", err)
+					}
+				})
+			})
+		}
+	}
+}
+
 func TestServerLags(t *testing.T) {
 	simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
-		want := func(when string, lags bool) {
-			if got := c.router.ServerLags(c.ctx); got != lags {
-				t.Errorf("%s: got %t", when, got)
+		if c.router.ServerLags(c.ctx) || c.dials() > 0 {
+			t.Errorf("without a connection, the server lags or is dialled (%d)", c.dials())
+		}
+		const distance = 200 * time.Millisecond
+		c.setRoundTrip(distance)
+		c.read()
+		c.router.ServerLags(c.ctx) // finds the shortest round trip
+		for lag, want := range map[time.Duration]bool{0: false, 80 * time.Millisecond: false, time.Second: true} {
+			time.Sleep(2 * time.Second)
+			c.setRoundTrip(distance + lag)
+			if got := c.router.ServerLags(c.ctx); got != want {
+				t.Errorf("with a lag of %s: %t", lag, got)
 			}
 		}
-		want("without a connection", false)
-		go c.watch()
-		time.Sleep(time.Second)
-		want("while a query waits", false)
 		c.stall(time.Minute)
-		time.Sleep(55 * time.Second)
-		want("during a stall", true)
-		time.Sleep(6 * time.Second)
-		want("after it", false)
+		c.gossip()
+		c.router.ServerLags(c.ctx)
+		c.pool.Call(c.ctx, c.servers[1].Target, wire.MethodStatusPing, &wire.Empty{}, nil)
+		if !c.router.ServerLags(c.ctx) {
+			t.Error("the servers stall, and gossip has dropped them, but they do not lag")
+		}
 	})
 }
 
