@@ -100,7 +100,7 @@ test-upgrade: build $(OLD:%=bin/old/%/lictor)
 	  echo "From $$commit:"; \
 	  LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_OLD=$(CURDIR)/bin/old/$$commit/lictor LICTOR_TEST_OLD_COMMIT=$$commit $(PROGRESS) \
 	    $(TESTS) ./test/upgrade ./test/encryption/identity ./test/upgrade/promise \
-	    -run '^(TestUpgradeWithAccessControl|TestEncryptionWithMixedVersions|TestUpgradeIsNoLeave|TestDowngradeKeepsTransactions|TestUpgradeToRoster|TestUpgradeWithForks|TestLongLivedCluster|TestNothingIsGone)$$' || exit 1; \
+	    -run '^(TestUpgradeWithAccessControl|TestEncryptionWithMixedVersions|TestUpgradeIsNoLeave|TestDowngradeKeepsTransactions|TestUpgradeToRoster|TestUpgradeWithForks|TestUpgradeDuringRotation|TestLongLivedCluster|TestNothingIsGone)$$' || exit 1; \
 	done
 
 ## test-upgrade-last: runs test-upgrade for the last release
