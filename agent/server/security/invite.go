@@ -142,7 +142,7 @@ func (e *Enforcer) withdrawInvitations(ctx context.Context) {
 		}
 		seenInGossip[row.Node] = true
 		wasRemoved := m.Status == serf.StatusLeft && !row.HasLeft
-		return wasRemoved || e.Plan.HasConfirmedCertificate(row.Node) || members.ParseTags(m.Tags).Encryption.Issued
+		return wasRemoved || e.Plan.Reports.Of(row.Node).Member || members.ParseTags(m.Tags).Encryption.Issued
 	}
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()

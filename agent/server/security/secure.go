@@ -429,18 +429,14 @@ func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation
 		req = &withProblem
 		reply.Again = true
 	}
-	// The confirmation is either for a step or for a phase of a key change. The two kinds are stored separately.
-	confirmations := &e.term.confirmed
-	warning := "an agent could not take a step of the encryption"
-	if isForKeyChange := req.Keys != wire.KeysSettled; isForKeyChange {
-		confirmations = &e.Keys.Confirmed
-		warning = "an agent could not take part in the change of the gossip key"
-	}
 	if req.Error != "" && e.logLimit.Allow("secure", req.Node) {
+		warning := "an agent could not take a step of the encryption"
+		if req.Keys != wire.KeysSettled {
+			warning = "an agent could not take part in the change of the gossip key"
+		}
 		e.log.Warn(warning, "node", call.Printable(req.Node), "reason", call.Printable(req.Error))
 	}
-	e.Plan.RecordCertificate(req)
-	confirmations.Record(req)
+	e.Plan.Reports.Record(req)
 	return nil
 }
 
@@ -457,7 +453,7 @@ func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusReque
 		} else if len(local.Waiting) == 0 {
 			local.Waiting = e.blockingDatacenters(plan)
 		}
-		local.Outdated = e.term.outdated()
+		local.Outdated = e.outdatedSettings()
 	}
 	local.Datacenter, local.Plan, local.CAs = e.cfg.Datacenter, plan, e.Plan.LocalCAs()
 	local.Away = e.Plan.Away()
@@ -484,4 +480,15 @@ func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusReque
 	asked.Wait()
 	reply.Datacenters = append(reply.Datacenters, answers...)
 	return nil
+}
+
+// outdatedSettings returns the agents whose configuration files have weaker settings than the plan.
+func (e *Enforcer) outdatedSettings() (list []wire.SecureOutdated) {
+	for _, report := range e.Plan.Reports.All() {
+		if c := report.Step; c != nil && len(c.Outdated) > 0 {
+			list = append(list, wire.SecureOutdated{Node: c.Node, Lines: c.Outdated})
+		}
+	}
+	slices.SortFunc(list, func(a, b wire.SecureOutdated) int { return strings.Compare(a.Node, b.Node) })
+	return list
 }

@@ -35,9 +35,6 @@ const (
 // Each goal is in Raft, so the next leader goes on with it. Evictions have a loop of their own, and write into the plan what they need from
 // this one. In a single loop, a step that waits for one agent would hold up a revocation, and a stolen CA that one agent still accepts would hold
 // up each new gossip key.
-//
-// Each pass of the loop reads the plan. A change of the gossip key comes first. Otherwise the pass checks which agents have taken the
-// current step, polls the other datacenters, does at most one thing to the plan, and then waits.
 func (e *Enforcer) Lead(ctx context.Context) {
 	e.Keys.Reset()
 	e.Plan.Reset()
@@ -56,60 +53,57 @@ func (e *Enforcer) Lead(ctx context.Context) {
 	tasks.Go(func() { e.inheritCAAfterTakeover(ctx) })
 	tasks.Go(func() { e.withdrawInvitations(ctx) })
 	e.requestConfirmations(ctx)
-	var lastPoll time.Time // when the other datacenters were last polled
 	for ctx.Err() == nil {
+		var err error
 		ws := state.NewWatchSet()
-		_, plan := e.cfg.State().SecurePlan(ws)
-		if e.Keys.LeadsChange(plan) {
-			err := e.Keys.Lead(ctx, plan)
-			if shouldRetry := e.logFailure(ctx, err); shouldRetry {
-				sleep.For(ctx, secureRetry)
+		switch _, plan := e.cfg.State().SecurePlan(ws); {
+		case e.Keys.LeadsChange(plan):
+			err = e.Keys.Lead(ctx, plan)
+		case plan.Changes():
+			err = e.leadStep(ctx, plan)
+		default: // only periodic work remains, until the plan changes
+			if plan.HasStep() {
+				e.logFailure(ctx, e.Plan.FollowDatacenters(ctx, plan, remoteRefresh))
 			}
-			continue
+			ws.WatchFor(ctx, e.Keys.DoPeriodicWork(ctx))
 		}
-		if !plan.HasStep() { // nobody has run "lictor secure", so only scheduled key rotations remain
-			e.Keys.WatchAndRotate(ctx, ws)
-			continue
+		if shouldRetry := e.logFailure(ctx, err); shouldRetry {
+			sleep.For(ctx, secureRetry)
+		}
+	}
+}
+
+// leadStep waits until the agents have taken the step of the plan, and then takes the next step if the other datacenters are ready for it.
+// It also returns when the plan changes.
+func (e *Enforcer) leadStep(ctx context.Context, plan *wire.SecurePlan) error {
+	isReplaced := func(ws state.WatchSet) bool {
+		_, current := e.cfg.State().SecurePlan(ws)
+		return current == nil || current.ModifyIndex != plan.ModifyIndex
+	}
+	var progress stepProgress
+	done := e.Plan.Await(ctx, secureRetry, func(ws state.WatchSet) int {
+		if isReplaced(ws) {
+			return 0
 		}
 		e.probeUnmanaged(ctx, plan)
-		var progress stepProgress
-		confirmationsSoFar := e.term.confirmed.Count()
-		if !plan.Settled {
-			progress = e.stepProgress(plan)
-		}
-		agentsReady := len(progress.Waiting) == 0
-		if !agentsReady {
-			// Each missing agent has to send a confirmation, so wake up when that many more have arrived.
-			ws.Add(e.term.confirmed.Reaches(confirmationsSoFar + len(progress.Waiting)))
-		}
-		pollInterval := secureRetry
-		switch {
-		case plan.Settled:
-			pollInterval = remoteRefresh
-		case agentsReady:
-			pollInterval = remotePoll
-		}
-		if time.Since(lastPoll) > pollInterval {
-			e.Plan.PollDatacenters(ctx, plan)
-			lastPoll = time.Now()
-		}
-		wait := e.Plan.PauseBetweenPasses(secureRetry)
-		switch {
-		case e.Plan.RemoteCAsChanged(plan):
-			e.logFailure(ctx, e.Plan.UpdateDatacenters(ctx))
-		case plan.Settled:
-			wait = remoteRefresh
-		case agentsReady && len(e.blockingDatacenters(plan)) > 0:
-			wait = e.Plan.PauseBetweenPasses(remotePoll)
-		case agentsReady:
-			e.logFailure(ctx, e.takeStep(ctx, plan, progress.invitations))
-		case plan.Step == wire.SecureServers: // the servers may be waiting for an issuer that is gone
+		if progress = e.stepProgress(plan); len(progress.Waiting) > 0 {
+			e.logFailure(ctx, e.Plan.FollowDatacenters(ctx, plan, secureRetry))
 			e.logFailure(ctx, e.replaceIssuer(ctx, plan))
 		}
-		waitCtx, cancel := context.WithTimeout(ctx, wait)
-		e.Keys.WatchAndRotate(waitCtx, ws) // also starts a scheduled key rotation
-		cancel()
+		e.Keys.DoPeriodicWork(ctx)
+		return len(progress.Waiting)
+	})
+	if !done || isReplaced(nil) {
+		return nil
 	}
+	if err := e.Plan.FollowDatacenters(ctx, plan, remotePoll); err != nil || isReplaced(nil) {
+		return err
+	}
+	if len(e.blockingDatacenters(plan)) > 0 {
+		sleep.For(ctx, e.Plan.PauseBetweenPasses(remotePoll))
+		return nil
+	}
+	return e.takeStep(ctx, plan, progress.invitations)
 }
 
 // requestConfirmations makes the agents confirm an unfinished step, or phase of a gossip key change, again, because they have
@@ -187,10 +181,13 @@ func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, invitati
 // issuer is gone for good: the operator has excepted or removed it. The new issuer is a server that has taken the step. If no server
 // has taken it and all have answered, the new issuer is this server.
 func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) error {
+	if plan.Step != wire.SecureServers {
+		return nil
+	}
 	newIssuer, someUnconfirmed := "", false
 	for _, s := range members.Servers(e.cfg.ServerMembers()) {
 		removed := s.Status != serf.StatusAlive && s.Status != serf.StatusFailed
-		confirmation := e.term.confirmed.Of(s.Name)
+		confirmation := e.Plan.Reports.Of(s.Name).Step
 		switch {
 		case removed || plan.Excepts(s.Name):
 			continue
@@ -244,7 +241,7 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 			continue
 		}
 		p.Agents++
-		facts := encryption.StepFacts{Member: member, Confirmed: e.term.confirmed.Of(m.Name), Gossip: e.term.probeOf(m.Name).gossip}
+		facts := encryption.StepFacts{Member: member, Confirmed: e.Plan.Reports.Of(m.Name).Step, Gossip: e.term.probeOf(m.Name).gossip}
 		// The cluster need not wait for a member that is down if the member can follow later: it has a certificate from the cluster,
 		// or it is invited and can still get one.
 		switch {

@@ -99,9 +99,7 @@ type Enforcer struct {
 	Plan         *secureplan.Store
 	Statements   *statements.Publisher
 
-	// reports collects the answers of client agents that this server has asked how they
-	// encrypt.
-	reports *encryption.Collector
+	collector *encryption.Collector // collects the self-reports of client agents, for a verification
 
 	replacingCA      sync.Mutex               // held while Consul's CA is replaced
 	consulCAWaitsFor atomic.Pointer[[]string] // the datacenters that still need Consul's CA
@@ -144,7 +142,7 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, TLS: cfg.TLS, Source: cfg.Source, Certificates: e.Certificates, Plan: e.Plan, Keys: e.Keys,
 		RaftServers: e.raftServers, MayWriteNotes: cfg.MayWriteNotes,
 	}, calls)
-	e.reports = encryption.NewCollector(cfg.LAN, cfg.NodeID, e.log)
+	e.collector = encryption.NewCollector(cfg.LAN, cfg.NodeID, e.log)
 	for _, methods := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), e.rosterMethods()} {
 		calls.Add(methods...)
 	}

@@ -99,7 +99,7 @@ func (e *Enforcer) selfReports(ctx context.Context, _ *wire.EncryptionRequest, r
 	if e.cfg.LAN == nil { // only in tests
 		return nil
 	}
-	reply.Reports, err = e.reports.Collect(ctx)
+	reply.Reports, err = e.collector.Collect(ctx)
 	return err
 }
 
@@ -126,7 +126,7 @@ func (e *Enforcer) receiveSelfReport(ctx context.Context, peer rpc.Peer, s *wire
 	}
 	if s.Server == e.cfg.NodeID {
 		// Take stores the self-report, or discards it, for example if the collection is over. The sender gets no error in either case.
-		e.reports.Take(*s)
+		e.collector.Take(*s)
 		return &wire.Empty{}, nil
 	}
 	// Another server has asked for the self-report. It is forwarded only once, so that it cannot loop.

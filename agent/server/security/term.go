@@ -2,8 +2,6 @@ package security
 
 import (
 	"crypto/sha256"
-	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,21 +9,19 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/agent/server/security/secureplan"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// term holds what a server has learned since it became the leader. After each election, the agents report to the new leader
-// again. The zero value is ready, and safe for concurrent use.
+// term holds what a server has learned since it became the leader, besides the reports of the agents (secureplan.Reports). The zero value
+// is ready, and safe for concurrent use.
 type term struct {
-	confirmed     secureplan.Confirmations // the agents' confirmations of steps
-	certifiedKeys sync.Map                 // hash of the public key that adopt has certified, by node name in lower case
-	probes        sync.Map                 // the last probe of each agent that does not follow the plan, by node name in lower case
-	announced     sync.Map                 // the nodes whose eviction was announced in gossip, and that are not revoked yet
-	upgrading     sync.Map                 // the names of the agents without a row that an eviction has waited for
-	lastStatus    sync.Map                 // the last status of each member that was alive or failed during a change, by name
-	hasRechecked  atomic.Bool              // see recheckAll
+	certifiedKeys sync.Map    // hash of the public key that adopt has certified, by node name in lower case
+	probes        sync.Map    // the last probe of each agent that does not follow the plan, by node name in lower case
+	announced     sync.Map    // the nodes whose eviction was announced in gossip, and that are not revoked yet
+	upgrading     sync.Map    // the names of the agents without a row that an eviction has waited for
+	lastStatus    sync.Map    // the last status of each member that was alive or failed during a change, by name
+	hasRechecked  atomic.Bool // see recheckAll
 }
 
 // probe is the gossip posture that a probe of an agent has found.
@@ -36,7 +32,6 @@ type probe struct {
 
 // begin clears the state of the previous term.
 func (t *term) begin() {
-	t.confirmed.Reset()
 	t.certifiedKeys.Clear()
 	t.probes.Clear()
 	t.announced.Clear()
@@ -79,15 +74,4 @@ func (t *term) trackMember(m *members.Member, lowering bool) (mustTakeSteps bool
 	removedByOperator := lastStatus == serf.StatusFailed && m.AdoptionKey != ""
 	mayLackCertificate := !m.Encryption.Issued && !removedByOperator
 	return lowering || mayLackCertificate
-}
-
-// outdated returns the agents whose configuration files have weaker settings than the plan.
-func (t *term) outdated() (list []wire.SecureOutdated) {
-	for _, c := range t.confirmed.All() {
-		if len(c.Outdated) > 0 {
-			list = append(list, wire.SecureOutdated{Node: c.Node, Lines: c.Outdated})
-		}
-	}
-	slices.SortFunc(list, func(a, b wire.SecureOutdated) int { return strings.Compare(a.Node, b.Node) })
-	return list
 }

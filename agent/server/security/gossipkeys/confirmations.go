@@ -9,6 +9,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/server/security/secureplan"
+	"lictor/agent/server/state"
 	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
@@ -24,45 +25,30 @@ const (
 	maxPhaseWait = phaseWait + secureplan.RemoteTimeout - time.Second
 )
 
-// awaitPhase waits until the agents of this datacenter have confirmed the phase in the plan, or until a timeout. The reply also
-// lists the agents that are away: they belong to the cluster, but cannot take part now (see wire.AwayAgent).
+// awaitPhase waits until the agents of this datacenter have confirmed the phase in the plan. After a timeout, the missing agents are in
+// the reply's Waiting. A forced change goes on without them, so they are in Left (left out) instead. The reply also lists the agents that
+// are away: they belong to the cluster, but cannot take part now (see wire.AwayAgent).
 func (k *Manager) awaitPhase(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
-	reply := k.awaitConfirmations(ctx, change)
+	ctx, cancel := context.WithTimeout(ctx, min(phaseWait+k.cfg.Plan.PerAgent(phaseWaitPerAgent), maxPhaseWait))
+	defer cancel()
+	reply := &wire.KeyPhaseReply{}
+	countMissing := func(ws state.WatchSet) int {
+		if runningChange(k.cfg.State(), ws).Key != change.Key {
+			cancel() // another change has replaced this one, so no further agent confirms it
+		}
+		reply = k.phaseProgress(change)
+		return len(reply.Waiting)
+	}
+	if change.Phase != wire.KeysSettled && !k.cfg.Plan.Await(ctx, retryPause, countMissing) {
+		reply = k.phaseProgress(change) // some may have confirmed since the last pass
+		reply.Waiting = wire.FewWaiting(reply.Waiting)
+		if change.Force {
+			reply.Waiting, reply.Left = nil, reply.Waiting
+		}
+	}
 	isEvicted := func(a wire.AwayAgent) bool { return change.Lacks(a.Datacenter, a.Node) }
 	reply.Away = slices.DeleteFunc(k.cfg.Plan.Away(), isEvicted)
 	return reply
-}
-
-// awaitConfirmations is awaitPhase without the list of the agents that are away. After the timeout, the missing agents are in the
-// reply's Waiting. A forced change goes on without them, so they are in the reply's Left (left out) instead.
-func (k *Manager) awaitConfirmations(ctx context.Context, change *wire.KeyChange) *wire.KeyPhaseReply {
-	if change.Phase == wire.KeysSettled {
-		return &wire.KeyPhaseReply{}
-	}
-	ctx, cancel := context.WithTimeout(ctx, min(phaseWait+k.cfg.Plan.PerAgent(phaseWaitPerAgent), maxPhaseWait))
-	defer cancel()
-	for {
-		if runningChange(k.cfg.State(), nil).Key != change.Key {
-			cancel() // another change has replaced this one, so no further agent confirms it
-		}
-		confirmationsSoFar := k.Confirmed.Count()
-		reply := k.phaseProgress(change)
-		if len(reply.Waiting) == 0 {
-			return reply
-		}
-		if ctx.Err() != nil {
-			reply.Waiting = wire.FewWaiting(reply.Waiting)
-			if change.Force {
-				reply.Waiting, reply.Left = nil, reply.Waiting
-			}
-			return reply
-		}
-		select {
-		case <-ctx.Done():
-		case <-k.Confirmed.Reaches(confirmationsSoFar + len(reply.Waiting)): // each missing agent may have confirmed
-		case <-time.After(k.cfg.Plan.PauseBetweenPasses(retryPause)):
-		}
-	}
 }
 
 // phaseProgress counts the agents of this datacenter that have confirmed a phase, and lists the missing agents with the reason.
@@ -78,7 +64,7 @@ func (k *Manager) phaseProgress(change *wire.KeyChange) *wire.KeyPhaseReply {
 		}
 		reply.Agents++
 		why := ""
-		switch c := k.Confirmed.Of(m.Name); {
+		switch c := k.cfg.Plan.Reports.Of(m.Name).Keys; {
 		case m.Status == serf.StatusFailed:
 			why = "it is down, and has only the old key: start it, or remove it (lictor force-leave " + shell.Argument(m.Name) + ")"
 		case c == nil, c.Key != change.Key, c.Error == "" && c.Keys < change.Phase: // c.Keys is the phase that the agent has confirmed

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -27,37 +26,22 @@ const (
 	rotationGrace = 10 * time.Minute
 )
 
-// WatchAndRotate waits until ws fires or ctx ends. Meanwhile it starts a change of the gossip key when that is due, and then
-// returns. It also ends a change whose end this datacenter has missed: see endOrphanedChange.
-func (k *Manager) WatchAndRotate(ctx context.Context, ws state.WatchSet) {
-	for {
-		mustAskOriginAgain := k.endOrphanedChange(ctx)
-		wait, started := k.rotateIfDue(ctx)
-		if mustAskOriginAgain {
-			wait = min(wait, orphanCheck)
-		}
-		if started {
-			return
-		}
-		stateChanged := ws.WatchFor(ctx, wait) == nil
-		if stateChanged || ctx.Err() != nil {
-			return
-		}
+// DoPeriodicWork starts a change of the gossip key if that is due, and ends a change whose end this datacenter has missed. It returns the
+// time after which the leader must call it again.
+func (k *Manager) DoPeriodicWork(ctx context.Context) (wait time.Duration) {
+	wait = rotationCheck
+	if mustAskOriginAgain := k.endOrphanedChange(ctx); mustAskOriginAgain {
+		wait = orphanCheck
 	}
-}
-
-// rotateIfDue starts a rotation if the gossip key is due, and reports whether it has started one. wait is the time after which the
-// leader should check the age of the key again.
-func (k *Manager) rotateIfDue(ctx context.Context) (wait time.Duration, started bool) {
 	due := k.rotationDue()
-	if due.IsZero() {
-		return rotationCheck, false
-	}
 	if timeLeft := time.Until(due); timeLeft > 0 {
 		k.rotationErr.Store(nil)
-		return min(rotationCheck, timeLeft), false
+		return min(wait, timeLeft)
 	}
-	return rotationCheck, k.startScheduledRotation(ctx)
+	if !due.IsZero() {
+		k.startScheduledRotation(ctx)
+	}
+	return wait
 }
 
 // rotationDue returns when this datacenter should rotate the gossip key, or the zero time if no rotation is scheduled.
@@ -131,8 +115,8 @@ func (k *Manager) endOrphanedChange(ctx context.Context) (askAgain bool) {
 	return err != nil
 }
 
-// startScheduledRotation starts a scheduled rotation, and reports whether that succeeded.
-func (k *Manager) startScheduledRotation(ctx context.Context) bool {
+// startScheduledRotation starts a scheduled rotation, or records why it cannot.
+func (k *Manager) startScheduledRotation(ctx context.Context) {
 	var err error
 	if why := k.TLSRotationObstacle(ctx, nil); why != "" {
 		err = fmt.Errorf("not all agents can get a new key over TLS: %s. Run lictor secure", why)
@@ -144,5 +128,4 @@ func (k *Manager) startScheduledRotation(ctx context.Context) bool {
 		k.rotationErr.Store(&err)
 		k.log.Warn("could not start the scheduled gossip key rotation; will try again", "error", err)
 	}
-	return err == nil
 }

@@ -59,8 +59,6 @@ type Manager struct {
 	rotationErr  atomic.Pointer[error]              // why the scheduled rotation that is due could not start
 
 	askedOrigin time.Time // when endOrphanedChange last asked the origin of a change; only the leader's loop uses it
-
-	Confirmed secureplan.Confirmations // the agents' confirmations of key phases
 }
 
 // New returns a Manager, and adds its methods to calls. It starts no goroutines.
@@ -77,9 +75,8 @@ func New(cfg Config, calls *call.Methods) *Manager {
 	return k
 }
 
-// Reset forgets what the agents have answered. A server calls it when it becomes the leader.
+// Reset forgets the results of the previous term. A server calls it when it becomes the leader.
 func (k *Manager) Reset() {
-	k.Confirmed.Reset()
 	k.lastPhase.Store(nil)
 	k.rotationErr.Store(nil)
 }

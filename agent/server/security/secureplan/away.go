@@ -76,20 +76,6 @@ func (s *Store) placeholder(lost wire.LostServer, list []serf.Member) serf.Membe
 	return serf.Member{Name: lost.Node, Status: serf.StatusFailed, Tags: tags}
 }
 
-// RecordCertificate remembers c.Member: whether the agent says that it has a certificate from the cluster.
-func (s *Store) RecordCertificate(c *wire.SecureConfirmation) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.certified[wire.Fold(c.Node)] = c.Member
-}
-
-// HasConfirmedCertificate reports whether an agent has told this leader that it has a certificate from the cluster.
-func (s *Store) HasConfirmedCertificate(node string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.certified[wire.Fold(node)]
-}
-
 // Outlook predicts how agents that are down can get back into the cluster. Gossip tags alone cannot tell: in a large pool, a
 // client agent announces its certificate only hours after it got it. Use an Outlook for one pass over the members.
 type Outlook struct {
@@ -131,7 +117,7 @@ func (o *Outlook) CanBeAdopted(m *members.Member) bool {
 // that it has missed. If gossip does not have the member, the roster decides.
 func (o *Outlook) IsCertified(m *members.Member) bool {
 	if m.Encryption.Known() {
-		return m.Encryption.Issued || o.s.HasConfirmedCertificate(m.Name)
+		return m.Encryption.Issued || o.s.Reports.Of(m.Name).Member
 	}
 	if isInGossip := m.Addr != nil; isInGossip {
 		return false // it runs Consul, or a version that does not follow the plan

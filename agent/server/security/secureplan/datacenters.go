@@ -17,7 +17,7 @@ import (
 )
 
 // This file is about the other datacenters: which exist, which step they have reached, and which CAs they have. The leader polls them
-// with PollDatacenters, caches their answers, and copies the result into the plan.
+// with FollowDatacenters, caches their answers, and copies the result into the plan.
 
 // Datacenters returns the names of all other known datacenters, even if none of their servers is alive.
 func (s *Store) Datacenters() []string {
@@ -89,15 +89,20 @@ func (s *Store) SetTarget(ctx context.Context, dc string, req *wire.SecureSetReq
 	return s.cfg.Access.CallRemote(ctx, wire.MethodSecureSet, &forward, &wire.SecureSetReply{}, options)
 }
 
-// RemoteCAsChanged reports whether the CAs of another datacenter differ from its CAs in the plan.
-func (s *Store) RemoteCAsChanged(plan *wire.SecurePlan) bool {
+// FollowDatacenters polls the other datacenters, unless the last poll is younger than interval. If their CAs have changed, it writes them
+// into the plan. Only the leader's loop may call it.
+func (s *Store) FollowDatacenters(ctx context.Context, plan *wire.SecurePlan, interval time.Duration) error {
+	if time.Since(s.polledAt) > interval {
+		s.pollDatacenters(ctx, plan)
+		s.polledAt = time.Now()
+	}
 	for _, dc := range s.DatacenterStates(plan) {
 		hasSameCAs := func(d wire.SecureDatacenter) bool { return d.Name == dc.Name && d.CAs == dc.CAs }
 		if dc.CAs != "" && !slices.ContainsFunc(plan.Datacenters, hasSameCAs) {
-			return true
+			return s.UpdateDatacenters(ctx)
 		}
 	}
-	return false
+	return nil
 }
 
 // UpdateDatacenters writes the latest known state of the other datacenters into the plan.
@@ -153,10 +158,10 @@ func (s *Store) DatacenterStates(plan *wire.SecurePlan) []wire.SecureDatacenter 
 	return list
 }
 
-// PollDatacenters polls the other datacenters for their progress, and caches the answers. It sends the target again to a datacenter that
+// pollDatacenters polls the other datacenters for their progress, and caches the answers. It sends the target again to a datacenter that
 // lacks it, because that datacenter may have been unreachable before. Only the datacenter in which the change began does that, and
 // only while the encryption is being raised, not lowered.
-func (s *Store) PollDatacenters(ctx context.Context, plan *wire.SecurePlan) {
+func (s *Store) pollDatacenters(ctx context.Context, plan *wire.SecurePlan) {
 	var asked sync.WaitGroup
 	for _, dc := range s.Datacenters() {
 		asked.Go(func() {

@@ -1,6 +1,6 @@
-// Package secureplan keeps a datacenter's encryption plan (wire.SecurePlan). It writes changes of the plan to Raft, and tracks the
-// progress of the other datacenters and the agents that are away: those that belong to the cluster, but cannot take part in a change now.
-// Packages security and gossipkeys carry out the plan.
+// Package secureplan keeps a datacenter's encryption plan (wire.SecurePlan). It writes changes of the plan to Raft, and tracks the reports
+// of the agents, the progress of the other datacenters, and the agents that are away: those that belong to the cluster, but cannot take
+// part in a change now. Packages security and gossipkeys carry out the plan.
 //
 // The plan records the current step and the target of "lictor secure", and any change of the gossip key that is in progress. It excepts
 // the agents and datacenters that the operator has named in -except: the steps do not wait for those.
@@ -48,19 +48,20 @@ type Store struct {
 	calls   *call.Methods
 	writing sync.Mutex // held while the plan is changed
 
+	Reports Reports // what the agents have told this leader
+
 	seen       knownDatacenters
-	saveFailed bool // the last SaveDatacenters has failed; only SaveDatacenters uses the field
+	saveFailed bool      // the last SaveDatacenters has failed; only SaveDatacenters uses the field
+	polledAt   time.Time // when FollowDatacenters has last polled; only the leader's loop uses the field
 
 	mu      sync.Mutex                      // guards the fields below
 	answers map[string]*wire.SecureProgress // the latest answer of each other datacenter
-	// certified has the agents that have told this leader that they have a certificate from the cluster, by name in lower case.
-	certified map[string]bool
 }
 
 // New returns a Store. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Store {
 	s := &Store{
-		cfg: cfg, log: cfg.Log, calls: calls, answers: map[string]*wire.SecureProgress{}, certified: map[string]bool{},
+		cfg: cfg, log: cfg.Log, calls: calls, answers: map[string]*wire.SecureProgress{},
 		seen: knownDatacenters{local: cfg.Datacenter, path: cfg.File, forgetAfter: cfg.ForgetAfter},
 	}
 	if err := s.seen.open(cfg.WAN != nil); err != nil {
@@ -75,7 +76,8 @@ func (s *Store) Reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	clear(s.answers)
-	clear(s.certified)
+	s.Reports.forget()
+	s.polledAt = time.Time{}
 }
 
 // Change calls change with a shallow copy of the plan, and writes the result to Raft. Only the leader may call it.

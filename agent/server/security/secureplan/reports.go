@@ -1,0 +1,118 @@
+package secureplan
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+// This file keeps what the agents have reported to this leader, and has the one function with which the leader waits for them.
+
+// Report is the latest that an agent has told this leader about itself. Callers must not change what its fields point to.
+type Report struct {
+	Step   *wire.SecureConfirmation // its last confirmation of a step of the plan, or nil
+	Keys   *wire.SecureConfirmation // its last confirmation of a phase of a gossip key change, or nil
+	Member bool                     // it has a certificate from the cluster
+}
+
+// Reports holds the report of each agent. The zero value is empty, and is safe for concurrent use.
+type Reports struct {
+	mu      sync.Mutex            // guards the fields below
+	byNode  map[string]Report     // by node name in lower case
+	count   int                   // the number of confirmations so far
+	awaited map[int]chan struct{} // awaited[n] is closed when count reaches n
+}
+
+// Record adds a confirmation to the report of its agent.
+func (r *Reports) Record(c *wire.SecureConfirmation) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.byNode == nil {
+		r.byNode = map[string]Report{}
+	}
+	report := r.byNode[wire.Fold(c.Node)]
+	if c.Keys == wire.KeysSettled {
+		report.Step = c
+	} else {
+		report.Keys = c
+	}
+	report.Member = c.Member
+	r.byNode[wire.Fold(c.Node)] = report
+	r.count++
+	if reached := r.awaited[r.count]; reached != nil {
+		close(reached)
+		delete(r.awaited, r.count)
+	}
+}
+
+// Of returns the report of an agent, or the zero value.
+func (r *Reports) Of(node string) Report {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.byNode[wire.Fold(node)]
+}
+
+// All returns the reports in any order.
+func (r *Reports) All() []Report {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Collect(maps.Values(r.byNode))
+}
+
+func (r *Reports) forget() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	clear(r.byNode)
+}
+
+// Await calls countMissing until it returns 0, and returns false if ctx ends first. Each step of the leader waits for the agents with this
+// function. countMissing makes a pass over the members, and returns how many of them the step still waits for.
+//
+// A pass over thousands of members is expensive, so a single confirmation does not cause one. The next pass begins when as many
+// confirmations have arrived as agents were missing, or when something changes that countMissing has added to its watch set. At the
+// latest, it begins after PauseBetweenPasses(minPause), because an agent may fail or leave instead of confirming.
+func (s *Store) Await(ctx context.Context, minPause time.Duration, countMissing func(state.WatchSet) int) (done bool) {
+	for {
+		ws, confirmations := state.NewWatchSet(), s.Reports.received()
+		missing := countMissing(ws)
+		if missing == 0 {
+			return true
+		}
+		ws.Add(s.Reports.reaches(confirmations + missing))
+		ws.WatchFor(ctx, s.PauseBetweenPasses(minPause))
+		if ctx.Err() != nil {
+			return false
+		}
+	}
+}
+
+// received returns how many confirmations have arrived, including repeated ones.
+func (r *Reports) received() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.count
+}
+
+// reaches returns a channel that is closed when count confirmations have arrived.
+func (r *Reports) reaches(count int) <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.awaited[count] != nil {
+		return r.awaited[count]
+	}
+	reached := make(chan struct{})
+	if count <= r.count {
+		close(reached)
+		return reached
+	}
+	if r.awaited == nil {
+		r.awaited = map[int]chan struct{}{}
+	}
+	r.awaited[count] = reached
+	return reached
+}

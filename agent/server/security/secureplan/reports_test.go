@@ -1,0 +1,63 @@
+package secureplan
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/agent/server/call"
+	"lictor/agent/server/state"
+	"lictor/rpc/wire"
+)
+
+func storeWithoutMembers() *Store {
+	return &Store{cfg: Config{Server: call.Server{Lookup: members.List(func() []serf.Member { return nil })}}}
+}
+
+// The leader has found some agents missing. It makes its second pass at the confirmation of the last one, and not before.
+func TestLeaderWakesAfterTheLastConfirmation(t *testing.T) {
+	for _, agents := range []int{1, 3, 5000} {
+		synctest.Test(t, func(t *testing.T) {
+			s, passes, begin := storeWithoutMembers(), 0, time.Now()
+			go func() {
+				for i := range agents {
+					synctest.Wait()
+					s.Reports.Record(&wire.SecureConfirmation{Node: fmt.Sprint("client-", i)})
+				}
+			}()
+			done := s.Await(t.Context(), time.Second, func(state.WatchSet) int { passes++; return agents - len(s.Reports.All()) })
+			if !done || passes != 2 || time.Since(begin) > 0 {
+				t.Errorf("%d agents: done is %t after %d passes and %s, want 2 passes at once", agents, done, passes, time.Since(begin))
+			}
+		})
+	}
+}
+
+// An agent may fail instead of confirming, so the passes go on. None follows the end of the context: it could hold up a revocation.
+func TestAwaitWithoutConfirmations(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
+		defer cancel()
+		passes := 0
+		if done := storeWithoutMembers().Await(ctx, time.Second, func(state.WatchSet) int { passes++; return 1 }); done || passes != 3 {
+			t.Errorf("done is %t after %d passes, want false after 3", done, passes)
+		}
+	})
+}
+
+// An agent with outdated settings confirms its step again during a change of the gossip key.
+func TestStepAndKeyPhaseAreKeptApart(t *testing.T) {
+	var r Reports
+	phase := &wire.SecureConfirmation{Node: "Web", Keys: wire.KeysUse}
+	step := &wire.SecureConfirmation{Node: "web", Step: wire.SecureStrict, Member: true}
+	r.Record(phase)
+	r.Record(step)
+	if got := r.Of("WEB"); got.Keys != phase || got.Step != step || !got.Member {
+		t.Errorf("the report is %+v, want both confirmations", got)
+	}
+}
