@@ -20,6 +20,12 @@ import (
 // encryptionReport returns the current state of this agent's encryption.
 func (a *Agent) encryptionReport() *wire.EncryptionReport { return a.encryptionParts().Report() }
 
+// encodedReport returns this agent's report for a confirmation. After an error it returns nil, and the leader asks by gossip.
+func (a *Agent) encodedReport() []byte {
+	b, _ := encryption.Encode(a.encryptionParts().Brief())
+	return b
+}
+
 // encryptionSummary returns what this agent would announce about its encryption in the LAN pool, or in the WAN pool.
 func (a *Agent) encryptionSummary(kind gossip.Kind) members.Encryption {
 	return encryption.Summary(a.encryptionParts().Brief(), kind)

@@ -123,7 +123,7 @@ func (g *Gatherer) Self() wire.EncryptionRow {
 	if m, found := g.ownMember(); found {
 		r = memberRow(m, members.ParseTags(m.Tags))
 	}
-	applyReport(&r, g.cfg.Self())
+	ApplyReport(&r, g.cfg.Self())
 	return r
 }
 
@@ -197,7 +197,7 @@ func (g *Gatherer) fillRows(ctx context.Context, rows []wire.EncryptionRow, matc
 	for i := range rows {
 		switch r := &rows[i]; {
 		case r.Node == g.cfg.Node:
-			applyReport(r, g.cfg.Self())
+			ApplyReport(r, g.cfg.Self())
 		case match(*r):
 			asked[r.Node] = r
 		}
@@ -252,7 +252,7 @@ func markLagging(r *wire.EncryptionRow) {
 	r.Note = what + "; it last announced gossip " + r.Gossip + ", RPC " + r.RPC + ", which may be out of date in a pool of this size"
 }
 
-// memberRow returns the row of a member from its gossip tags alone. Its Note explains the lack of a report, until applyReport replaces
+// memberRow returns the row of a member from its gossip tags alone. Its Note explains the lack of a report, until ApplyReport replaces
 // it.
 func memberRow(m serf.Member, tags members.Tags) wire.EncryptionRow {
 	r := wire.EncryptionRow{
@@ -298,8 +298,8 @@ func memberRow(m serf.Member, tags members.Tags) wire.EncryptionRow {
 	return r
 }
 
-// applyReport copies an agent's report into its row.
-func applyReport(r *wire.EncryptionRow, report *wire.EncryptionReport) {
+// ApplyReport copies an agent's report into its row.
+func ApplyReport(r *wire.EncryptionRow, report *wire.EncryptionReport) {
 	r.Source, r.Note, r.Report, r.TagMayLag = wire.EncryptionFromReport, "", report, false
 	r.Gossip, r.Key, r.OtherKeys = report.LAN.Posture, report.LAN.Key, report.LAN.OtherKeys
 	r.PlaintextGossip, r.PlaintextRPC = report.LAN.LastPlaintext, report.RPC.LastPlaintext

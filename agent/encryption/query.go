@@ -237,7 +237,7 @@ func receive(ctx context.Context, answers <-chan answer, unanswered map[string]*
 			if err != nil {
 				continue // its row keeps the note that the agent did not answer
 			}
-			applyReport(row, report)
+			ApplyReport(row, report)
 			delete(unanswered, a.From)
 			usedRepeat = usedRepeat || a.isFromRepeat
 			waitForNextReport := min(minWait, answerGap)

@@ -26,7 +26,7 @@ func (f *follower) followKeys(ctx context.Context, change *wire.KeyChange) (must
 		return false
 	}
 	err := k.changeKeys(ctx, change)
-	confirmation := &wire.SecureConfirmation{Node: self.Node, Keys: change.Phase, Key: change.Key, Member: hasCertificate(k.cfg.Settings())}
+	confirmation := &wire.SecureConfirmation{Keys: change.Phase, Key: change.Key}
 	if err != nil && f.failures == 0 { // the server may not have the key yet, so the leader is not told of the first failure
 		k.log.Debug("could not take part in the gossip key rotation at once; will try again", "key", change.Key, "error", err)
 		return true
@@ -35,7 +35,7 @@ func (f *follower) followKeys(ctx context.Context, change *wire.KeyChange) (must
 		k.log.Warn("could not take part in the gossip key rotation; will try again", "key", change.Key, "error", err)
 		confirmation.Error = err.Error()
 	}
-	confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, confirmation, &wire.SecureConfirmReply{})
+	_, confirmErr := k.confirm(ctx, confirmation)
 	if confirmErr != nil && ctx.Err() == nil {
 		k.log.Debug("could not tell the leader about a change of the gossip key; will try again", "key", change.Key, "error", confirmErr)
 	}

@@ -24,8 +24,6 @@ type follower struct {
 	followedAt time.Time
 	failures   int // consecutive attempts that had to be repeated
 
-	reportedOutdated bool // the last confirmation has listed outdated settings
-
 	// rehearsed identifies the certificates and servers of the last successful rehearsal, and rehearsedAt is its time.
 	rehearsed   string
 	rehearsedAt time.Time
@@ -42,7 +40,7 @@ func (f *follower) check() *need {
 		return nil
 	}
 	isKnown := f.followed != nil && f.followed.Plan.ModifyIndex == answer.Plan.ModifyIndex && f.followed.CA == answer.CA
-	mustRepeatOutdated := f.reportedOutdated && (answer != f.followed || time.Since(f.followedAt) > reconfirmEvery)
+	mustRepeatOutdated := len(k.reportedOutdated) > 0 && (answer != f.followed || time.Since(f.followedAt) > reconfirmEvery)
 	if isKnown && !k.unconfirmed && !mustRepeatOutdated && f.failures == 0 {
 		return nil
 	}
@@ -98,13 +96,10 @@ func (f *follower) followStep(ctx context.Context, r *wire.SecurePlanReply) (mus
 		return false
 	}
 	err := k.takeStep(ctx, r)
-	cfg := k.cfg.Settings()
-	confirmation := &wire.SecureConfirmation{
-		Node: self.Node, Step: plan.Step, Index: plan.ModifyIndex, Outdated: cfg.Outdated, Member: hasCertificate(cfg),
-	}
+	confirmation := &wire.SecureConfirmation{Step: plan.Step, Index: plan.ModifyIndex, Outdated: k.cfg.Settings().Outdated}
 	// For a settled plan, the leader needs a confirmation only if the agent has outdated settings, has just got rid of them, or has
 	// taken a step that it has not confirmed yet.
-	hasNews := len(confirmation.Outdated) > 0 || f.reportedOutdated || k.unconfirmed
+	hasNews := len(confirmation.Outdated) > 0 || len(k.reportedOutdated) > 0 || k.unconfirmed
 	if err == nil && plan.Settled && !hasNews {
 		return false
 	}
@@ -120,11 +115,11 @@ func (f *follower) followStep(ctx context.Context, r *wire.SecurePlanReply) (mus
 		confirmation.Ahead = f.rehearse(ctx)
 		confirmation.Clock = time.Now()
 	}
-	var reply wire.SecureConfirmReply
-	if confirmErr := k.cfg.Call(ctx, wire.MethodSecureConfirm, confirmation, &reply); confirmErr != nil {
+	reply, confirmErr := k.confirm(ctx, confirmation)
+	if confirmErr != nil {
 		return true
 	}
-	f.reportedOutdated = len(confirmation.Outdated) > 0
+	k.reportedOutdated = confirmation.Outdated
 	rehearsalFailed := len(confirmation.Ahead) > 0
 	return err != nil || rehearsalFailed || reply.Again
 }

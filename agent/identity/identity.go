@@ -48,6 +48,8 @@ type Config struct {
 	AutoEncrypt *AutoEncrypt
 	// Call makes an RPC to the servers, by the same path as requests to this agent's API.
 	Call func(ctx context.Context, method string, args, reply any) error
+	// Report returns the value for wire.SecureConfirmation.Report.
+	Report func() []byte
 	// FollowCluster applies the settings that the cluster has decided, as a reload does. If mayLower is true, it may reduce the
 	// encryption.
 	FollowCluster func(mayLower bool) error
@@ -112,9 +114,11 @@ type Keeper struct {
 	refusedAtPlan     atomic.Uint64 // the ModifyIndex of the plan at which all servers have refused a late adoption for good
 
 	// Only the goroutine of Run uses the fields below.
-	unconfirmed    bool      // the agent has taken a step, and has not confirmed it to the leader yet
-	strangersSince time.Time // since when each survey has found servers that the agent cannot follow, or zero
-	lastReport     strandedReport
+	unconfirmed      bool      // the agent has taken a step, and has not confirmed it to the leader yet
+	reportedCAs      string    // the result of describeCAs at the last confirmation, or at the start
+	reportedOutdated []string  // the outdated settings in the last confirmation of a step
+	strangersSince   time.Time // since when each survey has found servers that the agent cannot follow, or zero
+	lastReport       strandedReport
 }
 
 // New returns a Keeper. It does nothing until Run is called.

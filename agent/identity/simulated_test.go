@@ -55,8 +55,9 @@ func simulateClient(t *testing.T, agents int, test func(*testing.T, *simulatedCl
 		cfg.Self.Datacenter, cfg.Self.Node = "dc1", "c1"
 		c.Keeper = New(Config{
 			Settings: func() *Settings { return cfg }, LAN: lan, Router: router, Conns: conns, TLS: conf, Log: log, CloseRefused: func() {},
-			Call:  func(context.Context, string, any, any) error { return wire.ErrNoService },
-			Pools: func() iter.Seq2[gossip.Kind, *gossip.Pool] { return maps.All(map[gossip.Kind]*gossip.Pool{}) },
+			Call:   func(context.Context, string, any, any) error { return wire.ErrNoService },
+			Report: func() []byte { return []byte("report") },
+			Pools:  func() iter.Seq2[gossip.Kind, *gossip.Pool] { return maps.All(map[gossip.Kind]*gossip.Pool{}) },
 		})
 		c.serverLags = func(ctx context.Context) bool { return c.lags.Load() && sleep.For(ctx, 100*time.Millisecond) }
 		test(t, c)

@@ -365,7 +365,7 @@ type SecurePlanReply struct {
 	QueryMeta
 }
 
-// SecureConfirmation says that an agent has taken a step, or why it could not.
+// SecureConfirmation says that an agent has taken a step, or why it could not. With neither Step nor Keys, it only brings a new Report.
 type SecureConfirmation struct {
 	Node  string
 	Step  SecureStep
@@ -383,6 +383,8 @@ type SecureConfirmation struct {
 	Key  string // fingerprint of the new key
 	// Member means that the agent has a certificate from the cluster. Its gossip tags may not say that yet.
 	Member bool `codec:",omitempty"`
+	// Report is the agent's EncryptionReport, encoded as in an answer to a gossip query. Agents of older releases send none.
+	Report []byte `codec:",omitempty"`
 }
 
 // SecureConfirmReply is the leader's answer.

@@ -8,8 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"lictor/agent/encryption"
+	"lictor/agent/server/state"
 	"lictor/internal/plural"
-	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -21,15 +22,12 @@ import (
 // keyCopiesWait is how long a change of the CA waits until all live servers have its private key.
 const keyCopiesWait = 20 * time.Second
 
-// minQueryPause is the shortest pause between two queries of awaitAgents.
-const minQueryPause = 250 * time.Millisecond
-
-// pausePerAgent lengthens the pause between two queries of awaitAgents: the pause is at least this long for each live agent that is not
-// ready yet.
-const pausePerAgent = 4 * time.Millisecond
-
-// maxSmallPool is the number of agents up to which awaitAgents queries all of them again each time.
-const maxSmallPool = 128
+// Times of awaitAgents.
+const (
+	minQueryPause = 250 * time.Millisecond // between two passes
+	reportsGap    = time.Second            // without a report for this long, no more are on their way
+	pausePerAgent = 4 * time.Millisecond   // between two gossip queries, for each agent that is not ready
+)
 
 // maxListed is how many agents an error or a log line names.
 const maxListed = 20
@@ -81,7 +79,7 @@ func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 		return slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == r.ID })
 	}
 	whyNotReady := func(r *wire.EncryptionRow) string { return r.LacksCAKey(fingerprint) }
-	serversWithoutKey, _, err := e.awaitAgents(ctx, isInRaft, whyNotReady)
+	_, serversWithoutKey, err := e.awaitAgents(ctx, time.Now(), isInRaft, whyNotReady)
 	if err == nil && len(serversWithoutKey) > 0 {
 		err = errors.New(strings.Join(serversWithoutKey, ", "))
 	}
@@ -199,59 +197,69 @@ func (e *Enforcer) agentsNeedingOldCAs(ctx context.Context, activeCA *wire.CARoo
 	return dependentAgents, nil
 }
 
-// awaitAgents queries the agents that isRelevant selects, until the live ones among them are ready or ctx ends. whyNotReady returns the
-// reason why an agent is not ready, or "" if the agent is ready.
+// awaitAgents waits until the live agents that isRelevant selects are ready, or ctx ends. whyNotReady returns the reason why an agent is not
+// ready, or "". It returns the rows of its last pass, and the agents that are still not ready, as "name (reason)". The end of ctx is an error
+// only if no pass was completed.
 //
-// awaitAgents returns the agents that are still not ready, as "name (reason)", in two lists: live agents, and agents that are away. If
-// ctx ends, the lists are from the last successful query. The end of ctx is an error only if no query has succeeded.
-//
-// In a small pool, all agents must be ready in the same query. In a large pool, hardly any query gets all answers, so a client agent
-// that was ready once is not asked again.
+// The row of a client agent has its report, if that is not older than since. When the reports stop coming, awaitAgents asks the missing
+// clients by gossip: they may run an older release, have no working RPC, or have reported to an earlier leader. The few servers are asked
+// in each pass, because they do not report when they get a CA's key.
 func (e *Enforcer) awaitAgents(
-	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
-) (liveAgents, awayAgents []string, err error) {
-	wasReadyInLargePool := map[string]bool{} // by node name
-	isAwaited := func(r *wire.EncryptionRow) bool {
-		isSkipped := wasReadyInLargePool[r.Node] && !r.Server
-		return isRelevant(r) && !isSkipped
-	}
-	for {
-		rows, err := e.cfg.EncryptionOf(ctx, isAwaited)
-		if err != nil {
-			hasEarlierResult := len(liveAgents) > 0
-			if ctx.Err() != nil && hasEarlierResult {
-				return liveAgents, awayAgents, nil
-			}
-			return nil, nil, err
+	ctx context.Context, since time.Time, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
+) (agents []wire.EncryptionRow, late []string, err error) {
+	isLate := func(r *wire.EncryptionRow) bool { return isRelevant(r) && !r.IsAway() && whyNotReady(r) != "" }
+	hasCaughtUp := func(r wire.EncryptionRow) bool { return isLate(&r) && !isLate(e.withReport(r, since)) }
+	askClientsAt := time.Now().Add(reportsGap)
+	e.Plan.Await(ctx, minQueryPause, func(state.WatchSet) int {
+		if slices.ContainsFunc(agents, hasCaughtUp) {
+			askClientsAt = time.Now().Add(reportsGap)
 		}
-		previousLiveAgents := liveAgents
-		liveAgents, awayAgents = nil, nil
-		rows = e.withAwayAgents(rows)
-		isLargePool := len(rows) > maxSmallPool
-		for i := range rows {
-			r := &rows[i]
-			reason := whyNotReady(r)
-			isReady := reason == ""
-			switch {
-			case !isAwaited(r):
-				continue
-			case isReady:
-				wasReadyInLargePool[r.Node] = isLargePool
-			case r.IsAway():
-				awayAgents = append(awayAgents, fmt.Sprintf("%s (%s)", r.Node, reason))
-			default:
-				liveAgents = append(liveAgents, fmt.Sprintf("%s (%s)", r.Node, reason))
+		asksClients := time.Now().After(askClientsAt)
+		rows, queryErr := e.currentRows(ctx, since, func(r *wire.EncryptionRow) bool { return (r.Server || asksClients) && isLate(r) })
+		if queryErr != nil {
+			if ctx.Err() == nil || len(late) == 0 {
+				err = queryErr
+			}
+			return 0
+		}
+		previous := late
+		agents, late = rows, nil
+		for i := range agents {
+			if r := &agents[i]; isLate(r) {
+				late = append(late, fmt.Sprintf("%s (%s)", r.Node, whyNotReady(r)))
 			}
 		}
-		if len(liveAgents) == 0 {
-			return nil, awayAgents, nil
+		if len(late) > 0 && !slices.Equal(late, previous) {
+			e.log.Info("the CA rotation is waiting for agents", "missing", listOf(late))
 		}
-		if !slices.Equal(liveAgents, previousLiveAgents) {
-			e.log.Info("the CA rotation is waiting for agents", "missing", listOf(liveAgents))
+		if asksClients {
+			askClientsAt = time.Now().Add(pausePerAgent * time.Duration(len(late)))
 		}
-		pause := max(e.Plan.PauseBetweenPasses(minQueryPause), pausePerAgent*time.Duration(len(liveAgents)))
-		if !sleep.For(ctx, pause) {
-			return liveAgents, awayAgents, nil
+		return len(late)
+	})
+	return agents, late, err
+}
+
+// currentRows returns a row for each agent, with the reports of client agents that are not older than since. It asks by gossip about the
+// rows that mustAsk selects.
+func (e *Enforcer) currentRows(ctx context.Context, since time.Time, mustAsk func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error) {
+	askedAt := time.Now()
+	rows, err := e.cfg.EncryptionOf(ctx, func(r *wire.EncryptionRow) bool { return mustAsk(e.withReport(*r, since)) })
+	for i, r := range rows {
+		if hasAnswered := r.Report != nil; hasAnswered {
+			e.Plan.Reports.RecordAnswer(r.Node, r.Report, askedAt)
+		} else {
+			rows[i] = *e.withReport(r, since)
 		}
 	}
+	return rows, err
+}
+
+// withReport returns a copy of a row, with the stored report if the agent is a live client and the report is not older than since.
+func (e *Enforcer) withReport(r wire.EncryptionRow, since time.Time) *wire.EncryptionRow {
+	stored := e.Plan.Reports.Of(r.Node)
+	if isCurrent := stored.Encryption != nil && !stored.EncryptionAt.Before(since); isCurrent && !r.Server && !r.IsAway() {
+		encryption.ApplyReport(&r, stored.Encryption)
+	}
+	return &r
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/agent/encryption"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
@@ -17,7 +18,7 @@ func TestEvictWhileAnswersAreLost(t *testing.T) {
 	t.Parallel()
 	const clients = 200
 	var c *rosterCluster
-	queries := 0
+	queries, issued := 0, []wire.EncryptionCertificate{{Kind: "rpc", Issued: true}}
 	c = startRoster(t, servertest.Options{Agents: func() []wire.EncryptionRow {
 		ca := certificates.Fingerprint(c.activeCA())
 		queries++
@@ -26,7 +27,7 @@ func TestEvictWhileAnswersAreLost(t *testing.T) {
 			r := &rows[i]
 			r.Node, r.Status, r.CertIssued = fmt.Sprint("c", i), serf.StatusAlive.String(), true
 			if isLost := i == queries%len(rows); !isLost {
-				r.Report, r.CA, r.Trusts = &wire.EncryptionReport{}, ca, []string{ca}
+				encryption.ApplyReport(r, &wire.EncryptionReport{CA: ca, Trusts: []string{ca}, Certificates: issued})
 			}
 		}
 		return rows

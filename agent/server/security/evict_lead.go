@@ -107,30 +107,38 @@ func (e *Enforcer) attemptEvictions(leaderCtx context.Context) {
 		sleep.For(ctx, time.Second) // a command that has written a goal is about to end ctx, and must not interrupt the first step
 		return
 	}
+	lastBegan := time.Now()
+	takeStep := func(goals []wire.Eviction) bool {
+		step := &evictionStep{Enforcer: e, open: goals, since: lastBegan}
+		lastBegan = time.Now()
+		return step.take(ctx, request)
+	}
 	for earlyIsStuck := false; ctx.Err() == nil; {
 		early, late := roster.Stages(e.cfg.State().Evictions(nil))
 		if len(early) > 0 && !earlyIsStuck {
-			earlyIsStuck = !e.takeEvictionStep(ctx, request, early)
-		} else if len(late) == 0 || !e.takeEvictionStep(ctx, request, late) {
+			earlyIsStuck = !takeStep(early)
+		} else if len(late) == 0 || !takeStep(late) {
 			break
 		}
 	}
 	sleep.For(ctx, e.Plan.PauseBetweenPasses(evictionRetry))
 }
 
-// takeEvictionStep does the next step for goals, and reports whether that has succeeded.
-func (e *Enforcer) takeEvictionStep(ctx context.Context, request int, goals []wire.Eviction) bool {
-	inUse := e.secretsInUse(ctx, goals)
-	err := (&evictionStep{Enforcer: e, kind: roster.NextStep(goals, inUse), open: goals, inUse: inUse}).run(ctx)
+// take does the next step for s.open, and reports whether that has succeeded. request is the result of evictionLoop.begin.
+func (s *evictionStep) take(ctx context.Context, request int) bool {
+	s.inUse = s.secretsInUse(ctx, s.open)
+	s.kind = roster.NextStep(s.open, s.inUse)
+	err := s.run(ctx)
 	wasInterrupted := ctx.Err() != nil || errors.Is(err, wire.ErrNoLeader) || errors.Is(err, wire.ErrOutcomeUnknown)
 	if wasInterrupted {
 		return false
 	}
-	if open := e.cfg.State().Evictions(nil); err != nil { // the step may have succeeded for some
+	goals := s.open
+	if open := s.cfg.State().Evictions(nil); err != nil { // the step may have succeeded for some
 		goals = slices.DeleteFunc(goals, func(goal wire.Eviction) bool { return !isAmong(goal, open) })
 	}
-	if isNew := e.evictions.end(request, goals, err); isNew {
-		e.log.Warn("an eviction cannot continue yet; will try again", "nodes", listOf(roster.EvictedNames(goals)), "reason", err)
+	if isNew := s.evictions.end(request, goals, err); isNew {
+		s.log.Warn("an eviction cannot continue yet; will try again", "nodes", listOf(roster.EvictedNames(goals)), "reason", err)
 	}
 	return err == nil
 }

@@ -23,9 +23,12 @@ import (
 type evictionStep struct {
 	*Enforcer
 	kind roster.Step
-	// open and inUse are the evictions and the secrets when the attempt began.
+	// open and inUse are the evictions and the secrets when the step began.
 	open  []wire.Eviction
 	inUse roster.Secrets
+	// since is when the previous step began, or else the attempt. Reports from then on show what that step has brought about. Earlier ones
+	// may be out of date, or forged by the thief while he still had access.
+	since time.Time
 }
 
 func (s *evictionStep) run(ctx context.Context) error {
@@ -182,12 +185,13 @@ func (s *evictionStep) awaitDecisions(ctx context.Context) error {
 	if _, err := s.Statements.Current(ctx); err != nil {
 		return err
 	}
-	for s.Statements.MembersMayBeDeciding() && len(s.Certificates.AwayKeys(s.Certificates.MemberRows())) > 0 {
-		if !sleep.For(ctx, s.Plan.PauseBetweenPasses(time.Second)) {
-			return ctx.Err()
+	s.Plan.Await(ctx, time.Second, func(state.WatchSet) int {
+		if !s.Statements.MembersMayBeDeciding() {
+			return 0
 		}
-	}
-	return nil
+		return len(s.Certificates.AwayKeys(s.Certificates.MemberRows()))
+	})
+	return ctx.Err()
 }
 
 // announceCA calls announceCAs. With a plan, the other datacenters learn a CA by themselves, so it is an error if one has not. Without a plan,
@@ -207,15 +211,16 @@ func (s *evictionStep) announceCA(ctx context.Context, ca *wire.CARoot) error {
 	return err
 }
 
-// awaitMembers waits for renewalsWait at most, until the live members that isRelevant selects are ready. It returns those that are not.
+// awaitMembers is awaitAgents for the members of the roster, and waits for renewalsWait at most.
 func (s *evictionStep) awaitMembers(
 	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
-) ([]string, error) {
+) (agents []wire.EncryptionRow, late []string, err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, s.renewalsWait())
 	defer cancel()
 	hasRow := s.namesWithRows()
-	late, _, err := s.awaitAgents(waitCtx, func(r *wire.EncryptionRow) bool { return hasRow[wire.Fold(r.Node)] && isRelevant(r) }, whyNotReady)
-	return late, cmp.Or(ctx.Err(), err)
+	isRelevantMember := func(r *wire.EncryptionRow) bool { return hasRow[wire.Fold(r.Node)] && isRelevant(r) }
+	agents, late, err = s.awaitAgents(waitCtx, s.since, isRelevantMember, whyNotReady)
+	return agents, late, cmp.Or(ctx.Err(), err)
 }
 
 func isAnyAgent(*wire.EncryptionRow) bool { return true }
@@ -232,7 +237,8 @@ func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
 	}
 	stolen := roster.ReplacedCAs(s.open)
 	usesClusterCertificate := func(r *wire.EncryptionRow) bool { return r.CertIssued || r.TagMayLag }
-	if _, err := s.awaitMembers(ctx, usesClusterCertificate, func(r *wire.EncryptionRow) string { return r.NeedsOldCA(s.inUse.Signer, stolen) }); err != nil {
+	needsOldCA := func(r *wire.EncryptionRow) string { return r.NeedsOldCA(s.inUse.Signer, stolen) }
+	if _, _, err := s.awaitMembers(ctx, usesClusterCertificate, needsOldCA); err != nil {
 		return err
 	}
 	if err := s.awaitKeyCopies(ctx); err != nil && !s.isForced() {
@@ -274,18 +280,18 @@ func whyAccepts(r *wire.EncryptionRow, cas []string) (why string) {
 func (s *evictionStep) awaitDistrust(
 	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, cas []string,
 ) (late []string, kept map[string]string, err error) {
-	kept = map[string]string{}
-	late, err = s.awaitMembers(ctx, isRelevant, func(r *wire.EncryptionRow) string {
-		switch why := whyAccepts(r, cas); {
-		case why == untilRenewal:
-			return why
-		case why == "":
-			delete(kept, r.Node)
-		case isRelevant(r):
-			kept[r.Node] = why
+	agents, late, err := s.awaitMembers(ctx, isRelevant, func(r *wire.EncryptionRow) string {
+		if whyAccepts(r, cas) == untilRenewal {
+			return untilRenewal
 		}
 		return ""
 	})
+	kept = map[string]string{}
+	for _, a := range agents {
+		if why := whyAccepts(&a, cas); isRelevant(&a) && (why == inCAFile || why == forDatacenter) {
+			kept[a.Node] = why
+		}
+	}
 	return late, kept, err
 }
 

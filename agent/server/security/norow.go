@@ -10,7 +10,7 @@ import (
 
 	"lictor/agent/identity/roster"
 	"lictor/agent/members"
-	"lictor/internal/sleep"
+	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
 
@@ -58,70 +58,78 @@ const enlistWait = 10 * time.Second
 func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 	ctx, cancel := context.WithTimeout(ctx, enlistWait)
 	defer cancel()
-	cas, evicted := e.Certificates.CAs(), e.cfg.State().EvictedNames()
 	servers, err := e.raftServers(ctx)
 	if err != nil {
 		return err
 	}
-	for {
-		hasRow := e.namesWithRows()
-		for _, s := range e.Statements.OlderServers(context.WithoutCancel(ctx), servers) {
-			delete(hasRow, wire.Fold(s))
+	var missing []string
+	var advice string
+	done := e.Plan.Await(ctx, time.Second, func(state.WatchSet) int {
+		missing, advice, err = e.agentsWithoutRows(context.WithoutCancel(ctx), servers, force)
+		return len(missing)
+	})
+	if !done {
+		return fmt.Errorf("these agents would get no certificate from a new CA: %s. %s", listOf(missing), advice)
+	}
+	if err == nil {
+		e.term.upgrading.Clear()
+	}
+	return err
+}
+
+// agentsWithoutRows is one pass of awaitRows. It returns the agents to wait for, each with the reason, and what the operator can do.
+func (e *Enforcer) agentsWithoutRows(ctx context.Context, servers []*wire.RaftServer, force bool) (missing []string, advice string, _ error) {
+	cas, evicted := e.Certificates.CAs(), e.cfg.State().EvictedNames()
+	hasRow := e.namesWithRows()
+	for _, s := range e.Statements.OlderServers(ctx, servers) {
+		delete(hasRow, wire.Fold(s))
+	}
+	lacksRow := func(r *wire.EncryptionRow) bool {
+		usesRow := hasRow[wire.Fold(r.Node)] && (r.CertIssued || r.TagMayLag) // an adopted agent may keep a hand-made certificate
+		return !usesRow && !r.IsAway() && !roster.HasName(evicted, r.Node)
+	}
+	agents, err := e.cfg.EncryptionOf(ctx, lacksRow)
+	if err != nil {
+		return nil, "", err
+	}
+	advice, canSpareServer := adviseForce, hasServerToSpare(servers, agents)
+	for i := range agents {
+		a := &agents[i]
+		isInRaft := slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == a.ID })
+		if lacksRow(a) && a.CertIssued && a.Report != nil { // without a report, it may be the former name of a member
+			e.term.upgrading.Store(a.Node, true)
 		}
-		lacksRow := func(r *wire.EncryptionRow) bool {
-			usesRow := hasRow[wire.Fold(r.Node)] && (r.CertIssued || r.TagMayLag) // an adopted agent may keep a hand-made certificate
-			return !usesRow && !r.IsAway() && !roster.HasName(evicted, r.Node)
-		}
-		agents, err := e.cfg.EncryptionOf(context.WithoutCancel(ctx), lacksRow)
-		if err != nil {
-			return err
-		}
-		var missing []string
-		advice, canSpareServer := adviseForce, hasServerToSpare(servers, agents)
-		for i := range agents {
-			a := &agents[i]
-			isInRaft := slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == a.ID })
-			if lacksRow(a) && a.CertIssued && a.Report != nil { // without a report, it may be the former name of a member
-				e.term.upgrading.Store(a.Node, true)
-			}
-			switch {
-			case !lacksRow(a):
-			case a.CertIssued && isInRaft:
-				missing = append(missing, a.Node+" (this server must be upgraded first, even with -force)")
-			case force:
-			case isInRaft && !canSpareServer && (e.cannotFollow(a.Node) || slices.Contains(cas, a.CA)):
-				missing, advice = append(missing, a.Node+" (this server must rejoin, but not yet)"), adviseSpareServer
-			case e.cannotFollow(a.Node):
-				missing = append(missing, a.Node+" (it cannot follow the servers: rejoin it with a join token)")
-			case a.CertIssued: // an older release, or an agent that is not back yet after a restore
-				missing = append(missing, a.Node+" (it has not reported its key yet: if it runs an older release, upgrade it)")
-			case a.CA == "":
-				missing = append(missing, a.Node+" (it does not report which CA it needs)")
-			case slices.Contains(cas, a.CA):
-				missing = append(missing, a.Node+" (its certificate was created manually: rejoin it with a join token)")
-			}
-		}
-		if !force {
-			isSettled := func(node string) bool {
-				return hasRow[wire.Fold(node)] || roster.HasName(evicted, node) || e.wasEvictedSinceJoin(node)
-			}
-			for _, node := range e.downServers(servers, isSettled) {
-				missing = append(missing, node+" (this server is down: start it, or remove it with lictor force-leave)")
-			}
-		}
-		if len(missing) == 0 && !force {
-			for _, node := range e.notBackFromUpgrade(hasRow) {
-				missing = append(missing, node+" (it has not reported its key yet, and is down now)")
-			}
-		}
-		if len(missing) == 0 {
-			e.term.upgrading.Clear()
-			return nil
-		}
-		if !sleep.For(ctx, e.Plan.PauseBetweenPasses(time.Second)) {
-			return fmt.Errorf("these agents would get no certificate from a new CA: %s. %s", listOf(missing), advice)
+		switch {
+		case !lacksRow(a):
+		case a.CertIssued && isInRaft:
+			missing = append(missing, a.Node+" (this server must be upgraded first, even with -force)")
+		case force:
+		case isInRaft && !canSpareServer && (e.cannotFollow(a.Node) || slices.Contains(cas, a.CA)):
+			missing, advice = append(missing, a.Node+" (this server must rejoin, but not yet)"), adviseSpareServer
+		case e.cannotFollow(a.Node):
+			missing = append(missing, a.Node+" (it cannot follow the servers: rejoin it with a join token)")
+		case a.CertIssued: // an older release, or an agent that is not back yet after a restore
+			missing = append(missing, a.Node+" (it has not reported its key yet: if it runs an older release, upgrade it)")
+		case a.CA == "":
+			missing = append(missing, a.Node+" (it does not report which CA it needs)")
+		case slices.Contains(cas, a.CA):
+			missing = append(missing, a.Node+" (its certificate was created manually: rejoin it with a join token)")
 		}
 	}
+	if !force {
+		isSettled := func(node string) bool {
+			return hasRow[wire.Fold(node)] || roster.HasName(evicted, node) || e.wasEvictedSinceJoin(node)
+		}
+		for _, node := range e.downServers(servers, isSettled) {
+			missing = append(missing, node+" (this server is down: start it, or remove it with lictor force-leave)")
+		}
+	}
+	if len(missing) == 0 && !force {
+		for _, node := range e.notBackFromUpgrade(hasRow) {
+			missing = append(missing, node+" (it has not reported its key yet, and is down now)")
+		}
+	}
+	return missing, advice, nil
 }
 
 // downServers returns the names of the failed servers that the cluster expects back: those in Raft, and those that it counts as lost. Gossip

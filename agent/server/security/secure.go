@@ -416,9 +416,8 @@ func (e *Enforcer) checkAgentsTrust(ctx context.Context, root *wire.CARoot) erro
 	return nil
 }
 
-// secureConfirm records on the leader that an agent has confirmed a step, or a phase of a gossip key change. It also compares the
-// agent's clock with the leader's. With a wrong clock, the next step can succeed, but the agent is cut off hours later, when
-// certificates are renewed.
+// secureConfirm records an agent's confirmation and its report on the leader. It also compares the agent's clock with the leader's. With a
+// wrong clock, the next step can succeed, but the agent is cut off hours later, when certificates are renewed.
 func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation, reply *wire.SecureConfirmReply) error {
 	if clockOffset := tlsutil.DescribeClock(req.Clock, time.Now()); clockOffset != "" && !req.Clock.IsZero() {
 		// Record the wrong clock as a problem of the next step (Ahead), and ask the agent to confirm again later.
@@ -436,7 +435,8 @@ func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation
 		}
 		e.log.Warn(warning, "node", call.Printable(req.Node), "reason", call.Printable(req.Error))
 	}
-	e.Plan.Reports.Record(req)
+	report, _ := encryption.Decode(req.Report) // limits its size. Without a valid report, the leader asks by gossip
+	e.Plan.Reports.Record(*req, report)
 	return nil
 }
 

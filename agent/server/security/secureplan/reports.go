@@ -18,9 +18,14 @@ type Report struct {
 	Step   *wire.SecureConfirmation // its last confirmation of a step of the plan, or nil
 	Keys   *wire.SecureConfirmation // its last confirmation of a phase of a gossip key change, or nil
 	Member bool                     // it has a certificate from the cluster
+
+	// Encryption has its CAs, keys and certificate at the time EncryptionAt. It is nil for an agent of an older release, until that agent
+	// has answered a gossip query.
+	Encryption   *wire.EncryptionReport
+	EncryptionAt time.Time
 }
 
-// Reports holds the report of each agent. The zero value is empty, and is safe for concurrent use.
+// Reports holds the report of each agent. It is safe for concurrent use.
 type Reports struct {
 	mu      sync.Mutex            // guards the fields below
 	byNode  map[string]Report     // by node name in lower case
@@ -28,25 +33,37 @@ type Reports struct {
 	awaited map[int]chan struct{} // awaited[n] is closed when count reaches n
 }
 
-// Record adds a confirmation to the report of its agent.
-func (r *Reports) Record(c *wire.SecureConfirmation) {
+func newReports() *Reports {
+	return &Reports{byNode: map[string]Report{}, awaited: map[int]chan struct{}{}}
+}
+
+// Record adds a confirmation to the report of its agent. encryption is the decoded c.Report, or nil.
+func (r *Reports) Record(c wire.SecureConfirmation, encryption *wire.EncryptionReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.byNode == nil {
-		r.byNode = map[string]Report{}
-	}
 	report := r.byNode[wire.Fold(c.Node)]
+	report.Member, report.Encryption, report.EncryptionAt = c.Member, encryption, time.Now()
+	c.Report = nil // saves memory
 	if c.Keys == wire.KeysSettled {
-		report.Step = c
+		report.Step = &c
 	} else {
-		report.Keys = c
+		report.Keys = &c
 	}
-	report.Member = c.Member
 	r.byNode[wire.Fold(c.Node)] = report
 	r.count++
 	if reached := r.awaited[r.count]; reached != nil {
 		close(reached)
 		delete(r.awaited, r.count)
+	}
+}
+
+// RecordAnswer adds the answer to a gossip query to the report of an agent, unless the agent has reported since it was asked.
+func (r *Reports) RecordAnswer(node string, encryption *wire.EncryptionReport, askedAt time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if report := r.byNode[wire.Fold(node)]; !report.EncryptionAt.After(askedAt) {
+		report.Encryption, report.EncryptionAt = encryption, askedAt
+		r.byNode[wire.Fold(node)] = report
 	}
 }
 
@@ -109,9 +126,6 @@ func (r *Reports) reaches(count int) <-chan struct{} {
 	if count <= r.count {
 		close(reached)
 		return reached
-	}
-	if r.awaited == nil {
-		r.awaited = map[int]chan struct{}{}
 	}
 	r.awaited[count] = reached
 	return reached

@@ -16,7 +16,7 @@ import (
 )
 
 func storeWithoutMembers() *Store {
-	return &Store{cfg: Config{Server: call.Server{Lookup: members.List(func() []serf.Member { return nil })}}}
+	return &Store{Reports: newReports(), cfg: Config{Server: call.Server{Lookup: members.List(func() []serf.Member { return nil })}}}
 }
 
 // The leader has found some agents missing. It makes its second pass at the confirmation of the last one, and not before.
@@ -27,7 +27,7 @@ func TestLeaderWakesAfterTheLastConfirmation(t *testing.T) {
 			go func() {
 				for i := range agents {
 					synctest.Wait()
-					s.Reports.Record(&wire.SecureConfirmation{Node: fmt.Sprint("client-", i)})
+					s.Reports.Record(wire.SecureConfirmation{Node: fmt.Sprint("client-", i)}, nil)
 				}
 			}()
 			done := s.Await(t.Context(), time.Second, func(state.WatchSet) int { passes++; return agents - len(s.Reports.All()) })
@@ -52,12 +52,27 @@ func TestAwaitWithoutConfirmations(t *testing.T) {
 
 // An agent with outdated settings confirms its step again during a change of the gossip key.
 func TestStepAndKeyPhaseAreKeptApart(t *testing.T) {
-	var r Reports
-	phase := &wire.SecureConfirmation{Node: "Web", Keys: wire.KeysUse}
-	step := &wire.SecureConfirmation{Node: "web", Step: wire.SecureStrict, Member: true}
-	r.Record(phase)
-	r.Record(step)
-	if got := r.Of("WEB"); got.Keys != phase || got.Step != step || !got.Member {
+	r := newReports()
+	r.Record(wire.SecureConfirmation{Node: "Web", Keys: wire.KeysUse}, nil)
+	r.Record(wire.SecureConfirmation{Node: "web", Step: wire.SecureStrict, Member: true}, nil)
+	if got := r.Of("WEB"); got.Keys.Keys != wire.KeysUse || got.Step.Step != wire.SecureStrict || !got.Member {
 		t.Errorf("the report is %+v, want both confirmations", got)
 	}
+}
+
+// A gossip query takes seconds, in which the agent may report a later state.
+func TestLaterReportWins(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, askedAt := newReports(), time.Now()
+		time.Sleep(time.Second)
+		r.Record(wire.SecureConfirmation{Node: "web"}, &wire.EncryptionReport{CA: "reported"})
+		r.RecordAnswer("web", &wire.EncryptionReport{CA: "answered before"}, askedAt)
+		if got := r.Of("web").Encryption.CA; got != "reported" {
+			t.Errorf("the CA is %q, want the reported one", got)
+		}
+		r.Record(wire.SecureConfirmation{Node: "web"}, nil)
+		if got := r.Of("web").Encryption; got != nil {
+			t.Errorf("after a confirmation from an older release, the report is %+v, want none", got)
+		}
+	})
 }

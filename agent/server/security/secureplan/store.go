@@ -48,7 +48,7 @@ type Store struct {
 	calls   *call.Methods
 	writing sync.Mutex // held while the plan is changed
 
-	Reports Reports // what the agents have told this leader
+	Reports *Reports // what the agents have told this leader
 
 	seen       knownDatacenters
 	saveFailed bool      // the last SaveDatacenters has failed; only SaveDatacenters uses the field
@@ -61,7 +61,7 @@ type Store struct {
 // New returns a Store. It starts no goroutines.
 func New(cfg Config, calls *call.Methods) *Store {
 	s := &Store{
-		cfg: cfg, log: cfg.Log, calls: calls, answers: map[string]*wire.SecureProgress{},
+		cfg: cfg, log: cfg.Log, calls: calls, Reports: newReports(), answers: map[string]*wire.SecureProgress{},
 		seen: knownDatacenters{local: cfg.Datacenter, path: cfg.File, forgetAfter: cfg.ForgetAfter},
 	}
 	if err := s.seen.open(cfg.WAN != nil); err != nil {

@@ -1,0 +1,49 @@
+package identity
+
+import (
+	"context"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"lictor/rpc/wire"
+)
+
+// A member reports each change of its CAs once, also if the leader does not answer. A start and an idle hour cost the leader nothing.
+func TestMemberReportsOnlyNewCAs(t *testing.T) {
+	t.Parallel()
+	cfg, lan, issuedAt := startIssuer(t, nil).newMember(t), lonePool(t), time.Now()
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(issuedAt))
+		var sent []*wire.SecureConfirmation
+		k := New(Config{
+			Settings: func() *Settings { return cfg }, LAN: lan, TLS: clientTLS(t), Log: hclog.NewNullLogger(),
+			Report: func() []byte { return []byte("report") },
+			Call: func(ctx context.Context, _ string, args, _ any) error {
+				sent = append(sent, args.(*wire.SecureConfirmation))
+				<-ctx.Done()
+				return ctx.Err()
+			},
+		})
+		k.reportedOutdated = []string{"a line"}
+		reports := k.reportDuty()
+		expectReports := func(when string, plan *wire.SecurePlan, want int) {
+			t.Helper()
+			k.answers.newest.Store(&wire.SecurePlanReply{Plan: plan})
+			if attendFor(t, k, time.Hour, reports); len(sent) != want {
+				t.Fatalf("%s: %d reports, want %d", when, len(sent), want)
+			}
+		}
+		expectReports("after the start", nil, 0)
+		k.cfg.TLS = clientTLS(t)
+		expectReports("while the leader waits for a step", &wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureStrict}, 0)
+		expectReports("with another CA", nil, 1)
+		// An older leader takes the report for a confirmation of the step, and would forget the outdated settings.
+		if c := sent[0]; string(c.Report) != "report" || !c.Member || !slices.Equal(c.Outdated, k.reportedOutdated) {
+			t.Errorf("the confirmation is %+v, want the report, the membership and the outdated settings", c)
+		}
+	})
+}
