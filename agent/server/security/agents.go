@@ -15,12 +15,11 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file asks the agents how they encrypt, for changes of the CA: which agents trust a CA, have its private key, or still need an
-// old CA. The answer has a row (wire.EncryptionRow) for each agent. The row holds the agent's own report if the agent has answered, and
-// otherwise what its gossip tag says.
-
-// keyCopiesWait is how long a change of the CA waits until all live servers have its private key.
-const keyCopiesWait = 20 * time.Second
+// This file finds out which agents trust a CA, have its private key, or still need an old CA. The answer has a row (wire.EncryptionRow) for
+// each agent, with the agent's own report if there is one, and otherwise with what its gossip tag says.
+//
+// A step that waits uses the reports that the agents send (awaitAgents). A single check, such as that of lictor authority rotate -finish,
+// asks the agents by gossip (askAgentsAboutCA). A stored report would not do there: the agent may have restarted with other CAs since.
 
 // Times of awaitAgents.
 const (
@@ -28,174 +27,6 @@ const (
 	reportsGap    = time.Second            // without a report for this long, no more are on their way
 	pausePerAgent = 4 * time.Millisecond   // between two gossip queries, for each agent that is not ready
 )
-
-// maxListed is how many agents an error or a log line names.
-const maxListed = 20
-
-// listOf joins the first maxListed entries of a list, and adds the number of the remaining entries.
-func listOf(list []string) string {
-	if len(list) > maxListed {
-		return strings.Join(list[:maxListed], ", ") + " and " + plural.Count(len(list)-maxListed, "other")
-	}
-	return strings.Join(list, ", ")
-}
-
-// withAwayAgents adds a row for each agent that is away (down, but expected back) and has no row yet. It also corrects CertIssued ("the
-// cluster has issued this agent's certificate") for the agents that are away, because their last gossip tag may be older than their
-// certificate.
-func (e *Enforcer) withAwayAgents(rows []wire.EncryptionRow) []wire.EncryptionRow {
-	away, hasClusterCertificate := e.Plan.Away(), map[string]bool{}
-	for _, a := range away {
-		hasClusterCertificate[a.Node] = a.CatchesUp // CatchesUp is set for the agents that use a certificate from the cluster
-	}
-	rows = wire.WithAway(rows, away)
-	for i := range rows {
-		rows[i].CertIssued = rows[i].CertIssued || hasClusterCertificate[rows[i].Node]
-	}
-	return rows
-}
-
-// awaitKeyCopies waits until all live servers have the private key of the active CA. After a timeout, the error names the servers that
-// lack the key. It waits only for the servers in the Raft configuration, because an attacker with the gossip key can invent servers.
-func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
-	root, err := e.Certificates.Signer()
-	if err != nil {
-		return err
-	}
-	if !e.calls.HasCertificate() {
-		return nil // servers without certificates do not exchange the key
-	}
-	fingerprint, err := tlsutil.CAFingerprint([]byte(root.RootCert))
-	if err != nil {
-		return err
-	}
-	servers, err := e.raftServers(ctx)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, keyCopiesWait)
-	defer cancel()
-	isInRaft := func(r *wire.EncryptionRow) bool {
-		return slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == r.ID })
-	}
-	whyNotReady := func(r *wire.EncryptionRow) string { return r.LacksCAKey(fingerprint) }
-	_, serversWithoutKey, err := e.awaitAgents(ctx, time.Now(), isInRaft, whyNotReady)
-	if err == nil && len(serversWithoutKey) > 0 {
-		err = errors.New(strings.Join(serversWithoutKey, ", "))
-	}
-	if err != nil {
-		return fmt.Errorf("the new CA signs certificates now, but some servers may not have its private key yet. "+
-			"They will keep trying to fetch it. "+
-			"If %s is lost before that, run lictor authority rotate again: %w", e.cfg.LAN.LocalMember().Name, err)
-	}
-	return nil
-}
-
-// askAgentsAboutCA returns the fingerprint of a CA and the encryption reports of all agents. Together they show which agents trust the
-// CA or have its key.
-func (e *Enforcer) askAgentsAboutCA(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
-	fingerprint, err = tlsutil.CAFingerprint(ca)
-	if err != nil {
-		return "", nil, err
-	}
-	agents, err = e.cfg.Encryption(ctx)
-	return fingerprint, agents, err
-}
-
-// askServersAboutCA is like askAgentsAboutCA, but asks only the servers.
-func (e *Enforcer) askServersAboutCA(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
-	fingerprint, err = tlsutil.CAFingerprint(ca)
-	if err != nil {
-		return "", nil, err
-	}
-	agents, err = e.cfg.EncryptionOf(ctx, func(r *wire.EncryptionRow) bool { return r.Server })
-	return fingerprint, agents, err
-}
-
-// announceCAs sends the CAs of this datacenter to the other datacenters, before all CAs except activeCA are dropped. It returns the
-// remote servers that do not trust activeCA, and the datacenters that could not be asked, each with the reason.
-//
-// If this datacenter has no plan, and none of its servers has a certificate from activeCA, the other datacenters do not need that CA.
-// announceCAs then sends nothing.
-func (e *Enforcer) announceCAs(ctx context.Context, activeCA *wire.CARoot) (refusers []string, err error) {
-	if !e.hasPlan() {
-		fingerprint, agents, err := e.askServersAboutCA(ctx, []byte(activeCA.RootCert))
-		if err != nil {
-			return nil, err
-		}
-		isServerWithCA := func(a wire.EncryptionRow) bool { return a.Server && a.CA == fingerprint }
-		if !slices.ContainsFunc(agents, isServerWithCA) {
-			return nil, nil
-		}
-	}
-	for _, refuser := range e.Keys.AnnounceCAs(ctx, activeCA.RootCert) {
-		name := "datacenter " + refuser.Datacenter
-		if refuser.Node != "" {
-			name = refuser.Node + " in " + name
-		}
-		refusers = append(refusers, fmt.Sprintf("%s (%s)", name, refuser.Why))
-	}
-	return refusers, nil
-}
-
-// hasPlan reports whether this datacenter follows a plan for its encryption. Without a plan, the operator configures which CAs
-// the agents trust.
-func (e *Enforcer) hasPlan() bool {
-	_, plan := e.cfg.State().SecurePlan(nil)
-	return plan.HasStep()
-}
-
-// serversRefusingCA returns the servers of this datacenter that would refuse a certificate from ca. It omits servers that do not
-// report which CAs they trust.
-func (e *Enforcer) serversRefusingCA(ctx context.Context, ca []byte) (names []string, err error) {
-	fingerprint, agents, err := e.askServersAboutCA(ctx, ca)
-	for i := range agents {
-		a := &agents[i]
-		verifiesPeers := a.RPC == tlsutil.Sending.String() || a.RPC == tlsutil.Strict.String()
-		if a.Server && verifiesPeers && trustsOnlyOtherCAs(a, fingerprint) {
-			names = append(names, a.Node)
-		}
-	}
-	return names, err
-}
-
-// trustsOnlyOtherCAs reports whether an agent has listed the CAs that it trusts, and the CA with this fingerprint is not among them. An
-// agent that lists no CA has either not reported its CAs, or has no CA and gets one with its first certificate.
-func trustsOnlyOtherCAs(agent *wire.EncryptionRow, fingerprint string) bool {
-	return len(agent.Trusts) > 0 && !slices.Contains(agent.Trusts, fingerprint)
-}
-
-// isKnownToDistrust reports whether it is certain that an agent does not trust the CA with this fingerprint. Unlike trustsOnlyOtherCAs,
-// it is also true for an agent that is known to have no CA.
-func isKnownToDistrust(agent *wire.EncryptionRow, fingerprint string) bool {
-	trusts := agent.TrustsCA(fingerprint) // nil if that is unknown
-	return trusts != nil && !*trusts
-}
-
-// agentsNeedingOldCAs returns the agents that still need an old CA, each with the reason. retentionIsOver means that agents have had
-// their time to come back and renew (see oldCARetentionIsOver). The result then omits the agents that are away with a certificate from
-// the cluster.
-func (e *Enforcer) agentsNeedingOldCAs(ctx context.Context, activeCA *wire.CARoot, retentionIsOver bool) ([]string, error) {
-	activeFingerprint, rows, err := e.askAgentsAboutCA(ctx, []byte(activeCA.RootCert))
-	if err != nil {
-		return nil, err
-	}
-	rows = e.withAwayAgents(rows)
-	switch {
-	case len(e.Certificates.OlderCAs()) == 0: // the change is finished, and the operator repeats the command
-		rows = slices.DeleteFunc(rows, func(r wire.EncryptionRow) bool { return r.IsAway() })
-	case retentionIsOver:
-		rows = slices.DeleteFunc(rows, func(r wire.EncryptionRow) bool { return r.IsAway() && r.CertIssued })
-	}
-	var dependentAgents []string
-	oldFingerprints := e.oldCAFingerprints()
-	for i := range rows {
-		if reason := rows[i].NeedsOldCA(activeFingerprint, oldFingerprints); reason != "" {
-			dependentAgents = append(dependentAgents, fmt.Sprintf("%s (%s)", rows[i].Node, reason))
-		}
-	}
-	return dependentAgents, nil
-}
 
 // awaitAgents waits until the live agents that isRelevant selects are ready, or ctx ends. whyNotReady returns the reason why an agent is not
 // ready, or "". It returns the rows of its last pass, and the agents that are still not ready, as "name (reason)". The end of ctx is an error
@@ -262,4 +93,119 @@ func (e *Enforcer) withReport(r wire.EncryptionRow, since time.Time) *wire.Encry
 		encryption.ApplyReport(&r, stored.Encryption)
 	}
 	return &r
+}
+
+// keyCopiesWait is how long a change of the CA waits until all live servers have its private key.
+const keyCopiesWait = 20 * time.Second
+
+// awaitKeyCopies waits until all live servers have the private key of the active CA. After a timeout, the error names the servers that
+// lack the key. It waits only for the servers in the Raft configuration, because an attacker with the gossip key can invent servers.
+func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
+	root, err := e.Certificates.Signer()
+	if err != nil {
+		return err
+	}
+	if !e.calls.HasCertificate() {
+		return nil // servers without certificates do not exchange the key
+	}
+	fingerprint, err := tlsutil.CAFingerprint([]byte(root.RootCert))
+	if err != nil {
+		return err
+	}
+	servers, err := e.raftServers(ctx)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, keyCopiesWait)
+	defer cancel()
+	isInRaft := func(r *wire.EncryptionRow) bool {
+		return slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == r.ID })
+	}
+	whyNotReady := func(r *wire.EncryptionRow) string { return r.LacksCAKey(fingerprint) }
+	_, serversWithoutKey, err := e.awaitAgents(ctx, time.Now(), isInRaft, whyNotReady)
+	if err == nil && len(serversWithoutKey) > 0 {
+		err = errors.New(strings.Join(serversWithoutKey, ", "))
+	}
+	if err != nil {
+		return fmt.Errorf("the new CA signs certificates now, but some servers may not have its private key yet. "+
+			"They will keep trying to fetch it. "+
+			"If %s is lost before that, run lictor authority rotate again: %w", e.cfg.LAN.LocalMember().Name, err)
+	}
+	return nil
+}
+
+// withAwayAgents adds a row for each agent that is away (down, but expected back) and has no row yet. It also corrects CertIssued ("the
+// cluster has issued this agent's certificate") for the agents that are away, because their last gossip tag may be older than their
+// certificate.
+func (e *Enforcer) withAwayAgents(rows []wire.EncryptionRow) []wire.EncryptionRow {
+	away, hasClusterCertificate := e.Plan.Away(), map[string]bool{}
+	for _, a := range away {
+		hasClusterCertificate[a.Node] = a.CatchesUp // CatchesUp is set for the agents that use a certificate from the cluster
+	}
+	rows = wire.WithAway(rows, away)
+	for i := range rows {
+		rows[i].CertIssued = rows[i].CertIssued || hasClusterCertificate[rows[i].Node]
+	}
+	return rows
+}
+
+// askAgentsAboutCA returns the fingerprint of a CA and the encryption reports of all agents. Together they show which agents trust the
+// CA or have its key.
+func (e *Enforcer) askAgentsAboutCA(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
+	fingerprint, err = tlsutil.CAFingerprint(ca)
+	if err != nil {
+		return "", nil, err
+	}
+	agents, err = e.cfg.Encryption(ctx)
+	return fingerprint, agents, err
+}
+
+// askServersAboutCA is like askAgentsAboutCA, but asks only the servers.
+func (e *Enforcer) askServersAboutCA(ctx context.Context, ca []byte) (fingerprint string, agents []wire.EncryptionRow, err error) {
+	fingerprint, err = tlsutil.CAFingerprint(ca)
+	if err != nil {
+		return "", nil, err
+	}
+	agents, err = e.cfg.EncryptionOf(ctx, func(r *wire.EncryptionRow) bool { return r.Server })
+	return fingerprint, agents, err
+}
+
+// serversRefusingCA returns the servers of this datacenter that would refuse a certificate from ca. It omits servers that do not
+// report which CAs they trust.
+func (e *Enforcer) serversRefusingCA(ctx context.Context, ca []byte) (names []string, err error) {
+	fingerprint, agents, err := e.askServersAboutCA(ctx, ca)
+	for i := range agents {
+		a := &agents[i]
+		verifiesPeers := a.RPC == tlsutil.Sending.String() || a.RPC == tlsutil.Strict.String()
+		if a.Server && verifiesPeers && trustsOnlyOtherCAs(a, fingerprint) {
+			names = append(names, a.Node)
+		}
+	}
+	return names, err
+}
+
+// trustsOnlyOtherCAs reports whether an agent has listed the CAs that it trusts, and the CA with this fingerprint is not among them. An
+// agent that lists no CA has either not reported its CAs, or has no CA and gets one with its first certificate.
+func trustsOnlyOtherCAs(agent *wire.EncryptionRow, fingerprint string) bool {
+	return len(agent.Trusts) > 0 && !slices.Contains(agent.Trusts, fingerprint)
+}
+
+// isKnownToDistrust reports whether it is certain that an agent does not trust the CA with this fingerprint. Unlike trustsOnlyOtherCAs,
+// it is also true for an agent that is known to have no CA.
+func isKnownToDistrust(agent *wire.EncryptionRow, fingerprint string) bool {
+	trusts := agent.TrustsCA(fingerprint) // nil if that is unknown
+	return trusts != nil && !*trusts
+}
+
+func isAnyAgent(*wire.EncryptionRow) bool { return true }
+
+// maxListed is how many agents an error or a log line names.
+const maxListed = 20
+
+// listOf joins the first maxListed entries of a list, and adds the number of the remaining entries.
+func listOf(list []string) string {
+	if len(list) > maxListed {
+		return strings.Join(list[:maxListed], ", ") + " and " + plural.Count(len(list)-maxListed, "other")
+	}
+	return strings.Join(list, ", ")
 }

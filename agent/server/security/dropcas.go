@@ -85,6 +85,31 @@ func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
 	return e.keepOnlyCA(ctx, activeCA, options)
 }
 
+// agentsNeedingOldCAs returns the agents that still need an old CA, each with the reason. retentionIsOver means that agents have had
+// their time to come back and renew (see oldCARetentionIsOver). The result then omits the agents that are away with a certificate from
+// the cluster.
+func (e *Enforcer) agentsNeedingOldCAs(ctx context.Context, activeCA *wire.CARoot, retentionIsOver bool) ([]string, error) {
+	activeFingerprint, rows, err := e.askAgentsAboutCA(ctx, []byte(activeCA.RootCert))
+	if err != nil {
+		return nil, err
+	}
+	rows = e.withAwayAgents(rows)
+	switch {
+	case len(e.Certificates.OlderCAs()) == 0: // the change is finished, and the operator repeats the command
+		rows = slices.DeleteFunc(rows, func(r wire.EncryptionRow) bool { return r.IsAway() })
+	case retentionIsOver:
+		rows = slices.DeleteFunc(rows, func(r wire.EncryptionRow) bool { return r.IsAway() && r.CertIssued })
+	}
+	var dependentAgents []string
+	oldFingerprints := e.oldCAFingerprints()
+	for i := range rows {
+		if reason := rows[i].NeedsOldCA(activeFingerprint, oldFingerprints); reason != "" {
+			dependentAgents = append(dependentAgents, fmt.Sprintf("%s (%s)", rows[i].Node, reason))
+		}
+	}
+	return dependentAgents, nil
+}
+
 // serverRenewalsWait limits how long a forced drop waits for the servers.
 const serverRenewalsWait = 5 * time.Second
 
@@ -100,6 +125,39 @@ func (e *Enforcer) letServersFollow(ctx context.Context, activeCA *wire.CARoot) 
 	if err = errors.Join(err, e.Statements.Publish(ctx)); err != nil || len(late) > 0 {
 		e.log.Warn("dropping the old CAs by force, although servers may not be ready", "servers", listOf(late), "error", err)
 	}
+}
+
+// announceCAs sends the CAs of this datacenter to the other datacenters, before all CAs except activeCA are dropped. It returns the
+// remote servers that do not trust activeCA, and the datacenters that could not be asked, each with the reason.
+//
+// If this datacenter has no plan, and none of its servers has a certificate from activeCA, the other datacenters do not need that CA.
+// announceCAs then sends nothing.
+func (e *Enforcer) announceCAs(ctx context.Context, activeCA *wire.CARoot) (refusers []string, err error) {
+	if !e.hasPlan() {
+		fingerprint, agents, err := e.askServersAboutCA(ctx, []byte(activeCA.RootCert))
+		if err != nil {
+			return nil, err
+		}
+		isServerWithCA := func(a wire.EncryptionRow) bool { return a.Server && a.CA == fingerprint }
+		if !slices.ContainsFunc(agents, isServerWithCA) {
+			return nil, nil
+		}
+	}
+	for _, refuser := range e.Keys.AnnounceCAs(ctx, activeCA.RootCert) {
+		name := "datacenter " + refuser.Datacenter
+		if refuser.Node != "" {
+			name = refuser.Node + " in " + name
+		}
+		refusers = append(refusers, fmt.Sprintf("%s (%s)", name, refuser.Why))
+	}
+	return refusers, nil
+}
+
+// hasPlan reports whether this datacenter follows a plan for its encryption. Without a plan, the operator configures which CAs
+// the agents trust.
+func (e *Enforcer) hasPlan() bool {
+	_, plan := e.cfg.State().SecurePlan(nil)
+	return plan.HasStep()
 }
 
 // keepOnlyCA removes all CAs except activeCA. It fails if another CA has become active meanwhile. Only a command takes a CA from

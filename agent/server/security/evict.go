@@ -22,7 +22,7 @@ import (
 // This file answers lictor evict. The command only writes a goal into Raft, and then watches: the leader does the work (see evict_lead.go).
 //
 // The stolen machine may be the leader. So the server that gets the operator's request first makes sure that another server leads, and
-// finally checks the revocation in its own state.
+// finally checks the revocation in its own state. The functions follow the request: to the leader, and back.
 
 // evictMethod returns the method that evicts a machine. If the machine is the leader, another server becomes the leader first.
 func (e *Enforcer) evictMethod() call.Method {
@@ -42,6 +42,79 @@ func (e *Enforcer) evictMethod() call.Method {
 		return e.awaitRevocation(ctx, req.Node)
 	}
 	return call.WithCertificate(call.InDatacenter(e.calls, wire.MethodSecureEvict, call.Needs(mayEvict), run))
+}
+
+// mayEvict requires operator:write. It also requires keyring:write, because the cluster gets a new gossip key.
+func mayEvict(a *call.Asker, _ *wire.EvictRequest) error {
+	if err := a.Require(acl.Operator, "", acl.Write); err != nil {
+		return err
+	}
+	return a.Require(acl.Keyring, "", acl.Write)
+}
+
+var errEvictSelf = errors.New("a server cannot evict itself: run the command on another server")
+
+// ensureOtherLeader waits until a server other than node is the leader. If node leads, it is asked to transfer the leadership. If
+// node has just died, the other servers need time to notice that and to elect a leader.
+func (e *Enforcer) ensureOtherLeader(ctx context.Context, node string, caller wire.WriteRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, handOverWait)
+	defer cancel()
+	var transferErr error
+	for transferRequested := false; ; {
+		leaderAddr, leaderID := e.cfg.Consensus.Leader()
+		switch {
+		case leaderAddr == "": // wait for the election
+		case e.cfg.Consensus.IsLeader() || !e.mayBeLeader(node):
+			return nil
+		case !transferRequested:
+			transferRequested = true
+			e.log.Info("the leader is being evicted: transferring leadership", "node", node)
+			transferCtx, stop := e.calls.WhileLeader(ctx, leaderID, leaderCheck) // the request must not reach the next leader
+			transfer := &wire.TransferLeaderRequest{WriteRequest: caller}
+			transferErr = e.calls.Call(transferCtx, wire.MethodOperatorTransferLeader, transfer, &wire.TransferLeaderResponse{})
+			stop()
+			if isLeaderRefusal(transferErr) {
+				return fmt.Errorf("%s is the leader, and is not giving up leadership: "+
+					"stop it, or block its port 8300, and run the command again: %w", node, transferErr)
+			}
+			continue
+		}
+		select {
+		case <-ctx.Done():
+			if leaderAddr == "" {
+				return fmt.Errorf("no machine can be evicted without a leader: %w", wire.ErrNoLeader)
+			}
+			return fmt.Errorf("%s is the leader, and no other server has taken over within %s: "+
+				"stop it, or block its port 8300, and run the command again: %w", node, handOverWait, errors.Join(transferErr, ctx.Err()))
+		case <-time.After(leaderCheck):
+		}
+	}
+}
+
+// isLeaderRefusal reports whether err is a leader's answer to a call. Other errors mean that there is no leader, or that the
+// leader is dead.
+func isLeaderRefusal(err error) bool {
+	if errors.Is(err, wire.ErrPermissionDenied) {
+		return true
+	}
+	_, remote := errors.AsType[rpc.RemoteError](err)
+	return remote && !errors.Is(err, wire.ErrNoLeader) && !errors.Is(err, wire.ErrNotReady)
+}
+
+// mayBeLeader reports whether a node may be the leader. A stolen node can lie in gossip about its RPC port and its ID. So it is
+// enough that the node has the leader's IP address, unless gossip shows that another server is the leader.
+func (e *Enforcer) mayBeLeader(node string) bool {
+	leaderAddr, leaderID := e.cfg.Consensus.Leader()
+	m := members.Named(e.cfg.MembersNamed(node), node)
+	if leaderAddr == "" || m == nil {
+		return false
+	}
+	for _, s := range members.Servers(e.cfg.ServerMembers()) {
+		if s.RPCAddr.String() == leaderAddr && s.ID == leaderID && s.Alive() {
+			return wire.SameName(s.Name, node)
+		}
+	}
+	return hasHost(m, leaderAddr)
 }
 
 // evictAttempts is how often an eviction is sent to the leader if connections end without an answer, or leaders step down.
@@ -113,47 +186,6 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 		}
 		ws.WatchFor(ctx, obstacleCheck)
 	}
-}
-
-// reportFinished answers for a finished eviction. isFresh means that it has finished a moment ago.
-func (e *Enforcer) reportFinished(ctx context.Context, goal *wire.Eviction, isFresh bool, reply *wire.EvictReply) (err error) {
-	if !isFresh {
-		if goal, err = e.recheck(ctx, goal); err != nil {
-			return err
-		}
-	}
-	*reply = e.resultOf(goal)
-	e.dropSettled(reply, *goal)
-	reply.KnowsAll = reply.OldTokenCount > 0
-	reply.Removed = e.awaitForgotten(ctx, goal.Names)
-	return nil
-}
-
-// reportStuck answers for an eviction that cannot go on now. If the cluster's settings let anybody in, it gives up an eviction that is forced,
-// or whose name is probably mistyped. The errors do not wrap obstacle: its kind could make callers retry, or believe that nothing was done.
-func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle error, reply *wire.EvictReply) error {
-	if pending, waitsForAgents := errors.AsType[*pendingError](obstacle); waitsForAgents {
-		*reply = e.resultOf(&goal)
-		reply.KnowsAll = reply.Server && e.cfg.Access.Enabled()
-		reply.Removed = !slices.ContainsFunc(goal.Names, e.listsNode)
-		reply.Keys, reply.OldCAs = cmp.Or(pending.keys, reply.Keys), pending.oldCAs
-		return nil
-	}
-	next := "The leader will continue automatically when it can: see lictor health"
-	switch letsAnybodyIn := errors.Is(obstacle, errAcceptsAnybody) || errors.Is(obstacle, errCertifiesMachine); {
-	case !letsAnybodyIn:
-	case goal.Result.Known && !goal.Force:
-		next += ". To abandon the eviction instead, run this command with -force"
-	default:
-		if err := e.giveUpEvictions(ctx, func(other wire.Eviction) bool { return other.Node == goal.Node }); err != nil {
-			return err
-		}
-		next = "Then run this command again: the leader has abandoned this eviction"
-	}
-	if goal.Revoked && goal.Result.Server && e.Certificates.AcceptsHandMade() {
-		next += ". Block port 8300 of the machine in a firewall, because a manually created certificate without its name still works"
-	}
-	return fmt.Errorf("%s: %v. %s", whatRemains(&goal), obstacle, next)
 }
 
 // addEviction writes the goal for a request, unless the cluster has reached it already.
@@ -244,12 +276,45 @@ func (e *Enforcer) tokensOn(machine *wire.Eviction) (ids []string) {
 	return ids
 }
 
-// mayEvict requires operator:write. It also requires keyring:write, because the cluster gets a new gossip key.
-func mayEvict(a *call.Asker, _ *wire.EvictRequest) error {
-	if err := a.Require(acl.Operator, "", acl.Write); err != nil {
-		return err
+// reportFinished answers for a finished eviction. isFresh means that it has finished a moment ago.
+func (e *Enforcer) reportFinished(ctx context.Context, goal *wire.Eviction, isFresh bool, reply *wire.EvictReply) (err error) {
+	if !isFresh {
+		if goal, err = e.recheck(ctx, goal); err != nil {
+			return err
+		}
 	}
-	return a.Require(acl.Keyring, "", acl.Write)
+	*reply = e.resultOf(goal)
+	e.dropSettled(reply, *goal)
+	reply.KnowsAll = reply.OldTokenCount > 0
+	reply.Removed = e.awaitForgotten(ctx, goal.Names)
+	return nil
+}
+
+// reportStuck answers for an eviction that cannot go on now. If the cluster's settings let anybody in, it gives up an eviction that is forced,
+// or whose name is probably mistyped. The errors do not wrap obstacle: its kind could make callers retry, or believe that nothing was done.
+func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle error, reply *wire.EvictReply) error {
+	if pending, waitsForAgents := errors.AsType[*pendingError](obstacle); waitsForAgents {
+		*reply = e.resultOf(&goal)
+		reply.KnowsAll = reply.Server && e.cfg.Access.Enabled()
+		reply.Removed = !slices.ContainsFunc(goal.Names, e.listsNode)
+		reply.Keys, reply.OldCAs = cmp.Or(pending.keys, reply.Keys), pending.oldCAs
+		return nil
+	}
+	next := "The leader will continue automatically when it can: see lictor health"
+	switch letsAnybodyIn := errors.Is(obstacle, errAcceptsAnybody) || errors.Is(obstacle, errCertifiesMachine); {
+	case !letsAnybodyIn:
+	case goal.Result.Known && !goal.Force:
+		next += ". To abandon the eviction instead, run this command with -force"
+	default:
+		if err := e.giveUpEvictions(ctx, func(other wire.Eviction) bool { return other.Node == goal.Node }); err != nil {
+			return err
+		}
+		next = "Then run this command again: the leader has abandoned this eviction"
+	}
+	if goal.Revoked && goal.Result.Server && e.Certificates.AcceptsHandMade() {
+		next += ". Block port 8300 of the machine in a firewall, because a manually created certificate without its name still works"
+	}
+	return fmt.Errorf("%s: %v. %s", whatRemains(&goal), obstacle, next)
 }
 
 // awaitRevocation waits until the revocation of a node is in this server's state. If the stolen machine is still the leader,
@@ -266,71 +331,6 @@ func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
 			"stop that machine, and run the command again", node)
 	}
 	return nil
-}
-
-var errEvictSelf = errors.New("a server cannot evict itself: run the command on another server")
-
-// ensureOtherLeader waits until a server other than node is the leader. If node leads, it is asked to transfer the leadership. If
-// node has just died, the other servers need time to notice that and to elect a leader.
-func (e *Enforcer) ensureOtherLeader(ctx context.Context, node string, caller wire.WriteRequest) error {
-	ctx, cancel := context.WithTimeout(ctx, handOverWait)
-	defer cancel()
-	var transferErr error
-	for transferRequested := false; ; {
-		leaderAddr, leaderID := e.cfg.Consensus.Leader()
-		switch {
-		case leaderAddr == "": // wait for the election
-		case e.cfg.Consensus.IsLeader() || !e.mayBeLeader(node):
-			return nil
-		case !transferRequested:
-			transferRequested = true
-			e.log.Info("the leader is being evicted: transferring leadership", "node", node)
-			transferCtx, stop := e.calls.WhileLeader(ctx, leaderID, leaderCheck) // the request must not reach the next leader
-			transfer := &wire.TransferLeaderRequest{WriteRequest: caller}
-			transferErr = e.calls.Call(transferCtx, wire.MethodOperatorTransferLeader, transfer, &wire.TransferLeaderResponse{})
-			stop()
-			if isLeaderRefusal(transferErr) {
-				return fmt.Errorf("%s is the leader, and is not giving up leadership: "+
-					"stop it, or block its port 8300, and run the command again: %w", node, transferErr)
-			}
-			continue
-		}
-		select {
-		case <-ctx.Done():
-			if leaderAddr == "" {
-				return fmt.Errorf("no machine can be evicted without a leader: %w", wire.ErrNoLeader)
-			}
-			return fmt.Errorf("%s is the leader, and no other server has taken over within %s: "+
-				"stop it, or block its port 8300, and run the command again: %w", node, handOverWait, errors.Join(transferErr, ctx.Err()))
-		case <-time.After(leaderCheck):
-		}
-	}
-}
-
-// isLeaderRefusal reports whether err is a leader's answer to a call. Other errors mean that there is no leader, or that the
-// leader is dead.
-func isLeaderRefusal(err error) bool {
-	if errors.Is(err, wire.ErrPermissionDenied) {
-		return true
-	}
-	_, remote := errors.AsType[rpc.RemoteError](err)
-	return remote && !errors.Is(err, wire.ErrNoLeader) && !errors.Is(err, wire.ErrNotReady)
-}
-
-// mayBeLeader reports whether a node may be the leader. A stolen node can lie in gossip about its RPC port and its ID. So it is
-// enough that the node has the leader's IP address, unless gossip shows that another server is the leader.
-func (e *Enforcer) mayBeLeader(node string) bool {
-	leaderAddr, leaderID := e.cfg.Consensus.Leader()
-	m := members.Named(e.cfg.MembersNamed(node), node)
-	if leaderAddr == "" || m == nil {
-		return false
-	}
-	for _, s := range members.Servers(e.cfg.ServerMembers()) {
-		if s.RPCAddr.String() == leaderAddr && s.ID == leaderID && s.Alive() {
-			return wire.SameName(s.Name, node)
-		}
-	}
-	return hasHost(m, leaderAddr)
 }
 
 // Times of evict.

@@ -124,6 +124,18 @@ func (e *Enforcer) attemptEvictions(leaderCtx context.Context) {
 	sleep.For(ctx, e.Plan.PauseBetweenPasses(evictionRetry))
 }
 
+// evictionStep is one attempt at a step of the open evictions.
+type evictionStep struct {
+	*Enforcer
+	kind roster.Step
+	// open and inUse are the evictions and the secrets when the step began.
+	open  []wire.Eviction
+	inUse roster.Secrets
+	// since is when the previous step began, or else the attempt. Reports from then on show what that step has brought about. Earlier ones
+	// may be out of date, or forged by the thief while he still had access.
+	since time.Time
+}
+
 // take does the next step for s.open, and reports whether that has succeeded. request is the result of evictionLoop.begin.
 func (s *evictionStep) take(ctx context.Context, request int) bool {
 	s.inUse = s.secretsInUse(ctx, s.open)
@@ -150,6 +162,43 @@ func (e *Enforcer) secretsInUse(ctx context.Context, open []wire.Eviction) roste
 	for len(roster.ReplacedCAs(open)) > 0 && e.Certificates.HeldCA() == "" && sleep.For(ctx, obstacleCheck) {
 	}
 	return roster.Secrets{CAs: e.Certificates.CAs(), Signer: e.Certificates.HeldCA(), GossipKey: e.Keys.TargetKey()}
+}
+
+func (s *evictionStep) run(ctx context.Context) error {
+	return map[roster.Step]func(context.Context) error{
+		roster.Revoke:         s.revokeAll,
+		roster.MakeCA:         s.makeCA,
+		roster.DropOldCAs:     s.dropStolenCAs,
+		roster.CloseOldCAs:    s.closeStolenCAs,
+		roster.MakeGossipKey:  s.makeGossipKey,
+		roster.AwaitGossipKey: s.awaitGossipKey,
+		roster.Finish:         s.finish,
+	}[s.kind](ctx)
+}
+
+// isForced reports whether the operator can do without agents that do not answer.
+func (s *evictionStep) isForced() bool {
+	return slices.ContainsFunc(s.open, func(goal wire.Eviction) bool { return goal.Force })
+}
+
+// record writes that the step is done for goals. made is the argument of roster.Record, and report adds to the result of each goal.
+func (s *evictionStep) record(ctx context.Context, goals []wire.Eviction, made string, report func(*wire.Eviction)) error {
+	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
+		for i := range open {
+			if isAmong(open[i], goals) {
+				report(&open[i])
+				roster.Record(&open[i], s.kind, s.inUse, made)
+			}
+		}
+		return open, nil
+	})
+}
+
+func reportNothing(*wire.Eviction) {}
+
+// isAmong reports whether goals has an eviction, and no command has changed it since.
+func isAmong(goal wire.Eviction, goals []wire.Eviction) bool {
+	return slices.ContainsFunc(goals, func(other wire.Eviction) bool { return reflect.DeepEqual(goal, other) })
 }
 
 // changeEvictions replaces the open evictions by the result of change. It waits for the outcome of its write even if ctx ends, so that the

@@ -3,8 +3,10 @@ package security
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -12,12 +14,66 @@ import (
 	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/security/statements"
+	"lictor/agent/server/state"
 	"lictor/internal/plural"
 	"lictor/internal/shell"
 	"lictor/rpc/wire"
 )
 
-// This file finds what an operator must know after an eviction: who has missed it, and which ways into the cluster remain.
+// This file has the last step of an eviction. It finds what an operator must know: who has missed the eviction, and which ways into the
+// cluster remain.
+
+// finish publishes the statement with which members that were off come back, and closes the evictions. One that is not forced stays open
+// while agents accept the stolen CA.
+func (s *evictionStep) finish(ctx context.Context) (pending error) {
+	publishErr := s.Statements.Publish(ctx)
+	if publishErr != nil && !errors.Is(publishErr, statements.ErrNotProven) {
+		return publishErr
+	}
+	for _, goal := range slices.Backward(s.open) { // the older ones are more likely to be stuck
+		// Only the thief of a server can sign a statement of his own, which a proven one must overrule.
+		if publishErr != nil && goal.HadCAKey && !goal.Force {
+			pending = publishErr
+			continue
+		}
+		done := goal
+		s.nameMembers(&done)
+		if err := s.nameDependents(ctx, &done); err != nil {
+			return err
+		}
+		s.nameCopies(&done)
+		if len(done.Result.OldCAs) > 0 && !done.Force {
+			pending = &pendingError{oldCAs: done.Result.OldCAs}
+		} else if err := s.close(ctx, goal, &done); err != nil {
+			return err
+		}
+	}
+	return pending
+}
+
+// close replaces an open eviction by its finished form, and deletes the rows of the machine.
+func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire.Eviction) error {
+	if s.findRemains(ctx, done); ctx.Err() != nil {
+		return ctx.Err()
+	}
+	s.noteWhatIsOpen(done)
+	for _, name := range goal.Names {
+		s.announceLeave(name) // first, because the command returns when it sees the note
+		if err := s.calls.WriteNotes(ctx, state.FinishedEvictionChange(name, done)); err != nil {
+			return err
+		}
+	}
+	for _, key := range goal.Keys {
+		if err := s.Certificates.DeleteRow(ctx, key); err != nil {
+			return err
+		}
+	}
+	s.log.Info("evicted a machine", "node", goal.Node, "server", goal.Result.Server)
+	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
+		return slices.DeleteFunc(open, func(other wire.Eviction) bool { return reflect.DeepEqual(other, goal) }), nil
+	})
+}
 
 // nameMembers adds the members that have joined during an eviction to its result, and those that have missed the new CA.
 func (e *Enforcer) nameMembers(goal *wire.Eviction) {

@@ -6,67 +6,19 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/security/certificates"
-	"lictor/agent/server/security/statements"
 	"lictor/agent/server/state"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
-// evictionStep is one attempt at a step of the open evictions. Package roster explains their order.
-type evictionStep struct {
-	*Enforcer
-	kind roster.Step
-	// open and inUse are the evictions and the secrets when the step began.
-	open  []wire.Eviction
-	inUse roster.Secrets
-	// since is when the previous step began, or else the attempt. Reports from then on show what that step has brought about. Earlier ones
-	// may be out of date, or forged by the thief while he still had access.
-	since time.Time
-}
-
-func (s *evictionStep) run(ctx context.Context) error {
-	return map[roster.Step]func(context.Context) error{
-		roster.Revoke:         s.revokeAll,
-		roster.MakeCA:         s.makeCA,
-		roster.DropOldCAs:     s.dropStolenCAs,
-		roster.CloseOldCAs:    s.closeStolenCAs,
-		roster.MakeGossipKey:  s.makeGossipKey,
-		roster.AwaitGossipKey: s.awaitGossipKey,
-		roster.Finish:         s.finish,
-	}[s.kind](ctx)
-}
-
-// isForced reports whether the operator can do without agents that do not answer.
-func (s *evictionStep) isForced() bool {
-	return slices.ContainsFunc(s.open, func(goal wire.Eviction) bool { return goal.Force })
-}
-
-// record writes that the step is done for goals. made is the argument of roster.Record, and report adds to the result of each goal.
-func (s *evictionStep) record(ctx context.Context, goals []wire.Eviction, made string, report func(*wire.Eviction)) error {
-	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
-		for i := range open {
-			if isAmong(open[i], goals) {
-				report(&open[i])
-				roster.Record(&open[i], s.kind, s.inUse, made)
-			}
-		}
-		return open, nil
-	})
-}
-
-func reportNothing(*wire.Eviction) {}
-
-// isAmong reports whether goals has an eviction, and no command has changed it since.
-func isAmong(goal wire.Eviction, goals []wire.Eviction) bool {
-	return slices.ContainsFunc(goals, func(other wire.Eviction) bool { return reflect.DeepEqual(goal, other) })
-}
+// This file has the steps of an eviction in their order: revoke the machine, replace the CA, and replace the gossip key. Package roster
+// explains that order. The last step is in evict_result.go.
 
 // revokeAll revokes each machine, even if another one has to wait.
 func (s *evictionStep) revokeAll(ctx context.Context) (firstErr error) {
@@ -120,33 +72,6 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 	return s.record(ctx, []wire.Eviction{goal}, "", func(stored *wire.Eviction) { stored.Result = result })
 }
 
-// errAcceptsAnybody means that no machine can be evicted.
-var errAcceptsAnybody = errors.New("the servers accept callers without a certificate, or gossip without a key. Run lictor secure first")
-
-// checkObstacles returns an error if the machines could get new secrets too, or if other agents could not.
-func (s *evictionStep) checkObstacles(ctx context.Context) error {
-	_, plan := s.cfg.State().SecurePlan(nil)
-	switch {
-	case !s.refusesPlaintext():
-		return errAcceptsAnybody
-	case plan.Changes():
-		return errors.New("the cluster is changing its encryption: finish that first (lictor secure)")
-	}
-	for _, goal := range s.open {
-		if err := s.checkAutoEncrypt(ctx, &goal); err != nil {
-			return err
-		}
-	}
-	if s.isForced() {
-		return nil
-	}
-	if why := s.Keys.TLSRotationObstacle(ctx, s.cfg.State().EvictedNames()); why != "" {
-		return errors.New(why + ", so it would not get the new gossip key. Run lictor secure first. " +
-			"If you do not know that agent, or can do without it, run this command with -force")
-	}
-	return nil
-}
-
 // makeCA activates a new CA. That closes the roster, so it first checks everything that could keep the next steps waiting for long.
 func (s *evictionStep) makeCA(ctx context.Context) error {
 	stolenCA, err := s.Certificates.Signer()
@@ -176,6 +101,33 @@ func (s *evictionStep) makeCA(ctx context.Context) error {
 	}
 	s.log.Info("created a new CA to replace one whose key was stolen", "name", root.Name, "id", root.ID)
 	return s.activateCA(ctx, root)
+}
+
+// errAcceptsAnybody means that no machine can be evicted.
+var errAcceptsAnybody = errors.New("the servers accept callers without a certificate, or gossip without a key. Run lictor secure first")
+
+// checkObstacles returns an error if the machines could get new secrets too, or if other agents could not.
+func (s *evictionStep) checkObstacles(ctx context.Context) error {
+	_, plan := s.cfg.State().SecurePlan(nil)
+	switch {
+	case !s.refusesPlaintext():
+		return errAcceptsAnybody
+	case plan.Changes():
+		return errors.New("the cluster is changing its encryption: finish that first (lictor secure)")
+	}
+	for _, goal := range s.open {
+		if err := s.checkAutoEncrypt(ctx, &goal); err != nil {
+			return err
+		}
+	}
+	if s.isForced() {
+		return nil
+	}
+	if why := s.Keys.TLSRotationObstacle(ctx, s.cfg.State().EvictedNames()); why != "" {
+		return errors.New(why + ", so it would not get the new gossip key. Run lictor secure first. " +
+			"If you do not know that agent, or can do without it, run this command with -force")
+	}
+	return nil
 }
 
 // awaitDecisions gives the members that gossip does not show the time to follow a statement that is not proven. Right after a recovery or a
@@ -211,20 +163,6 @@ func (s *evictionStep) announceCA(ctx context.Context, ca *wire.CARoot) error {
 	return err
 }
 
-// awaitMembers is awaitAgents for the members of the roster, and waits for renewalsWait at most.
-func (s *evictionStep) awaitMembers(
-	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
-) (agents []wire.EncryptionRow, late []string, err error) {
-	waitCtx, cancel := context.WithTimeout(ctx, s.renewalsWait())
-	defer cancel()
-	hasRow := s.namesWithRows()
-	isRelevantMember := func(r *wire.EncryptionRow) bool { return hasRow[wire.Fold(r.Node)] && isRelevant(r) }
-	agents, late, err = s.awaitAgents(waitCtx, s.since, isRelevantMember, whyNotReady)
-	return agents, late, cmp.Or(ctx.Err(), err)
-}
-
-func isAnyAgent(*wire.EncryptionRow) bool { return true }
-
 // dropStolenCAs drops the old CAs when the live members have certificates from the new one, so that no call fails. It does not wait for ever:
 // a member that is late gets its certificate afterwards, like one that is off.
 func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
@@ -248,6 +186,43 @@ func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
 		return err
 	}
 	return s.keepOnlyCA(ctx, newCA, dropOptions{})
+}
+
+// awaitMembers is awaitAgents for the members of the roster, and waits for renewalsWait at most.
+func (s *evictionStep) awaitMembers(
+	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
+) (agents []wire.EncryptionRow, late []string, err error) {
+	waitCtx, cancel := context.WithTimeout(ctx, s.renewalsWait())
+	defer cancel()
+	hasRow := s.namesWithRows()
+	isRelevantMember := func(r *wire.EncryptionRow) bool { return hasRow[wire.Fold(r.Node)] && isRelevant(r) }
+	agents, late, err = s.awaitAgents(waitCtx, s.since, isRelevantMember, whyNotReady)
+	return agents, late, cmp.Or(ctx.Err(), err)
+}
+
+// closeStolenCAs waits until the servers refuse the stolen CAs. The thief could pose as a server until then, so it also removes what could
+// still give him a certificate: all join tokens.
+func (s *evictionStep) closeStolenCAs(ctx context.Context) error {
+	stolen := roster.ReplacedCAs(s.open)
+	// Only the operator can remove a CA from ca_file. Until then, the thief can fetch the key of the new CA too.
+	staysTrusted := roster.Overlap(s.Certificates.ConfiguredCAs(), stolen)
+	if !staysTrusted {
+		_, kept, err := s.awaitDistrust(ctx, func(r *wire.EncryptionRow) bool { return r.Server }, stolen)
+		if err != nil {
+			return err
+		}
+		staysTrusted = slices.Contains(slices.Collect(maps.Values(kept)), inCAFile)
+	}
+	tokens, err := s.Certificates.RevokeTokens(ctx, func(*wire.JoinToken) bool { return true })
+	if err != nil {
+		return err
+	}
+	return s.record(ctx, s.open, "", func(goal *wire.Eviction) {
+		goal.Result.JoinTokens = append(goal.Result.JoinTokens, tokens...)
+		if staysTrusted && goal.HadCAKey {
+			goal.StolenCAs = append(goal.StolenCAs, goal.NewCA)
+		}
+	})
 }
 
 // Reasons why an agent accepts a stolen CA. Only the first one ends without an operator.
@@ -295,31 +270,6 @@ func (s *evictionStep) awaitDistrust(
 	return late, kept, err
 }
 
-// closeStolenCAs waits until the servers refuse the stolen CAs. The thief could pose as a server until then, so it also removes what could
-// still give him a certificate: all join tokens.
-func (s *evictionStep) closeStolenCAs(ctx context.Context) error {
-	stolen := roster.ReplacedCAs(s.open)
-	// Only the operator can remove a CA from ca_file. Until then, the thief can fetch the key of the new CA too.
-	staysTrusted := roster.Overlap(s.Certificates.ConfiguredCAs(), stolen)
-	if !staysTrusted {
-		_, kept, err := s.awaitDistrust(ctx, func(r *wire.EncryptionRow) bool { return r.Server }, stolen)
-		if err != nil {
-			return err
-		}
-		staysTrusted = slices.Contains(slices.Collect(maps.Values(kept)), inCAFile)
-	}
-	tokens, err := s.Certificates.RevokeTokens(ctx, func(*wire.JoinToken) bool { return true })
-	if err != nil {
-		return err
-	}
-	return s.record(ctx, s.open, "", func(goal *wire.Eviction) {
-		goal.Result.JoinTokens = append(goal.Result.JoinTokens, tokens...)
-		if staysTrusted && goal.HadCAKey {
-			goal.StolenCAs = append(goal.StolenCAs, goal.NewCA)
-		}
-	})
-}
-
 func (s *evictionStep) makeGossipKey(ctx context.Context) error {
 	if err := s.checkObstacles(ctx); err != nil {
 		return err
@@ -332,6 +282,17 @@ func (s *evictionStep) makeGossipKey(ctx context.Context) error {
 		return err
 	}
 	return s.record(ctx, s.open, change.Key, reportNothing)
+}
+
+func (s *evictionStep) awaitGossipKey(ctx context.Context) error {
+	switch progress := s.Keys.AwaitStandstill(ctx); {
+	case progress.Key != s.inUse.GossipKey: // another change has replaced ours, so the next step makes a new key
+		return nil
+	case progress.Phase != wire.KeysSettled:
+		return &pendingError{keys: progress}
+	default:
+		return s.record(ctx, s.open, "", func(goal *wire.Eviction) { goal.Result.Keys = progress })
+	}
 }
 
 // pendingError means that the evictions wait only for agents. One of its fields is set.
@@ -349,66 +310,4 @@ func (e *pendingError) Error() string {
 		waiting = append(waiting, fmt.Sprintf("%s (%s)", cmp.Or(w.Node, "datacenter "+w.Datacenter), w.Why))
 	}
 	return "the gossip key rotation is waiting for " + cmp.Or(listOf(waiting), "the agents")
-}
-
-func (s *evictionStep) awaitGossipKey(ctx context.Context) error {
-	switch progress := s.Keys.AwaitStandstill(ctx); {
-	case progress.Key != s.inUse.GossipKey: // another change has replaced ours, so the next step makes a new key
-		return nil
-	case progress.Phase != wire.KeysSettled:
-		return &pendingError{keys: progress}
-	default:
-		return s.record(ctx, s.open, "", func(goal *wire.Eviction) { goal.Result.Keys = progress })
-	}
-}
-
-// finish publishes the statement with which members that were off come back, and closes the evictions. One that is not forced stays open
-// while agents accept the stolen CA.
-func (s *evictionStep) finish(ctx context.Context) (pending error) {
-	publishErr := s.Statements.Publish(ctx)
-	if publishErr != nil && !errors.Is(publishErr, statements.ErrNotProven) {
-		return publishErr
-	}
-	for _, goal := range slices.Backward(s.open) { // the older ones are more likely to be stuck
-		// Only the thief of a server can sign a statement of his own, which a proven one must overrule.
-		if publishErr != nil && goal.HadCAKey && !goal.Force {
-			pending = publishErr
-			continue
-		}
-		done := goal
-		s.nameMembers(&done)
-		if err := s.nameDependents(ctx, &done); err != nil {
-			return err
-		}
-		s.nameCopies(&done)
-		if len(done.Result.OldCAs) > 0 && !done.Force {
-			pending = &pendingError{oldCAs: done.Result.OldCAs}
-		} else if err := s.close(ctx, goal, &done); err != nil {
-			return err
-		}
-	}
-	return pending
-}
-
-// close replaces an open eviction by its finished form, and deletes the rows of the machine.
-func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire.Eviction) error {
-	if s.findRemains(ctx, done); ctx.Err() != nil {
-		return ctx.Err()
-	}
-	s.noteWhatIsOpen(done)
-	for _, name := range goal.Names {
-		s.announceLeave(name) // first, because the command returns when it sees the note
-		if err := s.calls.WriteNotes(ctx, state.FinishedEvictionChange(name, done)); err != nil {
-			return err
-		}
-	}
-	for _, key := range goal.Keys {
-		if err := s.Certificates.DeleteRow(ctx, key); err != nil {
-			return err
-		}
-	}
-	s.log.Info("evicted a machine", "node", goal.Node, "server", goal.Result.Server)
-	return s.changeEvictions(ctx, func(open []wire.Eviction) ([]wire.Eviction, error) {
-		return slices.DeleteFunc(open, func(other wire.Eviction) bool { return reflect.DeepEqual(other, goal) }), nil
-	})
 }
