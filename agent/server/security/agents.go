@@ -29,17 +29,17 @@ const (
 )
 
 // awaitAgents waits until the live agents that isRelevant selects are ready, or ctx ends. whyNotReady returns the reason why an agent is not
-// ready, or "". It returns the rows of its last pass, and the agents that are still not ready, as "name (reason)". The end of ctx is an error
-// only if no pass was completed.
+// ready, or "". It returns the agents that are still not ready, as "name (reason)". The end of ctx is an error only if no pass was completed.
 //
 // The row of a client agent has its report, if that is not older than since. When the reports stop coming, awaitAgents asks the missing
 // clients by gossip: they may run an older release, have no working RPC, or have reported to an earlier leader. The few servers are asked
 // in each pass, because they do not report when they get a CA's key.
 func (e *Enforcer) awaitAgents(
 	ctx context.Context, since time.Time, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
-) (agents []wire.EncryptionRow, late []string, err error) {
+) (late []string, err error) {
 	isLate := func(r *wire.EncryptionRow) bool { return isRelevant(r) && !r.IsAway() && whyNotReady(r) != "" }
 	hasCaughtUp := func(r wire.EncryptionRow) bool { return isLate(&r) && !isLate(e.withReport(r, since)) }
+	var agents []wire.EncryptionRow // from the last pass
 	askClientsAt := time.Now().Add(reportsGap)
 	e.Plan.Await(ctx, minQueryPause, func(state.WatchSet) int {
 		if slices.ContainsFunc(agents, hasCaughtUp) {
@@ -68,7 +68,7 @@ func (e *Enforcer) awaitAgents(
 		}
 		return len(late)
 	})
-	return agents, late, err
+	return late, err
 }
 
 // currentRows returns a row for each agent, with the reports of client agents that are not older than since. It asks by gossip about the
@@ -122,7 +122,7 @@ func (e *Enforcer) awaitKeyCopies(ctx context.Context) error {
 		return slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == r.ID })
 	}
 	whyNotReady := func(r *wire.EncryptionRow) string { return r.LacksCAKey(fingerprint) }
-	_, serversWithoutKey, err := e.awaitAgents(ctx, time.Now(), isInRaft, whyNotReady)
+	serversWithoutKey, err := e.awaitAgents(ctx, time.Now(), isInRaft, whyNotReady)
 	if err == nil && len(serversWithoutKey) > 0 {
 		err = errors.New(strings.Join(serversWithoutKey, ", "))
 	}

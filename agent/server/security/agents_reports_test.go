@@ -86,7 +86,7 @@ func TestAwaitAgents(t *testing.T) {
 			time.Sleep(time.Until(begin))
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
-			_, late, err := e.awaitAgents(ctx, begin, isAnyAgent, func(r *wire.EncryptionRow) string {
+			late, err := e.awaitAgents(ctx, begin, isAnyAgent, func(r *wire.EncryptionRow) string {
 				return map[string]string{"": "unknown", "old": "old"}[r.CA]
 			})
 			asked = slices.Compact(slices.Sorted(slices.Values(asked)))

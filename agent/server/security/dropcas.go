@@ -121,7 +121,7 @@ func (e *Enforcer) letServersFollow(ctx context.Context, activeCA *wire.CARoot) 
 	waitCtx, cancel := context.WithTimeout(ctx, serverRenewalsWait)
 	defer cancel()
 	renewsByItself := func(r *wire.EncryptionRow) bool { return r.Server && (r.CertIssued || r.TagMayLag) }
-	_, late, err := e.awaitAgents(waitCtx, time.Now(), renewsByItself, func(r *wire.EncryptionRow) string { return r.NeedsOldCA(newCA, oldCAs) })
+	late, err := e.awaitAgents(waitCtx, time.Now(), renewsByItself, func(r *wire.EncryptionRow) string { return r.NeedsOldCA(newCA, oldCAs) })
 	if err = errors.Join(err, e.Statements.Publish(ctx)); err != nil || len(late) > 0 {
 		e.log.Warn("dropping the old CAs by force, although servers may not be ready", "servers", listOf(late), "error", err)
 	}

@@ -176,7 +176,7 @@ func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
 	stolen := roster.ReplacedCAs(s.open)
 	usesClusterCertificate := func(r *wire.EncryptionRow) bool { return r.CertIssued || r.TagMayLag }
 	needsOldCA := func(r *wire.EncryptionRow) string { return r.NeedsOldCA(s.inUse.Signer, stolen) }
-	if _, _, err := s.awaitMembers(ctx, usesClusterCertificate, needsOldCA); err != nil {
+	if _, err := s.awaitMembers(ctx, usesClusterCertificate, needsOldCA); err != nil {
 		return err
 	}
 	if err := s.awaitKeyCopies(ctx); err != nil && !s.isForced() {
@@ -191,13 +191,13 @@ func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
 // awaitMembers is awaitAgents for the members of the roster, and waits for renewalsWait at most.
 func (s *evictionStep) awaitMembers(
 	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
-) (agents []wire.EncryptionRow, late []string, err error) {
+) (late []string, err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, s.renewalsWait())
 	defer cancel()
 	hasRow := s.namesWithRows()
 	isRelevantMember := func(r *wire.EncryptionRow) bool { return hasRow[wire.Fold(r.Node)] && isRelevant(r) }
-	agents, late, err = s.awaitAgents(waitCtx, s.since, isRelevantMember, whyNotReady)
-	return agents, late, cmp.Or(ctx.Err(), err)
+	late, err = s.awaitAgents(waitCtx, s.since, isRelevantMember, whyNotReady)
+	return late, cmp.Or(ctx.Err(), err)
 }
 
 // closeStolenCAs waits until the servers refuse the stolen CAs. The thief could pose as a server until then, so it also removes what could
@@ -255,18 +255,18 @@ func whyAccepts(r *wire.EncryptionRow, cas []string) (why string) {
 func (s *evictionStep) awaitDistrust(
 	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, cas []string,
 ) (late []string, kept map[string]string, err error) {
-	agents, late, err := s.awaitMembers(ctx, isRelevant, func(r *wire.EncryptionRow) string {
-		if whyAccepts(r, cas) == untilRenewal {
-			return untilRenewal
+	kept = map[string]string{}
+	late, err = s.awaitMembers(ctx, isRelevant, func(r *wire.EncryptionRow) string {
+		switch why := whyAccepts(r, cas); why {
+		case untilRenewal:
+			return why
+		case "":
+			delete(kept, r.Node)
+		default:
+			kept[r.Node] = why // it stays there if the agent goes down
 		}
 		return ""
 	})
-	kept = map[string]string{}
-	for _, a := range agents {
-		if why := whyAccepts(&a, cas); isRelevant(&a) && (why == inCAFile || why == forDatacenter) {
-			kept[a.Node] = why
-		}
-	}
 	return late, kept, err
 }
 
