@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"lictor/agent/encryption"
 	"lictor/agent/identity/authority"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
@@ -89,6 +90,26 @@ func TestClientConfirmsOnlyForItself(t *testing.T) {
 	for _, node := range []string{"elsewhere", "unknown"} {
 		if err := confirm(node); err == nil || !strings.Contains(err.Error(), "only for itself") {
 			t.Errorf("for %s: %v", node, err)
+		}
+	}
+}
+
+// The leader keeps a report only if it could also be an answer over gossip. The confirmation counts in any case.
+func TestConfirmationCarriesAReport(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, nil, nil)
+	ca := certificates.Fingerprint(a.root)
+	valid, err := encryption.Encode(&wire.EncryptionReport{
+		CA: ca, LAN: wire.EncryptionGossip{Posture: "plain"}, RPC: wire.EncryptionRPC{Posture: "strict"},
+	})
+	must(t, err)
+	tooLong := slices.Concat(valid, make([]byte, encryption.MaxAnswer))
+	for node, report := range map[string][]byte{"valid": valid, "older": nil, "malformed": valid[:9], "long": tooLong} {
+		req := &wire.SecureConfirmation{Node: node, Step: wire.SecureStrict, Report: report}
+		must(t, a.follower.Call(t.Context(), wire.MethodSecureConfirm, req, &wire.SecureConfirmReply{}))
+		got := a.leader.Security.Plan.Reports.Of(node)
+		if isKept := got.Encryption != nil && got.Encryption.CA == ca; isKept != (node == "valid") || got.Step == nil || got.Step.Report != nil {
+			t.Errorf("%s: the leader has %+v, want the step, and only a valid report", node, got)
 		}
 	}
 }
