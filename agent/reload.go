@@ -112,9 +112,12 @@ func (a *Agent) reload(source reloadSource, req wire.ReloadRequest) (*reloading,
 	}
 	r, err := prepareReload(a, source, req)
 	// Remember which agents are cut off from this agent already, so that the warnings name only the agents that the reload
-	// cuts off.
+	// cuts off. That takes time for each member, and nobody reads the warnings of a step of the cluster.
 	before := a.encryptionSummary(gossip.LAN)
-	brokenBefore := a.gatherer.Broken(before)
+	var brokenBefore map[string]string
+	if source.readsFiles {
+		brokenBefore = a.gatherer.Broken(before)
+	}
 	if err == nil {
 		err = r.tryTLS(a.lifecycle.ctx)
 	}
@@ -128,7 +131,7 @@ func (a *Agent) reload(source reloadSource, req wire.ReloadRequest) (*reloading,
 		return nil, err
 	}
 	r.finish(source.announce)
-	if after := a.encryptionSummary(gossip.LAN); after != before {
+	if after := a.encryptionSummary(gossip.LAN); source.readsFiles && after != before {
 		r.report.Warnings = append(r.report.Warnings, changes.EarlyStepWarnings(brokenBefore, a.gatherer.Broken(after))...)
 	}
 	return r, nil

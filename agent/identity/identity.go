@@ -7,7 +7,7 @@
 //
 // Three terms recur. The plan (wire.SecurePlan) is the record in Raft that names the current and the target step of "lictor
 // secure". Adoption is how an agent of a running cluster gets its first certificate without a join token. A rehearsal is a trial
-// TLS handshake with the servers, before a step makes TLS mandatory.
+// TLS handshake with the servers, before a step makes TLS mandatory. A client agent keeps that connection.
 //
 // The steps are, in this order: plain, servers (the servers have certificates), ready (all agents have certificates), sending (agents
 // encrypt what they send), and strict (agents refuse plaintext). A plan is "settled" when all agents have taken its target step.
