@@ -8,7 +8,7 @@ import (
 )
 
 // This file reports the agent's state to the leader, whose steps wait for such reports. An agent confirms each step of the plan and each
-// phase of a key change, and a client agent also reports when its CAs have changed. While nothing changes, the agent sends nothing.
+// phase of a key change, and a client agent also reports its CAs at a start and when they change.
 
 // confirm adds the agent's report to a confirmation, and sends it to the leader.
 func (k *Keeper) confirm(ctx context.Context, c *wire.SecureConfirmation) (reply wire.SecureConfirmReply, _ error) {
@@ -23,11 +23,10 @@ func (k *Keeper) confirm(ctx context.Context, c *wire.SecureConfirmation) (reply
 // does not change it.
 func (k *Keeper) describeCAs() string { return fmt.Sprint(k.cfg.TLS.Trust()) }
 
-// reportDuty reports a change of the agent's CAs. It makes one short attempt, because the leader asks by gossip if it misses a report.
+// reportDuty reports the agent's CAs, unless it has done so since its start. It makes one short attempt, because the leader asks by gossip if it misses a report.
 func (k *Keeper) reportDuty() *duty {
-	k.reportedCAs = k.describeCAs()
 	check := func() *need {
-		// While the plan changes, the report would replace the confirmation of the step on the leader.
+		// While the plan changes, the report would replace the confirmation of the step on a leader of an older release.
 		if k.cfg.Server != nil || !k.isMember() || k.answers.latest() == nil || k.answers.plan().Changes() {
 			return nil
 		}

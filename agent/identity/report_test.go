@@ -12,7 +12,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// A member reports each change of its CAs once, also if the leader does not answer. A start and an idle hour cost the leader nothing.
+// A member reports its CAs once at its start and at each change, also if the leader does not answer. An idle hour costs the leader nothing.
 func TestMemberReportsOnlyNewCAs(t *testing.T) {
 	t.Parallel()
 	cfg, lan, issuedAt := startIssuer(t, nil).newMember(t), lonePool(t), time.Now()
@@ -37,10 +37,10 @@ func TestMemberReportsOnlyNewCAs(t *testing.T) {
 				t.Fatalf("%s: %d reports, want %d", when, len(sent), want)
 			}
 		}
-		expectReports("after the start", nil, 0)
+		expectReports("after the start", nil, 1)
 		k.cfg.TLS = clientTLS(t)
-		expectReports("while the leader waits for a step", &wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureStrict}, 0)
-		expectReports("with another CA", nil, 1)
+		expectReports("while the leader waits for a step", &wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureStrict}, 1)
+		expectReports("with another CA", nil, 2)
 		// An older leader takes the report for a confirmation of the step, and would forget the outdated settings.
 		if c := sent[0]; string(c.Report) != "report" || !c.Member || !slices.Equal(c.Outdated, k.reportedOutdated) {
 			t.Errorf("the confirmation is %+v, want the report, the membership and the outdated settings", c)

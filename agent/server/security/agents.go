@@ -23,29 +23,25 @@ import (
 
 // Times of awaitAgents.
 const (
-	minQueryPause = 250 * time.Millisecond // between two passes
-	reportsGap    = time.Second            // without a report for this long, no more are on their way
-	pausePerAgent = 4 * time.Millisecond   // between two gossip queries, for each agent that is not ready
+	passPause     = 250 * time.Millisecond // between two passes in a small cluster
+	pausePerAgent = 4 * time.Millisecond   // before each gossip query, for each agent that is not ready; reports come a little faster
 )
 
 // awaitAgents waits until the live agents that isRelevant selects are ready, or ctx ends. whyNotReady returns the reason why an agent is not
 // ready, or "". It returns the agents that are still not ready, as "name (reason)". The end of ctx is an error only if no pass was completed.
 //
-// The row of a client agent has its report, if that is not older than since. When the reports stop coming, awaitAgents asks the missing
-// clients by gossip: they may run an older release, have no working RPC, or have reported to an earlier leader. The few servers are asked
+// The row of a client agent has its report, if that is not older than since. When the reports have had their time, awaitAgents asks the
+// missing clients by gossip: they may run an older release, have no working RPC, or have reported to an earlier leader. The few servers are asked
 // in each pass, because they do not report when they get a CA's key.
 func (e *Enforcer) awaitAgents(
 	ctx context.Context, since time.Time, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
 ) (late []string, err error) {
 	isLate := func(r *wire.EncryptionRow) bool { return isRelevant(r) && !r.IsAway() && whyNotReady(r) != "" }
-	hasCaughtUp := func(r wire.EncryptionRow) bool { return isLate(&r) && !isLate(e.withReport(r, since)) }
-	var agents []wire.EncryptionRow // from the last pass
-	askClientsAt := time.Now().Add(reportsGap)
-	e.Plan.Await(ctx, minQueryPause, func(state.WatchSet) int {
-		if slices.ContainsFunc(agents, hasCaughtUp) {
-			askClientsAt = time.Now().Add(reportsGap)
-		}
-		asksClients := time.Now().After(askClientsAt)
+	var askClientsAt time.Time
+	var logged []string
+	e.Plan.Await(ctx, passPause, func(state.WatchSet) int {
+		isFirstPass := askClientsAt.IsZero()
+		asksClients := !isFirstPass && time.Now().After(askClientsAt)
 		rows, queryErr := e.currentRows(ctx, since, func(r *wire.EncryptionRow) bool { return (r.Server || asksClients) && isLate(r) })
 		if queryErr != nil {
 			if ctx.Err() == nil || len(late) == 0 {
@@ -53,17 +49,17 @@ func (e *Enforcer) awaitAgents(
 			}
 			return 0
 		}
-		previous := late
-		agents, late = rows, nil
-		for i := range agents {
-			if r := &agents[i]; isLate(r) {
+		late = nil
+		for i := range rows {
+			if r := &rows[i]; isLate(r) {
 				late = append(late, fmt.Sprintf("%s (%s)", r.Node, whyNotReady(r)))
 			}
 		}
-		if len(late) > 0 && !slices.Equal(late, previous) {
+		if asksClients && len(late) > 0 && !slices.Equal(late, logged) {
+			logged = late
 			e.log.Info("the CA rotation is waiting for agents", "missing", listOf(late))
 		}
-		if asksClients {
+		if isFirstPass || asksClients {
 			askClientsAt = time.Now().Add(pausePerAgent * time.Duration(len(late)))
 		}
 		return len(late)

@@ -38,20 +38,20 @@ func TestAwaitAgents(t *testing.T) {
 		takes       time.Duration
 	}{
 		"all report": {
-			agents: []agent{{a, []report{{700 * ms, "new"}}, "old"}, {b, []report{{1600 * ms, "new"}}, "old"}}, takes: 1600 * ms,
+			agents: []agent{{a, []report{{2 * ms, "new"}}, "old"}, {b, []report{{7 * ms, "new"}}, "old"}}, takes: 7 * ms,
 		},
 		"one runs an older release": {
-			agents: []agent{{a, []report{{100 * ms, "new"}}, "new"}, {b, nil, "new"}}, asked: []string{"b"}, takes: 1500 * ms,
+			agents: []agent{{a, []report{{100 * ms, "new"}}, "new"}, {b, nil, "new"}}, asked: []string{"b"}, takes: passPause,
 		},
 		"a report from before the wait": {
 			agents: []agent{{a, []report{{-ms, "new"}}, "old"}}, asked: []string{"a"}, late: []string{"a (old)"}, takes: timeout,
 		},
 		"an agent goes back": {
 			agents: []agent{{a, []report{{100 * ms, "new"}, {400 * ms, "old"}}, ""}, {b, []report{{600 * ms, "new"}}, ""}},
-			asked:  []string{"a"}, late: []string{"a (old)"}, takes: timeout,
+			asked:  []string{"a", "b"}, late: []string{"a (old)"}, takes: timeout,
 		},
-		"reports without progress do not keep gossip away": {
-			agents: []agent{{a, []report{{700 * ms, "old"}, {1100 * ms, "old"}, {1900 * ms, "old"}}, "new"}}, asked: []string{"a"}, takes: 1100 * ms,
+		"reports do not keep gossip away": {
+			agents: []agent{{a, []report{{3 * ms, "old"}, {6 * ms, "old"}, {9 * ms, "old"}}, "new"}}, asked: []string{"a"}, takes: 6 * ms,
 		},
 		"a report in the name of a server": {
 			agents: []agent{{wire.EncryptionRow{Node: "s", Server: true}, []report{{ms, "new"}}, "old"}},

@@ -132,7 +132,7 @@ type evictionStep struct {
 	open  []wire.Eviction
 	inUse roster.Secrets
 	// since is when the previous step began, or else the attempt. Reports from then on show what that step has brought about. Earlier ones
-	// may be out of date, or forged by the thief while he still had access.
+	// may be out of date.
 	since time.Time
 }
 

@@ -185,7 +185,7 @@ func (e *Enforcer) whyKeyMayRemain(ctx context.Context, s gossipServer, newKey s
 			return ""
 		case members.AwaitsTakeover(err):
 			return members.NotTakenOver
-		case !sleep.For(ctx, minQueryPause): // a connection may have closed with the old CA
+		case !sleep.For(ctx, passPause): // a connection may have closed with the old CA
 			return "it does not answer"
 		}
 	}

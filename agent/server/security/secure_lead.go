@@ -63,9 +63,11 @@ func (e *Enforcer) Lead(ctx context.Context) {
 			err = e.leadStep(ctx, plan)
 		default: // only periodic work remains, until the plan changes
 			if plan.HasStep() {
-				e.logFailure(ctx, e.Plan.FollowDatacenters(ctx, plan, remoteRefresh))
+				err = e.Plan.FollowDatacenters(ctx, plan, remoteRefresh)
 			}
-			ws.WatchFor(ctx, e.Keys.DoPeriodicWork(ctx))
+			if pause := e.Keys.DoPeriodicWork(ctx); err == nil {
+				ws.WatchFor(ctx, pause)
+			}
 		}
 		if shouldRetry := e.logFailure(ctx, err); shouldRetry {
 			sleep.For(ctx, secureRetry)

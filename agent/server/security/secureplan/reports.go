@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -44,10 +45,11 @@ func (r *Reports) Record(c wire.SecureConfirmation, encryption *wire.EncryptionR
 	report := r.byNode[wire.Fold(c.Node)]
 	report.Member, report.Encryption, report.EncryptionAt = c.Member, encryption, time.Now()
 	c.Report = nil // saves memory
-	if c.Keys == wire.KeysSettled {
-		report.Step = &c
-	} else {
+	switch {
+	case c.Keys != wire.KeysSettled:
 		report.Keys = &c
+	case c.Step != wire.SecureUnknown:
+		report.Step = &c
 	}
 	r.byNode[wire.Fold(c.Node)] = report
 	r.count++
@@ -90,10 +92,10 @@ func (r *Reports) forget() {
 // Await calls countMissing until it returns 0, and returns false if ctx ends first. Each step of the leader waits for the agents with this
 // function. countMissing makes a pass over the members, and returns how many of them the step still waits for.
 //
-// A pass over thousands of members is expensive, so a single confirmation does not cause one. The next pass begins when as many
-// confirmations have arrived as agents were missing, or when something changes that countMissing has added to its watch set. At the
-// latest, it begins after PauseBetweenPasses(minPause), because an agent may fail or leave instead of confirming.
-func (s *Store) Await(ctx context.Context, minPause time.Duration, countMissing func(state.WatchSet) int) (done bool) {
+// A pass over thousands of members is expensive. So the next one begins only when as many confirmations have arrived as agents were missing, or
+// when something changes that countMissing has added to its watch set, and not before a quarter of their PauseBetweenPasses. At the
+// latest, it begins after PauseBetweenPasses(pause), because an agent may fail or leave instead of confirming.
+func (s *Store) Await(ctx context.Context, pause time.Duration, countMissing func(state.WatchSet) int) (done bool) {
 	for {
 		ws, confirmations := state.NewWatchSet(), s.Reports.received()
 		missing := countMissing(ws)
@@ -101,8 +103,9 @@ func (s *Store) Await(ctx context.Context, minPause time.Duration, countMissing 
 			return true
 		}
 		ws.Add(s.Reports.reaches(confirmations + missing))
-		ws.WatchFor(ctx, s.PauseBetweenPasses(minPause))
-		if ctx.Err() != nil {
+		earliest := time.Now().Add(s.PauseBetweenPasses(0) / 4)
+		ws.WatchFor(ctx, s.PauseBetweenPasses(pause))
+		if sleep.For(ctx, time.Until(earliest)); ctx.Err() != nil {
 			return false
 		}
 	}

@@ -3,6 +3,7 @@ package secureplan
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
+	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -50,11 +52,31 @@ func TestAwaitWithoutConfirmations(t *testing.T) {
 	})
 }
 
-// An agent with outdated settings confirms its step again during a change of the gossip key.
+// While the leader waits for one agent, the reports of thousands of others do not cause a pass each.
+func TestPassesAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, passes := storeWithoutMembers(), 0
+		agents := slices.Repeat([]serf.Member{{Status: serf.StatusAlive}}, 5000)
+		s.cfg.Lookup = members.List(func() []serf.Member { return agents })
+		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+		defer cancel()
+		go func() {
+			for sleep.For(ctx, 3*time.Millisecond) {
+				s.Reports.Record(wire.SecureConfirmation{Node: "other"}, nil)
+			}
+		}()
+		if s.Await(ctx, time.Second, func(state.WatchSet) int { passes++; return 1 }); passes > 31 {
+			t.Errorf("%d passes in 15 s, want two a second", passes)
+		}
+	})
+}
+
+// An agent with outdated settings confirms its step again during a change of the gossip key. A report of its CAs may come later still.
 func TestStepAndKeyPhaseAreKeptApart(t *testing.T) {
 	r := newReports()
 	r.Record(wire.SecureConfirmation{Node: "Web", Keys: wire.KeysUse}, nil)
 	r.Record(wire.SecureConfirmation{Node: "web", Step: wire.SecureStrict, Member: true}, nil)
+	r.Record(wire.SecureConfirmation{Node: "web", Member: true}, nil)
 	if got := r.Of("WEB"); got.Keys.Keys != wire.KeysUse || got.Step.Step != wire.SecureStrict || !got.Member {
 		t.Errorf("the report is %+v, want both confirmations", got)
 	}
