@@ -91,9 +91,10 @@ func (r *Router) noteSilent(t Target) {
 	}
 }
 
-// returnTo is called when a silent connection answers after all. Calls come back to it, unless they have found another server.
+// returnTo is called when a silent connection answers after all. Calls come back to it, unless they have found another server,
+// or it is retired.
 func (r *Router) returnTo(t Target) {
-	if servers := r.Servers(t.Datacenter); len(servers) > 0 && !r.pool.isConnected(servers[0]) {
+	if servers := r.Servers(t.Datacenter); len(servers) > 0 && !r.pool.isConnected(servers[0]) && r.pool.isConnected(t) {
 		r.prefer(t.Datacenter, t)
 	}
 }

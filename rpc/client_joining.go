@@ -46,12 +46,12 @@ func CallJoining(ctx context.Context, source netip.Addr, addr string, conf *tls.
 var errNoVerifiedSession = errors.New("rpc: there is no TLS session to a server that may get this call")
 
 // CallOnSession is like CallJoining, over the pool's session to the server at addr. It never dials. It sends nothing (see NotSent) unless that
-// session uses TLS, and the server's certificate matches target.
+// session is not silent, uses TLS, and the server's certificate matches target.
 func (p *Pool) CallOnSession(ctx context.Context, addr string, target tlsutil.JoinTarget, method string, args, reply any) error {
 	p.mu.Lock()
 	e := p.sessions[serverKey{target.Datacenter, addr}]
 	p.mu.Unlock()
-	if !e.isOpen() || e.s.tls == nil || !p.cfg.TLS.MatchesTarget(target, e.s.tlsState().PeerCertificates) {
+	if !e.isOpen() || !e.serves(callTraits{}) || e.s.tls == nil || !p.cfg.TLS.MatchesTarget(target, e.s.tlsState().PeerCertificates) {
 		return notSent{errNoVerifiedSession}
 	}
 	return e.s.callOnce(ctx, method, args, reply)

@@ -138,7 +138,7 @@ func (m *livenessMonitor) noteReceived() {
 	if wasSilent {
 		m.pool.health.forget(m.target)
 		if r := m.pool.router.Load(); r != nil {
-			r.returnTo(m.target)
+			go r.returnTo(m.target) // it needs Pool.mu, which the caller may hold
 		}
 	}
 }

@@ -217,6 +217,18 @@ func (p *Pool) lastDialFailed(t Target) bool {
 	return p.sessions[t.key()].lastDial().err != nil
 }
 
+// retire retires the session to t, if there is one. p may be nil.
+func (p *Pool) retire(t Target) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if e := p.sessions[t.key()]; e.isOpen() {
+		e.s.retire(unlimitedGrace)
+	}
+}
+
 // isConnected reports whether the pool has a session to t, or is dialling it.
 func (p *Pool) isConnected(t Target) bool {
 	p.mu.Lock()

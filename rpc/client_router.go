@@ -293,11 +293,13 @@ func (r *Router) pick(dc string, leaderFirst bool) (Target, int, error) {
 	return Target{}, 0, wire.ErrNoPath
 }
 
-// Avoid makes the router prefer all other servers of dc to the server with this name.
+// Avoid makes the router prefer all other servers of dc to the server with this name. Its session takes no new calls, so that no saved
+// handshake leads back to it.
 func (r *Router) Avoid(dc, name string) {
 	for _, t := range r.Servers(dc) {
 		if wire.SameName(t.Name, name) {
 			r.demote(dc, t)
+			r.pool.retire(t)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 
 // watchdogPause returns the pause between two pings of a watchdog.
 //
-// The pool replaces a session that is silent for silentAfter. If the pause is longer than that, the watchdog may never ping on
+// The router may replace a session that is silent for silentAfter. If the pause is longer than that, the watchdog may never ping on
 // the silent session: its next ping succeeds on the new session, and the dedicated connection stays open although it may be dead.
 // Snapshots and single calls therefore have a short pause.
 //
@@ -102,7 +102,7 @@ func (p *Pool) watchdogPing(ctx context.Context, t Target, canUseOtherServer boo
 	begun := time.Now()
 	err := p.call(ctx, t, newPing(canUseOtherServer))
 	timedOut := err != nil && !isRemote(err) && time.Since(begun) >= silentAfter
-	if timedOut || errors.Is(err, errSilentServer) {
+	if timedOut || errors.Is(err, errSilentServer) || errors.Is(err, errNoBetterServer) {
 		return err
 	}
 	return nil

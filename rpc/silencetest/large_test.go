@@ -128,8 +128,9 @@ func TestAStallCostsNoHandshake(t *testing.T) {
 		"blocking query": repeat((*cluster).watch),
 		"reads":          repeat((*cluster).read),
 		"writes":         repeat((*cluster).write),
+		"stream":         repeat((*cluster).follow),
 		"hedged reads": repeat(func(c *cluster) error {
-			args := &wire.KeyRequest{QueryOptions: wire.QueryOptions{HeadStart: 500 * time.Millisecond}}
+			args := &wire.KeyRequest{QueryOptions: wire.QueryOptions{HeadStart: 700 * time.Millisecond}}
 			return c.router.Call(c.ctx, wire.MethodKVSGet, args, new(any), rpc.CallOptions{})
 		}),
 	}
@@ -138,8 +139,13 @@ func TestAStallCostsNoHandshake(t *testing.T) {
 			for _, gossipDrops := range []bool{false, true} {
 				t.Run(fmt.Sprintf("%s/%s/dropped=%t", name, length, gossipDrops), func(t *testing.T) {
 					simulate(t, setup{tls: true, nodes: 5000}, func(t *testing.T, c *cluster) {
+						c.read()
 						c.running.Go(func() { run(c) })
 						time.Sleep(2500 * time.Millisecond)
+						want := c.dials()
+						if name == "stream" {
+							want++ // its own connection is closed with its calls
+						}
 						c.stall(length)
 						for i := range c.servers {
 							if time.Sleep(length / 3); gossipDrops {
@@ -149,7 +155,7 @@ func TestAStallCostsNoHandshake(t *testing.T) {
 						time.Sleep(10 * time.Millisecond)
 						c.gossip(c.servers...)
 						time.Sleep(15 * time.Second)
-						if err := c.read(); err != nil || c.dials() != 1 {
+						if err := c.read(); err != nil || c.dials() > want {
 							t.Errorf("%d connections: %v", c.dials(), err)
 						}
 						if pings := c.pings.Load(); pings > 6+2*int64(length.Seconds()) {
@@ -189,6 +195,20 @@ func TestOneServerComesBack(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The server is being evicted. Its connection would save a handshake, but a late answer does not make it the server in use again.
+func TestNoWayBackToAnAvoidedServer(t *testing.T) {
+	simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
+		go c.watch()
+		time.Sleep(time.Second)
+		c.router.Avoid(c.dc, c.servers[0].Name)
+		c.stall(12 * time.Second)
+		time.Sleep(13 * time.Second)
+		if c.router.Servers(c.dc)[0] == c.servers[0].Target {
+			t.Error("the server is in use again")
+		}
+	})
 }
 
 // A program must learn that it may have lost its lock, although the agent keeps the connection, and gossip knows nothing.

@@ -31,7 +31,11 @@ func (c *cluster) watch() error { return c.call(wire.MethodKVSGet, untilChange) 
 // again runs attempt at the server in use until it succeeds, as the users of streams and snapshots do.
 func (c *cluster) again(attempt func(rpc.Target) error) (err error) {
 	for range 4 {
-		if err = attempt(c.router.Servers(c.dc)[0]); err == nil {
+		servers := c.router.Servers(c.dc)
+		if len(servers) == 0 {
+			return wire.ErrNoServers
+		}
+		if err = attempt(servers[0]); err == nil {
 			break
 		}
 	}

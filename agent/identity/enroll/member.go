@@ -154,7 +154,7 @@ func (a Agent) renewFrom(ctx context.Context, servers Servers, target func() tls
 	})
 }
 
-// askToRenew asks the server at addr for a new certificate. It prefers the agent's session. If there is none, or the server refuses the call
+// askToRenew asks the server at addr for a new certificate. It prefers the agent's session. If there is none, or the call fails
 // there, it opens a connection for joining agents: that also works with an expired certificate, and with a server of an older release.
 func (a Agent) askToRenew(
 	ctx context.Context, servers Servers, addr string, target tlsutil.JoinTarget, certAndKey []byte, req *wire.RenewRequest,
@@ -164,9 +164,6 @@ func (a Agent) askToRenew(
 		err := servers.Conns.CallOnSession(ctx, addr, target, wire.MethodAuthorityRenewOnSession, req, m)
 		if err == nil {
 			return m, a.checkStatement(m)
-		}
-		if errors.Is(err, context.DeadlineExceeded) { // a new connection to this server would be no faster
-			return nil, err
 		}
 	}
 	m, err := servers.call(ctx, addr, target, certAndKey, wire.MethodAuthorityRenew, req)
