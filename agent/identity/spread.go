@@ -99,8 +99,9 @@ func (t *timeSlot) scheduleWithin(maxDelay time.Duration) {
 func shareOf(plan *wire.SecurePlan, ownStep wire.SecureStep, hasOutdatedSettings bool) time.Duration {
 	takesSteps := plan.Changes() && !waitsForServers(plan)
 	rehearses := !plan.Lowering && plan.Step == wire.SecureReady
+	keepsConnections := ownStep == plan.Step || ownStep == wire.SecureSending && plan.Step == wire.SecureStrict
 	switch {
-	case takesSteps && (rehearses || ownStep != plan.Step):
+	case takesSteps && (rehearses || !keepsConnections):
 		return handshakeShare
 	case takesSteps, hasOutdatedSettings, plan.Keys.Phase != wire.KeysSettled:
 		return callShare
