@@ -36,7 +36,8 @@
 // router retries a call while there is no server or no leader. To demote a server is to make calls try it last.
 //
 // The router retries in one loop (client_retry.go), whose policy is a table (client_retry_policy.go). Whatever needs the first answer of
-// several servers uses one race (client_race.go). A server is silent or not (client_health.go).
+// several servers uses one race (client_race.go). A server is silent or not (client_health.go). A slow connection is kept until it
+// breaks, or another server has proved better; client_largecluster.go keeps thousands of agents from looking for one at once.
 //
 // The package limits the connections, streams and memory of a permitted caller, but not the rate of its calls.
 package rpc
