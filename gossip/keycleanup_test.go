@@ -1,6 +1,8 @@
 package gossip
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 )
@@ -31,5 +33,21 @@ func TestKeyCleanupsAreSpread(t *testing.T) {
 				t.Errorf("%d members: %d ask after %s", size, n, wait)
 			}
 		}
+	}
+}
+
+// A trust statement names only keys that have been in use. So the cleanup of the others must go on after DropKeys.
+func TestDropKeysLeavesTheCleanup(t *testing.T) {
+	t.Parallel()
+	primary, used, spare := NewKey(), NewKey(), NewKey()
+	c, _ := config("a", primary)
+	c.Keyring.Path = filepath.Join(t.TempDir(), "local.keyring")
+	if err := os.WriteFile(c.Keyring.Path, encodeKeyring(newKeys(primary, used, spare)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	p := open(t, c)
+	err := p.DropKeys([]string{Fingerprint(used)})
+	if e := p.link.encryption.Load(); err != nil || e.keys.has(used) || e.follower == nil {
+		t.Errorf("%v; the pool has %d keys, and looks for removed ones: %t", err, len(e.keys.raw), e.follower != nil)
 	}
 }

@@ -218,10 +218,16 @@ func (p *Pool) OnlyKey(key []byte) error {
 // DropKeys removes the keys with these fingerprints from this agent's keyring, except for the primary key. It does nothing if the pool is
 // not encrypted.
 func (p *Pool) DropKeys(fingerprints []string) error {
-	if !p.Encrypted() {
+	p.keyMu.Lock()
+	defer p.keyMu.Unlock()
+	current := p.link.encryption.Load()
+	if current.keys == nil {
 		return nil
 	}
-	return p.changeKeys(func(k *keys) (*keys, error) { return k.withoutFingerprints(fingerprints), nil })
+	if remaining := current.keys.withoutFingerprints(fingerprints); remaining != current.keys {
+		return p.setKeysLocked(remaining, current.follower) // the agent may have missed more than the removal of these keys
+	}
+	return nil
 }
 
 // KeyFinder returns a function that converts the fingerprint of a key into the key, in base64. The function knows the keys

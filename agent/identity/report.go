@@ -23,7 +23,8 @@ func (k *Keeper) confirm(ctx context.Context, c *wire.SecureConfirmation) (reply
 // does not change it.
 func (k *Keeper) describeCAs() string { return fmt.Sprint(k.cfg.TLS.Trust()) }
 
-// reportDuty reports the agent's CAs, unless it has done so since its start. It makes one short attempt, because the leader asks by gossip if it misses a report.
+// reportDuty reports the agent's CAs, unless it has done so since its start.
+// It makes one short attempt, because the leader asks by gossip if it misses a report.
 func (k *Keeper) reportDuty() *duty {
 	check := func() *need {
 		// While the plan changes, the report would replace the confirmation of the step on a leader of an older release.
