@@ -23,8 +23,14 @@ type step struct {
 	consulFails []subject
 }
 
+// servfailTTL is how long unbound remembers that its agent has not answered a question: five seconds, counted in whole seconds.
+const servfailTTL = 6 * time.Second
+
 // explains reports whether the row permits a failure because of an outage.
 func (st step) explains(f failure, o outage) bool {
+	if f.subject == lookups && !o.end.IsZero() {
+		o.end = o.end.Add(servfailTTL)
+	}
 	if !f.overlaps(o.period) {
 		return false
 	}
