@@ -234,6 +234,7 @@ func TestFailoverWithoutUDP(t *testing.T) {
 			c.noUDP.Store(true)
 			c.read()
 			c.servers[0].freeze()
+			defer time.AfterFunc(20*time.Second, func() { c.gossip(c.servers[1:]...) }).Stop() // gossip falls back to TCP
 			begun := time.Now()
 			for c.read() != nil && time.Since(begun) < limit {
 				time.Sleep(time.Second)
