@@ -304,10 +304,11 @@ func TestServerLags(t *testing.T) {
 				t.Errorf("with a lag of %s: %t", lag, got)
 			}
 		}
+		go c.watch()
+		time.Sleep(2 * time.Second)
 		c.stall(time.Minute)
 		c.gossip()
-		c.router.ServerLags(c.ctx)
-		c.pool.Call(c.ctx, c.servers[1].Target, wire.MethodStatusPing, &wire.Empty{}, nil)
+		time.Sleep(30 * time.Second)
 		if !c.router.ServerLags(c.ctx) {
 			t.Error("the servers stall, and gossip has dropped them, but they do not lag")
 		}
