@@ -23,6 +23,7 @@ import (
 const (
 	callShare      = time.Millisecond     // one or two calls on an open connection
 	handshakeShare = 3 * time.Millisecond // a new connection, and perhaps a certificate
+	adoptionShare  = 2 * handshakeShare   // a certificate from the leader, and the rehearsal
 )
 
 const (
@@ -98,10 +99,12 @@ func (t *timeSlot) scheduleWithin(maxDelay time.Duration) {
 // call a server.
 func shareOf(plan *wire.SecurePlan, ownStep wire.SecureStep, hasOutdatedSettings bool) time.Duration {
 	takesSteps := plan.Changes() && !waitsForServers(plan)
-	rehearses := !plan.Lowering && plan.Step == wire.SecureReady
+	adoptsOrRehearses := !plan.Lowering && (ownStep < wire.SecureReady || plan.Step == wire.SecureReady)
 	keepsConnections := ownStep == plan.Step || ownStep == wire.SecureSending && plan.Step == wire.SecureStrict
 	switch {
-	case takesSteps && (rehearses || !keepsConnections):
+	case takesSteps && adoptsOrRehearses:
+		return adoptionShare
+	case takesSteps && !keepsConnections:
 		return handshakeShare
 	case takesSteps, hasOutdatedSettings, plan.Keys.Phase != wire.KeysSettled:
 		return callShare

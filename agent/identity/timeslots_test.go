@@ -189,7 +189,7 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 func TestPostponementsEnd(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
-		source, window := followKeyChange(t, c, stepPlan, nil), spreadWindow(c.cfg.LAN.NumAlive(), handshakeShare)
+		source, window := followKeyChange(t, c, stepPlan, nil), spreadWindow(c.cfg.LAN.NumAlive(), adoptionShare)
 		time.Sleep(window + time.Second)
 		yields := c.lags.Load() && window > 0
 		if _, n := source.counts(); (n == 0) != yields {
