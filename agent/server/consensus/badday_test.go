@@ -107,6 +107,8 @@ type frail struct {
 	received                 atomic.Int64 // bytes of the requests to it
 	lacksDiskCheck           atomic.Bool  // it does not know CheckDisk
 	timeouts                 sync.Map     // the election timeouts that it knows of other servers, if they are not its own; by id
+
+	beforeSend atomic.Pointer[func(request []byte)] // called with each of its own requests; may be nil
 }
 
 func (s *frail) heal() {
@@ -126,6 +128,9 @@ type linkTo struct {
 }
 
 func (c linkTo) Write(b []byte) (int, error) {
+	if beforeSend := c.from.beforeSend.Load(); beforeSend != nil {
+		(*beforeSend)(b)
+	}
 	c.from.sends.pass()
 	if len(b) > largeMessage {
 		c.from.sendsLarge.pass()

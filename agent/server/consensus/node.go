@@ -50,7 +50,9 @@ type Node struct {
 	runCtx       context.Context // ends at Shutdown
 	cancel       context.CancelFunc
 	shutdownOnce sync.Once
-	tasks        sync.WaitGroup
+	// tasks has the goroutines that Shutdown waits for. Start, Raft's goroutines and other tasks add to it directly. Any other
+	// goroutine may outlive that wait, so it calls goUnlessStopped.
+	tasks sync.WaitGroup
 
 	// readyTerm is the last term in which this server led and its barrier was applied. In that
 	// term, this server can answer consistent reads.
@@ -90,7 +92,7 @@ type Node struct {
 	// Raft, which takes it for contact with a leader. So LastContact ignores any contact up to this time.
 	replayEndedAt atomic.Int64
 
-	mu                sync.Mutex   // guards the fields below
+	mu                sync.Mutex   // guards the fields below, and is held while runCtx ends
 	leadership        *leadership  // nil unless this server leads
 	leadershipChanged sleep.Signal // raised when leadership changes
 }
@@ -303,11 +305,13 @@ func (n *Node) Stats() map[string]string {
 	return stats
 }
 
-// Shutdown stops Raft. It returns when all goroutines of the node have ended and the log is
-// closed. It may be called more than once, and without Start.
+// Shutdown stops Raft. It returns when the log is closed and the goroutines of the node have ended, except those that wait
+// for a result from Raft, which may never come (see wait). It may be called more than once, and without Start.
 func (n *Node) Shutdown() {
 	n.shutdownOnce.Do(func() {
+		n.mu.Lock()
 		n.cancel()
+		n.mu.Unlock()
 		if n.raft == nil { // the node has not started, so the files must stay as they are
 			if n.trans != nil {
 				n.trans.Close()
@@ -338,6 +342,15 @@ func (n *Node) Shutdown() {
 
 // stopped reports whether Shutdown has begun. From then on, Raft might accept a command and never answer it.
 func (n *Node) stopped() bool { return n.runCtx.Err() != nil }
+
+// goUnlessStopped runs task in a goroutine that Shutdown waits for. It does nothing if Shutdown has begun.
+func (n *Node) goUnlessStopped(task func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.stopped() {
+		n.tasks.Go(task)
+	}
+}
 
 // waitFuture waits for the result of a Raft future, until ctx ends or the node stops.
 func (n *Node) waitFuture(ctx context.Context, f raft.Future) error { return n.wait(ctx, nil, f.Error) }

@@ -126,12 +126,12 @@ func (n *Node) stepDown(term uint64) bool {
 	n.resignation.Raise()
 	n.leaderChanges.Raise()
 	n.followers.changed.Raise()
-	go func() { // as long as Raft leads, it refuses all candidates
+	n.tasks.Go(func() { // as long as Raft leads, it refuses all candidates
 		select {
 		case n.received <- noLeaderHeartbeat(term):
 		case <-n.runCtx.Done():
 		}
-	}()
+	})
 	return true
 }
 
@@ -140,12 +140,12 @@ func (n *Node) resign(term uint64, reason error) {
 	if n.cfg.Passive || n.isOnlyVoter() || !n.stepDown(term) {
 		return
 	}
-	go func() {
+	n.tasks.Go(func() {
 		successor := n.nominateSuccessor(term)
 		metrics.IncrCounter([]string{"raft", "leader", "resigned"}, 1)
 		// This comes last, because the log file may be on the disk that hangs.
 		n.log.Error("this server has stepped down as leader", "reason", reason, "successor", successor)
-	}()
+	})
 }
 
 // nominateSuccessor tells a follower to start an election at once. Among the voters that answer, it prefers the one

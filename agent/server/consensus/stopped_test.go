@@ -5,6 +5,7 @@ import (
 	"net"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -40,6 +41,55 @@ func TestAStoppedNodeLeavesNothingRunning(t *testing.T) {
 		}
 	}()
 	expect.Eventually(t, "nothing is left running", func() bool { return running() == "" })
+}
+
+// The node sends these messages in goroutines that may outlast their callers.
+func TestAStopWaitsForMessagesInTheBackground(t *testing.T) {
+	t.Parallel()
+	const appendEntries, requestVote, timeoutNow = 0, 1, 3 // the first byte of a request in Raft's protocol
+	read := func(t *testing.T, s *frail) { begin(func() error { return s.VerifyLeader(t.Context()) }) }
+	stand := func(t *testing.T, s *frail) { s.StartElection(t.Context()) }
+	failWrite := func(t *testing.T, s *frail) { s.disk.fail(); s.beginWrite(t, "x") }
+	for name, tt := range map[string]struct {
+		fromFollower bool
+		cause        func(*testing.T, *frail)
+		messageType  byte
+	}{
+		"the heartbeat of a consistent read": {cause: read, messageType: appendEntries},
+		"a vote request":                     {cause: stand, messageType: requestVote, fromFollower: true},
+		"the nomination of a successor":      {cause: failWrite, messageType: timeoutNow},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				sender, followers := frailCluster(t, 3, 0, 5)
+				if tt.fromFollower {
+					sender = followers[0]
+				}
+				synctest.Wait()
+				var isHeld atomic.Bool
+				held, released := make(chan struct{}), make(chan struct{})
+				holdFirst := func(request []byte) {
+					if request[0] == tt.messageType && !isHeld.Swap(true) {
+						close(held)
+						time.Sleep(time.Minute)
+						close(released)
+					}
+				}
+				sender.beforeSend.Store(&holdFirst)
+				tt.cause(t, sender)
+				<-held
+				time.Sleep(time.Second) // the caller goes on without the answer
+				sender.Shutdown()
+				select {
+				case <-released:
+				default:
+					t.Error("Shutdown has returned while the message was still being sent")
+					<-released
+				}
+			})
+		})
+	}
 }
 
 // Raft waits for its calls to other servers before it closes its transport. A stop must not wait until those time out.

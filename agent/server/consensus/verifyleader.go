@@ -70,7 +70,8 @@ func (n *Node) confirmTerm(ctx context.Context, term uint64) error {
 	heartbeat := n.heartbeat(term)
 	voters, needed := n.otherVoters()
 	for _, s := range n.followers.assignHeartbeat(heartbeat, voters, needed) {
-		go n.outgoing.AppendEntries(s.ID, s.Address, heartbeat, &raft.AppendEntriesResponse{}) // records its result in n.followers
+		// AppendEntries records its result in n.followers.
+		n.goUnlessStopped(func() { _ = n.outgoing.AppendEntries(s.ID, s.Address, heartbeat, &raft.AppendEntriesResponse{}) })
 	}
 	askAll := time.AfterFunc(askAllAfter, func() { n.raft.VerifyLeader() })
 	err := n.awaitFollowers(ctx, term, func() bool { return n.quorumConfirmed(term).number > lastBeforeCall })

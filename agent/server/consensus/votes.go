@@ -65,7 +65,7 @@ func askForVote[Response any](n *Node, resp *Response, ask func(*raft.NetworkTra
 		results <- r
 	}
 	begun := time.Now()
-	go try(n.trans)
+	n.tasks.Go(func() { try(n.trans) })
 	var r result
 	pendingCalls := 1 // the unpooled call below
 	select {
@@ -77,7 +77,7 @@ func askForVote[Response any](n *Node, resp *Response, ask func(*raft.NetworkTra
 	case <-time.After(voteRetryAfter):
 		pendingCalls++ // the pooled call may still succeed
 	}
-	go try(n.unpooled)
+	n.tasks.Go(func() { try(n.unpooled) })
 	for range pendingCalls {
 		r = <-results
 		if r.err == nil {
