@@ -32,7 +32,7 @@ var errClosesAtOnce = errors.New("the server closes connections as soon as they 
 func (p *Pool) acquire(ctx context.Context, t Target, waiter *pendingCall) (*poolEntry, *callStream, error) {
 	lastEndReason := errClosesAtOnce
 	for tried := 1; ; tried++ {
-		if err := p.checkDial(ctx, t, waiter.callTraits); err != nil {
+		if err := p.awaitDial(ctx, t, waiter.callTraits); err != nil {
 			return nil, nil, err
 		}
 		e, err := p.entryFor(t, waiter.callTraits)

@@ -36,7 +36,7 @@ func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, err
 // session to t has fallen back to TLS (see Pool.connect), and otherwise nil. It opens the session if necessary.
 func (p *Pool) fallbackFor(ctx context.Context, t Target, protocol byte) (*tls.Config, error) {
 	ping := newPing(needsWatchdog(protocol))
-	if err := p.checkDial(ctx, t, ping.callTraits); err != nil {
+	if err := p.awaitDial(ctx, t, ping.callTraits); err != nil {
 		return nil, err
 	}
 	e, err := p.entryFor(t, ping.callTraits)

@@ -13,7 +13,8 @@ import (
 // This file has what a client agent does differently in a large cluster. There, a stall of the servers reaches thousands of agents at
 // once. If all of them looked for a better server, their handshakes would keep the servers stalled. Two rules prevent that:
 //
-//   - An agent that finds one server slow dials only a server that answers a gossip ping. So if all servers are slow, nobody dials.
+//   - An agent with a slow connection dials only a server that has proved better: it answers a gossip ping, and the slow one does not.
+//     If both answer, the connection first gets the time for one handshake with each node. If neither does, nobody dials.
 //   - What all agents do at the same event is spread over a time that grows with their number.
 
 const (
@@ -48,41 +49,72 @@ func (p *Pool) reconnectPause() time.Duration {
 
 var errNoBetterServer = errors.New("it does not answer gossip pings, and another connection is slow too: the servers may be overloaded")
 
-// checkDial returns an error if a call must not dial t, because a server is slow, and nothing suggests that t is faster.
-func (p *Pool) checkDial(ctx context.Context, t Target, traits callTraits) error {
+// dialVerdict is the result of comparing a server with those whose connections are slow.
+type dialVerdict int
+
+const (
+	noAnswerToPing dialVerdict = iota
+	notBetter
+	better
+)
+
+// awaitDial returns nil when a call may go to t. If that takes a dial while another connection is slow, it applies the first rule above.
+func (p *Pool) awaitDial(ctx context.Context, t Target, traits callTraits) error {
 	r := p.router.Load()
 	isLargeCluster := r != nil && r.opts.Gossip != nil && p.nodes.Load() > maxSmallCluster
-	if !isLargeCluster || !p.wouldDial(t, traits) || !p.hasSlowServer() {
-		return nil
+	if !isLargeCluster || !p.wouldDial(t, traits) || len(p.slowServers()) == 0 {
+		return ctx.Err()
 	}
 	const needsFreshResult = false
-	answers, err := p.gossipPings.Do(ctx, t.key(), needsFreshResult, func() (bool, error) {
-		if time.Now().Before(p.health.lookup(t).nextGossipPing) {
-			return false, nil
-		}
-		answers := r.opts.Gossip.Ping(t.Name)
-		if !answers {
-			p.health.update(t, func(s *serverHealth) { s.nextGossipPing = time.Now().Add(sleep.Jitter(p.spread(), 0, 1)) })
-		}
-		return answers, nil
+	verdict, _ := p.gossipPings.Do(ctx, t.key(), needsFreshResult, func() (dialVerdict, error) {
+		return p.compareWithSlowServers(r.opts.Gossip, t), nil
 	})
-	if err == nil && !answers && p.wouldDial(t, traits) { // the connection to t may have answered meanwhile
+	if verdict == notBetter && p.wouldDial(t, traits) {
+		sleep.For(ctx, p.dialPatience())
+	}
+	switch {
+	case ctx.Err() != nil, !p.wouldDial(t, traits): // the connection to t may have answered meanwhile
+	case verdict == noAnswerToPing:
 		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, errNoBetterServer)}
+	case verdict == notBetter && traits.canFailOver && r.usesConnectionOtherThan(t):
+		return unreached{silentError(t)} // the router moves the call there
 	}
 	return ctx.Err()
 }
 
-// hasSlowServer reports whether a ping or a dial has no answer yet, or a recent handshake has stalled.
-func (p *Pool) hasSlowServer() bool {
+func (p *Pool) compareWithSlowServers(gossip Pinger, t Target) dialVerdict {
+	if time.Now().Before(p.health.lookup(t).nextGossipPing) {
+		return noAnswerToPing
+	}
+	if !gossip.Ping(t.Name) {
+		p.health.update(t, func(s *serverHealth) { s.nextGossipPing = time.Now().Add(sleep.Jitter(p.spread(), 0, 1)) })
+		return noAnswerToPing
+	}
+	answersToo := func(slow Target) bool { return slow.key() == t.key() || gossip.Ping(slow.Name) }
+	if slices.ContainsFunc(p.slowServers(), answersToo) {
+		return notBetter
+	}
+	return better
+}
+
+// slowServers returns the servers for which a ping or a dial has no answer yet, or a recent handshake has stalled. A connection that was
+// silent counts for a while longer, because gossip may have dropped its server, and bring the others back first.
+func (p *Pool) slowServers() (slow []Target) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, e := range p.sessions {
 		hasStalled := e.dialEnded() && (e.dial.took >= stalledAfter || e.s != nil && e.s.hasStalled())
-		if hasStalled || e.monitor.checking.Load() {
-			return true
+		if hasStalled || e.monitor.checking.Load() || e.isOpen() && e.monitor.wasSilentWithin(2*p.dialPatience()) {
+			slow = append(slow, e.monitor.target)
 		}
 	}
-	return false
+	return slow
+}
+
+// usesConnectionOtherThan reports whether the server in use is not t, and has a connection.
+func (r *Router) usesConnectionOtherThan(t Target) bool {
+	servers := r.Servers(t.Datacenter)
+	return len(servers) > 0 && servers[0] != t && r.pool.isConnected(servers[0])
 }
 
 // maxLag is how much longer than the shortest ping a ping may take. The limit is relative, so that a distant server does not seem to lag.
@@ -96,7 +128,7 @@ func (r *Router) ServerLags(ctx context.Context) bool {
 	i := slices.IndexFunc(servers, func(t Target) bool { return p.sessions[t.key()].isOpen() })
 	if i < 0 {
 		p.mu.Unlock()
-		return p.hasSlowServer()
+		return len(p.slowServers()) > 0
 	}
 	monitor := p.sessions[servers[i].key()].monitor
 	p.mu.Unlock()

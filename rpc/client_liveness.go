@@ -69,6 +69,7 @@ type livenessMonitor struct {
 	timer             *time.Timer    // runs pingIfQuiet
 	due               time.Time      // when the timer fires; zero if it is stopped
 	check             *livenessCheck // nil if no check is open
+	silenceEnded      time.Time      // when a silent check last had its answer
 	minRTT            time.Duration  // the shortest round trip of a ping; valid if hasRTT is set
 	hasRTT            bool
 	closed            bool
@@ -132,6 +133,9 @@ func (m *livenessMonitor) noteReceived() {
 	}
 	m.mu.Lock()
 	wasSilent := m.isSilentLocked()
+	if wasSilent {
+		m.silenceEnded = time.Now()
+	}
 	m.endCheckLocked()
 	m.scheduleLocked(urgentPingInterval)
 	m.mu.Unlock()
@@ -331,6 +335,12 @@ func (m *livenessMonitor) silence() (silent, abandoned bool) {
 	defer m.mu.Unlock()
 	silent = m.isSilentLocked()
 	return silent, silent && m.check.suspected
+}
+
+func (m *livenessMonitor) wasSilentWithin(d time.Duration) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return time.Since(m.silenceEnded) < d
 }
 
 func (m *livenessMonitor) isSilentLocked() bool { return m.check != nil && m.check.silent }

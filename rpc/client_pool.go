@@ -85,7 +85,7 @@ type Pool struct {
 	monitors     sync.Map                        // a set of *livenessMonitor: of all dials and open sessions, including retired ones
 	dedicated    sync.Map                        // a set of *dialledConn: the open connections from Dial
 	nodes        atomic.Int64                    // the size of the cluster; a client agent's router sets it for each call
-	gossipPings  flight.Group[serverKey, bool]
+	gossipPings  flight.Group[serverKey, dialVerdict]
 	health       healthTable
 	largeReplies *Budget
 

@@ -387,11 +387,6 @@ func (r *Router) Run(ctx context.Context) error {
 				// There is no server to choose. Skip the pauses below too, which would delay the query when the next server appears.
 				continue
 			}
-			// In a large cluster, calls do not prefer the leader, so the query can wait. While an agent starts, each new server may
-			// become the server in use. After the pause the agent knows all servers, so the query and the first calls share a connection.
-			if r.opts.Nodes() > maxSmallCluster && !sleep.For(ctx, findLeaderPause) {
-				return nil
-			}
 			refreshLeader()
 			select {
 			case <-ctx.Done():
@@ -411,16 +406,16 @@ func (r *Router) rebalanceInterval() time.Duration {
 }
 
 // askLeader asks the server in use for the leader. It returns false if the query must be repeated: either there is an election, or
-// the server has not answered. In the second case the next query goes to another server. Without FollowLeader, or with fewer than two
-// servers, it asks nothing and returns true.
+// the server has not answered. In the second case the next query goes to another server. It asks nothing, and returns true, without
+// FollowLeader, with fewer than two servers, and in a large cluster, where calls do not prefer the leader.
 //
 // If the leader is marked as silent, askLeader also calls the leader, and makes Run repeat that until the leader answers.
 func (r *Router) askLeader(ctx context.Context) (done bool) {
 	list := r.Servers(r.local)
-	if !r.opts.FollowLeader || len(list) < 2 {
+	if !r.opts.FollowLeader || len(list) < 2 || r.opts.Nodes() > maxSmallCluster {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(ctx, max(pingTimeout, r.pool.dialPatience()))
+	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
 	addr, err := r.queryLeader(ctx, list[0])
 	if err != nil {
@@ -434,7 +429,7 @@ func (r *Router) askLeader(ctx context.Context) (done bool) {
 	}
 	leader := list[i]
 	r.SetLeader(leader.Name)
-	if !r.isSilent(leader) || r.opts.Nodes() > maxSmallCluster {
+	if !r.isSilent(leader) {
 		return true
 	}
 	if _, err := r.queryLeader(ctx, leader); err != nil {

@@ -24,6 +24,20 @@ func TestNoNeedlessHandshakes(t *testing.T) {
 				c.read()
 			}
 		},
+		"only the connections are slow": func(c *cluster) {
+			c.read()
+			for range 20 {
+				c.backlog.Store(time.Now().Add(4 * time.Second).UnixNano())
+				c.read()
+			}
+		},
+		"the caller has given up": func(c *cluster) {
+			c.read()
+			ctx, cancel := context.WithCancel(c.ctx)
+			cancel()
+			c.pool.Call(ctx, c.servers[1].Target, wire.MethodStatusPing, &wire.Empty{}, nil)
+			time.Sleep(time.Second)
+		},
 		"gossip finds more servers": func(c *cluster) {
 			for range 20 {
 				c.gossip(c.servers[0])
@@ -134,12 +148,21 @@ func TestAStallCostsNoHandshake(t *testing.T) {
 			return c.router.Call(c.ctx, wire.MethodKVSGet, args, new(any), rpc.CallOptions{})
 		}),
 	}
+	const late = 3 * time.Second
 	for name, run := range work {
 		for _, length := range []time.Duration{3 * time.Second, 20 * time.Second, 50 * time.Second} {
-			for _, gossipDrops := range []bool{false, true} {
-				t.Run(fmt.Sprintf("%s/%s/dropped=%t", name, length, gossipDrops), func(t *testing.T) {
+			for end, afterwards := range map[string]struct {
+				gossipDrops bool
+				backlog     time.Duration // the servers answer gossip pings, but need this long for their connections
+				ownReturns  time.Duration // gossip brings the agent's server back later than the others
+			}{
+				"at once": {}, "backlog": {backlog: late}, "dropped": {gossipDrops: true},
+				"others return first": {gossipDrops: true, ownReturns: late}, "all of that": {true, late, late},
+			} {
+				t.Run(fmt.Sprintf("%s/%s/%s", name, length, end), func(t *testing.T) {
 					simulate(t, setup{tls: true, nodes: 5000}, func(t *testing.T, c *cluster) {
 						c.read()
+						c.running.Go(func() { c.router.Run(c.ctx) })
 						c.running.Go(func() { run(c) })
 						time.Sleep(2500 * time.Millisecond)
 						want := c.dials()
@@ -147,18 +170,23 @@ func TestAStallCostsNoHandshake(t *testing.T) {
 							want++ // its own connection is closed with its calls
 						}
 						c.stall(length)
+						c.backlog.Store(time.Now().Add(length + afterwards.backlog).UnixNano())
 						for i := range c.servers {
-							if time.Sleep(length / 3); gossipDrops {
+							if time.Sleep(length / 3); afterwards.gossipDrops {
 								c.gossip(c.servers[i+1:]...)
 							}
 						}
 						time.Sleep(10 * time.Millisecond)
+						if afterwards.ownReturns > 0 {
+							c.gossip(c.servers[1:]...)
+							time.Sleep(afterwards.ownReturns)
+						}
 						c.gossip(c.servers...)
 						time.Sleep(15 * time.Second)
 						if err := c.read(); err != nil || c.dials() > want {
 							t.Errorf("%d connections: %v", c.dials(), err)
 						}
-						if pings := c.pings.Load(); pings > 6+2*int64(length.Seconds()) {
+						if pings := c.pings.Load(); pings > 12+2*int64(length.Seconds()) {
 							t.Errorf("%d gossip pings", pings)
 						}
 					})
@@ -166,6 +194,18 @@ func TestAStallCostsNoHandshake(t *testing.T) {
 			}
 		}
 	}
+}
+
+// A firewall has forgotten the connection, so its server answers gossip pings. The agent waits for the connection, but not for ever.
+func TestForgottenConnectionInALargeCluster(t *testing.T) {
+	simulate(t, setup{tls: true, nodes: 5000}, func(t *testing.T, c *cluster) {
+		c.read()
+		c.servers[0].forget()
+		begun := time.Now()
+		if err := c.read(); err != nil || time.Since(begun) > 7*time.Second || c.dials() != 2 {
+			t.Errorf("a read has taken %s, with %d connections: %v", time.Since(begun), c.dials(), err)
+		}
+	})
 }
 
 // Whichever server answers gossip first after a stall, the agent goes to that one, and to no other.

@@ -78,6 +78,7 @@ type cluster struct {
 	leader  atomic.Pointer[server]
 	delay   atomic.Pointer[func() time.Duration] // of each packet
 	cutOff  atomic.Pointer[error]                // ends the blocking queries: see loseLeader
+	backlog atomic.Int64                         // until this Unix time in nanoseconds, only gossip pings get an answer
 	packets atomic.Int64
 	pings   atomic.Int64  // of gossip
 	noUDP   atomic.Bool   // a firewall drops them
@@ -304,7 +305,7 @@ func (c *cluster) packetDelay(from, to netip.AddrPort, _ int) time.Duration {
 	case isSilent || int64(client.Port()) <= s.forgottenTo.Load():
 		return memnet.Never
 	}
-	return (*c.delay.Load())() + time.Duration(s.lag.Load())
+	return max((*c.delay.Load())()+time.Duration(s.lag.Load()), time.Until(time.Unix(0, c.backlog.Load())))
 }
 
 // withTLS returns settings for both ends, with a certificate that is valid in simulated time.
