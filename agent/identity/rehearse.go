@@ -14,7 +14,7 @@ const (
 	rehearsalTimeout  = 5 * time.Second
 	rehearsalValidity = 5 * time.Minute // a client agent does not repeat a successful rehearsal within this time
 	// maxAgentsForFullRehearsal is the number of agents up to which a client agent tries all servers.
-	maxAgentsForFullRehearsal = 1000
+	maxAgentsForFullRehearsal = 512
 )
 
 // rehearse calls Keeper.rehearse, unless this is a client agent whose recent rehearsal succeeded with the same certificates and
@@ -41,8 +41,8 @@ func (k *Keeper) rehearse(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout+spreadWindow(k.cfg.LAN.NumAlive(), handshakeShare))
 	defer cancel()
 	dcs := []string{k.cfg.Settings().Self.Datacenter}
-	// Among thousands of agents, a client tries only one server, if possible the one in use. That shows that the client will not be cut
-	// off, and hundreds of other clients try each of the other servers.
+	// In a large cluster, a client tries only one server, if possible the one in use. That shows that the client will not be cut
+	// off, and many other clients try each of the other servers.
 	if k.cfg.Server == nil && k.cfg.LAN.NumAlive() > maxAgentsForFullRehearsal {
 		if err := k.cfg.Conns.RehearseFirst(ctx, k.cfg.Router.Servers(dcs[0])); err != nil {
 			return []string{err.Error()}
