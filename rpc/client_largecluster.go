@@ -62,12 +62,12 @@ const (
 func (p *Pool) awaitDial(ctx context.Context, t Target, traits callTraits) error {
 	r := p.router.Load()
 	isLargeCluster := r != nil && r.opts.Gossip != nil && p.nodes.Load() > maxSmallCluster
-	if !isLargeCluster || !p.wouldDial(t, traits) || len(p.slowServers()) == 0 {
+	if !isLargeCluster || !p.wouldDial(t, traits) || len(p.slowServers(r.Servers(t.Datacenter))) == 0 {
 		return ctx.Err()
 	}
 	const needsFreshResult = false
 	verdict, _ := p.gossipPings.Do(ctx, t.key(), needsFreshResult, func() (dialVerdict, error) {
-		return p.compareWithSlowServers(r.opts.Gossip, t), nil
+		return r.compareWithSlowServers(t), nil
 	})
 	if verdict == notBetter && p.wouldDial(t, traits) {
 		sleep.For(ctx, p.dialPatience())
@@ -82,7 +82,8 @@ func (p *Pool) awaitDial(ctx context.Context, t Target, traits callTraits) error
 	return ctx.Err()
 }
 
-func (p *Pool) compareWithSlowServers(gossip Pinger, t Target) dialVerdict {
+func (r *Router) compareWithSlowServers(t Target) dialVerdict {
+	p, gossip := r.pool, r.opts.Gossip
 	if time.Now().Before(p.health.lookup(t).nextGossipPing) {
 		return noAnswerToPing
 	}
@@ -91,7 +92,7 @@ func (p *Pool) compareWithSlowServers(gossip Pinger, t Target) dialVerdict {
 		return noAnswerToPing
 	}
 	answersToo := func(slow Target) bool { return slow.key() == t.key() || gossip.Ping(slow.Name) }
-	if slices.ContainsFunc(p.slowServers(), answersToo) {
+	if slices.ContainsFunc(p.slowServers(r.Servers(t.Datacenter)), answersToo) {
 		return notBetter
 	}
 	return better
@@ -99,13 +100,20 @@ func (p *Pool) compareWithSlowServers(gossip Pinger, t Target) dialVerdict {
 
 // slowServers returns the servers for which a ping or a dial has no answer yet, or a recent handshake has stalled. A connection that was
 // silent counts for a while longer, because gossip may have dropped its server, and bring the others back first.
-func (p *Pool) slowServers() (slow []Target) {
+//
+// It returns none if a server in the router's list has just answered, because then not all servers are slow.
+func (p *Pool) slowServers(listed []Target) (slow []Target) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, e := range p.sessions {
+		m := e.monitor
+		isWaiting := m.checking.Load() && (!e.dialEnded() || e.isOpen()) // nothing is gained by waiting for a retired session
 		hasStalled := e.dialEnded() && (e.dial.took >= stalledAfter || e.s != nil && e.s.hasStalled())
-		if hasStalled || e.monitor.checking.Load() || e.isOpen() && e.monitor.wasSilentWithin(2*p.dialPatience()) {
-			slow = append(slow, e.monitor.target)
+		switch {
+		case e.isOpen() && !isWaiting && m.quietFor() < silentAfter && slices.Contains(listed, m.target):
+			return nil
+		case isWaiting, hasStalled, e.isOpen() && m.wasSilentWithin(2*p.dialPatience()):
+			slow = append(slow, m.target)
 		}
 	}
 	return slow
@@ -128,7 +136,7 @@ func (r *Router) ServerLags(ctx context.Context) bool {
 	i := slices.IndexFunc(servers, func(t Target) bool { return p.sessions[t.key()].isOpen() })
 	if i < 0 {
 		p.mu.Unlock()
-		return len(p.slowServers()) > 0
+		return len(p.slowServers(servers)) > 0
 	}
 	monitor := p.sessions[servers[i].key()].monitor
 	p.mu.Unlock()

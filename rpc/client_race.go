@@ -41,7 +41,7 @@ func race[T any](ctx context.Context, servers []Target, stagger time.Duration, a
 			}
 			failed++
 			if ctx.Err() != nil {
-				servers = servers[:asked] // although ctx has ended, a call to the next server would open a connection
+				servers = servers[:asked]
 			}
 		}
 	}

@@ -24,7 +24,7 @@ type RouterOptions struct {
 	// Nodes returns the size of the cluster. In a large cluster, the router changes its
 	// server less often, and does not prefer the leader. The default returns 0.
 	Nodes func() int
-	// FollowLeader makes Run ask the servers of the local datacenter who the leader is.
+	// FollowLeader makes Run ask the servers of the local datacenter who the leader is, unless the cluster is large.
 	FollowLeader bool
 	// Gossip lets a client agent of a large cluster find out without a handshake whether a server is worth one. It may be nil.
 	Gossip Pinger
@@ -349,7 +349,7 @@ const (
 )
 
 // Run changes the server in use from time to time, so that clients also spread over servers that joined later. With
-// FollowLeader it also keeps track of the leader. It returns when ctx ends.
+// FollowLeader it also keeps track of the leader of a small cluster. It returns when ctx ends.
 func (r *Router) Run(ctx context.Context) error {
 	var askAgain <-chan time.Time // nil unless the query for the leader must be repeated
 	backoff := sleep.Backoff{First: findLeaderPause, Limit: maxFindLeaderPause}

@@ -17,7 +17,8 @@ import (
 const (
 	// HeadStart is how long a live read should wait for one server before it asks the others, too: see wire.QueryOptions.
 	HeadStart = time.Second
-	// Patience is how long a caller waits for a live read. It lets a second server answer, and is less than a resolver's timeout.
+	// Patience is how long a caller waits for a live read. It lets a second server answer, unless a large cluster makes the agent
+	// ping before it dials, and is less than a resolver's timeout.
 	Patience = HeadStart + 250*time.Millisecond
 	// silentPatience replaces Patience while the destination is silent.
 	silentPatience = 100 * time.Millisecond

@@ -251,6 +251,41 @@ func TestNoWayBackToAnAvoidedServer(t *testing.T) {
 	})
 }
 
+// Something was slow, and its server answers gossip pings. That must not hold up a dial on which a lock or a revocation depends.
+func TestDialsThatCannotWait(t *testing.T) {
+	for name, prepare := range map[string]func(*cluster){
+		"the server in use was silent, and answers": func(c *cluster) {
+			c.stall(3 * time.Second)
+			c.read()
+		},
+		"a handshake has stalled, and the server in use answers": func(c *cluster) {
+			c.servers[2].freeze()
+			c.pool.Call(c.ctx, c.servers[2].Target, wire.MethodStatusPing, &wire.Empty{}, nil)
+			c.servers[2].heal()
+			c.read()
+		},
+		"the server in use is being evicted, and holds its answers back": func(c *cluster) {
+			go c.pool.Call(c.ctx, c.servers[0].Target, wire.MethodKVSGet, &wire.KeyRequest{QueryOptions: untilChange}, nil)
+			time.Sleep(time.Second)
+			c.servers[0].forget()
+			c.router.Avoid(c.dc, c.servers[0].Name)
+			c.router.SetServers(c.dc, []rpc.Target{c.servers[1].Target, c.servers[2].Target})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, setup{tls: true, nodes: 5000}, func(t *testing.T, c *cluster) {
+				c.read()
+				prepare(c)
+				ctx, cancel := context.WithTimeout(c.ctx, 900*time.Millisecond)
+				defer cancel()
+				if err := c.pool.Call(ctx, c.servers[1].Target, wire.MethodStatusPing, &wire.Empty{}, nil); err != nil {
+					t.Error(err)
+				}
+			})
+		})
+	}
+}
+
 // A program must learn that it may have lost its lock, although the agent keeps the connection, and gossip knows nothing.
 func TestBlockingQueryFailsInAPartition(t *testing.T) {
 	for _, nodes := range []int{5, 5000} {
