@@ -36,20 +36,13 @@ func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, err
 // session to t has fallen back to TLS (see Pool.connect), and otherwise nil. It opens the session if necessary.
 func (p *Pool) fallbackFor(ctx context.Context, t Target, protocol byte) (*tls.Config, error) {
 	ping := newPing(needsWatchdog(protocol))
-	if err := p.awaitDial(ctx, t, ping.callTraits); err != nil {
-		return nil, err
-	}
-	e, err := p.entryFor(t, ping.callTraits)
-	if err != nil {
-		return nil, err
-	}
-	sessionHasAnswered := e.dialEnded() && e.err == nil && e.s.conn.answered.Load()
-	if !sessionHasAnswered {
+	e := p.entry(t)
+	if sessionHasAnswered := e.isOpen() && e.serves(ping.callTraits) && e.s.conn.answered.Load(); !sessionHasAnswered {
 		// Open the session with a ping, because the server would log a session without any request as suspicious.
-		if err := p.call(ctx, t, ping); err != nil {
-			return nil, err
+		err := p.call(ctx, t, ping)
+		if err == nil {
+			e, err = p.entryFor(t, ping.callTraits)
 		}
-		e, err = p.entryFor(t, ping.callTraits)
 		if err != nil {
 			return nil, err
 		}

@@ -48,9 +48,7 @@ var errNoVerifiedSession = errors.New("rpc: there is no TLS session to a server 
 // CallOnSession is like CallJoining, over the pool's session to the server at addr. It never dials. It sends nothing (see NotSent) unless that
 // session is not silent, uses TLS, and the server's certificate matches target.
 func (p *Pool) CallOnSession(ctx context.Context, addr string, target tlsutil.JoinTarget, method string, args, reply any) error {
-	p.mu.Lock()
-	e := p.sessions[serverKey{target.Datacenter, addr}]
-	p.mu.Unlock()
+	e := p.entry(Target{Addr: addr, Datacenter: target.Datacenter})
 	if !e.isOpen() || !e.serves(callTraits{}) || e.s.tls == nil || !p.cfg.TLS.MatchesTarget(target, e.s.tlsState().PeerCertificates) {
 		return notSent{errNoVerifiedSession}
 	}

@@ -131,16 +131,13 @@ const maxLag = 100 * time.Millisecond
 // ServerLags reports whether the server in use is slow to answer a ping. Handshakes that can wait should then wait. ServerLags opens no
 // connection. If there is none, it reports whether another server is slow.
 func (r *Router) ServerLags(ctx context.Context) bool {
-	p, servers := r.pool, r.Servers(r.local)
-	p.mu.Lock()
-	i := slices.IndexFunc(servers, func(t Target) bool { return p.sessions[t.key()].isOpen() })
-	if i < 0 {
-		p.mu.Unlock()
-		return len(p.slowServers(servers)) > 0
+	servers := r.Servers(r.local)
+	for _, t := range servers {
+		if e := r.pool.entry(t); e.isOpen() {
+			return !e.monitor.answersWithin(ctx, maxLag)
+		}
 	}
-	monitor := p.sessions[servers[i].key()].monitor
-	p.mu.Unlock()
-	return !monitor.answersWithin(ctx, maxLag)
+	return len(r.pool.slowServers(servers)) > 0
 }
 
 // ExpectBusyServers does nothing.

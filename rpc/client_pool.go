@@ -182,12 +182,15 @@ func (e *poolEntry) serves(call callTraits) bool {
 	return !silent || call.canFailOver && !abandoned
 }
 
-// wouldDial reports whether a call to t needs a new connection.
-func (p *Pool) wouldDial(t Target, call callTraits) bool {
+// entry returns the entry of t, or nil.
+func (p *Pool) entry(t Target) *poolEntry {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return !p.sessions[t.key()].serves(call)
+	return p.sessions[t.key()]
 }
+
+// wouldDial reports whether a call to t needs a new connection.
+func (p *Pool) wouldDial(t Target, call callTraits) bool { return !p.entry(t).serves(call) }
 
 // entryFor returns the entry for a call to t, and starts a dial if necessary. A session that it replaces keeps its calls in progress.
 func (p *Pool) entryFor(t Target, call callTraits) (*poolEntry, error) {
@@ -211,29 +214,21 @@ func (p *Pool) entryFor(t Target, call callTraits) (*poolEntry, error) {
 }
 
 // lastDialFailed reports whether the last dial to t has failed.
-func (p *Pool) lastDialFailed(t Target) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.sessions[t.key()].lastDial().err != nil
-}
+func (p *Pool) lastDialFailed(t Target) bool { return p.entry(t).lastDial().err != nil }
 
 // retire retires the session to t, if there is one. p may be nil.
 func (p *Pool) retire(t Target) {
 	if p == nil {
 		return
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if e := p.sessions[t.key()]; e.isOpen() {
+	if e := p.entry(t); e.isOpen() {
 		e.s.retire(unlimitedGrace)
 	}
 }
 
 // isConnected reports whether the pool has a session to t, or is dialling it.
 func (p *Pool) isConnected(t Target) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	e := p.sessions[t.key()]
+	e := p.entry(t)
 	return e.isOpen() || e != nil && !e.dialEnded()
 }
 

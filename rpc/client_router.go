@@ -49,13 +49,11 @@ type Router struct {
 	serverAdded sleep.Signal // raised when a list of servers gets a new one
 
 	mu sync.Mutex // guards the fields below
-	// servers has the servers by datacenter. Calls go to the first server of each list: the "server in use".
+	// servers has the servers by datacenter. Calls go to the first server of each list: the "server in use". A datacenter that has lost all its
+	// servers has an empty list. Calls to it fail with wire.ErrRemoteDCUnreachable instead of wire.ErrNoPath.
 	servers map[string][]Target
 	// leader is the name of the presumed leader of the local datacenter, or "". The name may be wrong, or missing from the list.
 	leader string
-	// unreachable has the datacenters that had servers before and have none now. Calls to them fail with
-	// wire.ErrRemoteDCUnreachable instead of wire.ErrNoPath.
-	unreachable map[string]bool
 	// lastLeaders has the address of the last known leader, by datacenter. It stays when the leader fails.
 	lastLeaders map[string]string
 	// remoteLeaderAskedAt has the time at which another datacenter was last asked for its leader.
@@ -75,7 +73,7 @@ func NewRouter(localDC string, pool *Pool, o RouterOptions) *Router {
 	}
 	r := &Router{
 		local: localDC, pool: pool, opts: o, limit: rate.NewLimiter(rateLimit(o.Rate), o.Burst),
-		leaderQueryWanted: make(chan struct{}, 1), servers: map[string][]Target{}, unreachable: map[string]bool{},
+		leaderQueryWanted: make(chan struct{}, 1), servers: map[string][]Target{},
 		lastLeaders: map[string]string{}, remoteLeaderAskedAt: map[string]time.Time{}, leaderlessAt: map[string]time.Time{},
 	}
 	if pool != nil {
@@ -152,14 +150,8 @@ func (r *Router) replaceServers(dc string, servers []Target, first Target) (drop
 	if dc == r.local && len(list) > len(r.servers[dc]) {
 		r.requestLeaderQuery()
 	}
-	if len(list) > 0 {
+	if len(list) > 0 || len(dropped) > 0 {
 		r.servers[dc] = list
-		delete(r.unreachable, dc)
-		return dropped
-	}
-	if _, had := r.servers[dc]; had {
-		delete(r.servers, dc)
-		r.unreachable[dc] = true
 	}
 	return dropped
 }
@@ -169,7 +161,9 @@ func (r *Router) Forget(dc string) {
 	r.SetServers(dc, nil)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.unreachable, dc)
+	if len(r.servers[dc]) == 0 { // unless SetServers has run meanwhile
+		delete(r.servers, dc)
+	}
 	delete(r.lastLeaders, dc)
 	delete(r.leaderlessAt, dc)
 	delete(r.remoteLeaderAskedAt, dc)
@@ -222,7 +216,7 @@ func (r *Router) serversExcept(dc string, t Target) []Target {
 func (r *Router) Datacenters() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Sorted(maps.Keys(r.servers))
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.servers)), func(dc string) bool { return len(r.servers[dc]) == 0 })
 }
 
 // SetLeader sets the name of the leader of the local datacenter, or "" if the leader is not known. A wrong name does no harm,
@@ -231,10 +225,8 @@ func (r *Router) SetLeader(name string) {
 	r.mu.Lock()
 	r.leader = name
 	addr := name // the name stands in for the address of a server that is not in the list, such as this agent
-	for _, t := range r.servers[r.local] {
-		if t.Name == name {
-			addr = t.Addr
-		}
+	if t, known := r.leaderLocked(); known {
+		addr = t.Addr
 	}
 	r.mu.Unlock()
 	if name != "" {
@@ -246,6 +238,10 @@ func (r *Router) SetLeader(name string) {
 func (r *Router) Leader() (_ Target, known bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	return r.leaderLocked()
+}
+
+func (r *Router) leaderLocked() (_ Target, known bool) {
 	for _, t := range r.servers[r.local] {
 		if t.Name == r.leader {
 			return t, true
@@ -259,35 +255,24 @@ func (r *Router) requestLeaderQuery() {
 	sleep.Wake(r.leaderQueryWanted)
 }
 
-// knowsLeaderOf reports whether dc is the local datacenter, and has servers and a presumed leader.
-func (r *Router) knowsLeaderOf(dc string) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return dc == r.local && r.leader != "" && len(r.servers[dc]) > 0
-}
-
 // pick returns the server of dc to call next, and how many servers dc has. Normally it picks the first server of the list. With
 // leaderFirst it picks the leader, if the leader is known and not silent, because a follower would only forward the call. In a large cluster
 // it does not: after an election, the leader would have to do the handshakes of all agents at once.
 func (r *Router) pick(dc string, leaderFirst bool) (Target, int, error) {
-	// The order of these conditions matters: opts.Nodes must not be called before the first server is known, nor with the lock held.
-	leaderFirst = leaderFirst && r.knowsLeaderOf(dc) && r.opts.Nodes() <= maxSmallCluster
+	// opts.Nodes must not be called before the first server is known, nor with the lock held.
+	leader, known := r.Leader()
+	leaderFirst = leaderFirst && dc == r.local && known && leader.Name != "" && r.opts.Nodes() <= maxSmallCluster && !r.isSilent(leader)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	list := r.servers[dc]
-	if leaderFirst && r.leader != "" {
-		for _, t := range list {
-			if t.Name == r.leader && !r.isSilent(t) {
-				return t, len(list), nil
-			}
-		}
-	}
+	list, hadServers := r.servers[dc]
 	switch {
+	case leaderFirst && slices.Contains(list, leader):
+		return leader, len(list), nil
 	case len(list) > 0:
 		return list[0], len(list), nil
 	case dc == r.local:
 		return Target{}, 0, wire.ErrNoServers
-	case r.unreachable[dc]:
+	case hadServers:
 		return Target{}, 0, wire.ErrRemoteDCUnreachable
 	}
 	return Target{}, 0, wire.ErrNoPath

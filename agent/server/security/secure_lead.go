@@ -52,7 +52,9 @@ func (e *Enforcer) Lead(ctx context.Context) {
 	tasks.Go(func() { e.forgetRevoked(ctx) })
 	tasks.Go(func() { e.inheritCAAfterTakeover(ctx) })
 	tasks.Go(func() { e.withdrawInvitations(ctx) })
-	e.requestConfirmations(ctx)
+	for e.logFailure(ctx, e.requestConfirmations(ctx)) {
+		sleep.For(ctx, secureRetry)
+	}
 	for ctx.Err() == nil {
 		var err error
 		ws := state.NewWatchSet()
@@ -110,19 +112,13 @@ func (e *Enforcer) leadStep(ctx context.Context, plan *wire.SecurePlan) error {
 
 // requestConfirmations makes the agents confirm an unfinished step, or phase of a gossip key change, again, because they have
 // confirmed it to an earlier leader. It writes the plan unchanged: agents confirm each new Raft index of the plan.
-func (e *Enforcer) requestConfirmations(ctx context.Context) {
+func (e *Enforcer) requestConfirmations(ctx context.Context) error {
 	_, plan := e.cfg.State().SecurePlan(nil)
 	keyChanges := plan != nil && plan.Keys.Phase != wire.KeysSettled
 	if !plan.Changes() && !keyChanges {
-		return
+		return nil
 	}
-	for {
-		err := e.Plan.Change(ctx, func(*wire.SecurePlan) error { return nil })
-		if shouldRetry := e.logFailure(ctx, err); !shouldRetry {
-			return
-		}
-		sleep.For(ctx, secureRetry)
-	}
+	return e.Plan.Change(ctx, func(*wire.SecurePlan) error { return nil })
 }
 
 // logFailure logs err, and reports whether the caller should retry. It does nothing and returns false if err is nil, or if ctx has
