@@ -97,6 +97,7 @@ func (r *Router) returnTo(t Target) {
 	if servers := r.Servers(t.Datacenter); len(servers) > 0 && !r.pool.isConnected(servers[0]) && r.pool.isConnected(t) {
 		r.prefer(t.Datacenter, t)
 	}
+	r.serverAppeared.Raise()
 }
 
 func (r *Router) isSilent(t Target) bool { return r.pool.health.lookup(t).silent }

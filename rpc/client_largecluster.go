@@ -69,17 +69,36 @@ func (p *Pool) awaitDial(ctx context.Context, t Target, traits callTraits) error
 	verdict, _ := p.gossipPings.Do(ctx, t.key(), needsFreshResult, func() (dialVerdict, error) {
 		return r.compareWithSlowServers(t), nil
 	})
-	if verdict == notBetter && p.wouldDial(t, traits) {
-		sleep.For(ctx, p.dialPatience())
-	}
 	switch {
 	case ctx.Err() != nil, !p.wouldDial(t, traits): // the connection to t may have answered meanwhile
 	case verdict == noAnswerToPing:
 		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, errNoBetterServer)}
-	case verdict == notBetter && traits.canFailOver && r.usesConnectionOtherThan(t):
-		return unreached{silentError(t)} // the router moves the call there
+	case verdict == notBetter:
+		return r.awaitSlowConnection(ctx, t, traits)
 	}
 	return ctx.Err()
+}
+
+// awaitSlowConnection returns nil when the connection to t has answered, or the slow connection has had its time. It returns an error that
+// moves the call if the server in use is another one, and has a connection.
+func (r *Router) awaitSlowConnection(ctx context.Context, t Target, traits callTraits) error {
+	timeout := time.After(r.pool.dialPatience())
+	for {
+		appeared, servers := r.serverAppeared.Next(), r.Servers(t.Datacenter)
+		switch {
+		case !r.pool.wouldDial(t, traits):
+			return nil
+		case traits.canFailOver && len(servers) > 0 && servers[0] != t && r.pool.isConnected(servers[0]):
+			return unreached{silentError(t)}
+		}
+		select {
+		case <-appeared:
+			continue
+		case <-timeout:
+		case <-ctx.Done():
+		}
+		return ctx.Err()
+	}
 }
 
 func (r *Router) compareWithSlowServers(t Target) dialVerdict {
@@ -117,12 +136,6 @@ func (p *Pool) slowServers(listed []Target) (slow []Target) {
 		}
 	}
 	return slow
-}
-
-// usesConnectionOtherThan reports whether the server in use is not t, and has a connection.
-func (r *Router) usesConnectionOtherThan(t Target) bool {
-	servers := r.Servers(t.Datacenter)
-	return len(servers) > 0 && servers[0] != t && r.pool.isConnected(servers[0])
 }
 
 // maxLag is how much longer than the shortest ping a ping may take. The limit is relative, so that a distant server does not seem to lag.

@@ -45,8 +45,8 @@ type Router struct {
 	limit             *rate.Limiter
 	leaderQueryWanted chan struct{} // tells Run to ask a server for the leader
 	// searches lets all blocking queries that leave one server share one search for another server.
-	searches    flight.Group[Target, string]
-	serverAdded sleep.Signal // raised when a list of servers gets a new one
+	searches       flight.Group[Target, string]
+	serverAppeared sleep.Signal // raised when a list gets a new server, or a silent connection answers
 
 	mu sync.Mutex // guards the fields below
 	// servers has the servers by datacenter. Calls go to the first server of each list: the "server in use". A datacenter that has lost all its
@@ -143,7 +143,7 @@ func (r *Router) replaceServers(dc string, servers []Target, first Target) (drop
 	for _, t := range servers {
 		if !slices.Contains(list, t) {
 			list = withFirst(slices.Insert(list, rand.IntN(len(list)+1), t), first)
-			r.serverAdded.Raise()
+			r.serverAppeared.Raise()
 		}
 	}
 	// The new server may be the leader.
@@ -192,7 +192,7 @@ func (r *Router) awaitServer(ctx context.Context, dc string, limit time.Duration
 	timeout := time.After(limit)
 	for {
 		r.mu.Lock()
-		hasServer, added := len(r.servers[dc]) > 0, r.serverAdded.Next()
+		hasServer, added := len(r.servers[dc]) > 0, r.serverAppeared.Next()
 		r.mu.Unlock()
 		if hasServer { // all agents may have waited for it
 			return sleep.For(ctx, min(r.pool.reconnectPause(), limit))
