@@ -111,8 +111,11 @@ func (r *Router) compareWithSlowServers(t Target) dialVerdict {
 		return noAnswerToPing
 	}
 	answersToo := func(slow Target) bool { return slow.key() == t.key() || gossip.Ping(slow.Name) }
-	if slices.ContainsFunc(p.slowServers(r.Servers(t.Datacenter)), answersToo) {
+	switch slow := p.slowServers(r.Servers(t.Datacenter)); {
+	case slices.ContainsFunc(slow, answersToo):
 		return notBetter
+	case len(slow) > 0 && !gossip.Ping(t.Name): // whatever has lost the other pings may have begun after the first one
+		return noAnswerToPing
 	}
 	return better
 }

@@ -80,16 +80,20 @@ func (m *mux) watch(ctx context.Context, interval time.Duration) {
 		if m.quietFor() < interval && time.Since(lastPing) < maxSkippedPings*interval {
 			continue
 		}
-		lastPing = time.Now()
-		_, err := m.Ping()
-		if err == nil {
-			continue
-		}
-		mayBeStall := errors.Is(err, yamux.ErrTimeout) && m.quietFor() >= interval && m.quietFor() < maxSilentIntervals*interval
-		if !mayBeStall {
+		if err := m.pingUntilAnswered(maxSilentIntervals*interval - m.quietFor()); err != nil {
 			m.fail(fmt.Errorf("no answer to a keep-alive ping: %w", err))
 			m.Close()
 			return
+		}
+		lastPing = time.Now()
+	}
+}
+
+// pingUntilAnswered repeats a ping that times out, and gives up after limit.
+func (m *mux) pingUntilAnswered(limit time.Duration) error {
+	for end := time.Now().Add(limit); ; {
+		if _, err := m.Ping(); !errors.Is(err, yamux.ErrTimeout) || !time.Now().Before(end) {
+			return err
 		}
 		if m.onSilence != nil {
 			m.onSilence()

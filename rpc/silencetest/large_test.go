@@ -196,6 +196,42 @@ func TestAStallCostsNoHandshake(t *testing.T) {
 	}
 }
 
+// Keep-alive pings have a rhythm of their own. Wherever a stall falls in it, the connection stays.
+func TestAStallAtAnyMoment(t *testing.T) {
+	for after := time.Second; after < 3*time.Minute; after += 7 * time.Second {
+		for _, length := range []time.Duration{15 * time.Second, 40 * time.Second, 70 * time.Second} {
+			simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
+				c.running.Go(func() {
+					for ; c.ctx.Err() == nil; time.Sleep(time.Second) {
+						c.read()
+					}
+				})
+				time.Sleep(after)
+				c.stall(length)
+				time.Sleep(length + 15*time.Second)
+				if err := c.read(); err != nil || c.dials() > 1 {
+					t.Errorf("a stall of %s after %s: %d connections: %v", length, after, c.dials(), err)
+				}
+			})
+		}
+	}
+}
+
+// The stall begins between the pings for two servers, so the first has not proved better.
+func TestAStallBetweenTwoPings(t *testing.T) {
+	for offset := time.Second; offset < 2*time.Second; offset += 50 * time.Millisecond {
+		simulate(t, setup{nodes: 5000}, func(t *testing.T, c *cluster) {
+			c.setRoundTrip(100 * time.Millisecond)
+			c.read()
+			c.backlog.Store(time.Now().Add(4 * time.Second).UnixNano())
+			time.AfterFunc(offset, func() { c.noUDP.Store(true) })
+			if err := c.read(); err != nil || c.dials() > 1 {
+				t.Errorf("pings are lost after %s: %d connections: %v", offset, c.dials(), err)
+			}
+		})
+	}
+}
+
 // A firewall has forgotten the connection, so its server answers gossip pings. The agent waits for the connection, but not for ever.
 func TestForgottenConnectionInALargeCluster(t *testing.T) {
 	simulate(t, setup{tls: true, nodes: 5000}, func(t *testing.T, c *cluster) {
