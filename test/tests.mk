@@ -189,9 +189,12 @@ test-health: build
 AGENTS ?= 5000
 
 ## test-scale: prints what each change costs in a cluster with 5,000 clients (AGENTS)
+# Each cluster gets a process of its own, because timers keep the memory of stopped agents for minutes.
 test-scale: build
-	LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags scale -vet=off -count 1 -timeout 0 ./test/scale -run '^TestScale$$/./$(RUN)' \
-	  -agents '$(AGENTS)' $(ARGS)
+	for rows in $(if $(filter .,$(RUN)),token plaintext,'$(RUN)'); do \
+	  LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags scale -vet=off -count 1 -timeout 0 ./test/scale -run "^TestScale\$$/./$$rows" \
+	    -agents '$(AGENTS)' $(ARGS) || status=$$?; \
+	done; exit $${status:-0}
 
 ## test-scale-short: runs some rows of test-scale with 100 clients
 test-scale-short:

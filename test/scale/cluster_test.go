@@ -228,7 +228,9 @@ func (c *cluster) awaitMembers(t *testing.T, lights []*light, status string) {
 func encryptionOf(t *testing.T, s *harness.Agent) wire.EncryptionRow {
 	t.Helper()
 	var status wire.EncryptionStatus
-	harness.Must(t, s.GetJSON("/v1/agent/encryption", &status))
+	harness.Must(t, await(patiently(t), "a server's encryption", []*harness.Agent{s}, func(s *harness.Agent) error {
+		return s.GetJSON("/v1/agent/encryption", &status)
+	}))
 	return status.Rows[0]
 }
 

@@ -68,6 +68,12 @@ func (c *cluster) testFrontPage(t *testing.T) {
 
 func (c *cluster) testHealth(t *testing.T) {
 	leader := c.leader(t)
+	// Agents that this process has starved during the join say so, until their next announcement.
+	ctx := patiently(t)
+	harness.Must(t, await(ctx, "a healthy cluster", []*harness.Agent{leader}, func(s *harness.Agent) error {
+		r, err := c.run(ctx, s, "health")
+		return errors.Join(err, unless(r.Code == 0, "%s", shorten(r.Stdout)))
+	}))
 	c.measure(t, "lictor health", 200*time.Millisecond, func(ctx context.Context) { c.mustRun(ctx, t, leader, success, "health") })
 }
 
