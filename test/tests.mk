@@ -189,7 +189,7 @@ test-health: build
 AGENTS ?= 5000
 
 ## test-scale: prints what each change costs in a cluster with 5,000 clients (AGENTS)
-# Each cluster gets a process of its own, because timers keep the memory of stopped agents for minutes.
+# Each cluster gets a process of its own, because stopped agents keep some of their memory for a while.
 test-scale: build
 	for rows in $(if $(filter .,$(RUN)),token plaintext,'$(RUN)'); do \
 	  LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags scale -vet=off -count 1 -timeout 0 ./test/scale -run "^TestScale\$$/./$$rows" \

@@ -11,7 +11,7 @@
 //	make test-scale AGENTS="500 5000"    both sizes, and how the servers' CPU time grows
 //	make test-scale AGENTS=500 RUN=token/gossip-key ARGS=-profiles=/tmp/profiles
 //
-// 5,000 agents take 20 minutes, 20 GB of memory and 20,000 open files. A row fails after 25 minutes, which ARGS=-patience=1m changes. The
+// 5,000 agents take 25 minutes, 20 GB of memory and 20,000 open files. A row fails after 25 minutes, which ARGS=-patience=1m changes. The
 // clients share the processors with the servers, so compare the time of a row with the CPU time of the agents.
 //
 // Each client has one service and a blocking query for it, but no HTTP, DNS or local RPC. It joins without the member list, servers get
