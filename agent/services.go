@@ -59,7 +59,7 @@ func (a *Agent) newRegistry(cfg *config.Config) (*registry.Registry, error) {
 // metadata, and two keys that Consul agents also set.
 func nodeMeta(cfg *config.Config) map[string]string {
 	build, _, _ := strings.Cut(version.Tag(), ":") // the Consul version in the gossip tag "build", where the leader reads it too
-	meta := map[string]string{"consul-network-segment": "", "consul-version": build}
+	meta := map[string]string{wire.SegmentMeta: "", "consul-version": build}
 	maps.Copy(meta, cfg.Node.Meta)
 	return meta
 }

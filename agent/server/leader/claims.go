@@ -105,14 +105,13 @@ func (c claim) isServerOfRoster() bool {
 	return c.isInRaft && slices.ContainsFunc(c.rowsNamed(c.member.Name), func(row *wire.RosterRow) bool { return row.Server })
 }
 
-// segmentMeta is a key that every agent puts into the metadata of its node, beside versionMeta. The leader writes only versionMeta.
-const segmentMeta = "consul-network-segment"
-
 // hasAgentMeta reports whether an agent or the leader has registered a node.
-func hasAgentMeta(n *wire.Node) bool { return hasMeta(n, segmentMeta) || hasMeta(n, versionMeta) }
+func hasAgentMeta(n *wire.Node) bool { return hasMeta(n, wire.SegmentMeta) || hasMeta(n, versionMeta) }
 
 // isOnlyFromGossip reports whether the leader has registered a node, and its agent never has.
-func isOnlyFromGossip(n *wire.Node) bool { return hasMeta(n, versionMeta) && !hasMeta(n, segmentMeta) }
+func isOnlyFromGossip(n *wire.Node) bool {
+	return hasMeta(n, versionMeta) && !hasMeta(n, wire.SegmentMeta)
+}
 
 func hasMeta(n *wire.Node, key string) bool {
 	_, ok := n.Meta[key]

@@ -152,6 +152,41 @@ func TestRestoreDoesNotBringBackAnEvictedNode(t *testing.T) {
 	}
 }
 
+// A member that was down during an eviction can meet the evicted machine first, and then tell the others that the machine is alive. The
+// leader registers whatever gossip has. It removes such a node however late that happens, but not one that an agent has registered.
+func TestHearsayDoesNotBringBackAnEvictedNode(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		history string
+		stays   bool
+	}{
+		"before the leader's term":               {"register revoke forget hearsay lead", false},
+		"while the leader has nothing to do":     {"revoke idle hearsay", false},
+		"gossip has the name as alive":           {"revoke gossip hearsay lead", true},
+		"the name is registered through the API": {"revoke register lead", true},
+		"an agent without a row has the name":    {"revoke hearsay sync lead", true},
+		"the name has never been revoked":        {"hearsay lead", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := startRoster(t, servertest.Options{})
+			c.playRestore(test.history, 2*time.Hour)
+			expect.Eventually(t, fmt.Sprint("the catalog has the node: ", test.stays), func() bool { return c.hasNode("web") == test.stays })
+		})
+	}
+}
+
+func (c *rosterCluster) hasNode(name string) bool {
+	_, node := c.state().Node(nil, name)
+	return node != nil
+}
+
+// registerFromGossip writes a failed member into the catalog, as the leader does.
+func (c *rosterCluster) registerFromGossip(node string) {
+	check := &wire.HealthCheck{Node: node, CheckID: wire.SerfHealth, Status: wire.HealthCritical}
+	c.apply(fsm.Register, &wire.RegisterRequest{Node: node, Address: "10.0.0.1", Check: check})
+}
+
 // playRestore runs steps for the node "web". age is how long ago its revocations were.
 func (c *rosterCluster) playRestore(steps string, age time.Duration) {
 	c.t.Helper()
@@ -164,6 +199,10 @@ func (c *rosterCluster) playRestore(steps string, age time.Duration) {
 		switch step {
 		case "register":
 			c.apply(fsm.Register, &wire.RegisterRequest{Node: "web", Address: fmt.Sprint("10.0.0.", i+1)})
+		case "hearsay":
+			c.registerFromGossip("web")
+		case "sync": // as an agent registers its node
+			c.apply(fsm.Register, &wire.RegisterRequest{Node: "web", Address: "10.0.0.1", NodeMeta: map[string]string{wire.SegmentMeta: ""}})
 		case "forget":
 			c.apply(fsm.Deregister, &wire.DeregisterRequest{Node: "web"})
 		case "revoke":
@@ -180,11 +219,13 @@ func (c *rosterCluster) playRestore(steps string, age time.Duration) {
 			c.apply(fsm.Register, &wire.RegisterRequest{Node: "zzz", Address: "10.0.1.1"})
 			revoke("zzz", 0)
 			end := c.leadOneTerm()
-			expect.Eventually(c.t, "the leader has removed revoked machines", func() bool {
-				_, node := c.state().Node(nil, "zzz")
-				return node == nil
-			})
+			expect.Eventually(c.t, "the leader has removed revoked machines", func() bool { return !c.hasNode("zzz") })
 			end()
+		case "idle": // the term goes on
+			c.registerFromGossip("zzz")
+			revoke("zzz", age)
+			c.leadOneTerm()
+			expect.Eventually(c.t, "the leader has removed revoked machines", func() bool { return !c.hasNode("zzz") })
 		}
 	}
 }

@@ -72,16 +72,29 @@ func (e *Enforcer) forgetRevoked(ctx context.Context) {
 	for ctx.Err() == nil {
 		ws, s := state.NewWatchSet(), e.cfg.State()
 		_, revoked := s.Revocations(ws)
-		recent := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool { return time.Since(r.Time) > forgetFor || s.HasRejoined(r) })
-		if len(recent) == 0 {
-			ws.WatchCtx(ctx)
-			continue
-		}
-		for _, r := range recent {
+		due := slices.DeleteFunc(revoked, func(r *wire.Revocation) bool {
+			mayLinger := time.Since(r.Time) <= forgetFor || e.isHearsay(ws, r.Node)
+			return !mayLinger || s.HasRejoined(r)
+		})
+		for _, r := range due {
 			e.forgetNode(ctx, r.Node)
 		}
-		ws.WatchFor(ctx, forgetEvery)
+		if sleep.For(ctx, forgetEvery) && len(due) == 0 {
+			ws.WatchCtx(ctx)
+		}
 	}
+}
+
+// isHearsay reports whether the catalog has a node that only the leader has registered, because gossip had its name. A member that has
+// missed an eviction can bring the name back, however late. The machine itself cannot write to the catalog.
+func (e *Enforcer) isHearsay(ws state.WatchSet, name string) bool {
+	s := e.cfg.State()
+	_, node := s.Node(ws, name)
+	if node == nil {
+		return false
+	}
+	_, isFromAgent := node.Meta[wire.SegmentMeta]
+	return !isFromAgent && len(s.ChecksWithID(name, wire.SerfHealth)) > 0
 }
 
 // forgetRestored deletes the nodes of evicted machines that a restore has brought back, unless somebody has taken their place. It returns
