@@ -30,7 +30,7 @@ const (
 // ConsulService is the name under which servers register themselves.
 const ConsulService = "consul"
 
-// SegmentMeta is a key that every agent puts into the metadata of its node. A node that only the leader has registered lacks it.
+// SegmentMeta is a key that every agent puts into the metadata of its node. The leader does not write it.
 const SegmentMeta = "consul-network-segment"
 
 // RaftIndex holds the Raft indexes at which an entry was created and last changed. All

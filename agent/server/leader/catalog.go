@@ -426,10 +426,7 @@ func (m *memberSync) deregisterForeign(ctx context.Context, member members.Membe
 	if from := s.Identity(nil).From; from == member.Cluster.ID || from == wire.FromUnknown {
 		return nil // this cluster has restored a snapshot, and the member may be about to follow
 	}
-	_, services := s.NodeServices(nil, member.Name)
-	_, checks := s.NodeChecks(nil, member.Name)
-	_, sessions := s.NodeSessions(nil, member.Name)
-	if services == nil || len(services.Services) > 0 || len(checks) > 1 || len(sessions) > 0 {
+	if !s.HasOnlySerfHealth(member.Name) {
 		return nil
 	}
 	return m.deregister(ctx, member.Name, "it belongs to another cluster")

@@ -153,7 +153,7 @@ func TestRestoreDoesNotBringBackAnEvictedNode(t *testing.T) {
 }
 
 // A member that was down during an eviction can meet the evicted machine first, and then tell the others that the machine is alive. The
-// leader registers whatever gossip has. It removes such a node however late that happens, but not one that an agent has registered.
+// leader registers whatever gossip has. It removes such a node however late that happens, but not one that anybody uses.
 func TestHearsayDoesNotBringBackAnEvictedNode(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -165,6 +165,8 @@ func TestHearsayDoesNotBringBackAnEvictedNode(t *testing.T) {
 		"gossip has the name as alive":           {"revoke gossip hearsay lead", true},
 		"the name is registered through the API": {"revoke register lead", true},
 		"an agent without a row has the name":    {"revoke hearsay sync lead", true},
+		"the node has a service":                 {"revoke hearsay service lead", true},
+		"the node has another check":             {"revoke hearsay check lead", true},
 		"the name has never been revoked":        {"hearsay lead", true},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -203,6 +205,10 @@ func (c *rosterCluster) playRestore(steps string, age time.Duration) {
 			c.registerFromGossip("web")
 		case "sync": // as an agent registers its node
 			c.apply(fsm.Register, &wire.RegisterRequest{Node: "web", Address: "10.0.0.1", NodeMeta: map[string]string{wire.SegmentMeta: ""}})
+		case "service":
+			c.apply(fsm.Register, &wire.RegisterRequest{Node: "web", SkipNodeUpdate: true, Service: &wire.NodeService{ID: "api", Service: "api"}})
+		case "check":
+			c.apply(fsm.Register, &wire.RegisterRequest{Node: "web", SkipNodeUpdate: true, Check: &wire.HealthCheck{Node: "web", CheckID: "disk"}})
 		case "forget":
 			c.apply(fsm.Deregister, &wire.DeregisterRequest{Node: "web"})
 		case "revoke":

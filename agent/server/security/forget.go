@@ -21,7 +21,7 @@ import (
 const (
 	forgetWait  = 20 * time.Second // how long evict waits until the machine is gone
 	forgetEvery = time.Second      // between two attempts of the leader to remove the machine
-	forgetFor   = time.Hour        // how long after a revocation a failure in gossip is the machine's end; a later one is an ordinary outage
+	forgetFor   = time.Hour        // how long after a revocation a failure in gossip is the machine's end, whatever its node has
 )
 
 // forgetWaitPerAgent is added to forgetWait for each agent, because gossip suspects a member for longer in a larger pool.
@@ -85,8 +85,8 @@ func (e *Enforcer) forgetRevoked(ctx context.Context) {
 	}
 }
 
-// isHearsay reports whether the catalog has a node that only the leader has registered, because gossip had its name. A member that has
-// missed an eviction can bring the name back, however late. The machine itself cannot write to the catalog.
+// isHearsay reports whether the catalog has a node that nobody uses, and that no agent has registered. A member that has missed an eviction
+// can bring the machine's name back into gossip, however late, and the leader then registers such a node.
 func (e *Enforcer) isHearsay(ws state.WatchSet, name string) bool {
 	s := e.cfg.State()
 	_, node := s.Node(ws, name)
@@ -94,7 +94,7 @@ func (e *Enforcer) isHearsay(ws state.WatchSet, name string) bool {
 		return false
 	}
 	_, isFromAgent := node.Meta[wire.SegmentMeta]
-	return !isFromAgent && len(s.ChecksWithID(name, wire.SerfHealth)) > 0
+	return !isFromAgent && s.HasOnlySerfHealth(name)
 }
 
 // forgetRestored deletes the nodes of evicted machines that a restore has brought back, unless somebody has taken their place. It returns

@@ -174,3 +174,12 @@ func (s summaries) count(name string, checks ...*wire.HealthCheck) {
 	}
 	s[name] = h
 }
+
+// HasOnlySerfHealth reports whether a node has the check serfHealth, and no other check, no service and no session.
+func (s *Store) HasOnlySerfHealth(node string) bool {
+	_, services := s.NodeServices(nil, node)
+	_, checks := s.NodeChecks(nil, node)
+	_, sessions := s.NodeSessions(nil, node)
+	hasServices := services != nil && len(services.Services) > 0
+	return len(checks) == 1 && wire.SameName(checks[0].CheckID, wire.SerfHealth) && !hasServices && len(sessions) == 0
+}
