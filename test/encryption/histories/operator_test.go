@@ -57,7 +57,7 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 }
 
 // operate runs a command that must exit with 0 at the first attempt. It may ask the operator to give a member a join token, and it may stop
-// waiting for a client that is deciding, because that takes longer than a command waits.
+// waiting for a client that is deciding, because that takes longer than a command waits. If its leader is cut off, it may not know the outcome.
 func (h *history) operate(server *machine, words string, args ...string) {
 	h.t.Helper()
 	began, deciding := time.Now(), filter(filter(h.clients(), isPresent), h.isDeciding)
@@ -71,6 +71,8 @@ func (h *history) operate(server *machine, words string, args ...string) {
 		h.record("  names a server that will not come back: %v", err)
 	case exitsWith2(err) && slices.ContainsFunc(deciding, func(m *machine) bool { return awaitsResponse(output, m) }):
 		h.record("  waits for a client that is deciding: %v", err)
+	case slices.ContainsFunc(filter(h.servers(), isCutOff), func(m *machine) bool { return hasUnknownOutcomeAt(err, m) }):
+		h.record("  went to a leader that had just been cut off: %v", err)
 	default:
 		harness.FailSince(h.t, began, fmt.Errorf("%s must succeed at the first attempt: %w", words, err))
 	}
@@ -97,6 +99,11 @@ func (h *history) revokeLostServers(server *machine, output string) {
 }
 
 func exitsWith2(err error) bool { return err != nil && strings.Contains(err.Error(), "exit 2:") }
+
+// hasUnknownOutcomeAt reports whether a command has failed because a server did not answer a request that is never sent twice.
+func hasUnknownOutcomeAt(err error, server *machine) bool {
+	return strings.Contains(err.Error(), " on "+server.Name+" (") && strings.Contains(err.Error(), "the outcome is unknown")
+}
 
 // awaitsResponse reports whether the output of a command says that it waits for a member to respond.
 func awaitsResponse(output string, m *machine) bool {
