@@ -1,6 +1,6 @@
 module lictor/packaging
 
-go 1.26.7
+go 1.27.0
 
 require (
 	github.com/goreleaser/nfpm/v2 v2.48.0

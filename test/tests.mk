@@ -308,8 +308,7 @@ soak:
 	$(GO) test -count 20 -timeout 15m -v ./gossip -run '^TestManyMembersStartTogether$$' -within 20s
 	$(GO) test -timeout 2h -v ./gossip -run '^TestManyMembersStartTogether$$' -starting 1000 -within 2s
 
-# A count of inputs and not a time: up to Go 1.26 the end of a time can fail a target
-# for nothing (golang.org/issue/75804).
+# A count of inputs, so that a slow machine tries as many as a fast one.
 FUZZTIME ?= 100000x
 
 ## fuzz: gives each fuzz target 100,000 new inputs (FUZZTIME)
