@@ -321,6 +321,9 @@ func TestSimpleCache(t *testing.T) {
 }
 
 // Names, tags and tokens are bytes. Reads that differ only in invalid UTF-8 have different answers.
+//
+// What we rely on in encoding/json: it writes U+FFFD for each byte that is not UTF-8.
+// Why: that is how a cache key is known to be inexact.
 func TestInvalidUTF8HasItsOwnAnswer(t *testing.T) {
 	a, _ := cachedAPI(t, Data{})
 	for _, path := range []string{"service/web%s?cached", "service/web?cached&tag=%s", "services?cached&node-meta=%s:a", "services?cached&token=%s"} {

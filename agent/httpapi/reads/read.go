@@ -51,12 +51,16 @@ func (rd Read) key(clearIgnored func(*wire.QueryOptions)) (string, error) {
 	defer func() { *o = saved }()
 	clearIgnored(o)
 	b, err := json.Marshal(rd.Req)
-	// JSON writes the same escape for every byte that is not UTF-8, so two different requests could get the same key. Such a
-	// request is encoded with exactForm instead.
-	if bytes.Contains(b, []byte(`\ufffd`)) {
+	if hasReplacementCharacter(b) { // two different requests could get this key
 		err = codec.NewEncoderBytes(&b, exactForm).Encode(rd.Req)
 	}
 	return rd.Name + " " + o.From + " " + string(b), err // JSON omits From, the client's address
+}
+
+// hasReplacementCharacter reports whether a JSON text has U+FFFD, which encoding/json writes for every byte that is not UTF-8. With
+// GOEXPERIMENT=nojsonv2, it writes the character as an escape.
+func hasReplacementCharacter(text []byte) bool {
+	return bytes.Contains(text, []byte("\ufffd")) || bytes.Contains(text, []byte(`\ufffd`))
 }
 
 // clone returns the read with a copy of its request, whose options may be changed.
