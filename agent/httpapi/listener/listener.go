@@ -191,6 +191,8 @@ func (l *Listener) newServer(base context.Context, handlers *sync.WaitGroup) *ht
 		ReadHeaderTimeout: cmp.Or(g.cfg.HeaderTimeout, headerTimeout),
 		IdleTimeout:       cmp.Or(g.cfg.IdleTimeout, idleTimeout),
 		MaxHeaderBytes:    g.cfg.MaxHeaderBytes,
+		// Only the size of a header is limited, and not the number of its lines.
+		MaxHeaderValueCount: g.cfg.MaxHeaderBytes,
 		// The deadline of an HTTP/2 stream does not close a connection whose client reads nothing at all.
 		HTTP2:       &http.HTTP2Config{WriteByteTimeout: g.cfg.StallTimeout},
 		BaseContext: func(net.Listener) context.Context { return base },
