@@ -47,7 +47,7 @@ func Unmarshal(name string, b []byte, v any) error {
 		case errors.As(err, &wrongType):
 			subject := "the document"
 			if wrongType.Field != "" {
-				subject = fmt.Sprintf("key %q", wrongType.Field)
+				subject = fmt.Sprintf("key %.128q", wrongType.Field)
 			}
 			kind, _, _ := strings.Cut(wrongType.Value, " ") // Value may be "number 5": drop the value
 			return fmt.Errorf("%s:%d: %s has a value of the wrong type (%s)", name, lineAt(text, int(wrongType.Offset)-1), subject, kind)

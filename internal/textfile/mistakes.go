@@ -297,7 +297,8 @@ func JSONMistake(text []byte) *Mistake {
 		return nil
 	}
 	errorContains := func(words string) bool { return strings.Contains(syntax.Error(), words) }
-	offset := max(int(syntax.Offset)-1, 0)
+	_, width := utf8.DecodeLastRune(text[:syntax.Offset]) // Offset is the end of the wrong character
+	offset := int(syntax.Offset) - width
 	if errorContains("unexpected end") {
 		offset = len(text)
 	}

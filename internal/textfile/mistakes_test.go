@@ -88,6 +88,8 @@ func TestJSONMistakes(t *testing.T) {
 		`{"a": , "b": 1}`:           "1:7 a key has no value",
 		`{"a": hush}`:               "1:7 a value needs double quotes",
 		`{"a": true1}`:              "1:11 a value needs double quotes",
+		`{"a": émile}`:              "1:7 a value needs double quotes",
+		`{"é": 1€}`:                 "1:8 a value needs double quotes",
 		`{"a": none}`:               "1:8 a value needs double quotes",
 		`{"a": 10.0.0.1}`:           "1:11 a value needs double quotes",
 		`{"a": {{ hush }}}`:         "1:8 {{ looks like a template",
