@@ -71,7 +71,7 @@ endif
 # agents of several packages overload the machine, and their handshakes time out.
 race:
 	$(RACE) $(GO) build $(FAST_TOOLS) -race -ldflags '-s -w' -o bin/race/lictor .
-	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race -p 1 -exec $(CURDIR)/test/race.sh $(ALL)
+	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race -p 1 $(ALL)
 
 SOURCE_FOLDERS = $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))
 
