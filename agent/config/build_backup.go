@@ -135,6 +135,7 @@ func (b *builder) recipients() string {
 	var all []age.Recipient
 	for i, item := range n.items() {
 		text := strings.TrimSpace(item.str)
+		//lint:ignore SA1019 configurations with classical keys must keep working
 		recipients, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil {
 			at := b.keyAt(key)

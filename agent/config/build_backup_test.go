@@ -72,6 +72,7 @@ func TestBackupRecipients(t *testing.T) {
 	if fips140.Enabled() {
 		t.Skip("age uses algorithms that FIPS 140-3 does not approve; make test-long runs it")
 	}
+	//lint:ignore SA1019 operators have such keys
 	classic, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)

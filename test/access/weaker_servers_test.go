@@ -110,7 +110,7 @@ func TestLeaderWithoutTheKeyForBackups(t *testing.T) {
 	expect.NotApproved(t, "age")
 	harness.Long(t)
 	t.Parallel()
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	harness.Must(t, err)
 	c := harness.NewChecked(t)
 	s1, s2, folder := c.AddServer("s1"), c.AddServer("s2"), filepath.Join(c.Dir, "backups")

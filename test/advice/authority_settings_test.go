@@ -228,6 +228,7 @@ func TestAdviceForEncryptedBackups(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
 	expect.NotApproved(t, "the encryption of age")
+	//lint:ignore SA1019 operators have such keys
 	identity, err := age.GenerateX25519Identity()
 	harness.Must(t, err)
 	s := addConsole(t, harness.NewChecked(t), "s1")

@@ -65,6 +65,7 @@ func TestAdviceForLostKeyOfImportedCA(t *testing.T) {
 // encryptsBackups makes a server write encrypted backups from its next start on. It returns their key and the file with that setting.
 func (on console) encryptsBackups() (key *age.X25519Identity, setting string) {
 	expect.NotApproved(on.t, "age")
+	//lint:ignore SA1019 operators have such keys
 	key, err := age.GenerateX25519Identity()
 	harness.Must(on.t, err)
 	on.adds(`backup.interval = "1s"`)

@@ -112,6 +112,7 @@ func TestBackupInS3OutlivesTheCluster(t *testing.T) {
 		_, err := bucket.PutBucketVersioning(t.Context(), &s3.PutBucketVersioningInput{Bucket: new("backups"), VersioningConfiguration: on})
 		return err
 	})
+	//lint:ignore SA1019 operators have such keys
 	key, err := age.GenerateX25519Identity()
 	harness.Must(t, err)
 	const oldToken, newToken = "0a0a0a0a-1111-4111-8111-111111111111", "0b0b0b0b-2222-4222-8222-222222222222"
@@ -256,6 +257,7 @@ func TestBackupInAFolderHasTheKeyOfTheCA(t *testing.T) {
 	expect.NotApproved(t, "age")
 	t.Parallel()
 	c := harness.NewChecked(t)
+	//lint:ignore SA1019 operators have such keys
 	key, err := age.GenerateX25519Identity()
 	harness.Must(t, err)
 	folder := filepath.Join(c.Dir, "backups")

@@ -346,10 +346,12 @@ func TestEncryptedBackups(t *testing.T) {
 	if fips140.Enforced() {
 		t.Skip("age uses algorithms that FIPS 140-3 does not approve; make test-long runs it")
 	}
+	//lint:ignore SA1019 operators have such keys
 	classic, err := age.GenerateX25519Identity()
 	must(t, err)
 	hybrid, err := age.GenerateHybridIdentity()
 	must(t, err)
+	//lint:ignore SA1019 operators have such keys
 	second, err := age.GenerateX25519Identity()
 	must(t, err)
 	for public, privates := range map[string][]age.Identity{

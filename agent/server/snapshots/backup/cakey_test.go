@@ -29,6 +29,7 @@ func newIdentity(t *testing.T) *age.X25519Identity {
 	if fips140.Enforced() {
 		t.Skip("age uses algorithms that FIPS 140-3 does not approve; make test-long runs it")
 	}
+	//lint:ignore SA1019 operators have such keys
 	id, err := age.GenerateX25519Identity()
 	must(t, err)
 	return id

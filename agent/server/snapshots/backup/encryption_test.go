@@ -36,7 +36,7 @@ func TestLeaderEncryptsNoLessThanOthers(t *testing.T) {
 // The key is gone after a restart. The operator's confirmation counts only for the settings that it was given for.
 func TestEncryptionEndsOnlyOnPurpose(t *testing.T) {
 	expect.NotApproved(t, "age")
-	key, err := age.GenerateX25519Identity()
+	key, err := age.GenerateHybridIdentity()
 	must(t, err)
 	c := newCluster(t, t.TempDir())
 	backUpWith := func(encryptTo string, wantHeld bool) {

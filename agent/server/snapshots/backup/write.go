@@ -147,6 +147,7 @@ func (k *fileKey) encrypt(w io.Writer, publicKeys string) (_ io.WriteCloser, err
 	if publicKeys == "" {
 		return nopCloser{w}, nil
 	}
+	//lint:ignore SA1019 configurations with classical keys must keep working
 	if k.recipients, err = age.ParseRecipients(strings.NewReader(publicKeys)); err != nil {
 		return nil, err
 	}
