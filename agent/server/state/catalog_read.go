@@ -267,7 +267,9 @@ func nodeInfo(tx *memdb.Txn, n *wire.Node) *wire.NodeInfo {
 
 // meshKinds are the kinds of services that a usage report always lists, even with 0
 // instances.
-var meshKinds = []string{"api-gateway", "connect-native", "connect-proxy", "ingress-gateway", "mesh-gateway", "terminating-gateway"}
+var meshKinds = []string{
+	"api-gateway", "connect-native", "connect-proxy", "inference-gateway", "ingress-gateway", "mesh-gateway", "terminating-gateway",
+}
 
 // LastChanges returns the indexes of the last changes of the nodes and services, and of the KV store.
 func (s *Store) LastChanges() (catalog, keys uint64) {
