@@ -287,6 +287,9 @@ func steady(v any, kept string) any {
 	switch v := v.(type) {
 	case map[string]any:
 		maps.DeleteFunc(v, func(key string, _ any) bool { return key != kept && slices.Contains(volatile, key) })
+		if v["inference-gateway"] == 0.0 { // the usage report of older releases lacks this count
+			delete(v, "inference-gateway")
+		}
 		for key := range v {
 			v[key] = steady(v[key], kept)
 			if m, ok := v[key].(map[string]any); ok && len(m) == 0 && key == "Meta" {
