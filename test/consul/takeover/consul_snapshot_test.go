@@ -69,6 +69,19 @@ func TestSecondTakeover(t *testing.T) {
 	}
 }
 
+// answerOfConsul returns the result of a snapshot request that changes nothing. A Consul server sometimes resets the connection before its
+// answer arrives, also at another Consul server that forwards the request. Only then is the request repeated.
+func answerOfConsul(t *testing.T, request func() error) (err error) {
+	t.Helper()
+	harness.Await(t, "an answer from Consul", func() error {
+		if err = request(); strings.Contains(fmt.Sprint(err), syscall.ECONNRESET.Error()) {
+			return err
+		}
+		return nil
+	})
+	return err
+}
+
 // A leader of Consul restores the whole snapshot. The operator is told so, and follows the advice.
 func TestAdviceForRestoreByConsul(t *testing.T) {
 	t.Parallel()
@@ -79,18 +92,17 @@ func TestAdviceForRestoreByConsul(t *testing.T) {
 	must(t, err)
 	must(t, json.Unmarshal(b, &token))
 	path := "/v1/acl/token/" + token.AccessorID
-	snapshot := func(action string) string {
+	snapshot := func(action string) (stderr string, _ error) {
 		r, err := m.agents.OK(m.client.Dir, slices.Concat([]string{"snapshot", action}, m.flags(m.client), []string{"before.snap"})...)
-		must(t, err)
-		return r.Stderr
+		return r.Stderr, err
 	}
-	snapshot("save")
-	// A Consul server sometimes resets the connection before its refusal of a snapshot request arrives, also at other Consul agents.
-	harness.Await(t, "an answer from Consul", func() error {
-		if _, err = m.client.Get("/v1/snapshot/backups"); strings.Contains(fmt.Sprint(err), syscall.ECONNRESET.Error()) {
-			return err
-		}
-		return nil
+	must(t, answerOfConsul(t, func() error {
+		_, err := snapshot("save")
+		return err
+	}))
+	err = answerOfConsul(t, func() error {
+		_, err := m.client.Get("/v1/snapshot/backups")
+		return err
 	})
 	if err == nil || !strings.Contains(err.Error(), "run lictor takeover to its end first") {
 		t.Errorf("the list of backups: %v", err)
@@ -103,7 +115,8 @@ func TestAdviceForRestoreByConsul(t *testing.T) {
 	begin()
 	m.write(m.client, http.MethodDelete, path, "")
 
-	warning := snapshot("restore")
+	warning, err := snapshot("restore")
+	must(t, err)
 	for _, want := range []string{"delete them again", "run lictor takeover again"} {
 		if !strings.Contains(warning, want) {
 			t.Errorf("the restore does not say %q:\n%s", want, warning)
