@@ -279,7 +279,7 @@ auto_config.authorization.static.allow_reuse b P
 # acl
 acl o P
 acl.enabled b P
-	Turn on [access control](access-control.md). Set it on every agent: a client without it leaves "/v1/agent/" open.
+	Turn on [access control](access-control.md). Set it on every agent: a client without it leaves "/v1/agent/" open, unless it joined with a token or "auto_config".
 acl.default_policy s P
 	Applies if no rule matches: "deny" or "allow".
 	Default: "deny"; clients follow their servers

@@ -71,6 +71,14 @@ lictor kv put greeting hello`)
 	r.follow(client, "maint -disable")
 	passing(true)
 
+	r.follow(client, "systemctl disable")
+	r.until(s2, "lictor members", `client .* left`)
+	passing(false)
+	_, err := client.Wait()
+	harness.Must(t, err)
+	r.sh(client, "systemctl start lictor") // the next boot, if the unit were still enabled
+	passing(true)
+
 	harness.WantMatch(t, "autopilot", r.follow(s1, "before-maintenance.snap"), `Failure Tolerance: *1`)
 	r.follow(s1, "systemctl stop")
 	r.until(s2, "lictor health || true", "server-1 has been lost")
@@ -235,6 +243,7 @@ func (r *guideReader) try(a *harness.Agent, commands string) (out string, err er
 			err = r.start(a, words[2:]...)
 		case "systemctl start", "systemctl enable":
 			err = r.start(a)
+		case "systemctl disable": // no machine boots
 		case "systemctl stop":
 			_, err = a.Stop(syscall.SIGTERM)
 		default:
