@@ -90,9 +90,9 @@ func (b *builder) detectAdvertiseAddr(bind netip.Addr) netip.Addr {
 		}
 	}
 	found := advertiseCandidates(addrs)
-	// Here each interface counts. If the network is not up yet, an agent that fails is started again, but one with the loopback address
-	// stays cut off.
-	noNetwork := !slices.ContainsFunc(all, func(a interfaceAddr) bool { return a.Is4() == bind.Is4() && a.IsGlobalUnicast() })
+	// Here each interface counts, and both IP versions. An agent that fails is started again or corrected, but one with the loopback
+	// address stays cut off.
+	noNetwork := !slices.ContainsFunc(all, interfaceAddr.IsGlobalUnicast)
 	switch {
 	case len(found) == 1:
 		return found[0]

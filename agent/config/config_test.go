@@ -442,6 +442,9 @@ func TestDetectAdvertise(t *testing.T) {
 		"10.0.0.1 192.168.0.1":        "several private IPv4",
 		"127.0.0.1 100.64.0.1 fe80::": "announces 100.64.0.1",
 		"127.0.0.1 169.254.0.1 ::1":   "announces 169.254.0.1",
+		"127.0.0.1 ::1 fe80::1":       "announces 127.0.0.1",
+		"127.0.0.1 ::1 fd00::1":       "no private IPv4",
+		"127.0.0.1 ::1 3fff::1":       "no private IPv4",
 	} {
 		e := testEnv(strings.Fields(addrs)...)
 		c, err := loadArgs(t, e, "-data-dir", t.TempDir())
