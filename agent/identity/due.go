@@ -17,7 +17,7 @@ import (
 )
 
 // This file decides when a certificate is due, both for members and for auto_encrypt: at the age that enroll.RenewAt says, when the
-// servers name other CAs, and when the state of a server has other revocations than its files.
+// agent starts at a new address, when the servers name other CAs, and when the state of a server has other revocations than its files.
 
 const renewalFailed = "could not renew the certificate of this agent, will try again"
 
@@ -30,6 +30,7 @@ type renewal struct {
 	inUse    func() bool // reports whether the agent has the certificate
 	validity func() (notBefore, notAfter time.Time)
 	renew    func(context.Context) error
+	hasMoved func() bool            // reports whether the certificate lacks the agent's address; nil if it need not have it
 	overdue  *atomic.Pointer[error] // gets the error of the last attempt, if the certificate was overdue then
 
 	// The certificate needs no renewal between these two times. due is zero while the agent has none.
@@ -66,6 +67,9 @@ func (r *renewal) check() *need {
 	}
 	if r.due.IsZero() {
 		r.schedule(r.validity())
+		if r.hasMoved != nil && r.hasMoved() { // only once, because the servers leave out the address of a client behind NAT
+			r.due = now
+		}
 	}
 	n := need{backoff: insistent, share: handshakeShare}
 	newCAs, requests := r.newCAs(), k.requestedRenewals.Load()

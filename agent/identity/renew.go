@@ -20,8 +20,15 @@ import (
 
 // This file renews the certificate that a member has from its cluster. due.go decides when.
 
+func (k *Keeper) memberRenewal() *renewal {
+	return &renewal{
+		k: k, inUse: k.isMember, validity: k.memberValidity, renew: k.renewMember, overdue: &k.overdue.member,
+		hasMoved: func() bool { return k.cfg.Settings().Self.CertificateLacksAddr() },
+	}
+}
+
 func (k *Keeper) memberDuties() []*duty {
-	r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, renew: k.renewMember, overdue: &k.overdue.member}
+	r := k.memberRenewal()
 	dropCAs := &duty{check: k.checkRetiredCAs, attempt: func(context.Context) error {
 		err := k.dropRetiredCAs()
 		if answer := k.answers.latest(); err == nil && answer != nil && k.isFromOnlyCA(answer) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
+	"net/netip"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -101,7 +102,8 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 			Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Log: hclog.NewNullLogger(),
 		})
 		k.revoked.applyList(k, &wire.SecurePlanReply{})
-		r := &renewal{k: k, inUse: k.isMember, validity: k.memberValidity, overdue: &k.overdue.member, cas: []string{"old", ""}}
+		r := k.memberRenewal()
+		r.cas = []string{"old", ""}
 		r.renew = func(context.Context) error { renewals++; return nil }
 		renew := &duty{check: r.check, attempt: r.attempt}
 		for item := range strings.FieldsSeq(news) {
@@ -136,6 +138,20 @@ func TestRenewalAfterTheClockWasSetBack(t *testing.T) {
 				t.Errorf("set back by %s: %d renewals, want %d", setBack, got, want)
 			}
 		})
+	}
+}
+
+// An agent that starts at a new address does not wait for the age of its certificate. Behind NAT, the servers leave the address out, so
+// it asks only once.
+func TestRenewalAtANewAddress(t *testing.T) {
+	t.Parallel()
+	issuer, lan := startIssuer(t, nil), lonePool(t)
+	for addr, want := range map[string]int{"127.0.0.1": 0, "127.0.0.2": 0, "10.0.0.9": 1, "fd00::9": 1} {
+		cfg := issuer.newMember(t)
+		cfg.Self.Addr = netip.MustParseAddr(addr)
+		if got := renewalsAfter(t, cfg, lan, ""); got != want {
+			t.Errorf("at %s: %d renewals, want %d", addr, got, want)
+		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"slices"
 	"strings"
@@ -31,6 +32,16 @@ func (a Agent) Certificate() (*tlsutil.Report, error) {
 		return nil, fmt.Errorf("%s: %w", a.CertFile(), err)
 	}
 	return r, nil
+}
+
+// CertificateLacksAddr reports whether programs cannot verify the agent by its advertised address. A loopback address identifies no machine,
+// so no certificate needs it.
+func (a Agent) CertificateLacksAddr() bool {
+	if !a.Addr.IsValid() || a.Addr.IsLoopback() {
+		return false
+	}
+	certs, err := a.readCertificates(certName)
+	return err == nil && !slices.ContainsFunc(certs[0].IPAddresses, net.IP(a.Addr.AsSlice()).Equal)
 }
 
 // FormerName returns the node name in the agent's certificate if the agent has been renamed since it joined, and otherwise "".
