@@ -2,6 +2,7 @@ package certificates
 
 import (
 	"context"
+	"crypto/x509"
 	"fmt"
 	"net"
 	"net/netip"
@@ -128,14 +129,15 @@ func (r NameRules) grant(m *authority.Member, a applicant, names []string, ips [
 // was done when they were first issued.
 func (iss *Issuer) KeepNames(m *authority.Member, peer rpc.Peer, certPEM []byte) {
 	chain, err := tlsutil.ParseCertificates(certPEM)
-	if err != nil || m.Role != tlsutil.RoleClient {
-		return
+	if err == nil && iss.isCertificateOf(*m, chain) {
+		iss.addNames(m, applicant{m.Node, peer.IP(), acl.Unrestricted()}, chain[0].DNSNames, chain[0].IPAddresses)
 	}
-	oldCert := chain[0]
-	isValid := iss.cfg.TLS.IdentifyCaller(chain).Role == tlsutil.RoleClient
-	if isValid && wire.SameName(authority.IssuedName(oldCert, m.Role, m.Datacenter, m.Domain), m.Node) {
-		iss.addNames(m, applicant{m.Node, peer.IP(), acl.Unrestricted()}, oldCert.DNSNames, oldCert.IPAddresses)
-	}
+}
+
+// isCertificateOf reports whether m is a client agent, and the servers would accept chain as its certificate.
+func (iss *Issuer) isCertificateOf(m authority.Member, chain []*x509.Certificate) bool {
+	isValid := m.Role == tlsutil.RoleClient && iss.cfg.TLS.IdentifyCaller(chain).Role == tlsutil.RoleClient
+	return isValid && wire.SameName(authority.IssuedName(chain[0], m.Role, m.Datacenter, m.Domain), m.Node)
 }
 
 // nameConflict returns why the applicant cannot have a DNS name, or "" if it can. A name that the cluster's DNS resolves to a

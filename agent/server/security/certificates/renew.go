@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"time"
@@ -226,12 +227,22 @@ func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 		// the names do not come from the request. So the check of the token's rights is skipped.
 		iss.addNames(&identity, applicant{identity.Node, peer.IP(), acl.Unrestricted()}, row.DNSNames, row.IPs)
 	}
-	identity.Addr = provenAddr(identity.Role, iss.advertisedAddr(peer, req, row.Node), peer.IP())
+	advertised := iss.advertisedAddr(peer, req, row.Node)
+	identity.Addr = provenAddr(identity.Role, advertised, peer.IP())
+	if ip := net.IP(advertised.AsSlice()); !identity.Addr.IsValid() && iss.wasIssuedFor(ip, identity, peer.Presented) {
+		// The machine calls from a second address. It has proved the advertised one before, and programs rely on it.
+		iss.addNames(&identity, applicant{row.Node, peer.IP(), acl.Unrestricted()}, nil, []net.IP{ip})
+	}
 	membership, err := iss.Membership(root, pub, identity)
 	if err == nil {
 		iss.log.Debug("renewed a certificate", "node", identity.Node, "role", identity.Role, "from", peer.String())
 	}
 	return membership, row, err
+}
+
+// wasIssuedFor reports whether chain is a valid certificate of the client agent m with this address.
+func (iss *Issuer) wasIssuedFor(ip net.IP, m authority.Member, chain []*x509.Certificate) bool {
+	return slices.ContainsFunc(chain[0].IPAddresses, ip.Equal) && iss.isCertificateOf(m, chain)
 }
 
 // advertisedAddr returns the address that a renewing agent advertises, or the zero address. An agent of an older release does not say,

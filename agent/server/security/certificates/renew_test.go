@@ -5,8 +5,10 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/x509"
 	"fmt"
 	"net"
+	"net/netip"
 	"testing"
 	"time"
 
@@ -14,6 +16,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/identity/authority"
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
@@ -78,8 +81,8 @@ func TestWhoGetsALateAgentToken(t *testing.T) {
 
 func (tokenMaker) ForClients() *wire.MemberACL { return nil }
 
-// A certificate has the agent's advertised address whatever gossip says, but a client gets no address that it does not call from.
-func TestAddressInARenewal(t *testing.T) {
+// newIssuer returns a server with a CA of its own, and these members in gossip.
+func newIssuer(t *testing.T, lan ...serf.Member) *Issuer {
 	ca, store := authority.New("", "id"), state.New()
 	root, err := ca.Root()
 	if err != nil {
@@ -93,6 +96,36 @@ func TestAddressInARenewal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	gossip := members.List(func() []serf.Member { return lan })
+	return &Issuer{log: hclog.NewNullLogger(), cfg: Config{
+		Server: call.Server{Datacenter: "dc1", State: func() *state.Store { return store }, Lookup: gossip}, Access: tokenMaker{},
+		Settings: Settings{Domain: "consul", TLS: conf, Authority: ca, ManualCAs: conf.Roots},
+	}}
+}
+
+// issue returns a certificate from the CA of iss for the key of a request.
+func issue(t *testing.T, iss *Issuer, request []byte, m authority.Member) []*x509.Certificate {
+	pub, _, _ := KeyAndHash(request)
+	pem, err := iss.cfg.Authority.Issue(ActiveRoot(iss.cfg.State(), nil), pub, m, time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+	chain, _ := tlsutil.ParseCertificates(pem)
+	return chain
+}
+
+// renewedAddrs returns the addresses in the certificate that an agent gets if it presents chain, and calls from an address.
+func renewedAddrs(t *testing.T, iss *Issuer, chain []*x509.Certificate, from string, req *wire.RenewRequest) string {
+	m, _, err := iss.reissue(rpc.Peer{Addr: &net.TCPAddr{IP: net.ParseIP(from)}, Presented: chain}, req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	renewed, _ := tlsutil.ParseCertificates([]byte(m.Certificate))
+	return fmt.Sprint(renewed[0].IPAddresses)
+}
+
+// A certificate has the agent's advertised address whatever gossip says, but a client gets no new address that it does not call from.
+func TestAddressInARenewal(t *testing.T) {
 	const own, other, with, without = "10.0.0.1", "10.0.0.2", "[10.0.0.1 127.0.0.1]", "[127.0.0.1]"
 	const client, server = tlsutil.RoleClient, tlsutil.RoleServer
 	for name, row := range map[string]struct {
@@ -114,28 +147,54 @@ func TestAddressInARenewal(t *testing.T) {
 		"an older client, from elsewhere":     {client, "", other, serf.StatusAlive, without},
 		"a request with a bad address":        {client, "no address", own, serf.StatusNone, without},
 	} {
-		gossip := members.List(func() []serf.Member { return []serf.Member{{Name: "a", Addr: net.ParseIP(own), Status: row.status}} })
-		iss := &Issuer{log: hclog.NewNullLogger(), cfg: Config{
-			Server: call.Server{Datacenter: "dc1", State: func() *state.Store { return store }, Lookup: gossip}, Access: tokenMaker{},
-			Settings: Settings{Domain: "consul", TLS: conf, Authority: ca, ManualCAs: conf.Roots},
-		}}
+		iss := newIssuer(t, serf.Member{Name: "a", Addr: net.ParseIP(own), Status: row.status})
 		_, request, err := tlsutil.NewRequest()
 		if err != nil {
 			t.Fatal(err)
 		}
-		pub, _, _ := KeyAndHash(request)
-		first, err := ca.Issue(root, pub, iss.NewMember("a", row.role == server), time.Hour)
+		first := issue(t, iss, request, iss.NewMember("a", row.role == server))
+		if got := renewedAddrs(t, iss, first, row.from, &wire.RenewRequest{Request: request, Addr: row.advertised}); got != row.want {
+			t.Errorf("%s: valid for %s, want %s", name, got, row.want)
+		}
+	}
+}
+
+// A machine can get a second address, from which its calls then come. Programs still rely on the advertised one.
+func TestClientKeepsAProvenAddress(t *testing.T) {
+	const own, second, third, with, without = "10.0.0.1", "10.0.0.2", "10.0.0.3", "[10.0.0.1 127.0.0.1]", "[127.0.0.1]"
+	for name, row := range map[string]struct {
+		advertised, owner, nameInCert string
+		isForged                      bool
+		want                          string
+	}{
+		"it still advertises the address":     {own, "a", "a", false, with},
+		"gossip knows nobody there":           {own, "", "a", false, with},
+		"it advertises another address":       {third, "a", "a", false, without},
+		"another member has the address":      {own, "b", "a", false, without},
+		"it has written the old one itself":   {own, "a", "a", true, without},
+		"the old one is that of another node": {own, "a", "b", false, without},
+	} {
+		var lan []serf.Member
+		if row.owner != "" {
+			lan = append(lan, serf.Member{Name: row.owner, Addr: net.ParseIP(own), Status: serf.StatusAlive})
+		}
+		iss := newIssuer(t, lan...)
+		_, request, err := tlsutil.NewRequest()
 		if err != nil {
 			t.Fatal(err)
 		}
-		peer := rpc.Peer{Addr: &net.TCPAddr{IP: net.ParseIP(row.from)}}
-		peer.Presented, _ = tlsutil.ParseCertificates(first)
-		m, _, err := iss.reissue(peer, &wire.RenewRequest{Request: request, Addr: row.advertised})
-		if err != nil {
-			t.Fatalf("%s: %v", name, err)
+		admitted := issue(t, iss, request, iss.NewMember("a", false))
+		w := iss.cfg.State().Begin()
+		if err := w.ChangeMetadata(2, state.RowChange(roster.RowOf(admitted[0], "a", tlsutil.RoleClient))); err != nil {
+			t.Fatal(err)
 		}
-		renewed, _ := tlsutil.ParseCertificates([]byte(m.Certificate))
-		if got := fmt.Sprint(renewed[0].IPAddresses); got != row.want {
+		w.Commit()
+		signer, old := iss, iss.NewMember(row.nameInCert, false)
+		if old.Addr = netip.MustParseAddr(own); row.isForged {
+			signer = newIssuer(t)
+		}
+		got := renewedAddrs(t, iss, issue(t, signer, request, old), second, &wire.RenewRequest{Request: request, Addr: row.advertised})
+		if got != row.want {
 			t.Errorf("%s: valid for %s, want %s", name, got, row.want)
 		}
 	}
