@@ -26,6 +26,9 @@ type keysPage struct {
 	Parents []keyLink
 	Entries []keyLink
 	Count   int
+	// Searched is true if Entries are the matches of a search. All is then the number of keys in the folder and its subfolders.
+	Searched bool
+	All      int
 	pagination
 	Value  *keyValue           // nil if the page shows a folder
 	Other  *keyValue           // the value that another writer has saved since the form was rendered; nil if there is no conflict
@@ -46,6 +49,10 @@ type keyLink struct {
 	Folder    bool
 	Own       bool // the link leads to the value of the folder itself, which is a key with the name of the folder
 }
+
+// Class and texts implement row, so that keys can be searched.
+func (keyLink) Class() string     { return "" }
+func (l keyLink) texts() []string { return []string{l.Name} }
 
 // deleteConfirmation is the confirmation before a folder is deleted. It lists the keys that would be deleted.
 type deleteConfirmation struct {
@@ -82,7 +89,7 @@ func watchKeys(v *visit, key string) (string, url.Values) {
 	case query.Has("delete"):
 		return keyPath + key, url.Values{"keys": {""}}
 	}
-	return keyPath + key, url.Values{"keys": {""}, "separator": {"/"}}
+	return keyPath + key, url.Values{"keys": {""}, "separator": {"/"}} // the index also covers subfolders, as a search needs
 }
 
 // isValue reports whether the page shows a value and not a folder. A folder can have a value, too.
@@ -91,8 +98,19 @@ func isValue(v *visit, key string) bool {
 	return !isFolder || v.r.URL.Query().Has("value")
 }
 
+// ListsKeys reports whether the URL asks for the entries of a folder, which can be searched.
+func (s pageData) ListsKeys() bool {
+	r := s.Visitor.r
+	return r.Method != http.MethodPost && !isValue(s.Visitor, s.Rest) && !r.URL.Query().Has("delete")
+}
+
+// ToSearchOfAllKeys returns the URL that repeats the visitor's search in all folders.
+func (s pageData) ToSearchOfAllKeys() string {
+	return withQuery(s.To("keys"), url.Values{"q": {s.Query}})
+}
+
 // keys returns the page for a key or a folder: the value as a download (?raw), the form of a value, the confirmation before a folder is
-// deleted (?delete), or the entries of a folder.
+// deleted (?delete), the matches of a search (?q), or the entries of a folder.
 func (u *UI) keys(v *visit, key string) (any, error) {
 	query := v.r.URL.Query()
 	switch {
@@ -108,6 +126,8 @@ func (u *UI) keys(v *visit, key string) (any, error) {
 		return keyPage(value), nil
 	case query.Has("delete") && key != "":
 		return askToDelete(v, key)
+	case len(searchWords(v)) > 0:
+		return searchKeys(v, key)
 	}
 	keys, err := v.keys(key, url.Values{"separator": {"/"}})
 	if err != nil {
@@ -122,6 +142,20 @@ func (u *UI) keys(v *visit, key string) (any, error) {
 		}
 		p.Entries = append(p.Entries, l)
 	}
+	return p, nil
+}
+
+// searchKeys finds keys in a folder and its subfolders, by the part of their names that follows the folder. It reads no values.
+func searchKeys(v *visit, folder string) (*keysPage, error) {
+	keys, err := v.keys(folder, url.Values{})
+	if err != nil {
+		return nil, err
+	}
+	found := search(v, convert(keys, func(key string) keyLink {
+		return keyLink{Name: strings.TrimPrefix(key, folder), Key: key, Folder: strings.HasSuffix(key, "/")}
+	}))
+	p := &keysPage{Folder: folder, Parents: parents(folder), Count: len(found), Searched: true, All: len(keys)}
+	p.Entries, p.pagination = paginate(v.r.URL, found)
 	return p, nil
 }
 

@@ -18,10 +18,16 @@ type row interface {
 	texts() []string // the texts that the search matches against
 }
 
+// searchWords returns the distinct words of the search form, in lower case.
+func searchWords(v *visit) []string {
+	words := strings.Fields(strings.ToLower(v.r.URL.Query().Get("q")))
+	slices.Sort(words)
+	return slices.Compact(words)
+}
+
 // search removes the rows that lack the state or one of the words of the search form.
 func search[R row](v *visit, rows []R) []R {
-	q := v.r.URL.Query()
-	class, words := q.Get("status"), strings.Fields(strings.ToLower(q.Get("q")))
+	class, words := v.r.URL.Query().Get("status"), searchWords(v)
 	return slices.DeleteFunc(rows, func(r R) bool {
 		if class != "" && r.Class() != class {
 			return true
@@ -30,6 +36,17 @@ func search[R row](v *visit, rows []R) []R {
 			return !slices.ContainsFunc(r.texts(), func(text string) bool { return strings.Contains(strings.ToLower(text), word) })
 		})
 	})
+}
+
+// HiddenSearchFields returns the parameters of the URL that a search must keep.
+func (s pageData) HiddenSearchFields() map[string]string {
+	query, fields := s.Visitor.r.URL.Query(), map[string]string{}
+	for _, name := range []string{"dc", "key", "name"} {
+		if value := query.Get(name); value != "" {
+			fields[name] = value
+		}
+	}
+	return fields
 }
 
 // pagination has the URLs of the previous and the next page of a list. A URL is "" if there is no such page.
