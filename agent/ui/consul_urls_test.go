@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -87,8 +88,8 @@ func TestTheNamedInstanceComesFirst(t *testing.T) {
 		{"Node": {"Node": "n1"}, "Service": {"ID": "broken"}, "Checks": [{"Status": "critical"}]},
 		{"Node": {"Node": "n2"}, "Service": {"ID": "meant"}}]`})
 	to := ask(u, near, "GET", "dc1/services/web/instances/n2/meant/health-checks", nil, nil).Header().Get("Location")
-	page := ask(u, near, "GET", strings.TrimPrefix(to, "/ui/"), nil, nil).Body.String()
-	if _, after, _ := strings.Cut(page, "<h2>meant on"); !strings.Contains(after, "<h2>broken on") {
-		t.Error(page)
+	got := captured(ask(u, near, "GET", strings.TrimPrefix(to, "/ui/"), nil, nil), `<details class="instance" ([^>]*)>`)
+	if want := []string{`id="instance-n2/meant" open`, `id="instance-n1/broken"`}; !slices.Equal(got, want) {
+		t.Errorf("the instances are %q, want %q", got, want)
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// This file has what the lists of all pages share: the search and the pagination.
+// This file has what the lists of all pages share: the search, the order and the pagination.
 
 // perPage is how many rows a list has.
 const perPage = 200
@@ -41,12 +41,58 @@ func search[R row](v *visit, rows []R) []R {
 // HiddenSearchFields returns the parameters of the URL that a search must keep.
 func (s pageData) HiddenSearchFields() map[string]string {
 	query, fields := s.Visitor.r.URL.Query(), map[string]string{}
-	for _, name := range []string{"dc", "key", "name"} {
+	for _, name := range []string{"dc", "key", "name", "sort"} {
 		if value := query.Get(name); value != "" {
 			fields[name] = value
 		}
 	}
 	return fields
+}
+
+// sortOrder is the column by which a list is sorted. In a URL it is the parameter sort: "name", or "-name" for the reverse order.
+type sortOrder struct {
+	column   string
+	reversed bool
+}
+
+// sortHeading is the heading of a column by which a list can be sorted.
+type sortHeading struct {
+	Link      string // sorts by this column, or reverses the order if the list is sorted by it already
+	Direction string // the value of aria-sort; "" if the list is sorted by another column
+}
+
+// requestedOrder returns the order that requestURL asks for. The first of the columns is the default.
+func requestedOrder(requestURL *url.URL, columns ...string) sortOrder {
+	column, reversed := strings.CutPrefix(requestURL.Query().Get("sort"), "-")
+	if !slices.Contains(columns, column) {
+		return sortOrder{column: columns[0]}
+	}
+	return sortOrder{column, reversed}
+}
+
+// directed applies the direction of the order to the result of a comparison.
+func (o sortOrder) directed(comparison int) int {
+	if o.reversed {
+		return -comparison
+	}
+	return comparison
+}
+
+// heading returns the heading of a column. Its link leads to the first page of the same search.
+func (o sortOrder) heading(requestURL *url.URL, column string) (h sortHeading) {
+	query := requestURL.Query()
+	query.Del("live")
+	query.Del("page")
+	query.Set("sort", column)
+	switch {
+	case o.column == column && o.reversed:
+		h.Direction = "descending"
+	case o.column == column:
+		h.Direction = "ascending"
+		query.Set("sort", "-"+column)
+	}
+	h.Link = "?" + query.Encode()
+	return h
 }
 
 // pagination has the URLs of the previous and the next page of a list. A URL is "" if there is no such page.

@@ -66,9 +66,21 @@ func (u *UI) services(v *visit, name string) (any, error) {
 	if err := v.get("/v1/internal/ui/services", nil, &all); err != nil {
 		return nil, err
 	}
-	return newList(v, all, func(a, b serviceRow) int {
-		return cmp.Or(byState(a.Status(), b.Status()), strings.Compare(a.Name, b.Name))
-	}), nil
+	order := requestedOrder(v.r.URL, "health", "name")
+	list := newList(v, all, func(a, b serviceRow) int {
+		byName := cmp.Or(strings.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name)), strings.Compare(a.Name, b.Name))
+		if order.column == "name" {
+			return order.directed(byName)
+		}
+		return cmp.Or(order.directed(byState(a.Status(), b.Status())), byName)
+	})
+	return serviceList{list, order.heading(v.r.URL, "name"), order.heading(v.r.URL, "health")}, nil
+}
+
+// serviceList is the list of all services.
+type serviceList struct {
+	*listPage[serviceRow]
+	ByName, ByHealth sortHeading
 }
 
 func (s serviceRow) texts() []string { return slices.Concat([]string{s.Name}, s.Tags, s.Nodes) }
@@ -83,6 +95,21 @@ type instance struct {
 		Meta                 map[string]string
 	}
 	Checks []check
+	Open   bool `json:"-"` // the page shows the details at first
+}
+
+// ElementID identifies the instance in the page, so that live updates can keep it open.
+func (i instance) ElementID() string {
+	return "instance-" + url.PathEscape(i.Node.Node) + "/" + url.PathEscape(i.Service.ID)
+}
+
+// Cause returns the check that explains the state of the instance, or nil if all checks pass.
+func (i instance) Cause() *check {
+	failed := failing(i.Checks)
+	if len(failed) == 0 {
+		return nil
+	}
+	return &failed[max(0, slices.IndexFunc(failed, check.IsReason))]
 }
 
 // Address returns where the instance can be reached.
@@ -130,11 +157,11 @@ func (u *UI) service(v *visit, name string) (any, error) {
 	})
 	p := &servicePage{Name: name, Class: list[0].Class(), Count: len(list)}
 	query := v.r.URL.Query()
-	// If the URL names an instance with ?node and ?instance, that instance comes first.
-	isNamed := func(i instance) bool {
-		return wire.SameName(i.Node.Node, query.Get("node")) && wire.SameName(i.Service.ID, query.Get("instance"))
+	// If the URL names an instance with ?node and ?instance, that instance is open and comes first.
+	for n, i := range list {
+		list[n].Open = wire.SameName(i.Node.Node, query.Get("node")) && wire.SameName(i.Service.ID, query.Get("instance"))
 	}
-	slices.SortStableFunc(list, func(a, b instance) int { return trueFirst(isNamed(a), isNamed(b)) })
+	slices.SortStableFunc(list, func(a, b instance) int { return trueFirst(a.Open, b.Open) })
 	for _, i := range list {
 		if status := i.Status(); isOutage(status) {
 			p.Failing++

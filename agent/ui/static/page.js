@@ -8,21 +8,31 @@ let source;
 let pendingHTML; // the latest HTML, until all of it is shown
 let searched = false; // the next update is the result of a search, not a change
 
-// twin returns the link in a new part that equals the focused link, if there is one.
-const twin = (part) => [...part.querySelectorAll("a")].find((link) => link.isEqualNode(document.activeElement));
+// A row is a <details> element with an ID. It gets updates while it is open, and stays open or closed, even if it
+// disappears for a while.
+const rows = "details[id]";
+const isOpen = new Map(); // by ID
+
+// twin returns the element of a new part that stands for the focused one, if there is one: an equal link in the same
+// row, or the summary of the same row.
+function twin(part) {
+  const focused = document.activeElement, rowOf = (element) => element.closest(rows)?.id;
+  const same = (element) => element.matches("a") ? element.isEqualNode(focused) : focused.matches("summary");
+  return [...part.querySelectorAll(`a, ${rows} > summary`)].find((element) => same(element) && rowOf(element) === rowOf(focused));
+}
 
 // busy reports whether somebody uses a part of the page that next would replace: it has the focus, selected text, an
-// open <details> element or typed text.
+// open <details> element that is not a row, or typed text.
 function busy(part, next) {
   const selected = getSelection();
   return part.contains(document.activeElement) && !twin(next) || !selected.isCollapsed && selected.containsNode(part, true) ||
-    part.querySelector("details[open]") !== null ||
+    part.querySelector("details[open]:not([id])") !== null ||
     [...part.querySelectorAll("input, textarea")].some((field) => field.value !== field.defaultValue);
 }
 
 // lines returns the innermost text elements of a part, each with its text. It leaves out times, which change by themselves.
 function lines(part) {
-  const pieces = "tr, li, p, dd, h1";
+  const pieces = "tr, li, p, dd, h1, summary";
   return [...part.querySelectorAll(pieces)].filter((piece) => !piece.querySelector(pieces)).map((piece) => {
     const copy = piece.cloneNode(true);
     copy.querySelectorAll("time").forEach((time) => time.remove());
@@ -51,6 +61,8 @@ function show() {
   if (pendingHTML === undefined) return;
   const next = document.createElement("template");
   next.innerHTML = pendingHTML;
+  for (const row of live.querySelectorAll(rows)) isOpen.set(row.id, row.open);
+  for (const row of next.content.querySelectorAll(rows)) row.open = isOpen.get(row.id) ?? row.open;
   const oldParts = [...live.children], parts = [...next.content.children];
   const known = new Set(lines(live).map(([text]) => text));
   const shown = [];
