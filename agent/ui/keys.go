@@ -44,6 +44,9 @@ func (p *keysPage) Subject() string {
 	return ""
 }
 
+// Draft returns the value with which the form for a new key begins.
+func (p *keysPage) Draft() *keyValue { return cmp.Or(p.Typed, &keyValue{}) }
+
 type keyLink struct {
 	Name, Key string
 	Folder    bool
@@ -74,6 +77,14 @@ type keyValue struct {
 	Holder  *lockSession // the session that holds the lock; nil if there is none that the visitor may see
 	CRLF    bool         // the lines of Text end in CR LF; otherwise submittedValue converts the form's line ends to LF
 	Unsaved bool         // Text is from a form, and the size and the lock of the stored value are unknown
+	Invalid *jsonError   // where Text is not valid JSON; nil unless the page warns about it
+}
+
+// kvEntry is a key as the API returns it.
+type kvEntry struct {
+	Value              []byte
+	ModifyIndex, Flags uint64
+	Session            string
 }
 
 // maxHex is how many bytes the page shows of a binary value.
@@ -255,11 +266,7 @@ func parents(key string) (list []keyLink) {
 
 // value reads a key for display. For a key that does not exist, it returns an empty value with the index 0.
 func (u *UI) value(v *visit, key string) (*keyValue, error) {
-	var list []struct {
-		Value              []byte
-		ModifyIndex, Flags uint64
-		Session            string
-	}
+	var list []kvEntry
 	if err := v.get(keyPath+key, nil, &list); err != nil {
 		if statusOf(err) == http.StatusNotFound {
 			return &keyValue{Key: key}, nil // a form to create it
@@ -308,6 +315,11 @@ func (u *UI) changeKey(v *visit, key string) (string, error) {
 	}
 	if form.Has("delete") {
 		return u.deleteKey(v, value)
+	}
+	if !form.Has("anyway") {
+		if err := checkJSON(v, value); err != nil {
+			return "", err
+		}
 	}
 	return u.saveKey(v, value)
 }

@@ -13,7 +13,7 @@ func TestConflictsOnAKey(t *testing.T) {
 		text, _ := json.Marshal([]map[string]any{{"Value": []byte(value), "ModifyIndex": 9, "Flags": 42, "Session": "s1"}})
 		return string(text)
 	}
-	save := url.Values{"index": {"7"}, "flags": {"1"}, "value": {"mine"}}
+	save := url.Values{"index": {"7"}, "flags": {"1"}, "value": {"mine"}, "anyway": {"1"}}
 	create, remove := url.Values{"index": {"0"}, "value": {"mine"}}, url.Values{"index": {"7"}, "delete": {"1"}}
 	const mine, newIndex = "\nmine</textarea>", `name="index" value="9"`
 	for name, c := range map[string]struct {

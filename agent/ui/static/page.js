@@ -1,5 +1,5 @@
-// Keeps the changing part of a page up to date, searches while somebody types, and copies commands. Every page works
-// without this script. The agent sends each update as the whole HTML of the element #live.
+// Keeps the changing part of a page up to date, searches and numbers lines while somebody types, and copies commands.
+// Every page works without this script. The agent sends each update as the whole HTML of the element #live.
 // A part is one child of that element.
 "use strict";
 
@@ -144,6 +144,36 @@ document.addEventListener("click", (event) => {
   if (document.execCommand("copy")) done();
   field.remove();
 });
+
+// numberLines updates the copy of the editor's text, which has one numbered element for each line.
+function numberLines() {
+  const field = document.querySelector(".numbers + textarea");
+  if (!field) return;
+  const copy = field.previousElementSibling, old = [...copy.children], texts = field.value.split("\n");
+  let start = 0, oldEnd = old.length, end = texts.length; // only the lines in between have changed
+  while (start < Math.min(oldEnd, end) && old[start].textContent === texts[start]) start++;
+  while (start < Math.min(oldEnd, end) && old[oldEnd - 1].textContent === texts[end - 1]) { oldEnd--; end--; }
+  const changed = document.createDocumentFragment();
+  for (const text of texts.slice(start, end)) changed.appendChild(document.createElement("div")).textContent = text;
+  copy.insertBefore(changed, old[oldEnd] ?? null);
+  old.slice(start, oldEnd).forEach((line) => line.remove());
+}
+document.addEventListener("input", numberLines);
+addEventListener("pageshow", () => setTimeout(numberLines)); // after the Back button, the browser restores typed text
+
+// goToError puts the cursor at the error in the editor's JSON, if one is marked.
+function goToError() {
+  const error = document.querySelector("#broken mark");
+  if (!error) return;
+  const editor = error.closest(".editor"), field = editor.querySelector("textarea"), line = error.parentNode;
+  const lines = [...line.parentNode.children];
+  const lineStart = lines.slice(0, lines.indexOf(line)).reduce((sum, above) => sum + above.textContent.length + 1, 0);
+  const offset = lineStart + (error.previousSibling?.length ?? 0);
+  field.setSelectionRange(offset, offset);
+  field.focus({ preventScroll: true }); // the warning above the editor stays in view
+  editor.scrollTop += error.getBoundingClientRect().top - editor.getBoundingClientRect().top - editor.clientHeight / 4;
+}
+goToError();
 
 let pause;
 document.addEventListener("input", (event) => {
