@@ -95,6 +95,7 @@ func contents(t *testing.T, client *harness.Agent) {
 		"none" + escaped(script):     {"There is no such page"},
 	} {
 		b.visit(page)
+		eval[bool](b, `document.querySelectorAll(".instance").forEach((e) => e.open = true), true`)
 		b.reads(want...)
 		if eval[bool](b, `"attacked" in window`) {
 			t.Errorf("/ui/%s ran a script that a stranger wrote", page)
@@ -127,13 +128,13 @@ func clicks(t *testing.T, client *harness.Agent) {
 	b.gone("web")
 }
 
-// phone checks that nothing is beside the screen of a phone.
+// phone checks that nothing is beside the screen of a phone. The cells of an instance's row cut off their text.
 func phone(t *testing.T, client *harness.Agent) {
 	b := open(t, client)
 	b.do(chromedp.EmulateViewport(360, 740))
 	for _, page := range []string{"", "services", "services/printer", "cluster", "nodes", "nodes/client", "docs", "keys/folder/", "encryption", "access"} {
 		b.visit(page)
-		if wide := eval[string](b, `[...document.querySelectorAll("body *")].filter((e) => e.checkVisibility() && !e.closest(".skip, thead") && e.getBoundingClientRect().right > innerWidth)
+		if wide := eval[string](b, `[...document.querySelectorAll("body *")].filter((e) => e.checkVisibility() && !e.closest(".skip, thead, .instance summary > * > *") && e.getBoundingClientRect().right > innerWidth)
 			.map((e) => e.outerHTML.slice(0, 200)).join("\n")`); wide != "" {
 			t.Errorf("/ui/%s is wider than the screen:\n%s", page, wide)
 		}
@@ -199,12 +200,12 @@ func keysInForms(t *testing.T, client *harness.Agent) {
 	b.visit("keys/forms/")
 	b.fill(`input[name=name]`, "new key")
 	b.fill(`textarea`, "two\nlines")
-	b.press(`main form button`)
+	b.press(`form[method=post] button`)
 	b.reads("forms/new key", "9 bytes")
 	value("forms/new%20key", "two\nlines")
 
 	b.fill(`textarea`, "changed")
-	b.press(`main form button`)
+	b.press(`form[method=post] button`)
 	b.reads("Saved key forms/new key in dc1.", "7 bytes")
 	value("forms/new%20key", "changed")
 
@@ -212,7 +213,7 @@ func keysInForms(t *testing.T, client *harness.Agent) {
 	b.fill(`textarea`, "mine")
 	_, err = client.Do("PUT", "/v1/kv/forms/new%20key", []byte("of somebody else"))
 	must(t, err)
-	b.press(`main form button`)
+	b.press(`form[method=post] button`)
 	b.reads("Someone else changed")
 	value("forms/new%20key", "of somebody else")
 

@@ -38,6 +38,7 @@ func TestScreenshots(t *testing.T) {
 	t.Run("clients", clientScreenshots)
 	t.Run("datacenters", datacenterScreenshots)
 	t.Run("large", largeScreenshots)
+	t.Run("crowded", crowdedScreenshots)
 	t.Run("access", accessScreenshots)
 }
 
@@ -293,6 +294,30 @@ func largeScreenshots(t *testing.T) {
 		ops = ops[n:]
 	}
 	open(t, a).shootAll("large", "", "services", "nodes", "cluster")
+}
+
+// crowdedScreenshots shows 200 services and 2,000 keys, and the warning about broken JSON. Long lists are cut off.
+func crowdedScreenshots(t *testing.T) {
+	b := open(t, crowded(t))
+	for scheme, width := range map[string]int64{"light": 1280, "dark": 390} {
+		b.scheme(scheme)
+		b.do(chromedp.EmulateViewport(width, 900))
+		shoot := func(page string) {
+			words := strings.FieldsFunc(page, func(r rune) bool { return strings.ContainsRune("/?=&+", r) })
+			b.shoot(fmt.Sprintf("crowded-%s-%s-%d", strings.Join(words, "-"), scheme, width), chromedp.CaptureScreenshot())
+		}
+		for _, page := range crowdedPages {
+			b.visit(page)
+			shoot(page)
+		}
+		b.visit("keys/config/shop")
+		b.fill(`textarea`, strings.Replace(settings, "8,", "8", 1))
+		b.click("Save in dc1")
+		shoot("warning")
+		b.fill(`textarea`, "[\n"+strings.Repeat("  \"fine\",\n", 1200)+"  broken,\n"+strings.Repeat("  \"fine\",\n", 50)+"  0\n]")
+		b.click("Save in dc1")
+		shoot("warning-far-down")
+	}
 }
 
 func accessScreenshots(t *testing.T) {
