@@ -85,6 +85,19 @@ func TestAnotherProgramIsNoEmptyStore(t *testing.T) {
 	}
 }
 
+// An agent that dies during a request closes the connection, as a program with another protocol may do.
+func TestClosedConnectionIsNoProofOfAWrongAddress(t *testing.T) {
+	t.Parallel()
+	dying := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
+	defer dying.Close()
+	for _, line := range []string{"kv get a", "kv put a 1", "catalog nodes", "watch -type=key -key=a"} {
+		got := clitest.RunWithInput(t.Context(), nil, "", map[string]string{"CONSUL_HTTP_ADDR": dying.URL}, clitest.Words(line)...)
+		if got.Status != 1 || !strings.Contains(got.ErrOut, dying.URL+" closed the connection, or is not") {
+			t.Errorf("%s: %+v", line, got)
+		}
+	}
+}
+
 // A path in the address does not turn HTTPS off.
 func TestAddressWithAPathKeepsHTTPS(t *testing.T) {
 	t.Parallel()

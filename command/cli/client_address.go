@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/netip"
@@ -60,6 +62,9 @@ func (h *HTTPClient) wrongAddressAdvice(err error) error {
 	todo := "The HTTP API is on port 8500 by default, or on the port that ports.http sets in the agent's configuration."
 	if h.Config.PathPrefix != "" {
 		todo = fmt.Sprintf("Remove the path %s from the address, unless a proxy in front of the agent needs it.", h.Config.PathPrefix)
+	}
+	if errors.Is(err, io.EOF) { // the agent may have died
+		return advise(err, h.Addr+" closed the connection, or is not the HTTP API of an agent.", todo)
 	}
 	return advise(err, h.Addr+" is not the HTTP API of an agent.", todo)
 }
