@@ -145,12 +145,15 @@ func CheckRestore(ctx context.Context, cfg *EnrollSettings) error {
 // hasCA is false if connect.enabled is.
 func NewSuccessor(cfg *EnrollSettings, lost LostCluster, o RestoreOptions, hasCA bool) (s Successor, err error) {
 	isMember := cfg.wantsToEnroll() || lost.certifiedServers()
+	// The step of "lictor secure" overrules cert_file here, as it did on the lost servers. But -new-ca must shut out a thief, who has the
+	// certificates in files too.
+	mayKeepFiles := lost.Plan.HasStep() && lost.certifiedServers() && !o.NewCA
 	switch {
 	case !hasCA && (isMember || o.CAKey != nil):
 		return s, errors.New("connect.enabled is false, which leaves the cluster without a CA. Remove that setting")
 	case !hasCA:
 		return s, nil
-	case isMember && cfg.CertFile != "":
+	case isMember && cfg.CertFile != "" && !mayKeepFiles:
 		return s, errOwnCertificate
 	}
 	if s.CA, s.Origin, err = chooseCA(authority.NewWith(cfg.Self.DataDir, cfg.CA), lost, o); err != nil {

@@ -182,6 +182,15 @@ func TestRestoreWithOneCommand(t *testing.T) {
 			s.runs(s.command(advice, "secure") + " -yes")
 			joinsWithToken(s, "lictor join-token create -server")
 		}},
+		"own certificates, then lictor secure": {func(t *testing.T) (server, client console) {
+			return byHandConsoles(t, harness.VerifyKeys(false, true, true))
+		}, func(s console) string {
+			s.runs("authority import ca.pem ca-key.pem")
+			s.says("secure -yes", "Strict")
+			s.savesAndDies()
+			s.cannotRestore("-restore=backup.snap -new-ca", "Remove the TLS files") // a thief has them too
+			return s.restores(withKey, keepsCA)
+		}, joinsWithToken},
 		"plaintext": {plainConsoles, func(s console) string {
 			s.savesAndDies()
 			return s.restores("-restore=backup.snap", "They encrypt only as their configuration says")
