@@ -210,6 +210,18 @@ func (on console) creates(line string) string {
 	return filepath.Base(advised(on.t, on.runs(line+" -ca=ca.pem -key=ca-key.pem"), `(\S+-\d+)\.pem`))
 }
 
+// The servers have the operator's certificates, and the cluster's CA signs only those of the clients.
+func TestRotationsWithAutoEncrypt(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s, client := ownCertificates(true)(t)
+	for range 2 {
+		s.runs("authority rotate")
+		s.runs("authority rotate -finish")
+		client.writes()
+	}
+}
+
 // The agents trust only the operator's CA. Either way of the advice lets the cluster issue certificates.
 func TestAdviceForOwnCA(t *testing.T) {
 	harness.Long(t)

@@ -170,11 +170,11 @@ func (e *Enforcer) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCAReque
 	return e.awaitKeyCopies(ctx)
 }
 
-// rotateCA generates a new CA, and activates it. It refuses if the servers do not trust the active CA, because the operator probably means
+// rotateCA generates a new CA, and activates it. It refuses if no agent uses the active CA, because the operator probably means
 // theirs. Consul's CA is an exception: lictor health asks for its replacement in any cluster.
 func (e *Enforcer) rotateCA(ctx context.Context) error {
 	activeCA, err := e.Certificates.Signer()
-	if err == nil && !e.Certificates.IsExposed(activeCA) {
+	if err == nil && !e.mayBeInUse(activeCA) && !e.Certificates.IsExposed(activeCA) {
 		activeCA, err = e.Certificates.MemberSigner()
 	}
 	if err != nil {
