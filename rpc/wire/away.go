@@ -13,7 +13,8 @@ type AwayAgent struct {
 	Datacenter string
 	Server     bool
 	// CatchesUp means that the agent has a certificate from the cluster's own CA. When the agent is back, it uses that certificate to
-	// ask for the gossip keys and for the steps of "lictor secure" that it has missed.
+	// ask for the gossip keys and for the steps of "lictor secure" that it has missed. In a reply about gossip keys, it is false for a
+	// client with auto_encrypt, which cannot do that.
 	CatchesUp bool
 	// Adopts is true for a client agent that may have no certificate yet. The steps of "lictor secure" do not wait for this agent. It
 	// gets its first certificate (see AdoptRequest) if it is back within AdoptionPeriod.

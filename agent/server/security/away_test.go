@@ -476,3 +476,23 @@ func TestEvictionWaitsWhileTheCAIsReplaced(t *testing.T) {
 	c.lead()
 	wantError(t, <-done, "")
 }
+
+// A client with auto_encrypt has a certificate from the cluster too, but cannot fetch a gossip key with it. Only the roster tells it from
+// a member.
+func TestKeyChangesWhileAClientWithAutoEncryptIsAway(t *testing.T) {
+	t.Parallel()
+	for _, isMember := range []bool{false, true} {
+		o := withGossip(t)
+		o.AutoEncrypt = true
+		c := startWithAbsentee(t, absentees["a failed client"], o)
+		if c.issued = isMember; isMember {
+			c.note(state.RowChange(&wire.RosterRow{Key: "key-of-absentee", Node: "absentee", CertName: "absentee"}))
+		}
+		c.wantMentioned(c.keyPhase(wire.KeysInstall).Waiting, !isMember)
+		c.wantNamed(c.keyPhase(wire.KeysRemove).Away)
+		c.wantNamed(c.keyPhase(wire.KeysInstall, "web").Away) // an eviction
+		list := servertest.AnswerTo[wire.KeyringResponses](t, c.leader.Methods, wire.MethodInternalKeyringOperation,
+			&wire.KeyringRequest{Operation: wire.KeyringList, LocalOnly: true})
+		c.wantNamed(list.Responses[0].Away)
+	}
+}

@@ -128,7 +128,7 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 	}, calls)
 	e.Plan = secureplan.New(secureplan.Config{
 		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, Memory: cfg.Datacenters,
-		IsInvited: e.isInvited, NamesWithRows: e.namesWithRows,
+		IsInvited: e.isInvited, NamesWithRows: e.namesWithRows, AutoEncrypt: cfg.AutoEncrypt,
 	}, calls)
 	e.Keys = gossipkeys.New(gossipkeys.Config{
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan, SeenStatement: cfg.SeenStatement,

@@ -47,7 +47,7 @@ func (k *Manager) awaitPhase(ctx context.Context, change *wire.KeyChange) *wire.
 		}
 	}
 	isEvicted := func(a wire.AwayAgent) bool { return change.Lacks(a.Datacenter, a.Node) }
-	reply.Away = slices.DeleteFunc(k.cfg.Plan.Away(), isEvicted)
+	reply.Away = slices.DeleteFunc(k.cfg.Plan.AwayFromKeyChange(), isEvicted)
 	return reply
 }
 

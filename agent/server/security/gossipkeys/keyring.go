@@ -198,7 +198,7 @@ func (k *Manager) runOnAllPools(ctx context.Context, req *wire.KeyringRequest) [
 		})
 	}
 	ops.Go(func() {
-		results[1] = append(results[1], k.poolKeyring(k.cfg.LAN, gossip.LAN, req, k.cfg.Plan.Away()))
+		results[1] = append(results[1], k.poolKeyring(k.cfg.LAN, gossip.LAN, req, k.cfg.Plan.AwayFromKeyChange()))
 	})
 	for i, dc := range otherDatacenters {
 		ops.Go(func() { results[2+i] = k.remoteKeyring(ctx, dc, req) })

@@ -136,8 +136,15 @@ func (o *Outlook) PlanImpliesCertificate(m *members.Member) bool {
 	return tagIsOld && allHaveCertificates && !o.plan.Excepts(m.Name) && !o.IsInvited(m.Name)
 }
 
-// CanFetchMissedKey reports whether a member uses a certificate from the cluster, and so can fetch a gossip key that it has missed.
+// CanFetchMissedKey reports whether a member can fetch a gossip key that it has missed. A certificate from auto_encrypt is not enough for
+// that, and its gossip tag looks like that of a member of the roster.
 func (o *Outlook) CanFetchMissedKey(m *members.Member) bool {
+	mayUseAutoEncrypt := o.s.cfg.AutoEncrypt && m.Role == members.RoleClient && !o.namesWithRows()[wire.Fold(m.Name)]
+	return o.usesClusterCertificate(m) && !mayUseAutoEncrypt
+}
+
+// usesClusterCertificate reports whether a member uses a certificate from the cluster, and so gets a new one by itself.
+func (o *Outlook) usesClusterCertificate(m *members.Member) bool {
 	if keepsOwnCertificate(m) {
 		return false
 	}
@@ -163,7 +170,12 @@ func keepsOwnCertificate(m *members.Member) bool {
 
 // Away returns the agents of this datacenter that are away, sorted by name. The list includes a client agent that was
 // invited even if the client has left gossip, or if this server does not know the client after a restart.
-func (s *Store) Away() (away []wire.AwayAgent) {
+func (s *Store) Away() []wire.AwayAgent { return s.away((*Outlook).usesClusterCertificate) }
+
+// AwayFromKeyChange is like Away, for a change of the gossip key, after which fewer agents catch up.
+func (s *Store) AwayFromKeyChange() []wire.AwayAgent { return s.away((*Outlook).CanFetchMissedKey) }
+
+func (s *Store) away(canCatchUp func(*Outlook, *members.Member) bool) (away []wire.AwayAgent) {
 	outlook := s.Outlook()
 	unlisted := maps.Clone(outlook.invited) // after the loop: the invited clients that gossip does not know, or shows as left
 	for _, m := range s.Members() {
@@ -174,7 +186,7 @@ func (s *Store) Away() (away []wire.AwayAgent) {
 			continue
 		}
 		member := members.Parse(m)
-		catchesUp := outlook.CanFetchMissedKey(&member)
+		catchesUp := canCatchUp(outlook, &member)
 		away = append(away, wire.AwayAgent{
 			Node: m.Name, Datacenter: s.cfg.Datacenter, Server: member.Role == members.RoleServer,
 			CatchesUp: catchesUp, Adopts: !catchesUp && outlook.CanBeAdopted(&member),

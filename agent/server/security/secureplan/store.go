@@ -32,6 +32,7 @@ type Config struct {
 	IsInvited func(*wire.RosterRow, *wire.SecurePlan) bool
 	// NamesWithRows returns the names of the roster's members, in lower case.
 	NamesWithRows func() map[string]bool
+	AutoEncrypt   bool // the servers also issue certificates to clients that are not in the roster
 	Memory
 }
 
