@@ -55,7 +55,7 @@ test-consul: build
 	$(PRINT_SEED)
 	@LICTOR_TEST_BIN=$(CURDIR)/bin LICTOR_TEST_SEED=$(SEED) $(PROGRESS) $(TESTS) ./test/consul/...
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) $(ALONE) ./test/upgrade ./test/advice \
-	  -run '^(TestTakeoverIsNoLeave|TestAdviceForEvictionBesideConsul)$$'
+	  -run '^(TestTakeoverIsNoLeave|TestAdviceForEvictionBesideConsul|TestAdviceForEvictionWithAConsulClient)$$'
 
 ## test-newer-consul: streams to a client of Consul 1.15 or later, which LICTOR_TEST_NEWER_CONSUL names
 test-newer-consul: build

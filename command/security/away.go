@@ -34,8 +34,9 @@ var (
 	// missesKey is for a change of the gossip key.
 	missesKey = awayAdvice{
 		withCert: "An agent with a certificate from the cluster gets the gossip key automatically when it returns.",
-		withoutCert: "An agent without a certificate from the cluster is refused once the others use another key. Put that " +
-			"key in its encrypt setting, and start or reload it.",
+		withoutCert: "An agent without a certificate from the cluster, or with one from auto_encrypt, is refused once the others use " +
+			"another key. Put that key in its encrypt setting, and start or reload it. With Consul, first delete the keyring files in " +
+			"data_dir/serf. To see the key: " + cli.Program + " keyring -list-primary -show-keys",
 		lateClient: lateClientAdvice + " If it has an older gossip key, put the new one in its encrypt setting.",
 	}
 	// missesNewCA is for the beginning of a change of the CA.

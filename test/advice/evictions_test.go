@@ -276,3 +276,85 @@ func TestAdviceForEvictionBesideConsul(t *testing.T) {
 		})
 	}
 }
+
+// A Consul client uses TLS, but cannot fetch a gossip key. Either way of the advice ends with the eviction done, and the client connected.
+func TestAdviceForEvictionWithAConsulClient(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	consul := harness.Consul(t)
+	for name, follow := range map[string]func(s, client console){
+		"replace": func(s, client console) {
+			client.Kill()
+			client.Run("")
+			client.restart()
+			s.says("evict -yes c1", evictionDone)
+		},
+		"force": func(s, client console) {
+			message := s.says("evict -yes -force c1", "delete the keyring files in data_dir/serf")
+			key := advised(s.t, s.follows(message, "keyring"), `\S{43}=`)
+			client.Kill()
+			harness.Must(s.t, os.Remove(filepath.Join(client.Dir, "data", "serf", "local.keyring")))
+			client.Set(harness.Keys{"encrypt": key})
+			client.restart()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s, stolen := byHandConsoles(t)
+			client := console{s.c.AddClient("c2"), t, s.c}
+			client.Run(consul)
+			client.Set(harness.Keys{
+				"encrypt": harness.GossipKey, "ca_file": "ca.pem", "cert_file": "cert.pem", "key_file": "key.pem", "verify_outgoing": true,
+			})
+			client.put("ca.pem", s.read("ca.pem"))
+			client.put("ca-key.pem", s.read("ca-key.pem"))
+			client.installs("tls cert create -client")
+			writes := func() { // Consul has no local RPC
+				harness.Await(t, "a write", func() error { _, err := client.Do("PUT", "/v1/kv/key", nil); return err })
+			}
+			client.restart()
+			writes()
+			stolen.Kill()
+			s.says("evict -yes c1", "c2 runs Consul, so it would not get the new gossip key. Replace it with Lictor")
+			follow(s, client)
+			writes()
+			s.says("members -status=alive", client.IP)
+		})
+	}
+}
+
+// Two datacenters have exchanged their CAs by hand, as guides/datacenters.md says, and a server of one is stolen.
+func TestEvictionAfterExchangingCAs(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	near := authorityConsole(t)
+	stolen, other := near.admit("s2"), near.admit("s3")
+	harness.AwaitVoters(t, near.Agent, 3)
+	far := addConsole(t, near.c, "s4", harness.Keys{
+		"datacenter": "dc2", "bootstrap": true, "encrypt": advised(t, near.runs("keyring -list-primary -show-keys"), `\S{43}=`),
+	})
+	far.Alone = true
+	harness.Must(t, far.Start("-authority"))
+	far.writes()
+	giveCAs := func(from console, to ...console) {
+		roots, err := from.Get("/v1/connect/ca/roots?pem=true")
+		harness.Must(t, err)
+		for _, s := range to {
+			s.put("other-cas.pem", roots)
+			s.adds(`ca_file = "other-cas.pem"`)
+			s.runs("reload")
+		}
+	}
+	giveCAs(near, far)
+	giveCAs(far, near, stolen, other)
+	near.runs("join -wan " + far.Addr(harness.WANPort))
+	near.runs("kv put -datacenter=dc2 key")
+
+	stolen.Kill()
+	const remains = "its ca_file does not contain the new CA"
+	near.says("evict -yes s2", remains)
+	giveCAs(near, far)
+	near.says("evict -yes s2", "The cluster has replaced its own CA") // and does not create another one
+	near.runs("kv put -datacenter=dc2 key")
+	far.runs("kv put -datacenter=dc1 key")
+}

@@ -123,8 +123,8 @@ func (s *evictionStep) checkObstacles(ctx context.Context) error {
 	if s.isForced() {
 		return nil
 	}
-	if why := s.Keys.TLSRotationObstacle(ctx, s.cfg.State().EvictedNames()); why != "" {
-		return errors.New(why + ", so it would not get the new gossip key. Run lictor secure first. " +
+	if why, advice := s.Keys.TLSRotationObstacle(ctx, s.cfg.State().EvictedNames()); why != "" {
+		return errors.New(why + ", so it would not get the new gossip key. " + advice + ". " +
 			"If you do not know that agent, or can do without it, run this command with -force")
 	}
 	return nil

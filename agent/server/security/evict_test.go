@@ -134,7 +134,7 @@ func TestEvictFindsTheLeader(t *testing.T) {
 	a.lead()
 	id, addr := a.leader.Raft.ID, a.leader.Target.Addr
 	host, _, _ := net.SplitHostPort(addr)
-	const leads, not = "is not giving up leadership", "plain does not call the servers over TLS"
+	const leads, not = "is not giving up leadership", "plain runs Consul"
 	for what, row := range map[string]struct {
 		members []serf.Member
 		want    string // in the error
@@ -171,7 +171,7 @@ func TestEvictDeadLeader(t *testing.T) {
 		}
 	})
 	err := a.follower.Call(servertest.Context(t), "Secure.Evict", &wire.EvictRequest{Node: "x"}, &wire.EvictReply{})
-	if err == nil || !strings.Contains(err.Error(), "plain does not call the servers over TLS") { // so the new leader has looked at it
+	if err == nil || !strings.Contains(err.Error(), "plain runs Consul") { // so the new leader has looked at it
 		t.Error(err)
 	}
 }
@@ -205,7 +205,7 @@ func TestNewKeyIsNotSentUnderTheOldOne(t *testing.T) {
 		if accepts && (err != nil || !changed) {
 			t.Errorf("with plaintext: %v, changed: %t", err, changed)
 		}
-		if !accepts && (err == nil || !strings.Contains(err.Error(), "old does not call the servers over TLS, so it would get the new key encrypted only with the old one") || changed) {
+		if !accepts && (err == nil || !strings.Contains(err.Error(), "old runs Consul, so it would get the new key encrypted only with the old one") || changed) {
 			t.Errorf("strict: %v, changed: %t", err, changed)
 		}
 	}

@@ -324,7 +324,7 @@ func TestEvictClient(t *testing.T) {
 			t.Errorf("nobody waits for the invented member: %s", r.Stdout)
 		}
 		harness.WantMatch(t, "the error", strings.Join(strings.Fields(r.Stderr), " "),
-			"ghost does not call the servers over TLS.* If you do not know that agent, or can do without it, run this command with -force")
+			"ghost runs Consul.* If you do not know that agent, or can do without it, run this command with -force")
 		r = evict("-force", next.Name)
 		t.Logf("exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 		harness.WantMatch(t, "the answer", r.Stdout, "other agents?( that responded)? uses? only the new gossip key")

@@ -118,8 +118,8 @@ func (k *Manager) endOrphanedChange(ctx context.Context) (askAgain bool) {
 // startScheduledRotation starts a scheduled rotation, or records why it cannot.
 func (k *Manager) startScheduledRotation(ctx context.Context) {
 	var err error
-	if why := k.TLSRotationObstacle(ctx, nil); why != "" {
-		err = fmt.Errorf("not all agents can get a new key over TLS: %s. Run lictor secure", why)
+	if why, advice := k.TLSRotationObstacle(ctx, nil); why != "" {
+		err = fmt.Errorf("not all agents can get a new key over TLS: %s. %s", why, advice)
 	} else {
 		const force = false
 		_, err = k.StartRotation(ctx, nil, force)

@@ -145,7 +145,7 @@ func (k *Manager) rotateKeys(ctx context.Context, req *wire.RotateKeysRequest, r
 	if err := k.requireEverywhere(ctx, req.Token, acl.Write); err != nil {
 		return err
 	}
-	why := k.TLSRotationObstacle(ctx, nil)
+	why, _ := k.TLSRotationObstacle(ctx, nil)
 	if allUseTLS := why == ""; allUseTLS {
 		err := k.rotateOverTLS(ctx, reply)
 		switch {
@@ -310,9 +310,10 @@ func (k *Manager) localChange(phase wire.KeyPhase, key string) wire.KeyChange {
 	return wire.KeyChange{Phase: phase, Key: key, Origin: k.cfg.Datacenter, Local: true, Without: roster.EvictedNames(k.cfg.State().Evictions(nil))}
 }
 
-// TLSRotationObstacle names an agent that cannot fetch a new key over TLS, with the reason, or returns "" if all agents can. It does not check
-// ignoredNodes.
-func (k *Manager) TLSRotationObstacle(ctx context.Context, ignoredNodes []string) string {
+// TLSRotationObstacle names an agent that cannot fetch a new key over TLS, with the reason and a sentence of advice. why is "" if all agents
+// can. It does not check ignoredNodes.
+func (k *Manager) TLSRotationObstacle(ctx context.Context, ignoredNodes []string) (why, advice string) {
+	const runSecure = "Run lictor secure first"
 	_, plan := k.cfg.State().SecurePlan(nil)
 	planRequiresTLS := plan.HasStep() && plan.Settled && plan.Step >= wire.SecureSending // gossip tags may not show that yet
 	poolSize := k.cfg.Plan.PoolSize()
@@ -325,15 +326,17 @@ func (k *Manager) TLSRotationObstacle(ctx context.Context, ignoredNodes []string
 		switch {
 		case roster.HasName(ignoredNodes, m.Name):
 		case lacksAgentRole(t.Encryption.Role, t.Encryption.Issued) && !generatesKey && !reportsTLS()[m.Name]:
-			return m.Name + " has a certificate that names neither a server nor a client"
+			return m.Name + " has a certificate that names neither a server nor a client", runSecure
 		case t.Encryption.RPC >= tlsutil.Sending: // the tag shows TLS
 		case t.Encryption.Known() && planRequiresTLS: // the member follows the plan
 		case t.Encryption.Known() && members.TagsMayLag(t.Role, poolSize) && reportsTLS()[m.Name]: // the tag is outdated
+		case !members.Parse(m).IsLictor():
+			return m.Name + " runs Consul", "Replace it with Lictor first"
 		default:
-			return m.Name + " does not call the servers over TLS"
+			return m.Name + " does not call the servers over TLS", runSecure
 		}
 	}
-	return ""
+	return "", ""
 }
 
 // lacksAgentRole reports whether giveGossipKey refuses a certificate for which its agent announces this role. issued means that the
