@@ -127,7 +127,7 @@ func operateStory(s *site, shown shownGuides) {
 
 	for _, m := range servers {
 		m.write("backup.hcl", shown["backups"].block("interval"))
-		m.sh("install -d -o lictor /var/lib/lictor-backups; install -m 644 backup.hcl /etc/lictor.d; lictor reload")
+		m.sh("install -m 644 backup.hcl /etc/lictor.d; lictor reload")
 	}
 	shown["backups"].awaits(s1, `\.snap`)
 	shown["restore-backup"].types(s1, 2)

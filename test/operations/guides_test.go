@@ -154,6 +154,7 @@ func (r *guideReader) machine(a *harness.Agent) *harness.Agent {
 	a.Alone = true
 	a.Set(harness.Keys{
 		"acl":       harness.Keys{"enabled": true, "default_policy": "deny"},
+		"ports":     harness.Keys{"https": 8501},
 		"telemetry": harness.Keys{"prometheus_retention_time": "2m", "disable_hostname": true},
 	})
 	if a.Server {
@@ -296,8 +297,11 @@ func (r *guideReader) startPrometheus(servers ...*harness.Agent) prometheus {
 	}
 	settings := "global: {evaluation_interval: 5s}\n" + r.block("scrape_configs")
 	for i, s := range servers {
-		settings = strings.Replace(settings, fmt.Sprintf("10.0.0.%d:8500", i+1), s.Addr(harness.HTTPPort), 1)
+		settings = strings.Replace(settings, fmt.Sprintf("10.0.0.%d:8501", i+1), s.Addr(harness.HTTPSPort), 1)
 	}
+	ca, err := servers[0].Get("/v1/connect/ca/roots?pem=true")
+	harness.Must(t, err)
+	harness.Must(t, os.WriteFile(filepath.Join(r.c.Dir, "ca.pem"), ca, 0o600))
 	rules, err := os.ReadFile(alertsFile)
 	harness.Must(t, err)
 	harness.Must(t, os.WriteFile(filepath.Join(r.c.Dir, "alerts.yml"), rules, 0o600))

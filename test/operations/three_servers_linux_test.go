@@ -45,7 +45,7 @@ func TestThreeServersFromFiles(t *testing.T) {
 	guide.allFollowed()
 
 	s1.until("lictor members", `(?m)^client +10.0.0.4:8301 +alive`)
-	s1.until("lictor encryption status", "Everything is strict")
+	s1.until("lictor encryption status", `Everything is strict\.\n$`)                  // no port is open without encryption
 	s1.until("lictor catalog nodes -detailed", `(?m)^client .*consul-network-segment`) // which only the agent itself writes
 	client.fails("lictor kv put greeting hello", "(?i)permission denied")
 	s1.sh("lictor kv put greeting hello")
@@ -192,7 +192,7 @@ mount --rbind bin /usr/local/bin
 mount --bind etc /etc
 mount -t tmpfs -o mode=755 tmpfs /var/lib
 install -d -m 750 -g lictor /etc/lictor.d
-install -d -m 700 -o lictor -g lictor /var/lib/lictor`
+install -d -m 700 -o lictor -g lictor /var/lib/lictor /var/lib/lictor-backups`
 
 // add returns a new machine with the next address.
 func (s *site) add(name string) *machine {
