@@ -17,6 +17,13 @@ import (
 // not there: root, and the ip command of iproute2.
 func NewNetwork(t testing.TB, dir string) *Cluster {
 	t.Helper()
+	return NewNetworkAt(t, dir, newPrefix())
+}
+
+// NewNetworkAt is NewNetwork with the /24 that begins with prefix, such as "10.0.0.". It is for tests in a network namespace of their
+// own, where no real network has these addresses.
+func NewNetworkAt(t testing.TB, dir, prefix string) *Cluster {
+	t.Helper()
 	if !CanNetwork() {
 		t.Skip("network namespaces need root, and the ip command of iproute2")
 	}
@@ -25,7 +32,6 @@ func NewNetwork(t testing.TB, dir string) *Cluster {
 		t.Fatal(err)
 	}
 	n := &network{id: fmt.Sprintf("lt%05x", rand.IntN(1<<20))}
-	prefix := newPrefix()
 	t.Cleanup(n.remove)
 	if err := n.make(prefix); err != nil {
 		t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 var consul = product{
 	name:          "consul",
 	isControl:     true,
+	network:       "10.0.1.",
 	find:          func(t *testing.T) string { return programFromEnv(t, "LICTOR_TEST_CONSUL") },
 	createCluster: (*site).createConsulCluster,
 	restartSignal: syscall.SIGINT,
@@ -31,16 +32,18 @@ func (s *site) createConsulCluster() {
 		"verify_incoming":         false, // it would ask the programs for certificates, too
 		"verify_incoming_rpc":     true,
 		"primary_datacenter":      "dc1",
+		"telemetry":               harness.Keys{"prometheus_retention_time": "2m", "disable_hostname": true},
 		"acl": harness.Keys{
 			"enabled": true, "default_policy": "deny",
 			"tokens": harness.Keys{"master": s.managementToken, "agent": s.managementToken},
 		},
 	}))
-	s.configureForPrograms()
+	s.addClientSettings()
 	s.configure(s.app, "pages.hcl", "ui = true\nui_content_path = \"/cluster/\"\n")
 	for _, h := range s.agentHosts() {
-		s.configure(h, "role.json", string(s.encode(harness.Keys{"server": h.agent.Server, "data_dir": h.agent.DataDir()})))
-		s.configure(h, "https.hcl", httpsOnNetwork(h))
+		s.configure(h, "role.json", string(s.encode(harness.Keys{
+			"server": h.agent.Server, "data_dir": "/" + dataDir, "bind_addr": h.ip, "addresses": harness.Keys{"https": "127.0.0.1 " + h.ip},
+		})))
 		h.agent.Run(s.program)
 	}
 	for _, h := range s.servers {

@@ -12,8 +12,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-
-	"lictor/test/harness/manual"
 )
 
 // haproxyBase is what each HAProxy has, apart from the lines in the manual.
@@ -48,7 +46,7 @@ type haproxy struct {
 
 func (s *site) startHAProxy() {
 	container := s.addContainer("haproxy")
-	fromManual := manual.Block(s.t, "guides/programs.md", "HAProxy", "text")
+	fromManual := s.example("guides/programs.md", "HAProxy", "text")
 	s.write(container, "haproxy.cfg", haproxyBase+s.adapt(fromManual, "127.0.0.1", bridgeIP))
 	s.startDaemon(container, "haproxy", "-db", "-f", "haproxy.cfg")
 

@@ -42,7 +42,8 @@ func (s *site) addHosts() {
 	for _, name := range []string{"s1", "s2", "s3"} {
 		s.servers = append(s.servers, s.hostOf(s.cluster.AddServer(name)))
 	}
-	s.docker, s.app = s.hostOf(s.cluster.AddClient("docker")), s.hostOf(s.cluster.AddClient("app"))
+	s.app = s.hostOf(s.cluster.AddClient("app")) // 10.0.0.4, the client that the manual's Prometheus asks
+	s.docker = s.hostOf(s.cluster.AddClient("docker"))
 	s.monitor, s.workstation = s.addMachine("monitor", 100), s.addMachine("workstation", 101)
 
 	s.shell(s.docker, `ip link add docker0 type bridge && ip addr add %s/24 dev docker0 && ip link set docker0 up &&
@@ -56,7 +57,31 @@ func (s *site) addHosts() {
 func (s *site) hostOf(a *harness.Agent) *host {
 	a.Bare = true
 	a.Flags("-config-dir=" + configDir)
-	return s.newHost(host{name: a.Name, ip: a.IP, namespace: a.Link().Namespace, agent: a})
+	h := s.newHost(host{name: a.Name, ip: a.IP, namespace: a.Link().Namespace, agent: a})
+	s.installPackage(h)
+	a.Wrap(h.asMachine()...)
+	a.Set(harness.Keys{"data_dir": filepath.Join(h.dir, dataDir)}) // for the checks of the harness: a bare agent does not read it
+	return h
+}
+
+// The folders of an agent, below the folder of its host.
+const (
+	configDir = "consul.d"
+	varLib    = "var/lib"
+	dataDir   = varLib + "/lictor"
+	backupDir = varLib + "/lictor-backups"
+)
+
+// installPackage creates the folders that the package creates.
+func (s *site) installPackage(h *host) {
+	for _, dir := range []string{dataDir, backupDir} {
+		s.must(os.MkdirAll(filepath.Join(h.dir, dir), 0o700))
+	}
+}
+
+// asMachine returns a command that runs its arguments with the host's own name and /var/lib. It must start in the folder of the host.
+func (h *host) asMachine() []string {
+	return []string{"unshare", "--uts", "--mount", "sh", "-ec", `hostname "$0"; mount --bind ` + varLib + ` /var/lib; exec "$@"`, h.name}
 }
 
 func (s *site) addMachine(name string, n int) *host {

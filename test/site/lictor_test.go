@@ -14,11 +14,12 @@ import (
 	"lictor/test/harness/manual"
 )
 
-// configDir has the configuration files of an agent, below the folder of its host.
-const configDir = "consul.d"
+// manualNetwork begins the addresses of the machines in the manual.
+const manualNetwork = "10.0.0."
 
 var lictor = product{
-	name: "lictor",
+	name:    "lictor",
+	network: manualNetwork,
 	find: func(t *testing.T) string {
 		dir, err := harness.Binary()
 		harness.Must(t, err)
@@ -28,14 +29,13 @@ var lictor = product{
 	restartSignal: syscall.SIGQUIT,
 }
 
-// createLictorCluster follows the guides servers.md, access-control.md and https.md.
+// createLictorCluster follows the guides servers.md and access-control.md.
 func (s *site) createLictorCluster() {
 	for _, h := range s.agentHosts() {
 		s.configureFromExample(h)
 	}
-	s.configureForPrograms()
-	s.configure(s.app, "pages.hcl", manual.Block(s.t, "guides/web-pages.md", "Behind a proxy", "hcl"))
-
+	s.addClientSettings()
+	s.configure(s.app, "pages.hcl", s.example("guides/web-pages.md", "Behind a proxy", "hcl"))
 	s.configure(s.app, "cache.hcl", "dns_config { use_cache = true }\n") // dns.md; HAProxy's agent keeps the default
 
 	first := s.servers[0]
@@ -55,10 +55,7 @@ func (s *site) createLictorCluster() {
 		s.operateUntilOK(h, "catalog", "nodes")
 	}
 
-	s.operate(first, "secure", "-api=only-https", "-yes")
 	for _, h := range s.agentHosts() {
-		s.configure(h, "https.hcl", httpsOnNetwork(h))
-		s.operate(h, "reload")
 		s.must(h.agent.Ready())
 	}
 	s.ca, err = get(s.ctx, first.httpClient(nil), "http://127.0.0.1:8500/v1/connect/ca/roots?pem=true")
@@ -70,14 +67,14 @@ func (s *site) configureFromExample(h *host) {
 	if h.agent.Server {
 		example = "examples/server.hcl"
 	}
-	s.configure(h, "lictor.hcl", s.withServerIPs(s.adapt(manual.Read(s.t, example), "/var/lib/lictor", h.agent.DataDir())))
+	s.configure(h, "lictor.hcl", manual.Read(s.t, example))
 }
 
 // join starts a new agent with a join token.
 func (s *site) join(h *host) {
 	token, err := s.cli(s.ctx, s.servers[0], s.managementToken, "join-token", "create", fmt.Sprint("-server=", h.agent.Server)).Output()
 	s.must(err)
-	s.write(h, "data/join-token", string(token))
+	s.write(h, dataDir+"/join-token", string(token))
 	s.must(h.agent.Launch())
 }
 
@@ -87,26 +84,10 @@ func (s *site) configure(h *host, file, content string) {
 	s.write(h, filepath.Join(configDir, file), content)
 }
 
-// configureForPrograms adds the settings that are the same for Lictor and Consul.
-func (s *site) configureForPrograms() {
-	for _, h := range s.agentHosts() {
-		s.configure(h, "host.hcl", hostSettings(h))
-		s.configure(h, "telemetry.hcl", manual.Block(s.t, "guides/monitoring.md", "Set up alerts and a dashboard", "hcl"))
-	}
-	s.configure(s.docker, "dns.hcl", manual.Block(s.t, "guides/programs.md", "HAProxy", "hcl"))
+// addClientSettings adds what the manual prescribes for the clients' machines and programs, with Lictor and with Consul. Only Lictor's
+// host app gets more: the settings for the web pages and for the DNS cache.
+func (s *site) addClientSettings() {
+	s.configure(s.docker, "host.hcl", fmt.Sprintf("bind_addr = %q\n", s.docker.ip)) // client.hcl: the bridge is a second private address
+	s.configure(s.docker, "dns.hcl", s.example("guides/programs.md", "HAProxy", "hcl"))
 	s.configure(s.app, "dns.hcl", "dns_config { enable_truncate = true }\n") // "Get all instances" in dns.md
-}
-
-func hostSettings(h *host) string {
-	return fmt.Sprintf("node_name = %q\nbind_addr = %q\n", h.name, h.ip)
-}
-
-func httpsOnNetwork(h *host) string {
-	return fmt.Sprintf("addresses { https = \"127.0.0.1 %s\" }\n", h.ip)
-}
-
-// withServerIPs replaces the addresses that the servers have in the manual.
-func (s *site) withServerIPs(text string) string {
-	s.t.Helper()
-	return s.adapt(text, "10.0.0.1", s.servers[0].ip, "10.0.0.2", s.servers[1].ip, "10.0.0.3", s.servers[2].ip)
 }

@@ -3,14 +3,15 @@
 // Package site runs a small site with real programs, takes it through the work and the faults of an ordinary week, and lets the programs
 // judge the result. Each host is a network namespace with a private address:
 //
-//	s1, s2, s3    servers, with TLS, access control that denies by default, and default timers
+//	s1, s2, s3    servers with docs/examples/server.hcl, and no other setting
 //	docker        a client agent, and containers on a bridge: HAProxy, and 30 instances of the service web
 //	app           a client agent, 30 more instances, unbound, nginx, and the holders of two locks
 //	monitor       Prometheus, which calls the agents over HTTPS with a saved copy of the CA
 //	workstation   the users of HAProxy, unbound and nginx, and curl with a saved copy of the CA
 //
-// The configuration of Lictor and of the programs is read from the manual. The instances and the users are goroutines of the test, with
-// their sockets in the namespace of their host.
+// The hosts have the addresses and folders of the manual, so the agents read the files of docs/examples unchanged. addClientSettings lists
+// what the clients add for their programs. The programs run the examples of the manual, and the test fails if it leaves one out. The
+// instances and the users are goroutines of the test, with their sockets in the namespace of their host.
 //
 // steps_test.go has the steps. After each change, all programs must come to use exactly the live instances, and lictor health must agree.
 // At no time may a request fail, a lock move, or a program drop a live instance or go back to a dead one. The only exceptions are those

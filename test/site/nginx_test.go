@@ -18,7 +18,6 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/test/harness"
-	"lictor/test/harness/manual"
 )
 
 // The names of the two virtual hosts in the manual.
@@ -45,8 +44,8 @@ func (s *site) startNginx() {
 		key_prefix "app/" { policy = "write" }
 		service_prefix "" { policy = "read" }
 		node_prefix "" { policy = "read" }`)
-	apiServer := s.withServerIPs(manual.Block(s.t, "guides/programs.md", "nginx", "nginx"))
-	pagesServer := s.adapt(manual.Block(s.t, "guides/web-pages.md", "Behind a proxy", "nginx"),
+	apiServer := s.example("guides/programs.md", "nginx", "nginx")
+	pagesServer := s.adapt(s.example("guides/web-pages.md", "Behind a proxy", "nginx"),
 		"proxy_http_version", "proxy_set_header X-Consul-Token "+token+"; proxy_http_version")
 	s.write(s.app, "nginx.conf", s.adapt(fmt.Sprintf(nginxBase, apiServer, pagesServer), "/etc/nginx", s.app.dir+"/nginx"))
 

@@ -6,8 +6,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -16,9 +19,18 @@ import (
 
 // cli returns a command of the product that runs on a host, and calls the agent there.
 func (s *site) cli(ctx context.Context, h *host, token string, args ...string) *exec.Cmd {
-	cmd := h.command(ctx, append([]string{s.program}, args...)...)
+	cmd := h.command(ctx, slices.Concat(h.asMachine(), []string{s.program}, args)...)
 	cmd.Env = append(cmd.Env, "CONSUL_HTTP_TOKEN="+token)
 	return cmd
+}
+
+// typeLines runs shell commands of the manual on a host, and returns what they have printed.
+func (s *site) typeLines(h *host, token, lines string) (string, error) {
+	ctx, cancel := context.WithTimeout(s.ctx, harness.Patience)
+	defer cancel()
+	cmd := h.command(ctx, append(h.asMachine(), "sh", "-ec", strings.ReplaceAll(lines, "/etc/lictor.d", configDir))...)
+	cmd.Env = append(cmd.Env, "PATH="+filepath.Dir(s.program)+":"+os.Getenv("PATH"), "CONSUL_HTTP_TOKEN="+token)
+	return output(cmd)
 }
 
 // operate runs a command with the management token. The command must succeed at the first try.

@@ -8,6 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
 	"strings"
 	"time"
 
@@ -22,41 +26,69 @@ type prometheus struct {
 	client *http.Client
 }
 
+func (s *site) prometheus() prometheus { return prometheus{s, s.workstation.httpClient(nil)} }
+
 func (s *site) startPrometheus() {
-	p := prometheus{s, s.workstation.httpClient(nil)}
+	p := s.prometheus()
 	s.write(s.monitor, "ca.pem", string(s.ca))
-	s.write(s.monitor, "lictor.token", s.createToken("metrics", `agent_prefix "" { policy = "read" }`))
+	s.write(s.monitor, "lictor.token", p.metricsToken())
 	s.write(s.monitor, "alerts.yml", manual.Read(s.t, "monitoring/alerts.yml"))
 	s.write(s.monitor, "prometheus.yml", p.agentJobs()+p.serviceJob())
 	d := s.startDaemon(s.monitor, programFromEnv(s.t, "LICTOR_TEST_PROMETHEUS"), "--log.format=json", "--log.level=debug")
 
 	s.watchInstances(prometheusInstances, prometheusStatus, nil, p.instances)
-	s.addJudge(scrapes, p.checkAgents)
+	s.addJudge(scrapes, func(ctx context.Context) error { return p.checkAgents(ctx, frequentJob) })
 	s.background.Go(func() { p.followLog(d) })
 }
 
-// overHTTPS returns the settings that the manual gives for HTTPS.
-func overHTTPS(indent string, server bool) string {
-	return fmt.Sprintf("%sscheme: https\n%[1]stls_config: {ca_file: ca.pem, server_name: %s}\n", indent, harness.RoleName(server, "dc1"))
+// metricsToken runs the commands of monitoring.md, and returns the token that they create.
+func (p prometheus) metricsToken() string {
+	if p.isControl { // Consul's command lacks -token-sink-file
+		return p.createToken("metrics", `agent_prefix "" { policy = "read" }`)
+	}
+	first := p.servers[0]
+	_, err := p.typeLines(first, p.managementToken, p.example("guides/monitoring.md", "Set up alerts and a dashboard", "sh"))
+	p.must(err)
+	token, err := os.ReadFile(filepath.Join(first.dir, "lictor.token"))
+	p.must(err)
+	return string(token)
 }
 
-// agentJobs follows monitoring.md, with a job for the servers and one for the clients. It scrapes more often, so that each step is seen.
+// The job labels of the scrapes that monitoring.md describes, and of their copies, which are frequent enough to see each step.
+const (
+	manualJob   = "lictor"
+	frequentJob = "frequent"
+)
+
+// agentJobs returns the configuration of monitoring.md, the second job that the page describes for clients, and a frequent copy of each.
 func (p prometheus) agentJobs() string {
-	config := manual.Block(p.t, "guides/monitoring.md", "Set up alerts and a dashboard", "yaml")
-	config = p.adapt(config, "scrape_interval: 15s", "scrape_interval: 5s", ":8500", ":8501")
-	_, job, _ := strings.Cut(config, "scrape_configs:\n")
-	clients := p.adapt(job, "job_name: lictor", "job_name: lictor-clients", "{datacenter: dc1}", "{datacenter: dc1, job: lictor}",
-		"10.0.0.1", p.docker.ip, "10.0.0.2", p.app.ip, ", '10.0.0.3:8501'", "")
-	return p.withServerIPs(config) + overHTTPS("  ", true) + clients + overHTTPS("  ", false)
+	config := p.example("guides/monitoring.md", "Set up alerts and a dashboard", "yaml")
+	_, servers, _ := strings.Cut(config, "scrape_configs:\n")
+	clients := p.adapt(servers, "job_name: lictor", "job_name: lictor-clients", "server.dc1", "client.dc1",
+		"{datacenter: dc1}", "{datacenter: dc1, job: lictor}",
+		p.servers[0].ip, p.app.ip, p.servers[1].ip, p.docker.ip, ", '"+p.servers[2].ip+":8501'", "")
+	frequent := p.adapt(servers+clients, ": "+manualJob+"\n", ": "+frequentJob+"\n", manualJob+"-", frequentJob+"-",
+		manualJob+"}", frequentJob+"}", "scrape_interval: 15s", "scrape_interval: 5s")
+	return config + clients + frequent
 }
 
+// serviceJob returns the job of programs.md, with a token that has the rules from the table of that page.
 func (p prometheus) serviceJob() string {
-	token := p.createToken("prometheus", `
-		service_prefix "" { policy = "read" }
-		node_prefix "" { policy = "read" }
-		agent_prefix "" { policy = "read" }`)
-	return p.adapt(manual.Block(p.t, "guides/programs.md", "Prometheus", "yaml"), "scrape_configs:\n", "", "THE_TOKEN", token,
-		"127.0.0.1:8500\n", p.app.agent.Addr(harness.HTTPSPort)+"\n"+overHTTPS("    ", false))
+	row := regexp.MustCompile(`(?m)^\| Prometheus [^|]*\|([^|]*)\| \|$`).FindStringSubmatch(manual.Read(p.t, "guides/programs.md"))
+	if row == nil {
+		p.t.Fatal("programs.md has no row in which Prometheus needs only to read")
+	}
+	rules := strings.NewReplacer(" `", "\n", "`,", ` { policy = "read" }`, "` ", ` { policy = "read" }`).Replace(row[1])
+	return p.adapt(p.example("guides/programs.md", "Prometheus", "yaml"), "scrape_configs:\n", "", "THE_TOKEN", p.createToken("prometheus", rules))
+}
+
+// ask decodes the data of a response of Prometheus's API.
+func (p prometheus) ask(ctx context.Context, path string, data any) error {
+	body, err := get(ctx, p.client, "http://"+p.monitor.ip+":9090/api/v1/"+path)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(body, &struct{ Data any }{data})
 }
 
 type target struct {
@@ -65,15 +97,9 @@ type target struct {
 }
 
 func (p prometheus) targets(ctx context.Context, job string) (targets []target, err error) {
-	body, err := get(ctx, p.client, "http://"+p.monitor.ip+":9090/api/v1/targets?state=active")
-	if err != nil {
-		return nil, err
-	}
-	var response struct {
-		Data struct{ ActiveTargets []target }
-	}
-	err = json.Unmarshal(body, &response)
-	for _, t := range response.Data.ActiveTargets {
+	var data struct{ ActiveTargets []target }
+	err = p.ask(ctx, "targets?state=active", &data)
+	for _, t := range data.ActiveTargets {
 		if t.Labels.Job == job {
 			targets = append(targets, t)
 		}
@@ -89,15 +115,39 @@ func (p prometheus) instances(ctx context.Context) (addresses []string, err erro
 	return addresses, err
 }
 
-// checkAgents returns an error unless exactly the running agents are up.
-func (p prometheus) checkAgents(ctx context.Context) error {
-	targets, err := p.targets(ctx, "lictor")
+// checkAgents returns an error unless exactly the running agents are up in a job.
+func (p prometheus) checkAgents(ctx context.Context, job string) error {
+	targets, err := p.targets(ctx, job)
 	if err != nil || len(targets) != len(p.agentHosts()) {
 		return errors.Join(fmt.Errorf("%d agents are targets", len(targets)), err)
 	}
 	for _, t := range targets {
 		if h := p.agentIn(t.Labels.Instance); (t.Health == "up") != h.agent.Up() {
 			return fmt.Errorf("%s is %s: %s", h.name, t.Health, t.LastError)
+		}
+	}
+	return nil
+}
+
+// checkNoAlert returns an error unless Prometheus has loaded alert rules, and the condition of none of them holds.
+func (p prometheus) checkNoAlert(ctx context.Context) error {
+	var loaded struct {
+		Groups []struct {
+			Rules []struct{ Name, Query string }
+		}
+	}
+	if err := p.ask(ctx, "rules", &loaded); err != nil || len(loaded.Groups) == 0 {
+		return errors.Join(errors.New("no rules are loaded"), err)
+	}
+	for _, group := range loaded.Groups {
+		for _, rule := range group.Rules {
+			if rule.Name == "LictorDiskFillsUp" { // the disk of the machine that runs the test is not part of the site
+				continue
+			}
+			var found struct{ Result []any }
+			if err := p.ask(ctx, "query?query="+url.QueryEscape(rule.Query), &found); err != nil || len(found.Result) > 0 {
+				return errors.Join(fmt.Errorf("%s finds %v", rule.Name, found.Result), err)
+			}
 		}
 	}
 	return nil

@@ -23,6 +23,7 @@ const (
 	discovery   subject = "service discovery of Prometheus"
 	scrapes     subject = "scrapes of agents"
 	scripts     subject = "calls with curl"
+	alerts      subject = "alerts of Prometheus"
 
 	haproxyStatus       subject = "status requests to HAProxy"
 	prometheusStatus    subject = "status requests to Prometheus"

@@ -10,8 +10,6 @@ import (
 	"strconv"
 
 	"github.com/miekg/dns"
-
-	"lictor/test/harness/manual"
 )
 
 // unboundBase lets unbound run in the foreground, and serve the other machines of the site.
@@ -36,7 +34,7 @@ type resolver struct {
 }
 
 func (s *site) startResolver() {
-	s.write(s.app, "unbound.conf", unboundBase+manual.Block(s.t, "guides/dns.md", "unbound", "text"))
+	s.write(s.app, "unbound.conf", unboundBase+s.example("guides/dns.md", "unbound", "text"))
 	s.startDaemon(s.app, "unbound", "-d", "-c", "unbound.conf")
 
 	r := resolver{address: s.app.ip + ":53", user: s.workstation}

@@ -20,6 +20,7 @@ import (
 type product struct {
 	name          string
 	isControl     bool
+	network       string                  // the first three bytes of its hosts' addresses
 	find          func(*testing.T) string // returns the path of the program
 	createCluster func(*site)             // starts all agents, with TLS and access control, and sets managementToken and ca
 	restartSignal syscall.Signal          // stops an agent without a leave
@@ -44,6 +45,8 @@ type site struct {
 	managementToken string
 	ca              []byte // the copy that the operator saved for the programs at the start, and never replaces
 
+	examples []string // the blocks of the manual that the site runs
+
 	fleet     fleet
 	record    record
 	judges    []judge
@@ -57,7 +60,7 @@ func newSite(t *testing.T, p product) *site {
 	if !harness.CanNetwork() {
 		t.Fatal("cannot create network namespaces: install iproute2")
 	}
-	s := &site{product: p, program: p.find(t), cluster: harness.NewNetwork(t, t.TempDir()), t: t, ctx: t.Context()}
+	s := &site{product: p, program: p.find(t), cluster: harness.NewNetworkAt(t, t.TempDir(), p.network), t: t, ctx: t.Context()}
 	s.cluster.CheckAtEnd()
 	t.Cleanup(func() {
 		s.cluster.Close() // before the agents fill their logs with the checks of stopped instances
@@ -89,6 +92,7 @@ func (s *site) open() {
 	if !s.isControl {
 		s.addJudge(healthReport, s.checkHealth)
 	}
+	s.requireExamples()
 	s.settle()
 	s.startProbes()
 }

@@ -4,6 +4,7 @@ package site
 
 import (
 	"os"
+	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -15,6 +16,7 @@ var opening = step{name: "open", do: (*site).open}
 
 // steps run in this order. Each leaves the site with all its agents, and can also run alone.
 var steps = []step{
+	{name: "checklist", do: checkNewCluster, needsLictor: true},
 	{
 		name: "deploy", do: deploy,
 		// On an overloaded machine, the agent answers later than unbound waits.
@@ -67,6 +69,7 @@ var steps = []step{
 		// With no server at all, stale reads fail too. HAProxy and Prometheus must keep their instances, and unbound has use_cache.
 		needsQuorum: []subject{writes, reads, staleReads, watches, discovery, servicePage, commandLock, commandWaiter, libraryWaiter},
 	},
+	{name: "checklist-again", do: (*site).followChecklist, needsLictor: true},
 }
 
 // deploy replaces all instances, a third at a time.
@@ -117,7 +120,6 @@ func rotateCA(s *site) {
 func evict(s *site) {
 	stolen := s.hostOf(s.cluster.AddClient("stolen"))
 	s.configureFromExample(stolen)
-	s.configure(stolen, "host.hcl", hostSettings(stolen))
 	s.join(stolen)
 	s.operateUntilOK(stolen, "catalog", "nodes")
 	s.settle()
@@ -202,11 +204,12 @@ func loseQuorum(s *site) {
 func loseServers(s *site) {
 	first := s.servers[0]
 	s.operate(first, "snapshot", "save", "backup.snap")
-	s.shell(first, "cp data/authority/ca-key.pem .")
+	s.shell(first, "cp %s/authority/ca-key.pem .", dataDir)
 	s.record.beginOutage(nil)
 	for _, h := range s.servers {
 		s.stopAgent(h, syscall.SIGKILL)
-		s.must(os.RemoveAll(h.agent.DataDir()))
+		s.must(os.RemoveAll(filepath.Join(h.dir, varLib)))
+		s.installPackage(h)
 	}
 	time.Sleep(30 * time.Second) // real time: the length of the fault
 
