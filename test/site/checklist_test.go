@@ -18,7 +18,7 @@ import (
 )
 
 // strictExceptBridge is the end of lictor encryption status. The one open port is the DNS that programs.md opens for containers.
-const strictExceptBridge = `\nEverything is strict between agents\.\nOpen to the network without encryption: dns on docker\.\n$`
+const strictExceptBridge = `\nEverything is strict between agents\.\nOpen to the network without encryption: DNS on docker\.\n$`
 
 // checklist has a row for each lictor command in production.md.
 var checklist = map[string]struct {
