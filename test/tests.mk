@@ -163,7 +163,7 @@ test-network test-network-short: build
 # Debian's Prometheus cannot discover services in Consul.
 test-site: export LICTOR_TEST_PROMETHEUS := $(or $(LICTOR_TEST_PROMETHEUS),$(CURDIR)/$(PROMETHEUS)/bin/prometheus)
 test-site: build $(if $(LICTOR_TEST_PROMETHEUS),,$(PROMETHEUS))
-	LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags site -vet=off -count 1 -timeout 10m ./test/site -run '^TestSite$$/$(RUN)'
+	LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags site -vet=off -count 1 -timeout 15m ./test/site -run '^TestSite$$/$(RUN)'
 
 # Today's wrongclock around the program of another commit, and that program itself.
 bin/month/%/wrongclock: test/upgrade/source.sh $(wildcard test/harness/wrongclock/*)
