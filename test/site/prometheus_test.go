@@ -79,7 +79,8 @@ func (p prometheus) serviceJob() string {
 		p.t.Fatal("programs.md has no row in which Prometheus needs only to read")
 	}
 	rules := strings.NewReplacer(" `", "\n", "`,", ` { policy = "read" }`, "` ", ` { policy = "read" }`).Replace(row[1])
-	return p.adapt(p.example("guides/programs.md", "Prometheus", "yaml"), "scrape_configs:\n", "", "THE_TOKEN", p.createToken("prometheus", rules))
+	token := p.createToken("prometheus", rules)
+	return p.adapt(p.example("guides/programs.md", "Prometheus", "yaml"), "scrape_configs:\n", "", "THE_TOKEN", token)
 }
 
 // ask decodes the data of a response of Prometheus's API.
