@@ -28,7 +28,7 @@ func NewDev(datacenter, domain string, addrs []netip.Addr, ca authority.Options)
 			ips = append(ips, ip)
 		}
 	}
-	root, err := d.CA.Root()
+	root, err := d.CA.LoadOrCreate()
 	if err != nil {
 		return nil, err
 	}

@@ -211,7 +211,7 @@ func chooseCA(ca *authority.Authority, lost LostCluster, o RestoreOptions) (*wir
 	}
 	_, err := ca.Current()
 	isGiven := !errors.Is(err, authority.ErrNoKey) || ca.Configured() != nil
-	root, err := ca.Root()
+	root, err := ca.LoadOrCreate()
 	if err != nil {
 		return nil, NoCA, err
 	}

@@ -204,7 +204,7 @@ func (a AgentParts) leaderConfig(s Settings, ca *authority.Authority) leader.Con
 		Log:       a.Log,
 	}
 	if ca != nil {
-		lc.CARoot = ca.Root
+		lc.CARoot = ca.LoadOrCreate
 	}
 	return lc
 }

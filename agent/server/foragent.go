@@ -73,7 +73,7 @@ func (s *Server) AddTags(t *members.Tags) {
 
 // AddEncryption fills in the fields of p that only a server has: its RPC server, and the CA whose private key it holds.
 func (s *Server) AddEncryption(p *encryption.Parts) {
-	p.Accepted, p.CAKey = s.RPC, s.Security.Certificates.HeldCA()
+	p.Accepted, p.CAKey = s.RPC, s.Security.Certificates.MakeSignerCurrent()
 }
 
 // AddInventory adds the cluster's CA and the backup bucket to an agent's encryption inventory.

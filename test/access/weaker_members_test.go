@@ -79,7 +79,7 @@ func (g *guarded) root(method, path, body string) []byte {
 func (g *guarded) byHand(a *harness.Agent, settings ...harness.Keys) {
 	g.t.Helper()
 	own := authority.New(g.first.DataDir(), "")
-	root, err := own.Root()
+	root, err := own.LoadOrCreate()
 	harness.Must(g.t, err)
 	key, request, err := tlsutil.NewRequest()
 	harness.Must(g.t, err)

@@ -63,9 +63,9 @@ type Authority struct {
 	// configured is the CA in options, or nil. If that CA is invalid, configuredErr says why.
 	configured    *ca
 	configuredErr error
-	// shared returns the certificate and private key of a CA that Consul has left in the cluster's state, or "". All servers
+	// consulCA returns the certificate and private key of a CA that Consul has left in the cluster's state, or "". All servers
 	// have that key.
-	shared func(id string) string
+	consulCA func(id string) string
 
 	mu       sync.Mutex // guards the fields below
 	ca       *ca        // the current CA; nil until it is loaded or created
@@ -92,10 +92,10 @@ func New(dataDir, clusterID string) *Authority {
 
 // SetConsulCALookup sets the function that looks up a CA inherited from Consul in the Raft state. find returns the certificate and the private
 // key in PEM, or "". Call SetConsulCALookup before all other methods.
-func (a *Authority) SetConsulCALookup(find func(id string) string) { a.shared = find }
+func (a *Authority) SetConsulCALookup(find func(id string) string) { a.consulCA = find }
 
-// Root returns the certificate of this server's CA. It makes the CA if there is none.
-func (a *Authority) Root() (*wire.CARoot, error) {
+// LoadOrCreate returns the certificate of this server's current CA. It creates the CA if there is none.
+func (a *Authority) LoadOrCreate() (*wire.CARoot, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	err := a.loadLocked()
@@ -110,7 +110,7 @@ func (a *Authority) Root() (*wire.CARoot, error) {
 	return &root, nil
 }
 
-// Current is like Root, but returns ErrNoKey if this server has no CA. The cluster may have replaced that CA.
+// Current is like LoadOrCreate, but returns ErrNoKey if this server has no CA. The cluster may have replaced that CA.
 func (a *Authority) Current() (*wire.CARoot, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -127,17 +127,15 @@ func (a *Authority) Current() (*wire.CARoot, error) {
 // ErrNoKey means that this server does not have the private key of the CA in question.
 var ErrNoKey = errors.New("authority: this server does not have the private key of the cluster's CA")
 
-// keyPair returns the certificate and private key, in PEM, of the CA with this wire.CARoot ID. It returns ErrNoKey if this
-// server does not have that CA.
+// findLocked returns the certificate and private key, in PEM, of the CA with this wire.CARoot ID. It returns ErrNoKey if this server does
+// not have that CA. It looks in this order: the CAs that Consul has left in the state, the configured CA, the current CA, and the prepared
+// CAs.
 //
-// It looks in this order: the CAs that Consul has left in the state, the configured CA, the current CA, and the prepared CAs. Two
-// cases have a side effect: a configured CA is stored if this server has no CA yet, and a prepared CA becomes the current CA.
-func (a *Authority) keyPair(id string) ([]byte, error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.shared != nil {
-		if ca := a.shared(id); ca != "" {
-			return []byte(ca), nil
+// findLocked changes no key. If the CA must become the current one before it is used, makeCurrent does that. Otherwise makeCurrent is nil.
+func (a *Authority) findLocked(id string) (caPEM []byte, makeCurrent func() error, _ error) {
+	if a.consulCA != nil {
+		if ca := a.consulCA(id); ca != "" {
+			return []byte(ca), nil, nil
 		}
 	}
 	err := a.loadLocked()
@@ -145,37 +143,67 @@ func (a *Authority) keyPair(id string) ([]byte, error) {
 	switch {
 	case configured && errors.Is(err, fs.ErrNotExist):
 		// Store a copy, so that the operator can remove the key from the configuration.
-		return a.configured.pem, a.useLocked(a.configured)
+		return a.configured.pem, func() error { return a.useLocked(a.configured) }, nil
 	case configured:
 		// Do not overwrite the file: it may have the successor of the configured CA.
-		return a.configured.pem, nil
+		return a.configured.pem, nil, nil
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
-		return nil, fmt.Errorf("authority: %w", err)
+		return nil, nil, fmt.Errorf("authority: %w", err)
 	case err == nil && a.ca.root.ID == id:
-		return a.ca.pem, nil
+		return a.ca.pem, nil, nil
 	}
-	switch promoted, err := a.promotePreparedLocked(id); {
+	switch prepared, file, err := a.findPreparedLocked(id); {
 	case err != nil:
-		return nil, fmt.Errorf("authority: %w", err)
-	case !promoted:
-		return nil, ErrNoKey
+		return nil, nil, fmt.Errorf("authority: %w", err)
+	case prepared == nil:
+		return nil, nil, ErrNoKey
+	default:
+		return prepared.pem, func() error { return a.promoteLocked(prepared, file) }, nil
 	}
-	return a.ca.pem, nil
 }
 
-// Has reports whether this server has the private key of the CA with this ID.
-//
-// Has can change the key file: asking for a prepared CA makes that CA the current one, and the previous key is lost. Export and Issue
-// have the same side effect (see keyPair). So pass only the ID of a CA that is in the cluster's Raft state.
+// find is like findLocked, for callers that do not use the private key.
+func (a *Authority) find(id string) ([]byte, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	caPEM, _, err := a.findLocked(id)
+	return caPEM, err
+}
+
+// useKeyPair is like MakeCurrent, and returns the certificate and private key in PEM.
+func (a *Authority) useKeyPair(id string) ([]byte, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	caPEM, makeCurrent, err := a.findLocked(id)
+	if makeCurrent != nil {
+		err = makeCurrent()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return caPEM, nil
+}
+
+// Has reports whether this server has the private key of the CA with this ID. It changes no key. A prepared CA counts, although signing
+// with it fails if the key file cannot be replaced. So a caller that is about to sign calls MakeCurrent instead.
 func (a *Authority) Has(id string) bool {
-	_, err := a.keyPair(id)
+	_, err := a.find(id)
 	return err == nil
 }
 
-// Export returns the certificate and the private key of the CA with this ID, for another
-// server or an encrypted backup. The caller must make sure that nobody else gets it.
+// MakeCurrent returns nil once this server can sign with the CA with this ID, and ErrNoKey if it does not have the private key.
+//
+// A prepared CA becomes the current CA, which destroys the previous key. So pass only the ID of a CA that Raft has committed. The
+// configured CA is stored if this server has no CA yet. Export and all methods that sign do the same first.
+func (a *Authority) MakeCurrent(id string) error {
+	_, err := a.useKeyPair(id)
+	return err
+}
+
+// Export returns the certificate and the private key of the CA with this ID, for another server or an encrypted backup. The caller must
+// make sure that nobody else gets it. Like MakeCurrent, it replaces the current CA by a prepared one.
 func (a *Authority) Export(id string) ([]byte, error) {
-	caPEM, err := a.keyPair(id)
+	caPEM, err := a.useKeyPair(id)
 	return slices.Clone(caPEM), err
 }
 

@@ -19,7 +19,7 @@ const clusterID = "11111111-2222-3333-4444-555555555555"
 
 func root(t *testing.T, a *authority.Authority) *wire.CARoot {
 	t.Helper()
-	r, err := a.Root()
+	r, err := a.LoadOrCreate()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,7 +93,7 @@ func TestDamagedFile(t *testing.T) {
 	if err := os.WriteFile(file, b[:len(b)/2], 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := authority.New(dir, "").Root(); err == nil || !strings.Contains(err.Error(), file) {
+	if _, err := authority.New(dir, "").LoadOrCreate(); err == nil || !strings.Contains(err.Error(), file) {
 		t.Errorf("%v, want an error that names %s", err, file)
 	}
 }

@@ -23,7 +23,7 @@ func IsSecondary(root *wire.CARoot) bool {
 
 // SigningCert returns the certificate with whose key this server signs for root: the root's own, or the intermediate of a secondary datacenter.
 func (a *Authority) SigningCert(root *wire.CARoot) (*x509.Certificate, error) {
-	caPEM, err := a.keyPair(root.ID)
+	caPEM, err := a.find(root.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -32,7 +32,7 @@ func (a *Authority) SigningCert(root *wire.CARoot) (*x509.Certificate, error) {
 
 // IssueIntermediate returns the intermediate CA for a secondary datacenter, in PEM. request is a certificate request in PEM.
 func (a *Authority) IssueIntermediate(root *wire.CARoot, request string, lifetime time.Duration) ([]byte, error) {
-	caPEM, err := a.keyPair(root.ID)
+	caPEM, err := a.useKeyPair(root.ID)
 	if err != nil {
 		return nil, err
 	}

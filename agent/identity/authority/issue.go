@@ -44,7 +44,7 @@ func (m Member) Addresses() []net.IP {
 // signs the certificate, and the certificate expires no later than that CA. All names come from m. Issue returns ErrNoKey if this
 // server does not have the private key of root.
 func (a *Authority) Issue(root *wire.CARoot, pub crypto.PublicKey, m Member, lifetime time.Duration) ([]byte, error) {
-	caPEM, err := a.keyPair(root.ID)
+	caPEM, err := a.useKeyPair(root.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -77,7 +77,7 @@ func IsPrivilegedName(name, dc, domain string) bool {
 func (a *Authority) IssueForSubject(
 	root *wire.CARoot, pub crypto.PublicKey, s tlsutil.Subject, domain string, lifetime time.Duration,
 ) ([]byte, error) {
-	caPEM, err := a.keyPair(root.ID)
+	caPEM, err := a.useKeyPair(root.ID)
 	if err != nil {
 		return nil, err
 	}

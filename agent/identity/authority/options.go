@@ -67,7 +67,7 @@ func (a *Authority) StoreConfigured(activeCA *wire.CARoot, replacedCAs []*wire.C
 	defer a.mu.Unlock()
 	// If this server has imported the configured CA, Prepare has written that CA to a file of its own, which only needs to be renamed.
 	// The error is ignored, because it may be about other prepared files that are damaged.
-	if promoted, _ := a.promotePreparedLocked(activeCA.ID); promoted {
+	if prepared, file, _ := a.findPreparedLocked(activeCA.ID); prepared != nil && a.promoteLocked(prepared, file) == nil {
 		return nil
 	}
 	if err := a.loadLocked(); err != nil {

@@ -45,7 +45,7 @@ func TestOptions(t *testing.T) {
 	} {
 		row.options.ClusterID = "id"
 		a := authority.NewWith(t.TempDir(), row.options)
-		root, err := a.Root()
+		root, err := a.LoadOrCreate()
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 			continue
@@ -94,7 +94,7 @@ func TestUnusableOptions(t *testing.T) {
 			"is not a CA certificate": {Cert: leaf.Cert, Key: leaf.Key},
 			"it must be PEM":          {Key: []byte("/etc/ca-key.pem")},
 		} {
-			if _, err := authority.NewWith("", o).Root(); err == nil || !strings.Contains(err.Error(), want) {
+			if _, err := authority.NewWith("", o).LoadOrCreate(); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%v, want %q", err, want)
 			}
 		}
@@ -109,11 +109,11 @@ func TestConfiguredKeyOnOtherServers(t *testing.T) {
 	o := authority.Options{Cert: ca.Cert, Key: ca.Key}
 	a := authority.NewWith(dir, o)
 	first := a.Configured()
-	if !a.Has(first.ID) || !authority.New(dir, "").Has(first.ID) {
+	if a.MakeCurrent(first.ID) != nil || !authority.New(dir, "").Has(first.ID) {
 		t.Fatal("the server does not have the key")
 	}
 	next, err := a.PrepareSuccessor(first)
-	if err != nil || !a.Has(next.ID) {
+	if err != nil || a.MakeCurrent(next.ID) != nil {
 		t.Fatal(err)
 	}
 	restarted := authority.NewWith(dir, o)
@@ -126,7 +126,7 @@ func TestConfiguredKeyOnOtherServers(t *testing.T) {
 func TestStoreConfigured(t *testing.T) {
 	t.Parallel()
 	ca, dir := operatorsCA(t, "", 0), t.TempDir()
-	other, err := authority.New(dir, "").Root()
+	other, err := authority.New(dir, "").LoadOrCreate()
 	if err != nil {
 		t.Fatal(err)
 	}

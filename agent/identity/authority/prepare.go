@@ -15,8 +15,8 @@ import (
 )
 
 // This file replaces the CA in two stages, because the private key in a file and the certificate in Raft cannot change atomically. A
-// new CA is first "prepared": stored beside the current CA. It becomes the current CA after Raft has committed its ID: as a side
-// effect of the first lookup of that ID (see keyPair).
+// new CA is first "prepared": stored beside the current CA. It becomes the current CA after Raft has committed its ID: see
+// MakeCurrent.
 
 // PrepareSuccessor makes a new CA for the cluster whose current CA is signer, and prepares it with a cross-signature from signer: see
 // Prepare.
@@ -39,7 +39,7 @@ func (a *Authority) PrepareUnsigned(currentCA *wire.CARoot) (*wire.CARoot, error
 }
 
 // Prepare stores a CA that will replace the current CA, and returns its certificate. caPEM has the certificate and the private key in
-// PEM. The current CA stays in use until a caller asks for the new CA by its ID, so a crash loses no key. CAs that were prepared
+// PEM. The current CA stays in use until MakeCurrent is called for the new one, so a crash loses no key. CAs that were prepared
 // earlier are kept for at least preparedRetention, because Raft may still commit the write that activates one of them.
 //
 // If signer is not nil, that CA also signs the certificate of the new CA: see tlsutil.CrossSign. Prepare returns ErrNoKey if
@@ -93,7 +93,7 @@ func (a *Authority) chainBelow(signer, newCA *wire.CARoot) ([]string, error) {
 	if signer.ID == newCA.ID {
 		return signer.IntermediateCerts, nil
 	}
-	signerPEM, err := a.keyPair(signer.ID)
+	signerPEM, err := a.useKeyPair(signer.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (a *Authority) chainBelow(signer, newCA *wire.CARoot) ([]string, error) {
 // PrepareInherited prepares the CA that Consul has left in the state, so that its key can leave the state. The prepared CA has the ID of
 // OwnRecord. The error is ErrNoKey unless the state has a key that can sign as the root itself, which only a primary datacenter has.
 func (a *Authority) PrepareInherited(root *wire.CARoot) error {
-	caPEM, err := a.keyPair(root.ID)
+	caPEM, err := a.useKeyPair(root.ID)
 	if err != nil {
 		return err
 	}
@@ -165,29 +165,34 @@ func (a *Authority) preparedFiles() (files []string) {
 	return files
 }
 
-// promotePreparedLocked replaces the current CA by the prepared CA with this ID, and reports whether it did.
-// If no prepared CA has the ID, the error lists the prepared files that could not be read.
-func (a *Authority) promotePreparedLocked(id string) (bool, error) {
+// findPreparedLocked returns the prepared CA with this ID, and its file if the authority has files. If no prepared CA has the ID, the
+// result is nil, and the error lists the prepared files that could not be read.
+func (a *Authority) findPreparedLocked(id string) (_ *ca, file string, _ error) {
 	if i := slices.IndexFunc(a.prepared, func(c *ca) bool { return c.root.ID == id }); i >= 0 {
-		a.ca = a.prepared[i]
-		a.prepared = slices.Delete(a.prepared, i, i+1)
-		return true, nil
+		return a.prepared[i], "", nil
 	}
 	var loadErrs error
 	for _, file := range a.preparedFiles() {
 		prepared, err := load(file)
-		if err != nil || prepared.root.ID != id {
-			loadErrs = errors.Join(loadErrs, err)
-			continue
+		if err == nil && prepared.root.ID == id {
+			return prepared, file, nil
 		}
-		if err := os.Rename(file, a.file); err != nil {
-			return false, err
-		}
-		a.ca = prepared
-		a.discardInheritedLocked()
-		return true, nil
+		loadErrs = errors.Join(loadErrs, err)
 	}
-	return false, loadErrs
+	return nil, "", loadErrs
+}
+
+// promoteLocked replaces the current CA by a result of findPreparedLocked. The previous key is lost.
+func (a *Authority) promoteLocked(prepared *ca, file string) error {
+	if file != "" {
+		if err := os.Rename(file, a.file); err != nil {
+			return fmt.Errorf("authority: %w", err)
+		}
+	}
+	a.ca = prepared
+	a.prepared = slices.DeleteFunc(a.prepared, func(c *ca) bool { return c == prepared })
+	a.discardInheritedLocked()
+	return nil
 }
 
 func store(file string, b []byte) error {

@@ -58,7 +58,7 @@ func TestPrepare(t *testing.T) {
 	}
 	// Both keys outlive a restart, until the new one is needed.
 	for _, id := range []string{before.ID, before.ID, prepared.ID, prepared.ID} {
-		if !authority.New(dir, "").Has(id) {
+		if authority.New(dir, "").MakeCurrent(id) != nil {
 			t.Errorf("the key of %s is lost", id)
 		}
 	}
@@ -86,7 +86,7 @@ func TestPrepareTwice(t *testing.T) {
 			a = authority.New(dir, "") // after a restart
 		}
 		for i, r := range []*wire.CARoot{present, first, second} {
-			if !a.Has(r.ID) {
+			if a.MakeCurrent(r.ID) != nil {
 				t.Errorf("in %q, the key of CA %d is lost", dir, i)
 			}
 		}
@@ -115,7 +115,7 @@ func TestPreparedFiles(t *testing.T) {
 	if err := os.Rename(file, filepath.Join(dir, "authority", "ca-key.pem.next")); err != nil {
 		t.Fatal(err)
 	}
-	if !authority.New(dir, "").Has(last.ID) {
+	if authority.New(dir, "").MakeCurrent(last.ID) != nil {
 		t.Error("the key is lost")
 	}
 }
@@ -132,7 +132,7 @@ func TestPrepareAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	first, err := a.Prepare(slices.Concat(ca.Cert, ca.Key), before)
-	if err != nil || !a.Has(first.ID) {
+	if err != nil || a.MakeCurrent(first.ID) != nil {
 		t.Fatal(first, err)
 	}
 	again, err := a.Prepare(slices.Concat(ca.Cert, ca.Key), first)

@@ -20,7 +20,7 @@ type ClusterOptions struct {
 
 // CreateCluster makes the agent the first server of a new cluster.
 func (a Agent) CreateCluster(o ClusterOptions) error {
-	root, err := authority.NewWith(a.DataDir, o.CA).Root()
+	root, err := authority.NewWith(a.DataDir, o.CA).LoadOrCreate()
 	if err != nil {
 		return err
 	}

@@ -93,7 +93,7 @@ func TestBlockingQueryReturnsAtOnceBehindTheIndex(t *testing.T) {
 func TestBlockingQueryForgetsItsLastRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, r := servertest.Alone(t)
-		root, err := authority.New("", "11111111-2222-3333-4444-555555555555").Root()
+		root, err := authority.New("", "11111111-2222-3333-4444-555555555555").LoadOrCreate()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -26,7 +26,7 @@ func TestCAIsMadeLater(t *testing.T) {
 				if tries.Add(1) < 3 {
 					return nil, errors.New("the disk is full")
 				}
-				return authority.New("", "").Root()
+				return authority.New("", "").LoadOrCreate()
 			}
 		})
 		expect.Eventually(t, "the cluster has a CA", func() bool {
@@ -46,7 +46,7 @@ func TestLeadersKeepTheCA(t *testing.T) {
 		n := c.First(func(_ *consensus.Config, lc *leader.Config) {
 			lc.CARoot = func() (*wire.CARoot, error) {
 				made.Add(1)
-				return authority.New("", "").Root()
+				return authority.New("", "").LoadOrCreate()
 			}
 		})
 		roots := func() []*wire.CARoot {

@@ -42,7 +42,7 @@ func evictAndLoseLeader(t *testing.T, caFile []byte) {
 			if cas == 1 {
 				c.c.Lead(nil)
 				defer isDropped.Store(true)
-				if c.follower.Security.Certificates.HeldCA() == "" {
+				if c.follower.Security.Certificates.MakeSignerCurrent() == "" {
 					t.Error("the old CA is gone before the follower has the new key")
 				}
 			}
@@ -120,7 +120,7 @@ func TestRotateCANamesServersWithoutKey(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "s2 (it does not have the private key of the new CA)") || strings.Contains(err.Error(), "ghost") || strings.Contains(err.Error(), "off (") {
 		t.Error(err)
 	}
-	asked = func() { ca = a.leader.Security.Certificates.HeldCA() }
+	asked = func() { ca = a.leader.Security.Certificates.MakeSignerCurrent() }
 	if err := rotate(servertest.Context(t)); err != nil {
 		t.Errorf("when s2 has the key: %v", err)
 	}
@@ -154,8 +154,8 @@ func TestStandbyKeyIsUnusedWhileTheOldCAIsTrusted(t *testing.T) {
 		hasAskedAgain := requests.Load() >= 2
 		return hasAskedAgain || usesKey()
 	})
-	if follower.HeldCA() == "" || usesKey() {
-		t.Errorf("the key is not on standby: the follower holds %q", follower.HeldCA())
+	if follower.MakeSignerCurrent() == "" || usesKey() {
+		t.Errorf("the key is not on standby: the follower holds %q", follower.MakeSignerCurrent())
 	}
 	if testing.Short() { // the follower pauses for some seconds
 		return

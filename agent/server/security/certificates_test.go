@@ -53,7 +53,7 @@ func startIssuerWith(t *testing.T, change func(*server.Config), known ...serf.Me
 	i := &issuer{manual: ca}
 	i.tls = i.configurator(t, i.certificate(t, tlsutil.RoleServer, "s1"), true)
 	auth := authority.New("", "id")
-	if i.root, err = auth.Root(); err != nil {
+	if i.root, err = auth.LoadOrCreate(); err != nil {
 		t.Fatal(err)
 	}
 	if err := i.tls.AcceptClients([]byte(i.root.RootCert)); err != nil {
@@ -349,7 +349,7 @@ func TestCertificateForConsulsServers(t *testing.T) {
 			own, c := authority.New("", ""), &servertest.Cluster{}
 			n := servertest.StartNode(t, c, "a", servertest.Options{Stanza: row.server, Authority: own, AddrRole: at(row.addr), Open: true})
 			c.Lead(n.Raft)
-			root, err := own.Root()
+			root, err := own.LoadOrCreate()
 			if err != nil {
 				t.Fatal(err)
 			}

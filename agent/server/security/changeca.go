@@ -183,7 +183,7 @@ func (e *Enforcer) rotateCA(ctx context.Context) error {
 	if err := e.yieldToKeyHolder(ctx, activeCA); err != nil {
 		return err
 	}
-	if isOnlyForPrograms := !e.cfg.TLS.Trusts(activeCA.Bundle()); isOnlyForPrograms && !e.cfg.Authority.Has(activeCA.ID) {
+	if isOnlyForPrograms := !e.cfg.TLS.Trusts(activeCA.Bundle()); isOnlyForPrograms && e.cfg.Authority.MakeCurrent(activeCA.ID) != nil {
 		return wire.ErrNoCAKey // its holder may only be restarting, and programs need a cross-signature
 	}
 	root, err := e.prepareSuccessor(activeCA)
@@ -308,7 +308,7 @@ func (e *Enforcer) changeCAs(ctx context.Context, editList func([]*wire.CARoot) 
 // the active CA, a new CA replaces it, provided that Lictor has generated it and that the servers do not trust it yet.
 func (e *Enforcer) ensureLeaderHasCAKey(ctx context.Context) error {
 	root, err := e.Certificates.Signer()
-	if err != nil || e.cfg.Authority.Has(root.ID) {
+	if err != nil || e.cfg.Authority.MakeCurrent(root.ID) == nil {
 		return err
 	}
 	if err := e.yieldToKeyHolder(ctx, root); err != nil {
@@ -330,7 +330,7 @@ func (e *Enforcer) ensureLeaderHasCAKey(ctx context.Context) error {
 // yieldToKeyHolder transfers the leadership if this server lacks the private key of root, and another live server has it. Servers without
 // certificates cannot exchange that key. After a transfer the error is wire.ErrNoLeader, with which a call goes on to the next leader.
 func (e *Enforcer) yieldToKeyHolder(ctx context.Context, root *wire.CARoot) error {
-	if e.cfg.Authority.Has(root.ID) || authority.HasExpired(root) { // an expired CA signs nothing, wherever its key is
+	if e.cfg.Authority.MakeCurrent(root.ID) == nil || authority.HasExpired(root) { // an expired CA signs nothing, wherever its key is
 		return nil
 	}
 	fingerprint, agents, err := e.askServersAboutCA(ctx, []byte(root.RootCert))

@@ -29,7 +29,7 @@ import (
 func TestImportCA(t *testing.T) {
 	t.Parallel()
 	own := authority.New("", "")
-	old, err := own.Root()
+	old, err := own.LoadOrCreate()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -94,7 +94,7 @@ func TestImportCA(t *testing.T) {
 			t.Fatal(err)
 		}
 		roots := servertest.AnswerTo[wire.IndexedCARoots](t, n.Methods, "ConnectCA.Roots", &wire.DCSpecificRequest{})
-		if len(roots.Roots) != 1 || !own.Has(roots.ActiveRootID) || roots.ActiveRootID == old.ID || roots.TrustDomain != authority.TrustDomain(old.ExternalTrustDomain) {
+		if len(roots.Roots) != 1 || own.MakeCurrent(roots.ActiveRootID) != nil || roots.ActiveRootID == old.ID || roots.TrustDomain != authority.TrustDomain(old.ExternalTrustDomain) {
 			t.Errorf("%+v", roots)
 		}
 	}
@@ -146,7 +146,7 @@ func TestImportCAWhileNothingIsVerified(t *testing.T) {
 				go nodes[id].Security.Certificates.FetchCAKey(t.Context())
 			}
 			c.Lead(nodes["a"].Raft)
-			old, err := authority.New("", "").Root()
+			old, err := authority.New("", "").LoadOrCreate()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -161,7 +161,9 @@ func TestImportCAWhileNothingIsVerified(t *testing.T) {
 				t.Fatal(err)
 			}
 			expect.Eventually(t, "the leader has the private key", func() bool {
-				return slices.ContainsFunc(slices.Collect(maps.Values(nodes)), func(n *servertest.Node) bool { return n.Raft.IsLeader() && n.Security.Certificates.HeldCA() == want })
+				return slices.ContainsFunc(slices.Collect(maps.Values(nodes)), func(n *servertest.Node) bool {
+					return n.Raft.IsLeader() && n.Security.Certificates.MakeSignerCurrent() == want
+				})
 			})
 		})
 	}
@@ -204,7 +206,7 @@ func TestRotateFirstCA(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		own := authority.New("", "")
-		root, err := own.Root()
+		root, err := own.LoadOrCreate()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -360,7 +362,7 @@ func twins(t *testing.T, o servertest.Options) (c *servertest.Cluster, first, se
 	t.Helper()
 	c = &servertest.Cluster{}
 	own, copied := authority.New("", ""), authority.New("", "")
-	root, err := own.Root()
+	root, err := own.LoadOrCreate()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -445,7 +447,7 @@ func takeCAOver(t *testing.T, n *servertest.Node) *wire.CARoot {
 	t.Helper()
 	store := n.Raft.FSM.State
 	consuls := authority.New("", "")
-	root, err := consuls.Root()
+	root, err := consuls.LoadOrCreate()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -559,7 +561,7 @@ func TestEndOfATakeoverKeepsTheConfiguredCA(t *testing.T) {
 		t.Fatalf("%+v", roots)
 	}
 	wantNotice(t, n, "", "")
-	if store().SharedCAKey(roots.Roots[0]) != "" || !own.Has(roots.ActiveRootID) {
+	if store().SharedCAKey(roots.Roots[0]) != "" || own.MakeCurrent(roots.ActiveRootID) != nil {
 		t.Error("the private key is still in the state, or the server has lost it")
 	}
 }

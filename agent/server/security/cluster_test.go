@@ -160,7 +160,7 @@ type rosterCluster struct {
 func startRoster(t *testing.T, o servertest.Options) *rosterCluster {
 	t.Helper()
 	c := &rosterCluster{firstCA: authority.New("", "")}
-	root, err := c.firstCA.Root()
+	root, err := c.firstCA.LoadOrCreate()
 	must(t, err)
 	key, err := c.firstCA.Export(root.ID)
 	must(t, err)
@@ -254,7 +254,7 @@ func (c *rosterCluster) serverReports() (reports []wire.EncryptionRow) {
 		trust := s.TLS.Trust()
 		reports = append(reports, wire.EncryptionRow{
 			Node: s.Raft.ID, ID: s.Raft.ID, Server: true, Status: serf.StatusAlive.String(), CertIssued: true, CA: trust.Signer, Trusts: trust.CAs,
-			Report: &wire.EncryptionReport{CAKey: s.Security.Certificates.HeldCA()},
+			Report: &wire.EncryptionReport{CAKey: s.Security.Certificates.MakeSignerCurrent()},
 		})
 	}
 	return reports
@@ -263,7 +263,7 @@ func (c *rosterCluster) serverReports() (reports []wire.EncryptionRow) {
 func (c *rosterCluster) renewServer(s *rosterServer) error {
 	id := c.activeCA().ID
 	for _, other := range c.servers {
-		if key, err := other.authority.Export(id); err == nil && !c.fetchesCAKey && !s.authority.Has(id) {
+		if key, err := other.authority.Export(id); err == nil && !c.fetchesCAKey && s.authority.MakeCurrent(id) != nil {
 			wantError(c.t, s.authority.Adopt(id, key), "")
 		}
 	}

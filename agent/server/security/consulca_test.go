@@ -373,7 +373,7 @@ func TestEachServerKeepsTheKeyOfConsulsCA(t *testing.T) {
 	kept := awaitOwnCA(t, leader)
 	missesIt := t.TempDir()
 	must(t, os.CopyFS(missesIt, os.DirFS(dataDir)))
-	if !authority.New(dataDir, "").Has(kept.ID) {
+	if authority.New(dataDir, "").MakeCurrent(kept.ID) != nil {
 		t.Error("after a restart, the follower lacks the key")
 	}
 	later := newConsulRoot(t)

@@ -159,9 +159,9 @@ func (s *evictionStep) take(ctx context.Context, request int) bool {
 func (e *Enforcer) secretsInUse(ctx context.Context, open []wire.Eviction) roster.Secrets {
 	ctx, cancel := context.WithTimeout(ctx, keyCopiesWait)
 	defer cancel()
-	for len(roster.ReplacedCAs(open)) > 0 && e.Certificates.HeldCA() == "" && sleep.For(ctx, obstacleCheck) {
+	for len(roster.ReplacedCAs(open)) > 0 && e.Certificates.MakeSignerCurrent() == "" && sleep.For(ctx, obstacleCheck) {
 	}
-	return roster.Secrets{CAs: e.Certificates.CAs(), Signer: e.Certificates.HeldCA(), GossipKey: e.Keys.TargetKey()}
+	return roster.Secrets{CAs: e.Certificates.CAs(), Signer: e.Certificates.MakeSignerCurrent(), GossipKey: e.Keys.TargetKey()}
 }
 
 func (s *evictionStep) run(ctx context.Context) error {

@@ -180,7 +180,7 @@ func TestRotationsAndJoinTokens(t *testing.T) {
 func startWithFirstCA(t *testing.T, days time.Duration, o servertest.Options) (*servertest.Node, []byte) {
 	t.Helper()
 	o.Authority, o.Network, o.NoMonitor = authority.NewWith("", authority.Options{Lifetime: days * 24 * time.Hour}), &servertest.Network{}, true
-	root, err := o.Authority.Root()
+	root, err := o.Authority.LoadOrCreate()
 	must(t, err)
 	c := &servertest.Cluster{}
 	n := servertest.StartNode(t, c, "a", o)
@@ -249,7 +249,7 @@ func TestImportedCAKeepsItsParents(t *testing.T) {
 func TestLeaderWithoutTheKeyYields(t *testing.T) {
 	t.Parallel()
 	c, holderCA := &servertest.Cluster{}, authority.New("", "")
-	root, err := holderCA.Root()
+	root, err := holderCA.LoadOrCreate()
 	must(t, err)
 	isUp := false
 	reports := func() []wire.EncryptionRow {

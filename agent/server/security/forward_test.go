@@ -216,7 +216,7 @@ func TestRenewalForElection(t *testing.T) {
 		must(t, err)
 		return next
 	}
-	otherCA, err := authority.New("", "").Root()
+	otherCA, err := authority.New("", "").LoadOrCreate()
 	must(t, err)
 	forOtherKey := machine{server.newcomer, server.cert}
 	forOtherKey.request = client.request

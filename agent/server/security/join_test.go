@@ -55,7 +55,7 @@ func startAuthorityWith(t testing.TB, o servertest.Options) *authorityCluster {
 	t.Helper()
 	o.Members = append(o.Members, strict(servertest.Client("alive", "192.0.2.1")))
 	own := authority.New("", "11111111-2222-3333-4444-555555555555")
-	root, err := own.Root()
+	root, err := own.LoadOrCreate()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -534,7 +534,7 @@ func TestJoinTokensNeedTLS(t *testing.T) {
 		t.Errorf("without TLS: %v", err)
 	}
 	a := startAuthority(t, nil, nil)
-	other, err := authority.New("", "").Root()
+	other, err := authority.New("", "").LoadOrCreate()
 	if err != nil {
 		t.Fatal(err)
 	}

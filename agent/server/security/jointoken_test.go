@@ -70,7 +70,7 @@ func TestJoinTokenWorksThroughImportAndRotations(t *testing.T) {
 			t.Fatal(err)
 		}
 		own := authority.New("", "")
-		first, err := own.Root()
+		first, err := own.LoadOrCreate()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -23,7 +23,7 @@ import (
 func TestAMonthPasses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		own := authority.New("", "")
-		root, err := own.Root()
+		root, err := own.LoadOrCreate()
 		if err != nil {
 			t.Fatal(err)
 		}

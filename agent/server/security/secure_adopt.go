@@ -145,7 +145,7 @@ func (e *Enforcer) issueFirstCertificate(ctx context.Context, peer rpc.Peer, req
 	switch {
 	case err != nil:
 		return nil, err
-	case !e.cfg.Authority.Has(root.ID):
+	case e.cfg.Authority.MakeCurrent(root.ID) != nil:
 		return nil, wire.ErrNoCAKey
 	case req.Server && members.ParseTags(m.Tags).Encryption.Issued:
 		// The server has its certificate already. bindKey below may not notice that, because a new leader does not know which keys

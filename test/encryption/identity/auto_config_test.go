@@ -122,7 +122,7 @@ func TestAutoConfig(t *testing.T) {
 func expire(t *testing.T, s *harness.Agent, file string, names ...string) (key []byte) {
 	t.Helper()
 	own := authority.New(s.DataDir(), "")
-	ca, err := own.Root()
+	ca, err := own.LoadOrCreate()
 	harness.Must(t, err)
 	key, request, err := tlsutil.NewRequest()
 	harness.Must(t, err)

@@ -48,14 +48,14 @@ func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*
 	return &wire.AuthorityKeyReply{CA: ca}, nil
 }
 
-// HeldCA returns the fingerprint of the CA that signs new certificates, if this server has its private key. The key may be on standby.
-// Without the key, the result is "".
-func (iss *Issuer) HeldCA() string {
+// MakeSignerCurrent calls Authority.MakeCurrent for the CA that signs new certificates. It returns the fingerprint of that CA, or "" if
+// this server lacks its private key. The key may be on standby. So when a server reports a new CA, its key file no longer has the old key.
+func (iss *Issuer) MakeSignerCurrent() string {
 	root, err := iss.Signer()
 	if err != nil {
 		return ""
 	}
-	holdsKey := iss.cfg.Authority.Has(root.ID) || iss.cfg.Authority.HasStandby(root.ID)
+	holdsKey := iss.cfg.Authority.MakeCurrent(root.ID) == nil || iss.cfg.Authority.HasStandby(root.ID)
 	if !holdsKey {
 		return ""
 	}
@@ -87,7 +87,7 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 		switch {
 		case iss.cfg.Authority == nil:
 			return nil
-		case root == nil || iss.cfg.Authority.Has(root.ID) || authority.HasExpired(root):
+		case root == nil || iss.cfg.Authority.MakeCurrent(root.ID) == nil || authority.HasExpired(root):
 			// There is nothing to fetch: the key of an expired CA would overwrite that of its successor. Wait until the CAs change.
 			pause, warned = keyRetryFirst, false
 			failures.End()
@@ -105,7 +105,7 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 			}
 		default:
 			err := iss.askServersForKey(ctx, root)
-			if err == nil && iss.cfg.Authority.Has(root.ID) {
+			if err == nil && iss.cfg.Authority.MakeCurrent(root.ID) == nil {
 				iss.log.Info("received the CA's private key from another server")
 				continue
 			}
@@ -114,7 +114,7 @@ func (iss *Issuer) FetchCAKey(ctx context.Context) error {
 				break // to the pause below
 			}
 			// No server has given the key. If this server has a file with the key that it cannot use, the warning says that, too.
-			_, localErr := iss.cfg.Authority.Export(root.ID)
+			localErr := iss.cfg.Authority.MakeCurrent(root.ID)
 			damaged := localErr != nil && !errors.Is(localErr, authority.ErrNoKey)
 			if damaged {
 				err = fmt.Errorf("%w; %w", localErr, err)

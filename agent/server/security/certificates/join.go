@@ -82,7 +82,7 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 		return nil, err
 	case !isRepeat && iss.liveMember(req.Node) != nil: // ask gossip, and not the catalog, to which every agent can write
 		return nil, wire.ErrNodeTaken
-	case !iss.cfg.Authority.Has(root.ID):
+	case iss.cfg.Authority.MakeCurrent(root.ID) != nil:
 		return nil, wire.ErrNoCAKey
 	}
 	if !isRepeat && !req.Server {

@@ -35,7 +35,7 @@ func (tokenMaker) AgentToken(_ context.Context, node string) (string, error) {
 // At a renewal, only a client agent of this datacenter that has joined with auto_config gets an ACL token.
 func TestWhoGetsALateAgentToken(t *testing.T) {
 	ca := authority.New("", "id")
-	root, err := ca.Root()
+	root, err := ca.LoadOrCreate()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func (tokenMaker) ForClients() *wire.MemberACL { return nil }
 // newIssuer returns a server with a CA of its own, and these members in gossip.
 func newIssuer(t *testing.T, lan ...serf.Member) *Issuer {
 	ca, store := authority.New("", "id"), state.New()
-	root, err := ca.Root()
+	root, err := ca.LoadOrCreate()
 	if err != nil {
 		t.Fatal(err)
 	}
