@@ -23,6 +23,7 @@ import (
 //
 // A mistake is reported in one of these ways (see mistakes.go):
 //   - errorf prevents the start.
+//   - needsf does the same for a missing key, unless the sources are only a part of a configuration.
 //   - faultAndReset lets the agent start. It replaces the value in the tree with its default, so a caller that reads the key
 //     again gets a valid value.
 //   - unprotectedf adds a warning that also makes the validate command fail.
@@ -51,6 +52,31 @@ func (b *builder) configured(key string) bool {
 	n := b.tree.get(key)
 	return n != nil && n.place.file != builtInName
 }
+
+// mayBeElsewhere reports whether key may be set in files or flags that the builder does not see.
+func (b *builder) mayBeElsewhere(key string) bool { return b.env.isPart && !b.configured(key) }
+
+// needsf adds an error that setting the key needed would fix. If that key may be set elsewhere, it adds to Config.Missing instead.
+// It adds each message once.
+func (b *builder) needsf(needed, format string, args ...any) {
+	switch text := fmt.Sprintf(format, args...); {
+	case !b.markReported("needs " + text):
+	case b.configured(needed):
+		b.errorf("%s", text)
+	case b.env.isPart:
+		b.missing = append(b.missing, text)
+	default:
+		b.errorf("%w", incompleteError(text))
+	}
+}
+
+// ErrIncomplete matches the errors about settings that other files or flags could supply.
+var ErrIncomplete = errors.New("the configuration is incomplete")
+
+type incompleteError string
+
+func (e incompleteError) Error() string        { return string(e) }
+func (e incompleteError) Is(target error) bool { return target == ErrIncomplete }
 
 // keyAt returns the start of an error message: the file and line where key is set, and its name.
 func (b *builder) keyAt(key string) string {

@@ -28,7 +28,7 @@ func (b *builder) audit() []audit.Sink {
 	}
 	sinkNodes := b.tree.get("audit.sink")
 	if sinkNodes == nil || len(sinkNodes.keys()) == 0 {
-		b.errorf(`%s needs a sink, such as: sink "file" { path = "/var/log/lictor/audit.json" }`, b.keyAt("audit.enabled"))
+		b.needsf("audit.sink", `%s needs a sink, such as: sink "file" { path = "/var/log/lictor/audit.json" }`, b.keyAt("audit.enabled"))
 		return nil
 	}
 	var sinks []audit.Sink
@@ -65,7 +65,9 @@ func (b *builder) auditSink(name string, n *treeNode) audit.Sink {
 	if cmp.Or(value("format").str, "json") != "json" {
 		refuse("format", `must be "json"`)
 	}
-	if _, file := filepath.Split(s.File.Path); file == "" {
+	if n.at("path") == nil && b.env.isPart {
+		b.missing = append(b.missing, fmt.Sprintf("%s: the audit sink %q needs \"path\"", n.place, name))
+	} else if _, file := filepath.Split(s.File.Path); file == "" {
 		refuse("path", "must be a file path, or /dev/stdout")
 	} else if log := b.str("log_file"); log != "" && filepath.Clean(log) == filepath.Clean(s.File.Path) {
 		refuse("path", `is the same as "log_file"; give each its own file`)

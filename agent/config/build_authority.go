@@ -44,7 +44,7 @@ func (b *builder) member(c *Config) Member {
 		m.Domain = c.Node.Domain
 	}
 	if m.CreatesCluster && !c.Node.Server {
-		b.errorf("%s needs \"server\" (the -server flag), because only a server can create a cluster", b.keyAt(enabled))
+		b.needsf("server", "%s needs \"server\" (the -server flag), because only a server can create a cluster", b.keyAt(enabled))
 	}
 	if m.CreatesCluster && c.Server.Authority.Off {
 		b.errorf("%s is true, but \"connect.enabled\" is false, which leaves the cluster without a CA; remove one of them",

@@ -59,7 +59,7 @@ func (b *builder) autoConfig(c *Config) {
 	case c.Member.HasToken():
 		b.errorf("%s cannot be used together with a join token: remove one of them", b.keyAt(enabled))
 	case cmp.Or(rpc.CAFile, rpc.CAPath) == "":
-		b.errorf("%s needs \"ca_file\", the servers' CA: without it, this agent would send its token to anyone who responds",
+		b.needsf(caFileKey, "%s needs \"ca_file\", the servers' CA: without it, this agent would send its token to anyone who responds",
 			b.keyAt(enabled))
 	case isMember:
 		// This case is valid. A member needs neither the token nor the addresses that the next two cases ask for.
@@ -96,10 +96,12 @@ func (b *builder) authorization(c *Config) *introtoken.Config {
 		Assertions: list("claim_assertions"),
 	}
 	if !c.Node.Server {
-		b.errorf("%s is for servers only", b.keyAt(enabled))
+		b.needsf("server", "%s is for servers only", b.keyAt(enabled))
 		return nil
 	}
-	if _, err := introtoken.New(*a); err != nil {
+	if hasKeys := len(a.PublicKeys) > 0 || a.JWKSURL != "" || a.DiscoveryURL != ""; !hasKeys && b.env.isPart {
+		b.missing = append(b.missing, b.keyAt(enabled)+` needs "jwt_validation_pub_keys", "jwks_url" or "oidc_discovery_url"`)
+	} else if _, err := introtoken.New(*a); err != nil {
 		for line := range strings.Lines(err.Error()) {
 			b.errorf("%s: %s", b.keyAt(static), strings.TrimSpace(line))
 		}

@@ -41,7 +41,11 @@ func (b *builder) autoEncrypt(c *Config) {
 	}
 	// This fault does not stop the agent, so the checks of the switch below must still run.
 	if a.AllowTLS && !c.Node.Server {
-		b.faultAndReset(allowKey, "is for servers only")
+		if b.mayBeElsewhere("server") {
+			b.needsf("server", "%s is for servers only", b.keyAt(allowKey))
+		} else {
+			b.faultAndReset(allowKey, "is for servers only")
+		}
 		a.AllowTLS = false
 	}
 	switch {
@@ -50,7 +54,7 @@ func (b *builder) autoEncrypt(c *Config) {
 	case a.TLS && b.boolean("auto_config.enabled", false):
 		b.errorf("%s and \"auto_config.enabled\" cannot be used together", b.keyAt(tlsKey))
 	case a.TLS && !hasCA:
-		b.errorf("%s needs \"ca_file\", the servers' CA: without it, this agent would trust anyone who responds; "+
+		b.needsf(caFileKey, "%s needs \"ca_file\", the servers' CA: without it, this agent would trust anyone who responds; "+
 			"or let the agent join with a join token, which needs no files",
 			b.keyAt(tlsKey))
 	case a.TLS && hasCert:

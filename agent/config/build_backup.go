@@ -83,7 +83,7 @@ func (b *builder) checkBackup(c Backup) {
 	case c.Path != "" && b.isSet("backup.s3"):
 		refuse("backup", "has both path and s3: set only one of them")
 	case c.Path == "" && c.Bucket == "":
-		refuse("backup", `does not say where the backups go: set path = "FOLDER", or s3 { bucket = "NAME" }`)
+		b.needsf("backup.path", `%s: does not say where the backups go: set path = "FOLDER", or s3 { bucket = "NAME" }`, b.keyAt("backup"))
 	case c.Path != "" && !filepath.IsAbs(c.Path):
 		refuse("backup.path", "must be an absolute path")
 	case strings.ContainsAny(c.Bucket, "/ "):

@@ -130,6 +130,8 @@ func (b *builder) ownCA(certKey, privateKeyKey string) *OwnCA {
 	_, keyErr := tlsutil.ParseKey(key)
 	_, caErr := tlsutil.ParseCA(slices.Concat(cert, []byte("\n"), key))
 	switch {
+	case privateKeyKey == "" && b.env.isPart:
+		b.missing = append(b.missing, b.keyAt(certKey)+` needs "`+caConfig+`private_key"`)
 	case privateKeyKey == "":
 		b.faultf("", "%s needs \"%sprivate_key\"; %s", b.keyAt(certKey), caConfig, effect)
 	case keyErr != nil:

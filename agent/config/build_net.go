@@ -318,7 +318,7 @@ func (b *builder) listeners(c *Config) Listeners {
 	if c.HTTP.RPCAuthKey.Empty() {
 		for _, addr := range l.RPC {
 			if ap, err := netip.ParseAddrPort(addr); err == nil && !ap.Addr().IsLoopback() {
-				b.errorf("%s: %s is not a loopback address; to let the local RPC listen there, set \"rpc_auth_key\"",
+				b.needsf("rpc_auth_key", "%s: %s is not a loopback address; to let the local RPC listen there, set \"rpc_auth_key\"",
 					b.keyAt("addresses.rpc"), ap.Addr())
 			}
 		}
@@ -484,7 +484,11 @@ func (b *builder) checkListeners(c *Config) {
 			case x.unix != "":
 				b.errorf("keys %q and %q both use the unix socket %s", x.key, y.key, x.unix)
 			default:
-				b.errorf("keys %q and %q both use port %d (%s and %s)", x.key, y.key, x.addr.Port(), x.addr, y.addr)
+				movable := x.key // a default port can be changed elsewhere
+				if b.configured(movable) {
+					movable = y.key
+				}
+				b.needsf(movable, "keys %q and %q both use port %d (%s and %s)", x.key, y.key, x.addr.Port(), x.addr, y.addr)
 			}
 		}
 	}

@@ -11,6 +11,9 @@ var tlsVersions = map[string]string{
 	"": "TLSv1_2", "TLS_AUTO": "TLSv1_2", "TLSv1_0": "TLSv1_0", "TLSv1_1": "TLSv1_1", "TLSv1_2": "TLSv1_2", "TLSv1_3": "TLSv1_3",
 }
 
+// The keys that supply a CA and a certificate to all protocols.
+const caFileKey, certFileKey = "tls.defaults.ca_file", "tls.defaults.cert_file"
+
 func (b *builder) tls() TLS {
 	if key := "tls.https.verify_server_hostname"; b.boolean(key, false) {
 		b.errorf("%s is not allowed in this stanza; remove it", b.keyAt(key))
@@ -88,11 +91,12 @@ func (b *builder) stanza(prefix string) tlsutil.Stanza {
 		if s.CertFile == "" {
 			setKey, missingKey = missingKey, setKey
 		}
+		missingName := missingKey
 		// If the user has written the old top-level key, name the missing key in its old form too.
 		if n := b.tree.get(setKey); n != nil && n.parts().oldKey != "" {
-			missingKey = strings.TrimPrefix(missingKey, "tls.defaults.")
+			missingName = strings.TrimPrefix(missingKey, "tls.defaults.")
 		}
-		b.errorOnce(setKey, "%s is set, but \"%s\" is not", b.keyAt(setKey), missingKey)
+		b.needsf(missingKey, "%s is set, but \"%s\" is not", b.keyAt(setKey), missingName)
 	}
 	return s
 }
@@ -130,6 +134,8 @@ func (b *builder) suites(key, text string) []string {
 // for.
 func (b *builder) checkTLS(c *Config) {
 	rpc, https := c.TLS.InternalRPC, c.TLS.HTTPS
+	const ca, cert = `"ca_file" or "ca_path"`, `"cert_file" and "key_file"`
+	neededKeys := map[string]string{ca: caFileKey, cert: certFileKey}
 	// requireFiles adds an error if a setting of a protocol is on, and the files that it needs are not set.
 	requireFiles := func(enabled bool, protocol, setting string, filesAreSet bool, needed string) {
 		if !enabled || filesAreSet {
@@ -139,10 +145,9 @@ func (b *builder) checkTLS(c *Config) {
 		if !b.isSet(key) {
 			key = "tls.defaults." + setting
 		}
-		b.errorOnce(key+needed, "%s is true, so %s must be set", b.keyAt(key), needed)
+		b.needsf(neededKeys[needed], "%s is true, so %s must be set", b.keyAt(key), needed)
 	}
 	hasCA := rpc.CAFile != "" || rpc.CAPath != ""
-	const ca, cert = `"ca_file" or "ca_path"`, `"cert_file" and "key_file"`
 	if rpc.VerifyServerHostname { // it implies verify_outgoing, so one error is enough
 		requireFiles(rpc.VerifyServerHostname, "internal_rpc", "verify_server_hostname", hasCA, ca)
 	} else {
@@ -155,7 +160,11 @@ func (b *builder) checkTLS(c *Config) {
 	usesPlaintext := acceptsPlaintext || !rpc.VerifyOutgoing
 	if rpc.RequirePostQuantum && usesPlaintext {
 		const key = "tls.internal_rpc.require_post_quantum"
-		b.errorOnce(key, "%s is true, so verify_outgoing must be true, and on servers verify_incoming, too: "+
+		needed := "tls.defaults.verify_outgoing"
+		if rpc.VerifyOutgoing {
+			needed = "tls.defaults.verify_incoming"
+		}
+		b.needsf(needed, "%s is true, so verify_outgoing must be true, and on servers verify_incoming, too: "+
 			"otherwise the agent would still accept plaintext",
 			b.keyAt(key))
 	}

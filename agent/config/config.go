@@ -68,7 +68,7 @@ type Config struct {
 	// Warnings are other problems that did not make Load fail. Each names the file and the key.
 	// None contains the value of a secret.
 	Warnings []string
-	// Missing lists what else an agent would need to start on this machine. Only LoadPaths sets it; Load returns these
+	// Missing lists what else an agent would need to start on this machine. Only LoadPaths and its variants set it; Load returns these
 	// problems as errors.
 	Missing []string
 	// Unprotected has those of the Warnings that are about a protection that has no effect until another key is set.

@@ -24,6 +24,7 @@ type env struct {
 	// addresses. Addresses that do not fit this machine are then warnings, not errors.
 	mayBeOtherMachine bool
 	membership        membershipUse
+	isPart            bool // other files or flags may supply more settings: see builder.needsf
 }
 
 // membershipUse says how the membership file in data_dir is used.
@@ -52,6 +53,14 @@ func LoadPaths(paths []string, format string) (*Config, error) {
 	return load(Flags{Paths: paths, Format: format, local: readLocalConfig(os.Getenv)}, e)
 }
 
+// LoadPart is like LoadPaths, for some of an agent's files. Settings that other files or flags must supply are listed in Config.Missing.
+// The result is only for checking, because it may lack a data directory or a CA.
+func LoadPart(paths []string, format string) (*Config, error) {
+	e := realEnv()
+	e.mayBeOtherMachine, e.membership, e.isPart = true, membershipIgnored, true
+	return load(Flags{Paths: paths, Format: format, local: readLocalConfig(os.Getenv)}, e)
+}
+
 // LoadPathsAsMember is like LoadPaths, but adds the settings that the agent got from its cluster. They are in the membership file in
 // data_dir, which only the agent's user may read. For another user, the result lacks them, and Member.Unreadable says why.
 func LoadPathsAsMember(paths []string, format string) (*Config, error) {
@@ -69,7 +78,7 @@ func load(f Flags, e env) (*Config, error) {
 	if format != "" && format != "json" && format != "hcl" {
 		return nil, fmt.Errorf("the -config-format flag must be \"hcl\" or \"json\", not %.64q", f.Format)
 	}
-	p := &problems{faultsAreErrors: e.mayBeOtherMachine} // true only for LoadPaths and LoadPathsAsMember
+	p := &problems{faultsAreErrors: e.mayBeOtherMachine} // true only for LoadPaths and its variants
 	user := newObject(place{file: "flags"})              // what the files and the flags say
 	const listFlags, otherFlags = true, false
 	p.mergeSource(user, f.tree(listFlags))
@@ -95,7 +104,7 @@ func load(f Flags, e env) (*Config, error) {
 		p.mergeText(user, fmt.Sprintf("flag -hcl #%d", i+1), "hcl", []byte(text))
 	}
 	// An empty file is an error only if there are no settings at all.
-	if len(user.keys()) == 0 && !f.Dev {
+	if len(user.keys()) == 0 && !f.Dev && !e.isPart {
 		for _, name := range p.emptySources {
 			p.cannotRead("%s: the file is empty", name)
 		}

@@ -27,7 +27,7 @@ func checkMachine(c *Config, e env, now time.Time) (warnings []string, err error
 	var errs []error
 	if !c.Node.DevKeys || usesFiles(c.TLS.InternalRPC) || usesFiles(c.TLS.HTTPS) {
 		var tlsErr error
-		warnings, tlsErr = tlsutil.Check(tlsBeforeJoin(c), now)
+		warnings, tlsErr = tlsutil.Check(c.builder.checkableTLS(tlsBeforeJoin(c)), now)
 		errs = append(errs, tlsErr)
 	}
 	addrWarnings, err := missingAddrs(c, e)
@@ -73,6 +73,26 @@ func tlsBeforeJoin(c *Config) tlsutil.Config {
 		}
 	}
 	tc.ServesHTTPS = tc.ServesHTTPS && tc.HTTPS.CertFile != ""
+	return tc
+}
+
+// checkableTLS returns tc without the settings that cannot be checked in a part of a configuration. The builder has listed the files that
+// they lack in Config.Missing.
+func (b *builder) checkableTLS(tc tlsutil.Config) tlsutil.Config {
+	if !b.env.isPart {
+		return tc
+	}
+	for _, s := range []*tlsutil.Stanza{&tc.InternalRPC, &tc.HTTPS} {
+		if s.CertFile == "" || s.KeyFile == "" {
+			s.CertFile, s.KeyFile, s.VerifyIncoming = "", "", false
+		}
+		if s.CAFile == "" && s.CAPath == "" {
+			s.VerifyIncoming, s.VerifyOutgoing, s.VerifyServerHostname = false, false, false
+		}
+	}
+	if b.mayBeElsewhere("datacenter") || b.mayBeElsewhere("domain") { // a certificate with another name then causes only a warning
+		tc.InternalRPC.VerifyServerHostname = false
+	}
 	return tc
 }
 

@@ -86,11 +86,7 @@ func (b *builder) checkDataDir(n *Node) {
 		return
 	}
 	if n.DataDir == "" {
-		hint := ""
-		if b.env.mayBeOtherMachine {
-			hint = ". To check a part of a configuration, such as service files, also pass a file that sets data_dir"
-		}
-		b.errorf("key \"data_dir\" must be set, or the -data-dir flag%s", hint)
+		b.needsf("data_dir", "key \"data_dir\" must be set, or the -data-dir flag")
 		return
 	}
 	if info, err := os.Stat(n.DataDir); err == nil && !info.IsDir() {
@@ -107,7 +103,7 @@ func (b *builder) checkDataDir(n *Node) {
 // checkBootstrap checks bootstrap and bootstrap_expect. It converts bootstrap_expect = 1 to bootstrap, which means the same.
 func (b *builder) checkBootstrap(n Node, s *ServerOptions) {
 	if s.Bootstrap && !n.Server {
-		b.errorf("%s needs \"server\"", b.keyAt("bootstrap"))
+		b.needsf("server", "%s needs \"server\"", b.keyAt("bootstrap"))
 	}
 	switch e := s.BootstrapExpect; {
 	case e < 0:
@@ -117,7 +113,7 @@ func (b *builder) checkBootstrap(n Node, s *ServerOptions) {
 		b.faultAndReset("bootstrap_expect", "cannot be used with -dev")
 		s.BootstrapExpect = 0
 	case e > 0 && !n.Server:
-		b.errorf("%s needs \"server\"", b.keyAt("bootstrap_expect"))
+		b.needsf("server", "%s needs \"server\"", b.keyAt("bootstrap_expect"))
 	case e > 1 && s.Bootstrap:
 		b.errorf("%s and \"bootstrap\" cannot be used together", b.keyAt("bootstrap_expect"))
 	case e == 1:

@@ -26,8 +26,9 @@ var validateCommand = &cli.Command{
 	About: "Reads configuration files and folders as the agent does. It also finds errors that would otherwise show only when the " +
 		"agent starts: certificates and keys that do not match, gossip keys of the wrong length, and addresses that this machine " +
 		"does not have.\n" +
-		"The exit status is 1 if the files contain an error, and 2 if more settings are needed for the agent to start on this " +
-		"machine or for a security setting to take effect. Files that contain another machine's addresses cause a warning.",
+		"The exit status is 1 if the files contain an error or lack a required setting, such as data_dir. It is 2 if more settings are " +
+		"needed for the agent to start on this machine or for a security setting to take effect. Files that contain another machine's " +
+		"addresses cause a warning.",
 	Positional: complete.PredictFiles("*"),
 	Takes:      cli.AnyNumber,
 	Define: func(fs *flag.FlagSet) cli.Action {
@@ -45,7 +46,11 @@ var validateCommand = &cli.Command{
 			default:
 				return in.Fail("-config-format must be either 'hcl' or 'json'")
 			}
-			cfg, warnings, err := loadAndCheck(in.Args, *format)
+			load := config.LoadPaths
+			if *partial && in.Given("partial") { // "consul validate" alone refuses files without data_dir, as Consul does
+				load = config.LoadPart
+			}
+			cfg, warnings, err := loadAndCheck(load, in.Args, *format)
 			if err == nil { // an agent would start, and report that its backups fail
 				err = backup.CheckBucket(in.Ctx, backup.Settings(cfg.Server.Backup))
 			}
@@ -61,6 +66,9 @@ var validateCommand = &cli.Command{
 				}
 			}
 			if err != nil {
+				if errors.Is(err, config.ErrIncomplete) {
+					return in.Fail("Config validation failed: %s\nIf flags or other files supply the missing settings, use -partial.", err)
+				}
 				return in.Fail("Config validation failed: %s", err)
 			}
 			if lacksProtection {
@@ -107,8 +115,10 @@ var validateCommand = &cli.Command{
 
 // loadAndCheck loads the configuration, and runs the checks that an agent runs at its start. It stops at the first error, and
 // then returns the warnings so far.
-func loadAndCheck(paths []string, format string) (cfg *config.Config, warnings []string, err error) {
-	cfg, err = config.LoadPaths(paths, format)
+func loadAndCheck(
+	load func([]string, string) (*config.Config, error), paths []string, format string,
+) (cfg *config.Config, warnings []string, err error) {
+	cfg, err = load(paths, format)
 	if cfg != nil {
 		warnings = cfg.Warnings
 	}
