@@ -2,6 +2,8 @@ package operator
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -10,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/agent/telemetry/health"
 	"lictor/command/cli"
 	"lictor/command/clitest"
 	"lictor/rpc/wire"
@@ -54,7 +57,7 @@ func TestHealth(t *testing.T) {
 			Out: "web: 1 of 2 instances not healthy\n\nInstance  Node  State    Since  Why\nweb-b     b     warning  -      disk\nweb-a     a     passing  -      -\n"},
 		{Name: "a healthy service", Args: clitest.Words("health web"), Answers: map[string]string{"GET /v1/health/service/web": "[" + web("a", "passing") + "]"},
 			Out: "web: 1 instance, all healthy\n\nInstance  Node  State    Since  Why\nweb-a     a     passing  -      -\n"},
-		{Name: "no such service", Args: clitest.Words("health wbe"), Status: 1, Answers: map[string]string{"GET /v1/health/service/wbe": "[]"}, ErrOut: "~no such service. To list them"},
+		{Name: "no such service", Args: clitest.Words("health wbe"), Status: 1, Answers: map[string]string{"GET /v1/health/service/wbe": "[]"}, ErrOut: "~no such service in the catalog. To list them"},
 		{Name: "a node", Args: clitest.Words("health -node=n/1"), Status: 2, Answers: map[string]string{"GET /v1/internal/ui/node/n/1": `{"Node":"n/1","Address":"192.0.2.1","Checks":[{"Name":"up","Status":"passing"},{"Name":"q","ServiceID":"web","Status":"critical","Notes":"reason"}]}`},
 			Out: "n/1 (192.0.2.1): 1 of 2 checks not healthy\n\nCheck  Service  State     Since  Why\nq      web      critical  -      q: reason\nup     -        passing   -      -\n"},
 		{Name: "no such node", Args: clitest.Words("health -node=x"), Status: 1, Answers: map[string]string{"GET /v1/internal/ui/node/x": "404 ", "GET /v1/health/failing": `{"Lost":{"Servers":[{"Node":"s3"}]}}`}, ErrOut: "~no such node. To list them"},
@@ -204,5 +207,50 @@ func TestHealthWatchShowsRecovery(t *testing.T) {
 	got := watchHealth(t, api, 4)
 	if strings.Count(got.Out, "Everything is healthy.\n") < 2 || got.ErrOut == "" {
 		t.Errorf("%+v", got)
+	}
+}
+
+// An agent can have a service or a check that the catalog lacks. The report names the problems that can cause that. They come from the
+// symptoms that the agent announces, so all agents show them. Only the agent itself adds the error.
+func TestHealthOfWhatIsNotInTheCatalog(t *testing.T) {
+	t.Parallel()
+	const otherInstance = `[{"Node":{"Node":"c2"},"Service":{"ID":"db","Service":"db"},"Checks":[]}]`
+	for symptom, isCause := range map[health.Symptom]bool{
+		health.Unsynced: true, health.DeadToken: true, health.Refused: true, health.Disconnected: true, health.OtherCluster: true,
+		health.Expired: true, health.NotSaved: false, health.Expiring: false, health.Overdue: false, health.CAExpiring: false,
+	} {
+		for _, ownError := range []error{nil, errors.New("the agent's own error")} {
+			var failing wire.Failing
+			problems := health.Agent{Name: "c1", Symptoms: []health.Observation{{Symptom: symptom, Err: ownError}}}.Problems()
+			failing.SetProblems(problems)
+			body, _ := json.Marshal(failing)
+			api := clitest.ServeAPI(t, map[string]string{
+				"GET /v1/health/failing?filter=CheckID+%3D%3D+%22%22&explain": string(body),
+				"GET /v1/health/service/web":                                  "[]",
+				"GET /v1/health/service/db":                                   otherInstance,
+				"GET /v1/internal/ui/node/c1":                                 `{"Node":"c1","Checks":[]}`,
+				"GET /v1/internal/ui/node/c2":                                 `{"Node":"c2","Checks":[]}`,
+			})
+			for _, tt := range []struct {
+				command     string
+				showsCauses bool
+				status      []int
+			}{
+				{"health web", true, []int{1}},
+				{"health -node=c1", true, []int{0, 2}},
+				{"health db", false, []int{0}},
+				{"health -node=c2", false, []int{0}},
+			} {
+				got := clitest.Run(t, nil, map[string]string{"LICTOR_HTTP_ADDR": api.Addr}, clitest.Words(tt.command)...)
+				p, output := problems[0], got.Out+got.ErrOut
+				isShown := strings.Contains(output, p.Text) && strings.Contains(output, p.Advice) && strings.Contains(output, p.Detail)
+				if isShown != (isCause && tt.showsCauses) || !slices.Contains(tt.status, got.Status) {
+					t.Errorf("%s with the symptom %q: %+v", tt.command, symptom, got)
+				}
+				if strings.Contains(output, "instances on c1 may be missing") != (isCause && tt.command == "health db") {
+					t.Errorf("%s with the symptom %q, the notice about other instances: %+v", tt.command, symptom, got)
+				}
+			}
+		}
 	}
 }

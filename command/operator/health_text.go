@@ -24,6 +24,7 @@ import (
 type healthReport struct {
 	alerts, notices []string // the lines about problems, and about notices
 	nodes           []string // the nodes that a report on one service or node is about
+	isAboutService  bool
 	title           string
 	tables          []healthTable
 	onlyMaintenance bool // the report covers the whole datacenter, and everything that fails is in maintenance mode
@@ -298,26 +299,57 @@ func (o *healthOptions) readLostServer(body []byte, now time.Time) (*healthRepor
 	return nil, errors.New("there is no such node. To list them: " + cli.Program + " catalog nodes")
 }
 
-// withStaleNodes adds to the report of parse the problems that make the checks of its nodes out of date. A problem that may concern only
+// sendsNothing reports whether a problem keeps an agent from updating the catalog at all.
+func sendsNothing(p wire.Problem) bool {
+	return p.Kind == wire.ProblemRefused || p.Kind == wire.ProblemDisconnected || p.Kind == wire.ProblemCertificate
+}
+
+// affectsCatalog reports whether a problem can keep some services or checks of an agent out of the catalog.
+func affectsCatalog(p wire.Problem) bool {
+	return sendsNothing(p) || p.Kind == wire.ProblemUnsynced || p.Kind == wire.ProblemToken
+}
+
+// errNoService means that the catalog has no instance of a service.
+var errNoService = errors.New("there is no such service in the catalog")
+
+// explainNoService adds to errNoService the problems that may be its cause. A problem does not say which services it affects.
+func explainNoService(causes wire.Problems, now time.Time) error {
+	if len(causes) == 0 {
+		return fmt.Errorf("%w. To list them: %s catalog services", errNoService, cli.Program)
+	}
+	return fmt.Errorf("%w. If it is registered with an agent, this may be why:\n%s",
+		errNoService, strings.Join(cli.ProblemLines(causes, now), "\n"))
+}
+
+// withStaleNodes adds to the report of parse the problems that make it out of date or incomplete. A problem that may concern only
 // other services or other nodes does not change the exit status.
 func withStaleNodes(parse healthParser, all wire.Problems) healthParser {
+	causes := slices.DeleteFunc(slices.Clone(all), func(p wire.Problem) bool { return !affectsCatalog(p) })
 	return func(body []byte, now time.Time) (*healthReport, error) {
 		r, err := parse(body, now)
-		if err != nil {
+		if errors.Is(err, errNoService) {
+			return nil, explainNoService(causes, now)
+		} else if err != nil {
 			return nil, err
 		}
 		var certain, possible wire.Problems
-		for _, p := range all {
-			sendsNothing := p.Kind == wire.ProblemRefused || p.Kind == wire.ProblemDisconnected || p.Kind == wire.ProblemCertificate
+		var otherNodes []string
+		for _, p := range causes {
 			isListed := slices.ContainsFunc(r.nodes, func(node string) bool { return wire.SameName(node, p.Node) })
 			switch {
-			case sendsNothing && isListed:
+			case sendsNothing(p) && isListed:
 				certain = append(certain, p)
-			case (sendsNothing || p.Kind == wire.ProblemUnsynced) && (isListed || p.More):
+			case isListed || p.More:
 				possible = append(possible, p)
+			case r.isAboutService && p.Node != "" && !slices.Contains(otherNodes, p.Node):
+				otherNodes = append(otherNodes, p.Node)
 			}
 		}
 		r.alerts, r.notices = cli.ProblemLines(certain, now), cli.ProblemLines(possible, now)
+		if len(otherNodes) > 0 {
+			r.notices = append(r.notices, "Notice: Any instances on "+cli.Escape(plural.List(otherNodes))+" may be missing from the catalog. "+
+				"To see why: "+cli.Program+" health")
+		}
 		return r, nil
 	}
 }
@@ -340,7 +372,7 @@ func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {
 		return nil, err
 	}
 	if len(instances) == 0 {
-		return nil, errors.New("there is no such service. To list them: " + cli.Program + " catalog services")
+		return nil, errNoService
 	}
 	t := healthTable{head: []string{"Instance", "Node", "State", "Since", "Why"}}
 	var nodes []string
@@ -351,7 +383,8 @@ func readServiceHealth(body []byte, now time.Time) (*healthReport, error) {
 			cells: []string{i.Service.ID, i.Node.Node, cmp.Or(worst.Status, wire.HealthPassing),
 				cli.SinceText(worst.Since, now), whyText(worst)}})
 	}
-	return &healthReport{title: instances[0].Service.Service + ": " + t.sortAndSummarize("instance"), tables: []healthTable{t}, nodes: nodes}, nil
+	title := instances[0].Service.Service + ": " + t.sortAndSummarize("instance")
+	return &healthReport{title: title, tables: []healthTable{t}, nodes: nodes, isAboutService: true}, nil
 }
 
 // readNodeHealth returns the report on one node, with a row for each check.
