@@ -89,7 +89,7 @@ lint:
 	staticcheck=$$($(GO) tool -n staticcheck) && cd packaging && "$$staticcheck" .
 	$(GO) test -tags lint -vet=off -count 1 ./docs ./test
 	$(GO) test -C packaging -vet=off -count 1 .
-	$(GO) test -tags lint -vet=off -count 1 ./test/advice -run '^(TestAdviceIsListed|TestAdvisedCommandsExist|TestAdvisedSettingsExist)$$'
+	$(GO) test -tags lint -vet=off -count 1 ./test/advice -run '^(TestAdviceIsListed|TestAdvisedCommandsExist|TestAdvisedSettingsExist|TestTidyingUpSparesJoinTokens)$$'
 
 ## vulnerabilities: asks Go's vulnerability database about the code that the program calls
 vulnerabilities:

@@ -13,8 +13,10 @@ var authorityMembersCommand = &cli.Command{
 	Name:    "authority members",
 	Summary: "List the machines that can get a certificate, even if they are down",
 	About: "Lists the roster: the agents whose keys the cluster has recorded, each with its other names. A member that is " +
-		"down has failed or left, and can come back without a join token until it expires. If you do not expect it back, " +
-		"revoke or evict it. Agents with auto_encrypt or with manually created certificates are not in the roster.\n" +
+		"down has failed or left, and can come back without a join token until it expires. Agents with auto_encrypt or with " +
+		"manually created certificates are not in the roster.\n" +
+		"A machine that is gone for good needs no action. Evict it only if someone else may have its disk, because an eviction also " +
+		"revokes all multi-use join tokens.\n" +
 		"Run this command on a server, or use a server's HTTP API.",
 	Reaches: cli.TheAPI,
 	Define: func(fs *flag.FlagSet) cli.Action {

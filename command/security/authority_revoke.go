@@ -12,9 +12,9 @@ var authorityRevokeCommand = &cli.Command{
 	Args:    "NODE",
 	Summary: "Revoke an agent's certificates",
 	Example: "authority revoke web-1",
-	About: "Revokes all certificates that the agent with this node name currently holds, and the join tokens that it has used. The " +
-		"servers refuse these certificates at once, close their connections, and do not renew them. If you get the machine back, start " +
-		"its agent with a new join token. It keeps its data directory.\n" +
+	About: "Revokes all certificates that the agent with this node name currently holds, and the join tokens that it has used, " +
+		"even if other machines still need them. The servers refuse these certificates at once, close their connections, and do not " +
+		"renew them. If you get the machine back, start its agent with a new join token. It keeps its data directory.\n" +
 		"The machine still knows the gossip key: rotate that key next. Also rotate the CA if the machine was a server, because servers " +
 		"hold the CA's private key, or if its certificate has no node name, because such a certificate cannot be revoked.\n" +
 		"Run this command on a server, as root or as the agent's user, or use the server's HTTPS API with an operator certificate.",

@@ -29,6 +29,8 @@ var evictCommand = &cli.Command{
 		"closed. All other agents get a new gossip key over TLS, which the machine cannot read. If it was a server, the cluster also " +
 		"gets a new CA, because every server holds the CA key. Then the machine is removed from the member list and from the catalog. " +
 		"The leader finishes the eviction even if the command is interrupted.\n" +
+		"All multi-use join tokens are revoked too, even those that the machine never used. For a server, all join tokens are. To remove " +
+		"a machine that is merely gone, use " + cli.Program + " force-leave instead.\n" +
 		"NODE is any name that the machine has had. If the machine is the leader, another server becomes the leader first.\n" +
 		"The exit status is 1 if the eviction cannot continue yet, and 2 if the machine may still have a valid secret. Follow the " +
 		"instructions in the output, and run the command again.\n" +
@@ -206,7 +208,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		addList("These agents are shut out too. If one of them is another machine of yours, restart it with a join token:", e.Rejoin)
 	}
 	addList("These members are down, and will get a new certificate automatically. If you do not expect one of them back, "+
-		"evict it too:", e.ComeBack)
+		"the thief may have its key: evict it too. Do that before you create join tokens, because an eviction revokes multi-use join tokens:", e.ComeBack)
 	addList("These members joined during the eviction. If you do not recognize one of them, evict it too:", e.Admitted)
 	if e.GossipKey.Done {
 		others := plural.Pick(e.GossipKey.Agents, "The other agent uses", "All "+plural.Count(e.GossipKey.Agents, "other agent")+" use")

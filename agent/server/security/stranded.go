@@ -17,7 +17,8 @@ func (e *Enforcer) strandedMembers() wire.Problems {
 	return wire.Problems{{
 		Kind: wire.ProblemStranded, Others: nodes,
 		Text:   "These members cannot follow the servers, because they have seen other CAs, keys or revocations: " + listOf(nodes) + ".",
-		Advice: "Restart each with a new join token: lictor join-token create. If one should not come back, or you evicted it earlier, evict it.",
+		Advice: "Restart each with a new join token: lictor join-token create. If one was stolen, or you evicted it earlier, evict it. " +
+			"If one is gone for good, run lictor authority revoke NODE, which also revokes the join token that it used.",
 	}}
 }
 
