@@ -71,11 +71,11 @@ func TestCallsFromOtherAddresses(t *testing.T) {
 		}
 	}
 
-	stranger := rpc.NewPool(rpc.PoolConfig{LocalAddr: netip.MustParseAddr(someAddress())})
-	defer stranger.Close()
+	outsider := rpc.NewPool(rpc.PoolConfig{LocalAddr: netip.MustParseAddr(someAddress())})
+	defer outsider.Close()
 	for dc, s := range servers {
 		target := rpc.Target{Addr: s.ip + ":8300", Datacenter: dc}
-		err := stranger.Call(t.Context(), target, wire.MethodCatalogListNodes, &wire.DCSpecificRequest{}, &wire.IndexedNodes{})
+		err := outsider.Call(t.Context(), target, wire.MethodCatalogListNodes, &wire.DCSpecificRequest{}, &wire.IndexedNodes{})
 		if !errors.Is(err, wire.ErrUnknownCaller) {
 			t.Errorf("a caller without the gossip key in %s: %v", dc, err)
 		}

@@ -34,7 +34,7 @@ func TestReloadNamesAgentsWithoutCertificate(t *testing.T) {
 	}
 }
 
-// While no server answers, a reload takes neither a certificate of a stranger nor settings that a server has refused before.
+// While no server answers, a reload takes neither a certificate of an outsider nor settings that a server has refused before.
 // Otherwise auto_reload_config would repeat it until an outage lets it through.
 func TestSuspectSettingsWaitForAServer(t *testing.T) {
 	t.Parallel()

@@ -147,16 +147,16 @@ func TestReconfigureAfterLeave(t *testing.T) {
 	})
 }
 
-// Encryption can be turned on while a stranger keeps many unfinished exchanges open.
+// Encryption can be turned on while an outsider keeps many unfinished exchanges open.
 func TestEncryptDuringUnfinishedExchanges(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		c, _ := config("a", nil)
 		p := open(t, c)
 		at := p.link.tcp.Addr().String()
-		stranger := &net.TCPAddr{IP: newIP().AsSlice()}
+		outsider := &net.TCPAddr{IP: newIP().AsSlice()}
 		const exchanges = 128 // which memberlist serves at once
 		for range exchanges {
-			conn, err := memory.Dial(t.Context(), stranger, at, patience)
+			conn, err := memory.Dial(t.Context(), outsider, at, patience)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -451,7 +451,7 @@ func TestStreamFromBeforeStrict(t *testing.T) {
 		n, _ := conn.Read(answer)
 		time.Sleep(100 * time.Millisecond)
 		if s := status(p, "evil"); s != serf.StatusNone {
-			t.Errorf("a stranger's member is %s; the answer was %.100q", s, answer[:n])
+			t.Errorf("an outsider's member is %s; the answer was %.100q", s, answer[:n])
 		}
 	})
 }

@@ -80,7 +80,7 @@ func BenchmarkPacket(b *testing.B) {
 	b.ReportMetric(ratios[len(ratios)/2], "counted/not")
 }
 
-// BenchmarkRefuse refuses packets of strangers, all from one address or each from another.
+// BenchmarkRefuse refuses packets of outsiders, all from one address or each from another.
 // That takes time of the only goroutine that reads packets.
 func BenchmarkRefuse(b *testing.B) {
 	c, _ := onMachine("a", keyA)

@@ -15,8 +15,8 @@ const (
 	// entriesPerJoin is how many entries of member lists all members together may send for
 	// each new member.
 	entriesPerJoin = 10_000
-	// A burst begins if at least 1/burstShare of all members have joined within one reconnectInterval.
-	burstShare = 8
+	// A burst begins if at least 1/burstDivisor of all members have joined within one reconnectInterval.
+	burstDivisor = 8
 	// maxBurstPushPulls limits the push/pulls of one burst. If members still join that fast afterwards, a new burst begins.
 	maxBurstPushPulls = 10
 )
@@ -48,7 +48,7 @@ func (c *joinCounter) recordCount(members int) (pushPullDue bool) {
 		c.burstPushPullsLeft--
 		return true
 	}
-	burstBegins := newMembers*burstShare >= members
+	burstBegins := newMembers*burstDivisor >= members
 	if burstBegins {
 		// The push/pulls start at the next count. The members may look new only because this node has just joined, and its join
 		// has already exchanged the lists.

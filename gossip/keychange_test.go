@@ -105,7 +105,7 @@ func (m *machine) keepsKeys(want ...[]byte) {
 	}
 }
 
-// refuses checks that a stranger with a key cannot join through m.
+// refuses checks that an outsider with a key cannot join through m.
 func (m *machine) refuses(key []byte) {
 	m.t.Helper()
 	thief := newMachine(m.t, "thief", true, key)

@@ -296,17 +296,17 @@ func TestUndoKeepsInstalledKeys(t *testing.T) {
 	}
 }
 
-// A stranger who joins a pool that accepts plaintext can neither read nor change its keys.
+// An outsider who joins a pool that accepts plaintext can neither read nor change its keys.
 // Members with the key can, also before they encrypt everything.
-func TestStrangerGetsNoKeys(t *testing.T) {
+func TestOutsiderGetsNoKeys(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b64 := func(key []byte) string { return base64.StdEncoding.EncodeToString(key) }
 		for _, posture := range []string{"ready", "sending"} {
 			ca, _ := config("a", keyA)
 			cb, _ := config("b", keyA)
 			ca.Keyring, cb.Keyring = rungs[posture], rungs[posture]
-			cs, _ := config("stranger", nil)
-			a, b, stranger := open(t, ca), open(t, cb), open(t, cs)
+			cs, _ := config("outsider", nil)
+			a, b, outsider := open(t, ca), open(t, cb), open(t, cs)
 			join(t, b, a)
 			own := bytes.Repeat([]byte{0xe5}, 32)
 			if r, err := b.Keyring("install", b64(keyB), 0); err != nil || r.NumResp != 2 {
@@ -315,28 +315,28 @@ func TestStrangerGetsNoKeys(t *testing.T) {
 			if r, err := b.Keyring("list", "", 0); err != nil || r.Keys[b64(keyA)] != 2 || r.Keys[b64(keyB)] != 2 {
 				t.Errorf("%s: list: %+v, %v", posture, r, err)
 			}
-			stranger.Join(t.Context(), []string{ca.Bind.String(), cb.Bind.String()})
+			outsider.Join(t.Context(), []string{ca.Bind.String(), cb.Bind.String()})
 			for _, op := range []string{"install", "use", "list"} {
-				r, _ := stranger.askKeyrings(op, own, 1)
+				r, _ := outsider.askKeyrings(op, own, 1)
 				for key := range r.Keys {
-					t.Errorf("%s: %s: the stranger has the key %s", posture, op, key)
+					t.Errorf("%s: %s: the outsider has the key %s", posture, op, key)
 				}
 			}
-			query := append([]byte{msgUser}, message(serfQuery, keyQuery(7, "stranger", "install", own))...)
+			query := append([]byte{msgUser}, message(serfQuery, keyQuery(7, "outsider", "install", own))...)
 			relay := message(serfRelay, struct {
 				DestAddr net.UDPAddr
 				DestName string
 			}{*net.UDPAddrFromAddrPort(cb.Bind), "b"})
 			relay = append(append([]byte{msgUser}, relay...), query[1:]...)
 			for _, msg := range [][]byte{query, compressed(query), relay} {
-				if _, err := stranger.link.WriteTo(msg, ca.Bind.String()); err != nil {
+				if _, err := outsider.link.WriteTo(msg, ca.Bind.String()); err != nil {
 					t.Fatal(err)
 				}
 			}
 			time.Sleep(200 * time.Millisecond)
 			for _, p := range []*Pool{a, b} {
 				if p.link.encryption.Load().keys.has(own) {
-					t.Errorf("%s: %s has taken the stranger's key", posture, p.cfg.Node)
+					t.Errorf("%s: %s has taken the outsider's key", posture, p.cfg.Node)
 				}
 			}
 		}

@@ -15,7 +15,7 @@ import (
 // pool buffers the bytes of a peer that may not have the gossip key.
 
 // maxBuffered is the highest limit on the bytes of incomplete messages: see Config.BufferBytes. It is many times what all members of a
-// large pool send at once. connlimit.Share keeps a few peers from using it up.
+// large pool send at once. connlimit.NetworkQuota keeps a few peers from using it up.
 const maxBuffered = 128 << 20
 
 var errBufferQuota = errors.New("too much is being received on gossip streams")
@@ -29,7 +29,7 @@ type quotaKey struct {
 // reserve counts n more buffered bytes and reports whether they are within the limits. The caller has to release them in either case.
 func (l *link) reserve(key quotaKey, n int64) bool {
 	before := l.buffered.Add(key.from, n)
-	hasRoom := before.ByAddr+n <= int64(connlimit.Share(l.bufferBytes, int(before.Total), key.member))
+	hasRoom := before.ByAddr+n <= int64(connlimit.NetworkQuota(l.bufferBytes, int(before.Total), key.member))
 	if !hasRoom {
 		l.onLimit.Refused(limit.GossipBytes, fmt.Errorf("the last stream came from %s", key.from))
 	}

@@ -396,7 +396,7 @@ func TestTraffic(t *testing.T) {
 	expect.Eventually(t, "encrypted packets", func() bool { return now().EncryptedPackets > 0 })
 	reconfigure(t, a, "strict")
 	before := now()
-	// A stranger's plaintext, and a message under another key, and one of another cluster.
+	// An outsider's plaintext, and a message under another key, and one of another cluster.
 	send := func(msg []byte) {
 		c, err := net.Dial("udp", ca.Bind.String())
 		if err != nil {
@@ -497,29 +497,29 @@ func TestAnnouncedLengths(t *testing.T) {
 		_, err := p.link.readWithinQuota(bytes.NewReader(make([]byte, 10)), by, 10)
 		return err
 	}
-	stranger := func(n byte) quotaKey { return quotaKey{from: netip.AddrFrom4([4]byte{192, 0, 2, n})} }
-	p.link.reserve(stranger(1), maxBuffered/4)
-	if err := from(stranger(1)); !errors.Is(err, errBufferQuota) {
+	outsider := func(n byte) quotaKey { return quotaKey{from: netip.AddrFrom4([4]byte{192, 0, 2, n})} }
+	p.link.reserve(outsider(1), maxBuffered/4)
+	if err := from(outsider(1)); !errors.Is(err, errBufferQuota) {
 		t.Errorf("one peer over its bound: %v", err)
 	}
-	if err := from(stranger(2)); err != nil {
+	if err := from(outsider(2)); err != nil {
 		t.Errorf("another peer beside it: %v", err)
 	}
 	// Several peers send as much as they can.
 	const part = 64 << 10
-	parts := map[quotaKey]int64{stranger(1): maxBuffered / 4}
+	parts := map[quotaKey]int64{outsider(1): maxBuffered / 4}
 	for n := byte(2); n < 20; n++ {
 		for ok := true; ok; {
-			ok = p.link.reserve(stranger(n), part)
-			parts[stranger(n)] += part
+			ok = p.link.reserve(outsider(n), part)
+			parts[outsider(n)] += part
 		}
-		p.link.buffered.Release(stranger(n).from, part) // the last one is refused
-		parts[stranger(n)] -= part
+		p.link.buffered.Release(outsider(n).from, part) // the last one is refused
+		parts[outsider(n)] -= part
 	}
-	if err := from(stranger(20)); err != nil {
+	if err := from(outsider(20)); err != nil {
 		t.Errorf("another peer beside many: %v", err)
 	}
-	if err := from(quotaKey{stranger(21).from, true}); err != nil {
+	if err := from(quotaKey{outsider(21).from, true}); err != nil {
 		t.Errorf("a member beside many: %v", err)
 	}
 	for by, n := range parts {

@@ -84,7 +84,7 @@ func TestACallWaitsUntilGossipKnowsTheCaller(t *testing.T) {
 		{"a client", "For.Client", tlsutil.RoleClient, soon, false, nil, soon, hold},
 		{"a client, with plaintext gossip", "For.Client", tlsutil.RoleClient, soon, true, nil, soon, hold},
 		{"a remote server", "For.Remote", tlsutil.RoleRemoteServer, soon, false, nil, soon, hold},
-		{"a stranger", "For.Client", tlsutil.RoleNone, 0, false, wire.ErrUnknownCaller, hold, hold},
+		{"an outsider", "For.Client", tlsutil.RoleNone, 0, false, wire.ErrUnknownCaller, hold, hold},
 		{"a client that calls a method for servers", "For.Server", tlsutil.RoleClient, 0, false, wire.ErrPermissionDenied, 0, 0},
 	} {
 		t.Run(row.name, func(t *testing.T) {

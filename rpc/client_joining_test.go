@@ -57,9 +57,9 @@ func TestJoiningAgentMayOnlyJoin(t *testing.T) {
 		}
 		s.Recheck() // does not disturb connections of agents that join
 	}
-	stranger := cluster
-	stranger.CAHash = sha256.Sum256(nil)
-	conf, err := stranger.Config(nil)
+	outsider := cluster
+	outsider.CAHash = sha256.Sum256(nil)
+	conf, err := outsider.Config(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,8 +89,8 @@ func TestCallOnSession(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	stranger := tlsutil.JoinTarget{Datacenter: "dc1", Domain: "consul"}
-	cluster := stranger.WithCAs(cas)
+	outsider := tlsutil.JoinTarget{Datacenter: "dc1", Domain: "consul"}
+	cluster := outsider.WithCAs(cas)
 	for name, row := range map[string]struct {
 		serverRole tlsutil.Role
 		overTLS    bool
@@ -100,7 +100,7 @@ func TestCallOnSession(t *testing.T) {
 		"a server":                      {tlsutil.RoleServer, true, cluster, true},
 		"plaintext":                     {tlsutil.RoleServer, false, cluster, false},
 		"a client that poses as one":    {tlsutil.RoleClient, true, cluster, false},
-		"a CA that only the pool knows": {tlsutil.RoleServer, true, stranger, false},
+		"a CA that only the pool knows": {tlsutil.RoleServer, true, outsider, false},
 	} {
 		methods, presented := table(), make(chan int, 2)
 		methods["Count.Presented"] = rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {

@@ -314,7 +314,7 @@ func TestProbeOfHTTPS(t *testing.T) {
 	}
 }
 
-// A member may open a connection and not need it any more. A stranger who stays silent is logged.
+// A member may open a connection and not need it any more. An outsider who stays silent is logged.
 func TestUnusedConnection(t *testing.T) {
 	t.Parallel()
 	const openStream = "\x00\x01\x00\x01\x00\x00\x00\x01\x00\x00\x00\x00" // yamux: a window update with SYN for stream 1

@@ -123,8 +123,8 @@ func (l *pipeListener) Close() error {
 }
 func (l *pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// Whatever a stranger sends, the server goes on, and ends the connection once
-// the stranger has.
+// Whatever an outsider sends, the server goes on, and ends the connection once
+// the outsider has.
 func FuzzServeConn(f *testing.F) {
 	for _, s := range hostile() {
 		f.Add(append([]byte{ByteRPC}, s...))

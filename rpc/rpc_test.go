@@ -495,7 +495,7 @@ func TestCancelAtTheLastMoment(t *testing.T) {
 }
 
 // A peer that goes silent between the header and the body of a request is not
-// waited for: neither within its time as a stranger nor after it.
+// waited for: neither within its time as an outsider nor after it.
 func TestSilenceBeforeTheBody(t *testing.T) {
 	t.Parallel()
 	limits := rpc.Limits{HandshakeTimeout: time.Second, IdleTimeout: 500 * time.Millisecond, RequestTimeout: time.Second}

@@ -116,7 +116,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 		cfg: cfg, log: cfg.Log, counters: newTrafficCounters("in", cfg.NameOf),
 		listeners: map[net.Listener]struct{}{},
 	}
-	s.shareCounts()
+	s.initCounts()
 	for g := range numGroups {
 		s.conns[g].handshakes = newHandshakePermits()
 	}
@@ -128,8 +128,8 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 	return s, nil
 }
 
-// shareCounts sets the default of Limits.MaxConns, and gives a server that is not part of an agent counts of its own.
-func (s *Server) shareCounts() {
+// initCounts sets the default of Limits.MaxConns, and gives a server that is not part of an agent counts of its own.
+func (s *Server) initCounts() {
 	const connsAlone, callsAlone = 32768, 65536
 	if s.cfg.Conns == nil {
 		s.cfg.Conns, s.defaultMaxConns = connlimit.NewConns(connlimit.NoLimit, nil), connsAlone

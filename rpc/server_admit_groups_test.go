@@ -21,7 +21,7 @@ const (
 	serverNet   = "10.1.0.0"
 	remoteNet   = "10.2.0.0"
 	clientNet   = "10.3.0.0"
-	strangerNet = "10.4.0.0"
+	outsiderNet = "10.4.0.0"
 )
 
 // port is a server with TLS that serves connections in memory. It must be used under synctest.
@@ -118,17 +118,17 @@ func TestRoomForServers(t *testing.T) {
 	for _, row := range []struct {
 		filler, from string
 		role         tlsutil.Role
-		flood        int // silent connections of strangers and of clients, from this many addresses, before the handshake
+		flood        int // silent connections of outsiders and of clients, from this many addresses, before the handshake
 		served       bool
 	}{
 		{filler: clientNet, from: serverNet, role: tlsutil.RoleServer, flood: 1000, served: true},
 		{filler: clientNet, from: remoteNet, role: tlsutil.RoleServer, flood: 1000, served: true},
-		{filler: strangerNet, from: serverNet, role: tlsutil.RoleServer, flood: 1000, served: true},
+		{filler: outsiderNet, from: serverNet, role: tlsutil.RoleServer, flood: 1000, served: true},
 		{filler: remoteNet, from: serverNet, role: tlsutil.RoleServer, flood: 1000, served: true},
-		{filler: clientNet, from: strangerNet, role: tlsutil.RoleServer, flood: 10, served: true},
-		{filler: clientNet, from: strangerNet, role: tlsutil.RoleClient},
+		{filler: clientNet, from: outsiderNet, role: tlsutil.RoleServer, flood: 10, served: true},
+		{filler: clientNet, from: outsiderNet, role: tlsutil.RoleClient},
 		{filler: clientNet, from: clientNet, role: tlsutil.RoleClient},
-		{filler: strangerNet, from: clientNet, role: tlsutil.RoleClient, served: true},
+		{filler: outsiderNet, from: clientNet, role: tlsutil.RoleClient, served: true},
 	} {
 		t.Run(fmt.Sprintf("%+v", row), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -136,7 +136,7 @@ func TestRoomForServers(t *testing.T) {
 				p.hold(row.filler, places)
 				conn := p.dial(nth(row.from, 1))
 				for i := 0; i < 1000 && row.flood > 0; i++ {
-					p.dial(nth(strangerNet, 1000+i%row.flood))
+					p.dial(nth(outsiderNet, 1000+i%row.flood))
 					p.dial(nth(clientNet, 1000+i%row.flood))
 				}
 				if err := p.ping(conn, row.role); (err == nil) != row.served {
@@ -183,7 +183,7 @@ func TestHandshakesTakeTurns(t *testing.T) {
 	}{
 		{groupMembers, clientNet, tlsutil.RoleClient, busy},
 		{groupMembers, serverNet, tlsutil.RoleServer, 0},
-		{groupUnknown, strangerNet, tlsutil.RoleClient, busy},
+		{groupUnknown, outsiderNet, tlsutil.RoleClient, busy},
 		{groupUnknown, clientNet, tlsutil.RoleClient, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -239,7 +239,7 @@ func TestAPeerThatStallsHasNoSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPort(t, Limits{})
 		for steps := range 8 {
-			go p.secure(&stallingConn{p.dial(nth(strangerNet, 1)), t.Context(), steps}, tlsutil.RoleClient).Handshake()
+			go p.secure(&stallingConn{p.dial(nth(outsiderNet, 1)), t.Context(), steps}, tlsutil.RoleClient).Handshake()
 			synctest.Wait()
 			if len(p.conns[groupUnknown].handshakes) > 0 {
 				t.Fatalf("a peer that stalls after %d steps has a slot", steps)
@@ -258,7 +258,7 @@ func TestPriorityOfStreams(t *testing.T) {
 	}{
 		{clientNet, tlsutil.RoleServer, connlimit.Server, 1000},
 		{clientNet, tlsutil.RoleClient, connlimit.Member, 10},
-		{strangerNet, tlsutil.RoleClient, connlimit.Caller, 10},
+		{outsiderNet, tlsutil.RoleClient, connlimit.Caller, 10},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			p := newPort(t, Limits{MaxStreams: 10, MaxTotalStreams: 1000})

@@ -66,7 +66,7 @@ func nth(first string, n int) netip.Addr {
 // Silent connections of a few addresses keep nobody out, and close nobody else's.
 func TestSilentConnectionsMakeRoom(t *testing.T) {
 	d := newGate(t, Limits{MaxPending: 50, MaxConnsPerClient: 20}, "192.0.2.10", "192.0.2.20")
-	_, stranger := d.come(nth("192.0.2.1", 0))
+	_, outsider := d.come(nth("192.0.2.1", 0))
 	_, member := d.come(nth("192.0.2.10", 0))
 	for i := range 1000 {
 		for _, from := range []netip.Addr{nth("198.51.100.1", i%7), nth("2001:db8::1", i%2)} {
@@ -78,8 +78,8 @@ func TestSilentConnectionsMakeRoom(t *testing.T) {
 	if st := d.Stats(); st.Pending != 51 || st.Conns != 51 {
 		t.Errorf("%d connections are open and %d have sent nothing, want 51", st.Conns, st.Pending)
 	}
-	if stranger.closed || member.closed {
-		t.Errorf("the only connection of an address had to go: a stranger's %t, a member's %t", stranger.closed, member.closed)
+	if outsider.closed || member.closed {
+		t.Errorf("the only connection of an address had to go: an outsider's %t, a member's %t", outsider.closed, member.closed)
 	}
 	// Somebody beside an agent holds all places of its address.
 	var agents *fakeConn
@@ -110,14 +110,14 @@ func TestEstablishedConnectionsMakeRoom(t *testing.T) {
 		return last
 	}
 	fill("198.51.100.1", 10, 100)
-	stranger := fill("203.0.113.1", 1, 1)
-	// Members take the places of strangers, but those that a thief of the gossip key has
+	outsider := fill("203.0.113.1", 1, 1)
+	// Members take the places of outsiders, but those that a thief of the gossip key has
 	// made up do not take those of other members.
 	fill("192.0.2.10", 20, 100)
 	member := fill("192.0.2.100", 1, 1)
 	fill("192.0.2.10", 20, 100)
-	if st := d.Stats(); st.Conns != 400 || member.closed || !stranger.closed {
-		t.Errorf("%d connections are open; that of a member was closed: %t, that of a stranger: %t", st.Conns, member.closed, stranger.closed)
+	if st := d.Stats(); st.Conns != 400 || member.closed || !outsider.closed {
+		t.Errorf("%d connections are open; that of a member was closed: %t, that of an outsider: %t", st.Conns, member.closed, outsider.closed)
 	}
 
 	d = newGate(t, Limits{MaxConns: 400}, "192.0.2.10", "192.0.3.255")
@@ -165,13 +165,13 @@ func TestIPv6AddressesAreCounted(t *testing.T) {
 	if n := established("2001:db8:0:1::1", 100); n != 100 {
 		t.Errorf("100 members of one network have %d connections", n)
 	}
-	// What is remembered of strangers is bounded by network.
+	// What is remembered of outsiders is bounded by network.
 	for i := range 100 {
 		d.counters.countOpened(nth("2001:db8:0:3::1", i), kindPlaintext)
 		d.counters.countOpened(nth("2001:db8:0:1::1", i), kindPlaintext)
 	}
 	got := d.Traffic().Peers
 	if last := nth("2001:db8:0:3::1", 99); len(got) != 101 || got[last].Plaintext != 100 {
-		t.Errorf("%d peers are remembered, want 101; the stranger has %+v", len(got), got[last])
+		t.Errorf("%d peers are remembered, want 101; the outsider has %+v", len(got), got[last])
 	}
 }

@@ -124,7 +124,7 @@ func (s *site) call(agent *rpc.Pool) error {
 }
 
 // While the server has room, no session and no address has a limit of its own.
-func TestCallsHaveNoShares(t *testing.T) {
+func TestCallsHaveNoQuotaPerCaller(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
 		const calls = 8300
 		s := newSite(t, rpc.ServerConfig{})

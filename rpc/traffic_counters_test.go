@@ -57,7 +57,7 @@ func TestFloodOfPeers(t *testing.T) {
 	}
 }
 
-// Each member of a large cluster has its counts, and a stranger is still named.
+// Each member of a large cluster has its counts, and an outsider is still named.
 func TestCountsOfManyMembers(t *testing.T) {
 	const size = 20_000
 	l := newTrafficCounters("in", func(netip.Addr) string { return "" })
@@ -147,7 +147,7 @@ func hasFault(l *trafficCounters, ip netip.Addr) bool {
 	return false
 }
 
-// Strangers that have been silent for long make room for others.
+// Outsiders that have been silent for long make room for others.
 func TestStalePeersGo(t *testing.T) {
 	l := newTrafficCounters("in", func(netip.Addr) string { return "" })
 	for i := range maxPeers {
@@ -156,7 +156,7 @@ func TestStalePeersGo(t *testing.T) {
 	newcomer := netip.MustParseAddr("192.0.2.1")
 	l.countOpened(newcomer, kindPlaintext)
 	if _, ok := l.traffic().Peers[newcomer]; ok {
-		t.Error("a stranger has pushed out another that was just here")
+		t.Error("an outsider has pushed out another that was just here")
 	}
 	for _, e := range l.peers {
 		e.seen = e.seen.Add(-2 * staleAfter)

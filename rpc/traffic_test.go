@@ -202,14 +202,14 @@ func TestReportsWhileOthersConnect(t *testing.T) {
 	}
 	others.Go(func() {
 		for range rounds {
-			stranger, err := net.Dial("tcp", target.Addr)
+			outsider, err := net.Dial("tcp", target.Addr)
 			if err != nil {
 				t.Error(err)
 				return
 			}
-			stranger.Write([]byte{rpc.ByteRPC})
-			io.Copy(io.Discard, stranger) // until the server closes the connection
-			stranger.Close()
+			outsider.Write([]byte{rpc.ByteRPC})
+			io.Copy(io.Discard, outsider) // until the server closes the connection
+			outsider.Close()
 			report()
 		}
 	})

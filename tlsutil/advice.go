@@ -31,7 +31,7 @@ func (s Setup) Advice(lacking Side, byHand string) string {
 	const (
 		withToken = " with a join token (on a server: lictor join-token create, with -server if it is a server)"
 		inPlace   = ", instead of its own keys and certificates"
-		// A peer may be a stranger or a stolen machine, and a token would let it in.
+		// A peer may be an outsider or a stolen machine, and a token would let it in.
 		startPeer = "if that machine is yours and was not evicted, start it"
 	)
 	switch {

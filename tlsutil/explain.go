@@ -352,7 +352,7 @@ func (d diagnoser) refusedDates(invalid *x509.Certificate, certs []*x509.Certifi
 		diagnosis.Fix = "it is not valid yet: fix whichever clock is wrong"
 	} else if d.agentState != nil && len(certs) > 0 {
 		// crypto/x509 stops at the peer's own certificate, even if that has expired together with its CA.
-		// The chain is not verified, so check its signatures: a stranger must not be able to blame our CA.
+		// The chain is not verified, so check its signatures: an outsider must not be able to blame our CA.
 		end := longestChain(certs[0], certs[1:], slices.Concat(d.m.cas, d.agentState.callers.cas), hasSigned).ending()
 		if end.link != LinkOwn && d.now.After(end.notAfter()) {
 			invalid, diagnosis.Fix = end.cert, forPeer+end.link.Advice(isClusterIssued(certs[0]))

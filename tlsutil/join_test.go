@@ -202,7 +202,7 @@ func TestIdentifyMemberWithAClientCA(t *testing.T) {
 	}
 }
 
-// A stranger must not make a server check the signatures of a hundred certificates that may
+// An outsider must not make a server check the signatures of a hundred certificates that may
 // each be the issuer of the first. Certificates of other names cost no signature check, and do not count.
 func TestLongChainsAreCutOff(t *testing.T) {
 	t.Parallel()

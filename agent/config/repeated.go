@@ -118,7 +118,7 @@ func (p *problems) warnOfEmptied(f *field, merged, nextSource *treeNode) {
 		case child.isBlock():
 			p.warnOfEmptied(child, oldValue, newValue)
 		case child.protects && newValue.kind == stringNode && newValue.isEmpty() && !oldValue.isEmpty():
-			p.report(doubtfulProtection, child,
+			p.report(questionableProtection, child,
 				"%s: an empty or missing value removes the value of %q that is set at %s", newValue.place, child.path, oldValue.place)
 		}
 	}

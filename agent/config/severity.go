@@ -44,8 +44,8 @@ const (
 	repeatedValue // a single value is replaced in the same file, as a later file would replace it
 	repeatedBlock // a list or an object is replaced in the same file
 
-	lostProtection     // a security setting would have no effect
-	doubtfulProtection // the same, but the user may want that
+	lostProtection         // a security setting would have no effect
+	questionableProtection // the same, but the user may want that
 )
 
 // consequence is what follows from a mistake.
@@ -66,7 +66,7 @@ var severities = []struct {
 	consequence
 }{
 	{[]mistakeKind{lostProtection}, anywhere, consequence{severity: fatal}},
-	{[]mistakeKind{ignoredKey, repeatedValue, doubtfulProtection}, anywhere, consequence{severity: warning}},
+	{[]mistakeKind{ignoredKey, repeatedValue, questionableProtection}, anywhere, consequence{severity: warning}},
 	{[]mistakeKind{convertible}, anywhere, faultThat("reads it as one")},
 	{[]mistakeKind{replacedKey, repeatedBlock}, anywhere, faultThat(runsWithout)},
 

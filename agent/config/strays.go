@@ -198,7 +198,7 @@ func (p *problems) judgeStrays(user *treeNode) {
 		case isTurnedOff(s.intended, user): // the key would have no effect in its right place either
 		case userValue != nil && userValue.equal(s.value): // the right place has the same value
 		case s.mayBeData, userValue != nil:
-			p.reportOnce("stray "+s.path, doubtfulProtection, s.intended, text, s.value.place, s.path, s.intended.path)
+			p.reportOnce("stray "+s.path, questionableProtection, s.intended, text, s.value.place, s.path, s.intended.path)
 		default:
 			p.report(lostProtection, s.intended, text+": the agent would run without this protection; move the key, or remove it",
 				s.value.place, s.path, s.intended.path)

@@ -381,7 +381,7 @@ func TestBigServicesAreCached(t *testing.T) {
 	c.edit(func() { c.instances = append(c.instances, slices.Repeat(c.instances[big:big+1], more)...) })
 	s := newServer(t, c)
 	kept := func(name string) *data {
-		handled(t, s, question(name+".service.consul.", dns.TypeA), stranger)
+		handled(t, s, question(name+".service.consul.", dns.TypeA), outsider)
 		return s.cached(key{form: formService, text: name})
 	}
 	if d := kept("big"); d == nil || len(d.instances) != more+1 || kept("big") != d {

@@ -33,7 +33,7 @@ func FuzzMessage(f *testing.F) {
 	}
 	s := newServer(f, filled(true))
 	f.Fuzz(func(t *testing.T, raw []byte, tcp bool) {
-		q, out := s.parse(raw, netip.MustParseAddrPort(stranger), tcp, time.Now(), nil)
+		q, out := s.parse(raw, netip.MustParseAddrPort(outsider), tcp, time.Now(), nil)
 		if q != nil {
 			out = answered(t.Context(), s, q)
 			if out == nil {
@@ -94,7 +94,7 @@ func FuzzRelay(f *testing.F) {
 		if err != nil {
 			return
 		}
-		q, _ := s.parse(in, netip.MustParseAddrPort(stranger), tcp, time.Now(), nil)
+		q, _ := s.parse(in, netip.MustParseAddrPort(outsider), tcp, time.Now(), nil)
 		if q == nil {
 			return
 		}

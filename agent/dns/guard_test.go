@@ -73,8 +73,8 @@ func newServer(t testing.TB, c *catalog) *Server {
 }
 
 const (
-	stranger  = "203.0.113.7:5353"
-	neighbour = "203.0.113.99:5353" // in the same /24 network as stranger
+	outsider  = "203.0.113.7:5353"
+	neighbour = "203.0.113.99:5353" // in the same /24 network as outsider
 )
 
 // A client that returns its cookie has proved its address, and needs no budget.
@@ -95,12 +95,12 @@ func TestCookies(t *testing.T) {
 		}
 		return ""
 	}
-	first := handled(t, s, withCookie(client), stranger)
+	first := handled(t, s, withCookie(client), outsider)
 	given := cookie(first)
 	if !first.Truncated || len(given) != 48 || !strings.HasPrefix(given, client) {
 		t.Fatalf("%d bytes, cookie %q", size(first), given)
 	}
-	if n := size(handled(t, s, withCookie(given), stranger)); n < 20000 {
+	if n := size(handled(t, s, withCookie(given), outsider)); n < 20000 {
 		t.Errorf("with its cookie it is sent %d bytes", n)
 	}
 	last := "0"
@@ -110,26 +110,26 @@ func TestCookies(t *testing.T) {
 	forged := given[:len(given)-1] + last
 	for what, a := range map[string]*dns.Msg{
 		"another address": handled(t, s, withCookie(given), "203.0.113.8:5353"),
-		"a forged one":    handled(t, s, withCookie(forged), stranger),
-		"another client":  handled(t, s, withCookie("1102030405060708"+given[16:]), stranger),
+		"a forged one":    handled(t, s, withCookie(forged), outsider),
+		"another client":  handled(t, s, withCookie("1102030405060708"+given[16:]), outsider),
 	} {
 		if n := size(a); n > minUDP {
 			t.Errorf("%s: %d bytes", what, n)
 		}
 	}
 	for _, bad := range []string{"01", "010203040506070809", client + strings.Repeat("00", 33)} {
-		if a := handled(t, s, withCookie(bad), stranger); a.Rcode != dns.RcodeFormatError {
+		if a := handled(t, s, withCookie(bad), outsider); a.Rcode != dns.RcodeFormatError {
 			t.Errorf("cookie of %d bytes: %v", len(bad)/2, a)
 		}
 	}
 	now := time.Now()
 	s.now = func() time.Time { return now.Add(45 * time.Minute) }
-	renewed := handled(t, s, withCookie(given), stranger)
+	renewed := handled(t, s, withCookie(given), outsider)
 	if n := size(renewed); n < 20000 || cookie(renewed) == given {
 		t.Errorf("after 45 minutes: %d bytes, the same cookie: %t", n, cookie(renewed) == given)
 	}
 	s.now = func() time.Time { return now.Add(2 * time.Hour) }
-	if n := size(handled(t, s, withCookie(given), stranger)); n > minUDP {
+	if n := size(handled(t, s, withCookie(given), outsider)); n > minUDP {
 		t.Errorf("after two hours: %d bytes", n)
 	}
 }
@@ -230,7 +230,7 @@ func TestMalformedMessages(t *testing.T) {
 	answered := append([]byte(nil), raw...)
 	answered[2] |= bitResponse
 	for what, b := range map[string][]byte{"nothing": nil, "a byte": raw[:1], "less than a header": raw[:11], "an answer": answered} {
-		if out := handledRaw(t, s, b, stranger); out != nil {
+		if out := handledRaw(t, s, b, outsider); out != nil {
 			t.Errorf("%s is answered %x", what, out)
 		}
 	}
@@ -238,22 +238,22 @@ func TestMalformedMessages(t *testing.T) {
 		t.Errorf("port 0 is answered")
 	}
 	for n := headerSize; n < len(raw); n++ {
-		out := handledRaw(t, s, raw[:n], stranger)
+		out := handledRaw(t, s, raw[:n], outsider)
 		if len(out) != headerSize || out[3]&0xf != dns.RcodeFormatError {
 			t.Errorf("cut after %d bytes: %x", n, out)
 		}
 	}
 	long := append(append([]byte(nil), raw...), make([]byte, maxQuery)...)
-	if out := handledRaw(t, s, long, stranger); len(out) != headerSize || out[3]&0xf != dns.RcodeFormatError {
+	if out := handledRaw(t, s, long, outsider); len(out) != headerSize || out[3]&0xf != dns.RcodeFormatError {
 		t.Errorf("%d bytes: %x", len(long), out)
 	}
 	few := append([]byte(nil), raw...)
 	few[11] = 1 // the header claims an additional record
-	if out := handledRaw(t, s, few, stranger); len(out) != headerSize || out[3]&0xf != dns.RcodeFormatError {
+	if out := handledRaw(t, s, few, outsider); len(out) != headerSize || out[3]&0xf != dns.RcodeFormatError {
 		t.Errorf("a record too few: %x", out)
 	}
 	loop := append(append([]byte(nil), raw[:headerSize]...), 0xc0, headerSize, 0, 1, 0, 1)
-	if out := handledRaw(t, s, loop, stranger); len(out) != headerSize {
+	if out := handledRaw(t, s, loop, outsider); len(out) != headerSize {
 		t.Errorf("a name that points at itself: %x", out)
 	}
 }
@@ -263,7 +263,7 @@ func TestSubnetsAreEchoed(t *testing.T) {
 	s := newServer(t, filled(true))
 	for _, name := range []string{"web.service.consul.", "nope.service.consul.", "w9.node.consul."} {
 		m := withEDNS(question(name, dns.TypeA), 1232, &dns.EDNS0_SUBNET{Code: dns.EDNS0SUBNET, Family: 1, SourceNetmask: 24, Address: net.IP{198, 51, 100, 0}})
-		a := handled(t, s, m, stranger)
+		a := handled(t, s, m, outsider)
 		if o := a.IsEdns0(); o == nil || len(o.Option) != 1 || o.Option[0].String() != "198.51.100.0/24/0" {
 			t.Errorf("%s: %v", name, o)
 		}
@@ -389,11 +389,11 @@ func TestReverseLookupsLeaveRoomForOthers(t *testing.T) {
 		ask(1) // learns that the method is missing
 		c.locked(func() { c.stall = stall })
 		before := len(c.calledMethods())
-		failures := burst(t, s, stranger, "%d."+zone4, 400)
+		failures := burst(t, s, outsider, "%d."+zone4, 400)
 		if running := len(c.calledMethods()) - before; running != maxScans {
 			t.Errorf("%d searches run", running)
 		}
-		otherFailures := burst(t, s, stranger, "s%d.service.consul.", 1)
+		otherFailures := burst(t, s, outsider, "s%d.service.consul.", 1)
 		if running := len(c.calledMethods()) - before; running != maxScans+1 {
 			t.Errorf("another lookup has no turn: %d calls run", running)
 		}

@@ -42,7 +42,7 @@ func TestInstancesAreFetchedOnce(t *testing.T) {
 			"web.service.none.port": 0, "none.web.service": 0, "2.web.service": 0, "down.service": 0,
 		} {
 			for i, qtype := range []uint16{dns.TypeA, dns.TypeA, dns.TypeSRV} {
-				m := handled(t, s, question(name+".consul.", qtype), stranger)
+				m := handled(t, s, question(name+".consul.", qtype), outsider)
 				if sent := c.takeSent(); len(m.Answer) != answers || i > 0 && sent > 0 {
 					t.Errorf("allow_stale %t, question %d: the servers have sent %d instances for %v", stale, i, sent, m)
 				}
@@ -93,9 +93,9 @@ func TestConfirmationIsTooStale(t *testing.T) {
 	settings := defaults()
 	settings.MaxStale = time.Second
 	s.Reload(settings)
-	handled(t, s, question("web.service.consul.", dns.TypeA), stranger)
+	handled(t, s, question("web.service.consul.", dns.TypeA), outsider)
 	c.lastContact, c.calls, c.sent = time.Minute, nil, 0
-	if m := handled(t, s, question("web.service.consul.", dns.TypeA), stranger); len(m.Answer) != 3 || len(c.calls) != 2 || c.sent > 0 {
+	if m := handled(t, s, question("web.service.consul.", dns.TypeA), outsider); len(m.Answer) != 3 || len(c.calls) != 2 || c.sent > 0 {
 		t.Errorf("%v after the calls %q with %d instances", m, c.calls, c.sent)
 	}
 }
@@ -111,7 +111,7 @@ func TestPreparedQueryFetchesWhatFits(t *testing.T) {
 	}
 	s := newServer(t, c)
 	for name, most := range map[string]int{"spread": 10, "packed": 210} {
-		if m, sent := handled(t, s, question(name+".query.consul.", dns.TypeA), stranger), c.takeSent(); len(m.Answer) != 3 || sent > most {
+		if m, sent := handled(t, s, question(name+".query.consul.", dns.TypeA), outsider), c.takeSent(); len(m.Answer) != 3 || sent > most {
 			t.Errorf("%v after %d instances were sent", m, sent)
 		}
 	}

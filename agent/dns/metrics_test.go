@@ -51,7 +51,7 @@ func TestMetrics(t *testing.T) { // not parallel: the metrics belong to the proc
 	}
 	for name := range counts {
 		if strings.Contains(name, "TYPE") || strings.Contains(name, "65280") {
-			t.Errorf("a type that a stranger made up has a counter of its own: %s", name)
+			t.Errorf("a type that an outsider made up has a counter of its own: %s", name)
 		}
 	}
 	// Only some of very many queries a second are measured.

@@ -28,7 +28,7 @@ func TestReverseLookupWithoutTheCatalog(t *testing.T) {
 			c := newCatalog(false)
 			apply(c)
 			s := newServer(t, c)
-			if m := handled(t, s, question(name, dns.TypePTR), stranger); m.Rcode != dns.RcodeServerFailure {
+			if m := handled(t, s, question(name, dns.TypePTR), outsider); m.Rcode != dns.RcodeServerFailure {
 				t.Errorf("without a recursor: %v", m)
 			}
 			useRecursor(s, func(_ context.Context, m *dns.Msg) (*dns.Msg, error) {
@@ -36,7 +36,7 @@ func TestReverseLookupWithoutTheCatalog(t *testing.T) {
 				return replying(dns.RcodeSuccess, record)("udp", m), nil
 			})
 			begun := time.Now()
-			m := handled(t, s, question(name, dns.TypePTR), stranger)
+			m := handled(t, s, question(name, dns.TypePTR), outsider)
 			const resolverTimeout = 5 * time.Second
 			if !slices.Equal(texts(m.Answer), []string{record}) || time.Since(begun) >= resolverTimeout {
 				t.Errorf("after %s: %v", time.Since(begun), m)

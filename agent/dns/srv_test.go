@@ -135,7 +135,7 @@ func TestOmittedInstancesAreReported(t *testing.T) {
 		}
 		for overTCP, want := range map[bool]int64{viaUDP: 0, viaTCP: 1} {
 			reports := countReports(s, limit.DNSRecords)
-			q, _ := s.parse(raw, netip.MustParseAddrPort(stranger), overTCP, time.Now(), nil)
+			q, _ := s.parse(raw, netip.MustParseAddrPort(outsider), overTCP, time.Now(), nil)
 			answered(t.Context(), s, q)
 			if reports.Load() != want {
 				t.Errorf("%s, over TCP %t: %d reports", service, overTCP, reports.Load())

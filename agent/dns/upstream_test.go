@@ -388,7 +388,7 @@ func TestRelayedOPTOverBudget(t *testing.T) {
 	})
 	r := start(t, filled(true), func(c *Config) { c.Settings.Recursors = []netip.AddrPort{u.addr} })
 	r.limits.excess = newBuckets(0, 0)
-	m := handled(t, r.Server, withEDNS(question("x.example.", dns.TypeA), 1232), stranger)
+	m := handled(t, r.Server, withEDNS(question("x.example.", dns.TypeA), 1232), outsider)
 	if opt := m.IsEdns0(); !m.Truncated || opt == nil || len(opt.Option) > 0 {
 		t.Errorf("%v", m)
 	}

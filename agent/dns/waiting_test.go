@@ -135,7 +135,7 @@ func TestWhatHangsHoldsUpOnlyItself(t *testing.T) {
 				s := newSlowServer(t, c)
 				s.cfg.Source, s.waiting.budget = slowSource{c, tc.allHang}, budget
 				reports := countReports(s, limit.DNSPending)
-				hanging := burst(t, s, stranger, tc.hanging, flood)
+				hanging := burst(t, s, outsider, tc.hanging, flood)
 				time.Sleep(100 * time.Millisecond) // all questions have reached what hangs
 				if n := s.waiting.places(); n > budget/placeBytes || budget == largeBudget && n != flood {
 					t.Errorf("%d questions wait", n)
@@ -145,7 +145,7 @@ func TestWhatHangsHoldsUpOnlyItself(t *testing.T) {
 				}
 				for _, format := range tc.healthy {
 					begun := time.Now()
-					if n := burst(t, s, stranger, format, 50)(); n > 0 || time.Since(begun) > 200*time.Millisecond {
+					if n := burst(t, s, outsider, format, 50)(); n > 0 || time.Since(begun) > 200*time.Millisecond {
 						t.Errorf("%s: %d of 50 questions failed, after %s", format, n, time.Since(begun))
 					}
 				}
@@ -164,8 +164,8 @@ func TestFloodDoesNotEvictSlowAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSlowServer(t, newCatalog(false))
 		s.waiting.budget = 100 * placeBytes
-		slow := burst(t, s, stranger, "m%d.example.", 10)
-		hanging := burst(t, s, stranger, "s%d.service.hangs.consul.", 1000)
+		slow := burst(t, s, outsider, "m%d.example.", 10)
+		hanging := burst(t, s, outsider, "s%d.service.hangs.consul.", 1000)
 		if n := slow(); n > 0 {
 			t.Errorf("%d of 10 questions failed", n)
 		}

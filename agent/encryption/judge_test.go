@@ -443,9 +443,9 @@ func TestJudgeApart(t *testing.T) {
 	// An agent is not named again if its damage is already explained.
 	v = encryption.Judge(append(of(fault), row("s9", "ready", "strict", failed)), now)
 	want(t, "damage", v.Damage, "s9: it last reported ready: it sends plaintext, and c1 refuses")
-	old, stranger := fault, fault
-	old.Last, stranger.Apart = &wire.EncryptionSeen{AgoSeconds: 61}, false
-	for _, tr := range []wire.EncryptionTrouble{old, stranger} {
+	old, outsider := fault, fault
+	old.Last, outsider.Apart = &wire.EncryptionSeen{AgoSeconds: 61}, false
+	for _, tr := range []wire.EncryptionTrouble{old, outsider} {
 		if v := encryption.Judge(of(tr), now); !v.Strict || len(v.Damage) > 0 {
 			t.Errorf("%+v: %+v", tr, v)
 		}

@@ -222,8 +222,8 @@ func (r *pairwiseRPC) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 		if a.Server && a.Certificate != "server" {
 			out = append(out, a.finding("it is a server and its certificate is not a server certificate (role %s): it must have the name server.%s.<domain> (lictor secure gives it one)", a.Certificate, a.Datacenter))
 		}
-		if strangers := r.strangers(a, func(o *agent) bool { return next == tlsutil.Sending || o.Server }); len(strangers) > 0 {
-			out = append(out, a.finding("%s not trust its certificate's CA (%s)", subject(strangers, "does", "do"), a.CA))
+		if distrusting := r.distrusting(a, func(o *agent) bool { return next == tlsutil.Sending || o.Server }); len(distrusting) > 0 {
+			out = append(out, a.finding("%s not trust its certificate's CA (%s)", subject(distrusting, "does", "do"), a.CA))
 		}
 		if a.signerIsUnknown() && a.CertNotAfter.After(r.now) {
 			out = append(out, a.finding("its own ca_file does not verify its certificate, so it is unknown which agents accept it: "+
@@ -238,7 +238,7 @@ func (r *pairwiseRPC) blocks(next tlsutil.Posture) []wire.EncryptionFinding {
 	return out
 }
 
-func (r *pairwiseRPC) strangers(a *agent, match func(*agent) bool) []*agent {
+func (r *pairwiseRPC) distrusting(a *agent, match func(*agent) bool) []*agent {
 	if a.CA == "" {
 		return nil
 	}

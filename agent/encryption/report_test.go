@@ -252,18 +252,18 @@ func TestApart(t *testing.T) {
 		apart   bool
 		wan     bool
 	}{
-		"no other members, and a stranger refuses this agent":     {"10.0.0.9", true, []serf.Member{me}, true, false},
-		"no other members, and this agent refuses a stranger":     {"10.0.0.9", false, []serf.Member{me}, true, false},
+		"no other members, and an outsider refuses this agent":    {"10.0.0.9", true, []serf.Member{me}, true, false},
+		"no other members, and this agent refuses an outsider":    {"10.0.0.9", false, []serf.Member{me}, true, false},
 		"no other members, and the peer has this agent's address": {"10.0.0.1", true, []serf.Member{me}, true, false},
 		"the only other member is down":                           {"10.0.0.9", false, []serf.Member{me, gone}, true, false},
-		"a stranger refuses this agent":                           {"10.0.0.9", true, []serf.Member{me, other}, true, false},
+		"an outsider refuses this agent":                          {"10.0.0.9", true, []serf.Member{me, other}, true, false},
 		"this agent refuses a member that it sees as down":        {"10.0.0.3", false, []serf.Member{me, other, gone}, true, false},
 		"a live member has the address of one that is down":       {"10.0.0.3", true, []serf.Member{me, gone, member("new", "10.0.0.3", serf.StatusAlive)}, false, false},
 		"a member that has left refuses this agent":               {"10.0.0.4", true, []serf.Member{me, other, left}, true, false},
-		"this agent refuses a stranger":                           {"10.0.0.9", false, []serf.Member{me, other}, false, false},
+		"this agent refuses an outsider":                          {"10.0.0.9", false, []serf.Member{me, other}, false, false},
 		"a live member refused this agent":                        {"10.0.0.2", true, []serf.Member{me, other}, false, false},
-		"the only server refuses a stranger":                      {peer: "10.0.0.9", members: []serf.Member{me}, wan: true},
-		"a stranger refuses the only server":                      {peer: "10.0.0.9", began: true, members: []serf.Member{me}, apart: true, wan: true},
+		"the only server refuses an outsider":                     {peer: "10.0.0.9", members: []serf.Member{me}, wan: true},
+		"an outsider refuses the only server":                     {peer: "10.0.0.9", began: true, members: []serf.Member{me}, apart: true, wan: true},
 	} {
 		kind := gossip.LAN
 		if c.wan {

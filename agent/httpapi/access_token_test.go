@@ -20,7 +20,7 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 	f := controlled(t, 1)
 	a, _ := serve(t, Config{Backend: f}, false)
 	without, _ := serve(t, Config{}, false)
-	stranger := listener.WithConn(t.Context(), &listener.Conn{Conn: struct{ net.Conn }{}}) // its user is unknown
+	outsider := listener.WithConn(t.Context(), &listener.Conn{Conn: struct{ net.Conn }{}}) // its user is unknown
 	everything := acl.Merge(acl.Write, []acl.Rule{{Resource: acl.ACL, Level: acl.Write}})
 	observe := func(*acl.Caller, acl.Permission, bool) {}
 	for secret, change := range map[string]func(*acl.Caller){
@@ -57,7 +57,7 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 			if strings.HasSuffix(path, "/") {
 				path += "web"
 			}
-			r := httptest.NewRequestWithContext(stranger, method, path, nil)
+			r := httptest.NewRequestWithContext(outsider, method, path, nil)
 			if row.access == local { // for every user of this machine
 				if err := a.acceptToken(r, a.compile(row), credential{secret: "right"}, errFromHealthCheck); err != nil {
 					t.Errorf("%s from another machine: %v", path, err)

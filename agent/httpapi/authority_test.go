@@ -83,7 +83,7 @@ func TestAuthorityStatus(t *testing.T) {
 		{Node: "cut", Source: wire.EncryptionFromReport, Report: &wire.EncryptionReport{Cut: true}},
 		{Node: "silent", Source: wire.EncryptionFromTag, Certificate: "client", CertNotAfter: ends},
 		{Node: "silent and bare", Source: wire.EncryptionFromTag},
-		{Node: "stranger", Source: wire.EncryptionFromNothing},
+		{Node: "outsider", Source: wire.EncryptionFromNothing},
 		{Datacenter: "dc2", Source: wire.EncryptionUnreachable},
 	}
 	f.replies["Authority.ListTokens"] = wire.IndexedJoinTokens{Tokens: []*wire.JoinToken{{Uses: 1, Expires: now.Add(time.Hour)}, {Uses: 1, Expires: now.Add(-time.Hour)}}}
@@ -107,7 +107,7 @@ func TestAuthorityStatus(t *testing.T) {
 	if want := (wire.EncryptionRequest{Datacenter: "dc1", LocalOnly: true}); f.encryption != want {
 		t.Errorf("asked for %+v, want %+v", f.encryption, want)
 	}
-	want := map[string]string{"issued": "issued yes", "by hand": "by hand no", "bare": "none no", "cut": " ?", "silent": " ?", "silent and bare": "none ?", "stranger": " ?"}
+	want := map[string]string{"issued": "issued yes", "by hand": "by hand no", "bare": "none no", "cut": " ?", "silent": " ?", "silent and bare": "none ?", "outsider": " ?"}
 	want["lost"] = " ?"
 	if len(status.Agents) != len(want) {
 		t.Errorf("%d agents, want %d", len(status.Agents), len(want))

@@ -45,7 +45,7 @@ func heapInUse() int64 {
 
 // Callers without a token cannot fill the memory with large bodies. It is not parallel to other tests, because it looks
 // at the heap.
-func TestBodiesOfStrangers(t *testing.T) {
+func TestBodiesOfOutsiders(t *testing.T) {
 	const callers, size, bound = 60, 15 << 20, 32 << 20
 	f := controlled(t, 1)
 	f.servers.acl = aclServers

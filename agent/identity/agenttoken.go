@@ -18,7 +18,7 @@ func (k *Keeper) agentTokenDuty() *duty {
 		if !isFetched && !k.issuedTokenIsDead() {
 			return nil
 		}
-		return &need{backoff: patient, share: handshakeShare}
+		return &need{backoff: patient, cost: handshakeCost}
 	}
 	attempt := func(ctx context.Context) (err error) {
 		if !isFetched {

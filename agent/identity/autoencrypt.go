@@ -256,9 +256,9 @@ func (k *Keeper) checkAutoEncryptRescue() *need {
 	usesFile, usesIssued := cfg.mayFallBack() && !e.hasCertificate(), e.hasCertificate() && !cfg.isMember()
 	switch {
 	case usesFile && !e.certFileIsValid(nil):
-		return &need{cause: "cert_file", backoff: every(cfg.RetryInterval), share: handshakeShare}
+		return &need{cause: "cert_file", backoff: every(cfg.RetryInterval), cost: handshakeCost}
 	case (usesFile || usesIssued) && k.answers.missingFor() > cutOffAfter:
-		return &need{backoff: patient, share: handshakeShare, isCommon: true}
+		return &need{backoff: patient, cost: handshakeCost, isCommon: true}
 	}
 	return nil
 }

@@ -63,18 +63,18 @@ func (c *catchUp) showStatement(ctx context.Context, found enroll.Findings) bool
 	if len(dissenters) == 0 || signed == nil {
 		return false
 	}
-	_ = c.reportStranded(ctx, dissenters, signed) // the next survey shows the result
+	_ = c.reportDivergence(ctx, dissenters, signed) // the next survey shows the result
 	return true
 }
 
-// reportStranded calls enroll.Agent.ReportStranded for some servers at the same time, so that a thief among them delays no other.
-func (c *catchUp) reportStranded(ctx context.Context, servers []enroll.Answer, shown *wire.SignedStatement) error {
+// reportDivergence calls enroll.Agent.ReportDivergence for some servers at the same time, so that a thief among them delays no other.
+func (c *catchUp) reportDivergence(ctx context.Context, servers []enroll.Answer, shown *wire.SignedStatement) error {
 	ctx, cancel := context.WithTimeout(ctx, enlistTimeout)
 	defer cancel()
 	errs := make([]error, len(servers))
 	var calls sync.WaitGroup
 	for i, a := range servers {
-		calls.Go(func() { errs[i] = c.cfg.Self.ReportStranded(ctx, serversWithoutRetry(c.cfg, sayNothing), a, shown) })
+		calls.Go(func() { errs[i] = c.cfg.Self.ReportDivergence(ctx, serversWithoutRetry(c.cfg, sayNothing), a, shown) })
 	}
 	calls.Wait()
 	return errors.Join(errs...)

@@ -18,29 +18,29 @@ import (
 // This file decides when a running member tries to catch up: see catchup.go.
 
 const (
-	// surveyShare is the time that the servers need when one agent asks three of them: see spread.go.
-	surveyShare = 3 * handshakeShare
+	// surveyCost is the time that the servers need when one agent asks three of them: see spread.go.
+	surveyCost = 3 * handshakeCost
 	// surveyTimeout limits one round of questions, and surveyStragglers the wait after the first answer.
 	surveyTimeout, surveyStragglers = 8 * time.Second, 3 * time.Second
 	// maxIgnoredKeys limits how often in a row the agent takes the word of its own server that an unknown gossip key is the peer's fault.
 	// One such peer sooner or later contacts all members. But that server may be the one that has missed a change.
 	maxIgnoredKeys = 3
-	// strandedPause is the time between two attempts while only servers answer that the agent cannot follow. They may be about to restore a
+	// divergedPause is the time between two attempts while only servers answer that the agent cannot follow. They may be about to restore a
 	// snapshot of its cluster.
-	strandedPause = 10 * time.Second
+	divergedPause = 10 * time.Second
 )
 
 // askServers asks at addrs, or at all known addresses if addrs is nil. It returns those that it could not connect to. The error is
-// errStranded if no server that has answered is at the agent's statement, and one is at a statement that the agent cannot follow.
+// errDiverged if no server that has answered is at the agent's statement, and one is at a statement that the agent cannot follow.
 type askServers func(ctx context.Context, addrs []string, metOtherKey bool) (unreached []string, err error)
 
-// doubts is the state of the duties to catch up.
-type doubts struct {
+// catchUpState is the state of the duties to catch up.
+type catchUpState struct {
 	k   *Keeper
 	ask askServers
-	// unreached and isStranded are the result of the last attempt.
+	// unreached and isDiverged are the result of the last attempt.
 	unreached  []string
-	isStranded bool
+	isDiverged bool
 
 	// These are what the last check has found: a sure reason to ask, a peer with an unknown gossip key, and that the only reason is
 	// one that all agents may have.
@@ -53,10 +53,10 @@ type doubts struct {
 // catchUpDuties returns two duties. The first asks all servers, and backs off, because each attempt costs every server a handshake. The second
 // keeps asking those that were unreachable. A failed dial costs them nothing, and the agent must not wait for minutes after a long outage.
 func (k *Keeper) catchUpDuties(ask askServers) []*duty {
-	t := &doubts{k: k, ask: ask, keysSince: time.Unix(0, 0)} // the pool may have met a key before this call
+	t := &catchUpState{k: k, ask: ask, keysSince: time.Unix(0, 0)} // the pool may have met a key before this call
 	const failed = "this agent may have missed a change of the cluster's encryption, and could not catch up; will try again"
 	logFailure := func(args ...any) {
-		if !t.isStranded { // reportStrangers has logged that
+		if !t.isDiverged { // reportDivergedServers has logged that
 			k.logAt(hclog.Warn, failed)(args...)
 		}
 	}
@@ -66,7 +66,7 @@ func (k *Keeper) catchUpDuties(ask askServers) []*duty {
 	}
 }
 
-func (t *doubts) check() *need {
+func (t *catchUpState) check() *need {
 	k, cfg, now := t.k, t.k.cfg.Settings(), time.Now()
 	if !cfg.Enrolled || k.cfg.LAN.Leaving() {
 		t.keysSince, t.mustAsk = now, false
@@ -77,22 +77,22 @@ func (t *doubts) check() *need {
 	// While the key changes, the statement may come before the agent's slot.
 	mayAwaitSlot := plan != nil && plan.Keys.Phase != wire.KeysSettled && !t.metOtherKey
 	missesKey := cfg.isMember() && k.missesGossipKey(statement) && !mayAwaitSlot
-	inDoubt := k.statements.inDoubt.Load()
-	hasOwnReason := missesKey || inDoubt
+	needsSurvey := k.statements.needsSurvey.Load()
+	hasOwnReason := missesKey || needsSurvey
 	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
 	t.mustAsk, t.isCommon = hasOwnReason || isCutOff, !hasOwnReason && !t.metOtherKey
 	if !t.mustAsk && !t.metOtherKey {
-		t.unreached, t.isStranded = nil, false
+		t.unreached, t.isDiverged = nil, false
 		return nil
 	}
-	n := &need{cause: fmt.Sprint(statement.Ref().Hash, inDoubt), backoff: patient, share: surveyShare, isCommon: t.isCommon}
-	if t.isStranded && isCutOff {
-		n.cause, n.backoff = "stranded", every(strandedPause)
+	n := &need{cause: fmt.Sprint(statement.Ref().Hash, needsSurvey), backoff: patient, cost: surveyCost, isCommon: t.isCommon}
+	if t.isDiverged && isCutOff {
+		n.cause, n.backoff = "diverged", every(divergedPause)
 	}
 	return n
 }
 
-func (t *doubts) askAll(ctx context.Context) error {
+func (t *catchUpState) askAll(ctx context.Context) error {
 	if t.isCommon && t.k.serversAreBack(ctx) {
 		return nil
 	}
@@ -105,25 +105,25 @@ func (t *doubts) askAll(ctx context.Context) error {
 	return t.askAt(ctx, nil)
 }
 
-func (t *doubts) askAt(ctx context.Context, addrs []string) (err error) {
+func (t *catchUpState) askAt(ctx context.Context, addrs []string) (err error) {
 	t.unreached, err = t.ask(ctx, addrs, t.metOtherKey)
-	t.isStranded = errors.Is(err, errStranded) || (t.isStranded && addrs != nil)
+	t.isDiverged = errors.Is(err, errDiverged) || (t.isDiverged && addrs != nil)
 	return err
 }
 
-func (t *doubts) checkUnreached() *need {
+func (t *catchUpState) checkUnreached() *need {
 	if !t.mustAsk || len(t.unreached) == 0 {
 		return nil
 	}
-	return &need{backoff: every(checkEvery), share: handshakeShare, delay: checkEvery}
+	return &need{backoff: every(checkEvery), cost: handshakeCost, delay: checkEvery}
 }
 
-func (t *doubts) askUnreached(ctx context.Context) error { return t.askAt(ctx, t.unreached) }
+func (t *catchUpState) askUnreached(ctx context.Context) error { return t.askAt(ctx, t.unreached) }
 
 // serversAreBack reports whether the servers of a large cluster answer again. After a stall, the surveys of all their agents would bring
 // nothing but the next stall.
 func (k *Keeper) serversAreBack(ctx context.Context) bool {
-	return k.window(surveyShare) > 0 && k.answers.latest() != nil && k.refreshPlan(ctx) == nil
+	return k.window(surveyCost) > 0 && k.answers.latest() != nil && k.refreshPlan(ctx) == nil
 }
 
 // serverHasOwnKey reports whether this is a client agent whose server answers, and has named the agent's gossip key in its last answer.
@@ -156,28 +156,28 @@ func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) 
 		err = k.renewIfBehind(ctx, c, found)
 	}
 	isConfirmed := len(found.Witnesses()) > 0
-	strangers := found.Strangers()
+	diverged := found.Diverged()
 	if err == nil && isConfirmed {
-		k.statements.inDoubt.Store(false)
+		k.statements.needsSurvey.Store(false)
 	}
 	switch {
-	case len(strangers) == 0 || !c.cfg.isMember():
-		k.strangersSince = time.Time{}
+	case len(diverged) == 0 || !c.cfg.isMember():
+		k.divergedSince = time.Time{}
 	case !isConfirmed:
-		k.reportStrangers(ctx, c, strangers)
-		err = errStranded
-	case k.strangersSince.IsZero(): // an evicted server confirms the old statement until it misses its leader
-		k.strangersSince = time.Now()
-	case time.Since(k.strangersSince) > roster.Patience:
-		k.reportStrangers(ctx, c, strangers)
+		k.reportDivergedServers(ctx, c, diverged)
+		err = errDiverged
+	case k.divergedSince.IsZero(): // an evicted server confirms the old statement until it misses its leader
+		k.divergedSince = time.Now()
+	case time.Since(k.divergedSince) > roster.Patience:
+		k.reportDivergedServers(ctx, c, diverged)
 	}
 	return found.Unreached(), err
 }
 
-var errStranded = errors.New("the servers are at a trust statement that this agent cannot follow")
+var errDiverged = errors.New("the servers are at a trust statement that this agent cannot follow")
 
-// strandedReport is the last call of reportStrangers that has done something.
-type strandedReport struct {
+// divergenceReport is the last call of reportDivergedServers that has done something.
+type divergenceReport struct {
 	statement wire.StatementRef // the agent's own
 	repeatAt  time.Time
 }
@@ -187,22 +187,22 @@ func (k *Keeper) isReportDue() bool {
 	return k.isMember() && (k.lastReport.statement != k.Statement().Ref() || time.Now().After(k.lastReport.repeatAt))
 }
 
-// reportStrangers says in the log that this agent may need a join token, and tells the servers whose statements it cannot follow.
-func (k *Keeper) reportStrangers(ctx context.Context, c *catchUp, strangers []enroll.Answer) {
+// reportDivergedServers says in the log that this agent may need a join token, and tells the servers whose statements it cannot follow.
+func (k *Keeper) reportDivergedServers(ctx context.Context, c *catchUp, diverged []enroll.Answer) {
 	if !k.isReportDue() {
 		return
 	}
 	own, pause := k.Statement().Ref(), patient.Limit
-	for _, a := range strangers {
+	for _, a := range diverged {
 		k.log.Warn("this agent is ignoring a server whose trust statements do not continue its own. If that server is yours, and is "+
 			"not about to restore a snapshot, restart this agent with a new join token (lictor join-token create)",
 			"server", a.Addr, "its_statement", a.Newest.Number, "own_statement", own.Number)
 	}
-	if err := c.reportStranded(ctx, strangers, nil); err != nil {
+	if err := c.reportDivergence(ctx, diverged, nil); err != nil {
 		k.log.Debug("could not tell a server that this agent cannot follow it", "error", err)
 		pause = roster.Patience
 	}
-	k.lastReport = strandedReport{own, time.Now().Add(pause)}
+	k.lastReport = divergenceReport{own, time.Now().Add(pause)}
 }
 
 // renewIfBehind renews the certificate if a survey calls for that, and then joins the gossip of a real server if the agent is not in it.

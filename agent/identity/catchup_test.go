@@ -213,8 +213,8 @@ func TestPlanFromAnotherStatement(t *testing.T) {
 		}
 		err := k.followStatements(&wire.MemberState{Statements: wire.KnownStatements{Current: row.own.Ref()}}, reply)
 		mustAskAll := row.server == nil && row.offered == second
-		if stored := cfg.Self.Statement(); err != row.err || stored.Ref() != row.want.Ref() || k.statements.inDoubt.Load() != mustAskAll {
-			t.Errorf("%s: statement %d, in doubt: %t, %v", name, stored.Number, k.statements.inDoubt.Load(), err)
+		if stored := cfg.Self.Statement(); err != row.err || stored.Ref() != row.want.Ref() || k.statements.needsSurvey.Load() != mustAskAll {
+			t.Errorf("%s: statement %d, needs a survey: %t, %v", name, stored.Number, k.statements.needsSurvey.Load(), err)
 		}
 	}
 }

@@ -71,7 +71,7 @@ func (r *renewal) check() *need {
 			r.due = now
 		}
 	}
-	n := need{backoff: insistent, share: handshakeShare}
+	n := need{backoff: insistent, cost: handshakeCost}
 	newCAs, requests := r.newCAs(), k.requestedRenewals.Load()
 	newTrust, hasOldTrust := k.serverTrustIsOld()
 	switch clockWasSetBack := now.Before(r.validFrom); {

@@ -45,16 +45,16 @@ func (f *follower) check() *need {
 		return nil
 	}
 	cfg, plan := k.cfg.Settings(), answer.Plan
-	share := shareOf(plan, wire.ParseSecureStep(cfg.Step), len(cfg.Outdated) > 0)
+	cost := costOf(plan, wire.ParseSecureStep(cfg.Step), len(cfg.Outdated) > 0)
 	if f.failures > 0 {
-		share = max(share, callShare)
+		cost = max(cost, callCost)
 	}
 	if forcesKeyChange(plan) {
-		share = k.newsShare()
+		cost = k.newsCost()
 	}
-	n := need{cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, share: share}
+	n := need{cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, cost: cost}
 	if !isKnown {
-		n.delay = max(k.ownDelay(share)-answer.Lingered, 0)
+		n.delay = max(k.ownDelay(cost)-answer.Lingered, 0)
 	}
 	return &n
 }

@@ -12,8 +12,8 @@
 // The steps are, in this order: plain, servers (the servers have certificates), ready (all agents have certificates), sending (agents
 // encrypt what they send), and strict (agents refuse plaintext). A plan is "settled" when all agents have taken its target step.
 //
-// When all client agents react to the same event, each waits for its time slot: a random moment within a window. The window grows by one
-// "share" for each agent, which is the time that the servers need for that agent's work. See spread.go.
+// When all client agents react to the same event, each waits for its time slot: a random moment within a window. The window grows by the
+// cost of each agent: the time that the servers need for that agent's work. See spread.go.
 package identity
 
 import (
@@ -117,8 +117,8 @@ type Keeper struct {
 	unconfirmed      bool      // the agent has taken a step, and has not confirmed it to the leader yet
 	reportedCAs      string    // the result of describeCAs at the last confirmation, or at the start
 	reportedOutdated []string  // the outdated settings in the last confirmation of a step
-	strangersSince   time.Time // since when each survey has found servers that the agent cannot follow, or zero
-	lastReport       strandedReport
+	divergedSince    time.Time // since when each survey has found servers that the agent cannot follow, or zero
+	lastReport       divergenceReport
 }
 
 // New returns a Keeper. It does nothing until Run is called.

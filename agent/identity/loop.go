@@ -38,7 +38,7 @@ type need struct {
 	// unauthenticated peer or gossip says.
 	cause   string
 	backoff sleep.Backoff // begins anew when no attempt was needed for its longest pause
-	share   time.Duration // what an attempt costs the servers: see spread.go
+	cost    time.Duration // what an attempt costs the servers: see spread.go
 	// isCommon means that all agents get this need at the same moment, so that the first attempt waits for a slot too.
 	isCommon bool
 	delay    time.Duration // a fixed wait before the first attempt
@@ -136,7 +136,7 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 	if wait := max(time.Until(d.slot.at), time.Until(d.pausedUntil)); wait > 0 {
 		return wait, nil
 	}
-	if k.postpone(ctx, &d.slot, n.share) {
+	if k.postpone(ctx, &d.slot, n.cost) {
 		return 0, nil
 	}
 
@@ -149,7 +149,7 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 	d.pausedUntil, d.slot = time.Now().Add(sleep.Jitter(d.pause, 0.5, 1.5)), timeSlot{}
 	retryAt := d.pausedUntil
 	if again := d.check(); again != nil && again.cause == n.cause {
-		retryAt = retryAt.Add(k.spreadDelay(again.share))
+		retryAt = retryAt.Add(k.spreadDelay(again.cost))
 		d.slot.at, d.need = retryAt, *again
 	} else {
 		d.attempts = 0
@@ -169,11 +169,11 @@ func (k *Keeper) schedule(d *duty, n need) {
 		}
 		d.attempts, d.pause, d.pausedUntil = 0, 0, time.Time{}
 	}
-	isMoreUrgent := n.share < d.need.share || (d.need.isCommon && !n.isCommon)
+	isMoreUrgent := n.cost < d.need.cost || (d.need.isCommon && !n.isCommon)
 	if d.slot.at.IsZero() || isMoreUrgent {
 		delay := n.delay
 		if n.isCommon {
-			delay += k.spreadDelay(n.share)
+			delay += k.spreadDelay(n.cost)
 		}
 		d.slot.scheduleWithin(delay)
 	}

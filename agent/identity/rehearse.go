@@ -38,7 +38,7 @@ func (f *follower) rehearse(ctx context.Context) []string {
 // server is not an error here, because encryption is not the cause.
 // A client agent tries the servers of its datacenter, and a server tries those of all datacenters.
 func (k *Keeper) rehearse(ctx context.Context) []string {
-	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout+spreadWindow(k.cfg.LAN.NumAlive(), handshakeShare))
+	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout+spreadWindow(k.cfg.LAN.NumAlive(), handshakeCost))
 	defer cancel()
 	dcs := []string{k.cfg.Settings().Self.Datacenter}
 	// In a large cluster, a client tries only one server, if possible the one in use. That shows that the client will not be cut

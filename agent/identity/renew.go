@@ -44,7 +44,7 @@ func (k *Keeper) memberDuties() []*duty {
 	}
 	logFailure := func(args ...any) {
 		level := hclog.Warn
-		if r.metOtherStatement { // one of the two lags for a moment. If that lasts, reportStrangers warns
+		if r.metOtherStatement { // one of the two lags for a moment. If that lasts, reportDivergedServers warns
 			level = hclog.Debug
 		}
 		k.log.Log(level, renewalFailed, args...)
@@ -111,7 +111,7 @@ func (k *Keeper) checkRetiredCAs() *need {
 	if !statement.Outdates(own.CAs) || own.Signer != statement.Signer {
 		return nil
 	}
-	return &need{cause: statement.Signer, backoff: patient, delay: k.spreadDelay(handshakeShare)} // the agent opens its streams again
+	return &need{cause: statement.Signer, backoff: patient, delay: k.spreadDelay(handshakeCost)} // the agent opens its streams again
 }
 
 func (k *Keeper) dropRetiredCAs() error {

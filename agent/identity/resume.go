@@ -168,8 +168,8 @@ func (r *resumption) renewIfNeeded(ctx context.Context, found enroll.Findings, c
 			if r.showStatement(ctx, found) {
 				found = r.surveyAll(ctx)
 			}
-			if strangers := found.Strangers(); len(strangers) > 0 {
-				_ = r.reportStranded(ctx, strangers, nil) // the next round tries again
+			if diverged := found.Diverged(); len(diverged) > 0 {
+				_ = r.reportDivergence(ctx, diverged, nil) // the next round tries again
 				r.Say("This agent is ignoring a server whose trust statements do not continue its own. If that server is yours, " +
 					"restart this agent with a new join token (lictor join-token create)")
 			}

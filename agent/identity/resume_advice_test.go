@@ -30,7 +30,7 @@ func TestAdviceForTokenAndEvictedServer(t *testing.T) {
 }
 
 // A member's certificate has expired, and the servers have come back with an older disk.
-func TestAdviceForExpiredStranger(t *testing.T) {
+func TestAdviceForExpiredDivergedMember(t *testing.T) {
 	t.Parallel()
 	s, first := startIssuer(t, nil), statementAfter(t, nil, roster.Facts{})
 	s.statement.Store(statementAfter(t, first, roster.Facts{Signer: "seen"}))

@@ -134,7 +134,7 @@ func (k *Keeper) CheckEviction(ctx context.Context, node string) {
 	}
 	dc := k.cfg.Settings().Self.Datacenter
 	k.cfg.Router.Avoid(dc, node)
-	if !sleep.For(ctx, k.spreadDelay(handshakeShare)) { // meanwhile, most agents get the revocation with the plan, and need no call
+	if !sleep.For(ctx, k.spreadDelay(handshakeCost)) { // meanwhile, most agents get the revocation with the plan, and need no call
 		return
 	}
 	for _, s := range k.cfg.Router.Servers(dc) {

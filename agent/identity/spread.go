@@ -19,11 +19,11 @@ import (
 // The rate can be too high for small or busy servers. Their handshakes would time out and be repeated, and they would never catch up.
 // So when its slot for a handshake has come, an agent pings its server. If the answer is late, the agent draws another slot.
 
-// A share is the part of the window for one agent: the time that the servers get for its work.
+// A cost is the time that the servers get for the work of one agent. The window grows by that much for each agent.
 const (
-	callShare      = time.Millisecond     // one or two calls on an open connection
-	handshakeShare = 3 * time.Millisecond // a new connection, and perhaps a certificate
-	adoptionShare  = 2 * handshakeShare   // a certificate from the leader, and the rehearsal
+	callCost      = time.Millisecond     // one or two calls on an open connection
+	handshakeCost = 3 * time.Millisecond // a new connection, and perhaps a certificate
+	adoptionCost  = 2 * handshakeCost    // a certificate from the leader, and the rehearsal
 )
 
 const (
@@ -36,34 +36,34 @@ const (
 )
 
 // spreadWindow returns the window for the given number of agents. It is 0 if they need not wait.
-func spreadWindow(agents int, share time.Duration) time.Duration {
-	return min(share*time.Duration(max(agents-spreadThreshold, 0)), maxSpread)
+func spreadWindow(agents int, cost time.Duration) time.Duration {
+	return min(cost*time.Duration(max(agents-spreadThreshold, 0)), maxSpread)
 }
 
 // window returns the time over which this agent and the others spread their work. Servers are few, and do not wait.
-func (k *Keeper) window(share time.Duration) time.Duration {
+func (k *Keeper) window(cost time.Duration) time.Duration {
 	if k.cfg.Server != nil {
 		return 0
 	}
-	return spreadWindow(k.cfg.LAN.NumAlive(), share)
+	return spreadWindow(k.cfg.LAN.NumAlive(), cost)
 }
 
 // spreadDelay returns how long this agent waits before work that all agents do at the same event.
-func (k *Keeper) spreadDelay(share time.Duration) time.Duration {
-	return sleep.Jitter(k.window(share), 0, 1)
+func (k *Keeper) spreadDelay(cost time.Duration) time.Duration {
+	return sleep.Jitter(k.window(cost), 0, 1)
 }
 
 // RenewalDelay returns how long this agent waits after a change of the CA, before it renews the certificates of its services.
-func (k *Keeper) RenewalDelay() time.Duration { return serverLag + k.spreadDelay(handshakeShare) }
+func (k *Keeper) RenewalDelay() time.Duration { return serverLag + k.spreadDelay(handshakeCost) }
 
-// ownDelay is like spreadDelay, but always returns the same part of the window. So a wait for one share is the beginning of that for a larger one.
-func (k *Keeper) ownDelay(share time.Duration) time.Duration {
-	return time.Duration(k.position * float64(k.window(share)))
+// ownDelay is like spreadDelay, but always returns the same part of the window. So time spent in a small window counts towards a larger one.
+func (k *Keeper) ownDelay(cost time.Duration) time.Duration {
+	return time.Duration(k.position * float64(k.window(cost)))
 }
 
-// newsShare returns the share by which the answers to the query for the plan are spread.
-func (k *Keeper) newsShare() time.Duration {
-	return min(callShare, maxNewsDelay/time.Duration(max(k.cfg.LAN.NumAlive()-spreadThreshold, 1)))
+// newsCost returns the cost by which the answers to the query for the plan are spread.
+func (k *Keeper) newsCost() time.Duration {
+	return min(callCost, maxNewsDelay/time.Duration(max(k.cfg.LAN.NumAlive()-spreadThreshold, 1)))
 }
 
 // maxPostponements is how often an agent postpones its slot. Without a limit, a server could keep its agents from following the cluster.
@@ -77,12 +77,12 @@ type timeSlot struct {
 
 // postpone is called when a slot has come. If the work needs a handshake and the server lags, it moves the slot, and returns true. For less
 // work, a ping for each slot would cost a lagging server more than the work itself.
-func (k *Keeper) postpone(ctx context.Context, t *timeSlot, share time.Duration) bool {
-	if share <= callShare || k.window(share) == 0 || t.postponements == maxPostponements || !k.serverLags(ctx) {
+func (k *Keeper) postpone(ctx context.Context, t *timeSlot, cost time.Duration) bool {
+	if cost <= callCost || k.window(cost) == 0 || t.postponements == maxPostponements || !k.serverLags(ctx) {
 		return false
 	}
 	t.postponements++
-	t.at = time.Now().Add(k.spreadDelay(share))
+	t.at = time.Now().Add(k.spreadDelay(cost))
 	return true
 }
 
@@ -94,20 +94,20 @@ func (t *timeSlot) scheduleWithin(maxDelay time.Duration) {
 	}
 }
 
-// shareOf returns the share for the work that a new version of the plan causes on a client agent. ownStep is the agent's step.
+// costOf returns the cost of the work that a new version of the plan causes on a client agent. ownStep is the agent's step.
 // hasOutdatedSettings means that the agent must report settings that are weaker than the plan. The result is 0 if the agent need not
 // call a server.
-func shareOf(plan *wire.SecurePlan, ownStep wire.SecureStep, hasOutdatedSettings bool) time.Duration {
+func costOf(plan *wire.SecurePlan, ownStep wire.SecureStep, hasOutdatedSettings bool) time.Duration {
 	takesSteps := plan.Changes() && !waitsForServers(plan)
 	adoptsOrRehearses := !plan.Lowering && (ownStep < wire.SecureReady || plan.Step == wire.SecureReady)
 	keepsConnections := ownStep == plan.Step || ownStep == wire.SecureSending && plan.Step == wire.SecureStrict
 	switch {
 	case takesSteps && adoptsOrRehearses:
-		return adoptionShare
+		return adoptionCost
 	case takesSteps && !keepsConnections:
-		return handshakeShare
+		return handshakeCost
 	case takesSteps, hasOutdatedSettings, plan.Keys.Phase != wire.KeysSettled:
-		return callShare
+		return callCost
 	}
 	return 0
 }

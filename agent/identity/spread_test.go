@@ -8,28 +8,28 @@ import (
 	"time"
 )
 
-func spreadOver(agents int, share time.Duration) time.Duration {
-	return rand.N(spreadWindow(agents, share) + 1)
+func spreadOver(agents int, cost time.Duration) time.Duration {
+	return rand.N(spreadWindow(agents, cost) + 1)
 }
 
 // Whatever the size of the cluster, the servers get about the same number of agents in a second. Small clusters do not wait.
 func TestSpreadKeepsTheRate(t *testing.T) {
-	for _, share := range []time.Duration{handshakeShare, callShare} {
-		if wait := spreadOver(spreadThreshold, share); wait != 0 {
+	for _, cost := range []time.Duration{handshakeCost, callCost} {
+		if wait := spreadOver(spreadThreshold, cost); wait != 0 {
 			t.Errorf("one of %d agents waits %s", spreadThreshold, wait)
 		}
 		for _, agents := range []int{5000, 20_000} {
 			perSecond := map[time.Duration]int{}
 			for range agents {
-				perSecond[spreadOver(agents, share).Truncate(time.Second)]++
+				perSecond[spreadOver(agents, cost).Truncate(time.Second)]++
 			}
 			for second, calls := range perSecond {
-				if limit := 2 * int(time.Second/share); calls > limit {
-					t.Errorf("%d agents with a share of %s: %d call at %s, want at most %d", agents, share, calls, second, limit)
+				if limit := 2 * int(time.Second/cost); calls > limit {
+					t.Errorf("%d agents with a cost of %s: %d call at %s, want at most %d", agents, cost, calls, second, limit)
 				}
 			}
 		}
-		if wait := spreadOver(1<<30, share); wait > maxSpread {
+		if wait := spreadOver(1<<30, cost); wait > maxSpread {
 			t.Errorf("invented members make an agent wait %s", wait)
 		}
 	}
@@ -76,16 +76,16 @@ func (s *slowServers) serve(t *testing.T, c *simulatedClient, agents int, n need
 	running.Wait()
 }
 
-// These servers need several times the share for each agent. With the window alone, most agents would wait for longer than their timeouts.
+// These servers need several times the cost for each agent. With the window alone, most agents would wait for longer than their timeouts.
 func TestSlowServersCatchUp(t *testing.T) {
 	const agents, timeout = 5000, 5 * time.Second
-	for _, share := range []time.Duration{handshakeShare} {
+	for _, cost := range []time.Duration{handshakeCost} {
 		simulateClient(t, agents, func(t *testing.T, c *simulatedClient) {
-			servers, begin, cost := &slowServers{}, time.Now(), 8*share
-			servers.serve(t, c, agents, need{backoff: eager, share: share, isCommon: true}, cost)
-			latestEnd := agents*cost*11/10 + c.window(share) // the last agent may have drawn a late slot
+			servers, begin, realCost := &slowServers{}, time.Now(), 8*cost
+			servers.serve(t, c, agents, need{backoff: eager, cost: cost, isCommon: true}, realCost)
+			latestEnd := agents*realCost*11/10 + c.window(cost) // the last agent may have drawn a late slot
 			if took := time.Since(begin); servers.longest > timeout || took > latestEnd {
-				t.Errorf("with a share of %s, all are done after %s, and one has waited %s for its answer", share, took, servers.longest)
+				t.Errorf("with a cost of %s, all are done after %s, and one has waited %s for its answer", cost, took, servers.longest)
 			}
 		})
 	}

@@ -29,8 +29,8 @@ type statements struct {
 	isUnsaved bool // the file has an earlier statement than current
 
 	moved sleep.Signal // raised by advance
-	// inDoubt means that the agent must ask all servers: its own has a later statement, but no proof for it.
-	inDoubt atomic.Bool
+	// needsSurvey means that the agent must ask all servers: its own has a later statement, but no proof for it.
+	needsSurvey atomic.Bool
 	// followsRecovery means that this server has taken the statement of its log after a recovery with peers.json.
 	followsRecovery atomic.Bool
 }
@@ -130,7 +130,7 @@ func (k *Keeper) followStatements(asked *wire.MemberState, reply *wire.SecurePla
 	case len(reply.Statements) == 0, next.Ref() == newest.Ref(): // a server of an older release has none
 		return nil
 	case newest.Ref().Number > next.Ref().Number:
-		k.statements.inDoubt.Store(true)
+		k.statements.needsSurvey.Store(true)
 		k.CheckNow()
 	}
 	return enroll.ErrOtherStatement
@@ -159,7 +159,7 @@ func (k *Keeper) enlistDuty() *duty {
 		if !k.isMember() || (!isAsked && !hasCAKeys) {
 			return nil
 		}
-		n := need{backoff: patient, share: handshakeShare, isCommon: isAsked}
+		n := need{backoff: patient, cost: handshakeCost, isCommon: isAsked}
 		if isAsked { // the statement that follows a server's row makes the client agents try again
 			n.cause = strconv.FormatUint(answer.Index, 10)
 		}

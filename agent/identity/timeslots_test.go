@@ -120,7 +120,7 @@ func TestKeyChangeTakesOneSlot(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
 		source := followKeyChange(t, c, wire.SecurePlan{}, nil)
-		time.Sleep(c.window(callShare) + time.Second)
+		time.Sleep(c.window(callCost) + time.Second)
 		if _, n := source.counts(); n != 1 {
 			t.Errorf("%d confirmations", n)
 		}
@@ -171,7 +171,7 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 			source := followKeyChange(t, c, stepPlan, refusal)
 			time.Sleep(maxNewsDelay)
 			source.publish(wire.SecurePlan{}, &wire.Revocation{Node: "c2"})
-			time.Sleep(c.window(c.newsShare()))
+			time.Sleep(c.window(c.newsCost()))
 			synctest.Wait()
 			if !c.WasRevoked("c2") {
 				t.Error("the agent does not know of the revocation")
@@ -189,7 +189,7 @@ func TestWaitingAgentWatchesThePlan(t *testing.T) {
 func TestPostponementsEnd(t *testing.T) {
 	t.Parallel()
 	forEachWait(t, func(t *testing.T, c *simulatedClient) {
-		source, window := followKeyChange(t, c, stepPlan, nil), spreadWindow(c.cfg.LAN.NumAlive(), adoptionShare)
+		source, window := followKeyChange(t, c, stepPlan, nil), spreadWindow(c.cfg.LAN.NumAlive(), adoptionCost)
 		time.Sleep(window + time.Second)
 		yields := c.lags.Load() && window > 0
 		if _, n := source.counts(); (n == 0) != yields {
@@ -210,15 +210,15 @@ func TestDutiesDoNotWaitForEachOther(t *testing.T) {
 	simulateClient(t, 5000, func(t *testing.T, c *simulatedClient) {
 		c.lags.Store(true)
 		attempts := map[time.Duration]int{}
-		failing := func(share time.Duration) *duty {
+		failing := func(cost time.Duration) *duty {
 			return &duty{
-				check:   func() *need { return &need{backoff: every(time.Second), share: share} },
-				attempt: func(context.Context) error { attempts[share]++; return wire.ErrNoLeader },
+				check:   func() *need { return &need{backoff: every(time.Second), cost: cost} },
+				attempt: func(context.Context) error { attempts[cost]++; return wire.ErrNoLeader },
 			}
 		}
-		attendFor(t, c.Keeper, time.Minute, failing(handshakeShare), failing(0))
-		if attempts[handshakeShare] != 0 || attempts[0] < 35 {
-			t.Errorf("attempts by share: %v", attempts)
+		attendFor(t, c.Keeper, time.Minute, failing(handshakeCost), failing(0))
+		if attempts[handshakeCost] != 0 || attempts[0] < 35 {
+			t.Errorf("attempts by cost: %v", attempts)
 		}
 	})
 }

@@ -51,7 +51,7 @@ func (a *answers) missingFor() time.Duration {
 // waits for a change. The answer of a server at another statement is an error, and counts as none.
 func (k *Keeper) queryPlan(ctx context.Context, member *wire.MemberState, index uint64, wait time.Duration) (*wire.SecurePlanReply, error) {
 	req := &wire.SecurePlanRequest{KnownRevoked: k.revoked.fingerprint(), Member: member, QueryOptions: wire.QueryOptions{
-		MinQueryIndex: index, MaxQueryTime: wait, AllowStale: true, MaxStaleDuration: planStale, Linger: k.ownDelay(k.newsShare()),
+		MinQueryIndex: index, MaxQueryTime: wait, AllowStale: true, MaxStaleDuration: planStale, Linger: k.ownDelay(k.newsCost()),
 	}}
 	if last := k.answers.latest(); last != nil && index != 0 {
 		req.KnownConfiguredCAs = &last.ConfiguredCAs
@@ -83,7 +83,7 @@ func (k *Keeper) ClusterChanged() {
 
 // refreshPlan makes sure that the latest answer, which must exist, is current. A blocking query that stays silent does not prove that.
 func (k *Keeper) refreshPlan(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, cutOffAfter+k.window(handshakeShare))
+	ctx, cancel := context.WithTimeout(ctx, cutOffAfter+k.window(handshakeCost))
 	defer cancel()
 	known := k.answers.latest()
 	reply, err := k.queryPlan(ctx, k.memberState(), 0, 0)
@@ -134,7 +134,7 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 		return 0
 	case errors.Is(err, errClusterChanged):
 		w.index = 0
-		return k.spreadDelay(callShare)
+		return k.spreadDelay(callCost)
 	case err != nil:
 		return w.retry()
 	}
@@ -171,7 +171,7 @@ func (k *Keeper) isUrgent(last, next *wire.SecurePlanReply) bool {
 
 func (w *planWatch) retry() time.Duration {
 	w.pause = eager.After(w.pause)
-	return sleep.Jitter(w.pause, 0.5, 1.5) + w.k.spreadDelay(callShare)
+	return sleep.Jitter(w.pause, 0.5, 1.5) + w.k.spreadDelay(callCost)
 }
 
 // serverMayLag reports whether the agent should ignore a plan, because it has seen a newer one. No server lags for long. If older plans keep

@@ -327,7 +327,7 @@ func TestAnswersEndWithTheTokenOfAMonitor(t *testing.T) {
 		}
 		return nil, wire.ErrACLNotFound
 	}
-	serve(t, Config{Backend: newFake(t), Node: "n1", Authorize: authorize}, strangers{ln})
+	serve(t, Config{Backend: newFake(t), Node: "n1", Authorize: authorize}, anonymousListener{ln})
 	c, err := Dial(t.Context(), ln.Addr().String(), Options{Token: readsAgent})
 	if err != nil {
 		t.Fatal(err)

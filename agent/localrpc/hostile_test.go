@@ -143,10 +143,10 @@ func TestConnectionLimit(t *testing.T) {
 	}
 }
 
-// strangers is a listener whose callers cannot be identified.
-type strangers struct{ net.Listener }
+// anonymousListener is a listener whose callers cannot be identified.
+type anonymousListener struct{ net.Listener }
 
-func (l strangers) Accept() (net.Conn, error) {
+func (l anonymousListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
@@ -167,7 +167,7 @@ func TestWithoutTheKeyOnlyHalfOfThePlaces(t *testing.T) {
 		t.Fatal(err)
 	}
 	// No connection ends by a deadline in this test.
-	s := serve(t, Config{Backend: newFake(t), AuthKey: []byte("secret"), Limits: Limits{MaxConns: 4, HandshakeTimeout: time.Hour}}, strangers{ln})
+	s := serve(t, Config{Backend: newFake(t), AuthKey: []byte("secret"), Limits: Limits{MaxConns: 4, HandshakeTimeout: time.Hour}}, anonymousListener{ln})
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(ctx, own) }()
@@ -267,10 +267,10 @@ func TestEveryCommandSaysWhoMay(t *testing.T) {
 			t.Errorf("%s has access %d, want %d", name, r.access, want)
 		}
 		for _, may := range []string{"", readsMembers, readsAgent} { // the default token
-			stranger := session{caller: peercred.User{Name: "user 7"}, s: withACLs(may)}
+			outsider := session{caller: peercred.User{Name: "user 7"}, s: withACLs(may)}
 			permitted := want == accessBeforeAuth || want == accessAnyone || want == accessRead && may == readers[name]
-			if err := stranger.mayRun(t.Context(), &requestHeader{Command: name}, r, nil); (err == nil) != permitted {
-				t.Errorf("%s for a stranger who may read %q: %v", name, may, err)
+			if err := outsider.mayRun(t.Context(), &requestHeader{Command: name}, r, nil); (err == nil) != permitted {
+				t.Errorf("%s for an outsider who may read %q: %v", name, may, err)
 			}
 		}
 	}

@@ -24,8 +24,8 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 	}
 	tokens := []string{"", readsAgent, writesAgent, `operator = "read"`, writesOperator, `event "" { policy = "read" }`, firesEvent, readsKeys, writesKeys}
 	may := func(s *Server, socket bool, command, token string, body any) bool {
-		stranger := session{caller: peercred.User{Name: "user 7", Socket: socket}, s: s}
-		return stranger.mayRun(t.Context(), &requestHeader{Command: command, Token: &token}, table[command], body) == nil
+		outsider := session{caller: peercred.User{Name: "user 7", Socket: socket}, s: s}
+		return outsider.mayRun(t.Context(), &requestHeader{Command: command, Token: &token}, table[command], body) == nil
 	}
 	controlled, uncontrolled := withACLs(""), &Server{api: closedAPI{}}
 	for name, r := range table {

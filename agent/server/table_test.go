@@ -165,21 +165,21 @@ func TestEveryMethodForEveryCaller(t *testing.T) {
 	}
 	expected := methodTable()
 	const nobody, unasked = wire.AllowNobody, wire.AllowNobody | wire.AllowUnasked
-	strangers := func(netip.Addr) tlsutil.Role { return tlsutil.RoleNone }
+	noRole := func(netip.Addr) tlsutil.Role { return tlsutil.RoleNone }
 	at := func(r tlsutil.Role) func(netip.Addr) tlsutil.Role { return func(netip.Addr) tlsutil.Role { return r } }
 	for name, c := range map[string]struct {
 		server, caller tlsutil.Stanza
 		addrRole       func(netip.Addr) tlsutil.Role
 		classes        wire.Access
 	}{
-		"client":                         {strict, stanza(tlsutil.RoleClient, "dc1", false), strangers, wire.AllowClient},
-		"operator":                       {strict, stanza(tlsutil.RoleCLI, "dc1", false), strangers, wire.AllowCLI},
-		"server":                         {strict, stanza(tlsutil.RoleServer, "dc1", false), strangers, wire.AllowServer},
-		"server of dc2":                  {strict, stanza(tlsutil.RoleServer, "dc2", false), strangers, wire.AllowRemoteServer},
+		"client":                         {strict, stanza(tlsutil.RoleClient, "dc1", false), noRole, wire.AllowClient},
+		"operator":                       {strict, stanza(tlsutil.RoleCLI, "dc1", false), noRole, wire.AllowCLI},
+		"server":                         {strict, stanza(tlsutil.RoleServer, "dc1", false), noRole, wire.AllowServer},
+		"server of dc2":                  {strict, stanza(tlsutil.RoleServer, "dc2", false), noRole, wire.AllowRemoteServer},
 		"client of dc2":                  {strict, stanza(tlsutil.RoleClient, "dc2", false), at(tlsutil.RoleServer), wire.AllowNobody},
-		"agent that joins":               {strict, tlsutil.Stanza{}, strangers, wire.AllowJoining},
-		"stranger in plaintext":          {tlsutil.Stanza{}, tlsutil.Stanza{}, strangers, unasked},
-		"stranger, but gossip has a key": {tlsutil.Stanza{}, tlsutil.Stanza{}, strangers, nobody},
+		"agent that joins":               {strict, tlsutil.Stanza{}, noRole, wire.AllowJoining},
+		"outsider in plaintext":          {tlsutil.Stanza{}, tlsutil.Stanza{}, noRole, unasked},
+		"outsider, but gossip has a key": {tlsutil.Stanza{}, tlsutil.Stanza{}, noRole, nobody},
 		"client by its address":          {tlsutil.Stanza{}, tlsutil.Stanza{}, at(tlsutil.RoleClient), unasked | wire.AllowClient},
 		"server by its address":          {tlsutil.Stanza{}, tlsutil.Stanza{}, at(tlsutil.RoleServer), unasked | wire.AllowServer},
 		"dc2 by its address":             {tlsutil.Stanza{}, tlsutil.Stanza{}, at(tlsutil.RoleRemoteServer), unasked | wire.AllowRemoteServer},
@@ -187,14 +187,14 @@ func TestEveryMethodForEveryCaller(t *testing.T) {
 		// Certificates of a company's CA, which name hosts.
 		"host, server by its address":           {anyName, named("a.example.net"), at(tlsutil.RoleServer), unasked | wire.AllowServer},
 		"host, client by its address":           {anyName, named("a.example.net"), at(tlsutil.RoleClient), unasked | wire.AllowClient},
-		"host at an unknown address":            {anyName, named("a.example.net"), strangers, unasked},
+		"host at an unknown address":            {anyName, named("a.example.net"), noRole, unasked},
 		"host, client, and host names count":    {strict, named("a.example.net"), at(tlsutil.RoleClient), nobody | wire.AllowClient},
 		"host, server, and host names count":    {strict, named("a.example.net"), at(tlsutil.RoleServer), nobody},
 		"wildcard of a server":                  {strict, named("*.dc1.consul"), at(tlsutil.RoleServer), wire.AllowServer},
 		"wildcard of a client":                  {strict, named("*.dc1.consul"), at(tlsutil.RoleClient), wire.AllowClient},
-		"wildcard at an unknown address":        {strict, named("*.dc1.consul"), strangers, nobody},
+		"wildcard at an unknown address":        {strict, named("*.dc1.consul"), noRole, nobody},
 		"both names, of a server":               {strict, named("server.dc1.consul", "client.dc1.consul"), at(tlsutil.RoleServer), wire.AllowServer},
-		"both names, at an unknown address":     {strict, named("server.dc1.consul", "client.dc1.consul"), strangers, wire.AllowClient},
+		"both names, at an unknown address":     {strict, named("server.dc1.consul", "client.dc1.consul"), noRole, wire.AllowClient},
 		"a client's name at a server":           {anyName, named("client.dc1.consul"), at(tlsutil.RoleServer), wire.AllowClient},
 		"dc2 in the name of a server here":      {anyName, named("server.dc2.consul"), at(tlsutil.RoleServer), wire.AllowServer},
 		"dc2 in the name, and host names count": {strict, named("server.dc2.consul"), at(tlsutil.RoleServer), wire.AllowRemoteServer},
@@ -202,7 +202,7 @@ func TestEveryMethodForEveryCaller(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			cl := &servertest.Cluster{}
-			n := servertest.StartNode(t, cl, "a", servertest.Options{Stanza: c.server, AddrRole: c.addrRole, Open: name != "stranger, but gossip has a key"})
+			n := servertest.StartNode(t, cl, "a", servertest.Options{Stanza: c.server, AddrRole: c.addrRole, Open: name != "outsider, but gossip has a key"})
 			cl.Lead(n.Raft)
 			conf, err := tlsutil.New(tlsutil.Config{InternalRPC: c.caller, Datacenter: "dc1", Domain: "consul"}, nil)
 			if err != nil {

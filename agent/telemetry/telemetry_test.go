@@ -109,8 +109,8 @@ func gather(t *testing.T, s *Sinks) map[string]*dto.MetricFamily {
 	return byName
 }
 
-// Names that strangers choose do not break Prometheus, and do not make a metric each.
-func TestNamesOfStrangers(t *testing.T) {
+// Names that outsiders choose do not break Prometheus, and do not make a metric each.
+func TestNamesOfOutsiders(t *testing.T) {
 	s, err := Open(config.Telemetry{Prefix: "p", DisableHostname: true, FilterDefault: true, PrometheusRetention: time.Minute}, Agent{Node: "n\xff", Server: true}, hclog.NewNullLogger())
 	if err != nil {
 		t.Fatal(err)

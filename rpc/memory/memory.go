@@ -55,9 +55,11 @@ const (
 )
 
 // ForRequests returns how many bytes the requests and responses of all callers may take together.
-func ForRequests() int64 { return share(total()) }
+func ForRequests() int64 { return requestBudget(total()) }
 
-func share(total uint64) int64 { return int64(min(max(total/4, minForRequests), maxForRequests)) }
+func requestBudget(total uint64) int64 {
+	return int64(min(max(total/4, minForRequests), maxForRequests))
+}
 
 // minForGossip is enough for the member list of 5000 agents.
 const minForGossip = 32 << 20

@@ -74,10 +74,10 @@ func TestLimitOfTheHeap(t *testing.T) {
 	}
 }
 
-func TestShareForRequests(t *testing.T) {
+func TestRequestBudget(t *testing.T) {
 	t.Parallel()
 	for total, want := range map[uint64]int64{128 << 20: 64 << 20, 1 << 30: 256 << 20, 4 << 30: 1 << 30, 64 << 30: 1 << 30} {
-		if got := share(total); got != want {
+		if got := requestBudget(total); got != want {
 			t.Errorf("of %d MiB: %d MiB, want %d", total>>20, got>>20, want>>20)
 		}
 	}

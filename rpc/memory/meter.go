@@ -25,8 +25,8 @@ type Meter struct {
 // A job may keep four fifths of the free memory. Gaps and garbage may each take another twentieth. The rest is for the other work of
 // the process.
 const (
-	keptFifths = 4
-	slackShare = 20
+	keptFifths   = 4
+	slackDivisor = 20
 )
 
 // NewMeter returns a Meter for the memory that is free now. If the operating system does not report that, the Meter has no limit.
@@ -42,7 +42,7 @@ func NewMeter() *Meter {
 // MeterFor is like NewMeter, for a process that may take this many more bytes from the operating system.
 func MeterFor(free uint64) *Meter {
 	now := readUsage()
-	return &Meter{limit: now.resident + free/5*keptFifths, slack: free / slackShare, free: free, allocated: now.allocated}
+	return &Meter{limit: now.resident + free/5*keptFifths, slack: free / slackDivisor, free: free, allocated: now.allocated}
 }
 
 // Check collects garbage if the process is near its limit. It returns an error if the job does not fit even then.

@@ -93,7 +93,7 @@ type EnlistRequest struct {
 	// Statement is the member's trust statement. IsStranded means that it has found no way from there to the statements of this server.
 	Statement  StatementRef
 	IsStranded bool `codec:",omitempty"`
-	// Signed is the statement of a stranded member, which asks the servers to jump ahead of it. Older releases keep no signatures.
+	// Signed is the statement of a member that has diverged, which asks the servers to jump ahead of it. Older releases keep no signatures.
 	Signed *SignedStatement `codec:",omitempty"`
 }
 

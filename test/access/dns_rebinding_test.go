@@ -16,7 +16,7 @@ import (
 	"lictor/test/harness"
 )
 
-// A stranger's web page whose name leads to the agent gets no answer (DNS rebinding),
+// An outsider's web page whose name leads to the agent gets no answer (DNS rebinding),
 // and programs that ask by a name of their own do. testdata/requests has what real ones
 // sent: for the browsers each kind of request that a page can make, with every header
 // that it can choose chosen to look like a program.

@@ -37,18 +37,18 @@ func TestAPIOtherUsersOfTheMachine(t *testing.T) {
 		harness.Must(t, err)
 		return resp.StatusCode, string(b)
 	}
-	stranger, root := a.Client(65534), a.Client(0)
+	outsider, root := a.Client(65534), a.Client(0)
 	key := `{"Key":"` + harness.OtherGossipKey + `"}`
 	for _, host := range []string{"http://127.0.0.1:8500", "http://" + a.Addr(harness.HTTPPort)} {
 		for _, row := range []struct{ method, path, body string }{
 			{"GET", "/v1/operator/keyring", ""}, {"POST", "/v1/operator/keyring", key}, {"PUT", "/v1/operator/keyring", key}, {"DELETE", "/v1/operator/keyring", key},
 			{"PUT", "/v1/authority/join-token", "{}"}, {"GET", "/v1/authority/join-tokens", ""}, {"GET", "/v1/authority/members", ""}, {"DELETE", "/v1/authority/join-token/00", ""},
 		} {
-			if code, text := ask(stranger, row.method, host+row.path, row.body); code != http.StatusForbidden || !strings.Contains(text, "not user 65534") {
+			if code, text := ask(outsider, row.method, host+row.path, row.body); code != http.StatusForbidden || !strings.Contains(text, "not user 65534") {
 				t.Errorf("%s %s%s as another user: %d %.200s", row.method, host, row.path, code, text)
 			}
 		}
-		if code, text := ask(stranger, "PUT", host+"/v1/kv/mine", "x"); code != http.StatusOK {
+		if code, text := ask(outsider, "PUT", host+"/v1/kv/mine", "x"); code != http.StatusOK {
 			t.Errorf("a write of data as another user: %d %s", code, text)
 		}
 		if code, text := ask(root, "GET", host+"/v1/operator/keyring", ""); code != http.StatusOK || !strings.Contains(text, harness.GossipKey) {
@@ -57,12 +57,12 @@ func TestAPIOtherUsersOfTheMachine(t *testing.T) {
 	}
 
 	check := `{"Name":"spy","HTTP":"http://127.0.0.1:8500/v1/operator/keyring","Interval":"1s","Header":{"X-Lictor-Health-Check":[]}}`
-	if code, text := ask(stranger, "PUT", "http://127.0.0.1:8500/v1/agent/check/register", check); code != http.StatusOK {
+	if code, text := ask(outsider, "PUT", "http://127.0.0.1:8500/v1/agent/check/register", check); code != http.StatusOK {
 		t.Fatalf("the check is not registered: %d %s", code, text)
 	}
 	harness.Await(t, "the check to run", func() error {
 		var checks map[string]struct{ Output string }
-		_, text := ask(stranger, "GET", "http://127.0.0.1:8500/v1/agent/checks", "")
+		_, text := ask(outsider, "GET", "http://127.0.0.1:8500/v1/agent/checks", "")
 		if err := json.Unmarshal([]byte(text), &checks); err != nil {
 			return err
 		}
@@ -77,7 +77,7 @@ func TestAPIOtherUsersOfTheMachine(t *testing.T) {
 	})
 
 	// Silent connections of another user fill the limit of 127.0.0.1. Root gets in.
-	dial := stranger.Transport.(*http.Transport).DialContext
+	dial := outsider.Transport.(*http.Transport).DialContext
 	var last net.Conn
 	for range 40 {
 		var err error

@@ -15,7 +15,7 @@ import (
 
 // Callers without a token, and with one that permits one small thing, try all routes of an agent about things that are not
 // theirs. Nothing changes.
-func TestStrangersChangeNothing(t *testing.T) {
+func TestOutsidersChangeNothing(t *testing.T) {
 	t.Parallel()
 	a := harness.NewChecked(t).AddServer("server")
 	harness.Configure(t, a, harness.Keys{"bootstrap_expect": 1, "acl": harness.Keys{"enabled": true, "default_policy": "deny",

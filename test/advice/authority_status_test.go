@@ -177,9 +177,9 @@ func TestAdviceForLoneAgent(t *testing.T) {
 	c := harness.NewChecked(t)
 	s := addConsole(t, c, "s1")
 	s.restart("-authority")
-	stranger := addConsole(t, c, "c1", harness.Keys{"encrypt": harness.GossipKey})
-	stranger.restart()
-	s.says(s.command(s.says("encryption status", "shows why they are missing"), "members"), stranger.IP)
+	outsider := addConsole(t, c, "c1", harness.Keys{"encrypt": harness.GossipKey})
+	outsider.restart()
+	s.says(s.command(s.says("encryption status", "shows why they are missing"), "members"), outsider.IP)
 }
 
 func TestAdviceForServerWithoutCluster(t *testing.T) {

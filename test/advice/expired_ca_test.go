@@ -162,7 +162,7 @@ func TestAdviceForExpiredCA(t *testing.T) {
 	c.s1.runs(c.guideLine("1. Get a new CA"))
 	ca := &tlsutil.Pair{Cert: c.s1.read("consul-agent-ca.pem"), Key: c.s1.read("consul-agent-ca-key.pem")}
 	c.install(c.s1, ca)
-	c.client.logs("The request to the server at .* failed: the cluster's CA expired") // it does not take s1 for a stranger
+	c.client.logs("The request to the server at .* failed: the cluster's CA expired") // it does not take s1 for an outsider
 	c.install(c.s2, ca)
 	c.importCA()
 	harness.Must(t, c.s3.Start()) // it was down, and skips the second step

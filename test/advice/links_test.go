@@ -8,7 +8,7 @@ import (
 )
 
 // A server whose gossip needs a key does not know the server that wants to join its area.
-func TestAdviceForStrangerInArea(t *testing.T) {
+func TestAdviceForOutsiderInArea(t *testing.T) {
 	harness.Long(t)
 	t.Parallel()
 	for name, follow := range map[string]func(near, far console, message string){

@@ -109,7 +109,7 @@ func TestReloadCARollover(t *testing.T) {
 
 	t.Run("bad files change nothing", func(t *testing.T) {
 		good := certs["s1"]
-		bad := harness.Issue(t, harness.MustCA(t, "stranger"), "server.dc1.consul")
+		bad := harness.Issue(t, harness.MustCA(t, "outsider"), "server.dc1.consul")
 		for _, row := range []struct {
 			name  string
 			files map[string][]byte

@@ -139,11 +139,11 @@ func hostileCertificates(t *testing.T, ca *harness.CA) []presented {
 	add("150-deep-chain", false, deepest, ec, chain, nil, nil)
 	chain = nil
 	for range 200 { // all may be the issuer, none is
-		twin, err := harness.MustCA(t, "stranger").Intermediate("twin", nil)
+		twin, err := harness.MustCA(t, "outsider").Intermediate("twin", nil)
 		harness.Must(t, err)
 		chain = append(chain, twin.DER())
 	}
-	twin, err := harness.MustCA(t, "stranger").Intermediate("twin", nil)
+	twin, err := harness.MustCA(t, "outsider").Intermediate("twin", nil)
 	harness.Must(t, err)
 	add("200-twin-issuers", false, twin, ec, chain, nil, nil)
 	narrow, err := ca.Intermediate("narrow", func(c *x509.Certificate) {

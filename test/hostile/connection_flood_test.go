@@ -77,7 +77,7 @@ func writes(a *harness.Agent, prefix string) (stop func() (int64, error)) {
 	}
 }
 
-// Strangers hold more silent connections than there are places, to the RPC and the gossip
+// Outsiders hold more silent connections than there are places, to the RPC and the gossip
 // port of every server. Meanwhile a server is restarted, a new client agent joins, and
 // writes go on.
 func TestSilentConnectionsKeepNobodyOut(t *testing.T) {

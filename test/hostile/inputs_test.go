@@ -20,9 +20,9 @@ import (
 	"lictor/test/harness"
 )
 
-// What an agent is sent by strangers (threats.md), one row each. An agent in the
+// What an agent is sent by outsiders (threats.md), one row each. An agent in the
 // clear and one that is encrypted get every row; both live through all of them,
-// and what they hold does not grow by what a stranger claims.
+// and what they hold does not grow by what an outsider claims.
 
 // vmMost is how far the address space may grow over all rows together: below
 // the least that one row claims. An allocation shows there even if it is never
@@ -150,7 +150,7 @@ func hostileInputs(t *testing.T, encrypted bool) {
 	members, err := a.Members(false)
 	harness.Must(t, err)
 	if len(members) != 1 {
-		t.Errorf("strangers have become members: %v", members)
+		t.Errorf("outsiders have become members: %v", members)
 	}
 	if status, err := a.Stop(syscall.SIGTERM); err != nil || status != 0 {
 		t.Errorf("stop: status %d, %v", status, err)
@@ -208,7 +208,7 @@ func attack(t *testing.T, a *harness.Agent, row hostileRow) {
 	wg.Wait()
 }
 
-// Of the connections that strangers open, exactly as many stay as the limit
+// Of the connections that outsiders open, exactly as many stay as the limit
 // says: from one address, in all, and of those that have not said who they are.
 // Of the others the log tells, or the answer where there is one; another address is
 // still served; and there is room again when they are gone.

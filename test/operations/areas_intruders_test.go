@@ -117,7 +117,7 @@ func startWithArea(t *testing.T) (*harness.Cluster, *harness.Agent) {
 
 // Somebody without a certificate sends to the gossip of areas what no server would send. The servers close each
 // connection, and go on.
-func TestAreaStrangers(t *testing.T) {
+func TestAreaOutsiders(t *testing.T) {
 	t.Parallel()
 	_, s := startWithArea(t)
 	hello := func(kind byte, own, peer string) string { return "\x06" + greetArea(kind, own, peer) }

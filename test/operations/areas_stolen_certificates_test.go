@@ -84,7 +84,7 @@ func (th *areaThief) call(method string, req, reply any) error {
 
 // A cluster has a gossip key, and no TLS. Its area with another datacenter must not make a member of somebody who has
 // neither: members can read and write data.
-func TestAreaNeedsNoStrangers(t *testing.T) {
+func TestAreaNeedsNoOutsiders(t *testing.T) {
 	t.Parallel()
 	c := harness.NewChecked(t)
 	s := c.AddServer("s1")
@@ -95,7 +95,7 @@ func TestAreaNeedsNoStrangers(t *testing.T) {
 	harness.Must(t, err)
 	th := newAreaThief(t, s, nil, nil)
 	if _, reason := th.open('p', "dc2"); !strings.Contains(reason, "127.66.6.6 shows no certificate, and this server of datacenter dc1 does not know it") {
-		t.Errorf("a stranger is refused because of %q", reason)
+		t.Errorf("an outsider is refused because of %q", reason)
 	}
 	if err := th.call("KVS.Get", &wire.KeyRequest{Datacenter: "dc1", Key: "secret"}, &wire.IndexedDirEntries{}); !errors.Is(err, wire.ErrPermissionDenied) {
 		t.Errorf("he reads: %v", err)

@@ -87,9 +87,9 @@ func (f Findings) Dissenters() []Answer {
 	})
 }
 
-// Strangers returns the Dissenters whose statements the caller cannot follow. They belong to a thief, or else the caller needs a join token.
+// Diverged returns the Dissenters whose statements the caller cannot follow. They belong to a thief, or else the caller needs a join token.
 // A server in the caller's statement that merely lags behind the others is not among them.
-func (f Findings) Strangers() []Answer {
+func (f Findings) Diverged() []Answer {
 	current := f.Statement
 	isConfirmed := slices.ContainsFunc(f.Answers, func(a Answer) bool { return a.Err == nil && a.Newest == current.Ref() })
 	return slices.DeleteFunc(f.Dissenters(), func(a Answer) bool {

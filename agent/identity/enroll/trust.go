@@ -132,9 +132,9 @@ func (a Agent) Enlist(ctx context.Context, servers Servers) error {
 	return err
 }
 
-// ReportStranded tells one of Findings.Dissenters that this agent cannot follow it, so that its cluster can name the agent. If shown, the
+// ReportDivergence tells one of Findings.Dissenters that this agent cannot follow it, so that its cluster can name the agent. If shown, the
 // agent's statement, is not nil, that cluster may jump ahead of it instead. The call proves the agent's key, and reveals no secret.
-func (a Agent) ReportStranded(ctx context.Context, servers Servers, to Answer, shown *wire.SignedStatement) error {
+func (a Agent) ReportDivergence(ctx context.Context, servers Servers, to Answer, shown *wire.SignedStatement) error {
 	certAndKey, err := os.ReadFile(a.CertFile())
 	if err != nil {
 		return err

@@ -109,7 +109,7 @@ func TestDecide(t *testing.T) {
 		{"a majority confirms", s[0], list(thief, answerOf(s1, s[0]), answerOf(s2, s[0])), isSure, s[0], s[0]},
 		{"one with a leader confirms", s[0], list(thief, withLeader(answerOf(s1, s[0]))), isSure, s[0], s[0]},
 		{"one without a leader confirms, twice", s[0], list(survivor, answerOf(s2, s[0]), answerOf(s2, s[0])), waits, recovered, recovered},
-		{"a stranger confirms", s[0], list(survivor, withLeader(answerOf(c1, s[0]))), waits, recovered, recovered},
+		{"an outsider confirms", s[0], list(survivor, withLeader(answerOf(c1, s[0]))), waits, recovered, recovered},
 		{"the others are silent", s[0], list(survivor), waits, recovered, recovered},
 		{"all have moved on", s[0], list(survivor, answerOf(s2, recovered), answerOf(s3, recovered)), isSure, recovered, recovered},
 		{"all but one have moved on", s[0], list(survivor, answerOf(s2, recovered), answerOf(s3, s[0])), waits, recovered, recovered},

@@ -9,13 +9,13 @@ import (
 	"lictor/rpc/wire"
 )
 
-// inheritRoster gives a new cluster the saved roster. Each member counts as stranded until it has followed this cluster's statements.
+// inheritRoster gives a new cluster the saved roster. Each member counts as diverged until it has followed this cluster's statements.
 func (m *merging) inheritRoster(lastIndex uint64) {
 	var changes []state.MetadataChange
 	for _, note := range m.savedRoster {
 		m.metadata = append(m.metadata, note)
 		if row := state.MemberIn(note); row != nil {
-			changes = append(changes, state.StrandedChange(state.Stranded{Node: row.Node}))
+			changes = append(changes, state.DivergedChange(state.DivergedMember{Node: row.Node}))
 		}
 	}
 	m.setNotes(lastIndex, changes...)

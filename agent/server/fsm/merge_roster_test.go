@@ -66,7 +66,7 @@ func TestRestoreAndTheRoster(t *testing.T) {
 		for what, has := range map[string]bool{
 			"row": slices.Contains(names, "saved"), "age": s.RosterAge() == time.Hour, "trust in dc2": s.RemoteTrust("dc2").Trust != "",
 			"open eviction": len(s.Evictions(nil)) > 0, "finished eviction": s.FinishedEviction("gone") != nil,
-			"member that is not back": s.StrandedMember("saved") != nil, "number": s.MinStatementNumber() > wire.RestoreJump,
+			"member that is not back": s.DivergedMember("saved") != nil, "number": s.MinStatementNumber() > wire.RestoreJump,
 		} {
 			if has != test.inherits {
 				t.Errorf("%s: it has the saved %s: %t", name, what, has)

@@ -33,9 +33,9 @@ func TestMembersComeIntoTheCatalogOnceAndStayAsTheyAre(t *testing.T) {
 		other := servertest.Client("other-dc", "10.9.9.9")
 		other.Tags["dc"] = "dc2"
 		c.LAN.Set(other, serf.EventMemberJoin)
-		stranger := servertest.Client("stranger", "10.9.9.8")
-		stranger.Tags["role"] = "camera"
-		c.LAN.Set(stranger, serf.EventMemberJoin)
+		outsider := servertest.Client("outsider", "10.9.9.8")
+		outsider.Tags["role"] = "camera"
+		c.LAN.Set(outsider, serf.EventMemberJoin)
 
 		expect.Eventually(t, "both clients are in the catalog", func() bool { return c.Node(n, "web") != nil && c.Node(n, "six") != nil })
 		web := c.Node(n, "web")
@@ -66,7 +66,7 @@ func TestMembersComeIntoTheCatalogOnceAndStayAsTheyAre(t *testing.T) {
 		if _, web := n.State().NodeServices(nil, "web"); web != nil && len(web.Services) != 0 {
 			t.Errorf("a client has %v", web.Services)
 		}
-		if c.Node(n, "other-dc") != nil || c.Node(n, "stranger") != nil {
+		if c.Node(n, "other-dc") != nil || c.Node(n, "outsider") != nil {
 			t.Error("members of another datacenter, or of no known role, are in the catalog")
 		}
 

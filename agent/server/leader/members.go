@@ -298,7 +298,7 @@ func (m *memberSync) checkOne(ctx context.Context, member members.Member) bool {
 		err = m.removeLeft(ctx, member)
 	}
 	isExpected := errors.Is(err, errStillAnswers) || errors.Is(err, errAmbiguousNode) || errors.Is(err, errNotItsNode) ||
-		errors.Is(err, errGossipInDoubt)
+		errors.Is(err, errOwnGossipSuspect)
 	if err != nil && !isExpected && ctx.Err() == nil {
 		m.log.Warn("could not register a member in the catalog, will try again", "member", member.Name, "error", err)
 	}

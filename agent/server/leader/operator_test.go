@@ -139,12 +139,12 @@ func TestAServerOfAnotherClusterIsNotAdded(t *testing.T) {
 		c := servertest.NewRaftCluster(t)
 		n := c.First(nil)
 		other := servertest.NewRaftCluster(t)
-		stranger := other.Start("z", servertest.FoundsAlone)
-		expect.Eventually(t, "the other cluster has its leader", stranger.ReadyForConsistentReads)
+		outsider := other.Start("z", servertest.FoundsAlone)
+		expect.Eventually(t, "the other cluster has its leader", outsider.ReadyForConsistentReads)
 		c.Mu.Lock()
-		c.Nodes[stranger.Addr] = stranger
+		c.Nodes[outsider.Addr] = outsider
 		c.Mu.Unlock()
-		c.Join(stranger)
+		c.Join(outsider)
 		expect.Eventually(t, "it is refused", func() bool { return strings.Contains(n.Log.String(), "two clusters have joined each other's gossip") })
 		passes := c.LAN.Passes()
 		expect.Eventually(t, "more passes", func() bool { return c.LAN.Passes() > passes+40 })

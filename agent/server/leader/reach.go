@@ -57,8 +57,8 @@ const (
 // sampledMembers is how many other members are pinged if too few voters answer.
 const sampledMembers = 3
 
-// errGossipInDoubt means that a member is not marked as failed yet, because the gossip of this server may be at fault.
-var errGossipInDoubt = errors.New("the gossip of this server does not reach the other servers")
+// errOwnGossipSuspect means that a member is not marked as failed yet, because the gossip of this server may be at fault.
+var errOwnGossipSuspect = errors.New("the gossip of this server does not reach the other servers")
 
 // reach is the result of one reach test.
 type reach struct {
@@ -138,7 +138,7 @@ func (l *Leader) bestReach() (id string, level wire.GossipReach) {
 	return id, level
 }
 
-// checkOwnGossip returns errGossipInDoubt if this server's own gossip may be broken, so that a member that it sees as
+// checkOwnGossip returns errOwnGossipSuspect if this server's own gossip may be broken, so that a member that it sees as
 // failed may be healthy.
 func (l *Leader) checkOwnGossip() error {
 	if l.cfg.Contacts == nil {
@@ -150,7 +150,7 @@ func (l *Leader) checkOwnGossip() error {
 	case r.level == wire.ReachesSome && r.at.Sub(r.changedAt) >= partialAfter:
 		return nil // gossip works in part, and no server with a better reach has taken over
 	}
-	return errGossipInDoubt
+	return errOwnGossipSuspect
 }
 
 // testReach tests how far the gossip of this server reaches. It returns the last result if that is recent.

@@ -50,8 +50,8 @@ func (r *reconnector) reconnectMissing(ctx context.Context) bool {
 	for _, peer := range view.peers {
 		m := view.member(string(peer.ID))
 		absent := m.Status == serf.StatusFailed || m.Status == serf.StatusNone
-		inDoubt := leaderless && m.Alive()
-		needsReconnect := absent || inDoubt
+		mayBeUnreachable := leaderless && m.Alive()
+		needsReconnect := absent || mayBeUnreachable
 		if !needsReconnect || string(peer.ID) == r.cfg.NodeID {
 			continue
 		}

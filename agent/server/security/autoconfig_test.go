@@ -220,7 +220,7 @@ func TestAutoConfigRefuses(t *testing.T) {
 			if err == nil && isValidFor(t, &tlsutil.Pair{Cert: []byte(reply.Certificate.CertPEM)}, "alive.example.com") {
 				t.Errorf("%s: the certificate is valid for another member", name)
 			}
-			// Otherwise a stranger could make the server check thousands of signatures in a second.
+			// Otherwise an outsider could make the server check thousands of signatures in a second.
 			if strings.Contains(row.want, "because") && time.Since(start) < time.Second {
 				t.Errorf("%s: the answer to a bad token came at once", name)
 			}

@@ -40,7 +40,7 @@ func TestImportCA(t *testing.T) {
 		}
 		return ca
 	}
-	ca, stranger := newCA(), newCA()
+	ca, outsider := newCA(), newCA()
 	cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Days: 1})
 	if err != nil {
 		t.Fatal(err)
@@ -74,11 +74,11 @@ func TestImportCA(t *testing.T) {
 	if _, err := n.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{old}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.Security.ImportCA(t.Context(), slices.Concat(stranger.Cert, stranger.Key), wire.WriteRequest{}); err == nil {
+	if err := n.Security.ImportCA(t.Context(), slices.Concat(otherCA.Cert, otherCA.Key), wire.WriteRequest{}); err == nil {
 		t.Error("a CA was imported that the servers do not trust")
 	}
 	unchanged("after a CA that is not trusted")
-	if err := n.Security.ImportCA(t.Context(), slices.Concat(ca.Cert, stranger.Key), wire.WriteRequest{}); err == nil {
+	if err := n.Security.ImportCA(t.Context(), slices.Concat(ca.Cert, otherCA.Key), wire.WriteRequest{}); err == nil {
 		t.Error("a CA was imported with the key of another one")
 	}
 	unchanged("after a key that does not fit")

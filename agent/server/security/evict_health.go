@@ -29,7 +29,7 @@ func (e *Enforcer) Problems() wire.Problems {
 	if !e.cfg.Consensus.IsLeader() {
 		return nil
 	}
-	found := slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.strandedMembers(), e.unrenewedConsulCA(), e.keptConsulCA())
+	found := slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.divergedMembers(), e.unrenewedConsulCA(), e.keptConsulCA())
 	return slices.Concat(found, e.crossSignatureNotices(), e.expiringJoinTokens(), e.absentMembers(), e.Keys.OverdueRotation())
 }
 

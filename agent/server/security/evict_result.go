@@ -84,7 +84,7 @@ func (e *Enforcer) nameMembers(goal *wire.Eviction) {
 	for _, row := range rows {
 		if row.CreateIndex > goal.RosterIndex {
 			r.Admitted = append(r.Admitted, row.Node)
-		} else if goal.HadCAKey && away[row.Key] && !e.isStranded(row.Node) {
+		} else if goal.HadCAKey && away[row.Key] && !e.isDiverged(row.Node) {
 			name := row.Node
 			if len(members.Live(e.cfg.MembersNamed(name))) > 0 {
 				name += " (only an earlier key with this name: the member that runs has a newer one, and would be evicted too)"
@@ -113,7 +113,7 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 		return err
 	}
 	r, hasRow := &goal.Result, s.namesWithRows()
-	r.OldCAs, r.Rejoin = nil, s.strandedByNewCA()
+	r.OldCAs, r.Rejoin = nil, s.divergedByNewCA()
 	dropped := slices.DeleteFunc(slices.Clone(goal.StolenCAs), func(ca string) bool { return ca == certificates.Fingerprint(newCA) })
 	renewalHelps := !roster.Overlap(s.Certificates.ConfiguredCAs(), dropped) // the servers hand out the CAs in their ca_file
 	if renewalHelps {
@@ -162,7 +162,7 @@ func (e *Enforcer) dropSettled(r *wire.EvictReply, goal wire.Eviction) {
 	hasRow := e.namesWithRows()
 	r.Rejoin = slices.DeleteFunc(slices.Clone(r.Rejoin), func(line string) bool {
 		node := nodeIn(line)
-		isBack := hasRow[wire.Fold(node)] && !e.isStranded(node)
+		isBack := hasRow[wire.Fold(node)] && !e.isDiverged(node)
 		return isBack || e.wasEvictedSinceJoin(node)
 	})
 	keys := *r.Keys

@@ -131,11 +131,11 @@ func TestLeaderWithAnOldGossipKey(t *testing.T) {
 }
 
 // The cluster names a member that cannot follow its statements, until that member is back in one of three ways.
-func TestStrandedMemberIsNamed(t *testing.T) {
+func TestDivergedMemberIsNamed(t *testing.T) {
 	t.Parallel()
 	c := startRoster(t, servertest.Options{})
 	c.publish(c.leader)
-	isNamed := c.namesAsStranded
+	isNamed := c.namesAsDiverged
 	own, other := statements.Newest(c.state()).Ref(), wire.StatementRef{Number: 99, Hash: "other"}
 	for node, end := range map[string]func(m machine, node string){
 		"follows": func(m machine, node string) { must(t, c.enlist(m, wire.EnlistRequest{Node: node, Statement: own})) },
@@ -157,12 +157,12 @@ func TestStrandedMemberIsNamed(t *testing.T) {
 }
 
 // A member of a lost cluster may have no row, and may never have been in gossip. An eviction ends the problem all the same.
-func TestEvictionOfStrandedMemberWithoutRow(t *testing.T) {
+func TestEvictionOfDivergedMemberWithoutRow(t *testing.T) {
 	t.Parallel()
 	c := startRoster(t, servertest.Options{})
-	c.note(state.StrandedChange(state.Stranded{Node: "gone", HasAsked: true}))
+	c.note(state.DivergedChange(state.DivergedMember{Node: "gone", HasAsked: true}))
 	_, err := c.evict(t.Context(), "gone", false)
-	if must(t, err); c.state().StrandedMember("gone") != nil {
+	if must(t, err); c.state().DivergedMember("gone") != nil {
 		t.Error("the member is still named")
 	}
 }
@@ -173,7 +173,7 @@ func TestEvictionNamesMembersThatAreNotBack(t *testing.T) {
 	c := startRoster(t, servertest.Options{})
 	c.admit("back")
 	c.admit("inherited")
-	c.note(state.StrandedChange(state.Stranded{Node: "inherited"}))
+	c.note(state.DivergedChange(state.DivergedMember{Node: "inherited"}))
 	reply, err := c.evict(t.Context(), "c", false)
 	must(t, err)
 	if !slices.Equal(reply.ComeBack, []string{"back"}) || len(reply.Rejoin) != 1 || !strings.HasPrefix(reply.Rejoin[0], "inherited (") {

@@ -421,8 +421,8 @@ func TestRefusedRenewals(t *testing.T) {
 		t.Errorf("a certificate that was made by hand: %v", err)
 	}
 	other := startAuthority(t, nil, nil)
-	stranger := other.stanza(tlsutil.RoleServer)
-	if _, err := a.renew(a.leader, string(stranger.CertPEM), newcomer{key: stranger.KeyPEM}, agent); err == nil || !strings.Contains(err.Error(), "not from this cluster") {
+	outsider := other.stanza(tlsutil.RoleServer)
+	if _, err := a.renew(a.leader, string(outsider.CertPEM), newcomer{key: outsider.KeyPEM}, agent); err == nil || !strings.Contains(err.Error(), "not from this cluster") {
 		t.Errorf("a server of another cluster: %v", err)
 	}
 	conf := servertest.JoinTarget(t, a.ca.Cert)
@@ -432,9 +432,9 @@ func TestRefusedRenewals(t *testing.T) {
 	}
 }
 
-// A stranger chooses the texts and times in its certificate. They must not get around the limit
+// An outsider chooses the texts and times in its certificate. They must not get around the limit
 // for log lines.
-func TestStrangersCannotFloodTheLog(t *testing.T) {
+func TestOutsidersCannotFloodTheLog(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, nil, nil)
 	const attempts = 30
@@ -447,18 +447,18 @@ func TestStrangersCannotFloodTheLog(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		own := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: fmt.Sprint("stranger ", i)}, NotAfter: time.Now().Add(-time.Duration(i) * 300 * time.Hour)}
+		own := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: fmt.Sprint("outsider ", i)}, NotAfter: time.Now().Add(-time.Duration(i) * 300 * time.Hour)}
 		cert, err := x509.CreateCertificate(rand.Reader, own, own, key.Public(), key)
 		if err != nil {
 			t.Fatal(err)
 		}
 		n := newcomer{key: pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: der})}
 		if _, err := a.renew(a.leader, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert})), n, newNewcomer(t)); err == nil {
-			t.Fatal("a stranger has renewed its certificate")
+			t.Fatal("an outsider has renewed its certificate")
 		}
 	}
 	if n := strings.Count(a.log.String(), "refused an agent"); n == 0 || n > attempts/3 {
-		t.Errorf("%d attempts of one stranger caused %d log lines", attempts, n)
+		t.Errorf("%d attempts of one outsider caused %d log lines", attempts, n)
 	}
 }
 

@@ -91,7 +91,7 @@ func (e *Enforcer) revokeMachine(ctx context.Context, machine *wire.Eviction) er
 		if _, err := e.calls.WriteAs(ctx, fsm.Revocation, r, "revoke certificates"); err != nil {
 			return err
 		}
-		if err := e.Certificates.ForgetStranded(ctx, name); err != nil {
+		if err := e.Certificates.ForgetDiverged(ctx, name); err != nil {
 			return err
 		}
 	}

@@ -32,14 +32,14 @@ func (c *rosterCluster) lose(last *roster.Statement, signers []*rosterServer, ch
 	return lost
 }
 
-// show reports a member as stranded at a statement, and returns the newest statement afterwards.
+// show reports a member as diverged at a statement, and returns the newest statement afterwards.
 func (c *rosterCluster) show(m machine, own *roster.Statement) *roster.Statement {
 	c.t.Helper()
 	must(c.t, c.enlist(m, wire.EnlistRequest{Node: "web", Statement: own.Ref(), IsStranded: true, Signed: own.Signed()}))
 	return statements.Newest(c.state())
 }
 
-func (c *rosterCluster) namesAsStranded(node string) bool {
+func (c *rosterCluster) namesAsDiverged(node string) bool {
 	return slices.ContainsFunc(c.leader.Security.Problems(), func(p wire.Problem) bool {
 		return p.Kind == wire.ProblemStranded && slices.Contains(p.Others, node)
 	})
@@ -59,12 +59,12 @@ func TestLeaderJumpsOnceAfterARollback(t *testing.T) {
 
 	jump := c.show(web, early)
 	for _, again := range []*roster.Statement{early, late, before, jump} {
-		if newest := c.show(web, again); newest.Ref() != jump.Ref() || c.namesAsStranded("web") {
+		if newest := c.show(web, again); newest.Ref() != jump.Ref() || c.namesAsDiverged("web") {
 			t.Errorf("after statement %d, the newest is %d, want %d, and the problems are %+v",
 				again.Number, newest.Number, jump.Number, c.leader.Security.Problems())
 		}
 	}
-	if newest := c.show(web, withNewKey); newest.Ref() != jump.Ref() || !c.namesAsStranded("web") {
+	if newest := c.show(web, withNewKey); newest.Ref() != jump.Ref() || !c.namesAsDiverged("web") {
 		t.Errorf("a member with a lost key leads to statement %d, and the problems are %+v", newest.Number, c.leader.Security.Problems())
 	}
 
@@ -99,7 +99,7 @@ func TestLeaderBranchesOffAfterARollback(t *testing.T) {
 			before := statements.Newest(c.state())
 			lost := c.lose(before, c.servers[:test.signers], test.change)
 			for range 2 {
-				if newest := c.show(web, lost); newest.Number != before.Number+1 || newest.Branch == "" || !c.namesAsStranded("web") {
+				if newest := c.show(web, lost); newest.Number != before.Number+1 || newest.Branch == "" || !c.namesAsDiverged("web") {
 					t.Errorf("the newest statement is %+v, and the problems are %+v", newest.Statement, c.leader.Security.Problems())
 				}
 			}

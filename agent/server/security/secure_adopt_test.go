@@ -48,7 +48,7 @@ func (a *authorityCluster) adopt(via *servertest.Node, from, name string, server
 
 // While a plaintext cluster begins to encrypt, its members get certificates without a token. Nobody else
 // does, and no member gets that of another one.
-func TestAdoptRefusesStrangers(t *testing.T) {
+func TestAdoptRefusesOutsiders(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, openPoolWith(t, gossip.LAN, gossip.KeyringConfig{}), nil,
 		servertest.Client("web1", "127.0.0.2"), servertest.Client("web2", "127.0.0.3"),
@@ -60,7 +60,7 @@ func TestAdoptRefusesStrangers(t *testing.T) {
 		return p
 	}
 	agent, thief := newNewcomer(t), newNewcomer(t)
-	const onlyNow, elsewhere, stranger = "only while lictor secure is running", "another server is issuing certificates now", "no live member with this name is at the caller's address"
+	const onlyNow, elsewhere, outsider = "only while lictor secure is running", "another server is issuing certificates now", "no live member with this name is at the caller's address"
 	for _, row := range []struct {
 		what       string
 		plan       wire.SecurePlan
@@ -73,10 +73,10 @@ func TestAdoptRefusesStrangers(t *testing.T) {
 		{"nobody has run lictor secure", wire.SecurePlan{}, a.leader, "127.0.0.2", "web1", false, agent, agent, onlyNow},
 		{"nothing is encrypted yet", with(func(p *wire.SecurePlan) { p.Step = wire.SecurePlain }), a.leader, "127.0.0.2", "web1", false, agent, agent, onlyNow},
 		{"servers come first", with(func(p *wire.SecurePlan) { p.Step, p.Issuer = wire.SecureServers, a.leader.Raft.ID }), a.leader, "127.0.0.2", "web1", false, agent, agent, elsewhere},
-		{"from an address of no member", ready, a.leader, "127.0.0.9", "web1", false, thief, thief, stranger},
-		{"for the name of another member", ready, a.leader, "127.0.0.3", "web1", false, thief, thief, stranger},
-		{"for a name that nobody has", ready, a.leader, "127.0.0.2", "web9", false, thief, thief, stranger},
-		{"a client that wants to be a server", ready, a.leader, "127.0.0.2", "web1", true, thief, thief, stranger},
+		{"from an address of no member", ready, a.leader, "127.0.0.9", "web1", false, thief, thief, outsider},
+		{"for the name of another member", ready, a.leader, "127.0.0.3", "web1", false, thief, thief, outsider},
+		{"for a name that nobody has", ready, a.leader, "127.0.0.2", "web9", false, thief, thief, outsider},
+		{"a client that wants to be a server", ready, a.leader, "127.0.0.2", "web1", true, thief, thief, outsider},
 		{"a server that the operator has not seen", ready, a.leader, "127.0.0.5", "late", true, thief, thief, "was not in the cluster when lictor secure began"},
 		{"with the key of somebody else", ready, a.leader, "127.0.0.2", "web1", false, agent, thief, "has not proved"},
 		{"at a follower", ready, a.follower, "127.0.0.2", "web1", false, agent, agent, elsewhere},
@@ -162,7 +162,7 @@ func TestAdoptInStrictCluster(t *testing.T) {
 	}
 
 	c.decide(running)
-	stranger := newNewcomer(t)
-	_, err := c.adopt(c.leader, here, "web", false, stranger, stranger)
+	outsider := newNewcomer(t)
+	_, err := c.adopt(c.leader, here, "web", false, outsider, outsider)
 	wantError(t, err, onlyNow)
 }

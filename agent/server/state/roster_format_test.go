@@ -37,7 +37,7 @@ func TestStoredRosterLosesNoField(t *testing.T) {
 		"lictor/roster/statement/12":          s.Statement(nil, 12),
 		"lictor/roster/newest":                newest,
 		"lictor/roster/min-number":            s.MinStatementNumber(),
-		"lictor/roster/stranded/web":          s.StrandedMember("WEB"),
+		"lictor/roster/stranded/web":          s.DivergedMember("WEB"),
 		"lictor/roster/evictions":             s.Evictions(nil),
 		"lictor/roster/evicted/db":            s.FinishedEviction("DB"),
 		"lictor/roster/restored-nodes":        s.EvictedNodes(),

@@ -75,15 +75,15 @@ func TestStatesThatAreTooLargeToCompare(t *testing.T) {
 // The comparison sends a management token. Whoever only claims in gossip to be a server does not get it.
 func TestOnlyServersOfTheClusterAreCompared(t *testing.T) {
 	t.Parallel()
-	_, nodes := servertest.StartCluster(t, "a", "b", "stranger")
+	_, nodes := servertest.StartCluster(t, "a", "b", "outsider")
 	servertest.ShareRaft(nodes[:2]...)
 	servertest.Set(t, nodes[0].Methods, "a", "1")
-	stranger := nodes[2].Raft.FSM.State()
-	if err := storeKey(stranger, 1000, wire.KVSet, &wire.DirEntry{Key: "made up"}); err != nil {
+	outsider := nodes[2].Raft.FSM.State()
+	if err := storeKey(outsider, 1000, wire.KVSet, &wire.DirEntry{Key: "made up"}); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := takeover.CompareOnce(t.Context(), nodes[0].Takeover); err != nil || len(got) > 0 {
-		t.Errorf("%q, %v: the state of the stranger counts", got, err)
+		t.Errorf("%q, %v: the state of the outsider counts", got, err)
 	}
 	nodes[0].Router.SetServers("dc1", []rpc.Target{nodes[2].Target})
 	if _, err := takeover.CompareOnce(t.Context(), nodes[0].Takeover); err == nil {

@@ -19,9 +19,9 @@ const (
 	syncFirst     = time.Second // pause before the first retry; doubles up to syncRetry
 	syncRetry     = 12 * time.Second
 	syncSoon      = 3 * time.Second // maximum delay of a comparison that was requested, in a small cluster
-	// syncShare, multiplied by the number of nodes, is the time over which the agents spread a cluster-wide comparison. The
+	// syncCost, multiplied by the number of nodes, is the time over which the agents spread a cluster-wide comparison. The
 	// servers then get about 100 comparisons a second.
-	syncShare = 10 * time.Millisecond
+	syncCost = 10 * time.Millisecond
 )
 
 // intervalFactor returns how many times longer the interval is in a cluster of n nodes.
@@ -33,7 +33,7 @@ func intervalFactor(n int) int {
 }
 
 // spread returns the time window over which a cluster of n nodes spreads work that every agent must do.
-func spread(n int) time.Duration { return max(syncSoon, time.Duration(n)*syncShare) }
+func spread(n int) time.Duration { return max(syncSoon, time.Duration(n)*syncCost) }
 
 // schedule has the time of the next comparison. Only the goroutine of sync uses it.
 type schedule struct {

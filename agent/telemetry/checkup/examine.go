@@ -105,7 +105,7 @@ func (c *Examiner) pause(atLeast time.Duration) time.Duration {
 }
 
 const (
-	// tokenRecheck is the pause between two checks of tokens that are in doubt. It is so short that a second check precedes the symptom.
+	// tokenRecheck is the pause between two checks of tokens that may be invalid. It is so short that a second check precedes the symptom.
 	tokenRecheck = 3 * time.Second
 	// routineFactor is how much longer the pause is otherwise.
 	routineFactor = 5
@@ -115,7 +115,7 @@ func (c *Examiner) examineTokens(now time.Time) {
 	dead := c.Tokens.Err()
 	c.symptoms.Set(health.DeadToken, now, dead)
 	pause := c.pause(tokenRecheck)
-	if inDoubt := dead != nil || c.metUnknownToken.Load(); !inDoubt {
+	if isSuspect := dead != nil || c.metUnknownToken.Load(); !isSuspect {
 		pause *= routineFactor
 	}
 	if now.Sub(c.tokensCheckedAt) >= pause {

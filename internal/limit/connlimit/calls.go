@@ -10,7 +10,7 @@ import (
 // Calls counts the calls that share a connection with other calls, for a whole agent: HTTP/2 requests, and the calls over yamux and gRPC.
 // It is safe for concurrent use.
 //
-// No caller has a share of its own. As the count rises, the kinds of calls are refused in the order of their Priority. Blocking queries
+// No caller has a quota of its own. As the count rises, the kinds of calls are refused in the order of their Priority. Blocking queries
 // lose first, so that writes, token lookups and session renewals still get through.
 type Calls struct {
 	max  int64

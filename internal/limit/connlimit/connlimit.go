@@ -11,7 +11,7 @@
 // connection overall, so a new connection must authenticate before the attacker has refilled all slots.
 //
 // Some resources cannot be taken back from a connection, such as the memory for a message. A Counter counts such a resource for
-// each address and in total, and Share limits how much of it one network may hold.
+// each address and in total, and NetworkQuota limits how much of it one network may hold.
 package connlimit
 
 import (
@@ -46,10 +46,10 @@ func AddrPort(a net.Addr) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// Share returns how much of a limited resource one network may hold. total is the limit, and used is the amount that all
-// networks hold together. The share is a quarter of the unused amount, so an attacker needs dozens of networks to use up
+// NetworkQuota returns how much of a limited resource one network may hold. total is the limit, and used is the amount that all
+// networks hold together. The quota is a quarter of the unused amount, so an attacker needs dozens of networks to use up
 // nearly everything. A quarter of total is reserved for known networks: the networks of members and of this machine.
-func Share(total, used int, isKnownNetwork bool) int {
+func NetworkQuota(total, used int, isKnownNetwork bool) int {
 	if !isKnownNetwork {
 		total -= total / 4
 	}

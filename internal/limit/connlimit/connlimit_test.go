@@ -125,26 +125,26 @@ func TestSetAgainstSearch(t *testing.T) {
 
 // Networks that take as much as they can, one after the other, leave something to one
 // more, and a quarter to members.
-func TestShareLeavesSomething(t *testing.T) {
+func TestNetworkQuotaLeavesSomething(t *testing.T) {
 	t.Parallel()
 	const total = 4096
 	used := 0
 	for i := range 20 {
-		for held := 0; held < connlimit.Share(total, used, false); held++ {
+		for held := 0; held < connlimit.NetworkQuota(total, used, false); held++ {
 			used++
 		}
 		if i == 0 && used > total/4 {
 			t.Errorf("the first one takes %d", used)
 		}
 	}
-	if n := connlimit.Share(total, used, false); n == 0 {
+	if n := connlimit.NetworkQuota(total, used, false); n == 0 {
 		t.Errorf("%d are used, and nothing is left", used)
 	}
-	if n := connlimit.Share(total, total*3/4, true); n != total/16 {
+	if n := connlimit.NetworkQuota(total, total*3/4, true); n != total/16 {
 		t.Errorf("a member may have %d", n)
 	}
-	if n := connlimit.Share(total, 2*total, true); n != 0 {
-		t.Errorf("a share of what is not there: %d", n)
+	if n := connlimit.NetworkQuota(total, 2*total, true); n != 0 {
+		t.Errorf("a quota of what is not there: %d", n)
 	}
 }
 

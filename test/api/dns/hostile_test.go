@@ -202,9 +202,9 @@ func malformed(t *testing.T, p *place) {
 	p.backTo(t, base)
 }
 
-// strangers ask for very many names that are not there, and for what is no name:
+// outsiders ask for very many names that are not there, and for what is no name:
 // the agent's memory and its log do not grow with them.
-func strangers(t *testing.T, p *place) {
+func outsiders(t *testing.T, p *place) {
 	const askers, each = 8, 400
 	storm := func(form string) {
 		var all sync.WaitGroup

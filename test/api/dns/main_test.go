@@ -256,7 +256,7 @@ func TestOneServer(t *testing.T) {
 		{"forwarders", forwarders},
 		{"connections", connections},
 		{"malformed", malformed},
-		{"strangers", strangers},
+		{"outsiders", outsiders},
 		{"slow clients", slowClients},
 		{"metrics", metrics},
 	} {

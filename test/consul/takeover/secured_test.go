@@ -107,9 +107,9 @@ func (m *cluster) enforces(a *harness.Agent) {
 	}
 	for _, token := range m.secured.readers {
 		poll(m, a.Name+" to answer the token "+token, func() error {
-			for _, stranger := range []string{"", unknownToken} {
-				if status(http.MethodGet, stranger) == http.StatusOK {
-					m.Fatalf("%s answers the token %q", a.Name, stranger)
+			for _, outsider := range []string{"", unknownToken} {
+				if status(http.MethodGet, outsider) == http.StatusOK {
+					m.Fatalf("%s answers the token %q", a.Name, outsider)
 				}
 			}
 			if got := status(http.MethodGet, token); got != http.StatusOK {

@@ -79,7 +79,7 @@ func TestBadInputWhileRunning(t *testing.T) {
 		harness.Must(t, err)
 		return b
 	}
-	stranger, err := harness.NewCA("stranger")
+	otherCA, err := harness.NewCA("outsider")
 	harness.Must(t, err)
 	for i, row := range []struct {
 		name  string
@@ -93,7 +93,7 @@ func TestBadInputWhileRunning(t *testing.T) {
 		{"a half-written private key", nil, map[string][]byte{"key.pem": file(s1, "key.pem")[:60]}, `key\.pem`},
 		{"a private key that is not there", keys{"key_file": "gone.pem"}, nil, `gone\.pem.*no such file`},
 		{"a folder in the place of a private key", keys{"key_file": "consul.d"}, nil, `consul\.d`},
-		{"another's CA", nil, map[string][]byte{"ca.pem": stranger.PEM}, `(?i)(CA|authority|sign)`},
+		{"another's CA", nil, map[string][]byte{"ca.pem": otherCA.PEM}, `(?i)(CA|authority|sign)`},
 		{"a step and a bad file at once", keys{"encrypt_verify_incoming": false, "reload_allow_lower_security": true}, map[string][]byte{"ca.pem": nil}, `ca\.pem`},
 	} {
 		for _, a := range []*harness.Agent{s1, c1} {

@@ -84,7 +84,7 @@ func (w *world) takeEvictionStep(dc dcID) {
 	switch step {
 	case roster.Revoke:
 		if l.open.nodes&^l.revoked != 0 {
-			w.commit(dc, func(l *log) { l.revoked, l.stranded = l.revoked|l.open.nodes, l.stranded&^l.open.nodes })
+			w.commit(dc, func(l *log) { l.revoked, l.diverged = l.revoked|l.open.nodes, l.diverged&^l.open.nodes })
 			return
 		}
 		w.publishAll(dc)
@@ -143,8 +143,8 @@ func (w *world) finishEvictions(dc dcID) {
 			return
 		}
 		for n := range (w.honest() & l.rows).all { // nameMembers and nameDependents
-			a, isStranded := &w.agents[n], l.stranded.has(n) && w.obeys(nameStrandedMembers)
-			a.told, a.promised = a.told || isStranded, a.status == off && !isStranded
+			a, isDiverged := &w.agents[n], l.diverged.has(n) && w.obeys(nameDivergedMembers)
+			a.told, a.promised = a.told || isDiverged, a.status == off && !isDiverged
 		}
 	}
 	w.commit(dc, func(l *log) {

@@ -6,7 +6,7 @@ import "lictor/agent/identity/roster"
 
 func (w *world) stop(n node) {
 	if a := &w.agents[n]; a.status == running {
-		a.status, a.slow, a.caughtUp, a.inDoubt, a.wasRecovered = off, false, false, false, false
+		a.status, a.slow, a.caughtUp, a.needsSurvey, a.wasRecovered = off, false, false, false, false
 	}
 }
 
@@ -40,7 +40,7 @@ func (w *world) join(n, leader node) {
 	if former := w.agents[n].statement; former != nil && w.obeys(branchBeforeJoin) {
 		w.leaveBehind(n.dc(), former, nil)
 	}
-	w.commit(n.dc(), func(l *log) { l.rows, l.stranded = l.rows|setOf(n), l.stranded&^setOf(n) })
+	w.commit(n.dc(), func(l *log) { l.rows, l.diverged = l.rows|setOf(n), l.diverged&^setOf(n) })
 	a, l := &w.agents[n], w.agents[leader].log
 	a.statement, a.revoked, a.keyring = l.chain.statement, l.revoked, w.agents[leader].keyring
 	a.hasRejoined = w.lost != nil
@@ -106,7 +106,7 @@ func (w *world) takePlan(n, server node) {
 		w.store(n, statementAfter(planAnswer{a.statement, l.chain, n == server}))
 	}
 	if a.statement != l.chain.statement {
-		if a.inDoubt = a.inDoubt || l.chain.Number > a.statement.Number; w.obeys(requireSameStatement) {
+		if a.needsSurvey = a.needsSurvey || l.chain.Number > a.statement.Number; w.obeys(requireSameStatement) {
 			return
 		}
 	}
@@ -114,9 +114,9 @@ func (w *world) takePlan(n, server node) {
 	if a.slow || !w.hasLeader(server) {
 		return
 	}
-	mustEnlist := l.stranded.has(n) || !l.rows.has(n)
+	mustEnlist := l.diverged.has(n) || !l.rows.has(n)
 	if mustEnlist && a.statement == l.chain.statement && w.isMember(server, n, a.provenBy()) {
-		w.commit(n.dc(), func(l *log) { l.rows, l.stranded = l.rows|setOf(n), l.stranded&^setOf(n) })
+		w.commit(n.dc(), func(l *log) { l.rows, l.diverged = l.rows|setOf(n), l.diverged&^setOf(n) })
 	}
 	if n != server && (a.cas != l.cas || a.issuer != l.signer) {
 		w.renewAt(n, server)
@@ -185,11 +185,11 @@ func (w *world) renewAt(n, server node) bool {
 
 // Catching up: catchup.go and catchup_duty.go.
 
-// hasReasonToAsk stands for doubts.check. A thief who runs can give a reason at any time, with a packet under an unknown gossip key.
+// hasReasonToAsk stands for catchUpState.check. A thief who runs can give a reason at any time, with a packet under an unknown gossip key.
 func (w *world) hasReasonToAsk(n node) bool {
 	a, server := &w.agents[n], w.planServer(n)
 	isCutOff := server == nobody || w.agents[server].log.chain.statement != a.statement
-	return isCutOff || a.inDoubt || w.missesGossipKey(n) || w.meetsOtherKey(n) || w.thief.lie != nil
+	return isCutOff || a.needsSurvey || w.missesGossipKey(n) || w.meetsOtherKey(n) || w.thief.lie != nil
 }
 
 func (w *world) meetsOtherKey(n node) bool {
@@ -228,8 +228,8 @@ func (w *world) catchUp(n node, p patience) {
 		a.told = a.told || w.isLost(a.statement) && found.dissenters&w.honest() != 0 // by lictor health
 	}
 	w.renewIfBehind(n, found)
-	a.inDoubt = a.inDoubt && found.witnesses == 0
-	a.told = a.told || found.strangers&w.honest() != 0
+	a.needsSurvey = a.needsSurvey && found.witnesses == 0
+	a.told = a.told || found.diverged&w.honest() != 0
 }
 
 // survey stands for catchUp.survey.

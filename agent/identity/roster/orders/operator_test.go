@@ -153,7 +153,7 @@ func (w *world) restoreIntoNewCluster() {
 	w.lastKey++
 	w.createCluster(dc1, setOf(s4), snapshot.signer, w.lastKey, "new")
 	w.commit(dc1, func(l *log) { // fsm.Merge
-		l.rows, l.stranded, l.remote, l.remoteCAs = l.rows|snapshot.rows, snapshot.rows, snapshot.remote, snapshot.remoteCAs
+		l.rows, l.diverged, l.remote, l.remoteCAs = l.rows|snapshot.rows, snapshot.rows, snapshot.remote, snapshot.remoteCAs
 		if w.obeys(jumpAfterRestore) {
 			l.minNumber = snapshot.chain.Number + wire.RestoreJump
 		}

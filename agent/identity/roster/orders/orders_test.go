@@ -144,7 +144,7 @@ const (
 	jumpAfterRollback
 	branchAfterRollback
 	branchBeforeJoin
-	nameStrandedMembers
+	nameDivergedMembers
 	awaitRemoteStatement
 	reuniteDatacenters
 )
@@ -182,7 +182,7 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		{"the numbers jump after a rollback", jumpAfterRollback, rolledBack, 2, needlessToken},
 		{"the servers leave a statement from which they have lost others", branchAfterRollback, replayedLoss, 2, memberIsReplayed},
 		{"they do so before a join token resets trust", branchBeforeJoin, replayedLoss, 3, memberIsReplayed},
-		{"evict names the members that need a join token", nameStrandedMembers, newStart, 3, promiseIsFalse},
+		{"evict names the members that need a join token", nameDivergedMembers, newStart, 3, promiseIsFalse},
 		{"a datacenter follows the statements before it takes part", awaitRemoteStatement, remoteTheft, 3, otherDCTrustsCA},
 		{"datacenters with different keys get a new one", reuniteDatacenters, twoThefts, 3, datacentersPart},
 	} {

@@ -80,7 +80,7 @@ func (w *world) checkTrustStays(old, next *statement) {
 // new cluster that no longer has the CA of the member.
 func (w *world) checkTokenIsDue(n node) {
 	a, l := &w.agents[n], w.dcs[n.dc()].committed
-	isFromLostCluster := l.stranded.has(n) || !l.rows.has(n)
+	isFromLostCluster := l.diverged.has(n) || !l.rows.has(n)
 	if w.thief.lie == nil && (!w.wentBack || w.hasLostNothing(n)) && !(isFromLostCluster && a.cas&l.cas == 0) {
 		w.note(needlessToken)
 	}

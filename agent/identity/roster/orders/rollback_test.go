@@ -9,7 +9,7 @@ import (
 )
 
 // This file models what happens with the statements that the servers of dc1 have lost. It stands for statements/rollback.go and
-// certificates/stranded.go.
+// certificates/diverged.go.
 
 // find returns the part of c that ends with s, or nil. c may be nil.
 func (c *chain) find(s *statement) *chain {
@@ -24,7 +24,7 @@ func (w *world) isLost(s *statement) bool {
 	return w.lost.find(s) != nil && w.dcs[dc1].committed.chain.find(s) == nil
 }
 
-// showStatement stands for Agent.ReportStranded at these servers. It reports whether one of them has passed the report on. A statement from
+// showStatement stands for Agent.ReportDivergence at these servers. It reports whether one of them has passed the report on. A statement from
 // before the last rollback has no signatures, like that of an older release.
 func (w *world) showStatement(n node, s *statement, provenBy set[ca], servers set[node]) bool {
 	for server := range (servers & w.honest()).all {

@@ -42,8 +42,8 @@ type serverView struct {
 
 // findings stands for enroll.Findings. The sets do not have the caller.
 type findings struct {
-	statement                                               *statement
-	answered, atStatement, witnesses, dissenters, strangers set[node]
+	statement                                              *statement
+	answered, atStatement, witnesses, dissenters, diverged set[node]
 }
 
 // ask lets n ask all servers of a datacenter.
@@ -84,7 +84,7 @@ var runSurvey = memoize(func(q question) findings {
 	atStatement := slices.DeleteFunc(slices.Clone(real.Answers), func(a enroll.Answer) bool { return a.Newest != current.Ref() })
 	return findings{
 		current, sendersOf(real.Answers), sendersOf(atStatement),
-		sendersOf(real.Witnesses()), sendersOf(real.Dissenters()), sendersOf(real.Strangers()),
+		sendersOf(real.Witnesses()), sendersOf(real.Dissenters()), sendersOf(real.Diverged()),
 	}
 })
 

@@ -49,7 +49,7 @@ type log struct {
 	keyChange             keyChange
 	evictionKey           gossipKey // the key that the last eviction has created
 	keyHolders            set[node] // see wire.Eviction
-	stranded              set[node] // see state.Stranded
+	diverged              set[node] // see state.DivergedMember
 	minNumber             uint64    // see roster.Facts
 
 	remote    *statement // that of the other datacenter
@@ -73,7 +73,7 @@ type agent struct {
 	apart        bool // on the far side of the partition
 	slow         bool // receives the log and the statements, but does not get to its certificate and its keyring
 	caughtUp     bool // a server has heard from a leader since its start
-	inDoubt      bool
+	needsSurvey  bool
 	wasRecovered bool // with peers.json, at this start
 
 	// The fields below are what an observer knows about the agent.

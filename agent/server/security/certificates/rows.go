@@ -85,7 +85,7 @@ func (iss *Issuer) Admit(ctx context.Context, keyHash [sha256.Size]byte, m autho
 	if err := iss.addRow(ctx, row); err != nil {
 		return err
 	}
-	return iss.ForgetStranded(ctx, row.Node)
+	return iss.ForgetDiverged(ctx, row.Node)
 }
 
 // addRow writes the row of a new member.
@@ -138,10 +138,10 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 		return ErrNoRoster
 	}
 	if req.IsStranded {
-		return iss.recordStranded(ctx, req)
+		return iss.recordDiverged(ctx, req)
 	}
 	if namesNoStatement := req.Statement.Number == 0; namesNoStatement || isInChain(iss.cfg.State(), req.Statement) {
-		if err := iss.ForgetStranded(ctx, req.Row.Node); err != nil {
+		if err := iss.ForgetDiverged(ctx, req.Row.Node); err != nil {
 			return err
 		}
 	}
@@ -210,7 +210,7 @@ func (iss *Issuer) changeRow(ctx context.Context, key string, change func(wire.R
 	}
 	switch row, keep := change(*old); {
 	case !keep:
-		return cmp.Or(iss.ForgetStranded(ctx, old.Node), iss.calls.WriteNotes(ctx, state.RowDeletion(key)))
+		return cmp.Or(iss.ForgetDiverged(ctx, old.Node), iss.calls.WriteNotes(ctx, state.RowDeletion(key)))
 	case !reflect.DeepEqual(row, *old):
 		return iss.calls.WriteNotes(ctx, state.RowChange(&row))
 	}

@@ -155,7 +155,7 @@ func (p *Publisher) followDatacenter(ctx context.Context, dc wire.SecureDatacent
 	survey.CAs, _ = tlsutil.ParseCertificates([]byte(dc.CAs)) // without CAs, only signatures count
 	found := survey.Run(ctx, last)
 	current, witnesses := found.Statement, found.Witnesses()
-	p.reportStrangers(dc.Name, found)
+	p.reportDivergedServers(dc.Name, found)
 	if hasMoved := current.Ref() != last.Ref(); hasMoved || len(witnesses) > 0 {
 		if err := p.advanceRemote(ctx, dc.Name, last, current, hasMoved || current.Outdates(roster.Fingerprints(dc.CAs))); err != nil {
 			return err
@@ -185,17 +185,17 @@ func (p *Publisher) routedAddrs(dc string) (addrs []string) {
 	return addrs
 }
 
-// reportStrangers warns if servers of another datacenter have statements that this one cannot follow, in two surveys in a row. One is not
+// reportDivergedServers warns if servers of another datacenter have statements that this one cannot follow, in two surveys in a row. One is not
 // enough, because an evicted server confirms the old statement until it misses its leader.
-func (p *Publisher) reportStrangers(dc string, found enroll.Findings) {
-	strangers := found.Strangers()
-	if len(strangers) == 0 {
-		p.metStrangers.Delete(dc)
+func (p *Publisher) reportDivergedServers(dc string, found enroll.Findings) {
+	diverged := found.Diverged()
+	if len(diverged) == 0 {
+		p.metDiverged.Delete(dc)
 		return
 	}
-	if _, isRepeated := p.metStrangers.Swap(dc, true); isRepeated && p.logLimit.Allow("strangers", dc) {
+	if _, isRepeated := p.metDiverged.Swap(dc, true); isRepeated && p.logLimit.Allow("diverged", dc) {
 		p.cfg.Log.Warn("this datacenter does not follow a server of another one, whose trust statements do not continue those seen so far. "+
-			"If that server is yours, create a join token there, and run lictor authority trust here", "datacenter", dc, "server", strangers[0].Addr)
+			"If that server is yours, create a join token there, and run lictor authority trust here", "datacenter", dc, "server", diverged[0].Addr)
 	}
 }
 

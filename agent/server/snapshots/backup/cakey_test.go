@@ -38,7 +38,7 @@ func newIdentity(t *testing.T) *age.X25519Identity {
 // What we rely on in age: an identity gets all stanzas of the header, also those of unknown types.
 // Why: the key of the CA must not be in the decrypted snapshot.
 func TestTheKeyOfTheCA(t *testing.T) {
-	first, second, stranger := newIdentity(t), newIdentity(t), newIdentity(t)
+	first, second, outsider := newIdentity(t), newIdentity(t), newIdentity(t)
 	hybrid, err := age.GenerateHybridIdentity()
 	must(t, err)
 	secret := []byte("the private key of the CA")
@@ -65,7 +65,7 @@ func TestTheKeyOfTheCA(t *testing.T) {
 		c.backUpTimes(1)
 		file := c.newestFile()
 		for _, private := range privates {
-			if got, err := ReadCAKey(bytes.NewReader(file), stranger, private); !bytes.Equal(got, secret) {
+			if got, err := ReadCAKey(bytes.NewReader(file), outsider, private); !bytes.Equal(got, secret) {
 				t.Errorf("got %q, %v", got, err)
 			}
 			plain, err := age.Decrypt(bytes.NewReader(file), private)
@@ -74,8 +74,8 @@ func TestTheKeyOfTheCA(t *testing.T) {
 			must(t, err)
 			wantSnapshotWithoutKey(snapshot)
 		}
-		if _, err := ReadCAKey(bytes.NewReader(file), stranger); err == nil || bytes.Contains(file, secret) {
-			t.Error("a stranger can read the key")
+		if _, err := ReadCAKey(bytes.NewReader(file), outsider); err == nil || bytes.Contains(file, secret) {
+			t.Error("an outsider can read the key")
 		}
 	}
 

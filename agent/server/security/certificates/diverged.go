@@ -19,12 +19,12 @@ func isInChain(s *state.Store, ref wire.StatementRef) bool {
 
 // hasComeBack reports whether a member with a record follows this cluster's statements now.
 func hasComeBack(s *state.Store, m *wire.MemberState) bool {
-	return s.StrandedMember(m.Node) != nil && isInChain(s, m.Statements.Current)
+	return s.DivergedMember(m.Node) != nil && isInChain(s, m.Statements.Current)
 }
 
-// recordStranded runs on the leader, for a member that has said that it is stranded. The server that it has met may merely lag, and the
+// recordDiverged runs on the leader, for a member that has said that it has diverged. The server that it has met may merely lag, and the
 // leader may be able to come forward to the member.
-func (iss *Issuer) recordStranded(ctx context.Context, req *wire.WriteRowRequest) error {
+func (iss *Issuer) recordDiverged(ctx context.Context, req *wire.WriteRowRequest) error {
 	node := req.Row.Node // not the name in the request, which the member has not proved
 	if req.Signed != nil {
 		shown, err := roster.Parse(req.Signed.Text)
@@ -39,11 +39,11 @@ func (iss *Issuer) recordStranded(ctx context.Context, req *wire.WriteRowRequest
 	if canFollow, err := iss.cfg.LeaveBehind(ctx, req.Statement, req.Signed); canFollow || err != nil {
 		return err
 	}
-	if known := iss.cfg.State().StrandedMember(node); known != nil && known.HasAsked {
+	if known := iss.cfg.State().DivergedMember(node); known != nil && known.HasAsked {
 		return nil
 	}
 	iss.log.Warn("a member cannot follow the trust statements of this cluster, and needs a join token", "node", node)
-	return iss.calls.WriteNotes(ctx, state.StrandedChange(state.Stranded{Node: node, HasAsked: true}))
+	return iss.calls.WriteNotes(ctx, state.DivergedChange(state.DivergedMember{Node: node, HasAsked: true}))
 }
 
 // leaveFormerStatement runs on the leader before a join token resets the trust of an agent. If the servers have lost the agent's former
@@ -56,10 +56,10 @@ func (iss *Issuer) leaveFormerStatement(ctx context.Context, former wire.Stateme
 	return err
 }
 
-// ForgetStranded ends the record of a node, if there is one. Only the leader may call it.
-func (iss *Issuer) ForgetStranded(ctx context.Context, node string) error {
-	if iss.cfg.State().StrandedMember(node) == nil {
+// ForgetDiverged ends the record of a node, if there is one. Only the leader may call it.
+func (iss *Issuer) ForgetDiverged(ctx context.Context, node string) error {
+	if iss.cfg.State().DivergedMember(node) == nil {
 		return nil
 	}
-	return iss.calls.WriteNotes(ctx, state.StrandedDeletion(node))
+	return iss.calls.WriteNotes(ctx, state.DivergedDeletion(node))
 }

@@ -10,34 +10,36 @@ import (
 // This file stores what a cluster knows about the members that follow other trust statements than its own.
 
 const (
-	strandedPrefix = RosterPrefix + "stranded/"  // followed by the node name in lower case
+	divergedPrefix = RosterPrefix + "stranded/"  // followed by the node name in lower case
 	minNumberKey   = RosterPrefix + "min-number" // see MinStatementNumber
 )
 
-// Stranded is the record of such a member.
-type Stranded struct {
+// DivergedMember is the record of such a member.
+type DivergedMember struct {
 	Node string
 	// HasAsked means that the member has reached a server, and could not follow it. Otherwise it has not been back since a restore into
 	// this cluster, and can follow for as long as the cluster keeps its CA.
 	HasAsked bool `json:",omitempty"`
 }
 
-// StrandedMember returns the record of a node, or nil.
-func (s *Store) StrandedMember(node string) *Stranded {
-	return readNote[*Stranded](metadata(s.read(nil), nil, strandedPrefix+fold(node)))
+// DivergedMember returns the record of a node, or nil.
+func (s *Store) DivergedMember(node string) *DivergedMember {
+	return readNote[*DivergedMember](metadata(s.read(nil), nil, divergedPrefix+fold(node)))
 }
 
-// StrandedMembers returns all records.
-func (s *Store) StrandedMembers() iter.Seq[*Stranded] {
-	return notesBelow(s, strandedPrefix, readNote[*Stranded])
+// DivergedMembers returns all records.
+func (s *Store) DivergedMembers() iter.Seq[*DivergedMember] {
+	return notesBelow(s, divergedPrefix, readNote[*DivergedMember])
 }
 
-// StrandedChange returns the change that stores a record.
-func StrandedChange(m Stranded) MetadataChange { return noteChange(strandedPrefix+fold(m.Node), m) }
+// DivergedChange returns the change that stores a record.
+func DivergedChange(m DivergedMember) MetadataChange {
+	return noteChange(divergedPrefix+fold(m.Node), m)
+}
 
-// StrandedDeletion returns the change that deletes the record of a node.
-func StrandedDeletion(node string) MetadataChange {
-	return MetadataChange{Key: strandedPrefix + fold(node)}
+// DivergedDeletion returns the change that deletes the record of a node.
+func DivergedDeletion(node string) MetadataChange {
+	return MetadataChange{Key: divergedPrefix + fold(node)}
 }
 
 // MinStatementNumber returns roster.Facts.MinNumber.
