@@ -84,7 +84,7 @@ func TestIssueSelfDuringAChangeOfTheCA(t *testing.T) {
 					name    string
 					prepare func() (*wire.CARoot, error)
 				}{
-					{"first", ca.Root},
+					{"first", ca.LoadOrCreate},
 					{"second", func() (*wire.CARoot, error) { return ca.PrepareSuccessor(roots["first"]) }},
 					{"third", func() (*wire.CARoot, error) { return ca.PrepareSuccessor(roots["second"]) }},
 					{"other", func() (*wire.CARoot, error) { return ca.PrepareUnsigned(roots["third"]) }},

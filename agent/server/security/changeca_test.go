@@ -40,7 +40,7 @@ func TestImportCA(t *testing.T) {
 		}
 		return ca
 	}
-	ca, outsider := newCA(), newCA()
+	ca, otherCA := newCA(), newCA()
 	cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc1", Domain: "consul", Days: 1})
 	if err != nil {
 		t.Fatal(err)
