@@ -41,6 +41,9 @@ type catchUpState struct {
 	// unreached and isDiverged are the result of the last attempt.
 	unreached  []string
 	isDiverged bool
+	// metReturnedServer means that an unreached server has accepted a connection since. It may have been starting, so the backoff begins
+	// anew. That happens once in each outage, because anybody can open a port.
+	metReturnedServer bool
 
 	// These are what the last check has found: a sure reason to ask, a peer with an unknown gossip key, and that the only reason is
 	// one that all agents may have.
@@ -82,10 +85,11 @@ func (t *catchUpState) check() *need {
 	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
 	t.mustAsk, t.isCommon = hasOwnReason || isCutOff, !hasOwnReason && !t.metOtherKey
 	if !t.mustAsk && !t.metOtherKey {
-		t.unreached, t.isDiverged = nil, false
+		t.unreached, t.isDiverged, t.metReturnedServer = nil, false, false
 		return nil
 	}
-	n := &need{cause: fmt.Sprint(statement.Ref().Hash, needsSurvey), backoff: patient, cost: surveyCost, isCommon: t.isCommon}
+	cause := fmt.Sprint(statement.Ref().Hash, needsSurvey, t.metReturnedServer)
+	n := &need{cause: cause, backoff: patient, cost: surveyCost, isCommon: t.isCommon}
 	if t.isDiverged && isCutOff {
 		n.cause, n.backoff = "diverged", every(divergedPause)
 	}
@@ -106,7 +110,10 @@ func (t *catchUpState) askAll(ctx context.Context) error {
 }
 
 func (t *catchUpState) askAt(ctx context.Context, addrs []string) (err error) {
+	earlier := t.unreached
 	t.unreached, err = t.ask(ctx, addrs, t.metOtherKey)
+	hasReturned := func(addr string) bool { return !slices.Contains(t.unreached, addr) }
+	t.metReturnedServer = t.metReturnedServer || slices.ContainsFunc(earlier, hasReturned)
 	t.isDiverged = errors.Is(err, errDiverged) || (t.isDiverged && addrs != nil)
 	return err
 }

@@ -81,6 +81,35 @@ func TestCatchUpBacksOff(t *testing.T) {
 	}
 }
 
+// A restored server accepts connections a moment before it has a statement to show. An agent that asks just then must not fall back to
+// the pauses of the long outage.
+func TestCatchUpAtAServerThatIsStarting(t *testing.T) {
+	t.Parallel()
+	for _, outage := range []time.Duration{time.Minute, 3 * time.Minute, 10 * time.Minute, time.Hour} {
+		simulateClient(t, 3, func(t *testing.T, c *simulatedClient) {
+			c.cfg.Settings().Enrolled = true
+			c.answers.missingSince.Store(new(time.Now()))
+			listensAt := time.Now().Add(outage)
+			var firstAsked, caughtUp time.Time
+			attendFor(t, c.Keeper, outage+10*time.Minute, c.catchUpDuties(func(_ context.Context, addrs []string, _ bool) ([]string, error) {
+				switch now := time.Now(); {
+				case now.Before(listensAt):
+					return []string{"a", "b"}, nil
+				case addrs != nil && !slices.Contains(addrs, "a"):
+				case firstAsked.IsZero():
+					firstAsked = now
+				case now.Sub(firstAsked) > time.Second && caughtUp.IsZero():
+					caughtUp = now
+				}
+				return []string{"b"}, nil
+			})...)
+			if took := caughtUp.Sub(listensAt); caughtUp.IsZero() || took > 30*time.Second {
+				t.Errorf("after an outage of %s, the agent has caught up after %s", outage, took)
+			}
+		})
+	}
+}
+
 // statementAfter returns the statement that follows last, which may be nil.
 func statementAfter(t *testing.T, last *roster.Statement, facts roster.Facts) *roster.Statement {
 	t.Helper()
