@@ -5,7 +5,7 @@ data_dir = "/var/lib/lictor"
 # The addresses of all servers.
 retry_join = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 
-# If the machine has several private addresses: the one that other agents can reach.
+# If the machine has several private addresses, or only IPv6: the address that other agents can reach.
 # bind_addr = "10.0.0.1"
 
 # A new server waits for a token in this file, or for "lictor init". Later starts need neither.

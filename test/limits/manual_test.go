@@ -50,7 +50,11 @@ func TestManualLimits(t *testing.T) {
 		if !slices.ContainsFunc(subject.rows, func(r row) bool { return r.above != "refused" }) { // the page says that once
 			dropColumn(rows, aboveColumn)
 		}
-		manual.Table(t, "reference/limits.md", subject.name, rows)
+		page := "reference/limits.md"
+		if subject.name == "background" { // an operator can neither see nor change these
+			page = "development/architecture.md"
+		}
+		manual.Table(t, page, subject.name, rows)
 	}
 }
 

@@ -6,7 +6,7 @@ import (
 	"lictor/internal/limit"
 )
 
-// table has every limit that a user can meet. Each subject is a table in docs/reference/limits.md: run "make docs" after a change.
+// table has every limit that a user can meet. Each subject is a table in docs/: run "make docs" after a change.
 var table = []subject{
 	{"requests", []row{
 		{
