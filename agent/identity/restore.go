@@ -145,22 +145,25 @@ func CheckRestore(ctx context.Context, cfg *EnrollSettings) error {
 // hasCA is false if connect.enabled is.
 func NewSuccessor(cfg *EnrollSettings, lost LostCluster, o RestoreOptions, hasCA bool) (s Successor, err error) {
 	isMember := cfg.wantsToEnroll() || lost.certifiedServers()
-	// The step of "lictor secure" overrules cert_file here, as it did on the lost servers. But -new-ca must shut out a thief, who has the
-	// certificates in files too.
-	mayKeepFiles := lost.Plan.HasStep() && lost.certifiedServers() && !o.NewCA
 	switch {
 	case !hasCA && (isMember || o.CAKey != nil):
 		return s, errors.New("connect.enabled is false, which leaves the cluster without a CA. Remove that setting")
 	case !hasCA:
 		return s, nil
-	case isMember && cfg.CertFile != "" && !mayKeepFiles:
-		return s, errOwnCertificate
 	}
 	if s.CA, s.Origin, err = chooseCA(authority.NewWith(cfg.Self.DataDir, cfg.CA), lost, o); err != nil {
 		return s, err
 	}
 	if !isMember {
 		return s, nil
+	}
+	// After "lictor secure", cert_file may stay in the configuration, and the clients accept a certificate from the cluster's CA in its
+	// place. But a new CA may have to shut out a thief, who has the files too.
+	self := cfg.Self
+	self.ReplacesCert = cfg.CertFile != ""
+	wasSecured, keepsCA := lost.Plan.HasStep() && lost.certifiedServers(), s.Origin == SameCA || s.Origin == UnknownCA
+	if self.ReplacesCert && !(wasSecured && keepsCA) {
+		return s, errOwnCertificate
 	}
 	if _, clients := lost.countMembers(); s.Origin == NewCA && clients > 0 && !o.NewCA {
 		return s, fmt.Errorf("the snapshot has %s that would refuse a new CA. Pass your copy of the servers' authority/ca-key.pem "+
@@ -177,7 +180,7 @@ func NewSuccessor(cfg *EnrollSettings, lost LostCluster, o RestoreOptions, hasCA
 		options.GossipKey = s.NewGossipKey
 	}
 	s.Plan = lost.planToContinue(s.Origin)
-	s.Member, err = cfg.Self.NewFirstServer(s.CA, options)
+	s.Member, err = self.NewFirstServer(s.CA, options)
 	return s, err
 }
 

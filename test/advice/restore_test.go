@@ -191,6 +191,17 @@ func TestRestoreWithOneCommand(t *testing.T) {
 			s.cannotRestore("-restore=backup.snap -new-ca", "Remove the TLS files") // a thief has them too
 			return s.restores(withKey, keepsCA)
 		}, joinsWithToken},
+		"certificates without roles, then lictor secure": {func(t *testing.T) (server, client console) {
+			server, client = byHandConsoles(t, harness.VerifyKeys(false, true, false))
+			server.installs("tls cert create -client -domain=example")
+			server.restart()
+			return server, client
+		}, func(s console) string {
+			s.runs("authority import ca.pem ca-key.pem")
+			s.says("secure -yes", "Strict")
+			s.savesAndDies()
+			return s.restores(withKey, keepsCA)
+		}, joinsWithToken},
 		"plaintext": {plainConsoles, func(s console) string {
 			s.savesAndDies()
 			return s.restores("-restore=backup.snap", "They encrypt only as their configuration says")

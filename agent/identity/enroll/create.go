@@ -68,5 +68,5 @@ func (f *FirstServer) Save(plan *wire.SecurePlan) error {
 	if plan.HasStep() {
 		f.membership.Step, f.membership.Settings = plan.Step, plan.Settings()
 	}
-	return f.agent.save(f.membership, f.key, &settings{NodeName: f.agent.ChosenNode, BootstrapExpect: 1})
+	return f.agent.save(f.membership, f.key, &settings{NodeName: f.agent.ChosenNode, BootstrapExpect: 1, ReplacesCert: f.agent.ReplacesCert})
 }

@@ -41,7 +41,7 @@ type Agent struct {
 	KeyExchanges       []tls.CurveID // the TLS key exchanges that the agent permits for RPC
 	// The agent's gossip settings before its adoption. The adoption does not weaken them.
 	GossipVerifyIncoming, GossipVerifyOutgoing bool
-	// ReplacesCert means that the certificate from an adoption replaces the one in the agent's configuration, for RPC.
+	// ReplacesCert means that the certificate from an adoption or a restore replaces the one in the agent's configuration, for RPC.
 	ReplacesCert bool
 	// AutoEncryptCert is the agent's certificate from auto_encrypt in PEM, if it has one. An adoption keeps its additional names.
 	AutoEncryptCert []byte
