@@ -41,9 +41,9 @@ type catchUpState struct {
 	// unreached and isDiverged are the result of the last attempt.
 	unreached  []string
 	isDiverged bool
-	// metReturnedServer means that an unreached server has accepted a connection since. It may have been starting, so the backoff begins
-	// anew. That happens once in each outage, because anybody can open a port.
-	metReturnedServer bool
+	// returned has the servers that have accepted a connection after they were unreached. Such a server may have been starting, so the
+	// backoff begins anew. That happens once for each address in an outage, because anybody can open a port.
+	returned []string
 
 	// These are what the last check has found: a sure reason to ask, a peer with an unknown gossip key, and that the only reason is
 	// one that all agents may have.
@@ -85,10 +85,10 @@ func (t *catchUpState) check() *need {
 	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
 	t.mustAsk, t.isCommon = hasOwnReason || isCutOff, !hasOwnReason && !t.metOtherKey
 	if !t.mustAsk && !t.metOtherKey {
-		t.unreached, t.isDiverged, t.metReturnedServer = nil, false, false
+		t.unreached, t.isDiverged, t.returned = nil, false, nil
 		return nil
 	}
-	cause := fmt.Sprint(statement.Ref().Hash, needsSurvey, t.metReturnedServer)
+	cause := fmt.Sprint(statement.Ref().Hash, needsSurvey, len(t.returned))
 	n := &need{cause: cause, backoff: patient, cost: surveyCost, isCommon: t.isCommon}
 	if t.isDiverged && isCutOff {
 		n.cause, n.backoff = "diverged", every(divergedPause)
@@ -112,8 +112,11 @@ func (t *catchUpState) askAll(ctx context.Context) error {
 func (t *catchUpState) askAt(ctx context.Context, addrs []string) (err error) {
 	earlier := t.unreached
 	t.unreached, err = t.ask(ctx, addrs, t.metOtherKey)
-	hasReturned := func(addr string) bool { return !slices.Contains(t.unreached, addr) }
-	t.metReturnedServer = t.metReturnedServer || slices.ContainsFunc(earlier, hasReturned)
+	for _, addr := range earlier {
+		if !slices.Contains(t.unreached, addr) && !slices.Contains(t.returned, addr) {
+			t.returned = append(t.returned, addr)
+		}
+	}
 	t.isDiverged = errors.Is(err, errDiverged) || (t.isDiverged && addrs != nil)
 	return err
 }
