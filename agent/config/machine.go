@@ -90,7 +90,7 @@ func (b *builder) checkableTLS(tc tlsutil.Config) tlsutil.Config {
 			s.VerifyIncoming, s.VerifyOutgoing, s.VerifyServerHostname = false, false, false
 		}
 	}
-	if b.mayBeElsewhere("datacenter") || b.mayBeElsewhere("domain") { // a certificate with another name then causes only a warning
+	if b.mayBeElsewhere("datacenter") { // a certificate with another name then causes only a warning
 		tc.InternalRPC.VerifyServerHostname = false
 	}
 	return tc

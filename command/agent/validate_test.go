@@ -147,6 +147,11 @@ func TestValidateOfParts(t *testing.T) {
 		if got := validate("validate", append(settings, dataDir)); got.Status != 0 {
 			t.Errorf("%s: the whole configuration is invalid: %+v", name, got)
 		}
+		if name == "the server's name" {
+			if got := validate("validate -partial", append(settings[:3:3], `datacenter = "dc3"`)); got.Status != 1 {
+				t.Errorf("-partial accepts the certificate of another datacenter: %+v", got)
+			}
+		}
 		for subset := 1; subset < 1<<len(settings); subset++ {
 			var part []string
 			for i, text := range settings {
