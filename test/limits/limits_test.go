@@ -125,7 +125,7 @@ func (c *cluster) try(row row, f figure, n int, send trial) error {
 	case errors.Is(err, errCut) && f.isCut && row.id == "":
 		return nil
 	case errors.Is(err, errCut) && f.isCut:
-		return c.checkReported(row.id, refusals)
+		return c.awaitReport(row.id, refusals)
 	case !isRefusal(err):
 		return fmt.Errorf("%d gives %v, want a refusal", n+1, err)
 	case overHTTP && status != "" && strconv.Itoa(answer.Code) != status:
@@ -133,7 +133,7 @@ func (c *cluster) try(row row, f figure, n int, send trial) error {
 	case !f.isNamedIn(err.Error(), n):
 		return fmt.Errorf("the refusal does not name the limit of %s: %v", f.format(n), err)
 	case isFromAnAgent(err):
-		return errors.Join(c.checkNotRetried(row.id, refusals), c.checkReported(row.id, refusals))
+		return errors.Join(c.awaitReport(row.id, refusals), c.checkNotRetried(row.id, refusals))
 	}
 	return nil
 }

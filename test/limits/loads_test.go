@@ -43,7 +43,7 @@ func (c *cluster) tryOrdinaryLoads() {
 				if err := load.send(); !errors.Is(err, errCut) {
 					c.t.Fatalf("got %v, want a cut", err)
 				}
-				harness.Await(c.t, "the report", func() error { return c.checkReported(load.cutForPublic, before) })
+				harness.Must(c.t, c.awaitReport(load.cutForPublic, before))
 				return
 			}
 			harness.Must(c.t, load.send())

@@ -49,6 +49,11 @@ func (c *cluster) metric(a *harness.Agent, series string) (sum int) {
 // agents returns all running agents, also those that are a cluster of their own.
 func (c *cluster) agents() []*harness.Agent { return append(c.Running(), c.apart...) }
 
+// awaitReport waits for checkReported. A caller can see a refusal first: a server closes a connection, and then counts it.
+func (c *cluster) awaitReport(name limit.Name, before refusalCounts) error {
+	return harness.Poll("the report", func() error { return c.checkReported(name, before) })
+}
+
 // checkReported returns an error unless an agent has counted a refusal since before, and names the limit in its health.
 func (c *cluster) checkReported(name limit.Name, before refusalCounts) error {
 	for a, count := range c.countRefusals(name) {
