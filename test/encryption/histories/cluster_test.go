@@ -53,6 +53,7 @@ type machine struct {
 	knownAddresses []string
 	admittedAt     int // history.moment at its admission
 	launchMark     int // the position in its log at its last start
+	forgottenMark  int // the position in its log when the servers last forgot it
 
 	theft *theft // nil for an honest machine
 	seen  progress

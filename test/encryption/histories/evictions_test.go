@@ -139,12 +139,16 @@ func (h *history) tryEviction(server, victim *machine, force bool) bool {
 var evictedWithoutRecord = regexp.MustCompile(`(\S+) can still get in if it has one of these:\n  A certificate with another name.*\n` +
 	`All .* use only the new gossip key .*\n\S+ is no longer in the member list or the catalog\.\n`)
 
-// onlyLacksRecordOfVictim reports whether an eviction is complete, except that the servers have no record of the victim. A client with
-// auto_encrypt has no row in the roster, and only its ACL token binds it to a name. The servers lose that token if they go back to a time
-// before its admission.
+// onlyLacksRecordOfVictim reports whether an eviction is complete, except that the servers have no record of the victim.
 func (h *history) onlyLacksRecordOfVictim(output string) bool {
 	match := evictedWithoutRecord.FindStringSubmatch(output)
-	return match != nil && slices.ContainsFunc(h.evicted, func(m *machine) bool { return m.Name == match[1] && m.autoEncrypt && m.isForgotten })
+	return match != nil && slices.ContainsFunc(h.evicted, func(m *machine) bool { return m.Name == match[1] && m.isUnrecorded() })
+}
+
+// isUnrecorded reports whether nothing on the servers binds a client to its name. They lose its row and its join token, or the ACL token of
+// a client with auto_encrypt, if they go back to a time before its admission. A new join token makes a new record.
+func (m *machine) isUnrecorded() bool {
+	return m.isForgotten && !strings.Contains(m.Log().Since(m.forgottenMark), "==> Joined datacenter")
 }
 
 // finishEvictions repeats each eviction that has not exited with 0, or that a recovery has undone. An older disk may not know the machine.

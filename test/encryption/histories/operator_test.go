@@ -46,7 +46,7 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 				if !exitsWith2(err) {
 					h.t.Errorf("evict names a way in, and ends with the error %v, want the status 2", err)
 				}
-				h.record("  the eviction is as complete as it can be: the servers have lost the ACL token of the machine")
+				h.record("  the eviction is as complete as it can be: the servers have lost their record of the machine")
 				return output, nil
 			}
 			return output, err

@@ -36,7 +36,9 @@ func (h *history) goBackTo(then past) {
 	}
 	h.stopThieves(asServer)
 	for _, m := range slices.Concat(h.clients(), filter(h.members, func(m *machine) bool { return m == h.remote })) {
-		m.isForgotten = m.isForgotten || m.admittedAt > then.moment
+		if m.isForgotten || m.admittedAt > then.moment {
+			m.isForgotten, m.forgottenMark = true, m.Log().Mark()
+		}
 		if m == h.remote || m.admittedAt > then.moment || statementNumber(m.DataDir()) > then.statement.Number {
 			m.token.possible, m.token.logMark = true, m.Log().Mark()
 		}
