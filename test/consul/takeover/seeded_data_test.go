@@ -190,6 +190,8 @@ func (d *randomData) compare() {
 // agreedAnswer returns the answer of the servers to a stale read, with one object in each line, or an error if they differ.
 func (d *randomData) agreedAnswer(servers []*harness.Agent, path string, isCompared func(field string) bool) (string, error) {
 	renumbered := d.release.Before("1.10") && slices.Contains(catalogReads, path) // by a server that starts from a snapshot
+	// Consul leaves old tags in the checks that a registration does not name, until it starts from a snapshot.
+	mayHaveOldTags := strings.HasPrefix(path, "/v1/health/")
 	var first []string
 	for i, s := range servers {
 		var objects []any
@@ -199,7 +201,7 @@ func (d *randomData) agreedAnswer(servers []*harness.Agent, path string, isCompa
 		var lines []string
 		for _, object := range objects {
 			line, err := json.Marshal(pruned(object, func(field string) bool {
-				return isCompared(field) && !(renumbered && strings.HasSuffix(field, "Index"))
+				return isCompared(field) && !(renumbered && strings.HasSuffix(field, "Index")) && !(mayHaveOldTags && field == "ServiceTags")
 			}))
 			must(d, err)
 			lines = append(lines, string(line))
