@@ -19,14 +19,14 @@ import (
 // followKeys performs the current phase of a change of the gossip key, and confirms it to the leader. It reports whether the caller
 // has to retry.
 // It does nothing if no change is in progress, if the change withholds the new key from this node, or if gossip is not encrypted.
-func (f *follower) followKeys(ctx context.Context, change *wire.KeyChange) (mustRetry bool) {
-	k := f.k
+func (f *follower) followKeys(ctx context.Context, plan *wire.SecurePlan) (mustRetry bool) {
+	k, change := f.k, &plan.Keys
 	self := k.cfg.Settings().Self
 	if change.Phase == wire.KeysSettled || change.Lacks(self.Datacenter, self.Node) || !k.cfg.LAN.Encrypted() {
 		return false
 	}
 	err := k.changeKeys(ctx, change)
-	confirmation := &wire.SecureConfirmation{Keys: change.Phase, Key: change.Key}
+	confirmation := &wire.SecureConfirmation{Index: plan.ModifyIndex, Keys: change.Phase, Key: change.Key}
 	if err != nil && f.failures == 0 { // the server may not have the key yet, so the leader is not told of the first failure
 		k.log.Debug("could not take part in the gossip key rotation at once; will try again", "key", change.Key, "error", err)
 		return true
@@ -39,8 +39,7 @@ func (f *follower) followKeys(ctx context.Context, change *wire.KeyChange) (must
 	if confirmErr != nil && ctx.Err() == nil {
 		k.log.Debug("could not tell the leader about a change of the gossip key; will try again", "key", change.Key, "error", confirmErr)
 	}
-	failed := err != nil || confirmErr != nil
-	return ctx.Err() == nil && failed
+	return err != nil || confirmErr != nil
 }
 
 // changeKeys applies the phase of the change to each encrypted gossip pool.

@@ -78,8 +78,10 @@ func (f *follower) attempt(ctx context.Context) error {
 	if answer.Plan == nil { // the state of the servers was replaced since the check
 		return nil
 	}
-	if mustRetry := f.followKeys(ctx, &answer.Plan.Keys) || f.followStep(ctx, answer); mustRetry {
-		f.failures++
+	if mustRetry := f.followKeys(ctx, answer.Plan) || f.followStep(ctx, answer); mustRetry {
+		if ctx.Err() == nil { // an interruption is no failure: the next attempt is urgent, and need not ask for the plan first
+			f.failures++
+		}
 		return nil
 	}
 	f.followed, f.followedAt, f.failures, k.unconfirmed = answer, time.Now(), 0, false

@@ -47,3 +47,26 @@ func TestMemberReportsOnlyNewCAs(t *testing.T) {
 		}
 	})
 }
+
+// News can interrupt an agent while it confirms. The leader still waits for that confirmation, and tells it from late ones by the index.
+func TestInterruptedConfirmationIsRepeated(t *testing.T) {
+	t.Parallel()
+	simulateClient(t, 1, func(t *testing.T, c *simulatedClient) {
+		key, _ := c.cfg.LAN.Fingerprints()
+		plan := &wire.SecurePlan{Keys: wire.KeyChange{Key: key, Phase: wire.KeysUse}}
+		plan.ModifyIndex = 7
+		c.answers.newest.Store(&wire.SecurePlanReply{Plan: plan})
+		var indexes []uint64
+		c.cfg.Call = func(ctx context.Context, method string, args, _ any) error {
+			if method == wire.MethodSecureConfirm {
+				if indexes = append(indexes, args.(*wire.SecureConfirmation).Index); len(indexes) == 1 {
+					c.interrupt()
+				}
+			}
+			return ctx.Err()
+		}
+		if attendFor(t, c.Keeper, time.Hour, c.planDuty()); !slices.Equal(indexes, []uint64{7, 7}) {
+			t.Errorf("the agent has confirmed the plans %v, want 7, and 7 once more", indexes)
+		}
+	})
+}

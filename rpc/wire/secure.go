@@ -369,7 +369,7 @@ type SecurePlanReply struct {
 type SecureConfirmation struct {
 	Node  string
 	Step  SecureStep
-	Index uint64 // ModifyIndex of the plan that the agent has followed
+	Index uint64 // ModifyIndex of the plan that the agent has followed. Agents of older releases send it only with a step
 	Error string // why the agent has not taken the step; "" if it has
 	// Ahead lists the problems that the next step would cause, as far as the agent could test that step.
 	Ahead []string

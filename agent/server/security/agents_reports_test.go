@@ -79,7 +79,9 @@ func TestAwaitAgents(t *testing.T) {
 			begin := time.Now().Add(time.Second)
 			for _, a := range row.agents {
 				for _, r := range a.reports {
-					record := func() { e.Plan.Reports.Record(wire.SecureConfirmation{Node: a.Node}, &wire.EncryptionReport{CA: r.ca}) }
+					record := func() {
+						e.Plan.Reports.Record(wire.SecureConfirmation{Node: a.Node}, &wire.EncryptionReport{CA: r.ca}, 0)
+					}
 					defer time.AfterFunc(time.Until(begin.Add(r.at)), record).Stop()
 				}
 			}

@@ -90,7 +90,7 @@ func followKeyChange(t testing.TB, n *servertest.Node, lan *gossip.Pool) {
 	wantError(t, phases[change.Phase](key), "")
 	n.Raft.See(slices.DeleteFunc(n.Raft.Members(), func(m serf.Member) bool { return change.Lacks("dc1", m.Name) })...)
 	for _, m := range n.Raft.Members() {
-		n.Security.Plan.Reports.Record(wire.SecureConfirmation{Node: m.Name, Key: change.Key, Keys: change.Phase}, nil)
+		n.Security.Plan.Reports.Record(wire.SecureConfirmation{Node: m.Name, Key: change.Key, Keys: change.Phase}, nil, 0)
 	}
 }
 

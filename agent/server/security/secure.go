@@ -436,7 +436,11 @@ func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation
 		e.log.Warn(warning, "node", call.Printable(req.Node), "reason", call.Printable(req.Error))
 	}
 	report, _ := encryption.Decode(req.Report) // limits its size. Without a valid report, the leader asks by gossip
-	e.Plan.Reports.Record(*req, report)
+	var planIndex uint64
+	if _, plan := e.cfg.State().SecurePlan(nil); plan != nil {
+		planIndex = plan.ModifyIndex
+	}
+	e.Plan.Reports.Record(*req, report, planIndex)
 	return nil
 }
 

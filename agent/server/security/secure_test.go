@@ -1,6 +1,7 @@
 package security_test
 
 import (
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -110,6 +111,32 @@ func TestConfirmationCarriesAReport(t *testing.T) {
 		got := a.leader.Security.Plan.Reports.Of(node)
 		if isKept := got.Encryption != nil && got.Encryption.CA == ca; isKept != (node == "valid") || got.Step == nil || got.Step.Report != nil {
 			t.Errorf("%s: the leader has %+v, want the step, and only a valid report", node, got)
+		}
+	}
+}
+
+// A call that an agent has repeated through another server can still arrive through the first one, after later calls. The agent does not
+// confirm the present plan a second time, so a leader that forgot that confirmation would wait forever.
+func TestLateConfirmationsDoNotCount(t *testing.T) {
+	t.Parallel()
+	a := startAuthority(t, nil, nil)
+	a.decide(wire.SecurePlan{})
+	present := a.plan().ModifyIndex
+	older, old, beforeRestore := present-2, present-1, present+1000
+	for _, order := range [][]uint64{
+		{older, old, present}, {old, older, present}, {older, present, old}, {old, present, older}, {present, older, old}, {present, old, older},
+		{beforeRestore, present, old},
+	} {
+		node := fmt.Sprint(order)
+		for _, index := range order {
+			for _, c := range []wire.SecureConfirmation{{Step: wire.SecureStrict}, {Keys: wire.KeysUse}} {
+				c.Node, c.Index, c.Member = node, index, index == present
+				must(t, a.follower.Call(t.Context(), wire.MethodSecureConfirm, &c, &wire.SecureConfirmReply{}))
+			}
+		}
+		if got := a.leader.Security.Plan.Reports.Of(node); got.Step.Index != present || got.Keys.Index != present || !got.Member {
+			t.Errorf("after %v, the leader has the step of plan %d, the phase of plan %d, and Member=%t, want all of plan %d",
+				order, got.Step.Index, got.Keys.Index, got.Member, present)
 		}
 	}
 }

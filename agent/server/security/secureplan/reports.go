@@ -38,19 +38,27 @@ func newReports() *Reports {
 	return &Reports{byNode: map[string]Report{}, awaited: map[int]chan struct{}{}}
 }
 
-// Record adds a confirmation to the report of its agent. encryption is the decoded c.Report, or nil.
-func (r *Reports) Record(c wire.SecureConfirmation, encryption *wire.EncryptionReport) {
+// Record adds a confirmation to the report of its agent. encryption is the decoded c.Report, or nil. planIndex is the ModifyIndex of the
+// present plan.
+//
+// A call that the agent has repeated through another server can still arrive through the first one, after later calls. So a confirmation
+// of an earlier plan does not replace one of the present plan, which the agent would not send again.
+func (r *Reports) Record(c wire.SecureConfirmation, encryption *wire.EncryptionReport, planIndex uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	report := r.byNode[wire.Fold(c.Node)]
-	report.Member, report.Encryption, report.EncryptionAt = c.Member, encryption, time.Now()
-	c.Report = nil // saves memory
+	var replaced *wire.SecureConfirmation
 	switch {
 	case c.Keys != wire.KeysSettled:
-		report.Keys = &c
+		replaced, report.Keys = report.Keys, &c
 	case c.Step != wire.SecureUnknown:
-		report.Step = &c
+		replaced, report.Step = report.Step, &c
 	}
+	if isLate := replaced != nil && replaced.Index == planIndex && c.Index < planIndex; isLate {
+		return
+	}
+	report.Member, report.Encryption, report.EncryptionAt = c.Member, encryption, time.Now()
+	c.Report = nil // saves memory
 	r.byNode[wire.Fold(c.Node)] = report
 	r.count++
 	if reached := r.awaited[r.count]; reached != nil {

@@ -29,7 +29,7 @@ func TestLeaderWakesAfterTheLastConfirmation(t *testing.T) {
 			go func() {
 				for i := range agents {
 					synctest.Wait()
-					s.Reports.Record(wire.SecureConfirmation{Node: fmt.Sprint("client-", i)}, nil)
+					s.Reports.Record(wire.SecureConfirmation{Node: fmt.Sprint("client-", i)}, nil, 0)
 				}
 			}()
 			done := s.Await(t.Context(), time.Second, func(state.WatchSet) int { passes++; return agents - len(s.Reports.All()) })
@@ -62,7 +62,7 @@ func TestPassesAreLimited(t *testing.T) {
 		defer cancel()
 		go func() {
 			for sleep.For(ctx, 3*time.Millisecond) {
-				s.Reports.Record(wire.SecureConfirmation{Node: "other"}, nil)
+				s.Reports.Record(wire.SecureConfirmation{Node: "other"}, nil, 0)
 			}
 		}()
 		if s.Await(ctx, time.Second, func(state.WatchSet) int { passes++; return 1 }); passes > 31 {
@@ -74,9 +74,9 @@ func TestPassesAreLimited(t *testing.T) {
 // An agent with outdated settings confirms its step again during a change of the gossip key. A report of its CAs may come later still.
 func TestStepAndKeyPhaseAreKeptApart(t *testing.T) {
 	r := newReports()
-	r.Record(wire.SecureConfirmation{Node: "Web", Keys: wire.KeysUse}, nil)
-	r.Record(wire.SecureConfirmation{Node: "web", Step: wire.SecureStrict, Member: true}, nil)
-	r.Record(wire.SecureConfirmation{Node: "web", Member: true}, nil)
+	r.Record(wire.SecureConfirmation{Node: "Web", Keys: wire.KeysUse}, nil, 0)
+	r.Record(wire.SecureConfirmation{Node: "web", Step: wire.SecureStrict, Member: true}, nil, 0)
+	r.Record(wire.SecureConfirmation{Node: "web", Member: true}, nil, 0)
 	if got := r.Of("WEB"); got.Keys.Keys != wire.KeysUse || got.Step.Step != wire.SecureStrict || !got.Member {
 		t.Errorf("the report is %+v, want both confirmations", got)
 	}
@@ -87,12 +87,12 @@ func TestLaterReportWins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, askedAt := newReports(), time.Now()
 		time.Sleep(time.Second)
-		r.Record(wire.SecureConfirmation{Node: "web"}, &wire.EncryptionReport{CA: "reported"})
+		r.Record(wire.SecureConfirmation{Node: "web"}, &wire.EncryptionReport{CA: "reported"}, 0)
 		r.RecordAnswer("web", &wire.EncryptionReport{CA: "answered before"}, askedAt)
 		if got := r.Of("web").Encryption.CA; got != "reported" {
 			t.Errorf("the CA is %q, want the reported one", got)
 		}
-		r.Record(wire.SecureConfirmation{Node: "web"}, nil)
+		r.Record(wire.SecureConfirmation{Node: "web"}, nil, 0)
 		if got := r.Of("web").Encryption; got != nil {
 			t.Errorf("after a confirmation from an older release, the report is %+v, want none", got)
 		}
