@@ -231,10 +231,13 @@ func addCheckWithoutRights(c *cluster, a *harness.Agent) {
 	})
 }
 
-func deleteServiceToken(c *cluster, a *harness.Agent) {
+// deleteServiceAndToken removes a service from the catalog that its agent cannot register again. The loss of the token alone is no fault,
+// because the permission for the node is enough to update the check.
+func deleteServiceAndToken(c *cluster, a *harness.Agent) {
 	t := c.newToken("-service-identity=" + serviceOf(a))
 	c.put(a, registerPath+"?token="+t.SecretID, definitionOf(a))
 	c.removeToken(t)
+	c.put(c.leader, "/v1/catalog/deregister", harness.Keys{"Node": a.Name, "ServiceID": serviceOf(a)})
 }
 
 func limit(hcl string) action { return reload("limits { " + hcl + " }") }

@@ -102,7 +102,7 @@ var breakages = []breakage{
 		kinds: "token", traits: unfelt},
 	{name: "agent-token-without-rights", in: withTokens, at: aClient, begin: addCheckWithoutRights, repair: undo,
 		kinds: "unsynced", traits: unfelt},
-	{name: "service-token-deleted", in: withTokens, at: aClient, begin: deleteServiceToken, repair: registerService,
+	{name: "service-and-token-deleted", in: withTokens, at: aClient, begin: deleteServiceAndToken, repair: registerService,
 		kinds: "unsynced"},
 	{name: "replication-token-deleted", in: replicating, at: theRemote, begin: deleteToken("replication"), repair: replaceToken("replication"),
 		kinds: "replication", traits: unfelt | everywhere | onlyItsSite},
