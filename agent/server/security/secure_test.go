@@ -120,9 +120,9 @@ func TestConfirmationCarriesAReport(t *testing.T) {
 func TestLateConfirmationsDoNotCount(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, nil, nil)
-	a.decide(wire.SecurePlan{})
-	present := a.plan().ModifyIndex
-	older, old, beforeRestore := present-2, present-1, present+1000
+	nextPlan := func() uint64 { a.decide(wire.SecurePlan{}); return a.plan().ModifyIndex }
+	older, old, present := nextPlan(), nextPlan(), nextPlan()
+	beforeRestore := present + 1000
 	for _, order := range [][]uint64{
 		{older, old, present}, {old, older, present}, {older, present, old}, {old, present, older}, {present, older, old}, {present, old, older},
 		{beforeRestore, present, old},
@@ -138,6 +138,14 @@ func TestLateConfirmationsDoNotCount(t *testing.T) {
 			t.Errorf("after %v, the leader has the step of plan %d, the phase of plan %d, and Member=%t, want all of plan %d",
 				order, got.Step.Index, got.Keys.Index, got.Member, present)
 		}
+	}
+
+	for _, c := range []wire.SecureConfirmation{{Index: present, Error: "it has failed"}, {}} {
+		c.Node, c.Keys = "rolled-back", wire.KeysUse
+		must(t, a.follower.Call(t.Context(), wire.MethodSecureConfirm, &c, &wire.SecureConfirmReply{}))
+	}
+	if got := a.leader.Security.Plan.Reports.Of("rolled-back").Keys; got.Error != "" {
+		t.Errorf("the leader has %+v, want the confirmation of the older release, which has no index", got)
 	}
 }
 

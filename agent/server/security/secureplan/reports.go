@@ -54,7 +54,8 @@ func (r *Reports) Record(c wire.SecureConfirmation, encryption *wire.EncryptionR
 	case c.Step != wire.SecureUnknown:
 		replaced, report.Step = report.Step, &c
 	}
-	if isLate := replaced != nil && replaced.Index == planIndex && c.Index < planIndex; isLate {
+	isOfEarlierPlan := c.Index != 0 && c.Index < planIndex // an agent that is rolled back to an older release may send no index
+	if isOfEarlierPlan && replaced != nil && replaced.Index == planIndex {
 		return
 	}
 	report.Member, report.Encryption, report.EncryptionAt = c.Member, encryption, time.Now()
