@@ -26,6 +26,11 @@ func (c *catalog) offers(id string) (offered bool) {
 	return offered
 }
 
+func (c *catalog) lists(id string) (listed bool) {
+	c.with(func() { listed = c.services[id] != nil })
+	return listed
+}
+
 var revocations = map[string]func(*guarded, string){
 	"deleted or expired": func(g *guarded, token string) { delete(g.tokens, token) },
 	"without rights":     func(g *guarded, token string) { g.tokens[token] = nil },
@@ -84,8 +89,8 @@ func (a *withRevokedToken) expect(change string, err error, offered bool) {
 	must(a.t, err)
 	for _, pause := range []time.Duration{0, 3 * time.Minute} {
 		time.Sleep(pause)
-		if synctest.Wait(); a.offers("w") != offered || a.services["w"] == nil {
-			a.t.Fatalf("%s after %s, the catalog has the services %v, and offers w: %t", pause, change, a.services, !offered)
+		if synctest.Wait(); a.offers("w") != offered || !a.lists("w") {
+			a.t.Fatalf("%s after %s, the catalog lists w: %t, and offers it: %t", pause, change, a.lists("w"), a.offers("w"))
 		}
 	}
 }
@@ -124,8 +129,8 @@ func TestCatalogFollowsAServiceWithARevokedToken(t *testing.T) {
 				a.expect("maintenance of the node", a.NodeMaintenance(true, "", tc.checkToken), false)
 				a.expect("its end", a.NodeMaintenance(false, "", ""), true)
 				must(t, a.DeregisterService("w"))
-				if synctest.Wait(); len(a.services) > 0 {
-					t.Errorf("after the deregistration, the catalog has %v", a.services)
+				if synctest.Wait(); a.lists("w") {
+					t.Error("after the deregistration, the catalog still lists w")
 				}
 			})
 		})
@@ -194,7 +199,7 @@ func TestMaintenanceWithARevokedTokenReturnsAfterALeave(t *testing.T) {
 					revoke(g, "operator")
 					g.catalog = newCatalog()
 					defer start(t, newRegistry(t, cfg))()
-					if synctest.Wait(); g.services["w"] == nil || g.offers("w") {
+					if synctest.Wait(); !g.lists("w") || g.offers("w") {
 						t.Errorf("the catalog has the services %v and the checks %v", g.services, g.checks)
 					}
 				})
