@@ -37,6 +37,8 @@ type history struct {
 	snapshot string        // the file of the last snapshot
 	oldCAs   int           // the rotations of the CA since the last -finish
 	ahead    time.Duration // how far all clocks have jumped for good
+
+	mayTakeKeyOfRemote bool // the servers have gone back since the last rotation of the gossip key, and dc2 may have a later key
 }
 
 // machine is an agent, and what the test knows about it.

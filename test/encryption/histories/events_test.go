@@ -98,7 +98,12 @@ func (h *history) makeLeader(server *machine) {
 
 func (h *history) rotateGossipKey(server *machine) {
 	h.record("keyring -rotate on %s", server.Name)
-	h.operate(server, "keyring -rotate")
+	if h.mayTakeKeyOfRemote { // that is a rotation too, and clients ignore the plan of older servers for half a minute
+		h.repeatUntilDone(server, "keyring -rotate")
+		h.mayTakeKeyOfRemote = false
+	} else {
+		h.operate(server, "keyring -rotate")
+	}
 }
 
 func (h *history) rotateCA(server *machine) {

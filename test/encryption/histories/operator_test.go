@@ -42,6 +42,7 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 				h.record("revoke an unused join token, as the command advises: %v", err)
 			}
 			h.revokeLostServers(server, output)
+			h.removeLostKeyHolders(server, output)
 			if h.onlyLacksRecordOfVictim(output) {
 				if !exitsWith2(err) {
 					h.t.Errorf("evict names a way in, and ends with the error %v, want the status 2", err)
@@ -84,7 +85,7 @@ var quorumAdvice = regexp.MustCompile(`A quorum with server (\S+), which has mis
 // lostServersIn returns the servers that are no members any more, of those that evict has named as partners of a thief.
 func (h *history) lostServersIn(output string) (names []string) {
 	for _, match := range quorumAdvice.FindAllStringSubmatch(output, -1) {
-		if !slices.ContainsFunc(h.members, func(m *machine) bool { return m.Name == match[1] }) {
+		if !h.hasMember(match[1]) {
 			names = append(names, match[1])
 		}
 	}
@@ -96,6 +97,22 @@ func (h *history) revokeLostServers(server *machine, output string) {
 		_, err := h.command(server, "authority revoke", name)
 		h.record("revoke the lost server %s, as the command advises: %v", name, err)
 	}
+}
+
+var keyHolderAdvice = regexp.MustCompile(`If it will not come back: lictor force-leave -wan ((\S+)\.dc\d)`)
+
+// removeLostKeyHolders removes servers of the other datacenter that are no members any more, if evict says that they may use the old key.
+func (h *history) removeLostKeyHolders(server *machine, output string) {
+	for _, match := range keyHolderAdvice.FindAllStringSubmatch(output, -1) {
+		if !h.hasMember(match[2]) {
+			_, err := h.command(server, "force-leave -wan", match[1])
+			h.record("force-leave -wan %s, as the command advises: %v", match[1], err)
+		}
+	}
+}
+
+func (h *history) hasMember(name string) bool {
+	return slices.ContainsFunc(h.members, func(m *machine) bool { return m.Name == name })
 }
 
 func exitsWith2(err error) bool { return err != nil && strings.Contains(err.Error(), "exit 2:") }

@@ -43,6 +43,7 @@ func (h *history) goBackTo(then past) {
 			m.token.possible, m.token.logMark = true, m.Log().Mark()
 		}
 	}
+	h.mayTakeKeyOfRemote = h.remote != nil
 	h.oldCAs = maxOldCAs - 1 // the number is unknown, so the next rotation drops all old CAs
 }
 
