@@ -68,10 +68,10 @@ endif
 
 ## race: runs all tests with the race detector, or those of PKG
 # The detector is in the tests, and in all agents that they start. It tests one package at a time: with the detector, the
-# agents of several packages overload the machine, and their handshakes time out.
+# agents of several packages overload the machine, and their handshakes time out. On a busy machine, test/advice alone takes half an hour.
 race:
 	$(RACE) $(GO) build $(FAST_TOOLS) -race -ldflags '-s -w' -o bin/race/lictor .
-	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race -p 1 $(ALL)
+	@$(RACE) LICTOR_TEST_BIN=$(CURDIR)/bin/race $(PROGRESS) $(TESTS) -race -p 1 -timeout 90m $(ALL)
 
 SOURCE_FOLDERS = $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))
 
