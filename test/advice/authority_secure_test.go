@@ -179,6 +179,29 @@ func TestForgottenClientCatchesUp(t *testing.T) {
 	down.writes()
 }
 
+// A client is renamed, and is down. The catalog has its former name again, and the server knows nothing else about that name. Removing
+// the name must not harm the client.
+func TestAdviceForFormerNameOfClient(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	s := authorityConsole(t)
+	client := s.admit("c1")
+	s.says("catalog nodes", " c1 ")
+	s.runs("snapshot save before.snap")
+	client.Set(harness.Keys{"node_name": "renamed"})
+	client.restart()
+	s.says("authority members", "renamed")
+	client.Kill()
+	s.runs("snapshot restore before.snap")
+	s.restart()
+	s.writes()
+	s.runs(advised(t, s.says("keyring -rotate", "c1: it is down, and has only the old key"), `lictor (force-leave [^)]+)`))
+	s.runs("keyring -rotate")
+	client.restart()
+	client.writes()
+	s.says("catalog nodes", " renamed ")
+}
+
 // byHandConsoles starts a strict server and client, whose certificates are from the CA in ca.pem and ca-key.pem.
 func byHandConsoles(t *testing.T, settings ...harness.Keys) (server, client console) {
 	c := harness.NewChecked(t)

@@ -43,6 +43,7 @@ func (h *history) try(server *machine, words string, args ...string) (output str
 			}
 			h.revokeLostServers(server, output)
 			h.removeLostKeyHolders(server, output)
+			h.removeFormerNames(server, output)
 			if h.onlyLacksRecordOfVictim(output) {
 				if !exitsWith2(err) {
 					h.t.Errorf("evict names a way in, and ends with the error %v, want the status 2", err)
@@ -70,6 +71,8 @@ func (h *history) operate(server *machine, words string, args ...string) {
 		h.record("  asks for a join token: %v", err)
 	case exitsWith2(err) && len(h.lostServersIn(output)) > 0:
 		h.record("  names a server that will not come back: %v", err)
+	case exitsWith2(err) && len(h.formerNamesIn(output)) > 0:
+		h.record("  waits for a name that its machine has given up: %v", err)
 	case exitsWith2(err) && slices.ContainsFunc(deciding, func(m *machine) bool { return awaitsResponse(output, m) }):
 		h.record("  waits for a client that is deciding: %v", err)
 	case slices.ContainsFunc(filter(h.servers(), isCutOff), func(m *machine) bool { return hasUnknownOutcomeAt(err, m) }):
@@ -108,6 +111,26 @@ func (h *history) removeLostKeyHolders(server *machine, output string) {
 			_, err := h.command(server, "force-leave -wan", match[1])
 			h.record("force-leave -wan %s, as the command advises: %v", match[1], err)
 		}
+	}
+}
+
+var downAdvice = regexp.MustCompile(`it is down, and has only the old key: start it, or remove it \(lictor force-leave (\S+)\)`)
+
+// formerNamesIn returns the former names of members, of those for which a change of the gossip key waits. If a machine is killed and then
+// renamed, its former name stays in the catalog as a failed agent. A server that has restarted since knows nothing else about that agent.
+func (h *history) formerNamesIn(output string) (names []string) {
+	for _, match := range downAdvice.FindAllStringSubmatch(output, -1) {
+		if slices.ContainsFunc(h.members, func(m *machine) bool { return slices.Contains(m.formerNames, match[1]) }) {
+			names = append(names, match[1])
+		}
+	}
+	return names
+}
+
+func (h *history) removeFormerNames(server *machine, output string) {
+	for _, name := range h.formerNamesIn(output) {
+		_, err := h.command(server, "force-leave", name)
+		h.record("force-leave %s, as the command advises: %v", name, err)
 	}
 }
 
