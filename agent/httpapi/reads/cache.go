@@ -426,13 +426,13 @@ func (c *Cache) getRefreshed(ctx context.Context, id entryID, read Read,
 			c.keepFresh(e, read)
 		}
 	}
+	beforeWait, _ := c.lastAnswer(e) // the entry may get an answer with other rights, and be dropped, before the caller sees it
 	got, age, hit, err = c.wait(ctx, e, o.MinQueryIndex, timeout)
 	if err != nil && c.cfg.StopCtx.Err() != nil { // the agent stops: answer now, as if the wait were over
 		got, age, hit, err = c.wait(ctx, e, 0, nil)
 	}
 	if errors.Is(err, refresh.ErrDropped) {
-		last, _ := c.lastAnswer(e)
-		o.KnownRights = last.Meta.Rights // the servers answer at once if the rights have changed since
+		o.KnownRights = beforeWait.Meta.Rights // the servers answer at once if the rights have changed since
 	}
 	return got, age, hit && wasCached, err
 }

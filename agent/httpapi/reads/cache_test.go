@@ -46,6 +46,56 @@ func TestCacheEndsWithItsUsers(t *testing.T) {
 	})
 }
 
+// The cache has two ways to learn that the rights of a token have changed: the servers answer the query that refreshes an entry, and
+// another request finds the entry outdated. A caller that waits gets the new answer, whatever happens before it wakes up.
+func TestWaitEndsWithItsRights(t *testing.T) {
+	const index, oldRights, newRights = 5, 1, 2
+	answerWith := func(rights uint64) *Answer { return &Answer{Meta: wire.QueryMeta{Index: index, Rights: rights}} }
+	refreshed := func(c *Cache, e *cacheEntry) { c.putLocked(e, answerWith(newRights)) }
+	dropped := func(c *Cache, e *cacheEntry) { c.lookup(entryID{e.Key, newRights}) }
+	for name, events := range map[string][]func(*Cache, *cacheEntry){
+		"refreshed": {refreshed}, "dropped": {dropped}, "refreshed, dropped": {refreshed, dropped}, "dropped, refreshed": {dropped, refreshed},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := NewCache(CacheConfig{MaxQueryTime: time.Hour, AccessControl: func() bool { return true }, StopCtx: t.Context()})
+				defer c.Use()()
+				rightsAtServer := uint64(oldRights)
+				read := Read{Req: &wire.DCSpecificRequest{MinQueryIndex: index, MaxQueryTime: time.Hour}}
+				read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*Answer, error) {
+					if o := req.Options(); o.MinQueryIndex == 0 || wire.RightsDiffer(o.KnownRights, rightsAtServer) {
+						return answerWith(rightsAtServer), nil
+					}
+					<-ctx.Done()
+					return nil, ctx.Err()
+				}
+				key, _ := read.CacheKey()
+				got := make(chan *Answer, 1)
+				go func() {
+					answer, _, _, _ := c.Get(t.Context(), oldRights, read)
+					got <- answer
+				}()
+				synctest.Wait()
+
+				rightsAtServer = newRights
+				e := c.lookup(entryID{key, oldRights})
+				c.mu.Lock() // the caller cannot look at the entry in between
+				for _, happen := range events {
+					happen(c, e)
+				}
+				c.mu.Unlock()
+				synctest.Wait()
+				if len(got) == 0 {
+					t.Fatal("the caller goes on waiting")
+				}
+				if answer := <-got; answer == nil || answer.Meta.Rights != newRights {
+					t.Errorf("the answer is %+v", answer)
+				}
+			})
+		})
+	}
+}
+
 // A key with invalid UTF-8 depends on what a request says, and not on where that is in memory.
 func TestKeyFollowsPointers(t *testing.T) {
 	t.Parallel()
