@@ -11,6 +11,11 @@ var leftOut = []struct {
 		"TestAPI_ClientTLSOptions",
 		"TestAPI_SetupTLSConfig",
 	}},
+	// Memberlist answers a join before it adds the member, so on a busy machine Consul fails in the same way. The filters of
+	// /v1/agent/members are tested in test/consul/filters.
+	{"it asks for the members of an agent at the moment at which another has joined it, and does not wait", []string{
+		"TestAPI_AgentMembersOpts",
+	}},
 	{"they are about the service mesh, which there is not", []string{
 		"TestAPI_AgentConnectAuthorize",
 		"TestAPI_AgentConnectCALeaf",

@@ -31,9 +31,18 @@ import (
 
 const modulePath = "github.com/hashicorp/consul/api"
 
-// parallel is how many tests of a package run at once. Each of them starts an agent
-// and then sleeps for two seconds, so they need much less than a processor each.
-const parallel = "16"
+// parallel returns how many tests of a package run at once. Each of them starts an agent and then sleeps for two seconds, so they need
+// much less than a processor each.
+//
+// The race detector slows only the agents, which then must not wait for a processor as well: some of the module's tests create a session
+// as soon as there is a leader, and fail with "Missing node registration" unless the leader has registered its node by then. Consul has
+// the same gap.
+func parallel() string {
+	if harness.Race {
+		return "2"
+	}
+	return "16"
+}
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
@@ -125,7 +134,7 @@ type result struct {
 // files in the folder races.
 func runModule(t *testing.T, dir, races string, left []string) map[string]*result {
 	t.Helper()
-	cmd := exec.Command("go", "test", "-json", "-count=1", "-vet=off", "-timeout=25m", "-parallel="+parallel,
+	cmd := exec.Command("go", "test", "-json", "-count=1", "-vet=off", "-timeout=25m", "-parallel="+parallel(),
 		"-skip=^("+strings.Join(left, "|")+")$", ".", "./watch")
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "PATH="+programDir(t)+string(os.PathListSeparator)+os.Getenv("PATH"),
