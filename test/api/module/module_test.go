@@ -34,9 +34,8 @@ const modulePath = "github.com/hashicorp/consul/api"
 // parallel returns how many tests of a package run at once. Each of them starts an agent and then sleeps for two seconds, so they need
 // much less than a processor each.
 //
-// The race detector slows only the agents, which then must not wait for a processor as well: some of the module's tests create a session
-// as soon as there is a leader, and fail with "Missing node registration" unless the leader has registered its node by then. Consul has
-// the same gap.
+// Some of these tests create a session as soon as there is a leader. They fail with "Missing node registration" if the leader has not yet
+// registered its node, with Consul too. Agents with the race detector are too slow for that if many of them start together.
 func parallel() string {
 	if harness.Race {
 		return "2"
