@@ -153,16 +153,31 @@ func (c *cluster) noteSteps(ctx context.Context) {
 	}
 }
 
+// testGossipKey waits for the agents and not only for the command, which leaves a slow rotation to the leader and exits with 2.
 func (c *cluster) testGossipKey(t *testing.T) {
 	c.withSomeOff(t, "a new gossip key", func(ctx context.Context, leader *harness.Agent, _ []*light) harness.Result {
-		return c.changeKey(ctx, t, leader, success, "keyring", "-rotate")
+		old := encryptionOf(t, leader).Key
+		hasOnlyNewKey := func(name string, e wire.EncryptionRow) error {
+			return unless(e.Key != old && len(e.OtherKeys) == 0, "%s has %s and %v", name, e.Key, e.OtherKeys)
+		}
+		r := c.mustRun(ctx, t, leader, successOrWarning, "keyring", "-rotate")
+		if r.Code != 0 {
+			c.results.note("lictor keyring -rotate ended before the rotation, whose time is in the table.")
+		}
+		harness.Must(t, await(ctx, "the servers to drop the key "+old, c.servers.Running(), func(s *harness.Agent) error {
+			return hasOnlyNewKey(s.Name, encryptionOf(t, s))
+		}))
+		harness.Must(t, await(ctx, "the clients to drop the key "+old, c.running(), func(l *light) error {
+			return hasOnlyNewKey(l.name, l.encryption())
+		}))
+		return r
 	})
 }
 
-// changeKey runs a command that must replace the gossip key.
-func (c *cluster) changeKey(ctx context.Context, t *testing.T, leader *harness.Agent, statuses []int, args ...string) harness.Result {
+// evict evicts a machine, which must replace the gossip key. The command waits for as long as the eviction makes progress.
+func (c *cluster) evict(ctx context.Context, t *testing.T, leader *harness.Agent, name string) harness.Result {
 	old := encryptionOf(t, leader).Key
-	r := c.mustRun(ctx, t, leader, statuses, args...)
+	r := c.mustRun(ctx, t, leader, success, "evict", "-yes", name)
 	if now := encryptionOf(t, leader); now.Key == old || len(now.OtherKeys) > 0 {
 		t.Fatalf("the leader had the key %s, and has %s and %v:\n%s", old, now.Key, now.OtherKeys, shorten(r.Stdout+r.Stderr))
 	}
@@ -191,7 +206,7 @@ func (c *cluster) testCA(t *testing.T) {
 func (c *cluster) testEvictClient(t *testing.T) {
 	stolen := c.switchOff(t, 1)[0]
 	c.withSomeOff(t, "evict a client", func(ctx context.Context, leader *harness.Agent, _ []*light) harness.Result {
-		return c.changeKey(ctx, t, leader, success, "evict", "-yes", stolen.name)
+		return c.evict(ctx, t, leader, stolen.name)
 	})
 }
 
@@ -205,7 +220,7 @@ func (c *cluster) testEvictServer(t *testing.T) {
 	c.sim.declareFailed(stolen.Name)
 	old := encryptionOf(t, leader).CA
 	c.withSomeOff(t, "evict a server", func(ctx context.Context, leader *harness.Agent, _ []*light) harness.Result {
-		return c.changeKey(ctx, t, leader, success, "evict", "-yes", stolen.Name)
+		return c.evict(ctx, t, leader, stolen.Name)
 	})
 	if encryptionOf(t, leader).CA == old {
 		t.Error("the cluster has the CA whose key the server knows")
@@ -247,7 +262,7 @@ func (c *cluster) testEvictAfterStall(t *testing.T) {
 			return err
 		}))
 		leader := c.leader(t)
-		c.changeKey(ctx, t, leader, success, "evict", "-yes", stolen.name)
+		c.evict(ctx, t, leader, stolen.name)
 		awaitEncryption(ctx, t, c.running(), leader)
 	})
 }
