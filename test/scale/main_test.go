@@ -16,6 +16,7 @@
 //
 // Each client has one service and a blocking query for it, but no HTTP, DNS or local RPC. It joins without the member list, servers get
 // each piece of news only once, and each row begins with quiet gossip. So the test does not show what gossip costs: make test-waves does.
+// Clients do not hear each other, so each one announces its symptoms in new tags. With real gossip, most of them would stay quiet.
 package scale
 
 import (
