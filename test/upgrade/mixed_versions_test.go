@@ -59,6 +59,7 @@ func changeEncryptionOfMixedCluster(t *testing.T, old string, oldServers []strin
 
 	command("secure", "-yes")
 	current := awaitSameEncryption(t, c, fingerprints{})
+	harness.MakeLeader(t, leader) // secure may have moved the leadership to the first leader, which has the CA's key
 
 	command("keyring -rotate")
 	current = awaitSameEncryption(t, c, fingerprints{key: current.key})

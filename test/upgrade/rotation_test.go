@@ -42,9 +42,9 @@ func upgradeDuringRotation(t *testing.T, old string, order []string) {
 	harness.Must(t, c.StartAll())
 	harness.Must(t, c.WaitMembers())
 	harness.AwaitVoters(t, first, 3)
-	harness.MakeLeader(t, first)
 	harness.RunWithToken(t, c, first, "", "secure", "-yes")
 	before := awaitSameEncryption(t, c, fingerprints{})
+	harness.MakeLeader(t, first) // only now, because secure may move the leadership
 
 	keyring := filepath.Join(stuck.DataDir(), "serf", "local.keyring")
 	harness.Must(t, os.Rename(keyring, keyring+".aside"))
