@@ -107,7 +107,7 @@ const (
 	// ErrNoMesh refuses a change of data that only Consul's service mesh uses.
 	ErrNoMesh Error = "Lictor has no service mesh, so config entries and intentions can only be read, " +
 		"unless both this agent and the leader run Consul"
-	// ErrMeshDraft refuses a snapshot during a takeover, for a moment after Consul has changed such data.
+	// ErrMeshDraft refuses a snapshot or digests during a takeover, for a moment after Consul has changed such data.
 	ErrMeshDraft Error = "this server has yet to copy the latest config entries and intentions from another server: " +
 		"try again, and see its log if this lasts"
 	// ErrMeshDataUnused comes from old servers of Lictor, up to commit 83c8b90. It is part of the error with which they refuse

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -131,6 +132,43 @@ func TestACopyOfMeshDataFromAnotherTime(t *testing.T) {
 			}
 			if err := f.UseMeshData(readMesh(t, snapshot(t, other)), theirs); !errors.Is(err, want) || f.MeshIsDraft() != (want != nil) {
 				t.Errorf("a copy from %d at %d: %v, draft %v; want %v", theirs, ours, err, f.MeshIsDraft(), want)
+			}
+		}
+	}
+}
+
+// Servers copy the mesh data at different times. So a draft is never offered for a comparison, whenever its copy arrives.
+func TestAMeshDraftIsNotCompared(t *testing.T) {
+	t.Parallel()
+	consul := inTakeover(t) // it has refused the change
+	const changed = 2
+	for steps, want := range map[string]error{
+		"change begin":      wire.ErrMeshDraft,
+		"begin change":      wire.ErrMeshDraft,
+		"change begin copy": wire.ErrMeshDraft,
+		"begin change copy": wire.ErrMeshDraft,
+		"change copy begin": nil,
+	} {
+		f := inTakeover(t)
+		for step := range strings.FieldsSeq(steps) {
+			switch step {
+			case "begin":
+				f.KeepStates()
+			case "change":
+				f.Apply(configChange(t, changed, "upsert", "service-defaults", object{"Name": "web"}))
+			case "copy":
+				if err := f.UseMeshData(readMesh(t, snapshot(t, consul)), changed); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		kept, err := f.StateAt(t.Context(), changed, atOnce)
+		if !errors.Is(err, want) {
+			t.Errorf("%s: %v, want %v", steps, err, want)
+		}
+		if err == nil {
+			if tables := differentTables(t, kept.Snapshot, consul.State().Snapshot()); len(tables) > 0 {
+				t.Errorf("%s: %v differ from Consul's", steps, tables)
 			}
 		}
 	}

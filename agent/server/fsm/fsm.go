@@ -122,7 +122,7 @@ func (f *FSM) ApplyBatch(entries []*raft.Log) []any {
 		// While servers compare their states, the state after each single entry is kept (see history.go).
 		if f.history.wants(entry.Index) {
 			commit()
-			f.history.add(store, entry.Index)
+			f.history.add(f.currentState())
 		}
 	}
 	commit()

@@ -3,9 +3,11 @@ package fsm
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"lictor/agent/server/state"
+	"lictor/rpc/wire"
 )
 
 // This file lets servers compare their states at the same index while they go on applying entries. First, each server
@@ -26,6 +28,14 @@ type KeptState struct {
 	*state.Snapshot
 	Store uint64 // see state.Store.ID
 	Index uint64
+
+	meshIsDraft bool
+}
+
+// currentState returns the state as it is now. The caller holds f.mu.
+func (f *FSM) currentState() KeptState {
+	store := f.State()
+	return KeptState{Snapshot: store.Snapshot(), Store: store.ID(), Index: f.stateIndex, meshIsDraft: f.MeshIsDraft()}
 }
 
 // history holds the states since a call of KeepStates. FSM.mu guards it.
@@ -45,9 +55,9 @@ func (h *history) wants(index uint64) bool {
 	return index >= h.awaitedIndex
 }
 
-// add keeps the state after the entry at index. It closes the history if that is full, or has reached the awaited index.
-func (h *history) add(store *state.Store, index uint64) {
-	h.states = append(h.states, KeptState{store.Snapshot(), store.ID(), index})
+// add keeps a state. It closes the history if that is full, or has reached the awaited index.
+func (h *history) add(s KeptState) {
+	h.states = append(h.states, s)
 	reachedAwaited := h.awaitedIndex != 0 // wants has refused all earlier indexes
 	if reachedAwaited || len(h.states) == maxKeptStates {
 		h.close()
@@ -68,7 +78,7 @@ func (f *FSM) KeepStates() uint64 {
 	defer f.mu.Unlock()
 	f.dropHistoryLocked(f.history)
 	h := &history{done: make(chan struct{})}
-	h.add(f.State(), f.stateIndex)
+	h.add(f.currentState())
 	f.history = h
 	time.AfterFunc(maxKeptTime, func() { f.dropHistory(h) })
 	return f.stateIndex
@@ -76,7 +86,8 @@ func (f *FSM) KeepStates() uint64 {
 
 // StateAt returns the state after the entry at index, and drops the other kept states. It waits until that entry is applied,
 // and then calls awaitReady, in which the caller can wait for a restore that this server has yet to receive. StateAt returns
-// ErrStateNotKept if a snapshot was restored before awaitReady returned.
+// ErrStateNotKept if a snapshot was restored before awaitReady returned. It returns wire.ErrMeshDraft if the state has a draft of
+// the mesh data: each server replaces its draft at another time, so the index says nothing about that data.
 func (f *FSM) StateAt(ctx context.Context, index uint64, awaitReady func(context.Context) error) (KeptState, error) {
 	h := f.endHistoryAt(index)
 	if h == nil {
@@ -93,12 +104,14 @@ func (f *FSM) StateAt(ctx context.Context, index uint64, awaitReady func(context
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, kept := range h.states {
-		if kept.Index == index {
-			return kept, nil
-		}
+	i := slices.IndexFunc(h.states, func(s KeptState) bool { return s.Index == index })
+	switch {
+	case i < 0:
+		return KeptState{}, ErrStateNotKept
+	case h.states[i].meshIsDraft:
+		return KeptState{}, wire.ErrMeshDraft
 	}
-	return KeptState{}, ErrStateNotKept
+	return h.states[i], nil
 }
 
 // endHistoryAt makes the history end at index, and returns the history. It returns nil if there is no history, or if index is 0.
