@@ -1,5 +1,5 @@
-# What is checked before a release. A piece is a list of stages, which test/all.sh runs one at a time. On two processors, test-release takes
-# at most 75 minutes, and each other piece at most 60.
+# What is checked before a release. A piece is a list of stages, which test/all.sh runs one at a time. On two processors, the aim is 75 minutes
+# for test-release, and 60 for each other piece. docs/development/testing.md has the measured times.
 
 PIECES = test-release piece-histories piece-faults piece-programs piece-builds piece-race-packages piece-race-encryption piece-race-clusters
 
