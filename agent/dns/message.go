@@ -56,6 +56,7 @@ const (
 	bitTruncated          = 0x02
 	bitRecursionDesired   = 0x01
 	bitRecursionAvailable = 0x80 // in the fourth byte
+	bitCheckingDisabled   = 0x10 // in the fourth byte
 )
 
 // Values for the argument tcp of parse.
@@ -75,7 +76,7 @@ func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Tim
 	refuse := func(rcode int) (*query, []byte) {
 		m := new(dns.Msg)
 		m.Id, m.Response, m.Rcode = uint16(uint16At(0)), true, rcode
-		m.Opcode, m.RecursionDesired = opcode, raw[2]&bitRecursionDesired != 0
+		m.Opcode, m.RecursionDesired, m.CheckingDisabled = opcode, raw[2]&bitRecursionDesired != 0, raw[3]&bitCheckingDisabled != 0
 		out, _ := m.PackBuffer(buf) // a header alone can always be packed
 		return nil, out
 	}
@@ -84,11 +85,12 @@ func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Tim
 	switch {
 	case opcode != dns.OpcodeQuery:
 		return refuse(dns.RcodeNotImplemented)
-	case len(raw) > maxQuery, questions != 1, answers > 0, authorities > 0, extras > 2:
+	case len(raw) > maxQuery, questions != 1, answers > 0, authorities > 1, extras > 2: // an IXFR question has one authority record
 		return refuse(dns.RcodeFormatError)
 	}
 	q := &query{msg: new(dns.Msg), from: from, tcp: tcp, size: len(raw), start: start, settings: s.settings.Load(), timer: &s.counters.domain}
-	if err := q.msg.Unpack(raw); err != nil || len(q.msg.Question) != 1 || len(q.msg.Extra) != extras || !wholeQuestion(raw) {
+	err := q.msg.Unpack(raw)
+	if err != nil || len(q.msg.Question) != 1 || len(q.msg.Ns) != authorities || len(q.msg.Extra) != extras || !wholeQuestion(raw) {
 		return refuse(dns.RcodeFormatError)
 	}
 	q.Question = q.msg.Question[0]
@@ -153,9 +155,8 @@ func (q *query) smallUDP() bool {
 
 // reply returns an answer without records.
 func (q *query) reply() *dns.Msg {
-	m := &dns.Msg{Question: q.msg.Question}
-	m.Id, m.Response, m.Opcode = q.msg.Id, true, dns.OpcodeQuery
-	m.RecursionDesired, m.RecursionAvailable = q.msg.RecursionDesired, len(q.settings.recursors) > 0
+	m := new(dns.Msg).SetReply(q.msg) // copies the ID, the question, and the RD and CD bits
+	m.RecursionAvailable = len(q.settings.recursors) > 0
 	m.Compress = !q.settings.DisableCompression
 	return m
 }

@@ -52,9 +52,9 @@ func (s *Server) forward(ctx context.Context, q *query) (*dns.Msg, error) {
 // relay turns a recursor's answer into the answer to q. It does not change sharedAnswer, because
 // other clients that asked the same question get it, too.
 func (s *Server) relay(q *query, sharedAnswer *dns.Msg) *dns.Msg {
-	m := *sharedAnswer // a copy that shares its records
-	m.Id, m.Question, m.Opcode, m.Response = q.msg.Id, q.msg.Question, dns.OpcodeQuery, true
-	m.RecursionDesired, m.RecursionAvailable = q.msg.RecursionDesired, true
+	m := *sharedAnswer                    // a copy that shares its records
+	m.SetRcode(q.msg, sharedAnswer.Rcode) // also copies the ID, the question, and the RD and CD bits
+	m.RecursionAvailable = true
 	m.Compress = !q.settings.DisableCompression
 	q.relayed = m.IsEdns0()
 	m.Extra = slices.DeleteFunc(slices.Clone(m.Extra), func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeOPT })

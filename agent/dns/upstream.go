@@ -1,6 +1,7 @@
 package dns
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -122,15 +123,28 @@ func (r *resolver) exchange(ctx context.Context, timeout time.Duration, m *dns.M
 	switch {
 	case err != nil:
 		return nil, err
-	case len(answer.Question) != 1 || !strings.EqualFold(answer.Question[0].Name, m.Question[0].Name) ||
-		answer.Question[0].Qtype != m.Question[0].Qtype || answer.Question[0].Qclass != m.Question[0].Qclass:
+	case !isAnswerTo(answer, m.Question[0]):
 		return nil, errors.New("the answer is to another question")
 	case answer.Rcode != dns.RcodeSuccess && answer.Rcode != dns.RcodeNameError:
 		return nil, fmt.Errorf("answered %s", dns.RcodeToString[answer.Rcode])
 	}
+	answer.Question = m.Question // the recursor may have left it out
 	return answer, nil
 }
 
+// isAnswerTo reports whether answer agrees with the question that was asked. Some recursors do not repeat the question, and a truncated
+// answer may end within it, so only the parts that are present are compared.
+func isAnswerTo(answer *dns.Msg, asked dns.Question) bool {
+	if len(answer.Question) == 0 {
+		hasAskedName := func(rr dns.RR) bool { return strings.EqualFold(rr.Header().Name, asked.Name) }
+		return len(answer.Answer) == 0 || slices.ContainsFunc(answer.Answer, hasAskedName)
+	}
+	got := answer.Question[0] // a missing type or class is zero
+	return len(answer.Question) == 1 && strings.EqualFold(got.Name, asked.Name) &&
+		cmp.Or(got.Qtype, asked.Qtype) == asked.Qtype && cmp.Or(got.Qclass, asked.Qclass) == asked.Qclass
+}
+
+// exchangeWith sends m to a recursor through a new socket, and returns the answer with the same message ID.
 func exchangeWith(ctx context.Context, timeout time.Duration, m *dns.Msg, network string, to netip.AddrPort) (*dns.Msg, error) {
 	c := &dns.Client{Net: network, Timeout: timeout}
 	conn, err := c.DialContext(ctx, to.String())
@@ -143,6 +157,11 @@ func exchangeWith(ctx context.Context, timeout time.Duration, m *dns.Msg, networ
 	answer, _, err := c.ExchangeWithConnContext(ctx, m, conn)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
+	}
+	// A truncated answer may end at any byte (RFC 1035, section 4.2.1). The dns library then returns an error along with the sections
+	// that are complete, and does not check the ID.
+	if answer != nil && answer.Truncated && answer.Id == m.Id {
+		return answer, nil
 	}
 	return answer, err
 }

@@ -35,6 +35,16 @@ func (u *recursor) question() *dns.Msg {
 // startRecursor runs a fake upstream server. It does not answer if reply returns nil.
 func startRecursor(t *testing.T, reply func(network string, m *dns.Msg) *dns.Msg) *recursor {
 	t.Helper()
+	return startRawRecursor(t, func(network string, w dns.ResponseWriter, m *dns.Msg) {
+		if out := reply(network, m); out != nil {
+			w.WriteMsg(out)
+		}
+	})
+}
+
+// startRawRecursor is like startRecursor, but serve can write any bytes.
+func startRawRecursor(t *testing.T, serve func(network string, w dns.ResponseWriter, m *dns.Msg)) *recursor {
+	t.Helper()
 	l, err := Listen(t.Context(), "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -46,9 +56,7 @@ func startRecursor(t *testing.T, reply func(network string, m *dns.Msg) *dns.Msg
 			u.mu.Lock()
 			u.last = m.Copy()
 			u.mu.Unlock()
-			if out := reply(network, m); out != nil {
-				w.WriteMsg(out)
-			}
+			serve(network, w, m)
 		})
 	}
 	udp, tcp := &dns.Server{PacketConn: l.udp, Handler: handler("udp")}, &dns.Server{Listener: l.tcp, Handler: handler("tcp")}

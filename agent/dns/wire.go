@@ -226,12 +226,15 @@ func (w *writer) writeHeader(q *query, truncated bool, answers int) {
 	if q.msg.RecursionDesired {
 		flags |= bitRecursionDesired
 	}
-	var available byte
+	var moreFlags byte
 	if len(q.settings.recursors) > 0 {
-		available = bitRecursionAvailable
+		moreFlags |= bitRecursionAvailable
+	}
+	if q.msg.CheckingDisabled {
+		moreFlags |= bitCheckingDisabled
 	}
 	w.b = binary.BigEndian.AppendUint16(w.b, q.msg.Id)
-	w.b = append(w.b, flags, available, 0, 1) // one question
+	w.b = append(w.b, flags, moreFlags, 0, 1) // one question
 	w.b = binary.BigEndian.AppendUint16(w.b, uint16(answers))
 	w.b = append(w.b, 0, 0, 0, 0) // no authority records; assemble sets the number of additional records
 	w.b = append(w.b, w.question...)

@@ -53,7 +53,7 @@ func header(t *testing.T, p *place) {
 	m := question("svcip.service.consul.", dns.TypeA)
 	m.RecursionDesired, m.CheckingDisabled, m.AuthenticatedData = false, true, true
 	r := p.over(t, "udp", m)
-	if r.RecursionDesired || r.AuthenticatedData || !r.Authoritative || len(r.Answer) != 1 || len(r.Extra) != 0 {
+	if r.RecursionDesired || !r.CheckingDisabled || r.AuthenticatedData || !r.Authoritative || len(r.Answer) != 1 || len(r.Extra) != 0 {
 		t.Errorf("without EDNS and rd: %s", r)
 	}
 	m = question("svcip.service.consul.", dns.TypeA)
