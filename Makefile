@@ -75,7 +75,7 @@ race:
 
 SOURCE_FOLDERS = $(filter-out bin/ dist/,$(filter %/,$(wildcard */)))
 
-TAGS = lint,network,scale,image,site,month
+TAGS = lint,network,scale,image,site,month,mixes
 
 ## lint: runs gofmt, go vet and staticcheck, and checks the manual, the imports, the makefiles and the licenses
 # The tests with the tag lint read only source files. The folder packaging is a module of its own.

@@ -5,8 +5,8 @@ PIECES = test-release piece-histories piece-faults piece-programs piece-builds p
 
 .PHONY: $(PIECES) test-all race-core race-packages race-encryption race-clusters
 
-test-release_STAGES = test-programs test-long test-site test-month test-consul test-upgrade-last test-histories-short \
-                      test-disasters-short race-core test-dist test-network-short simulate-short test-backup
+test-release_STAGES = test-programs test-long test-site test-month test-mixes-short test-consul test-upgrade-last \
+                      test-histories-short test-disasters-short race-core test-dist test-network-short simulate-short test-backup
 piece-histories_STAGES       = test-histories
 piece-faults_STAGES          = test-programs test-disasters chaos-short test-network test-health test-scale-short
 piece-programs_STAGES        = test-programs test-upgrade-older test-takeovers test-guides test-nomad

@@ -4,7 +4,7 @@
         test-upgrade-last test-upgrade-older test-patroni test-guides test-histories test-histories-short test-disasters \
         test-disasters-short test-network test-network-short test-site test-month test-health test-scale test-scale-short test-waves \
         good-day test-fips test-fips-short flaky short bench screenshots chaos chaos-short simulate simulate-short soak fuzz fuzz-short \
-        cross cross-short
+        cross cross-short test-mixes test-mixes-short bench-watches
 
 # The packages of whole agents run few tests at once, because they run side by side (harness.ShareMachine). ALONE is for a single one.
 ALONE    = -parallel 4
@@ -46,8 +46,9 @@ bin/programs/%:
 	@command -v micromamba >/dev/null || { echo "Install micromamba to get $*, or name your copy: docs/development/testing.md"; exit 1; }
 	micromamba create -y -q -p $(CURDIR)/$@ -c conda-forge $(subst -,=,$*) || { rm -rf $@; exit 1; }
 
-test-consul test-takeovers test-guides test-site test-month test-dist test-image: export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
-test-consul test-takeovers test-guides test-site test-month test-dist test-image: $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
+NEED_CONSUL = test-consul test-takeovers test-guides test-site test-month test-mixes test-mixes-short bench-watches test-dist test-image
+$(NEED_CONSUL): export LICTOR_TEST_CONSUL := $(or $(LICTOR_TEST_CONSUL),$(CURDIR)/$(CONSUL)/bin/consul)
+$(NEED_CONSUL): $(if $(LICTOR_TEST_CONSUL),,$(CONSUL))
 
 ## test-consul: compares Lictor with the real Consul, and takes over its clusters
 # The tests with the real Consul, which make test skips unless the variable is set.
@@ -177,6 +178,21 @@ bin/month/%/wrongclock: test/upgrade/source.sh $(wildcard test/harness/wrongcloc
 # RUN selects some commands: RUN=rotate. AGAINST tests the program of another commit: AGAINST=c49219dd
 test-month: $(if $(AGAINST),bin/month/$(AGAINST)/wrongclock,build)
 	@LICTOR_TEST_BIN=$(CURDIR)/bin$(AGAINST:%=/month/%) $(PROGRESS) $(TESTS) -tags month ./test/operations/month -run '^TestMonth$$/$(RUN)'
+
+# RUN selects some mixes: RUN=frozen-server. ARGS=-compare always runs all three programs. AGAINST tests the program of another commit.
+PREVIOUS ?= $(LAST_RELEASE)
+
+## test-mixes: puts mixes of loads on small machines, and compares this build with the last release (PREVIOUS) and Consul
+## test-mixes-short: runs four mixes
+test-mixes-short: RUN = ^(small-client|small-server|frozen-server|everything)$$
+test-mixes test-mixes-short: $(if $(AGAINST),bin/old/$(AGAINST)/lictor,build) bin/old/$(PREVIOUS)/lictor
+	$(PRINT_SEED)
+	@LICTOR_TEST_BIN=$(CURDIR)/bin$(AGAINST:%=/old/%) LICTOR_TEST_OLD=$(CURDIR)/bin/old/$(PREVIOUS)/lictor $(VERBOSE_TESTS) -tags mixes \
+	  -vet=off -count 1 -timeout 1h ./test/mixes -run '^TestMixes$$/$(RUN)' -seed $(SEED) $(ARGS)
+
+## bench-watches: prints the memory of one watch on a client and on a server, beside Consul's
+bench-watches: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags mixes -vet=off -count 1 -timeout 1h ./test/mixes -run '^TestMemoryPerWatch$$'
 
 ## test-health: checks that lictor health, the front page and the alerts name each fault within 30 seconds
 # On the same network: lictor health, the front page and the alerts name each fault, and are content with each working setup. It also
