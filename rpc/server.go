@@ -82,8 +82,8 @@ type Server struct {
 	openStreams *connlimit.Calls  // the streams of all sessions, with the idle ones
 	refusals    chan struct{}     // a semaphore for the streams that wait for their refusal
 	streams     connlimit.Counter // the open streams, by address
-	// defaultMaxConns is the default of Limits.MaxConns.
-	defaultMaxConns int
+	// defaultMaxConns returns the current default of Limits.MaxConns.
+	defaultMaxConns func() int
 	// finishing ends when Finish is called. The server then accepts nothing new.
 	finishing context.Context
 	endAccept context.CancelFunc
@@ -132,9 +132,9 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 func (s *Server) initCounts() {
 	const connsAlone, callsAlone = 32768, 65536
 	if s.cfg.Conns == nil {
-		s.cfg.Conns, s.defaultMaxConns = connlimit.NewConns(connlimit.NoLimit, nil), connsAlone
+		s.cfg.Conns, s.defaultMaxConns = connlimit.NewConns(connlimit.NoLimit, nil), func() int { return connsAlone }
 	} else {
-		s.defaultMaxConns = s.cfg.Conns.MaxLasting()
+		s.defaultMaxConns = s.cfg.Conns.MaxLasting
 	}
 	switch {
 	case s.cfg.Calls != nil:
@@ -143,20 +143,19 @@ func (s *Server) initCounts() {
 	default:
 		s.cfg.Calls = connlimit.NewCalls(callsAlone)
 	}
-	s.openStreams = connlimit.NewCalls(streamsPerCall * min(s.cfg.Calls.Max(), connlimit.NoLimit/streamsPerCall))
+	s.openStreams = s.cfg.Calls.Times(streamsPerCall)
 	s.refusals = make(chan struct{}, maxRefusals)
 }
 
 func (s *Server) limits() *Limits { return s.lim.Load() }
 
 // MaxConns returns the Limits.MaxConns that is in force.
-func (s *Server) MaxConns() int { return s.limits().MaxConns }
+func (s *Server) MaxConns() int { return cmp.Or(s.limits().MaxConns, s.defaultMaxConns()) }
 
 // SetLimits replaces the limits. Open connections stay, even if there are more than the
 // new limits permit.
 func (s *Server) SetLimits(l Limits) {
 	l = l.withDefaults()
-	setDefault(&l.MaxConns, s.defaultMaxConns)
 	s.lim.Store(&l)
 }
 

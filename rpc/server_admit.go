@@ -180,7 +180,7 @@ func (s *Server) evict(sc *serverConn, reason string) {
 	sc.raw.Close()
 	line := []any{"reason", reason}
 	if reason == overTotal {
-		fix := fmt.Sprintf("this server has room for %d: if they are its agents', %s", s.limits().MaxConns, MoreConnsAdvice)
+		fix := fmt.Sprintf("this server has room for %d: if they are its agents', %s", s.MaxConns(), MoreConnsAdvice)
 		line = append(line, "fix", fix)
 	}
 	s.logRefusal(reason, sc.raw.RemoteAddr(), "connection refused", line...)
@@ -205,8 +205,8 @@ func (s *Server) assignSlotLocked(sc *serverConn, g peerGroup) (victim *serverCo
 		if peers.all.Len() >= maxCandidates {
 			victim, reason = oldestOfBusiest(&peers.all, noneProtected), overTotal
 		}
-	case total >= l.MaxConns:
-		victim, reason = s.chooseVictimLocked(g, l), overTotal
+	case total >= s.MaxConns():
+		victim, reason = s.chooseVictimLocked(g), overTotal
 	case peers.pending.Len() >= l.MaxPending:
 		// If every address is within its protected number, the connection is admitted beyond the limit.
 		victim = oldestOfBusiest(&peers.pending, protectedPending)
@@ -232,7 +232,7 @@ func (s *Server) assignSlotLocked(sc *serverConn, g peerGroup) (victim *serverCo
 //
 // Connections of unknown peers are evicted first, beginning with the pending ones. Apart from that, only a server may evict
 // connections of another group.
-func (s *Server) chooseVictimLocked(g peerGroup, l *Limits) *serverConn {
+func (s *Server) chooseVictimLocked(g peerGroup) *serverConn {
 	switch {
 	case s.conns[groupUnknown].pending.Len() > 0:
 		return oldestOfBusiest(&s.conns[groupUnknown].pending, noneProtected)
@@ -240,7 +240,7 @@ func (s *Server) chooseVictimLocked(g peerGroup, l *Limits) *serverConn {
 		return oldestOfBusiest(&s.conns[groupUnknown].all, noneProtected)
 	case g != groupServers:
 		return oldestOfBusiest(&s.conns[g].all, protectedConns)
-	case s.conns[groupServers].all.Len() > l.MaxConns/2:
+	case s.conns[groupServers].all.Len() > s.MaxConns()/2:
 		// An attacker with the gossip key can announce fake servers. Their connections must not take all slots.
 		return oldestOfBusiest(&s.conns[groupServers].all, noneProtected)
 	case s.conns[groupMembers].pending.Len() > 0:

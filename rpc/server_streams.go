@@ -151,10 +151,15 @@ func (c *conversation) beginWait() (done func(), err error) {
 	if !c.isCounted {
 		return func() {}, nil
 	}
-	if err := c.sc.calls.BeginWait(); err != nil {
+	calls, streams := &c.sc.calls, &c.sc.openStreams
+	if err := calls.BeginWait(); err != nil {
 		return nil, busy(err)
 	}
-	return c.sc.calls.EndWait, nil
+	if err := streams.BeginWait(); err != nil {
+		calls.EndWait()
+		return nil, busy(err)
+	}
+	return func() { streams.EndWait(); calls.EndWait() }, nil
 }
 
 // AdmitRemote must be called before a handler passes a call on to the datacenter dc, unless it has called AdmitWait. It refuses the call

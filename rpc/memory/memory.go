@@ -1,9 +1,9 @@
-// Package memory says how much memory this process may use, and how much of it is for requests, connections, streams and caches.
+// Package memory says how much memory this process may use, how much of it is for requests, connections, streams and caches, and
+// whether it is running short.
 package memory
 
 import (
 	"io/fs"
-	"math"
 	"os"
 	"path"
 	"runtime/debug"
@@ -30,21 +30,13 @@ func Read() (Size, error) {
 	return limit(os.DirFS("/"), Size{Total: machine.Total, Free: machine.Available}), nil
 }
 
-// LimitHeap tells the garbage collector the limit of this process's control groups, unless GOMEMLIMIT is set. The collector then
-// works harder near that limit, so that the kernel does not kill the process for its garbage. Go obeys a limit of CPU by itself.
+// LimitHeap tells the garbage collector how much memory this process has, unless GOMEMLIMIT is set. The collector then works harder
+// near that limit, so that the kernel does not kill the process for its garbage. A tenth is left for the program's code, the kernel's
+// buffers and health checks. Go obeys a limit of CPU by itself.
 func LimitHeap() {
-	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(heapLimit(os.DirFS("/")))
+	if size, err := Read(); err == nil && os.Getenv("GOMEMLIMIT") == "" {
+		debug.SetMemoryLimit(int64(size.Total - size.Total/10))
 	}
-}
-
-// heapLimit leaves a tenth of the limit for the program's code, the kernel's buffers and health checks.
-func heapLimit(root fs.FS) int64 {
-	const unlimited = 1 << 62 // cgroup v1 has a larger number where v2 has "max"
-	if total := limit(root, Size{Total: unlimited}).Total; total < unlimited {
-		return int64(total - total/10)
-	}
-	return math.MaxInt64
 }
 
 // The budget for requests and responses is a quarter of the memory, from minForRequests to maxForRequests. The garbage collector lets
@@ -68,8 +60,8 @@ const minForGossip = 32 << 20
 // authenticated, so they must not compete with requests.
 func ForGossip() int { return int(max(ForRequests()/4, minForGossip)) }
 
-// A TLS connection with one blocking query takes about connBytes, and each further call on it about streamBytes. Connections may take a
-// quarter of the memory, and calls a third.
+// A TLS connection with one blocking query takes about connBytes, and each further call on it about streamBytes. While memory is short,
+// connections may take a quarter of it, and calls a third.
 const (
 	connBytes   = 64 << 10
 	streamBytes = 32 << 10
@@ -77,10 +69,10 @@ const (
 	assumedTotal = 8 << 30
 )
 
-// Conns returns how many connections an agent has memory for, on all its ports together.
+// Conns returns how many connections an agent admits while memory is short, on all its ports together.
 func Conns() int { return connsIn(total()) }
 
-// Streams returns how many calls an agent has memory for, if they share their connections: HTTP/2 requests, and streams of yamux and gRPC.
+// Streams is like Conns, for the calls that share a connection: HTTP/2 requests, and streams of yamux and gRPC.
 func Streams() int { return streamsIn(total()) }
 
 func connsIn(totalBytes uint64) int   { return int(totalBytes / 4 / connBytes) }
@@ -141,9 +133,12 @@ func limitV1(root fs.FS, group string, size Size) Size {
 func limitV2(root fs.FS, group string, size Size) Size {
 	for ; ; group = path.Dir(group) {
 		folder := path.Join("sys/fs/cgroup", group)
-		if groupLimit, ok := readNumber(root, path.Join(folder, "memory.max"), ""); ok {
-			used, _ := readNumber(root, path.Join(folder, "memory.stat"), "anon")
-			size = size.within(groupLimit, used)
+		// The kernel kills a process above memory.max, and throttles it above memory.high (MemoryHigh= in systemd).
+		for _, file := range []string{"memory.max", "memory.high"} {
+			if groupLimit, ok := readNumber(root, path.Join(folder, file), ""); ok {
+				used, _ := readNumber(root, path.Join(folder, "memory.stat"), "anon")
+				size = size.within(groupLimit, used)
+			}
 		}
 		if group == "/" {
 			return size

@@ -1,7 +1,7 @@
 package memory
 
 import (
-	"math"
+	"runtime/debug"
 	"testing"
 	"testing/fstest"
 )
@@ -28,6 +28,17 @@ func TestLimitOfContainers(t *testing.T) {
 			"sys/fs/cgroup/system.slice/memory.max":                 "2000\n",
 			"sys/fs/cgroup/system.slice/memory.stat":                "anon 1900\n",
 		}, Size{1000, 100}},
+		"MemoryHigh= alone": {map[string]string{
+			"proc/self/cgroup": "0::/\n", "sys/fs/cgroup/memory.max": "max\n", "sys/fs/cgroup/memory.high": "1000\n",
+			"sys/fs/cgroup/memory.stat": "anon 300\n",
+		}, Size{1000, 700}},
+		"MemoryHigh= for the slice, below MemoryMax= for the service": {map[string]string{
+			"proc/self/cgroup": "0::/a.slice/b\n", "sys/fs/cgroup/a.slice/b/memory.max": "1000\n", "sys/fs/cgroup/a.slice/b/memory.high": "max\n",
+			"sys/fs/cgroup/a.slice/memory.high": "800\n",
+		}, Size{800, 800}},
+		"MemoryHigh= above MemoryMax=": {map[string]string{
+			"proc/self/cgroup": "0::/\n", "sys/fs/cgroup/memory.max": "1000\n", "sys/fs/cgroup/memory.high": "2000\n",
+		}, Size{1000, 1000}},
 		"more is used than a new limit permits": {map[string]string{
 			"proc/self/cgroup": "0::/\n", "sys/fs/cgroup/memory.max": "1000\n", "sys/fs/cgroup/memory.stat": "anon 1300\n",
 		}, Size{1000, 0}},
@@ -64,13 +75,14 @@ func TestLimitOfContainers(t *testing.T) {
 	}
 }
 
+// The collector gets a limit also outside a container, because an agent may fill most of a small machine.
 func TestLimitOfTheHeap(t *testing.T) {
-	t.Parallel()
-	for text, want := range map[string]int64{"1000": 900, "max": math.MaxInt64, "9223372036854771712": math.MaxInt64} {
-		root := fstest.MapFS{"proc/self/cgroup": {Data: []byte("0::/")}, "sys/fs/cgroup/memory.max": {Data: []byte(text)}}
-		if got := heapLimit(root); got != want {
-			t.Errorf("under the limit %s: %d, want %d", text, got, want)
-		}
+	t.Setenv("GOMEMLIMIT", "")
+	const onlyRead = -1
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(onlyRead))
+	LimitHeap()
+	if got, want := debug.SetMemoryLimit(onlyRead), int64(total()-total()/10); got != want {
+		t.Errorf("the limit is %d, want %d", got, want)
 	}
 }
 

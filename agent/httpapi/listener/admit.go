@@ -140,7 +140,7 @@ func AdmitWait(w http.ResponseWriter, r *http.Request) (done func(), err error) 
 		}
 		return c.calls.EndWait, nil
 	default:
-		if err := c.group.cfg.Conns.AdmitWait(); err != nil {
+		if err := c.group.cfg.Conns.AdmitWait(c.slot); err != nil {
 			w.Header().Set("Connection", "close")
 			return nil, err
 		}

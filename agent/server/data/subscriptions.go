@@ -76,7 +76,8 @@ func NewSubscriptions(e *API) *Subscriptions {
 		Handler: s, Protocols: protocols, MaxHeaderBytes: subscribe.MaxRequest,
 		ErrorLog: s.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug}),
 		HTTP2: &http.HTTP2Config{
-			MaxConcurrentStreams: s.calls.Max(), MaxReceiveBufferPerConnection: streamWindow, MaxReceiveBufferPerStream: streamWindow,
+			MaxConcurrentStreams:          connlimit.NoLimit, // ServeHTTP counts them
+			MaxReceiveBufferPerConnection: streamWindow, MaxReceiveBufferPerStream: streamWindow,
 			SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: sendTimeout,
 		},
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {

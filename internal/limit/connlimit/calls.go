@@ -13,18 +13,28 @@ import (
 // No caller has a quota of its own. As the count rises, the kinds of calls are refused in the order of their Priority. Blocking queries
 // lose first, so that writes, token lookups and session renewals still get through.
 type Calls struct {
-	max  int64
-	open atomic.Int64
+	max        int64
+	isEnforced func() bool
+
+	open    atomic.Int64
+	waiting atomic.Int64 // the part of open that waits for a change or for another datacenter
 
 	mu     sync.Mutex       // guards remote
 	remote map[string]int64 // the calls that wait for another datacenter, by its name
 }
 
 // NewCalls returns a count that has room for max calls.
-func NewCalls(max int) *Calls { return &Calls{max: int64(max), remote: map[string]int64{}} }
+func NewCalls(max int) *Calls { return NewCallsWhile(max, func() bool { return true }) }
 
-// Max returns how many calls there is room for.
-func (c *Calls) Max() int { return int(c.max) }
+// NewCallsWhile is like NewCalls, but the count refuses calls only while isMemoryShort returns true.
+func NewCallsWhile(max int, isMemoryShort func() bool) *Calls {
+	return &Calls{max: int64(max), isEnforced: isMemoryShort, remote: map[string]int64{}}
+}
+
+// Times returns a new count like c, with n times its room.
+func (c *Calls) Times(n int) *Calls {
+	return NewCallsWhile(n*min(int(c.max), NoLimit/n), c.isEnforced)
+}
 
 // Open returns how many calls are counted.
 func (c *Calls) Open() int { return int(c.open.Load()) }
@@ -43,9 +53,20 @@ const (
 // room returns how many calls may be open if the newest has the priority p.
 func (c *Calls) room(p Priority) int64 { return c.max * int64(p) / int64(Server) }
 
+// refuses reports whether there is no room for a call of the priority p that has just been counted.
+//
+// Waits can exceed their room before memory gets short. That excess does not take the room that is reserved for short calls.
+func (c *Calls) refuses(p Priority) bool {
+	open := c.open.Load()
+	if p > blocking {
+		open -= max(c.waiting.Load()-c.room(blocking), 0)
+	}
+	return open > c.room(p) && c.isEnforced()
+}
+
 func (c *Calls) refusal(p Priority) error {
-	return limit.Calls.Errorf("too many calls at once: this agent has room for %d, and for %d if they are like this one (limit %s). "+
-		"Give it more memory", c.max, c.room(p), limit.Calls)
+	return limit.Calls.Errorf("too many calls at once: this agent is short of memory, and has room for %d like this one (limit %s). "+
+		"Give it more memory", c.room(p), limit.Calls)
 }
 
 // fewCalls is how many short calls a connection may have before it competes with all other connections.
@@ -67,7 +88,8 @@ func (c *ConnCalls) Begin(p Priority) error {
 	if isAmongFirst {
 		p = max(p, Member)
 	}
-	if c.Calls.open.Add(1) > c.Calls.room(p) && !isGuaranteed {
+	c.Calls.open.Add(1)
+	if !isGuaranteed && c.Calls.refuses(p) {
 		c.End()
 		return c.Calls.refusal(p)
 	}
@@ -83,10 +105,10 @@ func (c *ConnCalls) End() {
 // BeginWait must be called when a call that Begin has counted turns out to be a blocking query. It returns an error of the limit
 // limit.Calls if there is no room for one. Otherwise the caller must call EndWait before End.
 func (c *ConnCalls) BeginWait() error {
-	if c.Calls.open.Load() > c.Calls.room(blocking) {
+	if c.Calls.refuses(blocking) {
 		return c.Calls.refusal(blocking)
 	}
-	c.short.Add(-1)
+	c.addWaits(1)
 	return nil
 }
 
@@ -98,11 +120,11 @@ func (c *ConnCalls) BeginRemote(dc string) (done func(), err error) {
 	calls.mu.Lock()
 	defer calls.mu.Unlock()
 	manyWaitForIt := calls.remote[dc] > calls.max/16
-	if manyWaitForIt && calls.open.Load() > calls.room(remote) {
+	if manyWaitForIt && calls.refuses(remote) {
 		return nil, calls.refusal(remote)
 	}
 	calls.remote[dc]++
-	c.short.Add(-1)
+	c.addWaits(1)
 	return func() {
 		c.EndWait()
 		calls.mu.Lock()
@@ -114,4 +136,9 @@ func (c *ConnCalls) BeginRemote(dc string) (done func(), err error) {
 }
 
 // EndWait records that a wait is over.
-func (c *ConnCalls) EndWait() { c.short.Add(1) }
+func (c *ConnCalls) EndWait() { c.addWaits(-1) }
+
+func (c *ConnCalls) addWaits(n int64) {
+	c.short.Add(-n)
+	c.Calls.waiting.Add(n)
+}

@@ -1,6 +1,7 @@
 package connlimit
 
 import (
+	"cmp"
 	"testing"
 
 	"lictor/internal/limit"
@@ -41,6 +42,43 @@ func TestFirstCallsOfAConnection(t *testing.T) {
 		for n := range fewCalls + 1 {
 			if err := modest.Begin(priority); (err == nil) != (n < fewCalls) {
 				t.Errorf("priority %d, call %d: %v", priority, n, err)
+			}
+		}
+	}
+}
+
+// With memory to spare, nothing is refused. When memory gets short, new waits are refused, and short calls keep their room, however many
+// calls wait by then.
+func TestCallsWhenMemoryGetsShort(t *testing.T) {
+	waits := map[string]func(*ConnCalls) error{
+		"blocking queries":            (*ConnCalls).BeginWait,
+		"calls to another datacenter": func(c *ConnCalls) error { _, err := c.BeginRemote("dc2"); return err },
+	}
+	for name, wait := range waits {
+		for _, waiting := range []int{120, 121, 160, 1000} {
+			for priority, want := range map[Priority]int{Caller: 20, Member: 30, Server: 40} {
+				isShort := false
+				conn := &ConnCalls{Calls: NewCallsWhile(160, func() bool { return isShort })}
+				for n := range waiting {
+					if err := cmp.Or(conn.Begin(Caller), wait(conn)); err != nil {
+						t.Fatalf("%s: number %d is refused with memory to spare: %v", name, n, err)
+					}
+				}
+				isShort = true
+				admitted := 0
+				for conn.Begin(priority) == nil {
+					admitted++
+					if limit.Of(wait(conn)) != limit.Calls {
+						t.Fatalf("%d %s: another one may wait", waiting, name)
+					}
+				}
+				if admitted != want {
+					t.Errorf("%d %s leave room for %d calls of priority %d, want %d", waiting, name, admitted, priority, want)
+				}
+				isShort = false
+				if err := cmp.Or(conn.Begin(priority), wait(conn)); err != nil {
+					t.Errorf("%d %s, after the shortage: %v", waiting, name, err)
+				}
 			}
 		}
 	}

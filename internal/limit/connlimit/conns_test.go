@@ -89,8 +89,60 @@ func TestConnsThatWait(t *testing.T) {
 			t.Fatal(err)
 		}
 		slot.MarkBusy()
-		if err := conns.AdmitWait(); (err == nil) != (n < 30) {
+		if err := conns.AdmitWait(slot); (err == nil) != (n < 30) {
 			t.Errorf("blocking query %d: %v", n, err)
+		}
+	}
+}
+
+// The limit on files always applies. The other limit applies while memory is short, and then leaves its room for short requests, however
+// many blocking queries and members have come before.
+func TestConnsWhenMemoryGetsShort(t *testing.T) {
+	const files, memory = 320, 32
+	for _, row := range []struct {
+		isShort         bool
+		watches, agents int // admitted with memory to spare
+		moreWatches     int
+		requests        int
+	}{
+		{false, 0, 0, 300, 20}, {false, 100, 100, 100, 20},
+		{true, 0, 0, 30, 2}, {true, 20, 5, 5, 2}, {true, 200, 0, 0, 2}, {true, 0, 200, 0, 2}, {true, 100, 219, 0, 1},
+	} {
+		isShort := false
+		conns := connlimit.NewConns(files, nil).LimitWhile(memory, func() bool { return isShort })
+		var slots []*connlimit.Slot
+		request := func() bool {
+			slot, err := conns.Admit(host(1), func() { t.Errorf("%+v: a busy connection was closed", row) })
+			slots = append(slots, slot)
+			return err == nil && slot.MarkBusy()
+		}
+		watch := func() bool {
+			if request() && conns.AdmitWait(slots[len(slots)-1]) == nil {
+				return true
+			}
+			slots[len(slots)-1].Release()
+			return false
+		}
+		count := func(admit func() bool, most int) (n int) {
+			for n < most && admit() {
+				n++
+			}
+			return n
+		}
+		watches := count(watch, row.watches)
+		count(func() bool { slots = append(slots, conns.AdmitMember(host(2))); return true }, row.agents)
+		isShort = row.isShort
+		if more, requests := count(watch, 1000), count(request, 1000); watches != row.watches || more != row.moreWatches || requests != row.requests {
+			t.Errorf("%+v: %d watches, then %d more, and %d requests", row, watches, more, requests)
+		}
+
+		for _, slot := range slots {
+			slot.MarkIdle()
+			slot.Release()
+		}
+		isShort = true
+		if got := count(request, 1000); got != memory {
+			t.Errorf("%+v: after all have left, there is room for %d requests", row, got)
 		}
 	}
 }

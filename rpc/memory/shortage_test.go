@@ -1,0 +1,46 @@
+package memory_test
+
+import (
+	"runtime"
+	"runtime/debug"
+	"testing"
+
+	"lictor/rpc/memory"
+	"lictor/test/harness/expect"
+)
+
+// The heap and the stacks make memory short. The shortage ends without a further allocation.
+func TestShortage(t *testing.T) {
+	expect.InOwnProcess(t, func(t *testing.T) {
+		const total = 64 << 20
+		t.Setenv("GOMEMLIMIT", "64MiB")
+		debug.SetMemoryLimit(total)
+		for what, take := range map[string]func(released <-chan struct{}){
+			"the heap": func(released <-chan struct{}) {
+				b := make([]byte, 1<<20)
+				<-released
+				runtime.KeepAlive(b)
+			},
+			"stacks": func(released <-chan struct{}) { waitBelow(10, released) },
+		} {
+			released := make(chan struct{})
+			for range total * 4 / 5 >> 20 {
+				go take(released)
+			}
+			expect.Eventually(t, what+" make memory short", func() bool { runtime.GC(); return memory.IsShort() })
+			close(released)
+			expect.Eventually(t, "the shortage of "+what+" ends", func() bool { return !memory.IsShort() })
+		}
+	})
+}
+
+// waitBelow waits below a number of frames of 64 KiB each. Ten of them need a stack of 1 MiB.
+func waitBelow(frames int, released <-chan struct{}) byte {
+	var frame [64 << 10]byte
+	if frames == 0 {
+		<-released
+		return 0
+	}
+	frame[frames] = waitBelow(frames-1, released)
+	return frame[len(released)]
+}
