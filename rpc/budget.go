@@ -19,7 +19,8 @@ import (
 // one request at a time may overdraw the budget: the oldest one that waits. A request that needs memory for several uses may
 // wait for them only in the order of their constants.
 type Budget struct {
-	peerLimit, totalLimit int64 // in bytes
+	peerLimit, totalLimit int64       // in bytes
+	isMemoryShort         func() bool // may be nil
 
 	mu         sync.Mutex // guards the fields below
 	used       int64
@@ -39,7 +40,8 @@ const (
 	ForAnything Use = iota // may fill the budget, and never overdraws it
 	ForForm                // a form of the web pages, which then call the API
 	ForBody                // the body of an HTTP request
-	ForWork                // to decode that body, and for the response
+	ForWork                // to decode that body
+	ForAnswer              // the response, which its reader may take slowly
 	ForLasting             // what a caller can hold for minutes: a blocking query, a large HTTP header
 	ForCall                // an RPC request
 	ForReply               // its reply
@@ -47,10 +49,13 @@ const (
 )
 
 // eighths says up to which level each use may fill the budget.
-var eighths = [numUses]int64{ForAnything: 8, ForForm: 4, ForBody: 5, ForWork: 6, ForLasting: 7, ForCall: 7, ForReply: 8}
+var eighths = [numUses]int64{ForAnything: 8, ForForm: 4, ForBody: 5, ForWork: 6, ForAnswer: 5, ForLasting: 7, ForCall: 7, ForReply: 8}
 
 // lastingEighths limits the sum of ForLasting, because no other request can wait for that memory.
 const lastingEighths = 2
+
+// shrinkFactor is by how much the budget shrinks while the agent is short of memory. A quarter of the memory is not free then.
+const shrinkFactor = 4
 
 // MemoryWait is how long a request waits for memory before it is refused.
 const MemoryWait = 30 * time.Second
@@ -63,6 +68,15 @@ const unreservedBytes = 8 << 10
 func NewBudget(peerLimit, totalLimit int64) *Budget {
 	return &Budget{peerLimit: peerLimit, totalLimit: totalLimit, usedBy: map[netip.Addr]int64{}}
 }
+
+// ShrinkWhile makes the budget smaller while isMemoryShort returns true. It must be called before all other methods, and returns b.
+func (b *Budget) ShrinkWhile(isMemoryShort func() bool) *Budget {
+	b.isMemoryShort = isMemoryShort
+	return b
+}
+
+// IsShrunk reports whether the agent is short of memory.
+func (b *Budget) IsShrunk() bool { return b.isMemoryShort != nil && b.isMemoryShort() }
 
 // ResponseShare returns how much to reserve for a response of n bytes. A response of any size must get its turn, and its reader may be
 // slow. So it reserves at most a quarter of the budget.
@@ -212,7 +226,20 @@ func (b *Budget) fitsLocked(r *Reservation, n int64) bool {
 	more := n - r.taken
 	tooMuchLasts := r.Use == ForLasting && b.usedFor[ForLasting]+more > b.totalLimit*lastingEighths/8
 	exceedsPeerLimit := r.Peer.IsValid() && b.usedBy[r.Peer]+more > b.peerLimit
-	return b.used+more <= b.level(r.Use) && !tooMuchLasts && !exceedsPeerLimit
+	needed, level := b.used+more+b.margin(r.Use, n), b.level(r.Use)
+	if tooMuchLasts || exceedsPeerLimit || needed > level {
+		return false
+	}
+	return needed <= level/shrinkFactor || !b.IsShrunk()
+}
+
+// margin returns how much room a reservation of n bytes must leave below its level. A response leaves its own size, up to an eighth of
+// the budget, so that slow readers hold up neither other work nor smaller responses.
+func (b *Budget) margin(use Use, n int64) int64 {
+	if use != ForAnswer && use != ForReply {
+		return 0
+	}
+	return min(n, b.totalLimit/8)
 }
 
 func (b *Budget) resizeLocked(r *Reservation, n int64) {

@@ -37,9 +37,10 @@ func TestLevelsOfTheBudget(t *testing.T) {
 		{rpc.ForForm, 32 * mib, []rpc.Use{rpc.ForBody, rpc.ForWork, rpc.ForLasting, rpc.ForCall, rpc.ForReply}},
 		{rpc.ForBody, 40 * mib, []rpc.Use{rpc.ForWork, rpc.ForLasting, rpc.ForCall, rpc.ForReply}},
 		{rpc.ForWork, 48 * mib, []rpc.Use{rpc.ForLasting, rpc.ForCall, rpc.ForReply}},
+		{rpc.ForAnswer, 32 * mib, []rpc.Use{rpc.ForBody, rpc.ForWork, rpc.ForAnswer, rpc.ForLasting, rpc.ForCall, rpc.ForReply}},
 		{rpc.ForLasting, 16 * mib, []rpc.Use{rpc.ForForm, rpc.ForBody, rpc.ForWork, rpc.ForCall, rpc.ForReply}},
 		{rpc.ForCall, 56 * mib, []rpc.Use{rpc.ForReply}},
-		{rpc.ForReply, 64 * mib, nil},
+		{rpc.ForReply, 56 * mib, []rpc.Use{rpc.ForReply}},
 	} {
 		b := rpc.NewBudget(64*mib, 64*mib)
 		flood, got := fill(b, row.flood)
@@ -59,15 +60,26 @@ func TestLevelsOfTheBudget(t *testing.T) {
 	}
 }
 
+// While memory is short, each use gets a quarter of its room, and still has its overdraft.
+func TestBudgetShrinks(t *testing.T) {
+	for use, want := range map[rpc.Use]int64{rpc.ForBody: 10 * mib, rpc.ForWork: 12 * mib, rpc.ForAnswer: 5 * mib, rpc.ForCall: 14 * mib} {
+		b := rpc.NewBudget(64*mib, 64*mib).ShrinkWhile(func() bool { return true })
+		_, got := fill(b, use)
+		if err := (&rpc.Reservation{Budget: b, Use: use}).Wait(t.Context(), 16*mib); err != nil || got != want {
+			t.Errorf("use %d gets %d MiB, want %d; the next request: %v", use, got/mib, want/mib, err)
+		}
+	}
+}
+
 // Slow readers of the largest HTTP responses, one of which overdraws the budget, leave room for the calls of agents.
 func TestOverdraftTakesNoRoomFromOthers(t *testing.T) {
 	b := rpc.NewBudget(128*mib, 128*mib)
-	for range 4 {
-		if err := (&rpc.Reservation{Budget: b, Use: rpc.ForWork}).Wait(t.Context(), int64(b.ResponseShare(1<<30))); err != nil {
+	for range 3 {
+		if err := (&rpc.Reservation{Budget: b, Use: rpc.ForAnswer}).Wait(t.Context(), int64(b.ResponseShare(1<<30))); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, got := fill(b, rpc.ForCall); got != 16*mib {
+	if _, got := fill(b, rpc.ForCall); got != 48*mib {
 		t.Errorf("calls get %d MiB", got/mib)
 	}
 }
@@ -76,7 +88,7 @@ func TestOverdraftTakesNoRoomFromOthers(t *testing.T) {
 // for each use.
 func TestGrowingRequestsFinish(t *testing.T) {
 	const total, largest = 8 * mib, 2 * mib
-	uses := []rpc.Use{rpc.ForForm, rpc.ForBody, rpc.ForWork, rpc.ForReply}
+	uses := []rpc.Use{rpc.ForForm, rpc.ForBody, rpc.ForWork, rpc.ForAnswer, rpc.ForReply}
 	for seed := range uint64(20) {
 		synctest.Test(t, func(t *testing.T) {
 			b := rpc.NewBudget(total, total)

@@ -29,14 +29,15 @@ const (
 type remoteAPI struct {
 	t       *testing.T
 	network memnet.Network
+	backend *fake
 
 	mu       sync.Mutex
 	reported map[limit.Name]int
 }
 
 func serveRemotely(t *testing.T, cfg Config) *remoteAPI {
-	r := &remoteAPI{t: t, reported: map[limit.Name]int{}}
-	cfg.Backend = newFake(t, 100)
+	r := &remoteAPI{t: t, backend: newFake(t, 100), reported: map[limit.Name]int{}}
+	cfg.Backend = r.backend
 	cfg.TLS, _ = secure(t, false)
 	cfg.OnLimit = func(name limit.Name, _ error) {
 		r.mu.Lock()
@@ -78,6 +79,12 @@ func (r *remoteAPI) dial(host int, port string) net.Conn {
 // connect opens a connection from a host. get sends a request on it, and returns the status and the body. They are "waits" if there is no
 // answer once all goroutines wait.
 func (r *remoteAPI) connect(host int, http2 bool) (get func(path string) string) {
+	send := r.connectWithBodies(host, http2)
+	return func(path string) string { return send("GET", path, nil)() }
+}
+
+// connectWithBodies is like connect, for any request. send returns at once, with a function that returns the answer.
+func (r *remoteAPI) connectWithBodies(host int, http2 bool) (send func(method, path string, body io.Reader) func() string) {
 	var protocols http.Protocols
 	protocols.SetHTTP1(!http2)
 	protocols.SetHTTP2(http2)
@@ -89,10 +96,10 @@ func (r *remoteAPI) connect(host int, http2 bool) (get func(path string) string)
 		Protocols: &protocols, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 		DialContext: func(context.Context, string, string) (net.Conn, error) { return r.dial(host, port), nil },
 	}
-	return func(path string) string {
+	return func(method, path string, body io.Reader) func() string {
 		answer := make(chan string, 1)
 		go func() {
-			req, _ := http.NewRequestWithContext(r.t.Context(), "GET", scheme+"://localhost"+path, nil)
+			req, _ := http.NewRequestWithContext(r.t.Context(), method, scheme+"://localhost"+path, body)
 			resp, err := transport.RoundTrip(req)
 			if err != nil {
 				answer <- err.Error()
@@ -102,10 +109,12 @@ func (r *remoteAPI) connect(host int, http2 bool) (get func(path string) string)
 			body, _ := io.ReadAll(resp.Body)
 			answer <- fmt.Sprintf("%d %s", resp.StatusCode, body)
 		}()
-		if synctest.Wait(); len(answer) == 0 {
-			return "waits"
-		}
-		return <-answer
+		return sync.OnceValue(func() string {
+			if synctest.Wait(); len(answer) == 0 {
+				return "waits"
+			}
+			return <-answer
+		})
 	}
 }
 

@@ -12,8 +12,9 @@ import (
 )
 
 // This file keeps clients from exhausting the memory of the agent. A request reserves memory in the agent's budget (Config.Memory) to
-// receive its body, to decode it, and to send a large answer. If there is no room, the request waits its turn. Only blocking queries
-// and large headers are refused at once, because the memory that they would wait for may be held for minutes.
+// receive its body, to decode it, and to send a large answer. If there is no room, the request waits its turn. Blocking queries
+// and large headers are refused at once, because the memory that they would wait for may be held for minutes. A body over HTTP/2 cannot
+// wait either: see awaitBufferMemory.
 
 // defaultMemory is the size of the budget if Config.Memory is nil.
 const defaultMemory = 512 << 20
@@ -27,8 +28,8 @@ const headerMemory = 4
 
 // requestMemory is the memory that one request has reserved.
 type requestMemory struct {
-	body, work, lasting rpc.Reservation
-	waitTimeout         time.Duration // how long to wait for other requests to release memory
+	body, work, answer, lasting rpc.Reservation
+	waitTimeout                 time.Duration // how long to wait for other requests to release memory
 
 	answerSize int   // the bytes that the handler last tried to reserve for its answer
 	answerErr  error // why that reservation failed; nil if it succeeded, or if none was needed
@@ -37,8 +38,8 @@ type requestMemory struct {
 
 func (a *API) newRequestMemory() requestMemory {
 	return requestMemory{
-		body: a.reservation(rpc.ForBody), work: a.reservation(rpc.ForWork), lasting: a.reservation(rpc.ForLasting),
-		waitTimeout: a.cfg.StallTimeout,
+		body: a.reservation(rpc.ForBody), work: a.reservation(rpc.ForWork), answer: a.reservation(rpc.ForAnswer),
+		lasting: a.reservation(rpc.ForLasting), waitTimeout: a.cfg.StallTimeout,
 	}
 }
 
@@ -49,6 +50,7 @@ func (a *API) reservation(use rpc.Use) rpc.Reservation {
 func (m *requestMemory) release() {
 	m.body.Release()
 	m.work.Release()
+	m.answer.Release()
 	m.lasting.Release()
 }
 
@@ -64,14 +66,25 @@ func (r *request) awaitMemory(reservation *rpc.Reservation, n int) error {
 
 // awaitBufferMemory is awaitMemory for the buffer of a body that is still arriving. After a wait, the client gets a new deadline for
 // the rest of the body.
+//
+// The bodies on an HTTP/2 connection share one flow-control window. Bodies that waited would fill it, and the body whose turn it is could
+// never arrive. So such a body exceeds the budget while there is memory to spare, and is refused at once otherwise.
 func (r *request) awaitBufferMemory(w http.ResponseWriter, n int) error {
-	if r.memory.body.Cover(int64(n)) == nil {
+	body := &r.memory.body
+	switch {
+	case body.Cover(int64(n)) == nil:
+		return nil
+	case r.ProtoMajor > 1 && body.Budget.IsShrunk():
+		noWait, cancel := context.WithCancel(r.Context())
+		cancel()
+		return rpcError(body.Wait(noWait, int64(n))) // the overdraft may be free
+	case r.ProtoMajor > 1:
 		return nil
 	}
 	conn := http.NewResponseController(w)
 	conn.SetReadDeadline(time.Time{})
 	defer func() { conn.SetReadDeadline(time.Now().Add(r.memory.waitTimeout)) }()
-	return r.awaitMemory(&r.memory.body, n)
+	return r.awaitMemory(body, n)
 }
 
 // reserveForAnswer reserves memory for an answer of n bytes. If it returns an error, the handler must write nothing, and drop the answer.
@@ -80,7 +93,7 @@ func (r *request) reserveForAnswer(n int) error {
 	if !r.needsReservation(n) {
 		return nil
 	}
-	return r.coverAnswer(&r.memory.work, n)
+	return r.coverAnswer(&r.memory.answer, n)
 }
 
 // coverAnswer is reserveForAnswer for any reservation.
@@ -97,7 +110,8 @@ func (r *request) needsReservation(n int) bool { return n >= reads.LargeAnswer &
 // change, and are all answered at the same time.
 func (r *request) awaitMemoryForAnswer() error {
 	r.memory.answerErr, r.memory.waited = nil, true
-	return r.awaitMemory(&r.memory.work, r.memory.answerSize)
+	r.memory.work.Release() // the body of a transaction is decoded by now, and writes must not wait for slow readers
+	return r.awaitMemory(&r.memory.answer, r.memory.answerSize)
 }
 
 // serveWhenMemoryIsFree waits for memory, and then calls the handler of a read again.

@@ -112,7 +112,7 @@ func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read r
 func (a *API) writeReserved(w http.ResponseWriter, r *request, answer *reads.Answer) error {
 	if r.needsReservation(answer.Size()) {
 		reserve := func(shared *rpc.Reservation) error {
-			*shared = a.reservation(rpc.ForWork)
+			*shared = a.reservation(rpc.ForAnswer)
 			return r.coverAnswer(shared, answer.Size())
 		}
 		if err := answer.Hold(reserve); err != nil {
