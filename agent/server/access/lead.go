@@ -67,12 +67,12 @@ func (e *Control) Lead(ctx context.Context) {
 	if !e.Secondary() && ctx.Err() == nil && !bootstrapped(e.cfg.State()) {
 		e.log.Info("access control has no management token yet; to create one, run: lictor acl bootstrap")
 	}
-	var withoutIdleExpiry *state.Store // a restore replaces the store, and may bring such tokens back
+	var withoutIdleExpiry uint64 // the ID of a store: a restore replaces the store, and may bring such tokens back
 	for ctx.Err() == nil {
 		s, ws := e.cfg.State(), state.NewWatchSet()
-		if s != withoutIdleExpiry {
+		if s.ID() != withoutIdleExpiry {
 			if e.removeIdleExpiry(ctx, s) {
-				withoutIdleExpiry = s
+				withoutIdleExpiry = s.ID()
 			}
 			continue
 		}

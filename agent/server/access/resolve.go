@@ -88,7 +88,7 @@ func (e *Control) resolveCached(s *state.Store, ws state.WatchSet, secret string
 		}
 	}
 	entry := e.callers.get(secret)
-	if entry != nil && entry.valid(s) {
+	if entry != nil && entry.valid(s.ID()) {
 		e.cacheHits.Add(1)
 	} else {
 		metrics.IncrCounter([]string{"acl", "token", "cache_miss"}, 1)
@@ -135,7 +135,7 @@ func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error
 	if err != nil {
 		return nil, err
 	}
-	entry := &resolvedCaller{caller: c, store: s, watches: ws, changed: ws.Channels()}
+	entry := &resolvedCaller{caller: c, store: s.ID(), watches: ws, changed: ws.Channels()}
 	if token.ExpirationTime != nil {
 		entry.expires, c.Until = *token.ExpirationTime, *token.ExpirationTime
 	}
@@ -304,16 +304,19 @@ func (e *Control) awaitToken(ctx context.Context, secret string) bool {
 // resolvedCaller is an entry of the token cache: a caller, and the state that its rights depend on.
 type resolvedCaller struct {
 	caller  *acl.Caller
-	store   *state.Store
+	store   uint64            // the ID of the store that the entry was read from, or noStore
 	watches state.WatchSet    // the token, and its roles and policies
 	changed []<-chan struct{} // one is closed when something in watches may have changed
 	expires time.Time         // when the token must be resolved again; zero means never
 	used    atomic.Bool       // the token was used since the last call of callerCache.takeUsed
 }
 
-// valid reports whether the cache entry may still be used. s is the current store, or nil for an entry that came from the leader.
-func (r *resolvedCaller) valid(s *state.Store) bool {
-	if r.store != s {
+// noStore is the store of an entry that came from the leader.
+const noStore = 0
+
+// valid reports whether the cache entry may still be used. store is the ID of the current store, or noStore.
+func (r *resolvedCaller) valid(store uint64) bool {
+	if r.store != store {
 		return false
 	}
 	if !r.expires.IsZero() && !time.Now().Before(r.expires) {

@@ -64,7 +64,7 @@ func (e *Control) needsNoLeader(secret string) bool {
 
 // rightsAtLeader resolves a token at the leader, whose address is addr.
 func (e *Control) rightsAtLeader(ctx context.Context, addr, secret string) (*acl.Caller, error) {
-	if entry := e.callersFromLeader.get(secret); entry != nil && entry.valid(nil) {
+	if entry := e.callersFromLeader.get(secret); entry != nil && entry.valid(noStore) {
 		return entry.caller, nil
 	}
 	return e.leaderLookups.Do(ctx, secret, joinRunning, func() (*acl.Caller, error) {

@@ -64,7 +64,7 @@ func New(log hclog.Logger) *FSM {
 }
 
 // State returns the current store. A restore replaces it by another one. A caller that
-// keeps a store must therefore watch its AbandonCh.
+// keeps a store must therefore watch its AbandonCh, and then drop it. To recognize a store later, keep its ID.
 func (f *FSM) State() *state.Store { return f.state.Load() }
 
 // Apply applies one entry. The result is an error or nil, with these exceptions: a new

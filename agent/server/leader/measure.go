@@ -137,7 +137,7 @@ func (l *Leader) MeasureProblems(ctx context.Context, interval time.Duration) {
 
 // stateSize caches the numbers of nodes, services and keys in the state. They are counted again only after a change.
 type stateSize struct {
-	store                   *state.Store
+	store                   uint64 // see state.Store.ID
 	catalogIndex, keysIndex uint64 // indexes of the last changes
 	usage                   wire.ServiceUsage
 	keys                    int
@@ -145,11 +145,11 @@ type stateSize struct {
 
 func (c *stateSize) update(s *state.Store) {
 	catalog, keys := s.LastChanges()
-	if s != c.store || catalog != c.catalogIndex {
+	if s.ID() != c.store || catalog != c.catalogIndex {
 		_, c.usage = s.Usage(nil)
 	}
-	if s != c.store || keys != c.keysIndex {
+	if s.ID() != c.store || keys != c.keysIndex {
 		c.keys = s.KVSCount("", math.MaxInt)
 	}
-	c.store, c.catalogIndex, c.keysIndex = s, catalog, keys
+	c.store, c.catalogIndex, c.keysIndex = s.ID(), catalog, keys
 }

@@ -77,6 +77,8 @@ func (s *Store) Successor() *Store {
 
 // ID is a random number. It differs between servers, and changes with a restore. The same index
 // may mean different things in different stores.
+//
+// A cache or a loop that must notice a restore remembers the ID. A pointer to the store would keep all replaced data in memory.
 func (s *Store) ID() uint64 { return s.id }
 
 // At sets the time of the writes that follow. t is when the leader appended their log entry, so it is the same on all
