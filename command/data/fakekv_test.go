@@ -127,6 +127,14 @@ func (f *fakeKV) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case strings.HasPrefix(path, "/v1/session/destroy/"):
 		f.destroy(strings.TrimPrefix(path, "/v1/session/destroy/"))
 		fmt.Fprint(w, "true")
+	case strings.HasPrefix(path, "/v1/session/renew/"):
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if s := f.sessions[strings.TrimPrefix(path, "/v1/session/renew/")]; s != nil {
+			_ = json.NewEncoder(w).Encode([]map[string]string{{"ID": s.ID, "TTL": s.TTL}})
+			return
+		}
+		http.NotFound(w, r)
 	case strings.HasPrefix(path, "/v1/kv/"):
 		f.kv(w, r, strings.TrimPrefix(path, "/v1/kv/"))
 	default:

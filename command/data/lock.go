@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -42,7 +43,9 @@ var lockCommand = &cli.Command{
 		"The exit status is 0 if CHILD ran, even if it failed, or SIGTERM or an interrupt stopped it; 2 if CHILD failed on its own " +
 		"and -child-exit-code is given; and 1 if the lock could not be acquired or was lost. After SIGHUP, SIGQUIT, or any signal " +
 		"while lock is waiting, it is 128 plus the signal's number.",
-	Details: "The lock belongs to a session with a TTL of 15 seconds, and is lost if the agent does not respond for that long. " +
+	Details: "The lock belongs to a session with a TTL of 15 seconds. If lock cannot renew it for that long, it stops CHILD, or stops " +
+		"waiting. While an agent or a server refuses requests because of a limit (status 429 or 503), lock polls once a second and " +
+		"CHILD keeps running. " +
 		"If the session ends, the lock (or slot, with -n) stays held for another 15 seconds, so that its holder can stop CHILD. " +
 		"Consul's command and library can share the slots, but they cancel that delay for everyone. If the agent is down, lock " +
 		"takes 15 seconds to exit, and the servers release the lock.\n\n" +
@@ -59,7 +62,7 @@ var lockCommand = &cli.Command{
 	Names:          cli.NameSources{"1": cli.KeyNames},
 	Takes:          cli.AtLeast(2, "Key prefix and child command must be specified"),
 	Define: func(fs *flag.FlagSet) cli.Action {
-		o := &lockOptions{releaseTimeout: lockTTL}
+		o := &lockOptions{ttl: lockTTL, releaseTimeout: lockTTL}
 		fs.IntVar(&o.limit, "n", 1,
 			"Maximum `number` of holders at the same time. All users of PREFIX must specify the same number.")
 		fs.StringVar(&o.name, "name", "", "`name` of the session that holds the lock. The default includes CHILD's program and PREFIX.")
@@ -82,6 +85,7 @@ type lockOptions struct {
 	timeout                    time.Duration
 	exitCode, passStdin, shell bool
 	verbose                    bool
+	ttl                        time.Duration // of the session
 	releaseTimeout             time.Duration // how long the agent may take to release the lock
 }
 
@@ -99,6 +103,7 @@ type lockContexts struct {
 	// lockCtx is for the requests that acquire and release the lock. A signal cancels it, until ignoreSignals is called.
 	lockCtx context.Context
 
+	cancelLock     context.CancelFunc      // cancels lockCtx
 	ignoreSignals  func() (inTime bool)    // returns false if a signal has already cancelled lockCtx
 	cancelAll      context.CancelCauseFunc // cancels both contexts
 	releaseTimeout time.Duration
@@ -108,7 +113,7 @@ type lockContexts struct {
 func newLockContexts(signalCtx context.Context, releaseTimeout time.Duration) *lockContexts {
 	sessionCtx, cancelAll := context.WithCancelCause(context.WithoutCancel(signalCtx))
 	lockCtx, cancelLock := context.WithCancel(sessionCtx)
-	c := &lockContexts{sessionCtx: sessionCtx, lockCtx: lockCtx, cancelAll: cancelAll, releaseTimeout: releaseTimeout}
+	c := &lockContexts{sessionCtx: sessionCtx, lockCtx: lockCtx, cancelLock: cancelLock, cancelAll: cancelAll, releaseTimeout: releaseTimeout}
 	c.ignoreSignals = context.AfterFunc(signalCtx, func() {
 		cancelLock()
 		c.startReleaseTimeout()
@@ -154,7 +159,7 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 	case err != nil:
 		return in.Fail("Lock acquisition failed: failed to create session: %s", err)
 	}
-	expired, destroySession := keepSession(sessionClient.Client, session)
+	expired, destroySession := keepSession(sessionClient.Client, session, o.ttl)
 	defer destroySession()
 	defer requests.startReleaseTimeout() // runs before destroySession, and so limits how long that can take
 
@@ -173,7 +178,9 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 	if o.timeout > 0 {
 		transport.deadline.Store(new(time.Now().Add(o.timeout)))
 	}
-	lost, err := lock.acquire(ctx.Done())
+	ignoreExpiry := context.AfterFunc(expired, requests.cancelLock)
+	lost, err := lock.acquire(requests.lockCtx.Done())
+	ignoreExpiry()
 	transport.suspended.Store(true) // retries would delay the report of a lost lock
 	transport.deadline.Store(nil)
 	// From here on, a signal must not cancel the requests for the lock. ctx is checked too, because it ends a moment before
@@ -183,6 +190,8 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 	switch {
 	case interrupted:
 		return reportInterruptedWait(ctx, in)
+	case expired.Err() != nil:
+		return in.Fail("Lock acquisition failed: %s", context.Cause(expired))
 	case err != nil:
 		return in.Fail("Lock acquisition failed: %s", lockClient.Explain(err))
 	case lost == nil: // -timeout is over
@@ -190,7 +199,7 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 	}
 	say("Starting handler")
 	out.Flush()
-	status := o.runChild(ctx, killCtx, in, lost, expired)
+	status := o.runChild(ctx, killCtx, in, lost, expired.Done())
 	transport.suspended.Store(false)
 	requests.startReleaseTimeout()
 	explain := func(err error) error { return cmp.Or(context.Cause(requests.sessionCtx), lockClient.Explain(err)) }
@@ -234,7 +243,7 @@ func reportInterruptedWait(ctx context.Context, in *cli.Invocation) int {
 // createSession creates the session that will hold the lock, and returns its id.
 func (o *lockOptions) createSession(c *api.Client, args []string) (string, error) {
 	s := &api.SessionEntry{
-		Name: o.name, TTL: lockTTL.String(), LockDelay: 15 * time.Second, Behavior: api.SessionBehaviorRelease,
+		Name: o.name, TTL: o.ttl.String(), LockDelay: 15 * time.Second, Behavior: api.SessionBehaviorRelease,
 	}
 	if s.Name == "" {
 		s.Name = fmt.Sprintf("%s lock for '%s' at '%s'", cli.Product, childName(args[1:]), args[0])
@@ -246,45 +255,46 @@ func (o *lockOptions) createSession(c *api.Client, args []string) (string, error
 	return id, err
 }
 
-// keepSession renews a session until destroy is called, which also destroys the session. It closes expired when the session
-// may have expired on the servers.
-func keepSession(c *api.Client, id string) (expired <-chan struct{}, destroy func()) {
+// keepSession renews a session until destroy is called, which also destroys the session. expired ends when the session may have
+// expired on the servers, and its cause says why.
+func keepSession(c *api.Client, id string, ttl time.Duration) (expired context.Context, destroy func()) {
 	ctx, stop := context.WithCancel(context.Background())
-	mayHaveExpired, ended := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(ended)
-		renewSession(ctx, c, id)
-		if ctx.Err() == nil {
-			close(mayHaveExpired)
+	expired, expire := context.WithCancelCause(context.Background())
+	var renewing sync.WaitGroup
+	renewing.Go(func() {
+		if err := renewSession(ctx, c, id, ttl); ctx.Err() == nil {
+			expire(err)
 		}
-	}()
-	return mayHaveExpired, func() {
+	})
+	return expired, func() {
 		stop()
-		<-ended
+		renewing.Wait()
 		_, _ = c.Session().Destroy(id, nil) // if this fails, the session expires by its TTL
 	}
 }
 
-// renewSession renews a session until ctx ends, the session is gone, or no renewal was answered for lockTTL.
-func renewSession(ctx context.Context, c *api.Client, id string) {
+// renewSession renews a session until ctx ends, the session is gone, or no renewal has succeeded for ttl. It always returns an error.
+func renewSession(ctx context.Context, c *api.Client, id string, ttl time.Duration) error {
 	renewedAt := time.Now()
-	wait := lockTTL / 2
+	wait := ttl / 2
 	for {
-		ttlCtx, cancel := context.WithDeadline(ctx, renewedAt.Add(lockTTL))
+		ttlCtx, cancel := context.WithDeadline(ctx, renewedAt.Add(ttl))
 		sleep.For(ttlCtx, wait) // if ttlCtx has ended, the request below fails at once
 		sentAt := time.Now()
 		session, _, err := c.Session().Renew(id, new(api.WriteOptions).WithContext(ttlCtx))
-		isGone := err == nil && session == nil
-		outOfTime := err != nil && ttlCtx.Err() != nil
+		outOfTime := ttlCtx.Err() != nil
 		cancel()
 		switch {
-		case isGone, outOfTime:
-			return
+		case err != nil && outOfTime:
+			return fmt.Errorf("the session could not be renewed for %s", ttl)
 		case err != nil:
-			wait = time.Second
+			wait = retryPause
+		case session == nil:
+			return errors.New("the session has ended")
 		default:
+			// An agent may hold a renewal for seconds while the servers refuse it. That time is part of the new TTL.
 			renewedAt = sentAt
-			wait = lockTTL / 2
+			wait = time.Until(renewedAt.Add(ttl / 2))
 		}
 	}
 }

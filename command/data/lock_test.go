@@ -334,7 +334,7 @@ func TestLockWithASilentAgent(t *testing.T) {
 			}
 			_, in := lockCommand.WithEnvironment(env).NewInvocation()
 			in.Args = []string{"p", "true"}
-			o := &lockOptions{limit: 1, shell: true, releaseTimeout: 100 * time.Millisecond}
+			o := &lockOptions{limit: 1, shell: true, ttl: lockTTL, releaseTimeout: 100 * time.Millisecond}
 			if status := o.run(ctx, t.Context(), in); !strings.Contains(stderr.String(), errOut) {
 				t.Errorf("status %d, errors %q, want %q", status, &stderr, errOut)
 			}
@@ -366,17 +366,17 @@ func TestSessionExpiresWithoutAnswers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		expired, destroy := keepSession(c, "s")
-		<-expired
+		expired, destroy := keepSession(c, "s", lockTTL)
+		<-expired.Done()
 		if waited := time.Since(answered); requests != 4 || waited != lockTTL {
 			t.Errorf("after %d requests, it was given up %s after the last answer", requests, waited)
 		}
 		destroy()
 
-		expired, destroy = keepSession(c, "s")
+		expired, destroy = keepSession(c, "s", lockTTL)
 		destroy()
 		select {
-		case <-expired:
+		case <-expired.Done():
 			t.Error("a session that was destroyed on purpose counts as expired")
 		default:
 		}
