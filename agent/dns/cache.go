@@ -16,12 +16,12 @@ import (
 
 // This file caches the results of lookups, one entry for each. An entry stays current in one of three ways:
 //   - On a server, the entry is valid until the state store signals a change (data.watch).
-//   - On a client agent with use_cache, blocking queries update the entry (Server.refreshEntry). An entry without such queries is
-//     only for outages (outage.go).
+//   - On a client agent with use_cache, blocking queries update the entry (Server.refreshEntry). An entry without such queries, as for
+//     a name that does not exist, is only for outages (outage.go).
 //   - On a client agent without use_cache, a server confirms the entry for each query (Server.update).
 
 const (
-	refreshIdleAfter = 10 * time.Minute // an entry is refreshed for this long after its last use
+	refreshIdleAfter = 10 * time.Minute // an entry whose name has disappeared is refreshed for this long after its last use
 	refreshWait      = time.Minute      // duration of one blocking query
 	refreshSlack     = 15 * time.Second // added to its timeout
 	refreshMaxPause  = 30 * time.Second // after repeated errors
@@ -163,7 +163,9 @@ func (s *Server) newCache() *cache {
 			s.cfg.Limits.Refused(limit.DNSCache, nil)
 		}
 	}
-	cfg := refresh.Config{Bytes: cmp.Or(s.cfg.CacheBytes, memory.DNSCache.Bytes()), IdleAfter: refreshIdleAfter, OnFull: onFull}
+	cfg := refresh.Config{
+		Bytes: cmp.Or(s.cfg.CacheBytes, memory.DNSCache.Bytes()), IdleAfter: refreshIdleAfter, IsMemoryShort: memory.IsShort, OnFull: onFull,
+	}
 	return &cache{entries: refresh.New[key, *atomic.Pointer[data]](cfg)}
 }
 
@@ -226,7 +228,7 @@ func (c *cache) storeLocked(entry *cacheEntry, d *data) {
 	c.entries.Resize(entry, d.usage.size)
 }
 
-// keepFresh starts the blocking queries for an entry, if the cache has room for them.
+// keepFresh starts the blocking queries for an entry.
 func (s *Server) keepFresh(entry *cacheEntry) {
 	s.cache.entries.Refresh(entry, func(ctx context.Context) {
 		refresh.Repeat(ctx, refreshMaxPause, func() (bool, error) { return s.refreshEntry(ctx, entry) })

@@ -191,7 +191,7 @@ func New(cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// Reload uses settings for all later queries. The cache keeps its data, unless use_cache is turned off.
+// Reload uses settings for all later queries. The cache keeps its data, unless use_cache changes.
 func (s *Server) Reload(settings Settings) {
 	s.reloading.Lock()
 	defer s.reloading.Unlock()
@@ -211,8 +211,8 @@ func (s *Server) Reload(settings Settings) {
 		g.recursors = append(g.recursors, &resolver{addr: r, send: exchangeWith})
 	}
 	s.settings.Store(g)
-	if old != nil && old.UseCache && !g.UseCache {
-		s.cache.entries.Clear() // ends the blocking queries
+	if old != nil && old.UseCache != g.UseCache {
+		s.cache.entries.Clear() // with use_cache every entry needs a blocking query, and without it none may have one
 	}
 }
 

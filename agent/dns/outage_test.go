@@ -3,6 +3,7 @@ package dns
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 	"runtime"
 	"slices"
@@ -185,6 +186,13 @@ var histories = map[string]func(*cachingClient){
 		c.reload(func(s *Settings) { s.CacheMaxAge = time.Second })
 		time.Sleep(2 * time.Second)
 	},
+	"a refusal for load": func(c *cachingClient) {
+		c.suffer(failsAfter(0, wire.ErrBusy))
+		c.askAll()
+		time.Sleep(time.Minute)
+		c.suffer(nil)
+		time.Sleep(time.Minute)
+	},
 	"down_policy is allow": func(c *cachingClient) {
 		c.change(func() { c.stamp = 0 })
 		time.Sleep(time.Minute)
@@ -215,6 +223,35 @@ func TestCacheCarriesThroughAnOutage(t *testing.T) {
 	}
 }
 
+// An outage brings back no node and no instance that was gone before it.
+func TestCacheNeverGoesBack(t *testing.T) {
+	t.Parallel()
+	happenings := maps.Clone(histories)
+	happenings["use_cache is turned on"] = func(c *cachingClient) {
+		c.reload(func(s *Settings) { s.UseCache = false })
+		c.askAll()
+		c.reload(func(s *Settings) { s.UseCache = true })
+	}
+	for history, happen := range happenings {
+		t.Run(history, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newCachingClient(t, smallCache)
+				names := append(c.useNames(300), "web.service.consul.", "w9.node.consul.", "web.service.dc2.consul.")
+				c.askAll()
+				happen(c)
+				c.edit(func() { c.nodes, c.instances = nil, nil })
+				time.Sleep(10 * time.Second)
+				c.suffer(outages["servers hang"])
+				for _, name := range names {
+					if got, _ := c.ask(name, dns.TypeA); !strings.HasSuffix(got, "[]") {
+						t.Fatalf("%s: %s", name, got)
+					}
+				}
+			})
+		})
+	}
+}
+
 // A resolver that asks for one name after the other does not wait for the servers each time.
 func TestAllNamesOfASiteAreAnsweredSoon(t *testing.T) {
 	t.Parallel()
@@ -242,13 +279,13 @@ func TestAllNamesOfASiteAreAnsweredSoon(t *testing.T) {
 func TestKeptAnswersNeedNoPlace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCachingClient(t, smallCache)
-		want, _ := c.ask("web.service.consul.", dns.TypeA)
-		time.Sleep(time.Hour)
+		const reverse = "9.0.0.10.in-addr.arpa." // it has no index to follow
+		want, _ := c.ask(reverse, dns.TypePTR)
 		c.suffer(outages["servers hang"])
-		c.ask("web.service.consul.", dns.TypeA)
+		c.ask(reverse, dns.TypePTR)
 		defer c.server.waiting.enter(destination{kind: toServers}, c.server.waiting.budget, func() {}).leave()
 		for range 10 {
-			if got, took := c.ask("web.service.consul.", dns.TypeA); got != want || took > 0 {
+			if got, took := c.ask(reverse, dns.TypePTR); got != want || took > 0 {
 				t.Errorf("%s after %s", got, took)
 			}
 			time.Sleep(time.Second)
@@ -324,7 +361,7 @@ func TestKeptAnswersAreOnlyForOutages(t *testing.T) {
 				time.Sleep(time.Hour)
 				before(c)
 				c.edit(func() { c.nodes, c.instances, c.queries = nil, nil, nil })
-				time.Sleep(time.Millisecond)
+				time.Sleep(5 * time.Second) // the entries that are followed learn of the change
 				for i, got := range c.askAll() {
 					if !strings.HasSuffix(got, "[]") || strings.HasPrefix(got, "SERVFAIL") {
 						t.Errorf("%s: %s", cachedLookups[i].name, got)

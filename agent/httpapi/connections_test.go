@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -37,7 +38,7 @@ type remoteAPI struct {
 
 func serveRemotely(t *testing.T, cfg Config) *remoteAPI {
 	r := &remoteAPI{t: t, backend: newFake(t, 100), reported: map[limit.Name]int{}}
-	cfg.Backend = r.backend
+	cfg.Backend = cmp.Or[Backend](cfg.Backend, r.backend)
 	cfg.TLS, _ = secure(t, false)
 	cfg.OnLimit = func(name limit.Name, _ error) {
 		r.mu.Lock()

@@ -229,7 +229,7 @@ func (a *cachingAgent) applyDownPolicy(policy string, level acl.Level) {
 	a.callers[""].Unknown = true
 }
 
-// testBudget lets a cache refresh 32 entries.
+// testBudget lets a cache refresh 32 empty entries.
 const testBudget = 2 << 20
 
 // histories has what may happen between a request and an outage. None of it ends a cached answer.
@@ -278,6 +278,50 @@ func TestCacheCarriesThroughAnOutage(t *testing.T) {
 					}
 				}
 				time.Sleep(time.Minute)
+			}
+		})
+	}
+}
+
+// An outage brings back no answer that was replaced before it.
+func TestCacheNeverGoesBack(t *testing.T) {
+	t.Parallel()
+	for history, happen := range histories {
+		streamedOrNot(t, history, func(t *testing.T, a *cachingAgent) {
+			paths := []string{"/v1/catalog/services?cached", "/v1/catalog/service/web?cached", "/v1/health/service/web?cached&dc=dc2"}
+			for i := range 40 {
+				paths = append(paths, fmt.Sprintf("/v1/health/service/web?cached&filter=Service.Port!=%d", i+1))
+			}
+			for _, path := range paths {
+				a.get(path)
+			}
+			happen(a)
+			changedAt := a.change()
+			a.suffer(nil) // these streams send no changes, but begin again with the present instances
+			time.Sleep(10 * time.Second)
+			a.suffer(outages["servers hang"])
+			for _, path := range paths {
+				if got := a.get(path); got.header.Get("X-Consul-Index") != fmt.Sprint(changedAt) {
+					t.Fatalf("%s: %d with the index %s, want %d", path, got.status, got.header.Get("X-Consul-Index"), changedAt)
+				}
+			}
+		})
+	}
+}
+
+// Servers that refuse for their load, as after a restart under request_limits, do not empty the cache.
+func TestRefusalForLoadDropsNothing(t *testing.T) {
+	t.Parallel()
+	for _, refusal := range []error{wire.ErrBusy, wire.ErrRateLimited} {
+		synctest.Test(t, func(t *testing.T) {
+			a := newCachingAgent(t, false, testBudget)
+			before := a.getAll()
+			a.suffer(failsAfter(0, refusal))
+			time.Sleep(time.Minute)
+			for i, got := range a.getAll() {
+				if got.body != before[i].body {
+					t.Errorf("%v: %s: %d %.60q", refusal, cachedPaths[i], got.status, got.body)
+				}
 			}
 		})
 	}
@@ -350,18 +394,21 @@ func TestWithdrawnPermissionsEndCachedAnswers(t *testing.T) {
 	}
 }
 
-// While a server answers, no request gets data that the cache has stopped refreshing.
+// While a server answers, no request gets an empty answer that the cache has stopped refreshing.
 func TestKeptAnswersAreOnlyForOutages(t *testing.T) {
 	t.Parallel()
 	for _, query := range []string{"?cached", "?cached&index=1&wait=1s"} {
 		streamedOrNot(t, query, func(t *testing.T, a *cachingAgent) {
-			path := "/v1/health/service/web" + query
+			path := "/v1/health/service/new" + query
 			a.get(path)
-			histories["many other names"](a)
+			time.Sleep(time.Minute)
+			for i := range 40 {
+				a.get(fmt.Sprintf("/v1/health/service/unknown%d?cached", i))
+			}
 			a.suffer(failsAfter(800*time.Millisecond, nil))
-			want := fmt.Sprint(a.change())
-			if got := a.get(path).header.Get("X-Consul-Index"); got != want {
-				t.Errorf("index %s, want %s", got, want)
+			a.register(&wire.RegisterRequest{Node: "n", Address: "10.0.0.2", Service: &wire.NodeService{Service: "new"}})
+			if got := a.get(path); !strings.Contains(got.body, "10.0.0.2") {
+				t.Errorf("%d %.60q", got.status, got.body)
 			}
 		})
 	}
@@ -409,7 +456,8 @@ func TestCacheControlInAnOutage(t *testing.T) {
 	})
 }
 
-// Any caller can ask with ever new parameters or tokens (CVE-2020-13250). The budget covers all that the cache keeps for them.
+// Any caller can ask with ever new parameters or tokens (CVE-2020-13250). The budget covers the answers, and so it bounds
+// the number of blocking queries that follow them.
 func TestCacheStaysWithinItsMemory(t *testing.T) { expect.InOwnProcess(t, measureFullCache) }
 
 func measureFullCache(t *testing.T) {
@@ -430,6 +478,8 @@ func measureFullCache(t *testing.T) {
 			for i := range 200 {
 				a.get("/v1/health/service/web?cached&" + fmt.Sprintf(format, i+1))
 			}
+			a.suffer(outages["servers are dead"]) // frees the memory of the servers, which are in this process
+			time.Sleep(5 * time.Second)
 			full := heap()
 			a.stopServing()
 			if taken := full - heap(); taken > testBudget || taken < testBudget/3 {

@@ -48,8 +48,8 @@ type queues struct {
 	queued chan struct{}
 }
 
-func (q queues) Queue(of views.Service, after uint64) *views.Ticket {
-	ticket := q.Set.Queue(of, after)
+func (q queues) Queue(of views.Service, after uint64, rights *uint64) *views.Ticket {
+	ticket := q.Set.Queue(of, after, rights)
 	if ticket != nil {
 		q.queued <- struct{}{}
 	}

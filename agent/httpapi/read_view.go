@@ -24,9 +24,9 @@ import (
 
 // Views keeps the instances of services up to date. *views.Set implements it.
 type Views interface {
-	Get(ctx context.Context, service views.Service, minIndex uint64, wait time.Duration) (*views.Revision, error)
-	GetCached(ctx context.Context, service views.Service, minIndex uint64, wait time.Duration) (*views.Revision, error)
-	Queue(service views.Service, minIndex uint64) *views.Ticket
+	GetWithRights(ctx context.Context, service views.Service, minIndex uint64, rights *uint64, wait time.Duration) (*views.Revision, error)
+	GetCached(ctx context.Context, service views.Service, minIndex uint64, rights *uint64, wait time.Duration) (*views.Revision, error)
+	Queue(service views.Service, minIndex uint64, rights *uint64) *views.Ticket
 }
 
 // viewMayAnswer returns whether a view may answer the request. It may answer requests with
@@ -62,26 +62,26 @@ func (a *API) answerFromView(w http.ResponseWriter, r *request, read reads.Read,
 	minIndex := o.MinQueryIndex
 	deadline := time.Now().Add(reads.WithJitter(o.MaxQueryTime))
 	if r.resumed.WasParked() { // the first pass has set the deadline, and has waited for the pause of its pacing group
-		deadline = r.resumed.Deadline
+		deadline, o.KnownRights = r.resumed.Deadline, r.resumed.Rights
 	} else {
 		a.joinPacing(r, o)
 	}
 	mayPark := minIndex > 0 && !r.resumed.DoNotPark && time.Now().Before(deadline)
-	if mayPark && a.park(w, r, service, minIndex, deadline) {
+	if mayPark && a.park(w, r, service, o, deadline) {
 		return true, nil
 	}
 	r.pacing.AwaitResume(r.Context())
-	get := a.cfg.Views.Get
+	get := a.cfg.Views.GetWithRights
 	if o.UseCache {
 		get = a.cfg.Views.GetCached
 	}
-	revision, err := get(r.Context(), service, minIndex, time.Until(deadline))
+	revision, err := get(r.Context(), service, minIndex, &o.KnownRights, time.Until(deadline))
 	if r.Context().Err() != nil { // the agent stops: answer now, as if the wait were over
 		const lowestIndex, noWait = 1, 0 // Get returns the current instances at once
-		revision, err = get(context.WithoutCancel(r.Context()), service, lowestIndex, noWait)
+		revision, err = get(context.WithoutCancel(r.Context()), service, lowestIndex, new(uint64), noWait)
 	}
 	switch {
-	case errors.Is(err, views.ErrBehind): // the view has not reached the caller's index
+	case errors.Is(err, views.ErrBehind): // the view has not reached the caller's index, or has other rights
 		o.MinQueryIndex, o.MaxQueryTime = 0, 0 // the wait is over
 		return false, nil
 	case errors.Is(err, views.ErrNoView):
@@ -146,7 +146,7 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 }
 
 // park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.
-func (a *API) park(w http.ResponseWriter, r *request, service views.Service, minIndex uint64, deadline time.Time) bool {
+func (a *API) park(w http.ResponseWriter, r *request, service views.Service, o *wire.QueryOptions, deadline time.Time) bool {
 	if r.head { // a HEAD request has GET in r.Method, so the second pass would answer with a body
 		return false
 	}
@@ -154,11 +154,11 @@ func (a *API) park(w http.ResponseWriter, r *request, service views.Service, min
 	if !ok {
 		return false
 	}
-	ticket := a.cfg.Views.Queue(service, minIndex) // nil if there is no need to wait for the view
-	if ticket == nil && !r.pacing.IsPaced() {      // there is neither a change nor a pause to wait for
+	ticket := a.cfg.Views.Queue(service, o.MinQueryIndex, &o.KnownRights) // nil if there is no need to wait for the view
+	if ticket == nil && !r.pacing.IsPaced() {                             // there is neither a change nor a pause to wait for
 		return false
 	}
-	if !parked.Hijack(w, deadline) {
+	if !parked.Hijack(w, deadline, o.KnownRights) {
 		ticket.Leave()
 		return false
 	}

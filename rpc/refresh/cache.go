@@ -4,8 +4,11 @@
 //   - It is refreshed while a task in the background keeps it up to date, usually with blocking queries. Its owner serves it at once.
 //   - Otherwise it is only kept. Its owner first asks the servers with Cache.TryLive, and serves the entry only if none answers.
 //
-// Idleness and the number of tasks end the refreshing of an entry, not the entry. The cache drops an entry only when it is out of memory,
-// or after KeepFor without use. It does not look into the values, so its owner drops those that the token may not see any more.
+// An entry that is not empty keeps its task for as long as it is in the cache. Otherwise a pause of the servers would bring back data that
+// was replaced before it. Only an empty entry loses its task when it is idle, or when there are too many.
+//
+// The cache drops an entry only when it is out of memory, or after KeepFor without use. It does not look into the values, so its owner
+// drops those that the token may not see any more.
 package refresh
 
 import (
@@ -27,7 +30,7 @@ const (
 	entryBytes = 512
 	// taskBytes is the memory of a task: its goroutine, and its call or stream.
 	taskBytes = 16 << 10
-	// protectedFor is how long after its last use an entry does not lose its task to another entry. Without it, a program that polls
+	// protectedFor is how long after its last use an empty entry does not lose its task to another entry. Without it, a program that polls
 	// more names than there are tasks would start and stop a task with each request.
 	protectedFor = 15 * time.Second
 	// sweepEvery is how often the cache looks for idle and expired entries.
@@ -42,10 +45,12 @@ var (
 
 // Config configures a Cache.
 type Config struct {
-	// Bytes is the memory of the cache. A quarter of it is for tasks, unless IdleAfter is 0.
+	// Bytes is the memory of the cache. A quarter of it is for the tasks of empty entries, unless IdleAfter is 0.
 	Bytes int
-	// IdleAfter is how long an entry is refreshed after its last use. It is 0 for a cache that refreshes nothing.
+	// IdleAfter is how long an empty entry is refreshed after its last use. It is 0 for a cache that refreshes nothing.
 	IdleAfter time.Duration
+	// IsMemoryShort bounds the tasks of the other entries: while it returns true, a new entry evicts one. It may be nil.
+	IsMemoryShort func() bool
 	// OnFull is called when an entry that is not empty was dropped for lack of memory. It may be nil.
 	OnFull func()
 	// OnSweep is called every minute while the cache is in use, with the number of entries that have expired. It may be nil.
@@ -56,7 +61,7 @@ type Config struct {
 type Size struct {
 	Bytes int
 	// Empty means that the value only says that nothing was found. Anyone can ask for any number of names that do not exist, so an
-	// empty entry never takes memory or a task from one that is not empty.
+	// empty entry never takes memory from one that is not empty.
 	Empty bool
 }
 
@@ -76,7 +81,7 @@ type Entry[K comparable, V any] struct {
 	stopTask  context.CancelFunc
 	stoppedAt time.Time
 	inQueue   *list.Element // in Cache.queueOf; nil while the entry is held
-	inTasks   *list.Element // in Cache.refreshed; nil while the entry is held or has no task
+	inTasks   *list.Element // in Cache.emptyTasks; nil unless the entry is empty, has a task, and is not held
 }
 
 // IsRefreshed reports whether the entry has a task.
@@ -92,17 +97,17 @@ func (e *Entry[K, V]) Err() error { return context.Cause(e.ctx) }
 type Cache[K comparable, V any] struct {
 	cfg        Config
 	entryLimit int // in bytes, for all entries
-	taskLimit  int // the number of tasks of entries that nobody holds
+	taskLimit  int // the length of emptyTasks
 
 	mu      sync.Mutex // guards the fields below
 	entries map[K]*Entry[K, V]
 	// The lists have the entries that nobody holds, the most recently used one first.
-	filled, empty, refreshed list.List
-	bytes, emptyBytes        int
-	users                    int             // callers of Use that have not called done
-	ctx                      context.Context // ends with the last user
-	stop                     context.CancelFunc
-	live                     liveReads
+	filled, empty, emptyTasks list.List
+	bytes, emptyBytes         int
+	users                     int             // callers of Use that have not called done
+	ctx                       context.Context // ends with the last user
+	stop                      context.CancelFunc
+	live                      liveReads
 
 	tasks sync.WaitGroup
 }
@@ -166,7 +171,7 @@ func (c *Cache[K, V]) Get(key K, now time.Time) *Entry[K, V] {
 		c.queueOf(e).MoveToFront(e.inQueue)
 	}
 	if e.inTasks != nil {
-		c.refreshed.MoveToFront(e.inTasks)
+		c.emptyTasks.MoveToFront(e.inTasks)
 	}
 	return e
 }
@@ -176,7 +181,9 @@ func (c *Cache[K, V]) Add(key K, value V, size Size) *Entry[K, V] {
 	e := &Entry[K, V]{Key: key, Value: value, lastUsed: time.Now()}
 	e.ctx, e.cancel = context.WithCancelCause(context.Background())
 	c.mu.Lock()
+	e.size.Empty = true
 	if old := c.entries[key]; old != nil {
+		e.size.Empty = old.size.Empty // an entry that replaces another is not new
 		c.dropLocked(old, ErrDropped)
 	}
 	c.entries[key] = e
@@ -208,6 +215,7 @@ func (c *Cache[K, V]) resizeLocked(e *Entry[K, V], size Size) (isFull bool) {
 		c.dropLocked(e, ErrNoRoom)
 		return !size.Empty
 	}
+	isNew := e.size.Empty && !size.Empty
 	changesQueue := e.inQueue != nil && size.Empty != e.size.Empty
 	if changesQueue {
 		c.queueOf(e).Remove(e.inQueue)
@@ -215,6 +223,11 @@ func (c *Cache[K, V]) resizeLocked(e *Entry[K, V], size Size) (isFull bool) {
 	c.setSizeLocked(e, size)
 	if changesQueue {
 		e.inQueue = c.queueOf(e).PushFront(e)
+		c.countTaskLocked(e)
+	}
+	if isNew && c.mustNotGrowLocked() {
+		c.dropLocked(leastRecent(&c.filled, e), ErrDropped)
+		isFull = true
 	}
 	for c.bytes > c.entryLimit || c.emptyBytes > c.entryLimit/4 {
 		victim := leastRecent(&c.empty, e)
@@ -232,6 +245,12 @@ func (c *Cache[K, V]) resizeLocked(e *Entry[K, V], size Size) (isFull bool) {
 		c.dropLocked(victim, ErrDropped)
 	}
 	return isFull
+}
+
+// mustNotGrowLocked reports whether a new entry has to take the place of another. The cache always has room for a few, because other work
+// may keep memory short for good.
+func (c *Cache[K, V]) mustNotGrowLocked() bool {
+	return c.cfg.IsMemoryShort != nil && c.filled.Len() > max(c.taskLimit, 1) && c.cfg.IsMemoryShort()
 }
 
 func (c *Cache[K, V]) setSizeLocked(e *Entry[K, V], size Size) {
@@ -282,19 +301,15 @@ func (c *Cache[K, V]) Release(e *Entry[K, V]) {
 	}
 	e.lastUsed = time.Now()
 	e.inQueue = c.queueOf(e).PushFront(e)
-	if e.IsRefreshed() && !c.admitTaskLocked(e) {
-		c.stopTaskLocked(e)
-	}
+	c.countTaskLocked(e)
 }
 
 func (c *Cache[K, V]) unlistLocked(e *Entry[K, V]) {
 	if e.inQueue != nil {
 		c.queueOf(e).Remove(e.inQueue)
 	}
-	if e.inTasks != nil {
-		c.refreshed.Remove(e.inTasks)
-	}
-	e.inQueue, e.inTasks = nil, nil
+	e.inQueue = nil
+	c.uncountTaskLocked(e)
 }
 
 // Drop removes an entry, unless it was dropped before. e.Err then returns reason.
@@ -327,10 +342,10 @@ func (c *Cache[K, V]) clearLocked() {
 	}
 }
 
-// sweep stops the tasks of idle entries, and drops the entries that have expired.
+// sweep stops the tasks of empty entries that are idle, and drops the entries that have expired.
 func (c *Cache[K, V]) sweep() {
 	c.mu.Lock()
-	c.forEachUnusedLocked(&c.refreshed, c.cfg.IdleAfter, c.stopTaskLocked)
+	c.forEachUnusedLocked(&c.emptyTasks, c.cfg.IdleAfter, c.stopTaskLocked)
 	before := len(c.entries)
 	for _, queue := range []*list.List{&c.filled, &c.empty} {
 		c.forEachUnusedLocked(queue, KeepFor, func(e *Entry[K, V]) { c.dropLocked(e, ErrDropped) })

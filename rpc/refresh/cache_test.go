@@ -18,7 +18,7 @@ type (
 	entry = refresh.Entry[string, int]
 )
 
-// A cache of testBytes has room for two tasks, and for three entries of the size large.
+// A cache of testBytes has room for two tasks of empty entries, and for three entries of the size large.
 const (
 	testBytes    = 128 << 10
 	entriesBytes = testBytes * 3 / 4
@@ -87,6 +87,7 @@ func TestRandomUse(t *testing.T) {
 		c, _ := newCache(t)
 		random := rand.New(rand.NewPCG(1, 2))
 		all, held := []*entry{c.Add("0", 0, small)}, []*entry{}
+		isEmpty := map[*entry]bool{}
 		for range 20_000 {
 			e, key := all[len(all)-1-random.IntN(min(len(all), 30))], fmt.Sprint(random.IntN(30))
 			size := refresh.Size{Bytes: random.IntN(20 << 10)}
@@ -95,11 +96,15 @@ func TestRandomUse(t *testing.T) {
 			}
 			switch random.IntN(8) {
 			case 0, 1:
-				all = append(all, c.Add(key, 0, size))
+				e = c.Add(key, 0, size)
+				all, isEmpty[e] = append(all, e), size.Empty
 			case 2:
 				c.Resize(e, size)
+				isEmpty[e] = size.Empty
 			case 3:
-				c.Refresh(e, waitForever)
+				if c.Refresh(e, waitForever); !e.IsRefreshed() && !isEmpty[e] && e.Err() == nil {
+					t.Fatal("an entry that is not empty gets no task")
+				}
 			case 4:
 				c.Hold(e)
 				held = append(held, e)
@@ -116,13 +121,13 @@ func TestRandomUse(t *testing.T) {
 			}
 			tasks := 0
 			for _, e := range all[max(len(all)-100, 0):] {
-				if e.IsRefreshed() {
+				if e.IsRefreshed() && isEmpty[e] {
 					tasks++
 				}
 			}
 			const emptyBytes = 513 // an empty entry that is new or held may exceed the limit
 			if _, bytes := c.Size(); bytes > entriesBytes+emptyBytes*(1+len(held)) || tasks > 2+len(held) {
-				t.Fatalf("%d bytes and %d tasks, with %d held entries", bytes, tasks, len(held))
+				t.Fatalf("%d bytes and %d tasks of empty entries, with %d held entries", bytes, tasks, len(held))
 			}
 		}
 		c.Clear()
@@ -132,20 +137,34 @@ func TestRandomUse(t *testing.T) {
 	})
 }
 
-func TestIdlenessEndsOnlyTheRefreshing(t *testing.T) {
+func TestIdlenessEndsOnlyTheTasksOfEmptyEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, timesFull := newCache(t)
-		idle, held := c.Add("idle", 0, small), c.Add("held", 0, small)
+		wantsTask := map[*entry]bool{}
+		add := func(key string, first, then refresh.Size, keepsTask bool) *entry {
+			e := c.Add(key, 0, first)
+			c.Refresh(e, waitForever)
+			c.Resize(e, then)
+			wantsTask[e] = keepsTask
+			return e
+		}
+		held := add("held", empty, empty, true)
 		c.Hold(held)
-		c.Refresh(idle, waitForever)
-		c.Refresh(held, waitForever)
+		add("filled later", empty, small, true)
+		add("empty", empty, empty, false)
+		add("emptied later", small, empty, false)
+		for i := range 50 {
+			add(fmt.Sprint("filled ", i), small, small, true)
+		}
 		time.Sleep(refresh.KeepFor - time.Minute)
-		if idle.IsRefreshed() || idle.Err() != nil || !held.IsRefreshed() {
-			t.Errorf("idle: refreshed %t, error %v; held: refreshed %t", idle.IsRefreshed(), idle.Err(), held.IsRefreshed())
+		for e, want := range wantsTask {
+			if e.IsRefreshed() != want || e.Err() != nil {
+				t.Errorf("%s: refreshed %t, error %v", e.Key, e.IsRefreshed(), e.Err())
+			}
 		}
 		time.Sleep(3 * time.Minute)
-		if idle.Err() == nil || held.Err() != nil || *timesFull > 0 {
-			t.Errorf("after 72 hours: idle %v, held %v, full %d times", idle.Err(), held.Err(), *timesFull)
+		if n, _ := c.Size(); n != 1 || held.Err() != nil || *timesFull > 0 {
+			t.Errorf("after 72 hours: %d entries, held %v, full %d times", n, held.Err(), *timesFull)
 		}
 	})
 }
@@ -154,23 +173,54 @@ func TestWhichEntryGetsATask(t *testing.T) {
 	for name, row := range map[string]struct {
 		oldest, next refresh.Size
 		unusedFor    time.Duration
-		want         bool
+		want, stops  bool
 	}{
-		"the others are in use":       {small, small, 0, false},
-		"one was not used lately":     {small, small, time.Minute, true},
-		"one is empty":                {empty, small, 0, true},
-		"an empty one displaces none": {small, empty, time.Minute, false},
+		"the other empty ones are in use": {empty, empty, 0, false, false},
+		"one was not used lately":         {empty, empty, time.Minute, true, true},
+		"a filled one displaces none":     {empty, small, time.Minute, true, false},
+		"filled ones do not count":        {small, empty, time.Minute, true, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c, _ := newCache(t)
 			oldest := c.Add("oldest", 0, row.oldest)
 			c.Refresh(oldest, waitForever)
-			c.Refresh(c.Add("other", 0, small), waitForever)
+			c.Refresh(c.Add("other", 0, row.oldest), waitForever)
 			time.Sleep(row.unusedFor)
-			if got := c.Refresh(c.Add("next", 0, row.next), waitForever); got != row.want || oldest.IsRefreshed() == got || oldest.Err() != nil {
+			if got := c.Refresh(c.Add("next", 0, row.next), waitForever); got != row.want || oldest.IsRefreshed() == row.stops || oldest.Err() != nil {
 				t.Errorf("%s: started %t; the oldest: refreshed %t, error %v", name, got, oldest.IsRefreshed(), oldest.Err())
 			}
 		})
+	}
+}
+
+// While memory is short, the number of entries with data stays as it is.
+func TestShortageStopsTheGrowth(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		before int
+		change func(*cache)
+		evicts bool
+	}{
+		"a new entry":               {10, func(c *cache) { c.Add("new", 0, small) }, true},
+		"an entry that gets filled": {10, func(c *cache) { c.Resize(c.Add("new", 0, empty), small) }, true},
+		"an empty entry":            {10, func(c *cache) { c.Add("new", 0, empty) }, false},
+		"an entry that is replaced": {10, func(c *cache) { c.Add("5", 0, small) }, false},
+		"an entry that grows":       {10, func(c *cache) { c.Resize(c.Get("5", time.Now()), large) }, false},
+		"one of the first few":      {1, func(c *cache) { c.Add("new", 0, small) }, false},
+	} {
+		isShort, timesFull := false, 0
+		c := refresh.New[string, int](refresh.Config{
+			Bytes: testBytes, IdleAfter: time.Minute, IsMemoryShort: func() bool { return isShort }, OnFull: func() { timesFull++ },
+		})
+		oldest := c.Add("0", 0, small)
+		for i := 1; i < row.before; i++ {
+			c.Add(fmt.Sprint(i), 0, small)
+		}
+		isShort = true
+		row.change(c)
+		if n, _ := c.Size(); (oldest.Err() != nil) != row.evicts || (timesFull == 1) != row.evicts || n < row.before {
+			t.Errorf("%s: the oldest: %v; %d entries, full %d times", name, oldest.Err(), n, timesFull)
+		}
 	}
 }
 

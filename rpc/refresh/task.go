@@ -11,7 +11,7 @@ import (
 
 // Refresh runs task in the background, with a context that ends when the entry is dropped or is not to be refreshed any more. It
 // reports whether it has started the task. It does not if the entry has one, if there is no room for one, or if the cache is not in use.
-// There is always room for the task of a held entry.
+// There is always room for the task of an entry that is held, or not empty.
 func (c *Cache[K, V]) Refresh(e *Entry[K, V], task func(context.Context)) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -28,34 +28,43 @@ func (c *Cache[K, V]) Refresh(e *Entry[K, V], task func(context.Context)) bool {
 	return true
 }
 
-// admitTaskLocked counts the task of an entry that nobody holds. At the limit, it stops the task of the least recently used entry. It
-// returns false if that entry has the better claim.
+// admitTaskLocked reports whether an entry that nobody holds may have a task. It counts the task of an empty entry. At the limit, it stops
+// the task of the least recently used one, unless that entry is still in use.
 func (c *Cache[K, V]) admitTaskLocked(e *Entry[K, V]) bool {
-	if c.refreshed.Len() >= c.taskLimit {
-		other := leastRecent(&c.refreshed, e)
-		if other == nil || !other.givesWayTo(e) {
+	if !e.size.Empty {
+		return true
+	}
+	if c.emptyTasks.Len() >= c.taskLimit {
+		other := leastRecent(&c.emptyTasks, e)
+		if other == nil || time.Since(other.lastUsed) <= protectedFor {
 			return false
 		}
 		c.stopTaskLocked(other)
 	}
-	e.inTasks = c.refreshed.PushFront(e)
+	e.inTasks = c.emptyTasks.PushFront(e)
 	return true
 }
 
-func (e *Entry[K, V]) givesWayTo(other *Entry[K, V]) bool {
-	if e.size.Empty != other.size.Empty {
-		return e.size.Empty
+// countTaskLocked admits the running task of an entry again, or stops it. The entry has just been released, or has become empty or filled.
+func (c *Cache[K, V]) countTaskLocked(e *Entry[K, V]) {
+	c.uncountTaskLocked(e)
+	if e.IsRefreshed() && !c.admitTaskLocked(e) {
+		c.stopTaskLocked(e)
 	}
-	return time.Since(e.lastUsed) > protectedFor
+}
+
+func (c *Cache[K, V]) uncountTaskLocked(e *Entry[K, V]) {
+	if e.inTasks != nil {
+		c.emptyTasks.Remove(e.inTasks)
+		e.inTasks = nil
+	}
 }
 
 func (c *Cache[K, V]) stopTaskLocked(e *Entry[K, V]) {
-	if e.inTasks != nil {
-		c.refreshed.Remove(e.inTasks)
-	}
+	c.uncountTaskLocked(e)
 	e.stopTask()
 	e.isRefreshed.Store(false)
-	e.inTasks, e.stopTask, e.stoppedAt = nil, nil, time.Now()
+	e.stopTask, e.stoppedAt = nil, time.Now()
 }
 
 // StoppedAt returns when the last task of an entry was stopped, or the zero time.

@@ -101,6 +101,7 @@ func (p *parking) close() {
 // Resumed is the state of a request that was parked.
 type Resumed struct {
 	Deadline  time.Time // when the request's wait time is over
+	Rights    uint64    // identifies the rights with which the wait has begun
 	AnswerNow bool      // the servers' state was replaced, or the request has other rights: answer regardless of the index
 	DoNotPark bool      // the client has already sent its next request, so this one must wait in the handler
 }
@@ -139,7 +140,8 @@ func CanPark(r *http.Request) (Parkable, bool) {
 }
 
 // Hijack takes the connection from the HTTP server, until deadline at the latest. If it returns false, the handler keeps the request.
-func (p Parkable) Hijack(w http.ResponseWriter, deadline time.Time) bool {
+// deadline and rights come back in Resumed.
+func (p Parkable) Hijack(w http.ResponseWriter, deadline time.Time, rights uint64) bool {
 	c, parking := p.conn, &p.conn.listener.parking
 	if !parking.enter(c) {
 		return false
@@ -152,7 +154,7 @@ func (p Parkable) Hijack(w http.ResponseWriter, deadline time.Time) bool {
 	}
 	more, _ := buffered.Reader.Peek(buffered.Reader.Buffered()) // the client may have sent the next request
 	c.replay = append(p.text, more...)
-	c.resumed = Resumed{Deadline: deadline, DoNotPark: len(more) > 0}
+	c.resumed = Resumed{Deadline: deadline, Rights: rights, DoNotPark: len(more) > 0}
 	parking.setDeadline(c, deadline)
 	return true
 }

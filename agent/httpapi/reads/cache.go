@@ -20,8 +20,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the cache for requests with ?cached. Blocking queries keep as many answers fresh as the cache has room for. The other
-// answers are served only if no server answers (package refresh). A Volatile read has no index to wait on: see cache_volatile.go.
+// This file has the cache for requests with ?cached. Blocking queries keep the answers fresh. Empty answers beyond a limit are served
+// only if no server answers (package refresh). A Volatile read has no index to wait on: see cache_volatile.go.
 //
 // An answer must not outlive the rights with which it was read. So the token is part of the key, and an entry is dropped when the
 // token's rights change on this agent, or when the servers refuse the token. A value named rights is a stamp: a number that changes
@@ -50,7 +50,7 @@ type CacheConfig struct {
 func NewCache(cfg CacheConfig) *Cache {
 	c := &Cache{cfg: cfg}
 	c.entries = refresh.New[string, *cachedRead](refresh.Config{
-		Bytes: cmp.Or(cfg.Bytes, memory.HTTPCache.Bytes()), IdleAfter: refresh.KeepFor,
+		Bytes: cmp.Or(cfg.Bytes, memory.HTTPCache.Bytes()), IdleAfter: refresh.KeepFor, IsMemoryShort: memory.IsShort,
 		OnFull: func() { cfg.OnLimit.Refused(limit.HTTPCache, nil) }, OnSweep: c.countExpired,
 	})
 	const noLimit, burst = 0, 1
@@ -427,7 +427,11 @@ func (c *Cache) getRefreshed(ctx context.Context, id entryID, read Read,
 		}
 	}
 	beforeWait, _ := c.lastAnswer(e) // the entry may get an answer with other rights, and be dropped, before the caller sees it
-	got, age, hit, err = c.wait(ctx, e, o.MinQueryIndex, timeout)
+	minIndex := o.MinQueryIndex
+	if wire.RightsDiffer(o.KnownRights, beforeWait.Meta.Rights) { // the wait has begun at a view, and the rights have changed since
+		minIndex = 0
+	}
+	got, age, hit, err = c.wait(ctx, e, minIndex, timeout)
 	if err != nil && c.cfg.StopCtx.Err() != nil { // the agent stops: answer now, as if the wait were over
 		got, age, hit, err = c.wait(ctx, e, 0, nil)
 	}

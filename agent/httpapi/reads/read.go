@@ -13,6 +13,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"strconv"
 	"time"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
@@ -54,7 +55,8 @@ func (rd Read) key(clearIgnored func(*wire.QueryOptions)) (string, error) {
 	if hasReplacementCharacter(b) { // two different requests could get this key
 		err = codec.NewEncoderBytes(&b, exactForm).Encode(rd.Req)
 	}
-	return rd.Name + " " + o.From + " " + string(b), err // JSON omits From, the client's address
+	// JSON omits KnownRights, and From, the client's address.
+	return rd.Name + " " + strconv.FormatUint(o.KnownRights, 16) + " " + o.From + " " + string(b), err
 }
 
 // hasReplacementCharacter reports whether a JSON text has U+FFFD, which encoding/json writes for every byte that is not UTF-8. With

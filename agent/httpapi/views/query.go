@@ -22,7 +22,7 @@ func (s *Set) Answer(ctx context.Context, method string, args, reply any) bool {
 	}
 	deadline := time.Now().Add(req.MaxQueryTime)
 	service := Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: req.Token}
-	revision, err := s.GetWithRights(ctx, service, req.MinQueryIndex, req.KnownRights, req.MaxQueryTime)
+	revision, err := s.GetWithRights(ctx, service, req.MinQueryIndex, &req.KnownRights, req.MaxQueryTime)
 	switch {
 	case errors.Is(err, ErrBehind):
 		// The wait time is used up, and the view may be older than the data of the caller. The servers must answer at once.

@@ -1,5 +1,11 @@
 package views
 
+import (
+	"cmp"
+
+	"lictor/rpc/wire"
+)
+
 // Ticket lets a caller wait for a change of a service without a goroutine in Get. A nil Ticket has
 // nothing to wait for.
 type Ticket struct {
@@ -10,16 +16,19 @@ type Ticket struct {
 	wake    func()
 }
 
-// Queue returns a ticket if Get would have to wait now, and nil otherwise. The caller
-// must call Leave on the ticket.
-func (s *Set) Queue(service Service, minIndex uint64) *Ticket {
+// Queue returns a ticket if GetWithRights would have to wait now, and then sets rights in the same way. Otherwise it returns nil. The
+// caller must call Leave on the ticket.
+func (s *Set) Queue(service Service, minIndex uint64, rights *uint64) *Ticket {
 	v := s.enter(service)
 	if v == nil {
 		return nil
 	}
 	v.mu.Lock()
 	t := &Ticket{set: s, v: v, changed: v.changed.Next(), resets: v.resets}
-	waits := v.latest != nil && !v.unavailable && !v.hasNewsLocked(minIndex)
+	waits := v.latest != nil && !v.unavailable && !v.hasNewsLocked(minIndex) && !wire.RightsDiffer(*rights, v.latest.Rights)
+	if waits {
+		*rights = cmp.Or(*rights, v.latest.Rights)
+	}
 	v.awaited = max(v.awaited, minIndex)
 	v.mu.Unlock()
 	if !waits {

@@ -143,9 +143,10 @@ func (v *view) dropInstances() {
 	v.abandon()
 }
 
-// refuses reports whether a server has ended a stream because of the caller's certificate or token.
+// refuses reports whether a server has ended a stream because of the caller's certificate or token, or because of its load. That is no
+// outage, so the instances must not be served: the server may still answer a read.
 func refuses(s *subscribe.StatusError) bool {
-	return s.Code == subscribe.PermissionDenied || wire.RefusedByACLs(wire.Error(s.Text))
+	return s.Code == subscribe.PermissionDenied || s.Code == subscribe.ResourceExhausted || wire.RefusedByACLs(wire.Error(s.Text))
 }
 
 // abandon makes the view unavailable at once.
@@ -225,7 +226,7 @@ func (v *view) current() *Revision {
 }
 
 // get is like Set.GetWithRights, for this view.
-func (v *view) get(ctx context.Context, minIndex, rights uint64, wait time.Duration) (*Revision, error) {
+func (v *view) get(ctx context.Context, minIndex uint64, rights *uint64, wait time.Duration) (*Revision, error) {
 	var timeout <-chan time.Time
 	if minIndex > 0 {
 		timeout = time.After(wait)
@@ -237,7 +238,7 @@ func (v *view) get(ctx context.Context, minIndex, rights uint64, wait time.Durat
 		if resets < 0 {
 			resets = v.resets
 		}
-		hasNews := v.resets != resets || v.hasNewsLocked(minIndex)
+		wasReset, hasNews := v.resets != resets, v.hasNewsLocked(minIndex)
 		v.awaited = max(v.awaited, minIndex)
 		v.mu.Unlock()
 		switch {
@@ -247,7 +248,9 @@ func (v *view) get(ctx context.Context, minIndex, rights uint64, wait time.Durat
 			return &known, nil
 		case unavailable:
 			return nil, ErrNoView
-		case latest != nil && wire.RightsDiffer(rights, latest.Rights):
+		case latest != nil && wasReset:
+			return latest, nil
+		case latest != nil && wire.RightsDiffer(*rights, latest.Rights):
 			return nil, ErrBehind
 		case latest != nil && hasNews:
 			return latest, nil
@@ -257,6 +260,8 @@ func (v *view) get(ctx context.Context, minIndex, rights uint64, wait time.Durat
 			return nil, ErrBehind
 		case timedOut:
 			return latest, nil
+		case latest != nil:
+			*rights = cmp.Or(*rights, latest.Rights)
 		}
 		select {
 		case <-changed:
@@ -308,7 +313,6 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 		}
 		v.markDisconnected()
 		status, byServer := errors.AsType[*subscribe.StatusError](err)
-		isOverLimit := errors.Is(err, errLarge) || byServer && status.Code == subscribe.ResourceExhausted
 		switch {
 		case byServer && status.Code == subscribe.Aborted: // the server's state or the token's rights have changed
 			f.reset = true
@@ -320,7 +324,7 @@ func (s *Set) run(ctx context.Context, service Service, v *view) {
 			v.dropInstances()
 		case byServer && refuses(status):
 			v.dropInstances()
-		case isOverLimit && v.current() == nil:
+		case errors.Is(err, errLarge) && v.current() == nil:
 			v.dropInstances() // the servers answer, so the inherited instances must not be served
 		case v.current() == nil:
 			v.abandon() // the servers can tell the callers what is wrong

@@ -5,8 +5,9 @@
 // If a view loses its server, it keeps its instances. If it finds no other server within seconds, it becomes unavailable, and callers
 // have to ask the servers themselves. A view without instances becomes unavailable as soon as a stream fails.
 //
-// The stream of a view ends some minutes after its last caller has left, or sooner if there are many views. The next caller starts a
-// new view, which inherits the old instances. Set.GetCached returns these if no server answers: see package refresh.
+// A view with instances keeps its stream until the cache drops it: see package refresh. The stream of an empty view ends some minutes
+// after its last caller has left, or sooner if there are many. The next caller starts a new view, which inherits the empty result.
+// Set.GetCached returns that if no server answers.
 //
 // The index of a view goes down only in a reset. A view is reset if the token's rights have
 // changed, or if the servers were restored from a snapshot. It assumes a restore in three cases:
@@ -37,7 +38,7 @@ import (
 )
 
 const (
-	// idleAfter is how long a view without callers keeps its stream.
+	// idleAfter is how long an empty view without callers keeps its stream.
 	idleAfter = 5 * time.Minute
 	// defaultLostAfter is the default of Config.LostAfter.
 	defaultLostAfter = 3 * time.Second
@@ -109,7 +110,8 @@ func New(cfg Config) *Set {
 	}
 	s := &Set{cfg: cfg}
 	s.views = refresh.New[Service, *atomic.Pointer[view]](refresh.Config{
-		Bytes: cmp.Or(cfg.Bytes, memory.Views.Bytes()), IdleAfter: idleAfter, OnFull: func() { cfg.OnLimit.Refused(limit.HTTPCache, nil) },
+		Bytes: cmp.Or(cfg.Bytes, memory.Views.Bytes()), IdleAfter: idleAfter, IsMemoryShort: memory.IsShort,
+		OnFull: func() { cfg.OnLimit.Refused(limit.HTTPCache, nil) },
 	})
 	s.stop = sync.OnceFunc(s.views.Use())
 	return s
@@ -124,14 +126,16 @@ func (s *Set) Close() { s.stop() }
 // waits only for the first answer of a server. It returns ErrNoView, ErrBehind, or the
 // error of ctx.
 func (s *Set) Get(ctx context.Context, service Service, minIndex uint64, wait time.Duration) (*Revision, error) {
-	const unknownRights = 0
-	return s.GetWithRights(ctx, service, minIndex, unknownRights, wait)
+	return s.GetWithRights(ctx, service, minIndex, new(uint64), wait)
 }
 
 // GetWithRights is like Get, but also detects a change of the token's rights. rights is the hash that came with the caller's last
 // answer. If the view has another hash, GetWithRights returns ErrBehind at once, because only the servers know which of the two is
 // current. A hash of 0 matches any other, and a minIndex of 0 skips the comparison.
-func (s *Set) GetWithRights(ctx context.Context, service Service, minIndex, rights uint64, wait time.Duration) (*Revision, error) {
+//
+// If rights is 0, it is set to the hash with which the caller has begun to wait. After ErrNoView, the caller must pass that on to wherever
+// it goes on waiting. Otherwise it would miss a change of the rights that has happened while the view had no stream.
+func (s *Set) GetWithRights(ctx context.Context, service Service, minIndex uint64, rights *uint64, wait time.Duration) (*Revision, error) {
 	v := s.enter(service)
 	if v == nil {
 		return nil, ErrNoView
@@ -140,9 +144,9 @@ func (s *Set) GetWithRights(ctx context.Context, service Service, minIndex, righ
 	return v.get(ctx, minIndex, rights, wait)
 }
 
-// GetCached is like Get, for a caller that prefers old instances to none. If no server answers, it returns the last known instances,
+// GetCached is like GetWithRights, for a caller that prefers old instances to none. If no server answers, it returns the last known instances,
 // with Revision.Lost set.
-func (s *Set) GetCached(ctx context.Context, service Service, minIndex uint64, wait time.Duration) (*Revision, error) {
+func (s *Set) GetCached(ctx context.Context, service Service, minIndex uint64, rights *uint64, wait time.Duration) (*Revision, error) {
 	deadline := time.Now().Add(wait)
 	if old := s.keptInOutage(ctx, service); old != nil && (minIndex == 0 || old.Index > minIndex) {
 		return old, nil
@@ -153,8 +157,7 @@ func (s *Set) GetCached(ctx context.Context, service Service, minIndex uint64, w
 	}
 	defer s.leave(v)
 	for {
-		const unknownRights = 0
-		revision, err := v.get(ctx, minIndex, unknownRights, time.Until(deadline))
+		revision, err := v.get(ctx, minIndex, rights, time.Until(deadline))
 		if !errors.Is(err, ErrNoView) {
 			return revision, err
 		}
@@ -167,6 +170,7 @@ func (s *Set) GetCached(ctx context.Context, service Service, minIndex uint64, w
 		case minIndex == 0 || old.Index > minIndex || !time.Now().Before(deadline):
 			return old, nil
 		}
+		*rights = cmp.Or(*rights, old.Rights)
 		select {
 		case <-changed:
 		case <-v.entry.Dropped():

@@ -193,7 +193,7 @@ func TestCallerComesAfterARestore(t *testing.T) {
 				s.next().send(change(5, "old", false), row.end)
 				synctest.Wait()
 				s.want(s.ask(9, time.Hour), result{index: 5, nodes: "old"})
-				if ticket := s.set.Queue(views.Service{Name: "web"}, 9); ticket != nil {
+				if ticket := s.set.Queue(views.Service{Name: "web"}, 9, new(uint64)); ticket != nil {
 					ticket.Leave()
 					t.Error("a parked request would wait")
 				}
@@ -323,7 +323,7 @@ func TestOtherRightsInTheNextStream(t *testing.T) {
 	st := s.next()
 	st.send(change(7, "a", false), subscribe.Event{Index: 7, EndOfSnapshot: true, Rights: 1})
 	s.want(first, result{index: 7, nodes: "a"})
-	ticket, woken := s.set.Queue(views.Service{Name: "web"}, 7), make(chan result, 1)
+	ticket, woken := s.set.Queue(views.Service{Name: "web"}, 7, new(uint64)), make(chan result, 1)
 	ticket.Notify(func() { woken <- result{} })
 	st.send(errors.New("the connection is lost"))
 	s.next().send(subscribe.Event{Index: 1, EndOfSnapshot: true, Rights: 2})
@@ -332,7 +332,7 @@ func TestOtherRightsInTheNextStream(t *testing.T) {
 		t.Error("a parked request would go on waiting")
 	}
 	s.want(s.ask(0, 0), result{index: 1})
-	if _, err := s.set.GetWithRights(t.Context(), views.Service{Name: "web"}, 7, 1, patience); !errors.Is(err, views.ErrBehind) {
+	if _, err := s.set.GetWithRights(t.Context(), views.Service{Name: "web"}, 7, new(uint64(1)), patience); !errors.Is(err, views.ErrBehind) {
 		t.Errorf("a caller with the instances from before: %v", err)
 	}
 }
@@ -370,33 +370,36 @@ func TestEndlessChanges(t *testing.T) {
 	t.Error("the view took 128 MiB from one stream")
 }
 
-// Any client can ask for new views. Only as many as the memory permits keep their streams without a caller.
-func TestNumberOfStreamsIsLimited(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &servers{t: t, requested: make(chan *stream)}
-		s.set = views.New(views.Config{Bytes: 1 << 20, Log: hclog.NewNullLogger(), Subscribe: s.subscribe})
-		defer s.set.Close()
-		var streams []*stream
-		for i := range 100 {
-			go s.set.Get(t.Context(), views.Service{Name: fmt.Sprint(i)}, 0, 0)
-			streams = append(streams, s.next())
-			streams[i].send(change(7, "a", false), end(7))
-		}
-		countOpen := func() int {
-			synctest.Wait()
-			return len(slices.DeleteFunc(slices.Clone(streams), func(st *stream) bool { return st.ctx.Err() != nil }))
-		}
-		if n := countOpen(); n != 16 {
-			t.Errorf("%d streams are open", n)
-		}
-		time.Sleep(10 * time.Minute)
-		if n := countOpen(); n != 0 {
-			t.Errorf("%d idle streams are open", n)
-		}
-	})
+// Any client can ask for services that do not exist. Only some of those views keep their streams without a caller, and not for long.
+func TestWhichViewsKeepTheirStreams(t *testing.T) {
+	for _, row := range []struct {
+		snapshot      []any
+		atFirst, idle int
+	}{{[]any{end(7)}, 16, 0}, {[]any{change(7, "a", false), end(7)}, 100, 100}} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &servers{t: t, requested: make(chan *stream)}
+			s.set = views.New(views.Config{Bytes: 1 << 20, Log: hclog.NewNullLogger(), Subscribe: s.subscribe})
+			defer s.set.Close()
+			var streams []*stream
+			for i := range 100 {
+				go s.set.Get(t.Context(), views.Service{Name: fmt.Sprint(i)}, 0, 0)
+				streams = append(streams, s.next())
+				streams[i].send(row.snapshot...)
+			}
+			countOpen := func() int {
+				synctest.Wait()
+				return len(slices.DeleteFunc(slices.Clone(streams), func(st *stream) bool { return st.ctx.Err() != nil }))
+			}
+			atFirst := countOpen()
+			time.Sleep(9 * time.Minute)
+			if idle := countOpen(); atFirst != row.atFirst || idle != row.idle {
+				t.Errorf("%d streams are open, and later %d; want %d and %d", atFirst, idle, row.atFirst, row.idle)
+			}
+		})
+	}
 }
 
-// A server that cannot stream is no outage. The caller has to ask it, and does not get the instances of an earlier stream.
+// A server that refuses a stream is no outage. The caller has to ask it, and does not get the instances of an earlier stream.
 func TestOldInstancesAreOnlyForOutages(t *testing.T) {
 	for failure, want := range map[error]error{
 		io.ErrUnexpectedEOF:                                 nil,
@@ -404,14 +407,18 @@ func TestOldInstancesAreOnlyForOutages(t *testing.T) {
 		subscribe.Status(subscribe.ResourceExhausted, "no"): views.ErrNoView,
 		subscribe.Status(subscribe.PermissionDenied, "no"):  views.ErrNoView,
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			s, _ := startView(t)
-			time.Sleep(time.Hour)
-			go func() { s.next().send(failure) }()
-			if _, err := s.set.GetCached(t.Context(), views.Service{Name: "web"}, 0, 0); !errors.Is(err, want) {
-				t.Errorf("after %v: %v, want %v", failure, err, want)
-			}
-		})
+		for _, idle := range []time.Duration{0, time.Hour} {
+			synctest.Test(t, func(t *testing.T) {
+				s, st := startView(t)
+				st.send(io.ErrUnexpectedEOF)
+				time.Sleep(idle)
+				s.next().send(failure)
+				synctest.Wait()
+				if _, err := s.set.GetCached(t.Context(), views.Service{Name: "web"}, 0, new(uint64), 0); !errors.Is(err, want) {
+					t.Errorf("after %s and %v: %v, want %v", idle, failure, err, want)
+				}
+			})
+		}
 	}
 }
 
@@ -471,7 +478,7 @@ func TestCallerIsAheadOfTheView(t *testing.T) {
 					s, st := startView(t)
 					var answer <-chan result
 					if parked {
-						ticket := s.set.Queue(views.Service{Name: "web"}, 8)
+						ticket := s.set.Queue(views.Service{Name: "web"}, 8, new(uint64))
 						defer ticket.Leave()
 						ticket.Notify(func() { answer = s.ask(8, time.Hour) })
 					} else {
