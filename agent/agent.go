@@ -144,7 +144,7 @@ type Agent struct {
 	role    role
 
 	// What the agent serves.
-	openConns *connlimit.Conns // the accepted connections of HTTP, HTTPS, RPC and DNS, and gossip streams of non-members
+	openConns *connlimit.Conns // the accepted connections of HTTP, HTTPS, RPC and DNS, gossip streams of non-members, and sockets to recursors
 	openCalls *connlimit.Calls // the calls that share those connections
 	listeners *sockets.Set
 	api       *httpapi.API

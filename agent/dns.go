@@ -25,7 +25,7 @@ func (a *Agent) newDNS(cfg *config.Config) (err error) {
 		Source: dnsSource{a}, Datacenter: cfg.Node.Datacenter, Node: cfg.Node.Name,
 		Domain: cfg.Node.Domain, AltDomain: cfg.Node.AltDomain, TranslateWAN: cfg.HTTP.TranslateWAN,
 		IsMember: func(addr netip.Addr) bool { return a.directory.Name(addr) != "" }, Limits: a.checkup.NoteLimit,
-		Conns: a.openConns, RecursorFiles: 1 + cfg.Limits.FilesForConns/16, // less than half of the files that are not for connections
+		Conns:     a.openConns,
 		Rights:    a.dnsRights,
 		Listening: listening, Log: a.log.Named("dns"), Settings: cfg.DNS,
 	})

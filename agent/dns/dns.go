@@ -81,9 +81,7 @@ type Config struct {
 	Listening []netip.AddrPort
 	// IsMember reports whether an agent of the cluster has the address. It must not block.
 	IsMember func(netip.Addr) bool
-	Conns    *connlimit.Conns // the agent's count of connections
-	// RecursorFiles is how many files the questions to recursors may open. 0 means maxRecursions, which is never exceeded.
-	RecursorFiles int
+	Conns    *connlimit.Conns // the agent's count of connections, which includes the sockets to recursors
 	// Rights returns a number that changes with the permissions of the token that Source reads with, or 0 if the cache may be used whatever
 	// they are. If the token is not valid, the error satisfies wire.RefusedByACLs.
 	Rights     func(context.Context) (uint64, error)

@@ -96,15 +96,16 @@ func (s *Server) chase(ctx context.Context, q *query, host string, qtype uint16,
 		question.Question[0].Qtype = dns.TypeA
 	}
 	answer, err := s.askRecursors(ctx, q, question, "udp")
-	if errors.Is(err, errWouldBlock) {
-		return nil, err
-	}
 	if err == nil && answer.Truncated {
-		if whole, err := s.askRecursors(ctx, q, question, "tcp"); err == nil {
+		var whole *dns.Msg
+		if whole, err = s.askRecursors(ctx, q, question, "tcp"); err == nil {
 			answer = whole
 		}
 	}
-	if err != nil {
+	if errors.Is(err, errWouldBlock) || limit.Of(err) == limit.Connections {
+		return nil, err
+	}
+	if answer == nil {
 		s.log.warnLimited("cannot resolve a host name in the catalog, answering without its address", "host", host, "error", err)
 		return nil, nil
 	}

@@ -20,9 +20,9 @@ type resolver struct {
 	addr netip.AddrPort
 	send func(ctx context.Context, timeout time.Duration, m *dns.Msg, network string, to netip.AddrPort) (*dns.Msg, error)
 
-	lastAnswer   atomic.Int64 // when the recursor last answered any question, in Unix nanoseconds
+	silentSince  atomic.Int64 // when the first question after the last answer was sent, in Unix nanoseconds; 0 if there is none
 	demotedUntil atomic.Int64 // until then the recursor is asked last, in Unix nanoseconds; 0 while it answers
-	unanswered   atomic.Int64 // questions without an answer since lastAnswer
+	unanswered   atomic.Int64 // questions without an answer since silentSince
 }
 
 // A recursor that did not answer demoteAfter questions in a row is asked after all others
@@ -57,8 +57,13 @@ func (g *generation) orderedRecursors() []*resolver {
 	return append(order, demoted...)
 }
 
+// allQuestions is the address under which the sockets to recursors are counted. At the limit, the address with the most idle connections
+// loses its oldest one. So with one address for all, the oldest question yields first, whichever client has asked it.
+var allQuestions = netip.IPv4Unspecified()
+
 // askRecursors sends m to the recursors, one after the other, until one of them answers. The
-// answer is shared and must not be changed. It returns errWouldBlock if q may not wait.
+// answer is shared and must not be changed. It returns errWouldBlock if q may not wait, and an error of limit.Connections if the
+// question got no slot or lost it.
 func (s *Server) askRecursors(ctx context.Context, q *query, m *dns.Msg, network string) (*dns.Msg, error) {
 	if err := q.waitFor(destination{kind: toRecursors}); err != nil {
 		return nil, err
@@ -78,20 +83,31 @@ func (s *Server) askRecursors(ctx context.Context, q *query, m *dns.Msg, network
 	}
 	const needsNewCall = false
 	return s.recursions.Do(ctx, k, needsNewCall, func() (*dns.Msg, error) {
-		if err := q.place.takeTurn(ctx); err != nil {
-			return nil, fmt.Errorf("wait for the recursors: %w", err)
+		// The question has one socket at a time, and keeps its slot from one recursor to the next. The slot stays idle, so that a new
+		// connection or question can take it.
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		socketClosed := make(chan struct{})
+		slot, err := s.cfg.Conns.Admit(allQuestions, func() {
+			cancel(s.cfg.Conns.ErrFull())
+			<-socketClosed // a moment, as in net.Conn.Close; otherwise a flood would open files faster than they are closed
+		})
+		if err != nil {
+			s.cfg.Limits.Failed(err)
+			return nil, err
 		}
-		defer q.place.endTurn()
+		defer slot.Release()
+		defer close(socketClosed)
 		var errs []error
 		for _, r := range q.settings.orderedRecursors() {
 			answer, err := r.exchange(ctx, q.settings.RecursorTimeout, m, network)
 			if err == nil {
 				return answer, nil
 			}
-			errs = append(errs, fmt.Errorf("%s: %w", r.addr, err))
 			if ctx.Err() != nil {
-				break
+				return nil, fmt.Errorf("stopped waiting for the recursor %s: %w", r.addr, context.Cause(ctx))
 			}
+			errs = append(errs, fmt.Errorf("%s: %w", r.addr, err))
 		}
 		return nil, fmt.Errorf("no recursor gave an answer: %w", errors.Join(errs...))
 	})
@@ -106,16 +122,22 @@ func (r *resolver) exchange(ctx context.Context, timeout time.Duration, m *dns.M
 	// Use a new message ID. The client knows the ID of its own question, and could forge an answer with it.
 	question := m.Copy()
 	question.Id = dns.Id()
+	r.silentSince.CompareAndSwap(0, begun.UnixNano())
 	answer, err := r.send(ctx, timeout, question, network, r.addr)
 	now := time.Now()
 	// A failure counts against the recursor only if the question had time to be answered, and no other answer came meanwhile.
 	// ctx may end before timeout: a lookup of SRV targets gives up after chaseTimeout.
+	if ctx.Err() == context.Canceled {
+		// A question that yields says nothing about the recursor, but under load all may yield before they time out. So it counts if
+		// the recursor has been silent for a whole timeout.
+		begun = now.Add(-timeout)
+	}
 	waitedLong := now.Sub(begun) >= min(timeout, chaseTimeout)/2
 	if err == nil {
-		r.lastAnswer.Store(now.UnixNano())
+		r.silentSince.Store(0)
 		r.unanswered.Store(0)
 		r.demotedUntil.Store(0)
-	} else if waitedLong && r.lastAnswer.Load() < begun.UnixNano() {
+	} else if since := r.silentSince.Load(); waitedLong && since != 0 && since <= begun.UnixNano() {
 		if r.unanswered.Add(1) >= demoteAfter {
 			r.demotedUntil.Store(now.Add(demoteFor).UnixNano())
 		}

@@ -401,24 +401,3 @@ func TestRelayedOPTOverBudget(t *testing.T) {
 		t.Errorf("%v", m)
 	}
 }
-
-// Questions to recursors wait their turn, and do not take the files that the agent needs for its disk.
-func TestRecursorFiles(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		const files = 50
-		s, err := New(Config{Source: filled(true), Datacenter: "dc1", Domain: "consul", Settings: defaults(), RecursorFiles: files})
-		if err != nil {
-			t.Fatal(err)
-		}
-		var asked atomic.Int64
-		useRecursor(s, func(ctx context.Context, m *dns.Msg) (*dns.Msg, error) {
-			asked.Add(1)
-			return machineAddresses(ctx, m)
-		})
-		failures := burst(t, s, "10.9.9.9:53", "m%d.example.", 400)
-		if atOnce, failed := asked.Load(), failures(); atOnce != files || failed > 0 {
-			t.Errorf("%d questions were asked at once, and %d failed", atOnce, failed)
-		}
-	})
-}

@@ -10,7 +10,8 @@ import (
 )
 
 // This file counts the questions that wait. Each has a place in the queue of its destination. A destination gets a limited number of calls
-// at a time, and further questions wait for their turn. So a destination that hangs holds up only its own questions.
+// at a time, and further questions wait for their turn. So a destination that hangs holds up only its own questions. Questions to
+// recursors take no turns, because one dead domain would hold up all other names: see askRecursors.
 //
 // All places share one budget of memory. When it is spent, a new question takes the place of the one that has waited longest, whose
 // destination most likely hangs. A queue exists only while it has a place, so the budget also bounds the queues of invented names.
@@ -35,17 +36,14 @@ const (
 
 // The results of turnsAt.
 const (
-	maxLookups       = 64   // as many streams as an RPC session keeps open; more would be opened and closed for each burst
-	maxRemoteLookups = 256  // for another datacenter or a prepared query, whose answers take longer
-	maxScans         = 8    // a scan costs a server as much as a hundred lookups
-	maxRecursions    = 1024 // each needs a socket
+	maxLookups       = 64  // as many streams as an RPC session keeps open; more would be opened and closed for each burst
+	maxRemoteLookups = 256 // for another datacenter or a prepared query, whose answers take longer
+	maxScans         = 8   // a scan costs a server as much as a hundred lookups
 )
 
 // turnsAt returns how many calls a destination gets at the same time.
 func (s *Server) turnsAt(to destination) int {
 	switch {
-	case to.kind == toRecursors:
-		return min(cmp.Or(s.cfg.RecursorFiles, maxRecursions), maxRecursions)
 	case to.kind == toCatalogScan:
 		return maxScans
 	case to.kind == toServers && to.dc == "":
@@ -98,10 +96,15 @@ func (w *waitingRoom) enter(to destination, bytes int, stop func()) *place {
 	var p *place
 	var evicted []place
 	w.mu.Lock()
-	if w.used+bytes <= w.budget || w.mayEvictLocked(to) {
-		for w.used+bytes > w.budget && w.byAge.Len() > 0 {
-			evicted = append(evicted, w.evictOldestLocked())
+	evictedFallBehind := w.ending >= w.budget/4 // they hold their memory until they have left
+	for w.used+bytes > w.budget && !evictedFallBehind {
+		victim := w.victimLocked(to)
+		if victim == nil {
+			break
 		}
+		evicted = append(evicted, w.evictLocked(victim))
+	}
+	if w.used+bytes <= w.budget {
 		p = w.addLocked(to, bytes, stop)
 	}
 	w.mu.Unlock()
@@ -132,17 +135,28 @@ func (w *waitingRoom) isHalfFull() bool {
 	return w.used > w.budget/2
 }
 
-// mayEvictLocked reports whether a new question for a destination may take the place of another. A destination with a quarter of the
-// budget may not: a flood of its questions would replace all places faster than a distant datacenter can answer.
-func (w *waitingRoom) mayEvictLocked(to destination) bool {
-	isCrowded := w.queues[to] != nil && w.queues[to].bytes >= w.budget/4
-	evictedFallBehind := w.ending >= w.budget/4 // they hold their memory until they have left
-	return !isCrowded && !evictedFallBehind
+// victimLocked returns the oldest place that a new question for a destination may take, or nil if there is none.
+//
+// A destination with a quarter of the budget may not take the places of others: a flood of its questions would replace all places faster
+// than a distant datacenter can answer. Only the recursors then give up their own oldest place, because they may hang for one domain and
+// answer for all others.
+func (w *waitingRoom) victimLocked(to destination) *place {
+	own := w.queues[to]
+	isCrowded := own != nil && own.bytes >= w.budget/4
+	if isCrowded && to.kind != toRecursors {
+		return nil
+	}
+	for e := w.byAge.Front(); e != nil; e = e.Next() {
+		if p := e.Value.(*place); !isCrowded || p.queue == own {
+			return p
+		}
+	}
+	return nil
 }
 
-// evictOldestLocked frees the oldest place, and returns a copy of it.
-func (w *waitingRoom) evictOldestLocked() place {
-	p := w.byAge.Remove(w.byAge.Front()).(*place)
+// evictLocked frees a place, and returns a copy of it.
+func (w *waitingRoom) evictLocked(p *place) place {
+	w.byAge.Remove(p.age)
 	p.age = nil
 	w.used -= p.bytes
 	w.ending += p.bytes

@@ -112,7 +112,7 @@ func countReports(s *Server, want limit.Name) *atomic.Int64 {
 // destinations are answered as fast as ever.
 func TestWhatHangsHoldsUpOnlyItself(t *testing.T) {
 	t.Parallel()
-	const flood, smallBudget, largeBudget = maxRecursions + 100, 400 * placeBytes, 4000 * placeBytes
+	const flood, smallBudget, largeBudget = 1100, 400 * placeBytes, 4000 * placeBytes
 	for _, tc := range []struct {
 		name, hanging string
 		allHang       bool // the servers of the agent's own datacenter hang
@@ -161,16 +161,18 @@ func TestWhatHangsHoldsUpOnlyItself(t *testing.T) {
 // A flood for one destination that goes on does not push out a question whose answer takes long.
 func TestFloodDoesNotEvictSlowAnswers(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		s := newSlowServer(t, newCatalog(false))
-		s.waiting.budget = 100 * placeBytes
-		slow := burst(t, s, outsider, "m%d.example.", 10)
-		hanging := burst(t, s, outsider, "s%d.service.hangs.consul.", 1000)
-		if n := slow(); n > 0 {
-			t.Errorf("%d of 10 questions failed", n)
-		}
-		hanging()
-	})
+	for flood, other := range map[string]string{"s%d.service.hangs.consul.": "m%d.example.", "hangs%d.example.": "s%d.service.dc2.consul."} {
+		runSimulated(t, flood, func(t *testing.T) {
+			s := newSlowServer(t, newCatalog(false))
+			s.waiting.budget = 100 * placeBytes
+			slow := burst(t, s, outsider, other, 10)
+			hanging := burst(t, s, outsider, flood, 1000)
+			if n := slow(); n > 0 {
+				t.Errorf("%d of 10 questions failed", n)
+			}
+			hanging()
+		})
+	}
 }
 
 // Evicted questions hold memory until their goroutines have run, so a reader must not evict faster than that.

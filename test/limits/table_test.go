@@ -454,19 +454,25 @@ var table = []subject{
 		{
 			id:   limit.DNSPending,
 			name: "pending queries", limit: "an eighth of the [memory](#memory), from 32 to 512 MiB, at about %s each",
-			above:    "SERVFAIL for the oldest query, or for the new one if its destination has a quarter of that memory",
+			above:    "SERVFAIL for the oldest query. A destination with a quarter of that memory loses its new query instead, and the recursors their oldest",
 			figures:  []figure{size("agent/dns.placeBytes")},
 			testedBy: []string{"agent/dns/waiting_test.go:TestWhatHangsHoldsUpOnlyItself", "test/api/dns/flood_test.go:TestFloods"},
 		},
 		{
 			id:    limit.DNSPending,
 			name:  "calls at once",
-			limit: "%s for this datacenter, %s for each other one or prepared query, %s for the recursors (fewer below 20,000 open files), %s reverse lookups at Consul servers",
+			limit: "%s for this datacenter, %s for each other one or prepared query, %s reverse lookups at Consul servers",
 			above: "queries wait their turn, and get SERVFAIL if it does not come",
 			figures: []figure{
-				count("agent/dns.maxLookups"), count("agent/dns.maxRemoteLookups"), count("agent/dns.maxRecursions"), count("agent/dns.maxScans"),
+				count("agent/dns.maxLookups"), count("agent/dns.maxRemoteLookups"), count("agent/dns.maxScans"),
 			},
-			testedBy: []string{"agent/dns/waiting_test.go:TestEveryCallerMaySendABurst", "agent/dns/upstream_test.go:TestRecursorFiles"},
+			testedBy: []string{"agent/dns/waiting_test.go:TestEveryCallerMaySendABurst"},
+		},
+		{
+			id:   limit.Connections,
+			name: "queries to recursors", limit: "each counts as an idle [connection](#connections)",
+			above:    "SERVFAIL for the oldest query, or for the new one if all connections are busy",
+			testedBy: []string{"agent/dns/sockets_test.go:TestDeadDomain", "agent/dns/sockets_test.go:TestOldestQuestionYields"},
 		},
 		{
 			id:   limit.DNSTargetTime,

@@ -255,7 +255,7 @@ func TestWithoutServers(t *testing.T) {
 		harness.Must(t, err)
 		defer conn.Close()
 		before := first.asked()
-		const open = 1024 // all places
+		const open = 1024
 		for i := range open {
 			b, err := question(fmt.Sprintf("silent.s%d.example.com.", i), dns.TypeA).Pack()
 			harness.Must(t, err)
@@ -313,10 +313,10 @@ func recursesToItself(t *testing.T, p *place) {
 	p.backTo(t, base)
 }
 
-// slowUpstream: queries that wait for somebody else's server are bounded.
+// slowUpstream: queries that wait for somebody else's server hold up no others, and leave no file open.
 func slowUpstream(t *testing.T, p *place) {
 	base := p.files(t)
-	const waiting, places = 3000, 1024
+	const waiting = 3000
 	conn, err := net.Dial("udp", p.agent.Addr(dnsPort))
 	harness.Must(t, err)
 	defer conn.Close()
@@ -331,8 +331,8 @@ func slowUpstream(t *testing.T, p *place) {
 			most = max(most, p.files(t))
 		}
 	}
-	if most-base > places+20 {
-		t.Errorf("%d files open for %d queries", most-base, waiting)
+	if r := p.over(t, "udp", question("n1.example.com.", dns.TypeA)); len(r.Answer) != 1 {
+		t.Errorf("another name: %s", r)
 	}
 	t.Logf("%d files more", most-base)
 	p.backTo(t, base)
