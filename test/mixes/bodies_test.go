@@ -53,7 +53,7 @@ func exchange(r *run, n int, prefix string, c *api) callers {
 	return callers{tally: t, start: start, finish: sending.Wait}
 }
 
-// readSlowly returns callers that download 18 MB at 1 Mbit/s, one more each second. When the run finishes, they read the rest at once.
+// readSlowly returns callers that download 18 MB at 1 Mbit/s, one more each second. When all others are done, they read the rest at once.
 func readSlowly(r *run, n int) callers {
 	const keys = 34
 	t := newTally(n)
@@ -95,7 +95,7 @@ func readSlowly(r *run, n int) callers {
 			})
 		}
 	}
-	return callers{tally: t, store: store, start: start, finish: func() { close(hurry); reading.Wait() }}
+	return callers{tally: t, store: store, start: start, release: func() { close(hurry); reading.Wait() }}
 }
 
 // slowLink reads 1 Mbit/s until hurry is closed.

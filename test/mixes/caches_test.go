@@ -90,7 +90,7 @@ func resolveAddresses(r *run, n int) callers {
 
 // lookup is a read that the client agent may answer from a cache.
 type lookup struct {
-	// followed is set if the cache must learn of a change without being asked.
+	// followed is set if the cache must learn of a change without being asked, and must answer throughout a fault.
 	followed bool
 	valueAt  func(caller, version int) string
 	store    func(version int)
@@ -101,12 +101,16 @@ type lookup struct {
 func (l lookup) callers(r *run, n int) callers {
 	t := newTally(n)
 	seen := make([]int, n) // the version that each caller has
+	attempt := r.retry
+	if l.followed {
+		attempt = func(request func() error) error { return request() }
+	}
 	// await asks until the answer is current. An answer that is still old after the deadline is wrong.
 	await := func(caller int, deadline time.Time) error {
 		for {
 			var value string
 			var asked time.Time
-			err := r.retry(func() (err error) { asked = time.Now(); value, err = l.ask(caller); return err })
+			err := attempt(func() (err error) { asked = time.Now(); value, err = l.ask(caller); return err })
 			if err != nil {
 				return err
 			}

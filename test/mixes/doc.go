@@ -6,7 +6,7 @@
 //
 // A caller is served only if all its answers are right: a watch returns the new value after a change, a cached answer catches up and never
 // goes back, and a body arrives whole. Before a mix's fault, any error or refusal leaves the caller unserved. From the fault on, callers
-// retry. This build must
+// retry, except those of cached services and of the recursor. This build must
 //
 //   - stay within the memory,
 //   - serve all writes and session renewals, and keep a lock with its child,

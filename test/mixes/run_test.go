@@ -37,6 +37,8 @@ type callers struct {
 	whileFrozen func()
 	// finish returns when the last caller has its result.
 	finish func()
+	// release is finish for callers that get in the way of others. It comes last, so that it cannot rescue a request that hangs.
+	release func()
 }
 
 // run is one mix with one program.
@@ -69,7 +71,7 @@ func measure(t *testing.T, m mix, p program, toTheEnd bool) result {
 		defer cancel()
 
 		r.startCluster(m.machines)
-		r.every(20*time.Millisecond, func() {
+		r.every(50*time.Millisecond, func() {
 			res.peak = pair{raisePeak(res.peak.server, r.server), raisePeak(res.peak.client, r.client)}
 			if !toTheEnd && !res.peak.fits(m.machines, p.share) {
 				cancel()
@@ -87,7 +89,7 @@ func measure(t *testing.T, m mix, p program, toTheEnd bool) result {
 }
 
 func (r *run) steps(m mix) (scores []score) {
-	essentials := r.startEssentials()
+	finishEssentials := r.startEssentials()
 	for i, size := range m.sizes() {
 		r.loads = append(r.loads, m.parts[i].plan(r, size))
 	}
@@ -104,11 +106,13 @@ func (r *run) steps(m mix) (scores []score) {
 		r.inAllLoads(func(l callers) { call(l.catchUp) })
 	}
 	r.inAllLoads(func(l callers) { call(l.finish) })
+	essential := finishEssentials()
+	r.inAllLoads(func(l callers) { call(l.release) })
 
 	for i, l := range r.loads {
 		scores = append(scores, l.score(m.parts[i].name))
 	}
-	return append(scores, essentials()...)
+	return append(scores, essential...)
 }
 
 // change stores the next version of all data.

@@ -65,8 +65,8 @@ var mixes = []mix{
 	{"downloads", pair{server: medium, client: small}, nil, []part{
 		{keyWatches, 50, 100}, {slowReaders, 5, 6}, {largeBodies, 2, 4},
 	}},
-	{"uploads", pair{server: medium, client: small}, nil, []part{
-		{http2Watches, 100, 200}, {largeBodies, 5, 10}, {http2Bodies, 60, 90},
+	{"uploads", pair{server: large, client: small}, nil, []part{
+		{http2Watches, 100, 200}, {largeBodies, 5, 10}, {http2Bodies, 150, 200},
 	}},
 	{"recursor", pair{server: fewFiles, client: fewFiles}, nil, []part{
 		{serviceNames, 100, 300}, {keyWatches, 50, 150}, {slowRecursor, 10, 30}, {deadDomain, 55, 75},
@@ -81,11 +81,16 @@ var mixes = []mix{
 	{"restart", pair{server: medium, client: medium}, restartUnderLimits, []part{
 		{cachedServices, 300, 400}, {serviceNames, 300, 400}, {queries, 10, 30}, {keyWatches, 50, 100}, {serviceWatches, 50, 100},
 	}},
-	{"everything", pair{server: small, client: small}, freezeServer, []part{
-		{largeState, 20, 40}, {cachedServices, 1000, 1500}, {serviceNames, 1000, 1500}, {missingNames, 500, 1000}, {queries, 50, 100},
-		{reverseLookups, 50, 100}, {http2Watches, 2000, 2500}, {serviceWatches, 400, 600}, {keyWatches, 1500, 2000},
-		{slowRecursor, 50, 100}, {deadDomain, 200, 300}, {slowReaders, 6, 10}, {largeBodies, 30, 50}, {http2Bodies, 30, 50},
-	}},
+	// A small server refuses much of the load, and so protects its client.
+	{"everything-on-a-client", pair{server: large, client: small}, nil, everything},
+	{"everything", pair{server: small, client: small}, freezeServer, everything},
+}
+
+// everything has each kind of load, and is too much for a small machine.
+var everything = []part{
+	{largeState, 20, 40}, {cachedServices, 1000, 1500}, {serviceNames, 1000, 1500}, {missingNames, 500, 1000}, {queries, 50, 100},
+	{reverseLookups, 50, 100}, {http2Watches, 2000, 2500}, {serviceWatches, 400, 600}, {keyWatches, 1500, 2000},
+	{slowRecursor, 50, 100}, {deadDomain, 200, 300}, {slowReaders, 6, 10}, {largeBodies, 30, 50}, {http2Bodies, 30, 50},
 }
 
 // sizes returns the size of each part. They depend only on the seed and the mix, so that a mix can be repeated alone.

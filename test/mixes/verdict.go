@@ -77,6 +77,7 @@ func judgeScores(r result, references []result, machines pair) (faults []error) 
 			if ref.peak.fits(machines, ref.share) && s.served < required(ref.scores[i]) {
 				faults = append(faults, fmt.Errorf("%s: %d of %d were served, but %s serves %d: %w",
 					s.load, s.served, s.asked, ref.name, ref.scores[i].served, s.firstErr))
+				break
 			}
 		}
 	}
