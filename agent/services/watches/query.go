@@ -5,10 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"strconv"
 
 	"github.com/hashicorp/consul/api"
+
+	"lictor/internal/sleep"
 )
 
 // Query says which data a watch reads. The datacenter and the token are those of the client that reads it.
@@ -140,6 +143,14 @@ func readChecks(q Query, c *api.Client, opts *api.QueryOptions) (any, Version, e
 // readEvents returns only the events after the one that opts.WaitIndex stands for, or all events if the agent does not have that one.
 func readEvents(q Query, c *api.Client, opts *api.QueryOptions) (any, Version, error) {
 	events, meta, err := c.Event().List(q.Name, opts)
+	// After an error, a Loop keeps the index of events, so a busy agent would refuse each further attempt as a blocking query.
+	// The agent keeps only the latest events, so poll for them.
+	status, _ := errors.AsType[api.StatusError](err)
+	if status.Code == http.StatusTooManyRequests && opts.WaitIndex != 0 && sleep.For(opts.Context(), firstRetry) {
+		poll := *opts
+		poll.WaitIndex = 0
+		events, meta, err = c.Event().List(q.Name, &poll)
+	}
 	if opts.WaitIndex != 0 {
 		lastSeen := slices.IndexFunc(events, func(e *api.UserEvent) bool { return c.Event().IDToIndex(e.ID) == opts.WaitIndex })
 		events = events[lastSeen+1:]
