@@ -183,8 +183,8 @@ test-month: $(if $(AGAINST),bin/month/$(AGAINST)/wrongclock,build)
 PREVIOUS ?= $(LAST_RELEASE)
 
 ## test-mixes: puts mixes of loads on small machines, and compares this build with the last release (PREVIOUS) and Consul
-## test-mixes-short: runs four mixes
-test-mixes-short: RUN = ^(small-client|small-server|frozen-server|everything)$$
+## test-mixes-short: runs six mixes, which include each kind of load and fault
+test-mixes-short: RUN = ^(small-client|small-server|recursor|frozen-server|restart|everything-on-a-client)$$
 test-mixes test-mixes-short: $(if $(AGAINST),bin/old/$(AGAINST)/lictor,build) bin/old/$(PREVIOUS)/lictor
 	$(PRINT_SEED)
 	@LICTOR_TEST_BIN=$(CURDIR)/bin$(AGAINST:%=/old/%) LICTOR_TEST_OLD=$(CURDIR)/bin/old/$(PREVIOUS)/lictor $(VERBOSE_TESTS) -tags mixes \

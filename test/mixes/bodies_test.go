@@ -14,7 +14,12 @@ import (
 	"time"
 )
 
-const largeValue = 400_000
+const (
+	largeValue = 400_000
+	// These are the times for one byte. Uploads take long enough to interleave on a shared connection.
+	uploadPace   = 400 * time.Nanosecond // 20 Mbit/s
+	downloadPace = 8 * time.Microsecond  // 1 Mbit/s
+)
 
 // content returns random bytes that depend only on name.
 func content(name string, size int) []byte {
@@ -67,7 +72,7 @@ func readSlowly(r *run, n int) callers {
 		}
 		defer resp.Body.Close()
 		var entries []entry
-		if err := json.NewDecoder(slowLink{resp.Body, hurry}).Decode(&entries); err != nil {
+		if err := json.NewDecoder(slowLink{resp.Body, downloadPace, hurry}).Decode(&entries); err != nil {
 			return fmt.Errorf("download: %w", err)
 		}
 		if len(entries) != keys {
@@ -98,16 +103,17 @@ func readSlowly(r *run, n int) callers {
 	return callers{tally: t, store: store, start: start, release: func() { close(hurry); reading.Wait() }}
 }
 
-// slowLink reads 1 Mbit/s until hurry is closed.
+// slowLink limits the speed of a reader until hurry is closed.
 type slowLink struct {
 	io.Reader
-	hurry <-chan struct{}
+	perByte time.Duration
+	hurry   <-chan struct{} // may be nil
 }
 
 func (l slowLink) Read(b []byte) (int, error) {
-	n, err := l.Reader.Read(b[:min(len(b), 32<<10)])
+	n, err := l.Reader.Read(b[:min(len(b), 16<<10)])
 	select {
-	case <-time.After(time.Duration(n) * 8 * time.Microsecond):
+	case <-time.After(time.Duration(n) * l.perByte):
 	case <-l.hurry:
 	}
 	return n, err

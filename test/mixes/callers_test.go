@@ -4,7 +4,6 @@ package mixes
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -32,9 +31,9 @@ var errWrong = errors.New("wrong answer")
 type tally struct {
 	rounds atomic.Uint64 // counts the calls of each
 
-	mu       sync.Mutex // guards the fields below
-	failed   []bool
-	firstErr error
+	mu     sync.Mutex // guards the fields below
+	failed []bool
+	cause  error
 }
 
 func newTally(callers int) *tally { return &tally{failed: make([]bool, callers)} }
@@ -44,7 +43,7 @@ func (t *tally) record(caller int, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.failed[caller] = t.failed[caller] || err != nil
-	t.firstErr = cmp.Or(t.firstErr, err)
+	t.noteLocked(err)
 }
 
 // add notes the result of a further caller.
@@ -52,7 +51,13 @@ func (t *tally) add(err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.failed = append(t.failed, err != nil)
-	t.firstErr = cmp.Or(t.firstErr, err)
+	t.noteLocked(err)
+}
+
+func (t *tally) noteLocked(err error) {
+	if t.cause == nil || errors.Is(err, errBlamed) {
+		t.cause = err
+	}
 }
 
 func (t *tally) hasFailed(caller int) bool {
@@ -74,7 +79,7 @@ func (t *tally) each(ask func(caller int) error) {
 func (t *tally) score(load string) score {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := score{load: load, asked: len(t.failed), firstErr: t.firstErr}
+	s := score{load: load, asked: len(t.failed), cause: t.cause}
 	for _, failed := range t.failed {
 		if !failed {
 			s.served++
@@ -97,13 +102,17 @@ func inParallel(n int, f func(i int)) {
 func (r *run) retry(request func() error) error {
 	err := request()
 	deadline := time.Now().Add(patience)
-	for pause := 250 * time.Millisecond; err != nil && !errors.Is(err, errWrong) && r.faulted.Load(); pause = min(2*pause, 4*time.Second) {
+	for pause := 250 * time.Millisecond; isTemporary(err) && r.faulted.Load(); pause = min(2*pause, 4*time.Second) {
 		if time.Now().After(deadline) || !r.sleep(pause/2+rand.N(pause)) {
 			break
 		}
 		err = request()
 	}
 	return err
+}
+
+func isTemporary(err error) bool {
+	return err != nil && !errors.Is(err, errWrong) && !errors.Is(err, errBlamed)
 }
 
 // nextHost returns the address of another of the callers' hosts.
@@ -158,13 +167,20 @@ func (c *api) open(method, path string, body []byte) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(body) == largeValue {
+		req.Body = io.NopCloser(slowLink{Reader: req.Body, perByte: uploadPace})
+	}
 	resp, err := (&http.Client{Transport: c.transport, Timeout: c.timeout}).Do(req)
 	if err != nil || resp.StatusCode == http.StatusOK {
 		return resp, err
 	}
 	defer resp.Body.Close()
 	reason, _ := io.ReadAll(resp.Body) // the status is the error
-	return nil, fmt.Errorf("%s %s: %s: %.200s", method, path, resp.Status, bytes.TrimSpace(reason))
+	err = fmt.Errorf("%s %s: %s: %.200s", method, path, resp.Status, bytes.TrimSpace(reason))
+	if resp.StatusCode == http.StatusBadRequest {
+		err = fmt.Errorf("%w: %w", errBlamed, err)
+	}
+	return nil, err
 }
 
 // call sends a request, and decodes the JSON response into reply. It returns the response's index.

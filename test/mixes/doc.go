@@ -10,6 +10,7 @@
 //
 //   - stay within the memory,
 //   - serve all writes and session renewals, and keep a lock with its child,
+//   - never answer these valid requests with 400,
 //   - serve what the previous release serves within the machine's memory and files, and what Consul serves within half of them.
 //
 // The other two programs run only if this build leaves a caller unserved, and only until they outgrow their share of the machine.

@@ -83,7 +83,7 @@ func TestMemoryPerWatch(t *testing.T) {
 		for _, p := range []program{thisBuild(t), consul(t)} {
 			peak := func(n int) pair {
 				r := measure(t, mix{machines: pair{large, large}, parts: []part{{l, n, n}}}, p, runToTheEnd)
-				harness.Must(t, r.scores[0].firstErr)
+				harness.Must(t, r.scores[0].cause)
 				return r.peak
 			}
 			low, high := peak(few), peak(many)

@@ -1,6 +1,7 @@
 package mixes
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"text/tabwriter"
@@ -27,12 +28,15 @@ type program struct {
 	isConsul   bool
 }
 
+// errBlamed marks the status 400. All requests of the test are valid, so an overloaded agent may refuse them, but must not blame the caller.
+var errBlamed = errors.New("the caller was blamed")
+
 // score says how many callers of one load were served.
 type score struct {
 	load          string
 	served, asked int
 	essential     bool  // must be served under any mix
-	firstErr      error // nil if all were served
+	cause         error // the first error, unless a later one is errBlamed
 }
 
 // result is the outcome of one mix with one program. All results of a mix list their scores in the same order.
@@ -64,19 +68,20 @@ func judgeMemory(r result, machines pair) (faults []error) {
 	return faults
 }
 
-// judgeScores returns an error for each essential load that has failed, and for each load that a reference has served better.
+// judgeScores returns an error for each essential load that has failed, each load whose callers were blamed, and each load that
+// a reference has served better.
 func judgeScores(r result, references []result, machines pair) (faults []error) {
 	for i, s := range r.scores {
-		if s.essential {
+		if s.essential || errors.Is(s.cause, errBlamed) {
 			if s.served < s.asked {
-				faults = append(faults, fmt.Errorf("%s: %d of %d failed: %w", s.load, s.asked-s.served, s.asked, s.firstErr))
+				faults = append(faults, fmt.Errorf("%s: %d of %d failed: %w", s.load, s.asked-s.served, s.asked, s.cause))
 			}
 			continue
 		}
 		for _, ref := range references {
 			if ref.peak.fits(machines, ref.share) && s.served < required(ref.scores[i]) {
 				faults = append(faults, fmt.Errorf("%s: %d of %d were served, but %s serves %d: %w",
-					s.load, s.served, s.asked, ref.name, ref.scores[i].served, s.firstErr))
+					s.load, s.served, s.asked, ref.name, ref.scores[i].served, s.cause))
 				break
 			}
 		}
@@ -93,7 +98,7 @@ func required(reference score) int {
 	return reference.served * 9 / 10
 }
 
-// table prints the results side by side. The first is that of this build.
+// table prints the results side by side. The first is that of this build, and each of its loads shows the cause of its failures.
 func table(results []result, machines pair) string {
 	var text strings.Builder
 	w := tabwriter.NewWriter(&text, 0, 0, 3, ' ', 0)
@@ -116,6 +121,11 @@ func table(results []result, machines pair) string {
 	row("client, "+machines.client.String(), func(r result) any { return r.peak.client })
 	row("within its share", func(r result) any { return r.peak.fits(machines, r.share) })
 	w.Flush()
+	for _, s := range results[0].scores {
+		if s.cause != nil {
+			fmt.Fprintf(&text, "\n%s: %v", s.load, s.cause)
+		}
+	}
 	return text.String()
 }
 

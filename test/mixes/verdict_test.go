@@ -12,12 +12,14 @@ func TestVerdict(t *testing.T) {
 	run := func(p program, client resources, watches, writes int) result {
 		refused := errors.New("refused")
 		return result{p, pair{resources{100, 100}, client}, []score{
-			{load: "watches", served: watches, asked: 100, firstErr: refused},
-			{load: "writes", served: writes, asked: 10, essential: true, firstErr: refused},
+			{load: "watches", served: watches, asked: 100, cause: refused},
+			{load: "writes", served: writes, asked: 10, essential: true, cause: refused},
 		}}
 	}
 	build, previous, consul := program{share: 1}, program{name: "previous", share: 1}, program{name: "Consul", share: 0.5}
 	half, whole, tooMuch := resources{128, 512}, resources{256, 1024}, resources{257, 100}
+	blamed := run(build, half, 99, 10)
+	blamed.scores[0].cause = errBlamed
 
 	for _, c := range []struct {
 		name             string
@@ -27,6 +29,7 @@ func TestVerdict(t *testing.T) {
 		{"all are served", run(build, whole, 100, 10), run(consul, half, 100, 10), ""},
 		{"too much memory", run(build, tooMuch, 100, 10), run(previous, tooMuch, 100, 10), "client used 257 MiB"},
 		{"a write fails in both", run(build, half, 100, 9), run(previous, half, 100, 0), "writes: 1 of 10 failed"},
+		{"a caller is blamed", blamed, run(previous, half, 0, 10), "caller was blamed"},
 		{"the previous release fits", run(build, half, 99, 10), run(previous, whole, 100, 10), "previous serves 100"},
 		{"the previous release is too large", run(build, half, 0, 10), run(previous, tooMuch, 100, 10), ""},
 		{"Consul fits in half", run(build, half, 99, 10), run(consul, half, 100, 10), "Consul serves 100"},
