@@ -184,15 +184,15 @@ PREVIOUS ?= $(LAST_RELEASE)
 
 ## test-mixes: puts mixes of loads on small machines, and compares this build with the last release (PREVIOUS) and Consul
 ## test-mixes-short: runs six mixes, which include each kind of load and fault
-test-mixes-short: RUN = ^(small-client|small-server|recursor|frozen-server|restart|everything-on-a-client)$$
+test-mixes-short: override ARGS += -short
 test-mixes test-mixes-short: $(if $(AGAINST),bin/old/$(AGAINST)/lictor,build) bin/old/$(PREVIOUS)/lictor
 	$(PRINT_SEED)
 	@LICTOR_TEST_BIN=$(CURDIR)/bin$(AGAINST:%=/old/%) LICTOR_TEST_OLD=$(CURDIR)/bin/old/$(PREVIOUS)/lictor $(VERBOSE_TESTS) -tags mixes \
-	  -vet=off -count 1 -timeout 1h ./test/mixes -run '^TestMixes$$/$(RUN)' -seed $(SEED) $(ARGS)
+	  -vet=off -count 1 -timeout 1h ./test/limits/mixes -run '^TestMixes$$/$(RUN)' -seed $(SEED) $(ARGS)
 
 ## bench-watches: prints the memory of one watch on a client and on a server, beside Consul's
 bench-watches: build
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags mixes -vet=off -count 1 -timeout 1h ./test/mixes -run '^TestMemoryPerWatch$$'
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(VERBOSE_TESTS) -tags mixes -vet=off -count 1 -timeout 1h ./test/limits/mixes -run '^TestMemoryPerWatch$$'
 
 ## test-health: checks that lictor health, the front page and the alerts name each fault within 30 seconds
 # On the same network: lictor health, the front page and the alerts name each fault, and are content with each working setup. It also

@@ -51,7 +51,7 @@ func (r *run) startEssentials() func() []score {
 func (r *run) holdLock(c *api) func() error {
 	const child = `trap 'echo child stopped; exit' TERM; echo child started; while kill -0 $PPID; do sleep 0.2; done`
 	var output expect.Log
-	cmd := exec.CommandContext(r.ctx, r.program.path, "lock", "-http-addr="+r.client.Addr(harness.HTTPPort), "leader", child)
+	cmd := exec.CommandContext(r.ctx, r.program.path, "lock", "-verbose", "-http-addr="+r.client.Addr(harness.HTTPPort), "leader", child)
 	cmd.Env, cmd.Stdout, cmd.Stderr = append(launch.Environment(), "SHELL=/bin/sh"), &output, &output
 	lock, err := launch.Start(cmd)
 	harness.Must(r.t, err)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -51,6 +52,9 @@ func consul(t *testing.T) program {
 func TestMixes(t *testing.T) {
 	build, references := thisBuild(t), []program{previousRelease(t), consul(t)}
 	for _, m := range mixes {
+		if testing.Short() && !slices.Contains(shortMixes, m.name) {
+			continue
+		}
 		t.Run(m.name, func(t *testing.T) {
 			begin := time.Now()
 			results := []result{measure(t, m, build, runToTheEnd)}

@@ -28,7 +28,7 @@ type program struct {
 	isConsul   bool
 }
 
-// errBlamed marks the status 400. All requests of the test are valid, so an overloaded agent may refuse them, but must not blame the caller.
+// errBlamed marks the status 400. All requests of the test are valid: an overloaded agent may refuse them, but not blame the caller.
 var errBlamed = errors.New("the caller was blamed")
 
 // score says how many callers of one load were served.

@@ -86,6 +86,9 @@ var mixes = []mix{
 	{"everything", pair{server: small, client: small}, freezeServer, everything},
 }
 
+// shortMixes run with -short. Together they include each load, each fault and each kind of machine.
+var shortMixes = []string{"small-client", "small-server", "recursor", "frozen-server", "restart", "everything-on-a-client"}
+
 // everything has each kind of load, and is too much for a small machine.
 var everything = []part{
 	{largeState, 20, 40}, {cachedServices, 1000, 1500}, {serviceNames, 1000, 1500}, {missingNames, 500, 1000}, {queries, 50, 100},
