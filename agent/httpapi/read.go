@@ -5,6 +5,7 @@ import (
 	"io"
 	"math"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -59,10 +60,21 @@ func (a *API) newLimitedAnswer(weight int, encode func([]byte) ([]byte, error)) 
 	return answer, err
 }
 
+// longList is the weight from which the size of a list is estimated before it is encoded.
+const longList = 1024
+
 // listAnswer returns the answer with a list from reply. The list may have any size: a large one is encoded while it is sent. Routes with
 // ?cached cannot use listAnswer.
 func listAnswer[T any](a *API, reply any, list []T, appendItem func([]byte, T) []byte) *reads.Answer {
-	answer, err := a.newLimitedAnswer(reads.Weight(reply), func(b []byte) ([]byte, error) {
+	weight := reads.Weight(reply)
+	answer, err := a.newLimitedAnswer(weight, func(b []byte) ([]byte, error) {
+		if weight >= longList { // a buffer that grows step by step leaves four times its size as garbage
+			size := answers.EstimateListSize(list, appendItem)
+			if size > answers.LargeList {
+				return nil, wire.ErrResponseTooLarge
+			}
+			b = slices.Grow(b, size+size/16)
+		}
 		return answers.AppendUpTo(b, list, appendItem, answers.LargeList)
 	})
 	if err != nil {

@@ -48,6 +48,18 @@ func ListSize[T any](list []T, appendItem func([]byte, T) []byte, limit int) int
 	return max(size, len("[]"))
 }
 
+// EstimateListSize returns about what ListSize would return. It encodes only a few items.
+func EstimateListSize[T any](list []T, appendItem func([]byte, T) []byte) int {
+	const samples = 8
+	step, size := max(len(list)/samples, samples), 0
+	var item []byte
+	for group := range slices.Chunk(list, step) {
+		item = appendItem(item[:0], group[0])
+		size += len(group) * (len(item) + len(","))
+	}
+	return size
+}
+
 // WriteList writes what AppendList appends, in parts.
 func WriteList[T any](w io.Writer, list []T, appendItem func([]byte, T) []byte) error {
 	const partSize = 64 << 10

@@ -2,11 +2,21 @@ package answers_test
 
 import (
 	"math"
+	"slices"
 	"strings"
 	"testing"
 
 	"lictor/rpc/wire/answers"
 )
+
+func TestEstimateOfAList(t *testing.T) {
+	for _, n := range []int{1, 7, 9, 64, 1001} {
+		list := slices.Repeat([]string{"a key"}, n)
+		if got, want := answers.EstimateListSize(list, answers.AppendString), n*len(`"a key",`); got != want {
+			t.Errorf("%d items: %d bytes, want %d", n, got, want)
+		}
+	}
+}
 
 func TestAllEncodersOfAListAgree(t *testing.T) {
 	long := strings.Repeat("<", 20<<10)
