@@ -49,7 +49,8 @@ type Config struct {
 	Bytes int
 	// IdleAfter is how long an empty entry is refreshed after its last use. It is 0 for a cache that refreshes nothing.
 	IdleAfter time.Duration
-	// IsMemoryShort bounds the tasks of the other entries: while it returns true, a new entry evicts one. It may be nil.
+	// IsMemoryShort bounds the tasks of the other entries: while it returns true, a new entry evicts one, and idle entries give way to
+	// the agent's other work. It may be nil.
 	IsMemoryShort func() bool
 	// OnFull is called when an entry that is not empty was dropped for lack of memory. It may be nil.
 	OnFull func()
@@ -135,6 +136,9 @@ func (c *Cache[K, V]) Use() (done func()) {
 				c.sweep()
 			}
 		})
+		if c.cfg.IsMemoryShort != nil {
+			c.tasks.Go(func() { c.giveWay(ctx) })
+		}
 	}
 	return func() {
 		c.mu.Lock()
@@ -225,7 +229,7 @@ func (c *Cache[K, V]) resizeLocked(e *Entry[K, V], size Size) (isFull bool) {
 		e.inQueue = c.queueOf(e).PushFront(e)
 		c.countTaskLocked(e)
 	}
-	if isNew && c.mustNotGrowLocked() {
+	if isNew && c.surplusLocked() > 0 {
 		c.dropLocked(leastRecent(&c.filled, e), ErrDropped)
 		isFull = true
 	}
@@ -245,12 +249,6 @@ func (c *Cache[K, V]) resizeLocked(e *Entry[K, V], size Size) (isFull bool) {
 		c.dropLocked(victim, ErrDropped)
 	}
 	return isFull
-}
-
-// mustNotGrowLocked reports whether a new entry has to take the place of another. The cache always has room for a few, because other work
-// may keep memory short for good.
-func (c *Cache[K, V]) mustNotGrowLocked() bool {
-	return c.cfg.IsMemoryShort != nil && c.filled.Len() > max(c.taskLimit, 1) && c.cfg.IsMemoryShort()
 }
 
 func (c *Cache[K, V]) setSizeLocked(e *Entry[K, V], size Size) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -222,6 +223,40 @@ func TestShortageStopsTheGrowth(t *testing.T) {
 			t.Errorf("%s: the oldest: %v; %d entries, full %d times", name, oldest.Err(), n, timesFull)
 		}
 	}
+}
+
+// Idle entries free their tasks for other work, the least recently used one first, for as long as memory is short.
+func TestIdleEntriesGiveWay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var room atomic.Int64 // for this many tasks
+		var tasks, timesFull atomic.Int64
+		c := refresh.New[string, int](refresh.Config{
+			Bytes: testBytes, IdleAfter: time.Minute,
+			IsMemoryShort: func() bool { return tasks.Load() > room.Load() }, OnFull: func() { timesFull.Add(1) },
+		})
+		defer c.Use()()
+		room.Store(1000)
+		kept, held := c.Add("kept", 0, small), c.Add("held", 0, small)
+		c.Hold(held)
+		followed := []*entry{held}
+		for i := range 100 {
+			followed = append(followed, c.Add(fmt.Sprint(i), 0, small))
+		}
+		for _, e := range followed {
+			tasks.Add(1)
+			c.Refresh(e, func(ctx context.Context) { <-ctx.Done(); tasks.Add(-1) })
+		}
+		for _, step := range []struct{ room, least, most int64 }{{1000, 101, 101}, {60, 45, 60}, {0, 2, 2}} {
+			room.Store(step.room)
+			time.Sleep(time.Minute)
+			if n := tasks.Load(); n < step.least || n > step.most || (timesFull.Load() > 0) != (n < 101) {
+				t.Errorf("room for %d tasks: %d run; full %d times", step.room, n, timesFull.Load())
+			}
+		}
+		if err := errors.Join(kept.Err(), held.Err(), followed[100].Err()); err != nil {
+			t.Errorf("an entry without a task, a held one or the newest one is gone: %v", err)
+		}
+	})
 }
 
 // The task of an entry may end after a new entry has taken its key.
