@@ -31,6 +31,7 @@ func (a *Agent) openRouter(cfg *config.Config) {
 		Introducer:  a.callsFrom,
 		CallTimeout: cfg.Limits.RPCClientTimeout,
 		ReplyBytes:  maxResponse(cfg.Limits),
+		Memory:      a.memory,
 	})
 	a.streams = subscribe.NewClient(a.conns.Dial)
 	a.router = rpc.NewRouter(cfg.Node.Datacenter, a.conns, rpc.RouterOptions{

@@ -166,7 +166,7 @@ func largestValue(l config.Limits) int {
 func newMemoryBudget(l config.Limits) *rpc.Budget {
 	const largestRequests = 8
 	total := max(memory.ForRequests(), largestRequests*int64(largestValue(l)))
-	return rpc.NewBudget(total, total).ShrinkWhile(memory.IsShort)
+	return rpc.NewBudget(total, total).Within(memory.Fits)
 }
 
 // maxResponse returns limits.max_response_size, or its default for this machine. An agent that receives a response has it in memory

@@ -45,8 +45,8 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a.asConsul = o.Program == "consul"
 	a.checkup = checkup.New(cfg.Node.Name)
 	a.memory = newMemoryBudget(cfg.Limits)
-	a.openConns = connlimit.NewConns(cfg.Limits.FilesForConns, a.checkup.NoteLimit).LimitWhile(memory.Conns(), memory.IsShort)
-	a.openCalls = connlimit.NewCallsWhile(memory.Streams(), memory.IsShort)
+	a.openConns = connlimit.NewConns(cfg.Limits.FilesForConns, a.checkup.NoteLimit).LimitUnder(memory.Conns(), memory.Pressure)
+	a.openCalls = connlimit.NewCallsUnder(memory.Streams(), memory.Pressure)
 	// The agent begins as a client of an unknown cluster. build replaces a.cluster, and on a server also the other three fields.
 	a.cluster = func() wire.ClusterIdentity { return wire.ClusterIdentity{} }
 	a.servers, a.reports, a.role = remoteServers{a}, clientReports{a}, clientRole{a}

@@ -19,8 +19,8 @@ import (
 // one request at a time may overdraw the budget: the oldest one that waits. A request that needs memory for several uses may
 // wait for them only in the order of their constants.
 type Budget struct {
-	peerLimit, totalLimit int64       // in bytes
-	isMemoryShort         func() bool // may be nil
+	peerLimit, totalLimit int64            // in bytes
+	fits                  func(int64) bool // see Within
 
 	mu         sync.Mutex // guards the fields below
 	used       int64
@@ -54,9 +54,6 @@ var eighths = [numUses]int64{ForAnything: 8, ForForm: 4, ForBody: 5, ForWork: 6,
 // lastingEighths limits the sum of ForLasting, because no other request can wait for that memory.
 const lastingEighths = 2
 
-// shrinkFactor is by how much the budget shrinks while the agent is short of memory. A quarter of the memory is not free then.
-const shrinkFactor = 4
-
 // MemoryWait is how long a request waits for memory before it is refused.
 const MemoryWait = 30 * time.Second
 
@@ -66,17 +63,20 @@ const unreservedBytes = 8 << 10
 
 // NewBudget returns a budget of totalLimit bytes. peerLimit applies to the reservations with the same Peer.
 func NewBudget(peerLimit, totalLimit int64) *Budget {
-	return &Budget{peerLimit: peerLimit, totalLimit: totalLimit, usedBy: map[netip.Addr]int64{}}
+	return &Budget{peerLimit: peerLimit, totalLimit: totalLimit, fits: anySizeFits, usedBy: map[netip.Addr]int64{}}
 }
 
-// ShrinkWhile makes the budget smaller while isMemoryShort returns true. It must be called before all other methods, and returns b.
-func (b *Budget) ShrinkWhile(isMemoryShort func() bool) *Budget {
-	b.isMemoryShort = isMemoryShort
+func anySizeFits(int64) bool { return true }
+
+// Within limits the budget to the sizes that fit into the agent's memory at the moment, because watches and data may have taken what the
+// budget counts on. It must be called before all other methods, and returns b.
+func (b *Budget) Within(fits func(bytes int64) bool) *Budget {
+	b.fits = fits
 	return b
 }
 
-// IsShrunk reports whether the agent is short of memory.
-func (b *Budget) IsShrunk() bool { return b.isMemoryShort != nil && b.isMemoryShort() }
+// HasMemoryToSpare reports whether the agent has memory for another quarter of the budget.
+func (b *Budget) HasMemoryToSpare() bool { return b.fits(b.totalLimit / 4) }
 
 // ResponseShare returns how much to reserve for a response of n bytes. A response of any size must get its turn, and its reader may be
 // slow. So it reserves at most a quarter of the budget.
@@ -226,11 +226,8 @@ func (b *Budget) fitsLocked(r *Reservation, n int64) bool {
 	more := n - r.taken
 	tooMuchLasts := r.Use == ForLasting && b.usedFor[ForLasting]+more > b.totalLimit*lastingEighths/8
 	exceedsPeerLimit := r.Peer.IsValid() && b.usedBy[r.Peer]+more > b.peerLimit
-	needed, level := b.used+more+b.margin(r.Use, n), b.level(r.Use)
-	if tooMuchLasts || exceedsPeerLimit || needed > level {
-		return false
-	}
-	return needed <= level/shrinkFactor || !b.IsShrunk()
+	needed := b.used + more + b.margin(r.Use, n)
+	return needed <= b.level(r.Use) && !tooMuchLasts && !exceedsPeerLimit && b.fits(needed)
 }
 
 // margin returns how much room a reservation of n bytes must leave below its level. A response leaves its own size, up to an eighth of

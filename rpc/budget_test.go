@@ -60,10 +60,10 @@ func TestLevelsOfTheBudget(t *testing.T) {
 	}
 }
 
-// While memory is short, each use gets a quarter of its room, and still has its overdraft.
-func TestBudgetShrinks(t *testing.T) {
-	for use, want := range map[rpc.Use]int64{rpc.ForBody: 10 * mib, rpc.ForWork: 12 * mib, rpc.ForAnswer: 5 * mib, rpc.ForCall: 14 * mib} {
-		b := rpc.NewBudget(64*mib, 64*mib).ShrinkWhile(func() bool { return true })
+// Each use gets only what fits into the memory, and still has its overdraft.
+func TestBudgetWithinTheMemory(t *testing.T) {
+	for use, want := range map[rpc.Use]int64{rpc.ForBody: 10 * mib, rpc.ForWork: 10 * mib, rpc.ForAnswer: 5 * mib, rpc.ForCall: 10 * mib} {
+		b := rpc.NewBudget(64*mib, 64*mib).Within(func(n int64) bool { return n <= 10*mib })
 		_, got := fill(b, use)
 		if err := (&rpc.Reservation{Budget: b, Use: use}).Wait(t.Context(), 16*mib); err != nil || got != want {
 			t.Errorf("use %d gets %d MiB, want %d; the next request: %v", use, got/mib, want/mib, err)

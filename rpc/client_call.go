@@ -138,14 +138,15 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error
 	cs.SetDeadline(deadline)
 	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })
 	cs.seq++
-	var turn *Reservation
-	err = cs.w.exchange(cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.reply, func(size int64) (err error) {
-		turn, err = p.awaitTurn(ctx, size)
+	afterReply := func() {}
+	err = cs.w.exchange(cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.reply, func(size int64) error {
+		done, err := p.awaitTurn(ctx, size)
+		if err == nil {
+			afterReply = done
+		}
 		return err
 	})
-	if turn != nil {
-		endTurn(ctx, turn)
-	}
+	afterReply()
 	// If ctx ended just as the answer arrived, stop returns false. The AfterFunc may then still set its deadline, which would
 	// break the next call on this stream. A server closes the stream after a call of an unknown method, and if it has no room for it.
 	deadlineIsSafe := stop()
@@ -187,7 +188,7 @@ func (e *poolEntry) confirmAlive(ctx context.Context, deadline time.Time, always
 
 // exchange writes a request to conn, header and body in one write, and reads the response. The response body may have at most
 // limit bytes. It is decoded into reply, unless reply is nil. id may be nil. Before it receives a large reply to a read,
-// exchange calls awaitTurn, which may be nil if limit is below largeReply.
+// exchange calls awaitTurn, unless that is nil.
 func (w *wireState) exchange(
 	conn io.Writer, method string, seq uint64, id *WriteID, args any, limit int, reply any, awaitTurn func(size int64) error,
 ) (err error) {
@@ -212,7 +213,7 @@ func (w *wireState) exchange(
 	if response.Size > uint64(limit) {
 		return replyTooLarge(request.ServiceMethod, limit)
 	}
-	if response.Size >= largeReply && wire.Methods[method].Repeatable {
+	if awaitTurn != nil && response.Size >= announcedReply && wire.Methods[method].Repeatable {
 		if err := awaitTurn(int64(response.Size)); err != nil {
 			return err
 		}

@@ -43,6 +43,7 @@ type PoolConfig struct {
 	IdleTimeout time.Duration         // after which an unused session is closed; 2m
 	DrainGrace  time.Duration         // for calls on a session that is being closed; 10s
 	ReplyBytes  int                   // limits.max_response_size: the largest reply body; 64 MiB
+	Memory      *Budget               // says whether a reply fits into the memory, and does not count it; nil: any reply fits
 	Dialer      Dialer                // nil means TCP from LocalAddr
 	Introducer  Introducer            // nil: a call fails at once if the server does not know the caller
 }
@@ -88,6 +89,7 @@ type Pool struct {
 	gossipPings  flight.Group[serverKey, dialVerdict]
 	health       healthTable
 	largeReplies *Budget
+	arriving     atomic.Int64 // the bytes of the announced replies that are not decoded yet
 
 	mu       sync.Mutex // guards the fields below
 	sessions map[serverKey]*poolEntry
@@ -145,6 +147,7 @@ func NewPool(cfg PoolConfig) *Pool {
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
+	setDefault(&cfg.Memory, NewBudget(0, 0))
 	if cfg.Dialer == nil {
 		cfg.Dialer = tcpDialer{cfg.LocalAddr}
 	}

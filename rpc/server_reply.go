@@ -49,6 +49,9 @@ const answerRounds = 3
 // many blocking queries, which are all answered at the same time.
 func (c *conversation) encode(head *responseHeader, body any) (composed bool, err error) {
 	err = c.w.compose(head, body)
+	if err == nil && len(c.w.out.b) >= announcedReply {
+		err = c.w.announceSize(head)
+	}
 	if !errors.Is(err, wire.ErrBusy) && !errors.Is(err, errTooLarge) {
 		return true, err
 	}
@@ -71,6 +74,18 @@ func (c *conversation) encode(head *responseHeader, body any) (composed bool, er
 		return false, nil
 	}
 	return false, err
+}
+
+// announceSize replaces the header of the composed reply with one that has the size of its body.
+func (w *wireState) announceSize(head *responseHeader) error {
+	before, err := encodedSize(head, math.MaxInt)
+	if err != nil {
+		return err
+	}
+	head.Size = uint64(len(w.out.b) - before)
+	announcing, err := AppendObject(nil, head)
+	w.out.b = slices.Replace(w.out.b, 0, before, announcing...)
+	return err
 }
 
 // flush writes the composed message to the connection.

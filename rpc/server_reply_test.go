@@ -13,7 +13,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"lictor/internal/limit"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
@@ -116,6 +118,44 @@ func largeRepliesTakeTurns(t *testing.T) {
 		})
 	}
 	calls.Wait()
+}
+
+// A reply that does not fit into the caller's memory waits until it does, and is refused if that takes too long.
+func TestRepliesWaitForMemory(t *testing.T) {
+	for _, row := range []struct {
+		size    int
+		freedIn time.Duration
+		arrives bool
+	}{
+		{32 << 10, time.Hour, true}, {70 << 10, time.Hour, false}, {70 << 10, time.Second, true},
+		{5 * mib, time.Hour, false}, {17 * mib, time.Second, true},
+	} {
+		expect.BubbleWithYamux(t, func(t *testing.T) {
+			network, tbl, sent := new(memnet.Network), table(), bytes.Repeat([]byte("x"), row.size)
+			tbl[wire.MethodKVSList] = rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error { return c.Reply(sent) }}
+			ln, err := network.Listen(netip.MustParseAddrPort("127.0.0.2:8300"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, target := serveOn(t, ln, rpc.ServerConfig{Table: tbl})
+			freedAt := time.Now().Add(row.freedIn)
+			fitsOneReply := func(n int64) bool { return time.Now().After(freedAt) && n < 3*int64(row.size) }
+			p := rpc.NewPool(rpc.PoolConfig{Dialer: memoryDialer{network}, Memory: rpc.NewBudget(0, 0).Within(fitsOneReply)})
+			defer p.Close()
+			var calls sync.WaitGroup
+			for range 3 {
+				calls.Go(func() {
+					var got []byte
+					err := p.Call(t.Context(), target, wire.MethodKVSList, echo{}, &got)
+					isRefused := errors.Is(err, wire.ErrBusy) && limit.Of(err) == limit.Memory
+					if bytes.Equal(got, sent) != row.arrives || isRefused == row.arrives {
+						t.Errorf("%+v: %d bytes have arrived: %v", row, len(got), err)
+					}
+				})
+			}
+			calls.Wait()
+		})
+	}
 }
 
 func TestAnIdleStreamKeepsNoReply(t *testing.T) {

@@ -74,12 +74,12 @@ func (r *request) awaitBufferMemory(w http.ResponseWriter, n int) error {
 	switch {
 	case body.Cover(int64(n)) == nil:
 		return nil
-	case r.ProtoMajor > 1 && body.Budget.IsShrunk():
+	case r.ProtoMajor > 1 && body.Budget.HasMemoryToSpare():
+		return nil
+	case r.ProtoMajor > 1:
 		noWait, cancel := context.WithCancel(r.Context())
 		cancel()
 		return rpcError(body.Wait(noWait, int64(n))) // the overdraft may be free
-	case r.ProtoMajor > 1:
-		return nil
 	}
 	conn := http.NewResponseController(w)
 	conn.SetReadDeadline(time.Time{})

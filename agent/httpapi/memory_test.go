@@ -137,7 +137,8 @@ func TestInterleavedBodies(t *testing.T) {
 	const budget, bodies, size = 2 << 20, 40, 400 << 10
 	for _, isShort := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			api := serveRemotely(t, Config{Memory: rpc.NewBudget(budget, budget).ShrinkWhile(func() bool { return isShort })})
+			fits := func(n int64) bool { return !isShort || n < budget/8 }
+			api := serveRemotely(t, Config{Memory: rpc.NewBudget(budget, budget).Within(fits)})
 			send := api.connectWithBodies(1, true)
 			send("GET", shortPath, nil)()
 			var answers []func() string

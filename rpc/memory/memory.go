@@ -27,7 +27,7 @@ func Read() (Size, error) {
 	if err != nil {
 		return Size{}, err
 	}
-	return limit(os.DirFS("/"), Size{Total: machine.Total, Free: machine.Available}), nil
+	return withinGroups(os.DirFS("/"), Size{Total: machine.Total, Free: machine.Available}), nil
 }
 
 // LimitHeap tells the garbage collector how much memory this process has, unless GOMEMLIMIT is set. The collector then works harder
@@ -90,9 +90,9 @@ func total() uint64 {
 	return size.Total
 }
 
-// limit returns the smaller of the machine's memory and what the control groups of this process permit. root is the root
+// withinGroups returns the smaller of the machine's memory and what the control groups of this process permit. root is the root
 // folder of the system.
-func limit(root fs.FS, machine Size) Size {
+func withinGroups(root fs.FS, machine Size) Size {
 	size := machine
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // other systems have none
 	for line := range strings.Lines(string(groups)) {

@@ -69,7 +69,7 @@ func TestLimitOfContainers(t *testing.T) {
 		for file, content := range c.files {
 			root[file] = &fstest.MapFile{Data: []byte(content)}
 		}
-		if got := limit(root, machine); got != c.want {
+		if got := withinGroups(root, machine); got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
 		}
 	}

@@ -117,6 +117,7 @@ type usage struct {
 	inUse     uint64 // the part of resident that is not ready for reuse; it includes garbage
 	kept      uint64 // inUse without the gaps between objects
 	live      uint64 // the objects that the last collection has found
+	stacks    uint64 // of all goroutines
 	recent    uint64 // the objects that were allocated after that collection
 	allocated uint64 // the sum of all allocations so far
 }
@@ -125,12 +126,12 @@ func readUsage() usage {
 	samples := []metrics.Sample{
 		{Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}, {Name: "/memory/classes/heap/free:bytes"},
 		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/memory/classes/heap/unused:bytes"},
-		{Name: "/memory/classes/heap/objects:bytes"},
+		{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"},
 	}
 	metrics.Read(samples)
 	value := func(i int) uint64 { return samples[i].Value.Uint64() }
 	total, released, reusable, live, allocated, gaps := value(0), value(1), value(2), value(3), value(4), value(5)
 	resident := total - released
 	inUse, recent := resident-reusable, value(6)-min(value(6), live)
-	return usage{resident: resident, inUse: inUse, kept: inUse - gaps, live: live, recent: recent, allocated: allocated}
+	return usage{resident: resident, inUse: inUse, kept: inUse - gaps, live: live, stacks: value(7), recent: recent, allocated: allocated}
 }

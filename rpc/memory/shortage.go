@@ -2,27 +2,59 @@ package memory
 
 import (
 	"runtime"
-	"runtime/metrics"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"lictor/internal/limit"
 )
 
-// shortPercent is how much of its memory an agent may fill before it is short of memory. The rest is for garbage, for the gaps between
-// objects, and for the work that has to go on.
-const shortPercent = 75
+// This file measures how much memory is in use. A measurement takes about a microsecond.
 
-var shortAbove = sync.OnceValue(func() uint64 { return total() / 100 * shortPercent })
+const (
+	// Memory is short if the live heap and the stacks take more than shortPercent of it.
+	shortPercent = 75
+	// It is exhausted if more than exhaustedPercent cannot be collected. That includes the gaps between objects and the runtime's own
+	// data, which come to a tenth or more. Any closer to the limit of LimitHeap, the collector would run all the time.
+	exhaustedPercent = 85
+)
 
-// IsShort reports whether the live heap and the stacks of this process exceed shortPercent of its memory. It takes about a microsecond.
-func IsShort() bool {
-	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
-	metrics.Read(samples)
-	isShort := samples[0].Value.Uint64()+samples[1].Value.Uint64() > shortAbove()
-	if isShort && isRemeasuring.CompareAndSwap(false, true) {
+// alwaysFitsDivisor gives the part of the memory that requests may take under any pressure, so that an agent with a large state still works.
+const alwaysFitsDivisor = 64
+
+var totalAtStart = sync.OnceValue(total)
+
+// Pressure returns the current pressure on the memory of this process.
+func Pressure() limit.Pressure {
+	switch now := readUsage(); {
+	case !isWithin(now.uncollectable(), exhaustedPercent):
+		return limit.Exhausted
+	case !isWithin(now.live+now.stacks, shortPercent):
+		return limit.Short
+	}
+	return limit.Relaxed
+}
+
+// IsShort reports whether there is any pressure.
+func IsShort() bool { return Pressure() != limit.Relaxed }
+
+// Fits reports whether requests may take n more bytes without exhausting the memory.
+func Fits(n int64) bool {
+	return uint64(n) <= totalAtStart()/alwaysFitsDivisor || isWithin(readUsage().uncollectable()+uint64(n), exhaustedPercent)
+}
+
+// uncollectable returns what the process would still use if all objects since the last collection were garbage.
+func (u usage) uncollectable() uint64 { return u.inUse - u.recent }
+
+// isWithin compares an amount with a percentage of the memory. If the amount is larger, it asks for a new measurement.
+func isWithin(bytes, percent uint64) bool {
+	if bytes <= totalAtStart()/100*percent {
+		return true
+	}
+	if isRemeasuring.CompareAndSwap(false, true) {
 		go remeasure()
 	}
-	return isShort
+	return false
 }
 
 var isRemeasuring atomic.Bool

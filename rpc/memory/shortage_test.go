@@ -28,6 +28,9 @@ func TestShortage(t *testing.T) {
 				go take(released)
 			}
 			expect.Eventually(t, what+" make memory short", func() bool { runtime.GC(); return memory.IsShort() })
+			if memory.Fits(total/8) || !memory.Fits(total/64) {
+				t.Errorf("beside %s, an eighth of the memory fits: %t, and a 64th: %t", what, memory.Fits(total/8), memory.Fits(total/64))
+			}
 			close(released)
 			expect.Eventually(t, "the shortage of "+what+" ends", func() bool { return !memory.IsShort() })
 		}

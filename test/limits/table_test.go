@@ -80,21 +80,24 @@ var table = []subject{
 		},
 		{
 			id:   limit.Memory,
-			name: "memory for requests and responses", limit: "[see below](#memory)", above: "429, after 30 seconds",
-			testedBy: []string{"agent/httpapi/turns_test.go:TestLargeRequestsTakeTurns", "rpc/budget_test.go:TestLevelsOfTheBudget"},
+			name: "memory for requests and responses", limit: "[see below](#memory)", above: "429, after up to 30 seconds",
+			testedBy: []string{
+				"agent/httpapi/turns_test.go:TestLargeRequestsTakeTurns", "rpc/budget_test.go:TestLevelsOfTheBudget",
+				"rpc/server_reply_test.go:TestRepliesWaitForMemory",
+			},
 		},
 	}},
 
 	{"connections", []row{
 		{
 			id:   limit.Connections,
-			name: "connections on all ports", limit: "7/8 of the open files, and 4096 per GiB of [memory](#memory)",
+			name: "connections on all ports", limit: "7/8 of the open files. While [memory is short](#memory), 4096 per GiB",
 			above:    "an idle one is closed, or else the new one gets 429",
 			testedBy: []string{"internal/limit/connlimit/conns_test.go:TestFullConns", "agent/httpapi/connections_test.go:TestRoomForConnections"},
 		},
 		{
 			id:   limit.Calls,
-			name: "calls that share a connection: RPC, and HTTP/2", limit: "about 10,900 per GiB of memory", above: "429",
+			name: "calls that share a connection: RPC, and HTTP/2", limit: "while memory is short, about 10,900 per GiB", above: "429",
 			alsoCovers: []string{"agent/httpapi/listener.maxRefusals"},
 			testedBy:   []string{"rpc/server_streams_test.go:TestWhenCallsRunShort", "agent/httpapi/connections_test.go:TestRoomForBlockingQueries"},
 		},

@@ -13,8 +13,8 @@ import (
 // No caller has a quota of its own. As the count rises, the kinds of calls are refused in the order of their Priority. Blocking queries
 // lose first, so that writes, token lookups and session renewals still get through.
 type Calls struct {
-	max        int64
-	isEnforced func() bool
+	max      int64
+	pressure func() limit.Pressure
 
 	open    atomic.Int64
 	waiting atomic.Int64 // the part of open that waits for a change or for another datacenter
@@ -24,16 +24,18 @@ type Calls struct {
 }
 
 // NewCalls returns a count that has room for max calls.
-func NewCalls(max int) *Calls { return NewCallsWhile(max, func() bool { return true }) }
+func NewCalls(max int) *Calls {
+	return NewCallsUnder(max, func() limit.Pressure { return limit.Short })
+}
 
-// NewCallsWhile is like NewCalls, but the count refuses calls only while isMemoryShort returns true.
-func NewCallsWhile(max int, isMemoryShort func() bool) *Calls {
-	return &Calls{max: int64(max), isEnforced: isMemoryShort, remote: map[string]int64{}}
+// NewCallsUnder is like NewCalls, but the count refuses calls only under pressure.
+func NewCallsUnder(max int, pressure func() limit.Pressure) *Calls {
+	return &Calls{max: int64(max), pressure: pressure, remote: map[string]int64{}}
 }
 
 // Times returns a new count like c, with n times its room.
 func (c *Calls) Times(n int) *Calls {
-	return NewCallsWhile(n*min(int(c.max), NoLimit/n), c.isEnforced)
+	return NewCallsUnder(n*min(int(c.max), NoLimit/n), c.pressure)
 }
 
 // Open returns how many calls are counted.
@@ -54,19 +56,30 @@ const (
 func (c *Calls) room(p Priority) int64 { return c.max * int64(p) / int64(Server) }
 
 // refuses reports whether there is no room for a call of the priority p that has just been counted.
-//
-// Waits can exceed their room before memory gets short. That excess does not take the room that is reserved for short calls.
 func (c *Calls) refuses(p Priority) bool {
-	open := c.open.Load()
-	if p > blocking {
-		open -= max(c.waiting.Load()-c.room(blocking), 0)
+	const waitsWhenExhausted Priority = 1
+	if !c.exceeds(p, waitsWhenExhausted) { // the usual case needs no measurement
+		return false
 	}
-	return open > c.room(p) && c.isEnforced()
+	pressure := c.pressure()
+	return pressure == limit.Exhausted || (pressure == limit.Short && c.exceeds(p, blocking))
 }
 
-func (c *Calls) refusal(p Priority) error {
-	return limit.Calls.Errorf("too many calls at once: this agent is short of memory, and has room for %d like this one (limit %s). "+
-		"Give it more memory", c.room(p), limit.Calls)
+// exceeds reports whether the calls exceed the room of the priority p, if blocking queries have the room of the priority waits. The other
+// priorities keep their distance from that of blocking queries.
+//
+// Waits can exceed their room before the pressure rises. That excess does not take the room that is reserved for short calls.
+func (c *Calls) exceeds(p, waits Priority) bool {
+	open := c.open.Load()
+	if p > blocking {
+		open -= max(c.waiting.Load()-c.room(waits), 0)
+	}
+	return open > c.room(p-blocking+waits)
+}
+
+func (c *Calls) refusal() error {
+	return limit.Calls.Errorf("too many calls at once: this agent has %d, and is short of memory (limit %s). Give it more memory",
+		c.Open(), limit.Calls)
 }
 
 // fewCalls is how many short calls a connection may have before it competes with all other connections.
@@ -91,7 +104,7 @@ func (c *ConnCalls) Begin(p Priority) error {
 	c.Calls.open.Add(1)
 	if !isGuaranteed && c.Calls.refuses(p) {
 		c.End()
-		return c.Calls.refusal(p)
+		return c.Calls.refusal()
 	}
 	return nil
 }
@@ -106,7 +119,7 @@ func (c *ConnCalls) End() {
 // limit.Calls if there is no room for one. Otherwise the caller must call EndWait before End.
 func (c *ConnCalls) BeginWait() error {
 	if c.Calls.refuses(blocking) {
-		return c.Calls.refusal(blocking)
+		return c.Calls.refusal()
 	}
 	c.addWaits(1)
 	return nil
@@ -121,7 +134,7 @@ func (c *ConnCalls) BeginRemote(dc string) (done func(), err error) {
 	defer calls.mu.Unlock()
 	manyWaitForIt := calls.remote[dc] > calls.max/16
 	if manyWaitForIt && calls.refuses(remote) {
-		return nil, calls.refusal(remote)
+		return nil, calls.refusal()
 	}
 	calls.remote[dc]++
 	c.addWaits(1)

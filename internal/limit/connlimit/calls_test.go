@@ -19,13 +19,6 @@ func TestCallsByPriority(t *testing.T) {
 			t.Errorf("priority %d: %d calls, want %d, and then: %v", priority, conn.Calls.Open(), want, err)
 		}
 	}
-	conn, waiting := ConnCalls{Calls: NewCalls(160)}, 0
-	for conn.Begin(Server) == nil && conn.BeginWait() == nil {
-		waiting++
-	}
-	if waiting != 120 {
-		t.Errorf("%d blocking queries wait, want 120", waiting)
-	}
 }
 
 // A connection has room for a few short calls, although another one has taken all that it can.
@@ -47,6 +40,19 @@ func TestFirstCallsOfAConnection(t *testing.T) {
 	}
 }
 
+// Data may fill an agent for good. It still has room for some blocking queries, such as those of locks.
+func TestWaitsUnderPressure(t *testing.T) {
+	for pressure, want := range map[limit.Pressure]int{limit.Short: 120, limit.Exhausted: 10} {
+		conn, waiting := ConnCalls{Calls: NewCallsUnder(160, func() limit.Pressure { return pressure })}, 0
+		for conn.Begin(Server) == nil && conn.BeginWait() == nil {
+			waiting++
+		}
+		if waiting != want {
+			t.Errorf("under the pressure %d, %d blocking queries wait, want %d", pressure, waiting, want)
+		}
+	}
+}
+
 // With memory to spare, nothing is refused. When memory gets short, new waits are refused, and short calls keep their room, however many
 // calls wait by then.
 func TestCallsWhenMemoryGetsShort(t *testing.T) {
@@ -55,29 +61,32 @@ func TestCallsWhenMemoryGetsShort(t *testing.T) {
 		"calls to another datacenter": func(c *ConnCalls) error { _, err := c.BeginRemote("dc2"); return err },
 	}
 	for name, wait := range waits {
-		for _, waiting := range []int{120, 121, 160, 1000} {
+		for _, row := range []struct {
+			pressure limit.Pressure
+			waiting  int
+		}{{limit.Short, 120}, {limit.Short, 160}, {limit.Short, 1000}, {limit.Exhausted, 11}, {limit.Exhausted, 100}, {limit.Exhausted, 1000}} {
 			for priority, want := range map[Priority]int{Caller: 20, Member: 30, Server: 40} {
-				isShort := false
-				conn := &ConnCalls{Calls: NewCallsWhile(160, func() bool { return isShort })}
-				for n := range waiting {
+				pressure := limit.Relaxed
+				conn := &ConnCalls{Calls: NewCallsUnder(160, func() limit.Pressure { return pressure })}
+				for n := range row.waiting {
 					if err := cmp.Or(conn.Begin(Caller), wait(conn)); err != nil {
 						t.Fatalf("%s: number %d is refused with memory to spare: %v", name, n, err)
 					}
 				}
-				isShort = true
+				pressure = row.pressure
 				admitted := 0
 				for conn.Begin(priority) == nil {
 					admitted++
 					if limit.Of(wait(conn)) != limit.Calls {
-						t.Fatalf("%d %s: another one may wait", waiting, name)
+						t.Fatalf("%+v, %s: another one may wait", row, name)
 					}
 				}
 				if admitted != want {
-					t.Errorf("%d %s leave room for %d calls of priority %d, want %d", waiting, name, admitted, priority, want)
+					t.Errorf("%+v: %s leave room for %d calls of priority %d, want %d", row, name, admitted, priority, want)
 				}
-				isShort = false
+				pressure = limit.Relaxed
 				if err := cmp.Or(conn.Begin(priority), wait(conn)); err != nil {
-					t.Errorf("%d %s, after the shortage: %v", waiting, name, err)
+					t.Errorf("%+v, %s, after the shortage: %v", row, name, err)
 				}
 			}
 		}

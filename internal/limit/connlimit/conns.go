@@ -1,6 +1,7 @@
 package connlimit
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"net/netip"
@@ -17,7 +18,7 @@ import (
 // Only a member of the cluster may take the slot of a busy connection, and nobody takes the slot of a member.
 type Conns struct {
 	files, memory int // the two limits
-	isMemoryShort func() bool
+	pressure      func() limit.Pressure
 	onLimit       limit.Reporter
 
 	mu        sync.Mutex // guards the fields below, and Slot.state
@@ -32,36 +33,53 @@ const NoLimit = math.MaxInt32
 
 // NewConns returns a count that has files for max connections. onLimit learns of each connection that is evicted.
 func NewConns(max int, onLimit limit.Reporter) *Conns {
-	return &Conns{files: max, memory: max, isMemoryShort: func() bool { return false }, onLimit: onLimit}
+	return &Conns{files: max, memory: NoLimit, pressure: func() limit.Pressure { return limit.Relaxed }, onLimit: onLimit}
 }
 
-// LimitWhile lowers the limit to max while isMemoryShort returns true. It must be called before all other methods, and returns c.
-func (c *Conns) LimitWhile(max int, isMemoryShort func() bool) *Conns {
-	c.memory, c.isMemoryShort = min(max, c.files), isMemoryShort
+// LimitUnder adds a limit of max connections that applies only under pressure. It must be called before all other methods, and returns c.
+func (c *Conns) LimitUnder(max int, pressure func() limit.Pressure) *Conns {
+	c.memory, c.pressure = max, pressure
 	return c
 }
 
-// room returns the limit that applies now.
-func (c *Conns) room() int {
-	if c.isMemoryShort() {
-		return c.memory
-	}
-	return c.files
+// room is how many slots there are for two kinds of connections.
+type room struct {
+	lasting int // for those that stay busy for a long time: of agents, and with a blocking query
+	short   int // reserved for short requests
 }
 
-// MaxLasting returns the current limit for the connections that stay busy for a long time: those of agents, and those with a blocking
-// query.
-func (c *Conns) MaxLasting() int { return lastingPart(c.room()) }
+func roomOf(slots int) room { return room{lasting: slots - slots/16, short: slots / 16} }
 
-// lastingPart leaves a sixteenth of the slots to short requests.
-func lastingPart(slots int) int { return slots - slots/16 }
+// roomInMemory returns the room that the memory permits under a pressure.
+func (c *Conns) roomInMemory(p limit.Pressure) room {
+	r := roomOf(c.memory)
+	switch p {
+	case limit.Relaxed:
+		return roomOf(NoLimit)
+	case limit.Exhausted:
+		r.lasting = r.short
+	}
+	return r
+}
+
+// lacksMemory reports whether exceeds is true for the room that the memory permits now. It measures the memory only if that can matter.
+func (c *Conns) lacksMemory(exceeds func(room) bool) bool {
+	return exceeds(c.roomInMemory(limit.Exhausted)) && exceeds(c.roomInMemory(c.pressure()))
+}
+
+// MaxLasting returns the current limit for the connections of agents. They keep their room when the memory is exhausted.
+func (c *Conns) MaxLasting() int {
+	return min(roomOf(c.files).lasting, c.roomInMemory(min(c.pressure(), limit.Short)).lasting)
+}
 
 // isFullLocked reports whether a new connection needs the slot of another.
 //
-// Lasting connections can exceed their part before memory gets short. That excess does not take the slots for short requests.
+// Lasting connections can exceed their room before the pressure rises. That excess does not take the slots for short requests.
 func (c *Conns) isFullLocked() bool {
-	excess := max(c.lasting-lastingPart(c.memory), 0)
-	return c.open >= c.files || (c.open-excess >= c.memory && c.isMemoryShort())
+	return c.open >= c.files || c.lacksMemory(func(r room) bool {
+		excess := max(c.lasting-r.lasting, 0)
+		return c.open-excess >= r.lasting+r.short
+	})
 }
 
 // Open returns how many slots are taken.
@@ -92,7 +110,7 @@ const (
 func (s slotState) isLasting() bool { return s == slotWaiting || s == slotOfMember }
 
 // Admit returns a slot for a new connection, which begins as idle. The caller must release the slot. If another connection takes the slot
-// before that, evict is called: it must close the connection, and must not block. Admit returns ErrFull if no connection is idle at the
+// before that, evict is called: it must close the connection, and return soon. Admit returns ErrFull if no connection is idle at the
 // limit. The caller must report that refusal.
 func (c *Conns) Admit(from netip.Addr, evict func()) (*Slot, error) {
 	slot := &Slot{conns: c, from: from, evict: evict}
@@ -104,11 +122,16 @@ func (c *Conns) Admit(from netip.Addr, evict func()) (*Slot, error) {
 
 // ErrFull returns the error of the limit limit.Connections, for a caller whose connection is refused or evicted.
 func (c *Conns) ErrFull() error {
-	return limit.Connections.Errorf("too many connections: this agent has room for %d (limit %s). %s",
-		c.room(), limit.Connections, moreConnsAdvice)
+	return limit.Connections.Errorf("too many connections: %s", c.explain(c.Open()))
 }
 
-const moreConnsAdvice = "Raise its limit of open files, or give it more memory"
+// explain says which limit an agent with this many connections has reached, and what to do.
+func (c *Conns) explain(open int) string {
+	if open < roomOf(c.files).lasting {
+		return fmt.Sprintf("this agent has %d, and is short of memory (limit %s). Give it more memory", open, limit.Connections)
+	}
+	return fmt.Sprintf("this agent has files for %d (limit %s). Raise its limit of open files", c.files, limit.Connections)
+}
 
 // AdmitMember returns a slot for a connection of a member or a server. It never fails, so the caller must keep these connections within
 // MaxLasting. The caller must release the slot.
@@ -140,9 +163,17 @@ func (c *Conns) add(slot *Slot, state slotState) bool {
 
 	if victim != nil {
 		victim.evict()
-		c.onLimit.Refused(limit.Connections, fmt.Errorf("there is room for %d, and one from %s was closed", c.room(), victim.from))
+		c.onLimit.Refused(limit.Connections, victim.closedError())
 	}
 	return isAdmitted
+}
+
+// closedError says for "lictor health" whose connection was evicted.
+func (s *Slot) closedError() error {
+	if s.from.IsUnspecified() { // the agent's own sockets are counted under this address
+		return errors.New("a query to a DNS recursor was given up")
+	}
+	return fmt.Errorf("one from %s was closed", s.from)
 }
 
 // moveLocked changes the state of the slot, and keeps the count and the sets of its Conns up to date.
@@ -212,14 +243,14 @@ func (s *Slot) Release() {
 }
 
 // AdmitWait must be called before the busy connection with this slot begins a blocking query, which lasts until MarkIdle or Release. It
-// returns an error of the limit limit.Connections if more than MaxLasting connections are in use.
+// returns an error of the limit limit.Connections if the connections in use exceed the room for lasting ones.
 func (c *Conns) AdmitWait(slot *Slot) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	inUse := c.open - c.idle.Len()
-	if inUse > lastingPart(c.memory) && inUse > c.MaxLasting() { // the first comparison saves measuring the memory
-		return limit.Connections.Errorf("too many connections for another blocking query: this agent has room for %d (limit %s). %s",
-			c.MaxLasting(), limit.Connections, moreConnsAdvice)
+	exceeds := func(r room) bool { return inUse > r.lasting }
+	if exceeds(roomOf(c.files)) || c.lacksMemory(exceeds) {
+		return limit.Connections.Errorf("too many connections for another blocking query: %s", c.explain(inUse))
 	}
 	if slot != nil && slot.state == slotBusy {
 		slot.moveLocked(slotWaiting)

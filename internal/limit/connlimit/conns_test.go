@@ -100,16 +100,18 @@ func TestConnsThatWait(t *testing.T) {
 func TestConnsWhenMemoryGetsShort(t *testing.T) {
 	const files, memory = 320, 32
 	for _, row := range []struct {
-		isShort         bool
+		pressure        limit.Pressure
 		watches, agents int // admitted with memory to spare
 		moreWatches     int
 		requests        int
 	}{
-		{false, 0, 0, 300, 20}, {false, 100, 100, 100, 20},
-		{true, 0, 0, 30, 2}, {true, 20, 5, 5, 2}, {true, 200, 0, 0, 2}, {true, 0, 200, 0, 2}, {true, 100, 219, 0, 1},
+		{limit.Relaxed, 0, 0, 300, 20}, {limit.Relaxed, 100, 100, 100, 20},
+		{limit.Short, 0, 0, 30, 2}, {limit.Short, 20, 5, 5, 2}, {limit.Short, 200, 0, 0, 2}, {limit.Short, 0, 200, 0, 2},
+		{limit.Short, 100, 219, 0, 1},
+		{limit.Exhausted, 0, 0, 2, 2}, {limit.Exhausted, 20, 0, 0, 2}, {limit.Exhausted, 100, 100, 0, 2},
 	} {
-		isShort := false
-		conns := connlimit.NewConns(files, nil).LimitWhile(memory, func() bool { return isShort })
+		pressure := limit.Relaxed
+		conns := connlimit.NewConns(files, nil).LimitUnder(memory, func() limit.Pressure { return pressure })
 		var slots []*connlimit.Slot
 		request := func() bool {
 			slot, err := conns.Admit(host(1), func() { t.Errorf("%+v: a busy connection was closed", row) })
@@ -131,8 +133,9 @@ func TestConnsWhenMemoryGetsShort(t *testing.T) {
 		}
 		watches := count(watch, row.watches)
 		count(func() bool { slots = append(slots, conns.AdmitMember(host(2))); return true }, row.agents)
-		isShort = row.isShort
-		if more, requests := count(watch, 1000), count(request, 1000); watches != row.watches || more != row.moreWatches || requests != row.requests {
+		pressure = row.pressure
+		more, requests := count(watch, 1000), count(request, 1000)
+		if watches != row.watches || more != row.moreWatches || requests != row.requests {
 			t.Errorf("%+v: %d watches, then %d more, and %d requests", row, watches, more, requests)
 		}
 
@@ -140,7 +143,7 @@ func TestConnsWhenMemoryGetsShort(t *testing.T) {
 			slot.MarkIdle()
 			slot.Release()
 		}
-		isShort = true
+		pressure = limit.Short
 		if got := count(request, 1000); got != memory {
 			t.Errorf("%+v: after all have left, there is room for %d requests", row, got)
 		}
