@@ -97,6 +97,46 @@ func TestClientAgent(t *testing.T) {
 	step("/v1/catalog/deregister", keys{"Node": "a"})
 }
 
+// A server that is short of memory refuses most streams, and still answers reads. So the client must not serve what those streams have left.
+func TestServerRefusesStreams(t *testing.T) {
+	t.Parallel()
+	servers, client := withClient(t, 1)
+	const services = 50
+	moveAll := func(address string) {
+		for i := range services {
+			put(t, client, "/v1/catalog/register", keys{
+				"Node": "a", "Address": "10.0.0.1", "Service": keys{"Service": fmt.Sprint("s", i), "Address": address},
+			})
+		}
+	}
+	awaitAll := func(address string) (streamed int) {
+		for i := range services {
+			harness.Await(t, fmt.Sprintf("service %d to have %s", i, address), func() error {
+				body, header, err := tryGet(t.Context(), client, fmt.Sprintf("/v1/health/service/s%d?cached", i))
+				if err != nil || !bytes.Contains(body, []byte(address)) {
+					return fmt.Errorf("%.300s, %v", body, err)
+				}
+				if header.Get("X-Consul-Query-Backend") == "streaming" {
+					streamed++
+				}
+				return nil
+			})
+		}
+		return streamed
+	}
+	moveAll("10.1.0.1")
+	if streamed := awaitAll("10.1.0.1"); streamed != services {
+		t.Fatalf("%d of %d services are streamed", streamed, services)
+	}
+	servers[0].Env("GOMEMLIMIT=8MiB") // less than an idle server needs
+	harness.Must(t, servers[0].Restart())
+	harness.AwaitLeader(t, client)
+	moveAll("10.2.0.1")
+	if awaitAll("10.2.0.1") == services {
+		t.Error("the server has refused no stream")
+	}
+}
+
 // Many callers of a client agent that wait for one service cost its server one stream, and
 // all hear of a change.
 func TestCallersShareAStream(t *testing.T) {
