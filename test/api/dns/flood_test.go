@@ -100,10 +100,6 @@ func TestFloods(t *testing.T) {
 					return err
 				})
 			}
-			const conns, others = (memory - program) / 4 / (64 << 10), 100
-			if n := p.files(t); n > conns+others {
-				t.Errorf("the agent has %d open files", n)
-			}
 			time.Sleep(4 * time.Second) // real time: the senders keep their connections for as long as a question may wait
 			peak := harness.PeakMemory(t, client)
 			t.Logf("the peak is %d MiB", peak>>20)

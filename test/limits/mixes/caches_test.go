@@ -3,6 +3,7 @@
 package mixes
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"time"
@@ -20,7 +21,15 @@ func readCached(r *run, n int) callers {
 		store:    func(version int) { r.storeServices("cached-", n, version) },
 		ask: func(caller int) (string, error) {
 			route := []string{"catalog", "health"}[caller/2%2]
-			value, _, err := c.readValue(fmt.Sprintf("/v1/%s/service/cached-%d?cached", route, caller))
+			var value string
+			read := func() (err error) {
+				value, _, err = c.readValue(fmt.Sprintf("/v1/%s/service/cached-%d?cached", route, caller))
+				return err
+			}
+			err := read()
+			if route == "health" && errors.Is(err, errRefused) { // only a streamed entry is dropped when a server refuses it for its load
+				err = r.retry(read)
+			}
 			return value, err
 		},
 	}.callers(r, n)

@@ -111,6 +111,9 @@ func (r *run) retry(request func() error) error {
 	return err
 }
 
+// errRefused marks the status 429.
+var errRefused = errors.New("a limit has refused the request")
+
 func isTemporary(err error) bool {
 	return err != nil && !errors.Is(err, errWrong) && !errors.Is(err, errBlamed)
 }
@@ -177,8 +180,11 @@ func (c *api) open(method, path string, body []byte) (*http.Response, error) {
 	defer resp.Body.Close()
 	reason, _ := io.ReadAll(resp.Body) // the status is the error
 	err = fmt.Errorf("%s %s: %s: %.200s", method, path, resp.Status, bytes.TrimSpace(reason))
-	if resp.StatusCode == http.StatusBadRequest {
+	switch resp.StatusCode {
+	case http.StatusBadRequest:
 		err = fmt.Errorf("%w: %w", errBlamed, err)
+	case http.StatusTooManyRequests:
+		err = fmt.Errorf("%w: %w", errRefused, err)
 	}
 	return nil, err
 }
