@@ -64,7 +64,8 @@ func (c *Client) newGeneration() *generation {
 	protocols.SetUnencryptedHTTP2(true) // dial adds TLS if the settings ask for it
 	g.transport = &http.Transport{
 		Protocols: protocols, DisableCompression: true, IdleConnTimeout: idleTimeout,
-		HTTP2: &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: pingTimeout},
+		MaxConnsPerHost: 1, // or each stream that finds no connection would dial its own
+		HTTP2:           &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: pingTimeout},
 		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
 			t, ok := ctx.Value(targetKey{}).(rpc.Target)
 			if !ok {

@@ -3,15 +3,64 @@ package subscribe_test
 import (
 	"context"
 	"net"
+	"net/http"
+	"net/netip"
 	"runtime"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 	"weak"
 
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
 	"lictor/test/harness/expect"
+	"lictor/test/harness/memnet"
 )
+
+// After a restart of a server, all views of an agent subscribe at the same moment. They must not dial a connection each.
+func TestStreamsShareOneDial(t *testing.T) {
+	for _, row := range []struct{ serverTakes, mostDials int }{{10_000, 5}, {100, 20}} { // streams on one connection
+		synctest.Test(t, func(t *testing.T) {
+			const addr, streams = "10.0.0.1:8300", 1000
+			var network memnet.Network
+			ln, err := network.Listen(netip.MustParseAddrPort(addr))
+			if err != nil {
+				t.Fatal(err)
+			}
+			server := &http.Server{
+				Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{MaxConcurrentStreams: row.serverTakes},
+				Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+					http.NewResponseController(w).Flush()
+					<-r.Context().Done()
+				}),
+			}
+			server.Protocols.SetUnencryptedHTTP2(true)
+			go server.Serve(ln)
+			defer server.Close()
+			var dials atomic.Int64
+			client := subscribe.NewClient(func(ctx context.Context, _ rpc.Target, _ byte) (net.Conn, error) {
+				dials.Add(1)
+				time.Sleep(10 * time.Millisecond) // the handshake
+				return network.Dial(ctx, netip.MustParseAddrPort("10.0.0.2:0"), addr)
+			})
+			defer client.Reset()
+			var subscribing sync.WaitGroup
+			for range streams {
+				subscribing.Go(func() {
+					if _, err := client.Subscribe(t.Context(), rpc.Target{Addr: addr}, &subscribe.Request{Key: "web"}); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			subscribing.Wait()
+			if n := dials.Load(); n > int64(row.mostDials) {
+				t.Errorf("%+v: %d dials for %d streams", row, n, streams)
+			}
+		})
+	}
+}
 
 // A client agent connects anew for months: what has ended must not stay in memory until
 // the next reload.
