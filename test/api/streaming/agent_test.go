@@ -101,7 +101,7 @@ func TestClientAgent(t *testing.T) {
 func TestServerRefusesStreams(t *testing.T) {
 	t.Parallel()
 	servers, client := withClient(t, 1)
-	const services = 50
+	const services = 100
 	moveAll := func(address string) {
 		for i := range services {
 			put(t, client, "/v1/catalog/register", keys{
