@@ -215,7 +215,7 @@ func (sc *serverConn) markRequested() {
 		return
 	}
 	sc.raw.SetDeadline(time.Time{})
-	sc.slot.MarkBusy()
+	sc.slot.MarkLasting()
 	sc.s.mu.Lock()
 	sc.s.conns[sc.group].pending.Remove(sc)
 	sc.s.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -149,6 +150,28 @@ func TestRoomForBlockingQueries(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// Watches that came while there was memory to spare leave room for other requests, also if each has an HTTP/2 connection of its own.
+func TestWatchesBeyondTheirRoom(t *testing.T) {
+	t.Parallel()
+	for _, http2 := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var pressure atomic.Int64
+			conns := connlimit.NewConns(1000, nil).LimitUnder(32, func() limit.Pressure { return limit.Pressure(pressure.Load()) })
+			api := serveRemotely(t, Config{Conns: conns})
+			for n := range 40 {
+				if got := api.connect(n, http2)(blockingPath); got != "waits" {
+					t.Fatalf("HTTP/2: %t; watch %d: %s", http2, n, got)
+				}
+			}
+			pressure.Store(int64(limit.Short))
+			watch, write := api.connect(100, http2)(blockingPath), api.connect(101, http2)(shortPath)
+			if !strings.HasPrefix(watch, "429 ") || !strings.HasPrefix(write, "200 ") {
+				t.Errorf("HTTP/2: %t; another watch gets %s, and another request %s", http2, watch, write)
+			}
+		})
 	}
 }
 

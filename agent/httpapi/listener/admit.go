@@ -132,18 +132,18 @@ func (g *Group) refuseStream(w http.ResponseWriter, reason error) {
 // that there is room for other requests. The error names the limit. Without an error, the caller must call done after its wait.
 func AdmitWait(w http.ResponseWriter, r *http.Request) (done func(), err error) {
 	c := ConnOf(r)
-	switch {
-	case c == nil: // the caller is in this process
-	case r.ProtoMajor > 1:
-		if err := c.calls.BeginWait(); err != nil {
-			return nil, err
-		}
-		return c.calls.EndWait, nil
-	default:
-		if err := c.group.cfg.Conns.AdmitWait(c.slot); err != nil {
-			w.Header().Set("Connection", "close")
-			return nil, err
-		}
+	if c == nil { // the caller is in this process
+		return func() {}, nil
 	}
-	return func() {}, nil
+	if err := c.group.cfg.Conns.AdmitWait(c.slot); err != nil {
+		w.Header().Set("Connection", "close")
+		return nil, err
+	}
+	if r.ProtoMajor < 2 {
+		return func() {}, nil
+	}
+	if err := c.calls.BeginWait(); err != nil {
+		return nil, err
+	}
+	return c.calls.EndWait, nil
 }

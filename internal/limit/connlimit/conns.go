@@ -23,7 +23,7 @@ type Conns struct {
 
 	mu        sync.Mutex // guards the fields below, and Slot.state
 	open      int
-	lasting   int        // the part of open that belongs to members and blocking queries
+	lasting   int        // the part of open that belongs to agents and blocking queries
 	ofCallers Set[*Slot] // the slots that can be taken away, busy or idle
 	idle      Set[*Slot]
 }
@@ -103,11 +103,11 @@ const (
 	slotFree slotState = iota // released, or given to another connection
 	slotIdle
 	slotBusy
-	slotWaiting // in a blocking query
+	slotLasting // of a blocking query, or of an agent that is no member
 	slotOfMember
 )
 
-func (s slotState) isLasting() bool { return s == slotWaiting || s == slotOfMember }
+func (s slotState) isLasting() bool { return s == slotLasting || s == slotOfMember }
 
 // Admit returns a slot for a new connection, which begins as idle. The caller must release the slot. If another connection takes the slot
 // before that, evict is called: it must close the connection, and return soon. Admit returns ErrFull if no connection is idle at the
@@ -218,6 +218,18 @@ func (s *Slot) MarkBusy() bool {
 	return s.state != slotFree
 }
 
+// MarkLasting records that the connection stays busy until it is released. The caller must keep such connections within MaxLasting.
+func (s *Slot) MarkLasting() {
+	if s == nil {
+		return
+	}
+	s.conns.mu.Lock()
+	defer s.conns.mu.Unlock()
+	if s.state == slotIdle {
+		s.moveLocked(slotLasting)
+	}
+}
+
 // MarkIdle records that the connection waits for its next request from now on.
 func (s *Slot) MarkIdle() {
 	if s == nil {
@@ -247,13 +259,16 @@ func (s *Slot) Release() {
 func (c *Conns) AdmitWait(slot *Slot) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if slot != nil && slot.state.isLasting() { // a further query on the same connection
+		return nil
+	}
 	inUse := c.open - c.idle.Len()
 	exceeds := func(r room) bool { return inUse > r.lasting }
 	if exceeds(roomOf(c.files)) || c.lacksMemory(exceeds) {
 		return limit.Connections.Errorf("too many connections for another blocking query: %s", c.explain(inUse))
 	}
 	if slot != nil && slot.state == slotBusy {
-		slot.moveLocked(slotWaiting)
+		slot.moveLocked(slotLasting)
 	}
 	return nil
 }

@@ -132,7 +132,15 @@ func TestConnsWhenMemoryGetsShort(t *testing.T) {
 			return n
 		}
 		watches := count(watch, row.watches)
-		count(func() bool { slots = append(slots, conns.AdmitMember(host(2))); return true }, row.agents)
+		for n := range row.agents {
+			if n%2 == 0 {
+				slots = append(slots, conns.AdmitMember(host(2)))
+				continue
+			}
+			behindNAT, _ := conns.Admit(host(3), func() { t.Errorf("%+v: an agent's connection was closed", row) })
+			behindNAT.MarkLasting()
+			slots = append(slots, behindNAT)
+		}
 		pressure = row.pressure
 		more, requests := count(watch, 1000), count(request, 1000)
 		if watches != row.watches || more != row.moreWatches || requests != row.requests {
