@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -30,6 +31,8 @@ type cachingAgent struct {
 	*fake
 	api         *API
 	stopServing func() // as when the last listener closes
+
+	refusesStreams, refusesReads atomic.Bool // because of the servers' load
 
 	faultMu   sync.Mutex // guards the fields below
 	fault     fault
@@ -118,6 +121,9 @@ func (a *cachingAgent) suffer(f fault) {
 
 // RPC implements Backend.
 func (a *cachingAgent) RPC(ctx context.Context, method string, args, reply any) error {
+	if a.refusesReads.Load() {
+		return wire.ErrBusy
+	}
 	ctx, done, err := a.connect(ctx, args.(wire.ReadRequest).RequestDatacenter())
 	defer done()
 	if err == nil {
@@ -134,6 +140,9 @@ func (a *cachingAgent) RPC(ctx context.Context, method string, args, reply any) 
 
 // subscribe opens a stream that has the present instances, and no changes.
 func (a *cachingAgent) subscribe(ctx context.Context, _ int, r *subscribe.Request) (views.Stream, error) {
+	if a.refusesStreams.Load() {
+		return nil, subscribe.Status(subscribe.ResourceExhausted, "too many calls")
+	}
 	ctx, done, err := a.connect(ctx, r.Datacenter)
 	var reply wire.IndexedCheckServiceNodes
 	if err == nil {
@@ -307,6 +316,31 @@ func TestCacheNeverGoesBack(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The cache for reads stands in for a view whose stream is refused. Its entry may lag, so it must not come back after the view has answered.
+func TestStandInForAViewDoesNotComeBack(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const path = "/v1/health/service/web?cached"
+		a := newCachingAgent(t, true, testBudget)
+		a.refusesStreams.Store(true)
+		a.get(path)
+		a.suffer(outages["servers are dead"])
+		want := fmt.Sprint(a.change())
+		a.refusesStreams.Store(false)
+		a.refusesReads.Store(true)
+		a.suffer(nil)
+		for a.get(path).header.Get("X-Consul-Query-Backend") != "streaming" {
+			time.Sleep(100 * time.Millisecond)
+		}
+		a.refusesStreams.Store(true)
+		a.suffer(nil)
+		time.Sleep(200 * time.Millisecond)
+		if got := a.get(path); got.status == http.StatusOK && got.header.Get("X-Consul-Index") != want {
+			t.Errorf("the view had the index %s, and now the answer has %s", want, got.header.Get("X-Consul-Index"))
+		}
+	})
 }
 
 // Servers that refuse for their load, as after a restart under request_limits, do not empty the cache.

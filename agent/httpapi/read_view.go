@@ -105,7 +105,11 @@ func (a *API) writeRevision(w http.ResponseWriter, r *request, revision *views.R
 			return err
 		}
 	}
+	hasServer := revision.Lost.IsZero()
 	answer := revision.Once(key, func() (any, int) {
+		if hasServer {
+			a.cache.Forget(read) // an entry that has stood in for the view may be older than this answer, and must not do so again
+		}
 		answer := a.encodeRevision(revision, req, onlyPassing)
 		return answer, cap(answer.Body) + len(answer.Body)/4 // writeAnswer may add a compressed copy
 	}).(*reads.Answer)
@@ -113,7 +117,6 @@ func (a *API) writeRevision(w http.ResponseWriter, r *request, revision *views.R
 		setUnknownMeta(w.Header())
 		return answer.Err
 	}
-	hasServer := revision.Lost.IsZero()
 	setMeta(w.Header(), cacheableRead, &wire.QueryMeta{
 		Index: revision.Index, KnownLeader: hasServer, LastContact: reads.AgeSince(revision.Lost),
 		ConsistencyLevel: "stale", Backend: streamingBackend,

@@ -188,12 +188,22 @@ func entrySize(key string, answer *Answer) refresh.Size {
 
 // dropIfRefused drops the entry of key if err means that its token may not have the answer.
 func (c *Cache) dropIfRefused(key string, err error) {
-	if !refresh.Refused(err) {
-		return
+	if refresh.Refused(err) {
+		c.drop(key, err)
 	}
+}
+
+func (c *Cache) drop(key string, reason error) {
 	if e := c.entries.Get(key, time.Now()); e != nil {
-		c.entries.Drop(e, err)
+		c.entries.Drop(e, reason)
 		c.updateGauge()
+	}
+}
+
+// Forget drops the entry of a read, if there is one.
+func (c *Cache) Forget(read Read) {
+	if key, err := read.CacheKey(); err == nil {
+		c.drop(key, refresh.ErrDropped)
 	}
 }
 

@@ -84,7 +84,7 @@ func (rd Read) forAnyServer() Read {
 func clearFreshnessOptions(o *wire.QueryOptions) {
 	o.MinQueryIndex, o.MaxQueryTime, o.KnownRights = 0, 0, 0
 	o.MaxAge, o.MustRevalidate, o.StaleIfError = 0, false, 0
-	o.AllowStale, o.MaxStaleDuration = false, 0
+	o.UseCache, o.AllowStale, o.MaxStaleDuration = false, false, 0
 	o.From = ""
 }
 
