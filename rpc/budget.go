@@ -57,6 +57,9 @@ const lastingEighths = 2
 // MemoryWait is how long a request waits for memory before it is refused.
 const MemoryWait = 30 * time.Second
 
+// recheckMemoryEvery is how often a request that waits looks at the agent's memory. The runtime does not signal that some was freed.
+const recheckMemoryEvery = 100 * time.Millisecond
+
 // unreservedBytes is the memory that a request may use without being counted. Most requests
 // need less. The limits on connections and streams bound the sum.
 const unreservedBytes = 8 << 10
@@ -141,10 +144,14 @@ func (r *Reservation) Wait(ctx context.Context, n int64) error {
 	if w == nil {
 		return nil
 	}
-	select {
-	case <-w.granted:
-		return nil
-	case <-ctx.Done():
+	for ctx.Err() == nil {
+		select {
+		case <-w.granted:
+			return nil
+		case <-time.After(recheckMemoryEvery):
+			b.retry(w)
+		case <-ctx.Done():
+		}
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -207,6 +214,16 @@ func (b *Budget) grantOrEnqueue(r *Reservation, n int64) *waiter {
 	place, _ := slices.BinarySearchFunc(b.queue, r.ticket, func(w *waiter, ticket uint64) int { return cmp.Compare(w.r.ticket, ticket) })
 	b.queue = slices.Insert(b.queue, place, w)
 	return w
+}
+
+// retry grants the memory for which w waits, if that fits by now. Budget.fits can change without a Release.
+func (b *Budget) retry(w *waiter) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !w.r.Covers(w.n) && b.grantLocked(w.r, w.n) {
+		close(w.granted)
+		b.queue = slices.DeleteFunc(b.queue, func(other *waiter) bool { return other == w })
+	}
 }
 
 // grantLocked grows r to n bytes if they fit, or if r has or can get the overdraft.

@@ -71,6 +71,21 @@ func TestBudgetWithinTheMemory(t *testing.T) {
 	}
 }
 
+// A request that waits for the agent's memory goes on when there is some, although no other request has ended.
+func TestWaiterNoticesFreedMemory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		freedAt := time.Now().Add(time.Second)
+		b := rpc.NewBudget(64*mib, 64*mib).Within(func(int64) bool { return time.Now().After(freedAt) })
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		for range 2 { // the first one takes the overdraft
+			if err := (&rpc.Reservation{Budget: b, Use: rpc.ForAnswer}).Wait(ctx, mib); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}
+
 // Slow readers of the largest HTTP responses, one of which overdraws the budget, leave room for the calls of agents.
 func TestOverdraftTakesNoRoomFromOthers(t *testing.T) {
 	b := rpc.NewBudget(128*mib, 128*mib)

@@ -48,10 +48,9 @@ func (p *Pool) awaitTurn(ctx context.Context, size int64) (done func(), err erro
 // awaitMemory adds size to Pool.arriving as soon as all those replies fit into the memory twice, as bytes and decoded. It returns false if
 // ctx ends first.
 func (p *Pool) awaitMemory(ctx context.Context, size int64) bool {
-	const pause = 50 * time.Millisecond // the runtime does not signal that memory was freed
 	for !p.cfg.Memory.fits(2 * p.arriving.Add(size)) {
 		p.arriving.Add(-size)
-		if !sleep.For(ctx, sleep.Jitter(pause, 0.5, 1)) {
+		if !sleep.For(ctx, sleep.Jitter(recheckMemoryEvery, 0.5, 1)) {
 			return false
 		}
 	}
