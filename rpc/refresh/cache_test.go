@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"lictor/rpc/refresh"
+	"lictor/rpc/wire"
 )
 
 type (
@@ -300,6 +301,9 @@ func TestPausesBetweenQueries(t *testing.T) {
 			{true, nil, 0, 0}, {false, nil, s, s},
 			{false, io.EOF, s / 2, s}, {false, io.EOF, s, 2 * s}, {false, io.EOF, 3 * s / 2, 3 * s}, {false, io.EOF, 3 * s / 2, 3 * s},
 			{true, nil, 0, 0}, {false, io.EOF, s / 2, s},
+			// A full server answers the read that follows an error, and refuses the next blocking query.
+			{true, nil, 0, 0}, {false, wire.ErrBusy, s / 2, s}, {true, nil, 0, 0}, {false, wire.ErrBusy, s, 2 * s},
+			{true, nil, 0, 0}, {true, nil, 0, 0}, {false, wire.ErrBusy, s / 2, s},
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"lictor/internal/sleep"
+	"lictor/rpc/wire"
 )
 
 // This file starts and stops the tasks that keep entries up to date.
@@ -77,18 +78,31 @@ func (c *Cache[K, V]) StoppedAt(e *Entry[K, V]) time.Time {
 // Pause is the pause after a response without changes, in case the server does not block. It is also the first pause after an error.
 const Pause = time.Second
 
+// longestPoll is the longest pause after a refusal for load. The servers are up, so callers expect to see changes.
+const longestPoll = 15 * time.Second
+
 // Repeat is the usual task: it calls query, which sends one blocking query and stores the response, until ctx ends. hasChanged is false
 // if the response has brought nothing new. After errors, Repeat backs off for up to maxPause.
+//
+// The query that follows an error does not block, so a server that is too full for blocking queries still answers it. The task then polls,
+// and the backoff after such a refusal ends only with a second success.
 func Repeat(ctx context.Context, maxPause time.Duration, query func() (hasChanged bool, err error)) {
 	backoff, failures := sleep.Backoff{First: Pause, Limit: maxPause}, 0
-	for ctx.Err() == nil {
+	for wasRefused := false; ctx.Err() == nil; {
 		hasChanged, err := query()
 		if err != nil {
-			failures++
-			sleep.For(ctx, sleep.Jitter(backoff.Nth(failures), 0.5, 1))
+			failures, wasRefused = failures+1, wire.RefusedByLoad(err)
+			pause := backoff.Nth(failures)
+			if wasRefused {
+				pause = min(pause, longestPoll)
+			}
+			sleep.For(ctx, sleep.Jitter(pause, 0.5, 1))
 			continue
 		}
-		failures = 0
+		if !wasRefused {
+			failures = 0
+		}
+		wasRefused = false
 		if !hasChanged {
 			sleep.For(ctx, Pause)
 		}
