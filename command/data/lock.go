@@ -200,6 +200,9 @@ func (o *lockOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int 
 	say("Starting handler")
 	out.Flush()
 	status := o.runChild(ctx, killCtx, in, lost, expired.Done())
+	if expired.Err() != nil {
+		say("Session lost: %s", context.Cause(expired))
+	}
 	transport.suspended.Store(false)
 	requests.startReleaseTimeout()
 	explain := func(err error) error { return cmp.Or(context.Cause(requests.sessionCtx), lockClient.Explain(err)) }
