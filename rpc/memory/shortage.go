@@ -15,8 +15,8 @@ const (
 	// Memory is short if the live heap and the stacks take more than shortPercent of it.
 	shortPercent = 75
 	// It is exhausted if more than exhaustedPercent cannot be collected. That includes the gaps between objects and the runtime's own
-	// data, which come to a tenth or more. Any closer to the limit of LimitHeap, the collector would run all the time.
-	exhaustedPercent = 85
+	// data, which come to a tenth or more. Closer to the limit of LimitHeap, the collector would fall behind a burst of requests.
+	exhaustedPercent = 82
 )
 
 // alwaysFitsDivisor gives the part of the memory that requests may take under any pressure, so that an agent with a large state still works.
