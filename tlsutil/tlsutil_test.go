@@ -387,7 +387,6 @@ func TestBadSettings(t *testing.T) {
 // A certificate that no other agent would accept is an error in Prepare and Check.
 // Smaller problems are warnings.
 func TestWhatOthersWouldRefuse(t *testing.T) {
-	now := time.Now()
 	must := func(p *Pair, err error) *Pair {
 		t.Helper()
 		if err != nil {
@@ -402,6 +401,7 @@ func TestWhatOthersWouldRefuse(t *testing.T) {
 	}
 	both := append(bytes.Clone(short.Cert), long.Cert...)
 	client, server := issue(RoleClient), issue(RoleServer)
+	now := time.Now() // after the CA was created, so that less than five days are left
 	stanza := func(ca []byte, p *Pair, names bool) Stanza {
 		s := Stanza{CAPEM: ca, VerifyOutgoing: true, VerifyServerHostname: names}
 		if p != nil {
