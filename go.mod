@@ -2,7 +2,7 @@
 // test/imports_test.go, in the tests that build programs and in the -X flags of the Makefile, a tag such as v0.1.0, and no replace line.
 module lictor
 
-go 1.27.4
+go 1.27.5
 
 // Old tools have made certificates with negative serial numbers, and old releases of Consul accept them.
 godebug x509negativeserial=1

@@ -1,6 +1,6 @@
 module lictor/packaging
 
-go 1.27.4
+go 1.27.5
 
 require (
 	github.com/goreleaser/nfpm/v2 v2.49.1

@@ -2,7 +2,7 @@
 // those of Lictor. To upgrade: go get -modfile=test/tools.mod -tool gotest.tools/gotestsum@latest
 module lictor
 
-go 1.27.4
+go 1.27.5
 
 tool (
 	golang.org/x/vuln/cmd/govulncheck
