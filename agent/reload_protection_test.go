@@ -22,6 +22,11 @@ type reloadSample struct {
 	holds func(n *node) bool
 }
 
+// isOrdinaryToRemove reports whether operators remove the key on purpose, and open nothing by that.
+func isOrdinaryToRemove(key string) bool {
+	return strings.HasPrefix(key, "limits.") || strings.HasPrefix(key, "cache.") || strings.HasSuffix(key, "tls_cipher_suites")
+}
+
 func reloadSamples(t *testing.T, n *node) map[string]reloadSample {
 	files := n.issue(t)
 	ownCA, bothCAs := caFolder(t, files), caFolder(t, files, newFiles(t, false).issue(t))
@@ -92,7 +97,7 @@ func reloadSamples(t *testing.T, n *node) map[string]reloadSample {
 }
 
 // TestReloadWithoutAProtection forgets each protecting key that a reload applies. The agent must refuse the reload, or
-// protect as much as before.
+// protect as much as before, unless the key is ordinary to remove.
 func TestReloadWithoutAProtection(t *testing.T) {
 	t.Parallel()
 	if fips140.Enabled() {
@@ -125,6 +130,10 @@ func TestReloadWithoutAProtection(t *testing.T) {
 		n.put(nested(settings))
 		_, err := n.Reload(t.Context(), wire.ReloadRequest{})
 		switch lacksPartner := strings.HasSuffix(key, "cert_file") || strings.HasSuffix(key, "key_file"); {
+		case isOrdinaryToRemove(key):
+			if err != nil {
+				t.Errorf("without %s: %v", key, err)
+			}
 		case sample.holds != nil:
 			if err != nil || !sample.holds(n) {
 				t.Errorf("without %s, the agent must go on and protect as much: %v", key, err)

@@ -29,8 +29,7 @@ var protectingKeys = sync.OnceValue(func() map[string][]*field {
 	return byName
 })
 
-// ReloadableProtections returns the keys that protect something and that a reload applies. A reload without one of them
-// must keep the protection, or be refused.
+// ReloadableProtections returns the keys that protect something and that a reload applies.
 func ReloadableProtections() (keys []string) {
 	schema().walk(func(f *field) {
 		if f.protects && f.reload && !f.hasNoEffect() {

@@ -572,25 +572,13 @@ func TestReloadsThatWeakenNothing(t *testing.T) {
 		}
 		return c
 	}
-	const suites = `tls_cipher_suites = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"`
 	for _, row := range [][2]string{
-		{`limits { rpc_rate = 9 }`, `limits { rpc_rate = -1 }`},
-		{`limits { rpc_rate = -1 }`, ``},
-		{`limits { rpc_rate = 9 rpc_max_burst = 9 }`, `limits { rpc_rate = -1 }`},
-		{`limits { rpc_max_burst = 9 }`, ``},
-		{`cache { entry_fetch_rate = 9 entry_fetch_max_burst = 1 }`, `cache { entry_fetch_rate = -1 }`},
-		{`tls { https { ` + suites + ` } }`, suites},
 		{`tls { https { ca_file = "a" verify_incoming = true } }`, `ca_file = "a" verify_incoming_https = true`},
-		{`limits { http_max_conns_per_client = 900 }`, ``},
-		{`limits { request_limits { mode = "enforcing" read_rate = 9 } }`, `limits { request_limits { mode = "disabled" } }`},
-		{`limits { request_limits { mode = "permissive" read_rate = 9 } }`, ``},
 		{`addresses { http = "0.0.0.0" }`, ``},
 		{`ports { http = 8080 }`, ``},
 		{`discard_check_output = false`, ``},
 		{`discard_check_output = true`, `discard_check_output = false`},
 		{`encrypt_rotate_interval = "0s"`, ``},
-		{suites, `tls { https { ` + suites + ` } internal_rpc { ` + suites + ` } }`},
-		{suites, `tls_min_version = "tls13"`},
 		{`tls { internal_rpc { ca_file = "a" verify_outgoing = true } }`, `ca_file = "a" verify_outgoing = true`},
 		{`tls { internal_rpc { ca_file = "a" verify_outgoing = true } }`, `tls { internal_rpc { ca_path = "b" verify_outgoing = true } }`},
 		{`backup { s3 { bucket = "b" endpoint = "https://s3.example.com" } }`, `backup { path = "/b" }`},

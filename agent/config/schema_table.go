@@ -27,8 +27,8 @@ package config
 //   - P: the key protects something. A wrong type is an error, and so is the key in a wrong place or
 //     under a similar name. If it is an object, all keys in it are vital, and unknown ones are errors.
 //   - keep: the default of this protecting key may protect less, so a reload without the key lowers
-//     security (see Weakened). The other keys with P and R have a safe default, or the part of the
-//     agent that uses them judges their change.
+//     security (see Weakened). The other keys with P and R have a safe default, only limit the load, or
+//     are judged by the part of the agent that uses them.
 //   - own: only Lictor has the key and everything below it. Files written for Consul never have such a
 //     key, so the rules can be stricter: an unknown key below it is an error, and so is a protecting
 //     key that is null or empty.
@@ -487,8 +487,8 @@ http_config.use_cache b
 	Honor "?cached".
 	Default: "true"
 cache o
-cache.entry_fetch_rate f =-1 R P keep &
-cache.entry_fetch_max_burst i =2 R P keep
+cache.entry_fetch_rate f =-1 R P &
+cache.entry_fetch_max_burst i =2 R P
 	Refreshes per second of one cached response.
 use_streaming_backend b
 	Blocking queries for a service's health share one stream.
@@ -517,9 +517,9 @@ ui_content_path s
 
 # limits
 limits o
-limits.http_max_conns_per_client i =200 R P keep
+limits.http_max_conns_per_client i =200 R P
 	API connections from one address.
-limits.rpc_max_conns_per_client i =100 R P keep
+limits.rpc_max_conns_per_client i =100 R P
 	RPC connections from one address.
 limits.https_handshake_timeout d =5s >0 P &
 limits.rpc_handshake_timeout d =5s >0 P
@@ -530,13 +530,13 @@ limits.rpc_client_timeout d =60s >0 R
 	The timeout for a call to a server, at most 1h.
 performance.rpc_hold_timeout d =7s >0
 	How long to retry a call without a leader or server.
-limits.rpc_rate f =-1 R P keep &
-limits.rpc_max_burst i =1000 R P keep
+limits.rpc_rate f =-1 R P &
+limits.rpc_max_burst i =1000 R P
 	Calls per second from this agent.
 limits.request_limits o P
-limits.request_limits.mode s =disabled R P keep &
-limits.request_limits.read_rate f =-1 R P keep &
-limits.request_limits.write_rate f =-1 R P keep
+limits.request_limits.mode s =disabled R P &
+limits.request_limits.read_rate f =-1 R P &
+limits.request_limits.write_rate f =-1 R P
 	A server's [rate limits](limits.md#requests-per-second).
 limits.kv_max_value_size i =524288 P &
 limits.txn_max_req_len i =524288 P &
@@ -748,7 +748,7 @@ verify_server_hostname b R P
 tls_min_version s R P
 	Lictor agents always use "TLSv1_3" with each other.
 	Default: "TLSv1_2"
-tls_cipher_suites s R P keep
+tls_cipher_suites s R P
 	A comma-separated list, for TLS 1.2.
 	Default: Go's
 tls_ecdh_curves s R P

@@ -43,18 +43,11 @@ func (f *field) defaultIsWeaker(old, next *Config) bool {
 		return widestReach(next.Listeners.HTTPS) > widestReach(old.Listeners.HTTPS)
 	case f.name() == "ca_file", f.name() == "ca_path":
 		return inheritsCA(f.parent.path, next) // the protocol would trust the certificates of another CA
-	case f.path == "limits.rpc_max_burst" && next.Limits.RPCRate == 0,
-		f.path == "cache.entry_fetch_max_burst" && next.HTTP.CacheFetchRate == 0:
-		return false // without a rate, the size of a burst limits nothing
 	case f.path == "backup.s3.server_side_encryption" && nextSettings.has("backup.s3.kms_key_id"):
 		return false // a KMS key implies encryption
 	// The key belongs to a feature of Lictor, such as backup. If the whole stanza is gone, nothing is left to protect.
 	case f.parent.lictorOnly:
 		return nextSettings.has(f.parent.path)
-	case f.kind == kindInt, f.kind == kindFloat: // a limit; zero and less mean none
-		defaultLimit := f.defaultValue.number()
-		defaultIsLooser := defaultLimit <= 0 || defaultLimit > oldValue.number()
-		return oldValue.number() > 0 && defaultIsLooser
 	case f.kind == kindDuration: // encrypt_rotate_interval; zero and the default mean never
 		d, _ := time.ParseDuration(oldValue.str) // problems.check has rejected invalid values
 		return d > 0
