@@ -20,8 +20,11 @@ type lifecycle struct {
 	tasks  sync.WaitGroup
 	leave  func(context.Context) error // calls Agent.leave once; later callers wait for the same result
 
-	reloadMu sync.Mutex // one reload at a time; guards halted and Agent.trials
+	reloadMu sync.Mutex // one reload at a time; guards halted, waitingReload and Agent.trials
 	halted   bool       // set when the agent stops; no new reload may start
+	// waitingReload is the latest reload, if it has failed because no server accepts its TLS settings. reloadWaits signals a new one.
+	waitingReload *reloadOrder
+	reloadWaits   chan struct{}
 
 	// stopRequested is canceled when the agent asks its owner to call Shutdown: see Agent.Done. The tasks go on until ctx is
 	// canceled, too.

@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/config"
-	"lictor/agent/config/autoreload"
 	"lictor/agent/encryption/changes"
 	"lictor/agent/httpapi/sockets"
 	"lictor/gossip"
@@ -23,49 +21,7 @@ import (
 // settings. tryTLS tests new TLS settings against the servers. applyAll puts the settings in force, and undoes that if a part
 // fails. Finally, finish performs the steps that cannot be undone.
 
-// Reload reads the configuration again and applies what has changed: gossip encryption,
-// TLS files and verify settings, listeners of the API, limits, the log level, services,
-// checks and watches, and DNS settings.
-//
-// If Reload returns an error, the old settings stay in force, and the error has the
-// reason. Settings that only a restart can apply are not changed, and the report names
-// them. Connections that the new settings would refuse are closed after their current
-// calls.
-//
-// Only one reload runs at a time. It continues even if ctx ends, which only ends the
-// short wait until the catalog has the new services and checks.
-func (a *Agent) Reload(ctx context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error) {
-	if a.load == nil {
-		return nil, errors.New("this agent has no configuration to reload")
-	}
-	r, err := a.reload(reloadSource{load: a.load, combine: config.Reloaded, announce: a.retag, readsFiles: true}, req)
-	if err != nil {
-		a.log.Error("reload refused", "error", err)
-		return nil, err
-	}
-	if req.AllowLowerSecurity || r.next.RunTime.AllowLowerSecurity {
-		a.role.AllowLowerSecurity()
-	}
-	for _, w := range r.report.Warnings {
-		a.log.Warn(w)
-	}
-	if len(r.report.RestartNeeded) > 0 {
-		a.log.Warn("some changed settings need a restart", "keys", strings.Join(r.report.RestartNeeded, ", "))
-	}
-	r.report.Node, r.report.Paths = r.old.Node.Name, r.next.Paths()
-	a.log.Info("configuration reloaded", "changed", strings.Join(r.report.Changed, ", "))
-	a.registry.AwaitAll(ctx)
-	return r.report, nil
-}
-
-// autoReload returns the task of auto_reload_config.
-func (a *Agent) autoReload(now func() time.Time) func() {
-	reload := func() error {
-		_, err := a.Reload(a.lifecycle.ctx, wire.ReloadRequest{})
-		return err
-	}
-	return autoreload.Watcher(autoreload.Config{Current: a.cfg.Load, Reload: reload, Now: now, Log: a.log})
-}
+var errStopping = errors.New("this agent is stopping")
 
 // followCluster applies the encryption settings that the cluster has decided on, as a reload does. If allowLowerSecurity is
 // true, the new settings may be less secure.
@@ -74,7 +30,12 @@ func (a *Agent) followCluster(allowLowerSecurity bool) error {
 	// The cluster is waiting for this agent, so update the gossip tags in the background.
 	announceSoon := func() error { a.announcer.Soon(); return nil }
 	source := reloadSource{load: load, combine: config.Followed, announce: announceSoon}
-	_, err := a.reload(source, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity})
+	a.lifecycle.reloadMu.Lock()
+	defer a.lifecycle.reloadMu.Unlock()
+	if a.lifecycle.halted {
+		return errStopping
+	}
+	_, err := a.reloadLocked(source, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity})
 	return err
 }
 
@@ -94,22 +55,20 @@ func (a *Agent) replaceTLS(replace func() error) error {
 	return nil
 }
 
-// reloadSource has the steps in which an operator's reload differs from a step of the cluster.
+// reloadSource has the steps in which the kinds of reloads differ: that of the operator's files, that of the certificates alone, and a
+// step of the cluster.
 type reloadSource struct {
 	load     func() (*config.Config, error)
 	combine  func(old, loaded *config.Config) (next *config.Config, changed, restart []string, err error)
 	announce func() error // tells the other agents
 	// readsFiles means that load reads the user's files. Their services, checks and tokens then come back if the API has removed them.
 	readsFiles bool
+	// onlyCertificates means that load returns the configuration in force. No other part of the agent can then refuse the reload.
+	onlyCertificates bool
 }
 
-// reload applies the configuration from a source.
-func (a *Agent) reload(source reloadSource, req wire.ReloadRequest) (*reloading, error) {
-	a.lifecycle.reloadMu.Lock()
-	defer a.lifecycle.reloadMu.Unlock()
-	if a.lifecycle.halted {
-		return nil, errors.New("this agent is stopping")
-	}
+// reloadLocked applies the configuration from a source.
+func (a *Agent) reloadLocked(source reloadSource, req wire.ReloadRequest) (*reloading, error) {
 	r, err := prepareReload(a, source, req)
 	// Remember which agents are cut off from this agent already, so that the warnings name only the agents that the reload
 	// cuts off. That takes time for each member, and nobody reads the warnings of a step of the cluster.
@@ -119,15 +78,12 @@ func (a *Agent) reload(source reloadSource, req wire.ReloadRequest) (*reloading,
 		brokenBefore = a.gatherer.Broken(before)
 	}
 	if err == nil {
-		err = r.tryTLS(a.lifecycle.ctx)
+		err = r.tryTLS(a.lifecycle.ctx, source)
 	}
 	if err == nil {
 		err = applyAll(r.changes)
 	}
 	if err != nil {
-		if !errors.Is(err, errNotUndone) {
-			err = fmt.Errorf("%w (nothing was changed)", err)
-		}
 		return nil, err
 	}
 	r.finish(source.announce)
@@ -205,6 +161,9 @@ func prepareReload(a *Agent, source reloadSource, req wire.ReloadRequest) (*relo
 	}
 	// The changes that are easiest to undo come first.
 	parts := []func() error{r.prepareListeners, r.preparePools, r.prepareTLS, r.prepareSettings}
+	if source.onlyCertificates {
+		parts = []func() error{r.prepareListeners, r.prepareTLS}
+	}
 	isAboutACLs := func(key string) bool { return strings.HasPrefix(key, "acl.") }
 	if source.readsFiles || slices.ContainsFunc(r.keys, isAboutACLs) { // the cluster can supply tokens too
 		parts = append(parts, r.prepareTokens)
@@ -332,11 +291,13 @@ func (r *reloading) prepareTLS() (err error) {
 }
 
 // tryTLS tests the new TLS settings against the servers.
-func (r *reloading) tryTLS(ctx context.Context) error {
-	if r.next.Member.Step != r.old.Member.Step {
+func (r *reloading) tryTLS(ctx context.Context, source reloadSource) error {
+	if !source.readsFiles && r.next.Member.Step != r.old.Member.Step {
 		return nil // the change is a step of "lictor secure", which the cluster has tried already
 	}
-	warnings, err := r.a.trials.Run(ctx, r.tls)
+	// A server cuts itself off only if the operator's whole change is valid.
+	mayGoFirst := r.old.Node.Server && source.readsFiles
+	warnings, err := r.a.trials.Run(ctx, r.tls, mayGoFirst)
 	r.report.Warnings = append(r.report.Warnings, warnings...)
 	return err
 }

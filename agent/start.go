@@ -44,6 +44,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, earlier: o.Previous.memoryForRestart(), events: userevents.NewRing()}
 	a.asConsul = o.Program == "consul"
 	a.checkup = checkup.New(cfg.Node.Name)
+	a.lifecycle.reloadWaits = make(chan struct{}, 1)
 	a.memory = newMemoryBudget(cfg.Limits)
 	a.openConns = connlimit.NewConns(cfg.Limits.FilesForConns, a.checkup.NoteLimit).LimitUnder(memory.Conns(), memory.Pressure)
 	a.openCalls = connlimit.NewCallsUnder(memory.Streams(), memory.Pressure)
@@ -278,6 +279,7 @@ func (a *Agent) runParts(cfg *config.Config) {
 	}
 	a.startJoining()
 	a.lifecycle.Go("router", a.router.Run)
+	a.lifecycle.Go("waiting reloads", a.repeatWaitingReloads)
 	if cfg.RunTime.AutoReload && a.load != nil {
 		a.lifecycle.Every(autoreload.Interval, nil, a.autoReload(time.Now))
 	}

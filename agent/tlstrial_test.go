@@ -35,7 +35,7 @@ func TestReloadNamesAgentsWithoutCertificate(t *testing.T) {
 }
 
 // While no server answers, a reload takes neither a certificate of an outsider nor settings that a server has refused before.
-// Otherwise auto_reload_config would repeat it until an outage lets it through.
+// Otherwise the agent would repeat it until an outage lets it through.
 func TestSuspectSettingsWaitForAServer(t *testing.T) {
 	t.Parallel()
 	strict := keys{"verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true}

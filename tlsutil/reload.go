@@ -111,6 +111,15 @@ func (r *Replacement) TurnsForeign() bool {
 	return !r.next.cfg.InternalRPC.Issued && r.next.rpc.hasForeignCert() && !r.old.rpc.hasForeignCert()
 }
 
+// ChangesCA reports whether the change replaces both the certificate and the CAs for RPC, and the new certificate fits the new CAs.
+func (r *Replacement) ChangesCA() bool {
+	old, next := r.old.rpc, r.next.rpc
+	if old.cert == nil || old.pool == nil || next.cert == nil || next.pool == nil {
+		return false
+	}
+	return old.settings.certificate != next.settings.certificate && !old.pool.Equal(next.pool) && !next.hasForeignCert()
+}
+
 // Early reports whether the new certificate for RPC is not valid yet, so that Trial presents the old one.
 func (r *Replacement) Early() bool { return r.next.rpc.previous != nil }
 

@@ -103,6 +103,7 @@ var (
 	ProblemElections        = problemKind("elections", "The leader changes often.")
 	ProblemExpiry           = problemKind("expiry", "An agent's certificate expires soon.")
 	ProblemRenewal          = problemKind("renewal", "The renewal of an agent's certificate is overdue.")
+	ProblemReload           = problemKind("reload", "An agent's last reload has failed.")
 	ProblemOutsider         = problemKind("outsider", "Gossip or RPC with a non-member is refused.")
 	ProblemOverLimit        = problemKind("over-limit", "An agent has refused a request that exceeds a limit.")
 	ProblemConsulKey        = problemKind("consul-key", "The cluster uses Consul's CA, whose key is in snapshots.")
@@ -118,7 +119,7 @@ var (
 func (k ProblemKind) Severity() Severity {
 	switch k {
 	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemRenewal, ProblemOutsider, ProblemOverLimit, ProblemConsulKey,
-		ProblemTakeoverDeadline:
+		ProblemTakeoverDeadline, ProblemReload:
 		return SeverityNotice
 	case ProblemJoinToken, ProblemAbsent, ProblemKeyRotation: // reminders of a time that the operator has chosen
 		return SeverityNotice

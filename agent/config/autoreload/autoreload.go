@@ -79,8 +79,8 @@ var Backoff = sleep.Backoff{First: 5 * time.Second, Limit: 5 * time.Minute}
 
 // Watcher returns a function that reloads the configuration if a file has changed since the last reload. To avoid
 // reading a half-written file, the function waits until the files are unchanged between two calls. It retries a failed
-// reload, because the cause may lie outside these files: a server may not have the new CA yet, or its clock may be
-// behind.
+// reload, because the cause may lie outside these files: a port may be in use, or the new configuration may name a file
+// that does not exist yet.
 func Watcher(c Config) func() {
 	loaded := watchedFiles(c.Current()) // the files at the last reload, even a failed one
 	previous := loaded                  // the files at the previous call

@@ -27,12 +27,17 @@ import (
 // One server that accepts the new settings is enough, because CAs and certificates are changed agent by agent. During such a
 // change, some servers may refuse the settings that other servers already require. Servers that are down, or that also refuse the
 // old settings, are ignored: a reload must be able to repair an agent that is cut off, and to change an agent that is alone.
+//
+// If all agents get the certificate and the ca_file of a new CA at once, no server accepts them until one server goes first.
 
 // trialTimeout limits the time for all calls of a trial. Servers that do not answer by then count as
 // unreachable.
 const trialTimeout = 3 * time.Second
 
-// Trials runs the trials of one agent, and remembers their last refusal. The exported fields are required. Only one trial may run at a time.
+// ErrNotAccepted is in the errors of a trial. The same settings may pass later, when the servers have changed.
+var ErrNotAccepted = errors.New("the agent repeats this reload until a server accepts it, and a restart applies it at once")
+
+// Trials runs the trials of one agent, and remembers their refusals. The exported fields are required. Only one trial may run at a time.
 type Trials struct {
 	Node, Datacenter string
 	Server           bool
@@ -45,35 +50,45 @@ type Trials struct {
 	WouldRefuse func(*tlsutil.Configurator) (refused, plaintext []netip.Addr)
 	Log         hclog.Logger
 
-	refused tlsutil.Settings // the last settings that the servers have refused
+	refused []tlsutil.Settings // the settings that the servers have refused, and not accepted since
 }
 
 // Run runs the trial, and returns warnings for the report of the reload. A server confirms the new settings by accepting them,
-// provided that the new certificate is valid already. Run returns an error in three cases:
+// provided that the new certificate is valid already. Run returns ErrNotAccepted in three cases:
 //   - No server accepts the new settings, and at least one server refuses them but accepts the old settings.
 //   - No server confirms the new settings, and the servers have refused the same settings in an earlier trial.
 //   - No server confirms the new settings, verify_outgoing is on, and the CAs of this agent would stop verifying its certificate.
-func (t *Trials) Run(ctx context.Context, c *TLS) (warnings []string, err error) {
+//
+// With mayGoFirst, a change of the CA is applied even so: see tlsutil.Replacement.ChangesCA.
+func (t *Trials) Run(ctx context.Context, c *TLS, mayGoFirst bool) (warnings []string, err error) {
 	if !c.changesRPC() {
 		return nil, nil
 	}
 	newTLS := c.Trial()
 	anyAccepted, refusals := t.callServers(ctx, newTLS)
-	if len(refusals) > 0 && !anyAccepted {
-		t.refused = c.RPC()
-		return nil, fmt.Errorf("with the new TLS settings, this agent would lose contact with all servers: %s. "+
-			"To change the CA, first give all agents a ca_file with both CAs, and then the new certificates. "+
-			"To apply the change anyway, restart the agent",
-			strings.Join(refusals, "; "))
-	}
+	refusedByAll := len(refusals) > 0 && !anyAccepted
 	// If the new certificate is not valid yet, the trial has presented the old certificate, so its success does not confirm the
 	// new settings.
-	certNotValidYet := c.Early()
-	isConfirmed := anyAccepted && !certNotValidYet
-	if isConfirmed {
-		t.refused = tlsutil.Settings{}
-	} else if err := t.checkUnconfirmed(c); err != nil {
-		return nil, err
+	isConfirmed := anyAccepted && !c.Early()
+	goesFirst := mayGoFirst && c.ChangesCA()
+	switch {
+	case isConfirmed, goesFirst:
+		t.refused = slices.DeleteFunc(t.refused, func(s tlsutil.Settings) bool { return s == c.RPC() })
+	case refusedByAll:
+		if !slices.Contains(t.refused, c.RPC()) {
+			t.refused = append(t.refused, c.RPC())
+		}
+		return nil, fmt.Errorf("with the new TLS settings, this agent would lose contact with all servers: %s. "+
+			"To change the CA, first give all agents a ca_file with both CAs, and then the new certificates; %w",
+			strings.Join(refusals, "; "), ErrNotAccepted)
+	case slices.Contains(t.refused, c.RPC()):
+		return nil, fmt.Errorf("the servers refused these TLS settings earlier, and none has accepted them since; %w", ErrNotAccepted)
+	// A certificate is foreign if none of this agent's own CAs has signed it. A change to such a certificate is often a mistake.
+	case c.RPC().VerifyOutgoing && c.TurnsForeign():
+		return nil, fmt.Errorf("the new cert_file is not signed by a CA in ca_file, and no server has accepted it; %w", ErrNotAccepted)
+	}
+	if refusedByAll {
+		warnings = append(warnings, "NO OTHER SERVER ACCEPTS THE NEW CERTIFICATES. Give the other servers their new files, and reload them")
 	}
 	for _, refusal := range refusals {
 		warnings = append(warnings,
@@ -113,20 +128,6 @@ func warnOfOtherCA(c *TLS) (warnings []string) {
 				"Agents with the old ca_file are cut off until they have a ca_file with the new CA")
 	}
 	return warnings
-}
-
-// checkUnconfirmed returns an error if the new settings are too risky to apply without a server that has accepted them.
-func (t *Trials) checkUnconfirmed(c *TLS) error {
-	const restartAdvice = "To apply the change anyway, restart the agent"
-	switch newSettings := c.RPC(); {
-	// If no settings were refused, t.refused is zero. newSettings is never zero, because it has a MinVersion.
-	case newSettings == t.refused:
-		return errors.New("the servers refused these TLS settings earlier, and none has accepted them since. " + restartAdvice)
-	// A certificate is foreign if none of this agent's own CAs has signed it. A change to such a certificate is often a mistake.
-	case newSettings.VerifyOutgoing && c.TurnsForeign():
-		return errors.New("the new cert_file is not signed by a CA in ca_file, and no server has accepted it. " + restartAdvice)
-	}
-	return nil
 }
 
 // agentsUnableToUseTLS lists the agents at addrs that could not call this server over TLS once it uses newTLS, each with the

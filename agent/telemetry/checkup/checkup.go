@@ -65,6 +65,16 @@ func (c *Checkup) NoteRateLimit(name limit.Name, method string) {
 	}
 }
 
+// NoteReload records the result of the latest reload. waits means that the agent repeats the reload until a server accepts it.
+func (c *Checkup) NoteReload(err error, waits bool) {
+	current, other := health.ReloadFailed, health.ReloadWaits
+	if waits {
+		current, other = other, current
+	}
+	c.symptoms.Set(other, time.Now(), nil)
+	c.symptoms.Set(current, time.Now(), err)
+}
+
 // NoteUnknownToken records that the servers do not know a token, which may be one of this agent's.
 func (c *Checkup) NoteUnknownToken() { c.metUnknownToken.Store(true) }
 

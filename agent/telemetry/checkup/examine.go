@@ -99,8 +99,8 @@ func (c *Examiner) refusals() (list []health.Refusal) {
 // pausePerAgent spreads the calls with which agents examine themselves. All of them together make at most 100 calls a second.
 const pausePerAgent = 10 * time.Millisecond
 
-// pause returns how long this agent waits between two such calls.
-func (c *Examiner) pause(atLeast time.Duration) time.Duration {
+// Pause returns how long this agent waits between two such calls.
+func (c *Examiner) Pause(atLeast time.Duration) time.Duration {
 	return max(atLeast, time.Duration(c.LAN.NumAlive())*pausePerAgent)
 }
 
@@ -114,7 +114,7 @@ const (
 func (c *Examiner) examineTokens(now time.Time) {
 	dead := c.Tokens.Err()
 	c.symptoms.Set(health.DeadToken, now, dead)
-	pause := c.pause(tokenRecheck)
+	pause := c.Pause(tokenRecheck)
 	if isSuspect := dead != nil || c.metUnknownToken.Load(); !isSuspect {
 		pause *= routineFactor
 	}

@@ -42,7 +42,7 @@ func (c *Examiner) WatchServers(ctx context.Context) error {
 		switch {
 		case since.IsZero():
 			failure = nil
-		case time.Since(triedAt) >= c.pause(0): // in a small cluster, that is each round
+		case time.Since(triedAt) >= c.Pause(0): // in a small cluster, that is each round
 			triedAt = time.Now()
 			failure = c.tryServers(ctx)
 		}

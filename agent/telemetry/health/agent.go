@@ -31,6 +31,8 @@ const (
 	Expiring     Symptom = "expires"
 	Overdue      Symptom = "renewal"
 	CAExpiring   Symptom = "ca"
+	ReloadFailed Symptom = "reload"
+	ReloadWaits  Symptom = "waits"
 )
 
 // symptomRule is the problem for a symptom. NODE stands for the name of the agent.
@@ -71,6 +73,12 @@ var symptomRules = map[Symptom]symptomRule{
 	CAExpiring: {wire.ProblemCAExpiry,
 		"The cluster's CA on NODE expires within days, and the cluster stops when it does.",
 		"Replace the CA before it expires: lictor authority rotate"},
+	ReloadFailed: {wire.ProblemReload,
+		"The last reload of NODE has failed, so it does not use its current files.",
+		"Fix the error that lictor health shows on NODE, and run lictor reload there."},
+	ReloadWaits: {wire.ProblemReload,
+		"No server accepts the new TLS files or settings of NODE, so it keeps the old ones and repeats its reload.",
+		"If you are changing the CA, give the servers their new files. Otherwise fix the error that lictor health shows on NODE."},
 }
 
 // askForTheLink is the advice for an agent that has only announced its symptom. A renewal does not help if a CA is the cause.
