@@ -260,7 +260,7 @@ var snapshotRestoreCommand = &cli.Command{
 	Summary: "Restore the servers' state from a file or a backup",
 	About: "Replaces the servers' state with the state in a snapshot. Everything that was written after the snapshot was saved is " +
 		"lost. If the snapshot is damaged, nothing changes.\n" +
-		"The cluster keeps its current tokens and policies, unless you pass -acl. A snapshot from another cluster replaces them, " +
+		"The cluster keeps its current tokens and policies, unless you pass -acl. The first restore from another cluster replaces them, " +
 		"and so does every restore while the leader runs Consul. The command reports what it did not restore.\n" +
 		"FILE can be - for standard input. If there is no such file, FILE can be \"latest\" or another name from snapshot list. " +
 		"The command then downloads that backup from the servers, and asks for confirmation before restoring it.",

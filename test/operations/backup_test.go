@@ -307,14 +307,13 @@ func TestBackupInAStandbyBringsItsTokens(t *testing.T) {
 		harness.AwaitOutput(t, a, 0, "", "kv", "put", asRoot, "key", "value")
 	}
 	file := filepath.Join(c.Dir, "nightly.snap")
-	for night := range 2 {
-		if night == 1 {
-			harness.AwaitOutput(t, original, 0, "", "acl", "token", "create", asRoot, "-policy-name=global-management", "-accessor="+accessor,
-				"-secret="+app)
-		}
-		harness.AwaitOutput(t, original, 0, "Saved", "snapshot", "save", asRoot, file)
-		harness.AwaitOutput(t, standby, 0, "The tokens and policies were restored from the snapshot", "snapshot", "restore", asRoot, file)
-	}
+	const restored = "The tokens and policies were restored from the snapshot"
+	harness.AwaitOutput(t, original, 0, "Saved", "snapshot", "save", asRoot, file)
+	harness.AwaitOutput(t, standby, 0, restored, "snapshot", "restore", asRoot, file)
+	harness.AwaitOutput(t, original, 0, "", "acl", "token", "create", asRoot, "-policy-name=global-management", "-accessor="+accessor, "-secret="+app)
+	harness.AwaitOutput(t, original, 0, "Saved", "snapshot", "save", asRoot, file)
+	harness.AwaitOutput(t, standby, 0, "restore it with -acl", "snapshot", "restore", asRoot, file)
+	harness.AwaitOutput(t, standby, 0, restored, "snapshot", "restore", asRoot, "-acl", file)
 	harness.AwaitOutput(t, standby, 0, "value", "kv", "get", "-token="+app, "key")
 
 	harness.AwaitOutput(t, original, 0, "", "acl", "token", "delete", asRoot, "-accessor-id="+accessor)

@@ -12,10 +12,10 @@ import (
 // The "saved" objects are those in the snapshot, and the "current" objects are those that the cluster has before the restore.
 
 // writeAccessControl writes the ACL objects that the cluster has after a restore, and records the choice in report. The current
-// objects stay, so that a deleted token does not come back, unless the operator asks for the saved ones, or the snapshot is from another
-// cluster, of which this cluster is the successor or the standby. Then:
+// objects stay, so that a deleted token does not come back, unless the operator asks for the saved ones, or this is the first restore
+// of another cluster's data. Then:
 //
-//   - A snapshot with a management token replaces all objects. It also does so if this cluster has no ACLs of the same origin.
+//   - A snapshot with a management token replaces all objects.
 //   - In a secondary datacenter, a snapshot with local objects replaces only the local objects.
 //   - Any other snapshot replaces nothing, even if the operator asks. After a restore of ACLs from before their bootstrap,
 //     anyone could bootstrap again and get a management token.
@@ -23,7 +23,6 @@ func (m *merging) writeAccessControl(operatorAsked bool, report *wire.RestoreRep
 	savedHasManagement := m.saved.bootstrapIndex != 0 && m.saved.anonymousToken != nil
 	// A secondary datacenter has no management token of its own, and copies all but its local objects from the primary one.
 	isSecondary := m.saved.bootstrapIndex == 0 && m.current.bootstrapIndex == 0
-	wantsSaved := operatorAsked || m.isOfOtherCluster()
 	// saved and current are the objects that a restore can replace.
 	saved, current := m.saved.acl, m.current.acl
 	if isSecondary {
@@ -31,11 +30,11 @@ func (m *merging) writeAccessControl(operatorAsked bool, report *wire.RestoreRep
 	}
 	savedHasLocal := isSecondary && len(saved) > 0
 	switch {
-	case savedHasManagement && (wantsSaved || m.haveUnrelatedACLs()):
+	case savedHasManagement && (operatorAsked || m.haveUnrelatedACLs()):
 		// The saved objects replace all current ones.
 		report.ACL, report.Evicted = wire.ACLRestored, m.evictedWithTokens(saved)
 		m.write(saved...)
-	case savedHasLocal && wantsSaved:
+	case savedHasLocal && (operatorAsked || m.isFirstFromOtherCluster()):
 		// In a secondary datacenter, the replicated objects stay, and only the local ones are replaced.
 		report.ACL, report.Evicted = wire.ACLLocalRestored, m.evictedWithTokens(saved)
 		m.write(slices.DeleteFunc(m.current.acl, isLocal)...)
@@ -64,9 +63,16 @@ func (m *merging) isOfOtherCluster() bool {
 	return current.Named() && current.From != wire.FromUnnamed
 }
 
+// isFirstFromOtherCluster reports whether another cluster saved the snapshot, and this cluster has restored no such snapshot before. A
+// secondary datacenter cannot use haveUnrelatedACLs, because its anonymous token is a copy of the primary's.
+func (m *merging) isFirstFromOtherCluster() bool {
+	from := m.current.identity.From
+	return m.isOfOtherCluster() && (from == "" || from == wire.FromUnnamed)
+}
+
 // haveUnrelatedACLs reports whether the ACLs of the snapshot and those of the cluster were set up independently, or the
 // cluster has none yet. It compares the creation times of the anonymous tokens, which are never the same in two
-// clusters.
+// clusters. The first restore brings the saved anonymous token, so the result is false for each later one.
 func (m *merging) haveUnrelatedACLs() bool {
 	return m.current.bootstrapIndex == 0 || m.current.anonymousToken == nil || !m.current.anonymousToken.CreateTime.Equal(m.saved.anonymousToken.CreateTime)
 }

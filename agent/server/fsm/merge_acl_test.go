@@ -24,31 +24,35 @@ func restoreReport(t *testing.T, now *fsm.FSM, saved []byte, withACL bool) *wire
 	return report
 }
 
-// After its first restore, a standby has the same anonymous token as the original. Only the identities tell them apart.
-func TestAStandbyGetsTheTokensOfEachSnapshot(t *testing.T) {
+// A primary datacenter with the snapshot's anonymous token has had these ACLs before. A secondary one knows that only from its identity.
+func TestOnlyTheFirstRestoreBringsTokens(t *testing.T) {
 	t.Parallel()
 	type identity = wire.ClusterIdentity
 	for name, c := range map[string]struct {
 		saved, now identity
-		taken      bool
+		isFirst    bool
 	}{
-		"its own snapshot":                    {identity{ID: "a"}, identity{ID: "a"}, false},
-		"its own, after that of another":      {identity{ID: "a", From: "b"}, identity{ID: "a", From: "b"}, false},
-		"its own, from before an upgrade":     {identity{}, identity{ID: "a", From: wire.FromUnnamed}, false},
-		"its own, during a takeover":          {identity{}, identity{}, false},
-		"a standby":                           {identity{ID: "a"}, identity{ID: "b", From: "a"}, true},
-		"a standby that was upgraded":         {identity{ID: "a"}, identity{ID: "b", From: wire.FromUnnamed}, true},
-		"a standby without an identity":       {identity{ID: "a"}, identity{}, true},
-		"a standby of Consul":                 {identity{}, identity{ID: "b", From: wire.FromUnknown}, true},
-		"the original, back from its standby": {identity{ID: "b", From: "a"}, identity{ID: "a"}, true},
+		"its own snapshot":                  {identity{ID: "a"}, identity{ID: "a"}, false},
+		"its own, after that of another":    {identity{ID: "a", From: "b"}, identity{ID: "a", From: "b"}, false},
+		"its own, from before an upgrade":   {identity{}, identity{ID: "a", From: wire.FromUnnamed}, false},
+		"its own, during a takeover":        {identity{}, identity{}, false},
+		"a new cluster":                     {identity{ID: "a"}, identity{ID: "b"}, true},
+		"a new cluster that was upgraded":   {identity{ID: "a"}, identity{ID: "b", From: wire.FromUnnamed}, true},
+		"a new cluster without an identity": {identity{ID: "a"}, identity{}, true},
+		"a new cluster in place of Consul":  {identity{}, identity{ID: "b"}, true},
+		"rebuilt":                           {identity{ID: "a"}, identity{ID: "b", From: "a"}, false},
+		"rebuilt twice":                     {identity{ID: "a"}, identity{ID: "c", From: "b"}, false},
+		"rebuilt from Consul":               {identity{}, identity{ID: "b", From: wire.FromUnknown}, false},
 	} {
 		for _, secondary := range []bool{false, true} {
 			cluster := func(id identity, token string) *fsm.FSM {
-				root, tokens := "root", tokenSet(token)
+				root, tokens, born := "root", tokenSet(token), time.Unix(1e9, 0).UTC()
 				if secondary {
 					root, tokens.Tokens[0].Local = "", true
+				} else if c.isFirst && id == c.now {
+					born = born.Add(time.Hour)
 				}
-				f, apply := aclCluster(t, time.Unix(1e9, 0).UTC(), root)
+				f, apply := aclCluster(t, born, root)
 				apply(fsm.ACLToken, tokens)
 				if id.Named() {
 					f.Apply(&raft.Log{Index: 9, Type: raft.LogCommand, Data: fsm.MetadataEntry(state.IdentityChange(id))})
@@ -57,7 +61,7 @@ func TestAStandbyGetsTheTokensOfEachSnapshot(t *testing.T) {
 			}
 			saved, now := snapshot(t, cluster(c.saved, "saved")), cluster(c.now, "present")
 			for _, withACL := range []bool{false, true} {
-				got, want := accessors(restoreInto(t, now, saved, withACL, false, 99)), c.taken || withACL
+				got, want := accessors(restoreInto(t, now, saved, withACL, false, 99)), c.isFirst || withACL
 				if slices.Contains(got, "saved") != want || slices.Contains(got, "present") == want {
 					t.Errorf("%s, secondary %t, asked %t: the tokens are %q", name, secondary, withACL, got)
 				}
@@ -181,17 +185,21 @@ func TestWhichRestoresBringTokens(t *testing.T) {
 			fresh.restore(saved)
 			return fresh
 		}, true},
-		"a standby with writes of its own": {func(c, saved, standby cluster) cluster {
-			c.create("other")
-			c.remove("app")
-			standby.restore(c.save())
-			standby.create("initial management")
-			c.create("app")
-			standby.index += 1000
-			standby.create("login")
-			standby.restore(c.save())
-			return standby
-		}, true},
+		"deleted after a rebuild": {func(_, saved, fresh cluster) cluster {
+			fresh.restore(saved)
+			fresh.remove("app")
+			fresh.restore(saved)
+			return fresh
+		}, false},
+		"deleted after two rebuilds": {func(_, saved, fresh cluster) cluster {
+			fresh.restore(saved)
+			fresh.remove("app")
+			fresh.create("other")
+			third := newACLHistory(t, "c", 2, fresh.secondary)
+			third.restore(fresh.save())
+			third.restore(saved)
+			return third
+		}, false},
 	} {
 		for _, secondary := range []bool{false, true} {
 			for _, id := range []string{"a", ""} { // "" is a cluster that Consul runs
