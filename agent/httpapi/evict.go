@@ -28,6 +28,7 @@ type Eviction struct {
 
 	OldTokenCount int      // the number of valid ACL tokens that an evicted server has known
 	OldTokens     []string // the accessor IDs of the first hundred, the management tokens first
+	ServiceTokens []string // valid ACL tokens that may write the services of an evicted client, and may have been on the machine
 }
 
 // evict shuts the machine in the path out of the cluster. With "Force" in the body, it does not wait for agents that do not answer.
@@ -47,6 +48,6 @@ func (a *API) evict(w http.ResponseWriter, r *request) error {
 		KnowsAll: reply.KnowsAll, Datacenter: a.cfg.Data.Datacenter,
 		OtherNames: orEmpty(reply.OtherNames), JoinTokens: orEmpty(reply.JoinTokens), ComeBack: orEmpty(reply.ComeBack),
 		Admitted: orEmpty(reply.Admitted), WaysIn: orEmpty(reply.WaysIn),
-		OldTokenCount: reply.OldTokenCount, OldTokens: orEmpty(reply.OldTokens),
+		OldTokenCount: reply.OldTokenCount, OldTokens: orEmpty(reply.OldTokens), ServiceTokens: orEmpty(reply.ServiceTokens),
 	})
 }

@@ -231,7 +231,7 @@ func (a *API) table() []route {
 		{rotateKeyPath, put, operators, byServers, a.keyringRotate,
 			doc{"", "keyring:write", "rotates the gossip key, and waits up to 20 seconds"}},
 		{"/v1/operator/evict/", put, authority, byServers, named("node name", a.onlyOnServers(evictMachine, a.evict)),
-			doc{"NODE", "operator:write keyring:write", "evicts a machine; accepts `Force`. `WaysIn` and `OldTokens` list what remains"}},
+			doc{"NODE", "operator:write keyring:write", "evicts a machine; accepts `Force`. `WaysIn`, `OldTokens` and `ServiceTokens` list what remains"}},
 		{"/v1/operator/encryption/verify", put, operators, operatorRights, a.encryptionVerify,
 			doc{"", "", "[tests all ports](encryption-tests.md); `?lan`; 429 during another test"}},
 		{"/v1/operator/raft/configuration", get, anyone, byServers, a.raftConfiguration, doc{"", "operator:read", "servers"}},

@@ -34,6 +34,7 @@ func (s *Server) addFacts(v *health.View) {
 	_, plan := s.State().SecurePlan(nil)
 	v.Records.Unprotected = members.Unprotected(s.cfg.ServerMembers(), plan)
 	v.Records.Backup = s.snapshots.Backups.Problem()
+	v.Found = append(v.Found, s.snapshots.Backups.Notices()...)
 	v.Replication = s.Access.Replication()
 	v.Records.AuditSinks = members.FailingSinks(flagged)
 }

@@ -46,8 +46,9 @@ type BackupList struct {
 	Missing  []string `json:",omitempty"` // for each server whose folder could not be read, its name and the reason
 }
 
-// BackupTrouble reports that backups are configured, but are not being made. There are two cases:
+// BackupTrouble reports that backups are configured, but are not being made. There are three cases:
 //   - No backup has succeeded for more than twice the Interval.
+//   - The backup after an eviction or a revocation has failed.
 //   - The leader has suspended backups on purpose, for example during a takeover, or because a backup would lose its encryption.
 //     Error has the reason.
 type BackupTrouble struct {

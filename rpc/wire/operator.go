@@ -235,8 +235,8 @@ type SnapshotRequest struct {
 	Name string `codec:",omitempty"`
 	// Local asks a server only about its own backups or memory. Only servers of the same datacenter may set it.
 	Local bool `codec:",omitempty"`
-	// Summary, together with SnapshotList and Local, asks only whether the server makes backups, and from which clusters it
-	// has backups. The leader sends this request on its own behalf, so it needs no token.
+	// Summary, together with SnapshotList and Local, asks only whether the server makes backups, and for the index of
+	// each cluster's oldest backup. The leader sends this request on its own behalf, so it needs no token.
 	Summary bool `codec:",omitempty"`
 	// From is the address of the program that sent the request to an agent (see WriteRequest.From).
 	From string `codec:",omitempty"`

@@ -106,6 +106,7 @@ var (
 	ProblemReload           = problemKind("reload", "An agent's last reload has failed.")
 	ProblemOutsider         = problemKind("outsider", "Gossip or RPC with a non-member is refused.")
 	ProblemOverLimit        = problemKind("over-limit", "An agent has refused a request that exceeds a limit.")
+	ProblemBackupsGone      = problemKind("backups-gone", "The leader has found none of the earlier backups.")
 	ProblemConsulKey        = problemKind("consul-key", "The cluster uses Consul's CA, whose key is in snapshots.")
 	ProblemStolenCA         = problemKind("stolen-ca", "Programs may still trust a CA whose key was stolen.")
 	ProblemCrossSignature   = problemKind("cross-signature", "Programs that trust an earlier CA will stop working when its cross-signature ends.")
@@ -119,7 +120,7 @@ var (
 func (k ProblemKind) Severity() Severity {
 	switch k {
 	case ProblemNoSpare, ProblemElections, ProblemExpiry, ProblemRenewal, ProblemOutsider, ProblemOverLimit, ProblemConsulKey,
-		ProblemTakeoverDeadline, ProblemReload:
+		ProblemTakeoverDeadline, ProblemReload, ProblemBackupsGone:
 		return SeverityNotice
 	case ProblemJoinToken, ProblemAbsent, ProblemKeyRotation: // reminders of a time that the operator has chosen
 		return SeverityNotice

@@ -238,6 +238,10 @@ type Eviction struct {
 	// AbsentServers are the names of the servers that have missed the eviction, and could form a quorum with the machine. The leader removes
 	// each when it is back.
 	AbsentServers []string `json:",omitempty"`
+	// Services are the names of the services that a client agent had in the catalog. SoleTokens has, for each of them, the accessor ID of the
+	// only ACL token that could write it before the eviction. It is "" if there were several or none, and missing until the leader knows.
+	Services   []string          `json:",omitempty"`
+	SoleTokens map[string]string `json:",omitempty"`
 	// ACLCutoff is the beginning of the eviction for a client agent, and its end for a server.
 	ACLCutoff ACLCutoff `json:",omitzero"`
 

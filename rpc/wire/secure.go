@@ -314,6 +314,8 @@ type EvictReply struct {
 	// management tokens first.
 	OldTokenCount int      `codec:",omitempty" json:",omitempty"`
 	OldTokens     []string `codec:",omitempty" json:",omitempty"`
+	// ServiceTokens describes the valid ACL tokens that may write the services of a client agent, and that may or may not be on the machine.
+	ServiceTokens []string `codec:",omitempty" json:",omitempty"`
 
 	OtherNames []string `codec:",omitempty"` // further names of the machine, which are revoked too
 	// ComeBack are the members that were away while the CA changed, and get a certificate by themselves. Admitted are those that the

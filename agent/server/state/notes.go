@@ -14,13 +14,14 @@ import (
 // Backups have several notes, so that the two writers cannot overwrite each other: the leader writes BackupsKey, and a restore writes
 // RestoredKey and RestoresKey.
 const (
-	FinishedKey = LictorPrefix + "only"                 // an operator has finished the takeover
-	LostKey     = LictorPrefix + "lost/servers"         // see Lost
-	BackupsKey  = LictorPrefix + "backups/status"       // see Backups
-	IdentityKey = LictorPrefix + "cluster/identity"     // see Store.Identity
-	RestoredKey = LictorPrefix + "backups/restored"     // see WasRestored
-	RestoresKey = LictorPrefix + "backups/restores"     // see Restores
-	LeafTTLKey  = LictorPrefix + "consul/leaf-cert-ttl" // see Store.LeafTTL
+	FinishedKey  = LictorPrefix + "only"                 // an operator has finished the takeover
+	LostKey      = LictorPrefix + "lost/servers"         // see Lost
+	BackupsKey   = LictorPrefix + "backups/status"       // see Backups
+	IdentityKey  = LictorPrefix + "cluster/identity"     // see Store.Identity
+	RestoredKey  = LictorPrefix + "backups/restored"     // see WasRestored
+	RestoresKey  = LictorPrefix + "backups/restores"     // see Restores
+	LeafTTLKey   = LictorPrefix + "consul/leaf-cert-ttl" // see Store.LeafTTL
+	ACLOriginKey = LictorPrefix + "acl/origin"           // see Store.ACLOrigin
 )
 
 // readNote decodes the note in k. The result is empty if k is nil or cannot be read: the next note then replaces it.
@@ -68,7 +69,15 @@ type Backups struct {
 	Target   string    // where that backup is stored, and to which key it is encrypted
 	Restore  uint64    `json:",omitempty"` // Restores.Last when that backup began
 	// NewestFollowsRestore means that a restore has caused that backup.
-	NewestFollowsRestore bool `json:",omitempty"`
+	NewestFollowsRestore bool   `json:",omitempty"`
+	Removal              uint64 `json:",omitempty"` // Store.LastRemoval when that backup began
+	// LastRegular is set if that backup is an extra one, outside the schedule. It is the time of the last backup that was not.
+	LastRegular time.Time `json:",omitzero"`
+
+	// Unseen is the index of the newest backup at a time when the leader found none, until all servers have answered. If none of them has
+	// such a backup, the leader sets FoundGone to the present time.
+	Unseen    uint64    `json:",omitempty"`
+	FoundGone time.Time `json:",omitzero"`
 
 	Error string // the error of the last attempt, or ""
 	Held  bool   // the leader makes no backups on purpose, and Error says why
@@ -111,3 +120,17 @@ func IdentityIn(k *ConsulObject) wire.ClusterIdentity { return readNote[wire.Clu
 
 // IdentityChange returns the change that stores an identity.
 func IdentityChange(c wire.ClusterIdentity) MetadataChange { return noteChange(IdentityKey, c) }
+
+// ACLOrigin identifies the primary datacenter from which this one has replicated its ACLs, by the creation time of that datacenter's
+// anonymous token. It is zero if no leader has recorded it.
+func (s *Store) ACLOrigin() time.Time {
+	return readNote[time.Time](metadata(s.read(nil), nil, ACLOriginKey))
+}
+
+// ACLOriginChange returns the change that stores the result of ACLOrigin.
+func ACLOriginChange(origin time.Time) MetadataChange {
+	if origin.IsZero() {
+		return MetadataChange{Key: ACLOriginKey}
+	}
+	return noteChange(ACLOriginKey, origin.UTC())
+}

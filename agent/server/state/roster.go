@@ -26,6 +26,7 @@ const (
 	evictionsKey     = RosterPrefix + "evictions"      // the evictions that are not finished
 	evictedPrefix    = RosterPrefix + "evicted/"       // followed by the node name in lower case
 	evictedNodesKey  = RosterPrefix + "restored-nodes" // see EvictedNodes
+	servicesPrefix   = RosterPrefix + "services/"      // followed by the node name in lower case
 	foundNodePrefix  = RosterPrefix + "found-node/"    // followed by the node name in lower case
 	datacenterPrefix = RosterPrefix + "datacenter/"    // followed by the name of another datacenter
 )
@@ -243,6 +244,29 @@ func (s *Store) FinishedEvictions() iter.Seq[*wire.Eviction] {
 		}
 		return nil // it is stored under each further name of its machine too
 	})
+}
+
+// RevokedServices returns the names of the services that a node had when it was revoked. Its eviction needs them, and deletes the note.
+func (s *Store) RevokedServices(node string) []string {
+	return readNote[[]string](metadata(s.read(nil), nil, servicesPrefix+fold(node)))
+}
+
+// RevokedServicesChange returns the change that stores the result of RevokedServices.
+func RevokedServicesChange(node string, services []string) MetadataChange {
+	if len(services) == 0 {
+		return MetadataChange{Key: servicesPrefix + fold(node)}
+	}
+	return noteChange(servicesPrefix+fold(node), services)
+}
+
+// LastRemoval returns an index that changes when a machine is revoked, when its eviction finishes, and when that result changes. ws
+// watches only the first of these: also watch Evictions.
+func (s *Store) LastRemoval(ws WatchSet) uint64 {
+	last := lastIndex(s.read(ws), ws, scopeRevocations)
+	for note := range notesBelow(s, evictedPrefix, func(note *ConsulObject) *ConsulObject { return note }) {
+		last = max(last, note.ModifyIndex)
+	}
+	return last
 }
 
 // FinishedEvictionChange returns the change that stores the result of FinishedEviction.

@@ -6,10 +6,11 @@
 //
 // Each file name contains an ID of the cluster, which a restore does not change. A cluster deletes only files with its
 // own ID. A new cluster that finds the backups of another cluster makes no backups until it is restored: its empty
-// state must not become the latest backup. Each restore is followed by a backup.
+// state must not become the latest backup. Each restore is followed by a backup, and so is each eviction: see due.go.
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -17,6 +18,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -56,6 +58,11 @@ func (s Settings) destination() string {
 // that of the last backup, a new backup is due at once.
 func (s Settings) target(ca CAKey) string {
 	return s.Endpoint + " " + s.destination() + " " + s.EncryptTo + ca.ID
+}
+
+// isPlaceOf reports whether a result of target is that of these settings, with any CA.
+func (s Settings) isPlaceOf(target string) bool {
+	return strings.HasPrefix(target, s.target(CAKey{}))
 }
 
 // Server is a server of this datacenter.
@@ -150,10 +157,8 @@ func (b *Backups) Lead(ctx context.Context) {
 		b.restart = cancel
 		b.mu.Unlock()
 		for round.Err() == nil {
-			select {
-			case <-time.After(b.step(round, s)):
-			case <-round.Done():
-			}
+			before := removalsIn(b.cfg.State(), nil)
+			b.pause(round, b.step(round, s), before)
 		}
 		cancel()
 	}
@@ -162,9 +167,7 @@ func (b *Backups) Lead(ctx context.Context) {
 var errCannotWriteNote = errors.New(
 	"backups begin when all servers run this release and the takeover from Consul is finished. Until then, use: lictor snapshot save")
 
-// step makes a backup if one is due, and returns how long to wait for the next step. A backup is due if the last good one is
-// older than the interval, if the last attempt has failed, if the target (see Settings.target) has changed, or if a snapshot
-// was restored since.
+// step makes a backup if one is due, and returns how long to wait for the next step.
 func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 	if !s.enabled() {
 		b.stepWithoutSettings(ctx)
@@ -177,22 +180,18 @@ func (b *Backups) step(ctx context.Context, s Settings) time.Duration {
 	}
 	err := b.recordSchedule(ctx, s.Interval)
 	if err == nil {
-		note := b.cfg.State().Backups()
 		ca, caErr := b.caKey(s)
-		// The age is negative if the clock of the last leader was ahead. A backup that is far in the future is not recent.
-		age := time.Since(note.LastGood)
-		clockTolerance := retry
-		isRecent := age > -clockTolerance && age < s.Interval
-		followsRestore := note.Restore != b.cfg.State().Restores().Last
-		if note.Target == s.target(ca) && note.Error == "" && isRecent && !followsRestore {
-			// No backup is due. Look again within retryPause, so that a new CA does not wait for the end of the interval.
-			return min(s.Interval-age, retryPause)
+		noneFound := b.lookForBackups(ctx, s)
+		note := b.cfg.State().Backups()
+		kind, wait := nextBackup(b.cfg.State(), s, ca, noneFound)
+		if wait > 0 {
+			return min(wait, retryPause) // so that a new CA does not wait for the end of the interval
 		}
 		if caErr != nil {
 			b.cfg.Log.Warn("the backup will lack the private key of the CA: copy data_dir/authority/ca-key.pem from another server",
 				"error", caErr)
 		}
-		err = b.attempt(ctx, s, note, ca)
+		err = b.attempt(ctx, s, note, ca, kind)
 	}
 	if err == nil || ctx.Err() != nil {
 		b.mu.Lock()
@@ -288,7 +287,7 @@ func (b *Backups) stepWithoutSettings(ctx context.Context) {
 var errForeignBackups = errors.New("this cluster is new, and will not store backups next to those of another cluster")
 
 // attempt makes one backup, and then deletes old ones.
-func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, ca CAKey) error {
+func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, ca CAKey, kind backupKind) error {
 	if err := b.checkOtherServers(s); err != nil {
 		return err
 	}
@@ -298,7 +297,8 @@ func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, c
 		ctx, cancel = context.WithTimeoutCause(ctx, limit, fmt.Errorf("%s did not accept the backup within %s", s.destination(), limit))
 		defer cancel()
 	}
-	restores := b.cfg.State().Restores() // read before the snapshot is taken, so that a restore in between gets its own backup
+	// Read these before the snapshot is taken, so that a restore or an eviction in between gets its own backup.
+	restores, removal := b.cfg.State().Restores(), b.cfg.State().LastRemoval(nil)
 	newBackup := wire.Backup{Time: time.Now().UTC(), Cluster: note.Cluster, Encrypted: s.EncryptTo != "", Restored: b.cfg.State().WasRestored()}
 	var dest store
 	err := b.detach(ctx, func() (err error) {
@@ -319,24 +319,28 @@ func (b *Backups) attempt(ctx context.Context, s Settings, note state.Backups, c
 	if err != nil {
 		return err
 	}
-	followsRestore := note.Restore != restores.Last
+	var lastRegular time.Time
+	if kind == extra {
+		lastRegular = cmp.Or(note.LastRegular, note.LastGood)
+	}
 	// Writing the note also proves that this server is still the leader, before it deletes anything.
 	if err := b.updateNote(ctx, func(note *state.Backups) {
 		note.LastGood, note.Newest, note.Target, note.Restore = newBackup.Time, newBackup.Name, s.target(ca), restores.Last
-		note.NewestFollowsRestore, note.Error, note.Held = followsRestore, "", false
+		note.NewestFollowsRestore, note.Removal, note.LastRegular = kind == afterRestore, removal, lastRegular
+		note.Error, note.Held = "", false
 	}); err != nil {
 		return err
 	}
 	b.cfg.Log.Info("saved a backup and read it back", "to", s.destination(), "name", newBackup.Name, "bytes", newBackup.Size)
 	deleteOld := func() error {
-		// An operator may try one backup after the other. Those attempts must not push out the backups that are still to try.
-		switch {
-		case !followsRestore:
-			return b.prune(ctx, dest, newBackup, s.Keep)
-		case note.NewestFollowsRestore && note.Target == s.target(ca) && note.Newest != newBackup.Name:
-			return dest.remove(ctx, note.Newest)
+		var err error
+		if kind.replacesNewest(note) && s.isPlaceOf(note.Target) && note.Newest != newBackup.Name {
+			err = removeReplaced(ctx, dest, note.Newest)
 		}
-		return nil
+		if kind == regular {
+			err = cmp.Or(err, b.prune(ctx, dest, newBackup, s.Keep))
+		}
+		return err
 	}
 	if err := b.detach(ctx, deleteOld); err != nil && !errors.Is(err, context.Canceled) {
 		b.cfg.Log.Warn("could not delete old backups", "from", s.destination(), "error", err)

@@ -122,19 +122,21 @@ func (b *Backups) list(ctx context.Context, s Settings, req *wire.SnapshotReques
 var leaderListRequest = &wire.SnapshotRequest{Summary: true}
 
 // summary returns what a caller without a token may learn of a list: whether the server makes backups, and one entry for each
-// cluster that has backups there. See wire.SnapshotRequest.Summary.
+// cluster that has backups there, with the index of its oldest one. See wire.SnapshotRequest.Summary.
 func summary(list *wire.BackupList) *wire.BackupList {
 	short := &wire.BackupList{}
 	if list.Place != "" {
 		short.Place = "the place of another server"
 	}
-	for _, x := range list.Backups {
+	for _, x := range slices.SortedFunc(slices.Values(list.Backups), byIndex) {
 		if !slices.ContainsFunc(short.Backups, func(known wire.Backup) bool { return known.Cluster == x.Cluster }) {
-			short.Backups = append(short.Backups, wire.Backup{Name: x.Cluster, Cluster: x.Cluster})
+			short.Backups = append(short.Backups, wire.Backup{Name: fmt.Sprint(x.Cluster, "-", x.Index), Cluster: x.Cluster, Index: x.Index})
 		}
 	}
 	return short
 }
+
+func byIndex(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) }
 
 // localRequest returns the request with which another server is asked for its own backups, with the token of the user.
 func localRequest(req *wire.SnapshotRequest, op int) *wire.SnapshotRequest {
@@ -198,7 +200,6 @@ func latest(list *wire.BackupList, note state.Backups, wasRestored bool) (string
 		cluster = note.Cluster
 	}
 	ofCluster := slices.DeleteFunc(slices.Clone(list.Backups), func(x wire.Backup) bool { return x.Cluster != cluster })
-	byIndex := func(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) }
 	first, last := slices.MinFunc(ofCluster, byIndex), slices.MaxFunc(ofCluster, byIndex)
 	if cluster == note.Cluster && wasRestored && !last.Restored {
 		return "", errors.New("this cluster has made no backup since it was restored from another one")

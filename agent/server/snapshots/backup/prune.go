@@ -3,7 +3,9 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 
@@ -27,6 +29,15 @@ func (b *Backups) prune(ctx context.Context, dest store, newBackup wire.Backup, 
 		err = cmp.Or(err, b.pruneVersions(ctx, versioned, backups, newBackup, keepCount))
 	}
 	return err
+}
+
+// removeReplaced deletes a backup whose place a newer one has taken. It may be in the folder of an earlier leader, or under retention. It
+// then stays until prune deletes it.
+func removeReplaced(ctx context.Context, dest store, name string) error {
+	if err := dest.remove(ctx, name); err != nil && !errors.Is(err, fs.ErrNotExist) && !isRetained(err) {
+		return err
+	}
+	return nil
 }
 
 // pruneVersions frees the space of deleted backups in a bucket with versioning. It removes the versions only of backups that
@@ -63,7 +74,7 @@ func (b *Backups) pruneVersions(ctx context.Context, dest *bucket, listed []wire
 // keepCount-1 of them. The Raft index gives their order, because the clocks of the servers may differ.
 func surplus(backups []wire.Backup, newBackup wire.Backup, keepCount int) []wire.Backup {
 	old := slices.DeleteFunc(slices.Clone(backups), func(x wire.Backup) bool { return x.Cluster != newBackup.Cluster || x.Index >= newBackup.Index })
-	slices.SortFunc(old, func(x, y wire.Backup) int { return cmp.Compare(x.Index, y.Index) })
+	slices.SortFunc(old, byIndex)
 	return old[:max(0, len(old)-(keepCount-1))]
 }
 

@@ -35,16 +35,18 @@ func timeWithoutBackup(status state.Backups) time.Duration {
 	return min(time.Since(status.LastGood), time.Since(status.Since))
 }
 
-// Problem describes what is wrong with the backups, or returns nil. There is a problem in two cases:
+// Problem describes what is wrong with the backups, or returns nil. There is a problem in three cases:
 //
 //   - Backups are on, and none has succeeded for more than two intervals.
+//   - The backup after an eviction or a revocation has failed.
 //   - The leader has suspended backups on purpose. The possible reasons are errCannotWriteNote, errForeignBackups and
 //     errLessEncrypted.
 func (b *Backups) Problem() *wire.BackupTrouble {
 	status := b.status()
 	isOverdue := status.Interval != 0 && timeWithoutBackup(status)/2 > status.Interval
 	isSuspended := status.Held
-	if !isOverdue && !isSuspended {
+	lacksEviction := status.Error != "" && status.Newest != "" && status.Removal != b.cfg.State().LastRemoval(nil)
+	if !isOverdue && !isSuspended && !lacksEviction {
 		return nil
 	}
 	t := &wire.BackupTrouble{Interval: status.Interval.String(), Error: status.Error}
