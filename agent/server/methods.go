@@ -74,7 +74,8 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		Datacenter: cfg.Datacenter, NodeID: cfg.NodeID, Router: cfg.Router, Consensus: raft.Raft,
 		State: raft.State, Lookup: cfg.Lookup, Log: log, OnLimit: cfg.Port.OnLimit,
 	}
-	control := access.Config{Server: server, Settings: cfg.ACL}
+	mayWriteNotes := func() bool { return raft.FSM != nil && raft.FSM.MayWriteNotes() }
+	control := access.Config{Server: server, Settings: cfg.ACL, MayWriteNotes: mayWriteNotes}
 	if cfg.LAN != nil {
 		control.Query = func(name string, payload []byte) error {
 			_, err := cfg.LAN.Query(name, payload, nil)
@@ -114,7 +115,7 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 	}, m.calls)
 	m.Security = security.New(security.Config{
 		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: m.remoteGossip, Raft: raft.Operator, Access: m.Access, Settings: cfg.Security,
-		MayWriteNotes: func() bool { return raft.FSM != nil && raft.FSM.MayWriteNotes() }, AppliedIndex: raft.AppliedIndex,
+		MayWriteNotes: mayWriteNotes, AppliedIndex: raft.AppliedIndex,
 	}, m.calls)
 	allowsByDefault := !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write
 	if cfg.IntentionPolicy != "" {

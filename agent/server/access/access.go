@@ -29,6 +29,8 @@ type Config struct {
 	Settings Settings
 	// Query sends a gossip query to the LAN pool. It is nil if there are no agents to ask for their needs.
 	Query func(name string, payload []byte) error
+	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
+	MayWriteNotes func() bool
 }
 
 // Settings has the settings of access control by tokens. The zero value turns it off.

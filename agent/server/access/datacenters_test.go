@@ -246,58 +246,6 @@ func TestReplicationGoesOn(t *testing.T) {
 	}
 }
 
-// The primary datacenter has lost its data, and starts again with the same configuration. The copies may be the last
-// ones, so they stay until the primary has its tokens back, or the operator wants those of the new one.
-func TestPrimaryIsFoundedAnew(t *testing.T) {
-	t.Parallel()
-	d := startDatacenters(t, nil)
-	old := d.east
-	newPolicy(t, old.Methods, "a", fmt.Sprintf(readsKeys, "a"))
-	servertest.AnswerTo[wire.ACLRole](t, old.Methods, "ACL.RoleSet", &wire.ACLSetRequest[wire.ACLRole]{
-		Object: wire.ACLRole{Name: "r", Policies: []wire.ACLLink{{Name: "a"}}}, Create: true, WriteRequest: root(),
-	})
-	token := newToken(t, old.Methods, wire.ACLToken{Roles: []wire.ACLLink{{Name: "r"}}})
-	d.lead(d.west[0])
-	west := d.west[0]
-	expect.Eventually(t, "everything is copied", func() bool { return may(west.Methods, token.SecretID, "a") && d.status().Running })
-
-	d.lead(nil)
-	c := &servertest.Cluster{}
-	d.east = servertest.StartNode(t, c, "e", servertest.Options{Datacenter: "dc1", ACL: access.Settings{Enabled: true, PrimaryDatacenter: "dc1", InitialManagement: servertest.RootSecret}})
-	c.Lead(d.east.Raft)
-	if err := d.east.Access.Seed(servertest.Context(t)); err != nil {
-		t.Fatal(err)
-	}
-	d.connect()
-	applies := west.Raft.Applies
-	d.lead(west)
-	refused := map[string]bool{}
-	expect.Eventually(t, "the status says what to do, for each kind", func() bool {
-		kind, why, _ := strings.Cut(d.status().LastErrorMessage, ": ")
-		refused[kind] = strings.Contains(why, "restore a snapshot of dc1 there")
-		return refused["policies"] && refused["roles"] && refused["tokens"] && !d.status().Running
-	})
-	d.lead(nil)
-	if !may(west.Methods, token.SecretID, "a") || west.Raft.Applies != applies {
-		t.Errorf("the copies have changed; %d log entries", west.Raft.Applies-applies)
-	}
-
-	renewed := d.east
-	d.east = old // as if its data was restored
-	d.connect()
-	d.lead(west)
-	later := newToken(t, old.Methods, wire.ACLToken{Roles: []wire.ACLLink{{Name: "r"}}})
-	expect.Eventually(t, "copies again", func() bool { return may(west.Methods, later.SecretID, "a") && d.status().Running })
-
-	d.lead(nil)
-	d.east = renewed
-	d.connect()
-	_, anonymous := west.Raft.FSM.State().ACLToken(nil, wire.ACLAnonymousAccessor)
-	applyTo(t, west.Raft, fsm.ACLBootstrap, &state.ACLBootstrapRequest{Token: *anonymous}) // it was the primary for a moment
-	d.lead(west)
-	expect.Eventually(t, "takes over what the new primary has", func() bool { return !may(west.Methods, token.SecretID, "a") && d.status().Running })
-}
-
 // Without acl:write, the primary datacenter hides the secrets of tokens. Nothing may be copied then.
 func TestReplicationRefusesHiddenSecrets(t *testing.T) {
 	t.Parallel()

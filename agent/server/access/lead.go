@@ -90,7 +90,7 @@ func (e *Control) Lead(ctx context.Context) {
 //
 //   - It creates the built-in policies, and updates those that permit too little.
 //   - In the primary datacenter, it creates the anonymous token.
-//   - If this datacenter was a secondary and has become the primary, it makes the replicated tokens its own.
+//   - If this datacenter was a secondary and has become the primary, it makes the replicated objects its own.
 //   - It starts the tracking of token use (see uses.go).
 //   - In the primary datacenter, it creates the token of acl.tokens.initial_management.
 func (e *Control) Seed(ctx context.Context) error {
@@ -107,7 +107,7 @@ func (e *Control) Seed(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := e.adoptReplicatedTokens(ctx); err != nil {
+	if err := errors.Join(e.forgetOrigin(ctx), e.adoptReplicatedTokens(ctx)); err != nil {
 		return err
 	}
 	return errors.Join(e.startTrackingTokenUse(ctx), e.seedManagement(ctx))

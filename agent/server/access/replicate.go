@@ -35,8 +35,6 @@ const (
 	// rounds in quick succession, rounds are copyPause apart, and each handles many changes.
 	copyBurst = 20
 	copyPause = 500 * time.Millisecond
-	// maxSampledTokens is how many replicated tokens checkPrimary looks for in the primary datacenter.
-	maxSampledTokens = 256
 )
 
 // copyBackoff spaces the attempts after a failure.
@@ -154,21 +152,17 @@ func measureCopy(kind string, idx uint64, err error) {
 // replicateOnce waits until the primary's index differs from knownIndex, or for copyWait. Then it makes the local copies equal to the
 // primary's objects. It returns the index for the next call.
 func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], knownIndex uint64) (uint64, error) {
-	var listed wire.ACLListReply[T]
-	list := &wire.ACLListRequest{GlobalOnly: true, QueryOptions: wire.QueryOptions{MinQueryIndex: knownIndex, MaxQueryTime: copyWait}}
-	list.Datacenter = e.cfg.Settings.PrimaryDatacenter
-	if err := e.askPrimary(ctx, c.list, list, &list.QueryOptions, &listed); err != nil {
-		return 0, fmt.Errorf("failed to retrieve remote ACL %s: %w", c.kind, err)
+	listed, err := listInPrimary(ctx, e, c, knownIndex)
+	if err != nil {
+		return 0, err
 	}
 	if err := c.check(listed.Objects); err != nil {
 		return 0, err
 	}
-	changed, obsolete := c.diff(e.cfg.State(), listed.Objects)
-	if len(changed)+len(obsolete) > 0 {
-		if err := e.checkPrimary(ctx); err != nil {
-			return 0, fmt.Errorf("%s: %w", c.kind, err)
-		}
+	if err := e.checkPrimary(ctx); err != nil {
+		return 0, fmt.Errorf("%s: %w", c.kind, err)
 	}
+	changed, obsolete := c.diff(e.cfg.State(), listed.Objects)
 	if err := deleteCopies(ctx, e, c, obsolete); err != nil {
 		return 0, err
 	}
@@ -202,6 +196,17 @@ func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], know
 	return listed.Index, nil
 }
 
+// listInPrimary returns the primary's objects of one kind. Unless knownIndex is 0, it is a blocking query.
+func listInPrimary[T any](ctx context.Context, e *Control, c replicator[T], knownIndex uint64) (*wire.ACLListReply[T], error) {
+	var listed wire.ACLListReply[T]
+	list := &wire.ACLListRequest{GlobalOnly: true, QueryOptions: wire.QueryOptions{MinQueryIndex: knownIndex, MaxQueryTime: copyWait}}
+	list.Datacenter = e.cfg.Settings.PrimaryDatacenter
+	if err := e.askPrimary(ctx, c.list, list, &list.QueryOptions, &listed); err != nil {
+		return nil, fmt.Errorf("failed to retrieve remote ACL %s: %w", c.kind, err)
+	}
+	return &listed, nil
+}
+
 // diff compares the local copies with the objects that the primary has listed. It returns the listed objects that are new or
 // changed, and the IDs of the copies that the primary does not have.
 func (c replicator[T]) diff(s *state.Store, listed []*T) (changed []*T, obsoleteIDs []string) {
@@ -218,48 +223,6 @@ func (c replicator[T]) diff(s *state.Store, listed []*T) (changed []*T, obsolete
 	}
 	// Built-in objects are never deleted. The primary may lack some, because older releases of Consul have fewer of them.
 	return changed, slices.DeleteFunc(slices.Collect(maps.Keys(unmatched)), state.BuiltinACL)
-}
-
-// checkPrimary returns an error if the primary datacenter has lost its data and was set up again. The copies in this datacenter
-// may then be the only ones left, so they must not change. The primary passes the check if it still has one token of a sample of
-// the copies.
-//
-// The check is skipped in two cases:
-//
-//   - Tokens are not replicated, so there are none to compare.
-//   - This datacenter has an ACLBootstrapIndex, so it has been a primary. Either it had its own tokens before it became a secondary,
-//     or the operator has made it the primary for a moment, in order to skip this check and get rid of the old copies.
-func (e *Control) checkPrimary(ctx context.Context) error {
-	s, dc := e.cfg.State(), e.cfg.Settings.PrimaryDatacenter
-	if !e.cfg.Settings.ReplicateTokens || s.ACLBootstrapIndex() != 0 {
-		return nil
-	}
-	_, copies := s.ACLTokens(nil, &wire.ACLListRequest{GlobalOnly: true})
-	anonymousIndex := slices.IndexFunc(copies, isAnonymous)
-	onlyAnonymous := len(copies) == 1 && anonymousIndex == 0
-	if len(copies) == 0 || onlyAnonymous {
-		return nil // nothing can be lost
-	}
-	read := &wire.ACLBatchReadRequest[wire.ACLToken]{Datacenter: dc}
-	for _, t := range copies[:min(len(copies), maxSampledTokens)] {
-		read.IDs = append(read.IDs, t.AccessorID)
-	}
-	var common wire.ACLListReply[wire.ACLToken]
-	if err := e.askPrimary(ctx, wire.MethodACLTokenBatchRead, read, &read.QueryOptions, &common); err != nil {
-		return fmt.Errorf("failed to retrieve remote ACL tokens: %w", err)
-	}
-	for _, t := range common.Objects {
-		if !isAnonymous(t) {
-			return nil
-		}
-		// Every cluster has an anonymous token with the same ID. Only its creation time tells the clusters apart.
-		if anonymousIndex >= 0 && t.CreateTime.Equal(copies[anonymousIndex].CreateTime) {
-			return nil
-		}
-	}
-	return fmt.Errorf("datacenter %s has none of the tokens that this one has replicated, so it has lost its data or is a different cluster; "+
-		"the local copies are kept: "+
-		"restore a snapshot of %s there, or see guides/lost-primary.md in the manual", dc, dc)
 }
 
 func isAnonymous(t *wire.ACLToken) bool { return t.AccessorID == wire.ACLAnonymousAccessor }

@@ -23,8 +23,8 @@ import (
 // of a current token is locked out, including the operator.
 //
 // These rules have two exceptions:
-//   - The saved ACLs may replace the current ones if withACL is true, if the snapshot is from another cluster, or if this
-//     cluster has no ACLs of the same origin. writeAccessControl has the exact conditions.
+//   - The saved ACLs may replace the current ones if withACL is true, or at the first restore of another cluster's
+//     data. writeAccessControl has the exact conditions.
 //   - If the snapshot has one of the current CAs, its revocations are added, and its encryption plan may be restored: see
 //     writeSavedTrust.
 //
@@ -138,7 +138,7 @@ func indexSurvivesRestore(name string) bool {
 func objectSurvivesRestore(stored *state.ConsulObject) bool {
 	switch stored.MetadataKey() {
 	case state.ManagementToken, state.FinishedKey, state.LostKey, state.BackupsKey,
-		state.RestoredKey, state.RestoresKey, state.IdentityKey, state.LeftBehindKey, state.LeafTTLKey:
+		state.RestoredKey, state.RestoresKey, state.IdentityKey, state.LeftBehindKey, state.LeafTTLKey, state.ACLOriginKey:
 		return true
 	}
 	if strings.HasPrefix(stored.MetadataKey(), state.RosterPrefix) {
