@@ -201,6 +201,8 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 				"management tokens: "+cli.Program+" acl token list")
 	}
 	complete = complete && !e.KnowsAll && len(e.WaysIn) == 0
+	addList("These ACL tokens may write the services of "+node+". Replace those that were on the machine: "+
+		cli.Program+" acl token clone, "+cli.Program+" acl token delete", e.ServiceTokens)
 	addList(node+" can still get in if it has one of these:", e.WaysIn)
 	if e.Server {
 		addList("These agents have no certificate from the new CA. Give each of them a join token:", e.Rejoin)
@@ -247,6 +249,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		lines = append(lines, node+" is still in the member list, because the other members have not yet noticed that it is "+
 			"down. The leader will remove it when they do.")
 	}
+	lines = append(lines, "Any other ACL token that was on the machine stays valid until you delete it.")
 	return strings.Join(lines, "\n"), complete
 }
 

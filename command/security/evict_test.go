@@ -45,3 +45,13 @@ func TestEvictWarnsOfForce(t *testing.T) {
 		t.Error(text)
 	}
 }
+
+// Tokens that may have been on the machine are advice, and do not change the exit status.
+func TestEvictNamesOtherTokens(t *testing.T) {
+	for _, tokens := range [][]string{nil, {"id1 (web)"}} {
+		text, complete := evictionText("c1", &httpapi.Eviction{Known: true, ServiceTokens: tokens, GossipKey: &httpapi.KeyRotation{Done: true}})
+		if !complete || !strings.Contains(text, "stays valid") || strings.Contains(text, "\n  id1 (web)\n") != (tokens != nil) {
+			t.Errorf("complete: %t\n%s", complete, text)
+		}
+	}
+}

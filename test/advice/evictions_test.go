@@ -55,6 +55,50 @@ func TestAdviceForSharedAgentToken(t *testing.T) {
 	s.runs("health" + root)
 }
 
+// The service web has one token, and db has two.
+func TestAdviceForTokensOfServices(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	c := harness.NewChecked(t)
+	c.Token(harness.RootToken)
+	const root = " -token=" + harness.RootToken
+	s := addConsole(t, c, "s1", harness.LongLease)
+	s.Alone = true
+	s.adds("acl.enabled = true")
+	s.adds(`acl.default_policy = "deny"`)
+	s.adds(`acl.tokens.initial_management = "` + harness.RootToken + `"`)
+	s.restart("-authority")
+	stolen := addConsole(t, c, "c1")
+	stolen.restart("-join-token=" + strings.Fields(s.runs("join-token create" + root))[0])
+	s.runs("acl token create -service-identity=db" + root)
+	var secrets []string
+	for _, service := range []string{"web", "db"} {
+		secret := advised(t, s.runs("acl token create -service-identity="+service+root), `SecretID: (\S+)`)
+		stolen.runs("services register -name=" + service + " -token=" + secret)
+		s.says("catalog services"+root, service)
+		secrets = append(secrets, secret)
+	}
+	stolen.Kill()
+
+	const evict = "evict -yes" + root + " c1"
+	replace := func(message, accessor string) {
+		s.runs(s.command(message, "acl token clone") + root + " -accessor-id=" + accessor)
+		s.runs(s.command(message, "acl token delete") + root + " -accessor-id=" + accessor)
+	}
+	message := s.await(evict, "exit with 2", func(status int, _ string) bool { return status == 2 })
+	s.says("health"+root, "An evicted machine may still have a way in: c1")
+	replace(advised(t, message, "The ACL token .*"), advised(t, message, `The ACL token (\S+), the only one that could register web`))
+	message = s.runs(evict)
+	s.runs("health" + root)
+	for range 2 {
+		replace(message, advised(t, s.runs(evict), `(\S+) \(db\)`))
+	}
+	s.stopsSaying(evict, "may write the services")
+	for _, secret := range secrets {
+		s.says("acl token read -self -token="+secret, "ACL not found")
+	}
+}
+
 // A member was renamed, and another machine has joined with its old name.
 func TestAdviceForNameOfTwoMembers(t *testing.T) {
 	harness.Long(t)

@@ -37,23 +37,47 @@ func (e *Control) RecreatesInitialToken(c wire.ACLCutoff) bool {
 	return e.Enabled() && !e.Secondary() && c.InitialToken != "" && c.InitialToken == hashSecret(e.cfg.Settings.InitialManagement)
 }
 
-// TokensBefore returns the accessor IDs of the unexpired tokens that are valid in this datacenter and existed at a cutoff, the management
-// tokens first. It leaves out the anonymous token, whose secret is public. A secondary datacenter without token replication asks the primary.
-func (e *Control) TokensBefore(ctx context.Context, c wire.ACLCutoff) (accessors []string, err error) {
+// listBefore returns the unexpired tokens that are valid in this datacenter and existed at a cutoff, sorted by accessor ID. A secondary
+// datacenter without token replication asks the primary.
+func (e *Control) listBefore(ctx context.Context, c wire.ACLCutoff) (tokens []*wire.ACLToken, err error) {
 	if !e.Enabled() {
 		return nil, nil
 	}
-	s := e.cfg.State()
-	_, tokens := s.ACLTokens(nil, &wire.ACLListRequest{})
+	_, tokens = e.cfg.State().ACLTokens(nil, &wire.ACLListRequest{})
 	tokens = slices.DeleteFunc(tokens, func(t *wire.ACLToken) bool { return !isBefore(t, c) })
 	if e.lacksGlobalTokens() {
 		req, reply := &wire.ACLListRequest{Datacenter: e.cfg.Settings.PrimaryDatacenter, GlobalOnly: true}, &wire.ACLListReply[wire.ACLToken]{}
 		err = e.askPrimary(ctx, wire.MethodACLTokenList, req, &req.QueryOptions, reply)
 		tokens = slices.DeleteFunc(reply.Objects, func(t *wire.ACLToken) bool { return t.CreateTime.After(c.Time) }) // the indexes are the primary's
 	}
+	slices.SortFunc(tokens, func(a, b *wire.ACLToken) int { return cmp.Compare(a.AccessorID, b.AccessorID) })
+	return tokens, err
+}
+
+// ServicesOfTokens has an entry for each token that existed at a cutoff, by accessor ID: those of the services that the token may write.
+// The entry of a management token is empty, because operators rarely give one to a service.
+func (e *Control) ServicesOfTokens(ctx context.Context, services []string, c wire.ACLCutoff) (map[string][]string, error) {
+	tokens, err := e.listBefore(ctx, c)
+	s, search, writes := e.cfg.State(), tokenSearch{retained: map[*acl.Rules]bool{}}, map[string][]string{}
+	for _, t := range tokens {
+		rules := search.rulesIn(e.grantOf(s, nil, t, ""), e.cfg.Datacenter)
+		writes[t.AccessorID] = nil
+		for _, service := range services {
+			if !managesACLs(rules) && rules.Allow(acl.Service, service, acl.Write) {
+				writes[t.AccessorID] = append(writes[t.AccessorID], service)
+			}
+		}
+	}
+	return writes, err
+}
+
+// TokensBefore returns the accessor IDs of the tokens that existed at a cutoff, the management tokens first. It leaves out the anonymous
+// token, whose secret is public.
+func (e *Control) TokensBefore(ctx context.Context, c wire.ACLCutoff) (accessors []string, err error) {
+	tokens, err := e.listBefore(ctx, c)
+	s := e.cfg.State()
 	var others []string
 	search := tokenSearch{retained: map[*acl.Rules]bool{}}
-	slices.SortFunc(tokens, func(a, b *wire.ACLToken) int { return cmp.Compare(a.AccessorID, b.AccessorID) })
 	for _, t := range tokens {
 		switch {
 		case t.AccessorID == wire.ACLAnonymousAccessor:

@@ -222,6 +222,11 @@ func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) erro
 		if !goal.Result.Server {
 			goal.ACLCutoff = e.cfg.Access.Cutoff(e.cfg.AppliedIndex())
 		}
+		if e.cfg.Access.HasAllTokens() { // otherwise the last step asks the primary datacenter, for which the revocation must not wait
+			if _, err := e.readServiceTokens(ctx, &goal); err != nil {
+				return nil, err
+			}
+		}
 		// If one of two servers is evicted and does not answer, nothing can be committed before it is out of Raft. The leader's loop tries
 		// again after an error, and reports it.
 		if mustWait := e.cfg.AutoEncrypt && goal.Result.Server; !isOpen && !mustWait { // see checkAutoEncrypt

@@ -221,6 +221,8 @@ func (e *Enforcer) aclCutoff(goal *wire.Eviction) wire.ACLCutoff {
 	return e.cfg.Access.Cutoff(e.cfg.AppliedIndex())
 }
 
+const primaryNotAsked = "An ACL token of the primary datacenter, which could not be asked for its tokens: "
+
 // findOldTokens records the valid ACL tokens that the machine has had. A server has had all of them.
 func (e *Enforcer) findOldTokens(ctx context.Context, goal *wire.Eviction) {
 	r, cutoff := &goal.Result, e.aclCutoff(goal)
@@ -228,15 +230,17 @@ func (e *Enforcer) findOldTokens(ctx context.Context, goal *wire.Eviction) {
 	for _, name := range goal.Names {
 		r.TokensLeft += e.cfg.Access.CountNodeTokens(name, cutoff)
 	}
-	if !r.Server {
-		return
-	}
+	goal.TokenAdvice = nil
 	ctx, cancel := context.WithTimeout(ctx, secureplan.RemoteTimeout)
 	defer cancel()
+	if !r.Server {
+		e.findServiceTokens(ctx, goal)
+		return
+	}
 	accessors, err := e.cfg.Access.TokensBefore(ctx, cutoff)
-	r.OldTokenCount, r.OldTokens, goal.TokenAdvice = len(accessors), accessors[:min(len(accessors), maxListedTokens)], nil
+	r.OldTokenCount, r.OldTokens = len(accessors), accessors[:min(len(accessors), maxListedTokens)]
 	if err != nil {
-		goal.TokenAdvice = append(goal.TokenAdvice, "An ACL token of the primary datacenter, which could not be asked for its tokens: "+err.Error())
+		goal.TokenAdvice = append(goal.TokenAdvice, primaryNotAsked+err.Error())
 	}
 	if e.cfg.Access.RecreatesInitialToken(cutoff) {
 		goal.TokenAdvice = append(goal.TokenAdvice, "The secret in acl.tokens.initial_management, for which each new leader creates a token. "+

@@ -60,7 +60,11 @@ func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire
 	s.noteWhatIsOpen(done)
 	for _, name := range goal.Names {
 		s.announceLeave(name) // first, because the command returns when it sees the note
-		if err := s.calls.WriteNotes(ctx, state.FinishedEvictionChange(name, done)); err != nil {
+		notes := []state.MetadataChange{state.FinishedEvictionChange(name, done)}
+		if s.cfg.State().RevokedServices(name) != nil {
+			notes = append(notes, state.RevokedServicesChange(name, nil))
+		}
+		if err := s.calls.WriteNotes(ctx, notes...); err != nil {
 			return err
 		}
 	}

@@ -36,6 +36,9 @@ func (e *Enforcer) revoke(ctx context.Context, req *wire.RevokeRequest, reply *w
 		return err
 	}
 	reply.Known, reply.ByHand = machine.Result.Known, e.Certificates.AcceptsHandMade()
+	if err := e.rememberServices(ctx, &machine); err != nil {
+		return err
+	}
 	return e.revokeMachine(ctx, &machine)
 }
 
@@ -56,6 +59,9 @@ func (e *Enforcer) describeMachine(ctx context.Context, node string) (wire.Evict
 	}
 	if len(m.Keys) == 0 && !e.wasEvictedSinceJoin(node) {
 		goal.HadCAKey = goal.HadCAKey || e.showsTracesOfServer(node)
+	}
+	if !goal.HadCAKey { // a server knows all tokens
+		goal.Services = e.servicesOf(m.Names)
 	}
 	for _, row := range rows {
 		goal.RosterIndex = max(goal.RosterIndex, row.CreateIndex)
