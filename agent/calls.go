@@ -54,6 +54,10 @@ func (p lanPinger) Ping(server string) bool {
 	return slices.ContainsFunc(p.a.lan.MembersNamed(server), p.a.lan.AnswersOverUDP)
 }
 
+func (p lanPinger) PingOverTCP(server string) bool {
+	return slices.ContainsFunc(p.a.lan.MembersNamed(server), p.a.lan.AnswersOverTCP)
+}
+
 // RPC calls a method of this agent's own server or, on a client agent, of a server of its
 // datacenter. The server forwards requests for other datacenters. The caller must not
 // change what reply points to, because it may be shared.

@@ -29,6 +29,11 @@ func (p *Pool) AnswersOverUDP(m Member) bool {
 	return err == nil
 }
 
+// AnswersOverTCP is like AnswersOverUDP, for networks that drop UDP.
+func (p *Pool) AnswersOverTCP(m Member) bool {
+	return p.answersOverTCP(addrPort(&m), m.Name, time.Now().Add(p.memberlistConfig.ProbeTimeout))
+}
+
 // answersOverTCP is the part of Answers that sends a ping over a stream.
 func (p *Pool) answersOverTCP(addr netip.AddrPort, name string, deadline time.Time) bool {
 	timeLeft := time.Until(deadline)

@@ -106,15 +106,22 @@ func (r *Router) compareWithSlowServers(t Target) dialVerdict {
 	if time.Now().Before(p.health.lookup(t).nextGossipPing) {
 		return noAnswerToPing
 	}
-	if !gossip.Ping(t.Name) {
+	ping := gossip.Ping
+	answers := ping(t.Name)
+	if !answers { // a firewall may drop UDP. The slow servers then get the same kind of ping
+		ping = gossip.PingOverTCP
+		// Unlike a UDP ping, this one outlasts the end of a stall. It proves nothing if the slow connection has recovered meanwhile.
+		answers = ping(t.Name) && len(p.slowServers(r.Servers(t.Datacenter))) > 0
+	}
+	if !answers {
 		p.health.update(t, func(s *serverHealth) { s.nextGossipPing = time.Now().Add(sleep.Jitter(p.spread(), 0, 1)) })
 		return noAnswerToPing
 	}
-	answersToo := func(slow Target) bool { return slow.key() == t.key() || gossip.Ping(slow.Name) }
+	answersToo := func(slow Target) bool { return slow.key() == t.key() || ping(slow.Name) }
 	switch slow := p.slowServers(r.Servers(t.Datacenter)); {
 	case slices.ContainsFunc(slow, answersToo):
 		return notBetter
-	case len(slow) > 0 && !gossip.Ping(t.Name): // whatever has lost the other pings may have begun after the first one
+	case len(slow) > 0 && !ping(t.Name): // whatever has lost the other pings may have begun after the first one
 		return noAnswerToPing
 	}
 	return better

@@ -30,10 +30,12 @@ type RouterOptions struct {
 	Gossip Pinger
 }
 
-// Pinger tests servers without a connection.
+// Pinger tests servers without a TLS handshake.
 type Pinger interface {
 	// Ping reports whether the server of the local datacenter with this node name answers within about half a second.
 	Ping(server string) bool
+	// PingOverTCP is like Ping, for networks that drop UDP. It costs the server more than Ping, but far less than a handshake.
+	PingOverTCP(server string) bool
 }
 
 // Router knows the servers of every datacenter and picks one for each call. Its methods

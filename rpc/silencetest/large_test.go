@@ -338,9 +338,9 @@ func TestBlockingQueryFailsInAPartition(t *testing.T) {
 	}
 }
 
-// Without UDP, an agent of a large cluster leaves a frozen server when the connection ends. A small cluster does not need gossip for that.
+// Without UDP, an agent of a large cluster leaves a frozen server after pings over TCP. A small cluster does not need gossip for that.
 func TestFailoverWithoutUDP(t *testing.T) {
-	for nodes, limit := range map[int]time.Duration{500: 1500 * time.Millisecond, 5000: 2 * time.Minute} {
+	for nodes, limit := range map[int]time.Duration{500: 1500 * time.Millisecond, 5000: 3 * time.Second} {
 		simulate(t, setup{tls: true, nodes: nodes}, func(t *testing.T, c *cluster) {
 			c.noUDP.Store(true)
 			c.read()

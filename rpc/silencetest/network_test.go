@@ -277,12 +277,17 @@ func (c *cluster) Dial(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 // Ping is the ping of gossip.
-func (c *cluster) Ping(name string) bool {
+func (c *cluster) Ping(name string) bool { return c.ping(name, 1, c.noUDP.Load()) }
+
+// PingOverTCP takes a second round trip, for the connection.
+func (c *cluster) PingOverTCP(name string) bool { return c.ping(name, 2, false) }
+
+func (c *cluster) ping(name string, trips time.Duration, isLost bool) bool {
 	const timeout = 500 * time.Millisecond
 	c.pings.Add(1)
 	s := c.servers[slices.IndexFunc(c.servers, func(s *server) bool { return s.Name == name })]
-	roundTrip := 2 * ((*c.delay.Load())() + time.Duration(s.lag.Load()))
-	if c.noUDP.Load() || s.deaf.Load() || s.mute.Load() || s.alive.Err() != nil {
+	roundTrip := trips * 2 * ((*c.delay.Load())() + time.Duration(s.lag.Load()))
+	if isLost || s.deaf.Load() || s.mute.Load() || s.alive.Err() != nil {
 		roundTrip = timeout
 	}
 	time.Sleep(min(roundTrip, timeout))
