@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"encoding/base64"
 	"errors"
 	"net/http"
 	"net/url"
@@ -141,9 +142,16 @@ func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
 // set sends an object to the servers, and answers with the stored object. If the servers have dropped fields of the object, set
 // returns an error, and checkStored deletes the object again if it is new.
 func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, mustBeNew bool) error {
-	req := &wire.ACLSetRequest[T]{Object: *object, Create: mustBeNew, Datacenter: r.dc(), WriteRequest: r.withToken()}
+	ifHash, err := base64.StdEncoding.DecodeString(r.q.get("if-hash"))
+	if err != nil {
+		return failure(http.StatusBadRequest, "?if-hash must be the Hash field of the object, URL-encoded")
+	}
+	req := &wire.ACLSetRequest[T]{Object: *object, Create: mustBeNew, IfHash: ifHash, Datacenter: r.dc(), WriteRequest: r.withToken()}
 	stored := new(T)
-	if err := o.api.callServers(r, o.rpc.set, req, stored); err != nil {
+	switch err := o.api.callServers(r, o.rpc.set, req, stored); {
+	case len(ifHash) > 0 && errors.Is(err, wire.ErrACLChanged):
+		return failure(http.StatusConflict, "%s", wire.ErrACLChanged)
+	case err != nil:
 		return err
 	}
 	if err := o.checkStored(r, req, stored); err != nil {

@@ -299,17 +299,20 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 			return err
 		}
 		if oldObject.Version() != f.Version {
-			p.Current = oldObject
-			f.Version = oldObject.Version() // so that saving the form again succeeds
-			return failure{http.StatusConflict, "Someone else changed this " + p.Kind.One() + " in the meantime. Nothing was saved. " +
-				"Both versions are shown below. Save again to overwrite theirs."}
+			return p.conflict(oldObject)
 		}
 	}
 	body, err := f.body(oldObject)
 	if err != nil {
 		return err
 	}
-	err = p.writeTarget(v, oldObject.Local).call(http.MethodPut, p.Kind.path(oldObject.Key()), nil, body, saved)
+	unlessChanged := url.Values{"if-hash": {oldObject.Hash}} // since the read above
+	err = p.writeTarget(v, oldObject.Local).call(http.MethodPut, p.Kind.path(oldObject.Key()), unlessChanged, body, saved)
+	if statusOf(err) == http.StatusConflict {
+		if current, err := p.read(v, p.Kind, f.ID, withoutFallback); err == nil {
+			return p.conflict(current)
+		}
+	}
 	if errors.Is(err, errAccessorInUse) { // the visitor has submitted the form for a new token twice
 		existingID := f.AccessorID
 		f.AccessorID, _ = uuid.GenerateUUID()
@@ -317,6 +320,14 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 			"If you have lost the secret, delete that token and create a new one."}
 	}
 	return err
+}
+
+// conflict returns the error for an object that somebody else has changed, and adds their version to the page.
+func (p *accessPage) conflict(current *aclObject) error {
+	p.Current = current
+	p.Form.Version = current.Version() // so that saving the form again succeeds
+	return failure{http.StatusConflict, "Someone else changed this " + p.Kind.One() + " in the meantime. Nothing was saved. " +
+		"Both versions are shown below. Save again to overwrite theirs."}
 }
 
 var lineInError = regexp.MustCompile(`\b[Aa]t (\d+):\d+`)

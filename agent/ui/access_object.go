@@ -20,6 +20,7 @@ import (
 // aclObject is a token, a policy or a role. It has no field for a secret, so no page can show one by mistake.
 type aclObject struct {
 	ID, AccessorID, Name, Description, Rules, AuthMethod string
+	Hash                                                 string // in base64
 	Datacenters                                          []string
 	Policies, Roles                                      []wire.ACLLink
 	wire.ACLIdentities

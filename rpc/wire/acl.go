@@ -270,10 +270,16 @@ type ACLBootstrapRequest struct {
 type ACLSetRequest[T any] struct {
 	Object T
 	// Create asks for a new token. A policy, role or binding rule is new if it has no ID.
-	Create     bool
+	Create bool
+	// IfHash makes the update of a token, policy or role fail with ErrACLChanged, unless the stored object has this Hash. It is optional, and
+	// servers of Consul ignore it.
+	IfHash     []byte
 	Datacenter string
 	WriteRequest
 }
+
+// ErrACLChanged means that an update was not stored, because another one came first.
+const ErrACLChanged = Error("the object was changed at the same time: read it and try again")
 
 // ACLDeleteRequest deletes the object with an ID; for an auth method, this is its name. T is as in
 // ACLSetRequest. ACL.Logout deletes the token of the request itself, and has no ID.

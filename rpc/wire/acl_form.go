@@ -62,12 +62,13 @@ const maxOldFormBody = 80 << 10
 type setForm[T any] struct {
 	objectForm[T]
 	Create     bool
+	IfHash     []byte `codec:",omitempty"`
 	Datacenter string
 	WriteRequest
 }
 
 func (r *ACLSetRequest[T]) CodecEncodeSelf(e *codec.Encoder) {
-	f := setForm[T]{Create: r.Create, Datacenter: r.Datacenter, WriteRequest: r.WriteRequest}
+	f := setForm[T]{Create: r.Create, IfHash: r.IfHash, Datacenter: r.Datacenter, WriteRequest: r.WriteRequest}
 	*f.field() = &r.Object // Consul's form
 	f.Object = &r.Object   // old form
 	if p, ok := any(f.Object).(*ACLPolicy); ok && len(p.Rules) > maxOldFormBody {
@@ -80,7 +81,7 @@ func (r *ACLSetRequest[T]) CodecEncodeSelf(e *codec.Encoder) {
 func (r *ACLSetRequest[T]) CodecDecodeSelf(d *codec.Decoder) {
 	var f setForm[T]
 	d.MustDecode(&f)
-	*r = ACLSetRequest[T]{Create: f.Create, Datacenter: f.Datacenter, WriteRequest: f.WriteRequest}
+	*r = ACLSetRequest[T]{Create: f.Create, IfHash: f.IfHash, Datacenter: f.Datacenter, WriteRequest: f.WriteRequest}
 	if o := cmp.Or(*f.field(), f.Object); o != nil {
 		r.Object = *o
 	}

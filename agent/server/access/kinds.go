@@ -1,7 +1,7 @@
 package access
 
 import (
-	"errors"
+	"bytes"
 	"fmt"
 	"slices"
 
@@ -95,7 +95,12 @@ func (k kind[T]) batchRead(s *state.Store, ws state.WatchSet, req *wire.ACLBatch
 }
 
 // errChanged means that another request deleted or changed the object during this request.
-var errChanged = errors.New("the object was changed at the same time: read it and try again")
+var errChanged error = wire.ErrACLChanged
+
+// hasChanged reports whether req is meant for another version of the object than the stored one. The caller must be serialized.
+func hasChanged[T any](req *wire.ACLSetRequest[T], storedHash []byte) bool {
+	return len(req.IfHash) > 0 && !bytes.Equal(req.IfHash, storedHash)
+}
 
 // readBack sets reply to an object that was just written.
 func (k kind[T]) readBack(s *state.Store, id string, reply *T) error {

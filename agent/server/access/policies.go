@@ -26,6 +26,9 @@ func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 		if old == nil {
 			return fmt.Errorf("cannot find policy %.64s", p.ID)
 		}
+		if hasChanged(req, old.Hash) {
+			return errChanged
+		}
 	}
 	if old == nil || old.Name != p.Name {
 		if err := acl.CheckPolicyName(p.Name); err != nil {
@@ -84,6 +87,9 @@ func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLR
 		_, old = s.ACLRole(nil, r.ID)
 		if old == nil {
 			return fmt.Errorf("cannot find role %.64s", r.ID)
+		}
+		if hasChanged(req, old.Hash) {
+			return errChanged
 		}
 	}
 	if err := acl.CheckRoleName(r.Name); err != nil {

@@ -36,6 +36,9 @@ func (e *Control) tokenSetLocked(ctx context.Context, req *wire.ACLSetRequest[wi
 	if hasLegacyFields {
 		return errors.New("Rules cannot be specified for this token: create a policy with them")
 	}
+	if _, old := s.ACLToken(nil, t.AccessorID); old != nil && hasChanged(req, old.Hash) {
+		return errChanged
+	}
 	// The token is checked before its links: a secondary datacenter forwards the update of a token that it does not have (see atHome).
 	var err error
 	if createsToken(req) {

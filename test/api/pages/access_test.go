@@ -11,6 +11,8 @@ import (
 	"reflect"
 	"regexp"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -145,6 +147,26 @@ func TestAccess(t *testing.T) {
 				t.Errorf("an old form has made %s %v", page, got)
 			}
 			v.reads(page, again, "from an old form", "Edit this")
+		}
+	})
+
+	t.Run("one of several simultaneous saves wins", func(t *testing.T) {
+		for _, page := range []string{policy, role, token} {
+			var saves []func() int
+			for i := range 8 {
+				v := logIn(t, a, rootToken)
+				form := formIn(v.reads(page+"?edit", nil))
+				form.Set("Description", fmt.Sprint("save ", i))
+				saves = append(saves, func() int { return strings.Count(v.reads(page, form), "in the meantime") })
+			}
+			var conflicts atomic.Int32
+			var wg sync.WaitGroup
+			for _, save := range saves {
+				wg.Go(func() { conflicts.Add(int32(save())) })
+			}
+			if wg.Wait(); int(conflicts.Load()) != len(saves)-1 {
+				t.Errorf("%s: %d of %d saves report a conflict", page, conflicts.Load(), len(saves))
+			}
 		}
 	})
 
