@@ -72,6 +72,9 @@ func (p *Pool) acquire(ctx context.Context, t Target, waiter *pendingCall) (*poo
 // wasAbandoned reports whether the context of a call was cancelled because its connection is silent.
 func wasAbandoned(ctx context.Context) bool { return errors.Is(context.Cause(ctx), errSilentServer) }
 
+// maxSingleReply bounds the reply to a call that bypasses the pool. A joining agent gets all CAs in the server's ca_file, which can be 4 MB.
+const maxSingleReply = 8 << 20
+
 // maxResponseHeader bounds the header of a response, error text included.
 const maxResponseHeader = 64 << 10
 
@@ -254,7 +257,7 @@ func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any
 	w := getWire(conn)
 	defer w.release()
 	id := WriteIDOf(ctx, method)
-	err := w.exchange(conn, method, 1, id, args, ShortBody, reply, nil)
+	err := w.exchange(conn, method, 1, id, args, maxSingleReply, reply, nil)
 	id.noteAttempt(err)
 	return err
 }

@@ -29,8 +29,8 @@ type ProbeConfig struct {
 	LocalAddr  netip.Addr    // source address; default: any
 	HTTPS      bool          // the port is an HTTPS API and not an RPC port
 	Timeout    time.Duration // for each of the at most five connections; default: 5s
-	// ClientAgent says that the HTTPS API belongs to a client agent: see tlsutil.Configurator.JudgeClientAPI.
-	ClientAgent bool
+	// MemberAPI lets CertificateOK accept any known CA for an HTTPS API: see tlsutil.Configurator.JudgeMemberAPI.
+	MemberAPI bool
 }
 
 // Behind says what listens at an address.

@@ -40,8 +40,8 @@ func (p *prober) judge() {
 	theirCert := tlsutil.Judgement{Incoming: errNoServerCert, Outgoing: errNoServerCert, Hostname: errNoServerCert}
 	if r.AcceptsTLS {
 		theirCert = conf.Judge(p.chain, p.cfg.HTTPS, r.NameWanted)
-		if p.cfg.HTTPS && p.cfg.ClientAgent {
-			theirCert.Outgoing = conf.JudgeClientAPI(p.chain)
+		if p.cfg.MemberAPI {
+			theirCert.Outgoing = conf.JudgeMemberAPI(p.chain)
 		}
 	}
 	r.CertificateOK = theirCert.Outgoing == nil

@@ -112,7 +112,7 @@ func (s *session) callOnce(ctx context.Context, method string, args, reply any) 
 		cs.SetDeadline(time.Time{})
 		defer context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })()
 		cs.seq++
-		err = cs.w.exchange(cs, method, cs.seq, nil, args, ShortBody, reply, nil)
+		err = cs.w.exchange(cs, method, cs.seq, nil, args, maxSingleReply, reply, nil)
 	}
 	switch cause := s.endCause(); {
 	case err == nil, isRemote(err):

@@ -48,7 +48,7 @@ func TestFollowingAdviceAboutPeers(t *testing.T) {
 			}
 		}
 		chain, _ := ParseCertificates(cert.Cert)
-		return c.JudgeClientAPI(chain)
+		return c.JudgeMemberAPI(chain)
 	}
 	key, _, err := newKey()
 	if err != nil {

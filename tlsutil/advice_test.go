@@ -97,11 +97,14 @@ func TestOnlyTheCAOfAnotherDatacenterIsToBeTrusted(t *testing.T) {
 	}
 }
 
-// The servers have certificates from an operator's CA, and issue those of client agents with another CA.
-func TestJudgeClientAPI(t *testing.T) {
+// The servers have certificates from an operator's CA, and issue those of client agents with another CA. HTTPS has a third one.
+func TestJudgeMemberAPI(t *testing.T) {
 	manual, cluster := mustCA(t), mustCA(t)
 	cfg := rpcConfig(manual.Cert, mustIssue(t, manual, RoleServer, "dc1"), true, true, true)
-	cfg.HTTPS = cfg.InternalRPC
+	forHTTPS, public := mustCA(t), mustCA(t)
+	cfg.HTTPS = Stanza{CAPEM: forHTTPS.Cert}
+	systemCAs = func() (*x509.CertPool, error) { return Pool(mustParse(t, public.Cert)...), nil }
+	t.Cleanup(func() { systemCAs = x509.SystemCertPool })
 	c := mustNew(t, cfg)
 	if err := c.AcceptClients(cluster.Cert); err != nil || len(c.ClientCAs()) != 1 {
 		t.Fatal(err, c.ClientCAs())
@@ -113,12 +116,33 @@ func TestJudgeClientAPI(t *testing.T) {
 		"made by hand":    {mustIssue(t, manual, RoleClient, "dc1"), true},
 		"auto_config":     {issuedByCluster(t, cluster, false), true},
 		"auto_encrypt":    {issuedByCluster(t, cluster, true), false},
-		"not an agent's":  {mustIssue(t, cluster, RoleClient, "dc1"), false},
+		"cluster's CA":    {mustIssue(t, cluster, RoleClient, "dc1"), true},
+		"CA for HTTPS":    {mustIssue(t, forHTTPS, RoleClient, "dc1"), true},
+		"system's CA":     {mustIssue(t, public, RoleClient, "dc1"), true},
+		"unknown CA":      {mustIssue(t, mustCA(t), RoleClient, "dc1"), false},
 		"another cluster": {issuedByCluster(t, mustCA(t), false), false},
 	} {
 		chain, _ := ParseCertificates(row.cert.Cert)
-		if err := c.JudgeClientAPI(chain); (err == nil) != row.passes || err != nil && c.Diagnose(err, false).Fix == "" {
+		if err := c.JudgeMemberAPI(chain); (err == nil) != row.passes || err != nil && c.Diagnose(err, false).Fix == "" {
 			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// The system's CAs count only in the test of the encryption.
+func TestSystemCAsGiveNoAccess(t *testing.T) {
+	ours, public := mustCA(t), mustCA(t)
+	systemCAs = func() (*x509.CertPool, error) { return Pool(mustParse(t, public.Cert)...), nil }
+	t.Cleanup(func() { systemCAs = x509.SystemCertPool })
+	cfg := rpcConfig(ours.Cert, mustIssue(t, ours, RoleServer, "dc1"), true, true, true)
+	cfg.HTTPS = cfg.InternalRPC
+	c, chain := mustNew(t, cfg), mustParse(t, mustIssue(t, public, RoleServer, "dc1").Cert)
+	if err := c.JudgeMemberAPI(chain); err != nil {
+		t.Fatal(err)
+	}
+	for _, https := range []bool{false, true} {
+		if j := c.Judge(chain, https, "server.dc1.consul"); j.Incoming == nil || j.Outgoing == nil {
+			t.Errorf("HTTPS %t: %+v", https, j)
 		}
 	}
 }

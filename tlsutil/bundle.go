@@ -3,9 +3,6 @@ package tlsutil
 import (
 	"bytes"
 	"crypto"
-	"crypto/ecdsa"
-	"crypto/ed25519"
-	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -77,7 +74,8 @@ func withFirstBlock(err error, blocks []pemBlock) error {
 	return fmt.Errorf("%w: %w", err, blocks[0].unused())
 }
 
-var errEncryptedKey = errors.New("the private key is encrypted, and an agent cannot ask for its password; " +
+// ErrEncryptedKey is returned for a private key that has a password.
+var ErrEncryptedKey = errors.New("the private key is encrypted, and an agent cannot ask for its password; " +
 	"remove the password: openssl pkey -in OLD_FILE -out NEW_FILE")
 
 // ParseKey returns the first private key in a PEM bundle, in the format PKCS #8, SEC 1 or
@@ -89,15 +87,15 @@ func ParseKey(b []byte) (crypto.Signer, error) {
 			continue
 		}
 		if block.Type == "ENCRYPTED PRIVATE KEY" || strings.Contains(block.Headers["Proc-Type"], "ENCRYPTED") { // RFC 1421, 4.6.1.1
-			return nil, errEncryptedKey
+			return nil, ErrEncryptedKey
 		}
 		key, err := parseKeyDER(block.Bytes)
 		if err != nil {
-			return nil, errors.New("the private key is damaged or of an unknown type")
+			return nil, whyUnparsable(block.Bytes)
 		}
 		s, ok := key.(crypto.Signer)
 		if !ok {
-			return nil, errors.New("the private key cannot sign")
+			return nil, whyUnparsable(block.Bytes)
 		}
 		return s, nil
 	}
@@ -182,17 +180,4 @@ func (b pemBlock) isPartOf(cert *tls.Certificate) bool {
 	}
 	isCurveOfKey := b.Type == "EC PARAMETERS" // OpenSSL writes this before a key
 	return isCurveOfKey || slices.ContainsFunc(cert.Certificate, func(der []byte) bool { return bytes.Equal(der, b.Bytes) })
-}
-
-// keyType returns the type and size of a public key, such as "RSA 2048 bits".
-func keyType(pub any) string {
-	switch k := pub.(type) {
-	case *ecdsa.PublicKey:
-		return "ECDSA " + k.Curve.Params().Name
-	case *rsa.PublicKey:
-		return fmt.Sprintf("RSA %d bits", k.N.BitLen())
-	case ed25519.PublicKey:
-		return "Ed25519"
-	}
-	return fmt.Sprintf("%T", pub)
 }

@@ -30,11 +30,21 @@ func ReadCAs(file, dir string) (cas []*x509.Certificate, skipReasons []error, er
 	case err != nil:
 		return nil, nil, err
 	case len(cas) > 0:
-		return cas, skipReasons, nil
+		return withoutDuplicates(cas), skipReasons, nil
 	case len(skipReasons) > 0:
 		return nil, nil, skipReasons[0]
 	}
 	return nil, nil, fmt.Errorf("%s: there are no certificate files in this folder", dir)
+}
+
+// withoutDuplicates returns each certificate once. A folder such as /etc/ssl/certs contains each CA three times.
+func withoutDuplicates(certs []*x509.Certificate) (unique []*x509.Certificate) {
+	for _, cert := range certs {
+		if !slices.ContainsFunc(unique, cert.Equal) {
+			unique = append(unique, cert)
+		}
+	}
+	return unique
 }
 
 // readCAFile returns the CAs in one file. It skips a file without any certificate, such as a key, a CRL or a README.
@@ -113,12 +123,7 @@ func usableCAs(b []byte) (cas []*x509.Certificate, skipped []error, err error) {
 	parsed, err := parseBundle(b)
 	skipped = parsed.parseErrs
 	for _, ca := range parsed.certs {
-		if rsaBits(ca.PublicKey) < minRSABits { // false for keys of other types than RSA
-			weak := fmt.Errorf("CA %.64q has a key that is too weak for TLS (%s)", ca.Subject.CommonName, keyType(ca.PublicKey))
-			skipped = append(skipped, weak)
-			continue
-		}
-		if err := checkFIPSKey(ca); err != nil {
+		if err := checkCAKey(ca); err != nil {
 			skipped = append(skipped, err)
 			continue
 		}

@@ -70,6 +70,27 @@ func possibleIssuers(leaf *x509.Certificate, candidates []*x509.Certificate) []*
 	return found[1:]
 }
 
+// issuersAbove returns those of the candidates that have signed a certificate of chain, or one of the results, and that chain lacks. Lower
+// CAs come first. The candidates must be our own certificates, because the number of signature checks is not limited.
+func issuersAbove(chain, candidates []*x509.Certificate) []*x509.Certificate {
+	all, reached := slices.Concat(chain, candidates), chain[:1:1]
+	for i := 0; i < len(reached); i++ {
+		for _, ca := range all {
+			if !slices.ContainsFunc(reached, ca.Equal) && hasSigned(ca, reached[i]) {
+				reached = append(reached, ca)
+			}
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(reached), func(c *x509.Certificate) bool { return slices.ContainsFunc(chain, c.Equal) })
+}
+
+// MissingIntermediates returns the intermediate CAs among cas that a peer needs to verify chain, if it trusts only the root. chain begins
+// with the certificate to verify. Expired CAs are left out, because some programs refuse a chain that contains one.
+func MissingIntermediates(chain, cas []*x509.Certificate, now time.Time) []*x509.Certificate {
+	isUseless := func(ca *x509.Certificate) bool { return IsSelfSigned(ca) || now.After(ca.NotAfter) }
+	return issuersAbove(chain, slices.DeleteFunc(slices.Clone(cas), isUseless))
+}
+
 // stillValid returns those of the chains that end at a CA of m, and whose certificates are all valid at the time now. The chains must
 // have been verified before: it does not check their signatures, which do not change.
 func (m *material) stillValid(chains [][]*x509.Certificate, now time.Time) (valid [][]*x509.Certificate) {

@@ -112,8 +112,23 @@ func (m *material) incoming() *tls.Config {
 		// verifier judges these chains: see Configurator.incoming.
 		tc.ClientAuth = tls.RequireAndVerifyClientCert
 		tc.ClientCAs = m.pool
+		if m.caNamesBytes() > maxCANamesBytes { // crypto/tls would send them all, so the verifier builds the chains instead
+			tc.ClientAuth, tc.ClientCAs = tls.RequireAnyClientCert, nil
+		}
 	}
 	return tc
+}
+
+// maxCANamesBytes limits the names of CAs in the request for a client's certificate. Java refuses a message of more than 32 KB, and Go one
+// of more than 64 KB.
+const maxCANamesBytes = 30 << 10
+
+func (m *material) caNamesBytes() (n int) {
+	const lengthPrefix = 2
+	for _, ca := range m.cas {
+		n += lengthPrefix + len(ca.RawSubject)
+	}
+	return n
 }
 
 // logMaterial logs which certificates have been loaded.
@@ -126,7 +141,7 @@ func (c *Configurator) logMaterial(st *state) {
 			continue
 		}
 		id := identityOf(p.m.cert.Leaf, st.cfg.Datacenter, st.cfg.Domain)
-		c.log.Debug("certificate loaded", "for", p.name, "certificate", id.String(), "key", keyType(p.m.cert.Leaf.PublicKey))
+		c.log.Debug("certificate loaded", "for", p.name, "certificate", id.String(), "key", keyType(p.m.cert.Leaf))
 	}
 }
 

@@ -268,13 +268,8 @@ func (m *material) checkUsage(s Stanza, usage x509.ExtKeyUsage) error {
 
 // checkAlgorithms returns an error if crypto/tls refuses the signature or the key of our certificate.
 func (m *material) checkAlgorithms(s Stanza) error {
-	leaf := m.cert.Leaf
-	weak := []x509.SignatureAlgorithm{x509.MD5WithRSA, x509.SHA1WithRSA, x509.ECDSAWithSHA1}
-	switch {
-	case slices.Contains(weak, leaf.SignatureAlgorithm) && !IsSelfSigned(leaf):
-		return peersRefuse(s, fmt.Errorf("it is signed with %s", leaf.SignatureAlgorithm))
-	case leaf.PublicKeyAlgorithm == x509.RSA && rsaBits(leaf.PublicKey) > maxRSABits:
-		return peersRefuse(s, fmt.Errorf("its key is longer than %d bits", maxRSABits))
+	if err := checkAlgorithms(m.cert.Leaf); err != nil {
+		return peersRefuse(s, err)
 	}
 	return nil
 }

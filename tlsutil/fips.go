@@ -41,7 +41,7 @@ func (s Stanza) checkFIPSSettings(fail func(key string, err error)) {
 func checkFIPSKey(c *x509.Certificate) error {
 	isWeak := rsaBits(c.PublicKey) < fipsRSABits || isP224(c.PublicKey) // rsaBits is math.MaxInt for a key that is not RSA
 	if fips140.Enabled() && isWeak {
-		key := fmt.Sprintf("the key of %.64q (%s)", c.Subject.CommonName, keyType(c.PublicKey))
+		key := fmt.Sprintf("the key of %.64q (%s)", c.Subject.CommonName, keyType(c))
 		return notApproved(key, "use ECDSA on P-256, or RSA with 2048 bits")
 	}
 	return nil

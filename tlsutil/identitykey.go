@@ -9,7 +9,6 @@ import (
 	"crypto/x509"
 	"encoding/hex"
 	"errors"
-	"slices"
 	"strings"
 )
 
@@ -57,7 +56,7 @@ func (c *Configurator) Chain() []*x509.Certificate {
 	if m.cert == nil {
 		return nil
 	}
-	return slices.Concat([]*x509.Certificate{m.cert.Leaf}, m.intermediates)
+	return m.ownCerts()
 }
 
 // statementContext begins the text that is signed for a statement. The same key signs TLS handshakes, in which a peer chooses

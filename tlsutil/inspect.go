@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// Report describes a certificate file. Unless noted, the fields describe the file's first certificate.
+// Report describes a certificate file. Unless noted, the fields describe the certificate that an agent would present or, if the
+// file has only CAs, the first one.
 type Report struct {
 	Subject, Issuer     string
 	DNSNames            []string
@@ -37,6 +38,8 @@ type Report struct {
 	// Verdicts says, for each verify setting, whether another agent with that setting would accept the certificate.
 	// Each element is the name of the setting and the result.
 	Verdicts [][2]string
+	// Unusable says why the key or the signature keeps every agent from using the certificate, or is nil.
+	Unusable error
 }
 
 // Left returns the time until the certificate stops working. It is negative afterwards.
@@ -46,7 +49,7 @@ func (r *Report) Left(now time.Time) time.Duration { return r.Expiry.NotAfter.Su
 // signed it, or nil. dc and domain are those of the agent that would verify the
 // certificate.
 func Inspect(b, ca []byte, dc, domain string, now time.Time) (*Report, error) {
-	certs, err := ParseCertificates(b)
+	certs, err := leafFirst(b)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +59,7 @@ func Inspect(b, ca []byte, dc, domain string, now time.Time) (*Report, error) {
 		Subject: leaf.Subject.String(), Issuer: leaf.Issuer.String(),
 		DNSNames: leaf.DNSNames, IPs: leaf.IPAddresses,
 		Serial: leaf.SerialNumber.Text(16), Fingerprint: hex.EncodeToString(sum[:]),
-		KeyType:   keyType(leaf.PublicKey),
+		KeyType:   keyType(leaf),
 		NotBefore: leaf.NotBefore, NotAfter: leaf.NotAfter,
 		Intermediates: len(certs) - 1,
 	}
@@ -77,10 +80,27 @@ func Inspect(b, ca []byte, dc, domain string, now time.Time) (*Report, error) {
 	r.Expiry = newExpiry(leaf, end)
 	first := firstToExpire(append(slices.Clip(certs), end.cert))
 	r.FirstExpiry, r.FirstToExpire = first.NotAfter, first.Subject.String()
-	if !leaf.IsCA {
-		r.Verdicts = verdicts(certs, cas, dc, domain, now)
+	if leaf.IsCA {
+		r.Unusable = checkCAKey(leaf)
+		return r, nil
 	}
+	r.Unusable = cmp.Or(checkKey(leaf), checkAlgorithms(leaf))
+	r.Verdicts = verdicts(certs, cas, r.Unusable, dc, domain, now)
 	return r, nil
+}
+
+// leafFirst returns the certificates that an agent would load from a cert_file, its own first. The agent finds that one by its key, which
+// may be in another file, so leafFirst takes the first one that is not a CA.
+func leafFirst(b []byte) ([]*x509.Certificate, error) {
+	parsed, err := parseBundle(b)
+	i := slices.IndexFunc(parsed.certs, func(c *x509.Certificate) bool { return !c.IsCA })
+	switch {
+	case i >= 0:
+		return slices.Concat(parsed.certs[i:i+1], parsed.certs[:i], parsed.certs[i+1:]), err
+	case len(parsed.parseErrs) > 0: // it may be about the agent's own certificate
+		return nil, parsed.parseErrs[0]
+	}
+	return parsed.certs, err
 }
 
 // describeRole returns the role that the names in a certificate give, such as "server of dc1".
@@ -110,19 +130,20 @@ func verdict(err error) string {
 	return "yes"
 }
 
-// verdicts returns Report.Verdicts for an agent that trusts cas. Without CAs, it checks only the dates and the name of the certificate.
-func verdicts(chain, cas []*x509.Certificate, dc, domain string, now time.Time) [][2]string {
-	var j Judgement
-	serverName, accepted := ServerName(dc, domain), "accepted"
+// verdicts returns Report.Verdicts for an agent that trusts cas. Without CAs, it assumes that the agent trusts the certificate's issuer.
+// unusable is Report.Unusable.
+func verdicts(chain, cas []*x509.Certificate, unusable error, dc, domain string, now time.Time) [][2]string {
+	accepted := "accepted"
 	if len(cas) == 0 {
-		invalid := validAt(chain[0], now)
-		j = Judgement{invalid, invalid, cmp.Or(invalid, chain[0].VerifyHostname(serverName))}
-		accepted = "accepted, if the CA signed it"
-	} else {
+		cas, accepted = chain[:1], "accepted, if the CA signed it"
+		unusable = cmp.Or(unusable, validAt(chain[0], now))
+	}
+	j := Judgement{unusable, unusable, unusable}
+	if unusable == nil {
 		agent := &state{cfg: Config{Datacenter: dc, Domain: domain}, rpc: new(material).withCAs(cas)}
 		agent.addExtraCAs(nil, nil)
 		const https = false
-		j = verifier{st: agent, now: now}.judge(chain, https, serverName) // only a running agent knows revocations
+		j = verifier{st: agent, now: now}.judge(chain, https, ServerName(dc, domain)) // only a running agent knows revocations
 	}
 	text := func(err error) string {
 		if unverified, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {

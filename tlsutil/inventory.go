@@ -29,7 +29,7 @@ func Describe(cert *x509.Certificate, cas ...*x509.Certificate) Description {
 	sum := sha256.Sum256(cert.Raw)
 	d := Description{
 		Subject: clipText(cert.Subject.String()), Issuer: clipText(cert.Issuer.String()), Fingerprint: hex.EncodeToString(sum[:]),
-		KeyID: publicKeyID(cert), Key: keyType(cert.PublicKey), Signature: cert.SignatureAlgorithm.String(),
+		KeyID: publicKeyID(cert), Key: keyType(cert), Signature: cert.SignatureAlgorithm.String(),
 		NotBefore: cert.NotBefore.UTC(), NotAfter: cert.NotAfter.UTC(), Issued: isClusterIssued(cert),
 	}
 	for _, ca := range cas {
@@ -44,7 +44,7 @@ func Describe(cert *x509.Certificate, cas ...*x509.Certificate) Description {
 // Inventory lists the certificates, CAs and algorithms that one protocol uses and permits.
 type Inventory struct {
 	Chain        []Description // our certificate, followed by its intermediates
-	CAs          []Description // all trusted CAs, including those of other datacenters
+	CAs          []Description // all trusted CAs, including those of other datacenters; the unused part of a large ca_file comes last
 	MinVersion   string
 	CipherSuites []string // nil means Go's default
 	KeyExchanges []string // nil means Go's default
@@ -70,16 +70,14 @@ func (c *Configurator) Inventory(https bool) Inventory {
 	for _, id := range m.keyExchanges {
 		inv.KeyExchanges = append(inv.KeyExchanges, id.String())
 	}
-	for i, ca := range cas {
-		isDuplicate := slices.ContainsFunc(cas[:i], ca.Equal)
-		if !isDuplicate {
-			inv.CAs = append(inv.CAs, Describe(ca, ca)) // a root CA is its own signer
-		}
+	var chain, issuers []*x509.Certificate
+	if m.cert != nil {
+		chain, issuers = m.ownCerts(), issuersAbove(m.ownCerts(), cas)
 	}
-	if m.cert == nil {
-		return inv
+	fromCluster := slices.DeleteFunc(slices.Clone(cas), func(ca *x509.Certificate) bool { return slices.ContainsFunc(m.configuredCAs, ca.Equal) })
+	for _, ca := range withoutDuplicates(slices.Concat(issuers, fromCluster, cas)) {
+		inv.CAs = append(inv.CAs, Describe(ca, ca)) // a root CA is its own signer
 	}
-	chain := append([]*x509.Certificate{m.cert.Leaf}, m.intermediates...)
 	for _, cert := range chain {
 		inv.Chain = append(inv.Chain, Describe(cert, slices.Concat(cas, m.issuers, chain)...))
 	}

@@ -204,7 +204,7 @@ func parseSigner(ca *Pair) (*x509.Certificate, crypto.Signer, error) {
 
 // IssueCertificate issues a certificate for an agent or an operator, with a new ECDSA P-256
 // key. The certificate expires no later than the CA. It returns an error if the CA would
-// not verify the certificate, for example because of name constraints.
+// not verify the certificate, for example because of name constraints. The intermediate CAs in ca.Cert follow the certificate.
 func IssueCertificate(ca *Pair, r CertRequest) (*Pair, error) {
 	key, keyPEM, err := newKey()
 	if err != nil {
@@ -214,7 +214,12 @@ func IssueCertificate(ca *Pair, r CertRequest) (*Pair, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Pair{Cert: cert, Key: keyPEM}, nil
+	leaf, err := ParseCertificates(cert)
+	if err != nil {
+		return nil, err
+	}
+	cas, _ := parseBundle(ca.Cert) // IssueForKey has parsed it
+	return &Pair{Cert: append(cert, encodeCAs(MissingIntermediates(leaf, cas.certs, time.Now()))...), Key: keyPEM}, nil
 }
 
 func (r CertRequest) lifetime() time.Duration { return cmp.Or(r.Lifetime, inDays(r.Days)) }

@@ -6,6 +6,7 @@ import (
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/ed25519"
+	"crypto/mldsa"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/sha256"
@@ -50,7 +51,7 @@ func RequestedKey(request []byte) (crypto.PublicKey, error) {
 		return nil, errMalformedRequest
 	}
 	switch k := r.PublicKey.(type) {
-	case *ecdsa.PublicKey, ed25519.PublicKey: // crypto/x509 knows only curves that are strong enough
+	case *ecdsa.PublicKey, ed25519.PublicKey, *mldsa.PublicKey: // crypto/x509 knows only curves that are strong enough
 	case *rsa.PublicKey:
 		if bits := k.N.BitLen(); bits < 2048 || bits > 8192 { // large keys take a long time to check
 			return nil, fmt.Errorf("an RSA key must be 2048 to 8192 bits, not %d", bits)
@@ -200,7 +201,7 @@ func (c *Configurator) IsJoinTarget(ca [sha256.Size]byte) bool {
 		return false
 	}
 	target := JoinTarget{CAHash: ca, Datacenter: st.cfg.Datacenter, Domain: st.cfg.Domain, IsRevoked: c.isRevokedCert}
-	return c.MatchesTarget(target, slices.Concat([]*x509.Certificate{st.rpc.cert.Leaf}, st.rpc.intermediates))
+	return c.MatchesTarget(target, st.rpc.ownCerts())
 }
 
 // MatchesTarget reports whether a connection with target.Config would accept a server with this chain now. The chain is that of an ordinary
@@ -219,8 +220,13 @@ func (c *Configurator) IncomingJoining() (*tls.Config, error) {
 		return nil, ErrNoCertificate
 	}
 	cert := *m.presentedAt(m.now())
+	chain, err := x509.ParseCertificates(slices.Concat(cert.Certificate...))
+	if err != nil {
+		return nil, err
+	}
+	issuers := issuersAbove(chain, m.cas) // the other CAs prove nothing, and a handshake has no room for a large ca_file
 	cert.Certificate = slices.Clone(cert.Certificate)
-	for _, ca := range slices.Concat(m.cas, c.formerCAsBeyond(m.intermediates)) {
+	for _, ca := range slices.Concat(issuers, c.formerCAsBeyond(m.intermediates)) {
 		if !slices.ContainsFunc(cert.Certificate, func(raw []byte) bool { return bytes.Equal(raw, ca.Raw) }) {
 			cert.Certificate = append(cert.Certificate, ca.Raw)
 		}

@@ -35,7 +35,7 @@ type material struct {
 
 // load reads and checks one stanza. name is its name in the configuration, such as "tls.internal_rpc"; errors contain it. If
 // there is any error, the material is nil.
-func (c Config) load(name string, s Stanza) (*material, stanzaErrors) {
+func (c Config) load(name string, s Stanza, now time.Time) (*material, stanzaErrors) {
 	// verify_server_hostname implies verify_outgoing. Otherwise the agent would connect in plaintext (CVE-2018-19653).
 	verifyOutgoing := s.VerifyOutgoing || s.VerifyServerHostname
 	m := &material{now: c.Clock, settings: Settings{
@@ -96,8 +96,24 @@ func (c Config) load(name string, s Stanza) (*material, stanzaErrors) {
 	if len(errs) > 0 {
 		return nil, errs
 	}
+	m.completeChain(now)
 	c.summarize(m)
 	return m, nil
+}
+
+// completeChain adds the intermediate CAs to our certificate that are only among our CAs, and not in cert_file.
+func (m *material) completeChain(now time.Time) {
+	if m.cert == nil {
+		return
+	}
+	for _, ca := range MissingIntermediates(m.ownCerts(), m.cas, now) {
+		m.intermediates, m.cert.Certificate = append(m.intermediates, ca), append(m.cert.Certificate, ca.Raw)
+	}
+}
+
+// ownCerts returns our certificate, followed by its intermediates. m must have a certificate.
+func (m *material) ownCerts() []*x509.Certificate {
+	return slices.Concat([]*x509.Certificate{m.cert.Leaf}, m.intermediates)
 }
 
 // summarize sets the fields of m that are derived from its certificate and its CAs.
@@ -245,8 +261,8 @@ func (m *material) loadCert(s Stanza, fail func(string, error)) {
 // loadAll loads and checks both stanzas. current is the state that the result will replace. After an error, the result
 // still has the warnings about a stanza that could be loaded.
 func (c Config) loadAll(current *state, now time.Time) (*state, error) {
-	rpc, rpcErrs := c.load(rpcName, c.InternalRPC)
-	https, httpsErrs := c.load(httpsName, c.HTTPS)
+	rpc, rpcErrs := c.load(rpcName, c.InternalRPC, now)
+	https, httpsErrs := c.load(httpsName, c.HTTPS, now)
 	rpc.keepPreviousUntilValid(current.rpc, now)
 	https.keepPreviousUntilValid(current.https, now)
 

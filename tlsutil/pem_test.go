@@ -58,9 +58,9 @@ var savedForms = map[string]func(string) string{
 // Files in any two forms can be appended to each other.
 func TestAppendedFiles(t *testing.T) {
 	t.Parallel()
-	root, other := caFor(t, mustCA(t), "root", always), caFor(t, mustCA(t), "other", always)
+	root, other := mustCA(t), caFor(t, mustCA(t), "other", always)
 	between := caFor(t, root, "between", always)
-	leaf := mustIssue(t, between, RoleServer, "dc1")
+	leaf := leafOnly(t, mustIssue(t, between, RoleServer, "dc1"))
 	dir := t.TempDir()
 	for firstName, first := range savedForms {
 		for secondName, second := range savedForms {
@@ -70,7 +70,7 @@ func TestAppendedFiles(t *testing.T) {
 			m, errs := Config{}.load(rpcName, Stanza{
 				CAFile: appended("ca", other.Cert, root.Cert), CertFile: appended("cert", leaf.Cert, between.Cert),
 				KeyFile: appended("key", leaf.Cert, leaf.Key),
-			})
+			}, time.Now())
 			if errs != nil {
 				t.Errorf("%s, then %s: %v", firstName, secondName, errs)
 			} else if len(m.cas) != 2 || len(m.intermediates) != 1 || len(m.skippedCAs) > 0 {

@@ -92,11 +92,11 @@ func (v verifier) judge(certs []*x509.Certificate, https bool, serverName string
 	return j
 }
 
-// JudgeClientAPI is like Judgement.Outgoing, for the HTTPS API of a client agent. Such an agent may present the certificate that the servers
-// have issued to it, whose CA need not be among our CAs for HTTPS.
-func (c *Configurator) JudgeClientAPI(certs []*x509.Certificate) error {
+// JudgeMemberAPI is like Judgement.Outgoing, for the HTTPS API of a member. Programs verify that certificate, and agents do not. So it may be
+// from the cluster's CA, from any configured CA, or from one of the system's.
+func (c *Configurator) JudgeMemberAPI(certs []*x509.Certificate) error {
 	v := c.verifier(c.state.Load())
-	err := v.check(claim{as: asHTTPSServer, chain: certs})
+	err := v.check(claim{as: asMemberAPI, chain: certs})
 	if err == nil || len(certs) == 0 || !isClusterIssued(certs[0]) {
 		return err
 	}
@@ -104,7 +104,6 @@ func (c *Configurator) JudgeClientAPI(certs []*x509.Certificate) error {
 		return Diagnosis{KindRole, errAutoEncrypt.Error(),
 			"set tls.https.cert_file and tls.https.key_file on it (lictor tls cert create -client)"}.Err()
 	}
-	err = v.check(claim{as: asClientAgentAPI, chain: certs})
 	if _, isUnknownCA := errors.AsType[x509.UnknownAuthorityError](err); isUnknownCA && !v.st.cfg.Server {
 		return Diagnosis{KindCA, "this agent does not know the CA that issued it", "run the command on a server"}.Err()
 	}
@@ -118,7 +117,6 @@ func (c *Configurator) JudgeOurs() Judgement {
 	if st.rpc.cert == nil {
 		return Judgement{ErrNoCertificate, ErrNoCertificate, ErrNoCertificate}
 	}
-	certs := append([]*x509.Certificate{st.rpc.cert.Leaf}, st.rpc.intermediates...)
 	const https = false
-	return c.Judge(certs, https, ServerName(st.cfg.Datacenter, st.cfg.Domain))
+	return c.Judge(st.rpc.ownCerts(), https, ServerName(st.cfg.Datacenter, st.cfg.Domain))
 }

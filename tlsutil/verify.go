@@ -25,7 +25,7 @@ const (
 	asRenewingMember                      // asks for a new certificate
 	asJoinTarget                          // answers an agent that joins or renews, and gets that agent's secrets
 	asRemoteServer                        // calls from another datacenter, whose CAs may not be trusted for RPC yet
-	asClientAgentAPI                      // answers a probe of the HTTPS API of a client agent, with its certificate from the servers
+	asMemberAPI                           // answers the test of the cluster's encryption on the HTTPS API
 )
 
 // rule is what a purpose requires of a chain. Revocation is not a part of the rule, because it applies to every purpose.
@@ -47,7 +47,7 @@ var rules = [...]rule{
 	asRenewingMember:   {memberCAs, checkMemberCert, clientAuth, anyName, mayHaveExpired},
 	asJoinTarget:       {givenCAs, checkMemberCert, serverAuth, serverRole, validNow},
 	asRemoteServer:     {givenCAs, checkMemberCert, clientAuth, serverRole, validNow},
-	asClientAgentAPI:   {memberCAs, checkMemberCert, serverAuth, anyName, validNow},
+	asMemberAPI:        {knownCAs, checkMemberCert, serverAuth, anyName, validNow},
 }
 
 const clientAuth, serverAuth = x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth
@@ -61,6 +61,7 @@ const (
 	serverCAs               // our CAs for RPC, and those that TrustDatacenters has for claim.datacenter
 	memberCAs               // our CAs for RPC, and those of AcceptClients
 	callerCAs               // our CAs for RPC, those of AcceptClients, and all of TrustDatacenters
+	knownCAs                // every CA of this datacenter that we know, and those of the system; gives no access
 )
 
 // nameRule says which names the certificate must have.
@@ -182,8 +183,25 @@ func (v verifier) trusted(cas caRule, c claim) *material {
 		return v.st.clients
 	case callerCAs:
 		return v.st.callers
+	case knownCAs:
+		return withSystemCAs(slices.Concat(v.st.https.cas, v.st.clients.cas, v.st.rpc.issuers))
 	}
 	return new(material).withCAs(c.cas)
+}
+
+// systemCAs returns a copy of the system's CAs. Tests replace it.
+var systemCAs = x509.SystemCertPool
+
+// withSystemCAs returns a material whose pool has cas and the system's CAs.
+func withSystemCAs(cas []*x509.Certificate) *material {
+	pool, err := systemCAs()
+	if err != nil { // the system has none that can be read
+		pool = x509.NewCertPool()
+	}
+	for _, ca := range cas {
+		pool.AddCert(ca)
+	}
+	return &material{pool: pool, cas: cas}
 }
 
 // namesServerOf reports whether the names in leaf give the role of a server of the datacenter dc.

@@ -493,7 +493,7 @@ func reasonOf(err error) string {
 		return "kind"
 	case errors.Is(err, ErrTooLate):
 		return "late"
-	case errors.As(err, new(x509.UnknownAuthorityError)):
+	case errors.As(err, new(x509.UnknownAuthorityError)), err == ErrOtherCluster:
 		return "CA"
 	case errors.As(err, new(x509.HostnameError)), says("is not a server in datacenter"):
 		return "name"

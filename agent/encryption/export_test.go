@@ -6,7 +6,7 @@ const AnswerGap = answerGap
 
 var (
 	Apart        = isPartition
-	BoundLocal   = func(r *wire.EncryptionReport) { shortenReport(r, maxLocalText, maxLocalText) }
+	BoundLocal   = func(r *wire.EncryptionReport) { shortenReport(r, maxLocalText, maxLocalText, maxCAsInReport) }
 	CountRPC     = countRPC
 	ReportGossip = reportGossip
 	Seen         = lastSeen

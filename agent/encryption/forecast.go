@@ -52,7 +52,7 @@ func (f *Readiness) Forecast(c Change) *Forecast {
 	add(&forecast.MayFail, f.stuck, "The test includes the live members that -except leaves out: %s",
 		"It passes once they are strict Lictor agents, or are down")
 	add(&forecast.MayFail, filter(live, (*agent).hasOwnHTTPSCertificate), "HTTPS uses a separate certificate on %s",
-		"The test passes only if tls.https.ca_file on the servers contains that certificate's CA")
+		"The test passes only if the servers have that certificate's CA in a ca_file, or among the system's CAs")
 
 	for _, a := range agents {
 		a.PlainAPI = false // WillFail covers plain HTTP, so Limits leaves it out

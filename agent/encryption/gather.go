@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -187,6 +188,12 @@ func (g *Gatherer) ask(ctx context.Context, wanted func(*wire.EncryptionRow) boo
 		g.fillRows(ctx, rows, hasAnswered)
 	}
 	g.wanTags(rows)
+	own := sync.OnceValue(g.cfg.Self)
+	for i, r := range rows {
+		if r.Report != nil && r.Report.CAListHashes != nil {
+			RestoreCALists(&rows[i], own())
+		}
+	}
 	return rows
 }
 

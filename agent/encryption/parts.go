@@ -45,7 +45,7 @@ func (p *Parts) Report() *wire.EncryptionReport {
 			r.RPC.WithoutPostQuantum = append(r.RPC.WithoutPostQuantum, ip.String())
 		}
 	}
-	shortenReport(r, maxLocalText, maxLocalText)
+	shortenReport(r, maxLocalText, maxLocalText, maxCAsInReport)
 	return r
 }
 

@@ -29,7 +29,6 @@ const (
 	maxCertificates = 8
 	maxListeners    = 8
 	maxKeys         = 8
-	maxRoots        = 8
 	maxText         = 200     // bytes of a name or an address
 	maxReason       = 280     // bytes of the reason for a fault, which ends with the setting to change
 	maxLocalText    = 1 << 11 // bytes of any text in a report that is shown on the agent that has made it
@@ -51,17 +50,15 @@ func clipReason(s string, limit int) string {
 	return strings.ToValidUTF8(s[:head], "") + "..." + strings.ToValidUTF8(s[len(s)-(limit-3-head):], "")
 }
 
-// shortenReport shortens the lists of r, its texts to textLimit bytes, and its reasons to reasonLimit bytes. It replaces the lists with
-// copies.
-func shortenReport(r *wire.EncryptionReport, textLimit, reasonLimit int) {
+// shortenReport shortens the lists of r, its texts to textLimit bytes, its reasons to reasonLimit bytes, and its lists of CAs to caLimit. It
+// replaces the lists with copies.
+func shortenReport(r *wire.EncryptionReport, textLimit, reasonLimit, caLimit int) {
 	r.FIPS = clip(r.FIPS, textLimit)
 	r.API = truncate(plainAPIFirst(r.API), maxListeners, &r.Cut)
 	r.Certificates = truncate(r.Certificates, maxCertificates, &r.Cut)
 	r.Troubles = truncate(r.Troubles, maxFaults, &r.Cut)
-	if max(len(r.Trusts), len(r.ClientCAs), len(r.ConfiguredCAs), len(r.LocalCAs)) > maxRoots {
-		r.Trusts, r.ClientCAs, r.ConfiguredCAs, r.LocalCAs = nil, nil, nil, nil // a shortened list would look complete
-	}
-	r.OlderCAs = truncate(r.OlderCAs, maxRoots, &r.Cut)
+	hashLongCALists(r, caLimit)
+	r.OlderCAs = truncate(r.OlderCAs, maxCAsInAnswer, &r.Cut)
 	for _, g := range []*wire.EncryptionGossip{&r.LAN, r.WAN} {
 		if g != nil {
 			g.OtherKeys = truncate(g.OtherKeys, maxKeys, &r.Cut)
@@ -123,7 +120,7 @@ func Encode(r *wire.EncryptionReport) ([]byte, error) {
 		wan := *r.WAN
 		short.WAN = &wan
 	}
-	shortenReport(&short, maxText, maxReason)
+	shortenReport(&short, maxText, maxReason, maxCAsInAnswer)
 	// These functions shorten the report, the least important part first. Each returns
 	// false if it has nothing left to remove.
 	shorten := []func() bool{
@@ -147,6 +144,7 @@ func Encode(r *wire.EncryptionReport) ([]byte, error) {
 			return removed
 		},
 		func() bool { removed := short.Trusts != nil; short.Trusts, short.ClientCAs = nil, nil; return removed },
+		func() bool { removed := short.CAListHashes != nil; short.CAListHashes = nil; return removed },
 	}
 	for {
 		var b []byte
@@ -204,7 +202,7 @@ func Decode(b []byte) (_ *wire.EncryptionReport, err error) {
 	if codec.NewDecoderBytes(b, reportHandle).Decode(&r) != nil || !isWellFormed(&r) {
 		return nil, errReport
 	}
-	shortenReport(&r, maxText, maxReason)
+	shortenReport(&r, maxText, maxReason, maxCAsInAnswer)
 	return &r, nil
 }
 
@@ -226,7 +224,8 @@ func isWellFormed(r *wire.EncryptionReport) bool {
 			return false
 		}
 	}
-	if slices.ContainsFunc(slices.Concat(r.Trusts, r.ClientCAs, r.ConfiguredCAs, r.LocalCAs, r.OlderCAs, []string{r.CA, r.IssuedBy, r.CAKey}), isMalformed) {
+	cas := slices.Concat(r.Trusts, r.ClientCAs, r.ConfiguredCAs, r.LocalCAs, r.CAListHashes, r.OlderCAs, []string{r.CA, r.IssuedBy, r.CAKey})
+	if slices.ContainsFunc(cas, isMalformed) {
 		return false
 	}
 	return tlsutil.ParsePosture(r.RPC.Posture) != tlsutil.Unknown

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -219,16 +218,15 @@ func checkRedirect(r *http.Request, via []*http.Request) error {
 // clientTLS returns the TLS configuration of a client. It reads the files as an agent does, because the API module would
 // fail on a byte order mark, or on a stray file in the folder of CAs. unused names the blocks and files that it has skipped.
 func clientTLS(c api.TLSConfig, pipes *pipeCache) (tc *tls.Config, unused []error, err error) {
-	var roots *x509.CertPool // nil means the system's roots
+	var cas []*x509.Certificate // none means the system's roots
 	if c.CAFile != "" || c.CAPath != "" {
-		cas, err := readCredential(pipes, c.CAFile, func(file string) (cas []*x509.Certificate, err error) {
+		cas, err = readCredential(pipes, c.CAFile, func(file string) (cas []*x509.Certificate, err error) {
 			cas, unused, err = tlsutil.ReadCAs(file, c.CAPath)
 			return cas, err
 		})
 		if err != nil {
 			return nil, nil, err
 		}
-		roots = tlsutil.Pool(cas...)
 		c.CAFile, c.CAPath = "", "" // so that the API module does not read them
 	}
 	// Read the client's certificate and key, and give their content to the API module in place of their paths. files keeps the
@@ -260,7 +258,14 @@ func clientTLS(c api.TLSConfig, pipes *pipeCache) (tc *tls.Config, unused []erro
 	if err != nil {
 		return nil, nil, err
 	}
-	tc.RootCAs = cmp.Or(roots, tc.RootCAs)
+	if len(cas) > 0 {
+		tc.RootCAs = tlsutil.Pool(cas...)
+	}
+	if chain, err := tlsutil.ParseCertificates(c.CertPEM); err == nil && len(tc.Certificates) > 0 {
+		for _, ca := range tlsutil.MissingIntermediates(chain, cas, time.Now()) {
+			tc.Certificates[0].Certificate = append(tc.Certificates[0].Certificate, ca.Raw)
+		}
+	}
 	return tc, unused, nil
 }
 

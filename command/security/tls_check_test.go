@@ -183,6 +183,20 @@ func TestInspectSkipsKeys(t *testing.T) {
 	}
 }
 
+func TestInspectRefusesWhatAgentsRefuse(t *testing.T) {
+	t.Chdir(filepath.Join("..", "..", "tlsutil", "testdata", "keytypes"))
+	for file, refusal := range map[string]string{
+		"rsa-pss.pem": "(RSA-PSS)", "rsa-pss.key": "(RSA-PSS)", "rsa-pss-ca.pem": "(RSA-PSS)", "by-sha1.pem": "SHA1",
+		"ml-dsa-default.key": "openssl pkey", "ml-dsa-converted.key": "", "ml-dsa-65.pem": "", "ed25519.pem": "",
+	} {
+		got := clitest.Run(t, nil, nil, "tls", "cert", "inspect", file)
+		isRefused := got.Status == 1 && strings.Contains(got.ErrOut, refusal) && !strings.Contains(got.Out, "accepted")
+		if refusal == "" && got.Status != 0 || refusal != "" && !isRefused {
+			t.Errorf("%s: %+v", file, got)
+		}
+	}
+}
+
 // An agent has the certificate and the settings that its cluster gave it in data_dir, and not in its configuration files.
 func TestTLSCheckAsAMember(t *testing.T) {
 	t.Chdir(t.TempDir())

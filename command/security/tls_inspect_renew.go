@@ -28,8 +28,8 @@ var tlsCertInspectCommand = &cli.Command{
 	Example: "tls cert inspect -days=30 *.pem",
 	About: "Shows the subject, names, role, issuer, dates and key of each certificate, whether the CA in -ca signed it, and whether " +
 		"an agent in -dc " +
-		"would accept it with each of the verify settings. Private keys are skipped, so *.pem is fine.\n" +
-		"The exit status is 1 if a file cannot be read or is not a certificate. " +
+		"would accept it with each of the verify settings. Of private keys it checks only the type, so *.pem is fine.\n" +
+		"The exit status is 1 if a file cannot be read, is not a certificate, or has a key or a signature that agents cannot use. " +
 		"With -days, it is also 1 if any certificate in a file, including CAs, expires within that time.",
 	Takes: cli.AtLeast(1, "Specify at least one certificate file"),
 	Define: func(fs *flag.FlagSet) cli.Action {
@@ -47,24 +47,12 @@ var tlsCertInspectCommand = &cli.Command{
 			}
 			status, now := 0, time.Now()
 			for _, file := range in.Args {
-				b, err := readPEM(in, file)
-				var r *tlsutil.Report
-				if err == nil {
-					if r, err = tlsutil.Inspect(b, caPEM, strings.ToLower(*dc), *domain, now); err != nil {
-						err = fmt.Errorf("%s: %w", file, err)
-					}
-				}
-				if errors.Is(err, tlsutil.ErrOnlyKey) { // the user may give *.pem
-					in.UI.Output(file + "\n  a private key: skipped")
-					continue
-				}
+				r, err := inspectFile(in, file, caPEM, strings.ToLower(*dc), *domain, now)
 				if err != nil {
-					in.UI.Error(err.Error())
+					in.UI.Error(cli.EscapeText(err.Error()))
 					status = 1
-					continue
 				}
-				in.UI.Output(inspectText(file, r, now))
-				if *days >= 0 && r.FirstExpiry.Sub(now) < time.Duration(*days)*hoursPerDay*time.Hour {
+				if r != nil && *days >= 0 && r.FirstExpiry.Sub(now) < time.Duration(*days)*hoursPerDay*time.Hour {
 					in.UI.Error(cli.EscapeText(fmt.Sprintf("%s: expires within %s: %s", file, plural.Count(*days, "day"), r.FirstToExpire)))
 					status = 1
 				}
@@ -72,6 +60,36 @@ var tlsCertInspectCommand = &cli.Command{
 			return status
 		}
 	},
+}
+
+// inspectFile prints the report about a file, and returns it unless the file has no certificate. The error says why agents cannot use the file.
+func inspectFile(in *cli.Invocation, file string, ca []byte, dc, domain string, now time.Time) (*tlsutil.Report, error) {
+	b, err := readPEM(in, file)
+	if err != nil {
+		return nil, err
+	}
+	var keyErr error
+	if privateKeysIn(b) != nil {
+		_, keyErr = tlsutil.ParseKey(b)
+	}
+	if errors.Is(keyErr, tlsutil.ErrEncryptedKey) { // *.pem may include a key that is not meant for an agent
+		in.UI.Warn(fmt.Sprintf("%s: %s", file, keyErr))
+		keyErr = nil
+	}
+	r, err := tlsutil.Inspect(b, ca, dc, domain, now)
+	switch {
+	case err == nil:
+		in.UI.Output(inspectText(file, r, now))
+		err = cmp.Or(r.Unusable, keyErr)
+	case errors.Is(err, tlsutil.ErrOnlyKey):
+		if err = keyErr; err == nil {
+			in.UI.Output(file + "\n  a private key: skipped")
+		}
+	}
+	if err != nil {
+		err = fmt.Errorf("%s: %w", file, err)
+	}
+	return r, err
 }
 
 // inspectText returns the text that inspect prints for a file.

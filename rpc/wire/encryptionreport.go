@@ -211,6 +211,9 @@ type EncryptionReport struct {
 	ConfiguredCAs []string `codec:"g,omitempty" json:",omitempty"`
 	// LocalCAs are those of Trusts that a server trusts for its own datacenter. It is empty unless Trusts has CAs of other datacenters.
 	LocalCAs []string `codec:"d,omitempty" json:",omitempty"`
+	// CAListHashes has the hashes of Trusts, ClientCAs, ConfiguredCAs and LocalCAs, if one of these lists is too long to be sent. The hash
+	// of a list that is sent is "".
+	CAListHashes []string `codec:"b,omitempty" json:"-"`
 	// PlainPorts is nil in the report of an older version.
 	PlainPorts *EncryptionPlainPorts `codec:"p,omitempty" json:",omitempty"`
 	// Thresholds is nil if the agent has the default ones.

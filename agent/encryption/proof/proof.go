@@ -443,7 +443,7 @@ func judgeHTTPS(r rpc.ProbeResult, hasAutoEncrypt bool) Check {
 	case hasAutoEncrypt && r.AcceptsTLS:
 		return Check{Probe: HTTPS, Saw: autoEncrypt, OK: true}
 	case !r.CertificateOK:
-		why := withReason("its HTTPS certificate is not a server certificate from our CA", cmp.Or(r.CertificateWhy, r.TLSWhy))
+		why := withReason("its HTTPS certificate is not a server certificate from a known CA", cmp.Or(r.CertificateWhy, r.TLSWhy))
 		return Check{Probe: HTTPS, Saw: "not verified", Why: withReason(why, r.Fix)}
 	}
 	return Check{Probe: HTTPS, Saw: "verified", OK: true}

@@ -95,7 +95,7 @@ func TestJudge(t *testing.T) {
 		{"HTTP on two ports", func(s *evidence) {
 			s.http = []*rpc.ProbeResult{behind("10.0.0.1:80", rpc.BehindHTTP), behind("10.0.0.1:81", rpc.BehindHTTP), behind("10.0.0.1:82", rpc.BehindNobody)}
 		}, HTTP, "open", "10.0.0.1:80; plain HTTP is open to the network at 10.0.0.1:81"},
-		{"HTTPS on another port", func(s *evidence) { s.https = append(s.https, &rpc.ProbeResult{Behind: rpc.BehindHTTPS}) }, HTTPS, "not verified", "not a server certificate from our CA"},
+		{"HTTPS on another port", func(s *evidence) { s.https = append(s.https, &rpc.ProbeResult{Behind: rpc.BehindHTTPS}) }, HTTPS, "not verified", "not a server certificate from a known CA"},
 		{"another certificate's word", func(s *evidence) {
 			lax := strictReport()
 			lax.RPC.VerifyIncoming = false

@@ -145,7 +145,7 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 		wg.Go(func() {
 			r := cfg.Probe(ctx, rpc.ProbeConfig{
 				Addr: net.JoinHostPort(gm.Addr.String(), strconv.Itoa(port)), TLS: cfg.TLS, Datacenter: m.Datacenter,
-				LocalAddr: cfg.source(gm), HTTPS: isAPIPort, ClientAgent: !m.Server, Timeout: connectTimeout,
+				LocalAddr: cfg.source(gm), HTTPS: isAPIPort, MemberAPI: isAPIPort, Timeout: connectTimeout,
 			})
 			*result = &r
 		})

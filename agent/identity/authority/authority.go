@@ -14,8 +14,6 @@ package authority
 
 import (
 	"cmp"
-	"crypto/ecdsa"
-	"crypto/rsa"
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/pem"
@@ -333,14 +331,9 @@ func describe(ca []byte) (*wire.CARoot, error) {
 		ID: idOf(cert), Name: cert.Subject.CommonName, SerialNumber: cert.SerialNumber.Uint64() & math.MaxInt64,
 		SigningKeyID: colonHex(cert.SubjectKeyId), NotBefore: cert.NotBefore, NotAfter: cert.NotAfter,
 		RootCert: certPEM(cert),
-		Active:   true, PrivateKeyType: "ec", PrivateKeyBits: 256,
+		Active:   true,
 	}
-	switch key := cert.PublicKey.(type) {
-	case *rsa.PublicKey:
-		root.PrivateKeyType, root.PrivateKeyBits = "rsa", key.N.BitLen()
-	case *ecdsa.PublicKey:
-		root.PrivateKeyBits = key.Params().BitSize
-	}
+	root.PrivateKeyType, root.PrivateKeyBits = tlsutil.KeyTypeAndBits(cert)
 	certs, err := tlsutil.ParseCertificates(ca)
 	if err != nil {
 		return nil, err

@@ -91,6 +91,14 @@ func (e *Enforcer) withReport(r wire.EncryptionRow, since time.Time) *wire.Encry
 	return &r
 }
 
+// withCALists adds the lists of CAs that were too long for the agents' answers over gossip, from the stored reports. It passes err through.
+func (e *Enforcer) withCALists(rows []wire.EncryptionRow, err error) ([]wire.EncryptionRow, error) {
+	for i := range rows {
+		encryption.RestoreCALists(&rows[i], e.Plan.Reports.Of(rows[i].Node).Encryption)
+	}
+	return rows, err
+}
+
 // keyCopiesWait is how long a change of the CA waits until all live servers have its private key.
 const keyCopiesWait = 20 * time.Second
 

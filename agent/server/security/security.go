@@ -119,6 +119,12 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 		cfg.SeenStatement = func() *roster.Statement { return nil }
 	}
 	e := &Enforcer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
+	if cfg.Encryption != nil { // nil only in tests
+		e.cfg.Encryption = func(ctx context.Context) ([]wire.EncryptionRow, error) { return e.withCALists(cfg.Encryption(ctx)) }
+		e.cfg.EncryptionOf = func(ctx context.Context, wanted func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error) {
+			return e.withCALists(cfg.EncryptionOf(ctx, wanted))
+		}
+	}
 	e.Certificates = certificates.New(certificates.Config{
 		Server: cfg.Server, LAN: cfg.LAN, RaftServers: e.raftServers, Access: cfg.Access, MayWriteNotes: cfg.MayWriteNotes,
 		AppliedIndex: cfg.AppliedIndex, Settings: cfg.Settings.Settings,
