@@ -25,7 +25,7 @@ var watchCommand = &cli.Command{
 	Summary:    "Run a program each time data changes",
 	About: "Without CHILD, prints the data as JSON once. With CHILD, runs that program now and after each change, until interrupted. " +
 		"CHILD gets the data as JSON on standard input, and the index of the change in LICTOR_INDEX and CONSUL_INDEX. " +
-		"If CHILD fails, the watch continues.",
+		"If CHILD fails, the watch continues, unless this program is called as consul.",
 	Details: "Only one CHILD runs at a time. When it exits, watch does not wait for its background jobs or stop them. If the agent " +
 		"is down, watch retries after 5 seconds, backing off to at most 3 minutes. Signals stop watch and CHILD in the same way as " +
 		"for lock.",
@@ -122,12 +122,11 @@ func (o *watchOptions) run(ctx, killCtx context.Context, in *cli.Invocation) int
 			args: in.Args, shell: o.shell, stdin: bytes.NewReader(data),
 			env: []string{"LICTOR_INDEX=" + index, "CONSUL_INDEX=" + index}, killCtx: killCtx,
 		}.run(ctx, in.Env)
-		// If the child runs and fails, the watch continues. Any other error, such as a program that cannot start, ends the
-		// watch.
-		if errors.As(err, new(*exec.ExitError)) {
-			if ctx.Err() == nil {
-				in.UI.Error(fmt.Sprintf("Error executing handler: %s", err))
-			}
+		switch _, hasRun := errors.AsType[*exec.ExitError](err); {
+		case hasRun && ctx.Err() != nil: // the watch has stopped the child
+			return nil
+		case hasRun && !cli.AsConsul: // Consul's watch exits, and supervisors rely on that to run the child again
+			in.UI.Error(fmt.Sprintf("Error executing handler: %s", err))
 			return nil
 		}
 		return err

@@ -23,6 +23,23 @@ func TestWatchExplainsWhyItRetries(t *testing.T) {
 	}
 }
 
+// A supervisor relies on the exit of "consul watch" to run a failed handler again.
+func TestWatchWithFailedHandler(t *testing.T) {
+	defer func() { cli.AsConsul = false }()
+	for _, asConsul := range []bool{false, true} {
+		cli.AsConsul = asConsul
+		api := clitest.ServeAPI(t, map[string]string{"GET /v1/kv/a": "[" + pairA + "]"})
+		ctx, cancel := context.WithCancel(t.Context())
+		stderr := clitest.StopAtLine{Text: make(chan string, 1), Stop: cancel}
+		env := &cli.Environment{Ctx: ctx, Stdout: io.Discard, Stderr: stderr, Getenv: func(string) string { return "" }}
+		status := clitest.RunCommandLine(env, clitest.Words("watch -http-addr="+api.Addr+" -type=key -key=a false"), io.Discard, io.Discard)
+		cancel()
+		if got := <-stderr.Text; !strings.Contains(got, "Error executing handler: exit status 1") || (status == 1) != asConsul {
+			t.Errorf("called as consul: %t: exit status %d, %s", asConsul, status, got)
+		}
+	}
+}
+
 func TestWatchOnce(t *testing.T) {
 	events := `[{"ID":"b54fe110-7af5-cafc-d1fb-afc8ba432b1c","Name":"d","Version":1,"LTime":5}]`
 	clitest.RunAPICases(t, []clitest.APICase{
