@@ -34,16 +34,17 @@ type reservations struct {
 func (amazon) Addrs(args map[string]string, l *log.Logger) ([]string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	options := []func(*config.LoadOptions) error{config.WithEC2IMDSRegion()}
-	if args["region"] != "" {
-		options = append(options, config.WithRegion(args["region"]))
+	region, err := amazonRegion(ctx, args["region"])
+	if err != nil {
+		return nil, err
 	}
+	options := []func(*config.LoadOptions) error{config.WithRegion(region)}
 	if id, key := args["access_key_id"], args["secret_access_key"]; id != "" && key != "" {
 		options = append(options, config.WithCredentialsProvider(credentials.NewStaticCredentialsProvider(id, key, args["session_token"])))
 	}
 	cfg, err := config.LoadDefaultConfig(ctx, options...)
 	if err != nil {
-		return nil, fmt.Errorf("find the region and credentials: %w", err)
+		return nil, fmt.Errorf("find the credentials: %w", err)
 	}
 	api, err := newEC2(ctx, cfg, args["endpoint"])
 	if err != nil {
