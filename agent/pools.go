@@ -122,18 +122,19 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 // newJoiner returns the part that joins the pools.
 func (a *Agent) newJoiner(cfg *config.Config) *join.Joiner {
 	j := cfg.Join
+	lanAddrs, lanClouds := cfg.LANSeeds()
 	onlyJoins := cfg.Node.Server && !cfg.Server.Bootstrap && cfg.Server.BootstrapExpect == 0
 	jc := join.Config{
 		Datacenter: cfg.Node.Datacenter,
-		LAN:        gossip.RetryOptions{Addrs: slices.Concat(a.earlier.servers, j.RetryLAN), Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN},
+		LAN:        gossip.RetryOptions{Addrs: slices.Concat(a.earlier.servers, lanAddrs), Interval: j.RetryIntervalLAN, Max: j.RetryMaxLAN},
 		WAN:        gossip.RetryOptions{Addrs: j.RetryWAN, Interval: j.RetryIntervalWAN, Max: j.RetryMaxWAN},
-		AwaitsAll:  onlyJoins && len(j.RetryLAN)+len(j.CloudLAN) > 0,
+		AwaitsAll:  onlyJoins && len(lanAddrs)+len(lanClouds) > 0,
 		// Each -dev server would found a cluster, so one that is started a moment too early waits for the agent that it is to join.
 		NeedsAnswer: cfg.Node.Dev && !cfg.IsolatedDev(),
 		Check:       a.checkDevJoin, Changed: a.announcer.Soon,
 	}
-	if len(j.CloudLAN) > 0 {
-		jc.LAN.Find = clouds.Find(j.CloudLAN, a.log.Named("discover"))
+	if len(lanClouds) > 0 {
+		jc.LAN.Find = clouds.Find(lanClouds, a.log.Named("discover"))
 	}
 	if len(j.CloudWAN) > 0 {
 		jc.WAN.Find = clouds.Find(j.CloudWAN, a.log.Named("discover"))

@@ -120,8 +120,9 @@ func openLogger(cfg config.Log, o Options) (*logs.Log, error) {
 // LibraryLog returns a writer for the standard library's process-wide logger. The messages that libraries write there
 // need no action from an operator, and those of cloud libraries may contain credentials.
 func (a *Agent) LibraryLog() io.Writer {
-	j := a.cfg.Load().Join
-	return clouds.LogWriter(a.log.Named("library"), slices.Concat(j.CloudLAN, j.CloudWAN)...)
+	cfg := a.cfg.Load()
+	_, lanClouds := cfg.LANSeeds()
+	return clouds.LogWriter(a.log.Named("library"), slices.Concat(lanClouds, cfg.Join.CloudWAN)...)
 }
 
 // Start binds every port, starts to join the cluster, and serves. It returns when all

@@ -119,6 +119,8 @@ type JoinTarget struct {
 	// AnyCA accepts a server of any CA, whatever its hash is. The connection then protects against eavesdroppers, but not against
 	// an attacker who can change traffic. AnyCA is for an agent that knows no CA, and would trust its servers over plaintext too.
 	AnyCA bool
+	// AcceptsHostNames also accepts a certificate that names no role, as RPC does without verify_server_hostname.
+	AcceptsHostNames bool
 	// IsRevoked reports whether the certificate of a server has been revoked. It may be nil.
 	IsRevoked func(*x509.Certificate) bool
 	// OtherCAs are the hashes of further CAs that are trusted like CAHash. A cluster has several CAs during a CA rotation.
@@ -166,6 +168,9 @@ func (t JoinTarget) verify(chain []*x509.Certificate) error {
 		return errors.New("a different server is now responding at this address")
 	}
 	server := claim{as: asJoinTarget, chain: chain[:1:1], datacenter: t.Datacenter}
+	if role, _ := roleOf(chain[0].DNSNames, t.Datacenter, t.Domain); role == RoleNone && t.AcceptsHostNames {
+		server.as = asHostJoinTarget
+	}
 	for _, cert := range chain[1:] {
 		if t.trusts(cert) {
 			server.cas = append(server.cas, cert)

@@ -76,6 +76,11 @@ func TestJoinTargetTrustsOnlyItsServers(t *testing.T) {
 			}
 		}
 	}
+	byHostName := target
+	byHostName.AcceptsHostNames = true
+	if err := shake(t, byHostName, issue(ca, CertRequest{Kind: RoleClient}), nil); err == nil {
+		t.Error("with AcceptsHostNames, a client agent is trusted")
+	}
 	elsewhere := target
 	elsewhere.Datacenter = "dc2"
 	if err := shake(t, elsewhere, issue(ca, CertRequest{Kind: RoleServer}), nil); err == nil {

@@ -24,6 +24,7 @@ const (
 	asNamedHTTPSServer                    // the same, at the name or address that the probe has dialed
 	asRenewingMember                      // asks for a new certificate
 	asJoinTarget                          // answers an agent that joins or renews, and gets that agent's secrets
+	asHostJoinTarget                      // the same, with a certificate that has only host names
 	asRemoteServer                        // calls from another datacenter, whose CAs may not be trusted for RPC yet
 	asMemberAPI                           // answers the test of the cluster's encryption on the HTTPS API
 )
@@ -46,6 +47,7 @@ var rules = [...]rule{
 	asNamedHTTPSServer: {httpsCAs, checkMemberCert, serverAuth, hostName, validNow},
 	asRenewingMember:   {memberCAs, checkMemberCert, clientAuth, anyName, mayHaveExpired},
 	asJoinTarget:       {givenCAs, checkMemberCert, serverAuth, serverRole, validNow},
+	asHostJoinTarget:   {givenCAs, checkMemberCert, serverAuth, anyName, validNow},
 	asRemoteServer:     {givenCAs, checkMemberCert, clientAuth, serverRole, validNow},
 	asMemberAPI:        {knownCAs, checkMemberCert, serverAuth, anyName, validNow},
 }

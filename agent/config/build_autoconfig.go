@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,7 +16,7 @@ import (
 
 // AutoConfig has the settings of auto_config: a client agent sends a token to the servers, and
 // gets its first configuration. Then it is a member (see Member): it has a certificate from the
-// cluster's CA, and no longer needs the token or the addresses of the servers.
+// cluster's CA, and no longer needs the token.
 type AutoConfig struct {
 	Enabled      bool     `key:"auto_config.enabled"`
 	Token        Secret   `key:"auto_config.intro_token"` // empty if it is in TokenFile
@@ -33,6 +34,21 @@ type AutoConfig struct {
 func (a AutoConfig) HasToken() bool {
 	tokenIsSet := !a.Token.Empty() || a.TokenFile != ""
 	return a.Enabled && tokenIsSet
+}
+
+// LANSeeds returns the addresses and the cloud queries through which the agent joins its datacenter: those of retry_join, and the
+// hosts of auto_config.server_addresses.
+func (c *Config) LANSeeds() (addrs []string, clouds []*discover.Query) {
+	addrs = slices.Clone(c.Join.RetryLAN)
+	for _, addr := range c.AutoConfig.Servers {
+		if host, _, err := net.SplitHostPort(addr); err == nil { // the port is for RPC
+			addr = host
+		}
+		if !slices.Contains(addrs, addr) {
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs, slices.Concat(c.Join.CloudLAN, c.AutoConfig.CloudServers)
 }
 
 // autoConfig completes c.AutoConfig, and checks that the other settings fit it. If auto_config is enabled, it also changes the

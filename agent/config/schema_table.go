@@ -238,7 +238,7 @@ auto_config.intro_token x &
 auto_config.intro_token_file s
 	The client's JWT. "CONSUL_INTRO_TOKEN" takes precedence.
 auto_config.server_addresses l
-	The servers to ask.
+	The servers to ask, and to join at each start.
 	Default: "retry_join"
 auto_config.authorization o P
 auto_config.authorization.enabled b P

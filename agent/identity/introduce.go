@@ -4,13 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"slices"
 	"strings"
 
-	"github.com/hashicorp/go-hclog"
-
-	"lictor/agent/config/discover/clouds"
 	"lictor/agent/identity/enroll"
 	"lictor/tlsutil"
 )
@@ -21,12 +16,11 @@ func joinWithAutoConfig(ctx context.Context, cfg *EnrollSettings, self enroll.Ag
 	if err != nil {
 		return fmt.Errorf("read the intro token (auto_config): %w", err)
 	}
-	// The agent is about to send its token, and to trust the answer. So it verifies that the other end is a server, even if
-	// verify_server_hostname is off. It uses only the configured CAs for this call, and presents no certificate.
+	// The agent verifies the server as for any other call, and presents no certificate.
 	tc := cfg.TLS
 	tc.HTTPS = tlsutil.Stanza{}
 	rpc := &tc.InternalRPC
-	rpc.CertFile, rpc.KeyFile, rpc.VerifyIncoming, rpc.VerifyServerHostname = "", "", false, true
+	rpc.CertFile, rpc.KeyFile, rpc.VerifyIncoming = "", "", false
 	trust, err := tlsutil.New(tc, nil)
 	if err != nil {
 		return err
@@ -35,7 +29,7 @@ func joinWithAutoConfig(ctx context.Context, cfg *EnrollSettings, self enroll.Ag
 	if err != nil {
 		return err
 	}
-	m, err := self.Introduce(ctx, configServers(cfg, o.Say), enroll.Introduction{
+	m, err := self.Introduce(ctx, configServers(cfg.Settings, o.Say), enroll.Introduction{
 		Token: strings.TrimSpace(token), TLS: conf, DNSNames: cfg.AutoConfigNames.DNS, IPs: cfg.AutoConfigNames.IPs,
 	})
 	if _, refused := errors.AsType[*enroll.RefusedError](err); refused {
@@ -55,25 +49,10 @@ func joinWithAutoConfig(ctx context.Context, cfg *EnrollSettings, self enroll.Ag
 	return nil
 }
 
-// configServers returns the servers to ask for auto_config: auto_config.server_addresses, or retry_join if that is empty. A port in
-// server_addresses is an RPC port, unlike a port in retry_join.
-func configServers(cfg *EnrollSettings, say func(string)) enroll.Servers {
-	s, addrs := retryJoinServers(&cfg.Settings, say), cfg.AutoConfigServers
-	if addrs.isEmpty() {
-		return s
+// configServers returns the servers to ask for auto_config: auto_config.server_addresses, or retry_join if that is empty.
+func configServers(cfg Settings, say func(string)) enroll.Servers {
+	if !cfg.AutoConfigServers.isEmpty() {
+		cfg.RetryJoin = Addresses{}
 	}
-	find := clouds.Find(addrs.Clouds, hclog.NewNullLogger())
-	s.Find = func(ctx context.Context) (list []enroll.Server, err error) {
-		found, err := find(ctx)
-		for _, addr := range slices.Concat(addrs.Fixed, found) {
-			server := enroll.ServerAt(addr, cfg.RPCPort)
-			server.Join, _, _ = net.SplitHostPort(server.Addr)
-			if _, _, err := net.SplitHostPort(addr); err == nil { // addr has a port, which replaces the default RPC port
-				server.Addr = addr
-			}
-			list = append(list, server)
-		}
-		return list, err
-	}
-	return s
+	return retryJoinServers(&cfg, say)
 }

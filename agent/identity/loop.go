@@ -66,7 +66,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	return k.run(ctx, slices.Concat(
 		k.memberDuties(), []*duty{k.planDuty()}, // these come first: see interrupt
 		k.autoEncryptDuties(), k.catchUpDuties(k.catchUp),
-		[]*duty{k.lateAdoptionDuty(), k.enlistDuty(), k.removedKeyDuty(), k.oldKeysDuty(), k.agentTokenDuty(), k.reportDuty()},
+		[]*duty{k.lateAdoptionDuty(), k.enlistDuty(), k.removedKeyDuty(), k.oldKeysDuty(), k.agentTokenDuty(), k.reportDuty(), k.joinAddrsDuty()},
 	)...)
 }
 

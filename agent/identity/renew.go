@@ -5,9 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -161,21 +159,6 @@ func (k *Keeper) unroutedLeader(ctx context.Context, dc string) (addr string) {
 		return ""
 	}
 	return addr
-}
-
-// maxJoinAddrs is how many servers an agent remembers for its next start.
-const maxJoinAddrs = 8
-
-// joinAddrs returns the gossip addresses of the other live servers. The agent stores them, so that it finds the cluster after a
-// restart even if the server through which it first joined is gone.
-func (k *Keeper) joinAddrs() []string {
-	var addrs []string
-	for _, s := range k.servers() {
-		if s.Alive() && s.Name != k.cfg.Settings().Self.Node && len(addrs) < maxJoinAddrs {
-			addrs = append(addrs, net.JoinHostPort(s.Member.Addr.String(), strconv.Itoa(int(s.Port))))
-		}
-	}
-	return addrs
 }
 
 // renewalServers returns the servers to ask for a renewal: those that the router knows, or those in retry_join if it knows none.

@@ -1,11 +1,16 @@
 package identity
 
 import (
+	"context"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"lictor/agent/config/discover"
+	"lictor/agent/config/discover/clouds"
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/enroll"
 	"lictor/rpc/wire"
@@ -35,6 +40,8 @@ type Settings struct {
 	RetryJoin     Addresses
 	RetryInterval time.Duration
 	RetryMax      int // 0 means no limit
+	// AutoConfigServers are further servers. A port in them is an RPC port, unlike a port in RetryJoin.
+	AutoConfigServers Addresses
 
 	AutoEncryptNames ExtraNames
 	// AutoEncryptFallback means that auto_encrypt replaces CertFile for RPC if servers would refuse that certificate.
@@ -63,6 +70,15 @@ type Addresses struct {
 
 func (a Addresses) isEmpty() bool { return len(a.Fixed)+len(a.Clouds) == 0 }
 
+// finder returns a function that lists the addresses. Even with an error, it returns the fixed ones.
+func (a Addresses) finder() func(context.Context) ([]string, error) {
+	findInClouds := clouds.Find(a.Clouds, hclog.NewNullLogger())
+	return func(ctx context.Context) ([]string, error) {
+		found, err := findInClouds(ctx)
+		return slices.Concat(a.Fixed, found), err
+	}
+}
+
 // ExtraNames are the additional SANs that an agent requests for its certificate.
 type ExtraNames struct {
 	DNS []string
@@ -89,10 +105,9 @@ type EnrollSettings struct {
 	SetsACLEnabled                 bool // the configuration has the key acl.enabled, with any value
 
 	// For joining with auto_config.
-	HasIntroToken     bool
-	AutoConfigServers Addresses
-	AutoConfigNames   ExtraNames
-	TLS               tlsutil.Config
+	HasIntroToken   bool
+	AutoConfigNames ExtraNames
+	TLS             tlsutil.Config
 
 	// For creating a cluster.
 	Bootstrap       bool

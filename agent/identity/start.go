@@ -14,9 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
-	"lictor/agent/config/discover/clouds"
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/datadir"
 	"lictor/agent/identity/enroll"
@@ -299,16 +296,24 @@ func describeEncryption(m *wire.Membership) string {
 	return fmt.Sprintf("gossip %s, RPC %s", lan, rpc)
 }
 
-// retryJoinServers returns the servers in retry_join, with the configured retries.
+// retryJoinServers returns the servers in auto_config.server_addresses and retry_join, with the configured retries.
 func retryJoinServers(cfg *Settings, say func(string)) enroll.Servers {
-	find := clouds.Find(cfg.RetryJoin.Clouds, hclog.NewNullLogger())
+	findForRPC, findForGossip := cfg.AutoConfigServers.finder(), cfg.RetryJoin.finder()
 	return enroll.Servers{
-		Find: func(ctx context.Context) (list []enroll.Server, err error) {
-			found, err := find(ctx)
-			for _, addr := range slices.Concat(cfg.RetryJoin.Fixed, found) {
-				list = append(list, enroll.ServerAt(addr, cfg.RPCPort))
+		Find: func(ctx context.Context) (list []enroll.Server, _ error) {
+			rpcAddrs, rpcErr := findForRPC(ctx)
+			for _, addr := range rpcAddrs {
+				list = append(list, enroll.ServerAtRPC(addr, cfg.RPCPort))
 			}
-			return list, err
+			numForRPC := len(list)
+			gossipAddrs, gossipErr := findForGossip(ctx)
+			for _, addr := range gossipAddrs {
+				server := enroll.ServerAt(addr, cfg.RPCPort)
+				if !slices.ContainsFunc(list[:numForRPC], func(s enroll.Server) bool { return s.Addr == server.Addr }) {
+					list = append(list, server)
+				}
+			}
+			return list, errors.Join(rpcErr, gossipErr)
 		},
 		From:     cfg.Source,
 		Interval: cfg.RetryInterval, Max: cfg.RetryMax, Say: say,

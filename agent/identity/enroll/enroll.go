@@ -47,6 +47,8 @@ type Agent struct {
 	AutoEncryptCert []byte
 	// AutoConfig means that the agent uses auto_config. It then copies the servers' ACL settings whenever it renews its certificate.
 	AutoConfig bool
+	// AcceptsHostNames lets the agent renew its certificate at servers whose own has no server name: see tlsutil.JoinTarget.
+	AcceptsHostNames bool
 	// ReplacesToken makes a renewal of an agent with AutoConfig ask for an ACL token, although the agent has one.
 	ReplacesToken bool
 }

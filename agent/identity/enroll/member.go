@@ -296,6 +296,23 @@ func (a Agent) IsMember() bool {
 	return err == nil && s.TLS.Defaults.CertFile != ""
 }
 
+// JoinAddrs returns the stored addresses through which the agent joins, unless its configuration has retry_join.
+func (a Agent) JoinAddrs() []string {
+	s, err := a.settings()
+	if err != nil {
+		return nil
+	}
+	return s.RetryJoin
+}
+
+// StoreJoinAddrs replaces the addresses of JoinAddrs, unless addrs is empty.
+func (a Agent) StoreJoinAddrs(addrs []string) error {
+	if len(addrs) == 0 {
+		return nil
+	}
+	return a.editSettings(func(s *settings) { s.RetryJoin = addrs })
+}
+
 // EndBootstrap removes bootstrap_expect from the settings of the server that has created the cluster, once that cluster has other
 // servers. If this server then loses its Raft data, it waits for them, and does not create a second cluster.
 func (a Agent) EndBootstrap() (changed bool, err error) {

@@ -39,6 +39,14 @@ func ServerAt(joinAddr string, rpcPort int) Server {
 	return Server{Addr: net.JoinHostPort(strings.Trim(host, "[]"), strconv.Itoa(rpcPort)), Join: joinAddr}
 }
 
+// ServerAtRPC returns the server at addr, which is "host" or "host:port". A port in addr is the RPC port.
+func ServerAtRPC(addr string, defaultPort int) Server {
+	if host, _, err := net.SplitHostPort(addr); err == nil {
+		return Server{Addr: addr, Join: host}
+	}
+	return ServerAt(addr, defaultPort)
+}
+
 // Servers says how to reach the servers of the cluster. The agent asks them in rounds: in a round, it tries each server once.
 type Servers struct {
 	Find     func(context.Context) ([]Server, error) // called before each round

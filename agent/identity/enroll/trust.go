@@ -70,6 +70,7 @@ func (a Agent) HasDropped(ca [sha256.Size]byte) bool {
 func (a Agent) Survey() Survey {
 	cas, _ := a.roots() // a damaged file must not stop the renewal that replaces it
 	target := tlsutil.JoinTarget{Datacenter: a.Datacenter, Domain: a.Domain, KeyExchanges: a.KeyExchanges, IsRevoked: a.revokedCheck()}
+	target.AcceptsHostNames = a.AcceptsHostNames
 	return Survey{Target: target, CAs: cas}
 }
 

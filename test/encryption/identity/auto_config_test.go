@@ -32,6 +32,14 @@ func autoConfigServer(t *testing.T, s *harness.Agent, ca *harness.CA, publicKey 
 	harness.PutTLSFiles(t, s, harness.Issue(t, ca, "server.dc1.consul", "localhost"), ca)
 }
 
+// autoConfigClient configures a client that has only the CA, a token and the addresses of servers.
+func autoConfigClient(t *testing.T, a *harness.Agent, ca *harness.CA, token string, servers ...string) {
+	t.Helper()
+	harness.Configure(t, a, harness.Keys{"ca_file": "ca.pem", "auto_config": harness.Keys{"enabled": true, "server_addresses": servers}})
+	harness.PutTLSFiles(t, a, nil, ca)
+	a.Env("CONSUL_INTRO_TOKEN=" + token)
+}
+
 // Existing configurations with auto_config: a client agent has the CA of the servers and a token,
 // and gets everything else. Later it starts without the token and without the servers, and renews
 // its certificate.
@@ -135,6 +143,33 @@ func expire(t *testing.T, s *harness.Agent, file string, names ...string) (key [
 	return key
 }
 
+// The server's certificate is for its host name. Only verify_server_hostname makes a client refuse it, at first and at a renewal.
+func TestAutoConfigFollowsVerifyServerHostname(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	key, ca := tokentest.NewKey(t), harness.MustCA(t, "Company CA")
+	c := harness.New(t, t.TempDir())
+	s, a, careful := c.AddServer("s1"), c.AddClient("c1"), c.AddClient("careful")
+	autoConfigServer(t, s, ca, tokentest.PublicPEM(t, key))
+	s.Set(harness.VerifyKeys(true, true, false))
+	harness.PutTLSFiles(t, s, harness.Issue(t, ca, "registry1.example.com"), ca)
+	for _, client := range []*harness.Agent{a, careful} {
+		autoConfigClient(t, client, ca, tokentest.Sign(t, "ES256", key, tokentest.Valid(client.Name, nil)), s.IP)
+	}
+	harness.Must(t, s.Start())
+	harness.Must(t, a.Start())
+	harness.Await(t, "a call of the client", a.RPC)
+
+	a.Kill()
+	expire(t, s, filepath.Join(a.DataDir(), "authority", "member.pem"))
+	harness.Must(t, a.Start())
+	harness.Await(t, "a call with the renewed certificate", a.RPC)
+
+	careful.Set(harness.Keys{"verify_server_hostname": true})
+	harness.Must(t, careful.Launch())
+	harness.WantLog(t, careful, 0, "The request to the server at .* failed: TLS handshake.*server.dc1.consul")
+}
+
 // Agents with a bad token get nothing. Both ends say why.
 func TestAutoConfigRefuses(t *testing.T) {
 	harness.Long(t)
@@ -147,10 +182,7 @@ func TestAutoConfigRefuses(t *testing.T) {
 	harness.AwaitLeader(t, s)
 	client := func(name, token string, ca *harness.CA) *harness.Agent {
 		a := c.AddClient(name)
-		harness.Configure(t, a, harness.Keys{"ca_file": "ca.pem",
-			"auto_config": harness.Keys{"enabled": true, "server_addresses": []string{s.IP}}})
-		harness.PutTLSFiles(t, a, nil, ca)
-		a.Env("CONSUL_INTRO_TOKEN=" + token)
+		autoConfigClient(t, a, ca, token, s.IP)
 		harness.Must(t, a.Launch())
 		return a
 	}
