@@ -366,7 +366,7 @@ func (b *builder) listenAddrs(name string, port int, defaultAddrs []netip.Addr) 
 	if strings.TrimSpace(b.str(key)) != "" {
 		words := b.addrWords(key)
 		if len(words) == 0 && port > 0 {
-			b.warnf("%s: the template finds no address on this machine, so this interface is off", b.keyAt(key))
+			b.warnOfChange(closedInterface, "%s: the template finds no address on this machine, so this interface is off", b.keyAt(key))
 		}
 		var ips []string
 		seen := map[string]bool{}

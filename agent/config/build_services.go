@@ -40,7 +40,8 @@ func (b *builder) services(h Health, serviceSchema *field) []*registry.Service {
 			return err
 		}
 		if ip, err := netip.ParseAddr(s.Address); err == nil && ip.IsUnspecified() {
-			b.warnf("%s: service %.64q has the address %s, which nobody can connect to; the agent registers the address of this node",
+			b.warnOfChange(replacedAddress,
+				"%s: service %.64q has the address %s, which nobody can connect to; the agent registers the address of this node",
 				n.place, s.Service, ip)
 			s.Address = ""
 		}
@@ -128,7 +129,8 @@ func (b *builder) usableID(n *treeNode, id, name string, makeUsable func(string)
 	if usable == given {
 		return id
 	}
-	b.warnf("%s: the id %.64q is reserved for the servers or contains a control character; the agent uses %.64q", n.place, given, usable)
+	b.warnOfChange(replacedID, "%s: the id %.64q is reserved for the servers or contains a control character; the agent uses %.64q",
+		n.place, given, usable)
 	return usable
 }
 

@@ -100,6 +100,16 @@ func knownDifferences() []knownDifference {
 			advice: "Remove the telemetry.circonus_* keys, and use another receiver, such as: " +
 				lineFor("telemetry.statsd_address", "127.0.0.1:8125"),
 		},
+		{
+			key: "telemetry.enable_host_metrics", applies: anyEnabled("telemetry.enable_host_metrics"),
+			effect: "Lictor has no metrics of the host, so dashboards and alerts would lose them",
+			advice: "When node_exporter supplies them, write: " + lineFor("telemetry.enable_host_metrics", "false"),
+		},
+		{
+			key: "locality.region", applies: anyEnabled("locality.region"),
+			effect: "Lictor ignores the agent's locality, so the catalog would not show it",
+			advice: "When no program reads it any more, remove the locality block",
+		},
 
 		// These do not break programs.
 		{key: "acl.enable_token_persistence", consulDefault: "false", applies: anyEnabled(aclEnabled)},
@@ -110,14 +120,12 @@ func knownDifferences() []knownDifference {
 		{key: "ui_config.enabled", consulDefault: "false"},
 		{key: "unix_sockets.mode", applies: hasSocketWithoutMode},
 		{key: "dns_config.udp_answer_limit", applies: equals("dns_config.udp_answer_limit", "0")},
-		{key: "telemetry.enable_host_metrics", applies: anyEnabled("telemetry.enable_host_metrics")},
 		{key: "enable_syslog", applies: anyEnabled("enable_syslog")},
 		{key: "auto_config.enabled", applies: anyEnabled("auto_config.enabled")},
 		{key: "ui_config.dir", applies: anyEnabled("ui_config.dir")},
 		{key: "ports.grpc", applies: anyEnabled("ports.grpc")},
 		{key: "server_name", applies: anyEnabled("server_name")},
 		{key: "read_replica", applies: anyEnabled("read_replica")},
-		{key: "locality.region", applies: anyEnabled("locality.region")},
 	}
 }
 
@@ -188,7 +196,7 @@ func KnownDifferences() (all []Difference) {
 // value that equals Consul's default is treated as not set.
 //
 // With next, the result leaves out the known differences that the files and flags of next resolve. It adds the keys for which
-// next has another value than the running agent.
+// next has another value than the running agent, and the results of ChangesFrom.
 func Differences(running InForce, next *Config) (found []Difference) {
 	var written InForce
 	if next != nil {
@@ -208,7 +216,7 @@ func Differences(running InForce, next *Config) (found []Difference) {
 			found = append(found, d)
 		}
 	}
-	return found
+	return append(found, next.ChangesFrom(running.text(ReleaseKey))...)
 }
 
 // DifferencesFrom returns the differences from a release of Consul that ran with the files and flags of c.

@@ -58,6 +58,8 @@ auto_encrypt.tls AutoEncryptTLS
 auto_encrypt.dns_san AutoEncryptDNSSAN
 auto_encrypt.ip_san AutoEncryptIPSAN
 auto_config.enabled AutoConfig.Enabled
+auto_config.dns_sans AutoConfig.DNSSANs
+auto_config.ip_sans AutoConfig.IPSANs
 connect.enabled ConnectEnabled
 tls.internal_rpc.ca_file CAFile,TLS.InternalRPC.CAFile
 tls.internal_rpc.ca_path CAPath,TLS.InternalRPC.CAPath

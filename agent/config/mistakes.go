@@ -67,6 +67,7 @@ type problems struct {
 	faultsAreErrors  bool            // the validate command reads the files
 	forRegistration  bool            // a command reads definitions to register them: unknown keys are errors
 	unprotected      []string        // see Config.Unprotected
+	changes          []foundChange   // see Config.ChangesFrom
 	reported         map[string]bool // the topics that markReported has seen
 	sourceUnreadable bool            // a source could not be read, so other keys may seem to be missing
 	outdated         []string        // see Config.Outdated

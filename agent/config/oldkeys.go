@@ -68,9 +68,9 @@ func (p *problems) fillLegacyTLS(n *treeNode) {
 			continue
 		}
 		n.remove(key.old)
-		isForOneProtocol := key.old == "verify_incoming_rpc" || key.old == "verify_incoming_https"
-		if isForOneProtocol && !v.boolean && verifiesAll {
-			p.warnf("%s: key %q is ignored, because \"verify_incoming\" is true; to turn verification off, set %q to false",
+		exemption, isForOneProtocol := exemptionChanges[key.old]
+		if isForOneProtocol && !v.boolean && verifiesAll && n.get(key.replacement) == nil {
+			p.warnOfChange(exemption, "%s: key %q is ignored, because \"verify_incoming\" is true; to turn verification off, set %q to false",
 				v.place, key.old, key.replacement)
 			continue
 		}

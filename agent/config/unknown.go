@@ -120,6 +120,12 @@ type unknown struct {
 
 func (u unknown) String() string { return fmt.Sprintf("%s: unknown key %.128q", u.value.place, u.path) }
 
+// mayBeFeature reports whether a Consul that runs with the key may do something that Lictor does not. Consul refuses the keys that it does
+// not know. Namespaces and partitions other than the default stop a takeover by their data.
+func (u unknown) mayBeFeature() bool {
+	return u.value.turnsSomethingOn() && u.key != "namespace" && u.key != "partition"
+}
+
 // collectUnknownKeys records the unknown keys of n for judgeUnknown. f is an object that has no effect, but a misplaced
 // brace can put other settings into it.
 func (p *problems) collectUnknownKeys(f *field, n *treeNode, path string) {
@@ -148,8 +154,11 @@ func (p *problems) judgeUnknown(user *treeNode) {
 				u, u.hint, remove, requestLimitsMode, RequestsPermissive)
 		case u.mayProtect() && !isTurnedOff(u.parent, user):
 			p.report(lostProtection, f, "%s%s: it may protect something, but this version does not support it; %s", u, u.hint, remove)
+		case !p.markReported(u.parent.path + " " + u.key):
+		case u.mayBeFeature():
+			p.warnOfChange(unknownFeature, "%s has no effect%s", u, u.hint)
 		default:
-			p.reportOnce(u.parent.path+" "+u.key, ignoredKey, f, "%s has no effect%s", u, u.hint)
+			p.report(ignoredKey, f, "%s has no effect%s", u, u.hint)
 		}
 	}
 	p.unknown = nil

@@ -42,8 +42,8 @@ func (t *takeover) checkFile(snapshot io.Reader) int {
 		return status
 	}
 	report := &rehearsal.Report{}
-	if t.options.Servers != nil { // the configuration that the servers will have with Lictor is known
-		for _, d := range t.options.Servers.DifferencesFrom(found.Release) {
+	if cfg := t.options.Servers; cfg != nil { // the configuration that the servers will have with Lictor is known
+		for _, d := range slices.Concat(cfg.DifferencesFrom(found.Release), cfg.ChangesFrom(found.Release)) {
 			// Report only the differences that programs would notice. The others depend on the defaults of the Consul release.
 			if d.Stops() {
 				stops := !slices.Contains(t.options.Accept, d.Key)
@@ -88,7 +88,7 @@ func (t *takeover) tellSettings(report *rehearsal.Report) {
 		t.tellStopping(report, stoppingKeys)
 	}
 	if len(stoppingKeys) > 0 || len(t.options.Accept) > 0 {
-		t.say("-accept applies only to this command: a server will not start on Consul's data while its own files contain such a setting.")
+		t.say("-accept applies only to this command: a server may refuse to start on Consul's data while its own files contain such a setting.")
 	}
 }
 

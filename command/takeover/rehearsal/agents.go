@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/consul/api"
@@ -27,10 +28,17 @@ type agent struct {
 	name, addr        string
 	isServer, hasACLs bool
 	settings          config.InForce // nil if the agent has not answered
+	checks            []checkTarget  // those in the configuration that Consul has loaded
 	dataDir           string
 	tokenSecret       string // the token in its files with which it asks for a certificate; "" if that is unknown
 	isContact         bool   // the command talks to this agent
 }
+
+// setting returns the value that Consul reports for a key, or "".
+func (a *agent) setting(key string) string { return strings.Join(a.settings[key], "") }
+
+// hasOn reports whether Consul reports a key as true.
+func (a *agent) hasOn(key string) bool { return a.setting(key) == "true" }
 
 // selfAnswer is the part of /v1/agent/self that is needed here.
 type selfAnswer struct {
@@ -100,6 +108,7 @@ func (r *run) askAgents(ctx context.Context, agents []*agent) error {
 			}
 			if self.Config.NodeName == a.name { // another agent, or another program, may have that port
 				a.settings, a.dataDir = config.ReadDebugConfig(self.DebugConfig), text(self.DebugConfig, "DataDir")
+				a.checks = checksInDebugConfig(self.DebugConfig)
 			}
 			return nil
 		})

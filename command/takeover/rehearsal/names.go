@@ -7,7 +7,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/hashicorp/serf/serf"
 
@@ -16,10 +15,11 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server/security/certificates"
+	"lictor/rpc/wire"
 )
 
-// This file finds the names that the next certificate of a client with auto_encrypt would lose. Consul's servers issue any name that a
-// client asks for. Lictor's leave out those with which it could impersonate another machine or service.
+// This file finds the names that the next certificate of a client with auto_encrypt or auto_config would lose. Consul's servers issue any
+// name that a client asks for. Lictor's leave out those with which it could impersonate another machine or service.
 
 const keyDNSNames, keyIPs = "auto_encrypt.dns_san", "auto_encrypt.ip_san"
 
@@ -28,41 +28,45 @@ const keyDNSNames, keyIPs = "auto_encrypt.dns_san", "auto_encrypt.ip_san"
 func (r *run) findOmittedNames(agents []*agent, rightsOf func(*agent) (_ *acl.Caller, areKnown bool)) {
 	pool := members.List(func() []serf.Member { return slices.Clone(r.live) })
 	for _, a := range agents {
-		names := a.settings[keyDNSNames]
+		namesKey, ipsKey, tokenHolder := keyDNSNames, keyIPs, a
+		usesAutoConfig := a.hasOn("auto_config.enabled")
+		if usesAutoConfig { // such a client has no token yet when it asks
+			namesKey, ipsKey, tokenHolder = "auto_config.dns_sans", "auto_config.ip_sans", &agent{tokenSecret: wire.ACLAnonymousSecret}
+		}
+		names := a.settings[namesKey]
 		var ips []net.IP
-		for _, text := range a.settings[keyIPs] {
+		for _, text := range a.settings[ipsKey] {
 			if ip := net.ParseIP(text); ip != nil {
 				ips = append(ips, ip)
 			}
 		}
-		if !slices.Contains(a.settings["auto_encrypt.tls"], "true") || len(names)+len(ips) == 0 {
+		if asksServers := usesAutoConfig || a.hasOn("auto_encrypt.tls"); !asksServers || len(names)+len(ips) == 0 {
 			continue
 		}
-		setting := func(key string) string { return strings.Join(a.settings[key], "") }
 		rules := certificates.NameRules{
-			Datacenter: setting("datacenter"), Domain: cmp.Or(setting("domain"), "consul"), AltDomain: setting("alt_domain"), Lookup: pool,
+			Datacenter: a.setting("datacenter"), Domain: cmp.Or(a.setting("domain"), "consul"), AltDomain: a.setting("alt_domain"), Lookup: pool,
 		}
 		addr, _ := netip.ParseAddr(a.addr)
-		rights, rightsAreKnown := rightsOf(a)
+		rights, rightsAreKnown := rightsOf(tokenHolder)
 		for _, omitted := range rules.Omitted(a.name, addr, rights, names, nil) {
 			needsOnlyRights := len(rules.Omitted(a.name, addr, acl.Unrestricted(), []string{omitted.Name}, nil)) == 0
 			conjunction := "because"
 			if needsOnlyRights && !rightsAreKnown {
 				conjunction = "if"
 			}
-			d := omission(keyDNSNames, conjunction, omitted)
+			d := omission(namesKey, conjunction, omitted)
 			switch {
-			case authority.IsPrivilegedName(omitted.Name, rules.Datacenter, rules.Domain):
+			case !usesAutoConfig && authority.IsPrivilegedName(omitted.Name, rules.Datacenter, rules.Domain):
 				d.Effect = fmt.Sprintf("Lictor's servers would give this client no certificate while it runs Consul and asks for %q, "+
 					"because %s", omitted.Name, omitted.Reason)
 				d.Advice = "Remove it from " + keyDNSNames + ", and restart Consul"
-			case needsOnlyRights:
+			case !usesAutoConfig && needsOnlyRights:
 				d.Advice += ". Or give that permission to the token, if the client may act as that service, query or node"
 			}
 			r.addSetting(a.name, d)
 		}
 		for _, omitted := range rules.Omitted(a.name, addr, rights, nil, ips) {
-			r.addSetting(a.name, omission(keyIPs, "because", omitted))
+			r.addSetting(a.name, omission(ipsKey, "because", omitted))
 		}
 	}
 }

@@ -30,6 +30,7 @@ func TestOmittedNames(t *testing.T) {
 		"a wildcard":        {names + `["*.example.com"]`, withoutACLs, keyDNSNames, `"*.example.com": its next certificate would lack that name`},
 		"another member":    {names + `["s1.example.com"]`, nil, keyDNSNames, "because it is the name of the live member s1"},
 		"another's address": {ips + `["192.0.2.3"]`, nil, keyIPs, "because it is the address of the live member c2"},
+		"auto_config":       {`"AutoConfig": {"Enabled": true, "DNSSANs": ["c1.example.com", "*.example.com"]}`, nil, "auto_config.dns_sans", "*.example.com"},
 		"the servers' name": {names + `["server.dc1.consul"]`, nil, keyDNSNames, "no certificate while it runs Consul"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -41,7 +42,7 @@ func TestOmittedNames(t *testing.T) {
 			}
 			var got []string
 			for _, s := range c.compare("http", Options{}).Settings {
-				if strings.HasPrefix(s.Key, "auto_encrypt") {
+				if strings.Contains(s.Key, "_san") {
 					got = append(got, fmt.Sprint(s.Key, " ", s.Agents, " ", s.Stops))
 					if !strings.Contains(s.Effect, test.says) {
 						t.Errorf("the effect is %q, want %q in it", s.Effect, test.says)

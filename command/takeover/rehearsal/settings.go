@@ -14,6 +14,7 @@ import (
 	"lictor/agent/httpapi"
 	"lictor/internal/plural"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // This file finds the settings of Consul's agents for which Lictor would behave differently.
@@ -68,12 +69,16 @@ func (r *run) compareSettings(ctx context.Context, getStandby func() (*standby, 
 			continue
 		}
 		nextConfig := r.compareAgent(a)
+		if err := r.compareCheckNames(ctx, a, nextConfig); err != nil {
+			return err
+		}
 		if nextConfig == nil {
 			withUnreadFiles = append(withUnreadFiles, a.name)
 			continue
 		}
 		a.tokenSecret = string(nextConfig.ACL.Tokens.Agent.Bytes())
 		r.compareTokens(ctx, a, nextConfig)
+		r.findIgnoredCAs(a, nextConfig)
 	}
 	if len(unanswered) > 0 {
 		r.addNotAsked("the settings of %s (%s): this command cannot query their API. Also run it on one machine of each kind",
@@ -147,7 +152,7 @@ func (a *agent) getsFromServers(key string, nextConfig *config.Config) bool {
 		own = nextConfig.ACL
 	}
 	keepsAutoConfig := nextConfig == nil || nextConfig.AutoConfig.Enabled
-	if !slices.Contains(a.settings["auto_config.enabled"], "true") || !keepsAutoConfig {
+	if !a.hasOn("auto_config.enabled") || !keepsAutoConfig {
 		return false
 	}
 	switch key {
@@ -159,6 +164,23 @@ func (a *agent) getsFromServers(key string, nextConfig *config.Config) bool {
 		return true
 	}
 	return false
+}
+
+// findIgnoredCAs names a CA that Lictor would not use to verify programs. Only the operator knows whether any has a certificate from it.
+func (r *run) findIgnoredCAs(a *agent, nextConfig *config.Config) {
+	var stanzas []tlsutil.Stanza
+	if https := nextConfig.TLS.HTTPS; https.VerifyIncoming && len(nextConfig.Listeners.HTTPS) > 0 {
+		stanzas = append(stanzas, https)
+	}
+	if nextConfig.Health.AgentTLS {
+		stanzas = append(stanzas, nextConfig.TLS.InternalRPC)
+	}
+	for _, s := range stanzas {
+		if _, ignored, _ := tlsutil.ReadCAs(s.CAFile, s.CAPath); len(ignored) > 0 { // this user may be unable to read the files
+			r.addNotAsked("whether programs have certificates from a CA that %s would ignore: %s", a.name, ignored[0])
+			return
+		}
+	}
 }
 
 const keyBlocked = "http_config.block_endpoints"

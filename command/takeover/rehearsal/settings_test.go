@@ -89,11 +89,15 @@ func (c *consulCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (c *consulCluster) compare(scheme string, opts Options) *Report {
-	c.t.Helper()
+func (c *consulCluster) api(scheme string) API {
 	api := API{Client: &http.Client{Transport: inprocess.RoundTripper(c)}, URL: url.URL{Host: "192.0.2.2:8500"}}
 	api.URL.Scheme, api.Unverified = strings.CutPrefix(scheme, "unverified ")
-	r, err := CompareSettings(c.t.Context(), api.withToken(management), opts)
+	return api.withToken(management)
+}
+
+func (c *consulCluster) compare(scheme string, opts Options) *Report {
+	c.t.Helper()
+	r, err := CompareSettings(c.t.Context(), c.api(scheme), opts)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -130,12 +134,19 @@ func TestSettingsThatStop(t *testing.T) {
 	permissive := func(c *consulCluster) { c.defaultPolicy, c.shown["s1"] = acl.Write, permits }
 	silent := func(c *consulCluster) { c.defaultPolicy, c.shown["s1"] = acl.Write, "" }
 	withLine, withoutLine := serverFiles(t, `acl { enabled = true, default_policy = "allow" }`), serverFiles(t, `acl { enabled = true }`)
+	release := func(v string) func(*consulCluster) {
+		return func(c *consulCluster) { c.shown["s1"] = denies + `, "Version": "` + v + `"` }
+	}
+	exempt := serverFiles(t, `acl { enabled = true, default_policy = "deny" }, ports { https = 8501 }
+		ca_file = "a", cert_file = "b", key_file = "c", verify_incoming = true, verify_incoming_https = false`)
 	for name, test := range map[string]struct {
 		change func(*consulCluster)
 		opts   Options
 		want   string
 	}{
 		"all deny":                      {change: func(*consulCluster) {}},
+		"1.14 exempts HTTPS":            {release("1.14.4"), exempt, "verify_incoming_https [s1]"},
+		"1.10 does not":                 {change: release("1.10.11"), opts: exempt},
 		"a server permits":              {change: permissive, want: "acl.default_policy [s1]"},
 		"its files lack the line":       {change: permissive, opts: withoutLine, want: "acl.default_policy [s1]"},
 		"its files have the line":       {change: permissive, opts: withLine},
