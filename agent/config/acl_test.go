@@ -75,3 +75,44 @@ func TestACLReload(t *testing.T) {
 		t.Errorf("a reload applies %v, and a restart %v", changed, restart)
 	}
 }
+
+// A server that is told to deny by default must not run open. Each way to say "deny" is tried in one source and in several.
+func TestServerThatDeniesNeedsACLEnabled(t *testing.T) {
+	t.Parallel()
+	denials := []string{
+		`acl { default_policy = "deny" }`, `ACL { Default_Policy = "deny" }`,
+		`acl_default_policy = "deny"`, `acl_default_policy = "allow" acl { default_policy = "deny" }`,
+	}
+	for other, starts := range map[string]bool{
+		``: false, `primary_datacenter = "dc1"`: false, `acl_datacenter = ""`: false, `acl { tokens { initial_management = "a" } }`: false,
+		`acl { enabled = true }`: true, `acl { enabled = false }`: true, `acl_datacenter = "dc1"`: true,
+	} {
+		for _, deny := range denials {
+			file := func(text string) string { return "-config-file=" + write(t, "a.hcl", text) }
+			for layout, args := range map[string][]string{
+				"several files": {file(deny), file(other), file("server = true")},
+				"flags":         {"-server", "-hcl=" + deny, file(other)},
+				"-dev":          {"-dev", file(other), file(deny)},
+			} {
+				_, err := loadArgs(t, testEnv(), append(args, "-data-dir", t.TempDir())...)
+				namesBothLines := strings.Contains(fmt.Sprint(err), "enabled = true") && strings.Contains(fmt.Sprint(err), "enabled = false")
+				if starts && err != nil || !starts && !namesBothLines {
+					t.Errorf("%s with %s and %s: got the error %v", layout, deny, other, err)
+				}
+			}
+		}
+	}
+	for text, starts := range map[string]bool{
+		`{"server": true, "acl": {"default_policy": "deny"}}`:                     false,
+		`{"server": true, "acl": {"enabled": null, "default_policy": "deny"}}`:    false,
+		`{"server": true, "acl_default_policy": "deny"}`:                          false,
+		`{"server": true, "acl": {"default_policy": "allow"}}`:                    true,
+		`{"server": true, "acl": {"enabled": false, "default_policy": "deny"}}`:   true,
+		`{"server": true, "acl_datacenter": "dc1", "acl_default_policy": "deny"}`: true,
+		`{"acl": {"default_policy": "deny"}}`:                                     true, // a client can get access control from its servers
+	} {
+		if _, err := loadText(t, "a.json", text); (err == nil) != starts {
+			t.Errorf("%s: got the error %v", text, err)
+		}
+	}
+}

@@ -59,7 +59,7 @@ func (b *builder) acl(a *ACL, n Node) {
 	switch {
 	case !a.Enabled:
 		if a.DefaultPolicy == "deny" {
-			b.warnOfUnusedDeny(n)
+			b.reportUnusedDeny(n)
 		}
 		return
 	case a.DefaultPolicy == "allow":
@@ -82,14 +82,14 @@ func (b *builder) acl(a *ACL, n Node) {
 	}
 }
 
-// warnOfUnusedDeny warns that default_policy = "deny" protects nothing while access control is off. If a server has no
-// acl.enabled at all, the warning also makes the validate command fail. A client agent may lack that key, because it can take
-// access control from its servers.
-func (b *builder) warnOfUnusedDeny(n Node) {
-	const text = "%s has no effect, because \"acl.enabled\" is not true"
+// reportUnusedDeny reports that default_policy = "deny" protects nothing while access control is off. A server must say whether it
+// wants that. A client agent may lack acl.enabled, because it can take access control from its servers.
+func (b *builder) reportUnusedDeny(n Node) {
 	if n.Server && !b.isSet(aclEnabled) {
-		b.unprotectedf(text, b.keyAt(aclDefaultPolicy))
-	} else {
-		b.warnf(text, b.keyAt(aclDefaultPolicy))
+		b.needsf(aclEnabled, "%s is \"deny\", but \"acl.enabled\" is not set, so this server would permit everything; "+
+			"add enabled = true to the acl block, or enabled = false to run without access control",
+			b.keyAt(aclDefaultPolicy))
+		return
 	}
+	b.warnf("%s has no effect, because \"acl.enabled\" is not true", b.keyAt(aclDefaultPolicy))
 }

@@ -49,6 +49,11 @@ func knownDifferences() []knownDifference {
 			advice: "To keep Consul's behavior, add: " + lineFor(aclDefaultPolicy, "allow"),
 		},
 		{
+			key: aclEnabled, consulDefault: "false", applies: deniesOnServer,
+			effect: `With acl.default_policy = "deny" and without acl.enabled, a server of Consul permits everything, and Lictor does not start`,
+			advice: "To keep Consul's behavior, add: " + lineFor(aclEnabled, "false"),
+		},
+		{
 			key: "acl_enforce_version_8", applies: skipsNodeRules,
 			effect: "With acl_enforce_version_8 = false, Consul 1.7 requires no permissions for nodes, sessions and agents, but Lictor does",
 			advice: "Give your tokens these permissions, then write: " + lineFor("acl_enforce_version_8", "true"),
@@ -140,6 +145,11 @@ func equals(key, value string) func(InForce) bool {
 
 func anyValue(key string, matches func(string) bool) func(InForce) bool {
 	return func(s InForce) bool { return slices.ContainsFunc(s[key], matches) }
+}
+
+// deniesOnServer reports whether the default policy is "deny" on an agent that may be a server. Files need not have the key server.
+func deniesOnServer(s InForce) bool {
+	return s.is(aclDefaultPolicy, "deny") && !s.is("server", "false")
 }
 
 // skipsNodeRules reports whether acl_enforce_version_8 = false has an effect. Consul ignores the key from release 1.8 on.

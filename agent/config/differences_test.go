@@ -2,6 +2,7 @@ package config
 
 import (
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +13,8 @@ import (
 var differenceSamples = map[string]struct{ file, shown, corrected string }{
 	"acl.default_policy": {`acl { enabled = true }`, `"ACLsEnabled": true, "ACLResolverSettings": {"ACLDefaultPolicy": "allow"}`,
 		`acl { enabled = true, default_policy = "allow" }`},
+	"acl.enabled": {`!server = true, acl { default_policy = "deny" }`, `"ServerMode": true, "ACLsEnabled": false, "ACLDefaultPolicy": "deny"`,
+		`server = true, acl { default_policy = "deny", enabled = false }`},
 	"acl_enforce_version_8": {`acl_datacenter = "dc1", acl_enforce_version_8 = false`, `"ACLsEnabled": true, "ACLEnforceVersion8": false`,
 		`acl_datacenter = "dc1", acl_enforce_version_8 = true`},
 	"auto_encrypt.tls": {`!auto_encrypt { tls = true }, retry_join = ["s"]`, `"AutoEncryptTLS": true, "CAFile": ""`,
@@ -214,4 +217,18 @@ func TestIgnoredKeysAreDifferences(t *testing.T) {
 			t.Errorf("%s has no effect: give it a row in knownDifferences, or a reason in unnoticedKeys", f.path)
 		}
 	})
+}
+
+// The files of a server lack "server" if a flag sets it. Clients start without acl.enabled.
+func TestDenyWithoutACLEnabledStopsOnlyServers(t *testing.T) {
+	t.Parallel()
+	for _, files := range []*Config{nil, mustLoad(t, `acl { default_policy = "deny" }`), mustLoad(t, `acl_default_policy = "deny"`)} {
+		for _, isServer := range []bool{true, false} {
+			running := shownByConsul(t, fmt.Sprintf(`"ServerMode": %t, "ACLsEnabled": false, "ACLDefaultPolicy": "deny"`, isServer))
+			namesLine := func(d Difference) bool { return strings.HasSuffix(d.Advice, "add: acl { enabled = false }") }
+			if found := Differences(running, files); slices.ContainsFunc(found, namesLine) != isServer {
+				t.Errorf("server: %t, files known: %t: found %q", isServer, files != nil, found)
+			}
+		}
+	}
 }

@@ -48,6 +48,7 @@ func TestValidateOfWhatWouldNotStart(t *testing.T) {
 			"Configuration is valid!\n"},
 		{incomplete, "", 2, ""},
 		{incomplete, "-quiet", 2, ""},
+		{`server = true bind_addr = "127.0.0.1" acl { default_policy = "deny" }`, "-partial", 0, "Configuration is valid, but not complete.\n"},
 		{incomplete, "-partial", 0, "Configuration is valid, but not complete.\n"},
 		{`bind_addr = "198.51.100.77"`, "", 0, "Configuration is valid for another machine, but not for this one.\n"},
 		{`bind_addr = "{{ GetInterfaceIP \"none0\" }}"`, "", 0, "Configuration is valid for another machine, but not for this one.\n"},
@@ -68,13 +69,10 @@ func TestValidateOfWhatWouldNotStart(t *testing.T) {
 func TestValidateOfProtectionsWithoutEffect(t *testing.T) {
 	t.Parallel()
 	for settings, status := range map[string]int{
-		`server = true acl { default_policy = "deny" }`:                        2,
-		`server = true acl_default_policy = "deny"`:                            2,
-		`{"server": true, "acl": {"enabled": null, "default_policy": "deny"}}`: 2,
-		`audit { sink "a" { path = "/dev/stdout" } }`:                          2,
-		`server = true limits { request_limits { write_rate = 5 } }`:           2,
-		`server = true acl { enabled = false default_policy = "deny" }`:        0,
-		`acl { default_policy = "deny" }`:                                      0,
+		`audit { sink "a" { path = "/dev/stdout" } }`:                   2,
+		`server = true limits { request_limits { write_rate = 5 } }`:    2,
+		`server = true acl { enabled = false default_policy = "deny" }`: 0,
+		`acl { default_policy = "deny" }`:                               0,
 	} {
 		dir := t.TempDir()
 		for name, text := range map[string]string{"a.hcl": settings, "b.hcl": `bind_addr = "127.0.0.1" data_dir = "` + filepath.ToSlash(dir) + `"`} {

@@ -35,6 +35,8 @@ func TestAdviceOfValidate(t *testing.T) {
 		{authorizes, "any token from this issuer", "auto_config.authorization.static.", map[string]string{"bound_audiences": `["dc1"]`}},
 		{authorizes, "this server has no certificate", "", certificate},
 		{`server = true, auto_encrypt { allow_tls = true }`, "this server has no certificate", "", certificate},
+		{`server = true, acl { default_policy = "deny" }`, "would permit everything", "acl.", map[string]string{"enabled": "true"}},
+		{`server = true, acl { default_policy = "deny" }`, "to run without access control", "acl.", map[string]string{"enabled": "false"}},
 		{backup, "cross the network in plaintext", "", map[string]string{"backup.encrypt_to": recipient}},
 	} {
 		t.Run(tc.text, func(t *testing.T) {
