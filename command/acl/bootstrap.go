@@ -112,8 +112,9 @@ func afterBootstrap(sink string) string {
 	}
 	return "This token has all permissions, so keep its secret in a safe place. Next:\n" + firstStep +
 		"\texport LICTOR_HTTP_TOKEN_FILE=" + shell.Word(cmp.Or(sink, "FILE")) + "\n" +
-		"2. Let DNS and callers without a token find services:\n" +
-		"\t" + cli.Program + " acl token update -accessor-id=anonymous -append-templated-policy=builtin/dns\n" +
+		"2. Create a token for DNS, and give it to each agent that answers DNS:\n" +
+		"\t" + cli.Program + " acl token create -description=DNS -templated-policy=builtin/dns -token-sink-file=dns.token\n" +
+		"\t" + cli.Program + " acl set-agent-token dns @dns.token\n" +
 		"3. Create tokens for people and programs, with your own policies:\n" +
 		"\t" + cli.Program + " acl policy create -help\n" +
 		"4. If an agent has no certificate from the cluster (see " + cli.Program + " authority members), give it a token for its node:\n" +

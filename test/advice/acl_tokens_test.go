@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/miekg/dns"
+
 	"lictor/test/harness"
 )
 
@@ -122,6 +124,9 @@ func (o *aclOperator) secret(file string) string {
 
 const unknownSecret = "11111111-2222-3333-4444-555555555555"
 
+// createNodeToken matches the command for the token of a node, among the steps after the bootstrap.
+const createNodeToken = `acl token create -node-identity=\S+`
+
 const aclSetting = `[Ss]et "?(acl\.[a-z_.]+[a-z])`
 
 // The messages lead from a cluster without access control to one with tokens, and back.
@@ -154,7 +159,7 @@ func TestACLFirstDay(t *testing.T) {
 	root := nobody.as(advised(t, next, `LICTOR_HTTP_TOKEN_FILE=(\S+)`))
 	for _, o := range []*aclOperator{root, client.as(root.tokenFile)} {
 		file := o.a.Name + ".token"
-		o.follow(next, "acl token create", "NODE", o.a.Name, "DATACENTER", "dc1", "FILE", file)
+		o.follow(next, createNodeToken, "NODE", o.a.Name, "DATACENTER", "dc1", "FILE", file)
 		o.follow(next, "acl set-agent-token agent", "FILE", file)
 		o.as(file).await(0, o.a.Name, "catalog nodes")
 	}
@@ -162,8 +167,15 @@ func TestACLFirstDay(t *testing.T) {
 	if out := nobody.as("s1.token").follow(hidden, "acl whoami"); !strings.Contains(out, "s1") {
 		t.Errorf("whoami does not show the node identity:\n%s", out)
 	}
-	root.follow(next, "acl token update")
-	nobody.await(0, "c1", "catalog nodes")
+	root.follow(next, "acl token create -description=DNS")
+	root.follow(next, "acl set-agent-token dns @dns.token")
+	harness.Await(t, "DNS to find a node", func() error {
+		m, err := dns.Exchange(new(dns.Msg).SetQuestion("c1.node.consul.", dns.TypeA), root.a.Addr("8600"))
+		if err == nil && len(m.Answer) == 0 {
+			err = fmt.Errorf("the answer is %v", m)
+		}
+		return err
+	})
 	root.follow(next, "acl policy create")
 
 	// Mistakes with tokens.
@@ -181,7 +193,7 @@ func TestACLFirstDay(t *testing.T) {
 	mark = root.a.Log().Mark()
 	root.await(0, "", "acl token delete -accessor-id="+advised(t, root.as("s1.token").await(0, "", "acl whoami"), `AccessorID: (\S+)`))
 	root.await(0, "", "acl set-agent-token dns @web.token") // makes the agent check its tokens
-	root.follow(next, "acl token create", "NODE", "s1", "DATACENTER", "dc1", "FILE", "new.token")
+	root.follow(next, createNodeToken, "NODE", "s1", "DATACENTER", "dc1", "FILE", "new.token")
 	root.follow(root.logged(mark, "do not know a token"), "acl set-agent-token [a-z]+", "FILE", "new.token")
 	root.logged(mark, "know the token of this agent again")
 

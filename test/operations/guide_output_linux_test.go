@@ -103,7 +103,7 @@ func useStory(s *site, shown shownGuides) {
 
 	s1.copyTo(web, "management-token")
 	web.sh("export LICTOR_HTTP_TOKEN_FILE=management-token\n")
-	web.sh("lictor acl token update -accessor-id=anonymous -append-templated-policy=builtin/dns")
+	s1.sh((&shownGuide{t: s1.t, file: guidesFolder + "/access-control.md"}).block("builtin/dns"))
 	web.sh("touch health; busybox httpd -f -p 8080 >/dev/null 2>&1 & echo $! >httpd")
 	web.write("web.json", shown["services"].block(`"service"`))
 	shown["services"].types(web, 1)

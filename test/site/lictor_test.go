@@ -46,7 +46,13 @@ func (s *site) createLictorCluster() {
 	s.must(err)
 	s.managementToken = strings.TrimSpace(string(secret))
 	s.cluster.Token(s.managementToken)
-	s.operate(first, "acl", "token", "update", "-accessor-id=anonymous", "-append-templated-policy=builtin/dns")
+	s.operate(first, "acl", "token", "create", "-description=DNS", "-templated-policy=builtin/dns", "-token-sink-file=dns.token")
+	secret, err = os.ReadFile(filepath.Join(first.dir, "dns.token"))
+	s.must(err)
+	for _, h := range s.agentHosts() {
+		s.configure(h, "dns-token.hcl", fmt.Sprintf("acl { tokens { dns = %q } }\n", strings.TrimSpace(string(secret))))
+	}
+	s.operate(first, "reload")
 
 	for _, h := range s.agentHosts()[1:] {
 		s.join(h)
