@@ -184,6 +184,34 @@ func TestResultRegistersNoCheck(t *testing.T) {
 	}
 }
 
+// An agent asks to add a check that has replaced or joined others while the token of their service is refused.
+func TestResultAddsABareCheckOnRequest(t *testing.T) {
+	for name, tc := range map[string]struct {
+		node, id, service, rules string
+		isAdded                  bool
+	}{
+		"a new check":              {"n1", "new", "web", nodeWrite, true},
+		"a new check of the node":  {"n1", "new", "", nodeWrite, true},
+		"a check that has moved":   {"n1", "alive", "", nodeWrite, true},
+		"without node:write":       {"n1", "new", "web", both, false},
+		"on another node":          {"n2", "new", "web", nodeWrite, false},
+		"for a missing service":    {"n1", "new", "missing", nodeWrite, false},
+		"without an ID":            {"n1", "", "web", nodeWrite, false},
+		"with a maintenance ID":    {"n1", wire.ServiceMaintPrefix + "web", "web", nodeWrite, false},
+		"with that ID in capitals": {"n1", "_NODE_MAINTENANCE", "", nodeWrite, false},
+	} {
+		e, r, _ := withCheck(t)
+		req := &wire.CheckResultRequest{Node: tc.node, CheckID: tc.id, ServiceID: tc.service, Status: wire.HealthWarning, Output: "slow", AddAs: "New"}
+		req.Token = servertest.GiveToken(t, r, "agent", tc.rules)
+		err := e.Call(servertest.Context(t), "Catalog.SetCheckResult", req, nil)
+		got := checkOfN1(r.FSM.State(), tc.id)
+		isAdded := got.Name == "New" && got.ServiceID == tc.service && got.Status == req.Status && got.Output == req.Output && got.Type == ""
+		if isAdded != tc.isAdded || (err == nil) != tc.isAdded {
+			t.Errorf("%s: got %+v and the error %v", name, got, err)
+		}
+	}
+}
+
 // As in Consul, a caller who may write the service replaces the whole check.
 func TestServiceWriteReplacesTheCheck(t *testing.T) {
 	for _, way := range []string{"Catalog.Register", "Txn.Apply"} {

@@ -213,7 +213,7 @@ type RegisterRequest struct {
 }
 
 // CheckResultRequest is the request of Catalog.SetCheckResult. It sets the status and the output of a check that the catalog has, or
-// starts maintenance mode. It registers no other check, and changes no definition, whatever its token permits.
+// starts maintenance mode. Without AddAs it registers no other check. It changes no definition, whatever its token permits.
 type CheckResultRequest struct {
 	Datacenter string
 	Node       string
@@ -222,6 +222,8 @@ type CheckResultRequest struct {
 	Status     string
 	Output     string
 	Reason     string // only for a maintenance check
+	// AddAs is a name. If it is set, and the service or the node lacks the check, the check is added with this name and no definition.
+	AddAs string `codec:",omitempty"`
 	AsMember
 	WriteRequest
 }

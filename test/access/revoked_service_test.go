@@ -103,6 +103,30 @@ func TestServiceOutlivesItsToken(t *testing.T) {
 	awaitWebChecks(t, s1, 0, wire.HealthPassing)
 }
 
+// A service in a file gets a second check after its token was deleted, so the ID of the first check changes.
+func TestChangedChecksOutliveTheirToken(t *testing.T) {
+	t.Parallel()
+	harness.Long(t)
+	_, s1, _, addClient := startMembers(t)
+	client, web := addClient("client"), issueToken(t, s1, webIdentity)
+	define := func(checks string) {
+		t.Helper()
+		file := fmt.Sprintf(`{"service": {"name": "web", "token": %q, "checks": [%s]}}`, web.SecretID, checks)
+		harness.Must(t, client.Put(map[string][]byte{"consul.d/web.json": []byte(file)}))
+		putWhenAccepted(t, client, "/v1/agent/reload", "")
+	}
+	const check = `{"ttl": "1h", "status": "passing"}`
+	define(check)
+	awaitWebChecks(t, s1, 1, wire.HealthPassing)
+	deleteToken(t, s1, web)
+	define(check + "," + check)
+	awaitWebChecks(t, s1, 2, wire.HealthPassing)
+	for _, id := range []string{"service:web:1", "service:web:2"} {
+		putWhenAccepted(t, client, "/v1/agent/check/fail/"+id, "")
+	}
+	awaitWebChecks(t, s1, 2, wire.HealthCritical)
+}
+
 // An agent that has left registers everything anew. Its service stays in maintenance, although the token of the operator is gone.
 func TestMaintenanceOutlivesItsToken(t *testing.T) {
 	t.Parallel()

@@ -11,9 +11,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has one rule that Consul lacks: whoever may write a node may set the status and the output of the checks on it, and start
-// maintenance mode. So the catalog follows a service that outlives the token of its registration. Such a caller could already take the
-// service out of discovery by removing it, or bring it back by removing its checks.
+// This file has one rule that Consul lacks: whoever may write a node may set the status and the output of the checks on it, start
+// maintenance mode, and add a check that is only a result. So the catalog follows a service that outlives the token of its registration.
+// Such a caller could already take the service out of discovery by removing it, or bring it back by removing its checks.
 
 func checkResultRequest(req *wire.CheckResultRequest) error {
 	return checkRegister(registrationOf(req))
@@ -38,7 +38,12 @@ func (e *API) setCheckResult(ctx context.Context, result *wire.CheckResultReques
 	if err := a.Require(acl.Node, req.Node, acl.Write); err != nil {
 		return err
 	}
-	if req.Check = withResult(a.State, req.Node, req.Check); req.Check == nil {
+	sent := req.Check
+	req.Check = withResult(a.State, req.Node, sent)
+	if req.Check == nil && result.AddAs != "" {
+		req.Check = bareCheck(a.State, req.Node, result.AddAs, sent)
+	}
+	if req.Check == nil {
 		return a.DenyWith("to register a check: this call only updates the checks that the catalog has")
 	}
 	return e.commitRegistration(ctx, a, req)
@@ -49,7 +54,7 @@ func (e *API) setCheckResult(ctx context.Context, result *wire.CheckResultReques
 func withResult(s *state.Store, node string, c *wire.HealthCheck) *wire.HealthCheck {
 	updated := wire.MaintenanceCheck(node, c.ServiceID, c.Notes)
 	if wire.SameName(c.IDOrName(), updated.CheckID) && c.Status == wire.HealthCritical {
-		if _, n := s.Node(nil, node); n == nil || (c.ServiceID != "" && len(s.ServicesWithID(node, c.ServiceID)) == 0) {
+		if !hasOwner(s, node, c) {
 			return nil
 		}
 	} else {
@@ -62,6 +67,21 @@ func withResult(s *state.Store, node string, c *wire.HealthCheck) *wire.HealthCh
 	updated.Status, updated.Output, updated.Since = c.Status, c.Output, ""
 	updated.RaftIndex = c.RaftIndex // for a check-and-set
 	return updated
+}
+
+// bareCheck returns a new check with the IDs and the result of c, or nil if the catalog lacks its service or node. A maintenance check has
+// its own form, so only withResult makes one.
+func bareCheck(s *state.Store, node, name string, c *wire.HealthCheck) *wire.HealthCheck {
+	if c.CheckID == "" || wire.IsMaintenance(wire.Fold(c.CheckID)) || !hasOwner(s, node, c) {
+		return nil
+	}
+	return &wire.HealthCheck{Node: node, CheckID: c.CheckID, Name: name, ServiceID: c.ServiceID, Status: c.Status, Output: c.Output}
+}
+
+// hasOwner reports whether the catalog has the node, and the service of c if it belongs to one.
+func hasOwner(s *state.Store, node string, c *wire.HealthCheck) bool {
+	_, n := s.Node(nil, node)
+	return n != nil && (c.ServiceID == "" || len(s.ServicesWithID(node, c.ServiceID)) > 0)
 }
 
 // asResult returns the check to store in place of c, if only the rule of this file lets the caller write c. Otherwise it returns nil.

@@ -131,7 +131,10 @@ func (c *catalog) setResult(req *wire.CheckResultRequest) error {
 	if wire.IsMaintenance(req.CheckID) {
 		hc = wire.MaintenanceCheck(req.Node, req.ServiceID, req.Reason)
 	}
-	if hc == nil {
+	isMissing := hc == nil || !wire.SameName(hc.ServiceID, req.ServiceID)
+	if isMissing && req.AddAs != "" {
+		hc = &wire.HealthCheck{Node: req.Node, CheckID: req.CheckID, Name: req.AddAs, ServiceID: req.ServiceID}
+	} else if isMissing {
 		return wire.ErrPermissionDenied
 	}
 	updated := *hc

@@ -155,7 +155,7 @@ func TestReplacedChecksInAnotherCase(t *testing.T) {
 		defer start(t, s)()
 		settle(t, c, "+node", "+service db", "+check _service_maintenance:db", "+check extra", "+check old", "+check ping")
 		must(t, s.RegisterService(service("DB", &checks.Definition{ID: "PING", TTL: time.Hour}), true))
-		settle(t, c, "-check _service_maintenance:db", "-check extra", "-check old", "+service DB", "+check PING")
+		settle(t, c, "+service DB", "+check PING", "-check _service_maintenance:db", "-check extra", "-check old")
 		if all := s.Checks(); len(all) != 1 || all["PING"].ServiceID != "DB" {
 			t.Errorf("%v", all)
 		}

@@ -65,18 +65,19 @@ type round struct {
 	err          error               // set if no server answers, which ends the round
 }
 
-// push sends everything that is not in sync to the servers: first the node, then removals, and a
-// service before its checks. lastRefusals has the refusals of the previous round. It returns the
-// remaining refusals, and an error if no server answers.
+// push sends everything that is not in sync to the servers: first the node, a service before its checks, and new checks before the
+// removal of old ones. lastRefusals has the refusals of the previous round. It returns the remaining refusals, and an error if no server
+// answers.
 func (reg *Registry) push(ctx context.Context, lastRefusals map[string]refusal) (map[string]refusal, error) {
 	r := &round{
 		log: reg.log, unanswered: reg.cfg.Unanswered, maxPause: max(syncRetry, spread(reg.cfg.Nodes())),
 		lastRefusals: lastRefusals, refused: map[string]refusal{}, toLog: map[string][]string{},
 	}
 	reg.pushNode(ctx, r)
-	reg.pushRemovals(ctx, r)
+	reg.pushServiceRemovals(ctx, r)
 	reg.pushServices(ctx, r)
 	reg.pushChecks(ctx, r)
+	reg.pushCheckRemovals(ctx, r)
 	for reason, items := range r.toLog {
 		reg.log.Warn("the servers refused registrations of this agent, will retry",
 			"items", strings.Join(items[:min(len(items), maxNamed)], ", "), "count", len(items), "error", reason)
@@ -170,9 +171,9 @@ func nextRetry(refused map[string]refusal) time.Time {
 	return first.retryAt
 }
 
-// pushRemovals removes services and checks from the catalog. It removes nothing while the node in the catalog belongs
+// pushServiceRemovals removes services from the catalog. It removes nothing while the node in the catalog belongs
 // to another agent with the same name, because the services on that node belong to the other agent too.
-func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
+func (reg *Registry) pushServiceRemovals(ctx context.Context, r *round) {
 	reg.mu.Lock()
 	services, checks, nodeOwnedByOther := byID(reg.removedServices), byID(reg.removedChecks), reg.nodeOwnedByOther
 	if len(services)+len(checks) == 0 { // iterating over a map costs as much as its peak size, so replace the empty maps
@@ -198,10 +199,19 @@ func (reg *Registry) pushRemovals(ctx context.Context, r *round) {
 			if k := keyOf(check); reg.removedChecks[k].service == service {
 				delete(reg.removedChecks, k)
 			}
-			delete(checks, check)
 		}
 		return nil
 	})
+}
+
+// pushCheckRemovals is like pushServiceRemovals, for the checks that may go: see dueCheckRemovalsLocked.
+func (reg *Registry) pushCheckRemovals(ctx context.Context, r *round) {
+	reg.mu.Lock()
+	checks, nodeOwnedByOther := reg.dueCheckRemovalsLocked(), reg.nodeOwnedByOther
+	reg.mu.Unlock()
+	if nodeOwnedByOther {
+		return
+	}
 	sendEach(r, "removal of check", checks, func(id string) error {
 		if err := reg.deregisterRemote(ctx, checks[id].token, "", id); err != nil {
 			return err
@@ -281,11 +291,17 @@ func (reg *Registry) sendAsNode(ctx context.Context, req *wire.RegisterRequest) 
 	return reg.writeAsNode(ctx, wire.MethodCatalogRegister, req)
 }
 
-// sendResult sends only the result of req.Check, with the node's permission.
-func (reg *Registry) sendResult(ctx context.Context, req *wire.RegisterRequest) error {
-	result := req.Check.Result()
-	result.Datacenter = req.Datacenter
-	return reg.writeAsNode(ctx, wire.MethodCatalogSetCheckResult, result)
+// resultSender returns a function that sends only the result of req.Check, with the node's permission. With mayAdd, the servers add the
+// check if they lack it.
+func (reg *Registry) resultSender(mayAdd bool) sendFunc {
+	return func(ctx context.Context, req *wire.RegisterRequest) error {
+		result := req.Check.Result()
+		result.Datacenter = req.Datacenter
+		if mayAdd {
+			result.AddAs = cmp.Or(req.Check.Name, req.Check.CheckID)
+		}
+		return reg.writeAsNode(ctx, wire.MethodCatalogSetCheckResult, result)
+	}
 }
 
 // registerRemote sends one registration. If it is too large for the servers, registerRemote shrinks req and sends it again. If the
@@ -461,7 +477,7 @@ func (reg *Registry) pushCheck(ctx context.Context, id string) error {
 	err := reg.registerRemote(ctx, reg.sendWithOwnToken, req, func() { e.markSentLocked(sent) })
 	reg.noteToken("check "+id, token, err)
 	if wire.RefusedByACLs(err) && maySendResult {
-		resultErr := reg.registerRemote(ctx, reg.sendResult, req, func() {
+		resultErr := reg.registerRemote(ctx, reg.resultSender(reg.admitRefused(e)), req, func() {
 			e.markSentLocked(sent)
 			e.logRefusedTokenLocked(err)
 		})
@@ -480,7 +496,7 @@ func (e *service) hasMoved() bool {
 	return e.listed != nil && (e.listed.Address != e.ns.Address || e.listed.Port != e.ns.Port || e.listed.SocketPath != e.ns.SocketPath)
 }
 
-// logRefusedTokenLocked warns once that the servers take only the results of e. If the catalog loses the check, it does not come back.
+// logRefusedTokenLocked warns once that the servers take only the results of e.
 func (e *check) logRefusedTokenLocked(err error) {
 	if !e.tokenRefused {
 		e.tokenRefused = true

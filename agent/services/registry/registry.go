@@ -133,6 +133,7 @@ type Registry struct {
 	nodeOwnedByOther  bool      // the catalog's node of this name belongs to another agent
 	nodeBlockedByACLs bool      // the agent's token may not change the node's entry
 	catalogWasRead    bool      // the first comparison since the start has run: see resumeFromCatalogLocked
+	reloading         bool      // see setReloading
 	longDowntime      bool      // the agent had been stopped for longer than shortRestart
 	lastChange        time.Time // when a service, a check or the node last changed
 	lastWrite         time.Time // when a change was last sent to the servers
@@ -213,6 +214,7 @@ type check struct {
 	outputTimer      *time.Timer // sends a new output to the servers; nil if there is none to send
 	accepted         bool        // the servers have accepted a version
 	tokenRefused     bool        // the agent has had to send a result with the permission of its node
+	replacesNothing  bool        // ACLs refused the check while its service was losing no other check: see replaced.go
 	hadOutput        bool        // the check has reported an output before
 	undecided        bool        // loaded at startup and without enough results yet; may take its status from the catalog
 	undecidedResults int         // number of results while undecided

@@ -107,6 +107,8 @@ func (r *Replacement) Undo() error { return r.reg.replace(r.old) }
 func (reg *Registry) replace(next definitions) error {
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
+	reg.setReloading(true)
+	defer reg.setReloading(false)
 	var errs []error
 	for k, svc := range reg.fromFiles.services {
 		if e, ok := reg.serviceEntry(svc.ID); ok && e.svc.Source == checks.SourceLocal && next.services[k] == nil {

@@ -87,7 +87,7 @@ func TestSyncCorrectsTheCatalog(t *testing.T) {
 			s := newRegistry(t, registry.Config{RPC: c, Services: []*registry.Service{service("w1"), service("w2")}})
 			stop := start(t, s)
 			defer stop()
-			settle(t, c, "-service stray", "-check old", "+service w2")
+			settle(t, c, "-service stray", "+service w2", "-check old")
 			for _, req := range c.requests {
 				if !req.SkipNodeUpdate {
 					t.Errorf("the node was in sync: %+v", req)
@@ -527,7 +527,7 @@ func TestServiceRegisteredAgainAtOnce(t *testing.T) {
 		defer stop()
 		settle(t, c.catalog, "+node", "+service w1", "+check old")
 		must(t, s.RegisterService(service("other"), false))
-		settle(t, c.catalog, "+service other", "-check old", "+service w1", "+check service:w1")
+		settle(t, c.catalog, "+service other", "+service w1", "+check service:w1", "-check old")
 	})
 }
 
