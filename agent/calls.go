@@ -81,6 +81,9 @@ func (a *Agent) subscribe(ctx context.Context, attempt int, req *subscribe.Reque
 	if node.Server && req.Datacenter != dc {
 		dc = cmp.Or(req.Datacenter, dc)
 		errIfNoServer = wire.ErrNoPath
+		if slices.Contains(a.router.KnownDatacenters(), dc) {
+			errIfNoServer = wire.ErrRemoteDCUnreachable
+		}
 	}
 	targets := a.router.Servers(dc)
 	if len(targets) == 0 {

@@ -784,7 +784,7 @@ func FuzzTags(f *testing.F) {
 			}
 		}
 		for _, m := range members {
-			if d := (reconnectOverride{}).ReconnectTimeout(m, time.Hour); d <= 0 {
+			if d := (reconnectOverride{new(remoteServers)}).ReconnectTimeout(m, time.Hour); d <= 0 {
 				t.Errorf("kept for %s", d)
 			}
 		}

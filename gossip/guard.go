@@ -174,7 +174,11 @@ func (s *serfState) hasPlausibleTimes() bool {
 // LocalState implements memberlist.Delegate. While this node leaves, it omits the node's own Lamport time.
 func (g *guard) LocalState(join bool) []byte {
 	b := g.Delegate.LocalState(join)
-	if len(b) == 0 || g.pool.leaving.Load() == nil {
+	isLeaving := g.pool.leaving.Load() != nil
+	if join && !isLeaving {
+		return g.pool.withFailedServers(b)
+	}
+	if len(b) == 0 || !isLeaving {
 		return b
 	}
 	var state serfState
@@ -201,6 +205,7 @@ func (g *guard) MergeRemoteState(b []byte, join bool) {
 	g.pool.markStaleAfterIntents(serf.StatusAlive, state.LeftMembers...)
 	g.pool.markStaleAfterIntents(serf.StatusLeaving, slices.Collect(maps.Keys(state.StatusLTimes))...)
 	g.tellLeavingMembers(state.StatusLTimes)
+	g.pool.learnFailedServers(b)
 }
 
 // tellLeavingMembers sends each member that is listed as leaving a leave intent about itself. A member that does not leave refutes it.

@@ -50,7 +50,11 @@ func (p *Pool) interceptEvents(downstream chan<- serf.Event) {
 			sendUnlessClosed(p.link, p.feed.barrierRead, struct{}{})
 			continue
 		case serf.MemberEvent:
+			if isReal := p.observeRemote(e); !isReal {
+				continue
+			}
 			p.index.apply(e)
+			p.noteRemoteChange()
 		case *serf.Query:
 			event = p.divertKeyQuery(e, keyQueryQueue)
 		}
@@ -92,6 +96,8 @@ type indexingDelegate struct{ pool *Pool }
 
 // NotifyJoin implements memberlist.EventDelegate.
 func (d indexingDelegate) NotifyJoin(n *memberlist.Node) {
+	d.pool.remote.adding.Lock()
+	defer d.pool.remote.adding.Unlock()
 	d.pool.accepted.add(n)
 	d.pool.serfEvents.NotifyJoin(n)
 	d.pool.awaitIndex()

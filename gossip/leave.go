@@ -70,6 +70,7 @@ func (p *Pool) ForceLeave(node string, prune bool) error {
 	}
 	done := p.index.expectLeave(node)
 	defer done()
+	defer p.saveRemoteServers() // a crash must not undo the command
 	defer p.awaitIndex()
 	if prune && !p.isAlive(node) { // Serf would prune even a live member
 		return s.RemoveFailedNodePrune(node)

@@ -61,6 +61,7 @@ type Pool struct {
 	feed       indexFeed                // carries Serf's events to index
 	accepted   acceptedCache            // what each live member has announced
 	serfEvents memberlist.EventDelegate // Serf's own delegate
+	remote     remoteServers            // the servers of other datacenters
 	conflicts  conflicts                // wraps Serf's delegate for name conflicts
 
 	started          atomic.Pointer[serf.Serf] // nil until Serf has started
@@ -118,6 +119,9 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	p.index.isFlagged = cfg.Flagged
 	p.feed.events, p.feed.barrierRead = make(chan serf.Event, eventBuffer), make(chan struct{}, 1)
 	p.leave = sync.OnceValue(p.leaveOnce)
+	savedServers := p.loadRemoteServers()
+	p.remote.changed, p.remote.failedAt = make(chan struct{}, 1), map[string]time.Time{}
+	p.remote.isNew = cfg.Kind != LAN && savedServers == nil
 	keys, untried, err := cfg.loadKeys(p.log)
 	if err != nil {
 		return nil, err
@@ -164,6 +168,9 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 		return nil, err
 	}
 	p.started.Store(s)
+	for _, server := range savedServers {
+		p.addFailed(server)
+	}
 	if awaitsProof := follower.hasCandidate() && follower.mayBeRemoved; !awaitsProof {
 		p.keyMu.Lock()
 		p.recordChange(keys, keys)
@@ -173,6 +180,7 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	p.loops.Go(p.maintain)
 	p.loops.Go(p.keepConnected)
 	p.loops.Go(p.announceMove)
+	p.loops.Go(p.keepRemoteServers)
 	primary, _ := p.Fingerprints()
 	p.log.Info("pool started", "pool", cfg.Kind.String(), "addr", cfg.Bind, "posture", p.Posture(), "key", primary)
 	return p, nil

@@ -57,7 +57,7 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 		kind: c.Kind, dc: c.Datacenter, peer: c.Peer, id: c.NodeID, name: c.name(), addr: c.announced(),
 		log: p.log, limit: p.link.limit, faults: p.link.faults, membersWithID: p.index.membersWithID, joining: p.link.joining,
 	}
-	sc.ReconnectTimeoutOverride = reconnectOverride{}
+	sc.ReconnectTimeoutOverride = reconnectOverride{&p.remote}
 	// If another member has the same name, a client that has just joined stops. A server
 	// does not: otherwise any peer could stop it by joining under its name.
 	sc.EnableNameConflictResolution = !c.Server
@@ -102,10 +102,13 @@ func (p *Pool) serfConfig(events chan<- serf.Event) *serf.Config {
 }
 
 // reconnectOverride applies the tag rc_tm. With that tag, a client sets how long other members keep it in their lists
-// after it has failed.
-type reconnectOverride struct{}
+// after it has failed. For a server of another datacenter, it also counts the time before this pool's start.
+type reconnectOverride struct{ remote *remoteServers }
 
-func (reconnectOverride) ReconnectTimeout(m *serf.Member, def time.Duration) time.Duration {
+func (o reconnectOverride) ReconnectTimeout(m *serf.Member, def time.Duration) time.Duration {
+	if since := o.remote.failedSince(m.Name); !since.IsZero() && time.Since(since) > def {
+		return 0
+	}
 	if d, err := time.ParseDuration(m.Tags["rc_tm"]); err == nil && d > 0 {
 		return d
 	}

@@ -152,9 +152,7 @@ func (r *Router) replaceServers(dc string, servers []Target, first Target) (drop
 	if dc == r.local && len(list) > len(r.servers[dc]) {
 		r.requestLeaderQuery()
 	}
-	if len(list) > 0 || len(dropped) > 0 {
-		r.servers[dc] = list
-	}
+	r.servers[dc] = list
 	return dropped
 }
 
@@ -219,6 +217,13 @@ func (r *Router) Datacenters() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(r.servers)), func(dc string) bool { return len(r.servers[dc]) == 0 })
+}
+
+// KnownDatacenters is like Datacenters, but includes the datacenters whose list of servers is empty, because they are down.
+func (r *Router) KnownDatacenters() []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Sorted(maps.Keys(r.servers))
 }
 
 // SetLeader sets the name of the leader of the local datacenter, or "" if the leader is not known. A wrong name does no harm,

@@ -233,7 +233,7 @@ func (d *Directory) Refresh() {
 	}
 	d.cfg.Conns.SetTLSOnly(tlsOnly)
 
-	for _, dc := range d.cfg.Router.Datacenters() {
+	for _, dc := range d.cfg.Router.KnownDatacenters() {
 		if _, known := targets[dc]; !known {
 			d.cfg.Router.Forget(dc)
 		}
@@ -263,7 +263,9 @@ func (d *Directory) chooseTargets(own, remote []Member) map[string][]rpc.Target 
 	onlyWithACLs := d.cfg.NeedsACLs && slices.ContainsFunc(own, func(s Member) bool { return s.ACLs })
 	targets := map[string][]rpc.Target{d.cfg.Datacenter: nil}
 	for _, s := range remote {
-		targets[s.Datacenter] = nil // a datacenter stays known if none of its servers answers
+		if s.Status != serf.StatusLeft {
+			targets[s.Datacenter] = nil // a datacenter stays known if none of its servers answers
+		}
 	}
 	for _, s := range d.chooseRemoteServers(remote) {
 		targets[s.Datacenter] = append(targets[s.Datacenter], s.Target())

@@ -50,7 +50,7 @@ func TestDirectory(t *testing.T) {
 	wan := pool{
 		member("me.dc1", "10.0.0.1", serf.StatusAlive, server("dc1")), member("liar.dc2", "10.0.0.2", serf.StatusAlive, server("dc2")),
 		member("s1.dc3", "10.3.0.1", serf.StatusAlive, server("dc3")), member("s2.dc3", "10.3.0.2", serf.StatusFailed, server("dc3")),
-		member("s1.dc4", "10.4.0.1", serf.StatusFailed, from(server("dc4"), "10.4.1.1")),
+		member("s1.dc4", "10.4.0.1", serf.StatusFailed, from(server("dc4"), "10.4.1.1")), member("s1.dc5", "10.5.0.1", serf.StatusLeft, server("dc5")),
 	}
 	behindNAT := server("dc3") // one of its addresses is that of a gateway with a client agent
 	behindNAT.SetCallerAddrs([]netip.Addr{netip.MustParseAddr("10.3.1.1"), netip.MustParseAddr("10.0.0.4"), netip.MustParseAddr("2001:db8::1")})
@@ -59,6 +59,7 @@ func TestDirectory(t *testing.T) {
 	t.Cleanup(func() { conns.Close() })
 	router := rpc.NewRouter("dc1", conns, rpc.RouterOptions{})
 	router.SetServers("dc9", []rpc.Target{{Addr: "10.9.0.1:8300", Datacenter: "dc9", Name: "s1.dc9"}})
+	router.SetServers("dc8", nil)
 	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", NodeID: "id-me", LAN: lan.lookup(), Remote: wan.Members, Router: router, Conns: conns, LeftAt: func(name string) time.Time {
 		return map[string]time.Time{"c11": time.Now(), "c12": time.Now().Add(-time.Hour)}[name]
 	}})
@@ -68,6 +69,9 @@ func TestDirectory(t *testing.T) {
 	d.Refresh()
 	if got := router.Datacenters(); !slices.Equal(got, []string{"dc1", "dc3"}) {
 		t.Errorf("the datacenters are %v, want dc1 and dc3", got)
+	}
+	if got := router.KnownDatacenters(); !slices.Equal(got, []string{"dc1", "dc3", "dc4"}) {
+		t.Errorf("the known datacenters are %v, want also dc4, which is down, but none that has left or was pruned", got)
 	}
 	for dc, want := range map[string][]rpc.Target{
 		"dc1": {{Addr: "10.0.0.2:8300", Datacenter: "dc1", Name: "s2"}, {Addr: "10.0.0.9:8300", Datacenter: "dc1", Name: "s9"}},

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -220,7 +219,7 @@ func (s *Set) leaveDeleted(l *Link) {
 	}
 	l.stop()
 	if path := s.snapshotPath(l.Area().ID); path != "" {
-		os.Remove(path) // the snapshot of a deleted area is never read again
+		gossip.RemoveSnapshot(path) // the snapshot of a deleted area is never read again
 	}
 	s.log.Info("left a network area that was deleted", "peer_datacenter", l.Area().PeerDatacenter)
 }

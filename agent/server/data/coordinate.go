@@ -111,9 +111,9 @@ func (p Pool) coordinates() map[string][]*wire.Coordinate {
 	return out
 }
 
-// Datacenters returns the names of all known datacenters, including this one.
+// Datacenters returns the names of all known datacenters, including this one and those that are down.
 func (e *API) Datacenters() []string {
-	dcs := append(e.cfg.Router.Datacenters(), e.cfg.Datacenter)
+	dcs := append(e.cfg.Router.KnownDatacenters(), e.cfg.Datacenter)
 	slices.Sort(dcs)
 	return slices.Compact(dcs)
 }
