@@ -46,7 +46,8 @@ func (a *API) aclTable() []route {
 				"tokens, with `LastUsed` and `UsesKnownSince`; one of `?policy=`, `?role=`, `?authmethod=`, `?servicename=`"}},
 		{"/v1/acl/token", put, anyone, byServers, a.aclTokenCreate, doc{"", "acl:write", "creates a token"}},
 		{tokenPath, getPutDelete, anyone, byServers, namedOrNew("token ID", a.aclToken, a.aclTokenCreate),
-			doc{"ID", "acl:read/write", "one token; `?expanded`. `ID/clone` copies it. Reading `self` needs no permission"}},
+			doc{"ID", "acl:read/write", "one token; `?expanded`. With `?if-hash=`, an update of a token, policy or role gets 409 " +
+				"if its `Hash` has changed. `ID/clone` copies it. Reading `self` needs no permission"}},
 		{"/v1/acl/policies", get, anyone, byServers, policies.list, doc{"", "acl:read/write", "policies"}},
 		{"/v1/acl/policy", put, anyone, byServers, policies.create, doc{"", "acl:read/write", asAbove}},
 		{"/v1/acl/policy/", getPutDelete, anyone, byServers, namedOrNew("policy ID", policies.byID, policies.create),
