@@ -68,8 +68,7 @@ var otherWarnings = map[string]string{
 		the agent ignores the one at
 		an empty or missing value removes
 		"stray "+s.path
-		warnf(text, b.keyAt(aclDefaultPolicy))
-		unprotectedf(text, b.keyAt(aclDefaultPolicy))
+		because \"acl.enabled\" is not true
 		"audit.enabled" is not set
 		RPC uses the auto_encrypt certificate
 		as long as that is valid for RPC
