@@ -30,8 +30,11 @@ type machine struct {
 	logged *expect.Log
 }
 
-func newMachine(t *testing.T, name string, isServer bool, key []byte) *machine {
+func newMachine(t *testing.T, name string, isServer bool, key []byte, adjust ...func(*Config)) *machine {
 	c, log := config(name, key)
+	for _, f := range adjust {
+		f(&c)
+	}
 	c.Timers = Timers{} // the defaults, with which a simulated minute costs little
 	if c.Server = isServer; isServer {
 		c.Tags["role"] = "consul"
@@ -569,5 +572,60 @@ func TestUpgradeDuringARotation(t *testing.T) {
 		m.start(keyB)
 		join(t, m.Pool, servers[0].Pool)
 		m.awaitKeys(keyB)
+	})
+}
+
+// wanServers starts the servers of a datacenter in the WAN pool.
+func wanServers(t *testing.T, dc string, n int, key []byte) (servers []*machine) {
+	for i := range n {
+		inWAN := func(c *Config) { c.Kind, c.Datacenter, c.Tags["dc"], c.Tags["port"] = WAN, dc, dc, "8300" }
+		servers = append(servers, newMachine(t, fmt.Sprint(dc, "-s", i), true, key, inWAN))
+		if i > 0 {
+			join(t, servers[i].Pool, servers[0].Pool)
+		}
+	}
+	return servers
+}
+
+// All servers of a datacenter have missed a rotation, and hear each other. With the new key in encrypt, they follow a smaller datacenter.
+func TestDatacenterThatMissedARotation(t *testing.T) {
+	t.Parallel()
+	for _, how := range []string{"start", "reload"} {
+		t.Run(how, func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				near, far := wanServers(t, "dc1", 1, keyB)[0], wanServers(t, "dc2", 3, keyA)
+				time.Sleep(2 * maintainInterval) // simulated
+				for i, m := range far {
+					m.configure(how, keyB)
+					join(t, m.Pool, far[(i+1)%len(far)].Pool)
+				}
+				for _, m := range far {
+					join(t, m.Pool, near.Pool)
+				}
+				for _, m := range append(far, near) {
+					expect.Eventually(t, m.config.Node+" to gossip with all", func() bool { return bytes.Equal(m.rawKeys()[0], keyB) && m.NumAlive() == 4 })
+				}
+			})
+		})
+	}
+}
+
+// A datacenter that still accepts an old key does not go back to it for a smaller one.
+func TestDatacenterDoesNotFollowAnOlderKey(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		stale, servers := wanServers(t, "dc1", 1, keyA)[0], wanServers(t, "dc2", 3, keyA)
+		for _, step := range []func(*Pool, []byte) error{(*Pool).InstallKey, (*Pool).UseKey} {
+			for _, m := range servers {
+				if err := step(m.Pool, keyB); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		time.Sleep(2 * maintainInterval) // simulated
+		m := servers[0]
+		m.configure("start", keyB)
+		join(t, m.Pool, servers[1].Pool)
+		m.Join(t.Context(), []string{stale.config.Bind.String()})
+		m.keepsKeys(keyB, keyA)
 	})
 }

@@ -123,17 +123,17 @@ func (f *keyFollower) servedFor(isServed bool) time.Duration {
 	return time.Since(f.servedSince)
 }
 
-// acceptingServers returns the number of live servers that have not refused this node. A server counts itself, unless it is alone.
-func (p *Pool) acceptingServers(refusals map[netip.AddrPort]keyRefusal) (n int) {
+// acceptingServers returns the live servers that have not refused this node. A server includes itself, unless it is alone.
+func (p *Pool) acceptingServers(refusals map[netip.AddrPort]keyRefusal) (servers []Member) {
 	if p.NumAlive() < 2 {
-		return 0
+		return nil
 	}
 	for _, m := range p.ServerMembers() {
 		if _, hasRefused := refusals[addrPort(&m)]; m.Status == serf.StatusAlive && !hasRefused {
-			n++
+			servers = append(servers, m)
 		}
 	}
-	return n
+	return servers
 }
 
 // keyOfRefusers returns the key of the peers that refuse this node, and their addresses, if they outnumber the servers that accept it.
@@ -154,11 +154,32 @@ func (p *Pool) keyOfRefusers(f *keyFollower) (key []byte, addrs []netip.AddrPort
 			key, addrs = r.key, same
 		}
 	}
-	if len(addrs) <= p.acceptingServers(refusals) {
+	accepting := p.acceptingServers(refusals)
+	if p.datacenterMayHaveMissed(f, key, addrs) {
+		accepting = slices.DeleteFunc(accepting, p.isOfOwnDatacenter)
+	}
+	if len(addrs) <= len(accepting) {
 		return nil, nil
 	}
 	return key, addrs
 }
+
+// datacenterMayHaveMissed reports whether only other datacenters refuse this server, under a key that is newer than its primary one. The
+// servers of its own datacenter then prove nothing by accepting it, because a whole datacenter misses a rotation together.
+func (p *Pool) datacenterMayHaveMissed(f *keyFollower, key []byte, refusers []netip.AddrPort) bool {
+	isOwn := func(addr netip.AddrPort) bool {
+		return slices.ContainsFunc(p.MembersAt(addr.Addr()), func(m Member) bool { return m.Port == addr.Port() && p.isOfOwnDatacenter(m) })
+	}
+	if p.cfg.Kind != WAN || f.mayBeRemoved || slices.ContainsFunc(refusers, isOwn) {
+		return false
+	}
+	p.keyMu.Lock()
+	defer p.keyMu.Unlock()
+	keyring := p.link.encryption.Load().keys
+	return keyring != nil && !slices.Contains(p.history.olderKeys(keyring), Fingerprint(key))
+}
+
+func (p *Pool) isOfOwnDatacenter(m Member) bool { return m.Tags["dc"] == p.cfg.Datacenter }
 
 // followRefusers switches to the key of keyOfRefusers, if there is one.
 func (p *Pool) followRefusers() {
@@ -182,7 +203,7 @@ func (p *Pool) followKeyOfOtherMembers() {
 	switch {
 	case key != nil && p.follow(f, key):
 		p.loops.Go(func() { p.joinAny(refusers) }) // Serf tries the members of its snapshot only once
-	case f.mayBeRemoved && f.servedFor(p.acceptingServers(f.recentRefusals()) > 0) >= refusalLifetime:
+	case f.mayBeRemoved && f.servedFor(len(p.acceptingServers(f.recentRefusals())) > 0) >= refusalLifetime:
 		p.rejectCandidate(f)
 	}
 }
