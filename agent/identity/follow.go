@@ -14,7 +14,7 @@ import (
 // A setting is outdated if the agent's own configuration asks for less encryption than the plan. The plan overrides such settings, and
 // the agent lists them in its confirmations.
 
-// reconfirmEvery is how often an agent repeats its outdated settings, which a new leader must learn.
+// reconfirmEvery is how often an agent repeats its outdated settings, which a new leader must learn. See also mustReconfirm.
 const reconfirmEvery = time.Minute
 
 // follower is the state of the duty to follow the plan.
@@ -23,6 +23,11 @@ type follower struct {
 	followed   *wire.SecurePlanReply // the last answer that the agent has followed completely, or nil
 	followedAt time.Time
 	failures   int // consecutive attempts that had to be repeated
+
+	// troubledPlan is the latest plan for which this agent may have reported an error: an attempt has failed, or the agent has started
+	// during that plan. hasStarted means that it has seen its first answer.
+	troubledPlan *wire.SecurePlan
+	hasStarted   bool
 
 	// rehearsed identifies the certificates and servers of the last successful rehearsal, and rehearsedAt is its time.
 	rehearsed   string
@@ -36,12 +41,15 @@ func (k *Keeper) planDuty() *duty {
 
 func (f *follower) check() *need {
 	k, answer := f.k, f.k.answers.latest()
+	if answer != nil && !f.hasStarted {
+		f.troubledPlan, f.hasStarted = answer.Plan, true
+	}
 	if answer == nil || answer.Plan == nil {
 		return nil
 	}
 	isKnown := f.followed != nil && f.followed.Plan.ModifyIndex == answer.Plan.ModifyIndex && f.followed.CA == answer.CA
 	mustRepeatOutdated := len(k.reportedOutdated) > 0 && (answer != f.followed || time.Since(f.followedAt) > reconfirmEvery)
-	if isKnown && !k.unconfirmed && !mustRepeatOutdated && f.failures == 0 {
+	if isKnown && !k.unconfirmed && !mustRepeatOutdated && !f.mustReconfirm(answer.Plan) && f.failures == 0 {
 		return nil
 	}
 	cfg, plan := k.cfg.Settings(), answer.Plan
@@ -59,6 +67,17 @@ func (f *follower) check() *need {
 	return &n
 }
 
+// mustReconfirm reports whether the cluster still waits at a plan, which may be nil, although all agents have had their time. The cause may be
+// this agent's report of an error, which a partition has delayed, and which has then replaced its confirmation.
+func (f *follower) mustReconfirm(plan *wire.SecurePlan) bool {
+	isPlan := func(other *wire.SecurePlan) bool { return other != nil && other.ModifyIndex == plan.ModifyIndex }
+	if plan == nil || !isPlan(f.troubledPlan) || f.followed == nil || !isPlan(f.followed.Plan) {
+		return false
+	}
+	isWaiting := plan.Changes() || plan.Keys.Phase != wire.KeysSettled
+	return isWaiting && time.Since(f.followedAt) > reconfirmEvery+f.k.window(handshakeCost)
+}
+
 // forcesKeyChange reports whether a plan, which may be nil, has a change of the gossip key that waits for nobody.
 func forcesKeyChange(plan *wire.SecurePlan) bool {
 	return plan != nil && plan.Keys.Force && plan.Keys.Phase != wire.KeysSettled
@@ -68,7 +87,7 @@ func forcesKeyChange(plan *wire.SecurePlan) bool {
 func (f *follower) attempt(ctx context.Context) error {
 	k := f.k
 	// An old plan must not undo a step or a key that a renewal has brought.
-	if mayBeOld := f.failures > 0 || k.unconfirmed || k.answers.missingFor() > 0; mayBeOld {
+	if mayBeOld := f.failures > 0 || k.unconfirmed || k.answers.missingFor() > 0 || f.mustReconfirm(k.answers.plan()); mayBeOld {
 		if err := k.refreshPlan(ctx); err != nil {
 			f.failures++
 			return err
@@ -79,6 +98,7 @@ func (f *follower) attempt(ctx context.Context) error {
 		return nil
 	}
 	if mustRetry := f.followKeys(ctx, answer.Plan) || f.followStep(ctx, answer); mustRetry {
+		f.troubledPlan = answer.Plan
 		if ctx.Err() == nil { // an interruption is no failure: the next attempt is urgent, and need not ask for the plan first
 			f.failures++
 		}

@@ -65,8 +65,49 @@ func TestInterruptedConfirmationIsRepeated(t *testing.T) {
 			}
 			return ctx.Err()
 		}
-		if attendFor(t, c.Keeper, time.Hour, c.planDuty()); !slices.Equal(indexes, []uint64{7, 7}) {
+		if attendFor(t, c.Keeper, reconfirmEvery/2, c.planDuty()); !slices.Equal(indexes, []uint64{7, 7}) {
 			t.Errorf("the agent has confirmed the plans %v, want 7, and 7 once more", indexes)
 		}
 	})
+}
+
+// A delayed report of an error can replace the confirmation on the leader. So an agent that may have sent one confirms again for as long as
+// the cluster waits.
+func TestConfirmationIsRepeatedWhileTheClusterWaits(t *testing.T) {
+	t.Parallel()
+	phase := wire.SecurePlan{Keys: wire.KeyChange{Phase: wire.KeysUse}}
+	step := wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecurePlain, Lowering: true}
+	for name, row := range map[string]struct {
+		plan            wire.SecurePlan
+		restarts, fails bool
+		want            int
+	}{
+		"a phase after a failure": {plan: phase, fails: true, want: 4},
+		"a step after a failure":  {plan: step, fails: true, want: 4},
+		"a phase after a restart": {plan: phase, restarts: true, want: 3},
+		"a step without trouble":  {plan: step, want: 1},
+		"a settled plan":          {plan: wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true}, restarts: true},
+	} {
+		simulateClient(t, 1, func(t *testing.T, c *simulatedClient) {
+			confirmations, duty := 0, c.planDuty()
+			if !row.restarts {
+				c.answers.newest.Store(&wire.SecurePlanReply{})
+				duty.check()
+			}
+			row.plan.Keys.Key, _ = c.cfg.LAN.Fingerprints()
+			c.answers.newest.Store(&wire.SecurePlanReply{Plan: &row.plan})
+			c.cfg.Call = func(_ context.Context, method string, _, _ any) error {
+				if method != wire.MethodSecureConfirm {
+					return nil
+				}
+				if confirmations++; confirmations == 1 && row.fails {
+					return wire.ErrNoLeader
+				}
+				return nil
+			}
+			if attendFor(t, c.Keeper, 5*reconfirmEvery/2, duty); confirmations != row.want {
+				t.Errorf("%s: %d confirmations, want %d", name, confirmations, row.want)
+			}
+		})
+	}
 }
