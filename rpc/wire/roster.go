@@ -31,6 +31,9 @@ type RosterRow struct {
 	// HasOtherKeys means that the member has got a certificate for another key, as after a rollback to an older release. Only CertName links
 	// such keys to the member.
 	HasOtherKeys bool `json:",omitempty"`
+	// IsDisplaced means that an agent without this key has got a certificate from auto_encrypt under the member's name, and that the member
+	// has not been back since. The row then says nothing about the agent with that name.
+	IsDisplaced bool `json:",omitempty"`
 
 	// InvitedKey is set only in an invitation: the row of a client agent that was down when "lictor secure" gave the others their certificates.
 	// It is the short fingerprint of the key that the agent has announced in gossip, and Key is InvitationKey(Node). HasLeft means that the agent
@@ -99,7 +102,7 @@ type EnlistRequest struct {
 
 // WriteRowRequest takes an EnlistRequest from the server that has identified the member to the leader.
 type WriteRowRequest struct {
-	Row RosterRow // the leader uses it if it has no row for this key
+	Row RosterRow // the leader uses it if it has no row for this key. If Row.IsDisplaced is set, it records only that
 	EnlistRequest
 }
 

@@ -19,6 +19,7 @@ import (
 	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server/fsm"
+	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
@@ -495,4 +496,36 @@ func TestKeyChangesWhileAClientWithAutoEncryptIsAway(t *testing.T) {
 			&wire.KeyringRequest{Operation: wire.KeyringList, LocalOnly: true})
 		c.wantNamed(list.Responses[0].Away)
 	}
+}
+
+// A machine has joined with a token, and now runs with auto_encrypt under the same name. Its old row must not promise that it catches up.
+func TestRowOfANameThatAutoEncryptHasNow(t *testing.T) {
+	t.Parallel()
+	c := startRoster(t, servertest.Options{AutoEncrypt: true})
+	member := c.admit("web")
+	down := strict(servertest.Client("web", "10.0.0.5"))
+	tag := members.ParseTags(down.Tags).Encryption
+	tag.Role, tag.Issued = "client", true
+	down.Status, down.Tags[members.EncryptionTag] = serf.StatusFailed, tag.String()
+	c.leader.Raft.See(append(c.leader.Raft.Members(), down)...)
+	sign := func(caller machine) {
+		t.Helper()
+		_, request, err := tlsutil.NewNamedRequest("unknown", clientNamed("web"))
+		must(t, err)
+		must(t, c.callJoining(c.follower, caller, wire.MethodAutoEncryptSign, &wire.SignRequest{Datacenter: "dc1", CSR: string(request)}, nil))
+	}
+	expectCatchUp := func(when string, want bool) {
+		t.Helper()
+		away := c.leader.Security.Plan.AwayFromKeyChange()
+		mustEnlist := certificates.MustEnlist(c.state(), &wire.MemberState{Key: c.keyID(member), Node: "web"})
+		if len(away) != 1 || away[0].CatchesUp != want || mustEnlist == want {
+			t.Errorf("%s: away are %+v, want one that catches up: %t. The member must enlist: %t", when, away, want, mustEnlist)
+		}
+	}
+	sign(member)
+	expectCatchUp("the member has a certificate from auto_encrypt too", true)
+	sign(c.forge("web", tlsutil.RoleClient))
+	expectCatchUp("another key has one", false)
+	must(t, c.enlist(member, wire.EnlistRequest{Node: "web"}))
+	expectCatchUp("the member is back", true)
 }

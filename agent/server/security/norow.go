@@ -191,11 +191,12 @@ func (e *Enforcer) notBackFromUpgrade(hasRow map[string]bool) (nodes []string) {
 	return nodes
 }
 
-// namesWithRows returns the present names of the members, in lower case. It leaves out those that have gone back to an older release.
+// namesWithRows returns the present names of the members, in lower case. It leaves out those that have gone back to an older release,
+// and those whose name an agent with auto_encrypt has now.
 func (e *Enforcer) namesWithRows() map[string]bool {
 	names := map[string]bool{}
 	for _, row := range e.Certificates.MemberRows() {
-		if !row.HasOtherKeys {
+		if !row.HasOtherKeys && !row.IsDisplaced {
 			names[wire.Fold(row.Node)] = true
 		}
 	}

@@ -52,6 +52,9 @@ func (iss *Issuer) autoEncrypt(ctx context.Context, peer rpc.Peer, req *wire.Sig
 	if cas, err := iss.memberCAs(nil); err == nil {
 		reply.ManualCARoots = []string{string(cas)}
 	}
+	if err := iss.displaceRows(ctx, r.Node, peer); err != nil { // no reason to keep the agent out; its next renewal tries again
+		iss.log.Warn("could not record that an agent with auto_encrypt has the name of a member", "node", r.Node, "error", err)
+	}
 	iss.logNewcomer("issued a certificate to a client agent with auto_encrypt", r.Node, peer, &reply.IssuedCert)
 	return &reply, nil
 }

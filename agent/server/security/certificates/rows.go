@@ -60,7 +60,7 @@ func (iss *Issuer) MemberRows() []*wire.RosterRow {
 // MustEnlist reports whether the row of a member is missing or out of date.
 func MustEnlist(s *state.Store, m *wire.MemberState) bool {
 	row := s.RosterRow(m.Key)
-	return row == nil || row.Ended || !wire.SameName(row.Node, m.Node) || hasComeBack(s, m)
+	return row == nil || row.Ended || row.IsDisplaced || !wire.SameName(row.Node, m.Node) || hasComeBack(s, m)
 }
 
 // ServerAdded returns a channel that is closed when this server has written the next new row of a server.
@@ -122,7 +122,23 @@ func (iss *Issuer) EnlistSelf(ctx context.Context, req *wire.EnlistRequest) erro
 
 // sendRow lets the leader run writeRow.
 func (iss *Issuer) sendRow(ctx context.Context, row *wire.RosterRow, req *wire.EnlistRequest) error {
-	return iss.calls.Call(ctx, wire.MethodRosterWrite, &wire.WriteRowRequest{Row: *row, EnlistRequest: *req}, &wire.Empty{})
+	write := &wire.WriteRowRequest{Row: *row, EnlistRequest: *req}
+	write.Row.IsDisplaced = false // the member has proved its key
+	return iss.calls.Call(ctx, wire.MethodRosterWrite, write, &wire.Empty{})
+}
+
+// displaceRows sets IsDisplaced in the rows with a name, because peer has got a certificate for that name from auto_encrypt. A member asks for
+// such a certificate too, for its HTTPS API, and presents its key then.
+func (iss *Issuer) displaceRows(ctx context.Context, node string, peer rpc.Peer) (err error) {
+	for _, row := range iss.membersNamed(node) {
+		if isOwner := len(peer.Presented) > 0 && tlsutil.KeyIDOf(peer.Presented[0]) == row.Key; isOwner || row.IsDisplaced {
+			continue
+		}
+		write := &wire.WriteRowRequest{Row: *row, EnlistRequest: wire.EnlistRequest{Node: row.Node}}
+		write.Row.IsDisplaced = true
+		err = errors.Join(err, iss.calls.Call(ctx, wire.MethodRosterWrite, write, &wire.Empty{}))
+	}
+	return err
 }
 
 func checkWriteRow(req *wire.WriteRowRequest) error {
@@ -136,6 +152,12 @@ func checkWriteRow(req *wire.WriteRowRequest) error {
 func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *wire.Empty) error {
 	if !iss.cfg.MayWriteNotes() {
 		return ErrNoRoster
+	}
+	if req.Row.IsDisplaced {
+		return iss.changeRow(ctx, req.Row.Key, func(row wire.RosterRow) (_ wire.RosterRow, keep bool) {
+			row.IsDisplaced = true
+			return row, true
+		})
 	}
 	if req.IsStranded {
 		return iss.recordDiverged(ctx, req)
@@ -174,7 +196,7 @@ func (iss *Issuer) writeRow(ctx context.Context, req *wire.WriteRowRequest, _ *w
 	var refusal error
 	err := iss.changeRow(ctx, known.Key, func(row wire.RosterRow) (_ wire.RosterRow, keep bool) {
 		row, refusal = roster.Update(row, claim)
-		row.HasOtherKeys = row.HasOtherKeys || req.Row.HasOtherKeys
+		row.HasOtherKeys, row.IsDisplaced = row.HasOtherKeys || req.Row.HasOtherKeys, false
 		return row, true
 	})
 	if refusal != nil && iss.logLimit.Allow("name", known.Key) {
