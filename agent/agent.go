@@ -53,6 +53,7 @@ import (
 	"lictor/agent/httpapi/views"
 	"lictor/agent/identity"
 	"lictor/agent/identity/datadir"
+	"lictor/agent/identity/roster"
 	"lictor/agent/localrpc"
 	"lictor/agent/members"
 	"lictor/agent/members/announce"
@@ -94,6 +95,8 @@ type Options struct {
 	Waits func()
 	// Previous is the agent that has stopped with ErrStartAgain, or nil.
 	Previous *Agent
+	// Unproven is what Enroll has passed to identity.EnrollOptions.Undecided, or nil.
+	Unproven []*roster.Statement
 	// AdjustLAN changes the settings of the LAN pool before it is opened. It is nil, except in tests that simulate gossip.
 	AdjustLAN func(*gossip.Config)
 }
@@ -105,6 +108,7 @@ type Agent struct {
 	load      func() (*config.Config, error)
 	onWait    func()               // see Options.Waits
 	adjustLAN func(*gossip.Config) // see Options.AdjustLAN
+	unproven  []*roster.Statement  // see Options.Unproven
 	asConsul  bool                 // the program was called as consul
 	earlier   devMemory
 	lifecycle lifecycle

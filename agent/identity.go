@@ -49,7 +49,7 @@ func (a *Agent) newKeeper(ownServer identity.Server) *identity.Keeper {
 		Settings: a.followIdentitySettings(), TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns,
 		Server: ownServer, AutoEncrypt: a.autoEncrypt,
 		Call: a.RPC, Report: a.encodedReport, FollowCluster: a.followCluster, ReplaceTLS: a.replaceTLS, UpdateTLS: a.updateTLS,
-		CloseRefused: a.closeRefused, Log: a.log,
+		CloseRefused: a.closeRefused, Unproven: a.unproven, Log: a.log,
 		DeadAgentToken: func() string { return a.access.Checker.DeadToken(tokens.Agent) },
 	})
 }

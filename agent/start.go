@@ -41,7 +41,9 @@ import (
 // checks everything that can be checked without binding a port. If it returns an error,
 // the data directory and the log are closed. The metric sinks belong to the process, and stay open.
 func New(cfg *config.Config, o Options) (_ *Agent, err error) {
-	a := &Agent{load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, earlier: o.Previous.memoryForRestart(), events: userevents.NewRing()}
+	a := &Agent{
+		load: o.Load, onWait: o.Waits, adjustLAN: o.AdjustLAN, unproven: o.Unproven, earlier: o.Previous.memoryForRestart(), events: userevents.NewRing(),
+	}
 	a.asConsul = o.Program == "consul"
 	a.checkup = checkup.New(cfg.Node.Name)
 	a.lifecycle.reloadWaits = make(chan struct{}, 1)

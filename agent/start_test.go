@@ -30,7 +30,7 @@ func TestPartsExistBeforeTheyRun(t *testing.T) {
 	if n.dns == nil {
 		t.Error("there is no DNS server yet")
 	}
-	absent := []string{"onWait", "adjustLAN", "dev", "views", "audit"} // a server without -dev and an audit log has none
+	absent := []string{"onWait", "adjustLAN", "unproven", "dev", "views", "audit"} // a server without -dev and an audit log has none
 	parts := reflect.ValueOf(n.Agent).Elem()
 	for i := range parts.NumField() {
 		name, part := parts.Type().Field(i).Name, parts.Field(i)

@@ -25,7 +25,7 @@ type Call struct {
 func (c *Call) Decode(v any) error { return c.conv.w.decode(c.conv.w.body, v) }
 
 // StillAccepted returns an error if the call would be refused on a new connection. A connection stays open while it drains after a change
-// of the TLS settings, and after its certificate has expired. Methods that return keys or certificates call StillAccepted before they
+// of the TLS settings, and after its certificate has expired. Methods with wire.Facts.Guarded call StillAccepted before they
 // read c.Peer: if verify_incoming is off, it replaces a peer whose certificate has expired with one that has only its address.
 func (c *Call) StillAccepted() error {
 	sc, s := c.conv.sc, c.conv.sc.s

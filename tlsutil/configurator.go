@@ -22,12 +22,13 @@ type Configurator struct {
 	state atomic.Pointer[state]
 	trust atomic.Pointer[cachedTrust]
 
-	peers     peerCerts
-	extraCAs  extraCAs
-	formerCAs atomic.Pointer[[]*x509.Certificate]          // nil until PresentFormerCAs is called
-	isRevoked atomic.Pointer[func(*x509.Certificate) bool] // nil until RefuseRevoked is called
-	setupWith atomic.Pointer[func(netip.Addr) Setup]       // nil until UseSetup is called
-	changed   chan struct{}                                // receives a value when WatchExpiry should check the certificates again
+	peers      peerCerts
+	extraCAs   extraCAs
+	formerCAs  atomic.Pointer[[]*x509.Certificate]          // nil until PresentFormerCAs is called
+	isRevoked  atomic.Pointer[func(*x509.Certificate) bool] // nil until RefuseRevoked is called
+	serverKeys atomic.Pointer[serverKeys]                   // nil until LimitServers is called
+	setupWith  atomic.Pointer[func(netip.Addr) Setup]       // nil until UseSetup is called
+	changed    chan struct{}                                // receives a value when WatchExpiry should check the certificates again
 }
 
 // state is a complete and valid set of settings. It is immutable.

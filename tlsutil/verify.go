@@ -102,16 +102,17 @@ type claim struct {
 
 // verifier has the facts by which claims are judged. It is made for one moment, and not kept.
 type verifier struct {
-	st        *state
-	now       time.Time
-	isRevoked func(*x509.Certificate) bool // nil if no revocations are known
+	st         *state
+	now        time.Time
+	isRevoked  func(*x509.Certificate) bool // nil if no revocations are known
+	serverKeys serverKeys                   // see LimitServers
 	// openSince is when the peer's connection was opened, or zero. A certificate or a CA that has expired since then is accepted.
 	openSince time.Time
 }
 
 // verifier returns a verifier with the settings st, the present time, and the present revocations.
 func (c *Configurator) verifier(st *state) verifier {
-	return verifier{st: st, now: st.rpc.now(), isRevoked: c.isRevokedCert}
+	return verifier{st: st, now: st.rpc.now(), isRevoked: c.isRevokedCert, serverKeys: c.loadServerKeys()}
 }
 
 var (
@@ -155,6 +156,9 @@ func (v verifier) verify(c claim) ([][]*x509.Certificate, error) {
 		return nil, err
 	}
 	if err := v.checkRevoked(c.chain); err != nil {
+		return nil, err
+	}
+	if err := v.checkServerKey(c); err != nil {
 		return nil, err
 	}
 	return chains, nil

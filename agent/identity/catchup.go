@@ -51,6 +51,9 @@ func (c *catchUp) survey(ctx context.Context, addrs []string) (enroll.Findings, 
 	survey, current := self.Survey(), c.statements.get(self)
 	survey.From, survey.Addrs = c.cfg.Source, addrs
 	survey.Timeout, survey.Stragglers, survey.IsPatient = c.timeout, c.stragglers, c.isPatient
+	if c.keeper != nil {
+		survey.OnRound = c.keeper.noteUnproven
+	}
 	found := survey.Run(ctx, current)
 	found.Answers = slices.DeleteFunc(found.Answers, func(a enroll.Answer) bool { return a.KeyID != "" && a.KeyID == c.ownKey })
 	return found, c.statements.advance(self, current, found.Statement)

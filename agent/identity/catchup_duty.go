@@ -170,6 +170,9 @@ func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) 
 	if err == nil && isConfirmed {
 		k.statements.needsSurvey.Store(false)
 	}
+	if err == nil { // otherwise the agent may still lack the CAs and revocations that replace the limit
+		k.limitServers(found.StillUnproven(k.unproven))
+	}
 	switch {
 	case len(diverged) == 0 || !c.cfg.isMember():
 		k.divergedSince = time.Time{}

@@ -26,6 +26,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/gossip"
 	"lictor/internal/limit/loglimit"
@@ -62,7 +63,9 @@ type Config struct {
 	CloseRefused func()
 	// DeadAgentToken returns the secret of the agent's ACL token if the servers do not know it, and otherwise "".
 	DeadAgentToken func() string
-	Log            hclog.Logger
+	// Unproven is what EnrollOptions.Undecided has got before this start. It may be nil.
+	Unproven []*roster.Statement
+	Log      hclog.Logger
 }
 
 // Server is what a Keeper needs from the local server. A server agent reads from its own state what a client agent asks for by RPC.
@@ -119,11 +122,14 @@ type Keeper struct {
 	reportedOutdated []string  // the outdated settings in the last confirmation of a step
 	divergedSince    time.Time // since when each survey has found servers that the agent cannot follow, or zero
 	lastReport       divergenceReport
+	unproven         []*roster.Statement // the statements by which the agent limits its servers: see undecided.go
 }
 
-// New returns a Keeper. It does nothing until Run is called.
+// New returns a Keeper. It applies cfg.Unproven, and does nothing else until Run is called.
 func New(cfg Config) *Keeper {
-	return &Keeper{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, position: rand.Float64(), wake: make(chan struct{}, 1)}
+	k := &Keeper{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, position: rand.Float64(), wake: make(chan struct{}, 1)}
+	k.setServerLimit(cfg.Unproven)
+	return k
 }
 
 // servers returns the servers that gossip knows in this datacenter, in any status.

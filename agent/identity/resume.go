@@ -60,6 +60,9 @@ func resume(ctx context.Context, cfg *EnrollSettings, o EnrollOptions) (changed 
 	if err := checkRole(cfg.Self, cert); err != nil {
 		return false, err
 	}
+	if o.Undecided != nil {
+		o.Undecided(found.Unproven)
+	}
 	changed, err = r.renewIfNeeded(ctx, found, cert)
 	isClone := errors.Is(err, wire.ErrClone)
 	if isClone && (cfg.HasJoinToken || cfg.HasIntroToken) {

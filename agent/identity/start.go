@@ -17,6 +17,7 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/datadir"
 	"lictor/agent/identity/enroll"
+	"lictor/agent/identity/roster"
 	"lictor/gossip"
 	"lictor/internal/atomicfile"
 	"lictor/internal/folder"
@@ -37,6 +38,8 @@ type EnrollOptions struct {
 	Waits func(string)
 	// InitCommand is the command that creates a cluster on this server, for messages.
 	InitCommand string
+	// Undecided gets the statements about which a member must still decide, for Config.Unproven. It may be nil.
+	Undecided func([]*roster.Statement)
 }
 
 // Enroll prepares the agent's membership before the agent starts:

@@ -89,6 +89,9 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		FSM: raft.FSM, ReplayTxn: data.ReplayTxn, OnRequestLimit: cfg.OnRequestLimit,
 		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
 	}
+	common.AdmitPeer = func(ctx context.Context, peer rpc.Peer) error {
+		return m.Security.Statements.AdmitRemote(ctx, peer) // Security is built below
+	}
 	if cfg.ACL.Enabled {
 		common.Caller = m.Access.Caller
 		common.OwnsNode = func(s *state.Store, ws state.WatchSet, key, node string) (bool, string) {

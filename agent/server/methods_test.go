@@ -34,6 +34,9 @@ type method struct {
 	// neverStale marks a read that is answered from the memory of the leader, and not from the state.
 	neverStale bool
 
+	// guarded marks a method that refuses an expired certificate on an open connection. Each method that hands out a secret has it.
+	guarded bool
+
 	// once marks a method that must not run twice. It takes a write ID, unless withoutWriteID says why it cannot.
 	once           bool
 	withoutWriteID string
@@ -112,6 +115,7 @@ func methodTable() map[string]method {
 		},
 		"ACL.AgentToken": {
 			callers:   wire.AllowServer,
+			guarded:   true,
 			token:     free,
 			examples:  partlyCalled(&wire.ACLAgentTokenRequest{Node: "n1"}),
 			uncounted: forMembership,
@@ -124,11 +128,13 @@ func methodTable() map[string]method {
 		},
 		"ACL.BootstrapTokens": {
 			callers:  data,
+			guarded:  true,
 			token:    free,
 			examples: partlyCalled(&wire.ACLBootstrapRequest{}),
 		},
 		"ACL.TokenSet": {
 			callers: data,
+			guarded: true,
 			token:   need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLToken]{}},
 			examples: called[wire.ACLToken](
 				&wire.ACLSetRequest[wire.ACLToken]{Create: true, Object: wire.ACLToken{Policies: policyLinks, Roles: roleLinks, ACLIdentities: someIdentities}},
@@ -138,6 +144,7 @@ func methodTable() map[string]method {
 		},
 		"ACL.TokenClone": {
 			callers:  data,
+			guarded:  true,
 			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLToken]{}, fails: "does not exist"},
 			examples: called[wire.ACLToken](setting(wire.ACLToken{AccessorID: someToken})...),
 			ignores:  []*fieldList{because("Object -Object.AccessorID -Object.Description", "the clone has the rest from the original")},
@@ -159,12 +166,14 @@ func methodTable() map[string]method {
 		},
 		"ACL.TokenList": {
 			callers:  data,
+			guarded:  true,
 			token:    need{rules: aclRead, req: &wire.ACLListRequest{}},
 			examples: listing[wire.ACLToken](),
 			waits:    []wait{{&wire.ACLListRequest{}, []string{"token", "policy", "role"}}}, // it shows the names of policies and roles
 		},
 		"ACL.TokenBatchRead": {
 			callers:  data,
+			guarded:  true,
 			token:    need{rules: aclRead, req: &wire.ACLBatchReadRequest[wire.ACLToken]{}},
 			examples: batchReading[wire.ACLToken](someToken),
 			waits:    []wait{{&wire.ACLBatchReadRequest[wire.ACLToken]{IDs: []string{"t1"}}, []string{"token t1"}}},
@@ -262,6 +271,7 @@ func methodTable() map[string]method {
 		},
 		"ACL.AuthMethodSet": {
 			callers:  data,
+			guarded:  true,
 			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLAuthMethod]{}, fails: "no Name is set"},
 			examples: called[wire.ACLAuthMethod](setting(wire.ACLAuthMethod{Name: "new", Type: "jwt", Config: jwtSettings})...),
 		},
@@ -274,6 +284,7 @@ func methodTable() map[string]method {
 		},
 		"ACL.AuthMethodRead": {
 			callers:  data,
+			guarded:  true,
 			token:    need{rules: aclRead, req: &wire.ACLReadRequest[wire.ACLAuthMethod]{}},
 			examples: reading[wire.ACLAuthMethod]("m", "m"),
 			waits:    []wait{{&wire.ACLReadRequest[wire.ACLAuthMethod]{Name: "m1"}, []string{"method m1"}}},
@@ -325,6 +336,7 @@ func methodTable() map[string]method {
 		},
 		"ACL.Login": {
 			callers:  data,
+			guarded:  true,
 			token:    free,
 			examples: partlyCalled(&wire.ACLLoginRequest{}),
 			once:     true,
@@ -348,6 +360,7 @@ func methodTable() map[string]method {
 		},
 		"ACL.OIDCCallback": {
 			callers:        data,
+			guarded:        true,
 			token:          free,
 			examples:       partlyCalled(&wire.ACLOIDCCallbackRequest{}),
 			once:           true,
@@ -362,17 +375,20 @@ func methodTable() map[string]method {
 		},
 		"ACL.Apply": {
 			callers:  data,
+			guarded:  true,
 			token:    consulDecides,
 			examples: forwardedAsItIs,
 			once:     true,
 		},
 		"ACL.Get": {
 			callers:  data,
+			guarded:  true,
 			token:    consulDecides,
 			examples: forwardedAsItIs,
 		},
 		"ACL.List": {
 			callers:  data,
+			guarded:  true,
 			token:    consulDecides,
 			examples: forwardedAsItIs,
 		},
@@ -395,6 +411,7 @@ func methodTable() map[string]method {
 
 		"Authority.Join": {
 			callers:         wire.AllowJoining | wire.AllowServer,
+			guarded:         true,
 			token:           free,
 			examples:        inSource[wire.JoinRequest](),
 			uncounted:       forMembership,
@@ -409,6 +426,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.RenewOnSession": {
 			callers:         wire.AllowClient,
+			guarded:         true,
 			token:           free,
 			examples:        inSource[wire.RenewRequest](),
 			uncounted:       forKeys,
@@ -423,6 +441,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.CreateToken": {
 			callers: wire.AllowServer | wire.AllowCLI,
+			guarded: true,
 			token: need{rules: operatorWrite + `keyring = "read" acl = "write"`, req: &wire.CreateJoinTokenRequest{Server: true},
 				fails: "no CA yet"},
 			examples:        partlyCalled(&wire.CreateJoinTokenRequest{}),
@@ -447,6 +466,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.TrustDatacenter": {
 			callers:         wire.AllowServer | wire.AllowCLI,
+			guarded:         true,
 			token:           need{rules: operatorWrite, req: &wire.TrustDatacenterRequest{JoinToken: "token"}, fails: "not a join token"},
 			examples:        partlyCalled(&wire.TrustDatacenterRequest{JoinToken: "token"}),
 			uncounted:       forKeys,
@@ -472,6 +492,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.Key": {
 			callers:         wire.AllowServer,
+			guarded:         true,
 			token:           free,
 			examples:        inSource[wire.Empty](),
 			uncounted:       forKeys,
@@ -479,6 +500,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.UseCA": {
 			callers:         wire.AllowServer,
+			guarded:         true,
 			token:           free,
 			examples:        partlyCalled(&wire.UseCARequest{}),
 			readsUnseen:     []*fieldList{loggedAsAWhole},
@@ -487,6 +509,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.RotateCA": {
 			callers:        wire.AllowServer | wire.AllowCLI,
+			guarded:        true,
 			token:          need{rules: operatorWrite, req: &wire.RotateCARequest{}, fails: "no CA yet"},
 			examples:       partlyCalled(&wire.RotateCARequest{}),
 			once:           true,
@@ -495,6 +518,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.DropCrossSignatures": {
 			callers:         wire.AllowServer | wire.AllowCLI,
+			guarded:         true,
 			token:           need{rules: operatorWrite, req: &wire.DropCrossSignaturesRequest{}, fails: "no CA yet"},
 			examples:        partlyCalled(&wire.DropCrossSignaturesRequest{}),
 			leavesNobodyOut: "it comes after the rotation, and an agent that is away learns the CA from the statements",
@@ -502,6 +526,7 @@ func methodTable() map[string]method {
 		},
 		"Authority.DropOldCAs": {
 			callers:   wire.AllowServer | wire.AllowCLI,
+			guarded:   true,
 			token:     need{rules: operatorWrite, req: &wire.DropOldCAsRequest{}, fails: "no CA yet"},
 			examples:  partlyCalled(&wire.DropOldCAsRequest{}),
 			uncounted: forKeys,
@@ -667,18 +692,21 @@ func methodTable() map[string]method {
 		},
 		"ConnectCA.ConfigurationGet": {
 			callers:  data,
+			guarded:  true,
 			token:    need{rules: operatorWrite, req: &wire.DCSpecificRequest{}, fails: "no settings of Consul"},
 			examples: called[wire.CAConfiguration](ofDatacenter),
 			ignores:  []*fieldList{withoutBlocking, aboutServers},
 		},
 		"ConnectCA.SignIntermediate": {
 			callers:   wire.AllowServer | wire.AllowRemoteServer,
+			guarded:   true,
 			token:     need{rules: operatorWrite, req: &wire.SignRequest{}, fails: "no CA yet"},
 			examples:  partlyCalled(&wire.SignRequest{}),
 			uncounted: forKeys,
 		},
 		"ConnectCA.Sign": {
 			callers:     wire.AllowClient | wire.AllowServer,
+			guarded:     true,
 			token:       need{elsewhere: "see TestCertificateOfAServiceNeedsARight"},
 			examples:    partlyCalled(&wire.SignRequest{}),
 			readsUnseen: []*fieldList{refusedWithoutCA},
@@ -829,6 +857,7 @@ func methodTable() map[string]method {
 		},
 		"Internal.KeyringOperation": {
 			callers:  withCLI,
+			guarded:  true,
 			token:    need{rules: `keyring = "write"`, req: &wire.KeyringRequest{Operation: "none"}, fails: "invalid keyring operation"}, // the server has no pool
 			examples: partlyCalled(&wire.KeyringRequest{}),
 			ignores: []*fieldList{
@@ -1056,12 +1085,14 @@ func methodTable() map[string]method {
 		},
 		"PreparedQuery.Get": {
 			callers:  data,
+			guarded:  true,
 			token:    need{elsewhere: "see TestQueriesWithTokens"},
 			examples: called[wire.IndexedPreparedQueries](&wire.PreparedQuerySpecificRequest{QueryID: someQuery}),
 			waits:    []wait{{&wire.PreparedQuerySpecificRequest{QueryID: "q1"}, []string{"query q1"}}},
 		},
 		"PreparedQuery.List": {
 			callers: data,
+			guarded: true,
 			token: need{rules: `query "q" { policy = "read" }`, alternative: aclWrite, req: &wire.DCSpecificRequest{},
 				seen: shown(func(r *wire.IndexedPreparedQueries) int { return len(r.Queries) })},
 			examples: called[wire.IndexedPreparedQueries](ofDatacenter),
@@ -1070,6 +1101,7 @@ func methodTable() map[string]method {
 		},
 		"PreparedQuery.Explain": {
 			callers:  data,
+			guarded:  true,
 			token:    need{rules: `query "q" { policy = "read" }`, alternative: aclWrite, req: &wire.PreparedQueryExecuteRequest{QueryIDOrName: "q"}},
 			examples: called[wire.PreparedQueryExplainResponse](executeRequests()...),
 			ignores: []*fieldList{
@@ -1109,6 +1141,7 @@ func methodTable() map[string]method {
 		},
 		"Roster.Write": {
 			callers:         wire.AllowServer,
+			guarded:         true,
 			token:           free,
 			examples:        partlyCalled(&wire.WriteRowRequest{EnlistRequest: wire.EnlistRequest{Node: "n1"}}),
 			readsUnseen:     []*fieldList{because("Row.CreateIndex Row.Since", "the row goes to the log as a whole")},
@@ -1157,6 +1190,7 @@ func methodTable() map[string]method {
 		},
 		"Secure.Adopt": {
 			callers:         wire.AllowJoining | wire.AllowClient | wire.AllowServer,
+			guarded:         true,
 			token:           free,
 			examples:        inSource[wire.AdoptRequest](),
 			uncounted:       forKeys,
@@ -1171,6 +1205,7 @@ func methodTable() map[string]method {
 		},
 		"Secure.Set": {
 			callers:   withCLI,
+			guarded:   true,
 			token:     need{rules: operatorWrite, req: &wire.SecureSetRequest{Target: wire.SecureReady}, fails: "no CA yet"},
 			examples:  partlyCalled(&wire.SecureSetRequest{Target: wire.SecureReady}),
 			uncounted: forKeys,
@@ -1184,6 +1219,7 @@ func methodTable() map[string]method {
 		},
 		"Secure.GossipKey": {
 			callers:         agents,
+			guarded:         true,
 			token:           free,
 			examples:        inSource[wire.GossipKeyRequest](),
 			uncounted:       forKeys,
@@ -1205,6 +1241,7 @@ func methodTable() map[string]method {
 		},
 		"Secure.Evict": {
 			callers:   wire.AllowServer | wire.AllowCLI,
+			guarded:   true,
 			token:     need{rules: operatorWrite + `keyring = "write"`, req: &wire.EvictRequest{Node: "n1"}, fails: "keeps no record of its members"},
 			examples:  partlyCalled(&wire.EvictRequest{Node: "n1"}),
 			uncounted: forKeys,

@@ -210,6 +210,10 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 		return nil
 	})
 	tasks.Go("other datacenters", s.watchDatacenters)
+	tasks.Go("evicted servers of other datacenters", func(ctx context.Context) error {
+		s.Security.Statements.ScreenDatacenters(ctx, s.closeRefusedRPC)
+		return nil
+	})
 	tasks.Go("network areas", s.cfg.Areas.Run)
 	s.follow(tasks, "list of network areas", s.useAreas)
 	tasks.Go("CA key", s.Security.Certificates.FetchCAKey)

@@ -107,10 +107,15 @@ func (s *Server) trustDatacenters() stateConsumer {
 			s.cfg.Log.Error("could not use the CAs of the other datacenters", "error", err)
 			return nil
 		}
-		s.cfg.Conns.Recheck() // outgoing connections: an evicted server of another datacenter must get no further calls
-		s.Recheck()
+		s.closeRefusedRPC()
 		return nil
 	}
+}
+
+// closeRefusedRPC is like Recheck, and includes outgoing connections: an evicted server of another datacenter must get no further calls.
+func (s *Server) closeRefusedRPC() {
+	s.cfg.Conns.Recheck()
+	s.Recheck()
 }
 
 // acceptIssued returns a function that makes this server accept client agents whose certificate is from the cluster's own CA.

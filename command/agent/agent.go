@@ -20,6 +20,7 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/config/discover/clouds"
 	"lictor/agent/identity/datadir"
+	"lictor/agent/identity/roster"
 	"lictor/agent/telemetry/logs"
 	"lictor/command/agent/winservice"
 	"lictor/command/cli"
@@ -137,7 +138,7 @@ func runAgent(ctx context.Context, in *cli.Invocation, flags *config.Flags, sign
 	r := &agentRun{in: in, signals: signals, quiet: cfg.Log.JSON, stdout: out.Stdout, super: super, dataDir: cfg.Node.StateDir()}
 	nothingToUndo := func() {}
 	err = r.runInterruptibly(ctx, func(ctx context.Context) (err error) {
-		cfg, err = enroll(ctx, in, super, flags.Paths, cfg, load)
+		cfg, r.unproven, err = enroll(ctx, in, super, flags.Paths, cfg, load)
 		return err
 	}, nothingToUndo)
 	if err != nil {
@@ -166,11 +167,13 @@ func (r *agentRun) nodeBuilder(firstConfig *config.Config, load func() (*config.
 				return nil, err
 			}
 		}
-		n, err := agent.New(cfg, agent.Options{Output: r.stdout, Program: cli.Program, Load: load, Waits: onWaiting, Previous: previous})
+		n, err := agent.New(cfg, agent.Options{
+			Output: r.stdout, Program: cli.Program, Load: load, Waits: onWaiting, Previous: previous, Unproven: r.unproven,
+		})
 		if err != nil {
 			return nil, err
 		}
-		previous = n
+		previous, r.unproven = n, nil
 		log.SetOutput(n.LibraryLog())
 		return n, nil
 	}
@@ -196,6 +199,8 @@ type agentRun struct {
 	super         *supervisor // nil in tests
 	dataDir       string      // "" if the agent keeps nothing on disk
 	reloadPending bool        // a SIGHUP arrived during the start, so the loaded configuration may be out of date
+
+	unproven []*roster.Statement // for agent.Options, from enroll
 
 	leaveOnInterrupt, leaveOnTerminate bool          // whether to leave the cluster on an interrupt, and on SIGTERM
 	leaveMax                           time.Duration // the timeout of a graceful leave

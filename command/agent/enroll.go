@@ -10,6 +10,7 @@ import (
 	"lictor/agent"
 	"lictor/agent/config"
 	"lictor/agent/identity"
+	"lictor/agent/identity/roster"
 	"lictor/command/cli"
 )
 
@@ -43,10 +44,10 @@ func earlyPrinter(in *cli.Invocation, cfg *config.Config, name string) func(line
 }
 
 // enroll makes the agent a member of its cluster, if cfg asks for that. It prints each step, and tells super what the agent waits for. It
-// returns the configuration to start with.
+// returns the configuration to start with, and the value for agent.Options.Unproven.
 func enroll(ctx context.Context, in *cli.Invocation, super *supervisor, paths []string, cfg *config.Config,
 	load func() (*config.Config, error),
-) (*config.Config, error) {
+) (_ *config.Config, unproven []*roster.Statement, _ error) {
 	const joining = "Joining the cluster"
 	if cfg.Member.Wanted() {
 		super.notifyWaiting(joining)
@@ -61,11 +62,14 @@ func enroll(ctx context.Context, in *cli.Invocation, super *supervisor, paths []
 		super.notifyWaiting("Waiting for " + what)
 	}
 	token := func() (string, error) { return enrollToken(in, cfg) }
-	changed, err := agent.Enroll(ctx, cfg, identity.EnrollOptions{Say: say, Token: token, Waits: waits, InitCommand: initCommandFor(paths, hasOtherFlags(in))})
-	if err != nil || !changed {
-		return cfg, err
+	changed, err := agent.Enroll(ctx, cfg, identity.EnrollOptions{
+		Say: say, Token: token, Waits: waits, InitCommand: initCommandFor(paths, hasOtherFlags(in)),
+		Undecided: func(statements []*roster.Statement) { unproven = statements },
+	})
+	if err == nil && changed {
+		cfg, err = load()
 	}
-	return load()
+	return cfg, unproven, err
 }
 
 // enrollToken returns the token with which the agent enrolls. A token from a flag or from the environment is decoded and

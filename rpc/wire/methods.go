@@ -19,6 +19,9 @@ type Facts struct {
 	Counted Counted
 	// Access says who may call the method.
 	Access Access
+	// Guarded means that the method hands out a secret or a certificate, or changes who gets one. It refuses a caller whose certificate has
+	// expired, even on a connection that stays open (see rpc.Call.StillAccepted). Joining agents authenticate in each request instead.
+	Guarded bool
 	// Program says whether Consul's servers may get the calls.
 	Program Program
 	// Metric is the name of the metric for the duration of the method on the server that runs it, as Consul documents the
@@ -35,6 +38,14 @@ func row(name string, leader bool, repeat repetition, counted Counted, access Ac
 		Leader: leader, Repeatable: repeat >= repeatable, IdempotentWrite: repeat == idempotent, TakesWriteID: repeat == withID,
 		Counted: counted, Access: access, Program: program, Metric: metric,
 	}
+	return name
+}
+
+// guarded sets Facts.Guarded in the row with this name, and returns the name.
+func guarded(name string) string {
+	facts := Methods[name]
+	facts.Guarded = true
+	Methods[name] = facts
 	return name
 }
 
@@ -98,7 +109,7 @@ var (
 	MethodAgentMonitor             = row("Agent.Monitor", anyServer, once, Uncounted, AllowServer|AllowCLI, AnyProgram)
 	MethodInternalAgentInfo        = row("Internal.AgentInfo", anyServer, repeatable, Uncounted, AllowAll, AnyProgram)
 	MethodInternalEventFire        = row("Internal.EventFire", anyServer, once, Writes, operatorAccess, AnyProgram)
-	MethodInternalKeyringOperation = row("Internal.KeyringOperation", anyServer, repeatable, Uncounted, operatorAccess, AnyProgram)
+	MethodInternalKeyringOperation = guarded(row("Internal.KeyringOperation", anyServer, repeatable, Uncounted, operatorAccess, AnyProgram))
 	MethodInternalSelfReport       = row("Internal.StateEncryption", anyServer, repeatable, Uncounted, AllowAgents, AnyProgram)
 	MethodInternalNodeInfo         = row("Internal.NodeInfo", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodInternalNodeDump         = row("Internal.NodeDump", leader, repeatable, Reads, dataAccess, AnyProgram)
@@ -145,10 +156,10 @@ var (
 	MethodSessionNodeSessions = row("Session.NodeSessions", leader, repeatable, Reads, dataAccess, AnyProgram)
 
 	MethodPreparedQueryApply   = row("PreparedQuery.Apply", leader, withID, Writes, dataAccess, AnyProgram, "prepared-query", "apply")
-	MethodPreparedQueryGet     = row("PreparedQuery.Get", leader, repeatable, Reads, dataAccess, AnyProgram)
-	MethodPreparedQueryList    = row("PreparedQuery.List", leader, repeatable, Reads, dataAccess, AnyProgram)
-	MethodPreparedQueryExplain = row("PreparedQuery.Explain", leader, repeatable, Reads, dataAccess, AnyProgram,
-		"prepared-query", "explain")
+	MethodPreparedQueryGet     = guarded(row("PreparedQuery.Get", leader, repeatable, Reads, dataAccess, AnyProgram))
+	MethodPreparedQueryList    = guarded(row("PreparedQuery.List", leader, repeatable, Reads, dataAccess, AnyProgram))
+	MethodPreparedQueryExplain = guarded(row("PreparedQuery.Explain", leader, repeatable, Reads, dataAccess, AnyProgram,
+		"prepared-query", "explain"))
 	MethodPreparedQueryExecute = row("PreparedQuery.Execute", leader, repeatable, Reads, dataAccess, AnyProgram,
 		"prepared-query", "execute")
 	// A server asks another datacenter to run a query.
@@ -161,16 +172,17 @@ var (
 	MethodCoordinateNode            = row("Coordinate.Node", leader, repeatable, Reads, dataAccess, AnyProgram)
 
 	// For the ACL methods, agent/server/access says what the caller's token must permit. ACL.BootstrapTokens is repeatable: if the
-	// first management token exists, a call with the same secret returns that token.
-	MethodACLBootstrapTokens   = row("ACL.BootstrapTokens", leader, idempotent, Writes, dataAccess, AnyProgram)
+	// first management token exists, a call with the same secret returns that token. ACL.TokenRead is guarded by its handler, unless the caller
+	// has the token's secret: an agent with an expired certificate must still resolve tokens.
+	MethodACLBootstrapTokens   = guarded(row("ACL.BootstrapTokens", leader, idempotent, Writes, dataAccess, AnyProgram))
 	MethodACLTokensUsed        = row("ACL.TokensUsed", leader, repeatable, Uncounted, AllowServers, LictorMethod)
-	MethodACLAgentToken        = row("ACL.AgentToken", leader, repeatable, Uncounted, AllowServer, LictorMethod)
-	MethodACLTokenSet          = row("ACL.TokenSet", leader, withID, Writes, dataAccess, AnyProgram, "acl", "token", "upsert")
-	MethodACLTokenClone        = row("ACL.TokenClone", leader, withID, Writes, dataAccess, AnyProgram, "acl", "token", "clone")
+	MethodACLAgentToken        = guarded(row("ACL.AgentToken", leader, repeatable, Uncounted, AllowServer, LictorMethod))
+	MethodACLTokenSet          = guarded(row("ACL.TokenSet", leader, withID, Writes, dataAccess, AnyProgram, "acl", "token", "upsert"))
+	MethodACLTokenClone        = guarded(row("ACL.TokenClone", leader, withID, Writes, dataAccess, AnyProgram, "acl", "token", "clone"))
 	MethodACLTokenDelete       = row("ACL.TokenDelete", leader, withID, Writes, dataAccess, AnyProgram, "acl", "token", "delete")
 	MethodACLTokenRead         = row("ACL.TokenRead", leader, repeatable, Uncounted, dataAccess, AnyProgram)
-	MethodACLTokenList         = row("ACL.TokenList", leader, repeatable, Reads, dataAccess, AnyProgram)
-	MethodACLTokenBatchRead    = row("ACL.TokenBatchRead", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLTokenList         = guarded(row("ACL.TokenList", leader, repeatable, Reads, dataAccess, AnyProgram))
+	MethodACLTokenBatchRead    = guarded(row("ACL.TokenBatchRead", leader, repeatable, Reads, dataAccess, AnyProgram))
 	MethodACLPolicySet         = row("ACL.PolicySet", leader, withID, Writes, dataAccess, AnyProgram, "acl", "policy", "upsert")
 	MethodACLPolicyDelete      = row("ACL.PolicyDelete", leader, withID, Writes, dataAccess, AnyProgram, "acl", "policy", "delete")
 	MethodACLPolicyRead        = row("ACL.PolicyRead", leader, repeatable, Reads, dataAccess, AnyProgram)
@@ -183,9 +195,9 @@ var (
 	MethodACLRoleList          = row("ACL.RoleList", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLRoleBatchRead     = row("ACL.RoleBatchRead", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLRoleResolve       = row("ACL.RoleResolve", leader, repeatable, Uncounted, dataAccess, AnyProgram)
-	MethodACLAuthMethodSet     = row("ACL.AuthMethodSet", leader, idempotent, Writes, dataAccess, AnyProgram, "acl", "authmethod", "upsert")
+	MethodACLAuthMethodSet     = guarded(row("ACL.AuthMethodSet", leader, idempotent, Writes, dataAccess, AnyProgram, "acl", "authmethod", "upsert"))
 	MethodACLAuthMethodDelete  = row("ACL.AuthMethodDelete", leader, once, Writes, dataAccess, AnyProgram, "acl", "authmethod", "delete")
-	MethodACLAuthMethodRead    = row("ACL.AuthMethodRead", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLAuthMethodRead    = guarded(row("ACL.AuthMethodRead", leader, repeatable, Reads, dataAccess, AnyProgram))
 	MethodACLAuthMethodList    = row("ACL.AuthMethodList", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLBindingRuleSet    = row("ACL.BindingRuleSet", leader, withID, Writes, dataAccess, AnyProgram, "acl", "bindingrule", "upsert")
 	MethodACLBindingRuleDelete = row("ACL.BindingRuleDelete", leader, withID, Writes, dataAccess, AnyProgram, "acl", "bindingrule", "delete")
@@ -195,17 +207,17 @@ var (
 	MethodACLAuthorize         = row("ACL.Authorize", anyServer, repeatable, Reads, dataAccess, AnyProgram)
 	MethodACLReplicationStatus = row("ACL.ReplicationStatus", leader, repeatable, Reads, dataAccess, AnyProgram)
 	// The legacy API for tokens. Only a leader that runs Consul answers.
-	MethodACLApply     = row("ACL.Apply", anyServer, once, Writes, dataAccess, AnyProgram)
-	MethodACLGet       = row("ACL.Get", anyServer, repeatable, Reads, dataAccess, AnyProgram)
-	MethodACLList      = row("ACL.List", anyServer, repeatable, Reads, dataAccess, AnyProgram)
+	MethodACLApply     = guarded(row("ACL.Apply", anyServer, once, Writes, dataAccess, AnyProgram))
+	MethodACLGet       = guarded(row("ACL.Get", anyServer, repeatable, Reads, dataAccess, AnyProgram))
+	MethodACLList      = guarded(row("ACL.List", anyServer, repeatable, Reads, dataAccess, AnyProgram))
 	MethodACLGetPolicy = row("ACL.GetPolicy", anyServer, repeatable, Uncounted, dataAccess, AnyProgram)
 
 	// A login needs no token. The credential in the request says who the caller is.
-	MethodACLLogin        = row("ACL.Login", leader, withID, Writes, dataAccess, AnyProgram, "acl", "login")
+	MethodACLLogin        = guarded(row("ACL.Login", leader, withID, Writes, dataAccess, AnyProgram, "acl", "login"))
 	MethodACLLogout       = row("ACL.Logout", leader, withID, Writes, dataAccess, AnyProgram, "acl", "logout")
 	MethodACLRenewLogin   = row("ACL.RenewLogin", leader, idempotent, Writes, dataAccess, LictorMethod)
 	MethodACLOIDCAuthURL  = row("ACL.OIDCAuthURL", leader, repeatable, Reads, dataAccess, LictorMethod)
-	MethodACLOIDCCallback = row("ACL.OIDCCallback", leader, once, Writes, dataAccess, LictorMethod, "acl", "login")
+	MethodACLOIDCCallback = guarded(row("ACL.OIDCCallback", leader, once, Writes, dataAccess, LictorMethod, "acl", "login"))
 
 	MethodConnectCARoots = row("ConnectCA.Roots", leader, repeatable, Uncounted, dataAccess, AnyProgram)
 
@@ -220,7 +232,7 @@ var (
 	MethodIntentionList                   = row("Intention.List", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodIntentionMatch                  = row("Intention.Match", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodIntentionCheck                  = row("Intention.Check", leader, repeatable, Reads, dataAccess, AnyProgram)
-	MethodConnectCAConfigurationGet       = row("ConnectCA.ConfigurationGet", leader, repeatable, Reads, dataAccess, AnyProgram)
+	MethodConnectCAConfigurationGet       = guarded(row("ConnectCA.ConfigurationGet", leader, repeatable, Reads, dataAccess, AnyProgram))
 	MethodConfigEntryApply                = row("ConfigEntry.Apply", anyServer, once, Writes, dataAccess, AnyProgram)
 	MethodConfigEntryDelete               = row("ConfigEntry.Delete", anyServer, once, Writes, dataAccess, AnyProgram)
 	MethodConfigEntryResolveServiceConfig = row("ConfigEntry.ResolveServiceConfig", anyServer, repeatable, Reads, dataAccess, AnyProgram)
@@ -229,39 +241,39 @@ var (
 	// Agents ask for the certificates of services, and client agents with auto_encrypt for
 	// their own. The method checks the names in the request. The first certificate of such a
 	// client agent comes from AutoEncrypt.Sign.
-	MethodConnectCASign   = row("ConnectCA.Sign", anyServer, repeatable, Uncounted, AllowAgents, AnyProgram)
+	MethodConnectCASign   = guarded(row("ConnectCA.Sign", anyServer, repeatable, Uncounted, AllowAgents, AnyProgram))
 	MethodAutoEncryptSign = row("AutoEncrypt.Sign", anyServer, repeatable, Uncounted, AllowJoining, AnyProgram)
 	// A secondary datacenter that runs Consul asks the primary one for its intermediate CA. The reply is the certificate in PEM, as a string.
-	MethodConnectCASignIntermediate = row("ConnectCA.SignIntermediate", leader, repeatable, Uncounted, AllowServers, AnyProgram)
+	MethodConnectCASignIntermediate = guarded(row("ConnectCA.SignIntermediate", leader, repeatable, Uncounted, AllowServers, AnyProgram))
 	// A new client agent authenticates with a token.
 	MethodAutoConfigInitialConfiguration = row("AutoConfig.InitialConfiguration",
 		anyServer, repeatable, Uncounted, AllowJoining, AnyProgram)
 
 	// A new agent has no certificate yet, and an agent that was off may have an expired one. Both authenticate inside the
 	// request. A server forwards Authority.Join to the leader.
-	MethodAuthorityJoin  = row("Authority.Join", leader, repeatable, Uncounted, AllowJoining|AllowServer, LictorFeature)
+	MethodAuthorityJoin  = guarded(row("Authority.Join", leader, repeatable, Uncounted, AllowJoining|AllowServer, LictorFeature))
 	MethodAuthorityRenew = row("Authority.Renew", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
 	// A client agent renews over the TLS session that it has, which saves a handshake.
-	MethodAuthorityRenewOnSession = row("Authority.RenewOnSession", anyServer, repeatable, Uncounted, AllowClient, LictorFeature)
+	MethodAuthorityRenewOnSession = guarded(row("Authority.RenewOnSession", anyServer, repeatable, Uncounted, AllowClient, LictorFeature))
 	// A server whose certificate has expired asks for a new one, to take part in an election. The Membership in the reply has no CAs and no keys.
 	MethodAuthorityRenewForElection = row("Authority.RenewForElection", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
 	// Client agents may not create join tokens: with a token for a server, they could get the rights of a server.
-	MethodAuthorityCreateToken = row("Authority.CreateToken", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityCreateToken = guarded(row("Authority.CreateToken", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange))
 	MethodAuthorityRevokeToken = row("Authority.RevokeToken", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityRevoke      = row("Authority.Revoke", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
 	MethodAuthorityListMembers = row("Authority.ListMembers", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorFeature)
 	MethodAuthorityListTokens  = row("Authority.ListTokens", leader, repeatable, Uncounted, AllowServer|AllowCLI, LictorFeature)
-	MethodAuthorityKey         = row("Authority.Key", anyServer, repeatable, Uncounted, AllowServer, LictorFeature)
-	MethodAuthorityUseCA       = row("Authority.UseCA", leader, idempotent, Uncounted, AllowServer, LictorChange)
-	MethodAuthorityRotateCA    = row("Authority.RotateCA", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange)
-	MethodAuthorityDropOldCAs  = row("Authority.DropOldCAs", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityKey         = guarded(row("Authority.Key", anyServer, repeatable, Uncounted, AllowServer, LictorFeature))
+	MethodAuthorityUseCA       = guarded(row("Authority.UseCA", leader, idempotent, Uncounted, AllowServer, LictorChange))
+	MethodAuthorityRotateCA    = guarded(row("Authority.RotateCA", leader, once, Uncounted, AllowServer|AllowCLI, LictorChange))
+	MethodAuthorityDropOldCAs  = guarded(row("Authority.DropOldCAs", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange))
 
-	MethodAuthorityDropCrossSignatures = row("Authority.DropCrossSignatures", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
-	MethodAuthorityTrustDatacenter     = row("Authority.TrustDatacenter", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodAuthorityDropCrossSignatures = guarded(row("Authority.DropCrossSignatures", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange))
+	MethodAuthorityTrustDatacenter     = guarded(row("Authority.TrustDatacenter", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange))
 
 	// The roster of the members, and the trust statements: see RosterRow and Statement. A statement has no secret, and proves itself.
 	MethodRosterEnlist     = row("Roster.Enlist", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
-	MethodRosterWrite      = row("Roster.Write", leader, repeatable, Uncounted, AllowServer, LictorFeature)
+	MethodRosterWrite      = guarded(row("Roster.Write", leader, repeatable, Uncounted, AllowServer, LictorFeature))
 	MethodRosterStatements = row("Roster.Statements", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
 	MethodRosterSign       = row("Roster.Sign", anyServer, repeatable, Uncounted, AllowServer, LictorFeature)
 
@@ -270,15 +282,15 @@ var (
 	// Secure.WANKeys. Secure.Set checks who may lower the encryption.
 	MethodSecurePlan    = row("Secure.Plan", leader, repeatable, Uncounted, AllowAgents|AllowUnasked, LictorFeature)
 	MethodSecureConfirm = row("Secure.Confirm", leader, repeatable, Uncounted, AllowAgents, LictorFeature)
-	MethodSecureAdopt   = row("Secure.Adopt", anyServer, repeatable, Uncounted, AllowJoining|AllowAgents, LictorFeature)
+	MethodSecureAdopt   = guarded(row("Secure.Adopt", anyServer, repeatable, Uncounted, AllowJoining|AllowAgents, LictorFeature))
 	MethodSecureWANKeys = row("Secure.WANKeys", anyServer, repeatable, Uncounted, AllowJoining, LictorFeature)
-	MethodSecureSet     = row("Secure.Set", leader, idempotent, Uncounted, operatorAccess, LictorChange)
+	MethodSecureSet     = guarded(row("Secure.Set", leader, idempotent, Uncounted, operatorAccess, LictorChange))
 	MethodSecureStatus  = row("Secure.Status", leader, repeatable, Uncounted, operatorAccess, LictorFeature)
 	// The new gossip key is given only to callers that have a certificate, and that already have a gossip key.
-	MethodSecureGossipKey  = row("Secure.GossipKey", anyServer, repeatable, Uncounted, AllowAgents|AllowRemoteServer, LictorFeature)
+	MethodSecureGossipKey  = guarded(row("Secure.GossipKey", anyServer, repeatable, Uncounted, AllowAgents|AllowRemoteServer, LictorFeature))
 	MethodSecureKeyPhase   = row("Secure.KeyPhase", leader, repeatable, Uncounted, AllowServers, LictorFeature)
 	MethodSecureRotateKeys = row("Secure.RotateKeys", leader, once, Uncounted, AllowAgents|AllowCLI, LictorFeature)
-	MethodSecureEvict      = row("Secure.Evict", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange)
+	MethodSecureEvict      = guarded(row("Secure.Evict", leader, idempotent, Uncounted, AllowServer|AllowCLI, LictorChange))
 
 	MethodOperatorRaftGetConfiguration      = row("Operator.RaftGetConfiguration", leader, repeatable, Reads, dataAccess, AnyProgram)
 	MethodOperatorRaftRemovePeerByAddress   = row("Operator.RaftRemovePeerByAddress", leader, once, Uncounted, dataAccess, AnyProgram)

@@ -29,6 +29,8 @@ type Survey struct {
 	// IsPatient lets the survey wait for roster.Patience if a decision needs that. Otherwise it leaves the decision to a later survey.
 	IsPatient    bool
 	IsDatacenter bool // see roster.Asker
+	// OnRound gets the findings of each round of questions. It may be nil.
+	OnRound func(Findings)
 }
 
 // Findings are the result of a Survey.
@@ -36,6 +38,8 @@ type Findings struct {
 	Statement *roster.Statement // the one to follow, or nil
 	Answers   []Answer          // in the order of their arrival
 	Undecided bool              // a statement without a proof needs a patient survey
+	// Unproven are the statements that the caller may come to follow instead: see roster.Unproven.
+	Unproven []*roster.Statement
 }
 
 // Answer is what one server has said.
@@ -69,6 +73,20 @@ func (f Findings) Witnesses() []Answer {
 		}
 		return !current.HasServer(a.KeyID)
 	})
+}
+
+// HasWorkingWitness reports whether one of the Witnesses has a leader.
+func (f Findings) HasWorkingWitness() bool {
+	return slices.ContainsFunc(f.Witnesses(), func(a Answer) bool { return a.HasLeader })
+}
+
+// StillUnproven returns f.Unproven, or that of an earlier survey if this one has neither repeated nor refuted it. A thief could be blocking
+// the server that has offered those statements.
+func (f Findings) StillUnproven(earlier []*roster.Statement) []*roster.Statement {
+	if len(f.Unproven) > 0 || f.HasWorkingWitness() {
+		return f.Unproven
+	}
+	return earlier
 }
 
 // HasOwnServers reports whether a server has answered that is at the caller's statement, or is about to apply its log up to there.
@@ -150,6 +168,9 @@ func (s Survey) Run(ctx context.Context, current *roster.Statement) Findings {
 		asker.HasWaited = asker.HasWaited && ctx.Err() == nil // otherwise the servers have not had their time to answer
 		offers := found.offers()
 		next, mustWait := roster.Decide(found.Statement, offers, asker)
+		if found.Unproven = roster.Unproven(found.Statement, offers, asker); s.OnRound != nil {
+			s.OnRound(found)
+		}
 		unasked := slices.DeleteFunc(next.Addrs(), func(addr string) bool { return slices.Contains(s.Addrs, addr) })
 		s.Addrs, found.Undecided = slices.Concat(s.Addrs, unasked), mustWait
 		switch {

@@ -160,7 +160,24 @@ func (e *Control) tokenReadMethod() call.Method {
 		_, t := requestedToken(s, nil, req)
 		return e.tokenHome(t)
 	}))
-	return call.Wrap(m, e.withOwnDefaultPolicy)
+	return guardReadByAccessor(call.Wrap(m, e.withOwnDefaultPolicy))
+}
+
+// guardReadByAccessor makes ACL.TokenRead behave like a method with wire.Facts.Guarded, unless the caller has the token's secret already.
+func guardReadByAccessor(m call.Method) call.Method {
+	handle := m.Handle
+	m.Handle = func(ctx context.Context, c *rpc.Call) error {
+		var req wire.ACLTokenReadRequest
+		err := c.Decode(&req)
+		if err == nil && req.TokenIDType != "secret" {
+			err = c.StillAccepted()
+		}
+		if err != nil {
+			return err
+		}
+		return handle(ctx, c)
+	}
+	return m
 }
 
 // withOwnDefaultPolicy puts the default policy of this server into a reply that came from another datacenter. Client agents

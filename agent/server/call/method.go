@@ -134,6 +134,9 @@ func unary(ms *Methods, sig signature, right Right, run untypedFunc) Method {
 				defer done()
 			}
 			err := run(ctx, req, reply)
+			if err == nil && isBlocking {
+				err = checkGuarded(c) // the certificate may have expired during the wait
+			}
 			switch {
 			case err == nil:
 				if r, ok := reply.(hasMeta); ok {

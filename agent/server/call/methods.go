@@ -79,6 +79,9 @@ type Config struct {
 	// HasCertificate reports whether this server has a certificate that proves its role to other servers.
 	HasCertificate func() bool
 
+	// AdmitPeer returns an error if a peer may call no method, although its connection is open. It may be nil.
+	AdmitPeer func(context.Context, rpc.Peer) error
+
 	// Caller returns the rights of a token. It adds channels to ws that are closed when those rights may have changed. Caller
 	// is nil if there is no access control.
 	Caller func(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error)
@@ -166,11 +169,32 @@ func (ms *Methods) Table() rpc.Table {
 			if err := ms.Admit(name, c.Peer.IP()); err != nil {
 				return err
 			}
+			if err := ms.checkPeer(ctx, c); err != nil {
+				return err
+			}
 			return m.Handle(context.WithValue(ctx, overNetworkKey{}, true), c)
 		}
 		t[name] = rpc.Row{Access: wire.Methods[name].Access, Handle: limited, Stream: m.Stream, Body: m.Body}
 	}
 	return t
+}
+
+// checkPeer returns an error if the trust that has opened the connection of a call is no longer enough.
+func (ms *Methods) checkPeer(ctx context.Context, c *rpc.Call) error {
+	if ms.cfg.AdmitPeer != nil {
+		if err := ms.cfg.AdmitPeer(ctx, c.Peer); err != nil {
+			return err
+		}
+	}
+	return checkGuarded(c)
+}
+
+// checkGuarded returns an error if a method has wire.Facts.Guarded, and its caller could not open the connection again.
+func checkGuarded(c *rpc.Call) error {
+	if !wire.Methods[c.Method].Guarded {
+		return nil
+	}
+	return c.StillAccepted()
 }
 
 // Call calls a method from within this process. It encodes nothing, and uses the network only if another server must answer.

@@ -274,9 +274,9 @@ func (c *rosterCluster) renewServer(s *rosterServer) error {
 	return s.TLS.Update(machine{s.newcomer, m.Certificate}.tlsConfig(m.Roots))
 }
 
-// runAgents lets all agents follow the CAs and the gossip key until the test ends.
-func (c *rosterCluster) runAgents() {
-	repeat(c.t, func() {
+// runAgents lets all agents follow the CAs and the gossip key until the test ends, or until stop is called.
+func (c *rosterCluster) runAgents() (stop func()) {
+	return repeat(c.t, func() {
 		c.renewServers()
 		for _, s := range c.servers {
 			if s.Raft.IsLeader() {

@@ -146,8 +146,7 @@ var (
 	}
 )
 
-// GuardMethods adds the checks of this file to the methods, which must have been added before. These methods also refuse a connection that
-// was opened with a certificate that has expired since, or whose CA this server no longer trusts.
+// GuardMethods adds the checks of this file to the methods, which must have been added before. See also wire.Facts.Guarded.
 func (iss *Issuer) GuardMethods() {
 	isOpen := func(rpc.Peer) error { return iss.checkRosterOpen() }
 	hasLeader := func(peer rpc.Peer) error {
@@ -178,9 +177,6 @@ func (iss *Issuer) guard(method string, checks ...func(rpc.Peer) error) {
 		return func(ctx context.Context, c *rpc.Call) error {
 			if c.Peer.Local {
 				return next(ctx, c)
-			}
-			if err := c.StillAccepted(); err != nil {
-				return err
 			}
 			for _, check := range checks {
 				if err := check(c.Peer); err != nil {

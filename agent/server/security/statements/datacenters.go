@@ -11,6 +11,7 @@ import (
 
 	"lictor/agent/identity/enroll"
 	"lictor/agent/identity/roster"
+	"lictor/agent/members"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/state"
 	"lictor/gossip"
@@ -36,8 +37,11 @@ const (
 var errAwaitsKey = errors.New("it has a different gossip key, and is about to create a new one for both")
 
 // FollowDatacenters keeps the CAs of the other datacenters, and the gossip key that they share, up to date. The leader runs it until ctx ends.
-// Each datacenter has a loop of its own, so that a silent one does not delay the others.
-func (p *Publisher) FollowDatacenters(ctx context.Context) {
+func (p *Publisher) FollowDatacenters(ctx context.Context) { p.forEachDatacenter(ctx, p.keepFollowing) }
+
+// forEachDatacenter runs loop for each datacenter while this one follows it, until ctx ends. Each has a goroutine of its own, so that a silent
+// one does not delay the others.
+func (p *Publisher) forEachDatacenter(ctx context.Context, loop func(ctx context.Context, dc string)) {
 	var loops sync.WaitGroup
 	defer loops.Wait()
 	stops := map[string]context.CancelFunc{}
@@ -53,9 +57,10 @@ func (p *Publisher) FollowDatacenters(ctx context.Context) {
 		if followsDatacenters(plan) {
 			for _, dc := range plan.Datacenters {
 				if stops[dc.Name] == nil {
-					loopCtx, stop := context.WithCancel(ctx)
-					stops[dc.Name] = stop
-					loops.Go(func() { p.keepFollowing(loopCtx, dc.Name) })
+					loopCtx, cancel := context.WithCancel(ctx)
+					done := make(chan struct{})
+					stops[dc.Name] = func() { cancel(); <-done } // the next loop for this datacenter must not overlap
+					loops.Go(func() { defer close(done); loop(loopCtx, dc.Name) })
 				}
 			}
 		}
@@ -83,7 +88,7 @@ func (p *Publisher) keepFollowing(ctx context.Context, name string) {
 			backoff.Limit = maxPauseAfterError
 		}
 		pause = backoff.After(pause)
-		if planChanged := p.awaitNextSurvey(ctx, ws, began, pause); planChanged {
+		if planChanged := p.awaitNextSurvey(ctx, ws, name, began, pause); planChanged {
 			pause = checkEvery
 		}
 	}
@@ -133,17 +138,31 @@ func remoteStatement(s *state.Store, dc string) *roster.Statement {
 	return roster.DecodeTrust([]byte(s.RemoteTrust(dc).Trust))
 }
 
-// awaitNextSurvey waits until pause is over, ws fires, or a peer has used an unknown gossip key since the last survey began.
-func (p *Publisher) awaitNextSurvey(ctx context.Context, ws state.WatchSet, began time.Time, pause time.Duration) (hasFired bool) {
-	for ; pause > 0 && ctx.Err() == nil; pause -= maxPauseAfterError {
-		if ws.WatchFor(ctx, min(pause, maxPauseAfterError)) == nil {
+// awaitNextSurvey waits until pause is over, or ws fires. It returns early if there may be news: a peer has used an unknown gossip key since the
+// last survey began, or gossip has other live servers of the datacenter, as after a partition.
+func (p *Publisher) awaitNextSurvey(ctx context.Context, ws state.WatchSet, dc string, began time.Time, pause time.Duration) (hasFired bool) {
+	servers := p.liveServers(dc)
+	for waited := checkEvery; ctx.Err() == nil; waited += checkEvery {
+		if ws.WatchFor(ctx, checkEvery) == nil {
 			return true
 		}
-		if p.cfg.WAN != nil && p.cfg.WAN.MetOtherKey(began) {
+		// Anybody can send a message under another key, so that reason counts only now and then.
+		metOtherKey := waited >= maxPauseAfterError && p.cfg.WAN != nil && p.cfg.WAN.MetOtherKey(began)
+		if waited >= pause || metOtherKey || p.liveServers(dc) != servers {
 			break
 		}
 	}
 	return false
+}
+
+// liveServers returns how many servers of a datacenter are alive in gossip.
+func (p *Publisher) liveServers(dc string) (n int) {
+	for _, m := range members.Live(p.cfg.Plan.RemoteMembers()) {
+		if wire.SameName(m.Tags["dc"], dc) {
+			n++
+		}
+	}
+	return n
 }
 
 // followDatacenter fetches the statements of one datacenter, and acts on them.

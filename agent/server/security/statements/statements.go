@@ -54,10 +54,11 @@ type Publisher struct {
 
 	unprovenAt atomic.Pointer[time.Time] // see MembersMayBeDeciding
 
-	following   sync.Mutex   // held while the statement of another datacenter is replaced
-	surveyNow   sleep.Signal // makes FollowDatacenters look again
-	metDiverged sync.Map     // see reportDivergedServers
-	logLimit    loglimit.Limiter
+	following     sync.Mutex   // held while the statement of another datacenter is replaced
+	surveyNow     sleep.Signal // makes FollowDatacenters look again
+	metDiverged   sync.Map     // see reportDivergedServers
+	remoteServers sync.Map     // a *remoteServers for each datacenter
+	logLimit      loglimit.Limiter
 }
 
 // New returns a Publisher, and adds its methods to calls. It starts no goroutines.
