@@ -36,20 +36,6 @@ func verifyCerts(
 	return err
 }
 
-// VerifyIssued returns an error if a program that trusts roots would refuse a certificate now. chain is the certificate, followed by its
-// intermediates. Both are in PEM. This is for an issuer that checks its own work: it judges no peer.
-func VerifyIssued(chain, roots []byte) error {
-	certs, err := ParseCertificates(chain)
-	if err != nil {
-		return err
-	}
-	cas, err := ParseCertificates(roots)
-	if err != nil {
-		return err
-	}
-	return verifyCerts(certs[0], certs[1:], Pool(cas...), time.Now(), x509.ExtKeyUsageClientAuth)
-}
-
 // maxIntermediates limits the intermediate certificates between a peer's certificate and our CA. Without a limit, an
 // unauthenticated peer could present a hundred certificates that each look like the issuer of its leaf. Checking all
 // their signatures takes a third of a second.

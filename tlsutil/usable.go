@@ -66,7 +66,7 @@ func checkAlgorithms(leaf *x509.Certificate) error {
 	switch {
 	case slices.Contains(weak, leaf.SignatureAlgorithm) && !IsSelfSigned(leaf):
 		return fmt.Errorf("it is signed with %s", leaf.SignatureAlgorithm)
-	case leaf.PublicKeyAlgorithm == x509.RSA && rsaBits(leaf.PublicKey) > maxRSABits:
+	case hasOversizedKey(leaf):
 		return fmt.Errorf("its key is longer than %d bits", maxRSABits)
 	}
 	return nil

@@ -27,6 +27,8 @@ const (
 	asHostJoinTarget                      // the same, with a certificate that has only host names
 	asRemoteServer                        // calls from another datacenter, whose CAs may not be trusted for RPC yet
 	asMemberAPI                           // answers the test of the cluster's encryption on the HTTPS API
+	asAnyClient                           // calls a program
+	asAnyServer                           // answers a program
 )
 
 // rule is what a purpose requires of a chain. Revocation is not a part of the rule, because it applies to every purpose.
@@ -50,7 +52,11 @@ var rules = [...]rule{
 	asHostJoinTarget:   {givenCAs, checkMemberCert, serverAuth, anyName, validNow},
 	asRemoteServer:     {givenCAs, checkMemberCert, clientAuth, serverRole, validNow},
 	asMemberAPI:        {knownCAs, checkMemberCert, serverAuth, anyName, validNow},
+	asAnyClient:        {givenCAs, anyKind, clientAuth, anyName, validNow},
+	asAnyServer:        {givenCAs, anyKind, serverAuth, anyName, validNow},
 }
+
+func anyKind(*x509.Certificate) error { return nil }
 
 const clientAuth, serverAuth = x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth
 

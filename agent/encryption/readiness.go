@@ -23,7 +23,8 @@ type Readiness struct {
 	Lowest, Highest wire.SecureStep      // the range of steps that Agents have reached
 	Obstacles       []Obstacle           // never nil
 
-	stuck []*agent // live agents that are named in -except, and cannot take the steps
+	cas   map[string]string // as in clusterFacts
+	stuck []*agent          // live agents that are named in -except, and cannot take the steps
 }
 
 // Obstacle is something that would stop a change of the encryption, with the advice how to remove it.
@@ -41,6 +42,7 @@ func (o Obstacle) String() string {
 func NewReadiness(rows []wire.EncryptionRow, exceptedNames []string, now time.Time) *Readiness {
 	f := &Readiness{All: rows, Lowest: wire.SecureStrict, Highest: wire.SecurePlain, Obstacles: []Obstacle{}}
 	facts := clusterFacts{servers: map[string]bool{}, cas: map[string]string{}, referenceTime: now, clock: "the one here"}
+	f.cas = facts.cas
 	if usual := majorityTime(rows, now); !usual.Equal(now) {
 		facts.referenceTime, facts.clock = usual, "those of most agents"
 	}
@@ -190,6 +192,31 @@ func (s clusterFacts) trustsClusterCA(r *wire.EncryptionRow) bool {
 	return trusts != nil && *trusts
 }
 
+// trustClusterCA is the advice for an agent that does not trust the CA from which the servers issue certificates.
+const trustClusterCA = "Make the servers use the same CA: lictor authority import CA.pem CA-key.pem. " +
+	"If you do not have its key, make the agents also trust the cluster's CA: lictor authority create"
+
+// RequireClusterCA adds the obstacles of a change for which the servers may issue certificates, as they may for each one that lowers nothing.
+// Agents that have no step left must then trust the cluster's CA too: those with a manually created certificate, and, if a server has
+// one from another CA, all that verify the servers, such as clients with auto_encrypt.
+func (f *Readiness) RequireClusterCA() {
+	hasForeignServer := map[string]bool{} // by datacenter
+	for _, r := range f.Agents {
+		if r.Server && r.CA != "" && r.CA != f.cas[r.Datacenter] {
+			hasForeignServer[r.Datacenter] = true
+		}
+	}
+	for _, r := range f.Agents {
+		ca := f.cas[r.Datacenter]
+		distrusts := ca != "" && len(r.Trusts) > 0 && !slices.Contains(r.Trusts, ca)
+		mustTrust := (r.Certificate != "" && !r.CertIssued) || hasForeignServer[r.Datacenter]
+		isNamed := func(o Obstacle) bool { return o.Node == r.Node && o.Datacenter == r.Datacenter }
+		if distrusts && mustTrust && !slices.ContainsFunc(f.Obstacles, isNamed) {
+			f.Obstacles = append(f.Obstacles, Obstacle{r.Node, r.Datacenter, "it does not trust the cluster's CA", trustClusterCA})
+		}
+	}
+}
+
 // findObstacle says why the cluster would have to wait for an agent, or for a datacenter that could not be
 // asked, and what to do. It returns "" if the cluster would not have to wait.
 func findObstacle(r *wire.EncryptionRow, facts clusterFacts) (why, fix string) {
@@ -215,9 +242,7 @@ func findObstacle(r *wire.EncryptionRow, facts clusterFacts) (why, fix string) {
 		return fmt.Sprintf("its clock is %s %s, so certificates would not stay valid there", offset, facts.clock),
 			"Fix whichever clock is wrong, " + leaveOut
 	case hasManualCertificate && needsClusterCA && !facts.trustsClusterCA(r):
-		return "it has a manually created certificate, and does not trust the cluster's CA",
-			"Make the servers use the same CA: lictor authority import CA.pem CA-key.pem. " +
-				"If you do not have its key, make the agents also trust the cluster's CA: lictor authority create"
+		return "it has a manually created certificate, and does not trust the cluster's CA", trustClusterCA
 	}
 	for _, t := range r.Report.Troubles { // traffic with a peer that has failed because of encryption or identity
 		isOutgoingRPC := t.Traffic == "rpc" && !t.Accepted

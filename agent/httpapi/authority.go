@@ -100,6 +100,8 @@ type AuthorityAgent struct {
 	Certificate string    // issued, by hand or none; "" if unknown
 	NotAfter    time.Time // of the certificate; zero if it has none
 	TrustsCA    *bool     // whether the agent trusts the active CA; nil if unknown
+	// AcceptsClients means that a server does not trust the active CA, but accepts it for clients with auto_encrypt or auto_config.
+	AcceptsClients bool `json:",omitempty"`
 	// NeedsOldCA says why the agent still needs an old CA. It is "" if it does not, and if
 	// there is no old CA.
 	NeedsOldCA string
@@ -154,7 +156,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 		if row := &rows[i]; row.Node != "" {
 			agent := AuthorityAgent{
 				Node: row.Node, Server: row.Server, Certificate: certificateOf(row), NotAfter: row.CertNotAfter,
-				TrustsCA: row.TrustsCA(activeCA),
+				TrustsCA: row.TrustsCA(activeCA), AcceptsClients: row.Report != nil && slices.Contains(row.Report.ClientCAs, activeCA),
 			}
 			if row.TagMayLag { // the row comes from a gossip tag that may be out of date
 				agent.NotAfter = time.Time{} // the agent may have renewed its certificate
@@ -234,7 +236,7 @@ func (a *API) authorityImport(w http.ResponseWriter, r *request) error {
 	}
 	ca, _ = tlsutil.CleanPEM(ca) // servers of every release must be able to read it
 	err := a.cfg.Backend.ImportCA(r.Context(), ca, r.withToken())
-	if errors.Is(err, wire.ErrCANotTrusted) {
+	if errors.Is(err, wire.ErrCANotTrusted) || errors.Is(err, wire.ErrCAUnfit) {
 		return failure(http.StatusConflict, "%s", err)
 	}
 	return writeEmpty(w, rpcError(err))

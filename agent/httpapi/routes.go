@@ -177,7 +177,7 @@ func (a *API) table() []route {
 		{"/v1/operator/takeover/finish", put, operators, byServers, a.takeoverFinish, doc{"", "operator:write", "finishes a takeover"}},
 		{"/v1/authority", get, anyone, operatorRights, a.authorityStatus, doc{"", "", "[CAs and certificates](#certificate-authority)"}},
 		{importPath, put, authority, aclRights, a.authorityImport,
-			doc{"", "", "imports your CA as `Cert` and `Key` in PEM; 409 if agents do not trust it"}},
+			doc{"", "", "imports your CA as `Cert` and `Key` in PEM; 409 if it is refused"}},
 		{"/v1/authority/rotate", put, authority, byServers, a.onlyOnServers(changeCA, a.authorityRotate),
 			doc{"", "operator:write", "creates a new CA"}},
 		{"/v1/authority/finish", put, authority, byServers, a.authorityFinish,

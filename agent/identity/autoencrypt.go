@@ -139,7 +139,14 @@ func (e *AutoEncrypt) TryFallback(ctx context.Context, cfg *Settings) {
 
 // use activates a certificate. If that fails, the previous certificate stays active.
 func (e *AutoEncrypt) use(cfg *Settings, next *issued) error {
-	previous := e.issued.Swap(next)
+	previous := e.issued.Load()
+	if previous != nil {
+		servers := tlsutil.Peers{CAs: next.issuers, Datacenter: cfg.Self.Datacenter, Domain: cfg.Self.Domain}
+		if err := servers.CheckExchange(previous.cert, next.cert, tlsutil.RoleClient); err != nil {
+			return err
+		}
+	}
+	e.issued.Store(next)
 	if err := e.update(); err != nil {
 		e.issued.Store(previous)
 		return fmt.Errorf("use the certificate from the servers (auto_encrypt): %w", err)

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"lictor/agent/identity/authority"
 	"lictor/agent/identity/datadir"
 	"lictor/agent/identity/enroll"
 	"lictor/gossip"
@@ -66,6 +67,10 @@ func checkFirstServer(cfg *EnrollSettings) error {
 	case cfg.BootstrapExpect > 1:
 		return fmt.Errorf(cannotCreate+"bootstrap_expect is %d, but the first server starts alone. Remove the setting, "+
 			"and add the other servers with join tokens", cfg.BootstrapExpect)
+	case len(cfg.CA.Cert) > 0:
+		if _, err := authority.NewWith("", cfg.CA).First(cfg.Self.Trial(authority.ForMembers | authority.ForServices)); err != nil {
+			return fmt.Errorf(cannotCreate+"%w", err)
+		}
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func NewDev(datacenter, domain string, addrs []netip.Addr, ca authority.Options)
 			ips = append(ips, ip)
 		}
 	}
-	root, err := d.CA.LoadOrCreate()
+	root, err := d.CA.First(authority.Trial{Kinds: authority.ForServices, Datacenter: datacenter, Domain: domain})
 	if err != nil {
 		return nil, err
 	}

@@ -118,6 +118,9 @@ func (r *renewal) newCAs() []string {
 
 // hasCAsOf reports whether the certificate and the CAs with which the agent has started fit an answer.
 func (k *Keeper) hasCAsOf(answer *wire.SecurePlanReply) bool {
+	if k.hasDroppedCrossSignatures(answer) {
+		return false
+	}
 	if cfg := k.cfg.Settings(); cfg.isMember() && hasClusterCAs(cfg) {
 		own := k.cfg.TLS.Trust()
 		isUnknown := func(ca string) bool { return !slices.Contains(own.CAs, ca) }
@@ -125,6 +128,16 @@ func (k *Keeper) hasCAsOf(answer *wire.SecurePlanReply) bool {
 	}
 	issuer, err := k.cfg.TLS.IssuerHash()
 	return err != nil || issuer == answer.CA
+}
+
+// hasDroppedCrossSignatures reports whether the certificate of a member has a longer chain than those that the servers issue now.
+func (k *Keeper) hasDroppedCrossSignatures(answer *wire.SecurePlanReply) bool {
+	cfg := k.cfg.Settings()
+	if !cfg.isMember() {
+		return false
+	}
+	cert, err := cfg.Self.Certificate()
+	return err == nil && cert.Intermediates > answer.Intermediates
 }
 
 func (r *renewal) attempt(ctx context.Context) error {

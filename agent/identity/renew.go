@@ -120,9 +120,9 @@ func (k *Keeper) dropRetiredCAs() error {
 	return k.cfg.ReplaceTLS(k.cfg.UpdateTLS)
 }
 
-// isFromOnlyCA reports whether the cluster has one CA in an answer, and the agent's certificate is from it.
+// isFromOnlyCA reports whether the cluster has one CA in an answer, and a renewal would bring the agent nothing new from it.
 func (k *Keeper) isFromOnlyCA(answer *wire.SecurePlanReply) bool {
-	return len(answer.Roots) == 1 && k.cfg.TLS.Trust().Signer == tlsutil.FingerprintOfHash(answer.CA)
+	return len(answer.Roots) == 1 && k.cfg.TLS.Trust().Signer == tlsutil.FingerprintOfHash(answer.CA) && !k.hasDroppedCrossSignatures(answer)
 }
 
 // renewAtServers gets a new certificate from any server that has the CA's key. While a leader of an older release evicts a server,

@@ -35,6 +35,22 @@ type LostCluster struct {
 	Statement   *wire.SignedStatement // the newest one, or nil
 }
 
+// statement returns the newest statement, or nil.
+func (c LostCluster) statement() (s *roster.Statement) {
+	if c.Statement != nil {
+		s, _ = roster.ParseSigned(*c.Statement)
+	}
+	return s
+}
+
+// hasReplaced reports whether the cluster has had a CA with the key of root, and went on to another key.
+func (c LostCluster) hasReplaced(root *wire.CARoot) bool {
+	key := authority.Fingerprint(root)
+	hasKey := func(r *wire.CARoot) bool { return authority.Fingerprint(r) == key }
+	isActive := slices.ContainsFunc(c.CAs, func(r *wire.CARoot) bool { return r.Active && hasKey(r) })
+	return !isActive && (slices.ContainsFunc(c.CAs, hasKey) || c.statement().Retires(key))
+}
+
 // countMembers returns the numbers of servers and of clients that had a certificate from the cluster.
 func (c LostCluster) countMembers() (servers, clients int) {
 	names := map[string]bool{} // a machine has a row for each time that it has joined
@@ -151,8 +167,12 @@ func NewSuccessor(cfg *EnrollSettings, lost LostCluster, o RestoreOptions, hasCA
 	case !hasCA:
 		return s, nil
 	}
-	if s.CA, s.Origin, err = chooseCA(authority.NewWith(cfg.Self.DataDir, cfg.CA), lost, o); err != nil {
+	ca := authority.NewWith(cfg.Self.DataDir, cfg.CA)
+	if s.CA, s.Origin, err = chooseCA(ca, lost, o); err != nil {
 		return s, err
+	}
+	if err := s.tryCA(ca, cfg.Self, isMember); err != nil {
+		return s, fmt.Errorf("%w. To restore with a new CA, pass -new-ca, and no CA in -ca-key or connect.ca_config", err)
 	}
 	if !isMember {
 		return s, nil
@@ -184,16 +204,30 @@ func NewSuccessor(cfg *EnrollSettings, lost LostCluster, o RestoreOptions, hasCA
 	return s, err
 }
 
+// tryCA returns an error if the restored cluster could not work with its CA. The snapshot's own CA has to do only what this server needs to
+// start: a fault that the cluster has lived with must not prevent its restore.
+func (s *Successor) tryCA(ca *authority.Authority, self enroll.Agent, isMember bool) error {
+	var kinds authority.Kinds
+	if isMember {
+		kinds = authority.ForMembers
+	}
+	if s.Origin == SameCA {
+		return ca.Try(s.CA, self.Trial(kinds))
+	}
+	caPEM, err := ca.Export(s.CA.ID)
+	if err != nil {
+		return err
+	}
+	return self.Trial(kinds | authority.ForServices).Admit(caPEM)
+}
+
 // judgeEncrypt decides about the gossip key in the configuration. The clients follow the new server to its key, so that must not be one
 // that a thief may have: a key that the cluster has replaced, or any old key if the CA must be new.
 func (s *Successor) judgeEncrypt(cfg *EnrollSettings, lost LostCluster, o RestoreOptions) error {
 	if cfg.GossipKey == nil {
 		return nil
 	}
-	var statement *roster.Statement
-	if lost.Statement != nil {
-		statement, _ = roster.ParseSigned(*lost.Statement)
-	}
+	statement := lost.statement()
 	switch key := gossip.Fingerprint(cfg.GossipKey); {
 	case !o.NewCA && !statement.ReplacesGossipKey(key):
 		s.UnknownGossipKey = statement != nil && statement.GossipKey != key
@@ -218,16 +252,15 @@ func chooseCA(ca *authority.Authority, lost LostCluster, o RestoreOptions) (*wir
 	if err != nil {
 		return nil, NoCA, err
 	}
-	isSaved := func(r *wire.CARoot) bool { return r.ID == root.ID }
 	active := slices.IndexFunc(lost.CAs, func(r *wire.CARoot) bool { return r.Active })
 	switch {
 	case isGiven && o.NewCA:
 		return nil, NoCA, errors.New("data_dir/authority/ca-key.pem or connect.ca_config has a CA. Remove it, or leave out -new-ca")
 	case active < 0:
 		return root, FirstCA, nil
-	case isSaved(lost.CAs[active]):
+	case lost.CAs[active].ID == root.ID:
 		return lost.CAs[active], SameCA, nil // the key file may still have cross-signatures that the cluster has dropped
-	case slices.ContainsFunc(lost.CAs, isSaved):
+	case lost.hasReplaced(root):
 		return nil, NoCA, fmt.Errorf("the key is that of %q, which the cluster had replaced with %q before the snapshot. "+
 			"Pass the later key with -ca-key. If you do not have it, pass -new-ca instead", root.Name, lost.CAs[active].Name)
 	case isGiven:

@@ -105,7 +105,7 @@ func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
 	}
 	return Config{
 		AgentParts: a, Datacenter: s.Datacenter, RaftLog: raftLog,
-		Leader: a.leaderConfig(s, securitySettings.Authority),
+		Leader: a.leaderConfig(s, securitySettings),
 		Snapshots: snapshots.Config{
 			Node: s.Node, DataDir: s.DataDir, HoldTimeout: s.RPCHoldTimeout, Dial: a.snapshotDialer(s.Datacenter), OnLimit: a.OnLimit,
 		},
@@ -184,8 +184,8 @@ func (a AgentParts) raftConfig(s Settings) consensus.Config {
 	return rc
 }
 
-// leaderConfig returns the settings of the leader's duties. ca is nil if the cluster has no CA.
-func (a AgentParts) leaderConfig(s Settings, ca *authority.Authority) leader.Config {
+// leaderConfig returns the settings of the leader's duties.
+func (a AgentParts) leaderConfig(s Settings, certs security.Settings) leader.Config {
 	lc := leader.Config{
 		Node: s.Node, NodeID: a.NodeID, Datacenter: s.Datacenter, Bootstrap: s.Bootstrap,
 		LAN: a.LAN, Contacts: a.LAN, Events: leader.PoolEvents(a.LAN),
@@ -203,8 +203,8 @@ func (a AgentParts) leaderConfig(s Settings, ca *authority.Authority) leader.Con
 		Times:     leader.Times{Reconnect: s.ReconnectTimeoutLAN},
 		Log:       a.Log,
 	}
-	if ca != nil {
-		lc.CARoot = ca.LoadOrCreate
+	if ca := certs.Authority; ca != nil {
+		lc.CARoot = func() (*wire.CARoot, error) { return ca.First(certs.BasicTrial(s.Datacenter)) }
 	}
 	return lc
 }

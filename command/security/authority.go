@@ -137,6 +137,10 @@ func certificateRows(agents []httpapi.AuthorityAgent) [][]string {
 
 // trustText says which agents do not trust the active CA.
 func trustText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
+	if isOnlyForClients(agents) {
+		return "The agents verify the servers with your own CA. The cluster's CA signs the certificates of services, and of clients " +
+			"with auto_encrypt or auto_config, and the servers accept those clients."
+	}
 	var distrusting, unknown []string
 	for _, a := range agents {
 		switch {
@@ -154,6 +158,14 @@ func trustText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
 		text += "\nThese have not reported: " + term.SomeOf(unknown) + "."
 	}
 	return cli.EscapeText(text)
+}
+
+// isOnlyForClients reports whether the active CA is used as in Consul: servers accept clients with its certificates, and no agent has to trust it.
+func isOnlyForClients(agents []httpapi.AuthorityAgent) bool {
+	acceptsClients := func(a httpapi.AuthorityAgent) bool { return a.AcceptsClients }
+	trusts := func(a httpapi.AuthorityAgent) bool { return a.TrustsCA != nil && *a.TrustsCA }
+	refusesClients := func(a httpapi.AuthorityAgent) bool { return a.Server && a.TrustsCA != nil && !a.AcceptsClients }
+	return slices.ContainsFunc(agents, acceptsClients) && !slices.ContainsFunc(agents, trusts) && !slices.ContainsFunc(agents, refusesClients)
 }
 
 func openTokensText(n *int) string {

@@ -268,11 +268,15 @@ func (s *secureRun) confirm(ctx context.Context, cluster *clusterState) bool {
 	}
 }
 
+// mayLower reports whether the flags allow a change that reduces protection. -api=own does, because it can open plain HTTP again.
+func (s *secureRun) mayLower() bool {
+	return s.allowLower || s.api == apiMode(wire.APIAsConfigured.String())
+}
+
 // begin gives the cluster its target. A change that may reduce protection goes to a separate route, which needs more rights.
-// -api=own is such a change, because it can open plain HTTP again.
 func (s *secureRun) begin() error {
 	path := cli.SecurePath
-	if s.allowLower || s.api == apiMode(wire.APIAsConfigured.String()) {
+	if s.mayLower() {
 		path += "/lower"
 	}
 	var reply struct{ Unreachable []wire.SecureWaiting }

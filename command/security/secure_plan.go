@@ -51,9 +51,6 @@ func (s *secureRun) examine(ctx context.Context) (*clusterState, error) {
 		}
 	}
 	cluster.away = cluster.awayIn(servers.Datacenters)
-	for i := range cluster.Obstacles {
-		cluster.Obstacles[i].Fix = strings.ReplaceAll(cluster.Obstacles[i].Fix, "lictor ", cli.Program+" ")
-	}
 	for i, dc := range servers.Datacenters {
 		if dc.Refused != "" {
 			cluster.Obstacles = append(cluster.Obstacles, encryption.Obstacle{Datacenter: dc.Datacenter, Why: dc.Refused})
@@ -65,6 +62,12 @@ func (s *secureRun) examine(ctx context.Context) (*clusterState, error) {
 		}
 	}
 	cluster.nothingToDo = cluster.reached(s.target) && !cluster.unfinished && s.api == "" && len(cluster.nonAgentNames(s.except)) == 0
+	if mayLower := s.mayLower() || cluster.lowers(s.target); !cluster.nothingToDo && !mayLower {
+		cluster.RequireClusterCA()
+	}
+	for i := range cluster.Obstacles {
+		cluster.Obstacles[i].Fix = strings.ReplaceAll(cluster.Obstacles[i].Fix, "lictor ", cli.Program+" ")
+	}
 	if s.target == wire.SecureStrict {
 		cluster.forecast = cluster.Forecast(s.change(cluster, servers.Datacenters))
 	}

@@ -150,6 +150,8 @@ const (
 	// ErrCANotTrusted means that agents do not trust a CA that an operator wants to import.
 	ErrCANotTrusted Error = "not all agents trust this CA, and the present CA could not sign it: " +
 		"add its certificate to the file in tls.internal_rpc.ca_file of every agent, and reload the agents"
+	// ErrCAUnfit means that a CA that an operator wants to import has failed its trial, or was retired.
+	ErrCAUnfit Error = "the cluster keeps its CA"
 	// ErrOldCANeeded means that agents still need a CA that an operator wants to drop.
 	ErrOldCANeeded Error = "agents still need the old CA"
 	// ErrTooLate means that a certificate can no longer be renewed, as tlsutil.ErrTooLate.

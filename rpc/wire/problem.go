@@ -107,7 +107,7 @@ var (
 	ProblemOutsider         = problemKind("outsider", "Gossip or RPC with a non-member is refused.")
 	ProblemOverLimit        = problemKind("over-limit", "An agent has refused a request that exceeds a limit.")
 	ProblemBackupsGone      = problemKind("backups-gone", "The leader has found none of the earlier backups.")
-	ProblemConsulKey        = problemKind("consul-key", "The cluster uses Consul's CA, whose key is in snapshots.")
+	ProblemConsulKey        = problemKind("consul-key", "The cluster or its programs use Consul's CA, whose key is in snapshots.")
 	ProblemStolenCA         = problemKind("stolen-ca", "Programs may still trust a CA whose key was stolen.")
 	ProblemCrossSignature   = problemKind("cross-signature", "Programs that trust an earlier CA will stop working when its cross-signature ends.")
 	ProblemTakeoverDeadline = problemKind("takeover-deadline", "The takeover must be finished before the intermediate CA expires.")

@@ -245,6 +245,35 @@ func TestRotationsWithAutoEncrypt(t *testing.T) {
 	}
 }
 
+// The clients have certificates from the cluster's CA, which no agent has to trust until lictor secure changes something.
+func TestAdviceToSecureWithAutoEncrypt(t *testing.T) {
+	harness.Long(t)
+	t.Parallel()
+	c := harness.NewChecked(t)
+	s, client := addConsole(t, c, "s1"), addConsole(t, c, "c1")
+	s.runs("tls ca create")
+	s.put("ca-key.pem", s.read("consul-agent-ca-key.pem"))
+	for _, a := range []console{s, client} {
+		a.put("ca.pem", s.read("consul-agent-ca.pem"))
+	}
+	s.installs("tls cert create -server")
+	harness.Configure(t, s.Agent, harness.TLSFiles, harness.VerifyKeys(true, true, true),
+		harness.Keys{"bootstrap": true, "encrypt": harness.GossipKey, "auto_encrypt": harness.Keys{"allow_tls": true}})
+	harness.Configure(t, client.Agent, harness.VerifyKeys(false, true, true),
+		harness.Keys{"encrypt": harness.GossipKey, "ca_file": "ca.pem", "auto_encrypt": harness.Keys{"tls": true}})
+	harness.Must(t, c.StartAll())
+	client.writes()
+	s.says("authority status", "the servers accept those clients")
+	const advice = "Make the servers use the same CA"
+	s.stopsSaying("secure -plan", advice) // there is nothing to do
+	s.follows(s.says("secure -api -plan", advice), "authority import", "CA", "ca")
+	s.stopsSaying("secure -api -plan", advice)
+	s.runs("secure -api -yes")
+	s.runs("authority rotate -finish")
+	s.says("authority status", "2 of 2")
+	client.writes()
+}
+
 // The agents trust only the operator's CA. Either way of the advice lets the cluster issue certificates.
 func TestAdviceForOwnCA(t *testing.T) {
 	harness.Long(t)

@@ -66,7 +66,9 @@ func TestAdviceForProgramsAfterARotation(t *testing.T) {
 		harness.Must(t, a.handshake(oldCA))
 	}
 
+	client.stop()
 	dropped := s.says(drop, "are revoked: "+id+".")
+	client.restart()
 	for _, a := range agents {
 		a.awaitTrust(oldCA, false)
 		harness.Must(t, a.handshake(newCA))

@@ -357,6 +357,15 @@ func idOf(ca *x509.Certificate) string {
 	return colonHex(sum[:])
 }
 
+// Fingerprint returns the fingerprint of a CA, or "" if root is nil or has no certificate. Unlike the ID, it depends only on the CA's key.
+func Fingerprint(root *wire.CARoot) string {
+	if root == nil {
+		return ""
+	}
+	fingerprint, _ := tlsutil.CAFingerprint([]byte(root.RootCert))
+	return fingerprint
+}
+
 func certPEM(c *x509.Certificate) string {
 	return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw}))
 }

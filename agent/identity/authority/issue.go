@@ -48,6 +48,11 @@ func (a *Authority) Issue(root *wire.CARoot, pub crypto.PublicKey, m Member, lif
 	if err != nil {
 		return nil, err
 	}
+	return issue(root, caPEM, pub, m, lifetime)
+}
+
+// issue is Issue with the private key in caPEM.
+func issue(root *wire.CARoot, caPEM []byte, pub crypto.PublicKey, m Member, lifetime time.Duration) ([]byte, error) {
 	r := tlsutil.CertRequest{
 		Kind: m.Role, Datacenter: m.Datacenter, Domain: m.Domain, Lifetime: lifetime,
 		Open: m.Open, Since: m.Since, DNSNames: m.DNSNames, IPs: m.Addresses(),
@@ -81,6 +86,11 @@ func (a *Authority) IssueForSubject(
 	if err != nil {
 		return nil, err
 	}
+	return issueForSubject(root, caPEM, pub, s, domain, lifetime)
+}
+
+// issueForSubject is IssueForSubject with the private key in caPEM.
+func issueForSubject(root *wire.CARoot, caPEM []byte, pub crypto.PublicKey, s tlsutil.Subject, domain string, lifetime time.Duration) ([]byte, error) {
 	cert, err := tlsutil.IssueForSubject(&tlsutil.Pair{Cert: caPEM, Key: caPEM}, pub, s, TrustDomain(ClusterID(root)), domain, lifetime)
 	if err != nil {
 		return nil, err

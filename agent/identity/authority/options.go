@@ -2,6 +2,7 @@ package authority
 
 import (
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -82,17 +83,28 @@ func (a *Authority) StoreConfigured(activeCA *wire.CARoot, replacedCAs []*wire.C
 	return a.useLocked(a.configured)
 }
 
+// First is like LoadOrCreate, for the CA with which a cluster begins. That CA must pass a trial. One from the configuration passes it before
+// it is stored, so that a corrected configuration can replace it.
+func (a *Authority) First(t Trial) (*wire.CARoot, error) {
+	if _, err := a.Current(); errors.Is(err, ErrNoKey) && a.configured != nil {
+		if err := t.Admit(a.configured.pem); err != nil {
+			return nil, fmt.Errorf("connect.ca_config: %w", err)
+		}
+	}
+	root, err := a.LoadOrCreate()
+	if err != nil {
+		return nil, err
+	}
+	return root, a.Try(root, t)
+}
+
 // firstCA returns the first CA of a cluster. If the operator has configured an unusable CA, firstCA does not generate a
 // substitute: programs would refuse the substitute's certificates, and a corrected configuration would not replace it.
 func (a *Authority) firstCA() (*ca, error) {
-	if len(a.options.Cert) > 0 {
-		err := a.configuredErr
-		if err == nil {
-			err = checkValidNow(a.configured.root)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("connect.ca_config: %w", err)
-		}
+	if a.configuredErr != nil {
+		return nil, fmt.Errorf("connect.ca_config: %w", a.configuredErr)
+	}
+	if a.configured != nil {
 		return a.configured, nil
 	}
 	b, err := a.newCA(a.options.ClusterID, "", a.options.Key)
@@ -101,15 +113,6 @@ func (a *Authority) firstCA() (*ca, error) {
 	}
 	root, err := describe(b)
 	return &ca{b, root}, err
-}
-
-// checkValidNow returns an error if a CA has expired, or is not valid yet.
-func checkValidNow(root *wire.CARoot) error {
-	if now := time.Now(); now.After(root.NotAfter) || now.Before(root.NotBefore) {
-		return fmt.Errorf("the CA is valid only from %s to %s",
-			root.NotBefore.UTC().Format(time.RFC3339), root.NotAfter.UTC().Format(time.RFC3339))
-	}
-	return nil
 }
 
 // HasExpired reports whether a CA has expired. root may be nil.

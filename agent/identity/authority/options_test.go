@@ -88,13 +88,14 @@ func TestUnusableOptions(t *testing.T) {
 			t.Fatal(err)
 		}
 		for want, o := range map[string]authority.Options{
-			"is valid only from":      {Cert: expired.Cert, Key: expired.Key},
+			"expired":                 {Cert: expired.Cert, Key: expired.Key},
 			"does not match":          {Cert: ca.Cert, Key: expired.Key},
 			"no private key":          {Cert: ca.Cert},
 			"is not a CA certificate": {Cert: leaf.Cert, Key: leaf.Key},
 			"it must be PEM":          {Key: []byte("/etc/ca-key.pem")},
 		} {
-			if _, err := authority.NewWith("", o).LoadOrCreate(); err == nil || !strings.Contains(err.Error(), want) {
+			trial := authority.Trial{Kinds: authority.ForServices, Datacenter: "dc1", Domain: "consul"}
+			if _, err := authority.NewWith("", o).First(trial); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%v, want %q", err, want)
 			}
 		}

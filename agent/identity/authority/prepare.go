@@ -58,9 +58,6 @@ func (a *Authority) Prepare(caPEM []byte, signer *wire.CARoot) (*wire.CARoot, er
 		root.IntermediateCerts = slices.Concat(chain, ownChain)
 		caPEM = slices.Concat(caPEM, []byte("\n"), []byte(strings.Join(chain, "")))
 	}
-	if err := checkValidNow(root); err != nil {
-		return nil, fmt.Errorf("authority: %w", err)
-	}
 	rootCopy := *root
 	return &rootCopy, a.storePrepared(&ca{slices.Clone(caPEM), root}, preparedSuffix+"-"+strings.ReplaceAll(root.ID, ":", "")[:16])
 }

@@ -20,7 +20,7 @@ type ClusterOptions struct {
 
 // CreateCluster makes the agent the first server of a new cluster.
 func (a Agent) CreateCluster(o ClusterOptions) error {
-	root, err := authority.NewWith(a.DataDir, o.CA).LoadOrCreate()
+	root, err := authority.NewWith(a.DataDir, o.CA).First(a.Trial(authority.ForMembers | authority.ForServices))
 	if err != nil {
 		return err
 	}
@@ -29,6 +29,11 @@ func (a Agent) CreateCluster(o ClusterOptions) error {
 		return err
 	}
 	return first.Save(nil)
+}
+
+// Trial returns the trial of a CA for a cluster that begins with this server.
+func (a Agent) Trial(kinds authority.Kinds) authority.Trial {
+	return authority.Trial{Kinds: kinds, Datacenter: a.Datacenter, Domain: a.Domain, IPs: authority.Member{Addr: a.Addr}.Addresses()}
 }
 
 // FirstServer is the membership of a first server, before it is stored.

@@ -305,10 +305,10 @@ func (a Agent) check(m *wire.Membership, key []byte) error {
 		CAPEM: []byte(m.Roots), CertPEM: []byte(m.Certificate), KeyPEM: key,
 		VerifyIncoming: true, VerifyOutgoing: true, VerifyServerHostname: true,
 	}
-	if stanza.HasForeignCert() {
-		return errors.New("the new certificate is unusable: it is not signed by any of the CAs that came with it")
-	}
 	_, err := tlsutil.Check(tlsutil.Config{InternalRPC: stanza, Datacenter: a.Datacenter, Domain: a.Domain, Server: a.Server}, time.Now())
+	if err == nil {
+		err = a.peers(m.Roots).CheckRPC(stanza.CertPEM, a.role())
+	}
 	if err == nil {
 		return nil
 	}
@@ -316,6 +316,18 @@ func (a Agent) check(m *wire.Membership, key []byte) error {
 		return fmt.Errorf("%s; the new certificate is unusable here: %w", clockWarning, err)
 	}
 	return fmt.Errorf("the new certificate is unusable: %w", err)
+}
+
+// peers returns the agents that verify this one with these CAs, in PEM.
+func (a Agent) peers(cas string) tlsutil.Peers {
+	return tlsutil.Peers{CAs: []byte(cas), Datacenter: a.Datacenter, Domain: a.Domain}
+}
+
+func (a Agent) role() tlsutil.Role {
+	if a.Server {
+		return tlsutil.RoleServer
+	}
+	return tlsutil.RoleClient
 }
 
 // ClockWarning returns a sentence with both times if the clocks of a server and of this machine

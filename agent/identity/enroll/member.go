@@ -50,11 +50,7 @@ func (a Agent) FormerName() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	role := tlsutil.RoleClient
-	if a.Server {
-		role = tlsutil.RoleServer
-	}
-	if name := authority.NodeName(certs[0], role, a.Datacenter, a.Domain); !wire.SameName(name, a.Node) {
+	if name := authority.NodeName(certs[0], a.role(), a.Datacenter, a.Domain); !wire.SameName(name, a.Node) {
 		return name, nil
 	}
 	return "", nil
@@ -230,6 +226,9 @@ func (a Agent) renew(
 			return nil, err
 		}
 		return m, a.saveCertificate(m.Certificate, key)
+	}
+	if err := a.peers(m.Roots).CheckExchange(certAndKey, []byte(m.Certificate), a.role()); err != nil {
+		return nil, err
 	}
 	// An agent that has joined with a token follows the servers' ACL settings only if it has got such settings before.
 	if a.AutoConfig || s.Access.ACL.Enabled {

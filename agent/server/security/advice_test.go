@@ -84,9 +84,9 @@ func TestAdviceForKeyThatOnlyTheLeaderHas(t *testing.T) {
 	c.leader.Stop()
 	c.servers, c.fetchesCAKey = c.servers[1:], false
 	c.c.Lead(c.follower.Raft)
-	wantError(t, c.follower.Security.Certificates.TrySigning(t.Context()), wire.ErrNoCAKey.Error())
+	wantError(t, c.follower.Security.Certificates.TrySigning(), wire.ErrNoCAKey.Error())
 	must(t, rotate(t.Context(), c.follower))
-	must(t, c.follower.Security.Certificates.TrySigning(t.Context()))
+	must(t, c.follower.Security.Certificates.TrySigning())
 }
 
 // A change of the gossip key leaves out a machine, and the servers do not refuse its certificate yet.

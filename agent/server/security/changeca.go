@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // This file changes the CA of a running cluster. The Raft state has a list of CAs. One of them is active, and signs new certificates.
@@ -41,6 +42,7 @@ const maxCAs = 4
 var (
 	errManyCAs     = errors.New("the cluster already has several old CAs: finish the last rotation first (lictor authority rotate -finish)")
 	errOtherChange = errors.New("the CA was changed at the same time: try again")
+	errRetiredCA   = fmt.Errorf("%w: it has retired the CA with this key, for good. Import a CA with a new key", wire.ErrCAUnfit)
 )
 
 // ImportCA makes an operator's CA the active CA. ca has its certificate and private key in PEM, and caller has the operator's token.
@@ -56,9 +58,15 @@ func (e *Enforcer) ImportCA(ctx context.Context, ca []byte, caller wire.WriteReq
 	if err := e.checkNoSecondaries(ctx); err != nil {
 		return err
 	}
+	if err := e.checkImport(ca); err != nil {
+		return err
+	}
 	root, err := e.prepareImport(ctx, ca)
 	if err != nil {
 		return err
+	}
+	if err := e.Certificates.TrySuccessor(root); err != nil { // the leader cannot, because it does not have the key yet
+		return fmt.Errorf("%w: %w", wire.ErrCAUnfit, err)
 	}
 	if err := e.leadUnlessAuthenticated(ctx, caller); err != nil {
 		return err
@@ -71,6 +79,22 @@ func (e *Enforcer) ImportCA(ctx context.Context, ca []byte, caller wire.WriteReq
 		}
 	}
 	e.log.Info("imported a CA, which signs new certificates from now on", "name", root.Name, "id", root.ID)
+	return nil
+}
+
+// checkImport returns an error if a CA is of no use to the cluster. It comes before the key is stored: a prepared key of an earlier CA would
+// replace the current key when this server replays its log.
+func (e *Enforcer) checkImport(ca []byte) error {
+	cert, err := tlsutil.ParseCA(ca)
+	if err != nil {
+		return err
+	}
+	if e.hasRetired(tlsutil.FingerprintOf(cert)) {
+		return errRetiredCA
+	}
+	if err := e.Certificates.FullTrial().Admit(ca); err != nil {
+		return fmt.Errorf("%w: %w", wire.ErrCAUnfit, err)
+	}
 	return nil
 }
 
@@ -120,7 +144,7 @@ func (e *Enforcer) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot, 
 			return root, nil
 		}
 		if !isTrustedHere { // the second way would fail too
-			return nil, cmp.Or(authority.CheckExpiry(activeCA.NotAfter), crossSignErr)
+			return nil, cmp.Or(authority.CheckExpiry(activeCA.NotAfter), fmt.Errorf("%w (%w)", wire.ErrCANotTrusted, crossSignErr))
 		}
 	}
 	if !isTrustedHere {
@@ -171,10 +195,10 @@ func (e *Enforcer) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCAReque
 }
 
 // rotateCA generates a new CA, and activates it. It refuses if no agent uses the active CA, because the operator probably means
-// theirs. Consul's CA is an exception: lictor health asks for its replacement in any cluster.
+// theirs. There are two exceptions, for which other messages advise a rotation: Consul's CA, and a CA that is of no use to agents.
 func (e *Enforcer) rotateCA(ctx context.Context) error {
 	activeCA, err := e.Certificates.Signer()
-	if err == nil && !e.mayBeInUse(activeCA) && !e.Certificates.IsExposed(activeCA) {
+	if err == nil && !e.mayBeInUse(activeCA) && !e.Certificates.IsExposed(activeCA) && e.Certificates.TryForMembers(activeCA) == nil {
 		activeCA, err = e.Certificates.MemberSigner()
 	}
 	if err != nil {
@@ -214,8 +238,11 @@ func (e *Enforcer) prepareSuccessor(activeCA *wire.CARoot) (*wire.CARoot, error)
 	if err := authority.CheckExpiry(activeCA.NotAfter); err != nil {
 		return nil, err
 	}
+	if err == nil {
+		return root, nil
+	}
 	if !errors.Is(err, authority.ErrNoKey) {
-		return root, err
+		return nil, fmt.Errorf("%w. Agents would refuse a successor without its signature. Import another CA instead (lictor authority import)", err)
 	}
 	for _, r := range e.Certificates.OlderCAs() {
 		if e.cfg.TLS.Trusts(r.Bundle()) && e.cfg.Authority.Has(r.ID) {
@@ -239,11 +266,17 @@ func (e *Enforcer) useCA(ctx context.Context, req *wire.UseCARequest, _ *wire.Em
 	return nil
 }
 
-// activateCA makes root the active CA. CAs from which agents may have certificates stay in the list.
+// activateCA makes root the active CA, if it passes its trial and was never retired. CAs from which agents may have certificates stay in the list.
 func (e *Enforcer) activateCA(ctx context.Context, root *wire.CARoot) error {
+	if err := e.Certificates.TrySuccessor(root); err != nil {
+		return err
+	}
 	newCA := *root
 	newCA.Active = true
 	return e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
+		if e.hasRetired(certificates.Fingerprint(root)) {
+			return nil, errRetiredCA
+		}
 		list, unused := []*wire.CARoot{&newCA}, []*wire.CARoot{}
 		for _, r := range roots {
 			oldCA := *r
@@ -304,12 +337,31 @@ func (e *Enforcer) changeCAs(ctx context.Context, editList func([]*wire.CARoot) 
 	return nil
 }
 
+// checkCAForMembers returns an error if "lictor secure" would give the agents certificates that do not work. The active CA may never have had
+// that trial, because it came from the configuration, from Consul, or from an earlier release.
+func (e *Enforcer) checkCAForMembers() error {
+	root, err := e.Certificates.Signer()
+	if err != nil {
+		return err
+	}
+	if isAboutToBeReplaced := certificates.IsFromConsul(e.cfg.State(), root) || e.Certificates.IsExposed(root); isAboutToBeReplaced {
+		return nil
+	}
+	if err := e.Certificates.TryForMembers(root); err != nil {
+		return fmt.Errorf("%w. Replace that CA first: run lictor authority rotate on the leader, or import another CA", err)
+	}
+	return nil
+}
+
 // ensureLeaderHasCAKey prepares the leader for issuing the first certificates of "lictor secure". If no live server has the private key of
 // the active CA, a new CA replaces it, provided that Lictor has generated it and that the servers do not trust it yet.
 func (e *Enforcer) ensureLeaderHasCAKey(ctx context.Context) error {
 	root, err := e.Certificates.Signer()
-	if err != nil || e.cfg.Authority.MakeCurrent(root.ID) == nil {
+	if err != nil {
 		return err
+	}
+	if e.cfg.Authority.MakeCurrent(root.ID) == nil {
+		return e.checkCAForMembers()
 	}
 	if err := e.yieldToKeyHolder(ctx, root); err != nil {
 		return err

@@ -501,7 +501,7 @@ func TestAdviceForConsulsCA(t *testing.T) {
 	expect.Eventually(t, "the key leaves the state", func() bool { return store().SharedCAKey(old) == "" })
 	wantNotice(t, n, wire.ProblemConsulKey, "lictor authority rotate")
 	servertest.AnswerTo[wire.CAChangeReply](t, n.Methods, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
-	wantNotice(t, n, "", "")
+	wantNotice(t, n, wire.ProblemConsulKey, "lictor authority drop-cross-signatures")
 	roots := rootsAt(t, n)
 	if len(roots.Roots) != 2 || roots.TrustDomain != authority.TrustDomain(old.ExternalTrustDomain) || certificates.ConsulCAKeyPair(store(), roots.ActiveRootID) != "" {
 		t.Fatalf("the cluster is another one, or its clients are refused: %+v", roots)

@@ -28,7 +28,7 @@ import (
 // the way back stays open. The exception is a secondary datacenter that has not got an intermediate: Consul could not sign there either,
 // and only a CA of its own helps.
 func (e *Enforcer) FinishIfSigning(ctx context.Context, finish func() error) error {
-	err := e.Certificates.TrySigning(ctx)
+	err := e.Certificates.TrySigning()
 	hasNoCA := errors.Is(err, certificates.ErrNoAuthority) || errors.Is(err, certificates.ErrNoCA)
 	if err == nil || hasNoCA {
 		return finish()
@@ -43,7 +43,7 @@ func (e *Enforcer) FinishIfSigning(ctx context.Context, finish func() error) err
 	if err := e.inheritConsulCA(ctx); err != nil {
 		return err
 	}
-	return e.Certificates.TrySigning(ctx)
+	return e.Certificates.TrySigning()
 }
 
 // consulCARetry is how often the leader checks whether Consul's records can go.
@@ -280,7 +280,7 @@ func (e *Enforcer) rootsOf(ctx context.Context, dc string) ([]*wire.CARoot, erro
 
 // keptConsulCA returns a notice if the takeover is finished, and the cluster still signs with Consul's CA.
 func (e *Enforcer) keptConsulCA() wire.Problems {
-	p := wire.Problem{Kind: wire.ProblemConsulKey, Text: wire.ProblemKinds[wire.ProblemConsulKey]}
+	p := wire.Problem{Kind: wire.ProblemConsulKey, Text: "The cluster uses Consul's CA, whose key is in snapshots."}
 	if waitsFor := e.consulCAWaitsFor.Load(); waitsFor != nil && len(*waitsFor) > 0 {
 		p.Advice = "You can replace that CA when these datacenters are reachable and have finished their takeover: " + listOf(*waitsFor) + "."
 	} else if root, err := e.Certificates.Signer(); err == nil && e.Certificates.IsExposed(root) {
@@ -289,4 +289,16 @@ func (e *Enforcer) keptConsulCA() wire.Problems {
 		return nil
 	}
 	return wire.Problems{p}
+}
+
+// replacedConsulCA returns the CA that the cluster had kept from Consul, if another CA is active now. Otherwise it returns nil.
+func (e *Enforcer) replacedConsulCA() *wire.CARoot {
+	s, replaced := e.cfg.State(), e.Certificates.OlderCAs()
+	for _, former := range certificates.FormerCAs(s) {
+		replaced = append(replaced, former.Root)
+	}
+	if i := slices.IndexFunc(replaced, func(r *wire.CARoot) bool { return certificates.Fingerprint(r) == s.ExposedCA() }); i >= 0 {
+		return replaced[i]
+	}
+	return nil
 }

@@ -76,11 +76,17 @@ func intermediateRequest(t *testing.T, trustDomain string, names ...string) (key
 	return key, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der}))
 }
 
-// start runs a leader with the CA in its state. The certificates there lack their last newline, as those from an operator may.
+// start is like startWith, for servers that allow auto_encrypt.
 func (ca consulCA) start(t *testing.T, o servertest.Options) *servertest.Node {
 	t.Helper()
-	c := &servertest.Cluster{}
 	o.AutoEncrypt = true
+	return ca.startWith(t, o)
+}
+
+// startWith runs a leader with the CA in its state. The certificates there lack their last newline, as those from an operator may.
+func (ca consulCA) startWith(t *testing.T, o servertest.Options) *servertest.Node {
+	t.Helper()
+	c := &servertest.Cluster{}
 	n := servertest.StartNode(t, c, "a", o)
 	text := func(b []byte) string { return strings.TrimSpace(string(b)) }
 	var chain []any
@@ -208,7 +214,7 @@ func TestSecondaryWithoutAnIntermediate(t *testing.T) {
 	w := n.State().Begin()
 	w.DeleteConsulObject(3, state.KindCAKey, "earlier")
 	w.Commit()
-	wantError(t, n.Security.Certificates.TrySigning(t.Context()), wire.ErrNoCAKey.Error())
+	wantError(t, n.Security.Certificates.TrySigning(), wire.ErrNoCAKey.Error())
 	must(t, finishTakeover(t, n))
 	signFor(t, n, tlsutil.Subject{Service: "web"})
 }
@@ -348,11 +354,17 @@ func TestExposedCA(t *testing.T) {
 			kept := awaitOwnCA(t, n)
 			wantNotice(t, n, wire.ProblemConsulKey, "lictor secure")
 			must(t, test.command(n))
-			wantNotice(t, n, "", "")
 			if isReplaced := rootsAt(t, n).ActiveRootID != kept.ID; isReplaced != test.isReplaced {
 				t.Errorf("the CA is replaced: %t", isReplaced)
 			}
 			must(t, tlsutil.VerifyIssued([]byte(signFor(t, n, tlsutil.Subject{Service: "web"}).CertPEM), root.Cert))
+			if test.isReplaced { // programs may still trust Consul's CA, before and after the agents have dropped it
+				wantNotice(t, n, wire.ProblemConsulKey, "lictor authority drop-cross-signatures")
+				changeCA(t, n, wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{Force: true})
+				wantNotice(t, n, wire.ProblemConsulKey, "lictor authority drop-cross-signatures")
+				changeCA(t, n, wire.MethodAuthorityDropCrossSignatures, &wire.DropCrossSignaturesRequest{})
+			}
+			wantNotice(t, n, "", "")
 		})
 	}
 }

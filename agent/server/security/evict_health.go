@@ -30,7 +30,7 @@ func (e *Enforcer) Problems() wire.Problems {
 		return nil
 	}
 	found := slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.divergedMembers(), e.unrenewedConsulCA(), e.keptConsulCA())
-	return slices.Concat(found, e.crossSignatureNotices(), e.expiringJoinTokens(), e.absentMembers(), e.Keys.OverdueRotation())
+	return slices.Concat(found, e.stolenActiveCA(), e.crossSignatureNotices(), e.expiringJoinTokens(), e.absentMembers(), e.Keys.OverdueRotation())
 }
 
 // waysLeftOpen returns a problem if evicted machines can get in until an operator acts.

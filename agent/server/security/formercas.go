@@ -10,6 +10,7 @@ import (
 	"lictor/agent/identity/authority"
 	"lictor/agent/identity/roster"
 	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/security/statements"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
 )
@@ -19,6 +20,22 @@ import (
 //
 // A note about each former CA has its certificate. A joining agent needs that, because its token has only a hash. Services need it among
 // the roots, for as long as their peers may have certificates from it.
+
+// hasRetired reports whether the cluster must never again sign with the key that has this fingerprint, under whichever certificate. An old CA
+// that the agents still trust is not retired, unless it is stolen, so an operator can take back an unfinished change.
+func (e *Enforcer) hasRetired(ca string) bool {
+	s := e.cfg.State()
+	if slices.Contains(e.Certificates.CAs(), ca) {
+		return slices.Contains(roster.ReplacedCAs(s.Evictions(nil)), ca) || e.wasStolen(ca)
+	}
+	isFormer := slices.ContainsFunc(s.FormerCAs(), func(former *state.FormerCA) bool { return former.Fingerprint == ca })
+	return isFormer || statements.Newest(s).Retires(ca)
+}
+
+// wasStolen reports whether a note says that an evicted machine has had the key with this fingerprint.
+func (e *Enforcer) wasStolen(ca string) bool {
+	return slices.ContainsFunc(e.cfg.State().FormerCAs(), func(former *state.FormerCA) bool { return former.Stolen && former.Fingerprint == ca })
+}
 
 // recordFormerCAs writes the notes about CAs that are about to be dropped.
 func (e *Enforcer) recordFormerCAs(ctx context.Context, cas []*wire.CARoot) error {
@@ -34,7 +51,7 @@ func (e *Enforcer) recordFormerCAs(ctx context.Context, cas []*wire.CARoot) erro
 	var changes []state.MetadataChange
 	for _, ca := range cas {
 		former := &state.FormerCA{Fingerprint: certificates.Fingerprint(ca), Root: ca}
-		former.Stolen = slices.Contains(stolen, former.Fingerprint)
+		former.Stolen = slices.Contains(stolen, former.Fingerprint) || e.wasStolen(former.Fingerprint)
 		if !former.Stolen { // an eviction revokes all join tokens
 			former.InJoinTokens = e.cfg.TLS.Trusts(ca.Bundle())
 			former.ListedUntil = ca.Replaced.Add(e.Certificates.ServicesNeedCAFor())
@@ -136,10 +153,23 @@ func (e *Enforcer) revokeDeadTokens(ctx context.Context) ([]string, error) {
 	return e.Certificates.RevokeTokens(ctx, func(t *wire.JoinToken) bool { return t.CreateIndex < deadBefore })
 }
 
+// stolenActiveCA returns a problem if the cluster signs with a CA that an eviction had replaced. An earlier release could import such a CA. And
+// a cluster that begins with it learns only from a restored snapshot that it was stolen.
+func (e *Enforcer) stolenActiveCA() wire.Problems {
+	root := certificates.ActiveRoot(e.cfg.State(), nil)
+	if root == nil || !e.wasStolen(certificates.Fingerprint(root)) {
+		return nil
+	}
+	return wire.Problems{{
+		Kind: wire.ProblemEviction, Text: "The cluster signs with a CA whose key an evicted server had: " + root.Name + ".",
+		Advice: "Replace it: run lictor authority rotate, and then with -finish.",
+	}}
+}
+
 // crossSignatureWarning is how long before its expiry health reports a cross-signature.
 const crossSignatureWarning = 90 * 24 * time.Hour
 
-// crossSignatureNotices reports a cross-signature from a stolen CA, and one that is about to end.
+// crossSignatureNotices reports a cross-signature from a stolen CA or from that of Consul, and one that is about to end.
 func (e *Enforcer) crossSignatureNotices() (notices wire.Problems) {
 	s := e.cfg.State()
 	activeCA := certificates.ActiveRoot(s, nil)
@@ -159,6 +189,12 @@ func (e *Enforcer) crossSignatureNotices() (notices wire.Problems) {
 		notices = append(notices, wire.Problem{
 			Kind: wire.ProblemStolenCA, Advice: advice,
 			Text: "An evicted server can deceive programs that still trust a CA whose key it had, or an earlier one: " + listOf(stolen) + ".",
+		})
+	}
+	if consulCA := e.replacedConsulCA(); consulCA != nil && authority.HasCrossSigned(consulCA, activeCA) {
+		notices = append(notices, wire.Problem{
+			Kind: wire.ProblemConsulKey, Advice: advice,
+			Text: "Anyone with a snapshot from Consul can deceive programs that still trust Consul's CA: " + consulCA.Name + ".",
 		})
 	}
 	oldest, end := signatures[len(signatures)-1], ""

@@ -250,6 +250,11 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 			return err
 		}
 	}
+	if raisesStep := !req.Hold && req.Target > firstStep; raisesStep {
+		if err := e.checkCAForMembers(); err != nil {
+			return err
+		}
+	}
 	servers, err := e.raftServers(ctx)
 	if err != nil {
 		return err
@@ -462,7 +467,11 @@ func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusReque
 	local.Datacenter, local.Plan, local.CAs = e.cfg.Datacenter, plan, e.Plan.LocalCAs()
 	local.Away = e.Plan.Away()
 	e.markAdoptions(plan, local.Away)
-	if _, err := e.issuingCA(); err != nil && !errors.Is(err, certificates.ErrNoCA) { // secureSet waits for the CA
+	_, err := e.issuingCA()
+	if err == nil && !e.calls.HasCertificate() { // with certificates, the operator may want a lower step, which a bad CA must not prevent
+		err = e.checkCAForMembers()
+	}
+	if err != nil && !errors.Is(err, certificates.ErrNoCA) { // secureSet waits for the CA
 		local.Refused = err.Error()
 	}
 	reply.Datacenters = []wire.SecureProgress{local}

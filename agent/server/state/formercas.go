@@ -28,8 +28,8 @@ type FormerCA struct {
 	CreateIndex uint64 `json:"-"` // of the note
 }
 
-// FormerCAs returns all such notes. The caller may modify them. A note is written before its CA is dropped, and an operator may import that
-// CA again, so CARoots may have it too.
+// FormerCAs returns all such notes. The caller may modify them. A note is written before its CA is dropped, and a renewed CA has the
+// same fingerprint, so CARoots may have it too.
 func (s *Store) FormerCAs() []*FormerCA {
 	return slices.Collect(notesBelow(s, formerCAPrefix, FormerCAIn))
 }

@@ -108,14 +108,8 @@ func (iss *Issuer) CAs() (fingerprints []string) {
 // ConfiguredCAs returns the fingerprints of the CAs in this server's own configuration.
 func (iss *Issuer) ConfiguredCAs() []string { return roster.Fingerprints(string(iss.cfg.ManualCAs())) }
 
-// Fingerprint returns the fingerprint of a CA, or "" if root is nil or has no certificate.
-func Fingerprint(root *wire.CARoot) string {
-	if root == nil {
-		return ""
-	}
-	fingerprint, _ := tlsutil.CAFingerprint([]byte(root.RootCert))
-	return fingerprint
-}
+// Fingerprint is authority.Fingerprint.
+func Fingerprint(root *wire.CARoot) string { return authority.Fingerprint(root) }
 
 // Signer returns the CA that signs new certificates.
 func (iss *Issuer) Signer() (*wire.CARoot, error) {

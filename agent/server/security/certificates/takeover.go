@@ -63,25 +63,6 @@ func (iss *Issuer) KeepLeafTTL(ctx context.Context) error {
 	return iss.calls.WriteNotes(ctx, state.LeafTTLChange(ttl))
 }
 
-// TrySigning signs the certificate of a service, verifies it as a program would, and discards it. Without the private key, it returns
-// wire.ErrNoCAKey.
-func (iss *Issuer) TrySigning(ctx context.Context) error {
-	root, err := iss.Signer()
-	if err != nil {
-		return err
-	}
-	service := tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: iss.cfg.Datacenter, Service: "takeover"}}
-	_, request, err := tlsutil.NewNamedRequest(authority.TrustDomain(authority.ClusterID(root)), service)
-	if err != nil {
-		return err
-	}
-	var issued wire.IssuedCert
-	if err := iss.sign(ctx, nil, &wire.SignRequest{CSR: string(request)}, &issued); err != nil {
-		return err
-	}
-	return tlsutil.VerifyIssued([]byte(issued.CertPEM), []byte(root.RootCert))
-}
-
 // CopyConsulCAKey prepares Consul's CA on this server, so that the server keeps the key when it leaves the Raft state. Servers without
 // certificates could not fetch it from each other afterwards. CopyConsulCAKey returns when ctx ends.
 func (iss *Issuer) CopyConsulCAKey(ctx context.Context) error {
