@@ -45,7 +45,7 @@ var (
 
 	// These look like commands, flags or settings of Lictor, and are something else.
 	noCommand = regexp.MustCompile(`^gossip key|^beside`)
-	noFlag    = regexp.MustCompile(`^(help|append|in|out)$`)
+	noFlag    = regexp.MustCompile(`^(help|append|in|out|algorithm|provparam)$`)
 	noSetting = regexp.MustCompile(`\.(json|pem|db|md|snap|info)$|^value\.|^non_voter$|^telemetry\.circonus_|^connect\.ca_config\.`)
 )
 

@@ -1,7 +1,10 @@
 package leader_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"net"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -152,6 +155,8 @@ func TestDutiesInShortTerms(t *testing.T) {
 		"make a backup": {
 			configure: func(cfg *server.Config, dir string) {
 				cfg.Backup = backup.Settings{Interval: 2 * dutyPeriod, Keep: 2, Path: dir}
+				// A new leader asks the other servers for their backups, but these servers have no RPC port.
+				cfg.Snapshots.Dial = func(context.Context, string, string) (net.Conn, error) { return nil, errors.ErrUnsupported }
 			},
 			begin: func(c *restless) func() bool {
 				lastGood := func() time.Time { return c.lead().State().Backups().LastGood }

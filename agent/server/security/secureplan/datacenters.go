@@ -228,3 +228,13 @@ func (s *Store) RemoteMembers() (all []serf.Member) {
 	}
 	return all
 }
+
+// LiveServers returns how many servers of another datacenter are alive in gossip.
+func (s *Store) LiveServers(dc string) (n int) {
+	for _, server := range members.Servers(members.Live(s.RemoteMembers())) {
+		if wire.SameName(server.Datacenter, dc) {
+			n++
+		}
+	}
+	return n
+}

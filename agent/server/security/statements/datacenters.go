@@ -11,7 +11,6 @@ import (
 
 	"lictor/agent/identity/enroll"
 	"lictor/agent/identity/roster"
-	"lictor/agent/members"
 	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/state"
 	"lictor/gossip"
@@ -141,28 +140,18 @@ func remoteStatement(s *state.Store, dc string) *roster.Statement {
 // awaitNextSurvey waits until pause is over, or ws fires. It returns early if there may be news: a peer has used an unknown gossip key since the
 // last survey began, or gossip has other live servers of the datacenter, as after a partition.
 func (p *Publisher) awaitNextSurvey(ctx context.Context, ws state.WatchSet, dc string, began time.Time, pause time.Duration) (hasFired bool) {
-	servers := p.liveServers(dc)
+	servers := p.cfg.Plan.LiveServers(dc)
 	for waited := checkEvery; ctx.Err() == nil; waited += checkEvery {
 		if ws.WatchFor(ctx, checkEvery) == nil {
 			return true
 		}
 		// Anybody can send a message under another key, so that reason counts only now and then.
 		metOtherKey := waited >= maxPauseAfterError && p.cfg.WAN != nil && p.cfg.WAN.MetOtherKey(began)
-		if waited >= pause || metOtherKey || p.liveServers(dc) != servers {
+		if waited >= pause || metOtherKey || p.cfg.Plan.LiveServers(dc) != servers {
 			break
 		}
 	}
 	return false
-}
-
-// liveServers returns how many servers of a datacenter are alive in gossip.
-func (p *Publisher) liveServers(dc string) (n int) {
-	for _, m := range members.Live(p.cfg.Plan.RemoteMembers()) {
-		if wire.SameName(m.Tags["dc"], dc) {
-			n++
-		}
-	}
-	return n
 }
 
 // followDatacenter fetches the statements of one datacenter, and acts on them.
