@@ -25,6 +25,7 @@ var (
 	unselected      = because("NodeMetaFilters Source", "the route of the method takes neither ?node-meta nor ?near")
 	withoutDistance = because("Source", "names of services have no distance")
 	withoutLinks    = because("Policy Role AuthMethod ServiceName GlobalOnly LocalOnly", "these objects have no such links")
+	withoutHash     = because("IfHash", "these objects have no hash")
 	oneKind         = because("Kinds", "they read one kind")
 	allOfAKind      = because("Name", "they list all entries of a kind")
 	setByLeader     = because("ExactChecks Ops.Check.Exact", "only the leader sets it")

@@ -147,7 +147,7 @@ func methodTable() map[string]method {
 			guarded:  true,
 			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLToken]{}, fails: "does not exist"},
 			examples: called[wire.ACLToken](setting(wire.ACLToken{AccessorID: someToken})...),
-			ignores:  []*fieldList{because("Object -Object.AccessorID -Object.Description", "the clone has the rest from the original")},
+			ignores:  []*fieldList{because("Object IfHash -Object.AccessorID -Object.Description", "the clone has the rest from the original")},
 			once:     true,
 		},
 		"ACL.TokenDelete": {
@@ -181,7 +181,7 @@ func methodTable() map[string]method {
 		"ACL.PolicySet": {
 			callers:  data,
 			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLPolicy]{}, fails: "no Name is set"},
-			examples: called[wire.ACLPolicy](setting(wire.ACLPolicy{Name: "new"})...),
+			examples: called[wire.ACLPolicy](setting(wire.ACLPolicy{Name: "new"}, wire.ACLPolicy{ID: somePolicy, Name: "renamed"})...),
 			once:     true,
 		},
 		"ACL.PolicyDelete": {
@@ -220,10 +220,11 @@ func methodTable() map[string]method {
 			uncounted: forRights,
 		},
 		"ACL.RoleSet": {
-			callers:  data,
-			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLRole]{}, fails: "no Name is set"},
-			examples: called[wire.ACLRole](setting(wire.ACLRole{Name: "new", Policies: policyLinks, ACLIdentities: someIdentities})...),
-			once:     true,
+			callers: data,
+			token:   need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLRole]{}, fails: "no Name is set"},
+			examples: called[wire.ACLRole](setting(
+				wire.ACLRole{Name: "new", Policies: policyLinks, ACLIdentities: someIdentities}, wire.ACLRole{ID: someRole, Name: "renamed"})...),
+			once: true,
 		},
 		"ACL.RoleDelete": {
 			callers:  data,
@@ -274,6 +275,7 @@ func methodTable() map[string]method {
 			guarded:  true,
 			token:    need{rules: aclWrite, req: &wire.ACLSetRequest[wire.ACLAuthMethod]{}, fails: "no Name is set"},
 			examples: called[wire.ACLAuthMethod](setting(wire.ACLAuthMethod{Name: "new", Type: "jwt", Config: jwtSettings})...),
+			ignores:  []*fieldList{withoutHash},
 		},
 		"ACL.AuthMethodDelete": {
 			callers:        data,
@@ -302,7 +304,8 @@ func methodTable() map[string]method {
 			examples: called[wire.ACLBindingRule](setting(wire.ACLBindingRule{
 				AuthMethod: "m", BindType: "templated-policy", BindName: "builtin/service", BindVars: &wire.ACLTemplateVariables{Name: "web"},
 			})...),
-			once: true,
+			ignores: []*fieldList{withoutHash},
+			once:    true,
 		},
 		"ACL.BindingRuleDelete": {
 			callers:  data,
@@ -567,10 +570,11 @@ func methodTable() map[string]method {
 			once:     true,
 		},
 		"Catalog.SetCheckResult": {
-			callers:  data,
-			token:    need{rules: nodeWrite, req: &wire.CheckResultRequest{Node: "n1", CheckID: "disk", ServiceID: "web", Status: wire.HealthWarning}},
-			examples: called[wire.Empty](&wire.CheckResultRequest{Node: "n1", CheckID: wire.NodeMaint, Status: wire.HealthCritical}),
-			once:     true,
+			callers: data,
+			token:   need{rules: nodeWrite, req: &wire.CheckResultRequest{Node: "n1", CheckID: "disk", ServiceID: "web", Status: wire.HealthWarning}},
+			examples: called[wire.Empty](&wire.CheckResultRequest{Node: "n1", CheckID: wire.NodeMaint, Status: wire.HealthCritical},
+				&wire.CheckResultRequest{Node: "n1", CheckID: "new", Status: wire.HealthCritical, AddAs: "New"}),
+			once: true,
 		},
 		"Catalog.ListDatacenters": {
 			callers:  data,

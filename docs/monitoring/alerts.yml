@@ -24,7 +24,7 @@ groups:
           description: "Run lictor health on that server for the cause and the fix."
 
       - alert: LictorServerProblem
-        expr: max by (datacenter, server, kind) (consul_server_problem{job="lictor", kind!~"no-spare|backups-gone|join-token|absent|key-rotation|elections|expiry|renewal|outsider|consul-key|stolen-ca|cross-signature|takeover-deadline"}) == 1
+        expr: max by (datacenter, server, kind) (consul_server_problem{job="lictor", kind!~"no-spare|backups-gone|join-token|absent|key-rotation|elections|expiry|renewal|reload|outsider|consul-key|stolen-ca|cross-signature|takeover-deadline"}) == 1
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -32,7 +32,7 @@ groups:
           description: "Run lictor health for details and the fix."
 
       - alert: LictorNotice
-        expr: max by (datacenter, kind) (consul_server_problem{job="lictor", kind=~"no-spare|backups-gone|join-token|absent|key-rotation|elections|expiry|outsider|consul-key|stolen-ca|cross-signature|takeover-deadline"}) == 1
+        expr: max by (datacenter, kind) (consul_server_problem{job="lictor", kind=~"no-spare|backups-gone|join-token|absent|key-rotation|elections|expiry|reload|outsider|consul-key|stolen-ca|cross-signature|takeover-deadline"}) == 1
         for: 2m
         labels: { severity: info }
         annotations:
