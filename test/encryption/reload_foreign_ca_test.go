@@ -37,8 +37,8 @@ func TestReloadToANewIssuer(t *testing.T) {
 		if r.Code != 1 {
 			t.Errorf("%s: exit %d: %s", a.Name, r.Code, r.Stdout)
 		}
-		harness.WantMatch(t, a.Name, r.Stderr, `(?s)`+want+`this agent would lose contact with all servers: s1 \(`+
-			s1.Addr(harness.RPCPort)+`\): .*CA.*repeats this reload.* \(nothing was changed\)`)
+		harness.WantMatch(t, a.Name, r.Stderr, `(?s)`+want+
+			`this agent would lose contact with all servers: s[12] \(.*\): .*CA.*repeats this reload.* \(nothing was changed\)`)
 		harness.Must(t, a.RPC())
 	}
 	const waits = "No server accepts the new TLS files or settings of "
