@@ -3,6 +3,7 @@ package rpc_test
 import (
 	"context"
 	"crypto/x509"
+	"errors"
 	"io"
 	"maps"
 	"net"
@@ -164,6 +165,29 @@ func TestCertificateThatExpiredBeforeTheHandshake(t *testing.T) {
 		server.stanza.VerifyIncoming = true
 		server.trust(t, authority.pair.Cert)
 		s.Recheck()
+		expect.Eventually(t, "the server closes the connection", func() bool { return s.Stats().Conns == 0 })
+	})
+}
+
+// Consul keeps its connections when it gets a new certificate. The expiry of the old one must not take any method away from it.
+func TestConsulReconnectsWithItsRenewedCertificate(t *testing.T) {
+	expect.BubbleWithYamux(t, func(t *testing.T) {
+		authority, methods := newCA(t), table()
+		guarded := func(_ context.Context, c *rpc.Call) error { return c.StillAccepted() }
+		methods["Key.ForServer"] = rpc.Row{Access: wire.AllowServer, Handle: guarded}
+		server, caller := newTLSEnd(t, authority, true), newTLSEnd(t, authority, true)
+		cfg := rpc.ServerConfig{TLS: server.conf, Table: methods, MayRunConsul: func(netip.Addr) bool { return true }}
+		s, target, p := connectInMemory(t, cfg, caller.conf)
+		if err := p.Call(t.Context(), target, "Key.ForServer", echo{}, nil); err != nil {
+			t.Fatal(err)
+		}
+		server.clock.ahead.Store(int64(36 * time.Hour))
+		if err := p.Call(t.Context(), target, "For.Server", echo{}, nil); err != nil {
+			t.Fatal(err)
+		}
+		if err := p.Call(t.Context(), target, "Key.ForServer", echo{}, nil); !errors.Is(err, wire.ErrNoLeader) {
+			t.Errorf("got %v, want an error after which Consul repeats the call", err)
+		}
 		expect.Eventually(t, "the server closes the connection", func() bool { return s.Stats().Conns == 0 })
 	})
 }

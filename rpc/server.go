@@ -52,6 +52,8 @@ type ServerConfig struct {
 	// NameOf returns the node name of the gossip member at an address, or "" if there is none. Connections of members have
 	// priority when the server reaches a limit. NameOf must not block.
 	NameOf func(netip.Addr) string
+	// MayRunConsul reports whether the caller at an address may run Consul: see Call.StillAccepted. It may be nil, and must not block.
+	MayRunConsul func(netip.Addr) bool
 
 	// Raft gets the connections whose first byte is 1 and whose peer is a server of this
 	// datacenter. It must close them, and may return before that. If Raft is nil, such

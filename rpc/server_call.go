@@ -4,7 +4,10 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
+	"fmt"
 	"time"
+
+	"lictor/rpc/wire"
 )
 
 // Call is one request while its handler runs. Only the handler's goroutine may use it,
@@ -27,7 +30,23 @@ func (c *Call) Decode(v any) error { return c.conv.w.decode(c.conv.w.body, v) }
 // StillAccepted returns an error if the call would be refused on a new connection. A connection stays open while it drains after a change
 // of the TLS settings, and after its certificate has expired. Methods with wire.Facts.Guarded call StillAccepted before they
 // read c.Peer: if verify_incoming is off, it replaces a peer whose certificate has expired with one that has only its address.
+//
+// Lictor replaces its connections when it gets a new certificate, but Consul keeps them. So if the refused caller may run Consul,
+// StillAccepted drains the connection, and returns an error after which Consul repeats the call on a new one.
 func (c *Call) StillAccepted() error {
+	err := c.recheckPeer()
+	if sc, s := c.conv.sc, c.conv.sc.s; err != nil && s.cfg.MayRunConsul != nil && s.cfg.MayRunConsul(sc.ip) {
+		if !sc.draining.Load() {
+			s.log.Info("closing a connection, so that the peer presents its current certificate", "from", sc.raw.RemoteAddr(), "reason", err)
+		}
+		sc.drain(s.limits().DrainTimeout)
+		return fmt.Errorf("%w for this connection: %w", wire.ErrNoLeader, err)
+	}
+	return err
+}
+
+// recheckPeer judges the caller's certificate at the present time.
+func (c *Call) recheckPeer() error {
 	sc, s := c.conv.sc, c.conv.sc.s
 	if err := sc.recheck(time.Time{}); err != nil {
 		return s.cfg.TLS.Diagnose(err, incomingConn).Err()

@@ -59,8 +59,9 @@ type serverAddrs struct {
 
 // entry describes the members that use an address.
 type entry struct {
-	name  string        // of one of them
-	roles tlsutil.Roles // of all that may call
+	name           string        // of one of them
+	roles          tlsutil.Roles // of all that may call
+	isRemoteConsul bool          // one of them is a server of another datacenter, and runs Consul
 }
 
 // leaveGrace is how long a client agent may still call the servers after it has left. It needs that time to finish the requests
@@ -85,6 +86,14 @@ func (d *Directory) Roles(addr netip.Addr) tlsutil.Roles { return d.entryAt(addr
 // Name returns the name of the member at addr, even if it has failed or left, or "" if
 // there is none.
 func (d *Directory) Name(addr netip.Addr) string { return d.entryAt(addr).name }
+
+// MayRunConsul reports whether a member that uses addr runs Consul. It is also true if no member is known there, because Consul does not
+// announce the addresses from which it calls.
+func (d *Directory) MayRunConsul(addr netip.Addr) bool {
+	found := d.entryAt(addr)
+	isConsul := func(m serf.Member) bool { return m.Status != serf.StatusLeft && !Parse(m).IsLictor() }
+	return found.name == "" || found.isRemoteConsul || slices.ContainsFunc(d.cfg.LAN.MembersAt(addr), isConsul)
+}
 
 // entryAt looks for the members at addr in three places. The name of a later match overrides that of an earlier one.
 func (d *Directory) entryAt(addr netip.Addr) entry {
@@ -148,6 +157,7 @@ func addrsOf(local, remote []Member) *serverAddrs {
 	for _, s := range remote { // advertised addresses take precedence, so they come last
 		found := addrs.remote[s.RPCAddr.Addr()]
 		found.name = s.Name
+		found.isRemoteConsul = found.isRemoteConsul || (s.Status != serf.StatusLeft && !s.IsLictor())
 		if s.Answers() {
 			found.roles = tlsutil.RolesOf(tlsutil.RoleRemoteServer)
 		}

@@ -104,6 +104,28 @@ func TestDirectory(t *testing.T) {
 	}
 }
 
+func TestWhoMayRunConsul(t *testing.T) {
+	built := func(build, ip string, tags members.Tags) serf.Member {
+		m := member(ip, ip, serf.StatusAlive, tags)
+		m.Tags["build"] = build
+		return m
+	}
+	client, remote := members.Tags{Role: members.RoleClient, Datacenter: "dc1"}, members.Tags{Role: members.RoleServer, Datacenter: "dc2", RPCPort: 8300}
+	lan := pool{built("1.21.4:abc", "10.0.0.1", client), built("0.1.0", "10.0.0.2", client)}
+	wan := pool{built("1.21.4:abc", "10.2.0.1", remote), built("0.1.0", "10.2.0.2", remote)}
+	conns := rpc.NewPool(rpc.PoolConfig{})
+	t.Cleanup(func() { conns.Close() })
+	d := members.NewDirectory(members.DirectoryConfig{
+		Datacenter: "dc1", LAN: lan.lookup(), Remote: wan.Members, Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Conns: conns,
+	})
+	d.Refresh()
+	for ip, want := range map[string]bool{"10.0.0.1": true, "10.0.0.2": false, "10.2.0.1": true, "10.2.0.2": false, "10.9.9.9": true} {
+		if got := d.MayRunConsul(netip.MustParseAddr(ip)); got != want {
+			t.Errorf("%s may run Consul: %t, want %t", ip, got, want)
+		}
+	}
+}
+
 func TestStreamsReadable(t *testing.T) {
 	conns := rpc.NewPool(rpc.PoolConfig{})
 	t.Cleanup(func() { conns.Close() })

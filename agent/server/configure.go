@@ -112,7 +112,7 @@ func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
 		Backup: s.Reloadable.Backup,
 		Port: rpc.ServerConfig{
 			Limits: rpcLimits(s.Reloadable.Port), Log: a.Log.Named("rpc"),
-			AddrRoles: a.Directory.Roles, NameOf: a.Directory.Name, Gossip: a.Areas.Accept,
+			AddrRoles: a.Directory.Roles, NameOf: a.Directory.Name, MayRunConsul: a.Directory.MayRunConsul, Gossip: a.Areas.Accept,
 			Open: a.gossipAcceptsPlaintext, Memory: a.Memory, OnLimit: a.OnLimit, Conns: a.OpenConns, Calls: a.OpenCalls,
 		},
 		ACL:              a.accessSettings(s, raftLog.FSM.State),
