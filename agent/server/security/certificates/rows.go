@@ -130,8 +130,11 @@ func (iss *Issuer) sendRow(ctx context.Context, row *wire.RosterRow, req *wire.E
 // displaceRows sets IsDisplaced in the rows with a name, because peer has got a certificate for that name from auto_encrypt. A member asks for
 // such a certificate too, for its HTTPS API, and presents its key then.
 func (iss *Issuer) displaceRows(ctx context.Context, node string, peer rpc.Peer) (err error) {
+	if isMember := len(peer.Presented) > 0 && iss.IsKeyOf(node, tlsutil.KeyIDOf(peer.Presented[0])); isMember {
+		return nil // before membersNamed, which reads all rows
+	}
 	for _, row := range iss.membersNamed(node) {
-		if isOwner := len(peer.Presented) > 0 && tlsutil.KeyIDOf(peer.Presented[0]) == row.Key; isOwner || row.IsDisplaced {
+		if row.IsDisplaced {
 			continue
 		}
 		write := &wire.WriteRowRequest{Row: *row, EnlistRequest: wire.EnlistRequest{Node: row.Node}}
