@@ -50,7 +50,7 @@ func serverSettings(cfg *config.Config) server.Settings {
 		IntentionPolicy:     cfg.Server.IntentionPolicy,
 		Streaming:           cfg.Server.Streaming,
 		WrittenProtections:  members.ProtectionsSetBy(cfg.IsWritten),
-		TakeoverBlockers:    func(release string) []string { return takeoverBlockers(cfg.DifferencesFrom(release)) },
+		TakeoverBlockers:    cfg.StartBlockers,
 		Reloadable:          reloadableServerSettings(cfg),
 	}
 	if !ca.Off {
@@ -145,16 +145,6 @@ func requestLimits(c config.RequestLimits) server.RequestLimits {
 		return server.RequestLimits{}
 	}
 	return server.RequestLimits{ReadRate: c.ReadRate, WriteRate: c.WriteRate, Enforce: c.Mode == config.RequestsEnforcing}
-}
-
-// takeoverBlockers describes the differences from Consul that stop a takeover.
-func takeoverBlockers(differences []config.Difference) (blockers []string) {
-	for _, d := range differences {
-		if d.Stops() {
-			blockers = append(blockers, d.String())
-		}
-	}
-	return blockers
 }
 
 func largestValue(l config.Limits) int {

@@ -64,8 +64,8 @@ func (p *problems) warnOfChange(c change, format string, args ...any) {
 	p.changes = append(p.changes, foundChange{c, fmt.Sprintf(format, args...)})
 }
 
-// ChangesFrom returns the warnings of c that programs would notice if Lictor replaced this release of Consul. Unlike the results of
-// DifferencesFrom, they do not keep a server from starting.
+// ChangesFrom returns the warnings of c that programs would notice if Lictor replaced this release of Consul. They do not keep a server
+// from starting.
 func (c *Config) ChangesFrom(release string) (found []Difference) {
 	for _, f := range c.builder.changes {
 		if f.applies == nil || f.applies(c, release) {

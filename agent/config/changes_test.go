@@ -210,7 +210,7 @@ func TestWarningsThatProgramsNotice(t *testing.T) {
 		if got := stoppingKeys(t, "1.14.4", sample.corrected); got != nil {
 			t.Errorf("%s: %q stop a takeover", sample.corrected, got)
 		}
-		if slices.ContainsFunc(mustLoad(t, sample.file).DifferencesFrom("1.14.4"), Difference.Stops) {
+		if mustLoad(t, sample.file).StartBlockers("1.14.4") != nil {
 			t.Errorf("%s: a server would not start", sample.file)
 		}
 	}

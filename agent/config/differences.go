@@ -10,7 +10,7 @@ import (
 )
 
 // This file lists the settings that mean something different in Lictor than in Consul. "lictor takeover -rehearse", "lictor
-// takeover" and the first start of a server on Consul's data all check them, with Differences or DifferencesFrom.
+// takeover" and the first start of a server on Consul's data all check them, with Differences, DifferencesFrom or StartBlockers.
 // docs/reference/differences.md explains each key. "Programs" are the applications that use the cluster, for example through its
 // HTTP API or DNS.
 
@@ -35,6 +35,8 @@ type knownDifference struct {
 	consulDefault string
 	// applies reports whether an agent of Consul with these settings has the difference.
 	applies func(InForce) bool
+	// allowsStart means that only the takeover command stops for the difference, because no request of a program would fail.
+	allowsStart bool
 }
 
 func (k knownDifference) difference() Difference { return Difference{k.key, k.effect, k.advice} }
@@ -106,12 +108,12 @@ func knownDifferences() []knownDifference {
 				lineFor("telemetry.statsd_address", "127.0.0.1:8125"),
 		},
 		{
-			key: "telemetry.enable_host_metrics", applies: anyEnabled("telemetry.enable_host_metrics"),
+			key: "telemetry.enable_host_metrics", applies: anyEnabled("telemetry.enable_host_metrics"), allowsStart: true,
 			effect: "Lictor has no metrics of the host, so dashboards and alerts would lose them",
 			advice: "When node_exporter supplies them, write: " + lineFor("telemetry.enable_host_metrics", "false"),
 		},
 		{
-			key: "locality.region", applies: anyEnabled("locality.region"),
+			key: "locality.region", applies: anyEnabled("locality.region"), allowsStart: true,
 			effect: "Lictor ignores the agent's locality, so the catalog would not show it",
 			advice: "When no program reads it any more, remove the locality block",
 		},
@@ -238,6 +240,17 @@ func (c *Config) DifferencesFrom(release string) (found []Difference) {
 		}
 	}
 	return found
+}
+
+// StartBlockers describes those results of DifferencesFrom that keep a server from starting on Consul's data.
+func (c *Config) StartBlockers(release string) (blockers []string) {
+	written := c.asConsulReads(release)
+	for _, row := range knownDifferences() {
+		if d := row.difference(); d.Stops() && !row.allowsStart && row.appliesToWritten(written) {
+			blockers = append(blockers, d.String())
+		}
+	}
+	return blockers
 }
 
 // asConsulReads returns the settings in the files and flags of c. It adds the release of Consul that reads them, under ReleaseKey.

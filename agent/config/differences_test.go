@@ -105,6 +105,26 @@ func TestKnownDifferences(t *testing.T) {
 	}
 }
 
+// A server starts on Consul's data with a setting that only loses information. The takeover command still stops for it.
+func TestStartBlockers(t *testing.T) {
+	t.Parallel()
+	for _, row := range []struct {
+		file               string
+		stops, blocksStart bool
+	}{
+		{`enable_syslog = true`, false, false},
+		{`telemetry { enable_host_metrics = true }`, true, false},
+		{`locality { region = "a" }`, true, false},
+		{`acl { enabled = true }`, true, true},
+	} {
+		c := mustLoad(t, row.file)
+		stops, blockers := slices.ContainsFunc(c.DifferencesFrom("1.16.0"), Difference.Stops), c.StartBlockers("1.16.0")
+		if stops != row.stops || (len(blockers) > 0) != row.blocksStart {
+			t.Errorf("%s: stops the command: %t; blocks the start: %q", row.file, stops, blockers)
+		}
+	}
+}
+
 func TestDifferencesThatStopNothing(t *testing.T) {
 	t.Parallel()
 	for _, file := range []string{
