@@ -129,3 +129,17 @@ func TestHandshakesWithALargeCAFile(t *testing.T) {
 		t.Errorf("a shortened inventory would lack our CA: it begins with %.40s", first.Subject)
 	}
 }
+
+// The users of IncomingHTTPS rely on this: a certificate on such a connection has been verified.
+func TestHTTPSTakesNoUnverifiedCertificate(t *testing.T) {
+	t.Parallel()
+	ca := mustCA(t)
+	cfg := rpcConfig(ca.Cert, mustIssue(t, ca, RoleServer, "dc1"), false, true, true)
+	cfg.HTTPS = cfg.InternalRPC
+	in, _ := mustNew(t, cfg).IncomingHTTPS()
+	out, _ := mustNew(t, rpcConfig(ca.Cert, mustIssue(t, mustCA(t), RoleClient, "dc1"), false, true, true)).OutgoingRPC("dc1")
+	conn, _, serverErr, clientErr := handshake(t, in, out)
+	if err := cmp.Or(serverErr, clientErr); err != nil || len(conn.ConnectionState().PeerCertificates) > 0 {
+		t.Errorf("the handshake has failed, or has taken a certificate: %v", err)
+	}
+}

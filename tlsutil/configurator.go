@@ -160,6 +160,8 @@ func (c *Configurator) IncomingRPC() (*tls.Config, error) {
 
 // IncomingHTTPS returns the tls.Config for incoming connections to the HTTPS API. It returns
 // ErrNoCertificate if no certificate is configured.
+//
+// A connection has PeerCertificates only if they were verified. It may lack VerifiedChains even then: see maxCANamesBytes.
 func (c *Configurator) IncomingHTTPS() (*tls.Config, error) {
 	return c.incoming((*state).incomingHTTPSGate, func(st *state, client *tls.ClientHelloInfo) *tls.Config {
 		if st.incomingHTTPS != nil && !st.https.permitsHTTP2(client) {

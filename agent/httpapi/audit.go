@@ -49,8 +49,8 @@ func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
 		line.NamesObject = nameIsSafeOnSuccess(r.Method, line.Endpoint, sent.q)
 	}
 	line.Secret, line.AgentToken = token.secret, string(token.slot) // the log identifies the token by its secret, and never writes the secret
-	if r.TLS != nil && len(r.TLS.VerifiedChains) > 0 {
-		line.Certificate = r.TLS.VerifiedChains[0][0].Subject.CommonName
+	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
+		line.Certificate = r.TLS.PeerCertificates[0].Subject.CommonName
 	}
 	// The operating system user who has opened the connection is logged only for writes.
 	if isPlainHTTP && r.Method != http.MethodGet {

@@ -2,6 +2,9 @@ package httpapi
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -79,6 +82,19 @@ func TestAuditOfParkedRequests(t *testing.T) {
 	v.parked(1)
 	c.Close()
 	statuses("", "200", "", "200", "", "499")
+}
+
+// With a large ca_file, crypto/tls does not build the chains itself, and a connection has no VerifiedChains.
+func TestAuditNamesTheCertificateWithALargeCAFile(t *testing.T) {
+	t.Parallel()
+	log, text := openAudit(t, nil)
+	a, _ := serve(t, Config{Backend: controlled(t, 1), Audit: log}, false)
+	r := httptest.NewRequest(http.MethodGet, "https://localhost/v1/status/leader", nil)
+	r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{Subject: pkix.Name{CommonName: "alice"}}}}
+	a.serveHTTP(httptest.NewRecorder(), r)
+	if got := text(); !strings.Contains(got, `"certificate":"alice"`) {
+		t.Errorf("the log is:\n%s", got)
+	}
 }
 
 // auditCase is a request that succeeds, and the texts that its last line in the audit log must have.

@@ -92,7 +92,7 @@ const forwarded = "X-Forwarded-For: 198.51.100.7\n"
 // In each setup that an operator has made on purpose, a visitor can save a key, and another site cannot.
 func TestSetupsOfOperators(t *testing.T) {
 	local, remote, balancer := []string{near}, []string{far}, []string{far, farther}
-	verified := &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{{}}}}
+	verified := &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{}}}
 	type setup struct {
 		client
 		noACLs, logsIn bool

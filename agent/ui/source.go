@@ -45,7 +45,7 @@ func (s source) binding() string {
 
 // standing describes what, besides a token, the API may base the visitor's rights on. The pages never decide by it: see browserFormToken.
 func (v *visit) standing() string {
-	hasClientCertificate := v.r.TLS != nil && len(v.r.TLS.VerifiedChains) > 0
+	hasClientCertificate := v.r.TLS != nil && len(v.r.TLS.PeerCertificates) > 0
 	isListed := slices.ContainsFunc(v.u.cfg.AllowWriteFrom, func(p netip.Prefix) bool { return p.Contains(v.from.addr) })
 	return fmt.Sprint(v.connectsLocally(), hasClientCertificate, isListed)
 }

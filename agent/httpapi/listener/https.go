@@ -62,9 +62,7 @@ func (g *Group) startTLS(c net.Conn) (net.Conn, error) {
 		return nil, err
 	}
 	belowTLS(c).headers.setProtocol(cs.NegotiatedProtocol)
-	if len(cs.VerifiedChains) > 0 {
-		g.cfg.TLS.RecordPeer(connlimit.AddrPort(c.RemoteAddr()).Addr(), &cs)
-	}
+	g.cfg.TLS.RecordPeer(connlimit.AddrPort(c.RemoteAddr()).Addr(), &cs)
 	return t, nil
 }
 
