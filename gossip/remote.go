@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
+	"io"
 	"io/fs"
 	"net/netip"
 	"os"
@@ -240,15 +241,28 @@ func (p *Pool) withFailedServers(state []byte) []byte {
 	return slices.Concat([]byte{state[0], state[1] + 1}, state[2:], field)
 }
 
+// These limit what a pool reads from the list in one push/pull. Without a gossip key, anyone can send such a list.
+const (
+	maxFailedServers      = 1000
+	maxFailedServersBytes = 1 << 20
+)
+
 // learnFailedServers is the other end of withFailedServers. A pool with a saved list learns nothing: the sender may have missed a forced
 // leave.
 func (p *Pool) learnFailedServers(state []byte) {
 	var field failedServersField
-	var servers []remoteServer
-	if !p.remote.isNew || len(state) == 0 || decode(state[1:], &field) != nil || json.Unmarshal(field.FailedServers, &servers) != nil {
+	if !p.remote.isNew || len(state) == 0 || decode(state[1:], &field) != nil {
 		return
 	}
-	for _, s := range servers {
+	list := json.NewDecoder(io.LimitReader(bytes.NewReader(field.FailedServers), maxFailedServersBytes))
+	if first, _ := list.Token(); first != json.Delim('[') {
+		return
+	}
+	for range maxFailedServers {
+		var s remoteServer
+		if !list.More() || list.Decode(&s) != nil {
+			return
+		}
 		p.addFailed(s)
 	}
 }

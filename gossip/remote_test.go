@@ -5,6 +5,7 @@ import (
 	"log"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -232,6 +233,23 @@ func TestPlainSerfIgnoresFailedServers(t *testing.T) {
 		plain := startPlain(t, conf)
 		if _, err := plain.Join([]string{f.a.cfg.Bind.String()}, false); err != nil || strings.Contains(logged.String(), "[ERR]") {
 			t.Errorf("the join has the error %v, and the log:\n%s", err, logged)
+		}
+	})
+}
+
+// Without a gossip key, anyone can send this list. Each of its entries takes two bytes to send, and far more to decode.
+func TestListOfFailedServersTakesLittleMemory(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		p := open(t, (&federation{t: t, kind: WAN}).config("a", "dc1"))
+		for _, entries := range []string{strings.Repeat("0,", 500_000), strings.Repeat("{},", 300_000), strings.Repeat("{},", 1_000_000)} {
+			state := message(0, failedServersField{[]byte("[" + entries + "{}]")})
+			var before, after runtime.MemStats
+			runtime.ReadMemStats(&before)
+			p.learnFailedServers(state)
+			runtime.ReadMemStats(&after)
+			if n := after.TotalAlloc - before.TotalAlloc; n > 16<<20 {
+				t.Errorf("%d bytes made the pool allocate %d", len(state), n)
+			}
 		}
 	})
 }
