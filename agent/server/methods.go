@@ -113,7 +113,7 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 	}, m.calls)
 	cluster.New(cluster.Config{
 		Server: server, Node: cfg.ACL.Node, TLS: cfg.TLS, LAN: cfg.LAN, Areas: cfg.Areas,
-		Operator: raft.Operator, Access: m.Access, Datacenters: m.Data.Datacenters,
+		Operator: raft.Operator, Access: m.Access,
 		Monitor: cfg.Monitor, Info: cfg.Info,
 	}, m.calls)
 	m.Security = security.New(security.Config{

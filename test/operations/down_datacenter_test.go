@@ -32,8 +32,12 @@ func TestDatacenterThatIsDownSurvivesARestart(t *testing.T) {
 				if err := a.GetJSON("/v1/catalog/datacenters", &listed); err != nil || !slices.Equal(listed, datacenters) {
 					return fmt.Errorf("it lists %s, %v", listed, err)
 				}
-				for _, name := range []string{"db.service.dc2.consul.", "pg.node.dc2.consul.", "db.query.consul."} {
-					if m, err := dns.Exchange(new(dns.Msg).SetQuestion(name, dns.TypeA), a.Addr("8600")); err != nil || m.Rcode != rcode {
+				rcodes := map[string]int{"db.service.dc2.consul.": rcode, "pg.node.dc2.consul.": rcode, "db.query.consul.": rcode}
+				if rcode == dns.RcodeServerFailure { // a failover finds no instance in a datacenter that is down
+					rcodes["db.query.consul."] = dns.RcodeNameError
+				}
+				for name, want := range rcodes {
+					if m, err := dns.Exchange(new(dns.Msg).SetQuestion(name, dns.TypeA), a.Addr("8600")); err != nil || m.Rcode != want {
 						return fmt.Errorf("%s: %v, %v", name, m, err)
 					}
 				}

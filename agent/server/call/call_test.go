@@ -247,6 +247,7 @@ func TestOtherDatacenters(t *testing.T) {
 	if got := servertest.AnswerTo[string](t, east[1].Methods, "Status.Leader", &wire.DCSpecificRequest{Datacenter: "dc2"}); got != west.Target.Addr {
 		t.Errorf("leader of dc2: %q", got)
 	}
+	east[1].Router.SetServers("dc3", nil) // it is down, and must not fail a request that does not name it
 	usage := servertest.AnswerTo[wire.UsageResponse](t, east[1].Methods, "Operator.Usage", &wire.UsageRequest{Global: true})
 	if len(usage.Usage) != 2 {
 		t.Errorf("usage of everywhere: %+v", usage.Usage)

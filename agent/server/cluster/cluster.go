@@ -29,8 +29,6 @@ type Config struct {
 
 	Operator Operator
 	Access   *access.Control
-	// Datacenters returns the names of all datacenters that this server can reach.
-	Datacenters func() []string
 
 	// Monitor opens a stream of this agent's own log.
 	Monitor func(level string, json bool) (*logs.Stream, error)

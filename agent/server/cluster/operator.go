@@ -165,7 +165,7 @@ func (e *admin) usageMethod() call.Method {
 		}
 		req := *original
 		req.Global, req.MinQueryIndex = false, 0
-		for _, dc := range e.cfg.Datacenters() {
+		for _, dc := range e.cfg.Router.Datacenters() { // without those that are down
 			if dc == e.cfg.Datacenter {
 				continue
 			}

@@ -249,7 +249,8 @@ func (e *API) failoverDatacenters(f *wire.QueryFailover) []string {
 // instances wins.
 //
 // If no datacenter has instances and one did not answer, failover returns an error. An empty answer would make clients
-// forget the instances that they know.
+// forget the instances that they know. But once gossip has marked all servers of a datacenter as failed, it counts as one without
+// instances, as in Consul. Otherwise each query that finds nothing would fail for days.
 func (e *API) failover(
 	ctx context.Context, q *wire.PreparedQuery, req *wire.PreparedQueryExecuteRequest, reply *wire.PreparedQueryExecuteResponse,
 ) error {
@@ -296,7 +297,7 @@ func (e *API) failover(
 				reply.Datacenter, reply.Failovers = cmp.Or(a.reply.Datacenter, a.dc), askedCount
 				return nil
 			}
-			if a.err != nil {
+			if isDown := len(e.cfg.Router.Servers(a.dc)) == 0; a.err != nil && !isDown {
 				e.log.Debug("a datacenter does not answer a prepared query", "datacenter", a.dc, "query", redact.Text(q.ID), "error", a.err)
 				unansweredDCs = append(unansweredDCs, a.dc)
 			}

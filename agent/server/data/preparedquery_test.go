@@ -301,6 +301,12 @@ func TestFailover(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), `no instance of "web" in this datacenter, and`) || !strings.Contains(err.Error(), "dc3") {
 		t.Errorf("%v", err)
 	}
+	// Once gossip has marked their servers as failed, they count as datacenters without instances, as in Consul.
+	all["dc1"].Router.SetServers("dc3", nil)
+	all["dc1"].Router.SetServers("dc4", nil)
+	if r := execute(t, e, wire.PreparedQueryExecuteRequest{QueryIDOrName: "many"}); r.Datacenter != "dc1" || r.Failovers != 3 || len(r.Nodes) != 0 {
+		t.Errorf("%+v", r)
+	}
 	// With an instance in dc1, no other datacenter is asked. This is also true if the
 	// request comes from dc2.
 	servertest.Register(t, e, "n1", "web")
