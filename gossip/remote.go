@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
-	"io"
 	"io/fs"
 	"net/netip"
 	"os"
@@ -251,10 +250,10 @@ const (
 // leave.
 func (p *Pool) learnFailedServers(state []byte) {
 	var field failedServersField
-	if !p.remote.isNew || len(state) == 0 || decode(state[1:], &field) != nil {
+	if !p.remote.isNew || len(state) == 0 || len(state) > maxFailedServersBytes || decode(state[1:], &field) != nil {
 		return
 	}
-	list := json.NewDecoder(io.LimitReader(bytes.NewReader(field.FailedServers), maxFailedServersBytes))
+	list := json.NewDecoder(bytes.NewReader(field.FailedServers))
 	if first, _ := list.Token(); first != json.Delim('[') {
 		return
 	}
