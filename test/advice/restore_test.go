@@ -154,7 +154,14 @@ func TestRestoreWithOneCommand(t *testing.T) {
 			harness.WantLog(s.t, s.Agent, mark, "saved a backup")
 			s.dies()
 			return s.restores("-restore=latest "+advised(s.t, s.cannotRestore("-restore=latest", "it is encrypted"), "-identity=")+"backup-key.txt", keepsCA)
-		}, joinsWithToken},
+		}, func(s console, advice string) {
+			other := addConsole(s.t, s.c, "s2")
+			for _, key := range []string{"interval", "path", "encrypt_to"} { // it may become the leader
+				file := "consul.d/zz-backup." + key + ".hcl"
+				other.put(file, s.read(file))
+			}
+			harness.Must(s.t, other.Start(s.joinToken(advice)))
+		}},
 		"access control": {func(t *testing.T) (server, client console) {
 			server = addConsole(t, harness.NewChecked(t), "s1", enforcesACLs)
 			server.Alone = true
