@@ -128,6 +128,11 @@ func (h *history) presentServers() []*machine { return filter(h.servers(), isPre
 
 func (h *history) remoteIsAbsent() bool { return h.remote != nil && isAbsent(h.remote) }
 
+// rotationWouldWait reports whether an agent is absent that could not fetch a new gossip key later.
+func (h *history) rotationWouldWait() bool {
+	return h.remoteIsAbsent() || slices.ContainsFunc(h.members, func(m *machine) bool { return m.autoEncrypt && isAbsent(m) })
+}
+
 // await waits for a condition. It ends the test at once if an honest agent has exited by itself, or has gone back to an earlier
 // statement.
 func (h *history) await(what string, ok func() error) {

@@ -73,7 +73,7 @@ func (h *history) disasters() []event {
 func (h *history) changeTrust(events int) {
 	for range events {
 		h.oneOf([]event{
-			{3, h.serversIf(!h.remoteIsAbsent()), h.rotateGossipKey},
+			{3, h.serversIf(!h.rotationWouldWait()), h.rotateGossipKey},
 			{2, h.serversIf(h.access == nil), h.rotateCA},
 			{3, onlyIf(h.remote == nil, h.clients()), h.evict},
 			{1, onlyIf(!h.remoteIsAbsent(), h.clients()), func(m *machine) { h.revoke(m); h.finishEvictions() }},

@@ -35,7 +35,7 @@ func (h *history) events() []event {
 		{8, filter(dispensable, isPresent), h.stopOrKill},
 		{3, filter(h.members, isAbsent), h.start},
 		{2, h.serversIf(len(servers) > 1), h.makeLeader},
-		{2, h.serversIf(!h.remoteIsAbsent()), h.rotateGossipKey}, // the rotation waits for all datacenters
+		{2, h.serversIf(!h.rotationWouldWait()), h.rotateGossipKey},
 		{3, servers, h.rotateCA},
 		{3, clients, h.evict},
 		{5, filter(h.servers(), h.mayEvictServer), h.evict},

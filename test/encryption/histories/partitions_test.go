@@ -40,7 +40,7 @@ func (h *history) partition(*machine) {
 
 func (h *history) eventsInPartition() []event {
 	return []event{
-		{1, h.serversIf(!h.remoteIsAbsent()), h.rotateGossipKey},
+		{1, h.serversIf(!h.rotationWouldWait()), h.rotateGossipKey},
 		{1, h.serversIf(h.access == nil), h.rotateCA},
 		{4, filter(h.clients(), isCutOff), h.revoke},
 		{5, filter(h.clients(), isCutOff), h.evictInPartition},
