@@ -114,6 +114,7 @@ var rowOfReason = map[string]string{
 	"a certificate that the server's own CAs":           "that its own CAs do not verify",
 	"a file that is lost or cut short":                  "a reload that turns a protection off",
 	"Lictor keeps the files that work":                  "a reload with files with which connections would fail",
+	"Lictor sends an intermediate CA":                   "an intermediate CA that is only in `ca_file`",
 	"Lictor presents its old certificate":               "a reload with a certificate that is not valid yet",
 	"without verify_outgoing, Lictor calls again":       "calls again with TLS",
 	"a client that prefers its file":                    "`auto_encrypt` beside a `cert_file`",

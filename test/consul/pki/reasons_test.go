@@ -60,6 +60,10 @@ var reasons = []consul.Reason{
 		Consul: accepted, Lictor: `.*the peer does not trust our certificate's CA.*`,
 		Why: "a client that prefers its file starts even if no server answers; it turns to auto_encrypt when its calls have failed for seconds"},
 
+	// The peer has only the root CA.
+	{Request: given("issuer-only-in-ca-file"), Consul: refusal + `|.*verified false"`, Lictor: accepted,
+		Why: "Lictor sends an intermediate CA that is only in its ca_file, and Consul does not"},
+
 	// The caller is one that Consul's settings permit, and Consul's own caller does not get through.
 	{Request: given("caller-verifies-nothing", "caller-is-trusted", "callee-asks-certificate"), Where: rpcCall, Consul: refusal,
 		Lictor: accepted,
@@ -88,7 +92,7 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 	}
 	callees := files[s.to.files]
 	callee := callees.holders[s.to.name]
-	hasSHA1, tooEarly := callees.hasSHA1(callee), callees.isReloadedEarly(callee)
+	hasSHA1, tooEarly, issuerInCAFile := callees.hasSHA1(callee), callees.isReloadedEarly(callee), callee.hasIssuerOnlyInCAFile()
 	if s.hasPeer() {
 		callers := files[s.from.files]
 		caller := callers.holders[s.from.name]
@@ -104,6 +108,7 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 		note("callee-verifies-less", caller.verifiesMoreThan(callee))
 		hasSHA1 = hasSHA1 || callers.hasSHA1(caller)
 		tooEarly = tooEarly || callers.isReloadedEarly(caller)
+		issuerInCAFile = issuerInCAFile || caller.hasIssuerOnlyInCAFile()
 	} else {
 		note("broken-in-consul", !inConsul.showWorking(s.to))
 		note("distrusts-itself", !callees.isVerified(callee, callees.pool(callee.trusts), x509.ExtKeyUsageAny))
@@ -115,7 +120,14 @@ func facts(files map[stage]*pki, s step, inConsul outcomes) string {
 	note("callee-named-only-in-cn", callee.isNamedOnlyInCN())
 	note("sha1", hasSHA1)
 	note("reloaded-too-early", tooEarly)
+	note("issuer-only-in-ca-file", issuerInCAFile)
 	return strings.Join(words, " ")
+}
+
+// hasIssuerOnlyInCAFile reports whether an intermediate CA has signed the holder's certificate, and is in its ca_file but not in its cert_file.
+func (h *holder) hasIssuerOnlyInCAFile() bool {
+	isIntermediate := h.issuer == upper || h.issuer == lower
+	return isIntermediate && slices.Contains(h.trusts, h.issuer) && !slices.Contains(h.chain, h.issuer)
 }
 
 // isTrusted reports whether a caller has a certificate in a file that the CAs of a callee verify.
