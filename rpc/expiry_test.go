@@ -188,7 +188,7 @@ func TestConsulReconnectsWithItsRenewedCertificate(t *testing.T) {
 		if err := p.Call(t.Context(), target, "Key.ForServer", echo{}, nil); !errors.Is(err, wire.ErrNoLeader) {
 			t.Errorf("got %v, want an error after which Consul repeats the call", err)
 		}
-		expect.Eventually(t, "the server closes the connection", func() bool { return s.Stats().Conns == 0 })
+		expect.Eventually(t, "the caller gives up the connection", func() bool { return s.Stats().Conns == 0 })
 	})
 }
 

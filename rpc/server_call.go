@@ -31,18 +31,16 @@ func (c *Call) Decode(v any) error { return c.conv.w.decode(c.conv.w.body, v) }
 // of the TLS settings, and after its certificate has expired. Methods with wire.Facts.Guarded call StillAccepted before they
 // read c.Peer: if verify_incoming is off, it replaces a peer whose certificate has expired with one that has only its address.
 //
-// Lictor replaces its connections when it gets a new certificate, but Consul keeps them. So if the refused caller may run Consul,
-// StillAccepted drains the connection, and returns an error after which Consul repeats the call on a new one.
+// Lictor replaces its connections when it gets a new certificate, but Consul keeps them. So a refused caller that may run Consul is asked
+// to reconnect, and gets an error after which Consul repeats the call.
 func (c *Call) StillAccepted() error {
 	err := c.recheckPeer()
-	if sc, s := c.conv.sc, c.conv.sc.s; err != nil && s.cfg.MayRunConsul != nil && s.cfg.MayRunConsul(sc.ip) {
-		if !sc.draining.Load() {
-			s.log.Info("closing a connection, so that the peer presents its current certificate", "from", sc.raw.RemoteAddr(), "reason", err)
-		}
-		sc.drain(s.limits().DrainTimeout)
-		return fmt.Errorf("%w for this connection: %w", wire.ErrNoLeader, err)
+	sc, mayRunConsul := c.conv.sc, c.conv.s.cfg.MayRunConsul
+	if err == nil || c.conv.dedicated || mayRunConsul == nil || !mayRunConsul(sc.ip) {
+		return err
 	}
-	return err
+	sc.askToReconnect()
+	return fmt.Errorf("%w for this connection: %w", wire.ErrNoLeader, err)
 }
 
 // recheckPeer judges the caller's certificate at the present time.

@@ -53,6 +53,7 @@ type serverConn struct {
 	counted    connKind     // how the open connection is counted; kindNone if it is not
 	conn       net.Conn     // raw, or TLS over it; nil until the handshake has ended
 	session    *mux         // nil unless the connection carries a yamux session
+	sentGoAway bool         // see askToReconnect
 	active     int          // number of calls in progress
 	idle       sleep.Signal // raised when active becomes 0
 }
@@ -234,6 +235,16 @@ func (sc *serverConn) endCall() {
 	sc.active--
 	if sc.active == 0 {
 		sc.idle.Raise()
+	}
+}
+
+// askToReconnect makes the peer of a session send its next calls on a new connection. Unlike drain, it ends no blocking query.
+func (sc *serverConn) askToReconnect() {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	if sc.session != nil && !sc.sentGoAway {
+		sc.sentGoAway = true
+		go sc.session.GoAway() // blocks if the peer does not read
 	}
 }
 
