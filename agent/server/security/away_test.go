@@ -528,4 +528,13 @@ func TestRowOfANameThatAutoEncryptHasNow(t *testing.T) {
 	expectCatchUp("another key has one", false)
 	must(t, c.enlist(member, wire.EnlistRequest{Node: "web"}))
 	expectCatchUp("the member is back", true)
+
+	// A member's own request reads and writes no other row, such as that of the machine that had the name before.
+	earlier := *c.state().RosterRow(c.keyID(member))
+	earlier.Key = "earlier"
+	c.note(state.RowChange(&earlier))
+	sign(member)
+	if c.state().RosterRow(earlier.Key).IsDisplaced {
+		t.Error("the member's request has changed another row")
+	}
 }
