@@ -5,9 +5,9 @@ import (
 	"log"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
@@ -239,16 +239,13 @@ func TestPlainSerfIgnoresFailedServers(t *testing.T) {
 
 // Without a gossip key, anyone can send this list. Each of its entries takes two bytes to send, and far more to decode.
 func TestListOfFailedServersTakesLittleMemory(t *testing.T) {
-	simulate(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p := open(t, (&federation{t: t, kind: WAN}).config("a", "dc1"))
 		for _, entries := range []string{strings.Repeat("0,", 500_000), strings.Repeat("{},", 300_000), strings.Repeat("{},", 1_000_000)} {
 			state := message(0, failedServersField{[]byte("[" + entries + "{}]")})
-			var before, after runtime.MemStats
-			runtime.ReadMemStats(&before)
-			p.learnFailedServers(state)
-			runtime.ReadMemStats(&after)
-			if n := after.TotalAlloc - before.TotalAlloc; n > 16<<20 {
-				t.Errorf("%d bytes made the pool allocate %d", len(state), n)
+			allocated := expect.Allocated(t, func() { p.learnFailedServers(state) })
+			if allocated > 16<<20 {
+				t.Errorf("%d bytes made the pool allocate %d", len(state), allocated)
 			}
 		}
 	})
