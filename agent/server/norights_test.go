@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // spellings are other ways to write a name. The first ones mean the same object to the catalog, and the others do not.
@@ -344,18 +344,6 @@ func TestAnswersTellNothingAboutWhatIsHidden(t *testing.T) {
 // What a caller without rights costs does not depend on how much the cluster stores.
 func TestCallersWithoutRightsCostLittle(t *testing.T) {
 	e, r := guarded(t, access.Settings{})
-	s := r.FSM.State()
-	for i := range uint64(20_000) {
-		if err := storeKey(s, 2000+i, wire.KVSet, &wire.DirEntry{Key: fmt.Sprintf("key/%d", i), Value: []byte("v")}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for i := range uint64(1000) {
-		req := &wire.RegisterRequest{Node: fmt.Sprintf("n%d", i), Address: "10.0.0.1", Service: &wire.NodeService{Service: "web"}, Check: &wire.HealthCheck{CheckID: "c", ServiceID: "web", Status: wire.HealthPassing}}
-		if err := storeRegistration(s, 30_000+i, req); err != nil {
-			t.Fatal(err)
-		}
-	}
 	calls := map[string]wire.WithToken{}
 	for method, n := range needs() {
 		if n.seen != nil {
@@ -369,13 +357,26 @@ func TestCallersWithoutRightsCostLittle(t *testing.T) {
 	}
 	calls["Txn.Read"] = &wire.TxnReadRequest{Ops: trees}
 	calls["Txn.Apply"] = &wire.TxnRequest{Ops: trees}
+	// The first call of a kind fills pools and caches. It comes before the data, so that it hides no cost of that.
+	for method, req := range calls {
+		_ = e.Call(servertest.Context(t), method, req, nil)
+	}
+	s := r.FSM.State()
+	for i := range uint64(20_000) {
+		if err := storeKey(s, 2000+i, wire.KVSet, &wire.DirEntry{Key: fmt.Sprintf("key/%d", i), Value: []byte("v")}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i := range uint64(1000) {
+		req := &wire.RegisterRequest{Node: fmt.Sprintf("n%d", i), Address: "10.0.0.1", Service: &wire.NodeService{Service: "web"}, Check: &wire.HealthCheck{CheckID: "c", ServiceID: "web", Status: wire.HealthPassing}}
+		if err := storeRegistration(s, 30_000+i, req); err != nil {
+			t.Fatal(err)
+		}
+	}
 	for _, method := range slices.Sorted(maps.Keys(calls)) {
-		var before, after runtime.MemStats
-		runtime.ReadMemStats(&before)
-		_ = e.Call(servertest.Context(t), method, calls[method], nil)
-		runtime.ReadMemStats(&after)
-		if used := after.TotalAlloc - before.TotalAlloc; used > 64<<10 {
-			t.Errorf("%s allocates %d KiB for a caller who may see nothing", method, used>>10)
+		allocated := expect.Allocated(t, func() { _ = e.Call(servertest.Context(t), method, calls[method], nil) })
+		if allocated > 64<<10 {
+			t.Errorf("%s allocates %d KiB for a caller who may see nothing", method, allocated>>10)
 		}
 	}
 }
