@@ -210,13 +210,11 @@ func TestLongErrorText(t *testing.T) {
 			}()
 		}
 	}()
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	_, failed := p.Join(context.Background(), []string{"x/" + ln.Addr().String()})
-	runtime.ReadMemStats(&after)
+	var failed []AddrError
+	allocated := expect.Allocated(t, func() { _, failed = p.Join(context.Background(), []string{"x/" + ln.Addr().String()}) })
 	t.Log(len(failed[0].Error()), failed[0].Error()[:min(300, len(failed[0].Error()))])
-	if grown := after.TotalAlloc - before.TotalAlloc; grown > 8<<20 {
-		t.Errorf("%d MiB were allocated", grown>>20)
+	if allocated > 8<<20 {
+		t.Errorf("%d MiB were allocated", allocated>>20)
 	}
 }
 

@@ -99,7 +99,7 @@ func join(t *testing.T, p, to *Pool) {
 }
 
 func TestJoinEventLeave(t *testing.T) {
-	before := runtime.NumGoroutine()
+	before := expect.Goroutines(t)
 	ca, _ := onMachine("a", keyA)
 	cb, _ := onMachine("b", keyA)
 	a, b := open(t, ca), open(t, cb)

@@ -5,13 +5,14 @@ import (
 	"io"
 	"math"
 	"net"
-	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/serf/serf"
+
+	"lictor/test/harness/expect"
 )
 
 // usualVersions are the protocol versions that members announce.
@@ -47,7 +48,7 @@ func learnSilently(p *Pool, list []byte) {
 }
 
 // allocatedByNews returns the bytes that one member of a pool allocates for each kind of news about another member.
-func allocatedByNews(t *testing.T, size int) map[string]uint64 {
+func allocatedByNews(t *testing.T, size int) map[string]int {
 	network := newSimulated()
 	sender, err := network.ListenPacket(simulatedAddr(1))
 	if err != nil {
@@ -71,7 +72,7 @@ func allocatedByNews(t *testing.T, size int) map[string]uint64 {
 		Incarnation uint32
 		Node, From  string
 	}
-	least := map[string]uint64{} // of several members, because a map grows now and then, and only some leaves are verified
+	least := map[string]int{} // of several members, because a map grows now and then, and only some leaves are verified
 	for i := range 5 {
 		name, at, ltime := fmt.Sprint("new-", i), size+3*i, uint64(10*i)
 		for _, news := range []struct {
@@ -95,15 +96,14 @@ func allocatedByNews(t *testing.T, size int) map[string]uint64 {
 			{"returns with another name", message(msgAlive, alive(at, "re"+name, name, 1)), true},
 		} {
 			time.Sleep(time.Microsecond) // memberlist reserves the name of a failed member for a nanosecond
-			var before, after runtime.MemStats
-			runtime.ReadMemStats(&before)
-			sender.WriteToUDPAddrPort(news.packet, simulatedAddr(0))
-			synctest.Wait()
-			runtime.ReadMemStats(&after)
+			allocated := expect.Allocated(t, func() {
+				sender.WriteToUDPAddrPort(news.packet, simulatedAddr(0))
+				synctest.Wait()
+			})
 			if i == 0 {
-				least[news.what] = math.MaxUint64
+				least[news.what] = math.MaxInt
 			}
-			least[news.what] = min(least[news.what], after.TotalAlloc-before.TotalAlloc)
+			least[news.what] = min(least[news.what], allocated)
 			want := size + i
 			if news.isAlive {
 				want++

@@ -162,7 +162,7 @@ func TestKeyQueriesHoldUpNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	goroutines, most := runtime.NumGoroutine(), 0
+	goroutines, most := expect.Goroutines(t), 0
 	for i := range uint32(5000) {
 		hears(p, serfQuery, keyQuery(i, "x", "install", keyA))
 		runtime.Gosched() // those that only have to end do so

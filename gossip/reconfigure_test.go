@@ -233,7 +233,7 @@ func TestReconfigureLeaksNothing(t *testing.T) {
 		return len(d)
 	}
 	runtime.GC()
-	goroutines, open := runtime.NumGoroutine(), files()
+	goroutines, open := expect.Goroutines(t), files()
 	for range 20 {
 		reconfigure(t, p, "ready")
 		reconfigure(t, p, "plain")

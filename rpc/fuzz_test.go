@@ -7,7 +7,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,6 +16,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // headerOf returns the header of a first request.
@@ -315,26 +315,25 @@ func FuzzSession(f *testing.F) {
 
 // What is declared and not sent costs nothing, in a header and in a body.
 func TestDeclaredLengthsAreNotAllocated(t *testing.T) {
-	var before, after runtime.MemStats
 	w := getWire(nil)
 	defer w.release()
-	runtime.ReadMemStats(&before)
-	for _, b := range hostile() {
-		for _, limit := range []int{512, 1 << 20} {
-			w.br.Reset(bytes.NewReader(b))
-			w.scan.reset(limit, maxElements)
-			out, err := readObject(w.br, w.body[:0], &w.scan, nil, nil)
-			w.body = out
-			if err == nil {
-				var v any
-				w.decode(out, &v) // whatever it says: it must return
+	allocated := expect.Allocated(t, func() {
+		for _, b := range hostile() {
+			for _, limit := range []int{512, 1 << 20} {
+				w.br.Reset(bytes.NewReader(b))
+				w.scan.reset(limit, maxElements)
+				out, err := readObject(w.br, w.body[:0], &w.scan, nil, nil)
+				w.body = out
+				if err == nil {
+					var v any
+					w.decode(out, &v) // whatever it says: it must return
+				}
 			}
 		}
-	}
-	runtime.ReadMemStats(&after)
+	})
 	const most = 16 << 20
-	if got := after.TotalAlloc - before.TotalAlloc; got > most {
-		t.Errorf("allocated %d bytes for messages that were never sent", got)
+	if allocated > most {
+		t.Errorf("allocated %d bytes for messages that were never sent", allocated)
 	}
 }
 
@@ -350,18 +349,17 @@ func TestHeadersAreDecodedInLittleMemory(t *testing.T) {
 			}
 		}
 	}
-	var before, after runtime.MemStats
 	w := getWire(nil)
 	defer w.release()
-	runtime.ReadMemStats(&before)
-	for _, h := range headers {
-		w.br.Reset(strings.NewReader(h))
-		if err := w.readHeader(512, nil, &responseHeader{}); err != nil && err != io.EOF && !malformed(err) {
-			t.Errorf("% x: %v", h, err)
+	allocated := expect.Allocated(t, func() {
+		for _, h := range headers {
+			w.br.Reset(strings.NewReader(h))
+			if err := w.readHeader(512, nil, &responseHeader{}); err != nil && err != io.EOF && !malformed(err) {
+				t.Errorf("% x: %v", h, err)
+			}
 		}
-	}
-	runtime.ReadMemStats(&after)
-	if each := (after.TotalAlloc - before.TotalAlloc) / uint64(len(headers)); each > 8<<10 {
+	})
+	if each := allocated / len(headers); each > 8<<10 {
 		t.Errorf("allocated %d bytes for each header", each)
 	}
 }

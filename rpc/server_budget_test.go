@@ -14,6 +14,7 @@ import (
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // A method says how large its requests may be. A larger one is refused with both sizes, and
@@ -196,13 +197,10 @@ func TestRequestsThatNobodyReads(t *testing.T) {
 func TestIdleStreamsHoldLittle(t *testing.T) {
 	_, target := serve(t, rpc.ServerConfig{})
 	session := openStreams(t, target)
-	heap := func() uint64 {
-		var m runtime.MemStats
-		for range 3 { // pools are emptied by the second collection
-			runtime.GC()
-		}
-		runtime.ReadMemStats(&m)
-		return m.HeapAlloc
+	heap := func() int {
+		runtime.GC()
+		runtime.GC() // empties the pools
+		return expect.LiveHeap(t)
 	}
 	ask := request("Status.Ping")
 	large := append(ask[:len(ask)-1:len(ask)-1], "\x81\xa4Junk\xdb\x00\x00\xf0\x00"...)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -44,14 +43,12 @@ func TestLargeReplies(t *testing.T) {
 			_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 4 * mib, ReplyBytes: row.serverLimit}})
 			p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: row.clientLimit})
 			defer p.Close()
-			var before, after runtime.MemStats
-			runtime.ReadMemStats(&before)
 			var got [][]byte
+			var err error
 			// The request is large enough to hold a part of the budget.
-			err := p.Call(withTimeout(t), target, row.method, echo{Bytes: make([]byte, 32<<10)}, &got)
-			runtime.ReadMemStats(&after)
+			allocated := expect.Allocated(t, func() { err = p.Call(withTimeout(t), target, row.method, echo{Bytes: make([]byte, 32<<10)}, &got) }) / mib
 			isRefusal := strings.HasPrefix(row.want, "the limit")
-			switch allocated := (after.TotalAlloc - before.TotalAlloc) / mib; {
+			switch {
 			case row.want == "" && (err != nil || !slices.EqualFunc(got, sent, bytes.Equal)):
 				t.Errorf("%d values have arrived: %v", len(got), err)
 			case row.want != "" && (err == nil || !strings.Contains(err.Error(), row.want) || rpc.Retryable(err) || rpc.Lost(err)):
@@ -166,17 +163,11 @@ func TestAnIdleStreamKeepsNoReply(t *testing.T) {
 	_, target := serve(t, rpc.ServerConfig{Table: tbl})
 	p := rpc.NewPool(rpc.PoolConfig{})
 	defer p.Close()
-	heap := func() int64 {
-		var stats runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&stats)
-		return int64(stats.HeapAlloc)
-	}
-	before := heap()
+	before := expect.LiveHeap(t)
 	if err := p.Call(withTimeout(t), target, wire.MethodKVSList, echo{}, new([][]byte)); err != nil {
 		t.Fatal(err)
 	}
-	if kept := (heap() - before) / mib; kept > 16 {
+	if kept := (expect.LiveHeap(t) - before) / mib; kept > 16 {
 		t.Errorf("%d MiB are still in use after a reply of 32 MiB", kept)
 	}
 }

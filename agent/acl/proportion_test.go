@@ -2,11 +2,11 @@ package acl_test
 
 import (
 	"fmt"
-	"runtime"
 	"strings"
 	"testing"
 
 	"lictor/agent/acl"
+	"lictor/test/harness/expect"
 )
 
 // The test counts all allocations of the process, so it is not parallel.
@@ -28,11 +28,7 @@ func TestParsingIsInProportionToTheRules(t *testing.T) {
 		}
 		text.WriteString(parts[2])
 		for _, parse := range []func(string) ([]acl.Rule, error){acl.Parse, acl.ParseStored} {
-			var before, after runtime.MemStats
-			runtime.ReadMemStats(&before)
-			parse(text.String()) // some texts are refused
-			runtime.ReadMemStats(&after)
-			perByte := (after.TotalAlloc - before.TotalAlloc) / size
+			perByte := expect.Allocated(t, func() { parse(text.String()) }) / size // some texts are refused
 			t.Logf("%s: %d bytes for each byte", name, perByte)
 			if perByte > maxPerByte {
 				t.Errorf("that is more than %d", maxPerByte)

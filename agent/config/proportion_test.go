@@ -3,12 +3,12 @@ package config
 import (
 	"flag"
 	"fmt"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
 
 	"lictor/test/harness"
+	"lictor/test/harness/expect"
 )
 
 var fileBytes = flag.Int("file-bytes", 32<<10, "size of the files of TestLoadingIsInProportionToTheFile")
@@ -81,11 +81,7 @@ func TestLoadingIsInProportionToTheFile(t *testing.T) {
 	const maxPerByte = 300
 	allocated := func(t *testing.T, name, text string) int {
 		args := []string{"-data-dir", t.TempDir(), "-config-file", write(t, name, text)}
-		var before, after runtime.MemStats
-		runtime.ReadMemStats(&before)
-		loadArgs(t, testEnv(), args...) // some files are refused
-		runtime.ReadMemStats(&after)
-		return int(after.TotalAlloc - before.TotalAlloc)
+		return expect.Allocated(t, func() { loadArgs(t, testEnv(), args...) }) // some files are refused
 	}
 	for _, s := range largeShapes() {
 		t.Run(s.name, func(t *testing.T) {

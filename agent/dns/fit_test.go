@@ -2,12 +2,13 @@ package dns
 
 import (
 	"fmt"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"lictor/test/harness/expect"
 )
 
 // many returns a catalog with n nodes that have metadata, and services with an instance
@@ -248,13 +249,12 @@ func TestShuffle(t *testing.T) {
 // Choosing a few out of very many instances allocates little memory.
 func TestShuffleAllocatesLittle(t *testing.T) { // not parallel: it measures allocations
 	const questions = 100
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	for range questions {
-		shuffled(8192, maxSmallUDPAnswers)
-	}
-	runtime.ReadMemStats(&after)
-	if n := (after.TotalAlloc - before.TotalAlloc) / questions; n > 2048 {
+	allocated := expect.Allocated(t, func() {
+		for range questions {
+			shuffled(8192, maxSmallUDPAnswers)
+		}
+	})
+	if n := allocated / questions; n > 2048 {
 		t.Errorf("%d bytes for each question", n)
 	}
 	var times [40]int

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -283,21 +282,14 @@ func TestUnknownNamesUseNoMemory(t *testing.T) { // not parallel: it measures th
 	}
 	ask(300)
 	before, _ := s.cache.entries.Size()
-	heap := liveHeap()
+	heap := expect.LiveHeap(t)
 	ask(3000)
 	if after, _ := s.cache.entries.Size(); after != before {
 		t.Errorf("%d slots, then %d", before, after)
 	}
-	if grown := liveHeap() - heap; grown > 2<<20 {
+	if grown := expect.LiveHeap(t) - heap; grown > 2<<20 {
 		t.Errorf("grew by %d bytes", grown)
 	}
-}
-
-func liveHeap() int {
-	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return int(m.HeapAlloc)
 }
 
 // randomCase returns name with some letters in upper case.

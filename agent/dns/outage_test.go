@@ -444,13 +444,10 @@ func (s copyingSource) RPC(ctx context.Context, method string, args, reply any) 
 func TestCacheStaysWithinItsMemory(t *testing.T) { expect.InOwnProcess(t, measureFullCache) }
 
 func measureFullCache(t *testing.T) {
-	heap := func() int {
-		var m runtime.MemStats
+	heap := func(t *testing.T) int {
 		synctest.Wait()
-		runtime.GC()
-		runtime.GC() // empties the pools
-		runtime.ReadMemStats(&m)
-		return int(m.HeapAlloc)
+		runtime.GC() // the second collection empties the pools
+		return expect.LiveHeap(t)
 	}
 	synctest.Test(t, func(t *testing.T) {
 		const budget = 4 << 20
@@ -461,9 +458,9 @@ func measureFullCache(t *testing.T) {
 				c.ask(fmt.Sprintf("s%d.service.consul.", i), qtype)
 			}
 		}
-		full := heap()
+		full := heap(t)
 		c.server.UseToken("other") // empties the cache
-		if taken := full - heap(); taken > budget || taken < budget/3 {
+		if taken := full - heap(t); taken > budget || taken < budget/3 {
 			t.Errorf("the cache takes %d bytes, with a budget of %d", taken, budget)
 		}
 		if !slices.Contains(c.limitsHit, "dns_cache") {

@@ -5,7 +5,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"reflect"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
@@ -109,14 +109,14 @@ func largeCluster(kind string, agents int) rows {
 // Memory grows no faster than the cluster, and the words do not grow at all.
 func TestLargeClustersHaveShortVerdicts(t *testing.T) {
 	for kind := range largeClusters {
-		cost := func(agents int) (memory uint64, text int) {
+		cost := func(agents int) (memory, text int) {
 			s := &wire.EncryptionStatus{Rows: largeCluster(kind, agents)}
-			var before, after runtime.MemStats
-			runtime.ReadMemStats(&before)
-			s.Verdict = encryption.Judge(s.Rows, now)
-			words := encryption.Words(s, "lictor")
-			runtime.ReadMemStats(&after)
-			return after.TotalAlloc - before.TotalAlloc, len(fmt.Sprint(words))
+			var words []encryption.Line
+			allocated := expect.Allocated(t, func() {
+				s.Verdict = encryption.Judge(s.Rows, now)
+				words = encryption.Words(s, "lictor")
+			})
+			return allocated, len(fmt.Sprint(words))
 		}
 		memory, text := cost(300)
 		if moreMemory, moreText := cost(2400); moreMemory > 16*memory || moreText > text+text/10 {

@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/test/harness/expect"
 )
 
 // endingBody is a body whose end arrives when release is closed. arrived is called when all the rest was read.
@@ -36,13 +37,6 @@ func (b *endingBody) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-func heapInUse() int64 {
-	var m runtime.MemStats
-	runtime.GC()
-	runtime.ReadMemStats(&m)
-	return int64(m.HeapAlloc)
-}
-
 // Callers without a token cannot fill the memory with large bodies. It is not parallel to other tests, because it looks
 // at the heap.
 func TestBodiesOfOutsiders(t *testing.T) {
@@ -62,7 +56,7 @@ func TestBodiesOfOutsiders(t *testing.T) {
 			path += "x"
 		}
 		t.Run("CVE-2026-105626 "+path, func(t *testing.T) {
-			before := heapInUse()
+			before := expect.LiveHeap(t)
 			release := make(chan struct{})
 			var bodies []*endingBody
 			var settled, ended sync.WaitGroup // settled: their requests are answered, or only the ends of their bodies are missing
@@ -82,7 +76,7 @@ func TestBodiesOfOutsiders(t *testing.T) {
 				})
 			}
 			settled.Wait()
-			if more := heapInUse() - before; more > bound {
+			if more := expect.LiveHeap(t) - before; more > bound {
 				t.Errorf("the bodies of %d callers take %d MiB", callers, more>>20)
 			}
 			req := httptest.NewRequest("PUT", catalogRegisterPath, strings.NewReader(honest))
@@ -118,12 +112,12 @@ func TestMemoryOfJSON(t *testing.T) {
 		"numbers": list(`0,`), "strings": list(`"a",`), "many keys": "{" + keys.String() + `"":0}`,
 	} {
 		b := []byte(text)
-		before := heapInUse()
+		before := expect.LiveHeap(t)
 		v, err := parseJSON(b)
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		if got, estimate := heapInUse()-before, int64(decodedSize(b)); got > estimate {
+		if got, estimate := expect.LiveHeap(t)-before, decodedSize(b); got > estimate {
 			t.Errorf("%s: %d KiB, and the estimate is %d KiB", name, got>>10, estimate>>10)
 		}
 		runtime.KeepAlive(v)

@@ -495,13 +495,10 @@ func TestCacheControlInAnOutage(t *testing.T) {
 func TestCacheStaysWithinItsMemory(t *testing.T) { expect.InOwnProcess(t, measureFullCache) }
 
 func measureFullCache(t *testing.T) {
-	heap := func() int {
-		var m runtime.MemStats
+	heap := func(t *testing.T) int {
 		synctest.Wait()
-		runtime.GC()
-		runtime.GC() // empties the pools
-		runtime.ReadMemStats(&m)
-		return int(m.HeapAlloc)
+		runtime.GC() // the second collection empties the pools
+		return expect.LiveHeap(t)
 	}
 	for _, format := range []string{"token=%d", "token=%d&filter=Service.Port!=%[1]d", "near=_agent&filter=Service.Port!=%d"} {
 		streamedOrNot(t, format, func(t *testing.T, a *cachingAgent) {
@@ -514,9 +511,9 @@ func measureFullCache(t *testing.T) {
 			}
 			a.suffer(outages["servers are dead"]) // frees the memory of the servers, which are in this process
 			time.Sleep(5 * time.Second)
-			full := heap()
+			full := heap(t)
 			a.stopServing()
-			if taken := full - heap(); taken > testBudget || taken < testBudget/3 {
+			if taken := full - heap(t); taken > testBudget || taken < testBudget/3 {
 				t.Errorf("the cache takes %d bytes, with a budget of %d", taken, testBudget)
 			}
 			if !slices.Contains(a.limitsHit, "http_cache") {

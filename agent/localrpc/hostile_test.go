@@ -4,13 +4,13 @@ import (
 	"bytes"
 	"context"
 	"net"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
 
 	"lictor/internal/limit"
 	"lictor/internal/peercred"
+	"lictor/test/harness/expect"
 )
 
 func frame(t testing.TB, head, body any) []byte {
@@ -96,21 +96,20 @@ func TestHostileCallers(t *testing.T) {
 // Declared lengths allocate no memory: 60 callers that each announce 4 GiB use no more
 // memory than their connections need.
 func TestDeclaredLengthsAllocateNothing(t *testing.T) {
-	var before, after runtime.MemStats
 	addr := start(t, Config{Backend: newFake(t)})
-	runtime.ReadMemStats(&before)
-	for _, lead := range []byte{0xdb, 0xdd, 0xdf, 0xc6} {
-		for range 15 {
-			c := dialRaw(t, "tcp", addr)
-			c.handshake()
-			c.send(&requestHeader{Command: cmdJoin}, nil)
-			c.write([]byte{0x81, 0xa8, 'E', 'x', 'i', 's', 't', 'i', 'n', 'g', lead, 0xff, 0xff, 0xff, 0xff})
-			c.closedRoughly()
+	allocated := expect.Allocated(t, func() {
+		for _, lead := range []byte{0xdb, 0xdd, 0xdf, 0xc6} {
+			for range 15 {
+				c := dialRaw(t, "tcp", addr)
+				c.handshake()
+				c.send(&requestHeader{Command: cmdJoin}, nil)
+				c.write([]byte{0x81, 0xa8, 'E', 'x', 'i', 's', 't', 'i', 'n', 'g', lead, 0xff, 0xff, 0xff, 0xff})
+				c.closedRoughly()
+			}
 		}
-	}
-	runtime.ReadMemStats(&after)
-	if used := after.TotalAlloc - before.TotalAlloc; used > 32<<20 {
-		t.Errorf("%d bytes were allocated", used)
+	})
+	if allocated > 32<<20 {
+		t.Errorf("%d bytes were allocated", allocated)
 	}
 }
 

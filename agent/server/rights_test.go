@@ -26,6 +26,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/gossip"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
@@ -467,7 +468,7 @@ func BenchmarkFirstDecision(b *testing.B) {
 	const policies, tokens = 1000, 10_000
 	e, r := guarded(b, access.Settings{})
 	s := r.FSM.State()
-	before := heap()
+	before := expect.LiveHeap(b)
 	for i := range policies {
 		p := &wire.ACLPolicy{ID: fmt.Sprint(i), Name: fmt.Sprint(i), Rules: fmt.Sprintf(`key_prefix "app-%d/" { policy = "write" } service "app-%d" { policy = "write" }`, i, i)}
 		if err := s.ACLPolicySet(uint64(1000+i), &state.ACLPolicySetRequest{Policies: []*wire.ACLPolicy{p}}); err != nil {
@@ -483,7 +484,7 @@ func BenchmarkFirstDecision(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	stored := heap()
+	stored := expect.LiveHeap(b)
 	i := 0
 	for b.Loop() {
 		if _, err := e.Access.Authorize(b.Context(), fmt.Sprint("secret-", i%tokens)); err != nil {
@@ -491,8 +492,8 @@ func BenchmarkFirstDecision(b *testing.B) {
 		}
 		i++
 	}
-	b.ReportMetric((stored-before)/(1<<20), "MiB-stored")
-	b.ReportMetric((heap()-stored)/float64(min(i, tokens)), "B/kept-token")
+	b.ReportMetric(float64(stored-before)/(1<<20), "MiB-stored")
+	b.ReportMetric(float64(expect.LiveHeap(b)-stored)/float64(min(i, tokens)), "B/kept-token")
 	runtime.KeepAlive(e)
 	runtime.KeepAlive(r)
 }
@@ -524,7 +525,7 @@ func BenchmarkManyRules(b *testing.B) {
 						b.Fatal(err)
 					}
 				}
-				stored := heap()
+				stored := expect.LiveHeap(b)
 				b.StartTimer()
 				begun := time.Now()
 				for i := range tokens {
@@ -534,20 +535,13 @@ func BenchmarkManyRules(b *testing.B) {
 				}
 				b.ReportMetric(float64(time.Since(begun).Microseconds())/tokens, "µs/decision")
 				b.StopTimer()
-				b.ReportMetric((heap()-stored)/(1<<20), "MiB-kept")
+				b.ReportMetric(float64(expect.LiveHeap(b)-stored)/(1<<20), "MiB-kept")
 				runtime.KeepAlive(e)
 				runtime.KeepAlive(r)
 				b.StartTimer()
 			}
 		})
 	}
-}
-
-func heap() float64 {
-	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return float64(m.HeapAlloc)
 }
 
 // A question about a node that does not exist must not reveal the names of others.

@@ -2,11 +2,11 @@ package memory_test
 
 import (
 	"encoding/json"
-	"runtime"
 	"testing"
 
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 func TestCachesShareOneBudget(t *testing.T) {
@@ -26,25 +26,19 @@ func TestCachesShareOneBudget(t *testing.T) {
 }
 
 func TestSizeOfMatchesTheHeap(t *testing.T) {
-	heap := func() int {
-		var m runtime.MemStats
-		runtime.GC()
-		runtime.ReadMemStats(&m)
-		return int(m.HeapAlloc)
-	}
 	for _, text := range []string{
 		`{"Node": {"Node": "node-1"}, "Service": {"ID": "web"}}`,
 		`{"Node": {"Meta": {"rack": "r1"}, "TaggedAddresses": {"lan": "10.0.0.1"}}, "Checks": [{"Output": "HTTP GET: 200 OK"}, {}, {}]}`,
 		`{"Service": {"Tags": ["a", "b", "c"], "Meta": {"a":"", "b":"", "c":"", "d":"", "e":"", "f":"", "g":"", "h":"", "i":"", "j":""}}}`,
 	} {
-		before := heap()
+		before := expect.LiveHeap(t)
 		instances := make([]wire.CheckServiceNode, 2000)
 		for i := range instances {
 			if err := json.Unmarshal([]byte(text), &instances[i]); err != nil {
 				t.Fatal(err)
 			}
 		}
-		actual := heap() - before
+		actual := expect.LiveHeap(t) - before
 		for _, estimate := range []int{memory.SizeOf(instances), memory.SizeOfList(instances)} {
 			if estimate < actual*8/10 || estimate > actual*3/2 {
 				t.Errorf("%s: estimated %d bytes for %d", text, estimate, actual)

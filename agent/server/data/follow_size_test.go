@@ -2,11 +2,11 @@ package data
 
 import (
 	"fmt"
-	"runtime"
 	"strings"
 	"testing"
 
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 // A change of a node changes all its instances, and the event for each repeats the node.
@@ -16,11 +16,9 @@ func TestChangesThatAreTooLargeAreNotEncoded(t *testing.T) {
 	for i := range 500 {
 		current.nodes = append(current.nodes, wire.CheckServiceNode{Node: node, Service: &wire.NodeService{ID: fmt.Sprint(i)}})
 	}
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	changes := current.changesSince(&revision{index: 1})
-	runtime.ReadMemStats(&after)
-	if mib := (after.TotalAlloc - before.TotalAlloc) >> 20; changes != nil || mib > 50 {
+	var changes []byte
+	allocated := expect.Allocated(t, func() { changes = current.changesSince(&revision{index: 1}) })
+	if mib := allocated >> 20; changes != nil || mib > 50 {
 		t.Errorf("the message has %d bytes, and has allocated %d MiB", len(changes), mib)
 	}
 }

@@ -2,7 +2,6 @@ package data_test
 
 import (
 	"bytes"
-	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -11,6 +10,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
 
 func TestKVSApplyAnswers(t *testing.T) {
@@ -214,13 +214,12 @@ func TestLargeValuesAreReadInOnePiece(t *testing.T) {
 	n := servertest.StartNode(t, c, "a", servertest.Options{})
 	c.Lead(n.Raft)
 	req := &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "a", Value: bytes.Repeat([]byte("x"), 512<<10)}}
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	if err := n.Pool.Call(servertest.Context(t), n.Target, "KVS.Apply", req, nil); err != nil {
-		t.Fatal(err)
-	}
-	runtime.ReadMemStats(&after)
-	if mib := (after.TotalAlloc - before.TotalAlloc) >> 20; mib > 32 {
+	allocated := expect.Allocated(t, func() {
+		if err := n.Pool.Call(servertest.Context(t), n.Target, "KVS.Apply", req, nil); err != nil {
+			t.Fatal(err)
+		}
+	})
+	if mib := allocated >> 20; mib > 32 {
 		t.Errorf("writing 512 KiB allocated %d MiB", mib)
 	}
 }
