@@ -357,7 +357,7 @@ func TestCallersWithoutRightsCostLittle(t *testing.T) {
 	}
 	calls["Txn.Read"] = &wire.TxnReadRequest{Ops: trees}
 	calls["Txn.Apply"] = &wire.TxnRequest{Ops: trees}
-	// The first call of a kind fills pools and caches. It comes before the data, so that it hides no cost of that.
+	// The first call of a method fills pools and caches. Make it before the data is stored, so that no cache can hide the cost of the data.
 	for method, req := range calls {
 		_ = e.Call(servertest.Context(t), method, req, nil)
 	}
