@@ -69,7 +69,7 @@ func TestUnknownAgentsOnThePages(t *testing.T) {
 	}
 }
 
-var tableRows, htmlTags = regexp.MustCompile(`(?s)<tr><td>.*?</tr>`), regexp.MustCompile(`<[^>]*>`)
+var tableRows, htmlTags = regexp.MustCompile(`(?s)<tr[^>]*><td>.*?</tr>`), regexp.MustCompile(`<[^>]*>`)
 
 // memberRows returns the text of each row of a page.
 func memberRows(w *httptest.ResponseRecorder) []string {

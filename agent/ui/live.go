@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strings"
 	"time"
 )
 
@@ -79,6 +80,12 @@ func (v *visit) wait(p *page, subpath, index string) string {
 		return ""
 	}
 	return v.lastIndex
+}
+
+// elementID returns the ID of the element that shows an object, such as a row of a list. Each card and each row of a live page needs an
+// ID. An update then finds the element again, with its selection and its focus, even if others have come or gone before it.
+func elementID(kind string, names ...string) string {
+	return kind + "-" + strings.Join(convert(names, url.PathEscape), "/")
 }
 
 // noEntries returns a filter that matches no entry: it asks for entries in which field is empty, and every entry has that field. The

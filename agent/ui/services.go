@@ -98,11 +98,6 @@ type instance struct {
 	Open   bool `json:"-"` // the page shows the details at first
 }
 
-// ElementID identifies the instance in the page, so that live updates can keep it open.
-func (i instance) ElementID() string {
-	return "instance-" + url.PathEscape(i.Node.Node) + "/" + url.PathEscape(i.Service.ID)
-}
-
 // Cause returns the check that explains the state of the instance, or nil if all checks pass.
 func (i instance) Cause() *check {
 	failed := failing(i.Checks)

@@ -126,6 +126,7 @@ func New(cfg Config) *UI {
 // functions are for the templates.
 var functions = template.FuncMap{
 	"count": plural.Count[int],
+	"id":    elementID,
 	"join":  strings.Join,
 	"utc":   func(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") },
 	"since": sinceOf,
