@@ -82,6 +82,16 @@ func (v *visit) wait(p *page, subpath, index string) string {
 	return v.lastIndex
 }
 
+// liveURL returns the URL of a page's live updates, or "" if it has none.
+func (v *visit) liveURL(p *page) string {
+	if p.refresh == 0 {
+		return ""
+	}
+	query := v.r.URL.Query()
+	query.Set("live", "1")
+	return "?" + query.Encode()
+}
+
 // elementID returns the ID of the element that shows an object, such as a row of a list. Each card and each row of a live page needs an
 // ID. An update then finds the element again, with its selection and its focus, even if others have come or gone before it.
 func elementID(kind string, names ...string) string {

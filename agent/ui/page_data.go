@@ -123,11 +123,16 @@ func (s pageData) Status() string { return s.Visitor.r.URL.Query().Get("status")
 func (s pageData) Nav() []*page { return s.pages }
 
 func (u *UI) newPageData(v *visit, p *page) pageData {
-	s := pageData{UI: u, Page: p, DC: v.dc, Visitor: v, Query: v.r.URL.Query().Get("q")}
-	if p.refresh > 0 {
-		q := v.r.URL.Query()
-		q.Set("live", "1")
-		s.Live = "?" + q.Encode()
+	return pageData{UI: u, Page: p, DC: v.dc, Visitor: v, Query: v.r.URL.Query().Get("q"), Live: v.liveURL(p)}
+}
+
+// load returns a page with its contents, or with the reason why there are none.
+func (u *UI) load(v *visit, p *page, subpath string) (s pageData, err error) {
+	s = u.newPageData(v, p)
+	s.Rest = subpath
+	s.Content, err = p.load(v, subpath)
+	if err != nil {
+		s.Content, s.Error, s.Denied = nil, err.Error(), denied(err)
 	}
-	return s
+	return s, err
 }

@@ -32,7 +32,6 @@ import (
 	"lictor/agent/encryption"
 	"lictor/internal/limit"
 	"lictor/internal/plural"
-	"lictor/rpc/wire"
 )
 
 //go:embed templates static
@@ -117,7 +116,8 @@ func New(cfg Config) *UI {
 	for _, p := range u.pages {
 		file := "templates/" + cmp.Or(p.Name, "overview") + ".html"
 		p.template = sync.OnceValue(func() *template.Template {
-			return template.Must(template.New("layout.html").Funcs(functions).ParseFS(files, "templates/layout.html", file))
+			return template.Must(template.New("layout.html").Funcs(functions).
+				ParseFS(files, "templates/layout.html", "templates/header.html", "templates/parts.html", file))
 		})
 	}
 	return u
@@ -226,17 +226,6 @@ type failure struct {
 
 func (f failure) Error() string { return f.text }
 
-// load returns a page with its contents, or with the reason why there are none.
-func (u *UI) load(v *visit, p *page, subpath string) (s pageData, err error) {
-	s = u.newPageData(v, p)
-	s.Rest = subpath
-	s.Content, err = p.load(v, subpath)
-	if err != nil {
-		s.Content, s.Error, s.Denied = nil, err.Error(), denied(err)
-	}
-	return s, err
-}
-
 // download is a file that a page sends in place of HTML. The browser shows a file that has a contentType and no name, and saves all
 // others.
 type download struct {
@@ -285,14 +274,6 @@ func statusOf(err error) int {
 	return http.StatusInternalServerError
 }
 
-// formError is the error of a failed form. page is the content that shows the form again, with the visitor's input.
-type formError struct {
-	error
-	page any
-}
-
-func (n formError) Unwrap() error { return n.error }
-
 // fail shows an error. If the error is a formError, the form with the visitor's input follows.
 func (u *UI) fail(w http.ResponseWriter, v *visit, p *page, err error) {
 	s := u.newPageData(v, p)
@@ -318,40 +299,4 @@ func (u *UI) write(w http.ResponseWriter, s pageData, code int) {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.WriteHeader(code)
 	w.Write(b.Bytes())
-}
-
-// serveForm runs the action of a form, and then redirects the browser to a page. If the action has set v.showOnce, serveForm answers
-// with that content instead.
-func (u *UI) serveForm(w http.ResponseWriter, v *visit, p *page, subpath string) {
-	if err := v.r.ParseForm(); err != nil {
-		u.fail(w, v, p, failure{http.StatusBadRequest, "The form could not be read: " + err.Error()})
-		return
-	}
-	isLogin := p.Name == "access" && subpath == ""
-	if err := v.checkForm(isLogin); err != nil {
-		u.fail(w, v, p, err)
-		return
-	}
-	v.w = w
-	v.dc = cmp.Or(wire.Fold(v.r.PostForm.Get("dc")), v.dc)
-	if !isLogin && !u.cfg.NoACLs && v.r.PostForm.Get("token") != "" { // see pageData.OffersLogin
-		v.loginErr = v.logIn()
-	}
-	location, err := p.act(v, subpath)
-	if err != nil {
-		u.fail(w, v, p, err)
-		return
-	}
-	if d, ok := v.showOnce.(download); ok {
-		d.send(w)
-		return
-	}
-	if v.showOnce != nil {
-		s := u.newPageData(v, p)
-		s.Content = v.showOnce
-		u.write(w, s, http.StatusOK)
-		return
-	}
-	w.Header().Set("Location", location) // http.Redirect would clean the path, and so change a KV key that has "//"
-	w.WriteHeader(http.StatusSeeOther)
 }
