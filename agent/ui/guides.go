@@ -3,12 +3,14 @@ package ui
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"html/template"
 	"io/fs"
 	"net/http"
 	"net/url"
 	"path"
 	"strings"
+	"unicode"
 
 	"github.com/yuin/goldmark"
 	"github.com/yuin/goldmark/ast"
@@ -55,12 +57,38 @@ func (u *UI) guides(v *visit, file string) (any, error) {
 	}
 	// goldmark leaves out HTML that is in the source, so its output is safe as template.HTML.
 	markdown := goldmark.New(goldmark.WithExtensions(extension.Table), goldmark.WithParserOptions(parser.WithAutoHeadingID()))
-	tree := markdown.Parser().Parse(text.NewReader(source))
+	tree := markdown.Parser().Parse(text.NewReader(source), parser.WithContext(parser.NewContext(parser.WithIDs(headingIDs{}))))
 	v.resolveLinks(tree, path.Dir(file))
 	var b bytes.Buffer
 	err = markdown.Renderer().Render(&b, source, tree)
 	return &guidesPage{Title: titleOf(source), Text: template.HTML(b.String()), IsContents: file == docs.Contents}, err
 }
+
+// headingIDs is the set of the IDs in one document. It gives each heading the ID that GitHub gives it, because the links of the manual
+// must work there, too. goldmark's own IDs differ: they have a hyphen for an underscore, and only ASCII letters.
+type headingIDs map[string]bool
+
+// Generate returns a new ID for a heading.
+func (ids headingIDs) Generate(heading []byte, _ ast.NodeKind) []byte {
+	name := strings.Map(func(r rune) rune {
+		switch {
+		case r == ' ':
+			return '-'
+		case r == '-' || r == '_' || unicode.In(r, unicode.Letter, unicode.Mark, unicode.Digit):
+			return unicode.ToLower(r)
+		}
+		return -1
+	}, string(heading))
+	id := name
+	for n := 1; ids[id]; n++ {
+		id = fmt.Sprintf("%s-%d", name, n)
+	}
+	ids[id] = true
+	return []byte(id)
+}
+
+// Put marks an ID as used.
+func (ids headingIDs) Put(id []byte) { ids[string(id)] = true }
 
 // resolveLinks rewrites each link between documents to the URL of the target's page. A link to a file that is not built
 // into the program becomes emphasized text.

@@ -1,10 +1,18 @@
 package ui
 
 import (
+	"cmp"
+	"io/fs"
 	"net/http"
+	"net/http/httptest"
+	"net/url"
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/yuin/goldmark/ast"
+
+	"lictor/docs"
 )
 
 // Each link in the manual, and each link to it, leads to a text that the program has.
@@ -63,6 +71,45 @@ func TestLinksToReleasedPagesWork(t *testing.T) {
 		}
 		if w.Code != http.StatusOK {
 			t.Errorf("%s: %d", page, w.Code)
+		}
+	}
+}
+
+func TestLinksOfTheManualFindTheirHeadings(t *testing.T) {
+	u, _ := pagesOf(t, nil)
+	pages := map[string]*httptest.ResponseRecorder{} // by path
+	fs.WalkDir(docs.Files, ".", func(file string, _ fs.DirEntry, err error) error {
+		if strings.HasSuffix(file, ".md") {
+			pages["/ui/docs/"+file] = ask(u, near, "GET", "docs/"+file, nil, nil)
+		}
+		return err
+	})
+	followed := 0
+	for from, page := range pages {
+		for _, link := range captured(page, `<a href="((?:/ui/[^"#]*)?#[^"]*)"`) {
+			followed++
+			to, err := url.Parse(link)
+			if err != nil {
+				t.Fatal(err)
+			}
+			target := pages[cmp.Or(to.Path, from)]
+			if target == nil || !strings.Contains(target.Body.String(), ` id="`+to.Fragment+`"`) {
+				t.Errorf("%s links to %s, which does not exist", from, link)
+			}
+		}
+	}
+	if followed <= len(pages) { // each page has the link "Skip to content"
+		t.Errorf("%d pages have only %d links to headings", len(pages), followed)
+	}
+}
+
+func TestHeadingsHaveTheIDsOfGitHub(t *testing.T) {
+	ids := headingIDs{}
+	for _, row := range [][2]string{
+		{"`retry_join` and -join", "retry_join-and--join"}, {"Größe: 1.5 (MB)?", "größe-15-mb"}, {"Ports", "ports"}, {"Ports", "ports-1"}, {"ports", "ports-2"},
+	} {
+		if got := string(ids.Generate([]byte(row[0]), ast.KindHeading)); got != row[1] {
+			t.Errorf("%q has the ID %q, want %q", row[0], got, row[1])
 		}
 	}
 }
