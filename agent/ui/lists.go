@@ -5,6 +5,11 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"golang.org/x/text/cases"
+	"golang.org/x/text/unicode/norm"
 )
 
 // This file has what the lists of all pages share: the search, the order and the pagination.
@@ -18,9 +23,33 @@ type row interface {
 	texts() []string // the texts that the search matches against
 }
 
-// searchWords returns the distinct words of the search form, in lower case.
+// foldForSearch returns text without the differences that a search ignores: case, accents, and whether a letter is stored as one code
+// point or as several. Accents cannot count if case does not: Greek capitals drop them, and the capital of the Turkish i has a dot.
+func foldForSearch(text string) string {
+	if isASCII(text) { // nearly all names are, and this is many times faster
+		return strings.ToLower(text)
+	}
+	return norm.NFC.String(strings.Map(func(r rune) rune {
+		// These are the accents of Latin, Greek and Cyrillic. The marks of other scripts, such as vowel signs, are part of the spelling.
+		if isAccent := r >= '\u0300' && r <= '\u036f'; isAccent {
+			return -1
+		}
+		return unicode.ToLower(unicode.ToUpper(r)) // cases.Fold keeps the Turkish dotless i apart from its capital I
+	}, cases.Fold().String(norm.NFD.String(text))))
+}
+
+func isASCII(text string) bool {
+	for i := range len(text) {
+		if text[i] >= utf8.RuneSelf {
+			return false
+		}
+	}
+	return true
+}
+
+// searchWords returns the distinct words of the search form, after foldForSearch.
 func searchWords(v *visit) []string {
-	words := strings.Fields(strings.ToLower(v.r.URL.Query().Get("q")))
+	words := strings.Fields(foldForSearch(v.r.URL.Query().Get("q")))
 	slices.Sort(words)
 	return slices.Compact(words)
 }
@@ -29,13 +58,17 @@ func searchWords(v *visit) []string {
 func search[R row](v *visit, rows []R) []R {
 	class, words := v.r.URL.Query().Get("status"), searchWords(v)
 	return slices.DeleteFunc(rows, func(r R) bool {
-		if class != "" && r.Class() != class {
-			return true
-		}
-		return slices.ContainsFunc(words, func(word string) bool {
-			return !slices.ContainsFunc(r.texts(), func(text string) bool { return strings.Contains(strings.ToLower(text), word) })
-		})
+		return class != "" && r.Class() != class || !hasWords(r, words)
 	})
+}
+
+// hasWords reports whether each word is in one of the texts of a row.
+func hasWords[R row](r R, words []string) bool {
+	if len(words) == 0 {
+		return true
+	}
+	text := foldForSearch(strings.Join(r.texts(), " ")) // a word has no space, so it cannot match across two texts
+	return !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(text, word) })
 }
 
 // HiddenSearchFields returns the parameters of the URL that a search must keep.
