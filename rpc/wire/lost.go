@@ -64,6 +64,11 @@ func (f *Failing) SetLost(l Losses) {
 	slices.SortStableFunc(f.Nodes, func(a, b *FailingNode) int { return a.compare(&b.Trouble) })
 }
 
+// unsetLost undoes SetLost.
+func (f *Failing) unsetLost() {
+	f.Lost, f.Nodes = nil, slices.DeleteFunc(slices.Clone(f.Nodes), (*FailingNode).OnlyLost)
+}
+
 // OnlyLost reports whether SetLost has added this entry. Such an entry only repeats Failing.Lost.
 func (n *FailingNode) OnlyLost() bool { return len(n.Checks) == 1 && n.Checks[0].CheckID == LostHealth }
 

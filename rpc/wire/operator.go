@@ -98,6 +98,8 @@ type RaftStats struct {
 	Elections map[uint64]time.Duration `codec:"-"`
 	// Reach says which members the server's gossip reaches, if it does not reach the leader. Otherwise it is 0.
 	Reach GossipReach `codec:",omitempty"`
+	// Servers is the server's Raft configuration, if it knows no leader. The entries have only ID, Node, Address and Voter.
+	Servers []RaftServer `codec:",omitempty"`
 }
 
 // Election is the election of a leader.

@@ -223,7 +223,12 @@ const ProblemHealth = "_problem"
 // SetProblems sets f.Problems and f.Notices. It omits ProblemSilent for the servers in f.Lost (gone without a graceful leave), so call
 // SetLost first. If there are problems without a field of their own, and Services has no entry for ConsulService, it adds one. So a
 // program that reads only Nodes and Services does not consider the cluster healthy.
+//
+// If there is no leader, SetProblems removes the lost servers. Only a leader keeps their record up to date.
 func (f *Failing) SetProblems(ps Problems) {
+	if ps.LackLeader() {
+		f.unsetLost()
+	}
 	ps = slices.DeleteFunc(ps.Sorted(), func(p Problem) bool { return p.Kind == ProblemSilent && f.Lost.includes(p.Node) })
 	f.Problems, f.Notices = ps.Split()
 	asChecks := f.Problems.WithoutOwnField()

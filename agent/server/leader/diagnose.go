@@ -1,9 +1,13 @@
 package leader
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"lictor/agent/telemetry/health"
 	"lictor/internal/sleep"
@@ -25,7 +29,7 @@ func (l *Leader) Problems() wire.Problems {
 	return l.viewHistory.Date(l.view().facts().Problems(), time.Now())
 }
 
-// Diagnose returns the problems of the cluster, as this server sees them. It takes at most three seconds. While there is a leader,
+// Diagnose returns the problems of the cluster, as this server sees them. It takes at most 3.5 seconds. While there is a leader,
 // it makes one call.
 func (l *Leader) Diagnose(ctx context.Context) wire.Problems {
 	problems, reached := l.awaitLeader(ctx)
@@ -72,10 +76,59 @@ func (l *Leader) askLeader(ctx context.Context) (problems wire.Problems, reached
 }
 
 // survey returns this server's view with a new poll of the other servers.
+//
+// The view has the newest Raft configuration among the answers. This server's own may be out of date: if it was removed while it
+// was down, it still counts itself as a voter.
 func (l *Leader) survey(ctx context.Context) health.View {
-	ctx, cancel := context.WithTimeout(ctx, surveyWait)
-	defer cancel()
 	view := l.view()
-	view.polls = l.poll(ctx, view.others(), nil)
-	return view.facts()
+	view.polls = l.pollWithin(ctx, surveyWait, view.others())
+	if newer := view.newerPeers(); len(newer) > 0 {
+		view.peers = newer
+		wasPolled := func(s raft.Server) bool { _, ok := view.polls[s.ID]; return ok }
+		maps.Copy(view.polls, l.pollWithin(ctx, surveyWait/2, slices.DeleteFunc(view.others(), wasPolled)))
+	}
+	facts := view.facts()
+	facts.NonVoters = view.nonVoters()
+	return facts
+}
+
+func (l *Leader) pollWithin(ctx context.Context, timeout time.Duration, servers []raft.Server) polls {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return l.poll(ctx, servers, nil)
+}
+
+// newerPeers returns the Raft configuration of the polled server with the newest log. It returns nil if no log is newer than this
+// server's, if that server has not sent its configuration, or if this server has never been in a cluster.
+func (view serverView) newerPeers() (peers []raft.Server) {
+	if len(view.peers) == 0 {
+		return nil
+	}
+	newest := wire.RaftStats{LastTerm: view.cfg.Raft.LastTerm(), LastIndex: view.cfg.Raft.LastIndex()}
+	for _, p := range view.polls {
+		if cmp.Or(cmp.Compare(p.stats.LastTerm, newest.LastTerm), cmp.Compare(p.stats.LastIndex, newest.LastIndex)) > 0 {
+			newest = p.stats
+		}
+	}
+	for _, s := range newest.Servers {
+		peer := raft.Server{ID: raftID(s.ID), Address: raft.ServerAddress(s.Address), Suffrage: raft.Nonvoter}
+		if s.Voter {
+			peer.Suffrage = raft.Voter
+		}
+		peers = append(peers, peer)
+	}
+	return peers
+}
+
+// nonVoters returns the sorted names of the servers that an operator may count on, but that have no vote. Only lost servers and this
+// server are considered.
+func (view serverView) nonVoters() (names []string) {
+	voters := view.voters()
+	for _, s := range append([]wire.LostServer{{Node: view.cfg.Node, ID: view.cfg.NodeID}}, view.state().Lost().Servers...) {
+		if !slices.Contains(voters, s.ID) {
+			names = append(names, s.Node)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }

@@ -37,6 +37,13 @@ func (l *Leader) raftStats() wire.RaftStats {
 	case d < 1<<62: // LastContact returns math.MaxInt64 for "never"
 		s.LastContact = d.String()
 	}
+	if leader, _ := n.Leader(); leader == "" {
+		view := l.view()
+		for _, p := range view.peers {
+			s.Servers = append(s.Servers,
+				wire.RaftServer{ID: string(p.ID), Node: view.nameOf(p), Address: string(p.Address), Voter: p.Suffrage == raft.Voter})
+		}
+	}
 	s.Problems, s.Notices = l.Problems().Split()
 	return s
 }

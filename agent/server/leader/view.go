@@ -80,13 +80,20 @@ func (view serverView) voters() (ids []string) {
 	return ids
 }
 
-// nameOf returns the name of a server, or its address if neither gossip nor the catalog has it.
+// nameOf returns the name of a server, or its address if neither gossip, nor the catalog, nor a polled server has it.
 func (view serverView) nameOf(s raft.Server) string {
 	if m := view.member(string(s.ID)); m.Name != "" {
 		return m.Name
 	}
 	if node := view.state().NodeByID(nil, string(s.ID)); node != nil {
 		return node.Node
+	}
+	for _, p := range view.polls { // after a restart without a leader, the catalog may be empty
+		for _, known := range p.stats.Servers {
+			if known.ID == string(s.ID) && known.Node != known.Address {
+				return known.Node
+			}
+		}
 	}
 	return string(s.Address)
 }

@@ -30,6 +30,8 @@ type View struct {
 	Elections                    int          // how many there were within ElectionWindow
 	Datacenters                  []Datacenter // the other datacenters to which calls fail
 	Clients                      []Agent      // those that announce symptoms
+	// NonVoters has the lost servers that Raft has removed, and this server if it has no vote. Only Leaderless uses it.
+	NonVoters []string
 	// Found has the problems of this server's Agent, and of the long operations that it leads.
 	Found wire.Problems
 
@@ -76,6 +78,9 @@ const maxPerKind = 10
 // Merge returns one sorted list with each cause once. If several lists have a problem, the first one describes it.
 func Merge(lists ...wire.Problems) (merged wire.Problems) {
 	all := slices.Concat(lists...).Sorted()
+	if all.LackLeader() {
+		all = deferToLeader(all)
+	}
 	count, last := map[wire.ProblemKind]int{}, map[wire.ProblemKind]int{}
 	for _, p := range all {
 		explains := func(cause wire.Problem) bool {
@@ -94,6 +99,24 @@ func Merge(lists ...wire.Problems) (merged wire.Problems) {
 		}
 	}
 	return merged
+}
+
+// needLeader has the kinds of problems whose advice fails without a leader, or does harm: it may be to delete a server's data.
+var needLeader = []wire.ProblemKind{
+	wire.ProblemDataDiffers, wire.ProblemEviction, wire.ProblemStranded, wire.ProblemBackup, wire.ProblemNoSpare,
+	wire.ProblemCAExpiry, wire.ProblemConsulCA, wire.ProblemConsulKey, wire.ProblemStolenCA, wire.ProblemCrossSignature,
+	wire.ProblemTakeoverDeadline, wire.ProblemJoinToken, wire.ProblemAbsent, wire.ProblemKeyRotation,
+}
+
+// deferToLeader changes the problems of a cluster without a leader, so that their advice does not distract from restoring the quorum.
+// It removes the lost servers, because only a leader updates their record: they may run again, or be unable to vote.
+func deferToLeader(problems wire.Problems) wire.Problems {
+	for i, p := range problems {
+		if slices.Contains(needLeader, p.Kind) {
+			problems[i].Advice = "Fix this when the cluster has a leader again."
+		}
+	}
+	return slices.DeleteFunc(problems, func(p wire.Problem) bool { return p.Kind == wire.ProblemLost })
 }
 
 // WithoutRights returns what a caller learns who may read no node: only that writes fail.

@@ -173,3 +173,28 @@ func TestFewAgentsAnnounce(t *testing.T) {
 		}
 	}
 }
+
+// The record of lost servers, and findings of the last leader, outlive the quorum. Their advice must not.
+func TestNoAdviceNeedsAMissingLeader(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []wire.ProblemKind{
+		wire.ProblemNoLeader, wire.ProblemCutOff, wire.ProblemKeptOut, wire.ProblemNoMajority, wire.ProblemNotReady,
+	} {
+		reported := append(withSymptoms("c1", CAExpiring, NotSaved).Problems(),
+			wire.Problem{Kind: kind, StopsWrites: true, Text: "No leader.", Advice: "Start s2.", Others: []string{"s2"}},
+			wire.Problem{Kind: wire.ProblemDataDiffers, Node: "s1", Text: "s1 has other data.", Advice: "Delete its data."},
+			lostProblem(wire.LostServer{Node: "s3"}, ""))
+		var read wire.Failing
+		read.SetLost(wire.Losses{Servers: []wire.LostServer{{Node: "s3"}, {Node: "s4", Back: true}}, MayFail: 1})
+		read.SetProblems(Combine(reported, &read))
+		var advice []string
+		for _, p := range read.Problems {
+			advice = append(advice, p.Advice)
+		}
+		const later = "Fix this when the cluster has a leader again."
+		want := []string{"Start s2.", later, "Check the data_dir disk on c1.", later}
+		if !slices.Equal(advice, want) || read.Lost != nil || len(read.Nodes) > 0 {
+			t.Errorf("with %s, the advice is %q, and the lost servers are %v and %v", kind, advice, read.Lost, read.Nodes)
+		}
+	}
+}

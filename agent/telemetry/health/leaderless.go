@@ -87,6 +87,10 @@ func (v View) whyNoLeader() wire.Problem {
 	}
 	// There is no quorum, and every missing voter refuses connections.
 	p := count.problem()
+	if n := len(v.NonVoters); n > 0 {
+		p.Others = slices.Concat(p.Others, v.NonVoters)
+		p.Text += fmt.Sprintf(" %s %s no vote, and cannot help.", plural.List(v.NonVoters), plural.Pick(n, "has", "have"))
+	}
 	if !surelyStopped { // gossip is late, or a firewall rejects the connections
 		p.Advice = "Connections to " + plural.List(stopped) + " are refused. " +
 			"If a server is not running, start it. Otherwise, check the firewall."

@@ -128,6 +128,8 @@ func TestProblemsWithoutALeader(t *testing.T) {
 		return View{Self: Self{Name: "s1", HasNoConfig: true}, LiveServers: 2, BootstrapExpect: 3, Others: []Server{other}}
 	}
 	removed := voter("", isLeader, follows)
+	shrunk := voter("", stopped)
+	shrunk.NonVoters = []string{"s3"}
 	noDisk := voter("", isLeader, follows)
 	noDisk.Self.DiskErr = os.ErrClosed
 	removed.Self.Addr, removed.Self.Voter = "", false
@@ -136,6 +138,7 @@ func TestProblemsWithoutALeader(t *testing.T) {
 		want, says string
 	}{
 		"the others are stopped":    {voter("", stopped, stopped), "no-leader!", "1 of 3 servers is up, 2 are needed. Start s2 and s3."},
+		"after a removal":           {shrunk, "no-leader!", "1 of 2 servers is up, 2 are needed. s3 has no vote, and cannot help. Start s2."},
 		"a firewall may reject":     {voter("", rejected, rejected), "no-leader!", "Otherwise, check the firewall."},
 		"cut off":                   {voter("", silent, silent), "cut-off s1!", "no response from s2 and s3"},
 		"cut off a moment ago":      {voter("s2", silent, silent), "cut-off s1!", "no response from s2 and s3"},
