@@ -71,7 +71,7 @@ func (a *API) catalogDeregister(w http.ResponseWriter, r *request) error {
 // catalogDatacenters answers without an index, because the list does not come from the
 // state store.
 func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
-	req := &wire.DatacentersRequest{}
+	req := &wire.DatacentersRequest{OnlyReachable: r.q.flag("reachable")}
 	if err := a.parseReadOptions(r, cacheableRead, &req.QueryOptions); err != nil {
 		return err
 	}

@@ -577,10 +577,11 @@ func methodTable() map[string]method {
 			once: true,
 		},
 		"Catalog.ListDatacenters": {
-			callers:  data,
-			token:    free,
-			examples: called[[]string](&wire.DatacentersRequest{}),
-			ignores:  []*fieldList{notFromState, tokenUnused},
+			callers:     data,
+			token:       free,
+			examples:    called[[]string](&wire.DatacentersRequest{}),
+			ignores:     []*fieldList{notFromState, tokenUnused},
+			readsUnseen: []*fieldList{because("OnlyReachable", "it needs a datacenter that is down: see TestOnlyReachableDatacenters")},
 		},
 		"Catalog.ListNodes": {
 			callers:  data,

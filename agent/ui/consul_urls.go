@@ -35,7 +35,7 @@ func (u *UI) fromConsul(v *visit) string {
 	switch section {
 	case "": // the URL has only one part, which is a datacenter or "settings"
 		hasOnePart := len(parts) <= 2 // a trailing slash adds an empty part
-		isDatacenter := hasOnePart && slices.Contains(u.newPageData(v, u.pages[0]).Datacenters(), dc)
+		isDatacenter := hasOnePart && (dc == u.cfg.Datacenter || slices.Contains(v.datacenterList().names, dc))
 		if isDatacenter {
 			return u.pageURL("", "", dc)
 		}

@@ -3,6 +3,9 @@ package ui
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"net/http"
+	"net/url"
 	"slices"
 	"time"
 )
@@ -29,17 +32,86 @@ func (s pageData) In(dc string) string { return s.pageURL(s.Current(), "", dc) }
 // headerTimeout limits how long a page waits for each fact in its header. The page also works without them.
 const headerTimeout = time.Second
 
-// Datacenters returns the sorted names for the datacenter selector. If the servers do not answer, it uses their last answer.
-func (s pageData) Datacenters() []string {
-	ctx, cancel := context.WithTimeout(s.Visitor.r.Context(), headerTimeout)
-	defer cancel()
-	localVisit := visit{u: s.UI, r: s.Visitor.r.WithContext(ctx), loginToken: s.Visitor.loginToken}
-	var answer []string
-	if localVisit.get("/v1/catalog/datacenters", nil, &answer) == nil {
-		s.datacenters.Store(answer)
+// ForIdentity returns the page on which the header calls Identity. If the datacenter of the page is down, the header must not wait for
+// it, so the token is looked up in this agent's datacenter.
+func (s pageData) ForIdentity() pageData {
+	if s.Visitor.datacenterList().isDown(s.PageDatacenter()) {
+		s.Visitor = s.Visitor.inDatacenter(s.cfg.Datacenter)
 	}
-	known, _ := s.datacenters.Load().([]string)
-	names := append([]string{s.cfg.Datacenter, s.PageDatacenter()}, known...)
+	return s
+}
+
+// datacenterList is what the servers of this agent's datacenter last said about all datacenters. The API gives everybody the same
+// answer, so all visitors share it. A list is never changed.
+type datacenterList struct {
+	names, reachable []string
+	askedAt          time.Time // of the last attempt, which may have failed
+}
+
+func (l datacenterList) isDown(dc string) bool {
+	return slices.Contains(l.names, dc) && !slices.Contains(l.reachable, dc)
+}
+
+// datacenterListAge is how long a datacenterList is used. It limits the calls to the servers, however many pages are open.
+const datacenterListAge = 2 * time.Second
+
+// datacenterList returns a recent list or, if the servers do not answer, their last answer. Only one visit at a time waits for them.
+func (v *visit) datacenterList() datacenterList {
+	last := v.u.datacenters.Load()
+	list := *cmp.Or(last, &datacenterList{})
+	if time.Since(list.askedAt) < datacenterListAge {
+		return list
+	}
+	list.askedAt = time.Now()
+	if isFirst := v.u.datacenters.CompareAndSwap(last, &list); isFirst {
+		if fresh, err := v.askForDatacenters(); err == nil {
+			return fresh
+		}
+	}
+	return list
+}
+
+// askForDatacenters gets a new list, and stores it for all visitors. The servers answer without calling another datacenter.
+func (v *visit) askForDatacenters() (datacenterList, error) {
+	ctx, cancel := context.WithTimeout(v.r.Context(), headerTimeout)
+	defer cancel()
+	localVisit := visit{u: v.u, r: v.r.WithContext(ctx), loginToken: v.loginToken}
+	list := datacenterList{askedAt: time.Now()}
+	err := localVisit.get(datacentersPath, nil, &list.names)
+	if err == nil {
+		err = localVisit.get(datacentersPath, url.Values{"reachable": {""}}, &list.reachable)
+	}
+	if err == nil {
+		v.u.datacenters.Store(&list)
+	}
+	return list, err
+}
+
+const datacentersPath = "/v1/catalog/datacenters"
+
+// checkDatacenter returns an error if the servers say that they do not know the datacenter of the page. One that is down is known.
+func (v *visit) checkDatacenter() error {
+	if v.inOwnDatacenter() || slices.Contains(v.datacenterList().names, v.dc) {
+		return nil
+	}
+	// The datacenter may have joined a moment ago. If the servers do not answer, the page itself reports that.
+	if list, err := v.askForDatacenters(); err != nil || slices.Contains(list.names, v.dc) {
+		return nil
+	}
+	return failure{http.StatusNotFound,
+		fmt.Sprintf("There is no datacenter %q. Its name is misspelled, or its servers have left or have not joined yet.", v.dc)}
+}
+
+// datacenterLink is an entry of the datacenter switch.
+type datacenterLink struct {
+	Name string
+	Down bool // none of its servers responds to the servers of this agent's datacenter
+}
+
+// Datacenters returns the entries of the datacenter switch, sorted by name.
+func (s pageData) Datacenters() []datacenterLink {
+	list := s.Visitor.datacenterList()
+	names := append([]string{s.cfg.Datacenter}, list.names...)
 	slices.Sort(names)
-	return slices.Compact(names)
+	return convert(slices.Compact(names), func(name string) datacenterLink { return datacenterLink{name, list.isDown(name)} })
 }

@@ -3,12 +3,15 @@ package ui
 import (
 	"crypto/tls"
 	"html"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
 	"regexp"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 // twoDatacenters returns answers for each kind of page.
@@ -81,11 +84,76 @@ func TestFormsActInTheirDatacenter(t *testing.T) {
 	}
 }
 
+// switchOf returns the text of each link in the datacenter switch.
+func switchOf(w *httptest.ResponseRecorder) string {
+	links := strings.Join(captured(w, `<a id="datacenter-[^>]*>(.*?)</a>`), ", ")
+	return regexp.MustCompile(`<.*?>`).ReplaceAllString(links, "")
+}
+
 func TestSwitchOutlivesTheServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		u, a := pagesOf(t, twoDatacenters())
+		ask(u, near, "GET", "keys", nil, nil)
+		a.broken = datacentersPath
+		time.Sleep(datacenterListAge)
+		if got := switchOf(ask(u, near, "GET", "keys", nil, nil)); got != "dc1, dc2, dc3" {
+			t.Errorf("the switch has %s", got)
+		}
+		// Without the servers, nobody knows whether a datacenter exists.
+		if w := ask(u, near, "GET", "docs?dc=dc4", nil, nil); w.Code != http.StatusOK || switchOf(w) != "dc1, dc2, dc3" {
+			t.Errorf("an unlisted datacenter: status %d, and the switch has %s", w.Code, switchOf(w))
+		}
+	})
+}
+
+func TestHeaderMarksADatacenterWithoutAskingIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		u, a := pagesOf(t, twoDatacenters())
+		a.answers["GET /v1/acl/token/self"] = `{"Description":"team"}`
+		login := ask(u, near, "POST", "access", url.Values{"token": {"secret"}}, nil)
+		lists := 0
+		u.cfg.API = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Query().Get("dc") == "dc2" {
+				t.Errorf("the header asked for %s", r.URL)
+			}
+			if !r.URL.Query().Has("reachable") {
+				a.ServeHTTP(w, r)
+				return
+			}
+			lists++
+			io.WriteString(w, `["dc1","dc3"]`)
+		})
+		for range 20 {
+			w := ask(u, near, "GET", "docs?dc=dc2", nil, login)
+			if got := switchOf(w); w.Code != http.StatusOK || got != "dc1, dc2 down, dc3" {
+				t.Fatalf("status %d, and the switch has %s", w.Code, got)
+			}
+			wants(t, w, "<strong>team</strong>")
+			time.Sleep(datacenterListAge / 10)
+		}
+		if lists != 2 {
+			t.Errorf("the servers were asked %d times, want 2", lists)
+		}
+	})
+}
+
+func TestUnknownDatacenterIsNotFound(t *testing.T) {
 	u, a := pagesOf(t, twoDatacenters())
-	ask(u, near, "GET", "keys", nil, nil)
-	a.broken = "/v1/catalog/datacenters"
-	wants(t, ask(u, near, "GET", "keys", nil, nil), `<a href="/ui/keys?dc=dc3">dc3</a>`)
+	pages := []string{"services/web", "nodes/c1", "keys/f/a", "docs/guides/dns.md"}
+	for _, p := range u.pages {
+		pages = append(pages, p.Name)
+	}
+	for _, page := range pages {
+		w := ask(u, near, "GET", page+"?dc=nope", nil, nil)
+		if w.Code != http.StatusNotFound || switchOf(w) != "dc1, dc2, dc3" {
+			t.Errorf("%s: status %d, and the switch has %s", page, w.Code, switchOf(w))
+		}
+		wants(t, w, "There is no datacenter &#34;nope&#34;", `<a href="/ui/cluster"`)
+	}
+	a.answers["GET "+datacentersPath] = `["dc1","nope"]`
+	if w := ask(u, near, "GET", "keys?dc=NOPE", nil, nil); w.Code != http.StatusOK || switchOf(w) != "dc1, nope" {
+		t.Errorf("a datacenter that has just joined: status %d, and the switch has %s", w.Code, switchOf(w))
+	}
 }
 
 // A browser has one jar for all ports and schemes of a host.

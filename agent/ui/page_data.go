@@ -130,7 +130,11 @@ func (u *UI) newPageData(v *visit, p *page) pageData {
 func (u *UI) load(v *visit, p *page, subpath string) (s pageData, err error) {
 	s = u.newPageData(v, p)
 	s.Rest = subpath
-	s.Content, err = p.load(v, subpath)
+	if err = v.checkDatacenter(); err != nil {
+		s.DC = "" // the menu leads back to this agent's datacenter
+	} else {
+		s.Content, err = p.load(v, subpath)
+	}
 	if err != nil {
 		s.Content, s.Error, s.Denied = nil, err.Error(), denied(err)
 	}

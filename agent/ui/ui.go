@@ -68,7 +68,7 @@ type UI struct {
 	sessions sessions
 	formKey  [32]byte // signs the CSRF tokens of forms
 
-	datacenters atomic.Value // []string: the names of the datacenters, as the servers last listed them
+	datacenters atomic.Pointer[datacenterList]
 }
 
 // page is one kind of page. Its name is the first part of the path.

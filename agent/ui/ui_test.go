@@ -236,7 +236,7 @@ func wants(t *testing.T, w *httptest.ResponseRecorder, texts ...string) {
 // small returns the answers of a cluster with a server and a client.
 func small() map[string]string {
 	return map[string]string{
-		"GET /v1/health/failing": `{"Nodes":[],"Services":[]}`, "GET /v1/catalog/datacenters": `["dc1"]`, "GET /v1/status/leader": `"192.0.2.1:8300"`,
+		"GET /v1/health/failing": `{"Nodes":[],"Services":[]}`, "GET /v1/catalog/datacenters": `["dc1","dc2"]`, "GET /v1/status/leader": `"192.0.2.1:8300"`,
 		"GET /v1/agent/members": `[{"Name":"s1","Addr":"192.0.2.1","Status":1,"Tags":{"role":"consul","port":"8300","dc":"dc1"}},{"Name":"c1","Addr":"192.0.2.2","Status":1,"Tags":{"role":"node"}},
 			{"Name":"old","Addr":"192.0.2.3","Status":3,"Tags":{"role":"node"}}]`,
 	}
@@ -521,7 +521,7 @@ func large() map[string]string {
 	a, _ := json.Marshal(services)
 	b, _ := json.Marshal(nodes)
 	return map[string]string{"GET /v1/internal/ui/services": string(a), "GET /v1/internal/ui/nodes": string(b), "GET /v1/operator/autopilot/health": "{}",
-		"GET /v1/catalog/datacenters": `["dc1"]`, "GET /v1/agent/members": "[]"}
+		"GET /v1/catalog/datacenters": `["dc1","dc2"]`, "GET /v1/agent/members": "[]"}
 }
 
 func BenchmarkLargeCluster(b *testing.B) {

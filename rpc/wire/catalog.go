@@ -251,6 +251,8 @@ type DeregisterRequest struct {
 
 // DatacentersRequest is the request of Catalog.ListDatacenters.
 type DatacentersRequest struct {
+	// OnlyReachable leaves out the datacenters in which no server responds. Consul and older releases ignore it.
+	OnlyReachable bool `codec:",omitempty"`
 	QueryOptions
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"lictor/agent/server"
 	"lictor/agent/server/servertest"
+	"lictor/rpc"
 	"lictor/rpc/wire"
 )
 
@@ -131,6 +132,20 @@ func TestReadsOfNothing(t *testing.T) {
 	}
 	if got := servertest.AnswerTo[[]string](t, e, "Catalog.ListDatacenters", &wire.DatacentersRequest{}); !slices.Equal(got, []string{"dc1"}) {
 		t.Errorf("ListDatacenters: %v", got)
+	}
+}
+
+func TestOnlyReachableDatacenters(t *testing.T) {
+	t.Parallel()
+	r, router := servertest.OnlyLeader(t)
+	e := servertest.New(r, router, nil, servertest.Options{Datacenter: "dc1"})
+	router.SetServers("dc2", nil) // gossip has only failed servers there
+	router.SetServers("dc3", []rpc.Target{{Datacenter: "dc3", Name: "far", Addr: "127.0.0.1:1"}})
+	for only, want := range map[bool][]string{false: {"dc1", "dc2", "dc3"}, true: {"dc1", "dc3"}} {
+		req := &wire.DatacentersRequest{OnlyReachable: only}
+		if got := servertest.AnswerTo[[]string](t, e, "Catalog.ListDatacenters", req); !slices.Equal(got, want) {
+			t.Errorf("with OnlyReachable=%t: %v, want %v", only, got, want)
+		}
 	}
 }
 

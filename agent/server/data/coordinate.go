@@ -118,8 +118,11 @@ func (e *API) Datacenters() []string {
 	return slices.Compact(dcs)
 }
 
-func (e *API) listDatacenters(_ context.Context, _ *wire.DatacentersRequest, reply *[]string) error {
-	*reply = e.nearestDatacenters()
+// listDatacenters calls no other datacenter. The router knows which are reachable, because each server calls them every few seconds.
+func (e *API) listDatacenters(_ context.Context, req *wire.DatacentersRequest, reply *[]string) error {
+	*reply = slices.DeleteFunc(e.nearestDatacenters(), func(dc string) bool {
+		return req.OnlyReachable && dc != e.cfg.Datacenter && !e.cfg.Router.IsReachable(dc)
+	})
 	return nil
 }
 

@@ -90,8 +90,8 @@ func contents(t *testing.T, client *harness.Agent) {
 		"keys/folder/text":                 {"folder/text", "download"},
 		"keys/folder/%3Cscript%3Eattacked=1%3C%2Fscript%3E": {"00 01"},
 		"access":                     {"Access control is off"},
-		"?dc=none" + escaped(script): {"No path to datacenter"},
-		"cluster?dc=none":            {"No path to datacenter"},
+		"?dc=none" + escaped(script): {"There is no datacenter"},
+		"cluster?dc=none":            {"There is no datacenter"},
 		"none" + escaped(script):     {"There is no such page"},
 	} {
 		b.visit(page)
