@@ -24,8 +24,10 @@ type serverRow struct {
 }
 
 type clusterPage struct {
-	Lost        *losses // servers that are gone without having left; nil if there are none
-	Servers     []*serverRow
+	Outage      *outage
+	Lost        *losses      // servers that are gone without having left; nil if there are none
+	Servers     []*serverRow // only the leader knows them
+	ServerNodes []nodeRow    // the servers, according to the catalog or to gossip
 	Clients     int
 	Others      int // nodes that are not agents
 	Failing     []nodeRow
@@ -47,16 +49,21 @@ func (p *clusterPage) Count() int    { return len(p.Failing) + p.MoreFailing }
 func (p *clusterPage) Class() string { return stateClasses[p.Failing[0].Status] }
 
 func (u *UI) cluster(v *visit) (any, error) {
-	p := &clusterPage{}
-	nodes, err := v.catalog()
+	r, err := v.reader()
 	if err != nil {
 		return nil, err
 	}
-	p.Lost = v.losses()
-	// A visitor who may not read the health of the servers still gets the rest of the page.
-	var health struct{ Servers []*serverRow }
-	if err := v.get(healthPath, nil, &health); err != nil && statusOf(err) != http.StatusForbidden {
+	nodes, members, err := r.nodes()
+	if err != nil {
 		return nil, err
+	}
+	p := &clusterPage{Outage: r.outage, Lost: r.Lost}
+	var health struct{ Servers []*serverRow }
+	if r.outage == nil {
+		// A visitor who may not read the health of the servers still gets the rest of the page.
+		if err := r.get(healthPath, nil, &health); err != nil && statusOf(err) != http.StatusForbidden {
+			return nil, err
+		}
 	}
 	var newestIndex uint64
 	for _, s := range health.Servers {
@@ -77,6 +84,7 @@ func (u *UI) cluster(v *visit) (any, error) {
 		switch n.Role {
 		case "server":
 			isServer[n.Node] = true
+			p.ServerNodes = append(p.ServerNodes, n)
 			if at := slices.IndexFunc(p.Servers, func(s *serverRow) bool { return s.Name == n.Node }); at >= 0 {
 				p.Servers[at].Failed = n.Failed
 			}
@@ -86,19 +94,18 @@ func (u *UI) cluster(v *visit) (any, error) {
 			p.Others++
 		}
 	}
+	slices.SortFunc(p.ServerNodes, func(a, b nodeRow) int { return strings.Compare(a.Node, b.Node) })
 	slices.SortStableFunc(p.Failing, func(a, b nodeRow) int {
-		return cmp.Or(byState(a.Status, b.Status), strings.Compare(b.Failed[0].FailingSince(), a.Failed[0].FailingSince()))
+		return cmp.Or(byState(a.Status, b.Status), strings.Compare(b.Failed[0].FailingSince(), a.Failed[0].FailingSince()), strings.Compare(a.Node, b.Node))
 	})
 	p.Failing, p.MoreFailing = head(p.Failing, perPage)
-	members, err := v.members()
-	if err != nil {
-		return nil, err
-	}
 	for _, m := range members {
 		if m.Status == serf.StatusLeft && !p.Lost.has(m.Name) {
 			p.Left = append(p.Left, departedAgent{m.Name, u.cfg.LeftAt(m.Name)})
 		}
 	}
-	p.Map = v.drawDistances(isServer)
+	if r.outage == nil {
+		p.Map = r.drawDistances(isServer)
+	}
 	return p, nil
 }

@@ -49,12 +49,12 @@ const (
 
 // drawDistances returns the map. It returns nil if there are fewer than three coordinates, or if coordinates are turned off. The keys
 // of isServer are node names.
-func (v *visit) drawDistances(isServer map[string]bool) *distances {
+func (r *reader) drawDistances(isServer map[string]bool) *distances {
 	var coords []struct {
 		Node  string
 		Coord *coordinate.Coordinate
 	}
-	if err := v.get("/v1/coordinate/nodes", nil, &coords); err != nil || len(coords) < 3 {
+	if err := r.get("/v1/coordinate/nodes", nil, &coords); err != nil || len(coords) < 3 {
 		return nil
 	}
 	d := &distances{}

@@ -27,8 +27,8 @@ func (h lockSession) EndsWith() []string {
 }
 
 // lockSessionsOn returns the sessions of a node that the visitor may see, sorted by name.
-func (v *visit) lockSessionsOn(node string) (list []lockSession, err error) {
-	err = v.get("/v1/session/node/"+node, nil, &list)
+func (r *reader) lockSessionsOn(node string) (list []lockSession, err error) {
+	err = r.get("/v1/session/node/"+node, nil, &list)
 	slices.SortFunc(list, func(a, b lockSession) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
 	return list, err
 }

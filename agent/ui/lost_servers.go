@@ -11,13 +11,6 @@ import (
 // because Raft and the catalog soon forget a server that is gone.
 type losses struct{ wire.Losses }
 
-// losses returns nil if no server is lost, or if that is not known.
-func (v *visit) losses() *losses {
-	var f struct{ Lost *losses }
-	v.get(failingPath, withExplain(noEntries("CheckID")), &f) // after an error, f.Lost stays nil
-	return f.Lost
-}
-
 // has reports whether a node is one of the lost servers. l may be nil.
 func (l *losses) has(node string) bool {
 	return l != nil && slices.ContainsFunc(l.Servers, func(s wire.LostServer) bool { return wire.SameName(s.Node, node) })

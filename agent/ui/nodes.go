@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/serf/coordinate"
+	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/encryption"
 	"lictor/rpc/wire"
@@ -24,6 +25,19 @@ type node struct {
 	Meta          map[string]string
 	Checks        []check
 	Services      []nodeService
+
+	// These fields are set only during an outage: see withGossip.
+	Gossip     string `json:"-"` // the state of the agent in gossip; "" if it is unknown
+	gossipRole string // set if only gossip knows the node
+}
+
+// markDown records that the node's agent has failed, unless the catalog says so already.
+func (n *node) markDown() {
+	n.Checks = slices.DeleteFunc(n.Checks, func(c check) bool { return c.CheckID == wire.SerfHealth && c.Status == wire.HealthPassing })
+	if !slices.ContainsFunc(n.Checks, func(c check) bool { return c.CheckID == wire.SerfHealth }) {
+		n.Checks = append(n.Checks, check{FailingCheck: downCheck(n.Node)})
+		markMaintenance(n.Checks)
+	}
 }
 
 type nodeService struct {
@@ -47,6 +61,8 @@ func (n *node) version() string {
 
 func (n *node) role() string {
 	switch {
+	case n.gossipRole != "":
+		return n.gossipRole
 	case slices.ContainsFunc(n.Services, func(s nodeService) bool { return s.Service == wire.ConsulService }):
 		return "server"
 	case n.version() != "" || slices.ContainsFunc(n.Checks, func(c check) bool { return c.CheckID == wire.SerfHealth }):
@@ -64,26 +80,31 @@ func (n *node) userMeta() map[string]string {
 
 const nodesPath = "/v1/internal/ui/nodes"
 
-// catalog returns all nodes.
-func (v *visit) catalog() (nodes []*node, err error) {
-	err = v.get(nodesPath, nil, &nodes)
+// nodes returns all nodes, and the members of the gossip pool.
+func (r *reader) nodes() (nodes []*node, members []serf.Member, err error) {
+	if err := r.getSubject(nodesPath, &nodes); err != nil {
+		return nil, nil, err
+	}
 	for _, n := range nodes {
 		markMaintenance(n.Checks)
 	}
-	return nodes, err
+	members, err = r.members()
+	if err != nil {
+		return nil, nil, err
+	}
+	if r.lacksCatalog() && len(members) == 0 {
+		return nil, nil, r.outage.unknown("the nodes")
+	}
+	return r.withGossip(nodes, members), members, nil
 }
 
 // announcements returns, by node name, what each agent that has not left announces in its gossip tags.
-func (v *visit) announcements() (map[string]*wire.EncryptionRow, error) {
-	members, err := v.members()
-	if err != nil {
-		return nil, err
-	}
+func announcements(members []serf.Member) map[string]*wire.EncryptionRow {
 	byName := map[string]*wire.EncryptionRow{}
 	for _, row := range encryption.Announced(members) {
 		byName[row.Node] = &row
 	}
-	return byName, nil
+	return byName
 }
 
 // IsList tells the template that it shows one node, and not the list.
@@ -92,10 +113,11 @@ func (*nodePage) IsList() bool { return false }
 type nodeRow struct {
 	*node
 	Role, Version string
-	Status        string  // the worst state of the node's own checks; "" if it has none
-	Failed        []check // the node's own checks that fail
+	Status        string  // the worst state of the checks that the row covers; "" if there are none
+	Failed        []check // those of the checks that fail, the worst first
 }
 
+// row returns the node with its own checks.
 func (n *node) row() nodeRow {
 	r := nodeRow{node: n, Role: n.role(), Version: n.version()}
 	if checks := n.nodeChecks(); len(checks) > 0 {
@@ -103,6 +125,24 @@ func (n *node) row() nodeRow {
 	}
 	return r
 }
+
+// rowWithServices returns the node with its own checks and those of its services. Of the checks that maintenance mode covers, it keeps
+// only the one with the reason. A service in maintenance does not change the state of its node.
+func (n *node) rowWithServices() nodeRow {
+	r := n.row()
+	r.Failed = slices.DeleteFunc(failing(n.Checks), func(c check) bool { return c.Maintenance && !c.IsReason() })
+	switch {
+	case len(r.Failed) > 0 && !r.Failed[0].Maintenance:
+		r.Status = r.Failed[0].Status
+	case r.Status == "" && len(n.Checks) > 0:
+		r.Status = wire.HealthPassing
+	}
+	return r
+}
+
+// Reasons returns the first checks that fail, and More the number of the others.
+func (r nodeRow) Reasons() []check { return r.Failed[:min(len(r.Failed), maxReasons)] }
+func (r nodeRow) More() int        { return max(0, len(r.Failed)-maxReasons) }
 
 func (r nodeRow) Class() string { return stateClasses[r.Status] }
 
@@ -112,25 +152,34 @@ func (r nodeRow) texts() []string {
 	for _, s := range r.Services {
 		texts = append(texts, s.Service)
 	}
+	for _, c := range r.Failed {
+		texts = append(texts, c.Name, c.Word(), c.Why())
+	}
 	for name, value := range r.userMeta() {
 		texts = append(texts, name+"="+value)
 	}
 	return texts
 }
 
+// nodeList is the list of all nodes.
+type nodeList struct {
+	*listPage[nodeRow]
+	Outage *outage
+}
+
 func (u *UI) nodes(v *visit, name string) (any, error) {
+	read, err := v.reader()
+	if err != nil {
+		return nil, err
+	}
 	if name != "" {
-		return u.node(v, name)
+		return u.node(read, name)
 	}
-	all, err := v.catalog()
+	all, members, err := read.nodes()
 	if err != nil {
 		return nil, err
 	}
-	agents, err := v.announcements()
-	if err != nil {
-		return nil, err
-	}
-	rows := convert(all, (*node).row)
+	rows, agents := convert(all, (*node).rowWithServices), announcements(members)
 	for i, r := range rows {
 		if a := agents[r.Node]; a != nil {
 			rows[i].Version = cmp.Or(a.Build, r.Version)
@@ -139,16 +188,18 @@ func (u *UI) nodes(v *visit, name string) (any, error) {
 	p := newList(v, rows, func(a, b nodeRow) int {
 		return cmp.Or(byState(a.Status, b.Status), trueFirst(a.Role == "server", b.Role == "server"), strings.Compare(a.Node, b.Node))
 	})
-	p.Lost = v.losses()
-	return p, nil
+	p.Lost = read.Lost
+	return nodeList{p, read.outage}, nil
 }
 
 // nodePage is a node with everything that runs on it.
 type nodePage struct {
+	Outage                 *outage
 	Lost                   *losses // set only if this node is a lost server: one that is gone without having left
 	Name, Address, Version string  // "" for a lost server that the catalog no longer has
 	Status                 string  // the worst of all checks; "" if there are none
 	Role                   string
+	Gossip                 string              // the state of the agent in gossip; set only during an outage
 	RoundTrip              string              // round-trip time from this agent; "" if it is unknown
 	Agent                  *wire.EncryptionRow // what the node announces in gossip; nil if it is not in the member list, or has left
 	ReportAge              string              // set only if the node's own encryption report has replaced the gossip tags in Agent
@@ -160,6 +211,9 @@ type nodePage struct {
 	SessionsError          string // why Sessions could not be read
 	pagination                    // for the list Sessions
 }
+
+// HasCatalog reports whether the services, checks and sessions of the node are known.
+func (p *nodePage) HasCatalog() bool { return p.Outage == nil || p.Outage.HasCatalog }
 
 func (p *nodePage) Class() string { return stateClasses[p.Status] }
 
@@ -184,24 +238,34 @@ func watchNodes(_ *visit, name string) (string, url.Values) {
 }
 
 // node returns the page of one node. A lost server has a page even if the catalog no longer has it.
-func (u *UI) node(v *visit, name string) (any, error) {
-	lost := v.losses()
+func (u *UI) node(r *reader, name string) (any, error) {
+	lost := r.Lost
 	if !lost.has(name) {
 		lost = nil
 	}
-	var n node
-	switch err := v.get(nodePath+name, nil, &n); {
-	case statusOf(err) == http.StatusNotFound && lost != nil:
-		return &nodePage{Lost: lost}, nil
-	case statusOf(err) == http.StatusNotFound && v.Filtered:
-		return nil, failure{http.StatusForbidden, fmt.Sprintf("There is no node %q, or you do not have permission to view it.", name)}
-	case statusOf(err) == http.StatusNotFound:
-		return nil, failure{http.StatusNotFound, fmt.Sprintf("There is no node %q.", name)}
-	case err != nil:
+	var n *node
+	if err := r.getSubject(nodePath+name, &n); err != nil && statusOf(err) != http.StatusNotFound {
 		return nil, err
 	}
-	markMaintenance(n.Checks)
-	p := &nodePage{Lost: lost, Name: n.Node, Address: n.Address, Version: n.version(), Role: n.role(),
+	members, err := r.members()
+	if err != nil {
+		return nil, err
+	}
+	var found []*node
+	if n != nil {
+		markMaintenance(n.Checks)
+		found, name = []*node{n}, n.Node
+	}
+	members = slices.DeleteFunc(members, func(m serf.Member) bool { return !wire.SameName(m.Name, name) })
+	switch found = r.withGossip(found, members); {
+	case len(found) > 0:
+		n = found[0]
+	case lost != nil:
+		return &nodePage{Outage: r.outage, Lost: lost}, nil
+	default:
+		return nil, r.notFound(fmt.Sprintf("node %q", name))
+	}
+	p := &nodePage{Outage: r.outage, Lost: lost, Name: n.Node, Address: n.Address, Version: n.version(), Role: n.role(), Gossip: n.Gossip,
 		Meta: n.userMeta(), Failed: failing(n.Checks), Checks: sortWorstFirst(n.nodeChecks())}
 	if len(n.Checks) > 0 {
 		p.Status = sortWorstFirst(n.Checks)[0].effectiveState()
@@ -211,38 +275,34 @@ func (u *UI) node(v *visit, name string) (any, error) {
 		p.Services = append(p.Services, nodeInstance{s.ID, s.Service, hostPort(cmp.Or(s.Address, n.Address), s.Port), worst(checks)})
 	}
 	slices.SortFunc(p.Services, func(a, b nodeInstance) int { return cmp.Or(byState(a.Status, b.Status), strings.Compare(a.ID, b.ID)) })
-	sessions, err := v.lockSessionsOn(n.Node)
+	sessions, err := r.lockSessionsOn(n.Node)
 	if err != nil {
 		p.SessionsError = err.Error()
 	}
-	p.Sessions, p.pagination = paginate(v.r.URL, sessions)
-	agents, err := v.announcements()
-	if err != nil {
-		return nil, err
-	}
-	p.Agent = agents[n.Node]
+	p.Sessions, p.pagination = paginate(r.v.r.URL, sessions)
+	p.Agent = announcements(members)[n.Node]
 	if p.Agent != nil {
 		p.Version = cmp.Or(p.Agent.Build, p.Version)
 		p.replaceStaleTags(u.cfg.Reports())
 	}
-	if v.inOwnDatacenter() {
-		p.RoundTrip = v.distance(n.Node)
+	if r.v.inOwnDatacenter() && r.outage == nil {
+		p.RoundTrip = r.distance(n.Node)
 	}
 	return p, nil
 }
 
 // distance returns the round-trip time between this agent and another one, or "" if it is unknown.
-func (v *visit) distance(otherNode string) string {
+func (r *reader) distance(otherNode string) string {
 	var coords [2]*coordinate.Coordinate
-	for i, name := range []string{v.u.cfg.Node, otherNode} {
+	for i, name := range []string{r.v.u.cfg.Node, otherNode} {
 		var list []struct{ Coord *coordinate.Coordinate }
-		if err := v.get("/v1/coordinate/node/"+name, nil, &list); err != nil || len(list) == 0 { // coordinates may be turned off
+		if err := r.get("/v1/coordinate/node/"+name, nil, &list); err != nil || len(list) == 0 { // coordinates may be turned off
 			return ""
 		}
 		coords[i] = list[0].Coord
 	}
 	own, other := coords[0], coords[1]
-	if otherNode == v.u.cfg.Node || own == nil || other == nil || !own.IsCompatibleWith(other) {
+	if otherNode == r.v.u.cfg.Node || own == nil || other == nil || !own.IsCompatibleWith(other) {
 		return ""
 	}
 	return fmt.Sprint(own.DistanceTo(other).Round(10 * time.Microsecond))

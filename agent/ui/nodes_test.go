@@ -90,3 +90,35 @@ func TestLabelsDoNotOverlap(t *testing.T) {
 		boxes = append(boxes, box)
 	}
 }
+
+func TestListOfNodesShowsServiceChecks(t *testing.T) {
+	u, a := pagesOf(t, small())
+	node := func(name string, checks ...string) string {
+		for i, c := range checks {
+			checks[i] = fmt.Sprintf(`{"Node":%q,%s}`, name, c)
+		}
+		return fmt.Sprintf(`{"Node":%q,"Checks":[%s]}`, name, strings.Join(checks, ","))
+	}
+	const (
+		alive       = `"CheckID":"serfHealth","Status":"passing"`
+		webDown     = `"ServiceID":"web","ServiceName":"web","Name":"answers","Status":"critical","Output":"connection refused"`
+		webResting  = `"CheckID":"_service_maintenance:web","ServiceID":"web","ServiceName":"web","Status":"critical","Notes":"deployment"`
+		dbSlow      = `"ServiceID":"db","ServiceName":"db","Name":"latency","Status":"warning"`
+		nodeResting = `"CheckID":"_node_maintenance","Status":"critical","Notes":"new disk"`
+	)
+	a.answers["GET "+nodesPath] = "[" + strings.Join([]string{node("well", alive), node("broken", alive, webDown), node("external", webDown),
+		node("deploying", alive, webDown, webResting), node("slow", alive, webDown, webResting, dbSlow), node("resting", alive, webDown, nodeResting)}, ",") + "]"
+	for query, want := range map[string]string{
+		"": "broken external slow resting deploying well", "status=bad": "broken external", "status=fair": "slow", "status=planned": "resting",
+		"status=good": "deploying well", "q=refused": "broken external", "q=critical": "broken external", "q=latency": "slow", "q=deployment": "slow deploying",
+	} {
+		var got []string
+		for _, found := range regexp.MustCompile(`href="/ui/nodes/(\w+)"`).FindAllStringSubmatch(ask(u, near, "GET", "nodes?"+query, nil, nil).Body.String(), -1) {
+			got = append(got, found[1])
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%q finds %q, want %q", query, got, want)
+		}
+	}
+	wants(t, ask(u, near, "GET", "nodes?q=broken", nil, nil), `<a href="/ui/services/web">web</a> <span class="bad">answers: critical</span>`, "connection refused")
+}

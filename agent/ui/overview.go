@@ -3,7 +3,6 @@ package ui
 import (
 	"cmp"
 	"net"
-	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
@@ -27,8 +26,8 @@ type overview struct {
 	Encryption *encryption.Conclusion // nil unless the visitor may see all members of the datacenter
 	ReportsAge string                 // the age of the agents' encryption reports that Encryption sums up; "" if it is based on gossip tags
 
+	Outage                  *outage
 	Problems, Notices       wire.Problems
-	CatalogNotRead          bool    // the Problems have kept all servers from reading the catalog
 	Lost                    *losses // servers that are gone without having left; nil if there are none
 	Services, Nodes         []unhealthy
 	MoreServices, MoreNodes int // how many more fail than the page shows
@@ -134,21 +133,15 @@ func withExplain(query url.Values) url.Values {
 
 // overview returns the front page. If the servers of this agent's datacenter do not answer, the page still shows what gossip knows.
 func (u *UI) overview(v *visit) (any, error) {
-	p := &overview{}
-	var report struct {
-		Services, Nodes   []unhealthy
-		NodesNotRead      int
-		Problems, Notices wire.Problems
-		CatalogNotRead    bool
-		Lost              *losses
+	r, err := v.diagnose(url.Values{})
+	if err != nil {
+		return nil, err
 	}
-	if err := v.get(failingPath, withExplain(url.Values{}), &report); err != nil {
-		if statusOf(err) < http.StatusInternalServerError || !v.inOwnDatacenter() {
-			return nil, err
-		}
-		p.ServersError = err.Error() // gossip still knows something
+	report := r.diagnosis
+	p := &overview{Outage: r.outage, Lost: report.Lost, Notices: report.Notices}
+	if r.serversErr != nil {
+		p.ServersError = r.serversErr.Error()
 	}
-	p.Lost, p.Notices, p.CatalogNotRead = report.Lost, report.Notices, report.CatalogNotRead
 	// The lost servers have the same card as on the other pages.
 	p.Problems = slices.DeleteFunc(slices.Clone(report.Problems), func(problem wire.Problem) bool {
 		return problem.Kind == wire.ProblemLost && p.Lost.has(problem.Node)
@@ -167,27 +160,27 @@ func (u *UI) overview(v *visit) (any, error) {
 	p.NodesNotRead = report.NodesNotRead
 	var leader string
 	// If writes fail, further requests would block on the servers.
-	serversWork := p.ServersError == "" && !p.Problems.StopWrites()
+	serversWork := r.outage == nil && !p.Problems.StopWrites()
 	if serversWork {
-		v.get("/v1/status/leader", nil, &leader) // the page is worth reading without this answer, too
+		r.get("/v1/status/leader", nil, &leader) // the page is worth reading without this answer, too
 	}
 	if !v.inOwnDatacenter() {
 		p.Unknown = !serversWork
 		if serversWork {
-			p.countRemoteNodes(v, leader)
+			p.countRemoteNodes(r, leader)
 		}
 		return p, nil
 	}
-	members, err := v.members()
+	members, err := r.members()
 	if err != nil && len(p.Problems) == 0 {
 		return nil, err
 	}
-	p.Unknown = err != nil // without servers, this agent may be unable to check the visitor's token
+	p.Unknown = err != nil || !serversWork && len(members) == 0 // without servers, this agent may be unable to check the visitor's token
 	p.countMembers(members, leader)
-	if p.ServersError != "" || p.CatalogNotRead {
+	if r.outage != nil {
 		p.addFailedMembers(members)
 	}
-	seesAllMembers := len(members) > 0 && !v.lastFiltered // v.members has set lastFiltered if ACLs hide a member
+	seesAllMembers := len(members) > 0 && !v.lastFiltered // r.members has set lastFiltered if ACLs hide a member
 	if seesAllMembers {
 		p.concludeEncryption(u.cfg.Reports(), members)
 	}
@@ -212,13 +205,17 @@ func (p *overview) countMembers(members []serf.Member, leaderAddr string) {
 	}
 }
 
-// addFailedMembers lists the members that gossip knows as failed, for a page that could not read the catalog.
+// addFailedMembers lists the members that gossip knows as failed, and that the page does not show yet. Without a leader, the catalog
+// does not learn of them.
 func (p *overview) addFailedMembers(members []serf.Member) {
+	slices.SortFunc(members, func(a, b serf.Member) int { return cmp.Compare(a.Name, b.Name) })
+	known := slices.Concat(p.Nodes, p.Maintenance)
 	for _, m := range members {
-		if m.Status == serf.StatusFailed && len(p.Nodes) < maxUnhealthy {
+		isShown := p.Lost.has(m.Name) || slices.ContainsFunc(known, func(t unhealthy) bool { return wire.SameName(t.Node, m.Name) })
+		if m.Status == serf.StatusFailed && !isShown && len(p.Nodes) < maxUnhealthy {
 			down := unhealthy{Node: m.Name}
 			const maxChecks = 1
-			down.Add(wire.FailingCheck{Node: m.Name, Name: "gossip", Status: wire.HealthCritical, Output: "the agent is not responding"}, maxChecks)
+			down.Add(downCheck(m.Name), maxChecks)
 			p.Nodes = append(p.Nodes, down)
 		}
 	}
@@ -236,13 +233,13 @@ func (p *overview) concludeEncryption(reports *encryption.Gathered, members []se
 
 // countRemoteNodes counts the nodes of another datacenter. This agent knows only the members of its own datacenter, and
 // reading the whole catalog of another one for each render would be too costly.
-func (p *overview) countRemoteNodes(v *visit, leader string) {
+func (p *overview) countRemoteNodes(r *reader, leader string) {
 	var servers []struct {
 		Node, Address   string
 		TaggedAddresses map[string]string
 		ServicePort     int
 	}
-	err := v.get("/v1/catalog/service/"+wire.ConsulService, nil, &servers)
+	err := r.get("/v1/catalog/service/"+wire.ConsulService, nil, &servers)
 	p.Unknown = err != nil && !denied(err)
 	p.Servers = len(servers)
 	for _, s := range servers {
@@ -254,20 +251,8 @@ func (p *overview) countRemoteNodes(v *visit, leader string) {
 	var answer struct {
 		Usage map[string]struct{ Nodes int }
 	}
-	v.get("/v1/operator/usage", nil, &answer)
+	r.get("/v1/operator/usage", nil, &answer)
 	for _, usage := range answer.Usage { // only this datacenter
 		p.Others = max(0, usage.Nodes-p.Servers)
 	}
-}
-
-// members returns the members of the gossip pool that the visitor may see. This agent knows only those of its datacenter.
-func (v *visit) members() (list []serf.Member, err error) {
-	if !v.inOwnDatacenter() {
-		return nil, nil
-	}
-	err = v.get("/v1/agent/members", nil, &list)
-	if denied(err) {
-		return nil, nil
-	}
-	return list, err
 }

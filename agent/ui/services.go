@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"net"
-	"net/http"
 	"net/url"
 	"regexp"
 	"slices"
@@ -59,12 +58,19 @@ func watchServices(_ *visit, name string) (string, url.Values) {
 const servicePath = "/v1/health/service/"
 
 func (u *UI) services(v *visit, name string) (any, error) {
+	r, err := v.reader()
+	if err != nil {
+		return nil, err
+	}
 	if name != "" {
-		return u.service(v, name)
+		return u.service(r, name)
 	}
 	var all []serviceRow
-	if err := v.get("/v1/internal/ui/services", nil, &all); err != nil {
+	if err := r.getSubject("/v1/internal/ui/services", &all); err != nil {
 		return nil, err
+	}
+	if r.lacksCatalog() {
+		return nil, r.outage.unknown("the services")
 	}
 	order := requestedOrder(v.r.URL, "health", "name")
 	list := newList(v, all, func(a, b serviceRow) int {
@@ -74,12 +80,13 @@ func (u *UI) services(v *visit, name string) (any, error) {
 		}
 		return cmp.Or(order.directed(byState(a.Status(), b.Status())), byName)
 	})
-	return serviceList{list, order.heading(v.r.URL, "name"), order.heading(v.r.URL, "health")}, nil
+	return serviceList{list, r.outage, order.heading(v.r.URL, "name"), order.heading(v.r.URL, "health")}, nil
 }
 
 // serviceList is the list of all services.
 type serviceList struct {
 	*listPage[serviceRow]
+	Outage           *outage
 	ByName, ByHealth sortHeading
 }
 
@@ -123,6 +130,7 @@ func (i instance) Status() string { return worst(i.Checks) }
 func (i instance) Class() string  { return stateClasses[i.Status()] }
 
 type servicePage struct {
+	Outage      *outage
 	Name        string
 	Class       string // the CSS class of the worst instance
 	Count       int
@@ -134,13 +142,13 @@ type servicePage struct {
 	Curl     string
 }
 
-func (u *UI) service(v *visit, name string) (any, error) {
+func (u *UI) service(r *reader, name string) (any, error) {
 	var list []instance
-	if err := v.get(servicePath+name, nil, &list); err != nil {
+	if err := r.getSubject(servicePath+name, &list); err != nil {
 		return nil, err
 	}
 	if len(list) == 0 {
-		return nil, failure{http.StatusNotFound, fmt.Sprintf("There is no service %q.", name)}
+		return nil, r.notFound(fmt.Sprintf("service %q", name))
 	}
 	for _, i := range list {
 		markMaintenance(i.Checks)
@@ -150,8 +158,8 @@ func (u *UI) service(v *visit, name string) (any, error) {
 		return cmp.Or(byState(a.Status(), b.Status()), strings.Compare(a.Node.Node, b.Node.Node),
 			strings.Compare(a.Service.ID, b.Service.ID))
 	})
-	p := &servicePage{Name: name, Class: list[0].Class(), Count: len(list)}
-	query := v.r.URL.Query()
+	p := &servicePage{Outage: r.outage, Name: name, Class: list[0].Class(), Count: len(list)}
+	query := r.v.r.URL.Query()
 	// If the URL names an instance with ?node and ?instance, that instance is open and comes first.
 	for n, i := range list {
 		list[n].Open = wire.SameName(i.Node.Node, query.Get("node")) && wire.SameName(i.Service.ID, query.Get("instance"))
@@ -164,8 +172,8 @@ func (u *UI) service(v *visit, name string) (any, error) {
 			p.Maintenance++
 		}
 	}
-	p.Instances, p.pagination = paginate(v.r.URL, list)
-	p.setLookups(v)
+	p.Instances, p.pagination = paginate(r.v.r.URL, list)
+	p.setLookups(r.v)
 	return p, nil
 }
 

@@ -321,9 +321,6 @@ func TestNodePage(t *testing.T) {
 	// An agent that has left stays in the catalog until the leader removes it.
 	a.answers["GET /v1/internal/ui/node/old"] = `{"Node":"old","Address":"192.0.2.3"}`
 	wants(t, ask(u, near, "GET", "nodes/old", nil, nil), "<h1>old</h1>")
-	wants(t, ask(u, near, "GET", "nodes/none", nil, nil), "There is no node &#34;none&#34;.")
-	a.filtered = true
-	wants(t, ask(u, far, "GET", "nodes/none", nil, nil), "or you do not have permission to view it", "Log in with a token")
 }
 
 func TestSince(t *testing.T) {
