@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"bytes"
 	"net/http"
 	"time"
 
@@ -118,5 +119,22 @@ func (a *API) sessionList(w http.ResponseWriter, r *request) error {
 }
 
 func (a *API) sessionNode(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plainRead, wire.MethodSessionNodeSessions, r.nodeRequest(), encodeSessions)
+	req := r.nodeRequest()
+	req.WithLocks = r.q.flag("locks")
+	if err := a.parseReadOptions(r, plainRead, req.Options()); err != nil {
+		return err
+	}
+	const method = wire.MethodSessionNodeSessions
+	return a.serveRead(w, r, plainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetcher(a, method, encodeSessionsWithLocks)})
+}
+
+// encodeSessionsWithLocks adds the field LockedKeys to each session, if the servers have sent the locks.
+func encodeSessionsWithLocks(a *API, reply *wire.IndexedSessions) (*reads.Answer, error) {
+	if reply.Locks == nil {
+		return encodeSessions(a, reply)
+	}
+	return listAnswer(a, reply, reply.Sessions, func(b []byte, s *wire.Session) []byte {
+		b = bytes.TrimSuffix(answers.AppendSession(b, s), []byte("}"))
+		return append(answers.AppendStrings(append(b, `,"LockedKeys":`...), orEmpty(reply.Locks[s.ID])), '}')
+	}), nil
 }

@@ -56,6 +56,7 @@ var commonlyIgnored = []*fieldList{
 	{"*", "Source.Ip", "only a prepared query can sort by the distance from an address"},
 	{"PreparedQuery.*", "Agent.Ip", "the address of the client is in Source"},
 	{"*", "NodeOnly", "the answer has no list of services to leave out, or is asked for because of that list"},
+	{"*", "WithLocks", "only sessions hold locks"},
 	{"*", "IndexOnly", "only the reply of Health.ServiceNodes has an Epoch, without which the caller takes the instances"},
 	{"Health.*", "ServiceAddress", "only the catalog finds instances by their address"},
 	{"ACL.*", "Create", "a clone is always new, and the ID or the name says whether other objects are"},

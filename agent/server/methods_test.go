@@ -1284,6 +1284,7 @@ func methodTable() map[string]method {
 			callers:  data,
 			token:    need{rules: `session "n1" { policy = "read" }`, req: nodeN1, seen: sessions},
 			examples: called[wire.IndexedSessions](ofNode),
+			uses:     []string{"WithLocks"},
 			waits:    []wait{{&wire.NodeSpecificRequest{Node: "n1"}, []string{"session s1", "end node n1"}}},
 		},
 

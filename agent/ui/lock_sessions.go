@@ -2,6 +2,7 @@ package ui
 
 import (
 	"cmp"
+	"net/url"
 	"slices"
 	"time"
 )
@@ -14,7 +15,18 @@ type lockSession struct {
 	LockDelay                     time.Duration
 	NodeChecks, Checks            []string // older servers have only Checks
 	ServiceChecks                 []struct{ ID string }
+	LockedKeys                    []string // those that the visitor may see; nil if the servers do not tell
 }
+
+// keysPerSession is how many of its keys a page names for one session.
+const keysPerSession = 20
+
+// KnowsKeys reports whether the servers have said which keys the session has locked.
+func (h lockSession) KnowsKeys() bool { return h.LockedKeys != nil }
+
+// Keys returns the first keys that the session has locked, and MoreKeys the number of the others.
+func (h lockSession) Keys() []string { return h.LockedKeys[:min(len(h.LockedKeys), keysPerSession)] }
+func (h lockSession) MoreKeys() int  { return max(0, len(h.LockedKeys)-keysPerSession) }
 
 // EndsWith returns the IDs of the checks whose failure invalidates the session.
 func (h lockSession) EndsWith() []string {
@@ -28,7 +40,7 @@ func (h lockSession) EndsWith() []string {
 
 // lockSessionsOn returns the sessions of a node that the visitor may see, sorted by name.
 func (r *reader) lockSessionsOn(node string) (list []lockSession, err error) {
-	err = r.get("/v1/session/node/"+node, nil, &list)
+	err = r.get("/v1/session/node/"+node, url.Values{"locks": {""}}, &list)
 	slices.SortFunc(list, func(a, b lockSession) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID)) })
 	return list, err
 }

@@ -55,6 +55,10 @@ func TestFromALockToItsHolder(t *testing.T) {
 	a.answers["GET /v1/session/node/c1"] = a.answers["GET /v1/session/info/abc"]
 	wants(t, ask(u, near, "GET", "keys/lock?dc=dc2", nil, nil), `<a href="/ui/nodes/c1?dc=dc2#session-abc">backup on c1</a>`, "The session that holds the lock will lose it")
 	wants(t, ask(u, near, "GET", "nodes/c1", nil, nil), `id="session-abc"`, "backup", "within 30s", "if serfHealth fails", "deleted, and cannot be locked for 15s")
+	lacks(t, ask(u, near, "GET", "nodes/c1", nil, nil), "locked no keys") // these servers do not tell
+
+	a.answers["GET /v1/session/node/c1"] = `[{"ID":"a","LockedKeys":[]},{"ID":"b","LockedKeys":["jobs/a b"` + strings.Repeat(`,"x"`, keysPerSession) + `]}]`
+	wants(t, ask(u, near, "GET", "nodes/c1?dc=dc2", nil, nil), "It has locked no keys", `<a href="/ui/keys/jobs/a%20b?dc=dc2">jobs/a b</a>`, "and 1 more key")
 }
 
 func TestDayOfTheCertificate(t *testing.T) {

@@ -127,5 +127,7 @@ type SessionSpecificRequest struct {
 // IndexedSessions is the reply of the Session methods that read.
 type IndexedSessions struct {
 	Sessions []*Session
+	// Locks has the keys that each of the Sessions has locked, by its ID: see NodeSpecificRequest.WithLocks. The index does not cover them.
+	Locks map[string][]string `json:",omitempty" codec:",omitempty"`
 	QueryMeta
 }

@@ -79,7 +79,21 @@ func seesSessionsOf(a *call.Asker, req *wire.NodeSpecificRequest) bool {
 
 func hideSessions(a *call.Asker, r *wire.IndexedSessions) (hidSome bool) {
 	r.Sessions, hidSome = call.Keep(a, r.Sessions, func(a *call.Asker, s *wire.Session) bool { return a.May(acl.Session, s.Node, acl.Read) })
+	if r.Locks == nil {
+		return hidSome
+	}
+	visible := make(map[string][]string, len(r.Sessions)) // without the hidden sessions
+	for _, s := range r.Sessions {
+		keys, hidKeys := call.Keep(a, r.Locks[s.ID], mayDiscoverKey)
+		visible[s.ID], hidSome = keys, hidSome || hidKeys
+	}
+	r.Locks = visible
 	return hidSome
+}
+
+// mayDiscoverKey reports whether the caller may learn the name of a key that it has not asked for.
+func mayDiscoverKey(a *call.Asker, key string) bool {
+	return a.May(acl.Key, key, acl.Read) && mayList(a, key) == nil
 }
 
 // isNamedQuery reports whether a prepared query is protected by the ACL rules for its name. A template always is, even with an

@@ -157,5 +157,11 @@ func (e *API) sessionList(s *state.Store, ws state.WatchSet, _ *wire.SessionSpec
 func (e *API) nodeSessions(s *state.Store, ws state.WatchSet, req *wire.NodeSpecificRequest, reply *wire.IndexedSessions) (uint64, error) {
 	idx, sessions := s.NodeSessions(ws, req.Node)
 	reply.Sessions = orEmpty(sessions)
+	if req.WithLocks {
+		reply.Locks = make(map[string][]string, len(sessions))
+		for _, session := range sessions {
+			reply.Locks[session.ID] = s.SessionLocks(session.ID)
+		}
+	}
 	return idx, nil
 }

@@ -2,9 +2,12 @@ package data_test
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"testing"
 	"time"
 
+	"lictor/agent/server/access"
 	"lictor/agent/server/servertest"
 	"lictor/rpc/wire"
 )
@@ -109,4 +112,33 @@ func TestSessionApply(t *testing.T) {
 	}
 	servertest.Refused(t, e, "Session.Get", &wire.SessionSpecificRequest{}, "Missing session")
 	servertest.Refused(t, e, "Session.Renew", &wire.SessionSpecificRequest{}, "Missing session")
+}
+
+func TestLocksOfANodeRespectACLs(t *testing.T) {
+	for listPolicy, want := range map[bool][]string{false: {"listed/a", "read/a"}, true: {"listed/a"}} {
+		e, r := servertest.WithAccess(t, access.Settings{ListKeys: listPolicy})
+		const id = "aaaaaaaa-0000-0000-0000-000000000001"
+		w := r.FSM.State().Begin()
+		errs := []error{w.EnsureRegistration(900, &wire.RegisterRequest{Node: "n1", Address: "10.0.0.1"}), w.SessionCreate(900, &wire.Session{ID: id, Node: "n1"})}
+		for _, key := range []string{"hidden/a", "listed/a", "read/a"} {
+			_, err := w.KVS(900, wire.KVLock, &wire.DirEntry{Key: key, Session: id})
+			errs = append(errs, err)
+		}
+		w.Commit()
+		if err := errors.Join(errs...); err != nil {
+			t.Fatal(err)
+		}
+		const keyRules = `key_prefix "listed/" { policy = "list" } key_prefix "read/" { policy = "read" }`
+		ask := func(name, rules string) *wire.IndexedSessions {
+			req := &wire.NodeSpecificRequest{Node: "n1", WithLocks: true}
+			req.Token = servertest.GiveToken(t, r, name, rules)
+			return new(servertest.AnswerTo[wire.IndexedSessions](t, e, "Session.NodeSessions", req))
+		}
+		if got := ask("both", keyRules+` session "n1" { policy = "read" }`); !slices.Equal(got.Locks[id], want) || !got.ResultsFilteredByACLs {
+			t.Errorf("with the list policy %t: %+v, want %q", listPolicy, got, want)
+		}
+		if got := ask("keys", keyRules); len(got.Locks) > 0 {
+			t.Errorf("a token that may not read the session gets %v", got.Locks)
+		}
+	}
 }
