@@ -124,7 +124,7 @@ func (a *API) sessionNode(w http.ResponseWriter, r *request) error {
 	if err := a.parseReadOptions(r, plainRead, req.Options()); err != nil {
 		return err
 	}
-	const method = wire.MethodSessionNodeSessions
+	method := wire.MethodSessionNodeSessions
 	return a.serveRead(w, r, plainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetcher(a, method, encodeSessionsWithLocks)})
 }
 
