@@ -35,6 +35,7 @@ func TestScreenshots(t *testing.T) {
 	t.Run("secure", secureScreenshot)
 	t.Run("pages", pageScreenshots)
 	t.Run("lost", lostScreenshots)
+	t.Run("outage", outageScreenshots)
 	t.Run("clients", clientScreenshots)
 	t.Run("datacenters", datacenterScreenshots)
 	t.Run("large", largeScreenshots)
@@ -207,6 +208,19 @@ func lostScreenshots(t *testing.T) {
 		b.do(chromedp.EmulateViewport(width, 844))
 		b.shoot(fmt.Sprint("no-agent-light-", width), chromedp.FullScreenshot(100))
 	}
+}
+
+// outageScreenshots shows a cluster without a leader, and then without servers.
+func outageScreenshots(t *testing.T) {
+	servers, client := threeServers(t, false)
+	servers[1].Kill()
+	servers[2].Kill()
+	b := open(t, client)
+	b.visit("cluster")
+	b.reads("This page may be out of date", "2 nodes are not healthy")
+	b.shootAll("no-leader", "", "services", "services/web", "nodes", "nodes/web-1", "cluster")
+	servers[0].Kill()
+	b.shootAll("no-servers", "", "services", "nodes", "cluster")
 }
 
 // clientScreenshots shows 200 clients. One is a whole agent. The others only gossip, with its tags, so that a small machine
