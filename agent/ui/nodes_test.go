@@ -13,6 +13,13 @@ import (
 	"lictor/tlsutil"
 )
 
+// listedNodes returns the names in the list of nodes, separated by spaces.
+func listedNodes(u *UI, query string) string {
+	page := ask(u, near, "GET", "nodes?"+query, nil, nil).Body.String()
+	links := regexp.MustCompile(`href="/ui/nodes/(\w+)"`).FindAllStringSubmatch(page, -1)
+	return strings.Join(convert(links, func(link []string) string { return link[1] }), " ")
+}
+
 func TestListOfNodes(t *testing.T) {
 	u, a := pagesOf(t, small())
 	a.answers["GET /v1/internal/ui/nodes"] = `[
@@ -24,11 +31,7 @@ func TestListOfNodes(t *testing.T) {
 		"": "ancient s1 c1 printer", "q=PRINT": "printer", "q=192.0.2.": "ancient s1 c1", "q=1.2.3": "c1", "q=client": "ancient c1", "q=server": "s1",
 		"q=rack%3D7+web": "c1", "q=rack+printer": "", "status=bad": "ancient",
 	} {
-		var got []string
-		for _, found := range regexp.MustCompile(`href="/ui/nodes/(\w+)"`).FindAllStringSubmatch(ask(u, near, "GET", "nodes?"+query, nil, nil).Body.String(), -1) {
-			got = append(got, found[1])
-		}
-		if strings.Join(got, " ") != want {
+		if got := listedNodes(u, query); got != want {
 			t.Errorf("%q finds %q, want %q", query, got, want)
 		}
 	}
@@ -111,18 +114,16 @@ func TestListOfNodesShowsServiceChecks(t *testing.T) {
 		nodeResting = `"CheckID":"_node_maintenance","Status":"critical","Notes":"new disk"`
 	)
 	a.answers["GET "+nodesPath] = "[" + strings.Join([]string{node("well", alive), node("broken", alive, webDown), node("external", webDown),
-		node("deploying", alive, webDown, webResting), node("slow", alive, webDown, webResting, dbSlow), node("resting", alive, webDown, nodeResting)}, ",") + "]"
+		node("deploying", alive, webDown, webResting), node("slow", alive, webDown, webResting, dbSlow),
+		node("resting", alive, webDown, nodeResting)}, ",") + "]"
 	for query, want := range map[string]string{
 		"": "broken external slow resting deploying well", "status=bad": "broken external", "status=fair": "slow", "status=planned": "resting",
 		"status=good": "deploying well", "q=refused": "broken external", "q=critical": "broken external", "q=latency": "slow", "q=deployment": "slow deploying",
 	} {
-		var got []string
-		for _, found := range regexp.MustCompile(`href="/ui/nodes/(\w+)"`).FindAllStringSubmatch(ask(u, near, "GET", "nodes?"+query, nil, nil).Body.String(), -1) {
-			got = append(got, found[1])
-		}
-		if strings.Join(got, " ") != want {
+		if got := listedNodes(u, query); got != want {
 			t.Errorf("%q finds %q, want %q", query, got, want)
 		}
 	}
-	wants(t, ask(u, near, "GET", "nodes?q=broken", nil, nil), `<a href="/ui/services/web">web</a> <span class="bad">answers: critical</span>`, "connection refused")
+	wants(t, ask(u, near, "GET", "nodes?q=broken", nil, nil),
+		`<a href="/ui/services/web">web</a> <span class="bad">answers: critical</span>`, "connection refused")
 }

@@ -119,7 +119,10 @@ func TestLocksOfANodeRespectACLs(t *testing.T) {
 		e, r := servertest.WithAccess(t, access.Settings{ListKeys: listPolicy})
 		const id = "aaaaaaaa-0000-0000-0000-000000000001"
 		w := r.FSM.State().Begin()
-		errs := []error{w.EnsureRegistration(900, &wire.RegisterRequest{Node: "n1", Address: "10.0.0.1"}), w.SessionCreate(900, &wire.Session{ID: id, Node: "n1"})}
+		errs := []error{
+			w.EnsureRegistration(900, &wire.RegisterRequest{Node: "n1", Address: "10.0.0.1"}),
+			w.SessionCreate(900, &wire.Session{ID: id, Node: "n1"}),
+		}
 		for _, key := range []string{"hidden/a", "listed/a", "read/a"} {
 			_, err := w.KVS(900, wire.KVLock, &wire.DirEntry{Key: key, Session: id})
 			errs = append(errs, err)
