@@ -89,6 +89,7 @@ func threeServers(t *testing.T, acls bool) (servers []*harness.Agent, client *ha
 	must(t, c.WaitMembers())
 	harness.AwaitVoters(t, servers[0], 3)
 	furnish(t, client)
+	poll(t, "the first server to apply the last write", func() error { _, err := servers[0].Get("/v1/kv/prod/leader?stale"); return err })
 	return servers, client
 }
 
