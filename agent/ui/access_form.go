@@ -110,6 +110,9 @@ type aclForm struct {
 	lifetime        time.Duration // TTL, once it is parsed
 }
 
+// expires reports whether the visitor has asked for a token that expires.
+func (f *aclForm) expires() bool { return f.TTL != "" && !strings.EqualFold(f.TTL, "never") }
+
 // aclInput is a field with its values. A list shows a checkbox for each value, and a text box in which the visitor can type more.
 type aclInput struct {
 	aclField
@@ -249,7 +252,7 @@ func (f *aclForm) addNewTokenFields(fields map[string]any) {
 	if f.AccessorID != "" {
 		fields["AccessorID"] = f.AccessorID
 	}
-	if f.TTL != "" {
+	if f.expires() {
 		fields["ExpirationTTL"] = f.lifetime.String() // the API does not accept days
 	}
 	if f.Local {
@@ -274,7 +277,7 @@ func (p *accessPage) save(v *visit, id string) (string, error) {
 	}
 	o := &aclObject{ID: saved.ID, AccessorID: saved.AccessorID, Name: saved.Name, Description: saved.Description}
 	if p.Kind == tokens && id == "" {
-		v.showOnce = &accessPage{Kind: tokens, Secret: saved.SecretID, Object: o}
+		v.showOnce, v.changed = &accessPage{Kind: tokens, Secret: saved.SecretID, Object: o}, true
 	} else {
 		v.confirm(savedOrCreated(id == ""), p.Kind.One()+" "+o.Title())
 	}
@@ -287,7 +290,7 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 		return v.loginErr
 	}
 	f := p.Form
-	if f.TTL != "" {
+	if f.expires() {
 		if f.lifetime, err = v.u.cfg.ParseDuration(f.TTL); err != nil {
 			return failure{http.StatusBadRequest, fmt.Sprintf(`"Expires after" %s, not %.20q.`, err, f.TTL)}
 		}
@@ -313,7 +316,7 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 			return p.conflict(current)
 		}
 	}
-	if errors.Is(err, errAccessorInUse) { // the visitor has submitted the form for a new token twice
+	if errors.Is(err, errAccessorInUse) { // the form is sent again after an error, or after repeatWindow
 		existingID := f.AccessorID
 		f.AccessorID, _ = uuid.GenerateUUID()
 		return failure{http.StatusConflict, "This form has already created the token " + existingID + ", and its secret is shown only once. " +

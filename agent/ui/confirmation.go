@@ -23,7 +23,7 @@ func (v *visit) confirm(action, object string) {
 	text := base64.RawURLEncoding.EncodeToString(fmt.Appendf(nil, "%s %s in %s.", action, clip(object), v.datacenter()))
 	c := v.cookie(v.confirmationCookie(), text+"."+v.sign("confirmation", text, v.from.binding()))
 	c.MaxAge = confirmationSeconds
-	http.SetCookie(v.w, c)
+	v.newCookies, v.changed = append(v.newCookies, c), true
 }
 
 // takeConfirmation returns the confirmation of the visitor's last form, or "" if there is none. It deletes the cookie.
@@ -32,7 +32,7 @@ func (v *visit) takeConfirmation(w http.ResponseWriter) string {
 	if err != nil {
 		return ""
 	}
-	v.deleteCookie(w, c.Name)
+	http.SetCookie(w, v.expiredCookie(c.Name))
 	encoded, signature, _ := strings.Cut(c.Value, ".")
 	text, err := base64.RawURLEncoding.DecodeString(encoded)
 	if err != nil || !hmac.Equal([]byte(signature), []byte(v.sign("confirmation", encoded, v.from.binding()))) {

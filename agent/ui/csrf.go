@@ -18,7 +18,7 @@ import (
 const formTokenField = "form_token"
 
 var errForeignForm = failure{http.StatusForbidden,
-	"Nothing was changed: this form came from another site, or was loaded before you logged in. Reload the page and try again. " +
+	"Nothing was changed: this form came from another site, or was loaded before you logged in. Go back, and submit it again. " +
 		"If that does not help, a load balancer may have sent the form to another agent: make it forward the Host header."}
 
 // FormToken returns the value of formTokenField for this visitor. Other sites can neither read nor guess it.
@@ -58,23 +58,21 @@ func (v *visit) identifyBrowser(w http.ResponseWriter) {
 }
 
 // checkForm returns an error unless the form is from a page that this agent has given to the visitor. There are three proofs:
+//   - the browser names this agent as the origin. That also works after another login, after a restart, and at another agent;
 //   - the form token of the login session;
-//   - the form token of the browser cookie;
-//   - a request that certainly has this agent's origin.
+//   - the form token of the browser cookie.
 //
-// A visitor who has logged in needs the first proof, except for the login form (isLogin).
+// The last proof does not count for a visitor who has logged in, except for the login form (isLogin).
 func (v *visit) checkForm(isLogin bool) error {
 	// The login form may have been rendered without the session, because a browser that follows a link from another site
 	// does not send the session cookie.
-	needsSessionToken := v.LoggedIn() && !isLogin
+	usesLogin := v.LoggedIn() && !isLogin
 	switch {
-	case v.LoggedIn() && v.hasFormToken(v.sessionFormToken()):
+	case v.certainlyOwnOrigin(), v.LoggedIn() && v.hasFormToken(v.sessionFormToken()):
 		return nil
-	case needsSessionToken:
+	case usesLogin:
 		return errForeignForm
-	case v.browserID != "" && v.hasFormToken(v.browserFormToken()):
-		return nil
-	case v.certainlyOwnOrigin(): // this proof needs no formKey, so it also works after a restart, and at another agent
+	case v.browserID != "" && v.hasFormToken(v.browserFormToken()), v.isProgram():
 		return nil
 	}
 	return errForeignForm
@@ -84,15 +82,15 @@ func (v *visit) hasFormToken(want string) bool {
 	return hmac.Equal([]byte(v.r.PostForm.Get(formTokenField)), []byte(want))
 }
 
-// certainlyOwnOrigin reports whether the request comes from a page with the same host and port, or from a program that is
-// not a browser. All browsers send Accept-Language, and no page can remove that header. Nor can a page set Sec-Fetch-Site, or send
+// isProgram reports whether the sender is not a browser. All browsers send Accept-Language, and no page can remove that header.
+func (v *visit) isProgram() bool {
+	return v.r.Header.Get("Origin") == "" && len(v.r.Header["Accept-Language"]) == 0
+}
+
+// certainlyOwnOrigin reports whether the request comes from a page with the same host and port. No page can set Sec-Fetch-Site, or send
 // X-Forwarded-Host to another site. The API has already refused an origin that may be due to DNS rebinding.
 func (v *visit) certainlyOwnOrigin() bool {
-	origin := v.r.Header.Get("Origin")
-	if origin == "" {
-		return len(v.r.Header["Accept-Language"]) == 0
-	}
-	u, err := url.Parse(origin)
+	u, err := url.Parse(v.r.Header.Get("Origin"))
 	if err != nil || u.Host == "" {
 		return false
 	}

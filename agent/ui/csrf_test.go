@@ -54,7 +54,7 @@ func newFormVisitor(t *testing.T, u *UI, logIn bool) formVisitor {
 	return formVisitor{page.Result().Cookies(), found[1]}
 }
 
-// No page acts on a form without the visitor's own token, whatever the form asks for.
+// No page acts on a form from another origin without the visitor's own token, whatever the form asks for.
 func TestEveryActionChecksTheToken(t *testing.T) {
 	const neighbour, own = "http://wiki.example.com", "http://lictor.example.com"
 	u, _ := pagesOf(t, map[string]string{"GET /v1/acl/token/self": "{}"})
@@ -80,7 +80,8 @@ func TestEveryActionChecksTheToken(t *testing.T) {
 				{"the token of the login, through a proxy", operator.cookies, operator.token, own, true},
 				{"no token", operator.cookies, "", neighbour, false},
 				{"no token and no origin", operator.cookies, "", "", false},
-				{"no token, from the same origin", operator.cookies, "", "http://127.0.0.1:8500", isLogin},
+				{"no token, from the same origin", operator.cookies, "", "http://127.0.0.1:8500", true},
+				{"no token, from another port", operator.cookies, "", "http://127.0.0.1:3000", false},
 				{"the token of another login", operator.cookies, otherOperator.token, neighbour, false},
 				{"a login and the token of a guest", append(guest.cookies, operator.cookies...), guest.token, own, isLogin},
 				{"a guest, through a proxy", guest.cookies, guest.token, own, true},

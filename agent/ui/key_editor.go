@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"bytes"
 	"encoding/json/jsontext"
 	"encoding/json/v2"
 	"errors"
@@ -8,19 +9,28 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 )
 
-// This file has the editor of a key's value: its line numbers, and the warning about invalid JSON.
+// This file has the editor of a key's value: its line numbers, invisible characters, and the warning about invalid JSON.
 
 // jsonSpace is the white space that JSON permits between tokens.
 const jsonSpace = " \t\r\n"
+
+// isText reports whether a value can be edited in a form. A form preserves all characters but NUL, and no mixed line endings.
+func isText(b []byte) bool {
+	pairs, cr, lf := bytes.Count(b, []byte("\r\n")), bytes.Count(b, []byte("\r")), bytes.Count(b, []byte("\n"))
+	onlyLF := cr == 0
+	onlyCRLF := pairs == cr && pairs == lf
+	return utf8.Valid(b) && (onlyLF || onlyCRLF) && bytes.IndexByte(b, 0) < 0
+}
 
 // editorLine is a line of a value, without its line ending.
 type editorLine struct {
 	Before    string // the whole line, unless Broken is true
 	Broken    bool   // the line has a JSON error
-	At, After string // the wrong character and the rest of the line; both are "" if something is missing at the end
+	At, After string // the marked character and the rest of the line; both are "" if something is missing at the end
 }
 
 // Larger values are edited without line numbers, which would make the page slow.
@@ -42,11 +52,65 @@ func (k *keyValue) Lines() []editorLine {
 	return lines
 }
 
-// jsonError is the first place at which a text is not valid JSON.
-type jsonError struct {
+// place is a character in a text, with its line.
+type place struct {
 	editorLine
 	Line, Column int // both count from 1, and Column counts characters
-	Reason       string
+}
+
+// placeAt returns the place at a byte offset.
+func placeAt(text string, offset int) place {
+	before := text[strings.LastIndexByte(text[:offset], '\n')+1 : offset]
+	rest, _, _ := strings.Cut(text[offset:], "\n")
+	rest = strings.TrimSuffix(rest, "\r")
+	_, size := utf8.DecodeRuneInString(rest)
+	return place{editorLine: editorLine{Before: before, Broken: true, At: rest[:size], After: rest[size:]},
+		Line: strings.Count(text[:offset], "\n") + 1, Column: utf8.RuneCountInString(before) + 1}
+}
+
+// CodePoint returns the number of the marked character, such as U+200D.
+func (l editorLine) CodePoint() string {
+	r, _ := utf8.DecodeRuneInString(l.At)
+	return fmt.Sprintf("%U", r)
+}
+
+// isInvisible reports whether the editor shows a character as nothing, or as an ordinary space although it is none.
+func isInvisible(r rune) bool {
+	if r < utf8.RuneSelf {
+		return unicode.IsControl(r) && !strings.ContainsRune(jsonSpace, r)
+	}
+	return unicode.In(r, unicode.Cc, unicode.Cf, unicode.Z, unicode.Other_Default_Ignorable_Code_Point, unicode.Variation_Selector)
+}
+
+// listedInvisibles is how many invisible characters the page points to.
+const listedInvisibles = 10
+
+// invisibles are the invisible characters of a value.
+type invisibles struct {
+	Count int
+	First []place
+}
+
+// Invisible returns nil if the value has no invisible characters.
+func (k *keyValue) Invisible() *invisibles {
+	found := &invisibles{}
+	for offset, r := range k.Text {
+		if isInvisible(r) {
+			if found.Count++; found.Count <= listedInvisibles {
+				found.First = append(found.First, placeAt(k.Text, offset))
+			}
+		}
+	}
+	if found.Count == 0 {
+		return nil
+	}
+	return found
+}
+
+// jsonError is the first place at which a text is not valid JSON.
+type jsonError struct {
+	place
+	Reason string
 }
 
 // findJSONError returns nil if text is valid JSON.
@@ -63,18 +127,13 @@ func findJSONError(text string) *jsonError {
 			reason = "the value is empty"
 		}
 	}
-	before := text[strings.LastIndexByte(text[:offset], '\n')+1 : offset]
-	rest, _, _ := strings.Cut(text[offset:], "\n")
-	rest = strings.TrimSuffix(rest, "\r")
-	_, size := utf8.DecodeRuneInString(rest)
-	return &jsonError{editorLine: editorLine{Before: before, Broken: true, At: rest[:size], After: rest[size:]},
-		Line: strings.Count(text[:offset], "\n") + 1, Column: utf8.RuneCountInString(before) + 1, Reason: reason}
+	return &jsonError{placeAt(text, offset), reason}
 }
 
-// Excerpt returns the text around the error.
-func (e *jsonError) Excerpt() editorLine {
+// Excerpt returns the text around the place.
+func (p place) Excerpt() editorLine {
 	const context = 40 // bytes on each side
-	line := e.editorLine
+	line := p.editorLine
 	line.Before = strings.TrimLeft(line.Before, jsonSpace)
 	if cut := len(line.Before) - context; cut > 0 {
 		line.Before = "…" + strings.ToValidUTF8(line.Before[cut:], "")

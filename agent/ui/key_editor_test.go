@@ -90,7 +90,7 @@ func TestSavingThroughTheWarning(t *testing.T) {
 		}
 
 		a.answers["GET /v1/kv/x"], a.answers["PUT /v1/kv/x"] = storedKey(`["theirs"]`, 9), "false"
-		for _, fields := range []url.Values{nil, {"anyway": {"1"}}} {
+		for _, fields := range []url.Values{nil, {"anyway": {"1"}, pageIDField: {"of another tab"}}} {
 			wants(t, save(warning, fields), "Someone else changed", "theirs", "&lt;/textarea&gt;", `name="index" value="9"`)
 		}
 	}
@@ -113,6 +113,28 @@ func TestLinesAreNumberedWithoutJavaScript(t *testing.T) {
 		u, _ := pagesOf(t, map[string]string{"GET /v1/kv/x": storedKey(value, 7)})
 		if got := captured(ask(u, near, "GET", "keys/x", nil, nil), `<div>([^<]*)</div>`); !slices.Equal(got, want) {
 			t.Errorf("%.20q: the numbered lines are %.20q, want %q", value, got[:min(len(got), 5)], want)
+		}
+	}
+}
+
+func TestInvisibleCharactersAreShownAndEditable(t *testing.T) {
+	for value, want := range map[string][]string{
+		"{\"team\":\"👨\u200d💻\"}": {"line 1, column 11", "U+200D"}, "می\u200cخواهم": {"U+200C"}, "a\nb\u200f": {"line 2, column 2", "U+200F"},
+		"soft\u00adhyphen": {"U+00AD"}, "\ufeffa = 1": {"line 1, column 1", "U+FEFF"}, "a\u00a0b\u2028": {"2 invisible characters", "U+00A0", "U+2028"},
+		"\x1b[1m": {"U+001B"}, strings.Repeat("\u200b", 50): {"50 invisible characters"},
+		"a\tb c\r\n": nil, "Grüße ☃ \ue000 \U0001FAFF": nil,
+	} {
+		u, a := pagesOf(t, map[string]string{"GET /v1/kv/x": storedKey(value, 7), "PUT /v1/kv/x": "true"})
+		c := &client{from: []string{near}}
+		page := c.send(u, "keys/x", nil)
+		if want == nil {
+			lacks(t, page, "invisible")
+		}
+		for _, text := range want {
+			wants(t, page, strings.ReplaceAll(text, "+", "&#43;"))
+		}
+		if c.submit(t, u, page, "Save in", nil); a.sent != value {
+			t.Errorf("saving %q unchanged wrote %q", value, a.sent)
 		}
 	}
 }

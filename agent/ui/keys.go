@@ -4,22 +4,13 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/hex"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
-	"slices"
-	"strconv"
 	"strings"
-	"unicode"
-	"unicode/utf8"
-
-	"lictor/internal/plural"
 )
 
-// This file has the page Keys, which shows and changes the KV store. A folder is a prefix that ends in a slash. A form never overwrites
-// a change that the visitor has not seen.
+// This file has the Keys page, which shows the KV store. A folder is a prefix that ends in a slash.
 
 type keysPage struct {
 	Folder  string // ends in a slash, or is ""
@@ -34,6 +25,9 @@ type keysPage struct {
 	Other  *keyValue           // the value that another writer has saved since the form was rendered; nil if there is no conflict
 	Delete *deleteConfirmation // nil unless the visitor has asked to delete the folder
 	Typed  *keyValue           // what the visitor has typed for a new key, if its name was refused; otherwise nil
+	Padded bool                // the name in Typed was refused because of a space around it
+	// SameFolder is the folder that the visitor may have meant, if Value does not exist. It is "" if there is none.
+	SameFolder string
 }
 
 // Subject returns the title for the browser's tab, or "" if the name in the URL is enough.
@@ -56,14 +50,6 @@ type keyLink struct {
 // Class and texts implement row, so that keys can be searched.
 func (keyLink) Class() string     { return "" }
 func (l keyLink) texts() []string { return []string{l.Name} }
-
-// deleteConfirmation is the confirmation before a folder is deleted. It lists the keys that would be deleted.
-type deleteConfirmation struct {
-	Keys  []string
-	Count int
-	More  int    // the number of further keys, which Keys omits (see maxNamed)
-	Index string // the Raft index of the list, so that only the confirmed keys are deleted
-}
 
 type keyValue struct {
 	Key     string
@@ -130,11 +116,7 @@ func (u *UI) keys(v *visit, key string) (any, error) {
 		err := v.get(keyPath+key, url.Values{"raw": {""}}, &b)
 		return download{data: b}, err
 	case isValue(v, key):
-		value, err := u.value(v, key)
-		if err != nil {
-			return nil, err
-		}
-		return keyPage(value), nil
+		return u.valuePage(v, key)
 	case query.Has("delete") && key != "":
 		return askToDelete(v, key)
 	case len(searchWords(v)) > 0:
@@ -180,67 +162,21 @@ func (v *visit) keys(prefix string, query url.Values) (keys []string, err error)
 	return keys, err
 }
 
-// maxNamed is how many keys the confirmation lists before a folder is deleted.
-const maxNamed = 1000
-
-func askToDelete(v *visit, folder string) (*keysPage, error) {
-	keys, err := v.keys(folder, url.Values{})
+// valuePage returns the page of a key, which may not exist yet.
+func (u *UI) valuePage(v *visit, key string) (*keysPage, error) {
+	value, err := u.value(v, key)
 	if err != nil {
 		return nil, err
 	}
-	listed, more := head(keys, maxNamed)
-	return &keysPage{Folder: folder, Parents: parents(folder),
-		Delete: &deleteConfirmation{Keys: listed, Count: len(keys), More: more, Index: v.lastIndex}}, nil
-}
-
-// maxOps is how many operations the API takes in one transaction.
-const maxOps = 128
-
-// deleteFolder deletes the listed keys of a folder by name, and not by prefix. So it keeps a key that is added meanwhile,
-// or that the visitor may not see.
-//
-// index is the Raft index of the list that the visitor has confirmed. If the folder has changed since, nothing is deleted. The result
-// is the URL of the parent folder.
-func (u *UI) deleteFolder(v *visit, folder, index string) (string, error) {
-	keys, err := v.keys(folder, url.Values{})
-	if err != nil {
-		return "", err
-	}
-	if v.lastIndex != index { // v.keys has set v.lastIndex
-		p, err := askToDelete(v, folder)
-		if err != nil {
-			return "", err
+	p := keyPage(value)
+	if value.Index == 0 {
+		filtered := v.Filtered // a folder that the visitor may not see hides nothing of this key
+		if below, _ := v.keys(key+"/", url.Values{"separator": {"/"}}); len(below) > 0 {
+			p.SameFolder = key + "/"
 		}
-		return "", formError{
-			failure{http.StatusConflict,
-				"Someone else changed this folder in the meantime. Nothing was deleted. Review the list and try again."}, p}
+		v.Filtered = filtered
 	}
-	type kv struct{ Verb, Key string }
-	for part := range slices.Chunk(keys, maxOps) {
-		ops := make([]struct{ KV kv }, len(part))
-		for i, key := range part {
-			ops[i].KV = kv{"delete", key}
-		}
-		body, err := json.Marshal(ops)
-		if err == nil {
-			err = v.call(http.MethodPut, "/v1/txn", nil, string(body), nil)
-		}
-		if err != nil {
-			return "", failure{statusOf(err), "Not everything was deleted. Open the folder to see what is left. " + txnFailure(err)}
-		}
-	}
-	v.confirm("Deleted", plural.Count(len(keys), "key")+" from the folder "+folder)
-	parentFolder := folder[:strings.LastIndexByte(folder[:len(folder)-1], '/')+1]
-	return u.pageURL("keys", parentFolder, v.dc), nil
-}
-
-// txnFailure returns why a transaction failed.
-func txnFailure(err error) string {
-	var answer struct{ Errors []struct{ What string } }
-	if json.Unmarshal([]byte(err.Error()), &answer) == nil && len(answer.Errors) > 0 {
-		return answer.Errors[0].What
-	}
-	return err.Error()
+	return p, nil
 }
 
 func keyPage(value *keyValue) *keysPage {
@@ -288,131 +224,4 @@ func (u *UI) value(v *visit, key string) (*keyValue, error) {
 		out.Hex, out.Cut = hex.Dump(e.Value[:min(len(e.Value), maxHex)]), len(e.Value) > maxHex
 	}
 	return out, nil
-}
-
-// isText reports whether a value can be edited in a form. A form cannot preserve mixed line endings.
-func isText(b []byte) bool {
-	pairs, cr, lf := bytes.Count(b, []byte("\r\n")), bytes.Count(b, []byte("\r")), bytes.Count(b, []byte("\n"))
-	onlyLF := cr == 0
-	onlyCRLF := pairs == cr && pairs == lf
-	uniformEndings := onlyLF || onlyCRLF
-	isControl := func(r rune) bool { return !unicode.IsPrint(r) && !unicode.IsSpace(r) }
-	return utf8.Valid(b) && uniformEndings && !bytes.ContainsFunc(b, isControl)
-}
-
-// changeKey writes or deletes a key. It uses check-and-set, so it changes nothing if the key has changed since the page was rendered.
-//
-// The form of a folder creates a key in that folder, or deletes the whole folder. If a write fails, the error carries the form with the
-// visitor's text.
-func (u *UI) changeKey(v *visit, key string) (string, error) {
-	form := v.r.PostForm
-	if form.Has("folder") && strings.HasSuffix(key, "/") {
-		return u.deleteFolder(v, key, form.Get("index"))
-	}
-	value, err := submittedValue(form, key)
-	if err != nil {
-		return "", err
-	}
-	if form.Has("delete") {
-		return u.deleteKey(v, value)
-	}
-	if !form.Has("anyway") {
-		if err := checkJSON(v, value); err != nil {
-			return "", err
-		}
-	}
-	return u.saveKey(v, value)
-}
-
-// submittedValue returns the key and the value that a form has sent. pageKey is the key or the folder whose page has the form. The form
-// of a folder has the field "name", which is appended to the folder.
-func submittedValue(form url.Values, pageKey string) (*keyValue, error) {
-	name := form.Get("name")
-	value := &keyValue{Key: pageKey + name, Text: form.Get("value"), CRLF: form.Has("crlf"), Unsaved: true}
-	if value.Key == "" || strings.HasSuffix(name, "/") {
-		value.Key = name // the form shows again what the visitor has typed
-		return nil, formError{failure{http.StatusBadRequest, "Enter a key name. A name that ends in a slash is a folder."},
-			&keysPage{Folder: pageKey, Parents: parents(pageKey), Typed: value}}
-	}
-	var indexErr, flagsErr error
-	value.Index, indexErr = strconv.ParseUint(form.Get("index"), 10, 64)
-	value.Flags, flagsErr = strconv.ParseUint(cmp.Or(form.Get("flags"), "0"), 10, 64)
-	if errors.Join(indexErr, flagsErr) != nil {
-		return nil, failure{http.StatusBadRequest, "The form is incomplete."}
-	}
-	if !value.CRLF {
-		value.Text = strings.ReplaceAll(value.Text, "\r\n", "\n") // browsers always send CR LF
-	}
-	return value, nil
-}
-
-// deleteKey deletes a key if it still has value.Index, and returns the URL of its folder.
-func (u *UI) deleteKey(v *visit, value *keyValue) (string, error) {
-	query := url.Values{"cas": {strconv.FormatUint(value.Index, 10)}}
-	var applied bool
-	if err := v.call(http.MethodDelete, keyPath+value.Key, query, "", &applied); err != nil {
-		return "", err
-	}
-	if !applied {
-		return "", u.deleteConflict(v, value.Key)
-	}
-	v.confirm("Deleted", "key "+value.Key)
-	folder := value.Key[:strings.LastIndexByte(value.Key, '/')+1]
-	return u.pageURL("keys", folder, v.dc), nil
-}
-
-// saveKey writes a key if it still has value.Index, and returns the URL of the page with the value.
-func (u *UI) saveKey(v *visit, value *keyValue) (string, error) {
-	query := url.Values{"cas": {strconv.FormatUint(value.Index, 10)}, "flags": {strconv.FormatUint(value.Flags, 10)}}
-	var applied bool
-	if err := v.call(http.MethodPut, keyPath+value.Key, query, value.Text, &applied); err != nil {
-		return "", formError{err, keyPage(value)}
-	}
-	if !applied {
-		return "", u.saveConflict(v, value)
-	}
-	v.confirm(savedOrCreated(value.Index == 0), "key "+value.Key)
-	return u.valueURL(value.Key, v.dc), nil
-}
-
-// valueURL returns the URL of the page with a key's value: see isValue.
-func (u *UI) valueURL(key, dc string) string {
-	if strings.HasSuffix(key, "/") {
-		return u.pageURL("keys", key, dc, "value")
-	}
-	return u.pageURL("keys", key, dc)
-}
-
-// deleteConflict returns the error for a key that has changed since the visitor saw it, with its current value.
-func (u *UI) deleteConflict(v *visit, key string) error {
-	conflict := failure{http.StatusConflict, fmt.Sprintf("Someone else changed %q in the meantime. It was not deleted.", key)}
-	current, err := u.value(v, key)
-	if err != nil {
-		return conflict
-	}
-	return formError{conflict, keyPage(current)}
-}
-
-// saveConflict returns the error for a key that has changed since its form was rendered. The error's page shows both
-// values. Saving that page overwrites only the version that the page shows.
-func (u *UI) saveConflict(v *visit, submitted *keyValue) error {
-	p := keyPage(submitted)
-	current, err := u.value(v, submitted.Key)
-	var text string
-	switch {
-	case err != nil:
-		text = "Someone else changed %q in the meantime, and the new value cannot be read. Nothing was written. Your value is below."
-	case current.Index == 0:
-		text = "Someone else deleted %q in the meantime. Nothing was written. Your value is below: save it again to create the key."
-		submitted.Index = 0
-	default:
-		text = "Someone else changed %q in the meantime. Nothing was written. " +
-			"Both values are below: save again to overwrite the stored value."
-		if submitted.Index == 0 { // the visitor wanted to create the key
-			text = "The key %q already exists. Nothing was written. Both values are below: save again to overwrite the stored value."
-		}
-		p.Other = current
-		submitted.Index, submitted.Flags = current.Index, current.Flags
-	}
-	return formError{failure{http.StatusConflict, fmt.Sprintf(text, submitted.Key)}, p}
 }

@@ -65,7 +65,7 @@ func (u *UI) changeLogin(v *visit, subpath string) (string, error) {
 	accessURL := u.pageURL("access", "", v.dc)
 	if subpath == "logout" {
 		v.logOut()
-		v.deleteCookie(v.w, v.cookieName())
+		v.newCookies = append(v.newCookies, v.expiredCookie(v.cookieName()))
 		return accessURL, nil
 	}
 	if err := v.logIn(); err != nil {
@@ -92,7 +92,7 @@ func (v *visit) logIn() error {
 	v.logOut()
 	v.loginToken, v.sessionID = candidate.loginToken, v.u.sessions.begin(candidate.loginToken, v.from)
 	v.LostLogin, v.loginEnded = "", false
-	http.SetCookie(v.w, v.cookie(v.cookieName(), v.sessionID))
+	v.newCookies = append(v.newCookies, v.cookie(v.cookieName(), v.sessionID))
 	return nil
 }
 

@@ -154,8 +154,9 @@ func (v *visit) cookie(name, value string) *http.Cookie {
 		HttpOnly: true, SameSite: http.SameSiteStrictMode, Secure: v.scheme() == "https"}
 }
 
-func (v *visit) deleteCookie(w http.ResponseWriter, name string) {
+// expiredCookie returns what makes the browser delete a cookie.
+func (v *visit) expiredCookie(name string) *http.Cookie {
 	c := v.cookie(name, "")
 	c.MaxAge = -1
-	http.SetCookie(w, c)
+	return c
 }

@@ -31,7 +31,7 @@ func (a guardedAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func guardedPages(t *testing.T) (*UI, *api) {
 	u, a := pagesOf(t, twoDatacenters())
 	u.cfg.API = guardedAPI{a}
-	for _, request := range []string{"PUT /v1/kv/f/a", "PUT /v1/kv/f/", "PUT /v1/kv/f/" + markup, "DELETE /v1/kv/f/a", "PUT /v1/txn"} {
+	for _, request := range []string{"PUT /v1/kv/f/a", "PUT /v1/kv/f/", "PUT /v1/kv/f/" + markup, "DELETE /v1/kv/f/a", "DELETE /v1/kv/f/"} {
 		a.answers[request] = "true"
 	}
 	for kind, object := range map[aclKind]string{tokens: `{"AccessorID":"x","Description":"<i>"}`,
@@ -288,10 +288,15 @@ func TestRefusedFormSurvivesTheLogin(t *testing.T) {
 }
 
 func TestDurationsAreThoseOfFlags(t *testing.T) {
-	for text, want := range map[string]string{"30d": "720h0m0s", " 1d12h ": "36h0m0s", "1.5d": "36h0m0s", "90m": "1h30m0s", "30": "", "1w": ""} {
+	for text, want := range map[string]string{"30d": "720h0m0s", " 1d12h ": "36h0m0s", "1.5d": "36h0m0s", "90m": "1h30m0s", "30": "", "1w": "",
+		"": "never", "never": "never", " Never ": "never"} {
 		u, a := pagesOf(t, map[string]string{"PUT /v1/acl/token": "{}"})
 		w := ask(u, near, "POST", "access/tokens", url.Values{"ExpirationTTL": {text}}, nil)
-		if want == "" {
+		if want == "never" {
+			if !slices.Contains(a.bodies, "{}") {
+				t.Errorf("%q: the API got %q, want a token that does not expire", text, a.bodies)
+			}
+		} else if want == "" {
 			wants(t, w, "must be a duration such as 10s, 5m or 30d", `value="`+text+`"`)
 		} else if body := `{"ExpirationTTL":"` + want + `"}`; !slices.Contains(a.bodies, body) {
 			t.Errorf("%q: the API got %q, want %s", text, a.bodies, body)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
-	"strconv"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
@@ -58,14 +57,14 @@ type reader struct {
 func (v *visit) diagnose(filter url.Values) (*reader, error) {
 	r := &reader{v: v}
 	filter.Set("leader", "") // with discovery_max_stale, the answer would otherwise not say that the leader is missing
-	age, err := v.getWithAge(v.r.Context(), failingPath, withExplain(filter), &r.diagnosis)
+	err := v.get(failingPath, withExplain(filter), &r.diagnosis)
 	switch {
 	case statusOf(err) >= http.StatusInternalServerError && v.inOwnDatacenter(): // gossip still knows something
 		r.outage, r.serversErr = &outage{Why: "The servers are not responding: " + err.Error()}, err
 	case err != nil:
 		return r, err
 	case r.Unanswered || r.CatalogNotRead:
-		r.outage = &outage{Why: "The servers are not responding.", HasCatalog: !r.CatalogNotRead, age: age}
+		r.outage = &outage{Why: "The servers are not responding.", HasCatalog: !r.CatalogNotRead, age: v.lastAge}
 		if len(r.Problems) > 0 {
 			r.outage.Why = r.Problems[0].Text
 		}
@@ -112,17 +111,15 @@ func (r *reader) get(path string, query url.Values, result any) (err error) {
 }
 
 func (r *reader) getStale(path string, query url.Values, result any) error {
-	ctx, cancel := context.WithTimeout(r.v.r.Context(), staleReadTimeout)
-	defer cancel()
 	if query == nil {
 		query = url.Values{}
 	}
 	query.Set("stale", "")
-	age, err := r.v.getWithAge(ctx, path, query, result)
-	r.outage.age = max(r.outage.age, age) // the answers may come from different servers
-	if ctx.Err() != nil && err != nil {
+	err := r.v.getWithin(staleReadTimeout, path, query, result)
+	if errors.Is(err, context.DeadlineExceeded) {
 		return errNoServers
 	}
+	r.outage.age = max(r.outage.age, r.v.lastAge) // the answers may come from different servers
 	return err
 }
 
@@ -160,9 +157,7 @@ func (r *reader) members() (list []serf.Member, err error) {
 		return nil, nil
 	}
 	if r.outage != nil || r.serversErr != nil || r.Problems.StopWrites() {
-		ctx, cancel := context.WithTimeout(r.v.r.Context(), membersTimeout)
-		defer cancel()
-		r.v.getWithAge(ctx, membersPath, nil, &list)
+		r.v.getWithin(membersTimeout, membersPath, nil, &list)
 		return list, nil
 	}
 	err = r.v.get(membersPath, nil, &list)
@@ -170,20 +165,6 @@ func (r *reader) members() (list []serf.Member, err error) {
 		return nil, nil
 	}
 	return list, err
-}
-
-// getWithAge is like get, but ends with ctx. It also returns how far the server that has answered may be behind the leader.
-func (v *visit) getWithAge(ctx context.Context, path string, query url.Values, result any) (age time.Duration, err error) {
-	u, r := v.u, v.r
-	defer func() { v.u, v.r = u, r }()
-	v.u, v.r = &UI{cfg: u.cfg}, r.WithContext(ctx)
-	v.u.cfg.API = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		u.cfg.API.ServeHTTP(w, r)
-		ms, _ := strconv.ParseInt(w.Header().Get("X-Consul-LastContact"), 10, 64)
-		age = time.Duration(ms) * time.Millisecond
-	})
-	err = v.get(path, query, result)
-	return age, err
 }
 
 // downCheck returns the check that stands for a member that gossip knows as failed. Only a leader writes that into the catalog.

@@ -32,7 +32,7 @@ func TestSortingKeepsTheRestOfTheURL(t *testing.T) {
 		t.Errorf("the list claims to be sorted by %q", got)
 	}
 	wants(t, w, `<input type="hidden" name="sort" value="name">`, `href="?dc=dc2&amp;page=2&amp;q=blue&amp;sort=name&amp;status=good"`,
-		`data-live="?dc=dc2&amp;live=1&amp;page=1&amp;q=blue&amp;sort=name&amp;status=good"`)
+		`data-live="?dc=dc2&amp;live=`, `&amp;page=1&amp;q=blue&amp;sort=name&amp;status=good"`)
 }
 
 func TestInstancesAreClosedRows(t *testing.T) {

@@ -63,10 +63,11 @@ type Config struct {
 
 // UI serves the pages. It is safe for concurrent use.
 type UI struct {
-	cfg      Config
-	pages    []*page // in the order of the menu
-	sessions sessions
-	formKey  [32]byte // signs the CSRF tokens of forms
+	cfg         Config
+	pages       []*page // in the order of the menu
+	sessions    sessions
+	submissions sync.Map // of recent forms: see submitOnce
+	formKey     [32]byte // signs the CSRF tokens of forms
 
 	datacenters atomic.Pointer[datacenterList]
 }
@@ -82,9 +83,9 @@ type page struct {
 	act func(v *visit, subpath string) (location string, err error)
 	// watch returns an API request with a short answer, whose index rises when the page may have changed. Live updates use
 	// it as a blocking query. watch is nil if there is no such request.
-	watch   func(v *visit, subpath string) (path string, query url.Values)
-	refresh time.Duration // the longest interval between two renders of an open page; 0 if the page has no live updates
-	guide   string        // the file in docs/guides that explains its subject; "" if there is none
+	watch func(v *visit, subpath string) (path string, query url.Values)
+	live  bool   // an open page gets updates
+	guide string // the file in docs/guides that explains its subject; "" if there is none
 }
 
 // withoutSubpages adapts load for a page that has no subpages.
@@ -103,13 +104,13 @@ func New(cfg Config) *UI {
 	rand.Read(u.formKey[:])
 	u.pages = []*page{
 		{Name: "", Title: "Overview", load: withoutSubpages(u.overview), act: u.prove,
-			watch: watchFailing, refresh: 10 * time.Second, guide: "outages.md"},
-		{Name: "services", Title: "Services", load: u.services, watch: watchServices, refresh: 30 * time.Second, guide: "services.md"},
-		{Name: "nodes", Title: "Nodes", load: u.nodes, watch: watchNodes, refresh: 10 * time.Second, guide: "maintenance.md"},
-		{Name: "cluster", Title: "Cluster", load: withoutSubpages(u.cluster), watch: watchNodes, refresh: 10 * time.Second, guide: "servers.md"},
-		{Name: "keys", Title: "Keys", load: u.keys, act: u.changeKey, watch: watchKeys, refresh: 30 * time.Second, guide: "keys.md"},
+			watch: watchFailing, live: true, guide: "outages.md"},
+		{Name: "services", Title: "Services", load: u.services, watch: watchServices, live: true, guide: "services.md"},
+		{Name: "nodes", Title: "Nodes", load: u.nodes, watch: watchNodes, live: true, guide: "maintenance.md"},
+		{Name: "cluster", Title: "Cluster", load: withoutSubpages(u.cluster), watch: watchNodes, live: true, guide: "servers.md"},
+		{Name: "keys", Title: "Keys", load: u.keys, act: u.changeKey, watch: watchKeys, live: true, guide: "keys.md"},
 		{Name: "encryption", Title: "Encryption", load: withoutSubpages(u.encryption),
-			act: u.actOnEncryption, refresh: 5 * time.Second, guide: "encryption.md"},
+			act: u.actOnEncryption, live: true, guide: "encryption.md"},
 		{Name: "access", Title: "Access", load: u.access, act: u.changeAccess, guide: "access-control.md"},
 		{Name: "docs", Title: "Manual", load: u.guides},
 	}
@@ -159,7 +160,7 @@ func (u *UI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	switch {
 	case r.Method == http.MethodGet || r.Method == http.MethodHead:
-		if query.Has("live") && !query.Has("raw") && p.refresh > 0 {
+		if query.Has("live") && !query.Has("raw") && p.live {
 			u.live(w, r, p, subpath)
 			return
 		}
@@ -288,7 +289,7 @@ func (u *UI) fail(w http.ResponseWriter, v *visit, p *page, err error) {
 func (u *UI) write(w http.ResponseWriter, s pageData, code int) {
 	s.Visitor.identifyBrowser(w)
 	if s.Visitor.loginEnded { // this page says so, and later ones need not
-		s.Visitor.deleteCookie(w, s.Visitor.cookieName())
+		http.SetCookie(w, s.Visitor.expiredCookie(s.Visitor.cookieName()))
 	}
 	var b bytes.Buffer
 	if err := s.Page.template().Execute(&b, s); err != nil {

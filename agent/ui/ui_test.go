@@ -1,7 +1,6 @@
 package ui
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -9,7 +8,6 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -358,66 +356,6 @@ func TestHiddenKeysAreNotMissing(t *testing.T) {
 	}
 }
 
-func TestFoldersAreDeletedAsNamed(t *testing.T) {
-	u, a := pagesOf(t, map[string]string{"GET /v1/kv/f/": `["f/a","f/b"]`, "PUT /v1/txn": "{}"})
-	index := "7"
-	a.index = func(*http.Request) string { return index }
-	deleteConfirmation := ask(u, near, "GET", "keys/f/?delete", nil, nil)
-	wants(t, deleteConfirmation, "Delete f/ in dc1?", "deletes 2 keys:", "<li>f/a</li><li>f/b</li>", `name="index" value="7"`)
-	form := url.Values{"folder": {"1"}, "index": {"7"}}
-	index = "8"
-	a.answers["GET /v1/kv/f/"] = `["f/a","f/b","f/new"]`
-	wants(t, ask(u, near, "POST", "keys/f/", form, nil), "Nothing was deleted", "<li>f/new</li>", `name="index" value="8"`)
-	for _, asked := range a.asked {
-		if !strings.HasPrefix(asked, "GET ") {
-			t.Errorf("the API was asked: %s", asked)
-		}
-	}
-	form.Set("index", "8")
-	if w := ask(u, near, "POST", "keys/f/", form, nil); w.Code != http.StatusSeeOther || w.Header().Get("Location") != "/ui/keys" {
-		t.Errorf("%d %s\n%s", w.Code, w.Header(), w.Body)
-	}
-	if want := `[{"KV":{"Verb":"delete","Key":"f/a"}},{"KV":{"Verb":"delete","Key":"f/b"}},{"KV":{"Verb":"delete","Key":"f/new"}}]`; a.sent != want {
-		t.Errorf("the API got %s", a.sent)
-	}
-}
-
-// An open page is made again when the API has news, but not for each change of a burst, and rarely if nothing happens.
-func TestLivePagesWaitForNews(t *testing.T) {
-	for _, c := range []struct {
-		what     string
-		after    time.Duration // until each answer to a request that waits
-		look     time.Duration // how long a look takes
-		min, max int           // looks in a minute
-	}{{"a burst", 0, 0, 60, 240}, {"a burst in a large cluster", 0, time.Second, 2, 4}, {"one change every 10 s", 10 * time.Second, 0, 5, 7}, {"no change", time.Hour, 0, 2, 3}} {
-		synctest.Test(t, func(t *testing.T) {
-			u, a := pagesOf(t, map[string]string{"GET /v1/internal/ui/services": "[]"})
-			index, looks := 1, 0
-			a.index = func(r *http.Request) string {
-				if r.URL.Query().Get("filter") == "" {
-					looks++
-					time.Sleep(c.look)
-				} else if r.URL.Query().Has("index") {
-					wait, _ := time.ParseDuration(r.URL.Query().Get("wait"))
-					select {
-					case <-r.Context().Done():
-					case <-time.After(min(wait, c.after)):
-					}
-					index++
-				}
-				return strconv.Itoa(index)
-			}
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			defer cancel()
-			r := httptest.NewRequestWithContext(ctx, "GET", "/ui/services?live=1", nil)
-			u.ServeHTTP(httptest.NewRecorder(), r)
-			if looks < c.min || looks > c.max {
-				t.Errorf("%s: %d looks in a minute, want %d to %d", c.what, looks, c.min, c.max)
-			}
-		})
-	}
-}
-
 func TestOddKeysHaveAddresses(t *testing.T) {
 	for _, key := range []string{"a b", "a%2Fb", "100%", "a?b#c", "a+b&c=d", "/a", "a//b", "../x", "a/./b", "Grüße", "a/", "//"} {
 		u, a := pagesOf(t, map[string]string{"PUT /v1/kv/" + key: "true"})
@@ -447,7 +385,8 @@ func TestTypedTextIsNotLost(t *testing.T) {
 		{"somebody else was faster", near, "keys/x", typed("7", ""), http.StatusConflict, `name="index" value="9"`},
 		{"the login has ended", far, "keys/x", typed("7", ""), http.StatusForbidden, `name="index" value="7"`},
 		{"the login has ended, a new key", far, "keys/f/", typed("0", "new"), http.StatusForbidden, `action="/ui/keys/f/new"`},
-		{"a new key without a name", near, "keys/f/", typed("0", "sub/"), http.StatusBadRequest, `name="name" required value="sub/"`},
+		{"a new key without a name", near, "keys", typed("0", ""), http.StatusBadRequest, `name="name" required value=""`},
+		{"a name with a space", near, "keys/f/", typed("0", "a "), http.StatusUnprocessableEntity, `name="name" required value="a "`},
 	} {
 		u.cfg.API = a
 		if c.code == http.StatusForbidden {

@@ -2,11 +2,14 @@ package ui
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"io"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
+	"time"
 
 	"lictor/agent/httpapi/inprocess"
 	"lictor/rpc/wire"
@@ -18,7 +21,6 @@ import (
 type visit struct {
 	u    *UI
 	r    *http.Request
-	w    http.ResponseWriter // only while a form is handled
 	from source
 	dc   string // the datacenter that was asked for; "" is the agent's own
 
@@ -31,14 +33,17 @@ type visit struct {
 	loginEnded bool  // the browser has the cookie of a session that no longer exists
 	loginErr   error // why the token that came with a refused form was not accepted
 
-	// showOnce is the content that the response to a form shows in place of a redirect. It is for content that no URL may show
-	// again, such as the secret of a new token.
-	showOnce any
+	pageID string // see PageID
+	formEffects
 
+	// ServersFailed is true if the API has answered a request of this visit with a server error. The front page then has the diagnosis.
+	ServersFailed bool
 	// Filtered is true if ACLs have filtered any answer of the API during this visit.
 	Filtered     bool
-	lastIndex    string // the X-Consul-Index of the last answer, for the next blocking query
-	lastFiltered bool   // ACLs have filtered the last answer
+	lastIndex    string        // the X-Consul-Index of the last answer, for the next blocking query
+	lastFiltered bool          // ACLs have filtered the last answer
+	lastAge      time.Duration // how far the server that gave the last answer may be behind the leader
+	bytesRead    int           // the size of all answers
 }
 
 func (u *UI) visit(r *http.Request) *visit {
@@ -103,12 +108,16 @@ func (v *visit) call(method, path string, query url.Values, body string, result 
 	}
 	defer resp.Body.Close()
 	v.lastIndex = resp.Header.Get("X-Consul-Index")
+	milliseconds, _ := strconv.Atoi(resp.Header.Get("X-Consul-LastContact"))
+	v.lastAge = time.Duration(milliseconds) * time.Millisecond
 	v.lastFiltered = resp.Header.Get("X-Consul-Results-Filtered-By-ACLs") == "true" || resp.Header.Get("X-Lictor-Sees-Nothing") == "true"
 	v.Filtered = v.Filtered || v.lastFiltered
 	b, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return err
 	}
+	v.bytesRead += len(b)
+	v.ServersFailed = v.ServersFailed || resp.StatusCode >= http.StatusInternalServerError
 	unhealthy := resp.StatusCode == http.StatusTooManyRequests && path == healthPath // this 429 has the usual body
 	if resp.StatusCode != http.StatusOK && !unhealthy {
 		return failure{resp.StatusCode, strings.TrimSpace(string(b))}
@@ -136,4 +145,13 @@ func (f failure) Is(target error) bool { return wire.Error(f.text).Is(target) }
 
 func (v *visit) get(path string, query url.Values, result any) error {
 	return v.call(http.MethodGet, path, query, "", result)
+}
+
+// getWithin is get with a time limit.
+func (v *visit) getWithin(timeout time.Duration, path string, query url.Values, result any) error {
+	r := v.r
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	defer func() { v.r = r; cancel() }()
+	v.r = r.WithContext(ctx)
+	return v.get(path, query, result)
 }

@@ -1,136 +1,62 @@
-// Keeps the changing part of a page up to date, searches and numbers lines while somebody types, and copies commands.
-// Every page works without this script. The agent sends each update as the whole HTML of the element #live.
-// A part is one child of that element.
+// Keeps what somebody has typed into a form, numbers the lines of the editor, and copies commands. Every page works without this script.
 "use strict";
 
-const live = document.getElementById("live");
-let source;
-let pendingHTML; // the latest HTML, until all of it is shown
-let searched = false; // the next update is the result of a search, not a change
+// A draft is what the visitor has typed into the form #draft. Its base is the version of the stored object from which the visitor began,
+// in the hidden fields with data-base. The two must stay together, or saving would overwrite a change that the visitor has never seen.
+// A browser restores only the visible fields after Back. So the form has autocomplete="off", and the history entry keeps both parts.
+const draftForm = () => document.querySelector("form#draft");
+const visibleFields = (form) => [...form.querySelectorAll("textarea, input:not([type=hidden], [type=password])")];
+const baseFields = (form) => [...form.querySelectorAll("[data-base]")];
+const baseOf = (form) => baseFields(form).map((field) => field.value);
+const isBox = (field) => field.type === "checkbox";
+const keyOf = (field) => isBox(field) ? field.name + "=" + field.value : field.name;
 
-// A row is a <details> element with an ID. It gets updates while it is open, and stays open or closed, even if it
-// disappears for a while.
-const rows = "details[id]";
-const isOpen = new Map(); // by ID
-
-// twin returns the element of a new part that stands for the focused one, if there is one: an equal link in the same
-// row, or the summary of the same row.
-function twin(part) {
-  const focused = document.activeElement, rowOf = (element) => element.closest(rows)?.id;
-  const same = (element) => element.matches("a") ? element.isEqualNode(focused) : focused.matches("summary");
-  return [...part.querySelectorAll(`a, ${rows} > summary`)].find((element) => same(element) && rowOf(element) === rowOf(focused));
+function hasDraft(form) {
+  return visibleFields(form).some((field) => isBox(field) ? field.checked !== field.defaultChecked : field.value !== field.defaultValue);
 }
 
-// busy reports whether somebody uses a part of the page that next would replace: it has the focus, selected text, an
-// open <details> element that is not a row, or typed text.
-function busy(part, next) {
-  const selected = getSelection();
-  return part.contains(document.activeElement) && !twin(next) || !selected.isCollapsed && selected.containsNode(part, true) ||
-    part.querySelector("details[open]:not([id])") !== null ||
-    [...part.querySelectorAll("input, textarea")].some((field) => field.value !== field.defaultValue);
+// addNote puts a line at the top of a form, unless it is there already.
+function addNote(form, kind, ...content) {
+  if (form.querySelector("." + kind)) return;
+  const note = Object.assign(document.createElement("p"), { className: "fair " + kind, role: "status" });
+  note.append(...content);
+  form.prepend(note);
 }
 
-// lines returns the innermost text elements of a part, each with its text. It leaves out times, which change by themselves.
-function lines(part) {
-  const pieces = "tr, li, p, dd, h1, summary";
-  return [...part.querySelectorAll(pieces)].filter((piece) => !piece.querySelector(pieces)).map((piece) => {
-    const copy = piece.cloneNode(true);
-    copy.querySelectorAll("time").forEach((time) => time.remove());
-    return [copy.textContent, piece];
-  });
+// compareBase tells the visitor if the stored object is no longer the one from which a form began.
+function compareBase(form, stored) {
+  if (String(baseOf(form)) !== String(stored)) addNote(form, "outdated", "Someone else has changed this in the meantime.");
 }
 
-// mark highlights new lines for a moment. Nothing moves: the colour ends at once for people who do not want animations.
-function mark(parts, known) {
-  const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)").matches;
-  const colour = getComputedStyle(document.documentElement).getPropertyValue("--news");
-  for (const [text, piece] of parts.flatMap(lines)) {
-    if (!known.has(text)) piece.animate({ backgroundColor: [colour, reducedMotion ? colour : "transparent"] }, 3000);
+// The Navigation API stores the draft. history.replaceState would refuse to be called for each keystroke.
+const storeDraft = (state) => window.navigation?.updateCurrentEntry({ state });
+
+function saveDraft() {
+  const form = draftForm();
+  if (!form) return; // the page shows an error now, and may show the form again
+  const typed = new Map(visibleFields(form).map((field) => [keyOf(field), isBox(field) ? field.checked : field.value]));
+  storeDraft(hasDraft(form) ? { typed, base: baseOf(form) } : null);
+}
+
+function restoreDraft() {
+  const form = draftForm(), draft = window.navigation?.currentEntry.getState();
+  if (!form || !draft || hasDraft(form)) return;
+  for (const field of visibleFields(form)) {
+    if (draft.typed.has(keyOf(field))) field[isBox(field) ? "checked" : "value"] = draft.typed.get(keyOf(field));
   }
+  if (!hasDraft(form)) return; // the draft has been saved
+  const stored = baseOf(form);
+  baseFields(form).forEach((field, i) => { field.value = draft.base[i]; });
+  compareBase(form, stored);
+  const discard = Object.assign(document.createElement("a"), { href: "", textContent: "Discard them", onclick: () => form.reset() });
+  addNote(form, "restored", "These are your unsaved changes. ", discard);
+  numberLines();
 }
 
-// replace puts new parts in the place of old ones, and keeps the focus where it is.
-function replace(change, next) {
-  const focused = live.contains(document.activeElement) && twin(next);
-  change();
-  if (focused) focused.focus({ preventScroll: true });
-}
-
-// show replaces the parts of the page that have changed, and leaves those that somebody uses for later.
-function show() {
-  if (pendingHTML === undefined) return;
-  const next = document.createElement("template");
-  next.innerHTML = pendingHTML;
-  for (const row of live.querySelectorAll(rows)) isOpen.set(row.id, row.open);
-  for (const row of next.content.querySelectorAll(rows)) row.open = isOpen.get(row.id) ?? row.open;
-  const oldParts = [...live.children], parts = [...next.content.children];
-  const known = new Set(lines(live).map(([text]) => text));
-  const shown = [];
-  let postponed = false;
-  if (oldParts.length !== parts.length) {
-    postponed = busy(live, next.content);
-    if (!postponed) {
-      replace(() => live.replaceChildren(...parts), next.content);
-      shown.push(...parts);
-    }
-  } else {
-    parts.forEach((part, i) => {
-      if (oldParts[i].isEqualNode(part)) return;
-      if (busy(oldParts[i], part)) {
-        postponed = true;
-        return;
-      }
-      replace(() => oldParts[i].replaceWith(part), part);
-      shown.push(part);
-    });
-  }
-  if (!searched) mark(shown, known);
-  if (!postponed) pendingHTML = undefined;
-}
-
-const stale = document.getElementById("stale");
-const retryPause = 2000;
-const maxSilence = 75000; // the agent sends something at least every 30 s, unless it is very busy
-let retry; // the timer of the next try
-let lastContact = new Date(); // when the page was last known to be up to date
-
-// lost makes the page grey, and says since when.
-function lost(since) {
-  if (!stale.hidden) return;
-  stale.querySelector("time").textContent = since.toISOString().replace("T", " ").slice(0, 19) + " UTC";
-  stale.hidden = false;
-}
-
-// follow subscribes to the updates at a URL, or unsubscribes if that is "". It reconnects by itself: an EventSource
-// gives up for good when a proxy answers with an error, and does not notice a machine that is switched off.
-function follow(address) {
-  source?.close();
-  clearTimeout(retry);
-  if (!address) return;
-  source = new EventSource(address);
-  const later = (pause, action) => { clearTimeout(retry); retry = setTimeout(action, pause); };
-  const watch = () => later(maxSilence, () => { lost(lastContact); follow(address); });
-  let connected = false;
-  const alive = () => { connected = true; lastContact = new Date(); stale.hidden = true; watch(); };
-  watch();
-  source.onopen = alive;
-  source.addEventListener("alive", alive);
-  source.onmessage = (event) => { alive(); pendingHTML = JSON.parse(event.data); show(); searched = false; };
-  source.onerror = () => {
-    source.close();
-    lost(connected ? new Date() : lastContact);
-    later(retryPause, () => follow(address));
-  };
-}
-
-document.addEventListener("focusout", () => setTimeout(show));
-document.addEventListener("selectionchange", show);
-
-let address = live.dataset.live;
-setTimeout(() => { if (!source && !document.hidden) follow(address); }, 500); // no hurry: the page was just rendered
-
-// A page that nobody sees costs the agent nothing, and no connection.
-document.addEventListener("visibilitychange", () => follow(document.hidden ? "" : address));
+document.addEventListener("input", saveDraft);
+addEventListener("beforeunload", saveDraft);
+addEventListener("pageshow", (event) => { if (event.persisted) restoreDraft(); });
+restoreDraft();
 
 document.addEventListener("click", (event) => {
   const text = event.target.closest("[data-copy]")?.dataset.copy;
@@ -159,7 +85,6 @@ function numberLines() {
   old.slice(start, oldEnd).forEach((line) => line.remove());
 }
 document.addEventListener("input", numberLines);
-addEventListener("pageshow", () => setTimeout(numberLines)); // after the Back button, the browser restores typed text
 
 // goToError puts the cursor at the error in the editor's JSON, if one is marked.
 function goToError() {
@@ -174,24 +99,3 @@ function goToError() {
   editor.scrollTop += error.getBoundingClientRect().top - editor.getBoundingClientRect().top - editor.clientHeight / 4;
 }
 goToError();
-
-let pause;
-document.addEventListener("input", (event) => {
-  const form = event.target.closest("[data-search]")?.form;
-  if (!form) return;
-  clearTimeout(pause);
-  pause = setTimeout(() => {
-    const query = new URLSearchParams(new FormData(form));
-    history.replaceState(null, "", "?" + query);
-    const login = document.getElementById("login"); // it returns to the result of the search
-    if (login) {
-      const params = new URLSearchParams(login.search);
-      params.set("next", location.pathname + location.search);
-      login.search = params;
-    }
-    query.set("live", "1");
-    address = "?" + query;
-    searched = true;
-    follow(address);
-  }, 200);
-});

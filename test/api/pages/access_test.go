@@ -207,6 +207,7 @@ func TestAccess(t *testing.T) {
 			t.Errorf("a token for 30d expires at %s: %v", expires, err)
 		}
 		secret := fmt.Sprint(stored(page)["SecretID"])
+		form.Set("page_id", "a repeat that the agent does not recognize")
 		later := v.reads("access/tokens", form, "already") + v.reads(page, nil, "identity db in dc1, dc2", "identity cache", "builtin/node for n1 in dc2") +
 			v.reads(page+"?edit", nil) + v.reads("access", nil)
 		if !strings.Contains(first, secret) || strings.Contains(later, secret) {
