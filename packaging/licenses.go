@@ -171,7 +171,7 @@ source code that is in this program, and print its folder:
 // thirdPartyLicenses returns the file THIRD-PARTY-LICENSES. Equal texts appear only once.
 func thirdPartyLicenses(modules []module) []byte {
 	var out bytes.Buffer
-	out.WriteString("Lictor contains Go's standard library (stdlib) and these Go modules:\n\n")
+	out.WriteString("Lictor contains Go's standard library (stdlib), and these Go modules and npm packages:\n\n")
 	for _, m := range modules {
 		fmt.Fprintf(&out, "  %s %s: %s\n", m.path, m.version, m.licenseExpression())
 	}

@@ -85,6 +85,7 @@ func TestLicenseTableFitsAllPlatforms(t *testing.T) {
 	reviewed := mustParseReviews(t, licenseTable)
 	unused, problems := maps.Clone(reviewed), map[string]bool{}
 	delete(unused, moduleFile{stdlibPath, "LICENSE"})
+	delete(unused, moduleFile{"morphlex", "LICENSE"})
 	for name := range strings.FieldsSeq(string(platforms[1])) {
 		system, arch, _ := strings.Cut(name, "/")
 		folders, err := moduleFolders(platform{system, arch}.environment())
@@ -114,10 +115,10 @@ func TestLicenseTableFitsAllPlatforms(t *testing.T) {
 func TestBothFilesDescribeEachModule(t *testing.T) {
 	const sumOfNothing = "h1:47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="
 	modules := []module{
-		{"example.com/a", "v1.0.0", sumOfNothing, []notice{{"LICENSE", "text of MIT", []string{"MIT"}}}},
+		{"example.com/a", "v1.0.0", sumOfNothing, []notice{{"LICENSE", "text of MIT", []string{"MIT"}}}, false},
 		{"example.com/b", "v2.0.0", sumOfNothing, []notice{
 			{"LICENSE", "text of MIT", []string{"MIT"}}, {"sub/LICENSE", "text of MPL", []string{"MPL-2.0"}},
-		}},
+		}, false},
 	}
 	sbom, err := new(release).billOfMaterials([]byte("program"), modules)
 	if err != nil {
@@ -157,6 +158,23 @@ func TestScannersFindTheStandardLibrary(t *testing.T) {
 	for _, want := range []string{`"name": "stdlib"`, `"purl": "pkg:golang/stdlib@1.26.8"`} {
 		if !strings.Contains(string(sbom), want) {
 			t.Errorf("the bill of materials lacks %s:\n%s", want, sbom)
+		}
+	}
+}
+
+func TestBothFilesDescribeTheLibraryOfThePages(t *testing.T) {
+	modules, err := npmPackages(mustParseReviews(t, licenseTable))
+	if err != nil {
+		t.Fatal(err)
+	}
+	sbom, err := new(release).billOfMaterials(nil, modules)
+	if err != nil {
+		t.Fatal(err)
+	}
+	both := string(thirdPartyLicenses(modules)) + string(sbom)
+	for _, want := range []string{`"purl": "pkg:npm/morphlex@`, "Permission is hereby granted"} {
+		if !strings.Contains(both, want) {
+			t.Errorf("%q is missing:\n%s", want, both)
 		}
 	}
 }

@@ -13,11 +13,12 @@ import (
 // stdlibPath is the name under which vulnerability scanners know Go's standard library.
 const stdlibPath = "stdlib"
 
-// module is a Go module that is linked into the program, or the standard library.
+// module is a Go module that is linked into the program, the standard library, or an npm package that the web pages contain.
 type module struct {
 	path, version string
-	sum           string // as in go.sum; the standard library has none
+	sum           string // as in go.sum; the standard library and npm packages have none
 	notices       []notice
+	fromNPM       bool
 }
 
 // legalFiles returns the files that go wherever the program goes: its license, the licenses of its modules, and its bill of
@@ -82,7 +83,25 @@ func linkedModules(binary string, env []string) ([]module, error) {
 		if m.Replace != nil {
 			m = m.Replace
 		}
-		modules = append(modules, module{m.Path, m.Version, m.Sum, notices})
+		modules = append(modules, module{path: m.Path, version: m.Version, sum: m.Sum, notices: notices})
+	}
+	scripts, err := npmPackages(reviewed)
+	return append(modules, scripts...), err
+}
+
+// npmPackages returns the libraries of the web pages. Each has a folder NAME@VERSION.
+func npmPackages(reviewed reviews) (modules []module, err error) {
+	folders, err := filepath.Glob(filepath.Join(repository, "agent/ui/static/*@*"))
+	if err != nil {
+		return nil, err
+	}
+	for _, folder := range folders {
+		name, version, _ := strings.Cut(filepath.Base(folder), "@")
+		notices, err := reviewed.readNotices(name, os.DirFS(folder), nil)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", folder, err)
+		}
+		modules = append(modules, module{path: name, version: version, notices: notices, fromNPM: true})
 	}
 	return modules, nil
 }

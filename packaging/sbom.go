@@ -26,8 +26,8 @@ type component struct {
 type object = map[string]any
 
 // newComponent returns a component without a hash. license is an SPDX identifier or expression.
-func newComponent(kind, path, version, license string) component {
-	purl := "pkg:golang/" + path + "@" + strings.ReplaceAll(version, "+", "%2B")
+func newComponent(kind, registry, path, version, license string) component {
+	purl := "pkg:" + registry + "/" + path + "@" + strings.ReplaceAll(version, "+", "%2B")
 	terms := object{"license": object{"id": license}}
 	if isExpression := strings.Contains(license, " "); isExpression {
 		terms = object{"expression": license}
@@ -44,12 +44,16 @@ func (c *component) setHash(sum []byte, subject string) {
 // billOfMaterials describes a program and its modules. The hash of a module is the one that Go verifies: it covers the files, and
 // not their zip archive, whose bytes depend on where it was downloaded.
 func (r *release) billOfMaterials(program []byte, modules []module) ([]byte, error) {
-	application := newComponent("application", "lictor", r.version, "Apache-2.0")
+	application := newComponent("application", "golang", "lictor", r.version, "Apache-2.0")
 	programSum := sha256.Sum256(program)
 	application.setHash(programSum[:], "the executable file")
 	var libraries []component
 	for _, m := range modules {
-		library := newComponent("library", m.path, m.version, m.licenseExpression())
+		if m.fromNPM {
+			libraries = append(libraries, newComponent("library", "npm", m.path, m.version, m.licenseExpression()))
+			continue
+		}
+		library := newComponent("library", "golang", m.path, m.version, m.licenseExpression())
 		if m.path != stdlibPath {
 			sum, err := base64.StdEncoding.DecodeString(strings.TrimPrefix(m.sum, "h1:"))
 			if err != nil || len(sum) != sha256.Size {

@@ -1,7 +1,7 @@
 // Keeps a page up to date, or says that it is not, and searches while somebody types. Every page works without this script.
 // live.go describes the events. Morphlex changes only what differs, which keeps the selection and the focus.
 // The functions for drafts are in page.js.
-import { morph, morphInner } from "./morphlex-2.0.0.min.js";
+import { morph, morphInner } from "./morphlex@2.0.0/morphlex.min.js";
 
 const live = document.getElementById("live");
 const stale = document.getElementById("stale");
