@@ -25,13 +25,18 @@ func (b *browser) logIn(token string) {
 	b.holds(`document.querySelector("header .who") !== null`)
 }
 
-// leavesAndReturns follows a link, calls meanwhile, and presses Back.
+// leavesAndReturns follows a link, calls meanwhile, and presses Back. The page is then loaded anew: Chromium does not keep it in its
+// back/forward cache if a script has fetched a response with "Cache-Control: no-store".
 func (b *browser) leavesAndReturns(meanwhile func()) {
 	b.t.Helper()
+	eval[bool](b, `window.isOld = true, ((r) => (r.open("GET", location.href, false), r.send()))(new XMLHttpRequest()), true`)
 	b.click("Manual")
 	meanwhile()
-	eval[bool](b, `setTimeout(() => history.back()), true`)
+	eval[bool](b, `history.back(), true`)
 	b.holds(`document.querySelector("textarea") !== null && document.readyState === "complete"`)
+	if eval[bool](b, `"isOld" in window`) {
+		b.t.Error("the page came from the back/forward cache")
+	}
 }
 
 func TestBackKeepsTheDraftAndItsVersion(t *testing.T) {
@@ -116,10 +121,7 @@ func TestBackWithoutJavaScriptOverwritesNothing(t *testing.T) {
 	b.withoutJavaScript()
 	b.visit("keys/secret")
 	b.write("textarea", "my text")
-	b.click("Manual")
-	put(t, a, "/v1/kv/secret", "theirs")
-	eval[bool](b, `history.back(), true`)
-	b.reads("bytes")
+	b.leavesAndReturns(func() { put(t, a, "/v1/kv/secret", "theirs") })
 	b.click("Save in dc1")
 	if got, err := a.Get("/v1/kv/secret?raw"); err != nil || string(got) != `"theirs"` {
 		t.Errorf("the key is %q: %v", got, err)

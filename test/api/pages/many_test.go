@@ -90,9 +90,12 @@ func setCheck(node, id, status, output string) keys {
 func (b *browser) holds(expression string) {
 	b.t.Helper()
 	poll(b.t, expression, func() error {
-		if !eval[bool](b, expression) {
+		ctx, cancel := b.patient()
+		defer cancel()
+		// An evaluation fails while the browser goes from one page to the next.
+		if ok, err := chromedp.Run(ctx, chromedp.Evaluate[bool](expression)); err != nil || !ok {
 			shown, _ := b.text()
-			return fmt.Errorf("it is false. The page says:\n%.1000s", shown)
+			return fmt.Errorf("it is false (error: %v). The page says:\n%.1000s", err, shown)
 		}
 		return nil
 	})
