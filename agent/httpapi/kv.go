@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
@@ -81,12 +82,28 @@ func writeRaw(w http.ResponseWriter, value []byte) {
 func (a *API) kvKeys(w http.ResponseWriter, r *request, prefix string) error {
 	separator := cmp.Or(r.q.get("separator"), r.q.get("seperator")) // older clients use the second spelling
 	req := &wire.KeyListRequest{Datacenter: r.dc(), Prefix: prefix, Seperator: separator}
-	return answerRead(a, w, r, plainRead, wire.MethodKVSListKeys, req, func(a *API, reply *wire.IndexedKeyList) (*reads.Answer, error) {
+	if err := a.parseReadOptions(r, plainRead, req.Options()); err != nil {
+		return err
+	}
+	name, appendKey := wire.MethodKVSListKeys, answers.AppendString
+	if r.q.flag("escaped") {
+		name, appendKey = name+" escaped", appendEscapedKey
+	}
+	fetch := fetcher(a, wire.MethodKVSListKeys, func(a *API, reply *wire.IndexedKeyList) (*reads.Answer, error) {
 		if len(reply.Keys) == 0 && prefix != "" {
 			return &reads.Answer{Err: errEmptyNotFound}, nil
 		}
-		return listAnswer(a, reply, reply.Keys, answers.AppendString), nil
+		return listAnswer(a, reply, reply.Keys, appendKey), nil
 	})
+	return a.serveRead(w, r, plainRead, reads.Read{Name: name, Req: req, Fetch: fetch})
+}
+
+// appendEscapedKey appends a JSON string from which percent-decoding yields the exact key. JSON cannot carry bytes that are not UTF-8.
+func appendEscapedKey(b []byte, key string) []byte {
+	if !utf8.ValidString(key) || strings.Contains(key, "%") {
+		key = url.PathEscape(key)
+	}
+	return answers.AppendString(b, key)
 }
 
 // checkExclusive returns an error if the request has more than one of the given parameters.

@@ -148,7 +148,8 @@ func (a *API) table() []route {
 			doc{"", "node:read service:read", "[what is unhealthy](#what-is-not-healthy)"}},
 
 		{kvPath, getPutDelete, anyone, byServers, a.kv,
-			doc{"KEY", "key:read/write", "keys; `?raw`, `?recurse`, `?keys`, `?separator=`, `?flags=`, `?cas=`, `?acquire=`, `?release=`"}},
+			doc{"KEY", "key:read/write", "keys; `?raw`, `?recurse`, `?keys`, `?separator=`, `?flags=`, `?cas=`, `?acquire=`, `?release=`. " +
+				"`?keys&escaped` percent-encodes names that contain `%` or are not UTF-8"}},
 		{txnPath, put, anyone, byServers, a.txn,
 			doc{"", "key:write", "a transaction; 409 if it fails. Each operation needs only its own permission"}},
 
