@@ -135,7 +135,7 @@ func newAccessPage(v *visit, kind aclKind) *accessPage {
 		p.tokensNotReplicated = replication.ReplicationType != "tokens"
 	}
 	var answers []wire.ACLAuthorization
-	err = v.call(http.MethodPost, "/v1/internal/acl/authorize", nil, `[{"Resource":"acl","Access":"write"}]`, &answers)
+	err = v.call(http.MethodPost, authorizePath, nil, `[{"Resource":"acl","Access":"write"}]`, &answers)
 	answeredNo := len(answers) == 1 && !answers[0].Allow // old servers of Consul do not answer this question
 	refused := denied(err) || answeredNo
 	p.MayChange = !refused
@@ -228,7 +228,7 @@ func (o *aclObject) texts() []string {
 	return texts
 }
 
-const permittedPath = "/v1/acl/permitted"
+const permittedPath, authorizePath = "/v1/acl/permitted", "/v1/internal/acl/authorize"
 
 // ToWho returns the URL of the page that says who may use a key.
 func (s pageData) ToWho(key string) string {

@@ -25,6 +25,7 @@ func twoDatacenters() map[string]string {
 	} {
 		answers["GET /v1/"+path] = text
 	}
+	answers["POST "+authorizePath] = `[{"Allow":true}]`
 	return answers
 }
 
@@ -63,7 +64,7 @@ func TestEachPageStaysInItsDatacenter(t *testing.T) {
 
 func TestFormsActInTheirDatacenter(t *testing.T) {
 	u, a := pagesOf(t, twoDatacenters())
-	for _, request := range []string{"PUT /v1/kv/f/a", "DELETE /v1/kv/f/a", "DELETE /v1/kv/f/"} {
+	for _, request := range []string{"PUT /v1/kv/f/a", "DELETE /v1/kv/f/a", "PUT /v1/txn"} {
 		a.answers[request] = "true"
 	}
 	a.answers["PUT /v1/operator/encryption/verify"], a.answers["GET /v1/acl/token/self"] = "{}", "{}"

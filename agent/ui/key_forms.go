@@ -10,11 +10,9 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
-
-	"lictor/internal/plural"
 )
 
-// This file has the forms that create, save and delete keys and folders. A form never overwrites a change that the visitor has not seen.
+// This file has the forms that create, save and delete keys. A form never overwrites a change that the visitor has not seen.
 
 // changeKey writes or deletes a key. It uses check-and-set, so it changes nothing if the key has changed since the page was rendered.
 //
@@ -151,51 +149,4 @@ func (u *UI) saveConflict(v *visit, submitted *keyValue) error {
 		submitted.Index, submitted.Flags = current.Index, current.Flags
 	}
 	return formError{failure{http.StatusConflict, fmt.Sprintf(text, submitted.Key)}, p}
-}
-
-// deleteConfirmation is the confirmation before a folder is deleted. It lists the keys that would be deleted.
-type deleteConfirmation struct {
-	Keys  []string
-	Count int
-	More  int    // the number of further keys, which Keys omits (see maxNamed)
-	Index string // the Raft index of the list, so that only the confirmed keys are deleted
-}
-
-// maxNamed is how many keys the confirmation lists before a folder is deleted.
-const maxNamed = 1000
-
-func askToDelete(v *visit, folder string) (*keysPage, error) {
-	keys, err := v.keys(folder, url.Values{})
-	if err != nil {
-		return nil, err
-	}
-	listed, more := head(keys, maxNamed)
-	return &keysPage{Folder: folder, Parents: parents(folder),
-		Delete: &deleteConfirmation{Keys: listed, Count: len(keys), More: more, Index: v.lastIndex}}, nil
-}
-
-// deleteFolder deletes a folder with one recursive delete, and returns the URL of its parent. The servers delete all keys, or none if the
-// visitor may not write all of the folder.
-//
-// index is the Raft index of the list that the visitor has confirmed. If the folder has changed since, nothing is deleted.
-func (u *UI) deleteFolder(v *visit, folder, index string) (string, error) {
-	p, err := askToDelete(v, folder)
-	if err != nil {
-		return "", err
-	}
-	if p.Delete.Index != index {
-		return "", formError{
-			failure{http.StatusConflict,
-				"Someone else changed this folder in the meantime. Nothing was deleted. Review the list and try again."}, p}
-	}
-	err = v.call(http.MethodDelete, keyPath+folder, url.Values{"recurse": {""}}, "", nil)
-	if denied(err) {
-		return "", failure{statusOf(err), "Nothing was deleted. To delete a folder, you need permission to write everything in it. " + err.Error()}
-	}
-	if err != nil {
-		return "", err
-	}
-	v.confirm("Deleted", plural.Count(p.Delete.Count, "key")+" from the folder "+folder)
-	parentFolder := folder[:strings.LastIndexByte(folder[:len(folder)-1], '/')+1]
-	return u.pageURL("keys", parentFolder, v.dc), nil
 }

@@ -9,11 +9,11 @@ import (
 )
 
 func TestFoldersAreDeletedAsConfirmed(t *testing.T) {
-	u, a := pagesOf(t, map[string]string{"GET /v1/kv/f/": `["f/a","f/b"]`, "DELETE /v1/kv/f/": "true"})
+	u, a := pagesOf(t, map[string]string{"GET /v1/kv/f/": `["f/a","f/b"]`, "PUT /v1/txn": "{}", "DELETE /v1/kv/f/\xff": "true"})
 	index := "7"
 	var writes []string
 	a.index = func(r *http.Request) string {
-		if r.Method != http.MethodGet {
+		if r.Method != http.MethodGet && r.URL.Path != authorizePath {
 			writes = append(writes, r.Method+" "+r.URL.RequestURI())
 		}
 		return index
@@ -21,14 +21,23 @@ func TestFoldersAreDeletedAsConfirmed(t *testing.T) {
 	wants(t, ask(u, near, "GET", "keys/f/?delete", nil, nil), "Delete f/ in dc1?", "deletes 2 keys:", "<li>f/a</li><li>f/b</li>", `name="index" value="7"`)
 	form := url.Values{"folder": {"1"}, "index": {"7"}}
 	index = "8"
-	a.answers["GET /v1/kv/f/"] = `["f/a","f/b","f/new"]`
+	a.answers["GET /v1/kv/f/"] = `["f/a","f/b","f/new","f%2F%FF"]`
 	wants(t, ask(u, near, "POST", "keys/f/", form, nil), "Nothing was deleted", "<li>f/new</li>", `name="index" value="8"`)
 	form.Set("index", "8")
+	a.answers["POST "+authorizePath], a.broken = `[{"Allow":true},{"Allow":false}]`, "/v1/txn"
+	wants(t, ask(u, near, "POST", "keys/f/", form, nil), "Nothing was deleted")
+	if want := `[{"KV":{"Verb":"delete","Key":"f/b"}}]`; a.sent != want || len(writes) != 1 {
+		t.Errorf("the API got %q with %s, want only the key that it is going to refuse", writes, a.sent)
+	}
+	a.answers["POST "+authorizePath], a.broken, writes = `[{"Allow":true}]`, "", nil
 	if w := ask(u, near, "POST", "keys/f/", form, nil); w.Code != http.StatusSeeOther || w.Header().Get("Location") != "/ui/keys" {
 		t.Errorf("%d %s\n%s", w.Code, w.Header(), w.Body)
 	}
-	if want := []string{"DELETE /v1/kv/f/?recurse="}; !slices.Equal(writes, want) {
+	if want := []string{"DELETE /v1/kv/f/%FF", "PUT /v1/txn"}; !slices.Equal(writes, want) {
 		t.Errorf("the API got %q, want %q", writes, want)
+	}
+	if want := `[{"KV":{"Verb":"delete","Key":"f/a"}},{"KV":{"Verb":"delete","Key":"f/b"}},{"KV":{"Verb":"delete","Key":"f/new"}}]`; a.sent != want {
+		t.Errorf("the API got %s", a.sent)
 	}
 }
 

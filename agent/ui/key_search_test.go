@@ -26,7 +26,7 @@ const listedKeys = `<li[^>]*><a href="[^"]*">([^<]*)</a></li>`
 func TestKeysAreSearchedBelowTheFolder(t *testing.T) {
 	u, a := pagesOf(t, map[string]string{"GET /v1/kv/app/": `["app/","app/<b>","app/db/Port","app/db/host","app/empty/","app/port","app/web/port"]`})
 	a.index = func(r *http.Request) string {
-		if strings.HasPrefix(r.URL.Path, keyPath) && r.URL.RawQuery != "keys=" {
+		if strings.HasPrefix(r.URL.Path, keyPath) && r.URL.RawQuery != "escaped=&keys=" {
 			t.Errorf("the search asked for %s, want only the names of all keys", r.URL)
 		}
 		return "1"

@@ -155,9 +155,13 @@ func searchKeys(v *visit, folder string) (*keysPage, error) {
 // keys returns the keys that begin with prefix. The list is empty if there are none, or if the visitor may not see them.
 func (v *visit) keys(prefix string, query url.Values) (keys []string, err error) {
 	query.Set("keys", "")
+	query.Set("escaped", "")
 	err = v.get(keyPath+prefix, query, &keys)
 	if statusOf(err) == http.StatusNotFound {
-		err = nil
+		return nil, nil
+	}
+	for i := 0; i < len(keys) && err == nil; i++ {
+		keys[i], err = url.PathUnescape(keys[i])
 	}
 	return keys, err
 }

@@ -31,7 +31,7 @@ func (a guardedAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func guardedPages(t *testing.T) (*UI, *api) {
 	u, a := pagesOf(t, twoDatacenters())
 	u.cfg.API = guardedAPI{a}
-	for _, request := range []string{"PUT /v1/kv/f/a", "PUT /v1/kv/f/", "PUT /v1/kv/f/" + markup, "DELETE /v1/kv/f/a", "DELETE /v1/kv/f/"} {
+	for _, request := range []string{"PUT /v1/kv/f/a", "PUT /v1/kv/f/", "PUT /v1/kv/f/" + markup, "DELETE /v1/kv/f/a", "PUT /v1/txn"} {
 		a.answers[request] = "true"
 	}
 	for kind, object := range map[aclKind]string{tokens: `{"AccessorID":"x","Description":"<i>"}`,
