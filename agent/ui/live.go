@@ -18,18 +18,23 @@ import (
 // a JSON string, because a line break would end the data.
 var liveParts = [...]struct{ template, event string }{{"header", "header"}, {"live", "message"}}
 
-// An open page is rendered when its blocking query returns, and at the latest after an interval, because not all facts have an index.
-// The interval grows with the size of the data, so that a page of a large cluster takes no larger share of the CPU than one of a small
-// cluster. The duration of a render would be a bad measure: it includes waiting for servers that are down.
+// pace says how often an open page is rendered. A page of a large cluster must take no larger share of the CPU than one of a small cluster.
+type pace struct {
+	pause    time.Duration // the shortest time between two renders, because changes may come in bursts
+	interval time.Duration // the longest time between two renders, because not all facts have an index
+}
+
+// paceFor returns the pace of a page whose render takes cost. cost must not include waiting for servers that are down.
+func paceFor(cost time.Duration) pace {
+	return pace{pause: min(max(20*cost, 300*time.Millisecond), pollPause), interval: min(max(200*cost, 2*time.Second), 15*time.Second)}
+}
+
 const (
-	shortestInterval = 2 * time.Second
-	longestInterval  = 30 * time.Second
-	intervalPerByte  = 2 * time.Microsecond
-	// rendersPerInterval limits the renders during a burst of changes.
-	rendersPerInterval = 6
-	// watchSlack is how much longer than the interval a blocking query may take, jitter included. After that the servers may be down,
+	// pollPause is the longest pause between two renders. It also applies if no blocking query tells of changes.
+	pollPause = 3 * time.Second
+	// watchSlack is how much longer than its wait time a blocking query may take, jitter included. After that the servers may be down,
 	// which the render then finds out.
-	watchSlack = 2 * time.Second
+	watchSlack = 1500 * time.Millisecond
 )
 
 // live sends the changes of a page until the visitor leaves.
@@ -38,6 +43,7 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, subpath strin
 	w.Header().Set("X-Accel-Buffering", "no") // nginx would keep events until its buffer is full
 	var shown [len(liveParts)]string
 	index, wait := "", time.Duration(0)
+	fastest := time.Hour // the duration of the fastest render, which has waited least
 	for ctx := r.Context(); ; {
 		index = u.visit(r).watch(p, subpath, index, wait)
 		if ctx.Err() != nil {
@@ -51,20 +57,22 @@ func (u *UI) live(w http.ResponseWriter, r *http.Request, p *page, subpath strin
 			u.cfg.Log.Error("could not render a page", "page", p.Title, "error", err)
 			return
 		}
-		interval := min(max(time.Duration(v.bytesRead)*intervalPerByte, shortestInterval), longestInterval)
-		next := interval + watchSlack + time.Since(start) // during an outage, each render waits for the servers
+		took := time.Since(start)
+		fastest = min(fastest, took)
+		pace := paceFor(fastest)
+		if index == "" { // no blocking query tells of changes, so poll
+			pace.interval = min(pace.interval, pollPause)
+			pace.pause = pace.interval
+		}
+		next := pace.interval + watchSlack + took // during an outage, each render waits for the servers
 		fmt.Fprintf(w, "event: alive\ndata: %d\n\n", next.Milliseconds())
 		if http.NewResponseController(w).Flush() != nil {
 			return
 		}
-		pause := interval / rendersPerInterval
-		if index == "" { // no blocking query tells of changes, so poll
-			pause = interval
-		}
-		wait = interval - pause
+		wait = pace.interval - pace.pause
 		select {
 		case <-ctx.Done():
-		case <-time.After(pause):
+		case <-time.After(pace.pause):
 		}
 	}
 }

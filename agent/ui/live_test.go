@@ -44,25 +44,23 @@ func TestHowOftenLivePagesAreRendered(t *testing.T) {
 	for _, c := range []struct {
 		what     string
 		changes  time.Duration // the time between two changes
-		bytes    int
-		min, max int // renders in a minute
+		cost     time.Duration // how long a render takes
+		min, max int           // renders in a minute
 	}{
 		{"a burst", 0, 0, 120, 200}, {"no change", time.Hour, 0, 25, 31},
-		{"a burst in a large cluster", 0, 20 << 20, 12, 13}, {"no change in a large cluster", time.Hour, 20 << 20, 2, 3},
+		{"a burst in a large cluster", 0, time.Second, 14, 16}, {"no change in a large cluster", time.Hour, time.Second, 3, 5},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			u, _ := pagesOf(t, nil)
-			answer := strings.Repeat(" ", c.bytes) + "[]"
 			u.cfg.API = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				block(r, c.changes)
 				w.Header().Set("X-Consul-Index", "1")
 				if r.URL.Path == "/v1/internal/ui/services" && !r.URL.Query().Has("filter") {
-					fmt.Fprint(w, answer)
-				} else {
-					fmt.Fprint(w, "null")
+					time.Sleep(c.cost)
 				}
+				fmt.Fprint(w, "null")
 			})
-			renders, due := 0, time.Now()
+			renders, due := 0, time.Now().Add(c.cost)
 			follow(t, u, "services", time.Minute, func(events string) {
 				if renders++; time.Now().After(due) {
 					t.Errorf("%s: a render is %s late", c.what, time.Since(due))

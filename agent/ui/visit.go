@@ -43,7 +43,6 @@ type visit struct {
 	lastIndex    string        // the X-Consul-Index of the last answer, for the next blocking query
 	lastFiltered bool          // ACLs have filtered the last answer
 	lastAge      time.Duration // how far the server that gave the last answer may be behind the leader
-	bytesRead    int           // the size of all answers
 }
 
 func (u *UI) visit(r *http.Request) *visit {
@@ -116,7 +115,6 @@ func (v *visit) call(method, path string, query url.Values, body string, result 
 	if err != nil {
 		return err
 	}
-	v.bytesRead += len(b)
 	v.ServersFailed = v.ServersFailed || resp.StatusCode >= http.StatusInternalServerError
 	unhealthy := resp.StatusCode == http.StatusTooManyRequests && path == healthPath // this 429 has the usual body
 	if resp.StatusCode != http.StatusOK && !unhealthy {
