@@ -1,6 +1,6 @@
 // Keeps a page up to date, or says that it is not, and searches while somebody types. Every page works without this script.
 // live.go describes the events. Morphlex changes only what differs, which keeps the selection and the focus.
-// The functions for drafts are in page.js.
+// The functions for drafts are in drafts.js.
 import { morph, morphInner } from "./morphlex@2.0.0/morphlex.min.js";
 
 const live = document.getElementById("live");
@@ -9,9 +9,12 @@ const stale = document.getElementById("stale");
 // isOpen has the state of each <details> element by its ID, so that it stays open or closed even if it disappears for a while.
 const isOpen = new Map();
 
-// inUse reports whether the visitor has typed into a form, or has opened its question. Such a form gets no updates: it must keep the
-// version that the visitor has seen, so that the agent can detect a conflict.
-const inUse = (form) => hasDraft(form) || form.querySelector("details[open]") !== null;
+// inUse reports whether the visitor has typed into a form, or is about to confirm a deletion. Such a form gets no updates: it must keep
+// the version that the visitor has seen, so that the agent can detect a conflict.
+const inUse = (form) => hasDraft(form) || form.matches("#delete:has(details[open]), #delete:has(> button):is(:hover, :focus-within)");
+
+let latestHTML;
+let kept = []; // the forms that have missed latestHTML
 
 // keepForm makes the update leave a form as it is. If next lacks the form, a draft stays in a card of its own.
 function keepForm(form, next) {
@@ -33,7 +36,8 @@ function show(html) {
   for (const block of live.querySelectorAll("details")) isOpen.set(block.id, block.open);
   for (const block of next.querySelectorAll("details")) block.open = isOpen.get(block.id) ?? block.open;
   const hadEditor = draftForm() !== null;
-  const kept = [...live.querySelectorAll("form[id]")].filter(inUse);
+  latestHTML = html;
+  kept = [...live.querySelectorAll("form[id]")].filter(inUse);
   for (const form of kept) keepForm(form, next);
   morphInner(live, next, { beforeNodeVisited: (node) => !kept.includes(node) });
   if (!hadEditor) restoreDraft();
@@ -59,7 +63,7 @@ function mark(known) {
 }
 
 // All times are in milliseconds.
-const renderTime = 5000; // how much later than announced an event may come
+const renderTime = 3000; // how much later than announced an event may come
 const retryPause = 2000; // after an error
 const maxSilence = 30000; // how long an overdue connection is kept: the agent may be waiting for the servers
 
@@ -67,7 +71,7 @@ let address = live.dataset.live;
 let source;
 let searched = false; // the next update is the result of a search, not a change
 let updatedAt = Date.now(); // when the page was last known to be current
-let staleAt = updatedAt + renderTime; // when the page turns grey, unless an event comes
+let staleAt = updatedAt + 2 * renderTime; // when the page turns grey, unless an event comes
 let reconnectAt = updatedAt + 500; // no hurry: the page was just rendered
 
 // follow subscribes to the updates anew. A page that nobody sees costs the agent nothing, and no connection.
@@ -104,7 +108,16 @@ setInterval(() => {
     stale.hidden = false;
   }
   if (Date.now() > reconnectAt) follow();
+  if (!kept.every(inUse)) show(latestHTML);
 }, 500);
+
+// The update for the visitor's own change may come before the next page. It must not move another button under a second click.
+document.addEventListener("submit", (event) => {
+  if (!event.target.matches("#draft, #delete")) return; // the other forms of a live page change no data, and may only start a download
+  source?.close();
+  kept = [];
+  reconnectAt = Date.now() + maxSilence;
+});
 
 // resume follows the cluster with the present cookies: the visitor may have logged in or out elsewhere. The page gets a second to catch up.
 function resume() {

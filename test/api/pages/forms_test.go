@@ -25,13 +25,18 @@ func (b *browser) logIn(token string) {
 	b.holds(`document.querySelector("header .who") !== null`)
 }
 
-// leavesAndReturns follows a link, calls meanwhile, and presses Back. The page is then loaded anew: Chromium does not keep it in its
-// back/forward cache if a script has fetched a response with "Cache-Control: no-store".
+// leavesAndReturns follows a link, calls meanwhile, and presses Back.
 func (b *browser) leavesAndReturns(meanwhile func()) {
 	b.t.Helper()
+	b.leavesBy(func() { b.click("Manual"); meanwhile() })
+}
+
+// leavesBy calls leave, and presses Back. The page is then loaded anew: Chromium does not keep it in its back/forward cache if a script
+// has fetched a response with "Cache-Control: no-store".
+func (b *browser) leavesBy(leave func()) {
+	b.t.Helper()
 	eval[bool](b, `window.isOld = true, ((r) => (r.open("GET", location.href, false), r.send()))(new XMLHttpRequest()), true`)
-	b.click("Manual")
-	meanwhile()
+	leave()
 	eval[bool](b, `history.back(), true`)
 	b.holds(`document.querySelector("textarea") !== null && document.readyState === "complete"`)
 	if eval[bool](b, `"isOld" in window`) {
@@ -111,6 +116,56 @@ func TestRestoredDraftIsMarkedAndCanBeDiscarded(t *testing.T) {
 	b.gone("These are your unsaved changes")
 }
 
+// The page that shows a refused form is the response to a POST, which a browser does not load again by itself.
+func TestBackKeepsEditsOfARefusedForm(t *testing.T) {
+	t.Parallel()
+	harness.Long(t)
+	b := open(t, guarded(t))
+	b.logIn(rootToken)
+	for _, c := range []struct{ page, field, other, otherText string }{
+		{"keys/", "value", "name", "a.json"}, {"keys/", "value", "name", " a"},
+		{"access/policies?new", "Rules", "Name", "p"}, {"access/tokens?new", "Description", "moreRoles", "unknown"},
+	} {
+		for _, more := range []string{"", " and more"} {
+			field := "textarea[name=" + c.field + "]"
+			b.visit(c.page)
+			b.write("input[name="+c.other+"]", c.otherText)
+			b.write(field, "{ broken")
+			b.press(`form:has(textarea) > button`)
+			b.holds(`document.getElementById("error") !== null`)
+			b.do(use(css(field), "e.focus(), e.setSelectionRange(8, 8)"), chromedp.KeyEvent(more))
+			b.leavesAndReturns(func() {})
+			sent := eval[string](b, `document.forms.draft.action + " " + [...new FormData(document.forms.draft).values()]`)
+			if !strings.Contains(sent, "{ broken"+more) || !strings.Contains(sent, c.otherText) {
+				t.Errorf("/ui/%s: after Back, the form has %s", c.page, sent)
+			}
+		}
+	}
+}
+
+// A draft that was sent comes back only if it was not saved.
+func TestBackAfterSubmitting(t *testing.T) {
+	t.Parallel()
+	harness.Long(t)
+	link := newSlowLink(t, guarded(t))
+	b := openAt(t, link.url)
+	b.logIn(rootToken)
+	for _, page := range []string{"keys/", "access/tokens?new"} {
+		for _, fails := range []bool{true, false} {
+			b.visit(page)
+			if page == "keys/" {
+				b.write("input[name=name]", "new")
+			}
+			b.write("textarea", "my text")
+			link.failNext.Store(fails)
+			b.leavesBy(func() { b.press(`form:has(textarea) > button`) })
+			if got := eval[string](b, css("textarea")+".value"); (got == "my text") != fails {
+				t.Errorf("/ui/%s has %q after Back. The proxy has failed: %t", page, got, fails)
+			}
+		}
+	}
+}
+
 // Without JavaScript, nothing can keep a draft together with its version. The browser then must not restore it.
 func TestBackWithoutJavaScriptOverwritesNothing(t *testing.T) {
 	t.Parallel()
@@ -121,9 +176,9 @@ func TestBackWithoutJavaScriptOverwritesNothing(t *testing.T) {
 	b.withoutJavaScript()
 	b.visit("keys/secret")
 	b.write("textarea", "my text")
-	b.leavesAndReturns(func() { put(t, a, "/v1/kv/secret", "theirs") })
+	b.leavesAndReturns(func() { put(t, a, "/v1/kv/secret", 1234) })
 	b.click("Save in dc1")
-	if got, err := a.Get("/v1/kv/secret?raw"); err != nil || string(got) != `"theirs"` {
+	if got, err := a.Get("/v1/kv/secret?raw"); err != nil || string(got) != "1234" {
 		t.Errorf("the key is %q: %v", got, err)
 	}
 }
@@ -148,6 +203,7 @@ func TestFormSurvivesALoginInAnotherTab(t *testing.T) {
 type slowLink struct {
 	url      string
 	keepNext atomic.Bool
+	failNext atomic.Bool // the next form gets an error from the proxy
 	kept     chan struct{}
 }
 
@@ -161,8 +217,8 @@ func newSlowLink(t *testing.T, a *harness.Agent) *slowLink {
 			case <-link.kept:
 			case <-r.Context().Done():
 			}
-		case r.URL.Query().Has("live"): // an update could take the button away between the clicks
-			<-r.Context().Done()
+		case r.Method == http.MethodPost && link.failNext.Swap(false):
+			http.Error(w, "Bad Gateway", http.StatusBadGateway)
 		case r.Method == http.MethodPost && link.keepNext.Swap(false):
 			pass.ServeHTTP(httptest.NewRecorder(), r)
 			link.kept <- struct{}{}
@@ -221,8 +277,18 @@ func TestDoubleClick(t *testing.T) {
 func TestFolderIsDeletedWholeOrNotAtAll(t *testing.T) {
 	t.Parallel()
 	a := guarded(t)
-	for _, key := range []string{"f/a", "f/not-utf8-%FF", "f/read-only/b", "g/a", "g/hidden/b"} {
+	for _, key := range []string{"f/100%25", "f/not-utf8-%FF", "f/read-only/b", "g/a", "g/hidden/b"} {
 		put(t, a, "/v1/kv/"+key, nil)
+	}
+	for part := range 2 { // more keys than a transaction takes, before the one that is read-only
+		var ops []keys
+		for i := range 100 {
+			ops = append(ops, keys{"KV": keys{"Verb": "set", "Key": fmt.Sprintf("f/many/%d-%d", part, i)}})
+		}
+		put(t, a, "/v1/txn", ops)
+	}
+	if page := logIn(t, a, rootToken).reads("keys/f/", nil); !strings.Contains(page, `/f/not-utf8-%FF"`) || !strings.Contains(page, `/f/100%25"`) {
+		t.Errorf("the folder does not link to the exact names:\n%s", page)
 	}
 	put(t, a, "/v1/acl/policy", keys{"Name": "part", "Rules": `key_prefix "" { policy = "write" }
 		key_prefix "f/read-only/" { policy = "read" } key_prefix "g/hidden/" { policy = "deny" }`})
@@ -231,8 +297,8 @@ func TestFolderIsDeletedWholeOrNotAtAll(t *testing.T) {
 		token, folder, says string
 		left                int
 	}{
-		{shopSecret, "f/", "Nothing was deleted", 6}, {shopSecret, "g/", "Nothing was deleted", 6},
-		{rootToken, "f/", "Deleted 3 keys", 3},
+		{shopSecret, "f/", "Nothing was deleted", 206}, {shopSecret, "g/", "Nothing was deleted", 206},
+		{rootToken, "f/", "Deleted 203 keys", 3},
 	} {
 		v, page := logIn(t, a, c.token), "keys/"+c.folder+"?delete"
 		v.reads(page, formIn(v.reads(page, nil)), c.says)

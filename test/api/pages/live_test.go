@@ -157,6 +157,21 @@ func TestUpdatesKeepTheConflictCheck(t *testing.T) {
 	b.reads("Someone else has changed this")
 	b.click("Delete secret in dc1")
 	b.reads("It was not deleted")
+
+	b.visit("keys/secret")
+	b.begins(typed, css("textarea"))
+	changed("the last")
+	eval[bool](b, `e.value = e.defaultValue, true`)
+	b.holds(`e.value === "the last"`)
+	b.gone("Someone else has changed this")
+
+	put(t, a, "/v1/kv/f/a", nil)
+	b.visit("keys/f/?delete")
+	b.begins(cursor, css("#live button"))
+	put(t, a, "/v1/kv/f/precious", nil)
+	b.reads("f/precious")
+	b.press("#live button")
+	b.reads("Nothing was deleted")
 }
 
 func TestDeletedTokenTakesItsDataAlong(t *testing.T) {
@@ -247,4 +262,21 @@ func TestPageOfAFrozenAgentSaysSo(t *testing.T) {
 	b.holds(`document.getElementById("stale").checkVisibility()`)
 	must(t, a.Signal(syscall.SIGCONT))
 	b.isCurrent()
+}
+
+// The update for the visitor's own change may come before the response. It must not move another button under the pointer.
+func TestSubmittedPageStandsStill(t *testing.T) {
+	t.Parallel()
+	harness.Long(t)
+	a := guarded(t)
+	b := open(t, a)
+	b.logIn(rootToken)
+	b.visit("keys/secret")
+	eval[bool](b, `window.closes = 0, ((close) => EventSource.prototype.close = function () { closes++; close.call(this) })(EventSource.prototype.close), true`)
+	put(t, a, "/v1/kv/secret", 1234)
+	b.reads("4 bytes")
+	b.begins(opened, css("details"))
+	if !eval[bool](b, `closes = 0, addEventListener("submit", (event) => event.preventDefault()), e.querySelector("button").click(), closes === 1`) {
+		t.Error("the page still takes updates after its form was submitted")
+	}
 }
