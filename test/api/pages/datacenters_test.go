@@ -70,7 +70,7 @@ func TestSwitchMarksADatacenterThatIsDown(t *testing.T) {
 		}
 		return nil
 	})
-	if page, err := near.Get("/ui/docs"); err != nil || !strings.Contains(string(page), "No server in dc2 responds") {
+	if page, err := near.Get("/ui/docs"); err != nil || !strings.Contains(string(page), `>dc2 <span class="state bad">down<`) {
 		t.Errorf("the first page of another agent does not mark dc2: %v\n%s", err, page)
 	}
 
