@@ -60,8 +60,9 @@ func TestHowOftenLivePagesAreRendered(t *testing.T) {
 				}
 				fmt.Fprint(w, "null")
 			})
+			// The visitor leaves just before the minute ends, because a render may begin at that instant.
 			renders, due := 0, time.Now().Add(c.cost)
-			follow(t, u, "services", time.Minute, func(events string) {
+			follow(t, u, "services", time.Minute-time.Millisecond, func(events string) {
 				if renders++; time.Now().After(due) {
 					t.Errorf("%s: a render is %s late", c.what, time.Since(due))
 				}
