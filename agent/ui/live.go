@@ -16,7 +16,7 @@ import (
 
 // liveParts are the templates that are sent when they have changed, each with the name of its event. The data of an event is the HTML as
 // a JSON string, because a line break would end the data.
-var liveParts = [...]struct{ template, event string }{{"header", "header"}, {"live", "message"}}
+var liveParts = [...]struct{ template, event string }{{"live", "message"}, {"header", "header"}}
 
 // pace says how often an open page is rendered. A page of a large cluster must take no larger share of the CPU than one of a small cluster.
 type pace struct {

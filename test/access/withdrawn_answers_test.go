@@ -256,8 +256,8 @@ func livePage(path string) func(asker) (func() error, error) {
 		var shown atomic.Bool
 		next := func() bool {
 			for lines.Scan() {
-				if page, ok := strings.CutPrefix(lines.Text(), `data: "`); ok {
-					shown.Store(strings.Contains(page, "nodes/vault"))
+				if lines.Text() == "event: message" && lines.Scan() { // the next line has the content of the page
+					shown.Store(strings.Contains(lines.Text(), "nodes/vault"))
 					return true
 				}
 			}
