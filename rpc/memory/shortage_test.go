@@ -11,6 +11,9 @@ import (
 
 // The heap and the stacks make memory short. The shortage ends without a further allocation.
 func TestShortage(t *testing.T) {
+	// The runtime starts goroutines with a stack of the average size, and keeps up to 64 such stacks per CPU for reuse. In an agent that
+	// size is a few KiB. Here it could become 1 MiB, and the runtime would then keep all stacks of the test.
+	const fixedStackStart = "GODEBUG=adaptivestackstart=0"
 	expect.InOwnProcess(t, func(t *testing.T) {
 		const total = 64 << 20
 		t.Setenv("GOMEMLIMIT", "64MiB")
@@ -34,7 +37,7 @@ func TestShortage(t *testing.T) {
 			close(released)
 			expect.Eventually(t, "the shortage of "+what+" ends", func() bool { return !memory.IsShort() })
 		}
-	})
+	}, fixedStackStart)
 }
 
 // waitBelow waits below a number of frames of 64 KiB each. Ten of them need a stack of 1 MiB.
