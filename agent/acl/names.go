@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"lictor/internal/limit"
+	"lictor/internal/uuidtext"
 	"lictor/rpc/wire"
 )
 
@@ -14,7 +15,6 @@ var (
 	policyName   = regexp.MustCompile(`^[A-Za-z0-9_-]+(/[A-Za-z0-9_-]*)?$`)
 	plainName    = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
 	identityName = regexp.MustCompile(`^[a-z0-9]([a-z0-9_-]*[a-z0-9])?$`)
-	uuid         = regexp.MustCompile(`^[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}$`)
 )
 
 // CheckPolicyName returns an error if a new policy must not have the name.
@@ -54,7 +54,7 @@ func checkName(name string, maxLength int, pattern *regexp.Regexp, patternInWord
 // CheckID returns an error if id is not allowed as the accessor ID or the secret of a new token. The error does not contain id.
 func CheckID(id string) error {
 	switch {
-	case !uuid.MatchString(id):
+	case !uuidtext.Valid(id):
 		return errors.New("not a valid UUID")
 	case strings.HasPrefix(id, wire.ACLReservedPrefix):
 		return fmt.Errorf("UUIDs that begin with %s are for built-in objects", wire.ACLReservedPrefix)

@@ -238,7 +238,6 @@ func (b *builder) build() *Config {
 
 var (
 	dnsLabel = regexp.MustCompile(`^[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?$`)
-	uuidForm = regexp.MustCompile(`^[0-9a-fA-F]{8}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{4}-[0-9a-fA-F]{12}$`)
 	metaKey  = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
 )
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"unicode"
 
+	"lictor/internal/uuidtext"
 	"lictor/tlsutil"
 )
 
@@ -26,7 +27,7 @@ func (b *builder) checkNode(n *Node) {
 	} else if slices.ContainsFunc(strings.Split(n.Name, "."), func(label string) bool { return !isDNSLabel(label) }) {
 		b.warnf("%s: %q cannot be looked up by DNS; use letters, digits, - and _", b.keyAt("node_name"), n.Name)
 	}
-	if n.ID != "" && !uuidForm.MatchString(n.ID) {
+	if n.ID != "" && !uuidtext.Valid(n.ID) {
 		b.errorf("%s must be a UUID", b.keyAt("node_id"))
 	}
 	for key, name := range map[string]string{"datacenter": n.Datacenter, "primary_datacenter": n.PrimaryDatacenter} {

@@ -7,8 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-
-	"github.com/hashicorp/go-uuid"
+	"uuid"
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
@@ -188,11 +187,7 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 	if req.Secret == "" {
 		// This agent chooses the secret, so that it can repeat the call if the answer is lost. Otherwise a lost answer would lose
 		// the token.
-		var err error
-		req.Secret, err = uuid.GenerateUUID()
-		if err != nil {
-			return err
-		}
+		req.Secret = uuid.NewV4().String()
 	}
 	t := &wire.ACLToken{}
 	err := a.callServers(r, wire.MethodACLBootstrapTokens, req, t)

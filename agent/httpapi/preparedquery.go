@@ -8,9 +8,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/hashicorp/go-uuid"
-
 	"lictor/agent/httpapi/reads"
+	"lictor/internal/uuidtext"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/answers"
 )
@@ -59,7 +58,7 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	if err != nil || len(reply.Queries) == 0 {
-		if _, err := uuid.ParseUUID(name); err != nil {
+		if !uuidtext.Valid(name) {
 			return failure(http.StatusNotFound, "%s: %.200q is not an ID; to run a query by its name, add /execute",
 				wire.ErrQueryNotFound, name)
 		}

@@ -12,8 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/hashicorp/go-uuid"
+	"uuid"
 
 	"lictor/agent/acl"
 	"lictor/rpc/wire"
@@ -128,7 +127,7 @@ const maxChoices = 60
 // form returns the form for an object, which may be empty.
 func (p *accessPage) form(v *visit, o *aclObject) *aclForm {
 	f := &aclForm{ID: o.Key(), Version: o.Version(), Inputs: p.inputs(v, func(f aclField) []string { return f.valuesIn(o) })}
-	f.AccessorID, _ = uuid.GenerateUUID() // if this fails, the servers choose the ID
+	f.AccessorID = uuid.NewV4().String()
 	return f
 }
 
@@ -318,7 +317,7 @@ func (p *accessPage) write(v *visit, saved any) (err error) {
 	}
 	if errors.Is(err, errAccessorInUse) { // the form is sent again after an error, or after repeatWindow
 		existingID := f.AccessorID
-		f.AccessorID, _ = uuid.GenerateUUID()
+		f.AccessorID = uuid.NewV4().String()
 		return failure{http.StatusConflict, "This form has already created the token " + existingID + ", and its secret is shown only once. " +
 			"If you have lost the secret, delete that token and create a new one."}
 	}

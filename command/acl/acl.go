@@ -8,11 +8,11 @@ import (
 	"strings"
 
 	"github.com/hashicorp/consul/api"
-	"github.com/hashicorp/go-uuid"
 	"github.com/posener/complete"
 
 	"lictor/command/cli"
 	"lictor/internal/plural"
+	"lictor/internal/uuidtext"
 	"lictor/rpc/wire"
 )
 
@@ -432,7 +432,7 @@ func (k *aclKind[T, E]) fullID(in *cli.Invocation, prefix string) (string, error
 		// The ID becomes part of a URL, which may be logged.
 		return "", errors.New("This is a token's secret, not its ID. To see the ID: " + cli.Program + " acl whoami")
 	}
-	if _, err := uuid.ParseUUID(prefix); err == nil {
+	if uuidtext.Valid(prefix) {
 		return prefix, nil
 	}
 	entries, _, err := k.list(in.API().ACL(), in.QueryOptions())

@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/consul/api"
-	"github.com/hashicorp/go-uuid"
+
+	"lictor/internal/uuidtext"
 )
 
 // semaphore is the lock of "lock -n". It has the same keys as api.Semaphore, so the two can share a prefix: each contender locks
@@ -98,7 +99,7 @@ func (s *semaphore) lockKeyOf(contender string) (locked bool, err error) {
 
 // lockDelayIsOver reports whether the servers let another session lock the key of a former holder. After an error it returns false.
 func (s *semaphore) lockDelayIsOver(holder string) bool {
-	if _, err := uuid.ParseUUID(holder); err != nil {
+	if !uuidtext.Valid(holder) {
 		return true // not a session, and it could name any key
 	}
 	if locked, _ := s.lockKeyOf(holder); !locked {

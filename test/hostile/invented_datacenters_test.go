@@ -9,8 +9,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"uuid"
 
-	"github.com/hashicorp/go-uuid"
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/serf/serf"
 
@@ -88,8 +88,7 @@ func TestInventedDatacenters(t *testing.T) {
 func inventServer(t *testing.T, a *harness.Agent, name, dc string) {
 	expect.NotApproved(t, "the nonces of memberlist's own encryption, with which this test plays another program")
 	t.Helper()
-	id, err := uuid.GenerateUUID()
-	harness.Must(t, err)
+	id := uuid.NewV4().String()
 	key, err := base64.StdEncoding.DecodeString(harness.GossipKey)
 	harness.Must(t, err)
 	conf := serf.DefaultConfig()

@@ -7,11 +7,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"uuid"
 
-	"github.com/hashicorp/go-uuid"
 	"github.com/shirou/gopsutil/v4/host"
 
 	"lictor/internal/atomicfile"
+	"lictor/internal/uuidtext"
 )
 
 // IDSettings says where the ID of a node comes from.
@@ -30,9 +31,9 @@ func NodeID(dir string, s IDSettings) (id string, err error) {
 			return id, err
 		}
 	}
-	id, err = newNodeID(s)
-	if err != nil || !onDisk {
-		return id, err
+	id = newNodeID(s)
+	if !onDisk {
+		return id, nil
 	}
 	if b, err := os.ReadFile(path); err == nil && string(b) == id {
 		return id, nil
@@ -52,7 +53,7 @@ func readNodeID(path string) (string, error) {
 		return "", err
 	}
 	id := strings.ToLower(strings.TrimSpace(string(b)))
-	if _, err := uuid.ParseUUID(id); err != nil {
+	if err := uuidtext.Check(id); err != nil {
 		return "", fmt.Errorf("%s: %w; restore this node's id, or remove the file to get a new id. "+
 			"A server with a new id has no vote, so the only server then needs a recovery (see raft/peers.info)", path, err)
 	}
@@ -60,17 +61,16 @@ func readNodeID(path string) (string, error) {
 }
 
 // newNodeID returns the configured ID, or the host's ID if s allows that and it is a UUID, or else a random ID.
-func newNodeID(s IDSettings) (string, error) {
+func newNodeID(s IDSettings) string {
 	if s.Configured != "" {
-		return s.Configured, nil
+		return s.Configured
 	}
 	if s.FromHost {
 		if info, err := host.Info(); err == nil {
-			id := strings.ToLower(info.HostID)
-			if _, err := uuid.ParseUUID(id); err == nil {
-				return id, nil
+			if id := strings.ToLower(info.HostID); uuidtext.Valid(id) {
+				return id
 			}
 		}
 	}
-	return uuid.GenerateUUID()
+	return uuid.NewV4().String()
 }

@@ -8,9 +8,9 @@ import (
 	"regexp"
 	"slices"
 	"sync"
+	"uuid"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
-	"github.com/hashicorp/go-uuid"
 
 	"lictor/internal/limit"
 	"lictor/internal/sleep"
@@ -123,13 +123,9 @@ func Encode(ev *wire.UserEvent) ([]byte, error) {
 			return nil, errors.New("Invalid " + f.name + " filter: " + err.Error())
 		}
 	}
-	id, err := uuid.GenerateUUID()
-	if err != nil {
-		return nil, err
-	}
-	ev.ID, ev.Version = id, version
+	ev.ID, ev.Version = uuid.NewV4().String(), version
 	var b []byte
-	err = codec.NewEncoderBytes(&b, eventHandle()).Encode(ev)
+	err := codec.NewEncoderBytes(&b, eventHandle()).Encode(ev)
 	return b, err
 }
 

@@ -5,8 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"time"
-
-	"github.com/hashicorp/go-uuid"
+	"uuid"
 
 	"lictor/agent/server/call"
 	"lictor/rpc/wire"
@@ -79,8 +78,7 @@ func (e *Control) agentToken(ctx context.Context, req *wire.ACLAgentTokenRequest
 // deriveAccessor returns an accessor ID that is always the same for a text. Accessor IDs are public.
 func deriveAccessor(text string) string {
 	sum := sha256.Sum256([]byte("agent token " + text))
-	id, _ := uuid.FormatUUID(sum[:16]) // it fails only for another length
-	return id
+	return uuid.UUID(sum[:16]).String()
 }
 
 // hasOnlyIdentity reports whether a token is local, never expires, and has the identity of the node as its only right.

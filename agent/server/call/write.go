@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"uuid"
 
 	"github.com/hashicorp/raft"
 
@@ -90,9 +91,9 @@ func runWriter(ctx context.Context, run func(context.Context) error) error {
 
 // NewID returns a random UUID for a new object. With 128 random bits, no other object has it.
 func NewID() string {
-	var b [16]byte
-	rand.Read(b[:]) // never fails
-	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+	var id uuid.UUID
+	rand.Read(id[:]) // never fails
+	return id.String()
 }
 
 // WriteNotes commits changes of notes (see state/notes.go), each in an entry of its own. It stops at the first error.

@@ -11,13 +11,13 @@ import (
 	"slices"
 
 	"github.com/hashicorp/go-metrics"
-	"github.com/hashicorp/go-uuid"
 
 	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
+	"lictor/internal/uuidtext"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )
@@ -98,7 +98,7 @@ func checkNode(id, node, address string, updatesNode bool) error {
 		return errNoAddress
 	}
 	if id != "" {
-		if _, err := uuid.ParseUUID(id); err != nil {
+		if err := uuidtext.Check(id); err != nil {
 			return fmt.Errorf("Bad node ID: %w", err)
 		}
 	}
@@ -345,7 +345,7 @@ func allInstances(s *state.Store, ws state.WatchSet, meta map[string]string) (ui
 // nodeName returns the name of the node that a request gives by its name or its ID. A name wins over an ID. An ID is not
 // resolved if the caller may not read that node. unresolvedAt is the index for an ID that is not resolved, and otherwise 0.
 func nodeName(a *call.Asker, s *state.Store, ws state.WatchSet, nameOrID string) (name string, unresolvedAt uint64) {
-	if _, err := uuid.ParseUUID(nameOrID); err != nil {
+	if !uuidtext.Valid(nameOrID) {
 		return nameOrID, 0
 	}
 	if _, nodeWithName := s.Node(ws, nameOrID); nodeWithName != nil {

@@ -10,8 +10,8 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"uuid"
 
-	"github.com/hashicorp/go-uuid"
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/serf/serf"
 
@@ -25,8 +25,7 @@ import (
 func unmanagedAgent(t testing.TB, ip, join string, key []byte, sends bool) *serf.Serf {
 	expect.NotApproved(t, "the nonces of memberlist's own encryption, with which this test plays another program")
 	t.Helper()
-	id, err := uuid.GenerateUUID()
-	harness.Must(t, err)
+	id := uuid.NewV4().String()
 	conf := serf.DefaultConfig()
 	conf.NodeName, conf.LogOutput = "old-1", io.Discard
 	conf.Tags = map[string]string{"role": "node", "dc": "dc1", "id": id, "vsn": "2", "vsn_min": "2", "vsn_max": "3", "build": "1.15.4:abcdef01", "segment": ""}
