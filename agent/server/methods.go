@@ -55,7 +55,7 @@ type Methods struct {
 	raft  RaftParts
 	calls *call.Methods
 	// Access finds out what callers may do.
-	Access   *access.Control
+	Access   *access.ACLSystem
 	Data     *data.API
 	Security *security.Enforcer
 	Takeover *takeover.Manager

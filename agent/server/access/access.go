@@ -23,7 +23,7 @@ import (
 	"lictor/rpc/memory"
 )
 
-// Config configures Control. All fields but Query are required.
+// Config configures an ACLSystem. All fields but Query are required.
 type Config struct {
 	call.Server
 	Settings Settings
@@ -69,8 +69,8 @@ type Settings struct {
 	ResetFile string
 }
 
-// Control is the access control of one server. Its methods are safe for concurrent use after AddTo.
-type Control struct {
+// ACLSystem is the access control of one server. Its methods are safe for concurrent use after AddTo.
+type ACLSystem struct {
 	cfg       Config
 	log       hclog.Logger
 	logLimit  loglimit.Limiter // limits log lines that callers can cause
@@ -96,8 +96,8 @@ type Control struct {
 }
 
 // New returns the access control of a server. It starts no goroutines.
-func New(cfg Config) *Control {
-	e := &Control{cfg: cfg, log: cfg.Log, writeLock: make(chan struct{}, 1), lookupSlots: acl.NewLookupSlots()}
+func New(cfg Config) *ACLSystem {
+	e := &ACLSystem{cfg: cfg, log: cfg.Log, writeLock: make(chan struct{}, 1), lookupSlots: acl.NewLookupSlots()}
 	e.callers.known, e.callers.limit = map[string]*resolvedCaller{}, memory.LocalRights.Bytes()
 	e.callersFromLeader.known, e.callersFromLeader.limit = map[string]*resolvedCaller{}, memory.LeaderRights.Bytes()
 	e.authMethods.known = map[string]*authMethod{}
@@ -105,19 +105,19 @@ func New(cfg Config) *Control {
 }
 
 // AddTo registers the RPC methods of access control with the server. It must be called before any other method of e.
-func (e *Control) AddTo(calls *call.Methods) {
+func (e *ACLSystem) AddTo(calls *call.Methods) {
 	e.calls = calls
 	calls.Add(e.methods()...)
 }
 
 // Measure reports the token cache hits as a metric. They are counted in batches, because nearly every request has one. Measure
 // must be called regularly.
-func (e *Control) Measure() {
+func (e *ACLSystem) Measure() {
 	metrics.IncrCounter([]string{"acl", "token", "cache_hit"}, float32(e.cacheHits.Swap(0)))
 }
 
 // InReportMode reports whether acl.mode is "report".
-func (e *Control) InReportMode() bool { return e.cfg.Settings.Report.Observer() != nil }
+func (e *ACLSystem) InReportMode() bool { return e.cfg.Settings.Report.Observer() != nil }
 
 // Enabled reports whether access control is on.
-func (e *Control) Enabled() bool { return e.cfg.Settings.Enabled }
+func (e *ACLSystem) Enabled() bool { return e.cfg.Settings.Enabled }

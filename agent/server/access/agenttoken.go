@@ -16,7 +16,7 @@ import (
 // ForClients returns the settings for a new client agent, or nil if this server does not enforce access control. That includes
 // report mode (acl.mode = "report"): a client that got the settings would either refuse requests too early, or stay in report mode
 // when the servers begin to enforce.
-func (e *Control) ForClients() *wire.MemberACL {
+func (e *ACLSystem) ForClients() *wire.MemberACL {
 	s := e.cfg.Settings
 	if !s.Enabled || e.InReportMode() {
 		return nil
@@ -29,7 +29,7 @@ func (e *Control) ForClients() *wire.MemberACL {
 // AgentToken returns the secret of a token with the identity of a node, for an agent that has proved to be that node. It returns
 // "" if this datacenter cannot have such a token: without access control, in a secondary datacenter without token replication (which
 // cannot create local tokens), or while the leader runs Consul or an older release.
-func (e *Control) AgentToken(ctx context.Context, node string) (string, error) {
+func (e *ACLSystem) AgentToken(ctx context.Context, node string) (string, error) {
 	if !e.Enabled() || e.lacksGlobalTokens() {
 		return "", nil
 	}
@@ -43,7 +43,7 @@ func (e *Control) AgentToken(ctx context.Context, node string) (string, error) {
 
 // agentTokenMethod returns the RPC method with which a server gets the result of AgentToken from the leader. The method needs no
 // token, because a caller with the certificate of a server has all tokens anyway.
-func (e *Control) agentTokenMethod() call.Method {
+func (e *ACLSystem) agentTokenMethod() call.Method {
 	check := func(*wire.ACLAgentTokenRequest) error { return e.checkLogins() }
 	return call.WithCertificate(call.Routed(e.calls, wire.MethodACLAgentToken, call.Free, check, serialized(e, e.agentToken)))
 }
@@ -51,7 +51,7 @@ func (e *Control) agentTokenMethod() call.Method {
 // agentToken makes the token of a node. A node that is set up again gets the same token, so that tokens do not pile up. For
 // that, the accessor ID is derived from the node's name. If an operator has changed the token with that ID, the next ID is derived
 // from the previous one, until an ID is free or belongs to an unchanged token.
-func (e *Control) agentToken(ctx context.Context, req *wire.ACLAgentTokenRequest, reply *wire.ACLToken) error {
+func (e *ACLSystem) agentToken(ctx context.Context, req *wire.ACLAgentTokenRequest, reply *wire.ACLToken) error {
 	s, node := e.cfg.State(), wire.Fold(req.Node)
 	accessor := deriveAccessor(e.cfg.Datacenter + " " + node)
 	for {

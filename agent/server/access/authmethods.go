@@ -16,7 +16,7 @@ import (
 
 // authMethodSet creates or replaces an auth method. It first asks the method's provider whether logins
 // can work, which may take some seconds.
-func (e *Control) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLAuthMethod], reply *wire.ACLAuthMethod) error {
+func (e *ACLSystem) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLAuthMethod], reply *wire.ACLAuthMethod) error {
 	m := req.Object
 	if err := acl.CheckAuthMethodName(m.Name); err != nil {
 		return fmt.Errorf("Invalid Auth Method: %w", err)
@@ -47,7 +47,7 @@ func (e *Control) authMethodSet(ctx context.Context, req *wire.ACLSetRequest[wir
 }
 
 // authMethodDelete deletes an auth method, its binding rules, and the tokens that it has issued.
-func (e *Control) authMethodDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLAuthMethod], _ *wire.ACLDeleteReply) error {
+func (e *ACLSystem) authMethodDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLAuthMethod], _ *wire.ACLDeleteReply) error {
 	_, m := e.cfg.State().ACLAuthMethod(nil, req.ID)
 	if m == nil {
 		return authMethodKind.errNotFound()
@@ -97,7 +97,7 @@ func hideMethodConfigs(_ *call.Asker, r *wire.ACLListReply[wire.ACLAuthMethod]) 
 	return false
 }
 
-func (e *Control) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLBindingRule], reply *wire.ACLBindingRule) error {
+func (e *ACLSystem) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLBindingRule], reply *wire.ACLBindingRule) error {
 	s, r := e.cfg.State(), req.Object
 	if r.ID == "" {
 		r.ID = call.NewID()
@@ -121,7 +121,7 @@ func (e *Control) bindingRuleSet(ctx context.Context, req *wire.ACLSetRequest[wi
 	return bindingRuleKind.readBack(e.cfg.State(), r.ID, reply)
 }
 
-func (e *Control) bindingRuleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLBindingRule], _ *wire.ACLDeleteReply) error {
+func (e *ACLSystem) bindingRuleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLBindingRule], _ *wire.ACLDeleteReply) error {
 	_, r := e.cfg.State().ACLBindingRule(nil, req.ID)
 	if r == nil {
 		return bindingRuleKind.errNotFound()

@@ -33,7 +33,7 @@ const BootstrapResetFile = "acl-bootstrap-reset"
 // bootstrapTokens makes the first management token. A repeated call with the same secret returns the
 // same token, because the first answer may have been lost. In a cluster that is bootstrapped already, it makes another management
 // token only if mayReset permits that.
-func (e *Control) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapRequest, reply *wire.ACLToken) error {
+func (e *ACLSystem) bootstrapTokens(ctx context.Context, req *wire.ACLBootstrapRequest, reply *wire.ACLToken) error {
 	if e.Secondary() {
 		return fmt.Errorf("%w here: the first token must be created in datacenter %s", wire.ErrACLDisabled, e.cfg.Settings.PrimaryDatacenter)
 	}
@@ -99,7 +99,7 @@ func bootstrapped(s *state.Store) bool {
 // replicated tokens its own. In any other datacenter, the function does nothing.
 //
 // The index matters for backups: a new cluster that restores a snapshot takes the snapshot's tokens only if the snapshot has the index.
-func (e *Control) adoptReplicatedTokens(ctx context.Context) error {
+func (e *ACLSystem) adoptReplicatedTokens(ctx context.Context) error {
 	s := e.cfg.State()
 	if e.Secondary() || s.ACLBootstrapIndex() != 0 || !bootstrapped(s) {
 		return nil
@@ -126,7 +126,7 @@ func (e *Control) adoptReplicatedTokens(ctx context.Context) error {
 
 // bootstrap writes the management token t, and sets the ACLBootstrapIndex. resetIndex is the ACLBootstrapIndex that the caller has
 // seen. If the index has changed since then, nothing is written.
-func (e *Control) bootstrap(ctx context.Context, t *wire.ACLToken, resetIndex uint64) error {
+func (e *ACLSystem) bootstrap(ctx context.Context, t *wire.ACLToken, resetIndex uint64) error {
 	t.AccessorID, t.CreateTime = call.NewID(), time.Now().UTC()
 	err := e.apply(ctx, fsm.ACLBootstrap, &state.ACLBootstrapRequest{Token: *t, ResetIndex: resetIndex})
 	if errors.Is(err, state.ErrBootstrapped) { // another call was faster
@@ -145,7 +145,7 @@ func errBootstrapped(bootstrapIndex uint64) error {
 
 // mayReset returns an error unless this caller may make another management token. There are two ways. An operator on the leader's
 // machine may set req.Reset, and then needs no file. Otherwise the file BootstrapResetFile must permit the call.
-func (e *Control) mayReset(req *wire.ACLBootstrapRequest, bootstrapIndex uint64) error {
+func (e *ACLSystem) mayReset(req *wire.ACLBootstrapRequest, bootstrapIndex uint64) error {
 	if req.Reset {
 		if req.ByOperator {
 			return nil

@@ -15,7 +15,7 @@ import (
 // This file finds the tokens that existed when a machine was evicted.
 
 // Cutoff returns the present moment. appliedIndex is the index of the last log entry in the state.
-func (e *Control) Cutoff(appliedIndex uint64) wire.ACLCutoff {
+func (e *ACLSystem) Cutoff(appliedIndex uint64) wire.ACLCutoff {
 	return wire.ACLCutoff{Index: appliedIndex, Time: time.Now().UTC(), InitialToken: hashSecret(e.cfg.Settings.InitialManagement)}
 }
 
@@ -33,13 +33,13 @@ func isBefore(t *wire.ACLToken, c wire.ACLCutoff) bool {
 }
 
 // RecreatesInitialToken reports whether this server still has the acl.tokens.initial_management of a cutoff: see seedManagement.
-func (e *Control) RecreatesInitialToken(c wire.ACLCutoff) bool {
+func (e *ACLSystem) RecreatesInitialToken(c wire.ACLCutoff) bool {
 	return e.Enabled() && !e.Secondary() && c.InitialToken != "" && c.InitialToken == hashSecret(e.cfg.Settings.InitialManagement)
 }
 
 // listBefore returns the unexpired tokens that are valid in this datacenter and existed at a cutoff, sorted by accessor ID. A secondary
 // datacenter without token replication asks the primary.
-func (e *Control) listBefore(ctx context.Context, c wire.ACLCutoff) (tokens []*wire.ACLToken, err error) {
+func (e *ACLSystem) listBefore(ctx context.Context, c wire.ACLCutoff) (tokens []*wire.ACLToken, err error) {
 	if !e.Enabled() {
 		return nil, nil
 	}
@@ -56,7 +56,7 @@ func (e *Control) listBefore(ctx context.Context, c wire.ACLCutoff) (tokens []*w
 
 // ServicesOfTokens has an entry for each token that existed at a cutoff, by accessor ID: those of the services that the token may write.
 // The entry of a management token is empty, because operators rarely give one to a service.
-func (e *Control) ServicesOfTokens(ctx context.Context, services []string, c wire.ACLCutoff) (map[string][]string, error) {
+func (e *ACLSystem) ServicesOfTokens(ctx context.Context, services []string, c wire.ACLCutoff) (map[string][]string, error) {
 	tokens, err := e.listBefore(ctx, c)
 	s, search, writes := e.cfg.State(), tokenSearch{retained: map[*acl.Rules]bool{}}, map[string][]string{}
 	for _, t := range tokens {
@@ -73,7 +73,7 @@ func (e *Control) ServicesOfTokens(ctx context.Context, services []string, c wir
 
 // TokensBefore returns the accessor IDs of the tokens that existed at a cutoff, the management tokens first. It leaves out the anonymous
 // token, whose secret is public.
-func (e *Control) TokensBefore(ctx context.Context, c wire.ACLCutoff) (accessors []string, err error) {
+func (e *ACLSystem) TokensBefore(ctx context.Context, c wire.ACLCutoff) (accessors []string, err error) {
 	tokens, err := e.listBefore(ctx, c)
 	s := e.cfg.State()
 	var others []string

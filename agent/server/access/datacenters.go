@@ -20,17 +20,17 @@ import (
 // they were made.
 
 // Secondary reports whether this datacenter gets its policies from another datacenter, the primary.
-func (e *Control) Secondary() bool {
+func (e *ACLSystem) Secondary() bool {
 	primary := e.cfg.Settings.PrimaryDatacenter
 	return e.Enabled() && primary != "" && !e.calls.Here(primary)
 }
 
 // PrimaryDatacenter returns the setting primary_datacenter, also without access control. "" means this datacenter.
-func (e *Control) PrimaryDatacenter() string { return e.cfg.Settings.PrimaryDatacenter }
+func (e *ACLSystem) PrimaryDatacenter() string { return e.cfg.Settings.PrimaryDatacenter }
 
 // lacksGlobalTokens reports whether this is a secondary datacenter without token replication. Such a datacenter asks the primary
 // about every global token, and cannot create local tokens.
-func (e *Control) lacksGlobalTokens() bool { return e.Secondary() && !e.cfg.Settings.ReplicateTokens }
+func (e *ACLSystem) lacksGlobalTokens() bool { return e.Secondary() && !e.cfg.Settings.ReplicateTokens }
 
 // Errors of a datacenter without local tokens.
 var (
@@ -40,7 +40,7 @@ var (
 )
 
 // checkLogins returns an error if this datacenter cannot have auth methods.
-func (e *Control) checkLogins() error {
+func (e *ACLSystem) checkLogins() error {
 	switch {
 	case !e.Enabled():
 		return wire.ErrACLDisabled
@@ -79,7 +79,7 @@ type movableRead[Req any] interface {
 // atHome wraps the method m. In a secondary datacenter, the wrapper forwards a request to the primary datacenter if the object
 // belongs to the primary. If the home is unknown, this datacenter tries first, and forwards the request only if it does not have
 // the requested token or the caller's token.
-func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, homeOf findHome[Req]) call.Method {
+func atHome[Reply, Req any, P movable[Req]](e *ACLSystem, m call.Method, homeOf findHome[Req]) call.Method {
 	if !e.Secondary() {
 		return m
 	}
@@ -100,7 +100,7 @@ func atHome[Reply, Req any, P movable[Req]](e *Control, m call.Method, homeOf fi
 
 // forwardToPrimary sends a request for this datacenter to the primary instead, and hides the primary's local tokens from the caller.
 // next routes a request to the datacenter that the request names.
-func forwardToPrimary[Reply, Req any, P movable[Req]](ctx context.Context, e *Control, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
+func forwardToPrimary[Reply, Req any, P movable[Req]](ctx context.Context, e *ACLSystem, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
 	if rpc.FromRemote(ctx) { // the request has come from another datacenter already
 		return fmt.Errorf("%w: only datacenter %s can do this: send the request there",
 			call.ErrSecondHop, e.cfg.Settings.PrimaryDatacenter)
@@ -137,7 +137,7 @@ func isUnknownToken(err error) bool {
 // There is one exception. An agent of another datacenter that resolves a local token of this datacenter is told that the token does
 // not exist. Otherwise servers of Consul 1.7 would accept the foreign token, and servers of Consul 1.8 would accept it for one
 // request. Agents set AllowStale when they resolve a token, and the method recognizes them by that.
-func (e *Control) tokenReadMethod() call.Method {
+func (e *ACLSystem) tokenReadMethod() call.Method {
 	m := call.ReadAs(e.calls, wire.MethodACLTokenRead, call.InHandler, ifEnabled[wire.ACLTokenReadRequest](e), e.tokenRead)
 	m = call.Wrap(m, func(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
 		next call.Func[wire.ACLTokenReadRequest, wire.ACLTokenReadReply]) error {
@@ -183,7 +183,7 @@ func guardReadByAccessor(m call.Method) call.Method {
 // withOwnDefaultPolicy puts the default policy of this server into a reply that came from another datacenter. Client agents
 // without a default policy of their own take it from the reply. An expanded reply describes the server that has resolved the
 // token, and stays unchanged.
-func (e *Control) withOwnDefaultPolicy(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
+func (e *ACLSystem) withOwnDefaultPolicy(ctx context.Context, req *wire.ACLTokenReadRequest, reply *wire.ACLTokenReadReply,
 	next call.Func[wire.ACLTokenReadRequest, wire.ACLTokenReadReply]) error {
 	if err := next(ctx, req, reply); err != nil {
 		return err
@@ -209,7 +209,7 @@ func revealsLocalToken(req, reply any) bool {
 func inPrimary[Req any](*state.Store, *Req) home { return homePrimary }
 
 // tokenHome returns the home of a token. t is nil if this server does not have the token.
-func (e *Control) tokenHome(t *wire.ACLToken) home {
+func (e *ACLSystem) tokenHome(t *wire.ACLToken) home {
 	switch {
 	case t != nil && t.Local:
 		return homeHere
@@ -219,25 +219,25 @@ func (e *Control) tokenHome(t *wire.ACLToken) home {
 	return homeUnknown
 }
 
-func (e *Control) homeOfSet(s *state.Store, req *wire.ACLSetRequest[wire.ACLToken]) home {
+func (e *ACLSystem) homeOfSet(s *state.Store, req *wire.ACLSetRequest[wire.ACLToken]) home {
 	if createsToken(req) {
 		return e.tokenHome(&req.Object)
 	}
 	return e.homeOfClone(s, req)
 }
 
-func (e *Control) homeOfClone(s *state.Store, req *wire.ACLSetRequest[wire.ACLToken]) home {
+func (e *ACLSystem) homeOfClone(s *state.Store, req *wire.ACLSetRequest[wire.ACLToken]) home {
 	_, t := s.ACLToken(nil, req.Object.AccessorID)
 	return e.tokenHome(t)
 }
 
-func (e *Control) homeOfDelete(s *state.Store, req *wire.ACLDeleteRequest[wire.ACLToken]) home {
+func (e *ACLSystem) homeOfDelete(s *state.Store, req *wire.ACLDeleteRequest[wire.ACLToken]) home {
 	_, t := s.ACLToken(nil, req.ID)
 	return e.tokenHome(t)
 }
 
 // homeOfCaller finds the datacenter of the caller's token.
-func homeOfCaller[Req any, P movable[Req]](e *Control) findHome[Req] {
+func homeOfCaller[Req any, P movable[Req]](e *ACLSystem) findHome[Req] {
 	return func(s *state.Store, req *Req) home {
 		_, t := s.ACLTokenBySecret(nil, P(req).RequestToken())
 		return e.tokenHome(t)
@@ -245,7 +245,7 @@ func homeOfCaller[Req any, P movable[Req]](e *Control) findHome[Req] {
 }
 
 // homeForRead adapts homeOf to a method that only reads. A datacenter that has all tokens answers such a request itself.
-func homeForRead[Req any](e *Control, homeOf findHome[Req]) findHome[Req] {
+func homeForRead[Req any](e *ACLSystem, homeOf findHome[Req]) findHome[Req] {
 	if !e.lacksGlobalTokens() {
 		return func(*state.Store, *Req) home { return homeHere }
 	}
@@ -258,7 +258,7 @@ const tokenTimeout = 10 * time.Second
 
 // CallRemote calls a method of another datacenter. If the token in req is valid only in this datacenter, req is sent without the
 // token. A request to read such a token by its secret is not sent at all.
-func (e *Control) CallRemote(ctx context.Context, method string, req, reply any, o rpc.CallOptions) error {
+func (e *ACLSystem) CallRemote(ctx context.Context, method string, req, reply any, o rpc.CallOptions) error {
 	switch req.(type) {
 	case *wire.ACLTokenReadRequest, *wire.ACLRoleResolveRequest, *wire.ACLPolicyResolveRequest:
 		var cancel context.CancelFunc
@@ -287,7 +287,7 @@ func (e *Control) CallRemote(ctx context.Context, method string, req, reply any,
 
 // withoutLocalToken returns req itself if its token may leave this datacenter. Otherwise it returns a copy without the token, and
 // withheld is true.
-func (e *Control) withoutLocalToken(ctx context.Context, req any) (outgoing any, withheld bool, err error) {
+func (e *ACLSystem) withoutLocalToken(ctx context.Context, req any) (outgoing any, withheld bool, err error) {
 	r, ok := req.(wire.WithToken)
 	if !ok || r.RequestToken() == "" {
 		return req, false, nil
@@ -317,7 +317,7 @@ func shallowCopy(r wire.WithToken) wire.WithToken {
 
 // RemoteToken returns the token for a request to another datacenter. withheld is true if the secret must not leave this
 // datacenter, because it belongs to a local token or only this agent knows it.
-func (e *Control) RemoteToken(ctx context.Context, secret string) (token string, withheld bool, err error) {
+func (e *ACLSystem) RemoteToken(ctx context.Context, secret string) (token string, withheld bool, err error) {
 	if !e.Enabled() || secret == "" || secret == wire.ACLAnonymousSecret {
 		return secret, false, nil
 	}
@@ -344,7 +344,7 @@ const primaryTimeout = newTokenTimeout * 3 / 5
 
 // awaitTokenFromPrimary reports whether the primary datacenter has a global token with the secret. If so, it first waits until the
 // token is replicated to this server. If the primary does not answer, the token counts as unknown.
-func (e *Control) awaitTokenFromPrimary(secret string) (bool, error) {
+func (e *ACLSystem) awaitTokenFromPrimary(secret string) (bool, error) {
 	primary := wire.Fold(e.cfg.Settings.PrimaryDatacenter)
 	if len(e.cfg.Router.Servers(primary)) == 0 {
 		return false, nil

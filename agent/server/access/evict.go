@@ -12,7 +12,7 @@ import (
 
 // DeleteNodeTokens deletes the tokens that only this node can use as its agent token. It returns the number of deleted tokens. A
 // secondary datacenter can delete only its local tokens; remaining is the number of global tokens that it could not delete.
-func (e *Control) DeleteNodeTokens(ctx context.Context, node string) (deleted, remaining int, err error) {
+func (e *ACLSystem) DeleteNodeTokens(ctx context.Context, node string) (deleted, remaining int, err error) {
 	var req state.ACLTokenDeleteRequest
 	for _, t := range e.nodeTokens(node, exclusiveToken) {
 		if t.Local || !e.Secondary() {
@@ -28,13 +28,13 @@ func (e *Control) DeleteNodeTokens(ctx context.Context, node string) (deleted, r
 }
 
 // CountNodeTokens returns how many tokens from before a cutoff only this node can use as its agent token.
-func (e *Control) CountNodeTokens(node string, c wire.ACLCutoff) int {
+func (e *ACLSystem) CountNodeTokens(node string, c wire.ACLCutoff) int {
 	return len(slices.DeleteFunc(e.nodeTokens(node, exclusiveToken), func(t *wire.ACLToken) bool { return !isBefore(t, c) }))
 }
 
 // SharedNodeTokens returns the sorted accessor IDs of the unexpired tokens from before a cutoff that may write a node, and that DeleteNodeTokens
 // keeps because other nodes can use them too. It leaves out the anonymous token, and management tokens that do not name the node.
-func (e *Control) SharedNodeTokens(node string, c wire.ACLCutoff) (accessors []string) {
+func (e *ACLSystem) SharedNodeTokens(node string, c wire.ACLCutoff) (accessors []string) {
 	for _, t := range e.nodeTokens(node, sharedToken) {
 		if isBefore(t, c) {
 			accessors = append(accessors, t.AccessorID)
@@ -45,15 +45,15 @@ func (e *Control) SharedNodeTokens(node string, c wire.ACLCutoff) (accessors []s
 }
 
 // DeniesByDefault reports whether this server refuses the requests that no rule permits.
-func (e *Control) DeniesByDefault() bool {
+func (e *ACLSystem) DeniesByDefault() bool {
 	return e.Enabled() && !e.InReportMode() && e.cfg.Settings.Default != acl.Write
 }
 
 // HasAllTokens reports whether this datacenter stores all tokens that are valid in it.
-func (e *Control) HasAllTokens() bool { return !e.lacksGlobalTokens() }
+func (e *ACLSystem) HasAllTokens() bool { return !e.lacksGlobalTokens() }
 
 // AnonymousWritesOtherNodes reports whether the rules of the anonymous token let a caller write ACLs, or a node with another name.
-func (e *Control) AnonymousWritesOtherNodes(node string) bool {
+func (e *ACLSystem) AnonymousWritesOtherNodes(node string) bool {
 	s := e.cfg.State()
 	_, t := s.ACLToken(nil, wire.ACLAnonymousAccessor)
 	search := tokenSearch{node: node, datacenter: e.cfg.Datacenter, retained: map[*acl.Rules]bool{}}
@@ -70,7 +70,7 @@ const (
 )
 
 // nodeTokens returns the tokens that have a relation to a node. It never returns the anonymous token.
-func (e *Control) nodeTokens(node string, relation tokenRelation) (found []*wire.ACLToken) {
+func (e *ACLSystem) nodeTokens(node string, relation tokenRelation) (found []*wire.ACLToken) {
 	if !e.Enabled() {
 		return nil
 	}

@@ -42,7 +42,7 @@ func builtinPolicies() []*wire.ACLPolicy {
 // Lead does the leader's work for access control until ctx ends. It creates the built-in objects, deletes expired tokens, and in a
 // secondary datacenter replicates the objects of the primary. If access control is off, Lead only stops the tracking of token use,
 // and returns.
-func (e *Control) Lead(ctx context.Context) {
+func (e *ACLSystem) Lead(ctx context.Context) {
 	if !e.Enabled() {
 		// Without access control, no server sees which tokens programs send. If the tracking went on, all tokens would look unused
 		// when access control is turned on again.
@@ -93,7 +93,7 @@ func (e *Control) Lead(ctx context.Context) {
 //   - If this datacenter was a secondary and has become the primary, it makes the replicated objects its own.
 //   - It starts the tracking of token use (see uses.go).
 //   - In the primary datacenter, it creates the token of acl.tokens.initial_management.
-func (e *Control) Seed(ctx context.Context) error {
+func (e *ACLSystem) Seed(ctx context.Context) error {
 	s := e.cfg.State()
 	if err := e.seedPolicies(ctx, s); err != nil {
 		return err
@@ -114,7 +114,7 @@ func (e *Control) Seed(ctx context.Context) error {
 }
 
 // seedPolicies writes each built-in policy that is missing, or whose stored rules permit less than the rules of this release.
-func (e *Control) seedPolicies(ctx context.Context, s *state.Store) error {
+func (e *ACLSystem) seedPolicies(ctx context.Context, s *state.Store) error {
 	var policies []*wire.ACLPolicy
 	for _, p := range builtinPolicies() {
 		_, old := s.ACLPolicy(nil, p.ID)
@@ -154,7 +154,7 @@ func covers(stored, wanted string) bool {
 
 // seedManagement creates the token acl.tokens.initial_management, if no token has that secret. In a new cluster, this counts as the
 // bootstrap. In a cluster that is bootstrapped already, it adds another management token and logs a warning.
-func (e *Control) seedManagement(ctx context.Context) error {
+func (e *ACLSystem) seedManagement(ctx context.Context) error {
 	s, secret := e.cfg.State(), e.cfg.Settings.InitialManagement
 	if secret == "" || e.Secondary() {
 		return nil
@@ -178,7 +178,7 @@ func (e *Control) seedManagement(ctx context.Context) error {
 
 // deleteConsulServersToken deletes the secret with which Consul's servers call each other. A cluster that was taken over from Consul
 // accepts that secret only until the takeover is finished. After a failure, the function pauses, and Lead calls it again.
-func (e *Control) deleteConsulServersToken(ctx context.Context) {
+func (e *ACLSystem) deleteConsulServersToken(ctx context.Context) {
 	deletion := fsm.MetadataEntry(state.MetadataChange{Key: state.ManagementToken})
 	if _, err := e.cfg.Consensus.ApplyEntry(ctx, deletion); err != nil && ctx.Err() == nil {
 		e.log.Warn("could not delete the token of Consul's servers; it is no longer valid", "error", err)
@@ -191,7 +191,7 @@ func (e *Control) deleteConsulServersToken(ctx context.Context) {
 // token.
 //
 // The log entries are ordinary writes of tokens, so older builds and Consul apply them too.
-func (e *Control) removeIdleExpiry(ctx context.Context, s *state.Store) (isDone bool) {
+func (e *ACLSystem) removeIdleExpiry(ctx context.Context, s *state.Store) (isDone bool) {
 	tokens := s.ACLTokensWithIdleExpiry()
 	for batch := range slices.Chunk(tokens, maxExpiredPerEntry) {
 		// With CAS, a token that was deleted or renewed meanwhile is left alone.
@@ -215,7 +215,7 @@ func (e *Control) removeIdleExpiry(ctx context.Context, s *state.Store) (isDone 
 
 // deleteExpiredTokens deletes a batch of expired tokens. If there are none, it waits until the next token expires, the tokens
 // change, or something else in ws changes.
-func (e *Control) deleteExpiredTokens(ctx context.Context, s *state.Store, ws state.WatchSet) {
+func (e *ACLSystem) deleteExpiredTokens(ctx context.Context, s *state.Store, ws state.WatchSet) {
 	accessors, nextExpiry := s.ACLExpiredTokens(ws, time.Now(), maxExpiredPerEntry)
 	if len(accessors) > 0 {
 		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenDelete, &state.ACLTokenDeleteRequest{TokenIDs: accessors}); err != nil {
@@ -238,7 +238,7 @@ func (e *Control) deleteExpiredTokens(ctx context.Context, s *state.Store, ws st
 
 // awaitInitialManagement waits for the token acl.tokens.initial_management, if secret is the secret of that token and the first
 // leader has not created it yet. It reports whether the token exists after the wait. For any other secret, it returns false at once.
-func (e *Control) awaitInitialManagement(ctx context.Context, secret string) bool {
+func (e *ACLSystem) awaitInitialManagement(ctx context.Context, secret string) bool {
 	initial := e.cfg.Settings.InitialManagement
 	if initial == "" || e.Secondary() || subtle.ConstantTimeCompare([]byte(secret), []byte(initial)) != 1 {
 		return false
@@ -250,7 +250,7 @@ func (e *Control) awaitInitialManagement(ctx context.Context, secret string) boo
 
 // awaitSeed waits until the first leader of a primary datacenter has created the last token of Seed, and so all objects before it. It
 // returns false if that takes longer than a call may wait for a leader.
-func (e *Control) awaitSeed(ctx context.Context) bool {
+func (e *ACLSystem) awaitSeed(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, e.cfg.Router.HoldTimeout())
 	defer cancel()
 	lastSecret := cmp.Or(e.cfg.Settings.InitialManagement, wire.ACLAnonymousSecret)

@@ -37,7 +37,7 @@ type authMethod struct {
 }
 
 // authMethod returns the auth method with a name. The cached verifier is rebuilt after each change of the stored method.
-func (e *Control) authMethod(name string) (*authMethod, error) {
+func (e *ACLSystem) authMethod(name string) (*authMethod, error) {
 	if err := e.checkLogins(); err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (e *Control) authMethod(name string) (*authMethod, error) {
 
 // checkAuthMethod returns an error if no login with the method could work. It asks the method's
 // provider for its keys. For a method of the type kubernetes, a failure of the provider is only logged.
-func (e *Control) checkAuthMethod(ctx context.Context, m *wire.ACLAuthMethod) error {
+func (e *ACLSystem) checkAuthMethod(ctx context.Context, m *wire.ACLAuthMethod) error {
 	method, err := login.New(m)
 	if err != nil {
 		return err
@@ -77,7 +77,7 @@ func (e *Control) checkAuthMethod(ctx context.Context, m *wire.ACLAuthMethod) er
 }
 
 // checkBindingRule returns an error if a binding rule is malformed. It logs a warning if the rule names an unmapped claim.
-func (e *Control) checkBindingRule(r *wire.ACLBindingRule) error {
+func (e *ACLSystem) checkBindingRule(r *wire.ACLBindingRule) error {
 	m, err := e.authMethod(r.AuthMethod)
 	if errors.Is(err, wire.ErrACLNotFound) {
 		return fmt.Errorf("cannot find auth method with name %.128q", r.AuthMethod)
@@ -105,7 +105,7 @@ func checkLoginMeta(req *wire.ACLLoginRequest) error {
 	return nil
 }
 
-func (e *Control) login(ctx context.Context, req *wire.ACLLoginRequest, reply *wire.ACLToken) error {
+func (e *ACLSystem) login(ctx context.Context, req *wire.ACLLoginRequest, reply *wire.ACLToken) error {
 	m, err := e.authMethod(req.AuthMethod)
 	if err != nil {
 		return err
@@ -119,7 +119,7 @@ func (e *Control) login(ctx context.Context, req *wire.ACLLoginRequest, reply *w
 
 // logLoginError logs why a login failed, and returns err. It logs nothing if err is nil. The log lines are rate limited, because
 // unauthenticated callers can cause them.
-func (e *Control) logLoginError(m *authMethod, err error) error {
+func (e *ACLSystem) logLoginError(m *authMethod, err error) error {
 	provider, refused := (*login.ProviderError)(nil), (*login.RefusedError)(nil)
 	switch {
 	case errors.As(err, &provider):
@@ -136,7 +136,7 @@ func (e *Control) logLoginError(m *authMethod, err error) error {
 }
 
 // createLogin makes a token with the rights of an identity.
-func (e *Control) createLogin(
+func (e *ACLSystem) createLogin(
 	ctx context.Context, m *authMethod, identity *login.Identity, meta map[string]string, reply *wire.ACLToken,
 ) error {
 	now := time.Now().UTC()
@@ -157,7 +157,7 @@ func (e *Control) createLogin(
 }
 
 // grantAndWriteLogin gives a token the rights of an identity, and writes it.
-func (e *Control) grantAndWriteLogin(ctx context.Context, m *authMethod, identity *login.Identity, t, reply *wire.ACLToken) error {
+func (e *ACLSystem) grantAndWriteLogin(ctx context.Context, m *authMethod, identity *login.Identity, t, reply *wire.ACLToken) error {
 	s := e.cfg.State()
 	_, rules := s.ACLBindingRules(nil, m.Name)
 	rights, err := m.Rights(identity, rules, e.cfg.Datacenter, func(r *wire.ACLBindingRule, err error) {
@@ -210,7 +210,7 @@ func loginExpiry(m *wire.ACLAuthMethod, now time.Time) *time.Time {
 }
 
 // writeLogin writes a new or renewed login token. It returns wire.ErrPermissionDenied if the token would have no rights.
-func (e *Control) writeLogin(ctx context.Context, t *wire.ACLToken) error {
+func (e *ACLSystem) writeLogin(ctx context.Context, t *wire.ACLToken) error {
 	isRenewal := t.ModifyIndex != 0
 	if isRenewal {
 		t.Hash = acl.HashRenewedToken(t)
@@ -226,7 +226,7 @@ func (e *Control) writeLogin(ctx context.Context, t *wire.ACLToken) error {
 var errNoLogin = fmt.Errorf("%w: token wasn't created via login", wire.ErrPermissionDenied)
 
 // loginOf returns the token with a secret, or an error if that token was not created by a login.
-func (e *Control) loginOf(secret string) (*wire.ACLToken, error) {
+func (e *ACLSystem) loginOf(secret string) (*wire.ACLToken, error) {
 	_, t := e.cfg.State().ACLTokenBySecret(nil, secret)
 	switch {
 	case !e.Enabled():
@@ -240,7 +240,7 @@ func (e *Control) loginOf(secret string) (*wire.ACLToken, error) {
 }
 
 // logout deletes the caller's own token, and no other.
-func (e *Control) logout(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLToken], _ *wire.ACLDeleteReply) error {
+func (e *ACLSystem) logout(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLToken], _ *wire.ACLDeleteReply) error {
 	t, err := e.loginOf(req.Token)
 	if err != nil {
 		return err
@@ -251,7 +251,7 @@ func (e *Control) logout(ctx context.Context, req *wire.ACLDeleteRequest[wire.AC
 
 // renewLogin gives a login token the rights and the expiration time that a new login with the request's credential would get. The
 // secret stays the same, so services that use the token need no change.
-func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest, reply *wire.ACLToken) error {
+func (e *ACLSystem) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest, reply *wire.ACLToken) error {
 	old, err := e.loginOf(req.Token)
 	if err != nil {
 		return err
@@ -273,7 +273,7 @@ func (e *Control) renewLogin(ctx context.Context, req *wire.ACLRenewLoginRequest
 }
 
 // readBackLogin sets reply to the token as it is stored.
-func (e *Control) readBackLogin(accessor string, reply *wire.ACLToken) error {
+func (e *ACLSystem) readBackLogin(accessor string, reply *wire.ACLToken) error {
 	if err := tokenKind.readBack(e.cfg.State(), accessor, reply); err != nil {
 		return fmt.Errorf("%w: the token was deleted at the same time", wire.ErrACLNotFound)
 	}
@@ -281,7 +281,7 @@ func (e *Control) readBackLogin(accessor string, reply *wire.ACLToken) error {
 }
 
 // beginLogin starts an OIDC login. The reply is the URL at which the user logs in with the provider.
-func (e *Control) beginLogin(_ context.Context, req *wire.ACLOIDCAuthURLRequest, reply *string) error {
+func (e *ACLSystem) beginLogin(_ context.Context, req *wire.ACLOIDCAuthURLRequest, reply *string) error {
 	m, err := e.authMethod(req.AuthMethod)
 	if err != nil {
 		return err
@@ -291,7 +291,7 @@ func (e *Control) beginLogin(_ context.Context, req *wire.ACLOIDCAuthURLRequest,
 }
 
 // finishLogin ends an OIDC login: it exchanges the provider's code for the user's identity, and makes a token.
-func (e *Control) finishLogin(ctx context.Context, req *wire.ACLOIDCCallbackRequest, reply *wire.ACLToken) error {
+func (e *ACLSystem) finishLogin(ctx context.Context, req *wire.ACLOIDCCallbackRequest, reply *wire.ACLToken) error {
 	m, err := e.authMethod(req.AuthMethod)
 	if err != nil {
 		return err

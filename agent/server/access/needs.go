@@ -40,7 +40,7 @@ type needsRound struct {
 
 // gatherNeeds adds the decisions about the needs of all agents to report. It returns the agents that did not answer, and the number of
 // sessions that are in no answer.
-func (e *Control) gatherNeeds(ctx context.Context, report *acl.Report) (missing []string, unknownSessions int) {
+func (e *ACLSystem) gatherNeeds(ctx context.Context, report *acl.Report) (missing []string, unknownSessions int) {
 	r := &needsRound{report: report, complete: make(chan struct{}), awaited: map[string]bool{}, sessions: map[string]bool{}}
 	for _, m := range e.cfg.Lookup.Members() {
 		switch {
@@ -75,7 +75,7 @@ func (e *Control) gatherNeeds(ctx context.Context, report *acl.Report) (missing 
 }
 
 // askForNeeds sends the query once, and waits for the answers. It reports whether another try may bring more.
-func (e *Control) askForNeeds(ctx context.Context, r *needsRound, question wire.ACLNeedsQuestion) bool {
+func (e *ACLSystem) askForNeeds(ctx context.Context, r *needsRound, question wire.ACLNeedsQuestion) bool {
 	r.mu.Lock()
 	if n := len(r.awaited); n > needsAtOnce {
 		question.Spread = time.Duration(n) * needsSpacing
@@ -100,7 +100,7 @@ func (e *Control) askForNeeds(ctx context.Context, r *needsRound, question wire.
 
 // AddNeeds adds the answer of an agent to the report that waits for it, if there is one. judge checks the needs, and passes each decision
 // to observe.
-func (e *Control) AddNeeds(req *wire.ACLNeedsRequest, judge func(observe func(*acl.Caller, acl.Permission, bool)) error) error {
+func (e *ACLSystem) AddNeeds(req *wire.ACLNeedsRequest, judge func(observe func(*acl.Caller, acl.Permission, bool)) error) error {
 	found, ok := e.needsRounds.Load(req.Round)
 	if !ok {
 		return nil
@@ -125,4 +125,4 @@ func (e *Control) AddNeeds(req *wire.ACLNeedsRequest, judge func(observe func(*a
 }
 
 // Node returns the name of this server.
-func (e *Control) Node() string { return e.cfg.Settings.Node }
+func (e *ACLSystem) Node() string { return e.cfg.Settings.Node }

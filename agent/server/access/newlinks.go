@@ -24,7 +24,7 @@ const (
 
 // awaitTokenLinks waits for the policies and roles of a local token. It also confirms the names that have a copy, because a script may
 // just have replaced the object with that name. It must not run under the write lock, which replication needs.
-func (e *Control) awaitTokenLinks(ctx context.Context, t *wire.ACLToken) error {
+func (e *ACLSystem) awaitTokenLinks(ctx context.Context, t *wire.ACLToken) error {
 	if !t.Local || !e.Secondary() || e.lacksGlobalTokens() {
 		return nil
 	}
@@ -35,7 +35,7 @@ func (e *Control) awaitTokenLinks(ctx context.Context, t *wire.ACLToken) error {
 
 // awaitLoginLinks waits for the policies and roles that the binding rules of a login name. Logins are frequent, and go on without the
 // objects that are missing. So they ask only about names without a copy, and not at all while the primary hangs.
-func (e *Control) awaitLoginLinks(ctx context.Context, policies, roles []string) {
+func (e *ACLSystem) awaitLoginLinks(ctx context.Context, policies, roles []string) {
 	if !e.Secondary() || e.replication.hangs.Load() {
 		return
 	}
@@ -53,7 +53,7 @@ func linksByName(names []string) (links []wire.ACLLink) {
 type linkFilter func(l wire.ACLLink, hasCopy bool) bool
 
 // awaitCopies calls awaitCopy for each link, and returns the first error.
-func (e *Control) awaitCopies(ctx context.Context, policies, roles []wire.ACLLink, mustAsk linkFilter) error {
+func (e *ACLSystem) awaitCopies(ctx context.Context, policies, roles []wire.ACLLink, mustAsk linkFilter) error {
 	ctx, cancel := context.WithTimeout(ctx, newTokenTimeout)
 	defer cancel()
 	var lookups errgroup.Group
@@ -69,7 +69,7 @@ func (e *Control) awaitCopies(ctx context.Context, policies, roles []wire.ACLLin
 
 // awaitCopy waits until a link refers to the same object as in the primary datacenter. It returns an error only if the link has no
 // copy in the end, although the object may exist.
-func (k kind[T]) awaitCopy(ctx context.Context, e *Control, l wire.ACLLink, mustAsk linkFilter) error {
+func (k kind[T]) awaitCopy(ctx context.Context, e *ACLSystem, l wire.ACLLink, mustAsk linkFilter) error {
 	_, copied := k.find(e.cfg.State(), nil, l.ID, l.Name)
 	if !mustAsk(l, copied != nil) {
 		return nil

@@ -11,7 +11,7 @@ import (
 // A datacenter without token replication cannot answer, and names the primary datacenter in reply.TokensIn. If req.For names such
 // a datacenter, the primary answers in place of that datacenter: only with global tokens, and with that datacenter's default
 // policy.
-func (e *Control) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPermittedRequest,
+func (e *ACLSystem) permitted(s *state.Store, ws state.WatchSet, req *wire.ACLPermittedRequest,
 	reply *wire.ACLPermittedReply) (uint64, error) {
 	reply.DefaultPolicy, reply.ReportMode = defaultPolicy(e.cfg.Settings.Default), e.InReportMode()
 	res := acl.ParseResource(req.Resource)

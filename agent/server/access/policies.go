@@ -16,7 +16,7 @@ import (
 // This file has the methods for policies and roles: those with which operators manage them, and those with which any caller reads
 // the rights of its own token.
 
-func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLPolicy], reply *wire.ACLPolicy) error {
+func (e *ACLSystem) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLPolicy], reply *wire.ACLPolicy) error {
 	s, p := e.cfg.State(), req.Object
 	var old *wire.ACLPolicy
 	if p.ID == "" {
@@ -55,7 +55,7 @@ func (e *Control) policySet(ctx context.Context, req *wire.ACLSetRequest[wire.AC
 	return policyKind.readBack(e.cfg.State(), p.ID, reply)
 }
 
-func (e *Control) policyDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLPolicy], reply *wire.ACLDeleteReply) error {
+func (e *ACLSystem) policyDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLPolicy], reply *wire.ACLDeleteReply) error {
 	_, p := e.cfg.State().ACLPolicy(nil, req.ID)
 	switch {
 	case p == nil:
@@ -78,7 +78,7 @@ func policyList(s *state.Store, ws state.WatchSet, _ *wire.ACLListRequest,
 	return idx, nil
 }
 
-func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLRole], reply *wire.ACLRole) (err error) {
+func (e *ACLSystem) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLRole], reply *wire.ACLRole) (err error) {
 	s, r := e.cfg.State(), req.Object
 	var old *wire.ACLRole
 	if r.ID == "" {
@@ -113,7 +113,7 @@ func (e *Control) roleSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLR
 	return roleKind.readBack(e.cfg.State(), r.ID, reply)
 }
 
-func (e *Control) roleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLRole], reply *wire.ACLDeleteReply) error {
+func (e *ACLSystem) roleDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLRole], reply *wire.ACLDeleteReply) error {
 	_, r := e.cfg.State().ACLRole(nil, req.ID)
 	if r == nil {
 		return roleKind.errNotFound()
@@ -185,7 +185,7 @@ func roleResolve(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *wire.
 // A datacenter without token replication forwards the request to the primary. While the primary is unreachable, this server
 // answers for the tokens that it has cached, from its replicated policies and roles. That matters because client agents of Consul
 // forget a token if they get no answer.
-func resolveMethod[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](e *Control, name string,
+func resolveMethod[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](e *ACLSystem, name string,
 	query func(t *wire.ACLToken, s *state.Store, ws state.WatchSet, req *Req, reply *Reply) (uint64, error)) call.Method {
 	m := call.ReadAs[Req, Reply, P, R](e.calls, name, call.InHandler, ifEnabled[Req](e), func(
 		_ *call.Asker, s *state.Store, ws state.WatchSet, req *Req, reply *Reply,
@@ -223,7 +223,7 @@ func resolveMethod[Req, Reply any, P movableRead[Req], R call.ReadReply[Reply]](
 }
 
 // authorize answers what the caller's own token permits, and by which rule.
-func (e *Control) authorize(ctx context.Context, req *wire.ACLAuthorizeRequest, reply *[]wire.ACLAuthorization) error {
+func (e *ACLSystem) authorize(ctx context.Context, req *wire.ACLAuthorizeRequest, reply *[]wire.ACLAuthorization) error {
 	if !e.Enabled() {
 		return wire.ErrACLDisabled
 	}

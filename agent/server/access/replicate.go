@@ -81,7 +81,7 @@ func identitiesVersion(ids *wire.ACLIdentities) string {
 }
 
 // replicate runs the replication until ctx ends.
-func (e *Control) replicate(ctx context.Context) {
+func (e *ACLSystem) replicate(ctx context.Context) {
 	e.replication.begin(e.cfg.Settings.ReplicateTokens)
 	defer e.replication.end()
 	var loops sync.WaitGroup
@@ -94,7 +94,7 @@ func (e *Control) replicate(ctx context.Context) {
 }
 
 // replicateKind replicates the objects of one kind until ctx ends, with a backoff after failures.
-func replicateKind[T any](ctx context.Context, e *Control, c replicator[T]) {
+func replicateKind[T any](ctx context.Context, e *ACLSystem, c replicator[T]) {
 	failures, loggedError := 0, ""
 	rounds := rate.NewLimiter(rate.Every(copyPause), copyBurst)
 	for knownIndex := uint64(0); ctx.Err() == nil; {
@@ -151,7 +151,7 @@ func measureCopy(kind string, idx uint64, err error) {
 
 // replicateOnce waits until the primary's index differs from knownIndex, or for copyWait. Then it makes the local copies equal to the
 // primary's objects. It returns the index for the next call.
-func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], knownIndex uint64) (uint64, error) {
+func replicateOnce[T any](ctx context.Context, e *ACLSystem, c replicator[T], knownIndex uint64) (uint64, error) {
 	listed, err := listInPrimary(ctx, e, c, knownIndex)
 	if err != nil {
 		return 0, err
@@ -197,7 +197,7 @@ func replicateOnce[T any](ctx context.Context, e *Control, c replicator[T], know
 }
 
 // listInPrimary returns the primary's objects of one kind. Unless knownIndex is 0, it is a blocking query.
-func listInPrimary[T any](ctx context.Context, e *Control, c replicator[T], knownIndex uint64) (*wire.ACLListReply[T], error) {
+func listInPrimary[T any](ctx context.Context, e *ACLSystem, c replicator[T], knownIndex uint64) (*wire.ACLListReply[T], error) {
 	var listed wire.ACLListReply[T]
 	list := &wire.ACLListRequest{GlobalOnly: true, QueryOptions: wire.QueryOptions{MinQueryIndex: knownIndex, MaxQueryTime: copyWait}}
 	list.Datacenter = e.cfg.Settings.PrimaryDatacenter
@@ -228,7 +228,7 @@ func (c replicator[T]) diff(s *state.Store, listed []*T) (changed []*T, obsolete
 func isAnonymous(t *wire.ACLToken) bool { return t.AccessorID == wire.ACLAnonymousAccessor }
 
 // deleteCopies deletes the objects that the primary datacenter does not have.
-func deleteCopies[T any](ctx context.Context, e *Control, c replicator[T], obsoleteIDs []string) error {
+func deleteCopies[T any](ctx context.Context, e *ACLSystem, c replicator[T], obsoleteIDs []string) error {
 	for ids := range slices.Chunk(obsoleteIDs, c.batch) {
 		if err := c.delete(ctx, ids); err != nil {
 			return fmt.Errorf("failed to delete ACL %s that the primary datacenter does not have: %w", c.kind, err)
@@ -240,7 +240,7 @@ func deleteCopies[T any](ctx context.Context, e *Control, c replicator[T], obsol
 
 // writeCopies writes the objects as one batch. If that fails, it writes them one by one, so that a bad object does not block the
 // rest.
-func writeCopies[T any](ctx context.Context, e *Control, c replicator[T], objects []*T) error {
+func writeCopies[T any](ctx context.Context, e *ACLSystem, c replicator[T], objects []*T) error {
 	if len(objects) == 0 {
 		return nil
 	}
@@ -261,7 +261,7 @@ func writeCopies[T any](ctx context.Context, e *Control, c replicator[T], object
 }
 
 // askPrimary calls a method of the primary datacenter with the token for replication.
-func (e *Control) askPrimary(ctx context.Context, method string, req any, o *wire.QueryOptions, reply any) error {
+func (e *ACLSystem) askPrimary(ctx context.Context, method string, req any, o *wire.QueryOptions, reply any) error {
 	if e.cfg.Settings.ReplicationToken != nil {
 		o.Token = e.cfg.Settings.ReplicationToken()
 	}
@@ -283,13 +283,13 @@ func (e *Control) askPrimary(ctx context.Context, method string, req any, o *wir
 const replyTimeout = 30 * time.Second
 
 // applyReplicated writes a Raft log entry with replicated objects. No request that changes such objects runs at the same time.
-func (e *Control) applyReplicated(ctx context.Context, t fsm.MessageType, msg any) error {
+func (e *ACLSystem) applyReplicated(ctx context.Context, t fsm.MessageType, msg any) error {
 	return serialized(e, func(ctx context.Context, _, _ *wire.Empty) error { return e.apply(ctx, t, msg) })(ctx, nil, nil)
 }
 
 // awaitLinked waits until the linked policies and roles are replicated. Otherwise a new token would lack rights for a moment.
 // After a timeout it returns anyway, and the caller writes its tokens or roles with links to objects that are still missing.
-func (e *Control) awaitLinked(ctx context.Context, policies, roles []wire.ACLLink) {
+func (e *ACLSystem) awaitLinked(ctx context.Context, policies, roles []wire.ACLLink) {
 	ctx, cancel := context.WithTimeout(ctx, newTokenTimeout)
 	defer cancel()
 	state.Await(ctx, e.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
@@ -297,7 +297,7 @@ func (e *Control) awaitLinked(ctx context.Context, policies, roles []wire.ACLLin
 	})
 }
 
-func (e *Control) policyReplicator() replicator[wire.ACLPolicy] {
+func (e *ACLSystem) policyReplicator() replicator[wire.ACLPolicy] {
 	return replicator[wire.ACLPolicy]{
 		kind: "policies", list: wire.MethodACLPolicyList, batchRead: wire.MethodACLPolicyBatchRead, batch: 32,
 		id:      func(p *wire.ACLPolicy) string { return p.ID },
@@ -341,7 +341,7 @@ func (e *Control) policyReplicator() replicator[wire.ACLPolicy] {
 // objects can even swap their names. The caller also changes the hash of A's copy, so that the next comparison finds A changed.
 func nameUntilCopied(id string) string { return "renamed-" + id }
 
-func (e *Control) roleReplicator() replicator[wire.ACLRole] {
+func (e *ACLSystem) roleReplicator() replicator[wire.ACLRole] {
 	return replicator[wire.ACLRole]{
 		kind: "roles", list: wire.MethodACLRoleList, batch: 256,
 		id:      func(r *wire.ACLRole) string { return r.ID },
@@ -372,7 +372,7 @@ func (e *Control) roleReplicator() replicator[wire.ACLRole] {
 // errRedacted means that the replication token may not read the secrets of other tokens.
 var errRedacted = errors.New("failed to retrieve unredacted tokens - replication token in use does not grant acl:write")
 
-func (e *Control) tokenReplicator() replicator[wire.ACLToken] {
+func (e *ACLSystem) tokenReplicator() replicator[wire.ACLToken] {
 	checkNotRedacted := func(list []*wire.ACLToken) error {
 		if slices.ContainsFunc(list, func(t *wire.ACLToken) bool { return t.SecretID == wire.HiddenToken }) {
 			return errRedacted
@@ -479,7 +479,7 @@ func (c *replicationState) recordAttempt(kind string, idx uint64, err error) {
 }
 
 // Replication returns the longest current outage of the replication on this leader, or nil.
-func (e *Control) Replication() (longest *health.Replication) {
+func (e *ACLSystem) Replication() (longest *health.Replication) {
 	c := &e.replication
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -493,7 +493,7 @@ func (e *Control) Replication() (longest *health.Replication) {
 
 // replicationStatus returns the status of replication in this datacenter. Running is false if the last attempt for any kind has
 // failed. Consul reports true even if every attempt fails.
-func (e *Control) replicationStatus(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.ACLReplicationStatus) error {
+func (e *ACLSystem) replicationStatus(_ context.Context, _ *wire.DCSpecificRequest, reply *wire.ACLReplicationStatus) error {
 	if !e.Secondary() {
 		return nil
 	}

@@ -17,7 +17,7 @@ import (
 
 // checkPrimary returns an error if the primary datacenter has another origin than the copies, and has none of them. Otherwise it records
 // the primary's origin.
-func (e *Control) checkPrimary(ctx context.Context) error {
+func (e *ACLSystem) checkPrimary(ctx context.Context) error {
 	origin, err := e.originOfPrimary(ctx)
 	if err != nil {
 		return err
@@ -35,7 +35,7 @@ func (e *Control) checkPrimary(ctx context.Context) error {
 }
 
 // originOfPrimary returns the zero time if the primary has not created its anonymous token yet.
-func (e *Control) originOfPrimary(ctx context.Context) (time.Time, error) {
+func (e *ACLSystem) originOfPrimary(ctx context.Context) (time.Time, error) {
 	read := &wire.ACLBatchReadRequest[wire.ACLToken]{Datacenter: e.cfg.Settings.PrimaryDatacenter, IDs: []string{wire.ACLAnonymousAccessor}}
 	var reply wire.ACLListReply[wire.ACLToken]
 	if err := e.askPrimary(ctx, wire.MethodACLTokenBatchRead, read, &read.QueryOptions, &reply); err != nil {
@@ -49,7 +49,7 @@ func (e *Control) originOfPrimary(ctx context.Context) (time.Time, error) {
 
 // originOfCopies returns the zero time if the origin is unknown. No leader can record it during a takeover, but replicated tokens show it
 // too. The tokens of a datacenter that has been a primary do not count, because they may be its own.
-func (e *Control) originOfCopies() time.Time {
+func (e *ACLSystem) originOfCopies() time.Time {
 	s := e.cfg.State()
 	if recorded := s.ACLOrigin(); !recorded.IsZero() {
 		return recorded
@@ -63,7 +63,7 @@ func (e *Control) originOfCopies() time.Time {
 
 // checkCopiesSurvive returns an error if this datacenter has copies, and the primary has none of them. A former secondary that has become
 // the primary passes the check, although it may have another origin.
-func (e *Control) checkCopiesSurvive(ctx context.Context) error {
+func (e *ACLSystem) checkCopiesSurvive(ctx context.Context) error {
 	var count copyCount
 	err := errors.Join(countCopies(ctx, e, e.policyReplicator(), &count), countCopies(ctx, e, e.roleReplicator(), &count))
 	if err == nil && e.cfg.Settings.ReplicateTokens {
@@ -80,7 +80,7 @@ func (e *Control) checkCopiesSurvive(ctx context.Context) error {
 type copyCount struct{ here, inPrimary int }
 
 // countCopies adds the copies of one kind to count. Built-in objects do not count, because every cluster has them.
-func countCopies[T any](ctx context.Context, e *Control, c replicator[T], count *copyCount) error {
+func countCopies[T any](ctx context.Context, e *ACLSystem, c replicator[T], count *copyCount) error {
 	listed, err := listInPrimary(ctx, e, c, 0)
 	if err != nil {
 		return err
@@ -103,7 +103,7 @@ func countCopies[T any](ctx context.Context, e *Control, c replicator[T], count 
 
 // forgetOrigin deletes the origin in a secondary datacenter that has become the primary. If it becomes a secondary again, it follows any
 // primary. In this way, an operator gets rid of old copies.
-func (e *Control) forgetOrigin(ctx context.Context) error {
+func (e *ACLSystem) forgetOrigin(ctx context.Context) error {
 	if e.Secondary() || e.cfg.State().ACLOrigin().IsZero() {
 		return nil
 	}

@@ -16,7 +16,7 @@ import (
 const reportTimeout = 5 * time.Second
 
 // accessReport returns the decisions that all servers of this datacenter have recorded, and those about what its agents will need.
-func (e *Control) accessReport(ctx context.Context, req *wire.ACLReportRequest, reply *wire.ACLReportReply) error {
+func (e *ACLSystem) accessReport(ctx context.Context, req *wire.ACLReportRequest, reply *wire.ACLReportReply) error {
 	if !e.Enabled() {
 		return wire.ErrACLDisabled
 	}
@@ -60,7 +60,7 @@ const maxObserved = 4096
 
 // observed records the decisions that a client agent has made itself. The agent may lie. That is acceptable, because the report is
 // only advice to an operator.
-func (e *Control) observed(_ context.Context, c *rpc.Call) error {
+func (e *ACLSystem) observed(_ context.Context, c *rpc.Call) error {
 	var req wire.ACLObservedRequest
 	if err := c.Decode(&req); err != nil {
 		return err

@@ -26,12 +26,12 @@ import (
 
 // Authorize returns what the holder of a token may do. It returns wire.ErrACLNotFound if there is
 // no such token. Without access control, everybody may do everything.
-func (e *Control) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
+func (e *ACLSystem) Authorize(ctx context.Context, secret string) (*acl.Caller, error) {
 	return e.Caller(ctx, nil, secret)
 }
 
 // Known is like Authorize, for callers that cannot wait. It returns nil if this server would have to ask another server.
-func (e *Control) Known(secret string) *acl.Caller {
+func (e *ACLSystem) Known(secret string) *acl.Caller {
 	if !e.Enabled() {
 		return acl.Unrestricted()
 	}
@@ -52,7 +52,7 @@ func (e *Control) Known(secret string) *acl.Caller {
 
 // Caller is like Authorize. It adds channels to ws that are closed when the answer may have
 // changed. For changes that no channel announces, see call.Watch.
-func (e *Control) Caller(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
+func (e *ACLSystem) Caller(ctx context.Context, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	if !e.Enabled() {
 		return acl.Unrestricted(), nil
 	}
@@ -79,7 +79,7 @@ func (e *Control) Caller(ctx context.Context, ws state.WatchSet, secret string) 
 
 // resolveCached returns the rights of a token from the cache, or else from this server's state, and marks the token as used. An
 // empty secret means the anonymous token. A secret that only this agent knows gets its rights from Settings.AgentCaller.
-func (e *Control) resolveCached(s *state.Store, ws state.WatchSet, secret string) (*acl.Caller, error) {
+func (e *ACLSystem) resolveCached(s *state.Store, ws state.WatchSet, secret string) (*acl.Caller, error) {
 	if secret == "" {
 		secret = wire.ACLAnonymousSecret
 	} else if agentCaller := e.cfg.Settings.AgentCaller; agentCaller != nil {
@@ -107,7 +107,7 @@ func (e *Control) resolveCached(s *state.Store, ws state.WatchSet, secret string
 }
 
 // resolve reads a token with its roles and policies, and returns a new entry for the cache.
-func (e *Control) resolve(s *state.Store, secret string) (*resolvedCaller, error) {
+func (e *ACLSystem) resolve(s *state.Store, secret string) (*resolvedCaller, error) {
 	defer metrics.MeasureSince([]string{"acl", "ResolveToken"}, time.Now())
 	ws := state.NewWatchSet()
 	_, token := s.ACLTokenBySecret(ws, secret)
@@ -149,7 +149,7 @@ func isServersToken(s *state.Store, ws state.WatchSet, secret string) bool {
 }
 
 // callerOf returns a Caller with the merged rules of a grant.
-func (e *Control) callerOf(grant *acl.Grant) (*acl.Caller, error) {
+func (e *ACLSystem) callerOf(grant *acl.Grant) (*acl.Caller, error) {
 	token := grant.Token
 	rules, err := grant.Merge(e.cfg.Datacenter, e.cfg.Settings.Default)
 	if err != nil {
@@ -163,7 +163,7 @@ func (e *Control) callerOf(grant *acl.Grant) (*acl.Caller, error) {
 }
 
 // grantOf returns a token with its roles and policies. It leaves out the role or policy with the ID excludedID, which may be "".
-func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToken, excludedID string) *acl.Grant {
+func (e *ACLSystem) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToken, excludedID string) *acl.Grant {
 	grant := &acl.Grant{Token: token, Shared: &e.shared}
 	policies := token.Policies
 	for _, link := range token.Roles {
@@ -185,7 +185,7 @@ func (e *Control) grantOf(s *state.Store, ws state.WatchSet, token *wire.ACLToke
 //  1. A follower asks the leader, because a very new token may have reached only the leader.
 //  2. A server of a secondary datacenter asks the primary, because a global token may exist only there.
 //  3. In report mode, the token gets the rights of the anonymous token. That also holds if a limit has prevented the lookup.
-func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secret string) (c *acl.Caller, err error) {
+func (e *ACLSystem) resolveElsewhere(ctx context.Context, ws state.WatchSet, secret string) (c *acl.Caller, err error) {
 	if e.lacksGlobalTokens() { // the leader has no global tokens either, so only the primary datacenter is asked
 		c, err = e.resolveInPrimary(ctx, secret)
 	} else if err = e.lookUpInTurn(ctx, secret); err == nil {
@@ -200,7 +200,7 @@ func (e *Control) resolveElsewhere(ctx context.Context, ws state.WatchSet, secre
 
 // lookUp asks the leader for a token, and then the primary datacenter. It returns nil once the token is in this server's state, and
 // wire.ErrACLNotFound if neither has the token.
-func (e *Control) lookUp(ctx context.Context, secret string) error {
+func (e *ACLSystem) lookUp(ctx context.Context, secret string) error {
 	exists, err := e.leaderHasToken(ctx, secret)
 	if err == nil && !exists && e.Secondary() {
 		exists, err = e.tokenLookups.Do(ctx, "primary "+secret, joinRunning, func() (bool, error) { return e.awaitTokenFromPrimary(secret) })
@@ -212,7 +212,7 @@ func (e *Control) lookUp(ctx context.Context, secret string) error {
 }
 
 // resolveAsAnonymous returns a caller that has the rights of the anonymous token, and is marked as the holder of an unknown token.
-func (e *Control) resolveAsAnonymous(ctx context.Context, ws state.WatchSet) (c *acl.Caller, err error) {
+func (e *ACLSystem) resolveAsAnonymous(ctx context.Context, ws state.WatchSet) (c *acl.Caller, err error) {
 	if e.lacksGlobalTokens() {
 		c, err = e.resolveInPrimary(ctx, "")
 	} else {
@@ -225,7 +225,7 @@ func (e *Control) resolveAsAnonymous(ctx context.Context, ws state.WatchSet) (c 
 }
 
 // resolveInPrimary returns the rights that the primary datacenter gives a token. It is for a datacenter without token replication.
-func (e *Control) resolveInPrimary(ctx context.Context, secret string) (*acl.Caller, error) {
+func (e *ACLSystem) resolveInPrimary(ctx context.Context, secret string) (*acl.Caller, error) {
 	if e.cfg.Settings.Primary == nil {
 		return nil, wire.ErrACLNotFound
 	}
@@ -249,7 +249,7 @@ const newTokenTimeout = 5 * time.Second
 
 // leaderHasToken reports whether the leader has a token that this server lacks. A server that leads must prove that no other leader
 // can have created the token.
-func (e *Control) leaderHasToken(ctx context.Context, secret string) (bool, error) {
+func (e *ACLSystem) leaderHasToken(ctx context.Context, secret string) (bool, error) {
 	switch {
 	case !e.cfg.Consensus.IsLeader():
 		return e.tokenLookups.Do(ctx, secret, joinRunning, func() (bool, error) { return e.awaitTokenFromLeader(secret) })
@@ -268,7 +268,7 @@ func (e *Control) leaderHasToken(ctx context.Context, secret string) (bool, erro
 
 // awaitTokenFromLeader reports whether the leader has a token with the secret. If so, it first waits until this server has the
 // token too.
-func (e *Control) awaitTokenFromLeader(secret string) (bool, error) {
+func (e *ACLSystem) awaitTokenFromLeader(secret string) (bool, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), newTokenTimeout)
 	defer cancel()
 	addr, id := e.cfg.Consensus.Leader()
@@ -294,7 +294,7 @@ func (e *Control) awaitTokenFromLeader(secret string) (bool, error) {
 }
 
 // awaitToken waits until this server has a token. It returns false if ctx ends first.
-func (e *Control) awaitToken(ctx context.Context, secret string) bool {
+func (e *ACLSystem) awaitToken(ctx context.Context, secret string) bool {
 	return state.Await(ctx, e.cfg.State, func(s *state.Store, ws state.WatchSet) bool {
 		_, t := s.ACLTokenBySecret(ws, secret)
 		return t != nil

@@ -24,7 +24,7 @@ const (
 
 // leaderToAsk returns the address of the leader if the leader must decide about a token, and otherwise "". It adds a channel to ws
 // that is closed when the address changes.
-func (e *Control) leaderToAsk(ws state.WatchSet, secret string) string {
+func (e *ACLSystem) leaderToAsk(ws state.WatchSet, secret string) string {
 	leader, valid := e.calls.Relay()
 	ws.Add(valid.Done())
 	if leader == "" || e.needsNoLeader(secret) {
@@ -35,7 +35,7 @@ func (e *Control) leaderToAsk(ws state.WatchSet, secret string) string {
 
 // callerAtLeader is Caller for a server that is behind the leader at addr. If the leader gives no answer, decided is false, and
 // the state of this server must decide.
-func (e *Control) callerAtLeader(ctx context.Context, ws state.WatchSet, addr, secret string) (c *acl.Caller, decided bool, err error) {
+func (e *ACLSystem) callerAtLeader(ctx context.Context, ws state.WatchSet, addr, secret string) (c *acl.Caller, decided bool, err error) {
 	c, err = e.rightsAtLeader(ctx, addr, cmp.Or(secret, wire.ACLAnonymousSecret))
 	switch {
 	case err == nil:
@@ -56,14 +56,14 @@ func (e *Control) callerAtLeader(ctx context.Context, ws state.WatchSet, addr, s
 }
 
 // needsNoLeader reports whether the rights of a secret do not depend on the tokens of this datacenter.
-func (e *Control) needsNoLeader(secret string) bool {
+func (e *ACLSystem) needsNoLeader(secret string) bool {
 	agentCaller := e.cfg.Settings.AgentCaller
 	isAgentSecret := agentCaller != nil && secret != "" && agentCaller(secret) != nil
 	return isAgentSecret || e.lacksGlobalTokens() || isServersToken(e.cfg.State(), nil, secret)
 }
 
 // rightsAtLeader resolves a token at the leader, whose address is addr.
-func (e *Control) rightsAtLeader(ctx context.Context, addr, secret string) (*acl.Caller, error) {
+func (e *ACLSystem) rightsAtLeader(ctx context.Context, addr, secret string) (*acl.Caller, error) {
 	if entry := e.callersFromLeader.get(secret); entry != nil && entry.valid(noStore) {
 		return entry.caller, nil
 	}
@@ -87,7 +87,7 @@ func (e *Control) rightsAtLeader(ctx context.Context, addr, secret string) (*acl
 }
 
 // readGrant reads a token with its roles and policies from the server at addr.
-func (e *Control) readGrant(ctx context.Context, addr, secret string) (*acl.Grant, error) {
+func (e *ACLSystem) readGrant(ctx context.Context, addr, secret string) (*acl.Grant, error) {
 	ctx, cancel := context.WithTimeout(ctx, leaderRightsTimeout)
 	defer cancel()
 	call := func(ctx context.Context, method string, args, reply any) error {

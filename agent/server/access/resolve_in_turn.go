@@ -20,7 +20,7 @@ var errNoLookupSlot = limit.TokenLookups.Errorf("%w: too many unknown tokens are
 	"stop the programs that send expired or deleted tokens", wire.ErrBusy)
 
 // lookUpInTurn is like lookUp, but first waits for a slot if the call needs one. Calls with the same token share the slot.
-func (e *Control) lookUpInTurn(ctx context.Context, secret string) error {
+func (e *ACLSystem) lookUpInTurn(ctx context.Context, secret string) error {
 	if !e.needsLookupSlot(ctx) {
 		return e.lookUp(ctx, secret)
 	}
@@ -39,7 +39,7 @@ func (e *Control) lookUpInTurn(ctx context.Context, secret string) error {
 
 // awaitLookupSlot takes a slot, or returns an error. If the primary datacenter does not answer, a call that gets no slot has the same
 // result as a call that gets one: its token counts as unknown.
-func (e *Control) awaitLookupSlot(ctx context.Context) error {
+func (e *ACLSystem) awaitLookupSlot(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, maxSlotWait)
 	defer cancel()
 	err := e.lookupSlots.Acquire(limited)
@@ -56,7 +56,7 @@ func (e *Control) awaitLookupSlot(ctx context.Context) error {
 //
 // A read of a token by its secret never waits here, because that is how other agents look up a token. Their lookup has waited for a slot
 // at that agent, which would take a second wait for an outage and apply acl.down_policy.
-func (e *Control) needsLookupSlot(ctx context.Context) bool {
+func (e *ACLSystem) needsLookupSlot(ctx context.Context) bool {
 	isAgentLookup := ctx.Value(agentLookupKey{}) != nil
 	return e.Secondary() && !isAgentLookup
 }

@@ -17,7 +17,7 @@ import (
 // caller's token in each stricter datacenter.
 
 // RequireIn returns an error if one of the datacenters is stricter than this datacenter, and denies the token the permission.
-func (e *Control) RequireIn(ctx context.Context, datacenters []string, token string, res acl.Resource, level acl.Level) error {
+func (e *ACLSystem) RequireIn(ctx context.Context, datacenters []string, token string, res acl.Resource, level acl.Level) error {
 	for _, dc := range e.stricterDatacenters() {
 		if !slices.Contains(datacenters, dc) {
 			continue
@@ -29,7 +29,7 @@ func (e *Control) RequireIn(ctx context.Context, datacenters []string, token str
 	return nil
 }
 
-func (e *Control) askPermission(ctx context.Context, dc, token string, res acl.Resource, level acl.Level) error {
+func (e *ACLSystem) askPermission(ctx context.Context, dc, token string, res acl.Resource, level acl.Level) error {
 	ctx, cancel := context.WithTimeout(ctx, tokenTimeout)
 	defer cancel()
 	call := func(ctx context.Context, method string, args, reply any) error {
@@ -39,7 +39,7 @@ func (e *Control) askPermission(ctx context.Context, dc, token string, res acl.R
 }
 
 // stricterDatacenters returns the other datacenters that enforce access control, and refuse requests that this datacenter permits.
-func (e *Control) stricterDatacenters() (names []string) {
+func (e *ACLSystem) stricterDatacenters() (names []string) {
 	var lacking members.Protections // a server that has all of these settings is stricter than this server
 	switch settings := e.cfg.Settings; {
 	case !settings.Enabled || e.InReportMode():
@@ -63,7 +63,7 @@ func (e *Control) stricterDatacenters() (names []string) {
 //
 //   - Gossip has no server of the primary datacenter.
 //   - The primary may enforce tokens, and token replication is off. Copies may remain from a time when replication was on.
-func (e *Control) CopiesEnforcedTokens() (copies, known bool) {
+func (e *ACLSystem) CopiesEnforcedTokens() (copies, known bool) {
 	if !e.Secondary() {
 		return false, true
 	}

@@ -20,14 +20,14 @@ const minTokenTTL = time.Minute
 var errNoToken = tokenKind.errNotFound()
 
 // tokenSet creates a token, or replaces the mutable fields of an existing token.
-func (e *Control) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
+func (e *ACLSystem) tokenSet(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
 	if err := e.awaitTokenLinks(ctx, &req.Object); err != nil {
 		return err
 	}
 	return serialized(e, e.tokenSetLocked)(ctx, req, reply)
 }
 
-func (e *Control) tokenSetLocked(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
+func (e *ACLSystem) tokenSetLocked(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
 	s, t := e.cfg.State(), req.Object
 	if t.Local && e.lacksGlobalTokens() {
 		return errNoLocalTokens
@@ -156,7 +156,7 @@ func changesExpiration(t, old *wire.ACLToken) bool {
 
 // writeToken writes a token, and sets reply to it. If the token has changed since the request was
 // checked, by a login or logout, it writes nothing and returns an error.
-func (e *Control) writeToken(ctx context.Context, t *wire.ACLToken, reply *wire.ACLToken) error {
+func (e *ACLSystem) writeToken(ctx context.Context, t *wire.ACLToken, reply *wire.ACLToken) error {
 	for _, s := range t.ServiceIdentities {
 		if t.Local && len(s.Datacenters) > 0 {
 			return fmt.Errorf("Service identity %q cannot specify a list of datacenters on a local token", s.ServiceName)
@@ -182,7 +182,7 @@ func (e *Control) writeToken(ctx context.Context, t *wire.ACLToken, reply *wire.
 
 // tokenClone creates a token with the rights of an existing token. The request has the AccessorID of the existing token, and
 // optionally a new description.
-func (e *Control) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
+func (e *ACLSystem) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire.ACLToken], reply *wire.ACLToken) error {
 	s := e.cfg.State()
 	_, old := s.ACLToken(nil, req.Object.AccessorID)
 	switch {
@@ -204,7 +204,7 @@ func (e *Control) tokenClone(ctx context.Context, req *wire.ACLSetRequest[wire.A
 	return e.writeToken(ctx, &t, reply)
 }
 
-func (e *Control) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLToken], reply *wire.ACLDeleteReply) error {
+func (e *ACLSystem) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[wire.ACLToken], reply *wire.ACLDeleteReply) error {
 	_, t := e.cfg.State().ACLToken(nil, req.ID)
 	switch {
 	case t == nil:
@@ -219,7 +219,7 @@ func (e *Control) tokenDelete(ctx context.Context, req *wire.ACLDeleteRequest[wi
 }
 
 // tokenRead returns a token. A lookup by secret needs no right, and a lookup by accessor ID needs acl:read.
-func (e *Control) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACLTokenReadRequest,
+func (e *ACLSystem) tokenRead(a *call.Asker, s *state.Store, ws state.WatchSet, req *wire.ACLTokenReadRequest,
 	reply *wire.ACLTokenReadReply) (uint64, error) {
 	reply.SourceDatacenter, reply.AgentACLDefaultPolicy = e.cfg.Datacenter, defaultPolicy(e.cfg.Settings.Default)
 	knowsSecret := req.TokenIDType == "secret"
@@ -290,7 +290,7 @@ func expand(s *state.Store, ws state.WatchSet, t *wire.ACLToken) (policies []*wi
 	return policies, roles
 }
 
-func (e *Control) tokenList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest,
+func (e *ACLSystem) tokenList(s *state.Store, ws state.WatchSet, req *wire.ACLListRequest,
 	reply *wire.ACLListReply[wire.ACLToken]) (idx uint64, err error) {
 	idx, reply.Objects = s.ACLTokens(ws, req)
 	reply.Uses = make(map[string]wire.ACLTokenUse, len(reply.Objects))

@@ -35,7 +35,7 @@ const (
 )
 
 // FollowTokenUses periodically reports to the leader which tokens were used on this server, until ctx ends.
-func (e *Control) FollowTokenUses(ctx context.Context) error {
+func (e *ACLSystem) FollowTokenUses(ctx context.Context) error {
 	if !e.Enabled() {
 		return nil
 	}
@@ -53,7 +53,7 @@ func (e *Control) FollowTokenUses(ctx context.Context) error {
 
 // FlushTokenUses sends the uses that FollowTokenUses has not reported yet. Call it before the server stops. It returns soon, even
 // if there is no leader.
-func (e *Control) FlushTokenUses(ctx context.Context) {
+func (e *ACLSystem) FlushTokenUses(ctx context.Context) {
 	if addr, _ := e.cfg.Consensus.Leader(); addr == "" {
 		return
 	}
@@ -62,7 +62,7 @@ func (e *Control) FlushTokenUses(ctx context.Context) {
 	e.reportTokenUses(ctx)
 }
 
-func (e *Control) reportTokenUses(ctx context.Context) {
+func (e *ACLSystem) reportTokenUses(ctx context.Context) {
 	used := tokensDueForRecord(e.cfg.State(), e.callers.takeUsed(), time.Now())
 	for batch := range slices.Chunk(used, maxUses) {
 		req := &wire.ACLTokensUsedRequest{TokenIDs: batch, Datacenter: e.cfg.Datacenter}
@@ -97,7 +97,7 @@ func tokensDueForRecord(s *state.Store, accessors []string, now time.Time) []str
 //
 // A secondary datacenter records the use of a global token only after it has reported the use to the primary. Until that succeeds,
 // the server that saw the use repeats its report.
-func (e *Control) tokensUsed(ctx context.Context, req *wire.ACLTokensUsedRequest, _ *wire.Empty) error {
+func (e *ACLSystem) tokensUsed(ctx context.Context, req *wire.ACLTokensUsedRequest, _ *wire.Empty) error {
 	if !e.Enabled() {
 		return nil
 	}
@@ -125,7 +125,7 @@ func (e *Control) tokensUsed(ctx context.Context, req *wire.ACLTokensUsedRequest
 	return e.recordUses(ctx, now, global)
 }
 
-func (e *Control) recordUses(ctx context.Context, now time.Time, accessors []string) error {
+func (e *ACLSystem) recordUses(ctx context.Context, now time.Time, accessors []string) error {
 	if len(accessors) == 0 {
 		return nil
 	}
@@ -133,7 +133,7 @@ func (e *Control) recordUses(ctx context.Context, now time.Time, accessors []str
 }
 
 // reportUsesToPrimary tells the primary datacenter that global tokens are in use in this datacenter.
-func (e *Control) reportUsesToPrimary(ctx context.Context, accessors []string) error {
+func (e *ACLSystem) reportUsesToPrimary(ctx context.Context, accessors []string) error {
 	dc := e.cfg.Settings.PrimaryDatacenter
 	if e.calls.RunsConsul(dc) {
 		return nil // Consul records no uses
@@ -146,7 +146,7 @@ func (e *Control) reportUsesToPrimary(ctx context.Context, accessors []string) e
 
 // mayReportUses checks a report from a server of another datacenter. It refuses a report that is too long, or that names a local
 // token of this datacenter, which that server cannot have seen.
-func (e *Control) mayReportUses(_ context.Context, peer rpc.Peer, req *wire.ACLTokensUsedRequest) error {
+func (e *ACLSystem) mayReportUses(_ context.Context, peer rpc.Peer, req *wire.ACLTokensUsedRequest) error {
 	isOfThisDatacenter := peer.Classes()&wire.AllowServer != 0
 	if isOfThisDatacenter {
 		return nil
@@ -173,7 +173,7 @@ func usesAt(now time.Time, accessors []string) *fsm.ACLTokenUsesRequest {
 func trackingSince(s *state.Store) time.Time { return s.ACLTokenLastUse("") }
 
 // startTrackingTokenUse records that token use is tracked from now on, unless it is tracked already.
-func (e *Control) startTrackingTokenUse(ctx context.Context) error {
+func (e *ACLSystem) startTrackingTokenUse(ctx context.Context) error {
 	if !trackingSince(e.cfg.State()).IsZero() {
 		return nil
 	}
@@ -183,7 +183,7 @@ func (e *Control) startTrackingTokenUse(ctx context.Context) error {
 
 // stopTrackingTokenUse records that token use is not tracked from now on. It retries until it succeeds, ctx ends, or this server
 // loses the leadership.
-func (e *Control) stopTrackingTokenUse(ctx context.Context) {
+func (e *ACLSystem) stopTrackingTokenUse(ctx context.Context) {
 	for ctx.Err() == nil && !trackingSince(e.cfg.State()).IsZero() && e.cfg.Consensus.IsLeader() {
 		if _, err := e.cfg.Consensus.Apply(ctx, fsm.ACLTokenUses, &fsm.ACLTokenUsesRequest{End: true}); err == nil {
 			return
@@ -194,7 +194,7 @@ func (e *Control) stopTrackingTokenUse(ctx context.Context) {
 
 // tokenUse returns the last recorded use of a token, and since when all its uses are known. A secondary datacenter leaves out
 // UsesKnownSince for a global token, because only the primary datacenter learns of all uses of such a token.
-func (e *Control) tokenUse(s *state.Store, t *wire.ACLToken) wire.ACLTokenUse {
+func (e *ACLSystem) tokenUse(s *state.Store, t *wire.ACLToken) wire.ACLTokenUse {
 	u := wire.ACLTokenUse{LastUsed: s.ACLTokenLastUse(t.AccessorID)}
 	if e.Secondary() && !t.Local {
 		return u

@@ -28,7 +28,7 @@ type Config struct {
 	Areas *areas.Set // nil means that there are no areas
 
 	Operator Operator
-	Access   *access.Control
+	Access   *access.ACLSystem
 
 	// Monitor opens a stream of this agent's own log.
 	Monitor func(level string, json bool) (*logs.Stream, error)

@@ -47,7 +47,7 @@ const WANArea = "wan"
 type Config struct {
 	call.Server
 	Duties Duties
-	Access *access.Control
+	Access *access.ACLSystem
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []Pool
 

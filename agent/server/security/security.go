@@ -54,7 +54,7 @@ type Config struct {
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []*gossip.Pool
 	Raft   RaftOperator
-	Access *access.Control
+	Access *access.ACLSystem
 	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
 	MayWriteNotes func() bool
 	// AppliedIndex returns the index of the last log entry that this server has applied.

@@ -43,7 +43,7 @@ type Config struct {
 	Settings
 }
 
-// Access gives new client agents their ACL settings and tokens. *access.Control implements it.
+// Access gives new client agents their ACL settings and tokens. *access.ACLSystem implements it.
 type Access interface {
 	Enabled() bool
 	ForClients() *wire.MemberACL

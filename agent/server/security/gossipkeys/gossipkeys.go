@@ -29,7 +29,7 @@ import (
 type Config struct {
 	call.Server
 	LAN, WAN *gossip.Pool
-	Access   *access.Control
+	Access   *access.ACLSystem
 	Plan     *secureplan.Store // the plan records the key change in progress
 	// RefusesPlaintext reports whether this server accepts neither plaintext gossip nor callers without a certificate.
 	RefusesPlaintext func() bool

@@ -27,7 +27,7 @@ type Config struct {
 	WAN *gossip.Pool
 	// Remote returns the pools that have servers of other datacenters.
 	Remote func() []*gossip.Pool
-	Access *access.Control
+	Access *access.ACLSystem
 	// IsInvited reports whether an invitation counts under a plan, which may be nil.
 	IsInvited func(*wire.RosterRow, *wire.SecurePlan) bool
 	// NamesWithRows returns the names of the roster's members, in lower case.
