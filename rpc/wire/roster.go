@@ -199,7 +199,7 @@ type SignStatementRequest struct{ Statement StatementRef }
 type SignStatementReply struct {
 	Key       []byte // the public key of the server's certificate in DER; nil if it has none
 	Signature []byte
-	// GossipKeys are the fingerprints of the server's keyring, the primary key first. Older releases send none.
+	// GossipKeys are the fingerprints of the server's keyring, the primary key first.
 	GossipKeys []string `codec:",omitempty"`
 }
 
