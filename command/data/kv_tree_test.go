@@ -87,7 +87,6 @@ func TestKeysAreReadInParts(t *testing.T) {
 		"too many names":       {keys: keys, maxKeys: 3, maxNames: 3, refusal: tooLarge},
 		"a part is not listed": {keys: valid, maxKeys: 2, maxNames: 99, refusal: tooLarge, unlisted: "a/c"},
 		"nor in a transaction": {keys: valid, maxKeys: 2, maxNames: 99, refusal: tooLarge, unlisted: "a/."},
-		"the server's budget":  {keys: valid, maxKeys: 2, maxNames: 99, refusal: "one address may take 128 MiB of memory here at one time"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -53,7 +53,7 @@ func checkMeta(meta map[string]string, pairs int) error {
 // DefaultResponseLimit is the default of limits.max_response_size on a machine with little memory, in bytes.
 const DefaultResponseLimit = 64 << 20
 
-// AskForLess is part of every error for a response that is too large, also in earlier releases.
+// AskForLess is part of every error for a response that is too large.
 const AskForLess = "ask for less at a time"
 
 // ResponseTooLarge returns the error for a response of more than maxBytes.
