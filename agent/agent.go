@@ -51,9 +51,6 @@ import (
 	"lictor/agent/httpapi"
 	"lictor/agent/httpapi/sockets"
 	"lictor/agent/httpapi/views"
-	"lictor/agent/identity"
-	"lictor/agent/identity/datadir"
-	"lictor/agent/identity/roster"
 	"lictor/agent/localrpc"
 	"lictor/agent/members"
 	"lictor/agent/members/announce"
@@ -68,6 +65,9 @@ import (
 	"lictor/agent/telemetry/audit"
 	"lictor/agent/telemetry/checkup"
 	"lictor/agent/telemetry/logs"
+	"lictor/agent/trust"
+	"lictor/agent/trust/datadir"
+	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/internal/limit/connlimit"
 	"lictor/rpc"
@@ -95,7 +95,7 @@ type Options struct {
 	Waits func()
 	// Previous is the agent that has stopped with ErrStartAgain, or nil.
 	Previous *Agent
-	// Unproven is what Enroll has passed to identity.EnrollOptions.Undecided, or nil.
+	// Unproven is what Enroll has passed to trust.EnrollOptions.Undecided, or nil.
 	Unproven []*roster.Statement
 	// AdjustLAN changes the settings of the LAN pool before it is opened. It is nil, except in tests that simulate gossip.
 	AdjustLAN func(*gossip.Config)
@@ -118,10 +118,10 @@ type Agent struct {
 	dataDir     *datadir.Dir
 	nodeID      string
 	tls         *tlsutil.Configurator
-	identity    *identity.Keeper
-	autoEncrypt *identity.AutoEncrypt // has the certificate of an agent with auto_encrypt.tls
-	adoptionKey identity.AdoptionKey  // identifies the private key for which a client agent will request its first certificate
-	dev         *identity.Dev         // nil without Node.DevHTTPS. Only with Node.DevKeys is it used for more than HTTPS
+	identity    *trust.Keeper
+	autoEncrypt *trust.AutoEncrypt // has the certificate of an agent with auto_encrypt.tls
+	adoptionKey trust.AdoptionKey  // identifies the private key for which a client agent will request its first certificate
+	dev         *trust.Dev         // nil without Node.DevHTTPS. Only with Node.DevKeys is it used for more than HTTPS
 	access      *guard.Guard
 
 	// Gossip.

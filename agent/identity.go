@@ -6,34 +6,34 @@ import (
 
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
-	"lictor/agent/identity"
+	"lictor/agent/trust"
 	"lictor/tlsutil"
 )
 
-// Enroll creates or joins a cluster, if cfg asks for that: see identity.Enroll. It must be called before New. If it returns true,
+// Enroll creates or joins a cluster, if cfg asks for that: see trust.Enroll. It must be called before New. If it returns true,
 // the caller must load the configuration again.
-func Enroll(ctx context.Context, cfg *config.Config, o identity.EnrollOptions) (changed bool, err error) {
-	return identity.Enroll(ctx, enrollSettings(cfg), o)
+func Enroll(ctx context.Context, cfg *config.Config, o trust.EnrollOptions) (changed bool, err error) {
+	return trust.Enroll(ctx, enrollSettings(cfg), o)
 }
 
-// CreateCluster prepares data_dir for the first server of a new cluster: see identity.CreateCluster.
+// CreateCluster prepares data_dir for the first server of a new cluster: see trust.CreateCluster.
 func CreateCluster(ctx context.Context, cfg *config.Config, say func(string)) error {
-	return identity.CreateCluster(ctx, enrollSettings(cfg), say)
+	return trust.CreateCluster(ctx, enrollSettings(cfg), say)
 }
 
-// CheckEnroll says what Enroll would wait for, or why it would fail: see identity.CheckEnroll.
+// CheckEnroll says what Enroll would wait for, or why it would fail: see trust.CheckEnroll.
 func CheckEnroll(cfg *config.Config, initCommand string) (waitsFor string, err error) {
-	return identity.CheckEnroll(enrollSettings(cfg), initCommand)
+	return trust.CheckEnroll(enrollSettings(cfg), initCommand)
 }
 
-// followIdentitySettings returns a function for the settings of package identity that are in force. It builds them once for each configuration.
-func (a *Agent) followIdentitySettings() func() *identity.Settings {
+// followIdentitySettings returns a function for the settings of package agent/trust that are in force. It builds them once for each configuration.
+func (a *Agent) followIdentitySettings() func() *trust.Settings {
 	type built struct {
 		from     *config.Config
-		settings *identity.Settings
+		settings *trust.Settings
 	}
 	var last atomic.Pointer[built]
-	return func() *identity.Settings {
+	return func() *trust.Settings {
 		b := last.Load()
 		if cfg := a.cfg.Load(); b == nil || b.from != cfg {
 			b = &built{cfg, identitySettings(cfg)}
@@ -44,8 +44,8 @@ func (a *Agent) followIdentitySettings() func() *identity.Settings {
 }
 
 // newKeeper returns the Keeper of this agent's membership. ownServer is nil on clients.
-func (a *Agent) newKeeper(ownServer identity.Server) *identity.Keeper {
-	return identity.New(identity.Config{
+func (a *Agent) newKeeper(ownServer trust.Server) *trust.Keeper {
+	return trust.New(trust.Config{
 		Settings: a.followIdentitySettings(), TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns,
 		Server: ownServer, AutoEncrypt: a.autoEncrypt,
 		Call: a.RPC, Report: a.encodedReport, FollowCluster: a.followCluster, ReplaceTLS: a.replaceTLS, UpdateTLS: a.updateTLS,
@@ -63,7 +63,7 @@ func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
 	if cfg.Node.DevKeys {
 		a.dev.ApplyRPC(&tc)
 	}
-	verify := identity.VerifyIncoming{RPC: cfg.TLS.InternalRPC.VerifyIncoming, HTTPS: cfg.TLS.HTTPS.VerifyIncoming}
+	verify := trust.VerifyIncoming{RPC: cfg.TLS.InternalRPC.VerifyIncoming, HTTPS: cfg.TLS.HTTPS.VerifyIncoming}
 	a.autoEncrypt.Apply(&tc, identitySettings(cfg), verify)
 	return tc
 }

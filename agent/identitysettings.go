@@ -5,16 +5,16 @@ import (
 	"slices"
 
 	"lictor/agent/config"
-	"lictor/agent/identity"
-	"lictor/agent/identity/authority"
-	"lictor/agent/identity/enroll"
+	"lictor/agent/trust"
+	"lictor/agent/trust/authority"
+	"lictor/agent/trust/enroll"
 )
 
-// This file selects the settings of package identity from the configuration.
+// This file selects the settings of package agent/trust from the configuration.
 
-func identitySettings(cfg *config.Config) *identity.Settings {
+func identitySettings(cfg *config.Config) *trust.Settings {
 	rpc := cfg.TLS.InternalRPC
-	return &identity.Settings{
+	return &trust.Settings{
 		Self: enroll.Agent{
 			DataDir: cfg.Node.DataDir, Node: cfg.Node.Name, ChosenNode: cfg.Member.Node, Server: cfg.Node.Server,
 			Datacenter: cfg.Node.Datacenter, Domain: cfg.Node.Domain, KeyExchanges: rpc.KeyExchanges(),
@@ -31,22 +31,22 @@ func identitySettings(cfg *config.Config) *identity.Settings {
 		CertificateTTL:      authority.Lifetimes(cfg.Server.Authority.Lifetimes()).Member(),
 		Source:              cfg.Network.Source(),
 		RPCPort:             cfg.Ports.Server,
-		RetryJoin:           identity.Addresses{Fixed: cfg.Join.RetryLAN, Clouds: cfg.Join.CloudLAN},
+		RetryJoin:           trust.Addresses{Fixed: cfg.Join.RetryLAN, Clouds: cfg.Join.CloudLAN},
 		RetryInterval:       cfg.Join.RetryIntervalLAN,
 		RetryMax:            cfg.Join.RetryMaxLAN,
-		AutoConfigServers:   identity.Addresses{Fixed: cfg.AutoConfig.Servers, Clouds: cfg.AutoConfig.CloudServers},
-		AutoEncryptNames:    identity.ExtraNames{DNS: cfg.AutoEncrypt.DNSNames, IPs: cfg.AutoEncrypt.IPs},
+		AutoConfigServers:   trust.Addresses{Fixed: cfg.AutoConfig.Servers, Clouds: cfg.AutoConfig.CloudServers},
+		AutoEncryptNames:    trust.ExtraNames{DNS: cfg.AutoEncrypt.DNSNames, IPs: cfg.AutoEncrypt.IPs},
 		AutoEncryptFallback: cfg.AutoEncrypt.Fallback,
 	}
 }
 
-func enrollSettings(cfg *config.Config) *identity.EnrollSettings {
+func enrollSettings(cfg *config.Config) *trust.EnrollSettings {
 	member, auto := cfg.Member, cfg.AutoConfig
 	tokenFile := member.TokenFile
 	if tokenFile == "-" || !member.Token.Empty() || auto.Enabled {
 		tokenFile = ""
 	}
-	return &identity.EnrollSettings{
+	return &trust.EnrollSettings{
 		JoinTokenFile:    tokenFile,
 		Settings:         *identitySettings(cfg),
 		HasJoinToken:     member.HasToken(),
@@ -60,7 +60,7 @@ func enrollSettings(cfg *config.Config) *identity.EnrollSettings {
 		HTTPPort:         cfg.Ports.HTTP,
 		SetsACLEnabled:   cfg.IsWritten("acl.enabled"),
 		HasIntroToken:    auto.HasToken(),
-		AutoConfigNames:  identity.ExtraNames{DNS: auto.DNSNames, IPs: auto.IPs},
+		AutoConfigNames:  trust.ExtraNames{DNS: auto.DNSNames, IPs: auto.IPs},
 		TLS:              cfg.TLSUtil(),
 		Bootstrap:        cfg.Server.Bootstrap,
 		BootstrapExpect:  cfg.Server.BootstrapExpect,
@@ -73,11 +73,11 @@ func homeFile(cfg *config.Config) string {
 	if cfg.Node.StateDir() == "" {
 		return ""
 	}
-	return filepath.Join(cfg.Node.StateDir(), "serf", identity.HomeFile)
+	return filepath.Join(cfg.Node.StateDir(), "serf", trust.HomeFile)
 }
 
 // newDevIdentity creates the keys and certificates of a -dev agent.
-func newDevIdentity(cfg *config.Config) (*identity.Dev, error) {
+func newDevIdentity(cfg *config.Config) (*trust.Dev, error) {
 	addrs := append(slices.Clone(cfg.Network.Client), cfg.Network.AdvertiseLAN)
-	return identity.NewDev(cfg.Node.Datacenter, cfg.Node.Domain, addrs, authority.Options(cfg.Server.Authority.CAOptions()))
+	return trust.NewDev(cfg.Node.Datacenter, cfg.Node.Domain, addrs, authority.Options(cfg.Server.Authority.CAOptions()))
 }

@@ -7,30 +7,30 @@ import (
 	"io"
 
 	"lictor/agent/config"
-	"lictor/agent/identity"
-	"lictor/agent/identity/datadir"
 	"lictor/agent/server"
+	"lictor/agent/trust"
+	"lictor/agent/trust/datadir"
 )
 
 // RestoredCluster is the result of RestoreCluster.
 type RestoredCluster struct {
 	*server.Restored
-	identity.Successor
+	trust.Successor
 }
 
 // RestoreCluster builds data_dir for the first server of a cluster that continues the one in a snapshot archive. If it fails, data_dir is as
 // it was.
-func RestoreCluster(ctx context.Context, cfg *config.Config, archive io.Reader, o identity.RestoreOptions) (r RestoredCluster, err error) {
+func RestoreCluster(ctx context.Context, cfg *config.Config, archive io.Reader, o trust.RestoreOptions) (r RestoredCluster, err error) {
 	settings := enrollSettings(cfg)
 	found := func(saved server.SavedTrust) (f server.Founding, err error) {
-		r.Successor, err = identity.NewSuccessor(settings, identity.LostCluster(saved), o, !cfg.Server.Authority.Off)
+		r.Successor, err = trust.NewSuccessor(settings, trust.LostCluster(saved), o, !cfg.Server.Authority.Off)
 		if f.CA, f.Plan = r.CA, r.Plan; r.Member != nil {
 			f.Row = r.Member.Row
 		}
 		return f, err
 	}
 	err = datadir.Build(cfg.Node.DataDir, func() error {
-		if err := identity.CheckRestore(ctx, settings); err != nil {
+		if err := trust.CheckRestore(ctx, settings); err != nil {
 			return err
 		}
 		nodeID, err := datadir.NodeID(cfg.Node.DataDir, datadir.IDSettings{Configured: cfg.Node.ID, FromHost: !cfg.Node.DisableHostNodeID})

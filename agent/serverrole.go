@@ -6,9 +6,9 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/dns"
 	"lictor/agent/httpapi/sockets"
-	"lictor/agent/identity"
-	"lictor/agent/identity/roster"
 	"lictor/agent/server"
+	"lictor/agent/trust"
+	"lictor/agent/trust/roster"
 	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
@@ -21,9 +21,9 @@ func (a *Agent) partsForServer() server.AgentParts {
 		TriedJoin: a.joiner.HasTried, JoinedAll: a.joiner.HasJoinedAll, Rejoins: len(a.earlier.servers) > 0,
 		LAN: a.lan, WAN: a.wan, Areas: a.areas, Directory: a.directory,
 		Tokens: a.access.Slots, Resolver: a.access.Resolver, Report: &a.access.Report,
-		StoredRevocations: func() []*wire.Revocation { return identity.StoredRevocations(identitySettings(a.cfg.Load())) },
+		StoredRevocations: func() []*wire.Revocation { return trust.StoredRevocations(identitySettings(a.cfg.Load())) },
 		SeenStatement:     func() *roster.Statement { return a.identity.Statement() },
-		ManualCAs:         func() []byte { return identity.ManualCAs(identitySettings(a.cfg.Load()), a.tls) },
+		ManualCAs:         func() []byte { return trust.ManualCAs(identitySettings(a.cfg.Load()), a.tls) },
 		RotateKeysEvery:   func() time.Duration { return a.cfg.Load().Gossip.RotateInterval },
 		Encryption:        a.gatherer.Rows, EncryptionOf: a.gatherer.RowsOf, LocalEncryption: a.localRow,
 		VerifyEncryption: a.verifier.VerifyAsJSON,
@@ -38,7 +38,7 @@ func (a *Agent) partsForServer() server.AgentParts {
 }
 
 // startServer makes this agent a server, and starts Raft.
-func (a *Agent) startServer(cfg *config.Config, log *server.RaftLog) (identity.Server, error) {
+func (a *Agent) startServer(cfg *config.Config, log *server.RaftLog) (trust.Server, error) {
 	sc, err := server.Configure(a.partsForServer(), serverSettings(cfg), log)
 	if err != nil {
 		return nil, err

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"lictor/agent/config"
-	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server"
+	"lictor/agent/trust/authority"
 	"lictor/rpc"
 	"lictor/rpc/memory"
 	"lictor/rpc/wire"

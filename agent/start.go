@@ -17,8 +17,6 @@ import (
 	"lictor/agent/encryption/changes"
 	"lictor/agent/httpapi/inprocess"
 	"lictor/agent/httpapi/sockets"
-	"lictor/agent/identity"
-	"lictor/agent/identity/datadir"
 	"lictor/agent/members"
 	"lictor/agent/members/announce"
 	"lictor/agent/members/coordinates"
@@ -30,6 +28,8 @@ import (
 	"lictor/agent/telemetry/checkup"
 	"lictor/agent/telemetry/health"
 	"lictor/agent/telemetry/logs"
+	"lictor/agent/trust"
+	"lictor/agent/trust/datadir"
 	"lictor/gossip"
 	"lictor/internal/limit/connlimit"
 	"lictor/rpc/memory"
@@ -103,8 +103,8 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 	if a.tls, err = tlsutil.New(a.tlsConfig(cfg), a.log.Named("tls")); err != nil {
 		return nil, err
 	}
-	a.autoEncrypt = identity.NewAutoEncrypt(a.tls, a.updateTLS, a.access.ForNode, a.log)
-	identity.ApplyStoredRevocations(identitySettings(cfg), a.tls, a.log) // refuse the certificates that are known to be revoked
+	a.autoEncrypt = trust.NewAutoEncrypt(a.tls, a.updateTLS, a.access.ForNode, a.log)
+	trust.ApplyStoredRevocations(identitySettings(cfg), a.tls, a.log) // refuse the certificates that are known to be revoked
 	return a, nil
 }
 
@@ -182,7 +182,7 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	a.joiner = a.newJoiner(cfg)
 	var home *members.Home // nil on servers
 	var raftLog *server.RaftLog
-	var ownServer identity.Server // nil on clients
+	var ownServer trust.Server // nil on clients
 	if cfg.Node.Server {
 		// Detect a bad Raft log before this server announces itself in gossip.
 		if raftLog, err = server.OpenLog(a.partsForServer(), serverSettings(cfg)); err != nil {

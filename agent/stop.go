@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"lictor/agent/identity/datadir"
+	"lictor/agent/trust/datadir"
 	"lictor/gossip"
 )
 

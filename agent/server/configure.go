@@ -15,20 +15,20 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/acl/introtoken"
 	"lictor/agent/acl/tokens"
-	"lictor/agent/identity/authority"
-	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/members/areas"
 	"lictor/agent/server/access"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/data"
 	"lictor/agent/server/leader"
-	"lictor/agent/server/security"
-	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/snapshots"
 	"lictor/agent/server/state"
+	"lictor/agent/server/trust"
+	"lictor/agent/server/trust/secureplan"
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/logs"
+	"lictor/agent/trust/authority"
+	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
@@ -66,7 +66,7 @@ type AgentParts struct {
 	DevCA *authority.Authority
 	// StoredRevocations returns the revocations that came with the last certificate of the agent. It may be nil.
 	StoredRevocations func() []*wire.Revocation
-	// The next seven functions are described in security.Settings.
+	// The next seven functions are described in trust.Settings.
 	SeenStatement    func() *roster.Statement
 	ManualCAs        func() []byte
 	RotateKeysEvery  func() time.Duration
@@ -185,7 +185,7 @@ func (a AgentParts) raftConfig(s Settings) consensus.Config {
 }
 
 // leaderConfig returns the settings of the leader's duties.
-func (a AgentParts) leaderConfig(s Settings, certs security.Settings) leader.Config {
+func (a AgentParts) leaderConfig(s Settings, certs trust.Settings) leader.Config {
 	lc := leader.Config{
 		Node: s.Node, NodeID: a.NodeID, Datacenter: s.Datacenter, Bootstrap: s.Bootstrap,
 		LAN: a.LAN, Contacts: a.LAN, Events: leader.PoolEvents(a.LAN),
@@ -235,8 +235,8 @@ func (a AgentParts) remotePools() (pools []data.Pool) {
 	return pools
 }
 
-func (a AgentParts) securitySettings(s Settings) (settings security.Settings, err error) {
-	settings = security.Settings{
+func (a AgentParts) securitySettings(s Settings) (settings trust.Settings, err error) {
+	settings = trust.Settings{
 		Settings:        s.Certificates,
 		Datacenters:     secureplan.Memory{ForgetAfter: s.ReconnectTimeoutWAN},
 		Source:          s.Source,

@@ -75,7 +75,7 @@ var commonlyIgnored = []*fieldList{
 // commonlyUnseen has the fields that all methods read in a way that TestEveryFieldOfARequestCounts cannot see.
 var commonlyUnseen = []*fieldList{
 	{"*", "From", "report mode records it as the sender"},
-	{"*", "MemberKey", "it counts only with access control and a roster: see TestWhoOwnsANode in package security"},
+	{"*", "MemberKey", "it counts only with access control and a roster: see TestWhoOwnsANode in package server/trust"},
 	{"*", "LeaveAfter", "it counts only while a server is cut off from the leader: see TestWaitingQueriesMove"},
 	{"*", "Linger", "it counts only after a change during the wait: see TestBlockingQueryLingers"},
 }

@@ -14,9 +14,9 @@ import (
 	"lictor/agent/server/consensus/storage"
 	"lictor/agent/server/data"
 	"lictor/agent/server/fsm"
-	"lictor/agent/server/security"
 	"lictor/agent/server/state"
 	"lictor/agent/server/takeover"
+	"lictor/agent/server/trust"
 	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -57,7 +57,7 @@ type Methods struct {
 	// Access finds out what callers may do.
 	Access   *access.ACLSystem
 	Data     *data.API
-	Security *security.Enforcer
+	Security *trust.Enforcer
 	Takeover *takeover.Manager
 	Verifier *verification.Verifier
 
@@ -116,7 +116,7 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		Operator: raft.Operator, Access: m.Access,
 		Monitor: cfg.Monitor, Info: cfg.Info,
 	}, m.calls)
-	m.Security = security.New(security.Config{
+	m.Security = trust.New(trust.Config{
 		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: m.remoteGossip, Raft: raft.Operator, Access: m.Access, Settings: cfg.Security,
 		MayWriteNotes: mayWriteNotes, AppliedIndex: raft.AppliedIndex,
 	}, m.calls)

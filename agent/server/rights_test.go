@@ -16,14 +16,14 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
-	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/server/access"
-	"lictor/agent/server/security"
-	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
+	"lictor/agent/server/trust"
+	"lictor/agent/server/trust/certificates"
+	"lictor/agent/trust/authority"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -68,7 +68,7 @@ func guardedWithPool(t testing.TB, ac access.Settings, lan *gossip.Pool) (*serve
 	return servertest.Build(server.Config{
 		AgentParts: server.AgentParts{NodeID: "a", Router: router, TLS: tls, LAN: lan, Lookup: members.List(func() []serf.Member { return nil }), Info: func() wire.NodeStatus { return wire.NodeStatus{} }},
 		Datacenter: "dc1", StandIn: server.RaftParts{Raft: r, State: r.FSM.State, Duties: r, Operator: &servertest.Operators{}},
-		Security: security.Settings{Settings: certificates.Settings{TLS: tls, Authority: authority.New("", "")}}, ACL: ac,
+		Security: trust.Settings{Settings: certificates.Settings{TLS: tls, Authority: authority.New("", "")}}, ACL: ac,
 	}).Methods, r
 }
 

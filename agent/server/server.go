@@ -21,12 +21,12 @@ import (
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/data"
 	"lictor/agent/server/leader"
-	"lictor/agent/server/security"
-	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/snapshots"
 	"lictor/agent/server/snapshots/backup"
 	"lictor/agent/server/state"
 	"lictor/agent/server/takeover"
+	"lictor/agent/server/trust"
+	"lictor/agent/server/trust/certificates"
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/health"
 	"lictor/internal/limit/loglimit"
@@ -52,7 +52,7 @@ type Config struct {
 	Backup    backup.Settings
 	Port      rpc.ServerConfig
 	ACL       access.Settings
-	Security  security.Settings
+	Security  trust.Settings
 
 	Verification verification.Settings
 

@@ -5,15 +5,15 @@ import (
 	"time"
 
 	"lictor/agent/acl/introtoken"
-	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/agent/server/cluster/verification"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/consensus/storage"
-	"lictor/agent/server/security/certificates"
 	"lictor/agent/server/snapshots/backup"
+	"lictor/agent/server/trust/certificates"
+	"lictor/agent/trust/authority"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )

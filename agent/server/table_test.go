@@ -98,7 +98,7 @@ func TestWhatIsNotCounted(t *testing.T) {
 
 // A change of the whole cluster is tried while agents are away, unless it leaves nobody out.
 func TestEachClusterChangeIsTriedWithAbsentees(t *testing.T) {
-	source, err := os.ReadFile("security/away_test.go")
+	source, err := os.ReadFile("trust/away_test.go")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +108,7 @@ func TestEachClusterChangeIsTriedWithAbsentees(t *testing.T) {
 		service, rest, _ := strings.Cut(name, ".")
 		isTried := regexp.MustCompile(`": \{\s*wire\.Method` + service + rest + `,`).MatchString(changes)
 		if slices.Contains([]string{"Secure", "Authority", "Roster"}, service) && !isTried && m.leavesNobodyOut == "" {
-			t.Errorf("%s needs a test in clusterChanges in security/away_test.go, or leavesNobodyOut in its row in methods_test.go", name)
+			t.Errorf("%s needs a test in clusterChanges in trust/away_test.go, or leavesNobodyOut in its row in methods_test.go", name)
 		}
 	}
 }

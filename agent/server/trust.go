@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"lictor/agent/identity/authority"
 	"lictor/agent/server/state"
+	"lictor/agent/trust/authority"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

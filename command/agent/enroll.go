@@ -9,8 +9,8 @@ import (
 
 	"lictor/agent"
 	"lictor/agent/config"
-	"lictor/agent/identity"
-	"lictor/agent/identity/roster"
+	"lictor/agent/trust"
+	"lictor/agent/trust/roster"
 	"lictor/command/cli"
 )
 
@@ -62,7 +62,7 @@ func enroll(ctx context.Context, in *cli.Invocation, super *supervisor, paths []
 		super.notifyWaiting("Waiting for " + what)
 	}
 	token := func() (string, error) { return enrollToken(in, cfg) }
-	changed, err := agent.Enroll(ctx, cfg, identity.EnrollOptions{
+	changed, err := agent.Enroll(ctx, cfg, trust.EnrollOptions{
 		Say: say, Token: token, Waits: waits, InitCommand: initCommandFor(paths, hasOtherFlags(in)),
 		Undecided: func(statements []*roster.Statement) { unproven = statements },
 	})

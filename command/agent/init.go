@@ -12,7 +12,7 @@ import (
 	"lictor/agent"
 	"lictor/agent/config"
 	"lictor/agent/config/discover/clouds"
-	"lictor/agent/identity/datadir"
+	"lictor/agent/trust/datadir"
 	"lictor/command/cli"
 	"lictor/internal/shell"
 )

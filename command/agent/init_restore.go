@@ -10,8 +10,8 @@ import (
 
 	"lictor/agent"
 	"lictor/agent/config"
-	"lictor/agent/identity"
 	"lictor/agent/server/snapshots/backup"
+	"lictor/agent/trust"
 	"lictor/command/cli"
 	"lictor/command/cli/backupfile"
 	"lictor/internal/plural"
@@ -57,7 +57,7 @@ func (f *restoreFlags) run(in *cli.Invocation, cfg *config.Config) int {
 	if err != nil {
 		return in.Fail("Error reading the snapshot: %s", err)
 	}
-	options := identity.RestoreOptions{NewCA: f.newCA}
+	options := trust.RestoreOptions{NewCA: f.newCA}
 	switch {
 	case f.caKeyFile != "":
 		if options.CAKey, err = os.ReadFile(f.caKeyFile); err != nil { // the error omits the name, which may be the key itself
@@ -106,14 +106,14 @@ func reportRestored(in *cli.Invocation, cfg *config.Config, r agent.RestoredClus
 	}
 	isMember := r.Member != nil
 	switch {
-	case r.Origin == identity.SameCA:
+	case r.Origin == trust.SameCA:
 		in.UI.Output("The key fits: the cluster keeps its CA")
-	case r.Origin == identity.UnknownCA:
+	case r.Origin == trust.UnknownCA:
 		in.UI.Warn("Warning: the snapshot does not have the CA of this key. That is fine if the key is newer than the snapshot. " +
 			"Each client with a certificate from another CA needs a join token")
-	case r.Origin == identity.NewCA && isMember:
+	case r.Origin == trust.NewCA && isMember:
 		in.UI.Warn("Warning: the cluster has a new CA. Each client needs a join token, and programs need the new CA")
-	case r.Origin == identity.NewCA:
+	case r.Origin == trust.NewCA:
 		in.UI.Output("The cluster has a new CA. That matters only if services or agents with auto_encrypt have certificates from the old one")
 	}
 	if r.NewGossipKey != nil {

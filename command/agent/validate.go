@@ -12,9 +12,9 @@ import (
 	"lictor/agent"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
-	"lictor/agent/identity/datadir"
 	"lictor/agent/server/snapshots/backup"
 	"lictor/agent/services/registry"
+	"lictor/agent/trust/datadir"
 	"lictor/command/cli"
 )
 

@@ -13,8 +13,8 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/httpapi"
-	"lictor/agent/identity/authority"
 	"lictor/agent/members"
+	"lictor/agent/trust/authority"
 	"lictor/command/cli"
 	"lictor/internal/plural"
 	"lictor/internal/shell"

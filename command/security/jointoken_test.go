@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/agent/identity/authority"
+	"lictor/agent/trust/authority"
 	"lictor/command/clitest"
 	"lictor/tlsutil"
 )

@@ -6,8 +6,8 @@ import (
 	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/agent/identity/authority"
 	"lictor/agent/members"
+	"lictor/agent/trust/authority"
 	"lictor/command/cli"
 	"lictor/gossip"
 	"lictor/rpc/wire"

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"lictor/agent/config"
-	"lictor/agent/identity/enroll"
+	"lictor/agent/trust/enroll"
 	"lictor/command/clitest"
 	"lictor/gossip"
 	"lictor/rpc"

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/httpapi"
-	"lictor/agent/identity/authority"
+	"lictor/agent/trust/authority"
 	"lictor/command/cli"
 	"lictor/internal/shell"
 	"lictor/internal/sleep"

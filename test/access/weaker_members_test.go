@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"lictor/agent/acl/introtoken/tokentest"
-	"lictor/agent/identity/authority"
 	"lictor/agent/members"
+	"lictor/agent/trust/authority"
 	"lictor/test/harness"
 	"lictor/tlsutil"
 )

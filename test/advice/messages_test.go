@@ -43,7 +43,7 @@ var (
 
 	securityWords = regexp.MustCompile(`(?i)cert|token|\bCAs?\b|\bca_|tls|encrypt|keyring|keygen|(gossip|new|private|primary) key|key_file|` +
 		`join|authority|evict|\bsecure\b|verify_|\bacl\b`)
-	securityFiles = regexp.MustCompile(`^(tlsutil|command/security|agent/(identity|encryption|server/security))/`)
+	securityFiles = regexp.MustCompile(`^(tlsutil|command/security|agent/(trust|encryption|server/trust))/`)
 )
 
 // isAdvice reports whether m names a command, or has an imperative and the name of a setting, a flag or a file.

@@ -37,7 +37,7 @@ var enrolLine = regexp.MustCompile(`(?m)^BenchmarkEnrol.* ([\d.]+) ns/op`)
 
 func enrolCost() (micros float64, err error) {
 	out, err := exec.Command("go", "test", "-run", "^$", "-bench", "^BenchmarkEnrol$", "-count", strconv.Itoa(rounds),
-		"./agent/server/security").CombinedOutput()
+		"./agent/server/trust").CombinedOutput()
 	if err != nil {
 		return 0, fmt.Errorf("BenchmarkEnrol: %w\n%s", err, out)
 	}

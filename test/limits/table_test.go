@@ -361,8 +361,8 @@ var table = []subject{
 			name: "join tokens", limit: "%s at a time, each for %s agents and %s days", above: "refused",
 			figures: []figure{
 				count("agent/server/state.maxJoinTokens"),
-				count("agent/server/security/certificates.maxJoinTokenUse").storesNothing((*cluster).joinTokenUses), // a restore ends them
-				in(24*time.Hour, "agent/server/security/certificates.maxJoinTokenTTL").storesNothing((*cluster).joinTokenDays),
+				count("agent/server/trust/certificates.maxJoinTokenUse").storesNothing((*cluster).joinTokenUses), // a restore ends them
+				in(24*time.Hour, "agent/server/trust/certificates.maxJoinTokenTTL").storesNothing((*cluster).joinTokenDays),
 			},
 			testedBy: []string{"agent/server/state/jointoken_test.go:TestEndedJoinTokensAreRemoved"},
 		},

@@ -16,7 +16,7 @@ import (
 
 	"lictor/agent"
 	"lictor/agent/config"
-	"lictor/agent/identity"
+	"lictor/agent/trust"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
@@ -76,7 +76,7 @@ func (l *light) start(ctx context.Context, token string, o agent.Options) error 
 	if err != nil {
 		return err
 	}
-	changed, err := agent.Enroll(ctx, cfg, identity.EnrollOptions{Say: func(string) {}, Token: func() (string, error) { return token, nil }})
+	changed, err := agent.Enroll(ctx, cfg, trust.EnrollOptions{Say: func(string) {}, Token: func() (string, error) { return token, nil }})
 	if err == nil && changed {
 		cfg, err = o.Load()
 	}

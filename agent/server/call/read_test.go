@@ -9,10 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/agent/identity/authority"
 	"lictor/agent/server"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
+	"lictor/agent/trust/authority"
 	"lictor/rpc/wire"
 )
 

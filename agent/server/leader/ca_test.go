@@ -7,10 +7,10 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"lictor/agent/identity/authority"
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/leader"
 	"lictor/agent/server/servertest"
+	"lictor/agent/trust/authority"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )

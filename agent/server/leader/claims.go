@@ -3,9 +3,9 @@ package leader
 import (
 	"slices"
 
-	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server/state"
+	"lictor/agent/trust/roster"
 	"lictor/rpc/wire"
 )
 

@@ -116,7 +116,7 @@ func (c *restless) deleteKey(key string) {
 }
 
 // A duty gets done, and not early, although no leader stays for as long as the duty waits. The duties that need real gossip have such
-// tests in package security: TestRowsAgeInShortTerms and TestOldCAGoesInShortTerms. Only the TTLs of sessions start again with each leader.
+// tests in package server/trust: TestRowsAgeInShortTerms and TestOldCAGoesInShortTerms. Only the TTLs of sessions start again with each leader.
 func TestDutiesInShortTerms(t *testing.T) {
 	t.Parallel()
 	for name, duty := range map[string]struct {

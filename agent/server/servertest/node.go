@@ -14,16 +14,16 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl/introtoken"
-	"lictor/agent/identity/authority"
-	"lictor/agent/identity/roster"
 	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/server/access"
 	"lictor/agent/server/cluster/verification"
-	"lictor/agent/server/security"
-	"lictor/agent/server/security/certificates"
-	"lictor/agent/server/security/secureplan"
 	"lictor/agent/server/state"
+	"lictor/agent/server/trust"
+	"lictor/agent/server/trust/certificates"
+	"lictor/agent/server/trust/secureplan"
+	"lictor/agent/trust/authority"
+	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/subscribe"
@@ -170,7 +170,7 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 		Verification: verification.Settings{Enabled: o.VerifyEvery > 0, Interval: o.VerifyEvery},
 		Port:         rpc.ServerConfig{AddrRole: o.AddrRole, Open: func() bool { return o.Open }},
 		FailoverNext: cmp.Or(o.Failover, time.Hour), FailoverTotal: time.Hour,
-		Security: security.Settings{
+		Security: trust.Settings{
 			Datacenters: o.Datacenters,
 			Settings: certificates.Settings{
 				Authority: o.Authority, Lifetimes: authority.Lifetimes{CertificateTTL: o.TTL, LeafCertTTL: o.LeafTTL, RenewExpiredFor: o.TTL},

@@ -13,7 +13,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/trust/certificates"
 	"lictor/command/cli"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"

@@ -12,9 +12,9 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/config"
-	"lictor/agent/identity/authority"
 	"lictor/agent/members"
-	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/trust/certificates"
+	"lictor/agent/trust/authority"
 	"lictor/rpc/wire"
 )
 

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"lictor/agent/config"
-	"lictor/agent/identity/datadir"
+	"lictor/agent/trust/datadir"
 )
 
 // Consul does not report whether a value comes from its configuration or is a default. So this file finds the process of a local agent

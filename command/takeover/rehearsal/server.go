@@ -17,7 +17,6 @@ import (
 	"lictor/agent/acl/tokens"
 	"lictor/agent/httpapi"
 	"lictor/agent/httpapi/inprocess"
-	"lictor/agent/identity/authority"
 	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/server/access"
@@ -25,6 +24,7 @@ import (
 	"lictor/agent/server/snapshots/archive"
 	"lictor/agent/server/state"
 	"lictor/agent/services/registry"
+	"lictor/agent/trust/authority"
 	"lictor/rpc/memory"
 )
 

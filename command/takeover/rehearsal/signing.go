@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"lictor/agent/config"
-	"lictor/agent/server/security/certificates"
+	"lictor/agent/server/trust/certificates"
 	"lictor/rpc/wire"
 )
 

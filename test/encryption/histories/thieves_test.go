@@ -110,7 +110,7 @@ func (h *history) fileWithGossipKey(thief *machine) (found string) {
 	}
 	harness.WalkLive(h.t, thief.DataDir(), func(path string, d fs.DirEntry) error {
 		if d.IsDir() && d.Name() == "raft" {
-			return fs.SkipDir // it is large, and package identity checks that it has no secrets
+			return fs.SkipDir // it is large, and package agent/trust checks that it has no secrets
 		}
 		if !d.Type().IsRegular() {
 			return nil

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"lictor/agent/acl/introtoken/tokentest"
-	"lictor/agent/identity/authority"
+	"lictor/agent/trust/authority"
 	"lictor/test/harness"
 	"lictor/tlsutil"
 )

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/agent/identity/authority"
+	"lictor/agent/trust/authority"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 )

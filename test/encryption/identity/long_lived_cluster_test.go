@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"testing"
 
-	"lictor/agent/identity/authority"
-	"lictor/agent/identity/enroll"
+	"lictor/agent/trust/authority"
+	"lictor/agent/trust/enroll"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 )

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/agent/identity/enroll"
+	"lictor/agent/trust/enroll"
 	"lictor/test/harness"
 )
 

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"lictor/agent/identity/authority"
+	"lictor/agent/trust/authority"
 	"lictor/test/harness"
 )
 

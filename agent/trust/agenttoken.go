@@ -1,0 +1,65 @@
+package trust
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/hashicorp/go-hclog"
+)
+
+// This file replaces the ACL token that a client has got with auto_config. Its operator has never handled that token, and must delete it
+// after the eviction of a server. A restore can lose it too.
+
+// agentTokenDuty fetches a new token if the servers do not know the one that they have issued. It leaves the operator's own tokens alone.
+func (k *Keeper) agentTokenDuty() *duty {
+	isFetched := false // the new token is stored, but not in use yet
+	check := func() *need {
+		if !isFetched && !k.issuedTokenIsDead() {
+			return nil
+		}
+		return &need{backoff: patient, cost: handshakeCost}
+	}
+	attempt := func(ctx context.Context) (err error) {
+		if !isFetched {
+			if isFetched, err = k.fetchAgentToken(ctx); err != nil {
+				return err
+			}
+		}
+		const mayLower = false
+		if err := k.cfg.FollowCluster(mayLower); err != nil {
+			return err
+		}
+		isFetched = false
+		k.log.Info("this agent has fetched a new ACL token, because the servers no longer know the one from auto_config")
+		return nil
+	}
+	const failed = "could not replace the ACL token of this agent (auto_config); will try again"
+	return &duty{check: check, attempt: attempt, logFailure: k.logAt(hclog.Warn, failed)}
+}
+
+func (k *Keeper) issuedTokenIsDead() bool {
+	cfg := k.cfg.Settings()
+	if !cfg.Self.AutoConfig || !cfg.isMember() {
+		return false
+	}
+	dead := k.cfg.DeadAgentToken()
+	return dead != "" && dead == cfg.Self.AgentToken()
+}
+
+// fetchAgentToken renews the certificate, because the answer to a renewal can carry a token. isStored may be true even with an error.
+func (k *Keeper) fetchAgentToken(ctx context.Context) (isStored bool, _ error) {
+	cfg := *k.cfg.Settings()
+	cfg.Self.ReplacesToken = true
+	m, err := k.renewAtServers(ctx, &cfg)
+	if err != nil {
+		return false, err
+	}
+	err = k.useRenewed(m)
+	if m.AgentToken == "" {
+		return false, cmp.Or(err, errNoAgentToken)
+	}
+	return true, err
+}
+
+var errNoAgentToken = errors.New("the servers issued no token, which needs a leader, and token replication in a secondary datacenter")

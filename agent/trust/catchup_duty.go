@@ -1,0 +1,255 @@
+package trust
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/go-hclog"
+
+	"lictor/agent/trust/enroll"
+	"lictor/agent/trust/roster"
+	"lictor/rpc/wire"
+)
+
+// This file decides when a running member tries to catch up: see catchup.go.
+
+const (
+	// surveyCost is the time that the servers need when one agent asks three of them: see spread.go.
+	surveyCost = 3 * handshakeCost
+	// surveyTimeout limits one round of questions, and surveyStragglers the wait after the first answer.
+	surveyTimeout, surveyStragglers = 8 * time.Second, 3 * time.Second
+	// maxIgnoredKeys limits how often in a row the agent takes the word of its own server that an unknown gossip key is the peer's fault.
+	// One such peer sooner or later contacts all members. But that server may be the one that has missed a change.
+	maxIgnoredKeys = 3
+	// divergedPause is the time between two attempts while only servers answer that the agent cannot follow. They may be about to restore a
+	// snapshot of its cluster.
+	divergedPause = 10 * time.Second
+)
+
+// askServers asks at addrs, or at all known addresses if addrs is nil. It returns those that it could not connect to. The error is
+// errDiverged if no server that has answered is at the agent's statement, and one is at a statement that the agent cannot follow.
+type askServers func(ctx context.Context, addrs []string, metOtherKey bool) (unreached []string, err error)
+
+// catchUpState is the state of the duties to catch up.
+type catchUpState struct {
+	k   *Keeper
+	ask askServers
+	// unreached and isDiverged are the result of the last attempt.
+	unreached  []string
+	isDiverged bool
+	// returned has the servers that have accepted a connection after they were unreached. Such a server may have been starting, so the
+	// backoff begins anew. That happens once for each address in an outage, because anybody can open a port.
+	returned []string
+
+	// These are what the last check has found: a sure reason to ask, a peer with an unknown gossip key, and that the only reason is
+	// one that all agents may have.
+	mustAsk, metOtherKey, isCommon bool
+
+	keysSince   time.Time // unknown gossip keys count from this time
+	ignoredKeys int       // see maxIgnoredKeys
+}
+
+// catchUpDuties returns two duties. The first asks all servers, and backs off, because each attempt costs every server a handshake. The second
+// keeps asking those that were unreachable. A failed dial costs them nothing, and the agent must not wait for minutes after a long outage.
+func (k *Keeper) catchUpDuties(ask askServers) []*duty {
+	t := &catchUpState{k: k, ask: ask, keysSince: time.Unix(0, 0)} // the pool may have met a key before this call
+	const failed = "this agent may have missed a change of the cluster's encryption, and could not catch up; will try again"
+	logFailure := func(args ...any) {
+		if !t.isDiverged { // reportDivergedServers has logged that
+			k.logAt(hclog.Warn, failed)(args...)
+		}
+	}
+	return []*duty{
+		{check: t.check, attempt: t.askAll, logFailure: logFailure},
+		{check: t.checkUnreached, attempt: t.askUnreached},
+	}
+}
+
+func (t *catchUpState) check() *need {
+	k, cfg, now := t.k, t.k.cfg.Settings(), time.Now()
+	if !cfg.Enrolled || k.cfg.LAN.Leaving() {
+		t.keysSince, t.mustAsk = now, false
+		return nil
+	}
+	statement, plan := k.statements.get(cfg.Self), k.answers.plan()
+	t.metOtherKey = cfg.isMember() && k.cfg.LAN.MetOtherKey(t.keysSince)
+	// While the key changes, the statement may come before the agent's slot.
+	mayAwaitSlot := plan != nil && plan.Keys.Phase != wire.KeysSettled && !t.metOtherKey
+	missesKey := cfg.isMember() && k.missesGossipKey(statement) && !mayAwaitSlot
+	needsSurvey := k.statements.needsSurvey.Load()
+	hasOwnReason := missesKey || needsSurvey
+	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
+	t.mustAsk, t.isCommon = hasOwnReason || isCutOff, !hasOwnReason && !t.metOtherKey
+	if !t.mustAsk && !t.metOtherKey {
+		t.unreached, t.isDiverged, t.returned = nil, false, nil
+		return nil
+	}
+	cause := fmt.Sprint(statement.Ref().Hash, needsSurvey, len(t.returned))
+	n := &need{cause: cause, backoff: patient, cost: surveyCost, isCommon: t.isCommon}
+	if t.isDiverged && isCutOff {
+		n.cause, n.backoff = "diverged", every(divergedPause)
+	}
+	return n
+}
+
+func (t *catchUpState) askAll(ctx context.Context) error {
+	if t.isCommon && t.k.serversAreBack(ctx) {
+		return nil
+	}
+	t.keysSince = time.Now()
+	if !t.mustAsk && t.k.serverHasOwnKey() && t.ignoredKeys < maxIgnoredKeys {
+		t.ignoredKeys++
+		return nil
+	}
+	t.ignoredKeys = 0
+	return t.askAt(ctx, nil)
+}
+
+func (t *catchUpState) askAt(ctx context.Context, addrs []string) (err error) {
+	earlier := t.unreached
+	t.unreached, err = t.ask(ctx, addrs, t.metOtherKey)
+	for _, addr := range earlier {
+		if !slices.Contains(t.unreached, addr) && !slices.Contains(t.returned, addr) {
+			t.returned = append(t.returned, addr)
+		}
+	}
+	t.isDiverged = errors.Is(err, errDiverged) || (t.isDiverged && addrs != nil)
+	return err
+}
+
+func (t *catchUpState) checkUnreached() *need {
+	if !t.mustAsk || len(t.unreached) == 0 {
+		return nil
+	}
+	return &need{backoff: every(checkEvery), cost: handshakeCost, delay: checkEvery}
+}
+
+func (t *catchUpState) askUnreached(ctx context.Context) error { return t.askAt(ctx, t.unreached) }
+
+// serversAreBack reports whether the servers of a large cluster answer again. After a stall, the surveys of all their agents would bring
+// nothing but the next stall.
+func (k *Keeper) serversAreBack(ctx context.Context) bool {
+	return k.window(surveyCost) > 0 && k.answers.latest() != nil && k.refreshPlan(ctx) == nil
+}
+
+// serverHasOwnKey reports whether this is a client agent whose server answers, and has named the agent's gossip key in its last answer.
+func (k *Keeper) serverHasOwnKey() bool {
+	ownKey, _ := k.cfg.LAN.Fingerprints()
+	answer := k.answers.latest()
+	return k.cfg.Server == nil && k.answers.missingFor() == 0 && answer != nil && answer.GossipKey == ownKey
+}
+
+// catchUp is an askServers. The agent starts using a new certificate only if the renewal has brought something new. Using it replaces
+// the agent's connections, and an unauthenticated peer, which can cause an attempt, must not be able to cause that.
+func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) (unreached []string, _ error) {
+	c := &catchUp{
+		cfg: k.cfg.Settings(), statements: &k.statements, retryJoin: k.joinAddrs(),
+		timeout: surveyTimeout, stragglers: surveyStragglers, isPatient: true,
+		keeper: k, metOtherKey: metOtherKey,
+	}
+	if state := k.memberState(); state != nil {
+		c.ownKey = state.Key
+	}
+	if addrs == nil {
+		servers, _ := k.otherServers(ctx) // even after an error, there may be some; retry_join reports it
+		addrs = c.addrsWith(servers)
+	}
+	found, err := c.survey(ctx, addrs)
+	if err == nil && k.isReportDue() && c.showStatement(ctx, found) {
+		found, err = c.survey(ctx, addrs)
+	}
+	if err == nil {
+		err = k.renewIfBehind(ctx, c, found)
+	}
+	isConfirmed := len(found.Witnesses()) > 0
+	diverged := found.Diverged()
+	if err == nil && isConfirmed {
+		k.statements.needsSurvey.Store(false)
+	}
+	if err == nil { // otherwise the agent may still lack the CAs and revocations that replace the limit
+		k.limitServers(found.StillUnproven(k.unproven))
+	}
+	switch {
+	case len(diverged) == 0 || !c.cfg.isMember():
+		k.divergedSince = time.Time{}
+	case !isConfirmed:
+		k.reportDivergedServers(ctx, c, diverged)
+		err = errDiverged
+	case k.divergedSince.IsZero(): // an evicted server confirms the old statement until it misses its leader
+		k.divergedSince = time.Now()
+	case time.Since(k.divergedSince) > roster.Patience:
+		k.reportDivergedServers(ctx, c, diverged)
+	}
+	return found.Unreached(), err
+}
+
+var errDiverged = errors.New("the servers are at a trust statement that this agent cannot follow")
+
+// divergenceReport is the last call of reportDivergedServers that has done something.
+type divergenceReport struct {
+	statement wire.StatementRef // the agent's own
+	repeatAt  time.Time
+}
+
+// isReportDue reports whether the agent may tell servers that it cannot follow them.
+func (k *Keeper) isReportDue() bool {
+	return k.isMember() && (k.lastReport.statement != k.Statement().Ref() || time.Now().After(k.lastReport.repeatAt))
+}
+
+// reportDivergedServers says in the log that this agent may need a join token, and tells the servers whose statements it cannot follow.
+func (k *Keeper) reportDivergedServers(ctx context.Context, c *catchUp, diverged []enroll.Answer) {
+	if !k.isReportDue() {
+		return
+	}
+	own, pause := k.Statement().Ref(), patient.Limit
+	for _, a := range diverged {
+		k.log.Warn("this agent is ignoring a server whose trust statements do not continue its own. If that server is yours, and is "+
+			"not about to restore a snapshot, restart this agent with a new join token (lictor join-token create)",
+			"server", a.Addr, "its_statement", a.Newest.Number, "own_statement", own.Number)
+	}
+	if err := c.reportDivergence(ctx, diverged, nil); err != nil {
+		k.log.Debug("could not tell a server that this agent cannot follow it", "error", err)
+		pause = roster.Patience
+	}
+	k.lastReport = divergenceReport{own, time.Now().Add(pause)}
+}
+
+// renewIfBehind renews the certificate if a survey calls for that, and then joins the gossip of a real server if the agent is not in it.
+func (k *Keeper) renewIfBehind(ctx context.Context, c *catchUp, found enroll.Findings) error {
+	m, err := c.renew(ctx, found, func(m *wire.Membership) (bool, error) { return k.takeGossipKeys(m, found.Statement) })
+	if m != nil {
+		err = errors.Join(err, k.useRenewed(m))
+	}
+	addrs := joinAddrsOf(found, nil)
+	mayBeOutOfGossip := m != nil || !roster.Overlap(addrs, k.joinAddrs())
+	if err == nil && len(addrs) > 0 && mayBeOutOfGossip {
+		k.cfg.LAN.Join(ctx, addrs[:1]) // retry_join and Serf try again if this fails
+	}
+	return err
+}
+
+// otherServers returns all servers that this agent knows from retry_join, gossip and Raft, in any status. It leaves out duplicates
+// and the agent itself.
+func (k *Keeper) otherServers(ctx context.Context) ([]enroll.Server, error) {
+	cfg := k.cfg.Settings()
+	found, err := retryJoinServers(cfg, sayNothing).Find(ctx)
+	for _, m := range k.servers() {
+		found = append(found, enroll.Server{Addr: m.RPCAddr.String()})
+	}
+	if k.cfg.Server != nil {
+		for _, addr := range k.cfg.Server.Peers() {
+			found = append(found, enroll.Server{Addr: addr})
+		}
+	}
+	ownAddr := netip.AddrPortFrom(cfg.Self.Addr, uint16(cfg.RPCPort)).String()
+	seen := map[string]bool{ownAddr: cfg.Self.Server} // a server counts its own address as a duplicate
+	return slices.DeleteFunc(found, func(s enroll.Server) bool {
+		isDuplicate := seen[s.Addr]
+		seen[s.Addr] = true
+		return isDuplicate
+	}), err
+}
