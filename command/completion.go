@@ -6,7 +6,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/command/cli"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 )
 
 // completionScripts are the lines that turn on completion in a shell. %s is this program's

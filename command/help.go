@@ -9,7 +9,7 @@ import (
 	hashicli "github.com/hashicorp/cli"
 
 	"lictor/command/cli"
-	"lictor/internal/spelling"
+	"lictor/internal/text/spelling"
 )
 
 // overviewParts are the sections of "lictor help". Commands that are in none of them come

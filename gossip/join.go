@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/internal/limit/loglimit"
-	"lictor/internal/plural"
 	"lictor/internal/sleep"
+	"lictor/internal/text/plural"
 )
 
 // AddrError says why joining through an address has failed.

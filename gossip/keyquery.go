@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // This file changes the keyrings of all members, with Serf's own queries. Serf's key

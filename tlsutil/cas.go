@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"lictor/internal/folder"
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 // This file reads the CAs to trust. The CA bundles of distributions and companies contain certificates that Go cannot

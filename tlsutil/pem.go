@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 // This file reads PEM as people save it and append it. encoding/pem skips a block that it cannot read, without a word. Here every BEGIN

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 func mustCA(t testing.TB) *Pair {

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // This file finds weak settings and certificates that expire soon. See defects.go for certificates that break

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/hcl/hcl/token"
 
 	"lictor/internal/limit"
-	"lictor/internal/spelling"
+	"lictor/internal/text/spelling"
 )
 
 // Parse reads the rules of a new or changed policy, in HCL or JSON:

@@ -15,7 +15,7 @@ import (
 	jsonparser "github.com/hashicorp/hcl/json/parser"
 
 	"lictor/internal/limit"
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 	"lictor/rpc/wire/parselimit"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"sync"
 
-	"lictor/internal/spelling"
+	"lictor/internal/text/spelling"
 )
 
 // This file finds the known key that an unknown key may stand for. It reports nothing.

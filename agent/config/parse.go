@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"unicode/utf8"
 
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 // parse parses one source. format is "json" or "hcl". HCL includes JSON: many files that are

@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 // parseJSON parses a JSON document, which must be an object. Errors contain the line and

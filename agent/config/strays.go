@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"lictor/internal/spelling"
+	"lictor/internal/text/spelling"
 )
 
 // This file finds security settings that are written in the wrong place. walkExtraKeys visits the keys that the schema does not have

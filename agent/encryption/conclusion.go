@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"lictor/internal/plural"
-	"lictor/internal/shell"
+	"lictor/internal/text/plural"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // A finding about one agent often names other agents, such as all that refuse its gossip. Building that list for each agent would

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

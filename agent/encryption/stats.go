@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/gossip"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

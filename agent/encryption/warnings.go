@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

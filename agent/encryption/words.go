@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"lictor/internal/plural"
-	"lictor/internal/shell"
+	"lictor/internal/text/plural"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

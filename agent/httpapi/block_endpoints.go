@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"lictor/internal/spelling"
+	"lictor/internal/text/spelling"
 )
 
 // consulOnlyRoutes are routes of Consul that this agent lacks, and that look like a misspelling of one of this agent's routes.

@@ -13,7 +13,7 @@ import (
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/internal/folder"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

@@ -3,7 +3,7 @@ package ui
 import (
 	"slices"
 
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -31,7 +31,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/internal/limit"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 //go:embed templates static

@@ -11,7 +11,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/internal/uuidtext"
 	"lictor/rpc/wire"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/command/cli"
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 	"lictor/rpc/wire/redact"
 )
 

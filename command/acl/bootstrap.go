@@ -9,7 +9,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/command/cli"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

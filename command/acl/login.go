@@ -7,7 +7,7 @@ import (
 	"github.com/posener/complete"
 
 	"lictor/command/cli"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 )
 
 var loginCommand = &cli.Command{

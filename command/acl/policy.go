@@ -13,8 +13,8 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/command/cli"
-	"lictor/internal/plural"
-	"lictor/internal/textfile"
+	"lictor/internal/text/plural"
+	"lictor/internal/text/textfile"
 	"lictor/rpc/wire"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/command/cli"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

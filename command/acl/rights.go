@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/hcl"
 
 	"lictor/command/cli"
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 // Tokens and roles get their rights from policies, roles, service identities, node identities and templated policies. This

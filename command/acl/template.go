@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
-	"lictor/internal/shell"
+	"lictor/internal/text/plural"
+	"lictor/internal/text/shell"
 )
 
 var templatedPolicyListCommand = &cli.Command{

@@ -9,7 +9,7 @@ import (
 
 	"lictor/agent/config"
 	"lictor/command/cli"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 )
 
 // makeDevDir creates a temporary data directory for a -dev agent with a join token, because such an agent stores its

@@ -14,7 +14,7 @@ import (
 	"lictor/agent/config/discover/clouds"
 	"lictor/agent/trust/datadir"
 	"lictor/command/cli"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 )
 
 var initCommand = &cli.Command{

@@ -14,7 +14,7 @@ import (
 	"lictor/agent/trust"
 	"lictor/command/cli"
 	"lictor/command/cli/backupfile"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

@@ -20,7 +20,7 @@ import (
 	"lictor/agent/members"
 	"lictor/command/cli"
 	"lictor/gossip"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 	"lictor/version"

@@ -8,7 +8,7 @@ import (
 	"syscall"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

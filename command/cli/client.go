@@ -15,7 +15,7 @@ import (
 
 	"lictor/agent/encryption/proof"
 	"lictor/gossip"
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 	"lictor/rpc/wire"
 )
 

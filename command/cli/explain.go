@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/localrpc"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"lictor/internal/spelling"
+	"lictor/internal/text/spelling"
 )
 
 // invalidValue matches the error of package flag for a value that a flag does not accept.

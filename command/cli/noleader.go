@@ -10,7 +10,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/telemetry/health"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

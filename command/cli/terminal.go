@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/term"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // ClearScreen is the escape code that clears a terminal, and moves the cursor to the top.

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"lictor/command/cli"
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 // This file reads the document for kv import. People also write it by hand, or with their own scripts.

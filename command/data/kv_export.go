@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
-	"lictor/internal/shell"
+	"lictor/internal/text/plural"
+	"lictor/internal/text/shell"
 )
 
 // kvEntry is one key in the JSON document that kv export writes and kv import reads.

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // kv import and kv export can use a folder in place of a JSON document. Each file is a key: its

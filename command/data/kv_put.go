@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/command/cli"
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 var kvPutCommand = &cli.Command{

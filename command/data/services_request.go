@@ -10,7 +10,7 @@ import (
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/command/cli"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -12,7 +12,7 @@ import (
 	"unicode/utf8"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 var raftListPeersCommand = &cli.Command{

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

@@ -17,7 +17,7 @@ import (
 
 	"lictor/command/cli"
 	"lictor/gossip"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

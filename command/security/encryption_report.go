@@ -11,7 +11,7 @@ import (
 	"lictor/agent/encryption/proof"
 	"lictor/agent/encryption/report"
 	"lictor/command/cli"
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 	"lictor/rpc/wire"
 )
 

@@ -15,8 +15,8 @@ import (
 	"lictor/agent/members"
 	"lictor/command/cli"
 	"lictor/gossip"
-	"lictor/internal/plural"
-	"lictor/internal/shell"
+	"lictor/internal/text/plural"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -16,8 +16,8 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/trust/authority"
 	"lictor/command/cli"
-	"lictor/internal/plural"
-	"lictor/internal/shell"
+	"lictor/internal/text/plural"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -10,7 +10,7 @@ import (
 	"lictor/agent/httpapi"
 	"lictor/command/cli"
 	"lictor/gossip"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

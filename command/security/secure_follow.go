@@ -9,8 +9,8 @@ import (
 	"unicode"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
 	"lictor/internal/sleep"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

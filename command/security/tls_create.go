@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/tlsutil"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"lictor/command/cli"
 	"lictor/internal/atomicfile"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/tlsutil"
 )
 

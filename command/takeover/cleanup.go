@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"lictor/command/cli"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 )
 
 // The "cleanup" is Autopilot's removal of dead servers. It would take the vote from a server that is stopped for a few seconds.

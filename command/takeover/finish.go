@@ -13,8 +13,8 @@ import (
 	"lictor/agent/httpapi"
 	"lictor/agent/trust/authority"
 	"lictor/command/cli"
-	"lictor/internal/shell"
 	"lictor/internal/sleep"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"lictor/agent/telemetry/health"
 	"lictor/command/cli"
-	"lictor/internal/plural"
-	"lictor/internal/shell"
+	"lictor/internal/text/plural"
+	"lictor/internal/text/shell"
 )
 
 // This file says whether a server can stop without an outage, and what the operator can do if it cannot.

@@ -9,8 +9,8 @@ import (
 
 	"lictor/command/cli"
 	"lictor/command/takeover/rehearsal"
-	"lictor/internal/plural"
 	"lictor/internal/sleep"
+	"lictor/internal/text/plural"
 )
 
 // rehearse is "takeover -rehearse". It returns the exit status.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"lictor/command/cli"
-	"lictor/internal/plural"
 	"lictor/internal/sleep"
+	"lictor/internal/text/plural"
 )
 
 // This file has what a rollback checks before it names a server. Lictor creates a new log in raft/wal. A Consul that ignores that folder

@@ -11,7 +11,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/command/cli"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 	"lictor/version"
 )

@@ -9,7 +9,7 @@ import (
 	"lictor/agent/server/snapshots/archive"
 	"lictor/command/cli"
 	"lictor/command/takeover/rehearsal"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // This file checks, before a takeover begins, whether Lictor would treat settings of Consul's agents differently. A difference

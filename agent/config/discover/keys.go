@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // providerKeys describes the settings of a provider.

@@ -8,7 +8,7 @@ import (
 	"maps"
 	"slices"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

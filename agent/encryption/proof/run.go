@@ -19,7 +19,7 @@ import (
 	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/gossip"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 
 	"lictor/agent/encryption/proof"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // This file lays out a Report as a sequence of blocks, section by section. write.go renders the blocks.

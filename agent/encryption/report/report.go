@@ -17,7 +17,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 	"lictor/version"
 )

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"net"
 
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"lictor/agent/server/state"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

@@ -16,8 +16,8 @@ import (
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
-	"lictor/internal/shell"
 	"lictor/internal/sleep"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

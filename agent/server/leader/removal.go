@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"lictor/agent/telemetry/health"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

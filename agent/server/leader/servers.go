@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )

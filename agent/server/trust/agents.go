@@ -10,7 +10,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/agent/server/state"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

@@ -8,7 +8,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/trust/statements"
 	"lictor/agent/trust/roster"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

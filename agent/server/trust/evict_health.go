@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -17,8 +17,8 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/secureplan"
 	"lictor/agent/trust/roster"
-	"lictor/internal/shell"
 	"lictor/internal/sleep"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

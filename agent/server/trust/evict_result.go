@@ -16,8 +16,8 @@ import (
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/server/trust/statements"
 	"lictor/agent/trust/roster"
-	"lictor/internal/plural"
-	"lictor/internal/shell"
+	"lictor/internal/text/plural"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"lictor/agent/server/state"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

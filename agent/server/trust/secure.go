@@ -19,7 +19,7 @@ import (
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/server/trust/statements"
 	"lictor/agent/trust/authority"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 

@@ -3,7 +3,7 @@ package health
 import (
 	"fmt"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // QuorumCheck says whether a cluster can do without one of its voters. It precedes each removal of a server, and each advice to stop one.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -15,7 +15,7 @@ import (
 	"syscall"
 
 	"lictor/internal/folder/fileowner"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 )
 
 // This file reads who owns the files of data_dir, and who else can change them.

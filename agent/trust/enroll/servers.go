@@ -13,8 +13,8 @@ import (
 	"strings"
 	"time"
 
-	"lictor/internal/plural"
 	"lictor/internal/sleep"
+	"lictor/internal/text/plural"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

@@ -12,7 +12,7 @@ import (
 	"lictor/agent/acl/login"
 	"lictor/agent/config"
 	"lictor/agent/httpapi"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

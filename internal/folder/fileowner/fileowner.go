@@ -12,7 +12,7 @@ import (
 	"strconv"
 
 	"lictor/internal/folder"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 )
 
 // Name returns the name of a user, or its number if it has no name.

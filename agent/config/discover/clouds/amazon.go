@@ -9,7 +9,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/credentials"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // amazon finds machines of Amazon EC2. It has the same settings as the provider of

@@ -15,7 +15,7 @@ import (
 	"github.com/Azure/azure-sdk-for-go/sdk/azcore/runtime"
 	"github.com/Azure/azure-sdk-for-go/sdk/azidentity"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // azure finds machines of Microsoft Azure. It has the same settings as the provider of

@@ -18,7 +18,7 @@ import (
 	"golang.org/x/oauth2"
 	oauth "golang.org/x/oauth2/google"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // google finds machines of Google Cloud. It has the same settings as the provider of

@@ -13,7 +13,7 @@ import (
 	"lictor/internal/atomicfile"
 	"lictor/internal/folder"
 	"lictor/internal/sleep"
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 // This file keeps track of when a server last ran. A server that was off for longer than server_rejoin_age_max may have been

@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 // This file reads peers.json. Operators write it by hand in an emergency, and a recovery cannot be undone, so anything

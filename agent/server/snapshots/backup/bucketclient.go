@@ -23,7 +23,7 @@ import (
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 
 	"lictor/agent/config/awsapi"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 // This file sets up the S3 client of the AWS SDK, so that it also works with the stores of other providers.

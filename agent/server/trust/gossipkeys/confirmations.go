@@ -10,7 +10,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/secureplan"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
 

@@ -14,7 +14,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/gossip"
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )

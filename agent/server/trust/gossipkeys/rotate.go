@@ -18,7 +18,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

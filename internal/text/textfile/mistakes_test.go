@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/hcl/hcl/parser"
 
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 )
 
 func checkMistakes(t *testing.T, find func([]byte) *textfile.Mistake, cases map[string]string) {

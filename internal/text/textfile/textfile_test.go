@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/internal/textfile"
+	"lictor/internal/text/textfile"
 
 	encoding "golang.org/x/text/encoding/unicode"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/internal/plural"
+	"lictor/internal/text/plural"
 )
 
 func TestCount(t *testing.T) {
@@ -45,7 +45,7 @@ var rightAsTheyAre = []string{
 
 // No message and no page can say "1 tokens".
 func TestNumbersAgreeWithTheirNouns(t *testing.T) {
-	tree := os.DirFS("../..")
+	tree := os.DirFS("../../..")
 	err := fs.WalkDir(tree, ".", func(name string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && (name == "test" || name == "packaging" || name != "." && name[0] == '.') {
 			return fs.SkipDir

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/internal/spelling"
+	"lictor/internal/text/spelling"
 )
 
 func TestNearest(t *testing.T) {

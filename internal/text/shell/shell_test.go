@@ -4,7 +4,7 @@ import (
 	"os/exec"
 	"testing"
 
-	"lictor/internal/shell"
+	"lictor/internal/text/shell"
 	"lictor/test/harness/expect"
 )
 
