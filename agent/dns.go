@@ -8,7 +8,7 @@ import (
 	"lictor/agent/acl/tokens"
 	"lictor/agent/config"
 	"lictor/agent/dns"
-	"lictor/rpc/refresh"
+	"lictor/internal/refresh"
 	"lictor/rpc/wire"
 )
 

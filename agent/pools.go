@@ -13,7 +13,7 @@ import (
 	"lictor/agent/members/areas"
 	"lictor/agent/members/join"
 	"lictor/gossip"
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 	"lictor/rpc/wire"
 )
 

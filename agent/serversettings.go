@@ -9,8 +9,8 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server"
 	"lictor/agent/trust/authority"
+	"lictor/internal/memory"
 	"lictor/rpc"
-	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
 

@@ -32,7 +32,7 @@ import (
 	"lictor/agent/trust/datadir"
 	"lictor/gossip"
 	"lictor/internal/limit/connlimit"
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

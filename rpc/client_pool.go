@@ -15,8 +15,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/yamux"
 
+	"lictor/internal/flight"
 	"lictor/internal/limit/loglimit"
-	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"lictor/internal/flight"
 	"lictor/internal/sleep"
-	"lictor/rpc/flight"
 	"lictor/rpc/wire"
 )
 

@@ -9,8 +9,8 @@ import (
 	"unsafe"
 
 	"lictor/internal/limit"
-	"lictor/rpc/memory"
-	"lictor/rpc/refresh"
+	"lictor/internal/memory"
+	"lictor/internal/refresh"
 	"lictor/rpc/wire"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"lictor/rpc/refresh"
+	"lictor/internal/refresh"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )

@@ -62,10 +62,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/miekg/dns"
 
+	"lictor/internal/flight"
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
-	"lictor/rpc/flight"
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 )
 
 // Config describes a Server. Source, Datacenter, Node, Domain and Settings are required.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 	"lictor/rpc/wire"
 )
 

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"time"
 
-	"lictor/rpc/refresh"
+	"lictor/internal/refresh"
 	"lictor/rpc/wire"
 )
 

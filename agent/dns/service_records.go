@@ -3,7 +3,7 @@ package dns
 import (
 	"github.com/miekg/dns"
 
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 	"lictor/rpc/wire"
 )
 

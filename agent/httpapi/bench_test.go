@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 func cpuTime(b *testing.B) int64 {
@@ -125,10 +125,10 @@ func benchInstances(b *testing.B) []wire.CheckServiceNode {
 	return reply.Nodes
 }
 
-// BenchmarkEncode measures what package answers saves.
+// BenchmarkEncode measures what package apijson saves.
 func BenchmarkEncode(b *testing.B) {
 	list := benchInstances(b)
-	cpuOf(b, func() { answers.AppendInstances(nil, list, false, wire.DefaultResponseLimit) })
+	cpuOf(b, func() { apijson.AppendInstances(nil, list, false, wire.DefaultResponseLimit) })
 }
 
 func BenchmarkEncodeFloor(b *testing.B) {
@@ -139,11 +139,11 @@ func BenchmarkEncodeFloor(b *testing.B) {
 // BenchmarkCompress measures what the compressor saves if answers are equal.
 func BenchmarkCompress(b *testing.B) {
 	var c compressor
-	body, _ := answers.AppendInstances(nil, benchInstances(b), false, wire.DefaultResponseLimit)
+	body, _ := apijson.AppendInstances(nil, benchInstances(b), false, wire.DefaultResponseLimit)
 	cpuOf(b, func() { c.compress(bytes.Clone(body)) })
 }
 
 func BenchmarkCompressFloor(b *testing.B) {
-	body, _ := answers.AppendInstances(nil, benchInstances(b), false, wire.DefaultResponseLimit)
+	body, _ := apijson.AppendInstances(nil, benchInstances(b), false, wire.DefaultResponseLimit)
 	cpuOf(b, func() { compressTo(io.Discard, bytes.Clone(body)) })
 }

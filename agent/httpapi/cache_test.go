@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"lictor/agent/httpapi/reads"
-	"lictor/rpc/refresh"
+	"lictor/internal/refresh"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )

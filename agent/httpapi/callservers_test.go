@@ -11,8 +11,8 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 // What a client asks for reaches the servers.
@@ -48,7 +48,7 @@ func TestRequestsToTheServers(t *testing.T) {
 		method, path, _ := strings.Cut(row.request, " ")
 		golden{method, path, row.body, 200, ""}.check(t, addr)
 		if got := lastCall[any](t, f.servers, row.method); !reflect.DeepEqual(got, row.want) {
-			t.Errorf("%s: %s, want %s", row.request, answers.AppendJSON(nil, got), answers.AppendJSON(nil, row.want))
+			t.Errorf("%s: %s, want %s", row.request, apijson.AppendJSON(nil, got), apijson.AppendJSON(nil, row.want))
 		}
 	}
 }

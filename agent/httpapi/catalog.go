@@ -5,8 +5,8 @@ import (
 	"net/http"
 
 	"lictor/agent/httpapi/reads"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 const (
@@ -81,7 +81,7 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
 		if err := a.cfg.Backend.RPC(ctx, wire.MethodCatalogListDatacenters, req, &dcs); err != nil {
 			return nil, rpcError(err)
 		}
-		return &reads.Answer{Body: answers.AppendStrings(nil, dcs)}, nil
+		return &reads.Answer{Body: apijson.AppendStrings(nil, dcs)}, nil
 	}
 	if !req.UseCache {
 		got, err := read.Fetch(r.Context(), req)
@@ -101,7 +101,7 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *request) error {
 func (a *API) catalogNodes(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
 	encode := func(a *API, reply *wire.IndexedNodes) (*reads.Answer, error) {
-		return listAnswer(a, reply, wanAll(wan, reply.Nodes, wanNode), answers.AppendNode), nil
+		return listAnswer(a, reply, wanAll(wan, reply.Nodes, wanNode), apijson.AppendNode), nil
 	}
 	return answerRead(a, w, r, discoveryRead, wire.MethodCatalogListNodes, a.datacenterRequest(r), encode)
 }
@@ -109,7 +109,7 @@ func (a *API) catalogNodes(w http.ResponseWriter, r *request) error {
 func (a *API) catalogServices(w http.ResponseWriter, r *request) error {
 	encode := func(a *API, reply *wire.IndexedServices) (*reads.Answer, error) {
 		return a.newAnswer(len(reply.Services), func(b []byte) []byte {
-			return answers.AppendMap(b, reply.Services, `{}`, answers.AppendStrings)
+			return apijson.AppendMap(b, reply.Services, `{}`, apijson.AppendStrings)
 		}), nil
 	}
 	return answerRead(a, w, r, cacheableRead, wire.MethodCatalogListServices, a.datacenterRequest(r), encode)
@@ -119,7 +119,7 @@ func (a *API) catalogService(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
 	encode := func(a *API, reply *wire.IndexedServiceNodes) (*reads.Answer, error) {
 		return a.newLimitedAnswer(len(reply.ServiceNodes), func(b []byte) ([]byte, error) { // each instance repeats its node
-			return answers.AppendUpTo(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), answers.AppendServiceNode, a.cfg.Data.MaxResponse)
+			return apijson.AppendUpTo(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), apijson.AppendServiceNode, a.cfg.Data.MaxResponse)
 		})
 	}
 	return answerRead(a, w, r, cacheableRead, wire.MethodCatalogServiceNodes, a.serviceRequest(r), encode)
@@ -129,7 +129,7 @@ func (a *API) catalogNode(w http.ResponseWriter, r *request) error {
 	wan := a.translates(r.dc())
 	encode := func(a *API, reply *wire.IndexedNodeServices) (*reads.Answer, error) {
 		return a.newAnswer(reads.Weight(reply), func(b []byte) []byte {
-			return answers.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
+			return apijson.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
 		}), nil
 	}
 	return answerRead(a, w, r, discoveryRead, wire.MethodCatalogNodeServices, r.nodeRequest(), encode)
@@ -144,7 +144,7 @@ func (a *API) catalogNodeServices(w http.ResponseWriter, r *request) error {
 		if wan {
 			list.Node, list.Services = wanNode(list.Node), wanAll(wan, list.Services, wanService)
 		}
-		return a.newAnswer(reads.Weight(reply), func(b []byte) []byte { return answers.AppendNodeServiceList(b, &list) }), nil
+		return a.newAnswer(reads.Weight(reply), func(b []byte) []byte { return apijson.AppendNodeServiceList(b, &list) }), nil
 	}
 	return answerRead(a, w, r, discoveryRead, wire.MethodCatalogNodeServiceList, req, encode)
 }

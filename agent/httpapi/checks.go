@@ -7,8 +7,8 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 const checkUpdatePath = "/v1/agent/check/update/"
@@ -37,7 +37,7 @@ func (a *API) agentChecks(w http.ResponseWriter, r *request) error {
 		}
 	}
 	markFiltered(w, someHidden, caller, acl.Node, acl.Service)
-	encode := func(b []byte) []byte { return answers.AppendMap(b, out, `{}`, answers.AppendCheck) }
+	encode := func(b []byte) []byte { return apijson.AppendMap(b, out, `{}`, apijson.AppendCheck) }
 	return a.writeReserved(w, r, a.newAnswer(len(out), encode))
 }
 

@@ -15,8 +15,8 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/internal/refresh"
 	"lictor/rpc"
-	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )

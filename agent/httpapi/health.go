@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"lictor/agent/httpapi/reads"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 func encodeChecks(a *API, reply *wire.IndexedHealthChecks) (*reads.Answer, error) {
-	return listAnswer(a, reply, reply.HealthChecks, answers.AppendCheck), nil
+	return listAnswer(a, reply, reply.HealthChecks, apijson.AppendCheck), nil
 }
 
 func (a *API) healthNode(w http.ResponseWriter, r *request) error {
@@ -86,7 +86,7 @@ func callLictor[R any, P withMeta[R]](ctx context.Context, a *API, method string
 func (a *API) instancesFetcher(dc string, onlyPassing bool) reads.FetchFunc {
 	encodeHere := fetcher(a, wire.MethodHealthServiceNodes, func(a *API, reply *wire.IndexedCheckServiceNodes) (*reads.Answer, error) {
 		return a.newLimitedAnswer(reads.Weight(reply), func(b []byte) ([]byte, error) {
-			return answers.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), onlyPassing, a.cfg.Data.MaxResponse)
+			return apijson.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), onlyPassing, a.cfg.Data.MaxResponse)
 		})
 	})
 	if !a.isLocal(dc) {

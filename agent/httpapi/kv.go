@@ -10,8 +10,8 @@ import (
 	"unicode/utf8"
 
 	"lictor/agent/httpapi/reads"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 const kvPath = "/v1/kv/"
@@ -64,7 +64,7 @@ func encodeEntries(a *API, reply *wire.IndexedDirEntries) (*reads.Answer, error)
 	if len(reply.Entries) == 0 {
 		return &reads.Answer{Err: errEmptyNotFound}, nil
 	}
-	return listAnswer(a, reply, reply.Entries, answers.AppendDirEntry), nil
+	return listAnswer(a, reply, reply.Entries, apijson.AppendDirEntry), nil
 }
 
 // writeRaw answers with the bytes of a value. Anybody who may write keys can choose these bytes, so a browser must not treat them
@@ -85,7 +85,7 @@ func (a *API) kvKeys(w http.ResponseWriter, r *request, prefix string) error {
 	if err := a.parseReadOptions(r, plainRead, req.Options()); err != nil {
 		return err
 	}
-	name, appendKey := wire.MethodKVSListKeys, answers.AppendString
+	name, appendKey := wire.MethodKVSListKeys, apijson.AppendString
 	if r.q.flag("escaped") {
 		name, appendKey = name+" escaped", appendEscapedKey
 	}
@@ -103,7 +103,7 @@ func appendEscapedKey(b []byte, key string) []byte {
 	if !utf8.ValidString(key) || strings.Contains(key, "%") {
 		key = url.PathEscape(key)
 	}
-	return answers.AppendString(b, key)
+	return apijson.AppendString(b, key)
 }
 
 // checkExclusive returns an error if the request has more than one of the given parameters.

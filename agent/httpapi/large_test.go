@@ -9,9 +9,9 @@ import (
 	"strings"
 	"testing"
 
+	"lictor/internal/apijson"
 	"lictor/rpc"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 func FuzzIndenter(f *testing.F) {
@@ -41,7 +41,7 @@ func TestListsThatAreSentInParts(t *testing.T) {
 	f := newFake(t, 1)
 	value := bytes.Repeat([]byte("abcdefg"), 1<<18)
 	const count = 8
-	if count*len(value)*4/3 < answers.LargeList {
+	if count*len(value)*4/3 < apijson.LargeList {
 		t.Fatal("the list is too small")
 	}
 	for i := range count {

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"lictor/agent/httpapi/reads"
+	"lictor/internal/apijson"
 	"lictor/internal/uuidtext"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 const (
@@ -64,7 +64,7 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 		}
 		return errQueryNotFound
 	}
-	return a.writeReserved(w, r, listAnswer(a, reply, reply.Queries, answers.AppendJSON))
+	return a.writeReserved(w, r, listAnswer(a, reply, reply.Queries, apijson.AppendJSON))
 }
 
 func (a *API) queryApply(w http.ResponseWriter, r *request, op, id string) (string, error) {
@@ -84,7 +84,7 @@ func (a *API) queryApply(w http.ResponseWriter, r *request, op, id string) (stri
 }
 
 func encodeQueries(a *API, reply *wire.IndexedPreparedQueries) (*reads.Answer, error) {
-	return listAnswer(a, reply, reply.Queries, answers.AppendJSON), nil
+	return listAnswer(a, reply, reply.Queries, apijson.AppendJSON), nil
 }
 
 // queryRun reads the parameters that execute and explain share, and calls run.
@@ -163,15 +163,15 @@ func encodeExecuted(a *API, reply *wire.PreparedQueryExecuteResponse) (*reads.An
 
 func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) ([]byte, error) {
 	nodes := wanAll(a.translates(reply.Datacenter), reply.Nodes, wanInstance)
-	b = answers.AppendField(b, `{"Service":`, reply.Service)
+	b = apijson.AppendField(b, `{"Service":`, reply.Service)
 	const onlyPassing = false
-	b, err := answers.AppendInstances(append(b, `,"Nodes":`...), nodes, onlyPassing, a.cfg.Data.MaxResponse)
+	b, err := apijson.AppendInstances(append(b, `,"Nodes":`...), nodes, onlyPassing, a.cfg.Data.MaxResponse)
 	if err != nil {
 		return nil, err
 	}
-	b = answers.AppendField(b, `,"DNS":{"TTL":`, reply.DNS.TTL)
-	b = answers.AppendField(b, `},"Datacenter":`, reply.Datacenter)
-	b = answers.AppendField(b, `,"PeerName":`, reply.PeerName)
-	b = answers.AppendInt(b, `,"Failovers":`, reply.Failovers)
+	b = apijson.AppendField(b, `,"DNS":{"TTL":`, reply.DNS.TTL)
+	b = apijson.AppendField(b, `},"Datacenter":`, reply.Datacenter)
+	b = apijson.AppendField(b, `,"PeerName":`, reply.PeerName)
+	b = apijson.AppendInt(b, `,"Failovers":`, reply.Failovers)
 	return append(appendMeta(b, &reply.QueryMeta), '}'), nil
 }

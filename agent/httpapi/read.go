@@ -11,9 +11,9 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/httpapi/reads"
+	"lictor/internal/apijson"
 	"lictor/rpc"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 // This file answers the reads that programs send all the time. A reads.Read describes one: its Fetch asks the servers and
@@ -69,17 +69,17 @@ func listAnswer[T any](a *API, reply any, list []T, appendItem func([]byte, T) [
 	weight := reads.Weight(reply)
 	answer, err := a.newLimitedAnswer(weight, func(b []byte) ([]byte, error) {
 		if weight >= longList { // a buffer that grows step by step leaves four times its size as garbage
-			size := answers.EstimateListSize(list, appendItem)
-			if size > answers.LargeList {
+			size := apijson.EstimateListSize(list, appendItem)
+			if size > apijson.LargeList {
 				return nil, wire.ErrResponseTooLarge
 			}
 			b = slices.Grow(b, size+size/16)
 		}
-		return answers.AppendUpTo(b, list, appendItem, answers.LargeList)
+		return apijson.AppendUpTo(b, list, appendItem, apijson.LargeList)
 	})
 	if err != nil {
-		answer.Write = func(w io.Writer) error { return answers.WriteList(w, list, appendItem) }
-		answer.WriteSize = answers.ListSize(list, appendItem, math.MaxInt)
+		answer.Write = func(w io.Writer) error { return apijson.WriteList(w, list, appendItem) }
+		answer.WriteSize = apijson.ListSize(list, appendItem, math.MaxInt)
 	}
 	return answer
 }

@@ -10,8 +10,8 @@ import (
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/httpapi/reads"
 	"lictor/agent/httpapi/views"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 	"lictor/rpc/wire/filter"
 )
 
@@ -144,7 +144,7 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 		return &reads.Answer{Err: filterError(err)}
 	}
 	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
-	body, err := answers.AppendInstances(nil, nodes, onlyPassing, a.cfg.Data.MaxResponse)
+	body, err := apijson.AppendInstances(nil, nodes, onlyPassing, a.cfg.Data.MaxResponse)
 	return &reads.Answer{Body: body, Err: rpcError(err)}
 }
 

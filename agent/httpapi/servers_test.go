@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"lictor/agent/server/servertest"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 // servers is a real server as an agent sees it. It notes each call, and a test can make a call fail, or answer in its place.
@@ -131,7 +131,7 @@ func (s *servers) apply(ops ...*wire.TxnOp) uint64 {
 	s.t.Helper()
 	var reply wire.TxnResponse
 	if err := s.call(context.Background(), wire.MethodTxnApply, &wire.TxnRequest{Ops: ops}, &reply); err != nil || len(reply.Errors) > 0 {
-		s.t.Fatal(err, string(answers.AppendJSON(nil, reply.Errors)))
+		s.t.Fatal(err, string(apijson.AppendJSON(nil, reply.Errors)))
 	}
 	return reply.Results[0].KV.ModifyIndex
 }

@@ -15,8 +15,8 @@ import (
 	"lictor/agent/httpapi/reads"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 // apiService returns a service of this agent in the format of the API, which the client module defines.
@@ -38,7 +38,7 @@ func (a *API) apiService(s *wire.NodeService) *api.AgentService {
 		}
 	}
 	if !s.MeshSettings.IsEmpty() {
-		_ = json.Unmarshal(answers.AppendJSON(nil, s.MeshSettings), out) // the fields have the same names and types
+		_ = json.Unmarshal(apijson.AppendJSON(nil, s.MeshSettings), out) // the fields have the same names and types
 	}
 	return out
 }

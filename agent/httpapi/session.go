@@ -7,8 +7,8 @@ import (
 
 	"lictor/agent/config/decode"
 	"lictor/agent/httpapi/reads"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 const (
@@ -103,11 +103,11 @@ func (a *API) sessionRenew(w http.ResponseWriter, r *request) error {
 	if len(reply.Sessions) == 0 {
 		return failure(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
 	}
-	return a.writeReserved(w, r, listAnswer(a, reply, reply.Sessions, answers.AppendSession))
+	return a.writeReserved(w, r, listAnswer(a, reply, reply.Sessions, apijson.AppendSession))
 }
 
 func encodeSessions(a *API, reply *wire.IndexedSessions) (*reads.Answer, error) {
-	return listAnswer(a, reply, reply.Sessions, answers.AppendSession), nil
+	return listAnswer(a, reply, reply.Sessions, apijson.AppendSession), nil
 }
 
 func (a *API) sessionInfo(w http.ResponseWriter, r *request) error {
@@ -134,7 +134,7 @@ func encodeSessionsWithLocks(a *API, reply *wire.IndexedSessions) (*reads.Answer
 		return encodeSessions(a, reply)
 	}
 	return listAnswer(a, reply, reply.Sessions, func(b []byte, s *wire.Session) []byte {
-		b = bytes.TrimSuffix(answers.AppendSession(b, s), []byte("}"))
-		return append(answers.AppendStrings(append(b, `,"LockedKeys":`...), orEmpty(reply.Locks[s.ID])), '}')
+		b = bytes.TrimSuffix(apijson.AppendSession(b, s), []byte("}"))
+		return append(apijson.AppendStrings(append(b, `,"LockedKeys":`...), orEmpty(reply.Locks[s.ID])), '}')
 	}), nil
 }

@@ -9,9 +9,9 @@ import (
 	"slices"
 
 	"lictor/agent/config/decode"
+	"lictor/internal/apijson"
 	"lictor/internal/limit"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 const txnPath = "/v1/txn"
@@ -215,15 +215,15 @@ const txnResultSize = 128
 func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
 	const beginning = `{"Results":`
 	code := http.StatusOK
-	b := append(make([]byte, 0, min((1+len(reply.Results))*txnResultSize, answers.LargeList)), beginning...)
+	b := append(make([]byte, 0, min((1+len(reply.Results))*txnResultSize, apijson.LargeList)), beginning...)
 	unencoded := 0 // the size of results that are too large for b, which then has only the text after them
 	if len(reply.Errors) > 0 {
 		code = http.StatusConflict
-		b = answers.AppendJSON(append(b, `null,"Errors":`...), reply.Errors)
+		b = apijson.AppendJSON(append(b, `null,"Errors":`...), reply.Errors)
 	} else {
 		var err error
-		if b, err = answers.AppendUpTo(b, reply.Results, answers.AppendTxnResult, answers.LargeList); err != nil {
-			unencoded = len(beginning) + answers.ListSize(reply.Results, answers.AppendTxnResult, math.MaxInt)
+		if b, err = apijson.AppendUpTo(b, reply.Results, apijson.AppendTxnResult, apijson.LargeList); err != nil {
+			unencoded = len(beginning) + apijson.ListSize(reply.Results, apijson.AppendTxnResult, math.MaxInt)
 		}
 		b = append(b, `,"Errors":null`...)
 	}
@@ -241,7 +241,7 @@ func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnRespons
 	end := b
 	return a.writeInParts(w, r, code, unencoded+len(end), func(w io.Writer) error {
 		io.WriteString(w, beginning) // if this fails, so does the next write
-		if err := answers.WriteList(w, reply.Results, answers.AppendTxnResult); err != nil {
+		if err := apijson.WriteList(w, reply.Results, apijson.AppendTxnResult); err != nil {
 			return err
 		}
 		_, err := w.Write(end)
@@ -251,6 +251,6 @@ func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnRespons
 
 // appendMeta appends the fields of a reply's metadata to an object, for answers that include them.
 func appendMeta(b []byte, m *wire.QueryMeta) []byte {
-	object := answers.AppendJSON(nil, m)
+	object := apijson.AppendJSON(nil, m)
 	return append(append(b, ','), object[1:len(object)-1]...)
 }

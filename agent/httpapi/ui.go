@@ -6,15 +6,15 @@ import (
 	"strings"
 
 	"lictor/agent/httpapi/reads"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 // This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
 
 func (a *API) uiNodes(w http.ResponseWriter, r *request) error {
 	encode := func(a *API, reply *wire.IndexedNodeDump) (*reads.Answer, error) {
-		return listAnswer(a, reply, reply.Dump, answers.AppendNodeInfo), nil
+		return listAnswer(a, reply, reply.Dump, apijson.AppendNodeInfo), nil
 	}
 	return answerRead(a, w, r, plainRead, wire.MethodInternalNodeDump, a.datacenterRequest(r), encode)
 }
@@ -28,7 +28,7 @@ func (a *API) uiNode(w http.ResponseWriter, r *request) error {
 		return errEmptyNotFound
 	}
 	node := reply.Dump[0]
-	return a.writeReserved(w, r, a.newAnswer(reads.Weight(node), func(b []byte) []byte { return answers.AppendNodeInfo(b, node) }))
+	return a.writeReserved(w, r, a.newAnswer(reads.Weight(node), func(b []byte) []byte { return apijson.AppendNodeInfo(b, node) }))
 }
 
 // serviceSummary is a service in the UI's list of services.

@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"strconv"
 
-	"lictor/rpc/wire/answers"
+	"lictor/internal/apijson"
 )
 
 // This file writes answers. If one of its functions returns an error, it has written nothing.
@@ -92,7 +92,7 @@ func (a *API) writeInParts(w http.ResponseWriter, r *request, code, size int, wr
 		out = z
 	case !a.pretty(r):
 		h["Content-Length"] = []string{strconv.Itoa(size)}
-	case size < answers.LargeList:
+	case size < apijson.LargeList:
 		h["Content-Length"] = []string{strconv.Itoa(indentedSize(write))}
 	}
 	if a.pretty(r) {

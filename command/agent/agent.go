@@ -26,8 +26,8 @@ import (
 	"lictor/command/cli"
 	"lictor/internal/atomicfile"
 	"lictor/internal/folder/fileowner"
+	"lictor/internal/memory"
 	"lictor/internal/sleep"
-	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 	"lictor/version"
 )

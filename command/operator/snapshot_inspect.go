@@ -19,7 +19,7 @@ import (
 	"lictor/agent/server/snapshots/archive"
 	"lictor/command/cli"
 	"lictor/command/cli/backupfile"
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 )
 
 // stateFileName is the file name of a snapshot's state in a server's data directory. The file

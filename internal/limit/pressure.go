@@ -1,6 +1,6 @@
 package limit
 
-// Pressure says how much of its memory an agent has filled. Package rpc/memory measures it.
+// Pressure says how much of its memory an agent has filled. Package internal/memory measures it.
 type Pressure int
 
 const (

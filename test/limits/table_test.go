@@ -45,7 +45,7 @@ var table = []subject{
 			id:    limit.ResponseSize,
 			name:  "server response, or transaction result",
 			limit: "1/16 of the memory, from %s to %s (`limits.max_response_size`)", above: "413. `kv export` reads in parts",
-			figures:    []figure{size("rpc/wire.DefaultResponseLimit"), size("rpc/memory.maxForRequests").dividedBy(4)},
+			figures:    []figure{size("rpc/wire.DefaultResponseLimit"), size("internal/memory.maxForRequests").dividedBy(4)},
 			alsoCovers: []string{"agent/httpapi/views.maxStreamBytes"},
 			testedBy: []string{
 				"test/api/responses_test.go:TestResponsesThatRepeatStoredData", "test/api/responses_test.go:TestKeysBeyondTheResponseLimit",
@@ -116,7 +116,7 @@ var table = []subject{
 		{
 			id:   limit.GossipBytes,
 			name: "incomplete gossip messages of a pool", limit: "1/16 of the memory, from %s to %s. One address can use up to a fifth",
-			above: "the stream is closed", figures: []figure{size("rpc/memory.minForGossip"), size("gossip.maxBuffered")},
+			above: "the stream is closed", figures: []figure{size("internal/memory.minForGossip"), size("gossip.maxBuffered")},
 			testedBy: []string{"gossip/reconfigure_test.go:TestAnnouncedLengths"},
 		},
 		{
@@ -402,7 +402,7 @@ var table = []subject{
 			limit: "%s/5 of every server's free memory, and 1/%s of the leader's free disk. At most %s, or the leader's memory if that is more",
 			above: "refused",
 			figures: []figure{
-				count("rpc/memory.keptFifths"), count("agent/server/snapshots.copiesOnDisk"), size("agent/server/snapshots.minStateLimit"),
+				count("internal/memory.keptFifths"), count("agent/server/snapshots.copiesOnDisk"), size("agent/server/snapshots.minStateLimit"),
 			},
 			testedBy: []string{
 				"test/hostile/restore_test.go:TestRestoreStaysWithinTheMemory",
@@ -488,21 +488,21 @@ var table = []subject{
 		{
 			id:   limit.DNSCache,
 			name: "DNS answers", limit: "1/32 of the memory, up to %s", above: "the least recently used entry is evicted",
-			figures:  []figure{size("rpc/memory.maxForCaches").dividedBy(4)},
+			figures:  []figure{size("internal/memory.maxForCaches").dividedBy(4)},
 			testedBy: []string{"agent/dns/outage_test.go:TestCacheStaysWithinItsMemory"},
 		},
 		{
 			id:   limit.HTTPCache,
 			name: "responses for `?cached`", limit: "1/32 of the memory, up to %s. As much again for streamed services",
 			above:    "the least recently used entry is evicted",
-			figures:  []figure{size("rpc/memory.maxForCaches").dividedBy(4)},
+			figures:  []figure{size("internal/memory.maxForCaches").dividedBy(4)},
 			testedBy: []string{"agent/httpapi/outage_test.go:TestCacheStaysWithinItsMemory"},
 		},
 		{
 			id:   limit.CertificateCache,
 			name: "service certificates", limit: "1/128 of the memory, up to %s",
 			above:    "the least recently used one is evicted",
-			figures:  []figure{size("rpc/memory.maxForCaches").dividedBy(16)},
+			figures:  []figure{size("internal/memory.maxForCaches").dividedBy(16)},
 			testedBy: []string{"agent/httpapi/leaf/leaf_test.go:TestMemoryOfCertificatesIsLimited"},
 		},
 	}},

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"lictor/agent/acl"
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 	"lictor/rpc/wire"
 )
 

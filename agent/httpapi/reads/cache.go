@@ -12,11 +12,11 @@ import (
 	"github.com/hashicorp/go-metrics"
 	"golang.org/x/time/rate"
 
+	"lictor/internal/flight"
 	"lictor/internal/limit"
+	"lictor/internal/memory"
+	"lictor/internal/refresh"
 	"lictor/internal/sleep"
-	"lictor/rpc/flight"
-	"lictor/rpc/memory"
-	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"lictor/rpc/refresh"
+	"lictor/internal/refresh"
 	"lictor/rpc/wire"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/rpc/refresh"
+	"lictor/internal/refresh"
 	"lictor/rpc/wire"
 )
 

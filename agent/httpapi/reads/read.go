@@ -18,8 +18,8 @@ import (
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
+	"lictor/internal/refresh"
 	"lictor/internal/sleep"
-	"lictor/rpc/refresh"
 	"lictor/rpc/wire"
 )
 

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"lictor/rpc/flight"
+	"lictor/internal/flight"
 	"lictor/rpc/wire"
 )
 

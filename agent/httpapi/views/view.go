@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"lictor/internal/memory"
+	"lictor/internal/refresh"
 	"lictor/internal/sleep"
-	"lictor/rpc/memory"
-	"lictor/rpc/refresh"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/redact"

@@ -31,8 +31,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/internal/limit"
-	"lictor/rpc/memory"
-	"lictor/rpc/refresh"
+	"lictor/internal/memory"
+	"lictor/internal/refresh"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )

@@ -18,9 +18,9 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
+	"lictor/internal/flight"
 	"lictor/internal/limit/loglimit"
-	"lictor/rpc/flight"
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 )
 
 // Config configures an ACLSystem. All fields but Query are required.

@@ -13,7 +13,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
-	"lictor/rpc/flight"
+	"lictor/internal/flight"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"lictor/agent/server/consensus/storage"
+	"lictor/internal/flight"
 	"lictor/internal/sleep"
-	"lictor/rpc/flight"
 )
 
 // Node runs Raft on this server. Any goroutine may call its methods after Start has

@@ -18,8 +18,8 @@ import (
 	"lictor/gossip"
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
+	"lictor/internal/memory"
 	"lictor/rpc"
-	"lictor/rpc/memory"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )

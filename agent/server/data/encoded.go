@@ -3,7 +3,7 @@ package data
 import (
 	"time"
 
-	"lictor/rpc/refresh"
+	"lictor/internal/refresh"
 )
 
 // encodedAnswers is a cache of encoded answers. An answer serves equal requests for as long as its index stays the same. The bodies are

@@ -9,9 +9,9 @@ import (
 
 	"lictor/agent/server"
 	"lictor/agent/server/servertest"
-	"lictor/rpc/memory"
+	"lictor/internal/apijson"
+	"lictor/internal/memory"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 // encodedAsPlain returns the encoded answer to a request. It fails the test if the plain
@@ -19,7 +19,7 @@ import (
 func encodedAsPlain(t *testing.T, e *server.Methods, req wire.ServiceNodesJSONRequest) string {
 	t.Helper()
 	plain := servertest.AnswerTo[wire.IndexedCheckServiceNodes](t, e, "Health.ServiceNodes", &req.ServiceSpecificRequest)
-	body, _ := answers.AppendInstances(nil, plain.Nodes, req.Passing, wire.DefaultResponseLimit)
+	body, _ := apijson.AppendInstances(nil, plain.Nodes, req.Passing, wire.DefaultResponseLimit)
 	want := string(body)
 	got := servertest.AnswerTo[wire.EncodedAnswer](t, e, "Health.ServiceNodesJSON", &req)
 	if string(got.Body) != want {

@@ -12,8 +12,8 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 	"lictor/rpc/wire/filter"
 )
 
@@ -171,7 +171,7 @@ func (e *API) healthServiceNodesJSON(
 		return idx, err
 	}
 	reply.QueryMeta = unencoded.QueryMeta
-	reply.Body, err = answers.AppendInstances(nil, unencoded.Nodes, req.Passing, e.cfg.MaxResponse)
+	reply.Body, err = apijson.AppendInstances(nil, unencoded.Nodes, req.Passing, e.cfg.MaxResponse)
 	if err != nil {
 		return idx, err
 	}

@@ -4,8 +4,8 @@ import (
 	"strings"
 
 	"lictor/agent/server/call"
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 )
 
 // This file applies limits.max_response_size to transactions. Each operation may read the same objects again, so the results can be
@@ -28,7 +28,7 @@ func resultsSize(results []*wire.TxnResult, limit int) (size int) {
 		case r.KV != nil:
 			size += entrySize(r.KV)
 		default:
-			encoded = answers.AppendTxnResult(encoded[:0], r)
+			encoded = apijson.AppendTxnResult(encoded[:0], r)
 			size += len(encoded)
 		}
 	}

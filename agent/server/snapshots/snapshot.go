@@ -28,9 +28,9 @@ import (
 	"lictor/agent/server/snapshots/archive"
 	"lictor/agent/server/snapshots/backup"
 	"lictor/internal/limit"
+	"lictor/internal/memory"
 	"lictor/internal/sleep"
 	"lictor/rpc"
-	"lictor/rpc/memory"
 	"lictor/rpc/wire"
 )
 

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"lictor/internal/apijson"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/answers"
 	"lictor/rpc/wire/redact"
 )
 
@@ -39,7 +39,7 @@ func appendText(b []byte, prefix, value string, limit int) []byte {
 	if len(value) > limit {
 		value = value[:limit] + "..."
 	}
-	return answers.AppendField(b, prefix, value)
+	return apijson.AppendField(b, prefix, value)
 }
 
 // appendIfSet is like appendText. It appends nothing for an empty value.
@@ -153,7 +153,7 @@ func (e *Entry) appendHeaders(b []byte, h http.Header) []byte {
 		if len(value) > maxText {
 			value = "..." + value[len(value)-maxText:]
 		}
-		b = answers.AppendField(answers.AppendField(b, prefix, name), ":", value)
+		b = apijson.AppendField(apijson.AppendField(b, prefix, name), ":", value)
 		prefix = ","
 	}
 	if len(b) > start {

@@ -27,7 +27,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
 	"lictor/agent/server/state"
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )

@@ -25,7 +25,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/services/registry"
 	"lictor/agent/trust/authority"
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 )
 
 // standby is an in-process server with the state of a snapshot. It has the state machine, the RPC methods and the HTTP API

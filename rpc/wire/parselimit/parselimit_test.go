@@ -98,7 +98,7 @@ var unchecked = map[string]string{
 // A file of the agent that begins to use a parser must not forget the limits.
 func TestEveryParserHasALimit(t *testing.T) {
 	root := os.DirFS("../../..")
-	for _, folder := range []string{"agent", "gossip", "rpc", "tlsutil"} {
+	for _, folder := range []string{"agent", "gossip", "internal", "rpc", "tlsutil"} {
 		err := fs.WalkDir(root, folder, func(name string, _ fs.DirEntry, err error) error {
 			if err != nil || path.Ext(name) != ".go" || strings.HasSuffix(name, "_test.go") {
 				return err

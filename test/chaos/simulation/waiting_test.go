@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"lictor/internal/flight"
 	"lictor/internal/sleep"
-	"lictor/rpc/flight"
 )
 
 // This file has the second verdict: acting must be no worse than waiting. Two clusters with default settings get the same faults. One is

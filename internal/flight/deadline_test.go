@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/rpc/flight"
+	"lictor/internal/flight"
 )
 
 // lateContext has a deadline whose timer has not fired yet.

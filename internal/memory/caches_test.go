@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"testing"
 
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )

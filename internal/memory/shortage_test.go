@@ -5,7 +5,7 @@ import (
 	"runtime/debug"
 	"testing"
 
-	"lictor/rpc/memory"
+	"lictor/internal/memory"
 	"lictor/test/harness/expect"
 )
 

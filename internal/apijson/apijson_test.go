@@ -1,4 +1,4 @@
-package answers
+package apijson
 
 import (
 	"bytes"

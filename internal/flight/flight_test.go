@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/rpc/flight"
+	"lictor/internal/flight"
 )
 
 // calls counts calls that take a second. Each returns its number.

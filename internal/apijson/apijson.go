@@ -1,4 +1,4 @@
-// Package answers encodes the most frequent answers of the HTTP API as JSON, without
+// Package apijson encodes the most frequent answers of the HTTP API as JSON, without
 // reflection. Servers use it too: they encode an answer once for all callers that wait
 // for it, and client agents pass the bytes on.
 //
@@ -8,7 +8,7 @@
 // The output is the same as that of encoding/json, except for two rules of the API: lists
 // are never null, and services include the empty settings of the service mesh, because
 // some clients read them without checking.
-package answers
+package apijson
 
 import (
 	"encoding/base64"
