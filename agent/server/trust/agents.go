@@ -57,7 +57,7 @@ func (e *Enforcer) awaitAgents(
 		}
 		if asksClients && len(late) > 0 && !slices.Equal(late, logged) {
 			logged = late
-			e.log.Info("the CA rotation is waiting for agents", "missing", listOf(late))
+			e.log.Info("the CA rotation is waiting for agents", "missing", plural.ShortList(late))
 		}
 		if isFirstPass || asksClients {
 			askClientsAt = time.Now().Add(pausePerAgent * time.Duration(len(late)))
@@ -202,14 +202,3 @@ func isKnownToDistrust(agent *wire.EncryptionRow, fingerprint string) bool {
 }
 
 func isAnyAgent(*wire.EncryptionRow) bool { return true }
-
-// maxListed is how many agents an error or a log line names.
-const maxListed = 20
-
-// listOf joins the first maxListed entries of a list, and adds the number of the remaining entries.
-func listOf(list []string) string {
-	if len(list) > maxListed {
-		return strings.Join(list[:maxListed], ", ") + " and " + plural.Count(len(list)-maxListed, "other")
-	}
-	return strings.Join(list, ", ")
-}

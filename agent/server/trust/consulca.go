@@ -11,6 +11,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/trust/authority"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 
@@ -215,7 +216,7 @@ func (e *Enforcer) secondaries(ctx context.Context, except ...string) (signing, 
 // gone for good, and stops no command.
 func (e *Enforcer) checkNoSecondaries(ctx context.Context, except ...string) error {
 	if signing, _ := e.secondaries(ctx, except...); len(signing) > 0 {
-		return fmt.Errorf("other datacenters need the CA inherited from Consul: finish the takeover of %s first", listOf(signing))
+		return fmt.Errorf("other datacenters need the CA inherited from Consul: finish the takeover of %s first", plural.ShortList(signing))
 	}
 	return nil
 }
@@ -282,7 +283,7 @@ func (e *Enforcer) rootsOf(ctx context.Context, dc string) ([]*wire.CARoot, erro
 func (e *Enforcer) keptConsulCA() wire.Problems {
 	p := wire.Problem{Kind: wire.ProblemConsulKey, Text: "The cluster uses Consul's CA, whose key is in snapshots."}
 	if waitsFor := e.consulCAWaitsFor.Load(); waitsFor != nil && len(*waitsFor) > 0 {
-		p.Advice = "You can replace that CA when these datacenters are reachable and have finished their takeover: " + listOf(*waitsFor) + "."
+		p.Advice = "You can replace that CA when these datacenters are reachable and have finished their takeover: " + plural.ShortList(*waitsFor) + "."
 	} else if root, err := e.Certificates.Signer(); err == nil && e.Certificates.IsExposed(root) {
 		p.Advice = "To replace that CA, run lictor authority rotate on the leader. lictor secure replaces it too."
 	} else {

@@ -12,6 +12,7 @@ import (
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/trust/roster"
 	"lictor/internal/sleep"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 
@@ -70,7 +71,7 @@ func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
 			return err
 		}
 		if len(dependentAgents) > 0 {
-			return fmt.Errorf("%w: %s", wire.ErrOldCANeeded, listOf(dependentAgents))
+			return fmt.Errorf("%w: %s", wire.ErrOldCANeeded, plural.ShortList(dependentAgents))
 		}
 	}
 	refusers, err := e.announceCAs(ctx, activeCA)
@@ -123,7 +124,7 @@ func (e *Enforcer) letServersFollow(ctx context.Context, activeCA *wire.CARoot) 
 	renewsByItself := func(r *wire.EncryptionRow) bool { return r.Server && (r.CertIssued || r.TagMayLag) }
 	late, err := e.awaitAgents(waitCtx, time.Now(), renewsByItself, func(r *wire.EncryptionRow) string { return r.NeedsOldCA(newCA, oldCAs) })
 	if err = errors.Join(err, e.Statements.Publish(ctx)); err != nil || len(late) > 0 {
-		e.log.Warn("dropping the old CAs by force, although servers may not be ready", "servers", listOf(late), "error", err)
+		e.log.Warn("dropping the old CAs by force, although servers may not be ready", "servers", plural.ShortList(late), "error", err)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/trust/roster"
+	"lictor/internal/text/plural"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -214,7 +215,7 @@ func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) erro
 		}
 		if running := e.runningMembers(goal.Keys); len(running) > 1 && !req.Force && !isOpen {
 			return nil, fmt.Errorf("the certificates of several running members have this name, and all would be evicted: %s. "+
-				"Run this command with -force, and give the others join tokens", listOf(running))
+				"Run this command with -force, and give the others join tokens", plural.ShortList(running))
 		}
 		goal.Force = req.Force
 		goal.HadCAKey = goal.HadCAKey && e.cfg.Authority != nil // otherwise the cluster has no CA to replace

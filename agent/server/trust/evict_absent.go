@@ -89,7 +89,7 @@ func describeAbsentServer(server, evicted string) string {
 // They are not among the names of the eviction, because a thief could claim the name of an honest agent that has no row.
 func (e *Enforcer) nameCopies(goal *wire.Eviction) {
 	var copies []string
-	hasRow := e.namesWithRows()
+	hasRow := e.Certificates.NamesWithRows()
 	for _, key := range goal.Keys {
 		if row := e.cfg.State().RosterRow(key); row != nil {
 			copies = append(copies, row.OtherNames...)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lictor/agent/trust/roster"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 
@@ -39,7 +40,7 @@ func (e *Enforcer) checkAutoEncrypt(ctx context.Context, goal *wire.Eviction) er
 		return err
 	case len(permissive) > 0:
 		return fmt.Errorf("%w, because these servers do not deny requests without an ACL token: %s. %s",
-			errCertifiesMachine, listOf(permissive), adviseSameACLs)
+			errCertifiesMachine, plural.ShortList(permissive), adviseSameACLs)
 	}
 	return nil
 }
@@ -96,7 +97,7 @@ func (e *Enforcer) checkOtherNames(goal *wire.Eviction) error {
 		return refuse("the anonymous token may write nodes", adviseAnonymous)
 	}
 	if shared := e.sharedTokens(goal); len(shared) > 0 {
-		return refuse("it may have an ACL token that can write other nodes too ("+listOf(shared)+")", adviseShared)
+		return refuse("it may have an ACL token that can write other nodes too ("+plural.ShortList(shared)+")", adviseShared)
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"lictor/internal/text/plural"
 	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )
@@ -29,8 +30,8 @@ func (e *Enforcer) Problems() wire.Problems {
 	if !e.cfg.Consensus.IsLeader() {
 		return nil
 	}
-	found := slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.divergedMembers(), e.unrenewedConsulCA(), e.keptConsulCA())
-	return slices.Concat(found, e.stolenActiveCA(), e.crossSignatureNotices(), e.expiringJoinTokens(), e.absentMembers(), e.Keys.OverdueRotation())
+	found := slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.Certificates.DivergedMembers(), e.unrenewedConsulCA(), e.keptConsulCA())
+	return slices.Concat(found, e.stolenActiveCA(), e.crossSignatureNotices(), e.Certificates.Reminders(), e.Keys.OverdueRotation())
 }
 
 // waysLeftOpen returns a problem if evicted machines can get in until an operator acts.
@@ -48,7 +49,7 @@ func (e *Enforcer) waysLeftOpen() wire.Problems {
 		return nil
 	}
 	return wire.Problems{{
-		Kind: wire.ProblemEviction, Others: nodes, Text: "An evicted machine may still have a way in: " + listOf(nodes) + ".",
+		Kind: wire.ProblemEviction, Others: nodes, Text: "An evicted machine may still have a way in: " + plural.ShortList(nodes) + ".",
 		Advice: "Close each one that lictor evict listed.",
 		Detail: strings.Join(slices.Compact(slices.Sorted(slices.Values(ways))), "; "),
 	}}

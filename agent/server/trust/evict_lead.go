@@ -12,6 +12,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/trust/roster"
 	"lictor/internal/sleep"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 
@@ -150,7 +151,7 @@ func (s *evictionStep) take(ctx context.Context, request int) bool {
 		goals = slices.DeleteFunc(goals, func(goal wire.Eviction) bool { return !isAmong(goal, open) })
 	}
 	if isNew := s.evictions.end(request, goals, err); isNew {
-		s.log.Warn("an eviction cannot continue yet; will try again", "nodes", listOf(roster.EvictedNames(goals)), "reason", err)
+		s.log.Warn("an eviction cannot continue yet; will try again", "nodes", plural.ShortList(roster.EvictedNames(goals)), "reason", err)
 	}
 	return err == nil
 }

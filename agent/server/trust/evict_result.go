@@ -97,7 +97,7 @@ func (e *Enforcer) nameMembers(goal *wire.Eviction) {
 		}
 	}
 	for row := range e.cfg.State().Invitations() {
-		if goal.HadCAKey && e.isInvited(row, plan) {
+		if goal.HadCAKey && e.Certificates.IsInvited(row, plan) {
 			r.ComeBack = append(r.ComeBack, row.Node+" (it has had no certificate yet)")
 		}
 	}
@@ -116,7 +116,7 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 	if err != nil {
 		return err
 	}
-	r, hasRow := &goal.Result, s.namesWithRows()
+	r, hasRow := &goal.Result, s.Certificates.NamesWithRows()
 	r.OldCAs, r.Rejoin = nil, s.divergedByNewCA()
 	dropped := slices.DeleteFunc(slices.Clone(goal.StolenCAs), func(ca string) bool { return ca == certificates.Fingerprint(newCA) })
 	renewalHelps := !roster.Overlap(s.Certificates.ConfiguredCAs(), dropped) // the servers hand out the CAs in their ca_file
@@ -163,7 +163,7 @@ func (e *Enforcer) dropSettled(r *wire.EvictReply, goal wire.Eviction) {
 		return slices.DeleteFunc(slices.Clone(then), func(line string) bool { return !slices.Contains(now, line) })
 	}
 	r.ComeBack, r.Admitted = keepOnly(r.ComeBack, goal.Result.ComeBack), keepOnly(r.Admitted, goal.Result.Admitted)
-	hasRow := e.namesWithRows()
+	hasRow := e.Certificates.NamesWithRows()
 	r.Rejoin = slices.DeleteFunc(slices.Clone(r.Rejoin), func(line string) bool {
 		node := nodeIn(line)
 		isBack := hasRow[wire.Fold(node)] && !e.isDiverged(node)
@@ -192,7 +192,7 @@ func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
 	}
 	if others := e.Plan.Datacenters(); r.Server && r.ByHand && len(others) > 0 {
 		wayIn("A manually created server certificate, because other datacenters do not learn of revocations (%s). "+
-			"Block the machine in their firewalls for as long as they trust that certificate's CA", listOf(others))
+			"Block the machine in their firewalls for as long as they trust that certificate's CA", plural.ShortList(others))
 	}
 	if roster.HasName(r.Admitted, goal.Node) {
 		wayIn("The certificate of an agent that joined under its name during the eviction. If that was not you, evict it again")
@@ -232,7 +232,7 @@ func (e *Enforcer) stillOpen(goal *wire.Eviction) []string {
 	// Only a repeated eviction asks the agents again, and that would evict a new member with this name.
 	if len(goal.Result.OldCAs) > 0 && e.wasEvictedSinceJoin(goal.Node) {
 		ways = append(ways, fmt.Sprintf("The old CA, which was still trusted by %s. To check again: lictor evict %s",
-			listOf(goal.Result.OldCAs), shell.Argument(goal.Node)))
+			plural.ShortList(goal.Result.OldCAs), shell.Argument(goal.Node)))
 	}
 	return ways
 }
@@ -259,7 +259,7 @@ func (e *Enforcer) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways 
 		wayIn("An intro token of auto_config, which works for any name: add a rule with ${node} to claim_assertions on all servers")
 	}
 	if len(sharedTokens) > 0 {
-		wayIn("An agent token that other nodes can use too: %s. Give those nodes a new token, then run lictor acl token delete", listOf(sharedTokens))
+		wayIn("An agent token that other nodes can use too: %s. Give those nodes a new token, then run lictor acl token delete", plural.ShortList(sharedTokens))
 	}
 	if _, plan := e.cfg.State().SecurePlan(nil); plan != nil {
 		for _, dc := range plan.Datacenters {

@@ -64,9 +64,9 @@ func (e *Enforcer) findServiceTokens(ctx context.Context, goal *wire.Eviction) {
 		switch {
 		case len(soleFor) > 0:
 			goal.TokenAdvice = append(goal.TokenAdvice, fmt.Sprintf("The ACL token %s, the only one that could register %s. "+
-				"Give its other holders a new one (lictor acl token clone), then run lictor acl token delete", accessor, listOf(soleFor)))
+				"Give its other holders a new one (lictor acl token clone), then run lictor acl token delete", accessor, plural.ShortList(soleFor)))
 		case len(writes[accessor]) > 0:
-			listed = append(listed, accessor+" ("+listOf(writes[accessor])+")")
+			listed = append(listed, accessor+" ("+plural.ShortList(writes[accessor])+")")
 		}
 	}
 	if kept := maxListedTokens - 1; len(listed) > maxListedTokens {

@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/trust/roster"
 	"lictor/internal/sleep"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 
@@ -194,7 +195,7 @@ func (s *evictionStep) awaitMembers(
 ) (late []string, err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, s.renewalsWait())
 	defer cancel()
-	hasRow := s.namesWithRows()
+	hasRow := s.Certificates.NamesWithRows()
 	isRelevantMember := func(r *wire.EncryptionRow) bool { return hasRow[wire.Fold(r.Node)] && isRelevant(r) }
 	late, err = s.awaitAgents(waitCtx, s.since, isRelevantMember, whyNotReady)
 	return late, cmp.Or(ctx.Err(), err)
@@ -303,11 +304,11 @@ type pendingError struct {
 
 func (e *pendingError) Error() string {
 	if e.keys == nil {
-		return "the stolen CA is still trusted by " + listOf(e.oldCAs)
+		return "the stolen CA is still trusted by " + plural.ShortList(e.oldCAs)
 	}
 	var waiting []string
 	for _, w := range e.keys.Waiting {
 		waiting = append(waiting, fmt.Sprintf("%s (%s)", cmp.Or(w.Node, "datacenter "+w.Datacenter), w.Why))
 	}
-	return "the gossip key rotation is waiting for " + cmp.Or(listOf(waiting), "the agents")
+	return "the gossip key rotation is waiting for " + cmp.Or(plural.ShortList(waiting), "the agents")
 }

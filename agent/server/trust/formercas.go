@@ -12,6 +12,7 @@ import (
 	"lictor/agent/server/trust/statements"
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/roster"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 
@@ -188,7 +189,7 @@ func (e *Enforcer) crossSignatureNotices() (notices wire.Problems) {
 	if len(stolen) > 0 {
 		notices = append(notices, wire.Problem{
 			Kind: wire.ProblemStolenCA, Advice: advice,
-			Text: "An evicted server can deceive programs that still trust a CA whose key it had, or an earlier one: " + listOf(stolen) + ".",
+			Text: "An evicted server can deceive programs that still trust a CA whose key it had, or an earlier one: " + plural.ShortList(stolen) + ".",
 		})
 	}
 	if consulCA := e.replacedConsulCA(); consulCA != nil && authority.HasCrossSigned(consulCA, activeCA) {

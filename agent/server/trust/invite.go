@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/server/trust/secureplan"
 	"lictor/agent/trust/roster"
+	"lictor/internal/text/plural"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -32,15 +33,10 @@ func (e *Enforcer) invitationFor(plan *wire.SecurePlan, outlook *secureplan.Outl
 		return nil
 	}
 	row := roster.Invitation(m.Name, m.AdoptionKey, m.Addr, m.Status == serf.StatusLeft)
-	if !e.isInvited(row, plan) {
+	if !e.Certificates.IsInvited(row, plan) {
 		return nil
 	}
 	return row
-}
-
-func (e *Enforcer) isInvited(row *wire.RosterRow, plan *wire.SecurePlan) bool {
-	_, revocations := e.cfg.State().Revocations(nil)
-	return roster.IsInvited(row, plan, revocations)
 }
 
 // invite writes invitations.
@@ -54,7 +50,7 @@ func (e *Enforcer) invite(ctx context.Context, rows []*wire.RosterRow) error {
 	}
 	if len(names) > 0 {
 		e.log.Info("continuing without the client agents that are down; each gets its certificate when it returns",
-			"nodes", listOf(names), "until", time.Now().Add(wire.AdoptionPeriod).UTC().Format(time.RFC3339))
+			"nodes", plural.ShortList(names), "until", time.Now().Add(wire.AdoptionPeriod).UTC().Format(time.RFC3339))
 	}
 	return nil
 }
@@ -90,7 +86,7 @@ func (e *Enforcer) adoptLate(plan *wire.SecurePlan, peer rpc.Peer, req *wire.Ado
 		return nil, nil
 	}
 	row := e.cfg.State().RosterRow(wire.InvitationKey(req.Node))
-	if !e.isInvited(row, plan) {
+	if !e.Certificates.IsInvited(row, plan) {
 		return nil, nil
 	}
 	if err := tlsutil.CheckKeyProof(peer.Presented, req.Request); err != nil {
@@ -155,7 +151,7 @@ func (e *Enforcer) withdrawInvitations(ctx context.Context) {
 		}
 		_, plan := e.cfg.State().SecurePlan(nil) // not older than the rows
 		for _, row := range rows {
-			if !e.isInvited(row, plan) || isObsolete(row) {
+			if !e.Certificates.IsInvited(row, plan) || isObsolete(row) {
 				e.logFailure(ctx, e.Certificates.DeleteRow(ctx, row.Key))
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/state"
 	"lictor/agent/trust/roster"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 
@@ -69,7 +70,7 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 		return len(missing)
 	})
 	if !done {
-		return fmt.Errorf("these agents would get no certificate from a new CA: %s. %s", listOf(missing), advice)
+		return fmt.Errorf("these agents would get no certificate from a new CA: %s. %s", plural.ShortList(missing), advice)
 	}
 	if err == nil {
 		e.term.upgrading.Clear()
@@ -80,7 +81,7 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 // agentsWithoutRows is one pass of awaitRows. It returns the agents to wait for, each with the reason, and what the operator can do.
 func (e *Enforcer) agentsWithoutRows(ctx context.Context, servers []*wire.RaftServer, force bool) (missing []string, advice string, _ error) {
 	cas, evicted := e.Certificates.CAs(), e.cfg.State().EvictedNames()
-	hasRow := e.namesWithRows()
+	hasRow := e.Certificates.NamesWithRows()
 	lacksRow := func(r *wire.EncryptionRow) bool {
 		usesRow := hasRow[wire.Fold(r.Node)] && (r.CertIssued || r.TagMayLag) // an adopted agent may keep a hand-made certificate
 		return !usesRow && !r.IsAway() && !roster.HasName(evicted, r.Node)
@@ -186,16 +187,4 @@ func (e *Enforcer) notBackFromUpgrade(hasRow map[string]bool) (nodes []string) {
 	}
 	slices.Sort(nodes)
 	return nodes
-}
-
-// namesWithRows returns the present names of the members, in lower case. It leaves out those that have gone back to an older release,
-// and those whose name an agent with auto_encrypt has now.
-func (e *Enforcer) namesWithRows() map[string]bool {
-	names := map[string]bool{}
-	for _, row := range e.Certificates.MemberRows() {
-		if !row.HasOtherKeys && !row.IsDisplaced {
-			names[wire.Fold(row.Node)] = true
-		}
-	}
-	return names
 }

@@ -134,7 +134,7 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 	}, calls)
 	e.Plan = secureplan.New(secureplan.Config{
 		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, Memory: cfg.Datacenters,
-		IsInvited: e.isInvited, NamesWithRows: e.namesWithRows, AutoEncrypt: cfg.AutoEncrypt,
+		IsInvited: e.Certificates.IsInvited, NamesWithRows: e.Certificates.NamesWithRows, AutoEncrypt: cfg.AutoEncrypt,
 	}, calls)
 	e.Keys = gossipkeys.New(gossipkeys.Config{
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan, SeenStatement: cfg.SeenStatement,
@@ -149,7 +149,7 @@ func New(cfg Config, calls *call.Methods) *Enforcer {
 		RaftServers: e.raftServers, MayWriteNotes: cfg.MayWriteNotes,
 	}, calls)
 	e.collector = encryption.NewCollector(cfg.LAN, cfg.NodeID, e.log)
-	for _, methods := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), e.rosterMethods()} {
+	for _, methods := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), {e.revokeMethod(), e.evictMethod()}} {
 		calls.Add(methods...)
 	}
 	e.Certificates.GuardMethods()

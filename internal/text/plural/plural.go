@@ -41,3 +41,14 @@ func List(names []string) string {
 	}
 	return strings.Join(names, "")
 }
+
+// MaxListed is how many entries ShortList names.
+const MaxListed = 20
+
+// ShortList returns a list of any length for an error or a log line, as "a, b, c" or as "a, b, c and 2 others".
+func ShortList(list []string) string {
+	if len(list) > MaxListed {
+		return strings.Join(list[:MaxListed], ", ") + " and " + Count(len(list)-MaxListed, "other")
+	}
+	return strings.Join(list, ", ")
+}

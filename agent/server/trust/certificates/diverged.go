@@ -5,6 +5,7 @@ import (
 
 	"lictor/agent/server/state"
 	"lictor/agent/trust/roster"
+	"lictor/internal/text/plural"
 	"lictor/rpc/wire"
 )
 
@@ -62,4 +63,24 @@ func (iss *Issuer) ForgetDiverged(ctx context.Context, node string) error {
 		return nil
 	}
 	return iss.calls.WriteNotes(ctx, state.DivergedDeletion(node))
+}
+
+// DivergedMembers returns a problem for the members that have said that they cannot follow this cluster's trust statements. Their calls may
+// still work, but they miss all revocations and new keys, and their certificates will expire.
+func (iss *Issuer) DivergedMembers() wire.Problems {
+	var nodes []string
+	for m := range iss.cfg.State().DivergedMembers() {
+		if m.HasAsked {
+			nodes = append(nodes, m.Node)
+		}
+	}
+	if len(nodes) == 0 {
+		return nil
+	}
+	return wire.Problems{{
+		Kind: wire.ProblemStranded, Others: nodes,
+		Text: "These members cannot follow the servers, because they have seen other CAs, keys or revocations: " + plural.ShortList(nodes) + ".",
+		Advice: "Restart each with a new join token: lictor join-token create. If one was stolen, or you evicted it earlier, evict it. " +
+			"If one is gone for good, run lictor authority revoke NODE, which also revokes the join token that it used.",
+	}}
 }

@@ -14,7 +14,7 @@ import (
 // rowWarning is how long before its end a row counts as ending, but at most a quarter of RenewExpiredFor.
 const rowWarning = 7 * 24 * time.Hour
 
-// recordEndingRows selects the rows for EndingMembers, which is called too often to read the whole roster. away is the result of AwayKeys.
+// recordEndingRows selects the rows for endingMembers, which is called too often to read the whole roster. away is the result of AwayKeys.
 func (iss *Issuer) recordEndingRows(rows []*wire.RosterRow, away map[string]bool) {
 	isFleetToken := map[string]bool{}
 	_, tokens := iss.cfg.State().JoinTokens(nil)
@@ -24,7 +24,7 @@ func (iss *Issuer) recordEndingRows(rows []*wire.RosterRow, away map[string]bool
 	isReplaced := roster.Away(rows, func(string) bool { return true })
 	var keys []string
 	for _, row := range rows {
-		isNearEnd := away[row.Key] && iss.TimeLeft(row) <= min(rowWarning, iss.cfg.Lifetimes.Absence()/4)
+		isNearEnd := away[row.Key] && iss.timeLeft(row) <= min(rowWarning, iss.cfg.Lifetimes.Absence()/4)
 		if isNearEnd && !isReplaced[row.Key] && !isFleetToken[row.Token] {
 			keys = append(keys, row.Key)
 		}
@@ -32,8 +32,8 @@ func (iss *Issuer) recordEndingRows(rows []*wire.RosterRow, away map[string]bool
 	iss.endingRows.Store(&keys)
 }
 
-// EndingMembers returns the sorted names of the members that are down, and will soon need a join token. Only the leader knows them.
-func (iss *Issuer) EndingMembers() (nodes []string) {
+// endingMembers returns the sorted names of the members that are down, and will soon need a join token. Only the leader knows them.
+func (iss *Issuer) endingMembers() (nodes []string) {
 	keys := iss.endingRows.Load()
 	if keys == nil {
 		return nil

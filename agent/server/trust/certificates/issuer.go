@@ -120,6 +120,7 @@ func New(cfg Config, calls *call.Methods) *Issuer {
 		call.WithCertificate(createToken),
 		call.WithCertificate(revokeToken),
 		call.Read(calls, wire.MethodAuthorityListTokens, call.To(acl.Operator, acl.Read), nil, listTokens),
+		call.Routed(calls, wire.MethodAuthorityListMembers, call.To(acl.Operator, acl.Read), nil, iss.listMembers),
 	)
 	return iss
 }

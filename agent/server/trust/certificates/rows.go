@@ -57,6 +57,24 @@ func (iss *Issuer) MemberRows() []*wire.RosterRow {
 	return slices.DeleteFunc(slices.Collect(s.RosterRows()), func(row *wire.RosterRow) bool { return !roster.IsMember(row, revocations) })
 }
 
+// NamesWithRows returns the present names of the members, in lower case. It leaves out those that have gone back to an older release,
+// and those whose name an agent with auto_encrypt has now.
+func (iss *Issuer) NamesWithRows() map[string]bool {
+	names := map[string]bool{}
+	for _, row := range iss.MemberRows() {
+		if !row.HasOtherKeys && !row.IsDisplaced {
+			names[wire.Fold(row.Node)] = true
+		}
+	}
+	return names
+}
+
+// IsInvited reports whether a row is an invitation that counts under a plan. Both may be nil.
+func (iss *Issuer) IsInvited(row *wire.RosterRow, plan *wire.SecurePlan) bool {
+	_, revocations := iss.cfg.State().Revocations(nil)
+	return roster.IsInvited(row, plan, revocations)
+}
+
 // MustEnlist reports whether the row of a member is missing or out of date.
 func MustEnlist(s *state.Store, m *wire.MemberState) bool {
 	row := s.RosterRow(m.Key)
@@ -252,8 +270,8 @@ func (iss *Issuer) AwayKeys(rows []*wire.RosterRow) map[string]bool {
 	return roster.Away(rows, func(name string) bool { return iss.liveMember(name) != nil })
 }
 
-// TimeLeft returns how much longer the member of a row can stay away.
-func (iss *Issuer) TimeLeft(row *wire.RosterRow) time.Duration {
+// timeLeft returns how much longer the member of a row can stay away.
+func (iss *Issuer) timeLeft(row *wire.RosterRow) time.Duration {
 	return roster.TimeLeft(*row, iss.cfg.State().RosterAge(), iss.cfg.Lifetimes.Absence())
 }
 

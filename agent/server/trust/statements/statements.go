@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"lictor/agent/acl"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/certificates"
@@ -67,6 +68,7 @@ func New(cfg Config, calls *call.Methods) *Publisher {
 	calls.Add(
 		call.Raw(wire.MethodRosterStatements, call.Free, call.WithPeer(p.offer)),
 		call.Unary(calls, wire.MethodRosterSign, call.Free, p.sign), // only for servers
+		call.WithCertificate(call.Routed(calls, wire.MethodAuthorityTrustDatacenter, call.To(acl.Operator, acl.Write), nil, p.trustDatacenter)),
 	)
 	return p
 }
