@@ -75,8 +75,8 @@ func (r *Router) leaveCutOffServer(ctx context.Context, dc string, q *blockingQu
 	if hadLeader := time.Since(a.begun) > o.LeaveAfter+searchTimeout; hadLeader || q.outageEnd.IsZero() {
 		q.beginOutage(r.opts.HoldTimeout)
 	}
-	const needsFreshResult = false // the result of a search that another query has begun is good enough
-	found, _ := r.searches.Do(ctx, a.server, needsFreshResult, func() (string, error) {
+	// The result of a search that another query has begun is good enough.
+	found, _ := r.searches.Do(ctx, a.server, func() (string, error) {
 		search := LeaderSearch{Datacenter: dc, CutOff: a.server.Addr, Voters: votersIn(a.err)}
 		for _, t := range r.Servers(dc) {
 			search.Ask = append(search.Ask, t.Addr)

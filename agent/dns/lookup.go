@@ -68,8 +68,7 @@ func (s *Server) askServers(ctx context.Context, q *query, k key, cached *data) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	needsNewCall := !g.AllowStale // a call that began before this query arrived may return stale data
-	found, err := s.lookups.Do(ctx, lookup{k, g}, needsNewCall, func() (result, error) {
+	fetch := func() (result, error) {
 		if err := q.place.takeTurn(ctx); err != nil {
 			return result{}, err
 		}
@@ -78,7 +77,14 @@ func (s *Server) askServers(ctx context.Context, q *query, k key, cached *data) 
 			return s.fetchAndKeepFresh(ctx, g, k)
 		}
 		return s.updateAndCache(ctx, g, k, cached)
-	})
+	}
+	var found result
+	var err error
+	if g.AllowStale {
+		found, err = s.lookups.Do(ctx, lookup{k, g}, fetch)
+	} else { // a call that began before this query arrived may return stale data
+		found, err = s.lookups.DoFresh(ctx, lookup{k, g}, fetch)
+	}
 	s.counters.countIfStale(found.lastContact)
 	return found.data, err
 }

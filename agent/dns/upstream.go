@@ -81,8 +81,7 @@ func (s *Server) askRecursors(ctx context.Context, q *query, m *dns.Msg, network
 	if _, hasDeadline := ctx.Deadline(); hasDeadline {
 		k += "brief" // a query without a deadline must not share a call that gives up early
 	}
-	const needsNewCall = false
-	return s.recursions.Do(ctx, k, needsNewCall, func() (*dns.Msg, error) {
+	return s.recursions.Do(ctx, k, func() (*dns.Msg, error) {
 		// The question has one socket at a time, and keeps its slot from one recursor to the next. The slot stays idle, so that a new
 		// connection or question can take it.
 		ctx, cancel := context.WithCancelCause(ctx)

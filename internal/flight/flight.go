@@ -32,14 +32,29 @@ type call[V any] struct {
 // Do returns the result of fn. If another caller is already running its fn for the same
 // key, Do waits for that result instead. It returns early when ctx ends. The value is
 // shared, so nobody may change it. A panic of fn reaches only the caller whose fn it is.
-//
-// If fresh is true, Do returns only the result of a call that began after Do did. All
+func (g *Group[K, V]) Do(ctx context.Context, key K, fn func() (V, error)) (V, error) {
+	return g.share(ctx, key, anyCall, fn)
+}
+
+// DoFresh is like Do, but returns only the result of a call that began after DoFresh did. All
 // such callers that come during one call share the next one.
-func (g *Group[K, V]) Do(ctx context.Context, key K, fresh bool, fn func() (V, error)) (V, error) {
+func (g *Group[K, V]) DoFresh(ctx context.Context, key K, fn func() (V, error)) (V, error) {
+	return g.share(ctx, key, laterCall, fn)
+}
+
+// joinable says which calls a caller may share.
+type joinable int
+
+const (
+	anyCall   joinable = iota
+	laterCall          // one that has not begun yet
+)
+
+func (g *Group[K, V]) share(ctx context.Context, key K, joins joinable, fn func() (V, error)) (V, error) {
 	for {
 		g.mu.Lock()
 		previous := g.newest[key]
-		isTooOld := fresh && previous != nil && previous.begun
+		isTooOld := joins == laterCall && previous != nil && previous.begun
 		if previous == nil || isTooOld {
 			// This caller runs fn itself. If a call is running, the new call waits for it, and later callers can join meanwhile.
 			c := &call[V]{begun: previous == nil, done: make(chan struct{})}

@@ -17,8 +17,16 @@ type calls struct {
 	n int
 }
 
+// method returns DoFresh or Do.
+func (c *calls) method(fresh bool) func(context.Context, string, func() (int, error)) (int, error) {
+	if fresh {
+		return c.DoFresh
+	}
+	return c.Do
+}
+
 func (c *calls) do(ctx context.Context, key string, fresh bool) (int, error) {
-	return c.Do(ctx, key, fresh, func() (int, error) {
+	return c.method(fresh)(ctx, key, func() (int, error) {
 		c.n++
 		n := c.n
 		select {
@@ -94,7 +102,7 @@ func TestErrorsAreShared(t *testing.T) {
 		failed := errors.New("failed")
 		for range 3 {
 			tasks.Go(func() {
-				_, err := g.Do(t.Context(), 1, false, func() (int, error) { time.Sleep(time.Second); return 0, failed })
+				_, err := g.Do(t.Context(), 1, func() (int, error) { time.Sleep(time.Second); return 0, failed })
 				if err != failed || time.Now().Nanosecond() != 0 {
 					t.Errorf("%v at %s", err, time.Now())
 				}
@@ -117,7 +125,7 @@ func TestAPanicHoldsUpNobodyElse(t *testing.T) {
 						t.Errorf("the caller got the panic %v", p)
 					}
 				}()
-				c.Do(t.Context(), "a", fresh, func() (int, error) {
+				c.method(fresh)(t.Context(), "a", func() (int, error) {
 					time.Sleep(time.Second)
 					panic("bug")
 				})

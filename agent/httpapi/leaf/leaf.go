@@ -135,8 +135,8 @@ func (c *Certs) getOrRenew(ctx context.Context, service, token string) (*entry, 
 	if old != nil && !old.isDue(now) {
 		return old, nil
 	}
-	const needsNewCall = false // a renewal that is already running will do
-	return c.renewal.Do(ctx, service, needsNewCall, func() (*entry, error) {
+	// A renewal that is already running will do.
+	return c.renewal.Do(ctx, service, func() (*entry, error) {
 		next := &entry{caChanged: c.caChanged.Next()}
 		cert, err := c.issue(ctx, service, token)
 		switch {

@@ -284,8 +284,7 @@ func (r *refresher) query(ctx context.Context) (hasChanged bool, err error) {
 
 // load reads an answer from the servers, stores it, and starts to refresh it. Requests for the same entry share one call.
 func (c *Cache) load(ctx context.Context, id entryID, read Read) (*cacheEntry, error) {
-	const needsNewCall = false
-	return c.loads.Do(ctx, id, needsNewCall, func() (*cacheEntry, error) {
+	return c.loads.Do(ctx, id, func() (*cacheEntry, error) {
 		if e := c.lookup(id); e != nil && e.IsRefreshed() { // a call has ended since the caller looked
 			return e, nil
 		}

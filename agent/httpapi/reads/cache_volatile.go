@@ -88,8 +88,7 @@ func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read) error {
 	}
 	read = read.forAnyServer()
 	err := c.entries.TryLive(ctx, e.Key, func(ctx context.Context) error {
-		const needsNewCall = false
-		_, err := c.loads.Do(ctx, entryID{e.Key, e.Value.rights}, needsNewCall, func() (*cacheEntry, error) {
+		_, err := c.loads.Do(ctx, entryID{e.Key, e.Value.rights}, func() (*cacheEntry, error) {
 			return e, c.askAgain(ctx, e, read)
 		})
 		return err

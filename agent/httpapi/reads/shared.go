@@ -77,8 +77,12 @@ func (s *Sharer) Fetch(ctx context.Context, read Read) (*Answer, error) {
 		return read.Fetch(ctx, read.Req)
 	}
 	for {
-		needsNewCall := minIndex == 0 // a read that does not block must not join a call that has already begun
-		got, err := s.calls.Do(waitCtx, key, needsNewCall, fetch)
+		var got *Answer
+		if minIndex > 0 {
+			got, err = s.calls.Do(waitCtx, key, fetch)
+		} else { // a read that does not block must not join a call that has already begun
+			got, err = s.calls.DoFresh(waitCtx, key, fetch)
+		}
 		switch {
 		case madeOwnCall:
 			return got, err

@@ -203,7 +203,7 @@ func (e *ACLSystem) resolveElsewhere(ctx context.Context, ws state.WatchSet, sec
 func (e *ACLSystem) lookUp(ctx context.Context, secret string) error {
 	exists, err := e.leaderHasToken(ctx, secret)
 	if err == nil && !exists && e.Secondary() {
-		exists, err = e.tokenLookups.Do(ctx, "primary "+secret, joinRunning, func() (bool, error) { return e.awaitTokenFromPrimary(secret) })
+		exists, err = e.tokenLookups.Do(ctx, "primary "+secret, func() (bool, error) { return e.awaitTokenFromPrimary(secret) })
 	}
 	if err == nil && !exists {
 		return wire.ErrACLNotFound
@@ -241,9 +241,6 @@ func (e *ACLSystem) resolveInPrimary(ctx context.Context, secret string) (*acl.C
 	return e.cfg.Settings.Report.Watch(c), nil
 }
 
-// joinRunning is the value for the argument fresh of flight.Group.Do with which a caller accepts the result of a running lookup.
-const joinRunning = false
-
 // newTokenTimeout is how long a follower waits for a new token.
 const newTokenTimeout = 5 * time.Second
 
@@ -252,7 +249,7 @@ const newTokenTimeout = 5 * time.Second
 func (e *ACLSystem) leaderHasToken(ctx context.Context, secret string) (bool, error) {
 	switch {
 	case !e.cfg.Consensus.IsLeader():
-		return e.tokenLookups.Do(ctx, secret, joinRunning, func() (bool, error) { return e.awaitTokenFromLeader(secret) })
+		return e.tokenLookups.Do(ctx, secret, func() (bool, error) { return e.awaitTokenFromLeader(secret) })
 	case !e.cfg.Consensus.ReadyForConsistentReads():
 		return false, wire.ErrNotReady // a new leader may not have applied the entry with the token yet
 	case e.cfg.Consensus.HoldsLease():

@@ -67,7 +67,7 @@ func (e *ACLSystem) rightsAtLeader(ctx context.Context, addr, secret string) (*a
 	if entry := e.callersFromLeader.get(secret); entry != nil && entry.valid(noStore) {
 		return entry.caller, nil
 	}
-	return e.leaderLookups.Do(ctx, secret, joinRunning, func() (*acl.Caller, error) {
+	return e.leaderLookups.Do(ctx, secret, func() (*acl.Caller, error) {
 		cachedUntil := time.Now().Add(leaderRightsTTL)
 		grant, err := e.readGrant(ctx, addr, secret)
 		if err != nil {

@@ -24,7 +24,7 @@ func (e *ACLSystem) lookUpInTurn(ctx context.Context, secret string) error {
 	if !e.needsLookupSlot(ctx) {
 		return e.lookUp(ctx, secret)
 	}
-	_, err := e.queuedLookups.Do(ctx, secret, joinRunning, func() (struct{}, error) {
+	_, err := e.queuedLookups.Do(ctx, secret, func() (struct{}, error) {
 		if err := e.awaitLookupSlot(ctx); err != nil {
 			return struct{}{}, err
 		}

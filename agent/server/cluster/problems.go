@@ -34,8 +34,8 @@ func (e *admin) problemsMethod() call.Method {
 func (e *admin) problems(ctx context.Context, req *wire.DCSpecificRequest, reply *wire.ServerProblems) error {
 	// Concurrent callers share one diagnosis. It does not depend on their rights, and it makes many calls while there
 	// is no leader.
-	const fresh = false // a diagnosis that began before this call is good enough
-	problems, err := e.diagnoses.Do(ctx, struct{}{}, fresh, func() (wire.Problems, error) {
+	// A diagnosis that began before this call is good enough.
+	problems, err := e.diagnoses.Do(ctx, struct{}{}, func() (wire.Problems, error) {
 		found := e.cfg.Operator.Diagnose(ctx)
 		return found, ctx.Err()
 	})

@@ -25,8 +25,8 @@ func (n *Node) VerifyLeader(ctx context.Context) error {
 		return wire.ErrNoLeader
 	}
 	// Concurrent callers share one check, but only a check that began after their own call.
-	const sharedKey, onlyFreshCheck = "", true
-	_, err := n.leaderChecks.Do(ctx, sharedKey, onlyFreshCheck, func() (struct{}, error) { return struct{}{}, n.verifyLeader(ctx) })
+	const sharedKey = ""
+	_, err := n.leaderChecks.DoFresh(ctx, sharedKey, func() (struct{}, error) { return struct{}{}, n.verifyLeader(ctx) })
 	return err
 }
 

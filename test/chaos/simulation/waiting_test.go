@@ -173,8 +173,7 @@ func (c *cluster) countHarm(length time.Duration, disks diskSpeed) {
 	// them and a commit. On slow disks, that chance would decide about more requests than the fault does.
 	var batches flight.Group[*process, bool]
 	write := func(_ context.Context, p *process) bool {
-		const fresh = true
-		ok, _ := batches.Do(p.life, p, fresh, func() (bool, error) { return c.write(p.life, p, input{kind: opPut, key: keys[0]}), nil })
+		ok, _ := batches.DoFresh(p.life, p, func() (bool, error) { return c.write(p.life, p, input{kind: opPut, key: keys[0]}), nil })
 		return ok
 	}
 	var requests sync.WaitGroup
