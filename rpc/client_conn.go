@@ -123,7 +123,7 @@ var errClosedHere = errors.New("this agent has closed the connection: the server
 
 // advise returns the diagnosis of a connection to t, with the fix that suits the cluster.
 func advise(conf *tlsutil.Configurator, t Target, d tlsutil.Diagnosis) tlsutil.Diagnosis {
-	return conf.Advise(d, parseIP(t.Addr), outgoingConn)
+	return conf.Advise(d, parseIP(t.Addr), tlsutil.Outgoing)
 }
 
 // explainDialError returns the error for the caller of a failed dial. It logs the failure, unless no TCP connection could be opened.
@@ -133,7 +133,7 @@ func (p *Pool) explainDialError(t Target, err error) error {
 		p.counters.resolveFault(parseIP(t.Addr), allFaults)
 		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err)}
 	}
-	d := advise(p.cfg.TLS, t, p.cfg.TLS.Diagnose(err, outgoingConn))
+	d := advise(p.cfg.TLS, t, p.cfg.TLS.Diagnose(err, tlsutil.Outgoing))
 	if errors.Is(err, errLateRequest) {
 		d = errLateRequest.Diagnosis
 	}

@@ -137,7 +137,7 @@ func (c *dialledConn) recheck() {
 		return
 	}
 	judge := c.p.cfg.TLS.OpenSince(c.opened)
-	refusal := judge.Recheck(c.tlsState, outgoingConn, c.target.Datacenter)
+	refusal := judge.Recheck(c.tlsState, tlsutil.Outgoing, c.target.Datacenter)
 	if c.alwaysVerifies {
 		refusal = judge.RecheckVerifying(c.tlsState, c.target.Datacenter)
 	}
@@ -204,7 +204,7 @@ func (c *dialledConn) explainEnd(err error) *endError {
 		return &endError{d, err}
 	}
 	if isAlert(err) {
-		return &endError{c.p.cfg.TLS.Diagnose(err, outgoingConn), err}
+		return &endError{c.p.cfg.TLS.Diagnose(err, tlsutil.Outgoing), err}
 	}
 	d := tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}
 	if role := c.p.cfg.TLS.RPC().CertRole; c.protocol == ByteRaft && role != tlsutil.RoleServer {

@@ -40,7 +40,7 @@ func TestAdviceForAHandshakeWithoutAnAnswer(t *testing.T) {
 				dialled := time.Now()
 				time.Sleep(tc.callerIsLate)
 				err := clientHandshake(ctx, tls.Client(near, &tls.Config{ServerName: "server.dc1.consul"}), dialled)
-				advice := (*tlsutil.Configurator)(nil).Diagnose(err, false).String()
+				advice := (*tlsutil.Configurator)(nil).Diagnose(err, tlsutil.Outgoing).String()
 				if !strings.Contains(advice, tc.want) || strings.Contains(advice, tc.not) {
 					t.Errorf("the advice is %q", advice)
 				}

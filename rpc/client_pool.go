@@ -450,7 +450,7 @@ func (p *Pool) Recheck() {
 	}
 	for _, s := range p.openSessions() {
 		switch cs := s.tlsState(); {
-		case p.cfg.TLS.OpenSince(s.opened).Recheck(cs, outgoingConn, s.target.Datacenter) != nil:
+		case p.cfg.TLS.OpenSince(s.opened).Recheck(cs, tlsutil.Outgoing, s.target.Datacenter) != nil:
 			s.drain(p.graceAfterRefusal(cs))
 		case s.settings.DialsLike(p.cfg.TLS.RPC()):
 		case s.tls != nil, p.isForbiddenPlaintext(s):

@@ -265,7 +265,7 @@ func (p *prober) probeTLS(ctx context.Context, prefix []byte, ask func(net.Conn)
 	o, serverSentCert, asksCert := p.overTLS(ctx, tlsutil.ProbeOptions{}, prefix, ask)
 	p.r.AcceptsTLS, p.r.AsksCert, p.r.AcceptsNoCert = serverSentCert, asksCert, o.answered
 	if !serverSentCert {
-		p.r.TLSWhy = p.cfg.TLS.Diagnose(o.err, outgoingConn).String()
+		p.r.TLSWhy = p.cfg.TLS.Diagnose(o.err, tlsutil.Outgoing).String()
 		return o
 	}
 	wasRefused := isAlert(o.err) || hungUp(o.err)
@@ -278,11 +278,11 @@ func (p *prober) probeTLS(ctx context.Context, prefix []byte, ask func(net.Conn)
 	withOurSettings, serverSentCert, _ := p.overTLS(ctx, tlsutil.ProbeOptions{OurVersions: true, PresentCert: true}, prefix, ask)
 	switch {
 	case !serverSentCert:
-		p.r.TLSWhy = p.cfg.TLS.Diagnose(withOurSettings.err, outgoingConn).String()
+		p.r.TLSWhy = p.cfg.TLS.Diagnose(withOurSettings.err, tlsutil.Outgoing).String()
 	case withOurSettings.answered:
 		p.r.CertAccepted = p.r.HaveCert
 	default:
-		p.r.CertWhy = p.cfg.TLS.Diagnose(withOurSettings.err, outgoingConn).String()
+		p.r.CertWhy = p.cfg.TLS.Diagnose(withOurSettings.err, tlsutil.Outgoing).String()
 	}
 	return o
 }

@@ -46,12 +46,12 @@ func (p *prober) judge() {
 	}
 	r.CertificateOK = theirCert.Outgoing == nil
 	if !r.CertificateOK {
-		chainDiag = conf.Diagnose(theirCert.Outgoing, outgoingConn)
+		chainDiag = conf.Diagnose(theirCert.Outgoing, tlsutil.Outgoing)
 		r.CertificateWhy = chainDiag.Reason
 	}
 	r.NameOK = theirCert.Hostname == nil
 	if !r.NameOK {
-		nameDiag = conf.Diagnose(theirCert.Hostname, outgoingConn)
+		nameDiag = conf.Diagnose(theirCert.Hostname, tlsutil.Outgoing)
 		r.NameWhy = nameDiag.Reason
 	}
 	p.judgeUse(chainDiag, nameDiag)
@@ -143,7 +143,7 @@ func (p *prober) judgeSettings(theirCert tlsutil.Judgement) {
 	add := func(setting, end string, seen bool, err error) {
 		v := Verdict{Setting: setting, End: end, Pass: err == nil, Seen: seen}
 		if err != nil {
-			v.Why = conf.Diagnose(err, outgoingConn).Reason
+			v.Why = conf.Diagnose(err, tlsutil.Outgoing).Reason
 		}
 		r.Verdicts = append(r.Verdicts, v)
 	}

@@ -367,7 +367,7 @@ func (s *session) endReason(err error) (reason error, refused bool) {
 	wasClosed := func() bool { return errors.Is(*cause, io.EOF) || s.mux.IsClosed() }
 	switch {
 	case hasAlert:
-		return &endError{advise(s.conf, s.target, s.conf.Diagnose(*cause, outgoingConn)), *cause}, !answered
+		return &endError{advise(s.conf, s.target, s.conf.Diagnose(*cause, tlsutil.Outgoing)), *cause}, !answered
 	case !answered && wasClosed():
 		if s.tls == nil {
 			return &endError{advise(s.conf, s.target, refusedPlaintext), *cause}, false

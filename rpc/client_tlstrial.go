@@ -17,7 +17,7 @@ import (
 func (p *Pool) Try(ctx context.Context, t Target, conf *tlsutil.Configurator) (tlsutil.Diagnosis, error) {
 	tlsConf, err := conf.OutgoingRPC(t.Datacenter)
 	if err != nil {
-		return conf.Diagnose(err, outgoingConn), err
+		return conf.Diagnose(err, tlsutil.Outgoing), err
 	}
 	err = p.pingOnce(ctx, t, tlsConf)
 	if refusesPlaintext := tlsConf == nil && hungUp(err); refusesPlaintext { // fall back to TLS, as Pool.connect does
@@ -31,7 +31,7 @@ func (p *Pool) Try(ctx context.Context, t Target, conf *tlsutil.Configurator) (t
 		return tlsutil.Diagnosis{}, nil
 	}
 	if errors.Is(err, tlsutil.ErrStalled) {
-		return conf.Diagnose(err, outgoingConn), err
+		return conf.Diagnose(err, tlsutil.Outgoing), err
 	}
 	if ctx.Err() != nil {
 		return tlsutil.Diagnosis{Kind: tlsutil.KindTimeout, Reason: "the server did not answer in time"}, err
@@ -39,7 +39,7 @@ func (p *Pool) Try(ctx context.Context, t Target, conf *tlsutil.Configurator) (t
 	if tlsConf != nil && hungUp(err) {
 		return tlsutil.Diagnosis{Kind: tlsutil.KindClosed, Reason: noAnswer}, err
 	}
-	return conf.Diagnose(err, outgoingConn), err
+	return conf.Diagnose(err, tlsutil.Outgoing), err
 }
 
 // Rehearse calls a server over TLS and verifies its certificate and name, whatever the pool's verify settings are. It returns
@@ -76,7 +76,7 @@ func (p *Pool) RehearseFirst(ctx context.Context, servers []Target) error {
 		case err == nil:
 			return nil
 		case !isDialError(err):
-			return fmt.Errorf("TLS with the server %s (%s): %s", t.Name, t.Addr, p.cfg.TLS.Diagnose(err, outgoingConn))
+			return fmt.Errorf("TLS with the server %s (%s): %s", t.Name, t.Addr, p.cfg.TLS.Diagnose(err, tlsutil.Outgoing))
 		}
 	}
 	return errNoneReached

@@ -7,12 +7,6 @@ import (
 	"time"
 )
 
-// These constants name the values of the argument "incoming" of tlsutil.Configurator.Diagnose and Recheck.
-const (
-	incomingConn = true  // the peer has opened the connection
-	outgoingConn = false // this agent has opened the connection
-)
-
 // CloseWrite tells the peer of conn that no more data follows. It returns errors.ErrUnsupported if conn cannot.
 func CloseWrite(conn net.Conn) error {
 	half, ok := conn.(interface{ CloseWrite() error })

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/rpc/wire"
+	"lictor/tlsutil"
 )
 
 // Call is one request while its handler runs. Only the handler's goroutine may use it,
@@ -47,7 +48,7 @@ func (c *Call) StillAccepted() error {
 func (c *Call) recheckPeer() error {
 	sc, s := c.conv.sc, c.conv.sc.s
 	if err := sc.recheck(time.Time{}); err != nil {
-		return s.cfg.TLS.Diagnose(err, incomingConn).Err()
+		return s.cfg.TLS.Diagnose(err, tlsutil.Incoming).Err()
 	}
 	hasLostIdentity := kindOf(&c.Peer) == kindVerified && s.cfg.TLS.Identify(sc.tlsState()).Serial == ""
 	if !hasLostIdentity {

@@ -90,7 +90,7 @@ func (sc *serverConn) recheck(openSince time.Time) error {
 	if sc.joining || sc.s.cfg.TLS == nil {
 		return nil
 	}
-	return sc.s.cfg.TLS.OpenSince(openSince).Recheck(sc.tlsState(), incomingConn, "")
+	return sc.s.cfg.TLS.OpenSince(openSince).Recheck(sc.tlsState(), tlsutil.Incoming, "")
 }
 
 // identify decides who the peer is under the current settings. It runs after the handshake, and again when the settings change.

@@ -25,7 +25,7 @@ func (s *Server) Recheck() {
 		if err == nil {
 			continue
 		}
-		reason := s.cfg.TLS.Diagnose(err, incomingConn).String()
+		reason := s.cfg.TLS.Diagnose(err, tlsutil.Incoming).String()
 		s.log.Info("closing a connection that the new settings do not permit", "from", sc.raw.RemoteAddr(), "reason", reason)
 		if sc.isRaft.Load() {
 			sc.raw.Close()
@@ -59,7 +59,7 @@ func (s *Server) WouldRefuse(conf *tlsutil.Configurator) (tlsPeers, plaintextPee
 	bestRank := map[netip.Addr]int{} // the best rank among the connections of each peer
 	for _, sc := range s.establishedConns() {
 		rank := plaintextRefused
-		if cs := sc.tlsState(); conf.OpenSince(sc.opened).Recheck(cs, incomingConn, "") == nil {
+		if cs := sc.tlsState(); conf.OpenSince(sc.opened).Recheck(cs, tlsutil.Incoming, "") == nil {
 			rank = permitted
 		} else if cs != nil {
 			rank = tlsRefused

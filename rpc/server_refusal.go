@@ -55,7 +55,7 @@ func countRefusal(reason string) {
 func (s *Server) logTLSRefusal(reason string, peer net.Addr, msg string, d tlsutil.Diagnosis, args ...any) {
 	ip := addrIP(peer)
 	name := s.counters.name(ip)
-	d = s.cfg.TLS.Advise(d, ip, incomingConn)
+	d = s.cfg.TLS.Advise(d, ip, tlsutil.Incoming)
 	isPartOfProbe := s.counters.countRefused(ip, name, d)
 	if isPartOfProbe || s.excuseEarlyTLS(ip, name, d) {
 		countRefusal(reason)
@@ -124,13 +124,13 @@ func (s *Server) logHandshakeFailure(sc *serverConn, err error) {
 		return
 	case isTimeout(err) && errors.Is(err, errHandshake):
 		s.logRefusal("timeout", peer, "connection closed", "reason", "no complete TLS handshake within limits.rpc_handshake_timeout",
-			"fix", s.cfg.TLS.Diagnose(err, incomingConn).Fix)
+			"fix", s.cfg.TLS.Diagnose(err, tlsutil.Incoming).Fix)
 		return
 	case isTimeout(err):
 		s.logRefusal("timeout", peer, "connection closed", "reason", "no complete request within limits.rpc_handshake_timeout")
 		return
 	}
-	d := s.cfg.TLS.Diagnose(err, incomingConn)
+	d := s.cfg.TLS.Diagnose(err, tlsutil.Incoming)
 	if d.Kind == tlsutil.KindPlaintext {
 		s.logTLSRefusal("plaintext", peer, d.Reason, d)
 		return
@@ -186,7 +186,7 @@ func (s *Server) allow(peer Peer, method string, allowed wire.Access) error {
 	}
 	name := s.counters.name(peer.IP())
 	d := s.diagnoseRole(fmt.Sprintf("%s may be called by %s", method, allowed), peer)
-	d = s.cfg.TLS.Advise(d, peer.IP(), incomingConn)
+	d = s.cfg.TLS.Advise(d, peer.IP(), tlsutil.Incoming)
 	s.counters.recordFault(peer.IP(), name, d)
 	s.logDiagnosis("access", peer.Addr, name, "call refused", d, "method", method, "peer", peer.String(), "allowed", allowed.String())
 	return fmt.Errorf("%w: %s may be called by %s, and this connection is %s", wire.ErrPermissionDenied, method, allowed, peer.Classes())

@@ -50,14 +50,13 @@ func (s Setup) Advice(lacking Side, byHand string) string {
 // UseSetup tells Advise how to find the setup that applies between this agent and a peer. Without it, that is SetupByHand.
 func (c *Configurator) UseSetup(setupWith func(peer netip.Addr) Setup) { c.setupWith.Store(&setupWith) }
 
-// Advise returns the diagnosis of a connection of internal RPC, with the fix that suits the cluster. incoming is set if the peer
-// opened the connection. c may be nil.
-func (c *Configurator) Advise(d Diagnosis, peer netip.Addr, incoming bool) Diagnosis {
+// Advise returns the diagnosis of a connection of internal RPC, with the fix that suits the cluster. c may be nil.
+func (c *Configurator) Advise(d Diagnosis, peer netip.Addr, dir Direction) Diagnosis {
 	if c == nil {
 		return d
 	}
 	setupWith, cert := c.setupWith.Load(), c.state.Load().rpc.cert
-	lacking := lackingSide(d, incoming, cert != nil)
+	lacking := lackingSide(d, dir == Incoming, cert != nil)
 	if setupWith == nil || lacking == SideNone {
 		return d
 	}

@@ -27,7 +27,7 @@ func TestFollowingAdviceAboutPeers(t *testing.T) {
 		in := &tls.Config{Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert}
 		peer(in)
 		if _, _, serverErr, err := handshake(t, in, out); err != nil {
-			return caller.Diagnose(err, false).Err()
+			return caller.Diagnose(err, Outgoing).Err()
 		} else if serverErr != nil {
 			t.Fatal(serverErr)
 		}
@@ -98,7 +98,7 @@ func TestFollowingAdviceAboutPeers(t *testing.T) {
 			if err == nil {
 				t.Fatal("the attempt has succeeded")
 			}
-			if d := mustNew(t, strict(client)).Diagnose(err, false); !strings.Contains(d.Fix, row.advice) {
+			if d := mustNew(t, strict(client)).Diagnose(err, Outgoing); !strings.Contains(d.Fix, row.advice) {
 				t.Errorf("got %s, want the advice %q", d, row.advice)
 			}
 			if err := row.attempt(t, true); err != nil {

@@ -58,7 +58,7 @@ func TestAdviceSuitsTheCluster(t *testing.T) {
 		c := mustNew(t, rpcConfig(ca.Cert, state.cert, false, true, false))
 		c.UseSetup(func(netip.Addr) Setup { return state.setup })
 		advise := func(err error, incoming bool) Diagnosis {
-			return c.Advise(c.Diagnose(err, incoming), netip.Addr{}, incoming)
+			return c.Advise(c.Diagnose(err, Direction(incoming)), netip.Addr{}, Direction(incoming))
 		}
 		for _, err := range failures {
 			for _, d := range []Diagnosis{advise(err, true), advise(err, false)} {
@@ -91,7 +91,7 @@ func TestOnlyTheCAOfAnotherDatacenterIsToBeTrusted(t *testing.T) {
 	for dc, want := range map[string]string{"dc1": "a certificate from the cluster's CA", "dc2": "add it to ca_file"} {
 		chain, _ := ParseCertificates(mustIssue(t, mustCA(t), RoleServer, dc).Cert)
 		err := &tls.CertificateVerificationError{UnverifiedCertificates: chain, Err: x509.UnknownAuthorityError{}}
-		if d := c.Diagnose(err, false); !strings.Contains(d.Fix, want) {
+		if d := c.Diagnose(err, Outgoing); !strings.Contains(d.Fix, want) {
 			t.Errorf("%s: %s", dc, d)
 		}
 	}
@@ -123,7 +123,7 @@ func TestJudgeMemberAPI(t *testing.T) {
 		"another cluster": {issuedByCluster(t, mustCA(t), false), false},
 	} {
 		chain, _ := ParseCertificates(row.cert.Cert)
-		if err := c.JudgeMemberAPI(chain); (err == nil) != row.passes || err != nil && c.Diagnose(err, false).Fix == "" {
+		if err := c.JudgeMemberAPI(chain); (err == nil) != row.passes || err != nil && c.Diagnose(err, Outgoing).Fix == "" {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

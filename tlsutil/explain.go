@@ -101,15 +101,23 @@ var ErrStalled = errors.New(stalledHandshake.String())
 // chosen a part of that text.
 const maxReason = 300
 
+// Direction says which end has opened a connection.
+type Direction bool
+
+// The directions.
+const (
+	Incoming Direction = true  // the peer has opened the connection
+	Outgoing Direction = false // this agent has opened the connection
+)
+
 // Diagnose explains why a connection of internal RPC failed with err, which must not be
-// nil. incoming is set if the peer opened the connection. c may be nil for an agent without
-// TLS.
-func (c *Configurator) Diagnose(err error, incoming bool) Diagnosis {
+// nil. c may be nil for an agent without TLS.
+func (c *Configurator) Diagnose(err error, dir Direction) Diagnosis {
 	if c == nil {
-		return diagnoser{now: time.Now(), incoming: incoming}.diagnose(err)
+		return diagnoser{now: time.Now(), incoming: dir == Incoming}.diagnose(err)
 	}
 	st := c.state.Load()
-	return diagnoser{now: st.rpc.now(), incoming: incoming, agentState: st, m: st.rpc}.diagnose(err)
+	return diagnoser{now: st.rpc.now(), incoming: dir == Incoming, agentState: st, m: st.rpc}.diagnose(err)
 }
 
 // DiagnoseHTTPS explains why a connection to the HTTPS API failed. The peers of that API

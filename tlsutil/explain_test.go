@@ -17,7 +17,7 @@ func TestAdviceForAPeerWithoutACertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, _, refusal, _ := handshake(t, server, &tls.Config{InsecureSkipVerify: true})
-	if d := c.Diagnose(refusal, true); d.Kind != KindNoCert || !strings.Contains(d.Fix, "cert_file") {
+	if d := c.Diagnose(refusal, Incoming); d.Kind != KindNoCert || !strings.Contains(d.Fix, "cert_file") {
 		t.Errorf("RPC: %+v", d)
 	}
 	if d := c.DiagnoseHTTPS(refusal); d.Kind != KindNoCert || !strings.Contains(d.Fix, "-client-cert") {
@@ -29,10 +29,10 @@ func TestAdviceForAPeerWithoutACertificate(t *testing.T) {
 func TestAdviceForAClosedConnection(t *testing.T) {
 	c := mustNew(t, rpcConfig(mustCA(t).Cert, nil, false, true, false))
 	for _, err := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.EPIPE} {
-		if d := c.Diagnose(err, true); d.Kind != KindClosed || d.Fix != "" {
+		if d := c.Diagnose(err, Incoming); d.Kind != KindClosed || d.Fix != "" {
 			t.Errorf("incoming, %v: %+v", err, d)
 		}
-		if d := c.Diagnose(err, false); d.Kind != KindClosed || !strings.Contains(d.Fix, "cert_file") {
+		if d := c.Diagnose(err, Outgoing); d.Kind != KindClosed || !strings.Contains(d.Fix, "cert_file") {
 			t.Errorf("outgoing, %v: %+v", err, d)
 		}
 	}
@@ -49,11 +49,11 @@ func TestReasonForAnOldTLSVersion(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, _, refusal, _ := handshake(t, server, &tls.Config{InsecureSkipVerify: true, MaxVersion: tls.VersionTLS12})
-	if d := c.Diagnose(refusal, true); d.Kind != KindVersion || !strings.Contains(d.Reason, "tls_min_version, which is TLS 1.3") {
+	if d := c.Diagnose(refusal, Incoming); d.Kind != KindVersion || !strings.Contains(d.Reason, "tls_min_version, which is TLS 1.3") {
 		t.Fatalf("with TLS settings: %+v", d)
 	}
 	var withoutTLS *Configurator
-	if d := withoutTLS.Diagnose(refusal, true); d.Kind != KindVersion || strings.Contains(d.Reason, "which is") {
+	if d := withoutTLS.Diagnose(refusal, Incoming); d.Kind != KindVersion || strings.Contains(d.Reason, "which is") {
 		t.Errorf("without TLS settings: %+v", d)
 	}
 }

@@ -55,8 +55,8 @@ func (v verifier) admit(g gate, cs *tls.ConnectionState) error {
 
 // Recheck returns an error if the current settings would refuse a new connection like one that is already open. dc is the datacenter of
 // the server, for an outgoing connection. cs is nil for a plaintext connection. It refuses an expired certificate: see OpenSince.
-func (c *Configurator) Recheck(cs *tls.ConnectionState, incoming bool, dc string) error {
-	return c.OpenSince(time.Time{}).Recheck(cs, incoming, dc)
+func (c *Configurator) Recheck(cs *tls.ConnectionState, dir Direction, dc string) error {
+	return c.OpenSince(time.Time{}).Recheck(cs, dir, dc)
 }
 
 // RecheckVerifying is like Recheck, for a connection that was dialed with VerifyingRPC.

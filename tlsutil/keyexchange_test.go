@@ -142,14 +142,14 @@ func TestCurvesChange(t *testing.T) {
 		t.Fatal(serverErr, clientErr)
 	}
 	open := conn.ConnectionState()
-	if err := server.Update(with("P-256,P-384")); err != nil || server.Recheck(&open, true, "") != nil {
-		t.Fatal(err, server.Recheck(&open, true, ""))
+	if err := server.Update(with("P-256,P-384")); err != nil || server.Recheck(&open, Incoming, "") != nil {
+		t.Fatal(err, server.Recheck(&open, Incoming, ""))
 	}
 	if err := server.Update(with("P-384")); err != nil {
 		t.Fatal(err)
 	}
 	for _, incoming := range []bool{true, false} {
-		if err := server.Recheck(&open, incoming, "dc1"); err == nil || err.Error() != "the connection uses the key exchange P-256, but tls_ecdh_curves is now P-384" {
+		if err := server.Recheck(&open, Direction(incoming), "dc1"); err == nil || err.Error() != "the connection uses the key exchange P-256, but tls_ecdh_curves is now P-384" {
 			t.Errorf("an open connection: %v", err)
 		}
 	}
@@ -158,7 +158,7 @@ func TestCurvesChange(t *testing.T) {
 		if serverErr == nil || clientErr == nil {
 			t.Fatal(serverErr, clientErr)
 		}
-		for _, d := range []Diagnosis{server.Diagnose(serverErr, true), client.Diagnose(clientErr, false)} {
+		for _, d := range []Diagnosis{server.Diagnose(serverErr, Incoming), client.Diagnose(clientErr, Outgoing)} {
 			if d.Kind != KindVersion || !strings.Contains(d.Fix, "tls_ecdh_curves") {
 				t.Errorf("%s: %s", tls.VersionName(out.MaxVersion), d)
 			}

@@ -154,7 +154,7 @@ func TestEveryReportNamesTheLinkThatExpires(t *testing.T) {
 			if refusal == nil {
 				t.Fatal("it still works after that date")
 			}
-			if d := later.Diagnose(refusal, false); row.link != LinkOwn && !strings.HasSuffix(d.Fix, row.link.Advice(false)) {
+			if d := later.Diagnose(refusal, Outgoing); row.link != LinkOwn && !strings.HasSuffix(d.Fix, row.link.Advice(false)) {
 				t.Errorf("the refusal: %s", d)
 			}
 		})

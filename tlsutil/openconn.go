@@ -26,9 +26,9 @@ func (o OpenConn) verifier() verifier {
 }
 
 // Recheck is like Configurator.Recheck.
-func (o OpenConn) Recheck(cs *tls.ConnectionState, incoming bool, dc string) error {
+func (o OpenConn) Recheck(cs *tls.ConnectionState, dir Direction, dc string) error {
 	v := o.verifier()
-	if incoming {
+	if dir == Incoming {
 		return v.recheck(v.st.incomingRPCGate(), cs)
 	}
 	return v.recheck(v.st.outgoingRPCGate(dc), cs)

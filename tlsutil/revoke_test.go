@@ -57,7 +57,7 @@ func TestRevokedCertificateIsRefusedEverywhere(t *testing.T) {
 	}
 
 	open := try(false)
-	if err := strict.Recheck(&open, true, ""); err != nil || strict.RecheckHTTPS(&open) != nil || strict.Identify(&open).Role != RoleServer {
+	if err := strict.Recheck(&open, Incoming, ""); err != nil || strict.RecheckHTTPS(&open) != nil || strict.Identify(&open).Role != RoleServer {
 		t.Fatalf("before the revocation: %v, %v", err, strict.Identify(&open))
 	}
 	for _, c := range []*Configurator{plain, encrypts, strict} {
@@ -65,7 +65,7 @@ func TestRevokedCertificateIsRefusedEverywhere(t *testing.T) {
 	}
 	try(true)
 	for _, c := range []*Configurator{plain, encrypts, strict} {
-		if c.Recheck(&open, true, "") == nil || c.Recheck(&open, false, "dc1") == nil || c.RecheckHTTPS(&open) == nil {
+		if c.Recheck(&open, Incoming, "") == nil || c.Recheck(&open, Outgoing, "dc1") == nil || c.RecheckHTTPS(&open) == nil {
 			t.Error("an open connection may stay")
 		}
 		if id := c.Identify(&open); id.Role != RoleNone {

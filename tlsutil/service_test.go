@@ -127,7 +127,7 @@ func TestOnlyCertificatesOfAgentsAreForAgents(t *testing.T) {
 		}
 		server, _, _, _ := handshake(t, in, out)
 		cs := server.ConnectionState()
-		if c.Recheck(&cs, true, "") == nil || c.RecheckHTTPS(&cs) == nil || c.Identify(&cs).Serial != "" {
+		if c.Recheck(&cs, Incoming, "") == nil || c.RecheckHTTPS(&cs) == nil || c.Identify(&cs).Serial != "" {
 			t.Errorf("%s: accepted", name)
 		}
 		if _, err := c.IdentifyMember(cs.PeerCertificates, 0); err == nil {
@@ -166,7 +166,7 @@ func TestAcceptClients(t *testing.T) {
 		}
 		server, _, err, _ := handshake(t, in, out)
 		cs := server.ConnectionState()
-		if err != nil || c.Recheck(&cs, true, "") != nil {
+		if err != nil || c.Recheck(&cs, Incoming, "") != nil {
 			return RoleNone, false
 		}
 		if by == cluster && c.RecheckHTTPS(&cs) == nil {
@@ -227,7 +227,7 @@ func TestOpenCertificateIsForRPCOnly(t *testing.T) {
 		t.Fatal(serverErr, clientErr)
 	}
 	cs := server.ConnectionState()
-	if err := c.Recheck(&cs, true, ""); err != nil || c.Identify(&cs).Role != RoleClient {
+	if err := c.Recheck(&cs, Incoming, ""); err != nil || c.Identify(&cs).Role != RoleClient {
 		t.Errorf("RPC: %v, %s", err, c.Identify(&cs))
 	}
 	if c.RecheckHTTPS(&cs) == nil {

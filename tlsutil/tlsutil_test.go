@@ -212,12 +212,12 @@ func TestRecheckWhenCertificatesExpire(t *testing.T) {
 		cs := conn.ConnectionState()
 		for after, valid := range map[time.Duration]bool{59 * time.Minute: true, 61 * time.Minute: false} {
 			now = begun.Add(after)
-			if err := server.Recheck(&cs, true, ""); (err == nil) != valid || (server.Identify(&cs).Role == RoleClient) != valid {
+			if err := server.Recheck(&cs, Incoming, ""); (err == nil) != valid || (server.Identify(&cs).Role == RoleClient) != valid {
 				t.Errorf("%s, after %s: %v, %s", name, after, err, server.Identify(&cs))
 			}
 			now = begun.Add(3 * time.Hour) // both have expired
 			open := server.OpenSince(begun.Add(after))
-			if err := open.Recheck(&cs, true, ""); (err == nil) != valid || (open.Identify(&cs).Role == RoleClient) != valid {
+			if err := open.Recheck(&cs, Incoming, ""); (err == nil) != valid || (open.Identify(&cs).Role == RoleClient) != valid {
 				t.Errorf("%s, opened after %s: %v, %s", name, after, err, open.Identify(&cs))
 			}
 		}
@@ -263,7 +263,7 @@ func TestVerifyMatrix(t *testing.T) {
 			if cerr == nil {
 				continue
 			}
-			if d := c.Diagnose(cerr, false); !strings.Contains(d.String(), row.why) {
+			if d := c.Diagnose(cerr, Outgoing); !strings.Contains(d.String(), row.why) {
 				t.Errorf("flags %d, %s: explained as %q", n, what, d)
 			}
 		}
@@ -284,21 +284,21 @@ func TestReload(t *testing.T) {
 		t.Fatal(serr, cerr)
 	}
 	cs := s.ConnectionState()
-	if err := server.Recheck(&cs, true, ""); err != nil {
+	if err := server.Recheck(&cs, Incoming, ""); err != nil {
 		t.Errorf("before the change: %v", err)
 	}
-	if err := server.Recheck(nil, true, ""); err == nil {
+	if err := server.Recheck(nil, Incoming, ""); err == nil {
 		t.Error("plaintext passes with verify_incoming")
 	}
 	bad := rpcConfig(next.Cert, mustIssue(t, old, RoleServer, "dc1"), true, true, true)
 	bad.Server = true
-	if err := server.Update(bad); err == nil || server.Recheck(&cs, true, "") != nil {
+	if err := server.Update(bad); err == nil || server.Recheck(&cs, Incoming, "") != nil {
 		t.Errorf("a certificate of another CA was taken over: %v", err)
 	}
 	if err := server.Update(rpcConfig(next.Cert, mustIssue(t, next, RoleServer, "dc1"), true, true, true)); err != nil {
 		t.Fatal(err)
 	}
-	if server.Recheck(&cs, true, "") == nil || server.Identify(&cs).Role != RoleNone {
+	if server.Recheck(&cs, Incoming, "") == nil || server.Identify(&cs).Role != RoleNone {
 		t.Error("a client of the old CA still counts")
 	}
 	// A listener that was created before the change uses the new CA. It refuses a client of
@@ -562,17 +562,17 @@ func TestRecheckOfTheVersion(t *testing.T) {
 	cfg.HTTPS = cfg.InternalRPC
 	c := mustNew(t, cfg)
 	old := &tls.ConnectionState{Version: tls.VersionTLS12}
-	if err := errors.Join(c.Recheck(old, true, ""), c.RecheckHTTPS(old)); err != nil {
+	if err := errors.Join(c.Recheck(old, Incoming, ""), c.RecheckHTTPS(old)); err != nil {
 		t.Fatal(err)
 	}
 	cfg.InternalRPC.MinVersion, cfg.HTTPS.MinVersion = "TLSv1_3", "TLSv1_3"
 	if err := c.Update(cfg); err != nil {
 		t.Fatal(err)
 	}
-	if c.Recheck(old, true, "") == nil || c.RecheckHTTPS(old) == nil {
+	if c.Recheck(old, Incoming, "") == nil || c.RecheckHTTPS(old) == nil {
 		t.Error("a connection of TLS 1.2 may stay")
 	}
-	if err := errors.Join(c.Recheck(nil, true, ""), c.Recheck(&tls.ConnectionState{Version: tls.VersionTLS13}, true, "")); err != nil {
+	if err := errors.Join(c.Recheck(nil, Incoming, ""), c.Recheck(&tls.ConnectionState{Version: tls.VersionTLS13}, Incoming, "")); err != nil {
 		t.Error(err)
 	}
 }
@@ -589,7 +589,7 @@ func TestRecheckOfTheName(t *testing.T) {
 		}
 		open := &tls.ConnectionState{Version: tls.VersionTLS13, PeerCertificates: certs}
 		c := mustNew(t, rpcConfig(ca.Cert, own, true, true, false))
-		if err := c.Recheck(open, false, "dc1"); err != nil {
+		if err := c.Recheck(open, Outgoing, "dc1"); err != nil {
 			t.Errorf("%s, without verify_server_hostname: %v", role, err)
 		}
 		if j := c.Judge(certs, false, ServerName("dc1", "consul")); j.Outgoing != nil || (j.Hostname == nil) != stays {
@@ -598,7 +598,7 @@ func TestRecheckOfTheName(t *testing.T) {
 		if err := c.Update(rpcConfig(ca.Cert, own, true, true, true)); err != nil {
 			t.Fatal(err)
 		}
-		if err := c.Recheck(open, false, "dc1"); (err == nil) != stays {
+		if err := c.Recheck(open, Outgoing, "dc1"); (err == nil) != stays {
 			t.Errorf("%s, with verify_server_hostname: %v", role, err)
 		}
 	}

@@ -134,11 +134,11 @@ func TestSignaturesAreCheckedOnce(t *testing.T) {
 		cs, err := holders[name].call(t, c.IncomingRPC)
 		must(t, err)
 		cs.PeerCertificates[0].Signature = nil
-		if err, id := c.Recheck(cs, true, ""), c.Identify(cs); err != nil || id.Role != want {
+		if err, id := c.Recheck(cs, Incoming, ""), c.Identify(cs); err != nil || id.Role != want {
 			t.Errorf("%s: %v, %s", name, err, id)
 		}
 		cs.VerifiedChains = nil
-		if c.Recheck(cs, true, "") == nil {
+		if c.Recheck(cs, Incoming, "") == nil {
 			t.Errorf("%s: the damage does not show", name)
 		}
 	}
@@ -358,7 +358,7 @@ func (p testPKI) doors(t *testing.T) map[string]map[string]door {
 		return &tls.ConnectionState{Version: tls.VersionTLS13, PeerCertificates: h.chain}
 	}
 	recheck := func(c *Configurator, incoming bool, dc string) door {
-		return func(_ *testing.T, h holder) string { return reasonOf(c.Recheck(open(h), incoming, dc)) }
+		return func(_ *testing.T, h holder) string { return reasonOf(c.Recheck(open(h), Direction(incoming), dc)) }
 	}
 	recheckHTTPS := func(c *Configurator) door {
 		return func(_ *testing.T, h holder) string { return reasonOf(c.RecheckHTTPS(open(h))) }
