@@ -3,6 +3,7 @@ package textfile
 import (
 	"bytes"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"regexp"
@@ -39,12 +40,12 @@ func Unmarshal(name string, b []byte, v any) error {
 		if m := JSONMistake(text); m != nil {
 			return m.In(name, "JSON")
 		}
-		if key, offset := repeatedKey(text); offset > 0 {
-			return fmt.Errorf("%s:%d: key %.128q is written twice in one object: remove one", name, lineAt(text, offset), key)
+		if err := checkUniqueKeys(name, text); err != nil {
+			return err
 		}
-		var wrongType *json.UnmarshalTypeError
-		switch err := json.Unmarshal(text, v); {
-		case errors.As(err, &wrongType):
+		err := json.Unmarshal(text, v)
+		switch wrongType, isWrongType := errors.AsType[*json.UnmarshalTypeError](err); {
+		case isWrongType:
 			subject := "the document"
 			if wrongType.Field != "" {
 				subject = fmt.Sprintf("key %.128q", wrongType.Field)
@@ -58,30 +59,14 @@ func Unmarshal(name string, b []byte, v any) error {
 	})
 }
 
-// repeatedKey returns the first duplicate key in a valid JSON text, and the offset of the key's end. The offset is 0 if
-// there is no duplicate.
-func repeatedKey(text []byte) (key string, offset int) {
-	dec := json.NewDecoder(bytes.NewReader(text))
-	dec.UseNumber()
-	var objects []map[string]bool // the keys of each open object
-	for {
-		tok, err := dec.Token()
-		if err != nil {
-			return "", 0
-		}
-		end := int(dec.InputOffset())
-		switch key, isString := tok.(string); {
-		case tok == json.Delim('{'):
-			objects = append(objects, map[string]bool{})
-		case tok == json.Delim('}'):
-			objects = objects[:len(objects)-1]
-		case !isString || !bytes.HasPrefix(bytes.TrimSpace(text[end:]), []byte(":")): // the token is no key
-		case objects[len(objects)-1][key]:
-			return key, end
-		default:
-			objects[len(objects)-1][key] = true
-		}
+// checkUniqueKeys returns an error for the first key that an object has twice. text must be valid JSON.
+func checkUniqueKeys(name string, text []byte) error {
+	_, err := jsontext.NewDecoder(bytes.NewReader(text), jsontext.AllowInvalidUTF8(true)).ReadValue()
+	if syntax, ok := errors.AsType[*jsontext.SyntacticError](err); ok && errors.Is(err, jsontext.ErrDuplicateName) {
+		return fmt.Errorf("%s:%d: key %.128q is written twice in one object: remove one",
+			name, lineAt(text, int(syntax.ByteOffset)), syntax.JSONPointer.LastToken())
 	}
+	return nil
 }
 
 // IsJSON reports whether a text that may be HCL or JSON is meant as JSON. No HCL document begins with a brace.

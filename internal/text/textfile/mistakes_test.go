@@ -66,6 +66,8 @@ func TestHCLMistakes(t *testing.T) {
 	})
 }
 
+// jsontext promises only that an error is at or after its offset. We rely on the exact offset: that of the wrong character, or of the
+// backslash of a wrong escape.
 func TestJSONMistakes(t *testing.T) {
 	checkMistakes(t, textfile.JSONMistake, map[string]string{
 		"{\"a\": {\n\"b\": \"}\"}":  "1:1 this { has no closing brace",
@@ -94,6 +96,13 @@ func TestJSONMistakes(t *testing.T) {
 		`{"a": 10.0.0.1}`:           "1:11 a value needs double quotes",
 		`{"a": {{ hush }}}`:         "1:8 {{ looks like a template",
 		`{"a": 1; "b": 2}`:          "1:8 a semicolon",
+		`{"a": "C:\users\hush"}`:    "1:11 a backslash",
+		`{"a": "hush\`:              "1:13 a string has no closing quote",
+		`{"a": tru}`:                "1:10 a value needs double quotes",
+		`{"a": 1.}`:                 "1:9 a value needs double quotes",
+		`{"a"`:                      "1:1 this { has no closing brace",
+		" \n":                       "2:1 the text is empty",
+		strings.Repeat("[", 10001):  "1:10001 objects and lists are nested too deeply",
 	})
 }
 
