@@ -21,7 +21,7 @@ export CGO_ENABLED GOFLAGS
 # The compiler and the linker need less CPU if they collect garbage less often. Tests and their agents keep Go's default.
 FAST_TOOLS = -toolexec 'env GOGC=400'
 
-.PHONY: all build run test race lint vulnerabilities docs clean help
+.PHONY: all build run test test-agents race lint vulnerabilities docs clean help
 
 all: build
 
@@ -42,20 +42,32 @@ run: build
 PKG ?= ./...
 RUN ?= .
 
-# All tests start the program that is built once, before them. Most of them wait half of the time,
+# The tests in test/ start the program that is built once, before them. Most of them wait half of the time,
 # so more packages are tested at once than there are processors, and those that take longest start
 # first. The vet checks of go test are left to lint. The seeds of the fuzz targets run as tests.
-# Go's cache of results is off, because it does not see the programs that a test starts.
+# TESTS does not use Go's cache of results, which does not see all programs that a test starts.
 # A test program with the race detector sleeps before it ends, by default for a second.
 LONGEST = ./test/encryption ./test/encryption/identity ./test/encryption/upshift ./test/access ./test/operations ./test/hostile \
           ./test/encryption/histories ./test/advice ./test/upgrade ./test/chaos ./test/api ./test/api/module ./test/api/dns
 ALL      = $(if $(filter ./...,$(PKG)),$(LONGEST)) $(PKG)
-TESTS    = $(GO) test $(FAST_TOOLS) -json -vet=off -count 1 -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
+CACHED_TESTS = $(GO) test $(FAST_TOOLS) -json -vet=off -timeout 30m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1))
+TESTS    = $(CACHED_TESTS) -count 1
 PROGRESS = GORACE=atexit_sleep_ms=20 GO='$(GO)' sh test/run.sh
 # go test -v for a stage of test-all, which learns from test/run.sh which tests have run.
 VERBOSE_TESTS = $(PROGRESS) -v $(GO) test -json
 
-## test: runs all but the long tests, or all of one package: PKG=./gossip RUN=TestJoin
+# $(call packages_without,PATTERNS,PATTERNS) lists the packages of the first patterns that the second do not match.
+list_packages    = $(patsubst lictor%,.%,$(shell $(GO) list $1))
+packages_without = $(filter-out $(call list_packages,$2),$(call list_packages,$1))
+
+# One test with whole agents for each subject, and the packages that have them.
+STORIES = ^(TestAgentsUseTokens|TestAdviceForDataDir|TestClientLibrary|TestThreeServersThroughAClient|TestPages|TestCutOffLeaderGivesWay|TestClusterFromNothing|TestThreeRounds|TestStolenCertificates|TestThreeServersFromFiles|TestTakeOverAClusterOfConsul)$$
+STORY_PACKAGES = ./test/encryption/upshift ./test/encryption/identity ./test/chaos ./test/access ./test/operations ./test/hostile \
+                 ./test/upgrade ./test/api ./test/api/dns ./test/api/pages ./test/advice
+# Each test of these packages is long, or needs Consul or the last release. With -short, linking them would only cost time.
+WITHOUT_SHORT_TESTS = ./test/api/module ./test/upgrade/promise ./test/harness/load ./test/consul/curves ./test/consul/routes
+
+## test: tests the program's packages, and each subject once with whole agents; or all of one package: PKG=./gossip RUN=TestJoin
 test:
 	@echo "Building the program and its tests. A first build takes a few minutes."
 	@$(MAKE) --no-print-directory build
@@ -63,8 +75,14 @@ ifeq ($(filter ./...,$(PKG)),)
 	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -run '$(RUN)' $(PKG)
 else
 	@echo "The tests run without the race detector, which needs a C compiler. make race runs them with it."
-	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -short $(ALL)
+	@$(PROGRESS) $(CACHED_TESTS) -short $(call packages_without,./...,./test/...)
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -short -run '$(STORIES)' $(STORY_PACKAGES)
 endif
+
+## test-agents: runs the other tests with whole agents, except the long ones
+test-agents: build
+	@LICTOR_TEST_BIN=$(CURDIR)/bin $(PROGRESS) $(TESTS) -short -skip '$(STORIES)' \
+	  $(filter-out $(WITHOUT_SHORT_TESTS),$(LONGEST) $(call list_packages,./test/...))
 
 ## race: runs all tests with the race detector, or those of PKG
 # The detector is in the tests, and in all agents that they start. It tests one package at a time: with the detector, the

@@ -67,6 +67,26 @@ func TestMakefileFindsItsTests(t *testing.T) {
 	}
 }
 
+// make test-agents skips the stories by their names, in all packages. A namesake in another package would run in neither target.
+func TestStoriesHaveNoNamesakes(t *testing.T) {
+	makefile := readMakefile(t)
+	isStory, storyPackages := regexp.MustCompile(valueOf(t, makefile, "STORIES")[0]).MatchString, valueOf(t, makefile, "STORY_PACKAGES")
+	err := fs.WalkDir(os.DirFS(".."), "test", func(dir string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.IsDir() || slices.Contains(storyPackages, "./"+dir) {
+			return err
+		}
+		for _, name := range findInTests(t, dir, testFunction) {
+			if isStory(name) {
+				t.Errorf("%s in %s has the name of a story in the Makefile: rename it", name, dir)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}
+
 func TestHelpHasEachTarget(t *testing.T) {
 	makefile := readMakefile(t)
 	names := func(expr *regexp.Regexp) (found []string) {
@@ -84,18 +104,21 @@ func TestHelpHasEachTarget(t *testing.T) {
 // piecesOf returns the stages of each piece.
 func piecesOf(t *testing.T, makefile string) map[string][]string {
 	t.Helper()
-	value := func(variable string) []string {
-		match := regexp.MustCompile(`(?m)^` + variable + ` += (.+)$`).FindStringSubmatch(makefile)
-		if match == nil {
-			t.Fatalf("the makefiles do not set %s", variable)
-		}
-		return strings.Fields(match[1])
-	}
 	pieces := map[string][]string{}
-	for _, piece := range value("PIECES") {
-		pieces[piece] = value(piece + "_STAGES")
+	for _, piece := range valueOf(t, makefile, "PIECES") {
+		pieces[piece] = valueOf(t, makefile, piece+"_STAGES")
 	}
 	return pieces
+}
+
+// valueOf returns the words of a variable.
+func valueOf(t *testing.T, makefile, variable string) []string {
+	t.Helper()
+	match := regexp.MustCompile(`(?m)^` + variable + ` += (.+)$`).FindStringSubmatch(makefile)
+	if match == nil {
+		t.Fatalf("the makefiles do not set %s", variable)
+	}
+	return strings.Fields(match[1])
 }
 
 // make succeeds for a phony target without a recipe, so a stage that has lost its recipe would pass. So would one whose tests all

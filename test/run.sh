@@ -21,11 +21,13 @@ running() { test -d "$tmp" && kill -0 $$; }
 
 # Servers sync each write, and wait long for a disk that they share with dozens of others. In a container, /dev/shm is often too small, or
 # cannot hold programs. The folder's name is short, because the path of a Unix socket has at most 107 bytes.
+# The name is the same in each run in this checkout, unless another run has taken it: Go reuses a test's result only with the same TMPDIR.
 use_memory() {
 	needed_kib=$((4 * 1024 * 1024))
 	free_kib=$(df -Pk /dev/shm | awk 'NR == 2 { print $4 }')
 	[ "${free_kib:-0}" -ge "$needed_kib" ] || return
-	memory=$(mktemp -d /dev/shm/XXXXXX) || return
+	usual=/dev/shm/$(pwd | cksum | cut -c 1-6)
+	if mkdir "$usual"; then memory=$usual; else memory=$(mktemp -d /dev/shm/XXXXXX) || return; fi
 	chmod 755 "$memory" # some tests run programs as another user
 	echo '#!/bin/sh' >"$memory/probe" && chmod +x "$memory/probe" && "$memory/probe" && export TMPDIR="$memory"
 }
@@ -99,11 +101,12 @@ cat "$tmp"/*.json >"$tmp/all"
 mkdir -p bin
 awk -f "$here/events.awk" "$tmp/all" >"$tmp/results" && has_run=yes || has_run=no
 cat "$tmp/results" >>"${LICTOR_TEST_RESULTS:-/dev/null}"
-sed -n 's/^skip //p' "$tmp/results" >bin/skipped.txt
+sed -n 's/^skip //p' "$tmp/results" >"$tmp/skipped"
 if [ "$passed" = "$runs" ] && [ "$has_run" = no ]; then
-	cat bin/skipped.txt
+	cat "$tmp/skipped"
 	echo "SKIPPED: no test has run in: $*"
-elif [ -s bin/skipped.txt ]; then
+elif [ -s "$tmp/skipped" ]; then
+	cp "$tmp/skipped" bin/skipped.txt
 	echo "bin/skipped.txt lists the skipped tests, each with its reason or with the target that runs it."
 fi
 

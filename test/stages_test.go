@@ -16,7 +16,7 @@ import (
 func runWithFakeMake(t *testing.T, failing, script string, args ...string) (output string, status int) {
 	t.Helper()
 	fake := "for target; do :; done\necho made $target\ntest $target != " + failing
-	return runWithFakes(t, map[string]string{"make": fake}, script, args...)
+	return runWithFakes(t, map[string]string{"make": fake, "go": ""}, script, args...)
 }
 
 // runWithFakes runs a script of the repository in an empty folder. fakes has shell scripts that replace programs, by their names.
@@ -42,7 +42,7 @@ func runWithFakes(t *testing.T, fakes map[string]string, script string, args ...
 }
 
 func TestStatusOfCINamesTheStep(t *testing.T) {
-	steps := []string{"build", "lint", "test", "test-secure", "PLATFORMS=linux/amd64", "cross-short"} // last arguments of make
+	steps := []string{"build", "lint", "test", "test-agents", "test-secure", "PLATFORMS=linux/amd64", "cross-short"} // last arguments of make
 	for i, failing := range steps {
 		output, status := runWithFakeMake(t, failing, "../.ci/run")
 		if !strings.HasSuffix(output, "made "+failing+"\n") || status != 10+i {

@@ -3,7 +3,7 @@
 // and killed all together. The history that its clients record is checked for
 // linearizability.
 //
-//	go test ./test/chaos                       each fault once, part of make test
+//	go test ./test/chaos                       each fault once, part of make test-agents
 //	go test ./test/chaos -faults 300 -v        a long run (make chaos)
 package chaos
 

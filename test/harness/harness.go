@@ -80,7 +80,7 @@ func Main(m *testing.M) int {
 	return m.Run()
 }
 
-// Long skips a test under -short, which keeps make test within five minutes.
+// Long skips a test under -short, which keeps the checks of each change short.
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {

@@ -223,7 +223,7 @@ func TestBackupInS3GoesOnWithANewLeader(t *testing.T) {
 
 // Only a follower has the backups, and a reload gives the leader its block.
 func TestBackupInTheFolderOfAnotherServer(t *testing.T) {
-	seaweed(t) // it needs no bucket, and is too slow for make test
+	seaweed(t) // it needs no bucket, and is too slow for make test-agents
 	t.Parallel()
 	c := harness.NewChecked(t)
 	block := func(dir string) harness.Keys {
@@ -253,7 +253,7 @@ func TestBackupInTheFolderOfAnotherServer(t *testing.T) {
 
 // The servers are lost with their disks. The backup and the key of age are all that is left.
 func TestBackupInAFolderHasTheKeyOfTheCA(t *testing.T) {
-	seaweed(t) // it needs no bucket, and is too slow for make test
+	seaweed(t) // it needs no bucket, and is too slow for make test-agents
 	expect.NotApproved(t, "age")
 	t.Parallel()
 	c := harness.NewChecked(t)
@@ -292,7 +292,7 @@ func TestBackupInAFolderHasTheKeyOfTheCA(t *testing.T) {
 }
 
 func TestBackupInAStandbyBringsItsTokens(t *testing.T) {
-	seaweed(t) // it needs no bucket, and is too slow for make test
+	seaweed(t) // it needs no bucket, and is too slow for make test-agents
 	t.Parallel()
 	c := harness.NewChecked(t)
 	const root, app = "0a0a0a0a-1111-4111-8111-111111111111", "0b0b0b0b-2222-4222-8222-222222222222"

@@ -1,7 +1,7 @@
 // Package simulation runs the real consensus, Raft, raft-wal, fsm and state of three or five servers on a simulated clock, network
 // and disk. It injects faults while clients use keys and locks, and checks what docs/reference/data.md promises.
 //
-//	go test ./test/chaos/simulation                some hundred faults, part of make test
+//	go test ./test/chaos/simulation                some hundred faults, part of make test-agents
 //	make simulate FAULTS=100000 SEED=1             a long run on all processors
 //
 // A run has one seed, one cluster and one process, so that a panic or a deadlock in the product is a result like any other. The seed
