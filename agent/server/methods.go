@@ -57,7 +57,7 @@ type Methods struct {
 	// Access finds out what callers may do.
 	Access   *access.ACLSystem
 	Data     *data.API
-	Security *trust.Enforcer
+	Security *trust.Parts
 	Takeover *takeover.Manager
 	Verifier *verification.Verifier
 
@@ -125,7 +125,7 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		allowsByDefault = cfg.IntentionPolicy == "allow"
 	}
 	m.Takeover = takeover.New(takeover.Config{
-		Server: server, Raft: raft.Operator, FinishIfSigning: m.Security.FinishIfSigning,
+		Server: server, Raft: raft.Operator, FinishIfSigning: m.Security.CA.FinishIfSigning,
 		Access: cfg.ACL.Enabled, AllowsByDefault: allowsByDefault,
 	}, m.calls)
 	return m

@@ -228,7 +228,7 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 	})
 	tasks.Go("copy of the mesh data", s.meshCopier.Run)
 	tasks.Every(noteDatacentersEvery, s.serverJoins, s.Security.Plan.SaveDatacenters)
-	tasks.Go("old CAs", s.Security.ExpireCAs)
+	tasks.Go("old CAs", s.Security.CA.Expire)
 	tasks.Go("state machine", func(ctx context.Context) error {
 		select {
 		case err := <-s.Raft.Halted():

@@ -145,7 +145,7 @@ func (s *Server) acceptIssued() stateConsumer {
 // tells the client agents if those settings have other CAs.
 func (s *Server) Recheck() {
 	s.RPC.Recheck()
-	s.Security.CheckConfiguredCAs()
+	s.Security.Secure.CheckConfiguredCAs()
 }
 
 // RenewConns replaces all of Raft's connections. Closing them is enough: Raft reconnects by itself, and the new handshakes use

@@ -62,8 +62,8 @@ func TestAwaitAgents(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var asked []string
 			server := call.Server{Log: hclog.NewNullLogger(), Lookup: members.List(func() []serf.Member { return nil }), State: state.New}
-			e := &Enforcer{log: server.Log, Plan: secureplan.New(secureplan.Config{Server: server}, nil)}
-			e.cfg.EncryptionOf = func(_ context.Context, wanted func(*wire.EncryptionRow) bool) (rows []wire.EncryptionRow, _ error) {
+			p := &Poller{log: server.Log, cfg: PollerConfig{Plan: secureplan.New(secureplan.Config{Server: server}, nil)}}
+			p.cfg.EncryptionOf = func(_ context.Context, wanted func(*wire.EncryptionRow) bool) (rows []wire.EncryptionRow, _ error) {
 				for _, a := range row.agents {
 					r := a.EncryptionRow
 					if wanted(&r) {
@@ -80,7 +80,7 @@ func TestAwaitAgents(t *testing.T) {
 			for _, a := range row.agents {
 				for _, r := range a.reports {
 					record := func() {
-						e.Plan.Reports.Record(wire.SecureConfirmation{Node: a.Node}, &wire.EncryptionReport{CA: r.ca}, 0)
+						p.cfg.Plan.Reports.Record(wire.SecureConfirmation{Node: a.Node}, &wire.EncryptionReport{CA: r.ca}, 0)
 					}
 					defer time.AfterFunc(time.Until(begin.Add(r.at)), record).Stop()
 				}
@@ -88,7 +88,7 @@ func TestAwaitAgents(t *testing.T) {
 			time.Sleep(time.Until(begin))
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
-			late, err := e.awaitAgents(ctx, begin, isAnyAgent, func(r *wire.EncryptionRow) string {
+			late, err := p.Await(ctx, begin, IsAnyAgent, func(r *wire.EncryptionRow) string {
 				return map[string]string{"": "unknown", "old": "old"}[r.CA]
 			})
 			asked = slices.Compact(slices.Sorted(slices.Values(asked)))

@@ -275,7 +275,7 @@ var clusterChanges = map[string]clusterChange{
 			var expiry sync.WaitGroup
 			defer expiry.Wait()
 			defer cancel()
-			expiry.Go(func() { c.leader.Security.ExpireCAs(ctx) })
+			expiry.Go(func() { c.leader.Security.CA.Expire(ctx) })
 			if c.issued { // its certificate has expired, too
 				expect.Eventually(t, "the old CA is gone", func() bool { return c.cas() == 1 })
 				return

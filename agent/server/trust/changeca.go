@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"lictor/agent/acl"
@@ -26,13 +28,13 @@ import (
 //     trust both CAs.
 //   - The leader drops the old CAs when no agent needs them: see dropcas.go. Programs can go on trusting them: see formercas.go.
 
-func (e *Enforcer) caMethods() []call.Method {
+func (rot *Rotator) methods() []call.Method {
 	operatorWrite := call.To(acl.Operator, acl.Write)
 	return []call.Method{
-		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityUseCA, call.Free, nil, e.useCA)), // only for servers
-		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityRotateCA, operatorWrite, nil, e.rotateCAEverywhere)),
-		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityDropOldCAs, operatorWrite, nil, e.finishCAChange)),
-		call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityDropCrossSignatures, operatorWrite, nil, e.dropCrossSignatures)),
+		call.WithCertificate(call.Routed(rot.calls, wire.MethodAuthorityUseCA, call.Free, nil, rot.useCA)), // only for servers
+		call.WithCertificate(call.Routed(rot.calls, wire.MethodAuthorityRotateCA, operatorWrite, nil, rot.rotateCAEverywhere)),
+		call.WithCertificate(call.Routed(rot.calls, wire.MethodAuthorityDropOldCAs, operatorWrite, nil, rot.finishCAChange)),
+		call.WithCertificate(call.Routed(rot.calls, wire.MethodAuthorityDropCrossSignatures, operatorWrite, nil, rot.dropCrossSignatures)),
 	}
 }
 
@@ -41,58 +43,58 @@ const maxCAs = 4
 
 var (
 	errManyCAs     = errors.New("the cluster already has several old CAs: finish the last rotation first (lictor authority rotate -finish)")
-	errOtherChange = errors.New("the CA was changed at the same time: try again")
+	ErrOtherChange = errors.New("the CA was changed at the same time: try again")
 	errRetiredCA   = fmt.Errorf("%w: it has retired the CA with this key, for good. Import a CA with a new key", wire.ErrCAUnfit)
 )
 
-// ImportCA makes an operator's CA the active CA. ca has its certificate and private key in PEM, and caller has the operator's token.
-// ImportCA is not an RPC method, so that no agent forwards the key to this server. The other servers fetch the key like any CA key.
+// Import makes an operator's CA the active CA. ca has its certificate and private key in PEM, and caller has the operator's token.
+// Import is not an RPC method, so that no agent forwards the key to this server. The other servers fetch the key like any CA key.
 //
-// If the leader's reply is lost, and this server has not applied the change yet, ImportCA returns an error although the imported CA
+// If the leader's reply is lost, and this server has not applied the change yet, Import returns an error although the imported CA
 // becomes active.
-func (e *Enforcer) ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error {
-	if e.cfg.Authority == nil {
+func (rot *Rotator) Import(ctx context.Context, ca []byte, caller wire.WriteRequest) error {
+	if rot.cfg.Authority == nil {
 		return certificates.ErrNoAuthority
 	}
-	e.Certificates.AwaitCA(ctx) // the imported CA inherits the cluster ID of the first CA
-	if err := e.checkNoSecondaries(ctx); err != nil {
+	rot.cfg.Certificates.AwaitCA(ctx) // the imported CA inherits the cluster ID of the first CA
+	if err := rot.CheckNoSecondaries(ctx); err != nil {
 		return err
 	}
-	if err := e.checkImport(ca); err != nil {
+	if err := rot.checkImport(ca); err != nil {
 		return err
 	}
-	root, err := e.prepareImport(ctx, ca)
+	root, err := rot.prepareImport(ctx, ca)
 	if err != nil {
 		return err
 	}
-	if err := e.Certificates.TrySuccessor(root); err != nil { // the leader cannot, because it does not have the key yet
+	if err := rot.cfg.Certificates.TrySuccessor(root); err != nil { // the leader cannot, because it does not have the key yet
 		return fmt.Errorf("%w: %w", wire.ErrCAUnfit, err)
 	}
-	if err := e.leadUnlessAuthenticated(ctx, caller); err != nil {
+	if err := rot.leadUnlessAuthenticated(ctx, caller); err != nil {
 		return err
 	}
-	if err := e.calls.Call(ctx, wire.MethodAuthorityUseCA, &wire.UseCARequest{Root: root}, &wire.Empty{}); err != nil {
-		active := certificates.ActiveRoot(e.cfg.State(), nil)
+	if err := rot.calls.Call(ctx, wire.MethodAuthorityUseCA, &wire.UseCARequest{Root: root}, &wire.Empty{}); err != nil {
+		active := certificates.ActiveRoot(rot.cfg.State(), nil)
 		onlyReplyWasLost := active != nil && active.ID == root.ID
 		if !onlyReplyWasLost {
 			return err
 		}
 	}
-	e.log.Info("imported a CA, which signs new certificates from now on", "name", root.Name, "id", root.ID)
+	rot.log.Info("imported a CA, which signs new certificates from now on", "name", root.Name, "id", root.ID)
 	return nil
 }
 
 // checkImport returns an error if a CA is of no use to the cluster. It comes before the key is stored: a prepared key of an earlier CA would
 // replace the current key when this server replays its log.
-func (e *Enforcer) checkImport(ca []byte) error {
+func (rot *Rotator) checkImport(ca []byte) error {
 	cert, err := tlsutil.ParseCA(ca)
 	if err != nil {
 		return err
 	}
-	if e.hasRetired(tlsutil.FingerprintOf(cert)) {
+	if rot.hasRetired(tlsutil.FingerprintOf(cert)) {
 		return errRetiredCA
 	}
-	if err := e.Certificates.FullTrial().Admit(ca); err != nil {
+	if err := rot.cfg.Certificates.FullTrial().Admit(ca); err != nil {
 		return fmt.Errorf("%w: %w", wire.ErrCAUnfit, err)
 	}
 	return nil
@@ -100,22 +102,22 @@ func (e *Enforcer) checkImport(ca []byte) error {
 
 // leadUnlessAuthenticated makes this server the leader if the current leader could not authenticate it by a certificate. That is the
 // case while only some servers have certificates, and the leader would then refuse the call that activates the imported CA.
-func (e *Enforcer) leadUnlessAuthenticated(ctx context.Context, caller wire.WriteRequest) error {
-	leaderAddr, _ := e.cfg.Consensus.Leader()
-	if leaderAddr == "" || e.cfg.Consensus.IsLeader() {
+func (rot *Rotator) leadUnlessAuthenticated(ctx context.Context, caller wire.WriteRequest) error {
+	leaderAddr, _ := rot.cfg.Consensus.Leader()
+	if leaderAddr == "" || rot.cfg.Consensus.IsLeader() {
 		return nil
 	}
-	bothHaveCertificates := e.calls.HasCertificate() && !e.calls.LacksTLS(leaderAddr)
+	bothHaveCertificates := rot.calls.HasCertificate() && !rot.calls.LacksTLS(leaderAddr)
 	if bothHaveCertificates {
 		return nil
 	}
-	transfer := &wire.TransferLeaderRequest{ID: e.cfg.NodeID, WriteRequest: caller}
-	if err := e.calls.Call(ctx, wire.MethodOperatorTransferLeader, transfer, nil); err != nil {
+	transfer := &wire.TransferLeaderRequest{ID: rot.cfg.NodeID, WriteRequest: caller}
+	if err := rot.calls.Call(ctx, wire.MethodOperatorTransferLeader, transfer, nil); err != nil {
 		return fmt.Errorf("the leader cannot recognize this server, because at least one of them has no certificate, "+
 			"and this server could not become the leader: %w", err)
 	}
-	for hold := (call.Hold{}); !e.cfg.Consensus.IsLeader(); {
-		if !hold.Wait(ctx, e.cfg.Router.HoldTimeout) {
+	for hold := (call.Hold{}); !rot.cfg.Consensus.IsLeader(); {
+		if !hold.Wait(ctx, rot.cfg.Router.HoldTimeout) {
 			return call.ErrOnlyAddress // the other leader could recognize this server only by its address
 		}
 	}
@@ -124,8 +126,8 @@ func (e *Enforcer) leadUnlessAuthenticated(ctx context.Context, caller wire.Writ
 
 // acceptsCA reports whether this server would accept certificates from a CA. A server without any CA verifies no peer, and gets
 // the CA with its first certificate.
-func (e *Enforcer) acceptsCA(ca []byte) bool {
-	return !e.cfg.TLS.RPC().HasCA || e.cfg.TLS.Trusts(ca)
+func (rot *Rotator) acceptsCA(ca []byte) bool {
+	return !rot.cfg.TLS.RPC().HasCA || rot.cfg.TLS.Trusts(ca)
 }
 
 // prepareImport prepares an imported CA, and returns its record for the Raft state. The agents must be able to verify certificates from
@@ -134,12 +136,12 @@ func (e *Enforcer) acceptsCA(ca []byte) bool {
 //   - The active CA cross-signs the imported CA. This is tried first, if this server trusts the active CA.
 //   - The agents trust the imported CA already. prepareImport fails if this server or another agent is known to trust only other CAs.
 //     An agent that does not report its CAs does not stop the import.
-func (e *Enforcer) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot, error) {
-	isTrustedHere := e.acceptsCA(ca)
-	activeCA, signerErr := e.Certificates.MemberSigner() // fails if there is no active CA, or if this server does not trust it
+func (rot *Rotator) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot, error) {
+	isTrustedHere := rot.acceptsCA(ca)
+	activeCA, signerErr := rot.cfg.Certificates.MemberSigner() // fails if there is no active CA, or if this server does not trust it
 	trustsActiveCA := signerErr == nil
 	if trustsActiveCA {
-		root, crossSignErr := e.cfg.Authority.Prepare(ca, activeCA)
+		root, crossSignErr := rot.cfg.Authority.Prepare(ca, activeCA)
 		if crossSignErr == nil {
 			return root, nil
 		}
@@ -151,21 +153,21 @@ func (e *Enforcer) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot, 
 		return nil, wire.ErrCANotTrusted
 	}
 	if trustsActiveCA && authority.HasExpired(activeCA) { // no agent can be cut off any more, and the next statement tells members the new CA
-		return e.cfg.Authority.Prepare(ca, nil)
+		return rot.cfg.Authority.Prepare(ca, nil)
 	}
-	fingerprint, agents, err := e.askAgentsAboutCA(ctx, ca)
+	fingerprint, agents, err := rot.cfg.Agents.AskAboutCA(ctx, ca)
 	if err != nil {
 		return nil, err
 	}
 	for i := range agents {
-		if trustsOnlyOtherCAs(&agents[i], fingerprint) {
+		if TrustsOnlyOtherCAs(&agents[i], fingerprint) {
 			return nil, fmt.Errorf("%s does not trust it: %w", agents[i].Node, wire.ErrCANotTrusted)
 		}
 	}
-	root, err := e.cfg.Authority.Prepare(ca, nil)
+	root, err := rot.cfg.Authority.Prepare(ca, nil)
 	// Services may have certificates from the active CA. But a cross-signature would lead OpenSSL away from the root of an intermediate CA.
-	if unusedCA, _ := e.Certificates.Signer(); err == nil && unusedCA != nil && !trustsActiveCA && len(root.IntermediateCerts) == 0 {
-		if crossSigned, err := e.cfg.Authority.Prepare(ca, unusedCA); err == nil {
+	if unusedCA, _ := rot.cfg.Certificates.Signer(); err == nil && unusedCA != nil && !trustsActiveCA && len(root.IntermediateCerts) == 0 {
+		if crossSigned, err := rot.cfg.Authority.Prepare(ca, unusedCA); err == nil {
 			return crossSigned, nil
 		}
 	}
@@ -173,67 +175,67 @@ func (e *Enforcer) prepareImport(ctx context.Context, ca []byte) (*wire.CARoot, 
 }
 
 // rotateCAEverywhere calls rotateCA for an operator, and then waits until all live servers have the new private key.
-func (e *Enforcer) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCARequest, reply *wire.CAChangeReply) error {
-	e.Certificates.AwaitCA(ctx)
-	if err := e.checkNoSecondaries(ctx); err != nil {
+func (rot *Rotator) rotateCAEverywhere(ctx context.Context, _ *wire.RotateCARequest, reply *wire.CAChangeReply) error {
+	rot.cfg.Certificates.AwaitCA(ctx)
+	if err := rot.CheckNoSecondaries(ctx); err != nil {
 		return err
 	}
-	if err := e.rotateCA(ctx); err != nil {
+	if err := rot.rotateCA(ctx); err != nil {
 		return err
 	}
-	reply.Away = e.Plan.Away() // the agents that cannot take part in the change now, such as failed ones
+	reply.Away = rot.cfg.Plan.Away() // the agents that cannot take part in the change now, such as failed ones
 	var err error
-	if reply.RevokedTokens, err = e.revokeDeadTokens(ctx); err != nil { // the new cross-signature may have displaced the oldest
+	if reply.RevokedTokens, err = rot.revokeDeadTokens(ctx); err != nil { // the new cross-signature may have displaced the oldest
 		return err
 	}
-	for _, t := range e.Certificates.OpenTokens() {
+	for _, t := range rot.cfg.Certificates.OpenTokens() {
 		if len(t.UsedBy) < t.Uses {
 			reply.OpenTokens = append(reply.OpenTokens, t.ID)
 		}
 	}
-	return e.awaitKeyCopies(ctx)
+	return rot.AwaitKeyCopies(ctx)
 }
 
 // rotateCA generates a new CA, and activates it. It refuses if no agent uses the active CA, because the operator probably means
 // theirs. There are two exceptions, for which other messages advise a rotation: Consul's CA, and a CA that is of no use to agents.
-func (e *Enforcer) rotateCA(ctx context.Context) error {
-	activeCA, err := e.Certificates.Signer()
-	if err == nil && !e.mayBeInUse(activeCA) && !e.Certificates.IsExposed(activeCA) && e.Certificates.TryForMembers(activeCA) == nil {
-		activeCA, err = e.Certificates.MemberSigner()
+func (rot *Rotator) rotateCA(ctx context.Context) error {
+	activeCA, err := rot.cfg.Certificates.Signer()
+	if err == nil && !rot.mayBeInUse(activeCA) && !rot.cfg.Certificates.IsExposed(activeCA) && rot.cfg.Certificates.TryForMembers(activeCA) == nil {
+		activeCA, err = rot.cfg.Certificates.MemberSigner()
 	}
 	if err != nil {
 		return err
 	}
-	if err := e.yieldToKeyHolder(ctx, activeCA); err != nil {
+	if err := rot.yieldToKeyHolder(ctx, activeCA); err != nil {
 		return err
 	}
-	if isOnlyForPrograms := !e.cfg.TLS.Trusts(activeCA.Bundle()); isOnlyForPrograms && e.cfg.Authority.MakeCurrent(activeCA.ID) != nil {
+	if isOnlyForPrograms := !rot.cfg.TLS.Trusts(activeCA.Bundle()); isOnlyForPrograms && rot.cfg.Authority.MakeCurrent(activeCA.ID) != nil {
 		return wire.ErrNoCAKey // its holder may only be restarting, and programs need a cross-signature
 	}
-	root, err := e.prepareSuccessor(activeCA)
+	root, err := rot.PrepareSuccessor(activeCA)
 	if err != nil {
 		return err
 	}
-	if err := e.activateCA(ctx, root); err != nil {
+	if err := rot.Activate(ctx, root); err != nil {
 		return err
 	}
-	e.log.Info("created a new CA, which signs new certificates from now on", "name", root.Name, "id", root.ID)
+	rot.log.Info("created a new CA, which signs new certificates from now on", "name", root.Name, "id", root.ID)
 	return nil
 }
 
 // mayBeInUse reports whether agents may have certificates from a CA. That is so if this server trusts the CA. With auto_encrypt and
 // auto_config, clients have such certificates even if the servers trust only a hand-made CA. An expired CA is of no use to a
 // member, but its key could still forge a certificate that an agent without a row may renew.
-func (e *Enforcer) mayBeInUse(root *wire.CARoot) bool {
-	return !authority.HasExpired(root) && (e.cfg.AutoEncrypt || e.cfg.AutoConfig != nil || e.cfg.TLS.Trusts(root.Bundle()))
+func (rot *Rotator) mayBeInUse(root *wire.CARoot) bool {
+	return !authority.HasExpired(root) && (rot.cfg.CertifiesClients || rot.cfg.TLS.Trusts(root.Bundle()))
 }
 
-// prepareSuccessor prepares a new CA that activeCA cross-signs. If this server lacks that key, an old CA cross-signs instead. That happens if
+// PrepareSuccessor prepares a new CA that activeCA cross-signs. If this server lacks that key, an old CA cross-signs instead. That happens if
 // a server is lost just after it has changed the CA. If none can, and the servers do not depend on activeCA, the new CA goes without.
-func (e *Enforcer) prepareSuccessor(activeCA *wire.CARoot) (*wire.CARoot, error) {
-	root, err := e.cfg.Authority.PrepareSuccessor(activeCA)
-	if err != nil && !e.cfg.TLS.Trusts(activeCA.Bundle()) {
-		return e.cfg.Authority.PrepareUnsigned(activeCA)
+func (rot *Rotator) PrepareSuccessor(activeCA *wire.CARoot) (*wire.CARoot, error) {
+	root, err := rot.cfg.Authority.PrepareSuccessor(activeCA)
+	if err != nil && !rot.cfg.TLS.Trusts(activeCA.Bundle()) {
+		return rot.cfg.Authority.PrepareUnsigned(activeCA)
 	}
 	if err := authority.CheckExpiry(activeCA.NotAfter); err != nil {
 		return nil, err
@@ -244,37 +246,37 @@ func (e *Enforcer) prepareSuccessor(activeCA *wire.CARoot) (*wire.CARoot, error)
 	if !errors.Is(err, authority.ErrNoKey) {
 		return nil, fmt.Errorf("%w. Agents would refuse a successor without its signature. Import another CA instead (lictor authority import)", err)
 	}
-	for _, r := range e.Certificates.OlderCAs() {
-		if e.cfg.TLS.Trusts(r.Bundle()) && e.cfg.Authority.Has(r.ID) {
-			return e.cfg.Authority.PrepareSuccessor(r)
+	for _, r := range rot.cfg.Certificates.OlderCAs() {
+		if rot.cfg.TLS.Trusts(r.Bundle()) && rot.cfg.Authority.Has(r.ID) {
+			return rot.cfg.Authority.PrepareSuccessor(r)
 		}
 	}
 	return nil, wire.ErrNoCAKey
 }
 
 // useCA activates a CA that another server has prepared.
-func (e *Enforcer) useCA(ctx context.Context, req *wire.UseCARequest, _ *wire.Empty) error {
-	if req.Root == nil || !e.acceptsCA(req.Root.Bundle()) {
+func (rot *Rotator) useCA(ctx context.Context, req *wire.UseCARequest, _ *wire.Empty) error {
+	if req.Root == nil || !rot.acceptsCA(req.Root.Bundle()) {
 		return wire.ErrCANotTrusted
 	}
-	if err := e.activateCA(ctx, req.Root); err != nil {
+	if err := rot.Activate(ctx, req.Root); err != nil {
 		return err
 	}
-	if e.Certificates.IsExposed(req.Root) { // the operator has chosen this CA
-		return e.calls.WriteNotes(ctx, state.ExposedCAChange(""))
+	if rot.cfg.Certificates.IsExposed(req.Root) { // the operator has chosen this CA
+		return rot.calls.WriteNotes(ctx, state.ExposedCAChange(""))
 	}
 	return nil
 }
 
-// activateCA makes root the active CA, if it passes its trial and was never retired. CAs from which agents may have certificates stay in the list.
-func (e *Enforcer) activateCA(ctx context.Context, root *wire.CARoot) error {
-	if err := e.Certificates.TrySuccessor(root); err != nil {
+// Activate makes root the active CA, if it passes its trial and was never retired. CAs from which agents may have certificates stay in the list.
+func (rot *Rotator) Activate(ctx context.Context, root *wire.CARoot) error {
+	if err := rot.cfg.Certificates.TrySuccessor(root); err != nil {
 		return err
 	}
 	newCA := *root
 	newCA.Active = true
-	return e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
-		if e.hasRetired(certificates.Fingerprint(root)) {
+	return rot.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
+		if rot.hasRetired(certificates.Fingerprint(root)) {
 			return nil, errRetiredCA
 		}
 		list, unused := []*wire.CARoot{&newCA}, []*wire.CARoot{}
@@ -285,17 +287,17 @@ func (e *Enforcer) activateCA(ctx context.Context, root *wire.CARoot) error {
 			}
 			switch {
 			case r.ID == newCA.ID:
-			case e.mayBeInUse(r):
+			case rot.mayBeInUse(r):
 				list = append(list, &oldCA)
 			default:
 				unused = append(unused, &oldCA)
 			}
 		}
-		if len(list) > maxCAs && !e.Certificates.ReplacesStolenCA() { // an eviction drops all of them in a moment
+		if len(list) > maxCAs && !rot.cfg.Certificates.ReplacesStolenCA() { // an eviction drops all of them in a moment
 			return nil, errManyCAs
 		}
 		newCA.ExternalTrustDomain = clusterIDFor(&newCA, roots)
-		return list, e.recordFormerCAs(ctx, unused)
+		return list, rot.recordFormerCAs(ctx, unused)
 	})
 }
 
@@ -313,9 +315,9 @@ func clusterIDFor(newCA *wire.CARoot, roots []*wire.CARoot) string {
 }
 
 // changeCAs replaces the cluster's CAs by the list that editList returns. The write is a check-and-set: if the CAs have changed
-// meanwhile, the error is errOtherChange.
-func (e *Enforcer) changeCAs(ctx context.Context, editList func([]*wire.CARoot) ([]*wire.CARoot, error)) (err error) {
-	_, roots := e.cfg.State().CARoots(nil)
+// meanwhile, the error is ErrOtherChange.
+func (rot *Rotator) changeCAs(ctx context.Context, editList func([]*wire.CARoot) ([]*wire.CARoot, error)) (err error) {
+	_, roots := rot.cfg.State().CARoots(nil)
 	req := &wire.CARootsRequest{}
 	for _, r := range roots {
 		req.Index = max(req.Index, r.ModifyIndex)
@@ -324,56 +326,56 @@ func (e *Enforcer) changeCAs(ctx context.Context, editList func([]*wire.CARoot) 
 	if err != nil {
 		return err
 	}
-	if err := e.Certificates.KeepLeafTTL(ctx); err != nil {
+	if err := rot.cfg.Certificates.KeepLeafTTL(ctx); err != nil {
 		return err
 	}
-	result, err := e.calls.WriteAs(ctx, fsm.CARoots, req, "change the CA")
+	result, err := rot.calls.WriteAs(ctx, fsm.CARoots, req, "change the CA")
 	if err != nil {
 		return err
 	}
 	if wasApplied, _ := result.(bool); !wasApplied {
-		return errOtherChange
+		return ErrOtherChange
 	}
 	return nil
 }
 
-// checkCAForMembers returns an error if "lictor secure" would give the agents certificates that do not work. The active CA may never have had
+// CheckForMembers returns an error if "lictor secure" would give the agents certificates that do not work. The active CA may never have had
 // that trial, because it came from the configuration, from Consul, or from an earlier release.
-func (e *Enforcer) checkCAForMembers() error {
-	root, err := e.Certificates.Signer()
+func (rot *Rotator) CheckForMembers() error {
+	root, err := rot.cfg.Certificates.Signer()
 	if err != nil {
 		return err
 	}
-	if isAboutToBeReplaced := certificates.IsFromConsul(e.cfg.State(), root) || e.Certificates.IsExposed(root); isAboutToBeReplaced {
+	if isAboutToBeReplaced := certificates.IsFromConsul(rot.cfg.State(), root) || rot.cfg.Certificates.IsExposed(root); isAboutToBeReplaced {
 		return nil
 	}
-	if err := e.Certificates.TryForMembers(root); err != nil {
+	if err := rot.cfg.Certificates.TryForMembers(root); err != nil {
 		return fmt.Errorf("%w. Replace that CA first: run lictor authority rotate on the leader, or import another CA", err)
 	}
 	return nil
 }
 
-// ensureLeaderHasCAKey prepares the leader for issuing the first certificates of "lictor secure". If no live server has the private key of
+// EnsureLeaderHasKey prepares the leader for issuing the first certificates of "lictor secure". If no live server has the private key of
 // the active CA, a new CA replaces it, provided that Lictor has generated it and that the servers do not trust it yet.
-func (e *Enforcer) ensureLeaderHasCAKey(ctx context.Context) error {
-	root, err := e.Certificates.Signer()
+func (rot *Rotator) EnsureLeaderHasKey(ctx context.Context) error {
+	root, err := rot.cfg.Certificates.Signer()
 	if err != nil {
 		return err
 	}
-	if e.cfg.Authority.MakeCurrent(root.ID) == nil {
-		return e.checkCAForMembers()
+	if rot.cfg.Authority.MakeCurrent(root.ID) == nil {
+		return rot.CheckForMembers()
 	}
-	if err := e.yieldToKeyHolder(ctx, root); err != nil {
+	if err := rot.yieldToKeyHolder(ctx, root); err != nil {
 		return err
 	}
-	if isReplaceable := authority.IsGeneratedByLictor(root) && !e.cfg.TLS.Trusts(root.Bundle()); isReplaceable {
-		newCA, err := e.cfg.Authority.PrepareUnsigned(root)
+	if isReplaceable := authority.IsGeneratedByLictor(root) && !rot.cfg.TLS.Trusts(root.Bundle()); isReplaceable {
+		newCA, err := rot.cfg.Authority.PrepareUnsigned(root)
 		if err != nil {
 			return err
 		}
-		return e.activateCA(ctx, newCA)
+		return rot.Activate(ctx, newCA)
 	}
-	if e.calls.HasCertificate() { // this server fetches the key when its holder is back
+	if rot.calls.HasCertificate() { // this server fetches the key when its holder is back
 		return wire.ErrNoCAKey
 	}
 	return errors.New("no live server has the imported CA's private key: run lictor authority import again")
@@ -381,11 +383,11 @@ func (e *Enforcer) ensureLeaderHasCAKey(ctx context.Context) error {
 
 // yieldToKeyHolder transfers the leadership if this server lacks the private key of root, and another live server has it. Servers without
 // certificates cannot exchange that key. After a transfer the error is wire.ErrNoLeader, with which a call goes on to the next leader.
-func (e *Enforcer) yieldToKeyHolder(ctx context.Context, root *wire.CARoot) error {
-	if e.cfg.Authority.MakeCurrent(root.ID) == nil || authority.HasExpired(root) { // an expired CA signs nothing, wherever its key is
+func (rot *Rotator) yieldToKeyHolder(ctx context.Context, root *wire.CARoot) error {
+	if rot.cfg.Authority.MakeCurrent(root.ID) == nil || authority.HasExpired(root) { // an expired CA signs nothing, wherever its key is
 		return nil
 	}
-	fingerprint, agents, err := e.askServersAboutCA(ctx, []byte(root.RootCert))
+	fingerprint, agents, err := rot.cfg.Agents.AskServersAboutCA(ctx, []byte(root.RootCert))
 	if err != nil {
 		return err
 	}
@@ -393,10 +395,49 @@ func (e *Enforcer) yieldToKeyHolder(ctx context.Context, root *wire.CARoot) erro
 		agent := &agents[i]
 		isServerWithKey := agent.Server && agent.LacksCAKey(fingerprint) == "" // LacksCAKey returns a reason, or ""
 		if isServerWithKey {
-			e.log.Info("another server has the private key of the cluster's CA, and becomes the leader", "server", agent.Node)
-			err := e.cfg.Raft.TransferLeader(ctx, &wire.TransferLeaderRequest{ID: agent.ID}, &wire.TransferLeaderResponse{})
+			rot.log.Info("another server has the private key of the cluster's CA, and becomes the leader", "server", agent.Node)
+			err := rot.cfg.Raft.TransferLeader(ctx, &wire.TransferLeaderRequest{ID: agent.ID}, &wire.TransferLeaderResponse{})
 			return cmp.Or(err, error(wire.ErrNoLeader))
 		}
+	}
+	return nil
+}
+
+// KeyCopiesWait is how long a change of the CA waits until all live servers have its private key.
+const KeyCopiesWait = 20 * time.Second
+
+// AwaitKeyCopies waits until all live servers have the private key of the active CA. After a timeout, the error names the servers that
+// lack the key. It waits only for the servers in the Raft configuration, because an attacker with the gossip key can invent servers.
+func (rot *Rotator) AwaitKeyCopies(ctx context.Context) error {
+	root, err := rot.cfg.Certificates.Signer()
+	if err != nil {
+		return err
+	}
+	if !rot.calls.HasCertificate() {
+		return nil // servers without certificates do not exchange the key
+	}
+	fingerprint, err := tlsutil.CAFingerprint([]byte(root.RootCert))
+	if err != nil {
+		return err
+	}
+	servers, err := rot.cfg.RaftServers(ctx)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, KeyCopiesWait)
+	defer cancel()
+	isInRaft := func(r *wire.EncryptionRow) bool {
+		return slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == r.ID })
+	}
+	whyNotReady := func(r *wire.EncryptionRow) string { return r.LacksCAKey(fingerprint) }
+	serversWithoutKey, err := rot.cfg.Agents.Await(ctx, time.Now(), isInRaft, whyNotReady)
+	if err == nil && len(serversWithoutKey) > 0 {
+		err = errors.New(strings.Join(serversWithoutKey, ", "))
+	}
+	if err != nil {
+		return fmt.Errorf("the new CA signs certificates now, but some servers may not have its private key yet. "+
+			"They will keep trying to fetch it. "+
+			"If %s is lost before that, run lictor authority rotate again: %w", rot.cfg.LAN.LocalMember().Name, err)
 	}
 	return nil
 }

@@ -126,7 +126,7 @@ func startWithStoredCA(t *testing.T, ca *tlsutil.Pair, files tlsutil.Stanza) *se
 }
 
 func importCA(t *testing.T, n *servertest.Node, ca *tlsutil.Pair) error {
-	return n.Security.ImportCA(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{})
+	return n.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{})
 }
 
 func secureCluster(t *testing.T, n *servertest.Node) error {

@@ -271,14 +271,14 @@ func TestPrimaryKeepsItsCAForASecondary(t *testing.T) {
 	primary.Router.SetServers("dc2", []rpc.Target{secondary.Target})
 	const refusal = "finish the takeover of dc2 first"
 	wantError(t, primary.Call(t.Context(), wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{}), refusal)
-	wantError(t, primary.Security.ImportCA(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}), refusal)
+	wantError(t, primary.Security.CA.Import(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}), refusal)
 	must(t, finishTakeover(t, secondary))
 	awaitOwnCA(t, secondary)
 	awaitOwnCA(t, primary)
 
 	alone := primaryOf(root).start(t, servertest.Options{Datacenters: memory, Hold: time.Millisecond})
 	must(t, finishTakeover(t, alone))
-	must(t, alone.Security.ImportCA(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}))
+	must(t, alone.Security.CA.Import(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}))
 }
 
 // A secondary datacenter names the end of its intermediate from the start, and is unhealthy once the primary has another root.
@@ -345,7 +345,7 @@ func TestExposedCA(t *testing.T) {
 			return n.Call(t.Context(), wire.MethodSecureSet, &wire.SecureSetRequest{Target: wire.SecureStrict}, &wire.SecureSetReply{})
 		}, true},
 		"import": {func(n *servertest.Node) error {
-			return n.Security.ImportCA(t.Context(), slices.Concat(root.Cert, root.Key), wire.WriteRequest{})
+			return n.Security.CA.Import(t.Context(), slices.Concat(root.Cert, root.Key), wire.WriteRequest{})
 		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -22,12 +22,12 @@ import (
 
 // finishCAChange calls dropOldCAs for an operator. The reply names the agents that were away, because a forced drop may have cut them
 // off. It also names the agents that go on trusting an old CA because of their own configuration.
-func (e *Enforcer) finishCAChange(ctx context.Context, req *wire.DropOldCAsRequest, reply *wire.CAChangeReply) error {
-	oldCAs := e.oldCAFingerprints()
-	reply.NoOldCA = len(oldCAs) == 0 && len(certificates.ListedFormerCAs(e.cfg.State())) == 0
+func (rot *Rotator) finishCAChange(ctx context.Context, req *wire.DropOldCAsRequest, reply *wire.CAChangeReply) error {
+	oldCAs := rot.oldCAFingerprints()
+	reply.NoOldCA = len(oldCAs) == 0 && len(certificates.ListedFormerCAs(rot.cfg.State())) == 0
 	if len(oldCAs) > 0 {
-		reply.Away = e.Plan.Away()
-		rows, err := e.cfg.EncryptionOf(ctx, isAnyAgent)
+		reply.Away = rot.cfg.Plan.Away()
+		rows, err := rot.cfg.Agents.AskOnly(ctx, IsAnyAgent)
 		if err != nil && !req.Force {
 			return err
 		}
@@ -37,15 +37,15 @@ func (e *Enforcer) finishCAChange(ctx context.Context, req *wire.DropOldCAsReque
 			}
 		}
 	}
-	err := e.dropOldCAs(ctx, dropOptions{force: req.Force})
+	err := rot.dropOldCAs(ctx, dropOptions{force: req.Force})
 	if err == nil {
-		reply.RevokedTokens, err = e.revokeDeadTokens(ctx)
+		reply.RevokedTokens, err = rot.revokeDeadTokens(ctx)
 	}
 	return err
 }
 
-func (e *Enforcer) oldCAFingerprints() (fingerprints []string) {
-	for _, r := range e.Certificates.OlderCAs() {
+func (rot *Rotator) oldCAFingerprints() (fingerprints []string) {
+	for _, r := range rot.cfg.Certificates.OlderCAs() {
 		fingerprints = append(fingerprints, certificates.Fingerprint(r))
 	}
 	return fingerprints
@@ -58,15 +58,15 @@ type dropOptions struct {
 }
 
 // dropOldCAs ends a change of the CA, if no agent needs an old CA or the operator forces it.
-func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
-	activeCA, err := e.Certificates.Signer()
+func (rot *Rotator) dropOldCAs(ctx context.Context, options dropOptions) error {
+	activeCA, err := rot.cfg.Certificates.Signer()
 	if err != nil {
 		return err
 	}
 	if options.force {
-		e.letServersFollow(ctx, activeCA)
+		rot.letServersFollow(ctx, activeCA)
 	} else {
-		dependentAgents, err := e.agentsNeedingOldCAs(ctx, activeCA, options.retentionIsOver)
+		dependentAgents, err := rot.agentsNeedingOldCAs(ctx, activeCA, options.retentionIsOver)
 		if err != nil {
 			return err
 		}
@@ -74,7 +74,7 @@ func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
 			return fmt.Errorf("%w: %s", wire.ErrOldCANeeded, plural.ShortList(dependentAgents))
 		}
 	}
-	refusers, err := e.announceCAs(ctx, activeCA)
+	refusers, err := rot.Announce(ctx, activeCA)
 	switch {
 	case options.force: // the announcement was attempted, but its result does not matter
 	case err != nil:
@@ -83,26 +83,26 @@ func (e *Enforcer) dropOldCAs(ctx context.Context, options dropOptions) error {
 		return fmt.Errorf("%w, because other datacenters would refuse this datacenter's servers: %s",
 			wire.ErrOldCANeeded, strings.Join(refusers, ", "))
 	}
-	return e.keepOnlyCA(ctx, activeCA, options)
+	return rot.keepOnlyCA(ctx, activeCA, options)
 }
 
 // agentsNeedingOldCAs returns the agents that still need an old CA, each with the reason. retentionIsOver means that agents have had
 // their time to come back and renew (see oldCARetentionIsOver). The result then omits the agents that are away with a certificate from
 // the cluster.
-func (e *Enforcer) agentsNeedingOldCAs(ctx context.Context, activeCA *wire.CARoot, retentionIsOver bool) ([]string, error) {
-	activeFingerprint, rows, err := e.askAgentsAboutCA(ctx, []byte(activeCA.RootCert))
+func (rot *Rotator) agentsNeedingOldCAs(ctx context.Context, activeCA *wire.CARoot, retentionIsOver bool) ([]string, error) {
+	activeFingerprint, rows, err := rot.cfg.Agents.AskAboutCA(ctx, []byte(activeCA.RootCert))
 	if err != nil {
 		return nil, err
 	}
-	rows = e.withAwayAgents(rows)
+	rows = rot.cfg.Plan.WithAway(rows)
 	switch {
-	case len(e.Certificates.OlderCAs()) == 0: // the change is finished, and the operator repeats the command
+	case len(rot.cfg.Certificates.OlderCAs()) == 0: // the change is finished, and the operator repeats the command
 		rows = slices.DeleteFunc(rows, func(r wire.EncryptionRow) bool { return r.IsAway() })
 	case retentionIsOver:
 		rows = slices.DeleteFunc(rows, func(r wire.EncryptionRow) bool { return r.IsAway() && r.CertIssued })
 	}
 	var dependentAgents []string
-	oldFingerprints := e.oldCAFingerprints()
+	oldFingerprints := rot.oldCAFingerprints()
 	for i := range rows {
 		if reason := rows[i].NeedsOldCA(activeFingerprint, oldFingerprints); reason != "" {
 			dependentAgents = append(dependentAgents, fmt.Sprintf("%s (%s)", rows[i].Node, reason))
@@ -117,25 +117,25 @@ const serverRenewalsWait = 5 * time.Second
 // letServersFollow keeps a forced drop from costing the quorum. It gives the live servers a moment to renew their certificates, and publishes the
 // statement with which a late one recognizes activeCA: without a quorum, nobody could publish it. Nothing stops a forced drop, so failures are
 // only logged.
-func (e *Enforcer) letServersFollow(ctx context.Context, activeCA *wire.CARoot) {
-	oldCAs, newCA := e.oldCAFingerprints(), certificates.Fingerprint(activeCA)
+func (rot *Rotator) letServersFollow(ctx context.Context, activeCA *wire.CARoot) {
+	oldCAs, newCA := rot.oldCAFingerprints(), certificates.Fingerprint(activeCA)
 	waitCtx, cancel := context.WithTimeout(ctx, serverRenewalsWait)
 	defer cancel()
 	renewsByItself := func(r *wire.EncryptionRow) bool { return r.Server && (r.CertIssued || r.TagMayLag) }
-	late, err := e.awaitAgents(waitCtx, time.Now(), renewsByItself, func(r *wire.EncryptionRow) string { return r.NeedsOldCA(newCA, oldCAs) })
-	if err = errors.Join(err, e.Statements.Publish(ctx)); err != nil || len(late) > 0 {
-		e.log.Warn("dropping the old CAs by force, although servers may not be ready", "servers", plural.ShortList(late), "error", err)
+	late, err := rot.cfg.Agents.Await(waitCtx, time.Now(), renewsByItself, func(r *wire.EncryptionRow) string { return r.NeedsOldCA(newCA, oldCAs) })
+	if err = errors.Join(err, rot.cfg.PublishStatement(ctx)); err != nil || len(late) > 0 {
+		rot.log.Warn("dropping the old CAs by force, although servers may not be ready", "servers", plural.ShortList(late), "error", err)
 	}
 }
 
-// announceCAs sends the CAs of this datacenter to the other datacenters, before all CAs except activeCA are dropped. It returns the
+// Announce sends the CAs of this datacenter to the other datacenters, before all CAs except activeCA are dropped. It returns the
 // remote servers that do not trust activeCA, and the datacenters that could not be asked, each with the reason.
 //
 // If this datacenter has no plan, and none of its servers has a certificate from activeCA, the other datacenters do not need that CA.
-// announceCAs then sends nothing.
-func (e *Enforcer) announceCAs(ctx context.Context, activeCA *wire.CARoot) (refusers []string, err error) {
-	if !e.hasPlan() {
-		fingerprint, agents, err := e.askServersAboutCA(ctx, []byte(activeCA.RootCert))
+// Announce then sends nothing.
+func (rot *Rotator) Announce(ctx context.Context, activeCA *wire.CARoot) (refusers []string, err error) {
+	if !rot.cfg.Plan.IsFollowed() {
+		fingerprint, agents, err := rot.cfg.Agents.AskServersAboutCA(ctx, []byte(activeCA.RootCert))
 		if err != nil {
 			return nil, err
 		}
@@ -144,7 +144,7 @@ func (e *Enforcer) announceCAs(ctx context.Context, activeCA *wire.CARoot) (refu
 			return nil, nil
 		}
 	}
-	for _, refuser := range e.Keys.AnnounceCAs(ctx, activeCA.RootCert) {
+	for _, refuser := range rot.cfg.AnnounceCAs(ctx, activeCA.RootCert) {
 		name := "datacenter " + refuser.Datacenter
 		if refuser.Node != "" {
 			name = refuser.Node + " in " + name
@@ -154,29 +154,28 @@ func (e *Enforcer) announceCAs(ctx context.Context, activeCA *wire.CARoot) (refu
 	return refusers, nil
 }
 
-// hasPlan reports whether this datacenter follows a plan for its encryption. Without a plan, the operator configures which CAs
-// the agents trust.
-func (e *Enforcer) hasPlan() bool {
-	_, plan := e.cfg.State().SecurePlan(nil)
-	return plan.HasStep()
+// KeepOnly removes all CAs except activeCA, also for services, whichever agents still need them. It fails with ErrOtherChange if another CA has
+// become active meanwhile.
+func (rot *Rotator) KeepOnly(ctx context.Context, activeCA *wire.CARoot) error {
+	return rot.keepOnlyCA(ctx, activeCA, dropOptions{})
 }
 
 // keepOnlyCA removes all CAs except activeCA. It fails if another CA has become active meanwhile. Only a command takes a CA from
 // services before their certificates have expired.
-func (e *Enforcer) keepOnlyCA(ctx context.Context, activeCA *wire.CARoot, options dropOptions) error {
-	err := e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
+func (rot *Rotator) keepOnlyCA(ctx context.Context, activeCA *wire.CARoot, options dropOptions) error {
+	err := rot.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
 		i := slices.IndexFunc(roots, func(r *wire.CARoot) bool { return r.ID == activeCA.ID && r.Active })
 		if i < 0 {
-			return nil, errOtherChange
+			return nil, ErrOtherChange
 		}
-		err := e.recordFormerCAs(ctx, slices.Concat(roots[:i], roots[i+1:]))
+		err := rot.recordFormerCAs(ctx, slices.Concat(roots[:i], roots[i+1:]))
 		if isCommand := !options.retentionIsOver; isCommand && err == nil {
-			err = e.unlistFormerCAs(ctx)
+			err = rot.unlistFormerCAs(ctx)
 		}
 		return roots[i : i+1], err
 	})
 	if err == nil {
-		e.log.Info("dropped the old CAs; an agent still accepts them if they are in its own ca_file", "name", activeCA.Name, "id", activeCA.ID)
+		rot.log.Info("dropped the old CAs; an agent still accepts them if they are in its own ca_file", "name", activeCA.Name, "id", activeCA.ID)
 	}
 	return err
 }
@@ -188,35 +187,35 @@ const dropEvery = 10 * time.Minute
 // short, because a client with auto_encrypt that is away needs no certificate to come back.
 const clientCARetention = dropEvery
 
-// ExpireCAs drops old CAs when their retention is over (see oldCARetentionIsOver) and no agent needs them, and cross-signatures when they
+// Expire drops old CAs when their retention is over (see oldCARetentionIsOver) and no agent needs them, and cross-signatures when they
 // have expired. It acts only while this server is the leader. It returns when ctx ends.
-func (e *Enforcer) ExpireCAs(ctx context.Context) error {
+func (rot *Rotator) Expire(ctx context.Context) error {
 	lastLoggedError := ""
 	for ctx.Err() == nil {
 		ws := state.NewWatchSet()
 		pause := dropEvery
-		if !e.cfg.Consensus.IsLeader() {
+		if !rot.cfg.Consensus.IsLeader() {
 			pause = sleep.Jitter(time.Minute, 0.5, 1) // so that a short term, or a short run of this server, has a check too
-		} else if err := e.dropExpired(ctx, ws); err != nil && err.Error() != lastLoggedError && ctx.Err() == nil {
+		} else if err := rot.dropExpired(ctx, ws); err != nil && err.Error() != lastLoggedError && ctx.Err() == nil {
 			lastLoggedError = err.Error()
-			e.log.Warn("could not drop the old CA; will try again", "error", err)
+			rot.log.Warn("could not drop the old CA; will try again", "error", err)
 		}
 		ws.WatchFor(ctx, pause)
 	}
 	return nil
 }
 
-// dropExpired is one pass of ExpireCAs.
-func (e *Enforcer) dropExpired(ctx context.Context, ws state.WatchSet) error {
-	if err := e.dropExpiredCrossSignatures(ctx); err != nil {
+// dropExpired is one pass of Expire.
+func (rot *Rotator) dropExpired(ctx context.Context, ws state.WatchSet) error {
+	if err := rot.dropExpiredCrossSignatures(ctx); err != nil {
 		return err
 	}
-	if e.oldCARetentionIsOver(ws, time.Now()) {
-		if err := e.dropOldCAs(ctx, dropOptions{retentionIsOver: true}); err != nil {
+	if rot.oldCARetentionIsOver(ws, time.Now()) {
+		if err := rot.dropOldCAs(ctx, dropOptions{retentionIsOver: true}); err != nil {
 			return err
 		}
 	}
-	_, err := e.revokeDeadTokens(ctx)
+	_, err := rot.revokeDeadTokens(ctx)
 	return err
 }
 
@@ -227,15 +226,15 @@ func (e *Enforcer) dropExpired(ctx context.Context, ws state.WatchSet) error {
 //     renewed.
 //   - Otherwise, the only agents with certificates from the CA are clients with auto_encrypt or auto_config. The CA stays for
 //     clientCARetention.
-func (e *Enforcer) oldCARetentionIsOver(ws state.WatchSet, now time.Time) bool {
-	_, roots := e.cfg.State().CARoots(ws)
+func (rot *Rotator) oldCARetentionIsOver(ws state.WatchSet, now time.Time) bool {
+	_, roots := rot.cfg.State().CARoots(ws)
 	if len(roots) < 2 {
 		return false
 	}
 	for _, r := range roots {
 		retention := clientCARetention
-		if e.cfg.TLS.Trusts(r.Bundle()) {
-			retention = e.Certificates.RenewableFor()
+		if rot.cfg.TLS.Trusts(r.Bundle()) {
+			retention = rot.cfg.Certificates.RenewableFor()
 		}
 		if !r.Active && now.Before(r.Replaced.Add(retention)) {
 			return false

@@ -26,7 +26,7 @@ import (
 // finally checks the revocation in its own state. The functions follow the request: to the leader, and back.
 
 // evictMethod returns the method that evicts a machine. If the machine is the leader, another server becomes the leader first.
-func (e *Enforcer) evictMethod() call.Method {
+func (e *Evictor) evictMethod() call.Method {
 	run := func(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
 		if err := certificates.CheckMemberName(req.Node); err != nil {
 			return err
@@ -57,7 +57,7 @@ var errEvictSelf = errors.New("a server cannot evict itself: run the command on 
 
 // ensureOtherLeader waits until a server other than node is the leader. If node leads, it is asked to transfer the leadership. If
 // node has just died, the other servers need time to notice that and to elect a leader.
-func (e *Enforcer) ensureOtherLeader(ctx context.Context, node string, caller wire.WriteRequest) error {
+func (e *Evictor) ensureOtherLeader(ctx context.Context, node string, caller wire.WriteRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, handOverWait)
 	defer cancel()
 	var transferErr error
@@ -104,7 +104,7 @@ func isLeaderRefusal(err error) bool {
 
 // mayBeLeader reports whether a node may be the leader. A stolen node can lie in gossip about its RPC port and its ID. So it is
 // enough that the node has the leader's IP address, unless gossip shows that another server is the leader.
-func (e *Enforcer) mayBeLeader(node string) bool {
+func (e *Evictor) mayBeLeader(node string) bool {
 	leaderAddr, leaderID := e.cfg.Consensus.Leader()
 	m := members.Named(e.cfg.MembersNamed(node), node)
 	if leaderAddr == "" || m == nil {
@@ -126,7 +126,7 @@ const evictAttempts = 3
 //   - AtLeader looks for a leader, and follows a change of the leader. It retries only within the hold timeout, a few seconds.
 //   - An eviction can take minutes, so it may be interrupted after that timeout. For example, dropping the old CA may close the
 //     connection to the leader. evictAtLeader then calls AtLeader again. The new call finds the same goal.
-func (e *Enforcer) evictAtLeader(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
+func (e *Evictor) evictAtLeader(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
 	// Without a deadline, the call would end after rpc_client_timeout. The leader waits for the agents twice.
 	ctx, cancel := context.WithTimeout(ctx, 2*e.renewalsWait()+otherStepsWait)
 	defer cancel()
@@ -161,11 +161,11 @@ func evictionWasInterrupted(err error, ranHere bool) bool {
 }
 
 // evictHere writes the goal on the leader, and waits until the eviction is finished or stuck.
-func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
+func (e *Evictor) evictHere(ctx context.Context, req *wire.EvictRequest, reply *wire.EvictReply) error {
 	if err := e.addEviction(ctx, req); err != nil {
 		return err
 	}
-	request := e.evictions.restart()
+	request := e.loop.restart()
 	for hasWatched := false; ; hasWatched = true {
 		ws, s := state.NewWatchSet(), e.cfg.State()
 		open := s.Evictions(ws)
@@ -181,7 +181,7 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 			return e.evictHere(ctx, req, reply)
 		}
 		for _, goal := range open[i:] {
-			if obstacle := e.evictions.obstacleSince(request, goal); obstacle != nil && roster.HasName(goal.Names, req.Node) {
+			if obstacle := e.loop.obstacleSince(request, goal); obstacle != nil && roster.HasName(goal.Names, req.Node) {
 				return e.reportStuck(ctx, goal, obstacle, reply)
 			}
 		}
@@ -190,10 +190,10 @@ func (e *Enforcer) evictHere(ctx context.Context, req *wire.EvictRequest, reply 
 }
 
 // addEviction writes the goal for a request, unless the cluster has reached it already.
-func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) error {
+func (e *Evictor) addEviction(ctx context.Context, req *wire.EvictRequest) error {
 	isBeingEvicted := roster.HasName(e.cfg.State().EvictedNames(), req.Node)
-	if _, err := e.Certificates.LastUsableTime(); err != nil && !isBeingEvicted { // there are no certificates
-		if !e.refusesPlaintext() {
+	if _, err := e.cfg.Certificates.LastUsableTime(); err != nil && !isBeingEvicted { // there are no certificates
+		if !e.cfg.RefusesPlaintext() {
 			return errAcceptsAnybody
 		}
 		return err
@@ -218,7 +218,7 @@ func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) erro
 				"Run this command with -force, and give the others join tokens", plural.ShortList(running))
 		}
 		goal.Force = req.Force
-		goal.HadCAKey = goal.HadCAKey && e.cfg.Authority != nil // otherwise the cluster has no CA to replace
+		goal.HadCAKey = goal.HadCAKey && e.cfg.HasCA // otherwise the cluster has no CA to replace
 		goal.Result.JoinTokens = e.tokensOn(&goal)
 		if !goal.Result.Server {
 			goal.ACLCutoff = e.cfg.Access.Cutoff(e.cfg.AppliedIndex())
@@ -238,7 +238,7 @@ func (e *Enforcer) addEviction(ctx context.Context, req *wire.EvictRequest) erro
 }
 
 // runningMembers returns the names of the live members that have one of these keys.
-func (e *Enforcer) runningMembers(keys []string) (names []string) {
+func (e *Evictor) runningMembers(keys []string) (names []string) {
 	for _, key := range keys {
 		row := e.cfg.State().RosterRow(key)
 		if row != nil && !roster.HasName(names, row.Node) && len(members.Live(e.cfg.MembersNamed(row.Node))) > 0 {
@@ -249,19 +249,19 @@ func (e *Enforcer) runningMembers(keys []string) (names []string) {
 }
 
 // isOnlyServer reports whether a machine is this server, by a former name, and no other server could take its place.
-func (e *Enforcer) isOnlyServer(ctx context.Context, machine *wire.Eviction) bool {
-	servers, _ := e.raftServers(ctx)
+func (e *Evictor) isOnlyServer(ctx context.Context, machine *wire.Eviction) bool {
+	servers, _ := e.cfg.RaftServers(ctx)
 	chain := e.cfg.TLS.Chain()
 	return len(servers) == 1 && chain != nil && slices.Contains(machine.Keys, tlsutil.KeyIDOf(chain[0]))
 }
 
 // whatToRepeat returns the finished eviction of a machine that has got no key since, if a part of it must be done again.
-func (e *Enforcer) whatToRepeat(req *wire.EvictRequest) []wire.Eviction {
+func (e *Evictor) whatToRepeat(req *wire.EvictRequest) []wire.Eviction {
 	goal := e.cfg.State().FinishedEviction(req.Node)
 	goal.Node, goal.Names, goal.Force = req.Node, []string{req.Node}, req.Force // other machines may have its other names by now
 	isAliveWithoutRow := len(goal.Keys) == 0 && len(members.Live(e.cfg.MembersNamed(req.Node))) > 0
 	switch {
-	case e.Certificates.AcceptsHandMade(), isAliveWithoutRow: // it may have another certificate, and the gossip key
+	case e.cfg.Certificates.AcceptsHandMade(), isAliveWithoutRow: // it may have another certificate, and the gossip key
 		goal.Revoked, goal.NewKey, goal.KeyChanged = false, "", false
 	case len(goal.Result.OldCAs) == 0:
 		return nil
@@ -271,8 +271,8 @@ func (e *Enforcer) whatToRepeat(req *wire.EvictRequest) []wire.Eviction {
 
 // tokensOn returns the IDs of the join tokens that a machine is likely to have, and that could admit it again. A token for many agents is
 // often kept on all machines, and a server can make any token.
-func (e *Enforcer) tokensOn(machine *wire.Eviction) (ids []string) {
-	for _, t := range e.Certificates.OpenTokens() {
+func (e *Evictor) tokensOn(machine *wire.Eviction) (ids []string) {
+	for _, t := range e.cfg.Certificates.OpenTokens() {
 		isForMany := t.Uses > 1 && t.Node == "" && machine.Result.Known // a mistyped name must not cost that token
 		isLikely := machine.HadCAKey || isForMany || roster.HasName(machine.Names, t.Node)
 		if isLikely && len(t.UsedBy) < t.Uses {
@@ -283,7 +283,7 @@ func (e *Enforcer) tokensOn(machine *wire.Eviction) (ids []string) {
 }
 
 // reportFinished answers for a finished eviction. isFresh means that it has finished a moment ago.
-func (e *Enforcer) reportFinished(ctx context.Context, goal *wire.Eviction, isFresh bool, reply *wire.EvictReply) (err error) {
+func (e *Evictor) reportFinished(ctx context.Context, goal *wire.Eviction, isFresh bool, reply *wire.EvictReply) (err error) {
 	if !isFresh {
 		if goal, err = e.recheck(ctx, goal); err != nil {
 			return err
@@ -298,7 +298,7 @@ func (e *Enforcer) reportFinished(ctx context.Context, goal *wire.Eviction, isFr
 
 // reportStuck answers for an eviction that cannot go on now. If the cluster's settings let anybody in, it gives up an eviction that is forced,
 // or whose name is probably mistyped. The errors do not wrap obstacle: its kind could make callers retry, or believe that nothing was done.
-func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle error, reply *wire.EvictReply) error {
+func (e *Evictor) reportStuck(ctx context.Context, goal wire.Eviction, obstacle error, reply *wire.EvictReply) error {
 	if pending, waitsForAgents := errors.AsType[*pendingError](obstacle); waitsForAgents {
 		*reply = e.resultOf(&goal)
 		reply.KnowsAll = reply.Server && e.cfg.Access.Enabled()
@@ -312,12 +312,12 @@ func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle
 	case goal.Result.Known && !goal.Force:
 		next += ". To abandon the eviction instead, run this command with -force"
 	default:
-		if err := e.giveUpEvictions(ctx, func(other wire.Eviction) bool { return other.Node == goal.Node }); err != nil {
+		if err := e.GiveUp(ctx, func(other wire.Eviction) bool { return other.Node == goal.Node }); err != nil {
 			return err
 		}
 		next = "Then run this command again: the leader has abandoned this eviction"
 	}
-	if goal.Revoked && goal.Result.Server && e.Certificates.AcceptsHandMade() {
+	if goal.Revoked && goal.Result.Server && e.cfg.Certificates.AcceptsHandMade() {
 		next += ". Block port 8300 of the machine in a firewall, because a manually created certificate without its name still works"
 	}
 	return fmt.Errorf("%s: %v. %s", whatRemains(&goal), obstacle, next)
@@ -325,7 +325,7 @@ func (e *Enforcer) reportStuck(ctx context.Context, goal wire.Eviction, obstacle
 
 // awaitRevocation waits until the revocation of a node is in this server's state. If the stolen machine is still the leader,
 // its reply to the eviction may be a lie.
-func (e *Enforcer) awaitRevocation(ctx context.Context, node string) error {
+func (e *Evictor) awaitRevocation(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, revocationWait)
 	defer cancel()
 	revoked := func(s *state.Store, ws state.WatchSet) bool {
@@ -352,6 +352,6 @@ const (
 )
 
 // renewalsWait returns how long an eviction waits until all agents have renewed their certificates.
-func (e *Enforcer) renewalsWait() time.Duration {
-	return oldCAWait + e.Plan.PerAgent(oldCAWaitPerAgent)
+func (e *Evictor) renewalsWait() time.Duration {
+	return oldCAWait + e.cfg.Plan.PerAgent(oldCAWaitPerAgent)
 }

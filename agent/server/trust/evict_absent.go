@@ -16,14 +16,14 @@ import (
 // win, and copies of the evicted machine.
 
 // findAbsentServers returns the names of the servers that are off, and could form a quorum with the evicted machine.
-func (e *Enforcer) findAbsentServers(goal *wire.Eviction) (names []string) {
+func (e *Evictor) findAbsentServers(goal *wire.Eviction) (names []string) {
 	if !goal.HadCAKey {
 		return nil
 	}
 	s := e.cfg.State()
 	newest, nameOf := statements.Newest(s), map[string]string{}
 	var absent []roster.AbsentServer
-	for _, row := range e.Certificates.MemberRows() {
+	for _, row := range e.cfg.Certificates.MemberRows() {
 		isOff := len(members.Live(e.cfg.MembersNamed(row.Node))) == 0 || e.wasLeftBehind(goal, row.Node)
 		if row.Server && isOff {
 			absent = append(absent, roster.AbsentServer{Key: row.Key, IsExpected: newest.HasServer(row.Key) || e.isLost(row.Node)})
@@ -47,18 +47,18 @@ func (e *Enforcer) findAbsentServers(goal *wire.Eviction) (names []string) {
 }
 
 // wasLeftBehind reports whether a forced eviction has changed the gossip key without a member. Gossip still shows it as alive for a while.
-func (e *Enforcer) wasLeftBehind(goal *wire.Eviction, node string) bool {
+func (e *Evictor) wasLeftBehind(goal *wire.Eviction, node string) bool {
 	return goal.Result.Keys != nil && slices.ContainsFunc(goal.Result.Keys.Left, func(w wire.SecureWaiting) bool {
 		return w.Datacenter == e.cfg.Datacenter && wire.SameName(w.Node, node)
 	})
 }
 
 // stillAbsent returns those of the servers that are neither back in the cluster, nor revoked.
-func (e *Enforcer) stillAbsent(ctx context.Context, names []string) (absent []string) {
+func (e *Evictor) stillAbsent(ctx context.Context, names []string) (absent []string) {
 	ctx, cancel := context.WithTimeout(ctx, keyHolderTimeout)
 	defer cancel()
 	for _, name := range names {
-		isMember := slices.ContainsFunc(e.Certificates.MemberRows(), func(row *wire.RosterRow) bool { return row.Server && wire.SameName(row.Node, name) })
+		isMember := slices.ContainsFunc(e.cfg.Certificates.MemberRows(), func(row *wire.RosterRow) bool { return row.Server && wire.SameName(row.Node, name) })
 		if isMember && !e.isBack(ctx, name) {
 			absent = append(absent, name)
 		}
@@ -67,7 +67,7 @@ func (e *Enforcer) stillAbsent(ctx context.Context, names []string) (absent []st
 }
 
 // isBack reports whether a former server runs as a client, or answers with a certificate from the new CA.
-func (e *Enforcer) isBack(ctx context.Context, node string) bool {
+func (e *Evictor) isBack(ctx context.Context, node string) bool {
 	live := members.Live(e.cfg.MembersNamed(node))
 	if len(live) == 0 {
 		return false
@@ -87,9 +87,9 @@ func describeAbsentServer(server, evicted string) string {
 
 // nameCopies adds to the result of an eviction the members that have used the machine's key under other names. They are shut out with it.
 // They are not among the names of the eviction, because a thief could claim the name of an honest agent that has no row.
-func (e *Enforcer) nameCopies(goal *wire.Eviction) {
+func (e *Evictor) nameCopies(goal *wire.Eviction) {
 	var copies []string
-	hasRow := e.Certificates.NamesWithRows()
+	hasRow := e.cfg.Certificates.NamesWithRows()
 	for _, key := range goal.Keys {
 		if row := e.cfg.State().RosterRow(key); row != nil {
 			copies = append(copies, row.OtherNames...)

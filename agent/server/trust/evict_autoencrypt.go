@@ -30,7 +30,7 @@ const (
 )
 
 // checkAutoEncrypt returns an error if auto_encrypt would let an evicted machine in again. The error says how to change that.
-func (e *Enforcer) checkAutoEncrypt(ctx context.Context, goal *wire.Eviction) error {
+func (e *Evictor) checkAutoEncrypt(ctx context.Context, goal *wire.Eviction) error {
 	err := e.checkOtherNames(goal)
 	if err != nil && e.cfg.AutoEncrypt {
 		return err
@@ -50,10 +50,10 @@ const settingTimeout = time.Second
 
 // askAboutAutoEncrypt asks the other servers that are not being evicted, because their settings differ while the operator changes them. It
 // reports whether one has auto_encrypt.allow_tls, and returns the names of those that also sign without an ACL token.
-func (e *Enforcer) askAboutAutoEncrypt(ctx context.Context, goal *wire.Eviction) (anyAllowsTLS bool, permissive []string) {
+func (e *Evictor) askAboutAutoEncrypt(ctx context.Context, goal *wire.Eviction) (anyAllowsTLS bool, permissive []string) {
 	ctx, cancel := context.WithTimeout(ctx, settingTimeout)
 	defer cancel()
-	servers, _ := e.raftServers(ctx)
+	servers, _ := e.cfg.RaftServers(ctx)
 	evicted := append(roster.EvictedNames(e.cfg.State().Evictions(nil)), goal.Names...)
 	var mu sync.Mutex
 	var asked sync.WaitGroup
@@ -80,7 +80,7 @@ func (e *Enforcer) askAboutAutoEncrypt(ctx context.Context, goal *wire.Eviction)
 }
 
 // checkOtherNames returns an error if access control would not keep a machine from a certificate for another name.
-func (e *Enforcer) checkOtherNames(goal *wire.Eviction) error {
+func (e *Evictor) checkOtherNames(goal *wire.Eviction) error {
 	refuse := func(reason, advice string) error {
 		return fmt.Errorf("%w, because %s. %s", errCertifiesMachine, reason, advice)
 	}
@@ -103,12 +103,12 @@ func (e *Enforcer) checkOtherNames(goal *wire.Eviction) error {
 }
 
 // adviseJoinTokens says how to turn auto_encrypt off.
-func (e *Enforcer) adviseJoinTokens(goal *wire.Eviction) string {
+func (e *Evictor) adviseJoinTokens(goal *wire.Eviction) string {
 	var steps []string
 	if goal.Result.Server { // it would get the key of an imported CA
 		steps = append(steps, "block the machine in a firewall")
 	}
-	if _, err := e.Certificates.MemberSigner(); err != nil {
+	if _, err := e.cfg.Certificates.MemberSigner(); err != nil {
 		steps = append(steps, "let the cluster issue join tokens (lictor authority import CA.pem CA-key.pem; "+
 			"without that key, lictor authority create says what to do)")
 	}

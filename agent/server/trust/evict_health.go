@@ -25,17 +25,13 @@ func whatRemains(goal *wire.Eviction) string {
 	return revoked + "not all agents have applied the change yet"
 }
 
-// Problems returns what remains of evictions and of a takeover, and the reminders, if this server is the leader.
-func (e *Enforcer) Problems() wire.Problems {
-	if !e.cfg.Consensus.IsLeader() {
-		return nil
-	}
-	found := slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen(), e.Certificates.DivergedMembers(), e.unrenewedConsulCA(), e.keptConsulCA())
-	return slices.Concat(found, e.stolenActiveCA(), e.crossSignatureNotices(), e.Certificates.Reminders(), e.Keys.OverdueRotation())
+// Problems returns the unfinished evictions, and the ways in that finished ones have left. Only the leader knows why an eviction is stuck.
+func (e *Evictor) Problems() wire.Problems {
+	return slices.Concat(e.unfinishedEvictions(), e.waysLeftOpen())
 }
 
 // waysLeftOpen returns a problem if evicted machines can get in until an operator acts.
-func (e *Enforcer) waysLeftOpen() wire.Problems {
+func (e *Evictor) waysLeftOpen() wire.Problems {
 	var nodes, ways []string
 	for goal := range e.cfg.State().FinishedEvictions() {
 		if !goal.LeftOpen {
@@ -56,7 +52,7 @@ func (e *Enforcer) waysLeftOpen() wire.Problems {
 }
 
 // unfinishedEvictions returns the open evictions as one problem.
-func (e *Enforcer) unfinishedEvictions() wire.Problems {
+func (e *Evictor) unfinishedEvictions() wire.Problems {
 	open := e.cfg.State().Evictions(nil)
 	if len(open) == 0 {
 		return nil
@@ -70,7 +66,7 @@ func (e *Enforcer) unfinishedEvictions() wire.Problems {
 		p.Others, remains = append(p.Others, goal.Node), append(remains, whatRemains(&goal))
 	}
 	p.Text = "An eviction is not finished: " + strings.Join(remains, "; ") + "."
-	if obstacle := e.evictions.obstacleSince(0, open[0]); obstacle != nil {
+	if obstacle := e.loop.obstacleSince(0, open[0]); obstacle != nil {
 		p.Detail = obstacle.Error()
 	}
 	return wire.Problems{p}

@@ -19,7 +19,7 @@ import (
 // This file is the leader's loop for evictions. It reads the open evictions from Raft, lets roster.NextStep choose a step, does that step
 // (see evict_steps.go), and records it. A step may be interrupted or repeated at any moment.
 
-// evictionLoop connects leadEvictions with the commands that watch it. The zero value is ready, and safe for concurrent use.
+// evictionLoop connects Lead with the commands that watch it. The zero value is ready, and safe for concurrent use.
 type evictionLoop struct {
 	writing sync.Mutex // held while the open evictions are read, changed and written
 
@@ -86,20 +86,22 @@ func (l *evictionLoop) obstacleSince(request int, goal wire.Eviction) error {
 // evictionRetry is the pause after a step that has failed.
 const evictionRetry = 2 * time.Second
 
-// leadEvictions works on the open evictions until ctx ends.
-func (e *Enforcer) leadEvictions(ctx context.Context) {
+// Lead is the leader's loop for evictions. It returns when ctx ends.
+func (e *Evictor) Lead(ctx context.Context) {
+	e.announced.Clear()
+	e.hasRechecked.Store(false)
 	for ctx.Err() == nil {
 		e.attemptEvictions(ctx)
 	}
 }
 
 // attemptEvictions does all steps that are possible now, or waits for an eviction. It returns early when a command comes.
-func (e *Enforcer) attemptEvictions(leaderCtx context.Context) {
+func (e *Evictor) attemptEvictions(leaderCtx context.Context) {
 	ctx, cancel := context.WithCancel(leaderCtx)
 	defer cancel()
-	request, ws := e.evictions.begin(cancel), state.NewWatchSet()
+	request, ws := e.loop.begin(cancel), state.NewWatchSet()
 	if len(e.cfg.State().Evictions(ws)) == 0 {
-		if !e.term.hasRechecked.Load() {
+		if !e.hasRechecked.Load() {
 			e.recheckAll(ctx)
 		}
 		for ws.WatchFor(ctx, recheckEvery) != nil && ctx.Err() == nil {
@@ -110,7 +112,7 @@ func (e *Enforcer) attemptEvictions(leaderCtx context.Context) {
 	}
 	lastBegan := time.Now()
 	takeStep := func(goals []wire.Eviction) bool {
-		step := &evictionStep{Enforcer: e, open: goals, since: lastBegan}
+		step := &evictionStep{Evictor: e, open: goals, since: lastBegan}
 		lastBegan = time.Now()
 		return step.take(ctx, request)
 	}
@@ -122,12 +124,12 @@ func (e *Enforcer) attemptEvictions(leaderCtx context.Context) {
 			break
 		}
 	}
-	sleep.For(ctx, e.Plan.PauseBetweenPasses(evictionRetry))
+	sleep.For(ctx, e.cfg.Plan.PauseBetweenPasses(evictionRetry))
 }
 
 // evictionStep is one attempt at a step of the open evictions.
 type evictionStep struct {
-	*Enforcer
+	*Evictor
 	kind roster.Step
 	// open and inUse are the evictions and the secrets when the step began.
 	open  []wire.Eviction
@@ -150,19 +152,19 @@ func (s *evictionStep) take(ctx context.Context, request int) bool {
 	if open := s.cfg.State().Evictions(nil); err != nil { // the step may have succeeded for some
 		goals = slices.DeleteFunc(goals, func(goal wire.Eviction) bool { return !isAmong(goal, open) })
 	}
-	if isNew := s.evictions.end(request, goals, err); isNew {
+	if isNew := s.loop.end(request, goals, err); isNew {
 		s.log.Warn("an eviction cannot continue yet; will try again", "nodes", plural.ShortList(roster.EvictedNames(goals)), "reason", err)
 	}
 	return err == nil
 }
 
 // secretsInUse returns the cluster's secrets. If an earlier leader has made a CA for the open evictions, it waits a while for the private key.
-func (e *Enforcer) secretsInUse(ctx context.Context, open []wire.Eviction) roster.Secrets {
-	ctx, cancel := context.WithTimeout(ctx, keyCopiesWait)
+func (e *Evictor) secretsInUse(ctx context.Context, open []wire.Eviction) roster.Secrets {
+	ctx, cancel := context.WithTimeout(ctx, KeyCopiesWait)
 	defer cancel()
-	for len(roster.ReplacedCAs(open)) > 0 && e.Certificates.MakeSignerCurrent() == "" && sleep.For(ctx, obstacleCheck) {
+	for len(roster.ReplacedCAs(open)) > 0 && e.cfg.Certificates.MakeSignerCurrent() == "" && sleep.For(ctx, obstacleCheck) {
 	}
-	return roster.Secrets{CAs: e.Certificates.CAs(), Signer: e.Certificates.MakeSignerCurrent(), GossipKey: e.Keys.TargetKey()}
+	return roster.Secrets{CAs: e.cfg.Certificates.CAs(), Signer: e.cfg.Certificates.MakeSignerCurrent(), GossipKey: e.cfg.Keys.TargetKey()}
 }
 
 func (s *evictionStep) run(ctx context.Context) error {
@@ -204,9 +206,9 @@ func isAmong(goal wire.Eviction, goals []wire.Eviction) bool {
 
 // changeEvictions replaces the open evictions by the result of change. It waits for the outcome of its write even if ctx ends, so that the
 // next change begins with that outcome.
-func (e *Enforcer) changeEvictions(ctx context.Context, change func([]wire.Eviction) ([]wire.Eviction, error)) error {
-	e.evictions.writing.Lock()
-	defer e.evictions.writing.Unlock()
+func (e *Evictor) changeEvictions(ctx context.Context, change func([]wire.Eviction) ([]wire.Eviction, error)) error {
+	e.loop.writing.Lock()
+	defer e.loop.writing.Unlock()
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -217,9 +219,9 @@ func (e *Enforcer) changeEvictions(ctx context.Context, change func([]wire.Evict
 	return e.calls.WriteNotes(context.WithoutCancel(ctx), state.EvictionsChange(next))
 }
 
-// giveUpEvictions removes those open evictions that isMeant selects. It also removes the results of earlier evictions of these names, which
+// GiveUp removes those open evictions that isMeant selects. It also removes the results of earlier evictions of these names, which
 // a waiting command would take for its own.
-func (e *Enforcer) giveUpEvictions(ctx context.Context, isMeant func(wire.Eviction) bool) error {
+func (e *Evictor) GiveUp(ctx context.Context, isMeant func(wire.Eviction) bool) error {
 	return e.changeEvictions(ctx, func(open []wire.Eviction) (kept []wire.Eviction, _ error) {
 		var deletions []state.MetadataChange
 		for _, goal := range open {

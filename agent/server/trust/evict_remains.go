@@ -26,13 +26,14 @@ import (
 // ACL tokens. The leader records them when an eviction finishes. It checks them again at each repeated command, and regularly while any is left.
 
 const (
-	recheckEvery     = 10 * time.Second // between two checks of a finished eviction that has left something
-	keyHolderTimeout = 4 * time.Second  // for a server to say that it has only the new gossip key
+	recheckEvery     = 10 * time.Second       // between two checks of a finished eviction that has left something
+	keyHolderTimeout = 4 * time.Second        // for a server to say that it has only the new gossip key
+	keyHolderRetry   = 250 * time.Millisecond // between two calls to such a server
 	maxListedTokens  = 100
 )
 
 // findRemains records in an eviction that is about to finish which of the machine's secrets may still be in use.
-func (e *Enforcer) findRemains(ctx context.Context, goal *wire.Eviction) {
+func (e *Evictor) findRemains(ctx context.Context, goal *wire.Eviction) {
 	if goal.ACLCutoff.Time.IsZero() { // the thief of a server could read new tokens until now
 		goal.ACLCutoff = e.cfg.Access.Cutoff(e.cfg.AppliedIndex())
 	}
@@ -42,7 +43,7 @@ func (e *Enforcer) findRemains(ctx context.Context, goal *wire.Eviction) {
 }
 
 // recheck brings what remains of a finished eviction up to date, and returns the result.
-func (e *Enforcer) recheck(ctx context.Context, finished *wire.Eviction) (*wire.Eviction, error) {
+func (e *Evictor) recheck(ctx context.Context, finished *wire.Eviction) (*wire.Eviction, error) {
 	goal := *finished
 	if len(goal.KeyHolders) > 0 { // the other servers have followed, and need not answer now
 		goal.KeyHolders = e.keyHolders(ctx, &goal, func(s wire.SecureWaiting) bool { return namesServer(finished.KeyHolders, s) })
@@ -75,8 +76,8 @@ func (e *Enforcer) recheck(ctx context.Context, finished *wire.Eviction) (*wire.
 
 // recheckAll calls recheck for each finished eviction that lictor health shows because of its last result. Once in each term, it does so for
 // all that lictor health watches, because a restore may have brought back tokens. A restore starts a new term of the leader's duties.
-func (e *Enforcer) recheckAll(ctx context.Context) {
-	isFirstRound, hasFailed := !e.term.hasRechecked.Load(), false
+func (e *Evictor) recheckAll(ctx context.Context) {
+	isFirstRound, hasFailed := !e.hasRechecked.Load(), false
 	for _, goal := range slices.Collect(e.cfg.State().FinishedEvictions()) {
 		hasRemains := len(goal.KeyHolders)+len(goal.AbsentServers)+len(goal.TokenAdvice)+goal.Result.OldTokenCount+goal.Result.TokensLeft > 0
 		if isDue := hasRemains || isFirstRound && goal.LeftOpen; !isDue {
@@ -92,7 +93,7 @@ func (e *Enforcer) recheckAll(ctx context.Context) {
 		}
 	}
 	if !hasFailed {
-		e.term.hasRechecked.Store(true)
+		e.hasRechecked.Store(true)
 	}
 }
 
@@ -110,7 +111,7 @@ type gossipServer struct {
 }
 
 // gossipServers returns the servers in Raft, the lost servers, and the servers of the other datacenters in the WAN pool.
-func (e *Enforcer) gossipServers(ctx context.Context) (servers []gossipServer) {
+func (e *Evictor) gossipServers(ctx context.Context) (servers []gossipServer) {
 	add := func(dc, node, addr string) {
 		if !slices.ContainsFunc(servers, func(s gossipServer) bool { return s.Datacenter == dc && s.addr == addr }) {
 			servers = append(servers, gossipServer{wire.SecureWaiting{Node: node, Datacenter: dc}, addr})
@@ -119,15 +120,15 @@ func (e *Enforcer) gossipServers(ctx context.Context) (servers []gossipServer) {
 	for _, s := range e.cfg.State().Lost().Servers {
 		add(e.cfg.Datacenter, s.Node, s.Address)
 	}
-	inRaft, err := e.raftServers(ctx)
+	inRaft, err := e.cfg.RaftServers(ctx)
 	if err != nil {
 		add(e.cfg.Datacenter, "", "")
 	}
 	for _, s := range inRaft {
 		add(e.cfg.Datacenter, s.Node, s.Address)
 	}
-	remote := members.Servers(e.Plan.RemoteMembers())
-	for _, dc := range e.Plan.GossipDatacenters() {
+	remote := members.Servers(e.cfg.Plan.RemoteMembers())
+	for _, dc := range e.cfg.Plan.GossipDatacenters() {
 		before := len(servers)
 		for _, m := range remote {
 			if m.Datacenter == dc && m.Status != serf.StatusLeft {
@@ -142,7 +143,7 @@ func (e *Enforcer) gossipServers(ctx context.Context) (servers []gossipServer) {
 }
 
 // keyHolders asks the servers that mustAsk selects for their gossip keys. It returns those that may still have a key of the evicted machine.
-func (e *Enforcer) keyHolders(ctx context.Context, goal *wire.Eviction, mustAsk func(wire.SecureWaiting) bool) (holders []wire.SecureWaiting) {
+func (e *Evictor) keyHolders(ctx context.Context, goal *wire.Eviction, mustAsk func(wire.SecureWaiting) bool) (holders []wire.SecureWaiting) {
 	evicted := append(e.cfg.State().EvictedNames(), goal.Names...)
 	servers := slices.DeleteFunc(e.gossipServers(ctx), func(s gossipServer) bool {
 		return !mustAsk(s.SecureWaiting) || s.Datacenter == e.cfg.Datacenter && roster.HasName(evicted, s.Node)
@@ -167,7 +168,7 @@ func (e *Enforcer) keyHolders(ctx context.Context, goal *wire.Eviction, mustAsk 
 
 // whyKeyMayRemain returns "" if a server has no gossip key from before newKey, or does not run. Gossip cannot tell a stopped server from one
 // behind a broken link, so a server counts as stopped only if its machine refuses the connection.
-func (e *Enforcer) whyKeyMayRemain(ctx context.Context, s gossipServer, newKey string) string {
+func (e *Evictor) whyKeyMayRemain(ctx context.Context, s gossipServer, newKey string) string {
 	if s.addr == "" {
 		return "none of its servers is known"
 	}
@@ -177,7 +178,7 @@ func (e *Enforcer) whyKeyMayRemain(ctx context.Context, s gossipServer, newKey s
 		case errors.Is(err, syscall.ECONNREFUSED):
 			return ""
 		case err == nil && len(status.Rows) == 1:
-			r, laterKey := &status.Rows[0], e.Keys.TargetKey()
+			r, laterKey := &status.Rows[0], e.cfg.Keys.TargetKey()
 			isOld := func(key string) bool { return key != "" && key != newKey && key != laterKey }
 			if slices.ContainsFunc(slices.Concat([]string{r.Key, r.KeyWAN}, r.OtherKeys, r.OtherWAN), isOld) {
 				return "it has another key"
@@ -185,20 +186,20 @@ func (e *Enforcer) whyKeyMayRemain(ctx context.Context, s gossipServer, newKey s
 			return ""
 		case members.AwaitsTakeover(err):
 			return members.NotTakenOver
-		case !sleep.For(ctx, passPause): // a connection may have closed with the old CA
+		case !sleep.For(ctx, keyHolderRetry): // a connection may have closed with the old CA
 			return "it does not answer"
 		}
 	}
 }
 
 // askAboutItself asks one server how it encrypts.
-func (e *Enforcer) askAboutItself(ctx context.Context, dc, addr string) (*wire.EncryptionStatus, error) {
+func (e *Evictor) askAboutItself(ctx context.Context, dc, addr string) (*wire.EncryptionStatus, error) {
 	req, status := &wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, Self: true}, &wire.EncryptionStatus{}
 	return status, e.cfg.Router.CallServer(ctx, dc, addr, wire.MethodOperatorEncryptionStatus, req, status)
 }
 
 // describeKeyHolder returns the way in that a result of keyHolders leaves.
-func (e *Enforcer) describeKeyHolder(s wire.SecureWaiting) string {
+func (e *Evictor) describeKeyHolder(s wire.SecureWaiting) string {
 	holder, removal := "server "+s.Node, "force-leave "+shell.Argument(s.Node)
 	switch {
 	case s.Node == "":
@@ -211,7 +212,7 @@ func (e *Enforcer) describeKeyHolder(s wire.SecureWaiting) string {
 }
 
 // aclCutoff returns the moment up to which a machine may have learned of ACL tokens. Older releases have not recorded it.
-func (e *Enforcer) aclCutoff(goal *wire.Eviction) wire.ACLCutoff {
+func (e *Evictor) aclCutoff(goal *wire.Eviction) wire.ACLCutoff {
 	if !goal.ACLCutoff.Time.IsZero() {
 		return goal.ACLCutoff
 	}
@@ -224,7 +225,7 @@ func (e *Enforcer) aclCutoff(goal *wire.Eviction) wire.ACLCutoff {
 const primaryNotAsked = "An ACL token of the primary datacenter, which could not be asked for its tokens: "
 
 // findOldTokens records the valid ACL tokens that the machine has had. A server has had all of them.
-func (e *Enforcer) findOldTokens(ctx context.Context, goal *wire.Eviction) {
+func (e *Evictor) findOldTokens(ctx context.Context, goal *wire.Eviction) {
 	r, cutoff := &goal.Result, e.aclCutoff(goal)
 	r.TokensLeft = 0
 	for _, name := range goal.Names {

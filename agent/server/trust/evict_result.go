@@ -27,7 +27,7 @@ import (
 // finish publishes the statement with which members that were off come back, and closes the evictions. One that is not forced stays open
 // while agents accept the stolen CA.
 func (s *evictionStep) finish(ctx context.Context) (pending error) {
-	publishErr := s.Statements.Publish(ctx)
+	publishErr := s.cfg.Statements.Publish(ctx)
 	if publishErr != nil && !errors.Is(publishErr, statements.ErrNotProven) {
 		return publishErr
 	}
@@ -69,7 +69,7 @@ func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire
 		}
 	}
 	for _, key := range goal.Keys {
-		if err := s.Certificates.DeleteRow(ctx, key); err != nil {
+		if err := s.cfg.Certificates.DeleteRow(ctx, key); err != nil {
 			return err
 		}
 	}
@@ -80,11 +80,11 @@ func (s *evictionStep) close(ctx context.Context, goal wire.Eviction, done *wire
 }
 
 // nameMembers adds the members that have joined during an eviction to its result, and those that have missed the new CA.
-func (e *Enforcer) nameMembers(goal *wire.Eviction) {
-	r, rows := &goal.Result, e.Certificates.MemberRows()
+func (e *Evictor) nameMembers(goal *wire.Eviction) {
+	r, rows := &goal.Result, e.cfg.Certificates.MemberRows()
 	_, plan := e.cfg.State().SecurePlan(nil)
 	r.Admitted, r.ComeBack = nil, nil
-	away := e.Certificates.AwayKeys(rows)
+	away := e.cfg.Certificates.AwayKeys(rows)
 	for _, row := range rows {
 		if row.CreateIndex > goal.RosterIndex {
 			r.Admitted = append(r.Admitted, row.Node)
@@ -97,7 +97,7 @@ func (e *Enforcer) nameMembers(goal *wire.Eviction) {
 		}
 	}
 	for row := range e.cfg.State().Invitations() {
-		if goal.HadCAKey && e.Certificates.IsInvited(row, plan) {
+		if goal.HadCAKey && e.cfg.Certificates.IsInvited(row, plan) {
 			r.ComeBack = append(r.ComeBack, row.Node+" (it has had no certificate yet)")
 		}
 	}
@@ -112,17 +112,17 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 	if !goal.HadCAKey {
 		return nil
 	}
-	newCA, err := s.Certificates.Signer()
+	newCA, err := s.cfg.Certificates.Signer()
 	if err != nil {
 		return err
 	}
-	r, hasRow := &goal.Result, s.Certificates.NamesWithRows()
+	r, hasRow := &goal.Result, s.cfg.Certificates.NamesWithRows()
 	r.OldCAs, r.Rejoin = nil, s.divergedByNewCA()
 	dropped := slices.DeleteFunc(slices.Clone(goal.StolenCAs), func(ca string) bool { return ca == certificates.Fingerprint(newCA) })
-	renewalHelps := !roster.Overlap(s.Certificates.ConfiguredCAs(), dropped) // the servers hand out the CAs in their ca_file
+	renewalHelps := !roster.Overlap(s.cfg.Certificates.ConfiguredCAs(), dropped) // the servers hand out the CAs in their ca_file
 	if renewalHelps {
 		var kept map[string]string
-		if r.OldCAs, kept, err = s.awaitDistrust(ctx, isAnyAgent, dropped); err != nil {
+		if r.OldCAs, kept, err = s.awaitDistrust(ctx, IsAnyAgent, dropped); err != nil {
 			return err
 		}
 		for _, node := range slices.Sorted(maps.Keys(kept)) {
@@ -136,12 +136,12 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 		wasAwaited := renewalHelps && hasRow[wire.Fold(a.Node)]
 		return !wasAwaited && !roster.HasName(evicted, a.Node)
 	}
-	agents, err := s.cfg.EncryptionOf(ctx, mustAsk)
+	agents, err := s.cfg.Agents.AskOnly(ctx, mustAsk)
 	if err != nil {
 		return err
 	}
-	outlook := s.Plan.Outlook()
-	for _, a := range s.withAwayAgents(agents) {
+	outlook := s.cfg.Plan.Outlook()
+	for _, a := range s.cfg.Plan.WithAway(agents) {
 		comesBack := hasRow[wire.Fold(a.Node)] || outlook.IsInvited(a.Node)
 		switch {
 		case !mustAsk(&a), a.IsAway() && comesBack:
@@ -151,19 +151,19 @@ func (s *evictionStep) nameDependents(ctx context.Context, goal *wire.Eviction) 
 			r.OldCAs = append(r.OldCAs, a.Node+" ("+whyAccepts(&a, dropped)+")")
 		}
 	}
-	refusers, err := s.announceCAs(ctx, newCA)
+	refusers, err := s.cfg.CA.Announce(ctx, newCA)
 	r.OldCAs = append(r.OldCAs, refusers...)
 	return err
 }
 
 // dropSettled removes the members from the result of a finished eviction that have come back or were evicted since.
-func (e *Enforcer) dropSettled(r *wire.EvictReply, goal wire.Eviction) {
+func (e *Evictor) dropSettled(r *wire.EvictReply, goal wire.Eviction) {
 	e.nameMembers(&goal)
 	keepOnly := func(then, now []string) []string {
 		return slices.DeleteFunc(slices.Clone(then), func(line string) bool { return !slices.Contains(now, line) })
 	}
 	r.ComeBack, r.Admitted = keepOnly(r.ComeBack, goal.Result.ComeBack), keepOnly(r.Admitted, goal.Result.Admitted)
-	hasRow := e.Certificates.NamesWithRows()
+	hasRow := e.cfg.Certificates.NamesWithRows()
 	r.Rejoin = slices.DeleteFunc(slices.Clone(r.Rejoin), func(line string) bool {
 		node := nodeIn(line)
 		isBack := hasRow[wire.Fold(node)] && !e.isDiverged(node)
@@ -180,17 +180,17 @@ func (e *Enforcer) dropSettled(r *wire.EvictReply, goal wire.Eviction) {
 func nodeIn(line string) string { return line[:max(strings.LastIndex(line, " ("), 0)] }
 
 // resultOf returns what an eviction has done, and which ways into the cluster are open for the machine now.
-func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
+func (e *Evictor) resultOf(goal *wire.Eviction) wire.EvictReply {
 	r := goal.Result
 	r.Keys = cmp.Or(r.Keys, &wire.RotateKeysReply{})
-	r.ByHand = e.Certificates.AcceptsHandMade()
+	r.ByHand = e.cfg.Certificates.AcceptsHandMade()
 	wayIn := func(format string, args ...any) { r.WaysIn = append(r.WaysIn, fmt.Sprintf(format, args...)) }
 	isBoundToName := len(e.tokensUsedBy(goal.Node)) > 0 || e.cfg.AutoEncrypt && r.Tokens+r.TokensLeft > 0 // by its join token, or its ACL token
 	if r.Known && !r.Server && !r.ByHand && len(goal.Keys) == 0 && !isBoundToName {
 		wayIn("A certificate with another name, if its agent was renamed or copied. The cluster has no record of its key, as for agents of " +
 			"older releases. Also evict the name that it joined with")
 	}
-	if others := e.Plan.Datacenters(); r.Server && r.ByHand && len(others) > 0 {
+	if others := e.cfg.Plan.Datacenters(); r.Server && r.ByHand && len(others) > 0 {
 		wayIn("A manually created server certificate, because other datacenters do not learn of revocations (%s). "+
 			"Block the machine in their firewalls for as long as they trust that certificate's CA", plural.ShortList(others))
 	}
@@ -202,7 +202,7 @@ func (e *Enforcer) resultOf(goal *wire.Eviction) wire.EvictReply {
 }
 
 // sharedTokens returns the accessor IDs of the agent tokens that a client may have had, and that other nodes can use too.
-func (e *Enforcer) sharedTokens(goal *wire.Eviction) (accessors []string) {
+func (e *Evictor) sharedTokens(goal *wire.Eviction) (accessors []string) {
 	if goal.Result.Server { // it knows all tokens
 		return nil
 	}
@@ -213,13 +213,13 @@ func (e *Enforcer) sharedTokens(goal *wire.Eviction) (accessors []string) {
 }
 
 // noteWhatIsOpen records in an eviction that is about to finish what lictor health must watch.
-func (e *Enforcer) noteWhatIsOpen(goal *wire.Eviction) {
+func (e *Evictor) noteWhatIsOpen(goal *wire.Eviction) {
 	goal.SharedTokens = e.sharedTokens(goal)
 	goal.LeftOpen = goal.Result.Known && len(e.stillOpen(goal)) > 0
 }
 
 // stillOpen returns those ways in of a finished eviction that are not closed yet. Later agent tokens do not count.
-func (e *Enforcer) stillOpen(goal *wire.Eviction) []string {
+func (e *Evictor) stillOpen(goal *wire.Eviction) []string {
 	var shared []string
 	if len(goal.SharedTokens) > 0 { // saves a pass over all tokens
 		shared = slices.DeleteFunc(e.sharedTokens(goal), func(accessor string) bool { return !slices.Contains(goal.SharedTokens, accessor) })
@@ -238,9 +238,9 @@ func (e *Enforcer) stillOpen(goal *wire.Eviction) []string {
 }
 
 // openWaysIn returns the ways into the cluster whose end the leader can see.
-func (e *Enforcer) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways []string) {
+func (e *Evictor) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways []string) {
 	wayIn := func(format string, args ...any) { ways = append(ways, fmt.Sprintf(format, args...)) }
-	if roster.Overlap(e.Certificates.CAs(), goal.StolenCAs) {
+	if roster.Overlap(e.cfg.Certificates.CAs(), goal.StolenCAs) {
 		wayIn("The key of the new CA, which the servers shared while their ca_file still had the old CA. Remove the old CA, and evict it again")
 	}
 	for _, server := range goal.AbsentServers {
@@ -250,7 +250,7 @@ func (e *Enforcer) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways 
 		ways = append(ways, e.describeKeyHolder(s))
 	}
 	ways = append(ways, goal.TokenAdvice...)
-	for _, t := range e.Certificates.OpenTokens() {
+	for _, t := range e.cfg.Certificates.OpenTokens() {
 		if len(t.UsedBy) < t.Uses && t.CreateIndex <= goal.TokensIndex {
 			wayIn("The unused join token %s: lictor join-token revoke %[1]s", t.ID)
 		}
@@ -263,7 +263,7 @@ func (e *Enforcer) openWaysIn(goal *wire.Eviction, sharedTokens []string) (ways 
 	}
 	if _, plan := e.cfg.State().SecurePlan(nil); plan != nil {
 		for _, dc := range plan.Datacenters {
-			if isForgotten := !slices.Contains(e.Plan.Datacenters(), dc.Name); isForgotten && goal.Result.Server {
+			if isForgotten := !slices.Contains(e.cfg.Plan.Datacenters(), dc.Name); isForgotten && goal.Result.Server {
 				wayIn("The old CA, which datacenter %s trusts until it is back. If it will not come back: lictor secure -except=%[1]s", dc.Name)
 			}
 			if roster.Overlap(roster.Fingerprints(dc.CAs), goal.StolenCAs) {

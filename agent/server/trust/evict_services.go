@@ -15,7 +15,7 @@ import (
 // other machines often use the same ones. The cluster does not know which token a machine had, unless only one could write a service.
 
 // servicesOf returns the sorted names of the services of a machine with these node names.
-func (e *Enforcer) servicesOf(nodes []string) (services []string) {
+func (e *Evictor) servicesOf(nodes []string) (services []string) {
 	s := e.cfg.State()
 	for _, node := range nodes {
 		services = append(services, s.RevokedServices(node)...)
@@ -29,7 +29,7 @@ func (e *Enforcer) servicesOf(nodes []string) (services []string) {
 }
 
 // rememberServices keeps the services of a machine for a later eviction, because a revocation removes its node from the catalog.
-func (e *Enforcer) rememberServices(ctx context.Context, machine *wire.Eviction) error {
+func (e *Evictor) rememberServices(ctx context.Context, machine *wire.Eviction) error {
 	if len(machine.Services) == 0 || !e.cfg.MayWriteNotes() {
 		return nil
 	}
@@ -38,7 +38,7 @@ func (e *Enforcer) rememberServices(ctx context.Context, machine *wire.Eviction)
 
 // readServiceTokens returns the services of a client that each older token may write. The first call that succeeds also sets
 // goal.SoleTokens. Later, a token may be the only one just because the eviction, or the operator, has deleted the one that the machine had.
-func (e *Enforcer) readServiceTokens(ctx context.Context, goal *wire.Eviction) (writes map[string][]string, err error) {
+func (e *Evictor) readServiceTokens(ctx context.Context, goal *wire.Eviction) (writes map[string][]string, err error) {
 	if len(goal.Services) == 0 || !e.cfg.Access.Enabled() {
 		return nil, nil
 	}
@@ -51,7 +51,7 @@ func (e *Enforcer) readServiceTokens(ctx context.Context, goal *wire.Eviction) (
 
 // findServiceTokens records the valid tokens that may write the services of a client. A token that the machine must have had is a way in.
 // The others are only listed.
-func (e *Enforcer) findServiceTokens(ctx context.Context, goal *wire.Eviction) {
+func (e *Evictor) findServiceTokens(ctx context.Context, goal *wire.Eviction) {
 	writes, err := e.readServiceTokens(ctx, goal)
 	if err != nil {
 		goal.TokenAdvice = append(goal.TokenAdvice, primaryNotAsked+err.Error())

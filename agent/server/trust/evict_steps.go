@@ -40,7 +40,7 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 	}
 	// The event makes client agents avoid the node, and ask another server for the revocations. Without it, they learn of the eviction later.
 	// A step that is stuck does not repeat it, because it keeps all agents busy.
-	if _, isAnnounced := s.term.announced.LoadOrStore(goal.Node, true); !isAnnounced {
+	if _, isAnnounced := s.announced.LoadOrStore(goal.Node, true); !isAnnounced {
 		const coalesce = false
 		if err := s.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(goal.Node), coalesce); err != nil {
 			s.log.Warn("could not tell the members which machine is evicted", "error", err)
@@ -50,10 +50,10 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 		return ctx.Err()
 	}
 	result := goal.Result
-	if _, err := s.Certificates.RevokeTokens(ctx, func(t *wire.JoinToken) bool { return slices.Contains(result.JoinTokens, t.ID) }); err != nil {
+	if _, err := s.cfg.Certificates.RevokeTokens(ctx, func(t *wire.JoinToken) bool { return slices.Contains(result.JoinTokens, t.ID) }); err != nil {
 		return err
 	}
-	tokens, err := s.markFormerCAsStolen(ctx, goal)
+	tokens, err := s.cfg.CA.MarkStolen(ctx, goal.Keys)
 	if err != nil {
 		return err
 	}
@@ -61,7 +61,7 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 	if err := s.revokeMachine(ctx, &goal); err != nil {
 		return err
 	}
-	s.term.announced.Delete(goal.Node)
+	s.announced.Delete(goal.Node)
 	result.TokensLeft = 0
 	for _, name := range goal.Names {
 		deleted, left, err := s.cfg.Access.DeleteNodeTokens(ctx, name)
@@ -75,14 +75,14 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 
 // makeCA activates a new CA. That closes the roster, so it first checks everything that could keep the next steps waiting for long.
 func (s *evictionStep) makeCA(ctx context.Context) error {
-	stolenCA, err := s.Certificates.Signer()
+	stolenCA, err := s.cfg.Certificates.Signer()
 	if err != nil {
 		return err
 	}
 	if err := s.checkObstacles(ctx); err != nil {
 		return err
 	}
-	if isOpen := !s.Certificates.ReplacesStolenCA(); isOpen {
+	if isOpen := !s.cfg.Certificates.ReplacesStolenCA(); isOpen {
 		if err := s.awaitDecisions(ctx); err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func (s *evictionStep) makeCA(ctx context.Context) error {
 			return err
 		}
 	}
-	root, err := s.prepareSuccessor(stolenCA)
+	root, err := s.cfg.CA.PrepareSuccessor(stolenCA)
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (s *evictionStep) makeCA(ctx context.Context) error {
 		return err
 	}
 	s.log.Info("created a new CA to replace one whose key was stolen", "name", root.Name, "id", root.ID)
-	return s.activateCA(ctx, root)
+	return s.cfg.CA.Activate(ctx, root)
 }
 
 // errAcceptsAnybody means that no machine can be evicted.
@@ -111,7 +111,7 @@ var errAcceptsAnybody = errors.New("the servers accept callers without a certifi
 func (s *evictionStep) checkObstacles(ctx context.Context) error {
 	_, plan := s.cfg.State().SecurePlan(nil)
 	switch {
-	case !s.refusesPlaintext():
+	case !s.cfg.RefusesPlaintext():
 		return errAcceptsAnybody
 	case plan.Changes():
 		return errors.New("the cluster is changing its encryption: finish that first (lictor secure)")
@@ -124,7 +124,7 @@ func (s *evictionStep) checkObstacles(ctx context.Context) error {
 	if s.isForced() {
 		return nil
 	}
-	if why, advice := s.Keys.TLSRotationObstacle(ctx, s.cfg.State().EvictedNames()); why != "" {
+	if why, advice := s.cfg.Keys.TLSRotationObstacle(ctx, s.cfg.State().EvictedNames()); why != "" {
 		return errors.New(why + ", so it would not get the new gossip key. " + advice + ". " +
 			"If you do not know that agent, or can do without it, run this command with -force")
 	}
@@ -135,29 +135,29 @@ func (s *evictionStep) checkObstacles(ctx context.Context) error {
 // restore, they may well be running, and would otherwise still be free to follow the thief when the eviction ends. The later steps wait for
 // the members that are alive.
 func (s *evictionStep) awaitDecisions(ctx context.Context) error {
-	if _, err := s.Statements.Current(ctx); err != nil {
+	if _, err := s.cfg.Statements.Current(ctx); err != nil {
 		return err
 	}
-	s.Plan.Await(ctx, time.Second, func(state.WatchSet) int {
-		if !s.Statements.MembersMayBeDeciding() {
+	s.cfg.Plan.Await(ctx, time.Second, func(state.WatchSet) int {
+		if !s.cfg.Statements.MembersMayBeDeciding() {
 			return 0
 		}
-		return len(s.Certificates.AwayKeys(s.Certificates.MemberRows()))
+		return len(s.cfg.Certificates.AwayKeys(s.cfg.Certificates.MemberRows()))
 	})
 	return ctx.Err()
 }
 
-// announceCA calls announceCAs. With a plan, the other datacenters learn a CA by themselves, so it is an error if one has not. Without a plan,
+// announceCA calls Announce. With a plan, the other datacenters learn a CA by themselves, so it is an error if one has not. Without a plan,
 // only their operators can add the CA, and the eviction does not wait for that.
 func (s *evictionStep) announceCA(ctx context.Context, ca *wire.CARoot) error {
-	refusers, err := s.announceCAs(ctx, ca)
-	for len(refusers) > 0 && s.hasPlan() && !s.isForced() && s.Statements.MembersMayBeDeciding() && sleep.For(ctx, time.Second) {
-		refusers, err = s.announceCAs(ctx, ca) // other datacenters decide like members
+	refusers, err := s.cfg.CA.Announce(ctx, ca)
+	for len(refusers) > 0 && s.cfg.Plan.IsFollowed() && !s.isForced() && s.cfg.Statements.MembersMayBeDeciding() && sleep.For(ctx, time.Second) {
+		refusers, err = s.cfg.CA.Announce(ctx, ca) // other datacenters decide like members
 	}
 	switch {
 	case s.isForced():
 		return nil
-	case len(refusers) > 0 && s.hasPlan():
+	case len(refusers) > 0 && s.cfg.Plan.IsFollowed():
 		return fmt.Errorf("other datacenters do not know the new CA, and would refuse this datacenter's servers: %s. "+
 			"If you can do without them, run the command with -force", strings.Join(refusers, ", "))
 	}
@@ -167,12 +167,12 @@ func (s *evictionStep) announceCA(ctx context.Context, ca *wire.CARoot) error {
 // dropStolenCAs drops the old CAs when the live members have certificates from the new one, so that no call fails. It does not wait for ever:
 // a member that is late gets its certificate afterwards, like one that is off.
 func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
-	newCA, err := s.Certificates.Signer()
+	newCA, err := s.cfg.Certificates.Signer()
 	if err != nil {
 		return err
 	}
 	if certificates.Fingerprint(newCA) != s.inUse.Signer {
-		return errOtherChange
+		return ErrOtherChange
 	}
 	stolen := roster.ReplacedCAs(s.open)
 	usesClusterCertificate := func(r *wire.EncryptionRow) bool { return r.CertIssued || r.TagMayLag }
@@ -180,24 +180,24 @@ func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
 	if _, err := s.awaitMembers(ctx, usesClusterCertificate, needsOldCA); err != nil {
 		return err
 	}
-	if err := s.awaitKeyCopies(ctx); err != nil && !s.isForced() {
+	if err := s.cfg.CA.AwaitKeyCopies(ctx); err != nil && !s.isForced() {
 		return err
 	}
 	if err := s.announceCA(ctx, newCA); err != nil {
 		return err
 	}
-	return s.keepOnlyCA(ctx, newCA, dropOptions{})
+	return s.cfg.CA.KeepOnly(ctx, newCA)
 }
 
-// awaitMembers is awaitAgents for the members of the roster, and waits for renewalsWait at most.
+// awaitMembers is Await for the members of the roster, and waits for renewalsWait at most.
 func (s *evictionStep) awaitMembers(
 	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
 ) (late []string, err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, s.renewalsWait())
 	defer cancel()
-	hasRow := s.Certificates.NamesWithRows()
+	hasRow := s.cfg.Certificates.NamesWithRows()
 	isRelevantMember := func(r *wire.EncryptionRow) bool { return hasRow[wire.Fold(r.Node)] && isRelevant(r) }
-	late, err = s.awaitAgents(waitCtx, s.since, isRelevantMember, whyNotReady)
+	late, err = s.cfg.Agents.Await(waitCtx, s.since, isRelevantMember, whyNotReady)
 	return late, cmp.Or(ctx.Err(), err)
 }
 
@@ -206,7 +206,7 @@ func (s *evictionStep) awaitMembers(
 func (s *evictionStep) closeStolenCAs(ctx context.Context) error {
 	stolen := roster.ReplacedCAs(s.open)
 	// Only the operator can remove a CA from ca_file. Until then, the thief can fetch the key of the new CA too.
-	staysTrusted := roster.Overlap(s.Certificates.ConfiguredCAs(), stolen)
+	staysTrusted := roster.Overlap(s.cfg.Certificates.ConfiguredCAs(), stolen)
 	if !staysTrusted {
 		_, kept, err := s.awaitDistrust(ctx, func(r *wire.EncryptionRow) bool { return r.Server }, stolen)
 		if err != nil {
@@ -214,7 +214,7 @@ func (s *evictionStep) closeStolenCAs(ctx context.Context) error {
 		}
 		staysTrusted = slices.Contains(slices.Collect(maps.Values(kept)), inCAFile)
 	}
-	tokens, err := s.Certificates.RevokeTokens(ctx, func(*wire.JoinToken) bool { return true })
+	tokens, err := s.cfg.Certificates.RevokeTokens(ctx, func(*wire.JoinToken) bool { return true })
 	if err != nil {
 		return err
 	}
@@ -237,7 +237,7 @@ const (
 func whyAccepts(r *wire.EncryptionRow, cas []string) (why string) {
 	for _, ca := range cas {
 		switch {
-		case isKnownToDistrust(r, ca):
+		case IsKnownToDistrust(r, ca):
 		case r.Report == nil:
 			return untilRenewal
 		case slices.Contains(r.Report.ConfiguredCAs, ca):
@@ -275,10 +275,10 @@ func (s *evictionStep) makeGossipKey(ctx context.Context) error {
 	if err := s.checkObstacles(ctx); err != nil {
 		return err
 	}
-	if _, plan := s.cfg.State().SecurePlan(nil); !s.Keys.LeadsChange(plan) && !s.isForced() {
-		s.Keys.AwaitStandstill(ctx) // another datacenter may be leading one
+	if _, plan := s.cfg.State().SecurePlan(nil); !s.cfg.Keys.LeadsChange(plan) && !s.isForced() {
+		s.cfg.Keys.AwaitStandstill(ctx) // another datacenter may be leading one
 	}
-	change, err := s.Keys.StartRotation(ctx, s.cfg.State().EvictedNames(), s.isForced())
+	change, err := s.cfg.Keys.StartRotation(ctx, s.cfg.State().EvictedNames(), s.isForced())
 	if err != nil {
 		return err
 	}
@@ -286,7 +286,7 @@ func (s *evictionStep) makeGossipKey(ctx context.Context) error {
 }
 
 func (s *evictionStep) awaitGossipKey(ctx context.Context) error {
-	switch progress := s.Keys.AwaitStandstill(ctx); {
+	switch progress := s.cfg.Keys.AwaitStandstill(ctx); {
 	case progress.Key != s.inUse.GossipKey: // another change has replaced ours, so the next step makes a new key
 		return nil
 	case progress.Phase != wire.KeysSettled:

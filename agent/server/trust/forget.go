@@ -29,8 +29,8 @@ const forgetWaitPerAgent = 4 * time.Millisecond
 
 // awaitForgotten waits until the leader has removed the names of a machine from all its lists: see listsNode. It reports
 // whether they are gone.
-func (e *Enforcer) awaitForgotten(ctx context.Context, names []string) bool {
-	ctx, cancel := context.WithTimeout(ctx, forgetWait+e.Plan.PerAgent(forgetWaitPerAgent))
+func (e *Evictor) awaitForgotten(ctx context.Context, names []string) bool {
+	ctx, cancel := context.WithTimeout(ctx, forgetWait+e.cfg.Plan.PerAgent(forgetWaitPerAgent))
 	defer cancel()
 	for slices.ContainsFunc(names, e.listsNode) {
 		if !sleep.For(ctx, forgetEvery/4) {
@@ -41,17 +41,17 @@ func (e *Enforcer) awaitForgotten(ctx context.Context, names []string) bool {
 }
 
 // listsNode reports whether the member list, the catalog or the record of lost servers has a node.
-func (e *Enforcer) listsNode(node string) bool {
+func (e *Evictor) listsNode(node string) bool {
 	return e.nodeOfMachine(node) != nil || len(e.cfg.MembersNamed(node)) > 0 || e.isLost(node)
 }
 
-func (e *Enforcer) isLost(node string) bool {
+func (e *Evictor) isLost(node string) bool {
 	return slices.ContainsFunc(e.cfg.State().Lost().Servers, func(l wire.LostServer) bool { return wire.SameName(l.Node, node) })
 }
 
 // announceLeave tells the servers of all datacenters that an evicted server has left. WAN gossip is slow, and would show the server
 // as alive for half a minute. The evicted machine cannot refute the message without the new gossip key.
-func (e *Enforcer) announceLeave(node string) {
+func (e *Evictor) announceLeave(node string) {
 	for _, p := range e.cfg.Remote() {
 		m := members.Named(p.Members(), node+"."+e.cfg.Datacenter)
 		if m == nil || m.Status != serf.StatusAlive {
@@ -64,9 +64,9 @@ func (e *Enforcer) announceLeave(node string) {
 	}
 }
 
-// forgetRevoked removes machines whose certificates were revoked from the gossip pools and from the catalog, as soon as gossip
+// ForgetRevoked removes machines whose certificates were revoked from the gossip pools and from the catalog, as soon as gossip
 // shows them as failed or left. It returns when ctx ends. A restore starts it again.
-func (e *Enforcer) forgetRevoked(ctx context.Context) {
+func (e *Evictor) ForgetRevoked(ctx context.Context) {
 	for !e.forgetRestored(ctx) && sleep.For(ctx, forgetEvery) {
 	}
 	for ctx.Err() == nil {
@@ -87,7 +87,7 @@ func (e *Enforcer) forgetRevoked(ctx context.Context) {
 
 // isHearsay reports whether the catalog has a node that nobody uses, and that no agent has registered. A member that has missed an eviction
 // can bring the machine's name back into gossip, however late, and the leader then registers such a node.
-func (e *Enforcer) isHearsay(ws state.WatchSet, name string) bool {
+func (e *Evictor) isHearsay(ws state.WatchSet, name string) bool {
 	s := e.cfg.State()
 	_, node := s.Node(ws, name)
 	if node == nil {
@@ -99,12 +99,12 @@ func (e *Enforcer) isHearsay(ws state.WatchSet, name string) bool {
 
 // forgetRestored deletes the nodes of evicted machines that a restore has brought back, unless somebody has taken their place. It returns
 // false if it must be repeated.
-func (e *Enforcer) forgetRestored(ctx context.Context) (done bool) {
+func (e *Evictor) forgetRestored(ctx context.Context) (done bool) {
 	restored := e.cfg.State().EvictedNodes()
 	if len(restored) == 0 {
 		return true
 	}
-	rows := e.Certificates.MemberRows()
+	rows := e.cfg.Certificates.MemberRows()
 	for name, index := range restored {
 		_, node := e.cfg.State().Node(nil, name)
 		isMember := len(e.cfg.MembersNamed(name)) > 0 || slices.ContainsFunc(rows, func(row *wire.RosterRow) bool { return wire.SameName(row.Node, name) })
@@ -117,7 +117,7 @@ func (e *Enforcer) forgetRestored(ctx context.Context) (done bool) {
 
 // forgetNode removes a revoked machine from each gossip pool in which it has failed or left. Once the LAN pool does not list the machine,
 // forgetNode also removes its node from the catalog.
-func (e *Enforcer) forgetNode(ctx context.Context, node string) {
+func (e *Evictor) forgetNode(ctx context.Context, node string) {
 	removeFromPool := func(pool *gossip.Pool, name string) {
 		m := members.Named(pool.MembersNamed(name), name)
 		if m == nil || m.Status == serf.StatusAlive || m.Status == serf.StatusLeaving { // a live member would refute the message
@@ -139,7 +139,7 @@ func (e *Enforcer) forgetNode(ctx context.Context, node string) {
 
 // nodeOfMachine returns the catalog's node with the name of a machine. It returns nil if there is none, or if the node was registered through
 // the API after the machine's revocation.
-func (e *Enforcer) nodeOfMachine(name string) *wire.Node {
+func (e *Evictor) nodeOfMachine(name string) *wire.Node {
 	s := e.cfg.State()
 	_, node := s.Node(nil, name)
 	if r := s.Revocation(name); node != nil && r != nil && node.ModifyIndex > r.ModifyIndex && len(s.ChecksWithID(name, wire.SerfHealth)) == 0 {
@@ -149,7 +149,7 @@ func (e *Enforcer) nodeOfMachine(name string) *wire.Node {
 }
 
 // deregister deletes a node from the catalog, and reports whether that has succeeded.
-func (e *Enforcer) deregister(ctx context.Context, node *wire.Node) bool {
+func (e *Evictor) deregister(ctx context.Context, node *wire.Node) bool {
 	req := &wire.DeregisterRequest{Datacenter: e.cfg.Datacenter, Node: node.Node}
 	err := e.calls.Call(call.ByServer(ctx), wire.MethodCatalogDeregister, req, nil)
 	if err != nil && ctx.Err() == nil {

@@ -24,114 +24,114 @@ import (
 
 // hasRetired reports whether the cluster must never again sign with the key that has this fingerprint, under whichever certificate. An old CA
 // that the agents still trust is not retired, unless it is stolen, so an operator can take back an unfinished change.
-func (e *Enforcer) hasRetired(ca string) bool {
-	s := e.cfg.State()
-	if slices.Contains(e.Certificates.CAs(), ca) {
-		return slices.Contains(roster.ReplacedCAs(s.Evictions(nil)), ca) || e.wasStolen(ca)
+func (rot *Rotator) hasRetired(ca string) bool {
+	s := rot.cfg.State()
+	if slices.Contains(rot.cfg.Certificates.CAs(), ca) {
+		return slices.Contains(roster.ReplacedCAs(s.Evictions(nil)), ca) || rot.wasStolen(ca)
 	}
 	isFormer := slices.ContainsFunc(s.FormerCAs(), func(former *state.FormerCA) bool { return former.Fingerprint == ca })
 	return isFormer || statements.Newest(s).Retires(ca)
 }
 
 // wasStolen reports whether a note says that an evicted machine has had the key with this fingerprint.
-func (e *Enforcer) wasStolen(ca string) bool {
-	return slices.ContainsFunc(e.cfg.State().FormerCAs(), func(former *state.FormerCA) bool { return former.Stolen && former.Fingerprint == ca })
+func (rot *Rotator) wasStolen(ca string) bool {
+	return slices.ContainsFunc(rot.cfg.State().FormerCAs(), func(former *state.FormerCA) bool { return former.Stolen && former.Fingerprint == ca })
 }
 
 // recordFormerCAs writes the notes about CAs that are about to be dropped.
-func (e *Enforcer) recordFormerCAs(ctx context.Context, cas []*wire.CARoot) error {
-	if !e.cfg.MayWriteNotes() {
+func (rot *Rotator) recordFormerCAs(ctx context.Context, cas []*wire.CARoot) error {
+	if !rot.cfg.MayWriteNotes() {
 		return nil
 	}
-	stolen := roster.ReplacedCAs(e.cfg.State().Evictions(nil))
+	stolen := roster.ReplacedCAs(rot.cfg.State().Evictions(nil))
 	if len(stolen) > 0 { // by the cross-signatures, the thief can deceive those who trust an earlier CA too
-		if err := e.unlistFormerCAs(ctx); err != nil {
+		if err := rot.unlistFormerCAs(ctx); err != nil {
 			return err
 		}
 	}
 	var changes []state.MetadataChange
 	for _, ca := range cas {
 		former := &state.FormerCA{Fingerprint: certificates.Fingerprint(ca), Root: ca}
-		former.Stolen = slices.Contains(stolen, former.Fingerprint) || e.wasStolen(former.Fingerprint)
+		former.Stolen = slices.Contains(stolen, former.Fingerprint) || rot.wasStolen(former.Fingerprint)
 		if !former.Stolen { // an eviction revokes all join tokens
-			former.InJoinTokens = e.cfg.TLS.Trusts(ca.Bundle())
-			former.ListedUntil = ca.Replaced.Add(e.Certificates.ServicesNeedCAFor())
+			former.InJoinTokens = rot.cfg.TLS.Trusts(ca.Bundle())
+			former.ListedUntil = ca.Replaced.Add(rot.cfg.Certificates.ServicesNeedCAFor())
 		}
 		changes = append(changes, former.Change())
 	}
-	return e.calls.WriteNotes(ctx, changes...)
+	return rot.calls.WriteNotes(ctx, changes...)
 }
 
-// markFormerCAsStolen records the former CAs whose keys an evicted machine has had from its time as a server. Agents need no new CA then,
+// MarkStolen records the former CAs whose keys an evicted machine has had from its time as a server. Agents need no new CA then,
 // but programs and join tokens do. It returns the result of revokeDeadTokens.
-func (e *Enforcer) markFormerCAsStolen(ctx context.Context, goal wire.Eviction) ([]string, error) {
-	s := e.cfg.State()
+func (rot *Rotator) MarkStolen(ctx context.Context, identityKeys []string) ([]string, error) {
+	s := rot.cfg.State()
 	for _, former := range certificates.FormerCAs(s) {
 		hasHadKey := func(key string) bool {
 			row := s.RosterRow(key)
 			return row != nil && slices.Contains(row.FormerCAs, former.Fingerprint)
 		}
-		if !former.Stolen && slices.ContainsFunc(goal.Keys, hasHadKey) {
+		if !former.Stolen && slices.ContainsFunc(identityKeys, hasHadKey) {
 			former.Stolen, former.ListedUntil = true, time.Time{}
-			if err := e.calls.WriteNotes(ctx, former.Change()); err != nil {
+			if err := rot.calls.WriteNotes(ctx, former.Change()); err != nil {
 				return nil, err
 			}
 		}
 	}
-	return e.revokeDeadTokens(ctx)
+	return rot.revokeDeadTokens(ctx)
 }
 
 // unlistFormerCAs removes the former CAs from the roots that services get. The next change of the CAs wakes the queries for those.
-func (e *Enforcer) unlistFormerCAs(ctx context.Context) error {
+func (rot *Rotator) unlistFormerCAs(ctx context.Context) error {
 	var changes []state.MetadataChange
-	for _, former := range e.cfg.State().FormerCAs() {
+	for _, former := range rot.cfg.State().FormerCAs() {
 		if !former.ListedUntil.IsZero() {
 			former.ListedUntil = time.Time{}
 			changes = append(changes, former.Change())
 		}
 	}
-	return e.calls.WriteNotes(ctx, changes...)
+	return rot.calls.WriteNotes(ctx, changes...)
 }
 
 var errUnfinishedChange = fmt.Errorf("%w: finish the rotation first (lictor authority rotate -finish)", wire.ErrOldCANeeded)
 
 // dropCrossSignatures cuts off the programs and the join tokens that know only a former CA. The agents then renew their certificates.
-func (e *Enforcer) dropCrossSignatures(ctx context.Context, _ *wire.DropCrossSignaturesRequest, reply *wire.CAChangeReply) error {
-	activeCA, err := e.Certificates.Signer()
+func (rot *Rotator) dropCrossSignatures(ctx context.Context, _ *wire.DropCrossSignaturesRequest, reply *wire.CAChangeReply) error {
+	activeCA, err := rot.cfg.Certificates.Signer()
 	if err != nil {
 		return err
 	}
-	err = e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
+	err = rot.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
 		if len(roots) != 1 || roots[0].ID != activeCA.ID {
 			return nil, errUnfinishedChange
 		}
-		if certificates.IsFromConsul(e.cfg.State(), activeCA) {
+		if certificates.IsFromConsul(rot.cfg.State(), activeCA) {
 			return nil, errors.New("the CA is still Consul's: finish the takeover in all datacenters first")
 		}
-		return []*wire.CARoot{authority.KeepCrossSignatures(roots[0], 0)}, e.unlistFormerCAs(ctx)
+		return []*wire.CARoot{authority.KeepCrossSignatures(roots[0], 0)}, rot.unlistFormerCAs(ctx)
 	})
 	if err != nil {
 		return err
 	}
-	e.log.Info("dropped the cross-signatures of the cluster's CA", "name", activeCA.Name, "id", activeCA.ID)
-	reply.RevokedTokens, err = e.revokeDeadTokens(ctx)
+	rot.log.Info("dropped the cross-signatures of the cluster's CA", "name", activeCA.Name, "id", activeCA.ID)
+	reply.RevokedTokens, err = rot.revokeDeadTokens(ctx)
 	return err
 }
 
 // dropExpiredCrossSignatures removes what helps no program. Older TLS libraries even refuse a chain with an expired certificate that they do
 // not need.
-func (e *Enforcer) dropExpiredCrossSignatures(ctx context.Context) error {
-	s := e.cfg.State()
+func (rot *Rotator) dropExpiredCrossSignatures(ctx context.Context) error {
+	s := rot.cfg.State()
 	activeCA := certificates.ActiveRoot(s, nil)
 	hasExpired := func(signature wire.CrossSignature) bool { return time.Now().After(signature.NotAfter) }
 	valid := slices.IndexFunc(certificates.CrossSignatures(s, activeCA), hasExpired)
 	if valid < 0 {
 		return nil
 	}
-	return e.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
+	return rot.changeCAs(ctx, func(roots []*wire.CARoot) ([]*wire.CARoot, error) {
 		i := slices.Index(roots, activeCA)
 		if i < 0 {
-			return nil, errOtherChange
+			return nil, ErrOtherChange
 		}
 		return slices.Replace(slices.Clone(roots), i, i+1, authority.KeepCrossSignatures(activeCA, valid)), nil
 	})
@@ -139,8 +139,8 @@ func (e *Enforcer) dropExpiredCrossSignatures(ctx context.Context) error {
 
 // revokeDeadTokens revokes the join tokens with which no agent can recognize the servers, or tell them from a thief. A token names the
 // oldest CA that the cluster has at its creation: see caHashForToken. It returns the IDs of those with uses left.
-func (e *Enforcer) revokeDeadTokens(ctx context.Context) ([]string, error) {
-	s := e.cfg.State()
+func (rot *Rotator) revokeDeadTokens(ctx context.Context) ([]string, error) {
+	s := rot.cfg.State()
 	activeCA := certificates.ActiveRoot(s, nil)
 	if activeCA == nil {
 		return nil, nil
@@ -151,14 +151,14 @@ func (e *Enforcer) revokeDeadTokens(ctx context.Context) ([]string, error) {
 			deadBefore = max(deadBefore, former.CreateIndex)
 		}
 	}
-	return e.Certificates.RevokeTokens(ctx, func(t *wire.JoinToken) bool { return t.CreateIndex < deadBefore })
+	return rot.cfg.Certificates.RevokeTokens(ctx, func(t *wire.JoinToken) bool { return t.CreateIndex < deadBefore })
 }
 
 // stolenActiveCA returns a problem if the cluster signs with a CA that an eviction had replaced. An earlier release could import such a CA. And
 // a cluster that begins with it learns only from a restored snapshot that it was stolen.
-func (e *Enforcer) stolenActiveCA() wire.Problems {
-	root := certificates.ActiveRoot(e.cfg.State(), nil)
-	if root == nil || !e.wasStolen(certificates.Fingerprint(root)) {
+func (rot *Rotator) stolenActiveCA() wire.Problems {
+	root := certificates.ActiveRoot(rot.cfg.State(), nil)
+	if root == nil || !rot.wasStolen(certificates.Fingerprint(root)) {
 		return nil
 	}
 	return wire.Problems{{
@@ -171,8 +171,8 @@ func (e *Enforcer) stolenActiveCA() wire.Problems {
 const crossSignatureWarning = 90 * 24 * time.Hour
 
 // crossSignatureNotices reports a cross-signature from a stolen CA or from that of Consul, and one that is about to end.
-func (e *Enforcer) crossSignatureNotices() (notices wire.Problems) {
-	s := e.cfg.State()
+func (rot *Rotator) crossSignatureNotices() (notices wire.Problems) {
+	s := rot.cfg.State()
 	activeCA := certificates.ActiveRoot(s, nil)
 	signatures := certificates.CrossSignatures(s, activeCA)
 	if len(signatures) == 0 {
@@ -192,7 +192,7 @@ func (e *Enforcer) crossSignatureNotices() (notices wire.Problems) {
 			Text: "An evicted server can deceive programs that still trust a CA whose key it had, or an earlier one: " + plural.ShortList(stolen) + ".",
 		})
 	}
-	if consulCA := e.replacedConsulCA(); consulCA != nil && authority.HasCrossSigned(consulCA, activeCA) {
+	if consulCA := rot.replacedConsulCA(); consulCA != nil && authority.HasCrossSigned(consulCA, activeCA) {
 		notices = append(notices, wire.Problem{
 			Kind: wire.ProblemConsulKey, Advice: advice,
 			Text: "Anyone with a snapshot from Consul can deceive programs that still trust Consul's CA: " + consulCA.Name + ".",

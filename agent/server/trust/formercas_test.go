@@ -82,7 +82,7 @@ func TestProgramsOutliveEachChangeOfCA(t *testing.T) {
 		}},
 		"an import": {change: func(t *testing.T, c *rosterCluster) {
 			ca := newConsulRoot(t)
-			must(t, c.leader.Security.ImportCA(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}))
+			must(t, c.leader.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}))
 			changeCA(t, c.leader, wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{})
 		}},
 		"a rotation and a restore": {change: func(t *testing.T, c *rosterCluster) {
@@ -187,7 +187,7 @@ func startWithFirstCA(t *testing.T, days time.Duration, o servertest.Options) (*
 	c.Lead(n.Raft)
 	_, err = n.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{root}})
 	must(t, err)
-	background(t, func(ctx context.Context) { _ = n.Security.ExpireCAs(ctx) })
+	background(t, func(ctx context.Context) { _ = n.Security.CA.Expire(ctx) })
 	return n, []byte(root.RootCert)
 }
 
@@ -201,7 +201,7 @@ func TestServicesOutliveTheFirstCA(t *testing.T) {
 				pass := func(d time.Duration) { time.Sleep(d); synctest.Wait() } // of the fake clock
 				n, firstCA := startWithFirstCA(t, 100, servertest.Options{AutoEncrypt: autoEncrypt})
 				firstCert, ca := serviceCertificate(t, n), newConsulRoot(t)
-				must(t, n.Security.ImportCA(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}))
+				must(t, n.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}))
 				pass(3*day - time.Hour)
 				roots := rootsAt(t, n)
 				if len(roots.Roots) != 1 || len(roots.Former) != 1 || n.Security.Plan.LocalCAs() != string(ca.Cert) {
@@ -233,7 +233,7 @@ func TestImportedCAKeepsItsParents(t *testing.T) {
 	company := newConsulRoot(t)
 	intermediate := secondaryOf(t, company, year)
 	c := startRoster(t, servertest.Options{})
-	must(t, c.leader.Security.ImportCA(t.Context(), slices.Concat(intermediate.intermediate, intermediate.key), wire.WriteRequest{}))
+	must(t, c.leader.Security.CA.Import(t.Context(), slices.Concat(intermediate.intermediate, intermediate.key), wire.WriteRequest{}))
 	changeCA(t, c.leader, wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{})
 	must(t, tlsutil.VerifyIssued(serviceCertificate(t, c.leader), []byte(c.root.RootCert)))
 	must(t, tlsutil.VerifyIssued(serviceCertificate(t, c.leader), company.Cert))

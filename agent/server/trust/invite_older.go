@@ -11,8 +11,8 @@ import (
 // This file is only for the data of releases without a roster.
 
 // inviteLeftBehind replaces the list of clients that such a leader has left behind by invitations.
-func (e *Enforcer) inviteLeftBehind(ctx context.Context) error {
-	list := e.cfg.State().LeftBehind()
+func (d *Driver) inviteLeftBehind(ctx context.Context) error {
+	list := d.cfg.State().LeftBehind()
 	if len(list) == 0 {
 		return nil
 	}
@@ -22,5 +22,5 @@ func (e *Enforcer) inviteLeftBehind(ctx context.Context) error {
 			changes = append(changes, state.RowChange(roster.Invitation(c.Node, c.Key, c.Addr, c.HasLeft)))
 		}
 	}
-	return e.calls.WriteNotes(ctx, append(changes, state.MetadataChange{Key: state.LeftBehindKey})...)
+	return d.calls.WriteNotes(ctx, append(changes, state.MetadataChange{Key: state.LeftBehindKey})...)
 }

@@ -19,7 +19,7 @@ import (
 // release. The cluster knows them by their names alone.
 
 // showsTracesOfServer reports whether a node without a row is or was a server, as far as this datacenter can tell.
-func (e *Enforcer) showsTracesOfServer(node string) bool {
+func (e *Evictor) showsTracesOfServer(node string) bool {
 	s := e.cfg.State()
 	if r := s.Revocation(node); r != nil && r.Server {
 		return true
@@ -27,14 +27,14 @@ func (e *Enforcer) showsTracesOfServer(node string) bool {
 	if _, plan := s.SecurePlan(nil); plan != nil && roster.HasName(plan.Servers, node) {
 		return true
 	}
-	if m := members.Named(e.Plan.Members(), node); m != nil && m.Tags["role"] == members.RoleServer {
+	if m := members.Named(e.cfg.Plan.Members(), node); m != nil && m.Tags["role"] == members.RoleServer {
 		return true
 	}
 	return e.isLost(node) || slices.ContainsFunc(e.tokensUsedBy(node), func(t *wire.JoinToken) bool { return t.Server })
 }
 
 // tokensUsedBy returns the join tokens with which an agent has got a certificate for this name.
-func (e *Enforcer) tokensUsedBy(node string) []*wire.JoinToken {
+func (e *Evictor) tokensUsedBy(node string) []*wire.JoinToken {
 	_, tokens := e.cfg.State().JoinTokens(nil)
 	return slices.DeleteFunc(tokens, func(t *wire.JoinToken) bool {
 		return !slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool { return wire.SameName(u.Node, node) })
@@ -56,16 +56,16 @@ const enlistWait = 10 * time.Second
 // awaitRows waits until all live agents that depend on the cluster's CAs have rows. An agent without a row gets no certificate from a CA that
 // replaces a stolen one. It also waits for servers that are down, because a new CA would invalidate the join token with which one is about to
 // rejoin. With force, it waits only for servers that have not reported their keys yet.
-func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
+func (e *Evictor) awaitRows(ctx context.Context, force bool) error {
 	ctx, cancel := context.WithTimeout(ctx, enlistWait)
 	defer cancel()
-	servers, err := e.raftServers(ctx)
+	servers, err := e.cfg.RaftServers(ctx)
 	if err != nil {
 		return err
 	}
 	var missing []string
 	var advice string
-	done := e.Plan.Await(ctx, time.Second, func(state.WatchSet) int {
+	done := e.cfg.Plan.Await(ctx, time.Second, func(state.WatchSet) int {
 		missing, advice, err = e.agentsWithoutRows(context.WithoutCancel(ctx), servers, force)
 		return len(missing)
 	})
@@ -73,20 +73,20 @@ func (e *Enforcer) awaitRows(ctx context.Context, force bool) error {
 		return fmt.Errorf("these agents would get no certificate from a new CA: %s. %s", plural.ShortList(missing), advice)
 	}
 	if err == nil {
-		e.term.upgrading.Clear()
+		e.upgrading.Clear()
 	}
 	return err
 }
 
 // agentsWithoutRows is one pass of awaitRows. It returns the agents to wait for, each with the reason, and what the operator can do.
-func (e *Enforcer) agentsWithoutRows(ctx context.Context, servers []*wire.RaftServer, force bool) (missing []string, advice string, _ error) {
-	cas, evicted := e.Certificates.CAs(), e.cfg.State().EvictedNames()
-	hasRow := e.Certificates.NamesWithRows()
+func (e *Evictor) agentsWithoutRows(ctx context.Context, servers []*wire.RaftServer, force bool) (missing []string, advice string, _ error) {
+	cas, evicted := e.cfg.Certificates.CAs(), e.cfg.State().EvictedNames()
+	hasRow := e.cfg.Certificates.NamesWithRows()
 	lacksRow := func(r *wire.EncryptionRow) bool {
 		usesRow := hasRow[wire.Fold(r.Node)] && (r.CertIssued || r.TagMayLag) // an adopted agent may keep a hand-made certificate
 		return !usesRow && !r.IsAway() && !roster.HasName(evicted, r.Node)
 	}
-	agents, err := e.cfg.EncryptionOf(ctx, lacksRow)
+	agents, err := e.cfg.Agents.AskOnly(ctx, lacksRow)
 	if err != nil {
 		return nil, "", err
 	}
@@ -95,7 +95,7 @@ func (e *Enforcer) agentsWithoutRows(ctx context.Context, servers []*wire.RaftSe
 		a := &agents[i]
 		isInRaft := slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == a.ID })
 		if lacksRow(a) && a.CertIssued && a.Report != nil { // without a report, it may be the former name of a member
-			e.term.upgrading.Store(a.Node, true)
+			e.upgrading.Store(a.Node, true)
 		}
 		switch {
 		case !lacksRow(a):
@@ -132,7 +132,7 @@ func (e *Enforcer) agentsWithoutRows(ctx context.Context, servers []*wire.RaftSe
 
 // downServers returns the names of the failed servers that the cluster expects back: those in Raft, and those that it counts as lost. Gossip
 // keeps the former names of a server for days, so it leaves out a server if isSettled is true for any name with the same node ID.
-func (e *Enforcer) downServers(inRaft []*wire.RaftServer, isSettled func(node string) bool) (nodes []string) {
+func (e *Evictor) downServers(inRaft []*wire.RaftServer, isSettled func(node string) bool) (nodes []string) {
 	isExpected := map[string]bool{} // by node ID
 	for _, s := range inRaft {
 		isExpected[s.ID] = true
@@ -140,7 +140,7 @@ func (e *Enforcer) downServers(inRaft []*wire.RaftServer, isSettled func(node st
 	for _, s := range e.cfg.State().Lost().Servers {
 		isExpected[s.ID] = true
 	}
-	servers := slices.DeleteFunc(e.Plan.Members(), func(m serf.Member) bool { return m.Tags["role"] != members.RoleServer })
+	servers := slices.DeleteFunc(e.cfg.Plan.Members(), func(m serf.Member) bool { return m.Tags["role"] != members.RoleServer })
 	for _, m := range servers {
 		if m.Status == serf.StatusAlive || isSettled(m.Name) {
 			delete(isExpected, m.Tags["id"])
@@ -179,8 +179,8 @@ func hasServerToSpare(servers []*wire.RaftServer, agents []wire.EncryptionRow) b
 
 // notBackFromUpgrade returns the agents for whose rows this leader has waited, and that have none yet. An upgrade or a rejoin stops an agent,
 // and the eviction must not go on in just that moment.
-func (e *Enforcer) notBackFromUpgrade(hasRow map[string]bool) (nodes []string) {
-	for key := range e.term.upgrading.Range {
+func (e *Evictor) notBackFromUpgrade(hasRow map[string]bool) (nodes []string) {
+	for key := range e.upgrading.Range {
 		if node := key.(string); !hasRow[wire.Fold(node)] && !e.wasEvictedSinceJoin(node) {
 			nodes = append(nodes, node)
 		}

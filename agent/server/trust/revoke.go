@@ -23,19 +23,19 @@ import (
 // This file revokes certificates. A revocation has the identity keys of a machine, and its name with a time, but no serial numbers: see
 // authority.Revoked.
 
-func (e *Enforcer) revokeMethod() call.Method {
+func (e *Evictor) revokeMethod() call.Method {
 	return call.WithCertificate(call.Routed(e.calls, wire.MethodAuthorityRevoke, call.To(acl.Operator, acl.Write), checkRevoke, e.revoke))
 }
 
 func checkRevoke(req *wire.RevokeRequest) error { return certificates.CheckMemberName(req.Node) }
 
 // revoke revokes all certificates that a node has now.
-func (e *Enforcer) revoke(ctx context.Context, req *wire.RevokeRequest, reply *wire.RevokeReply) error {
+func (e *Evictor) revoke(ctx context.Context, req *wire.RevokeRequest, reply *wire.RevokeReply) error {
 	machine, err := e.describeMachine(ctx, req.Node)
 	if err != nil {
 		return err
 	}
-	reply.Known, reply.ByHand = machine.Result.Known, e.Certificates.AcceptsHandMade()
+	reply.Known, reply.ByHand = machine.Result.Known, e.cfg.Certificates.AcceptsHandMade()
 	if err := e.rememberServices(ctx, &machine); err != nil {
 		return err
 	}
@@ -43,8 +43,8 @@ func (e *Enforcer) revoke(ctx context.Context, req *wire.RevokeRequest, reply *w
 }
 
 // describeMachine returns what the cluster knows about the machine with a name, as an eviction that has not begun.
-func (e *Enforcer) describeMachine(ctx context.Context, node string) (wire.Eviction, error) {
-	s, cas := e.cfg.State(), e.Certificates.CAs()
+func (e *Evictor) describeMachine(ctx context.Context, node string) (wire.Eviction, error) {
+	s, cas := e.cfg.State(), e.cfg.Certificates.CAs()
 	isInvitation := func(row *wire.RosterRow) bool { return row.InvitedKey != "" } // it says nothing about the keys that a machine has had
 	rows := slices.DeleteFunc(slices.Collect(s.RosterRows()), isInvitation)
 	m := roster.Find(rows, node)
@@ -72,7 +72,7 @@ func (e *Enforcer) describeMachine(ctx context.Context, node string) (wire.Evict
 }
 
 // wasEvictedSinceJoin reports whether an eviction of a node has finished, and no agent with its name has used a join token since.
-func (e *Enforcer) wasEvictedSinceJoin(node string) bool {
+func (e *Evictor) wasEvictedSinceJoin(node string) bool {
 	s := e.cfg.State()
 	revocation := s.Revocation(node)
 	return s.FinishedEviction(node) != nil && revocation != nil && !s.HasRejoined(revocation)
@@ -80,8 +80,8 @@ func (e *Enforcer) wasEvictedSinceJoin(node string) bool {
 
 // revokeMachine revokes the certificates of a machine. A server leaves the Raft configuration first, because it could not vote afterwards.
 // If the other voters could not commit without it, nothing is changed.
-func (e *Enforcer) revokeMachine(ctx context.Context, machine *wire.Eviction) error {
-	keepUntil, err := e.Certificates.LastUsableTime()
+func (e *Evictor) revokeMachine(ctx context.Context, machine *wire.Eviction) error {
+	keepUntil, err := e.cfg.Certificates.LastUsableTime()
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (e *Enforcer) revokeMachine(ctx context.Context, machine *wire.Eviction) er
 		if _, err := e.calls.WriteAs(ctx, fsm.Revocation, r, "revoke certificates"); err != nil {
 			return err
 		}
-		if err := e.Certificates.ForgetDiverged(ctx, name); err != nil {
+		if err := e.cfg.Certificates.ForgetDiverged(ctx, name); err != nil {
 			return err
 		}
 	}
@@ -108,12 +108,12 @@ func (e *Enforcer) revokeMachine(ctx context.Context, machine *wire.Eviction) er
 	}
 	e.log.Info("revoked the certificates of a node", "node", machine.Node)
 	// Each secret that is made from now on goes with a statement that covers the revocation.
-	_, err = e.Statements.Current(ctx)
+	_, err = e.cfg.Statements.Current(ctx)
 	return err
 }
 
 // knowsNode reports whether the cluster has a node with this name, or had one when it revoked its certificates.
-func (e *Enforcer) knowsNode(node string) bool {
+func (e *Evictor) knowsNode(node string) bool {
 	if r := e.cfg.State().Revocation(node); r != nil && r.Known {
 		return true
 	}
@@ -127,8 +127,8 @@ func hasHost(m *serf.Member, addr string) bool {
 }
 
 // raftServersOf returns the servers in the Raft configuration that are the machine with a name and these identity keys.
-func (e *Enforcer) raftServersOf(ctx context.Context, node string, keys []string) ([]*wire.RaftServer, error) {
-	servers, err := e.raftServers(ctx)
+func (e *Evictor) raftServersOf(ctx context.Context, node string, keys []string) ([]*wire.RaftServer, error) {
+	servers, err := e.cfg.RaftServers(ctx)
 	statement, m := statements.Newest(e.cfg.State()), members.Named(e.cfg.MembersNamed(node), node)
 	names := []string{node}
 	for _, key := range keys {
@@ -148,7 +148,7 @@ var errRevokesLeader = errors.New("this server is the leader, and would revoke i
 	"transfer leadership first (lictor operator raft transfer-leader)")
 
 // removeServer removes a machine from the Raft configuration, so that it does not count for the quorum.
-func (e *Enforcer) removeServer(ctx context.Context, machine *wire.Eviction) error {
+func (e *Evictor) removeServer(ctx context.Context, machine *wire.Eviction) error {
 	servers, err := e.raftServersOf(ctx, machine.Node, machine.Keys)
 	if err != nil {
 		return err
@@ -168,7 +168,7 @@ func (e *Enforcer) removeServer(ctx context.Context, machine *wire.Eviction) err
 }
 
 // isOutOfRaft reports whether the Raft configuration is known to have no server with this ID.
-func (e *Enforcer) isOutOfRaft(ctx context.Context, id string) bool {
-	servers, err := e.raftServers(ctx)
+func (e *Evictor) isOutOfRaft(ctx context.Context, id string) bool {
+	servers, err := e.cfg.RaftServers(ctx)
 	return err == nil && !slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == id })
 }

@@ -28,23 +28,23 @@ import (
 // This file has the RPC methods for "lictor secure": an operator sets the target, and the agents fetch the plan and confirm its
 // steps. The leader advances the plan in secure_lead.go.
 
-func (e *Enforcer) secureMethods() []call.Method {
-	set := call.Routed(e.calls, wire.MethodSecureSet, call.To(acl.Operator, acl.Write), checkSecureSet, e.secureSet)
-	set.Handle = call.WithPeer(e.secureSetFromPeer)
-	confirm := call.Permitted(call.Routed(e.calls, wire.MethodSecureConfirm, call.Free, nil, e.secureConfirm), e.permitConfirmation)
+func (d *Driver) methods() []call.Method {
+	set := call.Routed(d.calls, wire.MethodSecureSet, call.To(acl.Operator, acl.Write), checkSecureSet, d.secureSet)
+	set.Handle = call.WithPeer(d.secureSetFromPeer)
+	confirm := call.Permitted(call.Routed(d.calls, wire.MethodSecureConfirm, call.Free, nil, d.secureConfirm), d.permitConfirmation)
 	return []call.Method{
 		set, confirm,
 		// Agents follow the plan, and get the gossip key, with their certificates.
-		call.Read(e.calls, wire.MethodSecurePlan, call.Free, nil, e.securePlan),
-		call.Routed(e.calls, wire.MethodSecureStatus, call.To(acl.Operator, acl.Read), nil, e.secureStatus),
-		call.Raw(wire.MethodSecureAdopt, call.Free, e.calls.AfterLog(call.WithPeer(e.adopt))),
-		call.Raw(wire.MethodSecureWANKeys, call.Free, call.WithPeer(e.giveWANKeys)), // see Issuer.GuardMethods
+		call.Read(d.calls, wire.MethodSecurePlan, call.Free, nil, d.securePlan),
+		call.Routed(d.calls, wire.MethodSecureStatus, call.To(acl.Operator, acl.Read), nil, d.secureStatus),
+		call.Raw(wire.MethodSecureAdopt, call.Free, d.calls.AfterLog(call.WithPeer(d.adopt))),
+		call.Raw(wire.MethodSecureWANKeys, call.Free, call.WithPeer(d.giveWANKeys)), // see Issuer.GuardMethods
 	}
 }
 
 // secureSetFromPeer checks that a peer may set the target, and then calls secureSet on the leader.
-func (e *Enforcer) secureSetFromPeer(ctx context.Context, peer rpc.Peer, req *wire.SecureSetRequest) (*wire.SecureSetReply, error) {
-	_, plan := e.cfg.State().SecurePlan(nil)
+func (d *Driver) secureSetFromPeer(ctx context.Context, peer rpc.Peer, req *wire.SecureSetRequest) (*wire.SecureSetReply, error) {
+	_, plan := d.cfg.State().SecurePlan(nil)
 	isServerOrOperator := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
 	reply := &wire.SecureSetReply{}
 	switch {
@@ -52,18 +52,18 @@ func (e *Enforcer) secureSetFromPeer(ctx context.Context, peer rpc.Peer, req *wi
 	case req.Lower && !isServerOrOperator:
 		return nil, errLowering
 	// A stolen client must not begin a new change: during a change, agents get certificates without a join token (see adopt).
-	case peer.Classes() == wire.AllowClient && e.cfg.TLS.RPC().VerifyIncoming && !plan.Changes():
+	case peer.Classes() == wire.AllowClient && d.cfg.TLS.RPC().VerifyIncoming && !plan.Changes():
 		return nil, errNotFromClient
 	// Another datacenter must not restart a finished change, because no machine can be evicted during a change.
 	case peer.Classes() == wire.AllowRemoteServer && plan.Has(req): // the plan has settled, and the request asks for nothing new
 		return reply, nil
 	}
-	return reply, e.calls.Call(e.calls.ForItself(ctx, peer, req), wire.MethodSecureSet, req, reply)
+	return reply, d.calls.Call(d.calls.ForItself(ctx, peer, req), wire.MethodSecureSet, req, reply)
 }
 
 // permitConfirmation lets an agent confirm steps only for itself.
-func (e *Enforcer) permitConfirmation(_ context.Context, peer rpc.Peer, req *wire.SecureConfirmation) error {
-	if !e.speaksFor(peer, req.Node) {
+func (d *Driver) permitConfirmation(_ context.Context, peer rpc.Peer, req *wire.SecureConfirmation) error {
+	if !d.speaksFor(peer, req.Node) {
 		return fmt.Errorf("an agent can confirm steps only for itself, and the caller is not %s", call.Printable(req.Node))
 	}
 	return nil
@@ -71,45 +71,45 @@ func (e *Enforcer) permitConfirmation(_ context.Context, peer rpc.Peer, req *wir
 
 // speaksFor reports whether a peer is the agent named node, or a server that forwards the agent's call. The agent is recognized by the
 // name in its certificate or in its row, or by its address in gossip.
-func (e *Enforcer) speaksFor(peer rpc.Peer, node string) bool {
+func (d *Driver) speaksFor(peer rpc.Peer, node string) bool {
 	if peer.Classes()&wire.AllowServer != 0 {
 		return true
 	}
-	if e.Certificates.HasName(peer, node) {
+	if d.cfg.Certificates.HasName(peer, node) {
 		return true
 	}
-	if e.Certificates.IsKeyOf(node, peer.Identity.KeyID) {
+	if d.cfg.Certificates.IsKeyOf(node, peer.Identity.KeyID) {
 		return true
 	}
-	m := members.Named(members.Live(e.cfg.MembersNamed(node)), node)
+	m := members.Named(members.Live(d.cfg.MembersNamed(node)), node)
 	return m != nil && members.CallsFrom(m, peer.IP())
 }
 
 // securePlan returns what agents watch with a blocking query: the plan, the CAs, the revocations and the trust statements.
-func (e *Enforcer) securePlan(
+func (d *Driver) securePlan(
 	s *state.Store, ws state.WatchSet, req *wire.SecurePlanRequest, reply *wire.SecurePlanReply,
 ) (idx uint64, err error) {
 	idx = watchSecurePlan(s, ws, req)
 	_, revocations := s.Revocations(nil)
 	_, roots := s.CARoots(nil)
 	_, reply.Plan = s.SecurePlan(nil)
-	reply.CA, err = e.Certificates.SignerHash(s)
+	reply.CA, err = d.cfg.Certificates.SignerHash(s)
 	for _, root := range roots {
 		reply.Roots = append(reply.Roots, root.ID)
 		if root.Active {
 			reply.Intermediates = len(root.IntermediateCerts)
 		}
 	}
-	if e.cfg.LAN != nil {
-		reply.GossipKey, _ = e.cfg.LAN.Fingerprints()
+	if d.cfg.LAN != nil {
+		reply.GossipKey, _ = d.cfg.LAN.Fingerprints()
 	}
 	// The list of revocations is left out if the agent has it already.
-	reply.Revoked, reply.SameRevoked = revocations, req.KnownRevoked == e.revokedFingerprint(revocations)
+	reply.Revoked, reply.SameRevoked = revocations, req.KnownRevoked == d.revokedFingerprint(revocations)
 	if reply.SameRevoked {
 		reply.Revoked = nil
 	}
-	ws.Add(e.newConfiguredCAs.Next())
-	reply.ConfiguredCAs, _ = e.configuredCAs.Load().(string)
+	ws.Add(d.newConfiguredCAs.Next())
+	reply.ConfiguredCAs, _ = d.configuredCAs.Load().(string)
 	if req.Member != nil {
 		reply.Statements = statements.Missing(s, req.Member.Statements.Current)
 		reply.MustEnlist = certificates.MustEnlist(s, req.Member)
@@ -126,13 +126,13 @@ func (e *Enforcer) securePlan(
 
 // CheckConfiguredCAs ends the queries for the plan if the CAs in this server's own configuration have changed. The agents then renew their
 // certificates, with which they get those CAs.
-func (e *Enforcer) CheckConfiguredCAs() {
-	if e.cfg.TLS == nil { // only in tests
+func (d *Driver) CheckConfiguredCAs() {
+	if d.cfg.TLS == nil { // only in tests
 		return
 	}
-	cas := strings.Join(slices.Sorted(slices.Values(e.Certificates.ConfiguredCAs())), " ")
-	if e.configuredCAs.Swap(cas) != cas {
-		e.newConfiguredCAs.Raise()
+	cas := strings.Join(slices.Sorted(slices.Values(d.cfg.Certificates.ConfiguredCAs())), " ")
+	if d.configuredCAs.Swap(cas) != cas {
+		d.newConfiguredCAs.Raise()
 	}
 }
 
@@ -156,11 +156,11 @@ type revokedList struct {
 }
 
 // revokedFingerprint returns the fingerprint of a list of revocations. It caches the result, because every agent asks.
-func (e *Enforcer) revokedFingerprint(list []*wire.Revocation) string {
-	cached := e.lastRevoked.Load()
+func (d *Driver) revokedFingerprint(list []*wire.Revocation) string {
+	cached := d.lastRevoked.Load()
 	if cached == nil || !slices.Equal(cached.list, list) {
 		cached = &revokedList{list, authority.RevocationsFingerprint(list)}
-		e.lastRevoked.Store(cached)
+		d.lastRevoked.Store(cached)
 	}
 	return cached.fingerprint
 }
@@ -187,14 +187,14 @@ func checkSecureSet(req *wire.SecureSetRequest) error {
 }
 
 // issuingCA returns the CA that issues the certificates for "lictor secure". An error says why the command cannot run now.
-func (e *Enforcer) issuingCA() (*wire.CARoot, error) {
-	if err := e.calls.RefuseDuringTakeover(wire.MethodSecureSet); err != nil {
+func (d *Driver) issuingCA() (*wire.CARoot, error) {
+	if err := d.calls.RefuseDuringTakeover(wire.MethodSecureSet); err != nil {
 		return nil, err
 	}
-	if e.cfg.PlaintextDev {
+	if d.cfg.PlaintextDev {
 		return nil, errors.New("a -dev agent cannot store keys: start it with LICTOR_DEV_PLAINTEXT=false, which encrypts, or without -dev")
 	}
-	root, err := e.Certificates.Signer()
+	root, err := d.cfg.Certificates.Signer()
 	if errors.Is(err, certificates.ErrNoAuthority) {
 		err = errors.New("the servers have no CA, because connect.enabled is false: " +
 			"remove that setting on all servers, and restart them one at a time")
@@ -208,31 +208,31 @@ func (e *Enforcer) issuingCA() (*wire.CARoot, error) {
 //   - Forwarded: the request is from another datacenter, and is not sent on.
 //   - Lower: the operator permits a lower target. The request applies only to this datacenter.
 //   - Hold: the change stops where it is. The current step becomes the target.
-func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, reply *wire.SecureSetReply) error {
+func (d *Driver) secureSet(ctx context.Context, req *wire.SecureSetRequest, reply *wire.SecureSetReply) error {
 	forAllDatacenters := !req.Forwarded && !req.Lower
 	if forAllDatacenters {
-		if err := e.cfg.Access.RequireIn(ctx, e.Plan.Datacenters(), req.Token, acl.Operator, acl.Write); err != nil {
+		if err := d.cfg.Access.RequireIn(ctx, d.cfg.Plan.Datacenters(), req.Token, acl.Operator, acl.Write); err != nil {
 			return err
 		}
 	}
-	e.Certificates.AwaitCA(ctx)
-	root, err := e.issuingCA()
+	d.cfg.Certificates.AwaitCA(ctx)
+	root, err := d.issuingCA()
 	if err != nil {
 		return err
 	}
-	firstStep, err := e.presentStep(ctx, req)
+	firstStep, err := d.presentStep(ctx, req)
 	if err != nil {
 		return err
 	}
 	// If the servers have to replace their certificates, a new plan must begin before the step SecureServers, at which they do that.
 	// Beginning at plain weakens no agent, because agents keep the settings in which they are stricter than the step.
-	changesCertificates := req.Target > firstStep && e.replacesOwnCertificate()
+	changesCertificates := req.Target > firstStep && d.replacesOwnCertificate()
 	if changesCertificates {
 		firstStep = wire.SecurePlain
 	}
 	// From the step SecureSending on, agents verify the names of servers. Only the steps before it replace a server's certificate.
 	verifiesNamesAtOnce := !req.Hold && req.Target == firstStep && firstStep >= wire.SecureSending
-	if verifiesNamesAtOnce && e.cfg.TLS.RPC().CertRole == tlsutil.RoleClient {
+	if verifiesNamesAtOnce && d.cfg.TLS.RPC().CertRole == tlsutil.RoleClient {
 		return errServerWithClientCert
 	}
 	// req.Lower is only a permission: such a request may have a higher target, and need new certificates too.
@@ -240,51 +240,51 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 	if issuesCertificates && !req.Hold {
 		// The agents are about to get certificates. Their CA must be one that all agents accept, and must not be a CA left by
 		// Consul, whose private key is in snapshots.
-		if err := e.checkAgentsTrust(ctx, root); err != nil {
+		if err := d.checkAgentsTrust(ctx, root); err != nil {
 			return err
 		}
-		if err := e.checkNoSecondaries(ctx, req.Except...); err != nil {
+		if err := d.cfg.CA.CheckNoSecondaries(ctx, req.Except...); err != nil {
 			return err
 		}
-		if err := e.replaceExposedCA(ctx); err != nil {
+		if err := d.cfg.CA.ReplaceExposed(ctx); err != nil {
 			return err
 		}
 	}
 	if raisesStep := !req.Hold && req.Target > firstStep; raisesStep {
-		if err := e.checkCAForMembers(); err != nil {
+		if err := d.cfg.CA.CheckForMembers(); err != nil {
 			return err
 		}
 	}
-	servers, err := e.raftServers(ctx)
+	servers, err := d.cfg.RaftServers(ctx)
 	if err != nil {
 		return err
 	}
 	// A change of the gossip key and a change of the encryption exclude each other: no step is taken during a key change, and no
 	// machine can be evicted during the steps.
 	if !req.Hold {
-		if err := e.exceptFromKeyChange(ctx, req); err != nil {
+		if err := d.exceptFromKeyChange(ctx, req); err != nil {
 			return err
 		}
-		if err := e.Keys.AwaitEnd(ctx); err != nil {
+		if err := d.cfg.Keys.AwaitEnd(ctx); err != nil {
 			return err
 		}
 	}
-	err = e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
+	err = d.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		if req.Hold {
 			return holdStep(p)
 		}
-		return e.setTarget(p, req, firstStep, servers)
+		return d.setTarget(p, req, firstStep, servers)
 	})
 	if err != nil {
 		return err
 	}
-	e.log.Info("an operator is changing the cluster's encryption",
+	d.log.Info("an operator is changing the cluster's encryption",
 		"target", req.Target, "except", call.Printable(strings.Join(req.Except, " ")))
 	if !forAllDatacenters {
 		return nil
 	}
-	for _, dc := range e.Plan.Datacenters() {
-		if err := e.Plan.SetTarget(ctx, dc, req); err != nil {
+	for _, dc := range d.cfg.Plan.Datacenters() {
+		if err := d.cfg.Plan.SetTarget(ctx, dc, req); err != nil {
 			why := "it could not be reached, and will get the target later: " + err.Error()
 			reply.Unreachable = append(reply.Unreachable, wire.SecureWaiting{Datacenter: dc, Why: why})
 		}
@@ -294,18 +294,18 @@ func (e *Enforcer) secureSet(ctx context.Context, req *wire.SecureSetRequest, re
 
 // exceptFromKeyChange lets a running change of the gossip key do without the datacenters that req leaves out. Otherwise the request would
 // wait for the change, and the change for a datacenter that will not come back.
-func (e *Enforcer) exceptFromKeyChange(ctx context.Context, req *wire.SecureSetRequest) error {
-	_, plan := e.cfg.State().SecurePlan(nil)
-	if !e.Keys.LeadsChange(plan) || plan.Target != req.Target {
+func (d *Driver) exceptFromKeyChange(ctx context.Context, req *wire.SecureSetRequest) error {
+	_, plan := d.cfg.State().SecurePlan(nil)
+	if !d.cfg.Keys.LeadsChange(plan) || plan.Target != req.Target {
 		return nil
 	}
-	lost := slices.DeleteFunc(slices.Clone(e.Plan.Datacenters()), func(dc string) bool {
+	lost := slices.DeleteFunc(slices.Clone(d.cfg.Plan.Datacenters()), func(dc string) bool {
 		return !slices.Contains(req.Except, dc) || plan.Excepts(dc)
 	})
 	if len(lost) == 0 {
 		return nil
 	}
-	return e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
+	return d.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		p.Except = slices.Concat(p.Except, lost)
 		return nil
 	})
@@ -322,8 +322,8 @@ func holdStep(p *wire.SecurePlan) error {
 
 // setTarget applies an operator's request to the plan. A new plan begins at firstStep. servers are the servers in the Raft
 // configuration.
-func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, firstStep wire.SecureStep, servers []*wire.RaftServer) error {
-	if e.Keys.LeadsChange(p) {
+func (d *Driver) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, firstStep wire.SecureStep, servers []*wire.RaftServer) error {
+	if d.cfg.Keys.LeadsChange(p) {
 		return errors.New("the gossip key is being rotated: try again")
 	}
 	if p.Step == wire.SecureUnknown {
@@ -351,7 +351,7 @@ func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, fir
 	}
 	p.Origin = req.Origin
 	if !req.Forwarded {
-		p.Origin = e.cfg.Datacenter
+		p.Origin = d.cfg.Datacenter
 	}
 	return nil
 }
@@ -361,19 +361,19 @@ func (e *Enforcer) setTarget(p *wire.SecurePlan, req *wire.SecureSetRequest, fir
 // Gossip tags normally show that step. But in a large pool, the tags of client agents may be outdated and show too low a step, so
 // presentStep asks the agents. If an agent does not answer, the result may still be too low. That is safe when the encryption is
 // raised. With req.Lower, a missing answer is an error, because agents would skip steps on the way down.
-func (e *Enforcer) presentStep(ctx context.Context, req *wire.SecureSetRequest) (wire.SecureStep, error) {
-	if _, plan := e.cfg.State().SecurePlan(nil); plan.HasStep() {
+func (d *Driver) presentStep(ctx context.Context, req *wire.SecureSetRequest) (wire.SecureStep, error) {
+	if _, plan := d.cfg.State().SecurePlan(nil); plan.HasStep() {
 		return plan.Step, nil
 	}
-	announcedStep := encryption.CommonStep(members.Live(e.cfg.Members()))
-	tagsMayLag := members.TagsMayLag(members.RoleClient, e.Plan.PoolSize())
+	announcedStep := encryption.CommonStep(members.Live(d.cfg.Members()))
+	tagsMayLag := members.TagsMayLag(members.RoleClient, d.cfg.Plan.PoolSize())
 	if req.Hold || !tagsMayLag || announcedStep == wire.SecureStrict {
 		return announcedStep, nil
 	}
-	if announcedStep == encryption.CommonStep(members.Live(e.cfg.ServerMembers())) {
+	if announcedStep == encryption.CommonStep(members.Live(d.cfg.ServerMembers())) {
 		return announcedStep, nil // no client shows a lower step than the servers, whose tags are always up to date
 	}
-	rows, err := e.cfg.Encryption(ctx)
+	rows, err := d.cfg.Agents.Ask(ctx)
 	if err != nil {
 		return wire.SecureUnknown, err
 	}
@@ -391,24 +391,24 @@ func (e *Enforcer) presentStep(ctx context.Context, req *wire.SecureSetRequest) 
 //   - each agent that has any CA, if the servers are about to replace their certificates by certificates from root.
 //
 // An agent that does not report its CAs causes no error.
-func (e *Enforcer) checkAgentsTrust(ctx context.Context, root *wire.CARoot) error {
+func (d *Driver) checkAgentsTrust(ctx context.Context, root *wire.CARoot) error {
 	madeByHand := func(m serf.Member) bool {
 		enc := members.ParseTags(m.Tags).Encryption
 		return enc.Role != "" && !enc.Issued
 	}
-	tagsMayLag := members.TagsMayLag(members.RoleClient, e.Plan.PoolSize())
-	if !tagsMayLag && !slices.ContainsFunc(members.Live(e.cfg.Members()), madeByHand) {
+	tagsMayLag := members.TagsMayLag(members.RoleClient, d.cfg.Plan.PoolSize())
+	if !tagsMayLag && !slices.ContainsFunc(members.Live(d.cfg.Members()), madeByHand) {
 		return nil
 	}
-	fingerprint, agents, err := e.askAgentsAboutCA(ctx, []byte(root.RootCert))
+	fingerprint, agents, err := d.cfg.Agents.AskAboutCA(ctx, []byte(root.RootCert))
 	if err != nil {
 		return err
 	}
-	serversGetNewCertificates := e.replacesOwnCertificate()
+	serversGetNewCertificates := d.replacesOwnCertificate()
 	for i := range agents {
 		a := &agents[i]
 		switch {
-		case !isKnownToDistrust(a, fingerprint):
+		case !IsKnownToDistrust(a, fingerprint):
 			continue
 		case a.Certificate != "" && !a.CertIssued:
 			return fmt.Errorf("%s has a manually created certificate, and does not trust the cluster's CA. "+
@@ -423,7 +423,7 @@ func (e *Enforcer) checkAgentsTrust(ctx context.Context, root *wire.CARoot) erro
 
 // secureConfirm records an agent's confirmation and its report on the leader. It also compares the agent's clock with the leader's. With a
 // wrong clock, the next step can succeed, but the agent is cut off hours later, when certificates are renewed.
-func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation, reply *wire.SecureConfirmReply) error {
+func (d *Driver) secureConfirm(_ context.Context, req *wire.SecureConfirmation, reply *wire.SecureConfirmReply) error {
 	if clockOffset := tlsutil.DescribeClock(req.Clock, time.Now()); clockOffset != "" && !req.Clock.IsZero() {
 		// Record the wrong clock as a problem of the next step (Ahead), and ask the agent to confirm again later.
 		withProblem := *req
@@ -433,43 +433,43 @@ func (e *Enforcer) secureConfirm(_ context.Context, req *wire.SecureConfirmation
 		req = &withProblem
 		reply.Again = true
 	}
-	if req.Error != "" && e.logLimit.Allow("secure", req.Node) {
+	if req.Error != "" && d.logLimit.Allow("secure", req.Node) {
 		warning := "an agent could not take a step of the encryption"
 		if req.Keys != wire.KeysSettled {
 			warning = "an agent could not take part in the change of the gossip key"
 		}
-		e.log.Warn(warning, "node", call.Printable(req.Node), "reason", call.Printable(req.Error))
+		d.log.Warn(warning, "node", call.Printable(req.Node), "reason", call.Printable(req.Error))
 	}
 	report, _ := encryption.Decode(req.Report) // limits its size. Without a valid report, the leader asks by gossip
 	var planIndex uint64
-	if _, plan := e.cfg.State().SecurePlan(nil); plan != nil {
+	if _, plan := d.cfg.State().SecurePlan(nil); plan != nil {
 		planIndex = plan.ModifyIndex
 	}
-	e.Plan.Reports.Record(*req, report, planIndex)
+	d.cfg.Plan.Reports.Record(*req, report, planIndex)
 	return nil
 }
 
 // secureStatus reports the progress of this datacenter. Unless the request is local or comes from another datacenter, it also
 // asks the other datacenters for their progress.
-func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusRequest, reply *wire.SecureStatus) error {
-	_, plan := e.cfg.State().SecurePlan(nil)
+func (d *Driver) secureStatus(ctx context.Context, req *wire.SecureStatusRequest, reply *wire.SecureStatus) error {
+	_, plan := d.cfg.State().SecurePlan(nil)
 	var local wire.SecureProgress
 	if plan != nil {
-		local = e.stepProgress(plan).SecureProgress
+		local = d.stepProgress(plan).SecureProgress
 		local.Waiting = wire.FewWaiting(local.Waiting)
 		if plan.Settled {
 			local.Taken, local.Waiting = local.Agents, nil
 		} else if len(local.Waiting) == 0 {
-			local.Waiting = e.blockingDatacenters(plan)
+			local.Waiting = d.blockingDatacenters(plan)
 		}
-		local.Outdated = e.outdatedSettings()
+		local.Outdated = d.outdatedSettings()
 	}
-	local.Datacenter, local.Plan, local.CAs = e.cfg.Datacenter, plan, e.Plan.LocalCAs()
-	local.Away = e.Plan.Away()
-	e.markAdoptions(plan, local.Away)
-	_, err := e.issuingCA()
-	if err == nil && !e.calls.HasCertificate() { // with certificates, the operator may want a lower step, which a bad CA must not prevent
-		err = e.checkCAForMembers()
+	local.Datacenter, local.Plan, local.CAs = d.cfg.Datacenter, plan, d.cfg.Plan.LocalCAs()
+	local.Away = d.cfg.Plan.Away()
+	d.markAdoptions(plan, local.Away)
+	_, err := d.issuingCA()
+	if err == nil && !d.calls.HasCertificate() { // with certificates, the operator may want a lower step, which a bad CA must not prevent
+		err = d.cfg.CA.CheckForMembers()
 	}
 	if err != nil && !errors.Is(err, certificates.ErrNoCA) { // secureSet waits for the CA
 		local.Refused = err.Error()
@@ -478,16 +478,16 @@ func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusReque
 	if req.LocalOnly || rpc.FromRemote(ctx) {
 		return nil
 	}
-	otherDatacenters := e.Plan.Datacenters()
+	otherDatacenters := d.cfg.Plan.Datacenters()
 	answers := make([]wire.SecureProgress, len(otherDatacenters))
 	var asked sync.WaitGroup
 	for i, dc := range otherDatacenters {
 		asked.Go(func() {
-			if err := e.cfg.Access.RequireIn(ctx, []string{dc}, req.Token, acl.Operator, acl.Read); err != nil {
+			if err := d.cfg.Access.RequireIn(ctx, []string{dc}, req.Token, acl.Operator, acl.Read); err != nil {
 				answers[i] = wire.SecureProgress{Datacenter: dc, Error: err.Error()}
 				return
 			}
-			answers[i] = *e.Plan.FetchProgress(ctx, dc)
+			answers[i] = *d.cfg.Plan.FetchProgress(ctx, dc)
 		})
 	}
 	asked.Wait()
@@ -496,8 +496,8 @@ func (e *Enforcer) secureStatus(ctx context.Context, req *wire.SecureStatusReque
 }
 
 // outdatedSettings returns the agents whose configuration files have weaker settings than the plan.
-func (e *Enforcer) outdatedSettings() (list []wire.SecureOutdated) {
-	for _, report := range e.Plan.Reports.All() {
+func (d *Driver) outdatedSettings() (list []wire.SecureOutdated) {
+	for _, report := range d.cfg.Plan.Reports.All() {
 		if c := report.Step; c != nil && len(c.Outdated) > 0 {
 			list = append(list, wire.SecureOutdated{Node: c.Node, Lines: c.Outdated})
 		}

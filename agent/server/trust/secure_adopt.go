@@ -48,44 +48,44 @@ var (
 // An agent without a certificate uses a connection for joining agents (peer.Joining). There is a second kind of caller: an agent that
 // has a certificate, hand-made or from auto_encrypt, calls adopt over ordinary TLS. Its certificate proves that it belongs to the cluster,
 // and its address says which agent it is. A strict server accepts only this kind.
-func (e *Enforcer) adopt(ctx context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
-	reply, err := e.issueFirstCertificate(ctx, peer, req)
+func (d *Driver) adopt(ctx context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
+	reply, err := d.issueFirstCertificate(ctx, peer, req)
 	if err != nil {
-		e.refusals.Log("get its first certificate", peer.IP().String(), err, "node", call.Printable(req.Node))
+		d.refusals.Log("get its first certificate", peer.IP().String(), err, "node", call.Printable(req.Node))
 		return nil, err
 	}
-	e.log.Info("issued an agent's first certificate", "node", req.Node, "server", req.Server, "from", peer.IP())
+	d.log.Info("issued an agent's first certificate", "node", req.Node, "server", req.Server, "from", peer.IP())
 	return reply, nil
 }
 
 // GivesCertificates reports whether this server gives the agents their first certificates now.
-func (e *Enforcer) GivesCertificates(plan *wire.SecurePlan) bool {
+func (d *Driver) GivesCertificates(plan *wire.SecurePlan) bool {
 	if plan.Step == wire.SecureServers {
-		return plan.Issuer == e.cfg.NodeID
+		return plan.Issuer == d.cfg.NodeID
 	}
-	return e.cfg.Consensus.IsLeader()
+	return d.cfg.Consensus.IsLeader()
 }
 
 // replacesOwnCertificate reports whether this server will exchange its certificate for one from the cluster at the step SecureServers.
 // That happens if the certificate is from another CA, or lacks the exact name of a server.
-func (e *Enforcer) replacesOwnCertificate() bool {
-	ca, err := e.Certificates.SignerHash(e.cfg.State())
-	return err == nil && e.cfg.TLS.RPC().HasCert && !e.cfg.TLS.IsJoinTarget(ca)
+func (d *Driver) replacesOwnCertificate() bool {
+	ca, err := d.cfg.Certificates.SignerHash(d.cfg.State())
+	return err == nil && d.cfg.TLS.RPC().HasCert && !d.cfg.TLS.IsJoinTarget(ca)
 }
 
 // checkAdoption returns the reason why the caller cannot be adopted now, or nil. m is the live member with the requested name, or nil.
-func (e *Enforcer) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire.AdoptRequest, m *serf.Member) error {
+func (d *Driver) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire.AdoptRequest, m *serf.Member) error {
 	adoptionIsOpen := plan.Changes() && !plan.Lowering && plan.Step >= wire.SecureServers
 	switch {
 	case !peer.Joining && peer.Identity.Serial == "": // the caller shows no certificate, and the reply could be in plaintext
 		return errNotVerified
-	case peer.Joining && e.refusesPlaintext(): // a strict cluster has no members without a certificate
+	case peer.Joining && d.cfg.RefusesPlaintext(): // a strict cluster has no members without a certificate
 		return errNotAdopting
 	case !adoptionIsOpen:
 		return errNotAdopting
-	case roster.HasName(e.cfg.State().EvictedNames(), req.Node):
+	case roster.HasName(d.cfg.State().EvictedNames(), req.Node):
 		return errBeingEvicted
-	case !e.GivesCertificates(plan):
+	case !d.GivesCertificates(plan):
 		return errNotIssuer
 	case m == nil || !mayAdoptFrom(m, peer.IP()):
 		return errNotMember
@@ -96,40 +96,40 @@ func (e *Enforcer) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire
 	case !req.Server && plan.Step < wire.SecureReady: // clients get their certificates after the servers
 		return errNotIssuer
 	case !peer.Joining && peer.Identity.Role != tlsutil.RoleNone:
-		return e.checkHolderOfRole(peer, req)
+		return d.checkHolderOfRole(peer, req)
 	}
 	return nil
 }
 
 // checkHolderOfRole returns an error if a caller whose certificate names a role would gain something by its adoption: the gossip key,
 // the role of a server, another name, or a second key in the roster. Anybody may be able to get such a certificate, from auto_encrypt.
-func (e *Enforcer) checkHolderOfRole(peer rpc.Peer, req *wire.AdoptRequest) error {
+func (d *Driver) checkHolderOfRole(peer rpc.Peer, req *wire.AdoptRequest) error {
 	isServer, isClient := peer.Classes()&wire.AllowServer != 0, peer.Classes()&wire.AllowClient != 0
 	switch {
-	case e.cfg.LAN == nil || !e.cfg.LAN.Proves(req.Claim(), req.Proof):
+	case d.cfg.LAN == nil || !d.cfg.LAN.Proves(req.Claim(), req.Proof):
 		return errNoGossipProof
-	case e.cfg.State().RosterRow(peer.Identity.KeyID) != nil:
+	case d.cfg.State().RosterRow(peer.Identity.KeyID) != nil:
 		return errIsMember
 	case isServer: // by its name, or by its address if the servers do not verify names: it may speak Raft already
 		return nil
-	case req.Server || !isClient || e.Certificates.HasOtherName(peer, req.Node):
+	case req.Server || !isClient || d.cfg.Certificates.HasOtherName(peer, req.Node):
 		return errOtherHolder
 	}
 	return nil
 }
 
 // issueFirstCertificate is adopt without the logging.
-func (e *Enforcer) issueFirstCertificate(ctx context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
-	_, plan := e.cfg.State().SecurePlan(nil)
-	lateReply, err := e.adoptLate(plan, peer, req)
+func (d *Driver) issueFirstCertificate(ctx context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
+	_, plan := d.cfg.State().SecurePlan(nil)
+	lateReply, err := d.adoptLate(plan, peer, req)
 	if err != nil {
 		return nil, err
 	}
 	if lateReply != nil { // the caller is a client that was down when the others were adopted
 		return lateReply, nil
 	}
-	m := members.Named(members.Live(e.cfg.MembersNamed(req.Node)), req.Node)
-	if err := e.checkAdoption(plan, peer, req, m); err != nil {
+	m := members.Named(members.Live(d.cfg.MembersNamed(req.Node)), req.Node)
+	if err := d.checkAdoption(plan, peer, req, m); err != nil {
 		return nil, err
 	}
 	if peer.Joining {
@@ -141,11 +141,11 @@ func (e *Enforcer) issueFirstCertificate(ctx context.Context, peer rpc.Peer, req
 	if err != nil {
 		return nil, err
 	}
-	root, err := e.Certificates.MemberSigner()
+	root, err := d.cfg.Certificates.MemberSigner()
 	switch {
 	case err != nil:
 		return nil, err
-	case e.cfg.Authority.MakeCurrent(root.ID) != nil:
+	case d.cfg.Authority.MakeCurrent(root.ID) != nil:
 		return nil, wire.ErrNoCAKey
 	case req.Server && members.ParseTags(m.Tags).Encryption.Issued:
 		// The server has its certificate already. bindKey below may not notice that, because a new leader does not know which keys
@@ -153,27 +153,27 @@ func (e *Enforcer) issueFirstCertificate(ctx context.Context, peer rpc.Peer, req
 		return nil, errAlreadyIssued
 	}
 	// A name gets a certificate only for the public key of its first request, which bindKey records.
-	if isFirstKey := e.term.bindKey(m.Name, keyHash); !isFirstKey {
+	if isFirstKey := d.term.bindKey(m.Name, keyHash); !isFirstKey {
 		return nil, errOtherKey
 	}
 	reply := &wire.AdoptReply{}
-	identity := e.Certificates.NewMember(m.Name, req.Server)
+	identity := d.cfg.Certificates.NewMember(m.Name, req.Server)
 	if !m.Addr.IsLoopback() {
 		identity.IPs = []net.IP{m.Addr}
 	}
-	e.Certificates.KeepNames(&identity, peer, req.AutoEncryptCert)
+	d.cfg.Certificates.KeepNames(&identity, peer, req.AutoEncryptCert)
 	if req.KeepsKey {
-		if err := e.Certificates.Admit(ctx, keyHash, identity, ""); err != nil {
+		if err := d.cfg.Certificates.Admit(ctx, keyHash, identity, ""); err != nil {
 			return nil, err
 		}
 	}
-	membership, err := e.Certificates.Membership(root, pub, identity)
+	membership, err := d.cfg.Certificates.Membership(root, pub, identity)
 	if err != nil {
 		return nil, err
 	}
 	reply.Membership = *membership
 	if req.Server {
-		reply.CA, err = e.cfg.Authority.Export(root.ID)
+		reply.CA, err = d.cfg.Authority.Export(root.ID)
 	}
 	return reply, err
 }
@@ -191,30 +191,30 @@ func mayAdoptFrom(m *serf.Member, ip netip.Addr) bool {
 // giveWANKeys gives the gossip keys to a server of another datacenter. All datacenters in the WAN pool need the same keys. It verifies the
 // caller with the CAs that the plan has for the caller's datacenter. That is enough while "lictor secure" runs. Later, the caller has missed
 // a change of the key, and must be a server in the trust statement of its datacenter. It then gets only a key whose change is over.
-func (e *Enforcer) giveWANKeys(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.WANKeysReply, error) {
-	_, plan := e.cfg.State().SecurePlan(nil)
+func (d *Driver) giveWANKeys(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.WANKeysReply, error) {
+	_, plan := d.cfg.State().SecurePlan(nil)
 	if !plan.HasStep() {
 		return nil, errNotAdopting
 	}
 	for _, dc := range plan.Datacenters {
-		sharesGossipKeys := slices.Contains(e.Plan.GossipDatacenters(), dc.Name) || e.cfg.State().RemoteTrust(dc.Name).SharesGossip
-		if sharesGossipKeys && e.cfg.TLS.IsServerOf(peer.Presented, dc.Name, []byte(dc.CAs)) {
-			if !plan.Changes() && !statements.IsRemoteServer(e.cfg.State(), dc.Name, tlsutil.KeyIDOf(peer.Presented[0])) {
+		sharesGossipKeys := slices.Contains(d.cfg.Plan.GossipDatacenters(), dc.Name) || d.cfg.State().RemoteTrust(dc.Name).SharesGossip
+		if sharesGossipKeys && d.cfg.TLS.IsServerOf(peer.Presented, dc.Name, []byte(dc.CAs)) {
+			if !plan.Changes() && !statements.IsRemoteServer(d.cfg.State(), dc.Name, tlsutil.KeyIDOf(peer.Presented[0])) {
 				break
 			}
 			reply := &wire.WANKeysReply{}
-			reply.Keys, reply.Since = e.cfg.LAN.Keys()
+			reply.Keys, reply.Since = d.cfg.LAN.Keys()
 			if len(reply.Keys) == 0 || plan.Keys.Phase > wire.KeysInstall {
 				return nil, errNotIssuer // this error tells the caller to ask again
 			}
 			if !plan.Changes() {
 				reply.Keys = reply.Keys[:1]
 			}
-			e.log.Info("sent the gossip keys to another datacenter", "datacenter", dc.Name, "from", peer.IP())
+			d.log.Info("sent the gossip keys to another datacenter", "datacenter", dc.Name, "from", peer.IP())
 			return reply, nil
 		}
 	}
 	err := fmt.Errorf("%w: the caller has no server certificate from a known datacenter", wire.ErrPermissionDenied)
-	e.refusals.Log("get the gossip keys", peer.IP().String(), err)
+	d.refusals.Log("get the gossip keys", peer.IP().String(), err)
 	return nil, err
 }

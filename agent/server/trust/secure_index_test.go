@@ -12,7 +12,7 @@ import (
 // An answer has every change up to its index. Otherwise the agent's next query would wait for a change that is long past.
 func TestPlanIsAsNewAsItsIndex(t *testing.T) {
 	const lastIndex = 20_000
-	s, e := state.New(), &Enforcer{Certificates: &certificates.Issuer{}}
+	s, d := state.New(), &Driver{cfg: DriverConfig{Certificates: &certificates.Issuer{}}}
 	var writer sync.WaitGroup
 	defer writer.Wait()
 	writer.Go(func() { // the plan changes at each odd index, and a statement is published at each even one
@@ -30,7 +30,7 @@ func TestPlanIsAsNewAsItsIndex(t *testing.T) {
 	for idx := uint64(0); idx < lastIndex && !t.Failed(); {
 		var reply wire.SecurePlanReply
 		var err error
-		if idx, err = e.securePlan(s, nil, &wire.SecurePlanRequest{Member: &wire.MemberState{}}, &reply); err != nil {
+		if idx, err = d.securePlan(s, nil, &wire.SecurePlanRequest{Member: &wire.MemberState{}}, &reply); err != nil {
 			t.Fatal(err)
 		}
 		if reply.Plan != nil && reply.Plan.ModifyIndex+1 < idx {

@@ -29,49 +29,42 @@ const (
 	remoteRefresh = 5 * time.Minute        // between two polls while the plan is settled; their CAs may change
 )
 
-// Lead runs the leader's security duties: it advances the plan, changes the gossip key, and removes evicted machines. It
-// returns when ctx ends.
-//
-// Each goal is in Raft, so the next leader goes on with it. Evictions have a loop of their own, and write into the plan what they need from
-// this one. In a single loop, a step that waits for one agent would hold up a revocation, and a stolen CA that one agent still accepts would hold
-// up each new gossip key.
-func (e *Enforcer) Lead(ctx context.Context) {
-	e.Keys.Reset()
-	e.Plan.Reset()
-	e.term.begin()
-	for e.logFailure(ctx, e.inviteLeftBehind(ctx)) {
+// BeginTerm forgets what this server has learned as an earlier leader. A new leader calls it before Lead.
+func (d *Driver) BeginTerm(ctx context.Context) {
+	d.term.begin()
+	for d.logFailure(ctx, d.inviteLeftBehind(ctx)) {
 		sleep.For(ctx, secureRetry)
 	}
+}
+
+// Lead is the leader's loop for the plan. It returns when ctx ends.
+//
+// The plan also records a change of the gossip key, and the agents confirm its phases like steps. So this one loop runs both, and takes no step
+// during a key change.
+func (d *Driver) Lead(ctx context.Context) {
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
-	tasks.Go(func() { e.leadEvictions(ctx) })
-	tasks.Go(func() { e.Statements.Lead(ctx) })
-	tasks.Go(func() { e.Statements.FollowDatacenters(ctx) })
-	tasks.Go(func() { e.Certificates.AgeRows(ctx) })
-	tasks.Go(func() { e.Certificates.AdvanceIndex(ctx) })
-	tasks.Go(func() { e.forgetRevoked(ctx) })
-	tasks.Go(func() { e.inheritCAAfterTakeover(ctx) })
-	tasks.Go(func() { e.withdrawInvitations(ctx) })
-	for e.logFailure(ctx, e.requestConfirmations(ctx)) {
+	tasks.Go(func() { d.withdrawInvitations(ctx) })
+	for d.logFailure(ctx, d.requestConfirmations(ctx)) {
 		sleep.For(ctx, secureRetry)
 	}
 	for ctx.Err() == nil {
 		var err error
 		ws := state.NewWatchSet()
-		switch _, plan := e.cfg.State().SecurePlan(ws); {
-		case e.Keys.LeadsChange(plan):
-			err = e.Keys.Lead(ctx, plan)
+		switch _, plan := d.cfg.State().SecurePlan(ws); {
+		case d.cfg.Keys.LeadsChange(plan):
+			err = d.cfg.Keys.Lead(ctx, plan)
 		case plan.Changes():
-			err = e.leadStep(ctx, plan)
+			err = d.leadStep(ctx, plan)
 		default: // only periodic work remains, until the plan changes
 			if plan.HasStep() {
-				err = e.Plan.FollowDatacenters(ctx, plan, remoteRefresh)
+				err = d.cfg.Plan.FollowDatacenters(ctx, plan, remoteRefresh)
 			}
-			if pause := e.Keys.DoPeriodicWork(ctx); err == nil {
+			if pause := d.cfg.Keys.DoPeriodicWork(ctx); err == nil {
 				ws.WatchFor(ctx, pause)
 			}
 		}
-		if shouldRetry := e.logFailure(ctx, err); shouldRetry {
+		if shouldRetry := d.logFailure(ctx, err); shouldRetry {
 			sleep.For(ctx, secureRetry)
 		}
 	}
@@ -79,88 +72,88 @@ func (e *Enforcer) Lead(ctx context.Context) {
 
 // leadStep waits until the agents have taken the step of the plan, and then takes the next step if the other datacenters are ready for it.
 // It also returns when the plan changes.
-func (e *Enforcer) leadStep(ctx context.Context, plan *wire.SecurePlan) error {
+func (d *Driver) leadStep(ctx context.Context, plan *wire.SecurePlan) error {
 	isReplaced := func(ws state.WatchSet) bool {
-		_, current := e.cfg.State().SecurePlan(ws)
+		_, current := d.cfg.State().SecurePlan(ws)
 		return current == nil || current.ModifyIndex != plan.ModifyIndex
 	}
 	var progress stepProgress
-	done := e.Plan.Await(ctx, secureRetry, func(ws state.WatchSet) int {
+	done := d.cfg.Plan.Await(ctx, secureRetry, func(ws state.WatchSet) int {
 		if isReplaced(ws) {
 			return 0
 		}
-		e.probeUnmanaged(ctx, plan)
-		if progress = e.stepProgress(plan); len(progress.Waiting) > 0 {
-			e.logFailure(ctx, e.Plan.FollowDatacenters(ctx, plan, secureRetry))
-			e.logFailure(ctx, e.replaceIssuer(ctx, plan))
+		d.probeUnmanaged(ctx, plan)
+		if progress = d.stepProgress(plan); len(progress.Waiting) > 0 {
+			d.logFailure(ctx, d.cfg.Plan.FollowDatacenters(ctx, plan, secureRetry))
+			d.logFailure(ctx, d.replaceIssuer(ctx, plan))
 		}
-		e.Keys.DoPeriodicWork(ctx)
+		d.cfg.Keys.DoPeriodicWork(ctx)
 		return len(progress.Waiting)
 	})
 	if !done || isReplaced(nil) {
 		return nil
 	}
-	if err := e.Plan.FollowDatacenters(ctx, plan, remotePoll); err != nil || isReplaced(nil) {
+	if err := d.cfg.Plan.FollowDatacenters(ctx, plan, remotePoll); err != nil || isReplaced(nil) {
 		return err
 	}
-	if len(e.blockingDatacenters(plan)) > 0 {
-		sleep.For(ctx, e.Plan.PauseBetweenPasses(remotePoll))
+	if len(d.blockingDatacenters(plan)) > 0 {
+		sleep.For(ctx, d.cfg.Plan.PauseBetweenPasses(remotePoll))
 		return nil
 	}
-	return e.takeStep(ctx, plan, progress.invitations)
+	return d.takeStep(ctx, plan, progress.invitations)
 }
 
 // requestConfirmations makes the agents confirm an unfinished step, or phase of a gossip key change, again, because they have
 // confirmed it to an earlier leader. It writes the plan unchanged: agents confirm each new Raft index of the plan.
-func (e *Enforcer) requestConfirmations(ctx context.Context) error {
-	_, plan := e.cfg.State().SecurePlan(nil)
+func (d *Driver) requestConfirmations(ctx context.Context) error {
+	_, plan := d.cfg.State().SecurePlan(nil)
 	keyChanges := plan != nil && plan.Keys.Phase != wire.KeysSettled
 	if !plan.Changes() && !keyChanges {
 		return nil
 	}
-	return e.Plan.Change(ctx, func(*wire.SecurePlan) error { return nil })
+	return d.cfg.Plan.Change(ctx, func(*wire.SecurePlan) error { return nil })
 }
 
 // logFailure logs err, and reports whether the caller should retry. It does nothing and returns false if err is nil, or if ctx has
 // ended because this server is not the leader any more.
-func (e *Enforcer) logFailure(ctx context.Context, err error) (shouldRetry bool) {
+func (d *Driver) logFailure(ctx context.Context, err error) (shouldRetry bool) {
 	if err == nil || ctx.Err() != nil {
 		return false
 	}
 	if errors.Is(err, wire.ErrNoLeader) { // the next leader goes on
 		return true
 	}
-	e.log.Warn("could not continue the encryption change or gossip key rotation; will try again", "error", err)
+	d.log.Warn("could not continue the encryption change or gossip key rotation; will try again", "error", err)
 	return true
 }
 
 // takeStep writes the invitations, and then the next step, or marks the plan as settled. At the step SecureServers, this server becomes the
 // issuer of the servers' certificates, so it first needs the private key of the CA.
-func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, invitations []*wire.RosterRow) error {
-	if err := e.invite(ctx, invitations); err != nil {
+func (d *Driver) takeStep(ctx context.Context, plan *wire.SecurePlan, invitations []*wire.RosterRow) error {
+	if err := d.invite(ctx, invitations); err != nil {
 		return err
 	}
 	nextStep := plan.Step.Towards(plan.Target)
 	if nextStep == wire.SecurePlain && plan.Lowering { // the gossip key goes away. The CA stays, so the eviction of a server stays too
-		if err := e.giveUpEvictions(ctx, func(goal wire.Eviction) bool { return !goal.HadCAKey }); err != nil {
+		if err := d.cfg.GiveUpEvictions(ctx, func(goal wire.Eviction) bool { return !goal.HadCAKey }); err != nil {
 			return err
 		}
 	}
 	if nextStep == wire.SecureServers {
-		if err := e.ensureLeaderHasCAKey(ctx); err != nil {
+		if err := d.cfg.CA.EnsureLeaderHasKey(ctx); err != nil {
 			return err
 		}
-		e.term.certifiedKeys.Clear() // the agents have lost the private keys of their certificates if the cluster went back to plaintext
+		d.term.certifiedKeys.Clear() // the agents have lost the private keys of their certificates if the cluster went back to plaintext
 	}
-	err := e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
+	err := d.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		if p.ModifyIndex != plan.ModifyIndex {
 			return errors.New("the plan has changed in the meantime")
 		}
-		p.Datacenters = e.Plan.DatacentersForPlan(p)
+		p.Datacenters = d.cfg.Plan.DatacentersForPlan(p)
 		p.Settled = plan.Step == plan.Target
 		p.Step = nextStep
 		if nextStep == wire.SecureServers {
-			p.Issuer = e.cfg.NodeID
+			p.Issuer = d.cfg.NodeID
 		}
 		return nil
 	})
@@ -168,9 +161,9 @@ func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, invitati
 	case err != nil:
 		return err
 	case plan.Step == plan.Target:
-		e.log.Info("the cluster has reached its encryption target", "step", plan.Step)
+		d.log.Info("the cluster has reached its encryption target", "step", plan.Step)
 	default:
-		e.log.Info("the cluster is moving to the next encryption step", "from", plan.Step, "to", nextStep)
+		d.log.Info("the cluster is moving to the next encryption step", "from", plan.Step, "to", nextStep)
 	}
 	return nil
 }
@@ -178,14 +171,14 @@ func (e *Enforcer) takeStep(ctx context.Context, plan *wire.SecurePlan, invitati
 // replaceIssuer chooses a new plan.Issuer, the server that gives the other servers their certificates. It does so only if the
 // issuer is gone for good: the operator has excepted or removed it. The new issuer is a server that has taken the step. If no server
 // has taken it and all have answered, the new issuer is this server.
-func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) error {
+func (d *Driver) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) error {
 	if plan.Step != wire.SecureServers {
 		return nil
 	}
 	newIssuer, someUnconfirmed := "", false
-	for _, s := range members.Servers(e.cfg.ServerMembers()) {
+	for _, s := range members.Servers(d.cfg.ServerMembers()) {
 		removed := s.Status != serf.StatusAlive && s.Status != serf.StatusFailed
-		confirmation := e.Plan.Reports.Of(s.Name).Step
+		confirmation := d.cfg.Plan.Reports.Of(s.Name).Step
 		switch {
 		case removed || plan.Excepts(s.Name):
 			continue
@@ -201,13 +194,13 @@ func (e *Enforcer) replaceIssuer(ctx context.Context, plan *wire.SecurePlan) err
 	case newIssuer == "" && someUnconfirmed:
 		return nil // a server that has not confirmed yet may have the CA's key
 	case newIssuer == "":
-		if err := e.ensureLeaderHasCAKey(ctx); err != nil {
+		if err := d.cfg.CA.EnsureLeaderHasKey(ctx); err != nil {
 			return err
 		}
-		newIssuer = e.cfg.NodeID
+		newIssuer = d.cfg.NodeID
 	}
-	e.log.Info("another server now issues the servers' certificates", "id", newIssuer)
-	return e.Plan.Change(ctx, func(p *wire.SecurePlan) error {
+	d.log.Info("another server now issues the servers' certificates", "id", newIssuer)
+	return d.cfg.Plan.Change(ctx, func(p *wire.SecurePlan) error {
 		if p.ModifyIndex == plan.ModifyIndex {
 			p.Issuer = newIssuer
 		}
@@ -223,15 +216,15 @@ type stepProgress struct {
 
 // stepProgress counts the agents that must take the plan's step, and the agents that have taken it. It lists the agents for
 // which the cluster waits, because they have not taken the step or are not ready for the next step.
-func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
-	outlook := e.Plan.Outlook()
-	evicted := e.cfg.State().EvictedNames()
-	for _, m := range e.Plan.Members() {
+func (d *Driver) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
+	outlook := d.cfg.Plan.Outlook()
+	evicted := d.cfg.State().EvictedNames()
+	for _, m := range d.cfg.Plan.Members() {
 		member := members.Parse(m)
 		if plan.Excepts(m.Name) || roster.HasName(evicted, m.Name) {
 			continue
 		}
-		if mustTakeSteps := e.term.trackMember(&member, plan.Lowering); !mustTakeSteps {
+		if mustTakeSteps := d.term.trackMember(&member, plan.Lowering); !mustTakeSteps {
 			continue
 		}
 		isClient := member.Role != members.RoleServer
@@ -239,7 +232,7 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 			continue
 		}
 		p.Agents++
-		facts := encryption.StepFacts{Member: member, Confirmed: e.Plan.Reports.Of(m.Name).Step, Gossip: e.term.probeOf(m.Name).gossip}
+		facts := encryption.StepFacts{Member: member, Confirmed: d.cfg.Plan.Reports.Of(m.Name).Step, Gossip: d.term.probeOf(m.Name).gossip}
 		// The cluster need not wait for a member that is down if the member can follow later: it has a certificate from the cluster,
 		// or it is invited and can still get one.
 		switch {
@@ -249,7 +242,7 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 		case plan.Step == wire.SecureStrict:
 			facts.FollowsLater = outlook.PlanImpliesCertificate(&member)
 		default:
-			if row := e.invitationFor(plan, outlook, &member); row != nil {
+			if row := d.invitationFor(plan, outlook, &member); row != nil {
 				facts.FollowsLater, p.invitations = true, append(p.invitations, row)
 			}
 		}
@@ -258,7 +251,7 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 			p.Taken++
 		}
 		if why != "" {
-			p.Waiting = append(p.Waiting, wire.SecureWaiting{Node: m.Name, Datacenter: e.cfg.Datacenter, Why: why})
+			p.Waiting = append(p.Waiting, wire.SecureWaiting{Node: m.Name, Datacenter: d.cfg.Datacenter, Why: why})
 		}
 	}
 	slices.SortFunc(p.Waiting, func(a, b wire.SecureWaiting) int { return strings.Compare(a.Node, b.Node) })
@@ -266,12 +259,12 @@ func (e *Enforcer) stepProgress(plan *wire.SecurePlan) (p stepProgress) {
 }
 
 // blockingDatacenters returns the datacenters that the next step would cut off, or that must act before the step.
-func (e *Enforcer) blockingDatacenters(plan *wire.SecurePlan) (waiting []wire.SecureWaiting) {
-	gossipDatacenters := e.Plan.GossipDatacenters()
-	changesCertificates := plan.Step == wire.SecurePlain && plan.Target > plan.Step && e.replacesOwnCertificate()
+func (d *Driver) blockingDatacenters(plan *wire.SecurePlan) (waiting []wire.SecureWaiting) {
+	gossipDatacenters := d.cfg.Plan.GossipDatacenters()
+	changesCertificates := plan.Step == wire.SecurePlain && plan.Target > plan.Step && d.replacesOwnCertificate()
 	// Once the plan is settled, giveWANKeys refuses a datacenter that has never had the key.
-	endsKeyHandout := plan.Origin == e.cfg.Datacenter && plan.Step == plan.Target && plan.Step >= wire.SecureReady && !plan.Lowering
-	for _, dc := range e.Plan.DatacenterStates(plan) {
+	endsKeyHandout := plan.Origin == d.cfg.Datacenter && plan.Step == plan.Target && plan.Step >= wire.SecureReady && !plan.Lowering
+	for _, dc := range d.cfg.Plan.DatacenterStates(plan) {
 		if plan.Excepts(dc.Name) {
 			continue
 		}
@@ -280,13 +273,13 @@ func (e *Enforcer) blockingDatacenters(plan *wire.SecurePlan) (waiting []wire.Se
 		if why == "" && endsKeyHandout && sharesGossip && dc.Lowest < wire.SecureServers {
 			why = "it has not fetched the gossip key yet"
 		}
-		if why == "" && changesCertificates && !e.Plan.KnowsLocalCAs(dc.Name) {
+		if why == "" && changesCertificates && !d.cfg.Plan.KnowsLocalCAs(dc.Name) {
 			why = "it does not know this datacenter's CA yet, so it could refuse the servers' new certificates"
 		}
 		if why == "" {
 			continue
 		}
-		if p := e.Plan.LastProgress(dc.Name); p != nil && p.Error != "" {
+		if p := d.cfg.Plan.LastProgress(dc.Name); p != nil && p.Error != "" {
 			why += ", and could not be queried: " + p.Error
 		}
 		waiting = append(waiting, wire.SecureWaiting{Datacenter: dc.Name, Why: why})
@@ -303,20 +296,20 @@ const maxProbes = 256
 // probeUnmanaged uses gossip pings to find out how unmanaged agents encrypt, if the next step depends on that. An unmanaged
 // agent runs Consul, or a version that does not follow the plan. The cluster waits until an operator has configured such
 // agents.
-func (e *Enforcer) probeUnmanaged(ctx context.Context, plan *wire.SecurePlan) {
+func (d *Driver) probeUnmanaged(ctx context.Context, plan *wire.SecurePlan) {
 	if max(plan.Step, plan.Step.Towards(plan.Target)) < wire.SecureSending {
 		return
 	}
 	var probes errgroup.Group
 	probes.SetLimit(maxProbes)
-	for _, m := range members.Live(e.cfg.Members()) {
+	for _, m := range members.Live(d.cfg.Members()) {
 		announced, _ := members.ParseEncryption(m.Tags[members.EncryptionTag])
-		if isManaged := announced.Known(); isManaged || plan.Excepts(m.Name) || time.Since(e.term.probeOf(m.Name).at) < probeEvery {
+		if isManaged := announced.Known(); isManaged || plan.Excepts(m.Name) || time.Since(d.term.probeOf(m.Name).at) < probeEvery {
 			continue
 		}
 		probes.Go(func() error {
-			posture := encryption.ProbedPosture(e.cfg.LAN.Probe(ctx, m))
-			e.term.probes.Store(wire.Fold(m.Name), probe{posture, time.Now()})
+			posture := encryption.ProbedPosture(d.cfg.LAN.Probe(ctx, m))
+			d.term.probes.Store(wire.Fold(m.Name), probe{posture, time.Now()})
 			return nil
 		})
 	}

@@ -3,7 +3,6 @@ package trust
 import (
 	"crypto/sha256"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/serf/serf"
@@ -16,12 +15,9 @@ import (
 // term holds what a server has learned since it became the leader, besides the reports of the agents (secureplan.Reports). The zero value
 // is ready, and safe for concurrent use.
 type term struct {
-	certifiedKeys sync.Map    // hash of the public key that adopt has certified, by node name in lower case
-	probes        sync.Map    // the last probe of each agent that does not follow the plan, by node name in lower case
-	announced     sync.Map    // the nodes whose eviction was announced in gossip, and that are not revoked yet
-	upgrading     sync.Map    // the names of the agents without a row that an eviction has waited for
-	lastStatus    sync.Map    // the last status of each member that was alive or failed during a change, by name
-	hasRechecked  atomic.Bool // see recheckAll
+	certifiedKeys sync.Map // hash of the public key that adopt has certified, by node name in lower case
+	probes        sync.Map // the last probe of each agent that does not follow the plan, by node name in lower case
+	lastStatus    sync.Map // the last status of each member that was alive or failed during a change, by name
 }
 
 // probe is the gossip posture that a probe of an agent has found.
@@ -34,9 +30,7 @@ type probe struct {
 func (t *term) begin() {
 	t.certifiedKeys.Clear()
 	t.probes.Clear()
-	t.announced.Clear()
 	t.lastStatus.Clear()
-	t.hasRechecked.Store(false)
 }
 
 // bindKey ties a node name to the first public key for which a certificate is requested, and reports whether keyHash is the hash of

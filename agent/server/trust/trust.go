@@ -20,13 +20,10 @@ package trust
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/go-hclog"
-
-	"lictor/agent/encryption"
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/agent/server/trust/certificates"
@@ -35,8 +32,6 @@ import (
 	"lictor/agent/server/trust/statements"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
-	"lictor/internal/limit/loglimit"
-	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
 
@@ -47,7 +42,7 @@ type RaftOperator interface {
 	TransferLeader(ctx context.Context, req *wire.TransferLeaderRequest, reply *wire.TransferLeaderResponse) error
 }
 
-// Config configures an Enforcer. All fields are required, except WAN, which is nil if federation is off.
+// Config configures the Parts. All fields are required, except WAN, which is nil if federation is off.
 type Config struct {
 	call.Server
 	LAN, WAN *gossip.Pool
@@ -73,103 +68,120 @@ type Settings struct {
 	// RotateKeysEvery returns encrypt_rotate_interval; 0 means never. It may be nil.
 	RotateKeysEvery func() time.Duration
 
-	// Encryption reports how the agents of this datacenter encrypt. It may take some
-	// seconds.
-	Encryption func(context.Context) ([]wire.EncryptionRow, error)
-	// EncryptionOf is like Encryption, but asks only the agents for which wanted is true. The rows of the other agents are from their
-	// gossip tags.
-	EncryptionOf func(ctx context.Context, wanted func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error)
-	// LocalEncryption reports how this agent encrypts. It is required with Encryption.
-	LocalEncryption func() wire.EncryptionRow
-	// VerifyEncryption tests the ports of all agents of this datacenter, and returns a proof.Report
-	// as JSON. It takes some seconds.
-	VerifyEncryption func(context.Context) ([]byte, error)
+	Sources
 }
 
-// Enforcer has the methods that need several of the subpackages. It is safe for concurrent use.
-type Enforcer struct {
-	cfg      Config
-	log      hclog.Logger
-	logLimit loglimit.Limiter // limits log lines that callers can cause
-	refusals *call.Refusals
-	calls    *call.Methods
-
+// Parts has the subpackages of one server. They are safe for concurrent use.
+type Parts struct {
 	Certificates *certificates.Issuer
-	Keys         *gossipkeys.Manager
 	Plan         *secureplan.Store
+	Keys         *gossipkeys.Manager
 	Statements   *statements.Publisher
+	CA           *Rotator
+	Evictions    *Evictor
+	Secure       *Driver
 
-	collector *encryption.Collector // collects the self-reports of client agents, for a verification
-
-	replacingCA      sync.Mutex               // held while Consul's CA is replaced
-	consulCAWaitsFor atomic.Pointer[[]string] // the datacenters that still need Consul's CA
-	primaryRotated   atomic.Bool              // during a takeover, the primary datacenter has replaced the root that this one signs below
-	evictions        evictionLoop
-	term             term // what this server has learned since it became the leader
-
-	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint
-
-	configuredCAs    atomic.Value // a string: see CheckConfiguredCAs
-	newConfiguredCAs sleep.Signal
+	consensus call.Consensus
 }
 
-// New returns an Enforcer, and adds its methods to calls. It starts no goroutines.
-func New(cfg Config, calls *call.Methods) *Enforcer {
+// New builds the parts, which add their methods to calls. It starts no goroutines.
+func New(cfg Config, calls *call.Methods) *Parts {
 	if cfg.SeenStatement == nil {
 		cfg.SeenStatement = func() *roster.Statement { return nil }
 	}
-	e := &Enforcer{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
-	if cfg.Encryption != nil { // nil only in tests
-		e.cfg.Encryption = func(ctx context.Context) ([]wire.EncryptionRow, error) { return e.withCALists(cfg.Encryption(ctx)) }
-		e.cfg.EncryptionOf = func(ctx context.Context, wanted func(*wire.EncryptionRow) bool) ([]wire.EncryptionRow, error) {
-			return e.withCALists(cfg.EncryptionOf(ctx, wanted))
-		}
-	}
-	e.Certificates = certificates.New(certificates.Config{
-		Server: cfg.Server, LAN: cfg.LAN, RaftServers: e.raftServers, Access: cfg.Access, MayWriteNotes: cfg.MayWriteNotes,
+	p := &Parts{consensus: cfg.Consensus}
+	p.Certificates = certificates.New(certificates.Config{
+		Server: cfg.Server, LAN: cfg.LAN, RaftServers: cfg.raftServers, Access: cfg.Access, MayWriteNotes: cfg.MayWriteNotes,
 		AppliedIndex: cfg.AppliedIndex, Settings: cfg.Settings.Settings,
 		LeaveBehind: func(ctx context.Context, lost wire.StatementRef, shown *wire.SignedStatement) (bool, error) {
-			return e.Statements.LeaveBehind(ctx, lost, shown)
+			return p.Statements.LeaveBehind(ctx, lost, shown)
 		},
 	}, calls)
-	e.Plan = secureplan.New(secureplan.Config{
+	p.Plan = secureplan.New(secureplan.Config{
 		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, Memory: cfg.Datacenters,
-		IsInvited: e.Certificates.IsInvited, NamesWithRows: e.Certificates.NamesWithRows, AutoEncrypt: cfg.AutoEncrypt,
+		IsInvited: p.Certificates.IsInvited, NamesWithRows: p.Certificates.NamesWithRows, AutoEncrypt: cfg.AutoEncrypt,
 	}, calls)
-	e.Keys = gossipkeys.New(gossipkeys.Config{
-		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: e.Plan, SeenStatement: cfg.SeenStatement,
-		RefusesPlaintext: e.refusesPlaintext, ServersRefusingCA: e.serversRefusingCA, RotateEvery: cfg.RotateKeysEvery, Encryption: cfg.Encryption,
-		Statement: func(ctx context.Context) (*roster.Statement, error) { return e.Statements.Current(ctx) },
+	agents := NewPoller(PollerConfig{
+		Server: cfg.Server, LAN: cfg.LAN, Access: cfg.Access, Plan: p.Plan, AutoEncrypt: cfg.AutoEncrypt, Sources: cfg.Sources,
+	}, calls)
+	p.Keys = gossipkeys.New(gossipkeys.Config{
+		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, Access: cfg.Access, Plan: p.Plan, SeenStatement: cfg.SeenStatement,
+		RefusesPlaintext: cfg.refusesPlaintext, ServersRefusingCA: agents.ServersRefusingCA, RotateEvery: cfg.RotateKeysEvery, Encryption: cfg.Encryption,
+		Statement: func(ctx context.Context) (*roster.Statement, error) { return p.Statements.Current(ctx) },
 		AwaitRemoteStatement: func(ctx context.Context, dc string, number uint64) (bool, error) {
-			return e.Statements.AwaitRemote(ctx, dc, number)
+			return p.Statements.AwaitRemote(ctx, dc, number)
 		},
 	}, calls)
-	e.Statements = statements.New(statements.Config{
-		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, TLS: cfg.TLS, Source: cfg.Source, Certificates: e.Certificates, Plan: e.Plan, Keys: e.Keys,
-		RaftServers: e.raftServers, MayWriteNotes: cfg.MayWriteNotes,
+	p.Statements = statements.New(statements.Config{
+		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, TLS: cfg.TLS, Source: cfg.Source, Certificates: p.Certificates, Plan: p.Plan, Keys: p.Keys,
+		RaftServers: cfg.raftServers, MayWriteNotes: cfg.MayWriteNotes,
 	}, calls)
-	e.collector = encryption.NewCollector(cfg.LAN, cfg.NodeID, e.log)
-	for _, methods := range [][]call.Method{e.caMethods(), e.secureMethods(), e.encryptionMethods(), {e.revokeMethod(), e.evictMethod()}} {
-		calls.Add(methods...)
+	p.CA = NewRotator(RotatorConfig{
+		Server: cfg.Server, LAN: cfg.LAN, TLS: cfg.TLS, Authority: cfg.Authority, CertifiesClients: cfg.AutoEncrypt || cfg.AutoConfig != nil,
+		Raft: cfg.Raft, RaftServers: cfg.raftServers, MayWriteNotes: cfg.MayWriteNotes, PrimaryDatacenter: cfg.Access.PrimaryDatacenter,
+		Certificates: p.Certificates, Plan: p.Plan, Agents: agents, AnnounceCAs: p.Keys.AnnounceCAs, PublishStatement: p.Statements.Publish,
+	}, calls)
+	p.Evictions = NewEvictor(EvictorConfig{
+		Server: cfg.Server, LAN: cfg.LAN, Remote: cfg.Remote, TLS: cfg.TLS, Access: cfg.Access,
+		HasCA: cfg.Authority != nil, AutoEncrypt: cfg.AutoEncrypt, AutoConfig: cfg.AutoConfig, RefusesPlaintext: cfg.refusesPlaintext,
+		Raft: cfg.Raft, RaftServers: cfg.raftServers, MayWriteNotes: cfg.MayWriteNotes, AppliedIndex: cfg.AppliedIndex,
+		Certificates: p.Certificates, CA: p.CA, Keys: p.Keys, Statements: p.Statements, Plan: p.Plan, Agents: agents,
+	}, calls)
+	p.Secure = NewDriver(DriverConfig{
+		Server: cfg.Server, LAN: cfg.LAN, TLS: cfg.TLS, Access: cfg.Access, Authority: cfg.Authority, PlaintextDev: cfg.PlaintextDev,
+		RefusesPlaintext: cfg.refusesPlaintext, RaftServers: cfg.raftServers, MayWriteNotes: cfg.MayWriteNotes,
+		Plan: p.Plan, Certificates: p.Certificates, CA: p.CA, Keys: p.Keys, Agents: agents, GiveUpEvictions: p.Evictions.GiveUp,
+	}, calls)
+	p.Certificates.GuardMethods()
+	return p
+}
+
+// Lead runs the leader's duties of all parts. It returns when ctx has ended, and all of them have returned.
+//
+// Each goal is in Raft, so the next leader goes on with it. Evictions and the plan have separate loops, and an eviction writes into the plan what
+// it needs from the other loop. In a single loop, a step that waits for one agent would hold up a revocation, and a stolen CA that one agent still
+// accepts would hold up each new gossip key.
+func (p *Parts) Lead(ctx context.Context) {
+	p.Keys.Reset()
+	p.Plan.Reset()
+	p.Secure.BeginTerm(ctx)
+	var running sync.WaitGroup
+	for _, duty := range []func(context.Context){
+		p.Evictions.Lead,
+		p.Evictions.ForgetRevoked,
+		p.Statements.Lead,
+		p.Statements.FollowDatacenters,
+		p.Certificates.AgeRows,
+		p.Certificates.AdvanceIndex,
+		p.CA.InheritAfterTakeover,
+		p.Secure.Lead,
+	} {
+		running.Go(func() { duty(ctx) })
 	}
-	e.Certificates.GuardMethods()
-	e.CheckConfiguredCAs()
-	return e
+	running.Wait()
+}
+
+// Problems returns the problems and notices of all parts, if this server is the leader.
+func (p *Parts) Problems() wire.Problems {
+	if !p.consensus.IsLeader() {
+		return nil
+	}
+	return slices.Concat(p.Evictions.Problems(), p.Certificates.DivergedMembers(), p.CA.Problems(), p.Certificates.Reminders(), p.Keys.OverdueRotation())
 }
 
 // refusesPlaintext reports whether this server accepts neither plaintext gossip nor callers without a
 // certificate.
-func (e *Enforcer) refusesPlaintext() bool {
-	if e.cfg.LAN == nil { // only in tests
+func (cfg *Config) refusesPlaintext() bool {
+	if cfg.LAN == nil { // only in tests
 		return false
 	}
-	verifiesIncomingGossip, _ := e.cfg.LAN.Verifies()
-	return verifiesIncomingGossip && e.cfg.TLS.RPC().VerifyIncoming
+	verifiesIncomingGossip, _ := cfg.LAN.Verifies()
+	return verifiesIncomingGossip && cfg.TLS.RPC().VerifyIncoming
 }
 
 // raftServers returns the servers in the Raft configuration.
-func (e *Enforcer) raftServers(ctx context.Context) ([]*wire.RaftServer, error) {
+func (cfg *Config) raftServers(ctx context.Context) ([]*wire.RaftServer, error) {
 	var raft wire.RaftConfiguration
-	err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft)
+	err := cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft)
 	return raft.Servers, err
 }

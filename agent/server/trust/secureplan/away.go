@@ -198,3 +198,18 @@ func (s *Store) away(canCatchUp func(*Outlook, *members.Member) bool) (away []wi
 	slices.SortFunc(away, func(a, b wire.AwayAgent) int { return strings.Compare(a.Node, b.Node) })
 	return away
 }
+
+// WithAway adds a row for each agent that is away (down, but expected back) and has no row yet. It also corrects CertIssued ("the
+// cluster has issued this agent's certificate") for the agents that are away, because their last gossip tag may be older than their
+// certificate.
+func (s *Store) WithAway(rows []wire.EncryptionRow) []wire.EncryptionRow {
+	away, hasClusterCertificate := s.Away(), map[string]bool{}
+	for _, a := range away {
+		hasClusterCertificate[a.Node] = a.CatchesUp // CatchesUp is set for the agents that use a certificate from the cluster
+	}
+	rows = wire.WithAway(rows, away)
+	for i := range rows {
+		rows[i].CertIssued = rows[i].CertIssued || hasClusterCertificate[rows[i].Node]
+	}
+	return rows
+}

@@ -81,6 +81,13 @@ func (s *Store) Reset() {
 	s.polledAt = time.Time{}
 }
 
+// IsFollowed reports whether this datacenter follows a plan for its encryption. Without a plan, the operator configures which CAs
+// the agents trust.
+func (s *Store) IsFollowed() bool {
+	_, plan := s.cfg.State().SecurePlan(nil)
+	return plan.HasStep()
+}
+
 // Change calls change with a shallow copy of the plan, and writes the result to Raft. Only the leader may call it.
 func (s *Store) Change(ctx context.Context, change func(*wire.SecurePlan) error) error {
 	s.writing.Lock()

@@ -135,7 +135,7 @@ func (w *world) followGossipKey(dc dcID, witnesses set[node]) {
 	w.giveKeyToLeader(dc)
 }
 
-// givesWANKey stands for Enforcer.giveWANKeys at one of the witnesses.
+// givesWANKey stands for Driver.giveWANKeys at one of the witnesses.
 func (w *world) givesWANKey(dc dcID, witnesses set[node]) bool {
 	caller := w.dcs[dc].leader
 	for server := range (witnesses & w.honest()).all {

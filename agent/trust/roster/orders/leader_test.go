@@ -54,7 +54,7 @@ var recorded = memoize(func(r record) *evictions {
 	return evictionsOf(open)
 })
 
-// secrets stands for Enforcer.secretsInUse.
+// secrets stands for Evictor.secretsInUse.
 func (w *world) secrets(dc dcID) roster.Secrets {
 	l := w.dcs[dc].committed
 	inUse := roster.Secrets{CAs: caIDs(l.cas), Signer: caID(l.signer), GossipKey: keyID(w.targetKey(dc))}
@@ -164,7 +164,7 @@ func (w *world) allDistrustOldCAs(dc dcID) bool {
 	return w.announceCAs(dc)
 }
 
-// reportEvictions stands for Enforcer.recheck, and for the exit status of lictor evict. The operator repeats the command until it is 0.
+// reportEvictions stands for Evictor.recheck, and for the exit status of lictor evict. The operator repeats the command until it is 0.
 func (w *world) reportEvictions(dc dcID) {
 	d := &w.dcs[dc]
 	l := d.committed
@@ -183,7 +183,7 @@ func (w *world) reportEvictions(dc dcID) {
 	}
 }
 
-// keyHolders stands for Enforcer.keyHolders. A server counts as stopped only if its machine says so.
+// keyHolders stands for Evictor.keyHolders. A server counts as stopped only if its machine says so.
 func (w *world) keyHolders(dc dcID) (holders set[node]) {
 	d := &w.dcs[dc]
 	servers := d.committed.voters

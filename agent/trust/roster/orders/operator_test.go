@@ -13,7 +13,7 @@ func (w *world) evictAll(dc dcID) {
 	}
 }
 
-// evict stands for Enforcer.addEviction.
+// evict stands for Evictor.addEviction.
 func (w *world) evict(n node, force bool) {
 	dc := n.dc()
 	if d := &w.dcs[dc]; w.thief.stolen.has(n) && d.leader != nobody && !d.committed.finished.has(n) {

@@ -56,7 +56,7 @@ func (w *world) collectLoot() {
 		if t.caKeys&a.log.remoteCAs == 0 || !w.serves(server, false) {
 			continue
 		}
-		// He poses as a server of the other datacenter: see Manager.giveGossipKey and Enforcer.giveWANKeys.
+		// He poses as a server of the other datacenter: see Manager.giveGossipKey and Driver.giveWANKeys.
 		if c := a.log.keyChange; c.phase != wire.KeysSettled && t.gossipKeys&a.keyring.keys != 0 {
 			t.gossipKeys |= a.keyring.keys & setOf(c.key)
 		}
