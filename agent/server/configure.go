@@ -24,7 +24,7 @@ import (
 	"lictor/agent/server/snapshots"
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust"
-	"lictor/agent/server/trust/secureplan"
+	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/telemetry"
 	"lictor/agent/telemetry/logs"
 	"lictor/agent/trust/authority"

@@ -21,7 +21,7 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/certificates"
-	"lictor/agent/server/trust/secureplan"
+	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/rpc/wire"

@@ -17,7 +17,7 @@ import (
 
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
-	"lictor/agent/server/trust/secureplan"
+	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/wire"

@@ -26,9 +26,13 @@ import (
 
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
+	"lictor/agent/server/trust/ca"
 	"lictor/agent/server/trust/certificates"
+	"lictor/agent/server/trust/evict"
 	"lictor/agent/server/trust/gossipkeys"
-	"lictor/agent/server/trust/secureplan"
+	"lictor/agent/server/trust/reports"
+	"lictor/agent/server/trust/secure"
+	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/server/trust/statements"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
@@ -68,7 +72,7 @@ type Settings struct {
 	// RotateKeysEvery returns encrypt_rotate_interval; 0 means never. It may be nil.
 	RotateKeysEvery func() time.Duration
 
-	Sources
+	reports.Sources
 }
 
 // Parts has the subpackages of one server. They are safe for concurrent use.
@@ -77,9 +81,9 @@ type Parts struct {
 	Plan         *secureplan.Store
 	Keys         *gossipkeys.Manager
 	Statements   *statements.Publisher
-	CA           *Rotator
-	Evictions    *Evictor
-	Secure       *Driver
+	CA           *ca.Rotator
+	Evictions    *evict.Evictor
+	Secure       *secure.Driver
 
 	consensus call.Consensus
 }
@@ -101,7 +105,7 @@ func New(cfg Config, calls *call.Methods) *Parts {
 		Server: cfg.Server, WAN: cfg.WAN, Remote: cfg.Remote, Access: cfg.Access, Memory: cfg.Datacenters,
 		IsInvited: p.Certificates.IsInvited, NamesWithRows: p.Certificates.NamesWithRows, AutoEncrypt: cfg.AutoEncrypt,
 	}, calls)
-	agents := NewPoller(PollerConfig{
+	agents := reports.New(reports.Config{
 		Server: cfg.Server, LAN: cfg.LAN, Access: cfg.Access, Plan: p.Plan, AutoEncrypt: cfg.AutoEncrypt, Sources: cfg.Sources,
 	}, calls)
 	p.Keys = gossipkeys.New(gossipkeys.Config{
@@ -116,18 +120,18 @@ func New(cfg Config, calls *call.Methods) *Parts {
 		Server: cfg.Server, LAN: cfg.LAN, WAN: cfg.WAN, TLS: cfg.TLS, Source: cfg.Source, Certificates: p.Certificates, Plan: p.Plan, Keys: p.Keys,
 		RaftServers: cfg.raftServers, MayWriteNotes: cfg.MayWriteNotes,
 	}, calls)
-	p.CA = NewRotator(RotatorConfig{
+	p.CA = ca.New(ca.Config{
 		Server: cfg.Server, LAN: cfg.LAN, TLS: cfg.TLS, Authority: cfg.Authority, CertifiesClients: cfg.AutoEncrypt || cfg.AutoConfig != nil,
 		Raft: cfg.Raft, RaftServers: cfg.raftServers, MayWriteNotes: cfg.MayWriteNotes, PrimaryDatacenter: cfg.Access.PrimaryDatacenter,
 		Certificates: p.Certificates, Plan: p.Plan, Agents: agents, AnnounceCAs: p.Keys.AnnounceCAs, PublishStatement: p.Statements.Publish,
 	}, calls)
-	p.Evictions = NewEvictor(EvictorConfig{
+	p.Evictions = evict.New(evict.Config{
 		Server: cfg.Server, LAN: cfg.LAN, Remote: cfg.Remote, TLS: cfg.TLS, Access: cfg.Access,
 		HasCA: cfg.Authority != nil, AutoEncrypt: cfg.AutoEncrypt, AutoConfig: cfg.AutoConfig, RefusesPlaintext: cfg.refusesPlaintext,
 		Raft: cfg.Raft, RaftServers: cfg.raftServers, MayWriteNotes: cfg.MayWriteNotes, AppliedIndex: cfg.AppliedIndex,
 		Certificates: p.Certificates, CA: p.CA, Keys: p.Keys, Statements: p.Statements, Plan: p.Plan, Agents: agents,
 	}, calls)
-	p.Secure = NewDriver(DriverConfig{
+	p.Secure = secure.New(secure.Config{
 		Server: cfg.Server, LAN: cfg.LAN, TLS: cfg.TLS, Access: cfg.Access, Authority: cfg.Authority, PlaintextDev: cfg.PlaintextDev,
 		RefusesPlaintext: cfg.refusesPlaintext, RaftServers: cfg.raftServers, MayWriteNotes: cfg.MayWriteNotes,
 		Plan: p.Plan, Certificates: p.Certificates, CA: p.CA, Keys: p.Keys, Agents: agents, GiveUpEvictions: p.Evictions.GiveUp,

@@ -9,7 +9,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/agent/server/state"
-	"lictor/agent/server/trust/secureplan"
+	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/internal/text/shell"
 	"lictor/rpc/wire"
 )

@@ -18,7 +18,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
-	"lictor/agent/server/trust/secureplan"
+	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/internal/limit/loglimit"

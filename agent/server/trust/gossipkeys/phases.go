@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"lictor/agent/server/trust/secureplan"
+	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/trust/roster"
 	"lictor/internal/sleep"
 	"lictor/rpc"

@@ -12,7 +12,7 @@ import (
 
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
-	"lictor/agent/server/trust/secureplan"
+	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/rpc/wire"

@@ -19,7 +19,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/server/trust/gossipkeys"
-	"lictor/agent/server/trust/secureplan"
+	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/internal/limit/loglimit"

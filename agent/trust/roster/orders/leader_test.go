@@ -12,7 +12,7 @@ import (
 // This file models the three loops of a leader: evictions, changes of the gossip key, and statements. Each step of each loop is an event,
 // so they run in all orders. The functions need a leader.
 
-// Evictions: evict_lead.go and evict_steps.go in agent/server/trust.
+// Evictions: lead.go and steps.go in agent/server/trust/evict.
 
 // evictions are the open evictions. Equal lists have the same pointer.
 type evictions struct {

@@ -1,0 +1,190 @@
+package evict
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/serf/serf"
+
+	"lictor/agent/members"
+	"lictor/agent/server/state"
+	"lictor/agent/trust/roster"
+	"lictor/internal/text/plural"
+	"lictor/rpc/wire"
+)
+
+// This file is only for machines without a row in the roster: those with hand-made certificates, and those that have last run an older
+// release. The cluster knows them by their names alone.
+
+// showsTracesOfServer reports whether a node without a row is or was a server, as far as this datacenter can tell.
+func (e *Evictor) showsTracesOfServer(node string) bool {
+	s := e.cfg.State()
+	if r := s.Revocation(node); r != nil && r.Server {
+		return true
+	}
+	if _, plan := s.SecurePlan(nil); plan != nil && roster.HasName(plan.Servers, node) {
+		return true
+	}
+	if m := members.Named(e.cfg.Plan.Members(), node); m != nil && m.Tags["role"] == members.RoleServer {
+		return true
+	}
+	return e.isLost(node) || slices.ContainsFunc(e.tokensUsedBy(node), func(t *wire.JoinToken) bool { return t.Server })
+}
+
+// tokensUsedBy returns the join tokens with which an agent has got a certificate for this name.
+func (e *Evictor) tokensUsedBy(node string) []*wire.JoinToken {
+	_, tokens := e.cfg.State().JoinTokens(nil)
+	return slices.DeleteFunc(tokens, func(t *wire.JoinToken) bool {
+		return !slices.ContainsFunc(t.UsedBy, func(u wire.JoinTokenUse) bool { return wire.SameName(u.Node, node) })
+	})
+}
+
+// isDisguisedServer reports whether the member m, which may be nil, is the Raft server s, although no member announces itself as
+// that server. This happens if m claims to be a client, or announces another ID.
+func isDisguisedServer(m *serf.Member, s *wire.RaftServer) bool {
+	if m == nil || s.Node != wire.UnknownServer {
+		return false
+	}
+	return s.ID == m.Tags["id"] || hasHost(m, s.Address)
+}
+
+// enlistWait is how long an eviction waits for agents that have just started to get their rows.
+const enlistWait = 10 * time.Second
+
+// awaitRows waits until all live agents that depend on the cluster's CAs have rows. An agent without a row gets no certificate from a CA that
+// replaces a stolen one. It also waits for servers that are down, because a new CA would invalidate the join token with which one is about to
+// rejoin. With force, it waits only for servers that have not reported their keys yet.
+func (e *Evictor) awaitRows(ctx context.Context, force bool) error {
+	ctx, cancel := context.WithTimeout(ctx, enlistWait)
+	defer cancel()
+	servers, err := e.cfg.RaftServers(ctx)
+	if err != nil {
+		return err
+	}
+	var missing []string
+	var advice string
+	done := e.cfg.Plan.Await(ctx, time.Second, func(state.WatchSet) int {
+		missing, advice, err = e.agentsWithoutRows(context.WithoutCancel(ctx), servers, force)
+		return len(missing)
+	})
+	if !done {
+		return fmt.Errorf("these agents would get no certificate from a new CA: %s. %s", plural.ShortList(missing), advice)
+	}
+	if err == nil {
+		e.upgrading.Clear()
+	}
+	return err
+}
+
+// agentsWithoutRows is one pass of awaitRows. It returns the agents to wait for, each with the reason, and what the operator can do.
+func (e *Evictor) agentsWithoutRows(ctx context.Context, servers []*wire.RaftServer, force bool) (missing []string, advice string, _ error) {
+	cas, evicted := e.cfg.Certificates.CAs(), e.cfg.State().EvictedNames()
+	hasRow := e.cfg.Certificates.NamesWithRows()
+	lacksRow := func(r *wire.EncryptionRow) bool {
+		usesRow := hasRow[wire.Fold(r.Node)] && (r.CertIssued || r.TagMayLag) // an adopted agent may keep a hand-made certificate
+		return !usesRow && !r.IsAway() && !roster.HasName(evicted, r.Node)
+	}
+	agents, err := e.cfg.Agents.AskOnly(ctx, lacksRow)
+	if err != nil {
+		return nil, "", err
+	}
+	advice, canSpareServer := adviseForce, hasServerToSpare(servers, agents)
+	for i := range agents {
+		a := &agents[i]
+		isInRaft := slices.ContainsFunc(servers, func(s *wire.RaftServer) bool { return s.ID == a.ID })
+		if lacksRow(a) && a.CertIssued && a.Report != nil { // without a report, it may be the former name of a member
+			e.upgrading.Store(a.Node, true)
+		}
+		switch {
+		case !lacksRow(a):
+		case a.CertIssued && isInRaft:
+			missing = append(missing, a.Node+" (this server must be upgraded first, even with -force)")
+		case force:
+		case isInRaft && !canSpareServer && (e.cannotFollow(a.Node) || slices.Contains(cas, a.CA)):
+			missing, advice = append(missing, a.Node+" (this server must rejoin, but not yet)"), adviseSpareServer
+		case e.cannotFollow(a.Node):
+			missing = append(missing, a.Node+" (it cannot follow the servers: rejoin it with a join token)")
+		case a.CertIssued: // an older release, or an agent that is not back yet after a restore
+			missing = append(missing, a.Node+" (it has not reported its key yet: if it runs an older release, upgrade it)")
+		case a.CA == "":
+			missing = append(missing, a.Node+" (it does not report which CA it needs)")
+		case slices.Contains(cas, a.CA):
+			missing = append(missing, a.Node+" (its certificate was created manually: rejoin it with a join token)")
+		}
+	}
+	if !force {
+		isSettled := func(node string) bool {
+			return hasRow[wire.Fold(node)] || roster.HasName(evicted, node) || e.wasEvictedSinceJoin(node)
+		}
+		for _, node := range e.downServers(servers, isSettled) {
+			missing = append(missing, node+" (this server is down: start it, or remove it with lictor force-leave)")
+		}
+	}
+	if len(missing) == 0 && !force {
+		for _, node := range e.notBackFromUpgrade(hasRow) {
+			missing = append(missing, node+" (it has not reported its key yet, and is down now)")
+		}
+	}
+	return missing, advice, nil
+}
+
+// downServers returns the names of the failed servers that the cluster expects back: those in Raft, and those that it counts as lost. Gossip
+// keeps the former names of a server for days, so it leaves out a server if isSettled is true for any name with the same node ID.
+func (e *Evictor) downServers(inRaft []*wire.RaftServer, isSettled func(node string) bool) (nodes []string) {
+	isExpected := map[string]bool{} // by node ID
+	for _, s := range inRaft {
+		isExpected[s.ID] = true
+	}
+	for _, s := range e.cfg.State().Lost().Servers {
+		isExpected[s.ID] = true
+	}
+	servers := slices.DeleteFunc(e.cfg.Plan.Members(), func(m serf.Member) bool { return m.Tags["role"] != members.RoleServer })
+	for _, m := range servers {
+		if m.Status == serf.StatusAlive || isSettled(m.Name) {
+			delete(isExpected, m.Tags["id"])
+		}
+	}
+	for _, m := range servers {
+		if m.Status == serf.StatusFailed && isExpected[m.Tags["id"]] {
+			nodes = append(nodes, m.Name)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
+}
+
+const (
+	adviseForce = "Restart servers one at a time. If you can do without these agents, run it with -force"
+	// adviseSpareServer does not offer -force, which would cut off a server that the quorum needs.
+	adviseSpareServer = "A server can rejoin with a join token only while the others have a leader, and the cluster has no server to spare. " +
+		"First add servers (lictor join-token create -server), until this command tells you to rejoin"
+)
+
+// hasServerToSpare reports whether the voters keep their quorum if another one stops.
+func hasServerToSpare(servers []*wire.RaftServer, agents []wire.EncryptionRow) bool {
+	voters, alive := 0, 0
+	for _, s := range servers {
+		if !s.Voter {
+			continue
+		}
+		voters++
+		if slices.ContainsFunc(agents, func(a wire.EncryptionRow) bool { return a.ID == s.ID && !a.IsAway() }) {
+			alive++
+		}
+	}
+	return alive-1 > voters/2
+}
+
+// notBackFromUpgrade returns the agents for whose rows this leader has waited, and that have none yet. An upgrade or a rejoin stops an agent,
+// and the eviction must not go on in just that moment.
+func (e *Evictor) notBackFromUpgrade(hasRow map[string]bool) (nodes []string) {
+	for key := range e.upgrading.Range {
+		if node := key.(string); !hasRow[wire.Fold(node)] && !e.wasEvictedSinceJoin(node) {
+			nodes = append(nodes, node)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
+}

@@ -1,0 +1,72 @@
+package secure
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/hashicorp/go-hclog"
+
+	"lictor/agent/server/access"
+	"lictor/agent/server/call"
+	"lictor/agent/server/trust/ca"
+	"lictor/agent/server/trust/certificates"
+	"lictor/agent/server/trust/gossipkeys"
+	"lictor/agent/server/trust/reports"
+	"lictor/agent/server/trust/secure/secureplan"
+	"lictor/agent/trust/authority"
+	"lictor/gossip"
+	"lictor/internal/limit/loglimit"
+	"lictor/internal/sleep"
+	"lictor/rpc/wire"
+	"lictor/tlsutil"
+)
+
+// Config configures a Driver. All fields are required, except Authority. Only tests leave out LAN and TLS.
+type Config struct {
+	call.Server
+	LAN    *gossip.Pool
+	TLS    *tlsutil.Configurator
+	Access *access.ACLSystem
+	// Authority has the private keys of the CAs. It is nil if the cluster has no CA.
+	Authority *authority.Authority
+	// PlaintextDev is true if the server runs with -dev, and has made no keys.
+	PlaintextDev bool
+	// RefusesPlaintext reports whether this server accepts neither plaintext gossip nor callers without a certificate.
+	RefusesPlaintext func() bool
+
+	// RaftServers returns the servers in the Raft configuration.
+	RaftServers func(context.Context) ([]*wire.RaftServer, error)
+	// MayWriteNotes reports whether the Raft log can store entries that only Lictor knows: see fsm.FSM.MayWriteNotes.
+	MayWriteNotes func() bool
+
+	Plan         *secureplan.Store
+	Certificates *certificates.Issuer
+	CA           *ca.Rotator
+	Keys         *gossipkeys.Manager
+	Agents       *reports.Poller
+	// GiveUpEvictions is evict.Evictor.GiveUp.
+	GiveUpEvictions func(ctx context.Context, isMeant func(wire.Eviction) bool) error
+}
+
+// Driver takes a datacenter from step to step. It is safe for concurrent use.
+type Driver struct {
+	cfg      Config
+	log      hclog.Logger
+	logLimit loglimit.Limiter // limits log lines that callers can cause
+	refusals *call.Refusals
+	calls    *call.Methods
+	term     term // what this server has learned since it became the leader
+
+	lastRevoked atomic.Pointer[revokedList] // cache of revokedFingerprint
+
+	configuredCAs    atomic.Value // a string: see CheckConfiguredCAs
+	newConfiguredCAs sleep.Signal
+}
+
+// New returns a Driver, and adds its methods to calls. It starts no goroutines.
+func New(cfg Config, calls *call.Methods) *Driver {
+	d := &Driver{cfg: cfg, log: cfg.Log, refusals: call.NewRefusals(cfg.Log), calls: calls}
+	calls.Add(d.methods()...)
+	d.CheckConfiguredCAs()
+	return d
+}
