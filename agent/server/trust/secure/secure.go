@@ -6,6 +6,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
+	"lictor/agent/acl"
 	"lictor/agent/server/access"
 	"lictor/agent/server/call"
 	"lictor/agent/server/trust/ca"
@@ -69,4 +70,18 @@ func New(cfg Config, calls *call.Methods) *Driver {
 	calls.Add(d.methods()...)
 	d.CheckConfiguredCAs()
 	return d
+}
+
+func (d *Driver) methods() []call.Method {
+	set := call.Routed(d.calls, wire.MethodSecureSet, call.To(acl.Operator, acl.Write), checkSecureSet, d.secureSet)
+	set.Handle = call.WithPeer(d.secureSetFromPeer)
+	confirm := call.Permitted(call.Routed(d.calls, wire.MethodSecureConfirm, call.Free, nil, d.secureConfirm), d.permitConfirmation)
+	return []call.Method{
+		set, confirm,
+		// Agents follow the plan, and get the gossip key, with their certificates.
+		call.Read(d.calls, wire.MethodSecurePlan, call.Free, nil, d.securePlan),
+		call.Routed(d.calls, wire.MethodSecureStatus, call.To(acl.Operator, acl.Read), nil, d.secureStatus),
+		call.Raw(wire.MethodSecureAdopt, call.Free, d.calls.AfterLog(call.WithPeer(d.adopt))),
+		call.Raw(wire.MethodSecureWANKeys, call.Free, call.WithPeer(d.giveWANKeys)), // see Issuer.GuardMethods
+	}
 }

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/hashicorp/serf/serf"
 
@@ -15,33 +13,14 @@ import (
 	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
-	"lictor/agent/server/state"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/server/trust/reports"
-	"lictor/agent/server/trust/statements"
-	"lictor/agent/trust/authority"
-	"lictor/internal/text/shell"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
-// This file has the RPC methods for "lictor secure": an operator sets the target, and the agents fetch the plan and confirm its
-// steps. The leader advances the plan in lead.go.
-
-func (d *Driver) methods() []call.Method {
-	set := call.Routed(d.calls, wire.MethodSecureSet, call.To(acl.Operator, acl.Write), checkSecureSet, d.secureSet)
-	set.Handle = call.WithPeer(d.secureSetFromPeer)
-	confirm := call.Permitted(call.Routed(d.calls, wire.MethodSecureConfirm, call.Free, nil, d.secureConfirm), d.permitConfirmation)
-	return []call.Method{
-		set, confirm,
-		// Agents follow the plan, and get the gossip key, with their certificates.
-		call.Read(d.calls, wire.MethodSecurePlan, call.Free, nil, d.securePlan),
-		call.Routed(d.calls, wire.MethodSecureStatus, call.To(acl.Operator, acl.Read), nil, d.secureStatus),
-		call.Raw(wire.MethodSecureAdopt, call.Free, d.calls.AfterLog(call.WithPeer(d.adopt))),
-		call.Raw(wire.MethodSecureWANKeys, call.Free, call.WithPeer(d.giveWANKeys)), // see Issuer.GuardMethods
-	}
-}
+// This file checks and sets the target that an operator asks for. The leader advances the plan in lead.go.
 
 // secureSetFromPeer checks that a peer may set the target, and then calls secureSet on the leader.
 func (d *Driver) secureSetFromPeer(ctx context.Context, peer rpc.Peer, req *wire.SecureSetRequest) (*wire.SecureSetReply, error) {
@@ -60,110 +39,6 @@ func (d *Driver) secureSetFromPeer(ctx context.Context, peer rpc.Peer, req *wire
 		return reply, nil
 	}
 	return reply, d.calls.Call(d.calls.ForItself(ctx, peer, req), wire.MethodSecureSet, req, reply)
-}
-
-// permitConfirmation lets an agent confirm steps only for itself.
-func (d *Driver) permitConfirmation(_ context.Context, peer rpc.Peer, req *wire.SecureConfirmation) error {
-	if !d.speaksFor(peer, req.Node) {
-		return fmt.Errorf("an agent can confirm steps only for itself, and the caller is not %s", call.Printable(req.Node))
-	}
-	return nil
-}
-
-// speaksFor reports whether a peer is the agent named node, or a server that forwards the agent's call. The agent is recognized by the
-// name in its certificate or in its row, or by its address in gossip.
-func (d *Driver) speaksFor(peer rpc.Peer, node string) bool {
-	if peer.Classes()&wire.AllowServer != 0 {
-		return true
-	}
-	if d.cfg.Certificates.HasName(peer, node) {
-		return true
-	}
-	if d.cfg.Certificates.IsKeyOf(node, peer.Identity.KeyID) {
-		return true
-	}
-	m := members.Named(members.Live(d.cfg.MembersNamed(node)), node)
-	return m != nil && members.CallsFrom(m, peer.IP())
-}
-
-// securePlan returns what agents watch with a blocking query: the plan, the CAs, the revocations and the trust statements.
-func (d *Driver) securePlan(
-	s *state.Store, ws state.WatchSet, req *wire.SecurePlanRequest, reply *wire.SecurePlanReply,
-) (idx uint64, err error) {
-	idx = watchSecurePlan(s, ws, req)
-	_, revocations := s.Revocations(nil)
-	_, roots := s.CARoots(nil)
-	_, reply.Plan = s.SecurePlan(nil)
-	reply.CA, err = d.cfg.Certificates.SignerHash(s)
-	for _, root := range roots {
-		reply.Roots = append(reply.Roots, root.ID)
-		if root.Active {
-			reply.Intermediates = len(root.IntermediateCerts)
-		}
-	}
-	if d.cfg.LAN != nil {
-		reply.GossipKey, _ = d.cfg.LAN.Fingerprints()
-	}
-	// The list of revocations is left out if the agent has it already.
-	reply.Revoked, reply.SameRevoked = revocations, req.KnownRevoked == d.revokedFingerprint(revocations)
-	if reply.SameRevoked {
-		reply.Revoked = nil
-	}
-	ws.Add(d.newConfiguredCAs.Next())
-	reply.ConfiguredCAs, _ = d.configuredCAs.Load().(string)
-	if req.Member != nil {
-		reply.Statements = statements.Missing(s, req.Member.Statements.Current)
-		reply.MustEnlist = certificates.MustEnlist(s, req.Member)
-	}
-	hasOtherCAs := req.KnownConfiguredCAs != nil && *req.KnownConfiguredCAs != reply.ConfiguredCAs // those are not in Raft
-	// The servers may have gone back to older disks, and would not reach the member's index for a long time. If this server only lags, the
-	// member's next query waits for it.
-	memberIsAhead := req.Member != nil && req.MinQueryIndex > max(idx, 1)
-	if err == nil && (hasOtherCAs || memberIsAhead) {
-		err = call.ErrAnswerNow
-	}
-	return idx, err
-}
-
-// CheckConfiguredCAs ends the queries for the plan if the CAs in this server's own configuration have changed. The agents then renew their
-// certificates, with which they get those CAs.
-func (d *Driver) CheckConfiguredCAs() {
-	if d.cfg.TLS == nil { // only in tests
-		return
-	}
-	cas := strings.Join(slices.Sorted(slices.Values(d.cfg.Certificates.ConfiguredCAs())), " ")
-	if d.configuredCAs.Swap(cas) != cas {
-		d.newConfiguredCAs.Raise()
-	}
-}
-
-// watchSecurePlan watches the parts of the answer to req, and returns their highest index. Each part is read in a transaction of its own, so
-// the index must be taken before all of them. An index that is newer than one part would hide that part's change from the next query.
-func watchSecurePlan(s *state.Store, ws state.WatchSet, req *wire.SecurePlanRequest) uint64 {
-	revocationsIndex, _ := s.Revocations(ws)
-	rootsIndex, _ := s.CARoots(ws)
-	planIndex, _ := s.SecurePlan(ws)
-	var statementsIndex uint64
-	if req.Member != nil {
-		statementsIndex, _ = s.NewestStatement(ws)
-	}
-	return max(revocationsIndex, rootsIndex, planIndex, statementsIndex)
-}
-
-// revokedList is a list of revocations with its fingerprint.
-type revokedList struct {
-	list        []*wire.Revocation
-	fingerprint string
-}
-
-// revokedFingerprint returns the fingerprint of a list of revocations. It caches the result, because every agent asks.
-func (d *Driver) revokedFingerprint(list []*wire.Revocation) string {
-	cached := d.lastRevoked.Load()
-	if cached == nil || !slices.Equal(cached.list, list) {
-		cached = &revokedList{list, authority.RevocationsFingerprint(list)}
-		d.lastRevoked.Store(cached)
-	}
-	return cached.fingerprint
 }
 
 var errNotFromClient = errors.New("the cluster is already encrypted, so only a server can change its encryption: run the command on a server")
@@ -420,89 +295,4 @@ func (d *Driver) checkAgentsTrust(ctx context.Context, root *wire.CARoot) error 
 		}
 	}
 	return nil
-}
-
-// secureConfirm records an agent's confirmation and its report on the leader. It also compares the agent's clock with the leader's. With a
-// wrong clock, the next step can succeed, but the agent is cut off hours later, when certificates are renewed.
-func (d *Driver) secureConfirm(_ context.Context, req *wire.SecureConfirmation, reply *wire.SecureConfirmReply) error {
-	if clockOffset := tlsutil.DescribeClock(req.Clock, time.Now()); clockOffset != "" && !req.Clock.IsZero() {
-		// Record the wrong clock as a problem of the next step (Ahead), and ask the agent to confirm again later.
-		withProblem := *req
-		problem := fmt.Sprintf("certificates would not stay valid, because its clock is %s the leader's: "+
-			"fix whichever clock is wrong, or leave it out (-except=%s)", clockOffset, shell.Word(req.Node))
-		withProblem.Ahead = append(slices.Clone(req.Ahead), problem)
-		req = &withProblem
-		reply.Again = true
-	}
-	if req.Error != "" && d.logLimit.Allow("secure", req.Node) {
-		warning := "an agent could not take a step of the encryption"
-		if req.Keys != wire.KeysSettled {
-			warning = "an agent could not take part in the change of the gossip key"
-		}
-		d.log.Warn(warning, "node", call.Printable(req.Node), "reason", call.Printable(req.Error))
-	}
-	report, _ := encryption.Decode(req.Report) // limits its size. Without a valid report, the leader asks by gossip
-	var planIndex uint64
-	if _, plan := d.cfg.State().SecurePlan(nil); plan != nil {
-		planIndex = plan.ModifyIndex
-	}
-	d.cfg.Plan.Reports.Record(*req, report, planIndex)
-	return nil
-}
-
-// secureStatus reports the progress of this datacenter. Unless the request is local or comes from another datacenter, it also
-// asks the other datacenters for their progress.
-func (d *Driver) secureStatus(ctx context.Context, req *wire.SecureStatusRequest, reply *wire.SecureStatus) error {
-	_, plan := d.cfg.State().SecurePlan(nil)
-	var local wire.SecureProgress
-	if plan != nil {
-		local = d.stepProgress(plan).SecureProgress
-		local.Waiting = wire.FewWaiting(local.Waiting)
-		if plan.Settled {
-			local.Taken, local.Waiting = local.Agents, nil
-		} else if len(local.Waiting) == 0 {
-			local.Waiting = d.blockingDatacenters(plan)
-		}
-		local.Outdated = d.outdatedSettings()
-	}
-	local.Datacenter, local.Plan, local.CAs = d.cfg.Datacenter, plan, d.cfg.Plan.LocalCAs()
-	local.Away = d.cfg.Plan.Away()
-	d.markAdoptions(plan, local.Away)
-	_, err := d.issuingCA()
-	if err == nil && !d.calls.HasCertificate() { // with certificates, the operator may want a lower step, which a bad CA must not prevent
-		err = d.cfg.CA.CheckForMembers()
-	}
-	if err != nil && !errors.Is(err, certificates.ErrNoCA) { // secureSet waits for the CA
-		local.Refused = err.Error()
-	}
-	reply.Datacenters = []wire.SecureProgress{local}
-	if req.LocalOnly || rpc.FromRemote(ctx) {
-		return nil
-	}
-	otherDatacenters := d.cfg.Plan.Datacenters()
-	answers := make([]wire.SecureProgress, len(otherDatacenters))
-	var asked sync.WaitGroup
-	for i, dc := range otherDatacenters {
-		asked.Go(func() {
-			if err := d.cfg.Access.RequireIn(ctx, []string{dc}, req.Token, acl.Operator, acl.Read); err != nil {
-				answers[i] = wire.SecureProgress{Datacenter: dc, Error: err.Error()}
-				return
-			}
-			answers[i] = *d.cfg.Plan.FetchProgress(ctx, dc)
-		})
-	}
-	asked.Wait()
-	reply.Datacenters = append(reply.Datacenters, answers...)
-	return nil
-}
-
-// outdatedSettings returns the agents whose configuration files have weaker settings than the plan.
-func (d *Driver) outdatedSettings() (list []wire.SecureOutdated) {
-	for _, report := range d.cfg.Plan.Reports.All() {
-		if c := report.Step; c != nil && len(c.Outdated) > 0 {
-			list = append(list, wire.SecureOutdated{Node: c.Node, Lines: c.Outdated})
-		}
-	}
-	slices.SortFunc(list, func(a, b wire.SecureOutdated) int { return strings.Compare(a.Node, b.Node) })
-	return list
 }
