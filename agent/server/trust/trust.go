@@ -1,20 +1,26 @@
-// Package trust has the RPC methods and the leader's duties that keep a cluster private: the steps from plaintext to strict
-// ("lictor secure"), changes of the CA, revocations, and evictions of stolen machines. It has four subpackages:
+// Package trust is the servers' half of package agent/trust: it decides who belongs to the cluster, and keeps the cluster private. The package
+// itself only builds its parts, and lists their duties:
 //
-//   - certificates decides who gets a certificate. Agents join and renew through its methods (Authority.Join, ConnectCA.Sign).
-//   - gossipkeys lists and changes the gossip keys (Internal.KeyringOperation, Secure.RotateKeys).
-//   - secureplan keeps the plan that the steps follow, and tracks the progress of the other datacenters.
+//   - secure takes the cluster from plaintext to strict ("lictor secure"). Its subpackage secureplan keeps the plan, which all parts read.
+//   - evict revokes a machine, and replaces each secret that it has had ("lictor evict").
+//   - ca rotates, imports and drops the cluster's CAs ("lictor authority rotate").
+//   - certificates decides who gets a certificate, and keeps the roster and the join tokens.
+//   - gossipkeys lists and changes the gossip keys ("lictor keyring").
 //   - statements publishes whom the members must trust, for those that were off.
+//   - reports finds out how the agents encrypt and which CAs they trust, and waits for them.
 //
-// Package agent/trust/authority has the private key of the CA, and makes the certificates.
+// Both halves share two packages. agent/trust/authority has the private key of the CA, makes the certificates, and decides their lifetimes.
+// agent/trust/roster has the rules that need no clock, network or disk.
 //
-// The plan (wire.SecurePlan) is the record in Raft of a datacenter's current step and of its target. To adopt an agent is to give it
-// its first certificate without a join token, during "lictor secure". An agent is away if it is down, but expected back. A hand-made
-// certificate is one that an operator has made, and that the servers have not issued. An excepted agent or datacenter is one that the
-// operator has named in -except: the steps do not wait for it.
+// The parts share no lock. Their changes exclude each other through the state in Raft, so that the exclusion outlasts a leader:
 //
-// The steps are, in this order: plain, servers (the servers have certificates), ready (all agents have certificates), sending (agents
-// encrypt what they send), and strict (agents refuse plaintext). A plan is settled when all agents have taken its target step.
+//   - Each write of the CAs or of the plan is a check-and-set.
+//   - While a stolen CA is replaced, the servers refuse calls that change the CAs or the target: see certificates.Issuer.GuardMethods.
+//   - While the plan has a step to take, an eviction revokes its machine, but makes no new CA or gossip key.
+//   - While the gossip key changes, the plan gets no new target.
+//
+// A hand-made certificate is one that an operator has made, and that the servers have not issued. An agent is away if it is down, but expected
+// back.
 package trust
 
 import (

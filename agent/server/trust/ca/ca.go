@@ -1,3 +1,8 @@
+// Package ca changes the CA of a running cluster. It prepares and activates a new CA (change.go), drops the old ones when no agent needs them
+// (drop.go), keeps their cross-signatures for programs (former.go), and takes over the CA that Consul has left (consul.go). Operators ask for
+// these stages, and so do packages evict and secure.
+//
+// Package agent/trust/authority has the private keys, and decides the lifetimes of certificates. Package certificates decides who gets one.
 package ca
 
 import (

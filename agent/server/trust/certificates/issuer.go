@@ -1,6 +1,6 @@
 // Package certificates decides who gets a certificate from the cluster's CA: agents that join with a join token, with auto_encrypt or
 // with auto_config, agents that renew theirs, services, and servers of Consul. It also gives the private key of the CA to the other
-// servers. Package authority makes the certificates.
+// servers. Package agent/trust/authority makes the certificates, and decides their lifetimes.
 //
 // A member is its identity key, which has a row in the roster: see rows.go. Agents with hand-made certificates, and those of older
 // releases, have no row. For them, a revocation goes by the node name and the join time in the certificate, which renewals keep.

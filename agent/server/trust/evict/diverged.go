@@ -1,5 +1,7 @@
 package evict
 
+// This file is about the members that do not follow this cluster's trust statements, and so miss an eviction.
+
 // isDiverged reports whether a member follows other trust statements than those of this cluster.
 func (e *Evictor) isDiverged(node string) bool { return e.cfg.State().DivergedMember(node) != nil }
 

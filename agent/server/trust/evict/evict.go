@@ -1,3 +1,10 @@
+// Package evict shuts a stolen machine out of the cluster. "lictor authority revoke" only revokes its certificates (revoke.go). "lictor evict"
+// also replaces each secret that it has had: the CA if it was a server, and the gossip key.
+//
+// The command writes a goal into Raft, and watches it (command.go). The leader's loop (lead.go) asks roster.NextStep for the next step, takes it
+// (steps.go), and records it, so that a new leader can go on. The last step tells the operator which ways into the cluster remain (result.go).
+//
+// An eviction does not undo what the thief has already read or written.
 package evict
 
 import (

@@ -149,12 +149,12 @@ func (s *evictionStep) awaitDecisions(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// announceCA calls Announce. With a plan, the other datacenters learn a CA by themselves, so it is an error if one has not. Without a plan,
+// announceCA tells the other datacenters of a CA. With a plan, they learn a CA by themselves, so it is an error if one has not. Without a plan,
 // only their operators can add the CA, and the eviction does not wait for that.
-func (s *evictionStep) announceCA(ctx context.Context, ca *wire.CARoot) error {
-	refusers, err := s.cfg.CA.Announce(ctx, ca)
+func (s *evictionStep) announceCA(ctx context.Context, root *wire.CARoot) error {
+	refusers, err := s.cfg.CA.Announce(ctx, root)
 	for len(refusers) > 0 && s.cfg.Plan.IsFollowed() && !s.isForced() && s.cfg.Statements.MembersMayBeDeciding() && sleep.For(ctx, time.Second) {
-		refusers, err = s.cfg.CA.Announce(ctx, ca) // other datacenters decide like members
+		refusers, err = s.cfg.CA.Announce(ctx, root) // other datacenters decide like members
 	}
 	switch {
 	case s.isForced():
@@ -191,7 +191,7 @@ func (s *evictionStep) dropStolenCAs(ctx context.Context) error {
 	return s.cfg.CA.KeepOnly(ctx, newCA)
 }
 
-// awaitMembers is Await for the members of the roster, and waits for renewalsWait at most.
+// awaitMembers is reports.Poller.Await for the members of the roster, and waits for renewalsWait at most.
 func (s *evictionStep) awaitMembers(
 	ctx context.Context, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,
 ) (late []string, err error) {
@@ -237,14 +237,14 @@ const (
 
 // whyAccepts returns why an agent may accept one of these CAs, or "".
 func whyAccepts(r *wire.EncryptionRow, cas []string) (why string) {
-	for _, ca := range cas {
+	for _, fingerprint := range cas {
 		switch {
-		case reports.IsKnownToDistrust(r, ca):
+		case reports.IsKnownToDistrust(r, fingerprint):
 		case r.Report == nil:
 			return untilRenewal
-		case slices.Contains(r.Report.ConfiguredCAs, ca):
+		case slices.Contains(r.Report.ConfiguredCAs, fingerprint):
 			why = inCAFile
-		case len(r.Report.LocalCAs) > 0 && !slices.Contains(r.Report.LocalCAs, ca):
+		case len(r.Report.LocalCAs) > 0 && !slices.Contains(r.Report.LocalCAs, fingerprint):
 			why = cmp.Or(why, forDatacenter)
 		default:
 			return untilRenewal

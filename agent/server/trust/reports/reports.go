@@ -1,3 +1,5 @@
+// Package reports finds out how the agents encrypt, which CAs they trust, and which servers have a CA's key. The other parts of package trust
+// ask it before a change, and wait with it afterwards (ask.go). It also answers "lictor encryption" (status.go).
 package reports
 
 import (

@@ -1,3 +1,12 @@
+// Package secure takes a running cluster from plaintext to strict, and back ("lictor secure"). An operator sets a target (target.go). The leader
+// writes one step at a time into Raft (lead.go). The agents watch the plan (watch.go), and confirm each step (progress.go).
+//
+// The steps are, in this order: plain, servers (the servers have certificates), ready (all agents have certificates), sending (agents
+// encrypt what they send), and strict (agents refuse plaintext).
+//
+// The plan (wire.SecurePlan) is the record in Raft of a datacenter's current step and of its target. It is settled when all agents have taken
+// its target step. To adopt an agent is to give it its first certificate without a join token. An excepted agent or datacenter is one that
+// the operator has named in -except: the steps do not wait for it.
 package secure
 
 import (

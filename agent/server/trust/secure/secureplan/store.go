@@ -1,6 +1,6 @@
 // Package secureplan keeps a datacenter's encryption plan (wire.SecurePlan). It writes changes of the plan to Raft, and tracks the reports
 // of the agents, the progress of the other datacenters, and the agents that are away: those that belong to the cluster, but cannot take
-// part in a change now. Packages security and gossipkeys carry out the plan.
+// part in a change now. Packages secure and gossipkeys carry out the plan.
 //
 // The plan records the current step and the target of "lictor secure", and any change of the gossip key that is in progress. It excepts
 // the agents and datacenters that the operator has named in -except: the steps do not wait for those.
