@@ -72,7 +72,7 @@ func TestOtherDatacenterIsKnownAfterARestart(t *testing.T) {
 	})
 	stop()
 	n.restart()
-	if known := n.server().Security.Plan.GossipDatacenters(); !slices.Equal(known, []string{"dc2"}) {
+	if known := n.server().Trust.Plan.GossipDatacenters(); !slices.Equal(known, []string{"dc2"}) {
 		t.Errorf("after the restart it knows %q", known)
 	}
 }

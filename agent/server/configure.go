@@ -99,13 +99,13 @@ type AgentParts struct {
 
 // Configure returns the configuration for the server of an agent.
 func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
-	securitySettings, err := a.securitySettings(s)
+	trustConfig, err := a.trustSettings(s)
 	if err != nil {
 		return Config{}, err
 	}
 	return Config{
 		AgentParts: a, Datacenter: s.Datacenter, RaftLog: raftLog,
-		Leader: a.leaderConfig(s, securitySettings),
+		Leader: a.leaderConfig(s, trustConfig),
 		Snapshots: snapshots.Config{
 			Node: s.Node, DataDir: s.DataDir, HoldTimeout: s.RPCHoldTimeout, Dial: a.snapshotDialer(s.Datacenter), OnLimit: a.OnLimit,
 		},
@@ -116,7 +116,7 @@ func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
 			Open: a.gossipAcceptsPlaintext, Memory: a.Memory, OnLimit: a.OnLimit, Conns: a.OpenConns, Calls: a.OpenCalls,
 		},
 		ACL:              a.accessSettings(s, raftLog.FSM.State),
-		Security:         securitySettings,
+		Trust:            trustConfig,
 		Verification:     s.Verification,
 		DefaultQueryTime: s.DefaultQueryTime,
 		MaxQueryTime:     s.MaxQueryTime,
@@ -235,7 +235,7 @@ func (a AgentParts) remotePools() (pools []data.Pool) {
 	return pools
 }
 
-func (a AgentParts) securitySettings(s Settings) (settings trust.Settings, err error) {
+func (a AgentParts) trustSettings(s Settings) (settings trust.Settings, err error) {
 	settings = trust.Settings{
 		Settings:        s.Certificates,
 		Datacenters:     secureplan.Memory{ForgetAfter: s.ReconnectTimeoutWAN},

@@ -16,7 +16,7 @@ import (
 
 // addFacts completes the view of package leader with what the other parts of this server know.
 func (s *Server) addFacts(v *health.View) {
-	v.Found = slices.Concat(s.Verifier.Problems(), s.Security.Problems())
+	v.Found = slices.Concat(s.Verifier.Problems(), s.Trust.Problems())
 	if s.cfg.AgentProblems != nil {
 		v.Found = append(v.Found, s.cfg.AgentProblems()...)
 	}

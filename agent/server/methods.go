@@ -57,7 +57,7 @@ type Methods struct {
 	// Access finds out what callers may do.
 	Access   *access.ACLSystem
 	Data     *data.API
-	Security *trust.Parts
+	Trust    *trust.Parts
 	Takeover *takeover.Manager
 	Verifier *verification.Verifier
 
@@ -90,12 +90,12 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
 	}
 	common.AdmitPeer = func(ctx context.Context, peer rpc.Peer) error {
-		return m.Security.Statements.AdmitRemote(ctx, peer) // Security is built below
+		return m.Trust.Statements.AdmitRemote(ctx, peer) // Trust is built below
 	}
 	if cfg.ACL.Enabled {
 		common.Caller = m.Access.Caller
 		common.OwnsNode = func(s *state.Store, ws state.WatchSet, key, node string) (bool, string) {
-			return m.Security.Certificates.OwnsNode(s, ws, key, node) // Security is built below
+			return m.Trust.Certificates.OwnsNode(s, ws, key, node) // Trust is built below
 		}
 	}
 	m.calls = call.New(common)
@@ -116,8 +116,8 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		Operator: raft.Operator, Access: m.Access,
 		Monitor: cfg.Monitor, Info: cfg.Info,
 	}, m.calls)
-	m.Security = trust.New(trust.Config{
-		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: m.remoteGossip, Raft: raft.Operator, Access: m.Access, Settings: cfg.Security,
+	m.Trust = trust.New(trust.Config{
+		Server: server, LAN: cfg.LAN, WAN: cfg.WAN, Remote: m.remoteGossip, Raft: raft.Operator, Access: m.Access, Settings: cfg.Trust,
 		MayWriteNotes: mayWriteNotes, AppliedIndex: raft.AppliedIndex,
 	}, m.calls)
 	allowsByDefault := !cfg.ACL.Enabled || cfg.ACL.Default == acl.Write
@@ -125,7 +125,7 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		allowsByDefault = cfg.IntentionPolicy == "allow"
 	}
 	m.Takeover = takeover.New(takeover.Config{
-		Server: server, Raft: raft.Operator, FinishIfSigning: m.Security.CA.FinishIfSigning,
+		Server: server, Raft: raft.Operator, FinishIfSigning: m.Trust.CA.FinishIfSigning,
 		Access: cfg.ACL.Enabled, AllowsByDefault: allowsByDefault,
 	}, m.calls)
 	return m

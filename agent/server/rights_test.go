@@ -68,7 +68,7 @@ func guardedWithPool(t testing.TB, ac access.Settings, lan *gossip.Pool) (*serve
 	return servertest.Build(server.Config{
 		AgentParts: server.AgentParts{NodeID: "a", Router: router, TLS: tls, LAN: lan, Lookup: members.List(func() []serf.Member { return nil }), Info: func() wire.NodeStatus { return wire.NodeStatus{} }},
 		Datacenter: "dc1", StandIn: server.RaftParts{Raft: r, State: r.FSM.State, Duties: r, Operator: &servertest.Operators{}},
-		Security: trust.Settings{Settings: certificates.Settings{TLS: tls, Authority: authority.New("", "")}}, ACL: ac,
+		Trust: trust.Settings{Settings: certificates.Settings{TLS: tls, Authority: authority.New("", "")}}, ACL: ac,
 	}).Methods, r
 }
 

@@ -52,7 +52,7 @@ type Config struct {
 	Backup    backup.Settings
 	Port      rpc.ServerConfig
 	ACL       access.Settings
-	Security  trust.Settings
+	Trust     trust.Settings
 
 	Verification verification.Settings
 
@@ -133,8 +133,8 @@ func (s *Server) startRaft(cfg *Config) error {
 		func(ctx context.Context) { s.Verifier.Lead(ctx) },
 	}
 	if cfg.LAN != nil { // it is nil in tests with simulated gossip, which has no keys to manage
-		lc.Duties = append(lc.Duties, func(ctx context.Context) { s.Security.Lead(ctx) })
-		lc.UnprovenAt = func() time.Time { return s.Security.Statements.UnprovenAt() }
+		lc.Duties = append(lc.Duties, func(ctx context.Context) { s.Trust.Lead(ctx) })
+		lc.UnprovenAt = func() time.Time { return s.Trust.Statements.UnprovenAt() }
 	}
 	lc.AddFacts = s.addFacts
 	lc.Yields = func(ctx context.Context) bool { return s.findServerToJoin(ctx, s.foreignServers()) != "" }
@@ -164,7 +164,7 @@ func (s *Server) startRaft(cfg *Config) error {
 // If this server lacks the key, that is an error only if its TLS settings trust the CA. Otherwise the result is the zero value: the
 // servers do not use the CA's certificates yet, and without certificates they cannot pass the key to each other.
 func (s *Server) caKeyForBackup() (backup.CAKey, error) {
-	ca, root := s.cfg.Security.Authority, certificates.ActiveRoot(s.log.FSM.State(), nil)
+	ca, root := s.cfg.Trust.Authority, certificates.ActiveRoot(s.log.FSM.State(), nil)
 	if ca == nil || root == nil {
 		return backup.CAKey{}, nil
 	}
@@ -194,8 +194,8 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 	// The state says which certificates are valid, so it must be read before the first connection is accepted.
 	s.follow(tasks, "revocations", s.refuseRevoked())
 	s.follow(tasks, "CAs of other datacenters", s.trustDatacenters())
-	s.follow(tasks, "former CAs", s.Security.Certificates.PresentFormerCAs)
-	if s.cfg.Security.AutoEncrypt || s.cfg.Security.AutoConfig != nil {
+	s.follow(tasks, "former CAs", s.Trust.Certificates.PresentFormerCAs)
+	if s.cfg.Trust.AutoEncrypt || s.cfg.Trust.AutoConfig != nil {
 		s.follow(tasks, "certificates of client agents", s.acceptIssued())
 	}
 	tasks.Go("access control", s.gate.Run)
@@ -211,13 +211,13 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 	})
 	tasks.Go("other datacenters", s.watchDatacenters)
 	tasks.Go("evicted servers of other datacenters", func(ctx context.Context) error {
-		s.Security.Statements.ScreenDatacenters(ctx, s.closeRefusedRPC)
+		s.Trust.Statements.ScreenDatacenters(ctx, s.closeRefusedRPC)
 		return nil
 	})
 	tasks.Go("network areas", s.cfg.Areas.Run)
 	s.follow(tasks, "list of network areas", s.useAreas)
-	tasks.Go("CA key", s.Security.Certificates.FetchCAKey)
-	tasks.Go("key of Consul's CA", s.Security.Certificates.CopyConsulCAKey)
+	tasks.Go("CA key", s.Trust.Certificates.FetchCAKey)
+	tasks.Go("key of Consul's CA", s.Trust.Certificates.CopyConsulCAKey)
 	tasks.Go("uses of tokens", s.Access.FollowTokenUses)
 	tasks.Go("comparison of the state", func(ctx context.Context) error {
 		return s.Takeover.CompareState(ctx, func(result string) {
@@ -227,8 +227,8 @@ func (s *Server) Run(tasks Tasks, ln net.Listener) {
 		})
 	})
 	tasks.Go("copy of the mesh data", s.meshCopier.Run)
-	tasks.Every(noteDatacentersEvery, s.serverJoins, s.Security.Plan.SaveDatacenters)
-	tasks.Go("old CAs", s.Security.CA.Expire)
+	tasks.Every(noteDatacentersEvery, s.serverJoins, s.Trust.Plan.SaveDatacenters)
+	tasks.Go("old CAs", s.Trust.CA.Expire)
 	tasks.Go("state machine", func(ctx context.Context) error {
 		select {
 		case err := <-s.Raft.Halted():

@@ -33,7 +33,7 @@ func (s *Server) refuseRevoked() stateConsumer {
 			return nil
 		}
 		appliedID = listID
-		s.cfg.TLS.RefuseRevoked(authority.Revoked(list, s.cfg.Datacenter, s.cfg.Security.Domain))
+		s.cfg.TLS.RefuseRevoked(authority.Revoked(list, s.cfg.Datacenter, s.cfg.Trust.Domain))
 		if len(list) > 0 {
 			s.cfg.Conns.Recheck() // outgoing RPC connections
 			s.cfg.CloseRefused()  // incoming connections
@@ -145,7 +145,7 @@ func (s *Server) acceptIssued() stateConsumer {
 // tells the client agents if those settings have other CAs.
 func (s *Server) Recheck() {
 	s.RPC.Recheck()
-	s.Security.Secure.CheckConfiguredCAs()
+	s.Trust.Secure.CheckConfiguredCAs()
 }
 
 // RenewConns replaces all of Raft's connections. Closing them is enough: Raft reconnects by itself, and the new handshakes use

@@ -170,7 +170,7 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 		Verification: verification.Settings{Enabled: o.VerifyEvery > 0, Interval: o.VerifyEvery},
 		Port:         rpc.ServerConfig{AddrRole: o.AddrRole, Open: func() bool { return o.Open }},
 		FailoverNext: cmp.Or(o.Failover, time.Hour), FailoverTotal: time.Hour,
-		Security: trust.Settings{
+		Trust: trust.Settings{
 			Datacenters: o.Datacenters,
 			Settings: certificates.Settings{
 				Authority: o.Authority, Lifetimes: authority.Lifetimes{CertificateTTL: o.TTL, LeafCertTTL: o.LeafTTL, RenewExpiredFor: o.TTL},

@@ -84,9 +84,9 @@ func TestAdviceForKeyThatOnlyTheLeaderHas(t *testing.T) {
 	c.leader.Stop()
 	c.servers, c.fetchesCAKey = c.servers[1:], false
 	c.c.Lead(c.follower.Raft)
-	wantError(t, c.follower.Security.Certificates.TrySigning(), wire.ErrNoCAKey.Error())
+	wantError(t, c.follower.Trust.Certificates.TrySigning(), wire.ErrNoCAKey.Error())
 	must(t, rotate(t.Context(), c.follower))
-	must(t, c.follower.Security.Certificates.TrySigning())
+	must(t, c.follower.Trust.Certificates.TrySigning())
 }
 
 // A change of the gossip key leaves out a machine, and the servers do not refuse its certificate yet.
@@ -148,7 +148,7 @@ func TestAdviceForMissingSignatures(t *testing.T) {
 				s.Address = "127.0.0.1:1"
 			}
 			must(t, c.lan.OnlyKey(keyB))
-			wantError(t, c.leader.Security.Statements.Publish(t.Context()), "start the servers at 127.0.0.1:1, 127.0.0.1:1, or remove them")
+			wantError(t, c.leader.Trust.Statements.Publish(t.Context()), "start the servers at 127.0.0.1:1, 127.0.0.1:1, or remove them")
 			follow(c)
 			c.publish(c.leader)
 			if statements.Newest(c.state()).GossipKey != gossip.Fingerprint(keyB) {
@@ -208,7 +208,7 @@ func TestAdviceForStolenCAOfOtherDatacenter(t *testing.T) {
 		t.Fatalf("the ways in are %q", got)
 	}
 	must(t, c.leader.Call(t.Context(), wire.MethodSecureSet, &wire.SecureSetRequest{Target: wire.SecureStrict, Except: []string{"dc2"}}, nil))
-	must(t, c.leader.Security.Plan.UpdateDatacenters(t.Context())) // as the leader does when the agents have confirmed the plan
+	must(t, c.leader.Trust.Plan.UpdateDatacenters(t.Context())) // as the leader does when the agents have confirmed the plan
 	if got := waysIn(); got != "" {
 		t.Errorf("without dc2, the ways in are %q", got)
 	}

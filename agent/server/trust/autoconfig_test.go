@@ -47,7 +47,7 @@ func startTokenIssuer(t *testing.T) *tokenIssuer {
 	}
 	i := &tokenIssuer{log: &expect.Log{}, key: key}
 	i.issuer = startIssuerWith(t, func(c *server.Config) {
-		c.Security.AutoConfig, c.LAN = verifier, openPool(t, gossip.LAN)
+		c.Trust.AutoConfig, c.LAN = verifier, openPool(t, gossip.LAN)
 		i.config = c
 		c.Log = hclog.New(&hclog.LoggerOptions{Level: hclog.Trace, Output: i.log})
 	}, member("alive", "10.0.0.2"), member("here", "127.0.0.1"))
@@ -104,7 +104,7 @@ func TestAutoConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if has, announced := agent.Trust().Fingerprint(), i.endpoints.Security.Certificates.MemberTrust(); has != announced {
+	if has, announced := agent.Trust().Fingerprint(), i.endpoints.Trust.Certificates.MemberTrust(); has != announced {
 		t.Errorf("the agent has the CAs %s, and the server announces %s: the agent would renew its certificate again and again", has, announced)
 	}
 

@@ -275,7 +275,7 @@ var clusterChanges = map[string]clusterChange{
 			var expiry sync.WaitGroup
 			defer expiry.Wait()
 			defer cancel()
-			expiry.Go(func() { c.leader.Security.CA.Expire(ctx) })
+			expiry.Go(func() { c.leader.Trust.CA.Expire(ctx) })
 			if c.issued { // its certificate has expired, too
 				expect.Eventually(t, "the old CA is gone", func() bool { return c.cas() == 1 })
 				return
@@ -423,13 +423,13 @@ func TestEvictionOutlastsItsLeader(t *testing.T) {
 	t.Parallel()
 	a := startAuthorityWith(t, servertest.Options{LAN: openPool(t, gossip.LAN), Hold: time.Hour})
 	a.follower.Raft.See(a.leader.Raft.Members()...)
-	depose := background(t, a.leader.Security.Lead)
+	depose := background(t, a.leader.Trust.Lead)
 	done := a.beginEviction("web")
 	expect.Eventually(t, "rotating the gossip key", func() bool { return a.state().Evictions(nil)[0].NewKey != "" })
 	depose()
 	followKeyChange(t, a.leader, a.lan) // the next leader has the key
 	a.c.Lead(a.follower.Raft)
-	background(t, a.follower.Security.Lead)
+	background(t, a.follower.Trust.Lead)
 	repeat(t, func() { followKeyChange(t, a.follower, a.lan) })
 	if err := <-done; err != nil || a.state().FinishedEviction("web") == nil {
 		t.Errorf("%v; open are %+v", err, a.state().Evictions(nil))
@@ -442,7 +442,7 @@ func TestEvictionOutlastsItsConnection(t *testing.T) {
 	o := servertest.Options{LAN: openPool(t, gossip.LAN), Hold: time.Nanosecond, AutoEncrypt: true} // the leader refuses the last steps
 	_, leader, follower := twins(t, o)
 	leader.Raft.Locked(func() { leader.Raft.AfterApply = sync.OnceFunc(leader.Listener.Cut) })
-	background(t, leader.Security.Lead)
+	background(t, leader.Trust.Lead)
 	err := follower.Call(t.Context(), wire.MethodSecureEvict, &wire.EvictRequest{Node: "web"}, &wire.EvictReply{})
 	if err == nil || !strings.Contains(err.Error(), "auto_encrypt.allow_tls") {
 		t.Errorf("%v, want the answer of the leader", err)
@@ -516,7 +516,7 @@ func TestRowOfANameThatAutoEncryptHasNow(t *testing.T) {
 	}
 	expectCatchUp := func(when string, want bool) {
 		t.Helper()
-		away := c.leader.Security.Plan.AwayFromKeyChange()
+		away := c.leader.Trust.Plan.AwayFromKeyChange()
 		mustEnlist := certificates.MustEnlist(c.state(), &wire.MemberState{Key: c.keyID(member), Node: "web"})
 		if len(away) != 1 || away[0].CatchesUp != want || mustEnlist == want {
 			t.Errorf("%s: away are %+v, want one that catches up: %t. The member must enlist: %t", when, away, want, mustEnlist)

@@ -29,7 +29,7 @@ func evictAndLoseLeader(t *testing.T, caFile []byte) {
 	t.Parallel()
 	c := startRoster(t, servertest.Options{ManualCAs: func() []byte { return caFile }})
 	c.fetchesCAKey = true
-	background(t, func(ctx context.Context) { _ = c.follower.Security.Certificates.FetchCAKey(ctx) })
+	background(t, func(ctx context.Context) { _ = c.follower.Trust.Certificates.FetchCAKey(ctx) })
 	thief := c.pool(c.forge("b", tlsutil.RoleServer))
 	var isDropped atomic.Bool
 	c.leader.Raft.Locked(func() {
@@ -41,7 +41,7 @@ func evictAndLoseLeader(t *testing.T, caFile []byte) {
 			if cas == 1 {
 				c.c.Lead(nil)
 				defer isDropped.Store(true)
-				if c.follower.Security.Certificates.MakeSignerCurrent() == "" {
+				if c.follower.Trust.Certificates.MakeSignerCurrent() == "" {
 					t.Error("the old CA is gone before the follower has the new key")
 				}
 			}
@@ -53,7 +53,7 @@ func evictAndLoseLeader(t *testing.T, caFile []byte) {
 		}
 	})
 	c.beginEviction("c")
-	depose := background(t, c.leader.Security.Lead)
+	depose := background(t, c.leader.Trust.Lead)
 	expect.Eventually(t, "the old CA is gone", isDropped.Load)
 	depose()
 	c.leader.Stop()
@@ -119,7 +119,7 @@ func TestRotateCANamesServersWithoutKey(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "s2 (it does not have the private key of the new CA)") || strings.Contains(err.Error(), "ghost") || strings.Contains(err.Error(), "off (") {
 		t.Error(err)
 	}
-	asked = func() { ca = a.leader.Security.Certificates.MakeSignerCurrent() }
+	asked = func() { ca = a.leader.Trust.Certificates.MakeSignerCurrent() }
 	if err := rotate(servertest.Context(t)); err != nil {
 		t.Errorf("when s2 has the key: %v", err)
 	}

@@ -40,7 +40,7 @@ type issuer struct {
 // startIssuer runs an issuer until the test ends. The members are in its gossip.
 func startIssuer(t *testing.T, allow bool, members ...serf.Member) *issuer {
 	t.Helper()
-	return startIssuerWith(t, func(c *server.Config) { c.Security.AutoEncrypt = allow }, members...)
+	return startIssuerWith(t, func(c *server.Config) { c.Trust.AutoEncrypt = allow }, members...)
 }
 
 // startIssuerWith is like startIssuer. The function change changes the settings.
@@ -71,7 +71,7 @@ func startIssuerWith(t *testing.T, change func(*server.Config), known ...serf.Me
 			Router: rpc.NewRouter("dc1", rpc.NewPool(rpc.PoolConfig{TLS: i.tls}), rpc.RouterOptions{}),
 		},
 		Datacenter: "dc1", StandIn: server.RaftParts{Raft: node, State: node.FSM.State, Duties: node, Operator: &servertest.Operators{}},
-		Security: trust.Settings{Settings: certificates.Settings{Domain: "consul", TLS: i.tls, Authority: auth}},
+		Trust: trust.Settings{Settings: certificates.Settings{Domain: "consul", TLS: i.tls, Authority: auth}},
 	}
 	change(&cfg)
 	built := servertest.Build(cfg)
@@ -460,7 +460,7 @@ func TestSecretsWaitForTheLog(t *testing.T) {
 	t.Parallel()
 	var raft *servertest.FakeRaft
 	i := startIssuerWith(t, func(c *server.Config) {
-		raft, c.Security.AutoEncrypt = c.StandIn.Raft.(*servertest.FakeRaft), true
+		raft, c.Trust.AutoEncrypt = c.StandIn.Raft.(*servertest.FakeRaft), true
 		c.Router = rpc.NewRouter("dc1", rpc.NewPool(rpc.PoolConfig{}), rpc.RouterOptions{HoldTimeout: 20 * time.Millisecond})
 	})
 	raft.Locked(func() { raft.Early = true })

@@ -65,7 +65,7 @@ func TestImportCA(t *testing.T) {
 
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := n.Security.CA.Import(ended, slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err == nil {
+	if err := n.Trust.CA.Import(ended, slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err == nil {
 		t.Error("a CA was imported without a leader")
 	}
 	unchanged("without a leader")
@@ -74,23 +74,23 @@ func TestImportCA(t *testing.T) {
 	if _, err := n.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{old}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.Security.CA.Import(t.Context(), slices.Concat(otherCA.Cert, otherCA.Key), wire.WriteRequest{}); err == nil {
+	if err := n.Trust.CA.Import(t.Context(), slices.Concat(otherCA.Cert, otherCA.Key), wire.WriteRequest{}); err == nil {
 		t.Error("a CA was imported that the servers do not trust")
 	}
 	unchanged("after a CA that is not trusted")
-	if err := n.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, otherCA.Key), wire.WriteRequest{}); err == nil {
+	if err := n.Trust.CA.Import(t.Context(), slices.Concat(ca.Cert, otherCA.Key), wire.WriteRequest{}); err == nil {
 		t.Error("a CA was imported with the key of another one")
 	}
 	unchanged("after a key that does not fit")
 
-	if err := n.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err == nil || !strings.Contains(err.Error(), "web-1") {
+	if err := n.Trust.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err == nil || !strings.Contains(err.Error(), "web-1") {
 		t.Errorf("a CA that an agent does not trust: %v", err)
 	}
 	unchanged("after a CA that an agent does not trust")
 	distrusts = false
 
 	for range 2 { // again, because the answer may have been lost
-		if err := n.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err != nil {
+		if err := n.Trust.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err != nil {
 			t.Fatal(err)
 		}
 		roots := servertest.AnswerTo[wire.IndexedCARoots](t, n.Methods, "ConnectCA.Roots", &wire.DCSpecificRequest{})
@@ -143,7 +143,7 @@ func TestImportCAWhileNothingIsVerified(t *testing.T) {
 			for id, other := range map[string]string{"a": "b", "b": "a"} {
 				nodes[id].Raft.See(all...)
 				nodes[id].Router.SetServers("dc1", []rpc.Target{nodes[other].Target})
-				go nodes[id].Security.Certificates.FetchCAKey(t.Context())
+				go nodes[id].Trust.Certificates.FetchCAKey(t.Context())
 			}
 			c.Lead(nodes["a"].Raft)
 			old, err := authority.New("", "").LoadOrCreate()
@@ -153,7 +153,7 @@ func TestImportCAWhileNothingIsVerified(t *testing.T) {
 			if _, err := nodes["a"].Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{old}}); err != nil {
 				t.Fatal(err)
 			}
-			if err := nodes["b"].Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err != nil {
+			if err := nodes["b"].Trust.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err != nil {
 				t.Fatal(err)
 			}
 			want, err := tlsutil.CAFingerprint(ca.Cert)
@@ -162,7 +162,7 @@ func TestImportCAWhileNothingIsVerified(t *testing.T) {
 			}
 			expect.Eventually(t, "the leader has the private key", func() bool {
 				return slices.ContainsFunc(slices.Collect(maps.Values(nodes)), func(n *servertest.Node) bool {
-					return n.Raft.IsLeader() && n.Security.Certificates.MakeSignerCurrent() == want
+					return n.Raft.IsLeader() && n.Trust.Certificates.MakeSignerCurrent() == want
 				})
 			})
 		})
@@ -179,7 +179,7 @@ func TestImportFirstCA(t *testing.T) {
 	c := &servertest.Cluster{}
 	n := servertest.StartNode(t, c, "a", servertest.Options{Hold: 10 * time.Millisecond, Authority: authority.New("", ""), Stanza: tlsutil.Stanza{CAPEM: ca.Cert}})
 	c.Lead(n.Raft)
-	if err := n.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err != nil {
+	if err := n.Trust.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err != nil {
 		t.Fatal(err)
 	}
 	roots := servertest.AnswerTo[wire.IndexedCARoots](t, n.Methods, "ConnectCA.Roots", &wire.DCSpecificRequest{})
@@ -288,7 +288,7 @@ func TestRotateCA(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	before := a.leader.Security.Certificates.MemberTrust()
+	before := a.leader.Trust.Certificates.MemberTrust()
 
 	servertest.AnswerTo[wire.CAChangeReply](t, a.follower.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
 	roots := servertest.AnswerTo[wire.IndexedCARoots](t, a.leader.Methods, "ConnectCA.Roots", &wire.DCSpecificRequest{})
@@ -296,7 +296,7 @@ func TestRotateCA(t *testing.T) {
 		t.Fatalf("after the change: %+v", roots)
 	}
 	active := roots.Roots[slices.IndexFunc(roots.Roots, func(r *wire.CARoot) bool { return r.Active })]
-	if now := a.leader.Security.Certificates.MemberTrust(); now == "" || now == before {
+	if now := a.leader.Trust.Certificates.MemberTrust(); now == "" || now == before {
 		t.Errorf("the servers announce %q, and %q before", now, before)
 	}
 	fingerprint := func(r *wire.CARoot) string {
@@ -417,7 +417,7 @@ func TestOldCAGoesInShortTerms(t *testing.T) {
 		c, first, second := twins(t, servertest.Options{TTL: time.Nanosecond, Network: &servertest.Network{}, NoMonitor: true})
 		servertest.AnswerTo[wire.CAChangeReply](t, first.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
 		c.Lead(second.Raft)
-		background(t, func(ctx context.Context) { first.Security.CA.Expire(ctx) })
+		background(t, func(ctx context.Context) { first.Trust.CA.Expire(ctx) })
 		synctest.Wait()
 		c.Lead(first.Raft)
 		time.Sleep(2 * time.Minute) // of the fake clock
@@ -434,7 +434,7 @@ func TestOldCAGoesByItself(t *testing.T) {
 	servertest.AnswerTo[wire.CAChangeReply](t, first.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
-	go func() { done <- first.Security.CA.Expire(ctx) }()
+	go func() { done <- first.Trust.CA.Expire(ctx) }()
 	expect.Eventually(t, "the leader drops the old CA", func() bool { return caCount(t, first) <= 1 })
 	cancel()
 	if err := <-done; err != nil {
@@ -493,7 +493,7 @@ func TestAdviceForConsulsCA(t *testing.T) {
 	c.Lead(n.Raft)
 	ctx, cancel := context.WithCancel(t.Context())
 	var leading sync.WaitGroup
-	leading.Go(func() { n.Security.Lead(ctx) })
+	leading.Go(func() { n.Trust.Lead(ctx) })
 	defer leading.Wait()
 	defer cancel()
 
@@ -547,7 +547,7 @@ func TestEndOfATakeoverKeepsTheConfiguredCA(t *testing.T) {
 	c.Lead(n.Raft)
 	ctx, cancel := context.WithCancel(t.Context())
 	var leading sync.WaitGroup
-	leading.Go(func() { n.Security.Lead(ctx) })
+	leading.Go(func() { n.Trust.Lead(ctx) })
 	defer leading.Wait()
 	defer cancel()
 

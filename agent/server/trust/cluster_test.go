@@ -82,7 +82,7 @@ func followKeyChange(t testing.TB, n *servertest.Node, lan *gossip.Pool) {
 		return
 	}
 	change := plan.Keys
-	key, err := n.Security.Keys.FetchKey(t.Context(), change.Key)
+	key, err := n.Trust.Keys.FetchKey(t.Context(), change.Key)
 	if err != nil { // the key is lost with an earlier leader
 		return
 	}
@@ -90,7 +90,7 @@ func followKeyChange(t testing.TB, n *servertest.Node, lan *gossip.Pool) {
 	wantError(t, phases[change.Phase](key), "")
 	n.Raft.See(slices.DeleteFunc(n.Raft.Members(), func(m serf.Member) bool { return change.Lacks("dc1", m.Name) })...)
 	for _, m := range n.Raft.Members() {
-		n.Security.Plan.Reports.Record(wire.SecureConfirmation{Node: m.Name, Key: change.Key, Keys: change.Phase}, nil, 0)
+		n.Trust.Plan.Reports.Record(wire.SecureConfirmation{Node: m.Name, Key: change.Key, Keys: change.Phase}, nil, 0)
 	}
 }
 
@@ -206,7 +206,7 @@ func startRoster(t *testing.T, o servertest.Options) *rosterCluster {
 	must(t, err)
 	for _, n := range nodes {
 		n.Raft.See(o.Members...)
-		must(t, n.Security.Certificates.EnlistSelf(t.Context(), &wire.EnlistRequest{Node: n.Raft.ID}))
+		must(t, n.Trust.Certificates.EnlistSelf(t.Context(), &wire.EnlistRequest{Node: n.Raft.ID}))
 	}
 	return c
 }
@@ -241,7 +241,7 @@ func (c *rosterCluster) renewServers() {
 	c.renewing.Lock()
 	defer c.renewing.Unlock()
 	for _, s := range c.unrevokedServers() {
-		if cas := s.Security.Plan.LocalCAs(); cas != s.cas && c.renewServer(s) == nil {
+		if cas := s.Trust.Plan.LocalCAs(); cas != s.cas && c.renewServer(s) == nil {
 			s.cas = cas
 		}
 	}
@@ -254,7 +254,7 @@ func (c *rosterCluster) serverReports() (reports []wire.EncryptionRow) {
 		trust := s.TLS.Trust()
 		reports = append(reports, wire.EncryptionRow{
 			Node: s.Raft.ID, ID: s.Raft.ID, Server: true, Status: serf.StatusAlive.String(), CertIssued: true, CA: trust.Signer, Trusts: trust.CAs,
-			Report: &wire.EncryptionReport{CAKey: s.Security.Certificates.MakeSignerCurrent()},
+			Report: &wire.EncryptionReport{CAKey: s.Trust.Certificates.MakeSignerCurrent()},
 		})
 	}
 	return reports
@@ -267,7 +267,7 @@ func (c *rosterCluster) renewServer(s *rosterServer) error {
 			wantError(c.t, s.authority.Adopt(id, key), "")
 		}
 	}
-	m, err := s.Security.Certificates.RenewSelf(s.TLS.Chain(), s.request)
+	m, err := s.Trust.Certificates.RenewSelf(s.TLS.Chain(), s.request)
 	if err != nil {
 		return err
 	}

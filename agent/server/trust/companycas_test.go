@@ -126,7 +126,7 @@ func startWithStoredCA(t *testing.T, ca *tlsutil.Pair, files tlsutil.Stanza) *se
 }
 
 func importCA(t *testing.T, n *servertest.Node, ca *tlsutil.Pair) error {
-	return n.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{})
+	return n.Trust.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{})
 }
 
 func secureCluster(t *testing.T, n *servertest.Node) error {
@@ -406,7 +406,7 @@ func TestAdviceForStolenActiveCA(t *testing.T) {
 	c := startRoster(t, servertest.Options{})
 	c.note((&state.FormerCA{Fingerprint: certificates.Fingerprint(c.root), Root: c.root, Stolen: true}).Change())
 	isReported := func() bool {
-		return slices.ContainsFunc(c.leader.Security.Problems(), func(p wire.Problem) bool { return p.Kind == wire.ProblemEviction })
+		return slices.ContainsFunc(c.leader.Trust.Problems(), func(p wire.Problem) bool { return p.Kind == wire.ProblemEviction })
 	}
 	before := isReported()
 	rotateAndFinish(t, c.leader)

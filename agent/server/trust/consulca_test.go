@@ -110,7 +110,7 @@ func finishTakeover(t *testing.T, n *servertest.Node) error {
 // awaitOwnCA runs the leader's duties until they have replaced Consul's record of the CA.
 func awaitOwnCA(t *testing.T, n *servertest.Node) *wire.CARoot {
 	t.Helper()
-	defer background(t, n.Security.Lead)()
+	defer background(t, n.Trust.Lead)()
 	expect.Eventually(t, "the CA has Lictor's record", func() bool { return certificates.ActiveRoot(n.State(), nil).ID != "sha1" })
 	return certificates.ActiveRoot(n.State(), nil)
 }
@@ -156,7 +156,7 @@ func TestEachCAOfConsul(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := test.ca.start(t, servertest.Options{Authority: authority.NewWith("", test.configured)})
-			problems, notices := n.Security.Problems().Split()
+			problems, notices := n.Trust.Problems().Split()
 			hasDeadline := test.ca.intermediate != nil && test.refusal == "" && !test.expires
 			if (len(problems) > 0) != test.expires || hasDeadline && len(notices) == 0 || test.ca.intermediate == nil && len(notices) > 0 {
 				t.Errorf("the problems are %+v, and the notices %+v", problems, notices)
@@ -214,7 +214,7 @@ func TestSecondaryWithoutAnIntermediate(t *testing.T) {
 	w := n.State().Begin()
 	w.DeleteConsulObject(3, state.KindCAKey, "earlier")
 	w.Commit()
-	wantError(t, n.Security.Certificates.TrySigning(), wire.ErrNoCAKey.Error())
+	wantError(t, n.Trust.Certificates.TrySigning(), wire.ErrNoCAKey.Error())
 	must(t, finishTakeover(t, n))
 	signFor(t, n, tlsutil.Subject{Service: "web"})
 }
@@ -265,20 +265,20 @@ func TestPrimaryKeepsItsCAForASecondary(t *testing.T) {
 	primary := primaryOf(root).start(t, servertest.Options{Datacenters: memory, Hold: time.Millisecond, Log: hclog.New(&hclog.LoggerOptions{Output: log})})
 	secondary := secondaryOf(t, root, year).start(t, servertest.Options{Datacenter: "dc2"})
 	must(t, finishTakeover(t, primary))
-	stop := background(t, primary.Security.Lead)
+	stop := background(t, primary.Trust.Lead)
 	expect.Eventually(t, "the leader waits", func() bool { return strings.Contains(log.String(), "keeping Consul's CA") })
 	stop()
 	primary.Router.SetServers("dc2", []rpc.Target{secondary.Target})
 	const refusal = "finish the takeover of dc2 first"
 	wantError(t, primary.Call(t.Context(), wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{}), refusal)
-	wantError(t, primary.Security.CA.Import(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}), refusal)
+	wantError(t, primary.Trust.CA.Import(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}), refusal)
 	must(t, finishTakeover(t, secondary))
 	awaitOwnCA(t, secondary)
 	awaitOwnCA(t, primary)
 
 	alone := primaryOf(root).start(t, servertest.Options{Datacenters: memory, Hold: time.Millisecond})
 	must(t, finishTakeover(t, alone))
-	must(t, alone.Security.CA.Import(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}))
+	must(t, alone.Trust.CA.Import(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}))
 }
 
 // A secondary datacenter names the end of its intermediate from the start, and is unhealthy once the primary has another root.
@@ -294,14 +294,14 @@ func TestSecondarySaysWhenToFinish(t *testing.T) {
 		primary := primaryOf(primaryRoot).start(t, servertest.Options{})
 		n := ca.start(t, servertest.Options{Datacenter: "dc2", ACL: access.Settings{PrimaryDatacenter: "dc1"}})
 		n.Router.SetServers("dc1", []rpc.Target{primary.Target})
-		stop := background(t, n.Security.Lead)
+		stop := background(t, n.Trust.Lead)
 		expect.Eventually(t, "health says "+want, func() bool {
-			found := n.Security.Problems()
+			found := n.Trust.Problems()
 			return len(found) == 1 && strings.Contains(found[0].Text, want) && found[0].IsNotice() == (primaryRoot == root)
 		})
 		stop()
 		must(t, finishTakeover(t, n))
-		if found := n.Security.Problems(); len(found) > 0 {
+		if found := n.Trust.Problems(); len(found) > 0 {
 			t.Errorf("after the takeover: %+v", found)
 		}
 	}
@@ -318,7 +318,7 @@ func TestIndexOfCertificates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		untilRenewal, cancel := context.WithTimeout(t.Context(), 35*time.Hour)
 		defer cancel()
-		n.Security.Certificates.AdvanceIndex(untilRenewal)
+		n.Trust.Certificates.AdvanceIndex(untilRenewal)
 	})
 	renewed := index()
 	if renewed <= first || renewed > n.Raft.AppliedIndex() {
@@ -345,7 +345,7 @@ func TestExposedCA(t *testing.T) {
 			return n.Call(t.Context(), wire.MethodSecureSet, &wire.SecureSetRequest{Target: wire.SecureStrict}, &wire.SecureSetReply{})
 		}, true},
 		"import": {func(n *servertest.Node) error {
-			return n.Security.CA.Import(t.Context(), slices.Concat(root.Cert, root.Key), wire.WriteRequest{})
+			return n.Trust.CA.Import(t.Context(), slices.Concat(root.Cert, root.Key), wire.WriteRequest{})
 		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -379,7 +379,7 @@ func TestEachServerKeepsTheKeyOfConsulsCA(t *testing.T) {
 	w := leader.State().Begin()
 	w.PutConsulObject(3, state.KindCARoot, "older", map[string]any{"RootCert": string(newConsulRoot(t).Cert)})
 	w.Commit()
-	background(t, func(ctx context.Context) { _ = follower.Security.Certificates.CopyConsulCAKey(ctx) })
+	background(t, func(ctx context.Context) { _ = follower.Trust.Certificates.CopyConsulCAKey(ctx) })
 	expect.Eventually(t, "the follower has a file with the key", func() bool { return len(authority.KeyFiles(dataDir)) > 0 })
 	must(t, finishTakeover(t, leader))
 	kept := awaitOwnCA(t, leader)

@@ -31,14 +31,14 @@ func TestKeyChangeWaitsForDatacenterThatWasOffAtTheStart(t *testing.T) {
 	t.Parallel()
 	memory := secureplan.Memory{File: filepath.Join(t.TempDir(), "datacenters.json"), ForgetAfter: 72 * time.Hour}
 	_, before, _ := twins(t, servertest.Options{LAN: openPool(t, gossip.LAN), WAN: joinedWAN(t), Datacenters: memory})
-	before.Security.Plan.SaveDatacenters()
+	before.Trust.Plan.SaveDatacenters()
 
 	c := &servertest.Cluster{}
 	n := servertest.StartNode(t, c, "a", servertest.Options{LAN: openPool(t, gossip.LAN), WAN: openPool(t, gossip.WAN), Datacenters: memory})
 	c.Lead(n.Raft)
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
-	running.Go(func() { n.Security.Lead(ctx) })
+	running.Go(func() { n.Trust.Lead(ctx) })
 	running.Go(func() { n.Call(ctx, "Secure.RotateKeys", &wire.RotateKeysRequest{}, &wire.RotateKeysReply{}) })
 	defer running.Wait()
 	defer cancel()
@@ -80,7 +80,7 @@ func TestPlanKeepsTheCAsOfADatacenterThatIsAway(t *testing.T) {
 		if done, err := n.Raft.Apply(t.Context(), fsm.SecurePlan, plan); err != nil || done != true {
 			t.Fatalf("%v, %v", done, err)
 		}
-		if names := n.Security.Plan.Datacenters(); !slices.Equal(names, []string{"dc0"}) {
+		if names := n.Trust.Plan.Datacenters(); !slices.Equal(names, []string{"dc0"}) {
 			t.Errorf("%s: others wait for %q", row.name, names)
 		}
 		// Another datacenter tells its new CA.
@@ -122,7 +122,7 @@ func TestOldCAStaysForOtherDatacenter(t *testing.T) {
 	other.Lead(far.Raft)
 	n := a.leader
 	servertest.AnswerTo[wire.CAChangeReply](t, n.Methods, "Authority.RotateCA", &wire.RotateCARequest{})
-	active, err := n.Security.Certificates.Signer()
+	active, err := n.Trust.Certificates.Signer()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -173,7 +173,7 @@ func TestNoNewStepsWhileAKeyChangeWaits(t *testing.T) {
 	_, n, _ := twins(t, servertest.Options{LAN: openPool(t, gossip.LAN), Members: []serf.Member{strict(servertest.Client("ghost", "10.0.0.5"))}})
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
-	running.Go(func() { n.Security.Lead(ctx) })
+	running.Go(func() { n.Trust.Lead(ctx) })
 	running.Go(func() { n.Call(ctx, "Secure.RotateKeys", &wire.RotateKeysRequest{}, &wire.RotateKeysReply{}) })
 	defer running.Wait()
 	defer cancel()

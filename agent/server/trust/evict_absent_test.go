@@ -34,7 +34,7 @@ func TestServerThatMissedAnEviction(t *testing.T) {
 			c.publish(c.leader)
 			servertest.ShareRaft(c.leader, c.servers[2].Node)
 			expect.Eventually(t, "a statement without b", func() bool {
-				return c.leader.Security.Statements.Publish(t.Context()) == nil && len(statements.Newest(c.state()).Servers) == 2
+				return c.leader.Trust.Statements.Publish(t.Context()) == nil && len(statements.Newest(c.state()).Servers) == 2
 			})
 			c.leader.Raft.Operators.AfterRemove = func(string) { servertest.ShareRaft(c.leader) }
 			repeat(t, func() {

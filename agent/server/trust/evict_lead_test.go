@@ -68,7 +68,7 @@ func interruptEviction(t *testing.T, node string, lastWrite int32) int32 {
 	})
 	c.runAgents()
 	awaitCommand := background(t, func(context.Context) { _, _ = evictAt(term, c.leader, node, false) })
-	awaitTerm := background(t, func(context.Context) { c.leader.Security.Lead(term) })
+	awaitTerm := background(t, func(context.Context) { c.leader.Trust.Lead(term) })
 	expect.Eventually(t, "the first term ends", func() bool { return term.Err() != nil })
 	awaitCommand()
 	awaitTerm()
@@ -80,7 +80,7 @@ func interruptEviction(t *testing.T, node string, lastWrite int32) int32 {
 		t.Errorf("while the eviction is open, the problems are %+v", problems)
 	}
 	firstTermsCA := c.activeCA().ID
-	background(t, c.follower.Security.Lead)
+	background(t, c.follower.Trust.Lead)
 	expect.Eventually(t, "the next leader finishes the eviction", isFinished)
 
 	gossipKey, otherKeys := c.lan.Fingerprints()
@@ -89,7 +89,7 @@ func interruptEviction(t *testing.T, node string, lastWrite int32) int32 {
 	}
 	reply, err := evictAt(t.Context(), c.follower, node, false)
 	must(t, err)
-	if c.follower.Security.Keys.TargetKey() != gossipKey {
+	if c.follower.Trust.Keys.TargetKey() != gossipKey {
 		t.Error("the repeated command has changed the gossip key")
 	}
 	isServer, ca := node == "c", c.activeCA()
@@ -120,7 +120,7 @@ func interruptEviction(t *testing.T, node string, lastWrite int32) int32 {
 }
 
 func (c *rosterCluster) isOpen(token string) bool {
-	return slices.ContainsFunc(c.leader.Security.Certificates.OpenTokens(), func(t *wire.JoinToken) bool { return t.ID == token })
+	return slices.ContainsFunc(c.leader.Trust.Certificates.OpenTokens(), func(t *wire.JoinToken) bool { return t.ID == token })
 }
 
 // The other servers could not commit without the evicted one. The command and lictor health say so, and the leader goes on later.
@@ -132,7 +132,7 @@ func TestStuckEviction(t *testing.T) {
 		_, err := c.evict(t.Context(), "c", false)
 		wantError(t, err, "c is not evicted yet: no quorum")
 	}
-	if problems := c.leader.Security.Problems(); len(problems) != 1 || problems[0].Detail != "no quorum" {
+	if problems := c.leader.Trust.Problems(); len(problems) != 1 || problems[0].Detail != "no quorum" {
 		t.Errorf("the problems are %+v", problems)
 	}
 	if c.state().Revocation("c") != nil {
@@ -320,7 +320,7 @@ func TestEvictionThatCannotEnd(t *testing.T) {
 	}{{"mistyped", false, 0}, {"x", false, 1}, {"x", true, 0}} {
 		_, err := c.evict(t.Context(), row.node, row.force)
 		wantError(t, err, "auto_encrypt.allow_tls")
-		if problems := c.leader.Security.Problems(); len(problems) != row.problems {
+		if problems := c.leader.Trust.Problems(); len(problems) != row.problems {
 			t.Errorf("%+v: the problems are %+v", row, problems)
 		}
 	}
@@ -335,13 +335,13 @@ func TestHealthShowsWhatAnEvictionLeaves(t *testing.T) {
 	c.runAgents()
 	_, err := c.evict(t.Context(), "web", false)
 	must(t, err)
-	if problems := c.leader.Security.Problems(); len(problems) != 1 || !strings.Contains(problems[0].Detail, unused.ID) {
+	if problems := c.leader.Trust.Problems(); len(problems) != 1 || !strings.Contains(problems[0].Detail, unused.ID) {
 		t.Errorf("with an unused token, the problems are %+v", problems)
 	}
-	_, err = c.leader.Security.Certificates.RevokeTokens(t.Context(), func(token *wire.JoinToken) bool { return token.ID == unused.ID })
+	_, err = c.leader.Trust.Certificates.RevokeTokens(t.Context(), func(token *wire.JoinToken) bool { return token.ID == unused.ID })
 	must(t, err)
 	c.token(wire.CreateJoinTokenRequest{Uses: 1})
-	if problems := c.leader.Security.Problems(); len(problems) > 0 {
+	if problems := c.leader.Trust.Problems(); len(problems) > 0 {
 		t.Errorf("in the end: %+v", problems)
 	}
 }

@@ -25,7 +25,7 @@ import (
 // wantProblem checks that lictor health shows one problem with this detail. With "", there must be none.
 // criticalProblems returns what a leader reports, without the notices.
 func criticalProblems(leader *servertest.Node) wire.Problems {
-	critical, _ := leader.Security.Problems().Split()
+	critical, _ := leader.Trust.Problems().Split()
 	return critical
 }
 

@@ -47,7 +47,7 @@ func (c *rosterCluster) saveSnapshot() (restore func()) {
 func (c *rosterCluster) leadOneTerm() (end func()) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var duties sync.WaitGroup
-	duties.Go(func() { c.leader.Security.Lead(ctx) })
+	duties.Go(func() { c.leader.Trust.Lead(ctx) })
 	end = func() { cancel(); duties.Wait() }
 	c.t.Cleanup(end)
 	return end

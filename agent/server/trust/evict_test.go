@@ -40,7 +40,7 @@ func (a *authorityCluster) plan() wire.SecurePlan {
 
 // evict runs the eviction of a node. Meanwhile it runs the leader's duties, and stands in for the agents that take the new gossip key.
 func (a *authorityCluster) evict(ctx context.Context, node string, force bool) (*wire.EvictReply, error) {
-	defer background(a.t, a.leader.Security.Lead)()
+	defer background(a.t, a.leader.Trust.Lead)()
 	defer repeat(a.t, func() { followKeyChange(a.t, a.leader, a.lan) })()
 	return evictAt(ctx, a.leader, node, force)
 }
@@ -102,7 +102,7 @@ func TestEvictWithInventedMember(t *testing.T) {
 	a := startAuthority(t, openPool(t, gossip.LAN), func() []wire.EncryptionRow {
 		return []wire.EncryptionRow{{Node: "ghost", Status: serf.StatusAlive.String()}}
 	}, strict(servertest.ServerMember("s2", "id-of-s2", "10.0.0.2:8300")), strict(servertest.Client("ghost", "10.0.0.9")))
-	hasOldKey := func() bool { return a.leader.Security.Keys.TargetKey() == gossip.Fingerprint(keyA) }
+	hasOldKey := func() bool { return a.leader.Trust.Keys.TargetKey() == gossip.Fingerprint(keyA) }
 	if !testing.Short() { // the leader gives the member ten seconds to enlist
 		_, err := a.evict(t.Context(), "s2", false)
 		wantError(t, err, "ghost (it does not report which CA it needs)")
@@ -167,7 +167,7 @@ func TestEvictDeadLeader(t *testing.T) {
 	background(t, func(ctx context.Context) {
 		if sleep.For(ctx, election) { // real time: the length of the election
 			a.c.Lead(a.follower.Raft)
-			a.follower.Security.Lead(ctx)
+			a.follower.Trust.Lead(ctx)
 		}
 	})
 	err := a.follower.Call(servertest.Context(t), "Secure.Evict", &wire.EvictRequest{Node: "x"}, &wire.EvictReply{})
@@ -345,7 +345,7 @@ func TestEvictTakesOverStuckKeyChange(t *testing.T) {
 		_, plan := n.Raft.FSM.State().SecurePlan(nil)
 		return &plan.Keys
 	}
-	background(t, n.Security.Lead)
+	background(t, n.Trust.Lead)
 	if !testing.Short() { // the leader waits for the other change for 20 seconds
 		_, err := evictAt(t.Context(), n, "web", false)
 		if err == nil || !strings.Contains(err.Error(), "the gossip key is already being rotated") || keys().Key != stuck.Key {
@@ -378,7 +378,7 @@ func TestKeyChangeThatIsOverElsewhere(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var leading sync.WaitGroup
-	leading.Go(func() { n.Security.Lead(ctx) })
+	leading.Go(func() { n.Trust.Lead(ctx) })
 	defer leading.Wait()
 	defer cancel()
 	expect.Eventually(t, "the change is over here, too", func() bool {
@@ -403,7 +403,7 @@ func TestMachineThatIsBackIsNotForgotten(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var leading sync.WaitGroup
-	leading.Go(func() { a.leader.Security.Lead(ctx) })
+	leading.Go(func() { a.leader.Trust.Lead(ctx) })
 	defer leading.Wait()
 	defer cancel()
 	is := func(node string) bool {
@@ -423,7 +423,7 @@ func TestEvictAtNewLeader(t *testing.T) {
 	a := startAuthority(t, openPool(t, gossip.LAN), nil)
 	before, lose := context.WithCancel(t.Context())
 	lose()
-	a.leader.Security.Lead(before)
+	a.leader.Trust.Lead(before)
 	done := a.beginEviction("web")
 	if a.state().Revocation("web") != nil {
 		t.Error("a step was done before this server led again")

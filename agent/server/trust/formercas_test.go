@@ -28,7 +28,7 @@ func rootsAt(t *testing.T, n *servertest.Node) wire.IndexedCARoots {
 func wantNotice(t *testing.T, leader *servertest.Node, kind wire.ProblemKind, advice string) {
 	t.Helper()
 	kinds := []wire.ProblemKind{wire.ProblemConsulKey, wire.ProblemStolenCA, wire.ProblemCrossSignature}
-	found := slices.DeleteFunc(leader.Security.Problems(), func(p wire.Problem) bool { return !slices.Contains(kinds, p.Kind) })
+	found := slices.DeleteFunc(leader.Trust.Problems(), func(p wire.Problem) bool { return !slices.Contains(kinds, p.Kind) })
 	isWanted := len(found) == 1 && found[0].Kind == kind && found[0].IsNotice() && strings.Contains(found[0].Advice, advice)
 	if !isWanted && (kind != "" || len(found) > 0) {
 		t.Errorf("the problems are %+v, want the notice %q with %q", found, kind, advice)
@@ -58,7 +58,7 @@ func serviceCertificate(t *testing.T, n *servertest.Node) []byte {
 // joinWith lets the servers follow their state, and then an agent join.
 func (c *rosterCluster) joinWith(token *authority.JoinToken, node string) (*wire.Membership, error) {
 	c.renewServers()
-	must(c.t, c.leader.Security.Certificates.PresentFormerCAs(c.state(), nil))
+	must(c.t, c.leader.Trust.Certificates.PresentFormerCAs(c.state(), nil))
 	return c.join(newNewcomer(c.t), c.leader, token, node, nil)
 }
 
@@ -82,7 +82,7 @@ func TestProgramsOutliveEachChangeOfCA(t *testing.T) {
 		}},
 		"an import": {change: func(t *testing.T, c *rosterCluster) {
 			ca := newConsulRoot(t)
-			must(t, c.leader.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}))
+			must(t, c.leader.Trust.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}))
 			changeCA(t, c.leader, wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{})
 		}},
 		"a rotation and a restore": {change: func(t *testing.T, c *rosterCluster) {
@@ -187,7 +187,7 @@ func startWithFirstCA(t *testing.T, days time.Duration, o servertest.Options) (*
 	c.Lead(n.Raft)
 	_, err = n.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{root}})
 	must(t, err)
-	background(t, func(ctx context.Context) { _ = n.Security.CA.Expire(ctx) })
+	background(t, func(ctx context.Context) { _ = n.Trust.CA.Expire(ctx) })
 	return n, []byte(root.RootCert)
 }
 
@@ -201,10 +201,10 @@ func TestServicesOutliveTheFirstCA(t *testing.T) {
 				pass := func(d time.Duration) { time.Sleep(d); synctest.Wait() } // of the fake clock
 				n, firstCA := startWithFirstCA(t, 100, servertest.Options{AutoEncrypt: autoEncrypt})
 				firstCert, ca := serviceCertificate(t, n), newConsulRoot(t)
-				must(t, n.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}))
+				must(t, n.Trust.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}))
 				pass(3*day - time.Hour)
 				roots := rootsAt(t, n)
-				if len(roots.Roots) != 1 || len(roots.Former) != 1 || n.Security.Plan.LocalCAs() != string(ca.Cert) {
+				if len(roots.Roots) != 1 || len(roots.Former) != 1 || n.Trust.Plan.LocalCAs() != string(ca.Cert) {
 					t.Fatalf("after three days: %+v", roots)
 				}
 				must(t, tlsutil.VerifyIssued(firstCert, []byte(roots.Former[0].RootCert)))
@@ -233,7 +233,7 @@ func TestImportedCAKeepsItsParents(t *testing.T) {
 	company := newConsulRoot(t)
 	intermediate := secondaryOf(t, company, year)
 	c := startRoster(t, servertest.Options{})
-	must(t, c.leader.Security.CA.Import(t.Context(), slices.Concat(intermediate.intermediate, intermediate.key), wire.WriteRequest{}))
+	must(t, c.leader.Trust.CA.Import(t.Context(), slices.Concat(intermediate.intermediate, intermediate.key), wire.WriteRequest{}))
 	changeCA(t, c.leader, wire.MethodAuthorityDropOldCAs, &wire.DropOldCAsRequest{})
 	must(t, tlsutil.VerifyIssued(serviceCertificate(t, c.leader), []byte(c.root.RootCert)))
 	must(t, tlsutil.VerifyIssued(serviceCertificate(t, c.leader), company.Cert))

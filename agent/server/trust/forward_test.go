@@ -90,11 +90,11 @@ func TestForcedKeyChangeWaitsForAMajority(t *testing.T) {
 	}
 	c.runAgents()
 	const force = true
-	change, err := c.leader.Security.Keys.StartRotation(t.Context(), nil, force)
+	change, err := c.leader.Trust.Keys.StartRotation(t.Context(), nil, force)
 	must(t, err)
 	leadOnce := func() wire.KeyPhase {
 		_, plan := c.state().SecurePlan(nil)
-		must(t, c.leader.Security.Keys.Lead(t.Context(), plan))
+		must(t, c.leader.Trust.Keys.Lead(t.Context(), plan))
 		_, plan = c.state().SecurePlan(nil)
 		return plan.Keys.Phase
 	}
@@ -124,8 +124,8 @@ func TestLeaderWithAnOldGossipKey(t *testing.T) {
 		}).Addr
 	}
 	must(t, c.lan.OnlyKey(gossip.NewKey()))
-	statement, err := c.leader.Security.Statements.Current(t.Context())
-	if target := c.leader.Security.Keys.TargetKey(); err != nil || statement.GossipKey != present || target != present {
+	statement, err := c.leader.Trust.Statements.Current(t.Context())
+	if target := c.leader.Trust.Keys.TargetKey(); err != nil || statement.GossipKey != present || target != present {
 		t.Errorf("the statement has %s, and the target is %s, want %s: %v", statement.GossipKey, target, present, err)
 	}
 }
@@ -148,7 +148,7 @@ func TestDivergedMemberIsNamed(t *testing.T) {
 		}
 		must(t, c.enlist(m, wire.EnlistRequest{Node: "a", Statement: other, IsStranded: true}))
 		if !isNamed(node) || isNamed("a") {
-			t.Errorf("%s: the problems are %+v", node, c.leader.Security.Problems())
+			t.Errorf("%s: the problems are %+v", node, c.leader.Trust.Problems())
 		}
 		if end(m, node); isNamed(node) {
 			t.Errorf("%s: it is still named", node)

@@ -38,7 +38,7 @@ func failedInPlaintext(m serf.Member, key string) serf.Member {
 }
 
 // lead runs the leader's duties until the test ends.
-func (a *authorityCluster) lead() { background(a.t, a.leader.Security.Lead) }
+func (a *authorityCluster) lead() { background(a.t, a.leader.Trust.Lead) }
 
 func (a *authorityCluster) invitations() []*wire.RosterRow {
 	return slices.Collect(a.leader.Raft.FSM.State().Invitations())

@@ -508,7 +508,7 @@ func TestCAKeyIsForServers(t *testing.T) {
 
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)
-	go func() { done <- a.follower.Security.Certificates.FetchCAKey(ctx) }()
+	go func() { done <- a.follower.Trust.Certificates.FetchCAKey(ctx) }()
 	agent := newNewcomer(t)
 	m, err := a.join(agent, a.leader, a.token(wire.CreateJoinTokenRequest{}), "web", nil)
 	if err != nil {
@@ -558,7 +558,7 @@ func BenchmarkEnrol(b *testing.B) {
 	token, agent := a.token(wire.CreateJoinTokenRequest{}), newNewcomer(b)
 	req := &wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: "web", Request: agent.request, From: "127.0.0.1"}
 	for b.Loop() {
-		if _, err := a.leader.Security.Certificates.Enroll(b.Context(), req); err != nil {
+		if _, err := a.leader.Trust.Certificates.Enroll(b.Context(), req); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -578,7 +578,7 @@ func TestManyJoinWithOneToken(t *testing.T) {
 			t.Fatal(err)
 		}
 		req := &wire.JoinRequest{TokenID: token.ID, Secret: token.Secret(), Node: fmt.Sprint("web-", i), Request: request}
-		joining.Go(func() { _, results[i] = a.leader.Security.Certificates.Enroll(servertest.Context(t), req) })
+		joining.Go(func() { _, results[i] = a.leader.Trust.Certificates.Enroll(servertest.Context(t), req) })
 	}
 	joining.Wait()
 	_, tokens := a.leader.Raft.FSM.State().JoinTokens(nil)

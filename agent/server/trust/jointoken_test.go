@@ -81,7 +81,7 @@ func TestJoinTokenWorksThroughImportAndRotations(t *testing.T) {
 		if _, err := n.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{first}}); err != nil {
 			t.Fatal(err)
 		}
-		if err := n.Security.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err != nil {
+		if err := n.Trust.CA.Import(t.Context(), slices.Concat(ca.Cert, ca.Key), wire.WriteRequest{}); err != nil {
 			t.Fatal(err)
 		}
 		for rotations := range 3 {

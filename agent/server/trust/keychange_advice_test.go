@@ -25,7 +25,7 @@ func TestAdviceOfDeposedLeader(t *testing.T) {
 
 	followKeyChange(t, a.leader, a.lan)
 	a.c.Lead(a.follower.Raft)
-	background(t, a.follower.Security.Lead)
+	background(t, a.follower.Trust.Lead)
 	repeat(t, func() { followKeyChange(t, a.follower, a.lan) })
 	expect.Eventually(t, "the list to have only a new key", func() bool {
 		list := &wire.KeyringRequest{Operation: wire.KeyringList, LocalOnly: true}

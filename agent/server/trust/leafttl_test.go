@@ -37,7 +37,7 @@ func TestLeafCertTTLOfConsul(t *testing.T) {
 						t.Errorf("%s, %+v gets a certificate for %s, want %s", when, owner, got, test.want)
 					}
 				}
-				if retention := n.Security.Certificates.RenewableFor(); retention < test.want {
+				if retention := n.Trust.Certificates.RenewableFor(); retention < test.want {
 					t.Errorf("%s, an old CA stays for only %s", when, retention)
 				}
 			}

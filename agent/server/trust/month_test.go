@@ -59,7 +59,7 @@ func TestAMonthPasses(t *testing.T) {
 		defer pool.Close()
 		e := servertest.New(raft, rpc.NewRouter("dc1", pool, rpc.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", Authority: own, Log: hclog.NewNullLogger()})
 		// There is no network here. For a key with a row, RenewSelf does the same as Authority.Renew.
-		issuer := e.Security.Certificates
+		issuer := e.Trust.Certificates
 		renew := func(n newcomer, cert string) string {
 			m, err := issuer.RenewSelf([]*x509.Certificate{parse(t, cert)}, n.request)
 			must(t, err)

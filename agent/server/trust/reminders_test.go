@@ -19,7 +19,7 @@ import (
 // reminder returns the leader's only problem, which must be a notice of this kind, or the zero value if there is none.
 func reminder(t *testing.T, e *server.Methods, kind wire.ProblemKind) wire.Problem {
 	t.Helper()
-	problems := e.Security.Problems()
+	problems := e.Trust.Problems()
 	if len(problems) == 0 {
 		return wire.Problem{}
 	}
@@ -93,7 +93,7 @@ func TestReminderOfAbsentMember(t *testing.T) {
 		}
 		_, err := raft.Apply(t.Context(), fsm.Revocation, &wire.Revocation{Node: "evicted", Time: time.Now(), Until: time.Now().Add(365 * day)})
 		must(t, err)
-		defer background(t, e.Security.Certificates.AgeRows)()
+		defer background(t, e.Trust.Certificates.AgeRows)()
 		step := func(running []serf.Member, pause time.Duration, want ...string) {
 			t.Helper()
 			raft.See(append(running, member("web", "10.0.0.1"))...)

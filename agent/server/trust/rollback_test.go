@@ -40,7 +40,7 @@ func (c *rosterCluster) show(m machine, own *roster.Statement) *roster.Statement
 }
 
 func (c *rosterCluster) namesAsDiverged(node string) bool {
-	return slices.ContainsFunc(c.leader.Security.Problems(), func(p wire.Problem) bool {
+	return slices.ContainsFunc(c.leader.Trust.Problems(), func(p wire.Problem) bool {
 		return p.Kind == wire.ProblemStranded && slices.Contains(p.Others, node)
 	})
 }
@@ -61,11 +61,11 @@ func TestLeaderJumpsOnceAfterARollback(t *testing.T) {
 	for _, again := range []*roster.Statement{early, late, before, jump} {
 		if newest := c.show(web, again); newest.Ref() != jump.Ref() || c.namesAsDiverged("web") {
 			t.Errorf("after statement %d, the newest is %d, want %d, and the problems are %+v",
-				again.Number, newest.Number, jump.Number, c.leader.Security.Problems())
+				again.Number, newest.Number, jump.Number, c.leader.Trust.Problems())
 		}
 	}
 	if newest := c.show(web, withNewKey); newest.Ref() != jump.Ref() || !c.namesAsDiverged("web") {
-		t.Errorf("a member with a lost key leads to statement %d, and the problems are %+v", newest.Number, c.leader.Security.Problems())
+		t.Errorf("a member with a lost key leads to statement %d, and the problems are %+v", newest.Number, c.leader.Trust.Problems())
 	}
 
 	// These members were off, and the cluster has gone on.
@@ -100,7 +100,7 @@ func TestLeaderBranchesOffAfterARollback(t *testing.T) {
 			lost := c.lose(before, c.servers[:test.signers], test.change)
 			for range 2 {
 				if newest := c.show(web, lost); newest.Number != before.Number+1 || newest.Branch == "" || !c.namesAsDiverged("web") {
-					t.Errorf("the newest statement is %+v, and the problems are %+v", newest.Statement, c.leader.Security.Problems())
+					t.Errorf("the newest statement is %+v, and the problems are %+v", newest.Statement, c.leader.Trust.Problems())
 				}
 			}
 			if got := c.follow(lost); got != lost {

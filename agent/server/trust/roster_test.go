@@ -84,7 +84,7 @@ func TestAddressInTheFirstCertificate(t *testing.T) {
 		isCertified bool
 	}{"client": {"10.0.0.5", false, true}, "impostor": {"10.0.0.6", false, false}, "server": {"10.0.0.6", true, true}} {
 		n, token := newNewcomer(t), c.token(wire.CreateJoinTokenRequest{Server: want.isServer})
-		m, err := c.leader.Security.Certificates.Enroll(t.Context(), &wire.JoinRequest{
+		m, err := c.leader.Trust.Certificates.Enroll(t.Context(), &wire.JoinRequest{
 			TokenID: token.ID, Secret: token.Secret(), Node: node, Server: want.isServer, Request: n.request, KeepsKey: true,
 			Addr: "10.0.0.5", From: want.from,
 		})
@@ -354,14 +354,14 @@ func TestRowsAge(t *testing.T) {
 		}
 		leadFor := func(term time.Duration, others ...serf.Member) {
 			raft.See(append(others, member("web", "10.0.0.1"), serf.Member{Name: "db", Status: serf.StatusFailed})...)
-			defer background(t, e.Security.Certificates.AgeRows)()
+			defer background(t, e.Trust.Certificates.AgeRows)()
 			time.Sleep(term)
 		}
 		leadFor(20 * day)
 		time.Sleep(365 * day)
 		leadFor(day, member("laptop", "10.0.0.2"))
 		leadFor(8 * day)
-		if rows := e.Security.Certificates.MemberRows(); len(rows) != len(tests) {
+		if rows := e.Trust.Certificates.MemberRows(); len(rows) != len(tests) {
 			t.Errorf("%d members are left after 29 days with a leader", len(rows))
 		}
 		leadFor(2 * day)

@@ -78,7 +78,7 @@ func TestRowsAgeInShortTerms(t *testing.T) {
 			must(t, err)
 			began := time.Now()
 			for time.Since(began) < min(day, 200*term) {
-				stop := background(t, e.Security.Certificates.AgeRows)
+				stop := background(t, e.Trust.Certificates.AgeRows)
 				time.Sleep(term)
 				stop()
 			}

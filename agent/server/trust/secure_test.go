@@ -33,7 +33,7 @@ func TestPlanNamesTheCA(t *testing.T) {
 		}
 		parse := testing.AllocsPerRun(100, func() { tlsutil.ParseCertificates(pem) })
 		state := a.leader.Raft.FSM.State()
-		if got := testing.AllocsPerRun(100, func() { a.leader.Security.Certificates.SignerHash(state) }); got >= parse {
+		if got := testing.AllocsPerRun(100, func() { a.leader.Trust.Certificates.SignerHash(state) }); got >= parse {
 			t.Errorf("the hash takes %.0f allocations, and parsing the certificate takes %.0f", got, parse)
 		}
 		servertest.AnswerTo[wire.CAChangeReply](t, a.leader.Methods, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{})
@@ -108,7 +108,7 @@ func TestConfirmationCarriesAReport(t *testing.T) {
 	for node, report := range map[string][]byte{"valid": valid, "older": nil, "malformed": valid[:9], "long": tooLong} {
 		req := &wire.SecureConfirmation{Node: node, Step: wire.SecureStrict, Report: report}
 		must(t, a.follower.Call(t.Context(), wire.MethodSecureConfirm, req, &wire.SecureConfirmReply{}))
-		got := a.leader.Security.Plan.Reports.Of(node)
+		got := a.leader.Trust.Plan.Reports.Of(node)
 		if isKept := got.Encryption != nil && got.Encryption.CA == ca; isKept != (node == "valid") || got.Step == nil || got.Step.Report != nil {
 			t.Errorf("%s: the leader has %+v, want the step, and only a valid report", node, got)
 		}
@@ -134,7 +134,7 @@ func TestLateConfirmationsDoNotCount(t *testing.T) {
 				must(t, a.follower.Call(t.Context(), wire.MethodSecureConfirm, &c, &wire.SecureConfirmReply{}))
 			}
 		}
-		if got := a.leader.Security.Plan.Reports.Of(node); got.Step.Index != present || got.Keys.Index != present || !got.Member {
+		if got := a.leader.Trust.Plan.Reports.Of(node); got.Step.Index != present || got.Keys.Index != present || !got.Member {
 			t.Errorf("after %v, the leader has the step of plan %d, the phase of plan %d, and Member=%t, want all of plan %d",
 				order, got.Step.Index, got.Keys.Index, got.Member, present)
 		}
@@ -144,7 +144,7 @@ func TestLateConfirmationsDoNotCount(t *testing.T) {
 		c.Node, c.Keys = "rolled-back", wire.KeysUse
 		must(t, a.follower.Call(t.Context(), wire.MethodSecureConfirm, &c, &wire.SecureConfirmReply{}))
 	}
-	if got := a.leader.Security.Plan.Reports.Of("rolled-back").Keys; got.Error != "" {
+	if got := a.leader.Trust.Plan.Reports.Of("rolled-back").Keys; got.Error != "" {
 		t.Errorf("the leader has %+v, want the confirmation of the older release, which has no index", got)
 	}
 }
@@ -153,7 +153,7 @@ func TestLateConfirmationsDoNotCount(t *testing.T) {
 func TestChangeOfAnOutdatedPlanFails(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, nil, nil)
-	err := a.leader.Security.Plan.Change(t.Context(), func(p *wire.SecurePlan) error {
+	err := a.leader.Trust.Plan.Change(t.Context(), func(p *wire.SecurePlan) error {
 		a.decide(wire.SecurePlan{Target: wire.SecureStrict})
 		p.Target = wire.SecureReady
 		return nil

@@ -23,7 +23,7 @@ import (
 func (c *rosterCluster) publish(leader *servertest.Node) {
 	c.t.Helper()
 	expect.Eventually(c.t, "a statement is published", func() bool {
-		return leader.Security.Statements.Publish(c.t.Context()) == nil && len(statements.Newest(c.state()).Servers) == len(c.servers)
+		return leader.Trust.Statements.Publish(c.t.Context()) == nil && len(statements.Newest(c.state()).Servers) == len(c.servers)
 	})
 }
 
@@ -64,7 +64,7 @@ func TestStatementNeedsAMajority(t *testing.T) {
 			must(t, err)
 			want := first.Number + 1
 			for range 2 { // the second call adds nothing
-				wantError(t, c.leader.Security.Statements.Publish(t.Context()), test.refusal)
+				wantError(t, c.leader.Trust.Statements.Publish(t.Context()), test.refusal)
 				if newest, proven := statements.Newest(c.state()).Number, c.follow(first).Number; newest != want || (proven == want) != test.isProven {
 					t.Errorf("statement %d is published, want %d, and %d is proven", newest, want, proven)
 				}
@@ -81,7 +81,7 @@ func TestDraftOutlastsItsLeader(t *testing.T) {
 	first := statements.Newest(c.state())
 	must(t, c.lan.OnlyKey(keyB))
 	c.leader.Raft.Locked(func() { c.leader.Raft.AfterApply = func() { c.c.Lead(c.follower.Raft) } })
-	wantError(t, c.leader.Security.Statements.Publish(t.Context()), wire.ErrNoLeader.Error())
+	wantError(t, c.leader.Trust.Statements.Publish(t.Context()), wire.ErrNoLeader.Error())
 	draft := c.state().Statement(nil, first.Number+1)
 	if offered := statements.Missing(c.state(), first.Ref()); draft == nil || len(offered) > 0 {
 		t.Fatalf("the draft is %v, and members get %v", draft, offered)
@@ -260,7 +260,7 @@ func TestLateSignatures(t *testing.T) {
 		s.Address = "127.0.0.1:1"
 	}
 	must(t, c.lan.OnlyKey(keyB))
-	wantError(t, c.leader.Security.Statements.Publish(t.Context()), statements.ErrNotProven.Error())
+	wantError(t, c.leader.Trust.Statements.Publish(t.Context()), statements.ErrNotProven.Error())
 	for i, s := range c.leader.Raft.Operators.Servers {
 		s.Address = c.servers[i].Raft.Addr
 	}

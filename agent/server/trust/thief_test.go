@@ -64,7 +64,7 @@ func TestServerCannotHideBehindAnotherKey(t *testing.T) {
 	})
 	raft := &c.leader.Raft.Operators
 	raft.Servers[1].Address = liar.Addr
-	wantError(t, c.leader.Security.Statements.Publish(t.Context()), "")
+	wantError(t, c.leader.Trust.Statements.Publish(t.Context()), "")
 	c.revoke("b")
 	if !slices.Equal(raft.Removed, []string{"b"}) {
 		t.Errorf("removed %q from Raft", raft.Removed)
@@ -102,7 +102,7 @@ func TestMemberCannotPushOutAnother(t *testing.T) {
 	t.Parallel()
 	c := startRoster(t, servertest.Options{})
 	_ = c.enlist(c.admit("web"), wire.EnlistRequest{Node: "b"}) // a refusal is right too
-	if issuer := c.leader.Security.Certificates; issuer.AwayKeys(issuer.MemberRows())[c.keyID(c.servers[1].machine)] {
+	if issuer := c.leader.Trust.Certificates; issuer.AwayKeys(issuer.MemberRows())[c.keyID(c.servers[1].machine)] {
 		t.Error("the server counts as away")
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 // startObserver runs a follower of dc2, which has a CA of its own, and follows the present statement of c. It returns that CA too.
 func (c *rosterCluster) startObserver() (*servertest.Node, string) {
-	t, cas := c.t, c.leader.Security.Plan.LocalCAs()
+	t, cas := c.t, c.leader.Trust.Plan.LocalCAs()
 	ca, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
 	must(t, err)
 	cert, err := tlsutil.IssueCertificate(ca, tlsutil.CertRequest{Kind: tlsutil.RoleServer, Datacenter: "dc2", Domain: "consul", Days: 1})
@@ -61,7 +61,7 @@ func TestUndecidedDatacenterRefusesTheEvictedServer(t *testing.T) {
 			}
 			honest, evicted, forged := pingFrom(c.servers[0].machine), pingFrom(c.servers[2].machine), pingFrom(c.forge("a", tlsutil.RoleServer))
 			if !wasOff {
-				background(t, func(ctx context.Context) { far.Security.Statements.ScreenDatacenters(ctx, far.Server.Recheck) })
+				background(t, func(ctx context.Context) { far.Trust.Statements.ScreenDatacenters(ctx, far.Server.Recheck) })
 				must(t, evicted())
 			}
 
@@ -69,7 +69,7 @@ func TestUndecidedDatacenterRefusesTheEvictedServer(t *testing.T) {
 			c.servers[2].Stop()
 			servertest.ShareRaft(c.leader)
 			c.closeRoster()
-			must(t, c.leader.Security.Statements.Publish(t.Context()))
+			must(t, c.leader.Trust.Statements.Publish(t.Context()))
 			if c.follow(first).Number != first.Number {
 				t.Fatal("the eviction is proven")
 			}

@@ -144,7 +144,7 @@ func newServer(current func() *state.Store, defaultPolicy acl.Level) (*server.Me
 			return acl.Unrestricted()
 		}},
 	}
-	cfg.Security.Authority, cfg.Security.Domain = authority.New("", ""), "consul"
+	cfg.Trust.Authority, cfg.Trust.Domain = authority.New("", ""), "consul"
 	s, err := server.New(cfg)
 	if err != nil {
 		return nil, err

@@ -31,7 +31,7 @@ func (r *run) trySigning(ctx context.Context, getStandby func() (*standby, error
 	if root := certificates.ActiveRoot(s.state, nil); root == nil || !certificates.IsFromConsul(s.state, root) {
 		return nil // the key of Lictor's CA is in no snapshot
 	}
-	switch err := s.methods.Security.Certificates.TrySigning(); {
+	switch err := s.methods.Trust.Certificates.TrySigning(); {
 	case errors.Is(err, wire.ErrNoCAKey):
 		r.addNotAsked("certificates: Consul has stored no key for its CA, " +
 			"so this datacenter cannot sign any until the takeover is finished")
