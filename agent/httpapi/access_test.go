@@ -53,7 +53,7 @@ func TestWhoMayUseWhat(t *testing.T) {
 			t.Errorf("%s has another access than its row in test/harness/routetable/rows.go, which says %q", row.path, want)
 		}
 	}
-	if err := a.checkAccess(httptest.NewRequest(http.MethodGet, "/", nil), &compiledRoute{}, credential{}); err == nil {
+	if err := a.checkAccess(httptest.NewRequest(http.MethodGet, "/", nil), &compiledRoute{}, Credential{}); err == nil {
 		t.Error("a route that does not say who may use it is open")
 	}
 }

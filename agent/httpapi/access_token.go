@@ -44,7 +44,7 @@ func (a *API) permissionForRoute(r *http.Request, row *compiledRoute) acl.Permis
 // acceptToken gives a second chance to a caller that refuseCaller has refused; refusal is that error. It returns nil if the request has
 // a token with the right for the route. The agent checks the right itself, because the servers may be in report mode, in which they
 // only record what they would refuse.
-func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent credential, refusal error) error {
+func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent Credential, refusal error) error {
 	if !a.cfg.Backend.AccessControl().Enabled {
 		return refusal
 	}
@@ -52,18 +52,18 @@ func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent credential, 
 		return refusal
 	}
 	right := a.permissionForRoute(r, row)
-	clientSentToken := sent.secret != "" && !sent.isAgentToken()
+	clientSentToken := sent.Secret != "" && !sent.IsAgentToken()
 	if !clientSentToken {
-		return failure(http.StatusForbidden, "%s. Or send a token with %s", refusal, right)
+		return Errorf(http.StatusForbidden, "%s. Or send a token with %s", refusal, right)
 	}
-	c, err := a.cfg.Backend.Authorize(r.Context(), sent.secret)
+	c, err := a.cfg.Backend.Authorize(r.Context(), sent.Secret)
 	if err != nil {
-		return rpcError(err)
+		return RPCError(err)
 	}
 	inReportMode := c.Observe != nil
 	if inReportMode && row.access == authority {
 		// The servers require more rights for these routes, but would not enforce them in report mode. So require acl:write here.
 		right = acl.Permission{Resource: acl.ACL, Level: acl.Write}
 	}
-	return a.explainRefusal(&request{credential: sent}, rpcError(c.RequireWithKnownToken(right)))
+	return a.explainRefusal(&Request{Credential: sent}, RPCError(c.RequireWithKnownToken(right)))
 }

@@ -78,10 +78,10 @@ func (a *API) aclTable() []route {
 }
 
 // namedOrNew is like named, but gives a PUT without a name to create: the path that creates an object may end in a slash.
-func namedOrNew(description string, h, create handler) handler {
+func namedOrNew(description string, h, create Func) Func {
 	h = named(description, h)
-	return func(w http.ResponseWriter, r *request) error {
-		if r.Method == http.MethodPut && r.name() == "" {
+	return func(w http.ResponseWriter, r *Request) error {
+		if r.Method == http.MethodPut && r.Name() == "" {
 			return create(w, r)
 		}
 		return h(w, r)
@@ -90,10 +90,10 @@ func namedOrNew(description string, h, create handler) handler {
 
 // withAccessControl returns a handler that calls h if access control is on. Otherwise it answers with wire.ErrACLDisabled, which
 // clients check for.
-func (a *API) withAccessControl(h handler) handler {
-	return func(w http.ResponseWriter, r *request) error {
+func (a *API) withAccessControl(h Func) Func {
+	return func(w http.ResponseWriter, r *Request) error {
 		if !a.cfg.Backend.AccessControl().Enabled {
-			return failure(http.StatusUnauthorized, string(wire.ErrACLDisabled))
+			return Errorf(http.StatusUnauthorized, string(wire.ErrACLDisabled))
 		}
 		return h(w, r)
 	}
@@ -119,22 +119,22 @@ type objects[T any] struct {
 // objectMethods has the names of the RPC methods for a kind of object.
 type objectMethods struct{ list, read, set, delete string }
 
-func (o *objects[T]) list(w http.ResponseWriter, r *request) error {
-	req := &wire.ACLListRequest{Datacenter: r.dc(), Policy: r.q.get("policy"), AuthMethod: r.q.get("authmethod")}
-	reply, err := readFromServers[wire.ACLListReply[T]](o.api, w, r, plainRead, o.rpc.list, req)
+func (o *objects[T]) list(w http.ResponseWriter, r *Request) error {
+	req := &wire.ACLListRequest{Datacenter: r.DC(), Policy: r.Params.Get("policy"), AuthMethod: r.Params.Get("authmethod")}
+	reply, err := readFromServers[wire.ACLListReply[T]](o.api, w, r, PlainRead, o.rpc.list, req)
 	if err != nil {
 		return err
 	}
-	return o.api.writeJSON(w, r, convert(reply.Objects, o.asListEntry))
+	return o.api.writeJSON(w, r, Convert(reply.Objects, o.asListEntry))
 }
 
-func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
+func (o *objects[T]) create(w http.ResponseWriter, r *Request) error {
 	object := new(T)
 	if err := decodeObject(w, r, o.typeName, object); err != nil {
 		return err
 	}
 	if *o.id(object) != "" && o.errCreateID != "" {
-		return failure(http.StatusBadRequest, "%s", o.errCreateID)
+		return Errorf(http.StatusBadRequest, "%s", o.errCreateID)
 	}
 	mustBeNew := o.errCreateID != ""
 	return o.set(w, r, object, mustBeNew)
@@ -142,16 +142,16 @@ func (o *objects[T]) create(w http.ResponseWriter, r *request) error {
 
 // set sends an object to the servers, and answers with the stored object. If the servers have dropped fields of the object, set
 // returns an error, and checkStored deletes the object again if it is new.
-func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, mustBeNew bool) error {
-	ifHash, err := base64.StdEncoding.DecodeString(r.q.get("if-hash"))
+func (o *objects[T]) set(w http.ResponseWriter, r *Request, object *T, mustBeNew bool) error {
+	ifHash, err := base64.StdEncoding.DecodeString(r.Params.Get("if-hash"))
 	if err != nil {
-		return failure(http.StatusBadRequest, "?if-hash must be the Hash field of the object, URL-encoded")
+		return Errorf(http.StatusBadRequest, "?if-hash must be the Hash field of the object, URL-encoded")
 	}
-	req := &wire.ACLSetRequest[T]{Object: *object, Create: mustBeNew, IfHash: ifHash, Datacenter: r.dc(), WriteRequest: r.withToken()}
+	req := &wire.ACLSetRequest[T]{Object: *object, Create: mustBeNew, IfHash: ifHash, Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	stored := new(T)
 	switch err := o.api.callServers(r, o.rpc.set, req, stored); {
 	case len(ifHash) > 0 && errors.Is(err, wire.ErrACLChanged):
-		return failure(http.StatusConflict, "%s", wire.ErrACLChanged)
+		return Errorf(http.StatusConflict, "%s", wire.ErrACLChanged)
 	case err != nil:
 		return err
 	}
@@ -162,11 +162,11 @@ func (o *objects[T]) set(w http.ResponseWriter, r *request, object *T, mustBeNew
 }
 
 // byID reads, deletes or updates the object whose ID is in the path.
-func (o *objects[T]) byID(w http.ResponseWriter, r *request) error {
-	id := r.name()
+func (o *objects[T]) byID(w http.ResponseWriter, r *Request) error {
+	id := r.Name()
 	switch r.Method {
 	case http.MethodGet:
-		return o.read(w, r, &wire.ACLReadRequest[T]{ID: id, Datacenter: r.dc()})
+		return o.read(w, r, &wire.ACLReadRequest[T]{ID: id, Datacenter: r.DC()})
 	case http.MethodDelete:
 		return o.delete(w, r)
 	}
@@ -177,7 +177,7 @@ func (o *objects[T]) byID(w http.ResponseWriter, r *request) error {
 	if inBody := o.id(object); *inBody == "" {
 		*inBody = id
 	} else if *inBody != id {
-		return failure(http.StatusBadRequest, "%s", idMismatchText(o.typeName))
+		return Errorf(http.StatusBadRequest, "%s", idMismatchText(o.typeName))
 	}
 	const mustBeNew = false
 	return o.set(w, r, object, mustBeNew)
@@ -187,31 +187,31 @@ func (o *objects[T]) byID(w http.ResponseWriter, r *request) error {
 func idMismatchText(typeName string) string { return typeName + " ID in URL and payload do not match" }
 
 // byName reads the object whose name is in the path.
-func (o *objects[T]) byName(w http.ResponseWriter, r *request) error {
-	name := r.name()
+func (o *objects[T]) byName(w http.ResponseWriter, r *Request) error {
+	name := r.Name()
 	if decoded, err := url.PathUnescape(name); err == nil { // some clients encode the slash in a name twice
 		name = decoded
 	}
-	return o.read(w, r, &wire.ACLReadRequest[T]{Name: name, Datacenter: r.dc()})
+	return o.read(w, r, &wire.ACLReadRequest[T]{Name: name, Datacenter: r.DC()})
 }
 
-func (o *objects[T]) read(w http.ResponseWriter, r *request, req *wire.ACLReadRequest[T]) error {
-	reply, err := readFromServers[wire.ACLReadReply[T]](o.api, w, r, plainRead, o.rpc.read, req)
+func (o *objects[T]) read(w http.ResponseWriter, r *Request, req *wire.ACLReadRequest[T]) error {
+	reply, err := readFromServers[wire.ACLReadReply[T]](o.api, w, r, PlainRead, o.rpc.read, req)
 	if err != nil {
 		return err
 	}
 	if reply.Object == nil {
-		return failure(http.StatusNotFound, "Requested %s does not exist: %s", o.name, wire.ErrACLNotFound)
+		return Errorf(http.StatusNotFound, "Requested %s does not exist: %s", o.name, wire.ErrACLNotFound)
 	}
 	return o.api.writeJSON(w, r, o.asAnswer(reply.Object))
 }
 
 // delete deletes the object whose ID is in the path.
-func (o *objects[T]) delete(w http.ResponseWriter, r *request) error {
-	req := &wire.ACLDeleteRequest[T]{ID: r.name(), Datacenter: r.dc(), WriteRequest: r.withToken()}
+func (o *objects[T]) delete(w http.ResponseWriter, r *Request) error {
+	req := &wire.ACLDeleteRequest[T]{ID: r.Name(), Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	err := o.api.callServers(r, o.rpc.delete, req, nil)
 	if errors.Is(err, wire.ErrNoACLObject) {
-		return failure(http.StatusNotFound, "Cannot find %s to delete", o.name)
+		return Errorf(http.StatusNotFound, "Cannot find %s to delete", o.name)
 	}
 	if err != nil {
 		return err
@@ -220,11 +220,11 @@ func (o *objects[T]) delete(w http.ResponseWriter, r *request) error {
 }
 
 // decodeObject decodes a body with an ACL object. typeName names the kind of object in errors.
-func decodeObject(w http.ResponseWriter, r *request, typeName string, target any) error {
+func decodeObject(w http.ResponseWriter, r *Request, typeName string, target any) error {
 	return decodeValue(w, r, typeName+" decoding failed", target)
 }
 
 // decodeACLRequest decodes the body of an ACL request that has no ACL object, such as a login.
-func decodeACLRequest(w http.ResponseWriter, r *request, target any) error {
+func decodeACLRequest(w http.ResponseWriter, r *Request, target any) error {
 	return decodeValue(w, r, "Failed to decode request body", target)
 }

@@ -13,8 +13,8 @@ import (
 
 // aclAuthorize takes a list of permissions. For each, it answers whether the token of the request has the permission, and by which
 // rule.
-func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
-	req := &wire.ACLAuthorizeRequest{Datacenter: r.dc()}
+func (a *API) aclAuthorize(w http.ResponseWriter, r *Request) error {
+	req := &wire.ACLAuthorizeRequest{Datacenter: r.DC()}
 	if err := decodeACLRequest(w, r, &req.Requests); err != nil {
 		return err
 	}
@@ -27,29 +27,29 @@ func (a *API) aclAuthorize(w http.ResponseWriter, r *request) error {
 		misusesList := level == acl.List && resource != acl.Key // only keys have the level list
 		switch {
 		case !isKnownResource:
-			return failure(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", q.Resource)
+			return Errorf(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", q.Resource)
 		case !grantsAccess, misusesList:
-			return failure(http.StatusBadRequest, "Invalid access level for %s resource: %.100s", resource, q.Access)
+			return Errorf(http.StatusBadRequest, "Invalid access level for %s resource: %.100s", resource, q.Access)
 		}
 	}
-	r.putToken(req)
+	r.PutToken(req)
 	var answers []wire.ACLAuthorization
 	if err := a.callServers(r, wire.MethodACLAuthorize, req, &answers); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, orEmpty(answers))
+	return a.writeJSON(w, r, OrEmpty(answers))
 }
 
 // aclPermitted answers which tokens may use an object, such as a key or a service, and by which rule. ?segment names the object.
-func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
+func (a *API) aclPermitted(w http.ResponseWriter, r *Request) error {
 	req := wire.ACLPermittedRequest{
-		Resource: r.q.get("resource"), Segment: r.q.get("segment"), Without: r.q.get("without"), Datacenter: r.dc(),
+		Resource: r.Params.Get("resource"), Segment: r.Params.Get("segment"), Without: r.Params.Get("without"), Datacenter: r.DC(),
 	}
 	if req.Resource != "" && acl.ParseResource(req.Resource) == 0 {
-		return failure(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", req.Resource)
+		return Errorf(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", req.Resource)
 	}
 	toPrimary := req // a copy from before readFromServers sets the options
-	reply, err := readFromServers[wire.ACLPermittedReply](a, w, r, plainRead, wire.MethodACLPermitted, &req)
+	reply, err := readFromServers[wire.ACLPermittedReply](a, w, r, PlainRead, wire.MethodACLPermitted, &req)
 	if err != nil {
 		return err
 	}
@@ -59,20 +59,20 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *request) error {
 		// the tokens in its place.
 		toPrimary.Datacenter = primary
 		toPrimary.For, toPrimary.DefaultPolicy = cmp.Or(req.Datacenter, a.cfg.Data.Datacenter), reply.DefaultPolicy
-		fromPrimary, err := readFromServers[wire.ACLPermittedReply](a, w, r, plainRead, wire.MethodACLPermitted, &toPrimary)
+		fromPrimary, err := readFromServers[wire.ACLPermittedReply](a, w, r, PlainRead, wire.MethodACLPermitted, &toPrimary)
 		if err != nil {
 			return err
 		}
 		permitted.Tokens = fromPrimary.Tokens
 	}
-	permitted.Tokens = orEmpty(permitted.Tokens)
+	permitted.Tokens = OrEmpty(permitted.Tokens)
 	return a.writeJSON(w, r, permitted)
 }
 
 // aclReport answers with the decisions that report mode has recorded.
-func (a *API) aclReport(w http.ResponseWriter, r *request) error {
-	req := &wire.ACLReportRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only")}
-	reply, err := readFromServers[wire.ACLReportReply](a, w, r, plainRead, wire.MethodACLReport, req)
+func (a *API) aclReport(w http.ResponseWriter, r *Request) error {
+	req := &wire.ACLReportRequest{Datacenter: r.DC(), LocalOnly: r.Params.Flag("local-only")}
+	reply, err := readFromServers[wire.ACLReportReply](a, w, r, PlainRead, wire.MethodACLReport, req)
 	if err != nil {
 		return err
 	}
@@ -81,13 +81,13 @@ func (a *API) aclReport(w http.ResponseWriter, r *request) error {
 		Dropped                int
 		Missing, MissingAgents []string
 		UnknownSessions        int
-	}{orEmpty(reply.Uses), reply.Dropped, orEmpty(reply.Missing), orEmpty(reply.MissingAgents), reply.UnknownSessions})
+	}{OrEmpty(reply.Uses), reply.Dropped, OrEmpty(reply.Missing), OrEmpty(reply.MissingAgents), reply.UnknownSessions})
 }
 
 // aclReplication answers with the status of ACL replication.
-func (a *API) aclReplication(w http.ResponseWriter, r *request) error {
+func (a *API) aclReplication(w http.ResponseWriter, r *Request) error {
 	var status wire.ACLReplicationStatus
-	if err := a.callServers(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.dc()}, &status); err != nil {
+	if err := a.callServers(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.DC()}, &status); err != nil {
 		return err
 	}
 	status.LastSuccess, status.LastError = status.LastSuccess.UTC(), status.LastError.UTC()

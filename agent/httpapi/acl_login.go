@@ -7,7 +7,7 @@ import (
 )
 
 // aclLogin exchanges a credential of a third party for a token.
-func (a *API) aclLogin(w http.ResponseWriter, r *request) error {
+func (a *API) aclLogin(w http.ResponseWriter, r *Request) error {
 	var body struct {
 		AuthMethod, BearerToken string
 		Meta                    map[string]string
@@ -15,7 +15,7 @@ func (a *API) aclLogin(w http.ResponseWriter, r *request) error {
 	if err := decodeACLRequest(w, r, &body); err != nil {
 		return err
 	}
-	req := &wire.ACLLoginRequest{AuthMethod: body.AuthMethod, BearerToken: body.BearerToken, Meta: body.Meta, Datacenter: r.dc()}
+	req := &wire.ACLLoginRequest{AuthMethod: body.AuthMethod, BearerToken: body.BearerToken, Meta: body.Meta, Datacenter: r.DC()}
 	var token wire.ACLToken
 	if err := a.callServers(r, wire.MethodACLLogin, req, &token); err != nil {
 		return err
@@ -24,11 +24,11 @@ func (a *API) aclLogin(w http.ResponseWriter, r *request) error {
 }
 
 // aclLogout deletes the token of the request, if a login has made it.
-func (a *API) aclLogout(w http.ResponseWriter, r *request) error {
-	if r.sentToken() == "" {
+func (a *API) aclLogout(w http.ResponseWriter, r *Request) error {
+	if r.SentToken() == "" {
 		return errNoTokenSent
 	}
-	req := &wire.ACLDeleteRequest[wire.ACLToken]{Datacenter: r.dc(), WriteRequest: r.withToken()}
+	req := &wire.ACLDeleteRequest[wire.ACLToken]{Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	if err := a.callServers(r, wire.MethodACLLogout, req, nil); err != nil {
 		return err
 	}
@@ -36,15 +36,15 @@ func (a *API) aclLogout(w http.ResponseWriter, r *request) error {
 }
 
 // aclRenewLogin extends the token of the request, if a login has created it.
-func (a *API) aclRenewLogin(w http.ResponseWriter, r *request) error {
+func (a *API) aclRenewLogin(w http.ResponseWriter, r *Request) error {
 	var body struct{ BearerToken string }
 	if err := decodeACLRequest(w, r, &body); err != nil {
 		return err
 	}
-	if r.sentToken() == "" {
+	if r.SentToken() == "" {
 		return errNoTokenSent
 	}
-	req := &wire.ACLRenewLoginRequest{BearerToken: body.BearerToken, Datacenter: r.dc(), WriteRequest: r.withToken()}
+	req := &wire.ACLRenewLoginRequest{BearerToken: body.BearerToken, Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	var token wire.ACLToken
 	if err := a.callServers(r, wire.MethodACLRenewLogin, req, &token); err != nil {
 		return err
@@ -53,7 +53,7 @@ func (a *API) aclRenewLogin(w http.ResponseWriter, r *request) error {
 }
 
 // aclAuthURL begins an OIDC login. The answer is the address to open in a browser.
-func (a *API) aclAuthURL(w http.ResponseWriter, r *request) error {
+func (a *API) aclAuthURL(w http.ResponseWriter, r *Request) error {
 	var body struct {
 		AuthMethod, RedirectURI, ClientNonce string
 		Meta                                 map[string]string
@@ -62,7 +62,7 @@ func (a *API) aclAuthURL(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.ACLOIDCAuthURLRequest{
-		AuthMethod: body.AuthMethod, RedirectURI: body.RedirectURI, ClientNonce: body.ClientNonce, Meta: body.Meta, Datacenter: r.dc(),
+		AuthMethod: body.AuthMethod, RedirectURI: body.RedirectURI, ClientNonce: body.ClientNonce, Meta: body.Meta, Datacenter: r.DC(),
 	}
 	var login struct{ AuthURL string }
 	if err := a.callServers(r, wire.MethodACLOIDCAuthURL, req, &login.AuthURL); err != nil {
@@ -72,7 +72,7 @@ func (a *API) aclAuthURL(w http.ResponseWriter, r *request) error {
 }
 
 // aclCallback completes an OIDC login, after the browser has come back from the identity provider.
-func (a *API) aclCallback(w http.ResponseWriter, r *request) error {
+func (a *API) aclCallback(w http.ResponseWriter, r *Request) error {
 	var body struct {
 		AuthMethod, State, Code, ClientNonce string
 	}
@@ -80,7 +80,7 @@ func (a *API) aclCallback(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	req := &wire.ACLOIDCCallbackRequest{
-		AuthMethod: body.AuthMethod, State: body.State, Code: body.Code, ClientNonce: body.ClientNonce, Datacenter: r.dc(),
+		AuthMethod: body.AuthMethod, State: body.State, Code: body.Code, ClientNonce: body.ClientNonce, Datacenter: r.DC(),
 	}
 	var token wire.ACLToken
 	if err := a.callServers(r, wire.MethodACLOIDCCallback, req, &token); err != nil {
@@ -91,4 +91,4 @@ func (a *API) aclCallback(w http.ResponseWriter, r *request) error {
 
 // errNoTokenSent is the answer if the client must send a token itself. The agent's default token is not accepted, because it
 // belongs to everybody who uses this agent.
-var errNoTokenSent = failure(http.StatusUnauthorized, "Supplied token does not exist")
+var errNoTokenSent = Errorf(http.StatusUnauthorized, "Supplied token does not exist")

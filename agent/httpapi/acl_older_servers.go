@@ -14,7 +14,7 @@ import (
 
 // checkStored returns an error if the servers have dropped fields of the request when they stored the object. If the object is new,
 // checkStored also deletes it.
-func (o *objects[T]) checkStored(r *request, req *wire.ACLSetRequest[T], stored *T) error {
+func (o *objects[T]) checkStored(r *Request, req *wire.ACLSetRequest[T], stored *T) error {
 	kept := releases.NewerFeatures(stored)
 	dropped := slices.DeleteFunc(releases.NewerFeatures(&req.Object), func(f releases.NewerFeature) bool { return slices.Contains(kept, f) })
 	if len(dropped) == 0 {
@@ -26,10 +26,10 @@ func (o *objects[T]) checkStored(r *request, req *wire.ACLSetRequest[T], stored 
 	if req.Create && o.api.callServers(r, o.rpc.delete, undo, nil) == nil {
 		result = "nothing was stored"
 	}
-	return failure(http.StatusBadRequest, "The servers run a release of Consul that does not support these fields: %s; %s. "+
+	return Errorf(http.StatusBadRequest, "The servers run a release of Consul that does not support these fields: %s; %s. "+
 		"Leave them out, or upgrade the servers",
-		strings.Join(convert(dropped, func(f releases.NewerFeature) string { return f.Name }), ", "), result)
+		strings.Join(Convert(dropped, func(f releases.NewerFeature) string { return f.Name }), ", "), result)
 }
 
-var errNotExpanded = failure(http.StatusBadRequest,
+var errNotExpanded = Errorf(http.StatusBadRequest,
 	"The servers run a release of Consul that cannot expand tokens. Leave out ?expanded, or upgrade the servers")

@@ -17,7 +17,7 @@ func templateOf(t *acl.Template) api.ACLTemplatedPolicyResponse {
 	return api.ACLTemplatedPolicyResponse{TemplateName: t.Name, Schema: t.Schema(), Template: t.Text(), Description: t.Description}
 }
 
-func (a *API) aclTemplates(w http.ResponseWriter, r *request) error {
+func (a *API) aclTemplates(w http.ResponseWriter, r *Request) error {
 	all := map[string]api.ACLTemplatedPolicyResponse{}
 	for _, t := range acl.Templates() {
 		all[t.Name] = templateOf(t)
@@ -25,17 +25,17 @@ func (a *API) aclTemplates(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, all)
 }
 
-func (a *API) aclTemplate(w http.ResponseWriter, r *request) error {
-	t := acl.FindTemplate(r.name())
+func (a *API) aclTemplate(w http.ResponseWriter, r *Request) error {
+	t := acl.FindTemplate(r.Name())
 	if t == nil {
-		return failure(http.StatusBadRequest, "Invalid templated policy Name: %.100s", r.name())
+		return Errorf(http.StatusBadRequest, "Invalid templated policy Name: %.100s", r.Name())
 	}
 	return a.writeJSON(w, r, templateOf(t))
 }
 
 // aclTemplatePreview answers with the policy that a template produces for the variables in the body.
-func (a *API) aclTemplatePreview(w http.ResponseWriter, r *request) error {
-	name := r.name()
+func (a *API) aclTemplatePreview(w http.ResponseWriter, r *Request) error {
+	name := r.Name()
 	if err := a.require(r, acl.ACL, "", acl.Read); err != nil {
 		return err
 	}
@@ -46,9 +46,9 @@ func (a *API) aclTemplatePreview(w http.ResponseWriter, r *request) error {
 	t := acl.FindTemplate(name)
 	switch {
 	case t == nil:
-		return failure(http.StatusBadRequest, "templated policy %.100q does not exist", name)
+		return Errorf(http.StatusBadRequest, "templated policy %.100q does not exist", name)
 	case t.HasVariable && variables.Name == "":
-		return failure(http.StatusBadRequest, "templated policy %.100q needs the Name variable", name)
+		return Errorf(http.StatusBadRequest, "templated policy %.100q needs the Name variable", name)
 	}
 	return a.writeJSON(w, r, t.Policy(variables.Name, nil))
 }

@@ -254,7 +254,7 @@ func FuzzTokenBody(f *testing.F) {
 	}
 	decodeToken := func(b []byte) (*wire.ACLToken, error) {
 		var body tokenBody
-		return &body.ACLToken, unmarshal(b, &body)
+		return &body.ACLToken, Unmarshal(b, &body)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, err := decodeToken(b)

@@ -27,16 +27,16 @@ type tokenBody struct {
 	ExpandedPolicies ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
 }
 
-func (a *API) aclTokens(w http.ResponseWriter, r *request) error {
+func (a *API) aclTokens(w http.ResponseWriter, r *Request) error {
 	req := &wire.ACLListRequest{
-		Datacenter: r.dc(), Policy: r.q.get("policy"), Role: r.q.get("role"), AuthMethod: r.q.get("authmethod"),
-		ServiceName: r.q.get("servicename"),
+		Datacenter: r.DC(), Policy: r.Params.Get("policy"), Role: r.Params.Get("role"), AuthMethod: r.Params.Get("authmethod"),
+		ServiceName: r.Params.Get("servicename"),
 	}
 	filters := slices.DeleteFunc([]string{req.Policy, req.Role, req.AuthMethod, req.ServiceName}, func(f string) bool { return f == "" })
 	if len(filters) > 1 {
-		return failure(http.StatusBadRequest, "can only filter by one of policy, role, authmethod and servicename")
+		return Errorf(http.StatusBadRequest, "can only filter by one of policy, role, authmethod and servicename")
 	}
-	reply, err := readFromServers[wire.ACLListReply[wire.ACLToken]](a, w, r, plainRead, wire.MethodACLTokenList, req)
+	reply, err := readFromServers[wire.ACLListReply[wire.ACLToken]](a, w, r, PlainRead, wire.MethodACLTokenList, req)
 	if err != nil {
 		return err
 	}
@@ -61,16 +61,16 @@ func withUse(t *wire.ACLToken, use wire.ACLTokenUse) tokenWithUse {
 	return tokenWithUse{t, use, t.Rules, t.Legacy()}
 }
 
-var errOtherAccessor = failure(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
+var errOtherAccessor = Errorf(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
 
-func (a *API) aclTokenCreate(w http.ResponseWriter, r *request) error {
+func (a *API) aclTokenCreate(w http.ResponseWriter, r *Request) error {
 	b, err := readBody(w, r)
 	if err != nil {
 		return err
 	}
 	var body tokenBody
-	if err := cmp.Or(unmarshal(b, &body), refuseEmptyExpiration(b)); err != nil {
-		return failure(http.StatusBadRequest, "Token decoding failed: %.200s", err)
+	if err := cmp.Or(Unmarshal(b, &body), refuseEmptyExpiration(b)); err != nil {
+		return Errorf(http.StatusBadRequest, "Token decoding failed: %.200s", err)
 	}
 	if isUpdateWithoutID := r.row.path == tokenPath && body.AccessorID != ""; isUpdateWithoutID {
 		return errOtherAccessor
@@ -102,8 +102,8 @@ func (a *API) tokenObjects(setMethod string) *objects[wire.ACLToken] {
 const tokenSelf = "self"
 
 // aclToken reads, deletes or updates the token in the path. A PUT to ID/clone makes a copy of the token.
-func (a *API) aclToken(w http.ResponseWriter, r *request) error {
-	id := r.name()
+func (a *API) aclToken(w http.ResponseWriter, r *Request) error {
+	id := r.Name()
 	switch r.Method {
 	case http.MethodGet:
 		return a.aclTokenRead(w, r, id)
@@ -141,20 +141,20 @@ type expandedToken struct {
 }
 
 // aclTokenRead answers with the token that has the accessor ID id, or with the request's own token if id is tokenSelf.
-func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
-	req := &wire.ACLTokenReadRequest{TokenID: id, TokenIDType: "accessor", Expanded: r.q.flag("expanded"), Datacenter: r.dc()}
+func (a *API) aclTokenRead(w http.ResponseWriter, r *Request, id string) error {
+	req := &wire.ACLTokenReadRequest{TokenID: id, TokenIDType: "accessor", Expanded: r.Params.Flag("expanded"), Datacenter: r.DC()}
 	if id == tokenSelf {
 		// The caller knows the secret, so this needs no right. A request without a token asks for the empty secret, which no token has.
 		// It must not get the anonymous token: proxies use this route to admit only visitors who have a token.
-		req.TokenID, req.TokenIDType, req.Expanded = r.token(), "secret", false
+		req.TokenID, req.TokenIDType, req.Expanded = r.Token(), "secret", false
 	}
-	reply, err := readFromServers[wire.ACLTokenReadReply](a, w, r, plainRead, wire.MethodACLTokenRead, req)
+	reply, err := readFromServers[wire.ACLTokenReadReply](a, w, r, PlainRead, wire.MethodACLTokenRead, req)
 	switch {
 	case err != nil:
 		return err
 	case reply.Token == nil:
 		return statusError{http.StatusForbidden, "token does not exist: " + string(wire.ErrACLNotFound)}
-	case id == tokenSelf && r.isAgentToken():
+	case id == tokenSelf && r.IsAgentToken():
 		// Everybody who reaches this agent may use its default token, but only through this agent. The secret would also work
 		// elsewhere, and after the agent has got another default token.
 		public := *reply.Token
@@ -173,7 +173,7 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *request, id string) error {
 
 // aclBootstrap makes the first management token. The answer repeats the secret in the field ID, for clients that know tokens only by
 // their secret.
-func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
+func (a *API) aclBootstrap(w http.ResponseWriter, r *Request) error {
 	// A health check does not count as an operator: the agent sends its requests, and anybody may register a check.
 	byOperator := !fromHealthCheck(r.Request) && !a.isCrossSite(r.Request) && r.fromOperator()
 	var body struct {
@@ -183,7 +183,7 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 	if err := decodeOptional(w, r, &body); err != nil {
 		return err
 	}
-	req := &wire.ACLBootstrapRequest{Datacenter: r.dc(), ByOperator: byOperator, Secret: body.BootstrapSecret, Reset: body.Reset}
+	req := &wire.ACLBootstrapRequest{Datacenter: r.DC(), ByOperator: byOperator, Secret: body.BootstrapSecret, Reset: body.Reset}
 	if req.Secret == "" {
 		// This agent chooses the secret, so that it can repeat the call if the answer is lost. Otherwise a lost answer would lose
 		// the token.
@@ -192,7 +192,7 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 	t := &wire.ACLToken{}
 	err := a.callServers(r, wire.MethodACLBootstrapTokens, req, t)
 	if errors.Is(err, wire.ErrBootstrapped) && !errors.Is(err, wire.ErrPermissionDenied) {
-		return failure(http.StatusForbidden, "%s: %s", wire.ErrPermissionDenied, err)
+		return Errorf(http.StatusForbidden, "%s: %s", wire.ErrPermissionDenied, err)
 	}
 	if err != nil {
 		return err
@@ -204,11 +204,11 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *request) error {
 }
 
 // agentToken replaces a token that this agent uses itself.
-func (a *API) agentToken(w http.ResponseWriter, r *request) error {
-	name := r.name()
+func (a *API) agentToken(w http.ResponseWriter, r *Request) error {
+	name := r.Name()
 	slot := tokens.ParseSlot(name)
 	if slot == "" {
-		return failure(http.StatusNotFound, "Token %.100q is unknown", name)
+		return Errorf(http.StatusNotFound, "Token %.100q is unknown", name)
 	}
 	// The table of routes already requires agent:write, but in report mode (acl.mode) a missing right is only recorded. Anybody could
 	// then set the token agent_recovery, and keep its rights after report mode has ended. So the right is checked again with c.Rules,
@@ -218,17 +218,17 @@ func (a *API) agentToken(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	if node := a.cfg.Data.Node; !c.Rules().Allow(acl.Agent, node, acl.Write) {
-		return rpcError(c.Deny(acl.Agent, node, acl.Write))
+		return RPCError(c.Deny(acl.Agent, node, acl.Write))
 	}
 	var body struct{ Token string }
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
-	return writeEmpty(w, rpcError(a.cfg.Backend.SetToken(slot, body.Token)))
+	return WriteEmpty(w, RPCError(a.cfg.Backend.SetToken(slot, body.Token)))
 }
 
 // fromOperator returns whether an operator of this machine sent the request.
-func (r *request) fromOperator() bool {
+func (r *Request) fromOperator() bool {
 	c := listener.ConnOf(r.Request)
 	return c != nil && peercred.Identify(c.Conn).Operator
 }

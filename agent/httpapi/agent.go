@@ -37,7 +37,7 @@ const (
 	metricsStreamPath = "/v1/agent/metrics/stream"
 )
 
-func (a *API) agentSelf(w http.ResponseWriter, r *request) error {
+func (a *API) agentSelf(w http.ResponseWriter, r *Request) error {
 	self := a.cfg.Backend.Self()
 	return a.writeJSON(w, r, struct {
 		Config      SelfConfig
@@ -49,7 +49,7 @@ func (a *API) agentSelf(w http.ResponseWriter, r *request) error {
 	}{self.Config, self.DebugConfig, self.Coord, memberOf(a.cfg.Backend.LocalMember()), a.cfg.Backend.Stats(), self.Meta})
 }
 
-func (a *API) agentVersion(w http.ResponseWriter, r *request) error {
+func (a *API) agentVersion(w http.ResponseWriter, r *Request) error {
 	fips := ""
 	if crypto := version.Crypto(); crypto.InFIPSMode() {
 		fips = crypto.String()
@@ -60,35 +60,35 @@ func (a *API) agentVersion(w http.ResponseWriter, r *request) error {
 	})
 }
 
-func (a *API) agentJoin(w http.ResponseWriter, r *request) error {
-	_, err := a.cfg.Backend.Join(r.Context(), []string{r.name()}, gossip.LANOrWAN(r.q.flag("wan")))
-	return writeEmpty(w, err)
+func (a *API) agentJoin(w http.ResponseWriter, r *Request) error {
+	_, err := a.cfg.Backend.Join(r.Context(), []string{r.Name()}, gossip.LANOrWAN(r.Params.Flag("wan")))
+	return WriteEmpty(w, err)
 }
 
-func (a *API) agentLeave(w http.ResponseWriter, r *request) error {
-	return writeEmpty(w, a.cfg.Backend.Leave(r.Context()))
+func (a *API) agentLeave(w http.ResponseWriter, r *Request) error {
+	return WriteEmpty(w, a.cfg.Backend.Leave(r.Context()))
 }
 
-func (a *API) agentForceLeave(w http.ResponseWriter, r *request) error {
-	err := a.cfg.Backend.ForceLeave(r.Context(), r.token(), r.name(), r.q.flag("prune"), gossip.LANOrWAN(r.q.flag("wan")))
+func (a *API) agentForceLeave(w http.ResponseWriter, r *Request) error {
+	err := a.cfg.Backend.ForceLeave(r.Context(), r.Token(), r.Name(), r.Params.Flag("prune"), gossip.LANOrWAN(r.Params.Flag("wan")))
 	if wire.RefusedByACLs(err) {
-		return rpcError(err)
+		return RPCError(err)
 	}
-	return writeEmpty(w, err)
+	return WriteEmpty(w, err)
 }
 
-func (a *API) agentReload(w http.ResponseWriter, r *request) error {
-	report, err := a.cfg.Backend.Reload(r.Context(), wire.ReloadRequest{AllowLowerSecurity: r.q.flag("allow-lower-security")})
+func (a *API) agentReload(w http.ResponseWriter, r *Request) error {
+	report, err := a.cfg.Backend.Reload(r.Context(), wire.ReloadRequest{AllowLowerSecurity: r.Params.Flag("allow-lower-security")})
 	if err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, report)
 }
 
-func (a *API) agentMonitor(w http.ResponseWriter, r *request) error {
-	stream, err := a.cfg.Backend.Monitor(cmp.Or(r.q.get("loglevel"), "INFO"), r.q.flag("logjson"))
+func (a *API) agentMonitor(w http.ResponseWriter, r *Request) error {
+	stream, err := a.cfg.Backend.Monitor(cmp.Or(r.Params.Get("loglevel"), "INFO"), r.Params.Flag("logjson"))
 	if err != nil {
-		return failure(http.StatusBadRequest, "%s", err)
+		return Errorf(http.StatusBadRequest, "%s", err)
 	}
 	defer stream.Close()
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
@@ -118,11 +118,11 @@ func copyLog(ctx context.Context, w http.ResponseWriter, stream *logs.Stream) {
 	}
 }
 
-func (a *API) agentMetrics(w http.ResponseWriter, r *request) error {
+func (a *API) agentMetrics(w http.ResponseWriter, r *Request) error {
 	// Prometheus asks with this header, so its configuration need not have the parameter.
-	if r.q.get("format") == "prometheus" || strings.Contains(r.Header.Get("Accept"), "application/openmetrics-text") {
+	if r.Params.Get("format") == "prometheus" || strings.Contains(r.Header.Get("Accept"), "application/openmetrics-text") {
 		if a.cfg.Prometheus == nil {
-			return failure(http.StatusUnsupportedMediaType, "Prometheus is not enabled since its retention time is not positive")
+			return Errorf(http.StatusUnsupportedMediaType, "Prometheus is not enabled since its retention time is not positive")
 		}
 		errorLog := a.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})
 		options := promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, ErrorLog: errorLog}
@@ -132,7 +132,7 @@ func (a *API) agentMetrics(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, a.cfg.Metrics.Summary())
 }
 
-func (a *API) agentMetricsStream(w http.ResponseWriter, r *request) error {
+func (a *API) agentMetricsStream(w http.ResponseWriter, r *Request) error {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(http.StatusOK)
 	for http.NewResponseController(w).Flush() == nil { // first the header, because the metrics may take a while

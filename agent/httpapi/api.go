@@ -345,18 +345,18 @@ func (e statusError) Error() string { return e.text }
 // Is reports whether the text of e contains target, if target is a wire.Error. Errors of the servers cross the wire as text.
 func (e statusError) Is(target error) bool { return wire.Error(e.text).Is(target) }
 
-// failure returns an error that is answered with the HTTP status code. If a limit has caused one of args, the result says so too.
-func failure(code int, format string, args ...any) error {
+// Errorf returns an error that is answered with the HTTP status code. If a limit has caused one of args, the result says so too.
+func Errorf(code int, format string, args ...any) error {
 	return limit.Among(args).Mark(statusError{code, fmt.Sprintf(format, args...)})
 }
 
-// statusOf returns the status of the answer for an error.
-func statusOf(err error) int {
+// StatusOf returns the status of the answer for an error.
+func StatusOf(err error) int {
 	if status, ok := errors.AsType[statusError](err); ok {
 		return status.code
 	}
 	return http.StatusInternalServerError
 }
 
-// writeError answers with an error as plain text.
-func writeError(w http.ResponseWriter, err error) { writeText(w, statusOf(err), err.Error()) }
+// WriteError answers with an error as plain text.
+func WriteError(w http.ResponseWriter, err error) { WriteText(w, StatusOf(err), err.Error()) }

@@ -15,7 +15,7 @@ import (
 
 // This file has the routes for network areas. An area connects the servers of this datacenter with those of one other datacenter.
 
-func (a *API) areas(w http.ResponseWriter, r *request) error {
+func (a *API) areas(w http.ResponseWriter, r *Request) error {
 	if r.Method == http.MethodPost {
 		return a.areaApply(w, r, wire.AreaCreate, wire.Area{})
 	}
@@ -26,9 +26,9 @@ func (a *API) areas(w http.ResponseWriter, r *request) error {
 	return a.writeAreas(w, r, list)
 }
 
-func (a *API) listAreas(r *request) ([]*wire.Area, error) {
+func (a *API) listAreas(r *Request) ([]*wire.Area, error) {
 	req := a.datacenterRequest(r)
-	if err := a.parseReadOptions(r, plainRead, &req.QueryOptions); err != nil {
+	if err := a.parseReadOptions(r, PlainRead, &req.QueryOptions); err != nil {
 		return nil, err
 	}
 	var reply wire.IndexedAreas
@@ -36,15 +36,15 @@ func (a *API) listAreas(r *request) ([]*wire.Area, error) {
 	return reply.Areas, err
 }
 
-func (a *API) writeAreas(w http.ResponseWriter, r *request, list []*wire.Area) error {
-	return a.writeJSON(w, r, convert(list, func(area *wire.Area) api.Area {
-		return api.Area{ID: area.ID, PeerDatacenter: area.PeerDatacenter, RetryJoin: orEmpty(area.RetryJoin), UseTLS: area.UseTLS}
+func (a *API) writeAreas(w http.ResponseWriter, r *Request, list []*wire.Area) error {
+	return a.writeJSON(w, r, Convert(list, func(area *wire.Area) api.Area {
+		return api.Area{ID: area.ID, PeerDatacenter: area.PeerDatacenter, RetryJoin: OrEmpty(area.RetryJoin), UseTLS: area.UseTLS}
 	}))
 }
 
 // area handles one network area. A suffix of the path selects the list of members (/members) or a join (/join).
-func (a *API) area(w http.ResponseWriter, r *request) error {
-	id := r.name()
+func (a *API) area(w http.ResponseWriter, r *Request) error {
+	id := r.Name()
 	if rest, ok := strings.CutSuffix(id, "/members"); ok {
 		return a.areaMembers(w, r, rest)
 	}
@@ -52,8 +52,8 @@ func (a *API) area(w http.ResponseWriter, r *request) error {
 		return a.areaJoin(w, r, rest)
 	}
 	if r.Method == http.MethodDelete {
-		req := &wire.AreaRequest{Datacenter: r.dc(), Op: wire.AreaDelete, Area: wire.Area{ID: id}, WriteRequest: r.withToken()}
-		return writeEmpty(w, a.callServers(r, wire.MethodOperatorAreaApply, req, new(string)))
+		req := &wire.AreaRequest{Datacenter: r.DC(), Op: wire.AreaDelete, Area: wire.Area{ID: id}, WriteRequest: r.WithToken()}
+		return WriteEmpty(w, a.callServers(r, wire.MethodOperatorAreaApply, req, new(string)))
 	}
 	list, err := a.listAreas(r)
 	if err != nil {
@@ -61,7 +61,7 @@ func (a *API) area(w http.ResponseWriter, r *request) error {
 	}
 	i := slices.IndexFunc(list, func(area *wire.Area) bool { return area.ID == id })
 	if i < 0 {
-		return failure(http.StatusNotFound, "%s: %.64s", wire.ErrNoArea, id)
+		return Errorf(http.StatusNotFound, "%s: %.64s", wire.ErrNoArea, id)
 	}
 	if r.Method == http.MethodPut {
 		return a.areaApply(w, r, wire.AreaUpdate, *list[i])
@@ -70,14 +70,14 @@ func (a *API) area(w http.ResponseWriter, r *request) error {
 }
 
 // areaApply creates or updates an area. An update starts from storedArea, and keeps the fields that the body does not have.
-func (a *API) areaApply(w http.ResponseWriter, r *request, op string, storedArea wire.Area) error {
-	req := &wire.AreaRequest{Datacenter: r.dc(), Op: op, Area: storedArea, WriteRequest: r.withToken()}
+func (a *API) areaApply(w http.ResponseWriter, r *Request, op string, storedArea wire.Area) error {
+	req := &wire.AreaRequest{Datacenter: r.DC(), Op: op, Area: storedArea, WriteRequest: r.WithToken()}
 	body := api.Area{RetryJoin: storedArea.RetryJoin, UseTLS: storedArea.UseTLS}
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
 	if body.ID != "" && body.ID != storedArea.ID {
-		return failure(http.StatusBadRequest, "the ID in the body must be empty, or match the network area's ID")
+		return Errorf(http.StatusBadRequest, "the ID in the body must be empty, or match the network area's ID")
 	}
 	req.Area.PeerDatacenter = cmp.Or(body.PeerDatacenter, storedArea.PeerDatacenter)
 	req.Area.RetryJoin, req.Area.UseTLS = body.RetryJoin, body.UseTLS
@@ -88,12 +88,12 @@ func (a *API) areaApply(w http.ResponseWriter, r *request, op string, storedArea
 	return a.writeJSON(w, r, reply)
 }
 
-func (a *API) areaMembers(w http.ResponseWriter, r *request, id string) error {
+func (a *API) areaMembers(w http.ResponseWriter, r *Request, id string) error {
 	if r.Method != http.MethodGet {
-		return notAllowed(r.Method)
+		return MethodNotAllowed(r.Method)
 	}
 	var reply wire.AreaMembersReply
-	if err := a.readWithoutIndex(r, wire.MethodOperatorAreaMembers, &wire.AreaSpecificRequest{Datacenter: r.dc(), ID: id}, &reply); err != nil {
+	if err := a.readWithoutIndex(r, wire.MethodOperatorAreaMembers, &wire.AreaSpecificRequest{Datacenter: r.DC(), ID: id}, &reply); err != nil {
 		return err
 	}
 	type member struct {
@@ -114,11 +114,11 @@ func (a *API) areaMembers(w http.ResponseWriter, r *request, id string) error {
 	return a.writeJSON(w, r, out)
 }
 
-func (a *API) areaJoin(w http.ResponseWriter, r *request, id string) error {
+func (a *API) areaJoin(w http.ResponseWriter, r *Request, id string) error {
 	if r.Method != http.MethodPut {
-		return notAllowed(r.Method)
+		return MethodNotAllowed(r.Method)
 	}
-	req := &wire.AreaSpecificRequest{Datacenter: r.dc(), ID: id, QueryOptions: wire.QueryOptions{Token: r.token()}}
+	req := &wire.AreaSpecificRequest{Datacenter: r.DC(), ID: id, QueryOptions: wire.QueryOptions{Token: r.Token()}}
 	if err := decodeValue(w, r, "Request decode failed", &req.Addresses); err != nil {
 		return err
 	}

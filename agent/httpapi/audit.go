@@ -40,7 +40,7 @@ func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
 	line := audit.Request{Type: audit.HTTP, Operation: r.Method, RemoteAddr: r.RemoteAddr, UserAgent: r.UserAgent(), Host: r.Host}
 	line.Header = r.Header
 	line.Endpoint, line.Name = a.splitPath(path)
-	var token credential
+	var token Credential
 	if a.isPage(path) { // a page of the web UI calls this API itself, and those calls are logged with their parameters
 		token = a.pageCredential(r)
 	} else {
@@ -48,7 +48,7 @@ func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
 		token, line.Params = sent.credential, publicParams(sent.q)
 		line.NamesObject = nameIsSafeOnSuccess(r.Method, line.Endpoint, sent.q)
 	}
-	line.Secret, line.AgentToken = token.secret, string(token.slot) // the log identifies the token by its secret, and never writes the secret
+	line.Secret, line.AgentToken = token.Secret, string(token.Slot) // the log identifies the token by its secret, and never writes the secret
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
 		line.Certificate = r.TLS.PeerCertificates[0].Subject.CommonName
 	}
@@ -58,7 +58,7 @@ func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
 	}
 	w.audit, err = a.cfg.Audit.Begin(r.Context(), &line)
 	if err != nil {
-		return failure(http.StatusServiceUnavailable, "%s", err)
+		return Errorf(http.StatusServiceUnavailable, "%s", err)
 	}
 	return nil
 }
@@ -77,12 +77,12 @@ func (w *timedWriter) endAudit(r *http.Request) {
 
 // nameIsSafeOnSuccess reports whether the last line may show the name in the path unredacted, if the request succeeds. That is so for
 // writes, and for a read of KV values, which answers 404 for an unknown key. Most other reads answer 200 for any name.
-func nameIsSafeOnSuccess(method, route string, q params) bool {
+func nameIsSafeOnSuccess(method, route string, q Params) bool {
 	switch method {
 	case http.MethodPut, http.MethodPost, http.MethodDelete:
 		return true
 	}
-	return method == http.MethodGet && route == kvPath && !q.has("keys")
+	return method == http.MethodGet && route == kvPath && !q.Has("keys")
 }
 
 // auditCall adds to the audit entry those objects of an RPC call that the request's path does not name. Entry.Object takes the kind of
@@ -90,10 +90,10 @@ func nameIsSafeOnSuccess(method, route string, q params) bool {
 //
 // The ID of a deleted token or of a revoked join token is added only if the call has succeeded. After a failure, the ID may be the
 // token's secret.
-func auditCall(r *request, args, reply any, succeeded bool) {
-	e := r.audit
+func auditCall(r *Request, args, reply any, succeeded bool) {
+	e := r.Audit
 	addDatacenter := func(name string) { // the body may name another datacenter than the URL
-		if name != r.dc() {
+		if name != r.DC() {
 			e.Object("datacenter", name, "")
 		}
 	}

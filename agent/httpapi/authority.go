@@ -32,24 +32,24 @@ type caRoot struct {
 }
 
 // caRoots answers with the CA certificates of a datacenter.
-func (a *API) caRoots(w http.ResponseWriter, r *request) error {
-	return a.writeCARoots(w, r, r.dc())
+func (a *API) caRoots(w http.ResponseWriter, r *Request) error {
+	return a.writeCARoots(w, r, r.DC())
 }
 
 // agentCARoots answers with the CA certificates of this agent's datacenter.
-func (a *API) agentCARoots(w http.ResponseWriter, r *request) error {
+func (a *API) agentCARoots(w http.ResponseWriter, r *Request) error {
 	return a.writeCARoots(w, r, "")
 }
 
-func (a *API) writeCARoots(w http.ResponseWriter, r *request, dc string) error {
-	reply, err := readFromServers[wire.IndexedCARoots](a, w, r, plainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
+func (a *API) writeCARoots(w http.ResponseWriter, r *Request, dc string) error {
+	reply, err := readFromServers[wire.IndexedCARoots](a, w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
 	listed := slices.Concat(reply.Roots, reply.Former)
-	if r.q.flag("pem") {
+	if r.Params.Flag("pem") {
 		if len(reply.Roots) == 0 { // a script would save an empty answer as its CA file
-			return failure(http.StatusServiceUnavailable, "the cluster has no CA yet: try again in a few seconds")
+			return Errorf(http.StatusServiceUnavailable, "the cluster has no CA yet: try again in a few seconds")
 		}
 		w.Header().Set("Content-Type", "application/pem-certificate-chain")
 		for _, root := range listed {
@@ -57,7 +57,7 @@ func (a *API) writeCARoots(w http.ResponseWriter, r *request, dc string) error {
 		}
 		return nil
 	}
-	roots := convert(listed, func(c *wire.CARoot) caRoot {
+	roots := Convert(listed, func(c *wire.CARoot) caRoot {
 		return caRoot{
 			ID: c.ID, Name: c.Name, SerialNumber: c.SerialNumber, SigningKeyID: c.SigningKeyID, ExternalTrustDomain: c.ExternalTrustDomain,
 			NotBefore: c.NotBefore, NotAfter: c.NotAfter, DaysRemaining: int(time.Until(c.NotAfter) / (24 * time.Hour)),
@@ -116,9 +116,9 @@ const (
 
 // authorityStatus answers with the state of a datacenter's own CA. It takes as long as the
 // agents need to report their certificates.
-func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
-	dc := r.dc()
-	roots, err := readFromServers[wire.IndexedCARoots](a, w, r, plainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
+func (a *API) authorityStatus(w http.ResponseWriter, r *Request) error {
+	dc := r.DC()
+	roots, err := readFromServers[wire.IndexedCARoots](a, w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
@@ -140,9 +140,9 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 	}
 	const thisAgentOnly = false
 	encryption, err := a.cfg.Backend.Encryption(r.Context(),
-		wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: r.withToken()}, thisAgentOnly)
+		wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: r.WithToken()}, thisAgentOnly)
 	if err != nil {
-		return rpcError(err)
+		return RPCError(err)
 	}
 	rows := encryption.Rows
 	if len(oldCAs) > 0 { // agents that are down may still need an old CA, so list them too
@@ -170,7 +170,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 	if a.isServer() && a.isLocal(dc) { // only the servers of a datacenter may list its join tokens
 		var tokens wire.IndexedJoinTokens
 		list := &wire.DCSpecificRequest{Datacenter: dc}
-		r.putToken(list)
+		r.PutToken(list)
 		if err := a.callServers(r, wire.MethodAuthorityListTokens, list, &tokens); err != nil {
 			return err
 		}
@@ -187,9 +187,9 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *request) error {
 
 // awayAgents asks the leader which agents of its datacenter belong to the cluster, but are down (see wire.AwayAgent). It returns none
 // if the leader runs Consul, or if the takeover from Consul is not finished.
-func (a *API) awayAgents(r *request) (away []wire.AwayAgent, err error) {
+func (a *API) awayAgents(r *Request) (away []wire.AwayAgent, err error) {
 	var status wire.SecureStatus
-	req := &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: true, WriteRequest: r.withToken()}
+	req := &wire.SecureStatusRequest{Datacenter: r.DC(), LocalOnly: true, WriteRequest: r.WithToken()}
 	err = a.callServers(r, wire.MethodSecureStatus, req, &status)
 	if errors.Is(err, wire.ErrMayRollBack) || errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService) {
 		return nil, nil
@@ -225,21 +225,21 @@ func certificateOf(row *wire.EncryptionRow) string {
 
 // authorityImport makes a CA of the operator the active CA, which signs new certificates. Every agent must
 // trust the imported CA or the present CA. The body has a private key.
-func (a *API) authorityImport(w http.ResponseWriter, r *request) error {
+func (a *API) authorityImport(w http.ResponseWriter, r *Request) error {
 	var body struct{ Cert, Key string }
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
 	ca := []byte(body.Cert + "\n" + body.Key)
 	if _, err := tlsutil.ParseCA(ca); err != nil {
-		return failure(http.StatusBadRequest, "%s", err)
+		return Errorf(http.StatusBadRequest, "%s", err)
 	}
 	ca, _ = tlsutil.CleanPEM(ca) // servers of every release must be able to read it
-	err := a.cfg.Backend.ImportCA(r.Context(), ca, r.withToken())
+	err := a.cfg.Backend.ImportCA(r.Context(), ca, r.WithToken())
 	if errors.Is(err, wire.ErrCANotTrusted) || errors.Is(err, wire.ErrCAUnfit) {
-		return failure(http.StatusConflict, "%s", err)
+		return Errorf(http.StatusConflict, "%s", err)
 	}
-	return writeEmpty(w, rpcError(err))
+	return WriteEmpty(w, RPCError(err))
 }
 
 // These are the actions that only servers may perform. onlyOnServers puts them into its error text.
@@ -255,15 +255,15 @@ const (
 // onlyOnServers returns a handler that calls h if this agent is a server. A client agent refuses the request without asking the servers,
 // because the servers would refuse it too, log that, and warn about the agent. The error says that only servers may perform the action. A refusal by
 // the servers of another datacenter gets the same text.
-func (a *API) onlyOnServers(action string, h handler) handler {
-	refusal := failure(http.StatusForbidden, "%s: only the servers of a datacenter can %s. "+
+func (a *API) onlyOnServers(action string, h Func) Func {
+	refusal := Errorf(http.StatusForbidden, "%s: only the servers of a datacenter can %s. "+
 		"Send the request to a server, on its own machine or over HTTPS", wire.ErrPermissionDenied, action)
-	return func(w http.ResponseWriter, r *request) error {
+	return func(w http.ResponseWriter, r *Request) error {
 		if !a.isServer() {
 			return refusal
 		}
 		err := h(w, r)
-		if refusesAgent(err) {
+		if RefusesAgent(err) {
 			return refusal
 		}
 		return err
@@ -273,18 +273,18 @@ func (a *API) onlyOnServers(action string, h handler) handler {
 func (a *API) isServer() bool { return a.cfg.Backend.Self().Config.Server }
 
 // authorityRotate gives the cluster a new CA, which signs new certificates from now on.
-func (a *API) authorityRotate(w http.ResponseWriter, r *request) error {
-	return a.changeCA(w, r, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{Datacenter: r.dc(), WriteRequest: r.withToken()})
+func (a *API) authorityRotate(w http.ResponseWriter, r *Request) error {
+	return a.changeCA(w, r, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{Datacenter: r.DC(), WriteRequest: r.WithToken()})
 }
 
 // authorityFinish ends the trust in old CAs. It fails if an agent still needs an old CA, unless the body has "Force".
-func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
+func (a *API) authorityFinish(w http.ResponseWriter, r *Request) error {
 	var body struct{ Force bool }
 	if err := decodeOptional(w, r, &body); err != nil {
 		return err
 	}
-	req := &wire.DropOldCAsRequest{Datacenter: r.dc(), Force: body.Force, WriteRequest: r.withToken()}
-	finish := func(w http.ResponseWriter, r *request) error {
+	req := &wire.DropOldCAsRequest{Datacenter: r.DC(), Force: body.Force, WriteRequest: r.WithToken()}
+	finish := func(w http.ResponseWriter, r *Request) error {
 		return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, req)
 	}
 	// onlyOnServers is applied here, and not in the table of routes, so that a client agent also reports an invalid body first.
@@ -292,27 +292,27 @@ func (a *API) authorityFinish(w http.ResponseWriter, r *request) error {
 }
 
 // authorityDropCrossSignatures cuts off the programs that trust only an earlier CA.
-func (a *API) authorityDropCrossSignatures(w http.ResponseWriter, r *request) error {
-	req := &wire.DropCrossSignaturesRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}
+func (a *API) authorityDropCrossSignatures(w http.ResponseWriter, r *Request) error {
+	req := &wire.DropCrossSignaturesRequest{Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	return a.changeCA(w, r, wire.MethodAuthorityDropCrossSignatures, req)
 }
 
 // changeCA calls a method that changes the CAs. The answer has a body only if there is something to report.
-func (a *API) changeCA(w http.ResponseWriter, r *request, method string, req any) error {
+func (a *API) changeCA(w http.ResponseWriter, r *Request, method string, req any) error {
 	var reply wire.CAChangeReply
 	err := a.callServers(r, method, req, &reply)
 	if err == nil && !reply.IsEmpty() {
 		return a.writeJSON(w, r, reply)
 	}
 	if errors.Is(err, wire.ErrOldCANeeded) {
-		return failure(http.StatusConflict, "%s", err)
+		return Errorf(http.StatusConflict, "%s", err)
 	}
-	return writeEmpty(w, err)
+	return WriteEmpty(w, err)
 }
 
 // authorityRevoke revokes all certificates that the node in the path has now.
-func (a *API) authorityRevoke(w http.ResponseWriter, r *request) error {
-	req := &wire.RevokeRequest{Datacenter: r.dc(), Node: r.name(), WriteRequest: r.withToken()}
+func (a *API) authorityRevoke(w http.ResponseWriter, r *Request) error {
+	req := &wire.RevokeRequest{Datacenter: r.DC(), Node: r.Name(), WriteRequest: r.WithToken()}
 	var reply wire.RevokeReply
 	if err := a.callServers(r, wire.MethodAuthorityRevoke, req, &reply); err != nil {
 		return err

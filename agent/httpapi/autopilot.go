@@ -11,7 +11,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (a *API) autopilotConfiguration(w http.ResponseWriter, r *request) error {
+func (a *API) autopilotConfiguration(w http.ResponseWriter, r *Request) error {
 	if r.Method == http.MethodPut {
 		return a.autopilotSet(w, r)
 	}
@@ -30,8 +30,8 @@ func (a *API) autopilotConfiguration(w http.ResponseWriter, r *request) error {
 
 // autopilotSet replaces the whole configuration. Fields that are missing in the body get
 // their defaults and do not keep their old values.
-func (a *API) autopilotSet(w http.ResponseWriter, r *request) error {
-	req := &wire.AutopilotSetConfigRequest{Datacenter: r.dc(), WriteRequest: r.withToken(), Config: wire.AutopilotConfig{
+func (a *API) autopilotSet(w http.ResponseWriter, r *Request) error {
+	req := &wire.AutopilotSetConfigRequest{Datacenter: r.DC(), WriteRequest: r.WithToken(), Config: wire.AutopilotConfig{
 		CleanupDeadServers: true, LastContactThreshold: 200 * time.Millisecond, MaxTrailingLogs: 250,
 		ServerStabilizationTime: 10 * time.Second,
 	}}
@@ -40,13 +40,13 @@ func (a *API) autopilotSet(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	if c.MinQuorum > maxQuorum {
-		return decodeFailed(errors.New(`key "MinQuorum" is larger than any cluster`))
+		return DecodeFailed(errors.New(`key "MinQuorum" is larger than any cluster`))
 	}
 	c.RaftIndex = wire.RaftIndex{}
-	if r.q.has("cas") {
-		index, err := strconv.ParseUint(r.q.get("cas"), 10, 64)
+	if r.Params.Has("cas") {
+		index, err := strconv.ParseUint(r.Params.Get("cas"), 10, 64)
 		if err != nil {
-			return failure(http.StatusBadRequest, "Error parsing cas value: %.100s", err)
+			return Errorf(http.StatusBadRequest, "Error parsing cas value: %.100s", err)
 		}
 		req.CAS, c.ModifyIndex = true, index
 	}
@@ -62,7 +62,7 @@ const maxQuorum = 1 << 16
 
 // autopilotHealth answers with the health of the servers. The status is 429 if a server
 // is not healthy.
-func (a *API) autopilotHealth(w http.ResponseWriter, r *request) error {
+func (a *API) autopilotHealth(w http.ResponseWriter, r *Request) error {
 	var reply wire.AutopilotHealth
 	if err := a.readWithoutIndex(r, wire.MethodOperatorServerHealth, a.datacenterRequest(r), &reply); err != nil {
 		return err
@@ -90,7 +90,7 @@ func (a *API) autopilotHealth(w http.ResponseWriter, r *request) error {
 	return a.writeStatus(w, r, code, out)
 }
 
-func (a *API) autopilotState(w http.ResponseWriter, r *request) error {
+func (a *API) autopilotState(w http.ResponseWriter, r *Request) error {
 	var reply wire.AutopilotState
 	if err := a.readWithoutIndex(r, wire.MethodOperatorAutopilotState, a.datacenterRequest(r), &reply); err != nil {
 		return err

@@ -57,7 +57,7 @@ func floor(b *testing.B, body []byte) {
 }
 
 func BenchmarkMembersFloor(b *testing.B) {
-	body, err := json.Marshal(convert(newFake(b, benchMembers).members, memberOf))
+	body, err := json.Marshal(Convert(newFake(b, benchMembers).members, memberOf))
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -44,7 +44,7 @@ func tooLarge(n int64, row *compiledRoute) error {
 const unprivilegedBodyBytes = 512 << 10
 
 // limitBody limits the body of a request to the size that its route allows. See also unprivilegedBodyBytes.
-func (a *API) limitBody(w http.ResponseWriter, r *request) error {
+func (a *API) limitBody(w http.ResponseWriter, r *Request) error {
 	if r.row.limit < 0 || r.Body == http.NoBody {
 		return nil
 	}
@@ -76,14 +76,14 @@ func closeGently(w http.ResponseWriter) {
 
 // requireSomeWrite returns an error if the token of a request has no write permission at all. If the token is known only in the
 // remote datacenter that the request is for, it is enough that the token exists.
-func (a *API) requireSomeWrite(r *request) error {
+func (a *API) requireSomeWrite(r *Request) error {
 	c, err := a.caller(r)
-	if dc := r.dc(); errors.Is(err, wire.ErrACLNotFound) && !a.isLocal(dc) {
-		req := &wire.ACLTokenReadRequest{TokenID: r.token(), TokenIDType: "secret", Datacenter: dc}
-		r.putToken(req)
+	if dc := r.DC(); errors.Is(err, wire.ErrACLNotFound) && !a.isLocal(dc) {
+		req := &wire.ACLTokenReadRequest{TokenID: r.Token(), TokenIDType: "secret", Datacenter: dc}
+		r.PutToken(req)
 		reply, err := sendRead[wire.ACLTokenReadReply](r.Context(), a, wire.MethodACLTokenRead, req)
 		if err != nil {
-			return rpcError(err)
+			return RPCError(err)
 		}
 		if reply.Token != nil {
 			return nil
@@ -92,14 +92,14 @@ func (a *API) requireSomeWrite(r *request) error {
 	if err != nil {
 		return err
 	}
-	return rpcError(c.RequireSomeWrite())
+	return RPCError(c.RequireSomeWrite())
 }
 
 // limitedBody is a body that enforces the limit of its route, and unprivilegedBodyBytes.
 type limitedBody struct {
 	io.ReadCloser
 	api  *API
-	r    *request
+	r    *Request
 	size int64 // bytes read so far
 	// tokenChecked means that the token needs no further check: it may send more than unprivilegedBodyBytes, or limitBody has already
 	// checked the Content-Length.
@@ -120,7 +120,7 @@ func (b *limitedBody) Read(p []byte) (int, error) {
 	needsWritePermission := b.size > unprivilegedBodyBytes || bothLimitsExceeded
 	if !b.tokenChecked && needsWritePermission {
 		if refusal := b.api.requireSomeWrite(b.r); refusal != nil {
-			return n, statusError{statusOf(refusal), refusal.Error()}
+			return n, statusError{StatusOf(refusal), refusal.Error()}
 		}
 		b.tokenChecked = true
 	}
@@ -137,7 +137,7 @@ const firstBufferSize = 4 << 10
 
 // readBody reads the whole body, within its size limit and its deadline (see withDeadlines). It reserves memory while the body arrives,
 // and then waits for the memory to process it. If a body with the outputs of checks is too large, readBody shortens the outputs.
-func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
+func readBody(w http.ResponseWriter, r *Request) ([]byte, error) {
 	if r.Body == http.NoBody {
 		return nil, nil
 	}
@@ -161,9 +161,9 @@ func readBody(w http.ResponseWriter, r *request) ([]byte, error) {
 		case hasStatus:
 			return nil, err
 		case errors.Is(err, os.ErrDeadlineExceeded):
-			return nil, limit.HTTPStall.Mark(failure(http.StatusBadRequest, "Request body could not be read: it has not arrived in time"))
+			return nil, limit.HTTPStall.Mark(Errorf(http.StatusBadRequest, "Request body could not be read: it has not arrived in time"))
 		case err != nil:
-			return nil, failure(http.StatusBadRequest, "Request body could not be read")
+			return nil, Errorf(http.StatusBadRequest, "Request body could not be read")
 		}
 		if len(b) == cap(b) {
 			size := nextBufferSize(len(b), r.ContentLength)
@@ -253,9 +253,9 @@ func cutOutputs(b []byte) []byte {
 	return append(out, b[copied:]...)
 }
 
-// parseJSON parses one JSON value. It keeps numbers as they were written. b may begin with a byte order
+// ParseJSON parses one JSON value. It keeps numbers as they were written. b may begin with a byte order
 // mark, as in files from Windows.
-func parseJSON(b []byte) (any, error) {
+func ParseJSON(b []byte) (any, error) {
 	if err := parselimit.JSON(b); err != nil {
 		return nil, err
 	}
@@ -274,9 +274,9 @@ func parseJSON(b []byte) (any, error) {
 	return v, nil
 }
 
-// unmarshal stores the JSON value in b in target, which is a pointer (see package decode).
-func unmarshal(b []byte, target any) error {
-	v, err := parseJSON(b)
+// Unmarshal stores the JSON value in b in target, which is a pointer (see package decode).
+func Unmarshal(b []byte, target any) error {
+	v, err := ParseJSON(b)
 	if err != nil {
 		return err
 	}
@@ -285,13 +285,13 @@ func unmarshal(b []byte, target any) error {
 
 // decodeValue reads a body with one JSON value, and stores it like unmarshal. errPrefix begins the error for an invalid
 // body.
-func decodeValue(w http.ResponseWriter, r *request, errPrefix string, target any) error {
+func decodeValue(w http.ResponseWriter, r *Request, errPrefix string, target any) error {
 	b, err := readBody(w, r)
 	if err != nil {
 		return err
 	}
-	if err := unmarshal(b, target); err != nil {
-		return failure(http.StatusBadRequest, "%s: %.200s", errPrefix, err)
+	if err := Unmarshal(b, target); err != nil {
+		return Errorf(http.StatusBadRequest, "%s: %.200s", errPrefix, err)
 	}
 	return nil
 }
@@ -304,42 +304,42 @@ func inConsulWording(err error) error {
 	return err
 }
 
-// decodeFailed returns the error for an invalid body.
-func decodeFailed(err error) error {
-	return failure(http.StatusBadRequest, "Request decode failed: %.200s", inConsulWording(err))
+// DecodeFailed returns the error for an invalid body.
+func DecodeFailed(err error) error {
+	return Errorf(http.StatusBadRequest, "Request decode failed: %.200s", inConsulWording(err))
 }
 
 // readObject reads a body with one JSON object.
-func readObject(w http.ResponseWriter, r *request) (map[string]any, error) {
+func readObject(w http.ResponseWriter, r *Request) (map[string]any, error) {
 	b, err := readBody(w, r)
 	if err != nil {
 		return nil, err
 	}
-	v, err := parseJSON(b)
+	v, err := ParseJSON(b)
 	if err != nil {
-		return nil, decodeFailed(err)
+		return nil, DecodeFailed(err)
 	}
 	m, ok := v.(map[string]any)
 	if !ok {
-		return nil, decodeFailed(errors.New("the body must be a JSON object"))
+		return nil, DecodeFailed(errors.New("the body must be a JSON object"))
 	}
 	return m, nil
 }
 
 // decodeBody reads a body with one JSON object, and stores it in target, which points to a struct.
-func decodeBody(w http.ResponseWriter, r *request, target any) error {
+func decodeBody(w http.ResponseWriter, r *Request, target any) error {
 	m, err := readObject(w, r)
 	if err != nil {
 		return err
 	}
 	if err := decode.Into(m, target); err != nil {
-		return decodeFailed(err)
+		return DecodeFailed(err)
 	}
 	return nil
 }
 
 // decodeOptional is decodeBody for a request that may have no body.
-func decodeOptional(w http.ResponseWriter, r *request, target any) error {
+func decodeOptional(w http.ResponseWriter, r *Request, target any) error {
 	if r.ContentLength == 0 || r.Body == http.NoBody {
 		return nil
 	}

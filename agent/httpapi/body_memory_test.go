@@ -113,7 +113,7 @@ func TestMemoryOfJSON(t *testing.T) {
 	} {
 		b := []byte(text)
 		before := expect.LiveHeap(t)
-		v, err := parseJSON(b)
+		v, err := ParseJSON(b)
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}

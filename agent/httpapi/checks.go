@@ -13,7 +13,7 @@ import (
 
 const checkUpdatePath = "/v1/agent/check/update/"
 
-func (a *API) agentChecks(w http.ResponseWriter, r *request) error {
+func (a *API) agentChecks(w http.ResponseWriter, r *Request) error {
 	matches, err := filterOf[wire.HealthCheck](r)
 	if err != nil {
 		return err
@@ -36,32 +36,32 @@ func (a *API) agentChecks(w http.ResponseWriter, r *request) error {
 			out[id] = c
 		}
 	}
-	markFiltered(w, someHidden, caller, acl.Node, acl.Service)
+	MarkFiltered(w, someHidden, caller, acl.Node, acl.Service)
 	encode := func(b []byte) []byte { return apijson.AppendMap(b, out, `{}`, apijson.AppendCheck) }
 	return a.writeReserved(w, r, a.newAnswer(len(out), encode))
 }
 
-func (a *API) checkRegister(w http.ResponseWriter, r *request) error {
+func (a *API) checkRegister(w http.ResponseWriter, r *Request) error {
 	raw, err := readObject(w, r)
 	if err != nil {
 		return err
 	}
 	def, err := checks.Parse(checkAsDefined(raw, a.cfg.Data.Node))
 	if err != nil {
-		return decodeFailed(err)
+		return DecodeFailed(err)
 	}
 	id := cmp.Or(def.ID, def.Name)
-	r.audit.Object("check", id, "")
+	r.Audit.Object("check", id, "")
 	def.Source = checks.SourceRemote
-	def.Token = r.sentToken()
+	def.Token = r.SentToken()
 	err = a.register(r, func(c registrant) error { return c.authorizeCheck(def) }, func(reg *registry.Registry) error {
 		return reg.RegisterCheck(def)
 	})
 	return a.confirmCheck(w, r, id, err)
 }
 
-func (a *API) checkDeregister(w http.ResponseWriter, r *request) error {
-	id := r.name()
+func (a *API) checkDeregister(w http.ResponseWriter, r *Request) error {
+	id := r.Name()
 	err := a.register(r, func(c registrant) error { return c.requireCheckWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterCheck(id)
 	})
@@ -69,28 +69,28 @@ func (a *API) checkDeregister(w http.ResponseWriter, r *request) error {
 }
 
 // checkTTL returns a handler that sets a TTL check to status.
-func (a *API) checkTTL(status string) handler {
-	return func(w http.ResponseWriter, r *request) error { return a.updateTTL(w, r, status, r.q.get("note")) }
+func (a *API) checkTTL(status string) Func {
+	return func(w http.ResponseWriter, r *Request) error { return a.updateTTL(w, r, status, r.Params.Get("note")) }
 }
 
-func (a *API) checkUpdate(w http.ResponseWriter, r *request) error {
+func (a *API) checkUpdate(w http.ResponseWriter, r *Request) error {
 	var body struct{ Status, Output string }
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
 	if !checks.ValidStatus(body.Status) {
-		return failure(http.StatusBadRequest, "Invalid check status: '%.100s'", body.Status)
+		return Errorf(http.StatusBadRequest, "Invalid check status: '%.100s'", body.Status)
 	}
 	return a.updateTTL(w, r, body.Status, body.Output)
 }
 
-func (a *API) updateTTL(w http.ResponseWriter, r *request, status, output string) error {
+func (a *API) updateTTL(w http.ResponseWriter, r *Request, status, output string) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err
 	}
-	if err := c.requireCheckWrite(r.name()); err != nil {
+	if err := c.requireCheckWrite(r.Name()); err != nil {
 		return err
 	}
-	return a.confirmCheck(w, r, r.name(), c.reg.UpdateTTL(r.name(), status, output))
+	return a.confirmCheck(w, r, r.Name(), c.reg.UpdateTTL(r.Name(), status, output))
 }

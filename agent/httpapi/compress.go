@@ -25,7 +25,7 @@ var gzipWriters = sync.Pool{New: func() any {
 }}
 
 // takesGzip reports whether an answer to the request is to be compressed.
-func (r *request) takesGzip(b []byte) bool {
+func (r *Request) takesGzip(b []byte) bool {
 	return len(b) >= gzipAbove && wantsGzip(r.Header.Get("Accept-Encoding"))
 }
 
@@ -59,8 +59,8 @@ func gzipped(plain []byte) []byte {
 
 // compress returns b, the answer to a request, compressed. The compressor does not keep the answer to a write, because no other request
 // gets the same bytes.
-func (a *API) compress(r *request, b []byte) []byte {
-	if !r.isRead() {
+func (a *API) compress(r *Request, b []byte) []byte {
+	if !r.IsRead() {
 		return gzipped(b)
 	}
 	return a.compressor.compress(b)

@@ -70,7 +70,7 @@ func TestCompressor(t *testing.T) {
 func TestAnswersToWritesAreNotKept(t *testing.T) {
 	for _, method := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
 		var a API
-		answer := a.compress(&request{Request: &http.Request{Method: method}}, []byte("answer"))
+		answer := a.compress(&Request{Request: &http.Request{Method: method}}, []byte("answer"))
 		if got := unzip(t, bytes.NewReader(answer)); string(got) != "answer" {
 			t.Errorf("%s: the answer is %q", method, got)
 		}

@@ -11,17 +11,17 @@ import (
 	"lictor/rpc/wire"
 )
 
-// credential is the token with which a request is authorized. The secret is never logged.
-type credential struct {
-	secret string      // "" means the anonymous token
-	slot   tokens.Slot // which of the agent's own tokens (acl.tokens) this is; "" if the client has sent the token
-	// from is the address of the client. It is set only in report mode, in which ACLs record what they would refuse. The records need
+// Credential is the token with which a request is authorized. The secret is never logged.
+type Credential struct {
+	Secret string      // "" means the anonymous token
+	Slot   tokens.Slot // which of the agent's own tokens (acl.tokens) this is; "" if the client has sent the token
+	// From is the address of the client. It is set only in report mode, in which ACLs record what they would refuse. The records need
 	// the address to tell apart clients without a token.
-	from string
+	From string
 }
 
-// isAgentToken reports whether the agent has supplied its own token, because the client has sent no token.
-func (c credential) isAgentToken() bool { return c.slot != "" }
+// IsAgentToken reports whether the agent has supplied its own token, because the client has sent no token.
+func (c Credential) IsAgentToken() bool { return c.Slot != "" }
 
 const (
 	tokenHeader = "X-Consul-Token"
@@ -30,8 +30,8 @@ const (
 
 // parsed has the parameters and the token of a request. If the query string is invalid, no token is taken from it.
 type parsed struct {
-	q                  params
-	credential         credential
+	q                  Params
+	credential         Credential
 	badQuery, badToken error
 	done               bool // parse has set the other fields
 }
@@ -52,8 +52,8 @@ func (a *API) parse(w *timedWriter, r *http.Request) *parsed {
 //
 // The first source that has a token decides, even if that token is wrong. Two different tokens in one source are an error, because
 // a proxy on the way may have checked the other token.
-func (a *API) credentialOf(r *http.Request, q params) (credential, error) {
-	secret, err := onlyToken("?token", q.all(tokenParam))
+func (a *API) credentialOf(r *http.Request, q Params) (Credential, error) {
+	secret, err := onlyToken("?token", q.All(tokenParam))
 	if secret != "" && a.logLimit.Allow("token in a URL", r.RemoteAddr) {
 		a.log.Warn("a request has its token in the URL, where proxies and browsers may store it: send it in the X-Consul-Token header",
 			"from", r.RemoteAddr, "path", a.loggedPath(r.URL))
@@ -62,7 +62,7 @@ func (a *API) credentialOf(r *http.Request, q params) (credential, error) {
 		secret, err = headerToken(r.Header)
 	}
 	if secret != "" || err != nil {
-		return credential{secret: secret}, err
+		return Credential{Secret: secret}, err
 	}
 	return a.agentCredential(), nil
 }
@@ -76,12 +76,12 @@ func headerToken(h http.Header) (string, error) {
 }
 
 // agentCredential returns this agent's token for requests without one.
-func (a *API) agentCredential() credential {
+func (a *API) agentCredential() Credential {
 	secret, slot := a.cfg.Backend.TokenFor(tokens.Default)
 	if secret == "" {
-		return credential{}
+		return Credential{}
 	}
-	return credential{secret: secret, slot: slot}
+	return Credential{Secret: secret, Slot: slot}
 }
 
 // onlyToken returns the token in a list, or "" if there is none. It returns an error if there
@@ -91,7 +91,7 @@ func onlyToken(source string, list []string) (found string, err error) {
 		switch {
 		case t == "" || t == found:
 		case found != "":
-			return "", failure(http.StatusBadRequest, "The request contains two different tokens in %s", source)
+			return "", Errorf(http.StatusBadRequest, "The request contains two different tokens in %s", source)
 		default:
 			found = t
 		}
@@ -111,35 +111,35 @@ func bearers(headers []string) []string {
 	return found
 }
 
-// token returns the token with which the request is authorized, or "" for the anonymous token.
-func (r *request) token() string { return r.credential.secret }
+// Token returns the token with which the request is authorized, or "" for the anonymous token.
+func (r *Request) Token() string { return r.Credential.Secret }
 
-// withToken returns the token in a wire.WriteRequest, which requests to the servers embed.
-func (r *request) withToken() wire.WriteRequest {
-	return wire.WriteRequest{Token: r.token(), From: r.from}
+// WithToken returns the token in a wire.WriteRequest, which requests to the servers embed.
+func (r *Request) WithToken() wire.WriteRequest {
+	return wire.WriteRequest{Token: r.Token(), From: r.From}
 }
 
-// putToken adds the token to a request for the servers.
-func (r *request) putToken(req wire.WithToken) {
-	req.SetToken(r.token())
-	*req.Caller() = r.from
+// PutToken adds the token to a request for the servers.
+func (r *Request) PutToken(req wire.WithToken) {
+	req.SetToken(r.Token())
+	*req.Caller() = r.From
 }
 
-// sentToken returns the token that the client has sent, or "" if there is none. A registered service or check stores this
+// SentToken returns the token that the client has sent, or "" if there is none. A registered service or check stores this
 // token, and never the agent's default token, which may change.
-func (r *request) sentToken() string {
-	if r.isAgentToken() {
+func (r *Request) SentToken() string {
+	if r.IsAgentToken() {
 		return ""
 	}
-	return r.secret
+	return r.Secret
 }
 
 // errLacksPermission is in the text of a refusal that depends on the rights of the token.
 const errLacksPermission wire.Error = "lacks permission"
 
-// refusesAgent reports whether the servers have refused a call because of this agent's certificate, and not because of the
+// RefusesAgent reports whether the servers have refused a call because of this agent's certificate, and not because of the
 // caller's token.
-func refusesAgent(err error) bool {
+func RefusesAgent(err error) bool {
 	return errors.Is(err, wire.ErrPermissionDenied) && !errors.Is(err, errLacksPermission)
 }
 
@@ -148,7 +148,7 @@ func refusesAgent(err error) bool {
 //
 // It also removes the suffix "decided by agent" if it names this agent. The client knows which agent it has asked, and some
 // clients compare the whole text.
-func (a *API) explainRefusal(r *request, err error) error {
+func (a *API) explainRefusal(r *Request, err error) error {
 	status, hasStatus := errors.AsType[statusError](err)
 	if !hasStatus {
 		return err
@@ -158,9 +158,9 @@ func (a *API) explainRefusal(r *request, err error) error {
 		return err
 	}
 	status.text = strings.TrimSuffix(status.text, acl.DecidedBy(a.cfg.Data.Node))
-	if !r.isAgentToken() {
+	if !r.IsAgentToken() {
 		return status
 	}
-	status.text += fmt.Sprintf(" (the request has no token, so this is the one from acl.tokens.%s of agent %s)", r.slot, a.cfg.Data.Node)
+	status.text += fmt.Sprintf(" (the request has no token, so this is the one from acl.tokens.%s of agent %s)", r.Slot, a.cfg.Data.Node)
 	return status
 }

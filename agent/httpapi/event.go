@@ -12,8 +12,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (a *API) eventFire(w http.ResponseWriter, r *request) error {
-	n := r.name()
+func (a *API) eventFire(w http.ResponseWriter, r *Request) error {
+	n := r.Name()
 	if err := a.require(r, acl.Event, n, acl.Write); err != nil {
 		return err
 	}
@@ -21,19 +21,19 @@ func (a *API) eventFire(w http.ResponseWriter, r *request) error {
 	if err != nil {
 		return err
 	}
-	ev := &wire.UserEvent{Name: n, NodeFilter: r.q.get("node"), ServiceFilter: r.q.get("service"), TagFilter: r.q.get("tag")}
+	ev := &wire.UserEvent{Name: n, NodeFilter: r.Params.Get("node"), ServiceFilter: r.Params.Get("service"), TagFilter: r.Params.Get("tag")}
 	if len(payload) > 0 {
 		ev.Payload = payload
 	}
-	if err := a.cfg.Backend.FireEvent(r.Context(), r.dc(), r.token(), ev); err != nil {
-		return rpcError(err)
+	if err := a.cfg.Backend.FireEvent(r.Context(), r.DC(), r.Token(), ev); err != nil {
+		return RPCError(err)
 	}
 	return a.writeJSON(w, r, ev)
 }
 
 // eventList answers with the recent user events. With ?index, it waits while the list has that index. The index is a hash and does not
 // grow (see eventIndex), so any other value counts as a change.
-func (a *API) eventList(w http.ResponseWriter, r *request) error {
+func (a *API) eventList(w http.ResponseWriter, r *Request) error {
 	index, wait, err := a.blockingParams(r)
 	if err != nil {
 		return err
@@ -45,7 +45,7 @@ func (a *API) eventList(w http.ResponseWriter, r *request) error {
 		if err != nil {
 			return err
 		}
-		list, someHidden := filterEvents(a.cfg.Backend.Events(), r.q.get("name"), c)
+		list, someHidden := filterEvents(a.cfg.Backend.Events(), r.Params.Get("name"), c)
 		current := eventIndex(list)
 		if index > 0 && current == index {
 			select {
@@ -56,7 +56,7 @@ func (a *API) eventList(w http.ResponseWriter, r *request) error {
 			}
 		}
 		// With ?name, the header about filtered results would tell the caller that a hidden event of that name exists.
-		markFiltered(w, someHidden && !r.q.has("name"), c, acl.Event)
+		MarkFiltered(w, someHidden && !r.Params.Has("name"), c, acl.Event)
 		w.Header().Set("X-Consul-Index", strconv.FormatUint(current, 10))
 		return a.writeJSON(w, r, list)
 	}

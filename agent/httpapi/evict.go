@@ -32,22 +32,22 @@ type Eviction struct {
 }
 
 // evict shuts the machine in the path out of the cluster. With "Force" in the body, it does not wait for agents that do not answer.
-func (a *API) evict(w http.ResponseWriter, r *request) error {
+func (a *API) evict(w http.ResponseWriter, r *Request) error {
 	var body struct{ Force bool }
 	if err := decodeOptional(w, r, &body); err != nil {
 		return err
 	}
-	req := &wire.EvictRequest{Datacenter: r.dc(), Node: r.name(), Force: body.Force, WriteRequest: r.withToken()}
+	req := &wire.EvictRequest{Datacenter: r.DC(), Node: r.Name(), Force: body.Force, WriteRequest: r.WithToken()}
 	var reply wire.EvictReply
 	if err := a.callServers(r, wire.MethodSecureEvict, req, &reply); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, Eviction{
-		Known: reply.Known, Server: reply.Server, ByHand: reply.ByHand, NeedOldCA: orEmpty(reply.OldCAs), Rejoin: orEmpty(reply.Rejoin),
+		Known: reply.Known, Server: reply.Server, ByHand: reply.ByHand, NeedOldCA: OrEmpty(reply.OldCAs), Rejoin: OrEmpty(reply.Rejoin),
 		GossipKey: newKeyRotation(reply.Keys), Removed: reply.Removed, Tokens: reply.Tokens, TokensLeft: reply.TokensLeft,
 		KnowsAll: reply.KnowsAll, Datacenter: a.cfg.Data.Datacenter,
-		OtherNames: orEmpty(reply.OtherNames), JoinTokens: orEmpty(reply.JoinTokens), ComeBack: orEmpty(reply.ComeBack),
-		Admitted: orEmpty(reply.Admitted), WaysIn: orEmpty(reply.WaysIn),
-		OldTokenCount: reply.OldTokenCount, OldTokens: orEmpty(reply.OldTokens), ServiceTokens: orEmpty(reply.ServiceTokens),
+		OtherNames: OrEmpty(reply.OtherNames), JoinTokens: OrEmpty(reply.JoinTokens), ComeBack: OrEmpty(reply.ComeBack),
+		Admitted: OrEmpty(reply.Admitted), WaysIn: OrEmpty(reply.WaysIn),
+		OldTokenCount: reply.OldTokenCount, OldTokens: OrEmpty(reply.OldTokens), ServiceTokens: OrEmpty(reply.ServiceTokens),
 	})
 }

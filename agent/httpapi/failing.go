@@ -23,30 +23,30 @@ import (
 
 // healthFailing answers with everything that is not healthy. A problem of the servers may prevent the read of the catalog, or the read
 // from the leader (reply.Unanswered). The answer is then an error, as for any other read. With ?explain, it is the list of problems.
-func (a *API) healthFailing(w http.ResponseWriter, r *request) error {
-	if r.q.flag("local") {
+func (a *API) healthFailing(w http.ResponseWriter, r *Request) error {
+	if r.Params.Flag("local") {
 		return a.writeJSON(w, r, a.knownProblems(r))
 	}
-	req := wire.DCSpecificRequest{Datacenter: r.dc()}
-	if err := a.parseReadOptions(r, discoveryRead, &req.QueryOptions); err != nil {
+	req := wire.DCSpecificRequest{Datacenter: r.DC()}
+	if err := a.parseReadOptions(r, DiscoveryRead, &req.QueryOptions); err != nil {
 		return err
 	}
 	reply, err := a.failingWithProblems(r, req)
-	if err == nil && reply.Unanswered && !r.q.flag("explain") {
-		err = a.unansweredError(r.dc(), reply.Problems[0])
+	if err == nil && reply.Unanswered && !r.Params.Flag("explain") {
+		err = a.unansweredError(r.DC(), reply.Problems[0])
 	}
 	if err != nil {
-		setUnknownMeta(w.Header())
+		SetUnknownMeta(w.Header())
 		return err
 	}
-	setMeta(w.Header(), discoveryRead, reply.Meta())
+	SetMeta(w.Header(), DiscoveryRead, reply.Meta())
 	return a.writeJSON(w, r, reply.Failing)
 }
 
 // knownProblems returns the answer for ?local, which costs the servers nothing.
-func (a *API) knownProblems(r *request) wire.Failing {
+func (a *API) knownProblems(r *Request) wire.Failing {
 	answer := catalogNotRead().Failing
-	if a.cfg.KnownProblems != nil && a.isLocal(r.dc()) {
+	if a.cfg.KnownProblems != nil && a.isLocal(r.DC()) {
 		report := a.addVisible(r.Context(), r, &wire.ServerProblems{}, a.cfg.KnownProblems())
 		answer.Problems, answer.Notices = report.Problems, report.Notices
 	}
@@ -58,7 +58,7 @@ func (a *API) knownProblems(r *request) wire.Failing {
 // Problems have no index, so a blocking query cannot wait for their end. The client polls instead:
 //   - An answer with problems has the lowest index, 1. The client's next blocking query therefore does not wait for the catalog.
 //   - If there are still problems, that query sleeps for problemsInterval before it is answered.
-func (a *API) failingWithProblems(r *request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
+func (a *API) failingWithProblems(r *Request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
 	report, err := a.askProblems(r.Context(), r)
 	if err == nil && needsPolling(report) && req.MinQueryIndex > 0 { // pause in place of the blocking query
 		req.MinQueryIndex = 0
@@ -72,7 +72,7 @@ func (a *API) failingWithProblems(r *request, req wire.DCSpecificRequest) (*wire
 	if err == nil && reply == nil { // writes fail, or a new problem has ended the read
 		reply, err = a.readDespiteProblems(r.Context(), req, report.Problems)
 	}
-	if wire.RefusedByLoad(err) && r.q.flag("explain") {
+	if wire.RefusedByLoad(err) && r.Params.Flag("explain") {
 		report = a.addVisible(r.Context(), r, cmp.Or(report, &wire.ServerProblems{}), a.ownProblems(r))
 		if slices.ContainsFunc(report.Problems, func(p wire.Problem) bool { return p.Kind == wire.ProblemLimit }) {
 			reply, err = catalogNotRead(), nil
@@ -110,7 +110,7 @@ func catalogNotRead() *wire.IndexedFailing {
 // the leader hangs. Meanwhile readUntilProblems polls for problems. Usually it returns the reply and knownProblems. If there are then
 // other problems, or writes fail, or the servers stop answering, it gives up the read. It returns a nil reply, the latest problems and
 // no error.
-func (a *API) readUntilProblems(r *request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
+func (a *API) readUntilProblems(r *Request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
 	*wire.IndexedFailing, *wire.ServerProblems, error) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()

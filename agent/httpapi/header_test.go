@@ -47,7 +47,7 @@ func TestHeadersOfConsulEnterprise(t *testing.T) {
 
 func TestTooLargeForTheServersIs413(t *testing.T) {
 	var status statusError
-	if err := rpcError(rpc.RemoteError("Invalid prepared query: too large for the servers: it has 9 bytes")); !errors.As(err, &status) || status.code != http.StatusRequestEntityTooLarge {
+	if err := RPCError(rpc.RemoteError("Invalid prepared query: too large for the servers: it has 9 bytes")); !errors.As(err, &status) || status.code != http.StatusRequestEntityTooLarge {
 		t.Errorf("%#v", err)
 	}
 }

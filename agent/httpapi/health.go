@@ -17,34 +17,34 @@ func encodeChecks(a *API, reply *wire.IndexedHealthChecks) (*reads.Answer, error
 	return listAnswer(a, reply, reply.HealthChecks, apijson.AppendCheck), nil
 }
 
-func (a *API) healthNode(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, discoveryRead, wire.MethodHealthNodeChecks, r.nodeRequest(), encodeChecks)
+func (a *API) healthNode(w http.ResponseWriter, r *Request) error {
+	return answerRead(a, w, r, DiscoveryRead, wire.MethodHealthNodeChecks, r.nodeRequest(), encodeChecks)
 }
 
-func (a *API) healthChecks(w http.ResponseWriter, r *request) error {
+func (a *API) healthChecks(w http.ResponseWriter, r *Request) error {
 	req := a.serviceRequest(r)
 	req.TagFilter, req.ServiceTags = false, nil // this route has no ?tag, and servers of Consul refuse a request with tags
-	return answerRead(a, w, r, discoveryRead, wire.MethodHealthServiceChecks, req, encodeChecks)
+	return answerRead(a, w, r, DiscoveryRead, wire.MethodHealthServiceChecks, req, encodeChecks)
 }
 
-func (a *API) healthState(w http.ResponseWriter, r *request) error {
-	req := &wire.ChecksInStateRequest{Datacenter: r.dc(), State: r.name(), NodeMetaFilters: r.q.pairs("node-meta"), Source: a.near(r)}
-	return answerRead(a, w, r, discoveryRead, wire.MethodHealthChecksInState, req, encodeChecks)
+func (a *API) healthState(w http.ResponseWriter, r *Request) error {
+	req := &wire.ChecksInStateRequest{Datacenter: r.DC(), State: r.Name(), NodeMetaFilters: r.Params.Pairs("node-meta"), Source: a.near(r)}
+	return answerRead(a, w, r, DiscoveryRead, wire.MethodHealthChecksInState, req, encodeChecks)
 }
 
 // healthService answers with the instances of a service. If possible, a blocking query or a cached read is answered from this agent's
 // view, a local copy of the service's instances (read_view.go). Such a request may be parked: the handler returns, the listener keeps
 // the connection, and the request comes here a second time when its wait ends. All other requests go to the servers, or to the cache.
-func (a *API) healthService(w http.ResponseWriter, r *request) error {
+func (a *API) healthService(w http.ResponseWriter, r *Request) error {
 	req := a.serviceRequest(r)
-	onlyPassing, err := r.q.boolean("passing")
+	onlyPassing, err := r.Params.Bool("passing")
 	if err != nil {
 		return err
 	}
-	if err := a.parseReadOptions(r, cacheableRead, req.Options()); err != nil {
+	if err := a.parseReadOptions(r, CacheableRead, req.Options()); err != nil {
 		return err
 	}
-	if r.resumed.AnswerNow { // while the request was parked, its rights have changed or the servers were restored
+	if r.Resumed.AnswerNow { // while the request was parked, its rights have changed or the servers were restored
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
 	name := wire.MethodHealthServiceNodes + " " + strconv.FormatBool(onlyPassing) // part of the cache key, because req does not have ?passing
@@ -53,11 +53,11 @@ func (a *API) healthService(w http.ResponseWriter, r *request) error {
 		if answered, err := a.answerFromView(w, r, read, req, onlyPassing); answered || err != nil {
 			return err
 		}
-	} else if r.resumed.WasParked() {
+	} else if r.Resumed.WasParked() {
 		// The view could answer this request before it was parked, so its token has lost rights since. Answer at once.
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
-	return a.serveRead(w, r, cacheableRead, read)
+	return a.serveRead(w, r, CacheableRead, read)
 }
 
 // missingMethodTTL is how long the API avoids an RPC method after a server did not know it.

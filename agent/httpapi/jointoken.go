@@ -41,7 +41,7 @@ const (
 )
 
 // joinTokenCreate makes a join token. Only this answer contains the token's secret, which cannot be read again later.
-func (a *API) joinTokenCreate(w http.ResponseWriter, r *request) error {
+func (a *API) joinTokenCreate(w http.ResponseWriter, r *Request) error {
 	var body struct {
 		Server bool
 		Node   string
@@ -52,10 +52,10 @@ func (a *API) joinTokenCreate(w http.ResponseWriter, r *request) error {
 		return err
 	}
 	if body.Uses < 0 {
-		return failure(http.StatusBadRequest, "Uses must not be negative")
+		return Errorf(http.StatusBadRequest, "Uses must not be negative")
 	}
 	req := &wire.CreateJoinTokenRequest{
-		Datacenter: r.dc(), Server: body.Server, Node: body.Node, TTL: body.TTL, Uses: body.Uses, WriteRequest: r.withToken(),
+		Datacenter: r.DC(), Server: body.Server, Node: body.Node, TTL: body.TTL, Uses: body.Uses, WriteRequest: r.WithToken(),
 	}
 	var reply wire.CreateJoinTokenReply
 	if err := a.callServers(r, wire.MethodAuthorityCreateToken, req, &reply); err != nil {
@@ -65,30 +65,30 @@ func (a *API) joinTokenCreate(w http.ResponseWriter, r *request) error {
 }
 
 // joinTokens lists the join tokens.
-func (a *API) joinTokens(w http.ResponseWriter, r *request) error {
-	req := &wire.DCSpecificRequest{Datacenter: r.dc()}
-	reply, err := readFromServers[wire.IndexedJoinTokens](a, w, r, plainRead, wire.MethodAuthorityListTokens, req)
+func (a *API) joinTokens(w http.ResponseWriter, r *Request) error {
+	req := &wire.DCSpecificRequest{Datacenter: r.DC()}
+	reply, err := readFromServers[wire.IndexedJoinTokens](a, w, r, PlainRead, wire.MethodAuthorityListTokens, req)
 	if err != nil {
 		return err
 	}
 	now := time.Now()
-	return a.writeJSON(w, r, convert(reply.Tokens, func(t *wire.JoinToken) JoinToken {
+	return a.writeJSON(w, r, Convert(reply.Tokens, func(t *wire.JoinToken) JoinToken {
 		return JoinToken{
 			ID: t.ID, State: tokenState(t, now), Server: t.Server, Node: t.Node, Uses: t.Uses, Created: t.Created, Expires: t.Expires,
-			UsedBy: convert(t.UsedBy, func(use wire.JoinTokenUse) JoinTokenUse { return JoinTokenUse{use.Node, use.Addr, use.Time} }),
+			UsedBy: Convert(t.UsedBy, func(use wire.JoinTokenUse) JoinTokenUse { return JoinTokenUse{use.Node, use.Addr, use.Time} }),
 		}
 	}))
 }
 
 // joinTokenRevoke revokes the join token in the path.
-func (a *API) joinTokenRevoke(w http.ResponseWriter, r *request) error {
-	id := r.name()
-	req := &wire.RevokeJoinTokenRequest{Datacenter: r.dc(), ID: id, WriteRequest: r.withToken()}
+func (a *API) joinTokenRevoke(w http.ResponseWriter, r *Request) error {
+	id := r.Name()
+	req := &wire.RevokeJoinTokenRequest{Datacenter: r.DC(), ID: id, WriteRequest: r.WithToken()}
 	err := a.callServers(r, wire.MethodAuthorityRevokeToken, req, nil)
 	if errors.Is(err, wire.ErrNoJoinToken) {
-		return failure(http.StatusNotFound, "There is no join token %.64q", id)
+		return Errorf(http.StatusNotFound, "There is no join token %.64q", id)
 	}
-	return writeEmpty(w, err)
+	return WriteEmpty(w, err)
 }
 
 // tokenState returns the value for JoinToken.State.

@@ -17,22 +17,22 @@ import (
 // maxRelayFactor is the maximum of ?relay-factor.
 const maxRelayFactor = 5
 
-var errLocalOnly = failure(http.StatusBadRequest, "Invalid use of local-only: local-only can only be set for list requests")
+var errLocalOnly = Errorf(http.StatusBadRequest, "Invalid use of local-only: local-only can only be set for list requests")
 
 // operatorKeyring lists (GET), installs (POST), uses (PUT) or removes (DELETE) gossip keys.
-func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
+func (a *API) operatorKeyring(w http.ResponseWriter, r *Request) error {
 	req := &wire.KeyringRequest{Operation: map[string]string{
 		http.MethodGet: wire.KeyringList, http.MethodPost: wire.KeyringInstall,
 		http.MethodPut: wire.KeyringUse, http.MethodDelete: wire.KeyringRemove,
 	}[r.Method]}
-	r.putToken(req)
-	if v := r.q.get("relay-factor"); v != "" {
+	r.PutToken(req)
+	if v := r.Params.Get("relay-factor"); v != "" {
 		n, err := strconv.ParseInt(v, 10, 64)
 		if err != nil {
-			return failure(http.StatusBadRequest, "Error parsing relay factor: %.100s", err)
+			return Errorf(http.StatusBadRequest, "Error parsing relay factor: %.100s", err)
 		}
 		if n < 0 || n > maxRelayFactor {
-			return failure(http.StatusBadRequest, "Invalid relay-factor: Relay factor must be in range: [0, %d]", maxRelayFactor)
+			return Errorf(http.StatusBadRequest, "Invalid relay-factor: Relay factor must be in range: [0, %d]", maxRelayFactor)
 		}
 		req.RelayFactor = uint8(n)
 	}
@@ -58,21 +58,21 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *request) error {
 		}
 		req.Key = body.Key
 		if req.Key == "" {
-			return failure(http.StatusBadRequest, "Missing key")
+			return Errorf(http.StatusBadRequest, "Missing key")
 		}
-		r.audit.Object("gossip-key", gossip.EncodedFingerprint(req.Key), req.Operation)
+		r.Audit.Object("gossip-key", gossip.EncodedFingerprint(req.Key), req.Operation)
 	}
 	reply, err := a.cfg.Backend.Keyring(r.Context(), req)
 	if err != nil {
-		return rpcError(err)
+		return RPCError(err)
 	}
 	if err := KeyringErrors(reply.Responses, func(line string) string { return line }); err != nil {
 		return fmt.Errorf("%w\n\n", err)
 	}
 	if r.Method != http.MethodGet {
-		return writeEmpty(w, nil)
+		return WriteEmpty(w, nil)
 	}
-	return a.writeJSON(w, r, convert(reply.Responses, func(p *wire.KeyringResponse) keyringPool {
+	return a.writeJSON(w, r, Convert(reply.Responses, func(p *wire.KeyringResponse) keyringPool {
 		return keyringPool{Away: p.Away, KeyringResponse: api.KeyringResponse{
 			WAN: p.WAN, Datacenter: p.Datacenter, Segment: p.Segment, Messages: p.Messages,
 			Keys: p.Keys, PrimaryKeys: p.PrimaryKeys, NumNodes: p.NumNodes,
@@ -126,15 +126,15 @@ type KeyRotation struct {
 
 func newKeyRotation(r *wire.RotateKeysReply) *KeyRotation {
 	return &KeyRotation{
-		Key: r.Key, Agents: r.Agents, Done: r.Phase == wire.KeysSettled, Waiting: orEmpty(r.Waiting), Left: orEmpty(r.Left), Away: r.Away,
+		Key: r.Key, Agents: r.Agents, Done: r.Phase == wire.KeysSettled, Waiting: OrEmpty(r.Waiting), Left: OrEmpty(r.Left), Away: r.Away,
 	}
 }
 
 // keyringRotate gives all datacenters a new gossip key, and removes the old ones.
-func (a *API) keyringRotate(w http.ResponseWriter, r *request) error {
-	reply, err := a.cfg.Backend.RotateKeys(r.Context(), r.token())
+func (a *API) keyringRotate(w http.ResponseWriter, r *Request) error {
+	reply, err := a.cfg.Backend.RotateKeys(r.Context(), r.Token())
 	if err != nil {
-		return rpcError(err)
+		return RPCError(err)
 	}
 	return a.writeJSON(w, r, newKeyRotation(reply))
 }

@@ -16,16 +16,16 @@ import (
 
 const kvPath = "/v1/kv/"
 
-var errNoKey = failure(http.StatusBadRequest, "Missing key name")
+var errNoKey = Errorf(http.StatusBadRequest, "Missing key name")
 
 // errEmptyNotFound is the answer if nothing was found: a status without a text.
-var errEmptyNotFound = failure(http.StatusNotFound, "")
+var errEmptyNotFound = Errorf(http.StatusNotFound, "")
 
-func (a *API) kv(w http.ResponseWriter, r *request) error {
-	key := r.name()
+func (a *API) kv(w http.ResponseWriter, r *Request) error {
+	key := r.Name()
 	switch r.Method {
 	case http.MethodGet:
-		if r.q.flag("keys") {
+		if r.Params.Flag("keys") {
 			return a.kvKeys(w, r, key)
 		}
 		return a.kvGet(w, r, key)
@@ -35,25 +35,25 @@ func (a *API) kv(w http.ResponseWriter, r *request) error {
 	return a.kvDelete(w, r, key)
 }
 
-func (a *API) kvGet(w http.ResponseWriter, r *request, key string) error {
-	method, recurse := wire.MethodKVSGet, r.q.flag("recurse")
+func (a *API) kvGet(w http.ResponseWriter, r *Request, key string) error {
+	method, recurse := wire.MethodKVSGet, r.Params.Flag("recurse")
 	if recurse {
 		method = wire.MethodKVSList
 	} else if key == "" {
 		return errNoKey
 	}
-	req := &wire.KeyRequest{Datacenter: r.dc(), Key: key}
-	if !r.q.flag("raw") || recurse { // answer with JSON; ?raw applies only to a single key
-		return answerRead(a, w, r, plainRead, method, req, encodeEntries)
+	req := &wire.KeyRequest{Datacenter: r.DC(), Key: key}
+	if !r.Params.Flag("raw") || recurse { // answer with JSON; ?raw applies only to a single key
+		return answerRead(a, w, r, PlainRead, method, req, encodeEntries)
 	}
-	reply, err := readFromServers[wire.IndexedDirEntries](a, w, r, plainRead, method, req)
+	reply, err := readFromServers[wire.IndexedDirEntries](a, w, r, PlainRead, method, req)
 	if err != nil {
 		return err
 	}
 	if len(reply.Entries) == 0 {
 		return errEmptyNotFound
 	}
-	if err := r.reserveForAnswer(len(reply.Entries[0].Value)); err != nil {
+	if err := r.ReserveForAnswer(len(reply.Entries[0].Value)); err != nil {
 		return err
 	}
 	writeRaw(w, reply.Entries[0].Value)
@@ -79,14 +79,14 @@ func writeRaw(w http.ResponseWriter, value []byte) {
 	w.Write(value)
 }
 
-func (a *API) kvKeys(w http.ResponseWriter, r *request, prefix string) error {
-	separator := cmp.Or(r.q.get("separator"), r.q.get("seperator")) // older clients use the second spelling
-	req := &wire.KeyListRequest{Datacenter: r.dc(), Prefix: prefix, Seperator: separator}
-	if err := a.parseReadOptions(r, plainRead, req.Options()); err != nil {
+func (a *API) kvKeys(w http.ResponseWriter, r *Request, prefix string) error {
+	separator := cmp.Or(r.Params.Get("separator"), r.Params.Get("seperator")) // older clients use the second spelling
+	req := &wire.KeyListRequest{Datacenter: r.DC(), Prefix: prefix, Seperator: separator}
+	if err := a.parseReadOptions(r, PlainRead, req.Options()); err != nil {
 		return err
 	}
 	name, appendKey := wire.MethodKVSListKeys, apijson.AppendString
-	if r.q.flag("escaped") {
+	if r.Params.Flag("escaped") {
 		name, appendKey = name+" escaped", appendEscapedKey
 	}
 	fetch := fetcher(a, wire.MethodKVSListKeys, func(a *API, reply *wire.IndexedKeyList) (*reads.Answer, error) {
@@ -95,7 +95,7 @@ func (a *API) kvKeys(w http.ResponseWriter, r *request, prefix string) error {
 		}
 		return listAnswer(a, reply, reply.Keys, appendKey), nil
 	})
-	return a.serveRead(w, r, plainRead, reads.Read{Name: name, Req: req, Fetch: fetch})
+	return a.serveRead(w, r, PlainRead, reads.Read{Name: name, Req: req, Fetch: fetch})
 }
 
 // appendEscapedKey appends a JSON string from which percent-decoding yields the exact key. JSON cannot carry bytes that are not UTF-8.
@@ -107,22 +107,22 @@ func appendEscapedKey(b []byte, key string) []byte {
 }
 
 // checkExclusive returns an error if the request has more than one of the given parameters.
-func checkExclusive(q params, names ...string) error {
+func checkExclusive(q Params, names ...string) error {
 	var given []string
 	for _, name := range names {
-		if q.has(name) {
-			given = append(given, url.QueryEscape(name)+"="+url.QueryEscape(q.get(name)))
+		if q.Has(name) {
+			given = append(given, url.QueryEscape(name)+"="+url.QueryEscape(q.Get(name)))
 		}
 	}
 	if len(given) > 1 {
-		return failure(http.StatusBadRequest, "Conflicting flags: %.400s\n", strings.Join(given, "&"))
+		return Errorf(http.StatusBadRequest, "Conflicting flags: %.400s\n", strings.Join(given, "&"))
 	}
 	return nil
 }
 
-// number returns the value of a numeric parameter and whether it was given. The error has
+// Number returns the value of a numeric parameter and whether it was given. The error has
 // no status, so that the answer is a 500, as clients expect.
-func (p params) number(name string) (n uint64, given bool, err error) {
+func (p Params) Number(name string) (n uint64, given bool, err error) {
 	v, given := p.lookup(name)
 	if !given {
 		return 0, false, nil
@@ -143,7 +143,7 @@ func (a *API) checkKey(key string) error {
 	case key == "":
 		return errNoKey
 	case !a.cfg.DisablePathFilter && !wire.PlainName(key):
-		return failure(http.StatusBadRequest,
+		return Errorf(http.StatusBadRequest,
 			"Invalid key name %.200q: it must not contain control characters (disable_http_unprintable_char_filter)", key)
 	case !a.cfg.Data.CheckKeys:
 		return nil
@@ -154,36 +154,36 @@ func (a *API) checkKey(key string) error {
 	}
 	hasDotDot := func(path string) bool { return slices.Contains(strings.Split(path, "/"), "..") }
 	if strings.TrimSpace(key) != key || hasDotDot(key) || hasDotDot(path) {
-		return failure(http.StatusBadRequest,
+		return Errorf(http.StatusBadRequest,
 			"Invalid key name %.200q: it must not contain \"..\" between slashes, or begin or end with a space (disable_kv_key_validation)", key)
 	}
 	return nil
 }
 
-func (a *API) kvPut(w http.ResponseWriter, r *request, key string) error {
-	onlyReleases := key != "" && r.q.has("release") // releasing a lock creates no key
+func (a *API) kvPut(w http.ResponseWriter, r *Request, key string) error {
+	onlyReleases := key != "" && r.Params.Has("release") // releasing a lock creates no key
 	if err := a.checkKey(key); err != nil && !onlyReleases {
 		return err
 	}
-	if err := checkExclusive(r.q, "acquire", "cas", "release"); err != nil {
+	if err := checkExclusive(r.Params, "acquire", "cas", "release"); err != nil {
 		return err
 	}
-	req := &wire.KVSRequest{Datacenter: r.dc(), Op: wire.KVSet, DirEnt: wire.DirEntry{Key: key}, WriteRequest: r.withToken()}
+	req := &wire.KVSRequest{Datacenter: r.DC(), Op: wire.KVSet, DirEnt: wire.DirEntry{Key: key}, WriteRequest: r.WithToken()}
 	var err error
-	req.DirEnt.Flags, _, err = r.q.number("flags")
+	req.DirEnt.Flags, _, err = r.Params.Number("flags")
 	if err != nil {
 		return err
 	}
-	if index, ok, err := r.q.number("cas"); err != nil {
+	if index, ok, err := r.Params.Number("cas"); err != nil {
 		return err
 	} else if ok {
 		req.Op, req.DirEnt.ModifyIndex = wire.KVCAS, index
 	}
-	if r.q.has("acquire") {
-		req.Op, req.DirEnt.Session = wire.KVLock, r.q.get("acquire")
+	if r.Params.Has("acquire") {
+		req.Op, req.DirEnt.Session = wire.KVLock, r.Params.Get("acquire")
 	}
-	if r.q.has("release") {
-		req.Op, req.DirEnt.Session = wire.KVUnlock, r.q.get("release")
+	if r.Params.Has("release") {
+		req.Op, req.DirEnt.Session = wire.KVUnlock, r.Params.Get("release")
 	}
 	req.DirEnt.Value, err = readBody(w, r)
 	if err != nil {
@@ -192,12 +192,12 @@ func (a *API) kvPut(w http.ResponseWriter, r *request, key string) error {
 	return a.kvApply(w, r, req)
 }
 
-func (a *API) kvDelete(w http.ResponseWriter, r *request, key string) error {
-	req := &wire.KVSRequest{Datacenter: r.dc(), Op: wire.KVDelete, DirEnt: wire.DirEntry{Key: key}, WriteRequest: r.withToken()}
-	index, cas, err := r.q.number("cas")
+func (a *API) kvDelete(w http.ResponseWriter, r *Request, key string) error {
+	req := &wire.KVSRequest{Datacenter: r.DC(), Op: wire.KVDelete, DirEnt: wire.DirEntry{Key: key}, WriteRequest: r.WithToken()}
+	index, cas, err := r.Params.Number("cas")
 	switch {
-	case r.q.flag("recurse"):
-		if err := checkExclusive(r.q, "cas", "recurse"); err != nil {
+	case r.Params.Flag("recurse"):
+		if err := checkExclusive(r.Params, "cas", "recurse"); err != nil {
 			return err
 		}
 		req.Op = wire.KVDeleteTree
@@ -213,7 +213,7 @@ func (a *API) kvDelete(w http.ResponseWriter, r *request, key string) error {
 
 // kvApply sends a write to the servers. For a conditional write, the answer says whether it was applied. For any other write, the
 // answer is true.
-func (a *API) kvApply(w http.ResponseWriter, r *request, req *wire.KVSRequest) error {
+func (a *API) kvApply(w http.ResponseWriter, r *Request, req *wire.KVSRequest) error {
 	var applied bool
 	if err := a.callServers(r, wire.MethodKVSApply, req, &applied); err != nil {
 		return err

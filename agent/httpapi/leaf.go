@@ -14,10 +14,10 @@ import (
 )
 
 // caLeaf answers with a certificate for a service, and its private key.
-func (a *API) caLeaf(w http.ResponseWriter, r *request) error {
-	service := r.name()
+func (a *API) caLeaf(w http.ResponseWriter, r *Request) error {
+	service := r.Name()
 	if !tlsutil.FitsInURI(service) {
-		return failure(http.StatusBadRequest, "Invalid service name %.80q: a certificate allows only letters, digits, dots, - and _", service)
+		return Errorf(http.StatusBadRequest, "Invalid service name %.80q: a certificate allows only letters, digits, dots, - and _", service)
 	}
 	index, wait, err := a.blockingParams(r)
 	if err != nil {
@@ -26,9 +26,9 @@ func (a *API) caLeaf(w http.ResponseWriter, r *request) error {
 	if err := a.require(r, acl.Service, service, acl.Write); err != nil {
 		return err
 	}
-	cert, err := a.leaves.Get(r.Context(), leaf.Request{Service: service, Token: r.token(), After: index, Wait: wait})
+	cert, err := a.leaves.Get(r.Context(), leaf.Request{Service: service, Token: r.Token(), After: index, Wait: wait})
 	if err != nil {
-		return rpcError(err)
+		return RPCError(err)
 	}
 	w.Header().Set("X-Consul-Index", strconv.FormatUint(cert.ModifyIndex, 10))
 	w.Header().Set("Cache-Control", "no-store") // the answer has a private key

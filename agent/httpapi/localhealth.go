@@ -32,7 +32,7 @@ type localCheck struct {
 func newLocalCheck(c *wire.HealthCheck) localCheck {
 	return localCheck{api.HealthCheck{
 		Node: c.Node, CheckID: c.CheckID, Name: c.Name, Status: c.Status, Notes: c.Notes, Output: c.Output, Type: c.Type,
-		ServiceID: c.ServiceID, ServiceName: c.ServiceName, ServiceTags: orEmpty(c.ServiceTags),
+		ServiceID: c.ServiceID, ServiceName: c.ServiceName, ServiceTags: OrEmpty(c.ServiceTags),
 	}, c.Interval, c.Timeout, c.Since}
 }
 
@@ -73,19 +73,19 @@ func (a *API) healthOf(s *wire.NodeService) localHealth {
 }
 
 // writeHealth answers with v as JSON, or only with reason if the client asks for text.
-func (a *API) writeHealth(w http.ResponseWriter, r *request, code int, reason string, v any) error {
+func (a *API) writeHealth(w http.ResponseWriter, r *Request, code int, reason string, v any) error {
 	w.Header().Set("X-Consul-Reason", reason)
-	format := r.q.get("format")
+	format := r.Params.Get("format")
 	acceptsText := format == "" && strings.HasPrefix(r.Header.Get("Accept"), "text/plain")
 	if format == "text" || acceptsText {
-		writeText(w, code, reason)
+		WriteText(w, code, reason)
 		return nil
 	}
 	return a.writeStatus(w, r, code, v)
 }
 
-func (a *API) localHealthByID(w http.ResponseWriter, r *request) error {
-	id := r.name()
+func (a *API) localHealthByID(w http.ResponseWriter, r *Request) error {
+	id := r.Name()
 	c, err := a.registrant(r)
 	if err != nil {
 		return err
@@ -105,8 +105,8 @@ func (a *API) localHealthByID(w http.ResponseWriter, r *request) error {
 
 // localHealthByName answers with all services of a name. The status is that of the worst
 // one.
-func (a *API) localHealthByName(w http.ResponseWriter, r *request) error {
-	name := r.name()
+func (a *API) localHealthByName(w http.ResponseWriter, r *Request) error {
+	name := r.Name()
 	if err := a.require(r, acl.Service, name, acl.Read); err != nil {
 		return err
 	}

@@ -13,7 +13,7 @@ import (
 
 // agentHost answers with information about this machine. Errors lists what could not be
 // found out.
-func (a *API) agentHost(w http.ResponseWriter, r *request) error {
+func (a *API) agentHost(w http.ResponseWriter, r *Request) error {
 	info := struct {
 		Memory         *mem.VirtualMemoryStat
 		CPU            []cpu.InfoStat

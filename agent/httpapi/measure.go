@@ -43,7 +43,7 @@ func (a *API) measure(row *compiledRoute, method string, begun time.Time, err er
 	switch {
 	case err == nil:
 		metrics.IncrCounterWithLabels([]string{"client", "api", "success", name}, 1, node)
-	case statusOf(err) >= http.StatusInternalServerError:
+	case StatusOf(err) >= http.StatusInternalServerError:
 		metrics.IncrCounterWithLabels([]string{"client", "rpc", "error", name}, 1, node)
 	}
 }

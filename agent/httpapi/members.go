@@ -32,7 +32,7 @@ func (c *memberCache) encode(members []serf.Member) (*reads.Answer, error) {
 	if last := c.last.Load(); last != nil && last.equals(members) {
 		return &last.answer, nil
 	}
-	b, err := json.Marshal(convert(members, memberOf))
+	b, err := json.Marshal(Convert(members, memberOf))
 	if err != nil {
 		return nil, err
 	}
@@ -76,11 +76,11 @@ func visibleMembers(w http.ResponseWriter, c *acl.Caller, members []serf.Member,
 			visible = append(visible, m)
 		}
 	}
-	markFiltered(w, len(visible) < len(members), c, acl.Node)
+	MarkFiltered(w, len(visible) < len(members), c, acl.Node)
 	return visible
 }
 
-func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
+func (a *API) agentMembers(w http.ResponseWriter, r *Request) error {
 	c, err := a.caller(r)
 	if err != nil {
 		return err
@@ -92,18 +92,18 @@ func (a *API) agentMembers(w http.ResponseWriter, r *request) error {
 		}
 		return a.writeAnswer(w, r, answer)
 	}
-	kind, segment := gossip.LANOrWAN(r.q.flag("wan")), r.q.get("segment")
+	kind, segment := gossip.LANOrWAN(r.Params.Flag("wan")), r.Params.Get("segment")
 	switch {
 	case kind == gossip.WAN && segment != "" && segment != "_all": // Consul's CLI sends _all for both pools
-		return failure(http.StatusBadRequest, "Cannot provide a segment with wan=true")
+		return Errorf(http.StatusBadRequest, "Cannot provide a segment with wan=true")
 	case segment != "" && segment != "_all":
-		return failure(http.StatusInternalServerError, "Network segments are not supported")
+		return Errorf(http.StatusInternalServerError, "Network segments are not supported")
 	}
 	members := a.cfg.Backend.Members(kind)
 	if kind == gossip.WAN && members == nil {
 		return a.writeJSON(w, r, nil) // this agent is not in a WAN pool
 	}
-	list := convert(visibleMembers(w, c, members, kind), memberOf)
+	list := Convert(visibleMembers(w, c, members, kind), memberOf)
 	matches, err := filterOf[api.AgentMember](r)
 	if err != nil {
 		return err

@@ -55,13 +55,13 @@ func (m *requestMemory) release() {
 }
 
 // awaitMemory grows one of the request's reservations to n bytes. If there is no room, it waits for at most waitTimeout.
-func (r *request) awaitMemory(reservation *rpc.Reservation, n int) error {
+func (r *Request) awaitMemory(reservation *rpc.Reservation, n int) error {
 	if reservation.Cover(int64(n)) == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), r.memory.waitTimeout)
 	defer cancel()
-	return rpcError(reservation.Wait(ctx, int64(n)))
+	return RPCError(reservation.Wait(ctx, int64(n)))
 }
 
 // awaitBufferMemory is awaitMemory for the buffer of a body that is still arriving. After a wait, the client gets a new deadline for
@@ -69,7 +69,7 @@ func (r *request) awaitMemory(reservation *rpc.Reservation, n int) error {
 //
 // The bodies on an HTTP/2 connection share one flow-control window. Bodies that waited would fill it, and the body whose turn it is could
 // never arrive. So such a body exceeds the budget while there is memory to spare, and is refused at once otherwise.
-func (r *request) awaitBufferMemory(w http.ResponseWriter, n int) error {
+func (r *Request) awaitBufferMemory(w http.ResponseWriter, n int) error {
 	body := &r.memory.body
 	switch {
 	case body.Cover(int64(n)) == nil:
@@ -79,7 +79,7 @@ func (r *request) awaitBufferMemory(w http.ResponseWriter, n int) error {
 	case r.ProtoMajor > 1:
 		noWait, cancel := context.WithCancel(r.Context())
 		cancel()
-		return rpcError(body.Wait(noWait, int64(n))) // the overdraft may be free
+		return RPCError(body.Wait(noWait, int64(n))) // the overdraft may be free
 	}
 	conn := http.NewResponseController(w)
 	conn.SetReadDeadline(time.Time{})
@@ -87,9 +87,9 @@ func (r *request) awaitBufferMemory(w http.ResponseWriter, n int) error {
 	return r.awaitMemory(body, n)
 }
 
-// reserveForAnswer reserves memory for an answer of n bytes. If it returns an error, the handler must write nothing, and drop the answer.
+// ReserveForAnswer reserves memory for an answer of n bytes. If it returns an error, the handler must write nothing, and drop the answer.
 // After awaitMemoryForAnswer, the read runs again. API.run does that for a GET request.
-func (r *request) reserveForAnswer(n int) error {
+func (r *Request) ReserveForAnswer(n int) error {
 	if !r.needsReservation(n) {
 		return nil
 	}
@@ -97,38 +97,38 @@ func (r *request) reserveForAnswer(n int) error {
 }
 
 // coverAnswer is reserveForAnswer for any reservation.
-func (r *request) coverAnswer(reservation *rpc.Reservation, n int) error {
+func (r *Request) coverAnswer(reservation *rpc.Reservation, n int) error {
 	r.memory.answerSize = reservation.Budget.ResponseShare(n)
-	r.memory.answerErr = rpcError(reservation.Cover(int64(r.memory.answerSize)))
+	r.memory.answerErr = RPCError(reservation.Cover(int64(r.memory.answerSize)))
 	return r.memory.answerErr
 }
 
 // needsReservation reports whether an answer of n bytes must reserve memory. For small answers, the limit on connections is enough.
-func (r *request) needsReservation(n int) bool { return n >= reads.LargeAnswer && !r.memory.waited }
+func (r *Request) needsReservation(n int) bool { return n >= reads.LargeAnswer && !r.memory.waited }
 
-// awaitMemoryForAnswer waits for the memory that reserveForAnswer has not found. Memory gets short when many callers wait for the same
+// AwaitMemoryForAnswer waits for the memory that reserveForAnswer has not found. Memory gets short when many callers wait for the same
 // change, and are all answered at the same time.
-func (r *request) awaitMemoryForAnswer() error {
+func (r *Request) AwaitMemoryForAnswer() error {
 	r.memory.answerErr, r.memory.waited = nil, true
 	r.memory.work.Release() // the body of a transaction is decoded by now, and writes must not wait for slow readers
 	return r.awaitMemory(&r.memory.answer, r.memory.answerSize)
 }
 
 // serveWhenMemoryIsFree waits for memory, and then calls the handler of a read again.
-func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *request) error {
-	if err := r.awaitMemoryForAnswer(); err != nil {
+func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *Request) error {
+	if err := r.AwaitMemoryForAnswer(); err != nil {
 		return err
 	}
 	// The change that the caller waited for has happened: answer at once.
-	r.q = r.q.without("index", "hash")
+	r.Params = r.Params.Without("index", "hash")
 	return a.authorizeAndHandle(w, r)
 }
 
-// reserveForWait reserves the memory that a request occupies while it waits for a change: the copies of its header. reserveForHeader
+// ReserveForWait reserves the memory that a request occupies while it waits for a change: the copies of its header. reserveForHeader
 // has counted a large header already.
-func (r *request) reserveForWait() error {
+func (r *Request) ReserveForWait() error {
 	size := headerSize(r.Request)
-	return rpcError(r.memory.lasting.Cover(int64(headerMemory*size) - listener.HeaderCost(size)))
+	return RPCError(r.memory.lasting.Cover(int64(headerMemory*size) - listener.HeaderCost(size)))
 }
 
 // headerSize returns the size of a request's header with its URL, in bytes.
@@ -147,14 +147,14 @@ func headerSize(r *http.Request) int {
 func (a *API) reserveForHeader(r *http.Request) (rpc.Reservation, error) {
 	reservation := a.reservation(rpc.ForLasting)
 	err := reservation.Cover(listener.HeaderCost(headerSize(r)))
-	return reservation, rpcError(err)
+	return reservation, RPCError(err)
 }
 
 // unprivilegedListMemory is the memory for long lists that a body may need without write permission.
 const unprivilegedListMemory = 8 << 20
 
 // awaitWorkMemoryForBody waits until there is memory to process a body that has arrived.
-func (r *request) awaitWorkMemoryForBody(b []byte) error {
+func (r *Request) awaitWorkMemoryForBody(b []byte) error {
 	switch r.row.path {
 	case kvPath:
 		return r.awaitMemory(&r.memory.work, valueMemory*len(b))

@@ -10,49 +10,49 @@ import (
 
 // This file has the routes that are about the servers and their datacenter as a whole.
 
-func (a *API) statusLeader(w http.ResponseWriter, r *request) error {
+func (a *API) statusLeader(w http.ResponseWriter, r *Request) error {
 	var leader string // "" if there is no leader
-	if err := a.callServers(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.dc()}, &leader); err != nil {
+	if err := a.callServers(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.DC()}, &leader); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, &leader)
 }
 
-func (a *API) statusPeers(w http.ResponseWriter, r *request) error {
+func (a *API) statusPeers(w http.ResponseWriter, r *Request) error {
 	peers := []string{}
-	if err := a.callServers(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.dc()}, &peers); err != nil {
+	if err := a.callServers(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.DC()}, &peers); err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, &peers)
 }
 
-func (a *API) raftConfiguration(w http.ResponseWriter, r *request) error {
+func (a *API) raftConfiguration(w http.ResponseWriter, r *Request) error {
 	var reply wire.RaftConfiguration
 	if err := a.readWithoutIndex(r, wire.MethodOperatorRaftGetConfiguration, a.datacenterRequest(r), &reply); err != nil {
 		return err
 	}
-	reply.Servers = orEmpty(reply.Servers)
+	reply.Servers = OrEmpty(reply.Servers)
 	return a.writeJSON(w, r, reply)
 }
 
-func (a *API) raftRemovePeer(w http.ResponseWriter, r *request) error {
+func (a *API) raftRemovePeer(w http.ResponseWriter, r *Request) error {
 	req := &wire.RaftRemovePeerRequest{
-		Datacenter: r.dc(), ID: r.q.get("id"), Address: r.q.get("address"), WriteRequest: r.withToken(),
+		Datacenter: r.DC(), ID: r.Params.Get("id"), Address: r.Params.Get("address"), WriteRequest: r.WithToken(),
 	}
 	method := wire.MethodOperatorRaftRemovePeerByID
 	switch {
 	case req.ID != "" && req.Address != "":
-		return failure(http.StatusBadRequest, "Must specify only one of ?id and ?address")
+		return Errorf(http.StatusBadRequest, "Must specify only one of ?id and ?address")
 	case req.ID == "" && req.Address == "":
-		return failure(http.StatusBadRequest, "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
+		return Errorf(http.StatusBadRequest, "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
 	case req.Address != "":
 		method = wire.MethodOperatorRaftRemovePeerByAddress
 	}
-	return writeEmpty(w, a.callServers(r, method, req, &wire.Empty{}))
+	return WriteEmpty(w, a.callServers(r, method, req, &wire.Empty{}))
 }
 
-func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
-	req := &wire.TransferLeaderRequest{Datacenter: r.dc(), ID: r.q.get("id"), WriteRequest: r.withToken()}
+func (a *API) raftTransferLeader(w http.ResponseWriter, r *Request) error {
+	req := &wire.TransferLeaderRequest{Datacenter: r.DC(), ID: r.Params.Get("id"), WriteRequest: r.WithToken()}
 	var reply wire.TransferLeaderResponse
 	err := a.callServers(r, wire.MethodOperatorTransferLeader, req, &reply)
 	if errors.Is(err, wire.ErrNoMethod) {
@@ -67,9 +67,9 @@ func (a *API) raftTransferLeader(w http.ResponseWriter, r *request) error {
 
 // operatorUsage answers with the numbers of nodes and services, in one datacenter or in
 // all.
-func (a *API) operatorUsage(w http.ResponseWriter, r *request) error {
-	req := &wire.UsageRequest{Datacenter: r.dc(), Global: r.q.flag("global")}
-	reply, err := readFromServers[wire.UsageResponse](a, w, r, discoveryRead, wire.MethodOperatorUsage, req)
+func (a *API) operatorUsage(w http.ResponseWriter, r *Request) error {
+	req := &wire.UsageRequest{Datacenter: r.DC(), Global: r.Params.Flag("global")}
+	reply, err := readFromServers[wire.UsageResponse](a, w, r, DiscoveryRead, wire.MethodOperatorUsage, req)
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (a *API) operatorUsage(w http.ResponseWriter, r *request) error {
 
 // operatorFeatures lists the feature gates. This program has none, so it answers like a cluster of Consul
 // whose leader has not set them up. The list never changes: a blocking query waits for all of its time.
-func (a *API) operatorFeatures(w http.ResponseWriter, r *request) error {
+func (a *API) operatorFeatures(w http.ResponseWriter, r *Request) error {
 	index, wait, err := a.blockingParams(r)
 	if err != nil {
 		return err
@@ -107,13 +107,13 @@ func (a *API) operatorFeatures(w http.ResponseWriter, r *request) error {
 		}
 	}
 	h := w.Header()
-	setMeta(h, plainRead, &wire.QueryMeta{KnownLeader: true})
+	SetMeta(h, PlainRead, &wire.QueryMeta{KnownLeader: true})
 	h["X-Consul-Feature-Gates-Uninitialized"] = valueTrue
 	return a.writeJSON(w, r, []struct{}{})
 }
 
 // takeoverFinish ends the takeover from Consul, so that the cluster may use the features that only Lictor has.
-func (a *API) takeoverFinish(w http.ResponseWriter, r *request) error {
-	req := &wire.FinishTakeoverRequest{Datacenter: r.dc(), WriteRequest: r.withToken()}
-	return writeEmpty(w, a.callServers(r, wire.MethodTakeoverFinish, req, nil))
+func (a *API) takeoverFinish(w http.ResponseWriter, r *Request) error {
+	req := &wire.FinishTakeoverRequest{Datacenter: r.DC(), WriteRequest: r.WithToken()}
+	return WriteEmpty(w, a.callServers(r, wire.MethodTakeoverFinish, req, nil))
 }

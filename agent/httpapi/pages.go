@@ -30,13 +30,13 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	if fromHealthCheck(r) {
 		if r.URL.Path == a.cfg.PagesPath && !mayWrite(r.Method) {
 			// The check is about this agent. It must not fail or time out because the front page waits for the servers.
-			writeText(w, http.StatusOK, "The web UI is available.\n")
+			WriteText(w, http.StatusOK, "The web UI is available.\n")
 			return nil
 		}
 		r = r.WithContext(context.WithValue(r.Context(), checkedPageKey{}, true))
 	}
 	if strings.Count(r.URL.RawQuery, "&") >= maxParams {
-		return failure(http.StatusBadRequest, "Invalid query string: %s", errManyParams)
+		return Errorf(http.StatusBadRequest, "Invalid query string: %s", errManyParams)
 	}
 	// Unlike the API, the pages take no token from the URL: a link must not decide with whose token a visitor acts.
 	proxyToken, err := headerToken(r.Header)
@@ -48,7 +48,7 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	}
 	// The largest form has the value of a KV entry.
 	row := &compiledRoute{route: route{path: formPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: limit.ValueSize}
-	req := &request{Request: r, credential: a.pageCredential(r), row: row, memory: a.newRequestMemory()}
+	req := &Request{Request: r, Credential: a.pageCredential(r), row: row, memory: a.newRequestMemory()}
 	req.memory.body.Use = rpc.ForForm
 	defer req.memory.release()
 	if err := a.limitBody(w, req); err != nil {
@@ -75,14 +75,14 @@ func (a *API) isPage(path string) bool {
 
 // pageCredential returns the token of a visitor of the web pages. It prefers the token of the visitor's login, then a token in the
 // headers, which a proxy may have set, and then the agent's default token.
-func (a *API) pageCredential(r *http.Request) credential {
+func (a *API) pageCredential(r *http.Request) Credential {
 	if a.cfg.PageToken != nil {
 		if secret := a.cfg.PageToken(r); secret != "" {
-			return credential{secret: secret}
+			return Credential{Secret: secret}
 		}
 	}
 	if secret, err := headerToken(r.Header); secret != "" || err != nil { // servePage reports the error
-		return credential{secret: secret}
+		return Credential{Secret: secret}
 	}
 	return a.agentCredential()
 }

@@ -21,11 +21,11 @@ const (
 )
 
 // errQueryNotFound is the error for a query that does not exist.
-var errQueryNotFound = failure(http.StatusNotFound, string(wire.ErrQueryNotFound))
+var errQueryNotFound = Errorf(http.StatusNotFound, string(wire.ErrQueryNotFound))
 
-func (a *API) queries(w http.ResponseWriter, r *request) error {
+func (a *API) queries(w http.ResponseWriter, r *Request) error {
 	if r.Method == http.MethodGet {
-		return answerRead(a, w, r, discoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.dc()}, encodeQueries)
+		return answerRead(a, w, r, DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()}, encodeQueries)
 	}
 	id, err := a.queryApply(w, r, wire.QueryCreate, "")
 	if err != nil {
@@ -36,8 +36,8 @@ func (a *API) queries(w http.ResponseWriter, r *request) error {
 
 // query handles one query. A suffix of the path says what to do with it. The name itself
 // may have slashes.
-func (a *API) query(w http.ResponseWriter, r *request) error {
-	name := r.name()
+func (a *API) query(w http.ResponseWriter, r *Request) error {
+	name := r.Name()
 	if rest, ok := strings.CutSuffix(name, queryExecute); ok {
 		return a.queryRun(w, r, rest, a.queryExecute)
 	}
@@ -47,19 +47,19 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 	switch r.Method {
 	case http.MethodPut:
 		_, err := a.queryApply(w, r, wire.QueryUpdate, name)
-		return writeEmpty(w, err)
+		return WriteEmpty(w, err)
 	case http.MethodDelete:
 		_, err := a.queryApply(w, r, wire.QueryDelete, name)
-		return writeEmpty(w, err)
+		return WriteEmpty(w, err)
 	}
-	req := &wire.PreparedQuerySpecificRequest{Datacenter: r.dc(), QueryID: name}
-	reply, err := readFromServers[wire.IndexedPreparedQueries](a, w, r, discoveryRead, wire.MethodPreparedQueryGet, req)
+	req := &wire.PreparedQuerySpecificRequest{Datacenter: r.DC(), QueryID: name}
+	reply, err := readFromServers[wire.IndexedPreparedQueries](a, w, r, DiscoveryRead, wire.MethodPreparedQueryGet, req)
 	if err != nil && !errors.Is(err, wire.ErrQueryNotFound) {
 		return err
 	}
 	if err != nil || len(reply.Queries) == 0 {
 		if !uuidtext.Valid(name) {
-			return failure(http.StatusNotFound, "%s: %.200q is not an ID; to run a query by its name, add /execute",
+			return Errorf(http.StatusNotFound, "%s: %.200q is not an ID; to run a query by its name, add /execute",
 				wire.ErrQueryNotFound, name)
 		}
 		return errQueryNotFound
@@ -67,8 +67,8 @@ func (a *API) query(w http.ResponseWriter, r *request) error {
 	return a.writeReserved(w, r, listAnswer(a, reply, reply.Queries, apijson.AppendJSON))
 }
 
-func (a *API) queryApply(w http.ResponseWriter, r *request, op, id string) (string, error) {
-	req := &wire.PreparedQueryRequest{Datacenter: r.dc(), Op: op, WriteRequest: r.withToken()}
+func (a *API) queryApply(w http.ResponseWriter, r *Request, op, id string) (string, error) {
+	req := &wire.PreparedQueryRequest{Datacenter: r.DC(), Op: op, WriteRequest: r.WithToken()}
 	if op != wire.QueryDelete {
 		if err := decodeBody(w, r, &req.Query); err != nil {
 			return "", err
@@ -88,23 +88,23 @@ func encodeQueries(a *API, reply *wire.IndexedPreparedQueries) (*reads.Answer, e
 }
 
 // queryRun reads the parameters that execute and explain share, and calls run.
-func (a *API) queryRun(w http.ResponseWriter, r *request, name string,
-	run func(http.ResponseWriter, *request, *wire.PreparedQueryExecuteRequest) error) error {
+func (a *API) queryRun(w http.ResponseWriter, r *Request, name string,
+	run func(http.ResponseWriter, *Request, *wire.PreparedQueryExecuteRequest) error) error {
 	if r.Method != http.MethodGet {
 		w.Header()["Allow"] = []string{"OPTIONS,GET"}
-		return notAllowed(r.Method)
+		return MethodNotAllowed(r.Method)
 	}
 	if name == "" {
-		return failure(http.StatusBadRequest, "Missing prepared query ID")
+		return Errorf(http.StatusBadRequest, "Missing prepared query ID")
 	}
-	req := &wire.PreparedQueryExecuteRequest{Datacenter: r.dc(), QueryIDOrName: name, Source: a.near(r)}
+	req := &wire.PreparedQueryExecuteRequest{Datacenter: r.DC(), QueryIDOrName: name, Source: a.near(r)}
 	req.Agent = wire.QuerySource{Datacenter: a.cfg.Data.Datacenter, Node: a.cfg.Data.Node}
 	req.Source.Ip = clientAddr(r.Request)
-	req.Connect = r.q.flag("connect")
-	if v := r.q.get("limit"); v != "" {
+	req.Connect = r.Params.Flag("connect")
+	if v := r.Params.Get("limit"); v != "" {
 		n, err := strconv.ParseInt(v[:min(len(v), 100)], 10, 32)
 		if err != nil {
-			return failure(http.StatusInternalServerError, "Bad limit: %s", err)
+			return Errorf(http.StatusInternalServerError, "Bad limit: %s", err)
 		}
 		req.Limit = max(int(n), 0) // zero and less mean no limit
 	}
@@ -134,16 +134,16 @@ func queryError(err error) error {
 	return err
 }
 
-func (a *API) queryExplain(w http.ResponseWriter, r *request, req *wire.PreparedQueryExecuteRequest) error {
-	reply, err := readFromServers[wire.PreparedQueryExplainResponse](a, w, r, discoveryRead, wire.MethodPreparedQueryExplain, req)
+func (a *API) queryExplain(w http.ResponseWriter, r *Request, req *wire.PreparedQueryExecuteRequest) error {
+	reply, err := readFromServers[wire.PreparedQueryExplainResponse](a, w, r, DiscoveryRead, wire.MethodPreparedQueryExplain, req)
 	if err != nil {
 		return queryError(err)
 	}
 	return a.writeJSON(w, r, reply)
 }
 
-func (a *API) queryExecute(w http.ResponseWriter, r *request, req *wire.PreparedQueryExecuteRequest) error {
-	if err := a.parseReadOptions(r, cacheableRead, req.Options()); err != nil {
+func (a *API) queryExecute(w http.ResponseWriter, r *Request, req *wire.PreparedQueryExecuteRequest) error {
+	if err := a.parseReadOptions(r, CacheableRead, req.Options()); err != nil {
 		return err
 	}
 	execute := fetcher(a, wire.MethodPreparedQueryExecute, encodeExecuted)
@@ -152,7 +152,7 @@ func (a *API) queryExecute(w http.ResponseWriter, r *request, req *wire.Prepared
 		req.Options().MinQueryIndex = 0 // this request never waits for a change
 		return execute(ctx, req)
 	}
-	return queryError(a.serveRead(w, r, cacheableRead, read))
+	return queryError(a.serveRead(w, r, CacheableRead, read))
 }
 
 func encodeExecuted(a *API, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {

@@ -33,11 +33,11 @@ const (
 // finds out only whether a leader answers.
 //
 // If no server or no leader answers, askProblems returns that as a problem, and not as an error.
-func (a *API) askProblems(ctx context.Context, r *request) (*wire.ServerProblems, error) {
+func (a *API) askProblems(ctx context.Context, r *Request) (*wire.ServerProblems, error) {
 	shortCtx, cancel := context.WithTimeout(ctx, problemsTimeout)
 	defer cancel()
-	req := wire.DCSpecificRequest{Datacenter: r.dc()}
-	req.Token, req.From, req.HeadStart = r.token(), r.from, problemsHeadStart
+	req := wire.DCSpecificRequest{Datacenter: r.DC()}
+	req.Token, req.From, req.HeadStart = r.Token(), r.From, problemsHeadStart
 	reply, err := callLictor[wire.ServerProblems](shortCtx, a, wire.MethodHealthServers, &req)
 	if errors.Is(err, wire.ErrNoMethod) {
 		reply, err = &wire.ServerProblems{}, a.tryLeader(shortCtx, req)
@@ -74,8 +74,8 @@ func (a *API) serverAnswers(ctx context.Context, req wire.DCSpecificRequest) boo
 }
 
 // ownProblems returns the problems that this agent finds in itself, if the request is about its datacenter.
-func (a *API) ownProblems(r *request) wire.Problems {
-	if a.cfg.OwnProblems == nil || !a.isLocal(r.dc()) {
+func (a *API) ownProblems(r *Request) wire.Problems {
+	if a.cfg.OwnProblems == nil || !a.isLocal(r.DC()) {
 		return nil
 	}
 	return a.cfg.OwnProblems()
@@ -83,13 +83,13 @@ func (a *API) ownProblems(r *request) wire.Problems {
 
 // addVisible adds to a report those of this agent's findings that the caller's token may see. They take precedence, because the
 // servers know only the symptoms of a client agent, and not their causes.
-func (a *API) addVisible(ctx context.Context, r *request, report *wire.ServerProblems, findings wire.Problems) *wire.ServerProblems {
+func (a *API) addVisible(ctx context.Context, r *Request, report *wire.ServerProblems, findings wire.Problems) *wire.ServerProblems {
 	if len(findings) == 0 {
 		return report
 	}
 	ctx, cancel := context.WithTimeout(ctx, lastResortTimeout)
 	defer cancel()
-	caller, authErr := a.cfg.Backend.Authorize(ctx, r.token())
+	caller, authErr := a.cfg.Backend.Authorize(ctx, r.Token())
 	tokenIsKnown := authErr == nil // without servers, this agent knows only the tokens in its cache
 	mayReadNode := func(node string) bool { return tokenIsKnown && caller.May(acl.Node, node, acl.Read) }
 	hasOperatorRead := tokenIsKnown && caller.May(acl.Operator, "", acl.Read)
@@ -104,10 +104,10 @@ func (a *API) addVisible(ctx context.Context, r *request, report *wire.ServerPro
 }
 
 // noAnswerProblem returns the report for a call that has failed with err.
-func (a *API) noAnswerProblem(ctx context.Context, r *request, err error) *wire.ServerProblems {
+func (a *API) noAnswerProblem(ctx context.Context, r *Request, err error) *wire.ServerProblems {
 	facts := health.NoAnswer{Err: err, Node: a.cfg.Data.Node, Own: a.ownProblems(r)}
-	if !a.isLocal(r.dc()) {
-		facts.Datacenter = r.dc()
+	if !a.isLocal(r.DC()) {
+		facts.Datacenter = r.DC()
 	} else if a.cfg.UnansweredSince != nil {
 		facts.Since = a.cfg.UnansweredSince()
 	}

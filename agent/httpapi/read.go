@@ -38,7 +38,7 @@ func fetcher[R any, P withMeta[R]](a *API, method string, encode encoder[P]) rea
 		}
 		answer, err := encode(a, reply)
 		if err != nil {
-			return nil, rpcError(err)
+			return nil, RPCError(err)
 		}
 		answer.Meta = *reply.Meta()
 		return answer, nil
@@ -85,7 +85,7 @@ func listAnswer[T any](a *API, reply any, list []T, appendItem func([]byte, T) [
 }
 
 // answerRead answers a read with one call of a method.
-func answerRead[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request, kind readKind, method string, req wire.ReadRequest,
+func answerRead[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *Request, kind ReadKind, method string, req wire.ReadRequest,
 	encode encoder[P]) error {
 	if err := a.parseReadOptions(r, kind, req.Options()); err != nil {
 		return err
@@ -94,10 +94,10 @@ func answerRead[R any, P withMeta[R]](a *API, w http.ResponseWriter, r *request,
 }
 
 // serveRead answers a read from the cache, from a shared call, or from a call of its own.
-func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read reads.Read) (err error) {
+func (a *API) serveRead(w http.ResponseWriter, r *Request, kind ReadKind, read reads.Read) (err error) {
 	a.pace(r, read.Req.Options())
 	// A paced request belongs to a large group of callers for the same path: see joinPacing.
-	worthSharing := func() bool { return r.pacing.IsPaced() || a.shared.IsLarge(r.URL.Path) }
+	worthSharing := func() bool { return r.Pacing.IsPaced() || a.shared.IsLarge(r.URL.Path) }
 	var answer *reads.Answer
 	switch {
 	case read.Req.Options().UseCache:
@@ -108,10 +108,10 @@ func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read r
 		answer, err = read.Fetch(r.Context(), read.Req)
 	}
 	if err != nil {
-		setUnknownMeta(w.Header())
+		SetUnknownMeta(w.Header())
 		return err
 	}
-	setMeta(w.Header(), kind, &answer.Meta)
+	SetMeta(w.Header(), kind, &answer.Meta)
 	if answer.Err != nil {
 		return answer.Err
 	}
@@ -121,7 +121,7 @@ func (a *API) serveRead(w http.ResponseWriter, r *request, kind readKind, read r
 
 // writeReserved is like writeAnswer, but first reserves memory for a large body. All requests that send the same answer share one
 // reservation. If there is no room, the request has to be served later: see reserveForAnswer.
-func (a *API) writeReserved(w http.ResponseWriter, r *request, answer *reads.Answer) error {
+func (a *API) writeReserved(w http.ResponseWriter, r *Request, answer *reads.Answer) error {
 	if r.needsReservation(answer.Size()) {
 		reserve := func(shared *rpc.Reservation) error {
 			*shared = a.reservation(rpc.ForAnswer)
@@ -137,7 +137,7 @@ func (a *API) writeReserved(w http.ResponseWriter, r *request, answer *reads.Ans
 
 // writeAnswer is like writeEncoded. It stores the compressed body in the answer, so that other requests need not look it up in the
 // compressor.
-func (a *API) writeAnswer(w http.ResponseWriter, r *request, answer *reads.Answer) error {
+func (a *API) writeAnswer(w http.ResponseWriter, r *Request, answer *reads.Answer) error {
 	if answer.Write != nil {
 		return a.writeInParts(w, r, http.StatusOK, answer.Size(), answer.Write)
 	}
@@ -153,7 +153,7 @@ func (a *API) writeAnswer(w http.ResponseWriter, r *request, answer *reads.Answe
 }
 
 // serveCached answers a read from the cache. The first read creates the entry.
-func (a *API) serveCached(w http.ResponseWriter, r *request, read reads.Read) error {
+func (a *API) serveCached(w http.ResponseWriter, r *Request, read reads.Read) error {
 	// The servers never see a request that the cache answers, so this agent must refuse a deleted token itself.
 	c, err := a.caller(r)
 	if err != nil {
@@ -165,10 +165,10 @@ func (a *API) serveCached(w http.ResponseWriter, r *request, read reads.Read) er
 	}
 	answer, age, hit, err := a.cache.Get(r.Context(), rights, read)
 	if err != nil {
-		setUnknownMeta(w.Header())
+		SetUnknownMeta(w.Header())
 		return err
 	}
-	setMeta(w.Header(), cacheableRead, &answer.Meta)
+	SetMeta(w.Header(), CacheableRead, &answer.Meta)
 	setCacheHeaders(w.Header(), hit, age)
 	// writeAnswer would store a compressed copy in the answer, and the cache would not count the memory of that copy.
 	return a.writeEncoded(w, r, http.StatusOK, answer.Body)
@@ -190,18 +190,18 @@ func setCacheHeaders(h http.Header, hit bool, age time.Duration) {
 
 // joinPacing adds a blocking query to the group of all blocking queries for its path. A large group is paused now and then, so that it
 // cannot take all processors (reads/pacing.go). A query joins no group if a pause could outlast its wait time.
-func (a *API) joinPacing(r *request, o *wire.QueryOptions) {
-	if r.pacing == nil && o.MinQueryIndex > 0 && o.MaxQueryTime > reads.MaxPause {
-		r.pacing = a.pacer.Enter(r.URL.Path)
+func (a *API) joinPacing(r *Request, o *wire.QueryOptions) {
+	if r.Pacing == nil && o.MinQueryIndex > 0 && o.MaxQueryTime > reads.MaxPause {
+		r.Pacing = a.pacer.Enter(r.URL.Path)
 	}
 }
 
 // pace delays a read until the pause of its group ends. The pause counts as part of the wait time.
-func (a *API) pace(r *request, o *wire.QueryOptions) {
+func (a *API) pace(r *Request, o *wire.QueryOptions) {
 	a.joinPacing(r, o)
-	if r.pacing.IsPaced() && o.MinQueryIndex > 0 {
+	if r.Pacing.IsPaced() && o.MinQueryIndex > 0 {
 		deadline := time.Now().Add(o.MaxQueryTime)
-		r.pacing.AwaitResume(r.Context())
+		r.Pacing.AwaitResume(r.Context())
 		reads.WaitUntil(o, deadline) // does not wait: it only shortens o.MaxQueryTime
 	}
 }

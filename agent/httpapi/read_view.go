@@ -32,16 +32,16 @@ type Views interface {
 // viewMayAnswer returns whether a view may answer the request. It may answer requests with
 // ?index or ?cached, unless they sort by distance, choose a consistency or ask for the
 // instances of a mesh, which only servers can do.
-func (a *API) viewMayAnswer(r *request, req *wire.ServiceSpecificRequest) bool {
+func (a *API) viewMayAnswer(r *Request, req *wire.ServiceSpecificRequest) bool {
 	o := &req.QueryOptions
 	acceptsView := o.MinQueryIndex > 0 || o.UseCache
 	return a.cfg.Views != nil && acceptsView && !req.Connect &&
-		req.Source.Node == "" && !req.MergeCentralConfig && !o.RequireConsistent && o.MaxStaleDuration == 0 && !r.q.flag("leader")
+		req.Source.Node == "" && !req.MergeCentralConfig && !o.RequireConsistent && o.MaxStaleDuration == 0 && !r.Params.Flag("leader")
 }
 
 // mayReadAllInstances reports whether the caller may read a service and all nodes. Only such a caller is answered from a view, because a
 // view does not know whether the servers have left out instances because of ACLs.
-func (a *API) mayReadAllInstances(r *request, req *wire.ServiceSpecificRequest) bool {
+func (a *API) mayReadAllInstances(r *Request, req *wire.ServiceSpecificRequest) bool {
 	if !a.cfg.Backend.AccessControl().Enabled {
 		return true
 	}
@@ -55,22 +55,22 @@ func (a *API) mayReadAllInstances(r *request, req *wire.ServiceSpecificRequest) 
 
 // answerFromView answers a request from this agent's view of the service, or parks the request. In both cases it returns true. It returns
 // false if the view cannot answer. It has then shortened the wait time in req to what is left, and the caller sends req to the servers.
-func (a *API) answerFromView(w http.ResponseWriter, r *request, read reads.Read, req *wire.ServiceSpecificRequest,
+func (a *API) answerFromView(w http.ResponseWriter, r *Request, read reads.Read, req *wire.ServiceSpecificRequest,
 	onlyPassing bool) (bool, error) {
 	o := &req.QueryOptions
-	service := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: r.token()}
+	service := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: r.Token()}
 	minIndex := o.MinQueryIndex
 	deadline := time.Now().Add(reads.WithJitter(o.MaxQueryTime))
-	if r.resumed.WasParked() { // the first pass has set the deadline, and has waited for the pause of its pacing group
-		deadline, o.KnownRights = r.resumed.Deadline, r.resumed.Rights
+	if r.Resumed.WasParked() { // the first pass has set the deadline, and has waited for the pause of its pacing group
+		deadline, o.KnownRights = r.Resumed.Deadline, r.Resumed.Rights
 	} else {
 		a.joinPacing(r, o)
 	}
-	mayPark := minIndex > 0 && !r.resumed.DoNotPark && time.Now().Before(deadline)
+	mayPark := minIndex > 0 && !r.Resumed.DoNotPark && time.Now().Before(deadline)
 	if mayPark && a.park(w, r, service, o, deadline) {
 		return true, nil
 	}
-	r.pacing.AwaitResume(r.Context())
+	r.Pacing.AwaitResume(r.Context())
 	get := a.cfg.Views.GetWithRights
 	if o.UseCache {
 		get = a.cfg.Views.GetCached
@@ -94,7 +94,7 @@ func (a *API) answerFromView(w http.ResponseWriter, r *request, read reads.Read,
 }
 
 // writeRevision answers a request with the instances that a view has returned.
-func (a *API) writeRevision(w http.ResponseWriter, r *request, revision *views.Revision, read reads.Read, req *wire.ServiceSpecificRequest,
+func (a *API) writeRevision(w http.ResponseWriter, r *Request, revision *views.Revision, read reads.Read, req *wire.ServiceSpecificRequest,
 	onlyPassing bool) (err error) {
 	// Requests with the same key share one encoded answer. The full key is costly, and only needed if the request filters the
 	// instances.
@@ -114,10 +114,10 @@ func (a *API) writeRevision(w http.ResponseWriter, r *request, revision *views.R
 		return answer, cap(answer.Body) + len(answer.Body)/4 // writeAnswer may add a compressed copy
 	}).(*reads.Answer)
 	if answer.Err != nil {
-		setUnknownMeta(w.Header())
+		SetUnknownMeta(w.Header())
 		return answer.Err
 	}
-	setMeta(w.Header(), cacheableRead, &wire.QueryMeta{
+	SetMeta(w.Header(), CacheableRead, &wire.QueryMeta{
 		Index: revision.Index, KnownLeader: hasServer, LastContact: reads.AgeSince(revision.Lost),
 		ConsistencyLevel: "stale", Backend: streamingBackend,
 	})
@@ -141,16 +141,16 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 	}
 	nodes, err := filter.List(req.Filter, nodes)
 	if err != nil {
-		return &reads.Answer{Err: filterError(err)}
+		return &reads.Answer{Err: FilterError(err)}
 	}
 	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
 	body, err := apijson.AppendInstances(nil, nodes, onlyPassing, a.cfg.Data.MaxResponse)
-	return &reads.Answer{Body: body, Err: rpcError(err)}
+	return &reads.Answer{Body: body, Err: RPCError(err)}
 }
 
 // park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.
-func (a *API) park(w http.ResponseWriter, r *request, service views.Service, o *wire.QueryOptions, deadline time.Time) bool {
-	if r.head { // a HEAD request has GET in r.Method, so the second pass would answer with a body
+func (a *API) park(w http.ResponseWriter, r *Request, service views.Service, o *wire.QueryOptions, deadline time.Time) bool {
+	if r.Head { // a HEAD request has GET in r.Method, so the second pass would answer with a body
 		return false
 	}
 	parked, ok := listener.CanPark(r.Request)
@@ -158,7 +158,7 @@ func (a *API) park(w http.ResponseWriter, r *request, service views.Service, o *
 		return false
 	}
 	ticket := a.cfg.Views.Queue(service, o.MinQueryIndex, &o.KnownRights) // nil if there is no need to wait for the view
-	if ticket == nil && !r.pacing.IsPaced() {                             // there is neither a change nor a pause to wait for
+	if ticket == nil && !r.Pacing.IsPaced() {                             // there is neither a change nor a pause to wait for
 		return false
 	}
 	if !parked.Hijack(w, deadline, o.KnownRights) {
@@ -168,9 +168,9 @@ func (a *API) park(w http.ResponseWriter, r *request, service views.Service, o *
 	if t, ok := w.(*timedWriter); ok && t.audit != nil { // the audit entry stays open, and moves to the connection
 		t.audit.Shrink()
 		parked.KeepAudit(t.audit)
-		t.audit, r.audit = nil, nil
+		t.audit, r.Audit = nil, nil
 	}
-	parked.Wait(a.credentialContext(r), ticket, r.pacing)
-	r.pacing = nil // the parked request leaves its pacing group itself
+	parked.Wait(a.credentialContext(r), ticket, r.Pacing)
+	r.Pacing = nil // the parked request leaves its pacing group itself
 	return true
 }

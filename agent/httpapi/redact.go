@@ -57,14 +57,14 @@ const (
 func clip(text string, limit int) string { return text[:min(len(text), limit)] }
 
 // publicParams returns the parameters with possible secrets hidden. If a name occurs twice, it keeps the first.
-func publicParams(q params) (list []audit.Param) {
+func publicParams(q Params) (list []audit.Param) {
 	for _, p := range q {
-		kind := loggedParams[p.name]
+		kind := loggedParams[p.Name]
 		if kind == unknownParam {
-			p.name = wire.HiddenToken
+			p.Name = wire.HiddenToken
 		}
-		if !slices.ContainsFunc(list, func(have audit.Param) bool { return have.Name == p.name }) {
-			list = append(list, audit.Param{Name: p.name, Value: publicValue(kind, clip(p.value, maxLoggedValue))})
+		if !slices.ContainsFunc(list, func(have audit.Param) bool { return have.Name == p.Name }) {
+			list = append(list, audit.Param{Name: p.Name, Value: publicValue(kind, clip(p.Value, maxLoggedValue))})
 		}
 	}
 	return list
@@ -176,14 +176,14 @@ func (a *API) publicError(w *timedWriter, r *http.Request, err error) string {
 	sent := a.parse(w, r)
 	// A part of the error is hidden if it looks like a secret, and also occurs among the suspects. These are the token, a name in the
 	// path that the log hides, and the parameters. The IDs of prepared queries, sessions and servers are no suspects.
-	suspects := []string{sent.credential.secret}
+	suspects := []string{sent.credential.Secret}
 	if route, name := a.splitPath(r.URL.Path); name == wire.HiddenToken && route != queryPath {
 		suspects = append(suspects, strings.TrimPrefix(r.URL.Path, route))
 	}
 	for _, p := range sent.q {
-		if !slices.Contains(idParams, p.name) {
-			asWritten := strings.ReplaceAll(p.value, " ", "+")     // see publicValue
-			suspects = append(suspects, cmp.Or(asWritten, p.name)) // in "?SECRET", the secret is the name
+		if !slices.Contains(idParams, p.Name) {
+			asWritten := strings.ReplaceAll(p.Value, " ", "+")     // see publicValue
+			suspects = append(suspects, cmp.Or(asWritten, p.Name)) // in "?SECRET", the secret is the name
 		}
 	}
 	suspectText := strings.ToLower(strings.Join(suspects, " ")) // errors have names of datacenters in lower case

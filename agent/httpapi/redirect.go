@@ -73,7 +73,7 @@ func (a *API) redirect(w http.ResponseWriter, r *http.Request, target *url.URL) 
 	// In /v1/kv/$FOLDER/?recurse, an empty variable must not delete everything.
 	endsWith := func(end string) bool { return strings.HasSuffix(r.URL.EscapedPath(), end) }
 	if r.Method == http.MethodDelete && slices.ContainsFunc([]string{"//", "/.", "/./"}, endsWith) {
-		return failure(http.StatusBadRequest,
+		return Errorf(http.StatusBadRequest,
 			`The last part of the path is empty or ".". To delete a key with such a name, write its slashes as %%2F`)
 	}
 	code := http.StatusMovedPermanently
@@ -82,6 +82,6 @@ func (a *API) redirect(w http.ResponseWriter, r *http.Request, target *url.URL) 
 	}
 	target.RawQuery = r.URL.RawQuery
 	w.Header().Set("Location", target.String())
-	writeText(w, code, "Repeat the request with the path "+target.EscapedPath()+"\n")
+	WriteText(w, code, "Repeat the request with the path "+target.EscapedPath()+"\n")
 	return nil
 }

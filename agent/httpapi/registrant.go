@@ -22,13 +22,13 @@ type registrant struct {
 	reg  *registry.Registry
 }
 
-func (a *API) registrant(r *request) (registrant, error) {
+func (a *API) registrant(r *Request) (registrant, error) {
 	c, err := a.caller(r)
 	return registrant{c, a.cfg.Data.Node, a.cfg.Backend.Registry()}, err
 }
 
 // register calls change if permit returns nil for the caller. Nothing else is registered in between.
-func (a *API) register(r *request, permit func(registrant) error, change func(*registry.Registry) error) error {
+func (a *API) register(r *Request, permit func(registrant) error, change func(*registry.Registry) error) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err
@@ -46,9 +46,9 @@ func (a *API) register(r *request, permit func(registrant) error, change func(*r
 func (c registrant) service(id string, level acl.Level) (*wire.NodeService, error) {
 	s, ok := c.reg.Service(id)
 	if !ok {
-		return nil, rpcError(c.RequireService(id, nil, level))
+		return nil, RPCError(c.RequireService(id, nil, level))
 	}
-	return s, rpcError(c.RequireService(id, []string{s.Service}, level))
+	return s, RPCError(c.RequireService(id, []string{s.Service}, level))
 }
 
 // requireServiceWrite returns an error unless the caller may change the service with this ID.
@@ -70,20 +70,20 @@ func (c registrant) requireCheckWrite(id string) error {
 		allowed = c.May(acl.Service, old.ServiceName, acl.Write)
 	}
 	if !allowed {
-		return rpcError(c.DenyCheck(id))
+		return RPCError(c.DenyCheck(id))
 	}
 	return nil
 }
 
 // requireNodeWrite returns an error if the caller may not change the checks of this node.
 func (c registrant) requireNodeWrite() error {
-	return rpcError(c.Require(acl.Node, c.node, acl.Write))
+	return RPCError(c.Require(acl.Node, c.node, acl.Write))
 }
 
 // authorizeService returns an error unless the caller may write svc, and also the service and the checks that svc would replace.
 func (c registrant) authorizeService(svc *registry.Service) error {
 	if err := c.Require(acl.Service, svc.Service, acl.Write); err != nil {
-		return rpcError(err)
+		return RPCError(err)
 	}
 	serviceID, checkIDs := svc.IDs()
 	if err := c.requireServiceWrite(serviceID); err != nil {

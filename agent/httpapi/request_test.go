@@ -11,21 +11,21 @@ import (
 func TestParams(t *testing.T) {
 	p, err := parseParams("a=1&a=2&b&c=&&d=x%20y%26+z&node-meta=k:v&node-meta=k2&node-meta=a:b:c&off=false&zero=0&bool=1")
 	must(t, err)
-	if p.get("a") != "1" || !slices.Equal(p.all("a"), []string{"1", "2"}) || !p.has("b") || !p.has("c") || p.has("e") || p.get("d") != "x y& z" {
+	if p.Get("a") != "1" || !slices.Equal(p.All("a"), []string{"1", "2"}) || !p.Has("b") || !p.Has("c") || p.Has("e") || p.Get("d") != "x y& z" {
 		t.Errorf("%q", p)
 	}
-	if m := p.pairs("node-meta"); len(m) != 3 || m["k"] != "v" || m["k2"] != "" || m["a"] != "b:c" || p.pairs("none") != nil {
+	if m := p.Pairs("node-meta"); len(m) != 3 || m["k"] != "v" || m["k2"] != "" || m["a"] != "b:c" || p.Pairs("none") != nil {
 		t.Errorf("%v", m)
 	}
-	if !p.flag("b") || !p.flag("a") || p.flag("off") || p.flag("zero") || p.flag("none") {
+	if !p.Flag("b") || !p.Flag("a") || p.Flag("off") || p.Flag("zero") || p.Flag("none") {
 		t.Error("flags")
 	}
 	for name, want := range map[string]bool{"b": true, "bool": true, "off": false, "none": false} {
-		if got, err := p.boolean(name); err != nil || got != want {
+		if got, err := p.Bool(name); err != nil || got != want {
 			t.Errorf("%s: %t, %v", name, got, err)
 		}
 	}
-	if _, err := p.boolean("d"); err == nil {
+	if _, err := p.Bool("d"); err == nil {
 		t.Error("a text is a boolean")
 	}
 	for _, bad := range []string{"%", "a=%zz", "%4", "a=1;b=2"} {
@@ -56,11 +56,11 @@ func FuzzParams(f *testing.F) {
 		n := 0
 		for name, values := range want {
 			n += len(values)
-			if !slices.Equal(p.all(name), values) || p.get(name) != values[0] || !p.has(name) {
-				t.Errorf("%q: %q is %q, want %q", raw, name, p.all(name), values)
+			if !slices.Equal(p.All(name), values) || p.Get(name) != values[0] || !p.Has(name) {
+				t.Errorf("%q: %q is %q, want %q", raw, name, p.All(name), values)
 			}
-			p.flag(name)
-			p.pairs(name)
+			p.Flag(name)
+			p.Pairs(name)
 		}
 		if n != len(p) {
 			t.Errorf("%q: %d parameters, want %d", raw, len(p), n)

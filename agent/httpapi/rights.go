@@ -72,7 +72,7 @@ var (
 )
 
 // authorize returns an error if the token of a request does not permit the route.
-func (a *API) authorize(r *request) error {
+func (a *API) authorize(r *Request) error {
 	switch r.row.right.by {
 	case everybodyMay, serversDecide, handlerDecides:
 		return nil
@@ -92,15 +92,15 @@ func (a *API) authorize(r *request) error {
 
 // caller returns what the token of a request permits now. The first successful call also saves a digest of these rights in r.rightsStamp,
 // so that checkRightsUnchanged can detect a change while the request waits.
-func (a *API) caller(r *request) (*acl.Caller, error) {
-	c, err := a.cfg.Backend.Authorize(r.Context(), r.token())
+func (a *API) caller(r *Request) (*acl.Caller, error) {
+	c, err := a.cfg.Backend.Authorize(r.Context(), r.Token())
 	if err != nil {
-		return nil, rpcError(err)
+		return nil, RPCError(err)
 	}
 	if c.Observe != nil { // this is report mode, in which c is not shared with other requests and may be changed
-		c.From = r.from
-		if r.keptUntil != nil {
-			context.AfterFunc(r.keptUntil, c.KeepInReport())
+		c.From = r.From
+		if r.KeptUntil != nil {
+			context.AfterFunc(r.KeptUntil, c.KeepInReport())
 		}
 	}
 	r.rightsStamp = cmp.Or(r.rightsStamp, c.Stamp())
@@ -108,12 +108,12 @@ func (a *API) caller(r *request) (*acl.Caller, error) {
 }
 
 // require returns an error if the token of a request does not have a permission.
-func (a *API) require(r *request, res acl.Resource, name string, level acl.Level) error {
+func (a *API) require(r *Request, res acl.Resource, name string, level acl.Level) error {
 	c, err := a.caller(r)
 	if err != nil {
 		return err
 	}
-	return rpcError(c.Require(res, name, level))
+	return RPCError(c.Require(res, name, level))
 }
 
 // defaultPolicy returns the header with this agent's default policy.
@@ -131,9 +131,9 @@ const seesNothingHeader = "X-Lictor-Sees-Nothing"
 // filteredHeader says that objects are missing in the answer, because the token may not read them.
 const filteredHeader = "X-Consul-Results-Filtered-By-Acls"
 
-// markFiltered sets filteredHeader if someHidden is true, which means that the answer lacks objects that the token may not read. A
+// MarkFiltered sets filteredHeader if someHidden is true, which means that the answer lacks objects that the token may not read. A
 // client that may read no object of the resources gets seesNothingHeader instead, because it must not learn whether any exist.
-func markFiltered(w http.ResponseWriter, someHidden bool, c *acl.Caller, resources ...acl.Resource) {
+func MarkFiltered(w http.ResponseWriter, someHidden bool, c *acl.Caller, resources ...acl.Resource) {
 	if !slices.ContainsFunc(resources, func(res acl.Resource) bool { return c.MaySome(res, "", acl.Read) }) {
 		w.Header()[seesNothingHeader] = valueTrue
 	} else if someHidden {

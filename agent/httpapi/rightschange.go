@@ -16,8 +16,8 @@ import (
 // cases: this agent authorizes the request itself, or this agent gets another default token. In all other cases, the servers end
 // the wait. See acl.Caller.Stamp.
 
-// errNewRights cancels the context of a request whose rights have changed. The request is then authorized again.
-var errNewRights = errors.New("the request's permissions have changed")
+// ErrNewRights cancels the context of a request whose rights have changed. The request is then authorized again.
+var ErrNewRights = errors.New("the request's permissions have changed")
 
 // errRetired cancels the context of a blocking query whose listener a reload has closed. The query is then answered at once.
 var errRetired = errors.New("the request's listener is closed")
@@ -68,17 +68,17 @@ func (a *API) defaultTokenContext(secret string) context.Context {
 
 // credentialContext returns a context that ends when the request would get another token. That happens only to a request that uses the
 // agent's default token.
-func (a *API) credentialContext(r *request) context.Context {
-	if r.sentToken() != "" {
+func (a *API) credentialContext(r *Request) context.Context {
+	if r.SentToken() != "" {
 		return context.Background()
 	}
-	return a.defaultTokenContext(r.token())
+	return a.defaultTokenContext(r.Token())
 }
 
 // serveWaiting serves a blocking query or a stream. If the rights of the request change, a blocking query is answered at once with
 // the new rights, and a stream ends unless the token still permits it. A blocking query is also answered at once if a reload
 // closes its listener.
-func (a *API) serveWaiting(w *timedWriter, r *request) error {
+func (a *API) serveWaiting(w *timedWriter, r *Request) error {
 	original := r.Request
 	ctx, cancel := context.WithCancelCause(original.Context())
 	defer context.AfterFunc(listener.UntilRetired(original), func() {
@@ -88,7 +88,7 @@ func (a *API) serveWaiting(w *timedWriter, r *request) error {
 	})()
 	var watching sync.WaitGroup
 	// Two things cancel the handler with errNewRights: a new default token, and new rights of a token that this agent checks itself.
-	stopWatchingDefault := context.AfterFunc(a.credentialContext(r), func() { cancel(errNewRights) })
+	stopWatchingDefault := context.AfterFunc(a.credentialContext(r), func() { cancel(ErrNewRights) })
 	keptUntil := ctx
 	if a.agentAuthorizes(r) {
 		c, err := a.caller(r)
@@ -103,20 +103,20 @@ func (a *API) serveWaiting(w *timedWriter, r *request) error {
 		keptUntil = untilNewRights
 		watching.Go(func() {
 			if a.awaitNewRights(&watched, c.Stamp(), release) {
-				cancel(errNewRights)
+				cancel(ErrNewRights)
 			}
 		})
 	}
 	r.Request = original.WithContext(ctx)
-	r.waits, r.keptUntil = true, keptUntil
+	r.Waits, r.KeptUntil = true, keptUntil
 	err := a.authorizeAndHandle(w, r)
 	stopWatchingDefault()
 	cancel(nil)
 	watching.Wait()
 	r.Request = original
-	r.waits, r.keptUntil = false, nil
+	r.Waits, r.KeptUntil = false, nil
 	cause := context.Cause(ctx)
-	interrupted := errors.Is(err, errNewRights) || errors.Is(cause, errNewRights) || errors.Is(cause, errRetired)
+	interrupted := errors.Is(err, ErrNewRights) || errors.Is(cause, ErrNewRights) || errors.Is(cause, errRetired)
 	answerHasBegun := w.status != 0
 	if err == nil || !interrupted || answerHasBegun {
 		return err
@@ -126,24 +126,24 @@ func (a *API) serveWaiting(w *timedWriter, r *request) error {
 
 // answerWithCurrentRights answers a request at once, with its current rights. It bypasses the cache, which may learn of the new rights a
 // moment later.
-func (a *API) answerWithCurrentRights(w http.ResponseWriter, r *request) error {
-	if r.sentToken() == "" {
+func (a *API) answerWithCurrentRights(w http.ResponseWriter, r *Request) error {
+	if r.SentToken() == "" {
 		current := a.agentCredential()
-		r.secret, r.slot = current.secret, current.slot
+		r.Secret, r.Slot = current.Secret, current.Slot
 	}
 	// Remove the headers that the first attempt may have set.
 	for _, name := range []string{seesNothingHeader, filteredHeader, "X-Cache", "Age"} {
 		w.Header().Del(name)
 	}
-	if err := a.checkAccess(r.Request, r.row, r.credential); err != nil {
+	if err := a.checkAccess(r.Request, r.row, r.Credential); err != nil {
 		return err
 	}
-	r.q = r.q.without("index", "hash", "cached")
+	r.Params = r.Params.Without("index", "hash", "cached")
 	return a.authorizeAndHandle(w, r)
 }
 
 // agentAuthorizes reports whether this agent authorizes a request, and not the servers.
-func (a *API) agentAuthorizes(r *request) bool {
+func (a *API) agentAuthorizes(r *Request) bool {
 	by := r.row.right.by
 	byAgent := by == agentDecides || by == handlerDecides
 	return a.cfg.Backend.AccessControl().Enabled && byAgent
@@ -152,7 +152,7 @@ func (a *API) agentAuthorizes(r *request) bool {
 // awaitNewRights returns true when the rights of the request's token have changed. stamp identifies the old rights. For a stream, it
 // returns true only if the new rights do not permit the stream. It returns false when the context of the request ends.
 // release takes the refusals of the old rights out of the report: see request.keptUntil.
-func (a *API) awaitNewRights(r *request, stamp uint64, release context.CancelFunc) bool {
+func (a *API) awaitNewRights(r *Request, stamp uint64, release context.CancelFunc) bool {
 	defer func() { release() }()
 	lookup := func(context.Context) (*acl.Caller, error) { return a.caller(r) }
 	for acl.AwaitChange(r.Context(), stamp, lookup) {
@@ -172,39 +172,41 @@ func (a *API) awaitNewRights(r *request, stamp uint64, release context.CancelFun
 }
 
 // keepInReport keeps in the report what the present rights of a stream refuse, until release is called.
-func (a *API) keepInReport(r request) (release context.CancelFunc) {
-	r.keptUntil, release = context.WithCancel(r.Context())
+func (a *API) keepInReport(r Request) (release context.CancelFunc) {
+	r.KeptUntil, release = context.WithCancel(r.Context())
 	a.authorize(&r)
 	return release
 }
 
 // tokenIsRefused reports whether the token of a request fails one of the two checks of its route. authorize alone is not enough: in
 // report mode it lets the token pass, while checkAccess still enforces the token's rights.
-func (a *API) tokenIsRefused(r *request) bool {
-	return wire.RefusedByACLs(a.checkAccess(r.Request, r.row, r.credential)) || wire.RefusedByACLs(a.authorize(r))
+func (a *API) tokenIsRefused(r *Request) bool {
+	return wire.RefusedByACLs(a.checkAccess(r.Request, r.row, r.Credential)) || wire.RefusedByACLs(a.authorize(r))
 }
 
 // checkRightsUnchanged returns errNewRights if a request has waited, and its answer may have been made with rights that the token
 // has lost since. It must be called before such an answer is written.
-func (a *API) checkRightsUnchanged(r *request) error {
+func (a *API) checkRightsUnchanged(r *Request) error {
 	switch {
-	case !r.waits:
+	case !r.Waits:
 		return nil
-	case errors.Is(context.Cause(r.Context()), errNewRights):
-		return errNewRights
+	case errors.Is(context.Cause(r.Context()), ErrNewRights):
+		return ErrNewRights
 	case r.rightsStamp == 0: // this agent has not looked at the token: only the servers have decided
 		return nil
 	}
 	// The agent also answers waiting requests when it stops, and their contexts have ended by then.
-	c, err := a.cfg.Backend.Authorize(context.WithoutCancel(r.Context()), r.token())
+	c, err := a.cfg.Backend.Authorize(context.WithoutCancel(r.Context()), r.Token())
 	if err != nil || c.Stamp() != r.rightsStamp {
-		return errNewRights
+		return ErrNewRights
 	}
 	return nil
 }
 
 // mayWait reports whether a request is a blocking query or a stream.
-func (r *request) mayWait() bool { return r.row.stream || r.q.has("index") || r.q.has("hash") }
+func (r *Request) mayWait() bool {
+	return r.row.stream || r.Params.Has("index") || r.Params.Has("hash")
+}
 
-// isRead reports whether a request changes nothing, so that its handler may run twice.
-func (r *request) isRead() bool { return r.Method == http.MethodGet }
+// IsRead reports whether a request changes nothing, so that its handler may run twice.
+func (r *Request) IsRead() bool { return r.Method == http.MethodGet }

@@ -23,17 +23,17 @@ type RosterMember struct {
 }
 
 // authorityMembers lists the roster.
-func (a *API) authorityMembers(w http.ResponseWriter, r *request) error {
-	req := &wire.DCSpecificRequest{Datacenter: r.dc()}
-	req.Token = r.withToken().Token
+func (a *API) authorityMembers(w http.ResponseWriter, r *Request) error {
+	req := &wire.DCSpecificRequest{Datacenter: r.DC()}
+	req.Token = r.WithToken().Token
 	var reply wire.RosterList
 	if err := a.callServers(r, wire.MethodAuthorityListMembers, req, &reply); err != nil {
 		return err
 	}
 	now := time.Now().UTC().Truncate(time.Second)
-	return a.writeJSON(w, r, convert(reply.Members, func(m wire.RosterMember) RosterMember {
+	return a.writeJSON(w, r, Convert(reply.Members, func(m wire.RosterMember) RosterMember {
 		member := RosterMember{
-			Node: m.Node, OtherNames: orEmpty(m.OtherNames), Server: m.Server, HadCAKey: m.HadCAKey, Key: m.Key, Status: m.Status, JoinToken: m.JoinToken,
+			Node: m.Node, OtherNames: OrEmpty(m.OtherNames), Server: m.Server, HadCAKey: m.HadCAKey, Key: m.Key, Status: m.Status, JoinToken: m.JoinToken,
 		}
 		if !m.Since.IsZero() {
 			member.Joined = new(m.Since.UTC())
@@ -46,12 +46,12 @@ func (a *API) authorityMembers(w http.ResponseWriter, r *request) error {
 }
 
 // authorityTrust makes this datacenter follow the servers that a join token of another one describes.
-func (a *API) authorityTrust(w http.ResponseWriter, r *request) error {
+func (a *API) authorityTrust(w http.ResponseWriter, r *Request) error {
 	var body struct{ JoinToken string }
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
-	req := &wire.TrustDatacenterRequest{Datacenter: r.dc(), JoinToken: body.JoinToken, WriteRequest: r.withToken()}
+	req := &wire.TrustDatacenterRequest{Datacenter: r.DC(), JoinToken: body.JoinToken, WriteRequest: r.WithToken()}
 	var reply wire.TrustDatacenterReply
 	if err := a.callServers(r, wire.MethodAuthorityTrustDatacenter, req, &reply); err != nil {
 		return err

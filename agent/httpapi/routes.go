@@ -10,8 +10,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// handler answers one request, or returns the error to answer with.
-type handler func(w http.ResponseWriter, r *request) error
+// Func answers one request, or returns the error to answer with.
+type Func func(w http.ResponseWriter, r *Request) error
 
 // route is one route of the API. The comment on API.table explains the values of access and right.
 type route struct {
@@ -19,7 +19,7 @@ type route struct {
 	methods []string
 	access  access // who the caller must be
 	right   right  // who checks the ACL token
-	serve   handler
+	serve   Func
 	doc     doc
 }
 
@@ -37,10 +37,10 @@ const asAbove = "as above"
 
 // named wraps the handler of a route whose path is followed by a name, such as a service ID (see request.name). If the request has no
 // name, the answer is "Missing" followed by description. Otherwise h answers.
-func named(description string, h handler) handler {
-	return func(w http.ResponseWriter, r *request) error {
-		if r.name() == "" {
-			return failure(http.StatusBadRequest, "Missing %s", description)
+func named(description string, h Func) Func {
+	return func(w http.ResponseWriter, r *Request) error {
+		if r.Name() == "" {
+			return Errorf(http.StatusBadRequest, "Missing %s", description)
 		}
 		return h(w, r)
 	}

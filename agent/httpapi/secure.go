@@ -13,29 +13,29 @@ import (
 // steps plain, ready, sending and strict. The target is the step at which the cluster is to stop.
 
 // agentEncryption answers with this agent's encryption, and its latest failures with peers.
-func (a *API) agentEncryption(w http.ResponseWriter, r *request) error {
+func (a *API) agentEncryption(w http.ResponseWriter, r *Request) error {
 	const thisAgentOnly = true
 	return a.writeEncryption(w, r, wire.EncryptionRequest{}, thisAgentOnly)
 }
 
 // operatorEncryption answers with the encryption of the agents in all datacenters, in one
 // with ?dc, or in this agent's own with ?local-only.
-func (a *API) operatorEncryption(w http.ResponseWriter, r *request) error {
+func (a *API) operatorEncryption(w http.ResponseWriter, r *Request) error {
 	localOnly, err := r.localOnly()
 	if err != nil {
 		return err
 	}
 	const thisAgentOnly = false
-	req := wire.EncryptionRequest{Datacenter: r.dc(), LocalOnly: localOnly, WriteRequest: r.withToken()}
+	req := wire.EncryptionRequest{Datacenter: r.DC(), LocalOnly: localOnly, WriteRequest: r.WithToken()}
 	return a.writeEncryption(w, r, req, thisAgentOnly)
 }
 
 // writeEncryption answers with the encryption of this agent alone if thisAgentOnly is set. Otherwise it answers for the agents that req
 // selects, and adds the latest result of "encryption verify".
-func (a *API) writeEncryption(w http.ResponseWriter, r *request, req wire.EncryptionRequest, thisAgentOnly bool) error {
+func (a *API) writeEncryption(w http.ResponseWriter, r *Request, req wire.EncryptionRequest, thisAgentOnly bool) error {
 	status, err := a.cfg.Backend.Encryption(r.Context(), req, thisAgentOnly)
 	if err != nil {
-		return rpcError(err)
+		return RPCError(err)
 	}
 	var verified *proof.Outcome
 	if !thisAgentOnly {
@@ -48,16 +48,16 @@ func (a *API) writeEncryption(w http.ResponseWriter, r *request, req wire.Encryp
 }
 
 // verifyByServer lets a server of a datacenter test the members of its pools.
-func (a *API) verifyByServer(w http.ResponseWriter, r *request, dc string) error {
+func (a *API) verifyByServer(w http.ResponseWriter, r *Request, dc string) error {
 	var reply wire.VerifyEncryptionReply
-	req := &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.withToken()}
+	req := &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.WithToken()}
 	err := a.callServers(r, wire.MethodOperatorVerifyEncryption, req, &reply)
 	if err != nil {
 		return err
 	}
 	report, err := proof.ParseReport(dc, &reply)
 	if err != nil {
-		return failure(http.StatusBadGateway, "%s", err)
+		return Errorf(http.StatusBadGateway, "%s", err)
 	}
 	a.cfg.Proofs.Keep(wire.Fold(dc), report)
 	return a.writeJSON(w, r, report)
@@ -68,12 +68,12 @@ func (a *API) verifyByServer(w http.ResponseWriter, r *request, dc string) error
 // The status is 200 even if the cluster is not strict: the answer has the result.
 //
 // With ?dc, a server of that datacenter runs the probes: this agent itself, if it is such a server.
-func (a *API) encryptionVerify(w http.ResponseWriter, r *request) error {
-	body := struct{ LANOnly bool }{r.q.flag("lan")}
+func (a *API) encryptionVerify(w http.ResponseWriter, r *Request) error {
+	body := struct{ LANOnly bool }{r.Params.Flag("lan")}
 	if err := decodeOptional(w, r, &body); err != nil {
 		return err
 	}
-	if dc := r.dc(); dc != "" {
+	if dc := r.DC(); dc != "" {
 		isServerThere := dc == a.cfg.Data.Datacenter && a.isServer()
 		if !isServerThere {
 			return a.verifyByServer(w, r, dc)
@@ -81,7 +81,7 @@ func (a *API) encryptionVerify(w http.ResponseWriter, r *request) error {
 	}
 	report, err := a.cfg.Backend.VerifyEncryption(r.Context(), body.LANOnly)
 	if errors.Is(err, proof.ErrBusy) {
-		return failure(http.StatusTooManyRequests, "%s", err)
+		return Errorf(http.StatusTooManyRequests, "%s", err)
 	}
 	if err != nil {
 		return err
@@ -90,14 +90,14 @@ func (a *API) encryptionVerify(w http.ResponseWriter, r *request) error {
 }
 
 // operatorSecure answers with the progress of "lictor secure" in the datacenters, or sets a new target.
-func (a *API) operatorSecure(w http.ResponseWriter, r *request) error {
+func (a *API) operatorSecure(w http.ResponseWriter, r *Request) error {
 	if r.Method == http.MethodGet {
 		var status wire.SecureStatus
-		req := &wire.SecureStatusRequest{Datacenter: r.dc(), LocalOnly: r.q.flag("local-only"), WriteRequest: r.withToken()}
+		req := &wire.SecureStatusRequest{Datacenter: r.DC(), LocalOnly: r.Params.Flag("local-only"), WriteRequest: r.WithToken()}
 		if err := a.callServers(r, wire.MethodSecureStatus, req, &status); err != nil {
 			return err
 		}
-		summaries := convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })
+		summaries := Convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })
 		return a.writeJSON(w, r, SecureStatus{summaries})
 	}
 	const allowLower = false
@@ -105,19 +105,19 @@ func (a *API) operatorSecure(w http.ResponseWriter, r *request) error {
 }
 
 // secureLower sets a target that may be lower than what the cluster has reached.
-func (a *API) secureLower(w http.ResponseWriter, r *request) error {
+func (a *API) secureLower(w http.ResponseWriter, r *Request) error {
 	const allowLower = true
 	return a.setSecure(w, r, allowLower)
 }
 
 // setSecure sends the target in the body to the servers. allowLower permits a target below the step that the cluster has reached.
-func (a *API) setSecure(w http.ResponseWriter, r *request, allowLower bool) error {
+func (a *API) setSecure(w http.ResponseWriter, r *Request, allowLower bool) error {
 	var body struct {
 		Target, API string
 		Except      []string
 		Hold        bool
 	}
-	req := &wire.SecureSetRequest{Datacenter: r.dc(), Lower: allowLower, WriteRequest: r.withToken()}
+	req := &wire.SecureSetRequest{Datacenter: r.DC(), Lower: allowLower, WriteRequest: r.WithToken()}
 	if err := decodeBody(w, r, &body); err != nil {
 		return err
 	}
@@ -125,19 +125,19 @@ func (a *API) setSecure(w http.ResponseWriter, r *request, allowLower bool) erro
 	if body.API != "" {
 		apiMode, known := wire.ParseSecureAPI(body.API)
 		if !known {
-			return failure(http.StatusBadRequest, "API must be own, https or only-https")
+			return Errorf(http.StatusBadRequest, "API must be own, https or only-https")
 		}
 		req.API = &apiMode
 	}
 	req.Target = wire.ParseSecureStep(body.Target)
 	if req.Target == wire.SecureUnknown && !req.Hold {
-		return failure(http.StatusBadRequest, "Target must be plain, ready, sending or strict")
+		return Errorf(http.StatusBadRequest, "Target must be plain, ready, sending or strict")
 	}
 	var reply wire.SecureSetReply
 	if err := a.callServers(r, wire.MethodSecureSet, req, &reply); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, struct{ Unreachable []wire.SecureWaiting }{orEmpty(reply.Unreachable)})
+	return a.writeJSON(w, r, struct{ Unreachable []wire.SecureWaiting }{OrEmpty(reply.Unreachable)})
 }
 
 // SecureStatus is the answer of GET /v1/operator/secure.

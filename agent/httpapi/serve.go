@@ -49,20 +49,20 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 	if a.cfg.Audit != nil {
 		if err := a.beginAudit(w, r); err != nil {
 			a.cfg.OnLimit.Refused(limit.AuditLog, nil)
-			writeError(w, err)
+			WriteError(w, err)
 			return
 		}
 	}
 	headerReservation, err := a.reserveForHeader(r)
 	if err != nil {
 		a.cfg.OnLimit.Failed(err)
-		writeError(w, err)
+		WriteError(w, err)
 		return
 	}
 	defer headerReservation.Release()
 	if err := a.dispatch(w, r); err != nil {
 		a.cfg.OnLimit.Failed(err)
-		writeText(w, statusOf(err), a.publicError(w, r, err))
+		WriteText(w, StatusOf(err), a.publicError(w, r, err))
 	}
 }
 
@@ -73,7 +73,7 @@ func (a *API) dispatch(w *timedWriter, r *http.Request) error {
 		return err
 	}
 	if leavesFirstFolder(path) {
-		return failure(http.StatusBadRequest, `The path contains so many ".." that a proxy would treat it as a path outside the API`)
+		return Errorf(http.StatusBadRequest, `The path contains so many ".." that a proxy would treat it as a path outside the API`)
 	}
 	if cleanedURL := a.meantPath(r.URL); cleanedURL != nil {
 		return a.redirect(w, r, cleanedURL)
@@ -84,17 +84,17 @@ func (a *API) dispatch(w *timedWriter, r *http.Request) error {
 	case a.isProfile(path):
 		a.serveProfile(w, r)
 	case isMeshPath(path):
-		writeText(w, http.StatusNotFound, noMeshEndpoint)
+		WriteText(w, http.StatusNotFound, noMeshEndpoint)
 	case strings.HasPrefix(path, "/v1/"):
-		writeText(w, http.StatusNotFound, unknownEndpoint)
+		WriteText(w, http.StatusNotFound, unknownEndpoint)
 	case a.isPage(path):
 		return a.servePage(w, r)
 	case a.cfg.Pages != nil && a.leadsToPages(r):
 		http.Redirect(w, r, a.cfg.PagesPath, http.StatusFound)
 	case path == "/":
-		writeText(w, http.StatusOK, rootText)
+		WriteText(w, http.StatusOK, rootText)
 	default:
-		writeText(w, http.StatusNotFound, unknownPath)
+		WriteText(w, http.StatusNotFound, unknownPath)
 	}
 	return nil
 }
@@ -110,7 +110,7 @@ func (a *API) leadsToPages(r *http.Request) bool {
 // contain a gossip key. It uses no http.ServeMux, because a ServeMux resolves ".." in names.
 func (a *API) serveProfile(w *timedWriter, r *http.Request) {
 	sent := a.parse(w, r)
-	mayProfile := sent.badToken == nil && a.require(&request{Request: r, credential: sent.credential}, acl.Operator, "", acl.Read) == nil
+	mayProfile := sent.badToken == nil && a.require(&Request{Request: r, Credential: sent.credential}, acl.Operator, "", acl.Read) == nil
 	if !mayProfile {
 		w.WriteHeader(http.StatusForbidden)
 		return
@@ -149,7 +149,7 @@ func (a *API) admit(r *http.Request, path string) error {
 		return err
 	}
 	if !a.cfg.DisablePathFilter && !wire.PlainName(path) {
-		return failure(http.StatusBadRequest, "The path must not contain control characters (disable_http_unprintable_char_filter)")
+		return Errorf(http.StatusBadRequest, "The path must not contain control characters (disable_http_unprintable_char_filter)")
 	}
 	if err := a.refuseBlocked(path); err != nil {
 		return err
@@ -180,7 +180,7 @@ func (a *API) refuseWriteFrom(method string, from netip.Addr) error {
 	writers := a.cfg.AllowWriteHTTPFrom
 	isWriter := len(writers) == 0 || slices.ContainsFunc(writers, func(p netip.Prefix) bool { return p.Contains(from) })
 	if mayWrite(method) && !isWriter {
-		return failure(http.StatusForbidden, "Access is restricted")
+		return Errorf(http.StatusForbidden, "Access is restricted")
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func (a *API) refuseWriteFrom(method string, from netip.Addr) error {
 func (a *API) refuseBlocked(path string) error {
 	for _, prefix := range a.cfg.BlockEndpoints {
 		if strings.HasPrefix(path, prefix) {
-			return failure(http.StatusForbidden, "Endpoint is blocked by agent configuration")
+			return Errorf(http.StatusForbidden, "Endpoint is blocked by agent configuration")
 		}
 	}
 	return nil
@@ -210,10 +210,10 @@ func (a *API) serve(w *timedWriter, r *http.Request, row *compiledRoute) error {
 	switch {
 	case r.Method == http.MethodOptions:
 		h["Allow"] = row.allow
-		return writeEmpty(w, nil)
+		return WriteEmpty(w, nil)
 	case !slices.Contains(row.methods, r.Method):
 		h["Allow"] = row.allow
-		return notAllowed(r.Method)
+		return MethodNotAllowed(r.Method)
 	}
 	if err := a.checkAccess(r, row, a.parse(w, r).credential); err != nil {
 		return err
@@ -234,7 +234,7 @@ func (a *API) serve(w *timedWriter, r *http.Request, row *compiledRoute) error {
 func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool) error {
 	sent := a.parse(w, r)
 	if sent.badQuery != nil {
-		return failure(http.StatusBadRequest, "Invalid query string: %.200s", sent.badQuery)
+		return Errorf(http.StatusBadRequest, "Invalid query string: %.200s", sent.badQuery)
 	}
 	q, credential := sent.q, sent.credential
 	if err := cmp.Or(refuseUnsupported(q, r.Header), sent.badToken); err != nil {
@@ -242,9 +242,9 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	}
 	if a.cfg.Backend.AccessControl().Report {
 		// In report mode, ACLs record what they would refuse. The records need the address, to tell apart clients without a token.
-		credential.from = acl.Sender(remoteAddr(r), a.cfg.Data.Node)
+		credential.From = acl.Sender(remoteAddr(r), a.cfg.Data.Node)
 	}
-	req := &request{Request: r, credential: credential, row: row, q: q, head: head, memory: a.newRequestMemory(), audit: w.audit}
+	req := &Request{Request: r, Credential: credential, row: row, Params: q, Head: head, memory: a.newRequestMemory(), Audit: w.audit}
 	defer req.memory.release()
 	if err := a.limitBody(w, req); err != nil {
 		return err
@@ -252,19 +252,19 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	if req.mayWait() {
 		// The listener can park a waiting request, and hands it to this API again when the wait ends (listener/parked.go). Such a
 		// request brings the state of its first pass.
-		req.resumed = listener.TakeResumed(r)
-		if beginsWait := req.isRead() && !req.resumed.WasParked(); beginsWait {
+		req.Resumed = listener.TakeResumed(r)
+		if beginsWait := req.IsRead() && !req.Resumed.WasParked(); beginsWait {
 			done, err := listener.AdmitWait(w, r)
 			if err != nil {
-				return failure(http.StatusTooManyRequests, "%s", err)
+				return Errorf(http.StatusTooManyRequests, "%s", err)
 			}
 			defer done()
 		}
-		if err := req.reserveForWait(); err != nil {
+		if err := req.ReserveForWait(); err != nil {
 			return err
 		}
 		// The handler may add the request to a group of blocking queries, and sets req.pacing then (see joinPacing).
-		defer func() { req.pacing.Leave() }()
+		defer func() { req.Pacing.Leave() }()
 		// Cancel the request when the agent begins to stop, so that the handler ends its wait.
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
@@ -272,7 +272,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 		req.Request = r.WithContext(ctx)
 	}
 	var err error
-	if req.mayWait() && req.isRead() {
+	if req.mayWait() && req.IsRead() {
 		err = a.serveWaiting(w, req)
 		// A handler answers by itself if the stop of the agent ends its wait. But the stop may cancel another call, such as the first
 		// read for the cache. Then run the handler again without a wait, and with a context that the stop does not cancel.
@@ -291,14 +291,14 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 		return err
 	}
 	// The handler has written nothing, because there was no memory for its answer (see reserveForAnswer). err only repeats that.
-	if !req.isRead() { // a request that may have changed something must not run twice
+	if !req.IsRead() { // a request that may have changed something must not run twice
 		return req.memory.answerErr
 	}
 	return a.serveWhenMemoryIsFree(w, req)
 }
 
 // authorizeAndHandle calls the handler of a route if the token of the request permits that.
-func (a *API) authorizeAndHandle(w http.ResponseWriter, r *request) error {
+func (a *API) authorizeAndHandle(w http.ResponseWriter, r *Request) error {
 	err := a.authorize(r)
 	if err == nil {
 		err = r.row.serve(w, r)
@@ -309,8 +309,8 @@ func (a *API) authorizeAndHandle(w http.ResponseWriter, r *request) error {
 // allow returns the value of the Allow header for a route.
 func allow(row route) string { return "OPTIONS," + strings.Join(row.methods, ",") }
 
-// notAllowed returns the error for a method that a route does not have. The text may quote the method, because net/http has checked its
+// MethodNotAllowed returns the error for a method that a route does not have. The text may quote the method, because net/http has checked its
 // characters.
-func notAllowed(method string) error {
-	return failure(http.StatusMethodNotAllowed, "method %.32s not allowed", redact.Text(clip(method, maxLoggedValue)))
+func MethodNotAllowed(method string) error {
+	return Errorf(http.StatusMethodNotAllowed, "method %.32s not allowed", redact.Text(clip(method, maxLoggedValue)))
 }

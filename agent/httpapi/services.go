@@ -23,7 +23,7 @@ import (
 func (a *API) apiService(s *wire.NodeService) *api.AgentService {
 	w := s.WeightsOrDefault()
 	out := &api.AgentService{
-		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: orEmpty(s.Tags), Meta: s.Meta,
+		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: OrEmpty(s.Tags), Meta: s.Meta,
 		Port: s.MainPort(), Address: s.Address, SocketPath: s.SocketPath,
 		Weights: api.AgentWeights{Passing: w.Passing, Warning: w.Warning}, EnableTagOverride: s.EnableTagOverride,
 		CreateIndex: s.CreateIndex, ModifyIndex: s.ModifyIndex, Datacenter: a.cfg.Data.Datacenter, Locality: (*api.Locality)(s.Locality),
@@ -54,7 +54,7 @@ func setContentHash(s *api.AgentService) error {
 	return err
 }
 
-func (a *API) agentServices(w http.ResponseWriter, r *request) error {
+func (a *API) agentServices(w http.ResponseWriter, r *Request) error {
 	matches, err := filterOf[api.AgentService](r)
 	if err != nil {
 		return err
@@ -78,19 +78,19 @@ func (a *API) agentServices(w http.ResponseWriter, r *request) error {
 			out[id] = service
 		}
 	}
-	markFiltered(w, someHidden, c, acl.Service)
+	MarkFiltered(w, someHidden, c, acl.Service)
 	return a.writeJSON(w, r, out)
 }
 
 // agentService answers as soon as the service's hash differs from the one in the request,
 // or when the wait is over.
-func (a *API) agentService(w http.ResponseWriter, r *request) error {
-	id := r.name()
+func (a *API) agentService(w http.ResponseWriter, r *Request) error {
+	id := r.Name()
 	wait, err := a.waitTime(r)
 	if err != nil {
 		return err
 	}
-	clientHash := r.q.get("hash")
+	clientHash := r.Params.Get("hash")
 	ctx, cancel := context.WithTimeout(r.Context(), reads.WithJitter(wait))
 	defer cancel()
 	for {
@@ -104,7 +104,7 @@ func (a *API) agentService(w http.ResponseWriter, r *request) error {
 			return err
 		}
 		if s == nil {
-			return failure(http.StatusNotFound, "unknown service ID: %.200s", id)
+			return Errorf(http.StatusNotFound, "unknown service ID: %.200s", id)
 		}
 		service := a.apiService(s)
 		if err := setContentHash(service); err != nil {
@@ -123,7 +123,7 @@ func (a *API) agentService(w http.ResponseWriter, r *request) error {
 }
 
 // confirmService answers a request that has changed a service, as soon as the catalog has the change. err is the result of the change.
-func (a *API) confirmService(w http.ResponseWriter, r *request, id string, err error) error {
+func (a *API) confirmService(w http.ResponseWriter, r *Request, id string, err error) error {
 	if tookEffect(err) {
 		a.cfg.Backend.Registry().AwaitService(r.Context(), id)
 	}
@@ -131,7 +131,7 @@ func (a *API) confirmService(w http.ResponseWriter, r *request, id string, err e
 }
 
 // confirmCheck is like confirmService, for a check.
-func (a *API) confirmCheck(w http.ResponseWriter, r *request, id string, err error) error {
+func (a *API) confirmCheck(w http.ResponseWriter, r *Request, id string, err error) error {
 	if tookEffect(err) {
 		a.cfg.Backend.Registry().AwaitCheck(r.Context(), id)
 	}
@@ -145,45 +145,45 @@ func writeRegistryResult(w http.ResponseWriter, err error) error {
 	switch {
 	case errors.Is(err, registry.ErrNotSaved):
 		w.Header().Set(wire.NotSavedHeader, "true")
-		writeText(w, http.StatusOK, err.Error())
+		WriteText(w, http.StatusOK, err.Error())
 		return nil
 	case errors.Is(err, registry.ErrInvalid):
-		return failure(http.StatusBadRequest, "%s", err)
+		return Errorf(http.StatusBadRequest, "%s", err)
 	case errors.Is(err, registry.ErrUnknownService), errors.Is(err, registry.ErrUnknownCheck):
 		return statusError{http.StatusNotFound, err.Error()}
 	}
-	return writeEmpty(w, err)
+	return WriteEmpty(w, err)
 }
 
-func (a *API) serviceRegister(w http.ResponseWriter, r *request) error {
+func (a *API) serviceRegister(w http.ResponseWriter, r *Request) error {
 	raw, err := readObject(w, r)
 	if err != nil {
 		return err
 	}
 	svc, err := registry.ParseServiceRequest(serviceAsDefined(raw))
 	if err != nil {
-		return decodeFailed(err)
+		return DecodeFailed(err)
 	}
 	if svc.PortsDisagree() {
-		return failure(http.StatusBadRequest, "Invalid service: specify either Port or Ports")
+		return Errorf(http.StatusBadRequest, "Invalid service: specify either Port or Ports")
 	}
 	id := cmp.Or(svc.ID, svc.Service)
-	r.audit.Object("service", id, "")
+	r.Audit.Object("service", id, "")
 	svc.Source = checks.SourceRemote
 	// The agent needs the request's token later, to register the service with the servers. As in Consul, tokens in the body are
 	// ignored, also those of the checks.
-	svc.Token = r.sentToken()
+	svc.Token = r.SentToken()
 	for _, d := range svc.Checks {
 		d.Token = ""
 	}
 	err = a.register(r, func(c registrant) error { return c.authorizeService(svc) }, func(reg *registry.Registry) error {
-		return reg.RegisterService(svc, r.q.flag("replace-existing-checks"))
+		return reg.RegisterService(svc, r.Params.Flag("replace-existing-checks"))
 	})
 	return a.confirmService(w, r, id, err)
 }
 
-func (a *API) serviceDeregister(w http.ResponseWriter, r *request) error {
-	id := r.name()
+func (a *API) serviceDeregister(w http.ResponseWriter, r *Request) error {
+	id := r.Name()
 	err := a.register(r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterService(id)
 	})
@@ -191,34 +191,34 @@ func (a *API) serviceDeregister(w http.ResponseWriter, r *request) error {
 }
 
 // enable returns ?enable of a maintenance request.
-func (r *request) enable() (bool, error) {
-	v := r.q.get("enable")
+func (r *Request) enable() (bool, error) {
+	v := r.Params.Get("enable")
 	if v == "" {
-		return false, failure(http.StatusBadRequest, "Missing value for enable")
+		return false, Errorf(http.StatusBadRequest, "Missing value for enable")
 	}
 	on, err := strconv.ParseBool(v)
 	if err != nil {
-		return false, failure(http.StatusBadRequest, "Invalid value for enable: %.100q", v)
+		return false, Errorf(http.StatusBadRequest, "Invalid value for enable: %.100q", v)
 	}
 	return on, nil
 }
 
-func (a *API) serviceMaintenance(w http.ResponseWriter, r *request) error {
-	id := r.name()
+func (a *API) serviceMaintenance(w http.ResponseWriter, r *Request) error {
+	id := r.Name()
 	on, err := r.enable()
 	if err != nil {
 		return err
 	}
 	err = a.register(r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
-		return reg.ServiceMaintenance(id, on, r.q.get("reason"), r.sentToken())
+		return reg.ServiceMaintenance(id, on, r.Params.Get("reason"), r.SentToken())
 	})
 	return a.confirmService(w, r, id, err)
 }
 
-func (a *API) agentMaintenance(w http.ResponseWriter, r *request) error {
+func (a *API) agentMaintenance(w http.ResponseWriter, r *Request) error {
 	on, err := r.enable()
 	if err != nil {
 		return err
 	}
-	return a.confirmCheck(w, r, wire.NodeMaint, a.cfg.Backend.Registry().NodeMaintenance(on, r.q.get("reason"), r.sentToken()))
+	return a.confirmCheck(w, r, wire.NodeMaint, a.cfg.Backend.Registry().NodeMaintenance(on, r.Params.Get("reason"), r.SentToken()))
 }

@@ -18,7 +18,7 @@ const (
 	lockDelaySeconds = 1000
 )
 
-var errLockDelay = failure(http.StatusBadRequest,
+var errLockDelay = Errorf(http.StatusBadRequest,
 	`Request decode failed: key "LockDelay" has an invalid duration: write it with a unit, such as "15s"`)
 
 // parseLockDelay reads a duration that is a string with a unit, or a number.
@@ -41,8 +41,8 @@ func parseLockDelay(v any) (time.Duration, error) {
 	return 0, errLockDelay
 }
 
-func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
-	req := &wire.SessionRequest{Datacenter: r.dc(), Op: wire.SessionCreate, WriteRequest: r.withToken()}
+func (a *API) sessionCreate(w http.ResponseWriter, r *Request) error {
+	req := &wire.SessionRequest{Datacenter: r.DC(), Op: wire.SessionCreate, WriteRequest: r.WithToken()}
 	body := struct {
 		Name, Node, Behavior, TTL string
 		LockDelay                 any
@@ -55,7 +55,7 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
 			return err
 		}
 		if err := decode.KnownInto(m, &body); err != nil { // Consul ignores unknown fields in this body
-			return decodeFailed(err)
+			return DecodeFailed(err)
 		}
 	}
 	lockDelay, err := parseLockDelay(body.LockDelay)
@@ -78,9 +78,9 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *request) error {
 	return a.writeJSON(w, r, created)
 }
 
-func (a *API) sessionDestroy(w http.ResponseWriter, r *request) error {
+func (a *API) sessionDestroy(w http.ResponseWriter, r *Request) error {
 	req := &wire.SessionRequest{
-		Datacenter: r.dc(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.name()}, WriteRequest: r.withToken(),
+		Datacenter: r.DC(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.Name()}, WriteRequest: r.WithToken(),
 	}
 	if err := a.callServers(r, wire.MethodSessionApply, req, new(string)); err != nil {
 		return err
@@ -89,19 +89,19 @@ func (a *API) sessionDestroy(w http.ResponseWriter, r *request) error {
 }
 
 // sessionRequest returns a request about the session in the path.
-func (r *request) sessionRequest() *wire.SessionSpecificRequest {
-	return &wire.SessionSpecificRequest{Datacenter: r.dc(), SessionID: r.name(), Session: r.name()}
+func (r *Request) sessionRequest() *wire.SessionSpecificRequest {
+	return &wire.SessionSpecificRequest{Datacenter: r.DC(), SessionID: r.Name(), Session: r.Name()}
 }
 
-func (a *API) sessionRenew(w http.ResponseWriter, r *request) error {
+func (a *API) sessionRenew(w http.ResponseWriter, r *Request) error {
 	req := r.sessionRequest()
-	r.putToken(req)
+	r.PutToken(req)
 	reply := &wire.IndexedSessions{}
 	if err := a.callServers(r, wire.MethodSessionRenew, req, reply); err != nil {
 		return err
 	}
 	if len(reply.Sessions) == 0 {
-		return failure(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
+		return Errorf(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
 	}
 	return a.writeReserved(w, r, listAnswer(a, reply, reply.Sessions, apijson.AppendSession))
 }
@@ -110,22 +110,22 @@ func encodeSessions(a *API, reply *wire.IndexedSessions) (*reads.Answer, error) 
 	return listAnswer(a, reply, reply.Sessions, apijson.AppendSession), nil
 }
 
-func (a *API) sessionInfo(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plainRead, wire.MethodSessionGet, r.sessionRequest(), encodeSessions)
+func (a *API) sessionInfo(w http.ResponseWriter, r *Request) error {
+	return answerRead(a, w, r, PlainRead, wire.MethodSessionGet, r.sessionRequest(), encodeSessions)
 }
 
-func (a *API) sessionList(w http.ResponseWriter, r *request) error {
-	return answerRead(a, w, r, plainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.dc()}, encodeSessions)
+func (a *API) sessionList(w http.ResponseWriter, r *Request) error {
+	return answerRead(a, w, r, PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()}, encodeSessions)
 }
 
-func (a *API) sessionNode(w http.ResponseWriter, r *request) error {
+func (a *API) sessionNode(w http.ResponseWriter, r *Request) error {
 	req := r.nodeRequest()
-	req.WithLocks = r.q.flag("locks")
-	if err := a.parseReadOptions(r, plainRead, req.Options()); err != nil {
+	req.WithLocks = r.Params.Flag("locks")
+	if err := a.parseReadOptions(r, PlainRead, req.Options()); err != nil {
 		return err
 	}
 	method := wire.MethodSessionNodeSessions
-	return a.serveRead(w, r, plainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetcher(a, method, encodeSessionsWithLocks)})
+	return a.serveRead(w, r, PlainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetcher(a, method, encodeSessionsWithLocks)})
 }
 
 // encodeSessionsWithLocks adds the field LockedKeys to each session, if the servers have sent the locks.
@@ -135,6 +135,6 @@ func encodeSessionsWithLocks(a *API, reply *wire.IndexedSessions) (*reads.Answer
 	}
 	return listAnswer(a, reply, reply.Sessions, func(b []byte, s *wire.Session) []byte {
 		b = bytes.TrimSuffix(apijson.AppendSession(b, s), []byte("}"))
-		return append(apijson.AppendStrings(append(b, `,"LockedKeys":`...), orEmpty(reply.Locks[s.ID])), '}')
+		return append(apijson.AppendStrings(append(b, `,"LockedKeys":`...), OrEmpty(reply.Locks[s.ID])), '}')
 	}), nil
 }

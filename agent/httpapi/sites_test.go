@@ -102,7 +102,7 @@ func TestFormsThroughProxies(t *testing.T) {
 	t.Parallel()
 	const site, address = "keys.internal:8080", "127.0.0.1:8500"
 	a, err := New(Config{Backend: newFake(t, 1), PagesPath: "/ui/", Pages: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		writeText(w, http.StatusOK, "token: "+r.Header.Get(tokenHeader)+".")
+		WriteText(w, http.StatusOK, "token: "+r.Header.Get(tokenHeader)+".")
 	})})
 	must(t, err)
 	for _, c := range []struct {

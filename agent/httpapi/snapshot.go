@@ -17,14 +17,14 @@ const (
 )
 
 // snapshot restores the snapshot in the body (PUT), or answers with a new snapshot (GET).
-func (a *API) snapshot(w http.ResponseWriter, r *request) error {
-	req := &wire.SnapshotRequest{Datacenter: r.dc(), Token: r.token(), From: r.from, Op: wire.SnapshotSave}
+func (a *API) snapshot(w http.ResponseWriter, r *Request) error {
+	req := &wire.SnapshotRequest{Datacenter: r.DC(), Token: r.Token(), From: r.From, Op: wire.SnapshotSave}
 	if r.Method == http.MethodPut {
-		req.Op, req.RestoreACL = wire.SnapshotRestore, r.q.flag("acl")
+		req.Op, req.RestoreACL = wire.SnapshotRestore, r.Params.Flag("acl")
 		body := &timedBody{body: r.Body, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout}
 		resp, emptyStream, err := a.cfg.Backend.Snapshot(r.Context(), req, body)
 		if err != nil {
-			refuseUpload(w, r, a.explainRefusal(r, rpcError(err)))
+			refuseUpload(w, r, a.explainRefusal(r, RPCError(err)))
 			return nil // refuseUpload has written the error
 		}
 		emptyStream.Close() // a restore returns no archive, but the stream holds the connection to the server
@@ -32,25 +32,25 @@ func (a *API) snapshot(w http.ResponseWriter, r *request) error {
 			report, _ := json.Marshal(resp.Restored) // cannot fail: the report has only texts and numbers
 			w.Header().Set(wire.RestoreHeader, string(report))
 		}
-		return writeEmpty(w, nil)
+		return WriteEmpty(w, nil)
 	}
 	var o wire.QueryOptions
-	if err := a.parseReadOptions(r, plainRead, &o); err != nil {
+	if err := a.parseReadOptions(r, PlainRead, &o); err != nil {
 		return err
 	}
 	req.AllowStale = o.AllowStale
 	resp, archive, err := a.cfg.Backend.Snapshot(r.Context(), req, nil)
 	if err != nil {
-		setUnknownMeta(w.Header())
-		return rpcError(err)
+		SetUnknownMeta(w.Header())
+		return RPCError(err)
 	}
 	defer archive.Close()
-	setMeta(w.Header(), plainRead, &resp.QueryMeta)
+	SetMeta(w.Header(), PlainRead, &resp.QueryMeta)
 	a.sendSnapshot(w, r, "application/x-gzip", archive)
 	return nil
 }
 
-func (a *API) backupList(w http.ResponseWriter, r *request) error {
+func (a *API) backupList(w http.ResponseWriter, r *Request) error {
 	stream, err := a.askAboutBackups(r, wire.SnapshotList, "")
 	if err != nil {
 		return err
@@ -64,8 +64,8 @@ func (a *API) backupList(w http.ResponseWriter, r *request) error {
 }
 
 // backup answers with a backup as it is stored, so perhaps encrypted.
-func (a *API) backup(w http.ResponseWriter, r *request) error {
-	stream, err := a.askAboutBackups(r, wire.SnapshotFetch, r.name())
+func (a *API) backup(w http.ResponseWriter, r *Request) error {
+	stream, err := a.askAboutBackups(r, wire.SnapshotFetch, r.Name())
 	if err != nil {
 		return err
 	}
@@ -74,21 +74,21 @@ func (a *API) backup(w http.ResponseWriter, r *request) error {
 	return nil
 }
 
-func (a *API) askAboutBackups(r *request, op int, name string) (io.ReadCloser, error) {
-	req := &wire.SnapshotRequest{Datacenter: r.dc(), Token: r.token(), From: r.from, Op: op, Name: name}
+func (a *API) askAboutBackups(r *Request, op int, name string) (io.ReadCloser, error) {
+	req := &wire.SnapshotRequest{Datacenter: r.DC(), Token: r.Token(), From: r.From, Op: op, Name: name}
 	_, stream, err := a.cfg.Backend.Snapshot(r.Context(), req, nil)
 	switch {
 	case err == nil:
 		return stream, nil
 	case errors.Is(err, wire.ErrNoSuchBackup), errors.Is(err, wire.ErrNoBackups):
-		return nil, failure(http.StatusNotFound, "%s", err)
+		return nil, Errorf(http.StatusNotFound, "%s", err)
 	case strings.Contains(err.Error(), "unrecognized snapshot op"): // a Consul server has answered
-		return nil, failure(http.StatusNotFound, "there are no backups, because %s", wire.ErrMayRollBack)
+		return nil, Errorf(http.StatusNotFound, "there are no backups, because %s", wire.ErrMayRollBack)
 	}
-	return nil, rpcError(err)
+	return nil, RPCError(err)
 }
 
-func (a *API) sendSnapshot(w http.ResponseWriter, r *request, contentType string, archive io.Reader) {
+func (a *API) sendSnapshot(w http.ResponseWriter, r *Request, contentType string, archive io.Reader) {
 	w.Header().Set("Content-Type", contentType)
 	w.WriteHeader(http.StatusOK)
 	if _, err := io.Copy(w, archive); err != nil {
@@ -105,11 +105,11 @@ const uploadLinger = 2 * time.Second
 // refuseUpload answers a client that may still be sending. It reads the rest of the body
 // for a while: if the connection is closed with unread bytes, the client may lose the
 // answer.
-func refuseUpload(w http.ResponseWriter, r *request, cause error) {
+func refuseUpload(w http.ResponseWriter, r *Request, cause error) {
 	rc := http.NewResponseController(w)
 	rc.EnableFullDuplex() // to read the body after the answer; HTTP/2 always allows that
 	w.Header().Set("Connection", "close")
-	writeError(w, cause)
+	WriteError(w, cause)
 	rc.Flush()
 	rc.SetReadDeadline(time.Now().Add(uploadLinger))
 	io.Copy(io.Discard, r.Body)

@@ -46,7 +46,7 @@ func wanAll[T any](useWAN bool, list []T, translate func(T) T) []T {
 	if !useWAN {
 		return list
 	}
-	return convert(list, translate)
+	return Convert(list, translate)
 }
 
 func wanInstance(i wire.CheckServiceNode) wire.CheckServiceNode {

@@ -98,7 +98,7 @@ func parseTxn(b []byte, maxValue int64) (ops []*wire.TxnOp, readOnly bool, err e
 	}
 	for _, op := range ops {
 		if op.KV != nil && int64(len(op.KV.DirEnt.Value)) > maxValue {
-			return nil, false, limit.ValueSize.Mark(failure(http.StatusRequestEntityTooLarge, "Value for key %.200q is too large (%d > %d bytes)",
+			return nil, false, limit.ValueSize.Mark(Errorf(http.StatusRequestEntityTooLarge, "Value for key %.200q is too large (%d > %d bytes)",
 				op.KV.DirEnt.Key, len(op.KV.DirEnt.Value), maxValue))
 		}
 	}
@@ -125,16 +125,16 @@ func txnOpWrites(op *wire.TxnOp) bool {
 
 // decodeOps decodes any body of a transaction.
 func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
-	v, err := parseJSON(b)
+	v, err := ParseJSON(b)
 	if err != nil {
-		return nil, failure(http.StatusBadRequest, "Failed to parse body: %.200s", err)
+		return nil, Errorf(http.StatusBadRequest, "Failed to parse body: %.200s", err)
 	}
 	list, ok := v.([]any)
 	if !ok {
-		return nil, failure(http.StatusBadRequest, "Failed to parse body: it must be a list of operations")
+		return nil, Errorf(http.StatusBadRequest, "Failed to parse body: it must be a list of operations")
 	}
 	if len(list) > maxTxnOps {
-		return nil, limit.TxnOperations.Mark(failure(http.StatusRequestEntityTooLarge, "Transaction contains too many operations (%d > %d)", len(list), maxTxnOps))
+		return nil, limit.TxnOperations.Mark(Errorf(http.StatusRequestEntityTooLarge, "Transaction contains too many operations (%d > %d)", len(list), maxTxnOps))
 	}
 	for i, v := range list {
 		var body txnBody
@@ -144,7 +144,7 @@ func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
 			op, err = body.op()
 		}
 		if err != nil {
-			return nil, failure(http.StatusBadRequest, "Failed to parse body: operation %d: %.200s", i, err)
+			return nil, Errorf(http.StatusBadRequest, "Failed to parse body: operation %d: %.200s", i, err)
 		}
 		ops = append(ops, op)
 	}
@@ -152,22 +152,22 @@ func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
 }
 
 // txn runs a transaction. A transaction that changes nothing is sent to the servers as a read, with the usual options of a read.
-func (a *API) txn(w http.ResponseWriter, r *request) error {
+func (a *API) txn(w http.ResponseWriter, r *Request) error {
 	b, err := readBody(w, r)
 	if err != nil {
 		return err
 	}
 	if len(b) == 0 {
-		return failure(http.StatusBadRequest, "Failed to parse body: it is empty")
+		return Errorf(http.StatusBadRequest, "Failed to parse body: it is empty")
 	}
 	ops, readOnly, err := parseTxn(b, a.cfg.Data.KVMaxValueSize)
 	if err != nil {
 		return err
 	}
 	for _, op := range ops {
-		auditTxnOp(r.audit, op)
+		auditTxnOp(r.Audit, op)
 		if op.Node != nil { // servers of Consul store the node's datacenter as it is sent
-			op.Node.Node.Datacenter = cmp.Or(op.Node.Node.Datacenter, r.dc(), a.cfg.Data.Datacenter)
+			op.Node.Node.Datacenter = cmp.Or(op.Node.Node.Datacenter, r.DC(), a.cfg.Data.Datacenter)
 		}
 		if op.Check != nil {
 			a.limitOutputs(&op.Check.Check)
@@ -180,16 +180,16 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 		}
 	}
 	if readOnly {
-		req := &wire.TxnReadRequest{Datacenter: r.dc(), Ops: ops}
+		req := &wire.TxnReadRequest{Datacenter: r.DC(), Ops: ops}
 		if err := a.readTxn(w, r, req); r.memory.answerErr == nil {
 			return err
 		}
-		if err := r.awaitMemoryForAnswer(); err != nil {
+		if err := r.AwaitMemoryForAnswer(); err != nil {
 			return err
 		}
 		return a.readTxn(w, r, req)
 	}
-	req := &wire.TxnRequest{Datacenter: r.dc(), Ops: ops, WriteRequest: r.withToken()}
+	req := &wire.TxnRequest{Datacenter: r.DC(), Ops: ops, WriteRequest: r.WithToken()}
 	var reply wire.TxnResponse
 	if err := a.callServers(r, wire.MethodTxnApply, req, &reply); err != nil {
 		return err
@@ -198,8 +198,8 @@ func (a *API) txn(w http.ResponseWriter, r *request) error {
 }
 
 // readTxn answers a transaction that changes nothing.
-func (a *API) readTxn(w http.ResponseWriter, r *request, req *wire.TxnReadRequest) error {
-	reply, err := readFromServers[wire.TxnReadResponse](a, w, r, plainRead, wire.MethodTxnRead, req)
+func (a *API) readTxn(w http.ResponseWriter, r *Request, req *wire.TxnReadRequest) error {
+	reply, err := readFromServers[wire.TxnReadResponse](a, w, r, PlainRead, wire.MethodTxnRead, req)
 	if err != nil {
 		return err
 	}
@@ -212,7 +212,7 @@ const txnResultSize = 128
 
 // writeTxn answers with the results, or with status 409 and the reasons why the transaction failed. meta is the metadata of a read-only
 // transaction, and nil for a transaction that writes.
-func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
+func (a *API) writeTxn(w http.ResponseWriter, r *Request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
 	const beginning = `{"Results":`
 	code := http.StatusOK
 	b := append(make([]byte, 0, min((1+len(reply.Results))*txnResultSize, apijson.LargeList)), beginning...)
@@ -230,7 +230,7 @@ func (a *API) writeTxn(w http.ResponseWriter, r *request, reply *wire.TxnRespons
 	if meta != nil {
 		b = appendMeta(b, meta)
 		// Only a read waits for memory. A write has already happened, and the client needs its result.
-		if err := r.reserveForAnswer(unencoded + len(b)); err != nil {
+		if err := r.ReserveForAnswer(unencoded + len(b)); err != nil {
 			return err
 		}
 	}

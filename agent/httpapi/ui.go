@@ -12,15 +12,15 @@ import (
 
 // This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
 
-func (a *API) uiNodes(w http.ResponseWriter, r *request) error {
+func (a *API) uiNodes(w http.ResponseWriter, r *Request) error {
 	encode := func(a *API, reply *wire.IndexedNodeDump) (*reads.Answer, error) {
 		return listAnswer(a, reply, reply.Dump, apijson.AppendNodeInfo), nil
 	}
-	return answerRead(a, w, r, plainRead, wire.MethodInternalNodeDump, a.datacenterRequest(r), encode)
+	return answerRead(a, w, r, PlainRead, wire.MethodInternalNodeDump, a.datacenterRequest(r), encode)
 }
 
-func (a *API) uiNode(w http.ResponseWriter, r *request) error {
-	reply, err := readFromServers[wire.IndexedNodeDump](a, w, r, plainRead, wire.MethodInternalNodeInfo, r.nodeRequest())
+func (a *API) uiNode(w http.ResponseWriter, r *Request) error {
+	reply, err := readFromServers[wire.IndexedNodeDump](a, w, r, PlainRead, wire.MethodInternalNodeInfo, r.nodeRequest())
 	if err != nil {
 		return err
 	}
@@ -53,9 +53,9 @@ type serviceSummary struct {
 	worst wire.Trouble // the worst state of the instances that are not in maintenance mode
 }
 
-func (a *API) uiServices(w http.ResponseWriter, r *request) error {
-	req := &wire.ServiceDumpRequest{Datacenter: r.dc(), Source: a.near(r)}
-	reply, err := readFromServers[wire.IndexedCheckServiceNodes](a, w, r, plainRead, wire.MethodInternalServiceDump, req)
+func (a *API) uiServices(w http.ResponseWriter, r *Request) error {
+	req := &wire.ServiceDumpRequest{Datacenter: r.DC(), Source: a.near(r)}
+	reply, err := readFromServers[wire.IndexedCheckServiceNodes](a, w, r, PlainRead, wire.MethodInternalServiceDump, req)
 	if err != nil {
 		return err
 	}
@@ -150,12 +150,12 @@ func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
 	s.Since = s.worst.Since
 }
 
-func (a *API) uiCatalogOverview(w http.ResponseWriter, r *request) error {
-	reply, err := readFromServers[wire.CatalogOverview](a, w, r, plainRead, wire.MethodInternalCatalogOverview, a.datacenterRequest(r))
+func (a *API) uiCatalogOverview(w http.ResponseWriter, r *Request) error {
+	reply, err := readFromServers[wire.CatalogOverview](a, w, r, PlainRead, wire.MethodInternalCatalogOverview, a.datacenterRequest(r))
 	if err != nil {
 		return err
 	}
 	return a.writeJSON(w, r, struct{ Nodes, Services, Checks []wire.HealthSummary }{
-		orEmpty(reply.Nodes), orEmpty(reply.Services), orEmpty(reply.Checks),
+		OrEmpty(reply.Nodes), OrEmpty(reply.Services), OrEmpty(reply.Checks),
 	})
 }

@@ -45,11 +45,11 @@ func writeWhole(w http.ResponseWriter, code int, b []byte) {
 }
 
 // pretty returns whether to indent the answer.
-func (a *API) pretty(r *request) bool { return a.cfg.Pretty || r.q.flag("pretty") }
+func (a *API) pretty(r *Request) bool { return a.cfg.Pretty || r.Params.Flag("pretty") }
 
 // writeEncoded answers with compact JSON. It indents the JSON if necessary, and compresses a large answer if the client
 // accepts that.
-func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte) error {
+func (a *API) writeEncoded(w http.ResponseWriter, r *Request, code int, b []byte) error {
 	if a.pretty(r) {
 		return a.writeInParts(w, r, code, len(b), func(w io.Writer) error {
 			_, err := w.Write(b)
@@ -75,7 +75,7 @@ func (a *API) writeEncoded(w http.ResponseWriter, r *request, code int, b []byte
 
 // writeInParts is like writeEncoded, for compact JSON of size bytes that write produces. The answer is never in memory as a whole. That
 // also matters for ?pretty, which can make deeply nested JSON thousands of times as large.
-func (a *API) writeInParts(w http.ResponseWriter, r *request, code, size int, write func(io.Writer) error) error {
+func (a *API) writeInParts(w http.ResponseWriter, r *Request, code, size int, write func(io.Writer) error) error {
 	if err := a.checkRightsUnchanged(r); err != nil {
 		return err
 	}
@@ -106,12 +106,12 @@ func (a *API) writeInParts(w http.ResponseWriter, r *request, code, size int, wr
 }
 
 // writeJSON encodes v as JSON and answers with it.
-func (a *API) writeJSON(w http.ResponseWriter, r *request, v any) error {
+func (a *API) writeJSON(w http.ResponseWriter, r *Request, v any) error {
 	return a.writeStatus(w, r, http.StatusOK, v)
 }
 
 // writeStatus is like writeJSON, with a status code.
-func (a *API) writeStatus(w http.ResponseWriter, r *request, code int, v any) error {
+func (a *API) writeStatus(w http.ResponseWriter, r *Request, code int, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return err
@@ -120,16 +120,16 @@ func (a *API) writeStatus(w http.ResponseWriter, r *request, code int, v any) er
 }
 
 // writeBool answers a write request with true or false.
-func (a *API) writeBool(w http.ResponseWriter, r *request, applied bool) error {
+func (a *API) writeBool(w http.ResponseWriter, r *Request, applied bool) error {
 	if !applied {
-		r.audit.Reject() // tells the audit log that nothing has changed, despite the status 200
+		r.Audit.Reject() // tells the audit log that nothing has changed, despite the status 200
 	}
 	return a.writeEncoded(w, r, http.StatusOK, strconv.AppendBool(nil, applied))
 }
 
-// writeEmpty answers a write request that has no result. If err is not nil, it only returns
+// WriteEmpty answers a write request that has no result. If err is not nil, it only returns
 // err.
-func writeEmpty(w http.ResponseWriter, err error) error {
+func WriteEmpty(w http.ResponseWriter, err error) error {
 	if err == nil {
 		w.Header()["Content-Type"] = typeText
 		w.WriteHeader(http.StatusOK)
@@ -137,7 +137,7 @@ func writeEmpty(w http.ResponseWriter, err error) error {
 	return err
 }
 
-func writeText(w http.ResponseWriter, code int, text string) {
+func WriteText(w http.ResponseWriter, code int, text string) {
 	h := w.Header()
 	h["Content-Type"] = typeText
 	h["X-Content-Type-Options"] = noSniff
@@ -145,16 +145,16 @@ func writeText(w http.ResponseWriter, code int, text string) {
 	io.WriteString(w, text)
 }
 
-// orEmpty returns a list that JSON shows as [], and never as null.
-func orEmpty[T any](list []T) []T {
+// OrEmpty returns a list that JSON shows as [], and never as null.
+func OrEmpty[T any](list []T) []T {
 	if list == nil {
 		return []T{}
 	}
 	return list
 }
 
-// convert returns the result of calling f on each element. The result is never nil.
-func convert[T, U any](list []T, f func(T) U) []U {
+// Convert returns the result of calling f on each element. The result is never nil.
+func Convert[T, U any](list []T, f func(T) U) []U {
 	out := make([]U, len(list))
 	for i, v := range list {
 		out[i] = f(v)
