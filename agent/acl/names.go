@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"lictor/internal/limit"
-	"lictor/internal/uuidtext"
+	"lictor/internal/text/uuidtext"
 	"lictor/rpc/wire"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"unicode"
 
-	"lictor/internal/uuidtext"
+	"lictor/internal/text/uuidtext"
 	"lictor/tlsutil"
 )
 

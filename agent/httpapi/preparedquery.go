@@ -10,7 +10,7 @@ import (
 
 	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
-	"lictor/internal/uuidtext"
+	"lictor/internal/text/uuidtext"
 	"lictor/rpc/wire"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"lictor/command/cli"
 	"lictor/internal/text/plural"
-	"lictor/internal/uuidtext"
+	"lictor/internal/text/uuidtext"
 	"lictor/rpc/wire"
 )
 

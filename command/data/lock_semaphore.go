@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"lictor/internal/uuidtext"
+	"lictor/internal/text/uuidtext"
 )
 
 // semaphore is the lock of "lock -n". It has the same keys as api.Semaphore, so the two can share a prefix: each contender locks

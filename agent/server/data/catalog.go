@@ -17,7 +17,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
-	"lictor/internal/uuidtext"
+	"lictor/internal/text/uuidtext"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )

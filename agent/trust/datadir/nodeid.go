@@ -12,7 +12,7 @@ import (
 	"github.com/shirou/gopsutil/v4/host"
 
 	"lictor/internal/atomicfile"
-	"lictor/internal/uuidtext"
+	"lictor/internal/text/uuidtext"
 )
 
 // IDSettings says where the ID of a node comes from.

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"uuid"
 
-	"lictor/internal/uuidtext"
+	"lictor/internal/text/uuidtext"
 )
 
 func TestOnlyTheFormWithHyphensIsAUUID(t *testing.T) {
