@@ -1,10 +1,13 @@
 package tlsutil
 
 import (
+	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
 	"net/netip"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -247,4 +250,46 @@ func (c *Configurator) outgoing(st *state, server claim) *tls.Config {
 			return c.verifier(st).check(presented)
 		},
 	}
+}
+
+// permitsHTTP2 reports whether the connection to a client may use HTTP/2. With TLS 1.2, HTTP/2 forbids some cipher
+// suites (RFC 9113, 9.2.2 and appendix A), and clients and servers close a connection that uses one. So HTTP/2 is
+// offered only if the handshake will choose a permitted suite.
+func (m *material) permitsHTTP2(client *tls.ClientHelloInfo) bool {
+	if slices.Contains(client.SupportedVersions, tls.VersionTLS13) {
+		return true
+	}
+	// The name of a suite says which type of key it needs. Ed25519 keys use the suites for ECDSA.
+	keyInName := "_ECDSA_"
+	if _, ok := m.presentedAt(m.now()).Leaf.PublicKey.(*rsa.PublicKey); ok {
+		keyInName = "_RSA_"
+	}
+	for name, id := range cipherSuiteIDs {
+		// One common AEAD suite is enough, because crypto/tls prefers AEAD to CBC.
+		isAEAD := !strings.Contains(name, "_CBC_")
+		isEnabled := len(m.suites) == 0 || slices.Contains(m.suites, id)
+		if isAEAD && isEnabled && strings.Contains(name, keyInName) && slices.Contains(client.CipherSuites, id) {
+			return slices.Contains(client.SupportedVersions, tls.VersionTLS12)
+		}
+	}
+	return false
+}
+
+// CheckConfig returns the tls.Config for the connection of a health check. If c is nil, it
+// uses the system's CAs. If c is not nil (enable_agent_tls_for_checks), it uses the CA and
+// the certificate of internal RPC, and also trusts the CAs of auto_encrypt, as Consul does.
+// If serverName is "", the caller must set ServerName in the result.
+//
+// If skipVerify is set (tls_skip_verify in the check), the connection does not verify the
+// server. This applies only to that check.
+func CheckConfig(c *Configurator, serverName string, skipVerify bool) *tls.Config {
+	tc := &tls.Config{ServerName: serverName, MinVersion: tls.VersionTLS12, InsecureSkipVerify: skipVerify}
+	if c == nil {
+		return tc
+	}
+	m := c.state.Load().rpc
+	tc.RootCAs, tc.GetClientCertificate = m.withCAs(m.issuers).pool, m.clientCertificate
+	// tls_min_version can lower the minimum, so that old services can be checked. It never raises the minimum above TLS 1.2.
+	tc.MinVersion = min(tc.MinVersion, m.settings.MinVersion)
+	return tc
 }
