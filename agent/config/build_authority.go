@@ -1,6 +1,13 @@
 package config
 
-import "time"
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"lictor/tlsutil"
+)
 
 // minCertificateTTL is the shortest lifetime of a certificate. Agents renew such a certificate halfway, and new
 // certificates are backdated by some minutes.
@@ -65,4 +72,138 @@ func (b *builder) member(c *Config) Member {
 		m.CreatesCluster = false
 	}
 	return m
+}
+
+// This file reads connect.ca_config. Its keys depend on connect.ca_provider, so the schema does not have them. Consul also
+// accepts them as its API spells them: RootCert for root_cert. So the functions here are passed each key as the user has
+// spelled it, or "" if the user has not set it.
+
+const caConfig = "connect.ca_config."
+
+func (f *field) isCAConfig() bool { return f.path == "connect.ca_config" }
+
+// The keys of connect.ca_config that have an effect: with every provider, and with the default provider "consul".
+var (
+	anyProviderCAKeys = []string{"cluster_id", "leaf_cert_ttl"}
+	caKeys            = slices.Concat(anyProviderCAKeys, []string{"root_cert", "private_key", "private_key_type", "private_key_bits", "root_cert_ttl"})
+)
+
+// CAOptions has the fields of authority.Options. It has a private key in clear text.
+type CAOptions struct {
+	ClusterID string
+	Cert, Key []byte
+	KeyType   string
+	KeyBits   int
+	Lifetime  time.Duration
+}
+
+// CAOptions returns the settings for a new CA.
+func (a Authority) CAOptions() CAOptions {
+	own := cmp.Or(a.Own, &OwnCA{})
+	return CAOptions{a.ClusterID, own.Cert.Bytes(), own.Key.Bytes(), a.KeyType, a.KeyBits, a.CALifetime}
+}
+
+// Lifetimes has the fields of authority.Lifetimes.
+type Lifetimes struct{ CertificateTTL, LeafCertTTL, RenewExpiredFor time.Duration }
+
+// Lifetimes returns the settings for the lifetimes of certificates.
+func (a Authority) Lifetimes() Lifetimes {
+	return Lifetimes{a.CertificateTTL, a.LeafCertTTL, a.RenewExpiredFor}
+}
+
+// caConfigKeys maps each name in caKeys that the user has set to the full key in the user's spelling, such as "root_cert" to
+// "connect.ca_config.RootCert". It warns about the keys in connect.ca_config that have no effect.
+func (b *builder) caConfigKeys() map[string]string {
+	known := caKeys
+	if provider := b.str("connect.ca_provider"); provider != "" && provider != "consul" {
+		known = anyProviderCAKeys
+		b.warnf("%s has no effect: the servers issue certificates from their own CA, not from %.32q",
+			b.keyAt("connect.ca_provider"), provider)
+	}
+	userKeys := map[string]string{}
+	n := b.tree.get("connect.ca_config")
+	if n == nil {
+		return userKeys
+	}
+	for _, key := range n.keys() {
+		matchesKey := func(name string) bool {
+			return strings.EqualFold(key, name) || strings.EqualFold(key, strings.ReplaceAll(name, "_", ""))
+		}
+		switch i := slices.IndexFunc(known, matchesKey); {
+		case i < 0:
+			b.warnf("%s has no effect", b.keyAt(caConfig+key))
+		case !n.at(key).isEmpty():
+			userKeys[known[i]] = caConfig + key
+		}
+	}
+	return userKeys
+}
+
+// caConfig reads the settings for the CA that is created if the cluster has none.
+func (b *builder) caConfig(a *Authority) {
+	userKeys := b.caConfigKeys()
+	if key := userKeys["cluster_id"]; key != "" {
+		a.ClusterID = b.str(key)
+		if !isDNSLabel(a.ClusterID) {
+			b.errorf("%s must be a UUID, or another name that can be part of a DNS name", b.keyAt(key))
+		}
+	}
+	a.LeafCertTTL = b.caLifetime(userKeys["leaf_cert_ttl"])
+	a.CALifetime = b.caLifetime(userKeys["root_cert_ttl"])
+	b.caKeyType(a, userKeys["private_key_type"], userKeys["private_key_bits"])
+	if cert, key := userKeys["root_cert"], userKeys["private_key"]; cert != "" || key != "" {
+		a.Own = b.ownCA(cert, key)
+	}
+}
+
+// caLifetime reads a certificate lifetime from a configuration key. It returns 0 if key is "" or the value is wrong.
+func (b *builder) caLifetime(key string) time.Duration {
+	if key == "" {
+		return 0
+	}
+	d, err := time.ParseDuration(b.str(key))
+	if err != nil || d < minCertificateTTL {
+		b.faultAndReset(key, "must be a duration of 1h or more")
+		return 0
+	}
+	return d
+}
+
+// caKeyType reads the type and the size of the private keys of new CAs. typeKey and bitsKey are configuration keys, and
+// may be "".
+func (b *builder) caKeyType(a *Authority, typeKey, bitsKey string) {
+	if typeKey != "" {
+		a.KeyType = b.str(typeKey)
+	}
+	if bitsKey != "" {
+		n := b.tree.get(bitsKey)
+		n.convert(kindInt)
+		a.KeyBits = int(n.number())
+	}
+	if err := tlsutil.CheckKeyType(a.KeyType, a.KeyBits); err != nil {
+		b.faultf("", "%s: %w; a new CA gets a 256-bit ec key", b.keyAt(cmp.Or(bitsKey, typeKey)), err)
+		a.KeyType, a.KeyBits = "", 0
+	}
+}
+
+// ownCA reads the CA that the operator provides. certKey and privateKeyKey are the configuration keys of root_cert and
+// private_key, and one of them may be "". An unusable CA does not prevent the start (see fault), because the cluster may already
+// have a CA. ownCA returns the unusable CA too: with nil, the servers would generate a CA that the operator does not want.
+func (b *builder) ownCA(certKey, privateKeyKey string) *OwnCA {
+	const effect = "if the cluster has no CA yet, it gets none"
+	cert, key := []byte(b.str(certKey)), []byte(b.str(privateKeyKey))
+	_, keyErr := tlsutil.ParseKey(key)
+	_, caErr := tlsutil.ParseCA(slices.Concat(cert, []byte("\n"), key))
+	switch {
+	case privateKeyKey == "" && b.env.isPart:
+		b.missing = append(b.missing, b.keyAt(certKey)+` needs "`+caConfig+`private_key"`)
+	case privateKeyKey == "":
+		b.faultf("", "%s needs \"%sprivate_key\"; %s", b.keyAt(certKey), caConfig, effect)
+	case keyErr != nil:
+		b.faultf("", "%s must be a PEM-encoded private key, not a file name: %w; %s",
+			b.keyAt(privateKeyKey), keyErr, effect)
+	case certKey != "" && caErr != nil:
+		b.faultf("", "%s must be the PEM-encoded certificate for private_key: %w; %s", b.keyAt(certKey), caErr, effect)
+	}
+	return &OwnCA{NewSecret(cert), NewSecret(key)}
 }

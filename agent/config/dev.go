@@ -1,8 +1,14 @@
 package config
 
 import (
+	"errors"
 	"fmt"
+	"io"
+	"net"
+	"slices"
 	"strconv"
+	"strings"
+	"syscall"
 )
 
 // devKind says which protections a -dev agent leaves out.
@@ -65,4 +71,110 @@ func (b *builder) checkDev(c *Config) {
 		b.warnf("this -dev agent sends %s in plaintext, as Consul's does; with %s=false, it generates keys and encrypts",
 			traffic, devPlaintextVariable)
 	}
+}
+
+// devHCL has the defaults that -dev changes. Files and flags take precedence over them.
+const devHCL = `
+bind_addr = "127.0.0.1"
+server = true
+log_level = "DEBUG"
+enable_debug = true
+disable_keyring_file = true
+performance { raft_multiplier = 1 }
+gossip_lan { gossip_interval = "100ms" probe_interval = "100ms" probe_timeout = "100ms" suspicion_mult = 3 }
+gossip_wan { gossip_interval = "100ms" probe_interval = "100ms" probe_timeout = "100ms" suspicion_mult = 3 }
+`
+
+// devHTTPSHCL is added to devHCL, unless the agent goes without HTTPS: see devKind.
+const devHTTPSHCL = `ports { https = 8501 }`
+
+// devMemberHCL overrides devHCL if the agent joins another -dev agent. The port is the RPC port of that agent.
+const devMemberHCL = `
+server = false
+disable_keyring_file = false
+ports { server = 8300 }
+`
+
+// firstDevAgent is the default join address of an agent with -dev and a join token.
+const firstDevAgent = "127.0.0.1:8301"
+
+const builtInName = "built-in defaults"
+
+// builtIn parses one of the documents above.
+func builtIn(text string) *treeNode {
+	n, err := parseHCL(builtInName, []byte(text))
+	if err != nil {
+		panic(err) // the document above is invalid
+	}
+	return n
+}
+
+// A second -dev agent on a machine adds devPortStep to all default ports, the third one twice that, and so on.
+const (
+	devPortStep      = 10
+	maxDevPortOffset = 9 * devPortStep // with a larger offset, the server RPC port would reach the local RPC's ports
+)
+
+// movePorts adds offset to the default ports in root.
+func movePorts(root *treeNode, offset int) {
+	ports := root.get("ports")
+	for _, key := range ports.keys() {
+		if n := ports.at(key); n.integer > 0 {
+			n.integer += int64(offset)
+		}
+	}
+}
+
+// UseFreePorts moves the default ports of a -dev agent until they are all free. It returns the new configuration and
+// the offset that it added, which Load needs to return the same configuration again. Ports that the user has set are
+// not moved, and an optional port that is taken moves no others. If no offset has free ports, or the agent does not run with -dev,
+// it returns c and 0.
+func (c *Config) UseFreePorts() (*Config, int, error) {
+	src := c.builder.sources
+	if !src.dev {
+		return c, 0, nil
+	}
+	next := c
+	for next.defaultPortInUse() {
+		src.devPortOffset += devPortStep
+		if src.devPortOffset > maxDevPortOffset {
+			return c, 0, nil
+		}
+		var err error
+		if next, err = (&problems{found: slices.Clone(src.faults)}).finish(src); err != nil {
+			return nil, 0, err
+		}
+		next.Warnings = c.Warnings // includes the warnings from reading the files
+	}
+	return next, src.devPortOffset, nil
+}
+
+// defaultPortInUse reports whether another program uses a port that the agent needs and that the user has not set.
+func (c *Config) defaultPortInUse() bool {
+	b := c.builder
+	return slices.ContainsFunc(c.sockets(), func(s socket) bool {
+		if s.unix != "" || b.configured(s.key) || c.Listeners.isOptional(s) {
+			return false
+		}
+		udp := s.key == "ports.dns" || strings.HasPrefix(s.key, "ports.serf_")
+		if b.env.inUse("tcp", s.addr.String()) {
+			return true
+		}
+		return udp && b.env.inUse("udp", s.addr.String())
+	})
+}
+
+// inUse reports whether another program listens on an address of this machine. network is "tcp" or "udp".
+func inUse(network, addr string) bool {
+	var socket io.Closer
+	var err error
+	if network == "udp" {
+		socket, err = net.ListenPacket(network, addr)
+	} else {
+		socket, err = net.Listen(network, addr)
+	}
+	if err == nil {
+		socket.Close()
+	}
+	return errors.Is(err, syscall.EADDRINUSE)
 }

@@ -85,6 +85,18 @@ var schema = sync.OnceValue(func() *field {
 	return root
 })
 
+// defaults returns the default values of schemaTable. They must not be modified. Defaults that depend
+// on other keys, such as those of advertise_addr and leave_on_terminate, are in builder.build.
+var defaults = sync.OnceValue(func() *treeNode {
+	root := newObject(place{file: "defaults"})
+	schema().walk(func(f *field) {
+		if f.defaultValue != nil {
+			root.put(f.path, f.defaultValue)
+		}
+	})
+	return root
+})
+
 // load adds the keys of a table to the root f, each with a prefix. See schemaTable for the format.
 func (f *field) load(prefix, table string) {
 	for line := range strings.Lines(strings.TrimSpace(table)) {
