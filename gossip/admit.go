@@ -93,7 +93,7 @@ func (c *countedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// This file limits the memory that streams use. A message can be decrypted only when it is complete, so until then the
+// The open streams also have a limit on their memory. A message can be decrypted only when it is complete, so until then the
 // pool buffers the bytes of a peer that may not have the gossip key.
 
 // maxBuffered is the highest limit on the bytes of incomplete messages: see Config.BufferBytes. It is many times what all members of a

@@ -13,7 +13,9 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// This file keeps a name conflict from stopping an established agent. Serf stops a client that loses a vote about its
+// This file handles a member's name that appears at another address. Either two machines have the same name, or the member has moved.
+//
+// A name conflict must not stop an established agent. Serf stops a client that loses a vote about its
 // name, and one peer can forge that vote. So Serf hears of a conflict about this node's name only shortly after the
 // node has joined.
 
@@ -68,7 +70,7 @@ func (j *joinTime) longAgo() bool {
 	return first != nil && time.Since(*first) > newcomerTime
 }
 
-// This file lets a member return quickly after it restarts with another address.
+// The rest of this file lets a member return quickly after it restarts with another address.
 //
 // memberlist refuses the new address until the member has failed at the old one. Two more delays would follow:
 //   - memberlist would reserve the member's name for a fixed time, even against the member itself. moveTracker does the

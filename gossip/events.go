@@ -95,7 +95,7 @@ func (l *subscribers) send(ev serf.Event) {
 	}
 }
 
-// observe lets the pool itself react to member events. It tracks members that change their address (moved.go). It records
+// observe lets the pool itself react to member events. It tracks members that change their address (conflicts.go). It records
 // when the first other member joined, and marks earlier failures of traffic with a joining member as over (faults.go). It also checks
 // that a member that is reported as left or reaped is really gone (leave.go).
 //

@@ -14,7 +14,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// This file has the reasons for which gossip with a peer fails, each with its advice.
+// This file has the reasons for which gossip with a peer fails, each with its advice. It also finds them in memberlist's errors.
 
 // reason says why gossip with a peer fails.
 type reason struct {
@@ -125,7 +125,7 @@ func (p *Pool) setupWith(peer netip.Addr) tlsutil.Setup {
 	return tlsutil.SetupByHand
 }
 
-// This file turns memberlist's errors about encryption into messages that an operator can act on. The link, which is
+// The rest of this file turns memberlist's errors about encryption into messages that an operator can act on. The link, which is
 // memberlist's transport, knows exactly why this node refuses a message. Why a peer refuses one is known only from the texts
 // of memberlist's errors, because memberlist has no error values for these cases. Tests compare each text with the source
 // of memberlist.

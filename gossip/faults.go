@@ -13,7 +13,7 @@ import (
 )
 
 // This file remembers and logs why gossip with a peer fails, so that an operator can find out why a member is missing.
-// reasons.go has the texts, and package peerfault decides when a failure is over.
+// explain.go has the texts, and package peerfault decides when a failure is over.
 
 // Trouble describes a fault by the last failure of gossip with a peer: this node refused the peer, or the peer refused this
 // node.
@@ -148,7 +148,7 @@ func (l *link) allowOutgoingLog(r *reason, peer netip.Addr) bool {
 	return l.limit.Allow("began: "+r.text, peer.String())
 }
 
-// This file keeps faults up to date. Joins and Serf's reconnects are 30 s or more apart, and in between neither end would know whether
+// Rechecks keep faults up to date. Joins and Serf's reconnects are 30 s or more apart, and in between neither end would know whether
 // a refusal lasts. So a node that is still trying to reach a peer pings it. Both ends then see the refusal again, or see that it is over.
 //
 // A ping only goes to an address that this node dials anyway, and never to the source of a refused message.

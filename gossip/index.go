@@ -13,9 +13,10 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// memberIndex mirrors Serf's member list, and looks members up without copying the whole list.
+// memberIndex mirrors Serf's member list, and looks members up without copying the whole list. Serf can only return a copy of
+// the whole list, which is too slow for frequent lookups in a large pool.
 //
-// The index gets each member event before any subscriber does: see indexfeed.go. Only two changes of status have no
+// The index gets each member event before any subscriber does: see interceptEvents. Only two changes of status have no
 // event: a leave intent makes a live member "leaving", and a join intent undoes that. Serf decides by Lamport times
 // whether an intent takes effect. The index does not repeat that decision. It marks the member's entry as stale, and
 // refreshes it from Serf's list when a caller looks that member up. So a member that leaves costs one copy of the list
@@ -336,8 +337,7 @@ func (p *Pool) LeftAt(name string) time.Time {
 // has lost events can use it to tell whether a lost event was about a server.
 func (p *Pool) ServerChanges() uint64 { return p.index.serverChanges.Load() }
 
-// This file keeps the member index (index.go) up to date. The index is the pool's own copy of Serf's member list. It exists
-// because Serf can only return a copy of the whole list, which is too slow for frequent lookups in a large pool.
+// The rest of this file keeps the index up to date.
 //
 // The index is built from Serf's member events, so it needs all events, in order. Serf sends each event while it holds the
 // lock of its list, and blocks if the channel is full. interceptEvents reads that channel directly, before Serf's snapshot

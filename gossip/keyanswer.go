@@ -139,7 +139,7 @@ func (p *Pool) runKeyQuery(op string, payload []byte) (a keyAnswer, err error) {
 	})
 }
 
-// This file recognizes messages that contain or change gossip keys. A pool with a key always encrypts such messages,
+// The rest of this file recognizes messages that contain or change gossip keys. A pool with a key always encrypts such messages,
 // even while it sends all others in plaintext, and it accepts no plaintext request to change keys. Otherwise an
 // unauthenticated peer could read the keys, or install its own, while a cluster turns encryption on.
 

@@ -145,8 +145,9 @@ func (p *Pool) saveHistory() {
 	}
 }
 
-// This file drops the keys that the cluster has removed while this node was down. The node would otherwise go on accepting a stolen
-// key. It drops only keys that are older than its primary key, because the servers that it meets may be the ones that are behind.
+// With the history, the pool also drops the keys that the cluster has removed while this node was down. The node would otherwise go on
+// accepting a stolen key. It drops only keys that are older than its primary key, because the servers that it meets may be the ones that
+// are behind.
 //
 // Members of a roster need this, too: a trust statement does not name a key that an operator has installed and removed, but never used.
 

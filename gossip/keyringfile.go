@@ -369,8 +369,6 @@ func encodeKeyring(keys *keys) []byte {
 // written.
 func backdate(path string, changedAt time.Time) { _ = os.Chtimes(path, changedAt, changedAt) }
 
-// This file keeps the snapshot and the keyring file readable by their owner only.
-
 // secureDir creates the folder of the pool's files with mode 0700, and the snapshot with mode 0600. Serf would create
 // world-readable files. secureDir also restricts the mode of the keyring file, which an operator may have copied here.
 func (c Config) secureDir(log hclog.Logger) error {

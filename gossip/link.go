@@ -240,7 +240,7 @@ func (l *link) receive(b []byte, from netip.AddrPort) []byte {
 	acceptsPlain := isPlain && !e.refusesPlaintext()
 	mayChangeKeys := acceptsPlain && e.keys != nil && !everyMessage(b, changesNoKeys)
 	switch {
-	case mayChangeKeys: // a pool with keys accepts no plaintext request to change them: see keyfilter.go
+	case mayChangeKeys: // a pool with keys accepts no plaintext request to change them: see changesNoKeys
 		l.refuse(refusedPlain, sender, reasonPlainKey)
 	case acceptsPlain:
 		k := plainPacket

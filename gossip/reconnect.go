@@ -15,8 +15,8 @@ import (
 	"lictor/internal/sleep"
 )
 
-// This file has the loop that starts the push/pulls which reconnectplan.go asks for. A server also knows members from its Raft
-// configuration, and reaches those through contact.go.
+// This file restores the contact with members. A loop starts the push/pulls that reconnectplan.go asks for. Callers can also test
+// and restore the contact with single members.
 
 // keepConnected runs until the pool stops. Each attempt has its own goroutine, because a member that is down costs a timeout, and
 // must not delay the attempts for other reasons.
@@ -118,7 +118,7 @@ func (p *Pool) pushPull(m Member, announceJoin bool) bool {
 	return err == nil
 }
 
-// This file lets a caller test and restore the contact with single members. It is for callers that know of members from
+// The exported methods below are for callers that know of members from
 // another source than gossip, such as a server with its Raft configuration.
 
 // Answers reports whether the agent with the name, address and port of m answers a ping, whatever its status is. An

@@ -13,8 +13,8 @@ import (
 type reconnectReason int
 
 const (
-	// listsDiffer means that this node may have missed the announcement of a new member (see joincounter.go), or that other
-	// members have an old address of this node (see moved.go).
+	// listsDiffer means that this node may have missed the announcement of a new member (see joinCounter), or that other
+	// members have an old address of this node (see announceMove).
 	listsDiffer reconnectReason = iota
 	// joinUnannounced means that a member may list this node as leaving. A join intent corrects that.
 	joinUnannounced
@@ -118,7 +118,7 @@ func firstWithStatus(list []Member, status serf.MemberStatus, limit int) (found 
 	return found
 }
 
-// This file makes sure that members know each other soon after many have joined at once.
+// joinCounter makes sure that members know each other soon after many have joined at once.
 //
 // Gossip announces a new member to random members, so a few members miss the announcement. When 80 members start together,
 // that happens to a few of the 6,400 pairs. memberlist repairs such gaps with a push/pull, in which two members exchange

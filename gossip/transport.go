@@ -109,7 +109,7 @@ func (l *link) Shutdown() error {
 	return errors.Join(l.tcp.Close(), l.udp.Close())
 }
 
-// This file keeps packets small enough for tunnels, which often drop larger packets silently.
+// The transport keeps packets small enough for tunnels, which often drop larger packets silently.
 
 // maxSent is the maximum payload of a packet: the minimum MTU of IPv6, minus the headers of IPv6 and UDP.
 const maxSent = 1280 - 40 - 8

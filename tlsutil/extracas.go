@@ -83,7 +83,7 @@ func (st *state) addExtraCAs(clients []*x509.Certificate, datacenters map[string
 	}
 }
 
-// Each datacenter can have its own CA. This file lets the servers of one datacenter trust the servers of another. The
+// Each datacenter can have its own CA. TrustDatacenters lets the servers of one datacenter trust the servers of another. The
 // other datacenter's CA is trusted for nothing else: neither for its clients, nor for a server that claims to be in a
 // third datacenter.
 

@@ -17,7 +17,7 @@ import (
 	"strings"
 )
 
-// This file names the types of keys, including those that crypto/x509 does not parse.
+// This file names the types of keys, including those that crypto/x509 does not parse. It also has the types that a new CA may get.
 
 // keyType returns the type and size of the key in a certificate, such as "RSA 2048 bits".
 func keyType(cert *x509.Certificate) string {

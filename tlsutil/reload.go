@@ -149,7 +149,7 @@ func (c *Configurator) use(st *state) error {
 	return nil
 }
 
-// This file handles a renewed certificate that is not valid yet, because the CA's clock is ahead. The tool that renews
+// The rest of this file handles a renewed certificate that is not valid yet, because the CA's clock is ahead. The tool that renews
 // the certificate reloads the agent only once, so that reload must succeed. Handshakes use the previous certificate
 // until the new one becomes valid, provided that the previous one does not expire earlier.
 

@@ -27,7 +27,7 @@ import (
 //   - faultAndReset lets the agent start. It replaces the value in the tree with its default, so a caller that reads the key
 //     again gets a valid value.
 //   - unprotectedf adds a warning that also makes the validate command fail.
-//   - warnOfChange adds a warning that also stops a takeover: see changes.go.
+//   - warnOfChange adds a warning that also stops a takeover: see differences.go.
 //   - warnf only adds a warning.
 type builder struct {
 	*problems

@@ -74,7 +74,7 @@ func (b *builder) member(c *Config) Member {
 	return m
 }
 
-// This file reads connect.ca_config. Its keys depend on connect.ca_provider, so the schema does not have them. Consul also
+// The rest of this file reads connect.ca_config. Its keys depend on connect.ca_provider, so the schema does not have them. Consul also
 // accepts them as its API spells them: RootCert for root_cert. So the functions here are passed each key as the user has
 // spelled it, or "" if the user has not set it.
 

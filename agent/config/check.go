@@ -10,7 +10,7 @@ import (
 )
 
 // This file checks the keys and value types of one source against the schema, before the sources are merged. The
-// builder checks ranges and combinations of settings later. severity.go says what follows from each mistake.
+// builder checks ranges and combinations of settings later. mistakes.go says what follows from each mistake.
 
 // The values of the parameter silent.
 const (

@@ -318,8 +318,8 @@ func differsOnlyByDefault(key string, consul, lictor InForce) bool {
 }
 
 // A warning either concerns only the operator, or it means that programs get something else from Lictor than from a Consul with the same
-// files. This file lists the warnings of the second kind, which stop a takeover. They show only in the files. differences.go has the
-// settings that a running Consul reports.
+// files. The rest of this file lists the warnings of the second kind, which stop a takeover. They show only in the files, whereas
+// knownDifferences has the settings that a running Consul reports.
 //
 // TestEveryWarningIsClassified fails for a new warning until it has a change here, or a reason why programs do not notice it.
 

@@ -264,8 +264,8 @@ func withoutPlace(message string) string {
 // An agent that does not start is an outage. So a mistake is fatal only if running would lose something: a protection that the user
 // relies on, data, or the identity that other agents know. Such keys are "essential". schemaTable marks them with P or V.
 //
-// The code that compares a source with the schema says only which kind of mistake it has found, and at which key. The table in this
-// file decides what follows.
+// The code that compares a source with the schema says only which kind of mistake it has found, and at which key. The table
+// severities decides what follows.
 
 type severity int
 

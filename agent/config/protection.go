@@ -12,8 +12,8 @@ import (
 )
 
 // This file lists the protecting keys, which are those with the flag P in schemaTable, and decides whether an unknown key may be a
-// misspelled one. Such a key is an error, because the operator relies on a protection that the agent would not have. strays.go finds
-// the protecting keys that are misplaced.
+// misspelled one. Such a key is an error, because the operator relies on a protection that the agent would not have. The same holds
+// for a protecting key that is misplaced.
 
 // protectingKeys has the protecting keys by name. For each name, the keys nearest to the root of the schema come first.
 var protectingKeys = sync.OnceValue(func() map[string][]*field {
@@ -108,8 +108,8 @@ func soundsProtecting(k extraKey) bool {
 	return decidedByCluster || slices.ContainsFunc([]string{"acl_", "encrypt", "tls_", "verify_"}, hasPrefix)
 }
 
-// This file finds security settings that are written in the wrong place. walkExtraKeys visits the keys that the schema does not have
-// at their place, and two rules say whether such a key is meant as a protecting key.
+// The rest of this file finds security settings that are written in the wrong place. walkExtraKeys visits the keys that the schema does
+// not have at their place, and two rules say whether such a key is meant as a protecting key.
 //
 // An unknown key has no effect, so it counts as any protecting key of the same name: see unknown.misplaced.
 //

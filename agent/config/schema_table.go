@@ -21,7 +21,7 @@ package config
 //   - R: a reload applies a change.
 //   - later: the key and everything below it has no effect. Setting it gives a warning.
 //   - quiet: the key has no effect, or only some values have. The schema gives no warning;
-//     unsupported.go adds one if it is needed.
+//     builder.checkUnsupported adds one if it is needed.
 //   - V: the key and everything below it is vital: data or the agent's identity depend on it. A wrong
 //     value is an error, not a fault.
 //   - P: the key protects something. A wrong type is an error, and so is the key in a wrong place or

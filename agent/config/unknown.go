@@ -167,7 +167,7 @@ func (p *problems) judgeUnknown(user *treeNode) {
 	p.unknown = nil
 }
 
-// This file finds the known key that an unknown key may stand for. It reports nothing.
+// The rest of this file finds the known key that an unknown key may stand for. It reports nothing.
 
 // knownWords are the words of all keys.
 var knownWords = sync.OnceValue(func() map[string]bool {

@@ -90,7 +90,7 @@ var parsers = map[string][]string{
 var unchecked = map[string]string{
 	"agent/acl/login/selector.go":            "filter.ParseTree has checked the regular expressions of the selector",
 	"rpc/wire/filter/operators.go":           "filter.ParseTree has checked the regular expressions of the filter",
-	"agent/config/parse_hcl.go":              "only the operator writes configuration files",
+	"agent/config/parse.go":                  "only the operator writes configuration files",
 	"agent/config/discover/keys.go":          "the pattern is from the configuration",
 	"agent/config/discover/clouds/google.go": "the pattern is from the configuration",
 }
