@@ -12,6 +12,7 @@ import (
 
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
+	"lictor/tlsutil"
 )
 
 // This file decides which incoming TCP streams the link, memberlist's transport, accepts. Any host can connect to the gossip port,
@@ -73,7 +74,7 @@ func (l *link) admit(c net.Conn) *stream {
 		l.logRefusedStream(evicted, reasonTooManyStreams)
 		l.onLimit.Refused(limit.GossipStreams, fmt.Errorf("the last one came from %s", evicted.RemoteAddr()))
 	}
-	return newStream(l, counted, quotaKey{addr, isMember}, incomingStream)
+	return newStream(l, counted, quotaKey{addr, isMember}, tlsutil.Incoming)
 }
 
 func (l *link) logRefusedStream(c net.Conn, reason string) {

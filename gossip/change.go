@@ -159,7 +159,7 @@ func (c *Change) apply() error {
 		if err != nil {
 			return err
 		}
-		if err := p.persist(next.keys, untried, c.conf.AllowPlaintext); err != nil {
+		if err := p.persist(keysToStore{keys: next.keys, untried: untried, allowPlaintext: c.conf.AllowPlaintext}); err != nil {
 			return errors.Join(err, restoreFiles(files))
 		}
 		c.files = files

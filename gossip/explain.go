@@ -173,7 +173,7 @@ func (p *Pool) explainJoin(err error) error {
 		return fmt.Errorf("the peer accepted the connection and sent no answer, so port %d may not be for gossip "+
 			"(if it is, the peer's log says why): %s", peer.Port(), adviceGossipPort)
 	case r == reasonClosed: // reportFailedStream has recorded all other reasons
-		p.link.recordFault(outgoingExchange, peer, r)
+		p.link.recordFault(tlsutil.Outgoing, peer, r)
 	case r == nil:
 		return explainOther(err)
 	}
@@ -277,9 +277,9 @@ func (l *link) reportFailedStream(peer refuser, err error) {
 		return
 	}
 	l.lastRefuser.Store(&peer)
-	name, text := l.recordFault(outgoingExchange, peer.addr, r)
+	name, text := l.recordFault(tlsutil.Outgoing, peer.addr, r)
 	if !l.joining() {
-		l.logFault(outgoingExchange, peer.addr, r, name, text)
+		l.logFault(tlsutil.Outgoing, peer.addr, r, name, text)
 	}
 }
 

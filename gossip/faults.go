@@ -10,6 +10,7 @@ import (
 
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/peerfault"
+	"lictor/tlsutil"
 )
 
 // This file remembers and logs why gossip with a peer fails, so that an operator can find out why a member is missing.
@@ -61,8 +62,8 @@ type faultTable struct{ peerfault.Table[refusal] }
 
 type fault = peerfault.Entry[refusal]
 
-func (t *faultTable) record(outgoing bool, peer netip.Addr, name string, f refusal) {
-	t.Record(peerfault.Failure[refusal]{Peer: peer, Name: name, Kind: f.text, Detail: f, Outgoing: outgoing})
+func (t *faultTable) record(dir tlsutil.Direction, peer netip.Addr, name string, f refusal) {
+	t.Record(peerfault.Failure[refusal]{Peer: peer, Name: name, Kind: f.text, Detail: f, Outgoing: dir == tlsutil.Outgoing})
 }
 
 // answered records that a peer has answered this node. It may still be refused as a member.
@@ -83,8 +84,8 @@ func (l *link) refuse(k trafficKind, from netip.AddrPort, r *reason, peerValues 
 		countedAddr = connlimit.Network(countedAddr)
 	}
 	l.counts.add(k, countedAddr)
-	name, text := l.recordFault(incomingExchange, from, r, peerValues...)
-	l.logFault(incomingExchange, from, r, name, text)
+	name, text := l.recordFault(tlsutil.Incoming, from, r, peerValues...)
+	l.logFault(tlsutil.Incoming, from, r, name, text)
 }
 
 // noteRefusedProbe counts and logs that this node refused the ping that Pool.Probe, the encryption test, sends under a
@@ -96,26 +97,20 @@ func (l *link) noteRefusedProbe(peer netip.Addr, addr string) {
 	}
 }
 
-// Values for the first argument of record, recordFault and logFault.
-const (
-	outgoingExchange = true
-	incomingExchange = false
-)
-
-// recordFault records why gossip with a peer failed. outgoing says whether this node has opened the exchange. It returns the name
-// of the member at the address, if there is one, and the explanation.
-func (l *link) recordFault(outgoing bool, peer netip.AddrPort, r *reason, peerValues ...any) (name, text string) {
+// recordFault records why gossip with a peer failed. It returns the name of the member at the address, if there is one, and
+// the explanation.
+func (l *link) recordFault(dir tlsutil.Direction, peer netip.AddrPort, r *reason, peerValues ...any) (name, text string) {
 	if r.keysDiffer() {
 		l.lastUnknownKey.Store(time.Now().UnixNano())
 	}
 	m, _ := l.index.memberAt(peer.Addr())
 	text, fix := l.explain(r, peer.Addr(), peerValues...)
-	l.faults.record(outgoing, peer.Addr(), m.Name, refusal{text: text, fix: fix, port: peer.Port()})
+	l.faults.record(dir, peer.Addr(), m.Name, refusal{text: text, fix: fix, port: peer.Port()})
 	return m.Name, text
 }
 
 // logFault logs the results of recordFault, with a rate limit for each reason and peer.
-func (l *link) logFault(outgoing bool, peer netip.AddrPort, r *reason, name, text string) {
+func (l *link) logFault(dir tlsutil.Direction, peer netip.AddrPort, r *reason, name, text string) {
 	limitKind := r
 	if r.keysDiffer() {
 		limitKind = reasonKey // both reasons share one limit
@@ -128,7 +123,7 @@ func (l *link) logFault(outgoing bool, peer netip.AddrPort, r *reason, name, tex
 	if !l.limit.Allow(limitKind.text, limitKey) {
 		return
 	}
-	if outgoing && !l.allowOutgoingLog(r, peer.Addr()) {
+	if dir == tlsutil.Outgoing && !l.allowOutgoingLog(r, peer.Addr()) {
 		return
 	}
 	line := []any{"peer", peer.String()}
@@ -136,7 +131,7 @@ func (l *link) logFault(outgoing bool, peer netip.AddrPort, r *reason, name, tex
 		line = append(line, "member", name)
 	}
 	msg := "gossip refused"
-	if outgoing {
+	if dir == tlsutil.Outgoing {
 		msg = "gossip with a peer failed"
 	}
 	l.log.Warn(msg, append(line, "reason", text)...)

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"lictor/tlsutil"
 )
 
 // current reports whether a pool has a fault that is not over.
@@ -117,15 +119,16 @@ func TestWhatEndsAFault(t *testing.T) {
 	peer := netip.MustParseAddrPort("10.0.0.1:8301")
 	for _, row := range []struct {
 		refusal
-		outgoing, byPacket, byAnswer bool
+		dir                tlsutil.Direction
+		byPacket, byAnswer bool
 	}{
-		{refusal{port: 8301}, incomingExchange, true, true},
-		{refusal{port: 9301}, incomingExchange, false, true},
-		{refusal{port: 8301}, outgoingExchange, false, true},
-		{refusal{port: 8301, unfit: true}, incomingExchange, false, false},
+		{refusal{port: 8301}, tlsutil.Incoming, true, true},
+		{refusal{port: 9301}, tlsutil.Incoming, false, true},
+		{refusal{port: 8301}, tlsutil.Outgoing, false, true},
+		{refusal{port: 8301, unfit: true}, tlsutil.Incoming, false, false},
 	} {
 		var list faultTable
-		list.record(row.outgoing, peer.Addr(), "", row.refusal)
+		list.record(row.dir, peer.Addr(), "", row.refusal)
 		list.accepted(peer)
 		byPacket := list.List()[0].Over
 		if list.answered(peer.Addr()); byPacket != row.byPacket || list.List()[0].Over != row.byAnswer {

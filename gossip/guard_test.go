@@ -12,9 +12,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/test/harness/expect"
-
 	"github.com/hashicorp/serf/serf"
+
+	"lictor/test/harness/expect"
 )
 
 // hears makes a pool receive one of Serf's messages.
@@ -130,7 +130,7 @@ func TestOutdatedListMeetsAJoin(t *testing.T) {
 					b.announcedJoin.Store(true)                                                                     // so the step "join" is its only join intent
 					list := serfState{StatusLTimes: map[string]uint64{"b": leftAt - 1}, LeftMembers: []string{"b"}} // Serf adds one
 					steps := map[string]func(){
-						"meet":   func() { b.pushPull(a.LocalMember(), withoutJoinIntent) },
+						"meet":   func() { b.pushPull(a.LocalMember()) },
 						"join":   func() { hears(b, serfJoin, joinIntent{joinedAt, "b"}) },
 						"list":   func() { a.memberlistConfig.Delegate.MergeRemoteState(message(2, list), false) },
 						"gossip": func() { time.Sleep(time.Second) },
@@ -143,7 +143,7 @@ func TestOutdatedListMeetsAJoin(t *testing.T) {
 						steps[step]()
 						synctest.Wait()
 					}
-					a.pushPull(b.LocalMember(), withoutJoinIntent)
+					a.pushPull(b.LocalMember())
 					expect.Eventually(t, "b to be seen as alive", func() bool { return status(a, "b") == serf.StatusAlive })
 				})
 			})

@@ -95,19 +95,27 @@ func (p *Pool) joinOne(addr string) (int, error) {
 	// A node that is alone ignores the events from before its join. If other members have already found this node, it must
 	// not ignore any: Serf would drop new events as if they were old.
 	isAlone := p.NumAlive() < 2
-	return p.joinSerf([]string{addr}, isAlone)
+	if isAlone {
+		return p.joinSerf([]string{addr}, ignoreOldEvents)
+	}
+	return p.joinSerf([]string{addr}, deliverOldEvents)
 }
 
-// keepOldEvents is the argument of joinSerf for a node that must not ignore any user event.
-const keepOldEvents = false
+// oldEvents says what Serf does with the user events from before a join.
+type oldEvents int
 
-// joinSerf calls Serf's Join. With ignoreOld, Serf ignores the user events from before the join. Calls run one at a time, as
-// they do inside Serf. A call that waits for its turn returns errLeaving as soon as this node leaves.
-func (p *Pool) joinSerf(addrs []string, ignoreOld bool) (int, error) {
+const (
+	deliverOldEvents oldEvents = iota
+	ignoreOldEvents
+)
+
+// joinSerf calls Serf's Join. Calls run one at a time, as they do inside Serf. A call that waits for its turn returns
+// errLeaving as soon as this node leaves.
+func (p *Pool) joinSerf(addrs []string, old oldEvents) (int, error) {
 	select {
 	case p.joinLock <- struct{}{}:
 		defer func() { <-p.joinLock }()
-		n, err := p.serf().Join(addrs, ignoreOld)
+		n, err := p.serf().Join(addrs, old == ignoreOldEvents)
 		if n > 0 && p.NumAlive() > 1 {
 			p.announcedJoin.Store(true)
 			sleep.Wake(p.joinSucceeded)

@@ -242,14 +242,12 @@ func KeyFinder(extraKey string, pools ...*Pool) func(string) string {
 	return func(name string) string { return cmp.Or(keysByFingerprint[name], name) }
 }
 
-// persist writes keys to the keyring file, and records in the marker file whether they are untried. keys is nil for a pool
-// without encryption. allowPlaintext matters only then: it lets persist change the marker file, which would otherwise still say
-// that the pool has a key. The caller holds keyMu.
-func (p *Pool) persist(keys *keys, untried, allowPlaintext bool) error {
-	if err := p.cfg.persist(keys, untried, allowPlaintext); err != nil {
+// persist writes keys to the keyring file, and records in the marker file whether they are untried. The caller holds keyMu.
+func (p *Pool) persist(s keysToStore) error {
+	if err := p.cfg.persist(s); err != nil {
 		return err
 	}
-	p.markedUntried = keys != nil && untried
+	p.markedUntried = s.keys != nil && s.untried
 	return nil
 }
 

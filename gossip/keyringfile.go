@@ -146,8 +146,7 @@ func ReplaceKeys(keyring string, key []byte) error {
 	if err := os.MkdirAll(filepath.Dir(keyring), 0o700); err != nil {
 		return err
 	}
-	const untried, allowPlaintext = false, false
-	return Config{Keyring: KeyringConfig{Path: keyring}}.persist(newKeys(key), untried, allowPlaintext)
+	return Config{Keyring: KeyringConfig{Path: keyring}}.persist(keysToStore{keys: newKeys(key)})
 }
 
 // loadKeysFromDisk is loadKeys for a pool without a configured key. The first case that applies decides:
@@ -262,12 +261,21 @@ func (k KeyringConfig) stored() (*keys, error) {
 	return newKeys(raw...), nil
 }
 
+// keysToStore is what the files of a pool must say about its keys.
+type keysToStore struct {
+	keys    *keys // nil for a pool without encryption
+	untried bool  // no other member has used any of the keys yet
+	// allowPlaintext matters only without keys. It permits changing the files that say that the pool has a key.
+	allowPlaintext bool
+}
+
 // persist updates the file at HadKeyPath, the keyring file unless it has the same keys already, and then the marker file.
 //
-// If keys is nil, the keyring file is never changed. The other two are then changed only with allowPlaintext. The marker gets
+// Without keys, the keyring file is never changed. The other two are then changed only with allowPlaintext. The marker gets
 // markPlaintext if a keyring file exists, and is removed if none exists.
-func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
-	if keys == nil && !allowPlaintext {
+func (c Config) persist(s keysToStore) error {
+	keys := s.keys
+	if keys == nil && !s.allowPlaintext {
 		return nil
 	}
 	if err := c.setHadKey(keys != nil); err != nil {
@@ -295,7 +303,7 @@ func (c Config) persist(keys *keys, untried, allowPlaintext bool) error {
 	}
 	mark := Fingerprint(keys.primary())
 	// Without a keyring file, each start calls its keys untried. If the marker knows better, it stays, and needs no room on the disk.
-	if present, _ := c.readMarker(); untried && (c.Keyring.Path != "" || present != mark) {
+	if present, _ := c.readMarker(); s.untried && (c.Keyring.Path != "" || present != mark) {
 		mark += markUntried
 	}
 	return c.writeMarker(mark)

@@ -94,7 +94,7 @@ func (p *Pool) verifyLeave(m Member) {
 	}
 	p.link.joins.Add(1) // suppresses the warning about a failed exchange if the member has really left
 	defer p.link.joins.Add(-1)
-	p.pushPull(m, withoutJoinIntent)
+	p.pushPull(m)
 }
 
 // restoreIfAlive adds a member that Serf has reaped back to Serf's list, if the member is alive. It builds its own

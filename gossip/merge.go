@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/internal/limit/loglimit"
+	"lictor/tlsutil"
 )
 
 // mergeRules refuses members that do not belong in the pool. Serf calls it for every
@@ -40,7 +41,7 @@ func (r *mergeRules) NotifyMerge(members []*serf.Member) error {
 			continue
 		}
 		if err := r.check(m, checkedByID); err != nil {
-			r.faults.record(incomingExchange, addrPort(m).Addr(), m.Name, refusal{text: oneLine(err.Error()), unfit: true})
+			r.faults.record(tlsutil.Incoming, addrPort(m).Addr(), m.Name, refusal{text: oneLine(err.Error()), unfit: true})
 			if !r.joining() && r.limit.Allow("member", m.Addr.String()) {
 				r.log.Warn("member refused", "member", m.Name, "addr", m.Addr.String(), "reason", err)
 			}

@@ -161,7 +161,8 @@ func Open(ctx context.Context, cfg Config) (_ *Pool, err error) {
 	p.advertised = netip.AddrPortFrom(cfg.announced().Addr().WithZone(""), cmp.Or(cfg.Advertise.Port(), p.link.self.Port()))
 	p.link.onMemberEntry = p.noteOwnEntry
 	p.link.untried.Store(untried)
-	if err := errors.Join(cfg.secureDir(p.log), p.persist(keys, untried, cfg.Keyring.AllowPlaintext)); err != nil {
+	first := keysToStore{keys: keys, untried: untried, allowPlaintext: cfg.Keyring.AllowPlaintext}
+	if err := errors.Join(cfg.secureDir(p.log), p.persist(first)); err != nil {
 		return nil, fmt.Errorf("gossip %s: %w", cfg.Kind, err)
 	}
 	s, err := p.startSerf()

@@ -68,8 +68,17 @@ func (c *countedDials) Dial(ctx context.Context, from *net.TCPAddr, to string, t
 	return c.probeNetwork.Dial(ctx, from, to, timeout)
 }
 
+// implementation says which code answers at a probed port.
+type implementation int
+
+const (
+	ofLictor implementation = iota
+	ofMemberlist
+)
+
 // checkStreams probes the TCP port of "member" with several keyrings, and also under the name of another member.
-func (s probedSetup) checkStreams(t *testing.T, network probeNetwork, at netip.AddrPort, isLictor bool) {
+func (s probedSetup) checkStreams(t *testing.T, network probeNetwork, at netip.AddrPort, impl implementation) {
+	isLictor := impl == ofLictor
 	for ring, keyring := range map[string]*keys{"A": newKeys(keyA), "A and B": newKeys(keyA, keyB), "no key": nil} {
 		for _, name := range []string{"member", "other"} {
 			namesOther := name == "other"
@@ -119,8 +128,7 @@ func TestProbeStreamsOfLictor(t *testing.T) {
 							t.Fatal(err)
 						}
 					}
-					const isLictor = true
-					setup.checkStreams(t, memory, c.Bind, isLictor)
+					setup.checkStreams(t, memory, c.Bind, ofLictor)
 				})
 			})
 		}
@@ -147,8 +155,7 @@ func TestProbeStreamsOfMemberlist(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer list.Shutdown()
-			const isLictor = false
-			setup.checkStreams(t, hostNetwork{}, nodeAddr(list.LocalNode().Addr, list.LocalNode().Port), isLictor)
+			setup.checkStreams(t, hostNetwork{}, nodeAddr(list.LocalNode().Addr, list.LocalNode().Port), ofMemberlist)
 		})
 	}
 }

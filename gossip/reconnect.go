@@ -79,43 +79,41 @@ func (p *Pool) contact(r reconnectReason, members []Member) {
 	for _, m := range members {
 		switch r {
 		case listsDiffer, serversFailed:
-			if p.pushPull(m, withoutJoinIntent) {
+			if p.pushPull(m) {
 				return // one member is enough, because gossip carries the news to the others
 			}
 		case encryptionChanged:
-			p.pushPull(m, withJoinIntent)
+			p.pushPullWithIntent(m)
 		case joinUnannounced:
 			wasRequested := p.mustAnnounceJoin.Swap(false) // first, because a request during the push/pull needs another intent
-			if !p.pushPull(m, withJoinIntent) && wasRequested {
+			if !p.pushPullWithIntent(m) && wasRequested {
 				p.mustAnnounceJoin.Store(true)
 			}
 		}
 	}
 }
 
-// Values for the second argument of pushPull.
-const (
-	withJoinIntent    = true
-	withoutJoinIntent = false
-)
-
-// pushPull exchanges member lists with m, and reports whether m has answered. With announceJoin, it also broadcasts a join intent,
-// and has to wait for other joins.
-func (p *Pool) pushPull(m Member, announceJoin bool) bool {
+// pushPull exchanges member lists with m, and reports whether m has answered.
+func (p *Pool) pushPull(m Member) bool {
 	// memberlist has no method for a single push/pull. Its Join does exactly that, if the other member is already known.
-	addrs := []string{memberAddr(m)}
-	var err error
-	if announceJoin {
-		// Serf's Join calls memberlist's Join, and then broadcasts the intent. This node is already a member, so it must
-		// still accept the user events that were sent before this call.
-		_, err = p.joinSerf(addrs, keepOldEvents)
-	} else {
-		_, err = p.serf().Memberlist().Join(addrs)
-	}
+	_, err := p.serf().Memberlist().Join([]string{memberAddr(m)})
+	p.logPushPull(m, err)
+	return err == nil
+}
+
+// pushPullWithIntent is like pushPull. It also broadcasts a join intent, and has to wait for other joins.
+func (p *Pool) pushPullWithIntent(m Member) bool {
+	// Serf's Join calls memberlist's Join, and then broadcasts the intent. This node is already a member, so it must
+	// still accept the user events that were sent before this call.
+	_, err := p.joinSerf([]string{memberAddr(m)}, deliverOldEvents)
+	p.logPushPull(m, err)
+	return err == nil
+}
+
+func (p *Pool) logPushPull(m Member, err error) {
 	if err != nil {
 		p.log.Debug("could not exchange member lists", "member", m.Name, "error", oneLineError{err})
 	}
-	return err == nil
 }
 
 // The exported methods below are for callers that know of members from

@@ -36,19 +36,13 @@ type stream struct {
 	releaseOnce  sync.Once // makes Close release the stream's quota only once
 }
 
-// Values for the last argument of newStream.
-const (
-	incomingStream = true
-	outgoingStream = false
-)
-
 // maxSmallMessage is the room for a ping or a refusal, in bytes. Each arrives in one piece.
 const maxSmallMessage = 1024
 
-func newStream(l *link, c net.Conn, key quotaKey, incoming bool) *stream {
+func newStream(l *link, c net.Conn, key quotaKey, dir tlsutil.Direction) *stream {
 	return &stream{
 		Conn: c, in: bufio.NewReaderSize(c, maxSmallMessage), link: l,
-		peer: connlimit.AddrPort(c.RemoteAddr()).Addr(), quotaKey: key, incoming: incoming,
+		peer: connlimit.AddrPort(c.RemoteAddr()).Addr(), quotaKey: key, incoming: dir == tlsutil.Incoming,
 	}
 }
 

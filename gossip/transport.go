@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"lictor/internal/limit/connlimit"
+	"lictor/tlsutil"
 )
 
 // This file makes a link the transport of memberlist.
@@ -99,7 +100,7 @@ func (l *link) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (
 	stopClosing := context.AfterFunc(l.outgoing, func() { c.Close() })
 	// This node has chosen the peer, so the peer gets the buffer quota of a member.
 	peer := quotaKey{from: connlimit.AddrPort(c.RemoteAddr()).Addr(), member: true}
-	return newStream(l, &countedConn{Conn: c, done: func() { stopClosing() }}, peer, outgoingStream), nil
+	return newStream(l, &countedConn{Conn: c, done: func() { stopClosing() }}, peer, tlsutil.Outgoing), nil
 }
 
 // Shutdown implements memberlist.Transport. It closes the sockets and all streams that

@@ -39,7 +39,11 @@ func (p *prober) judge() {
 	var chainDiag, nameDiag tlsutil.Diagnosis
 	theirCert := tlsutil.Judgement{Incoming: errNoServerCert, Outgoing: errNoServerCert, Hostname: errNoServerCert}
 	if r.AcceptsTLS {
-		theirCert = conf.Judge(p.chain, p.cfg.HTTPS, r.NameWanted)
+		judge := conf.Judge
+		if p.cfg.HTTPS {
+			judge = conf.JudgeHTTPS
+		}
+		theirCert = judge(p.chain, r.NameWanted)
 		if p.cfg.MemberAPI {
 			theirCert.Outgoing = conf.JudgeMemberAPI(p.chain)
 		}

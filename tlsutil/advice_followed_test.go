@@ -35,7 +35,7 @@ func TestFollowingAdviceAboutPeers(t *testing.T) {
 	}
 	judge := func(t *testing.T, by Config, cert []byte) Judgement {
 		chain, _ := ParseCertificates(cert)
-		return mustNew(t, by).Judge(chain, false, "server.dc1.consul")
+		return mustNew(t, by).Judge(chain, "server.dc1.consul")
 	}
 	// judgeAPI judges the HTTPS API of a client agent. Only servers know the CA from which they issue certificates.
 	judgeAPI := func(t *testing.T, isServer bool, cert *Pair) error {

@@ -140,9 +140,9 @@ func TestSystemCAsGiveNoAccess(t *testing.T) {
 	if err := c.JudgeMemberAPI(chain); err != nil {
 		t.Fatal(err)
 	}
-	for _, https := range []bool{false, true} {
-		if j := c.Judge(chain, https, "server.dc1.consul"); j.Incoming == nil || j.Outgoing == nil {
-			t.Errorf("HTTPS %t: %+v", https, j)
+	for protocol, j := range map[string]Judgement{"RPC": c.Judge(chain, "server.dc1.consul"), "HTTPS": c.JudgeHTTPS(chain, "server.dc1.consul")} {
+		if j.Incoming == nil || j.Outgoing == nil {
+			t.Errorf("%s: %+v", protocol, j)
 		}
 	}
 }

@@ -25,18 +25,19 @@ type defects struct {
 	asClient stanzaErrors
 }
 
-// alwaysBreaks is the last argument of defects.add if the caller has already checked that the defect would break
-// connections.
-const alwaysBreaks = true
-
 // add adds a defect about a configuration key, unless err is nil. The defect is breaking if breaks is true, and unusual otherwise.
 func (d *defects) add(key string, err error, breaks bool) {
-	switch {
-	case err == nil:
-	case breaks:
-		d.breaking = append(d.breaking, stanzaError{d.stanza, key, err})
-	default:
+	if breaks {
+		d.addBreaking(key, err)
+	} else if err != nil {
 		d.unusual = append(d.unusual, stanzaError{d.stanza, key, err})
+	}
+}
+
+// addBreaking adds a defect that would break connections, unless err is nil.
+func (d *defects) addBreaking(key string, err error) {
+	if err != nil {
+		d.breaking = append(d.breaking, stanzaError{d.stanza, key, err})
 	}
 }
 
@@ -48,7 +49,7 @@ func (c Config) rpcDefects(m *material, now time.Time) defects {
 	}
 	verifyIncoming, verifyOutgoing := m.settings.VerifyIncoming, m.settings.VerifyOutgoing
 	if verifyIncoming || verifyOutgoing {
-		d.add(s.caKey(), m.checkCAs(now), alwaysBreaks)
+		d.addBreaking(s.caKey(), m.checkCAs(now))
 	}
 	if m.cert == nil || s.Issued { // the servers accept a certificate that they have issued: see Stanza.Issued
 		return d
@@ -61,7 +62,7 @@ func (c Config) rpcDefects(m *material, now time.Time) defects {
 	d.add("cert_file", m.checkSigner(s, now), verifiedAsServer)
 	d.add("cert_file", c.checkServerName(s, m), s.VerifyServerHostname)
 	if verifiedAsServer {
-		d.add("cert_file", m.checkUsage(s, x509.ExtKeyUsageServerAuth), alwaysBreaks)
+		d.addBreaking("cert_file", m.checkUsage(s, x509.ExtKeyUsageServerAuth))
 	}
 	if verifiedAsClient {
 		if err := m.checkUsage(s, x509.ExtKeyUsageClientAuth); err != nil {
@@ -69,7 +70,7 @@ func (c Config) rpcDefects(m *material, now time.Time) defects {
 		}
 	}
 	if verifiedAsServer || verifiedAsClient {
-		d.add("cert_file", m.checkAlgorithms(s), alwaysBreaks)
+		d.addBreaking("cert_file", m.checkAlgorithms(s))
 	}
 	return d
 }
@@ -82,15 +83,15 @@ func (c Config) httpsDefects(m *material, now time.Time) defects {
 		return d
 	}
 	if c.ServesHTTPS && s.VerifyIncoming {
-		d.add(s.caKey(), m.checkCAs(now), alwaysBreaks)
+		d.addBreaking(s.caKey(), m.checkCAs(now))
 	}
 	if m.cert == nil || s.Issued {
 		return d
 	}
 	d.addValidity(s, m, now, c.ServesHTTPS)
 	if c.ServesHTTPS {
-		d.add("cert_file", m.checkUsage(s, x509.ExtKeyUsageServerAuth), alwaysBreaks)
-		d.add("cert_file", m.checkAlgorithms(s), alwaysBreaks)
+		d.addBreaking("cert_file", m.checkUsage(s, x509.ExtKeyUsageServerAuth))
+		d.addBreaking("cert_file", m.checkAlgorithms(s))
 	}
 	return d
 }

@@ -27,21 +27,20 @@ func (st *state) incomingHTTPSGate() gate {
 
 func (st *state) outgoingRPCGate(dc string) gate {
 	s := st.rpc.settings
-	return gate{st.rpc, "verify_outgoing", s.VerifyOutgoing, st.serverClaim(dc, s.VerifyServerHostname)}
+	if s.VerifyServerHostname {
+		return gate{st.rpc, "verify_outgoing", s.VerifyOutgoing, st.namedServerClaim(dc)}
+	}
+	return gate{st.rpc, "verify_outgoing", s.VerifyOutgoing, claim{as: asServer, datacenter: dc}}
 }
 
 // verifyingRPCGate requires the server's chain and name, whatever the verify settings are.
 func (st *state) verifyingRPCGate(dc string) gate {
-	const verifies, verifyName = true, true
-	return gate{st.rpc, "verify_outgoing", verifies, st.serverClaim(dc, verifyName)}
+	return gate{m: st.rpc, setting: "verify_outgoing", verifies: true, claim: st.namedServerClaim(dc)}
 }
 
-// serverClaim returns the claim of a server of the datacenter dc that we have dialed, without its chain.
-func (st *state) serverClaim(dc string, verifyName bool) claim {
-	if verifyName {
-		return claim{as: asNamedServer, datacenter: dc, host: ServerName(dc, st.cfg.Domain)}
-	}
-	return claim{as: asServer, datacenter: dc}
+// namedServerClaim returns the claim that a peer which we have dialed has the name of a server of the datacenter dc, without its chain.
+func (st *state) namedServerClaim(dc string) claim {
+	return claim{as: asNamedServer, datacenter: dc, host: ServerName(dc, st.cfg.Domain)}
 }
 
 // admit judges the peer of a TLS connection. If the settings require no certificate, it still refuses a revoked one.

@@ -142,8 +142,7 @@ func verdicts(chain, cas []*x509.Certificate, unusable error, dc, domain string,
 	if unusable == nil {
 		agent := &state{cfg: Config{Datacenter: dc, Domain: domain}, rpc: new(material).withCAs(cas)}
 		agent.addExtraCAs(nil, nil)
-		const https = false
-		j = verifier{st: agent, now: now}.judge(chain, https, ServerName(dc, domain)) // only a running agent knows revocations
+		j = verifier{st: agent, now: now}.judge(chain, rpcPurposes, ServerName(dc, domain)) // only a running agent knows revocations
 	}
 	text := func(err error) string {
 		if unverified, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {

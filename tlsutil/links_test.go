@@ -150,7 +150,7 @@ func TestEveryReportNamesTheLinkThatExpires(t *testing.T) {
 			}
 			cfg.Clock = func() time.Time { return end.Add(time.Second) }
 			later := mustNew(t, cfg)
-			refusal := later.Judge(presented, false, "server.dc1.consul").Outgoing
+			refusal := later.Judge(presented, "server.dc1.consul").Outgoing
 			if refusal == nil {
 				t.Fatal("it still works after that date")
 			}

@@ -68,26 +68,34 @@ func (c *Configurator) currentMaterial(https bool) *material {
 // nil if the setting would accept the certificate, and otherwise has the reason for the refusal.
 type Judgement struct{ Incoming, Outgoing, Hostname error }
 
-// Judge verifies a chain three times: as verify_incoming, verify_outgoing and verify_server_hostname would, even if these
-// settings are off. The leaf is the first certificate. If https is true, Judge uses our CAs for HTTPS, and otherwise our
-// CAs for internal RPC. serverName is the name that verify_server_hostname requires.
-func (c *Configurator) Judge(certs []*x509.Certificate, https bool, serverName string) Judgement {
-	return c.verifier(c.state.Load()).judge(certs, https, serverName)
+// Judge verifies a chain three times, with our CAs for internal RPC: as verify_incoming, verify_outgoing and verify_server_hostname
+// would, even if these settings are off. The leaf is the first certificate. serverName is the name that verify_server_hostname requires.
+func (c *Configurator) Judge(certs []*x509.Certificate, serverName string) Judgement {
+	return c.verifier(c.state.Load()).judge(certs, rpcPurposes, serverName)
 }
 
-func (v verifier) judge(certs []*x509.Certificate, https bool, serverName string) Judgement {
+// JudgeHTTPS is like Judge, with our CAs for HTTPS.
+func (c *Configurator) JudgeHTTPS(certs []*x509.Certificate, serverName string) Judgement {
+	return c.verifier(c.state.Load()).judge(certs, httpsPurposes, serverName)
+}
+
+// judgedPurposes are the purposes of one protocol that a Judgement covers.
+type judgedPurposes struct{ client, server, namedServer purpose }
+
+var (
+	rpcPurposes   = judgedPurposes{asCaller, asServer, asNamedServer}
+	httpsPurposes = judgedPurposes{asHTTPSClient, asHTTPSServer, asNamedHTTPSServer}
+)
+
+func (v verifier) judge(certs []*x509.Certificate, p judgedPurposes, serverName string) Judgement {
 	// If serverName belongs to another datacenter, the CAs of that datacenter are trusted too.
 	_, dc := roleOf([]string{serverName}, v.st.cfg.Datacenter, v.st.cfg.Domain)
 	check := func(as purpose) error { return v.check(claim{as: as, chain: certs, datacenter: dc, host: serverName}) }
 
-	client, server, namedServer := asCaller, asServer, asNamedServer
-	if https {
-		client, server, namedServer = asHTTPSClient, asHTTPSServer, asNamedHTTPSServer
-	}
-	j := Judgement{Incoming: check(client), Outgoing: check(server)}
+	j := Judgement{Incoming: check(p.client), Outgoing: check(p.server)}
 	j.Hostname = j.Outgoing // verify_server_hostname implies verify_outgoing
 	if j.Outgoing == nil {
-		j.Hostname = check(namedServer)
+		j.Hostname = check(p.namedServer)
 	}
 	return j
 }
@@ -117,6 +125,5 @@ func (c *Configurator) JudgeOurs() Judgement {
 	if st.rpc.cert == nil {
 		return Judgement{ErrNoCertificate, ErrNoCertificate, ErrNoCertificate}
 	}
-	const https = false
-	return c.Judge(st.rpc.ownCerts(), https, ServerName(st.cfg.Datacenter, st.cfg.Domain))
+	return c.Judge(st.rpc.ownCerts(), ServerName(st.cfg.Datacenter, st.cfg.Domain))
 }

@@ -592,7 +592,7 @@ func TestRecheckOfTheName(t *testing.T) {
 		if err := c.Recheck(open, Outgoing, "dc1"); err != nil {
 			t.Errorf("%s, without verify_server_hostname: %v", role, err)
 		}
-		if j := c.Judge(certs, false, ServerName("dc1", "consul")); j.Outgoing != nil || (j.Hostname == nil) != stays {
+		if j := c.Judge(certs, ServerName("dc1", "consul")); j.Outgoing != nil || (j.Hostname == nil) != stays {
 			t.Errorf("%s is judged %+v", role, j)
 		}
 		if err := c.Update(rpcConfig(ca.Cert, own, true, true, true)); err != nil {

@@ -370,7 +370,10 @@ func (p testPKI) doors(t *testing.T) map[string]map[string]door {
 		}
 	}
 	judge := func(h holder, https bool, dc string) Judgement {
-		return lax.Judge(h.chain, https, ServerName(dc, "consul"))
+		if https {
+			return lax.JudgeHTTPS(h.chain, ServerName(dc, "consul"))
+		}
+		return lax.Judge(h.chain, ServerName(dc, "consul"))
 	}
 	// asAgent returns an agent with the holder's certificate. It sends our CA to joining agents, whichever CA has signed the certificate.
 	asAgent := func(t *testing.T, h holder) *Configurator {
