@@ -69,7 +69,7 @@ func (m *machine) configure(how string, key []byte) string {
 // writtenBy turns the files of a stopped machine into those of another program.
 func (m *machine) writtenBy(program string) {
 	history := strings.Replace(m.config.Keyring.Path, ".keyring", ".key-history", 1)
-	for _, path := range map[string][]string{"an older release": {history}, "Consul": {history, m.config.markerPath()}}[program] {
+	for _, path := range map[string][]string{"a build without a history": {history}, "Consul": {history, m.config.markerPath()}}[program] {
 		if err := removeFile(path); err != nil {
 			m.t.Fatal(err)
 		}
@@ -150,7 +150,7 @@ func forEachWay(t *testing.T, test func(t *testing.T, isServer bool, how, progra
 	t.Parallel()
 	for _, role := range []string{"client", "server"} {
 		for _, how := range []string{"start", "reload"} {
-			for _, program := range []string{"this release", "an older release", "Consul"} {
+			for _, program := range []string{"this release", "a build without a history", "Consul"} {
 				isSample := role == "client" && program == "this release" || role == "server" && how == "start" && program == "Consul"
 				if testing.Short() && !isSample {
 					continue
@@ -525,7 +525,7 @@ func TestStaleServerAfterAnUpgrade(t *testing.T) {
 		rotate(t, keyB, append(servers, m)...)
 		m.configure("start", keyA)
 		m.Shutdown()
-		m.writtenBy("an older release")
+		m.writtenBy("a build without a history")
 		for _, s := range servers {
 			s.Shutdown()
 		}
@@ -562,7 +562,7 @@ func TestUpgradeDuringARotation(t *testing.T) {
 		servers, m := keyCluster(t, 2, false)
 		m.configure("reload", keyB)
 		m.Shutdown()
-		m.writtenBy("an older release")
+		m.writtenBy("a build without a history")
 		m.start(keyB)
 		join(t, m.Pool, servers[0].Pool)
 		m.keepsKeys(keyA, keyB)

@@ -18,7 +18,7 @@ import (
 // that a rotation has removed, without any date.
 
 // keyHistory lists the fingerprints of the keys that have been in a pool's keyring, the oldest first. A value is never changed.
-// The history is empty if the keyring file was written by Consul or by an older release.
+// The history is empty if the keyring file was written by Consul, or by a build of Lictor that kept no history.
 type keyHistory []string
 
 // maxKeyHistory limits a keyHistory. With a rotation every day, it covers eleven years.
@@ -102,8 +102,8 @@ func (k KeyringConfig) readHistory() keyHistory {
 	return h
 }
 
-// historyInMarker returns what the marker file of an older release shows about the configured key. That file names the primary key of the
-// last start.
+// historyInMarker returns what the marker file shows about the configured key, if a build without a history has stored it. That file
+// names the primary key of the last start.
 func (c Config) historyInMarker() keyHistory {
 	if mark, _ := c.readMarker(); mark != "" && mark == Fingerprint(c.Keyring.Key) {
 		return keyHistory{mark}

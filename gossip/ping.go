@@ -19,7 +19,7 @@ type pingMsg struct {
 }
 
 // morePingsFollow is the SourceNode of a ping after which the prober has another one for the same stream. memberlist does not use that
-// field in a stream. A new field would not do, because isProbe of older releases would take the ping for plaintext gossip.
+// field in a stream.
 const morePingsFollow = "(more pings follow)"
 
 func encodePing(seq uint32, targetName, sourceName string) []byte {

@@ -281,7 +281,7 @@ func (p prober) source() netip.Addr {
 }
 
 // tcp sends the pings over one stream, for as long as the member keeps it open. A strict member does that to the end, unless it runs
-// Consul or an older release. Each remaining ping gets a stream of its own.
+// Consul. Each remaining ping gets a stream of its own.
 func (p prober) tcp(ctx context.Context) Pings {
 	a := p.attempts()
 	pings := a[:]

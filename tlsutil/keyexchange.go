@@ -89,7 +89,7 @@ func (m *material) permitKeyExchanges(s Stanza) {
 		m.settings.OnlyClassical = !slices.ContainsFunc(m.keyExchanges, isPostQuantum)
 	}
 	if m.settings.OnlyPostQuantum {
-		m.settings.MinVersion = tls.VersionTLS13 // older versions have no such key exchange
+		m.settings.MinVersion = tls.VersionTLS13 // TLS 1.2 has no such key exchange
 	}
 }
 
