@@ -203,32 +203,6 @@ func (r *KeyringResponses) DropNil() {
 	r.Responses = slices.DeleteFunc(r.Responses, func(p *KeyringResponse) bool { return p == nil })
 }
 
-// EventFireRequest is the request of Internal.EventFire. Payload is an encoded UserEvent.
-type EventFireRequest struct {
-	Datacenter string
-	Name       string
-	Payload    []byte
-	QueryOptions
-}
-
-// EventFireResponse is the reply of Internal.EventFire.
-type EventFireResponse struct {
-	QueryMeta
-}
-
-// UserEvent is the payload of a Serf event with the name "consul:event:<name>". The
-// receiver sets LTime from the Serf event; it is not sent.
-type UserEvent struct {
-	ID            string
-	Name          string `codec:"n"`
-	Payload       []byte `codec:"p,omitempty"`
-	NodeFilter    string `codec:"nf,omitempty"`
-	ServiceFilter string `codec:"sf,omitempty"`
-	TagFilter     string `codec:"tf,omitempty"`
-	Version       int    `codec:"v"`
-	LTime         uint64 `codec:"-"`
-}
-
 // MonitorRequest is the request of Agent.Monitor. After its response the server sends
 // LogFrame objects until either side closes the stream.
 type MonitorRequest struct {
