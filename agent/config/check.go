@@ -12,18 +12,20 @@ import (
 // This file checks the keys and value types of one source against the schema, before the sources are merged. The
 // builder checks ranges and combinations of settings later. mistakes.go says what follows from each mistake.
 
-// The values of the parameter silent.
+// noEffect says how check treats keys that have no effect.
+type noEffect int
+
 const (
-	withWarnings    = false
-	withoutWarnings = true
+	warnOfNoEffect noEffect = iota
+	acceptNoEffect
 )
 
 // check validates n, the value of the key f, and reports whether the caller should keep n. It returns false for null, which
 // counts as not set, and for an invalid value, for which it adds an error or a fault.
 //
 // check also changes n: it converts a value that only has another form, such as "8500" for 8500, and removes everything
-// below n that is null or invalid. silent turns off warnings about keys that have no effect.
-func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
+// below n that is null or invalid.
+func (p *problems) check(f *field, n *treeNode, path string, unused noEffect) bool {
 	if f.kind == kindObjectMap {
 		n.joinBlocks()
 	}
@@ -42,13 +44,15 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 		return false
 	}
 	if f.later { // the key is not implemented
-		if !silent && n.turnsSomethingOn() {
+		if unused == warnOfNoEffect && n.turnsSomethingOn() {
 			p.reportOnce(f.path, ignoredKey, f, "%s: key %q has no effect", n.place, f.path)
 		}
 		p.collectUnknownKeys(f, n, path)
 		return true // other mistakes below this key have no effect either
 	}
-	silent = silent || f.quiet
+	if f.quiet {
+		unused = acceptNoEffect
+	}
 	// HCL and YAML read an unquoted 0660 as the number 432, and the mode "432" is world-writable. An unquoted 660 is
 	// safe to read as "660": the highest octal mode, 0777, is 511, so a number from 600 on was written without a leading zero.
 	if f.isFileMode() && n.kind == intNode && n.number() < 600 {
@@ -63,13 +67,13 @@ func (p *problems) check(f *field, n *treeNode, path string, silent bool) bool {
 	case f.kind == kindAny:
 		return true
 	case f.kind == kindObject:
-		return p.checkObject(f, n, path, silent)
+		return p.checkObject(f, n, path, unused)
 	case f.kind == kindObjects && n.kind == objectNode: // a single object stands for a list with one element
 		*n = *newList(n.place, new(*n))
-		p.checkItems(f, n, func(int) string { return path }, silent)
+		p.checkItems(f, n, func(int) string { return path }, unused)
 		return true
 	}
-	return p.checkType(f, n, path) && p.checkContent(f, n, path, silent)
+	return p.checkType(f, n, path) && p.checkContent(f, n, path, unused)
 }
 
 // checkType reports whether n has the type that the key f wants. If not, it adds an error or a fault.
@@ -95,7 +99,7 @@ func (p *problems) checkType(f *field, n *treeNode, path string) bool {
 }
 
 // checkContent checks the text of a duration, and the items of a list or a map. It returns false only for an invalid duration.
-func (p *problems) checkContent(f *field, n *treeNode, path string, silent bool) bool {
+func (p *problems) checkContent(f *field, n *treeNode, path string, unused noEffect) bool {
 	switch f.kind {
 	case kindDuration:
 		return p.checkDuration(f, n, path)
@@ -104,11 +108,11 @@ func (p *problems) checkContent(f *field, n *treeNode, path string, silent bool)
 	case kindMap:
 		p.checkMap(f, n, path)
 	case kindObjects:
-		p.checkItems(f, n, func(i int) string { return fmt.Sprintf("%s[%d]", path, i) }, silent)
+		p.checkItems(f, n, func(i int) string { return fmt.Sprintf("%s[%d]", path, i) }, unused)
 	case kindObjectMap:
 		for _, key := range n.keys() {
 			n.at(key).unwrap()
-			p.checkObject(f, n.at(key), subPath(path, key), silent)
+			p.checkObject(f, n.at(key), subPath(path, key), unused)
 		}
 	}
 	return true
@@ -128,12 +132,12 @@ func (p *problems) checkDuration(f *field, n *treeNode, path string) bool {
 
 // checkItems checks a list of objects. It carries out the fallbacks for definitions: an invalid check is kept as
 // critical, and an invalid service or watch is removed. path returns the name of an item for messages.
-func (p *problems) checkItems(f *field, n *treeNode, path func(int) string, silent bool) {
+func (p *problems) checkItems(f *field, n *treeNode, path func(int) string, unused noEffect) {
 	var valid []*treeNode
 	for i, item := range n.list() {
 		item.index = int32(i)
 		before := len(p.found)
-		p.checkObject(f, item, path(i), silent)
+		p.checkObject(f, item, path(i), unused)
 		inItem := p.found[before:]
 		if cause := inItem.causeOf(keepsCritical); cause != nil && f.isCheck() {
 			item.edit().fault = withoutPlace(cause.Error())
@@ -264,7 +268,7 @@ func (p *problems) reportFurtherItems(f *field, n *treeNode, path string, wrong 
 
 // checkObject checks an object with known keys. It rebuilds n with only the keys that the schema has and whose values are
 // valid, and puts these keys in lower case. It returns false if n is not an object.
-func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) bool {
+func (p *problems) checkObject(f *field, n *treeNode, path string, unused noEffect) bool {
 	if n.kind == listNode && n.repeatedBlocks {
 		p.report(malformed, f, "%s: key %q is written more than once in one file", n.place, path)
 		return false
@@ -297,7 +301,7 @@ func (p *problems) checkObject(f *field, n *treeNode, path string, silent bool) 
 				continue
 			}
 		}
-		if p.check(child, value, prefix+name, silent) {
+		if p.check(child, value, prefix+name, unused) {
 			n.set(name, value)
 		}
 	}

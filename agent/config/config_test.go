@@ -698,7 +698,7 @@ func TestTagsNameKeys(t *testing.T) {
 // The agent replaces a value that is out of range with the default, so that must be in range.
 func TestDefaultsAreInRange(t *testing.T) {
 	b := &builder{problems: &problems{}, tree: clone(defaults()), defaults: defaults()}
-	b.checkObject(schema(), b.tree, "", false)
+	b.checkObject(schema(), b.tree, "", warnOfNoEffect)
 	schema().walk(func(f *field) {
 		if !regexp.MustCompile(`^(>0|\d+\.\.\d*)?$`).MatchString(f.limits) {
 			t.Errorf("%s: %q is neither a flag nor a range", f.path, f.limits)

@@ -57,7 +57,7 @@ func debugTelemetry(t Telemetry) map[string]any {
 		"DogstatsdAddr": t.DogstatsdAddr, "DogstatsdTags": notNull(t.DogstatsdTags),
 		"RetryFailedConfiguration": t.RetryFailedConfiguration,
 		"PrometheusOpts":           map[string]any{"Expiration": retention, "Name": t.Prefix},
-		"PrometheusRetentionTime":  retention, // the name in old releases
+		"PrometheusRetentionTime":  retention, // the name in early releases of Consul
 	}
 }
 

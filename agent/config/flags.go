@@ -210,13 +210,16 @@ func parseFlag(k valueKind, text string, at place) (*treeNode, error) {
 	return newString(text, at), nil
 }
 
-// tree returns the flags that set lists if wantLists is true, and otherwise all other flags. Lists are merged before the files,
-// so that their values come first. Other flags are merged after the files, so that they
-// take precedence.
-func (f *Flags) tree(wantLists bool) *treeNode {
+// listTree returns the flags that set lists. They are merged before the files, so that their values come first.
+func (f *Flags) listTree() *treeNode { return f.tree(func(k nodeKind) bool { return k == listNode }) }
+
+// otherTree returns all other flags. They are merged after the files, so that they take precedence.
+func (f *Flags) otherTree() *treeNode { return f.tree(func(k nodeKind) bool { return k != listNode }) }
+
+func (f *Flags) tree(wanted func(nodeKind) bool) *treeNode {
 	root := newObject(place{file: "flags"})
 	for _, s := range f.set {
-		if (s.value.kind == listNode) != wantLists {
+		if !wanted(s.value.kind) {
 			continue
 		}
 		flagTree := newObject(s.value.place)

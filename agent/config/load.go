@@ -80,8 +80,7 @@ func load(f Flags, e env) (*Config, error) {
 	}
 	p := &problems{faultsAreErrors: e.mayBeOtherMachine} // true only for LoadPaths and its variants
 	user := newObject(place{file: "flags"})              // what the files and the flags say
-	const listFlags, otherFlags = true, false
-	p.mergeSource(user, f.tree(listFlags))
+	p.mergeSource(user, f.listTree())
 	if f.local.isOutside(f.Paths) {
 		p.warnf("the variable %s is set: its settings apply, unless a file or a flag changes them", LocalConfigVariable)
 		src := f.local.source()
@@ -99,7 +98,7 @@ func load(f Flags, e env) (*Config, error) {
 			p.mergeText(user, src.path, src.format, src.data)
 		}
 	}
-	p.mergeSource(user, f.tree(otherFlags))
+	p.mergeSource(user, f.otherTree())
 	for i, text := range f.HCL {
 		p.mergeText(user, fmt.Sprintf("flag -hcl #%d", i+1), "hcl", []byte(text))
 	}
@@ -205,7 +204,7 @@ func (c *Config) Follow() (*Config, error) {
 
 // mergeSource checks the keys and types of one source, and merges it into root.
 func (p *problems) mergeSource(root, src *treeNode) {
-	p.checkObject(schema(), src, "", withWarnings)
+	p.checkObject(schema(), src, "", warnOfNoEffect)
 	p.renameKeys(src)
 	p.warnOfEmptied(schema(), root, src)
 	merge(schema(), root, src)

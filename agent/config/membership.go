@@ -125,7 +125,7 @@ func (p *problems) mergeMembership(root, user *treeNode) (m membership) {
 	for _, key := range []string{stepKey, apiKey, certificateKey} {
 		src.remove(key)
 	}
-	p.checkObject(schema(), src, "", withWarnings)
+	p.checkObject(schema(), src, "", warnOfNoEffect)
 	p.judgeUnknown(src)
 	p.checkSameCluster(user, src, path)
 	if m.step != "" {

@@ -19,18 +19,24 @@ import (
 // It returns an error if this combination is not valid, or if next has new faults (invalid settings that a starting agent would run
 // without).
 func Reloaded(old, next *Config) (merged *Config, changed, restart []string, err error) {
-	const byOperator = true
 	return combine(old, next, byOperator)
 }
 
 // Followed is like Reloaded, for a result of old.Follow. Nobody reads a report of such a change, so changed may have keys whose new value has
 // the same effect, and so may restart for those in membershipKeys. Finding those takes a build for each key.
 func Followed(old, next *Config) (merged *Config, changed, restart []string, err error) {
-	const byOperator = false
-	return combine(old, next, byOperator)
+	return combine(old, next, byCluster)
 }
 
-func combine(old, next *Config, byOperator bool) (merged *Config, changed, restart []string, err error) {
+// initiator says who has changed a configuration.
+type initiator int
+
+const (
+	byOperator initiator = iota
+	byCluster
+)
+
+func combine(old, next *Config, changer initiator) (merged *Config, changed, restart []string, err error) {
 	if err := next.newFaults(old); err != nil {
 		return nil, nil, nil, err
 	}
@@ -40,7 +46,7 @@ func combine(old, next *Config, byOperator bool) (merged *Config, changed, resta
 		restart = slices.DeleteFunc(restart, func(key string) bool { return key == "retry_join" })
 	}
 	kept := slices.Clone(restart)
-	if byOperator && ClusterKeepsGossipKey(old, next) {
+	if changer == byOperator && ClusterKeepsGossipKey(old, next) {
 		// The recorded key is for the next start. The keyring may be newer, and must not get back a key that was removed from it.
 		changed = slices.DeleteFunc(changed, func(key string) bool { return key == "encrypt" })
 		kept = append(kept, "encrypt")
@@ -55,10 +61,10 @@ func combine(old, next *Config, byOperator bool) (merged *Config, changed, resta
 
 	// Do not report a key whose old and new values have the same effect, such as a domain with and without the final dot.
 	changed = slices.DeleteFunc(changed, func(key string) bool {
-		return byOperator && mergedBuilder.withValuesFrom(old, key).buildsSameAs(merged)
+		return changer == byOperator && mergedBuilder.withValuesFrom(old, key).buildsSameAs(merged)
 	})
 	restart = slices.DeleteFunc(restart, func(key string) bool {
-		isWorthABuild := byOperator || !slices.Contains(membershipKeys, key)
+		isWorthABuild := changer == byOperator || !slices.Contains(membershipKeys, key)
 		return isWorthABuild && mergedBuilder.withValuesFrom(next, key).buildsSameAs(merged)
 	})
 

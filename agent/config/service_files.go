@@ -68,7 +68,7 @@ func readServices(paths []string, trim func(service *treeNode)) *builder {
 			if !found {
 				b.errorf("%s: the file defines no service", src.path)
 			}
-			b.checkObject(schema(), top, "", withoutWarnings) // the API accepts the keys of the service mesh
+			b.checkObject(schema(), top, "", acceptNoEffect) // the API accepts the keys of the service mesh
 			b.renameKeys(top)
 			merge(schema(), b.tree, top)
 		}

@@ -201,8 +201,8 @@ type RegisterRequest struct {
 	// SkipNodeUpdate leaves an existing node entry as it is.
 	SkipNodeUpdate bool
 	PeerName       string `json:",omitempty"`
-	// ExactChecks makes the servers store and compare the checks exactly as they are sent, as Consul does. Older releases of Lictor do
-	// not, and their log must keep its meaning. Only the leader sets the field, if all servers know it.
+	// ExactChecks makes the servers store and compare the checks exactly as they are sent, as Consul does. Log entries that earlier builds
+	// have stored lack it, and must keep their meaning. Only the leader sets the field, if all servers know it.
 	ExactChecks bool `json:"-" codec:",omitempty"`
 	// AllFields asks for an error if the servers cannot store a field, because the cluster may roll back to a release of Consul that lacks
 	// it. Otherwise they leave the field out, so that the services of an agent stay up to date.
@@ -251,7 +251,7 @@ type DeregisterRequest struct {
 
 // DatacentersRequest is the request of Catalog.ListDatacenters.
 type DatacentersRequest struct {
-	// OnlyReachable leaves out the datacenters in which no server responds. Consul and older releases ignore it.
+	// OnlyReachable leaves out the datacenters in which no server responds. Consul and 1505795a ignore it.
 	OnlyReachable bool `codec:",omitempty"`
 	QueryOptions
 }

@@ -195,8 +195,11 @@ func pack(values ...any) (b []byte, err error) {
 
 // MarshalJSON writes the entry as the HTTP API shows it.
 func (e ConfigEntry) MarshalJSON() ([]byte, error) {
-	timeoutsAsText := e.Kind == "service-resolver" || e.Kind == "service-router"
-	out := apiForm(e.Fields, timeoutsAsText).(map[string]any)
+	timeouts := timeoutsAsNumbers
+	if e.Kind == "service-resolver" || e.Kind == "service-router" {
+		timeouts = timeoutsAsText
+	}
+	out := apiForm(e.Fields, timeouts).(map[string]any)
 	out["Kind"] = e.Kind
 	return json.Marshal(out)
 }
@@ -206,8 +209,7 @@ type Fields map[string]any
 
 // MarshalJSON writes the object as the HTTP API shows it.
 func (f Fields) MarshalJSON() ([]byte, error) {
-	const timeoutsAsText = false
-	return json.Marshal(apiForm(f, timeoutsAsText))
+	return json.Marshal(apiForm(f, timeoutsAsNumbers))
 }
 
 // Into stores the fields in the struct that target points to.
@@ -222,16 +224,23 @@ func (f Fields) Into(target any) error {
 // freeForm lists the fields whose content users choose freely. Empty values inside these fields are kept.
 var freeForm = []string{"Meta", "LegacyMeta", "Config", "Arguments"}
 
-// apiForm returns v in the form of the HTTP API: without empty fields, and with binary times decoded. With timeoutsAsText, timeouts
-// are strings such as "5s" instead of numbers.
-func apiForm(v any, timeoutsAsText bool) any {
+// timeoutForm says how the HTTP API shows the timeouts of a kind of entry.
+type timeoutForm int
+
+const (
+	timeoutsAsNumbers timeoutForm = iota // nanoseconds
+	timeoutsAsText                       // such as "5s"
+)
+
+// apiForm returns v in the form of the HTTP API: without empty fields, and with binary times decoded.
+func apiForm(v any, timeouts timeoutForm) any {
 	switch v := v.(type) {
 	case Fields:
-		return apiForm(map[string]any(v), timeoutsAsText)
+		return apiForm(map[string]any(v), timeouts)
 	case []any:
 		out := make([]any, len(v))
 		for i := range v {
-			out[i] = apiForm(v[i], timeoutsAsText)
+			out[i] = apiForm(v[i], timeouts)
 		}
 		return out
 	case map[string]any:
@@ -243,12 +252,12 @@ func apiForm(v any, timeoutsAsText bool) any {
 			case field == nil || value.IsZero() || isEmptyList: // the field is left out
 			case slices.Contains(freeForm, name):
 				out[name] = field
-			case timeoutsAsText && strings.HasSuffix(name, "Timeout") && value.CanConvert(reflect.TypeFor[time.Duration]()):
+			case timeouts == timeoutsAsText && strings.HasSuffix(name, "Timeout") && value.CanConvert(reflect.TypeFor[time.Duration]()):
 				out[name] = fmt.Sprint(value.Convert(reflect.TypeFor[time.Duration]()))
 			case strings.HasSuffix(name, "Time"):
 				out[name] = asTime(field)
 			default:
-				out[name] = apiForm(field, timeoutsAsText)
+				out[name] = apiForm(field, timeouts)
 			}
 		}
 		return out

@@ -71,7 +71,7 @@ type VerifyEncryptionReply struct{ Report []byte }
 const (
 	EncryptionFromReport  = "report"      // the agent's answer
 	EncryptionFromTag     = "tag"         // the agent did not answer; these are its last gossip tags
-	EncryptionFromNothing = "none"        // no answer and no tags: an older version, or another program
+	EncryptionFromNothing = "none"        // no answer and no tags: Consul, or another program
 	EncryptionUnreachable = "unreachable" // no server of its datacenter answered
 )
 
@@ -214,7 +214,7 @@ type EncryptionReport struct {
 	// CAListHashes has the hashes of Trusts, ClientCAs, ConfiguredCAs and LocalCAs, if one of these lists is too long to be sent. The hash
 	// of a list that is sent is "".
 	CAListHashes []string `codec:"b,omitempty" json:"-"`
-	// PlainPorts is nil in the report of an older version.
+	// PlainPorts is nil if the report does not say which ports are open.
 	PlainPorts *EncryptionPlainPorts `codec:"p,omitempty" json:",omitempty"`
 	// Thresholds is nil if the agent has the default ones.
 	Thresholds *EncryptionThresholds `codec:"e,omitempty" json:",omitempty"`

@@ -8,7 +8,7 @@ import (
 )
 
 // ClusterIdentity distinguishes Raft clusters that meet in the gossip of one datacenter. It is stored in the state, and
-// announced in gossip tags. The zero value means no identity: with Consul, with older releases, and during an unfinished
+// announced in gossip tags. The zero value means no identity: with Consul, in data of builds without identities, and during an unfinished
 // takeover.
 type ClusterIdentity struct {
 	// ID begins with the time at which it was made, so the older of two IDs sorts first.

@@ -35,8 +35,7 @@ func (m MeshSettings) IsEmpty() bool {
 // Native reports whether the service takes part in the mesh without a proxy.
 func (m MeshSettings) Native() bool { return m.Connect.IsNative() }
 
-// maxFreeFormDepth is how deep free-form settings, such as Proxy.Config, may be nested. Earlier releases could not read much deeper
-// settings back.
+// maxFreeFormDepth is how deep free-form settings, such as Proxy.Config, may be nested.
 const maxFreeFormDepth = 16
 
 // MaxStoredDepth limits the nesting of replies, log entries and snapshots. It is high enough for anything that Consul's

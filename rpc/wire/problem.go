@@ -42,7 +42,7 @@ func (p Problem) ID() ProblemID { return ProblemID{p.Kind, p.Node, p.Datacenter,
 // Severity says whether a Problem makes a cluster unhealthy.
 type Severity string
 
-// The values of Severity. Older releases set none, and have no notices.
+// The values of Severity.
 const (
 	SeverityCritical Severity = "critical"
 	SeverityNotice   Severity = "notice" // the cluster works, but is at risk
@@ -140,7 +140,7 @@ type ServerProblems struct {
 	QueryMeta
 }
 
-// Split separates the notices from the other problems. Each reply has a field for each, because older programs take every entry
+// Split separates the notices from the other problems. Each reply has a field for each, so that a program can take every entry
 // of Problems for a failure.
 func (ps Problems) Split() (critical, notices Problems) {
 	for _, p := range ps {

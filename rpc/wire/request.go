@@ -98,7 +98,7 @@ func RolledBack(seenIndex, currentIndex, restoredAt uint64) bool {
 }
 
 // AsMember is part of the requests with which an agent keeps its own node in the catalog. A member of the roster needs no ACL token for
-// them. Consul, and releases of Lictor that do not know the field, judge such a request by its token alone.
+// them. Consul judges such a request by its token alone.
 type AsMember struct {
 	// MemberKey is the ID of the sender's identity key, or "". A server removes it unless the sender has proved that key in the TLS
 	// handshake, or is a server that forwards the request.

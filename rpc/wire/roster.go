@@ -26,9 +26,9 @@ type RosterRow struct {
 	// DNSNames and IPs are the names in its first certificate. A renewal takes the additional ones from here.
 	DNSNames []string `json:",omitempty"`
 	IPs      []net.IP `json:",omitempty"`
-	// Since is the join time in the member's certificates. Agents of older releases apply revocations by that time.
+	// Since is the join time in the member's certificates. A revocation by name is compared with that time.
 	Since time.Time
-	// HasOtherKeys means that the member has got a certificate for another key, as after a rollback to an older release. Only CertName links
+	// HasOtherKeys means that the member has got a certificate for another key, without proof that it has the row's. Only CertName links
 	// such keys to the member.
 	HasOtherKeys bool `json:",omitempty"`
 	// IsDisplaced means that an agent without this key has got a certificate from auto_encrypt under the member's name, and that the member
@@ -96,7 +96,8 @@ type EnlistRequest struct {
 	// Statement is the member's trust statement. IsStranded means that it has found no way from there to the statements of this server.
 	Statement  StatementRef
 	IsStranded bool `codec:",omitempty"`
-	// Signed is the statement of a member that has diverged, which asks the servers to jump ahead of it. Older releases keep no signatures.
+	// Signed is the statement of a member that has diverged, which asks the servers to jump ahead of it. It is nil if an earlier build
+	// has stored the statement without its signatures.
 	Signed *SignedStatement `codec:",omitempty"`
 }
 
@@ -124,7 +125,7 @@ type Statement struct {
 	GossipKey         string   `json:",omitempty"`
 	OldGossipKeys     []string `json:",omitempty"`
 	RemovedGossipKeys []string `json:",omitempty"`
-	// Revocations is the hash of the list of revocations. It is "" in the statements of older releases.
+	// Revocations is the hash of the list of revocations. It is "" in statements that an earlier build has stored.
 	Revocations string `json:",omitempty"`
 	// RevokedTokens are the IDs of the latest join tokens that were revoked. An evicted server may still accept them.
 	RevokedTokens []string `json:",omitempty"`
@@ -184,8 +185,7 @@ type StatementsReply struct {
 	HasLeader bool `codec:",omitempty"`
 	// MemberTrust is the fingerprint of the CAs and revocations that a renewal brings. It is "" until the server has applied its log.
 	MemberTrust string
-	// Outdated means that the server has other CAs or another gossip key than its newest statement names. It may have missed the key,
-	// or the leader runs an older release, and publishes no statements.
+	// Outdated means that the server has other CAs or another gossip key than its newest statement names. It may have missed the key.
 	Outdated bool
 	// JoinLAN and JoinWAN are the server's gossip addresses.
 	JoinLAN, JoinWAN string

@@ -342,7 +342,7 @@ type SecurePlanRequest struct {
 	KnownRevoked string `codec:",omitempty"`
 	// KnownConfiguredCAs is SecurePlanReply.ConfiguredCAs of the caller's last answer. If it is set, a difference ends the query too.
 	KnownConfiguredCAs *string `codec:",omitempty"`
-	// Member is nil if the caller has no certificate from the cluster, or runs an older release.
+	// Member is nil if the caller has no certificate from the cluster.
 	Member *MemberState `codec:",omitempty"`
 	QueryOptions
 }
@@ -371,7 +371,7 @@ type SecurePlanReply struct {
 type SecureConfirmation struct {
 	Node  string
 	Step  SecureStep
-	Index uint64 // ModifyIndex of the plan that the agent has followed. Agents of older releases send it only with a step
+	Index uint64 // ModifyIndex of the plan that the agent has followed
 	Error string // why the agent has not taken the step; "" if it has
 	// Ahead lists the problems that the next step would cause, as far as the agent could test that step.
 	Ahead []string
@@ -385,7 +385,7 @@ type SecureConfirmation struct {
 	Key  string // fingerprint of the new key
 	// Member means that the agent has a certificate from the cluster. Its gossip tags may not say that yet.
 	Member bool `codec:",omitempty"`
-	// Report is the agent's EncryptionReport, encoded as in an answer to a gossip query. Agents of older releases send none.
+	// Report is the agent's EncryptionReport, encoded as in an answer to a gossip query.
 	Report []byte `codec:",omitempty"`
 }
 

@@ -117,7 +117,7 @@ type NodeSpecificRequest struct {
 	MergeCentralConfig bool
 	// NodeOnly asks Catalog.NodeServices to leave out the services. Servers of Consul ignore it.
 	NodeOnly bool `json:",omitempty" codec:",omitempty"`
-	// WithLocks asks Session.NodeSessions for IndexedSessions.Locks. Servers of Consul and older servers ignore it.
+	// WithLocks asks Session.NodeSessions for IndexedSessions.Locks. Servers of Consul and of 1505795a ignore it.
 	WithLocks bool `json:",omitempty" codec:",omitempty"`
 	AsMember
 	QueryOptions

@@ -59,17 +59,24 @@ func containsSecretName(normalized string) bool {
 
 // Fields returns a copy of a decoded object in which wire.HiddenToken replaces every secret.
 func Fields(object map[string]any) map[string]any {
-	const insideSecret = false
-	return hideFields(object, insideSecret)
+	return hideFields(object, public)
 }
 
-// hideFields implements Fields. insideSecret means that the object is the value of a secret field. For each field, the first
+// secrecy says whether a value belongs to a secret field.
+type secrecy int
+
+const (
+	public secrecy = iota
+	secret
+)
+
+// hideFields implements Fields. outer is the secrecy of the field whose value the object is. For each field, the first
 // of these rules that applies decides:
 //   - A field in publicMaps is copied unchanged.
 //   - A field whose name has one of publicSuffixes is not secret.
-//   - A field is secret if insideSecret is true, if its name marks it as secret, or if it has the value that a secret header or
+//   - A field is secret if outer is, if its name marks it as secret, or if it has the value that a secret header or
 //     parameter must match.
-func hideFields(object map[string]any, insideSecret bool) map[string]any {
+func hideFields(object map[string]any, outer secrecy) map[string]any {
 	if object == nil {
 		return nil
 	}
@@ -83,38 +90,42 @@ func hideFields(object map[string]any, insideSecret bool) map[string]any {
 		}
 		// In {"Name": "Authorization", "Exact": "..."}, for example, the value of Exact is a secret.
 		matchesSecret := slices.Contains(matcherFields, normalized) && IsSecretName(subject)
-		isSecret := insideSecret || normalized == loginParams || containsSecretName(normalized) || matchesSecret
+		isSecret := outer == secret || normalized == loginParams || containsSecretName(normalized) || matchesSecret
 		if _, isObject := v.(map[string]any); !isObject {
 			isSecret = isSecret || hasAnySuffix(normalized, secretTextSuffixes)
 		}
-		out[name] = hideValue(v, isSecret && !hasAnySuffix(normalized, publicSuffixes))
+		if isSecret && !hasAnySuffix(normalized, publicSuffixes) {
+			out[name] = hideValue(v, secret)
+		} else {
+			out[name] = hideValue(v, public)
+		}
 	}
 	return out
 }
 
 // hideValue returns the public form of the value of a field. If the field is secret, wire.HiddenToken replaces its numbers and its texts,
 // but nil, booleans and empty texts stay. In a field that is not secret, only a URL with a user is changed.
-func hideValue(v any, isSecret bool) any {
+func hideValue(v any, field secrecy) any {
 	switch v := v.(type) {
 	case map[string]any:
-		return hideFields(v, isSecret)
+		return hideFields(v, field)
 	case []any:
 		out := make([]any, len(v))
 		for i := range v {
-			out[i] = hideValue(v[i], isSecret)
+			out[i] = hideValue(v[i], field)
 		}
 		return out
 	case nil, bool:
 		return v
 	case string:
-		if !isSecret {
+		if field == public {
 			return withoutUser(v)
 		}
 		if v == "" {
 			return v
 		}
 	}
-	if isSecret {
+	if field == secret {
 		return wire.HiddenToken
 	}
 	return v

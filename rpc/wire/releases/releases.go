@@ -1,5 +1,5 @@
-// Package releases says which release of Consul each stored field needs, if Consul 1.7 does not have it. Old releases do not store the
-// fields that they do not know. That matters while such a server runs, or while the cluster may roll back to such a release.
+// Package releases says which release of Consul each stored field needs, if Consul 1.7 does not have it. A release of Consul does not store the
+// fields that it does not know. That matters while such a server runs, or while the cluster may roll back to such a release.
 package releases
 
 import (
@@ -13,7 +13,7 @@ type NewerFeature struct {
 	Name string
 	// Since is the first release of Consul that has the feature. If older lines got it in a patch, it is the oldest of those releases.
 	Since string
-	// Ignorable means that a request with the feature is no error for an older release: either its HTTP API skips the field, or the
+	// Ignorable means that a request with the feature is no error for Consul before Since: either its HTTP API skips the field, or the
 	// value is empty.
 	Ignorable bool
 }
@@ -45,7 +45,7 @@ var newerFields = map[reflect.Type]map[string]firstRelease{
 	},
 	reflect.TypeFor[wire.HealthCheck](): {
 		"Interval": refusedBefore("1.10"), "Timeout": refusedBefore("1.10"), "ExposedPort": refusedBefore("1.9"),
-		"Type session": refusedBefore("1.21"), // older releases create no session that depends on such a check while it is critical
+		"Type session": refusedBefore("1.21"), // Consul before 1.21 creates no session that depends on such a check while it is critical
 	},
 	reflect.TypeFor[wire.HealthCheckDefinition](): {
 		"TLSServerName": ignoredBefore("1.9"), "DisableRedirects": ignoredBefore("1.9.17"), "H2PING": ignoredBefore("1.10"),
@@ -60,7 +60,7 @@ var newerFields = map[reflect.Type]map[string]firstRelease{
 	reflect.TypeFor[wire.ACLAuthMethod](): {
 		"Type jwt": refusedBefore("1.8"), "Type oidc": refusedBefore("1.8"), "DisplayName": refusedBefore("1.8"),
 		"MaxTokenTTL": refusedBefore("1.8"), "TokenNameFormat": refusedBefore("2.1"),
-		"TokenLocality global": refusedBefore("1.8"), "TokenLocality local": ignoredBefore("1.8"), // older releases make only local tokens
+		"TokenLocality global": refusedBefore("1.8"), "TokenLocality local": ignoredBefore("1.8"), // Consul before 1.8 makes only local tokens
 	},
 	reflect.TypeFor[wire.ACLBindingRule](): {
 		"BindType node": refusedBefore("1.8.1"), "BindType policy": refusedBefore("1.17"), "BindType templated-policy": refusedBefore("1.17"),
