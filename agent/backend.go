@@ -118,8 +118,7 @@ func (a *Agent) FireEvent(ctx context.Context, dc, token string, ev *wire.UserEv
 	ownDC := a.cfg.Load().Node.Datacenter
 	dc = cmp.Or(dc, ownDC)
 	if dc == ownDC && !a.access.FiresThroughServer() {
-		const coalesce = false
-		if err := a.lan.UserEvent(wire.EventPrefix+ev.Name, payload, coalesce); err != nil {
+		if err := a.lan.UserEvent(wire.EventPrefix+ev.Name, payload); err != nil {
 			return fmt.Errorf("error broadcasting event: %w", err)
 		}
 		return nil

@@ -68,7 +68,7 @@ func TestEverythingWhileReconfiguring(t *testing.T) {
 	})
 	loop(func(int) { p.Join(ctx, []string{addr}) })
 	loop(func(i int) { p.SetTags(map[string]string{"i": fmt.Sprint(i)}) })
-	loop(func(i int) { p.UserEvent("e", []byte(fmt.Sprint(i)), false) })
+	loop(func(i int) { p.UserEvent("e", []byte(fmt.Sprint(i))) })
 	loop(func(int) {
 		params := p.DefaultQueryParams()
 		params.Timeout = 20 * time.Millisecond
@@ -78,7 +78,7 @@ func TestEverythingWhileReconfiguring(t *testing.T) {
 		}
 	})
 	loop(func(int) { p.Keyring("list", "", 0) })
-	loop(func(int) { p.ForceLeave("nobody", true) })
+	loop(func(int) { p.Prune("nobody") })
 	loop(func(int) {
 		p.Members()
 		p.LocalMember()

@@ -66,7 +66,7 @@ func TestForgedIncarnations(t *testing.T) {
 			io.Copy(io.Discard, c) // until a has taken it
 			c.Close()
 		}
-		if err := b.UserEvent("after", nil, false); err != nil {
+		if err := b.UserEvent("after", nil); err != nil {
 			t.Fatal(err)
 		}
 		for ev := range sub.C {

@@ -105,7 +105,7 @@ func TestJoinEventLeave(t *testing.T) {
 	a, b := open(t, ca), open(t, cb)
 	join(t, b, a)
 	sub := a.Subscribe(64)
-	if err := b.UserEvent("deploy", []byte("v1"), false); err != nil {
+	if err := b.UserEvent("deploy", []byte("v1")); err != nil {
 		t.Fatal(err)
 	}
 	expect.Eventually(t, "the event", func() bool {
@@ -117,7 +117,7 @@ func TestJoinEventLeave(t *testing.T) {
 			return false
 		}
 	})
-	if err := a.ForceLeave("nobody", false); !errors.Is(err, ErrNoMember) {
+	if err := a.ForceLeave("nobody"); !errors.Is(err, ErrNoMember) {
 		t.Errorf("force-leave of nobody: %v", err)
 	}
 	if at := a.LeftAt("b"); !at.IsZero() {
@@ -376,7 +376,7 @@ func TestCompactedSnapshotIsPrivate(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i := range 20_000 { // each is a line of it
-			if err := p.UserEvent("x", nil, false); err != nil {
+			if err := p.UserEvent("x", nil); err != nil {
 				t.Fatal(err)
 			}
 			if i%1000 == 0 {

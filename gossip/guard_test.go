@@ -35,7 +35,7 @@ func TestPrune(t *testing.T) {
 		hears(a, serfLeave, leaveIntent{LTime: 1000, Node: "b", Prune: true})
 		expect.Eventually(t, "the prune to be heard", func() bool { return strings.Contains(logged.String(), "asked to prune a member that is alive") })
 		expect.Eventually(t, "b to contradict", func() bool { return status(a, "b") == serf.StatusAlive && status(c, "b") == serf.StatusAlive })
-		if err := a.ForceLeave("b", true); err != nil {
+		if err := a.Prune("b"); err != nil {
 			t.Errorf("force-leave of a live member: %v", err)
 		}
 		expect.Eventually(t, "b to contradict again", func() bool { return status(a, "b") == serf.StatusAlive && status(c, "b") == serf.StatusAlive })
@@ -47,7 +47,7 @@ func TestPrune(t *testing.T) {
 
 		b.Shutdown()
 		expect.Eventually(t, "b to fail", func() bool { return status(a, "b") == serf.StatusFailed && status(c, "b") == serf.StatusFailed })
-		if err := a.ForceLeave("b", true); err != nil {
+		if err := a.Prune("b"); err != nil {
 			t.Errorf("force-leave of a dead member: %v", err)
 		}
 		expect.Eventually(t, "b to be forgotten", func() bool { return status(a, "b") == serf.StatusNone && status(c, "b") == serf.StatusNone })
@@ -200,7 +200,7 @@ func TestEventsOfTheFirstMinute(t *testing.T) {
 		join(t, b, a)
 		heard := b.Subscribe(eventBuffer)
 		defer heard.Close()
-		if err := a.UserEvent("deploy", nil, false); err != nil {
+		if err := a.UserEvent("deploy", nil); err != nil {
 			t.Fatal(err)
 		}
 		b.reconnectFor(joinUnannounced)
@@ -346,7 +346,7 @@ func TestForgedLamportTimes(t *testing.T) {
 		expect.Eventually(t, "the lies to be heard", func() bool {
 			return strings.Contains(logged.String(), "has a Lamport time that no cluster can have reached")
 		})
-		if err := b.UserEvent("after", nil, false); err != nil {
+		if err := b.UserEvent("after", nil); err != nil {
 			t.Fatal(err)
 		}
 		expect.Eventually(t, "an event to arrive", func() bool {
@@ -383,7 +383,7 @@ func TestReplay(t *testing.T) {
 		cb, _ := config("b", keyA)
 		a, b := open(t, ca), open(t, cb)
 		join(t, b, a)
-		if err := b.UserEvent("once", []byte("x"), false); err != nil {
+		if err := b.UserEvent("once", []byte("x")); err != nil {
 			t.Fatal(err)
 		}
 		old := b.LocalMember()
@@ -417,7 +417,7 @@ func TestReplay(t *testing.T) {
 			Node, From  string
 		}{1, "b", "b"}))
 		a.inject(seenOnce(old))
-		if err := b.UserEvent("last", nil, false); err != nil {
+		if err := b.UserEvent("last", nil); err != nil {
 			t.Fatal(err)
 		}
 		for ev := range sub.C {

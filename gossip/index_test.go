@@ -115,7 +115,7 @@ func TestIndexEqualsSerf(t *testing.T) {
 			case 0:
 				time.Sleep(2 * time.Minute) // failed members are reaped
 			case 1:
-				go p.ForceLeave("c", false) // it waits until others have heard of it
+				go p.ForceLeave("c") // it waits until others have heard of it
 			}
 			synctest.Wait() // Serf prunes in a goroutine
 			if r.IntN(3) == 0 {

@@ -60,11 +60,21 @@ func (p *Pool) Leaving() bool {
 	return s == serf.SerfLeaving || s == serf.SerfLeft
 }
 
-// ForceLeave marks a failed member as left. With prune, the pool also removes the member from its list. A member that
-// is alive refutes the leave, and stays. A member that has just stopped is marked as left when its failure is detected.
-// The error is ErrNoMember if the name is unknown.
-func (p *Pool) ForceLeave(node string, prune bool) error {
-	s := p.serf()
+// ForceLeave marks a failed member as left. A member that is alive refutes the leave, and stays. A member that has just stopped is
+// marked as left when its failure is detected. The error is ErrNoMember if the name is unknown.
+func (p *Pool) ForceLeave(node string) error { return p.forceLeave(node, p.serf().RemoveFailedNode) }
+
+// Prune is like ForceLeave, and also removes the member from the list.
+func (p *Pool) Prune(node string) error {
+	return p.forceLeave(node, func(node string) error {
+		if p.isAlive(node) { // Serf would prune even a live member
+			return p.serf().RemoveFailedNode(node)
+		}
+		return p.serf().RemoveFailedNodePrune(node)
+	})
+}
+
+func (p *Pool) forceLeave(node string, remove func(node string) error) error {
 	if !slices.ContainsFunc(p.MembersNamed(node), func(m Member) bool { return m.Name == node }) {
 		return ErrNoMember
 	}
@@ -72,10 +82,7 @@ func (p *Pool) ForceLeave(node string, prune bool) error {
 	defer done()
 	defer p.saveRemoteServers() // a crash must not undo the command
 	defer p.awaitIndex()
-	if prune && !p.isAlive(node) { // Serf would prune even a live member
-		return s.RemoveFailedNodePrune(node)
-	}
-	return s.RemoveFailedNode(node)
+	return remove(node)
 }
 
 // leaveVerifiers is how many members check that a member has really left.

@@ -245,8 +245,13 @@ func (p *Pool) Done() <-chan struct{} { return p.serf().ShutdownCh() }
 const maxEventBytes = 1200
 
 // UserEvent sends an event to all members. It returns an error if the event does not fit into a packet.
-func (p *Pool) UserEvent(name string, payload []byte, coalesce bool) error {
-	return p.serf().UserEvent(name, payload, coalesce)
+func (p *Pool) UserEvent(name string, payload []byte) error {
+	return p.serf().UserEvent(name, payload, false)
+}
+
+// CoalescedUserEvent is like UserEvent. It permits members to deliver only the latest of several events with the same name.
+func (p *Pool) CoalescedUserEvent(name string, payload []byte) error {
+	return p.serf().UserEvent(name, payload, true)
 }
 
 // DefaultQueryParams returns the parameters of a query to all members.

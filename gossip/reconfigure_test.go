@@ -167,7 +167,7 @@ func TestReconfigureThroughAllPostures(t *testing.T) {
 					case <-stop:
 						return
 					case <-tick.C:
-						if err := pools[i].UserEvent(fmt.Sprintf("e%d-", i), fmt.Append(nil, sent[i].Load()), false); err != nil {
+						if err := pools[i].UserEvent(fmt.Sprintf("e%d-", i), fmt.Append(nil, sent[i].Load())); err != nil {
 							t.Errorf("event: %v", err)
 							return
 						}
@@ -361,7 +361,7 @@ func TestReconfigureWrongKey(t *testing.T) {
 			t.Errorf("faults: %+v", tr)
 		}
 		seen := watch(t, odd)
-		if err := pools[0].UserEvent("while it was away", nil, false); err != nil {
+		if err := pools[0].UserEvent("while it was away", nil); err != nil {
 			t.Fatal(err)
 		}
 		c, err := change(odd, rungs["strict"])
@@ -581,7 +581,7 @@ func TestReconfigureTakesEventsBehindItsClock(t *testing.T) {
 		ca.SnapshotPath = filepath.Join(t.TempDir(), "local.snapshot")
 		a, b := open(t, ca), open(t, cb)
 		for range 3 {
-			if err := a.UserEvent("before", nil, false); err != nil {
+			if err := a.UserEvent("before", nil); err != nil {
 				t.Fatal(err)
 			}
 		}

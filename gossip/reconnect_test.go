@@ -233,7 +233,7 @@ func testMove(t *testing.T, role, state string, probesOff time.Duration) {
 	mover.Shutdown()
 	time.Sleep(probesOff * probe)
 	if state == "removed" {
-		if err := others[0].ForceLeave(c.name(), false); err != nil {
+		if err := others[0].ForceLeave(c.name()); err != nil {
 			t.Fatal(err)
 		}
 	}

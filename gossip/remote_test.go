@@ -107,9 +107,9 @@ var waysToLoseTheList = map[string]func(*federation){
 // What we rely on in Serf: its event delegate accepts a member that memberlist does not know.
 // Why: it has no other way to list a member as failed.
 func TestDatacenterThatIsDownStaysKnownUntilItEnds(t *testing.T) {
-	forceLeave := func(prune bool) func(*federation) {
+	forceLeave := func(remove func(*Pool, string) error) func(*federation) {
 		return func(f *federation) {
-			if err := f.a.ForceLeave(farName, prune); err != nil {
+			if err := remove(f.a, farName); err != nil {
 				f.t.Fatal(err)
 			}
 		}
@@ -119,8 +119,8 @@ func TestDatacenterThatIsDownStaysKnownUntilItEnds(t *testing.T) {
 		want, afterRestart serf.MemberStatus
 	}{
 		"it returns":         {(*federation).returnFar, serf.StatusAlive, serf.StatusAlive},
-		"force-leave":        {forceLeave(false), serf.StatusLeft, serf.StatusNone},
-		"force-leave -prune": {forceLeave(true), serf.StatusNone, serf.StatusNone},
+		"force-leave":        {forceLeave((*Pool).ForceLeave), serf.StatusLeft, serf.StatusNone},
+		"force-leave -prune": {forceLeave((*Pool).Prune), serf.StatusNone, serf.StatusNone},
 		"the timer, in spite of a restart": {func(f *federation) {
 			time.Sleep(f.reconnects / 2)
 			f.restart()
@@ -174,7 +174,7 @@ func TestPrunedDatacenterDoesNotSpread(t *testing.T) {
 		f.loseFar()
 		f.b.Shutdown()
 		settle()
-		if err := f.a.ForceLeave(farName, true); err != nil {
+		if err := f.a.Prune(farName); err != nil {
 			t.Fatal(err)
 		}
 		f.restart()

@@ -56,7 +56,7 @@ func TestPacketsFitThroughTunnels(t *testing.T) {
 		sub := to.Subscribe(len(sizes) + 64)
 		defer sub.Close()
 		for _, size := range sizes {
-			if err := from.UserEvent("e", noise(size), false); err != nil {
+			if err := from.UserEvent("e", noise(size)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -78,7 +78,7 @@ func TestPacketsFitThroughTunnels(t *testing.T) {
 	}{1, "e", strings.Repeat("x", 1000), false})) + 1000
 	for name, send := range map[string]func(t *testing.T, a, b *Pool){
 		"the largest event": func(t *testing.T, a, b *Pool) {
-			if a.UserEvent("e", noise(largestPayload+1), false) == nil {
+			if a.UserEvent("e", noise(largestPayload+1)) == nil {
 				t.Fatal("there are larger events")
 			}
 			fire(t, a, b, largestPayload)

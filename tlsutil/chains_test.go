@@ -125,7 +125,7 @@ func TestHandshakesWithALargeCAFile(t *testing.T) {
 			}
 		}
 	}
-	if first := server.Inventory(false).CAs[0]; first.KeyID != server.Trust().Signer {
+	if first := server.Inventory().CAs[0]; first.KeyID != server.Trust().Signer {
 		t.Errorf("a shortened inventory would lack our CA: it begins with %.40s", first.Subject)
 	}
 }

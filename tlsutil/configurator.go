@@ -293,3 +293,9 @@ func CheckConfig(c *Configurator, serverName string, skipVerify bool) *tls.Confi
 	tc.MinVersion = min(tc.MinVersion, m.settings.MinVersion)
 	return tc
 }
+
+// UnverifiedConfig returns a tls.Config that accepts any server, and presents no certificate. It is for a connection that only looks at the
+// server's certificate, and sends nothing.
+func UnverifiedConfig() *tls.Config {
+	return &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: true}
+}

@@ -50,19 +50,26 @@ type Inventory struct {
 	KeyExchanges []string // nil means Go's default
 }
 
-// Inventory returns the current inventory of HTTPS or of internal RPC.
-func (c *Configurator) Inventory(https bool) Inventory {
+// Inventory returns the current inventory of internal RPC.
+func (c *Configurator) Inventory() Inventory {
 	st := c.state.Load()
-	m, cas := st.https, st.https.cas
-	if !https {
-		// For RPC, a server also trusts extra CAs for client agents and for the servers of other datacenters. st.callers
-		// has the CAs for incoming connections, and st.datacenters has the CAs for outgoing connections. The lists overlap,
-		// so duplicates are skipped below.
-		m, cas = st.rpc, slices.Concat(st.rpc.cas, st.callers.cas)
-		for _, dc := range slices.Sorted(maps.Keys(st.datacenters)) {
-			cas = append(cas, st.datacenters[dc].cas...)
-		}
+	// A server also trusts extra CAs for client agents and for the servers of other datacenters. st.callers has the CAs for incoming
+	// connections, and st.datacenters has the CAs for outgoing connections. The lists overlap.
+	cas := slices.Concat(st.rpc.cas, st.callers.cas)
+	for _, dc := range slices.Sorted(maps.Keys(st.datacenters)) {
+		cas = append(cas, st.datacenters[dc].cas...)
 	}
+	return st.rpc.inventory(cas)
+}
+
+// InventoryHTTPS returns the current inventory of HTTPS.
+func (c *Configurator) InventoryHTTPS() Inventory {
+	m := c.state.Load().https
+	return m.inventory(m.cas)
+}
+
+// inventory describes m, with cas as the CAs that it trusts. It skips duplicates in cas.
+func (m *material) inventory(cas []*x509.Certificate) Inventory {
 	inv := Inventory{MinVersion: tls.VersionName(m.settings.MinVersion)}
 	for _, id := range m.suites {
 		inv.CipherSuites = append(inv.CipherSuites, tls.CipherSuiteName(id))

@@ -34,13 +34,20 @@ func (l Link) Of(certificate string) string {
 // Advice says what to do if this link expires. issued is set if the cluster's servers have issued the certificate.
 func (l Link) Advice(issued bool) string {
 	switch {
-	case l == LinkOwn && issued:
-		return "the agent renews it as soon as a server responds; see its log for why renewal has failed"
+	case !issued:
+		return l.AdviceForFiles()
 	case l == LinkOwn:
+		return "the agent renews it as soon as a server responds; see its log for why renewal has failed"
+	}
+	return "replace the cluster's CA before it expires (lictor authority rotate); after that date, follow guides/expired-ca.md in the manual"
+}
+
+// AdviceForFiles is the Advice for a certificate that the operator has put into a file.
+func (l Link) AdviceForFiles() string {
+	switch l {
+	case LinkOwn:
 		return "renew it (lictor tls cert renew FILE) and reload the agent"
-	case issued:
-		return "replace the cluster's CA before it expires (lictor authority rotate); after that date, follow guides/expired-ca.md in the manual"
-	case l == LinkIntermediate:
+	case LinkIntermediate:
 		return "get a new intermediate CA, renew the certificate with it (lictor tls cert renew -ca=CA_FILE -key=CA_KEY FILE), and reload the agent"
 	}
 	return "create a new CA in an empty folder (lictor tls ca create) and append it to ca_file on all agents, " +

@@ -93,7 +93,7 @@ func TestEveryReportNamesTheLinkThatExpires(t *testing.T) {
 			until := func(end time.Time) float64 { return time.Until(end).Hours() / 24 }
 			alarms := func(where, text string) {
 				t.Helper()
-				if isNear := row.days < 30; strings.Contains(text, "expire") != isNear || isNear && !strings.Contains(text, row.link.Advice(false)) {
+				if isNear := row.days < 30; strings.Contains(text, "expire") != isNear || isNear && !strings.Contains(text, row.link.AdviceForFiles()) {
 					t.Errorf("%s: %q", where, text)
 				}
 			}
@@ -154,7 +154,7 @@ func TestEveryReportNamesTheLinkThatExpires(t *testing.T) {
 			if refusal == nil {
 				t.Fatal("it still works after that date")
 			}
-			if d := later.Diagnose(refusal, Outgoing); row.link != LinkOwn && !strings.HasSuffix(d.Fix, row.link.Advice(false)) {
+			if d := later.Diagnose(refusal, Outgoing); row.link != LinkOwn && !strings.HasSuffix(d.Fix, row.link.AdviceForFiles()) {
 				t.Errorf("the refusal: %s", d)
 			}
 		})

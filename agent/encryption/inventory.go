@@ -29,15 +29,13 @@ func (p *Parts) Inventory(otherListeners []wire.EncryptionListener) *wire.Encryp
 		}
 		return out
 	}
-	tlsInventory := func(https bool) wire.TLSInventory {
-		t := p.TLS.Inventory(https)
+	tlsInventory := func(t tlsutil.Inventory) wire.TLSInventory {
 		return wire.TLSInventory{Chain: describe(t.Chain), CAs: describe(t.CAs),
 			MinVersion: t.MinVersion, CipherSuites: t.CipherSuites, KeyExchanges: t.KeyExchanges}
 	}
-	const forRPC, forHTTPS = false, true
-	inv.RPC = tlsInventory(forRPC)
+	inv.RPC = tlsInventory(p.TLS.Inventory())
 	if slices.ContainsFunc(p.API, func(l wire.EncryptionListener) bool { return l.Kind == "https" }) {
-		inv.HTTPS = tlsInventory(forHTTPS)
+		inv.HTTPS = tlsInventory(p.TLS.InventoryHTTPS())
 	}
 	return inv
 }

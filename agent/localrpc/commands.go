@@ -191,7 +191,10 @@ func fireSerfEvent(_ context.Context, c *session, _ *requestHeader, req *eventRe
 	if err := userevents.CheckEncoded(strings.TrimPrefix(req.Name, wire.EventPrefix), req.Payload); err != nil {
 		return nil, err
 	}
-	return nil, c.s.backend.LAN().UserEvent(req.Name, req.Payload, req.Coalesce)
+	if req.Coalesce {
+		return nil, c.s.backend.LAN().CoalescedUserEvent(req.Name, req.Payload)
+	}
+	return nil, c.s.backend.LAN().UserEvent(req.Name, req.Payload)
 }
 
 // fireEvent runs lictor-event. It sends a user event as the HTTP API does, to any datacenter, and answers with the event's ID.

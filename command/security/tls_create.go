@@ -171,8 +171,7 @@ func adviceIfExpired(ca *tlsutil.Pair) string {
 	if tlsutil.IsSelfSigned(cert) {
 		link = tlsutil.LinkCA
 	}
-	const issued = false
-	return "\nTo replace it, " + link.Advice(issued) + "."
+	return "\nTo replace it, " + link.AdviceForFiles() + "."
 }
 
 // readPEM reads a file with certificates or keys, and warns about each damaged block in it.

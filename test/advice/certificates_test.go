@@ -239,7 +239,7 @@ func TestAdviceAboutExpiry(t *testing.T) {
 					"status":   func() string { return f.ask(s, "encryption", "status") },
 					"report":   func() string { return f.ask(s, "encryption", "report") },
 				}
-				fix := regexp.QuoteMeta(link.Advice(false))
+				fix := regexp.QuoteMeta(link.AdviceForFiles())
 				cause := link.Of("its certificate") + " (expires in 10 days|expired on)"
 				advice := f.awaitText("health", fix, sources["health"])
 				f.awaitText("the log", fix, s.Log().String)

@@ -63,7 +63,11 @@ func (r Remover) FromDatacenter(ctx context.Context, token, node string, prune b
 
 // fromPool forces a member to leave one pool. It is not an error if the pool has no such member.
 func fromPool(pool *gossip.Pool, member string, prune bool) (found bool, err error) {
-	err = pool.ForceLeave(member, prune)
+	if prune {
+		err = pool.Prune(member)
+	} else {
+		err = pool.ForceLeave(member)
+	}
 	if errors.Is(err, gossip.ErrNoMember) {
 		return false, nil
 	}

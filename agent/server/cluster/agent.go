@@ -39,8 +39,7 @@ func (e *admin) eventFire(_ context.Context, req *wire.EventFireRequest, _ *wire
 	if err := userevents.CheckEncoded(req.Name, req.Payload); err != nil {
 		return err
 	}
-	const coalesce = false
-	return e.cfg.LAN.UserEvent(wire.EventPrefix+req.Name, req.Payload, coalesce)
+	return e.cfg.LAN.UserEvent(wire.EventPrefix+req.Name, req.Payload)
 }
 
 // monitorIdle is how often monitor sends an empty frame while nothing is logged, to find out

@@ -231,7 +231,7 @@ func (l *Leader) removeFailed(ctx context.Context, id, name string) error {
 		// The state cannot have the record (see updateLostLocked), so a failed Lictor server stays in gossip to show the loss.
 		return l.autopilot.RemoveServer(raftID(id))
 	}
-	return l.cfg.LAN.ForceLeave(name, noPrune) // gossip then reports that the server has left, and removeLeft removes it from Raft
+	return l.cfg.LAN.ForceLeave(name) // gossip then reports that the server has left, and removeLeft removes it from Raft
 }
 
 // recordNewServer is called after a new server was added to the cluster. previousServers is the Raft configuration from before
@@ -257,7 +257,7 @@ func (l *Leader) forceOutReplacedServer(newcomer members.Member) {
 	view := l.view()
 	for _, s := range l.gossipServers() {
 		wasRemoved := s.Status == serf.StatusFailed && s.Datacenter == l.cfg.Datacenter && !view.inCluster(s.ID)
-		if wasRemoved && l.cfg.LAN.ForceLeave(s.Name, noPrune) == nil {
+		if wasRemoved && l.cfg.LAN.ForceLeave(s.Name) == nil {
 			return
 		}
 	}
@@ -303,7 +303,7 @@ func (c *Operator) ForceLeave(ctx context.Context, req *wire.ForceLeaveRequest, 
 		removed = removed || err == nil
 	case m != nil && m.Status == serf.StatusFailed: // the caller's gossip may be late, or may not have the member
 		*wasKnown = true
-		err = l.cfg.LAN.ForceLeave(m.Name, noPrune)
+		err = l.cfg.LAN.ForceLeave(m.Name)
 	}
 	// Last, remove the node from the record of lost servers.
 	if err == nil {

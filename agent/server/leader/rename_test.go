@@ -55,7 +55,7 @@ func (m machine) fails(name string) {
 // leaves lets gossip say that a name has left.
 func (m machine) leaves(name string) {
 	m.t.Helper()
-	if err := m.c.LAN.ForceLeave(name, false); err != nil {
+	if err := m.c.LAN.ForceLeave(name); err != nil {
 		m.t.Fatal(err)
 	}
 	m.settles()

@@ -409,7 +409,7 @@ func isLiveClient(m serf.Member) bool {
 // forceLeaveRemotePools tells the servers of other datacenters that a server of this datacenter will not come back.
 func (l *Leader) forceLeaveRemotePools(name string) {
 	for _, pool := range l.cfg.Remote() {
-		if err := pool.ForceLeave(name+"."+l.cfg.Datacenter, noPrune); err != nil {
+		if err := pool.ForceLeave(name + "." + l.cfg.Datacenter); err != nil {
 			l.log.Debug("could not remove a server from a pool with other datacenters", "server", name, "error", err)
 		}
 	}

@@ -53,7 +53,7 @@ func (p *GossipPool) MembersNamed(name string) (found []serf.Member) {
 	return found
 }
 
-func (p *GossipPool) ForceLeave(node string, _ bool) error {
+func (p *GossipPool) ForceLeave(node string) error {
 	p.Mu.Lock()
 	m, ok := p.members[node]
 	p.Forced = append(p.Forced, node)
@@ -66,7 +66,7 @@ func (p *GossipPool) ForceLeave(node string, _ bool) error {
 	return nil
 }
 
-func (p *GossipPool) UserEvent(name string, payload []byte, _ bool) error {
+func (p *GossipPool) UserEvent(name string, payload []byte) error {
 	p.Mu.Lock()
 	defer p.Mu.Unlock()
 	p.Fired = append(p.Fired, name+"="+string(payload))

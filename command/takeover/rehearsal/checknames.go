@@ -141,8 +141,7 @@ func (r *run) compareCheckNames(ctx context.Context, a *agent, nextConfig *confi
 func certificateAt(ctx context.Context, addr string) (cert *x509.Certificate) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	const skipVerify = true
-	dialer := tls.Dialer{Config: tlsutil.CheckConfig(nil, "", skipVerify)}
+	dialer := tls.Dialer{Config: tlsutil.UnverifiedConfig()}
 	dialer.Config.VerifyConnection = func(cs tls.ConnectionState) error {
 		cert = cs.PeerCertificates[0]
 		return errors.ErrUnsupported

@@ -57,8 +57,7 @@ func (e *Evictor) announceLeave(node string) {
 		if m == nil || m.Status != serf.StatusAlive {
 			continue
 		}
-		const prune = false
-		if err := p.ForceLeave(m.Name, prune); err != nil {
+		if err := p.ForceLeave(m.Name); err != nil {
 			e.log.Debug("could not tell others that a machine was evicted", "member", m.Name, "error", err)
 		}
 	}
@@ -123,8 +122,7 @@ func (e *Evictor) forgetNode(ctx context.Context, node string) {
 		if m == nil || m.Status == serf.StatusAlive || m.Status == serf.StatusLeaving { // a live member would refute the message
 			return
 		}
-		const prune = true
-		if err := pool.ForceLeave(m.Name, prune); err != nil && ctx.Err() == nil {
+		if err := pool.Prune(m.Name); err != nil && ctx.Err() == nil {
 			e.log.Warn("could not remove a machine from the member list", "member", m.Name, "error", err)
 		}
 	}

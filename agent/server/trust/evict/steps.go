@@ -43,8 +43,7 @@ func (s *evictionStep) revokeOne(ctx context.Context, goal wire.Eviction) error 
 	// The event makes client agents avoid the node, and ask another server for the revocations. Without it, they learn of the eviction later.
 	// A step that is stuck does not repeat it, because it keeps all agents busy.
 	if _, isAnnounced := s.announced.LoadOrStore(goal.Node, true); !isAnnounced {
-		const coalesce = false
-		if err := s.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(goal.Node), coalesce); err != nil {
+		if err := s.cfg.LAN.UserEvent(wire.EvictedEvent, []byte(goal.Node)); err != nil {
 			s.log.Warn("could not tell the members which machine is evicted", "error", err)
 		}
 	}
