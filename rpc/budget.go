@@ -57,8 +57,8 @@ const lastingEighths = 2
 // MemoryWait is how long a request waits for memory before it is refused.
 const MemoryWait = 30 * time.Second
 
-// recheckMemoryEvery is how often a request that waits looks at the agent's memory. The runtime does not signal that some was freed.
-const recheckMemoryEvery = 100 * time.Millisecond
+// RecheckMemoryEvery is how often a request that waits looks at the agent's memory. The runtime does not signal that some was freed.
+const RecheckMemoryEvery = 100 * time.Millisecond
 
 // unreservedBytes is the memory that a request may use without being counted. Most requests
 // need less. The limits on connections and streams bound the sum.
@@ -77,6 +77,9 @@ func (b *Budget) Within(fits func(bytes int64) bool) *Budget {
 	b.fits = fits
 	return b
 }
+
+// FitsInMemory reports whether the agent has memory for that many bytes at the moment, whatever the budget permits.
+func (b *Budget) FitsInMemory(bytes int64) bool { return b.fits(bytes) }
 
 // HasMemoryToSpare reports whether the agent has memory for another quarter of the budget.
 func (b *Budget) HasMemoryToSpare() bool { return b.fits(b.totalLimit / 4) }
@@ -134,7 +137,7 @@ func (r *Reservation) Cover(n int64) error {
 // Wait is like Cover, but waits until it is the turn of this request, or ctx ends.
 func (r *Reservation) Wait(ctx context.Context, n int64) error {
 	if r.Use == ForAnything {
-		n = min(n, r.largest()) // more than that would never be granted
+		n = min(n, r.Largest()) // more than that would never be granted
 	}
 	if r.Covers(n) {
 		return nil
@@ -148,7 +151,7 @@ func (r *Reservation) Wait(ctx context.Context, n int64) error {
 		select {
 		case <-w.granted:
 			return nil
-		case <-time.After(recheckMemoryEvery):
+		case <-time.After(RecheckMemoryEvery):
 			b.retry(w)
 		case <-ctx.Done():
 		}
@@ -184,8 +187,8 @@ func (r *Reservation) Release() {
 	})
 }
 
-// largest returns the size of the largest reservation that Cover can ever make.
-func (r *Reservation) largest() int64 {
+// Largest returns the size of the largest reservation that Cover can ever make.
+func (r *Reservation) Largest() int64 {
 	if r.Peer.IsValid() {
 		return min(r.Budget.peerLimit, r.Budget.level(r.Use))
 	}

@@ -32,10 +32,10 @@ var errClosesAtOnce = errors.New("the server closes connections as soon as they 
 func (p *Pool) acquire(ctx context.Context, t Target, waiter *pendingCall) (*poolEntry, *callStream, error) {
 	lastEndReason := errClosesAtOnce
 	for tried := 1; ; tried++ {
-		if err := p.awaitDial(ctx, t, waiter.callTraits); err != nil {
+		if err := p.awaitDial(ctx, t, waiter.Traits); err != nil {
 			return nil, nil, err
 		}
-		e, err := p.entryFor(t, waiter.callTraits)
+		e, err := p.entryFor(t, waiter.Traits)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -54,7 +54,7 @@ func (p *Pool) acquire(ctx context.Context, t Target, waiter *pendingCall) (*poo
 		}
 		e.monitor.remove(waiter)
 		if wasAbandoned(ctx) {
-			return nil, nil, unreached{silentError(t)}
+			return nil, nil, MarkUnreached(silentError(t))
 		}
 		if !errors.Is(err, errRetired) {
 			return nil, nil, err
@@ -70,7 +70,7 @@ func (p *Pool) acquire(ctx context.Context, t Target, waiter *pendingCall) (*poo
 }
 
 // wasAbandoned reports whether the context of a call was cancelled because its connection is silent.
-func wasAbandoned(ctx context.Context) bool { return errors.Is(context.Cause(ctx), errSilentServer) }
+func wasAbandoned(ctx context.Context) bool { return errors.Is(context.Cause(ctx), ErrSilentServer) }
 
 // maxSingleReply bounds the reply to a call that bypasses the pool. A joining agent gets all CAs in the server's ca_file, which can be 4 MB.
 const maxSingleReply = 8 << 20
@@ -84,26 +84,26 @@ const maxResponseHeader = 64 << 10
 // A RemoteError comes from the handler. After any other error the call may have run, unless NotSent reports that it has not.
 // If the pool has a Router, a silent connection that the router abandons is also treated as lost.
 func (p *Pool) Call(ctx context.Context, t Target, method string, args, reply any) error {
-	return p.call(ctx, t, newRequest(method, args, reply).withWriteID(ctx))
+	return p.Do(ctx, t, NewRequest(ctx, method, args, reply))
 }
 
 // maxIntroduction limits how long a call is retried with the Introducer, even if the server keeps reporting new addresses.
 const maxIntroduction = 10 * time.Second
 
-// call implements Call. It sends the request again only after an introduction.
-func (p *Pool) call(ctx context.Context, t Target, req clientRequest) error {
+// Do is like Call, for a request that the caller has prepared. It sends the request again only after an introduction.
+func (p *Pool) Do(ctx context.Context, t Target, req Request) error {
 	var unknownSince time.Time
 	for {
-		err := p.send(ctx, t, req)
-		if !errors.Is(err, wire.ErrUnknownCaller) || !p.introduce(ctx, t, req.method, &unknownSince) {
+		err := p.Send(ctx, t, req)
+		if !errors.Is(err, wire.ErrUnknownCaller) || !p.Introduce(ctx, t, req.Method, &unknownSince) {
 			return err
 		}
 	}
 }
 
-// introduce lets the Introducer announce this agent's address, after t has refused a call because it knows no member there. It reports
+// Introduce lets the Introducer announce this agent's address, after t has refused a call because it knows no member there. It reports
 // whether to send the call again. It sets unknownSince at the first refusal of a call.
-func (p *Pool) introduce(ctx context.Context, t Target, method string, unknownSince *time.Time) bool {
+func (p *Pool) Introduce(ctx context.Context, t Target, method string, unknownSince *time.Time) bool {
 	if p.cfg.Introducer == nil || method == wire.MethodStatusCallerAddress { // Introduce calls that method
 		return false
 	}
@@ -113,28 +113,31 @@ func (p *Pool) introduce(ctx context.Context, t Target, method string, unknownSi
 	return time.Since(*unknownSince) <= maxIntroduction && p.cfg.Introducer.Introduce(ctx, t)
 }
 
-// send sends a request once, and waits for the answer.
-func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error) {
-	defer func() { req.id.noteAttempt(err) }()
-	method := req.method
-	waiter := &pendingCall{urgency: urgencyOf(method, req.args), callTraits: req.callTraits, isWrite: !req.repeatable || req.id != nil}
+// HasIntroducer reports whether PoolConfig.Introducer is set.
+func (p *Pool) HasIntroducer() bool { return p.cfg.Introducer != nil }
+
+// Send sends a request once, and waits for the answer. Its errors are those of Call.
+func (p *Pool) Send(ctx context.Context, t Target, req Request) (err error) {
+	defer func() { req.id.NoteAttempt(err) }()
+	method := req.Method
+	waiter := &pendingCall{urgency: urgencyOf(req), Traits: req.Traits, isWrite: !req.Repeatable || req.id != nil}
 	ctx, waiter.interrupt = context.WithCancelCause(ctx)
 	defer waiter.interrupt(nil)
 	e, cs, err := p.acquire(ctx, t, waiter)
 	if err != nil {
-		return notSent{err}
+		return MarkNotSent(err)
 	}
 	defer e.monitor.remove(waiter)
 	s := e.s
 	deadline, ok := ctx.Deadline()
 	if !ok {
-		deadline = time.Now().Add(time.Duration(p.callTimeout.Load()) + longestWait(req.args))
+		deadline = time.Now().Add(time.Duration(p.callTimeout.Load()) + req.LongestWait())
 	}
 	// A write that is lost in a dead connection is in doubt, so the server must first prove that it is alive. A call
 	// that only tests the connection always pings, to measure the round trip time.
-	if waiter.isWrite || waiter.testsConn {
-		if err := e.confirmAlive(ctx, deadline, waiter.testsConn); err != nil {
-			return notSent{p.failCall(ctx, s, cs, method, err)}
+	if waiter.isWrite || waiter.TestsConn {
+		if err := e.confirmAlive(ctx, deadline, waiter.TestsConn); err != nil {
+			return MarkNotSent(p.failCall(ctx, s, cs, method, err))
 		}
 	}
 	waiter.sent.Store(true)
@@ -142,7 +145,7 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error
 	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })
 	cs.seq++
 	afterReply := func() {}
-	err = cs.w.exchange(cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.reply, func(size int64) error {
+	err = cs.w.exchange(cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.Reply, func(size int64) error {
 		done, err := p.awaitTurn(ctx, size)
 		if err == nil {
 			afterReply = done
@@ -155,7 +158,7 @@ func (p *Pool) send(ctx context.Context, t Target, req clientRequest) (err error
 	deadlineIsSafe := stop()
 	serverClosesStream := errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService) || errors.Is(err, wire.ErrBusy)
 	reusable := deadlineIsSafe && !serverClosesStream
-	if err != nil && !isRemote(err) {
+	if err != nil && !IsRemote(err) {
 		return markOutcomeUnknown(method, p.failCall(ctx, s, cs, method, err))
 	}
 	s.conn.noteAnswer()
@@ -195,9 +198,10 @@ func (e *poolEntry) confirmAlive(ctx context.Context, deadline time.Time, always
 func (w *wireState) exchange(
 	conn io.Writer, method string, seq uint64, id *WriteID, args any, limit int, reply any, awaitTurn func(size int64) error,
 ) (err error) {
-	request := newRequestHeader(method, seq, id)
+	request := requestHeader{Seq: seq}
+	request.ServiceMethod, request.WriteID = EncodeWriteID(method, id)
 	if err := w.compose(&request, args); err != nil {
-		return notSent{unfit{err}}
+		return MarkNotSent(MarkUnfit(err))
 	}
 	if _, err := conn.Write(w.out.b); err != nil {
 		return err
@@ -205,14 +209,14 @@ func (w *wireState) exchange(
 	var response responseHeader
 	switch err := w.readHeader(maxResponseHeader, nil, &response); {
 	case overLimit(err): // the error text in a header can quote a large request
-		return unfit{err}
+		return MarkUnfit(err)
 	case err != nil:
 		return err
 	}
 	if response.Seq != request.Seq {
 		return fmt.Errorf("%w: an answer to request %d came for request %d", errMalformed, response.Seq, request.Seq)
 	}
-	id.noteStatus(response.WriteStatus)
+	id.NoteStatus(response.WriteStatus)
 	if response.Size > uint64(limit) {
 		return replyTooLarge(request.ServiceMethod, limit)
 	}
@@ -236,7 +240,7 @@ func (w *wireState) exchange(
 		return nil
 	}
 	if err := w.decode(w.body, reply); err != nil {
-		return unfit{err}
+		return MarkUnfit(err)
 	}
 	return nil
 }
@@ -245,9 +249,9 @@ func (w *wireState) exchange(
 // write must not look like a refusal.
 func replyTooLarge(method string, limit int) error {
 	if wire.Methods[method].Repeatable {
-		return unfit{wire.ResponseTooLarge(limit)}
+		return MarkUnfit(wire.ResponseTooLarge(limit))
 	}
-	return unfit{fmt.Errorf("the request was done, but its response exceeds the limit of %d bytes (limits.max_response_size)", limit)}
+	return MarkUnfit(fmt.Errorf("the request was done, but its response exceeds the limit of %d bytes (limits.max_response_size)", limit))
 }
 
 // callOnce makes one call over a dedicated connection, and closes the connection. It gives up when ctx ends.
@@ -258,7 +262,7 @@ func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any
 	defer w.release()
 	id := WriteIDOf(ctx, method)
 	err := w.exchange(conn, method, 1, id, args, maxSingleReply, reply, nil)
-	id.noteAttempt(err)
+	id.NoteAttempt(err)
 	return err
 }
 
@@ -285,15 +289,15 @@ func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method 
 	case Unfit(err): // the answer is too large or cannot be decoded; the session is not at fault
 		return wrapErr(err)
 	case cs.wasRefused(err):
-		return notSent{wrapErr(err)}
+		return MarkNotSent(wrapErr(err))
 	case wasAbandoned(ctx):
-		return lost{wrapErr(errSilentServer)}
+		return MarkLost(wrapErr(ErrSilentServer))
 	case ctx.Err() != nil:
 		return wrapErr(ctx.Err())
 	case deadlinePassed(ctx):
 		return wrapErr(context.DeadlineExceeded)
 	case isTimeout(err) || errors.Is(err, yamux.ErrTimeout):
-		return lost{wrapErr(fmt.Errorf("no answer in time: %w", err))}
+		return MarkLost(wrapErr(fmt.Errorf("no answer in time: %w", err)))
 	}
 	// The remaining errors mean that the stream or the whole connection has ended.
 	switch {
@@ -307,7 +311,7 @@ func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method 
 		p.logLost(t, reason)
 	}
 	if refused { // the server has sent a TLS alert before any answer, so the call has not run
-		return notSent{wrapErr(reason)}
+		return MarkNotSent(wrapErr(reason))
 	}
-	return lost{wrapErr(reason)}
+	return MarkLost(wrapErr(reason))
 }

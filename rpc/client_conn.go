@@ -131,7 +131,7 @@ func (p *Pool) explainDialError(t Target, err error) error {
 	if isDialError(err) {
 		// The server accepts no TCP connection. Mark its earlier TLS refusals as over, so that they are not shown as the reason.
 		p.counters.resolveFault(parseIP(t.Addr), allFaults)
-		return unreached{fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err)}
+		return MarkUnreached(fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err))
 	}
 	d := advise(p.cfg.TLS, t, p.cfg.TLS.Diagnose(err, tlsutil.Outgoing))
 	if errors.Is(err, errLateRequest) {

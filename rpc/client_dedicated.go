@@ -37,11 +37,11 @@ func (p *Pool) Dial(ctx context.Context, t Target, protocol byte) (net.Conn, err
 func (p *Pool) fallbackFor(ctx context.Context, t Target, protocol byte) (*tls.Config, error) {
 	ping := newPing(needsWatchdog(protocol))
 	e := p.entry(t)
-	if sessionHasAnswered := e.isOpen() && e.serves(ping.callTraits) && e.s.conn.answered.Load(); !sessionHasAnswered {
+	if sessionHasAnswered := e.isOpen() && e.serves(ping.Traits) && e.s.conn.answered.Load(); !sessionHasAnswered {
 		// Open the session with a ping, because the server would log a session without any request as suspicious.
-		err := p.call(ctx, t, ping)
+		err := p.Do(ctx, t, ping)
 		if err == nil {
-			e, err = p.entryFor(t, ping.callTraits)
+			e, err = p.entryFor(t, ping.Traits)
 		}
 		if err != nil {
 			return nil, err
@@ -72,7 +72,7 @@ func (p *Pool) DialVerified(ctx context.Context, t Target, protocol byte) (net.C
 func (p *Pool) CallVerified(ctx context.Context, t Target, method string, args, reply any) error {
 	conn, err := p.DialVerified(ctx, t, ByteRPC)
 	if err != nil {
-		return notSent{err}
+		return MarkNotSent(err)
 	}
 	return markOutcomeUnknown(method, callOnce(ctx, conn, method, args, reply))
 }
@@ -101,7 +101,7 @@ func (p *Pool) dialWithoutWatchdog(ctx context.Context, use dedication, conf *tl
 	t := use.target
 	conn, tlsConn, err := p.dial(ctx, t, use.protocol, conf)
 	if err != nil && wasAbandoned(ctx) {
-		return nil, unreached{silentError(t)}
+		return nil, MarkUnreached(silentError(t))
 	}
 	if err != nil {
 		return nil, p.explainDialError(t, err)
@@ -126,9 +126,9 @@ type dialledConn struct {
 	opened         time.Time            // when the handshake ended, by the clock of PoolConfig.TLS
 	logRefusalOnce sync.Once
 
-	stopWatchdog context.CancelFunc   // nil if the connection has no watchdog
-	transferred  atomic.Int64         // bytes read and written
-	abandoned    atomic.Pointer[lost] // why the pool has closed the connection, or nil
+	stopWatchdog context.CancelFunc    // nil if the connection has no watchdog
+	transferred  atomic.Int64          // bytes read and written
+	abandoned    atomic.Pointer[error] // why the pool has closed the connection, or nil
 }
 
 // recheck closes the connection after a grace period, if the current settings do not permit it.
@@ -154,7 +154,7 @@ func (c *dialledConn) recheck() {
 
 // abandon closes the connection while its caller may still use it. Read and Write then return the reason, as an error for which Lost is true.
 func (c *dialledConn) abandon(reason error) {
-	c.abandoned.CompareAndSwap(nil, &lost{reason})
+	c.abandoned.CompareAndSwap(nil, new(MarkLost(reason)))
 	c.watchedConn.Close()
 }
 
@@ -191,7 +191,7 @@ func (c *dialledConn) Read(b []byte) (int, error) {
 	if isAlert(err) { // the server has refused the connection, and has read no request
 		return n, e
 	}
-	return n, lost{e}
+	return n, MarkLost(e)
 }
 
 // explainEnd returns the likely reason why the server has closed the connection without an answer.

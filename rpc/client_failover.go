@@ -3,7 +3,6 @@ package rpc
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"lictor/internal/sleep"
@@ -30,22 +29,28 @@ const (
 	remoteLeaderInterval = 10 * time.Second
 )
 
-// failOver moves or abandons the calls of a silent connection. check is the ping or dial that has no answer.
-// failOver returns when check is answered, or the connection ends.
-func (r *Router) failOver(monitor *livenessMonitor, check *livenessCheck) {
+// poolRouter has the methods of a Router that only its pool calls.
+type poolRouter struct{ *Router }
+
+func (r poolRouter) ServerAppeared() <-chan struct{} { return r.serverAppeared.Next() }
+
+func (r poolRouter) Demote(t Target) { r.demote(t.Datacenter, t) }
+
+// FailOver moves or abandons the calls of a silent connection. It returns when the server answers, or the connection ends.
+func (r poolRouter) FailOver(silence Silence) {
 	for {
 		pause := searchPause
 		switch {
-		case !monitor.hasCalls(): // no call needs another server
-		case r.switchToWorkingServer(check.ctx, monitor.target):
-			someCallsStay := monitor.moveSafeCalls(check)
-			if someCallsStay && time.Since(check.asked) >= abandonAfter {
-				monitor.abandon(check)
+		case !silence.HasCalls(): // no call needs another server
+		case r.switchToWorkingServer(silence.Context(), silence.Server()):
+			someCallsStay := silence.MoveSafeCalls()
+			if someCallsStay && silence.Duration() >= abandonAfter {
+				silence.Abandon()
 			}
 		default:
-			pause += sleep.Jitter(r.pool.spread(), 0, 1)
+			pause += sleep.Jitter(r.pool.Spread(), 0, 1)
 		}
-		if !sleep.For(check.ctx, pause) {
+		if !sleep.For(silence.Context(), pause) {
 			return
 		}
 	}
@@ -58,9 +63,9 @@ func (r *Router) switchToWorkingServer(ctx context.Context, silentServer Target)
 	dc := silentServer.Datacenter
 	servers := append(r.serversExcept(dc, silentServer), silentServer)
 	// By the end of this time, each connection that was tried has answered, or is silent and will be replaced in the next search.
-	ctx, cancel := context.WithTimeout(ctx, r.pool.dialPatience()+time.Duration(len(servers))*r.pool.searchStagger())
+	ctx, cancel := context.WithTimeout(ctx, r.pool.DialPatience()+time.Duration(len(servers))*r.searchStagger())
 	defer cancel()
-	t, leader, err := race(ctx, servers, r.pool.searchStagger(), r.queryLeader)
+	t, leader, err := race(ctx, servers, r.searchStagger(), r.queryLeader)
 	if err != nil {
 		return false
 	}
@@ -70,37 +75,28 @@ func (r *Router) switchToWorkingServer(ctx context.Context, silentServer Target)
 	return true
 }
 
+// searchStagger returns how long the search for a working server waits before it also asks the next server.
+func (r *Router) searchStagger() time.Duration { return r.pool.DialPatience() / 5 }
+
 // queryLeader returns the address of the leader as t knows it, or "". It returns an error if t does not answer, or is stopping.
 func (r *Router) queryLeader(ctx context.Context, t Target) (addr string, err error) {
-	req := newRequest(wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: t.Datacenter}, &addr)
-	req.testsConn = true
-	err = r.pool.call(ctx, t, req)
-	if isRemote(err) && !errors.Is(err, wire.ErrStopping) {
+	req := NewRequest(ctx, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: t.Datacenter}, &addr)
+	req.TestsConn = true
+	err = r.pool.Do(ctx, t, req)
+	if IsRemote(err) && !errors.Is(err, wire.ErrStopping) {
 		return "", nil
 	}
 	return addr, err
 }
 
-// noteSilent marks a server as silent.
-func (r *Router) noteSilent(t Target) {
-	if isNews := slices.Contains(r.Servers(t.Datacenter), t) && !r.isSilent(t); isNews {
-		r.pool.health.update(t, func(s *serverHealth) { s.silent = true })
-		if r.pool.logLimit.Allow("silent", t.Addr) {
-			r.pool.log.Info("a server has not responded for a second, so calls move to another server if one does", "server", t.Name, "addr", t.Addr)
-		}
-	}
-}
-
-// returnTo is called when a silent connection answers after all. Calls come back to it, unless they have found another server,
+// ReturnTo is called when a silent connection answers after all. Calls come back to it, unless they have found another server,
 // or it is retired.
-func (r *Router) returnTo(t Target) {
-	if servers := r.Servers(t.Datacenter); len(servers) > 0 && !r.pool.isConnected(servers[0]) && r.pool.isConnected(t) {
+func (r poolRouter) ReturnTo(t Target) {
+	if servers := r.Servers(t.Datacenter); len(servers) > 0 && !r.pool.IsConnected(servers[0]) && r.pool.IsConnected(t) {
 		r.prefer(t.Datacenter, t)
 	}
 	r.serverAppeared.Raise()
 }
-
-func (r *Router) isSilent(t Target) bool { return r.pool.health.lookup(t).silent }
 
 // SetLeaderAddr is like SetLeader, for any datacenter and with the RPC address of the leader. It ignores "".
 func (r *Router) SetLeaderAddr(dc, addr string) {
@@ -122,7 +118,7 @@ func (r *Router) noteLeader(dc, addr string) {
 	r.lastLeaders[dc] = addr
 	r.mu.Unlock()
 	if oldLeader != "" && oldLeader != addr {
-		r.pool.suspect(dc, oldLeader)
+		r.pool.Suspect(dc, oldLeader)
 	}
 }
 
@@ -137,23 +133,10 @@ func (r *Router) learnRemoteLeader(t Target) {
 	}
 	r.remoteLeaderAskedAt[t.Datacenter] = time.Now()
 	go func() {
-		ctx, cancel := context.WithTimeout(r.pool.base, pingTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), pingTimeout)
 		defer cancel()
 		if addr, err := r.queryLeader(ctx, t); err == nil {
 			r.SetLeaderAddr(t.Datacenter, addr)
 		}
 	}()
-}
-
-// suspect is called when gossip has dropped a server, or another server has replaced it as the leader. Each connection to that server
-// is abandoned, unless the server answers a ping (see livenessMonitor.suspect). p may be nil.
-func (p *Pool) suspect(dc, addr string) {
-	if p == nil {
-		return
-	}
-	for key := range p.monitors.Range {
-		if monitor := key.(*livenessMonitor); monitor.target.Addr == addr && monitor.target.Datacenter == dc {
-			monitor.suspect()
-		}
-	}
 }

@@ -59,9 +59,9 @@ func TestFailedDials(t *testing.T) {
 					call()
 				}
 				time.Sleep(row.pause)
-				failedBefore := p.lastDialFailed(server)
+				failedBefore := p.LastDialFailed(server)
 				waited := call() // this dial hangs
-				if failedDuring := p.lastDialFailed(server); failedBefore != row.wantFailed || failedDuring != row.wantFailed || waited != row.wantWait {
+				if failedDuring := p.LastDialFailed(server); failedBefore != row.wantFailed || failedDuring != row.wantFailed || waited != row.wantWait {
 					t.Errorf("failed before the next dial: %t, and during it: %t; the call has waited %s", failedBefore, failedDuring, waited)
 				}
 			})

@@ -49,8 +49,8 @@ var errNoVerifiedSession = errors.New("rpc: there is no TLS session to a server 
 // session is not silent, uses TLS, and the server's certificate matches target.
 func (p *Pool) CallOnSession(ctx context.Context, addr string, target tlsutil.JoinTarget, method string, args, reply any) error {
 	e := p.entry(Target{Addr: addr, Datacenter: target.Datacenter})
-	if !e.isOpen() || !e.serves(callTraits{}) || e.s.tls == nil || !p.cfg.TLS.MatchesTarget(target, e.s.tlsState().PeerCertificates) {
-		return notSent{errNoVerifiedSession}
+	if !e.isOpen() || !e.serves(Traits{}) || e.s.tls == nil || !p.cfg.TLS.MatchesTarget(target, e.s.tlsState().PeerCertificates) {
+		return MarkNotSent(errNoVerifiedSession)
 	}
 	return e.s.callOnce(ctx, method, args, reply)
 }

@@ -30,7 +30,7 @@ const (
 const (
 	// The monitor pings after the connection has been quiet for urgentPingInterval, or for Pool.blockingPingInterval if no call is that urgent.
 	urgentPingInterval = 250 * time.Millisecond
-	// silentAfter is how long a server may take for a ping before its connection counts as silent. For a dial, see Pool.dialPatience.
+	// silentAfter is how long a server may take for a ping before its connection counts as silent. For a dial, see Pool.DialPatience.
 	silentAfter = time.Second
 	// A write is sent without a ping if bytes have arrived within trustedFor plus trustedTrips round trips. So a caller that
 	// writes continuously spends only a small part of its time on pings.
@@ -39,18 +39,18 @@ const (
 )
 
 // urgencyOf returns the urgency of a call.
-func urgencyOf(method string, args any) urgency {
+func urgencyOf(req Request) urgency {
 	switch {
-	case !isBlocking(args):
+	case !req.IsBlocking():
 		return urgencyImmediate
-	case method == wire.MethodSecurePlan:
+	case req.Method == wire.MethodSecurePlan:
 		return urgencyBackground
 	}
 	return urgencyBlocking
 }
 
-// errSilentServer ends a call that has waited on a silent connection.
-var errSilentServer = errors.New("the server does not answer")
+// ErrSilentServer ends a call that has waited on a silent connection.
+var ErrSilentServer = errors.New("the server does not answer")
 
 // livenessMonitor watches one connection, from the start of its dial until it closes. Its methods may be called from any goroutine.
 type livenessMonitor struct {
@@ -91,7 +91,7 @@ type livenessCheck struct {
 type pendingCall struct {
 	urgency urgency
 	isWrite bool
-	callTraits
+	Traits
 
 	sent atomic.Bool // the request may have been sent
 	// interrupt cancels the context of the call.
@@ -142,7 +142,7 @@ func (m *livenessMonitor) noteReceived() {
 	if wasSilent {
 		m.pool.health.forget(m.target)
 		if r := m.pool.router.Load(); r != nil {
-			go r.returnTo(m.target) // it needs Pool.mu, which the caller may hold
+			go r.ReturnTo(m.target) // it needs Pool.mu, which the caller may hold
 		}
 	}
 }
@@ -231,7 +231,7 @@ func (m *livenessMonitor) startCheckLocked() *livenessCheck {
 	check.ctx, check.end = context.WithCancel(m.pool.base)
 	m.check = check
 	m.checking.Store(true)
-	patience := m.pool.dialPatience()
+	patience := m.pool.DialPatience()
 	if m.session != nil {
 		patience = silentAfter
 		go m.ping(m.session)
@@ -313,16 +313,16 @@ func (m *livenessMonitor) markSilent(check *livenessCheck) {
 	m.mu.Unlock()
 	r := m.pool.router.Load()
 	if r != nil {
-		r.noteSilent(m.target) // before a call is interrupted, and picks its next server
+		m.pool.noteSilent(r, m.target) // before a call is interrupted, and picks its next server
 		if getsNoSearch := suspected || !m.hasCalls(); getsNoSearch {
-			r.demote(m.target.Datacenter, m.target)
+			r.Demote(m.target)
 		}
 	}
 	if suspected {
-		m.abandon(check)
+		Silence{m, check}.Abandon()
 	}
 	if r != nil {
-		r.failOver(m, check)
+		r.FailOver(Silence{m, check})
 	}
 }
 
@@ -350,7 +350,7 @@ func (m *livenessMonitor) hasCalls() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for call := range m.calls {
-		if !call.testsConn {
+		if !call.TestsConn {
 			return true
 		}
 	}
@@ -367,7 +367,7 @@ func (m *livenessMonitor) suspect() {
 		return
 	}
 	if m.check != nil {
-		m.interruptLocked(func(call *pendingCall) bool { return call.canFailOver && !call.sent.Load() })
+		m.interruptLocked(func(call *pendingCall) bool { return call.CanFailOver && !call.sent.Load() })
 	}
 	check := m.startCheckLocked()
 	check.suspected = true
@@ -377,25 +377,6 @@ func (m *livenessMonitor) suspect() {
 	case check.timer.Stop():
 		check.timer.Reset(silentAfter - time.Since(check.asked)) // a dial may have had more time
 	}
-}
-
-// moveSafeCalls interrupts the calls that can safely be sent again on another connection, if check still has no answer. It reports
-// whether other calls stay, apart from those that only test the connection.
-func (m *livenessMonitor) moveSafeCalls(check *livenessCheck) (someStay bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.check != check {
-		return false
-	}
-	for call := range m.calls {
-		isSafe := call.repeatable || !call.sent.Load()
-		if call.canFailOver && isSafe {
-			call.interrupt(errSilentServer)
-		} else if !call.testsConn {
-			someStay = true
-		}
-	}
-	return someStay
 }
 
 // moveQueries interrupts the blocking queries, so that the router sends them again. It does nothing if the pool has no router.
@@ -408,21 +389,11 @@ func (m *livenessMonitor) moveQueries() {
 	m.interruptLocked(func(call *pendingCall) bool { return call.urgency != urgencyImmediate })
 }
 
-// abandon interrupts all calls, if check still has no answer. The connection takes new calls only when it has answered. It stays open for that
-// case, unless a write is on its way, which must not reach the server minutes later.
-func (m *livenessMonitor) abandon(check *livenessCheck) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.check == check {
-		m.abandonLocked()
-	}
-}
-
 func (m *livenessMonitor) abandonLocked() {
 	m.check.suspected = true
 	hasSentWrite := false
 	for call := range m.calls {
-		call.interrupt(errSilentServer)
+		call.interrupt(ErrSilentServer)
 		hasSentWrite = hasSentWrite || call.isWrite && call.sent.Load()
 	}
 	if hasSentWrite {
@@ -433,7 +404,7 @@ func (m *livenessMonitor) abandonLocked() {
 func (m *livenessMonitor) interruptLocked(shouldInterrupt func(*pendingCall) bool) {
 	for call := range m.calls {
 		if shouldInterrupt(call) {
-			call.interrupt(errSilentServer)
+			call.interrupt(ErrSilentServer)
 		}
 	}
 }

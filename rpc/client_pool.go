@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -20,6 +21,9 @@ import (
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
+
+// ErrClosed means that the pool is closed.
+var ErrClosed = errors.New("rpc: closed")
 
 // Target is one server.
 type Target struct {
@@ -82,7 +86,7 @@ type Pool struct {
 	cancel       context.CancelFunc
 	reaper       sync.WaitGroup
 	tlsOnly      atomic.Pointer[map[string]bool] // addresses of the servers that refuse plaintext; see SetTLSOnly
-	router       atomic.Pointer[Router]          // handles the calls on silent connections; nil if there is no router
+	router       atomic.Pointer[routing]         // handles the calls on silent connections; nil if there is no router
 	monitors     sync.Map                        // a set of *livenessMonitor: of all dials and open sessions, including retired ones
 	dedicated    sync.Map                        // a set of *dialledConn: the open connections from Dial
 	nodes        atomic.Int64                    // the size of the cluster; a client agent's router sets it for each call
@@ -139,15 +143,15 @@ func (e *poolEntry) isOpen() bool { return e != nil && e.dialEnded() && e.err ==
 
 // NewPool returns a pool. The caller closes it.
 func NewPool(cfg PoolConfig) *Pool {
-	setDefault(&cfg.DialTimeout, 10*time.Second)
-	setDefault(&cfg.CallTimeout, time.Minute)
-	setDefault(&cfg.IdleTimeout, 2*time.Minute)
-	setDefault(&cfg.DrainGrace, 10*time.Second)
-	setDefault(&cfg.ReplyBytes, wire.DefaultResponseLimit)
+	cfg.DialTimeout = cmp.Or(cfg.DialTimeout, 10*time.Second)
+	cfg.CallTimeout = cmp.Or(cfg.CallTimeout, time.Minute)
+	cfg.IdleTimeout = cmp.Or(cfg.IdleTimeout, 2*time.Minute)
+	cfg.DrainGrace = cmp.Or(cfg.DrainGrace, 10*time.Second)
+	cfg.ReplyBytes = cmp.Or(cfg.ReplyBytes, wire.DefaultResponseLimit)
 	if cfg.Log == nil {
 		cfg.Log = hclog.NewNullLogger()
 	}
-	setDefault(&cfg.Memory, NewBudget(0, 0))
+	cfg.Memory = cmp.Or(cfg.Memory, NewBudget(0, 0))
 	if cfg.Dialer == nil {
 		cfg.Dialer = tcpDialer{cfg.LocalAddr}
 	}
@@ -164,7 +168,7 @@ func NewPool(cfg PoolConfig) *Pool {
 
 // SetCallTimeout replaces PoolConfig.CallTimeout.
 func (p *Pool) SetCallTimeout(d time.Duration) {
-	setDefault(&d, time.Minute)
+	d = cmp.Or(d, time.Minute)
 	p.callTimeout.Store(int64(d))
 }
 
@@ -174,7 +178,7 @@ const slowDialWait = 250 * time.Millisecond
 
 // serves reports whether e, which may be nil, can take a call without a new dial. A call that can fail over waits on a silent connection
 // too, until the router has found one that works.
-func (e *poolEntry) serves(call callTraits) bool {
+func (e *poolEntry) serves(call Traits) bool {
 	switch {
 	case e != nil && !e.dialEnded():
 		return true
@@ -182,7 +186,7 @@ func (e *poolEntry) serves(call callTraits) bool {
 		return false
 	}
 	silent, abandoned := e.monitor.silence()
-	return !silent || call.canFailOver && !abandoned
+	return !silent || call.CanFailOver && !abandoned
 }
 
 // entry returns the entry of t, or nil.
@@ -193,10 +197,10 @@ func (p *Pool) entry(t Target) *poolEntry {
 }
 
 // wouldDial reports whether a call to t needs a new connection.
-func (p *Pool) wouldDial(t Target, call callTraits) bool { return !p.entry(t).serves(call) }
+func (p *Pool) wouldDial(t Target, call Traits) bool { return !p.entry(t).serves(call) }
 
 // entryFor returns the entry for a call to t, and starts a dial if necessary. A session that it replaces keeps its calls in progress.
-func (p *Pool) entryFor(t Target, call callTraits) (*poolEntry, error) {
+func (p *Pool) entryFor(t Target, call Traits) (*poolEntry, error) {
 	key := t.key()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -216,25 +220,6 @@ func (p *Pool) entryFor(t Target, call callTraits) (*poolEntry, error) {
 	return e, nil
 }
 
-// lastDialFailed reports whether the last dial to t has failed.
-func (p *Pool) lastDialFailed(t Target) bool { return p.entry(t).lastDial().err != nil }
-
-// retire retires the session to t, if there is one. p may be nil.
-func (p *Pool) retire(t Target) {
-	if p == nil {
-		return
-	}
-	if e := p.entry(t); e.isOpen() {
-		e.s.retire(unlimitedGrace)
-	}
-}
-
-// isConnected reports whether the pool has a session to t, or is dialling it.
-func (p *Pool) isConnected(t Target) bool {
-	e := p.entry(t)
-	return e.isOpen() || e != nil && !e.dialEnded()
-}
-
 // session waits until the dial has ended, and returns its result. If the previous dial was slow and failed, session waits only
 // for slowDialWait and then returns the error of that dial.
 func (e *poolEntry) session(ctx context.Context) (*session, error) {
@@ -249,7 +234,7 @@ func (e *poolEntry) session(ctx context.Context) (*session, error) {
 	case <-e.ready:
 		return e.s, e.err
 	case <-giveUp:
-		return nil, unreached{e.previousDial.err}
+		return nil, MarkUnreached(e.previousDial.err)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -318,7 +303,7 @@ func (p *Pool) connect(t Target) (*session, error) {
 	refusal, _ := s.endReason(err)
 	s.close()
 	mayHaveTimedOut := errors.Is(refusal, errLateRequest)
-	if mayHaveTimedOut && p.nodes.Load() > maxSmallCluster {
+	if mayHaveTimedOut && p.nodes.Load() > MaxSmallCluster {
 		return nil, refusal // a handshake of each agent would add to the overload
 	}
 	if ended, ok := errors.AsType[*endError](refusal); ok {

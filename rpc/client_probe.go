@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"net"
@@ -123,7 +124,7 @@ type Verdict struct {
 //
 // Probe returns when it has finished. If ctx ends earlier, it returns the findings so far.
 func Probe(ctx context.Context, cfg ProbeConfig) ProbeResult {
-	setDefault(&cfg.Timeout, 5*time.Second)
+	cfg.Timeout = cmp.Or(cfg.Timeout, 5*time.Second)
 	p := &prober{cfg: cfg, r: ProbeResult{Addr: cfg.Addr}}
 	if p.cfg.TLS == nil {
 		var err error

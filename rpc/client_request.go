@@ -2,6 +2,8 @@ package rpc
 
 import (
 	"cmp"
+	"context"
+	"reflect"
 	"time"
 
 	"lictor/rpc/wire"
@@ -9,43 +11,61 @@ import (
 
 // This file says what follows from the method and the arguments of a call.
 
-// clientRequest is what all attempts of one call have in common.
-type clientRequest struct {
-	method      string
-	args, reply any
+// Request is what all attempts of one call have in common.
+type Request struct {
+	Method      string
+	Args, Reply any
 	id          *WriteID // nil unless the call is a write with an ID
-	callTraits
+	Traits
 }
 
-// callTraits say what may happen to a call whose connection fails.
-type callTraits struct {
-	// repeatable means that the call may be sent again although it may have run.
-	repeatable bool
-	// canFailOver means that the caller can go on with another server. If the connection is silent and another one works, such a call
-	// is interrupted with errSilentServer, provided that it is unsent or repeatable.
-	canFailOver bool
-	// testsConn means that the call only tests the connection. The router does not search another server for it.
-	testsConn bool
+// Traits say what may happen to a call whose connection fails.
+type Traits struct {
+	// Repeatable means that the call may be sent again although it may have run.
+	Repeatable bool
+	// CanFailOver means that the caller can go on with another server. If the connection is silent and another one works, such a call
+	// is interrupted with ErrSilentServer, provided that it is unsent or repeatable.
+	CanFailOver bool
+	// TestsConn means that the call only tests the connection. The router does not search another server for it.
+	TestsConn bool
 }
 
-// newRequest begins a call. Only it and withWriteID decide whether the call is repeatable. The retry policy, the pool and the failover
-// read the result.
-func newRequest(method string, args, reply any) clientRequest {
-	req := clientRequest{method: method, args: args, reply: reply}
-	req.repeatable = wire.Methods[method].Repeatable
+// NewRequest begins a call. It is repeatable if its method is, or if ctx has a write ID for it. Only NewRequest decides that: the pool
+// and the router read the result.
+func NewRequest(ctx context.Context, method string, args, reply any) Request {
+	req := Request{Method: method, Args: args, Reply: reply, id: WriteIDOf(ctx, method)}
+	req.Repeatable = wire.Methods[method].Repeatable || req.id != nil
 	return req
 }
 
 // newPing begins a call of Status.Ping.
-func newPing(canFailOver bool) clientRequest {
-	req := newRequest(wire.MethodStatusPing, struct{}{}, nil)
-	req.canFailOver = canFailOver
+func newPing(canFailOver bool) Request {
+	req := NewRequest(context.Background(), wire.MethodStatusPing, struct{}{}, nil)
+	req.CanFailOver = canFailOver
 	return req
 }
 
-// argsFor returns the arguments of an attempt that is about to be sent to t. It does not change req.args, which belong to the caller.
-func (req clientRequest) argsFor(t Target) any {
-	return withDatacenter(req.method, withRemainingWait(req.args), t.Datacenter)
+// IsBlocking reports whether the request is a query that waits for changes.
+func (req Request) IsBlocking() bool {
+	r, ok := req.Args.(wire.ReadRequest)
+	return ok && r.Options().MinQueryIndex > 0
+}
+
+// LongestQuery is how long a blocking query may wait if it sets no time.
+const LongestQuery = 10 * time.Minute
+
+// LongestWait returns for how long a server may hold the request on purpose. That is 0 unless it is a blocking query.
+func (req Request) LongestWait() time.Duration {
+	if !req.IsBlocking() {
+		return 0
+	}
+	wait := cmp.Or(req.Args.(wire.ReadRequest).Options().MaxQueryTime, LongestQuery)
+	return wait + wait/16 // servers add up to a sixteenth
+}
+
+// argsFor returns the arguments of an attempt that is about to be sent to t. It does not change req.Args, which belong to the caller.
+func (req Request) argsFor(t Target) any {
+	return withDatacenter(req.Method, withRemainingWait(req.Args), t.Datacenter)
 }
 
 // withRemainingWait returns args, or a copy whose MaxQueryTime is the remaining wait time if args is a blocking query in progress.
@@ -59,50 +79,25 @@ func withRemainingWait(args any) any {
 	return req
 }
 
-// wantsLeader reports whether the leader of dc must answer a request: a write, or a read
-// that may not be stale. For another datacenter, any server will do, because it forwards
-// the request.
-func wantsLeader(dc, method string, args any) bool {
-	if !wire.Methods[method].Leader || isForwarded(dc, args) {
-		return false
+// withDatacenter names the datacenter in a request that leaves it empty. Lictor's servers read "" as their own datacenter, but
+// Consul's servers look for a datacenter named "", and find no path to it.
+//
+// It returns a copy of args with the field Datacenter set to dc. It returns args itself if that field is set or missing.
+func withDatacenter(method string, args any, dc string) any {
+	// Methods that only Lictor has are left alone. For some of them, "" means all datacenters.
+	onlyLictorHasMethod := wire.Methods[method].Program >= wire.LictorMethod
+	if dc == "" || onlyLictorHasMethod {
+		return args
 	}
-	r, ok := args.(wire.ReadRequest)
-	return !ok || !r.Options().AllowStale || r.Options().RequireConsistent
-}
-
-// isForwarded reports whether a server of dc forwards a request to another datacenter.
-func isForwarded(dc string, args any) bool {
-	r, ok := args.(interface{ RequestDatacenter() string })
-	return ok && r.RequestDatacenter() != "" && r.RequestDatacenter() != dc
-}
-
-// isBlocking reports whether a request is a query that waits for changes.
-func isBlocking(args any) bool {
-	r, ok := args.(wire.ReadRequest)
-	return ok && r.Options().MinQueryIndex > 0
-}
-
-const (
-	// minOverdue is the shortest time after which a server counts as hanging.
-	minOverdue = 100 * time.Millisecond
-	// longestQuery is how long a blocking query may wait if it sets no time.
-	longestQuery = 10 * time.Minute
-)
-
-// overdue reports whether a server of dc should have answered a request within the elapsed time. It allows for the time
-// that a blocking query may wait. It returns false if the server only forwards the request.
-func overdue(dc string, args any, elapsed time.Duration) bool {
-	if elapsed < minOverdue || isForwarded(dc, args) {
-		return false
+	v := reflect.Indirect(reflect.ValueOf(args))
+	if v.Kind() != reflect.Struct {
+		return args
 	}
-	return elapsed > longestWait(args)
-}
-
-// longestWait returns for how long a server may hold a request on purpose. That is 0 unless it is a blocking query.
-func longestWait(args any) time.Duration {
-	if !isBlocking(args) {
-		return 0
+	if f := v.FieldByName("Datacenter"); !f.IsValid() || f.Kind() != reflect.String || f.Len() > 0 {
+		return args
 	}
-	wait := cmp.Or(args.(wire.ReadRequest).Options().MaxQueryTime, longestQuery)
-	return wait + wait/16 // servers add up to a sixteenth
+	argsCopy := reflect.New(v.Type()) // a copy, because other goroutines may use args
+	argsCopy.Elem().Set(v)
+	argsCopy.Elem().FieldByName("Datacenter").SetString(dc)
+	return argsCopy.Interface()
 }

@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"context"
-	"errors"
 	"math"
 	"slices"
 	"time"
@@ -17,7 +16,7 @@ import (
 
 // routedCall is a call for which the router chooses the servers. One goroutine owns it.
 type routedCall struct {
-	clientRequest
+	Request
 	router *Router
 	dc     string
 	// waitsForServers means that the call is retried although no server accepts a connection.
@@ -47,13 +46,13 @@ type attempt struct {
 }
 
 // callWithRetries calls one server of dc after another, until one answers or the policy ends the call.
-func (r *Router) callWithRetries(ctx context.Context, dc string, req clientRequest) error {
-	req.canFailOver = true
-	c := routedCall{clientRequest: req, router: r, dc: dc, waitsForServers: r.waitsForServers(dc, req), round: r.newRound()}
-	if isBlocking(req.args) {
-		c.args, c.query = newBlockingQuery(req.args.(wire.ReadRequest))
+func (r *Router) callWithRetries(ctx context.Context, dc string, req Request) error {
+	req.CanFailOver = true
+	c := routedCall{Request: req, router: r, dc: dc, waitsForServers: r.waitsForServers(dc, req), round: r.newRound()}
+	if req.IsBlocking() {
+		c.Args, c.query = newBlockingQuery(req.Args.(wire.ReadRequest))
 	}
-	attempts := Attempts{Method: req.method}
+	attempts := Attempts{Method: req.Method}
 	for {
 		a := c.try(ctx)
 		if a.err == nil {
@@ -86,23 +85,23 @@ func (r *Router) newRound() round {
 // try picks a server and sends the call.
 func (c *routedCall) try(ctx context.Context) attempt {
 	r, a := c.router, attempt{begun: time.Now()}
-	a.server, a.numServers, a.err = r.pick(c.dc, !c.skipsLeader && wantsLeader(c.dc, c.method, c.args))
+	a.server, a.numServers, a.err = r.pick(c.dc, !c.skipsLeader && wantsLeader(c.dc, c.Method, c.Args))
 	if a.err != nil {
 		return a
 	}
 	// Only client agents adapt to a large cluster (see client_largecluster.go). Servers are too few to need that.
 	if isClientAgent := r.opts.FollowLeader; isClientAgent {
-		r.pool.nodes.Store(int64(r.opts.Nodes()))
+		r.pool.SetClusterSize(r.opts.Nodes())
 	}
-	if c.dc != r.local && !c.repeatable {
+	if c.dc != r.local && !c.Repeatable {
 		r.learnRemoteLeader(a.server)
 	}
-	if d := headStart(c.dc, c.args); d > 0 {
-		a.server, a.err = r.sendHedged(ctx, c.dc, a.server, c.clientRequest, d)
+	if d := headStart(c.dc, c.Request); d > 0 {
+		a.server, a.err = r.sendHedged(ctx, c.dc, a.server, c.Request, d)
 	} else {
-		a.err = r.pool.send(ctx, a.server, c.clientRequest)
+		a.err = r.pool.Send(ctx, a.server, c.Request)
 	}
-	if a.err == nil && isFromLaggingServer(c.reply) {
+	if a.err == nil && isFromLaggingServer(c.Reply) {
 		r.demote(c.dc, a.server)
 	}
 	return a
@@ -110,19 +109,19 @@ func (c *routedCall) try(ctx context.Context) attempt {
 
 // describe gathers the facts about a failed attempt for the policy, and adds an unreachable server to c.down.
 func (c *routedCall) describe(ctx context.Context, a attempt) failedAttempt {
-	isDown := errors.As(a.err, &unreached{})
+	isDown := Unreached(a.err)
 	if isDown && !slices.Contains(c.down, a.server) {
 		c.down = append(c.down, a.server)
 	}
 	noneIsLeft := isDown && len(c.down) >= a.numServers || a.err == wire.ErrRemoteDCUnreachable
 	return failedAttempt{
 		err:        a.err,
-		repeatable: c.repeatable,
-		isLookup:   isTokenLookup(c.method) && !isBlocking(c.args),
-		waited:     isBlocking(c.args) && c.router.Interrupted(c.query.options, a.err, a.begun),
+		repeatable: c.Repeatable,
+		isLookup:   IsTokenLookup(c.Method) && !c.IsBlocking(),
+		waited:     c.IsBlocking() && c.router.Interrupted(c.query.options, a.err, a.begun),
 		cancelled:  ctx.Err() != nil,
 		timedOut:   deadlinePassed(ctx),
-		overdue:    overdue(c.dc, c.args, time.Since(a.begun)),
+		overdue:    overdue(c.dc, c.Request, time.Since(a.begun)),
 		allDown:    noneIsLeft && !c.waitsForServers,
 		moves:      c.moves,
 	}
@@ -135,10 +134,10 @@ func (c *routedCall) takeStep(ctx context.Context, next step, a attempt) error {
 	case giveUp:
 		return r.unansweredError(c.dc, a.err)
 	case introduce:
-		if r.pool.introduce(ctx, a.server, c.method, &c.unknownSince) {
+		if r.pool.Introduce(ctx, a.server, c.Method, &c.unknownSince) {
 			return nil
 		}
-		if gossipMayBeLate := r.pool.cfg.Introducer != nil && HasNoRole(a.err); gossipMayBeLate && c.backOff(ctx, a) {
+		if gossipMayBeLate := r.pool.HasIntroducer() && HasNoRole(a.err); gossipMayBeLate && c.backOff(ctx, a) {
 			return nil
 		}
 	case tryNext, backOff:
@@ -195,15 +194,4 @@ func (c *routedCall) startAfresh(ctx context.Context) error {
 func isFromLaggingServer(reply any) bool {
 	r, ok := reply.(interface{ Meta() *wire.QueryMeta })
 	return ok && r.Meta().ServerBehind
-}
-
-// waitsForServers reports whether a call is retried although no server of dc accepts a connection. The servers of the local
-// datacenter may be restarting, so calls wait for them, except reads that any server can answer at once. No call waits for
-// another datacenter: a prepared query, for example, can fail over to the next datacenter.
-func (r *Router) waitsForServers(dc string, req clientRequest) bool {
-	if dc != r.local {
-		return false
-	}
-	isForWrite := !wire.Methods[req.method].Repeatable || req.method == wire.MethodStatusWriteMark
-	return wantsLeader(dc, req.method, req.args) || isBlocking(req.args) || isForWrite
 }

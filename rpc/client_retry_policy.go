@@ -2,8 +2,6 @@ package rpc
 
 import (
 	"errors"
-	"slices"
-	"strings"
 
 	"lictor/rpc/wire"
 )
@@ -82,7 +80,7 @@ var retryPolicy = [numFailures]retryRule{
 	lookupRefused: {fail, fail, fail, true},
 	cutOff:        {backOff, backOff, findLeader, false},
 	unavailable:   {tryNext, tryNext, resume, true},
-	movedUnsent:   {move, move, move, false}, // failOver has put a working server first
+	movedUnsent:   {move, move, move, false}, // FailOver has put a working server first
 
 	movedSent:  {fail, move, move, false},
 	answerLost: {fail, tryNext, resume, true},
@@ -92,9 +90,9 @@ var retryPolicy = [numFailures]retryRule{
 // failedAttempt has all that the policy knows about an attempt and its call.
 type failedAttempt struct {
 	err        error
-	repeatable bool // see callTraits
+	repeatable bool // see Traits
 	waited     bool // see retryRule
-	isLookup   bool // see tokenLookups
+	isLookup   bool // see rpc.IsTokenLookup
 	cancelled  bool // the caller's context has ended
 	timedOut   bool // the caller's deadline has passed
 	overdue    bool // the server has had enough time for an answer
@@ -118,11 +116,11 @@ func (a failedAttempt) nextStep() (_ step, demote bool) {
 }
 
 func (a failedAttempt) classify() failure {
-	wasMoved := errors.Is(a.err, errSilentServer) && a.moves < maxMoves
+	wasMoved := errors.Is(a.err, ErrSilentServer) && a.moves < maxMoves
 	switch {
 	case a.err == wire.ErrNoPath: // from Router.pick; a server's answer with the same text is a RemoteError
 		return noPath
-	case a.timedOut && a.overdue && !isRemote(a.err):
+	case a.timedOut && a.overdue && !IsRemote(a.err):
 		return serverHangs
 	case a.timedOut:
 		return timedOut
@@ -130,9 +128,9 @@ func (a failedAttempt) classify() failure {
 		return cancelled
 	case Unfit(a.err):
 		return finalError
-	case isRemote(a.err) && a.isLookup && errors.Is(a.err, wire.ErrBusy):
+	case IsRemote(a.err) && a.isLookup && errors.Is(a.err, wire.ErrBusy):
 		return lookupRefused
-	case isRemote(a.err):
+	case IsRemote(a.err):
 		return classifyAnswer(a.err)
 	case wasMoved && NotSent(a.err):
 		return movedUnsent
@@ -161,37 +159,8 @@ func classifyAnswer(err error) failure {
 		return noMemory
 	case Retryable(err):
 		return refused
-	case isAnyOf(err, leaderLosses):
+	case LeaderLost(err):
 		return leaderLost
 	}
 	return finalError
-}
-
-// retryable has the kinds of errors that Retryable looks for.
-var retryable = []wire.Error{
-	wire.ErrNoLeader, wire.ErrLeaderUnknown, wire.ErrNotReady, wire.ErrBusy, wire.ErrNotLeader, wire.ErrHandsOver, wire.ErrNotForwarded,
-}
-
-// leaderLosses are the answers of a server, also of Consul, if the leader stops or steps down during a call.
-var leaderLosses = []wire.Error{
-	"rpc error making call: EOF", "rpc error making call: stream closed", // from a server that has forwarded the call
-	"shutdown waiting for leader", "leadership lost while committing log", "raft is already shutdown",
-}
-
-// Retryable reports whether err is the error of a server that did not run the call, so that it may be sent again.
-func Retryable(err error) bool { return isAnyOf(err, retryable) }
-
-// HasNoRole reports whether a server did not run a call because neither a certificate nor gossip gives the caller any role. For an
-// agent, that ends when the server hears that it has joined, or that it is alive after all. So the call may be sent again.
-func HasNoRole(err error) bool {
-	if !errors.Is(err, wire.ErrPermissionDenied) || !errors.Is(err, wire.ErrUnknownCaller) {
-		return false
-	}
-	// The error ends with all classes of the caller (see Server.allow), and a role would follow the text of ErrUnknownCaller.
-	text := strings.TrimSuffix(err.Error(), ", "+wire.AllowUnasked.String())
-	return strings.HasSuffix(text, string(wire.ErrUnknownCaller))
-}
-
-func isAnyOf(err error, kinds []wire.Error) bool {
-	return slices.ContainsFunc(kinds, func(kind wire.Error) bool { return errors.Is(err, kind) })
 }

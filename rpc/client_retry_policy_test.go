@@ -13,7 +13,7 @@ func TestRetryPolicy(t *testing.T) {
 	t.Parallel()
 	answer := func(err wire.Error) failedAttempt { return failedAttempt{err: RemoteError(err)} }
 	always := func(s step) [3]step { return [3]step{s, s, s} }
-	noConnection, silentDial, late := notSent{unreached{io.EOF}}, notSent{unreached{errSilentServer}}, context.DeadlineExceeded
+	noConnection, silentDial, late := MarkNotSent(MarkUnreached(io.EOF)), MarkNotSent(MarkUnreached(ErrSilentServer)), context.DeadlineExceeded
 	for want, row := range [numFailures]struct {
 		steps    [3]step // once, repeatable, waited
 		demote   bool
@@ -27,7 +27,7 @@ func TestRetryPolicy(t *testing.T) {
 		serverHangs: {always(giveUp), true, []failedAttempt{{err: late, cancelled: true, timedOut: true, overdue: true}}},
 		finalError: {always(fail), false, []failedAttempt{
 			answer(wire.ErrPermissionDenied), answer(wire.ErrNoPath), answer(wire.ErrRemoteDCUnreachable), answer(`no key "No cluster leader"`),
-			{err: unfit{io.EOF}}, {err: notSent{unfit{io.EOF}}},
+			{err: MarkUnfit(io.EOF)}, {err: MarkNotSent(MarkUnfit(io.EOF))},
 		}},
 		unknownCaller: {always(introduce), false, []failedAttempt{answer(wire.ErrUnknownCaller)}},
 		refused:       {[3]step{backOff, backOff, resume}, true, []failedAttempt{answer(wire.ErrNoLeader), answer(wire.ErrBusy)}},
@@ -35,14 +35,14 @@ func TestRetryPolicy(t *testing.T) {
 		lookupRefused: {[3]step{fail, fail, fail}, true, []failedAttempt{{err: RemoteError(wire.ErrBusy), isLookup: true}}},
 		cutOff:        {[3]step{backOff, backOff, findLeader}, false, []failedAttempt{answer(wire.ErrCutOff), answer(wire.ErrCutOffStale)}},
 		unavailable: {[3]step{tryNext, tryNext, resume}, true, []failedAttempt{
-			answer(wire.ErrStopping), {err: noConnection}, {err: notSent{lost{io.EOF}}}, {err: silentDial, moves: maxMoves},
+			answer(wire.ErrStopping), {err: noConnection}, {err: MarkNotSent(MarkLost(io.EOF))}, {err: silentDial, moves: maxMoves},
 		}},
 		movedUnsent: {always(move), false, []failedAttempt{{err: silentDial}, {err: silentDial, allDown: true}}},
-		movedSent:   {[3]step{fail, move, move}, false, []failedAttempt{{err: lost{errSilentServer}, moves: maxMoves - 1}}},
+		movedSent:   {[3]step{fail, move, move}, false, []failedAttempt{{err: MarkLost(ErrSilentServer), moves: maxMoves - 1}}},
 		answerLost: {[3]step{fail, tryNext, resume}, true, []failedAttempt{
-			{err: lost{io.EOF}}, {err: lost{errSilentServer}, moves: maxMoves}, {err: io.ErrNoProgress},
+			{err: MarkLost(io.EOF)}, {err: MarkLost(ErrSilentServer), moves: maxMoves}, {err: io.ErrNoProgress},
 		}},
-		leaderLost: {[3]step{fail, backOff, resume}, true, []failedAttempt{answer(errMayBeWritten), answer("rpc error making call: EOF")}},
+		leaderLost: {[3]step{fail, backOff, resume}, true, []failedAttempt{answer(wire.Error(InDoubtError(wire.ErrNoLeader).Error())), answer("rpc error making call: EOF")}},
 	} {
 		if len(row.examples) == 0 {
 			t.Errorf("failure %d has no example", want)
@@ -64,8 +64,11 @@ func TestRetryPolicy(t *testing.T) {
 // Whatever else is true of an attempt, a call that may have run is sent again only if it is repeatable.
 func TestNoCallRunsTwice(t *testing.T) {
 	t.Parallel()
-	mayHaveRun := []error{lost{io.EOF}, lost{errSilentServer}, unfit{io.EOF}, context.Canceled, RemoteError(wire.ErrOutcomeUnknown)}
-	for _, text := range leaderLosses {
+	mayHaveRun := []error{MarkLost(io.EOF), MarkLost(ErrSilentServer), MarkUnfit(io.EOF), context.Canceled, RemoteError(wire.ErrOutcomeUnknown)}
+	for _, text := range []string{
+		"rpc error making call: EOF", "rpc error making call: stream closed", "shutdown waiting for leader",
+		"leadership lost while committing log", "raft is already shutdown",
+	} {
 		mayHaveRun = append(mayHaveRun, RemoteError(text))
 	}
 	for _, err := range mayHaveRun {

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"math/rand/v2"
@@ -28,14 +29,6 @@ type RouterOptions struct {
 	FollowLeader bool
 	// Gossip lets a client agent of a large cluster find out without a handshake whether a server is worth one. It may be nil.
 	Gossip Pinger
-}
-
-// Pinger tests servers without a TLS handshake.
-type Pinger interface {
-	// Ping reports whether the server of the local datacenter with this node name answers within about half a second.
-	Ping(server string) bool
-	// PingOverTCP is like Ping, for networks that drop UDP. It costs the server more than Ping, but far less than a handshake.
-	PingOverTCP(server string) bool
 }
 
 // Router knows the servers of every datacenter and picks one for each call. Its methods
@@ -67,9 +60,9 @@ type Router struct {
 // NewRouter returns a router for an agent of localDC. The caller calls Run. The router registers itself with the pool, which
 // tells it when a server stops answering. So a pool should have only one router.
 func NewRouter(localDC string, pool *Pool, o RouterOptions) *Router {
-	setDefault(&o.HoldTimeout, 7*time.Second)
-	setDefault(&o.Burst, 1000)
-	setDefault(&o.Rebalance, 2*time.Minute)
+	o.HoldTimeout = cmp.Or(o.HoldTimeout, 7*time.Second)
+	o.Burst = cmp.Or(o.Burst, 1000)
+	o.Rebalance = cmp.Or(o.Rebalance, 2*time.Minute)
 	if o.Nodes == nil {
 		o.Nodes = func() int { return 0 }
 	}
@@ -79,7 +72,7 @@ func NewRouter(localDC string, pool *Pool, o RouterOptions) *Router {
 		lastLeaders: map[string]string{}, remoteLeaderAskedAt: map[string]time.Time{}, leaderlessAt: map[string]time.Time{},
 	}
 	if pool != nil {
-		pool.router.Store(r)
+		pool.SetRouter(poolRouter{r}, o.Gossip)
 	}
 	return r
 }
@@ -93,7 +86,7 @@ func rateLimit(perSecond float64) rate.Limit {
 
 // SetRate replaces RouterOptions.Rate and Burst.
 func (r *Router) SetRate(perSecond float64, burst int) {
-	setDefault(&burst, 1000)
+	burst = cmp.Or(burst, 1000)
 	r.limit.SetLimit(rateLimit(perSecond))
 	r.limit.SetBurst(burst)
 }
@@ -107,8 +100,8 @@ func (r *Router) SetServers(dc string, servers []Target) {
 		return
 	}
 	for _, t := range dropped {
-		r.pool.suspect(dc, t.Addr)
-		r.pool.health.forget(t)
+		r.pool.Suspect(dc, t.Addr)
+		r.pool.ForgetHealth(t)
 	}
 }
 
@@ -119,7 +112,7 @@ func (r *Router) connectedServer(dc string, next []Target) (connected Target) {
 	for _, t := range next {
 		position := slices.Index(current, t)
 		switch isInUse := position == 0; {
-		case position > 0, r.pool == nil, !r.pool.isConnected(t):
+		case position > 0, r.pool == nil, !r.pool.IsConnected(t):
 		case isInUse:
 			return t
 		default:
@@ -183,9 +176,12 @@ func (r *Router) Servers(dc string) []Target {
 // IsReachable reports whether dc has a server that is not known to be silent or to refuse connections. It makes no call.
 func (r *Router) IsReachable(dc string) bool {
 	return slices.ContainsFunc(r.Servers(dc), func(t Target) bool {
-		return !r.isSilent(t) && !r.pool.lastDialFailed(t)
+		return !r.pool.IsSilent(t) && !r.pool.LastDialFailed(t)
 	})
 }
+
+// ServerLags reports whether the server in use is slow to answer a ping. Handshakes that can wait should then wait. It opens no connection.
+func (r *Router) ServerLags(ctx context.Context) bool { return r.pool.Lags(ctx, r.Servers(r.local)) }
 
 // awaitServer waits until dc has a server, for at most limit. It returns false if ctx has ended.
 func (r *Router) awaitServer(ctx context.Context, dc string, limit time.Duration) bool {
@@ -195,7 +191,7 @@ func (r *Router) awaitServer(ctx context.Context, dc string, limit time.Duration
 		hasServer, added := len(r.servers[dc]) > 0, r.serverAppeared.Next()
 		r.mu.Unlock()
 		if hasServer { // all agents may have waited for it
-			return sleep.For(ctx, min(r.pool.reconnectPause(), limit))
+			return sleep.For(ctx, min(r.pool.ReconnectPause(), limit))
 		}
 		select {
 		case <-added:
@@ -268,7 +264,7 @@ func (r *Router) requestLeaderQuery() {
 func (r *Router) pick(dc string, leaderFirst bool) (Target, int, error) {
 	// opts.Nodes must not be called before the first server is known, nor with the lock held.
 	leader, known := r.Leader()
-	leaderFirst = leaderFirst && dc == r.local && known && leader.Name != "" && r.opts.Nodes() <= maxSmallCluster && !r.isSilent(leader)
+	leaderFirst = leaderFirst && dc == r.local && known && leader.Name != "" && r.opts.Nodes() <= MaxSmallCluster && !r.pool.IsSilent(leader)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	list, hadServers := r.servers[dc]
@@ -291,7 +287,7 @@ func (r *Router) Avoid(dc, name string) {
 	for _, t := range r.Servers(dc) {
 		if wire.SameName(t.Name, name) {
 			r.demote(dc, t)
-			r.pool.retire(t)
+			r.pool.Retire(t)
 		}
 	}
 }
@@ -404,7 +400,7 @@ func (r *Router) rebalanceInterval() time.Duration {
 // If the leader is marked as silent, askLeader also calls the leader, and makes Run repeat that until the leader answers.
 func (r *Router) askLeader(ctx context.Context) (done bool) {
 	list := r.Servers(r.local)
-	if !r.opts.FollowLeader || len(list) < 2 || r.opts.Nodes() > maxSmallCluster {
+	if !r.opts.FollowLeader || len(list) < 2 || r.opts.Nodes() > MaxSmallCluster {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
@@ -421,7 +417,7 @@ func (r *Router) askLeader(ctx context.Context) (done bool) {
 	}
 	leader := list[i]
 	r.SetLeader(leader.Name)
-	if !r.isSilent(leader) {
+	if !r.pool.IsSilent(leader) {
 		return true
 	}
 	if _, err := r.queryLeader(ctx, leader); err != nil {

@@ -37,7 +37,7 @@ func newBlockingQuery(req wire.ReadRequest) (wire.ReadRequest, blockingQuery) {
 	o := req.Options()
 	o.StartWait(o.MaxQueryTime)
 	o.LeaveAfter = minLeaveAfter
-	return req, blockingQuery{options: o, waitEnd: cmp.Or(o.WaitEnd, time.Now().Add(longestQuery))}
+	return req, blockingQuery{options: o, waitEnd: cmp.Or(o.WaitEnd, time.Now().Add(LongestQuery))}
 }
 
 // beginOutage gives the query a new hold timeout to find a leader.
@@ -57,7 +57,7 @@ func (r *Router) Interrupted(o *wire.QueryOptions, err error, attemptStart time.
 		return false
 	case errors.Is(err, wire.ErrCutOff):
 		return true
-	case isRemote(err) && !errors.Is(err, wire.ErrStopping):
+	case IsRemote(err) && !errors.Is(err, wire.ErrStopping):
 		// The server may have waited for a leader for the hold timeout and its jitter. That time was not spent waiting for
 		// changes.
 		waited -= r.opts.HoldTimeout + r.opts.HoldTimeout/16

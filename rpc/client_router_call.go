@@ -34,12 +34,12 @@ type CallOptions struct {
 func (r *Router) Call(ctx context.Context, method string, args, reply any, o CallOptions) error {
 	dc := cmp.Or(o.Datacenter, r.local)
 	if method == wire.MethodStatusWriteMark {
-		return r.callForMark(ctx, dc, newRequest(method, args, reply))
+		return r.callForMark(ctx, dc, NewRequest(ctx, method, args, reply))
 	}
 	if err := r.checkRateLimit(); err != nil {
 		return err
 	}
-	req := newRequest(method, args, reply).withWriteID(ctx)
+	req := NewRequest(ctx, method, args, reply)
 	if o.FailFast {
 		return r.callFailFast(ctx, dc, req)
 	}
@@ -94,7 +94,7 @@ func (r *Router) checkRateLimit() error {
 
 // unansweredError returns the error of a call that no server of dc has answered.
 func (r *Router) unansweredError(dc string, err error) error {
-	if dc == r.local || isRemote(err) || errors.Is(err, wire.ErrRemoteDCUnreachable) {
+	if dc == r.local || IsRemote(err) || errors.Is(err, wire.ErrRemoteDCUnreachable) {
 		return err
 	}
 	return fmt.Errorf("%w: %w", wire.ErrRemoteDCUnreachable, err)
@@ -111,7 +111,7 @@ func deadlinePassed(ctx context.Context) bool {
 const failFastTimeout = 2 * time.Second
 
 // callFailFast pings all servers of dc, and calls method once, on the server that answers first.
-func (r *Router) callFailFast(ctx context.Context, dc string, req clientRequest) error {
+func (r *Router) callFailFast(ctx context.Context, dc string, req Request) error {
 	const leaderFirst = false
 	if _, _, err := r.pick(dc, leaderFirst); err != nil { // only for the error if dc has no servers
 		return err
@@ -122,7 +122,7 @@ func (r *Router) callFailFast(ctx context.Context, dc string, req clientRequest)
 	if err != nil {
 		return r.unansweredError(dc, err)
 	}
-	return r.pool.call(ctx, t, req)
+	return r.pool.Do(ctx, t, req)
 }
 
 // ping calls Status.Ping on t, for a race.

@@ -19,9 +19,9 @@ const maxHedgedCalls = 3
 // headStart returns how long a server of dc may take for a request before other servers
 // are asked too. It returns 0 if a slow answer does not mean that the server hangs: a
 // blocking query waits on purpose, and a request for another datacenter takes longer.
-func headStart(dc string, args any) time.Duration {
-	r, ok := args.(wire.ReadRequest)
-	if !ok || r.Options().HeadStart == 0 || isBlocking(args) || isForwarded(dc, args) {
+func headStart(dc string, req Request) time.Duration {
+	r, ok := req.Args.(wire.ReadRequest)
+	if !ok || r.Options().HeadStart == 0 || req.IsBlocking() || isForwarded(dc, req.Args) {
 		return 0
 	}
 	return r.Options().HeadStart
@@ -30,7 +30,7 @@ func headStart(dc string, args any) time.Duration {
 // sendHedged is one attempt of a hedged request. It asks first, and one more server of dc after each headStart without an answer. The
 // attempt ends when first answers or fails, or when another server succeeds. sendHedged returns that server, and demotes those that it
 // has overtaken.
-func (r *Router) sendHedged(ctx context.Context, dc string, first Target, req clientRequest, headStart time.Duration) (Target, error) {
+func (r *Router) sendHedged(ctx context.Context, dc string, first Target, req Request, headStart time.Duration) (Target, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	// first nearly always answers in time, so its call needs no goroutine, and the others need only a timer.
@@ -42,7 +42,7 @@ func (r *Router) sendHedged(ctx context.Context, dc string, first Target, req cl
 			cancel()
 		}
 	})
-	err := r.pool.send(ctx, first, req)
+	err := r.pool.Send(ctx, first, req)
 	cancel()
 	if !hedge.Stop() {
 		<-hedgeEnded
@@ -53,7 +53,7 @@ func (r *Router) sendHedged(ctx context.Context, dc string, first Target, req cl
 	for _, t := range other.overtaken {
 		r.demote(dc, t)
 	}
-	reflect.ValueOf(req.reply).Elem().Set(reflect.ValueOf(other.reply).Elem())
+	reflect.ValueOf(req.Reply).Elem().Set(reflect.ValueOf(other.reply).Elem())
 	return other.server, nil
 }
 
@@ -65,7 +65,7 @@ type overtaker struct {
 }
 
 // askOthers sends req to the servers of dc other than first, one more after each headStart. It returns the zero value if none succeeds.
-func (r *Router) askOthers(ctx context.Context, dc string, first Target, req clientRequest, headStart time.Duration) overtaker {
+func (r *Router) askOthers(ctx context.Context, dc string, first Target, req Request, headStart time.Duration) overtaker {
 	others := r.serversExcept(dc, first)
 	others = others[:min(len(others), maxHedgedCalls-1)]
 	winner, reply, err := race(ctx, others, headStart, func(ctx context.Context, t Target) (any, error) {
@@ -73,8 +73,8 @@ func (r *Router) askOthers(ctx context.Context, dc string, first Target, req cli
 			return nil, err
 		}
 		own := req
-		own.reply = reflect.New(reflect.TypeOf(req.reply).Elem()).Interface()
-		return own.reply, r.pool.call(ctx, t, own)
+		own.Reply = reflect.New(reflect.TypeOf(req.Reply).Elem()).Interface()
+		return own.Reply, r.pool.Do(ctx, t, own)
 	})
 	if err != nil {
 		return overtaker{}

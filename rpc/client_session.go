@@ -115,7 +115,7 @@ func (s *session) callOnce(ctx context.Context, method string, args, reply any) 
 		err = cs.w.exchange(cs, method, cs.seq, nil, args, maxSingleReply, reply, nil)
 	}
 	switch cause := s.endCause(); {
-	case err == nil, isRemote(err):
+	case err == nil, IsRemote(err):
 	case cause != nil:
 		return *cause
 	case ctx.Err() != nil:

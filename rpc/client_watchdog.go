@@ -82,7 +82,7 @@ func (p *Pool) runWatchdog(ctx context.Context, t Target, protocol byte, openedC
 		switch err := p.watchdogPing(ctx, t, canUseOtherServer); {
 		case err == nil, ctx.Err() != nil: // the server is not silent, or the watchdog has been stopped
 		case conn == nil:
-			cancelDial(errSilentServer) // if the dial has just ended, the next round closes its connection
+			cancelDial(ErrSilentServer) // if the dial has just ended, the next round closes its connection
 		case !isStream && conn.transferred.Load() != transferredBeforePing:
 			// The connection stays open, because it still transfers data. On a slow link, a snapshot's own traffic can delay the pings.
 		default:
@@ -100,9 +100,9 @@ func (p *Pool) runWatchdog(ctx context.Context, t Target, protocol byte, openedC
 // would that has already been sent (see client_failover.go).
 func (p *Pool) watchdogPing(ctx context.Context, t Target, canUseOtherServer bool) error {
 	begun := time.Now()
-	err := p.call(ctx, t, newPing(canUseOtherServer))
-	timedOut := err != nil && !isRemote(err) && time.Since(begun) >= silentAfter
-	if timedOut || errors.Is(err, errSilentServer) || errors.Is(err, errNoBetterServer) {
+	err := p.Do(ctx, t, newPing(canUseOtherServer))
+	timedOut := err != nil && !IsRemote(err) && time.Since(begun) >= silentAfter
+	if timedOut || errors.Is(err, ErrSilentServer) || errors.Is(err, errNoBetterServer) {
 		return err
 	}
 	return nil
@@ -110,5 +110,5 @@ func (p *Pool) watchdogPing(ctx context.Context, t Target, canUseOtherServer boo
 
 // silentError returns the error for an abandoned call or connection to t.
 func silentError(t Target) error {
-	return fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, errSilentServer)
+	return fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, ErrSilentServer)
 }

@@ -47,7 +47,7 @@ func (r *Router) Writer(serversTakeIDs func() bool) *Writer {
 		return r.Call(ctx, method, args, reply, CallOptions{})
 	}
 	sendUncounted := func(ctx context.Context, method string, args, reply any) error {
-		return r.callWithRetries(ctx, r.local, newRequest(method, args, reply).withWriteID(ctx))
+		return r.callWithRetries(ctx, r.local, NewRequest(ctx, method, args, reply))
 	}
 	return &Writer{Datacenter: r.local, Send: send, ServersTakeIDs: serversTakeIDs, sendUncounted: sendUncounted}
 }
@@ -83,7 +83,7 @@ func (w *Writer) Call(ctx context.Context, method string, args, reply any) error
 			w.forgetMark(dc)
 		}
 		if err != nil && id.InDoubt {
-			return inDoubtError(err)
+			return InDoubtError(err)
 		}
 		if !idIsRefused {
 			return err
@@ -139,7 +139,7 @@ func (w *Writer) forgetMark(dc string) {
 }
 
 // callForMark calls Status.WriteMark. For the rate limit, that call and the write that follows are one.
-func (r *Router) callForMark(ctx context.Context, dc string, req clientRequest) error {
+func (r *Router) callForMark(ctx context.Context, dc string, req Request) error {
 	if isAtLimit := r.limit.Limit() != rate.Inf && r.limit.Tokens() < 1; isAtLimit {
 		if err := r.checkRateLimit(); err != nil {
 			return err
@@ -150,25 +150,4 @@ func (r *Router) callForMark(ctx context.Context, dc string, req clientRequest) 
 		_ = r.checkRateLimit() // in place of the write, which is not sent
 	}
 	return err
-}
-
-// withWriteID makes a call repeatable if ctx has an ID for it.
-func (req clientRequest) withWriteID(ctx context.Context) clientRequest {
-	if req.id = WriteIDOf(ctx, req.method); req.id != nil {
-		req.repeatable = true
-	}
-	return req
-}
-
-// LeaderLost reports whether err is the answer that the leader has stopped or stepped down during a call, which may have run.
-func LeaderLost(err error) bool { return isAnyOf(err, leaderLosses) }
-
-// noteAttempt records how the sending of a copy has ended. id may be nil.
-func (id *WriteID) noteAttempt(err error) {
-	if id == nil || err == nil || NotSent(err) {
-		return
-	}
-	if !isRemote(err) || errors.Is(err, wire.ErrOutcomeUnknown) || LeaderLost(err) {
-		id.InDoubt = true
-	}
 }

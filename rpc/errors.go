@@ -11,9 +11,6 @@ import (
 	"lictor/rpc/wire"
 )
 
-// ErrClosed means that the pool is closed.
-var ErrClosed = errors.New("rpc: closed")
-
 // RemoteError is the text of an error that the handler on a server returned. errors.Is
 // recognizes each wire.Error in it.
 type RemoteError string
@@ -48,11 +45,11 @@ const maxErrorText = 8 << 10
 // changes how it sends the calls of all its users.
 var serverStateErrors = append([]wire.Error{wire.ErrNoMethod, wire.ErrNoService, wire.ErrWriteIDRefused}, retryable...)
 
-// errorText returns the text that a peer receives for the error of a call.
+// ErrorText returns the text that a peer receives for the error of a call.
 //
 // An error may echo part of the request without double quotes, as the error of a regular expression does. If the peer would
 // mistake the echo for one of serverStateErrors, errorText replaces the spaces in the echo with underscores.
-func errorText(err error) string {
+func ErrorText(err error) string {
 	text := clip(err.Error(), maxErrorText)
 	for _, kind := range serverStateErrors {
 		if RemoteError(text).Is(kind) && !causedBy(err, kind) {
@@ -72,8 +69,8 @@ func causedBy(err error, kind wire.Error) bool {
 	return errors.Is(err, kind)
 }
 
-// isRemote reports whether err is an answer from a server, as opposed to a failure of the transport.
-func isRemote(err error) bool {
+// IsRemote reports whether err is an answer from a server, as opposed to a failure of the transport.
+func IsRemote(err error) bool {
 	_, ok := errors.AsType[RemoteError](err)
 	return ok
 }
@@ -83,6 +80,9 @@ type notSent struct{ error }
 
 func (e notSent) Unwrap() error { return e.error }
 
+// MarkNotSent returns err as an error for which NotSent is true.
+func MarkNotSent(err error) error { return notSent{err} }
+
 // NotSent reports whether err says that the call has not run. It is then safe to send it
 // to another server.
 func NotSent(err error) bool { return errors.As(err, &notSent{}) }
@@ -91,6 +91,9 @@ func NotSent(err error) bool { return errors.As(err, &notSent{}) }
 type lost struct{ error }
 
 func (e lost) Unwrap() error { return e.error }
+
+// MarkLost returns err as an error for which Lost is true.
+func MarkLost(err error) error { return lost{err} }
 
 // Lost reports whether err says that a call has no answer, because its connection has ended or the
 // server has taken too long. The call may have run.
@@ -102,6 +105,9 @@ type unfit struct{ error }
 
 func (e unfit) Unwrap() error { return e.error }
 
+// MarkUnfit returns err as an error for which Unfit is true.
+func MarkUnfit(err error) error { return unfit{err} }
+
 // Unfit reports whether err says that the request of a call cannot be encoded, or that its answer is too large or cannot
 // be decoded. Another attempt would end in the same way. The call has run, unless NotSent reports that it has not.
 func Unfit(err error) bool { return errors.As(err, &unfit{}) }
@@ -110,6 +116,12 @@ func Unfit(err error) bool { return errors.As(err, &unfit{}) }
 type unreached struct{ error }
 
 func (e unreached) Unwrap() error { return e.error }
+
+// MarkUnreached returns err as an error for which Unreached is true.
+func MarkUnreached(err error) error { return unreached{err} }
+
+// Unreached reports whether err says that the server does not accept connections.
+func Unreached(err error) bool { return errors.As(err, &unreached{}) }
 
 // hungUp reports whether err means that the peer closed the connection.
 func hungUp(err error) bool {

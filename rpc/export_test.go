@@ -40,9 +40,6 @@ func (s *Server) Stats() Stats {
 // CloseSessions ends all connections of the pool, with their calls.
 func (p *Pool) CloseSessions() { p.retireIf(func(s *session) bool { s.close(); return true }) }
 
-// IgnoreSilence keeps calls on their connection when a ping is late. It must be called after NewRouter.
-func (p *Pool) IgnoreSilence() { p.router.Store(nil) }
-
 // CallOn makes one call on a connection from Dial, and leaves it open.
 func CallOn(conn net.Conn, method string, args, reply any) error {
 	w := getWire(conn)

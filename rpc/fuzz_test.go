@@ -21,7 +21,7 @@ import (
 
 // headerOf returns the header of a first request.
 func headerOf(method string) []byte {
-	b, _ := AppendObject(nil, newRequestHeader(method, 1, nil))
+	b, _ := AppendObject(nil, requestHeader{ServiceMethod: method, Seq: 1})
 	return b
 }
 

@@ -13,10 +13,6 @@ import (
 // unreservedLookupBytes is like unreservedBytes, for tokenLookups. It is enough for the longest secret that an agent looks up.
 const unreservedLookupBytes = 32 << 10
 
-// tokenLookups are the methods with which an agent finds the rights of a token. They are the last that a server refuses, and a
-// Router does not retry them then. Otherwise the agent would apply acl.down_policy, and any caller could cause that with a flood.
-var tokenLookups = []string{wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve}
-
 // budgetAddr returns the address to which Limits.PeerMemory applies. It is the zero Addr without that limit, and for servers of this
 // datacenter, because they forward the requests of many agents.
 func (sc *serverConn) budgetAddr(p Peer) netip.Addr {

@@ -78,7 +78,7 @@ func (c *Call) Reply(v any) error {
 	if c.stream {
 		v = nil // the frames follow
 	}
-	head := &responseHeader{ServiceMethod: c.Method, Seq: c.seq, WriteStatus: c.id.status()}
+	head := &responseHeader{ServiceMethod: c.Method, Seq: c.seq, WriteStatus: c.id.Status()}
 	composed, err := c.conv.encode(head, v)
 	if err != nil {
 		return err

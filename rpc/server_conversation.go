@@ -28,7 +28,7 @@ type conversation struct {
 	isCounted bool // the current request is counted in ServerConfig.Calls
 	// request and answer are the memory that the current request and its answer have reserved in the server's Budget.
 	request, answer Reservation
-	forwarded       forwardedReply
+	forwarded       ForwardedReply
 }
 
 // newConversation returns the conversation on conn, which is the connection of sc or a
@@ -58,7 +58,7 @@ var errIdle = errors.New("no request has begun")
 // serve answers requests until the peer or the server ends the conversation. It returns
 // the reason, which is io.EOF if the peer had no more requests.
 func (c *conversation) serve(ctx context.Context) error {
-	ctx = context.WithValue(ctx, forwardedKey{}, &c.forwarded)
+	ctx = WithForwardedReply(ctx, &c.forwarded)
 	for {
 		if err := c.serveRequest(ctx); err != nil {
 			if hasStalled := isTimeout(err) && !errors.Is(err, errIdle) && !c.sc.pending(); hasStalled {
@@ -83,8 +83,8 @@ func (c *conversation) serveRequest(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.forwarded.setAnswering(true)
-	defer c.forwarded.setAnswering(false)
+	c.forwarded.BeginAnswer()
+	defer c.forwarded.EndAnswer()
 	return c.answerTo(ctx, &r)
 }
 
@@ -196,7 +196,7 @@ func (c *conversation) tooLarge(r *request) error {
 // permitted, the result has a refusal.
 func (c *conversation) authorize(head requestHeader) request {
 	r := request{seq: head.Seq}
-	r.name, r.id = head.parse()
+	r.name, r.id = DecodeWriteID(head.ServiceMethod, head.WriteID)
 	row, ok := c.s.cfg.Table[r.name]
 	r.row = row
 	if !ok {
@@ -216,10 +216,10 @@ func (c *conversation) admitBody(r *request) error {
 	if c.w.scan.length() > c.bodyLimit(r) {
 		return c.tooLarge(r)
 	}
-	need, largest := c.w.scan.memory(), c.request.largest()
+	need, largest := c.w.scan.memory(), c.request.Largest()
 	// Small token lookups bypass the budget. Otherwise any caller could fill the budget, so that the lookups fail and agents
 	// apply acl.down_policy.
-	isSmallTokenLookup := need <= unreservedLookupBytes && isTokenLookup(r.name)
+	isSmallTokenLookup := need <= unreservedLookupBytes && IsTokenLookup(r.name)
 	if isSmallTokenLookup {
 		return nil
 	}
@@ -282,7 +282,7 @@ func (c *conversation) run(ctx context.Context, row Row, call *Call) (err error)
 		}
 	}()
 	if call.id != nil {
-		return call.id.serve(ctx, row.Handle, call)
+		return call.id.Serve(ctx, call.Method, func(ctx context.Context) error { return row.Handle(ctx, call) })
 	}
 	return row.Handle(ctx, call)
 }
@@ -290,7 +290,7 @@ func (c *conversation) run(ctx context.Context, row Row, call *Call) (err error)
 // fail sends err as the answer to r.
 func (c *conversation) fail(r *request, err error) error {
 	c.s.cfg.OnLimit.Failed(err)
-	head := &responseHeader{ServiceMethod: clip(r.name, maxMethodName), Seq: r.seq, Error: errorText(err), WriteStatus: r.id.status()}
+	head := &responseHeader{ServiceMethod: clip(r.name, maxMethodName), Seq: r.seq, Error: ErrorText(err), WriteStatus: r.id.Status()}
 	if err := c.w.compose(head, nil); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package rpc
 
 import (
+	"cmp"
 	"math"
 	"time"
 )
@@ -35,27 +36,20 @@ type Limits struct {
 }
 
 func (l Limits) withDefaults() Limits {
-	setDefault(&l.HandshakeTimeout, 5*time.Second)
-	setDefault(&l.RequestTimeout, 10*time.Second)
-	setDefault(&l.IdleTimeout, time.Minute)
-	setDefault(&l.WriteTimeout, 10*time.Second)
-	setDefault(&l.DrainTimeout, 5*time.Second)
-	setDefault(&l.MaxConnsPerClient, 100)
-	setDefault(&l.MaxPending, 512)
-	setDefault(&l.MaxStreams, math.MaxInt)
-	setDefault(&l.MaxStreamsPerClient, math.MaxInt)
-	setDefault(&l.MaxTotalStreams, math.MaxInt)
-	setDefault(&l.HeaderBytes, 512)
-	setDefault(&l.BodyBytes, 1<<20)
-	setDefault(&l.TotalMemory, 512<<20)
+	l.HandshakeTimeout = cmp.Or(l.HandshakeTimeout, 5*time.Second)
+	l.RequestTimeout = cmp.Or(l.RequestTimeout, 10*time.Second)
+	l.IdleTimeout = cmp.Or(l.IdleTimeout, time.Minute)
+	l.WriteTimeout = cmp.Or(l.WriteTimeout, 10*time.Second)
+	l.DrainTimeout = cmp.Or(l.DrainTimeout, 5*time.Second)
+	l.MaxConnsPerClient = cmp.Or(l.MaxConnsPerClient, 100)
+	l.MaxPending = cmp.Or(l.MaxPending, 512)
+	l.MaxStreams = cmp.Or(l.MaxStreams, math.MaxInt)
+	l.MaxStreamsPerClient = cmp.Or(l.MaxStreamsPerClient, math.MaxInt)
+	l.MaxTotalStreams = cmp.Or(l.MaxTotalStreams, math.MaxInt)
+	l.HeaderBytes = cmp.Or(l.HeaderBytes, 512)
+	l.BodyBytes = cmp.Or(l.BodyBytes, 1<<20)
+	l.TotalMemory = cmp.Or(l.TotalMemory, 512<<20)
 	return l
-}
-
-func setDefault[T comparable](v *T, def T) {
-	var zero T
-	if *v == zero {
-		*v = def
-	}
 }
 
 // elements returns how many elements a request may have. The number grows with BodyBytes, so that a higher limit for the size also

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"strings"
 	"time"
 
@@ -93,7 +92,7 @@ func (c *conversation) refuseRequest(refusal error) error {
 		return err
 	}
 	r := request{seq: head.Seq}
-	r.name, r.id = head.parse()
+	r.name, r.id = DecodeWriteID(head.ServiceMethod, head.WriteID)
 	return c.fail(&r, refusal)
 }
 
@@ -118,9 +117,6 @@ func (s *Server) awaitClosingStreams(ctx context.Context, sc *serverConn, sessio
 	return nil
 }
 
-// isTokenLookup reports whether a method is one of tokenLookups.
-func isTokenLookup(method string) bool { return slices.Contains(tokenLookups, method) }
-
 // beginCall counts a request until endCall, or returns the error with which it must be answered. A request on a dedicated connection is
 // counted as that connection.
 func (c *conversation) beginCall(method string) error {
@@ -128,7 +124,7 @@ func (c *conversation) beginCall(method string) error {
 		return nil
 	}
 	priority := c.sc.streamPriority()
-	if isTokenLookup(method) && priority == connlimit.Member {
+	if IsTokenLookup(method) && priority == connlimit.Member {
 		priority = connlimit.Server
 	}
 	if err := c.sc.calls.Begin(priority); err != nil {
@@ -166,7 +162,7 @@ func (c *conversation) beginWait() (done func(), err error) {
 // if calls run short and many wait for that datacenter. So a datacenter that hangs holds up only the calls to it. Without an error, the
 // handler must call done when it has the answer.
 func (c *Call) AdmitRemote(dc string) (done func(), err error) {
-	if !c.conv.isCounted || isTokenLookup(c.Method) {
+	if !c.conv.isCounted || IsTokenLookup(c.Method) {
 		return func() {}, nil
 	}
 	if done, err = c.conv.sc.calls.BeginRemote(strings.ToLower(dc)); err != nil {

@@ -86,7 +86,7 @@ func TestNoCallEndsTheSession(t *testing.T) {
 			defer p.Close()
 			router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
 			router.SetServers("dc1", []rpc.Target{target})
-			p.IgnoreSilence() // on a busy machine, the router would open a second connection and repeat the call there
+			p.SetRouter(nil, nil) // on a busy machine, the router would open a second connection and repeat the call there
 			other := make(chan error, 1)
 			go func() { other <- p.Call(withTimeout(t), target, "Other.Wait", nil, nil) }()
 			<-waiting
@@ -248,7 +248,7 @@ func TestEchoOfAFilterIsNotRepeated(t *testing.T) {
 	p := pool(t, nil)
 	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
 	router.SetServers("dc1", []rpc.Target{target})
-	p.IgnoreSilence()
+	p.SetRouter(nil, nil)
 	err := router.Call(withTimeout(t), wire.MethodTxnRead, nil, nil, rpc.CallOptions{})
 	if !errors.Is(err, wire.ErrBadFilter) || errors.Is(err, wire.ErrUnknownCaller) || runs.Load() != 1 {
 		t.Errorf("the handler ran %d times, and the error is %v", runs.Load(), err)

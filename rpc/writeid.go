@@ -11,7 +11,7 @@ import (
 )
 
 // A write with an ID may be sent any number of times, and happens once. Each sending makes a "copy" of the write. The ID travels in the
-// context within a process, and in the request header between processes. client_writeid.go makes IDs.
+// context within a process, and in the request header between processes. route.Writer makes IDs.
 
 // withIDSuffix follows the name of the method in a request with an ID. A server that does not know IDs therefore refuses the request.
 // With the plain name, it would drop the ID and run the write, and no other server could recognize that copy.
@@ -58,10 +58,10 @@ const (
 	datacenterAt = 41
 )
 
-// newRequestHeader returns the header of a request. id may be nil.
-func newRequestHeader(method string, seq uint64, id *WriteID) requestHeader {
+// EncodeWriteID returns the name of the method and the ID as they stand in the header of a request. id may be nil.
+func EncodeWriteID(method string, id *WriteID) (serviceMethod string, encoded []byte) {
 	if id == nil {
-		return requestHeader{ServiceMethod: method, Seq: seq}
+		return method, nil
 	}
 	b := make([]byte, datacenterAt, datacenterAt+len(id.Datacenter))
 	copy(b, id.Key[:])
@@ -70,15 +70,14 @@ func newRequestHeader(method string, seq uint64, id *WriteID) requestHeader {
 	if id.InDoubt {
 		b[inDoubtAt] = 1
 	}
-	return requestHeader{ServiceMethod: method + withIDSuffix, Seq: seq, WriteID: append(b, id.Datacenter...)}
+	return method + withIDSuffix, append(b, id.Datacenter...)
 }
 
-// parse is the inverse of newRequestHeader. If the ID cannot be used, the method keeps its suffix, and is therefore unknown.
-func (h requestHeader) parse() (method string, id *WriteID) {
-	method, hasID := strings.CutSuffix(h.ServiceMethod, withIDSuffix)
-	b := h.WriteID
+// DecodeWriteID is the inverse of EncodeWriteID. If the ID cannot be used, the method keeps its suffix, and is therefore unknown.
+func DecodeWriteID(serviceMethod string, b []byte) (method string, id *WriteID) {
+	method, hasID := strings.CutSuffix(serviceMethod, withIDSuffix)
 	if !hasID || !wire.Methods[method].TakesWriteID || len(b) < datacenterAt {
-		return h.ServiceMethod, nil
+		return serviceMethod, nil
 	}
 	return method, &WriteID{
 		Key: [16]byte(b), Secret: [16]byte(b[secretAt:]), After: binary.BigEndian.Uint64(b[afterAt:]),
@@ -92,8 +91,8 @@ const (
 	statusBytes     = 9
 )
 
-// status returns what a response tells the sender of a copy. id may be nil.
-func (id *WriteID) status() []byte {
+// Status returns what a response tells the sender of a copy. id may be nil.
+func (id *WriteID) Status() []byte {
 	if id == nil {
 		return nil
 	}
@@ -105,18 +104,28 @@ func (id *WriteID) status() []byte {
 	return b
 }
 
-// noteStatus is the inverse of status. The server has begun with the caller's InDoubt, so its value replaces that. Older servers
-// send no status. id may be nil.
-func (id *WriteID) noteStatus(b []byte) {
+// NoteStatus is the inverse of Status. The server has begun with the caller's InDoubt, so its value replaces that. A response
+// without a status changes nothing. id may be nil.
+func (id *WriteID) NoteStatus(b []byte) {
 	if id != nil && len(b) >= statusBytes {
 		id.Committed, id.InDoubt = binary.BigEndian.Uint64(b), b[statusInDoubtAt] != 0
 	}
 }
 
-// serve runs a handler for a copy that has arrived. If the write gets into doubt on this server, the error tells the caller so.
-func (id *WriteID) serve(ctx context.Context, handle Handler, call *Call) error {
+// NoteAttempt records how the sending of a copy has ended. id may be nil.
+func (id *WriteID) NoteAttempt(err error) {
+	if id == nil || err == nil || NotSent(err) {
+		return
+	}
+	if !IsRemote(err) || errors.Is(err, wire.ErrOutcomeUnknown) || LeaderLost(err) {
+		id.InDoubt = true
+	}
+}
+
+// Serve runs the handler of method for a copy that has arrived. If the write gets into doubt on this server, the error tells the caller so.
+func (id *WriteID) Serve(ctx context.Context, method string, handle func(context.Context) error) error {
 	callerIsInDoubt := id.InDoubt
-	err := handle(WithWriteID(ctx, call.Method, id), call)
+	err := handle(WithWriteID(ctx, method, id))
 	switch {
 	case err == nil, !id.InDoubt:
 		return err
@@ -125,7 +134,7 @@ func (id *WriteID) serve(ctx context.Context, handle Handler, call *Call) error 
 	case callerIsInDoubt && !NotSent(err):
 		return err
 	}
-	return inDoubtError(err)
+	return InDoubtError(err)
 }
 
 // notRun has the errors, besides the retryable ones, from which callers conclude that a write has not run.
@@ -134,8 +143,8 @@ var notRun = []wire.Error{
 	wire.ErrNoServers, wire.ErrNoPath, wire.ErrRemoteDCUnreachable,
 }
 
-// inDoubtError returns the error of a write that is in doubt, given the error of its last copy, which says nothing about the others.
-func inDoubtError(err error) error {
+// InDoubtError returns the error of a write that is in doubt, given the error of its last copy, which says nothing about the others.
+func InDoubtError(err error) error {
 	switch {
 	case NotSent(err), Retryable(err), isAnyOf(err, notRun):
 		return errMayBeWritten

@@ -18,16 +18,15 @@ func TestAServerTakesTheIDOrDoesNotKnowTheMethod(t *testing.T) {
 	t.Parallel()
 	id := WriteID{Key: [16]byte{1}, Secret: [16]byte{2}, After: 3, Datacenter: "dc4", InDoubt: true}
 	for method, facts := range wire.Methods {
-		h := newRequestHeader(method, 1, &id)
-		if _, known := wire.Methods[h.ServiceMethod]; known {
-			t.Errorf("a server without IDs would run %s", h.ServiceMethod)
+		serviceMethod, encoded := EncodeWriteID(method, &id)
+		if _, known := wire.Methods[serviceMethod]; known {
+			t.Errorf("a server without IDs would run %s", serviceMethod)
 		}
-		name, got := h.parse()
+		name, got := DecodeWriteID(serviceMethod, encoded)
 		if taken := got != nil && *got == id; taken != facts.TakesWriteID || taken != (name == method) {
 			t.Errorf("%s is read as %s, %+v", method, name, got)
 		}
-		h.WriteID = h.WriteID[:datacenterAt-1]
-		if name, _ := h.parse(); name == method {
+		if name, _ := DecodeWriteID(serviceMethod, encoded[:datacenterAt-1]); name == method {
 			t.Errorf("%s runs with a truncated ID", method)
 		}
 	}
@@ -56,17 +55,17 @@ func TestAWriteInDoubtIsNeverSentWithoutItsID(t *testing.T) {
 					return nil
 				}
 				if lostBy == "agent" {
-					id.noteAttempt(lost{io.EOF})
+					id.NoteAttempt(MarkLost(io.EOF))
 				}
 				atServer := *id
-				answer := RemoteError(errorText(atServer.serve(t.Context(), func(context.Context, *Call) error {
+				answer := RemoteError(ErrorText(atServer.Serve(t.Context(), "", func(context.Context) error {
 					if lostBy == "server" {
-						atServer.noteAttempt(lost{io.EOF})
+						atServer.NoteAttempt(MarkLost(io.EOF))
 					}
 					return RemoteError(refusal)
-				}, &Call{})))
-				id.noteStatus(atServer.status())
-				id.noteAttempt(answer)
+				})))
+				id.NoteStatus(atServer.Status())
+				id.NoteAttempt(answer)
 				return answer
 			})
 			err := w.Call(t.Context(), wire.MethodKVSApply, &wire.KVSRequest{}, nil)
@@ -104,7 +103,7 @@ func TestWritesBeginWithARecentMark(t *testing.T) {
 					asked.Add(1)
 					*reply.(*wire.WriteMark) = wire.WriteMark{TakesIDs: true, Index: committed()}
 				} else if !c.olderServer {
-					id.noteStatus((&WriteID{Committed: committed()}).status())
+					id.NoteStatus((&WriteID{Committed: committed()}).Status())
 				}
 				return nil
 			}}
