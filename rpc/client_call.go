@@ -75,9 +75,6 @@ func wasAbandoned(ctx context.Context) bool { return errors.Is(context.Cause(ctx
 // maxSingleReply bounds the reply to a call that bypasses the pool. A joining agent gets all CAs in the server's ca_file, which can be 4 MB.
 const maxSingleReply = 8 << 20
 
-// maxResponseHeader bounds the header of a response, error text included.
-const maxResponseHeader = 64 << 10
-
 // Call calls method on t and decodes the answer into reply. A nil reply discards the answer. Call returns when the answer
 // arrives, the connection is lost, or ctx ends. If ctx has no deadline, CallTimeout applies, after the wait time of a blocking query.
 //
@@ -142,10 +139,10 @@ func (p *Pool) Send(ctx context.Context, t Target, req Request) (err error) {
 	}
 	waiter.sent.Store(true)
 	cs.SetDeadline(deadline)
-	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })
+	stop := context.AfterFunc(ctx, func() { cs.SetDeadline(PastDeadline) })
 	cs.seq++
 	afterReply := func() {}
-	err = cs.w.exchange(cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.Reply, func(size int64) error {
+	err = exchange(cs.w, cs, method, cs.seq, req.id, req.argsFor(t), p.cfg.ReplyBytes, req.Reply, func(size int64) error {
 		done, err := p.awaitTurn(ctx, size)
 		if err == nil {
 			afterReply = done
@@ -195,51 +192,47 @@ func (e *poolEntry) confirmAlive(ctx context.Context, deadline time.Time, always
 // exchange writes a request to conn, header and body in one write, and reads the response. The response body may have at most
 // limit bytes. It is decoded into reply, unless reply is nil. id may be nil. Before it receives a large reply to a read,
 // exchange calls awaitTurn, unless that is nil.
-func (w *wireState) exchange(
-	conn io.Writer, method string, seq uint64, id *WriteID, args any, limit int, reply any, awaitTurn func(size int64) error,
-) (err error) {
-	request := requestHeader{Seq: seq}
+func exchange(
+	w *Codec, conn io.Writer, method string, seq uint64, id *WriteID, args any, limit int, reply any, awaitTurn func(size int64) error,
+) error {
+	request := RequestHeader{Seq: seq}
 	request.ServiceMethod, request.WriteID = EncodeWriteID(method, id)
-	if err := w.compose(&request, args); err != nil {
+	if err := w.Compose(&request, args); err != nil {
 		return MarkNotSent(MarkUnfit(err))
 	}
-	if _, err := conn.Write(w.out.b); err != nil {
+	if _, err := conn.Write(w.Message()); err != nil {
 		return err
 	}
-	var response responseHeader
-	switch err := w.readHeader(maxResponseHeader, nil, &response); {
-	case overLimit(err): // the error text in a header can quote a large request
+	var response ResponseHeader
+	switch err := w.ReadHeader(MaxResponseHeader, nil, &response); {
+	case OverLimit(err): // the error text in a header can quote a large request
 		return MarkUnfit(err)
 	case err != nil:
 		return err
 	}
 	if response.Seq != request.Seq {
-		return fmt.Errorf("%w: an answer to request %d came for request %d", errMalformed, response.Seq, request.Seq)
+		return fmt.Errorf("%w: an answer to request %d came for request %d", ErrMalformed, response.Seq, request.Seq)
 	}
 	id.NoteStatus(response.WriteStatus)
 	if response.Size > uint64(limit) {
 		return replyTooLarge(request.ServiceMethod, limit)
 	}
-	if awaitTurn != nil && response.Size >= announcedReply && wire.Methods[method].Repeatable {
+	if awaitTurn != nil && response.Size >= AnnouncedSize && wire.Methods[method].Repeatable {
 		if err := awaitTurn(int64(response.Size)); err != nil {
 			return err
 		}
 	}
-	w.scan.reset(limit, max(limit/bytesPerElement, minReplyElements))
-	w.scan.expected = int(response.Size)
-	w.scan.anyDepth = true // the decoder applies the depth limit for stored data
-	w.body, err = readObject(w.br, w.body[:0], &w.scan, nil, nil)
-	switch {
-	case overLimit(err):
+	switch err := w.ReadReplyBody(limit, int(response.Size)); {
+	case OverLimit(err):
 		return replyTooLarge(request.ServiceMethod, limit)
 	case err != nil:
-		return unexpected(err)
+		return err
 	case response.Error != "":
 		return RemoteError(response.Error)
 	case reply == nil:
 		return nil
 	}
-	if err := w.decode(w.body, reply); err != nil {
+	if err := w.DecodeBody(reply); err != nil {
 		return MarkUnfit(err)
 	}
 	return nil
@@ -258,10 +251,10 @@ func replyTooLarge(method string, limit int) error {
 func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any) error {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	w := getWire(conn)
-	defer w.release()
+	w := Get(conn)
+	defer w.Release()
 	id := WriteIDOf(ctx, method)
-	err := w.exchange(conn, method, 1, id, args, maxSingleReply, reply, nil)
+	err := exchange(w, conn, method, 1, id, args, maxSingleReply, reply, nil)
 	id.NoteAttempt(err)
 	return err
 }
@@ -294,9 +287,9 @@ func (p *Pool) failCall(ctx context.Context, s *session, cs *callStream, method 
 		return MarkLost(wrapErr(ErrSilentServer))
 	case ctx.Err() != nil:
 		return wrapErr(ctx.Err())
-	case deadlinePassed(ctx):
+	case DeadlinePassed(ctx):
 		return wrapErr(context.DeadlineExceeded)
-	case isTimeout(err) || errors.Is(err, yamux.ErrTimeout):
+	case IsTimeout(err) || errors.Is(err, yamux.ErrTimeout):
 		return MarkLost(wrapErr(fmt.Errorf("no answer in time: %w", err)))
 	}
 	// The remaining errors mean that the stream or the whole connection has ended.

@@ -7,7 +7,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
+
+	"lictor/test/harness/expect"
 )
 
 // faultyConn is a connection to a server that discards everything. A read waits until the test sends an error, or the connection is closed.
@@ -36,7 +37,6 @@ func (c *faultyConn) Close() error {
 
 // After each failure this agent closes the connection, so the next read fails too. The reason must be the first failure.
 func TestReasonForALostConnectionIsItsFirstFailure(t *testing.T) {
-	t.Parallel()
 	failWrite := func(err error) func(*faultyConn, *session) {
 		return func(c *faultyConn, s *session) {
 			c.writeErr <- err
@@ -51,29 +51,27 @@ func TestReasonForALostConnectionIsItsFirstFailure(t *testing.T) {
 		"reset in a write": {failWrite(syscall.ECONNRESET), serverStopped.Reason},
 		"broken pipe":      {failWrite(syscall.EPIPE), serverStopped.Reason},
 		"no route":         {failWrite(syscall.EHOSTUNREACH), syscall.EHOSTUNREACH.Error()},
-		"silent server":    {func(_ *faultyConn, s *session) { s.mux.watch(t.Context(), time.Millisecond) }, "no answer to a keep-alive ping"},
+		"silent server":    {func(*faultyConn, *session) {}, "no answer to a keep-alive ping"},
 		"closed here":      {func(_ *faultyConn, s *session) { s.close() }, "this agent has closed the connection"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			if name == "silent server" && testing.Short() {
-				t.Skip("make test-long runs it") // a ping takes 10 s to time out
-			}
-			near, _ := net.Pipe()
-			conn := &faultyConn{Conn: near, readErr: make(chan error, 2), writeErr: make(chan error, 1)}
-			p := NewPool(PoolConfig{Dialer: conn})
-			defer p.Close()
-			s, err := p.start(t.Context(), Target{Addr: "192.0.2.1:8300"}, nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			s.conn.noteAnswer()
-			row.fail(conn, s)
-			<-s.mux.CloseChan()
-			s.mux.Close() // returns when the read has failed
-			if reason, _ := s.endReason(io.EOF); !strings.Contains(reason.Error(), row.want) {
-				t.Errorf("the reason is %q, want %q", reason, row.want)
-			}
+			expect.BubbleWithYamux(t, func(t *testing.T) {
+				near, _ := net.Pipe()
+				conn := &faultyConn{Conn: near, readErr: make(chan error, 2), writeErr: make(chan error, 1)}
+				p := NewPool(PoolConfig{Dialer: conn})
+				defer p.Close()
+				s, err := p.start(t.Context(), Target{Addr: "192.0.2.1:8300"}, nil)
+				if err != nil {
+					t.Fatal(err)
+				}
+				s.conn.noteAnswer()
+				row.fail(conn, s)
+				<-s.mux.CloseChan()
+				s.mux.Close() // returns when the read has failed
+				if reason, _ := s.endReason(io.EOF); !strings.Contains(reason.Error(), row.want) {
+					t.Errorf("the reason is %q, want %q", reason, row.want)
+				}
+			})
 		})
 	}
 }

@@ -1,5 +1,7 @@
 package rpc
 
+import "lictor/internal/text/clip"
+
 import (
 	"errors"
 	"fmt"
@@ -21,7 +23,7 @@ type watchedConn struct {
 	readErr  atomic.Pointer[error]
 	answered atomic.Bool // an answer has arrived, so both ends accept each other
 	onAnswer func()      // called for the first answer; may be nil
-	frames   frameWatch  // looks for the GoAway frame of yamux
+	frames   FrameWatch  // looks for the GoAway frame of yamux
 	onGoAway func()      // called when the server accepts no more streams; may be nil
 	// monitor is nil if the connection carries no session, or the dial has not ended.
 	monitor atomic.Pointer[livenessMonitor]
@@ -43,7 +45,7 @@ func (c *watchedConn) Read(p []byte) (int, error) {
 	case n > 0:
 		monitor.noteReceived()
 	}
-	if c.onGoAway != nil && c.frames.feed(p[:n]) {
+	if c.onGoAway != nil && c.frames.Feed(p[:n]) {
 		go c.onGoAway() // onGoAway may close the session, which waits for this goroutine
 	}
 	return n, err
@@ -128,25 +130,28 @@ func advise(conf *tlsutil.Configurator, t Target, d tlsutil.Diagnosis) tlsutil.D
 
 // explainDialError returns the error for the caller of a failed dial. It logs the failure, unless no TCP connection could be opened.
 func (p *Pool) explainDialError(t Target, err error) error {
-	if isDialError(err) {
+	if IsDialError(err) {
 		// The server accepts no TCP connection. Mark its earlier TLS refusals as over, so that they are not shown as the reason.
-		p.counters.resolveFault(parseIP(t.Addr), allFaults)
+		p.counters.ResolveFault(parseIP(t.Addr), AllFaults)
 		return MarkUnreached(fmt.Errorf("rpc: %s (%s): %w", t.Name, t.Addr, err))
 	}
 	d := advise(p.cfg.TLS, t, p.cfg.TLS.Diagnose(err, tlsutil.Outgoing))
 	if errors.Is(err, errLateRequest) {
 		d = errLateRequest.Diagnosis
 	}
-	p.counters.countRefused(parseIP(t.Addr), t.Name, d)
+	p.counters.CountRefused(parseIP(t.Addr), t.Name, d)
 	if p.logLimit.Allow("dial "+string(d.Kind), parseIP(t.Addr).String()) {
 		p.warn("could not open an RPC connection", t, d)
 	}
 	return fmt.Errorf("rpc: %s (%s): %s", t.Name, t.Addr, d)
 }
 
+// maxLoggedReason limits a reason in the log, in bytes. Part of it may come from the server.
+const maxLoggedReason = 1 << 10
+
 // warn logs a failed connection to t with its reason and fix. The routine reason serverStopped is logged at the level Info.
 func (p *Pool) warn(msg string, t Target, d tlsutil.Diagnosis) {
-	line := []any{"server", t.Name, "addr", t.Addr, "reason", clip(d.Reason, maxFaultText)}
+	line := []any{"server", t.Name, "addr", t.Addr, "reason", clip.To(d.Reason, maxLoggedReason)}
 	if d.Fix != "" {
 		line = append(line, "fix", d.Fix)
 	}
@@ -162,9 +167,18 @@ func (p *Pool) logLost(t Target, reason error) {
 	d := tlsutil.Diagnosis{Reason: reason.Error()}
 	if ended, ok := errors.AsType[*endError](reason); ok {
 		d = ended.Diagnosis
-		p.counters.countRefused(parseIP(t.Addr), t.Name, d)
+		p.counters.CountRefused(parseIP(t.Addr), t.Name, d)
 	}
 	if p.logLimit.Allow("lost "+string(d.Kind), parseIP(t.Addr).String()) {
 		p.warn("RPC connection lost", t, d)
 	}
 }
+
+// Traffic returns a copy of the counts of dialled connections.
+func (p *Pool) Traffic() Traffic { return p.counters.Traffic() }
+
+// Troubles returns the last fault of each server that was dialled, the latest first.
+func (p *Pool) Troubles() []Trouble { return p.counters.Troubles() }
+
+// Measure sets the gauge rpc.open for the dialled connections. Call it regularly if a sink of the metrics forgets old values.
+func (p *Pool) Measure() { p.counters.Measure() }

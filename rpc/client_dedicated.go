@@ -110,7 +110,7 @@ func (p *Pool) dialWithoutWatchdog(ctx context.Context, use dedication, conf *tl
 	if tlsConn != nil {
 		d.tlsState = new(tlsConn.ConnectionState())
 	}
-	p.count(&d.watchedConn, t, tlsConn != nil, allFaults)
+	p.count(&d.watchedConn, t, tlsConn != nil, AllFaults)
 	p.dedicated.Store(d, nil)
 	d.recheck() // the settings may have changed during the dial
 	return d, nil
@@ -181,14 +181,14 @@ func (c *dialledConn) Read(b []byte) (int, error) {
 	if c.answered.Load() {
 		return n, err
 	}
-	closedByServer := hungUp(err) || isAlert(err)
+	closedByServer := HungUp(err) || IsAlert(err)
 	if !closedByServer {
 		return n, err
 	}
 	e := c.explainEnd(err)
 	e.Diagnosis = advise(c.p.cfg.TLS, c.target, e.Diagnosis)
 	c.logRefusalOnce.Do(func() { c.p.logLost(c.target, e) })
-	if isAlert(err) { // the server has refused the connection, and has read no request
+	if IsAlert(err) { // the server has refused the connection, and has read no request
 		return n, e
 	}
 	return n, MarkLost(e)
@@ -203,7 +203,7 @@ func (c *dialledConn) explainEnd(err error) *endError {
 		}
 		return &endError{d, err}
 	}
-	if isAlert(err) {
+	if IsAlert(err) {
 		return &endError{c.p.cfg.TLS.Diagnose(err, tlsutil.Outgoing), err}
 	}
 	d := tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}

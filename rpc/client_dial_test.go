@@ -39,7 +39,7 @@ func TestAdviceForAHandshakeWithoutAnAnswer(t *testing.T) {
 				defer cancel()
 				dialled := time.Now()
 				time.Sleep(tc.callerIsLate)
-				err := clientHandshake(ctx, tls.Client(near, &tls.Config{ServerName: "server.dc1.consul"}), dialled)
+				err := ClientHandshake(ctx, tls.Client(near, &tls.Config{ServerName: "server.dc1.consul"}), dialled)
 				advice := (*tlsutil.Configurator)(nil).Diagnose(err, tlsutil.Outgoing).String()
 				if !strings.Contains(advice, tc.want) || strings.Contains(advice, tc.not) {
 					t.Errorf("the advice is %q", advice)

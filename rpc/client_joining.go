@@ -26,14 +26,14 @@ func CallJoining(ctx context.Context, source netip.Addr, addr string, conf *tls.
 	defer cancel()
 	dialStart := time.Now()
 	dialCtx, stop := context.WithTimeout(ctx, joiningDialTimeout)
-	raw, err := dialTCP(dialCtx, addr, source)
+	raw, err := DialTCP(dialCtx, addr, source)
 	stop()
 	if err != nil {
 		return err
 	}
 	defer raw.Close()
-	conn := tls.Client(&prefixConn{Conn: raw, prefix: []byte{ByteJoining}}, conf)
-	if err := clientHandshake(ctx, conn, dialStart); err != nil {
+	conn := tls.Client(WithPrefix(raw, ByteJoining), conf)
+	if err := ClientHandshake(ctx, conn, dialStart); err != nil {
 		return fmt.Errorf("TLS handshake with %s: %w", addr, err)
 	}
 	err = callOnce(ctx, conn, method, args, reply)

@@ -15,10 +15,8 @@ import (
 // Before that, a reply whose size was announced waits until it fits into the agent's memory.
 
 const (
-	// announcedReply is the size from which a server announces the size of a reply.
-	announcedReply = sharedBufferSize
 	// largeReply is the size from which a reply takes turns.
-	largeReply = maxComposed / 2
+	largeReply = MaxComposed / 2
 	// turnTimeout is how long a reply waits for its turn. It is shorter than the server's Limits.WriteTimeout.
 	turnTimeout = 8 * time.Second
 )

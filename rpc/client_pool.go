@@ -68,7 +68,7 @@ type Dialer interface {
 type tcpDialer struct{ source netip.Addr }
 
 func (d tcpDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return dialTCP(ctx, addr, d.source)
+	return DialTCP(ctx, addr, d.source)
 }
 
 // Pool keeps one session for each server address and sends calls over it. Its methods may be called from any goroutine.
@@ -80,7 +80,7 @@ type Pool struct {
 	cfg          PoolConfig
 	log          hclog.Logger
 	logLimit     loglimit.Limiter
-	counters     *trafficCounters
+	counters     *Counters
 	callTimeout  atomic.Int64
 	base         context.Context // ends when the pool is closed, which cancels all dials
 	cancel       context.CancelFunc
@@ -156,7 +156,7 @@ func NewPool(cfg PoolConfig) *Pool {
 		cfg.Dialer = tcpDialer{cfg.LocalAddr}
 	}
 	p := &Pool{
-		cfg: cfg, log: cfg.Log, counters: newTrafficCounters("out", nil),
+		cfg: cfg, log: cfg.Log, counters: NewCounters("out", nil),
 		sessions: map[serverKey]*poolEntry{}, largeReplies: NewBudget(int64(cfg.ReplyBytes), int64(cfg.ReplyBytes)),
 	}
 	p.base, p.cancel = context.WithCancel(context.Background())
@@ -253,7 +253,7 @@ func (p *Pool) open(e *poolEntry, key serverKey, t Target) {
 		e.dial = dialResult{err: e.err, took: time.Since(begun)}
 		return
 	}
-	p.count(e.s.conn, t, e.s.tls != nil, allButRoleFaults)
+	p.count(e.s.conn, t, e.s.tls != nil, AllButRoleFaults)
 	e.monitor.connected(e.s)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -307,7 +307,7 @@ func (p *Pool) connect(t Target) (*session, error) {
 		return nil, refusal // a handshake of each agent would add to the overload
 	}
 	if ended, ok := errors.AsType[*endError](refusal); ok {
-		p.counters.countRefused(parseIP(t.Addr), t.Name, ended.Diagnosis)
+		p.counters.CountRefused(parseIP(t.Addr), t.Name, ended.Diagnosis)
 	}
 	s, err = p.start(p.base, t, fallback)
 	if mayHaveTimedOut { // so no refusal is reported
@@ -363,14 +363,14 @@ func (p *Pool) isForbiddenPlaintext(s *session) bool {
 
 // count adds a connection to the traffic counters, where it counts as open until it closes. The first answer on the connection proves
 // that the server accepts this agent, and marks the last recorded failure with that server as over, if scope covers it (see Trouble).
-func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope faultScope) {
-	ip, k := parseIP(t.Addr), kindPlaintext
+func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope FaultScope) {
+	ip, k := parseIP(t.Addr), Plaintext
 	if overTLS {
-		k = kindVerified // the pool verifies every server that it calls over TLS
+		k = Verified // the pool verifies every server that it calls over TLS
 	}
-	p.counters.countOpened(ip, k)
-	c.whenClosed(func() { p.counters.move(k, kindNone) })
-	c.onAnswer = func() { p.counters.resolveFault(ip, scope) }
+	p.counters.CountOpened(ip, k)
+	c.whenClosed(func() { p.counters.Move(k, None) })
+	c.onAnswer = func() { p.counters.ResolveFault(ip, scope) }
 }
 
 // start dials t and starts a session on the connection. ctx limits only the dial.
@@ -390,7 +390,7 @@ func (p *Pool) start(ctx context.Context, t Target, conf *tls.Config) (*session,
 		dialled: dialled, opened: p.cfg.TLS.Now(), lastUsed: time.Now(),
 	}
 	s.conn.onGoAway = func() { s.drain(p.cfg.DrainGrace) }
-	s.mux, err = newMux(p.base, s.conn, muxConfig(p.log, 10*time.Second), yamux.Client, s.suspect)
+	s.mux, err = NewSession(p.base, s.conn, Config(p.log, 10*time.Second), yamux.Client, s.suspect)
 	if err != nil {
 		conn.Close()
 		return nil, err

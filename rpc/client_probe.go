@@ -1,5 +1,7 @@
 package rpc
 
+import "lictor/internal/text/clip"
+
 import (
 	"cmp"
 	"context"
@@ -160,8 +162,8 @@ func (p *prober) recordIfUnreachable(o outcome) bool {
 	if p.r.Reachable {
 		return false
 	}
-	description := "no connection: " + clip(o.err.Error(), maxFaultText)
-	if isTimeout(o.err) {
+	description := "no connection: " + clip.To(o.err.Error(), maxQuotedText)
+	if IsTimeout(o.err) {
 		description = "no connection: the host did not answer in time"
 	}
 	p.recordOtherPort(BehindNobody, description)
@@ -191,7 +193,7 @@ func (p *prober) probeRPC(ctx context.Context) {
 	withoutCert := p.probeTLS(ctx, []byte{ByteTLS}, askPing)
 	switch {
 	// An alert means that the port speaks TLS after ByteTLS, but refuses our versions or ciphers.
-	case p.r.AcceptsTLS, p.r.AcceptsPlaintext, isAlert(withoutCert.err):
+	case p.r.AcceptsTLS, p.r.AcceptsPlaintext, IsAlert(withoutCert.err):
 		p.r.Behind = BehindRPC
 		p.judge()
 	default:
@@ -240,7 +242,7 @@ func (p *prober) probeHTTPS(ctx context.Context) {
 	}
 	withoutCert := p.probeTLS(ctx, nil, askHead)
 	switch {
-	case p.r.AcceptsTLS, isAlert(withoutCert.err):
+	case p.r.AcceptsTLS, IsAlert(withoutCert.err):
 		p.r.Behind = BehindHTTPS
 		p.judge()
 	case withoutCert.silent():
@@ -269,7 +271,7 @@ func (p *prober) probeTLS(ctx context.Context, prefix []byte, ask func(net.Conn)
 		p.r.TLSWhy = p.cfg.TLS.Diagnose(o.err, tlsutil.Outgoing).String()
 		return o
 	}
-	wasRefused := isAlert(o.err) || hungUp(o.err)
+	wasRefused := IsAlert(o.err) || HungUp(o.err)
 	p.r.RequiresCert = asksCert && !o.answered && wasRefused
 	settings := p.cfg.TLS.RPC()
 	if p.cfg.HTTPS {

@@ -26,7 +26,7 @@ type outcome struct {
 
 // silent reports whether the connection timed out before any byte had arrived.
 func (o outcome) silent() bool {
-	return !o.answered && len(o.first) == 0 && isTimeout(o.err)
+	return !o.answered && len(o.first) == 0 && IsTimeout(o.err)
 }
 
 // Descriptions of a port that is not of the expected kind, for ProbeResult.Err.
@@ -66,7 +66,7 @@ func isTLSRecord(b []byte) bool {
 func (p *prober) overTCP(ctx context.Context, ask func(net.Conn) outcome) outcome {
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.Timeout)
 	defer cancel()
-	c, err := dialTCP(ctx, p.cfg.Addr, p.cfg.LocalAddr)
+	c, err := DialTCP(ctx, p.cfg.Addr, p.cfg.LocalAddr)
 	if err != nil {
 		return outcome{err: err}
 	}
@@ -74,13 +74,13 @@ func (p *prober) overTCP(ctx context.Context, ask func(net.Conn) outcome) outcom
 	p.r.Reachable = true
 	deadline, _ := ctx.Deadline()
 	c.SetDeadline(deadline)
-	defer context.AfterFunc(ctx, func() { c.SetDeadline(pastDeadline) })()
+	defer context.AfterFunc(ctx, func() { c.SetDeadline(PastDeadline) })()
 	o := ask(c)
-	if isAlert(o.err) {
+	if IsAlert(o.err) {
 		// The server has refused the connection. The probe's last connection will make the server move this refusal from
 		// Counts.Refused to Counts.Probes. That works only if the refusal is already counted. The server counts it before it
 		// closes its end, so wait for that.
-		linger(c)
+		Linger(c)
 	}
 	return o
 }
@@ -102,10 +102,10 @@ func (p *prober) overTLS(
 		recorder := &firstBytes{Conn: raw}
 		transport := net.Conn(recorder)
 		if len(prefix) > 0 {
-			transport = &prefixConn{Conn: recorder, prefix: prefix}
+			transport = WithPrefix(recorder, prefix...)
 		}
 		conn := tls.Client(transport, p.cfg.TLS.ProbeConfig(opts))
-		if err := clientHandshake(context.Background(), conn, time.Now()); err != nil {
+		if err := ClientHandshake(context.Background(), conn, time.Now()); err != nil {
 			return outcome{first: recorder.first, err: err}
 		}
 		p.r.Curve = conn.ConnectionState().CurveID.String()
@@ -131,21 +131,21 @@ func (c *firstBytes) Read(b []byte) (int, error) {
 // askPing calls Status.Ping over c.
 func askPing(c net.Conn) outcome {
 	recorder := &firstBytes{Conn: c}
-	w := getWire(recorder)
-	defer w.release()
-	err := w.compose(&requestHeader{ServiceMethod: wire.MethodStatusPing, Seq: 1}, nil)
+	w := Get(recorder)
+	defer w.Release()
+	err := w.Compose(&RequestHeader{ServiceMethod: wire.MethodStatusPing, Seq: 1}, nil)
 	if err == nil {
-		err = sendRequest(c, append([]byte{ByteRPC}, w.out.b...))
+		err = sendRequest(c, append([]byte{ByteRPC}, w.Message()...))
 	}
 	if err != nil {
 		return outcome{err: err}
 	}
-	var response responseHeader
-	err = w.readHeader(maxResponseHeader, nil, &response)
+	var response ResponseHeader
+	err = w.ReadHeader(MaxResponseHeader, nil, &response)
 	switch {
 	case err == nil && response.Seq == 1:
 		return outcome{answered: true}
-	case err == nil || errors.Is(err, errMalformed):
+	case err == nil || errors.Is(err, ErrMalformed):
 		err = errors.New("the answer does not belong to the request")
 	}
 	return outcome{first: recorder.first, err: err}

@@ -1,5 +1,7 @@
 package rpc
 
+import "lictor/internal/text/clip"
+
 import (
 	"errors"
 	"net"
@@ -20,8 +22,8 @@ func (p *prober) judge() {
 	now := conf.Now()
 	for _, c := range p.chain[:min(len(p.chain), maxChain)] {
 		r.Chain = append(r.Chain, CertSummary{
-			Subject: clip(c.Subject.String(), maxFaultText), Names: c.DNSNames[:min(len(c.DNSNames), maxChain)], Role: conf.RoleText(c),
-			Issuer: clip(c.Issuer.String(), maxFaultText), Serial: c.SerialNumber.Text(16),
+			Subject: clip.To(c.Subject.String(), maxQuotedText), Names: c.DNSNames[:min(len(c.DNSNames), maxChain)], Role: conf.RoleText(c),
+			Issuer: clip.To(c.Issuer.String(), maxQuotedText), Serial: c.SerialNumber.Text(16),
 			NotBefore: c.NotBefore.UTC(), NotAfter: c.NotAfter.UTC(), DaysLeft: daysLeft(c.NotAfter, now),
 		})
 	}
@@ -63,6 +65,9 @@ func (p *prober) judge() {
 		p.judgeSettings(theirCert)
 	}
 }
+
+// maxQuotedText limits each text in a result that the other end may have chosen, in bytes.
+const maxQuotedText = 1 << 10
 
 // maxChain limits the certificates in a result, and the names of each.
 const maxChain = 16

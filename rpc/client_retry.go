@@ -120,7 +120,7 @@ func (c *routedCall) describe(ctx context.Context, a attempt) failedAttempt {
 		isLookup:   IsTokenLookup(c.Method) && !c.IsBlocking(),
 		waited:     c.IsBlocking() && c.router.Interrupted(c.query.options, a.err, a.begun),
 		cancelled:  ctx.Err() != nil,
-		timedOut:   deadlinePassed(ctx),
+		timedOut:   DeadlinePassed(ctx),
 		overdue:    overdue(c.dc, c.Request, time.Since(a.begun)),
 		allDown:    noneIsLeft && !c.waitsForServers,
 		moves:      c.moves,

@@ -100,13 +100,6 @@ func (r *Router) unansweredError(dc string, err error) error {
 	return fmt.Errorf("%w: %w", wire.ErrRemoteDCUnreachable, err)
 }
 
-// deadlinePassed reports whether the deadline of ctx has passed. A connection with the same deadline may fail a moment before
-// ctx itself ends.
-func deadlinePassed(ctx context.Context) bool {
-	end, ok := ctx.Deadline()
-	return ok && !time.Now().Before(end)
-}
-
 // failFastTimeout is how long Call with FailFast looks for a server that answers.
 const failFastTimeout = 2 * time.Second
 

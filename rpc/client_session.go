@@ -29,7 +29,7 @@ type session struct {
 	settings tlsutil.Settings // the TLS settings at the time of the dial
 	dialled  time.Time        // when the dial began
 	opened   time.Time        // when the handshake ended, by the clock of conf
-	mux      *mux
+	mux      *Session
 
 	mu       sync.Mutex // guards the fields below
 	idle     []*callStream
@@ -56,8 +56,8 @@ func (s *session) unused(d time.Duration) bool {
 
 // callStream is a stream of a session, with its buffers.
 type callStream struct {
-	*muxStream
-	w   *wireState
+	*Stream
+	w   *Codec
 	seq uint64
 
 	idleSince time.Time // guarded by session.mu
@@ -92,7 +92,7 @@ func (s *session) stream(ctx context.Context, limit time.Duration) (*callStream,
 				s.endCall()
 				return nil, err
 			}
-			return &callStream{muxStream: st, w: getWire(st)}, nil
+			return &callStream{Stream: st, w: Get(st)}, nil
 		}
 		if cs.usable() {
 			return cs, nil
@@ -110,14 +110,14 @@ func (s *session) callOnce(ctx context.Context, method string, args, reply any) 
 	if err == nil {
 		defer s.drop(cs)
 		cs.SetDeadline(time.Time{})
-		defer context.AfterFunc(ctx, func() { cs.SetDeadline(pastDeadline) })()
+		defer context.AfterFunc(ctx, func() { cs.SetDeadline(PastDeadline) })()
 		cs.seq++
-		err = cs.w.exchange(cs, method, cs.seq, nil, args, maxSingleReply, reply, nil)
+		err = exchange(cs.w, cs, method, cs.seq, nil, args, maxSingleReply, reply, nil)
 	}
 	switch cause := s.endCause(); {
 	case err == nil, IsRemote(err):
 	case cause != nil:
-		return *cause
+		return cause
 	case ctx.Err() != nil:
 		return fmt.Errorf("rpc: %s on %s: %w", method, s.target.Addr, ctx.Err())
 	}
@@ -129,9 +129,9 @@ var errHangs = errors.New("the server hangs: it accepts no new calls")
 
 // open opens a stream. It gives up when ctx ends or after the time limit. If the server hangs, yamux alone would block until
 // the session closes.
-func (s *session) open(ctx context.Context, limit time.Duration) (*muxStream, error) {
+func (s *session) open(ctx context.Context, limit time.Duration) (*Stream, error) {
 	type opened struct {
-		stream *muxStream
+		stream *Stream
 		err    error
 	}
 	done := make(chan opened, 1)
@@ -164,13 +164,13 @@ func (s *session) open(ctx context.Context, limit time.Duration) (*muxStream, er
 // usable reports whether an idle stream can carry another call. The server must not have
 // closed it or sent unexpected data.
 func (cs *callStream) usable() bool {
-	if cs.w.br.Buffered() > 0 {
+	if cs.w.HasInput() {
 		return false
 	}
 	var b [1]byte
-	cs.SetReadDeadline(pastDeadline)
+	cs.SetReadDeadline(PastDeadline)
 	n, err := cs.Read(b[:])
-	return n == 0 && isTimeout(err)
+	return n == 0 && IsTimeout(err)
 }
 
 // wasRefused reports whether err means that the server has never accepted the stream, so that its call has not run. yamux resets a new
@@ -182,7 +182,7 @@ func (cs *callStream) wasRefused(err error) bool {
 
 // put returns a stream after a complete call, so that it can be used again.
 func (s *session) put(cs *callStream) {
-	cs.w.trim()
+	cs.w.Trim()
 	s.mu.Lock()
 	cs.idleSince = time.Now()
 	keep := !s.retired && len(s.idle) < maxIdleStreams
@@ -224,8 +224,8 @@ const discardTime = 10 * time.Second
 // hold it until its write timeout, and charge it to the memory budget that all calls of this agent share.
 func (cs *callStream) close() {
 	go func() {
-		cs.w.release()
-		cs.closeAndDiscard(discardTime)
+		cs.w.Release()
+		cs.CloseAndDiscard(discardTime)
 	}()
 }
 
@@ -298,30 +298,17 @@ func (s *session) suspect() {
 // close ends the session and all calls on it. It does not wait until the connection is
 // closed: TLS first tells the server, which takes 5 s if the server does not read.
 func (s *session) close() {
-	s.mux.end()
+	s.mux.End()
 	go s.mux.Close()
 }
 
 // abort is like close, but also discards unsent data. Otherwise the kernel would keep retransmitting, and an abandoned write
 // could reach the server minutes later.
 func (s *session) abort() {
-	if tcp := underlyingTCP(s.conn.Conn); tcp != nil {
+	if tcp := UnderlyingTCP(s.conn.Conn); tcp != nil {
 		tcp.SetLinger(0) // makes Close discard the unsent data
 	}
 	s.close()
-}
-
-// underlyingTCP returns the TCP connection under the wrappers that Pool.dial adds, or nil if conn is not TCP.
-func underlyingTCP(conn net.Conn) *net.TCPConn {
-	switch c := conn.(type) {
-	case *prefixConn:
-		return underlyingTCP(c.Conn)
-	case *tls.Conn:
-		return underlyingTCP(c.NetConn())
-	case *net.TCPConn:
-		return c
-	}
-	return nil
 }
 
 // establishedAfter is the age at which a session is considered established, even if no call has been answered. Its calls
@@ -330,24 +317,27 @@ const establishedAfter = time.Minute
 
 // endCause returns the first failure of the connection, or nil. After a failed write this agent closes the connection, so the error
 // of the next read says nothing. But a TLS alert explains a write that has failed before it was read.
-func (s *session) endCause() *error {
-	readErr := s.conn.readErr.Load()
-	if readErr != nil && isAlert(*readErr) {
+func (s *session) endCause() error {
+	var readErr error
+	if stored := s.conn.readErr.Load(); stored != nil {
+		readErr = *stored
+	}
+	if IsAlert(readErr) {
 		return readErr
 	}
-	return cmp.Or(s.mux.connErr.Load(), readErr) // a call can learn of a failed read before the mux does
+	return cmp.Or(s.mux.ConnErr(), readErr) // a call can learn of a failed read before the mux does
 }
 
 func (s *session) wasClosedByServer() bool {
 	cause := s.endCause()
-	return cause != nil && hungUp(*cause)
+	return cause != nil && HungUp(cause)
 }
 
 // hasStalled reports whether the server has closed a new connection after several seconds, without answering a call. That
 // points to the server's handshake timeout, because a refusal comes at once.
 func (s *session) hasStalled() bool {
 	age := time.Since(s.dialled)
-	return s.wasClosedByServer() && !s.conn.answered.Load() && age >= stalledAfter && age < establishedAfter
+	return s.wasClosedByServer() && !s.conn.answered.Load() && age >= StalledAfter && age < establishedAfter
 }
 
 // endReason explains why the session's connection ended, from its first failure. If it finds no
@@ -357,26 +347,26 @@ func (s *session) hasStalled() bool {
 // that was merely closed may also be a refusal, but a crash of the server during a call looks the same.
 func (s *session) endReason(err error) (reason error, refused bool) {
 	answered, cause := s.conn.answered.Load(), s.endCause()
-	hasAlert := cause != nil && s.tls != nil && isAlert(*cause)
+	hasAlert := cause != nil && s.tls != nil && IsAlert(cause)
 	if !hasAlert && s.hasStalled() {
 		return errLateRequest, false
 	}
 	if cause == nil {
 		return err, false
 	}
-	wasClosed := func() bool { return errors.Is(*cause, io.EOF) || s.mux.IsClosed() }
+	wasClosed := func() bool { return errors.Is(cause, io.EOF) || s.mux.IsClosed() }
 	switch {
 	case hasAlert:
-		return &endError{advise(s.conf, s.target, s.conf.Diagnose(*cause, tlsutil.Outgoing)), *cause}, !answered
+		return &endError{advise(s.conf, s.target, s.conf.Diagnose(cause, tlsutil.Outgoing)), cause}, !answered
 	case !answered && wasClosed():
 		if s.tls == nil {
-			return &endError{advise(s.conf, s.target, refusedPlaintext), *cause}, false
+			return &endError{advise(s.conf, s.target, refusedPlaintext), cause}, false
 		}
-		return &endError{tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}, *cause}, false
-	case hungUp(*cause):
-		return &endError{serverStopped, *cause}, false
-	case errors.Is(*cause, net.ErrClosed):
+		return &endError{tlsutil.Diagnosis{Kind: tlsutil.KindOther, Reason: noAnswer}, cause}, false
+	case HungUp(cause):
+		return &endError{serverStopped, cause}, false
+	case errors.Is(cause, net.ErrClosed):
 		return errClosedHere, false
 	}
-	return *cause, false
+	return cause, false
 }

@@ -20,7 +20,7 @@ func (p *Pool) Try(ctx context.Context, t Target, conf *tlsutil.Configurator) (t
 		return conf.Diagnose(err, tlsutil.Outgoing), err
 	}
 	err = p.pingOnce(ctx, t, tlsConf)
-	if refusesPlaintext := tlsConf == nil && hungUp(err); refusesPlaintext { // fall back to TLS, as Pool.connect does
+	if refusesPlaintext := tlsConf == nil && HungUp(err); refusesPlaintext { // fall back to TLS, as Pool.connect does
 		tlsConf = conf.FallbackRPC()
 		if tlsConf == nil {
 			return refusedPlaintext, err
@@ -36,7 +36,7 @@ func (p *Pool) Try(ctx context.Context, t Target, conf *tlsutil.Configurator) (t
 	if ctx.Err() != nil {
 		return tlsutil.Diagnosis{Kind: tlsutil.KindTimeout, Reason: "the server did not answer in time"}, err
 	}
-	if tlsConf != nil && hungUp(err) {
+	if tlsConf != nil && HungUp(err) {
 		return tlsutil.Diagnosis{Kind: tlsutil.KindClosed, Reason: noAnswer}, err
 	}
 	return conf.Diagnose(err, tlsutil.Outgoing), err
@@ -75,7 +75,7 @@ func (p *Pool) RehearseFirst(ctx context.Context, servers []Target) error {
 		switch {
 		case err == nil:
 			return nil
-		case !isDialError(err):
+		case !IsDialError(err):
 			return fmt.Errorf("TLS with the server %s (%s): %s", t.Name, t.Addr, p.cfg.TLS.Diagnose(err, tlsutil.Outgoing))
 		}
 	}
@@ -109,7 +109,7 @@ func (p *Pool) replaceSession(s *session) bool {
 	e := &poolEntry{ready: make(chan struct{}), s: s, monitor: newLivenessMonitor(p, t)}
 	close(e.ready)
 	p.monitors.Store(e.monitor, nil)
-	p.count(s.conn, t, s.tls != nil, allButRoleFaults)
+	p.count(s.conn, t, s.tls != nil, AllButRoleFaults)
 	s.conn.noteAnswer()
 	e.monitor.connected(s)
 	p.sessions[t.key()] = e

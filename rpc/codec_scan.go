@@ -13,30 +13,30 @@ import (
 
 // Errors for messages that are refused before they are decoded.
 var (
-	errTooLarge  = errors.New("rpc: message over the size limit")
-	errTooDeep   = errors.New("rpc: message nested too deeply")
-	errTooMany   = errors.New("rpc: message has too many elements")
-	errMalformed = errors.New("rpc: malformed message")
+	ErrTooLarge  = errors.New("rpc: message over the size limit")
+	ErrTooDeep   = errors.New("rpc: message nested too deeply")
+	ErrTooMany   = errors.New("rpc: message has too many elements")
+	ErrMalformed = errors.New("rpc: malformed message")
 )
 
-// overLimit reports whether err means that a message exceeds a limit. The end of such a message can still be found: see skipRest.
-func overLimit(err error) bool {
-	return errors.Is(err, errTooLarge) || errors.Is(err, errTooDeep) || errors.Is(err, errTooMany)
+// OverLimit reports whether err means that a message exceeds a limit. The end of such a message can still be found: see Codec.SkipRest.
+func OverLimit(err error) bool {
+	return errors.Is(err, ErrTooLarge) || errors.Is(err, ErrTooDeep) || errors.Is(err, ErrTooMany)
 }
 
-// malformed reports whether err is about invalid data from the peer.
-func malformed(err error) bool { return overLimit(err) || errors.Is(err, errMalformed) }
+// Malformed reports whether err is about invalid data from the peer.
+func Malformed(err error) bool { return OverLimit(err) || errors.Is(err, ErrMalformed) }
 
 const (
-	// maxDepth limits the nesting of a request.
-	maxDepth = 32
+	// MaxDepth limits the nesting of a request.
+	MaxDepth = 32
 	// maxElements limits the elements of a request. Without it, a short message with many
-	// empty elements could make the decoder allocate much memory. See also Limits.elements.
+	// empty elements could make the decoder allocate much memory. See also RequestElements.
 	maxElements = 128 << 10
 	// A reply may have one element for every bytesPerElement of its size limit, and at least minReplyElements. Real data has fewer.
 	bytesPerElement  = 4
 	minReplyElements = 16 << 20
-	// maxSkipped is the size of the largest message that skipRest reads to its end, in bytes.
+	// maxSkipped is the size of the largest message that Codec.SkipRest reads to its end, in bytes.
 	maxSkipped = 1 << 30
 )
 
@@ -55,7 +55,7 @@ type scanner struct {
 	structs uint64 // estimated memory for the decoded objects, without their payload
 	skip    uint64 // payload bytes of the current object that have not arrived
 	depth   int
-	left    [maxDepth + 1]uint64 // objects missing in each open container
+	left    [MaxDepth + 1]uint64 // objects missing in each open container
 	head    [9]byte              // a format byte and its length bytes, while only headLen of them have arrived
 	headLen int
 }
@@ -114,10 +114,10 @@ func (s *scanner) feed(b []byte) (n int, done bool, err error) {
 }
 
 // object handles the start of an object: its format byte c and the length after it. It counts the object
-// before it applies the limits, so that skipRest can go on after a refusal.
+// before it applies the limits, so that Codec.SkipRest can go on after a refusal.
 func (s *scanner) object(c byte, length []byte) error {
 	if c == 0xc1 { // the only byte that msgpack does not use
-		return fmt.Errorf("%w: format byte 0xc1", errMalformed)
+		return fmt.Errorf("%w: format byte 0xc1", ErrMalformed)
 	}
 	payload, children := extent(c, length)
 	s.begun++
@@ -131,9 +131,9 @@ func (s *scanner) object(c byte, length []byte) error {
 	s.skip = payload
 	switch {
 	case s.used+s.pending > s.limit:
-		return errTooLarge
+		return ErrTooLarge
 	case s.begun+s.pending > s.elements:
-		return errTooMany
+		return ErrTooMany
 	case s.anyDepth:
 		return nil
 	}
@@ -149,8 +149,8 @@ func (s *scanner) nest(children uint64) error {
 		}
 		return nil
 	}
-	if s.depth == maxDepth {
-		return errTooDeep
+	if s.depth == MaxDepth {
+		return ErrTooDeep
 	}
 	s.depth++
 	s.left[s.depth] = children
@@ -261,14 +261,14 @@ func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), s
 		n, done, err := sc.feed(b)
 		if keeping && shouldKeep != nil && !shouldKeep() {
 			keeping = false
-			dst = shrinkBuffer(dst) // drops the part that was kept so far
+			dst = Shrink(dst) // drops the part that was kept so far
 		}
 		if keeping {
 			room := n
 			if len(dst) >= sc.expected/trustedPart {
 				room = max(n, sc.expected-len(dst))
 			}
-			dst = append(withCapacity(dst, room), b[:n]...)
+			dst = append(Grow(dst, room), b[:n]...)
 		}
 		br.Discard(n) // the bytes are buffered
 		if done || err != nil {
@@ -277,42 +277,9 @@ func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), s
 	}
 }
 
-// skipRest discards the rest of an object that sc has refused because of a limit, so that the next message can be read
-// from br. beforeBlock is as in readObject.
-func skipRest(br *bufio.Reader, sc *scanner, beforeBlock func()) error {
-	sc.limit, sc.elements, sc.anyDepth = maxSkipped, maxSkipped, true
-	switch {
-	case sc.length() > maxSkipped:
-		return errTooLarge
-	case sc.complete():
-		return nil
-	}
-	_, err := readObject(br, nil, sc, beforeBlock, func() bool { return false })
-	return err
-}
-
-// clip cuts a string that is longer than n bytes to that length, and appends "...".
-func clip(s string, n int) string {
-	if len(s) > n {
-		return s[:n] + "..."
-	}
-	return s
-}
-
-// ErrBadObject is wrapped by the error of ScanObject for bytes that it refuses.
-var ErrBadObject = errors.New("refused")
-
-// ScanObject is like ReadObject, but returns the bytes of the object, for a caller with a decoder of its own.
-// It returns io.EOF only if nothing was read.
-func ScanObject(r *bufio.Reader, limit int) ([]byte, error) {
+// Scan returns the bytes of the next object in r, which may have at most limit bytes. After an error, it returns those that have arrived.
+func Scan(r *bufio.Reader, limit int) ([]byte, error) {
 	var sc scanner
 	sc.reset(limit, limit)
-	b, err := readObject(r, nil, &sc, nil, nil)
-	switch {
-	case malformed(err):
-		err = fmt.Errorf("%w: %w", ErrBadObject, err)
-	case len(b) > 0:
-		err = unexpected(err)
-	}
-	return b, err
+	return readObject(r, nil, &sc, nil, nil)
 }

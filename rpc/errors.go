@@ -2,12 +2,10 @@ package rpc
 
 import (
 	"errors"
-	"io"
-	"net"
 	"regexp"
 	"strings"
-	"syscall"
 
+	"lictor/internal/text/clip"
 	"lictor/rpc/wire"
 )
 
@@ -50,7 +48,7 @@ var serverStateErrors = append([]wire.Error{wire.ErrNoMethod, wire.ErrNoService,
 // An error may echo part of the request without double quotes, as the error of a regular expression does. If the peer would
 // mistake the echo for one of serverStateErrors, errorText replaces the spaces in the echo with underscores.
 func ErrorText(err error) string {
-	text := clip(err.Error(), maxErrorText)
+	text := clip.To(err.Error(), maxErrorText)
 	for _, kind := range serverStateErrors {
 		if RemoteError(text).Is(kind) && !causedBy(err, kind) {
 			text = strings.ReplaceAll(text, string(kind), strings.ReplaceAll(string(kind), " ", "_"))
@@ -122,34 +120,3 @@ func MarkUnreached(err error) error { return unreached{err} }
 
 // Unreached reports whether err says that the server does not accept connections.
 func Unreached(err error) bool { return errors.As(err, &unreached{}) }
-
-// hungUp reports whether err means that the peer closed the connection.
-func hungUp(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) ||
-		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
-}
-
-// isAlert reports whether err is a TLS alert that the peer has sent.
-func isAlert(err error) bool {
-	op, ok := errors.AsType[*net.OpError](err)
-	return ok && op.Op == "remote error"
-}
-
-// unexpected turns io.EOF into io.ErrUnexpectedEOF.
-func unexpected(err error) error {
-	if err == io.EOF {
-		return io.ErrUnexpectedEOF
-	}
-	return err
-}
-
-// isDialError reports whether err says that no TCP connection could be opened.
-func isDialError(err error) bool {
-	op, ok := errors.AsType[*net.OpError](err)
-	return ok && op.Op == "dial"
-}
-
-func isTimeout(err error) bool {
-	e, ok := errors.AsType[net.Error](err)
-	return ok && e.Timeout()
-}

@@ -87,7 +87,7 @@ func openEveryProtocol(t *testing.T, server, caller *tlsEnd) (afterRecheck func(
 	works := map[string]func() bool{
 		"Raft": mirrors(dial(rpc.ByteRaft)), "snapshot": mirrors(dial(rpc.ByteSnapshot)), "gossip": mirrors(dial(rpc.ByteGossip)),
 		"gRPC":    func() bool { return grpc() && allow("Subscribe", wire.AllowServer) == nil },
-		"RPC":     func() bool { return rpc.CallOn(single, "For.Server", echo{}, nil) == nil },
+		"RPC":     func() bool { return rpc.CallOn(single, "For.Server") == nil },
 		"session": func() bool { return p.Call(t.Context(), target, "For.Server", echo{}, nil) == nil },
 	}
 	working := func() []string {

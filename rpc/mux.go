@@ -16,24 +16,23 @@ import (
 	"lictor/internal/sleep"
 )
 
-// mux is a yamux session, at either end of a connection.
+// Session is a yamux session, at either end of a connection.
 //
-// mux works around the order in which yamux closes a session: first its shutdown channel, then the connection, then the
+// It works around the order in which yamux closes a session: first its shutdown channel, then the connection, then the
 // streams. In between, every blocked Read and Write on a stream spins in a busy loop. With 1,000 streams, these loops keep the
-// session from closing, and use all processors for a minute. So mux unblocks all reads and writes, with a deadline in the
+// session from closing, and use all processors for a minute. So Session unblocks all reads and writes, with a deadline in the
 // past, before yamux begins to close.
-type mux struct {
+type Session struct {
 	*yamux.Session
-	conn  *batchConn
-	ended atomic.Bool // the connection has failed or is being closed
-	// connErr is the first error that a read or a write on the connection has returned, or that of a keep-alive ping.
-	connErr      atomic.Pointer[error]
+	conn         *batchConn
+	ended        atomic.Bool           // the connection has failed or is being closed
+	connErr      atomic.Pointer[error] // see ConnErr
 	started      time.Time
 	lastReceived atomic.Int64 // when the last bytes arrived, as the time since started
-	onSilence    func()       // see newMux
+	onSilence    func()       // see NewSession
 
 	mu      sync.Mutex // guards the field below
-	streams map[*muxStream]struct{}
+	streams map[*Stream]struct{}
 }
 
 const (
@@ -47,13 +46,13 @@ const (
 // maxSkippedPings limits how many keep-alive intervals may pass without a ping while bytes keep arriving.
 const maxSkippedPings = 4
 
-// startSession is yamux.Client or yamux.Server.
-type startSession func(io.ReadWriteCloser, *yamux.Config) (*yamux.Session, error)
+// StartFunc is yamux.Client or yamux.Server.
+type StartFunc func(io.ReadWriteCloser, *yamux.Config) (*yamux.Session, error)
 
-// newMux starts a session on conn. The session ends with ctx at the latest. It calls onSilence, which may be nil, for each keep-alive ping
+// NewSession starts a session on conn. The session ends with ctx at the latest. It calls onSilence, which may be nil, for each keep-alive ping
 // without an answer.
-func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startSession, onSilence func()) (*mux, error) {
-	m := &mux{started: time.Now(), onSilence: onSilence, streams: map[*muxStream]struct{}{}}
+func NewSession(ctx context.Context, conn net.Conn, conf *yamux.Config, start StartFunc, onSilence func()) (*Session, error) {
+	m := &Session{started: time.Now(), onSilence: onSilence, streams: map[*Stream]struct{}{}}
 	conf.EnableKeepAlive = false // yamux's keep-alive would close the session without unblocking the streams first
 	m.conn = &batchConn{Conn: &muxConn{conn, m}}
 	session, err := start(m.conn, conf)
@@ -67,7 +66,7 @@ func newMux(ctx context.Context, conn net.Conn, conf *yamux.Config, start startS
 
 // watch closes the session when ctx ends, or if the other end has stopped answering pings. It
 // returns when the session ends.
-func (m *mux) watch(ctx context.Context, interval time.Duration) {
+func (m *Session) watch(ctx context.Context, interval time.Duration) {
 	defer context.AfterFunc(ctx, func() { m.Close() })()
 	interval = sleep.Jitter(interval, 7.0/8, 1) // so that one end pings first, and the other need not
 	for lastPing := time.Now(); ; {
@@ -90,7 +89,7 @@ func (m *mux) watch(ctx context.Context, interval time.Duration) {
 }
 
 // pingUntilAnswered repeats a ping that times out, and gives up after limit.
-func (m *mux) pingUntilAnswered(limit time.Duration) error {
+func (m *Session) pingUntilAnswered(limit time.Duration) error {
 	for end := time.Now().Add(limit); ; {
 		if _, err := m.Ping(); !errors.Is(err, yamux.ErrTimeout) || !time.Now().Before(end) {
 			return err
@@ -102,59 +101,70 @@ func (m *mux) pingUntilAnswered(limit time.Duration) error {
 }
 
 // quietFor returns the time since the last bytes arrived.
-func (m *mux) quietFor() time.Duration {
+func (m *Session) quietFor() time.Duration {
 	return time.Since(m.started) - time.Duration(m.lastReceived.Load())
 }
 
 // IsClosed reports whether the session has ended.
-func (m *mux) IsClosed() bool { return m.ended.Load() || m.Session.IsClosed() }
+func (m *Session) IsClosed() bool { return m.ended.Load() || m.Session.IsClosed() }
+
+// ConnErr returns the first error that a read or a write on the connection has returned, or that of a keep-alive ping, or nil.
+func (m *Session) ConnErr() error {
+	if err := m.connErr.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// WhenWritten returns a channel that is closed when the queued frames have been written, or nil if there are none. Close does not wait for them.
+func (m *Session) WhenWritten() <-chan struct{} { return m.conn.whenWritten() }
 
 // Close closes the connection, and returns when the session has ended. That can take seconds
 // if the other end does not read.
-func (m *mux) Close() error {
-	m.end()
+func (m *Session) Close() error {
+	m.End()
 	return m.Session.Close()
 }
 
-// end makes all blocked reads and writes on streams return. Later ones do not block.
-func (m *mux) end() {
+// End makes all blocked reads and writes on streams return. Later ones do not block.
+func (m *Session) End() {
 	if m.ended.Swap(true) {
 		return
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for s := range m.streams {
-		s.Stream.SetDeadline(pastDeadline)
+		s.Stream.SetDeadline(PastDeadline)
 	}
 }
 
 // fail ends the session because the connection has returned err.
-func (m *mux) fail(err error) {
+func (m *Session) fail(err error) {
 	if !m.ended.Load() { // after Close, an error is only its consequence
 		m.connErr.CompareAndSwap(nil, &err)
 	}
-	m.end()
+	m.End()
 }
 
 // OpenStream opens a stream to the other end.
-func (m *mux) OpenStream() (*muxStream, error) { return m.register(m.Session.OpenStream()) }
+func (m *Session) OpenStream() (*Stream, error) { return m.register(m.Session.OpenStream()) }
 
 // AcceptStream waits for a stream that the other end opens. If the connection fails, AcceptStream returns the connection's error.
-func (m *mux) AcceptStream() (*muxStream, error) {
+func (m *Session) AcceptStream() (*Stream, error) {
 	stream, err := m.Session.AcceptStream()
 	// yamux hides that error if the connection fails while it acknowledges a stream.
-	if connErr := m.connErr.Load(); err != nil && connErr != nil {
-		err = *connErr
+	if connErr := m.ConnErr(); err != nil && connErr != nil {
+		err = connErr
 	}
 	return m.register(stream, err)
 }
 
-// register takes the results of opening or accepting a stream. It remembers the stream, so that end can unblock it.
-func (m *mux) register(st *yamux.Stream, err error) (*muxStream, error) {
+// register takes the results of opening or accepting a stream. It remembers the stream, so that End can unblock it.
+func (m *Session) register(st *yamux.Stream, err error) (*Stream, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &muxStream{st, m}
+	s := &Stream{st, m}
 	m.mu.Lock()
 	m.streams[s] = struct{}{}
 	m.mu.Unlock()
@@ -165,7 +175,7 @@ func (m *mux) register(st *yamux.Stream, err error) (*muxStream, error) {
 // muxConn is the connection under a session. When the connection ends, muxConn unblocks the streams before yamux sees the error.
 type muxConn struct {
 	net.Conn
-	m *mux
+	m *Session
 }
 
 func (c *muxConn) Read(p []byte) (int, error) {
@@ -190,18 +200,21 @@ func (c *muxConn) Write(p []byte) (int, error) {
 }
 
 func (c *muxConn) Close() error {
-	c.m.end()
+	c.m.End()
 	return c.Conn.Close()
 }
 
-// muxStream is a stream of a session. After the session has ended, the deadline of the stream stays in the past. Read still
+// Stream is a stream of a session. After the session has ended, the deadline of the stream stays in the past. Read still
 // returns the data that has arrived, and then io.EOF.
-type muxStream struct {
+type Stream struct {
 	*yamux.Stream
-	m *mux
+	m *Session
 }
 
-func (s *muxStream) Read(p []byte) (int, error) {
+// Session returns the session of the stream.
+func (s *Stream) Session() *Session { return s.m }
+
+func (s *Stream) Read(p []byte) (int, error) {
 	n, err := s.Stream.Read(p)
 	if errors.Is(err, yamux.ErrTimeout) && s.m.ended.Load() {
 		err = io.EOF
@@ -209,7 +222,7 @@ func (s *muxStream) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (s *muxStream) Write(p []byte) (int, error) {
+func (s *Stream) Write(p []byte) (int, error) {
 	n, err := s.Stream.Write(p)
 	if errors.Is(err, yamux.ErrTimeout) && s.m.ended.Load() {
 		err = yamux.ErrSessionShutdown
@@ -217,54 +230,51 @@ func (s *muxStream) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (s *muxStream) SetDeadline(t time.Time) error {
+func (s *Stream) SetDeadline(t time.Time) error {
 	return errors.Join(s.SetReadDeadline(t), s.SetWriteDeadline(t))
 }
 
-func (s *muxStream) SetReadDeadline(t time.Time) error {
+func (s *Stream) SetReadDeadline(t time.Time) error {
 	err := s.Stream.SetReadDeadline(t)
-	if s.m.ended.Load() { // checked last, because end may run at the same time
-		err = s.Stream.SetReadDeadline(pastDeadline)
+	if s.m.ended.Load() { // checked last, because End may run at the same time
+		err = s.Stream.SetReadDeadline(PastDeadline)
 	}
 	return err
 }
 
-func (s *muxStream) SetWriteDeadline(t time.Time) error {
+func (s *Stream) SetWriteDeadline(t time.Time) error {
 	err := s.Stream.SetWriteDeadline(t)
 	if s.m.ended.Load() {
-		err = s.Stream.SetWriteDeadline(pastDeadline)
+		err = s.Stream.SetWriteDeadline(PastDeadline)
 	}
 	return err
 }
 
-func (s *muxStream) Close() error {
+func (s *Stream) Close() error {
 	defer s.unregister()
 	return s.Stream.Close()
 }
 
-// closeAndDiscard closes the stream. It then discards incoming data until the other end closes the stream too, or limit has passed.
-func (s *muxStream) closeAndDiscard(limit time.Duration) {
-	defer s.unregister() // last, so that mux.end can still unblock the read
+// CloseAndDiscard closes the stream. It then discards incoming data until the other end closes the stream too, or limit has passed.
+func (s *Stream) CloseAndDiscard(limit time.Duration) {
+	defer s.unregister() // last, so that Session.End can still unblock the read
 	s.Stream.Close()
 	s.SetReadDeadline(time.Now().Add(limit))
 	io.Copy(io.Discard, s)
 }
 
-func (s *muxStream) unregister() {
+func (s *Stream) unregister() {
 	s.m.mu.Lock()
 	defer s.m.mu.Unlock()
 	delete(s.m.streams, s)
 }
 
-// muxConfig returns the yamux settings that Consul uses. yamux logs at debug level,
-// because this package logs what matters.
-func muxConfig(log hclog.Logger, writeTimeout time.Duration) *yamux.Config {
+// Config returns the yamux settings that Consul uses. yamux logs at debug level,
+// because the users of a session log what matters.
+func Config(log hclog.Logger, writeTimeout time.Duration) *yamux.Config {
 	c := yamux.DefaultConfig()
 	c.LogOutput = nil
 	c.Logger = log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Debug})
 	c.ConnectionWriteTimeout = writeTimeout
 	return c
 }
-
-// pastDeadline is a deadline in the past. A read with this deadline returns only data that has already arrived.
-var pastDeadline = time.Unix(1, 0)

@@ -77,7 +77,7 @@ func (c *batchConn) enqueue(header, rest []byte) (written <-chan struct{}, batch
 	if len(c.queued) == 0 {
 		c.written = make(chan struct{})
 	}
-	c.queued = withCapacity(c.queued, len(header)+len(rest))
+	c.queued = Grow(c.queued, len(header)+len(rest))
 	c.queued = append(append(c.queued, header...), rest...)
 	return c.written, len(c.queued), needsWriter
 }
@@ -93,7 +93,7 @@ func (c *batchConn) writeBatches() {
 			_, err = c.Conn.Write(batch)
 		}
 		c.mu.Lock()
-		c.spare, c.err = shrinkBuffer(batch), err
+		c.spare, c.err = Shrink(batch), err
 		close(written)
 	}
 	c.written = nil

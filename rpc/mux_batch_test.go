@@ -99,26 +99,8 @@ func TestFailedBatchClosesTheConnection(t *testing.T) {
 		if _, err := conn.Read(make([]byte, 1)); err != io.ErrClosedPipe {
 			t.Errorf("the read has ended with %v", err)
 		}
-		if err := writeFrame(conn, 2, []byte("the next call")); !isTimeout(err) {
+		if err := writeFrame(conn, 2, []byte("the next call")); !IsTimeout(err) {
 			t.Errorf("the next write has ended with %v", err)
-		}
-	})
-}
-
-// A server that stops must not close a slow connection while the answer to its last call is queued.
-func TestQueuedAnswerKeepsAConnectionBusy(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		near, far := net.Pipe()
-		sc := &serverConn{session: &mux{conn: &batchConn{Conn: near}}}
-		writeFrame(sc.session.conn, 1, []byte("an answer"))
-		idle := sc.whenIdle()
-		far.Read(make([]byte, fullBatch))
-		if idle == nil {
-			t.Fatal("the connection is idle before the answer is written")
-		}
-		<-idle
-		if sc.whenIdle() != nil {
-			t.Error("the connection is still busy")
 		}
 	})
 }

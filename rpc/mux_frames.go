@@ -13,18 +13,21 @@ const (
 	frameGoAway   = 3
 )
 
-// frameWatch parses the headers of the yamux frames that a connection receives. yamux
+// FrameWatch parses the headers of the yamux frames that a connection receives. yamux
 // itself does not report that the other end accepts no more streams.
-type frameWatch struct {
+type FrameWatch struct {
 	head    [frameHeader]byte
 	headLen int    // bytes of head that have arrived
 	body    uint32 // bytes of the current frame that have not arrived
-	data    int64  // bytes of stream data that have arrived; server_backpressure.go limits how many stay unread
+	data    int64  // bytes of stream data that have arrived
 }
 
-// feed parses the next received bytes. It returns true if they contain a GoAway frame, which says that the other end accepts
+// DataBytes returns how many bytes of stream data have arrived.
+func (f *FrameWatch) DataBytes() int64 { return f.data }
+
+// Feed parses the next received bytes. It returns true if they contain a GoAway frame, which says that the other end accepts
 // no more streams.
-func (f *frameWatch) feed(p []byte) (sawGoAway bool) {
+func (f *FrameWatch) Feed(p []byte) (sawGoAway bool) {
 	for len(p) > 0 {
 		if f.body > 0 {
 			n := min(int64(len(p)), int64(f.body)) // f.body may not fit into an int of 32 bits

@@ -46,7 +46,7 @@ func (c *tappedConn) take() (writes [][]byte) {
 func TestFramesOfYamux(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
 		near, far := net.Pipe()
-		tap, conf := &tappedConn{Conn: near}, muxConfig(hclog.NewNullLogger(), time.Minute)
+		tap, conf := &tappedConn{Conn: near}, Config(hclog.NewNullLogger(), time.Minute)
 		client, err := yamux.Client(&batchConn{Conn: tap}, conf)
 		if err != nil {
 			t.Fatal(err)
@@ -65,8 +65,8 @@ func TestFramesOfYamux(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var watch frameWatch
-		watch.feed(slices.Concat(tap.take()...))
+		var watch FrameWatch
+		watch.Feed(slices.Concat(tap.take()...))
 
 		sent := 0
 		for _, body := range [][]byte{
@@ -85,7 +85,7 @@ func TestFramesOfYamux(t *testing.T) {
 				t.Errorf("a frame with %d bytes did not arrive: %v", len(body), err)
 			}
 			sent += len(body)
-			if goAway := watch.feed(writes[0]); goAway || watch.data != int64(sent) {
+			if goAway := watch.Feed(writes[0]); goAway || watch.data != int64(sent) {
 				t.Errorf("frameWatch has counted %d of %d bytes; go away: %v", watch.data, sent, goAway)
 			}
 		}
@@ -98,7 +98,7 @@ func TestFramesOfYamux(t *testing.T) {
 		if err := client.GoAway(); err != nil {
 			t.Fatal(err)
 		}
-		if !watch.feed(slices.Concat(tap.take()...)) {
+		if !watch.Feed(slices.Concat(tap.take()...)) {
 			t.Error("frameWatch has missed that the session accepts no more streams")
 		}
 	})

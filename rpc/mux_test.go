@@ -31,17 +31,17 @@ func (c stuckConn) Close() error {
 // What we rely on in yamux: a deadline ends a read or write that waits while the session closes.
 // Why: without our code, each of them would run in a loop without a pause. See https://github.com/hashicorp/yamux/pull/176.
 func TestWaitsEndBeforeTheConnectionIsClosed(t *testing.T) {
-	for name, end := range map[string]func(m *mux, peer net.Conn){
-		"closed here":  func(m *mux, _ net.Conn) { go m.Close() },
-		"closed there": func(_ *mux, peer net.Conn) { peer.Close() },
-		"silent peer":  func(m *mux, _ net.Conn) { go m.watch(context.Background(), time.Millisecond) },
+	for name, end := range map[string]func(m *Session, peer net.Conn){
+		"closed here":  func(m *Session, _ net.Conn) { go m.Close() },
+		"closed there": func(_ *Session, peer net.Conn) { peer.Close() },
+		"silent peer":  func(m *Session, _ net.Conn) { go m.watch(context.Background(), time.Millisecond) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			us, peer := net.Pipe()
 			go io.Copy(io.Discard, peer)
 			conn := stuckConn{us, make(chan struct{})}
-			m, err := newMux(t.Context(), conn, muxConfig(hclog.NewNullLogger(), 2*time.Second), yamux.Client, nil)
+			m, err := NewSession(t.Context(), conn, Config(hclog.NewNullLogger(), 2*time.Second), yamux.Client, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -96,7 +96,7 @@ func (c *lastWords) Read(p []byte) (int, error) {
 
 // Streams must get the last bytes of a connection before they end.
 func TestDataBeforeTheEnd(t *testing.T) {
-	m := new(mux)
+	m := new(Session)
 	conn := &muxConn{&lastWords{text: "answer"}, m}
 	b := make([]byte, 100)
 	if n, err := conn.Read(b); string(b[:n]) != "answer" || err != nil || m.ended.Load() {
@@ -139,7 +139,7 @@ func TestAcceptStreamReturnsTheErrorOfTheConnection(t *testing.T) {
 	t.Parallel()
 	pipe, _ := net.Pipe()
 	conn := &failsDuringWrite{Conn: pipe, writing: make(chan struct{}), closed: make(chan struct{})}
-	m, err := newMux(t.Context(), conn, muxConfig(hclog.NewNullLogger(), time.Minute), yamux.Server, nil)
+	m, err := NewSession(t.Context(), conn, Config(hclog.NewNullLogger(), time.Minute), yamux.Server, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

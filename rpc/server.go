@@ -80,7 +80,7 @@ type Server struct {
 	log         hclog.Logger
 	lim         atomic.Pointer[Limits]
 	logLimit    loglimit.Limiter // limits log lines that peers can cause
-	counters    *trafficCounters
+	counters    *Counters
 	openStreams *connlimit.Calls  // the streams of all sessions, with the idle ones
 	refusals    chan struct{}     // a semaphore for the streams that wait for their refusal
 	streams     connlimit.Counter // the open streams, by address
@@ -115,7 +115,7 @@ func NewServer(cfg ServerConfig) (*Server, error) {
 		cfg.NameOf = func(netip.Addr) string { return "" }
 	}
 	s := &Server{
-		cfg: cfg, log: cfg.Log, counters: newTrafficCounters("in", cfg.NameOf),
+		cfg: cfg, log: cfg.Log, counters: NewCounters("in", cfg.NameOf),
 		listeners: map[net.Listener]struct{}{},
 	}
 	s.initCounts()
@@ -205,7 +205,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 		case err != nil:
 			return fmt.Errorf("rpc: listener %s was closed: %w", ln.Addr(), err)
 		default:
-			retransmitSteadily(raw)
+			RetransmitSteadily(raw)
 			if sc := s.admit(raw); sc != nil {
 				handlers.Go(func() { s.handle(ctx, sc) })
 			}
@@ -228,7 +228,7 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 	conn, protocol, err := s.negotiate(ctx, sc, deadline)
 	if err != nil {
 		s.logHandshakeFailure(sc, err)
-		linger(sc.raw)
+		Linger(sc.raw)
 		return
 	}
 	sc.establish(conn)
@@ -242,7 +242,7 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 	if stillAdmitted := s.regroup(sc); !stillAdmitted {
 		return
 	}
-	if kindOf(sc.identified.Load()) == kindVerified {
+	if kindOf(sc.identified.Load()) == Verified {
 		s.cfg.TLS.RecordPeer(sc.ip, sc.tlsState())
 	}
 	switch protocol {
@@ -250,9 +250,9 @@ func (s *Server) handle(ctx context.Context, sc *serverConn) {
 		c := newConversation(s, sc, conn)
 		c.dedicated = true
 		err = c.serve(ctx)
-		c.w.release()
+		c.w.Release()
 	case ByteMux:
-		sc.countAccepted(allButRoleFaults) // also marks the peer's last recorded failure as over, unless it was about the peer's role
+		sc.countAccepted(AllButRoleFaults) // also marks the peer's last recorded failure as over, unless it was about the peer's role
 		err = s.serveSession(ctx, sc, conn)
 	case ByteRaft, ByteSnapshot, ByteGossip:
 		s.handOver(sc, conn, protocol, cancelCloseOnStop)

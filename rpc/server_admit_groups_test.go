@@ -93,13 +93,13 @@ func (p port) secure(raw net.Conn, role tlsutil.Role) *tls.Conn {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	return tls.Client(&prefixConn{Conn: raw, prefix: []byte{ByteTLS}}, conf)
+	return tls.Client(WithPrefix(raw, ByteTLS), conf)
 }
 
 // ping makes the first call over a connection, and leaves it open.
 func (p port) ping(raw net.Conn, role tlsutil.Role) error {
-	conn := &prefixConn{Conn: p.secure(raw, role), prefix: []byte{ByteRPC}}
-	return getWire(conn).exchange(conn, wire.MethodStatusPing, 1, nil, struct{}{}, ShortBody, nil, nil)
+	conn := WithPrefix(p.secure(raw, role), ByteRPC)
+	return CallOn(conn, wire.MethodStatusPing)
 }
 
 // hold opens connections that count as having sent a request, one from each address.
@@ -201,7 +201,7 @@ func TestAHandshakeGivesUpItsWait(t *testing.T) {
 		p, begun := newPort(t, Limits{MaxConnsPerClient: 1}), time.Now()
 		p.takeSlots(groupMembers, time.Minute)
 		err := p.ping(p.dial(nth(clientNet, 1)), tlsutil.RoleClient)
-		if !hungUp(err) || time.Since(begun) != maxPermitWait {
+		if !HungUp(err) || time.Since(begun) != maxPermitWait {
 			t.Errorf("the call returned %v after %s", err, time.Since(begun))
 		}
 

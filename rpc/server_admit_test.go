@@ -167,8 +167,8 @@ func TestIPv6AddressesAreCounted(t *testing.T) {
 	}
 	// What is remembered of outsiders is bounded by network.
 	for i := range 100 {
-		d.counters.countOpened(nth("2001:db8:0:3::1", i), kindPlaintext)
-		d.counters.countOpened(nth("2001:db8:0:1::1", i), kindPlaintext)
+		d.counters.CountOpened(nth("2001:db8:0:3::1", i), Plaintext)
+		d.counters.CountOpened(nth("2001:db8:0:1::1", i), Plaintext)
 	}
 	got := d.Traffic().Peers
 	if last := nth("2001:db8:0:3::1", 99); len(got) != 101 || got[last].Plaintext != 100 {

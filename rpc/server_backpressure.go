@@ -30,7 +30,7 @@ type backpressureConn struct {
 	s          *Server
 	ctx        context.Context // ends when the connection is closed
 	end        context.CancelFunc
-	frames     frameWatch    // only the reading goroutine uses it
+	frames     FrameWatch    // only the reading goroutine uses it
 	memory     Reservation   // covers the unread bytes; only the reading goroutine uses it
 	unread     atomic.Int64  // bytes that have arrived for the streams, and that no conversation has read
 	catchingUp atomic.Bool   // the reading goroutine waits in catchUp
@@ -55,9 +55,9 @@ func (c *backpressureConn) Read(p []byte) (int, error) {
 		c.memory.Release()
 	}
 	n, err := c.Conn.Read(p)
-	dataBefore := c.frames.data
-	c.frames.feed(p[:n])
-	c.unread.Add(c.frames.data - dataBefore)
+	dataBefore := c.frames.DataBytes()
+	c.frames.Feed(p[:n])
+	c.unread.Add(c.frames.DataBytes() - dataBefore)
 	if err != nil {
 		c.memory.Release()
 	}
@@ -102,17 +102,17 @@ func (c *backpressureConn) catchUp() error {
 
 // countedStream is a stream that subtracts the bytes read from the unread count of its connection.
 type countedStream struct {
-	*muxStream
+	*Stream
 	sessionConn   *backpressureConn
 	readSinceIdle int // in bytes
 }
 
 func (s *countedStream) Read(p []byte) (int, error) {
-	n, err := s.muxStream.Read(p)
+	n, err := s.Stream.Read(p)
 	// yamux keeps the buffer of a stream when it is empty, and nothing counts that memory. A large request would hold it while it waits
 	// for its next frame. Shrink frees only an empty buffer.
 	s.readSinceIdle += n
-	if s.readSinceIdle > maxIdleBuffer {
+	if s.readSinceIdle > MaxIdle {
 		s.Shrink()
 	}
 	s.sessionConn.unread.Add(-int64(n))
@@ -124,14 +124,14 @@ func (s *countedStream) Read(p []byte) (int, error) {
 
 // end closes the stream. It first discards the buffered data, so that the count of unread bytes stays correct.
 func (s *countedStream) end() {
-	s.SetReadDeadline(pastDeadline)
-	rest := sharedBuffers.Get().(*[sharedBufferSize]byte)
-	const maxReads = 2 * unreservedUnread / sharedBufferSize // for 512 KiB, twice what yamux buffers for a stream
+	s.SetReadDeadline(PastDeadline)
+	rest := Grow(nil, SharedSize)[:SharedSize]
+	const maxReads = 2 * unreservedUnread / SharedSize // for 512 KiB, twice what yamux buffers for a stream
 	for range maxReads {
-		if n, err := s.Read(rest[:]); n == 0 || err != nil {
+		if n, err := s.Read(rest); n == 0 || err != nil {
 			break
 		}
 	}
-	sharedBuffers.Put(rest)
+	Shrink(rest)
 	s.Close()
 }

@@ -26,7 +26,7 @@ type Call struct {
 
 // Decode decodes the request body into v, a pointer to a wire type. It may be
 // called more than once.
-func (c *Call) Decode(v any) error { return c.conv.w.decode(c.conv.w.body, v) }
+func (c *Call) Decode(v any) error { return c.conv.w.DecodeBody(v) }
 
 // StillAccepted returns an error if the call would be refused on a new connection. A connection stays open while it drains after a change
 // of the TLS settings, and after its certificate has expired. Methods with wire.Facts.Guarded call StillAccepted before they
@@ -50,7 +50,7 @@ func (c *Call) recheckPeer() error {
 	if err := sc.recheck(time.Time{}); err != nil {
 		return s.cfg.TLS.Diagnose(err, tlsutil.Incoming).Err()
 	}
-	hasLostIdentity := kindOf(&c.Peer) == kindVerified && s.cfg.TLS.Identify(sc.tlsState()).Serial == ""
+	hasLostIdentity := kindOf(&c.Peer) == Verified && s.cfg.TLS.Identify(sc.tlsState()).Serial == ""
 	if !hasLostIdentity {
 		return nil
 	}
@@ -78,7 +78,7 @@ func (c *Call) Reply(v any) error {
 	if c.stream {
 		v = nil // the frames follow
 	}
-	head := &responseHeader{ServiceMethod: c.Method, Seq: c.seq, WriteStatus: c.id.Status()}
+	head := &ResponseHeader{ServiceMethod: c.Method, Seq: c.seq, WriteStatus: c.id.Status()}
 	composed, err := c.conv.encode(head, v)
 	if err != nil {
 		return err
@@ -102,8 +102,8 @@ func (c *Call) AdmitWait() (done func(), err error) {
 	c.conv.request.Release()
 	// A request beyond ShortBody consists of long names, and the state store keeps more copies of a name that a query waits for.
 	const copiesOfNames = 3
-	longNames := max(0, c.conv.w.scan.length()-ShortBody)
-	if err := reservation.Cover(c.conv.w.scan.memory() + copiesOfNames*int64(longNames)); err != nil {
+	longNames := max(0, c.conv.w.BodyLength()-ShortBody)
+	if err := reservation.Cover(c.conv.w.BodyMemory() + copiesOfNames*int64(longNames)); err != nil {
 		endWait()
 		return nil, err
 	}
@@ -116,20 +116,20 @@ func (c *Call) AdmitWait() (done func(), err error) {
 // or after stop.
 func (c *Call) UntilGone(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := c.conv.s.untilFinish(ctx)
-	br, conn := c.conv.w.br, c.conv.conn
-	if br.Buffered() > 0 {
+	w, conn := c.conv.w, c.conv.conn
+	if w.HasInput() {
 		return ctx, cancel // the caller has already sent its next request, so it is still there
 	}
 	conn.SetReadDeadline(time.Time{})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if _, err := br.Peek(1); err != nil {
+		if err := w.AwaitInput(); err != nil {
 			cancel()
 		}
 	}()
 	return ctx, func() {
-		conn.SetReadDeadline(pastDeadline) // ends the Peek
+		conn.SetReadDeadline(PastDeadline) // ends the Peek
 		<-done
 		conn.SetReadDeadline(time.Time{})
 		cancel()
@@ -143,7 +143,7 @@ func (c *Call) Send(v any) error {
 	if !c.stream || !c.replied {
 		return errReplied
 	}
-	if err := c.conv.w.compose(v); err != nil {
+	if err := c.conv.w.Compose(v); err != nil {
 		return err
 	}
 	return c.conv.flush()

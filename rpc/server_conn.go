@@ -50,9 +50,9 @@ type serverConn struct {
 
 	mu         sync.Mutex   // guards the fields below
 	onlyPinged bool         // the peer has called only Status.Ping so far
-	counted    connKind     // how the open connection is counted; kindNone if it is not
+	counted    Kind         // how the open connection is counted; kindNone if it is not
 	conn       net.Conn     // raw, or TLS over it; nil until the handshake has ended
-	session    *mux         // nil unless the connection carries a yamux session
+	session    *Session     // nil unless the connection carries a yamux session
 	sentGoAway bool         // see askToReconnect
 	active     int          // number of calls in progress
 	idle       sleep.Signal // raised when active becomes 0
@@ -117,34 +117,34 @@ func (sc *serverConn) identify() {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	// Under the new settings, an open connection may count as another kind.
-	if sc.counted != kindNone {
+	if sc.counted != None {
 		newKind := kindOf(p)
-		sc.s.counters.move(sc.counted, newKind)
+		sc.s.counters.Move(sc.counted, newKind)
 		sc.counted = newKind
 	}
 }
 
 // kindOf says how a connection of this peer is counted.
-func kindOf(p *Peer) connKind {
+func kindOf(p *Peer) Kind {
 	switch {
 	case !p.TLS:
-		return kindPlaintext
+		return Plaintext
 	case p.Identity.Serial == "":
-		return kindUnverified
+		return Unverified
 	}
-	return kindVerified
+	return Verified
 }
 
 // countAccepted counts the connection as accepted, and marks the peer's last recorded failure as over, if scope covers it (see
 // Trouble). It does neither if the connection is already counted.
-func (sc *serverConn) countAccepted(scope faultScope) {
+func (sc *serverConn) countAccepted(scope FaultScope) {
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
 	sc.onlyPinged = false
-	if sc.counted == kindNone {
+	if sc.counted == None {
 		sc.counted = kindOf(sc.identified.Load())
-		sc.s.counters.countOpened(sc.ip, sc.counted)
-		sc.s.counters.resolveFault(sc.ip, scope)
+		sc.s.counters.CountOpened(sc.ip, sc.counted)
+		sc.s.counters.ResolveFault(sc.ip, scope)
 	}
 }
 
@@ -153,11 +153,11 @@ func (sc *serverConn) countClosed() {
 	sc.mu.Lock()
 	onlyPinged := sc.onlyPinged
 	sc.onlyPinged = false
-	sc.s.counters.move(sc.counted, kindNone)
-	sc.counted = kindNone
+	sc.s.counters.Move(sc.counted, None)
+	sc.counted = None
 	sc.mu.Unlock()
 	if onlyPinged {
-		sc.s.countProbe(sc.raw.RemoteAddr(), kindOf(sc.identified.Load()) == kindVerified)
+		sc.s.countProbe(sc.raw.RemoteAddr(), kindOf(sc.identified.Load()) == Verified)
 	}
 }
 
@@ -168,14 +168,14 @@ func (sc *serverConn) noteMethod(method string) {
 		return
 	}
 	if method != wire.MethodStatusPing {
-		sc.countAccepted(allButRoleFaults)
+		sc.countAccepted(AllButRoleFaults)
 		return
 	}
 	sc.mu.Lock()
 	defer sc.mu.Unlock()
-	sc.onlyPinged = sc.counted == kindNone // any other method would have got the connection counted
+	sc.onlyPinged = sc.counted == None // any other method would have got the connection counted
 	if sc.onlyPinged {
-		sc.s.counters.notePing(sc.ip, kindOf(sc.identified.Load()))
+		sc.s.counters.NotePing(sc.ip, kindOf(sc.identified.Load()))
 	}
 }
 

@@ -1,5 +1,7 @@
 package rpc
 
+import "lictor/internal/text/clip"
+
 import (
 	"cmp"
 	"context"
@@ -22,7 +24,7 @@ type conversation struct {
 	s    *Server
 	sc   *serverConn // the accepted connection; conn is this connection or one of its streams
 	conn net.Conn
-	w    *wireState
+	w    *Codec
 	// dedicated is true if the conversation has a connection to itself. Limits.IdleTimeout then applies.
 	dedicated bool
 	isCounted bool // the current request is counted in ServerConfig.Calls
@@ -32,18 +34,18 @@ type conversation struct {
 }
 
 // newConversation returns the conversation on conn, which is the connection of sc or a
-// stream of its session. The caller must release its wireState.
+// stream of its session. The caller must release its Codec.
 func newConversation(s *Server, sc *serverConn, conn net.Conn) *conversation {
-	c := &conversation{s: s, sc: sc, conn: conn, w: getWire(conn)}
+	c := &conversation{s: s, sc: sc, conn: conn, w: Get(conn)}
 	c.request, c.answer = Reservation{Budget: s.cfg.Memory, Use: ForCall}, Reservation{Budget: s.cfg.Memory, Use: ForReply}
-	c.w.out.reserve = c.reserveBuffer
+	c.w.ReserveWith(c.reserveBuffer)
 	return c
 }
 
 // releaseBuffers gives back buffers that the conversation does not need while it waits
 // for a request.
 func (c *conversation) releaseBuffers() {
-	c.w.trim()
+	c.w.Trim()
 	if st, ok := c.conn.(*countedStream); ok {
 		st.readSinceIdle = 0
 	}
@@ -61,7 +63,7 @@ func (c *conversation) serve(ctx context.Context) error {
 	ctx = WithForwardedReply(ctx, &c.forwarded)
 	for {
 		if err := c.serveRequest(ctx); err != nil {
-			if hasStalled := isTimeout(err) && !errors.Is(err, errIdle) && !c.sc.pending(); hasStalled {
+			if hasStalled := IsTimeout(err) && !errors.Is(err, errIdle) && !c.sc.pending(); hasStalled {
 				c.s.report(limit.RPCStall, c.sc)
 			}
 			return err
@@ -88,7 +90,7 @@ func (c *conversation) serveRequest(ctx context.Context) error {
 	return c.answerTo(ctx, &r)
 }
 
-// request is one request. Its body is in wireState.body, unless the request is refused.
+// request is one request. Its body is in the Codec, unless the request is refused.
 type request struct {
 	name string
 	seq  uint64
@@ -110,9 +112,9 @@ func (c *conversation) read() (r request, err error) {
 	}
 	// Waiting for the first byte counts as idle time. The rest of the request must then arrive within Limits.RequestTimeout. A
 	// pending connection keeps its handshake deadline instead.
-	if c.w.br.Buffered() == 0 {
+	if !c.w.HasInput() {
 		c.releaseBuffers()
-		if _, err := c.w.br.Peek(1); isTimeout(err) {
+		if err := c.w.AwaitInput(); IsTimeout(err) {
 			return r, fmt.Errorf("%w: %w", errIdle, err)
 		} else if err != nil {
 			return r, err
@@ -126,29 +128,28 @@ func (c *conversation) read() (r request, err error) {
 			c.conn.SetReadDeadline(time.Now().Add(l.RequestTimeout))
 		}
 	}
-	var head requestHeader
-	if err := c.w.readHeader(l.HeaderBytes, startRequestTimeout, &head); err != nil {
-		return r, unexpected(err)
+	var head RequestHeader
+	if err := c.w.ReadHeader(l.HeaderBytes, startRequestTimeout, &head); err != nil {
+		return r, UnexpectedEOF(err)
 	}
 	c.sc.markRequested() // a complete header ends the handshake phase
 	r = c.authorize(head)
 	if r.refusal == nil {
 		r.refusal = c.beginCall(r.name)
 	}
-	c.w.scan.reset(l.BodyBytes, l.elements())
-	// readObject calls keepBody after each part of the body. Once the request is refused, the rest is read but not stored.
+	// The codec calls keepBody after each part of the body. Once the request is refused, the rest is read but not stored.
 	keepBody := func() bool {
 		if r.refusal == nil {
 			r.refusal = c.admitBody(&r)
 		}
 		return r.refusal == nil
 	}
-	c.w.body, err = readObject(c.w.br, c.w.body[:0], &c.w.scan, startRequestTimeout, keepBody)
-	if overLimit(err) {
+	err = c.w.ReadRequestBody(l.BodyBytes, startRequestTimeout, keepBody)
+	if OverLimit(err) {
 		err = c.refuseBody(&r, err, startRequestTimeout)
 	}
 	if err != nil {
-		return r, unexpected(err)
+		return r, UnexpectedEOF(err)
 	}
 	if hasRequestTimeout {
 		c.conn.SetReadDeadline(time.Time{})
@@ -160,17 +161,17 @@ func (c *conversation) read() (r request, err error) {
 // of the calling agent is at fault, but the session also carries the calls of all other users. So the rest of the body is
 // discarded, and the conversation goes on. Only a conversation on a dedicated connection ends.
 func (c *conversation) refuseBody(r *request, limitErr error, beforeBlock func()) error {
-	c.w.body = shrinkBuffer(c.w.body)
+	c.w.DropBody()
 	c.request.Release()
 	// An earlier refusal stays, except wire.ErrBusy: the caller would retry a request that can never succeed.
 	keepsEarlierRefusal := r.refusal != nil && !errors.Is(r.refusal, wire.ErrBusy)
 	switch {
 	case keepsEarlierRefusal:
-	case errors.Is(limitErr, errTooDeep):
-		r.refusal = limit.Nesting.Errorf("%w: a request for %s is nested more than %d levels deep", wire.ErrOverLimit, r.name, maxDepth)
-	case errors.Is(limitErr, errTooMany):
+	case errors.Is(limitErr, ErrTooDeep):
+		r.refusal = limit.Nesting.Errorf("%w: a request for %s is nested more than %d levels deep", wire.ErrOverLimit, r.name, MaxDepth)
+	case errors.Is(limitErr, ErrTooMany):
 		r.refusal = limit.CallSize.Errorf("%w: a request for %s may have at most %d names and values",
-			wire.ErrTooLarge, r.name, c.s.limits().elements())
+			wire.ErrTooLarge, r.name, RequestElements(c.s.limits().BodyBytes))
 	default:
 		r.refusal = c.tooLarge(r)
 	}
@@ -178,7 +179,7 @@ func (c *conversation) refuseBody(r *request, limitErr error, beforeBlock func()
 		r.endsConversation = true
 		return nil
 	}
-	return skipRest(c.w.br, &c.w.scan, beforeBlock)
+	return c.w.SkipRest(beforeBlock)
 }
 
 // bodyLimit returns how many bytes the body of a request may have.
@@ -189,12 +190,12 @@ func (c *conversation) bodyLimit(r *request) int {
 // tooLarge returns the error for a body that exceeds bodyLimit.
 func (c *conversation) tooLarge(r *request) error {
 	return limit.CallSize.Errorf("%w: a request for %s may have %d bytes, and this one has at least %d",
-		wire.ErrTooLarge, r.name, c.bodyLimit(r), c.w.scan.length())
+		wire.ErrTooLarge, r.name, c.bodyLimit(r), c.w.BodyLength())
 }
 
 // authorize looks up the method of a request and checks that the peer may call it. If the method is unknown or not
 // permitted, the result has a refusal.
-func (c *conversation) authorize(head requestHeader) request {
+func (c *conversation) authorize(head RequestHeader) request {
 	r := request{seq: head.Seq}
 	r.name, r.id = DecodeWriteID(head.ServiceMethod, head.WriteID)
 	row, ok := c.s.cfg.Table[r.name]
@@ -213,10 +214,10 @@ func (c *conversation) authorize(head requestHeader) request {
 // admitBody returns an error if the body of a request is too large for its method, or if the budget has no memory for it. It
 // runs while the body arrives, and uses the length that is known so far.
 func (c *conversation) admitBody(r *request) error {
-	if c.w.scan.length() > c.bodyLimit(r) {
+	if c.w.BodyLength() > c.bodyLimit(r) {
 		return c.tooLarge(r)
 	}
-	need, largest := c.w.scan.memory(), c.request.Largest()
+	need, largest := c.w.BodyMemory(), c.request.Largest()
 	// Small token lookups bypass the budget. Otherwise any caller could fill the budget, so that the lookups fail and agents
 	// apply acl.down_policy.
 	isSmallTokenLookup := need <= unreservedLookupBytes && IsTokenLookup(r.name)
@@ -290,8 +291,8 @@ func (c *conversation) run(ctx context.Context, row Row, call *Call) (err error)
 // fail sends err as the answer to r.
 func (c *conversation) fail(r *request, err error) error {
 	c.s.cfg.OnLimit.Failed(err)
-	head := &responseHeader{ServiceMethod: clip(r.name, maxMethodName), Seq: r.seq, Error: ErrorText(err), WriteStatus: r.id.Status()}
-	if err := c.w.compose(head, nil); err != nil {
+	head := &ResponseHeader{ServiceMethod: clip.To(r.name, maxMethodName), Seq: r.seq, Error: ErrorText(err), WriteStatus: r.id.Status()}
+	if err := c.w.Compose(head, nil); err != nil {
 		return err
 	}
 	return c.flush()

@@ -16,8 +16,10 @@ func TestALargeAnswerOnASlowConnection(t *testing.T) {
 			t.Fatal(err)
 		}
 		us, them := net.Pipe()
-		c := &conversation{s: s, conn: us, w: getWire(us)}
-		c.w.out.b = make([]byte, 10<<20+1)
+		c := &conversation{s: s, conn: us, w: Get(us)}
+		if err := c.w.Compose(make([]byte, 10<<20+1)); err != nil {
+			t.Fatal(err)
+		}
 		flushed := make(chan error, 1)
 		flush := func() {
 			err := c.flush()
@@ -26,7 +28,7 @@ func TestALargeAnswerOnASlowConnection(t *testing.T) {
 		}
 		go flush()
 		pause := s.limits().WriteTimeout / 20
-		for left := len(c.w.out.b); left > 0; { // takes the write timeout four times
+		for left := len(c.w.Message()); left > 0; { // takes the write timeout four times
 			n, err := io.ReadFull(them, make([]byte, min(left, 128<<10)))
 			if err != nil {
 				t.Fatalf("%d bytes are missing: %v, %v", left, err, <-flushed)

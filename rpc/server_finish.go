@@ -88,7 +88,7 @@ func (sc *serverConn) whenIdle() <-chan struct{} {
 	case sc.active > 0:
 		return sc.idle.Next()
 	case sc.session != nil:
-		return sc.session.conn.whenWritten()
+		return sc.session.WhenWritten()
 	}
 	return nil
 }

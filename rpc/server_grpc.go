@@ -33,7 +33,7 @@ func (s *Server) serveGRPC(sc *serverConn, conn net.Conn) error {
 		return errNoPreface
 	}
 	sc.markRequested()
-	sc.countAccepted(allFaults) // also marks the peer's last recorded failure (Trouble) as over, whatever its kind
+	sc.countAccepted(AllFaults) // also marks the peer's last recorded failure (Trouble) as over, whatever its kind
 
 	closed := make(chan struct{})
 	grpcConn := &prefacedConn{

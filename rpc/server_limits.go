@@ -51,10 +51,3 @@ func (l Limits) withDefaults() Limits {
 	l.TotalMemory = cmp.Or(l.TotalMemory, 512<<20)
 	return l
 }
-
-// elements returns how many elements a request may have. The number grows with BodyBytes, so that a higher limit for the size also
-// permits longer lists.
-func (l Limits) elements() int {
-	const bytesPerElement = 8 // as in the defaults
-	return max(maxElements, l.BodyBytes/bytesPerElement)
-}

@@ -140,7 +140,7 @@ func (s *Server) handOver(sc *serverConn, conn net.Conn, protocol byte, cancelCl
 		}
 		sc.handedOver.Store(true)
 		sc.markRequested()
-		sc.countAccepted(allFaults)
+		sc.countAccepted(AllFaults)
 		cancelCloseOnStop()
 		closed := make(chan struct{})
 		serve(&handedConn{Conn: conn, done: sync.OnceFunc(func() { close(closed) })}, peer)

@@ -1,5 +1,7 @@
 package rpc
 
+import "lictor/internal/text/clip"
+
 import (
 	"errors"
 	"fmt"
@@ -54,9 +56,9 @@ func countRefusal(reason string) {
 // Troubles. An expected refusal, such as one that a Probe provokes, is logged at the level Info instead of as a warning.
 func (s *Server) logTLSRefusal(reason string, peer net.Addr, msg string, d tlsutil.Diagnosis, args ...any) {
 	ip := addrIP(peer)
-	name := s.counters.name(ip)
+	name := s.cfg.NameOf(ip)
 	d = s.cfg.TLS.Advise(d, ip, tlsutil.Incoming)
-	isPartOfProbe := s.counters.countRefused(ip, name, d)
+	isPartOfProbe := s.counters.CountRefused(ip, name, d)
 	if isPartOfProbe || s.excuseEarlyTLS(ip, name, d) {
 		countRefusal(reason)
 		if s.mayLog("expected "+string(d.Kind), ip) {
@@ -99,7 +101,7 @@ func (s *Server) logDiagnosis(reason string, peer net.Addr, name, msg string, d 
 // certificate. Such a ping shows that recent refusals of the same address were part of a Probe, and countProbe then logs that.
 func (s *Server) countProbe(peer net.Addr, verified bool) {
 	ip := addrIP(peer)
-	if n := s.counters.countProbe(ip, verified); n > 0 && s.mayLog("probe", ip) {
+	if n := s.counters.CountProbe(ip, verified); n > 0 && s.mayLog("probe", ip) {
 		s.log.Info("connections refused, as expected", "from", peer, "count", n,
 			"reason", "lictor encryption verify or tls check tried them, and has shown a good certificate since")
 	}
@@ -108,7 +110,7 @@ func (s *Server) countProbe(peer net.Addr, verified bool) {
 // logHandshakeFailure logs why a connection ended before its first request.
 func (s *Server) logHandshakeFailure(sc *serverConn, err error) {
 	peer := sc.raw.RemoteAddr()
-	if isTimeout(err) {
+	if IsTimeout(err) {
 		s.report(limit.RPCHandshakeTimeout, sc)
 	}
 	switch {
@@ -119,14 +121,14 @@ func (s *Server) logHandshakeFailure(sc *serverConn, err error) {
 	case errors.Is(err, errNoFirstByte), errors.Is(err, errNoRequest) && errors.Is(err, io.EOF):
 		s.log.Trace("connection closed before its first byte", "from", peer)
 		return
-	case errors.Is(err, errNoRequest) && hungUp(err):
+	case errors.Is(err, errNoRequest) && HungUp(err):
 		s.logRefusal("handshake", peer, "connection closed", "reason", errNoRequest)
 		return
-	case isTimeout(err) && errors.Is(err, errHandshake):
+	case IsTimeout(err) && errors.Is(err, errHandshake):
 		s.logRefusal("timeout", peer, "connection closed", "reason", "no complete TLS handshake within limits.rpc_handshake_timeout",
 			"fix", s.cfg.TLS.Diagnose(err, tlsutil.Incoming).Fix)
 		return
-	case isTimeout(err):
+	case IsTimeout(err):
 		s.logRefusal("timeout", peer, "connection closed", "reason", "no complete request within limits.rpc_handshake_timeout")
 		return
 	}
@@ -150,12 +152,12 @@ func (s *Server) logConnEnd(sc *serverConn, err error) {
 	case errors.Is(err, errUnread), errors.Is(err, errManyStreams):
 		s.report(limit.RPCStall, sc)
 		fallthrough
-	case malformed(err):
+	case Malformed(err):
 		s.logRefusal("malformed", peer, "connection closed", "reason", err)
-	case isTimeout(err):
+	case IsTimeout(err):
 		s.log.Debug("idle connection closed", "from", peer)
 	default:
-		s.log.Debug("connection ended", "from", peer, "error", clip(err.Error(), 256))
+		s.log.Debug("connection ended", "from", peer, "error", clip.To(err.Error(), 256))
 	}
 }
 
@@ -184,10 +186,10 @@ func (s *Server) allow(peer Peer, method string, allowed wire.Access) error {
 	if peer.Classes()&allowed != 0 {
 		return nil
 	}
-	name := s.counters.name(peer.IP())
+	name := s.cfg.NameOf(peer.IP())
 	d := s.diagnoseRole(fmt.Sprintf("%s may be called by %s", method, allowed), peer)
 	d = s.cfg.TLS.Advise(d, peer.IP(), tlsutil.Incoming)
-	s.counters.recordFault(peer.IP(), name, d)
+	s.counters.RecordFault(peer.IP(), name, d)
 	s.logDiagnosis("access", peer.Addr, name, "call refused", d, "method", method, "peer", peer.String(), "allowed", allowed.String())
 	return fmt.Errorf("%w: %s may be called by %s, and this connection is %s", wire.ErrPermissionDenied, method, allowed, peer.Classes())
 }

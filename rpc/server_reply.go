@@ -9,20 +9,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/hashicorp/go-msgpack/v2/codec"
-
 	"lictor/rpc/wire"
 )
 
 // This file sends replies. A usual reply is composed in a buffer. A large one is counted first, and then encoded while it is sent.
 
-// maxComposed is the size of the largest buffer for a reply.
-const maxComposed = 16 << 20
-
 // reserveBuffer is called before the buffer of a reply grows to n bytes.
 func (c *conversation) reserveBuffer(n int) error {
-	if limit := c.s.limits().ReplyBytes; n > maxComposed || limit > 0 && n > limit {
-		return errTooLarge
+	if limit := c.s.limits().ReplyBytes; n > MaxComposed || limit > 0 && n > limit {
+		return ErrTooLarge
 	}
 	return c.answer.Cover(int64(n))
 }
@@ -47,18 +42,18 @@ const answerRounds = 3
 //
 // If the budget has no memory for the reply, encode waits until other replies have been sent. That is common: one change can wake
 // many blocking queries, which are all answered at the same time.
-func (c *conversation) encode(head *responseHeader, body any) (composed bool, err error) {
-	err = c.w.compose(head, body)
-	if err == nil && len(c.w.out.b) >= announcedReply {
-		err = c.w.announceSize(head)
+func (c *conversation) encode(head *ResponseHeader, body any) (composed bool, err error) {
+	err = c.w.Compose(head, body)
+	if err == nil && len(c.w.Message()) >= AnnouncedSize {
+		err = c.w.AnnounceSize(head)
 	}
-	if !errors.Is(err, wire.ErrBusy) && !errors.Is(err, errTooLarge) {
+	if !errors.Is(err, wire.ErrBusy) && !errors.Is(err, ErrTooLarge) {
 		return true, err
 	}
-	c.w.out.b = shrinkBuffer(c.w.out.b)
+	c.w.DropMessage()
 	c.answer.Release()
 	limit := c.replyLimit(head.ServiceMethod)
-	size, err := encodedSize(body, limit)
+	size, err := EncodedSize(body, limit)
 	switch {
 	case err != nil:
 		return false, err
@@ -76,29 +71,15 @@ func (c *conversation) encode(head *responseHeader, body any) (composed bool, er
 	return false, err
 }
 
-// announceSize replaces the header of the composed reply with one that has the size of its body.
-func (w *wireState) announceSize(head *responseHeader) error {
-	before, err := encodedSize(head, math.MaxInt)
-	if err != nil {
-		return err
-	}
-	head.Size = uint64(len(w.out.b) - before)
-	announcing, err := AppendObject(nil, head)
-	w.out.b = slices.Replace(w.out.b, 0, before, announcing...)
-	return err
-}
-
 // flush writes the composed message to the connection.
 func (c *conversation) flush() error {
-	_, err := timedWriter{c}.Write(c.w.out.b)
+	_, err := timedWriter{c}.Write(c.w.Message())
 	return err
 }
 
 // writeInParts encodes a reply into the connection.
-func (c *conversation) writeInParts(head *responseHeader, body any) error {
-	out := bufio.NewWriterSize(timedWriter{c}, int(min(head.Size, flushPart)))
-	enc := codec.NewEncoder(out, handle)
-	return cmp.Or(enc.Encode(head), enc.Encode(body), out.Flush())
+func (c *conversation) writeInParts(head *ResponseHeader, body any) error {
+	return EncodeTo(bufio.NewWriterSize(timedWriter{c}, int(min(head.Size, flushPart))), head, body)
 }
 
 // flushPart is how many bytes the peer must read within one write timeout. An answer can be many times as large.

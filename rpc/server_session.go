@@ -18,7 +18,7 @@ import (
 func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn) error {
 	l := s.limits()
 	sessionConn := newBackpressureConn(ctx, s, sc, conn)
-	session, err := newMux(ctx, sessionConn, muxConfig(s.log, l.WriteTimeout), yamux.Server, nil)
+	session, err := NewSession(ctx, sessionConn, Config(s.log, l.WriteTimeout), yamux.Server, nil)
 	if err != nil {
 		return err
 	}
@@ -44,7 +44,7 @@ func (s *Server) serveSession(ctx context.Context, sc *serverConn, conn net.Conn
 			}
 			return err
 		}
-		counted := &countedStream{muxStream: stream, sessionConn: sessionConn}
+		counted := &countedStream{Stream: stream, sessionConn: sessionConn}
 		if refusal := s.admitStream(sc, l); refusal != nil {
 			s.logRefusal("streams", sc.raw.RemoteAddr(), "stream refused", "reason", refusal)
 			// The refusal must not run in this loop. The streams behind it would stay unread, and their bytes could stop the session.
@@ -72,12 +72,12 @@ func (s *Server) converse(sc *serverConn, stream *countedStream, run func(*conve
 	defer stream.end()
 	c := newConversation(s, sc, stream)
 	err := run(c)
-	c.w.release()
-	switch session := stream.m; {
-	case malformed(err) && sc.pending():
+	c.w.Release()
+	switch session := stream.Session(); {
+	case Malformed(err) && sc.pending():
 		s.logConnEnd(sc, err)
 		session.Close() // the peer has sent no request yet, so it has not shown that it speaks this protocol
-	case malformed(err): // a malformed message does not affect the other streams
+	case Malformed(err): // a malformed message does not affect the other streams
 		s.logRefusal("malformed", sc.raw.RemoteAddr(), "stream closed", "reason", err)
 	case errors.Is(err, yamux.ErrConnectionWriteTimeout):
 		s.report(limit.RPCStall, sc)

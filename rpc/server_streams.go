@@ -82,13 +82,12 @@ func (s *Server) releaseStream(sc *serverConn) {
 func (c *conversation) refuseRequest(refusal error) error {
 	l := c.s.limits()
 	c.conn.SetReadDeadline(time.Now().Add(l.RequestTimeout))
-	var head requestHeader
-	if err := c.w.readHeader(l.HeaderBytes, nil, &head); err != nil {
+	var head RequestHeader
+	if err := c.w.ReadHeader(l.HeaderBytes, nil, &head); err != nil {
 		return err
 	}
 	c.sc.markRequested()
-	c.w.scan.reset(l.BodyBytes, l.elements())
-	if err := skipRest(c.w.br, &c.w.scan, nil); err != nil {
+	if err := c.w.SkipBody(); err != nil {
 		return err
 	}
 	r := request{seq: head.Seq}
@@ -104,7 +103,7 @@ var errManyStreams = errors.New("the peer does not close its streams")
 
 // awaitClosingStreams returns when the session has at most maxUncountedStreams. A peer that is merely busy is slowed down by that. After
 // Limits.RequestTimeout it returns errManyStreams.
-func (s *Server) awaitClosingStreams(ctx context.Context, sc *serverConn, session *mux) error {
+func (s *Server) awaitClosingStreams(ctx context.Context, sc *serverConn, session *Session) error {
 	const pause = 10 * time.Millisecond // yamux does not signal the end of a stream
 	for waited := time.Duration(0); session.NumStreams()-int(sc.streams.Load()) > maxUncountedStreams; waited += pause {
 		if waited >= s.limits().RequestTimeout {

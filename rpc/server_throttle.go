@@ -57,7 +57,7 @@ func (s *Server) acquirePermit(ctx context.Context, sc *serverConn) (handshakePe
 	defer timer.Stop()
 	select {
 	case handshakes <- struct{}{}:
-		if !peerHasClosed(sc.raw) {
+		if !PeerHasClosed(sc.raw) {
 			return handshakes, nil
 		}
 		<-handshakes

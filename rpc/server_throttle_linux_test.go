@@ -39,7 +39,7 @@ func TestNoHandshakeForAClientThatHasGone(t *testing.T) {
 		defer raw.Close()
 		if hasGone {
 			client.Close()
-			expect.Eventually(t, "the server's kernel knows that the client has gone", func() bool { return peerHasClosed(raw) })
+			expect.Eventually(t, "the server's kernel knows that the client has gone", func() bool { return PeerHasClosed(raw) })
 		}
 		errBegun := errors.New("the handshake has begun")
 		conf := &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, errBegun }}

@@ -12,8 +12,9 @@ import (
 func TestAStuckServerDelaysNoOther(t *testing.T) {
 	p := NewPool(PoolConfig{})
 	us, them := net.Pipe()
+	const frameHeader = 12
 	go io.CopyN(io.Discard, them, frameHeader) // the start of a stream, and nothing after it
-	conn := stuckConn{us, make(chan struct{})}
+	conn := unclosedConn{us, make(chan struct{})}
 	defer p.Close()
 	defer close(conn.permit)
 	s, _ := over(t, p, conn)
@@ -21,7 +22,7 @@ func TestAStuckServerDelaysNoOther(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.idle = append(s.idle, &callStream{muxStream: st, w: getWire(st)})
+	s.idle = append(s.idle, &callStream{Stream: st, w: Get(st)})
 
 	done := make(chan struct{})
 	go func() {
@@ -35,13 +36,24 @@ func TestAStuckServerDelaysNoOther(t *testing.T) {
 	}
 }
 
-// Whoever owns a connection may close it under a lock.
-func TestClosingAConnectionDoesNotWait(t *testing.T) {
+// unclosedConn is a connection whose Close waits for a permit, as that of TLS does if the peer does not read.
+type unclosedConn struct {
+	net.Conn
+	permit chan struct{}
+}
+
+func (c unclosedConn) Close() error {
+	<-c.permit
+	return c.Conn.Close()
+}
+
+// Whoever owns a dedicated connection may close it under a lock.
+func TestClosingADialledConnectionDoesNotWait(t *testing.T) {
 	us, _ := net.Pipe()
-	conn, done := stuckConn{us, make(chan struct{})}, make(chan struct{})
+	conn := unclosedConn{us, make(chan struct{})}
+	defer close(conn.permit)
 	returned := make(chan struct{})
 	go func() {
-		(&handedConn{Conn: conn, done: func() { close(done) }}).Close()
 		(&dialledConn{p: &Pool{}, watchedConn: watchedConn{Conn: conn}}).Close()
 		close(returned)
 	}()
@@ -50,11 +62,4 @@ func TestClosingAConnectionDoesNotWait(t *testing.T) {
 	case <-time.After(20 * time.Second):
 		t.Fatal("Close waits for a peer that does not read")
 	}
-	select {
-	case <-done:
-		t.Error("the server forgets the connection before it is closed")
-	default:
-	}
-	close(conn.permit)
-	<-done
 }

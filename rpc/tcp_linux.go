@@ -6,16 +6,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// retransmitSteadily turns on linear timeouts for thin TCP streams: while few packets are in flight, the kernel retransmits a
+// RetransmitSteadily turns on linear timeouts for thin TCP streams: while few packets are in flight, the kernel retransmits a
 // lost packet six times before it begins exponential backoff. Otherwise three losses in a row would stall a connection for
 // longer than an election timeout, and the peer would seem to be gone.
-func retransmitSteadily(conn net.Conn) {
+func RetransmitSteadily(conn net.Conn) {
 	// The error is ignored, because the connection also works without the option.
 	withSocket(conn, func(fd int) { _ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_THIN_LINEAR_TIMEOUTS, 1) })
 }
 
-// peerHasClosed reports whether the other end has closed a TCP connection, even if its last bytes have not been read yet.
-func peerHasClosed(conn net.Conn) (closed bool) {
+// PeerHasClosed reports whether the other end has closed a TCP connection, even if its last bytes have not been read yet.
+func PeerHasClosed(conn net.Conn) (closed bool) {
 	withSocket(conn, func(fd int) {
 		events := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}
 		n, _ := unix.Poll(events, 0)

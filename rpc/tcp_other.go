@@ -4,8 +4,8 @@ package rpc
 
 import "net"
 
-// retransmitSteadily does nothing: only Linux has an option for that.
-func retransmitSteadily(net.Conn) {}
+// RetransmitSteadily does nothing: only Linux has an option for that.
+func RetransmitSteadily(net.Conn) {}
 
-// peerHasClosed cannot tell on this system.
-func peerHasClosed(net.Conn) bool { return false }
+// PeerHasClosed cannot tell on this system.
+func PeerHasClosed(net.Conn) bool { return false }

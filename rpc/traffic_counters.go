@@ -1,5 +1,7 @@
 package rpc
 
+import "lictor/internal/text/clip"
+
 import (
 	"net/netip"
 	"slices"
@@ -21,14 +23,15 @@ import (
 // calls Status.Ping over verified TLS before and after them. The counters recognize this pattern, and count those refusals as
 // probes.
 
-// connKind says how a connection is counted.
-type connKind uint8
+// Kind says how a connection is counted.
+type Kind uint8
 
+// The kinds.
 const (
-	kindNone connKind = iota // not counted
-	kindPlaintext
-	kindUnverified
-	kindVerified
+	None Kind = iota // not counted
+	Plaintext
+	Unverified
+	Verified
 	numConnKinds
 )
 
@@ -54,11 +57,11 @@ const (
 	weightKnown // verified, or a member
 )
 
-// trafficCounters counts connections and remembers failures, for each peer. It is safe for concurrent use. It is updated for
+// Counters counts connections and remembers failures, for each peer. It is safe for concurrent use. It is updated for
 // each connection, not for each call.
-type trafficCounters struct {
-	direction string                  // "in" or "out", a label of the metrics
-	nameOf    func(netip.Addr) string // returns the name of the member at an address, or ""; if nil, every peer counts as a member
+type Counters struct {
+	direction string                  // a label of the metrics
+	nameOf    func(netip.Addr) string // may be nil
 	since     time.Time
 	faults    peerfault.Table[tlsutil.Diagnosis]
 
@@ -97,7 +100,7 @@ type peerCounts struct {
 	Counts
 	lastAddr netip.Addr // the peer's latest address
 	// refusedAt says when the peer was last refused for plaintext, and for a missing certificate. These refusals may turn out
-	// to be part of a Probe; see countProbe.
+	// to be part of a Probe; see CountProbe.
 	refusedAt map[tlsutil.Kind]time.Time
 	// plaintextPingAt says when the peer last began a plaintext connection with Status.Ping, as a Probe does.
 	plaintextPingAt time.Time
@@ -110,26 +113,20 @@ type peerCounts struct {
 // probeSpan is the longest time from the first refusal of a Probe to its end.
 const probeSpan = 10 * time.Second
 
-func newTrafficCounters(direction string, nameOf func(netip.Addr) string) *trafficCounters {
-	return &trafficCounters{
+// NewCounters returns counters for the connections of one direction, "in" or "out". nameOf returns the name of the member at an address,
+// or "". If it is nil, every peer counts as a member.
+func NewCounters(direction string, nameOf func(netip.Addr) string) *Counters {
+	return &Counters{
 		direction: direction, nameOf: nameOf, since: time.Now(),
 		peers: map[netip.Addr]*peerCounts{},
 	}
 }
 
-// name returns the name of the member at an address, or "" if there is none.
-func (tc *trafficCounters) name(ip netip.Addr) string {
-	if tc.nameOf == nil {
-		return ""
-	}
-	return tc.nameOf(ip)
-}
-
 // known reports whether ip belongs to a member. For a Pool, which dials only servers, that is always so.
-func (tc *trafficCounters) known(ip netip.Addr) bool { return tc.nameOf == nil || tc.nameOf(ip) != "" }
+func (tc *Counters) known(ip netip.Addr) bool { return tc.nameOf == nil || tc.nameOf(ip) != "" }
 
 // key returns the address under which a peer is counted. Non-members in one IPv6 network count as one peer.
-func (tc *trafficCounters) key(ip netip.Addr) netip.Addr {
+func (tc *Counters) key(ip netip.Addr) netip.Addr {
 	if tc.known(ip) {
 		return ip
 	}
@@ -164,7 +161,7 @@ func makeRoom(m map[netip.Addr]*peerCounts, limit, weight int, now time.Time) bo
 
 // peerLocked returns the counts of one peer, and adds the peer if necessary. It raises the peer's weight to at least the given
 // one, so weightRefused leaves the weight as it is. If the table has no room, the returned counts are not stored.
-func (tc *trafficCounters) peerLocked(ip netip.Addr, weight int, now time.Time) *peerCounts {
+func (tc *Counters) peerLocked(ip netip.Addr, weight int, now time.Time) *peerCounts {
 	if !ip.IsValid() {
 		return &peerCounts{}
 	}
@@ -188,75 +185,75 @@ func (tc *trafficCounters) peerLocked(ip netip.Addr, weight int, now time.Time) 
 	return e
 }
 
-// countOpened counts a new connection, in total and as open. move(k, kindNone) later counts it as closed.
-func (tc *trafficCounters) countOpened(ip netip.Addr, k connKind) {
+// CountOpened counts a new connection, in total and as open. Move(k, None) later counts it as closed.
+func (tc *Counters) CountOpened(ip netip.Addr, k Kind) {
 	now := time.Now()
 	weight := weightAccepted
-	if k == kindVerified {
+	if k == Verified {
 		weight = weightKnown
 	}
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
 	tc.total.add(k, now)
 	tc.peerLocked(ip, weight, now).add(k, now)
-	tc.moveLocked(kindNone, k)
+	tc.moveLocked(None, k)
 	metrics.IncrCounterWithLabels([]string{"rpc", "connections"}, 1, tc.labels(k))
 }
 
-func (c *Counts) add(k connKind, now time.Time) {
+func (c *Counts) add(k Kind, now time.Time) {
 	switch k {
-	case kindPlaintext:
+	case Plaintext:
 		c.Plaintext++
 		c.LastPlaintext = now
-	case kindUnverified:
+	case Unverified:
 		c.Unverified++
-	case kindVerified:
+	case Verified:
 		c.Verified++
 	}
 }
 
-// move changes the kind of an open connection. kindNone stands for a connection that is
+// Move changes the kind of an open connection. None stands for a connection that is
 // not open.
-func (tc *trafficCounters) move(oldKind, newKind connKind) {
+func (tc *Counters) Move(oldKind, newKind Kind) {
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
 	tc.moveLocked(oldKind, newKind)
 }
 
-func (tc *trafficCounters) moveLocked(oldKind, newKind connKind) {
+func (tc *Counters) moveLocked(oldKind, newKind Kind) {
 	if oldKind == newKind {
 		return
 	}
 	tc.open[oldKind]--
 	tc.open[newKind]++
-	for _, k := range []connKind{oldKind, newKind} {
-		if k != kindNone {
+	for _, k := range []Kind{oldKind, newKind} {
+		if k != None {
 			tc.measureLocked(k)
 		}
 	}
 }
 
-// measure sets the gauges of the open connections of all kinds.
-func (tc *trafficCounters) measure() {
+// Measure sets the gauges of the open connections of all kinds.
+func (tc *Counters) Measure() {
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
-	for k := kindPlaintext; k < numConnKinds; k++ {
+	for k := Plaintext; k < numConnKinds; k++ {
 		tc.measureLocked(k)
 	}
 }
 
-func (tc *trafficCounters) measureLocked(k connKind) {
+func (tc *Counters) measureLocked(k Kind) {
 	metrics.SetGaugeWithLabels([]string{"rpc", "open"}, float32(tc.open[k]), tc.labels(k))
 }
 
-func (tc *trafficCounters) labels(k connKind) []metrics.Label {
+func (tc *Counters) labels(k Kind) []metrics.Label {
 	return []metrics.Label{{Name: "kind", Value: kindNames[k]}, {Name: "direction", Value: tc.direction}}
 }
 
-// countProbe counts a connection that called only Status.Ping. If the peer is verified, this may be the last connection of a
+// CountProbe counts a connection that called only Status.Ping. If the peer is verified, this may be the last connection of a
 // Probe. The recent refusals of the same address, one for plaintext and one for a missing certificate, were then part of that
-// Probe. countProbe counts them as probes instead of refusals, and returns their number.
-func (tc *trafficCounters) countProbe(ip netip.Addr, verified bool) (reclassified int) {
+// Probe. CountProbe counts them as probes instead of refusals, and returns their number.
+func (tc *Counters) CountProbe(ip netip.Addr, verified bool) (reclassified int) {
 	now := time.Now()
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
@@ -268,7 +265,7 @@ func (tc *trafficCounters) countProbe(ip netip.Addr, verified bool) (reclassifie
 			}
 			delete(e.refusedAt, kind)
 		}
-		tc.resolveFault(ip, allButRoleFaults)
+		tc.ResolveFault(ip, AllButRoleFaults)
 	}
 	for _, c := range []*Counts{&tc.total, &e.Counts} {
 		c.Refused -= uint64(reclassified)
@@ -277,9 +274,9 @@ func (tc *trafficCounters) countProbe(ip netip.Addr, verified bool) (reclassifie
 	return reclassified
 }
 
-// countRefused counts a connection that was refused because of encryption or identity, and remembers the reason. It ignores
+// CountRefused counts a connection that was refused because of encryption or identity, and remembers the reason. It ignores
 // other reasons. It reports whether the refusal is an expected part of a Probe.
-func (tc *trafficCounters) countRefused(ip netip.Addr, name string, d tlsutil.Diagnosis) (expected bool) {
+func (tc *Counters) CountRefused(ip netip.Addr, name string, d tlsutil.Diagnosis) (expected bool) {
 	if !d.Kind.Encryption() {
 		return false
 	}
@@ -304,35 +301,35 @@ func (tc *trafficCounters) countRefused(ip netip.Addr, name string, d tlsutil.Di
 	tc.mu.Unlock()
 	switch {
 	case testsTLS: // so the refusal of the Probe's first connection was no fault either
-		tc.resolveFault(ip, allButRoleFaults)
+		tc.ResolveFault(ip, AllButRoleFaults)
 	case !expected:
-		tc.recordFault(ip, name, d)
+		tc.RecordFault(ip, name, d)
 	}
 	return expected || testsTLS
 }
 
-// notePing records that a peer has begun a connection with Status.Ping. A Probe with a certificate does that before its
+// NotePing records that a peer has begun a connection with Status.Ping. A Probe with a certificate does that before its
 // tests, and again after them.
-func (tc *trafficCounters) notePing(ip netip.Addr, k connKind) {
+func (tc *Counters) NotePing(ip netip.Addr, k Kind) {
 	now := time.Now()
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
 	e := tc.peerLocked(ip, weightRefused, now)
 	endsProbe := len(e.probeRefusals) > 0 && now.Sub(e.probeBegunAt) < probeSpan
 	switch {
-	case k == kindPlaintext:
+	case k == Plaintext:
 		e.plaintextPingAt = now
-	case k == kindVerified && endsProbe:
+	case k == Verified && endsProbe:
 		e.probeBegunAt, e.probeRefusals = time.Time{}, nil
-	case k == kindVerified:
+	case k == Verified:
 		e.probeBegunAt, e.probeRefusals = now, nil
 	}
 }
 
-// recordFault remembers why a connection failed. name may be "".
-func (tc *trafficCounters) recordFault(ip netip.Addr, name string, d tlsutil.Diagnosis) {
+// RecordFault remembers why a connection failed. name may be "".
+func (tc *Counters) RecordFault(ip netip.Addr, name string, d tlsutil.Diagnosis) {
 	if d.Kind.Encryption() {
-		d.Reason = clip(d.Reason, maxFaultText)
+		d.Reason = clip.To(d.Reason, maxFaultText)
 		tc.faults.Record(peerfault.Failure[tlsutil.Diagnosis]{Peer: ip, Name: name, Kind: string(d.Kind), Detail: d})
 	}
 }
@@ -340,28 +337,30 @@ func (tc *trafficCounters) recordFault(ip netip.Addr, name string, d tlsutil.Dia
 // maxFaultText limits how much of a reason is kept. Part of it may come from the peer.
 const maxFaultText = 1 << 10
 
-// faultScope says which faults of a peer are over after a connection has worked.
-type faultScope bool
+// FaultScope says which faults of a peer are over after a connection has worked.
+type FaultScope bool
 
 const (
-	// allButRoleFaults is for a connection that carries ordinary calls. A peer whose certificate has a role that does not permit
+	// AllButRoleFaults is for a connection that carries ordinary calls. A peer whose certificate has a role that does not permit
 	// Raft can still make such calls, so they do not prove that a fault with its role is over.
-	allButRoleFaults faultScope = false
-	// allFaults is for a connection of another protocol, such as Raft, and for a server that accepts no TCP connection any more.
-	allFaults faultScope = true
+	AllButRoleFaults FaultScope = false
+	// AllFaults is for a connection of another protocol, such as Raft, and for a server that accepts no TCP connection any more.
+	AllFaults FaultScope = true
 )
 
-// resolveFault marks the last fault of a peer as over, if scope covers its kind.
-func (tc *trafficCounters) resolveFault(ip netip.Addr, scope faultScope) {
+// ResolveFault marks the last fault of a peer as over, if scope covers its kind.
+func (tc *Counters) ResolveFault(ip netip.Addr, scope FaultScope) {
 	tc.faults.EndIf(ip, func(e *peerfault.Entry[tlsutil.Diagnosis]) bool {
-		return scope == allFaults || e.Detail.Kind != tlsutil.KindRole
+		return scope == AllFaults || e.Detail.Kind != tlsutil.KindRole
 	})
 }
 
-func (tc *trafficCounters) traffic() Traffic {
+// Traffic returns a copy of the counts.
+func (tc *Counters) Traffic() Traffic {
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
 	t := Traffic{Since: tc.since, Total: tc.total, Peers: make(map[netip.Addr]Counts, len(tc.peers))}
+	t.Open = Open{tc.open[Plaintext], tc.open[Unverified], tc.open[Verified]}
 	for key, e := range tc.peers {
 		// Show an IPv6 network under the address that was seen last, unless that address has an entry of its own.
 		if e.lastAddr != key && tc.peers[e.lastAddr] == nil {
@@ -372,7 +371,8 @@ func (tc *trafficCounters) traffic() Traffic {
 	return t
 }
 
-func (tc *trafficCounters) listFaults() (list []Trouble) {
+// Troubles returns the last fault of each peer, the latest first.
+func (tc *Counters) Troubles() (list []Trouble) {
 	for _, e := range tc.faults.List() {
 		list = append(list, Trouble{
 			Peer: e.Peer, Name: e.Name, Reason: e.Detail.Reason, Fix: e.Detail.Fix, Time: e.Last, Count: e.Count,

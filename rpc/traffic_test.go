@@ -51,11 +51,11 @@ func TestConnectionsAreCounted(t *testing.T) {
 	if got.Since.After(begin) || got.Total.LastPlaintext.Before(begin) {
 		t.Errorf("since %s, last plaintext %s, and it is %s", got.Since, got.Total.LastPlaintext, begin)
 	}
-	if open := s.Open(); open != (rpc.Open{Plaintext: 1, Unverified: 1, Verified: 1}) {
+	if open := s.Traffic().Open; open != (rpc.Open{Plaintext: 1, Unverified: 1, Verified: 1}) {
 		t.Errorf("open: %+v", open)
 	}
 	for p, want := range map[*rpc.Pool]rpc.Open{plain: {Plaintext: 1}, unverified: {Verified: 1}, verified: {Verified: 1}} {
-		if got := p.Open(); got != want {
+		if got := p.Traffic().Open; got != want {
 			t.Errorf("a pool has open %+v, want %+v", got, want)
 		}
 		tr := p.Traffic()
@@ -70,7 +70,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Recheck()
-	if open := s.Open(); open != (rpc.Open{Plaintext: 1, Unverified: 2}) {
+	if open := s.Traffic().Open; open != (rpc.Open{Plaintext: 1, Unverified: 2}) {
 		t.Errorf("open without a CA: %+v", open)
 	}
 	// Now plaintext and the one without a certificate go.
@@ -79,13 +79,13 @@ func TestConnectionsAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Recheck()
-	expect.Eventually(t, "the others to close", func() bool { return s.Open() == rpc.Open{Verified: 1} })
+	expect.Eventually(t, "the others to close", func() bool { return s.Traffic().Open == rpc.Open{Verified: 1} })
 	if after := s.Traffic().Total; after != want {
 		t.Errorf("after two changes of the settings the counts are %+v, want %+v", after, want)
 	}
 	verified.Close()
-	expect.Eventually(t, "all to close", func() bool { return s.Open() == rpc.Open{} })
-	if open := verified.Open(); open != (rpc.Open{}) {
+	expect.Eventually(t, "all to close", func() bool { return s.Traffic().Open == rpc.Open{} })
+	if open := verified.Traffic().Open; open != (rpc.Open{}) {
 		t.Errorf("a closed pool has open %+v", open)
 	}
 }
@@ -124,7 +124,7 @@ func TestFallbackIsCountedAsTLS(t *testing.T) {
 	if got := p.Traffic().Total; got != want {
 		t.Errorf("the pool counts %+v, want %+v", got, want)
 	}
-	if open := p.Open(); open != (rpc.Open{Verified: 1}) {
+	if open := p.Traffic().Open; open != (rpc.Open{Verified: 1}) {
 		t.Errorf("open: %+v", open)
 	}
 	if tr := p.Troubles(); len(tr) != 1 || !tr[0].Over || !strings.Contains(tr[0].Reason, "this connection is plaintext") {
@@ -149,12 +149,12 @@ func TestHandedConnectionsAreCounted(t *testing.T) {
 	}
 	c.Write([]byte("x"))
 	theirs := <-taken
-	if a, b := s.Open(), p.Open(); a.Plaintext != 1 || b.Plaintext != 1 {
+	if a, b := s.Traffic().Open, p.Traffic().Open; a.Plaintext != 1 || b.Plaintext != 1 {
 		t.Errorf("open: %+v and %+v, want one in plaintext", a, b)
 	}
 	c.Close()
 	theirs.Close()
-	expect.Eventually(t, "it to close", func() bool { return s.Open() == rpc.Open{} && p.Open() == rpc.Open{} })
+	expect.Eventually(t, "it to close", func() bool { return s.Traffic().Open == rpc.Open{} && p.Traffic().Open == rpc.Open{} })
 	if a := s.Traffic().Total; a.Plaintext != 1 {
 		t.Errorf("counts: %+v", a)
 	}

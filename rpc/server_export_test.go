@@ -1,0 +1,23 @@
+package rpc
+
+import "net"
+
+// CallOn makes one call on a connection whose first byte is sent, and leaves it open.
+func CallOn(conn net.Conn, method string) error {
+	w := Get(conn)
+	defer w.Release()
+	if err := w.Compose(&RequestHeader{ServiceMethod: method, Seq: 1}, nil); err != nil {
+		return err
+	}
+	if _, err := conn.Write(w.Message()); err != nil {
+		return err
+	}
+	var response ResponseHeader
+	if err := w.ReadHeader(MaxResponseHeader, nil, &response); err != nil {
+		return err
+	}
+	if err := w.SkipBody(); err != nil || response.Error == "" {
+		return err
+	}
+	return RemoteError(response.Error)
+}
