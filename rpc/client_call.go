@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/yamux"
 
+	"lictor/rpc/internal/codec"
 	"lictor/rpc/wire"
 )
 
@@ -193,9 +194,9 @@ func (e *poolEntry) confirmAlive(ctx context.Context, deadline time.Time, always
 // limit bytes. It is decoded into reply, unless reply is nil. id may be nil. Before it receives a large reply to a read,
 // exchange calls awaitTurn, unless that is nil.
 func exchange(
-	w *Codec, conn io.Writer, method string, seq uint64, id *WriteID, args any, limit int, reply any, awaitTurn func(size int64) error,
+	w *codec.Codec, conn io.Writer, method string, seq uint64, id *WriteID, args any, limit int, reply any, awaitTurn func(size int64) error,
 ) error {
-	request := RequestHeader{Seq: seq}
+	request := codec.RequestHeader{Seq: seq}
 	request.ServiceMethod, request.WriteID = EncodeWriteID(method, id)
 	if err := w.Compose(&request, args); err != nil {
 		return MarkNotSent(MarkUnfit(err))
@@ -203,27 +204,27 @@ func exchange(
 	if _, err := conn.Write(w.Message()); err != nil {
 		return err
 	}
-	var response ResponseHeader
-	switch err := w.ReadHeader(MaxResponseHeader, nil, &response); {
-	case OverLimit(err): // the error text in a header can quote a large request
+	var response codec.ResponseHeader
+	switch err := w.ReadHeader(codec.MaxResponseHeader, nil, &response); {
+	case codec.OverLimit(err): // the error text in a header can quote a large request
 		return MarkUnfit(err)
 	case err != nil:
 		return err
 	}
 	if response.Seq != request.Seq {
-		return fmt.Errorf("%w: an answer to request %d came for request %d", ErrMalformed, response.Seq, request.Seq)
+		return fmt.Errorf("%w: an answer to request %d came for request %d", codec.ErrMalformed, response.Seq, request.Seq)
 	}
 	id.NoteStatus(response.WriteStatus)
 	if response.Size > uint64(limit) {
 		return replyTooLarge(request.ServiceMethod, limit)
 	}
-	if awaitTurn != nil && response.Size >= AnnouncedSize && wire.Methods[method].Repeatable {
+	if awaitTurn != nil && response.Size >= codec.AnnouncedSize && wire.Methods[method].Repeatable {
 		if err := awaitTurn(int64(response.Size)); err != nil {
 			return err
 		}
 	}
 	switch err := w.ReadReplyBody(limit, int(response.Size)); {
-	case OverLimit(err):
+	case codec.OverLimit(err):
 		return replyTooLarge(request.ServiceMethod, limit)
 	case err != nil:
 		return err
@@ -251,7 +252,7 @@ func replyTooLarge(method string, limit int) error {
 func callOnce(ctx context.Context, conn net.Conn, method string, args, reply any) error {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	w := Get(conn)
+	w := codec.Get(conn)
 	defer w.Release()
 	id := WriteIDOf(ctx, method)
 	err := exchange(w, conn, method, 1, id, args, maxSingleReply, reply, nil)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/yamux"
 
+	"lictor/rpc/internal/codec"
 	"lictor/rpc/internal/codec/codectest"
 	"lictor/rpc/wire"
 )
@@ -19,10 +20,10 @@ import (
 // answers are what a server could send to one request: whole answers of each
 // kind, and the hostile ones.
 func answers() [][]byte {
-	w := Get(nil)
+	w := codec.Get(nil)
 	defer w.Release()
 	encode := func(seq uint64, errText string, v any) []byte {
-		if err := w.Compose(ResponseHeader{ServiceMethod: "Status.Ping", Seq: seq, Error: errText}, v); err != nil {
+		if err := w.Compose(codec.ResponseHeader{ServiceMethod: "Status.Ping", Seq: seq, Error: errText}, v); err != nil {
 			panic(err) // a wire type that does not encode
 		}
 		return bytes.Clone(w.Message())
@@ -86,7 +87,7 @@ func callEvery(t *testing.T, p *Pool, target Target, kind byte) {
 	if ctx.Err() != nil {
 		t.Fatalf("the call did not end by itself: %v", err)
 	}
-	if err != nil && len(err.Error()) > MaxResponseHeader+1024 {
+	if err != nil && len(err.Error()) > codec.MaxResponseHeader+1024 {
 		t.Fatalf("an error of %d bytes", len(err.Error()))
 	}
 }

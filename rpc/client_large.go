@@ -6,6 +6,7 @@ import (
 
 	"lictor/internal/limit"
 	"lictor/internal/sleep"
+	"lictor/rpc/internal/codec"
 	"lictor/rpc/wire"
 )
 
@@ -16,7 +17,7 @@ import (
 
 const (
 	// largeReply is the size from which a reply takes turns.
-	largeReply = MaxComposed / 2
+	largeReply = codec.MaxComposed / 2
 	// turnTimeout is how long a reply waits for its turn. It is shorter than the server's Limits.WriteTimeout.
 	turnTimeout = 8 * time.Second
 )

@@ -11,6 +11,7 @@ import (
 	"net"
 	"time"
 
+	"lictor/rpc/internal/codec"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -131,21 +132,21 @@ func (c *firstBytes) Read(b []byte) (int, error) {
 // askPing calls Status.Ping over c.
 func askPing(c net.Conn) outcome {
 	recorder := &firstBytes{Conn: c}
-	w := Get(recorder)
+	w := codec.Get(recorder)
 	defer w.Release()
-	err := w.Compose(&RequestHeader{ServiceMethod: wire.MethodStatusPing, Seq: 1}, nil)
+	err := w.Compose(&codec.RequestHeader{ServiceMethod: wire.MethodStatusPing, Seq: 1}, nil)
 	if err == nil {
 		err = sendRequest(c, append([]byte{ByteRPC}, w.Message()...))
 	}
 	if err != nil {
 		return outcome{err: err}
 	}
-	var response ResponseHeader
-	err = w.ReadHeader(MaxResponseHeader, nil, &response)
+	var response codec.ResponseHeader
+	err = w.ReadHeader(codec.MaxResponseHeader, nil, &response)
 	switch {
 	case err == nil && response.Seq == 1:
 		return outcome{answered: true}
-	case err == nil || errors.Is(err, ErrMalformed):
+	case err == nil || errors.Is(err, codec.ErrMalformed):
 		err = errors.New("the answer does not belong to the request")
 	}
 	return outcome{first: recorder.first, err: err}

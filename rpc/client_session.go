@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/yamux"
 
+	"lictor/rpc/internal/codec"
 	"lictor/tlsutil"
 )
 
@@ -57,7 +58,7 @@ func (s *session) unused(d time.Duration) bool {
 // callStream is a stream of a session, with its buffers.
 type callStream struct {
 	*Stream
-	w   *Codec
+	w   *codec.Codec
 	seq uint64
 
 	idleSince time.Time // guarded by session.mu
@@ -92,7 +93,7 @@ func (s *session) stream(ctx context.Context, limit time.Duration) (*callStream,
 				s.endCall()
 				return nil, err
 			}
-			return &callStream{Stream: st, w: Get(st)}, nil
+			return &callStream{Stream: st, w: codec.Get(st)}, nil
 		}
 		if cs.usable() {
 			return cs, nil

@@ -5,6 +5,8 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+
+	"lictor/rpc/internal/buffer"
 )
 
 // batchConn is the connection under a yamux session. It sends the frames of concurrent calls in one write. yamux makes two writes for
@@ -77,7 +79,7 @@ func (c *batchConn) enqueue(header, rest []byte) (written <-chan struct{}, batch
 	if len(c.queued) == 0 {
 		c.written = make(chan struct{})
 	}
-	c.queued = Grow(c.queued, len(header)+len(rest))
+	c.queued = buffer.Grow(c.queued, len(header)+len(rest))
 	c.queued = append(append(c.queued, header...), rest...)
 	return c.written, len(c.queued), needsWriter
 }
@@ -93,7 +95,7 @@ func (c *batchConn) writeBatches() {
 			_, err = c.Conn.Write(batch)
 		}
 		c.mu.Lock()
-		c.spare, c.err = Shrink(batch), err
+		c.spare, c.err = buffer.Shrink(batch), err
 		close(written)
 	}
 	c.written = nil

@@ -4,13 +4,15 @@ import (
 	"bufio"
 	"errors"
 	"fmt"
+
+	"lictor/rpc/internal/codec"
 )
 
 // This file is for the protocols of the port that are not conversations, and send single msgpack objects.
 
 // AppendObject appends v to b as one msgpack object.
 func AppendObject(b []byte, v any) ([]byte, error) {
-	w := Get(nil)
+	w := codec.Get(nil)
 	defer w.Release()
 	if err := w.Compose(v); err != nil {
 		return b, err
@@ -21,7 +23,7 @@ func AppendObject(b []byte, v any) ([]byte, error) {
 // ReadObject reads one msgpack object of at most limit bytes and decodes it into v. It
 // leaves the bytes after it in r. It allocates memory only for bytes that have arrived.
 func ReadObject(r *bufio.Reader, limit int, v any) error {
-	w := Get(nil)
+	w := codec.Get(nil)
 	defer w.Release()
 	if err := w.ReadBodyFrom(r, limit); err != nil {
 		return err
@@ -35,12 +37,12 @@ var ErrBadObject = errors.New("refused")
 // ScanObject is like ReadObject, but returns the bytes of the object, for a caller with a decoder of its own.
 // It returns io.EOF only if nothing was read.
 func ScanObject(r *bufio.Reader, limit int) ([]byte, error) {
-	b, err := Scan(r, limit)
+	b, err := codec.Scan(r, limit)
 	switch {
-	case Malformed(err):
+	case codec.Malformed(err):
 		err = fmt.Errorf("%w: %w", ErrBadObject, err)
 	case len(b) > 0:
-		err = UnexpectedEOF(err)
+		err = codec.UnexpectedEOF(err)
 	}
 	return b, err
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/internal/sleep"
+	"lictor/rpc/internal/buffer"
 )
 
 // This file applies backpressure to a session. yamux buffers up to 256 KiB for each stream until the stream is read, and a
@@ -112,7 +113,7 @@ func (s *countedStream) Read(p []byte) (int, error) {
 	// yamux keeps the buffer of a stream when it is empty, and nothing counts that memory. A large request would hold it while it waits
 	// for its next frame. Shrink frees only an empty buffer.
 	s.readSinceIdle += n
-	if s.readSinceIdle > MaxIdle {
+	if s.readSinceIdle > buffer.MaxIdle {
 		s.Shrink()
 	}
 	s.sessionConn.unread.Add(-int64(n))
@@ -125,13 +126,13 @@ func (s *countedStream) Read(p []byte) (int, error) {
 // end closes the stream. It first discards the buffered data, so that the count of unread bytes stays correct.
 func (s *countedStream) end() {
 	s.SetReadDeadline(PastDeadline)
-	rest := Grow(nil, SharedSize)[:SharedSize]
-	const maxReads = 2 * unreservedUnread / SharedSize // for 512 KiB, twice what yamux buffers for a stream
+	rest := buffer.Grow(nil, buffer.SharedSize)[:buffer.SharedSize]
+	const maxReads = 2 * unreservedUnread / buffer.SharedSize // for 512 KiB, twice what yamux buffers for a stream
 	for range maxReads {
 		if n, err := s.Read(rest); n == 0 || err != nil {
 			break
 		}
 	}
-	Shrink(rest)
+	buffer.Shrink(rest)
 	s.Close()
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"lictor/rpc/internal/codec"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -78,7 +79,7 @@ func (c *Call) Reply(v any) error {
 	if c.stream {
 		v = nil // the frames follow
 	}
-	head := &ResponseHeader{ServiceMethod: c.Method, Seq: c.seq, WriteStatus: c.id.Status()}
+	head := &codec.ResponseHeader{ServiceMethod: c.Method, Seq: c.seq, WriteStatus: c.id.Status()}
 	composed, err := c.conv.encode(head, v)
 	if err != nil {
 		return err

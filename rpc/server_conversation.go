@@ -1,7 +1,5 @@
 package rpc
 
-import "lictor/internal/text/clip"
-
 import (
 	"cmp"
 	"context"
@@ -15,6 +13,8 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/internal/limit"
+	"lictor/internal/text/clip"
+	"lictor/rpc/internal/codec"
 	"lictor/rpc/wire"
 )
 
@@ -24,7 +24,7 @@ type conversation struct {
 	s    *Server
 	sc   *serverConn // the accepted connection; conn is this connection or one of its streams
 	conn net.Conn
-	w    *Codec
+	w    *codec.Codec
 	// dedicated is true if the conversation has a connection to itself. Limits.IdleTimeout then applies.
 	dedicated bool
 	isCounted bool // the current request is counted in ServerConfig.Calls
@@ -36,7 +36,7 @@ type conversation struct {
 // newConversation returns the conversation on conn, which is the connection of sc or a
 // stream of its session. The caller must release its Codec.
 func newConversation(s *Server, sc *serverConn, conn net.Conn) *conversation {
-	c := &conversation{s: s, sc: sc, conn: conn, w: Get(conn)}
+	c := &conversation{s: s, sc: sc, conn: conn, w: codec.Get(conn)}
 	c.request, c.answer = Reservation{Budget: s.cfg.Memory, Use: ForCall}, Reservation{Budget: s.cfg.Memory, Use: ForReply}
 	c.w.ReserveWith(c.reserveBuffer)
 	return c
@@ -128,9 +128,9 @@ func (c *conversation) read() (r request, err error) {
 			c.conn.SetReadDeadline(time.Now().Add(l.RequestTimeout))
 		}
 	}
-	var head RequestHeader
+	var head codec.RequestHeader
 	if err := c.w.ReadHeader(l.HeaderBytes, startRequestTimeout, &head); err != nil {
-		return r, UnexpectedEOF(err)
+		return r, codec.UnexpectedEOF(err)
 	}
 	c.sc.markRequested() // a complete header ends the handshake phase
 	r = c.authorize(head)
@@ -145,11 +145,11 @@ func (c *conversation) read() (r request, err error) {
 		return r.refusal == nil
 	}
 	err = c.w.ReadRequestBody(l.BodyBytes, startRequestTimeout, keepBody)
-	if OverLimit(err) {
+	if codec.OverLimit(err) {
 		err = c.refuseBody(&r, err, startRequestTimeout)
 	}
 	if err != nil {
-		return r, UnexpectedEOF(err)
+		return r, codec.UnexpectedEOF(err)
 	}
 	if hasRequestTimeout {
 		c.conn.SetReadDeadline(time.Time{})
@@ -167,11 +167,11 @@ func (c *conversation) refuseBody(r *request, limitErr error, beforeBlock func()
 	keepsEarlierRefusal := r.refusal != nil && !errors.Is(r.refusal, wire.ErrBusy)
 	switch {
 	case keepsEarlierRefusal:
-	case errors.Is(limitErr, ErrTooDeep):
-		r.refusal = limit.Nesting.Errorf("%w: a request for %s is nested more than %d levels deep", wire.ErrOverLimit, r.name, MaxDepth)
-	case errors.Is(limitErr, ErrTooMany):
+	case errors.Is(limitErr, codec.ErrTooDeep):
+		r.refusal = limit.Nesting.Errorf("%w: a request for %s is nested more than %d levels deep", wire.ErrOverLimit, r.name, codec.MaxDepth)
+	case errors.Is(limitErr, codec.ErrTooMany):
 		r.refusal = limit.CallSize.Errorf("%w: a request for %s may have at most %d names and values",
-			wire.ErrTooLarge, r.name, RequestElements(c.s.limits().BodyBytes))
+			wire.ErrTooLarge, r.name, codec.RequestElements(c.s.limits().BodyBytes))
 	default:
 		r.refusal = c.tooLarge(r)
 	}
@@ -195,7 +195,7 @@ func (c *conversation) tooLarge(r *request) error {
 
 // authorize looks up the method of a request and checks that the peer may call it. If the method is unknown or not
 // permitted, the result has a refusal.
-func (c *conversation) authorize(head RequestHeader) request {
+func (c *conversation) authorize(head codec.RequestHeader) request {
 	r := request{seq: head.Seq}
 	r.name, r.id = DecodeWriteID(head.ServiceMethod, head.WriteID)
 	row, ok := c.s.cfg.Table[r.name]
@@ -291,7 +291,7 @@ func (c *conversation) run(ctx context.Context, row Row, call *Call) (err error)
 // fail sends err as the answer to r.
 func (c *conversation) fail(r *request, err error) error {
 	c.s.cfg.OnLimit.Failed(err)
-	head := &ResponseHeader{ServiceMethod: clip.To(r.name, maxMethodName), Seq: r.seq, Error: ErrorText(err), WriteStatus: r.id.Status()}
+	head := &codec.ResponseHeader{ServiceMethod: clip.To(r.name, maxMethodName), Seq: r.seq, Error: ErrorText(err), WriteStatus: r.id.Status()}
 	if err := c.w.Compose(head, nil); err != nil {
 		return err
 	}

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"lictor/rpc/internal/codec"
 )
 
 // A large answer on a slow connection may take longer than the write timeout, as long as the peer goes on reading.
@@ -16,7 +18,7 @@ func TestALargeAnswerOnASlowConnection(t *testing.T) {
 			t.Fatal(err)
 		}
 		us, them := net.Pipe()
-		c := &conversation{s: s, conn: us, w: Get(us)}
+		c := &conversation{s: s, conn: us, w: codec.Get(us)}
 		if err := c.w.Compose(make([]byte, 10<<20+1)); err != nil {
 			t.Fatal(err)
 		}

@@ -1,19 +1,23 @@
 package rpc
 
-import "net"
+import (
+	"net"
+
+	"lictor/rpc/internal/codec"
+)
 
 // CallOn makes one call on a connection whose first byte is sent, and leaves it open.
 func CallOn(conn net.Conn, method string) error {
-	w := Get(conn)
+	w := codec.Get(conn)
 	defer w.Release()
-	if err := w.Compose(&RequestHeader{ServiceMethod: method, Seq: 1}, nil); err != nil {
+	if err := w.Compose(&codec.RequestHeader{ServiceMethod: method, Seq: 1}, nil); err != nil {
 		return err
 	}
 	if _, err := conn.Write(w.Message()); err != nil {
 		return err
 	}
-	var response ResponseHeader
-	if err := w.ReadHeader(MaxResponseHeader, nil, &response); err != nil {
+	var response codec.ResponseHeader
+	if err := w.ReadHeader(codec.MaxResponseHeader, nil, &response); err != nil {
 		return err
 	}
 	if err := w.SkipBody(); err != nil || response.Error == "" {

@@ -1,7 +1,5 @@
 package rpc
 
-import "lictor/internal/text/clip"
-
 import (
 	"errors"
 	"fmt"
@@ -13,6 +11,8 @@ import (
 
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
+	"lictor/internal/text/clip"
+	"lictor/rpc/internal/codec"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -152,7 +152,7 @@ func (s *Server) logConnEnd(sc *serverConn, err error) {
 	case errors.Is(err, errUnread), errors.Is(err, errManyStreams):
 		s.report(limit.RPCStall, sc)
 		fallthrough
-	case Malformed(err):
+	case codec.Malformed(err):
 		s.logRefusal("malformed", peer, "connection closed", "reason", err)
 	case IsTimeout(err):
 		s.log.Debug("idle connection closed", "from", peer)

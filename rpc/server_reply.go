@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"lictor/rpc/internal/codec"
 	"lictor/rpc/wire"
 )
 
@@ -16,8 +17,8 @@ import (
 
 // reserveBuffer is called before the buffer of a reply grows to n bytes.
 func (c *conversation) reserveBuffer(n int) error {
-	if limit := c.s.limits().ReplyBytes; n > MaxComposed || limit > 0 && n > limit {
-		return ErrTooLarge
+	if limit := c.s.limits().ReplyBytes; n > codec.MaxComposed || limit > 0 && n > limit {
+		return codec.ErrTooLarge
 	}
 	return c.answer.Cover(int64(n))
 }
@@ -42,18 +43,18 @@ const answerRounds = 3
 //
 // If the budget has no memory for the reply, encode waits until other replies have been sent. That is common: one change can wake
 // many blocking queries, which are all answered at the same time.
-func (c *conversation) encode(head *ResponseHeader, body any) (composed bool, err error) {
+func (c *conversation) encode(head *codec.ResponseHeader, body any) (composed bool, err error) {
 	err = c.w.Compose(head, body)
-	if err == nil && len(c.w.Message()) >= AnnouncedSize {
+	if err == nil && len(c.w.Message()) >= codec.AnnouncedSize {
 		err = c.w.AnnounceSize(head)
 	}
-	if !errors.Is(err, wire.ErrBusy) && !errors.Is(err, ErrTooLarge) {
+	if !errors.Is(err, wire.ErrBusy) && !errors.Is(err, codec.ErrTooLarge) {
 		return true, err
 	}
 	c.w.DropMessage()
 	c.answer.Release()
 	limit := c.replyLimit(head.ServiceMethod)
-	size, err := EncodedSize(body, limit)
+	size, err := codec.EncodedSize(body, limit)
 	switch {
 	case err != nil:
 		return false, err
@@ -78,8 +79,8 @@ func (c *conversation) flush() error {
 }
 
 // writeInParts encodes a reply into the connection.
-func (c *conversation) writeInParts(head *ResponseHeader, body any) error {
-	return EncodeTo(bufio.NewWriterSize(timedWriter{c}, int(min(head.Size, flushPart))), head, body)
+func (c *conversation) writeInParts(head *codec.ResponseHeader, body any) error {
+	return codec.EncodeTo(bufio.NewWriterSize(timedWriter{c}, int(min(head.Size, flushPart))), head, body)
 }
 
 // flushPart is how many bytes the peer must read within one write timeout. An answer can be many times as large.

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/internal/limit"
+	"lictor/rpc/internal/codec"
 )
 
 // This file serves yamux sessions. server_streams.go limits their streams.
@@ -74,10 +75,10 @@ func (s *Server) converse(sc *serverConn, stream *countedStream, run func(*conve
 	err := run(c)
 	c.w.Release()
 	switch session := stream.Session(); {
-	case Malformed(err) && sc.pending():
+	case codec.Malformed(err) && sc.pending():
 		s.logConnEnd(sc, err)
 		session.Close() // the peer has sent no request yet, so it has not shown that it speaks this protocol
-	case Malformed(err): // a malformed message does not affect the other streams
+	case codec.Malformed(err): // a malformed message does not affect the other streams
 		s.logRefusal("malformed", sc.raw.RemoteAddr(), "stream closed", "reason", err)
 	case errors.Is(err, yamux.ErrConnectionWriteTimeout):
 		s.report(limit.RPCStall, sc)

@@ -11,6 +11,7 @@ import (
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/sleep"
+	"lictor/rpc/internal/codec"
 	"lictor/rpc/wire"
 )
 
@@ -82,7 +83,7 @@ func (s *Server) releaseStream(sc *serverConn) {
 func (c *conversation) refuseRequest(refusal error) error {
 	l := c.s.limits()
 	c.conn.SetReadDeadline(time.Now().Add(l.RequestTimeout))
-	var head RequestHeader
+	var head codec.RequestHeader
 	if err := c.w.ReadHeader(l.HeaderBytes, nil, &head); err != nil {
 		return err
 	}

@@ -5,6 +5,8 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"lictor/rpc/internal/codec"
 )
 
 // A server that does not read delays nobody when its session is closed. The pool holds its lock
@@ -22,7 +24,7 @@ func TestAStuckServerDelaysNoOther(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.idle = append(s.idle, &callStream{Stream: st, w: Get(st)})
+	s.idle = append(s.idle, &callStream{Stream: st, w: codec.Get(st)})
 
 	done := make(chan struct{})
 	go func() {

@@ -1,4 +1,4 @@
-package rpc
+package buffer
 
 import (
 	"slices"

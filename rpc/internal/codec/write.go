@@ -1,4 +1,4 @@
-package rpc
+package codec
 
 import (
 	"bufio"
@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
+
+	"lictor/rpc/internal/buffer"
 )
 
 // This file composes the messages that a Codec sends.
@@ -16,7 +18,7 @@ const (
 	// MaxComposed is the size of the largest buffer for a reply. A larger reply is encoded while it is sent: see EncodeTo.
 	MaxComposed = 16 << 20
 	// AnnouncedSize is the size from which a server announces the size of a reply.
-	AnnouncedSize = SharedSize
+	AnnouncedSize = buffer.SharedSize
 )
 
 // Compose begins a new message, with these objects.
@@ -34,7 +36,7 @@ func (w *Codec) Compose(objects ...any) error {
 func (w *Codec) Message() []byte { return w.out.b }
 
 // DropMessage forgets the composed message, and gives back its buffer if that is large.
-func (w *Codec) DropMessage() { w.out.b = Shrink(w.out.b) }
+func (w *Codec) DropMessage() { w.out.b = buffer.Shrink(w.out.b) }
 
 // ReserveWith makes Compose call reserve before the buffer of a message grows to n bytes, if n is large. Compose returns the error of reserve.
 func (w *Codec) ReserveWith(reserve func(n int) error) { w.out.reserve = reserve }
@@ -129,7 +131,7 @@ func (o *outBuf) grow(n int) error {
 // enlarge replaces the buffer with one that has room for n more bytes. It returns an error if reserve refuses the memory.
 func (o *outBuf) enlarge(n int) error {
 	size := max(len(o.b)+n, cap(o.b)+cap(o.b)/2, 512)
-	if size > SharedSize && o.reserve != nil {
+	if size > buffer.SharedSize && o.reserve != nil {
 		if o.err == nil { // the encoder may go on after an error
 			o.err = o.reserve(size)
 		}
@@ -137,7 +139,7 @@ func (o *outBuf) enlarge(n int) error {
 			return o.err
 		}
 	}
-	o.b = Grow(o.b, size-len(o.b))
+	o.b = buffer.Grow(o.b, size-len(o.b))
 	return nil
 }
 

@@ -1,4 +1,4 @@
-package rpc
+package codec
 
 import (
 	"bufio"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
+	"lictor/rpc/internal/buffer"
 	"lictor/rpc/wire"
 )
 
@@ -91,8 +92,8 @@ func (w *Codec) Release() {
 
 // Trim gives back large buffers.
 func (w *Codec) Trim() {
-	if cap(w.body) > MaxIdle {
+	if cap(w.body) > buffer.MaxIdle {
 		w.dec.ResetBytes([]byte{}) // the decoder refers to its last input, and ignores nil
 	}
-	w.head, w.body, w.out.b = Shrink(w.head), Shrink(w.body), Shrink(w.out.b)
+	w.head, w.body, w.out.b = buffer.Shrink(w.head), buffer.Shrink(w.body), buffer.Shrink(w.out.b)
 }

@@ -1,4 +1,4 @@
-package rpc
+package codec
 
 import (
 	"bufio"
@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
+
+	"lictor/rpc/internal/buffer"
 )
 
 // This file finds the end of a msgpack object and checks its size, depth and number of elements, before the decoder sees it.
@@ -261,14 +263,14 @@ func readObject(br *bufio.Reader, dst []byte, sc *scanner, beforeBlock func(), s
 		n, done, err := sc.feed(b)
 		if keeping && shouldKeep != nil && !shouldKeep() {
 			keeping = false
-			dst = Shrink(dst) // drops the part that was kept so far
+			dst = buffer.Shrink(dst) // drops the part that was kept so far
 		}
 		if keeping {
 			room := n
 			if len(dst) >= sc.expected/trustedPart {
 				room = max(n, sc.expected-len(dst))
 			}
-			dst = append(Grow(dst, room), b[:n]...)
+			dst = append(buffer.Grow(dst, room), b[:n]...)
 		}
 		br.Discard(n) // the bytes are buffered
 		if done || err != nil {

@@ -1,4 +1,4 @@
-package rpc
+package codec
 
 import (
 	"bufio"
@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
 	"lictor/internal/text/clip"
+	"lictor/rpc/internal/buffer"
 )
 
 // This file reads the messages that a Codec receives. A body is read as bytes first, and is decoded when its type is known.
@@ -79,7 +80,7 @@ func (w *Codec) BodyLength() int { return w.scan.length() }
 func (w *Codec) BodyMemory() int64 { return w.scan.memory() }
 
 // DropBody forgets the current body, and gives back its buffer if that is large.
-func (w *Codec) DropBody() { w.body = Shrink(w.body) }
+func (w *Codec) DropBody() { w.body = buffer.Shrink(w.body) }
 
 // SkipBody reads a body of almost any size, and keeps nothing of it.
 func (w *Codec) SkipBody() error {
