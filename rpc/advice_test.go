@@ -17,11 +17,11 @@ import (
 // which forgets -dc fails.
 func TestAdviceForRefusedRole(t *testing.T) {
 	const dc = "east"
-	good := newCA(t)
+	good := NewCA(t)
 	config := func(cert *tlsutil.Pair, verifiesIncoming bool) tlsutil.Config {
-		return tlsutil.Config{InternalRPC: good.stanza(cert, verifiesIncoming, cert != nil, cert != nil), Datacenter: dc, Domain: "consul"}
+		return tlsutil.Config{InternalRPC: good.Stanza(cert, verifiesIncoming, cert != nil, cert != nil), Datacenter: dc, Domain: "consul"}
 	}
-	own, client := good.issue(t, tlsutil.RoleServer, dc), good.issue(t, tlsutil.RoleClient, dc)
+	own, client := good.Issue(t, tlsutil.RoleServer, dc), good.Issue(t, tlsutil.RoleClient, dc)
 	for name, row := range map[string]struct {
 		cert           *tlsutil.Pair // the caller's
 		method, advice string
@@ -30,7 +30,7 @@ func TestAdviceForRefusedRole(t *testing.T) {
 	}{
 		"Raft":        {cert: client, method: "raft", advice: "give this agent a certificate that makes it a server", isOnCaller: true},
 		"wrong role":  {cert: client, method: "For.Server", advice: "give it a certificate for that role"},
-		"no role":     {cert: good.issue(t, tlsutil.RoleClient, "dc1"), method: "For.Server", advice: "Give it a certificate with a role"},
+		"no role":     {cert: good.Issue(t, tlsutil.RoleClient, "dc1"), method: "For.Server", advice: "Give it a certificate with a role"},
 		"plaintext":   {method: "For.Server", advice: "Set cert_file, key_file and verify_outgoing on the peer"},
 		"verify late": {method: "For.Server", advice: "set cert_file and key_file on the peer, so that it shows", becomesStrict: true},
 	} {
@@ -47,7 +47,7 @@ func TestAdviceForRefusedRole(t *testing.T) {
 			must(err)
 			var serverLog, callerLog book
 			echoByte := func(c net.Conn, _ rpc.Peer) { io.Copy(c, c); c.Close() }
-			_, target := serve(t, rpc.ServerConfig{TLS: serverTLS, Log: serverLog.logger(), Raft: echoByte})
+			_, target := Serve(t, rpc.ServerConfig{TLS: serverTLS, Log: serverLog.logger(), Raft: echoByte})
 			target.Datacenter = dc
 			p := rpc.NewPool(rpc.PoolConfig{TLS: callerTLS, Log: callerLog.logger()})
 			defer p.Close()
@@ -69,7 +69,7 @@ func TestAdviceForRefusedRole(t *testing.T) {
 				if !strings.HasPrefix(flags[1], "-server -dc=DATACENTER") {
 					t.Fatalf("%q gives no certificate for a server of %s", flags[1], dc)
 				}
-				cert = good.issue(t, tlsutil.RoleServer, dc)
+				cert = good.Issue(t, tlsutil.RoleServer, dc)
 			}
 			must(callerTLS.Update(config(cert, false)))
 			p.Recheck()
@@ -80,15 +80,15 @@ func TestAdviceForRefusedRole(t *testing.T) {
 
 // The server's clock is wrong, so only the server finds that the caller's certificate has expired.
 func TestAdviceForWrongClock(t *testing.T) {
-	good := newCA(t)
-	serverTLS, serverClock := clocked(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
-	serverClock.ahead.Store(int64(36 * time.Hour))
-	_, target := serve(t, rpc.ServerConfig{TLS: serverTLS})
-	p := pool(t, configurator(t, good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, true)))
+	good := NewCA(t)
+	serverTLS, serverClock := Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
+	serverClock.Ahead.Store(int64(36 * time.Hour))
+	_, target := Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	p := Pool(t, Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)))
 	advice := regexp.MustCompile(`compare the clocks, and its dates .*our clock says .*renew it .* or fix whichever clock is wrong`)
 	if err := call(t, p, target, ""); err == nil || !advice.MatchString(err.Error()) {
 		t.Fatalf("got %v, want %s", err, advice)
 	}
-	serverClock.ahead.Store(0)
+	serverClock.Ahead.Store(0)
 	expect.Eventually(t, "a call", func() bool { return call(t, p, target, "") == nil })
 }

@@ -34,9 +34,9 @@ func measure(b *testing.B, op func()) {
 }
 
 func strict(b *testing.B) (server, client *tlsutil.Configurator) {
-	authority := newCA(b)
-	server = configurator(b, authority.stanza(authority.issue(b, tlsutil.RoleServer, "dc1"), true, true, true))
-	client = configurator(b, authority.stanza(authority.issue(b, tlsutil.RoleClient, "dc1"), true, true, true))
+	authority := NewCA(b)
+	server = Configurator(b, authority.Stanza(authority.Issue(b, tlsutil.RoleServer, "dc1"), true, true, true))
+	client = Configurator(b, authority.Stanza(authority.Issue(b, tlsutil.RoleClient, "dc1"), true, true, true))
 	return server, client
 }
 
@@ -44,9 +44,9 @@ const payload = 100
 
 func BenchmarkCall100(b *testing.B) {
 	serverTLS, clientTLS := strict(b)
-	_, target := serve(b, rpc.ServerConfig{TLS: serverTLS})
-	p := pool(b, clientTLS)
-	args, reply := echo{Bytes: make([]byte, payload)}, echo{}
+	_, target := Serve(b, rpc.ServerConfig{TLS: serverTLS})
+	p := Pool(b, clientTLS)
+	args, reply := Echo{Bytes: make([]byte, payload)}, Echo{}
 	measure(b, func() {
 		if err := p.Call(context.Background(), target, "Status.Ping", args, &reply); err != nil {
 			b.Fatal(err)
@@ -113,10 +113,10 @@ func BenchmarkRawTLS(b *testing.B) {
 
 func BenchmarkHandshake(b *testing.B) {
 	serverTLS, clientTLS := strict(b)
-	_, target := serve(b, rpc.ServerConfig{TLS: serverTLS, Limits: rpc.Limits{MaxConnsPerClient: -1}})
+	_, target := Serve(b, rpc.ServerConfig{TLS: serverTLS, Limits: rpc.Limits{MaxConnsPerClient: -1}})
 	measure(b, func() {
 		p := rpc.NewPool(rpc.PoolConfig{TLS: clientTLS})
-		if err := p.Call(context.Background(), target, "Status.Ping", echo{}, nil); err != nil {
+		if err := p.Call(context.Background(), target, "Status.Ping", Echo{}, nil); err != nil {
 			b.Fatal(err)
 		}
 		p.Close()

@@ -28,13 +28,13 @@ func TestManyCallsToAServerThatHangs(t *testing.T) {
 			defer c.Close()
 		}
 	}()
-	p := pool(t, nil)
+	p := Pool(t, nil)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	var calls sync.WaitGroup
 	for range 300 {
 		calls.Go(func() {
-			if err := p.Call(ctx, rpc.Target{Addr: ln.Addr().String(), Datacenter: "dc1"}, "Status.Ping", echo{}, nil); err == nil {
+			if err := p.Call(ctx, rpc.Target{Addr: ln.Addr().String(), Datacenter: "dc1"}, "Status.Ping", Echo{}, nil); err == nil {
 				t.Error("a call was answered")
 			}
 		})
@@ -43,7 +43,7 @@ func TestManyCallsToAServerThatHangs(t *testing.T) {
 	go func() { calls.Wait(); close(done) }()
 	select {
 	case <-done:
-	case <-time.After(patience):
+	case <-time.After(Patience):
 		t.Fatal("calls wait long after their deadline")
 	}
 }

@@ -50,15 +50,15 @@ func TestIntroducer(t *testing.T) {
 	} {
 		for _, routed := range []bool{false, true} {
 			i := &introducer{willing: row.willing}
-			_, target := serve(t, rpc.ServerConfig{AddrRole: i.role})
+			_, target := Serve(t, rpc.ServerConfig{AddrRole: i.role})
 			p := rpc.NewPool(rpc.PoolConfig{Introducer: i})
 			var err error
 			if routed {
 				r := rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: time.Nanosecond})
 				r.SetServers("dc1", []rpc.Target{target})
-				err = r.Call(withTimeout(t), row.method, &echo{}, &echo{}, rpc.CallOptions{})
+				err = r.Call(WithTimeout(t), row.method, &Echo{}, &Echo{}, rpc.CallOptions{})
 			} else {
-				err = p.Call(withTimeout(t), target, row.method, &echo{}, &echo{})
+				err = p.Call(WithTimeout(t), target, row.method, &Echo{}, &Echo{})
 			}
 			if !errors.Is(err, row.want) || i.calls.Load() != row.calls {
 				t.Errorf("%s, willing %t, routed %t: got %v after %d introductions, want %v after %d",
@@ -100,12 +100,12 @@ func TestACallWaitsUntilGossipKnowsTheCaller(t *testing.T) {
 					}
 					return row.role
 				}
-				_, target := serveOn(t, ln, rpc.ServerConfig{AddrRole: role, Open: func() bool { return row.open }})
-				p := rpc.NewPool(rpc.PoolConfig{Dialer: memoryDialer{network}, Introducer: &introducer{}})
+				_, target := ServeOn(t, ln, rpc.ServerConfig{AddrRole: role, Open: func() bool { return row.open }})
+				p := rpc.NewPool(rpc.PoolConfig{Dialer: MemoryDialer{network}, Introducer: &introducer{}})
 				defer p.Close()
 				r := rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: hold})
 				r.SetServers("dc1", []rpc.Target{target})
-				err = r.Call(t.Context(), row.method, &echo{}, &echo{}, rpc.CallOptions{})
+				err = r.Call(t.Context(), row.method, &Echo{}, &Echo{}, rpc.CallOptions{})
 				if took := time.Since(begun); !errors.Is(err, row.want) || took < row.least || took > row.most {
 					t.Errorf("got %v after %s, want %v after %s to %s", err, took, row.want, row.least, row.most)
 				}

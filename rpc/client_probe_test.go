@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"io"
+	"log"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -12,19 +13,19 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/go-hclog"
+
 	"lictor/rpc"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
-
-	"github.com/hashicorp/go-hclog"
 )
 
 func probe(t *testing.T, c rpc.ProbeConfig) rpc.ProbeResult {
 	t.Helper()
 	if c.Timeout == 0 {
-		c.Timeout = patience
+		c.Timeout = Patience
 	}
-	return rpc.Probe(withTimeout(t), c)
+	return rpc.Probe(WithTimeout(t), c)
 }
 
 func passes(r rpc.ProbeResult) map[string]bool {
@@ -40,9 +41,9 @@ func passes(r rpc.ProbeResult) map[string]bool {
 
 // The rungs of the ladder as they look from outside, as a strict client.
 func TestProbeOfServers(t *testing.T) {
-	good := newCA(t)
-	serverCert := good.issue(t, tlsutil.RoleServer, "dc1")
-	strict := configurator(t, good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, true))
+	good := NewCA(t)
+	serverCert := good.Issue(t, tlsutil.RoleServer, "dc1")
+	strict := Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true))
 	for _, row := range []struct {
 		name                                   string
 		server                                 tlsutil.Stanza
@@ -50,14 +51,14 @@ func TestProbeOfServers(t *testing.T) {
 		usable                                 bool
 	}{
 		{"plain", tlsutil.Stanza{}, true, false, false, false, false, false},
-		{"ready", good.stanza(serverCert, false, false, false), true, true, true, true, false, true},
-		{"outgoing", good.stanza(serverCert, false, true, true), true, true, true, true, false, true},
-		{"strict", good.stanza(serverCert, true, true, true), false, true, false, true, true, true},
+		{"ready", good.Stanza(serverCert, false, false, false), true, true, true, true, false, true},
+		{"outgoing", good.Stanza(serverCert, false, true, true), true, true, true, true, false, true},
+		{"strict", good.Stanza(serverCert, true, true, true), false, true, false, true, true, true},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			var log expect.Log
-			s, target := serve(t, rpc.ServerConfig{
-				TLS: configurator(t, row.server), Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn}), NameOf: func(netip.Addr) string { return "member" },
+			s, target := Serve(t, rpc.ServerConfig{
+				TLS: Configurator(t, row.server), Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn}), NameOf: func(netip.Addr) string { return "member" },
 			})
 			r := probe(t, rpc.ProbeConfig{Addr: target.Addr, TLS: strict})
 			if r.Behind != rpc.BehindRPC || !r.Reachable || r.Err != "" {
@@ -106,9 +107,9 @@ func TestProbeOfServers(t *testing.T) {
 
 // Who has no certificate to show in the end is refused like anybody else.
 func TestRefusedProbeOfNobody(t *testing.T) {
-	good := newCA(t)
-	s, target := serve(t, rpc.ServerConfig{TLS: configurator(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
-	probe(t, rpc.ProbeConfig{Addr: target.Addr, TLS: configurator(t, good.stanza(nil, false, true, true))})
+	good := NewCA(t)
+	s, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	probe(t, rpc.ProbeConfig{Addr: target.Addr, TLS: Configurator(t, good.Stanza(nil, false, true, true))})
 	expect.Eventually(t, "the probe's connections to be gone", func() bool { return s.Stats().Conns == 0 })
 	if c := s.Traffic().Total; c != (rpc.Counts{Refused: 3}) {
 		t.Errorf("the server counts %+v, want three refusals", c)
@@ -120,15 +121,15 @@ func TestRefusedProbeOfNobody(t *testing.T) {
 
 // What is wrong between a strict server and some clients.
 func TestProbeAsOthers(t *testing.T) {
-	good, evil := newCA(t), newCA(t)
-	_, target := serve(t, rpc.ServerConfig{TLS: configurator(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
-	_, plain := serve(t, rpc.ServerConfig{})
-	_, other := serve(t, rpc.ServerConfig{TLS: configurator(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc2"), false, true, true))})
-	_, ready := serve(t, rpc.ServerConfig{TLS: configurator(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
-	both := append(append([]byte{}, good.pair.Cert...), evil.pair.Cert...)
-	ofEvil := evil.stanza(evil.issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
+	good, evil := NewCA(t), NewCA(t)
+	_, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	_, plain := Serve(t, rpc.ServerConfig{})
+	_, other := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc2"), false, true, true))})
+	_, ready := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
+	both := append(append([]byte{}, good.Pair.Cert...), evil.Pair.Cert...)
+	ofEvil := evil.Stanza(evil.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
 	ofEvil.CAPEM = both
-	server := good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
+	server := good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
 	for _, row := range []struct {
 		name   string
 		addr   string
@@ -138,18 +139,18 @@ func TestProbeAsOthers(t *testing.T) {
 		fails  []string // verdicts
 	}{
 		{"a server", target.Addr, server, true, "", nil},
-		{"no certificate", target.Addr, good.stanza(nil, false, true, true), false, "requires a certificate (verify_incoming), but we presented none", []string{"verify_incoming there"}},
-		{"another CA", target.Addr, evil.stanza(evil.issue(t, tlsutil.RoleClient, "dc1"), false, true, true), false, "not signed by our CA", []string{"verify_outgoing here", "verify_server_hostname here", "verify_incoming here", "verify_incoming there"}},
+		{"no certificate", target.Addr, good.Stanza(nil, false, true, true), false, "requires a certificate (verify_incoming), but we presented none", []string{"verify_incoming there"}},
+		{"another CA", target.Addr, evil.Stanza(evil.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true), false, "not signed by our CA", []string{"verify_outgoing here", "verify_server_hostname here", "verify_incoming here", "verify_incoming there"}},
 		{"our certificate is of another CA", target.Addr, ofEvil, false, "does not trust our certificate's CA", []string{"verify_incoming there"}},
 		{"nothing configured", target.Addr, tlsutil.Stanza{}, false, "refuses plaintext", []string{"verify_outgoing here", "verify_server_hostname here", "verify_incoming here", "verify_incoming there"}},
-		{"ready for TLS", target.Addr, good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, false, false), true, "", nil},
-		{"another CA, nothing verified yet", ready.Addr, evil.stanza(evil.issue(t, tlsutil.RoleClient, "dc1"), false, false, false), true, "", []string{"verify_outgoing here", "verify_server_hostname here", "verify_incoming here", "verify_incoming there"}},
+		{"ready for TLS", target.Addr, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false), true, "", nil},
+		{"another CA, nothing verified yet", ready.Addr, evil.Stanza(evil.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false), true, "", []string{"verify_outgoing here", "verify_server_hostname here", "verify_incoming here", "verify_incoming there"}},
 		{"nothing configured, plain server", plain.Addr, tlsutil.Stanza{}, true, "", []string{"verify_outgoing here", "verify_server_hostname here", "verify_incoming here", "verify_incoming there"}},
 		{"another datacenter", other.Addr, server, false, `the required name "server.dc1.consul"`, []string{"verify_server_hostname here"}},
-		{"another datacenter, no name wanted", other.Addr, good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, false), true, "", []string{"verify_server_hostname here"}},
+		{"another datacenter, no name wanted", other.Addr, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, false), true, "", []string{"verify_server_hostname here"}},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			r := probe(t, rpc.ProbeConfig{Addr: row.addr, TLS: configurator(t, row.client)})
+			r := probe(t, rpc.ProbeConfig{Addr: row.addr, TLS: Configurator(t, row.client)})
 			if r.Usable != row.usable || !strings.Contains(r.Why, row.why) || row.why == "" && r.Why != "" {
 				t.Errorf("usable %v, why %q; want %v, %q", r.Usable, r.Why, row.usable, row.why)
 			}
@@ -163,7 +164,7 @@ func TestProbeAsOthers(t *testing.T) {
 				}
 			}
 			// The verdict is that of a pool with the same settings.
-			err := pool(t, configurator(t, row.client)).Call(withTimeout(t), rpc.Target{Addr: row.addr, Datacenter: "dc1"}, "Status.Ping", echo{}, nil)
+			err := Pool(t, Configurator(t, row.client)).Call(WithTimeout(t), rpc.Target{Addr: row.addr, Datacenter: "dc1"}, "Status.Ping", Echo{}, nil)
 			if (err == nil) != row.usable {
 				t.Errorf("a pool says %v, the probe %v", err, row.usable)
 			}
@@ -171,7 +172,7 @@ func TestProbeAsOthers(t *testing.T) {
 	}
 
 	t.Run("by name", func(t *testing.T) {
-		conf := configurator(t, server)
+		conf := Configurator(t, server)
 		if r := probe(t, rpc.ProbeConfig{Addr: other.Addr, TLS: conf, Datacenter: "dc2"}); !r.NameOK || !r.Usable {
 			t.Errorf("dc2 asked for: %+v", r)
 		}
@@ -184,8 +185,8 @@ func TestProbeAsOthers(t *testing.T) {
 // What is no RPC port.
 func TestProbeOfOthers(t *testing.T) {
 	t.Parallel()
-	good := newCA(t)
-	conf := configurator(t, good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, true))
+	good := NewCA(t)
+	conf := Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true))
 	listen := func(answer func(net.Conn)) string {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -206,7 +207,7 @@ func TestProbeOfOthers(t *testing.T) {
 	web := httptest.NewServer(http.NotFoundHandler())
 	defer web.Close()
 	secure := httptest.NewUnstartedServer(http.NotFoundHandler())
-	secure.Config.ErrorLog = discard()
+	secure.Config.ErrorLog = log.New(io.Discard, "", 0)
 	secure.StartTLS()
 	defer secure.Close()
 	const dead = "127.0.0.1:1" // a port that the system gives to no other test
@@ -240,22 +241,22 @@ func TestProbeOfOthers(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			cfg := rpc.ProbeConfig{Addr: row.addr, TLS: conf, Timeout: row.timeout, HTTPS: row.https}
 			begin, r := time.Now(), probe(t, cfg)
-			for cfg.Timeout != 0 && cfg.Timeout < patience/8 && !r.Reachable { // on a busy machine, the connection alone can take longer
+			for cfg.Timeout != 0 && cfg.Timeout < Patience/8 && !r.Reachable { // on a busy machine, the connection alone can take longer
 				cfg.Timeout *= 2
 				begin, r = time.Now(), probe(t, cfg)
 			}
 			if r.Behind != row.want || r.Reachable != row.reachable || !strings.Contains(r.Err, row.says) || r.Usable || len(r.Verdicts) != 0 {
 				t.Errorf("got %+v, want %s, %q", r, row.want, row.says)
 			}
-			if row.timeout != 0 && time.Since(begin) > patience/2 {
+			if row.timeout != 0 && time.Since(begin) > Patience/2 {
 				t.Errorf("it took %s", time.Since(begin))
 			}
 		})
 	}
 
 	t.Run("RPC as HTTPS", func(t *testing.T) {
-		for _, s := range []tlsutil.Stanza{{}, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true)} {
-			_, target := serve(t, rpc.ServerConfig{TLS: configurator(t, s)})
+		for _, s := range []tlsutil.Stanza{{}, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)} {
+			_, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, s)})
 			if r := probe(t, rpc.ProbeConfig{Addr: target.Addr, TLS: conf, HTTPS: true}); r.Behind != rpc.BehindRPC || r.Err == "" || r.Usable {
 				t.Errorf("got %+v", r)
 			}
@@ -266,15 +267,15 @@ func TestProbeOfOthers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), short)
 	defer cancel()
 	begin := time.Now()
-	if r := rpc.Probe(ctx, rpc.ProbeConfig{Addr: silent, Timeout: time.Hour}); r.Behind != rpc.BehindSilence || time.Since(begin) > patience/2 {
+	if r := rpc.Probe(ctx, rpc.ProbeConfig{Addr: silent, Timeout: time.Hour}); r.Behind != rpc.BehindSilence || time.Since(begin) > Patience/2 {
 		t.Errorf("after %s: %+v", time.Since(begin), r)
 	}
 }
 
 // An HTTPS API that asks for certificates.
 func TestProbeOfHTTPS(t *testing.T) {
-	good := newCA(t)
-	stanza := good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, false, false)
+	good := NewCA(t)
+	stanza := good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, false, false)
 	server, err := tlsutil.New(tlsutil.Config{HTTPS: stanza, Datacenter: "dc1", Domain: "consul"}, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -287,7 +288,7 @@ func TestProbeOfHTTPS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := &http.Server{Handler: http.NotFoundHandler(), ErrorLog: discard()}
+	srv := &http.Server{Handler: http.NotFoundHandler(), ErrorLog: log.New(io.Discard, "", 0)}
 	go srv.Serve(tls.NewListener(ln, tc))
 	defer srv.Close()
 
@@ -298,7 +299,7 @@ func TestProbeOfHTTPS(t *testing.T) {
 		}
 		return c
 	}
-	withCert := client(good.stanza(good.issue(t, tlsutil.RoleCLI, "dc1"), false, false, false))
+	withCert := client(good.Stanza(good.Issue(t, tlsutil.RoleCLI, "dc1"), false, false, false))
 	r := probe(t, rpc.ProbeConfig{Addr: ln.Addr().String(), TLS: withCert, HTTPS: true})
 	if r.Behind != rpc.BehindHTTPS || !r.RequiresCert || r.AcceptsNoCert || r.AcceptsPlaintext || !r.CertAccepted || !r.CertificateOK || r.NameWanted != "127.0.0.1" {
 		t.Errorf("got %+v", r)
@@ -309,7 +310,7 @@ func TestProbeOfHTTPS(t *testing.T) {
 	if r = probe(t, rpc.ProbeConfig{Addr: ln.Addr().String(), TLS: withCert, HTTPS: true, ServerName: "server.dc1.consul"}); !r.Usable || !r.NameOK {
 		t.Errorf("got %+v", r)
 	}
-	if r = probe(t, rpc.ProbeConfig{Addr: ln.Addr().String(), TLS: client(good.stanza(nil, false, false, false)), HTTPS: true, ServerName: "localhost"}); r.Usable || !strings.Contains(r.Why, "requires a certificate") {
+	if r = probe(t, rpc.ProbeConfig{Addr: ln.Addr().String(), TLS: client(good.Stanza(nil, false, false, false)), HTTPS: true, ServerName: "localhost"}); r.Usable || !strings.Contains(r.Why, "requires a certificate") {
 		t.Errorf("got %+v", r)
 	}
 }
@@ -321,7 +322,7 @@ func TestUnusedConnection(t *testing.T) {
 	for _, sent := range []string{"", string(rpc.ByteRPC), string(rpc.ByteMux), string(rpc.ByteMux) + openStream} {
 		for _, name := range []string{"member", ""} {
 			var log expect.Log
-			_, target := serve(t, rpc.ServerConfig{
+			_, target := Serve(t, rpc.ServerConfig{
 				Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Trace}), NameOf: func(netip.Addr) string { return name },
 				Limits: rpc.Limits{HandshakeTimeout: 50 * time.Millisecond},
 			})

@@ -23,20 +23,20 @@ import (
 type tlsEnd struct {
 	stanza tlsutil.Stanza
 	conf   *tlsutil.Configurator
-	clock  *clock
+	clock  *Clock
 }
 
 // newTLSEnd returns a server of dc1 whose certificate lasts for one day. Its CA lasts for two.
-func newTLSEnd(t *testing.T, authority *ca, verifyIncoming bool) *tlsEnd {
-	e := &tlsEnd{stanza: authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), verifyIncoming, true, true)}
-	e.conf, e.clock = clocked(t, e.stanza, "dc1")
+func newTLSEnd(t *testing.T, authority *CA, verifyIncoming bool) *tlsEnd {
+	e := &tlsEnd{stanza: authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), verifyIncoming, true, true)}
+	e.conf, e.clock = Clocked(t, e.stanza, "dc1")
 	return e
 }
 
 func (e *tlsEnd) trust(t *testing.T, cas ...[]byte) {
 	t.Helper()
 	e.stanza.CAPEM = slices.Concat(cas...)
-	if err := e.conf.Update(tlsutil.Config{InternalRPC: e.stanza, Datacenter: "dc1", Domain: "consul", Clock: e.clock.now}); err != nil {
+	if err := e.conf.Update(tlsutil.Config{InternalRPC: e.stanza, Datacenter: "dc1", Domain: "consul", Clock: e.clock.Now}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -48,8 +48,8 @@ func connectInMemory(t *testing.T, cfg rpc.ServerConfig, caller *tlsutil.Configu
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, target := serveOn(t, ln, cfg)
-	p := rpc.NewPool(rpc.PoolConfig{TLS: caller, Dialer: memoryDialer{network}})
+	s, target := ServeOn(t, ln, cfg)
+	p := rpc.NewPool(rpc.PoolConfig{TLS: caller, Dialer: MemoryDialer{network}})
 	t.Cleanup(func() { p.Close() })
 	return s, target, p
 }
@@ -88,7 +88,7 @@ func openEveryProtocol(t *testing.T, server, caller *tlsEnd) (afterRecheck func(
 		"Raft": mirrors(dial(rpc.ByteRaft)), "snapshot": mirrors(dial(rpc.ByteSnapshot)), "gossip": mirrors(dial(rpc.ByteGossip)),
 		"gRPC":    func() bool { return grpc() && allow("Subscribe", wire.AllowServer) == nil },
 		"RPC":     func() bool { return rpc.CallOn(single, "For.Server") == nil },
-		"session": func() bool { return p.Call(t.Context(), target, "For.Server", echo{}, nil) == nil },
+		"session": func() bool { return p.Call(t.Context(), target, "For.Server", Echo{}, nil) == nil },
 	}
 	working := func() []string {
 		return slices.DeleteFunc(slices.Sorted(maps.Keys(works)), func(protocol string) bool { return !works[protocol]() })
@@ -115,16 +115,16 @@ func TestOpenConnectionsOutliveTheirCertificates(t *testing.T) {
 				want   []string
 			}{
 				"nothing changes": {func(*testing.T, *tlsEnd) {}, everyProtocol},
-				"a CA is added":   {func(t *testing.T, e *tlsEnd) { e.trust(t, e.stanza.CAPEM, newCA(t).pair.Cert) }, everyProtocol},
-				"the CA is gone":  {func(t *testing.T, e *tlsEnd) { e.trust(t, newCA(t).pair.Cert) }, nil},
+				"a CA is added":   {func(t *testing.T, e *tlsEnd) { e.trust(t, e.stanza.CAPEM, NewCA(t).Pair.Cert) }, everyProtocol},
+				"the CA is gone":  {func(t *testing.T, e *tlsEnd) { e.trust(t, NewCA(t).Pair.Cert) }, nil},
 				"it is revoked":   {func(_ *testing.T, e *tlsEnd) { e.conf.RefuseRevoked(func(*x509.Certificate) bool { return true }) }, nil},
 			} {
 				t.Run("the "+judge+" finds an expired "+expired+", and "+name, func(t *testing.T) {
 					expect.BubbleWithYamux(t, func(t *testing.T) {
-						authority := newCA(t)
+						authority := NewCA(t)
 						ends := map[string]*tlsEnd{"server": newTLSEnd(t, authority, true), "caller": newTLSEnd(t, authority, true)}
 						afterRecheck := openEveryProtocol(t, ends["server"], ends["caller"])
-						ends[judge].clock.ahead.Store(int64(ahead))
+						ends[judge].clock.Ahead.Store(int64(ahead))
 						row.change(t, ends[judge])
 						if got := afterRecheck(); !slices.Equal(got, row.want) {
 							t.Errorf("%v work, want %v", got, row.want)
@@ -139,10 +139,10 @@ func TestOpenConnectionsOutliveTheirCertificates(t *testing.T) {
 // Raft's handler asks for the peer's role only once. So its connection ends if the peer is still accepted, but not as a server.
 func TestRaftEndsWithTheRoleOfItsPeer(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
-		authority := newCA(t)
+		authority := NewCA(t)
 		server := newTLSEnd(t, authority, false)
 		afterRecheck := openEveryProtocol(t, server, newTLSEnd(t, authority, true))
-		server.trust(t, newCA(t).pair.Cert)
+		server.trust(t, NewCA(t).Pair.Cert)
 		if got := afterRecheck(); slices.Contains(got, "Raft") {
 			t.Errorf("%v work, want no Raft", got)
 		}
@@ -152,18 +152,18 @@ func TestRaftEndsWithTheRoleOfItsPeer(t *testing.T) {
 // A certificate that had expired before the handshake gives no role, and its connection ends when verify_incoming is turned on.
 func TestCertificateThatExpiredBeforeTheHandshake(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
-		authority := newCA(t)
+		authority := NewCA(t)
 		server := newTLSEnd(t, authority, false)
-		server.clock.ahead.Store(int64(36 * time.Hour))
+		server.clock.Ahead.Store(int64(36 * time.Hour))
 		s, target, p := connectInMemory(t, rpc.ServerConfig{TLS: server.conf}, newTLSEnd(t, authority, true).conf)
-		if err := p.Call(t.Context(), target, "For.Nobody", echo{}, nil); err != nil {
+		if err := p.Call(t.Context(), target, "For.Nobody", Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
-		if s.Recheck(); p.Call(t.Context(), target, "For.Server", echo{}, nil) == nil {
+		if s.Recheck(); p.Call(t.Context(), target, "For.Server", Echo{}, nil) == nil {
 			t.Error("the caller has the role of a server")
 		}
 		server.stanza.VerifyIncoming = true
-		server.trust(t, authority.pair.Cert)
+		server.trust(t, authority.Pair.Cert)
 		s.Recheck()
 		expect.Eventually(t, "the server closes the connection", func() bool { return s.Stats().Conns == 0 })
 	})
@@ -172,20 +172,20 @@ func TestCertificateThatExpiredBeforeTheHandshake(t *testing.T) {
 // Consul keeps its connections when it gets a new certificate. The expiry of the old one must not take any method away from it.
 func TestConsulReconnectsWithItsRenewedCertificate(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
-		authority, methods := newCA(t), table()
+		authority, methods := NewCA(t), Table()
 		guarded := func(_ context.Context, c *rpc.Call) error { return c.StillAccepted() }
 		methods["Key.ForServer"] = rpc.Row{Access: wire.AllowServer, Handle: guarded}
 		server, caller := newTLSEnd(t, authority, true), newTLSEnd(t, authority, true)
 		cfg := rpc.ServerConfig{TLS: server.conf, Table: methods, MayRunConsul: func(netip.Addr) bool { return true }}
 		s, target, p := connectInMemory(t, cfg, caller.conf)
-		if err := p.Call(t.Context(), target, "Key.ForServer", echo{}, nil); err != nil {
+		if err := p.Call(t.Context(), target, "Key.ForServer", Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
-		server.clock.ahead.Store(int64(36 * time.Hour))
-		if err := p.Call(t.Context(), target, "For.Server", echo{}, nil); err != nil {
+		server.clock.Ahead.Store(int64(36 * time.Hour))
+		if err := p.Call(t.Context(), target, "For.Server", Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
-		if err := p.Call(t.Context(), target, "Key.ForServer", echo{}, nil); !errors.Is(err, wire.ErrNoLeader) {
+		if err := p.Call(t.Context(), target, "Key.ForServer", Echo{}, nil); !errors.Is(err, wire.ErrNoLeader) {
 			t.Errorf("got %v, want an error after which Consul repeats the call", err)
 		}
 		expect.Eventually(t, "the caller gives up the connection", func() bool { return s.Stats().Conns == 0 })
@@ -197,30 +197,30 @@ func TestConsulReconnectsWithItsRenewedCertificate(t *testing.T) {
 func TestExpiredCertificateIsNotStillAccepted(t *testing.T) {
 	for _, verifyIncoming := range []bool{true, false} {
 		expect.BubbleWithYamux(t, func(t *testing.T) {
-			authority, methods := newCA(t), table()
+			authority, methods := NewCA(t), Table()
 			guarded := func(_ context.Context, c *rpc.Call) error {
 				if err := c.StillAccepted(); err != nil {
 					return err
 				}
-				return c.Reply(echo{Text: c.Peer.Identity.KeyID})
+				return c.Reply(Echo{Text: c.Peer.Identity.KeyID})
 			}
 			methods["Key.ForServer"] = rpc.Row{Access: wire.AllowServer, Handle: guarded}
 			methods["Key.ForAgent"] = rpc.Row{Access: wire.AllowServer | wire.AllowClient, Handle: guarded}
 			server := newTLSEnd(t, authority, verifyIncoming)
 			cfg := rpc.ServerConfig{TLS: server.conf, Table: methods, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }}
 			_, target, p := connectInMemory(t, cfg, newTLSEnd(t, authority, true).conf)
-			if err := p.Call(t.Context(), target, "Key.ForServer", echo{}, nil); err != nil {
+			if err := p.Call(t.Context(), target, "Key.ForServer", Echo{}, nil); err != nil {
 				t.Fatal(err)
 			}
-			server.clock.ahead.Store(int64(36 * time.Hour))
-			if p.Call(t.Context(), target, "Key.ForServer", echo{}, nil) == nil {
+			server.clock.Ahead.Store(int64(36 * time.Hour))
+			if p.Call(t.Context(), target, "Key.ForServer", Echo{}, nil) == nil {
 				t.Errorf("verify_incoming %t: the caller gets the key of a server", verifyIncoming)
 			}
-			var provedKey echo
-			if err := p.Call(t.Context(), target, "Key.ForAgent", echo{}, &provedKey); (err != nil) != verifyIncoming || provedKey.Text != "" {
+			var provedKey Echo
+			if err := p.Call(t.Context(), target, "Key.ForAgent", Echo{}, &provedKey); (err != nil) != verifyIncoming || provedKey.Text != "" {
 				t.Errorf("verify_incoming %t: as an agent, the caller gets the error %v, and has the key %q", verifyIncoming, err, provedKey.Text)
 			}
-			if err := p.Call(t.Context(), target, "For.Server", echo{}, nil); err != nil {
+			if err := p.Call(t.Context(), target, "For.Server", Echo{}, nil); err != nil {
 				t.Errorf("verify_incoming %t: another call: %v", verifyIncoming, err)
 			}
 		})

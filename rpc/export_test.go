@@ -1,7 +1,10 @@
 package rpc
 
-// SlowDialWait exports slowDialWait.
-const SlowDialWait = slowDialWait
+import (
+	"slices"
 
-// CloseSessions ends all connections of the pool, with their calls.
-func (p *Pool) CloseSessions() { p.retireIf(func(s *session) bool { s.close(); return true }) }
+	"lictor/rpc/wire"
+)
+
+// NotRunErrors returns all errors from which callers conclude that a write has not run.
+func NotRunErrors() []wire.Error { return slices.Concat(notRun, retryable) }

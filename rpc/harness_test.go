@@ -6,26 +6,32 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"lictor/rpc"
 	"lictor/rpc/wire"
+	"lictor/test/harness/memnet"
 	"lictor/tlsutil"
 )
 
-// patience is how long a test waits for what must happen.
-const patience = 20 * time.Second
+// Patience is how long a test waits for what must happen.
+const Patience = 20 * time.Second
 
-type echo struct {
+// MiB is a mebibyte.
+const MiB = 1 << 20
+
+// Echo is the request and the reply of most methods of Table.
+type Echo struct {
 	Text  string
 	Bytes []byte
 }
 
-// table has a method for each class of caller, and some that misbehave.
-func table() rpc.Table {
+// Table has a method for each class of caller, and some that misbehave.
+func Table() rpc.Table {
 	reply := func(_ context.Context, c *rpc.Call) error {
-		var e echo
+		var e Echo
 		if err := c.Decode(&e); err != nil {
 			return err
 		}
@@ -60,37 +66,40 @@ func frames(_ context.Context, c *rpc.Call) error {
 	return nil
 }
 
-// ca issues certificates for the tests.
-type ca struct{ pair *tlsutil.Pair }
+// CA issues certificates for the tests.
+type CA struct{ Pair *tlsutil.Pair }
 
-func newCA(t testing.TB) *ca {
+// NewCA returns a new CA of the domain consul.
+func NewCA(t testing.TB) *CA {
 	t.Helper()
 	p, err := tlsutil.CreateCA(tlsutil.CARequest{Domain: "consul", Days: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &ca{p}
+	return &CA{p}
 }
 
-func (c *ca) issue(t testing.TB, role tlsutil.Role, dc string) *tlsutil.Pair {
+// Issue returns a certificate for an agent of dc.
+func (c *CA) Issue(t testing.TB, role tlsutil.Role, dc string) *tlsutil.Pair {
 	t.Helper()
-	p, err := tlsutil.IssueCertificate(c.pair, tlsutil.CertRequest{Kind: role, Datacenter: dc, Domain: "consul", Days: 1})
+	p, err := tlsutil.IssueCertificate(c.Pair, tlsutil.CertRequest{Kind: role, Datacenter: dc, Domain: "consul", Days: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return p
 }
 
-// stanza is TLS material in memory; cert may be nil.
-func (c *ca) stanza(cert *tlsutil.Pair, in, out, name bool) tlsutil.Stanza {
-	s := tlsutil.Stanza{CAPEM: c.pair.Cert, VerifyIncoming: in, VerifyOutgoing: out, VerifyServerHostname: name}
+// Stanza is TLS material in memory; cert may be nil.
+func (c *CA) Stanza(cert *tlsutil.Pair, in, out, name bool) tlsutil.Stanza {
+	s := tlsutil.Stanza{CAPEM: c.Pair.Cert, VerifyIncoming: in, VerifyOutgoing: out, VerifyServerHostname: name}
 	if cert != nil {
 		s.CertPEM, s.KeyPEM = cert.Cert, cert.Key
 	}
 	return s
 }
 
-func configurator(t testing.TB, s tlsutil.Stanza) *tlsutil.Configurator {
+// Configurator returns the TLS settings of an agent of dc1.
+func Configurator(t testing.TB, s tlsutil.Stanza) *tlsutil.Configurator {
 	t.Helper()
 	c, err := tlsutil.New(tlsutil.Config{InternalRPC: s, Datacenter: "dc1", Domain: "consul"}, nil)
 	if err != nil {
@@ -99,21 +108,21 @@ func configurator(t testing.TB, s tlsutil.Stanza) *tlsutil.Configurator {
 	return c
 }
 
-// serve runs a server on a free port until the test ends.
-func serve(t testing.TB, cfg rpc.ServerConfig) (*rpc.Server, rpc.Target) {
+// Serve runs a server on a free port until the test ends.
+func Serve(t testing.TB, cfg rpc.ServerConfig) (*rpc.Server, rpc.Target) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	return serveOn(t, ln, cfg)
+	return ServeOn(t, ln, cfg)
 }
 
-// serveOn is like serve, with a listener of the caller.
-func serveOn(t testing.TB, ln net.Listener, cfg rpc.ServerConfig) (*rpc.Server, rpc.Target) {
+// ServeOn is like Serve, with a listener of the caller.
+func ServeOn(t testing.TB, ln net.Listener, cfg rpc.ServerConfig) (*rpc.Server, rpc.Target) {
 	t.Helper()
 	if cfg.Table == nil {
-		cfg.Table = table()
+		cfg.Table = Table()
 	}
 	s, err := rpc.NewServer(cfg)
 	if err != nil {
@@ -129,33 +138,81 @@ func serveOn(t testing.TB, ln net.Listener, cfg rpc.ServerConfig) (*rpc.Server, 
 			if err != nil {
 				t.Errorf("Serve: %v", err)
 			}
-		case <-time.After(patience):
+		case <-time.After(Patience):
 			t.Error("Serve did not return")
 		}
 	})
 	return s, rpc.Target{Addr: ln.Addr().String(), Datacenter: "dc1", Name: "server"}
 }
 
-func pool(t testing.TB, tls *tlsutil.Configurator) *rpc.Pool {
+// Pool returns a pool that is closed when the test ends.
+func Pool(t testing.TB, tls *tlsutil.Configurator) *rpc.Pool {
 	t.Helper()
 	p := rpc.NewPool(rpc.PoolConfig{TLS: tls, LocalAddr: netip.MustParseAddr("127.0.0.1")})
 	t.Cleanup(func() { p.Close() })
 	return p
 }
 
-func withTimeout(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+// WithTimeout returns a context that ends after Patience.
+func WithTimeout(t testing.TB) context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), Patience)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// closed waits for the other end to close.
-func closed(t testing.TB, c net.Conn) {
+// AwaitClose waits for the other end to close.
+func AwaitClose(t testing.TB, c net.Conn) {
 	t.Helper()
-	c.SetReadDeadline(time.Now().Add(patience))
+	c.SetReadDeadline(time.Now().Add(Patience))
 	_, err := io.Copy(io.Discard, c)
 	var timeout net.Error
 	if errors.As(err, &timeout) && timeout.Timeout() {
 		t.Fatal("the connection was not closed")
 	}
+}
+
+// Clock is one that a test sets.
+type Clock struct{ Ahead atomic.Int64 }
+
+// Now returns the real time plus Ahead.
+func (c *Clock) Now() time.Time { return time.Now().Add(time.Duration(c.Ahead.Load())) }
+
+// Clocked returns the TLS settings of an agent of dc, and their clock.
+func Clocked(t testing.TB, s tlsutil.Stanza, dc string) (*tlsutil.Configurator, *Clock) {
+	t.Helper()
+	c := &Clock{}
+	conf, err := tlsutil.New(tlsutil.Config{InternalRPC: s, Datacenter: dc, Domain: "consul", Clock: c.Now}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return conf, c
+}
+
+// Gated returns Table with the method Slow.Gate, which answers once its gate is open, or its caller has gone.
+func Gated(entered chan<- struct{}, gate <-chan struct{}) rpc.Table {
+	t := Table()
+	t["Slow.Gate"] = rpc.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpc.Call) error {
+		entered <- struct{}{}
+		select {
+		case <-gate:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}}
+	return t
+}
+
+// MemoryDialer connects a pool to a network in memory.
+type MemoryDialer struct{ Network *memnet.Network }
+
+// Dial connects from 127.0.0.1.
+func (d MemoryDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	return d.Network.Dial(ctx, netip.MustParseAddrPort("127.0.0.1:0"), addr)
+}
+
+// RawRequest returns a first request with an empty body. method must be shorter than 32 bytes.
+func RawRequest(method string) []byte {
+	b := append([]byte("\x82\xa3Seq\x01\xadServiceMethod"), 0xa0|byte(len(method)))
+	return append(b, method+"\x80"...)
 }

@@ -6,14 +6,12 @@ import (
 	"crypto/tls"
 	"errors"
 	"io"
-	"log"
 	"net"
 	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -46,21 +44,6 @@ func (b *book) logger() hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{Output: b, Level: hclog.Warn})
 }
 
-// clock is one that a test sets.
-type clock struct{ ahead atomic.Int64 }
-
-func (c *clock) now() time.Time { return time.Now().Add(time.Duration(c.ahead.Load())) }
-
-func clocked(t testing.TB, s tlsutil.Stanza, dc string) (*tlsutil.Configurator, *clock) {
-	t.Helper()
-	c := &clock{}
-	conf, err := tlsutil.New(tlsutil.Config{InternalRPC: s, Datacenter: dc, Domain: "consul", Clock: c.now}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return conf, c
-}
-
 // bareEnd is a line or an error that says no more than that a connection ended.
 var bareEnd = regexp.MustCompile(`(reason=|: )"?(EOF|unexpected EOF|read tcp [^ ]* ?[^ ]* connection reset by peer)"?$`)
 
@@ -70,12 +53,12 @@ var bareEnd = regexp.MustCompile(`(reason=|: )"?(EOF|unexpected EOF|read tcp [^ 
 // What we rely on in crypto/tls: the texts of its errors and alerts.
 // Why: it has no error values for most reasons why a handshake fails.
 func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
-	good, evil := newCA(t), newCA(t)
-	both := append(append([]byte{}, good.pair.Cert...), evil.pair.Cert...)
+	good, evil := NewCA(t), NewCA(t)
+	both := append(append([]byte{}, good.Pair.Cert...), evil.Pair.Cert...)
 	server := func(in bool) tlsutil.Stanza {
-		return good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), in, in, in)
+		return good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), in, in, in)
 	}
-	client := good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
+	client := good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
 	withCA := func(s tlsutil.Stanza, pem []byte) tlsutil.Stanza { s.CAPEM = pem; return s }
 	const day = 24 * time.Hour
 
@@ -95,10 +78,10 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 		{name: "TLS to a server without a certificate", server: tlsutil.Stanza{}, client: client,
 			serverSays: `the peer uses TLS, but this agent has no certificate`, serverFix: `set cert_file, key_file and ca_file here`,
 			poolSays: `closed the connection during the TLS handshake.*may not accept TLS`, poolFix: `set cert_file and key_file there`},
-		{name: "the caller's CA is unknown", server: server(true), client: withCA(evil.stanza(evil.issue(t, tlsutil.RoleClient, "dc1"), false, true, true), both),
+		{name: "the caller's CA is unknown", server: server(true), client: withCA(evil.Stanza(evil.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true), both),
 			serverSays: `not signed by our CA .*names \["client.dc1.consul" `, serverFix: `ca_file here`,
 			poolSays: `the peer does not trust our certificate's CA .*ours has names \["client.dc1.consul" `, poolFix: `ca_file on the peer`},
-		{name: "the server's CA is unknown", server: server(true), client: evil.stanza(evil.issue(t, tlsutil.RoleClient, "dc1"), false, true, true),
+		{name: "the server's CA is unknown", server: server(true), client: evil.Stanza(evil.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true),
 			serverSays: `the peer refused our certificate .*ours has names \["server.dc1.consul" .*our clock says`, serverFix: `lictor encryption status`,
 			poolSays: `not signed by our CA .*names \["server.dc1.consul"`, poolFix: `from the cluster's CA`},
 		{name: "the caller's certificate has expired", server: server(true), client: client, serverClock: 36 * time.Hour,
@@ -110,13 +93,13 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 		{name: "the server's certificate has expired", server: server(true), client: client, ours: 36 * time.Hour,
 			serverSays: `the peer refused our certificate .*valid \S+ to \S+; our clock says \S+`, serverFix: `lictor encryption status`,
 			poolSays: `our clock says \S+, presented names \["server.dc1.consul"`, poolFix: `renew it there`},
-		{name: "the server's certificate is a client's", server: good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), true, true, true), client: client,
+		{name: "the server's certificate is a client's", server: good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), true, true, true), client: client,
 			serverSays: `the peer refused our certificate .*ours has names \["client.dc1.consul" `, serverFix: `is not a server certificate.*server.dc1.consul.*tls cert create -server`,
 			poolSays: `the required name "server.dc1.consul": presented names \["client.dc1.consul"`, poolFix: `tls cert create -server`},
-		{name: "a server of another datacenter", server: good.stanza(good.issue(t, tlsutil.RoleServer, "dc2"), true, true, true), serverDC: "dc2", client: client,
+		{name: "a server of another datacenter", server: good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc2"), true, true, true), serverDC: "dc2", client: client,
 			serverSays: `the peer refused our certificate .*names \["server.dc2.consul"`, serverFix: `lictor encryption status`,
 			poolSays: `the required name "server.dc1.consul": presented names \["server.dc2.consul"`, poolFix: `compare datacenter`},
-		{name: "no certificate", server: server(true), client: good.stanza(nil, false, true, true),
+		{name: "no certificate", server: server(true), client: good.Stanza(nil, false, true, true),
 			serverSays: `the peer presented no certificate, but verify_incoming is on`, serverFix: `set cert_file and key_file on the peer`,
 			poolSays: `the peer requires a certificate \(verify_incoming\), but we presented none`, poolFix: `set cert_file and key_file here`},
 		{name: "Raft with a client's certificate", server: server(true), client: client, method: "raft",
@@ -125,7 +108,7 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 		{name: "Raft in plaintext", server: server(true), client: tlsutil.Stanza{}, method: "raft",
 			serverSays: `Non-TLS connection attempted`, serverFix: `verify_outgoing = true on the peer`,
 			poolSays: `this connection is plaintext`, poolFix: `verify_outgoing = true here`},
-		{name: "Raft with a certificate of an unknown CA", server: server(true), client: withCA(evil.stanza(evil.issue(t, tlsutil.RoleServer, "dc1"), false, true, true), both), method: "raft",
+		{name: "Raft with a certificate of an unknown CA", server: server(true), client: withCA(evil.Stanza(evil.Issue(t, tlsutil.RoleServer, "dc1"), false, true, true), both), method: "raft",
 			serverSays: `not signed by our CA`, serverFix: `ca_file here`,
 			poolSays: `does not trust our certificate's CA`, poolFix: `ca_file on the peer`},
 		{name: "a server's method with a client's certificate", server: server(true), client: client, method: "For.Server", noFault: true,
@@ -137,12 +120,12 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 			if row.serverDC == "" {
 				row.serverDC = "dc1"
 			}
-			serverTLS, serverClock := clocked(t, row.server, row.serverDC)
-			poolTLS, poolClock := clocked(t, row.client, "dc1")
-			serverClock.ahead.Store(int64(row.serverClock))
-			poolClock.ahead.Store(int64(row.ours))
+			serverTLS, serverClock := Clocked(t, row.server, row.serverDC)
+			poolTLS, poolClock := Clocked(t, row.client, "dc1")
+			serverClock.Ahead.Store(int64(row.serverClock))
+			poolClock.Ahead.Store(int64(row.ours))
 			var serverLog, poolLog book
-			s, target := serve(t, rpc.ServerConfig{
+			s, target := Serve(t, rpc.ServerConfig{
 				TLS: serverTLS, Log: serverLog.logger(), Raft: func(c net.Conn, _ rpc.Peer) { c.Close() },
 				NameOf: func(netip.Addr) string { return "web-7" },
 			})
@@ -218,7 +201,7 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 
 // call makes a call, or opens a Raft connection and waits for an answer.
 func call(t *testing.T, p *rpc.Pool, target rpc.Target, method string) error {
-	ctx := withTimeout(t)
+	ctx := WithTimeout(t)
 	switch method {
 	case "":
 		method = "Status.Ping"
@@ -228,12 +211,12 @@ func call(t *testing.T, p *rpc.Pool, target rpc.Target, method string) error {
 			return err
 		}
 		defer c.Close()
-		c.SetDeadline(time.Now().Add(patience))
+		c.SetDeadline(time.Now().Add(Patience))
 		c.Write([]byte("request")) // an error of it is one of the read too
 		_, err = c.Read(make([]byte, 1))
 		return err
 	}
-	return p.Call(ctx, target, method, echo{}, nil)
+	return p.Call(ctx, target, method, Echo{}, nil)
 }
 
 // wantJoinTokenAdvice repeats a refused call in a cluster whose servers issue the certificates. Neither end may then advise files.
@@ -251,17 +234,17 @@ func wantJoinTokenAdvice(t *testing.T, s *rpc.Server, p *rpc.Pool, call func(), 
 
 // A fault is over once a connection works.
 func TestFaultIsOver(t *testing.T) {
-	good := newCA(t)
-	serverTLS, _ := clocked(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
-	s, target := serve(t, rpc.ServerConfig{TLS: serverTLS})
-	poolTLS, _ := clocked(t, good.stanza(nil, false, true, true), "dc1")
-	p := pool(t, poolTLS)
+	good := NewCA(t)
+	serverTLS, _ := Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
+	s, target := Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	poolTLS, _ := Clocked(t, good.Stanza(nil, false, true, true), "dc1")
+	p := Pool(t, poolTLS)
 	if call(t, p, target, "") == nil {
 		t.Fatal("a caller without a certificate was let in")
 	}
 	// The server may record the refusal after the caller has seen it.
 	expect.Eventually(t, "the server records the refusal", func() bool { return len(s.Troubles()) > 0 })
-	err := poolTLS.Update(tlsutil.Config{InternalRPC: good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, true), Datacenter: "dc1", Domain: "consul"})
+	err := poolTLS.Update(tlsutil.Config{InternalRPC: good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true), Datacenter: "dc1", Domain: "consul"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -278,11 +261,11 @@ func TestFaultIsOver(t *testing.T) {
 
 // A server that has stopped is not unreachable because it once refused a connection.
 func TestFaultIsOverWhenTheServerStops(t *testing.T) {
-	good := newCA(t)
-	poolTLS, _ := clocked(t, good.stanza(nil, false, true, true), "dc1")
-	p := pool(t, poolTLS)
-	serverTLS, _ := clocked(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
-	_, target := serve(t, rpc.ServerConfig{TLS: serverTLS})
+	good := NewCA(t)
+	poolTLS, _ := Clocked(t, good.Stanza(nil, false, true, true), "dc1")
+	p := Pool(t, poolTLS)
+	serverTLS, _ := Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
+	_, target := Serve(t, rpc.ServerConfig{TLS: serverTLS})
 	if call(t, p, target, "") == nil {
 		t.Fatal("a caller without a certificate was let in")
 	}
@@ -293,8 +276,8 @@ func TestFaultIsOverWhenTheServerStops(t *testing.T) {
 
 // What an end that is not ours may do wrong, as the other end sees it.
 func TestMistakesOfOthers(t *testing.T) {
-	good := newCA(t)
-	strict := good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
+	good := NewCA(t)
+	strict := good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
 	only13 := strict
 	only13.MinVersion = "TLSv1_3"
 	pair, err := tls.X509KeyPair(strict.CertPEM, strict.KeyPEM)
@@ -315,8 +298,8 @@ func TestMistakesOfOthers(t *testing.T) {
 		} {
 			t.Run(row.name, func(t *testing.T) {
 				var log book
-				serverTLS, _ := clocked(t, row.server, "dc1")
-				s, target := serve(t, rpc.ServerConfig{TLS: serverTLS, Log: log.logger()})
+				serverTLS, _ := Clocked(t, row.server, "dc1")
+				s, target := Serve(t, rpc.ServerConfig{TLS: serverTLS, Log: log.logger()})
 				c, err := net.Dial("tcp", target.Addr)
 				if err != nil {
 					t.Fatal(err)
@@ -375,7 +358,7 @@ func TestMistakesOfOthers(t *testing.T) {
 					}
 				}()
 				var log book
-				poolTLS, _ := clocked(t, row.client, "dc1")
+				poolTLS, _ := Clocked(t, row.client, "dc1")
 				p := rpc.NewPool(rpc.PoolConfig{TLS: poolTLS, Log: log.logger()})
 				defer p.Close()
 				err = call(t, p, rpc.Target{Addr: ln.Addr().String(), Datacenter: "dc1", Name: "odd"}, "")
@@ -392,15 +375,15 @@ func TestMistakesOfOthers(t *testing.T) {
 
 // What has nothing to do with encryption is no fault of this kind.
 func TestOtherFailuresAreNoFault(t *testing.T) {
-	s, target := serve(t, rpc.ServerConfig{})
-	p := pool(t, nil)
+	s, target := Serve(t, rpc.ServerConfig{})
+	p := Pool(t, nil)
 	var remote rpc.RemoteError
-	if err := p.Call(withTimeout(t), target, "Bad.Error", echo{}, nil); !errors.As(err, &remote) {
+	if err := p.Call(WithTimeout(t), target, "Bad.Error", Echo{}, nil); !errors.As(err, &remote) {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
 	defer cancel()
-	if p.Call(ctx, target, "Slow.Wait", echo{}, nil) == nil {
+	if p.Call(ctx, target, "Slow.Wait", Echo{}, nil) == nil {
 		t.Fatal("it did not wait")
 	}
 	c, err := net.Dial("tcp", target.Addr) // a port scan
@@ -413,7 +396,7 @@ func TestOtherFailuresAreNoFault(t *testing.T) {
 		t.Fatal(err)
 	}
 	dead.Close()
-	if p.Call(withTimeout(t), rpc.Target{Addr: dead.Addr().String(), Datacenter: "dc1"}, "Status.Ping", echo{}, nil) == nil {
+	if p.Call(WithTimeout(t), rpc.Target{Addr: dead.Addr().String(), Datacenter: "dc1"}, "Status.Ping", Echo{}, nil) == nil {
 		t.Fatal("nobody answered")
 	}
 	if a, b := s.Troubles(), p.Troubles(); len(a) != 0 || len(b) != 0 {
@@ -423,6 +406,3 @@ func TestOtherFailuresAreNoFault(t *testing.T) {
 		t.Errorf("counts: %+v, %+v", a, b)
 	}
 }
-
-// discard is where net/http says what peers did wrong.
-func discard() *log.Logger { return log.New(io.Discard, "", 0) }

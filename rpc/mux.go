@@ -43,6 +43,9 @@ const (
 	maxSilentIntervals = 3
 )
 
+// StreamWindow is how many bytes yamux buffers for a stream that is not read.
+const StreamWindow = 256 << 10
+
 // maxSkippedPings limits how many keep-alive intervals may pass without a ping while bytes keep arriving.
 const maxSkippedPings = 4
 

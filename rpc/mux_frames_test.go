@@ -90,9 +90,9 @@ func TestFramesOfYamux(t *testing.T) {
 			}
 		}
 
-		// What a stream holds unread is the memory that backpressureConn has to count.
+		// What a stream holds unread is the memory that a server has to count.
 		out.SetWriteDeadline(time.Now().Add(time.Second))
-		if n, _ := out.Write(make([]byte, 2*unreservedUnread)); n > unreservedUnread {
+		if n, _ := out.Write(make([]byte, 2*StreamWindow)); n > StreamWindow {
 			t.Errorf("a stream holds %d unread bytes", n)
 		}
 		if err := client.GoAway(); err != nil {

@@ -1,48 +1,31 @@
 package rpc_test
 
 import (
-	"context"
 	"net/netip"
 	"testing"
 	"time"
 
 	"lictor/rpc"
-	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
-
-// gated is a method that answers once its gate is open, or its caller has gone.
-func gated(entered chan<- struct{}, gate <-chan struct{}) rpc.Table {
-	t := table()
-	t["Slow.Gate"] = rpc.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpc.Call) error {
-		entered <- struct{}{}
-		select {
-		case <-gate:
-			return nil
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}}
-	return t
-}
 
 // What a reload of the client's settings does to its sessions: nothing where
 // they are what they were; with a new certificate, new calls take a new
 // connection and old ones end in their own time; a session that the new settings
 // would not make is cut off after the grace.
 func TestPoolRecheck(t *testing.T) {
-	authority := newCA(t)
-	stanza := authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), false, true, true)
+	authority := NewCA(t)
+	stanza := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), false, true, true)
 	entered, gate := make(chan struct{}, 2), make(chan struct{})
-	s, target := serve(t, rpc.ServerConfig{TLS: configurator(t, stanza), Table: gated(entered, gate)})
+	s, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, stanza), Table: Gated(entered, gate)})
 
 	start := func(from tlsutil.Stanza) (*rpc.Pool, *tlsutil.Configurator, <-chan error) {
-		conf := configurator(t, from)
+		conf := Configurator(t, from)
 		p := rpc.NewPool(rpc.PoolConfig{TLS: conf, DrainGrace: 50 * time.Millisecond})
 		t.Cleanup(func() { p.Close() })
 		done := make(chan error, 1)
-		go func() { done <- p.Call(withTimeout(t), target, "Slow.Gate", echo{}, nil) }()
+		go func() { done <- p.Call(WithTimeout(t), target, "Slow.Gate", Echo{}, nil) }()
 		<-entered
 		return p, conf, done
 	}
@@ -55,7 +38,7 @@ func TestPoolRecheck(t *testing.T) {
 	}
 	ping := func(p *rpc.Pool) {
 		t.Helper()
-		if err := p.Call(withTimeout(t), target, "Status.Ping", echo{}, nil); err != nil {
+		if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -67,12 +50,12 @@ func TestPoolRecheck(t *testing.T) {
 	if ping(encrypted); s.Stats().Accepted != before {
 		t.Error("a reload that changes nothing made a new connection")
 	}
-	stanza = authority.stanza(authority.issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
+	stanza = authority.Stanza(authority.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
 	update(encrypted, conf, stanza)
 	if ping(encrypted); s.Stats().Accepted != before+1 {
 		t.Errorf("%d new connections after a new certificate, want 1", s.Stats().Accepted-before)
 	}
-	update(plain, plainConf, authority.stanza(authority.issue(t, tlsutil.RoleClient, "dc1"), false, false, false))
+	update(plain, plainConf, authority.Stanza(authority.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false))
 	if ping(plain); s.Stats().Accepted != before+1 {
 		t.Error("a connection in plaintext was replaced by another one in plaintext")
 	}
@@ -89,18 +72,18 @@ func TestPoolRecheck(t *testing.T) {
 
 // The first certificate ends a session in plaintext with a server that claims to refuse plaintext.
 func TestFirstCertificateEndsForbiddenPlaintext(t *testing.T) {
-	authority := newCA(t)
-	ready := authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
-	s, target := serve(t, rpc.ServerConfig{TLS: configurator(t, ready)})
-	conf := configurator(t, tlsutil.Stanza{})
-	p := pool(t, conf)
+	authority := NewCA(t)
+	ready := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
+	s, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, ready)})
+	conf := Configurator(t, tlsutil.Stanza{})
+	p := Pool(t, conf)
 	p.SetTLSOnly(map[string]bool{target.Addr: true})
 	for _, stanza := range []tlsutil.Stanza{{}, ready} {
 		if err := conf.Update(tlsutil.Config{InternalRPC: stanza, Datacenter: "dc1", Domain: "consul"}); err != nil {
 			t.Fatal(err)
 		}
 		p.Recheck()
-		if err := p.Call(withTimeout(t), target, "Status.Ping", echo{}, nil); err != nil {
+		if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -113,18 +96,18 @@ func TestFirstCertificateEndsForbiddenPlaintext(t *testing.T) {
 // while a server turns verify_incoming on: what it has asked by then is answered,
 // and the connection is closed.
 func TestVerifyIncomingTurnedOnUnderACall(t *testing.T) {
-	authority := newCA(t)
-	cert := authority.issue(t, tlsutil.RoleServer, "dc1")
-	conf := configurator(t, authority.stanza(cert, false, false, false))
+	authority := NewCA(t)
+	cert := authority.Issue(t, tlsutil.RoleServer, "dc1")
+	conf := Configurator(t, authority.Stanza(cert, false, false, false))
 	turnOn := func() {
 		t.Helper()
-		if err := conf.Update(tlsutil.Config{InternalRPC: authority.stanza(cert, true, false, false), Datacenter: "dc1", Domain: "consul"}); err != nil {
+		if err := conf.Update(tlsutil.Config{InternalRPC: authority.Stanza(cert, true, false, false), Datacenter: "dc1", Domain: "consul"}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	s, target := serve(t, rpc.ServerConfig{TLS: conf, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }})
-	p := pool(t, nil)
-	call := func() error { return p.Call(withTimeout(t), target, "For.Client", echo{}, nil) }
+	s, target := Serve(t, rpc.ServerConfig{TLS: conf, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }})
+	p := Pool(t, nil)
+	call := func() error { return p.Call(WithTimeout(t), target, "For.Client", Echo{}, nil) }
 	if err := call(); err != nil {
 		t.Fatal(err)
 	}

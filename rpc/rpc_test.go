@@ -25,15 +25,15 @@ import (
 )
 
 func TestCallAndErrors(t *testing.T) {
-	authority := newCA(t)
-	both := authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
+	authority := NewCA(t)
+	both := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
 	for name, stanza := range map[string]tlsutil.Stanza{"plaintext": {}, "TLS": both} {
 		t.Run(name, func(t *testing.T) {
-			_, target := serve(t, rpc.ServerConfig{TLS: configurator(t, stanza)})
-			p := pool(t, configurator(t, stanza))
-			var got echo
-			sent := echo{Text: strings.Repeat("x", 300), Bytes: []byte{0, 1, 0xff}}
-			if err := p.Call(withTimeout(t), target, "Status.Ping", sent, &got); err != nil || got.Text != sent.Text || string(got.Bytes) != string(sent.Bytes) {
+			_, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, stanza)})
+			p := Pool(t, Configurator(t, stanza))
+			var got Echo
+			sent := Echo{Text: strings.Repeat("x", 300), Bytes: []byte{0, 1, 0xff}}
+			if err := p.Call(WithTimeout(t), target, "Status.Ping", sent, &got); err != nil || got.Text != sent.Text || string(got.Bytes) != string(sent.Bytes) {
 				t.Fatalf("got %+v, %v", got, err)
 			}
 			for method, want := range map[string]string{
@@ -43,11 +43,11 @@ func TestCallAndErrors(t *testing.T) {
 				"Status.There":  "rpc: can't find method Status.There",
 			} {
 				var remote rpc.RemoteError
-				if err := p.Call(withTimeout(t), target, method, echo{}, nil); !errors.As(err, &remote) || string(remote) != want {
+				if err := p.Call(WithTimeout(t), target, method, Echo{}, nil); !errors.As(err, &remote) || string(remote) != want {
 					t.Errorf("%s: %v, want %q", method, err, want)
 				}
 			}
-			if err := p.Call(withTimeout(t), target, "Status.Ping", sent, &got); err != nil {
+			if err := p.Call(WithTimeout(t), target, "Status.Ping", sent, &got); err != nil {
 				t.Errorf("after the errors: %v", err)
 			}
 		})
@@ -55,8 +55,8 @@ func TestCallAndErrors(t *testing.T) {
 }
 
 func TestStream(t *testing.T) {
-	_, target := serve(t, rpc.ServerConfig{})
-	c, err := pool(t, nil).Dial(withTimeout(t), target, rpc.ByteRPC)
+	_, target := Serve(t, rpc.ServerConfig{})
+	c, err := Pool(t, nil).Dial(WithTimeout(t), target, rpc.ByteRPC)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,10 +70,10 @@ func TestStream(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if request, err = rpc.AppendObject(request, echo{}); err != nil {
+	if request, err = rpc.AppendObject(request, Echo{}); err != nil {
 		t.Fatal(err)
 	}
-	c.SetDeadline(time.Now().Add(patience))
+	c.SetDeadline(time.Now().Add(Patience))
 	if _, err := c.Write(request); err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +82,7 @@ func TestStream(t *testing.T) {
 	if err := rpc.ReadObject(in, 1024, &head); err != nil || head.Seq != 7 || head.Error != "" {
 		t.Fatalf("got %+v, %v", head, err)
 	}
-	if err := rpc.ReadObject(in, 1024, &echo{}); err != nil {
+	if err := rpc.ReadObject(in, 1024, &Echo{}); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{"one", "two", "three"} {
@@ -97,24 +97,24 @@ func TestStream(t *testing.T) {
 }
 
 func TestDeadlineAndCancel(t *testing.T) {
-	_, target := serve(t, rpc.ServerConfig{})
-	p := pool(t, nil)
+	_, target := Serve(t, rpc.ServerConfig{})
+	p := Pool(t, nil)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- p.Call(ctx, target, "Slow.Wait", echo{}, nil) }()
+	go func() { done <- p.Call(ctx, target, "Slow.Wait", Echo{}, nil) }()
 	cancel()
 	if err := <-done; !errors.Is(err, context.Canceled) {
 		t.Errorf("cancelled: %v", err)
 	}
-	if err := p.Call(withTimeout(t), target, "Status.Ping", echo{}, nil); err != nil {
+	if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
 		t.Errorf("the session did not survive: %v", err)
 	}
 }
 
 // Who may call what, over real connections, for every class of caller.
 func TestAccess(t *testing.T) {
-	good, evil := newCA(t), newCA(t)
-	server := good.issue(t, tlsutil.RoleServer, "dc1")
+	good, evil := NewCA(t), NewCA(t)
+	server := good.Issue(t, tlsutil.RoleServer, "dc1")
 	callers := []struct {
 		name     string
 		stanza   tlsutil.Stanza
@@ -122,24 +122,24 @@ func TestAccess(t *testing.T) {
 		addr     tlsutil.Role
 		want     string // the one method besides Status.Ping; "" = no connection
 	}{
-		{"client", good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, true), true, 0, "For.Client"},
-		{"cli", good.stanza(good.issue(t, tlsutil.RoleCLI, "dc1"), false, true, true), true, 0, "For.CLI"},
-		{"server", good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), false, true, true), true, 0, "For.Server"},
-		{"server of dc2", good.stanza(good.issue(t, tlsutil.RoleServer, "dc2"), false, true, true), true, 0, "For.Remote"},
-		{"client of dc2", good.stanza(good.issue(t, tlsutil.RoleClient, "dc2"), false, true, true), true, 0, "For.Nobody"},
-		{"no certificate", good.stanza(nil, false, true, true), true, tlsutil.RoleServer, ""},
+		{"client", good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true), true, 0, "For.Client"},
+		{"cli", good.Stanza(good.Issue(t, tlsutil.RoleCLI, "dc1"), false, true, true), true, 0, "For.CLI"},
+		{"server", good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, true, true), true, 0, "For.Server"},
+		{"server of dc2", good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc2"), false, true, true), true, 0, "For.Remote"},
+		{"client of dc2", good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc2"), false, true, true), true, 0, "For.Nobody"},
+		{"no certificate", good.Stanza(nil, false, true, true), true, tlsutil.RoleServer, ""},
 		{"plaintext", tlsutil.Stanza{}, true, tlsutil.RoleServer, ""},
-		{"client, nothing required", good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, true), false, tlsutil.RoleServer, "For.Client"},
-		{"no certificate, nothing required", good.stanza(nil, false, true, true), false, 0, "For.Nobody"},
+		{"client, nothing required", good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true), false, tlsutil.RoleServer, "For.Client"},
+		{"no certificate, nothing required", good.Stanza(nil, false, true, true), false, 0, "For.Nobody"},
 		{"plaintext, nothing required", tlsutil.Stanza{}, false, 0, "For.Nobody"},
 		{"plaintext from a server's address", tlsutil.Stanza{}, false, tlsutil.RoleServer, "For.Server"},
 		{"plaintext from a client's address", tlsutil.Stanza{}, false, tlsutil.RoleClient, "For.Client"},
 		{"plaintext from another datacenter's", tlsutil.Stanza{}, false, tlsutil.RoleRemoteServer, "For.Remote"},
 	}
 	// A certificate of another CA, shown to a server that requires ours.
-	otherCA := good.stanza(nil, false, true, true)
-	otherCA.CAPEM = append(append([]byte{}, good.pair.Cert...), evil.pair.Cert...)
-	cert := evil.issue(t, tlsutil.RoleServer, "dc1")
+	otherCA := good.Stanza(nil, false, true, true)
+	otherCA.CAPEM = append(append([]byte{}, good.Pair.Cert...), evil.Pair.Cert...)
+	cert := evil.Issue(t, tlsutil.RoleServer, "dc1")
 	otherCA.CertPEM, otherCA.KeyPEM = cert.Cert, cert.Key
 	callers = append(callers, struct {
 		name     string
@@ -151,13 +151,13 @@ func TestAccess(t *testing.T) {
 
 	for _, c := range callers {
 		t.Run(c.name, func(t *testing.T) {
-			_, target := serve(t, rpc.ServerConfig{
-				TLS:      configurator(t, good.stanza(server, c.incoming, false, false)),
+			_, target := Serve(t, rpc.ServerConfig{
+				TLS:      Configurator(t, good.Stanza(server, c.incoming, false, false)),
 				AddrRole: func(netip.Addr) tlsutil.Role { return c.addr },
 			})
-			p := pool(t, configurator(t, c.stanza))
+			p := Pool(t, Configurator(t, c.stanza))
 			for _, method := range []string{"Status.Ping", "For.Nobody", "For.Client", "For.CLI", "For.Server", "For.Remote"} {
-				err := p.Call(withTimeout(t), target, method, echo{}, nil)
+				err := p.Call(WithTimeout(t), target, method, Echo{}, nil)
 				var remote rpc.RemoteError
 				allowed := err == nil
 				denied := errors.As(err, &remote) && strings.HasPrefix(string(remote), wire.ErrPermissionDenied.Error())
@@ -184,20 +184,20 @@ func TestAccess(t *testing.T) {
 
 // A server that is not what the pool wants is not talked to.
 func TestPoolRefusesServers(t *testing.T) {
-	good, evil := newCA(t), newCA(t)
-	client := good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
+	good, evil := NewCA(t), NewCA(t)
+	client := good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
 	for name, row := range map[string]struct {
 		server tlsutil.Stanza
 		reason string
 	}{
-		"a client's certificate": {good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, false, false), "server.dc1.consul"},
-		"another datacenter's":   {good.stanza(good.issue(t, tlsutil.RoleServer, "dc2"), false, false, false), "server.dc1.consul"},
-		"another CA's":           {evil.stanza(evil.issue(t, tlsutil.RoleServer, "dc1"), false, false, false), "unknown authority"},
+		"a client's certificate": {good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false), "server.dc1.consul"},
+		"another datacenter's":   {good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc2"), false, false, false), "server.dc1.consul"},
+		"another CA's":           {evil.Stanza(evil.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false), "unknown authority"},
 		"no TLS at all":          {tlsutil.Stanza{}, "closed the connection"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, target := serve(t, rpc.ServerConfig{TLS: configurator(t, row.server)})
-			err := pool(t, configurator(t, client)).Call(withTimeout(t), target, "Status.Ping", echo{}, nil)
+			_, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, row.server)})
+			err := Pool(t, Configurator(t, client)).Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil)
 			if err == nil || !strings.Contains(err.Error(), row.reason) || !rpc.NotSent(err) {
 				t.Errorf("got %v (not sent: %v), want %q", err, rpc.NotSent(err), row.reason)
 			}
@@ -209,25 +209,25 @@ func TestPoolRefusesServers(t *testing.T) {
 // requires TLS already, and speaks plaintext to one that does not. A server it
 // cannot verify gets no call.
 func TestPlaintextRefusedFallsBackToTLS(t *testing.T) {
-	good, evil := newCA(t), newCA(t)
-	ready := good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, false, false)
+	good, evil := NewCA(t), NewCA(t)
+	ready := good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false)
 	for name, row := range map[string]struct {
 		server, client tlsutil.Stanza
 		method, reason string
 	}{
-		"strict server":       {good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true), ready, "For.Client", ""},
+		"strict server":       {good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), ready, "For.Client", ""},
 		"server without TLS":  {tlsutil.Stanza{}, ready, "Status.Ping", ""},
-		"another CA's server": {evil.stanza(evil.issue(t, tlsutil.RoleServer, "dc1"), true, true, true), ready, "Status.Ping", "unknown authority"},
-		"no certificate":      {good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true), good.stanza(nil, false, false, false), "Status.Ping", "verify_outgoing is off here"},
+		"another CA's server": {evil.Stanza(evil.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), ready, "Status.Ping", "unknown authority"},
+		"no certificate":      {good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), good.Stanza(nil, false, false, false), "Status.Ping", "verify_outgoing is off here"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			snapshots := make(chan rpc.Peer, 1)
-			_, target := serve(t, rpc.ServerConfig{
-				TLS:      configurator(t, row.server),
+			_, target := Serve(t, rpc.ServerConfig{
+				TLS:      Configurator(t, row.server),
 				Snapshot: func(c net.Conn, peer rpc.Peer) { snapshots <- peer; c.Close() },
 			})
-			p := pool(t, configurator(t, row.client))
-			err := p.Call(withTimeout(t), target, row.method, echo{Text: "x"}, nil)
+			p := Pool(t, Configurator(t, row.client))
+			err := p.Call(WithTimeout(t), target, row.method, Echo{Text: "x"}, nil)
 			if row.reason == "" && err != nil || row.reason != "" && (err == nil || !strings.Contains(err.Error(), row.reason)) {
 				t.Errorf("got %v, want %q", err, row.reason)
 			}
@@ -235,7 +235,7 @@ func TestPlaintextRefusedFallsBackToTLS(t *testing.T) {
 				return
 			}
 			// A connection for another protocol goes the same way.
-			c, err := p.Dial(withTimeout(t), target, rpc.ByteSnapshot)
+			c, err := p.Dial(WithTimeout(t), target, rpc.ByteSnapshot)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -251,18 +251,18 @@ func TestPlaintextRefusedFallsBackToTLS(t *testing.T) {
 }
 
 func TestRaftIsForServersOfThisDatacenter(t *testing.T) {
-	authority := newCA(t)
+	authority := NewCA(t)
 	for role, want := range map[string]bool{"server dc1": true, "server dc2": false, "client dc1": false, "cli dc1": false} {
 		t.Run(role, func(t *testing.T) {
 			got := make(chan struct{}, 1)
-			_, target := serve(t, rpc.ServerConfig{
-				TLS:  configurator(t, authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), true, true, true)),
+			_, target := Serve(t, rpc.ServerConfig{
+				TLS:  Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)),
 				Raft: func(c net.Conn, _ rpc.Peer) { got <- struct{}{}; c.Close() },
 			})
 			kind := map[string]tlsutil.Role{"server": tlsutil.RoleServer, "client": tlsutil.RoleClient, "cli": tlsutil.RoleCLI}
 			name, dc, _ := strings.Cut(role, " ")
-			p := pool(t, configurator(t, authority.stanza(authority.issue(t, kind[name], dc), false, true, true)))
-			c, err := p.Dial(withTimeout(t), target, rpc.ByteRaft)
+			p := Pool(t, Configurator(t, authority.Stanza(authority.Issue(t, kind[name], dc), false, true, true)))
+			c, err := p.Dial(WithTimeout(t), target, rpc.ByteRaft)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -270,7 +270,7 @@ func TestRaftIsForServersOfThisDatacenter(t *testing.T) {
 			if _, err := c.Write([]byte{0}); err != nil {
 				t.Fatal(err)
 			}
-			closed(t, c)
+			AwaitClose(t, c)
 			if reached := len(got) == 1; reached != want {
 				t.Errorf("reached Raft: %v, want %v", reached, want)
 			}
@@ -279,15 +279,15 @@ func TestRaftIsForServersOfThisDatacenter(t *testing.T) {
 }
 
 func TestManyCallers(t *testing.T) {
-	s, target := serve(t, rpc.ServerConfig{})
-	p := pool(t, nil)
+	s, target := Serve(t, rpc.ServerConfig{})
+	p := Pool(t, nil)
 	var callers sync.WaitGroup
 	for i := range 64 {
 		callers.Go(func() {
 			for n := range 50 {
 				want := fmt.Sprintf("%d-%d", i, n)
-				var got echo
-				if err := p.Call(withTimeout(t), target, "Status.Ping", echo{Text: want}, &got); err != nil || got.Text != want {
+				var got Echo
+				if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{Text: want}, &got); err != nil || got.Text != want {
 					t.Errorf("got %q, %v, want %q", got.Text, err, want)
 					return
 				}
@@ -303,22 +303,22 @@ func TestManyCallers(t *testing.T) {
 // While certificates, CA and verify settings change on both ends, no call fails,
 // and nothing that the new rules refuse lives on.
 func TestRecheckUnderCalls(t *testing.T) {
-	old, next := newCA(t), newCA(t)
-	both := append(append([]byte{}, old.pair.Cert...), next.pair.Cert...)
-	stanza := func(authority *ca, trust []byte, role tlsutil.Role) tlsutil.Stanza {
-		s := authority.stanza(authority.issue(t, role, "dc1"), true, true, true)
+	old, next := NewCA(t), NewCA(t)
+	both := append(append([]byte{}, old.Pair.Cert...), next.Pair.Cert...)
+	stanza := func(authority *CA, trust []byte, role tlsutil.Role) tlsutil.Stanza {
+		s := authority.Stanza(authority.Issue(t, role, "dc1"), true, true, true)
 		s.CAPEM = trust
 		return s
 	}
 	// From plaintext to TLS, and over to another CA, in the guide's steps.
 	type step struct{ server, client tlsutil.Stanza }
 	loaded := func(role tlsutil.Role) tlsutil.Stanza {
-		s := stanza(old, old.pair.Cert, role)
+		s := stanza(old, old.Pair.Cert, role)
 		s.VerifyIncoming, s.VerifyOutgoing, s.VerifyServerHostname = false, false, false
 		return s
 	}
 	outgoing := func(role tlsutil.Role) tlsutil.Stanza {
-		s := stanza(old, old.pair.Cert, role)
+		s := stanza(old, old.Pair.Cert, role)
 		s.VerifyIncoming = false
 		return s
 	}
@@ -326,14 +326,14 @@ func TestRecheckUnderCalls(t *testing.T) {
 	steps := []step{
 		{loaded(srv), loaded(cli)},
 		{outgoing(srv), outgoing(cli)},
-		{stanza(old, old.pair.Cert, srv), stanza(old, old.pair.Cert, cli)},
+		{stanza(old, old.Pair.Cert, srv), stanza(old, old.Pair.Cert, cli)},
 		{stanza(old, both, srv), stanza(old, both, cli)},
 		{stanza(next, both, srv), stanza(next, both, cli)},
-		{stanza(next, next.pair.Cert, srv), stanza(next, next.pair.Cert, cli)},
+		{stanza(next, next.Pair.Cert, srv), stanza(next, next.Pair.Cert, cli)},
 	}
-	serverTLS, clientTLS := configurator(t, steps[0].server), configurator(t, steps[0].client)
-	s, target := serve(t, rpc.ServerConfig{TLS: serverTLS})
-	p := pool(t, clientTLS)
+	serverTLS, clientTLS := Configurator(t, steps[0].server), Configurator(t, steps[0].client)
+	s, target := Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	p := Pool(t, clientTLS)
 	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
 	router.SetServers("dc1", []rpc.Target{target})
 
@@ -347,13 +347,13 @@ func TestRecheckUnderCalls(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	ctx, cancel := context.WithCancel(withTimeout(t))
+	ctx, cancel := context.WithCancel(WithTimeout(t))
 	var callers sync.WaitGroup
 	calls := make(chan struct{}, 1024)
 	for range 8 {
 		callers.Go(func() {
 			for ctx.Err() == nil {
-				if err := router.Call(ctx, "Status.Ping", echo{Text: "x"}, nil, rpc.CallOptions{}); err != nil && ctx.Err() == nil {
+				if err := router.Call(ctx, "Status.Ping", Echo{Text: "x"}, nil, rpc.CallOptions{}); err != nil && ctx.Err() == nil {
 					t.Errorf("a call failed: %v", err)
 					return
 				}
@@ -389,13 +389,13 @@ func TestRecheckUnderCalls(t *testing.T) {
 	}
 	cancel()
 	callers.Wait()
-	closed(t, stale)
+	AwaitClose(t, stale)
 }
 
 func TestFailover(t *testing.T) {
-	p := pool(t, nil)
+	p := Pool(t, nil)
 	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
-	if err := router.Call(withTimeout(t), "Status.Ping", echo{}, nil, rpc.CallOptions{Datacenter: "dc9"}); !errors.Is(err, wire.ErrNoPath) {
+	if err := router.Call(WithTimeout(t), "Status.Ping", Echo{}, nil, rpc.CallOptions{Datacenter: "dc9"}); !errors.Is(err, wire.ErrNoPath) {
 		t.Errorf("unknown datacenter: %v", err)
 	}
 	dead, err := net.Listen("tcp", "127.0.0.1:0")
@@ -404,10 +404,10 @@ func TestFailover(t *testing.T) {
 	}
 	addr := dead.Addr().String()
 	dead.Close()
-	_, alive := serve(t, rpc.ServerConfig{})
+	_, alive := Serve(t, rpc.ServerConfig{})
 	router.SetServers("dc1", []rpc.Target{{Addr: addr, Datacenter: "dc1", Name: "dead"}, alive})
 	for range 20 {
-		if err := router.Call(withTimeout(t), "Status.Ping", echo{}, nil, rpc.CallOptions{}); err != nil {
+		if err := router.Call(WithTimeout(t), "Status.Ping", Echo{}, nil, rpc.CallOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -416,7 +416,7 @@ func TestFailover(t *testing.T) {
 	}
 	router = rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: 1})
 	router.SetServers("dc2", []rpc.Target{{Addr: addr, Datacenter: "dc2", Name: "dead"}})
-	if err := router.Call(withTimeout(t), "Status.Ping", echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) {
+	if err := router.Call(WithTimeout(t), "Status.Ping", Echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) {
 		t.Errorf("datacenter without a server that answers: %v", err)
 	}
 }
@@ -441,15 +441,15 @@ func TestKindsOfRemoteErrors(t *testing.T) {
 }
 
 func TestRateLimit(t *testing.T) {
-	_, target := serve(t, rpc.ServerConfig{})
-	router := rpc.NewRouter("dc1", pool(t, nil), rpc.RouterOptions{Rate: 0.001, Burst: 2})
+	_, target := Serve(t, rpc.ServerConfig{})
+	router := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{Rate: 0.001, Burst: 2})
 	router.SetServers("dc1", []rpc.Target{target})
 	for range 2 {
-		if err := router.Call(withTimeout(t), "Status.Ping", echo{}, nil, rpc.CallOptions{}); err != nil {
+		if err := router.Call(WithTimeout(t), "Status.Ping", Echo{}, nil, rpc.CallOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := router.Call(withTimeout(t), "Status.Ping", echo{}, nil, rpc.CallOptions{}); !errors.Is(err, wire.ErrRateLimited) {
+	if err := router.Call(WithTimeout(t), "Status.Ping", Echo{}, nil, rpc.CallOptions{}); !errors.Is(err, wire.ErrRateLimited) {
 		t.Errorf("third call: %v", err)
 	}
 }
@@ -472,7 +472,7 @@ type lastMoment struct{ cancel func() }
 
 func (l *lastMoment) CodecEncodeSelf(*codec.Encoder) {}
 func (l *lastMoment) CodecDecodeSelf(d *codec.Decoder) {
-	var e echo
+	var e Echo
 	d.MustDecode(&e)
 	l.cancel()
 }
@@ -481,14 +481,14 @@ func (l *lastMoment) CodecDecodeSelf(d *codec.Decoder) {
 // same stream.
 func TestCancelAtTheLastMoment(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that what cancel starts runs last
-	_, target := serve(t, rpc.ServerConfig{})
-	p := pool(t, nil)
+	_, target := Serve(t, rpc.ServerConfig{})
+	p := Pool(t, nil)
 	for range 100 {
 		ctx, cancel := context.WithCancel(context.Background())
-		if err := p.Call(ctx, target, "Status.Ping", echo{}, &lastMoment{cancel}); err != nil {
+		if err := p.Call(ctx, target, "Status.Ping", Echo{}, &lastMoment{cancel}); err != nil {
 			t.Fatal(err)
 		}
-		if err := p.Call(context.Background(), target, "Status.Ping", echo{}, nil); err != nil {
+		if err := p.Call(context.Background(), target, "Status.Ping", Echo{}, nil); err != nil {
 			t.Fatalf("somebody else's call: %v", err)
 		}
 	}
@@ -499,7 +499,7 @@ func TestCancelAtTheLastMoment(t *testing.T) {
 func TestSilenceBeforeTheBody(t *testing.T) {
 	t.Parallel()
 	limits := rpc.Limits{HandshakeTimeout: time.Second, IdleTimeout: 500 * time.Millisecond, RequestTimeout: time.Second}
-	s, target := serve(t, rpc.ServerConfig{Limits: limits})
+	s, target := Serve(t, rpc.ServerConfig{Limits: limits})
 	header := append([]byte{0x82, 0xa3}, "Seq\x01\xadServiceMethod\xabStatus.Ping"...)
 	for name, sent := range map[string][]byte{
 		"first request":  append([]byte{rpc.ByteRPC}, header...),
@@ -514,7 +514,7 @@ func TestSilenceBeforeTheBody(t *testing.T) {
 			if _, err := c.Write(sent); err != nil {
 				t.Fatal(err)
 			}
-			closed(t, c)
+			AwaitClose(t, c)
 		})
 	}
 	t.Run("in a session", func(t *testing.T) {
@@ -538,7 +538,7 @@ func TestSilenceBeforeTheBody(t *testing.T) {
 		if _, err := stream.Write(header); err != nil {
 			t.Fatal(err)
 		}
-		closed(t, stream)
+		AwaitClose(t, stream)
 	})
 	expect.Eventually(t, "all connections are closed", func() bool { return s.Stats().Conns == 0 })
 }
@@ -563,10 +563,10 @@ func TestNoHotDialling(t *testing.T) {
 			c.Close()
 		}
 	}()
-	p := pool(t, nil)
+	p := Pool(t, nil)
 	for range 50 {
 		dialled.Store(0)
-		if err := p.Call(withTimeout(t), rpc.Target{Addr: ln.Addr().String()}, "Status.Ping", echo{}, nil); err == nil {
+		if err := p.Call(WithTimeout(t), rpc.Target{Addr: ln.Addr().String()}, "Status.Ping", Echo{}, nil); err == nil {
 			t.Fatal("there was an answer")
 		}
 		if n := dialled.Load(); n > 4 {
@@ -579,11 +579,11 @@ func TestNoHotDialling(t *testing.T) {
 // handshake done. However far the client has come by then, its error gives the
 // reason.
 func TestRefusedCallerIsToldWhy(t *testing.T) {
-	authority := newCA(t)
-	_, target := serve(t, rpc.ServerConfig{TLS: configurator(t, authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
-	p := pool(t, configurator(t, authority.stanza(nil, false, true, true)))
+	authority := NewCA(t)
+	_, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	p := Pool(t, Configurator(t, authority.Stanza(nil, false, true, true)))
 	for range 100 {
-		err := p.Call(withTimeout(t), target, "Status.Ping", echo{}, nil)
+		err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil)
 		if err == nil || !strings.Contains(err.Error(), "the peer requires a certificate (verify_incoming), but we presented none") || !rpc.NotSent(err) {
 			t.Fatal(err)
 		}

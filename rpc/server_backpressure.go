@@ -19,7 +19,7 @@ import (
 // A session may have unreservedUnread unread bytes without reserving memory, and never more than
 // maxUnread.
 const (
-	unreservedUnread = 256 << 10
+	unreservedUnread = StreamWindow
 	maxUnread        = 8 << 20
 )
 

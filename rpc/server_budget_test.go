@@ -20,20 +20,20 @@ import (
 // A method says how large its requests may be. A larger one is refused with both sizes, and
 // the stream goes on.
 func TestARequestTooLargeForItsMethod(t *testing.T) {
-	tbl := table()
+	tbl := Table()
 	row := tbl["Status.Ping"]
 	row.Body = rpc.AnyBody
 	tbl["Status.Any"] = row
-	s, target := serve(t, rpc.ServerConfig{Table: tbl})
-	p := pool(t, nil)
-	large := echo{Bytes: make([]byte, 300<<10)}
+	s, target := Serve(t, rpc.ServerConfig{Table: tbl})
+	p := Pool(t, nil)
+	large := Echo{Bytes: make([]byte, 300<<10)}
 	for range 3 {
-		err := p.Call(withTimeout(t), target, "Status.Ping", large, nil)
+		err := p.Call(WithTimeout(t), target, "Status.Ping", large, nil)
 		if remote := rpc.RemoteError(""); !errors.As(err, &remote) || !strings.Contains(err.Error(), "Status.Ping may have 81920 bytes") {
 			t.Fatalf("the refusal is %v", err)
 		}
-		var got echo
-		if err := p.Call(withTimeout(t), target, "Status.Any", large, &got); err != nil || len(got.Bytes) != len(large.Bytes) {
+		var got Echo
+		if err := p.Call(WithTimeout(t), target, "Status.Any", large, &got); err != nil || len(got.Bytes) != len(large.Bytes) {
 			t.Fatalf("the answer to a method that takes it has %d bytes, %v", len(got.Bytes), err)
 		}
 	}
@@ -46,33 +46,33 @@ func TestARequestTooLargeForItsMethod(t *testing.T) {
 // with an error that clients retry.
 func TestMemoryOfRequests(t *testing.T) {
 	began, end := make(chan struct{}), make(chan struct{})
-	tbl := table()
+	tbl := Table()
 	tbl["KVS.Apply"] = rpc.Row{Access: wire.AllowAll, Body: rpc.AnyBody, Handle: func(context.Context, *rpc.Call) error {
 		began <- struct{}{}
 		<-end
 		return nil
 	}}
-	_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 1 << 20}})
-	p := pool(t, nil)
-	large := echo{Bytes: make([]byte, 300<<10)}
+	_, target := Serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 1 << 20}})
+	p := Pool(t, nil)
+	large := Echo{Bytes: make([]byte, 300<<10)}
 	first := make(chan error, 1)
-	go func() { first <- p.Call(withTimeout(t), target, "KVS.Apply", large, nil) }()
+	go func() { first <- p.Call(WithTimeout(t), target, "KVS.Apply", large, nil) }()
 	<-began
-	err := p.Call(withTimeout(t), target, "KVS.Apply", large, nil)
+	err := p.Call(WithTimeout(t), target, "KVS.Apply", large, nil)
 	if err == nil || !rpc.Retryable(err) || !strings.Contains(err.Error(), "may take 1 MiB") {
 		t.Errorf("the second one: %v", err)
 	}
 	// Many empty elements take more memory than bytes.
-	err = p.Call(withTimeout(t), target, "KVS.Apply", map[string]any{"List": emptyMaps(1024)}, nil)
+	err = p.Call(WithTimeout(t), target, "KVS.Apply", map[string]any{"List": emptyMaps(1024)}, nil)
 	if err == nil || !rpc.Retryable(err) {
 		t.Errorf("a short one with many elements: %v", err)
 	}
 	// An agent would repeat this one for ever, and send none of its other registrations meanwhile.
-	err = p.Call(withTimeout(t), target, "KVS.Apply", map[string]any{"List": emptyMaps(4096)}, nil)
+	err = p.Call(WithTimeout(t), target, "KVS.Apply", map[string]any{"List": emptyMaps(4096)}, nil)
 	if !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("one for which there is never enough memory: %v", err)
 	}
-	if err := p.Call(withTimeout(t), target, "Status.Ping", echo{Text: "small"}, nil); err != nil {
+	if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{Text: "small"}, nil); err != nil {
 		t.Errorf("a small one: %v", err)
 	}
 	end <- struct{}{}
@@ -80,7 +80,7 @@ func TestMemoryOfRequests(t *testing.T) {
 		t.Error(err)
 	}
 	go func() { <-began; end <- struct{}{} }()
-	if err := p.Call(withTimeout(t), target, "KVS.Apply", large, nil); err != nil {
+	if err := p.Call(WithTimeout(t), target, "KVS.Apply", large, nil); err != nil {
 		t.Errorf("after the first one: %v", err)
 	}
 }
@@ -113,45 +113,40 @@ func openStreams(t *testing.T, target rpc.Target) *yamux.Session {
 	return session
 }
 
-func request(method string) []byte {
-	b := append([]byte("\x82\xa3Seq\x01\xadServiceMethod"), 0xa0|byte(len(method)))
-	return append(b, method+"\x80"...)
-}
-
 // An answer that nobody reads is counted until it is given up. Others wait for that.
 func TestMemoryOfAnswers(t *testing.T) {
 	t.Parallel()
-	tbl := table()
-	answer := func(_ context.Context, c *rpc.Call) error { return c.Reply(echo{Bytes: make([]byte, 600<<10)}) }
+	tbl := Table()
+	answer := func(_ context.Context, c *rpc.Call) error { return c.Reply(Echo{Bytes: make([]byte, 600<<10)}) }
 	tbl["KVS.List"] = rpc.Row{Access: wire.AllowAll, Handle: answer}
 	tbl["KVS.Apply"] = rpc.Row{Access: wire.AllowAll, Handle: answer}
-	budget := rpc.NewBudget(mib, mib)
-	_, target := serve(t, rpc.ServerConfig{Table: tbl, Memory: budget, Limits: rpc.Limits{WriteTimeout: time.Second}})
-	p := pool(t, nil)
+	budget := rpc.NewBudget(MiB, MiB)
+	_, target := Serve(t, rpc.ServerConfig{Table: tbl, Memory: budget, Limits: rpc.Limits{WriteTimeout: time.Second}})
+	p := Pool(t, nil)
 	for range 4 {
 		lazy, err := openStreams(t, target).OpenStream()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := lazy.Write(request("KVS.List")); err != nil {
+		if _, err := lazy.Write(RawRequest("KVS.List")); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := io.ReadFull(lazy, make([]byte, 1)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := p.Call(withTimeout(t), target, "KVS.List", echo{}, nil); err != nil {
+	if err := p.Call(WithTimeout(t), target, "KVS.List", Echo{}, nil); err != nil {
 		t.Errorf("an answer after those that nobody reads: %v", err)
 	}
 
 	// While there is no room for longer than an answer may take, reads are refused.
 	all, overdraft := rpc.Reservation{Budget: budget}, rpc.Reservation{Budget: budget, Use: rpc.ForReply}
-	if err := errors.Join(all.Wait(withTimeout(t), mib), overdraft.Wait(withTimeout(t), mib)); err != nil {
+	if err := errors.Join(all.Wait(WithTimeout(t), MiB), overdraft.Wait(WithTimeout(t), MiB)); err != nil {
 		t.Fatal(err)
 	}
 	written := make(chan error, 1)
-	go func() { written <- p.Call(withTimeout(t), target, "KVS.Apply", echo{}, nil) }()
-	if err := p.Call(withTimeout(t), target, "KVS.List", echo{}, nil); !errors.Is(err, wire.ErrNoMemory) || !rpc.Retryable(err) {
+	go func() { written <- p.Call(WithTimeout(t), target, "KVS.Apply", Echo{}, nil) }()
+	if err := p.Call(WithTimeout(t), target, "KVS.List", Echo{}, nil); !errors.Is(err, wire.ErrNoMemory) || !rpc.Retryable(err) {
 		t.Errorf("without room: %v", err)
 	}
 	if err := <-written; err != nil {
@@ -163,7 +158,7 @@ func TestMemoryOfAnswers(t *testing.T) {
 // reads its answers first carry as much as it likes.
 func TestRequestsThatNobodyReads(t *testing.T) {
 	began, ended := make(chan struct{}, 100), make(chan error, 100)
-	_, target := serve(t, rpc.ServerConfig{
+	_, target := Serve(t, rpc.ServerConfig{
 		Table:  waiting(began, ended),
 		Limits: rpc.Limits{TotalMemory: 1 << 20, RequestTimeout: 100 * time.Millisecond},
 	})
@@ -173,21 +168,21 @@ func TestRequestsThatNobodyReads(t *testing.T) {
 		if err != nil {
 			break // it has been cut off already
 		}
-		st.SetDeadline(time.Now().Add(patience))
-		if _, err := st.Write(request("Wait.Gone")); err != nil {
+		st.SetDeadline(time.Now().Add(Patience))
+		if _, err := st.Write(RawRequest("Wait.Gone")); err != nil {
 			break
 		}
 		st.Write(make([]byte, 200<<10))
 	}
 	select {
 	case <-session.CloseChan():
-	case <-time.After(patience):
+	case <-time.After(Patience):
 		t.Error("the session is still open")
 	}
-	_, target = serve(t, rpc.ServerConfig{Limits: rpc.Limits{TotalMemory: 1 << 20}}) // a busy machine needs more than 100 ms for a request
-	p := pool(t, nil)
+	_, target = Serve(t, rpc.ServerConfig{Limits: rpc.Limits{TotalMemory: 1 << 20}}) // a busy machine needs more than 100 ms for a request
+	p := Pool(t, nil)
 	for range 100 {
-		if err := p.Call(withTimeout(t), target, "Status.Ping", echo{Bytes: make([]byte, 70<<10)}, nil); err != nil {
+		if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{Bytes: make([]byte, 70<<10)}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -195,14 +190,14 @@ func TestRequestsThatNobodyReads(t *testing.T) {
 
 // A stream on which a large request was answered keeps no buffer of that size.
 func TestIdleStreamsHoldLittle(t *testing.T) {
-	_, target := serve(t, rpc.ServerConfig{})
+	_, target := Serve(t, rpc.ServerConfig{})
 	session := openStreams(t, target)
 	heap := func() int {
 		runtime.GC()
 		runtime.GC() // empties the pools
 		return expect.LiveHeap(t)
 	}
-	ask := request("Status.Ping")
+	ask := RawRequest("Status.Ping")
 	large := append(ask[:len(ask)-1:len(ask)-1], "\x81\xa4Junk\xdb\x00\x00\xf0\x00"...)
 	large = append(large, make([]byte, 0xf000)...)
 	before := heap()
@@ -212,7 +207,7 @@ func TestIdleStreamsHoldLittle(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		st.SetDeadline(time.Now().Add(patience))
+		st.SetDeadline(time.Now().Add(Patience))
 		if _, err := st.Write(large); err != nil {
 			t.Fatal(err)
 		}
@@ -222,7 +217,7 @@ func TestIdleStreamsHoldLittle(t *testing.T) {
 	}
 	// The last answers may be on their way out: their streams are not idle yet. An idle stream takes
 	// 12 KiB, and up to 32 KiB under the race detector. One that keeps its buffer takes 60 KiB more.
-	for end := time.Now().Add(patience); ; {
+	for end := time.Now().Add(Patience); ; {
 		each := (int64(heap()) - int64(before)) / streams
 		if each < 48<<10 {
 			t.Logf("each takes %d bytes", each)
@@ -237,19 +232,19 @@ func TestIdleStreamsHoldLittle(t *testing.T) {
 // An agent that cannot look up a token applies acl.down_policy. Its callers must not bring that about by filling the memory.
 func TestTokenLookupsNeedNoFreeMemory(t *testing.T) {
 	lookups := []string{wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve}
-	tbl := table()
+	tbl := Table()
 	for _, method := range lookups {
 		tbl[method] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return nil }}
 	}
-	_, target := serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 1}})
-	p := pool(t, nil)
+	_, target := Serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 1}})
+	p := Pool(t, nil)
 	longest := strings.Repeat("x", 4<<10) // agents look up no longer secret
 	req := &wire.ACLTokenReadRequest{TokenID: longest, TokenIDType: "secret", QueryOptions: wire.QueryOptions{Token: longest}}
 	for _, method := range lookups {
-		if err := p.Call(withTimeout(t), target, method, req, nil); err != nil {
+		if err := p.Call(WithTimeout(t), target, method, req, nil); err != nil {
 			t.Errorf("%s: %v", method, err)
 		}
-		if err := p.Call(withTimeout(t), target, method, map[string]any{"List": emptyMaps(1024)}, nil); err == nil {
+		if err := p.Call(WithTimeout(t), target, method, map[string]any{"List": emptyMaps(1024)}, nil); err == nil {
 			t.Errorf("%s takes any memory", method)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 // waiting has a method that waits for its caller to go, and tells when it began
 // and how it ended; and one that answers while it watches.
 func waiting(began chan<- struct{}, ended chan<- error) rpc.Table {
-	tbl := table()
+	tbl := Table()
 	tbl["Wait.Gone"] = rpc.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpc.Call) error {
 		ctx, stop := c.UntilGone(ctx)
 		defer stop()
@@ -30,23 +30,23 @@ func waiting(began chan<- struct{}, ended chan<- error) rpc.Table {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		return c.Reply(echo{Text: "here"})
+		return c.Reply(Echo{Text: "here"})
 	}}
 	return tbl
 }
 
 func TestHandlerHearsThatItsCallerHasGone(t *testing.T) {
 	began, ended := make(chan struct{}, 1), make(chan error, 1)
-	s, target := serve(t, rpc.ServerConfig{Table: waiting(began, ended)})
-	p := pool(t, nil)
+	s, target := Serve(t, rpc.ServerConfig{Table: waiting(began, ended)})
+	p := Pool(t, nil)
 
 	// A call that was given up ends alone: its session goes on.
-	ctx, cancel := context.WithCancel(withTimeout(t))
-	go p.Call(ctx, target, "Wait.Gone", echo{}, nil)
+	ctx, cancel := context.WithCancel(WithTimeout(t))
+	go p.Call(ctx, target, "Wait.Gone", Echo{}, nil)
 	<-began
 	cancel()
 	wait(t, ended)
-	if err := p.Call(withTimeout(t), target, "Status.Ping", echo{}, nil); err != nil {
+	if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
 		t.Errorf("the session did not survive: %v", err)
 	}
 	if st := s.Stats(); st.Accepted != 1 {
@@ -73,18 +73,18 @@ func wait(t *testing.T, ended <-chan error) {
 		if !errors.Is(err, context.Canceled) {
 			t.Errorf("ended with %v", err)
 		}
-	case <-time.After(patience):
+	case <-time.After(Patience):
 		t.Fatal("the handler still waits for a caller that has gone")
 	}
 }
 
 // The stream of a watched call carries the next one.
 func TestUntilGoneLeavesTheStreamAsItWas(t *testing.T) {
-	s, target := serve(t, rpc.ServerConfig{Table: waiting(nil, nil)})
-	p := pool(t, nil)
+	s, target := Serve(t, rpc.ServerConfig{Table: waiting(nil, nil)})
+	p := Pool(t, nil)
 	for range 200 {
-		var got echo
-		if err := p.Call(withTimeout(t), target, "Wait.Not", echo{}, &got); err != nil || got.Text != "here" {
+		var got Echo
+		if err := p.Call(WithTimeout(t), target, "Wait.Not", Echo{}, &got); err != nil || got.Text != "here" {
 			t.Fatalf("got %q, %v", got.Text, err)
 		}
 	}
@@ -98,7 +98,7 @@ func TestUntilGoneLeavesTheStreamAsItWas(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	c.SetDeadline(time.Now().Add(patience))
+	c.SetDeadline(time.Now().Add(Patience))
 	request := "\x82\xa3Seq\x01\xadServiceMethod\xa8Wait.Not\x80"
 	if _, err := c.Write([]byte("\x00" + strings.Repeat(request, 3))); err != nil {
 		t.Fatal(err)
@@ -114,14 +114,14 @@ func TestUntilGoneLeavesTheStreamAsItWas(t *testing.T) {
 }
 
 func TestCallServer(t *testing.T) {
-	_, first := serve(t, rpc.ServerConfig{})
-	_, second := serve(t, rpc.ServerConfig{})
+	_, first := Serve(t, rpc.ServerConfig{})
+	_, second := Serve(t, rpc.ServerConfig{})
 	second.Name = "second"
-	p := pool(t, nil)
+	p := Pool(t, nil)
 	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{Rate: 0.001, Burst: 1})
 	router.SetServers("dc1", []rpc.Target{first, second})
 	for _, target := range []rpc.Target{first, second, second} { // and the rate limit is not for it
-		if err := router.CallServer(withTimeout(t), "dc1", target.Addr, "Status.Ping", echo{}, nil); err != nil {
+		if err := router.CallServer(WithTimeout(t), "dc1", target.Addr, "Status.Ping", Echo{}, nil); err != nil {
 			t.Errorf("%s: %v", target.Name, err)
 		}
 	}
@@ -130,7 +130,7 @@ func TestCallServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	dead.Close()
-	if err := router.CallServer(withTimeout(t), "dc1", dead.Addr().String(), "Status.Ping", echo{}, nil); !rpc.NotSent(err) {
+	if err := router.CallServer(WithTimeout(t), "dc1", dead.Addr().String(), "Status.Ping", Echo{}, nil); !rpc.NotSent(err) {
 		t.Errorf("nobody there: %v, want an error that says it was not sent", err)
 	}
 }

@@ -14,7 +14,7 @@ import (
 // Whoever owns a connection may close it under a lock.
 func TestClosingAConnectionDoesNotWait(t *testing.T) {
 	us, _ := net.Pipe()
-	conn, done := unclosedConn{us, make(chan struct{})}, make(chan struct{})
+	conn, done := slowClosingConn{us, make(chan struct{})}, make(chan struct{})
 	returned := make(chan struct{})
 	go func() {
 		(&handedConn{Conn: conn, done: func() { close(done) }}).Close()
@@ -61,4 +61,15 @@ func TestQueuedAnswerKeepsAConnectionBusy(t *testing.T) {
 			t.Error("the connection is still busy")
 		}
 	})
+}
+
+// slowClosingConn is a connection whose Close waits for a permit, as that of TLS does if the peer does not read.
+type slowClosingConn struct {
+	net.Conn
+	permit chan struct{}
+}
+
+func (c slowClosingConn) Close() error {
+	<-c.permit
+	return c.Conn.Close()
 }

@@ -30,18 +30,18 @@ func TestRaftHandoffsAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer metrics.Shutdown()
-	authority := newCA(t)
-	conf := configurator(t, authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
+	authority := NewCA(t)
+	conf := Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
 	hangUp := func(c net.Conn, _ rpc.Peer) { c.Close() }
-	_, target := serve(t, rpc.ServerConfig{TLS: conf, Raft: hangUp, Snapshot: hangUp})
-	p := pool(t, conf)
+	_, target := Serve(t, rpc.ServerConfig{TLS: conf, Raft: hangUp, Snapshot: hangUp})
+	p := Pool(t, conf)
 	for _, protocol := range []byte{rpc.ByteRaft, rpc.ByteSnapshot, rpc.ByteRaft} {
-		c, err := p.Dial(withTimeout(t), target, protocol)
+		c, err := p.Dial(WithTimeout(t), target, protocol)
 		if err != nil {
 			t.Fatal(err)
 		}
 		c.Write([]byte{0}) // the server may have closed the connection already
-		closed(t, c)
+		AwaitClose(t, c)
 		c.Close()
 	}
 	if got := handoffs.count.Load(); got != 2 {

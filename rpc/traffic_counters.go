@@ -194,13 +194,13 @@ func (tc *Counters) CountOpened(ip netip.Addr, k Kind) {
 	}
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
-	tc.total.add(k, now)
-	tc.peerLocked(ip, weight, now).add(k, now)
+	addOpened(&tc.total, k, now)
+	addOpened(&tc.peerLocked(ip, weight, now).Counts, k, now)
 	tc.moveLocked(None, k)
 	metrics.IncrCounterWithLabels([]string{"rpc", "connections"}, 1, tc.labels(k))
 }
 
-func (c *Counts) add(k Kind, now time.Time) {
+func addOpened(c *Counts, k Kind, now time.Time) {
 	switch k {
 	case Plaintext:
 		c.Plaintext++

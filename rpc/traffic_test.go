@@ -21,18 +21,18 @@ var local = netip.MustParseAddr("127.0.0.1")
 // Each connection counts once, as what it was when it was opened; what is open
 // is counted as what it is now.
 func TestConnectionsAreCounted(t *testing.T) {
-	good := newCA(t)
-	stanza := good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
-	conf := configurator(t, stanza)
-	s, target := serve(t, rpc.ServerConfig{TLS: conf})
+	good := NewCA(t)
+	stanza := good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
+	conf := Configurator(t, stanza)
+	s, target := Serve(t, rpc.ServerConfig{TLS: conf})
 	begin := time.Now()
 
 	callOver := func(client tlsutil.Stanza) *rpc.Pool {
 		t.Helper()
-		p := pool(t, configurator(t, client))
+		p := Pool(t, Configurator(t, client))
 		for range 3 {
-			if err := p.Call(withTimeout(t), target, "For.Nobody", echo{}, nil); err != nil {
-				if err := p.Call(withTimeout(t), target, "For.Client", echo{}, nil); err != nil {
+			if err := p.Call(WithTimeout(t), target, "For.Nobody", Echo{}, nil); err != nil {
+				if err := p.Call(WithTimeout(t), target, "For.Client", Echo{}, nil); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -40,8 +40,8 @@ func TestConnectionsAreCounted(t *testing.T) {
 		return p
 	}
 	plain := callOver(tlsutil.Stanza{})
-	unverified := callOver(good.stanza(nil, false, true, true))
-	verified := callOver(good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, true, true))
+	unverified := callOver(good.Stanza(nil, false, true, true))
+	verified := callOver(good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true))
 
 	got := s.Traffic()
 	want := rpc.Counts{Plaintext: 1, Unverified: 1, Verified: 1, LastPlaintext: got.Total.LastPlaintext}
@@ -74,7 +74,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 		t.Errorf("open without a CA: %+v", open)
 	}
 	// Now plaintext and the one without a certificate go.
-	stanza = good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
+	stanza = good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
 	if err := conf.Update(tlsutil.Config{InternalRPC: stanza, Datacenter: "dc1", Domain: "consul"}); err != nil {
 		t.Fatal(err)
 	}
@@ -92,15 +92,15 @@ func TestConnectionsAreCounted(t *testing.T) {
 
 // A peer needs no certificate to count as one without a post-quantum key exchange.
 func TestWithoutPostQuantum(t *testing.T) {
-	good := newCA(t)
-	s, target := serve(t, rpc.ServerConfig{TLS: configurator(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
+	good := NewCA(t)
+	s, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
 	for _, row := range []struct {
 		curves []tls.CurveID
 		want   []netip.Addr
 	}{{nil, nil}, {[]tls.CurveID{tls.CurveP256}, []netip.Addr{local}}} {
-		client := good.stanza(nil, false, true, true)
+		client := good.Stanza(nil, false, true, true)
 		client.Curves = row.curves
-		if err := pool(t, configurator(t, client)).Call(withTimeout(t), target, "For.Nobody", echo{}, nil); err != nil {
+		if err := Pool(t, Configurator(t, client)).Call(WithTimeout(t), target, "For.Nobody", Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
 		if got := s.WithoutPostQuantum(); !slices.Equal(got, row.want) {
@@ -111,10 +111,10 @@ func TestWithoutPostQuantum(t *testing.T) {
 
 // Who follows a server to TLS has not spoken plaintext with it.
 func TestFallbackIsCountedAsTLS(t *testing.T) {
-	good := newCA(t)
-	s, target := serve(t, rpc.ServerConfig{TLS: configurator(t, good.stanza(good.issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
-	p := pool(t, configurator(t, good.stanza(good.issue(t, tlsutil.RoleClient, "dc1"), false, false, false)))
-	if err := p.Call(withTimeout(t), target, "For.Client", echo{}, nil); err != nil {
+	good := NewCA(t)
+	s, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	p := Pool(t, Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false)))
+	if err := p.Call(WithTimeout(t), target, "For.Client", Echo{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	want := rpc.Counts{Verified: 1, Refused: 1}
@@ -138,12 +138,12 @@ func TestFallbackIsCountedAsTLS(t *testing.T) {
 // Raft in plaintext is open as long as its owner keeps it.
 func TestHandedConnectionsAreCounted(t *testing.T) {
 	taken := make(chan net.Conn, 1)
-	s, target := serve(t, rpc.ServerConfig{
+	s, target := Serve(t, rpc.ServerConfig{
 		AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleServer },
 		Raft:     func(c net.Conn, _ rpc.Peer) { taken <- c },
 	})
-	p := pool(t, nil)
-	c, err := p.Dial(withTimeout(t), target, rpc.ByteRaft)
+	p := Pool(t, nil)
+	c, err := p.Dial(WithTimeout(t), target, rpc.ByteRaft)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,12 +163,12 @@ func TestHandedConnectionsAreCounted(t *testing.T) {
 // Operators ask for the counts and faults of an agent while others connect to it, and while it calls
 // servers itself. Here the race detector looks at all of that together.
 func TestReportsWhileOthersConnect(t *testing.T) {
-	authority := newCA(t)
+	authority := NewCA(t)
 	server := func(in bool) *tlsutil.Configurator {
-		return configurator(t, authority.stanza(authority.issue(t, tlsutil.RoleServer, "dc1"), in, false, false))
+		return Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), in, false, false))
 	}
-	s, target := serve(t, rpc.ServerConfig{TLS: server(true), Raft: func(c net.Conn, _ rpc.Peer) { c.Close() }})
-	p := pool(t, server(false)) // calls in plaintext until the server refuses that
+	s, target := Serve(t, rpc.ServerConfig{TLS: server(true), Raft: func(c net.Conn, _ rpc.Peer) { c.Close() }})
+	p := Pool(t, server(false)) // calls in plaintext until the server refuses that
 	report := func() {
 		s.Stats()
 		s.WithoutPostQuantum()
@@ -186,13 +186,13 @@ func TestReportsWhileOthersConnect(t *testing.T) {
 	for range 4 {
 		others.Go(func() {
 			for range rounds {
-				c, err := p.Dial(withTimeout(t), target, rpc.ByteRaft)
+				c, err := p.Dial(WithTimeout(t), target, rpc.ByteRaft)
 				if err != nil {
 					t.Errorf("dial: %v", err)
 					return
 				}
 				c.Close()
-				if err := p.Call(withTimeout(t), target, "Status.Ping", echo{}, nil); err != nil {
+				if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
 					t.Errorf("call: %v", err)
 					return
 				}

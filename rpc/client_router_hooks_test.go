@@ -1,0 +1,88 @@
+package rpc_test
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"lictor/rpc"
+	"lictor/rpc/wire"
+)
+
+// However a server ends a blocking query that has waited for longer than the hold timeout, the query is sent again, with the rest
+// of its wait.
+func TestInterruptedQueriesKeepTheirDeadline(t *testing.T) {
+	t.Parallel()
+	const hold, waited, wait = 400 * time.Millisecond, time.Second, time.Hour
+	refuse := func(err error) func(*rpc.Pool) error { return func(*rpc.Pool) error { return err } }
+	for name, interrupt := range map[string]func(*rpc.Pool) error{
+		"the server stops":            refuse(wire.ErrStopping),
+		"the server has no leader":    refuse(wire.ErrNoLeader),
+		"the server is cut off":       refuse(wire.ErrCutOff),
+		"the server has stale data":   refuse(wire.ErrCutOffStale),
+		"Consul has lost the lead":    refuse(wire.ErrNotLeader),
+		"the connection has to close": func(p *rpc.Pool) error { p.CloseSessions(); return wire.ErrStopping },
+	} {
+		for _, dc := range []string{"dc1", "dc2"} {
+			t.Run(name+" in "+dc, func(t *testing.T) {
+				t.Parallel()
+				p := Pool(t, nil)
+				var calls atomic.Int32
+				_, target := Serve(t, rpc.ServerConfig{Table: rpc.Table{
+					"KVS.Get": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
+						var req wire.KeyRequest
+						if err := c.Decode(&req); err != nil {
+							return err
+						}
+						if calls.Add(1) > 1 {
+							return c.Reply(req.MaxQueryTime)
+						}
+						time.Sleep(waited) // real time: the query waits for longer than the hold timeout
+						return interrupt(p)
+					}},
+				}})
+				r := rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: hold})
+				r.SetServers(dc, []rpc.Target{target})
+				req := &wire.KeyRequest{QueryOptions: wire.QueryOptions{MinQueryIndex: 1, MaxQueryTime: wait}}
+				sent := *req
+				var rest time.Duration
+				if err := r.Call(WithTimeout(t), "KVS.Get", req, &rest, rpc.CallOptions{Datacenter: dc}); err != nil {
+					t.Fatal(err)
+				}
+				if rest > wait-waited || rest < wait-Patience {
+					t.Errorf("the second attempt waits for %s", rest)
+				}
+				if req.QueryOptions != sent.QueryOptions {
+					t.Errorf("the request of the caller was changed: %+v", req)
+				}
+			})
+		}
+	}
+}
+
+// After a machine has let one caller wait in vain, the next attempt goes on beside the callers.
+func TestADatacenterThatIsSilent(t *testing.T) {
+	t.Parallel()
+	ln, err := net.Listen("tcp", "127.0.0.1:0") // accepts, and says nothing
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	go func() {
+		if first, err := ln.Accept(); err == nil {
+			time.Sleep(rpc.SlowDialWait) // real time: a silent peer, in place of the dial timeout
+			first.Close()
+		}
+	}()
+	p := rpc.NewPool(rpc.PoolConfig{TLS: Configurator(t, NewCA(t).Stanza(nil, false, true, false)), DialTimeout: time.Hour})
+	defer p.Close()
+	r := rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: time.Second})
+	r.SetServers("dc2", []rpc.Target{{Name: "a", Datacenter: "dc2", Addr: ln.Addr().String()}})
+	ctx := WithTimeout(t)
+	if err := r.Call(ctx, "Status.Ping", Echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) || ctx.Err() != nil {
+		t.Errorf("%v, want an answer before the caller gives up (%v)", err, ctx.Err())
+	}
+}
