@@ -174,6 +174,18 @@ func (p *Pool) logLost(t Target, reason error) {
 	}
 }
 
+// count adds a connection to the traffic counters, where it counts as open until it closes. The first answer on the connection proves
+// that the server accepts this agent, and marks the last recorded failure with that server as over, if scope covers it (see Trouble).
+func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope FaultScope) {
+	ip, k := parseIP(t.Addr), Plaintext
+	if overTLS {
+		k = Verified // the pool verifies every server that it calls over TLS
+	}
+	p.counters.CountOpened(ip, k)
+	c.whenClosed(func() { p.counters.Move(k, None) })
+	c.onAnswer = func() { p.counters.ResolveFault(ip, scope) }
+}
+
 // Traffic returns a copy of the counts of dialled connections.
 func (p *Pool) Traffic() Traffic { return p.counters.Traffic() }
 

@@ -2,11 +2,9 @@ package rpc
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"lictor/internal/sleep"
-	"lictor/rpc/wire"
 )
 
 // This file decides what happens to the calls on a silent connection: one that is still open, but on which nothing arrives
@@ -25,8 +23,6 @@ const (
 	abandonAfter = 2250 * time.Millisecond
 	// searchPause is the time between two searches while calls wait on a silent connection.
 	searchPause = 100 * time.Millisecond
-	// remoteLeaderInterval is the minimum time between two queries for the leader of another datacenter.
-	remoteLeaderInterval = 10 * time.Second
 )
 
 // poolRouter has the methods of a Router that only its pool calls.
@@ -78,17 +74,6 @@ func (r *Router) switchToWorkingServer(ctx context.Context, silentServer Target)
 // searchStagger returns how long the search for a working server waits before it also asks the next server.
 func (r *Router) searchStagger() time.Duration { return r.pool.DialPatience() / 5 }
 
-// queryLeader returns the address of the leader as t knows it, or "". It returns an error if t does not answer, or is stopping.
-func (r *Router) queryLeader(ctx context.Context, t Target) (addr string, err error) {
-	req := NewRequest(ctx, wire.MethodStatusLeader, wire.DCSpecificRequest{Datacenter: t.Datacenter}, &addr)
-	req.TestsConn = true
-	err = r.pool.Do(ctx, t, req)
-	if IsRemote(err) && !errors.Is(err, wire.ErrStopping) {
-		return "", nil
-	}
-	return addr, err
-}
-
 // ReturnTo is called when a silent connection answers after all. Calls come back to it, unless they have found another server,
 // or it is retired.
 func (r poolRouter) ReturnTo(t Target) {
@@ -96,47 +81,4 @@ func (r poolRouter) ReturnTo(t Target) {
 		r.prefer(t.Datacenter, t)
 	}
 	r.serverAppeared.Raise()
-}
-
-// SetLeaderAddr is like SetLeader, for any datacenter and with the RPC address of the leader. It ignores "".
-func (r *Router) SetLeaderAddr(dc, addr string) {
-	if addr == "" {
-		return
-	}
-	if dc == r.local {
-		r.mu.Lock()
-		r.leader = r.targetLocked(dc, addr).Name
-		r.mu.Unlock()
-	}
-	r.noteLeader(dc, addr)
-}
-
-// noteLeader records the leader of dc. If the leader has changed, the calls to the old leader end unless it answers a ping.
-func (r *Router) noteLeader(dc, addr string) {
-	r.mu.Lock()
-	oldLeader := r.lastLeaders[dc]
-	r.lastLeaders[dc] = addr
-	r.mu.Unlock()
-	if oldLeader != "" && oldLeader != addr {
-		r.pool.Suspect(dc, oldLeader)
-	}
-}
-
-// learnRemoteLeader asks t for the leader of its datacenter, in the background and at most once in remoteLeaderInterval. Gossip
-// does not announce remote leaders. The router must know the leader to notice that a write waits for a server that has been
-// replaced.
-func (r *Router) learnRemoteLeader(t Target) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if time.Since(r.remoteLeaderAskedAt[t.Datacenter]) < remoteLeaderInterval {
-		return
-	}
-	r.remoteLeaderAskedAt[t.Datacenter] = time.Now()
-	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), pingTimeout)
-		defer cancel()
-		if addr, err := r.queryLeader(ctx, t); err == nil {
-			r.SetLeaderAddr(t.Datacenter, addr)
-		}
-	}()
 }

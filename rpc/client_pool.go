@@ -3,18 +3,13 @@ package rpc
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
-	"fmt"
-	"maps"
-	"net"
 	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/yamux"
 
 	"lictor/internal/flight"
 	"lictor/internal/limit/loglimit"
@@ -57,18 +52,6 @@ type Introducer interface {
 	// Introduce is called when a server has refused a call because it knows no member at the caller's address. If the call
 	// should be retried, Introduce pauses briefly and returns true.
 	Introduce(ctx context.Context, server Target) bool
-}
-
-// Dialer opens a connection to ip:port. It is an interface and not a function type, so that values of PoolConfig stay comparable.
-type Dialer interface {
-	Dial(ctx context.Context, addr string) (net.Conn, error)
-}
-
-// tcpDialer dials TCP. It uses the source address, if that address is valid.
-type tcpDialer struct{ source netip.Addr }
-
-func (d tcpDialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	return DialTCP(ctx, addr, d.source)
 }
 
 // Pool keeps one session for each server address and sends calls over it. Its methods may be called from any goroutine.
@@ -269,76 +252,6 @@ func (p *Pool) open(e *poolEntry, key serverKey, t Target) {
 	}
 }
 
-// connect dials t and starts a session.
-//
-// If verify_outgoing is off, it dials in plaintext. If the server refuses that, and this
-// agent has a certificate and a CA, connect dials again with TLS. This is needed while a
-// cluster changes to TLS: the servers require TLS before all of their clients are
-// configured for it. A ping on the new session detects the refusal before the first call,
-// which may not be safe to repeat. Servers that are known to refuse plaintext (see
-// SetTLSOnly) are dialled only with TLS. connect never falls back from TLS to plaintext.
-func (p *Pool) connect(t Target) (*session, error) {
-	conf, err := p.outgoingTLS(t)
-	if err != nil {
-		return nil, err
-	}
-	var fallback *tls.Config
-	if conf == nil && p.cfg.TLS != nil {
-		fallback = p.cfg.TLS.FallbackRPC()
-	}
-	isTLSOnly := fallback != nil && (*p.tlsOnly.Load())[t.Addr]
-	if isTLSOnly {
-		conf = fallback
-		p.logFallback(t)
-	}
-	s, err := p.start(p.base, t, conf)
-	if err != nil || s.tls != nil || fallback == nil {
-		return s, err
-	}
-	// The session is in plaintext, and TLS is possible. Test whether the server accepts plaintext.
-	_, err = s.mux.Ping()
-	if err == nil {
-		return s, nil
-	}
-	refusal, _ := s.endReason(err)
-	s.close()
-	mayHaveTimedOut := errors.Is(refusal, errLateRequest)
-	if mayHaveTimedOut && p.nodes.Load() > MaxSmallCluster {
-		return nil, refusal // a handshake of each agent would add to the overload
-	}
-	if ended, ok := errors.AsType[*endError](refusal); ok {
-		p.counters.CountRefused(parseIP(t.Addr), t.Name, ended.Diagnosis)
-	}
-	s, err = p.start(p.base, t, fallback)
-	if mayHaveTimedOut { // so no refusal is reported
-		return s, err
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%w; and with TLS: %w", refusal, err)
-	}
-	p.logFallback(t)
-	return s, nil
-}
-
-func (p *Pool) logFallback(t Target) {
-	if p.logLimit.Allow("fallback", parseIP(t.Addr).String()) {
-		p.log.Info("this server refuses plaintext, so calls to it use TLS although verify_outgoing is off",
-			"server", t.Name, "addr", t.Addr)
-	}
-}
-
-// SetTLSOnly sets the addresses of the servers that refuse plaintext. If such a server seems to accept plaintext, an attacker
-// is impersonating it. So the pool calls these servers only over TLS, and retires its plaintext sessions to them. The pool
-// needs a certificate and a CA for that. Without them, SetTLSOnly has no effect.
-func (p *Pool) SetTLSOnly(addrs map[string]bool) {
-	p.tlsOnly.Store(&addrs)
-	for _, s := range p.openSessions() { // Pool.open checks the dials in progress
-		if p.isForbiddenPlaintext(s) {
-			s.drain(p.cfg.DrainGrace)
-		}
-	}
-}
-
 // retireIf retires and forgets the sessions for which unwanted returns true. It skips dials in progress.
 func (p *Pool) retireIf(unwanted func(*session) bool) {
 	p.mu.Lock()
@@ -353,103 +266,6 @@ func (p *Pool) retireIf(unwanted func(*session) bool) {
 			delete(p.sessions, key)
 		}
 	}
-}
-
-// isForbiddenPlaintext reports whether s is a plaintext session to a server that refuses plaintext, although the pool could use TLS.
-func (p *Pool) isForbiddenPlaintext(s *session) bool {
-	isPlaintextToTLSOnly := s.tls == nil && (*p.tlsOnly.Load())[s.target.Addr]
-	return isPlaintextToTLSOnly && p.cfg.TLS != nil && p.cfg.TLS.FallbackRPC() != nil
-}
-
-// count adds a connection to the traffic counters, where it counts as open until it closes. The first answer on the connection proves
-// that the server accepts this agent, and marks the last recorded failure with that server as over, if scope covers it (see Trouble).
-func (p *Pool) count(c *watchedConn, t Target, overTLS bool, scope FaultScope) {
-	ip, k := parseIP(t.Addr), Plaintext
-	if overTLS {
-		k = Verified // the pool verifies every server that it calls over TLS
-	}
-	p.counters.CountOpened(ip, k)
-	c.whenClosed(func() { p.counters.Move(k, None) })
-	c.onAnswer = func() { p.counters.ResolveFault(ip, scope) }
-}
-
-// start dials t and starts a session on the connection. ctx limits only the dial.
-func (p *Pool) start(ctx context.Context, t Target, conf *tls.Config) (*session, error) {
-	var settings tlsutil.Settings
-	if p.cfg.TLS != nil {
-		// Read the settings before the dial. If they change meanwhile, Recheck sees that the session has the old ones.
-		settings = p.cfg.TLS.RPC()
-	}
-	dialled := time.Now()
-	conn, tlsConn, err := p.dial(ctx, t, ByteMux, conf)
-	if err != nil {
-		return nil, err
-	}
-	s := &session{
-		target: t, conn: &watchedConn{Conn: conn}, tls: tlsConn, conf: p.cfg.TLS, settings: settings,
-		dialled: dialled, opened: p.cfg.TLS.Now(), lastUsed: time.Now(),
-	}
-	s.conn.onGoAway = func() { s.drain(p.cfg.DrainGrace) }
-	s.mux, err = NewSession(p.base, s.conn, Config(p.log, 10*time.Second), yamux.Client, s.suspect)
-	if err != nil {
-		conn.Close()
-		return nil, err
-	}
-	return s, nil
-}
-
-// parseIP returns the IP address in ip:port, or the zero Addr.
-func parseIP(addr string) netip.Addr {
-	ap, _ := netip.ParseAddrPort(addr)
-	return ap.Addr().Unmap()
-}
-
-// RevokedGrace is how long calls may still take to a server whose certificate was revoked.
-const RevokedGrace = time.Second
-
-// Recheck applies changed TLS settings to the open sessions. It either keeps a session, or drains it. A draining session takes
-// no new calls, and its calls in progress get a grace period. The first case that applies decides:
-//   - The certificate of the server was revoked: drain within RevokedGrace.
-//   - The new settings, or the new CAs of the server's datacenter, do not permit the connection: drain within DrainGrace.
-//   - A new handshake would be the same as that of the session: keep.
-//   - The session uses TLS, or its server must be called over TLS (see SetTLSOnly): drain without a time limit, so that
-//     later calls use the new settings.
-//   - The session is in plaintext, which is still permitted: keep.
-//
-// If the pool has a Router, the blocking queries of a draining session are interrupted at once and sent again.
-//
-// In the first two cases, Recheck also closes a connection from Dial, after the same grace period. One of Raft ends at once.
-//
-// A certificate that has expired since the handshake is no reason to close: see tlsutil.OpenConn.
-func (p *Pool) Recheck() {
-	for key := range p.dedicated.Range {
-		key.(*dialledConn).recheck()
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	// Dials in progress may use the old settings. Remove their entries, so that Pool.open retires each session when its
-	// dial ends.
-	maps.DeleteFunc(p.sessions, func(_ serverKey, e *poolEntry) bool { return !e.dialEnded() })
-	if p.cfg.TLS == nil {
-		return
-	}
-	for _, s := range p.openSessions() {
-		switch cs := s.tlsState(); {
-		case p.cfg.TLS.OpenSince(s.opened).Recheck(cs, tlsutil.Outgoing, s.target.Datacenter) != nil:
-			s.drain(p.graceAfterRefusal(cs))
-		case s.settings.DialsLike(p.cfg.TLS.RPC()):
-		case s.tls != nil, p.isForbiddenPlaintext(s):
-			s.drain(unlimitedGrace)
-		}
-	}
-}
-
-// graceAfterRefusal returns how long a connection that the settings refuse may still be used. cs is nil for plaintext.
-func (p *Pool) graceAfterRefusal(cs *tls.ConnectionState) time.Duration {
-	if p.cfg.TLS.IsRevoked(cs) {
-		return RevokedGrace
-	}
-	return p.cfg.DrainGrace
 }
 
 // openSessions returns all sessions whose connection is open. Retired sessions are among them: a blocking query can keep one open for

@@ -1,7 +1,6 @@
 package rpc
 
 import (
-	"math"
 	"net/netip"
 
 	"lictor/rpc/wire"
@@ -21,11 +20,3 @@ func (sc *serverConn) budgetAddr(p Peer) netip.Addr {
 	}
 	return sc.ip
 }
-
-// Size limits for request bodies, for Row.Body. Limits.BodyBytes applies to all methods.
-const (
-	// ShortBody is enough for names, options and a filter, which also fit into a URL.
-	ShortBody = 80 << 10
-	// AnyBody is for methods that take values, registrations or transactions.
-	AnyBody = math.MaxInt
-)
