@@ -17,7 +17,7 @@ func (a *Agent) newGuard(cfg *config.Config) *guard.Guard {
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, PrimaryDatacenter: cfg.Node.PrimaryDatacenter,
 		DataDir: cfg.Node.StateDir(), Server: cfg.Node.Server, ACL: cfg.ACL, LAN: lanLookup{a}, Call: a.RPC, Log: a.log,
 		ServersHaveACLs: func() bool { return a.directory.ServersHaveACLs() },
-		MemberKey:       func() string { return a.identity.MemberKey() },
+		MemberKey:       func() string { return a.trust.MemberKey() },
 		OnUnknownToken:  a.checkup.NoteUnknownToken,
 		OnTokensChanged: func() { // the parts must use the new tokens at once
 			if a.dns != nil {

@@ -118,7 +118,7 @@ type Agent struct {
 	dataDir     *datadir.Dir
 	nodeID      string
 	tls         *tlsutil.Configurator
-	identity    *trust.Keeper
+	trust       *trust.Reconciler
 	autoEncrypt *trust.AutoEncrypt // has the certificate of an agent with auto_encrypt.tls
 	adoptionKey trust.AdoptionKey  // identifies the private key for which a client agent will request its first certificate
 	dev         *trust.Dev         // nil without Node.DevHTTPS. Only with Node.DevKeys is it used for more than HTTPS

@@ -116,7 +116,7 @@ func (b localBackend) CheckKeyRemoval(ctx context.Context, key string) error {
 		var leader string
 		return b.RPC(ctx, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader) == nil && leader != ""
 	}
-	return b.identity.Statement().CheckKeyRemoval(gossip.KeyName(key), b.cfg.Load().Node.Datacenter, hasLeader)
+	return b.trust.Statement().CheckKeyRemoval(gossip.KeyName(key), b.cfg.Load().Node.Datacenter, hasLeader)
 }
 
 // Describe implements localrpc.Backend.

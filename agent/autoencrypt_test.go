@@ -69,7 +69,7 @@ func TestAutoEncryptRenewal(t *testing.T) {
 	// If no server answers, the certificate stays in use.
 	renewed := c.tls.RPC()
 	stop()
-	c.identity.RenewSoon()
+	c.trust.RenewSoon()
 	const refused = "could not renew the certificate of this agent, will try again"
 	expect.Eventually(t, "the log says that the renewal failed", func() bool { return strings.Contains(c.log.String(), refused) })
 	if c.tls.RPC() != renewed {
@@ -124,7 +124,7 @@ func TestAutoEncryptReplacesAnExpiringFile(t *testing.T) {
 		t.Error("the client does not use a valid file")
 	}
 	c.reloads(name, on, join, issue(tlsutil.RoleClient, 4*time.Minute))
-	c.identity.CheckNow()
+	c.trust.CheckNow()
 	expect.Eventually(t, "a running client replaces the file", func() bool { return !c.usesFile() && c.getsRootsFrom(s) })
 
 	expiring := issue(tlsutil.RoleClient, 4*time.Minute)
@@ -141,7 +141,7 @@ func TestAutoEncryptReplacesAnExpiringFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	expect.Eventually(t, "a client replaces the file when it has found a server", func() bool {
-		late.identity.CheckNow()
+		late.trust.CheckNow()
 		return !late.usesFile()
 	})
 }
@@ -160,7 +160,7 @@ func TestAutoEncryptReplacesARefusedFile(t *testing.T) {
 
 	s.reloads(serverFiles, allow)
 	expect.Eventually(t, "the client reaches the server with a certificate from auto_encrypt", func() bool {
-		c.identity.CheckNow()
+		c.trust.CheckNow()
 		return !c.usesFile() && c.getsRootsFrom(s)
 	})
 }
@@ -327,7 +327,7 @@ func TestMemberPrefersItsCertificateToAutoEncrypt(t *testing.T) {
 	t.Parallel()
 	c := startWithAutoEncrypt(t, nil)
 	member := *c.cfg.Load()
-	member.Member.File, member.TLS.InternalRPC.CertFile = "member.json", identitySettings(c.cfg.Load()).Self.CertFile()
+	member.Member.File, member.TLS.InternalRPC.CertFile = "member.json", trustSettings(c.cfg.Load()).Self.CertFile()
 	if rpc := c.tlsConfig(&member).InternalRPC; rpc.CertPEM != nil || len(rpc.MoreCAs) == 0 {
 		t.Error("a member must present its own certificate, and keep the CAs that the servers have sent")
 	}

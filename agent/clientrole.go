@@ -33,7 +33,7 @@ func (r clientRole) run() {
 	homeChanged := func() {
 		r.a.announcer.Soon()
 		r.a.registry.SyncSoon()
-		r.a.identity.ClusterChanged()
+		r.a.trust.ClusterChanged()
 	}
 	recordHome := r.a.directory.HomeRecorder(r.a.lifecycle.ctx, homeFile(r.a.cfg.Load()), homeChanged, r.a.log)
 	r.a.lifecycle.Every(time.Minute, r.a.directory.Changed(), recordHome)
@@ -94,7 +94,7 @@ func (r clientReports) KnownProblems() wire.Problems {
 	return health.Merge(r.a.checkup.Problems(), health.Announced(members.WithSymptoms(r.a.lan.FlaggedMembers())))
 }
 
-func (r clientReports) WasRevoked(node string) bool { return r.a.identity.WasRevoked(node) }
+func (r clientReports) WasRevoked(node string) bool { return r.a.trust.WasRevoked(node) }
 
 func (clientReports) AddTags(*members.Tags)                  {}
 func (clientReports) AddEncryption(*encryption.Parts)        {}
@@ -116,7 +116,7 @@ func (r remoteServers) Snapshot(ctx context.Context, req *wire.SnapshotRequest,
 	named := *req
 	named.Datacenter = cmp.Or(req.Datacenter, dc) // servers of Consul need the name
 	err := error(wire.ErrNoServers)
-	for _, addr := range members.Revoked(r.a.identity.WasRevoked).ServerAddrs(r.a.router, dc) {
+	for _, addr := range members.Revoked(r.a.trust.WasRevoked).ServerAddrs(r.a.router, dc) {
 		var conn net.Conn
 		if conn, err = r.a.router.Dial(ctx, dc, addr, rpc.ByteSnapshot); err != nil {
 			continue

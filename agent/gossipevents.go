@@ -58,7 +58,7 @@ func (a *Agent) handleEvent(ev serf.Event) {
 		a.role.Notice(e)
 		if e.Type == serf.EventMemberJoin && len(members.Servers(e.Members)) > 0 {
 			a.registry.SyncSoon() // the catalog may be from a backup, or have lost this node while the node was cut off
-			a.identity.CheckNow() // a member stores the server's address
+			a.trust.CheckNow()    // a member stores the server's address
 			// The server may be at an address of retry_join that has not answered, and the creation of the cluster may wait for that answer.
 			if isNewServer := a.cfg.Load().Node.Server && a.cluster() == wire.NoCluster; isNewServer && a.lan.NumAlive() > 1 {
 				a.joiner.RetryMissing()
@@ -79,7 +79,7 @@ func (a *Agent) handleEvent(ev serf.Event) {
 			return
 		}
 		if e.Name == wire.EvictedEvent {
-			a.lifecycle.tasks.Go(func() { a.identity.CheckEviction(a.lifecycle.ctx, string(e.Payload)) })
+			a.lifecycle.tasks.Go(func() { a.trust.CheckEviction(a.lifecycle.ctx, string(e.Payload)) })
 			return
 		}
 		name, ok := strings.CutPrefix(e.Name, wire.EventPrefix)

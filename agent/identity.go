@@ -26,8 +26,8 @@ func CheckEnroll(cfg *config.Config, initCommand string) (waitsFor string, err e
 	return trust.CheckEnroll(enrollSettings(cfg), initCommand)
 }
 
-// followIdentitySettings returns a function for the settings of package agent/trust that are in force. It builds them once for each configuration.
-func (a *Agent) followIdentitySettings() func() *trust.Settings {
+// followTrustSettings returns a function for the settings of package agent/trust that are in force. It builds them once for each configuration.
+func (a *Agent) followTrustSettings() func() *trust.Settings {
 	type built struct {
 		from     *config.Config
 		settings *trust.Settings
@@ -36,17 +36,17 @@ func (a *Agent) followIdentitySettings() func() *trust.Settings {
 	return func() *trust.Settings {
 		b := last.Load()
 		if cfg := a.cfg.Load(); b == nil || b.from != cfg {
-			b = &built{cfg, identitySettings(cfg)}
+			b = &built{cfg, trustSettings(cfg)}
 			last.Store(b)
 		}
 		return b.settings
 	}
 }
 
-// newKeeper returns the Keeper of this agent's membership. ownServer is nil on clients.
-func (a *Agent) newKeeper(ownServer trust.Server) *trust.Keeper {
+// newReconciler returns the Reconciler of this agent's membership. ownServer is nil on clients.
+func (a *Agent) newReconciler(ownServer trust.Server) *trust.Reconciler {
 	return trust.New(trust.Config{
-		Settings: a.followIdentitySettings(), TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns,
+		Settings: a.followTrustSettings(), TLS: a.tls, LAN: a.lan, WAN: a.wan, Pools: a.pools, Router: a.router, Conns: a.conns,
 		Server: ownServer, AutoEncrypt: a.autoEncrypt,
 		Call: a.RPC, Report: a.encodedReport, FollowCluster: a.followCluster, ReplaceTLS: a.replaceTLS, UpdateTLS: a.updateTLS,
 		CloseRefused: a.closeRefused, Unproven: a.unproven, Log: a.log,
@@ -64,7 +64,7 @@ func (a *Agent) tlsConfig(cfg *config.Config) tlsutil.Config {
 		a.dev.ApplyRPC(&tc)
 	}
 	verify := trust.VerifyIncoming{RPC: cfg.TLS.InternalRPC.VerifyIncoming, HTTPS: cfg.TLS.HTTPS.VerifyIncoming}
-	a.autoEncrypt.Apply(&tc, identitySettings(cfg), verify)
+	a.autoEncrypt.Apply(&tc, trustSettings(cfg), verify)
 	return tc
 }
 

@@ -12,7 +12,7 @@ import (
 
 // This file selects the settings of package agent/trust from the configuration.
 
-func identitySettings(cfg *config.Config) *trust.Settings {
+func trustSettings(cfg *config.Config) *trust.Settings {
 	rpc := cfg.TLS.InternalRPC
 	return &trust.Settings{
 		Self: enroll.Agent{
@@ -48,7 +48,7 @@ func enrollSettings(cfg *config.Config) *trust.EnrollSettings {
 	}
 	return &trust.EnrollSettings{
 		JoinTokenFile:    tokenFile,
-		Settings:         *identitySettings(cfg),
+		Settings:         *trustSettings(cfg),
 		HasJoinToken:     member.HasToken(),
 		UsesAutoConfig:   member.UsesAutoConfig,
 		CreatesCluster:   member.CreatesCluster,

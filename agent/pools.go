@@ -90,7 +90,7 @@ func (a *Agent) poolConfig(cfg *config.Config, kind gossip.Kind) gossip.Config {
 		AllowPlaintext: cfg.Gossip.AllowPlaintext,
 	}
 	if cfg.Member.File != "" { // the agent has enrolled, and got its gossip key from the cluster
-		self := identitySettings(cfg).Self
+		self := trustSettings(cfg).Self
 		pc.Keyring.Since = self.KeySince()
 		if statement := self.Statement(); statement != nil {
 			pc.Keyring.Replaced = statement.OldGossipKeys

@@ -104,7 +104,7 @@ func New(cfg *config.Config, o Options) (_ *Agent, err error) {
 		return nil, err
 	}
 	a.autoEncrypt = trust.NewAutoEncrypt(a.tls, a.updateTLS, a.access.ForNode, a.log)
-	trust.ApplyStoredRevocations(identitySettings(cfg), a.tls, a.log) // refuse the certificates that are known to be revoked
+	trust.ApplyStoredRevocations(trustSettings(cfg), a.tls, a.log) // refuse the certificates that are known to be revoked
 	return a, nil
 }
 
@@ -169,12 +169,12 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 	}
 	// With auto_encrypt, the agent needs its first certificate before it goes on. That may have to wait for the servers.
 	if cfg.AutoEncrypt.TLS {
-		if err := a.autoEncrypt.First(ctx, identitySettings(cfg), a.onWait); err != nil {
+		if err := a.autoEncrypt.First(ctx, trustSettings(cfg), a.onWait); err != nil {
 			return err
 		}
 	}
 	// If the servers would refuse cert_file, the agent may fall back to a certificate from auto_encrypt.
-	a.autoEncrypt.TryFallback(ctx, identitySettings(cfg))
+	a.autoEncrypt.TryFallback(ctx, trustSettings(cfg))
 	if a.listeners, err = sockets.Bind(ctx, listenerSettings(cfg), a.log); err != nil {
 		return err
 	}
@@ -223,14 +223,14 @@ func (a *Agent) build(ctx context.Context, cfg *config.Config) (err error) {
 		LAN: a.lan, WAN: a.wan, Router: a.router, TLS: a.tls, Registry: a.registry, Tokens: a.access.Checker, CheckTokens: a.access.Recheck,
 		Faults:      func() []wire.EncryptionTrouble { return a.encryptionParts().Faults() },
 		ServesHTTPS: func() bool { return a.listeners.Has(sockets.HTTPS) },
-		Renewal:     func() error { return a.identity.OverdueRenewal() },
+		Renewal:     func() error { return a.trust.OverdueRenewal() },
 		WasRevoked:  a.reports.WasRevoked, OtherCluster: a.directory.CheckCluster, Changed: a.announcer.Soon,
 	}
 	a.trials = &changes.Trials{
 		Node: cfg.Node.Name, Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server,
 		TLS: a.tls, LAN: a.lan, Router: a.router, Conns: a.conns, Gatherer: a.gatherer, WouldRefuse: a.role.WouldRefuse, Log: a.log,
 	}
-	a.identity = a.newKeeper(ownServer)
+	a.trust = a.newReconciler(ownServer)
 	if err := a.newAPIs(cfg); err != nil {
 		return err
 	}
@@ -259,8 +259,8 @@ func (a *Agent) runParts(cfg *config.Config) {
 	a.lifecycle.Every(telemetry.GaugeInterval, nil, a.conns.Measure)
 	a.lifecycle.Every(recheckHTTPSEvery, nil, a.api.Recheck)
 	a.lifecycle.Go("expiry warnings", a.tls.WatchExpiry)
-	a.lifecycle.Go("identity", a.identity.Run)
-	a.lifecycle.tasks.Go(func() { a.api.FollowCA(a.lifecycle.ctx, a.identity.RenewalDelay) })
+	a.lifecycle.Go("identity", a.trust.Run)
+	a.lifecycle.tasks.Go(func() { a.api.FollowCA(a.lifecycle.ctx, a.trust.RenewalDelay) })
 	a.lifecycle.Go("HTTP cache", a.api.KeepCache)
 	a.lifecycle.Go("address of calls", a.callsFrom.Run)
 	a.lifecycle.Every(retagEvery, a.announcer.Requested(), a.tagUpdater())

@@ -19,11 +19,11 @@ import (
 
 // adoptee returns the enroll.Agent that asks for a first certificate. It records the agent's own settings, which the adoption must
 // not weaken.
-func (k *Keeper) adoptee(cfg *Settings) enroll.Agent {
+func (rec *Reconciler) adoptee(cfg *Settings) enroll.Agent {
 	self := cfg.Self
-	self.GossipVerifyIncoming, self.GossipVerifyOutgoing = k.cfg.LAN.Verifies()
-	self.ReplacesCert = hasCertWithoutRole(k.cfg.TLS.RPC())
-	if i := k.cfg.AutoEncrypt.issued.Load(); i != nil {
+	self.GossipVerifyIncoming, self.GossipVerifyOutgoing = rec.cfg.LAN.Verifies()
+	self.ReplacesCert = hasCertWithoutRole(rec.cfg.TLS.RPC())
+	if i := rec.cfg.AutoEncrypt.issued.Load(); i != nil {
 		self.AutoEncryptCert = i.cert
 	}
 	return self
@@ -37,69 +37,69 @@ func hasCertWithoutRole(own tlsutil.Settings) bool {
 // adopt gets this agent's first certificate from the cluster, and the gossip key. There are three ways. The issuing server issues its
 // own certificate. An agent asks over its ordinary RPC connection if the server is strict, or if the agent already verifies the servers
 // and its certificate names no role. Every other agent opens a new connection, and trusts the CA that the servers have named in planReply.
-func (k *Keeper) adopt(ctx context.Context, planReply *wire.SecurePlanReply) error {
-	cfg, plan := k.cfg.Settings(), planReply.Plan
-	self, ownTLS := k.adoptee(cfg), k.cfg.TLS.RPC()
+func (rec *Reconciler) adopt(ctx context.Context, planReply *wire.SecurePlanReply) error {
+	cfg, plan := rec.cfg.Settings(), planReply.Plan
+	self, ownTLS := rec.adoptee(cfg), rec.cfg.TLS.RPC()
 	// Agents that ask a server for a certificate verify the server with the cluster's CA alone. So a server replaces a certificate of
 	// its own that would fail this check. The leader takes the step "servers" only when the other agents would accept the new
 	// certificate.
-	if plan.Step == wire.SecureServers && ownTLS.HasCert && !k.cfg.TLS.IsJoinTarget(planReply.CA) {
+	if plan.Step == wire.SecureServers && ownTLS.HasCert && !rec.cfg.TLS.IsJoinTarget(planReply.CA) {
 		self.ReplacesCert = true
 	}
-	if k.cfg.Server != nil && k.cfg.Server.GivesCertificates(plan) {
+	if rec.cfg.Server != nil && rec.cfg.Server.GivesCertificates(plan) {
 		return self.AdoptSelf(
 			func(request []byte) (*wire.Membership, error) {
-				return k.cfg.Server.AdoptSelf(self.Node, request)
+				return rec.cfg.Server.AdoptSelf(self.Node, request)
 			},
-			func(certAndKey []byte) ([][]byte, error) { return k.firstGossipKeys(ctx, plan, certAndKey) },
-			k.joinAddrs(),
+			func(certAndKey []byte) ([][]byte, error) { return rec.firstGossipKeys(ctx, plan, certAndKey) },
+			rec.joinAddrs(),
 		)
 	}
-	addr, err := k.issuingServer(ctx, plan)
+	addr, err := rec.issuingServer(ctx, plan)
 	if err != nil {
 		return err
 	}
 	storeCA := func([]byte) error { return nil } // a client agent does not get the CA's key
-	if k.cfg.Server != nil {
-		storeCA = k.cfg.Server.AdoptCA
+	if rec.cfg.Server != nil {
+		storeCA = rec.cfg.Server.AdoptCA
 	}
 	// The servers may refuse all callers without a certificate, so this agent calls with the certificate that it has.
 	verifiesWithoutRole := hasCertWithoutRole(ownTLS) && ownTLS.VerifyOutgoing
-	if k.isStrictServer(addr) || verifiesWithoutRole {
+	if rec.isStrictServer(addr) || verifiesWithoutRole {
 		ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
-			req.Proof = k.cfg.LAN.Prove(req.Claim())
-			return k.cfg.Router.CallServer(ctx, cfg.Self.Datacenter, addr, wire.MethodSecureAdopt, req, reply)
+			req.Proof = rec.cfg.LAN.Prove(req.Claim())
+			return rec.cfg.Router.CallServer(ctx, cfg.Self.Datacenter, addr, wire.MethodSecureAdopt, req, reply)
 		}
-		if err := self.AdoptVerified(ask, k.joinAddrs(), storeCA); err != nil {
+		if err := self.AdoptVerified(ask, rec.joinAddrs(), storeCA); err != nil {
 			return fmt.Errorf("get a certificate with a role from the server at %s: %w", addr, err)
 		}
 		return nil
 	}
-	if err := self.Adopt(ctx, cfg.Source, addr, planReply.CA, k.joinAddrs(), storeCA); err != nil {
+	if err := self.Adopt(ctx, cfg.Source, addr, planReply.CA, rec.joinAddrs(), storeCA); err != nil {
 		return fmt.Errorf("get a certificate from the server at %s: %w", addr, err)
 	}
 	return nil
 }
 
 // isStrictServer reports whether the server at an RPC address refuses both plaintext gossip and callers without a certificate.
-func (k *Keeper) isStrictServer(addr string) bool {
-	return slices.ContainsFunc(k.servers(), func(s members.Member) bool {
+func (rec *Reconciler) isStrictServer(addr string) bool {
+	return slices.ContainsFunc(rec.servers(), func(s members.Member) bool {
 		return s.Alive() && s.RPCAddr.String() == addr && s.Encryption.RefusesGossip && s.Encryption.RefusesRPC
 	})
 }
 
 // issuingServer returns the RPC address of the server that issues first certificates: the plan's issuer during the step "servers",
 // and the leader afterwards.
-func (k *Keeper) issuingServer(ctx context.Context, plan *wire.SecurePlan) (string, error) {
+func (rec *Reconciler) issuingServer(ctx context.Context, plan *wire.SecurePlan) (string, error) {
 	if plan.Step > wire.SecureServers {
 		var leader string
-		err := k.cfg.Call(ctx, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader)
+		err := rec.cfg.Call(ctx, wire.MethodStatusLeader, &wire.DCSpecificRequest{}, &leader)
 		if err == nil && leader == "" {
 			err = wire.ErrNoLeader
 		}
 		return leader, err
 	}
-	for _, s := range k.servers() {
+	for _, s := range rec.servers() {
 		if s.ID == plan.Issuer {
 			return s.RPCAddr.String(), nil
 		}
@@ -109,19 +109,19 @@ func (k *Keeper) issuingServer(ctx context.Context, plan *wire.SecurePlan) (stri
 
 // sharesGossip reports whether dc is another datacenter in the same WAN pool, so that both need the same gossip keys. A datacenter
 // that is connected only by a network area has its own keys.
-func (k *Keeper) sharesGossip(dc string) bool {
-	if k.cfg.WAN == nil || dc == k.cfg.Settings().Self.Datacenter {
+func (rec *Reconciler) sharesGossip(dc string) bool {
+	if rec.cfg.WAN == nil || dc == rec.cfg.Settings().Self.Datacenter {
 		return false
 	}
-	return slices.ContainsFunc(members.Servers(k.cfg.WAN.Members()), func(s members.Member) bool { return s.Datacenter == dc })
+	return slices.ContainsFunc(members.Servers(rec.cfg.WAN.Members()), func(s members.Member) bool { return s.Datacenter == dc })
 }
 
 // firstGossipKeys returns the gossip keys for a datacenter that has none. All datacenters of a WAN pool need the same keys, so it
 // fetches them from the datacenter where the change began. Without such a datacenter, it generates a key. certAndKey is this server's
 // new certificate with its private key, in PEM.
-func (k *Keeper) firstGossipKeys(ctx context.Context, plan *wire.SecurePlan, certAndKey []byte) ([][]byte, error) {
-	cfg := k.cfg.Settings()
-	if !k.sharesGossip(plan.Origin) {
+func (rec *Reconciler) firstGossipKeys(ctx context.Context, plan *wire.SecurePlan, certAndKey []byte) ([][]byte, error) {
+	cfg := rec.cfg.Settings()
+	if !rec.sharesGossip(plan.Origin) {
 		return [][]byte{gossip.NewKey()}, nil
 	}
 	i := slices.IndexFunc(plan.Datacenters, func(dc wire.SecureDatacenter) bool { return dc.Name == plan.Origin })
@@ -146,7 +146,7 @@ func (k *Keeper) firstGossipKeys(ctx context.Context, plan *wire.SecurePlan, cer
 		if confErr != nil {
 			return nil, confErr
 		}
-		for _, addr := range k.serverAddrs(plan.Origin) {
+		for _, addr := range rec.serverAddrs(plan.Origin) {
 			var reply wire.WANKeysReply
 			err = rpc.CallJoining(ctx, cfg.Source, addr, conf, wire.MethodSecureWANKeys, &wire.Empty{}, &reply)
 			if err == nil {

@@ -63,65 +63,65 @@ func (a *AdoptionKey) Fingerprint(cfg *Settings, log hclog.Logger) string {
 
 // missedAdoption reports whether the cluster has finished a change without issuing a certificate to this agent. An agent whose own
 // certificate has a role needs no other.
-func (k *Keeper) missedAdoption() bool {
-	cfg, plan := k.cfg.Settings(), k.answers.plan()
+func (rec *Reconciler) missedAdoption() bool {
+	cfg, plan := rec.cfg.Settings(), rec.answers.plan()
 	othersHaveCertificates := plan != nil && plan.Settled && plan.Step >= wire.SecureReady && !plan.Excepts(cfg.Self.Node)
-	return othersHaveCertificates && plan.ModifyIndex != k.refusedAtPlan.Load() && canBeLeftBehind(cfg) && k.cfg.TLS.RPC().CertRole == tlsutil.RoleNone
+	return othersHaveCertificates && plan.ModifyIndex != rec.refusedAtPlan.Load() && canBeLeftBehind(cfg) && rec.cfg.TLS.RPC().CertRole == tlsutil.RoleNone
 }
 
 // mayBeLeftBehind reports whether the cluster may have begun to encrypt without this agent. It is not enough that the queries for
 // the plan fail, because the agents of a plaintext cluster must not ask for certificates in every outage. There must also be a sign of
 // encryption: a server that announces that it refuses plaintext RPC, or gossip of this agent that a peer has refused. Incoming packets
 // that this agent has refused do not count, because anybody can send them.
-func (k *Keeper) mayBeLeftBehind() bool {
-	if !canBeLeftBehind(k.cfg.Settings()) || k.cfg.LAN.Leaving() {
+func (rec *Reconciler) mayBeLeftBehind() bool {
+	if !canBeLeftBehind(rec.cfg.Settings()) || rec.cfg.LAN.Leaving() {
 		return false
 	}
-	if k.missedAdoption() {
+	if rec.missedAdoption() {
 		return true
 	}
-	if serversAnswer := k.answers.missingFor() == 0; serversAnswer {
+	if serversAnswer := rec.answers.missingFor() == 0; serversAnswer {
 		return false
 	}
 	refusesRPC := func(s members.Member) bool { return s.Alive() && s.Encryption.RefusesRPC }
 	// This agent began the exchange, the failure may be about encryption, and it is not resolved yet.
 	refusesGossip := func(t gossip.Trouble) bool { return t.Began && !t.Unfit && !t.Over }
-	return slices.ContainsFunc(k.servers(), refusesRPC) || slices.ContainsFunc(k.cfg.LAN.Troubles(), refusesGossip)
+	return slices.ContainsFunc(rec.servers(), refusesRPC) || slices.ContainsFunc(rec.cfg.LAN.Troubles(), refusesGossip)
 }
 
 // lateAdoptionDuty asks for the first certificate if the agent may have been left behind.
-func (k *Keeper) lateAdoptionDuty() *duty {
+func (rec *Reconciler) lateAdoptionDuty() *duty {
 	check := func() *need {
-		if !k.mayBeLeftBehind() {
+		if !rec.mayBeLeftBehind() {
 			return nil
 		}
 		return &need{backoff: patient}
 	}
 	const failed = "the cluster may have begun to encrypt while this agent was down, but no server has given it a certificate"
-	return &duty{check: check, attempt: k.adoptLate, logFailure: k.logAt(hclog.Info, failed)}
+	return &duty{check: check, attempt: rec.adoptLate, logFailure: rec.logAt(hclog.Info, failed)}
 }
 
 // adoptLate asks one server after the other for the agent's first certificate, and then joins the gossip of the cluster.
-func (k *Keeper) adoptLate(ctx context.Context) error {
-	cfg := k.cfg.Settings()
-	servers, err := k.adoptionServers(ctx)
+func (rec *Reconciler) adoptLate(ctx context.Context) error {
+	cfg := rec.cfg.Settings()
+	servers, err := rec.adoptionServers(ctx)
 	if len(servers) == 0 {
 		return errors.Join(err, errors.New("it knows no server: add one to retry_join, and restart the agent"))
 	}
-	plan, refusals := k.answers.plan(), 0
+	plan, refusals := rec.answers.plan(), 0
 	for _, server := range servers {
-		retryJoin := k.joinAddrs()
+		retryJoin := rec.joinAddrs()
 		if len(retryJoin) == 0 && server.Join != "" {
 			retryJoin = []string{server.Join}
 		}
-		err = k.adoptee(cfg).AdoptLate(ctx, cfg.Source, server.Addr, k.cfg.TLS.Roots(), retryJoin)
+		err = rec.adoptee(cfg).AdoptLate(ctx, cfg.Source, server.Addr, rec.cfg.TLS.Roots(), retryJoin)
 		if err == nil {
-			k.log.Info("the cluster started encrypting while this agent was down, and has now issued its certificate")
+			rec.log.Info("the cluster started encrypting while this agent was down, and has now issued its certificate")
 			const mayLowerEncryption = false
-			if err := k.useMembership(mayLowerEncryption); err != nil {
+			if err := rec.useMembership(mayLowerEncryption); err != nil {
 				return err
 			}
-			k.cfg.LAN.Join(ctx, retryJoin) // retry_join and Serf try again if this fails
+			rec.cfg.LAN.Join(ctx, retryJoin) // retry_join and Serf try again if this fails
 			return nil
 		}
 		_, answered := errors.AsType[rpc.RemoteError](err)
@@ -130,7 +130,7 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 		}
 	}
 	if refusals == len(servers) && plan != nil {
-		k.refusedAtPlan.Store(plan.ModifyIndex)
+		rec.refusedAtPlan.Store(plan.ModifyIndex)
 	}
 	return err
 }
@@ -141,13 +141,13 @@ func (k *Keeper) adoptLate(ctx context.Context) error {
 //   - An agent that accepts plaintext gossip may also ask at any known address, because any machine could send it a plan anyway.
 //   - An agent that has no CA and refuses plaintext gossip relies on the gossip key alone. It asks only the live servers in gossip,
 //     and not whichever machine is at an address of retry_join.
-func (k *Keeper) adoptionServers(ctx context.Context) (list []enroll.Server, err error) {
-	refusesPlaintext, _ := k.cfg.LAN.Verifies()
-	canVerifyServers := k.cfg.TLS.RPC().HasCA
+func (rec *Reconciler) adoptionServers(ctx context.Context) (list []enroll.Server, err error) {
+	refusesPlaintext, _ := rec.cfg.LAN.Verifies()
+	canVerifyServers := rec.cfg.TLS.RPC().HasCA
 	if canVerifyServers || !refusesPlaintext {
-		return k.otherServers(ctx)
+		return rec.otherServers(ctx)
 	}
-	for _, s := range k.servers() {
+	for _, s := range rec.servers() {
 		if s.Alive() {
 			list = append(list, enroll.Server{Addr: s.RPCAddr.String()})
 		}

@@ -12,50 +12,50 @@ import (
 // after the eviction of a server. A restore can lose it too.
 
 // agentTokenDuty fetches a new token if the servers do not know the one that they have issued. It leaves the operator's own tokens alone.
-func (k *Keeper) agentTokenDuty() *duty {
+func (rec *Reconciler) agentTokenDuty() *duty {
 	isFetched := false // the new token is stored, but not in use yet
 	check := func() *need {
-		if !isFetched && !k.issuedTokenIsDead() {
+		if !isFetched && !rec.issuedTokenIsDead() {
 			return nil
 		}
 		return &need{backoff: patient, cost: handshakeCost}
 	}
 	attempt := func(ctx context.Context) (err error) {
 		if !isFetched {
-			if isFetched, err = k.fetchAgentToken(ctx); err != nil {
+			if isFetched, err = rec.fetchAgentToken(ctx); err != nil {
 				return err
 			}
 		}
 		const mayLower = false
-		if err := k.cfg.FollowCluster(mayLower); err != nil {
+		if err := rec.cfg.FollowCluster(mayLower); err != nil {
 			return err
 		}
 		isFetched = false
-		k.log.Info("this agent has fetched a new ACL token, because the servers no longer know the one from auto_config")
+		rec.log.Info("this agent has fetched a new ACL token, because the servers no longer know the one from auto_config")
 		return nil
 	}
 	const failed = "could not replace the ACL token of this agent (auto_config); will try again"
-	return &duty{check: check, attempt: attempt, logFailure: k.logAt(hclog.Warn, failed)}
+	return &duty{check: check, attempt: attempt, logFailure: rec.logAt(hclog.Warn, failed)}
 }
 
-func (k *Keeper) issuedTokenIsDead() bool {
-	cfg := k.cfg.Settings()
+func (rec *Reconciler) issuedTokenIsDead() bool {
+	cfg := rec.cfg.Settings()
 	if !cfg.Self.AutoConfig || !cfg.isMember() {
 		return false
 	}
-	dead := k.cfg.DeadAgentToken()
+	dead := rec.cfg.DeadAgentToken()
 	return dead != "" && dead == cfg.Self.AgentToken()
 }
 
 // fetchAgentToken renews the certificate, because the answer to a renewal can carry a token. isStored may be true even with an error.
-func (k *Keeper) fetchAgentToken(ctx context.Context) (isStored bool, _ error) {
-	cfg := *k.cfg.Settings()
+func (rec *Reconciler) fetchAgentToken(ctx context.Context) (isStored bool, _ error) {
+	cfg := *rec.cfg.Settings()
 	cfg.Self.ReplacesToken = true
-	m, err := k.renewAtServers(ctx, &cfg)
+	m, err := rec.renewAtServers(ctx, &cfg)
 	if err != nil {
 		return false, err
 	}
-	err = k.useRenewed(m)
+	err = rec.useRenewed(m)
 	if m.AgentToken == "" {
 		return false, cmp.Or(err, errNoAgentToken)
 	}

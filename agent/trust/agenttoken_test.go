@@ -33,8 +33,8 @@ func TestWhichAgentTokenIsReplaced(t *testing.T) {
 	} {
 		cfg.Self.AutoConfig = row.autoConfig
 		storeAgentToken(t, cfg, row.issued)
-		k := New(Config{Settings: func() *Settings { return cfg }, DeadAgentToken: func() string { return row.dead }, Log: hclog.NewNullLogger()})
-		if got := k.agentTokenDuty().check() != nil; got != row.want {
+		rec := New(Config{Settings: func() *Settings { return cfg }, DeadAgentToken: func() string { return row.dead }, Log: hclog.NewNullLogger()})
+		if got := rec.agentTokenDuty().check() != nil; got != row.want {
 			t.Errorf("%s: the agent asks for a token: %t", name, got)
 		}
 	}

@@ -121,7 +121,7 @@ func (e *AutoEncrypt) certFileIsValid(serverCAs []byte) bool {
 }
 
 // TryFallback asks the servers once for a certificate, and uses it if they would refuse cert_file. Unlike First, it does not retry,
-// because the servers may well accept the file. The Keeper asks again if the file expires, or if calls fail.
+// because the servers may well accept the file. The Reconciler asks again if the file expires, or if calls fail.
 func (e *AutoEncrypt) TryFallback(ctx context.Context, cfg *Settings) {
 	if !cfg.mayFallBack() {
 		return
@@ -229,56 +229,56 @@ func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *Settings, s enro
 	}, nil
 }
 
-func (k *Keeper) autoEncryptDuties() []*duty {
-	e := k.cfg.AutoEncrypt
+func (rec *Reconciler) autoEncryptDuties() []*duty {
+	e := rec.cfg.AutoEncrypt
 	validity := func() (notBefore, notAfter time.Time) { return e.issued.Load().notBefore, e.issued.Load().expires }
-	r := &renewal{k: k, inUse: e.hasCertificate, validity: validity, renew: k.renewAutoEncrypt, overdue: &k.overdue.autoEncrypt}
+	r := &renewal{rec: rec, inUse: e.hasCertificate, validity: validity, renew: rec.renewAutoEncrypt, overdue: &rec.overdue.autoEncrypt}
 	check := func() *need {
-		n := cmp.Or(r.check(), k.checkAutoEncryptRescue())
-		if n != nil && k.isMember() {
+		n := cmp.Or(r.check(), rec.checkAutoEncryptRescue())
+		if n != nil && rec.isMember() {
 			n.backoff = patient
 		}
 		return n
 	}
 	attempt := func(ctx context.Context) error {
 		if !e.hasCertificate() {
-			return k.renewAutoEncrypt(ctx)
+			return rec.renewAutoEncrypt(ctx)
 		}
 		return r.attempt(ctx)
 	}
 	logFailure := func(args ...any) {
 		level := hclog.Warn
-		if k.isMember() { // a member asks only to learn the CAs of the servers
+		if rec.isMember() { // a member asks only to learn the CAs of the servers
 			level = hclog.Debug
 		}
-		k.log.Log(level, renewalFailed, args...)
+		rec.log.Log(level, renewalFailed, args...)
 	}
 	return []*duty{{check: check, attempt: attempt, logFailure: logFailure}}
 }
 
 // checkAutoEncryptRescue returns a need if the servers may be refusing the agent's certificate: they have dropped its CA, or it is from a
 // cert_file that is not valid. auto_encrypt helps then, because it needs no valid certificate.
-func (k *Keeper) checkAutoEncryptRescue() *need {
-	cfg, e := k.cfg.Settings(), k.cfg.AutoEncrypt
+func (rec *Reconciler) checkAutoEncryptRescue() *need {
+	cfg, e := rec.cfg.Settings(), rec.cfg.AutoEncrypt
 	usesFile, usesIssued := cfg.mayFallBack() && !e.hasCertificate(), e.hasCertificate() && !cfg.isMember()
 	switch {
 	case usesFile && !e.certFileIsValid(nil):
 		return &need{cause: "cert_file", backoff: every(cfg.RetryInterval), cost: handshakeCost}
-	case (usesFile || usesIssued) && k.answers.missingFor() > cutOffAfter:
+	case (usesFile || usesIssued) && rec.answers.missingFor() > cutOffAfter:
 		return &need{backoff: patient, cost: handshakeCost, isCommon: true}
 	}
 	return nil
 }
 
 // renewAutoEncrypt gets a certificate, and uses it unless the servers accept cert_file.
-func (k *Keeper) renewAutoEncrypt(ctx context.Context) error {
-	cfg, e := k.cfg.Settings(), k.cfg.AutoEncrypt
-	next, err := e.askForCertificate(ctx, cfg, k.renewalServers(cfg).Find)
+func (rec *Reconciler) renewAutoEncrypt(ctx context.Context) error {
+	cfg, e := rec.cfg.Settings(), rec.cfg.AutoEncrypt
+	next, err := e.askForCertificate(ctx, cfg, rec.renewalServers(cfg).Find)
 	if err != nil {
 		return err
 	}
 	if needsNoFallback := !e.hasCertificate() && e.certFileIsValid(next.roots); needsNoFallback {
 		return nil
 	}
-	return k.cfg.ReplaceTLS(func() error { return e.use(k.cfg.Settings(), next) })
+	return rec.cfg.ReplaceTLS(func() error { return e.use(rec.cfg.Settings(), next) })
 }

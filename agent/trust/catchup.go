@@ -31,7 +31,7 @@ type catchUp struct {
 	isPatient           bool
 
 	// The fields below are set only for a running agent.
-	keeper      *Keeper
+	reconciler  *Reconciler
 	metOtherKey bool   // a peer has used an unknown gossip key
 	ownKey      string // the ID of this agent's key
 }
@@ -51,8 +51,8 @@ func (c *catchUp) survey(ctx context.Context, addrs []string) (enroll.Findings, 
 	survey, current := self.Survey(), c.statements.get(self)
 	survey.From, survey.Addrs = c.cfg.Source, addrs
 	survey.Timeout, survey.Stragglers, survey.IsPatient = c.timeout, c.stragglers, c.isPatient
-	if c.keeper != nil {
-		survey.OnRound = c.keeper.noteUnproven
+	if c.reconciler != nil {
+		survey.OnRound = c.reconciler.noteUnproven
 	}
 	found := survey.Run(ctx, current)
 	found.Answers = slices.DeleteFunc(found.Answers, func(a enroll.Answer) bool { return a.KeyID != "" && a.KeyID == c.ownKey })
@@ -95,7 +95,7 @@ func (c *catchUp) addrsWith(servers []enroll.Server) []string {
 // sources returns the servers at which a renewal may bring something new. Those that have a leader come first: the others serve only servers.
 func (c *catchUp) sources(found enroll.Findings) []enroll.Answer {
 	witnesses := found.Witnesses()
-	differs := c.cfg.Self.HasOldCAs(found.Statement) || c.differsFromAll(witnesses) || (c.keeper != nil && c.keeper.missesGossipKey(found.Statement))
+	differs := c.cfg.Self.HasOldCAs(found.Statement) || c.differsFromAll(witnesses) || (c.reconciler != nil && c.reconciler.missesGossipKey(found.Statement))
 	isBehind := differs && c.cfg.isMember()
 	sources := slices.DeleteFunc(slices.Clone(witnesses), func(a enroll.Answer) bool { return !isBehind && !c.isLaterStep(a.Step) })
 	if len(witnesses) == 0 {
@@ -153,43 +153,43 @@ func joinAddrsOf(found enroll.Findings, fallback []string) (addrs []string) {
 }
 
 // isIsolated reports whether this agent gossips with fewer servers than a working cluster has. statement may be nil.
-func (k *Keeper) isIsolated(statement *roster.Statement) bool {
-	others, needed := len(k.joinAddrs()), 1
+func (rec *Reconciler) isIsolated(statement *roster.Statement) bool {
+	others, needed := len(rec.joinAddrs()), 1
 	if statement != nil {
 		needed = statement.Majority()
 	}
-	if k.cfg.Server != nil {
+	if rec.cfg.Server != nil {
 		needed = max(needed-1, 1) // it is one of them
 	}
 	return others < needed
 }
 
 // missesGossipKey reports whether this agent needs the gossip key of a statement, which may be nil.
-func (k *Keeper) missesGossipKey(statement *roster.Statement) bool {
-	primary, _ := k.cfg.LAN.Fingerprints()
-	return statement != nil && primary != statement.GossipKey && statement.MissesGossipKey(primary, k.isIsolated(statement))
+func (rec *Reconciler) missesGossipKey(statement *roster.Statement) bool {
+	primary, _ := rec.cfg.LAN.Fingerprints()
+	return statement != nil && primary != statement.GossipKey && statement.MissesGossipKey(primary, rec.isIsolated(statement))
 }
 
 // takeGossipKeys installs the gossip keys of m in the pools, if they are newer than those of the LAN pool. statement may be nil.
-func (k *Keeper) takeGossipKeys(m *wire.Membership, statement *roster.Statement) (changed bool, err error) {
-	lanKey, otherKeys := k.cfg.LAN.Fingerprints()
-	if lanKey == "" || len(m.GossipKeys) == 0 || !k.isMember() {
+func (rec *Reconciler) takeGossipKeys(m *wire.Membership, statement *roster.Statement) (changed bool, err error) {
+	lanKey, otherKeys := rec.cfg.LAN.Fingerprints()
+	if lanKey == "" || len(m.GossipKeys) == 0 || !rec.isMember() {
 		return false, nil
 	}
 	offered := gossip.Fingerprint(m.GossipKeys[0])
-	if !statement.PrefersGossipKey(offered, lanKey, k.isIsolated(statement)) {
+	if !statement.PrefersGossipKey(offered, lanKey, rec.isIsolated(statement)) {
 		return false, nil
 	}
 	keys := m.GossipKeys
 	if mayBeAhead := slices.Contains(otherKeys, offered) && !statement.ReplacesGossipKey(lanKey); mayBeAhead {
 		// A change may be running that no statement names yet. It could not go on if all agents gave up its key.
-		own, _ := k.cfg.LAN.Keys()
+		own, _ := rec.cfg.LAN.Keys()
 		isOffered := func(key []byte) bool {
 			return slices.ContainsFunc(keys, func(other []byte) bool { return bytes.Equal(key, other) })
 		}
 		keys = slices.Concat(keys, slices.DeleteFunc(own, isOffered))
 	}
-	for kind, pool := range k.cfg.Pools() {
+	for kind, pool := range rec.cfg.Pools() {
 		if primary, _ := pool.Fingerprints(); primary != lanKey {
 			continue // the WAN pool has a key of its own
 		}
@@ -199,7 +199,7 @@ func (k *Keeper) takeGossipKeys(m *wire.Membership, statement *roster.Statement)
 		}
 		if replaced {
 			changed = true
-			k.log.Info("this agent missed a gossip key rotation, and has fetched the current keys from a server",
+			rec.log.Info("this agent missed a gossip key rotation, and has fetched the current keys from a server",
 				"pool", kind.String(), "key", offered)
 		}
 	}

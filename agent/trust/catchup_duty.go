@@ -36,7 +36,7 @@ type askServers func(ctx context.Context, addrs []string, metOtherKey bool) (unr
 
 // catchUpState is the state of the duties to catch up.
 type catchUpState struct {
-	k   *Keeper
+	rec *Reconciler
 	ask askServers
 	// unreached and isDiverged are the result of the last attempt.
 	unreached  []string
@@ -55,12 +55,12 @@ type catchUpState struct {
 
 // catchUpDuties returns two duties. The first asks all servers, and backs off, because each attempt costs every server a handshake. The second
 // keeps asking those that were unreachable. A failed dial costs them nothing, and the agent must not wait for minutes after a long outage.
-func (k *Keeper) catchUpDuties(ask askServers) []*duty {
-	t := &catchUpState{k: k, ask: ask, keysSince: time.Unix(0, 0)} // the pool may have met a key before this call
+func (rec *Reconciler) catchUpDuties(ask askServers) []*duty {
+	t := &catchUpState{rec: rec, ask: ask, keysSince: time.Unix(0, 0)} // the pool may have met a key before this call
 	const failed = "this agent may have missed a change of the cluster's encryption, and could not catch up; will try again"
 	logFailure := func(args ...any) {
 		if !t.isDiverged { // reportDivergedServers has logged that
-			k.logAt(hclog.Warn, failed)(args...)
+			rec.logAt(hclog.Warn, failed)(args...)
 		}
 	}
 	return []*duty{
@@ -70,19 +70,19 @@ func (k *Keeper) catchUpDuties(ask askServers) []*duty {
 }
 
 func (t *catchUpState) check() *need {
-	k, cfg, now := t.k, t.k.cfg.Settings(), time.Now()
-	if !cfg.Enrolled || k.cfg.LAN.Leaving() {
+	rec, cfg, now := t.rec, t.rec.cfg.Settings(), time.Now()
+	if !cfg.Enrolled || rec.cfg.LAN.Leaving() {
 		t.keysSince, t.mustAsk = now, false
 		return nil
 	}
-	statement, plan := k.statements.get(cfg.Self), k.answers.plan()
-	t.metOtherKey = cfg.isMember() && k.cfg.LAN.MetOtherKey(t.keysSince)
+	statement, plan := rec.statements.get(cfg.Self), rec.answers.plan()
+	t.metOtherKey = cfg.isMember() && rec.cfg.LAN.MetOtherKey(t.keysSince)
 	// While the key changes, the statement may come before the agent's slot.
 	mayAwaitSlot := plan != nil && plan.Keys.Phase != wire.KeysSettled && !t.metOtherKey
-	missesKey := cfg.isMember() && k.missesGossipKey(statement) && !mayAwaitSlot
-	needsSurvey := k.statements.needsSurvey.Load()
+	missesKey := cfg.isMember() && rec.missesGossipKey(statement) && !mayAwaitSlot
+	needsSurvey := rec.statements.needsSurvey.Load()
 	hasOwnReason := missesKey || needsSurvey
-	isCutOff := k.answers.missingFor() > cutOffAfter // without a leader, all agents are
+	isCutOff := rec.answers.missingFor() > cutOffAfter // without a leader, all agents are
 	t.mustAsk, t.isCommon = hasOwnReason || isCutOff, !hasOwnReason && !t.metOtherKey
 	if !t.mustAsk && !t.metOtherKey {
 		t.unreached, t.isDiverged, t.returned = nil, false, nil
@@ -97,11 +97,11 @@ func (t *catchUpState) check() *need {
 }
 
 func (t *catchUpState) askAll(ctx context.Context) error {
-	if t.isCommon && t.k.serversAreBack(ctx) {
+	if t.isCommon && t.rec.serversAreBack(ctx) {
 		return nil
 	}
 	t.keysSince = time.Now()
-	if !t.mustAsk && t.k.serverHasOwnKey() && t.ignoredKeys < maxIgnoredKeys {
+	if !t.mustAsk && t.rec.serverHasOwnKey() && t.ignoredKeys < maxIgnoredKeys {
 		t.ignoredKeys++
 		return nil
 	}
@@ -132,57 +132,57 @@ func (t *catchUpState) askUnreached(ctx context.Context) error { return t.askAt(
 
 // serversAreBack reports whether the servers of a large cluster answer again. After a stall, the surveys of all their agents would bring
 // nothing but the next stall.
-func (k *Keeper) serversAreBack(ctx context.Context) bool {
-	return k.window(surveyCost) > 0 && k.answers.latest() != nil && k.refreshPlan(ctx) == nil
+func (rec *Reconciler) serversAreBack(ctx context.Context) bool {
+	return rec.window(surveyCost) > 0 && rec.answers.latest() != nil && rec.refreshPlan(ctx) == nil
 }
 
 // serverHasOwnKey reports whether this is a client agent whose server answers, and has named the agent's gossip key in its last answer.
-func (k *Keeper) serverHasOwnKey() bool {
-	ownKey, _ := k.cfg.LAN.Fingerprints()
-	answer := k.answers.latest()
-	return k.cfg.Server == nil && k.answers.missingFor() == 0 && answer != nil && answer.GossipKey == ownKey
+func (rec *Reconciler) serverHasOwnKey() bool {
+	ownKey, _ := rec.cfg.LAN.Fingerprints()
+	answer := rec.answers.latest()
+	return rec.cfg.Server == nil && rec.answers.missingFor() == 0 && answer != nil && answer.GossipKey == ownKey
 }
 
 // catchUp is an askServers. The agent starts using a new certificate only if the renewal has brought something new. Using it replaces
 // the agent's connections, and an unauthenticated peer, which can cause an attempt, must not be able to cause that.
-func (k *Keeper) catchUp(ctx context.Context, addrs []string, metOtherKey bool) (unreached []string, _ error) {
+func (rec *Reconciler) catchUp(ctx context.Context, addrs []string, metOtherKey bool) (unreached []string, _ error) {
 	c := &catchUp{
-		cfg: k.cfg.Settings(), statements: &k.statements, retryJoin: k.joinAddrs(),
+		cfg: rec.cfg.Settings(), statements: &rec.statements, retryJoin: rec.joinAddrs(),
 		timeout: surveyTimeout, stragglers: surveyStragglers, isPatient: true,
-		keeper: k, metOtherKey: metOtherKey,
+		reconciler: rec, metOtherKey: metOtherKey,
 	}
-	if state := k.memberState(); state != nil {
+	if state := rec.memberState(); state != nil {
 		c.ownKey = state.Key
 	}
 	if addrs == nil {
-		servers, _ := k.otherServers(ctx) // even after an error, there may be some; retry_join reports it
+		servers, _ := rec.otherServers(ctx) // even after an error, there may be some; retry_join reports it
 		addrs = c.addrsWith(servers)
 	}
 	found, err := c.survey(ctx, addrs)
-	if err == nil && k.isReportDue() && c.showStatement(ctx, found) {
+	if err == nil && rec.isReportDue() && c.showStatement(ctx, found) {
 		found, err = c.survey(ctx, addrs)
 	}
 	if err == nil {
-		err = k.renewIfBehind(ctx, c, found)
+		err = rec.renewIfBehind(ctx, c, found)
 	}
 	isConfirmed := len(found.Witnesses()) > 0
 	diverged := found.Diverged()
 	if err == nil && isConfirmed {
-		k.statements.needsSurvey.Store(false)
+		rec.statements.needsSurvey.Store(false)
 	}
 	if err == nil { // otherwise the agent may still lack the CAs and revocations that replace the limit
-		k.limitServers(found.StillUnproven(k.unproven))
+		rec.limitServers(found.StillUnproven(rec.unproven))
 	}
 	switch {
 	case len(diverged) == 0 || !c.cfg.isMember():
-		k.divergedSince = time.Time{}
+		rec.divergedSince = time.Time{}
 	case !isConfirmed:
-		k.reportDivergedServers(ctx, c, diverged)
+		rec.reportDivergedServers(ctx, c, diverged)
 		err = errDiverged
-	case k.divergedSince.IsZero(): // an evicted server confirms the old statement until it misses its leader
-		k.divergedSince = time.Now()
-	case time.Since(k.divergedSince) > roster.Patience:
-		k.reportDivergedServers(ctx, c, diverged)
+	case rec.divergedSince.IsZero(): // an evicted server confirms the old statement until it misses its leader
+		rec.divergedSince = time.Now()
+	case time.Since(rec.divergedSince) > roster.Patience:
+		rec.reportDivergedServers(ctx, c, diverged)
 	}
 	return found.Unreached(), err
 }
@@ -196,52 +196,52 @@ type divergenceReport struct {
 }
 
 // isReportDue reports whether the agent may tell servers that it cannot follow them.
-func (k *Keeper) isReportDue() bool {
-	return k.isMember() && (k.lastReport.statement != k.Statement().Ref() || time.Now().After(k.lastReport.repeatAt))
+func (rec *Reconciler) isReportDue() bool {
+	return rec.isMember() && (rec.lastReport.statement != rec.Statement().Ref() || time.Now().After(rec.lastReport.repeatAt))
 }
 
 // reportDivergedServers says in the log that this agent may need a join token, and tells the servers whose statements it cannot follow.
-func (k *Keeper) reportDivergedServers(ctx context.Context, c *catchUp, diverged []enroll.Answer) {
-	if !k.isReportDue() {
+func (rec *Reconciler) reportDivergedServers(ctx context.Context, c *catchUp, diverged []enroll.Answer) {
+	if !rec.isReportDue() {
 		return
 	}
-	own, pause := k.Statement().Ref(), patient.Limit
+	own, pause := rec.Statement().Ref(), patient.Limit
 	for _, a := range diverged {
-		k.log.Warn("this agent is ignoring a server whose trust statements do not continue its own. If that server is yours, and is "+
+		rec.log.Warn("this agent is ignoring a server whose trust statements do not continue its own. If that server is yours, and is "+
 			"not about to restore a snapshot, restart this agent with a new join token (lictor join-token create)",
 			"server", a.Addr, "its_statement", a.Newest.Number, "own_statement", own.Number)
 	}
 	if err := c.reportDivergence(ctx, diverged, nil); err != nil {
-		k.log.Debug("could not tell a server that this agent cannot follow it", "error", err)
+		rec.log.Debug("could not tell a server that this agent cannot follow it", "error", err)
 		pause = roster.Patience
 	}
-	k.lastReport = divergenceReport{own, time.Now().Add(pause)}
+	rec.lastReport = divergenceReport{own, time.Now().Add(pause)}
 }
 
 // renewIfBehind renews the certificate if a survey calls for that, and then joins the gossip of a real server if the agent is not in it.
-func (k *Keeper) renewIfBehind(ctx context.Context, c *catchUp, found enroll.Findings) error {
-	m, err := c.renew(ctx, found, func(m *wire.Membership) (bool, error) { return k.takeGossipKeys(m, found.Statement) })
+func (rec *Reconciler) renewIfBehind(ctx context.Context, c *catchUp, found enroll.Findings) error {
+	m, err := c.renew(ctx, found, func(m *wire.Membership) (bool, error) { return rec.takeGossipKeys(m, found.Statement) })
 	if m != nil {
-		err = errors.Join(err, k.useRenewed(m))
+		err = errors.Join(err, rec.useRenewed(m))
 	}
 	addrs := joinAddrsOf(found, nil)
-	mayBeOutOfGossip := m != nil || !roster.Overlap(addrs, k.joinAddrs())
+	mayBeOutOfGossip := m != nil || !roster.Overlap(addrs, rec.joinAddrs())
 	if err == nil && len(addrs) > 0 && mayBeOutOfGossip {
-		k.cfg.LAN.Join(ctx, addrs[:1]) // retry_join and Serf try again if this fails
+		rec.cfg.LAN.Join(ctx, addrs[:1]) // retry_join and Serf try again if this fails
 	}
 	return err
 }
 
 // otherServers returns all servers that this agent knows from retry_join, gossip and Raft, in any status. It leaves out duplicates
 // and the agent itself.
-func (k *Keeper) otherServers(ctx context.Context) ([]enroll.Server, error) {
-	cfg := k.cfg.Settings()
+func (rec *Reconciler) otherServers(ctx context.Context) ([]enroll.Server, error) {
+	cfg := rec.cfg.Settings()
 	found, err := retryJoinServers(cfg, sayNothing).Find(ctx)
-	for _, m := range k.servers() {
+	for _, m := range rec.servers() {
 		found = append(found, enroll.Server{Addr: m.RPCAddr.String()})
 	}
-	if k.cfg.Server != nil {
-		for _, addr := range k.cfg.Server.Peers() {
+	if rec.cfg.Server != nil {
+		for _, addr := range rec.cfg.Server.Peers() {
 			found = append(found, enroll.Server{Addr: addr})
 		}
 	}

@@ -30,8 +30,8 @@ func (s raftPeers) WasRecovered() bool { return s.wasRecovered }
 
 func (raftPeers) Peers() []string { return []string{"192.0.2.1:8300", "192.0.2.2:8300"} }
 
-// serverAtStep returns the Keeper of a server that has taken a step.
-func serverAtStep(t *testing.T, step wire.SecureStep) *Keeper {
+// serverAtStep returns the Reconciler of a server that has taken a step.
+func serverAtStep(t *testing.T, step wire.SecureStep) *Reconciler {
 	t.Helper()
 	log := hclog.NewNullLogger()
 	lan, err := gossip.Open(t.Context(), gossip.Config{
@@ -66,7 +66,7 @@ func TestCatchUpBacksOff(t *testing.T) {
 				c.answers.missingSince.Store(new(time.Now()))
 			}
 			all, unreached := 0, 0
-			attendFor(t, c.Keeper, time.Hour, c.catchUpDuties(func(_ context.Context, addrs []string, _ bool) ([]string, error) {
+			attendFor(t, c.Reconciler, time.Hour, c.catchUpDuties(func(_ context.Context, addrs []string, _ bool) ([]string, error) {
 				if addrs == nil {
 					all++
 				} else if unreached++; !slices.Equal(addrs, row.unreached) {
@@ -91,7 +91,7 @@ func TestCatchUpAtAServerThatIsStarting(t *testing.T) {
 			c.answers.missingSince.Store(new(time.Now()))
 			listensAt := time.Now().Add(outage)
 			var firstAsked, caughtUp time.Time
-			attendFor(t, c.Keeper, outage+10*time.Minute, c.catchUpDuties(func(_ context.Context, addrs []string, _ bool) ([]string, error) {
+			attendFor(t, c.Reconciler, outage+10*time.Minute, c.catchUpDuties(func(_ context.Context, addrs []string, _ bool) ([]string, error) {
 				switch now := time.Now(); {
 				case now.Before(listensAt):
 					return []string{"a", "b"}, nil
@@ -118,8 +118,8 @@ func statementAfter(t *testing.T, last *roster.Statement, facts roster.Facts) *r
 	return next
 }
 
-// memberWithKey returns the Keeper of a member whose keyring has only this key.
-func memberWithKey(t *testing.T, key []byte) *Keeper {
+// memberWithKey returns the Reconciler of a member whose keyring has only this key.
+func memberWithKey(t *testing.T, key []byte) *Reconciler {
 	t.Helper()
 	log := hclog.NewNullLogger()
 	lan, err := gossip.Open(t.Context(), gossip.Config{
@@ -168,10 +168,10 @@ func TestWhichGossipKeyIsTaken(t *testing.T) {
 func TestKeyOfARunningChangeIsKept(t *testing.T) {
 	t.Parallel()
 	stated, next := gossip.NewKey(), gossip.NewKey()
-	k := memberWithKey(t, stated)
-	must(t, k.cfg.LAN.UseKey(next))
-	_, err := k.takeGossipKeys(&wire.Membership{GossipKeys: [][]byte{stated}}, keyStatement(t, nil, stated))
-	if keys, _ := k.cfg.LAN.Keys(); err != nil || !slices.EqualFunc(keys, [][]byte{stated, next}, slices.Equal) {
+	rec := memberWithKey(t, stated)
+	must(t, rec.cfg.LAN.UseKey(next))
+	_, err := rec.takeGossipKeys(&wire.Membership{GossipKeys: [][]byte{stated}}, keyStatement(t, nil, stated))
+	if keys, _ := rec.cfg.LAN.Keys(); err != nil || !slices.EqualFunc(keys, [][]byte{stated, next}, slices.Equal) {
 		t.Errorf("the keyring has %d keys: %v", len(keys), err)
 	}
 }
@@ -180,15 +180,15 @@ func TestKeyOfARunningChangeIsKept(t *testing.T) {
 func TestRemovedGossipKeyIsDropped(t *testing.T) {
 	t.Parallel()
 	old, present := gossip.NewKey(), gossip.NewKey()
-	k := memberWithKey(t, present)
-	k.statements.current, k.statements.isRead = keyStatement(t, keyStatement(t, nil, old), present), true
-	drop := k.oldKeysDuty()
+	rec := memberWithKey(t, present)
+	rec.statements.current, rec.statements.isRead = keyStatement(t, keyStatement(t, nil, old), present), true
+	drop := rec.oldKeysDuty()
 	for _, wantKeys := range []int{1, 2} {
-		must(t, k.cfg.LAN.InstallKey(old))
+		must(t, rec.cfg.LAN.InstallKey(old))
 		if drop.check() != nil {
 			must(t, drop.attempt(t.Context()))
 		}
-		if keys, _ := k.cfg.LAN.Keys(); len(keys) != wantKeys {
+		if keys, _ := rec.cfg.LAN.Keys(); len(keys) != wantKeys {
 			t.Errorf("the keyring has %d keys, want %d", len(keys), wantKeys)
 		}
 	}
@@ -198,7 +198,7 @@ func TestRemovedGossipKeyIsDropped(t *testing.T) {
 // earlier statement would be in vain.
 func TestNoRenewalAtAnEarlierStatement(t *testing.T) {
 	t.Parallel()
-	k := memberWithKey(t, gossip.NewKey())
+	rec := memberWithKey(t, gossip.NewKey())
 	facts := roster.Facts{Keyrings: [][]string{{"replaced"}}, Servers: make([]wire.StatementServer, 3)}
 	earlier := statementAfter(t, nil, facts)
 	facts.Signer = "new"
@@ -207,7 +207,7 @@ func TestNoRenewalAtAnEarlierStatement(t *testing.T) {
 		{Addr: "stale", StatementsReply: wire.StatementsReply{Newest: earlier.Ref()}},
 		{Addr: "ahead", StatementsReply: wire.StatementsReply{Newest: statement.Ref(), Outdated: true}},
 	}}
-	c := &catchUp{cfg: k.cfg.Settings(), keeper: k}
+	c := &catchUp{cfg: rec.cfg.Settings(), reconciler: rec}
 	if sources := c.sources(found); len(sources) != 1 || sources[0].Addr != "ahead" {
 		t.Errorf("the agent renews at %+v", sources)
 	}
@@ -236,14 +236,14 @@ func TestPlanFromAnotherStatement(t *testing.T) {
 		cfg := &Settings{Self: enroll.Agent{DataDir: t.TempDir()}}
 		must(t, os.Mkdir(filepath.Dir(cfg.Self.CertFile()), 0o700))
 		must(t, cfg.Self.SaveStatement(row.own))
-		k, reply := New(Config{Settings: func() *Settings { return cfg }, Server: row.server}), &wire.SecurePlanReply{}
+		rec, reply := New(Config{Settings: func() *Settings { return cfg }, Server: row.server}), &wire.SecurePlanReply{}
 		if row.offered != nil {
 			reply.Statements = []wire.SignedStatement{{Text: row.offered.Text}}
 		}
-		err := k.followStatements(&wire.MemberState{Statements: wire.KnownStatements{Current: row.own.Ref()}}, reply)
+		err := rec.followStatements(&wire.MemberState{Statements: wire.KnownStatements{Current: row.own.Ref()}}, reply)
 		mustAskAll := row.server == nil && row.offered == second
-		if stored := cfg.Self.Statement(); err != row.err || stored.Ref() != row.want.Ref() || k.statements.needsSurvey.Load() != mustAskAll {
-			t.Errorf("%s: statement %d, needs a survey: %t, %v", name, stored.Number, k.statements.needsSurvey.Load(), err)
+		if stored := cfg.Self.Statement(); err != row.err || stored.Ref() != row.want.Ref() || rec.statements.needsSurvey.Load() != mustAskAll {
+			t.Errorf("%s: statement %d, needs a survey: %t, %v", name, stored.Number, rec.statements.needsSurvey.Load(), err)
 		}
 	}
 }
@@ -252,13 +252,13 @@ func TestPlanFromAnotherStatement(t *testing.T) {
 func TestStatementThatCannotBeStored(t *testing.T) {
 	t.Parallel()
 	cfg, statement := &Settings{Self: enroll.Agent{DataDir: t.TempDir()}}, statementAfter(t, nil, roster.Facts{})
-	k := New(Config{Settings: func() *Settings { return cfg }, Log: hclog.NewNullLogger()})
-	must(t, k.followStatements(&wire.MemberState{}, &wire.SecurePlanReply{Statements: []wire.SignedStatement{{Text: statement.Text}}}))
+	rec := New(Config{Settings: func() *Settings { return cfg }, Log: hclog.NewNullLogger()})
+	must(t, rec.followStatements(&wire.MemberState{}, &wire.SecurePlanReply{Statements: []wire.SignedStatement{{Text: statement.Text}}}))
 	if cfg.Self.Statement() != nil {
 		t.Fatal("the statement is stored, although its folder is missing")
 	}
 	must(t, os.Mkdir(filepath.Dir(cfg.Self.CertFile()), 0o700))
-	must(t, k.followStatements(&wire.MemberState{Statements: wire.KnownStatements{Current: statement.Ref()}}, &wire.SecurePlanReply{}))
+	must(t, rec.followStatements(&wire.MemberState{Statements: wire.KnownStatements{Current: statement.Ref()}}, &wire.SecurePlanReply{}))
 	if got := cfg.Self.Statement().Ref(); got != statement.Ref() {
 		t.Errorf("the file has %+v", got)
 	}
@@ -287,7 +287,7 @@ func TestCatchUpWaitsForOverloadedServers(t *testing.T) {
 			})
 			for !asked && time.Since(begun) <= row.latest {
 				c.lags.Store(time.Since(begun) < row.lagsFor)
-				attendFor(t, c.Keeper, time.Second, duties...)
+				attendFor(t, c.Reconciler, time.Second, duties...)
 			}
 			if !asked || time.Since(begun) < row.earliest {
 				t.Errorf("%+v: has asked after %s: %t", row, time.Since(begun), asked)
@@ -307,7 +307,7 @@ func TestNoSurveyIfTheServersAreBack(t *testing.T) {
 			c.answers.newest.Store(&wire.SecurePlanReply{})
 			c.answers.missingSince.Store(new(time.Now().Add(-time.Minute)))
 			asked := false
-			attendFor(t, c.Keeper, time.Minute, c.catchUpDuties(func(context.Context, []string, bool) ([]string, error) {
+			attendFor(t, c.Reconciler, time.Minute, c.catchUpDuties(func(context.Context, []string, bool) ([]string, error) {
 				asked = true
 				return nil, nil
 			})...)
@@ -322,15 +322,15 @@ func TestNoSurveyIfTheServersAreBack(t *testing.T) {
 func TestServerDoesNotSleepOnAnOldPlan(t *testing.T) {
 	t.Parallel()
 	for step := wire.SecureServers; step <= wire.SecureStrict; step++ {
-		k, soon := serverAtStep(t, step), step != wire.SecureStrict
-		k.cfg.Call = func(_ context.Context, _ string, args, _ any) error {
+		rec, soon := serverAtStep(t, step), step != wire.SecureStrict
+		rec.cfg.Call = func(_ context.Context, _ string, args, _ any) error {
 			if wait := args.(*wire.SecurePlanRequest).MaxQueryTime; (wait <= planStale) != soon {
 				t.Errorf("at the step %s, it waits for %s", step, wait)
 			}
 			return wire.ErrNoLeader
 		}
-		(&planWatch{k: k}).round(t.Context())
-		if k.answers.missingSince.Load() == nil {
+		(&planWatch{rec: rec}).round(t.Context())
+		if rec.answers.missingSince.Load() == nil {
 			t.Errorf("at the step %s, the failure is not noted", step)
 		}
 	}
@@ -340,13 +340,13 @@ func TestServerDoesNotSleepOnAnOldPlan(t *testing.T) {
 // new ones with the state of a backup, whose plans have lower indexes.
 func TestPlanQueryAfterAnOutage(t *testing.T) {
 	t.Parallel()
-	k := serverAtStep(t, wire.SecureStrict)
+	rec := serverAtStep(t, wire.SecureStrict)
 	var wait time.Duration
-	k.cfg.Call = func(_ context.Context, _ string, args, _ any) error {
+	rec.cfg.Call = func(_ context.Context, _ string, args, _ any) error {
 		wait = args.(*wire.SecurePlanRequest).MaxQueryTime
 		return wire.ErrNoServers
 	}
-	f := &planWatch{k: k, index: 9}
+	f := &planWatch{rec: rec, index: 9}
 	f.round(t.Context())
 	f.round(t.Context())
 	if wait >= cutOffAfter {

@@ -20,32 +20,32 @@ import (
 // has to retry.
 // It does nothing if no change is in progress, if the change withholds the new key from this node, or if gossip is not encrypted.
 func (f *follower) followKeys(ctx context.Context, plan *wire.SecurePlan) (mustRetry bool) {
-	k, change := f.k, &plan.Keys
-	self := k.cfg.Settings().Self
-	if change.Phase == wire.KeysSettled || change.Lacks(self.Datacenter, self.Node) || !k.cfg.LAN.Encrypted() {
+	rec, change := f.rec, &plan.Keys
+	self := rec.cfg.Settings().Self
+	if change.Phase == wire.KeysSettled || change.Lacks(self.Datacenter, self.Node) || !rec.cfg.LAN.Encrypted() {
 		return false
 	}
-	err := k.changeKeys(ctx, change)
+	err := rec.changeKeys(ctx, change)
 	confirmation := &wire.SecureConfirmation{Index: plan.ModifyIndex, Keys: change.Phase, Key: change.Key}
 	if err != nil && f.failures == 0 { // the server may not have the key yet, so the leader is not told of the first failure
-		k.log.Debug("could not take part in the gossip key rotation at once; will try again", "key", change.Key, "error", err)
+		rec.log.Debug("could not take part in the gossip key rotation at once; will try again", "key", change.Key, "error", err)
 		return true
 	}
 	if err != nil {
-		k.log.Warn("could not take part in the gossip key rotation; will try again", "key", change.Key, "error", err)
+		rec.log.Warn("could not take part in the gossip key rotation; will try again", "key", change.Key, "error", err)
 		confirmation.Error = err.Error()
 	}
-	_, confirmErr := k.confirm(ctx, confirmation)
+	_, confirmErr := rec.confirm(ctx, confirmation)
 	if confirmErr != nil && ctx.Err() == nil {
-		k.log.Debug("could not tell the leader about a change of the gossip key; will try again", "key", change.Key, "error", confirmErr)
+		rec.log.Debug("could not tell the leader about a change of the gossip key; will try again", "key", change.Key, "error", confirmErr)
 	}
 	return err != nil || confirmErr != nil
 }
 
 // changeKeys applies the phase of the change to each encrypted gossip pool.
 // In the last phase, an enrolled agent also writes the new key into member.json, so that it can start even without its keyring file.
-func (k *Keeper) changeKeys(ctx context.Context, change *wire.KeyChange) error {
-	key, err := k.newGossipKey(ctx, change.Key)
+func (rec *Reconciler) changeKeys(ctx context.Context, change *wire.KeyChange) error {
+	key, err := rec.newGossipKey(ctx, change.Key)
 	if err != nil {
 		return fmt.Errorf("get the new gossip key: %w", err)
 	}
@@ -57,7 +57,7 @@ func (k *Keeper) changeKeys(ctx context.Context, change *wire.KeyChange) error {
 	if apply == nil {
 		return fmt.Errorf("this version does not support phase %d", change.Phase)
 	}
-	for kind, pool := range k.cfg.Pools() {
+	for kind, pool := range rec.cfg.Pools() {
 		if !pool.Encrypted() {
 			continue
 		}
@@ -65,23 +65,23 @@ func (k *Keeper) changeKeys(ctx context.Context, change *wire.KeyChange) error {
 			return fmt.Errorf("%s pool: %w", kind, err)
 		}
 	}
-	if change.Phase != wire.KeysRemove || !k.cfg.Settings().Enrolled {
+	if change.Phase != wire.KeysRemove || !rec.cfg.Settings().Enrolled {
 		return nil
 	}
-	return k.cfg.Settings().Self.SaveGossipKey(key)
+	return rec.cfg.Settings().Self.SaveGossipKey(key)
 }
 
 // oldKeysDuty removes the gossip keys that the statement lists as removed. It is for a member that has missed only the last phase of a
 // change, and would go on accepting a stolen key. It acts once for each list, so that an operator can install such a key again.
-func (k *Keeper) oldKeysDuty() *duty {
+func (rec *Reconciler) oldKeysDuty() *duty {
 	var removed, applied []string
 	check := func() *need {
-		cfg := k.cfg.Settings()
+		cfg := rec.cfg.Settings()
 		if !cfg.isMember() {
 			return nil
 		}
-		statement := k.statements.get(cfg.Self)
-		if primary, _ := k.cfg.LAN.Fingerprints(); statement == nil || primary != statement.GossipKey {
+		statement := rec.statements.get(cfg.Self)
+		if primary, _ := rec.cfg.LAN.Fingerprints(); statement == nil || primary != statement.GossipKey {
 			return nil
 		}
 		if removed = statement.RemovedGossipKeys; slices.Equal(removed, applied) {
@@ -90,7 +90,7 @@ func (k *Keeper) oldKeysDuty() *duty {
 		return &need{backoff: insistent}
 	}
 	attempt := func(context.Context) error {
-		for _, pool := range k.cfg.Pools() {
+		for _, pool := range rec.cfg.Pools() {
 			if err := pool.DropKeys(removed); err != nil {
 				return err
 			}
@@ -98,45 +98,45 @@ func (k *Keeper) oldKeysDuty() *duty {
 		applied = removed
 		return nil
 	}
-	return &duty{check: check, attempt: attempt, logFailure: k.logAt(hclog.Warn, "could not remove an old gossip key; will try again")}
+	return &duty{check: check, attempt: attempt, logFailure: rec.logAt(hclog.Warn, "could not remove an old gossip key; will try again")}
 }
 
 // removedKeyDuty takes a gossip key out of member.json after an operator has removed it from the keyring.
-func (k *Keeper) removedKeyDuty() *duty {
+func (rec *Reconciler) removedKeyDuty() *duty {
 	var present, compared string // the fingerprints of the keyring: at the last check, and at the last successful attempt
 	return &duty{
 		check: func() *need {
-			if present = fmt.Sprint(k.cfg.LAN.Fingerprints()); present == compared || !k.cfg.Settings().Enrolled {
+			if present = fmt.Sprint(rec.cfg.LAN.Fingerprints()); present == compared || !rec.cfg.Settings().Enrolled {
 				return nil
 			}
 			return &need{backoff: insistent}
 		},
 		attempt: func(context.Context) error {
-			keys, _ := k.cfg.LAN.Keys()
-			err := k.cfg.Settings().Self.ReplaceRemovedGossipKey(keys)
+			keys, _ := rec.cfg.LAN.Keys()
+			err := rec.cfg.Settings().Self.ReplaceRemovedGossipKey(keys)
 			if err == nil {
 				compared = present
 			}
 			return err
 		},
-		logFailure: k.logAt(hclog.Warn, "could not record the gossip key that is in use; will try again"),
+		logFailure: rec.logAt(hclog.Warn, "could not record the gossip key that is in use; will try again"),
 	}
 }
 
 // newGossipKey returns the gossip key with this fingerprint: from this agent, or from a server.
-func (k *Keeper) newGossipKey(ctx context.Context, fingerprint string) ([]byte, error) {
-	keys, _ := k.cfg.LAN.Keys()
+func (rec *Reconciler) newGossipKey(ctx context.Context, fingerprint string) ([]byte, error) {
+	keys, _ := rec.cfg.LAN.Keys()
 	if i := slices.IndexFunc(keys, func(key []byte) bool { return gossip.Fingerprint(key) == fingerprint }); i >= 0 {
 		return keys[i], nil
 	}
-	if k.cfg.Server != nil {
-		return k.cfg.Server.GossipKey(ctx, fingerprint)
+	if rec.cfg.Server != nil {
+		return rec.cfg.Server.GossipKey(ctx, fingerprint)
 	}
 	req := &wire.GossipKeyRequest{Key: fingerprint}
 	// The agent proves to the server that it has a gossip key of the pool.
-	req.Proof = k.cfg.LAN.Prove(req.Claim())
+	req.Proof = rec.cfg.LAN.Prove(req.Claim())
 	var reply wire.GossipKeyReply
-	if err := k.cfg.Router.Call(ctx, wire.MethodSecureGossipKey, req, &reply, rpc.CallOptions{}); err != nil {
+	if err := rec.cfg.Router.Call(ctx, wire.MethodSecureGossipKey, req, &reply, rpc.CallOptions{}); err != nil {
 		return nil, err
 	}
 	if gossip.Fingerprint(reply.Key) != fingerprint {

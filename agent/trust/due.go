@@ -26,7 +26,7 @@ const serverLag = 300 * time.Millisecond
 
 // renewal is the state of the duty to renew one certificate.
 type renewal struct {
-	k        *Keeper
+	rec      *Reconciler
 	inUse    func() bool // reports whether the agent has the certificate
 	validity func() (notBefore, notAfter time.Time)
 	renew    func(context.Context) error
@@ -36,22 +36,22 @@ type renewal struct {
 	// The certificate needs no renewal between these two times. due is zero while the agent has none.
 	validFrom, due    time.Time
 	cas               []string // the result of casIn at the last renewal; nil if the agent has seen none that fit its certificate
-	requests          int64    // the value of Keeper.requestedRenewals at the last renewal
+	requests          int64    // the value of Reconciler.requestedRenewals at the last renewal
 	wasRefused        bool     // the servers have refused the last attempt for good
 	metOtherStatement bool     // the last attempt has ended with enroll.ErrOtherStatement
 }
 
 // RenewSoon makes Run renew the certificate now, for tests of whole agents. It does not block.
-func (k *Keeper) RenewSoon() {
-	k.requestedRenewals.Add(1)
-	k.CheckNow()
+func (rec *Reconciler) RenewSoon() {
+	rec.requestedRenewals.Add(1)
+	rec.CheckNow()
 }
 
 // OverdueRenewal returns an error if the agent should have replaced the certificate that it uses for RPC, and its last attempt has failed.
-func (k *Keeper) OverdueRenewal() error {
-	overdue := &k.overdue.autoEncrypt
-	if k.isMember() {
-		overdue = &k.overdue.member
+func (rec *Reconciler) OverdueRenewal() error {
+	overdue := &rec.overdue.autoEncrypt
+	if rec.isMember() {
+		overdue = &rec.overdue.member
 	}
 	if err := overdue.Load(); err != nil {
 		return *err
@@ -60,7 +60,7 @@ func (k *Keeper) OverdueRenewal() error {
 }
 
 func (r *renewal) check() *need {
-	k, now := r.k, time.Now()
+	rec, now := r.rec, time.Now()
 	if !r.inUse() {
 		r.due, r.cas = time.Time{}, nil
 		return nil
@@ -72,8 +72,8 @@ func (r *renewal) check() *need {
 		}
 	}
 	n := need{backoff: insistent, cost: handshakeCost}
-	newCAs, requests := r.newCAs(), k.requestedRenewals.Load()
-	newTrust, hasOldTrust := k.serverTrustIsOld()
+	newCAs, requests := r.newCAs(), rec.requestedRenewals.Load()
+	newTrust, hasOldTrust := rec.serverTrustIsOld()
 	switch clockWasSetBack := now.Before(r.validFrom); {
 	case requests != r.requests || clockWasSetBack:
 		n.cause = fmt.Sprint("request ", requests, newCAs)
@@ -86,7 +86,7 @@ func (r *renewal) check() *need {
 	default:
 		return nil
 	}
-	if n.isCommon && k.cfg.Server == nil { // a server does not wait: it accepts certificates from a dropped CA until it has renewed
+	if n.isCommon && rec.cfg.Server == nil { // a server does not wait: it accepts certificates from a dropped CA until it has renewed
 		n.delay += serverLag
 	}
 	if r.wasRefused {
@@ -102,12 +102,12 @@ func casIn(answer *wire.SecurePlanReply) []string {
 
 // newCAs returns the result of casIn if it has changed since the last renewal, and otherwise nil.
 func (r *renewal) newCAs() []string {
-	answer := r.k.answers.latest()
+	answer := r.rec.answers.latest()
 	if answer == nil || len(answer.Roots) == 0 {
 		return nil
 	}
 	cas := casIn(answer)
-	if r.cas == nil && r.k.hasCAsOf(answer) {
+	if r.cas == nil && r.rec.hasCAsOf(answer) {
 		r.cas = cas
 	}
 	if slices.Equal(r.cas, cas) {
@@ -117,22 +117,22 @@ func (r *renewal) newCAs() []string {
 }
 
 // hasCAsOf reports whether the certificate and the CAs with which the agent has started fit an answer.
-func (k *Keeper) hasCAsOf(answer *wire.SecurePlanReply) bool {
-	if k.hasDroppedCrossSignatures(answer) {
+func (rec *Reconciler) hasCAsOf(answer *wire.SecurePlanReply) bool {
+	if rec.hasDroppedCrossSignatures(answer) {
 		return false
 	}
-	if cfg := k.cfg.Settings(); cfg.isMember() && hasClusterCAs(cfg) {
-		own := k.cfg.TLS.Trust()
+	if cfg := rec.cfg.Settings(); cfg.isMember() && hasClusterCAs(cfg) {
+		own := rec.cfg.TLS.Trust()
 		isUnknown := func(ca string) bool { return !slices.Contains(own.CAs, ca) }
 		return own.Signer == tlsutil.FingerprintOfHash(answer.CA) && !slices.ContainsFunc(strings.Fields(answer.ConfiguredCAs), isUnknown)
 	}
-	issuer, err := k.cfg.TLS.IssuerHash()
+	issuer, err := rec.cfg.TLS.IssuerHash()
 	return err != nil || issuer == answer.CA
 }
 
 // hasDroppedCrossSignatures reports whether the certificate of a member has a longer chain than those that the servers issue now.
-func (k *Keeper) hasDroppedCrossSignatures(answer *wire.SecurePlanReply) bool {
-	cfg := k.cfg.Settings()
+func (rec *Reconciler) hasDroppedCrossSignatures(answer *wire.SecurePlanReply) bool {
+	cfg := rec.cfg.Settings()
 	if !cfg.isMember() {
 		return false
 	}
@@ -141,7 +141,7 @@ func (k *Keeper) hasDroppedCrossSignatures(answer *wire.SecurePlanReply) bool {
 }
 
 func (r *renewal) attempt(ctx context.Context) error {
-	newCAs, requests := r.newCAs(), r.k.requestedRenewals.Load()
+	newCAs, requests := r.newCAs(), r.rec.requestedRenewals.Load()
 	err := r.renew(ctx)
 	_, r.wasRefused = errors.AsType[*enroll.RefusedError](err)
 	r.metOtherStatement = errors.Is(err, enroll.ErrOtherStatement)
@@ -172,6 +172,6 @@ func (r *renewal) attempt(ctx context.Context) error {
 func (r *renewal) schedule(notBefore, notAfter time.Time) {
 	r.validFrom, r.due = notBefore, enroll.RenewAt(notBefore, notAfter, time.Now(), rand.Float64())
 	r.overdue.Store(nil)
-	r.k.log.Info("this agent renews its certificate by itself",
+	r.rec.log.Info("this agent renews its certificate by itself",
 		"expires", notAfter.UTC().Format(time.RFC3339), "renewal", r.due.UTC().Format(time.RFC3339))
 }

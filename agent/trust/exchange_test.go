@@ -120,10 +120,10 @@ func TestRenewalAfterMissedDropOfCrossSignatures(t *testing.T) {
 	for _, caFile := range []string{cfg.Self.CAsFile(), "own-ca.pem"} {
 		for intermediates, want := range []int{1, 0} {
 			cfg.CAFile = caFile
-			k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Log: hclog.NewNullLogger()})
+			rec := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Log: hclog.NewNullLogger()})
 			answer := &wire.SecurePlanReply{CA: signer, Roots: []string{"new"}, Intermediates: intermediates}
-			k.answers.newest.Store(answer)
-			r, renewals := k.memberRenewal(), 0
+			rec.answers.newest.Store(answer)
+			r, renewals := rec.memberRenewal(), 0
 			r.renew = func(context.Context) error { renewals++; return nil }
 			r.validity = func() (_, _ time.Time) { return time.Now().Add(-time.Minute), time.Now().Add(time.Hour) }
 			for range 3 {
@@ -131,7 +131,7 @@ func TestRenewalAfterMissedDropOfCrossSignatures(t *testing.T) {
 					must(t, r.attempt(t.Context()))
 				}
 			}
-			if sparesRenewal := k.isFromOnlyCA(answer); renewals != want || sparesRenewal != (want == 0) {
+			if sparesRenewal := rec.isFromOnlyCA(answer); renewals != want || sparesRenewal != (want == 0) {
 				t.Errorf("%s, %d intermediates: %d renewals, want %d. A drop of the old CA spares it: %t", caFile, intermediates, renewals, want, sparesRenewal)
 			}
 		}

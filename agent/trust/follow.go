@@ -19,7 +19,7 @@ const reconfirmEvery = time.Minute
 
 // follower is the state of the duty to follow the plan.
 type follower struct {
-	k          *Keeper
+	rec        *Reconciler
 	followed   *wire.SecurePlanReply // the last answer that the agent has followed completely, or nil
 	followedAt time.Time
 	failures   int // consecutive attempts that had to be repeated
@@ -34,13 +34,13 @@ type follower struct {
 	rehearsedAt time.Time
 }
 
-func (k *Keeper) planDuty() *duty {
-	f := &follower{k: k}
+func (rec *Reconciler) planDuty() *duty {
+	f := &follower{rec: rec}
 	return &duty{check: f.check, attempt: f.attempt}
 }
 
 func (f *follower) check() *need {
-	k, answer := f.k, f.k.answers.latest()
+	rec, answer := f.rec, f.rec.answers.latest()
 	if answer != nil && !f.hasStarted {
 		f.troubledPlan, f.hasStarted = answer.Plan, true
 	}
@@ -48,21 +48,21 @@ func (f *follower) check() *need {
 		return nil
 	}
 	isKnown := f.followed != nil && f.followed.Plan.ModifyIndex == answer.Plan.ModifyIndex && f.followed.CA == answer.CA
-	mustRepeatOutdated := len(k.reportedOutdated) > 0 && (answer != f.followed || time.Since(f.followedAt) > reconfirmEvery)
-	if isKnown && !k.unconfirmed && !mustRepeatOutdated && !f.mustReconfirm(answer.Plan) && f.failures == 0 {
+	mustRepeatOutdated := len(rec.reportedOutdated) > 0 && (answer != f.followed || time.Since(f.followedAt) > reconfirmEvery)
+	if isKnown && !rec.unconfirmed && !mustRepeatOutdated && !f.mustReconfirm(answer.Plan) && f.failures == 0 {
 		return nil
 	}
-	cfg, plan := k.cfg.Settings(), answer.Plan
+	cfg, plan := rec.cfg.Settings(), answer.Plan
 	cost := costOf(plan, wire.ParseSecureStep(cfg.Step), len(cfg.Outdated) > 0)
 	if f.failures > 0 {
 		cost = max(cost, callCost)
 	}
 	if forcesKeyChange(plan) {
-		cost = k.newsCost()
+		cost = rec.newsCost()
 	}
 	n := need{cause: strconv.FormatUint(plan.ModifyIndex, 10), backoff: eager, cost: cost}
 	if !isKnown {
-		n.delay = max(k.ownDelay(cost)-answer.Lingered, 0)
+		n.delay = max(rec.ownDelay(cost)-answer.Lingered, 0)
 	}
 	return &n
 }
@@ -75,7 +75,7 @@ func (f *follower) mustReconfirm(plan *wire.SecurePlan) bool {
 		return false
 	}
 	isWaiting := plan.Changes() || plan.Keys.Phase != wire.KeysSettled
-	return isWaiting && time.Since(f.followedAt) > reconfirmEvery+f.k.window(handshakeCost)
+	return isWaiting && time.Since(f.followedAt) > reconfirmEvery+f.rec.window(handshakeCost)
 }
 
 // forcesKeyChange reports whether a plan, which may be nil, has a change of the gossip key that waits for nobody.
@@ -85,15 +85,15 @@ func forcesKeyChange(plan *wire.SecurePlan) bool {
 
 // attempt logs its failures itself, and tells the leader.
 func (f *follower) attempt(ctx context.Context) error {
-	k := f.k
+	rec := f.rec
 	// An old plan must not undo a step or a key that a renewal has brought.
-	if mayBeOld := f.failures > 0 || k.unconfirmed || k.answers.missingFor() > 0 || f.mustReconfirm(k.answers.plan()); mayBeOld {
-		if err := k.refreshPlan(ctx); err != nil {
+	if mayBeOld := f.failures > 0 || rec.unconfirmed || rec.answers.missingFor() > 0 || f.mustReconfirm(rec.answers.plan()); mayBeOld {
+		if err := rec.refreshPlan(ctx); err != nil {
 			f.failures++
 			return err
 		}
 	}
-	answer := k.answers.latest()
+	answer := rec.answers.latest()
 	if answer.Plan == nil { // the state of the servers was replaced since the check
 		return nil
 	}
@@ -104,44 +104,44 @@ func (f *follower) attempt(ctx context.Context) error {
 		}
 		return nil
 	}
-	f.followed, f.followedAt, f.failures, k.unconfirmed = answer, time.Now(), 0, false
+	f.followed, f.followedAt, f.failures, rec.unconfirmed = answer, time.Now(), 0, false
 	return nil
 }
 
 // followStep takes the step of the plan and confirms it to the leader. mustRetry is true if the caller has to retry: the step or its
 // confirmation failed, the rehearsal of the next step failed, or the leader asks for another confirmation.
 func (f *follower) followStep(ctx context.Context, r *wire.SecurePlanReply) (mustRetry bool) {
-	k, plan := f.k, r.Plan
-	self := k.cfg.Settings().Self
+	rec, plan := f.rec, r.Plan
+	self := rec.cfg.Settings().Self
 	beginsLater := waitsForServers(plan) && !self.Server
 	if !plan.HasStep() || plan.Excepts(self.Node) || beginsLater {
 		return false
 	}
-	err := k.takeStep(ctx, r)
-	confirmation := &wire.SecureConfirmation{Step: plan.Step, Index: plan.ModifyIndex, Outdated: k.cfg.Settings().Outdated}
+	err := rec.takeStep(ctx, r)
+	confirmation := &wire.SecureConfirmation{Step: plan.Step, Index: plan.ModifyIndex, Outdated: rec.cfg.Settings().Outdated}
 	// For a settled plan, the leader needs a confirmation only if the agent has outdated settings, has just got rid of them, or has
 	// taken a step that it has not confirmed yet.
-	hasNews := len(confirmation.Outdated) > 0 || len(k.reportedOutdated) > 0 || k.unconfirmed
+	hasNews := len(confirmation.Outdated) > 0 || len(rec.reportedOutdated) > 0 || rec.unconfirmed
 	if err == nil && plan.Settled && !hasNews {
 		return false
 	}
 	if err != nil && f.failures == 0 { // the servers may not be ready yet, so the first failure is not reported
-		k.log.Info("could not apply the cluster's encryption step immediately; will try again", "step", plan.Step, "error", err)
+		rec.log.Info("could not apply the cluster's encryption step immediately; will try again", "step", plan.Step, "error", err)
 		return true
 	}
 	if err != nil {
-		k.log.Warn("could not apply the cluster's encryption step; will try again", "step", plan.Step, "error", err)
+		rec.log.Warn("could not apply the cluster's encryption step; will try again", "step", plan.Step, "error", err)
 		confirmation.Error = err.Error()
 	} else if next := plan.Step.Towards(plan.Target); next > plan.Step && next >= wire.SecureSending {
 		// The next step depends on TLS. The confirmation tells the leader which handshakes would fail, and the time on this machine.
 		confirmation.Ahead = f.rehearse(ctx)
 		confirmation.Clock = time.Now()
 	}
-	reply, confirmErr := k.confirm(ctx, confirmation)
+	reply, confirmErr := rec.confirm(ctx, confirmation)
 	if confirmErr != nil {
 		return true
 	}
-	k.reportedOutdated = confirmation.Outdated
+	rec.reportedOutdated = confirmation.Outdated
 	rehearsalFailed := len(confirmation.Ahead) > 0
 	return err != nil || rehearsalFailed || reply.Again
 }
@@ -149,8 +149,8 @@ func (f *follower) followStep(ctx context.Context, r *wire.SecurePlanReply) (mus
 // takeStep brings this agent to the step of the plan, if it is not there yet.
 // An agent without a certificate from this cluster gets its first one instead (see adopt), unless the plan is settled or lowers the
 // encryption. takeStep returns an error if the step would reduce the agent's encryption and the operator has not asked for that.
-func (k *Keeper) takeStep(ctx context.Context, r *wire.SecurePlanReply) error {
-	cfg, plan := k.cfg.Settings(), r.Plan
+func (rec *Reconciler) takeStep(ctx context.Context, r *wire.SecurePlanReply) error {
+	cfg, plan := rec.cfg.Settings(), r.Plan
 	self := cfg.Self
 	api, _ := wire.ParseSecureAPI(cfg.API)
 	ownStep := wire.ParseSecureStep(cfg.Step)
@@ -163,7 +163,7 @@ func (k *Keeper) takeStep(ctx context.Context, r *wire.SecurePlanReply) error {
 			// needs a join token or a late adoption (see adopt_late.go).
 			return nil
 		}
-		if err := k.adopt(ctx, r); err != nil {
+		if err := rec.adopt(ctx, r); err != nil {
 			return err
 		}
 	case cfg.Step == plan.Step.String() && api == plan.Settings().API:
@@ -175,42 +175,42 @@ func (k *Keeper) takeStep(ctx context.Context, r *wire.SecurePlanReply) error {
 			"and does not lower its encryption without a command: run lictor secure -to=%s",
 			plan.Step, plan.Target, cfg.Step, cfg.Step)
 	default:
-		if err := k.recordKeyInUse(); err != nil {
+		if err := rec.recordKeyInUse(); err != nil {
 			return err
 		}
 		if err := self.TakeStep(plan); err != nil {
 			return err
 		}
 	}
-	return k.useMembership(plan.Lowering)
+	return rec.useMembership(plan.Lowering)
 }
 
 // recordKeyInUse writes the primary gossip key into member.json. useMembership installs the key of that file, which must not be one
 // that an operator has removed from the keyring.
-func (k *Keeper) recordKeyInUse() error {
-	keys, _ := k.cfg.LAN.Keys()
-	if cfg := k.cfg.Settings(); cfg.Enrolled && len(keys) > 0 {
+func (rec *Reconciler) recordKeyInUse() error {
+	keys, _ := rec.cfg.LAN.Keys()
+	if cfg := rec.cfg.Settings(); cfg.Enrolled && len(keys) > 0 {
 		return cfg.Self.SaveGossipKey(keys[0])
 	}
 	return nil
 }
 
 // useMembership applies the settings that the cluster has decided, as a reload does. If mayLower is true, it may reduce the encryption.
-func (k *Keeper) useMembership(mayLower bool) error {
-	k.statements.reread()
-	if err := k.cfg.FollowCluster(mayLower); err != nil {
+func (rec *Reconciler) useMembership(mayLower bool) error {
+	rec.statements.reread()
+	if err := rec.cfg.FollowCluster(mayLower); err != nil {
 		return err
 	}
-	cfg := k.cfg.Settings()
+	cfg := rec.cfg.Settings()
 	for _, line := range cfg.Outdated {
-		k.log.Warn("this setting is weaker than the cluster's encryption, and has no effect", "where", line)
+		rec.log.Warn("this setting is weaker than the cluster's encryption, and has no effect", "where", line)
 	}
-	k.log.Info("this agent follows the cluster's encryption",
-		"step", cfg.Step, "gossip", k.cfg.LAN.Posture(), "rpc", k.cfg.TLS.RPC().Posture())
-	k.unconfirmed = true
+	rec.log.Info("this agent follows the cluster's encryption",
+		"step", cfg.Step, "gossip", rec.cfg.LAN.Posture(), "rpc", rec.cfg.TLS.RPC().Posture())
+	rec.unconfirmed = true
 	return nil
 }
 
 // isMember reports whether this agent uses a certificate from the cluster for RPC. It returns false after the cluster has gone back
 // to plaintext.
-func (k *Keeper) isMember() bool { return k.cfg.Settings().isMember() }
+func (rec *Reconciler) isMember() bool { return rec.cfg.Settings().isMember() }

@@ -1,7 +1,7 @@
 // Package trust keeps this agent's credentials for its cluster valid. It does not track other agents: package members does. A
 // member is an agent that has a certificate from the cluster's CA.
 //
-// Before the agent starts, Enroll gets its first certificate and the gossip key. While the agent runs, a Keeper renews the
+// Before the agent starts, Enroll gets its first certificate and the gossip key. While the agent runs, a Reconciler renews the
 // certificate, catches up with changes that the agent has missed, follows the steps of "lictor secure", and refuses revoked
 // certificates. It has two goroutines: one learns what the cluster has (watch.go), and one makes the agent agree with that (loop.go).
 //
@@ -35,7 +35,7 @@ import (
 	"lictor/tlsutil"
 )
 
-// Config configures a Keeper. All fields are required, except those that may be nil.
+// Config configures a Reconciler. All fields are required, except those that may be nil.
 type Config struct {
 	Settings func() *Settings // returns the current settings
 	TLS      *tlsutil.Configurator
@@ -68,7 +68,7 @@ type Config struct {
 	Log      hclog.Logger
 }
 
-// Server is what a Keeper needs from the local server. A server agent reads from its own state what a client agent asks for by RPC.
+// Server is what a Reconciler needs from the local server. A server agent reads from its own state what a client agent asks for by RPC.
 type Server interface {
 	// Peers returns the addresses of the servers in the Raft configuration.
 	Peers() []string
@@ -94,8 +94,9 @@ type Server interface {
 	EnlistSelf(context.Context, *wire.EnlistRequest) error
 }
 
-// Keeper keeps the credentials of a running agent valid. Its methods may be called from any goroutine.
-type Keeper struct {
+// Reconciler keeps the certificate, CAs, revocations, gossip keys and encryption step of a running agent in line with its cluster. Its methods
+// may be called from any goroutine.
+type Reconciler struct {
 	cfg        Config
 	log        hclog.Logger
 	logLimit   loglimit.Limiter
@@ -125,12 +126,14 @@ type Keeper struct {
 	unproven         []*roster.Statement // the statements by which the agent limits its servers: see undecided.go
 }
 
-// New returns a Keeper. It applies cfg.Unproven, and does nothing else until Run is called.
-func New(cfg Config) *Keeper {
-	k := &Keeper{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, position: rand.Float64(), wake: make(chan struct{}, 1)}
-	k.setServerLimit(cfg.Unproven)
-	return k
+// New returns a Reconciler. It applies cfg.Unproven, and does nothing else until Run is called.
+func New(cfg Config) *Reconciler {
+	rec := &Reconciler{cfg: cfg, log: cfg.Log, serverLags: cfg.Router.ServerLags, position: rand.Float64(), wake: make(chan struct{}, 1)}
+	rec.setServerLimit(cfg.Unproven)
+	return rec
 }
 
 // servers returns the servers that gossip knows in this datacenter, in any status.
-func (k *Keeper) servers() []members.Member { return members.Servers(k.cfg.LAN.ServerMembers()) }
+func (rec *Reconciler) servers() []members.Member {
+	return members.Servers(rec.cfg.LAN.ServerMembers())
+}

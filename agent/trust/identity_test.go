@@ -51,16 +51,16 @@ func lonePool(t *testing.T) *gossip.Pool {
 // The servers may have dropped the CA of an agent with auto_encrypt. If none answers it for a while, it gets another certificate.
 func TestCertificateThatAllServersRefuse(t *testing.T) {
 	t.Parallel()
-	k := New(Config{
+	rec := New(Config{
 		Settings: func() *Settings { return &Settings{} }, AutoEncrypt: &AutoEncrypt{}, LAN: lonePool(t), Log: hclog.NewNullLogger(),
 	})
-	k.cfg.AutoEncrypt.issued.Store(&issued{})
-	k.answers.missingSince.Store(new(time.Now()))
-	if k.checkAutoEncryptRescue() != nil {
+	rec.cfg.AutoEncrypt.issued.Store(&issued{})
+	rec.answers.missingSince.Store(new(time.Now()))
+	if rec.checkAutoEncryptRescue() != nil {
 		t.Error("it does not wait for the servers")
 	}
-	k.answers.missingSince.Store(new(time.Now().Add(-2 * cutOffAfter)))
-	if k.checkAutoEncryptRescue() == nil {
+	rec.answers.missingSince.Store(new(time.Now().Add(-2 * cutOffAfter)))
+	if rec.checkAutoEncryptRescue() == nil {
 		t.Error("it keeps the certificate")
 	}
 }
@@ -78,7 +78,7 @@ func TestPlanIsAskedForSoonAfterATakeover(t *testing.T) {
 			}
 			return wire.ErrNoService
 		}
-		f := &planWatch{k: New(Config{Settings: func() *Settings { return &Settings{} }, LAN: lan, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}), Call: call, Log: log})}
+		f := &planWatch{rec: New(Config{Settings: func() *Settings { return &Settings{} }, LAN: lan, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}), Call: call, Log: log})}
 		if got := f.round(t.Context()); got < want/2 || got > want*3/2 { // see jitter
 			t.Errorf("with a server of the build %s, the agent asks again after %s, want about %s", build, got, want)
 		}
@@ -89,11 +89,11 @@ func TestPlanIsAskedForSoonAfterATakeover(t *testing.T) {
 func TestRenewalTellsClocksApart(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
-	k := New(Config{
+	rec := New(Config{
 		Settings: func() *Settings { return &Settings{} }, ReplaceTLS: func(func() error) error { return nil },
 		Log: hclog.New(&hclog.LoggerOptions{Output: &log}),
 	})
-	if err := k.useRenewed(&wire.Membership{Time: time.Now().Add(-time.Hour)}); err != nil || !strings.Contains(log.String(), "the clocks differ") {
+	if err := rec.useRenewed(&wire.Membership{Time: time.Now().Add(-time.Hour)}); err != nil || !strings.Contains(log.String(), "the clocks differ") {
 		t.Errorf("%v, %s", err, &log)
 	}
 }

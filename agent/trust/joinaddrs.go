@@ -16,10 +16,10 @@ import (
 const maxJoinAddrs = 8
 
 // joinAddrs returns the gossip addresses of the other live servers.
-func (k *Keeper) joinAddrs() []string {
+func (rec *Reconciler) joinAddrs() []string {
 	var addrs []string
-	for _, s := range k.servers() {
-		if s.Alive() && s.Name != k.cfg.Settings().Self.Node {
+	for _, s := range rec.servers() {
+		if s.Alive() && s.Name != rec.cfg.Settings().Self.Node {
 			addrs = append(addrs, net.JoinHostPort(s.Member.Addr.String(), strconv.Itoa(int(s.Port))))
 		}
 	}
@@ -29,22 +29,22 @@ func (k *Keeper) joinAddrs() []string {
 
 // joinAddrsDuty stores the live servers when one of them is new. The loss of a server changes nothing: after an outage, any server may
 // be the first to return.
-func (k *Keeper) joinAddrsDuty() *duty {
+func (rec *Reconciler) joinAddrsDuty() *duty {
 	check := func() *need {
-		cfg := k.cfg.Settings()
+		cfg := rec.cfg.Settings()
 		if !cfg.Enrolled {
 			return nil
 		}
 		stored := cfg.Self.JoinAddrs()
 		isNew := func(addr string) bool { return !slices.Contains(stored, addr) }
-		if hasCreatedCluster := len(stored) == 0; hasCreatedCluster || !slices.ContainsFunc(k.joinAddrs(), isNew) {
+		if hasCreatedCluster := len(stored) == 0; hasCreatedCluster || !slices.ContainsFunc(rec.joinAddrs(), isNew) {
 			return nil
 		}
 		return &need{backoff: insistent}
 	}
 	return &duty{
 		check:      check,
-		attempt:    func(context.Context) error { return k.cfg.Settings().Self.StoreJoinAddrs(k.joinAddrs()) },
-		logFailure: k.logAt(hclog.Warn, "could not store the addresses of the servers, will try again"),
+		attempt:    func(context.Context) error { return rec.cfg.Settings().Self.StoreJoinAddrs(rec.joinAddrs()) },
+		logFailure: rec.logAt(hclog.Warn, "could not store the addresses of the servers, will try again"),
 	}
 }

@@ -62,48 +62,48 @@ const checkEvery = 5 * time.Second
 
 // Run keeps the agent's credentials valid until ctx ends. If the cluster does not encrypt yet, Run makes the agent a member when
 // the cluster begins to encrypt. It returns an error if the cluster refuses the agent as a copy of another one.
-func (k *Keeper) Run(ctx context.Context) error {
-	return k.run(ctx, slices.Concat(
-		k.memberDuties(), []*duty{k.planDuty()}, // these come first: see interrupt
-		k.autoEncryptDuties(), k.catchUpDuties(k.catchUp),
-		[]*duty{k.lateAdoptionDuty(), k.enlistDuty(), k.removedKeyDuty(), k.oldKeysDuty(), k.agentTokenDuty(), k.reportDuty(), k.joinAddrsDuty()},
+func (rec *Reconciler) Run(ctx context.Context) error {
+	return rec.run(ctx, slices.Concat(
+		rec.memberDuties(), []*duty{rec.planDuty()}, // these come first: see interrupt
+		rec.autoEncryptDuties(), rec.catchUpDuties(rec.catchUp),
+		[]*duty{rec.lateAdoptionDuty(), rec.enlistDuty(), rec.removedKeyDuty(), rec.oldKeysDuty(), rec.agentTokenDuty(), rec.reportDuty(), rec.joinAddrsDuty()},
 	)...)
 }
 
 // run does the duties one at a time, so that only one of them changes the agent's certificate and settings.
-func (k *Keeper) run(ctx context.Context, duties ...*duty) error {
+func (rec *Reconciler) run(ctx context.Context, duties ...*duty) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
-	if !k.cfg.Settings().Dev {
-		watching.Go(func() { k.watchPlan(ctx) })
+	if !rec.cfg.Settings().Dev {
+		watching.Go(func() { rec.watchPlan(ctx) })
 	}
 	for ctx.Err() == nil {
-		pause, err := k.pass(ctx, duties)
+		pause, err := rec.pass(ctx, duties)
 		if err != nil {
 			return err
 		}
 		select {
 		case <-ctx.Done():
 		case <-time.After(pause):
-		case <-k.wake:
+		case <-rec.wake:
 		}
 	}
 	return nil
 }
 
 // pass attends to each duty, and returns the time until the next one is due. Its only error is errClone.
-func (k *Keeper) pass(ctx context.Context, duties []*duty) (pause time.Duration, _ error) {
+func (rec *Reconciler) pass(ctx context.Context, duties []*duty) (pause time.Duration, _ error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	k.endPass.Store(&cancel)
+	rec.endPass.Store(&cancel)
 	pause = checkEvery
 	for _, d := range duties {
 		if ctx.Err() != nil {
 			return 0, nil
 		}
-		wait, err := k.attend(ctx, d)
+		wait, err := rec.attend(ctx, d)
 		if errors.Is(err, errClone) {
 			return 0, err
 		}
@@ -114,29 +114,29 @@ func (k *Keeper) pass(ctx context.Context, duties []*duty) (pause time.Duration,
 
 // interrupt ends the running attempt, which may be waiting for a server that is gone, and makes Run begin with its first duty. It is for news
 // after which the cluster goes on within seconds, with or without this agent.
-func (k *Keeper) interrupt() {
-	if cancel := k.endPass.Load(); cancel != nil {
+func (rec *Reconciler) interrupt() {
+	if cancel := rec.endPass.Load(); cancel != nil {
 		(*cancel)()
 	}
 }
 
 // CheckNow makes Run check its duties. It does not block.
-func (k *Keeper) CheckNow() {
-	sleep.Wake(k.wake)
+func (rec *Reconciler) CheckNow() {
+	sleep.Wake(rec.wake)
 }
 
 // attend makes an attempt at a duty if one is due, and returns its error. wait is the time after which the duty needs another call.
-func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err error) {
+func (rec *Reconciler) attend(ctx context.Context, d *duty) (wait time.Duration, err error) {
 	n := d.check()
 	if n == nil {
 		d.slot, d.attempts = timeSlot{}, 0
 		return checkEvery, nil
 	}
-	k.schedule(d, *n)
+	rec.schedule(d, *n)
 	if wait := max(time.Until(d.slot.at), time.Until(d.pausedUntil)); wait > 0 {
 		return wait, nil
 	}
-	if k.postpone(ctx, &d.slot, n.cost) {
+	if rec.postpone(ctx, &d.slot, n.cost) {
 		return 0, nil
 	}
 
@@ -149,7 +149,7 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 	d.pausedUntil, d.slot = time.Now().Add(sleep.Jitter(d.pause, 0.5, 1.5)), timeSlot{}
 	retryAt := d.pausedUntil
 	if again := d.check(); again != nil && again.cause == n.cause {
-		retryAt = retryAt.Add(k.spreadDelay(again.cost))
+		retryAt = retryAt.Add(rec.spreadDelay(again.cost))
 		d.slot.at, d.need = retryAt, *again
 	} else {
 		d.attempts = 0
@@ -162,7 +162,7 @@ func (k *Keeper) attend(ctx context.Context, d *duty) (wait time.Duration, err e
 
 // schedule records the present need of a duty, and gives the duty a slot. News keep a first slot that has not come yet, unless they are more
 // urgent: drawing again and again would crowd the agents at the beginning of the window.
-func (k *Keeper) schedule(d *duty, n need) {
+func (rec *Reconciler) schedule(d *duty, n need) {
 	if n.cause != d.need.cause {
 		if d.attempts > 0 {
 			d.slot = timeSlot{}
@@ -173,7 +173,7 @@ func (k *Keeper) schedule(d *duty, n need) {
 	if d.slot.at.IsZero() || isMoreUrgent {
 		delay := n.delay
 		if n.isCommon {
-			delay += k.spreadDelay(n.cost)
+			delay += rec.spreadDelay(n.cost)
 		}
 		d.slot.scheduleWithin(delay)
 	}
@@ -181,6 +181,6 @@ func (k *Keeper) schedule(d *duty, n need) {
 }
 
 // logAt returns a function for duty.logFailure.
-func (k *Keeper) logAt(level hclog.Level, message string) func(args ...any) {
-	return func(args ...any) { k.log.Log(level, message, args...) }
+func (rec *Reconciler) logAt(level hclog.Level, message string) func(args ...any) {
+	return func(args ...any) { rec.log.Log(level, message, args...) }
 }

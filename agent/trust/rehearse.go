@@ -17,17 +17,17 @@ const (
 	maxAgentsForFullRehearsal = 512
 )
 
-// rehearse calls Keeper.rehearse, unless this is a client agent whose recent rehearsal succeeded with the same certificates and
+// rehearse calls Reconciler.rehearse, unless this is a client agent whose recent rehearsal succeeded with the same certificates and
 // servers. The steps sending and strict need the same handshakes, and repeating them would be a third of the servers' load.
 func (f *follower) rehearse(ctx context.Context) []string {
-	k := f.k
-	servers := k.serverAddrs(k.cfg.Settings().Self.Datacenter)
+	rec := f.rec
+	servers := rec.serverAddrs(rec.cfg.Settings().Self.Datacenter)
 	slices.Sort(servers)
-	certsAndServers := fmt.Sprint(k.cfg.TLS.RPC().Material, servers)
-	if k.cfg.Server == nil && certsAndServers == f.rehearsed && time.Since(f.rehearsedAt) < rehearsalValidity {
+	certsAndServers := fmt.Sprint(rec.cfg.TLS.RPC().Material, servers)
+	if rec.cfg.Server == nil && certsAndServers == f.rehearsed && time.Since(f.rehearsedAt) < rehearsalValidity {
 		return nil
 	}
-	failures := k.rehearse(ctx)
+	failures := rec.rehearse(ctx)
 	if len(failures) == 0 {
 		f.rehearsed, f.rehearsedAt = certsAndServers, time.Now()
 	}
@@ -37,28 +37,28 @@ func (f *follower) rehearse(ctx context.Context) []string {
 // rehearse tries the TLS handshakes that this agent will need once it verifies the servers, and returns the errors. An unreachable
 // server is not an error here, because encryption is not the cause.
 // A client agent tries the servers of its datacenter, and a server tries those of all datacenters.
-func (k *Keeper) rehearse(ctx context.Context) []string {
-	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout+spreadWindow(k.cfg.LAN.NumAlive(), handshakeCost))
+func (rec *Reconciler) rehearse(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout+spreadWindow(rec.cfg.LAN.NumAlive(), handshakeCost))
 	defer cancel()
-	dcs := []string{k.cfg.Settings().Self.Datacenter}
+	dcs := []string{rec.cfg.Settings().Self.Datacenter}
 	// In a large cluster, a client tries only one server, if possible the one in use. That shows that the client will not be cut
 	// off, and many other clients try each of the other servers.
-	if k.cfg.Server == nil && k.cfg.LAN.NumAlive() > maxAgentsForFullRehearsal {
-		if err := k.cfg.Conns.RehearseFirst(ctx, k.cfg.Router.Servers(dcs[0])); err != nil {
+	if rec.cfg.Server == nil && rec.cfg.LAN.NumAlive() > maxAgentsForFullRehearsal {
+		if err := rec.cfg.Conns.RehearseFirst(ctx, rec.cfg.Router.Servers(dcs[0])); err != nil {
 			return []string{err.Error()}
 		}
 		return nil
 	}
-	if k.cfg.Server != nil {
-		dcs = k.cfg.Router.Datacenters()
+	if rec.cfg.Server != nil {
+		dcs = rec.cfg.Router.Datacenters()
 	}
 	var mu sync.Mutex // guards failures
 	var failures []string
 	var tried sync.WaitGroup
 	for _, dc := range dcs {
-		for _, target := range k.cfg.Router.Servers(dc) {
+		for _, target := range rec.cfg.Router.Servers(dc) {
 			tried.Go(func() {
-				if err := k.cfg.Conns.Rehearse(ctx, target); err != nil {
+				if err := rec.cfg.Conns.Rehearse(ctx, target); err != nil {
 					mu.Lock()
 					defer mu.Unlock()
 					failures = append(failures, err.Error())

@@ -65,11 +65,11 @@ func TestRenewalOverTheSession(t *testing.T) {
 		router := rpc.NewRouter("dc1", pool, rpc.RouterOptions{})
 		router.SetServers("dc1", []rpc.Target{target})
 		must(t, pool.Call(t.Context(), target, wire.MethodStatusPing, wire.Empty{}, nil))
-		k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Conns: pool, Router: router, Log: hclog.NewNullLogger()})
+		rec := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Conns: pool, Router: router, Log: hclog.NewNullLogger()})
 
 		row.prepare(scene{s, cfg, pool})
 		s.accepted.Store(0)
-		_, err = k.renewAtServers(t.Context(), cfg)
+		_, err = rec.renewAtServers(t.Context(), cfg)
 		if n := s.accepted.Load(); n != row.connections || requests.Load() != row.requests || (err != nil) != row.fails {
 			t.Errorf("%s: %d connections, %d requests, error %v; want %d, %d, failure %t",
 				name, n, requests.Load(), err, row.connections, row.requests, row.fails)

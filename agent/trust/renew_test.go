@@ -35,9 +35,9 @@ func (s *failingServer) RenewSelf([]*x509.Certificate, []byte) (*wire.Membership
 }
 
 // attendFor runs the agent's loop for a time, without the query for the plan.
-func attendFor(t *testing.T, k *Keeper, length time.Duration, duties ...*duty) {
+func attendFor(t *testing.T, rec *Reconciler, length time.Duration, duties ...*duty) {
 	for end := time.Now().Add(length); time.Now().Before(end); {
-		pause, err := k.pass(t.Context(), duties)
+		pause, err := rec.pass(t.Context(), duties)
 		must(t, err)
 		time.Sleep(min(pause, time.Until(end)))
 	}
@@ -51,14 +51,14 @@ func TestRenewalWhileEvictionWaits(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			time.Sleep(time.Until(issuedAt))
 			server := &failingServer{err: failure}
-			k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, TLS: clientTLS(t), Server: server, Log: hclog.NewNullLogger()})
-			duties := k.memberDuties()
+			rec := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, TLS: clientTLS(t), Server: server, Log: hclog.NewNullLogger()})
+			duties := rec.memberDuties()
 			renewalsIn := func(d time.Duration) int32 {
-				attendFor(t, k, d, duties...)
+				attendFor(t, rec, d, duties...)
 				return server.renewals.Swap(0)
 			}
 			for want, cas := range [][]string{{"old"}, {"new", "old"}} {
-				k.answers.newest.Store(&wire.SecurePlanReply{Roots: cas})
+				rec.answers.newest.Store(&wire.SecurePlanReply{Roots: cas})
 				if n := renewalsIn(time.Millisecond); int(n) != want {
 					t.Errorf("%v: %d attempts at once with the CAs %v", failure, n, cas)
 				}
@@ -97,27 +97,27 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 		time.Sleep(time.Until(issuedAt)) // the simulated clock starts before the certificate
 		conns := rpc.NewPool(rpc.PoolConfig{})
 		defer conns.Close()
-		k := New(Config{
+		rec := New(Config{
 			Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Conns: conns, CloseRefused: func() {},
 			Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Log: hclog.NewNullLogger(),
 		})
-		k.revoked.applyList(k, &wire.SecurePlanReply{})
-		r := k.memberRenewal()
+		rec.revoked.applyList(rec, &wire.SecurePlanReply{})
+		r := rec.memberRenewal()
 		r.cas = []string{"old", ""}
 		r.renew = func(context.Context) error { renewals++; return nil }
 		renew := &duty{check: r.check, attempt: r.attempt}
 		for item := range strings.FieldsSeq(news) {
 			switch item {
 			case "revoked":
-				k.revoked.applyList(k, &wire.SecurePlanReply{Revoked: revoked})
+				rec.revoked.applyList(rec, &wire.SecurePlanReply{Revoked: revoked})
 			case "newCA":
-				k.answers.newest.Store(&wire.SecurePlanReply{CA: [32]byte{1}, Roots: []string{"new", "old"}})
+				rec.answers.newest.Store(&wire.SecurePlanReply{CA: [32]byte{1}, Roots: []string{"new", "old"}})
 			case "ca_file":
-				k.answers.newest.Store(&wire.SecurePlanReply{Roots: []string{"old"}, ConfiguredCAs: "new"})
+				rec.answers.newest.Store(&wire.SecurePlanReply{Roots: []string{"old"}, ConfiguredCAs: "new"})
 			}
-			attendFor(t, k, time.Millisecond, renew)
+			attendFor(t, rec, time.Millisecond, renew)
 		}
-		attendFor(t, k, checkEvery, renew)
+		attendFor(t, rec, checkEvery, renew)
 	})
 	return renewals
 }
@@ -132,8 +132,8 @@ func TestRenewalAfterTheClockWasSetBack(t *testing.T) {
 			time.Sleep(time.Until(issuedAt) - setBack)
 			server := &failingServer{err: wire.ErrNoLeader}
 			router := rpc.NewRouter("dc1", nil, rpc.RouterOptions{})
-			k := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Router: router, Server: server, Log: hclog.NewNullLogger()})
-			attendFor(t, k, time.Millisecond, k.memberDuties()...)
+			rec := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Router: router, Server: server, Log: hclog.NewNullLogger()})
+			attendFor(t, rec, time.Millisecond, rec.memberDuties()...)
 			if got := server.renewals.Load(); got != want {
 				t.Errorf("set back by %s: %d renewals, want %d", setBack, got, want)
 			}
@@ -173,11 +173,11 @@ func TestOverdueRenewal(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			cfg := *member
 			cfg.Enrolled = row.isMember
-			k := New(Config{Settings: func() *Settings { return &cfg }, Server: &failingServer{}, Log: hclog.NewNullLogger()})
+			rec := New(Config{Settings: func() *Settings { return &cfg }, Server: &failingServer{}, Log: hclog.NewNullLogger()})
 			issuedAt, failure := time.Now(), error(wire.ErrNoLeader)
-			r := &renewal{k: k, overdue: &k.overdue.member, inUse: func() bool { return true }}
+			r := &renewal{rec: rec, overdue: &rec.overdue.member, inUse: func() bool { return true }}
 			if row.usesAutoEncrypt {
-				r.overdue = &k.overdue.autoEncrypt
+				r.overdue = &rec.overdue.autoEncrypt
 			}
 			r.validity = func() (_, _ time.Time) { return issuedAt, issuedAt.Add(row.lifetime) }
 			r.renew = func(context.Context) error {
@@ -192,7 +192,7 @@ func TestOverdueRenewal(t *testing.T) {
 					t.Errorf("%s: no renewal is due after %s", name, time.Since(issuedAt))
 				}
 				r.attempt(t.Context())
-				return k.OverdueRenewal()
+				return rec.OverdueRenewal()
 			}
 			r.check()
 			if err := reportAfter(row.overdueAfter - time.Minute); err != nil {
@@ -213,9 +213,9 @@ func TestOverdueRenewal(t *testing.T) {
 func TestRenewalWithAClockThatIsAhead(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		k := New(Config{Settings: func() *Settings { return &Settings{} }, Log: hclog.NewNullLogger()})
+		rec := New(Config{Settings: func() *Settings { return &Settings{} }, Log: hclog.NewNullLogger()})
 		issuedAt := time.Now().Add(-96 * time.Hour)
-		r := &renewal{k: k, overdue: &k.overdue.member, inUse: func() bool { return true }, renew: func(context.Context) error { return nil }}
+		r := &renewal{rec: rec, overdue: &rec.overdue.member, inUse: func() bool { return true }, renew: func(context.Context) error { return nil }}
 		r.validity = func() (_, _ time.Time) { return issuedAt, issuedAt.Add(720 * time.Hour) }
 		if r.check() == nil {
 			t.Error("the overdue certificate is not renewed at once")

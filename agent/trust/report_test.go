@@ -19,7 +19,7 @@ func TestMemberReportsOnlyNewCAs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(issuedAt))
 		var sent []*wire.SecureConfirmation
-		k := New(Config{
+		rec := New(Config{
 			Settings: func() *Settings { return cfg }, LAN: lan, TLS: clientTLS(t), Log: hclog.NewNullLogger(),
 			Report: func() []byte { return []byte("report") },
 			Call: func(ctx context.Context, _ string, args, _ any) error {
@@ -28,21 +28,21 @@ func TestMemberReportsOnlyNewCAs(t *testing.T) {
 				return ctx.Err()
 			},
 		})
-		k.reportedOutdated = []string{"a line"}
-		reports := k.reportDuty()
+		rec.reportedOutdated = []string{"a line"}
+		reports := rec.reportDuty()
 		expectReports := func(when string, plan *wire.SecurePlan, want int) {
 			t.Helper()
-			k.answers.newest.Store(&wire.SecurePlanReply{Plan: plan})
-			if attendFor(t, k, time.Hour, reports); len(sent) != want {
+			rec.answers.newest.Store(&wire.SecurePlanReply{Plan: plan})
+			if attendFor(t, rec, time.Hour, reports); len(sent) != want {
 				t.Fatalf("%s: %d reports, want %d", when, len(sent), want)
 			}
 		}
 		expectReports("after the start", nil, 1)
-		k.cfg.TLS = clientTLS(t)
+		rec.cfg.TLS = clientTLS(t)
 		expectReports("while the leader waits for a step", &wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureStrict}, 1)
 		expectReports("with another CA", nil, 2)
 		// An older leader takes the report for a confirmation of the step, and would forget the outdated settings.
-		if c := sent[0]; string(c.Report) != "report" || !c.Member || !slices.Equal(c.Outdated, k.reportedOutdated) {
+		if c := sent[0]; string(c.Report) != "report" || !c.Member || !slices.Equal(c.Outdated, rec.reportedOutdated) {
 			t.Errorf("the confirmation is %+v, want the report, the membership and the outdated settings", c)
 		}
 	})
@@ -65,7 +65,7 @@ func TestInterruptedConfirmationIsRepeated(t *testing.T) {
 			}
 			return ctx.Err()
 		}
-		if attendFor(t, c.Keeper, reconfirmEvery/2, c.planDuty()); !slices.Equal(indexes, []uint64{7, 7}) {
+		if attendFor(t, c.Reconciler, reconfirmEvery/2, c.planDuty()); !slices.Equal(indexes, []uint64{7, 7}) {
 			t.Errorf("the agent has confirmed the plans %v, want 7, and 7 once more", indexes)
 		}
 	})
@@ -105,7 +105,7 @@ func TestConfirmationIsRepeatedWhileTheClusterWaits(t *testing.T) {
 				}
 				return nil
 			}
-			if attendFor(t, c.Keeper, 5*reconfirmEvery/2, duty); confirmations != row.want {
+			if attendFor(t, c.Reconciler, 5*reconfirmEvery/2, duty); confirmations != row.want {
 				t.Errorf("%s: %d confirmations, want %d", name, confirmations, row.want)
 			}
 		})

@@ -43,73 +43,73 @@ func (r *revocations) fingerprint() string {
 }
 
 // WasRevoked reports whether certificates of a node were revoked. The node may have joined again since.
-func (k *Keeper) WasRevoked(node string) bool {
-	if k.cfg.Server != nil {
-		return k.cfg.Server.WasRevoked(node)
+func (rec *Reconciler) WasRevoked(node string) bool {
+	if rec.cfg.Server != nil {
+		return rec.cfg.Server.WasRevoked(node)
 	}
-	return k.revoked.has(node)
+	return rec.revoked.has(node)
 }
 
 // serverAddrs returns the RPC addresses of a datacenter's servers, the best one first.
-func (k *Keeper) serverAddrs(dc string) []string {
-	return members.Revoked(k.WasRevoked).ServerAddrs(k.cfg.Router, dc)
+func (rec *Reconciler) serverAddrs(dc string) []string {
+	return members.Revoked(rec.WasRevoked).ServerAddrs(rec.cfg.Router, dc)
 }
 
 // applyList makes a client agent refuse the certificates that reply lists as revoked, and closes their connections. It does nothing on
 // a server, which has the revocations in its Raft state. mustAskAgain means that the agent has kept its list, because the server may lag.
-func (r *revocations) applyList(k *Keeper, reply *wire.SecurePlanReply) (mustAskAgain bool) {
+func (r *revocations) applyList(rec *Reconciler, reply *wire.SecurePlanReply) (mustAskAgain bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	list, self := reply.Revoked, k.cfg.Settings().Self
-	if k.cfg.Server != nil || reply.SameRevoked || authority.RevocationsFingerprint(list) == r.listFingerprint {
+	list, self := reply.Revoked, rec.cfg.Settings().Self
+	if rec.cfg.Server != nil || reply.SameRevoked || authority.RevocationsFingerprint(list) == r.listFingerprint {
 		return false
 	}
 	if roster.ServerMayLag(list, r.list, r.changedAt) {
 		return true
 	}
-	hasRevocations := len(list)+len(r.list)+len(StoredRevocations(k.cfg.Settings())) > 0
+	hasRevocations := len(list)+len(r.list)+len(StoredRevocations(rec.cfg.Settings())) > 0
 	if !hasRevocations { // saves a disk write in each start of an agent
-		r.use(k, list)
+		r.use(rec, list)
 		return false
 	}
 	// The file comes first, so that an agent which has refused a certificate also does so after a crash.
-	if k.isMember() { // other agents store nothing, and ask again after a restart
-		verdict, err := self.TakeRevocations(k.statements.get(self), list)
+	if rec.isMember() { // other agents store nothing, and ask again after a restart
+		verdict, err := self.TakeRevocations(rec.statements.get(self), list)
 		if verdict != enroll.Accepted {
 			return verdict == enroll.Postponed
 		}
 		if err != nil {
-			k.log.Warn("could not write which certificates have been revoked; this agent may accept them for a moment after its next start",
+			rec.log.Warn("could not write which certificates have been revoked; this agent may accept them for a moment after its next start",
 				"error", err)
 		}
 	}
-	r.use(k, list)
-	k.cfg.Conns.Recheck()
-	k.cfg.CloseRefused()
+	r.use(rec, list)
+	rec.cfg.Conns.Recheck()
+	rec.cfg.CloseRefused()
 	return false
 }
 
 // applyStored makes a client agent use the list that a renewal has left in its data directory.
-func (r *revocations) applyStored(k *Keeper) {
+func (r *revocations) applyStored(rec *Reconciler) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	cfg := k.cfg.Settings()
+	cfg := rec.cfg.Settings()
 	if cfg.Self.Server || !cfg.usesClusterCertificate() {
 		return
 	}
 	if list, err := cfg.Self.Revoked(); err == nil && !roster.ServerMayLag(list, r.list, r.changedAt) {
-		r.use(k, list)
+		r.use(rec, list)
 	}
 }
 
 // use makes new connections refuse the certificates in list. The caller must hold r.mu.
-func (r *revocations) use(k *Keeper, list []*wire.Revocation) {
+func (r *revocations) use(rec *Reconciler, list []*wire.Revocation) {
 	if fingerprint := authority.RevocationsFingerprint(list); fingerprint != r.listFingerprint {
 		r.listFingerprint, r.changedAt = fingerprint, time.Now()
 	}
 	r.list = list
-	self := k.cfg.Settings().Self
-	k.cfg.TLS.RefuseRevoked(authority.Revoked(list, self.Datacenter, self.Domain))
+	self := rec.cfg.Settings().Self
+	rec.cfg.TLS.RefuseRevoked(authority.Revoked(list, self.Datacenter, self.Domain))
 }
 
 // Times of CheckEviction.
@@ -121,24 +121,24 @@ const (
 // CheckEviction handles the gossip event that announces the eviction of node. An evicted server would not report its own revocation.
 // So a client agent prefers the other servers from now on, and asks one of them for the revocations. Servers ignore the event, and so
 // does a client agent within evictionPause after the last event that it has accepted.
-func (k *Keeper) CheckEviction(ctx context.Context, node string) {
-	r := &k.revoked
+func (rec *Reconciler) CheckEviction(ctx context.Context, node string) {
+	r := &rec.revoked
 	r.mu.Lock()
 	tooSoon := time.Since(r.lastEviction) < evictionPause
 	if !tooSoon {
 		r.lastEviction = time.Now()
 	}
 	r.mu.Unlock()
-	if k.cfg.Server != nil || tooSoon {
+	if rec.cfg.Server != nil || tooSoon {
 		return
 	}
-	dc := k.cfg.Settings().Self.Datacenter
-	k.cfg.Router.Avoid(dc, node)
-	if !sleep.For(ctx, k.spreadDelay(handshakeCost)) { // meanwhile, most agents get the revocation with the plan, and need no call
+	dc := rec.cfg.Settings().Self.Datacenter
+	rec.cfg.Router.Avoid(dc, node)
+	if !sleep.For(ctx, rec.spreadDelay(handshakeCost)) { // meanwhile, most agents get the revocation with the plan, and need no call
 		return
 	}
-	for _, s := range k.cfg.Router.Servers(dc) {
-		if !wire.SameName(s.Name, node) && k.awaitRevocation(ctx, dc, s.Addr, node) {
+	for _, s := range rec.cfg.Router.Servers(dc) {
+		if !wire.SameName(s.Name, node) && rec.awaitRevocation(ctx, dc, s.Addr, node) {
 			return
 		}
 	}
@@ -146,21 +146,21 @@ func (k *Keeper) CheckEviction(ctx context.Context, node string) {
 
 // awaitRevocation asks the server at addr for revocations until node is among them, or evictionWait has passed. It returns false if a call
 // fails, or the server is at another statement.
-func (k *Keeper) awaitRevocation(ctx context.Context, dc, addr, node string) bool {
+func (rec *Reconciler) awaitRevocation(ctx context.Context, dc, addr, node string) bool {
 	req := &wire.SecurePlanRequest{QueryOptions: wire.QueryOptions{AllowStale: true, MaxStaleDuration: planStale}}
-	for deadline := time.Now().Add(evictionWait); time.Now().Before(deadline) && !k.revoked.has(node); {
+	for deadline := time.Now().Add(evictionWait); time.Now().Before(deadline) && !rec.revoked.has(node); {
 		var reply wire.SecurePlanReply
-		req.KnownRevoked, req.Member = k.revoked.fingerprint(), k.memberState()
-		if k.cfg.Router.CallServer(ctx, dc, addr, wire.MethodSecurePlan, req, &reply) != nil {
+		req.KnownRevoked, req.Member = rec.revoked.fingerprint(), rec.memberState()
+		if rec.cfg.Router.CallServer(ctx, dc, addr, wire.MethodSecurePlan, req, &reply) != nil {
 			return false
 		}
-		switch err := k.followStatements(req.Member, &reply); {
+		switch err := rec.followStatements(req.Member, &reply); {
 		case errors.Is(err, errAskAgain):
 			req.MinQueryIndex = 0
 		case err != nil:
 			return false
 		default:
-			k.revoked.applyList(k, &reply)
+			rec.revoked.applyList(rec, &reply)
 			req.MinQueryIndex, req.MaxQueryTime = reply.Index, evictionWait
 		}
 	}

@@ -26,14 +26,14 @@ func revocationOf(node string, at time.Time) *wire.Revocation {
 	return &wire.Revocation{Node: node, Time: at, Until: at.Add(24 * time.Hour)}
 }
 
-// renewWithList renews the certificate of k at server, whose answer has these revocations.
-func renewWithList(k *Keeper, server *issuer, revoked []*wire.Revocation) error {
-	_, err := k.cfg.Settings().Self.RenewWith(func(_ []*x509.Certificate, request []byte) (*wire.Membership, error) {
+// renewWithList renews the certificate of rec at server, whose answer has these revocations.
+func renewWithList(rec *Reconciler, server *issuer, revoked []*wire.Revocation) error {
+	_, err := rec.cfg.Settings().Self.RenewWith(func(_ []*x509.Certificate, request []byte) (*wire.Membership, error) {
 		m, err := server.issue(nil, request)
 		m.Revoked = revoked
 		return m, err
 	})
-	k.revoked.applyStored(k)
+	rec.revoked.applyStored(rec)
 	return err
 }
 
@@ -67,22 +67,22 @@ func TestLaggingServerTakesNoRevocationAway(t *testing.T) {
 				if !strings.Contains(kind, "without") {
 					server.statement.Store(statementAfter(t, nil, roster.Facts{Revocations: row.offered}))
 				}
-				k := clientOf(t, server)
-				cfg := k.cfg.Settings()
+				rec := clientOf(t, server)
+				cfg := rec.cfg.Settings()
 				cfg.Enrolled = !strings.HasSuffix(kind, "membership")
-				k.revoked.applyList(k, &wire.SecurePlanReply{Revoked: row.has})
-				k.revoked.changedAt = time.Now().Add(-row.age)
-				must(t, os.Chtimes(filepath.Join(cfg.Self.DataDir, "authority", "revoked.json"), time.Time{}, k.revoked.changedAt))
+				rec.revoked.applyList(rec, &wire.SecurePlanReply{Revoked: row.has})
+				rec.revoked.changedAt = time.Now().Add(-row.age)
+				must(t, os.Chtimes(filepath.Join(cfg.Self.DataDir, "authority", "revoked.json"), time.Time{}, rec.revoked.changedAt))
 				if strings.HasSuffix(kind, "restart") {
-					k = New(k.cfg)
+					rec = New(rec.cfg)
 				}
 
 				if strings.HasPrefix(kind, "renewal") {
-					must(t, renewWithList(k, server, row.offered))
-				} else if asksAgain := k.revoked.applyList(k, &wire.SecurePlanReply{Revoked: row.offered}); asksAgain != row.keeps {
+					must(t, renewWithList(rec, server, row.offered))
+				} else if asksAgain := rec.revoked.applyList(rec, &wire.SecurePlanReply{Revoked: row.offered}); asksAgain != row.keeps {
 					t.Errorf("the agent asks again: %t", asksAgain)
 				}
-				got, want := k.revoked.list, row.offered
+				got, want := rec.revoked.list, row.offered
 				if cfg.Enrolled {
 					got = StoredRevocations(cfg)
 				}
@@ -101,7 +101,7 @@ func TestLaggingServerTakesNoRevocationAway(t *testing.T) {
 func TestRefusedRevocationsAreAskedForAgain(t *testing.T) {
 	t.Parallel()
 	simulateClient(t, 3, func(t *testing.T, c *simulatedClient) {
-		c.revoked.applyList(c.Keeper, &wire.SecurePlanReply{Revoked: []*wire.Revocation{revocationOf("web", time.Now())}})
+		c.revoked.applyList(c.Reconciler, &wire.SecurePlanReply{Revoked: []*wire.Revocation{revocationOf("web", time.Now())}})
 		c.cfg.Call = func(ctx context.Context, _ string, args, reply any) error {
 			if req := args.(*wire.SecurePlanRequest); req.MinQueryIndex > 0 {
 				sleep.For(ctx, req.MaxQueryTime)
@@ -135,25 +135,25 @@ func TestServerFollowsItsOwnRevocations(t *testing.T) {
 func TestRevocationDuringRenewal(t *testing.T) {
 	t.Parallel()
 	server := startIssuer(t, nil)
-	k := clientOf(t, server)
+	rec := clientOf(t, server)
 	var before []*wire.Revocation
 	for i := range 50 {
 		node := fmt.Sprint("c", i)
 		after := append(slices.Clone(before), revocationOf(node, time.Now()))
 		renewed := make(chan error)
-		go func() { renewed <- renewWithList(k, server, before) }()
+		go func() { renewed <- renewWithList(rec, server, before) }()
 		time.Sleep(time.Duration(i) * 50 * time.Microsecond) // real time: meets another part of the renewal in each round
-		k.revoked.applyList(k, &wire.SecurePlanReply{Revoked: after})
+		rec.revoked.applyList(rec, &wire.SecurePlanReply{Revoked: after})
 		must(t, <-renewed)
-		if stored := StoredRevocations(k.cfg.Settings()); len(stored) != len(after) || !k.WasRevoked(node) {
-			t.Fatalf("%d of %d revocations are stored; the last one is in use: %t", len(stored), len(after), k.WasRevoked(node))
+		if stored := StoredRevocations(rec.cfg.Settings()); len(stored) != len(after) || !rec.WasRevoked(node) {
+			t.Fatalf("%d of %d revocations are stored; the last one is in use: %t", len(stored), len(after), rec.WasRevoked(node))
 		}
 		before = after
 	}
 }
 
-// clientOf returns the Keeper of a client agent that has joined server.
-func clientOf(t *testing.T, server *issuer) *Keeper {
+// clientOf returns the Reconciler of a client agent that has joined server.
+func clientOf(t *testing.T, server *issuer) *Reconciler {
 	t.Helper()
 	cfg, log := server.newMember(t), hclog.NewNullLogger()
 	conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul"}, log)

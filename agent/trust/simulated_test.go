@@ -26,7 +26,7 @@ import (
 
 // simulatedClient is a client agent on a simulated network and clock. Its three servers refuse TLS.
 type simulatedClient struct {
-	*Keeper
+	*Reconciler
 	lags atomic.Bool
 	down sync.Map // a set of addresses
 }
@@ -53,7 +53,7 @@ func simulateClient(t *testing.T, agents int, test func(*testing.T, *simulatedCl
 
 		cfg := &Settings{}
 		cfg.Self.Datacenter, cfg.Self.Node = "dc1", "c1"
-		c.Keeper = New(Config{
+		c.Reconciler = New(Config{
 			Settings: func() *Settings { return cfg }, LAN: lan, Router: router, Conns: conns, TLS: conf, Log: log, CloseRefused: func() {},
 			Call:   func(context.Context, string, any, any) error { return wire.ErrNoService },
 			Report: func() []byte { return []byte("report") },

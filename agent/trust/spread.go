@@ -41,29 +41,31 @@ func spreadWindow(agents int, cost time.Duration) time.Duration {
 }
 
 // window returns the time over which this agent and the others spread their work. Servers are few, and do not wait.
-func (k *Keeper) window(cost time.Duration) time.Duration {
-	if k.cfg.Server != nil {
+func (rec *Reconciler) window(cost time.Duration) time.Duration {
+	if rec.cfg.Server != nil {
 		return 0
 	}
-	return spreadWindow(k.cfg.LAN.NumAlive(), cost)
+	return spreadWindow(rec.cfg.LAN.NumAlive(), cost)
 }
 
 // spreadDelay returns how long this agent waits before work that all agents do at the same event.
-func (k *Keeper) spreadDelay(cost time.Duration) time.Duration {
-	return sleep.Jitter(k.window(cost), 0, 1)
+func (rec *Reconciler) spreadDelay(cost time.Duration) time.Duration {
+	return sleep.Jitter(rec.window(cost), 0, 1)
 }
 
 // RenewalDelay returns how long this agent waits after a change of the CA, before it renews the certificates of its services.
-func (k *Keeper) RenewalDelay() time.Duration { return serverLag + k.spreadDelay(handshakeCost) }
+func (rec *Reconciler) RenewalDelay() time.Duration {
+	return serverLag + rec.spreadDelay(handshakeCost)
+}
 
 // ownDelay is like spreadDelay, but always returns the same part of the window. So time spent in a small window counts towards a larger one.
-func (k *Keeper) ownDelay(cost time.Duration) time.Duration {
-	return time.Duration(k.position * float64(k.window(cost)))
+func (rec *Reconciler) ownDelay(cost time.Duration) time.Duration {
+	return time.Duration(rec.position * float64(rec.window(cost)))
 }
 
 // newsCost returns the cost by which the answers to the query for the plan are spread.
-func (k *Keeper) newsCost() time.Duration {
-	return min(callCost, maxNewsDelay/time.Duration(max(k.cfg.LAN.NumAlive()-spreadThreshold, 1)))
+func (rec *Reconciler) newsCost() time.Duration {
+	return min(callCost, maxNewsDelay/time.Duration(max(rec.cfg.LAN.NumAlive()-spreadThreshold, 1)))
 }
 
 // maxPostponements is how often an agent postpones its slot. Without a limit, a server could keep its agents from following the cluster.
@@ -77,12 +79,12 @@ type timeSlot struct {
 
 // postpone is called when a slot has come. If the work needs a handshake and the server lags, it moves the slot, and returns true. For less
 // work, a ping for each slot would cost a lagging server more than the work itself.
-func (k *Keeper) postpone(ctx context.Context, t *timeSlot, cost time.Duration) bool {
-	if cost <= callCost || k.window(cost) == 0 || t.postponements == maxPostponements || !k.serverLags(ctx) {
+func (rec *Reconciler) postpone(ctx context.Context, t *timeSlot, cost time.Duration) bool {
+	if cost <= callCost || rec.window(cost) == 0 || t.postponements == maxPostponements || !rec.serverLags(ctx) {
 		return false
 	}
 	t.postponements++
-	t.at = time.Now().Add(k.spreadDelay(cost))
+	t.at = time.Now().Add(rec.spreadDelay(cost))
 	return true
 }
 

@@ -72,20 +72,20 @@ func (s *statements) advance(self enroll.Agent, from, next *roster.Statement) er
 }
 
 // Statement returns the trust statement that this agent follows, or nil.
-func (k *Keeper) Statement() *roster.Statement {
-	if cfg := k.cfg.Settings(); cfg.isMember() {
-		return k.statements.get(cfg.Self)
+func (rec *Reconciler) Statement() *roster.Statement {
+	if cfg := rec.cfg.Settings(); cfg.isMember() {
+		return rec.statements.get(cfg.Self)
 	}
 	return nil
 }
 
 // MemberKey returns the ID of this agent's identity key, or "" if it is not a member.
-func (k *Keeper) MemberKey() string {
-	cfg := k.cfg.Settings()
+func (rec *Reconciler) MemberKey() string {
+	cfg := rec.cfg.Settings()
 	if !cfg.isMember() {
 		return ""
 	}
-	chain := k.cfg.TLS.Chain()
+	chain := rec.cfg.TLS.Chain()
 	if chain == nil { // the cluster is going back to plaintext
 		return ""
 	}
@@ -93,12 +93,12 @@ func (k *Keeper) MemberKey() string {
 }
 
 // memberState returns what this agent says about itself in a query for the plan, or nil if it is not a member.
-func (k *Keeper) memberState() *wire.MemberState {
-	cfg, key := k.cfg.Settings(), k.MemberKey()
+func (rec *Reconciler) memberState() *wire.MemberState {
+	cfg, key := rec.cfg.Settings(), rec.MemberKey()
 	if key == "" {
 		return nil
 	}
-	known := wire.KnownStatements{Current: k.statements.get(cfg.Self).Ref()}
+	known := wire.KnownStatements{Current: rec.statements.get(cfg.Self).Ref()}
 	return &wire.MemberState{Key: key, Node: cfg.Self.Node, Statements: known}
 }
 
@@ -108,21 +108,21 @@ var errAskAgain = errors.New("the response is for an earlier trust statement")
 // followStatements takes the statements in the answer to a query for the plan. asked is the Member in that query, and may be nil. The rest
 // of the answer counts only if the result is nil, which means that the agent and the server are at the same statement. So when a member has
 // confirmed a change, it has stored every statement that was published before.
-func (k *Keeper) followStatements(asked *wire.MemberState, reply *wire.SecurePlanReply) error {
+func (rec *Reconciler) followStatements(asked *wire.MemberState, reply *wire.SecurePlanReply) error {
 	if asked == nil {
 		return nil
 	}
-	self := k.cfg.Settings().Self
-	current, newest := k.statements.get(self), roster.Last(reply.Statements)
+	self := rec.cfg.Settings().Self
+	current, newest := rec.statements.get(self), roster.Last(reply.Statements)
 	if current.Ref() != asked.Statements.Current {
 		return errAskAgain
 	}
 	next := roster.Follow(current, roster.Offer{Statements: reply.Statements, FromServer: true})
-	if k.cfg.Server != nil {
-		next = k.followLog(current, reply.Statements)
+	if rec.cfg.Server != nil {
+		next = rec.followLog(current, reply.Statements)
 	}
-	if err := k.statements.advance(self, current, next); err != nil && k.logLimit.Allow("statement", "") {
-		k.log.Warn("this agent cannot renew its certificate until it can write to data_dir", "error", err)
+	if err := rec.statements.advance(self, current, next); err != nil && rec.logLimit.Allow("statement", "") {
+		rec.log.Warn("this agent cannot renew its certificate until it can write to data_dir", "error", err)
 	}
 	switch {
 	case len(reply.Statements) >= roster.MaxOffered && next != current:
@@ -130,16 +130,16 @@ func (k *Keeper) followStatements(asked *wire.MemberState, reply *wire.SecurePla
 	case len(reply.Statements) == 0, next.Ref() == newest.Ref(): // a server of an older release has none
 		return nil
 	case newest.Ref().Number > next.Ref().Number:
-		k.statements.needsSurvey.Store(true)
-		k.CheckNow()
+		rec.statements.needsSurvey.Store(true)
+		rec.CheckNow()
 	}
 	return enroll.ErrOtherStatement
 }
 
 // followLog returns the statement that a server follows after it has read some in its own log. With peers.json, the operator has declared
 // that this log is the cluster's, whatever the lost servers had. So the first statement from the log replaces even a later one.
-func (k *Keeper) followLog(current *roster.Statement, offered []wire.SignedStatement) *roster.Statement {
-	if len(offered) > 0 && k.cfg.Server.WasRecovered() && !k.statements.followsRecovery.Swap(true) {
+func (rec *Reconciler) followLog(current *roster.Statement, offered []wire.SignedStatement) *roster.Statement {
+	if len(offered) > 0 && rec.cfg.Server.WasRecovered() && !rec.statements.followsRecovery.Swap(true) {
 		return roster.Last(offered)
 	}
 	return roster.FollowLog(current, offered)
@@ -149,47 +149,47 @@ func (k *Keeper) followLog(current *roster.Statement, offered []wire.SignedState
 const enlistTimeout = 10 * time.Second
 
 // enlistDuty gets this agent a row in the roster if it needs one. An attempt returns errClone if the agent must stop.
-func (k *Keeper) enlistDuty() *duty {
-	cfg := k.cfg.Settings()
+func (rec *Reconciler) enlistDuty() *duty {
+	cfg := rec.cfg.Settings()
 	hasCAKeys := !cfg.Dev && len(cfg.Self.LeftoverCAKeys()) > 0
 	var settled *wire.SecurePlanReply // the latest answer when the agent last enlisted
 	check := func() *need {
-		answer := k.answers.latest()
+		answer := rec.answers.latest()
 		isAsked := answer != nil && answer.MustEnlist && answer != settled
-		if !k.isMember() || (!isAsked && !hasCAKeys) {
+		if !rec.isMember() || (!isAsked && !hasCAKeys) {
 			return nil
 		}
 		n := need{backoff: patient, cost: handshakeCost, isCommon: isAsked}
 		if isAsked { // the statement that follows a server's row makes the client agents try again
 			n.cause = strconv.FormatUint(answer.Index, 10)
 		}
-		if k.cfg.Server != nil {
+		if rec.cfg.Server != nil {
 			n.backoff = every(checkEvery)
 		}
 		return &n
 	}
 	attempt := func(ctx context.Context) error {
-		err := k.enlist(ctx)
+		err := rec.enlist(ctx)
 		if errors.Is(err, wire.ErrClone) {
 			return errClone
 		}
 		if err == nil {
-			hasCAKeys, settled = false, k.answers.latest()
-			k.log.Info("the cluster has recorded the key of this agent")
+			hasCAKeys, settled = false, rec.answers.latest()
+			rec.log.Info("the cluster has recorded the key of this agent")
 		}
 		return err
 	}
-	return &duty{check: check, attempt: attempt, logFailure: k.logAt(hclog.Debug, "could not get a row in the cluster's roster; will try again")}
+	return &duty{check: check, attempt: attempt, logFailure: rec.logAt(hclog.Debug, "could not get a row in the cluster's roster; will try again")}
 }
 
 var errClone = fmt.Errorf("the cluster refuses this agent: %w. Start it with a join token of its own (lictor join-token create)", wire.ErrClone)
 
-func (k *Keeper) enlist(ctx context.Context) error {
+func (rec *Reconciler) enlist(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, enlistTimeout)
 	defer cancel()
-	cfg := k.cfg.Settings()
-	if k.cfg.Server != nil {
-		return k.cfg.Server.EnlistSelf(ctx, &wire.EnlistRequest{Node: cfg.Self.Node, Statement: k.statements.get(cfg.Self).Ref()})
+	cfg := rec.cfg.Settings()
+	if rec.cfg.Server != nil {
+		return rec.cfg.Server.EnlistSelf(ctx, &wire.EnlistRequest{Node: cfg.Self.Node, Statement: rec.statements.get(cfg.Self).Ref()})
 	}
-	return cfg.Self.Enlist(ctx, k.renewalServers(cfg))
+	return cfg.Self.Enlist(ctx, rec.renewalServers(cfg))
 }

@@ -216,7 +216,7 @@ func TestDutiesDoNotWaitForEachOther(t *testing.T) {
 				attempt: func(context.Context) error { attempts[cost]++; return wire.ErrNoLeader },
 			}
 		}
-		attendFor(t, c.Keeper, time.Minute, failing(handshakeCost), failing(0))
+		attendFor(t, c.Reconciler, time.Minute, failing(handshakeCost), failing(0))
 		if attempts[handshakeCost] != 0 || attempts[0] < 35 {
 			t.Errorf("attempts by cost: %v", attempts)
 		}
@@ -235,7 +235,7 @@ func TestOnlyNewsResetTheBackoff(t *testing.T) {
 				if pending = (&need{backoff: patient}); hasCause {
 					pending.cause = fmt.Sprint(i)
 				}
-				attendFor(t, c.Keeper, time.Second, d)
+				attendFor(t, c.Reconciler, time.Second, d)
 			}
 			if backsOff := attempts >= 5 && attempts <= 10; hasCause && attempts != events || !hasCause && !backsOff {
 				t.Errorf("with a cause: %t: %d attempts", hasCause, attempts)
@@ -306,6 +306,6 @@ func TestOldPlanDoesNotUndoARenewal(t *testing.T) {
 		c.cfg.FollowCluster = func(bool) error { t.Error("the agent lowers its encryption"); return nil }
 		lowered := &wire.SecurePlan{Step: wire.SecurePlain, Target: wire.SecurePlain, Lowering: true, Settled: true}
 		c.answers.newest.Store(&wire.SecurePlanReply{Plan: lowered})
-		attendFor(t, c.Keeper, time.Minute, c.planDuty())
+		attendFor(t, c.Reconciler, time.Minute, c.planDuty())
 	})
 }

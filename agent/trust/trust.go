@@ -9,17 +9,17 @@ import (
 
 // serverTrustIsOld reports whether this is a server whose own state has other CAs or revocations than its files, which a renewal
 // replaces. current is the fingerprint of those in the state.
-func (k *Keeper) serverTrustIsOld() (current string, isOld bool) {
-	cfg := k.cfg.Settings()
-	if k.cfg.Server == nil || !cfg.isMember() {
+func (rec *Reconciler) serverTrustIsOld() (current string, isOld bool) {
+	cfg := rec.cfg.Settings()
+	if rec.cfg.Server == nil || !cfg.isMember() {
 		return "", false
 	}
-	current = k.cfg.Server.MemberTrust()
+	current = rec.cfg.Server.MemberTrust()
 	if !hasClusterCAs(cfg) { // it may have lost a CA from ca_file that it still has in its files
 		return current, current != "" && current != cfg.Self.StoredTrust()
 	}
 	revoked, _ := cfg.Self.Revoked() // a renewal replaces a damaged file
-	return current, current != "" && current != authority.Trust(k.cfg.TLS.Trust(), revoked)
+	return current, current != "" && current != authority.Trust(rec.cfg.TLS.Trust(), revoked)
 }
 
 // hasClusterCAs returns whether the agent's CAs are from the cluster, and not from an operator.

@@ -49,24 +49,24 @@ func (a *answers) missingFor() time.Duration {
 
 // queryPlan asks for the plan, takes the statements in the answer, and records whether the servers answer. With an index other than 0, it
 // waits for a change. The answer of a server at another statement is an error, and counts as none.
-func (k *Keeper) queryPlan(ctx context.Context, member *wire.MemberState, index uint64, wait time.Duration) (*wire.SecurePlanReply, error) {
-	req := &wire.SecurePlanRequest{KnownRevoked: k.revoked.fingerprint(), Member: member, QueryOptions: wire.QueryOptions{
-		MinQueryIndex: index, MaxQueryTime: wait, AllowStale: true, MaxStaleDuration: planStale, Linger: k.ownDelay(k.newsCost()),
+func (rec *Reconciler) queryPlan(ctx context.Context, member *wire.MemberState, index uint64, wait time.Duration) (*wire.SecurePlanReply, error) {
+	req := &wire.SecurePlanRequest{KnownRevoked: rec.revoked.fingerprint(), Member: member, QueryOptions: wire.QueryOptions{
+		MinQueryIndex: index, MaxQueryTime: wait, AllowStale: true, MaxStaleDuration: planStale, Linger: rec.ownDelay(rec.newsCost()),
 	}}
-	if last := k.answers.latest(); last != nil && index != 0 {
+	if last := rec.answers.latest(); last != nil && index != 0 {
 		req.KnownConfiguredCAs = &last.ConfiguredCAs
 	}
 	reply := &wire.SecurePlanReply{}
-	err := k.cfg.Call(ctx, wire.MethodSecurePlan, req, reply)
+	err := rec.cfg.Call(ctx, wire.MethodSecurePlan, req, reply)
 	if err == nil {
-		err = k.followStatements(member, reply)
+		err = rec.followStatements(member, reply)
 	} else if errors.Is(context.Cause(ctx), errClusterChanged) {
 		return reply, errClusterChanged
 	}
 	if err == nil {
-		k.answers.missingSince.Store(nil)
+		rec.answers.missingSince.Store(nil)
 	} else if !wire.LacksMethod(err) && !errors.Is(err, errAskAgain) {
-		k.answers.missingSince.CompareAndSwap(nil, new(time.Now()))
+		rec.answers.missingSince.CompareAndSwap(nil, new(time.Now()))
 	}
 	return reply, err
 }
@@ -75,27 +75,27 @@ var errClusterChanged = errors.New("this agent now uses the servers of another c
 
 // ClusterChanged makes the agent ask for the plan again. Its blocking query may have moved to the new servers with an index of the old ones,
 // and would not show for minutes that they have other trust statements.
-func (k *Keeper) ClusterChanged() {
-	if cancel := k.endQuery.Load(); cancel != nil {
+func (rec *Reconciler) ClusterChanged() {
+	if cancel := rec.endQuery.Load(); cancel != nil {
 		(*cancel)(errClusterChanged)
 	}
 }
 
 // refreshPlan makes sure that the latest answer, which must exist, is current. A blocking query that stays silent does not prove that.
-func (k *Keeper) refreshPlan(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, cutOffAfter+k.window(handshakeCost))
+func (rec *Reconciler) refreshPlan(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, cutOffAfter+rec.window(handshakeCost))
 	defer cancel()
-	known := k.answers.latest()
-	reply, err := k.queryPlan(ctx, k.memberState(), 0, 0)
+	known := rec.answers.latest()
+	reply, err := rec.queryPlan(ctx, rec.memberState(), 0, 0)
 	if err == nil && reply.Index > known.Index {
-		k.answers.newest.CompareAndSwap(known, reply)
+		rec.answers.newest.CompareAndSwap(known, reply)
 	}
 	return err
 }
 
-// watchPlan keeps k.answers current until ctx ends.
-func (k *Keeper) watchPlan(ctx context.Context) {
-	for w := (&planWatch{k: k}); ctx.Err() == nil; {
+// watchPlan keeps rec.answers current until ctx ends.
+func (rec *Reconciler) watchPlan(ctx context.Context) {
+	for w := (&planWatch{rec: rec}); ctx.Err() == nil; {
 		if pause := w.round(ctx); pause > 0 {
 			sleep.For(ctx, pause)
 		}
@@ -104,7 +104,7 @@ func (k *Keeper) watchPlan(ctx context.Context) {
 
 // planWatch is the state of watchPlan.
 type planWatch struct {
-	k          *Keeper
+	rec        *Reconciler
 	index      uint64        // for the next query; 0 makes it return at once
 	pause      time.Duration // the last backoff, or 0 after an answer
 	olderSince time.Time     // since when the servers have answered with an older plan than the agent has; otherwise zero
@@ -112,20 +112,20 @@ type planWatch struct {
 
 // round asks for the plan once, and returns how long to wait before the next round.
 func (w *planWatch) round(ctx context.Context) time.Duration {
-	k := w.k
-	if k.hasConsulServer() {
+	rec := w.rec
+	if rec.hasConsulServer() {
 		return sleep.Jitter(checkEvery, 0.5, 1.5) // Consul's servers do not know the method, and the cluster has no plan yet
 	}
 	// A server may add up to a sixteenth to the wait of a blocking query, as jitter.
-	ctx, cancel := context.WithTimeout(ctx, planWait+planWait/16+k.cfg.Router.HoldTimeout())
+	ctx, cancel := context.WithTimeout(ctx, planWait+planWait/16+rec.cfg.Router.HoldTimeout())
 	defer cancel()
 	ctx, endQuery := context.WithCancelCause(ctx)
 	defer endQuery(nil)
-	k.endQuery.Store(&endQuery)
-	member := k.memberState()
-	reply, err := k.queryPlan(ctx, member, w.index, w.queryWait())
+	rec.endQuery.Store(&endQuery)
+	member := rec.memberState()
+	reply, err := rec.queryPlan(ctx, member, w.index, w.queryWait())
 	switch {
-	case wire.LacksMethod(err) && k.hasConsulServer(): // an agent that has just started did not know the servers before the call
+	case wire.LacksMethod(err) && rec.hasConsulServer(): // an agent that has just started did not know the servers before the call
 		return sleep.Jitter(checkEvery, 0.5, 1.5)
 	case wire.LacksMethod(err):
 		return sleep.Jitter(noMethodWait, 0.5, 1.5)
@@ -134,27 +134,27 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 		return 0
 	case errors.Is(err, errClusterChanged):
 		w.index = 0
-		return k.spreadDelay(callCost)
+		return rec.spreadDelay(callCost)
 	case err != nil:
 		return w.retry()
 	}
-	defer k.CheckNow()
+	defer rec.CheckNow()
 	w.index = 0
-	mustAskAgain := k.revoked.applyList(k, reply)
+	mustAskAgain := rec.revoked.applyList(rec, reply)
 	if w.serverMayLag(reply.Plan) {
-		reply.Plan = k.answers.plan()
-		k.answers.newest.Store(reply)
+		reply.Plan = rec.answers.plan()
+		rec.answers.newest.Store(reply)
 		return w.retry()
 	}
-	last := k.answers.newest.Swap(reply)
-	if last != nil && k.isUrgent(last, reply) {
-		k.interrupt()
+	last := rec.answers.newest.Swap(reply)
+	if last != nil && rec.isUrgent(last, reply) {
+		rec.interrupt()
 	}
 	if mustAskAgain {
 		return w.retry()
 	}
 	w.pause = 0
-	becameMember := member == nil && k.memberState() != nil                 // members get more in their answers
+	becameMember := member == nil && rec.memberState() != nil               // members get more in their answers
 	hasOwnIndex := last == nil || last.ConfiguredCAs == reply.ConfiguredCAs // otherwise a server of an older release has made one up
 	if hasOwnIndex && !becameMember {
 		w.index = reply.Index
@@ -164,20 +164,20 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 
 // isUrgent reports whether next has news for which the cluster may not wait: a phase of a forced change of the gossip key, or other CAs. An operator
 // can drop the old ones by force, and servers that have not renewed by then could cost the quorum.
-func (k *Keeper) isUrgent(last, next *wire.SecurePlanReply) bool {
+func (rec *Reconciler) isUrgent(last, next *wire.SecurePlanReply) bool {
 	hasNewPhase := forcesKeyChange(next.Plan) && (last.Plan == nil || last.Plan.ModifyIndex != next.Plan.ModifyIndex)
-	return hasNewPhase || (k.cfg.Server != nil && !slices.Equal(last.Roots, next.Roots))
+	return hasNewPhase || (rec.cfg.Server != nil && !slices.Equal(last.Roots, next.Roots))
 }
 
 func (w *planWatch) retry() time.Duration {
 	w.pause = eager.After(w.pause)
-	return sleep.Jitter(w.pause, 0.5, 1.5) + w.k.spreadDelay(callCost)
+	return sleep.Jitter(w.pause, 0.5, 1.5) + w.rec.spreadDelay(callCost)
 }
 
 // serverMayLag reports whether the agent should ignore a plan, because it has seen a newer one. No server lags for long. If older plans keep
 // coming, the state of the servers was replaced, for example by a restored backup.
 func (w *planWatch) serverMayLag(plan *wire.SecurePlan) bool {
-	known := w.k.answers.plan()
+	known := w.rec.answers.plan()
 	if isOlder := known != nil && (plan == nil || plan.ModifyIndex < known.ModifyIndex); !isOlder {
 		w.olderSince = time.Time{}
 		return false
@@ -190,21 +190,21 @@ func (w *planWatch) serverMayLag(plan *wire.SecurePlan) bool {
 
 // queryWait returns how long the next query may wait.
 func (w *planWatch) queryWait() time.Duration {
-	switch k := w.k; {
+	switch rec := w.rec; {
 	// Until it has an answer, the agent assumes that it is cut off. And a blocking query would not show that the servers have come back with
 	// an older state.
-	case k.answers.missingFor() > 0:
+	case rec.answers.missingFor() > 0:
 		return eager.First
 	// A server queries its own state. During a partition that state does not change, so a long query would hide the partition.
-	case k.cfg.Server != nil && (k.cfg.Settings().mayMissSteps() || k.answers.plan().Changes()):
+	case rec.cfg.Server != nil && (rec.cfg.Settings().mayMissSteps() || rec.answers.plan().Changes()):
 		return planStale / 2
-	case k.missedAdoption(): // the agent is about to become a member
+	case rec.missedAdoption(): // the agent is about to become a member
 		return planStale
 	}
 	return planWait
 }
 
 // hasConsulServer reports whether a live server of this datacenter runs Consul.
-func (k *Keeper) hasConsulServer() bool {
-	return slices.ContainsFunc(k.servers(), func(m members.Member) bool { return m.Answers() && !m.IsLictor() })
+func (rec *Reconciler) hasConsulServer() bool {
+	return slices.ContainsFunc(rec.servers(), func(m members.Member) bool { return m.Answers() && !m.IsLictor() })
 }

@@ -90,7 +90,7 @@ func (w *world) work(n node) {
 		a.takeCertificate(a.log)
 		w.takeRevocations(n, a.log.chain.statement, a.log.revoked)
 	}
-	if a.keyring.primary == a.statement.key && w.obeys(dropRemovedKeys) { // Keeper.oldKeysDuty
+	if a.keyring.primary == a.statement.key && w.obeys(dropRemovedKeys) { // Reconciler.oldKeysDuty
 		a.keyring.keys &^= a.statement.removedKeys
 	}
 }
@@ -141,7 +141,7 @@ type planAnswer struct {
 	isOwnLog bool
 }
 
-// statementAfter stands for Keeper.statementAfter.
+// statementAfter stands for Reconciler.statementAfter.
 var statementAfter = memoize(func(p planAnswer) *statement {
 	offered := p.chain.missing(p.current)
 	if p.isOwnLog {
@@ -201,13 +201,13 @@ func (w *world) meetsOtherKey(n node) bool {
 	return false
 }
 
-// missesGossipKey stands for Keeper.missesGossipKey.
+// missesGossipKey stands for Reconciler.missesGossipKey.
 func (w *world) missesGossipKey(n node) bool {
 	a := &w.agents[n]
 	return a.keyring.primary != a.statement.key && a.statement.MissesGossipKey(keyID(a.keyring.primary), w.isIsolated(n))
 }
 
-// isIsolated stands for Keeper.isIsolated.
+// isIsolated stands for Reconciler.isIsolated.
 func (w *world) isIsolated(n node) bool {
 	needed := w.agents[n].statement.Majority()
 	if n.isServer() {
@@ -216,7 +216,7 @@ func (w *world) isIsolated(n node) bool {
 	return (w.gossipPeers(n) & allServers &^ setOf(n)).len() < needed
 }
 
-// catchUp stands for Keeper.catchUp.
+// catchUp stands for Reconciler.catchUp.
 func (w *world) catchUp(n node, p patience) {
 	a := &w.agents[n]
 	if a.status != running || a.slow || !w.hasReasonToAsk(n) {
@@ -293,7 +293,7 @@ func (w *world) differsFromAll(n node, witnesses set[node]) (differs bool) {
 	return differs
 }
 
-// takeGossipKeys stands for Keeper.takeGossipKeys.
+// takeGossipKeys stands for Reconciler.takeGossipKeys.
 func (w *world) takeGossipKeys(n node, offered keyring) {
 	a := &w.agents[n]
 	if a.statement.PrefersGossipKey(keyID(offered.primary), keyID(a.keyring.primary), w.isIsolated(n)) {
