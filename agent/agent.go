@@ -17,9 +17,9 @@
 //	calls.go           calls and streams to the servers
 //	dns.go             DNS
 //	encryption.go      reports about encryption
-//	identity.go        certificates, and joining with a token
 //	pools.go           the gossip pools, and retry_join
 //	services.go        services and checks
+//	trust.go           certificates, and joining with a token
 //	*settings.go       select the settings of a part from the configuration
 //
 // These files concern several parts:
