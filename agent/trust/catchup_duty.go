@@ -53,6 +53,13 @@ type catchUpState struct {
 	ignoredKeys int       // see maxIgnoredKeys
 }
 
+// catchUpProgress is the need.cause of asking all servers. The backoff begins anew when a field changes, because another attempt may then succeed.
+type catchUpProgress struct {
+	statement       string // the hash of the agent's trust statement
+	needsSurvey     bool   // see statements.needsSurvey
+	returnedServers int    // see catchUpState.returned
+}
+
 // catchUpDuties returns two duties. The first asks all servers, and backs off, because each attempt costs every server a handshake. The second
 // keeps asking those that were unreachable. A failed dial costs them nothing, and the agent must not wait for minutes after a long outage.
 func (rec *Reconciler) catchUpDuties(ask askServers) []*duty {
@@ -88,8 +95,8 @@ func (t *catchUpState) check() *need {
 		t.unreached, t.isDiverged, t.returned = nil, false, nil
 		return nil
 	}
-	cause := fmt.Sprint(statement.Ref().Hash, needsSurvey, len(t.returned))
-	n := &need{cause: cause, backoff: patient, cost: surveyCost, isCommon: t.isCommon}
+	progress := catchUpProgress{statement: statement.Ref().Hash, needsSurvey: needsSurvey, returnedServers: len(t.returned)}
+	n := &need{cause: fmt.Sprint(progress), backoff: patient, cost: surveyCost, isCommon: t.isCommon}
 	if t.isDiverged && isCutOff {
 		n.cause, n.backoff = "diverged", every(divergedPause)
 	}

@@ -148,11 +148,12 @@ func (s *Statement) unprovenIn(offer Offer, asker Asker) *Statement {
 		if err != nil {
 			continue
 		}
+		isBackedSuccessor := next.follows(s) && (offer.FromServer || s.hasSigners(signed, 1))
+		isBeyondKeptStatements := offer.FromServer && next.isFarAheadOf(s.Number) && !next.skips(s)
+		// The servers of another datacenter may have gone back to older disks. Only a datacenter follows them, and never to a retired CA.
 		hasGoneBack := offer.FromServer && offer.HasLeader && next.Ref() == offer.Newest && next.Hash != s.Hash
-		switch {
-		case next.follows(s) && (offer.FromServer || s.hasSigners(signed, 1)), next.isFarAheadOf(s.Number) && offer.FromServer && !next.skips(s):
-			return next
-		case asker.IsDatacenter && hasGoneBack && !Overlap(Fingerprints(next.CAs), s.RetiredCAs):
+		isAcceptableRollback := asker.IsDatacenter && hasGoneBack && !Overlap(Fingerprints(next.CAs), s.RetiredCAs)
+		if isBackedSuccessor || isBeyondKeptStatements || isAcceptableRollback {
 			return next
 		}
 	}
