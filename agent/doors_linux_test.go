@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"lictor/agent/config"
+	"lictor/agent/encryption/proof"
 	"lictor/agent/localrpc"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -36,19 +37,16 @@ var operations = []operation{
 	{"m", "GET", "/v1/agent/members", "", func(ctx context.Context, c *localrpc.Client) error { return errorOf(c.Members(ctx, gossip.LAN)) }},
 	{"i", "GET", "/v1/agent/self", "", func(ctx context.Context, c *localrpc.Client) error { return errorOf(c.Stats(ctx)) }},
 	{"a", "GET", "/v1/agent/encryption", "", func(ctx context.Context, c *localrpc.Client) error {
-		const thisAgentOnly = true
-		return errorOf(c.Encryption(ctx, wire.EncryptionRequest{}, thisAgentOnly))
+		return errorOf(c.OwnEncryption(ctx))
 	}},
 	{"c", "GET", "/v1/operator/encryption", "", func(ctx context.Context, c *localrpc.Client) error {
-		const thisAgentOnly = false
-		return errorOf(c.Encryption(ctx, wire.EncryptionRequest{}, thisAgentOnly))
+		return errorOf(c.Encryption(ctx, wire.EncryptionRequest{}))
 	}},
 	{"r", "PUT", "/v1/agent/reload", "", func(ctx context.Context, c *localrpc.Client) error {
 		return errorOf(c.Reload(ctx, wire.ReloadRequest{}))
 	}},
 	{"v", "PUT", "/v1/operator/encryption/verify?lan", "", func(ctx context.Context, c *localrpc.Client) error {
-		const lanOnly = true
-		return errorOf(c.VerifyEncryption(ctx, "", lanOnly))
+		return errorOf(c.VerifyEncryption(ctx, "", proof.LANOnly))
 	}},
 	{"f", "PUT", "/v1/agent/force-leave/nobody", "", func(ctx context.Context, c *localrpc.Client) error {
 		const prune = false

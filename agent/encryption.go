@@ -112,5 +112,5 @@ func (a *Agent) Encryption(ctx context.Context, req wire.EncryptionRequest, self
 
 // VerifyEncryption probes what the ports of every live member accept. It returns proof.ErrBusy if another call is running.
 func (a *Agent) VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error) {
-	return a.verifier.Verify(ctx, lanOnly)
+	return a.verifier.Verify(ctx, proof.PoolsFor(lanOnly))
 }

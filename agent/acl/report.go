@@ -152,10 +152,14 @@ func (r *Report) observe(c *Caller, p Permission, allowed bool) {
 
 // Use describes a decision about c that holds now. It counts no request. allowed is what the rules of c say.
 func (c *Caller) Use(p Permission, allowed bool) wire.ACLUse {
-	u := wire.ACLUse{
-		Accessor: c.Accessor, Resource: p.Resource.String(), Name: p.Name, Access: p.Level.String(), Last: time.Now(),
-		Allowed: allowed && !c.Unknown, // enforcement refuses an unknown token, whatever the anonymous token may do
-	}
+	u := c.deniedUse(p)
+	u.Allowed = allowed && !c.Unknown // enforcement refuses an unknown token, whatever the anonymous token may do
+	return u
+}
+
+// deniedUse is like Use, for a permission that the rules of c deny.
+func (c *Caller) deniedUse(p Permission) wire.ACLUse {
+	u := wire.ACLUse{Accessor: c.Accessor, Resource: p.Resource.String(), Name: p.Name, Access: p.Level.String(), Last: time.Now()}
 	if c.Anonymous || c.Unknown {
 		u.From, u.Node, _ = strings.Cut(c.From, onNode)
 	}
@@ -298,8 +302,7 @@ func (r *Report) Uses() (uses []wire.ACLUse, dropped int) {
 func (r *Report) usesLocked() (uses []wire.ACLUse) {
 	for c := range r.waiting {
 		for _, p := range c.refused.permissions {
-			const allowed = false
-			r.addLocked(c.Use(p, allowed))
+			r.addLocked(c.deniedUse(p))
 		}
 	}
 	for k, g := range r.groups {

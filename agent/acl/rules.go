@@ -360,15 +360,13 @@ func (m *Rules) permits(r *Rule, res Resource, level Level) bool {
 // AllowTree reports whether the rules permit a level of access for every name that begins with prefix,
 // whether such an object exists or not.
 func (m *Rules) AllowTree(res Resource, prefix string, level Level) bool {
-	const denied = false
-	return !m.someNameGets(res, prefix, level, denied)
+	return !m.someNameGets(res, prefix, level, denial)
 }
 
 // AllowSome reports whether the rules permit a level of access for at least one name that begins with prefix,
 // whether such an object exists or not.
 func (m *Rules) AllowSome(res Resource, prefix string, level Level) bool {
-	const allowed = true
-	return m.someNameGets(res, prefix, level, allowed)
+	return m.someNameGets(res, prefix, level, permit)
 }
 
 // AllowOther reports whether the rules permit a level of access for at least one name other than name.
@@ -382,15 +380,24 @@ func (m *Rules) AllowOther(res Resource, name string, level Level) bool {
 		slices.ContainsFunc(set.prefix, permitsOther) || slices.ContainsFunc(set.exact, permitsOther)
 }
 
+// decision is a result of Allow.
+type decision int
+
+const (
+	denial decision = iota
+	permit
+)
+
 // someNameGets reports whether Allow returns the given decision for at least one name that begins with prefix.
-func (m *Rules) someNameGets(res Resource, prefix string, level Level, decision bool) bool {
+func (m *Rules) someNameGets(res Resource, prefix string, level Level, wanted decision) bool {
+	allowed := wanted == permit
 	if m == nil || !res.Named() || m.byResource[res] == nil {
-		return m.Allow(res, "", level) == decision // all names are alike
+		return m.Allow(res, "", level) == allowed // all names are alike
 	}
 	set, prefix := m.byResource[res], res.fold(prefix)
 	// First try the rule for the prefix itself. It always decides about some names, because narrower rules cannot cover all
 	// names with that prefix. Then try each narrower rule.
-	if m.permits(set.findPrefix(prefix), res, level) == decision {
+	if m.permits(set.findPrefix(prefix), res, level) == allowed {
 		return true
 	}
 	for _, rules := range [...][]*Rule{set.exact, set.prefix} {
@@ -398,7 +405,7 @@ func (m *Rules) someNameGets(res Resource, prefix string, level Level, decision 
 			if !strings.HasPrefix(r.Name, prefix) {
 				break
 			}
-			if r.Level.includes(level) == decision {
+			if r.Level.includes(level) == allowed {
 				return true
 			}
 		}

@@ -50,7 +50,7 @@ func BenchmarkAnswer(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				q, _ := s.parse(raw, from, false, time.Now(), buf)
+				q, _ := s.parse(raw, from, viaUDP, time.Now(), buf)
 				if out, err = s.answer(b.Context(), q, buf); err != nil {
 					b.Fatal(err)
 				}

@@ -12,6 +12,9 @@ import (
 	"github.com/miekg/dns"
 )
 
+// transports has the transport for the argument tcp of the fuzz targets.
+var transports = map[bool]transport{false: viaUDP, true: viaTCP}
+
 func FuzzMessage(f *testing.F) {
 	seed := func(m *dns.Msg) {
 		if raw, err := m.Pack(); err == nil {
@@ -33,7 +36,7 @@ func FuzzMessage(f *testing.F) {
 	}
 	s := newServer(f, filled(true))
 	f.Fuzz(func(t *testing.T, raw []byte, tcp bool) {
-		q, out := s.parse(raw, netip.MustParseAddrPort(outsider), tcp, time.Now(), nil)
+		q, out := s.parse(raw, netip.MustParseAddrPort(outsider), transports[tcp], time.Now(), nil)
 		if q != nil {
 			out = answered(t.Context(), s, q)
 			if out == nil {
@@ -94,7 +97,7 @@ func FuzzRelay(f *testing.F) {
 		if err != nil {
 			return
 		}
-		q, _ := s.parse(in, netip.MustParseAddrPort(outsider), tcp, time.Now(), nil)
+		q, _ := s.parse(in, netip.MustParseAddrPort(outsider), transports[tcp], time.Now(), nil)
 		if q == nil {
 			return
 		}

@@ -32,7 +32,7 @@ func handled(t testing.TB, s *Server, m *dns.Msg, from string) *dns.Msg {
 }
 
 func handledRaw(t testing.TB, s *Server, raw []byte, from string) []byte {
-	q, out := s.parse(raw, netip.MustParseAddrPort(from), false, time.Now(), nil)
+	q, out := s.parse(raw, netip.MustParseAddrPort(from), viaUDP, time.Now(), nil)
 	if q == nil {
 		return out
 	}

@@ -175,8 +175,7 @@ func (s *Server) update(ctx context.Context, g *generation, k key, cached *data)
 	case latest.epoch == cached.epoch && latest.index > cached.index && len(cached.registered) >= largeService:
 		// A large service has changed. Wait for latest.index with a blocking query, because the Source answers such queries
 		// from its stream of changes if it can. A stale read is fresh enough once it has reached that index.
-		const allowStale = true
-		d, err := s.call(ctx, g, k, readOptions{minIndex: latest.index - 1, wait: streamWait}, allowStale)
+		d, err := s.call(ctx, g, k, readOptions{minIndex: latest.index - 1, wait: streamWait, allowStale: true})
 		if err == nil && d.index >= latest.index {
 			d.epoch, d.index = latest.epoch, latest.index
 			return result{d, latest.lastContact}, nil
@@ -268,25 +267,26 @@ func (s *Server) findInState(g *generation, ownState State, k key) (*data, error
 
 // readOptions has the options of a call to the servers.
 type readOptions struct {
-	minIndex  uint64 // makes it a blocking query, which returns when there is a higher index or the wait time is over
-	rights    uint64 // see wire.QueryOptions.KnownRights
-	wait      time.Duration
-	indexOnly bool // see wire.ServiceSpecificRequest
+	minIndex   uint64 // makes it a blocking query, which returns when there is a higher index or the wait time is over
+	rights     uint64 // see wire.QueryOptions.KnownRights
+	wait       time.Duration
+	indexOnly  bool // see wire.ServiceSpecificRequest
+	allowStale bool // any server may answer; otherwise the leader does
 }
 
 // fetch asks the servers. It asks the leader if allow_stale is off, or if the first answer is older than max_stale.
 func (s *Server) fetch(ctx context.Context, g *generation, k key, r readOptions) (*data, error) {
-	d, err := s.call(ctx, g, k, r, g.AllowStale)
+	r.allowStale = g.AllowStale
+	d, err := s.call(ctx, g, k, r)
 	if err == nil && s.tooStale(g, d.lastContact) {
-		const allowStale = false
-		d, err = s.call(ctx, g, k, readOptions{indexOnly: r.indexOnly}, allowStale)
+		d, err = s.call(ctx, g, k, readOptions{indexOnly: r.indexOnly})
 	}
 	return d, translateNoPath(err)
 }
 
-// call makes one RPC call for the node or the service k. allowStale lets any server answer; otherwise the leader does.
-func (s *Server) call(ctx context.Context, g *generation, k key, r readOptions, allowStale bool) (*data, error) {
-	o := wire.QueryOptions{AllowStale: allowStale, MinQueryIndex: r.minIndex, KnownRights: r.rights, MaxQueryTime: r.wait}
+// call makes one RPC call for the node or the service k.
+func (s *Server) call(ctx context.Context, g *generation, k key, r readOptions) (*data, error) {
+	o := wire.QueryOptions{AllowStale: r.allowStale, MinQueryIndex: r.minIndex, KnownRights: r.rights, MaxQueryTime: r.wait}
 	d := &data{settings: g}
 	meta := &wire.QueryMeta{}
 	switch k.form {

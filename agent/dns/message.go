@@ -59,13 +59,18 @@ const (
 	bitCheckingDisabled   = 0x10 // in the fourth byte
 )
 
-// Values for the argument tcp of parse.
-const viaTCP, viaUDP = true, false
+// transport is the protocol over which a question has arrived.
+type transport int
+
+const (
+	viaUDP transport = iota
+	viaTCP
+)
 
 // parse reads a question. If raw cannot be answered as a question, it returns a nil query
 // and the message to reply with, or nil if there must be no reply. It writes the reply to
 // buf if buf is large enough.
-func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Time, buf []byte) (*query, []byte) {
+func (s *Server) parse(raw []byte, from netip.AddrPort, via transport, start time.Time, buf []byte) (*query, []byte) {
 	if len(raw) < headerSize || raw[2]&bitResponse != 0 || from.Port() == 0 {
 		// There is no complete header, no port to reply to, or the message is a response. Two servers that answer responses would
 		// never stop.
@@ -88,7 +93,7 @@ func (s *Server) parse(raw []byte, from netip.AddrPort, tcp bool, start time.Tim
 	case len(raw) > maxQuery, questions != 1, answers > 0, authorities > 1, extras > 2: // an IXFR question has one authority record
 		return refuse(dns.RcodeFormatError)
 	}
-	q := &query{msg: new(dns.Msg), from: from, tcp: tcp, size: len(raw), start: start, settings: s.settings.Load(), timer: &s.counters.domain}
+	q := &query{msg: new(dns.Msg), from: from, tcp: via == viaTCP, size: len(raw), start: start, settings: s.settings.Load(), timer: &s.counters.domain}
 	err := q.msg.Unpack(raw)
 	if err != nil || len(q.msg.Question) != 1 || len(q.msg.Ns) != authorities || len(q.msg.Extra) != extras || !wholeQuestion(raw) {
 		return refuse(dns.RcodeFormatError)

@@ -95,8 +95,8 @@ func (s *Server) respondReverse(ctx context.Context, q *query, addr netip.Addr) 
 		}
 		m, err := s.forward(ctx, q)
 		if err == nil && m.Rcode == dns.RcodeNameError && isNetwork(q.lower) {
-			const hasNamesBelow = true // the catalog may have addresses in this network, which the recursor cannot know
-			return s.notInCatalog(q, z, hasNamesBelow), nil
+			// The answer is NODATA: the catalog may have addresses in this network, which the recursor cannot know.
+			return s.negative(q, z, dns.RcodeSuccess), nil
 		}
 		return m, err
 	}

@@ -133,12 +133,12 @@ func TestOmittedInstancesAreReported(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for overTCP, want := range map[bool]int64{viaUDP: 0, viaTCP: 1} {
+		for via, want := range map[transport]int64{viaUDP: 0, viaTCP: 1} {
 			reports := countReports(s, limit.DNSRecords)
-			q, _ := s.parse(raw, netip.MustParseAddrPort(outsider), overTCP, time.Now(), nil)
+			q, _ := s.parse(raw, netip.MustParseAddrPort(outsider), via, time.Now(), nil)
 			answered(t.Context(), s, q)
 			if reports.Load() != want {
-				t.Errorf("%s, over TCP %t: %d reports", service, overTCP, reports.Load())
+				t.Errorf("%s, over TCP %t: %d reports", service, via == viaTCP, reports.Load())
 			}
 		}
 	}

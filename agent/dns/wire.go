@@ -180,7 +180,6 @@ func (w *writer) extraOwnerSize(p *packedAnswer, name []byte, nameOffset int) in
 // plan returns how many of the picked candidates the answer gets, and the size to allocate for the message. Normally a
 // candidate is sent only if the address of its target fits, too. The two cases below are the exceptions.
 func (w *writer) plan(p *packedAnswer, overTCP bool) (count, size int) {
-	const withAddresses, withoutAddresses = true, false
 	count, size = w.measure(p, withAddresses)
 	switch {
 	case overTCP && count < len(p.picked):
@@ -194,9 +193,16 @@ func (w *writer) plan(p *packedAnswer, overTCP bool) (count, size int) {
 	return count, size
 }
 
-// measure returns how many candidates fit, and the size of the message with them. withAddresses says
-// whether the addresses of their targets are included.
-func (w *writer) measure(p *packedAnswer, withAddresses bool) (count, size int) {
+// targetForm says whether an answer includes the addresses of its targets.
+type targetForm int
+
+const (
+	withAddresses targetForm = iota
+	withoutAddresses
+)
+
+// measure returns how many candidates fit, and the size of the message with them.
+func (w *writer) measure(p *packedAnswer, targets targetForm) (count, size int) {
 	var scratch [4]uint64
 	seen := newBitset(p.set.extraCount, scratch[:])
 	size = w.answersOffset()
@@ -206,7 +212,7 @@ func (w *writer) measure(p *packedAnswer, withAddresses bool) (count, size int) 
 	for i, index := range p.picked {
 		c := &p.set.candidates[index]
 		candidateSize := w.ownerSize() + len(c.body)
-		if withAddresses && c.addrs != nil && seen.add(c.addrs.id) {
+		if targets == withAddresses && c.addrs != nil && seen.add(c.addrs.id) {
 			candidateSize += len(c.addrs.rrs)*w.extraOwnerSize(p, c.addrs.owner, offset+w.ownerSize()+targetOffset) + c.addrs.size
 		}
 		if size+candidateSize > w.sizeLimit {

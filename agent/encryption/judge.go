@@ -122,9 +122,17 @@ func (a *agent) weakerGossip() string {
 	return ""
 }
 
-// blockFinder returns the members that make the step to nextPosture unsafe. isPending is true if that step is still to be taken. If it is
-// false, the live members have taken the step already, and the result has the remaining members that have not.
-type blockFinder func(nextPosture tlsutil.Posture, isPending bool) []wire.EncryptionFinding
+// blockFinder returns the members that make the step to nextPosture unsafe. For a step that is taken, these are the remaining members that
+// have not taken it.
+type blockFinder func(nextPosture tlsutil.Posture, state stepState) []wire.EncryptionFinding
+
+// stepState says how far the live members are with a step.
+type stepState int
+
+const (
+	stepPending stepState = iota // it is still to be taken
+	stepTaken                    // they have taken it
+)
 
 // judgeLadder returns the step that the members have reached for one kind of traffic, and whether the next step is safe.
 func judgeLadder(members []*member, settings map[tlsutil.Posture]string, blocks blockFinder) (l wire.EncryptionLadder) {
@@ -144,13 +152,11 @@ func judgeLadder(members []*member, settings map[tlsutil.Posture]string, blocks 
 	l.Step = step.String()
 	if step == tlsutil.Unknown || step == tlsutil.Strict {
 		// There is no next step. Blocks lists the members that have not reached the current one, such as those that are down.
-		const isPending = false
-		l.Blocks = limitFindings(blocks(step, isPending))
+		l.Blocks = limitFindings(blocks(step, stepTaken))
 		return l
 	}
-	const isPending = true
 	next := step + 1
-	l.Next, l.Settings, l.Blocks = next.String(), settings[next], limitFindings(blocks(next, isPending))
+	l.Next, l.Settings, l.Blocks = next.String(), settings[next], limitFindings(blocks(next, stepPending))
 	l.AtNext = len(filter(members, func(m *member) bool { return m.posture >= next }))
 	l.Safe = len(l.Blocks) == 0
 	if l.Safe {

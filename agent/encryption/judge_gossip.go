@@ -169,7 +169,7 @@ func (p *pool) judge() wire.EncryptionLadder {
 	return l
 }
 
-// blocks returns the members that make it unsafe to take the step to nextPosture. If isPending is false, the live members have already
+// blocks returns the members that make it unsafe to take the step to nextPosture. With stepTaken, the live members have already
 // taken it, and blocks returns the members that have not.
 //
 //   - The step to ready is always safe. An agent that is ready still sends plaintext,
@@ -183,7 +183,7 @@ func (p *pool) judge() wire.EncryptionLadder {
 //   - The step to strict is safe once ALL agents encrypt what they send, because the
 //     first strict agent ignores those that do not. If a member accepted plaintext a
 //     moment ago, some agent still sends it, whatever the agents report.
-func (p *pool) blocks(nextPosture tlsutil.Posture, isPending bool) []wire.EncryptionFinding {
+func (p *pool) blocks(nextPosture tlsutil.Posture, state stepState) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
 	for _, m := range p.members {
 		if m.posture == tlsutil.Unknown {
@@ -193,7 +193,7 @@ func (p *pool) blocks(nextPosture tlsutil.Posture, isPending bool) []wire.Encryp
 			continue
 		}
 		if m.TagMayLag {
-			if !p.tagPermits(m, nextPosture, isPending) {
+			if !p.tagPermits(m, nextPosture, state) {
 				out = append(out, m.finding("%s", m.silentReason()))
 			}
 			continue
@@ -221,7 +221,7 @@ func (p *pool) blocks(nextPosture tlsutil.Posture, isPending bool) []wire.Encryp
 			}
 		}
 		// If the members are strict already, the plaintext may be from before that step, and does not count.
-		if nextPosture == tlsutil.Strict && isPending && IsRecent(m.lastPlaintext) {
+		if nextPosture == tlsutil.Strict && state == stepPending && IsRecent(m.lastPlaintext) {
 			out = append(out, m.plaintextFinding(m.lastPlaintext, "gossip", p.hosts))
 		}
 	}
@@ -231,8 +231,8 @@ func (p *pool) blocks(nextPosture tlsutil.Posture, isPending bool) []wire.Encryp
 // tagPermits reports whether the tag of m, which may be out of date, shows that m does not block the step to nextPosture.
 //
 // A tag with another key than the pool's proves little, because m may have changed its key since. Such a tag blocks a step that is
-// still to be taken (isPending), but does not count against a step already taken.
-func (p *pool) tagPermits(m *member, nextPosture tlsutil.Posture, isPending bool) bool {
+// still to be taken, but does not count against a step already taken.
+func (p *pool) tagPermits(m *member, nextPosture tlsutil.Posture, state stepState) bool {
 	otherKey, _ := p.missingKey(m)
 	mayLackKey := m.posture != tlsutil.Plain && otherKey != "" && !m.fetchesKeyLater()
 	switch {
@@ -241,7 +241,7 @@ func (p *pool) tagPermits(m *member, nextPosture tlsutil.Posture, isPending bool
 	case nextPosture == tlsutil.Sending && m.posture == tlsutil.Ready && m.refuses: // m would become strict too early
 		return false
 	}
-	return !isPending || !mayLackKey
+	return state == stepTaken || !mayLackKey
 }
 
 // comesBack says why an agent that is down blocks a step.

@@ -53,7 +53,7 @@ func (r *rpcTraffic) judge() wire.EncryptionLadder {
 	for _, a := range r.agents {
 		members = append(members, &member{agent: a, posture: a.rpc})
 	}
-	l := judgeLadder(members, rpcSettings, func(nextPosture tlsutil.Posture, _ bool) []wire.EncryptionFinding { return r.blocks(nextPosture) })
+	l := judgeLadder(members, rpcSettings, func(nextPosture tlsutil.Posture, _ stepState) []wire.EncryptionFinding { return r.blocks(nextPosture) })
 	l.Traffic = "rpc"
 	// Unlike gossip, RPC may go from ready to strict at once: see blocks.
 	if l.SafeTo == tlsutil.Sending.String() && len(r.blocks(tlsutil.Strict)) == 0 {

@@ -83,7 +83,7 @@ func (p *pairwisePool) judge() wire.EncryptionLadder {
 	return l
 }
 
-func (p *pairwisePool) blocks(next tlsutil.Posture, isPending bool) []wire.EncryptionFinding {
+func (p *pairwisePool) blocks(next tlsutil.Posture, state stepState) []wire.EncryptionFinding {
 	var out []wire.EncryptionFinding
 	for _, m := range p.members {
 		if m.posture == tlsutil.Unknown {
@@ -113,7 +113,7 @@ func (p *pairwisePool) blocks(next tlsutil.Posture, isPending bool) []wire.Encry
 			}
 		}
 		// After the last step, the plaintext may have been accepted before it.
-		if next == tlsutil.Strict && isPending && IsRecent(m.lastPlaintext) {
+		if next == tlsutil.Strict && state == stepPending && IsRecent(m.lastPlaintext) {
 			out = append(out, m.pairwisePlaintext(m.lastPlaintext, "gossip", p.agents))
 		}
 	}
@@ -191,7 +191,7 @@ func (r *pairwiseRPC) judge() wire.EncryptionLadder {
 	for _, a := range r.agents {
 		members = append(members, &member{agent: a, posture: a.rpc})
 	}
-	l := judgeLadder(members, rpcSettings, func(next tlsutil.Posture, _ bool) []wire.EncryptionFinding { return r.blocks(next) })
+	l := judgeLadder(members, rpcSettings, func(next tlsutil.Posture, _ stepState) []wire.EncryptionFinding { return r.blocks(next) })
 	l.Traffic = "rpc"
 	if l.SafeTo == tlsutil.Sending.String() && len(r.blocks(tlsutil.Strict)) == 0 {
 		l.SafeTo = tlsutil.Strict.String()

@@ -31,7 +31,7 @@ import (
 func openAuditAt(t *testing.T, path string, isSecret func(string) bool) *audit.Log {
 	log, err := audit.Open(audit.Config{
 		Sinks: []audit.Sink{{File: logs.FileOptions{Path: path}}}, Log: hclog.NewNullLogger(), IsSecret: isSecret,
-		Identify: func(context.Context, string, bool) (audit.Token, bool) { return audit.Token{}, true },
+		Identify: func(context.Context, string, audit.Lookup) (audit.Token, bool) { return audit.Token{}, true },
 	})
 	must(t, err)
 	return log

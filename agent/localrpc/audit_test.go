@@ -48,7 +48,7 @@ func sendEveryCommand(t *testing.T, text string, isSecret bool) (log, audited st
 	path := filepath.Join(t.TempDir(), "audit.json")
 	auditLog, err := audit.Open(audit.Config{
 		Sinks: []audit.Sink{{File: logs.FileOptions{Path: path}}}, Log: hclog.NewNullLogger(),
-		Identify: func(context.Context, string, bool) (audit.Token, bool) { return audit.Token{}, false },
+		Identify: func(context.Context, string, audit.Lookup) (audit.Token, bool) { return audit.Token{}, false },
 		IsSecret: func(string) bool { return isSecret },
 	})
 	if err != nil {

@@ -152,17 +152,20 @@ func (c *Client) Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*wire
 	return res.Responses, err
 }
 
-// Encryption returns how the agents that req selects encrypt their traffic. If thisAgentOnly is set, it describes only the connected
-// agent.
-func (c *Client) Encryption(ctx context.Context, req wire.EncryptionRequest, thisAgentOnly bool) (*wire.EncryptionStatus, error) {
-	return ask[wire.EncryptionStatus](ctx, c, longTimeout, cmdEncryption,
-		&encryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly, Self: thisAgentOnly})
+// Encryption returns how the agents that req selects encrypt their traffic.
+func (c *Client) Encryption(ctx context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error) {
+	return ask[wire.EncryptionStatus](ctx, c, longTimeout, cmdEncryption, &encryptionRequest{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly})
+}
+
+// OwnEncryption is like Encryption, and describes only the connected agent.
+func (c *Client) OwnEncryption(ctx context.Context) (*wire.EncryptionStatus, error) {
+	return ask[wire.EncryptionStatus](ctx, c, longTimeout, cmdEncryption, &encryptionRequest{Self: true})
 }
 
 // VerifyEncryption makes the agent probe what the ports of every live member accept. If dc is not "", a server of that
-// datacenter runs the probes, and lanOnly has no effect.
-func (c *Client) VerifyEncryption(ctx context.Context, dc string, lanOnly bool) (*proof.Report, error) {
-	return ask[proof.Report](ctx, c, verifyTimeout, cmdVerify, &verifyRequest{LANOnly: lanOnly, Datacenter: dc})
+// datacenter runs the probes, and pools has no effect.
+func (c *Client) VerifyEncryption(ctx context.Context, dc string, pools proof.Pools) (*proof.Report, error) {
+	return ask[proof.Report](ctx, c, verifyTimeout, cmdVerify, &verifyRequest{LANOnly: pools == proof.LANOnly, Datacenter: dc})
 }
 
 // FireEvent sends a user event to a datacenter and returns its ID. dc is "" for the agent's datacenter.
@@ -175,8 +178,17 @@ func (c *Client) FireEvent(ctx context.Context, dc string, ev *wire.UserEvent) (
 // Monitor calls onLine for each line of the agent's log, at level and above. It returns nil when ctx is done, and
 // ErrStreamEnded if the agent ends the stream. The Client can only be closed afterwards. If onLine is too slow, lines
 // are lost, and a line in the stream says how many.
-func (c *Client) Monitor(ctx context.Context, level string, json bool, onLine func(string)) error {
-	if err := c.call(ctx, shortTimeout, cmdMonitor, &monitorRequest{LogLevel: level, LogJSON: json}, nil); err != nil {
+func (c *Client) Monitor(ctx context.Context, level string, onLine func(string)) error {
+	return c.monitor(ctx, &monitorRequest{LogLevel: level}, onLine)
+}
+
+// MonitorJSON is like Monitor, and each line is a JSON object.
+func (c *Client) MonitorJSON(ctx context.Context, level string, onLine func(string)) error {
+	return c.monitor(ctx, &monitorRequest{LogLevel: level, LogJSON: true}, onLine)
+}
+
+func (c *Client) monitor(ctx context.Context, req *monitorRequest, onLine func(string)) error {
+	if err := c.call(ctx, shortTimeout, cmdMonitor, req, nil); err != nil {
 		return err
 	}
 	c.unusable = true // the next call would mistake a log line for its answer

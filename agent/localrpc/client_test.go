@@ -64,10 +64,10 @@ func checkClient(t *testing.T, f *fakeAgent, c *Client) {
 	if err != nil || len(res) != 1 || res[0].PrimaryKeys[testKey] != 1 || res[0].NumNodes != 1 {
 		t.Fatal(res, err)
 	}
-	if remote, err := c.VerifyEncryption(ctx, "dc2", false); err != nil || remote.Datacenter != "dc2" {
+	if remote, err := c.VerifyEncryption(ctx, "dc2", proof.AllPools); err != nil || remote.Datacenter != "dc2" {
 		t.Errorf("VerifyEncryption in dc2: %+v, %v", remote, err)
 	}
-	proved, err := c.VerifyEncryption(ctx, "", true)
+	proved, err := c.VerifyEncryption(ctx, "", proof.LANOnly)
 	if err != nil || !proved.Strict || len(proved.Members) != 1 || !slices.Equal(proved.Members[0].Checks, []proof.Check{{Probe: proof.HTTP, Saw: "closed", OK: true}}) {
 		t.Fatal(proved, err)
 	}
@@ -114,7 +114,7 @@ func TestClientMonitor(t *testing.T) {
 	f.keepLogging(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	err = c.Monitor(ctx, "info", true, func(line string) {
+	err = c.MonitorJSON(ctx, "info", func(line string) {
 		if !strings.HasPrefix(line, "{") {
 			t.Error(line)
 		}
@@ -147,7 +147,7 @@ func TestMonitorTellsThatTheAgentEnded(t *testing.T) {
 	}
 	defer c.Close()
 	f.keepLogging(t)
-	if err := c.Monitor(t.Context(), "error", false, func(string) { cancel() }); !errors.Is(err, ErrStreamEnded) {
+	if err := c.Monitor(t.Context(), "error", func(string) { cancel() }); !errors.Is(err, ErrStreamEnded) {
 		t.Fatal(err)
 	}
 	if err := receive(t, "end of Serve", done); err != nil {
@@ -271,7 +271,7 @@ func FuzzClient(f *testing.F) {
 		case 5:
 			err = c.Leave(ctx)
 		case 6:
-			err = c.Monitor(ctx, "info", false, func(string) {})
+			err = c.Monitor(ctx, "info", func(string) {})
 		}
 		if ctx.Err() != nil {
 			t.Fatalf("the call did not end by itself: %v", err)
@@ -334,7 +334,7 @@ func TestAnswersEndWithTheTokenOfAMonitor(t *testing.T) {
 	}
 	defer c.Close()
 	ended := make(chan error, 1)
-	go func() { ended <- c.Monitor(t.Context(), "INFO", false, func(string) {}) }()
+	go func() { ended <- c.Monitor(t.Context(), "INFO", func(string) {}) }()
 	if err := receive(t, "end of the stream", ended); !errors.Is(err, ErrStreamEnded) || checks.Load() != 3 {
 		t.Errorf("after %d checks of the token: %v", checks.Load(), err)
 	}

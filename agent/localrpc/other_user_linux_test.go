@@ -59,7 +59,7 @@ func callAll(addr string) map[string]string {
 	note("reload", err)
 	briefly, cancel := context.WithTimeout(ctx, patience/2) // a monitor that is allowed does not end by itself
 	defer cancel()
-	note("monitor", c.Monitor(briefly, "INFO", false, func(string) {}))
+	note("monitor", c.Monitor(briefly, "INFO", func(string) {}))
 	note("leave", c.Leave(ctx))
 	return out
 }

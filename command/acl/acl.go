@@ -39,9 +39,8 @@ type aclKind[T, E any] struct {
 	// defineList registers flags that shorten the list, and returns the function that obeys them. It may be nil.
 	defineList func(*flag.FlagSet) aclList[E]
 
-	// define registers the flags that set the fields of an object. The argument update is true for the update command, and
-	// false for the create command.
-	define func(fs *flag.FlagSet, update bool) aclChange[T]
+	// define registers the flags that set the fields of an object.
+	define func(fs *flag.FlagSet, action aclAction) aclChange[T]
 	// required are the flags that the create command needs.
 	required []string
 	// fixedFields returns a copy of an object with only the fields that never change. With -no-merge, the update command starts
@@ -66,8 +65,13 @@ type aclKind[T, E any] struct {
 	values      complete.Flags // completes the values of flags
 }
 
-// The values of the argument update of aclKind.define.
-const forCreate, forUpdate = false, true
+// aclAction says for which command flags are defined.
+type aclAction int
+
+const (
+	forCreate aclAction = iota
+	forUpdate
+)
 
 // aclChange sets the fields of obj that were given as flags.
 type aclChange[T any] func(in *cli.Invocation, obj *T) error
@@ -198,7 +202,7 @@ func (k *aclKind[T, E]) readCommand() *cli.Command {
 		if k.hide != nil {
 			out.registerShow(fs)
 		}
-		selector := k.registerSelector(fs, withNameFlag)
+		selector := k.registerSelector(fs)
 		return func(in *cli.Invocation) int {
 			obj, err := k.find(in, selector)
 			if err != nil {
@@ -217,7 +221,7 @@ func (k *aclKind[T, E]) updateCommand() *cli.Command {
 		if k.hide != nil {
 			out.registerShow(fs)
 		}
-		selector := k.registerSelector(fs, withoutNameFlag)
+		selector := k.registerID(fs)
 		change := k.define(fs, forUpdate)
 		if k.fixedFields != nil {
 			fs.BoolVar(&replace, "no-merge", false, "Clear all fields that you do not specify.")
@@ -251,7 +255,7 @@ func (k *aclKind[T, E]) updateCommand() *cli.Command {
 
 func (k *aclKind[T, E]) deleteCommand() *cli.Command {
 	return k.command("delete", "Delete "+k.noun, "Deletes "+k.noun+".", k.exampleSelector(), func(fs *flag.FlagSet) cli.Action {
-		selector := k.registerSelector(fs, withNameFlag)
+		selector := k.registerSelector(fs)
 		return func(in *cli.Invocation) int {
 			id, err := k.findID(in, selector)
 			if err != nil {
@@ -350,12 +354,17 @@ const accessorFlag = "accessor-id"
 // aclSelector has the flags that identify one object.
 type aclSelector struct{ id, name string }
 
-// The values of the argument withName of registerSelector.
-const withNameFlag, withoutNameFlag = true, false
+// registerSelector registers the flags that identify an object.
+func (k *aclKind[T, E]) registerSelector(fs *flag.FlagSet) *aclSelector {
+	s := k.registerID(fs)
+	if k.idFlag != "name" && k.readByName != nil {
+		fs.StringVar(&s.name, "name", "", "`name` of the "+k.name()+".")
+	}
+	return s
+}
 
-// registerSelector registers the flags that identify an object. It leaves out -name if withName is false: the update command has
-// its own flag -name, which can also rename the object.
-func (k *aclKind[T, E]) registerSelector(fs *flag.FlagSet, withName bool) *aclSelector {
+// registerID is like registerSelector, without the choice by name. The update command has its own -name flag, which can also rename the object.
+func (k *aclKind[T, E]) registerID(fs *flag.FlagSet) *aclSelector {
 	s := &aclSelector{}
 	if k.idFlag == "name" {
 		fs.StringVar(&s.id, k.idFlag, "", "`name` of the "+k.name()+".")
@@ -364,9 +373,6 @@ func (k *aclKind[T, E]) registerSelector(fs *flag.FlagSet, withName bool) *aclSe
 	fs.StringVar(&s.id, k.idFlag, "", "`ID` of the "+k.name()+", or a unique prefix of it.")
 	if k.idFlag == accessorFlag {
 		fs.StringVar(&s.id, "id", "", "Deprecated: use -"+accessorFlag+".")
-	}
-	if k.readByName != nil && withName {
-		fs.StringVar(&s.name, "name", "", "`name` of the "+k.name()+".")
 	}
 	return s
 }

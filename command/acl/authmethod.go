@@ -43,9 +43,9 @@ func aclAuthMethods() *aclKind[api.ACLAuthMethod, *api.ACLAuthMethodListEntry] {
 	}
 }
 
-func defineAuthMethod(fs *flag.FlagSet, update bool) aclChange[api.ACLAuthMethod] {
+func defineAuthMethod(fs *flag.FlagSet, action aclAction) aclChange[api.ACLAuthMethod] {
 	var name, kind string
-	if !update {
+	if action == forCreate {
 		fs.StringVar(&name, "name", "", "`name` of the auth method. It cannot be changed later.")
 		fs.StringVar(&kind, "type", "", "`type` of the auth method: jwt, oidc or kubernetes. It cannot be changed later.")
 	}

@@ -40,9 +40,9 @@ func listBindingRules(method *string) aclList[*api.ACLBindingRule] {
 	}
 }
 
-func defineBindingRule(fs *flag.FlagSet, update bool) aclChange[api.ACLBindingRule] {
+func defineBindingRule(fs *flag.FlagSet, action aclAction) aclChange[api.ACLBindingRule] {
 	method := new(string)
-	if !update {
+	if action == forCreate {
 		method = fs.String("method", "", "`name` of the auth method.")
 	}
 	description := fs.String("description", "", "Free-form `text` that describes the rule.")

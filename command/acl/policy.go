@@ -34,8 +34,8 @@ func aclPolicies() *aclKind[api.ACLPolicy, *api.ACLPolicyListEntry] {
 	}
 }
 
-func definePolicy(fs *flag.FlagSet, update bool) aclChange[api.ACLPolicy] {
-	name := fs.String("name", "", "`name` of the policy."+renameHelp(update))
+func definePolicy(fs *flag.FlagSet, action aclAction) aclChange[api.ACLPolicy] {
+	name := fs.String("name", "", "`name` of the policy."+renameHelp(action))
 	description := fs.String("description", "", "Free-form `text` that describes the policy.")
 	rules := fs.String("rules", "", "The `rules`. @FILE reads them from a file, and - from standard input.")
 	var dcs cli.ListFlag
@@ -76,8 +76,8 @@ func readRules(in *cli.Invocation, arg string) (rules string, err error) {
 }
 
 // renameHelp is the part of the help text of -name that only the update commands have.
-func renameHelp(update bool) string {
-	if update {
+func renameHelp(action aclAction) string {
+	if action == forUpdate {
 		return " With -id, this renames it."
 	}
 	return ""

@@ -48,28 +48,33 @@ func (r aclRights) giveTo(t *api.ACLToken) {
 	t.Policies, t.Roles, t.ServiceIdentities, t.NodeIdentities, t.TemplatedPolicies = r.policies, r.roles, r.services, r.nodes, r.templates
 }
 
-// The values of the argument replace of aclRights.with.
-const replaceExisting, keepExisting = true, false
+// mergeMode says what new rights do to the existing rights of the same kind, such as policies.
+type mergeMode int
 
-// with returns r plus the rights of other that r lacks. If replace is set, each kind of right that other has, such as
-// policies, replaces all rights of that kind in r.
-func (r aclRights) with(other aclRights, replace bool) aclRights {
-	r.policies = mergeItems(r.policies, other.policies, replace, sameLink)
-	r.roles = mergeItems(r.roles, other.roles, replace, sameLink)
-	r.services = mergeItems(r.services, other.services, replace, func(a, b *api.ACLServiceIdentity) bool {
+const (
+	keepExisting mergeMode = iota
+	replaceExisting
+)
+
+// with returns r plus the rights of other that r lacks. With replaceExisting, each kind of right that other has replaces all rights of
+// that kind in r.
+func (r aclRights) with(other aclRights, mode mergeMode) aclRights {
+	r.policies = mergeItems(r.policies, other.policies, mode, sameLink)
+	r.roles = mergeItems(r.roles, other.roles, mode, sameLink)
+	r.services = mergeItems(r.services, other.services, mode, func(a, b *api.ACLServiceIdentity) bool {
 		return a.ServiceName == b.ServiceName && slices.Equal(a.Datacenters, b.Datacenters)
 	})
-	r.nodes = mergeItems(r.nodes, other.nodes, replace, func(a, b *api.ACLNodeIdentity) bool { return *a == *b })
-	r.templates = mergeItems(r.templates, other.templates, replace, func(a, b *api.ACLTemplatedPolicy) bool {
+	r.nodes = mergeItems(r.nodes, other.nodes, mode, func(a, b *api.ACLNodeIdentity) bool { return *a == *b })
+	r.templates = mergeItems(r.templates, other.templates, mode, func(a, b *api.ACLTemplatedPolicy) bool {
 		return a.TemplateName == b.TemplateName && nameVariable(a) == nameVariable(b) && slices.Equal(a.Datacenters, b.Datacenters)
 	})
 	return r
 }
 
-// mergeItems appends the items of additions that list lacks. If replace is set and additions is not empty, the old items are
-// dropped first.
-func mergeItems[T any](list, additions []T, replace bool, same func(a, b T) bool) []T {
-	if replace && len(additions) > 0 {
+// mergeItems appends the items of additions that list lacks. With replaceExisting, the old items are dropped first, unless
+// additions is empty.
+func mergeItems[T any](list, additions []T, mode mergeMode, same func(a, b T) bool) []T {
+	if mode == replaceExisting && len(additions) > 0 {
 		list = nil
 	}
 	for _, v := range additions {
@@ -101,16 +106,21 @@ type rightsFlags struct {
 	template, templateFile                     string
 }
 
-// The values of the argument hasRoles of rightsFlags.register.
-const withRoles, withoutRoles = true, false
+// rightsHolder is the kind of object that gets rights. Only a token can have roles.
+type rightsHolder int
+
+const (
+	ofToken rightsHolder = iota
+	ofRole
+)
 
 // register registers the flags. prefix begins their names, such as "append-", and templatePrefix begins the names of the flags for
-// templates. helpStart begins each help text, such as "Give the token". The flags for roles exist only if hasRoles is set.
-func (f *rightsFlags) register(fs *flag.FlagSet, hasRoles bool, prefix, templatePrefix, helpStart string) {
+// templates. helpStart begins each help text, such as "Give the token".
+func (f *rightsFlags) register(fs *flag.FlagSet, holder rightsHolder, prefix, templatePrefix, helpStart string) {
 	repeatHelp := " May be given several times."
 	fs.Var(&f.policyIDs, prefix+"policy-id", helpStart+" the policy with this `ID`. A unique prefix is enough."+repeatHelp)
 	fs.Var(&f.policyNames, prefix+"policy-name", helpStart+" the policy with this `name`."+repeatHelp)
-	if hasRoles {
+	if holder == ofToken {
 		fs.Var(&f.roleIDs, prefix+"role-id", helpStart+" the role with this `ID`. A unique prefix is enough."+repeatHelp)
 		fs.Var(&f.roleNames, prefix+"role-name", helpStart+" the role with this `name`."+repeatHelp)
 	}

@@ -25,13 +25,13 @@ func aclRoles() *aclKind[api.ACLRole, *api.ACLRole] {
 	}
 }
 
-func defineRole(fs *flag.FlagSet, update bool) aclChange[api.ACLRole] {
-	name := fs.String("name", "", "`name` of the role."+renameHelp(update))
+func defineRole(fs *flag.FlagSet, action aclAction) aclChange[api.ACLRole] {
+	name := fs.String("name", "", "`name` of the role."+renameHelp(action))
 	description := fs.String("description", "", "Free-form `text` that describes the role.")
 	var granted, appended, replacing rightsFlags
 	const noPrefix = ""
-	granted.register(fs, withoutRoles, noPrefix, noPrefix, "Give the role")
-	if update {
+	granted.register(fs, ofRole, noPrefix, noPrefix, "Give the role")
+	if action == forUpdate {
 		appended.registerTemplates(fs, "append-", "Also give the role")
 		replacing.registerTemplates(fs, "replace-", "Instead of its current templates, give the role")
 	}
@@ -45,7 +45,7 @@ func defineRole(fs *flag.FlagSet, update bool) aclChange[api.ACLRole] {
 		}
 		all := roleRights(r).with(rights[0], replaceExisting).with(rights[1], keepExisting).with(rights[2], keepExisting)
 		r.Policies, r.ServiceIdentities, r.NodeIdentities, r.TemplatedPolicies = all.policies, all.services, all.nodes, all.templates
-		if !update && all.empty() {
+		if action == forCreate && all.empty() {
 			return errNoRights
 		}
 		return nil

@@ -52,8 +52,8 @@ func describeTokenHead(d *description, t *api.ACLToken) {
 	d.metadata(t.Hash, t.CreateIndex, t.ModifyIndex)
 }
 
-func defineToken(fs *flag.FlagSet, update bool) aclChange[api.ACLToken] {
-	if update {
+func defineToken(fs *flag.FlagSet, action aclAction) aclChange[api.ACLToken] {
+	if action == forUpdate {
 		return defineTokenUpdate(fs)
 	}
 	description := fs.String("description", "", "Free-form `text`, such as who uses the token.")
@@ -65,7 +65,7 @@ func defineToken(fs *flag.FlagSet, update bool) aclChange[api.ACLToken] {
 	local := fs.Bool("local", false, "The token is valid only in the datacenter where it is created.")
 	var granted rightsFlags
 	const noPrefix = ""
-	granted.register(fs, withRoles, noPrefix, noPrefix, "Give the token")
+	granted.register(fs, ofToken, noPrefix, noPrefix, "Give the token")
 	vars := registerVar(fs)
 	return func(in *cli.Invocation, t *api.ACLToken) error {
 		rights, err := rightsFrom(in, *vars, &granted)
@@ -88,8 +88,8 @@ var errNoRights = errors.New("Specify at least one policy, role or identity, for
 func defineTokenUpdate(fs *flag.FlagSet) aclChange[api.ACLToken] {
 	var replace, add rightsFlags
 	description := fs.String("description", "", "Free-form `text`, such as who uses the token.")
-	replace.register(fs, withRoles, "", "replace-", "Give the token") // -policy-name and so on, but -replace-templated-policy
-	add.register(fs, withRoles, "append-", "append-", "Also give the token")
+	replace.register(fs, ofToken, "", "replace-", "Give the token") // -policy-name and so on, but -replace-templated-policy
+	add.register(fs, ofToken, "append-", "append-", "Also give the token")
 	vars := registerVar(fs)
 	// The deprecated -merge flags make other flags add rights, and not replace them. For example, with -merge-policies, the values
 	// of -policy-name move to -append-policy-name.
@@ -131,7 +131,7 @@ func aclTokenReadCommand() *cli.Command {
 	about := "Prints a token. The output contains its secret only if your own token has the acl:write permission."
 	return k.command("read", "Show a token", about, k.exampleSelector()+"\nacl token read -self", func(fs *flag.FlagSet) cli.Action {
 		out := aclFormatFlags(fs)
-		selector := k.registerSelector(fs, withNameFlag)
+		selector := k.registerSelector(fs)
 		self := fs.Bool("self", false, "Show the token that this command uses.")
 		expanded := fs.Bool("expanded", false,
 			"Also print the rules of all of the token's policies, and what the agent does if no rule matches.")
@@ -205,7 +205,7 @@ func aclTokenCloneCommand() *cli.Command {
 		func(fs *flag.FlagSet) cli.Action {
 			out := aclFormatFlags(fs)
 			out.registerSink(fs)
-			selector := k.registerSelector(fs, withNameFlag)
+			selector := k.registerSelector(fs)
 			description := fs.String("description", "", "Free-form `text`, such as who uses the token. The default is the original "+
 				"token's description.")
 			return func(in *cli.Invocation) int {

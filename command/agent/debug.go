@@ -257,8 +257,7 @@ func (d *debugCapture) recordFile(ctx context.Context, name string, f func(conte
 
 func (d *debugCapture) logs(ctx context.Context, w io.Writer) error {
 	var writeErr error
-	const asJSON = false
-	err := d.c.Monitor(ctx, "DEBUG", asJSON, func(line string) {
+	err := d.c.Monitor(ctx, "DEBUG", func(line string) {
 		if _, err := fmt.Fprintln(w, d.hide(line)); err != nil {
 			writeErr = err
 		}

@@ -62,8 +62,12 @@ func enroll(ctx context.Context, in *cli.Invocation, super *supervisor, paths []
 		super.notifyWaiting("Waiting for " + what)
 	}
 	token := func() (string, error) { return enrollToken(in, cfg) }
+	initCommand := initCommandFor(paths)
+	if hasOtherFlags(in) {
+		initCommand += " (add the flags of this agent)"
+	}
 	changed, err := agent.Enroll(ctx, cfg, trust.EnrollOptions{
-		Say: say, Token: token, Waits: waits, InitCommand: initCommandFor(paths, hasOtherFlags(in)),
+		Say: say, Token: token, Waits: waits, InitCommand: initCommand,
 		Undecided: func(statements []*roster.Statement) { unproven = statements },
 	})
 	if err == nil && changed {

@@ -83,7 +83,7 @@ func becomeOwner(cfg *config.Config) error {
 
 // initCommandFor returns the command that creates a cluster for an agent with these files and folders of configuration. It does not
 // repeat the agent's other flags, which may have secrets.
-func initCommandFor(paths []string, hasOtherFlags bool) string {
+func initCommandFor(paths []string) string {
 	words := []string{cli.Program, "init"}
 	for _, path := range paths {
 		name := "-config-file="
@@ -94,9 +94,6 @@ func initCommandFor(paths []string, hasOtherFlags bool) string {
 			path = abs
 		}
 		words = append(words, name+shell.Word(path))
-	}
-	if hasOtherFlags {
-		words = append(words, "(add the flags of this agent)")
 	}
 	return strings.Join(words, " ")
 }

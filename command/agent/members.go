@@ -120,8 +120,7 @@ func (o *membersOptions) faults(
 	ctx context.Context, c cli.AgentClient, all, selected []*api.AgentMember,
 ) (lines []string, shown []wire.EncryptionTrouble) {
 	// The agent's report on its own encryption also lists the peers with which traffic has failed.
-	const onlySelf = true
-	status, err := c.Encryption(ctx, wire.EncryptionRequest{}, onlySelf)
+	status, err := c.OwnEncryption(ctx)
 	if err != nil || status == nil || len(status.Rows) != 1 || status.Rows[0].Report == nil {
 		return nil, nil
 	}

@@ -25,9 +25,13 @@ var monitorCommand = &cli.Command{
 		json := fs.Bool("log-json", false, "Show lines as JSON.")
 		return func(in *cli.Invocation) int {
 			c := in.Agent()
+			monitor := c.Monitor
+			if *json {
+				monitor = c.MonitorJSON
+			}
 			ended := make(chan error, 1)
 			go func() {
-				ended <- c.Monitor(in.Ctx, *level, *json, func(line string) { fmt.Fprintln(in.Env.Stdout, cli.EscapeOutput(line)) })
+				ended <- monitor(in.Ctx, *level, func(line string) { fmt.Fprintln(in.Env.Stdout, cli.EscapeOutput(line)) })
 			}()
 			// Monitor runs in a goroutine because printing blocks if nothing reads the output. After a signal, the command
 			// waits for it no longer than lastLineWait.

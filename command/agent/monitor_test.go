@@ -24,7 +24,7 @@ type talkative struct {
 	stop func()
 }
 
-func (a talkative) Monitor(_ context.Context, _ string, _ bool, line func(string)) error {
+func (a talkative) Monitor(_ context.Context, _ string, line func(string)) error {
 	a.stop()
 	line("nobody reads this")
 	return nil

@@ -144,8 +144,7 @@ func checkFirstStart(cfg *config.Config, paths []string) (waitsFor string, err e
 	if _, err := os.Stat(config.MembershipFile(cfg.Node.DataDir)); !errors.Is(err, os.ErrNotExist) {
 		return "", nil
 	}
-	const hasOtherFlags = false
-	return agent.CheckEnroll(cfg, initCommandFor(paths, hasOtherFlags))
+	return agent.CheckEnroll(cfg, initCommandFor(paths))
 }
 
 // dataDirWarnings names a symlink in data_dir that the agent would refuse, or a file that it could not open. These are only warnings:

@@ -36,17 +36,20 @@ type AgentClient interface {
 	Stats(ctx context.Context) (map[string]map[string]string, error)
 	// Keyring runs one operation. It returns an error if any node reports one.
 	Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*wire.KeyringResponse, error)
-	// Encryption returns how the agents that req selects encrypt their traffic. If onlySelf is
-	// set, it returns only the report of the connected agent.
-	Encryption(ctx context.Context, req wire.EncryptionRequest, onlySelf bool) (*wire.EncryptionStatus, error)
+	// Encryption returns how the agents that req selects encrypt their traffic.
+	Encryption(ctx context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error)
+	// OwnEncryption returns only the report of the connected agent.
+	OwnEncryption(ctx context.Context) (*wire.EncryptionStatus, error)
 	// VerifyEncryption makes the agent test what the ports of every live member accept. If dc is not "", a server of that
 	// datacenter runs the test.
-	VerifyEncryption(ctx context.Context, dc string, lanOnly bool) (*proof.Report, error)
+	VerifyEncryption(ctx context.Context, dc string, pools proof.Pools) (*proof.Report, error)
 	// FireEvent returns the event's id.
 	FireEvent(ctx context.Context, dc string, ev *wire.UserEvent) (string, error)
 	// Monitor calls onLine for each log line. It returns nil when ctx is done, and
 	// localrpc.ErrStreamEnded if the agent ends the stream.
-	Monitor(ctx context.Context, level string, json bool, onLine func(string)) error
+	Monitor(ctx context.Context, level string, onLine func(string)) error
+	// MonitorJSON is like Monitor, and each line is a JSON object.
+	MonitorJSON(ctx context.Context, level string, onLine func(string)) error
 	io.Closer
 }
 

@@ -366,20 +366,24 @@ func (h *HTTPClient) Keyring(_ context.Context, req *wire.KeyringRequest) ([]*wi
 }
 
 // Encryption implements AgentClient.
-func (h *HTTPClient) Encryption(_ context.Context, req wire.EncryptionRequest, onlySelf bool) (*wire.EncryptionStatus, error) {
-	path := "/v1/operator/encryption"
-	if onlySelf {
-		path = "/v1/agent/encryption"
-	}
+func (h *HTTPClient) Encryption(_ context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error) {
 	var out wire.EncryptionStatus
-	_, err := h.Raw().Query(path, &out, &api.QueryOptions{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly})
+	_, err := h.Raw().Query("/v1/operator/encryption", &out, &api.QueryOptions{Datacenter: req.Datacenter, LocalOnly: req.LocalOnly})
+	return &out, h.Explain(err)
+}
+
+// OwnEncryption implements AgentClient.
+func (h *HTTPClient) OwnEncryption(context.Context) (*wire.EncryptionStatus, error) {
+	var out wire.EncryptionStatus
+	_, err := h.Raw().Query("/v1/agent/encryption", &out, nil)
 	return &out, h.Explain(err)
 }
 
 // VerifyEncryption implements AgentClient.
-func (h *HTTPClient) VerifyEncryption(_ context.Context, dc string, lanOnly bool) (*proof.Report, error) {
+func (h *HTTPClient) VerifyEncryption(_ context.Context, dc string, pools proof.Pools) (*proof.Report, error) {
 	var out proof.Report
-	_, err := h.Raw().Write("/v1/operator/encryption/verify", map[string]bool{"LANOnly": lanOnly}, &out, &api.WriteOptions{Datacenter: dc})
+	body := map[string]bool{"LANOnly": pools == proof.LANOnly}
+	_, err := h.Raw().Write("/v1/operator/encryption/verify", body, &out, &api.WriteOptions{Datacenter: dc})
 	return &out, h.Explain(err)
 }
 
@@ -393,11 +397,19 @@ func (h *HTTPClient) FireEvent(_ context.Context, dc string, ev *wire.UserEvent)
 }
 
 // Monitor implements AgentClient.
-func (h *HTTPClient) Monitor(ctx context.Context, level string, json bool, onLine func(string)) error {
-	start := h.Agent().Monitor
-	if json {
-		start = h.Agent().MonitorJSON
-	}
+func (h *HTTPClient) Monitor(ctx context.Context, level string, onLine func(string)) error {
+	return h.monitor(ctx, h.Agent().Monitor, level, onLine)
+}
+
+// MonitorJSON implements AgentClient.
+func (h *HTTPClient) MonitorJSON(ctx context.Context, level string, onLine func(string)) error {
+	return h.monitor(ctx, h.Agent().MonitorJSON, level, onLine)
+}
+
+// logOpener is a method of the API module that opens a stream of log lines.
+type logOpener func(level string, stop <-chan struct{}, q *api.QueryOptions) (chan string, error)
+
+func (h *HTTPClient) monitor(ctx context.Context, start logOpener, level string, onLine func(string)) error {
 	lines, err := start(level, ctx.Done(), nil)
 	if err != nil {
 		return h.Explain(err)

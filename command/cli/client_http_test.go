@@ -112,7 +112,7 @@ func TestHTTPClient(t *testing.T) {
 	id, err := c.FireEvent(ctx, "dc2", &wire.UserEvent{Name: "d", NodeFilter: "n", Payload: []byte("p")})
 	check("event", id == "an-id", err)
 	var lines []string
-	err = c.Monitor(ctx, "DEBUG", false, func(l string) { lines = append(lines, l) })
+	err = c.Monitor(ctx, "DEBUG", func(l string) { lines = append(lines, l) })
 	if !errors.Is(err, localrpc.ErrStreamEnded) || strings.Join(lines, ",") != "one,two" {
 		t.Errorf("monitor: %q, %v", lines, err)
 	}
@@ -130,7 +130,7 @@ func TestHTTPMonitorEndsWithItsContext(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Monitor(ctx, "", false, func(string) { cancel() }); err != nil {
+	if err := c.Monitor(ctx, "", func(string) { cancel() }); err != nil {
 		t.Errorf("an interrupted monitor returns %v", err)
 	}
 }

@@ -52,8 +52,7 @@ func (in *Invocation) Agent() AgentClient {
 		in.useHTTP(in.Ctx, c)
 	case *RPCClient:
 		c.BeforeChange = sync.OnceFunc(func() { in.announceRPCAgent(in.Ctx, t) })
-		const usesHTTP = false
-		in.warnOfTwoAgents(in.Ctx, usesHTTP)
+		in.warnOfTwoAgents(in.Ctx, "RPC_ADDR", "HTTP_ADDR")
 	}
 	return c
 }
@@ -76,8 +75,7 @@ func (in *Invocation) DialAgent(ctx context.Context) (AgentClient, Target, error
 func (in *Invocation) useHTTP(ctx context.Context, c *HTTPClient) *HTTPClient {
 	in.http = c
 	c.beforeChange = sync.OnceFunc(func() { in.announceHTTPAgent(ctx, c) })
-	const usesHTTP = true
-	in.warnOfTwoAgents(ctx, usesHTTP)
+	in.warnOfTwoAgents(ctx, "HTTP_ADDR", "RPC_ADDR")
 	return c
 }
 

@@ -207,14 +207,10 @@ func (in *Invocation) addressVariable(name string) string {
 
 // warnOfTwoAgents warns if HTTP_ADDR and RPC_ADDR point to different agents, and says which variable the command uses.
 // People set one variable for a command, and forget that they have exported the other.
-func (in *Invocation) warnOfTwoAgents(ctx context.Context, usesHTTP bool) {
-	rpcVariable, httpVariable := in.addressVariable("RPC_ADDR"), in.addressVariable("HTTP_ADDR")
-	if rpcVariable == "" || httpVariable == "" || AsConsul || !in.namesTwoAgents(ctx) {
+func (in *Invocation) warnOfTwoAgents(ctx context.Context, usedName, unusedName string) {
+	used, unused := in.addressVariable(usedName), in.addressVariable(unusedName)
+	if used == "" || unused == "" || AsConsul || !in.namesTwoAgents(ctx) {
 		return
-	}
-	used, unused := rpcVariable, httpVariable
-	if usesHTTP {
-		used, unused = httpVariable, rpcVariable
 	}
 	in.UI.Warn(Escape(fmt.Sprintf("%s and %s point to different agents. This command uses %[1]s (%[3]s). To use the other agent, unset it.",
 		used, unused, in.Env.Getenv(used))))

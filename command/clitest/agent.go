@@ -82,8 +82,17 @@ func (f *FakeAgent) Keyring(_ context.Context, req *wire.KeyringRequest) ([]*wir
 	return f.Keys, f.record("keyring")
 }
 
-func (f *FakeAgent) Encryption(_ context.Context, req wire.EncryptionRequest, self bool) (*wire.EncryptionStatus, error) {
-	f.EncryptionReq, f.EncryptionSelf = req, self
+func (f *FakeAgent) Encryption(_ context.Context, req wire.EncryptionRequest) (*wire.EncryptionStatus, error) {
+	f.EncryptionReq, f.EncryptionSelf = req, false
+	return f.encryption()
+}
+
+func (f *FakeAgent) OwnEncryption(context.Context) (*wire.EncryptionStatus, error) {
+	f.EncryptionReq, f.EncryptionSelf = wire.EncryptionRequest{}, true
+	return f.encryption()
+}
+
+func (f *FakeAgent) encryption() (*wire.EncryptionStatus, error) {
 	if f.OnEncryption != nil {
 		f.asked++
 		if err := f.OnEncryption(f.asked - 1); err != nil {
@@ -96,7 +105,7 @@ func (f *FakeAgent) Encryption(_ context.Context, req wire.EncryptionRequest, se
 	return f.Status, f.record("encryption")
 }
 
-func (f *FakeAgent) VerifyEncryption(_ context.Context, dc string, _ bool) (*proof.Report, error) {
+func (f *FakeAgent) VerifyEncryption(_ context.Context, dc string, _ proof.Pools) (*proof.Report, error) {
 	if dc != "" {
 		return nil, errors.New("no path to the datacenter")
 	}
@@ -108,7 +117,11 @@ func (f *FakeAgent) FireEvent(_ context.Context, dc string, ev *wire.UserEvent) 
 	return "e4a5f1b6-0000-4000-8000-000000000000", f.record("event")
 }
 
-func (f *FakeAgent) Monitor(_ context.Context, level string, _ bool, line func(string)) error {
+func (f *FakeAgent) MonitorJSON(ctx context.Context, level string, line func(string)) error {
+	return f.Monitor(ctx, level, line)
+}
+
+func (f *FakeAgent) Monitor(_ context.Context, level string, line func(string)) error {
 	for _, l := range f.Lines {
 		line(l)
 	}

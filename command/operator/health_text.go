@@ -224,8 +224,7 @@ func failingReport(f *wire.Failing, alerts []string, now time.Time) *healthRepor
 func failingNodesTable(list []*wire.FailingNode, now time.Time) healthTable {
 	nodes := healthTable{head: []string{"Node", "State", "Since", "Runs", "Why"}}
 	for _, n := range list {
-		const preferMaintenance = false
-		n.Trouble = outageOrMaintenance(n.Trouble, preferMaintenance)
+		n.Trouble = outageOrMaintenance(n.Trouble, preferOutage)
 		nodes.rows = append(nodes.rows, healthRow{Trouble: n.Trouble, names: n.Services,
 			cells: []string{n.Node, n.Status, cli.SinceText(n.Since, now), "-", whyText(n.Trouble)}})
 	}
@@ -235,8 +234,11 @@ func failingNodesTable(list []*wire.FailingNode, now time.Time) healthTable {
 func failingServicesTable(list []*wire.FailingService, now time.Time) healthTable {
 	services := healthTable{head: []string{"Service", "State", "Since", "Failing", "On", "Why"}}
 	for _, s := range list {
-		allInMaintenance := s.Maintenance > 0 && s.Maintenance == s.Failing
-		s.Trouble = outageOrMaintenance(s.Trouble, allInMaintenance)
+		prefer := preferOutage
+		if allInMaintenance := s.Maintenance > 0 && s.Maintenance == s.Failing; allInMaintenance {
+			prefer = preferMaintenance
+		}
+		s.Trouble = outageOrMaintenance(s.Trouble, prefer)
 		// If a service really fails, its instances in maintenance mode are not counted.
 		if s.Status != wire.HealthMaint && s.Maintenance > 0 {
 			s.Failing -= s.Maintenance
@@ -259,12 +261,20 @@ func failingServicesTable(list []*wire.FailingService, now time.Time) healthTabl
 	return services
 }
 
+// troublePart chooses between the two parts of a wire.Trouble.
+type troublePart int
+
+const (
+	preferOutage troublePart = iota
+	preferMaintenance
+)
+
 // outageOrMaintenance returns the part of t to show. t may have two parts:
 //   - an outage: the checks that fail on nodes and instances that are not in maintenance mode;
 //   - maintenance: the checks that turn maintenance mode on, which have the operator's reason. They get the state HealthMaint.
 //
-// If t has both parts, preferMaintenance chooses. If t has neither, it is returned unchanged.
-func outageOrMaintenance(t wire.Trouble, preferMaintenance bool) wire.Trouble {
+// If t has both parts, prefer chooses. If t has neither, it is returned unchanged.
+func outageOrMaintenance(t wire.Trouble, prefer troublePart) wire.Trouble {
 	var maintenance wire.Trouble
 	for _, c := range t.Checks {
 		if c.Maintenance && wire.IsMaintenance(c.CheckID) {
@@ -275,7 +285,7 @@ func outageOrMaintenance(t wire.Trouble, preferMaintenance bool) wire.Trouble {
 	outage := t.Outage()
 	hasMaintenance := len(maintenance.Checks) > 0
 	switch {
-	case hasMaintenance && preferMaintenance:
+	case hasMaintenance && prefer == preferMaintenance:
 		return maintenance
 	case outage.Status != "":
 		return outage
@@ -416,7 +426,6 @@ func failingOf(checks []wire.FailingCheck) (t wire.Trouble) {
 			t.Add(c, len(checks))
 		}
 	}
-	const preferMaintenance = true
 	return outageOrMaintenance(t, preferMaintenance)
 }
 

@@ -55,8 +55,7 @@ var authorityRotateCommand = &cli.Command{
 					cli.Program + " authority status")
 			}
 			tellJoinTokens(in, &reply)
-			const replaced = true
-			in.UI.Warn(nextAfterNewCA(in, replaced))
+			in.UI.Warn(nextAfterNewCA(in, replacedCA))
 			return 0
 		}
 	},

@@ -7,9 +7,6 @@ package security
 
 import "lictor/command/cli"
 
-// The values of the argument onlySelf of cli.AgentClient.Encryption.
-const allAgents, onlySelf = false, true
-
 // Commands returns the commands of this package.
 func Commands() []*cli.Command {
 	return []*cli.Command{

@@ -74,7 +74,7 @@ func (k *kit) run(in *cli.Invocation) int {
 		return in.Fail("%s", err)
 	}
 	c := in.Agent()
-	status, err := c.Encryption(in.Ctx, wire.EncryptionRequest{}, allAgents)
+	status, err := c.Encryption(in.Ctx, wire.EncryptionRequest{})
 	if err != nil {
 		return in.Fail("Error listing the cluster's agents: %s", err)
 	}

@@ -65,16 +65,15 @@ func (o *encryptionReportOptions) failComparison(in *cli.Invocation, err error) 
 }
 
 func (o *encryptionReportOptions) write(ctx context.Context, in *cli.Invocation, c cli.AgentClient) int {
-	status, err := c.Encryption(ctx, wire.EncryptionRequest{}, allAgents)
+	status, err := c.Encryption(ctx, wire.EncryptionRequest{})
 	if err != nil {
 		return in.Fail("Error getting the encryption status: %s", err)
 	}
 	source := report.Source{Status: status, Verify: func(dc string) (*proof.Report, error) {
-		const lanOnly = false
-		return c.VerifyEncryption(ctx, dc, lanOnly)
+		return c.VerifyEncryption(ctx, dc, proof.AllPools)
 	}}
 	// Name the agent from which the report is made. The report is valid without that name.
-	if self, err := c.Encryption(ctx, wire.EncryptionRequest{}, onlySelf); err == nil && len(self.Rows) == 1 {
+	if self, err := c.OwnEncryption(ctx); err == nil && len(self.Rows) == 1 {
 		source.From = self.Rows[0].Node + "." + self.Rows[0].Datacenter
 	}
 	r := report.Make(source, time.Now())

@@ -107,18 +107,22 @@ func (o *encryptionStatusOptions) ask(ctx context.Context, in *cli.Invocation) (
 		return nil, err
 	}
 	defer c.Close()
-	return c.Encryption(ctx, wire.EncryptionRequest{Datacenter: o.dc, LocalOnly: o.local}, allAgents)
+	return c.Encryption(ctx, wire.EncryptionRequest{Datacenter: o.dc, LocalOnly: o.local})
 }
 
 // encryptionText returns the table of the agents, followed by the verdict in words.
 func encryptionText(s *wire.EncryptionStatus, now time.Time, colour bool) string {
+	p := noColours
+	if colour {
+		p = colours
+	}
 	rows := [][]string{{"Node", "DC", "Gossip", "Key", "RPC", "Role", "Days left", "Plaintext seen"}}
 	for i := range s.Rows {
 		rows = append(rows, encryptionCells(new(encryption.WithoutStaleFields(s.Rows[i])), now))
 	}
 	lines := strings.Split(cli.Table(rows), "\n")
 	for i := range s.Rows {
-		lines[i+1] = paint(lines[i+1], colours[encryption.AgentMood(&s.Rows[i])], colour)
+		lines[i+1] = p.paint(lines[i+1], encryption.AgentMood(&s.Rows[i]))
 	}
 	for i := range s.Rows {
 		r := &s.Rows[i]
@@ -131,15 +135,15 @@ func encryptionText(s *wire.EncryptionStatus, now time.Time, colour bool) string
 				cli.Escape(encryption.FindingText(wire.EncryptionFinding{Node: r.Node, Datacenter: r.Datacenter, Why: r.Note})))
 		}
 	}
-	return strings.Join(append(append(lines, ""), linesText(encryption.Words(s, cli.Program), colour)...), "\n")
+	return strings.Join(append(append(lines, ""), linesText(encryption.Words(s, cli.Program), p)...), "\n")
 }
 
 // linesText returns lines for the terminal.
-func linesText(lines []encryption.Line, colour bool) (out []string) {
+func linesText(lines []encryption.Line, p palette) (out []string) {
 	for _, l := range lines {
 		text := strings.Repeat("  ", l.Indent)
 		for _, span := range l.Spans {
-			text += paint(cli.Escape(span.Text), colours[span.Mood], colour)
+			text += p.paint(cli.Escape(span.Text), span.Mood)
 		}
 		out = append(out, text)
 	}
@@ -147,7 +151,7 @@ func linesText(lines []encryption.Line, colour bool) (out []string) {
 }
 
 // colours has the escape code for each mood, which says whether a text is good, fair or bad news.
-var colours = map[encryption.Mood]string{encryption.Good: cli.ColourGood, encryption.Fair: cli.ColourWarning, encryption.Bad: cli.ColourBad}
+var colours = palette{encryption.Good: cli.ColourGood, encryption.Fair: cli.ColourWarning, encryption.Bad: cli.ColourBad}
 
 // encryptionCells returns the row of one agent. A cell has "-" if the agent has no such thing, and "?" if that is unknown.
 func encryptionCells(r *wire.EncryptionRow, now time.Time) []string {
@@ -185,10 +189,15 @@ func encryptionCells(r *wire.EncryptionRow, now time.Time) []string {
 		cmp.Or(r.Certificate, none), days, cmp.Or(encryption.PlaintextSeen(r), none)}
 }
 
-// paint returns s in the colour of escapeCode. It returns s unchanged if useColour is false or escapeCode is "".
-func paint(s, escapeCode string, useColour bool) string {
-	if !useColour || escapeCode == "" {
+// palette has the escape code for each mood.
+type palette map[encryption.Mood]string
+
+var noColours palette
+
+// paint returns s in the colour of a mood, or unchanged if the mood has no colour.
+func (p palette) paint(s string, mood encryption.Mood) string {
+	if p[mood] == "" {
 		return s
 	}
-	return escapeCode + s + cli.ColourOff
+	return p[mood] + s + cli.ColourOff
 }

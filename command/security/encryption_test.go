@@ -133,7 +133,7 @@ func TestWANWaitsForLAN(t *testing.T) {
 		{"the WAN not safe", ladder("LAN", "plain", "ready", true), ladder("WAN", "sending", "strict", false), "It is NOT safe yet:"},
 	} {
 		v := &wire.EncryptionVerdict{Ladders: []wire.EncryptionLadder{c.lan, c.wan}}
-		_, text, _ := strings.Cut(strings.Join(linesText(encryption.Words(&wire.EncryptionStatus{Verdict: *v}, cli.Program), false), "\n"), "Gossip WAN: ")
+		_, text, _ := strings.Cut(strings.Join(linesText(encryption.Words(&wire.EncryptionStatus{Verdict: *v}, cli.Program), noColours), "\n"), "Gossip WAN: ")
 		if !strings.Contains(text, " done that. "+c.want) {
 			t.Errorf("%s: want %q in\n%s", c.name, c.want, text)
 		}
@@ -224,7 +224,7 @@ func TestPlaintextEnds(t *testing.T) {
 		{Node: "s1", Why: "it received plaintext", EndsInSeconds: 12}, {Node: "c2", Why: "it received plaintext", EndsInSeconds: 34},
 	}}
 	for _, want := range []string{"It is safe in 34 s, if no more plaintext arrives before then:\n    s1: it received", "It is NOT safe yet:\n    s1: it received"} {
-		if text := strings.Join(linesText(encryption.Words(&wire.EncryptionStatus{Verdict: wire.EncryptionVerdict{Ladders: []wire.EncryptionLadder{l}}}, cli.Program), false), "\n"); !strings.Contains(text, want) {
+		if text := strings.Join(linesText(encryption.Words(&wire.EncryptionStatus{Verdict: wire.EncryptionVerdict{Ladders: []wire.EncryptionLadder{l}}}, cli.Program), noColours), "\n"); !strings.Contains(text, want) {
 			t.Errorf("want %q in\n%s", want, text)
 		}
 		l.Blocks = append(l.Blocks, wire.EncryptionFinding{Node: "c3", Why: "it has no key yet"}) // which does not end by itself

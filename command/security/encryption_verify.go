@@ -30,7 +30,7 @@ var encryptionVerifyCommand = &cli.Command{
 		asJSON := fs.Bool("json", false, "Print the whole report as JSON.")
 		lan := fs.Bool("lan", false, "Test only the LAN pool, not the WAN gossip between servers.")
 		return func(in *cli.Invocation) int {
-			r, err := in.Agent().VerifyEncryption(in.Ctx, "", *lan)
+			r, err := in.Agent().VerifyEncryption(in.Ctx, "", proof.PoolsFor(*lan))
 			if err != nil {
 				return in.Fail("Error verifying the encryption: %s", err)
 			}

@@ -85,8 +85,7 @@ func (o *encryptionStatusOptions) reportTimeout(in *cli.Invocation, status *wire
 	}
 	// Also show how far an unfinished "lictor secure" is, because a single agent may hold back all others.
 	running := slices.DeleteFunc(slices.Clone(status.Secure), func(s wire.SecureSummary) bool { return s.Done })
-	const useColour = false
-	lines = append(lines, linesText(encryption.Progress(running, cli.Program), useColour)...)
+	lines = append(lines, linesText(encryption.Progress(running, cli.Program), noColours)...)
 	in.UI.Error(strings.Join(lines, "\n"))
 	return 2
 }

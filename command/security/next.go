@@ -16,11 +16,18 @@ import (
 // A restore into a new cluster needs the private key of the CA, and a snapshot that knows this CA. The commands that change
 // either one end with a text from this file. They print it to standard error, because programs read their standard output.
 
-// nextAfterNewCA says what programs need, and what to save, when the cluster has begun to use a CA. replaced means that it has used another
-// one before.
-func nextAfterNewCA(in *cli.Invocation, replaced bool) string {
+// caHistory says whether a cluster has used another CA before its current one.
+type caHistory int
+
+const (
+	firstCA caHistory = iota
+	replacedCA
+)
+
+// nextAfterNewCA says what programs need, and what to save, when the cluster has begun to use a CA.
+func nextAfterNewCA(in *cli.Invocation, ca caHistory) string {
 	text := adviceForPrograms(in) + "\n\nIf all servers are lost, a restore needs the CA's private key."
-	if replaced {
+	if ca == replacedCA {
 		text += " A copy of the old key will not work."
 	}
 	text += " Next:\n"
@@ -38,13 +45,16 @@ func adviceForPrograms(in *cli.Invocation) string {
 	var cas wire.IndexedCARoots
 	_, _ = in.API().Raw().Query("/v1/connect/ca/roots", &cas, nil)
 	isCrossSigned := func(r *wire.CARoot) bool { return r.Active && len(authority.CrossSignatures(r)) > 0 }
-	return cli.NewCAAdvice(slices.ContainsFunc(cas.Roots, isCrossSigned))
+	if slices.ContainsFunc(cas.Roots, isCrossSigned) {
+		return cli.CrossSignedCAAdvice()
+	}
+	return cli.NewCAAdvice()
 }
 
 // nextAfterEviction says what to save when a machine was evicted.
 func nextAfterEviction(in *cli.Invocation, caReplaced bool) string {
 	if caReplaced {
-		return nextAfterNewCA(in, caReplaced)
+		return nextAfterNewCA(in, replacedCA)
 	}
 	return "\nThe CA is unchanged, but a new cluster that is restored from an older snapshot would let the machine back in. " +
 		"Next:\n" +

@@ -110,7 +110,11 @@ func TestCommandsSayWhatProgramsNeed(t *testing.T) {
 			agent := httptest.NewServer(routes)
 			got := clitest.Run(t, nil, map[string]string{"LICTOR_HTTP_ADDR": agent.URL}, args...)
 			agent.Close()
-			if want := cli.NewCAAdvice(chain != nil); got.Status != 0 || !strings.Contains(got.ErrOut, want) {
+			want := cli.NewCAAdvice()
+			if chain != nil {
+				want = cli.CrossSignedCAAdvice()
+			}
+			if got.Status != 0 || !strings.Contains(got.ErrOut, want) {
 				t.Errorf("%q: got %+v, want %q", args, got, want)
 			}
 			if slices.Contains(args, "create") && !isRotated.Load() {

@@ -336,8 +336,7 @@ func (s *secureRun) finish(ctx context.Context, result *secureResult, dcs []stri
 		return max(code, s.in.PrintJSON(result, 2))
 	}
 	if code == 0 && s.target != wire.SecurePlain && !s.plan && s.usesOwnCA(ctx) {
-		const replaced = false
-		s.in.UI.Warn(nextAfterNewCA(s.in, replaced))
+		s.in.UI.Warn(nextAfterNewCA(s.in, firstCA))
 		if len(dcs) > 1 {
 			s.in.UI.Warn("Each datacenter has its own CA and its own snapshots: save both in the other datacenters too.")
 		}

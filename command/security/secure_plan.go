@@ -32,7 +32,7 @@ type clusterState struct {
 
 // examine asks all agents how they encrypt now, and the servers whether they would begin the change. It collects the obstacles.
 func (s *secureRun) examine(ctx context.Context) (*clusterState, error) {
-	agents, err := s.c.Encryption(ctx, wire.EncryptionRequest{}, allAgents)
+	agents, err := s.c.Encryption(ctx, wire.EncryptionRequest{})
 	if err != nil {
 		return nil, err
 	}

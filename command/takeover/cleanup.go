@@ -17,8 +17,13 @@ import (
 //   - If all servers run Consul, it was probably the operator. The run sets t.keepCleanupOff, and never turns the cleanup on.
 //   - If a server runs Lictor, it was probably an earlier run. The cleanup is turned on at the end.
 
-// The arguments of setCleanup and cleanupCommand.
-const cleanupOn, cleanupOff = true, false
+// cleanupSetting is a value of autopilot's CleanupDeadServers.
+type cleanupSetting int
+
+const (
+	cleanupOff cleanupSetting = iota
+	cleanupOn
+)
 
 // suspendCleanup turns the cleanup off, before servers are replaced.
 func (t *takeover) suspendCleanup(allRunConsul bool) error {
@@ -37,7 +42,8 @@ func (t *takeover) suspendCleanup(allRunConsul bool) error {
 
 // setCleanup turns the cleanup on or off, and records whether the reminder is due. changed is false if the setting already had
 // that value.
-func (t *takeover) setCleanup(enabled bool) (changed bool, err error) {
+func (t *takeover) setCleanup(to cleanupSetting) (changed bool, err error) {
+	enabled := to == cleanupOn
 	op := t.c.Operator()
 	conf, err := op.AutopilotGetConfiguration(nil)
 	if err != nil {
@@ -93,6 +99,6 @@ func (t *takeover) remindOfCleanup() {
 }
 
 // cleanupCommand returns the command that turns the cleanup on or off, at the agent that this command asks.
-func (t *takeover) cleanupCommand(enabled bool) string {
-	return fmt.Sprintf("%s operator autopilot set-config -cleanup-dead-servers=%t -http-addr=%s", cli.Program, enabled, shell.Word(t.c.Addr))
+func (t *takeover) cleanupCommand(to cleanupSetting) string {
+	return fmt.Sprintf("%s operator autopilot set-config -cleanup-dead-servers=%t -http-addr=%s", cli.Program, to == cleanupOn, shell.Word(t.c.Addr))
 }

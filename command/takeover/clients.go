@@ -41,12 +41,11 @@ func clientsOf(c *cli.HTTPClient) (clients []takeoverClient, _ error) {
 type pendingClients map[string]time.Time
 
 // update records the clients that are alive now, and removes the replaced ones. A client is down for a moment while it is being
-// replaced. update removes and returns the clients that have been down for longer than maxDowntime. In a rollback, a client is
-// replaced when it runs Consul.
-func (pending pendingClients) update(liveClients []takeoverClient, rollback bool, now time.Time) (timedOut []string) {
+// replaced. update removes and returns the clients that have been down for longer than maxDowntime.
+func (pending pendingClients) update(liveClients []takeoverClient, isReplaced func(takeoverClient) bool, now time.Time) (timedOut []string) {
 	for _, c := range liveClients {
 		pending[c.name] = now
-		if isReplaced := c.lictor != rollback; isReplaced {
+		if isReplaced(c) {
 			delete(pending, c.name)
 		}
 	}
@@ -58,6 +57,8 @@ func (pending pendingClients) update(liveClients []takeoverClient, rollback bool
 	}
 	return timedOut
 }
+
+func runsLictor(c takeoverClient) bool { return c.lictor }
 
 // text returns how many clients are not replaced yet, and some of their names.
 func (pending pendingClients) text(term cli.Terminal) string {
@@ -72,8 +73,7 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 		return nil, fmt.Errorf("list the cluster's clients: %s", t.c.Explain(err))
 	}
 	pending := pendingClients{}
-	const rollback = false // a rollback does not wait for the clients
-	pending.update(liveClients, rollback, time.Now())
+	pending.update(liveClients, runsLictor, time.Now()) // a rollback does not wait for the clients
 	if len(pending) == 0 {
 		return servers, nil
 	}
@@ -89,7 +89,7 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 		if liveClients, err = t.clients(); err != nil {
 			continue // the agent that answers may be the one that is being replaced
 		}
-		if timedOut := pending.update(liveClients, rollback, time.Now()); len(timedOut) > 0 {
+		if timedOut := pending.update(liveClients, runsLictor, time.Now()); len(timedOut) > 0 {
 			t.say("No longer waiting for these clients, which have not come back: %s. To see why Lictor is not running, run this "+
 				"there: journalctl -u consul -n 20",
 				t.in.Env.Terminal().SomeOf(slices.Sorted(slices.Values(timedOut))))
@@ -115,7 +115,8 @@ func (t *takeover) awaitClients(ctx context.Context, servers []takeoverServer) (
 func (t *takeover) tellClientsLeft() {
 	liveClients, _ := t.clients() // after an error the list is empty, and the hint is left out
 	pending := pendingClients{}
-	pending.update(liveClients, t.rollback, time.Now())
+	isReplaced := func(c takeoverClient) bool { return c.lictor != t.rollback } // in a rollback, a replaced client runs Consul
+	pending.update(liveClients, isReplaced, time.Now())
 	if len(pending) == 0 {
 		return
 	}

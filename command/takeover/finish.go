@@ -75,8 +75,7 @@ func (t *takeover) tellOwnCA() {
 	if slices.ContainsFunc(cas.Roots, func(r *wire.CARoot) bool { return r.Active && authority.IsSecondary(r) }) {
 		t.say("When the takeover finishes, this datacenter gets its own CA, unless its servers have the primary datacenter's root in " +
 			"connect.ca_config. Services that use mutual TLS between datacenters then need both roots: /v1/connect/ca/roots?dc=NAME.")
-		const isCrossSigned = false // an intermediate CA cannot sign another CA
-		t.say("%s", cli.NewCAAdvice(isCrossSigned))
+		t.say("%s", cli.NewCAAdvice()) // an intermediate CA cannot cross-sign another CA
 	}
 }
 

@@ -15,10 +15,10 @@ const identifyTimeout = time.Second
 // The result only names the caller in the audit log, so it may be out of date. Identify tries three sources in order:
 //   - the rights that are known without waiting;
 //   - the cache of the resolver, however old the entry is;
-//   - the servers, if mayAskServers is true and neither source has returned a caller.
+//   - the servers, if lookup permits that and neither source has returned a caller.
 //
 // A caller with the flag Unknown has rights, but no identity: no server has identified its token.
-func (g *Guard) Identify(ctx context.Context, secret string, mayAskServers bool) (audit.Token, bool) {
+func (g *Guard) Identify(ctx context.Context, secret string, lookup audit.Lookup) (audit.Token, bool) {
 	if !g.cfg.ACL.Enabled {
 		return audit.Token{}, true
 	}
@@ -30,7 +30,7 @@ func (g *Guard) Identify(ctx context.Context, secret string, mayAskServers bool)
 	if secret == "" && unresolved {
 		return audit.Anonymous, true
 	}
-	if caller == nil && mayAskServers {
+	if caller == nil && lookup == audit.AskServers {
 		ctx, cancel := context.WithTimeout(ctx, identifyTimeout)
 		defer cancel()
 		caller, _ = g.Authorize(ctx, secret) // the request itself reports the error

@@ -108,10 +108,9 @@ func (c *Checker) findToken(ctx context.Context, slot Slot, secret string) error
 	}
 	var err error
 	for _, dc := range slices.Compact(dcs) {
-		const anyServer, leaderOnly = true, false
-		err = c.readToken(ctx, dc, secret, anyServer)
+		err = c.readToken(ctx, dc, wire.QueryOptions{Token: secret, AllowStale: true})
 		if errors.Is(err, wire.ErrACLNotFound) {
-			err = c.readToken(ctx, dc, secret, leaderOnly) // a server that has just started may be behind
+			err = c.readToken(ctx, dc, wire.QueryOptions{Token: secret}) // ask the leader: a server that has just started may be behind
 		}
 		if !errors.Is(err, wire.ErrACLNotFound) {
 			break
@@ -120,9 +119,9 @@ func (c *Checker) findToken(ctx context.Context, slot Slot, secret string) error
 	return err
 }
 
-func (c *Checker) readToken(ctx context.Context, dc, secret string, allowStale bool) error {
-	req := &wire.ACLTokenReadRequest{TokenID: secret, TokenIDType: "secret", Datacenter: dc}
-	req.Token, req.AllowStale = secret, allowStale
+// readToken lets the token of o read itself.
+func (c *Checker) readToken(ctx context.Context, dc string, o wire.QueryOptions) error {
+	req := &wire.ACLTokenReadRequest{TokenID: o.Token, TokenIDType: "secret", Datacenter: dc, QueryOptions: o}
 	var reply wire.ACLTokenReadReply
 	err := c.RPC.Call(ctx, wire.MethodACLTokenRead, req, &reply)
 	if err == nil && reply.Token == nil {

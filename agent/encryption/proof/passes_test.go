@@ -56,7 +56,7 @@ func TestOverloadedAgentProbesAgain(t *testing.T) {
 				}
 				return r
 			}
-			r, err := Run(t.Context(), Config{Node: "c0000", Datacenter: "dc1", Key: "key", LAN: lan, Says: saysStrict}, true)
+			r, err := Run(t.Context(), Config{Node: "c0000", Datacenter: "dc1", Key: "key", LAN: lan, Says: saysStrict}, LANOnly)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -91,7 +91,7 @@ func TestBusyServerIsProbedAgain(t *testing.T) {
 			r, next = *next, strictRPC()
 			return r
 		}
-		r, err := Run(t.Context(), Config{Node: "c0", Datacenter: "dc1", Key: "key", LAN: lan, Says: saysStrict, Probe: probe}, true)
+		r, err := Run(t.Context(), Config{Node: "c0", Datacenter: "dc1", Key: "key", LAN: lan, Says: saysStrict, Probe: probe}, LANOnly)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -117,7 +117,7 @@ func TestProbesRunWhileSelfReportsArrive(t *testing.T) {
 			time.Sleep(time.Until(start.Add(collection))) // simulated
 			return saysStrict(ctx, m)
 		}
-		r, err := Run(t.Context(), Config{Node: "c0", Datacenter: "dc1", Key: "key", LAN: lan, Says: says}, true)
+		r, err := Run(t.Context(), Config{Node: "c0", Datacenter: "dc1", Key: "key", LAN: lan, Says: says}, LANOnly)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -233,7 +233,7 @@ func TestRun(t *testing.T) {
 			return *behind(c.Addr, rpc.BehindNobody)
 		},
 	}
-	r, err := Run(context.Background(), cfg, false)
+	r, err := Run(context.Background(), cfg, AllPools)
 	if err != nil || !r.Strict {
 		t.Fatalf("%+v, %v", r, err)
 	}
@@ -266,10 +266,10 @@ func TestRun(t *testing.T) {
 		g.UDP.Plain = gossip.AnsweredPlain
 		return g
 	}
-	if r, err := Run(context.Background(), cfg, false); err != nil || r.Strict || !strings.Contains(r.Verdict[0], "2 of 4 live members: s1.dc1, s9.dc2.") {
+	if r, err := Run(context.Background(), cfg, AllPools); err != nil || r.Strict || !strings.Contains(r.Verdict[0], "2 of 4 live members: s1.dc1, s9.dc2.") {
 		t.Errorf("%+v, %v", r, err)
 	}
-	if r, err := Run(context.Background(), cfg, true); err != nil || !r.Strict || !strings.Contains(strings.Join(r.Verdict, " "), "WAN pool was not tested") {
+	if r, err := Run(context.Background(), cfg, LANOnly); err != nil || !r.Strict || !strings.Contains(strings.Join(r.Verdict, " "), "WAN pool was not tested") {
 		t.Errorf("LAN only: %+v, %v", r, err)
 	}
 	cfg.Says = func(ctx context.Context, m gossip.Member) ([]wire.EncryptionReport, error) {
@@ -278,10 +278,10 @@ func TestRun(t *testing.T) {
 		}
 		return saysStrict(ctx, m)
 	}
-	if r, err := Run(context.Background(), cfg, true); err != nil || r.Strict || !strings.HasPrefix(r.Verdict[0], "Not proven: 1 of 3 live members") || !strings.Contains(r.Verdict[0], ": c1.dc1.") {
+	if r, err := Run(context.Background(), cfg, LANOnly); err != nil || r.Strict || !strings.HasPrefix(r.Verdict[0], "Not proven: 1 of 3 live members") || !strings.Contains(r.Verdict[0], ": c1.dc1.") {
 		t.Errorf("one does not say how it is set: %+v, %v", r, err)
 	}
-	if r, err := Run(context.Background(), Config{LAN: &pool{}, Probe: cfg.Probe}, false); err != nil || r.Strict {
+	if r, err := Run(context.Background(), Config{LAN: &pool{}, Probe: cfg.Probe}, AllPools); err != nil || r.Strict {
 		t.Errorf("nobody is not strict: %+v, %v", r, err)
 	}
 }
@@ -317,7 +317,7 @@ func TestRunAsksPortsThatMembersName(t *testing.T) {
 		},
 	}
 	saw := func() string {
-		r, err := Run(context.Background(), cfg, false)
+		r, err := Run(context.Background(), cfg, AllPools)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -351,12 +351,12 @@ func TestRunAlone(t *testing.T) {
 			lan.members = append(lan.members, member(fmt.Sprint("c", i), "10.0.0.1", false, serf.StatusAlive))
 		}
 		cfg := Config{Key: fp, LAN: lan, Says: saysStrict, Probe: func(_ context.Context, c rpc.ProbeConfig) rpc.ProbeResult { return *behind(c.Addr, rpc.BehindNobody) }}
-		r, err := Run(context.Background(), cfg, false)
+		r, err := Run(context.Background(), cfg, AllPools)
 		if err != nil || !r.Strict || strings.Contains(strings.Join(r.Verdict, " "), "only this agent,") != alone {
 			t.Errorf("%d members: %+v, %v", n, r, err)
 		}
 		cfg.Apart = []string{"s1 10.0.0.9: another key"}
-		if r, err := Run(context.Background(), cfg, false); err != nil || r.Strict || !strings.Contains(r.Verdict[0], "s1 10.0.0.9: another key") {
+		if r, err := Run(context.Background(), cfg, AllPools); err != nil || r.Strict || !strings.Contains(r.Verdict[0], "s1 10.0.0.9: another key") {
 			t.Errorf("%d members, and apart from another: %+v, %v", n, r, err)
 		}
 	}
@@ -393,13 +393,13 @@ func TestRunIsBounded(t *testing.T) {
 			}()
 			nobody := func(_ context.Context, c rpc.ProbeConfig) rpc.ProbeResult { return *behind(c.Addr, rpc.BehindNobody) }
 			cfg := Config{LAN: lan, Says: saysStrict, Probe: nobody}
-			r, err := Run(t.Context(), cfg, false)
+			r, err := Run(t.Context(), cfg, AllPools)
 			if err != nil || !r.Strict || len(r.Members) != members {
 				t.Fatalf("%d members: %v", members, err)
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			cancel()
-			if r, err := Run(ctx, cfg, false); !errors.Is(err, context.Canceled) || r != nil {
+			if r, err := Run(ctx, cfg, AllPools); !errors.Is(err, context.Canceled) || r != nil {
 				t.Errorf("after the end: %v, %v", r, err)
 			}
 		})

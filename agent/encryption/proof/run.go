@@ -69,9 +69,26 @@ var ErrBusy = errors.New("a verification is already running: wait for it to fini
 // connectTimeout limits one connection.
 const connectTimeout = 3 * time.Second
 
-// Run probes all live members of the LAN pool and, unless lanOnly is set, of the WAN
+// Pools selects the gossip pools whose members are probed.
+type Pools int
+
+// The values of Pools.
+const (
+	AllPools Pools = iota
+	LANOnly
+)
+
+// PoolsFor returns the pools that a flag or a field named "LAN only" selects.
+func PoolsFor(lanOnly bool) Pools {
+	if lanOnly {
+		return LANOnly
+	}
+	return AllPools
+}
+
+// Run probes all live members of the LAN pool and, unless pools is LANOnly, of the WAN
 // pool and of network areas. It returns an error only if ctx ends first.
-func Run(ctx context.Context, cfg Config, lanOnly bool) (*Report, error) {
+func Run(ctx context.Context, cfg Config, pools Pools) (*Report, error) {
 	if cfg.Probe == nil {
 		cfg.Probe = rpc.Probe
 	}
@@ -84,10 +101,10 @@ func Run(ctx context.Context, cfg Config, lanOnly bool) (*Report, error) {
 		}
 	}
 	add(gossip.LAN, cfg.LAN)
-	if cfg.WAN != nil && !lanOnly {
+	if cfg.WAN != nil && pools == AllPools {
 		add(gossip.WAN, cfg.WAN)
 	}
-	if cfg.Areas != nil && !lanOnly {
+	if cfg.Areas != nil && pools == AllPools {
 		probed := map[string]bool{}
 		for _, j := range jobs {
 			probed[j.m.Node()] = true
@@ -111,7 +128,7 @@ func Run(ctx context.Context, cfg Config, lanOnly bool) (*Report, error) {
 	slices.SortFunc(r.Members, func(a, b Member) int {
 		return cmp.Or(strings.Compare(a.Pool, b.Pool), cmp.Compare(serversFirst(a), serversFirst(b)), strings.Compare(a.Name, b.Name))
 	})
-	r.conclude(cfg, lanOnly)
+	r.conclude(cfg, pools)
 	return r, nil
 }
 
@@ -130,6 +147,14 @@ func memberOf(gm gossip.Member, kind gossip.Kind) Member {
 	}
 }
 
+// portKind says what a TCP port of a member serves.
+type portKind int
+
+const (
+	rpcPort portKind = iota
+	apiPort
+)
+
 // probe probes all ports of one member at the same time. pool is nil for a member of a network area, which has no gossip port.
 // It calls portsDone when it waits only for the member's own report.
 func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Member, portsDone func()) evidence {
@@ -141,11 +166,11 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 			found.gossip = &r
 		})
 	}
-	startTCPProbe := func(result **rpc.ProbeResult, port int, isAPIPort bool) {
+	startTCPProbe := func(result **rpc.ProbeResult, port int, kind portKind) {
 		wg.Go(func() {
 			r := cfg.Probe(ctx, rpc.ProbeConfig{
 				Addr: net.JoinHostPort(gm.Addr.String(), strconv.Itoa(port)), TLS: cfg.TLS, Datacenter: m.Datacenter,
-				LocalAddr: cfg.source(gm), HTTPS: isAPIPort, MemberAPI: isAPIPort, Timeout: connectTimeout,
+				LocalAddr: cfg.source(gm), HTTPS: kind == apiPort, MemberAPI: kind == apiPort, Timeout: connectTimeout,
 			})
 			*result = &r
 		})
@@ -161,8 +186,7 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 	}
 	if m.Server && isFirstPoolOfMember {
 		if port := members.ParseTags(gm.Tags).RPCPort; port > 0 {
-			const isAPIPort = false
-			startTCPProbe(&found.rpc, int(port), isAPIPort)
+			startTCPProbe(&found.rpc, int(port), rpcPort)
 		} else {
 			found.rpc = &rpc.ProbeResult{Behind: rpc.BehindNobody, Err: "it announces no RPC port"}
 		}
@@ -173,8 +197,7 @@ func (cfg Config) probe(ctx context.Context, pool Pool, gm gossip.Member, m Memb
 	}
 	api := make([]*rpc.ProbeResult, len(ports))
 	for i, port := range ports {
-		const isAPIPort = true
-		startTCPProbe(&api[i], port, isAPIPort)
+		startTCPProbe(&api[i], port, apiPort)
 	}
 	wg.Wait()
 	portsDone()
@@ -222,7 +245,7 @@ func (cfg Config) source(gm gossip.Member) netip.Addr {
 const maxNamed = 10
 
 // conclude sets Strict and the verdict from the checks of the members.
-func (r *Report) conclude(cfg Config, lanOnly bool) {
+func (r *Report) conclude(cfg Config, pools Pools) {
 	live, notStrictNodes, unproven, otherDatacenters := map[string]bool{}, map[string]bool{}, map[string]bool{}, map[string]bool{}
 	var withUnknownPorts []string
 	for _, m := range r.Members {
@@ -271,7 +294,7 @@ func (r *Report) conclude(cfg Config, lanOnly bool) {
 			nameList(slices.Sorted(maps.Keys(otherDatacenters))))
 	}
 	switch {
-	case lanOnly:
+	case pools == LANOnly:
 		say("The WAN pool was not tested, because only the LAN pool was requested.")
 	case cfg.WAN == nil && len(otherDatacenters) == 0:
 		say("The WAN pool was not tested, because this agent is not in it. If there are several datacenters, run the command on a server too.")

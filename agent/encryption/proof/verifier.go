@@ -41,7 +41,7 @@ type Verifier struct {
 
 // Verify probes what the ports of every live member accept. It returns
 // ErrBusy if another call is running.
-func (v *Verifier) Verify(ctx context.Context, lanOnly bool) (*Report, error) {
+func (v *Verifier) Verify(ctx context.Context, pools Pools) (*Report, error) {
 	if !v.running.TryLock() {
 		return nil, ErrBusy
 	}
@@ -75,7 +75,7 @@ func (v *Verifier) Verify(ctx context.Context, lanOnly bool) (*Report, error) {
 			pc.Apart = append(pc.Apart, strings.TrimSpace(t.Node+" "+t.Peer)+": "+t.Reason)
 		}
 	}
-	report, err := Run(ctx, pc, lanOnly)
+	report, err := Run(ctx, pc, pools)
 	if err != nil {
 		return nil, err
 	}
@@ -99,8 +99,7 @@ func (v *Verifier) collectSelfReports(ctx context.Context) (map[string][]*wire.S
 
 // VerifyAsJSON is Verify for an operator who asks through another agent. The result is JSON.
 func (v *Verifier) VerifyAsJSON(ctx context.Context) ([]byte, error) {
-	const lanOnly = false
-	report, err := v.Verify(ctx, lanOnly)
+	report, err := v.Verify(ctx, AllPools)
 	if err != nil {
 		return nil, err
 	}

@@ -304,7 +304,7 @@ func (c model) verify(t *testing.T, dc string) *proof.Report {
 			}
 			return []wire.EncryptionReport{*m.settings()}, nil
 		},
-	}, false)
+	}, proof.AllPools)
 	if err != nil {
 		t.Fatal(err)
 	}

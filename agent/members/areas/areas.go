@@ -172,7 +172,10 @@ func (s *Set) open(area wire.Area) (*Link, error) {
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.net.encrypts, l.net.isMember = l.Encrypts, l.isMember
 	l.net.dial = func(ctx context.Context, addr string, kind byte) (net.Conn, error) {
-		return l.dial(ctx, addr, kind, l.Area().UseTLS)
+		if l.Area().UseTLS {
+			return l.dial(ctx, addr, kind, l.s.cfg.Conns.DialVerified)
+		}
+		return l.dial(ctx, addr, kind, l.s.cfg.Conns.Dial)
 	}
 	l.net.failed = func(addr string, err error) {
 		if errors.Is(err, ErrRefused) && s.limit.Allow("refused", addr) {

@@ -45,13 +45,11 @@ func (l *Link) Area() wire.Area {
 // Encrypts reports whether this server uses TLS for the connections that it opens.
 func (l *Link) Encrypts() bool { return l.Area().UseTLS || l.s.cfg.TLS.RPC().VerifyOutgoing }
 
-// dial opens a connection to the server at addr, and sends the greeting. kind is kindStream, kindPackets or kindTest. If useTLS
-// is false, the settings for internal RPC decide whether the connection uses TLS.
-func (l *Link) dial(ctx context.Context, addr string, kind byte, useTLS bool) (net.Conn, error) {
-	open := l.s.cfg.Conns.Dial
-	if useTLS {
-		open = l.s.cfg.Conns.DialVerified
-	}
+// opener opens a connection to a server: with verified TLS, or as the settings for internal RPC say.
+type opener func(ctx context.Context, t rpc.Target, protocol byte) (net.Conn, error)
+
+// dial opens a connection to the server at addr, and sends the greeting. kind is kindStream, kindPackets or kindTest.
+func (l *Link) dial(ctx context.Context, addr string, kind byte, open opener) (net.Conn, error) {
 	c, err := open(ctx, rpc.Target{Addr: addr, Datacenter: l.datacenterAt(addr), Name: addr}, rpc.ByteGossip)
 	if err != nil {
 		return nil, err
@@ -238,8 +236,7 @@ func (l *Link) TryTLS(ctx context.Context) error {
 			continue
 		}
 		tests.Go(func() {
-			const useTLS = true
-			c, err := l.dial(ctx, m.RPCAddr.String(), kindTest, useTLS)
+			c, err := l.dial(ctx, m.RPCAddr.String(), kindTest, l.s.cfg.Conns.DialVerified)
 			if err != nil {
 				errs[i] = fmt.Errorf("%s: %w", m.Name, err)
 				return

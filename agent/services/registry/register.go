@@ -26,7 +26,10 @@ func (reg *Registry) RegisterService(svc *Service, replaceChecks bool) error {
 	}
 	reg.registering.Lock()
 	defer reg.registering.Unlock()
-	return reg.register(prepared, prepared.Checks, replaceChecks)
+	if replaceChecks {
+		return reg.register(prepared, prepared.Checks, removeOtherChecks)
+	}
+	return reg.register(prepared, prepared.Checks, keepOtherChecks)
 }
 
 // prepareService returns a copy of svc with all defaults set, or an error if it is invalid. If several checks have the
@@ -114,18 +117,22 @@ func (reg *Registry) serviceEntry(id string) (*service, bool) {
 	return e, ok
 }
 
-// keepOtherChecks is a value for the parameter replaceChecks.
-const keepOtherChecks = false
+// otherChecks says what a registration does with the checks of its service that it does not name.
+type otherChecks int
 
-// register writes the files and then changes the registry. svc is nil if only checks are registered. With replaceChecks, the
-// other checks of svc are removed, also its maintenance check. The caller holds reg.registering.
-func (reg *Registry) register(svc *Service, defs []*checks.Definition, replaceChecks bool) error {
+const (
+	keepOtherChecks   otherChecks = iota
+	removeOtherChecks             // also the maintenance check
+)
+
+// register writes the files and then changes the registry. svc is nil if only checks are registered. The caller holds reg.registering.
+func (reg *Registry) register(svc *Service, defs []*checks.Definition, others otherChecks) error {
 	entries := make([]*check, len(defs))
 	for i, d := range defs {
 		entries[i] = reg.newCheck(d, nil)
 	}
 	var droppedChecks []string
-	if svc != nil && replaceChecks {
+	if svc != nil && others == removeOtherChecks {
 		keptChecks := map[key]bool{}
 		for _, e := range entries {
 			keptChecks[e.key] = true

@@ -45,12 +45,20 @@ type Token struct {
 // Anonymous is the token of requests that have none.
 var Anonymous = Token{Accessor: wire.ACLAnonymousAccessor, Description: "Anonymous Token"}
 
+// Lookup says where Config.Identify may look for a token.
+type Lookup int
+
+// The values of Lookup.
+const (
+	OnlyCached Lookup = iota // it must not block
+	AskServers               // it may block briefly
+)
+
 // Config configures a Log.
 type Config struct {
 	Sinks []Sink
-	// Identify returns the token that has this secret, or false if the token is unknown. If mayBlock is true, it may block
-	// briefly to ask the servers.
-	Identify func(ctx context.Context, secret string, mayBlock bool) (Token, bool)
+	// Identify returns the token that has this secret, or false if the token is unknown.
+	Identify func(ctx context.Context, secret string, lookup Lookup) (Token, bool)
 	// IsSecret reports whether a text is the secret of a token. It must not wait. It may be nil.
 	IsSecret func(text string) bool
 	// Changed is called when Begin starts to refuse requests, and when it admits them again. It must not block. It may
@@ -62,7 +70,7 @@ type Config struct {
 // Log is the audit log of an agent. It is safe for concurrent use.
 type Log struct {
 	sinks    []sink
-	identify func(ctx context.Context, secret string, mayBlock bool) (Token, bool)
+	identify func(ctx context.Context, secret string, lookup Lookup) (Token, bool)
 	isSecret func(text string) bool
 	changed  func()
 	refusing atomic.Bool // Begin has refused the last request
@@ -163,8 +171,8 @@ var entries = sync.Pool{New: func() any { return new(Entry) }}
 // identifyTTL is how long reads with the same token reuse one result of Config.Identify.
 const identifyTTL = time.Second
 
-func (e *Entry) identify(ctx context.Context, mayBlock bool) {
-	token, known := e.log.identify(ctx, e.secret, mayBlock)
+func (e *Entry) identify(ctx context.Context, lookup Lookup) {
+	token, known := e.log.identify(ctx, e.secret, lookup)
 	e.tokenKnown, e.tokenValid = known, known && token.Accessor != ""
 	if known {
 		e.auth = appendToken(e.auth[:0], token)
@@ -184,8 +192,7 @@ func (l *Log) Begin(ctx context.Context, r *Request) (*Entry, error) {
 	hasFreshToken := e.log == l && e.secret == r.Secret && e.tokenKnown && now.Sub(e.identifiedAt) <= identifyTTL
 	if e.isWrite || !hasFreshToken {
 		e.log, e.secret, e.identifiedAt = l, r.Secret, now
-		const mayBlock = true
-		e.identify(ctx, mayBlock)
+		e.identify(ctx, AskServers)
 		now = time.Now()
 	}
 	newID(&e.id)
@@ -205,8 +212,7 @@ func (l *Log) Begin(ctx context.Context, r *Request) (*Entry, error) {
 	// Queue the line for all sinks first, so that they write it in parallel. Then wait for the enforced ones.
 	positions := make([]uint64, 0, 4)
 	for _, s := range l.sinks {
-		const evenIfFull = false
-		positions = append(positions, s.Add(e.line, evenIfFull))
+		positions = append(positions, s.Add(e.line))
 	}
 	for i, s := range l.sinks {
 		if !s.Enforced {
@@ -281,8 +287,11 @@ func (e *Entry) End(status int) {
 	// If the request was accepted, an unknown token means that Begin could not identify it in time. Try again. Only a write
 	// waits for the servers, because the log must name the author of a change.
 	if !e.tokenKnown && status < 400 {
-		mayBlock := e.isWrite
-		e.identify(context.Background(), mayBlock)
+		lookup := OnlyCached
+		if e.isWrite {
+			lookup = AskServers
+		}
+		e.identify(context.Background(), lookup)
 	}
 	succeeded := status == http.StatusOK && !e.notApplied
 	if succeeded && e.requestOnSuccess != nil {
@@ -291,8 +300,11 @@ func (e *Entry) End(status int) {
 	e.id[0] = nextDigit(e.id[0]) // each line has its own ID
 	e.line = e.appendEnd(e.appendEvent(e.line[:0], time.Now()), status, succeeded)
 	for _, s := range e.log.sinks {
-		evenIfFull := s.Enforced && e.admitted // an enforced sink must not lose the end of a request that has run
-		s.Add(e.line, evenIfFull)
+		if s.Enforced && e.admitted { // an enforced sink must not lose the end of a request that has run
+			s.AddEvenIfFull(e.line)
+		} else {
+			s.Add(e.line)
+		}
 	}
 	if cap(e.line) <= maxPooled {
 		clear(e.objects) // the names may be parts of a large body

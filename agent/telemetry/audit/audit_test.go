@@ -23,7 +23,7 @@ const description = "the token of the shop"
 
 func open(t testing.TB, sinks ...audit.Sink) *audit.Log {
 	t.Helper()
-	l, err := audit.Open(audit.Config{Sinks: sinks, Log: hclog.NewNullLogger(), Identify: func(_ context.Context, s string, _ bool) (audit.Token, bool) {
+	l, err := audit.Open(audit.Config{Sinks: sinks, Log: hclog.NewNullLogger(), Identify: func(_ context.Context, s string, _ audit.Lookup) (audit.Token, bool) {
 		if s != secret {
 			return audit.Token{}, false
 		}
@@ -168,9 +168,9 @@ func TestLateAuthor(t *testing.T) {
 	path, asked := filepath.Join(t.TempDir(), "audit"), 0
 	l, err := audit.Open(audit.Config{
 		Sinks: []audit.Sink{{File: logs.FileOptions{Path: path}}}, Log: hclog.NewNullLogger(),
-		Identify: func(_ context.Context, _ string, wait bool) (audit.Token, bool) {
+		Identify: func(_ context.Context, _ string, lookup audit.Lookup) (audit.Token, bool) {
 			asked++
-			return audit.Token{Accessor: "late"}, wait && asked > 1
+			return audit.Token{Accessor: "late"}, lookup == audit.AskServers && asked > 1
 		},
 	})
 	if err != nil {

@@ -81,14 +81,20 @@ func (q *Queue) Write(p []byte) (int, error) { return q.LevelWrite(hclog.Info, p
 
 // LevelWrite implements hclog.LevelWriter.
 func (q *Queue) LevelWrite(level hclog.Level, p []byte) (int, error) {
-	const evenIfFull = false
-	q.add(level, p, evenIfFull)
+	q.add(level, p, dropLine)
 	return len(p), nil
 }
 
-// add queues one line. If evenIfFull is true, it does so even if the queue is full. It returns the value that q.written
-// will have once the line is written, or 0 if the line was dropped.
-func (q *Queue) add(level hclog.Level, p []byte, evenIfFull bool) uint64 {
+// overflow says what happens to a line if the queue is full.
+type overflow int
+
+const (
+	dropLine overflow = iota
+	exceedLimit
+)
+
+// add queues one line. It returns the value that q.written will have once the line is written, or 0 if the line was dropped.
+func (q *Queue) add(level hclog.Level, p []byte, ifFull overflow) uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	last := len(q.lines) - 1
@@ -96,7 +102,7 @@ func (q *Queue) add(level hclog.Level, p []byte, evenIfFull bool) uint64 {
 	switch {
 	case q.closed:
 		return 0
-	case full && !evenIfFull:
+	case full && ifFull == dropLine:
 		countDropped(q.name)
 		q.dropped++
 		if q.dropped == 1 {
@@ -236,11 +242,10 @@ func (q *Queue) advance(err error) bool {
 func (q *Queue) Flush() {
 	q.Release("")
 	timeout := time.After(flushTimeout)
-	const firstWait, laterWait = false, true
-	for progress := q.nextWriteForFlush(firstWait); progress != nil; {
+	for progress := q.nextWriteForFlush(); progress != nil; {
 		select {
 		case <-progress:
-			progress = q.nextWriteForFlush(laterWait)
+			progress = q.nextWriteUnlessFailing()
 			continue
 		case <-time.After(flushStall):
 		case <-timeout:
@@ -252,17 +257,27 @@ func (q *Queue) Flush() {
 	}
 }
 
-// nextWriteForFlush returns a channel that is closed after the next write, or nil if there is no reason to
-// wait for one. hasWaited says whether the caller has waited for a write already.
-func (q *Queue) nextWriteForFlush(hasWaited bool) <-chan struct{} {
+// nextWriteForFlush returns a channel that is closed after the next write, or nil if there is no reason to wait for one.
+func (q *Queue) nextWriteForFlush() <-chan struct{} {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	failedAgain := q.failure != nil && hasWaited
-	if len(q.lines) == 0 || q.givenUp || q.closed || failedAgain {
+	if !q.expectsWriteLocked() {
 		return nil
 	}
 	return q.nextWriteLocked()
 }
+
+// nextWriteUnlessFailing is like nextWriteForFlush, for a caller that has waited for a write already. It returns nil if that one has failed.
+func (q *Queue) nextWriteUnlessFailing() <-chan struct{} {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if !q.expectsWriteLocked() || q.failure != nil {
+		return nil
+	}
+	return q.nextWriteLocked()
+}
+
+func (q *Queue) expectsWriteLocked() bool { return len(q.lines) > 0 && !q.givenUp && !q.closed }
 
 // nextWriteLocked returns a channel that is closed after the next write. A write that has failed is repeated at once.
 func (q *Queue) nextWriteLocked() <-chan struct{} {

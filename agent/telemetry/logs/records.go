@@ -72,8 +72,7 @@ func OpenRecords(name string, o RecordOptions, log hclog.Logger) (*Records, erro
 	r.q.reportTo(log)
 	// A crash of the machine may have left a partial line. End it, so that the next record has a line of its own.
 	if r.file != nil && endsInMidLine(o.Path, r.file.info) {
-		const evenIfFull = true
-		r.Add([]byte("\n"), evenIfFull)
+		r.AddEvenIfFull([]byte("\n"))
 	}
 	return r, nil
 }
@@ -144,11 +143,11 @@ func (w wholeLines) Write(p []byte) (int, error) {
 }
 
 // Add queues one line, and never blocks. It returns the position of the line for Await, or 0 if the line was dropped.
-// A position is the number of bytes that were queued up to the end of the line. With evenIfFull, the line is queued
-// beyond the size limit of the queue.
-func (r *Records) Add(line []byte, evenIfFull bool) uint64 {
-	return r.q.add(hclog.Info, line, evenIfFull)
-}
+// A position is the number of bytes that were queued up to the end of the line.
+func (r *Records) Add(line []byte) uint64 { return r.q.add(hclog.Info, line, dropLine) }
+
+// AddEvenIfFull is like Add, and queues the line beyond the size limit of the queue.
+func (r *Records) AddEvenIfFull(line []byte) uint64 { return r.q.add(hclog.Info, line, exceedLimit) }
 
 // Await waits until the line at a position is written. After an error, the line stays in the queue.
 func (r *Records) Await(ctx context.Context, position uint64) error {

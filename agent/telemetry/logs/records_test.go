@@ -21,7 +21,7 @@ func TestRecordsBeginOnANewLine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.Add([]byte("whole\n"), false)
+	r.Add([]byte("whole\n"))
 	r.Close()
 	if got, err := os.ReadFile(path); string(got) != "half\nwhole\n" {
 		t.Errorf("%q, %v", got, err)
@@ -37,19 +37,19 @@ func TestStuckRecords(t *testing.T) {
 		r.q.limit, r.q.batch = 50, 20
 		r.q.reportTo(hclog.New(&hclog.LoggerOptions{Output: &log}))
 		line := []byte("line\n")
-		if err := r.Await(t.Context(), r.Add(line, false)); err == nil || !strings.Contains(err.Error(), "within 5s") {
+		if err := r.Await(t.Context(), r.Add(line)); err == nil || !strings.Contains(err.Error(), "within 5s") {
 			t.Errorf("a stuck file: %v", err)
 		}
 		if !r.Failing() {
 			t.Error("a stuck file does not count as failing")
 		}
 		for range 11 {
-			r.Add(line, false)
+			r.Add(line)
 		}
-		if err := r.Await(t.Context(), r.Add(line, false)); err == nil {
+		if err := r.Await(t.Context(), r.Add(line)); err == nil {
 			t.Error("a line that was dropped counts as written")
 		}
-		last := r.Add(line, true)
+		last := r.AddEvenIfFull(line)
 		written := make(chan []byte)
 		go func() { b, _ := io.ReadAll(disk); written <- b }()
 		if err := r.Await(t.Context(), last); err != nil {

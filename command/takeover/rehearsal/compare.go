@@ -49,17 +49,28 @@ func (u unsaved) mismatches(k *kind, cluster, lictor object) (found []mismatch) 
 	return slices.DeleteFunc(found, func(m mismatch) bool { return slices.Contains(u[k.name], m.field) })
 }
 
-// fixedKeys is the value of walk's argument userKeys for a value whose keys users do not choose.
-const fixedKeys = false
+// keyKind says who chooses the keys of an object.
+type keyKind int
+
+const (
+	fixedKeys keyKind = iota
+	userKeys          // users do, as in Meta
+)
+
+func keysOfField(name string) keyKind {
+	if slices.Contains(userMaps, name) {
+		return userKeys
+	}
+	return fixedKeys
+}
 
 // walk compares two values at a path, and appends their mismatches to found. A field that only Lictor has is ignored, because a later
-// release has added it. userKeys says that users choose the keys of this object, as in Meta. A key that only Lictor has is
-// then a mismatch.
-func walk(path []string, cluster, lictor any, userKeys bool, found *[]mismatch) {
+// release has added it. With userKeys, a key that only Lictor has is a mismatch.
+func walk(path []string, cluster, lictor any, keys keyKind, found *[]mismatch) {
 	// The health of an instance has a list of checks. Compare them by their IDs, and not by their positions.
 	if len(path) == 1 && path[0] == "Checks" {
 		if a, b := byCheckID(cluster), byCheckID(lictor); len(a)+len(b) > 0 {
-			cluster, lictor, userKeys = a, b, true
+			cluster, lictor, keys = a, b, userKeys
 		}
 	}
 	a, aIsObject := cluster.(object)
@@ -69,10 +80,10 @@ func walk(path []string, cluster, lictor any, userKeys bool, found *[]mismatch) 
 	switch {
 	case aIsObject && bIsObject:
 		for name, v := range a {
-			walk(append(path, name), v, b[name], slices.Contains(userMaps, name), found)
+			walk(append(path, name), v, b[name], keysOfField(name), found)
 		}
 		for name, v := range b {
-			if _, known := a[name]; !known && userKeys {
+			if _, known := a[name]; !known && keys == userKeys {
 				walk(append(path, name), nil, v, fixedKeys, found)
 			}
 		}

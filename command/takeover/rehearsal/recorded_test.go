@@ -49,7 +49,7 @@ func TestRecordedClustersOfConsul(t *testing.T) {
 					json.NewEncoder(w).Encode(body)
 				}
 			}))}
-			if others, err = (&run{cluster: cluster}).newStandby(t.Context(), false); err != nil {
+			if others, err = (&run{cluster: cluster}).newStandby(t.Context(), withoutExamination); err != nil {
 				t.Fatal(err)
 			}
 			r, err := Run(t.Context(), cluster, Options{}, func(string) {})

@@ -161,18 +161,23 @@ func (r *run) runSteps(ctx context.Context, progress func(string)) error {
 	return forEachQuestion(ctx, slices.Collect(maps.Keys(r.suspects)), func(ctx context.Context, q question) error { return r.judge(ctx, q, second) })
 }
 
-// The values of the argument examine of newStandby.
-const withExamination, withoutExamination = true, false
+// examination says whether newStandby looks into a snapshot before it restores it.
+type examination int
 
-// newStandby saves a new snapshot of the cluster, and restores it into a server. If examine is set, it first records what
+const (
+	withoutExamination examination = iota
+	withExamination
+)
+
+// newStandby saves a new snapshot of the cluster, and restores it into a server. With examination, it first records what
 // Lictor would not serve, and checks that this machine has enough memory.
-func (r *run) newStandby(ctx context.Context, examine bool) (*standby, error) {
+func (r *run) newStandby(ctx context.Context, exam examination) (*standby, error) {
 	a, err := Save(ctx, r.cluster)
 	if err != nil {
 		return nil, fmt.Errorf("save a snapshot: %w", err)
 	}
 	defer a.Close()
-	if examine {
+	if exam == withExamination {
 		x := fsm.NewExaminer()
 		if err := x.Snapshot(stateOf(ctx, a)); err != nil {
 			return nil, err
