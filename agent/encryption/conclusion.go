@@ -119,7 +119,7 @@ func datacenterNames(agents []*agent) string {
 // portLimits returns the sentences about the ports that never encrypt, and about those that prove no identity.
 func portLimits(agents []*agent) (limits []string) {
 	open := OpenPorts{}
-	var older []*agent // agents of older versions, whose reports do not have these ports
+	var unknown []*agent // agents that do not say whether these ports are open
 	var unverifiable []string
 	for _, a := range agents {
 		if a.servesReachableHTTPS() && HasAutoEncryptHTTPS(a.Report) {
@@ -130,7 +130,7 @@ func portLimits(agents []*agent) (limits []string) {
 		}
 		if a.PlainPorts == nil {
 			if a.current {
-				older = append(older, a)
+				unknown = append(unknown, a)
 			}
 			continue
 		}
@@ -144,8 +144,8 @@ func portLimits(agents []*agent) (limits []string) {
 	if len(open) > 0 {
 		limits = append(limits, open.String())
 	}
-	if len(older) > 0 {
-		limits = append(limits, "It is unknown whether DNS and the local port on "+agentNames(older)+" are open to the network.")
+	if len(unknown) > 0 {
+		limits = append(limits, "It is unknown whether DNS and the local port on "+agentNames(unknown)+" are open to the network.")
 	}
 	return append(limits, AutoEncryptLimit(unverifiable)...)
 }

@@ -17,7 +17,7 @@ func TestWordsNameWhatIsUnknown(t *testing.T) {
 	leaving := func(r *wire.EncryptionRow) { r.Status = "leaving" }
 	s1 := row("s1", "strict", "strict", known, inArea)
 	for want, other := range map[string]wire.EncryptionRow{
-		"whether DNS and the local port on c2 are open": row("c2", "strict", "strict"), // an older version
+		"whether DNS and the local port on c2 are open": row("c2", "strict", "strict"), // the row has no PlainPorts
 		"unknown for s2, TLS from the other servers":    row("s2", "strict", "strict", known, fromTag),
 		"No response from c2.":                          row("c2", "strict", "strict", known, fromTag, leaving),
 	} {

@@ -94,7 +94,7 @@ func findCauses(agents []*agent, gossipDamage, rpcDamage []wire.EncryptionFindin
 	for _, apart := range []bool{true, false} { // a partition explains what the peers report
 		for _, a := range reporting {
 			for _, t := range a.Report.Troubles {
-				if t.Apart == apart && IsRecent(t.Last) { // older releases also report faults that are over
+				if t.Apart == apart && IsRecent(t.Last) {
 					c.addFault(a, t)
 				}
 			}

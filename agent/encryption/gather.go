@@ -40,7 +40,7 @@ type Config struct {
 
 const (
 	querySpacing  = 250 * time.Millisecond // between the start of two queries, because agents limit how often they answer
-	gatherTimeout = 9 * time.Second        // for all queries of one call; older servers of another datacenter wait 10 s
+	gatherTimeout = 9 * time.Second        // for all queries of one call
 )
 
 // RowsTimeout is how long a caller of Rows should wait at least. Rows first waits for a query that has begun earlier, for example for a
@@ -329,11 +329,9 @@ func ApplyReport(r *wire.EncryptionRow, report *wire.EncryptionReport) {
 // mayOmitPlainAPI reports whether a listener that serves plain HTTP to other machines may have been cut from the report.
 //
 // r.Cut alone says little, because every report of a large pool is shortened. But agents put such listeners first in r.API, so one of
-// them remains unless the whole list was cut. Agents of older versions do not sort the list. Their reports have no PlainPorts.
+// them remains unless the whole list was cut.
 func mayOmitPlainAPI(r *wire.EncryptionReport) bool {
-	isSorted := r.PlainPorts != nil
-	wouldListPlainAPI := len(r.API) > 0 && isSorted
-	return r.Cut && !wouldListPlainAPI && len(plainAPI(r)) == 0
+	return r.Cut && len(r.API) == 0
 }
 
 // Unreachable returns the rows of a datacenter that could not be asked. The first row has

@@ -50,7 +50,7 @@ func spreadFor(agents int) time.Duration {
 }
 
 // question is the payload of a query: the spread in milliseconds as two bytes, and then the filter. An empty payload asks all
-// agents to answer at once. Older agents ignore the payload.
+// agents to answer at once.
 type question struct {
 	spread     time.Duration
 	recipients nameFilter
@@ -208,7 +208,7 @@ func (g *Gatherer) collect(ctx context.Context, rowsByNode map[string]*wire.Encr
 }
 
 // questionFor returns a query that only the unanswered agents should answer. If their names fit into a query, it returns them for
-// Serf's FilterNodes, which older agents obey too. Otherwise names is nil, and q has a Bloom filter, which older agents ignore.
+// Serf's FilterNodes. Otherwise names is nil, and q has a Bloom filter.
 func questionFor(unanswered []string) (q question, names []string) {
 	if len(strings.Join(unanswered, " ")) <= maxNameBytes {
 		return question{}, unanswered

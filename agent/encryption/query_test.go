@@ -150,7 +150,7 @@ func TestLargePoolIsGathered(t *testing.T) {
 	}
 }
 
-// Only the silent agent is asked again, even among older agents. It is named, and its strict tag is not believed.
+// Only the silent agent is asked again, even among agents that ignore the payload. It is named, and its strict tag is not believed.
 func TestSilentAgentIsNamed(t *testing.T) {
 	// The slowest answers arrive just when the first repeat is due. If they come first, they postpone it.
 	const limit = 5*time.Second + encryption.AnswerGap
@@ -206,7 +206,6 @@ func TestReportOverridesOldTag(t *testing.T) {
 	}{
 		"the first listener is there": {wire.EncryptionReport{API: https, PlainPorts: &wire.EncryptionPlainPorts{}}, false},
 		"all listeners are cut":       {wire.EncryptionReport{PlainPorts: &wire.EncryptionPlainPorts{}}, true},
-		"an older version":            {wire.EncryptionReport{API: https}, true},
 	} {
 		tag := strictTag("client")
 		tag.PlainAPI, c.report.Cut = true, true

@@ -44,7 +44,7 @@ const (
 // selfReportCost is the servers' work for one self-report, as a multiple of the work for one answer over gossip.
 const selfReportCost = 5
 
-// maxSelfReportSpread is below the ten seconds for which the servers of older releases collect.
+// maxSelfReportSpread limits the result of selfReportSpread.
 const maxSelfReportSpread = 8 * time.Second
 
 // selfReportSpread returns the time over which this number of agents spread their self-reports.

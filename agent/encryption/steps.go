@@ -61,7 +61,7 @@ func JudgeStep(plan *wire.SecurePlan, f StepFacts) (took bool, why string) {
 	return true, ""
 }
 
-// judgeUnmanaged is JudgeStep for an agent that does not follow the plan: an agent of Consul, or of an older version.
+// judgeUnmanaged is JudgeStep for an agent that does not follow the plan: an agent of Consul, or another program.
 func judgeUnmanaged(plan *wire.SecurePlan, nextStep wire.SecureStep, f StepFacts) (took bool, why string) {
 	m := &f.Member
 	const unmanaged = "it runs another program or an older version, which the cluster cannot reconfigure. "

@@ -129,7 +129,7 @@ func (c *Client) Reload(ctx context.Context, req wire.ReloadRequest) (*wire.Relo
 	return res, c.callToChange(ctx, cmdReloadRun, &req, res)
 }
 
-// Agent returns the identity of the connected agent. Agents of earlier releases return an error and close the
+// Agent returns the identity of the connected agent. Agents of Serf and of Consul return an error and close the
 // connection.
 func (c *Client) Agent(ctx context.Context) (*Agent, error) {
 	return ask[Agent](ctx, c, shortTimeout, cmdAgent, nil)

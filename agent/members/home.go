@@ -120,7 +120,7 @@ func largestCluster(servers []Member) string {
 // updateCluster returns true if the caller has to choose a cluster from scratch, because all servers of the home cluster were
 // replaced or are absent.
 //
-// The cluster ID "" stands for servers that announce no ID: those of Consul, and those of an older release.
+// The cluster ID "" stands for servers that announce no ID, such as those of Consul.
 func (m *HomeMemory) updateCluster(servers, liveServers []Member, absentIsGone bool) (fromScratch bool) {
 	isUp := func(id string) bool {
 		return slices.ContainsFunc(liveServers, func(s Member) bool { return s.Cluster.ID == id })

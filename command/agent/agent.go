@@ -38,9 +38,8 @@ import (
 // leaveTimeout is the minimum timeout of a graceful leave. A long leave_drain_time raises the timeout.
 const leaveTimeout = 15 * time.Second
 
-// restartSignal stops the agent without a graceful leave, whatever the configuration says. It is SIGQUIT because Consul and
-// earlier releases of Lictor do not catch SIGQUIT, so it stops them without a leave, too. They would ignore SIGUSR1 and
-// SIGUSR2, as all Go programs do.
+// restartSignal stops the agent without a graceful leave, whatever the configuration says. It is SIGQUIT because Consul
+// does not catch SIGQUIT, so it stops Consul without a leave, too. Consul would ignore SIGUSR1 and SIGUSR2, as all Go programs do.
 const restartSignal = syscall.SIGQUIT
 
 var agentCommand = &cli.Command{

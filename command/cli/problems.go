@@ -32,7 +32,7 @@ func (h *HTTPClient) queryProblems(q *api.QueryOptions) (wire.Problems, json.Raw
 	return ProblemsOf(&f), body
 }
 
-// localProblemsWait limits a request for the problems that the agent knows. An older agent asks the servers instead.
+// localProblemsWait limits a request for the problems that the agent knows.
 const localProblemsWait = 500 * time.Millisecond
 
 // ProblemsIfKnown asks the HTTP API of the agent that Agent has connected to. It prints nothing, and returns nil if that fails.
@@ -75,7 +75,7 @@ func WithProblems(q *api.QueryOptions) *api.QueryOptions {
 // FailingPath is the route that lists the failing nodes and services, and the problems of the servers.
 const FailingPath = "/v1/health/failing"
 
-// ProblemsOf returns the problems and notices in an answer of FailingPath, which may come from an older agent.
+// ProblemsOf returns the problems and notices in an answer of FailingPath.
 func ProblemsOf(f *wire.Failing) wire.Problems {
 	return health.Combine(slices.Concat(f.Problems, f.Notices), f)
 }

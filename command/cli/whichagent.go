@@ -29,7 +29,7 @@ func IdentifyAgent(ctx context.Context, t Target) (*localrpc.Agent, error) {
 	return queryIdentity(ctx, t)
 }
 
-// queryIdentity is like IdentifyAgent, without its timeout. Older agents do not support this request, and return an error.
+// queryIdentity is like IdentifyAgent, without its timeout. Agents of Serf and of Consul do not support this request, and return an error.
 func queryIdentity(ctx context.Context, t Target) (*localrpc.Agent, error) {
 	c, err := localrpc.Dial(ctx, t.RPCAddr, localrpc.Options{AuthKey: t.RPCAuth})
 	if err != nil {

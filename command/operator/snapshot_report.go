@@ -17,8 +17,7 @@ const restoredByConsul = "Warning: if the leader runs Consul, it has restored ev
 	"lictor takeover again before the next one, because autopilot's settings were restored too."
 
 // restoreNotes returns a line for each way in which the cluster differs from the restored snapshot, or in which the
-// cluster's tokens have changed. The report is in a response header. It is missing if the agent or the leader runs Consul
-// or an older release.
+// cluster's tokens have changed. The report is in a response header. It is missing if the agent or the leader runs Consul.
 func restoreNotes(answer http.Header) (notes []string) {
 	var r wire.RestoreReport
 	if json.Unmarshal([]byte(answer.Get(wire.RestoreHeader)), &r) != nil {

@@ -195,7 +195,7 @@ func evictionText(node string, e *httpapi.Eviction) (text string, complete bool)
 		if unlisted := e.OldTokenCount - len(e.OldTokens); unlisted > 0 {
 			lines = append(lines, "  and "+plural.Count(unlisted, "other")+", which this command will list when you run it again")
 		}
-	case e.KnowsAll: // the eviction is not finished, or the leader runs an older release
+	case e.KnowsAll: // the eviction is not finished
 		lines = append(lines,
 			node+" was a server, and knows the secrets of all tokens. When the eviction has finished, replace them, starting with the "+
 				"management tokens: "+cli.Program+" acl token list")

@@ -13,7 +13,7 @@ const (
 	// dropIn is the systemd drop-in file that makes Consul's unit start Lictor. systemd reads drop-ins in the order of their names,
 	// and the last ExecStart counts. This name comes after override.conf, and after names that begin with "zz-" or "zzz-".
 	dropIn = "/etc/systemd/system/consul.service.d/zzz_lictor.conf"
-	// olderDropIn is the file that older releases have named.
+	// olderDropIn is the file that earlier builds have told operators to install.
 	olderDropIn = "/etc/systemd/system/consul.service.d/lictor.conf"
 )
 

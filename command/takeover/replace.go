@@ -157,7 +157,7 @@ func (t *takeover) moveLeadership(s takeoverServer) {
 			return
 		}
 		if _, err := t.c.Operator().RaftLeaderTransfer("", nil); err != nil {
-			return // old releases cannot transfer the leadership
+			return // old releases of Consul cannot transfer the leadership
 		}
 		time.Sleep(200 * time.Millisecond)
 	}

@@ -385,7 +385,7 @@ func judgeRPC(r rpc.ProbeResult) []Check {
 // judge them.
 //
 // The values are normally from the probe's last connection, which has this agent's own TLS settings. If the server refuses those
-// settings, the values are from an earlier connection, which also offers old versions and insecure cipher suites. The check RPCCall
+// settings, the values are from an earlier connection, which also offers old versions of TLS and insecure cipher suites. The check RPCCall
 // fails in that case.
 func judgeTLS(r rpc.ProbeResult) Check {
 	words := []string{r.Version, r.Curve, strings.TrimPrefix(r.CipherSuite, "TLS_")}

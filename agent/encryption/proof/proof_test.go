@@ -269,7 +269,8 @@ func TestRun(t *testing.T) {
 	if r, err := Run(context.Background(), cfg, AllPools); err != nil || r.Strict || !strings.Contains(r.Verdict[0], "2 of 4 live members: s1.dc1, s9.dc2.") {
 		t.Errorf("%+v, %v", r, err)
 	}
-	if r, err := Run(context.Background(), cfg, LANOnly); err != nil || !r.Strict || !strings.Contains(strings.Join(r.Verdict, " "), "WAN pool was not tested") {
+	if r, err := Run(context.Background(), cfg, LANOnly); err != nil ||
+		!r.Strict || !strings.Contains(strings.Join(r.Verdict, " "), "WAN pool was not tested") {
 		t.Errorf("LAN only: %+v, %v", r, err)
 	}
 	cfg.Says = func(ctx context.Context, m gossip.Member) ([]wire.EncryptionReport, error) {
@@ -278,7 +279,8 @@ func TestRun(t *testing.T) {
 		}
 		return saysStrict(ctx, m)
 	}
-	if r, err := Run(context.Background(), cfg, LANOnly); err != nil || r.Strict || !strings.HasPrefix(r.Verdict[0], "Not proven: 1 of 3 live members") || !strings.Contains(r.Verdict[0], ": c1.dc1.") {
+	if r, err := Run(context.Background(), cfg, LANOnly); err != nil ||
+		r.Strict || !strings.HasPrefix(r.Verdict[0], "Not proven: 1 of 3 live members") || !strings.Contains(r.Verdict[0], ": c1.dc1.") {
 		t.Errorf("one does not say how it is set: %+v, %v", r, err)
 	}
 	if r, err := Run(context.Background(), Config{LAN: &pool{}, Probe: cfg.Probe}, AllPools); err != nil || r.Strict {

@@ -116,7 +116,7 @@ func (c *Tracker) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		pause := callerAddrEvery
 		switch _, err := c.ask(ctx, rpc.Target{}); {
-		case err == nil, errors.Is(err, wire.ErrNoMethod): // servers of Consul and of older releases lack the method
+		case err == nil, errors.Is(err, wire.ErrNoMethod): // servers of Consul lack the method
 			failures = 0
 		case errors.Is(err, wire.ErrNoServers): // no server was called
 			pause = callerAddrRetry

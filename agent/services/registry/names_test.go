@@ -217,7 +217,7 @@ func TestReservedIDs(t *testing.T) {
 	must(t, s.RegisterCheck(&checks.Definition{Name: "serfHealth ", TTL: time.Hour}))
 }
 
-// Earlier releases took IDs that differ in case for two. One of them counts, and the log names both.
+// An earlier build may have stored two IDs that differ in case. One of them counts, and the log names both.
 func TestDefinitionsThatDifferInCase(t *testing.T) {
 	defined := func(id string, port int) *registry.Service {
 		svc := service(id, &checks.Definition{ID: id, TTL: time.Hour})

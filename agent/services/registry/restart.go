@@ -19,7 +19,7 @@ import (
 //
 // A TTL check has its last report on disk. If that has not expired, the check gets a whole TTL for the next one, as in Consul.
 // Other checks get their status from a file that the agent writes when it
-// stops. That file is missing after a crash, or after Consul or an earlier release has run. Then the status comes from
+// stops. That file is missing after a crash, or after Consul has run. Then the status comes from
 // the catalog. A check is "undecided" from the start until it has a status from one of these sources, or from its own runs.
 //
 // Normally, the first read of the catalog decides all checks. But a check's entry may be older than an outage of the node, or ACLs may

@@ -137,7 +137,7 @@ func TestCatalogFollowsAServiceWithARevokedToken(t *testing.T) {
 	}
 }
 
-// Consul and older releases keep the last status. The agent removes nothing, and its own token replaces no other.
+// Consul keeps the last status. The agent removes nothing, and its own token replaces no other.
 func TestRevokedTokenWithServersOfConsul(t *testing.T) {
 	for _, agent := range []string{"identity", "all"} {
 		synctest.Test(t, func(t *testing.T) {

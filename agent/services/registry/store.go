@@ -63,9 +63,9 @@ func storedFrom(d *checks.Definition) storedCheck {
 	return storedCheck{entry, d.Stored(), d.Token, d.Source}
 }
 
-// isOfEarlierRelease reports whether an earlier release of Lictor wrote the file. Consul restores no maintenance mode from such a file, and
+// isOfEarlierBuild reports whether an earlier build of Lictor has stored the file. Consul restores no maintenance mode from such a file, and
 // no type of a check. stored.Check must be set.
-func (stored *storedCheck) isOfEarlierRelease() bool {
+func (stored *storedCheck) isOfEarlierBuild() bool {
 	return stored.Check.Type == "" && stored.ChkType["CheckID"] == stored.Check.CheckID
 }
 
@@ -269,7 +269,7 @@ func mergeServiceFile(oldJSON, newJSON []byte) []byte {
 // so they are kept only if the check has not changed.
 func mergeCheckFile(oldJSON, newJSON []byte) []byte {
 	var stored storedCheck
-	if json.Unmarshal(oldJSON, &stored) != nil || stored.Check == nil || stored.isOfEarlierRelease() {
+	if json.Unmarshal(oldJSON, &stored) != nil || stored.Check == nil || stored.isOfEarlierBuild() {
 		return newJSON
 	}
 	if reencoded, err := json.Marshal(storedFrom(stored.definition())); err == nil && bytes.Equal(reencoded, newJSON) {
@@ -439,7 +439,7 @@ func readFile(path string, v any) error {
 
 // restore fills the registry with the services and checks from configuration files and from the data directory. It adds
 // services before their checks. If an ID is in both places, the configuration file wins and the saved registration is
-// removed. If saved IDs differ only in case, which earlier releases allowed, the newest wins. It skips
+// removed. If saved IDs differ only in case, as an earlier build may have stored them, the newest wins. It skips
 // registrations that fail. It logs the saved ones, and returns an error for those from configuration files.
 func (reg *Registry) restore(services []*Service, defs []*checks.Definition) (leftOut error) {
 	reg.registering.Lock()
@@ -512,7 +512,7 @@ func (reg *Registry) restoreCheck(path string, stored *storedCheck) error {
 		}
 		return ignoreNotSaved(reg.register(nil, []*checks.Definition{d}, keepOtherChecks))
 	}
-	if stored.isOfEarlierRelease() && d.Fault == "" && d.ID == stored.Check.CheckID {
+	if stored.isOfEarlierBuild() && d.Fault == "" && d.ID == stored.Check.CheckID {
 		if err := reg.files.register(nil, []*checks.Definition{d}, "", nil); err != nil {
 			reg.outdated.checks.add(d.ID) // saveOutdated tries again
 		}

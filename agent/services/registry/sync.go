@@ -234,7 +234,7 @@ func (reg *Registry) readRequest(allowStale bool, token string) *wire.NodeSpecif
 }
 
 // remoteServices returns the node and its services as they are in the catalog. The node is nil if the servers do not
-// know it. maybeFiltered is true if ACLs filtered the result. With older servers it falls back to Catalog.NodeServices.
+// know it. maybeFiltered is true if ACLs filtered the result. With servers of Consul before 1.7, it falls back to Catalog.NodeServices.
 func (reg *Registry) remoteServices(ctx context.Context, allowStale bool) (_ *wire.Node, _ []*wire.NodeService, maybeFiltered bool, err error) {
 	var list wire.IndexedNodeServiceList
 	err = reg.read(ctx, allowStale, wire.MethodCatalogNodeServiceList, &list)

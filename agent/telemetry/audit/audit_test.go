@@ -23,12 +23,13 @@ const description = "the token of the shop"
 
 func open(t testing.TB, sinks ...audit.Sink) *audit.Log {
 	t.Helper()
-	l, err := audit.Open(audit.Config{Sinks: sinks, Log: hclog.NewNullLogger(), Identify: func(_ context.Context, s string, _ audit.Lookup) (audit.Token, bool) {
+	identify := func(_ context.Context, s string, _ audit.Lookup) (audit.Token, bool) {
 		if s != secret {
 			return audit.Token{}, false
 		}
 		return audit.Token{Accessor: "accessor", Description: description}, true
-	}})
+	}
+	l, err := audit.Open(audit.Config{Sinks: sinks, Log: hclog.NewNullLogger(), Identify: identify})
 	if err != nil {
 		t.Fatal(err)
 	}

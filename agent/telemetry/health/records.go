@@ -18,7 +18,7 @@ type Records struct {
 }
 
 // Combine returns one list from the problems that a server has reported, and the Records in a later read of the catalog. Those take
-// precedence. They are also there if the server is of an older release, or has no leader.
+// precedence. They are also there if the server has no leader.
 func Combine(reported wire.Problems, read *wire.Failing) wire.Problems {
 	if read.CatalogNotRead {
 		return Merge(reported)

@@ -1,4 +1,4 @@
-// Package datadirs unpacks the archived data directories of Consul and of older releases.
+// Package datadirs unpacks the archived data directories of Consul and of earlier builds of Lictor.
 package datadirs
 
 import (

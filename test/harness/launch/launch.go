@@ -1,5 +1,5 @@
 // Package launch starts the process of an agent, for package harness and for the benchmarks. It adds no settings of its own, so the
-// program can be Lictor, an older release or Consul.
+// program can be this build of Lictor, an earlier one, or Consul.
 package launch
 
 import (

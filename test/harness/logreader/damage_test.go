@@ -117,7 +117,7 @@ func text(err error) string {
 	return err.Error()
 }
 
-// A log that an older release has begun goes on in the format of Consul, after which only few entries are still in the old one.
+// A log that an earlier build has begun in format 1 goes on in the format of Consul, after which only few entries are still in the old one.
 func TestLogOfAnOlderRelease(t *testing.T) {
 	const old = "\x02\x01\x80"
 	for _, test := range []struct {

@@ -25,7 +25,7 @@ type Reader struct {
 	Sparse bool
 	// Old accepts data of a Consul before 1.11 too: it is sparse, and has fields that later releases do not have.
 	Old bool
-	// Before accepts snapshots in the format of an older release of this program, and a log that begins in it. Once the
+	// Before accepts snapshots in format 1, which the first build of Lictor has stored, and a log that begins in it. Once the
 	// log goes on in that of Consul, it has to stay so.
 	Before bool
 }
@@ -198,7 +198,7 @@ func (r Reader) Snapshot(state io.Reader) error {
 	return err
 }
 
-// isBefore reports whether a state is in the format of an older release of this program.
+// isBefore reports whether a state is in format 1, which the first build of Lictor has stored.
 func isBefore(state []byte) bool {
 	return bytes.Contains(state[:min(len(state), 32)], []byte("lictor-state"))
 }
