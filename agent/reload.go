@@ -12,6 +12,7 @@ import (
 	"lictor/agent/config"
 	"lictor/agent/encryption/changes"
 	"lictor/agent/httpapi/sockets"
+	"lictor/agent/trust"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -23,9 +24,8 @@ import (
 
 var errStopping = errors.New("this agent is stopping")
 
-// followCluster applies the encryption settings that the cluster has decided on, as a reload does. If allowLowerSecurity is
-// true, the new settings may be less secure.
-func (a *Agent) followCluster(allowLowerSecurity bool) error {
+// followCluster applies the encryption settings that the cluster has decided on, as a reload does.
+func (a *Agent) followCluster(lowering trust.Lowering) error {
 	load := func() (*config.Config, error) { return a.cfg.Load().Follow() }
 	// The cluster is waiting for this agent, so update the gossip tags in the background.
 	announceSoon := func() error { a.announcer.Soon(); return nil }
@@ -35,7 +35,7 @@ func (a *Agent) followCluster(allowLowerSecurity bool) error {
 	if a.lifecycle.halted {
 		return errStopping
 	}
-	_, err := a.reloadLocked(source, wire.ReloadRequest{AllowLowerSecurity: allowLowerSecurity})
+	_, err := a.reloadLocked(source, wire.ReloadRequest{AllowLowerSecurity: lowering == trust.AllowLowering})
 	return err
 }
 

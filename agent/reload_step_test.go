@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"lictor/agent/acl/tokens"
+	"lictor/agent/trust"
 )
 
 // A reload brings back what the files have and the API has removed. A step of the cluster's encryption must not, because nobody on this
@@ -36,8 +37,7 @@ func TestStepKeepsWhatTheAPIHasRemoved(t *testing.T) {
 		if err := c.remove(); err != nil || c.exists() {
 			t.Fatalf("the %s was not removed: %v", name, err)
 		}
-		const allowLowerSecurity = false
-		if err := n.followCluster(allowLowerSecurity); err != nil {
+		if err := n.followCluster(trust.RefuseLowering); err != nil {
 			t.Fatal(err)
 		}
 		if c.exists() {

@@ -23,7 +23,7 @@ type RestoredCluster struct {
 func RestoreCluster(ctx context.Context, cfg *config.Config, archive io.Reader, o trust.RestoreOptions) (r RestoredCluster, err error) {
 	settings := enrollSettings(cfg)
 	found := func(saved server.SavedTrust) (f server.Founding, err error) {
-		r.Successor, err = trust.NewSuccessor(settings, trust.LostCluster(saved), o, !cfg.Server.Authority.Off)
+		r.Successor, err = trust.NewSuccessor(settings, trust.LostCluster(saved), o)
 		if f.CA, f.Plan = r.CA, r.Plan; r.Member != nil {
 			f.Row = r.Member.Row
 		}

@@ -62,6 +62,7 @@ func enrollSettings(cfg *config.Config) *trust.EnrollSettings {
 		HasIntroToken:    auto.HasToken(),
 		AutoConfigNames:  trust.ExtraNames{DNS: auto.DNSNames, IPs: auto.IPs},
 		TLS:              cfg.TLSUtil(),
+		CAIsOff:          cfg.Server.Authority.Off,
 		Bootstrap:        cfg.Server.Bootstrap,
 		BootstrapExpect:  cfg.Server.BootstrapExpect,
 		CA:               authority.Options(cfg.Server.Authority.CAOptions()),

@@ -117,8 +117,7 @@ func (rec *Reconciler) adoptLate(ctx context.Context) error {
 		err = rec.adoptee(cfg).AdoptLate(ctx, cfg.Source, server.Addr, rec.cfg.TLS.Roots(), retryJoin)
 		if err == nil {
 			rec.log.Info("the cluster started encrypting while this agent was down, and has now issued its certificate")
-			const mayLowerEncryption = false
-			if err := rec.useMembership(mayLowerEncryption); err != nil {
+			if err := rec.useMembership(RefuseLowering); err != nil {
 				return err
 			}
 			rec.cfg.LAN.Join(ctx, retryJoin) // retry_join and Serf try again if this fails

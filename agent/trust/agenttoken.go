@@ -26,8 +26,7 @@ func (rec *Reconciler) agentTokenDuty() *duty {
 				return err
 			}
 		}
-		const mayLower = false
-		if err := rec.cfg.FollowCluster(mayLower); err != nil {
+		if err := rec.cfg.FollowCluster(RefuseLowering); err != nil {
 			return err
 		}
 		isFetched = false

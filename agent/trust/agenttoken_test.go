@@ -69,7 +69,7 @@ func TestAgentTokenIsReplacedAfterAFailure(t *testing.T) {
 				Settings: func() *Settings { return cfg }, DeadAgentToken: func() string { return "deleted" },
 				LAN: lonePool(t), Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}), Log: hclog.NewNullLogger(),
 				ReplaceTLS: func(func() error) error { return failIn("the certificate") },
-				FollowCluster: func(bool) error {
+				FollowCluster: func(Lowering) error {
 					err := failIn("the reload")
 					if err == nil {
 						inUse = cfg.Self.AgentToken()

@@ -182,7 +182,10 @@ func (rec *Reconciler) takeStep(ctx context.Context, r *wire.SecurePlanReply) er
 			return err
 		}
 	}
-	return rec.useMembership(plan.Lowering)
+	if plan.Lowering {
+		return rec.useMembership(AllowLowering)
+	}
+	return rec.useMembership(RefuseLowering)
 }
 
 // recordKeyInUse writes the primary gossip key into member.json. useMembership installs the key of that file, which must not be one
@@ -195,10 +198,10 @@ func (rec *Reconciler) recordKeyInUse() error {
 	return nil
 }
 
-// useMembership applies the settings that the cluster has decided, as a reload does. If mayLower is true, it may reduce the encryption.
-func (rec *Reconciler) useMembership(mayLower bool) error {
+// useMembership applies the settings that the cluster has decided, as a reload does.
+func (rec *Reconciler) useMembership(lowering Lowering) error {
 	rec.statements.reread()
-	if err := rec.cfg.FollowCluster(mayLower); err != nil {
+	if err := rec.cfg.FollowCluster(lowering); err != nil {
 		return err
 	}
 	cfg := rec.cfg.Settings()

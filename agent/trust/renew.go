@@ -151,8 +151,7 @@ func (rec *Reconciler) renewalServers(cfg *Settings) enroll.Servers {
 // files are loaded again. If m names another step than the agent's, all settings from the cluster are applied, as in a reload.
 func (rec *Reconciler) useRenewed(m *wire.Membership) error {
 	if m.Step != wire.SecureUnknown && m.Step.String() != rec.cfg.Settings().Step {
-		const mayLower = false
-		return rec.useMembership(mayLower)
+		return rec.useMembership(RefuseLowering)
 	}
 	err := rec.cfg.ReplaceTLS(func() error {
 		if err := rec.cfg.UpdateTLS(); err != nil {

@@ -158,13 +158,12 @@ func CheckRestore(ctx context.Context, cfg *EnrollSettings) error {
 }
 
 // NewSuccessor stores the CA in data_dir, and makes this server's certificate, if the lost cluster or the configuration calls for one.
-// hasCA is false if connect.enabled is.
-func NewSuccessor(cfg *EnrollSettings, lost LostCluster, o RestoreOptions, hasCA bool) (s Successor, err error) {
+func NewSuccessor(cfg *EnrollSettings, lost LostCluster, o RestoreOptions) (s Successor, err error) {
 	isMember := cfg.wantsToEnroll() || lost.certifiedServers()
 	switch {
-	case !hasCA && (isMember || o.CAKey != nil):
+	case cfg.CAIsOff && (isMember || o.CAKey != nil):
 		return s, errors.New("connect.enabled is false, which leaves the cluster without a CA. Remove that setting")
-	case !hasCA:
+	case cfg.CAIsOff:
 		return s, nil
 	}
 	ca := authority.NewWith(cfg.Self.DataDir, cfg.CA)

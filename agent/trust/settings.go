@@ -110,6 +110,7 @@ type EnrollSettings struct {
 	TLS             tlsutil.Config
 
 	// For creating a cluster.
+	CAIsOff         bool // connect.enabled is false
 	Bootstrap       bool
 	BootstrapExpect int
 	CA              authority.Options

@@ -303,7 +303,7 @@ func TestOldPlanDoesNotUndoARenewal(t *testing.T) {
 		cfg := c.cfg.Settings()
 		cfg.Self.DataDir, cfg.Step, c.unconfirmed = t.TempDir(), wire.SecureStrict.String(), true
 		c.cfg.Call = func(context.Context, string, any, any) error { return wire.ErrNoServers }
-		c.cfg.FollowCluster = func(bool) error { t.Error("the agent lowers its encryption"); return nil }
+		c.cfg.FollowCluster = func(Lowering) error { t.Error("the agent lowers its encryption"); return nil }
 		lowered := &wire.SecurePlan{Step: wire.SecurePlain, Target: wire.SecurePlain, Lowering: true, Settled: true}
 		c.answers.newest.Store(&wire.SecurePlanReply{Plan: lowered})
 		attendFor(t, c.Reconciler, time.Minute, c.planDuty())

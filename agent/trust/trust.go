@@ -51,9 +51,8 @@ type Config struct {
 	Call func(ctx context.Context, method string, args, reply any) error
 	// Report returns the value for wire.SecureConfirmation.Report.
 	Report func() []byte
-	// FollowCluster applies the settings that the cluster has decided, as a reload does. If mayLower is true, it may reduce the
-	// encryption.
-	FollowCluster func(mayLower bool) error
+	// FollowCluster applies the settings that the cluster has decided, as a reload does.
+	FollowCluster func(Lowering) error
 	// ReplaceTLS calls replace while no reload runs, and then replaces the connections that need the new certificate. It does
 	// nothing if the agent is stopping.
 	ReplaceTLS func(replace func() error) error
@@ -67,6 +66,15 @@ type Config struct {
 	Unproven []*roster.Statement
 	Log      hclog.Logger
 }
+
+// Lowering says whether new settings from the cluster may reduce the agent's encryption.
+type Lowering int
+
+// Only a plan that an operator has asked to lower the encryption allows that.
+const (
+	RefuseLowering Lowering = iota
+	AllowLowering
+)
 
 // Server is what a Reconciler needs from the local server. A server agent reads from its own state what a client agent asks for by RPC.
 type Server interface {

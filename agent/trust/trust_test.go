@@ -78,7 +78,10 @@ func TestPlanIsAskedForSoonAfterATakeover(t *testing.T) {
 			}
 			return wire.ErrNoService
 		}
-		f := &planWatch{rec: New(Config{Settings: func() *Settings { return &Settings{} }, LAN: lan, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}), Call: call, Log: log})}
+		f := &planWatch{rec: New(Config{
+			Settings: func() *Settings { return &Settings{} }, LAN: lan,
+			Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}), Call: call, Log: log,
+		})}
 		if got := f.round(t.Context()); got < want/2 || got > want*3/2 { // see jitter
 			t.Errorf("with a server of the build %s, the agent asks again after %s, want about %s", build, got, want)
 		}

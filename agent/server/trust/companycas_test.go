@@ -142,8 +142,7 @@ func firstServer(t *testing.T) *agenttrust.EnrollSettings {
 }
 
 func restoreWith(t *testing.T, ca *tlsutil.Pair, lost agenttrust.LostCluster) (agenttrust.Successor, error) {
-	const hasCA = true
-	return agenttrust.NewSuccessor(firstServer(t), lost, agenttrust.RestoreOptions{CAKey: slices.Concat(ca.Cert, ca.Key)}, hasCA)
+	return agenttrust.NewSuccessor(firstServer(t), lost, agenttrust.RestoreOptions{CAKey: slices.Concat(ca.Cert, ca.Key)})
 }
 
 // A way refuses a CA if, and only if, a certificate that the cluster would then need does not work. A CA that the cluster has already is
@@ -213,8 +212,7 @@ func TestEachCompanyCAByEachWay(t *testing.T) {
 			_, err := restoreWith(t, ca, lost)
 			if err != nil {
 				wantError(t, err, "pass -new-ca")
-				const hasCA = true
-				_, retryErr := agenttrust.NewSuccessor(firstServer(t), lost, agenttrust.RestoreOptions{NewCA: true}, hasCA)
+				_, retryErr := agenttrust.NewSuccessor(firstServer(t), lost, agenttrust.RestoreOptions{NewCA: true})
 				must(t, retryErr)
 			}
 			return err
@@ -373,8 +371,7 @@ func TestRetiredCANeverReturns(t *testing.T) {
 				wantError(t, err, "had replaced")
 				configured := firstServer(t)
 				configured.CA = authority.Options{Cert: ca.Cert, Key: ca.Key}
-				const hasCA = true
-				_, err = agenttrust.NewSuccessor(configured, c.savedCluster(), agenttrust.RestoreOptions{}, hasCA)
+				_, err = agenttrust.NewSuccessor(configured, c.savedCluster(), agenttrust.RestoreOptions{})
 				wantError(t, err, "had replaced")
 			}
 			if c.activeCA().ID != active.ID {

@@ -10,6 +10,7 @@ import (
 
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
+	"lictor/agent/server/trust/gossipkeys"
 	"lictor/agent/server/trust/statements"
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/roster"
@@ -89,8 +90,7 @@ func TestForcedKeyChangeWaitsForAMajority(t *testing.T) {
 		}).Addr
 	}
 	c.runAgents()
-	const force = true
-	change, err := c.leader.Trust.Keys.StartRotation(t.Context(), nil, force)
+	change, err := c.leader.Trust.Keys.StartRotation(t.Context(), gossipkeys.Rotation{Force: true})
 	must(t, err)
 	leadOnce := func() wire.KeyPhase {
 		_, plan := c.state().SecurePlan(nil)

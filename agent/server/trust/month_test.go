@@ -69,7 +69,7 @@ func TestAMonthPasses(t *testing.T) {
 			n, cert := issue(tlsutil.RoleClient, node)
 			_, hash, err := certificates.KeyAndHash(n.request)
 			must(t, err)
-			must(t, issuer.Admit(t.Context(), hash, issuer.NewMember(node, false), ""))
+			must(t, issuer.Admit(t.Context(), hash, issuer.NewMember(node, tlsutil.RoleClient), ""))
 			return n, cert
 		}
 		hasRow := func(cert string) bool { return raft.FSM.State().RosterRow(tlsutil.KeyIDOf(parse(t, cert))) != nil }

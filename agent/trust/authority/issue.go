@@ -31,6 +31,14 @@ type Member struct {
 	Addr netip.Addr
 }
 
+// AgentRole returns the role in the certificate of a server, or else of a client agent.
+func AgentRole(isServer bool) tlsutil.Role {
+	if isServer {
+		return tlsutil.RoleServer
+	}
+	return tlsutil.RoleClient
+}
+
 // Addresses returns IPs and Addr. It leaves Addr out if that is a loopback address, which identifies no machine.
 func (m Member) Addresses() []net.IP {
 	ip := net.IP(m.Addr.Unmap().AsSlice())

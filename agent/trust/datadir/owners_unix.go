@@ -68,8 +68,13 @@ func BecomeOwner(dir string) error {
 // maxSymlinks is the longest chain of symlinks that Linux follows.
 const maxSymlinks = 40
 
-// Values of the parameter stickyIsEnough: whether other users may write to a folder that has the sticky bit.
-const acceptSticky, refuseSticky = true, false
+// stickyRule says whether other users may write to a folder that has the sticky bit.
+type stickyRule int
+
+const (
+	refuseSticky stickyRule = iota
+	acceptSticky
+)
 
 // checkLinkedFolder follows relPath from dir, one part after the other as the kernel does. It returns an error unless the path leads to
 // a folder, and only root and the user uid can have changed anything on the way or can write to that folder.
@@ -121,12 +126,12 @@ func checkLinkedFolder(dir, relPath string, uid int) error {
 }
 
 // checkWriters returns an error if somebody other than root and the user uid can write to dir.
-func checkWriters(dir string, uid int, stickyIsEnough bool) error {
+func checkWriters(dir string, uid int, sticky stickyRule) error {
 	info, err := os.Lstat(dir)
 	if err != nil {
 		return err
 	}
-	if writers := describeWriters(info, uid, stickyIsEnough); writers != "" {
+	if writers := describeWriters(info, uid, sticky); writers != "" {
 		return fmt.Errorf("%s can be changed by %s: let only root or the agent's user own it and write to it", dir, writers)
 	}
 	return nil
@@ -143,12 +148,12 @@ func otherWriters(dir string) string {
 }
 
 // describeWriters says who can write to a folder besides root and the user uid, or returns "". In a sticky folder, other users can add
-// files but cannot replace any. If stickyIsEnough is set, such users do not count as writers.
-func describeWriters(dir fs.FileInfo, uid int, stickyIsEnough bool) string {
+// files but cannot replace any. With acceptSticky, such users do not count as writers.
+func describeWriters(dir fs.FileInfo, uid int, sticky stickyRule) string {
 	switch {
 	case isOfAnotherUser(dir, uid):
 		return fmt.Sprintf("its owner, user %d", ownerOf(dir))
-	case stickyIsEnough && dir.Mode()&os.ModeSticky != 0:
+	case sticky == acceptSticky && dir.Mode()&os.ModeSticky != 0:
 		return ""
 	case dir.Mode()&0o002 != 0:
 		return "everybody"

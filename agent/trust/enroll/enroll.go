@@ -307,7 +307,7 @@ func (a Agent) check(m *wire.Membership, key []byte) error {
 	}
 	_, err := tlsutil.Check(tlsutil.Config{InternalRPC: stanza, Datacenter: a.Datacenter, Domain: a.Domain, Server: a.Server}, time.Now())
 	if err == nil {
-		err = a.peers(m.Roots).CheckRPC(stanza.CertPEM, a.role())
+		err = a.peers(m.Roots).CheckRPC(stanza.CertPEM, authority.AgentRole(a.Server))
 	}
 	if err == nil {
 		return nil
@@ -321,13 +321,6 @@ func (a Agent) check(m *wire.Membership, key []byte) error {
 // peers returns the agents that verify this one with these CAs, in PEM.
 func (a Agent) peers(cas string) tlsutil.Peers {
 	return tlsutil.Peers{CAs: []byte(cas), Datacenter: a.Datacenter, Domain: a.Domain}
-}
-
-func (a Agent) role() tlsutil.Role {
-	if a.Server {
-		return tlsutil.RoleServer
-	}
-	return tlsutil.RoleClient
 }
 
 // ClockWarning returns a sentence with both times if the clocks of a server and of this machine

@@ -50,7 +50,7 @@ func (a Agent) FormerName() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if name := authority.NodeName(certs[0], a.role(), a.Datacenter, a.Domain); !wire.SameName(name, a.Node) {
+	if name := authority.NodeName(certs[0], authority.AgentRole(a.Server), a.Datacenter, a.Domain); !wire.SameName(name, a.Node) {
 		return name, nil
 	}
 	return "", nil
@@ -227,7 +227,7 @@ func (a Agent) renew(
 		}
 		return m, a.saveCertificate(m.Certificate, key)
 	}
-	if err := a.peers(m.Roots).CheckExchange(certAndKey, []byte(m.Certificate), a.role()); err != nil {
+	if err := a.peers(m.Roots).CheckExchange(certAndKey, []byte(m.Certificate), authority.AgentRole(a.Server)); err != nil {
 		return nil, err
 	}
 	// An agent that has joined with a token follows the servers' ACL settings only if it has got such settings before.

@@ -95,12 +95,13 @@ func TestDecide(t *testing.T) {
 	afterRecovery := must(roster.Next(recovered, factsOf(setOf(s1), setOf[ca](0), 0, 7), ""))
 	wentBack := withLeader(answerOf(s1, afterRecovery, signedBy(afterRecovery, s1)))
 	newCA := must(roster.Next(s[1], factsOf(allServers, setOf[ca](1), 1, 2), ""))
-	const waits, isSure = true, false
+	type timing string
+	const waits, isSure timing = "it waits", "it is sure"
 	for _, tc := range []struct {
 		name         string
 		current      *roster.Statement
 		offers       []roster.Offer
-		waits        bool
+		timing       timing
 		member, peer *roster.Statement // what a member and another datacenter follow in the end
 	}{
 		{"nobody answers", s[0], nil, isSure, s[0], s[0]},
@@ -123,7 +124,7 @@ func TestDecide(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			atOnce, mustWait := roster.Decide(tc.current, tc.offers, roster.Asker{})
-			if expect(t, "it must wait", mustWait, tc.waits); mustWait {
+			if expect(t, "it must wait", mustWait, tc.timing == waits); mustWait {
 				expect(t, "meanwhile", atOnce.Ref(), tc.current.Ref())
 			} else {
 				expect(t, "at once", atOnce.Ref(), tc.member.Ref())

@@ -62,7 +62,7 @@ func (iss *Issuer) Enroll(ctx context.Context, req *wire.JoinRequest) (*wire.Mem
 	if err != nil {
 		return nil, err
 	}
-	s, identity := iss.cfg.State(), iss.NewMember(req.Node, req.Server)
+	s, identity := iss.cfg.State(), iss.NewMember(req.Node, authority.AgentRole(req.Server))
 	attempt := &state.JoinAttempt{
 		TokenID: req.TokenID, Hash: authority.HashSecret(req.Secret), Server: req.Server,
 		Use: wire.JoinTokenUse{Node: req.Node, Addr: req.From, Time: identity.Since},

@@ -64,16 +64,12 @@ func (iss *Issuer) Membership(root *wire.CARoot, pub crypto.PublicKey, m authori
 }
 
 // NewMember returns the identity of an agent that joins now. Its join time is after any revocation of its name.
-func (iss *Issuer) NewMember(node string, isServer bool) authority.Member {
+func (iss *Issuer) NewMember(node string, role tlsutil.Role) authority.Member {
 	joinTime := time.Now().UTC()
 	if r := iss.cfg.State().Revocation(node); r != nil && !joinTime.After(r.Time) { // the clock of an earlier leader was ahead
 		joinTime = r.Time.Add(time.Nanosecond)
 	}
-	m := authority.Member{Role: tlsutil.RoleClient, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: node, Since: joinTime}
-	if isServer {
-		m.Role = tlsutil.RoleServer
-	}
-	return m
+	return authority.Member{Role: role, Datacenter: iss.cfg.Datacenter, Domain: iss.cfg.Domain, Node: node, Since: joinTime}
 }
 
 // provenAddr returns the advertised address of a member if its certificate may have it, and otherwise the zero address. A client must call
@@ -98,8 +94,7 @@ func (iss *Issuer) AdoptSelf(node string, request []byte) (*wire.Membership, err
 	if err != nil {
 		return nil, err
 	}
-	const isServer = true
-	identity := iss.NewMember(node, isServer)
+	identity := iss.NewMember(node, tlsutil.RoleServer)
 	identity.Addr = iss.ownAddr()
 	return iss.Membership(root, pub, identity)
 }

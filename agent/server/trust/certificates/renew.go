@@ -209,7 +209,7 @@ func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Members
 	if err != nil {
 		return nil, nil, err
 	}
-	identity := iss.NewMember(row.CertName, row.Server)
+	identity := iss.NewMember(row.CertName, authority.AgentRole(row.Server))
 	identity.Since = row.Since
 	root, err := iss.signerFor(identity.Role)
 	if err != nil {

@@ -152,7 +152,7 @@ func TestAddressInARenewal(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		first := issue(t, iss, request, iss.NewMember("a", row.role == server))
+		first := issue(t, iss, request, iss.NewMember("a", authority.AgentRole(row.role == server)))
 		if got := renewedAddrs(t, iss, first, row.from, &wire.RenewRequest{Request: request, Addr: row.advertised}); got != row.want {
 			t.Errorf("%s: valid for %s, want %s", name, got, row.want)
 		}
@@ -183,13 +183,13 @@ func TestClientKeepsAProvenAddress(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		admitted := issue(t, iss, request, iss.NewMember("a", false))
+		admitted := issue(t, iss, request, iss.NewMember("a", tlsutil.RoleClient))
 		w := iss.cfg.State().Begin()
 		if err := w.ChangeMetadata(2, state.RowChange(roster.RowOf(admitted[0], "a", tlsutil.RoleClient))); err != nil {
 			t.Fatal(err)
 		}
 		w.Commit()
-		signer, old := iss, iss.NewMember(row.nameInCert, false)
+		signer, old := iss, iss.NewMember(row.nameInCert, tlsutil.RoleClient)
 		if old.Addr = netip.MustParseAddr(own); row.isForged {
 			signer = newIssuer(t)
 		}

@@ -13,6 +13,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/ca"
 	"lictor/agent/server/trust/certificates"
+	"lictor/agent/server/trust/gossipkeys"
 	"lictor/agent/server/trust/reports"
 	"lictor/agent/trust/roster"
 	"lictor/internal/sleep"
@@ -279,7 +280,7 @@ func (s *evictionStep) makeGossipKey(ctx context.Context) error {
 	if _, plan := s.cfg.State().SecurePlan(nil); !s.cfg.Keys.LeadsChange(plan) && !s.isForced() {
 		s.cfg.Keys.AwaitStandstill(ctx) // another datacenter may be leading one
 	}
-	change, err := s.cfg.Keys.StartRotation(ctx, s.cfg.State().EvictedNames(), s.isForced())
+	change, err := s.cfg.Keys.StartRotation(ctx, gossipkeys.Rotation{Without: s.cfg.State().EvictedNames(), Force: s.isForced()})
 	if err != nil {
 		return err
 	}

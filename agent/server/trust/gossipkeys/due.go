@@ -121,8 +121,7 @@ func (k *Manager) startScheduledRotation(ctx context.Context) {
 	if why, advice := k.TLSRotationObstacle(ctx, nil); why != "" {
 		err = fmt.Errorf("not all agents can get a new key over TLS: %s. %s", why, advice)
 	} else {
-		const force = false
-		_, err = k.StartRotation(ctx, nil, force)
+		_, err = k.StartRotation(ctx, Rotation{})
 	}
 	if err != nil && ctx.Err() == nil {
 		k.rotationErr.Store(&err)

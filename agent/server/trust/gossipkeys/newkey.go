@@ -50,8 +50,11 @@ func (k *Manager) giveGossipKey(ctx context.Context, peer rpc.Peer, req *wire.Go
 	if plan == nil || plan.Keys.Key != req.Key {
 		return nil, errNoNewKey
 	}
-	forServer := id.Role == tlsutil.RoleServer
-	key, err := k.fetchKey(ctx, plan, req.Key, forServer)
+	sources := askLeaderOrOrigin
+	if id.Role == tlsutil.RoleServer { // so that requests between the servers of this datacenter cannot loop
+		sources = askOnlyOrigin
+	}
+	key, err := k.fetchKey(ctx, plan, req.Key, sources)
 	return &wire.GossipKeyReply{Key: key}, err
 }
 
@@ -77,14 +80,19 @@ func (k *Manager) isEvictedKey(key string) bool {
 // FetchKey returns the new gossip key with this fingerprint. If this server does not have the key, it asks another server.
 func (k *Manager) FetchKey(ctx context.Context, fingerprint string) ([]byte, error) {
 	_, plan := k.cfg.State().SecurePlan(nil)
-	const forServer = false
-	return k.fetchKey(ctx, plan, fingerprint, forServer)
+	return k.fetchKey(ctx, plan, fingerprint, askLeaderOrOrigin)
 }
 
-// fetchKey returns the new gossip key with this fingerprint. If this server does not have the key, a follower asks its leader,
-// and a leader asks the origin of the change. forServer means that a server of this datacenter is the caller. A follower does
-// not forward such a request, so that requests cannot loop.
-func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerprint string, forServer bool) ([]byte, error) {
+// keySources says whom a server may ask for a new gossip key that it does not have.
+type keySources int
+
+const (
+	askLeaderOrOrigin keySources = iota // a follower asks its leader, and a leader asks the datacenter that is the origin of the change
+	askOnlyOrigin                       // a follower asks nobody
+)
+
+// fetchKey returns the new gossip key with this fingerprint.
+func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerprint string, sources keySources) ([]byte, error) {
 	if key := k.generatedKey.Load(); key != nil && gossip.Fingerprint(*key) == fingerprint {
 		return slices.Clone(*key), nil
 	}
@@ -96,7 +104,7 @@ func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerpri
 		return nil, errNoNewKey
 	}
 	leadsChange := isLeader && plan.Keys.Origin == k.cfg.Datacenter // there is no other server to ask
-	couldLoop := forServer && !isLeader
+	couldLoop := sources == askOnlyOrigin && !isLeader
 	if leadsChange || couldLoop {
 		return nil, errNoNewKey
 	}

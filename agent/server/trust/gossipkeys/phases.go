@@ -27,15 +27,14 @@ const retryPause = time.Second
 // phase into the plan, the datacenter's stored decisions about its encryption.
 func (k *Manager) Lead(ctx context.Context, plan *wire.SecurePlan) error {
 	change := plan.Keys
-	const forServer = true // do not ask another server of this datacenter
-	_, err := k.fetchKey(ctx, plan, change.Key, forServer)
+	_, err := k.fetchKey(ctx, plan, change.Key, askOnlyOrigin)
 	if err != nil && k.mayBeginAgain(ctx, &change) {
 		if change.Local { // the next call of CatchUp brings the key again
 			sleep.For(ctx, retryPause)
 			return nil
 		}
 		// The server that made the key is gone, so start again with a new key.
-		_, err := k.beginChange(ctx, plan, change.Without, change.Force)
+		_, err := k.beginChange(ctx, plan, Rotation{Without: change.Without, Force: change.Force})
 		return err
 	}
 	result := k.phaseEverywhere(ctx, &change)

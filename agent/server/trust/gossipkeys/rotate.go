@@ -46,15 +46,20 @@ func (k *Manager) permitRotation(_ context.Context, peer rpc.Peer, req *wire.Rot
 	return errNoProof
 }
 
-// StartRotation generates a gossip key, and starts a change that gives the key to all agents except evictedNodes. If there are such
-// nodes, the change is an eviction. With force, the change does not wait for agents that do not answer.
+// Rotation describes a change of the gossip key. The zero value gives the new key to all agents, and waits for each.
+type Rotation struct {
+	Without []string // the nodes that must not get the key. If there are any, the change is an eviction
+	Force   bool     // do not wait for agents that do not answer
+}
+
+// StartRotation generates a gossip key, and starts a change that gives the key to the agents.
 //
 // If another change is running, the new change replaces it in these cases, and otherwise the error is errChangeInProgress:
 //
 //   - The new change is an eviction, and this datacenter leads the running change. Nodes that were excluded stay excluded.
 //   - The new change is an eviction with force.
 //   - The datacenter that led the running change has ended it, or is gone: see isOrphaned.
-func (k *Manager) StartRotation(ctx context.Context, evictedNodes []string, force bool) (*wire.KeyChange, error) {
+func (k *Manager) StartRotation(ctx context.Context, r Rotation) (*wire.KeyChange, error) {
 	if !k.cfg.LAN.Encrypted() {
 		return nil, gossip.ErrNotEncrypted
 	}
@@ -63,21 +68,21 @@ func (k *Manager) StartRotation(ctx context.Context, evictedNodes []string, forc
 		return nil, errors.New("the cluster is changing its encryption: finish that first (lictor secure)")
 	}
 	running := plan != nil && plan.Keys.Phase != wire.KeysSettled
-	evicts := len(evictedNodes) > 0
+	evicts := len(r.Without) > 0
 	replacesLocalChange := running && evicts && plan.Keys.Origin == k.cfg.Datacenter && !plan.Keys.Local
-	replacesAnyChange := evicts && force // a datacenter that an attacker controls may never end its change
+	replacesAnyChange := evicts && r.Force // a datacenter that an attacker controls may never end its change
 	if running && !replacesLocalChange && !replacesAnyChange && !k.isOrphaned(ctx, &plan.Keys) {
 		return nil, errChangeInProgress
 	}
-	return k.beginChange(ctx, plan, evictedNodes, force)
+	return k.beginChange(ctx, plan, r)
 }
 
 // beginChange writes a change with a new key into the plan. plan is the version that the caller has seen. If another change has begun
 // since that version, beginChange returns errChangeInProgress. plan is nil if the caller has seen no plan.
-func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, evictedNodes []string, force bool) (*wire.KeyChange, error) {
+func (k *Manager) beginChange(ctx context.Context, plan *wire.SecurePlan, r Rotation) (*wire.KeyChange, error) {
 	key := gossip.NewKey()
 	change := wire.KeyChange{
-		Phase: wire.KeysInstall, Key: gossip.Fingerprint(key), Origin: k.cfg.Datacenter, Without: evictedNodes, Force: force,
+		Phase: wire.KeysInstall, Key: gossip.Fingerprint(key), Origin: k.cfg.Datacenter, Without: r.Without, Force: r.Force,
 	}
 	var seen wire.KeyChange
 	if plan != nil {
@@ -194,8 +199,7 @@ func (k *Manager) busyError() error {
 
 // rotateOverTLS starts a rotation, and waits until it is done or a timeout has passed.
 func (k *Manager) rotateOverTLS(ctx context.Context, reply *wire.RotateKeysReply) error {
-	const force = false
-	if _, err := k.StartRotation(ctx, nil, force); err != nil {
+	if _, err := k.StartRotation(ctx, Rotation{}); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, k.rotationTimeout())

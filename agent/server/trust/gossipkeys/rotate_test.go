@@ -36,7 +36,7 @@ func TestConcurrentKeyChange(t *testing.T) {
 	k := New(Config{Server: server, Plan: secureplan.New(secureplan.Config{Server: server}, calls), Statement: noRoster}, calls)
 
 	begin := func(seen *wire.SecurePlan) error {
-		_, err := k.beginChange(t.Context(), seen, nil, false)
+		_, err := k.beginChange(t.Context(), seen, Rotation{})
 		return err
 	}
 	follow := func(seen, next wire.KeyChange) error {

@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/server/trust/statements"
+	"lictor/agent/trust/authority"
 	"lictor/agent/trust/roster"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -157,7 +158,7 @@ func (d *Driver) issueFirstCertificate(ctx context.Context, peer rpc.Peer, req *
 		return nil, errOtherKey
 	}
 	reply := &wire.AdoptReply{}
-	identity := d.cfg.Certificates.NewMember(m.Name, req.Server)
+	identity := d.cfg.Certificates.NewMember(m.Name, authority.AgentRole(req.Server))
 	if !m.Addr.IsLoopback() {
 		identity.IPs = []net.IP{m.Addr}
 	}

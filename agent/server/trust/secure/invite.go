@@ -108,8 +108,7 @@ func (d *Driver) adoptLate(plan *wire.SecurePlan, peer rpc.Peer, req *wire.Adopt
 	if !isFirstKeyForName { // a live member with this name has got a certificate for another key
 		return nil, errOtherKey
 	}
-	const isServer = false
-	identity := d.cfg.Certificates.NewMember(row.Node, isServer)
+	identity := d.cfg.Certificates.NewMember(row.Node, tlsutil.RoleClient)
 	identity.Since = row.Since
 	if ip := net.IP(peer.IP().AsSlice()); slices.ContainsFunc(row.IPs, ip.Equal) && !ip.IsLoopback() {
 		identity.IPs = []net.IP{ip}

@@ -214,16 +214,22 @@ func (p *Publisher) advanceRemote(ctx context.Context, dc string, from, next *ro
 	if remoteStatement(p.cfg.State(), dc).Ref() != from.Ref() {
 		return errors.New("an operator has reset the trust in it")
 	}
-	return p.storeRemote(ctx, dc, next, replacesCAs)
+	if replacesCAs {
+		return p.storeRemoteWithCAs(ctx, dc, next)
+	}
+	return p.storeRemote(ctx, dc, next)
 }
 
-// storeRemote stores the statement of another datacenter, and perhaps its CAs. The caller holds p.following.
-func (p *Publisher) storeRemote(ctx context.Context, dc string, statement *roster.Statement, replacesCAs bool) error {
-	if replacesCAs {
-		if err := p.cfg.Keys.StoreRemoteCAs(ctx, dc, statement.CAs); err != nil {
-			return err
-		}
+// storeRemoteWithCAs trusts the CAs in the statement of another datacenter, and then calls storeRemote.
+func (p *Publisher) storeRemoteWithCAs(ctx context.Context, dc string, statement *roster.Statement) error {
+	if err := p.cfg.Keys.StoreRemoteCAs(ctx, dc, statement.CAs); err != nil {
+		return err
 	}
+	return p.storeRemote(ctx, dc, statement)
+}
+
+// storeRemote stores the statement of another datacenter. The caller holds p.following.
+func (p *Publisher) storeRemote(ctx context.Context, dc string, statement *roster.Statement) error {
 	stored := p.cfg.State().RemoteTrust(dc)
 	next := state.RemoteTrust{Trust: string(roster.EncodeTrust(statement)), Addrs: withLatest(stored.Addrs, p.routedAddrs(dc))}
 	next.SharesGossip = slices.Contains(p.cfg.Plan.GossipDatacenters(), dc)

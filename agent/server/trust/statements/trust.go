@@ -37,8 +37,7 @@ func (p *Publisher) trustDatacenter(ctx context.Context, req *wire.TrustDatacent
 	}
 	p.following.Lock()
 	defer p.following.Unlock()
-	const replacesCAs = true
-	if err := p.storeRemote(ctx, dc, found.Statement, replacesCAs); err != nil {
+	if err := p.storeRemoteWithCAs(ctx, dc, found.Statement); err != nil {
 		return err
 	}
 	p.cfg.Log.Info("an operator has reset the trust in another datacenter", "datacenter", dc, "statement", found.Statement.Number)
