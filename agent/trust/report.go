@@ -27,7 +27,7 @@ func (rec *Reconciler) describeCAs() string { return fmt.Sprint(rec.cfg.TLS.Trus
 // It makes one short attempt, because the leader asks by gossip if it misses a report.
 func (rec *Reconciler) reportDuty() *duty {
 	check := func() *need {
-		// While the plan changes, the report would replace the confirmation of the step on a leader of an older release.
+		// While the plan changes, the confirmation of each step carries the report.
 		if rec.cfg.Server != nil || !rec.isMember() || rec.answers.latest() == nil || rec.answers.plan().Changes() {
 			return nil
 		}
@@ -39,7 +39,7 @@ func (rec *Reconciler) reportDuty() *duty {
 	attempt := func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, cutOffAfter)
 		defer cancel()
-		_, err := rec.confirm(ctx, &wire.SecureConfirmation{Outdated: rec.reportedOutdated})
+		_, err := rec.confirm(ctx, &wire.SecureConfirmation{})
 		return err
 	}
 	return &duty{check: check, attempt: attempt}

@@ -28,7 +28,6 @@ func TestMemberReportsOnlyNewCAs(t *testing.T) {
 				return ctx.Err()
 			},
 		})
-		rec.reportedOutdated = []string{"a line"}
 		reports := rec.reportDuty()
 		expectReports := func(when string, plan *wire.SecurePlan, want int) {
 			t.Helper()
@@ -41,9 +40,8 @@ func TestMemberReportsOnlyNewCAs(t *testing.T) {
 		rec.cfg.TLS = clientTLS(t)
 		expectReports("while the leader waits for a step", &wire.SecurePlan{Step: wire.SecureReady, Target: wire.SecureStrict}, 1)
 		expectReports("with another CA", nil, 2)
-		// An older leader takes the report for a confirmation of the step, and would forget the outdated settings.
-		if c := sent[0]; string(c.Report) != "report" || !c.Member || !slices.Equal(c.Outdated, rec.reportedOutdated) {
-			t.Errorf("the confirmation is %+v, want the report, the membership and the outdated settings", c)
+		if c := sent[0]; string(c.Report) != "report" || !c.Member {
+			t.Errorf("the confirmation is %+v, want the report and the membership", c)
 		}
 	})
 }

@@ -154,9 +154,7 @@ func (w *planWatch) round(ctx context.Context) time.Duration {
 		return w.retry()
 	}
 	w.pause = 0
-	becameMember := member == nil && rec.memberState() != nil               // members get more in their answers
-	hasOwnIndex := last == nil || last.ConfiguredCAs == reply.ConfiguredCAs // otherwise a server of an older release has made one up
-	if hasOwnIndex && !becameMember {
+	if becameMember := member == nil && rec.memberState() != nil; !becameMember { // members get more in their answers
 		w.index = reply.Index
 	}
 	return 0

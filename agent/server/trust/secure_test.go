@@ -139,14 +139,6 @@ func TestLateConfirmationsDoNotCount(t *testing.T) {
 				order, got.Step.Index, got.Keys.Index, got.Member, present)
 		}
 	}
-
-	for _, c := range []wire.SecureConfirmation{{Index: present, Error: "it has failed"}, {}} {
-		c.Node, c.Keys = "rolled-back", wire.KeysUse
-		must(t, a.follower.Call(t.Context(), wire.MethodSecureConfirm, &c, &wire.SecureConfirmReply{}))
-	}
-	if got := a.leader.Trust.Plan.Reports.Of("rolled-back").Keys; got.Error != "" {
-		t.Errorf("the leader has %+v, want the confirmation of the older release, which has no index", got)
-	}
 }
 
 // If the plan changes between reading and writing it, the later change fails and overwrites nothing.

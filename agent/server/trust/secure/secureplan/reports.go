@@ -54,8 +54,7 @@ func (r *Reports) Record(c wire.SecureConfirmation, encryption *wire.EncryptionR
 	case c.Step != wire.SecureUnknown:
 		replaced, report.Step = report.Step, &c
 	}
-	isOfEarlierPlan := c.Index != 0 && c.Index < planIndex // an agent that is rolled back to an older release may send no index
-	if isOfEarlierPlan && replaced != nil && replaced.Index == planIndex {
+	if isOfEarlierPlan := c.Index < planIndex; isOfEarlierPlan && replaced != nil && replaced.Index == planIndex {
 		return
 	}
 	report.Member, report.Encryption, report.EncryptionAt = c.Member, encryption, time.Now()
