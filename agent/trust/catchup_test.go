@@ -153,7 +153,7 @@ func TestWhichGossipKeyIsTaken(t *testing.T) {
 		"the agent has missed a change":  {old, present, true},
 		"the server has missed a change": {present, old, false},
 		"a key of a thief":               {unnamed, present, true},
-		"an older release":               {present, unnamed, true},
+		"a key without a statement":      {present, unnamed, true},
 	} {
 		for _, offeredAge := range []time.Duration{-time.Hour, time.Hour} {
 			m := &wire.Membership{GossipKeys: [][]byte{row.offered}, GossipKeysSince: time.Now().Add(-offeredAge)}

@@ -47,7 +47,7 @@ func adoptFrom(t *testing.T, self enroll.Agent, ca *tlsutil.Pair, role tlsutil.R
 	}, nil, func([]byte) error { return nil })
 }
 
-// Servers of an earlier release have activated a restricted CA. An agent takes a certificate from it only if that loses nothing.
+// An earlier build has activated a restricted CA. An agent takes a certificate from it only if that loses nothing.
 func TestAgentKeepsAWorkingCertificate(t *testing.T) {
 	t.Parallel()
 	good, forServers, forClients := restrictedCA(t), restrictedCA(t, x509.ExtKeyUsageServerAuth), restrictedCA(t, x509.ExtKeyUsageClientAuth)

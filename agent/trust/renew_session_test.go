@@ -32,7 +32,7 @@ func TestRenewalOverTheSession(t *testing.T) {
 	}{
 		"a session":  {func(scene) {}, 0, 1, false},
 		"no session": {func(s scene) { s.pool.Close() }, 1, 1, false},
-		"an older server": {func(s scene) {
+		"a server without the method": {func(s scene) {
 			s.sessionErr.Store(new(fmt.Errorf("%w %s", wire.ErrNoMethod, wire.MethodAuthorityRenewOnSession)))
 		}, 1, 1, false},
 		"a refusal of the session": {func(s scene) { s.sessionErr.Store(new(error(wire.ErrPermissionDenied))) }, 1, 1, false},

@@ -181,7 +181,7 @@ func replaceCA(t *testing.T, cfg *Settings, old, next *issuer, name string) {
 	must(t, os.WriteFile(filepath.Join(cfg.Self.DataDir, "authority", name), content[name], 0o600))
 }
 
-// recordsOfDroppedCAs are the files of this release and of older ones.
+// recordsOfDroppedCAs are the current file, and the one that earlier builds have stored.
 var recordsOfDroppedCAs = []string{"statements.json", "dropped-cas"}
 
 // An agent has an unused token from before an eviction. It keeps the new CA while its servers answer. Without them, the token counts: the

@@ -127,7 +127,7 @@ func (rec *Reconciler) followStatements(asked *wire.MemberState, reply *wire.Sec
 	switch {
 	case len(reply.Statements) >= roster.MaxOffered && next != current:
 		return errAskAgain
-	case len(reply.Statements) == 0, next.Ref() == newest.Ref(): // a server of an older release has none
+	case len(reply.Statements) == 0, next.Ref() == newest.Ref(): // the server has no later one
 		return nil
 	case newest.Ref().Number > next.Ref().Number:
 		rec.statements.needsSurvey.Store(true)

@@ -234,8 +234,8 @@ func TestRotateFirstCA(t *testing.T) {
 	})
 }
 
-// The CA of a cluster has no ID, because an earlier release imported it before the cluster had another one. Certificates
-// from that release did not name the node. The agents can renew them all the same.
+// The CA of a cluster has no ID, because an earlier build imported it before the cluster had another one. Certificates
+// from that build did not name the node. The agents can renew them all the same.
 func TestClusterWithoutID(t *testing.T) {
 	t.Parallel()
 	a := startAuthority(t, nil, nil)

@@ -112,7 +112,7 @@ func authorityWith(ca *tlsutil.Pair) *authority.Authority {
 	return authority.NewWith("", authority.Options{Cert: ca.Cert, Key: ca.Key})
 }
 
-// startWithStoredCA starts a leader whose CA has had no trial, as an earlier release leaves it. Its client at memberAddr uses plaintext.
+// startWithStoredCA starts a leader whose CA has had no trial, as an earlier build has stored it. Its client at memberAddr uses plaintext.
 func startWithStoredCA(t *testing.T, ca *tlsutil.Pair, files tlsutil.Stanza) *servertest.Node {
 	t.Helper()
 	c, client := &servertest.Cluster{}, servertest.Client("web", memberAddr)
@@ -358,7 +358,7 @@ func TestRetiredCANeverReturns(t *testing.T) {
 				if c.servers[0].authority.Has(recordOf(ca).ID) {
 					t.Error("the server has stored the key")
 				}
-				// An import on a server of an earlier release leads to this call.
+				// The leader does not rely on the checks of the server that imports the CA.
 				record := recordOf(ca)
 				signer, err := c.servers[0].authority.Export(active.ID)
 				must(t, err)
@@ -397,7 +397,7 @@ func TestCAThatIsNotRetired(t *testing.T) {
 	must(t, err)
 }
 
-// An earlier release has let a stolen CA return.
+// An earlier build has let a stolen CA return.
 func TestAdviceForStolenActiveCA(t *testing.T) {
 	t.Parallel()
 	c := startRoster(t, servertest.Options{})

@@ -226,7 +226,7 @@ func TestJoinTokenUnderAnOldName(t *testing.T) {
 			"after-a-member":     {before: func(node string) newcomer { c.admit(node); return newNewcomer(t) }},
 			"after-a-revocation": {before: func(node string) newcomer { c.admit(node); c.revoke(node); return newNewcomer(t) }},
 			"after-no-member":    {},
-			"older-release":      {edit: func(r *wire.JoinRequest) { r.KeepsKey = false }},
+			"no-lasting-key":     {edit: func(r *wire.JoinRequest) { r.KeepsKey = false }},
 			"as-a-server":        {token: wire.CreateJoinTokenRequest{Server: true}, edit: func(r *wire.JoinRequest) { r.Server = true }},
 
 			"same-key": {before: func(node string) newcomer { return c.admit(node).newcomer }, stays: true},

@@ -89,7 +89,7 @@ func TestLeaderBranchesOffAfterARollback(t *testing.T) {
 		"a lost key":        {3, losesGossipKey},
 		"a lost revocation": {3, func(f *roster.Facts) { f.Revocations = []*wire.Revocation{{Node: "db"}} }},
 		"one stolen server": {1, func(f *roster.Facts) { f.MinNumber = 1 << 60 }},
-		"an older release":  {0, nil},
+		"no signatures":     {0, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

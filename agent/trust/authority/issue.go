@@ -145,7 +145,7 @@ func IssuedName(cert *x509.Certificate, role tlsutil.Role, dc, domain string) st
 			return name
 		}
 	}
-	// With an imported CA, an earlier release issued certificates without a SPIFFE ID. Their node name is only in a DNS name.
+	// With an imported CA, earlier builds issued certificates without a SPIFFE ID. Their node name is only in a DNS name.
 	if len(cert.URIs) == 0 && tlsutil.IssuedOnJoining(cert) {
 		return nameInDNS(cert, role, dc, domain)
 	}
@@ -159,7 +159,7 @@ func NodeName(cert *x509.Certificate, role tlsutil.Role, dc, domain string) stri
 
 // NameToKeep returns the node name for the certificate that a server issues to itself in place of old. That is the name by which a
 // revocation knows old, even if the server has been renamed to currentName since. The result is currentName if the two names differ
-// only in case, or if old has no node name. Both happen with certificates of an earlier release.
+// only in case, or if old has no node name. Both happen with certificates that an earlier build has issued.
 func NameToKeep(old *x509.Certificate, currentName, dc, domain string) string {
 	if name := NodeName(old, tlsutil.RoleServer, dc, domain); name != "" && !wire.SameName(name, currentName) {
 		return name

@@ -93,7 +93,7 @@ func TestPrepareTwice(t *testing.T) {
 	}
 }
 
-// Keys of CAs that the cluster has not taken do not pile up. One that an older release has prepared is found.
+// Keys of CAs that the cluster has not taken do not pile up. One that an earlier build has prepared is found.
 func TestPreparedFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

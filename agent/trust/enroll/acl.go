@@ -12,8 +12,7 @@ import (
 )
 
 // accessSettings is the content of acl.json: the ACL settings that a client agent has got from its servers. The JSON names are those
-// of a configuration file. The settings have a file of their own, because an older release of Lictor refuses to start if member.json
-// has a setting that the release does not know.
+// of a configuration file.
 type accessSettings struct {
 	PrimaryDatacenter string      `json:"primary_datacenter,omitempty"`
 	ACL               aclSettings `json:"acl,omitzero"`

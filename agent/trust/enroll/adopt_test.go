@@ -57,7 +57,7 @@ func TestAdoptKeepsStrictGossip(t *testing.T) {
 }
 
 // A client has got access control from its servers. It keeps that whenever its membership is written again, and member.json
-// has nothing of it, so that an older release can start.
+// has nothing of it.
 func TestAccessControlOutlivesOtherChanges(t *testing.T) {
 	t.Parallel()
 	f, a := newFake(t), newAgent(t)

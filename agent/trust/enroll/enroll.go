@@ -61,7 +61,7 @@ const (
 	settingsName = "member.json"
 	accessName   = "acl.json"
 	keySinceName = "gossip-key-since"
-	droppedName  = "dropped-cas" // only older releases write it: the CAs that the cluster has dropped, one PublicKeyHash in each line
+	droppedName  = "dropped-cas" // stored by an earlier build: the CAs that the cluster has dropped, one PublicKeyHash in each line
 	trustName    = "statements.json"
 	// joiningName holds the key and the certificate request while the agent joins. After a crash the agent reuses them, because a
 	// used token is valid only for the same key.

@@ -60,7 +60,7 @@ func (a Agent) FormerName() (string, error) {
 func (a Agent) KeySince() time.Time {
 	b, _ := os.ReadFile(a.path(keySinceName))
 	since, err := time.Parse(time.RFC3339, strings.TrimSpace(string(b)))
-	if err != nil { // an older version has written the membership
+	if err != nil { // an earlier build has stored the membership
 		return time.Time{}
 	}
 	return since
@@ -162,7 +162,7 @@ func (a Agent) renewFrom(ctx context.Context, servers Servers, target func() tls
 }
 
 // askToRenew asks the server at addr for a new certificate. It prefers the agent's session. If there is none, or the call fails
-// there, it opens a connection for joining agents: that also works with an expired certificate, and with a server of an older release.
+// there, it opens a connection for joining agents: that also works with an expired certificate.
 func (a Agent) askToRenew(
 	ctx context.Context, servers Servers, addr string, target tlsutil.JoinTarget, certAndKey []byte, req *wire.RenewRequest,
 ) (*wire.Membership, error) {

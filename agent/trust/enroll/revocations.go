@@ -65,7 +65,7 @@ func (a Agent) revocationsChangedAt() time.Time {
 // Revoked returns the stored revocations.
 func (a Agent) Revoked() (list []*wire.Revocation, err error) {
 	b, err := os.ReadFile(a.path(revokedName))
-	if errors.Is(err, fs.ErrNotExist) { // an older version has written the membership
+	if errors.Is(err, fs.ErrNotExist) { // an earlier build has stored the membership
 		return nil, nil
 	}
 	if err == nil {

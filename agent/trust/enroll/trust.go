@@ -50,7 +50,7 @@ func statementIn(m *wire.Membership) (s *roster.Statement) {
 var ErrOtherStatement = errors.New("the server is at a different trust statement than this agent")
 
 // checkStatement returns an error unless m comes from a server at the stored statement. An earlier one could bring back old CAs and
-// revocations, and the agent must decide about a later one first. Servers of older releases have none.
+// revocations, and the agent must decide about a later one first. A cluster may have published none yet.
 func (a Agent) checkStatement(m *wire.Membership) error {
 	own, theirs := a.Statement(), statementIn(m)
 	if own != nil && m.Statement != nil && own.Ref() != theirs.Ref() {
@@ -62,8 +62,8 @@ func (a Agent) checkStatement(m *wire.Membership) error {
 // HasDropped reports whether the agent has seen its cluster drop the CA with this PublicKeyHash. A stolen server may have the key of such a
 // CA, and an old join token may still name it.
 func (a Agent) HasDropped(ca [sha256.Size]byte) bool {
-	ofOlderRelease, _ := os.ReadFile(a.path(droppedName))
-	return a.Statement().Retires(tlsutil.FingerprintOfHash(ca)) || (bytes.Contains(ofOlderRelease, fmt.Appendf(nil, "%x\n", ca)) && !a.Trusts(ca))
+	ofEarlierBuild, _ := os.ReadFile(a.path(droppedName))
+	return a.Statement().Retires(tlsutil.FingerprintOfHash(ca)) || (bytes.Contains(ofEarlierBuild, fmt.Appendf(nil, "%x\n", ca)) && !a.Trusts(ca))
 }
 
 // Survey returns a survey of this agent's datacenter with its stored CAs and revocations, and without addresses.

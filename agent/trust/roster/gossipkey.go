@@ -79,8 +79,8 @@ func (s *Statement) MissesGossipKey(primary string, isIsolated bool) bool {
 	return s.ReplacesGossipKey(primary) || isIsolated
 }
 
-// PrefersGossipKey reports whether a member takes the key that a server offers. A key that s does not name comes from a cluster whose leader
-// runs an older release. s may be nil.
+// PrefersGossipKey reports whether a member takes the key that a server offers. A key that s does not name comes from a change that has
+// no statement yet. s may be nil.
 func (s *Statement) PrefersGossipKey(offered, primary string, isIsolated bool) bool {
 	if s != nil && offered == s.GossipKey {
 		return s.MissesGossipKey(primary, isIsolated)

@@ -70,7 +70,7 @@ func TestWhichGossipKeyAMemberTakes(t *testing.T) {
 		{stated, "b", "b", never},
 		{stated, "b", "a", never},
 		{stated, "x", "a", never},
-		{stated, "b", "x", ifIsolated}, // the leader runs an older release
+		{stated, "b", "x", ifIsolated}, // the change has no statement yet
 		{nil, "a", "b", ifIsolated},
 	} {
 		for isIsolated, want := range map[bool]bool{false: tc.takes == always, true: tc.takes != never} {

@@ -29,6 +29,6 @@ func TestAcceptsRevocations(t *testing.T) {
 		{"a key is missing", list(revoke("web", 5), db), list(web, db), false},
 	} {
 		expect(t, tc.name, stated.AcceptsRevocations(tc.offered, tc.has), tc.want)
-		expect(t, tc.name+", from an older release", readStoredTrust(t).AcceptsRevocations(tc.offered, tc.has), true)
+		expect(t, tc.name+", stored by an earlier build", readStoredTrust(t).AcceptsRevocations(tc.offered, tc.has), true)
 	}
 }

@@ -118,7 +118,7 @@ func TestJumpNeedsSignatures(t *testing.T) {
 		{"another chain", three, shown(otherChain, s1, s2), false},
 		{"the highest number", three, shown(numbered(math.MaxUint64), s1, s2), false},
 		{"a malformed text", three, &wire.SignedStatement{Text: "{"}, false},
-		{"an older release", three, nil, false},
+		{"no signed statement", three, nil, false},
 		{"a cluster without statements", nil, shown(lost, s1, s2), false},
 	} {
 		expect(t, tc.name, tc.newest.Jump(tc.shown, "b", today) != nil, tc.jumps)
@@ -132,7 +132,7 @@ func TestNumberOfAJump(t *testing.T) {
 		expect(t, "it is still admitted", jump.Admits(shown(lost, s1, s2)), true)
 		expect(t, "a second jump", jump.Jump(shown(lost, s1, s2), "c", today.Add(time.Hour)), nil)
 		expect(t, "a branch after the jump", jump.BranchOff(lost.Ref(), "c"), nil)
-		expect(t, "an older release follows", jump.Number-lost.Number >= roster.Kept, true)
+		expect(t, "the jump is longer than the kept statements", jump.Number-lost.Number >= roster.Kept, true)
 	}
 	for name, now := range map[string]time.Time{"the same time": today, "a clock before 1970": {}} {
 		again := newest.Jump(shown(jump, s1, s2), "c", now)
@@ -202,5 +202,5 @@ func TestSignaturesAreStored(t *testing.T) {
 	s, proven := history(2)
 	stored := roster.DecodeTrust(roster.EncodeTrust(roster.Follow(s[0], fromAnybody(proven...))))
 	expect(t, "the statement", stored.Signed(), &proven[1])
-	expect(t, "that of an older release", readStoredTrust(t).Signed(), nil)
+	expect(t, "one stored by an earlier build", readStoredTrust(t).Signed(), nil)
 }

@@ -66,7 +66,7 @@ func IsInvited(row *wire.RosterRow, plan *wire.SecurePlan, revocations []*wire.R
 	return row != nil && row.InvitedKey != "" && encrypts && !plan.Excepts(row.Node) && !IsRevoked(row, revocations)
 }
 
-// IsRevoked reports whether a revocation applies to a row. A leader of an older release revokes by name and join time alone.
+// IsRevoked reports whether a revocation applies to a row. One that an earlier build has stored has only a name and a time.
 func IsRevoked(row *wire.RosterRow, revocations []*wire.Revocation) bool {
 	return slices.ContainsFunc(revocations, func(r *wire.Revocation) bool {
 		byName := wire.SameName(r.Node, row.CertName) && !row.Since.After(r.Time)

@@ -193,7 +193,7 @@ func (s *Statement) isFarAheadOf(number uint64) bool {
 	return s.Number > number && s.Number-number >= Kept
 }
 
-// storedTrust is the format in which a member stores its statement. Older files also have Forks, which do not count.
+// storedTrust is the format in which a member stores its statement. The files of earlier builds also have Forks, which do not count.
 type storedTrust struct {
 	Current    string
 	Signatures map[string][]byte `json:",omitempty"`

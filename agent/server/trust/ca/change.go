@@ -341,7 +341,7 @@ func (rot *Rotator) changeCAs(ctx context.Context, editList func([]*wire.CARoot)
 }
 
 // CheckForMembers returns an error if "lictor secure" would give the agents certificates that do not work. The active CA may never have had
-// that trial, because it came from the configuration, from Consul, or from an earlier release.
+// that trial, because it came from the configuration or from Consul, or an earlier build has stored it.
 func (rot *Rotator) CheckForMembers() error {
 	root, err := rot.cfg.Certificates.Signer()
 	if err != nil {

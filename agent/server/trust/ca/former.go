@@ -154,7 +154,7 @@ func (rot *Rotator) revokeDeadTokens(ctx context.Context) ([]string, error) {
 	return rot.cfg.Certificates.RevokeTokens(ctx, func(t *wire.JoinToken) bool { return t.CreateIndex < deadBefore })
 }
 
-// stolenActiveCA returns a problem if the cluster signs with a CA that an eviction had replaced. An earlier release could import such a CA. And
+// stolenActiveCA returns a problem if the cluster signs with a CA that an eviction had replaced. An earlier build may have stored such a CA. And
 // a cluster that begins with it learns only from a restored snapshot that it was stolen.
 func (rot *Rotator) stolenActiveCA() wire.Problems {
 	root := certificates.ActiveRoot(rot.cfg.State(), nil)

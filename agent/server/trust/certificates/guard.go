@@ -118,8 +118,8 @@ func (iss *Issuer) checkLateRow(ctx context.Context, row wire.RosterRow) error {
 	return nil
 }
 
-// isKeyInRaft reports whether the server in Raft with the name in row says that it has the key of row. A server that has gone back to an older
-// release has made that key unnoticed, so its name has a row already.
+// isKeyInRaft reports whether the server in Raft with the name in row says that it has the key of row. Under an earlier build, a server may have
+// made that key unnoticed, so that its name has a row already.
 func (iss *Issuer) isKeyInRaft(ctx context.Context, row wire.RosterRow) bool {
 	servers, _ := iss.cfg.RaftServers(ctx)
 	i := slices.IndexFunc(servers, func(s *wire.RaftServer) bool { return wire.SameName(s.Node, row.Node) })

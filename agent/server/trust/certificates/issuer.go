@@ -2,8 +2,8 @@
 // with auto_config, agents that renew theirs, services, and servers of Consul. It also gives the private key of the CA to the other
 // servers. Package agent/trust/authority makes the certificates, and decides their lifetimes.
 //
-// A member is its identity key, which has a row in the roster: see rows.go. Agents with hand-made certificates, and those of older
-// releases, have no row. For them, a revocation goes by the node name and the join time in the certificate, which renewals keep.
+// A member is its identity key, which has a row in the roster: see rows.go. Agents with hand-made certificates, and those that have not
+// run since a build without a roster, have no row. For them, a revocation goes by the node name and the join time in the certificate, which renewals keep.
 package certificates
 
 import (

@@ -41,7 +41,7 @@ type queuedUse struct {
 
 // recordUse counts a use of a join token. It returns one of the errors wire.ErrToken... if the agent may not join.
 func (iss *Issuer) recordUse(ctx context.Context, attempt *state.JoinAttempt) error {
-	if !iss.cfg.MayWriteNotes() { // the Raft log still has the format of older releases, which cannot apply a batch
+	if !iss.cfg.MayWriteNotes() { // a batch is an entry that only Lictor knows
 		_, err := iss.calls.Write(ctx, fsm.JoinToken, &fsm.JoinTokenRequest{Use: attempt})
 		return err
 	}

@@ -173,7 +173,7 @@ func (iss *Issuer) identifyByCertificate(peer rpc.Peer) (_ tlsutil.Role, node st
 	cert, dc, domain := peer.Presented[0], iss.cfg.Datacenter, iss.cfg.Domain
 	if peer.Local && slices.Contains(cert.DNSNames, tlsutil.ServerName(dc, domain)) {
 		node = authority.IssuedName(cert, tlsutil.RoleServer, dc, domain)
-		if node == "" { // an older release may have issued it without a SPIFFE ID
+		if node == "" { // an earlier build may have issued it without a SPIFFE ID
 			node = authority.NameToKeep(cert, iss.cfg.LAN.LocalMember().Name, dc, domain)
 		}
 		return tlsutil.RoleServer, node, nil
@@ -245,8 +245,8 @@ func (iss *Issuer) wasIssuedFor(ip net.IP, m authority.Member, chain []*x509.Cer
 	return slices.ContainsFunc(chain[0].IPAddresses, ip.Equal) && iss.isCertificateOf(m, chain)
 }
 
-// advertisedAddr returns the address that a renewing agent advertises, or the zero address. An agent of an older release does not say,
-// so it has that address only while gossip lists it as alive.
+// advertisedAddr returns the address that a renewing agent advertises, or the zero address. If the request has none, the agent has
+// that address only while gossip lists it as alive.
 func (iss *Issuer) advertisedAddr(peer rpc.Peer, req *wire.RenewRequest, node string) netip.Addr {
 	if peer.Local {
 		return iss.ownAddr()

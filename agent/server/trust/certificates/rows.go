@@ -23,10 +23,10 @@ import (
 
 // This file keeps the rows of the roster. The leader writes a row when it admits an agent. Every other member enlists: it shows its
 // certificate, and gets a row for its key. That is the way of the first server, of agents that a follower has admitted, and of those
-// that come from an older release. A member also enlists when it has another name. Package roster has the rules.
+// whose certificates an earlier build has stored. A member also enlists when it has another name. Package roster has the rules.
 
 // ErrNoRoster means that the Raft log cannot store a roster yet.
-var ErrNoRoster = errors.New("the cluster keeps no record of its members until all servers run this release: upgrade them first")
+var ErrNoRoster = errors.New("the cluster keeps no record of its members while it can roll back to Consul: finish the takeover first")
 
 // memberRow returns the row of the member with a key ID, or nil if the key is not that of a member.
 func (iss *Issuer) memberRow(key string) *wire.RosterRow {
@@ -57,7 +57,7 @@ func (iss *Issuer) MemberRows() []*wire.RosterRow {
 	return slices.DeleteFunc(slices.Collect(s.RosterRows()), func(row *wire.RosterRow) bool { return !roster.IsMember(row, revocations) })
 }
 
-// NamesWithRows returns the present names of the members, in lower case. It leaves out those that have gone back to an older release,
+// NamesWithRows returns the present names of the members, in lower case. It leaves out those that have got a certificate for another key,
 // and those whose name an agent with auto_encrypt has now.
 func (iss *Issuer) NamesWithRows() map[string]bool {
 	names := map[string]bool{}

@@ -15,8 +15,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file is only for machines without a row in the roster: those with hand-made certificates, and those that have last run an older
-// release. The cluster knows them by their names alone.
+// This file is only for machines without a row in the roster: those with hand-made certificates, and those that have not run since a build
+// without a roster. The cluster knows them by their names alone.
 
 // showsTracesOfServer reports whether a node without a row is or was a server, as far as this datacenter can tell.
 func (e *Evictor) showsTracesOfServer(node string) bool {
@@ -100,14 +100,14 @@ func (e *Evictor) agentsWithoutRows(ctx context.Context, servers []*wire.RaftSer
 		switch {
 		case !lacksRow(a):
 		case a.CertIssued && isInRaft:
-			missing = append(missing, a.Node+" (this server must be upgraded first, even with -force)")
+			missing = append(missing, a.Node+" (this server must report its key first, even with -force)")
 		case force:
 		case isInRaft && !canSpareServer && (e.cannotFollow(a.Node) || slices.Contains(cas, a.CA)):
 			missing, advice = append(missing, a.Node+" (this server must rejoin, but not yet)"), adviseSpareServer
 		case e.cannotFollow(a.Node):
 			missing = append(missing, a.Node+" (it cannot follow the servers: rejoin it with a join token)")
-		case a.CertIssued: // an older release, or an agent that is not back yet after a restore
-			missing = append(missing, a.Node+" (it has not reported its key yet: if it runs an older release, upgrade it)")
+		case a.CertIssued: // it has just started, or is not back yet after a restore
+			missing = append(missing, a.Node+" (it has not reported its key yet)")
 		case a.CA == "":
 			missing = append(missing, a.Node+" (it does not report which CA it needs)")
 		case slices.Contains(cas, a.CA):

@@ -211,7 +211,7 @@ func (e *Evictor) describeKeyHolder(s wire.SecureWaiting) string {
 		"until you give it the new key by hand. If it will not come back: lictor %s", holder, s.Why, removal)
 }
 
-// aclCutoff returns the moment up to which a machine may have learned of ACL tokens. Older releases have not recorded it.
+// aclCutoff returns the moment up to which a machine may have learned of ACL tokens. An eviction that an earlier build has stored lacks it.
 func (e *Evictor) aclCutoff(goal *wire.Eviction) wire.ACLCutoff {
 	if !goal.ACLCutoff.Time.IsZero() {
 		return goal.ACLCutoff

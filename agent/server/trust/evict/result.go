@@ -188,8 +188,8 @@ func (e *Evictor) resultOf(goal *wire.Eviction) wire.EvictReply {
 	wayIn := func(format string, args ...any) { r.WaysIn = append(r.WaysIn, fmt.Sprintf(format, args...)) }
 	isBoundToName := len(e.tokensUsedBy(goal.Node)) > 0 || e.cfg.AutoEncrypt && r.Tokens+r.TokensLeft > 0 // by its join token, or its ACL token
 	if r.Known && !r.Server && !r.ByHand && len(goal.Keys) == 0 && !isBoundToName {
-		wayIn("A certificate with another name, if its agent was renamed or copied. The cluster has no record of its key, as for agents of " +
-			"older releases. Also evict the name that it joined with")
+		wayIn("A certificate with another name, if its agent was renamed or copied. The cluster has no record of its key. " +
+			"Also evict the name that it joined with")
 	}
 	if others := e.cfg.Plan.Datacenters(); r.Server && r.ByHand && len(others) > 0 {
 		wayIn("A manually created server certificate, because other datacenters do not learn of revocations (%s). "+

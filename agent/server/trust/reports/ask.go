@@ -39,7 +39,7 @@ const (
 // ready, or "". It returns the agents that are still not ready, as "name (reason)". The end of ctx is an error only if no pass was completed.
 //
 // The row of a client agent has its report, if that is not older than since. When the reports have had their time, Await asks the
-// missing clients by gossip: they may run an older release, have no working RPC, or have reported to an earlier leader. The few servers are asked
+// missing clients by gossip: they may have no working RPC, or have reported to an earlier leader. The few servers are asked
 // in each pass, because they do not report when they get a CA's key.
 func (p *Poller) Await(
 	ctx context.Context, since time.Time, isRelevant func(*wire.EncryptionRow) bool, whyNotReady func(*wire.EncryptionRow) string,

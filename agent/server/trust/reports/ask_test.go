@@ -40,7 +40,7 @@ func TestAwaitAgents(t *testing.T) {
 		"all report": {
 			agents: []agent{{a, []report{{2 * ms, "new"}}, "old"}, {b, []report{{7 * ms, "new"}}, "old"}}, takes: 7 * ms,
 		},
-		"one runs an older release": {
+		"one does not report": {
 			agents: []agent{{a, []report{{100 * ms, "new"}}, "new"}, {b, nil, "new"}}, asked: []string{"b"}, takes: passPause,
 		},
 		"a report from before the wait": {

@@ -294,8 +294,7 @@ const probeEvery = 5 * time.Second
 const maxProbes = 256
 
 // probeUnmanaged uses gossip pings to find out how unmanaged agents encrypt, if the next step depends on that. An unmanaged
-// agent runs Consul, or a version that does not follow the plan. The cluster waits until an operator has configured such
-// agents.
+// agent runs Consul, and does not follow the plan. The cluster waits until an operator has configured such agents.
 func (d *Driver) probeUnmanaged(ctx context.Context, plan *wire.SecurePlan) {
 	if max(plan.Step, plan.Step.Towards(plan.Target)) < wire.SecureSending {
 		return

@@ -108,7 +108,7 @@ func followsDatacenters(plan *wire.SecurePlan) bool {
 	return plan.HasStep() && plan.Step >= wire.SecureReady && len(plan.Datacenters) > 0
 }
 
-// AwaitRemote waits until this datacenter has followed the statements of another one up to a number, which is 0 for an older release. So when it
+// AwaitRemote waits until this datacenter has followed the statements of another one up to a number, which is 0 if it has none. So when it
 // has taken part in an eviction there, no earlier statement can bring the stolen CA back. isLate means that it has followed a later one.
 func (p *Publisher) AwaitRemote(ctx context.Context, dc string, number uint64) (isLate bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, remoteWait)

@@ -44,5 +44,5 @@
 //   - New servers, more than three servers, more than two datacenters, renames, and the new identity key that comes with a join token.
 //   - peers.json on a server that has the statement with a new gossip key, but not yet that key. The cluster then returns to the old key.
 //   - A client that joins a new cluster before the restore into it, and restores into the same cluster, which keep the roster.
-//   - ACL tokens, auto_encrypt, auto_config, hand-made certificates, lictor keyring -use, and older releases.
+//   - ACL tokens, auto_encrypt, auto_config, hand-made certificates, lictor keyring -use, and data that earlier builds have stored.
 package orders

@@ -25,7 +25,7 @@ func (w *world) isLost(s *statement) bool {
 }
 
 // showStatement stands for Agent.ReportDivergence at these servers. It reports whether one of them has passed the report on. A statement from
-// before the last rollback has no signatures, like that of an older release.
+// before the last rollback has no signatures, like one that an earlier build has stored.
 func (w *world) showStatement(n node, s *statement, provenBy set[ca], servers set[node]) bool {
 	for server := range (servers & w.honest()).all {
 		if w.hasLeader(server) && w.isCurrent(server) && w.isMember(server, n, provenBy) {

@@ -120,7 +120,7 @@ func (o *Outlook) IsCertified(m *members.Member) bool {
 		return m.Encryption.Issued || o.s.Reports.Of(m.Name).Member
 	}
 	if isInGossip := m.Addr != nil; isInGossip {
-		return false // it runs Consul, or a version that does not follow the plan
+		return false // it runs Consul
 	}
 	// A row outlasts a return to plaintext, but the certificate does not. So a row counts only once all agents have new certificates.
 	rowMayBeOutdated := o.plan.HasStep() && (o.plan.Step < wire.SecureSending || o.plan.Excepts(m.Name))

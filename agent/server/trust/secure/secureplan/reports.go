@@ -20,7 +20,7 @@ type Report struct {
 	Keys   *wire.SecureConfirmation // its last confirmation of a phase of a gossip key change, or nil
 	Member bool                     // it has a certificate from the cluster
 
-	// Encryption has its CAs, keys and certificate at the time EncryptionAt. It is nil for an agent of an older release, until that agent
+	// Encryption has its CAs, keys and certificate at the time EncryptionAt. It is nil if the agent has sent no valid report, until it
 	// has answered a gossip query.
 	Encryption   *wire.EncryptionReport
 	EncryptionAt time.Time

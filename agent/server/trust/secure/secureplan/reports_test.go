@@ -94,7 +94,7 @@ func TestLaterReportWins(t *testing.T) {
 		}
 		r.Record(wire.SecureConfirmation{Node: "web"}, nil, 0)
 		if got := r.Of("web").Encryption; got != nil {
-			t.Errorf("after a confirmation from an older release, the report is %+v, want none", got)
+			t.Errorf("after a confirmation without a report, the report is %+v, want none", got)
 		}
 	})
 }
