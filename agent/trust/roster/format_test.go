@@ -31,7 +31,7 @@ func readStoredChain(t *testing.T) (chain []wire.SignedStatement) {
 	return chain
 }
 
-// The file has a fork. Only its current statement counts, and a release that knows forks can read what this one writes.
+// The file has a fork, as earlier builds have stored them. Only its current statement counts, and it is written back unchanged.
 func TestStoredTrustLosesNoField(t *testing.T) {
 	s := readStoredTrust(t)
 	var before, after struct{ Current string }

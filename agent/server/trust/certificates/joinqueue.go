@@ -12,9 +12,8 @@ import (
 )
 
 // This file writes the uses of join tokens to Raft, in batches. Thousands of agents may join with one token at the same time.
-// All uses of a token are in one record, which servers of all releases can check and revoke, so each write contains the whole
-// record. To bound the bytes per second in the log, waiting agents share one write, and the pause between two writes grows with
-// the record.
+// All uses of a token are in one record, so each write contains the whole record. To bound the bytes per second in the log, waiting
+// agents share one write, and the pause between two writes grows with the record.
 //
 // There is no goroutine: a waiting caller takes writeLock, and writes the batch for all callers.
 
@@ -41,10 +40,6 @@ type queuedUse struct {
 
 // recordUse counts a use of a join token. It returns one of the errors wire.ErrToken... if the agent may not join.
 func (iss *Issuer) recordUse(ctx context.Context, attempt *state.JoinAttempt) error {
-	if !iss.cfg.MayWriteNotes() { // a batch is an entry that only Lictor knows
-		_, err := iss.calls.Write(ctx, fsm.JoinToken, &fsm.JoinTokenRequest{Use: attempt})
-		return err
-	}
 	q, use := &iss.joins, &queuedUse{attempt, make(chan error, 1)}
 	q.mu.Lock()
 	q.waiting = append(q.waiting, use)
