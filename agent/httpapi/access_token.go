@@ -65,5 +65,5 @@ func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent Credential, 
 		// The servers require more rights for these routes, but would not enforce them in report mode. So require acl:write here.
 		right = acl.Permission{Resource: acl.ACL, Level: acl.Write}
 	}
-	return a.explainRefusal(&Request{Credential: sent}, RPCError(c.RequireWithKnownToken(right)))
+	return a.env.NewRequest(r, &row.forHandler, nil, sent).ExplainRefusal(RPCError(c.RequireWithKnownToken(right)))
 }

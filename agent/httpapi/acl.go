@@ -121,11 +121,11 @@ type objectMethods struct{ list, read, set, delete string }
 
 func (o *objects[T]) list(w http.ResponseWriter, r *Request) error {
 	req := &wire.ACLListRequest{Datacenter: r.DC(), Policy: r.Params.Get("policy"), AuthMethod: r.Params.Get("authmethod")}
-	reply, err := readFromServers[wire.ACLListReply[T]](o.api, w, r, PlainRead, o.rpc.list, req)
+	reply, err := o.api.servers.Read[wire.ACLListReply[T]](w, r, PlainRead, o.rpc.list, req)
 	if err != nil {
 		return err
 	}
-	return o.api.writeJSON(w, r, Convert(reply.Objects, o.asListEntry))
+	return r.WriteJSON(w, Convert(reply.Objects, o.asListEntry))
 }
 
 func (o *objects[T]) create(w http.ResponseWriter, r *Request) error {
@@ -149,7 +149,7 @@ func (o *objects[T]) set(w http.ResponseWriter, r *Request, object *T, mustBeNew
 	}
 	req := &wire.ACLSetRequest[T]{Object: *object, Create: mustBeNew, IfHash: ifHash, Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	stored := new(T)
-	switch err := o.api.callServers(r, o.rpc.set, req, stored); {
+	switch err := o.api.servers.Call(r, o.rpc.set, req, stored); {
 	case len(ifHash) > 0 && errors.Is(err, wire.ErrACLChanged):
 		return Errorf(http.StatusConflict, "%s", wire.ErrACLChanged)
 	case err != nil:
@@ -158,7 +158,7 @@ func (o *objects[T]) set(w http.ResponseWriter, r *Request, object *T, mustBeNew
 	if err := o.checkStored(r, req, stored); err != nil {
 		return err
 	}
-	return o.api.writeJSON(w, r, o.asAnswer(stored))
+	return r.WriteJSON(w, o.asAnswer(stored))
 }
 
 // byID reads, deletes or updates the object whose ID is in the path.
@@ -196,35 +196,35 @@ func (o *objects[T]) byName(w http.ResponseWriter, r *Request) error {
 }
 
 func (o *objects[T]) read(w http.ResponseWriter, r *Request, req *wire.ACLReadRequest[T]) error {
-	reply, err := readFromServers[wire.ACLReadReply[T]](o.api, w, r, PlainRead, o.rpc.read, req)
+	reply, err := o.api.servers.Read[wire.ACLReadReply[T]](w, r, PlainRead, o.rpc.read, req)
 	if err != nil {
 		return err
 	}
 	if reply.Object == nil {
 		return Errorf(http.StatusNotFound, "Requested %s does not exist: %s", o.name, wire.ErrACLNotFound)
 	}
-	return o.api.writeJSON(w, r, o.asAnswer(reply.Object))
+	return r.WriteJSON(w, o.asAnswer(reply.Object))
 }
 
 // delete deletes the object whose ID is in the path.
 func (o *objects[T]) delete(w http.ResponseWriter, r *Request) error {
 	req := &wire.ACLDeleteRequest[T]{ID: r.Name(), Datacenter: r.DC(), WriteRequest: r.WithToken()}
-	err := o.api.callServers(r, o.rpc.delete, req, nil)
+	err := o.api.servers.Call(r, o.rpc.delete, req, nil)
 	if errors.Is(err, wire.ErrNoACLObject) {
 		return Errorf(http.StatusNotFound, "Cannot find %s to delete", o.name)
 	}
 	if err != nil {
 		return err
 	}
-	return o.api.writeBool(w, r, true)
+	return r.WriteBool(w, true)
 }
 
 // decodeObject decodes a body with an ACL object. typeName names the kind of object in errors.
 func decodeObject(w http.ResponseWriter, r *Request, typeName string, target any) error {
-	return decodeValue(w, r, typeName+" decoding failed", target)
+	return r.DecodeValue(w, typeName+" decoding failed", target)
 }
 
 // decodeACLRequest decodes the body of an ACL request that has no ACL object, such as a login.
 func decodeACLRequest(w http.ResponseWriter, r *Request, target any) error {
-	return decodeValue(w, r, "Failed to decode request body", target)
+	return r.DecodeValue(w, "Failed to decode request body", target)
 }

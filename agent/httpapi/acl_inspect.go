@@ -34,10 +34,10 @@ func (a *API) aclAuthorize(w http.ResponseWriter, r *Request) error {
 	}
 	r.PutToken(req)
 	var answers []wire.ACLAuthorization
-	if err := a.callServers(r, wire.MethodACLAuthorize, req, &answers); err != nil {
+	if err := a.servers.Call(r, wire.MethodACLAuthorize, req, &answers); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, OrEmpty(answers))
+	return r.WriteJSON(w, OrEmpty(answers))
 }
 
 // aclPermitted answers which tokens may use an object, such as a key or a service, and by which rule. ?segment names the object.
@@ -48,8 +48,8 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *Request) error {
 	if req.Resource != "" && acl.ParseResource(req.Resource) == 0 {
 		return Errorf(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", req.Resource)
 	}
-	toPrimary := req // a copy from before readFromServers sets the options
-	reply, err := readFromServers[wire.ACLPermittedReply](a, w, r, PlainRead, wire.MethodACLPermitted, &req)
+	toPrimary := req // a copy from before Read sets the options
+	reply, err := a.servers.Read[wire.ACLPermittedReply](w, r, PlainRead, wire.MethodACLPermitted, &req)
 	if err != nil {
 		return err
 	}
@@ -59,24 +59,24 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *Request) error {
 		// the tokens in its place.
 		toPrimary.Datacenter = primary
 		toPrimary.For, toPrimary.DefaultPolicy = cmp.Or(req.Datacenter, a.cfg.Data.Datacenter), reply.DefaultPolicy
-		fromPrimary, err := readFromServers[wire.ACLPermittedReply](a, w, r, PlainRead, wire.MethodACLPermitted, &toPrimary)
+		fromPrimary, err := a.servers.Read[wire.ACLPermittedReply](w, r, PlainRead, wire.MethodACLPermitted, &toPrimary)
 		if err != nil {
 			return err
 		}
 		permitted.Tokens = fromPrimary.Tokens
 	}
 	permitted.Tokens = OrEmpty(permitted.Tokens)
-	return a.writeJSON(w, r, permitted)
+	return r.WriteJSON(w, permitted)
 }
 
 // aclReport answers with the decisions that report mode has recorded.
 func (a *API) aclReport(w http.ResponseWriter, r *Request) error {
 	req := &wire.ACLReportRequest{Datacenter: r.DC(), LocalOnly: r.Params.Flag("local-only")}
-	reply, err := readFromServers[wire.ACLReportReply](a, w, r, PlainRead, wire.MethodACLReport, req)
+	reply, err := a.servers.Read[wire.ACLReportReply](w, r, PlainRead, wire.MethodACLReport, req)
 	if err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, struct {
+	return r.WriteJSON(w, struct {
 		Uses                   []wire.ACLUse
 		Dropped                int
 		Missing, MissingAgents []string
@@ -87,9 +87,9 @@ func (a *API) aclReport(w http.ResponseWriter, r *Request) error {
 // aclReplication answers with the status of ACL replication.
 func (a *API) aclReplication(w http.ResponseWriter, r *Request) error {
 	var status wire.ACLReplicationStatus
-	if err := a.callServers(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.DC()}, &status); err != nil {
+	if err := a.servers.Call(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.DC()}, &status); err != nil {
 		return err
 	}
 	status.LastSuccess, status.LastError = status.LastSuccess.UTC(), status.LastError.UTC()
-	return a.writeJSON(w, r, status)
+	return r.WriteJSON(w, status)
 }

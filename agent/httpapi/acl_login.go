@@ -17,10 +17,10 @@ func (a *API) aclLogin(w http.ResponseWriter, r *Request) error {
 	}
 	req := &wire.ACLLoginRequest{AuthMethod: body.AuthMethod, BearerToken: body.BearerToken, Meta: body.Meta, Datacenter: r.DC()}
 	var token wire.ACLToken
-	if err := a.callServers(r, wire.MethodACLLogin, req, &token); err != nil {
+	if err := a.servers.Call(r, wire.MethodACLLogin, req, &token); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, &token)
+	return r.WriteJSON(w, &token)
 }
 
 // aclLogout deletes the token of the request, if a login has made it.
@@ -29,10 +29,10 @@ func (a *API) aclLogout(w http.ResponseWriter, r *Request) error {
 		return errNoTokenSent
 	}
 	req := &wire.ACLDeleteRequest[wire.ACLToken]{Datacenter: r.DC(), WriteRequest: r.WithToken()}
-	if err := a.callServers(r, wire.MethodACLLogout, req, nil); err != nil {
+	if err := a.servers.Call(r, wire.MethodACLLogout, req, nil); err != nil {
 		return err
 	}
-	return a.writeBool(w, r, true)
+	return r.WriteBool(w, true)
 }
 
 // aclRenewLogin extends the token of the request, if a login has created it.
@@ -46,10 +46,10 @@ func (a *API) aclRenewLogin(w http.ResponseWriter, r *Request) error {
 	}
 	req := &wire.ACLRenewLoginRequest{BearerToken: body.BearerToken, Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	var token wire.ACLToken
-	if err := a.callServers(r, wire.MethodACLRenewLogin, req, &token); err != nil {
+	if err := a.servers.Call(r, wire.MethodACLRenewLogin, req, &token); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, &token)
+	return r.WriteJSON(w, &token)
 }
 
 // aclAuthURL begins an OIDC login. The answer is the address to open in a browser.
@@ -65,10 +65,10 @@ func (a *API) aclAuthURL(w http.ResponseWriter, r *Request) error {
 		AuthMethod: body.AuthMethod, RedirectURI: body.RedirectURI, ClientNonce: body.ClientNonce, Meta: body.Meta, Datacenter: r.DC(),
 	}
 	var login struct{ AuthURL string }
-	if err := a.callServers(r, wire.MethodACLOIDCAuthURL, req, &login.AuthURL); err != nil {
+	if err := a.servers.Call(r, wire.MethodACLOIDCAuthURL, req, &login.AuthURL); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, login)
+	return r.WriteJSON(w, login)
 }
 
 // aclCallback completes an OIDC login, after the browser has come back from the identity provider.
@@ -83,10 +83,10 @@ func (a *API) aclCallback(w http.ResponseWriter, r *Request) error {
 		AuthMethod: body.AuthMethod, State: body.State, Code: body.Code, ClientNonce: body.ClientNonce, Datacenter: r.DC(),
 	}
 	var token wire.ACLToken
-	if err := a.callServers(r, wire.MethodACLOIDCCallback, req, &token); err != nil {
+	if err := a.servers.Call(r, wire.MethodACLOIDCCallback, req, &token); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, &token)
+	return r.WriteJSON(w, &token)
 }
 
 // errNoTokenSent is the answer if the client must send a token itself. The agent's default token is not accepted, because it

@@ -23,7 +23,7 @@ func (o *objects[T]) checkStored(r *Request, req *wire.ACLSetRequest[T], stored 
 	id := *o.id(stored)
 	result := id + " was stored without them"
 	undo := &wire.ACLDeleteRequest[T]{ID: id, Datacenter: req.Datacenter, WriteRequest: req.WriteRequest}
-	if req.Create && o.api.callServers(r, o.rpc.delete, undo, nil) == nil {
+	if req.Create && o.api.servers.Call(r, o.rpc.delete, undo, nil) == nil {
 		result = "nothing was stored"
 	}
 	return Errorf(http.StatusBadRequest, "The servers run a release of Consul that does not support these fields: %s; %s. "+

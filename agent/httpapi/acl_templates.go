@@ -22,7 +22,7 @@ func (a *API) aclTemplates(w http.ResponseWriter, r *Request) error {
 	for _, t := range acl.Templates() {
 		all[t.Name] = templateOf(t)
 	}
-	return a.writeJSON(w, r, all)
+	return r.WriteJSON(w, all)
 }
 
 func (a *API) aclTemplate(w http.ResponseWriter, r *Request) error {
@@ -30,13 +30,13 @@ func (a *API) aclTemplate(w http.ResponseWriter, r *Request) error {
 	if t == nil {
 		return Errorf(http.StatusBadRequest, "Invalid templated policy Name: %.100s", r.Name())
 	}
-	return a.writeJSON(w, r, templateOf(t))
+	return r.WriteJSON(w, templateOf(t))
 }
 
 // aclTemplatePreview answers with the policy that a template produces for the variables in the body.
 func (a *API) aclTemplatePreview(w http.ResponseWriter, r *Request) error {
 	name := r.Name()
-	if err := a.require(r, acl.ACL, "", acl.Read); err != nil {
+	if err := r.Require(acl.ACL, "", acl.Read); err != nil {
 		return err
 	}
 	var variables wire.ACLTemplateVariables
@@ -50,5 +50,5 @@ func (a *API) aclTemplatePreview(w http.ResponseWriter, r *Request) error {
 	case t.HasVariable && variables.Name == "":
 		return Errorf(http.StatusBadRequest, "templated policy %.100q needs the Name variable", name)
 	}
-	return a.writeJSON(w, r, t.Policy(variables.Name, nil))
+	return r.WriteJSON(w, t.Policy(variables.Name, nil))
 }

@@ -11,6 +11,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/agent/config/decode"
 	"lictor/agent/httpapi/listener"
 	"lictor/internal/peercred"
 	"lictor/rpc/wire"
@@ -24,7 +25,7 @@ type tokenBody struct {
 	// A client may send back a token that it has read. The following fields of such a token are accepted, and change nothing. The tag
 	// "also" lists further field names that the decoder accepts.
 	wire.ACLTokenUse
-	ExpandedPolicies ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
+	ExpandedPolicies decode.Ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
 }
 
 func (a *API) aclTokens(w http.ResponseWriter, r *Request) error {
@@ -36,7 +37,7 @@ func (a *API) aclTokens(w http.ResponseWriter, r *Request) error {
 	if len(filters) > 1 {
 		return Errorf(http.StatusBadRequest, "can only filter by one of policy, role, authmethod and servicename")
 	}
-	reply, err := readFromServers[wire.ACLListReply[wire.ACLToken]](a, w, r, PlainRead, wire.MethodACLTokenList, req)
+	reply, err := a.servers.Read[wire.ACLListReply[wire.ACLToken]](w, r, PlainRead, wire.MethodACLTokenList, req)
 	if err != nil {
 		return err
 	}
@@ -46,7 +47,7 @@ func (a *API) aclTokens(w http.ResponseWriter, r *Request) error {
 			tokens = append(tokens, withUse(t, reply.Uses[t.AccessorID]))
 		}
 	}
-	return a.writeJSON(w, r, tokens)
+	return r.WriteJSON(w, tokens)
 }
 
 // tokenWithUse is a token with the time of its last use.
@@ -64,7 +65,7 @@ func withUse(t *wire.ACLToken, use wire.ACLTokenUse) tokenWithUse {
 var errOtherAccessor = Errorf(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
 
 func (a *API) aclTokenCreate(w http.ResponseWriter, r *Request) error {
-	b, err := readBody(w, r)
+	b, err := r.ReadBody(w)
 	if err != nil {
 		return err
 	}
@@ -72,7 +73,7 @@ func (a *API) aclTokenCreate(w http.ResponseWriter, r *Request) error {
 	if err := cmp.Or(Unmarshal(b, &body), refuseEmptyExpiration(b)); err != nil {
 		return Errorf(http.StatusBadRequest, "Token decoding failed: %.200s", err)
 	}
-	if isUpdateWithoutID := r.row.path == tokenPath && body.AccessorID != ""; isUpdateWithoutID {
+	if isUpdateWithoutID := strings.HasSuffix(r.URL.Path, "/") && body.AccessorID != ""; isUpdateWithoutID {
 		return errOtherAccessor
 	}
 	const mustBeNew = true
@@ -148,24 +149,24 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *Request, id string) error {
 		// It must not get the anonymous token: proxies use this route to admit only visitors who have a token.
 		req.TokenID, req.TokenIDType, req.Expanded = r.Token(), "secret", false
 	}
-	reply, err := readFromServers[wire.ACLTokenReadReply](a, w, r, PlainRead, wire.MethodACLTokenRead, req)
+	reply, err := a.servers.Read[wire.ACLTokenReadReply](w, r, PlainRead, wire.MethodACLTokenRead, req)
 	switch {
 	case err != nil:
 		return err
 	case reply.Token == nil:
-		return statusError{http.StatusForbidden, "token does not exist: " + string(wire.ErrACLNotFound)}
+		return Errorf(http.StatusForbidden, "token does not exist: %s", wire.ErrACLNotFound)
 	case id == tokenSelf && r.IsAgentToken():
 		// Everybody who reaches this agent may use its default token, but only through this agent. The secret would also work
 		// elsewhere, and after the agent has got another default token.
 		public := *reply.Token
 		public.SecretID = wire.HiddenToken
-		return a.writeJSON(w, r, withUse(&public, reply.Use))
+		return r.WriteJSON(w, withUse(&public, reply.Use))
 	case !req.Expanded:
-		return a.writeJSON(w, r, withUse(reply.Token, reply.Use))
+		return r.WriteJSON(w, withUse(reply.Token, reply.Use))
 	case reply.ResolvedByAgent == "": // the server does not know ?expanded, and has ignored it
 		return errNotExpanded
 	}
-	return a.writeJSON(w, r, expandedToken{
+	return r.WriteJSON(w, expandedToken{
 		ExpandedPolicies: reply.ExpandedPolicies, ExpandedRoles: reply.ExpandedRoles, AgentACLDefaultPolicy: reply.AgentACLDefaultPolicy,
 		AgentACLDownPolicy: reply.AgentACLDownPolicy, ResolvedByAgent: reply.ResolvedByAgent, tokenWithUse: withUse(reply.Token, reply.Use),
 	})
@@ -180,7 +181,7 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *Request) error {
 		BootstrapSecret string
 		Reset           bool
 	}
-	if err := decodeOptional(w, r, &body); err != nil {
+	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
 	}
 	req := &wire.ACLBootstrapRequest{Datacenter: r.DC(), ByOperator: byOperator, Secret: body.BootstrapSecret, Reset: body.Reset}
@@ -190,14 +191,14 @@ func (a *API) aclBootstrap(w http.ResponseWriter, r *Request) error {
 		req.Secret = uuid.NewV4().String()
 	}
 	t := &wire.ACLToken{}
-	err := a.callServers(r, wire.MethodACLBootstrapTokens, req, t)
+	err := a.servers.Call(r, wire.MethodACLBootstrapTokens, req, t)
 	if errors.Is(err, wire.ErrBootstrapped) && !errors.Is(err, wire.ErrPermissionDenied) {
 		return Errorf(http.StatusForbidden, "%s: %s", wire.ErrPermissionDenied, err)
 	}
 	if err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, struct {
+	return r.WriteJSON(w, struct {
 		ID string
 		*wire.ACLToken
 	}{t.SecretID, t})
@@ -213,7 +214,7 @@ func (a *API) agentToken(w http.ResponseWriter, r *Request) error {
 	// The table of routes already requires agent:write, but in report mode (acl.mode) a missing right is only recorded. Anybody could
 	// then set the token agent_recovery, and keep its rights after report mode has ended. So the right is checked again with c.Rules,
 	// which ignores report mode.
-	c, err := a.caller(r)
+	c, err := r.Caller()
 	if err != nil {
 		return err
 	}
@@ -221,7 +222,7 @@ func (a *API) agentToken(w http.ResponseWriter, r *Request) error {
 		return RPCError(c.Deny(acl.Agent, node, acl.Write))
 	}
 	var body struct{ Token string }
-	if err := decodeBody(w, r, &body); err != nil {
+	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	return WriteEmpty(w, RPCError(a.cfg.Backend.SetToken(slot, body.Token)))

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
-	"net/netip"
 	"strings"
 
 	"github.com/hashicorp/consul/api"
@@ -21,14 +20,6 @@ import (
 	"lictor/version"
 )
 
-func remoteAddr(r *http.Request) netip.Addr {
-	ap, err := netip.ParseAddrPort(r.RemoteAddr)
-	if err != nil {
-		return netip.Addr{}
-	}
-	return ap.Addr().Unmap().WithZone("")
-}
-
 const (
 	joinPath = "/v1/agent/join/"
 
@@ -39,7 +30,7 @@ const (
 
 func (a *API) agentSelf(w http.ResponseWriter, r *Request) error {
 	self := a.cfg.Backend.Self()
-	return a.writeJSON(w, r, struct {
+	return r.WriteJSON(w, struct {
 		Config      SelfConfig
 		DebugConfig map[string]any
 		Coord       *coordinate.Coordinate
@@ -54,7 +45,7 @@ func (a *API) agentVersion(w http.ResponseWriter, r *Request) error {
 	if crypto := version.Crypto(); crypto.InFIPSMode() {
 		fips = crypto.String()
 	}
-	return a.writeJSON(w, r, map[string]string{
+	return r.WriteJSON(w, map[string]string{
 		"SHA": version.Get().Revision, "BuildDate": version.Get().BuildDate, "HumanVersion": version.Level, "FIPS": fips,
 		"Lictor": version.String(),
 	})
@@ -82,7 +73,7 @@ func (a *API) agentReload(w http.ResponseWriter, r *Request) error {
 	if err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, report)
+	return r.WriteJSON(w, report)
 }
 
 func (a *API) agentMonitor(w http.ResponseWriter, r *Request) error {
@@ -129,7 +120,7 @@ func (a *API) agentMetrics(w http.ResponseWriter, r *Request) error {
 		promhttp.HandlerFor(a.cfg.Prometheus, options).ServeHTTP(w, r.Request)
 		return nil
 	}
-	return a.writeJSON(w, r, a.cfg.Metrics.Summary())
+	return r.WriteJSON(w, a.cfg.Metrics.Summary())
 }
 
 func (a *API) agentMetricsStream(w http.ResponseWriter, r *Request) error {

@@ -3,16 +3,16 @@
 // answer, the package uses that type. Package listener has the connections and their limits, and package reads has the ways to
 // answer a read.
 //
-// A handler decodes its body with decodeBody, calls the servers, and writes the response. If it returns an error, the API responds with
+// A handler decodes its body with DecodeBody, calls the servers, and writes the response. If it returns an error, the API responds with
 // that error; failure creates one with a status. The RPC method decides which function calls the servers:
-//   - callServers is for a method that changes data, or that takes no options such as ?stale. Put r.withToken() into the request.
-//   - readFromServers is for a read. It adds the token and options such as ?stale and ?index, and sets headers such as X-Consul-Index.
-//   - readWithoutIndex is for a read whose reply has no wire.QueryMeta.
-//   - answerRead replaces readFromServers for a read that many programs send all the time. It also writes the response, so that
+//   - Call is for a method that changes data, or that takes no options such as ?stale. Put r.withToken() into the request.
+//   - Read is for a read. It adds the token and options such as ?stale and ?index, and sets headers such as X-Consul-Index.
+//   - ReadWithoutIndex is for a read whose reply has no wire.QueryMeta.
+//   - Answer replaces Read for a read that many programs send all the time. It also writes the response, so that
 //     requests can share one, or get it from the cache (read.go).
 //
-// After the first three, the handler responds with writeJSON, with writeBool for true or false, or with writeEmpty. Functions such as
-// sendRead, serveRead and writeEncoded are the steps of those above. Only routes with unusual needs, such as healthService, call them.
+// After the first three, the handler responds with WriteJSON, with WriteBool for true or false, or with writeEmpty. Functions such as
+// Send, Serve and WriteEncoded are the steps of those above. Only routes with unusual needs, such as healthService, call them.
 //
 // Terms that many files use:
 //   - The pages are the web UI (package ui). This package serves them on the same listeners.
@@ -35,12 +35,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/netip"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -50,6 +48,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"lictor/agent/acl/tokens"
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi/leaf"
 	"lictor/agent/httpapi/listener"
@@ -72,6 +71,8 @@ import (
 // goroutine.
 type Backend interface {
 	Tokens
+	// SetToken changes the token in a slot. An empty secret clears the slot.
+	SetToken(slot tokens.Slot, secret string) error
 	Members(kind gossip.Kind) []serf.Member
 	LocalMember() serf.Member
 	Join(ctx context.Context, addrs []string, kind gossip.Kind) (int, error)
@@ -245,17 +246,14 @@ type API struct {
 	logLimit       loglimit.Limiter // limits log lines that clients can cause
 	router         *router
 	listeners      *listener.Group
-	shared         reads.Sharer
+	env            *Env
+	servers        *Servers
 	encode         reads.Encoders
-	compressor     compressor
-	pacer          reads.Pacer
 	members        memberCache
 	cache          *reads.Cache
-	defaultToken   defaultToken
 	leaves         *leaf.Certs                // leaf certificates of services
 	debug          atomic.Bool                // enable_debug
 	allowed        atomic.Pointer[[]string]   // http_config.allowed_hosts
-	missingMethods sync.Map                   // by methodInDC: the time.Time at which a server lacked that method
 	interfaceAddrs func() ([]net.Addr, error) // net.InterfaceAddrs, except in tests
 	// stopping is a context that ends when the agent begins to stop. Requests then no longer wait for changes.
 	stopping context.Context
@@ -291,6 +289,16 @@ func New(cfg Config) (*API, error) {
 		MaxQueryTime: cfg.Data.MaxQueryTime, ConfirmAfter: cfg.Data.ConfirmAfter, StopCtx: a.stopping,
 		AccessControl: func() bool { return cfg.Backend.AccessControl().Enabled },
 	})
+	a.servers = &Servers{
+		RPC: cfg.Backend.RPC, Datacenter: cfg.Data.Datacenter,
+		HoldTimeout: cfg.Data.HoldTimeout, DiscoveryMaxStale: cfg.Data.DiscoveryMaxStale, NoCache: cfg.Data.NoCache,
+		Stopping: a.stopping, DrainTimeout: cfg.DrainTimeout,
+		Cache: a.cache, Sharer: &reads.Sharer{}, Pacer: &reads.Pacer{}, Encoders: a.encode,
+	}
+	a.env = &Env{
+		Node: cfg.Data.Node, Tokens: cfg.Backend, Servers: a.servers, Memory: cfg.Memory, StallTimeout: cfg.StallTimeout,
+		DefaultQueryTime: cfg.Data.DefaultQueryTime, MaxQueryTime: cfg.Data.MaxQueryTime, Pretty: cfg.Pretty,
+	}
 	a.listeners = listener.NewGroup(listener.Config{
 		Handler: a.serveHTTP, Log: cfg.Log, TLS: cfg.TLS, OnServe: a.cache.Use, StopCtx: a.stopping, EndWaits: a.endWaits,
 		Memory: cfg.Memory, MaxHeaderBytes: cfg.MaxHeaderBytes,
@@ -334,29 +342,8 @@ func (a *API) KeepCache(ctx context.Context) error {
 // A perSecond of 0 means no limit.
 func (a *API) SetCacheRate(perSecond float64, burst int) { a.cache.SetRate(perSecond, burst) }
 
-// statusError is an error with the HTTP status of its answer.
-type statusError struct {
-	code int
-	text string
-}
+// TokensChanged ends the waits of requests without a token, if the agent's default token has changed.
+func (a *API) TokensChanged() { a.env.TokensChanged() }
 
-func (e statusError) Error() string { return e.text }
-
-// Is reports whether the text of e contains target, if target is a wire.Error. Errors of the servers cross the wire as text.
-func (e statusError) Is(target error) bool { return wire.Error(e.text).Is(target) }
-
-// Errorf returns an error that is answered with the HTTP status code. If a limit has caused one of args, the result says so too.
-func Errorf(code int, format string, args ...any) error {
-	return limit.Among(args).Mark(statusError{code, fmt.Sprintf(format, args...)})
-}
-
-// StatusOf returns the status of the answer for an error.
-func StatusOf(err error) int {
-	if status, ok := errors.AsType[statusError](err); ok {
-		return status.code
-	}
-	return http.StatusInternalServerError
-}
-
-// WriteError answers with an error as plain text.
-func WriteError(w http.ResponseWriter, err error) { WriteText(w, StatusOf(err), err.Error()) }
+// defaultMemory is the size of the budget if Config.Memory is nil.
+const defaultMemory = 512 << 20

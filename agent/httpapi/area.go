@@ -27,17 +27,17 @@ func (a *API) areas(w http.ResponseWriter, r *Request) error {
 }
 
 func (a *API) listAreas(r *Request) ([]*wire.Area, error) {
-	req := a.datacenterRequest(r)
-	if err := a.parseReadOptions(r, PlainRead, &req.QueryOptions); err != nil {
+	req := r.DatacenterRequest()
+	if err := a.servers.ParseOptions(r, PlainRead, &req.QueryOptions); err != nil {
 		return nil, err
 	}
 	var reply wire.IndexedAreas
-	err := a.callServers(r, wire.MethodOperatorAreaList, req, &reply)
+	err := a.servers.Call(r, wire.MethodOperatorAreaList, req, &reply)
 	return reply.Areas, err
 }
 
 func (a *API) writeAreas(w http.ResponseWriter, r *Request, list []*wire.Area) error {
-	return a.writeJSON(w, r, Convert(list, func(area *wire.Area) api.Area {
+	return r.WriteJSON(w, Convert(list, func(area *wire.Area) api.Area {
 		return api.Area{ID: area.ID, PeerDatacenter: area.PeerDatacenter, RetryJoin: OrEmpty(area.RetryJoin), UseTLS: area.UseTLS}
 	}))
 }
@@ -53,7 +53,7 @@ func (a *API) area(w http.ResponseWriter, r *Request) error {
 	}
 	if r.Method == http.MethodDelete {
 		req := &wire.AreaRequest{Datacenter: r.DC(), Op: wire.AreaDelete, Area: wire.Area{ID: id}, WriteRequest: r.WithToken()}
-		return WriteEmpty(w, a.callServers(r, wire.MethodOperatorAreaApply, req, new(string)))
+		return WriteEmpty(w, a.servers.Call(r, wire.MethodOperatorAreaApply, req, new(string)))
 	}
 	list, err := a.listAreas(r)
 	if err != nil {
@@ -73,7 +73,7 @@ func (a *API) area(w http.ResponseWriter, r *Request) error {
 func (a *API) areaApply(w http.ResponseWriter, r *Request, op string, storedArea wire.Area) error {
 	req := &wire.AreaRequest{Datacenter: r.DC(), Op: op, Area: storedArea, WriteRequest: r.WithToken()}
 	body := api.Area{RetryJoin: storedArea.RetryJoin, UseTLS: storedArea.UseTLS}
-	if err := decodeBody(w, r, &body); err != nil {
+	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	if body.ID != "" && body.ID != storedArea.ID {
@@ -82,10 +82,10 @@ func (a *API) areaApply(w http.ResponseWriter, r *Request, op string, storedArea
 	req.Area.PeerDatacenter = cmp.Or(body.PeerDatacenter, storedArea.PeerDatacenter)
 	req.Area.RetryJoin, req.Area.UseTLS = body.RetryJoin, body.UseTLS
 	var reply struct{ ID string }
-	if err := a.callServers(r, wire.MethodOperatorAreaApply, req, &reply.ID); err != nil {
+	if err := a.servers.Call(r, wire.MethodOperatorAreaApply, req, &reply.ID); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, reply)
+	return r.WriteJSON(w, reply)
 }
 
 func (a *API) areaMembers(w http.ResponseWriter, r *Request, id string) error {
@@ -93,7 +93,7 @@ func (a *API) areaMembers(w http.ResponseWriter, r *Request, id string) error {
 		return MethodNotAllowed(r.Method)
 	}
 	var reply wire.AreaMembersReply
-	if err := a.readWithoutIndex(r, wire.MethodOperatorAreaMembers, &wire.AreaSpecificRequest{Datacenter: r.DC(), ID: id}, &reply); err != nil {
+	if err := a.servers.ReadWithoutIndex(r, wire.MethodOperatorAreaMembers, &wire.AreaSpecificRequest{Datacenter: r.DC(), ID: id}, &reply); err != nil {
 		return err
 	}
 	type member struct {
@@ -111,7 +111,7 @@ func (a *API) areaMembers(w http.ResponseWriter, r *Request, id string) error {
 		protocol, _ := strconv.Atoi(m.Protocol) // 0 if it is not a number
 		out = append(out, member{m.ID, m.Name, m.Addr, m.Port, m.Datacenter, "server", m.Build, protocol, m.Status, m.RTT})
 	}
-	return a.writeJSON(w, r, out)
+	return r.WriteJSON(w, out)
 }
 
 func (a *API) areaJoin(w http.ResponseWriter, r *Request, id string) error {
@@ -119,12 +119,12 @@ func (a *API) areaJoin(w http.ResponseWriter, r *Request, id string) error {
 		return MethodNotAllowed(r.Method)
 	}
 	req := &wire.AreaSpecificRequest{Datacenter: r.DC(), ID: id, QueryOptions: wire.QueryOptions{Token: r.Token()}}
-	if err := decodeValue(w, r, "Request decode failed", &req.Addresses); err != nil {
+	if err := r.DecodeValue(w, "Request decode failed", &req.Addresses); err != nil {
 		return err
 	}
 	var reply wire.AreaJoinReply
-	if err := a.callServers(r, wire.MethodOperatorAreaJoin, req, &reply); err != nil {
+	if err := a.servers.Call(r, wire.MethodOperatorAreaJoin, req, &reply); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, reply.Joined)
+	return r.WriteJSON(w, reply.Joined)
 }

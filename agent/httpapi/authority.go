@@ -42,7 +42,7 @@ func (a *API) agentCARoots(w http.ResponseWriter, r *Request) error {
 }
 
 func (a *API) writeCARoots(w http.ResponseWriter, r *Request, dc string) error {
-	reply, err := readFromServers[wire.IndexedCARoots](a, w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
+	reply, err := a.servers.Read[wire.IndexedCARoots](w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func (a *API) writeCARoots(w http.ResponseWriter, r *Request, dc string) error {
 			PrivateKeyType: c.PrivateKeyType, PrivateKeyBits: c.PrivateKeyBits, RaftIndex: c.RaftIndex,
 		}
 	})
-	return a.writeJSON(w, r, struct {
+	return r.WriteJSON(w, struct {
 		ActiveRootID string
 		TrustDomain  string
 		Roots        []caRoot
@@ -118,7 +118,7 @@ const (
 // agents need to report their certificates.
 func (a *API) authorityStatus(w http.ResponseWriter, r *Request) error {
 	dc := r.DC()
-	roots, err := readFromServers[wire.IndexedCARoots](a, w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
+	roots, err := a.servers.Read[wire.IndexedCARoots](w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
@@ -167,11 +167,11 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *Request) error {
 			status.Agents = append(status.Agents, agent)
 		}
 	}
-	if a.isServer() && a.isLocal(dc) { // only the servers of a datacenter may list its join tokens
+	if a.isServer() && a.servers.IsLocal(dc) { // only the servers of a datacenter may list its join tokens
 		var tokens wire.IndexedJoinTokens
 		list := &wire.DCSpecificRequest{Datacenter: dc}
 		r.PutToken(list)
-		if err := a.callServers(r, wire.MethodAuthorityListTokens, list, &tokens); err != nil {
+		if err := a.servers.Call(r, wire.MethodAuthorityListTokens, list, &tokens); err != nil {
 			return err
 		}
 		openTokens, now := 0, time.Now()
@@ -182,7 +182,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *Request) error {
 		}
 		status.OpenTokens = &openTokens
 	}
-	return a.writeJSON(w, r, status)
+	return r.WriteJSON(w, status)
 }
 
 // awayAgents asks the leader which agents of its datacenter belong to the cluster, but are down (see wire.AwayAgent). It returns none
@@ -190,7 +190,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *Request) error {
 func (a *API) awayAgents(r *Request) (away []wire.AwayAgent, err error) {
 	var status wire.SecureStatus
 	req := &wire.SecureStatusRequest{Datacenter: r.DC(), LocalOnly: true, WriteRequest: r.WithToken()}
-	err = a.callServers(r, wire.MethodSecureStatus, req, &status)
+	err = a.servers.Call(r, wire.MethodSecureStatus, req, &status)
 	if errors.Is(err, wire.ErrMayRollBack) || errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService) {
 		return nil, nil
 	}
@@ -227,7 +227,7 @@ func certificateOf(row *wire.EncryptionRow) string {
 // trust the imported CA or the present CA. The body has a private key.
 func (a *API) authorityImport(w http.ResponseWriter, r *Request) error {
 	var body struct{ Cert, Key string }
-	if err := decodeBody(w, r, &body); err != nil {
+	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	ca := []byte(body.Cert + "\n" + body.Key)
@@ -280,7 +280,7 @@ func (a *API) authorityRotate(w http.ResponseWriter, r *Request) error {
 // authorityFinish ends the trust in old CAs. It fails if an agent still needs an old CA, unless the body has "Force".
 func (a *API) authorityFinish(w http.ResponseWriter, r *Request) error {
 	var body struct{ Force bool }
-	if err := decodeOptional(w, r, &body); err != nil {
+	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
 	}
 	req := &wire.DropOldCAsRequest{Datacenter: r.DC(), Force: body.Force, WriteRequest: r.WithToken()}
@@ -300,9 +300,9 @@ func (a *API) authorityDropCrossSignatures(w http.ResponseWriter, r *Request) er
 // changeCA calls a method that changes the CAs. The answer has a body only if there is something to report.
 func (a *API) changeCA(w http.ResponseWriter, r *Request, method string, req any) error {
 	var reply wire.CAChangeReply
-	err := a.callServers(r, method, req, &reply)
+	err := a.servers.Call(r, method, req, &reply)
 	if err == nil && !reply.IsEmpty() {
-		return a.writeJSON(w, r, reply)
+		return r.WriteJSON(w, reply)
 	}
 	if errors.Is(err, wire.ErrOldCANeeded) {
 		return Errorf(http.StatusConflict, "%s", err)
@@ -314,8 +314,8 @@ func (a *API) changeCA(w http.ResponseWriter, r *Request, method string, req any
 func (a *API) authorityRevoke(w http.ResponseWriter, r *Request) error {
 	req := &wire.RevokeRequest{Datacenter: r.DC(), Node: r.Name(), WriteRequest: r.WithToken()}
 	var reply wire.RevokeReply
-	if err := a.callServers(r, wire.MethodAuthorityRevoke, req, &reply); err != nil {
+	if err := a.servers.Call(r, wire.MethodAuthorityRevoke, req, &reply); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, &reply)
+	return r.WriteJSON(w, &reply)
 }

@@ -16,10 +16,10 @@ func (a *API) autopilotConfiguration(w http.ResponseWriter, r *Request) error {
 		return a.autopilotSet(w, r)
 	}
 	var c wire.AutopilotConfig
-	if err := a.readWithoutIndex(r, wire.MethodOperatorAutopilotGetConfiguration, a.datacenterRequest(r), &c); err != nil {
+	if err := a.servers.ReadWithoutIndex(r, wire.MethodOperatorAutopilotGetConfiguration, r.DatacenterRequest(), &c); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, api.AutopilotConfiguration{
+	return r.WriteJSON(w, api.AutopilotConfiguration{
 		CleanupDeadServers: c.CleanupDeadServers, LastContactThreshold: api.NewReadableDuration(c.LastContactThreshold),
 		MaxTrailingLogs: c.MaxTrailingLogs, MinQuorum: c.MinQuorum,
 		ServerStabilizationTime: api.NewReadableDuration(c.ServerStabilizationTime),
@@ -36,7 +36,7 @@ func (a *API) autopilotSet(w http.ResponseWriter, r *Request) error {
 		ServerStabilizationTime: 10 * time.Second,
 	}}
 	c := &req.Config
-	if err := decodeBody(w, r, c); err != nil {
+	if err := r.DecodeBody(w, c); err != nil {
 		return err
 	}
 	if c.MinQuorum > maxQuorum {
@@ -51,10 +51,10 @@ func (a *API) autopilotSet(w http.ResponseWriter, r *Request) error {
 		req.CAS, c.ModifyIndex = true, index
 	}
 	var applied bool
-	if err := a.callServers(r, wire.MethodOperatorAutopilotSetConfiguration, req, &applied); err != nil {
+	if err := a.servers.Call(r, wire.MethodOperatorAutopilotSetConfiguration, req, &applied); err != nil {
 		return err
 	}
-	return a.writeBool(w, r, applied || !req.CAS) // servers of Consul set their reply only for ?cas
+	return r.WriteBool(w, applied || !req.CAS) // servers of Consul set their reply only for ?cas
 }
 
 // maxQuorum is the maximum of min_quorum. No cluster has that many servers.
@@ -64,7 +64,7 @@ const maxQuorum = 1 << 16
 // is not healthy.
 func (a *API) autopilotHealth(w http.ResponseWriter, r *Request) error {
 	var reply wire.AutopilotHealth
-	if err := a.readWithoutIndex(r, wire.MethodOperatorServerHealth, a.datacenterRequest(r), &reply); err != nil {
+	if err := a.servers.ReadWithoutIndex(r, wire.MethodOperatorServerHealth, r.DatacenterRequest(), &reply); err != nil {
 		return err
 	}
 	type serverHealth struct {
@@ -87,12 +87,12 @@ func (a *API) autopilotHealth(w http.ResponseWriter, r *Request) error {
 	if !reply.Healthy {
 		code = http.StatusTooManyRequests
 	}
-	return a.writeStatus(w, r, code, out)
+	return r.WriteStatus(w, code, out)
 }
 
 func (a *API) autopilotState(w http.ResponseWriter, r *Request) error {
 	var reply wire.AutopilotState
-	if err := a.readWithoutIndex(r, wire.MethodOperatorAutopilotState, a.datacenterRequest(r), &reply); err != nil {
+	if err := a.servers.ReadWithoutIndex(r, wire.MethodOperatorAutopilotState, r.DatacenterRequest(), &reply); err != nil {
 		return err
 	}
 	servers := make(map[string]api.AutopilotServer, len(reply.Servers))
@@ -104,7 +104,7 @@ func (a *API) autopilotState(w http.ResponseWriter, r *Request) error {
 			Status: api.AutopilotServerStatus(s.Status), Meta: s.Meta, NodeType: api.AutopilotServerType(s.NodeType),
 		}
 	}
-	return a.writeJSON(w, r, api.AutopilotState{
+	return r.WriteJSON(w, api.AutopilotState{
 		Healthy: reply.Healthy, FailureTolerance: reply.FailureTolerance, OptimisticFailureTolerance: reply.OptimisticFailureTolerance,
 		Servers: servers, Leader: reply.Leader, Voters: reply.Voters,
 	})

@@ -3,64 +3,54 @@ package httpapi
 import (
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"strconv"
 	"time"
-	"unicode/utf8"
 
-	"lictor/agent/config/decode"
-	"lictor/agent/services/checks"
-	"lictor/agent/services/script"
 	"lictor/internal/limit"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/parselimit"
 )
 
-// This file reads and decodes request bodies. Two limits apply. Each route has a maximum size. And a caller whose token has no write
+// This file reads request bodies. Two limits apply. Each route has a maximum size. And a caller whose token has no write
 // permission may send only unprivilegedBodyBytes.
-//
-// Some bodies carry the outputs of health checks. If such a body is too large, the outputs are shortened before the limit of the route
-// applies, so that the status of the checks is not lost.
 
 // tooLarge returns the error for a body of n bytes. n is negative if the size is not
 // known.
-func tooLarge(n int64, row *compiledRoute) error {
+func tooLarge(n int64, route *Route) error {
 	text := "Request body"
 	if n > 0 {
 		text += "(" + strconv.FormatInt(n, 10) + " bytes)"
 	}
-	text += " too large, max size: " + strconv.FormatInt(cmp.Or(row.limitAfterCut, row.limit), 10) + " bytes."
-	text += " See limits." + string(row.setting) + " in this agent's configuration."
-	return row.setting.Mark(statusError{http.StatusRequestEntityTooLarge, text})
+	text += " too large, max size: " + strconv.FormatInt(cmp.Or(route.MaxAfterCut, route.MaxBody), 10) + " bytes."
+	text += " See limits." + string(route.Setting) + " in this agent's configuration."
+	return route.Setting.Mark(statusError{http.StatusRequestEntityTooLarge, text})
 }
 
 // unprivilegedBodyBytes is how much of a body is read for any caller. The rest is read only if the token has some write permission,
 // because the agent must hold the body in memory before it knows which permission the request needs.
 const unprivilegedBodyBytes = 512 << 10
 
-// limitBody limits the body of a request to the size that its route allows. See also unprivilegedBodyBytes.
-func (a *API) limitBody(w http.ResponseWriter, r *Request) error {
-	if r.row.limit < 0 || r.Body == http.NoBody {
+// LimitBody limits the body of a request to the size that its route allows. See also unprivilegedBodyBytes.
+func (r *Request) LimitBody(w http.ResponseWriter) error {
+	if r.route.MaxBody < 0 || r.Body == http.NoBody {
 		return nil
 	}
 	var err error
 	if r.ContentLength > unprivilegedBodyBytes {
-		err = a.explainRefusal(r, a.requireSomeWrite(r))
+		err = r.ExplainRefusal(r.requireSomeWrite())
 	}
-	if err == nil && r.ContentLength > r.row.limit {
-		err = tooLarge(r.ContentLength, r.row)
+	if err == nil && r.ContentLength > r.route.MaxBody {
+		err = tooLarge(r.ContentLength, r.route)
 	}
 	if err != nil {
 		closeGently(w)
 		return err
 	}
 	sizeIsChecked := r.ContentLength >= 0 // a body of unknown size is checked while it is read
-	r.Body = &limitedBody{ReadCloser: http.MaxBytesReader(w, r.Body, r.row.limit), api: a, r: r, tokenChecked: sizeIsChecked}
+	r.Body = &limitedBody{ReadCloser: http.MaxBytesReader(w, r.Body, r.route.MaxBody), r: r, tokenChecked: sizeIsChecked}
 	return nil
 }
 
@@ -69,19 +59,19 @@ func (a *API) limitBody(w http.ResponseWriter, r *Request) error {
 // reads a dummy byte through a MaxBytesReader with the limit 0.
 func closeGently(w http.ResponseWriter) {
 	w.Header().Set("Connection", "close")
-	if t, ok := w.(*timedWriter); ok {
-		io.Copy(io.Discard, http.MaxBytesReader(t.ResponseWriter, io.NopCloser(bytes.NewReader([]byte{0})), 0))
+	if t, ok := w.(interface{ Unwrap() http.ResponseWriter }); ok { // MaxBytesReader needs the writer of net/http
+		io.Copy(io.Discard, http.MaxBytesReader(t.Unwrap(), io.NopCloser(bytes.NewReader([]byte{0})), 0))
 	}
 }
 
 // requireSomeWrite returns an error if the token of a request has no write permission at all. If the token is known only in the
 // remote datacenter that the request is for, it is enough that the token exists.
-func (a *API) requireSomeWrite(r *Request) error {
-	c, err := a.caller(r)
-	if dc := r.DC(); errors.Is(err, wire.ErrACLNotFound) && !a.isLocal(dc) {
+func (r *Request) requireSomeWrite() error {
+	c, err := r.Caller()
+	if dc := r.DC(); errors.Is(err, wire.ErrACLNotFound) && !r.env.Servers.IsLocal(dc) {
 		req := &wire.ACLTokenReadRequest{TokenID: r.Token(), TokenIDType: "secret", Datacenter: dc}
 		r.PutToken(req)
-		reply, err := sendRead[wire.ACLTokenReadReply](r.Context(), a, wire.MethodACLTokenRead, req)
+		reply, err := r.env.Servers.Send[wire.ACLTokenReadReply](r.Context(), wire.MethodACLTokenRead, req)
 		if err != nil {
 			return RPCError(err)
 		}
@@ -98,10 +88,9 @@ func (a *API) requireSomeWrite(r *Request) error {
 // limitedBody is a body that enforces the limit of its route, and unprivilegedBodyBytes.
 type limitedBody struct {
 	io.ReadCloser
-	api  *API
 	r    *Request
 	size int64 // bytes read so far
-	// tokenChecked means that the token needs no further check: it may send more than unprivilegedBodyBytes, or limitBody has already
+	// tokenChecked means that the token needs no further check: it may send more than unprivilegedBodyBytes, or LimitBody has already
 	// checked the Content-Length.
 	tokenChecked bool
 }
@@ -119,14 +108,14 @@ func (b *limitedBody) Read(p []byte) (int, error) {
 	bothLimitsExceeded := exceedsRoute && b.size == unprivilegedBodyBytes
 	needsWritePermission := b.size > unprivilegedBodyBytes || bothLimitsExceeded
 	if !b.tokenChecked && needsWritePermission {
-		if refusal := b.api.requireSomeWrite(b.r); refusal != nil {
+		if refusal := b.r.requireSomeWrite(); refusal != nil {
 			return n, statusError{StatusOf(refusal), refusal.Error()}
 		}
 		b.tokenChecked = true
 	}
 	if exceedsRoute {
 		const unknownSize = -1
-		err = tooLarge(unknownSize, b.r.row)
+		err = tooLarge(unknownSize, b.r.route)
 	}
 	return n, err
 }
@@ -135,9 +124,9 @@ func (b *limitedBody) Read(p []byte) (int, error) {
 // arrived.
 const firstBufferSize = 4 << 10
 
-// readBody reads the whole body, within its size limit and its deadline (see withDeadlines). It reserves memory while the body arrives,
-// and then waits for the memory to process it. If a body with the outputs of checks is too large, readBody shortens the outputs.
-func readBody(w http.ResponseWriter, r *Request) ([]byte, error) {
+// ReadBody reads the whole body, within its size limit and its deadline. It reserves memory while the body arrives,
+// and then waits for the memory to process it. If a body with the outputs of checks is too large, ReadBody shortens the outputs.
+func (r *Request) ReadBody(w http.ResponseWriter) ([]byte, error) {
 	if r.Body == http.NoBody {
 		return nil, nil
 	}
@@ -153,7 +142,7 @@ func readBody(w http.ResponseWriter, r *Request) ([]byte, error) {
 		switch {
 		case err == io.EOF:
 			http.NewResponseController(w).SetReadDeadline(time.Time{})
-			b, err = fitOutputs(b, r.row)
+			b, err = fitOutputs(b, r.route)
 			if err != nil {
 				return nil, err
 			}
@@ -183,165 +172,4 @@ func nextBufferSize(arrived int, announced int64) int {
 		return int(min(2*int64(arrived), announced+1)) // the read that finds the end needs room too
 	}
 	return 2 * arrived
-}
-
-// fitOutputs shortens the outputs of checks in a body that exceeds row.limitAfterCut. It returns an error if the body is still too
-// large. On routes without that limit, it returns the body unchanged.
-func fitOutputs(body []byte, row *compiledRoute) ([]byte, error) {
-	maxSize := row.limitAfterCut
-	if maxSize <= 0 || int64(len(body)) <= maxSize {
-		return body, nil
-	}
-	shortened := cutOutputs(body)
-	if int64(len(shortened)) > maxSize {
-		return nil, tooLarge(int64(len(body)), row)
-	}
-	return shortened, nil
-}
-
-// cutNoteSize is the room, in bytes, for the note "Captured N of M bytes" with which a shortened output begins.
-const cutNoteSize = 64
-
-// limitOutputs shortens the outputs of checks that a caller writes to the catalog, as the agent does for its own checks.
-// An output that was shortened before stays as it is, because callers send back what they have read.
-func (a *API) limitOutputs(healthChecks ...*wire.HealthCheck) {
-	for _, c := range healthChecks {
-		if c == nil {
-			continue
-		}
-		noteSize := min(script.CutAt(c.Output), cutNoteSize) // 0 if the output was never shortened
-		if len(c.Output)-noteSize > a.cfg.Data.MaxCheckOutput {
-			c.Output = script.Clip(c.Output, a.cfg.Data.MaxCheckOutput)
-		}
-	}
-}
-
-// keptOutput is how much cutOutputs keeps of an output. Together with the note about the cut, it is the size that agents keep by
-// default.
-const keptOutput = checks.DefaultMaxOutput - cutNoteSize
-
-// cutOutputs shortens the outputs of checks in a JSON body. Otherwise a body with a very long output would be refused, and the
-// check's status would be lost.
-func cutOutputs(b []byte) []byte {
-	var out []byte
-	copied := 0       // out has the content of b up to this offset
-	isOutput := false // the last string was the field name "output"
-	// Each round finds the next JSON string, b[begin:end]. A string before a colon is the name of a field.
-	for i := 0; i < len(b); i++ {
-		if b[i] != '"' {
-			continue
-		}
-		begin := i
-		for i++; i < len(b) && b[i] != '"'; i++ {
-			if b[i] == '\\' {
-				i++
-			}
-		}
-		end := min(i+1, len(b))
-		if bytes.HasPrefix(bytes.TrimLeft(b[end:], " \t\r\n"), []byte(":")) {
-			isOutput = bytes.EqualFold(b[begin:end], []byte(`"output"`))
-			continue
-		}
-		var text string
-		if isOutput && end-begin > checks.DefaultMaxOutput && json.Unmarshal(b[begin:end], &text) == nil {
-			short, _ := json.Marshal(script.Clip(text, keptOutput)) // a string cannot fail
-			out = append(append(out, b[copied:begin]...), short...)
-			copied = end
-		}
-		isOutput = false
-	}
-	return append(out, b[copied:]...)
-}
-
-// ParseJSON parses one JSON value. It keeps numbers as they were written. b may begin with a byte order
-// mark, as in files from Windows.
-func ParseJSON(b []byte) (any, error) {
-	if err := parselimit.JSON(b); err != nil {
-		return nil, err
-	}
-	dec := json.NewDecoder(bytes.NewReader(bytes.TrimPrefix(b, []byte("\ufeff"))))
-	dec.UseNumber()
-	var v any
-	switch err := dec.Decode(&v); {
-	case err != nil && !utf8.Valid(b):
-		return nil, errors.New("the body must be in UTF-8")
-	case err != nil:
-		return nil, err
-	}
-	if _, err := dec.Token(); err != io.EOF { // Decoder.More would accept a closing brace
-		return nil, errors.New("more than one JSON value")
-	}
-	return v, nil
-}
-
-// Unmarshal stores the JSON value in b in target, which is a pointer (see package decode).
-func Unmarshal(b []byte, target any) error {
-	v, err := ParseJSON(b)
-	if err != nil {
-		return err
-	}
-	return inConsulWording(decode.Into(v, target))
-}
-
-// decodeValue reads a body with one JSON value, and stores it like unmarshal. errPrefix begins the error for an invalid
-// body.
-func decodeValue(w http.ResponseWriter, r *Request, errPrefix string, target any) error {
-	b, err := readBody(w, r)
-	if err != nil {
-		return err
-	}
-	if err := Unmarshal(b, target); err != nil {
-		return Errorf(http.StatusBadRequest, "%s: %.200s", errPrefix, err)
-	}
-	return nil
-}
-
-// inConsulWording rewords err to the text that clients of Consul look for.
-func inConsulWording(err error) error {
-	if unknown, ok := errors.AsType[*decode.UnknownKey](err); ok {
-		return fmt.Errorf("json: unknown field %q", unknown.Path)
-	}
-	return err
-}
-
-// DecodeFailed returns the error for an invalid body.
-func DecodeFailed(err error) error {
-	return Errorf(http.StatusBadRequest, "Request decode failed: %.200s", inConsulWording(err))
-}
-
-// readObject reads a body with one JSON object.
-func readObject(w http.ResponseWriter, r *Request) (map[string]any, error) {
-	b, err := readBody(w, r)
-	if err != nil {
-		return nil, err
-	}
-	v, err := ParseJSON(b)
-	if err != nil {
-		return nil, DecodeFailed(err)
-	}
-	m, ok := v.(map[string]any)
-	if !ok {
-		return nil, DecodeFailed(errors.New("the body must be a JSON object"))
-	}
-	return m, nil
-}
-
-// decodeBody reads a body with one JSON object, and stores it in target, which points to a struct.
-func decodeBody(w http.ResponseWriter, r *Request, target any) error {
-	m, err := readObject(w, r)
-	if err != nil {
-		return err
-	}
-	if err := decode.Into(m, target); err != nil {
-		return DecodeFailed(err)
-	}
-	return nil
-}
-
-// decodeOptional is decodeBody for a request that may have no body.
-func decodeOptional(w http.ResponseWriter, r *Request, target any) error {
-	if r.ContentLength == 0 || r.Body == http.NoBody {
-		return nil
-	}
-	return decodeBody(w, r, target)
 }

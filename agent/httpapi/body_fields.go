@@ -1,15 +1,8 @@
 package httpapi
 
-import (
-	"lictor/agent/config/decode"
-	"lictor/rpc/wire"
-)
+import "lictor/rpc/wire"
 
 // Clients often send back an object that they have read, with all its fields. This file turns such an object into a valid request.
-
-// ignored is a field of a body that has no effect: a field that the client has read in an answer, or a Token, which is accepted only in
-// a header or a parameter.
-type ignored = decode.Ignored
 
 // deleteFields removes fields from a body.
 func deleteFields(body map[string]any, fields ...string) {

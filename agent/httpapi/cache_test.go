@@ -28,6 +28,17 @@ func cachedAPI(t *testing.T, data Data) (*API, *fake) {
 	return a, f
 }
 
+// withBackend returns an API that has the settings of a, and another backend.
+func withBackend(t *testing.T, a *API, backend Backend) *API {
+	t.Helper()
+	cfg := a.cfg
+	cfg.Backend = backend
+	a, err := New(cfg)
+	must(t, err)
+	t.Cleanup(a.cache.Use())
+	return a
+}
+
 func serveOne(t *testing.T, a *API, path string, header ...string) *http.Response {
 	t.Helper()
 	req := httptest.NewRequest("GET", path, nil)

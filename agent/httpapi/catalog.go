@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 
+	"lictor/agent/config/decode"
 	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
@@ -12,6 +13,7 @@ import (
 const (
 	catalogRegisterPath     = "/v1/catalog/register"
 	catalogServicePath      = "/v1/catalog/service/"
+	catalogConnectPath      = "/v1/catalog/connect/"
 	catalogNodePath         = "/v1/catalog/node/"
 	catalogNodeServicesPath = "/v1/catalog/node-services/"
 )
@@ -27,9 +29,9 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *Request) error {
 		Checks                        []*wire.HealthCheck
 		SkipNodeUpdate                bool
 		PeerName                      string
-		Token                         ignored `also:"CreateIndex ModifyIndex"`
+		Token                         decode.Ignored `also:"CreateIndex ModifyIndex"`
 	}{Datacenter: r.DC()}
-	if err := decodeBody(w, r, &body); err != nil {
+	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	req := &wire.RegisterRequest{
@@ -41,44 +43,44 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *Request) error {
 	if body.Service != nil {
 		req.Service = body.Service.service()
 	}
-	a.limitOutputs(req.Check)
-	a.limitOutputs(req.Checks...)
+	LimitOutputs(a.cfg.Data.MaxCheckOutput, req.Check)
+	LimitOutputs(a.cfg.Data.MaxCheckOutput, req.Checks...)
 	r.PutToken(req)
-	if err := a.callServers(r, wire.MethodCatalogRegister, req, &wire.Empty{}); err != nil {
+	if err := a.servers.Call(r, wire.MethodCatalogRegister, req, &wire.Empty{}); err != nil {
 		return err
 	}
-	return a.writeBool(w, r, true)
+	return r.WriteBool(w, true)
 }
 
 func (a *API) catalogDeregister(w http.ResponseWriter, r *Request) error {
 	body := struct {
 		Datacenter, Node, ServiceID, CheckID, Address, PeerName string
-		Token                                                   ignored
+		Token                                                   decode.Ignored
 	}{Datacenter: r.DC()}
-	if err := decodeBody(w, r, &body); err != nil {
+	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	req := &wire.DeregisterRequest{
 		Datacenter: body.Datacenter, Node: body.Node, ServiceID: body.ServiceID, CheckID: body.CheckID, PeerName: body.PeerName,
 	}
 	r.PutToken(req)
-	if err := a.callServers(r, wire.MethodCatalogDeregister, req, &wire.Empty{}); err != nil {
+	if err := a.servers.Call(r, wire.MethodCatalogDeregister, req, &wire.Empty{}); err != nil {
 		return err
 	}
-	return a.writeBool(w, r, true)
+	return r.WriteBool(w, true)
 }
 
 // catalogDatacenters answers without an index, because the list does not come from the
 // state store.
 func (a *API) catalogDatacenters(w http.ResponseWriter, r *Request) error {
 	req := &wire.DatacentersRequest{OnlyReachable: r.Params.Flag("reachable")}
-	if err := a.parseReadOptions(r, CacheableRead, &req.QueryOptions); err != nil {
+	if err := a.servers.ParseOptions(r, CacheableRead, &req.QueryOptions); err != nil {
 		return err
 	}
 	read := reads.Read{Name: wire.MethodCatalogListDatacenters, Req: req, Volatile: true, SameForAll: true}
 	read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		var dcs []string
-		if err := a.cfg.Backend.RPC(ctx, wire.MethodCatalogListDatacenters, req, &dcs); err != nil {
+		if err := a.servers.RPC(ctx, wire.MethodCatalogListDatacenters, req, &dcs); err != nil {
 			return nil, RPCError(err)
 		}
 		return &reads.Answer{Body: apijson.AppendStrings(nil, dcs)}, nil
@@ -88,63 +90,87 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *Request) error {
 		if err != nil {
 			return err
 		}
-		return a.writeAnswer(w, r, got)
+		return r.WriteAnswer(w, got)
 	}
 	got, age, hit, err := a.cache.Get(r.Context(), reads.AnyRights, read) // the list is the same for all tokens
 	if err != nil {
 		return err
 	}
-	setCacheHeaders(w.Header(), hit, age)
-	return a.writeEncoded(w, r, http.StatusOK, got.Body)
+	SetCacheHeaders(w.Header(), hit, age)
+	return r.WriteEncoded(w, http.StatusOK, got.Body)
 }
 
 func (a *API) catalogNodes(w http.ResponseWriter, r *Request) error {
 	wan := a.translates(r.DC())
-	encode := func(a *API, reply *wire.IndexedNodes) (*reads.Answer, error) {
-		return listAnswer(a, reply, wanAll(wan, reply.Nodes, wanNode), apijson.AppendNode), nil
+	encode := func(enc reads.Encoders, reply *wire.IndexedNodes) (*reads.Answer, error) {
+		return enc.List(reply, wanAll(wan, reply.Nodes, wanNode), apijson.AppendNode), nil
 	}
-	return answerRead(a, w, r, DiscoveryRead, wire.MethodCatalogListNodes, a.datacenterRequest(r), encode)
+	return a.servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogListNodes, r.DatacenterRequest(), encode)
 }
 
 func (a *API) catalogServices(w http.ResponseWriter, r *Request) error {
-	encode := func(a *API, reply *wire.IndexedServices) (*reads.Answer, error) {
-		return a.newAnswer(len(reply.Services), func(b []byte) []byte {
+	encode := func(enc reads.Encoders, reply *wire.IndexedServices) (*reads.Answer, error) {
+		return enc.Encode(len(reply.Services), func(b []byte) []byte {
 			return apijson.AppendMap(b, reply.Services, `{}`, apijson.AppendStrings)
 		}), nil
 	}
-	return answerRead(a, w, r, CacheableRead, wire.MethodCatalogListServices, a.datacenterRequest(r), encode)
+	return a.servers.Answer(w, r, CacheableRead, wire.MethodCatalogListServices, r.DatacenterRequest(), encode)
 }
 
 func (a *API) catalogService(w http.ResponseWriter, r *Request) error {
+	return a.catalogInstances(w, r, serviceRequest(r))
+}
+
+// catalogConnect is like catalogService, for the instances that take part in a service mesh.
+func (a *API) catalogConnect(w http.ResponseWriter, r *Request) error {
+	req := serviceRequest(r)
+	req.Connect = true
+	return a.catalogInstances(w, r, req)
+}
+
+func (a *API) catalogInstances(w http.ResponseWriter, r *Request, req *wire.ServiceSpecificRequest) error {
 	wan := a.translates(r.DC())
-	encode := func(a *API, reply *wire.IndexedServiceNodes) (*reads.Answer, error) {
-		return a.newLimitedAnswer(len(reply.ServiceNodes), func(b []byte) ([]byte, error) { // each instance repeats its node
+	encode := func(enc reads.Encoders, reply *wire.IndexedServiceNodes) (*reads.Answer, error) {
+		return enc.EncodeLimited(len(reply.ServiceNodes), func(b []byte) ([]byte, error) { // each instance repeats its node
 			return apijson.AppendUpTo(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), apijson.AppendServiceNode, a.cfg.Data.MaxResponse)
 		})
 	}
-	return answerRead(a, w, r, CacheableRead, wire.MethodCatalogServiceNodes, a.serviceRequest(r), encode)
+	return a.servers.Answer(w, r, CacheableRead, wire.MethodCatalogServiceNodes, req, encode)
 }
 
 func (a *API) catalogNode(w http.ResponseWriter, r *Request) error {
 	wan := a.translates(r.DC())
-	encode := func(a *API, reply *wire.IndexedNodeServices) (*reads.Answer, error) {
-		return a.newAnswer(reads.Weight(reply), func(b []byte) []byte {
+	encode := func(enc reads.Encoders, reply *wire.IndexedNodeServices) (*reads.Answer, error) {
+		return enc.Encode(reads.Weight(reply), func(b []byte) []byte {
 			return apijson.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
 		}), nil
 	}
-	return answerRead(a, w, r, DiscoveryRead, wire.MethodCatalogNodeServices, r.nodeRequest(), encode)
+	return a.servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogNodeServices, nodeRequest(r), encode)
 }
 
 func (a *API) catalogNodeServices(w http.ResponseWriter, r *Request) error {
-	req := r.nodeRequest()
+	req := nodeRequest(r)
 	req.MergeCentralConfig = r.Params.Flag("merge-central-config")
 	wan := a.translates(req.Datacenter)
-	encode := func(a *API, reply *wire.IndexedNodeServiceList) (*reads.Answer, error) {
+	encode := func(enc reads.Encoders, reply *wire.IndexedNodeServiceList) (*reads.Answer, error) {
 		list := reply.NodeServices
 		if wan {
 			list.Node, list.Services = wanNode(list.Node), wanAll(wan, list.Services, wanService)
 		}
-		return a.newAnswer(reads.Weight(reply), func(b []byte) []byte { return apijson.AppendNodeServiceList(b, &list) }), nil
+		return enc.Encode(reads.Weight(reply), func(b []byte) []byte { return apijson.AppendNodeServiceList(b, &list) }), nil
 	}
-	return answerRead(a, w, r, DiscoveryRead, wire.MethodCatalogNodeServiceList, req, encode)
+	return a.servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogNodeServiceList, req, encode)
+}
+
+// nodeRequest returns a request about the node in the path.
+func nodeRequest(r *Request) *wire.NodeSpecificRequest {
+	return &wire.NodeSpecificRequest{Datacenter: r.DC(), Node: r.Name()}
+}
+
+// serviceRequest returns a request about the service in the path.
+func serviceRequest(r *Request) *wire.ServiceSpecificRequest {
+	return &wire.ServiceSpecificRequest{
+		Datacenter: r.DC(), ServiceName: r.Name(), NodeMetaFilters: r.Params.Pairs("node-meta"), Source: r.Near(),
+		ServiceTags: r.Params.All("tag"), TagFilter: r.Params.Has("tag"), MergeCentralConfig: r.Params.Flag("merge-central-config"),
+	}
 }

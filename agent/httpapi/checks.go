@@ -14,11 +14,11 @@ import (
 const checkUpdatePath = "/v1/agent/check/update/"
 
 func (a *API) agentChecks(w http.ResponseWriter, r *Request) error {
-	matches, err := filterOf[wire.HealthCheck](r)
+	matches, err := r.Matcher[wire.HealthCheck]()
 	if err != nil {
 		return err
 	}
-	caller, err := a.caller(r)
+	caller, err := r.Caller()
 	if err != nil {
 		return err
 	}
@@ -38,11 +38,11 @@ func (a *API) agentChecks(w http.ResponseWriter, r *Request) error {
 	}
 	MarkFiltered(w, someHidden, caller, acl.Node, acl.Service)
 	encode := func(b []byte) []byte { return apijson.AppendMap(b, out, `{}`, apijson.AppendCheck) }
-	return a.writeReserved(w, r, a.newAnswer(len(out), encode))
+	return r.WriteReserved(w, a.encode.Encode(len(out), encode))
 }
 
 func (a *API) checkRegister(w http.ResponseWriter, r *Request) error {
-	raw, err := readObject(w, r)
+	raw, err := r.ReadObject(w)
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (a *API) checkTTL(status string) Func {
 
 func (a *API) checkUpdate(w http.ResponseWriter, r *Request) error {
 	var body struct{ Status, Output string }
-	if err := decodeBody(w, r, &body); err != nil {
+	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	if !checks.ValidStatus(body.Status) {

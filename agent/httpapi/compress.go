@@ -59,11 +59,11 @@ func gzipped(plain []byte) []byte {
 
 // compress returns b, the answer to a request, compressed. The compressor does not keep the answer to a write, because no other request
 // gets the same bytes.
-func (a *API) compress(r *Request, b []byte) []byte {
+func (r *Request) compress(b []byte) []byte {
 	if !r.IsRead() {
 		return gzipped(b)
 	}
-	return a.compressor.compress(b)
+	return r.env.compressor.compress(b)
 }
 
 // A compressor forgets all answers after keepCompressed, or when their size would exceed compressedBytes.

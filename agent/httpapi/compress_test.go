@@ -32,16 +32,16 @@ func TestEqualAnswersAreCompressedOnce(t *testing.T) {
 					t.Errorf("%.100s, want %.100s", got, want)
 				}
 			}
-			a.compressor.mu.Lock()
-			n := len(a.compressor.recent)
-			a.compressor.mu.Unlock()
+			a.env.compressor.mu.Lock()
+			n := len(a.env.compressor.recent)
+			a.env.compressor.mu.Unlock()
 			if n != i+1 {
 				t.Errorf("%d compressions for %d different answers", n, i+1)
 			}
 		}
 		time.Sleep(keepCompressed)
 		synctest.Wait()
-		if a.compressor.recent != nil {
+		if a.env.compressor.recent != nil {
 			t.Error("the answers are kept")
 		}
 	})
@@ -69,12 +69,12 @@ func TestCompressor(t *testing.T) {
 
 func TestAnswersToWritesAreNotKept(t *testing.T) {
 	for _, method := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
-		var a API
-		answer := a.compress(&Request{Request: &http.Request{Method: method}}, []byte("answer"))
+		a := API{env: &Env{}}
+		answer := (&Request{Request: &http.Request{Method: method}, env: a.env}).compress([]byte("answer"))
 		if got := unzip(t, bytes.NewReader(answer)); string(got) != "answer" {
 			t.Errorf("%s: the answer is %q", method, got)
 		}
-		if kept := a.compressor.bytes > 0; kept != (method == http.MethodGet) {
+		if kept := a.env.compressor.bytes > 0; kept != (method == http.MethodGet) {
 			t.Errorf("%s: kept = %v", method, kept)
 		}
 	}

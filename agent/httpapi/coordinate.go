@@ -6,14 +6,14 @@ import (
 	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/coordinate"
 
+	"lictor/agent/config/decode"
 	"lictor/rpc/wire"
 )
 
-// coordinatesOf returns the coordinates of the segment that the request names, or all if
-// it names none.
-func coordinatesOf(r *Request, list []*wire.Coordinate) []api.CoordinateEntry {
+// coordinatesOf returns the coordinates of the segment that the parameters name, or all if they name none.
+func coordinatesOf(params Params, list []*wire.Coordinate) []api.CoordinateEntry {
 	out := make([]api.CoordinateEntry, 0, len(list))
-	segment, namesSegment := r.Params.Get("segment"), r.Params.Has("segment")
+	segment, namesSegment := params.Get("segment"), params.Has("segment")
 	for _, c := range list {
 		if !namesSegment || c.Segment == segment {
 			out = append(out, api.CoordinateEntry{Node: c.Node, Segment: c.Segment, Coord: c.Coord})
@@ -34,43 +34,43 @@ func (a *API) withCoordinates(h Func) Func {
 
 func (a *API) coordinateDatacenters(w http.ResponseWriter, r *Request) error {
 	var maps []wire.DatacenterMap
-	if err := a.callServers(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
+	if err := a.servers.Call(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, Convert(maps, func(m wire.DatacenterMap) api.CoordinateDatacenterMap {
-		return api.CoordinateDatacenterMap{ // the empty request selects all segments
-			Datacenter: m.Datacenter, AreaID: m.AreaID, Coordinates: coordinatesOf(&Request{}, m.Coordinates),
+	return r.WriteJSON(w, Convert(maps, func(m wire.DatacenterMap) api.CoordinateDatacenterMap {
+		return api.CoordinateDatacenterMap{
+			Datacenter: m.Datacenter, AreaID: m.AreaID, Coordinates: coordinatesOf(nil, m.Coordinates),
 		}
 	}))
 }
 
 func (a *API) coordinateNodes(w http.ResponseWriter, r *Request) error {
-	reply, err := readFromServers[wire.IndexedCoordinates](a, w, r, PlainRead, wire.MethodCoordinateListNodes, a.datacenterRequest(r))
+	reply, err := a.servers.Read[wire.IndexedCoordinates](w, r, PlainRead, wire.MethodCoordinateListNodes, r.DatacenterRequest())
 	if err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, coordinatesOf(r, reply.Coordinates))
+	return r.WriteJSON(w, coordinatesOf(r.Params, reply.Coordinates))
 }
 
 func (a *API) coordinateNode(w http.ResponseWriter, r *Request) error {
-	reply, err := readFromServers[wire.IndexedCoordinates](a, w, r, PlainRead, wire.MethodCoordinateNode, r.nodeRequest())
+	reply, err := a.servers.Read[wire.IndexedCoordinates](w, r, PlainRead, wire.MethodCoordinateNode, nodeRequest(r))
 	if err != nil {
 		return err
 	}
-	list := coordinatesOf(r, reply.Coordinates)
+	list := coordinatesOf(r.Params, reply.Coordinates)
 	if len(list) == 0 {
 		return errEmptyNotFound
 	}
-	return a.writeJSON(w, r, list)
+	return r.WriteJSON(w, list)
 }
 
 func (a *API) coordinateUpdate(w http.ResponseWriter, r *Request) error {
 	body := struct {
 		Node, Segment, Datacenter string
 		Coord                     *coordinate.Coordinate
-		Token                     ignored
+		Token                     decode.Ignored
 	}{Datacenter: r.DC()}
-	if err := decodeBody(w, r, &body); err != nil {
+	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	req := &wire.CoordinateUpdateRequest{Datacenter: body.Datacenter, Node: body.Node, Segment: body.Segment, Coord: body.Coord}
@@ -81,5 +81,5 @@ func (a *API) coordinateUpdate(w http.ResponseWriter, r *Request) error {
 		return Errorf(http.StatusBadRequest, "Missing coordinate")
 	}
 	r.PutToken(req)
-	return WriteEmpty(w, a.callServers(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
+	return WriteEmpty(w, a.servers.Call(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
 }

@@ -13,7 +13,7 @@ import (
 // This file keeps slow clients from holding a request forever.
 
 // withDeadlines sets deadlines where net/http would wait forever: for the body, which net/http reads to its end even if no handler
-// does, and for a client that does not read its answer. The deadline of the body applies until readBody has read it all, or the
+// does, and for a client that does not read its answer. The deadline of the body applies until ReadBody has read it all, or the
 // request ends.
 func (a *API) withDeadlines(w http.ResponseWriter, r *http.Request) *timedWriter {
 	t := &timedWriter{

@@ -14,10 +14,10 @@ import (
 
 func (a *API) eventFire(w http.ResponseWriter, r *Request) error {
 	n := r.Name()
-	if err := a.require(r, acl.Event, n, acl.Write); err != nil {
+	if err := r.Require(acl.Event, n, acl.Write); err != nil {
 		return err
 	}
-	payload, err := readBody(w, r)
+	payload, err := r.ReadBody(w)
 	if err != nil {
 		return err
 	}
@@ -28,20 +28,20 @@ func (a *API) eventFire(w http.ResponseWriter, r *Request) error {
 	if err := a.cfg.Backend.FireEvent(r.Context(), r.DC(), r.Token(), ev); err != nil {
 		return RPCError(err)
 	}
-	return a.writeJSON(w, r, ev)
+	return r.WriteJSON(w, ev)
 }
 
 // eventList answers with the recent user events. With ?index, it waits while the list has that index. The index is a hash and does not
 // grow (see eventIndex), so any other value counts as a change.
 func (a *API) eventList(w http.ResponseWriter, r *Request) error {
-	index, wait, err := a.blockingParams(r)
+	index, wait, err := r.BlockingParams()
 	if err != nil {
 		return err
 	}
 	timeout := time.After(wait)
 	for {
 		changed := a.cfg.Backend.EventsChanged()
-		c, err := a.caller(r) // the token may have lost rights during the wait
+		c, err := r.Caller() // the token may have lost rights during the wait
 		if err != nil {
 			return err
 		}
@@ -58,7 +58,7 @@ func (a *API) eventList(w http.ResponseWriter, r *Request) error {
 		// With ?name, the header about filtered results would tell the caller that a hidden event of that name exists.
 		MarkFiltered(w, someHidden && !r.Params.Has("name"), c, acl.Event)
 		w.Header().Set("X-Consul-Index", strconv.FormatUint(current, 10))
-		return a.writeJSON(w, r, list)
+		return r.WriteJSON(w, list)
 	}
 }
 

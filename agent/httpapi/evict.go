@@ -34,15 +34,15 @@ type Eviction struct {
 // evict shuts the machine in the path out of the cluster. With "Force" in the body, it does not wait for agents that do not answer.
 func (a *API) evict(w http.ResponseWriter, r *Request) error {
 	var body struct{ Force bool }
-	if err := decodeOptional(w, r, &body); err != nil {
+	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
 	}
 	req := &wire.EvictRequest{Datacenter: r.DC(), Node: r.Name(), Force: body.Force, WriteRequest: r.WithToken()}
 	var reply wire.EvictReply
-	if err := a.callServers(r, wire.MethodSecureEvict, req, &reply); err != nil {
+	if err := a.servers.Call(r, wire.MethodSecureEvict, req, &reply); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, Eviction{
+	return r.WriteJSON(w, Eviction{
 		Known: reply.Known, Server: reply.Server, ByHand: reply.ByHand, NeedOldCA: OrEmpty(reply.OldCAs), Rejoin: OrEmpty(reply.Rejoin),
 		GossipKey: newKeyRotation(reply.Keys), Removed: reply.Removed, Tokens: reply.Tokens, TokensLeft: reply.TokensLeft,
 		KnowsAll: reply.KnowsAll, Datacenter: a.cfg.Data.Datacenter,

@@ -25,10 +25,10 @@ import (
 // from the leader (reply.Unanswered). The answer is then an error, as for any other read. With ?explain, it is the list of problems.
 func (a *API) healthFailing(w http.ResponseWriter, r *Request) error {
 	if r.Params.Flag("local") {
-		return a.writeJSON(w, r, a.knownProblems(r))
+		return r.WriteJSON(w, a.knownProblems(r))
 	}
 	req := wire.DCSpecificRequest{Datacenter: r.DC()}
-	if err := a.parseReadOptions(r, DiscoveryRead, &req.QueryOptions); err != nil {
+	if err := a.servers.ParseOptions(r, DiscoveryRead, &req.QueryOptions); err != nil {
 		return err
 	}
 	reply, err := a.failingWithProblems(r, req)
@@ -40,13 +40,13 @@ func (a *API) healthFailing(w http.ResponseWriter, r *Request) error {
 		return err
 	}
 	SetMeta(w.Header(), DiscoveryRead, reply.Meta())
-	return a.writeJSON(w, r, reply.Failing)
+	return r.WriteJSON(w, reply.Failing)
 }
 
 // knownProblems returns the answer for ?local, which costs the servers nothing.
 func (a *API) knownProblems(r *Request) wire.Failing {
 	answer := catalogNotRead().Failing
-	if a.cfg.KnownProblems != nil && a.isLocal(r.DC()) {
+	if a.cfg.KnownProblems != nil && a.servers.IsLocal(r.DC()) {
 		report := a.addVisible(r.Context(), r, &wire.ServerProblems{}, a.cfg.KnownProblems())
 		answer.Problems, answer.Notices = report.Problems, report.Notices
 	}
@@ -170,7 +170,7 @@ func (a *API) readDespiteProblems(ctx context.Context, req wire.DCSpecificReques
 
 // readFailing reads what fails in the catalog.
 func (a *API) readFailing(ctx context.Context, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
-	reply, err := callLictor[wire.IndexedFailing](ctx, a, wire.MethodHealthFailing, new(req))
+	reply, err := a.servers.SendToLictor[wire.IndexedFailing](ctx, wire.MethodHealthFailing, new(req))
 	if errors.Is(err, wire.ErrNoMethod) {
 		return a.gatherFailing(ctx, wire.ChecksInStateRequest{Datacenter: req.Datacenter, QueryOptions: req.QueryOptions})
 	}
@@ -205,7 +205,7 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 	findServices := func(nodes []*wire.FailingNode) {
 		readFirstDetails(nodes, func(n *wire.FailingNode) {
 			nodeRequest := &wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: n.Node, QueryOptions: o}
-			reply, err := sendRead[wire.IndexedNodeServices](detailsCtx, a, wire.MethodCatalogNodeServices, nodeRequest)
+			reply, err := a.servers.Send[wire.IndexedNodeServices](detailsCtx, wire.MethodCatalogNodeServices, nodeRequest)
 			if err != nil {
 				return
 			}
@@ -223,7 +223,7 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 	countInstances := func(services []*wire.FailingService) {
 		readFirstDetails(services, func(s *wire.FailingService) {
 			serviceRequest := &wire.ServiceSpecificRequest{Datacenter: req.Datacenter, ServiceName: s.Service, QueryOptions: o}
-			reply, err := sendRead[wire.IndexedCheckServiceNodes](detailsCtx, a, wire.MethodHealthServiceNodes, serviceRequest)
+			reply, err := a.servers.Send[wire.IndexedCheckServiceNodes](detailsCtx, wire.MethodHealthServiceNodes, serviceRequest)
 			if err != nil {
 				return
 			}
@@ -257,7 +257,7 @@ func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest)
 		stateReq.State = state
 		waits.Go(func() {
 			defer cancel() // a change of one state is enough
-			sendRead[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthChecksInState, &stateReq)
+			a.servers.Send[wire.IndexedHealthChecks](ctx, wire.MethodHealthChecksInState, &stateReq)
 		})
 	}
 	waits.Wait()
@@ -272,7 +272,7 @@ func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) 
 	read := func(state string) (*wire.IndexedHealthChecks, error) {
 		stateReq := req
 		stateReq.State = state
-		return sendRead[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthChecksInState, &stateReq)
+		return a.servers.Send[wire.IndexedHealthChecks](ctx, wire.MethodHealthChecksInState, &stateReq)
 	}
 	earlierWarning, err := read(wire.HealthWarning)
 	if err != nil {

@@ -150,9 +150,9 @@ func TestFailingWhileItChanges(t *testing.T) {
 	for _, states := range [][2]string{{wire.HealthWarning, wire.HealthCritical}, {wire.HealthCritical, wire.HealthWarning}} {
 		a, f := withConsulServers(t)
 		fill(t, f.servers, "n1", &wire.HealthCheck{Status: states[0]}, nil)
-		a.cfg.Backend = &during{Backend: f, method: "Health.ChecksInState", do: func() {
+		a = withBackend(t, a, &during{Backend: f, method: "Health.ChecksInState", do: func() {
 			fill(t, f.servers, "n1", &wire.HealthCheck{Status: states[1]}, nil)
-		}}
+		}})
 		if got, _ := getFailing(t, a, ""); len(got.Nodes) != 1 || got.Nodes[0].Status != states[1] || len(got.Nodes[0].Checks) != 1 {
 			t.Errorf("from %s to %s: %+v", states[0], states[1], got)
 		}
@@ -164,7 +164,7 @@ func TestFailingEndsWithTheRequest(t *testing.T) {
 	a, f := withConsulServers(t)
 	fill(t, f.servers, "n1", &wire.HealthCheck{Status: wire.HealthCritical}, nil)
 	ctx, end := context.WithCancel(t.Context())
-	a.cfg.Backend = &during{Backend: f, method: "Catalog.NodeServices", do: end}
+	a = withBackend(t, a, &during{Backend: f, method: "Catalog.NodeServices", do: end})
 	w := httptest.NewRecorder()
 	a.serveHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/v1/health/failing", nil))
 	if w.Code == http.StatusOK {

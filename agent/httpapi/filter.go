@@ -26,8 +26,8 @@ func (r *Request) filterText() (string, error) {
 	return text, nil
 }
 
-// filterOf returns a function that reports whether a value matches ?filter, for lists that this agent has itself.
-func filterOf[T any](r *Request) (func(*T) (bool, error), error) {
+// Matcher returns a function that reports whether a value matches ?filter, for lists that this agent has itself.
+func (r *Request) Matcher[T any]() (func(*T) (bool, error), error) {
 	text, err := r.filterText()
 	if err != nil {
 		return nil, err

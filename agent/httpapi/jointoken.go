@@ -48,7 +48,7 @@ func (a *API) joinTokenCreate(w http.ResponseWriter, r *Request) error {
 		TTL    time.Duration // a text such as "1h", or nanoseconds; 0: the default of the servers
 		Uses   int           // 0: one use
 	}
-	if err := decodeOptional(w, r, &body); err != nil {
+	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
 	}
 	if body.Uses < 0 {
@@ -58,21 +58,21 @@ func (a *API) joinTokenCreate(w http.ResponseWriter, r *Request) error {
 		Datacenter: r.DC(), Server: body.Server, Node: body.Node, TTL: body.TTL, Uses: body.Uses, WriteRequest: r.WithToken(),
 	}
 	var reply wire.CreateJoinTokenReply
-	if err := a.callServers(r, wire.MethodAuthorityCreateToken, req, &reply); err != nil {
+	if err := a.servers.Call(r, wire.MethodAuthorityCreateToken, req, &reply); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, &reply)
+	return r.WriteJSON(w, &reply)
 }
 
 // joinTokens lists the join tokens.
 func (a *API) joinTokens(w http.ResponseWriter, r *Request) error {
 	req := &wire.DCSpecificRequest{Datacenter: r.DC()}
-	reply, err := readFromServers[wire.IndexedJoinTokens](a, w, r, PlainRead, wire.MethodAuthorityListTokens, req)
+	reply, err := a.servers.Read[wire.IndexedJoinTokens](w, r, PlainRead, wire.MethodAuthorityListTokens, req)
 	if err != nil {
 		return err
 	}
 	now := time.Now()
-	return a.writeJSON(w, r, Convert(reply.Tokens, func(t *wire.JoinToken) JoinToken {
+	return r.WriteJSON(w, Convert(reply.Tokens, func(t *wire.JoinToken) JoinToken {
 		return JoinToken{
 			ID: t.ID, State: tokenState(t, now), Server: t.Server, Node: t.Node, Uses: t.Uses, Created: t.Created, Expires: t.Expires,
 			UsedBy: Convert(t.UsedBy, func(use wire.JoinTokenUse) JoinTokenUse { return JoinTokenUse{use.Node, use.Addr, use.Time} }),
@@ -84,7 +84,7 @@ func (a *API) joinTokens(w http.ResponseWriter, r *Request) error {
 func (a *API) joinTokenRevoke(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
 	req := &wire.RevokeJoinTokenRequest{Datacenter: r.DC(), ID: id, WriteRequest: r.WithToken()}
-	err := a.callServers(r, wire.MethodAuthorityRevokeToken, req, nil)
+	err := a.servers.Call(r, wire.MethodAuthorityRevokeToken, req, nil)
 	if errors.Is(err, wire.ErrNoJoinToken) {
 		return Errorf(http.StatusNotFound, "There is no join token %.64q", id)
 	}

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/http"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
+	"lictor/agent/config/decode"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 )
@@ -37,7 +39,7 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *Request) error {
 		req.RelayFactor = uint8(n)
 	}
 	var err error
-	req.LocalOnly, err = r.localOnly()
+	req.LocalOnly, err = localOnlyParam(r)
 	if err != nil {
 		return err
 	}
@@ -48,9 +50,9 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *Request) error {
 		var body struct {
 			Key       string
 			LocalOnly bool
-			Token     ignored `also:"RelayFactor"`
+			Token     decode.Ignored `also:"RelayFactor"`
 		}
-		if err := decodeBody(w, r, &body); err != nil {
+		if err := r.DecodeBody(w, &body); err != nil {
 			return err
 		}
 		if body.LocalOnly {
@@ -72,7 +74,7 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *Request) error {
 	if r.Method != http.MethodGet {
 		return WriteEmpty(w, nil)
 	}
-	return a.writeJSON(w, r, Convert(reply.Responses, func(p *wire.KeyringResponse) keyringPool {
+	return r.WriteJSON(w, Convert(reply.Responses, func(p *wire.KeyringResponse) keyringPool {
 		return keyringPool{Away: p.Away, KeyringResponse: api.KeyringResponse{
 			WAN: p.WAN, Datacenter: p.Datacenter, Segment: p.Segment, Messages: p.Messages,
 			Keys: p.Keys, PrimaryKeys: p.PrimaryKeys, NumNodes: p.NumNodes,
@@ -136,5 +138,14 @@ func (a *API) keyringRotate(w http.ResponseWriter, r *Request) error {
 	if err != nil {
 		return RPCError(err)
 	}
-	return a.writeJSON(w, r, newKeyRotation(reply))
+	return r.WriteJSON(w, newKeyRotation(reply))
+}
+
+// localOnlyParam returns the value of ?local-only. Unlike other flags, the parameter is off if it has no value.
+func localOnlyParam(r *Request) (bool, error) {
+	local, err := strconv.ParseBool(cmp.Or(r.Params.Get("local-only"), "false"))
+	if err != nil {
+		return false, Errorf(http.StatusBadRequest, "Error parsing local-only: %.100s", err)
+	}
+	return local, nil
 }

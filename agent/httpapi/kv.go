@@ -2,10 +2,10 @@ package httpapi
 
 import (
 	"cmp"
+	"context"
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"unicode/utf8"
 
@@ -44,58 +44,45 @@ func (a *API) kvGet(w http.ResponseWriter, r *Request, key string) error {
 	}
 	req := &wire.KeyRequest{Datacenter: r.DC(), Key: key}
 	if !r.Params.Flag("raw") || recurse { // answer with JSON; ?raw applies only to a single key
-		return answerRead(a, w, r, PlainRead, method, req, encodeEntries)
+		return a.servers.Answer(w, r, PlainRead, method, req, encodeEntries)
 	}
-	reply, err := readFromServers[wire.IndexedDirEntries](a, w, r, PlainRead, method, req)
+	reply, err := a.servers.Read[wire.IndexedDirEntries](w, r, PlainRead, method, req)
 	if err != nil {
 		return err
 	}
 	if len(reply.Entries) == 0 {
 		return errEmptyNotFound
 	}
-	if err := r.ReserveForAnswer(len(reply.Entries[0].Value)); err != nil {
-		return err
-	}
-	writeRaw(w, reply.Entries[0].Value)
-	return nil
+	return r.WriteRaw(w, reply.Entries[0].Value)
 }
 
-func encodeEntries(a *API, reply *wire.IndexedDirEntries) (*reads.Answer, error) {
+func encodeEntries(enc reads.Encoders, reply *wire.IndexedDirEntries) (*reads.Answer, error) {
 	if len(reply.Entries) == 0 {
 		return &reads.Answer{Err: errEmptyNotFound}, nil
 	}
-	return listAnswer(a, reply, reply.Entries, apijson.AppendDirEntry), nil
-}
-
-// writeRaw answers with the bytes of a value. Anybody who may write keys can choose these bytes, so a browser must not treat them
-// as a page of this agent (CVE-2020-25864).
-func writeRaw(w http.ResponseWriter, value []byte) {
-	h := w.Header()
-	h.Set("Content-Type", "text/plain")
-	h["X-Content-Type-Options"] = noSniff
-	h.Set("Content-Security-Policy", "sandbox")
-	h.Set("Content-Length", strconv.Itoa(len(value)))
-	w.WriteHeader(http.StatusOK)
-	w.Write(value)
+	return enc.List(reply, reply.Entries, apijson.AppendDirEntry), nil
 }
 
 func (a *API) kvKeys(w http.ResponseWriter, r *Request, prefix string) error {
 	separator := cmp.Or(r.Params.Get("separator"), r.Params.Get("seperator")) // older clients use the second spelling
 	req := &wire.KeyListRequest{Datacenter: r.DC(), Prefix: prefix, Seperator: separator}
-	if err := a.parseReadOptions(r, PlainRead, req.Options()); err != nil {
+	if err := a.servers.ParseOptions(r, PlainRead, req.Options()); err != nil {
 		return err
 	}
 	name, appendKey := wire.MethodKVSListKeys, apijson.AppendString
 	if r.Params.Flag("escaped") {
 		name, appendKey = name+" escaped", appendEscapedKey
 	}
-	fetch := fetcher(a, wire.MethodKVSListKeys, func(a *API, reply *wire.IndexedKeyList) (*reads.Answer, error) {
+	encode := func(enc reads.Encoders, reply *wire.IndexedKeyList) (*reads.Answer, error) {
 		if len(reply.Keys) == 0 && prefix != "" {
 			return &reads.Answer{Err: errEmptyNotFound}, nil
 		}
-		return listAnswer(a, reply, reply.Keys, appendKey), nil
-	})
-	return a.serveRead(w, r, PlainRead, reads.Read{Name: name, Req: req, Fetch: fetch})
+		return enc.List(reply, reply.Keys, appendKey), nil
+	}
+	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
+		return a.servers.Fetch(ctx, wire.MethodKVSListKeys, req, encode)
+	}
+	return a.servers.Serve(w, r, PlainRead, reads.Read{Name: name, Req: req, Fetch: fetch})
 }
 
 // appendEscapedKey appends a JSON string from which percent-decoding yields the exact key. JSON cannot carry bytes that are not UTF-8.
@@ -118,17 +105,6 @@ func checkExclusive(q Params, names ...string) error {
 		return Errorf(http.StatusBadRequest, "Conflicting flags: %.400s\n", strings.Join(given, "&"))
 	}
 	return nil
-}
-
-// Number returns the value of a numeric parameter and whether it was given. The error has
-// no status, so that the answer is a 500, as clients expect.
-func (p Params) Number(name string) (n uint64, given bool, err error) {
-	v, given := p.lookup(name)
-	if !given {
-		return 0, false, nil
-	}
-	n, err = strconv.ParseUint(v[:min(len(v), 100)], 10, 64)
-	return n, true, err
 }
 
 // checkKey returns an error for a key that this agent refuses to write, whether the key is in the URL path or in a transaction:
@@ -185,7 +161,7 @@ func (a *API) kvPut(w http.ResponseWriter, r *Request, key string) error {
 	if r.Params.Has("release") {
 		req.Op, req.DirEnt.Session = wire.KVUnlock, r.Params.Get("release")
 	}
-	req.DirEnt.Value, err = readBody(w, r)
+	req.DirEnt.Value, err = r.ReadBody(w)
 	if err != nil {
 		return err
 	}
@@ -215,9 +191,9 @@ func (a *API) kvDelete(w http.ResponseWriter, r *Request, key string) error {
 // answer is true.
 func (a *API) kvApply(w http.ResponseWriter, r *Request, req *wire.KVSRequest) error {
 	var applied bool
-	if err := a.callServers(r, wire.MethodKVSApply, req, &applied); err != nil {
+	if err := a.servers.Call(r, wire.MethodKVSApply, req, &applied); err != nil {
 		return err
 	}
 	unconditional := req.Op == wire.KVSet || req.Op == wire.KVDelete || req.Op == wire.KVDeleteTree
-	return a.writeBool(w, r, applied || unconditional)
+	return r.WriteBool(w, applied || unconditional)
 }

@@ -19,11 +19,11 @@ func (a *API) caLeaf(w http.ResponseWriter, r *Request) error {
 	if !tlsutil.FitsInURI(service) {
 		return Errorf(http.StatusBadRequest, "Invalid service name %.80q: a certificate allows only letters, digits, dots, - and _", service)
 	}
-	index, wait, err := a.blockingParams(r)
+	index, wait, err := r.BlockingParams()
 	if err != nil {
 		return err
 	}
-	if err := a.require(r, acl.Service, service, acl.Write); err != nil {
+	if err := r.Require(acl.Service, service, acl.Write); err != nil {
 		return err
 	}
 	cert, err := a.leaves.Get(r.Context(), leaf.Request{Service: service, Token: r.Token(), After: index, Wait: wait})
@@ -32,7 +32,7 @@ func (a *API) caLeaf(w http.ResponseWriter, r *Request) error {
 	}
 	w.Header().Set("X-Consul-Index", strconv.FormatUint(cert.ModifyIndex, 10))
 	w.Header().Set("Cache-Control", "no-store") // the answer has a private key
-	return a.writeJSON(w, r, api.LeafCert{
+	return r.WriteJSON(w, api.LeafCert{
 		SerialNumber: cert.SerialNumber, CertPEM: cert.CertPEM, PrivateKeyPEM: cert.PrivateKey(),
 		Service: cert.Service, ServiceURI: cert.ServiceURI, ValidAfter: cert.ValidAfter, ValidBefore: cert.ValidBefore,
 		CreateIndex: cert.CreateIndex, ModifyIndex: cert.ModifyIndex,

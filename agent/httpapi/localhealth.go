@@ -81,7 +81,7 @@ func (a *API) writeHealth(w http.ResponseWriter, r *Request, code int, reason st
 		WriteText(w, code, reason)
 		return nil
 	}
-	return a.writeStatus(w, r, code, v)
+	return r.WriteStatus(w, code, v)
 }
 
 func (a *API) localHealthByID(w http.ResponseWriter, r *Request) error {
@@ -107,7 +107,7 @@ func (a *API) localHealthByID(w http.ResponseWriter, r *Request) error {
 // one.
 func (a *API) localHealthByName(w http.ResponseWriter, r *Request) error {
 	name := r.Name()
-	if err := a.require(r, acl.Service, name, acl.Read); err != nil {
+	if err := r.Require(acl.Service, name, acl.Read); err != nil {
 		return err
 	}
 	services := a.cfg.Backend.Registry().Services()

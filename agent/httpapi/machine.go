@@ -41,5 +41,5 @@ func (a *API) agentHost(w http.ResponseWriter, r *Request) error {
 	}
 	info.Disk, err = disk.UsageWithContext(ctx, root)
 	recordError(err)
-	return a.writeJSON(w, r, info)
+	return r.WriteJSON(w, info)
 }

@@ -81,7 +81,7 @@ func visibleMembers(w http.ResponseWriter, c *acl.Caller, members []serf.Member,
 }
 
 func (a *API) agentMembers(w http.ResponseWriter, r *Request) error {
-	c, err := a.caller(r)
+	c, err := r.Caller()
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (a *API) agentMembers(w http.ResponseWriter, r *Request) error {
 		if err != nil {
 			return err
 		}
-		return a.writeAnswer(w, r, answer)
+		return r.WriteAnswer(w, answer)
 	}
 	kind, segment := gossip.LANOrWAN(r.Params.Flag("wan")), r.Params.Get("segment")
 	switch {
@@ -101,10 +101,10 @@ func (a *API) agentMembers(w http.ResponseWriter, r *Request) error {
 	}
 	members := a.cfg.Backend.Members(kind)
 	if kind == gossip.WAN && members == nil {
-		return a.writeJSON(w, r, nil) // this agent is not in a WAN pool
+		return r.WriteJSON(w, nil) // this agent is not in a WAN pool
 	}
 	list := Convert(visibleMembers(w, c, members, kind), memberOf)
-	matches, err := filterOf[api.AgentMember](r)
+	matches, err := r.Matcher[api.AgentMember]()
 	if err != nil {
 		return err
 	}
@@ -118,5 +118,5 @@ func (a *API) agentMembers(w http.ResponseWriter, r *Request) error {
 			matching = append(matching, list[i])
 		}
 	}
-	return a.writeJSON(w, r, matching)
+	return r.WriteJSON(w, matching)
 }

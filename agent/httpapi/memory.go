@@ -11,13 +11,10 @@ import (
 	"lictor/rpc"
 )
 
-// This file keeps clients from exhausting the memory of the agent. A request reserves memory in the agent's budget (Config.Memory) to
+// This file keeps clients from exhausting the memory of the agent. A request reserves memory in the agent's budget (Env.Memory) to
 // receive its body, to decode it, and to send a large answer. If there is no room, the request waits its turn. Blocking queries
 // and large headers are refused at once, because the memory that they would wait for may be held for minutes. A body over HTTP/2 cannot
 // wait either: see awaitBufferMemory.
-
-// defaultMemory is the size of the budget if Config.Memory is nil.
-const defaultMemory = 512 << 20
 
 // valueMemory is how much memory a KV value needs besides its body, in multiples of its size: it is copied into the message for a server.
 const valueMemory = 3
@@ -33,21 +30,27 @@ type requestMemory struct {
 
 	answerSize int   // the bytes that the handler last tried to reserve for its answer
 	answerErr  error // why that reservation failed; nil if it succeeded, or if none was needed
-	waited     bool  // awaitMemoryForAnswer has reserved memory for the answer, and the read runs again
+	waited     bool  // AwaitMemoryForAnswer has reserved memory for the answer, and the read runs again
 }
 
-func (a *API) newRequestMemory() requestMemory {
+func (e *Env) newRequestMemory(kind BodyKind) requestMemory {
+	bodyUse := rpc.ForBody
+	if kind == FormBody {
+		bodyUse = rpc.ForForm
+	}
 	return requestMemory{
-		body: a.reservation(rpc.ForBody), work: a.reservation(rpc.ForWork), answer: a.reservation(rpc.ForAnswer),
-		lasting: a.reservation(rpc.ForLasting), waitTimeout: a.cfg.StallTimeout,
+		body: e.reservation(bodyUse), work: e.reservation(rpc.ForWork), answer: e.reservation(rpc.ForAnswer),
+		lasting: e.reservation(rpc.ForLasting), waitTimeout: e.StallTimeout,
 	}
 }
 
-func (a *API) reservation(use rpc.Use) rpc.Reservation {
-	return rpc.Reservation{Budget: a.cfg.Memory, Use: use}
+func (e *Env) reservation(use rpc.Use) rpc.Reservation {
+	return rpc.Reservation{Budget: e.Memory, Use: use}
 }
 
-func (m *requestMemory) release() {
+// Release releases the memory that the request has reserved.
+func (r *Request) Release() {
+	m := &r.memory
 	m.body.Release()
 	m.work.Release()
 	m.answer.Release()
@@ -88,7 +91,7 @@ func (r *Request) awaitBufferMemory(w http.ResponseWriter, n int) error {
 }
 
 // ReserveForAnswer reserves memory for an answer of n bytes. If it returns an error, the handler must write nothing, and drop the answer.
-// After awaitMemoryForAnswer, the read runs again. API.run does that for a GET request.
+// After AwaitMemoryForAnswer, the read runs again. The API does that for a GET request.
 func (r *Request) ReserveForAnswer(n int) error {
 	if !r.needsReservation(n) {
 		return nil
@@ -96,17 +99,20 @@ func (r *Request) ReserveForAnswer(n int) error {
 	return r.coverAnswer(&r.memory.answer, n)
 }
 
-// coverAnswer is reserveForAnswer for any reservation.
+// coverAnswer is ReserveForAnswer for any reservation.
 func (r *Request) coverAnswer(reservation *rpc.Reservation, n int) error {
 	r.memory.answerSize = reservation.Budget.ResponseShare(n)
 	r.memory.answerErr = RPCError(reservation.Cover(int64(r.memory.answerSize)))
 	return r.memory.answerErr
 }
 
+// AnswerMemoryError returns an error if the handler has written nothing because there was no memory for its answer.
+func (r *Request) AnswerMemoryError() error { return r.memory.answerErr }
+
 // needsReservation reports whether an answer of n bytes must reserve memory. For small answers, the limit on connections is enough.
 func (r *Request) needsReservation(n int) bool { return n >= reads.LargeAnswer && !r.memory.waited }
 
-// AwaitMemoryForAnswer waits for the memory that reserveForAnswer has not found. Memory gets short when many callers wait for the same
+// AwaitMemoryForAnswer waits for the memory that ReserveForAnswer has not found. Memory gets short when many callers wait for the same
 // change, and are all answered at the same time.
 func (r *Request) AwaitMemoryForAnswer() error {
 	r.memory.answerErr, r.memory.waited = nil, true
@@ -114,17 +120,7 @@ func (r *Request) AwaitMemoryForAnswer() error {
 	return r.awaitMemory(&r.memory.answer, r.memory.answerSize)
 }
 
-// serveWhenMemoryIsFree waits for memory, and then calls the handler of a read again.
-func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *Request) error {
-	if err := r.AwaitMemoryForAnswer(); err != nil {
-		return err
-	}
-	// The change that the caller waited for has happened: answer at once.
-	r.Params = r.Params.Without("index", "hash")
-	return a.authorizeAndHandle(w, r)
-}
-
-// ReserveForWait reserves the memory that a request occupies while it waits for a change: the copies of its header. reserveForHeader
+// ReserveForWait reserves the memory that a request occupies while it waits for a change: the copies of its header. ReserveForHeader
 // has counted a large header already.
 func (r *Request) ReserveForWait() error {
 	size := headerSize(r.Request)
@@ -142,10 +138,10 @@ func headerSize(r *http.Request) int {
 	return n
 }
 
-// reserveForHeader reserves memory to parse a large header, and for an answer that quotes it. If there is no room, the request fails
+// ReserveForHeader reserves memory to parse a large header, and for an answer that quotes it. If there is no room, the request fails
 // at once, because the header has been read and would occupy memory during a wait. The caller must release the reservation.
-func (a *API) reserveForHeader(r *http.Request) (rpc.Reservation, error) {
-	reservation := a.reservation(rpc.ForLasting)
+func (e *Env) ReserveForHeader(r *http.Request) (rpc.Reservation, error) {
+	reservation := e.reservation(rpc.ForLasting)
 	err := reservation.Cover(listener.HeaderCost(headerSize(r)))
 	return reservation, RPCError(err)
 }
@@ -155,19 +151,19 @@ const unprivilegedListMemory = 8 << 20
 
 // awaitWorkMemoryForBody waits until there is memory to process a body that has arrived.
 func (r *Request) awaitWorkMemoryForBody(b []byte) error {
-	switch r.row.path {
-	case kvPath:
+	switch r.route.Body {
+	case ValueBody:
 		return r.awaitMemory(&r.memory.work, valueMemory*len(b))
-	case formPath: // a form is parsed like a header, and the API counts the page's own requests
+	case FormBody: // a form is parsed like a header, and the API counts the page's own requests
 		return r.awaitMemory(&r.memory.body, cap(b)+int(listener.HeaderCost(len(b))))
 	}
 	listMemory := longListsSize(b)
 	// A body beyond unprivilegedBodyBytes needs some write permission. A smaller body with very long lists can take as much memory, so
 	// it needs that permission too.
 	needsWritePermission := listMemory > unprivilegedListMemory
-	body, hasSizeLimit := r.Body.(*limitedBody) // limitBody wraps every body except a snapshot, which is not kept in memory
+	_, hasSizeLimit := r.Body.(*limitedBody) // LimitBody wraps every body except a snapshot, which is not kept in memory
 	if hasSizeLimit && needsWritePermission {
-		if err := body.api.requireSomeWrite(r); err != nil {
+		if err := r.requireSomeWrite(); err != nil {
 			return err
 		}
 	}
@@ -179,6 +175,7 @@ func (r *Request) awaitWorkMemoryForBody(b []byte) error {
 // for usual bodies.
 func longListsSize(b []byte) int {
 	const perObject, perElement = 3000, 600 // bytes
+	const largestEstimate = 512 << 20
 	const freeObjects, freeElements = 64, 1024
 	objects, elements, inString := 0, 0, false
 	for i := 0; i < len(b); i++ {
@@ -194,7 +191,7 @@ func longListsSize(b []byte) int {
 		}
 	}
 	size := perObject*int64(max(0, objects-freeObjects)) + perElement*int64(max(0, elements-freeElements))
-	return int(min(size, defaultMemory))
+	return int(min(size, largestEstimate))
 }
 
 // decodedSize estimates how much memory a JSON text needs when it is decoded into maps and lists. A text that consists mostly of

@@ -12,27 +12,27 @@ import (
 
 func (a *API) statusLeader(w http.ResponseWriter, r *Request) error {
 	var leader string // "" if there is no leader
-	if err := a.callServers(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.DC()}, &leader); err != nil {
+	if err := a.servers.Call(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.DC()}, &leader); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, &leader)
+	return r.WriteJSON(w, &leader)
 }
 
 func (a *API) statusPeers(w http.ResponseWriter, r *Request) error {
 	peers := []string{}
-	if err := a.callServers(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.DC()}, &peers); err != nil {
+	if err := a.servers.Call(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.DC()}, &peers); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, &peers)
+	return r.WriteJSON(w, &peers)
 }
 
 func (a *API) raftConfiguration(w http.ResponseWriter, r *Request) error {
 	var reply wire.RaftConfiguration
-	if err := a.readWithoutIndex(r, wire.MethodOperatorRaftGetConfiguration, a.datacenterRequest(r), &reply); err != nil {
+	if err := a.servers.ReadWithoutIndex(r, wire.MethodOperatorRaftGetConfiguration, r.DatacenterRequest(), &reply); err != nil {
 		return err
 	}
 	reply.Servers = OrEmpty(reply.Servers)
-	return a.writeJSON(w, r, reply)
+	return r.WriteJSON(w, reply)
 }
 
 func (a *API) raftRemovePeer(w http.ResponseWriter, r *Request) error {
@@ -48,13 +48,13 @@ func (a *API) raftRemovePeer(w http.ResponseWriter, r *Request) error {
 	case req.Address != "":
 		method = wire.MethodOperatorRaftRemovePeerByAddress
 	}
-	return WriteEmpty(w, a.callServers(r, method, req, &wire.Empty{}))
+	return WriteEmpty(w, a.servers.Call(r, method, req, &wire.Empty{}))
 }
 
 func (a *API) raftTransferLeader(w http.ResponseWriter, r *Request) error {
 	req := &wire.TransferLeaderRequest{Datacenter: r.DC(), ID: r.Params.Get("id"), WriteRequest: r.WithToken()}
 	var reply wire.TransferLeaderResponse
-	err := a.callServers(r, wire.MethodOperatorTransferLeader, req, &reply)
+	err := a.servers.Call(r, wire.MethodOperatorTransferLeader, req, &reply)
 	if errors.Is(err, wire.ErrNoMethod) {
 		return errors.New("this request reached a Consul server, which accepts it only from Consul agents: " +
 			"send it to the leader's HTTP API")
@@ -62,14 +62,14 @@ func (a *API) raftTransferLeader(w http.ResponseWriter, r *Request) error {
 	if err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, &reply)
+	return r.WriteJSON(w, &reply)
 }
 
 // operatorUsage answers with the numbers of nodes and services, in one datacenter or in
 // all.
 func (a *API) operatorUsage(w http.ResponseWriter, r *Request) error {
 	req := &wire.UsageRequest{Datacenter: r.DC(), Global: r.Params.Flag("global")}
-	reply, err := readFromServers[wire.UsageResponse](a, w, r, DiscoveryRead, wire.MethodOperatorUsage, req)
+	reply, err := a.servers.Read[wire.UsageResponse](w, r, DiscoveryRead, wire.MethodOperatorUsage, req)
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (a *API) operatorUsage(w http.ResponseWriter, r *Request) error {
 		}
 		out[dc] = usage{u.Services, u.ServiceInstances, u.ConnectServiceInstances, u.BillableServiceInstances, u.Nodes}
 	}
-	return a.writeJSON(w, r, struct {
+	return r.WriteJSON(w, struct {
 		Usage map[string]usage
 		wire.QueryMeta
 	}{out, reply.QueryMeta})
@@ -96,7 +96,7 @@ func (a *API) operatorUsage(w http.ResponseWriter, r *Request) error {
 // operatorFeatures lists the feature gates. This program has none, so it answers like a cluster of Consul
 // whose leader has not set them up. The list never changes: a blocking query waits for all of its time.
 func (a *API) operatorFeatures(w http.ResponseWriter, r *Request) error {
-	index, wait, err := a.blockingParams(r)
+	index, wait, err := r.BlockingParams()
 	if err != nil {
 		return err
 	}
@@ -108,12 +108,12 @@ func (a *API) operatorFeatures(w http.ResponseWriter, r *Request) error {
 	}
 	h := w.Header()
 	SetMeta(h, PlainRead, &wire.QueryMeta{KnownLeader: true})
-	h["X-Consul-Feature-Gates-Uninitialized"] = valueTrue
-	return a.writeJSON(w, r, []struct{}{})
+	h.Set("X-Consul-Feature-Gates-Uninitialized", "true")
+	return r.WriteJSON(w, []struct{}{})
 }
 
 // takeoverFinish ends the takeover from Consul, so that the cluster may use the features that only Lictor has.
 func (a *API) takeoverFinish(w http.ResponseWriter, r *Request) error {
 	req := &wire.FinishTakeoverRequest{Datacenter: r.DC(), WriteRequest: r.WithToken()}
-	return WriteEmpty(w, a.callServers(r, wire.MethodTakeoverFinish, req, nil))
+	return WriteEmpty(w, a.servers.Call(r, wire.MethodTakeoverFinish, req, nil))
 }

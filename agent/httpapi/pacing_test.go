@@ -63,7 +63,7 @@ func TestLargeGroupsArePaced(t *testing.T) {
 			time.Sleep(reads.MaxPause)
 			synctest.Wait()
 			path, _, _ := strings.Cut(row.path, "?")
-			if _, kept := a.pacer.Callers(path); kept {
+			if _, kept := a.servers.Pacer.Callers(path); kept {
 				t.Errorf("%s: the group is not forgotten", row.path)
 			}
 		})
@@ -134,7 +134,7 @@ func TestPacedRequestsAreParked(t *testing.T) {
 	t.Parallel()
 	v := viewing(t, Config{})
 	const path, others = "/v1/health/service/web", reads.SmallGroup + 1
-	pacer := &v.listener.api.pacer
+	pacer := v.listener.api.servers.Pacer
 	var endPause func()
 	pacer.AfterFunc = func(_ time.Duration, end func()) { endPause = end }
 	for range others { // the last of them begins a pause

@@ -9,14 +9,10 @@ import (
 	"strings"
 
 	"lictor/internal/limit"
-	"lictor/rpc"
 )
 
 // This file hands requests to the web pages (package ui). A page gets its data by calling this API inside the process. The checks that
 // depend on the visitor's browser are made here, before the page runs.
-
-// formPath stands for all web pages, where a route is needed.
-const formPath = "form"
 
 // servePage checks a request for a web page, reads its body, and passes it to Config.Pages. A page that waits for changes in the
 // cluster ends when the agent stops.
@@ -47,23 +43,22 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 		r.Body = http.NoBody
 	}
 	// The largest form has the value of a KV entry.
-	row := &compiledRoute{route: route{path: formPath}, limit: largestForm(a.cfg.Data.KVMaxValueSize), setting: limit.ValueSize}
-	req := &Request{Request: r, Credential: a.pageCredential(r), row: row, memory: a.newRequestMemory()}
-	req.memory.body.Use = rpc.ForForm
-	defer req.memory.release()
-	if err := a.limitBody(w, req); err != nil {
+	form := &Route{Body: FormBody, MaxBody: largestForm(a.cfg.Data.KVMaxValueSize), Setting: limit.ValueSize}
+	req := a.env.NewRequest(r, form, nil, a.pageCredential(r))
+	defer req.Release()
+	if err := req.LimitBody(w); err != nil {
 		return err
 	}
-	body, err := readBody(w, req)
+	body, err := req.ReadBody(w)
 	if err != nil {
-		return a.explainRefusal(req, err)
+		return req.ExplainRefusal(err)
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 	defer context.AfterFunc(a.stopping, cancel)()
 	r = r.Clone(ctx)
 	r.Header.Set(tokenHeader, proxyToken)
-	r.Body = http.MaxBytesReader(w, io.NopCloser(bytes.NewReader(body)), row.limit) // otherwise ParseForm has a limit of its own
+	r.Body = http.MaxBytesReader(w, io.NopCloser(bytes.NewReader(body)), form.MaxBody) // otherwise ParseForm has a limit of its own
 	a.cfg.Pages.ServeHTTP(w, r)
 	return nil
 }
@@ -84,11 +79,14 @@ func (a *API) pageCredential(r *http.Request) Credential {
 	if secret, err := headerToken(r.Header); secret != "" || err != nil { // servePage reports the error
 		return Credential{Secret: secret}
 	}
-	return a.agentCredential()
+	return a.env.DefaultCredential()
 }
 
 // formGrowth is the factor by which a value can grow when a browser sends it in a form. A line feed becomes %0D%0A.
 const formGrowth = 6
 
+// otherFieldsSize is the room for the fields of a form besides its value, in bytes.
+const otherFieldsSize = 4 << 10
+
 // largestForm returns how many bytes a form with a value of the given size can have.
-func largestForm(value int64) int64 { return formGrowth*value + firstBufferSize }
+func largestForm(value int64) int64 { return formGrowth*value + otherFieldsSize }

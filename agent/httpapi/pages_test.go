@@ -17,7 +17,7 @@ func TestWhoSeesPages(t *testing.T) {
 		io.WriteString(w, "page "+r.URL.Path+" "+string(b))
 	})
 	_, addr := serve(t, Config{Pages: pages, PagesPath: "/ui/", AllowWriteHTTPFrom: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}}, false)
-	large := strings.Repeat("x", formGrowth*512<<10+firstBufferSize+1)
+	large := strings.Repeat("x", formGrowth*512<<10+otherFieldsSize+1)
 	for _, row := range []struct {
 		method, path, body string
 		header             []string

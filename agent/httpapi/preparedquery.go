@@ -25,13 +25,13 @@ var errQueryNotFound = Errorf(http.StatusNotFound, string(wire.ErrQueryNotFound)
 
 func (a *API) queries(w http.ResponseWriter, r *Request) error {
 	if r.Method == http.MethodGet {
-		return answerRead(a, w, r, DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()}, encodeQueries)
+		return a.servers.Answer(w, r, DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()}, encodeQueries)
 	}
 	id, err := a.queryApply(w, r, wire.QueryCreate, "")
 	if err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, struct{ ID string }{id})
+	return r.WriteJSON(w, struct{ ID string }{id})
 }
 
 // query handles one query. A suffix of the path says what to do with it. The name itself
@@ -53,7 +53,7 @@ func (a *API) query(w http.ResponseWriter, r *Request) error {
 		return WriteEmpty(w, err)
 	}
 	req := &wire.PreparedQuerySpecificRequest{Datacenter: r.DC(), QueryID: name}
-	reply, err := readFromServers[wire.IndexedPreparedQueries](a, w, r, DiscoveryRead, wire.MethodPreparedQueryGet, req)
+	reply, err := a.servers.Read[wire.IndexedPreparedQueries](w, r, DiscoveryRead, wire.MethodPreparedQueryGet, req)
 	if err != nil && !errors.Is(err, wire.ErrQueryNotFound) {
 		return err
 	}
@@ -64,13 +64,13 @@ func (a *API) query(w http.ResponseWriter, r *Request) error {
 		}
 		return errQueryNotFound
 	}
-	return a.writeReserved(w, r, listAnswer(a, reply, reply.Queries, apijson.AppendJSON))
+	return r.WriteReserved(w, a.encode.List(reply, reply.Queries, apijson.AppendJSON))
 }
 
 func (a *API) queryApply(w http.ResponseWriter, r *Request, op, id string) (string, error) {
 	req := &wire.PreparedQueryRequest{Datacenter: r.DC(), Op: op, WriteRequest: r.WithToken()}
 	if op != wire.QueryDelete {
-		if err := decodeBody(w, r, &req.Query); err != nil {
+		if err := r.DecodeBody(w, &req.Query); err != nil {
 			return "", err
 		}
 		req.Query.RaftIndex = wire.RaftIndex{}
@@ -79,12 +79,12 @@ func (a *API) queryApply(w http.ResponseWriter, r *Request, op, id string) (stri
 		req.Query.ID = id
 	}
 	var reply string
-	err := a.callServers(r, wire.MethodPreparedQueryApply, req, &reply)
+	err := a.servers.Call(r, wire.MethodPreparedQueryApply, req, &reply)
 	return reply, err
 }
 
-func encodeQueries(a *API, reply *wire.IndexedPreparedQueries) (*reads.Answer, error) {
-	return listAnswer(a, reply, reply.Queries, apijson.AppendJSON), nil
+func encodeQueries(enc reads.Encoders, reply *wire.IndexedPreparedQueries) (*reads.Answer, error) {
+	return enc.List(reply, reply.Queries, apijson.AppendJSON), nil
 }
 
 // queryRun reads the parameters that execute and explain share, and calls run.
@@ -97,7 +97,7 @@ func (a *API) queryRun(w http.ResponseWriter, r *Request, name string,
 	if name == "" {
 		return Errorf(http.StatusBadRequest, "Missing prepared query ID")
 	}
-	req := &wire.PreparedQueryExecuteRequest{Datacenter: r.DC(), QueryIDOrName: name, Source: a.near(r)}
+	req := &wire.PreparedQueryExecuteRequest{Datacenter: r.DC(), QueryIDOrName: name, Source: r.Near()}
 	req.Agent = wire.QuerySource{Datacenter: a.cfg.Data.Datacenter, Node: a.cfg.Data.Node}
 	req.Source.Ip = clientAddr(r.Request)
 	req.Connect = r.Params.Flag("connect")
@@ -119,7 +119,7 @@ func clientAddr(r *http.Request) string {
 	if addr, err := netip.ParseAddr(strings.TrimSpace(first)); err == nil {
 		return addr.String()
 	}
-	if addr := remoteAddr(r); addr.IsValid() {
+	if addr := RemoteAddr(r); addr.IsValid() {
 		return addr.String()
 	}
 	return ""
@@ -135,28 +135,27 @@ func queryError(err error) error {
 }
 
 func (a *API) queryExplain(w http.ResponseWriter, r *Request, req *wire.PreparedQueryExecuteRequest) error {
-	reply, err := readFromServers[wire.PreparedQueryExplainResponse](a, w, r, DiscoveryRead, wire.MethodPreparedQueryExplain, req)
+	reply, err := a.servers.Read[wire.PreparedQueryExplainResponse](w, r, DiscoveryRead, wire.MethodPreparedQueryExplain, req)
 	if err != nil {
 		return queryError(err)
 	}
-	return a.writeJSON(w, r, reply)
+	return r.WriteJSON(w, reply)
 }
 
 func (a *API) queryExecute(w http.ResponseWriter, r *Request, req *wire.PreparedQueryExecuteRequest) error {
-	if err := a.parseReadOptions(r, CacheableRead, req.Options()); err != nil {
+	if err := a.servers.ParseOptions(r, CacheableRead, req.Options()); err != nil {
 		return err
 	}
-	execute := fetcher(a, wire.MethodPreparedQueryExecute, encodeExecuted)
 	read := reads.Read{Name: wire.MethodPreparedQueryExecute, Req: req, Volatile: true}
 	read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		req.Options().MinQueryIndex = 0 // this request never waits for a change
-		return execute(ctx, req)
+		return a.servers.Fetch(ctx, wire.MethodPreparedQueryExecute, req, a.encodeExecuted)
 	}
-	return queryError(a.serveRead(w, r, CacheableRead, read))
+	return queryError(a.servers.Serve(w, r, CacheableRead, read))
 }
 
-func encodeExecuted(a *API, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {
-	answer, err := a.newLimitedAnswer(reads.Weight(reply), func(b []byte) ([]byte, error) { return a.appendExecuted(b, reply) })
+func (a *API) encodeExecuted(enc reads.Encoders, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {
+	answer, err := enc.EncodeLimited(reads.Weight(reply), func(b []byte) ([]byte, error) { return a.appendExecuted(b, reply) })
 	answer.FoundNothing = len(reply.Nodes) == 0 // a template answers for any name
 	return answer, err
 }

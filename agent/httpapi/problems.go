@@ -38,7 +38,7 @@ func (a *API) askProblems(ctx context.Context, r *Request) (*wire.ServerProblems
 	defer cancel()
 	req := wire.DCSpecificRequest{Datacenter: r.DC()}
 	req.Token, req.From, req.HeadStart = r.Token(), r.From, problemsHeadStart
-	reply, err := callLictor[wire.ServerProblems](shortCtx, a, wire.MethodHealthServers, &req)
+	reply, err := a.servers.SendToLictor[wire.ServerProblems](shortCtx, wire.MethodHealthServers, &req)
 	if errors.Is(err, wire.ErrNoMethod) {
 		reply, err = &wire.ServerProblems{}, a.tryLeader(shortCtx, req)
 	}
@@ -60,7 +60,7 @@ func (a *API) askProblems(ctx context.Context, r *Request) (*wire.ServerProblems
 func (a *API) tryLeader(ctx context.Context, req wire.DCSpecificRequest) error {
 	read := wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: a.cfg.Data.Node, QueryOptions: req.QueryOptions}
 	read.RequireConsistent = true
-	_, err := sendRead[wire.IndexedHealthChecks](ctx, a, wire.MethodHealthNodeChecks, &read)
+	_, err := a.servers.Send[wire.IndexedHealthChecks](ctx, wire.MethodHealthNodeChecks, &read)
 	return err
 }
 
@@ -70,12 +70,12 @@ func (a *API) serverAnswers(ctx context.Context, req wire.DCSpecificRequest) boo
 	defer cancel()
 	req.AllowStale, req.HeadStart = true, lastResortHeadStart
 	var leader string
-	return a.cfg.Backend.RPC(ctx, wire.MethodStatusLeader, &req, &leader) == nil
+	return a.servers.RPC(ctx, wire.MethodStatusLeader, &req, &leader) == nil
 }
 
 // ownProblems returns the problems that this agent finds in itself, if the request is about its datacenter.
 func (a *API) ownProblems(r *Request) wire.Problems {
-	if a.cfg.OwnProblems == nil || !a.isLocal(r.DC()) {
+	if a.cfg.OwnProblems == nil || !a.servers.IsLocal(r.DC()) {
 		return nil
 	}
 	return a.cfg.OwnProblems()
@@ -106,7 +106,7 @@ func (a *API) addVisible(ctx context.Context, r *Request, report *wire.ServerPro
 // noAnswerProblem returns the report for a call that has failed with err.
 func (a *API) noAnswerProblem(ctx context.Context, r *Request, err error) *wire.ServerProblems {
 	facts := health.NoAnswer{Err: err, Node: a.cfg.Data.Node, Own: a.ownProblems(r)}
-	if !a.isLocal(r.DC()) {
+	if !a.servers.IsLocal(r.DC()) {
 		facts.Datacenter = r.DC()
 	} else if a.cfg.UnansweredSince != nil {
 		facts.Since = a.cfg.UnansweredSince()
@@ -129,7 +129,7 @@ func (a *API) unansweredError(dc string, p wire.Problem) error {
 		return wire.ErrNoServers
 	case p.Kind != wire.ProblemUnreachable:
 		return wire.ErrNoLeader
-	case !a.isLocal(dc):
+	case !a.servers.IsLocal(dc):
 		return wire.ErrRemoteDCUnreachable
 	}
 	return fmt.Errorf("%w: %s", wire.ErrNoServers, p.Text)

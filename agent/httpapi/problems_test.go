@@ -63,7 +63,7 @@ func TestFailingWithoutAnAnswer(t *testing.T) {
 				if row.server != serf.StatusNone {
 					f.members = append(f.members, serf.Member{Name: "s1", Status: row.server, Tags: map[string]string{"role": "consul"}})
 				}
-				a.cfg.Backend = intercepted{f, func(ctx context.Context, method string, _, _ any) (bool, error) {
+				a = withBackend(t, a, intercepted{f, func(ctx context.Context, method string, _, _ any) (bool, error) {
 					switch {
 					case row.older && method == wire.MethodHealthServers:
 						return true, wire.ErrNoMethod
@@ -74,7 +74,7 @@ func TestFailingWithoutAnAnswer(t *testing.T) {
 						return true, ctx.Err()
 					}
 					return true, row.err
-				}}
+				}})
 				wantFailingError(t, a, "?"+row.query, cmp.Or(row.words, wire.ErrNoServers))
 				wantFailingError(t, a, "?stale&"+row.query, cmp.Or(row.words, wire.ErrNoServers))
 				begun := time.Now()
@@ -113,12 +113,12 @@ func TestFailingNeedsTheLeader(t *testing.T) {
 		t.Run(string(kind), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				a, f := cachedAPI(t, Data{})
-				a.cfg.Backend = intercepted{f, func(_ context.Context, method string, _, reply any) (bool, error) {
+				a = withBackend(t, a, intercepted{f, func(_ context.Context, method string, _, reply any) (bool, error) {
 					if method == wire.MethodHealthServers {
 						reply.(*wire.ServerProblems).Problems = wire.Problems{{Kind: kind, StopsWrites: true}}
 					}
 					return method == wire.MethodHealthServers, nil
-				}}
+				}})
 				got, _ := getFailing(t, a, "?explain")
 				if got.Unanswered != slices.Contains(needs, kind) {
 					t.Errorf("%+v", got)
@@ -145,7 +145,7 @@ func TestFailingFollowsProblems(t *testing.T) {
 				a, f := cachedAPI(t, Data{})
 				fill(t, f.servers, "n1", &wire.HealthCheck{Status: wire.HealthCritical}, nil)
 				var sick atomic.Bool
-				a.cfg.Backend = intercepted{f, func(ctx context.Context, method string, args, reply any) (bool, error) {
+				a = withBackend(t, a, intercepted{f, func(ctx context.Context, method string, args, reply any) (bool, error) {
 					switch {
 					case !sick.Load():
 					case method == wire.MethodHealthServers:
@@ -156,7 +156,7 @@ func TestFailingFollowsProblems(t *testing.T) {
 						return true, ctx.Err()
 					}
 					return false, nil
-				}}
+				}})
 				_, index := getFailing(t, a, "")
 				next := func(when string, problems int, least, most time.Duration) {
 					t.Helper()
@@ -188,10 +188,10 @@ func TestFailingWithoutCalls(t *testing.T) {
 		}
 		a.cfg.OwnProblems, a.cfg.KnownProblems = own, own
 		var calls atomic.Int64
-		a.cfg.Backend = intercepted{f, func(context.Context, string, any, any) (bool, error) {
+		a = withBackend(t, a, intercepted{f, func(context.Context, string, any, any) (bool, error) {
 			calls.Add(1)
 			return true, wire.ErrRateLimited
-		}}
+		}})
 		for query, wantCalls := range map[string]int64{"?explain": 1, "?local": 0} {
 			got, _ := getFailing(t, a, query)
 			if made := calls.Swap(0); len(got.Problems) != 1 || len(got.Notices) != 1 || !got.CatalogNotRead || made != wantCalls {

@@ -45,11 +45,11 @@ func (a *API) mayReadAllInstances(r *Request, req *wire.ServiceSpecificRequest) 
 	if !a.cfg.Backend.AccessControl().Enabled {
 		return true
 	}
-	c, err := a.caller(r)
-	if err != nil || c.Unknown && !a.isAllowedByDownPolicy(c) {
+	c, err := r.Caller()
+	if err != nil || c.Unknown && !a.cfg.Backend.AccessControl().AllowsDespiteOutage(c) {
 		return false
 	}
-	inLocalDC := a.isLocal(req.Datacenter) // rights may differ in another datacenter
+	inLocalDC := a.servers.IsLocal(req.Datacenter) // rights may differ in another datacenter
 	return inLocalDC && c.May(acl.Service, req.ServiceName, acl.Read) && c.SeesAll(acl.Node)
 }
 
@@ -64,7 +64,7 @@ func (a *API) answerFromView(w http.ResponseWriter, r *Request, read reads.Read,
 	if r.Resumed.WasParked() { // the first pass has set the deadline, and has waited for the pause of its pacing group
 		deadline, o.KnownRights = r.Resumed.Deadline, r.Resumed.Rights
 	} else {
-		a.joinPacing(r, o)
+		a.servers.JoinPacing(r, o)
 	}
 	mayPark := minIndex > 0 && !r.Resumed.DoNotPark && time.Now().Before(deadline)
 	if mayPark && a.park(w, r, service, o, deadline) {
@@ -111,7 +111,7 @@ func (a *API) writeRevision(w http.ResponseWriter, r *Request, revision *views.R
 			a.cache.Forget(read) // an entry that has stood in for the view may be older than this answer, and must not do so again
 		}
 		answer := a.encodeRevision(revision, req, onlyPassing)
-		return answer, cap(answer.Body) + len(answer.Body)/4 // writeAnswer may add a compressed copy
+		return answer, cap(answer.Body) + len(answer.Body)/4 // WriteAnswer may add a compressed copy
 	}).(*reads.Answer)
 	if answer.Err != nil {
 		SetUnknownMeta(w.Header())
@@ -119,13 +119,13 @@ func (a *API) writeRevision(w http.ResponseWriter, r *Request, revision *views.R
 	}
 	SetMeta(w.Header(), CacheableRead, &wire.QueryMeta{
 		Index: revision.Index, KnownLeader: hasServer, LastContact: reads.AgeSince(revision.Lost),
-		ConsistencyLevel: "stale", Backend: streamingBackend,
+		ConsistencyLevel: "stale", Backend: StreamingBackend,
 	})
 	if req.UseCache {
 		const hit = true
-		setCacheHeaders(w.Header(), hit, reads.AgeSince(revision.Lost))
+		SetCacheHeaders(w.Header(), hit, reads.AgeSince(revision.Lost))
 	}
-	return a.writeAnswer(w, r, answer)
+	return r.WriteAnswer(w, answer)
 }
 
 // encodeRevision encodes the answer that all requests with the same parameters share.
@@ -165,12 +165,6 @@ func (a *API) park(w http.ResponseWriter, r *Request, service views.Service, o *
 		ticket.Leave()
 		return false
 	}
-	if t, ok := w.(*timedWriter); ok && t.audit != nil { // the audit entry stays open, and moves to the connection
-		t.audit.Shrink()
-		parked.KeepAudit(t.audit)
-		t.audit, r.Audit = nil, nil
-	}
-	parked.Wait(a.credentialContext(r), ticket, r.Pacing)
-	r.Pacing = nil // the parked request leaves its pacing group itself
+	r.Park(parked, ticket)
 	return true
 }

@@ -87,7 +87,7 @@ func publicValue(kind paramKind, value string) string {
 }
 
 // loggedMethod returns the method of a request for the log. A client may send any word.
-func loggedMethod(r *http.Request) string { return redact.Text(clip(r.Method, maxLoggedValue)) }
+func loggedMethod(r *http.Request) string { return LoggedWord(r.Method) }
 
 // loggedPath returns the path of a URL for the log, without what may be a secret.
 func (a *API) loggedPath(u *url.URL) string {

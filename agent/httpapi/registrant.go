@@ -23,7 +23,7 @@ type registrant struct {
 }
 
 func (a *API) registrant(r *Request) (registrant, error) {
-	c, err := a.caller(r)
+	c, err := r.Caller()
 	return registrant{c, a.cfg.Data.Node, a.cfg.Backend.Registry()}, err
 }
 

@@ -95,7 +95,7 @@ func TestWhatATokenMustPermit(t *testing.T) {
 		}
 	}
 	for _, r := range []right{{}, {by: 99}, {resource: acl.Agent}} {
-		if err := a.authorize(&Request{Request: httptest.NewRequest(http.MethodGet, "/", nil), row: &compiledRoute{route: route{right: r}}}); err == nil {
+		if err := a.authorize(&Request{Request: httptest.NewRequest(http.MethodGet, "/", nil)}, &compiledRoute{route: route{right: r}}); err == nil {
 			t.Errorf("a route with the right %+v is open", r)
 		}
 	}

@@ -27,11 +27,11 @@ func (a *API) authorityMembers(w http.ResponseWriter, r *Request) error {
 	req := &wire.DCSpecificRequest{Datacenter: r.DC()}
 	req.Token = r.WithToken().Token
 	var reply wire.RosterList
-	if err := a.callServers(r, wire.MethodAuthorityListMembers, req, &reply); err != nil {
+	if err := a.servers.Call(r, wire.MethodAuthorityListMembers, req, &reply); err != nil {
 		return err
 	}
 	now := time.Now().UTC().Truncate(time.Second)
-	return a.writeJSON(w, r, Convert(reply.Members, func(m wire.RosterMember) RosterMember {
+	return r.WriteJSON(w, Convert(reply.Members, func(m wire.RosterMember) RosterMember {
 		member := RosterMember{
 			Node: m.Node, OtherNames: OrEmpty(m.OtherNames), Server: m.Server, HadCAKey: m.HadCAKey, Key: m.Key, Status: m.Status, JoinToken: m.JoinToken,
 		}
@@ -48,13 +48,13 @@ func (a *API) authorityMembers(w http.ResponseWriter, r *Request) error {
 // authorityTrust makes this datacenter follow the servers that a join token of another one describes.
 func (a *API) authorityTrust(w http.ResponseWriter, r *Request) error {
 	var body struct{ JoinToken string }
-	if err := decodeBody(w, r, &body); err != nil {
+	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	req := &wire.TrustDatacenterRequest{Datacenter: r.DC(), JoinToken: body.JoinToken, WriteRequest: r.WithToken()}
 	var reply wire.TrustDatacenterReply
-	if err := a.callServers(r, wire.MethodAuthorityTrustDatacenter, req, &reply); err != nil {
+	if err := a.servers.Call(r, wire.MethodAuthorityTrustDatacenter, req, &reply); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, &reply)
+	return r.WriteJSON(w, &reply)
 }

@@ -2,16 +2,9 @@ package httpapi
 
 import (
 	"net/http"
-	"strings"
 
-	"github.com/hashicorp/go-metrics"
-
-	"lictor/internal/limit"
 	"lictor/rpc/wire"
 )
-
-// Func answers one request, or returns the error to answer with.
-type Func func(w http.ResponseWriter, r *Request) error
 
 // route is one route of the API. The comment on API.table explains the values of access and right.
 type route struct {
@@ -128,7 +121,7 @@ func (a *API) table() []route {
 		{"/v1/catalog/services", get, anyone, byServers, a.catalogServices, doc{"", "node:read service:read", "services and their tags"}},
 		{catalogServicePath, get, anyone, byServers, named("service name", a.catalogService),
 			doc{"SERVICE", "node:read service:read", "instances; `?tag=`"}},
-		{catalogConnectPath, get, anyone, byServers, named("service name", a.catalogService),
+		{catalogConnectPath, get, anyone, byServers, named("service name", a.catalogConnect),
 			doc{"SERVICE", "node:read service:read", "`Connect.Native` instances"}},
 		{catalogNodePath, get, anyone, byServers, named("node name", a.catalogNode),
 			doc{"NODE", "node:read service:read", "a node's services, by name or ID"}},
@@ -142,7 +135,7 @@ func (a *API) table() []route {
 		{"/v1/health/state/", get, anyone, byServers, named("check state", a.healthState), doc{"STATE", "node:read service:read", asAbove}},
 		{"/v1/health/service/", get, anyone, byServers, named("service name", a.healthService),
 			doc{"SERVICE", "node:read service:read", "instances with their checks; `?passing`, `?tag=`"}},
-		{healthConnectPath, get, anyone, byServers, named("service name", a.healthService),
+		{"/v1/health/connect/", get, anyone, byServers, named("service name", a.healthConnect),
 			doc{"SERVICE", "node:read service:read", "`Connect.Native` instances"}},
 		{"/v1/health/failing", get, anyone, byServers, a.healthFailing,
 			doc{"", "node:read service:read", "[what is unhealthy](#what-is-not-healthy)"}},
@@ -268,94 +261,4 @@ func (a *API) table() []route {
 		{"/v1/internal/ui/services", get, anyone, byServers, a.uiServices, doc{"", "node:read service:read", asAbove}},
 		{"/v1/internal/ui/catalog-overview", get, anyone, byServers, a.uiCatalogOverview, doc{"", "operator:read", "counts by health"}},
 	}, a.aclTable()...)
-}
-
-// compiledRoute is a route with the settings that follow from it.
-type compiledRoute struct {
-	route
-	allow   []string   // value of the Allow header
-	limit   int64      // maximum size of a body in bytes; negative for no limit
-	setting limit.Name // its name, which is also its key in the block "limits" of the configuration
-	stream  bool       // the answer is an endless stream
-
-	// limitAfterCut is set for routes whose body may have the outputs of checks, and is 0 for all others. Such a body may be as
-	// large as limit when it arrives, and must fit into limitAfterCut after cutOutputs has shortened the outputs.
-	limitAfterCut int64
-
-	metricLabels map[string][]metrics.Label // labels of its metrics, by method
-}
-
-func (a *API) compile(r route) *compiledRoute {
-	c := &compiledRoute{
-		route: r, allow: []string{allow(r)}, limit: a.cfg.MaxBodyBytes, setting: limit.BodySize, metricLabels: r.labels(),
-	}
-	switch r.path {
-	case kvPath:
-		c.limit, c.setting = a.cfg.Data.KVMaxValueSize, limit.ValueSize
-	case txnPath:
-		c.limit, c.setting = a.cfg.Data.TxnMaxReqLen, limit.TxnSize
-	case snapshotPath:
-		c.limit = -1 // the body is forwarded and not kept
-	case monitorPath, metricsStreamPath:
-		c.stream = true
-	}
-	switch r.path {
-	case checkUpdatePath, catalogRegisterPath, txnPath: // the configured limit applies only after long outputs are shortened
-		c.limitAfterCut, c.limit = c.limit, max(c.limit, maxReportBytes)
-	}
-	return c
-}
-
-const (
-	unknownEndpoint = "Invalid URL path: not a recognized HTTP API endpoint\n"
-	unknownPath     = "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n"
-	rootText        = "This is a Lictor agent. Its HTTP API paths begin with /v1/.\n"
-)
-
-// router finds the route for a decoded path. Unlike http.ServeMux, it does not clean the path: /v1/kv/a/../b names the key "a/../b".
-// Paths with a doubled or a missing slash are redirected before they are routed (redirect.go).
-type router struct {
-	exact  map[string]*compiledRoute
-	prefix map[string]*compiledRoute // by path; the longest match wins
-	depth  int                       // number of slashes in the longest prefix
-}
-
-func (a *API) newRouter() *router {
-	rt := &router{exact: map[string]*compiledRoute{}, prefix: map[string]*compiledRoute{}}
-	for _, r := range a.table() {
-		if strings.HasSuffix(r.path, "/") {
-			rt.prefix[r.path] = a.compile(r)
-			rt.depth = max(rt.depth, strings.Count(r.path, "/"))
-		} else {
-			rt.exact[r.path] = a.compile(r)
-		}
-	}
-	return rt
-}
-
-// find returns the route with exactly this path, or else the route with the longest prefix of the path, or nil.
-func (rt *router) find(path string) *compiledRoute {
-	if row := rt.exact[path]; row != nil {
-		return row
-	}
-	var found *compiledRoute
-	end := 0
-	for range rt.depth {
-		i := strings.IndexByte(path[end:], '/')
-		if i < 0 {
-			break
-		}
-		end += i + 1
-		if row := rt.prefix[path[:end]]; row != nil {
-			found = row
-		}
-	}
-	return found
-}
-
-const debugPath = "/debug/pprof/"
-
-// isProfile reports whether a path belongs to /debug/pprof, and enable_debug is on.
-func (a *API) isProfile(path string) bool {
-	return a.debug.Load() && strings.HasPrefix(path, debugPath)
 }

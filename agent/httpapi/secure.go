@@ -21,7 +21,7 @@ func (a *API) agentEncryption(w http.ResponseWriter, r *Request) error {
 // operatorEncryption answers with the encryption of the agents in all datacenters, in one
 // with ?dc, or in this agent's own with ?local-only.
 func (a *API) operatorEncryption(w http.ResponseWriter, r *Request) error {
-	localOnly, err := r.localOnly()
+	localOnly, err := localOnlyParam(r)
 	if err != nil {
 		return err
 	}
@@ -41,7 +41,7 @@ func (a *API) writeEncryption(w http.ResponseWriter, r *Request, req wire.Encryp
 	if !thisAgentOnly {
 		verified = a.cfg.Proofs.Of(wire.Fold(cmp.Or(req.Datacenter, a.cfg.Data.Datacenter)))
 	}
-	return a.writeJSON(w, r, struct {
+	return r.WriteJSON(w, struct {
 		*wire.EncryptionStatus
 		Verified *proof.Outcome `json:",omitempty"`
 	}{status, verified})
@@ -51,7 +51,7 @@ func (a *API) writeEncryption(w http.ResponseWriter, r *Request, req wire.Encryp
 func (a *API) verifyByServer(w http.ResponseWriter, r *Request, dc string) error {
 	var reply wire.VerifyEncryptionReply
 	req := &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.WithToken()}
-	err := a.callServers(r, wire.MethodOperatorVerifyEncryption, req, &reply)
+	err := a.servers.Call(r, wire.MethodOperatorVerifyEncryption, req, &reply)
 	if err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func (a *API) verifyByServer(w http.ResponseWriter, r *Request, dc string) error
 		return Errorf(http.StatusBadGateway, "%s", err)
 	}
 	a.cfg.Proofs.Keep(wire.Fold(dc), report)
-	return a.writeJSON(w, r, report)
+	return r.WriteJSON(w, report)
 }
 
 // encryptionVerify makes this agent probe what the ports of every member accept. The probes
@@ -70,7 +70,7 @@ func (a *API) verifyByServer(w http.ResponseWriter, r *Request, dc string) error
 // With ?dc, a server of that datacenter runs the probes: this agent itself, if it is such a server.
 func (a *API) encryptionVerify(w http.ResponseWriter, r *Request) error {
 	body := struct{ LANOnly bool }{r.Params.Flag("lan")}
-	if err := decodeOptional(w, r, &body); err != nil {
+	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
 	}
 	if dc := r.DC(); dc != "" {
@@ -86,7 +86,7 @@ func (a *API) encryptionVerify(w http.ResponseWriter, r *Request) error {
 	if err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, report)
+	return r.WriteJSON(w, report)
 }
 
 // operatorSecure answers with the progress of "lictor secure" in the datacenters, or sets a new target.
@@ -94,11 +94,11 @@ func (a *API) operatorSecure(w http.ResponseWriter, r *Request) error {
 	if r.Method == http.MethodGet {
 		var status wire.SecureStatus
 		req := &wire.SecureStatusRequest{Datacenter: r.DC(), LocalOnly: r.Params.Flag("local-only"), WriteRequest: r.WithToken()}
-		if err := a.callServers(r, wire.MethodSecureStatus, req, &status); err != nil {
+		if err := a.servers.Call(r, wire.MethodSecureStatus, req, &status); err != nil {
 			return err
 		}
 		summaries := Convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })
-		return a.writeJSON(w, r, SecureStatus{summaries})
+		return r.WriteJSON(w, SecureStatus{summaries})
 	}
 	const allowLower = false
 	return a.setSecure(w, r, allowLower)
@@ -118,7 +118,7 @@ func (a *API) setSecure(w http.ResponseWriter, r *Request, allowLower bool) erro
 		Hold        bool
 	}
 	req := &wire.SecureSetRequest{Datacenter: r.DC(), Lower: allowLower, WriteRequest: r.WithToken()}
-	if err := decodeBody(w, r, &body); err != nil {
+	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	req.Except, req.Hold = body.Except, body.Hold
@@ -134,10 +134,10 @@ func (a *API) setSecure(w http.ResponseWriter, r *Request, allowLower bool) erro
 		return Errorf(http.StatusBadRequest, "Target must be plain, ready, sending or strict")
 	}
 	var reply wire.SecureSetReply
-	if err := a.callServers(r, wire.MethodSecureSet, req, &reply); err != nil {
+	if err := a.servers.Call(r, wire.MethodSecureSet, req, &reply); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, struct{ Unreachable []wire.SecureWaiting }{OrEmpty(reply.Unreachable)})
+	return r.WriteJSON(w, struct{ Unreachable []wire.SecureWaiting }{OrEmpty(reply.Unreachable)})
 }
 
 // SecureStatus is the answer of GET /v1/operator/secure.

@@ -17,7 +17,6 @@ import (
 	"lictor/agent/httpapi/listener"
 	"lictor/internal/limit"
 	"lictor/rpc/wire"
-	"lictor/rpc/wire/redact"
 )
 
 // This file takes a request to its handler, in these steps:
@@ -28,6 +27,15 @@ import (
 //   - run checks the parameters, applies the limits, and prepares a request that waits for a change.
 //   - authorizeAndHandle checks the token (rights.go), and calls the handler.
 
+// Header values that never change. All answers share them, because net/http only reads them.
+var (
+	varyEncoding  = []string{"Accept-Encoding"}
+	sniffNothing  = []string{"nosniff"}
+	translatesWAN = []string{"true"}
+	policyAllow   = []string{"allow"}
+	policyDeny    = []string{"deny"}
+)
+
 // serveHTTP answers every request. It sets the deadlines, and writes the debug log and the audit log.
 func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 	w := a.withDeadlines(unbounded, r)
@@ -36,7 +44,7 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 	defer w.finish()
 	h := w.Header()
 	h["Vary"] = varyEncoding
-	h["X-Content-Type-Options"] = noSniff
+	h["X-Content-Type-Options"] = sniffNothing
 	for k, v := range a.cfg.ResponseHeaders {
 		h.Set(k, v)
 	}
@@ -53,7 +61,7 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	headerReservation, err := a.reserveForHeader(r)
+	headerReservation, err := a.env.ReserveForHeader(r)
 	if err != nil {
 		a.cfg.OnLimit.Failed(err)
 		WriteError(w, err)
@@ -110,7 +118,7 @@ func (a *API) leadsToPages(r *http.Request) bool {
 // contain a gossip key. It uses no http.ServeMux, because a ServeMux resolves ".." in names.
 func (a *API) serveProfile(w *timedWriter, r *http.Request) {
 	sent := a.parse(w, r)
-	mayProfile := sent.badToken == nil && a.require(&Request{Request: r, Credential: sent.credential}, acl.Operator, "", acl.Read) == nil
+	mayProfile := sent.badToken == nil && a.env.NewRequest(r, &Route{}, sent.q, sent.credential).Require(acl.Operator, "", acl.Read) == nil
 	if !mayProfile {
 		w.WriteHeader(http.StatusForbidden)
 		return
@@ -158,7 +166,7 @@ func (a *API) admit(r *http.Request, path string) error {
 		return nil
 	}
 	// A form changes something only through its own requests to the API, which come from the visitor's address too.
-	if err := a.refuseWriteFrom(r.Method, remoteAddr(r)); err != nil && !a.isPage(path) {
+	if err := a.refuseWriteFrom(r.Method, RemoteAddr(r)); err != nil && !a.isPage(path) {
 		return err
 	}
 	if a.isCrossSite(r) && !a.siteMayWrite(r) {
@@ -219,7 +227,7 @@ func (a *API) serve(w *timedWriter, r *http.Request, row *compiledRoute) error {
 		return err
 	}
 	if a.cfg.Data.TranslateWAN {
-		h["X-Consul-Translate-Addresses"] = valueTrue
+		h["X-Consul-Translate-Addresses"] = translatesWAN
 	}
 	begun := time.Now()
 	err := a.run(w, r, row, head)
@@ -242,14 +250,17 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	}
 	if a.cfg.Backend.AccessControl().Report {
 		// In report mode, ACLs record what they would refuse. The records need the address, to tell apart clients without a token.
-		credential.From = acl.Sender(remoteAddr(r), a.cfg.Data.Node)
+		credential.From = acl.Sender(RemoteAddr(r), a.cfg.Data.Node)
 	}
-	req := &Request{Request: r, Credential: credential, row: row, Params: q, Head: head, memory: a.newRequestMemory(), Audit: w.audit}
-	defer req.memory.release()
-	if err := a.limitBody(w, req); err != nil {
+	req := a.env.NewRequest(r, &row.forHandler, q, credential)
+	defer req.Release()
+	req.Head, req.Audit = head, w.audit
+	defer func() { w.audit = req.Audit }() // a request that is parked takes its entry along
+	if err := req.LimitBody(w); err != nil {
 		return err
 	}
-	if req.mayWait() {
+	mayWait := row.stream || q.Has("index") || q.Has("hash")
+	if mayWait {
 		// The listener can park a waiting request, and hands it to this API again when the wait ends (listener/parked.go). Such a
 		// request brings the state of its first pass.
 		req.Resumed = listener.TakeResumed(r)
@@ -263,7 +274,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 		if err := req.ReserveForWait(); err != nil {
 			return err
 		}
-		// The handler may add the request to a group of blocking queries, and sets req.pacing then (see joinPacing).
+		// The handler may add the request to a group of blocking queries, and sets req.Pacing then.
 		defer func() { req.Pacing.Leave() }()
 		// Cancel the request when the agent begins to stop, so that the handler ends its wait.
 		ctx, cancel := context.WithCancel(r.Context())
@@ -272,8 +283,8 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 		req.Request = r.WithContext(ctx)
 	}
 	var err error
-	if req.mayWait() && req.IsRead() {
-		err = a.serveWaiting(w, req)
+	if mayWait && req.IsRead() {
+		err = a.serveWaiting(w, req, row)
 		// A handler answers by itself if the stop of the agent ends its wait. But the stop may cancel another call, such as the first
 		// read for the cache. Then run the handler again without a wait, and with a context that the stop does not cancel.
 		cancelledByStop := errors.Is(err, context.Canceled) && a.stopping.Err() != nil
@@ -282,35 +293,39 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 			shortCtx, cancel := context.WithTimeout(r.Context(), a.cfg.DrainTimeout/2)
 			defer cancel()
 			req.Request = r.WithContext(shortCtx)
-			err = a.answerWithCurrentRights(w, req)
+			err = a.answerWithCurrentRights(w, req, row)
 		}
 	} else {
-		err = a.authorizeAndHandle(w, req)
+		err = a.authorizeAndHandle(w, req, row)
 	}
-	if req.memory.answerErr == nil {
+	if req.AnswerMemoryError() == nil {
 		return err
 	}
-	// The handler has written nothing, because there was no memory for its answer (see reserveForAnswer). err only repeats that.
+	// The handler has written nothing, because there was no memory for its answer (see ReserveForAnswer). err only repeats that.
 	if !req.IsRead() { // a request that may have changed something must not run twice
-		return req.memory.answerErr
+		return req.AnswerMemoryError()
 	}
-	return a.serveWhenMemoryIsFree(w, req)
+	return a.serveWhenMemoryIsFree(w, req, row)
+}
+
+// serveWhenMemoryIsFree waits for memory, and then calls the handler of a read again.
+func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *Request, row *compiledRoute) error {
+	if err := r.AwaitMemoryForAnswer(); err != nil {
+		return err
+	}
+	// The change that the caller waited for has happened: answer at once.
+	r.Params = r.Params.Without("index", "hash")
+	return a.authorizeAndHandle(w, r, row)
 }
 
 // authorizeAndHandle calls the handler of a route if the token of the request permits that.
-func (a *API) authorizeAndHandle(w http.ResponseWriter, r *Request) error {
-	err := a.authorize(r)
+func (a *API) authorizeAndHandle(w http.ResponseWriter, r *Request, row *compiledRoute) error {
+	err := a.authorize(r, row)
 	if err == nil {
-		err = r.row.serve(w, r)
+		err = row.serve(w, r)
 	}
-	return a.explainRefusal(r, err)
+	return r.ExplainRefusal(err)
 }
 
 // allow returns the value of the Allow header for a route.
 func allow(row route) string { return "OPTIONS," + strings.Join(row.methods, ",") }
-
-// MethodNotAllowed returns the error for a method that a route does not have. The text may quote the method, because net/http has checked its
-// characters.
-func MethodNotAllowed(method string) error {
-	return Errorf(http.StatusMethodNotAllowed, "method %.32s not allowed", redact.Text(clip(method, maxLoggedValue)))
-}

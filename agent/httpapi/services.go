@@ -55,11 +55,11 @@ func setContentHash(s *api.AgentService) error {
 }
 
 func (a *API) agentServices(w http.ResponseWriter, r *Request) error {
-	matches, err := filterOf[api.AgentService](r)
+	matches, err := r.Matcher[api.AgentService]()
 	if err != nil {
 		return err
 	}
-	c, err := a.caller(r)
+	c, err := r.Caller()
 	if err != nil {
 		return err
 	}
@@ -79,14 +79,14 @@ func (a *API) agentServices(w http.ResponseWriter, r *Request) error {
 		}
 	}
 	MarkFiltered(w, someHidden, c, acl.Service)
-	return a.writeJSON(w, r, out)
+	return r.WriteJSON(w, out)
 }
 
 // agentService answers as soon as the service's hash differs from the one in the request,
 // or when the wait is over.
 func (a *API) agentService(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
-	wait, err := a.waitTime(r)
+	wait, err := r.WaitTime()
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (a *API) agentService(w http.ResponseWriter, r *Request) error {
 			}
 		}
 		w.Header().Set("X-Consul-ContentHash", service.ContentHash)
-		return a.writeJSON(w, r, service)
+		return r.WriteJSON(w, service)
 	}
 }
 
@@ -150,13 +150,13 @@ func writeRegistryResult(w http.ResponseWriter, err error) error {
 	case errors.Is(err, registry.ErrInvalid):
 		return Errorf(http.StatusBadRequest, "%s", err)
 	case errors.Is(err, registry.ErrUnknownService), errors.Is(err, registry.ErrUnknownCheck):
-		return statusError{http.StatusNotFound, err.Error()}
+		return Errorf(http.StatusNotFound, "%s", err.Error())
 	}
 	return WriteEmpty(w, err)
 }
 
 func (a *API) serviceRegister(w http.ResponseWriter, r *Request) error {
-	raw, err := readObject(w, r)
+	raw, err := r.ReadObject(w)
 	if err != nil {
 		return err
 	}
@@ -190,8 +190,8 @@ func (a *API) serviceDeregister(w http.ResponseWriter, r *Request) error {
 	return a.confirmService(w, r, id, err)
 }
 
-// enable returns ?enable of a maintenance request.
-func (r *Request) enable() (bool, error) {
+// enableParam returns ?enable of a maintenance request.
+func enableParam(r *Request) (bool, error) {
 	v := r.Params.Get("enable")
 	if v == "" {
 		return false, Errorf(http.StatusBadRequest, "Missing value for enable")
@@ -205,7 +205,7 @@ func (r *Request) enable() (bool, error) {
 
 func (a *API) serviceMaintenance(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
-	on, err := r.enable()
+	on, err := enableParam(r)
 	if err != nil {
 		return err
 	}
@@ -216,7 +216,7 @@ func (a *API) serviceMaintenance(w http.ResponseWriter, r *Request) error {
 }
 
 func (a *API) agentMaintenance(w http.ResponseWriter, r *Request) error {
-	on, err := r.enable()
+	on, err := enableParam(r)
 	if err != nil {
 		return err
 	}

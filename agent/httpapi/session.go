@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"bytes"
+	"context"
 	"net/http"
 	"time"
 
@@ -50,7 +51,7 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *Request) error {
 		ServiceChecks             []wire.ServiceCheckID
 	}{Node: a.cfg.Data.Node, Behavior: wire.SessionRelease}
 	if r.Body != http.NoBody && r.ContentLength != 0 {
-		m, err := readObject(w, r)
+		m, err := r.ReadObject(w)
 		if err != nil {
 			return err
 		}
@@ -72,68 +73,71 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *Request) error {
 		NodeChecks: body.NodeChecks, Checks: body.Checks, ServiceChecks: body.ServiceChecks,
 	}
 	var created struct{ ID string }
-	if err := a.callServers(r, wire.MethodSessionApply, req, &created.ID); err != nil {
+	if err := a.servers.Call(r, wire.MethodSessionApply, req, &created.ID); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, created)
+	return r.WriteJSON(w, created)
 }
 
 func (a *API) sessionDestroy(w http.ResponseWriter, r *Request) error {
 	req := &wire.SessionRequest{
 		Datacenter: r.DC(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.Name()}, WriteRequest: r.WithToken(),
 	}
-	if err := a.callServers(r, wire.MethodSessionApply, req, new(string)); err != nil {
+	if err := a.servers.Call(r, wire.MethodSessionApply, req, new(string)); err != nil {
 		return err
 	}
-	return a.writeBool(w, r, true)
+	return r.WriteBool(w, true)
 }
 
 // sessionRequest returns a request about the session in the path.
-func (r *Request) sessionRequest() *wire.SessionSpecificRequest {
+func sessionRequest(r *Request) *wire.SessionSpecificRequest {
 	return &wire.SessionSpecificRequest{Datacenter: r.DC(), SessionID: r.Name(), Session: r.Name()}
 }
 
 func (a *API) sessionRenew(w http.ResponseWriter, r *Request) error {
-	req := r.sessionRequest()
+	req := sessionRequest(r)
 	r.PutToken(req)
 	reply := &wire.IndexedSessions{}
-	if err := a.callServers(r, wire.MethodSessionRenew, req, reply); err != nil {
+	if err := a.servers.Call(r, wire.MethodSessionRenew, req, reply); err != nil {
 		return err
 	}
 	if len(reply.Sessions) == 0 {
 		return Errorf(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
 	}
-	return a.writeReserved(w, r, listAnswer(a, reply, reply.Sessions, apijson.AppendSession))
+	return r.WriteReserved(w, a.encode.List(reply, reply.Sessions, apijson.AppendSession))
 }
 
-func encodeSessions(a *API, reply *wire.IndexedSessions) (*reads.Answer, error) {
-	return listAnswer(a, reply, reply.Sessions, apijson.AppendSession), nil
+func encodeSessions(enc reads.Encoders, reply *wire.IndexedSessions) (*reads.Answer, error) {
+	return enc.List(reply, reply.Sessions, apijson.AppendSession), nil
 }
 
 func (a *API) sessionInfo(w http.ResponseWriter, r *Request) error {
-	return answerRead(a, w, r, PlainRead, wire.MethodSessionGet, r.sessionRequest(), encodeSessions)
+	return a.servers.Answer(w, r, PlainRead, wire.MethodSessionGet, sessionRequest(r), encodeSessions)
 }
 
 func (a *API) sessionList(w http.ResponseWriter, r *Request) error {
-	return answerRead(a, w, r, PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()}, encodeSessions)
+	return a.servers.Answer(w, r, PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()}, encodeSessions)
 }
 
 func (a *API) sessionNode(w http.ResponseWriter, r *Request) error {
-	req := r.nodeRequest()
+	req := nodeRequest(r)
 	req.WithLocks = r.Params.Flag("locks")
-	if err := a.parseReadOptions(r, PlainRead, req.Options()); err != nil {
+	if err := a.servers.ParseOptions(r, PlainRead, req.Options()); err != nil {
 		return err
 	}
 	method := wire.MethodSessionNodeSessions
-	return a.serveRead(w, r, PlainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetcher(a, method, encodeSessionsWithLocks)})
+	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
+		return a.servers.Fetch(ctx, method, req, encodeSessionsWithLocks)
+	}
+	return a.servers.Serve(w, r, PlainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetch})
 }
 
 // encodeSessionsWithLocks adds the field LockedKeys to each session, if the servers have sent the locks.
-func encodeSessionsWithLocks(a *API, reply *wire.IndexedSessions) (*reads.Answer, error) {
+func encodeSessionsWithLocks(enc reads.Encoders, reply *wire.IndexedSessions) (*reads.Answer, error) {
 	if reply.Locks == nil {
-		return encodeSessions(a, reply)
+		return encodeSessions(enc, reply)
 	}
-	return listAnswer(a, reply, reply.Sessions, func(b []byte, s *wire.Session) []byte {
+	return enc.List(reply, reply.Sessions, func(b []byte, s *wire.Session) []byte {
 		b = bytes.TrimSuffix(apijson.AppendSession(b, s), []byte("}"))
 		return append(apijson.AppendStrings(append(b, `,"LockedKeys":`...), OrEmpty(reply.Locks[s.ID])), '}')
 	}), nil

@@ -22,7 +22,7 @@ func TestCallersShareLargeAnswers(t *testing.T) {
 		index := fmt.Sprint(f.apply(setKey("k/large", make([]byte, 3*reads.LargeAnswer))))
 		const path = "/v1/kv/k?recurse"
 		serveOne(t, a, path) // the agent notices that the answer is large
-		if !a.shared.IsLarge("/v1/kv/k") {
+		if !a.servers.Sharer.IsLarge("/v1/kv/k") {
 			t.Fatal("the answer does not count as large")
 		}
 		before := f.count("KVS.List")

@@ -24,7 +24,7 @@ func (a *API) snapshot(w http.ResponseWriter, r *Request) error {
 		body := &timedBody{body: r.Body, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout}
 		resp, emptyStream, err := a.cfg.Backend.Snapshot(r.Context(), req, body)
 		if err != nil {
-			refuseUpload(w, r, a.explainRefusal(r, RPCError(err)))
+			refuseUpload(w, r, r.ExplainRefusal(RPCError(err)))
 			return nil // refuseUpload has written the error
 		}
 		emptyStream.Close() // a restore returns no archive, but the stream holds the connection to the server
@@ -35,7 +35,7 @@ func (a *API) snapshot(w http.ResponseWriter, r *Request) error {
 		return WriteEmpty(w, nil)
 	}
 	var o wire.QueryOptions
-	if err := a.parseReadOptions(r, PlainRead, &o); err != nil {
+	if err := a.servers.ParseOptions(r, PlainRead, &o); err != nil {
 		return err
 	}
 	req.AllowStale = o.AllowStale
@@ -60,7 +60,7 @@ func (a *API) backupList(w http.ResponseWriter, r *Request) error {
 	if err := json.NewDecoder(stream).Decode(&list); err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, list)
+	return r.WriteJSON(w, list)
 }
 
 // backup answers with a backup as it is stored, so perhaps encrypted.

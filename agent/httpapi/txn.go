@@ -9,9 +9,11 @@ import (
 	"slices"
 
 	"lictor/agent/config/decode"
+	"lictor/agent/telemetry/audit"
 	"lictor/internal/apijson"
 	"lictor/internal/limit"
 	"lictor/rpc/wire"
+	"lictor/rpc/wire/redact"
 )
 
 const txnPath = "/v1/txn"
@@ -33,7 +35,7 @@ type txnBody struct {
 		// A client may send back a key as it has read it. Such a key has the following fields, and its ModifyIndex is used if
 		// Index is missing.
 		ModifyIndex            *uint64
-		LockIndex, CreateIndex ignored
+		LockIndex, CreateIndex decode.Ignored
 	}
 	Node *struct {
 		Verb string
@@ -139,7 +141,7 @@ func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
 	for i, v := range list {
 		var body txnBody
 		var op *wire.TxnOp
-		err := inConsulWording(decode.Into(v, &body))
+		err := DecodeInto(v, &body)
 		if err == nil {
 			op, err = body.op()
 		}
@@ -153,7 +155,7 @@ func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
 
 // txn runs a transaction. A transaction that changes nothing is sent to the servers as a read, with the usual options of a read.
 func (a *API) txn(w http.ResponseWriter, r *Request) error {
-	b, err := readBody(w, r)
+	b, err := r.ReadBody(w)
 	if err != nil {
 		return err
 	}
@@ -170,7 +172,7 @@ func (a *API) txn(w http.ResponseWriter, r *Request) error {
 			op.Node.Node.Datacenter = cmp.Or(op.Node.Node.Datacenter, r.DC(), a.cfg.Data.Datacenter)
 		}
 		if op.Check != nil {
-			a.limitOutputs(&op.Check.Check)
+			LimitOutputs(a.cfg.Data.MaxCheckOutput, &op.Check.Check)
 		}
 		mayCreateKey := op.KV != nil && slices.Contains([]wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock}, op.KV.Verb)
 		if mayCreateKey && op.KV.DirEnt.Key != "" { // the servers check an empty key
@@ -181,7 +183,7 @@ func (a *API) txn(w http.ResponseWriter, r *Request) error {
 	}
 	if readOnly {
 		req := &wire.TxnReadRequest{Datacenter: r.DC(), Ops: ops}
-		if err := a.readTxn(w, r, req); r.memory.answerErr == nil {
+		if err := a.readTxn(w, r, req); r.AnswerMemoryError() == nil {
 			return err
 		}
 		if err := r.AwaitMemoryForAnswer(); err != nil {
@@ -191,7 +193,7 @@ func (a *API) txn(w http.ResponseWriter, r *Request) error {
 	}
 	req := &wire.TxnRequest{Datacenter: r.DC(), Ops: ops, WriteRequest: r.WithToken()}
 	var reply wire.TxnResponse
-	if err := a.callServers(r, wire.MethodTxnApply, req, &reply); err != nil {
+	if err := a.servers.Call(r, wire.MethodTxnApply, req, &reply); err != nil {
 		return err
 	}
 	return a.writeTxn(w, r, &reply, nil)
@@ -199,7 +201,7 @@ func (a *API) txn(w http.ResponseWriter, r *Request) error {
 
 // readTxn answers a transaction that changes nothing.
 func (a *API) readTxn(w http.ResponseWriter, r *Request, req *wire.TxnReadRequest) error {
-	reply, err := readFromServers[wire.TxnReadResponse](a, w, r, PlainRead, wire.MethodTxnRead, req)
+	reply, err := a.servers.Read[wire.TxnReadResponse](w, r, PlainRead, wire.MethodTxnRead, req)
 	if err != nil {
 		return err
 	}
@@ -236,10 +238,10 @@ func (a *API) writeTxn(w http.ResponseWriter, r *Request, reply *wire.TxnRespons
 	}
 	b = append(b, '}')
 	if unencoded == 0 {
-		return a.writeEncoded(w, r, code, b)
+		return r.WriteEncoded(w, code, b)
 	}
 	end := b
-	return a.writeInParts(w, r, code, unencoded+len(end), func(w io.Writer) error {
+	return r.WriteInParts(w, code, unencoded+len(end), func(w io.Writer) error {
 		io.WriteString(w, beginning) // if this fails, so does the next write
 		if err := apijson.WriteList(w, reply.Results, apijson.AppendTxnResult); err != nil {
 			return err
@@ -253,4 +255,25 @@ func (a *API) writeTxn(w http.ResponseWriter, r *Request, reply *wire.TxnRespons
 func appendMeta(b []byte, m *wire.QueryMeta) []byte {
 	object := apijson.AppendJSON(nil, m)
 	return append(append(b, ','), object[1:len(object)-1]...)
+}
+
+// auditTxnOp adds the object of an operation to the audit entry, under each name by which the servers may look it up.
+func auditTxnOp(e *audit.Entry, op *wire.TxnOp) {
+	switch {
+	case op.KV != nil:
+		key := cmp.Or(op.KV.DirEnt.Key, "/") // the empty prefix stands for all keys
+		if slices.Contains([]wire.KVOp{wire.KVGetTree, wire.KVGetOrEmpty, wire.KVCheckNotExists}, op.KV.Verb) {
+			key = redact.Text(key[:min(len(key), audit.MaxName)]) // these verbs succeed for any name, even for a secret
+		}
+		e.Object("key", key, string(op.KV.Verb))
+	case op.Node != nil:
+		e.Object("node", op.Node.Node.Node, op.Node.Verb)
+		e.Object("node", op.Node.Node.ID, op.Node.Verb) // if name and ID belong to different nodes, the servers use the ID
+	case op.Service != nil:
+		e.ObjectOn(op.Service.Node, "service", op.Service.Service.IDOrName(), op.Service.Verb)
+	case op.Check != nil:
+		e.ObjectOn(op.Check.Check.Node, "check", op.Check.Check.IDOrName(), op.Check.Verb)
+	case op.Session != nil:
+		e.Object("session", op.Session.Session.ID, op.Session.Verb)
+	}
 }

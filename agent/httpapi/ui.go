@@ -13,14 +13,14 @@ import (
 // This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
 
 func (a *API) uiNodes(w http.ResponseWriter, r *Request) error {
-	encode := func(a *API, reply *wire.IndexedNodeDump) (*reads.Answer, error) {
-		return listAnswer(a, reply, reply.Dump, apijson.AppendNodeInfo), nil
+	encode := func(enc reads.Encoders, reply *wire.IndexedNodeDump) (*reads.Answer, error) {
+		return enc.List(reply, reply.Dump, apijson.AppendNodeInfo), nil
 	}
-	return answerRead(a, w, r, PlainRead, wire.MethodInternalNodeDump, a.datacenterRequest(r), encode)
+	return a.servers.Answer(w, r, PlainRead, wire.MethodInternalNodeDump, r.DatacenterRequest(), encode)
 }
 
 func (a *API) uiNode(w http.ResponseWriter, r *Request) error {
-	reply, err := readFromServers[wire.IndexedNodeDump](a, w, r, PlainRead, wire.MethodInternalNodeInfo, r.nodeRequest())
+	reply, err := a.servers.Read[wire.IndexedNodeDump](w, r, PlainRead, wire.MethodInternalNodeInfo, nodeRequest(r))
 	if err != nil {
 		return err
 	}
@@ -28,7 +28,7 @@ func (a *API) uiNode(w http.ResponseWriter, r *Request) error {
 		return errEmptyNotFound
 	}
 	node := reply.Dump[0]
-	return a.writeReserved(w, r, a.newAnswer(reads.Weight(node), func(b []byte) []byte { return apijson.AppendNodeInfo(b, node) }))
+	return r.WriteReserved(w, a.encode.Encode(reads.Weight(node), func(b []byte) []byte { return apijson.AppendNodeInfo(b, node) }))
 }
 
 // serviceSummary is a service in the UI's list of services.
@@ -54,12 +54,12 @@ type serviceSummary struct {
 }
 
 func (a *API) uiServices(w http.ResponseWriter, r *Request) error {
-	req := &wire.ServiceDumpRequest{Datacenter: r.DC(), Source: a.near(r)}
-	reply, err := readFromServers[wire.IndexedCheckServiceNodes](a, w, r, PlainRead, wire.MethodInternalServiceDump, req)
+	req := &wire.ServiceDumpRequest{Datacenter: r.DC(), Source: r.Near()}
+	reply, err := a.servers.Read[wire.IndexedCheckServiceNodes](w, r, PlainRead, wire.MethodInternalServiceDump, req)
 	if err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, summaries(reply.Nodes))
+	return r.WriteJSON(w, summaries(reply.Nodes))
 }
 
 // summaries returns one summary for each service name, with the numbers of its instances
@@ -151,11 +151,11 @@ func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
 }
 
 func (a *API) uiCatalogOverview(w http.ResponseWriter, r *Request) error {
-	reply, err := readFromServers[wire.CatalogOverview](a, w, r, PlainRead, wire.MethodInternalCatalogOverview, a.datacenterRequest(r))
+	reply, err := a.servers.Read[wire.CatalogOverview](w, r, PlainRead, wire.MethodInternalCatalogOverview, r.DatacenterRequest())
 	if err != nil {
 		return err
 	}
-	return a.writeJSON(w, r, struct{ Nodes, Services, Checks []wire.HealthSummary }{
+	return r.WriteJSON(w, struct{ Nodes, Services, Checks []wire.HealthSummary }{
 		OrEmpty(reply.Nodes), OrEmpty(reply.Services), OrEmpty(reply.Checks),
 	})
 }

@@ -7,7 +7,9 @@ import (
 	"net/http"
 	"strconv"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
+	"lictor/rpc"
 )
 
 // This file writes answers. If one of its functions returns an error, it has written nothing.
@@ -17,11 +19,8 @@ import (
 var (
 	typeJSON        = []string{"application/json"}
 	typeText        = []string{"text/plain; charset=utf-8"}
-	varyEncoding    = []string{"Accept-Encoding"}
 	encodingGzip    = []string{"gzip"}
 	noSniff         = []string{"nosniff"}
-	policyAllow     = []string{"allow"}
-	policyDeny      = []string{"deny"}
 	valueTrue       = []string{"true"}
 	valueFalse      = []string{"false"}
 	valueZero       = []string{"0"}
@@ -45,18 +44,18 @@ func writeWhole(w http.ResponseWriter, code int, b []byte) {
 }
 
 // pretty returns whether to indent the answer.
-func (a *API) pretty(r *Request) bool { return a.cfg.Pretty || r.Params.Flag("pretty") }
+func (r *Request) pretty() bool { return r.env.Pretty || r.Params.Flag("pretty") }
 
-// writeEncoded answers with compact JSON. It indents the JSON if necessary, and compresses a large answer if the client
+// WriteEncoded answers with compact JSON. It indents the JSON if necessary, and compresses a large answer if the client
 // accepts that.
-func (a *API) writeEncoded(w http.ResponseWriter, r *Request, code int, b []byte) error {
-	if a.pretty(r) {
-		return a.writeInParts(w, r, code, len(b), func(w io.Writer) error {
+func (r *Request) WriteEncoded(w http.ResponseWriter, code int, b []byte) error {
+	if r.pretty() {
+		return r.WriteInParts(w, code, len(b), func(w io.Writer) error {
 			_, err := w.Write(b)
 			return err
 		})
 	}
-	if err := a.checkRightsUnchanged(r); err != nil {
+	if err := r.checkRightsUnchanged(); err != nil {
 		return err
 	}
 	switch h := w.Header(); {
@@ -64,7 +63,7 @@ func (a *API) writeEncoded(w http.ResponseWriter, r *Request, code int, b []byte
 		writeWhole(w, code, b)
 	case len(b) <= compressedBytes:
 		h["Content-Encoding"] = encodingGzip
-		writeWhole(w, code, a.compress(r, b))
+		writeWhole(w, code, r.compress(b))
 	default: // too large for the compressor's cache of answers, so compress it while it is sent
 		h["Content-Encoding"], h["Content-Type"] = encodingGzip, typeJSON
 		w.WriteHeader(code)
@@ -73,10 +72,10 @@ func (a *API) writeEncoded(w http.ResponseWriter, r *Request, code int, b []byte
 	return nil
 }
 
-// writeInParts is like writeEncoded, for compact JSON of size bytes that write produces. The answer is never in memory as a whole. That
+// WriteInParts is like WriteEncoded, for compact JSON of size bytes that write produces. The answer is never in memory as a whole. That
 // also matters for ?pretty, which can make deeply nested JSON thousands of times as large.
-func (a *API) writeInParts(w http.ResponseWriter, r *Request, code, size int, write func(io.Writer) error) error {
-	if err := a.checkRightsUnchanged(r); err != nil {
+func (r *Request) WriteInParts(w http.ResponseWriter, code, size int, write func(io.Writer) error) error {
+	if err := r.checkRightsUnchanged(); err != nil {
 		return err
 	}
 	h := w.Header()
@@ -90,12 +89,12 @@ func (a *API) writeInParts(w http.ResponseWriter, r *Request, code, size int, wr
 		z.Reset(w)
 		defer z.Close()
 		out = z
-	case !a.pretty(r):
+	case !r.pretty():
 		h["Content-Length"] = []string{strconv.Itoa(size)}
 	case size < apijson.LargeList:
 		h["Content-Length"] = []string{strconv.Itoa(indentedSize(write))}
 	}
-	if a.pretty(r) {
+	if r.pretty() {
 		indented := newIndenter(out)
 		defer indented.finish()
 		out = indented
@@ -105,26 +104,26 @@ func (a *API) writeInParts(w http.ResponseWriter, r *Request, code, size int, wr
 	return nil
 }
 
-// writeJSON encodes v as JSON and answers with it.
-func (a *API) writeJSON(w http.ResponseWriter, r *Request, v any) error {
-	return a.writeStatus(w, r, http.StatusOK, v)
+// WriteJSON encodes v as JSON and answers with it.
+func (r *Request) WriteJSON(w http.ResponseWriter, v any) error {
+	return r.WriteStatus(w, http.StatusOK, v)
 }
 
-// writeStatus is like writeJSON, with a status code.
-func (a *API) writeStatus(w http.ResponseWriter, r *Request, code int, v any) error {
+// WriteStatus is like WriteJSON, with a status code.
+func (r *Request) WriteStatus(w http.ResponseWriter, code int, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
-	return a.writeEncoded(w, r, code, b)
+	return r.WriteEncoded(w, code, b)
 }
 
-// writeBool answers a write request with true or false.
-func (a *API) writeBool(w http.ResponseWriter, r *Request, applied bool) error {
+// WriteBool answers a write request with true or false.
+func (r *Request) WriteBool(w http.ResponseWriter, applied bool) error {
 	if !applied {
 		r.Audit.Reject() // tells the audit log that nothing has changed, despite the status 200
 	}
-	return a.writeEncoded(w, r, http.StatusOK, strconv.AppendBool(nil, applied))
+	return r.WriteEncoded(w, http.StatusOK, strconv.AppendBool(nil, applied))
 }
 
 // WriteEmpty answers a write request that has no result. If err is not nil, it only returns
@@ -137,6 +136,56 @@ func WriteEmpty(w http.ResponseWriter, err error) error {
 	return err
 }
 
+// WriteRaw answers with the bytes of a value. Anybody who may write keys can choose these bytes, so a browser must not treat them
+// as a page of this agent (CVE-2020-25864).
+func (r *Request) WriteRaw(w http.ResponseWriter, value []byte) error {
+	if err := r.ReserveForAnswer(len(value)); err != nil {
+		return err
+	}
+	h := w.Header()
+	h.Set("Content-Type", "text/plain")
+	h["X-Content-Type-Options"] = noSniff
+	h.Set("Content-Security-Policy", "sandbox")
+	h.Set("Content-Length", strconv.Itoa(len(value)))
+	w.WriteHeader(http.StatusOK)
+	w.Write(value)
+	return nil
+}
+
+// WriteReserved is like WriteAnswer, but first reserves memory for a large body. All requests that send the same answer share one
+// reservation. If there is no room, the request has to be served later: see ReserveForAnswer.
+func (r *Request) WriteReserved(w http.ResponseWriter, answer *reads.Answer) error {
+	if r.needsReservation(answer.Size()) {
+		reserve := func(shared *rpc.Reservation) error {
+			*shared = r.env.reservation(rpc.ForAnswer)
+			return r.coverAnswer(shared, answer.Size())
+		}
+		if err := answer.Hold(reserve); err != nil {
+			return err
+		}
+		defer answer.Release()
+	}
+	return r.WriteAnswer(w, answer)
+}
+
+// WriteAnswer is like WriteEncoded. It stores the compressed body in the answer, so that other requests need not look it up in the
+// compressor.
+func (r *Request) WriteAnswer(w http.ResponseWriter, answer *reads.Answer) error {
+	if answer.Write != nil {
+		return r.WriteInParts(w, http.StatusOK, answer.Size(), answer.Write)
+	}
+	if r.pretty() || !r.takesGzip(answer.Body) {
+		return r.WriteEncoded(w, http.StatusOK, answer.Body)
+	}
+	if err := r.checkRightsUnchanged(); err != nil {
+		return err
+	}
+	w.Header()["Content-Encoding"] = encodingGzip
+	writeWhole(w, http.StatusOK, answer.Compressed(r.env.compressor.compress))
+	return nil
+}
+
+// WriteText answers with plain text.
 func WriteText(w http.ResponseWriter, code int, text string) {
 	h := w.Header()
 	h["Content-Type"] = typeText

@@ -36,13 +36,12 @@ func TestWholeAnswersHaveALength(t *testing.T) {
 
 // An answer is indented while it is sent, which needs no memory.
 func TestPrettyAnswersWithoutMemory(t *testing.T) {
-	a := &API{encode: reads.NewEncoders()}
 	text := strconv.Quote(strings.Repeat("x", reads.LargeAnswer))
 	compact, indented := "["+text+"]", "[\n    "+text+"\n]\n"
 	for _, method := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
-		w, r := httptest.NewRecorder(), &Request{Request: httptest.NewRequest(method, "/", nil), Params: Params{{Name: "pretty"}}}
+		w, r := httptest.NewRecorder(), &Request{Request: httptest.NewRequest(method, "/", nil), Params: Params{{Name: "pretty"}}, env: &Env{}}
 		r.memory.work.Budget = rpc.NewBudget(1, 1)
-		if err := a.writeEncoded(w, r, http.StatusOK, []byte(compact)); err != nil || w.Body.String() != indented {
+		if err := r.WriteEncoded(w, http.StatusOK, []byte(compact)); err != nil || w.Body.String() != indented {
 			t.Errorf("%s: got %d bytes, want %d: %v", method, w.Body.Len(), len(indented), err)
 		}
 	}
@@ -50,9 +49,8 @@ func TestPrettyAnswersWithoutMemory(t *testing.T) {
 
 // An agent with -dev indents every answer.
 func TestPrettyAnswersHaveALength(t *testing.T) {
-	a := &API{cfg: Config{Pretty: true}}
-	w, r := httptest.NewRecorder(), &Request{Request: httptest.NewRequest(http.MethodGet, "/", nil)}
-	must(t, a.writeEncoded(w, r, http.StatusOK, []byte("["+strings.Repeat("1,", bufferedBody)+"1]")))
+	w, r := httptest.NewRecorder(), &Request{Request: httptest.NewRequest(http.MethodGet, "/", nil), env: &Env{Pretty: true}}
+	must(t, r.WriteEncoded(w, http.StatusOK, []byte("["+strings.Repeat("1,", bufferedBody)+"1]")))
 	if got := w.Header().Get("Content-Length"); got != strconv.Itoa(w.Body.Len()) {
 		t.Errorf("Content-Length is %q, want %d", got, w.Body.Len())
 	}

@@ -4,7 +4,7 @@
 //   - Cache keeps answers for requests with ?cached, and keeps them fresh.
 //   - Sharer lets identical reads at the same time share one call.
 //   - Pacer holds large groups of blocking queries for a moment, so that they can share an answer.
-//   - Encoders limits how many large answers are encoded at the same time.
+//   - Encoders encodes answers, and limits how many large ones are encoded at the same time.
 //
 // Two reads share an answer only if their requests are equal, including the token.
 package reads
