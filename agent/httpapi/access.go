@@ -180,3 +180,13 @@ func (a *API) requireServerOrOperatorCert(r *http.Request) error {
 	return Errorf(http.StatusForbidden, "Permission denied: over HTTPS this needs an operator certificate "+
 		"(lictor tls cert create -cli), and tls.https.verify_incoming on the agent. Or run the command on the server's own machine")
 }
+
+// fromOperator reports whether an operator of this machine has sent a request. A health check does not count as an operator: the agent
+// sends its requests, and anybody may register a check.
+func (a *API) fromOperator(r *http.Request) bool {
+	if fromHealthCheck(r) || a.isCrossSite(r) {
+		return false
+	}
+	c := listener.ConnOf(r)
+	return c != nil && peercred.Identify(c.Conn).Operator
+}

@@ -11,14 +11,6 @@ import (
 // the token itself. The anonymous token and this agent's default token are not accepted, because every user of the machine has their
 // rights.
 
-const (
-	importPath    = "/v1/authority/import"
-	keyringPath   = "/v1/operator/keyring"
-	rotateKeyPath = "/v1/operator/keyring/rotate"
-	securePath    = "/v1/operator/secure"
-	leafPath      = "/v1/agent/connect/ca/leaf/"
-)
-
 // permissionForRoute returns the permission that a token needs for a route that is not open to anyone. The servers may require more.
 func (a *API) permissionForRoute(r *http.Request, row *compiledRoute) acl.Permission {
 	p := acl.Permission{Resource: acl.Operator, Level: acl.Write}

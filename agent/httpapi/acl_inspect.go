@@ -11,9 +11,9 @@ import (
 // This file has the routes that inspect access control, and change nothing: what a token may do, which tokens may use an object, what
 // report mode has recorded, and the status of replication.
 
-// aclAuthorize takes a list of permissions. For each, it answers whether the token of the request has the permission, and by which
+// Authorize takes a list of permissions. For each, it answers whether the token of the request has the permission, and by which
 // rule.
-func (a *API) aclAuthorize(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Authorize(w http.ResponseWriter, r *Request) error {
 	req := &wire.ACLAuthorizeRequest{Datacenter: r.DC()}
 	if err := decodeACLRequest(w, r, &req.Requests); err != nil {
 		return err
@@ -34,14 +34,14 @@ func (a *API) aclAuthorize(w http.ResponseWriter, r *Request) error {
 	}
 	r.PutToken(req)
 	var answers []wire.ACLAuthorization
-	if err := a.servers.Call(r, wire.MethodACLAuthorize, req, &answers); err != nil {
+	if err := a.Servers.Call(r, wire.MethodACLAuthorize, req, &answers); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, OrEmpty(answers))
 }
 
-// aclPermitted answers which tokens may use an object, such as a key or a service, and by which rule. ?segment names the object.
-func (a *API) aclPermitted(w http.ResponseWriter, r *Request) error {
+// Permitted answers which tokens may use an object, such as a key or a service, and by which rule. ?segment names the object.
+func (a *accessAPI) Permitted(w http.ResponseWriter, r *Request) error {
 	req := wire.ACLPermittedRequest{
 		Resource: r.Params.Get("resource"), Segment: r.Params.Get("segment"), Without: r.Params.Get("without"), Datacenter: r.DC(),
 	}
@@ -49,7 +49,7 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *Request) error {
 		return Errorf(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", req.Resource)
 	}
 	toPrimary := req // a copy from before Read sets the options
-	reply, err := a.servers.Read[wire.ACLPermittedReply](w, r, PlainRead, wire.MethodACLPermitted, &req)
+	reply, err := a.Servers.Read[wire.ACLPermittedReply](w, r, PlainRead, wire.MethodACLPermitted, &req)
 	if err != nil {
 		return err
 	}
@@ -58,8 +58,8 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *Request) error {
 		// The requested datacenter does not replicate tokens, and has answered only with its settings. The primary datacenter lists
 		// the tokens in its place.
 		toPrimary.Datacenter = primary
-		toPrimary.For, toPrimary.DefaultPolicy = cmp.Or(req.Datacenter, a.cfg.Data.Datacenter), reply.DefaultPolicy
-		fromPrimary, err := a.servers.Read[wire.ACLPermittedReply](w, r, PlainRead, wire.MethodACLPermitted, &toPrimary)
+		toPrimary.For, toPrimary.DefaultPolicy = cmp.Or(req.Datacenter, a.Servers.Datacenter), reply.DefaultPolicy
+		fromPrimary, err := a.Servers.Read[wire.ACLPermittedReply](w, r, PlainRead, wire.MethodACLPermitted, &toPrimary)
 		if err != nil {
 			return err
 		}
@@ -69,10 +69,10 @@ func (a *API) aclPermitted(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, permitted)
 }
 
-// aclReport answers with the decisions that report mode has recorded.
-func (a *API) aclReport(w http.ResponseWriter, r *Request) error {
+// Report answers with the decisions that report mode has recorded.
+func (a *accessAPI) Report(w http.ResponseWriter, r *Request) error {
 	req := &wire.ACLReportRequest{Datacenter: r.DC(), LocalOnly: r.Params.Flag("local-only")}
-	reply, err := a.servers.Read[wire.ACLReportReply](w, r, PlainRead, wire.MethodACLReport, req)
+	reply, err := a.Servers.Read[wire.ACLReportReply](w, r, PlainRead, wire.MethodACLReport, req)
 	if err != nil {
 		return err
 	}
@@ -84,10 +84,10 @@ func (a *API) aclReport(w http.ResponseWriter, r *Request) error {
 	}{OrEmpty(reply.Uses), reply.Dropped, OrEmpty(reply.Missing), OrEmpty(reply.MissingAgents), reply.UnknownSessions})
 }
 
-// aclReplication answers with the status of ACL replication.
-func (a *API) aclReplication(w http.ResponseWriter, r *Request) error {
+// Replication answers with the status of ACL replication.
+func (a *accessAPI) Replication(w http.ResponseWriter, r *Request) error {
 	var status wire.ACLReplicationStatus
-	if err := a.servers.Call(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.DC()}, &status); err != nil {
+	if err := a.Servers.Call(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.DC()}, &status); err != nil {
 		return err
 	}
 	status.LastSuccess, status.LastError = status.LastSuccess.UTC(), status.LastError.UTC()

@@ -6,8 +6,8 @@ import (
 	"lictor/rpc/wire"
 )
 
-// aclLogin exchanges a credential of a third party for a token.
-func (a *API) aclLogin(w http.ResponseWriter, r *Request) error {
+// Login exchanges a credential of a third party for a token.
+func (a *accessAPI) Login(w http.ResponseWriter, r *Request) error {
 	var body struct {
 		AuthMethod, BearerToken string
 		Meta                    map[string]string
@@ -17,26 +17,26 @@ func (a *API) aclLogin(w http.ResponseWriter, r *Request) error {
 	}
 	req := &wire.ACLLoginRequest{AuthMethod: body.AuthMethod, BearerToken: body.BearerToken, Meta: body.Meta, Datacenter: r.DC()}
 	var token wire.ACLToken
-	if err := a.servers.Call(r, wire.MethodACLLogin, req, &token); err != nil {
+	if err := a.Servers.Call(r, wire.MethodACLLogin, req, &token); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, &token)
 }
 
-// aclLogout deletes the token of the request, if a login has made it.
-func (a *API) aclLogout(w http.ResponseWriter, r *Request) error {
+// Logout deletes the token of the request, if a login has made it.
+func (a *accessAPI) Logout(w http.ResponseWriter, r *Request) error {
 	if r.SentToken() == "" {
 		return errNoTokenSent
 	}
 	req := &wire.ACLDeleteRequest[wire.ACLToken]{Datacenter: r.DC(), WriteRequest: r.WithToken()}
-	if err := a.servers.Call(r, wire.MethodACLLogout, req, nil); err != nil {
+	if err := a.Servers.Call(r, wire.MethodACLLogout, req, nil); err != nil {
 		return err
 	}
 	return r.WriteBool(w, true)
 }
 
-// aclRenewLogin extends the token of the request, if a login has created it.
-func (a *API) aclRenewLogin(w http.ResponseWriter, r *Request) error {
+// RenewLogin extends the token of the request, if a login has created it.
+func (a *accessAPI) RenewLogin(w http.ResponseWriter, r *Request) error {
 	var body struct{ BearerToken string }
 	if err := decodeACLRequest(w, r, &body); err != nil {
 		return err
@@ -46,14 +46,14 @@ func (a *API) aclRenewLogin(w http.ResponseWriter, r *Request) error {
 	}
 	req := &wire.ACLRenewLoginRequest{BearerToken: body.BearerToken, Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	var token wire.ACLToken
-	if err := a.servers.Call(r, wire.MethodACLRenewLogin, req, &token); err != nil {
+	if err := a.Servers.Call(r, wire.MethodACLRenewLogin, req, &token); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, &token)
 }
 
-// aclAuthURL begins an OIDC login. The answer is the address to open in a browser.
-func (a *API) aclAuthURL(w http.ResponseWriter, r *Request) error {
+// AuthURL begins an OIDC login. The answer is the address to open in a browser.
+func (a *accessAPI) AuthURL(w http.ResponseWriter, r *Request) error {
 	var body struct {
 		AuthMethod, RedirectURI, ClientNonce string
 		Meta                                 map[string]string
@@ -65,14 +65,14 @@ func (a *API) aclAuthURL(w http.ResponseWriter, r *Request) error {
 		AuthMethod: body.AuthMethod, RedirectURI: body.RedirectURI, ClientNonce: body.ClientNonce, Meta: body.Meta, Datacenter: r.DC(),
 	}
 	var login struct{ AuthURL string }
-	if err := a.servers.Call(r, wire.MethodACLOIDCAuthURL, req, &login.AuthURL); err != nil {
+	if err := a.Servers.Call(r, wire.MethodACLOIDCAuthURL, req, &login.AuthURL); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, login)
 }
 
-// aclCallback completes an OIDC login, after the browser has come back from the identity provider.
-func (a *API) aclCallback(w http.ResponseWriter, r *Request) error {
+// Callback completes an OIDC login, after the browser has come back from the identity provider.
+func (a *accessAPI) Callback(w http.ResponseWriter, r *Request) error {
 	var body struct {
 		AuthMethod, State, Code, ClientNonce string
 	}
@@ -83,7 +83,7 @@ func (a *API) aclCallback(w http.ResponseWriter, r *Request) error {
 		AuthMethod: body.AuthMethod, State: body.State, Code: body.Code, ClientNonce: body.ClientNonce, Datacenter: r.DC(),
 	}
 	var token wire.ACLToken
-	if err := a.servers.Call(r, wire.MethodACLOIDCCallback, req, &token); err != nil {
+	if err := a.Servers.Call(r, wire.MethodACLOIDCCallback, req, &token); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, &token)

@@ -10,9 +10,10 @@ import (
 
 func unchanged[T any](object *T) any { return object }
 
-func policyObjects(a *API) *objects[wire.ACLPolicy] {
-	return &objects[wire.ACLPolicy]{
-		api: a, name: "policy", typeName: "Policy",
+// Policies returns the handlers for policies.
+func (a *accessAPI) Policies() *Objects[wire.ACLPolicy] {
+	return &Objects[wire.ACLPolicy]{
+		servers: a.Servers, name: "policy", typeName: "Policy",
 		rpc:         objectMethods{wire.MethodACLPolicyList, wire.MethodACLPolicyRead, wire.MethodACLPolicySet, wire.MethodACLPolicyDelete},
 		id:          func(p *wire.ACLPolicy) *string { return &p.ID },
 		errCreateID: "Cannot specify the ID when creating a new policy",
@@ -26,9 +27,10 @@ func policyObjects(a *API) *objects[wire.ACLPolicy] {
 	}
 }
 
-func roleObjects(a *API) *objects[wire.ACLRole] {
-	return &objects[wire.ACLRole]{
-		api: a, name: "role", typeName: "Role",
+// Roles returns the handlers for roles.
+func (a *accessAPI) Roles() *Objects[wire.ACLRole] {
+	return &Objects[wire.ACLRole]{
+		servers: a.Servers, name: "role", typeName: "Role",
 		rpc:         objectMethods{wire.MethodACLRoleList, wire.MethodACLRoleRead, wire.MethodACLRoleSet, wire.MethodACLRoleDelete},
 		id:          func(r *wire.ACLRole) *string { return &r.ID },
 		errCreateID: idMismatchText("Role"),
@@ -36,9 +38,10 @@ func roleObjects(a *API) *objects[wire.ACLRole] {
 	}
 }
 
-func bindingRuleObjects(a *API) *objects[wire.ACLBindingRule] {
-	return &objects[wire.ACLBindingRule]{
-		api: a, name: "binding rule", typeName: "BindingRule",
+// BindingRules returns the handlers for binding rules.
+func (a *accessAPI) BindingRules() *Objects[wire.ACLBindingRule] {
+	return &Objects[wire.ACLBindingRule]{
+		servers: a.Servers, name: "binding rule", typeName: "BindingRule",
 		rpc: objectMethods{
 			wire.MethodACLBindingRuleList, wire.MethodACLBindingRuleRead, wire.MethodACLBindingRuleSet, wire.MethodACLBindingRuleDelete,
 		},
@@ -70,9 +73,10 @@ func summaryOf(m *wire.ACLAuthMethod) authMethodSummary {
 	return s
 }
 
-func authMethodObjects(a *API) *objects[wire.ACLAuthMethod] {
-	return &objects[wire.ACLAuthMethod]{
-		api: a, name: "auth method", typeName: "AuthMethod",
+// AuthMethods returns the handlers for auth methods.
+func (a *accessAPI) AuthMethods() *Objects[wire.ACLAuthMethod] {
+	return &Objects[wire.ACLAuthMethod]{
+		servers: a.Servers, name: "auth method", typeName: "AuthMethod",
 		rpc: objectMethods{
 			wire.MethodACLAuthMethodList, wire.MethodACLAuthMethodRead, wire.MethodACLAuthMethodSet, wire.MethodACLAuthMethodDelete,
 		},

@@ -14,7 +14,7 @@ import (
 
 // checkStored returns an error if the servers have dropped fields of the request when they stored the object. If the object is new,
 // checkStored also deletes it.
-func (o *objects[T]) checkStored(r *Request, req *wire.ACLSetRequest[T], stored *T) error {
+func (o *Objects[T]) checkStored(r *Request, req *wire.ACLSetRequest[T], stored *T) error {
 	kept := releases.NewerFeatures(stored)
 	dropped := slices.DeleteFunc(releases.NewerFeatures(&req.Object), func(f releases.NewerFeature) bool { return slices.Contains(kept, f) })
 	if len(dropped) == 0 {
@@ -23,7 +23,7 @@ func (o *objects[T]) checkStored(r *Request, req *wire.ACLSetRequest[T], stored 
 	id := *o.id(stored)
 	result := id + " was stored without them"
 	undo := &wire.ACLDeleteRequest[T]{ID: id, Datacenter: req.Datacenter, WriteRequest: req.WriteRequest}
-	if req.Create && o.api.servers.Call(r, o.rpc.delete, undo, nil) == nil {
+	if req.Create && o.servers.Call(r, o.rpc.delete, undo, nil) == nil {
 		result = "nothing was stored"
 	}
 	return Errorf(http.StatusBadRequest, "The servers run a release of Consul that does not support these fields: %s; %s. "+

@@ -17,7 +17,7 @@ func templateOf(t *acl.Template) api.ACLTemplatedPolicyResponse {
 	return api.ACLTemplatedPolicyResponse{TemplateName: t.Name, Schema: t.Schema(), Template: t.Text(), Description: t.Description}
 }
 
-func (a *API) aclTemplates(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Templates(w http.ResponseWriter, r *Request) error {
 	all := map[string]api.ACLTemplatedPolicyResponse{}
 	for _, t := range acl.Templates() {
 		all[t.Name] = templateOf(t)
@@ -25,7 +25,7 @@ func (a *API) aclTemplates(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, all)
 }
 
-func (a *API) aclTemplate(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Template(w http.ResponseWriter, r *Request) error {
 	t := acl.FindTemplate(r.Name())
 	if t == nil {
 		return Errorf(http.StatusBadRequest, "Invalid templated policy Name: %.100s", r.Name())
@@ -33,8 +33,8 @@ func (a *API) aclTemplate(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, templateOf(t))
 }
 
-// aclTemplatePreview answers with the policy that a template produces for the variables in the body.
-func (a *API) aclTemplatePreview(w http.ResponseWriter, r *Request) error {
+// TemplatePreview answers with the policy that a template produces for the variables in the body.
+func (a *accessAPI) TemplatePreview(w http.ResponseWriter, r *Request) error {
 	name := r.Name()
 	if err := r.Require(acl.ACL, "", acl.Read); err != nil {
 		return err

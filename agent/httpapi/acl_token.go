@@ -7,13 +7,8 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"uuid"
 
-	"lictor/agent/acl"
-	"lictor/agent/acl/tokens"
 	"lictor/agent/config/decode"
-	"lictor/agent/httpapi/listener"
-	"lictor/internal/peercred"
 	"lictor/rpc/wire"
 )
 
@@ -28,7 +23,7 @@ type tokenBody struct {
 	ExpandedPolicies decode.Ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
 }
 
-func (a *API) aclTokens(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Tokens(w http.ResponseWriter, r *Request) error {
 	req := &wire.ACLListRequest{
 		Datacenter: r.DC(), Policy: r.Params.Get("policy"), Role: r.Params.Get("role"), AuthMethod: r.Params.Get("authmethod"),
 		ServiceName: r.Params.Get("servicename"),
@@ -37,7 +32,7 @@ func (a *API) aclTokens(w http.ResponseWriter, r *Request) error {
 	if len(filters) > 1 {
 		return Errorf(http.StatusBadRequest, "can only filter by one of policy, role, authmethod and servicename")
 	}
-	reply, err := a.servers.Read[wire.ACLListReply[wire.ACLToken]](w, r, PlainRead, wire.MethodACLTokenList, req)
+	reply, err := a.Servers.Read[wire.ACLListReply[wire.ACLToken]](w, r, PlainRead, wire.MethodACLTokenList, req)
 	if err != nil {
 		return err
 	}
@@ -64,7 +59,7 @@ func withUse(t *wire.ACLToken, use wire.ACLTokenUse) tokenWithUse {
 
 var errOtherAccessor = Errorf(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
 
-func (a *API) aclTokenCreate(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) TokenCreate(w http.ResponseWriter, r *Request) error {
 	b, err := r.ReadBody(w)
 	if err != nil {
 		return err
@@ -92,18 +87,18 @@ func refuseEmptyExpiration(body []byte) error {
 
 // tokenObjects returns the handlers that write tokens with setMethod, and that delete them. Tokens are read with handlers
 // of their own.
-func (a *API) tokenObjects(setMethod string) *objects[wire.ACLToken] {
-	return &objects[wire.ACLToken]{
-		api: a, name: "token", rpc: objectMethods{set: setMethod, delete: wire.MethodACLTokenDelete},
+func (a *accessAPI) tokenObjects(setMethod string) *Objects[wire.ACLToken] {
+	return &Objects[wire.ACLToken]{
+		servers: a.Servers, name: "token", rpc: objectMethods{set: setMethod, delete: wire.MethodACLTokenDelete},
 		id: func(t *wire.ACLToken) *string { return &t.AccessorID }, asAnswer: unchanged[wire.ACLToken],
 	}
 }
 
-// tokenSelf is in the path instead of an accessor ID. It stands for the token of the request.
-const tokenSelf = "self"
+// TokenSelf is in the path instead of an accessor ID. It stands for the token of the request.
+const TokenSelf = "self"
 
-// aclToken reads, deletes or updates the token in the path. A PUT to ID/clone makes a copy of the token.
-func (a *API) aclToken(w http.ResponseWriter, r *Request) error {
+// Token reads, deletes or updates the token in the path. A PUT to ID/clone makes a copy of the token.
+func (a *accessAPI) Token(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
 	switch r.Method {
 	case http.MethodGet:
@@ -141,21 +136,21 @@ type expandedToken struct {
 	tokenWithUse
 }
 
-// aclTokenRead answers with the token that has the accessor ID id, or with the request's own token if id is tokenSelf.
-func (a *API) aclTokenRead(w http.ResponseWriter, r *Request, id string) error {
+// aclTokenRead answers with the token that has the accessor ID id, or with the request's own token if id is TokenSelf.
+func (a *accessAPI) aclTokenRead(w http.ResponseWriter, r *Request, id string) error {
 	req := &wire.ACLTokenReadRequest{TokenID: id, TokenIDType: "accessor", Expanded: r.Params.Flag("expanded"), Datacenter: r.DC()}
-	if id == tokenSelf {
+	if id == TokenSelf {
 		// The caller knows the secret, so this needs no right. A request without a token asks for the empty secret, which no token has.
 		// It must not get the anonymous token: proxies use this route to admit only visitors who have a token.
 		req.TokenID, req.TokenIDType, req.Expanded = r.Token(), "secret", false
 	}
-	reply, err := a.servers.Read[wire.ACLTokenReadReply](w, r, PlainRead, wire.MethodACLTokenRead, req)
+	reply, err := a.Servers.Read[wire.ACLTokenReadReply](w, r, PlainRead, wire.MethodACLTokenRead, req)
 	switch {
 	case err != nil:
 		return err
 	case reply.Token == nil:
 		return Errorf(http.StatusForbidden, "token does not exist: %s", wire.ErrACLNotFound)
-	case id == tokenSelf && r.IsAgentToken():
+	case id == TokenSelf && r.IsAgentToken():
 		// Everybody who reaches this agent may use its default token, but only through this agent. The secret would also work
 		// elsewhere, and after the agent has got another default token.
 		public := *reply.Token
@@ -170,66 +165,4 @@ func (a *API) aclTokenRead(w http.ResponseWriter, r *Request, id string) error {
 		ExpandedPolicies: reply.ExpandedPolicies, ExpandedRoles: reply.ExpandedRoles, AgentACLDefaultPolicy: reply.AgentACLDefaultPolicy,
 		AgentACLDownPolicy: reply.AgentACLDownPolicy, ResolvedByAgent: reply.ResolvedByAgent, tokenWithUse: withUse(reply.Token, reply.Use),
 	})
-}
-
-// aclBootstrap makes the first management token. The answer repeats the secret in the field ID, for clients that know tokens only by
-// their secret.
-func (a *API) aclBootstrap(w http.ResponseWriter, r *Request) error {
-	// A health check does not count as an operator: the agent sends its requests, and anybody may register a check.
-	byOperator := !fromHealthCheck(r.Request) && !a.isCrossSite(r.Request) && r.fromOperator()
-	var body struct {
-		BootstrapSecret string
-		Reset           bool
-	}
-	if err := r.DecodeOptional(w, &body); err != nil {
-		return err
-	}
-	req := &wire.ACLBootstrapRequest{Datacenter: r.DC(), ByOperator: byOperator, Secret: body.BootstrapSecret, Reset: body.Reset}
-	if req.Secret == "" {
-		// This agent chooses the secret, so that it can repeat the call if the answer is lost. Otherwise a lost answer would lose
-		// the token.
-		req.Secret = uuid.NewV4().String()
-	}
-	t := &wire.ACLToken{}
-	err := a.servers.Call(r, wire.MethodACLBootstrapTokens, req, t)
-	if errors.Is(err, wire.ErrBootstrapped) && !errors.Is(err, wire.ErrPermissionDenied) {
-		return Errorf(http.StatusForbidden, "%s: %s", wire.ErrPermissionDenied, err)
-	}
-	if err != nil {
-		return err
-	}
-	return r.WriteJSON(w, struct {
-		ID string
-		*wire.ACLToken
-	}{t.SecretID, t})
-}
-
-// agentToken replaces a token that this agent uses itself.
-func (a *API) agentToken(w http.ResponseWriter, r *Request) error {
-	name := r.Name()
-	slot := tokens.ParseSlot(name)
-	if slot == "" {
-		return Errorf(http.StatusNotFound, "Token %.100q is unknown", name)
-	}
-	// The table of routes already requires agent:write, but in report mode (acl.mode) a missing right is only recorded. Anybody could
-	// then set the token agent_recovery, and keep its rights after report mode has ended. So the right is checked again with c.Rules,
-	// which ignores report mode.
-	c, err := r.Caller()
-	if err != nil {
-		return err
-	}
-	if node := a.cfg.Data.Node; !c.Rules().Allow(acl.Agent, node, acl.Write) {
-		return RPCError(c.Deny(acl.Agent, node, acl.Write))
-	}
-	var body struct{ Token string }
-	if err := r.DecodeBody(w, &body); err != nil {
-		return err
-	}
-	return WriteEmpty(w, RPCError(a.cfg.Backend.SetToken(slot, body.Token)))
-}
-
-// fromOperator returns whether an operator of this machine sent the request.
-func (r *Request) fromOperator() bool {
-	c := listener.ConnOf(r.Request)
-	return c != nil && peercred.Identify(c.Conn).Operator
 }

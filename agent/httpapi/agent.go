@@ -20,16 +20,8 @@ import (
 	"lictor/version"
 )
 
-const (
-	joinPath = "/v1/agent/join/"
-
-	// These routes answer with an endless stream.
-	monitorPath       = "/v1/agent/monitor"
-	metricsStreamPath = "/v1/agent/metrics/stream"
-)
-
-func (a *API) agentSelf(w http.ResponseWriter, r *Request) error {
-	self := a.cfg.Backend.Self()
+func (a *localAPI) Self(w http.ResponseWriter, r *Request) error {
+	self := a.Agent.Self()
 	return r.WriteJSON(w, struct {
 		Config      SelfConfig
 		DebugConfig map[string]any
@@ -37,10 +29,10 @@ func (a *API) agentSelf(w http.ResponseWriter, r *Request) error {
 		Member      api.AgentMember
 		Stats       map[string]map[string]string
 		Meta        map[string]string
-	}{self.Config, self.DebugConfig, self.Coord, memberOf(a.cfg.Backend.LocalMember()), a.cfg.Backend.Stats(), self.Meta})
+	}{self.Config, self.DebugConfig, self.Coord, memberOf(a.Agent.LocalMember()), a.Agent.Stats(), self.Meta})
 }
 
-func (a *API) agentVersion(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Version(w http.ResponseWriter, r *Request) error {
 	fips := ""
 	if crypto := version.Crypto(); crypto.InFIPSMode() {
 		fips = crypto.String()
@@ -51,33 +43,33 @@ func (a *API) agentVersion(w http.ResponseWriter, r *Request) error {
 	})
 }
 
-func (a *API) agentJoin(w http.ResponseWriter, r *Request) error {
-	_, err := a.cfg.Backend.Join(r.Context(), []string{r.Name()}, gossip.LANOrWAN(r.Params.Flag("wan")))
+func (a *localAPI) Join(w http.ResponseWriter, r *Request) error {
+	_, err := a.Agent.Join(r.Context(), []string{r.Name()}, gossip.LANOrWAN(r.Params.Flag("wan")))
 	return WriteEmpty(w, err)
 }
 
-func (a *API) agentLeave(w http.ResponseWriter, r *Request) error {
-	return WriteEmpty(w, a.cfg.Backend.Leave(r.Context()))
+func (a *localAPI) Leave(w http.ResponseWriter, r *Request) error {
+	return WriteEmpty(w, a.Agent.Leave(r.Context()))
 }
 
-func (a *API) agentForceLeave(w http.ResponseWriter, r *Request) error {
-	err := a.cfg.Backend.ForceLeave(r.Context(), r.Token(), r.Name(), r.Params.Flag("prune"), gossip.LANOrWAN(r.Params.Flag("wan")))
+func (a *localAPI) ForceLeave(w http.ResponseWriter, r *Request) error {
+	err := a.Agent.ForceLeave(r.Context(), r.Token(), r.Name(), r.Params.Flag("prune"), gossip.LANOrWAN(r.Params.Flag("wan")))
 	if wire.RefusedByACLs(err) {
 		return RPCError(err)
 	}
 	return WriteEmpty(w, err)
 }
 
-func (a *API) agentReload(w http.ResponseWriter, r *Request) error {
-	report, err := a.cfg.Backend.Reload(r.Context(), wire.ReloadRequest{AllowLowerSecurity: r.Params.Flag("allow-lower-security")})
+func (a *localAPI) Reload(w http.ResponseWriter, r *Request) error {
+	report, err := a.Agent.Reload(r.Context(), wire.ReloadRequest{AllowLowerSecurity: r.Params.Flag("allow-lower-security")})
 	if err != nil {
 		return err
 	}
 	return r.WriteJSON(w, report)
 }
 
-func (a *API) agentMonitor(w http.ResponseWriter, r *Request) error {
-	stream, err := a.cfg.Backend.Monitor(cmp.Or(r.Params.Get("loglevel"), "INFO"), r.Params.Flag("logjson"))
+func (a *localAPI) Monitor(w http.ResponseWriter, r *Request) error {
+	stream, err := a.Agent.Monitor(cmp.Or(r.Params.Get("loglevel"), "INFO"), r.Params.Flag("logjson"))
 	if err != nil {
 		return Errorf(http.StatusBadRequest, "%s", err)
 	}
@@ -109,25 +101,25 @@ func copyLog(ctx context.Context, w http.ResponseWriter, stream *logs.Stream) {
 	}
 }
 
-func (a *API) agentMetrics(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Metrics(w http.ResponseWriter, r *Request) error {
 	// Prometheus asks with this header, so its configuration need not have the parameter.
 	if r.Params.Get("format") == "prometheus" || strings.Contains(r.Header.Get("Accept"), "application/openmetrics-text") {
-		if a.cfg.Prometheus == nil {
+		if a.Prometheus == nil {
 			return Errorf(http.StatusUnsupportedMediaType, "Prometheus is not enabled since its retention time is not positive")
 		}
-		errorLog := a.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})
+		errorLog := a.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})
 		options := promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, ErrorLog: errorLog}
-		promhttp.HandlerFor(a.cfg.Prometheus, options).ServeHTTP(w, r.Request)
+		promhttp.HandlerFor(a.Prometheus, options).ServeHTTP(w, r.Request)
 		return nil
 	}
-	return r.WriteJSON(w, a.cfg.Metrics.Summary())
+	return r.WriteJSON(w, a.Summaries.Summary())
 }
 
-func (a *API) agentMetricsStream(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) MetricsStream(w http.ResponseWriter, r *Request) error {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(http.StatusOK)
 	for http.NewResponseController(w).Flush() == nil { // first the header, because the metrics may take a while
-		summary, ok := a.cfg.Metrics.NextSummary(r.Context())
+		summary, ok := a.Summaries.NextSummary(r.Context())
 		if !ok || json.NewEncoder(w).Encode(summary) != nil {
 			break
 		}

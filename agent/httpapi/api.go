@@ -35,7 +35,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io"
 	"net"
 	"net/http"
 	"net/netip"
@@ -43,21 +42,13 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-hclog"
-	"github.com/hashicorp/go-metrics"
-	"github.com/hashicorp/serf/coordinate"
-	"github.com/hashicorp/serf/serf"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"lictor/agent/acl/tokens"
 	"lictor/agent/encryption/proof"
-	"lictor/agent/httpapi/leaf"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/httpapi/reads"
 	"lictor/agent/services/checks"
-	"lictor/agent/services/registry"
 	"lictor/agent/telemetry/audit"
-	"lictor/agent/telemetry/logs"
-	"lictor/gossip"
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/limit/loglimit"
@@ -67,78 +58,14 @@ import (
 	"lictor/tlsutil"
 )
 
-// Backend is the part of the agent that the API needs. Its methods may be called from any
-// goroutine.
+// Backend is the part of the agent that the API needs. Its methods may be called from any goroutine.
 type Backend interface {
 	Tokens
-	// SetToken changes the token in a slot. An empty secret clears the slot.
-	SetToken(slot tokens.Slot, secret string) error
-	Members(kind gossip.Kind) []serf.Member
-	LocalMember() serf.Member
-	Join(ctx context.Context, addrs []string, kind gossip.Kind) (int, error)
-	Leave(ctx context.Context) error
-	ForceLeave(ctx context.Context, token, node string, prune bool, kind gossip.Kind) error
-	Reload(ctx context.Context, req wire.ReloadRequest) (*wire.ReloadReport, error)
-	Stats() map[string]map[string]string
-	Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error)
-	// RotateKeys changes the gossip key of all datacenters, if the token permits that.
-	RotateKeys(ctx context.Context, token string) (*wire.RotateKeysReply, error)
-	// Encryption returns how the agents that req selects encrypt their traffic. If thisAgentOnly is set, it describes only this agent.
-	Encryption(ctx context.Context, req wire.EncryptionRequest, thisAgentOnly bool) (*wire.EncryptionStatus, error)
-	// FireEvent sends a user event to a datacenter. Another datacenter checks the token. For this agent's datacenter, the
-	// caller must have checked it.
-	FireEvent(ctx context.Context, dc, token string, ev *wire.UserEvent) error
-	Events() []wire.UserEvent
-	EventsChanged() <-chan struct{}
-	Monitor(level string, json bool) (*logs.Stream, error)
-	Self() Self
-	// VerifyEncryption probes what the ports of every live member of the LAN pool accept,
-	// and of the WAN pool unless lanOnly is set. The error may be proof.ErrBusy.
-	VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error)
-
-	// RPC calls a method of a server of this agent's datacenter. The server forwards
-	// requests for other datacenters. reply is a pointer. The caller must not change the slices, maps and
-	// objects that it gets in reply: on a server, they may belong to the state store.
+	localAgent
+	trustAgent
+	clusterAgent
+	// RPC calls a method of a server: see Servers.RPC.
 	RPC(ctx context.Context, method string, args, reply any) error
-	// Snapshot saves or restores the state of a datacenter, as req says. For a restore,
-	// it reads the archive from upload. For a save, it returns the archive, which the caller
-	// must close.
-	Snapshot(ctx context.Context, req *wire.SnapshotRequest, upload io.Reader) (*wire.SnapshotResponse, io.ReadCloser, error)
-	// ImportCA lets the servers sign new certificates with the given CA. ca has its
-	// certificate and private key in PEM. It returns an error on a client agent.
-	ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error
-	// Registry returns the services and checks that were registered with this agent.
-	Registry() *registry.Registry
-}
-
-// Self is the part of the answer of /v1/agent/self that no other method of Backend
-// returns.
-type Self struct {
-	Config      SelfConfig
-	DebugConfig map[string]any // without secrets
-	Coord       *coordinate.Coordinate
-	Meta        map[string]string
-}
-
-// SelfConfig is the part of the configuration that the answer shows separately.
-type SelfConfig struct {
-	Datacenter        string
-	PrimaryDatacenter string
-	NodeName          string
-	NodeID            string
-	Revision          string
-	Server            bool
-	Version           string // the Consul release whose API this is
-	Lictor            string // the version of Lictor
-	BuildDate         string
-}
-
-// Metrics has the metrics of the agent, added up over intervals.
-type Metrics interface {
-	// Summary returns the last interval.
-	Summary() metrics.MetricsSummary
-	// NextSummary waits for the end of the present interval. It returns false if ctx ends first.
-	NextSummary(ctx context.Context) (metrics.MetricsSummary, bool)
 }
 
 // Config configures an API.
@@ -210,7 +137,7 @@ type Data struct {
 	TxnMaxReqLen      int64         // limits.txn_max_req_len, bytes; never below KVMaxValueSize
 	MaxResponse       int           // limits.max_response_size, bytes
 	MaxCheckOutput    int           // check_output_max_size, bytes
-	CheckKeys         bool          // disable_kv_key_validation is false: see checkKey
+	CheckKeys         bool          // disable_kv_key_validation is false
 	CacheBytes        int           // the memory for ?cached; 0: its share of the agent's memory
 	CacheRate         float64       // cache.entry_fetch_rate; 0: no limit. See SetCacheRate
 	CacheBurst        int           // cache.entry_fetch_max_burst
@@ -241,17 +168,15 @@ const (
 
 // API serves the routes on any number of listeners.
 type API struct {
-	cfg            Config
-	log            hclog.Logger
-	logLimit       loglimit.Limiter // limits log lines that clients can cause
-	router         *router
-	listeners      *listener.Group
-	env            *Env
-	servers        *Servers
-	encode         reads.Encoders
-	members        memberCache
-	cache          *reads.Cache
-	leaves         *leaf.Certs                // leaf certificates of services
+	cfg       Config
+	log       hclog.Logger
+	logLimit  loglimit.Limiter // limits log lines that clients can cause
+	router    *router
+	listeners *listener.Group
+	env       *Env
+	cache     *reads.Cache
+	subjects
+
 	debug          atomic.Bool                // enable_debug
 	allowed        atomic.Pointer[[]string]   // http_config.allowed_hosts
 	interfaceAddrs func() ([]net.Addr, error) // net.InterfaceAddrs, except in tests
@@ -282,23 +207,15 @@ func New(cfg Config) (*API, error) {
 	if cfg.Memory == nil {
 		cfg.Memory = rpc.NewBudget(defaultMemory, defaultMemory)
 	}
-	a := &API{cfg: cfg, log: cfg.Log, encode: reads.NewEncoders(), interfaceAddrs: net.InterfaceAddrs}
+	a := &API{cfg: cfg, log: cfg.Log, interfaceAddrs: net.InterfaceAddrs}
 	a.stopping, a.endWaits = context.WithCancel(context.Background())
 	a.cache = reads.NewCache(reads.CacheConfig{
 		Bytes: cfg.Data.CacheBytes, OnLimit: cfg.OnLimit,
 		MaxQueryTime: cfg.Data.MaxQueryTime, ConfirmAfter: cfg.Data.ConfirmAfter, StopCtx: a.stopping,
 		AccessControl: func() bool { return cfg.Backend.AccessControl().Enabled },
 	})
-	a.servers = &Servers{
-		RPC: cfg.Backend.RPC, Datacenter: cfg.Data.Datacenter,
-		HoldTimeout: cfg.Data.HoldTimeout, DiscoveryMaxStale: cfg.Data.DiscoveryMaxStale, NoCache: cfg.Data.NoCache,
-		Stopping: a.stopping, DrainTimeout: cfg.DrainTimeout,
-		Cache: a.cache, Sharer: &reads.Sharer{}, Pacer: &reads.Pacer{}, Encoders: a.encode,
-	}
-	a.env = &Env{
-		Node: cfg.Data.Node, Tokens: cfg.Backend, Servers: a.servers, Memory: cfg.Memory, StallTimeout: cfg.StallTimeout,
-		DefaultQueryTime: cfg.Data.DefaultQueryTime, MaxQueryTime: cfg.Data.MaxQueryTime, Pretty: cfg.Pretty,
-	}
+	a.env = a.newEnv()
+	a.setUpSubjects()
 	a.listeners = listener.NewGroup(listener.Config{
 		Handler: a.serveHTTP, Log: cfg.Log, TLS: cfg.TLS, OnServe: a.cache.Use, StopCtx: a.stopping, EndWaits: a.endWaits,
 		Memory: cfg.Memory, MaxHeaderBytes: cfg.MaxHeaderBytes,
@@ -309,7 +226,6 @@ func New(cfg Config) (*API, error) {
 	a.debug.Store(cfg.EnableDebug)
 	a.SetAllowedHosts(cfg.Hosts.Allowed)
 	a.SetCacheRate(cfg.Data.CacheRate, cfg.Data.CacheBurst)
-	a.leaves = leaf.New(leaf.Config{Datacenter: cfg.Data.Datacenter, RPC: cfg.Backend.RPC, OnLimit: cfg.OnLimit})
 	a.router = a.newRouter()
 	return a, nil
 }
@@ -347,3 +263,8 @@ func (a *API) TokensChanged() { a.env.TokensChanged() }
 
 // defaultMemory is the size of the budget if Config.Memory is nil.
 const defaultMemory = 512 << 20
+
+// FollowCA renews the certificates of services when the CA changes, after the time that delay returns. It returns when ctx ends.
+func (a *API) FollowCA(ctx context.Context, delay func() time.Duration) {
+	a.trust.Leaves.Follow(ctx, delay)
+}

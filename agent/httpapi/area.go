@@ -15,7 +15,7 @@ import (
 
 // This file has the routes for network areas. An area connects the servers of this datacenter with those of one other datacenter.
 
-func (a *API) areas(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Areas(w http.ResponseWriter, r *Request) error {
 	if r.Method == http.MethodPost {
 		return a.areaApply(w, r, wire.AreaCreate, wire.Area{})
 	}
@@ -26,24 +26,24 @@ func (a *API) areas(w http.ResponseWriter, r *Request) error {
 	return a.writeAreas(w, r, list)
 }
 
-func (a *API) listAreas(r *Request) ([]*wire.Area, error) {
+func (a *clusterAPI) listAreas(r *Request) ([]*wire.Area, error) {
 	req := r.DatacenterRequest()
-	if err := a.servers.ParseOptions(r, PlainRead, &req.QueryOptions); err != nil {
+	if err := a.Servers.ParseOptions(r, PlainRead, &req.QueryOptions); err != nil {
 		return nil, err
 	}
 	var reply wire.IndexedAreas
-	err := a.servers.Call(r, wire.MethodOperatorAreaList, req, &reply)
+	err := a.Servers.Call(r, wire.MethodOperatorAreaList, req, &reply)
 	return reply.Areas, err
 }
 
-func (a *API) writeAreas(w http.ResponseWriter, r *Request, list []*wire.Area) error {
+func (a *clusterAPI) writeAreas(w http.ResponseWriter, r *Request, list []*wire.Area) error {
 	return r.WriteJSON(w, Convert(list, func(area *wire.Area) api.Area {
 		return api.Area{ID: area.ID, PeerDatacenter: area.PeerDatacenter, RetryJoin: OrEmpty(area.RetryJoin), UseTLS: area.UseTLS}
 	}))
 }
 
-// area handles one network area. A suffix of the path selects the list of members (/members) or a join (/join).
-func (a *API) area(w http.ResponseWriter, r *Request) error {
+// Area handles one network area. A suffix of the path selects the list of members (/members) or a join (/join).
+func (a *clusterAPI) Area(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
 	if rest, ok := strings.CutSuffix(id, "/members"); ok {
 		return a.areaMembers(w, r, rest)
@@ -53,7 +53,7 @@ func (a *API) area(w http.ResponseWriter, r *Request) error {
 	}
 	if r.Method == http.MethodDelete {
 		req := &wire.AreaRequest{Datacenter: r.DC(), Op: wire.AreaDelete, Area: wire.Area{ID: id}, WriteRequest: r.WithToken()}
-		return WriteEmpty(w, a.servers.Call(r, wire.MethodOperatorAreaApply, req, new(string)))
+		return WriteEmpty(w, a.Servers.Call(r, wire.MethodOperatorAreaApply, req, new(string)))
 	}
 	list, err := a.listAreas(r)
 	if err != nil {
@@ -70,7 +70,7 @@ func (a *API) area(w http.ResponseWriter, r *Request) error {
 }
 
 // areaApply creates or updates an area. An update starts from storedArea, and keeps the fields that the body does not have.
-func (a *API) areaApply(w http.ResponseWriter, r *Request, op string, storedArea wire.Area) error {
+func (a *clusterAPI) areaApply(w http.ResponseWriter, r *Request, op string, storedArea wire.Area) error {
 	req := &wire.AreaRequest{Datacenter: r.DC(), Op: op, Area: storedArea, WriteRequest: r.WithToken()}
 	body := api.Area{RetryJoin: storedArea.RetryJoin, UseTLS: storedArea.UseTLS}
 	if err := r.DecodeBody(w, &body); err != nil {
@@ -82,18 +82,18 @@ func (a *API) areaApply(w http.ResponseWriter, r *Request, op string, storedArea
 	req.Area.PeerDatacenter = cmp.Or(body.PeerDatacenter, storedArea.PeerDatacenter)
 	req.Area.RetryJoin, req.Area.UseTLS = body.RetryJoin, body.UseTLS
 	var reply struct{ ID string }
-	if err := a.servers.Call(r, wire.MethodOperatorAreaApply, req, &reply.ID); err != nil {
+	if err := a.Servers.Call(r, wire.MethodOperatorAreaApply, req, &reply.ID); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, reply)
 }
 
-func (a *API) areaMembers(w http.ResponseWriter, r *Request, id string) error {
+func (a *clusterAPI) areaMembers(w http.ResponseWriter, r *Request, id string) error {
 	if r.Method != http.MethodGet {
 		return MethodNotAllowed(r.Method)
 	}
 	var reply wire.AreaMembersReply
-	if err := a.servers.ReadWithoutIndex(r, wire.MethodOperatorAreaMembers, &wire.AreaSpecificRequest{Datacenter: r.DC(), ID: id}, &reply); err != nil {
+	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorAreaMembers, &wire.AreaSpecificRequest{Datacenter: r.DC(), ID: id}, &reply); err != nil {
 		return err
 	}
 	type member struct {
@@ -114,7 +114,7 @@ func (a *API) areaMembers(w http.ResponseWriter, r *Request, id string) error {
 	return r.WriteJSON(w, out)
 }
 
-func (a *API) areaJoin(w http.ResponseWriter, r *Request, id string) error {
+func (a *clusterAPI) areaJoin(w http.ResponseWriter, r *Request, id string) error {
 	if r.Method != http.MethodPut {
 		return MethodNotAllowed(r.Method)
 	}
@@ -123,7 +123,7 @@ func (a *API) areaJoin(w http.ResponseWriter, r *Request, id string) error {
 		return err
 	}
 	var reply wire.AreaJoinReply
-	if err := a.servers.Call(r, wire.MethodOperatorAreaJoin, req, &reply); err != nil {
+	if err := a.Servers.Call(r, wire.MethodOperatorAreaJoin, req, &reply); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, reply.Joined)

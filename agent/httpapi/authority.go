@@ -31,18 +31,18 @@ type caRoot struct {
 	wire.RaftIndex
 }
 
-// caRoots answers with the CA certificates of a datacenter.
-func (a *API) caRoots(w http.ResponseWriter, r *Request) error {
+// CARoots answers with the CA certificates of a datacenter.
+func (a *trustAPI) CARoots(w http.ResponseWriter, r *Request) error {
 	return a.writeCARoots(w, r, r.DC())
 }
 
-// agentCARoots answers with the CA certificates of this agent's datacenter.
-func (a *API) agentCARoots(w http.ResponseWriter, r *Request) error {
+// AgentCARoots answers with the CA certificates of this agent's datacenter.
+func (a *trustAPI) AgentCARoots(w http.ResponseWriter, r *Request) error {
 	return a.writeCARoots(w, r, "")
 }
 
-func (a *API) writeCARoots(w http.ResponseWriter, r *Request, dc string) error {
-	reply, err := a.servers.Read[wire.IndexedCARoots](w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
+func (a *trustAPI) writeCARoots(w http.ResponseWriter, r *Request, dc string) error {
+	reply, err := a.Servers.Read[wire.IndexedCARoots](w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
@@ -114,11 +114,11 @@ const (
 	CertificateNone   = "none"
 )
 
-// authorityStatus answers with the state of a datacenter's own CA. It takes as long as the
+// AuthorityStatus answers with the state of a datacenter's own CA. It takes as long as the
 // agents need to report their certificates.
-func (a *API) authorityStatus(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AuthorityStatus(w http.ResponseWriter, r *Request) error {
 	dc := r.DC()
-	roots, err := a.servers.Read[wire.IndexedCARoots](w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
+	roots, err := a.Servers.Read[wire.IndexedCARoots](w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
@@ -139,7 +139,7 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *Request) error {
 		status.CAs = append(status.CAs, ca)
 	}
 	const thisAgentOnly = false
-	encryption, err := a.cfg.Backend.Encryption(r.Context(),
+	encryption, err := a.Agent.Encryption(r.Context(),
 		wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: r.WithToken()}, thisAgentOnly)
 	if err != nil {
 		return RPCError(err)
@@ -167,11 +167,11 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *Request) error {
 			status.Agents = append(status.Agents, agent)
 		}
 	}
-	if a.isServer() && a.servers.IsLocal(dc) { // only the servers of a datacenter may list its join tokens
+	if a.IsServer() && a.Servers.IsLocal(dc) { // only the servers of a datacenter may list its join tokens
 		var tokens wire.IndexedJoinTokens
 		list := &wire.DCSpecificRequest{Datacenter: dc}
 		r.PutToken(list)
-		if err := a.servers.Call(r, wire.MethodAuthorityListTokens, list, &tokens); err != nil {
+		if err := a.Servers.Call(r, wire.MethodAuthorityListTokens, list, &tokens); err != nil {
 			return err
 		}
 		openTokens, now := 0, time.Now()
@@ -187,10 +187,10 @@ func (a *API) authorityStatus(w http.ResponseWriter, r *Request) error {
 
 // awayAgents asks the leader which agents of its datacenter belong to the cluster, but are down (see wire.AwayAgent). It returns none
 // if the leader runs Consul, or if the takeover from Consul is not finished.
-func (a *API) awayAgents(r *Request) (away []wire.AwayAgent, err error) {
+func (a *trustAPI) awayAgents(r *Request) (away []wire.AwayAgent, err error) {
 	var status wire.SecureStatus
 	req := &wire.SecureStatusRequest{Datacenter: r.DC(), LocalOnly: true, WriteRequest: r.WithToken()}
-	err = a.servers.Call(r, wire.MethodSecureStatus, req, &status)
+	err = a.Servers.Call(r, wire.MethodSecureStatus, req, &status)
 	if errors.Is(err, wire.ErrMayRollBack) || errors.Is(err, wire.ErrNoMethod) || errors.Is(err, wire.ErrNoService) {
 		return nil, nil
 	}
@@ -223,9 +223,9 @@ func certificateOf(row *wire.EncryptionRow) string {
 	return CertificateNone
 }
 
-// authorityImport makes a CA of the operator the active CA, which signs new certificates. Every agent must
+// AuthorityImport makes a CA of the operator the active CA, which signs new certificates. Every agent must
 // trust the imported CA or the present CA. The body has a private key.
-func (a *API) authorityImport(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AuthorityImport(w http.ResponseWriter, r *Request) error {
 	var body struct{ Cert, Key string }
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err
@@ -235,31 +235,34 @@ func (a *API) authorityImport(w http.ResponseWriter, r *Request) error {
 		return Errorf(http.StatusBadRequest, "%s", err)
 	}
 	ca, _ = tlsutil.CleanPEM(ca) // servers of every release must be able to read it
-	err := a.cfg.Backend.ImportCA(r.Context(), ca, r.WithToken())
+	err := a.Agent.ImportCA(r.Context(), ca, r.WithToken())
 	if errors.Is(err, wire.ErrCANotTrusted) || errors.Is(err, wire.ErrCAUnfit) {
 		return Errorf(http.StatusConflict, "%s", err)
 	}
 	return WriteEmpty(w, RPCError(err))
 }
 
-// These are the actions that only servers may perform. onlyOnServers puts them into its error text.
+// Action is something that only servers may do. OnlyOnServers puts it into its error text.
+type Action string
+
+// The values of Action.
 const (
-	changeCA           = "change its CA"
-	revokeCertificates = "revoke its certificates"
-	trustDatacenter    = "trust another datacenter"
-	listRoster         = "list its roster"
-	manageJoinTokens   = "manage its join tokens" // with a join token for a server, a client agent could become a server
-	evictMachine       = "evict a machine"
+	ChangeCA           Action = "change its CA"
+	RevokeCertificates Action = "revoke its certificates"
+	TrustDatacenter    Action = "trust another datacenter"
+	ListRoster         Action = "list its roster"
+	ManageJoinTokens   Action = "manage its join tokens" // with a join token for a server, a client agent could become a server
+	EvictMachine       Action = "evict a machine"
 )
 
-// onlyOnServers returns a handler that calls h if this agent is a server. A client agent refuses the request without asking the servers,
+// OnlyOnServers returns a handler that calls h if this agent is a server. A client agent refuses the request without asking the servers,
 // because the servers would refuse it too, log that, and warn about the agent. The error says that only servers may perform the action. A refusal by
 // the servers of another datacenter gets the same text.
-func (a *API) onlyOnServers(action string, h Func) Func {
+func (a *trustAPI) OnlyOnServers(action Action, h Func) Func {
 	refusal := Errorf(http.StatusForbidden, "%s: only the servers of a datacenter can %s. "+
 		"Send the request to a server, on its own machine or over HTTPS", wire.ErrPermissionDenied, action)
 	return func(w http.ResponseWriter, r *Request) error {
-		if !a.isServer() {
+		if !a.IsServer() {
 			return refusal
 		}
 		err := h(w, r)
@@ -270,15 +273,13 @@ func (a *API) onlyOnServers(action string, h Func) Func {
 	}
 }
 
-func (a *API) isServer() bool { return a.cfg.Backend.Self().Config.Server }
-
-// authorityRotate gives the cluster a new CA, which signs new certificates from now on.
-func (a *API) authorityRotate(w http.ResponseWriter, r *Request) error {
+// AuthorityRotate gives the cluster a new CA, which signs new certificates from now on.
+func (a *trustAPI) AuthorityRotate(w http.ResponseWriter, r *Request) error {
 	return a.changeCA(w, r, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{Datacenter: r.DC(), WriteRequest: r.WithToken()})
 }
 
-// authorityFinish ends the trust in old CAs. It fails if an agent still needs an old CA, unless the body has "Force".
-func (a *API) authorityFinish(w http.ResponseWriter, r *Request) error {
+// AuthorityFinish ends the trust in old CAs. It fails if an agent still needs an old CA, unless the body has "Force".
+func (a *trustAPI) AuthorityFinish(w http.ResponseWriter, r *Request) error {
 	var body struct{ Force bool }
 	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
@@ -288,19 +289,19 @@ func (a *API) authorityFinish(w http.ResponseWriter, r *Request) error {
 		return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, req)
 	}
 	// onlyOnServers is applied here, and not in the table of routes, so that a client agent also reports an invalid body first.
-	return a.onlyOnServers(changeCA, finish)(w, r)
+	return a.OnlyOnServers(ChangeCA, finish)(w, r)
 }
 
-// authorityDropCrossSignatures cuts off the programs that trust only an earlier CA.
-func (a *API) authorityDropCrossSignatures(w http.ResponseWriter, r *Request) error {
+// AuthorityDropCrossSignatures cuts off the programs that trust only an earlier CA.
+func (a *trustAPI) AuthorityDropCrossSignatures(w http.ResponseWriter, r *Request) error {
 	req := &wire.DropCrossSignaturesRequest{Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	return a.changeCA(w, r, wire.MethodAuthorityDropCrossSignatures, req)
 }
 
 // changeCA calls a method that changes the CAs. The answer has a body only if there is something to report.
-func (a *API) changeCA(w http.ResponseWriter, r *Request, method string, req any) error {
+func (a *trustAPI) changeCA(w http.ResponseWriter, r *Request, method string, req any) error {
 	var reply wire.CAChangeReply
-	err := a.servers.Call(r, method, req, &reply)
+	err := a.Servers.Call(r, method, req, &reply)
 	if err == nil && !reply.IsEmpty() {
 		return r.WriteJSON(w, reply)
 	}
@@ -310,11 +311,11 @@ func (a *API) changeCA(w http.ResponseWriter, r *Request, method string, req any
 	return WriteEmpty(w, err)
 }
 
-// authorityRevoke revokes all certificates that the node in the path has now.
-func (a *API) authorityRevoke(w http.ResponseWriter, r *Request) error {
+// AuthorityRevoke revokes all certificates that the node in the path has now.
+func (a *trustAPI) AuthorityRevoke(w http.ResponseWriter, r *Request) error {
 	req := &wire.RevokeRequest{Datacenter: r.DC(), Node: r.Name(), WriteRequest: r.WithToken()}
 	var reply wire.RevokeReply
-	if err := a.servers.Call(r, wire.MethodAuthorityRevoke, req, &reply); err != nil {
+	if err := a.Servers.Call(r, wire.MethodAuthorityRevoke, req, &reply); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, &reply)

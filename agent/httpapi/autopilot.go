@@ -11,12 +11,12 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (a *API) autopilotConfiguration(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) AutopilotConfiguration(w http.ResponseWriter, r *Request) error {
 	if r.Method == http.MethodPut {
 		return a.autopilotSet(w, r)
 	}
 	var c wire.AutopilotConfig
-	if err := a.servers.ReadWithoutIndex(r, wire.MethodOperatorAutopilotGetConfiguration, r.DatacenterRequest(), &c); err != nil {
+	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorAutopilotGetConfiguration, r.DatacenterRequest(), &c); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, api.AutopilotConfiguration{
@@ -30,7 +30,7 @@ func (a *API) autopilotConfiguration(w http.ResponseWriter, r *Request) error {
 
 // autopilotSet replaces the whole configuration. Fields that are missing in the body get
 // their defaults and do not keep their old values.
-func (a *API) autopilotSet(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) autopilotSet(w http.ResponseWriter, r *Request) error {
 	req := &wire.AutopilotSetConfigRequest{Datacenter: r.DC(), WriteRequest: r.WithToken(), Config: wire.AutopilotConfig{
 		CleanupDeadServers: true, LastContactThreshold: 200 * time.Millisecond, MaxTrailingLogs: 250,
 		ServerStabilizationTime: 10 * time.Second,
@@ -51,7 +51,7 @@ func (a *API) autopilotSet(w http.ResponseWriter, r *Request) error {
 		req.CAS, c.ModifyIndex = true, index
 	}
 	var applied bool
-	if err := a.servers.Call(r, wire.MethodOperatorAutopilotSetConfiguration, req, &applied); err != nil {
+	if err := a.Servers.Call(r, wire.MethodOperatorAutopilotSetConfiguration, req, &applied); err != nil {
 		return err
 	}
 	return r.WriteBool(w, applied || !req.CAS) // servers of Consul set their reply only for ?cas
@@ -60,11 +60,11 @@ func (a *API) autopilotSet(w http.ResponseWriter, r *Request) error {
 // maxQuorum is the maximum of min_quorum. No cluster has that many servers.
 const maxQuorum = 1 << 16
 
-// autopilotHealth answers with the health of the servers. The status is 429 if a server
+// AutopilotHealth answers with the health of the servers. The status is 429 if a server
 // is not healthy.
-func (a *API) autopilotHealth(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) AutopilotHealth(w http.ResponseWriter, r *Request) error {
 	var reply wire.AutopilotHealth
-	if err := a.servers.ReadWithoutIndex(r, wire.MethodOperatorServerHealth, r.DatacenterRequest(), &reply); err != nil {
+	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorServerHealth, r.DatacenterRequest(), &reply); err != nil {
 		return err
 	}
 	type serverHealth struct {
@@ -90,9 +90,9 @@ func (a *API) autopilotHealth(w http.ResponseWriter, r *Request) error {
 	return r.WriteStatus(w, code, out)
 }
 
-func (a *API) autopilotState(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) AutopilotState(w http.ResponseWriter, r *Request) error {
 	var reply wire.AutopilotState
-	if err := a.servers.ReadWithoutIndex(r, wire.MethodOperatorAutopilotState, r.DatacenterRequest(), &reply); err != nil {
+	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorAutopilotState, r.DatacenterRequest(), &reply); err != nil {
 		return err
 	}
 	servers := make(map[string]api.AutopilotServer, len(reply.Servers))

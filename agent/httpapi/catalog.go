@@ -10,15 +10,24 @@ import (
 	"lictor/rpc/wire"
 )
 
-const (
-	catalogRegisterPath     = "/v1/catalog/register"
-	catalogServicePath      = "/v1/catalog/service/"
-	catalogConnectPath      = "/v1/catalog/connect/"
-	catalogNodePath         = "/v1/catalog/node/"
-	catalogNodeServicesPath = "/v1/catalog/node-services/"
-)
+// serviceBody is a service in a registration or a transaction. It also accepts the fields that clients have read, and that have no
+// effect.
+type serviceBody struct {
+	wire.NodeService
+	Datacenter, ContentHash string
+	AI                      any
+}
 
-func (a *API) catalogRegister(w http.ResponseWriter, r *Request) error {
+// service returns the service. It ignores weights that are both zero, because clients that do not
+// know weights send zeros.
+func (b *serviceBody) service() *wire.NodeService {
+	if w := b.Weights; w != nil && *w == (wire.Weights{}) {
+		b.Weights = nil
+	}
+	return &b.NodeService
+}
+
+func (a *dataAPI) CatalogRegister(w http.ResponseWriter, r *Request) error {
 	body := struct {
 		Datacenter, ID, Node, Address string
 		TaggedAddresses               map[string]string
@@ -43,16 +52,16 @@ func (a *API) catalogRegister(w http.ResponseWriter, r *Request) error {
 	if body.Service != nil {
 		req.Service = body.Service.service()
 	}
-	LimitOutputs(a.cfg.Data.MaxCheckOutput, req.Check)
-	LimitOutputs(a.cfg.Data.MaxCheckOutput, req.Checks...)
+	LimitOutputs(a.MaxCheckOutput, req.Check)
+	LimitOutputs(a.MaxCheckOutput, req.Checks...)
 	r.PutToken(req)
-	if err := a.servers.Call(r, wire.MethodCatalogRegister, req, &wire.Empty{}); err != nil {
+	if err := a.Servers.Call(r, wire.MethodCatalogRegister, req, &wire.Empty{}); err != nil {
 		return err
 	}
 	return r.WriteBool(w, true)
 }
 
-func (a *API) catalogDeregister(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogDeregister(w http.ResponseWriter, r *Request) error {
 	body := struct {
 		Datacenter, Node, ServiceID, CheckID, Address, PeerName string
 		Token                                                   decode.Ignored
@@ -64,23 +73,23 @@ func (a *API) catalogDeregister(w http.ResponseWriter, r *Request) error {
 		Datacenter: body.Datacenter, Node: body.Node, ServiceID: body.ServiceID, CheckID: body.CheckID, PeerName: body.PeerName,
 	}
 	r.PutToken(req)
-	if err := a.servers.Call(r, wire.MethodCatalogDeregister, req, &wire.Empty{}); err != nil {
+	if err := a.Servers.Call(r, wire.MethodCatalogDeregister, req, &wire.Empty{}); err != nil {
 		return err
 	}
 	return r.WriteBool(w, true)
 }
 
-// catalogDatacenters answers without an index, because the list does not come from the
+// CatalogDatacenters answers without an index, because the list does not come from the
 // state store.
-func (a *API) catalogDatacenters(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogDatacenters(w http.ResponseWriter, r *Request) error {
 	req := &wire.DatacentersRequest{OnlyReachable: r.Params.Flag("reachable")}
-	if err := a.servers.ParseOptions(r, CacheableRead, &req.QueryOptions); err != nil {
+	if err := a.Servers.ParseOptions(r, CacheableRead, &req.QueryOptions); err != nil {
 		return err
 	}
 	read := reads.Read{Name: wire.MethodCatalogListDatacenters, Req: req, Volatile: true, SameForAll: true}
 	read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		var dcs []string
-		if err := a.servers.RPC(ctx, wire.MethodCatalogListDatacenters, req, &dcs); err != nil {
+		if err := a.Servers.RPC(ctx, wire.MethodCatalogListDatacenters, req, &dcs); err != nil {
 			return nil, RPCError(err)
 		}
 		return &reads.Answer{Body: apijson.AppendStrings(nil, dcs)}, nil
@@ -92,7 +101,7 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *Request) error {
 		}
 		return r.WriteAnswer(w, got)
 	}
-	got, age, hit, err := a.cache.Get(r.Context(), reads.AnyRights, read) // the list is the same for all tokens
+	got, age, hit, err := a.Servers.Cache.Get(r.Context(), reads.AnyRights, read) // the list is the same for all tokens
 	if err != nil {
 		return err
 	}
@@ -100,55 +109,55 @@ func (a *API) catalogDatacenters(w http.ResponseWriter, r *Request) error {
 	return r.WriteEncoded(w, http.StatusOK, got.Body)
 }
 
-func (a *API) catalogNodes(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogNodes(w http.ResponseWriter, r *Request) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodes) (*reads.Answer, error) {
 		return enc.List(reply, wanAll(wan, reply.Nodes, wanNode), apijson.AppendNode), nil
 	}
-	return a.servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogListNodes, r.DatacenterRequest(), encode)
+	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogListNodes, r.DatacenterRequest(), encode)
 }
 
-func (a *API) catalogServices(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogServices(w http.ResponseWriter, r *Request) error {
 	encode := func(enc reads.Encoders, reply *wire.IndexedServices) (*reads.Answer, error) {
 		return enc.Encode(len(reply.Services), func(b []byte) []byte {
 			return apijson.AppendMap(b, reply.Services, `{}`, apijson.AppendStrings)
 		}), nil
 	}
-	return a.servers.Answer(w, r, CacheableRead, wire.MethodCatalogListServices, r.DatacenterRequest(), encode)
+	return a.Servers.Answer(w, r, CacheableRead, wire.MethodCatalogListServices, r.DatacenterRequest(), encode)
 }
 
-func (a *API) catalogService(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogService(w http.ResponseWriter, r *Request) error {
 	return a.catalogInstances(w, r, serviceRequest(r))
 }
 
-// catalogConnect is like catalogService, for the instances that take part in a service mesh.
-func (a *API) catalogConnect(w http.ResponseWriter, r *Request) error {
+// CatalogConnect is like CatalogService, for the instances that take part in a service mesh.
+func (a *dataAPI) CatalogConnect(w http.ResponseWriter, r *Request) error {
 	req := serviceRequest(r)
 	req.Connect = true
 	return a.catalogInstances(w, r, req)
 }
 
-func (a *API) catalogInstances(w http.ResponseWriter, r *Request, req *wire.ServiceSpecificRequest) error {
+func (a *dataAPI) catalogInstances(w http.ResponseWriter, r *Request, req *wire.ServiceSpecificRequest) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedServiceNodes) (*reads.Answer, error) {
 		return enc.EncodeLimited(len(reply.ServiceNodes), func(b []byte) ([]byte, error) { // each instance repeats its node
-			return apijson.AppendUpTo(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), apijson.AppendServiceNode, a.cfg.Data.MaxResponse)
+			return apijson.AppendUpTo(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), apijson.AppendServiceNode, a.MaxResponse)
 		})
 	}
-	return a.servers.Answer(w, r, CacheableRead, wire.MethodCatalogServiceNodes, req, encode)
+	return a.Servers.Answer(w, r, CacheableRead, wire.MethodCatalogServiceNodes, req, encode)
 }
 
-func (a *API) catalogNode(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogNode(w http.ResponseWriter, r *Request) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodeServices) (*reads.Answer, error) {
 		return enc.Encode(reads.Weight(reply), func(b []byte) []byte {
 			return apijson.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
 		}), nil
 	}
-	return a.servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogNodeServices, nodeRequest(r), encode)
+	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogNodeServices, nodeRequest(r), encode)
 }
 
-func (a *API) catalogNodeServices(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogNodeServices(w http.ResponseWriter, r *Request) error {
 	req := nodeRequest(r)
 	req.MergeCentralConfig = r.Params.Flag("merge-central-config")
 	wan := a.translates(req.Datacenter)
@@ -159,7 +168,7 @@ func (a *API) catalogNodeServices(w http.ResponseWriter, r *Request) error {
 		}
 		return enc.Encode(reads.Weight(reply), func(b []byte) []byte { return apijson.AppendNodeServiceList(b, &list) }), nil
 	}
-	return a.servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogNodeServiceList, req, encode)
+	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogNodeServiceList, req, encode)
 }
 
 // nodeRequest returns a request about the node in the path.

@@ -11,9 +11,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-const checkUpdatePath = "/v1/agent/check/update/"
-
-func (a *API) agentChecks(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Checks(w http.ResponseWriter, r *Request) error {
 	matches, err := r.Matcher[wire.HealthCheck]()
 	if err != nil {
 		return err
@@ -23,7 +21,7 @@ func (a *API) agentChecks(w http.ResponseWriter, r *Request) error {
 		return err
 	}
 	out, someHidden := map[string]*wire.HealthCheck{}, false
-	for id, c := range a.cfg.Backend.Registry().Checks() {
+	for id, c := range a.Agent.Registry().Checks() {
 		if !caller.MayReadCheck(c) {
 			someHidden = true
 			continue
@@ -38,15 +36,15 @@ func (a *API) agentChecks(w http.ResponseWriter, r *Request) error {
 	}
 	MarkFiltered(w, someHidden, caller, acl.Node, acl.Service)
 	encode := func(b []byte) []byte { return apijson.AppendMap(b, out, `{}`, apijson.AppendCheck) }
-	return r.WriteReserved(w, a.encode.Encode(len(out), encode))
+	return r.WriteReserved(w, a.Encoders.Encode(len(out), encode))
 }
 
-func (a *API) checkRegister(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) CheckRegister(w http.ResponseWriter, r *Request) error {
 	raw, err := r.ReadObject(w)
 	if err != nil {
 		return err
 	}
-	def, err := checks.Parse(checkAsDefined(raw, a.cfg.Data.Node))
+	def, err := checks.Parse(checkAsDefined(raw, a.Node))
 	if err != nil {
 		return DecodeFailed(err)
 	}
@@ -60,7 +58,7 @@ func (a *API) checkRegister(w http.ResponseWriter, r *Request) error {
 	return a.confirmCheck(w, r, id, err)
 }
 
-func (a *API) checkDeregister(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) CheckDeregister(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
 	err := a.register(r, func(c registrant) error { return c.requireCheckWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterCheck(id)
@@ -68,12 +66,12 @@ func (a *API) checkDeregister(w http.ResponseWriter, r *Request) error {
 	return a.confirmCheck(w, r, id, err)
 }
 
-// checkTTL returns a handler that sets a TTL check to status.
-func (a *API) checkTTL(status string) Func {
+// CheckTTL returns a handler that sets a TTL check to status.
+func (a *localAPI) CheckTTL(status string) Func {
 	return func(w http.ResponseWriter, r *Request) error { return a.updateTTL(w, r, status, r.Params.Get("note")) }
 }
 
-func (a *API) checkUpdate(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) CheckUpdate(w http.ResponseWriter, r *Request) error {
 	var body struct{ Status, Output string }
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err
@@ -84,7 +82,7 @@ func (a *API) checkUpdate(w http.ResponseWriter, r *Request) error {
 	return a.updateTTL(w, r, body.Status, body.Output)
 }
 
-func (a *API) updateTTL(w http.ResponseWriter, r *Request, status, output string) error {
+func (a *localAPI) updateTTL(w http.ResponseWriter, r *Request, status, output string) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err

@@ -22,19 +22,9 @@ func coordinatesOf(params Params, list []*wire.Coordinate) []api.CoordinateEntry
 	return out
 }
 
-// withCoordinates returns a handler that calls h unless disable_coordinates is set.
-func (a *API) withCoordinates(h Func) Func {
-	return func(w http.ResponseWriter, r *Request) error {
-		if a.cfg.Data.NoCoordinates {
-			return Errorf(http.StatusUnauthorized, "Coordinate support disabled")
-		}
-		return h(w, r)
-	}
-}
-
-func (a *API) coordinateDatacenters(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CoordinateDatacenters(w http.ResponseWriter, r *Request) error {
 	var maps []wire.DatacenterMap
-	if err := a.servers.Call(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
+	if err := a.Servers.Call(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, Convert(maps, func(m wire.DatacenterMap) api.CoordinateDatacenterMap {
@@ -44,16 +34,16 @@ func (a *API) coordinateDatacenters(w http.ResponseWriter, r *Request) error {
 	}))
 }
 
-func (a *API) coordinateNodes(w http.ResponseWriter, r *Request) error {
-	reply, err := a.servers.Read[wire.IndexedCoordinates](w, r, PlainRead, wire.MethodCoordinateListNodes, r.DatacenterRequest())
+func (a *dataAPI) CoordinateNodes(w http.ResponseWriter, r *Request) error {
+	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, PlainRead, wire.MethodCoordinateListNodes, r.DatacenterRequest())
 	if err != nil {
 		return err
 	}
 	return r.WriteJSON(w, coordinatesOf(r.Params, reply.Coordinates))
 }
 
-func (a *API) coordinateNode(w http.ResponseWriter, r *Request) error {
-	reply, err := a.servers.Read[wire.IndexedCoordinates](w, r, PlainRead, wire.MethodCoordinateNode, nodeRequest(r))
+func (a *dataAPI) CoordinateNode(w http.ResponseWriter, r *Request) error {
+	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, PlainRead, wire.MethodCoordinateNode, nodeRequest(r))
 	if err != nil {
 		return err
 	}
@@ -64,7 +54,7 @@ func (a *API) coordinateNode(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, list)
 }
 
-func (a *API) coordinateUpdate(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CoordinateUpdate(w http.ResponseWriter, r *Request) error {
 	body := struct {
 		Node, Segment, Datacenter string
 		Coord                     *coordinate.Coordinate
@@ -81,5 +71,5 @@ func (a *API) coordinateUpdate(w http.ResponseWriter, r *Request) error {
 		return Errorf(http.StatusBadRequest, "Missing coordinate")
 	}
 	r.PutToken(req)
-	return WriteEmpty(w, a.servers.Call(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
+	return WriteEmpty(w, a.Servers.Call(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
 }

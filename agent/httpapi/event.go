@@ -12,7 +12,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (a *API) eventFire(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) EventFire(w http.ResponseWriter, r *Request) error {
 	n := r.Name()
 	if err := r.Require(acl.Event, n, acl.Write); err != nil {
 		return err
@@ -25,27 +25,27 @@ func (a *API) eventFire(w http.ResponseWriter, r *Request) error {
 	if len(payload) > 0 {
 		ev.Payload = payload
 	}
-	if err := a.cfg.Backend.FireEvent(r.Context(), r.DC(), r.Token(), ev); err != nil {
+	if err := a.Agent.FireEvent(r.Context(), r.DC(), r.Token(), ev); err != nil {
 		return RPCError(err)
 	}
 	return r.WriteJSON(w, ev)
 }
 
-// eventList answers with the recent user events. With ?index, it waits while the list has that index. The index is a hash and does not
+// EventList answers with the recent user events. With ?index, it waits while the list has that index. The index is a hash and does not
 // grow (see eventIndex), so any other value counts as a change.
-func (a *API) eventList(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) EventList(w http.ResponseWriter, r *Request) error {
 	index, wait, err := r.BlockingParams()
 	if err != nil {
 		return err
 	}
 	timeout := time.After(wait)
 	for {
-		changed := a.cfg.Backend.EventsChanged()
+		changed := a.Agent.EventsChanged()
 		c, err := r.Caller() // the token may have lost rights during the wait
 		if err != nil {
 			return err
 		}
-		list, someHidden := filterEvents(a.cfg.Backend.Events(), r.Params.Get("name"), c)
+		list, someHidden := filterEvents(a.Agent.Events(), r.Params.Get("name"), c)
 		current := eventIndex(list)
 		if index > 0 && current == index {
 			select {

@@ -31,21 +31,21 @@ type Eviction struct {
 	ServiceTokens []string // valid ACL tokens that may write the services of an evicted client, and may have been on the machine
 }
 
-// evict shuts the machine in the path out of the cluster. With "Force" in the body, it does not wait for agents that do not answer.
-func (a *API) evict(w http.ResponseWriter, r *Request) error {
+// Evict shuts the machine in the path out of the cluster. With "Force" in the body, it does not wait for agents that do not answer.
+func (a *trustAPI) Evict(w http.ResponseWriter, r *Request) error {
 	var body struct{ Force bool }
 	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
 	}
 	req := &wire.EvictRequest{Datacenter: r.DC(), Node: r.Name(), Force: body.Force, WriteRequest: r.WithToken()}
 	var reply wire.EvictReply
-	if err := a.servers.Call(r, wire.MethodSecureEvict, req, &reply); err != nil {
+	if err := a.Servers.Call(r, wire.MethodSecureEvict, req, &reply); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, Eviction{
 		Known: reply.Known, Server: reply.Server, ByHand: reply.ByHand, NeedOldCA: OrEmpty(reply.OldCAs), Rejoin: OrEmpty(reply.Rejoin),
 		GossipKey: newKeyRotation(reply.Keys), Removed: reply.Removed, Tokens: reply.Tokens, TokensLeft: reply.TokensLeft,
-		KnowsAll: reply.KnowsAll, Datacenter: a.cfg.Data.Datacenter,
+		KnowsAll: reply.KnowsAll, Datacenter: a.Servers.Datacenter,
 		OtherNames: OrEmpty(reply.OtherNames), JoinTokens: OrEmpty(reply.JoinTokens), ComeBack: OrEmpty(reply.ComeBack),
 		Admitted: OrEmpty(reply.Admitted), WaysIn: OrEmpty(reply.WaysIn),
 		OldTokenCount: reply.OldTokenCount, OldTokens: OrEmpty(reply.OldTokens), ServiceTokens: OrEmpty(reply.ServiceTokens),

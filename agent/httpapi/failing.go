@@ -21,14 +21,14 @@ import (
 // (wire.Problems), such as a missing leader. The route is needed most when the servers have problems, so it answers with as much as it
 // can still read.
 
-// healthFailing answers with everything that is not healthy. A problem of the servers may prevent the read of the catalog, or the read
+// Failing answers with everything that is not healthy. A problem of the servers may prevent the read of the catalog, or the read
 // from the leader (reply.Unanswered). The answer is then an error, as for any other read. With ?explain, it is the list of problems.
-func (a *API) healthFailing(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Failing(w http.ResponseWriter, r *Request) error {
 	if r.Params.Flag("local") {
 		return r.WriteJSON(w, a.knownProblems(r))
 	}
 	req := wire.DCSpecificRequest{Datacenter: r.DC()}
-	if err := a.servers.ParseOptions(r, DiscoveryRead, &req.QueryOptions); err != nil {
+	if err := a.Servers.ParseOptions(r, DiscoveryRead, &req.QueryOptions); err != nil {
 		return err
 	}
 	reply, err := a.failingWithProblems(r, req)
@@ -44,10 +44,10 @@ func (a *API) healthFailing(w http.ResponseWriter, r *Request) error {
 }
 
 // knownProblems returns the answer for ?local, which costs the servers nothing.
-func (a *API) knownProblems(r *Request) wire.Failing {
+func (a *clusterAPI) knownProblems(r *Request) wire.Failing {
 	answer := catalogNotRead().Failing
-	if a.cfg.KnownProblems != nil && a.servers.IsLocal(r.DC()) {
-		report := a.addVisible(r.Context(), r, &wire.ServerProblems{}, a.cfg.KnownProblems())
+	if a.KnownProblems != nil && a.Servers.IsLocal(r.DC()) {
+		report := a.addVisible(r.Context(), r, &wire.ServerProblems{}, a.KnownProblems())
 		answer.Problems, answer.Notices = report.Problems, report.Notices
 	}
 	return answer
@@ -58,7 +58,7 @@ func (a *API) knownProblems(r *Request) wire.Failing {
 // Problems have no index, so a blocking query cannot wait for their end. The client polls instead:
 //   - An answer with problems has the lowest index, 1. The client's next blocking query therefore does not wait for the catalog.
 //   - If there are still problems, that query sleeps for problemsInterval before it is answered.
-func (a *API) failingWithProblems(r *Request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
+func (a *clusterAPI) failingWithProblems(r *Request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
 	report, err := a.askProblems(r.Context(), r)
 	if err == nil && needsPolling(report) && req.MinQueryIndex > 0 { // pause in place of the blocking query
 		req.MinQueryIndex = 0
@@ -110,7 +110,7 @@ func catalogNotRead() *wire.IndexedFailing {
 // the leader hangs. Meanwhile readUntilProblems polls for problems. Usually it returns the reply and knownProblems. If there are then
 // other problems, or writes fail, or the servers stop answering, it gives up the read. It returns a nil reply, the latest problems and
 // no error.
-func (a *API) readUntilProblems(r *Request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
+func (a *clusterAPI) readUntilProblems(r *Request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
 	*wire.IndexedFailing, *wire.ServerProblems, error) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
@@ -144,7 +144,7 @@ func (a *API) readUntilProblems(r *Request, req wire.DCSpecificRequest, knownPro
 // gone, so it asks any server, unless the request has ?consistent. Two flags in the reply tell what is missing:
 //   - Unanswered alone: the request has asked for the leader, but there is none. The data may be stale.
 //   - Unanswered and CatalogNotRead: no server has answered. The reply has no data, but the caller can still add the problems.
-func (a *API) readDespiteProblems(ctx context.Context, req wire.DCSpecificRequest, problems wire.Problems) (*wire.IndexedFailing, error) {
+func (a *clusterAPI) readDespiteProblems(ctx context.Context, req wire.DCSpecificRequest, problems wire.Problems) (*wire.IndexedFailing, error) {
 	req.MinQueryIndex = 0
 	if !problems.StopWrites() {
 		return a.readFailing(ctx, req)
@@ -169,8 +169,8 @@ func (a *API) readDespiteProblems(ctx context.Context, req wire.DCSpecificReques
 }
 
 // readFailing reads what fails in the catalog.
-func (a *API) readFailing(ctx context.Context, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
-	reply, err := a.servers.SendToLictor[wire.IndexedFailing](ctx, wire.MethodHealthFailing, new(req))
+func (a *clusterAPI) readFailing(ctx context.Context, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
+	reply, err := a.Servers.SendToLictor[wire.IndexedFailing](ctx, wire.MethodHealthFailing, new(req))
 	if errors.Is(err, wire.ErrNoMethod) {
 		return a.gatherFailing(ctx, wire.ChecksInStateRequest{Datacenter: req.Datacenter, QueryOptions: req.QueryOptions})
 	}
@@ -187,7 +187,7 @@ const (
 
 // gatherFailing is the fallback of readFailing for servers of Consul and older servers of Lictor, which lack the method. It reads
 // the failing checks, and then all instances of the failing services in order to count them.
-func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedFailing, error) {
+func (a *clusterAPI) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedFailing, error) {
 	if req.MinQueryIndex > 0 {
 		a.waitForFailing(ctx, req)
 		req.MinQueryIndex = 0
@@ -205,7 +205,7 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 	findServices := func(nodes []*wire.FailingNode) {
 		readFirstDetails(nodes, func(n *wire.FailingNode) {
 			nodeRequest := &wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: n.Node, QueryOptions: o}
-			reply, err := a.servers.Send[wire.IndexedNodeServices](detailsCtx, wire.MethodCatalogNodeServices, nodeRequest)
+			reply, err := a.Servers.Send[wire.IndexedNodeServices](detailsCtx, wire.MethodCatalogNodeServices, nodeRequest)
 			if err != nil {
 				return
 			}
@@ -223,7 +223,7 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 	countInstances := func(services []*wire.FailingService) {
 		readFirstDetails(services, func(s *wire.FailingService) {
 			serviceRequest := &wire.ServiceSpecificRequest{Datacenter: req.Datacenter, ServiceName: s.Service, QueryOptions: o}
-			reply, err := a.servers.Send[wire.IndexedCheckServiceNodes](detailsCtx, wire.MethodHealthServiceNodes, serviceRequest)
+			reply, err := a.Servers.Send[wire.IndexedCheckServiceNodes](detailsCtx, wire.MethodHealthServiceNodes, serviceRequest)
 			if err != nil {
 				return
 			}
@@ -232,7 +232,7 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 				if slices.ContainsFunc(i.Checks, func(c *wire.HealthCheck) bool { return c.Status != wire.HealthPassing }) {
 					s.Failing++
 				}
-				if inMaintenance(i.Checks) {
+				if wire.InMaintenance(i.Checks) {
 					s.Maintenance++
 				}
 			}
@@ -248,7 +248,7 @@ func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) 
 
 // waitForFailing returns when the set of failing checks changes, or when the wait time is over. It ignores errors, because the
 // read that follows reports them.
-func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest) {
+func (a *clusterAPI) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var waits sync.WaitGroup
@@ -257,7 +257,7 @@ func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest)
 		stateReq.State = state
 		waits.Go(func() {
 			defer cancel() // a change of one state is enough
-			a.servers.Send[wire.IndexedHealthChecks](ctx, wire.MethodHealthChecksInState, &stateReq)
+			a.Servers.Send[wire.IndexedHealthChecks](ctx, wire.MethodHealthChecksInState, &stateReq)
 		})
 	}
 	waits.Wait()
@@ -268,11 +268,11 @@ func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest)
 // both reads agree.
 //
 // After maxFailingReads attempts, failingChecks returns its last result, even if the reads disagree.
-func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedHealthChecks, error) {
+func (a *clusterAPI) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedHealthChecks, error) {
 	read := func(state string) (*wire.IndexedHealthChecks, error) {
 		stateReq := req
 		stateReq.State = state
-		return a.servers.Send[wire.IndexedHealthChecks](ctx, wire.MethodHealthChecksInState, &stateReq)
+		return a.Servers.Send[wire.IndexedHealthChecks](ctx, wire.MethodHealthChecksInState, &stateReq)
 	}
 	earlierWarning, err := read(wire.HealthWarning)
 	if err != nil {

@@ -15,28 +15,28 @@ func encodeChecks(enc reads.Encoders, reply *wire.IndexedHealthChecks) (*reads.A
 	return enc.List(reply, reply.HealthChecks, apijson.AppendCheck), nil
 }
 
-func (a *API) healthNode(w http.ResponseWriter, r *Request) error {
-	return a.servers.Answer(w, r, DiscoveryRead, wire.MethodHealthNodeChecks, nodeRequest(r), encodeChecks)
+func (a *dataAPI) HealthNode(w http.ResponseWriter, r *Request) error {
+	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodHealthNodeChecks, nodeRequest(r), encodeChecks)
 }
 
-func (a *API) healthChecks(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) HealthChecks(w http.ResponseWriter, r *Request) error {
 	req := serviceRequest(r)
 	req.TagFilter, req.ServiceTags = false, nil // this route has no ?tag, and servers of Consul refuse a request with tags
-	return a.servers.Answer(w, r, DiscoveryRead, wire.MethodHealthServiceChecks, req, encodeChecks)
+	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodHealthServiceChecks, req, encodeChecks)
 }
 
-func (a *API) healthState(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) HealthState(w http.ResponseWriter, r *Request) error {
 	req := &wire.ChecksInStateRequest{Datacenter: r.DC(), State: r.Name(), NodeMetaFilters: r.Params.Pairs("node-meta"), Source: r.Near()}
-	return a.servers.Answer(w, r, DiscoveryRead, wire.MethodHealthChecksInState, req, encodeChecks)
+	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodHealthChecksInState, req, encodeChecks)
 }
 
-// healthService answers with the instances of a service, and their checks.
-func (a *API) healthService(w http.ResponseWriter, r *Request) error {
+// HealthService answers with the instances of a service, and their checks.
+func (a *dataAPI) HealthService(w http.ResponseWriter, r *Request) error {
 	return a.healthInstances(w, r, serviceRequest(r))
 }
 
-// healthConnect is like healthService, for the instances that take part in a service mesh.
-func (a *API) healthConnect(w http.ResponseWriter, r *Request) error {
+// HealthConnect is like HealthService, for the instances that take part in a service mesh.
+func (a *dataAPI) HealthConnect(w http.ResponseWriter, r *Request) error {
 	req := serviceRequest(r)
 	req.Connect = true
 	return a.healthInstances(w, r, req)
@@ -45,12 +45,12 @@ func (a *API) healthConnect(w http.ResponseWriter, r *Request) error {
 // healthInstances answers with the instances that req selects. If possible, a blocking query or a cached read is answered from this agent's
 // view, a local copy of the service's instances (read_view.go). Such a request may be parked: the handler returns, the listener keeps
 // the connection, and the request comes here a second time when its wait ends. All other requests go to the servers, or to the cache.
-func (a *API) healthInstances(w http.ResponseWriter, r *Request, req *wire.ServiceSpecificRequest) error {
+func (a *dataAPI) healthInstances(w http.ResponseWriter, r *Request, req *wire.ServiceSpecificRequest) error {
 	onlyPassing, err := r.Params.Bool("passing")
 	if err != nil {
 		return err
 	}
-	if err := a.servers.ParseOptions(r, CacheableRead, req.Options()); err != nil {
+	if err := a.Servers.ParseOptions(r, CacheableRead, req.Options()); err != nil {
 		return err
 	}
 	if r.Resumed.AnswerNow { // while the request was parked, its rights have changed or the servers were restored
@@ -66,22 +66,22 @@ func (a *API) healthInstances(w http.ResponseWriter, r *Request, req *wire.Servi
 		// The view could answer this request before it was parked, so its token has lost rights since. Answer at once.
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
-	return a.servers.Serve(w, r, CacheableRead, read)
+	return a.Servers.Serve(w, r, CacheableRead, read)
 }
 
 // instancesFetcher returns the reads.FetchFunc for the instances of a service in a datacenter. For this agent's own datacenter, the servers
 // encode the JSON, which saves a conversion on both sides. For other datacenters, and if the servers lack that method, this agent
 // encodes it.
-func (a *API) instancesFetcher(dc string, onlyPassing bool) reads.FetchFunc {
+func (a *dataAPI) instancesFetcher(dc string, onlyPassing bool) reads.FetchFunc {
 	encodeHere := func(enc reads.Encoders, reply *wire.IndexedCheckServiceNodes) (*reads.Answer, error) {
 		return enc.EncodeLimited(reads.Weight(reply), func(b []byte) ([]byte, error) {
-			return apijson.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), onlyPassing, a.cfg.Data.MaxResponse)
+			return apijson.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), onlyPassing, a.MaxResponse)
 		})
 	}
 	return func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		if a.servers.IsLocal(dc) {
+		if a.Servers.IsLocal(dc) {
 			asJSON := &wire.ServiceNodesJSONRequest{ServiceSpecificRequest: *req.(*wire.ServiceSpecificRequest), Passing: onlyPassing}
-			encoded, err := a.servers.SendToLictor[wire.EncodedAnswer](ctx, wire.MethodHealthServiceNodesJSON, asJSON)
+			encoded, err := a.Servers.SendToLictor[wire.EncodedAnswer](ctx, wire.MethodHealthServiceNodesJSON, asJSON)
 			if err == nil {
 				return &reads.Answer{Meta: encoded.QueryMeta, Body: encoded.Body}, nil
 			}
@@ -89,6 +89,6 @@ func (a *API) instancesFetcher(dc string, onlyPassing bool) reads.FetchFunc {
 				return nil, err
 			}
 		}
-		return a.servers.Fetch(ctx, wire.MethodHealthServiceNodes, req, encodeHere)
+		return a.Servers.Fetch(ctx, wire.MethodHealthServiceNodes, req, encodeHere)
 	}
 }

@@ -11,8 +11,6 @@ import (
 // This file has the routes for join tokens. A join token is a secret with which a new machine gets its certificate from the cluster's
 // CA. It is not an ACL token.
 
-const joinTokenPath = "/v1/authority/join-token/"
-
 // JoinToken describes a join token without its secret.
 type JoinToken struct {
 	ID      string
@@ -40,8 +38,8 @@ const (
 	TokenRevoked = "revoked"
 )
 
-// joinTokenCreate makes a join token. Only this answer contains the token's secret, which cannot be read again later.
-func (a *API) joinTokenCreate(w http.ResponseWriter, r *Request) error {
+// JoinTokenCreate makes a join token. Only this answer contains the token's secret, which cannot be read again later.
+func (a *trustAPI) JoinTokenCreate(w http.ResponseWriter, r *Request) error {
 	var body struct {
 		Server bool
 		Node   string
@@ -58,16 +56,16 @@ func (a *API) joinTokenCreate(w http.ResponseWriter, r *Request) error {
 		Datacenter: r.DC(), Server: body.Server, Node: body.Node, TTL: body.TTL, Uses: body.Uses, WriteRequest: r.WithToken(),
 	}
 	var reply wire.CreateJoinTokenReply
-	if err := a.servers.Call(r, wire.MethodAuthorityCreateToken, req, &reply); err != nil {
+	if err := a.Servers.Call(r, wire.MethodAuthorityCreateToken, req, &reply); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, &reply)
 }
 
-// joinTokens lists the join tokens.
-func (a *API) joinTokens(w http.ResponseWriter, r *Request) error {
+// JoinTokens lists the join tokens.
+func (a *trustAPI) JoinTokens(w http.ResponseWriter, r *Request) error {
 	req := &wire.DCSpecificRequest{Datacenter: r.DC()}
-	reply, err := a.servers.Read[wire.IndexedJoinTokens](w, r, PlainRead, wire.MethodAuthorityListTokens, req)
+	reply, err := a.Servers.Read[wire.IndexedJoinTokens](w, r, PlainRead, wire.MethodAuthorityListTokens, req)
 	if err != nil {
 		return err
 	}
@@ -80,11 +78,11 @@ func (a *API) joinTokens(w http.ResponseWriter, r *Request) error {
 	}))
 }
 
-// joinTokenRevoke revokes the join token in the path.
-func (a *API) joinTokenRevoke(w http.ResponseWriter, r *Request) error {
+// JoinTokenRevoke revokes the join token in the path.
+func (a *trustAPI) JoinTokenRevoke(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
 	req := &wire.RevokeJoinTokenRequest{Datacenter: r.DC(), ID: id, WriteRequest: r.WithToken()}
-	err := a.servers.Call(r, wire.MethodAuthorityRevokeToken, req, nil)
+	err := a.Servers.Call(r, wire.MethodAuthorityRevokeToken, req, nil)
 	if errors.Is(err, wire.ErrNoJoinToken) {
 		return Errorf(http.StatusNotFound, "There is no join token %.64q", id)
 	}

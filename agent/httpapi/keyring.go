@@ -21,8 +21,8 @@ const maxRelayFactor = 5
 
 var errLocalOnly = Errorf(http.StatusBadRequest, "Invalid use of local-only: local-only can only be set for list requests")
 
-// operatorKeyring lists (GET), installs (POST), uses (PUT) or removes (DELETE) gossip keys.
-func (a *API) operatorKeyring(w http.ResponseWriter, r *Request) error {
+// Keyring lists (GET), installs (POST), uses (PUT) or removes (DELETE) gossip keys.
+func (a *trustAPI) Keyring(w http.ResponseWriter, r *Request) error {
 	req := &wire.KeyringRequest{Operation: map[string]string{
 		http.MethodGet: wire.KeyringList, http.MethodPost: wire.KeyringInstall,
 		http.MethodPut: wire.KeyringUse, http.MethodDelete: wire.KeyringRemove,
@@ -64,7 +64,7 @@ func (a *API) operatorKeyring(w http.ResponseWriter, r *Request) error {
 		}
 		r.Audit.Object("gossip-key", gossip.EncodedFingerprint(req.Key), req.Operation)
 	}
-	reply, err := a.cfg.Backend.Keyring(r.Context(), req)
+	reply, err := a.Agent.Keyring(r.Context(), req)
 	if err != nil {
 		return RPCError(err)
 	}
@@ -132,9 +132,9 @@ func newKeyRotation(r *wire.RotateKeysReply) *KeyRotation {
 	}
 }
 
-// keyringRotate gives all datacenters a new gossip key, and removes the old ones.
-func (a *API) keyringRotate(w http.ResponseWriter, r *Request) error {
-	reply, err := a.cfg.Backend.RotateKeys(r.Context(), r.Token())
+// KeyringRotate gives all datacenters a new gossip key, and removes the old ones.
+func (a *trustAPI) KeyringRotate(w http.ResponseWriter, r *Request) error {
+	reply, err := a.Agent.RotateKeys(r.Context(), r.Token())
 	if err != nil {
 		return RPCError(err)
 	}

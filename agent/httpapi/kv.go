@@ -14,14 +14,9 @@ import (
 	"lictor/rpc/wire"
 )
 
-const kvPath = "/v1/kv/"
-
 var errNoKey = Errorf(http.StatusBadRequest, "Missing key name")
 
-// errEmptyNotFound is the answer if nothing was found: a status without a text.
-var errEmptyNotFound = Errorf(http.StatusNotFound, "")
-
-func (a *API) kv(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) KV(w http.ResponseWriter, r *Request) error {
 	key := r.Name()
 	switch r.Method {
 	case http.MethodGet:
@@ -35,7 +30,7 @@ func (a *API) kv(w http.ResponseWriter, r *Request) error {
 	return a.kvDelete(w, r, key)
 }
 
-func (a *API) kvGet(w http.ResponseWriter, r *Request, key string) error {
+func (a *dataAPI) kvGet(w http.ResponseWriter, r *Request, key string) error {
 	method, recurse := wire.MethodKVSGet, r.Params.Flag("recurse")
 	if recurse {
 		method = wire.MethodKVSList
@@ -44,9 +39,9 @@ func (a *API) kvGet(w http.ResponseWriter, r *Request, key string) error {
 	}
 	req := &wire.KeyRequest{Datacenter: r.DC(), Key: key}
 	if !r.Params.Flag("raw") || recurse { // answer with JSON; ?raw applies only to a single key
-		return a.servers.Answer(w, r, PlainRead, method, req, encodeEntries)
+		return a.Servers.Answer(w, r, PlainRead, method, req, encodeEntries)
 	}
-	reply, err := a.servers.Read[wire.IndexedDirEntries](w, r, PlainRead, method, req)
+	reply, err := a.Servers.Read[wire.IndexedDirEntries](w, r, PlainRead, method, req)
 	if err != nil {
 		return err
 	}
@@ -63,10 +58,10 @@ func encodeEntries(enc reads.Encoders, reply *wire.IndexedDirEntries) (*reads.An
 	return enc.List(reply, reply.Entries, apijson.AppendDirEntry), nil
 }
 
-func (a *API) kvKeys(w http.ResponseWriter, r *Request, prefix string) error {
+func (a *dataAPI) kvKeys(w http.ResponseWriter, r *Request, prefix string) error {
 	separator := cmp.Or(r.Params.Get("separator"), r.Params.Get("seperator")) // older clients use the second spelling
 	req := &wire.KeyListRequest{Datacenter: r.DC(), Prefix: prefix, Seperator: separator}
-	if err := a.servers.ParseOptions(r, PlainRead, req.Options()); err != nil {
+	if err := a.Servers.ParseOptions(r, PlainRead, req.Options()); err != nil {
 		return err
 	}
 	name, appendKey := wire.MethodKVSListKeys, apijson.AppendString
@@ -80,9 +75,9 @@ func (a *API) kvKeys(w http.ResponseWriter, r *Request, prefix string) error {
 		return enc.List(reply, reply.Keys, appendKey), nil
 	}
 	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		return a.servers.Fetch(ctx, wire.MethodKVSListKeys, req, encode)
+		return a.Servers.Fetch(ctx, wire.MethodKVSListKeys, req, encode)
 	}
-	return a.servers.Serve(w, r, PlainRead, reads.Read{Name: name, Req: req, Fetch: fetch})
+	return a.Servers.Serve(w, r, PlainRead, reads.Read{Name: name, Req: req, Fetch: fetch})
 }
 
 // appendEscapedKey appends a JSON string from which percent-decoding yields the exact key. JSON cannot carry bytes that are not UTF-8.
@@ -114,14 +109,14 @@ func checkExclusive(q Params, names ...string) error {
 //     or URLs, and a key with spaces at its ends.
 //
 // Transactions can still read and delete such keys.
-func (a *API) checkKey(key string) error {
+func (a *dataAPI) checkKey(key string) error {
 	switch {
 	case key == "":
 		return errNoKey
-	case !a.cfg.DisablePathFilter && !wire.PlainName(key):
+	case !a.DisablePathFilter && !wire.PlainName(key):
 		return Errorf(http.StatusBadRequest,
 			"Invalid key name %.200q: it must not contain control characters (disable_http_unprintable_char_filter)", key)
-	case !a.cfg.Data.CheckKeys:
+	case !a.CheckKeys:
 		return nil
 	}
 	path, err := url.PathUnescape(key)
@@ -136,7 +131,7 @@ func (a *API) checkKey(key string) error {
 	return nil
 }
 
-func (a *API) kvPut(w http.ResponseWriter, r *Request, key string) error {
+func (a *dataAPI) kvPut(w http.ResponseWriter, r *Request, key string) error {
 	onlyReleases := key != "" && r.Params.Has("release") // releasing a lock creates no key
 	if err := a.checkKey(key); err != nil && !onlyReleases {
 		return err
@@ -168,7 +163,7 @@ func (a *API) kvPut(w http.ResponseWriter, r *Request, key string) error {
 	return a.kvApply(w, r, req)
 }
 
-func (a *API) kvDelete(w http.ResponseWriter, r *Request, key string) error {
+func (a *dataAPI) kvDelete(w http.ResponseWriter, r *Request, key string) error {
 	req := &wire.KVSRequest{Datacenter: r.DC(), Op: wire.KVDelete, DirEnt: wire.DirEntry{Key: key}, WriteRequest: r.WithToken()}
 	index, cas, err := r.Params.Number("cas")
 	switch {
@@ -189,9 +184,9 @@ func (a *API) kvDelete(w http.ResponseWriter, r *Request, key string) error {
 
 // kvApply sends a write to the servers. For a conditional write, the answer says whether it was applied. For any other write, the
 // answer is true.
-func (a *API) kvApply(w http.ResponseWriter, r *Request, req *wire.KVSRequest) error {
+func (a *dataAPI) kvApply(w http.ResponseWriter, r *Request, req *wire.KVSRequest) error {
 	var applied bool
-	if err := a.servers.Call(r, wire.MethodKVSApply, req, &applied); err != nil {
+	if err := a.Servers.Call(r, wire.MethodKVSApply, req, &applied); err != nil {
 		return err
 	}
 	unconditional := req.Op == wire.KVSet || req.Op == wire.KVDelete || req.Op == wire.KVDeleteTree

@@ -1,10 +1,8 @@
 package httpapi
 
 import (
-	"context"
 	"net/http"
 	"strconv"
-	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -13,8 +11,8 @@ import (
 	"lictor/tlsutil"
 )
 
-// caLeaf answers with a certificate for a service, and its private key.
-func (a *API) caLeaf(w http.ResponseWriter, r *Request) error {
+// CALeaf answers with a certificate for a service, and its private key.
+func (a *trustAPI) CALeaf(w http.ResponseWriter, r *Request) error {
 	service := r.Name()
 	if !tlsutil.FitsInURI(service) {
 		return Errorf(http.StatusBadRequest, "Invalid service name %.80q: a certificate allows only letters, digits, dots, - and _", service)
@@ -26,7 +24,7 @@ func (a *API) caLeaf(w http.ResponseWriter, r *Request) error {
 	if err := r.Require(acl.Service, service, acl.Write); err != nil {
 		return err
 	}
-	cert, err := a.leaves.Get(r.Context(), leaf.Request{Service: service, Token: r.Token(), After: index, Wait: wait})
+	cert, err := a.Leaves.Get(r.Context(), leaf.Request{Service: service, Token: r.Token(), After: index, Wait: wait})
 	if err != nil {
 		return RPCError(err)
 	}
@@ -38,6 +36,3 @@ func (a *API) caLeaf(w http.ResponseWriter, r *Request) error {
 		CreateIndex: cert.CreateIndex, ModifyIndex: cert.ModifyIndex,
 	})
 }
-
-// FollowCA renews the certificates of services when the CA changes, after the time that delay returns. It returns when ctx ends.
-func (a *API) FollowCA(ctx context.Context, delay func() time.Duration) { a.leaves.Follow(ctx, delay) }

@@ -63,9 +63,9 @@ func worst(a, b string) string {
 }
 
 // healthOf returns a service with the checks that apply to it.
-func (a *API) healthOf(s *wire.NodeService) localHealth {
+func (a *localAPI) healthOf(s *wire.NodeService) localHealth {
 	h := localHealth{AggregatedStatus: wire.HealthPassing, Service: a.apiService(s), Checks: []localCheck{}}
-	for _, c := range a.cfg.Backend.Registry().ChecksOf(s.ID) {
+	for _, c := range a.Agent.Registry().ChecksOf(s.ID) {
 		h.Checks = append(h.Checks, newLocalCheck(c))
 		h.AggregatedStatus = worst(h.AggregatedStatus, effectiveState(c))
 	}
@@ -73,7 +73,7 @@ func (a *API) healthOf(s *wire.NodeService) localHealth {
 }
 
 // writeHealth answers with v as JSON, or only with reason if the client asks for text.
-func (a *API) writeHealth(w http.ResponseWriter, r *Request, code int, reason string, v any) error {
+func (a *localAPI) writeHealth(w http.ResponseWriter, r *Request, code int, reason string, v any) error {
 	w.Header().Set("X-Consul-Reason", reason)
 	format := r.Params.Get("format")
 	acceptsText := format == "" && strings.HasPrefix(r.Header.Get("Accept"), "text/plain")
@@ -84,7 +84,7 @@ func (a *API) writeHealth(w http.ResponseWriter, r *Request, code int, reason st
 	return r.WriteStatus(w, code, v)
 }
 
-func (a *API) localHealthByID(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) HealthByID(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
 	c, err := a.registrant(r)
 	if err != nil {
@@ -103,14 +103,14 @@ func (a *API) localHealthByID(w http.ResponseWriter, r *Request) error {
 	return a.writeHealth(w, r, code, reason, h)
 }
 
-// localHealthByName answers with all services of a name. The status is that of the worst
+// HealthByName answers with all services of a name. The status is that of the worst
 // one.
-func (a *API) localHealthByName(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) HealthByName(w http.ResponseWriter, r *Request) error {
 	name := r.Name()
 	if err := r.Require(acl.Service, name, acl.Read); err != nil {
 		return err
 	}
-	services := a.cfg.Backend.Registry().Services()
+	services := a.Agent.Registry().Services()
 	maps.DeleteFunc(services, func(_ string, s *wire.NodeService) bool { return !wire.SameName(s.Service, name) })
 	code, reason := http.StatusNotFound, "ServiceName "+name[:min(len(name), 200)]+" Not Found"
 	list := []localHealth{}

@@ -11,9 +11,9 @@ import (
 	"github.com/shirou/gopsutil/v4/mem"
 )
 
-// agentHost answers with information about this machine. Errors lists what could not be
+// Host answers with information about this machine. Errors lists what could not be
 // found out.
-func (a *API) agentHost(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Host(w http.ResponseWriter, r *Request) error {
 	info := struct {
 		Memory         *mem.VirtualMemoryStat
 		CPU            []cpu.InfoStat

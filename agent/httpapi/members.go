@@ -80,13 +80,13 @@ func visibleMembers(w http.ResponseWriter, c *acl.Caller, members []serf.Member,
 	return visible
 }
 
-func (a *API) agentMembers(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Members(w http.ResponseWriter, r *Request) error {
 	c, err := r.Caller()
 	if err != nil {
 		return err
 	}
 	if r.URL.RawQuery == "" && c.SeesAll(acl.Node) { // the whole LAN pool, whose JSON is cached
-		answer, err := a.members.encode(a.cfg.Backend.Members(gossip.LAN))
+		answer, err := a.members.encode(a.Agent.Members(gossip.LAN))
 		if err != nil {
 			return err
 		}
@@ -99,7 +99,7 @@ func (a *API) agentMembers(w http.ResponseWriter, r *Request) error {
 	case segment != "" && segment != "_all":
 		return Errorf(http.StatusInternalServerError, "Network segments are not supported")
 	}
-	members := a.cfg.Backend.Members(kind)
+	members := a.Agent.Members(kind)
 	if kind == gossip.WAN && members == nil {
 		return r.WriteJSON(w, nil) // this agent is not in a WAN pool
 	}

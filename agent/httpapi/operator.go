@@ -10,32 +10,32 @@ import (
 
 // This file has the routes that are about the servers and their datacenter as a whole.
 
-func (a *API) statusLeader(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) StatusLeader(w http.ResponseWriter, r *Request) error {
 	var leader string // "" if there is no leader
-	if err := a.servers.Call(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.DC()}, &leader); err != nil {
+	if err := a.Servers.Call(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.DC()}, &leader); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, &leader)
 }
 
-func (a *API) statusPeers(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) StatusPeers(w http.ResponseWriter, r *Request) error {
 	peers := []string{}
-	if err := a.servers.Call(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.DC()}, &peers); err != nil {
+	if err := a.Servers.Call(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.DC()}, &peers); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, &peers)
 }
 
-func (a *API) raftConfiguration(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) RaftConfiguration(w http.ResponseWriter, r *Request) error {
 	var reply wire.RaftConfiguration
-	if err := a.servers.ReadWithoutIndex(r, wire.MethodOperatorRaftGetConfiguration, r.DatacenterRequest(), &reply); err != nil {
+	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorRaftGetConfiguration, r.DatacenterRequest(), &reply); err != nil {
 		return err
 	}
 	reply.Servers = OrEmpty(reply.Servers)
 	return r.WriteJSON(w, reply)
 }
 
-func (a *API) raftRemovePeer(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) RaftRemovePeer(w http.ResponseWriter, r *Request) error {
 	req := &wire.RaftRemovePeerRequest{
 		Datacenter: r.DC(), ID: r.Params.Get("id"), Address: r.Params.Get("address"), WriteRequest: r.WithToken(),
 	}
@@ -48,13 +48,13 @@ func (a *API) raftRemovePeer(w http.ResponseWriter, r *Request) error {
 	case req.Address != "":
 		method = wire.MethodOperatorRaftRemovePeerByAddress
 	}
-	return WriteEmpty(w, a.servers.Call(r, method, req, &wire.Empty{}))
+	return WriteEmpty(w, a.Servers.Call(r, method, req, &wire.Empty{}))
 }
 
-func (a *API) raftTransferLeader(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) RaftTransferLeader(w http.ResponseWriter, r *Request) error {
 	req := &wire.TransferLeaderRequest{Datacenter: r.DC(), ID: r.Params.Get("id"), WriteRequest: r.WithToken()}
 	var reply wire.TransferLeaderResponse
-	err := a.servers.Call(r, wire.MethodOperatorTransferLeader, req, &reply)
+	err := a.Servers.Call(r, wire.MethodOperatorTransferLeader, req, &reply)
 	if errors.Is(err, wire.ErrNoMethod) {
 		return errors.New("this request reached a Consul server, which accepts it only from Consul agents: " +
 			"send it to the leader's HTTP API")
@@ -65,11 +65,11 @@ func (a *API) raftTransferLeader(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, &reply)
 }
 
-// operatorUsage answers with the numbers of nodes and services, in one datacenter or in
+// Usage answers with the numbers of nodes and services, in one datacenter or in
 // all.
-func (a *API) operatorUsage(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Usage(w http.ResponseWriter, r *Request) error {
 	req := &wire.UsageRequest{Datacenter: r.DC(), Global: r.Params.Flag("global")}
-	reply, err := a.servers.Read[wire.UsageResponse](w, r, DiscoveryRead, wire.MethodOperatorUsage, req)
+	reply, err := a.Servers.Read[wire.UsageResponse](w, r, DiscoveryRead, wire.MethodOperatorUsage, req)
 	if err != nil {
 		return err
 	}
@@ -93,9 +93,9 @@ func (a *API) operatorUsage(w http.ResponseWriter, r *Request) error {
 	}{out, reply.QueryMeta})
 }
 
-// operatorFeatures lists the feature gates. This program has none, so it answers like a cluster of Consul
+// Features lists the feature gates. This program has none, so it answers like a cluster of Consul
 // whose leader has not set them up. The list never changes: a blocking query waits for all of its time.
-func (a *API) operatorFeatures(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Features(w http.ResponseWriter, r *Request) error {
 	index, wait, err := r.BlockingParams()
 	if err != nil {
 		return err
@@ -112,8 +112,8 @@ func (a *API) operatorFeatures(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, []struct{}{})
 }
 
-// takeoverFinish ends the takeover from Consul, so that the cluster may use the features that only Lictor has.
-func (a *API) takeoverFinish(w http.ResponseWriter, r *Request) error {
+// TakeoverFinish ends the takeover from Consul, so that the cluster may use the features that only Lictor has.
+func (a *clusterAPI) TakeoverFinish(w http.ResponseWriter, r *Request) error {
 	req := &wire.FinishTakeoverRequest{Datacenter: r.DC(), WriteRequest: r.WithToken()}
-	return WriteEmpty(w, a.servers.Call(r, wire.MethodTakeoverFinish, req, nil))
+	return WriteEmpty(w, a.Servers.Call(r, wire.MethodTakeoverFinish, req, nil))
 }

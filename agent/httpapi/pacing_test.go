@@ -63,7 +63,7 @@ func TestLargeGroupsArePaced(t *testing.T) {
 			time.Sleep(reads.MaxPause)
 			synctest.Wait()
 			path, _, _ := strings.Cut(row.path, "?")
-			if _, kept := a.servers.Pacer.Callers(path); kept {
+			if _, kept := a.env.Servers.Pacer.Callers(path); kept {
 				t.Errorf("%s: the group is not forgotten", row.path)
 			}
 		})
@@ -110,8 +110,8 @@ func TestSharedConsistentReadIsFresh(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
 		path := fmt.Sprint("/v1/kv/k?recurse&consistent&index=", f.apply(setKey("k", make([]byte, reads.LargeAnswer))))
 		serveOne(t, a, "/v1/kv/k")
-		for range cap(a.encode) { // an answer that is read from the servers stays on its way
-			a.encode <- struct{}{}
+		for range cap(a.env.Servers.Encoders) { // an answer that is read from the servers stays on its way
+			a.env.Servers.Encoders <- struct{}{}
 		}
 		f.apply(setKey("k", make([]byte, 2*reads.SmallWeight<<10)))
 		var callers sync.WaitGroup
@@ -124,7 +124,7 @@ func TestSharedConsistentReadIsFresh(t *testing.T) {
 			})
 			synctest.Wait()
 		}
-		<-a.encode
+		<-a.env.Servers.Encoders
 		callers.Wait()
 	})
 }
@@ -134,7 +134,7 @@ func TestPacedRequestsAreParked(t *testing.T) {
 	t.Parallel()
 	v := viewing(t, Config{})
 	const path, others = "/v1/health/service/web", reads.SmallGroup + 1
-	pacer := v.listener.api.servers.Pacer
+	pacer := v.listener.api.env.Servers.Pacer
 	var endPause func()
 	pacer.AfterFunc = func(_ time.Duration, end func()) { endPause = end }
 	for range others { // the last of them begins a pause

@@ -15,7 +15,6 @@ import (
 )
 
 const (
-	queryPath    = "/v1/query/"
 	queryExecute = "/execute"
 	queryExplain = "/explain"
 )
@@ -23,9 +22,9 @@ const (
 // errQueryNotFound is the error for a query that does not exist.
 var errQueryNotFound = Errorf(http.StatusNotFound, string(wire.ErrQueryNotFound))
 
-func (a *API) queries(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) Queries(w http.ResponseWriter, r *Request) error {
 	if r.Method == http.MethodGet {
-		return a.servers.Answer(w, r, DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()}, encodeQueries)
+		return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()}, encodeQueries)
 	}
 	id, err := a.queryApply(w, r, wire.QueryCreate, "")
 	if err != nil {
@@ -34,9 +33,9 @@ func (a *API) queries(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, struct{ ID string }{id})
 }
 
-// query handles one query. A suffix of the path says what to do with it. The name itself
+// Query handles one query. A suffix of the path says what to do with it. The name itself
 // may have slashes.
-func (a *API) query(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) Query(w http.ResponseWriter, r *Request) error {
 	name := r.Name()
 	if rest, ok := strings.CutSuffix(name, queryExecute); ok {
 		return a.queryRun(w, r, rest, a.queryExecute)
@@ -53,7 +52,7 @@ func (a *API) query(w http.ResponseWriter, r *Request) error {
 		return WriteEmpty(w, err)
 	}
 	req := &wire.PreparedQuerySpecificRequest{Datacenter: r.DC(), QueryID: name}
-	reply, err := a.servers.Read[wire.IndexedPreparedQueries](w, r, DiscoveryRead, wire.MethodPreparedQueryGet, req)
+	reply, err := a.Servers.Read[wire.IndexedPreparedQueries](w, r, DiscoveryRead, wire.MethodPreparedQueryGet, req)
 	if err != nil && !errors.Is(err, wire.ErrQueryNotFound) {
 		return err
 	}
@@ -64,10 +63,10 @@ func (a *API) query(w http.ResponseWriter, r *Request) error {
 		}
 		return errQueryNotFound
 	}
-	return r.WriteReserved(w, a.encode.List(reply, reply.Queries, apijson.AppendJSON))
+	return r.WriteReserved(w, a.Servers.Encoders.List(reply, reply.Queries, apijson.AppendJSON))
 }
 
-func (a *API) queryApply(w http.ResponseWriter, r *Request, op, id string) (string, error) {
+func (a *dataAPI) queryApply(w http.ResponseWriter, r *Request, op, id string) (string, error) {
 	req := &wire.PreparedQueryRequest{Datacenter: r.DC(), Op: op, WriteRequest: r.WithToken()}
 	if op != wire.QueryDelete {
 		if err := r.DecodeBody(w, &req.Query); err != nil {
@@ -79,7 +78,7 @@ func (a *API) queryApply(w http.ResponseWriter, r *Request, op, id string) (stri
 		req.Query.ID = id
 	}
 	var reply string
-	err := a.servers.Call(r, wire.MethodPreparedQueryApply, req, &reply)
+	err := a.Servers.Call(r, wire.MethodPreparedQueryApply, req, &reply)
 	return reply, err
 }
 
@@ -88,7 +87,7 @@ func encodeQueries(enc reads.Encoders, reply *wire.IndexedPreparedQueries) (*rea
 }
 
 // queryRun reads the parameters that execute and explain share, and calls run.
-func (a *API) queryRun(w http.ResponseWriter, r *Request, name string,
+func (a *dataAPI) queryRun(w http.ResponseWriter, r *Request, name string,
 	run func(http.ResponseWriter, *Request, *wire.PreparedQueryExecuteRequest) error) error {
 	if r.Method != http.MethodGet {
 		w.Header()["Allow"] = []string{"OPTIONS,GET"}
@@ -98,7 +97,7 @@ func (a *API) queryRun(w http.ResponseWriter, r *Request, name string,
 		return Errorf(http.StatusBadRequest, "Missing prepared query ID")
 	}
 	req := &wire.PreparedQueryExecuteRequest{Datacenter: r.DC(), QueryIDOrName: name, Source: r.Near()}
-	req.Agent = wire.QuerySource{Datacenter: a.cfg.Data.Datacenter, Node: a.cfg.Data.Node}
+	req.Agent = wire.QuerySource{Datacenter: a.Servers.Datacenter, Node: a.Node}
 	req.Source.Ip = clientAddr(r.Request)
 	req.Connect = r.Params.Flag("connect")
 	if v := r.Params.Get("limit"); v != "" {
@@ -134,37 +133,37 @@ func queryError(err error) error {
 	return err
 }
 
-func (a *API) queryExplain(w http.ResponseWriter, r *Request, req *wire.PreparedQueryExecuteRequest) error {
-	reply, err := a.servers.Read[wire.PreparedQueryExplainResponse](w, r, DiscoveryRead, wire.MethodPreparedQueryExplain, req)
+func (a *dataAPI) queryExplain(w http.ResponseWriter, r *Request, req *wire.PreparedQueryExecuteRequest) error {
+	reply, err := a.Servers.Read[wire.PreparedQueryExplainResponse](w, r, DiscoveryRead, wire.MethodPreparedQueryExplain, req)
 	if err != nil {
 		return queryError(err)
 	}
 	return r.WriteJSON(w, reply)
 }
 
-func (a *API) queryExecute(w http.ResponseWriter, r *Request, req *wire.PreparedQueryExecuteRequest) error {
-	if err := a.servers.ParseOptions(r, CacheableRead, req.Options()); err != nil {
+func (a *dataAPI) queryExecute(w http.ResponseWriter, r *Request, req *wire.PreparedQueryExecuteRequest) error {
+	if err := a.Servers.ParseOptions(r, CacheableRead, req.Options()); err != nil {
 		return err
 	}
 	read := reads.Read{Name: wire.MethodPreparedQueryExecute, Req: req, Volatile: true}
 	read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		req.Options().MinQueryIndex = 0 // this request never waits for a change
-		return a.servers.Fetch(ctx, wire.MethodPreparedQueryExecute, req, a.encodeExecuted)
+		return a.Servers.Fetch(ctx, wire.MethodPreparedQueryExecute, req, a.encodeExecuted)
 	}
-	return queryError(a.servers.Serve(w, r, CacheableRead, read))
+	return queryError(a.Servers.Serve(w, r, CacheableRead, read))
 }
 
-func (a *API) encodeExecuted(enc reads.Encoders, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {
+func (a *dataAPI) encodeExecuted(enc reads.Encoders, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {
 	answer, err := enc.EncodeLimited(reads.Weight(reply), func(b []byte) ([]byte, error) { return a.appendExecuted(b, reply) })
 	answer.FoundNothing = len(reply.Nodes) == 0 // a template answers for any name
 	return answer, err
 }
 
-func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) ([]byte, error) {
+func (a *dataAPI) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) ([]byte, error) {
 	nodes := wanAll(a.translates(reply.Datacenter), reply.Nodes, wanInstance)
 	b = apijson.AppendField(b, `{"Service":`, reply.Service)
 	const onlyPassing = false
-	b, err := apijson.AppendInstances(append(b, `,"Nodes":`...), nodes, onlyPassing, a.cfg.Data.MaxResponse)
+	b, err := apijson.AppendInstances(append(b, `,"Nodes":`...), nodes, onlyPassing, a.MaxResponse)
 	if err != nil {
 		return nil, err
 	}

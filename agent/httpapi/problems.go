@@ -33,12 +33,12 @@ const (
 // finds out only whether a leader answers.
 //
 // If no server or no leader answers, askProblems returns that as a problem, and not as an error.
-func (a *API) askProblems(ctx context.Context, r *Request) (*wire.ServerProblems, error) {
+func (a *clusterAPI) askProblems(ctx context.Context, r *Request) (*wire.ServerProblems, error) {
 	shortCtx, cancel := context.WithTimeout(ctx, problemsTimeout)
 	defer cancel()
 	req := wire.DCSpecificRequest{Datacenter: r.DC()}
 	req.Token, req.From, req.HeadStart = r.Token(), r.From, problemsHeadStart
-	reply, err := a.servers.SendToLictor[wire.ServerProblems](shortCtx, wire.MethodHealthServers, &req)
+	reply, err := a.Servers.SendToLictor[wire.ServerProblems](shortCtx, wire.MethodHealthServers, &req)
 	if errors.Is(err, wire.ErrNoMethod) {
 		reply, err = &wire.ServerProblems{}, a.tryLeader(shortCtx, req)
 	}
@@ -57,39 +57,39 @@ func (a *API) askProblems(ctx context.Context, r *Request) (*wire.ServerProblems
 }
 
 // tryLeader makes a small consistent read, which every kind of server has, and which needs a leader with a majority.
-func (a *API) tryLeader(ctx context.Context, req wire.DCSpecificRequest) error {
-	read := wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: a.cfg.Data.Node, QueryOptions: req.QueryOptions}
+func (a *clusterAPI) tryLeader(ctx context.Context, req wire.DCSpecificRequest) error {
+	read := wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: a.Node, QueryOptions: req.QueryOptions}
 	read.RequireConsistent = true
-	_, err := a.servers.Send[wire.IndexedHealthChecks](ctx, wire.MethodHealthNodeChecks, &read)
+	_, err := a.Servers.Send[wire.IndexedHealthChecks](ctx, wire.MethodHealthNodeChecks, &read)
 	return err
 }
 
 // serverAnswers reports whether any server answers a question that needs no leader.
-func (a *API) serverAnswers(ctx context.Context, req wire.DCSpecificRequest) bool {
+func (a *clusterAPI) serverAnswers(ctx context.Context, req wire.DCSpecificRequest) bool {
 	ctx, cancel := context.WithTimeout(ctx, lastResortTimeout)
 	defer cancel()
 	req.AllowStale, req.HeadStart = true, lastResortHeadStart
 	var leader string
-	return a.servers.RPC(ctx, wire.MethodStatusLeader, &req, &leader) == nil
+	return a.Servers.RPC(ctx, wire.MethodStatusLeader, &req, &leader) == nil
 }
 
 // ownProblems returns the problems that this agent finds in itself, if the request is about its datacenter.
-func (a *API) ownProblems(r *Request) wire.Problems {
-	if a.cfg.OwnProblems == nil || !a.servers.IsLocal(r.DC()) {
+func (a *clusterAPI) ownProblems(r *Request) wire.Problems {
+	if a.OwnProblems == nil || !a.Servers.IsLocal(r.DC()) {
 		return nil
 	}
-	return a.cfg.OwnProblems()
+	return a.OwnProblems()
 }
 
 // addVisible adds to a report those of this agent's findings that the caller's token may see. They take precedence, because the
 // servers know only the symptoms of a client agent, and not their causes.
-func (a *API) addVisible(ctx context.Context, r *Request, report *wire.ServerProblems, findings wire.Problems) *wire.ServerProblems {
+func (a *clusterAPI) addVisible(ctx context.Context, r *Request, report *wire.ServerProblems, findings wire.Problems) *wire.ServerProblems {
 	if len(findings) == 0 {
 		return report
 	}
 	ctx, cancel := context.WithTimeout(ctx, lastResortTimeout)
 	defer cancel()
-	caller, authErr := a.cfg.Backend.Authorize(ctx, r.Token())
+	caller, authErr := a.Agent.Authorize(ctx, r.Token())
 	tokenIsKnown := authErr == nil // without servers, this agent knows only the tokens in its cache
 	mayReadNode := func(node string) bool { return tokenIsKnown && caller.May(acl.Node, node, acl.Read) }
 	hasOperatorRead := tokenIsKnown && caller.May(acl.Operator, "", acl.Read)
@@ -104,14 +104,14 @@ func (a *API) addVisible(ctx context.Context, r *Request, report *wire.ServerPro
 }
 
 // noAnswerProblem returns the report for a call that has failed with err.
-func (a *API) noAnswerProblem(ctx context.Context, r *Request, err error) *wire.ServerProblems {
-	facts := health.NoAnswer{Err: err, Node: a.cfg.Data.Node, Own: a.ownProblems(r)}
-	if !a.servers.IsLocal(r.DC()) {
+func (a *clusterAPI) noAnswerProblem(ctx context.Context, r *Request, err error) *wire.ServerProblems {
+	facts := health.NoAnswer{Err: err, Node: a.Node, Own: a.ownProblems(r)}
+	if !a.Servers.IsLocal(r.DC()) {
 		facts.Datacenter = r.DC()
-	} else if a.cfg.UnansweredSince != nil {
-		facts.Since = a.cfg.UnansweredSince()
+	} else if a.UnansweredSince != nil {
+		facts.Since = a.UnansweredSince()
 	}
-	for _, m := range a.cfg.Backend.Members(gossip.LAN) {
+	for _, m := range a.Agent.Members(gossip.LAN) {
 		if isServer := m.Tags["role"] == wire.ConsulService; isServer && m.Status != serf.StatusLeft {
 			facts.Servers = append(facts.Servers, m.Name)
 			facts.SomeAlive = facts.SomeAlive || m.Status == serf.StatusAlive
@@ -123,13 +123,13 @@ func (a *API) noAnswerProblem(ctx context.Context, r *Request, err error) *wire.
 
 // unansweredError returns the error for a problem that has prevented a read. It begins like the error of any other read, because
 // programs search for these words.
-func (a *API) unansweredError(dc string, p wire.Problem) error {
+func (a *clusterAPI) unansweredError(dc string, p wire.Problem) error {
 	switch {
 	case p.Kind == wire.ProblemNoServer:
 		return wire.ErrNoServers
 	case p.Kind != wire.ProblemUnreachable:
 		return wire.ErrNoLeader
-	case !a.servers.IsLocal(dc):
+	case !a.Servers.IsLocal(dc):
 		return wire.ErrRemoteDCUnreachable
 	}
 	return fmt.Errorf("%w: %s", wire.ErrNoServers, p.Text)

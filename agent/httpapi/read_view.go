@@ -32,30 +32,30 @@ type Views interface {
 // viewMayAnswer returns whether a view may answer the request. It may answer requests with
 // ?index or ?cached, unless they sort by distance, choose a consistency or ask for the
 // instances of a mesh, which only servers can do.
-func (a *API) viewMayAnswer(r *Request, req *wire.ServiceSpecificRequest) bool {
+func (a *dataAPI) viewMayAnswer(r *Request, req *wire.ServiceSpecificRequest) bool {
 	o := &req.QueryOptions
 	acceptsView := o.MinQueryIndex > 0 || o.UseCache
-	return a.cfg.Views != nil && acceptsView && !req.Connect &&
+	return a.Views != nil && acceptsView && !req.Connect &&
 		req.Source.Node == "" && !req.MergeCentralConfig && !o.RequireConsistent && o.MaxStaleDuration == 0 && !r.Params.Flag("leader")
 }
 
 // mayReadAllInstances reports whether the caller may read a service and all nodes. Only such a caller is answered from a view, because a
 // view does not know whether the servers have left out instances because of ACLs.
-func (a *API) mayReadAllInstances(r *Request, req *wire.ServiceSpecificRequest) bool {
-	if !a.cfg.Backend.AccessControl().Enabled {
+func (a *dataAPI) mayReadAllInstances(r *Request, req *wire.ServiceSpecificRequest) bool {
+	if !a.AccessControl().Enabled {
 		return true
 	}
 	c, err := r.Caller()
-	if err != nil || c.Unknown && !a.cfg.Backend.AccessControl().AllowsDespiteOutage(c) {
+	if err != nil || c.Unknown && !a.AccessControl().AllowsDespiteOutage(c) {
 		return false
 	}
-	inLocalDC := a.servers.IsLocal(req.Datacenter) // rights may differ in another datacenter
+	inLocalDC := a.Servers.IsLocal(req.Datacenter) // rights may differ in another datacenter
 	return inLocalDC && c.May(acl.Service, req.ServiceName, acl.Read) && c.SeesAll(acl.Node)
 }
 
 // answerFromView answers a request from this agent's view of the service, or parks the request. In both cases it returns true. It returns
 // false if the view cannot answer. It has then shortened the wait time in req to what is left, and the caller sends req to the servers.
-func (a *API) answerFromView(w http.ResponseWriter, r *Request, read reads.Read, req *wire.ServiceSpecificRequest,
+func (a *dataAPI) answerFromView(w http.ResponseWriter, r *Request, read reads.Read, req *wire.ServiceSpecificRequest,
 	onlyPassing bool) (bool, error) {
 	o := &req.QueryOptions
 	service := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: r.Token()}
@@ -64,16 +64,16 @@ func (a *API) answerFromView(w http.ResponseWriter, r *Request, read reads.Read,
 	if r.Resumed.WasParked() { // the first pass has set the deadline, and has waited for the pause of its pacing group
 		deadline, o.KnownRights = r.Resumed.Deadline, r.Resumed.Rights
 	} else {
-		a.servers.JoinPacing(r, o)
+		a.Servers.JoinPacing(r, o)
 	}
 	mayPark := minIndex > 0 && !r.Resumed.DoNotPark && time.Now().Before(deadline)
 	if mayPark && a.park(w, r, service, o, deadline) {
 		return true, nil
 	}
 	r.Pacing.AwaitResume(r.Context())
-	get := a.cfg.Views.GetWithRights
+	get := a.Views.GetWithRights
 	if o.UseCache {
-		get = a.cfg.Views.GetCached
+		get = a.Views.GetCached
 	}
 	revision, err := get(r.Context(), service, minIndex, &o.KnownRights, time.Until(deadline))
 	if r.Context().Err() != nil { // the agent stops: answer now, as if the wait were over
@@ -94,7 +94,7 @@ func (a *API) answerFromView(w http.ResponseWriter, r *Request, read reads.Read,
 }
 
 // writeRevision answers a request with the instances that a view has returned.
-func (a *API) writeRevision(w http.ResponseWriter, r *Request, revision *views.Revision, read reads.Read, req *wire.ServiceSpecificRequest,
+func (a *dataAPI) writeRevision(w http.ResponseWriter, r *Request, revision *views.Revision, read reads.Read, req *wire.ServiceSpecificRequest,
 	onlyPassing bool) (err error) {
 	// Requests with the same key share one encoded answer. The full key is costly, and only needed if the request filters the
 	// instances.
@@ -108,7 +108,7 @@ func (a *API) writeRevision(w http.ResponseWriter, r *Request, revision *views.R
 	hasServer := revision.Lost.IsZero()
 	answer := revision.Once(key, func() (any, int) {
 		if hasServer {
-			a.cache.Forget(read) // an entry that has stood in for the view may be older than this answer, and must not do so again
+			a.Servers.Cache.Forget(read) // an entry that has stood in for the view may be older than this answer, and must not do so again
 		}
 		answer := a.encodeRevision(revision, req, onlyPassing)
 		return answer, cap(answer.Body) + len(answer.Body)/4 // WriteAnswer may add a compressed copy
@@ -129,7 +129,7 @@ func (a *API) writeRevision(w http.ResponseWriter, r *Request, revision *views.R
 }
 
 // encodeRevision encodes the answer that all requests with the same parameters share.
-func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecificRequest, onlyPassing bool) *reads.Answer {
+func (a *dataAPI) encodeRevision(revision *views.Revision, req *wire.ServiceSpecificRequest, onlyPassing bool) *reads.Answer {
 	nodes := revision.Nodes
 	if req.TagFilter || len(req.NodeMetaFilters) > 0 {
 		nodes = nil
@@ -144,12 +144,12 @@ func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecific
 		return &reads.Answer{Err: FilterError(err)}
 	}
 	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
-	body, err := apijson.AppendInstances(nil, nodes, onlyPassing, a.cfg.Data.MaxResponse)
+	body, err := apijson.AppendInstances(nil, nodes, onlyPassing, a.MaxResponse)
 	return &reads.Answer{Body: body, Err: RPCError(err)}
 }
 
 // park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.
-func (a *API) park(w http.ResponseWriter, r *Request, service views.Service, o *wire.QueryOptions, deadline time.Time) bool {
+func (a *dataAPI) park(w http.ResponseWriter, r *Request, service views.Service, o *wire.QueryOptions, deadline time.Time) bool {
 	if r.Head { // a HEAD request has GET in r.Method, so the second pass would answer with a body
 		return false
 	}
@@ -157,8 +157,8 @@ func (a *API) park(w http.ResponseWriter, r *Request, service views.Service, o *
 	if !ok {
 		return false
 	}
-	ticket := a.cfg.Views.Queue(service, o.MinQueryIndex, &o.KnownRights) // nil if there is no need to wait for the view
-	if ticket == nil && !r.Pacing.IsPaced() {                             // there is neither a change nor a pause to wait for
+	ticket := a.Views.Queue(service, o.MinQueryIndex, &o.KnownRights) // nil if there is no need to wait for the view
+	if ticket == nil && !r.Pacing.IsPaced() {                         // there is neither a change nor a pause to wait for
 		return false
 	}
 	if !parked.Hijack(w, deadline, o.KnownRights) {

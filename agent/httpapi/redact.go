@@ -138,7 +138,7 @@ func publicPageName(name string) string {
 func publicName(route, name string) string {
 	switch route {
 	case tokenPath:
-		if name != tokenSelf {
+		if name != TokenSelf {
 			return wire.HiddenToken
 		}
 	case agentTokenPath:

@@ -22,13 +22,13 @@ type registrant struct {
 	reg  *registry.Registry
 }
 
-func (a *API) registrant(r *Request) (registrant, error) {
+func (a *localAPI) registrant(r *Request) (registrant, error) {
 	c, err := r.Caller()
-	return registrant{c, a.cfg.Data.Node, a.cfg.Backend.Registry()}, err
+	return registrant{c, a.Node, a.Agent.Registry()}, err
 }
 
 // register calls change if permit returns nil for the caller. Nothing else is registered in between.
-func (a *API) register(r *Request, permit func(registrant) error, change func(*registry.Registry) error) error {
+func (a *localAPI) register(r *Request, permit func(registrant) error, change func(*registry.Registry) error) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err

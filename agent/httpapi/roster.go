@@ -22,12 +22,12 @@ type RosterMember struct {
 	Expires *time.Time
 }
 
-// authorityMembers lists the roster.
-func (a *API) authorityMembers(w http.ResponseWriter, r *Request) error {
+// AuthorityMembers lists the roster.
+func (a *trustAPI) AuthorityMembers(w http.ResponseWriter, r *Request) error {
 	req := &wire.DCSpecificRequest{Datacenter: r.DC()}
 	req.Token = r.WithToken().Token
 	var reply wire.RosterList
-	if err := a.servers.Call(r, wire.MethodAuthorityListMembers, req, &reply); err != nil {
+	if err := a.Servers.Call(r, wire.MethodAuthorityListMembers, req, &reply); err != nil {
 		return err
 	}
 	now := time.Now().UTC().Truncate(time.Second)
@@ -45,15 +45,15 @@ func (a *API) authorityMembers(w http.ResponseWriter, r *Request) error {
 	}))
 }
 
-// authorityTrust makes this datacenter follow the servers that a join token of another one describes.
-func (a *API) authorityTrust(w http.ResponseWriter, r *Request) error {
+// AuthorityTrust makes this datacenter follow the servers that a join token of another one describes.
+func (a *trustAPI) AuthorityTrust(w http.ResponseWriter, r *Request) error {
 	var body struct{ JoinToken string }
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	req := &wire.TrustDatacenterRequest{Datacenter: r.DC(), JoinToken: body.JoinToken, WriteRequest: r.WithToken()}
 	var reply wire.TrustDatacenterReply
-	if err := a.servers.Call(r, wire.MethodAuthorityTrustDatacenter, req, &reply); err != nil {
+	if err := a.Servers.Call(r, wire.MethodAuthorityTrustDatacenter, req, &reply); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, &reply)

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/go-metrics"
@@ -45,6 +46,19 @@ const (
 	unknownPath     = "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n"
 	rootText        = "This is a Lictor agent. Its HTTP API paths begin with /v1/.\n"
 )
+
+// meshPrefixes begin the paths of Consul's service mesh and cluster peering. Such a path gets noMeshEndpoint unless it has a route.
+var meshPrefixes = []string{
+	"/v1/agent/connect/", "/v1/connect/", "/v1/discovery-chain/", "/v1/peering/", "/v1/internal/federation-state",
+	"/v1/internal/service-virtual-ip", "/v1/internal/ui/service-topology/", "/v1/internal/ui/exported-services",
+	"/v1/internal/ui/metrics-proxy/",
+}
+
+const noMeshEndpoint = "Invalid URL path: Lictor has no service mesh and no cluster peering\n"
+
+func isMeshPath(path string) bool {
+	return slices.ContainsFunc(meshPrefixes, func(prefix string) bool { return strings.HasPrefix(path, prefix) })
+}
 
 // router finds the route for a decoded path. Unlike http.ServeMux, it does not clean the path: /v1/kv/a/../b names the key "a/../b".
 // Paths with a doubled or a missing slash are redirected before they are routed (redirect.go).

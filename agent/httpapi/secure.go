@@ -12,15 +12,15 @@ import (
 // This file has the routes that show, test and change how the cluster encrypts. "lictor secure" moves a cluster through the
 // steps plain, ready, sending and strict. The target is the step at which the cluster is to stop.
 
-// agentEncryption answers with this agent's encryption, and its latest failures with peers.
-func (a *API) agentEncryption(w http.ResponseWriter, r *Request) error {
+// AgentEncryption answers with this agent's encryption, and its latest failures with peers.
+func (a *trustAPI) AgentEncryption(w http.ResponseWriter, r *Request) error {
 	const thisAgentOnly = true
 	return a.writeEncryption(w, r, wire.EncryptionRequest{}, thisAgentOnly)
 }
 
-// operatorEncryption answers with the encryption of the agents in all datacenters, in one
+// Encryption answers with the encryption of the agents in all datacenters, in one
 // with ?dc, or in this agent's own with ?local-only.
-func (a *API) operatorEncryption(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) Encryption(w http.ResponseWriter, r *Request) error {
 	localOnly, err := localOnlyParam(r)
 	if err != nil {
 		return err
@@ -32,14 +32,14 @@ func (a *API) operatorEncryption(w http.ResponseWriter, r *Request) error {
 
 // writeEncryption answers with the encryption of this agent alone if thisAgentOnly is set. Otherwise it answers for the agents that req
 // selects, and adds the latest result of "encryption verify".
-func (a *API) writeEncryption(w http.ResponseWriter, r *Request, req wire.EncryptionRequest, thisAgentOnly bool) error {
-	status, err := a.cfg.Backend.Encryption(r.Context(), req, thisAgentOnly)
+func (a *trustAPI) writeEncryption(w http.ResponseWriter, r *Request, req wire.EncryptionRequest, thisAgentOnly bool) error {
+	status, err := a.Agent.Encryption(r.Context(), req, thisAgentOnly)
 	if err != nil {
 		return RPCError(err)
 	}
 	var verified *proof.Outcome
 	if !thisAgentOnly {
-		verified = a.cfg.Proofs.Of(wire.Fold(cmp.Or(req.Datacenter, a.cfg.Data.Datacenter)))
+		verified = a.Proofs.Of(wire.Fold(cmp.Or(req.Datacenter, a.Servers.Datacenter)))
 	}
 	return r.WriteJSON(w, struct {
 		*wire.EncryptionStatus
@@ -48,10 +48,10 @@ func (a *API) writeEncryption(w http.ResponseWriter, r *Request, req wire.Encryp
 }
 
 // verifyByServer lets a server of a datacenter test the members of its pools.
-func (a *API) verifyByServer(w http.ResponseWriter, r *Request, dc string) error {
+func (a *trustAPI) verifyByServer(w http.ResponseWriter, r *Request, dc string) error {
 	var reply wire.VerifyEncryptionReply
 	req := &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.WithToken()}
-	err := a.servers.Call(r, wire.MethodOperatorVerifyEncryption, req, &reply)
+	err := a.Servers.Call(r, wire.MethodOperatorVerifyEncryption, req, &reply)
 	if err != nil {
 		return err
 	}
@@ -59,27 +59,27 @@ func (a *API) verifyByServer(w http.ResponseWriter, r *Request, dc string) error
 	if err != nil {
 		return Errorf(http.StatusBadGateway, "%s", err)
 	}
-	a.cfg.Proofs.Keep(wire.Fold(dc), report)
+	a.Proofs.Keep(wire.Fold(dc), report)
 	return r.WriteJSON(w, report)
 }
 
-// encryptionVerify makes this agent probe what the ports of every member accept. The probes
+// EncryptionVerify makes this agent probe what the ports of every member accept. The probes
 // cause traffic, so the method is PUT, which keeps out callers that may only read.
 // The status is 200 even if the cluster is not strict: the answer has the result.
 //
 // With ?dc, a server of that datacenter runs the probes: this agent itself, if it is such a server.
-func (a *API) encryptionVerify(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) EncryptionVerify(w http.ResponseWriter, r *Request) error {
 	body := struct{ LANOnly bool }{r.Params.Flag("lan")}
 	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
 	}
 	if dc := r.DC(); dc != "" {
-		isServerThere := dc == a.cfg.Data.Datacenter && a.isServer()
+		isServerThere := dc == a.Servers.Datacenter && a.IsServer()
 		if !isServerThere {
 			return a.verifyByServer(w, r, dc)
 		}
 	}
-	report, err := a.cfg.Backend.VerifyEncryption(r.Context(), body.LANOnly)
+	report, err := a.Agent.VerifyEncryption(r.Context(), body.LANOnly)
 	if errors.Is(err, proof.ErrBusy) {
 		return Errorf(http.StatusTooManyRequests, "%s", err)
 	}
@@ -89,12 +89,12 @@ func (a *API) encryptionVerify(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, report)
 }
 
-// operatorSecure answers with the progress of "lictor secure" in the datacenters, or sets a new target.
-func (a *API) operatorSecure(w http.ResponseWriter, r *Request) error {
+// Secure answers with the progress of "lictor secure" in the datacenters, or sets a new target.
+func (a *trustAPI) Secure(w http.ResponseWriter, r *Request) error {
 	if r.Method == http.MethodGet {
 		var status wire.SecureStatus
 		req := &wire.SecureStatusRequest{Datacenter: r.DC(), LocalOnly: r.Params.Flag("local-only"), WriteRequest: r.WithToken()}
-		if err := a.servers.Call(r, wire.MethodSecureStatus, req, &status); err != nil {
+		if err := a.Servers.Call(r, wire.MethodSecureStatus, req, &status); err != nil {
 			return err
 		}
 		summaries := Convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })
@@ -104,14 +104,14 @@ func (a *API) operatorSecure(w http.ResponseWriter, r *Request) error {
 	return a.setSecure(w, r, allowLower)
 }
 
-// secureLower sets a target that may be lower than what the cluster has reached.
-func (a *API) secureLower(w http.ResponseWriter, r *Request) error {
+// SecureLower sets a target that may be lower than what the cluster has reached.
+func (a *trustAPI) SecureLower(w http.ResponseWriter, r *Request) error {
 	const allowLower = true
 	return a.setSecure(w, r, allowLower)
 }
 
 // setSecure sends the target in the body to the servers. allowLower permits a target below the step that the cluster has reached.
-func (a *API) setSecure(w http.ResponseWriter, r *Request, allowLower bool) error {
+func (a *trustAPI) setSecure(w http.ResponseWriter, r *Request, allowLower bool) error {
 	var body struct {
 		Target, API string
 		Except      []string
@@ -134,7 +134,7 @@ func (a *API) setSecure(w http.ResponseWriter, r *Request, allowLower bool) erro
 		return Errorf(http.StatusBadRequest, "Target must be plain, ready, sending or strict")
 	}
 	var reply wire.SecureSetReply
-	if err := a.servers.Call(r, wire.MethodSecureSet, req, &reply); err != nil {
+	if err := a.Servers.Call(r, wire.MethodSecureSet, req, &reply); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, struct{ Unreachable []wire.SecureWaiting }{OrEmpty(reply.Unreachable)})

@@ -20,13 +20,13 @@ import (
 )
 
 // apiService returns a service of this agent in the format of the API, which the client module defines.
-func (a *API) apiService(s *wire.NodeService) *api.AgentService {
+func (a *localAPI) apiService(s *wire.NodeService) *api.AgentService {
 	w := s.WeightsOrDefault()
 	out := &api.AgentService{
 		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: OrEmpty(s.Tags), Meta: s.Meta,
 		Port: s.MainPort(), Address: s.Address, SocketPath: s.SocketPath,
 		Weights: api.AgentWeights{Passing: w.Passing, Warning: w.Warning}, EnableTagOverride: s.EnableTagOverride,
-		CreateIndex: s.CreateIndex, ModifyIndex: s.ModifyIndex, Datacenter: a.cfg.Data.Datacenter, Locality: (*api.Locality)(s.Locality),
+		CreateIndex: s.CreateIndex, ModifyIndex: s.ModifyIndex, Datacenter: a.Datacenter, Locality: (*api.Locality)(s.Locality),
 	}
 	if out.Meta == nil {
 		out.Meta = map[string]string{}
@@ -54,7 +54,7 @@ func setContentHash(s *api.AgentService) error {
 	return err
 }
 
-func (a *API) agentServices(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Services(w http.ResponseWriter, r *Request) error {
 	matches, err := r.Matcher[api.AgentService]()
 	if err != nil {
 		return err
@@ -64,7 +64,7 @@ func (a *API) agentServices(w http.ResponseWriter, r *Request) error {
 		return err
 	}
 	out, someHidden := map[string]*api.AgentService{}, false
-	for id, s := range a.cfg.Backend.Registry().Services() {
+	for id, s := range a.Agent.Registry().Services() {
 		if !c.May(acl.Service, s.Service, acl.Read) {
 			someHidden = true
 			continue
@@ -82,9 +82,9 @@ func (a *API) agentServices(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, out)
 }
 
-// agentService answers as soon as the service's hash differs from the one in the request,
+// Service answers as soon as the service's hash differs from the one in the request,
 // or when the wait is over.
-func (a *API) agentService(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Service(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
 	wait, err := r.WaitTime()
 	if err != nil {
@@ -123,17 +123,17 @@ func (a *API) agentService(w http.ResponseWriter, r *Request) error {
 }
 
 // confirmService answers a request that has changed a service, as soon as the catalog has the change. err is the result of the change.
-func (a *API) confirmService(w http.ResponseWriter, r *Request, id string, err error) error {
+func (a *localAPI) confirmService(w http.ResponseWriter, r *Request, id string, err error) error {
 	if tookEffect(err) {
-		a.cfg.Backend.Registry().AwaitService(r.Context(), id)
+		a.Agent.Registry().AwaitService(r.Context(), id)
 	}
 	return writeRegistryResult(w, err)
 }
 
 // confirmCheck is like confirmService, for a check.
-func (a *API) confirmCheck(w http.ResponseWriter, r *Request, id string, err error) error {
+func (a *localAPI) confirmCheck(w http.ResponseWriter, r *Request, id string, err error) error {
 	if tookEffect(err) {
-		a.cfg.Backend.Registry().AwaitCheck(r.Context(), id)
+		a.Agent.Registry().AwaitCheck(r.Context(), id)
 	}
 	return writeRegistryResult(w, err)
 }
@@ -155,7 +155,7 @@ func writeRegistryResult(w http.ResponseWriter, err error) error {
 	return WriteEmpty(w, err)
 }
 
-func (a *API) serviceRegister(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) ServiceRegister(w http.ResponseWriter, r *Request) error {
 	raw, err := r.ReadObject(w)
 	if err != nil {
 		return err
@@ -182,7 +182,7 @@ func (a *API) serviceRegister(w http.ResponseWriter, r *Request) error {
 	return a.confirmService(w, r, id, err)
 }
 
-func (a *API) serviceDeregister(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) ServiceDeregister(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
 	err := a.register(r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterService(id)
@@ -203,7 +203,7 @@ func enableParam(r *Request) (bool, error) {
 	return on, nil
 }
 
-func (a *API) serviceMaintenance(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) ServiceMaintenance(w http.ResponseWriter, r *Request) error {
 	id := r.Name()
 	on, err := enableParam(r)
 	if err != nil {
@@ -215,10 +215,10 @@ func (a *API) serviceMaintenance(w http.ResponseWriter, r *Request) error {
 	return a.confirmService(w, r, id, err)
 }
 
-func (a *API) agentMaintenance(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Maintenance(w http.ResponseWriter, r *Request) error {
 	on, err := enableParam(r)
 	if err != nil {
 		return err
 	}
-	return a.confirmCheck(w, r, wire.NodeMaint, a.cfg.Backend.Registry().NodeMaintenance(on, r.Params.Get("reason"), r.SentToken()))
+	return a.confirmCheck(w, r, wire.NodeMaint, a.Agent.Registry().NodeMaintenance(on, r.Params.Get("reason"), r.SentToken()))
 }

@@ -42,14 +42,14 @@ func parseLockDelay(v any) (time.Duration, error) {
 	return 0, errLockDelay
 }
 
-func (a *API) sessionCreate(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) SessionCreate(w http.ResponseWriter, r *Request) error {
 	req := &wire.SessionRequest{Datacenter: r.DC(), Op: wire.SessionCreate, WriteRequest: r.WithToken()}
 	body := struct {
 		Name, Node, Behavior, TTL string
 		LockDelay                 any
 		NodeChecks, Checks        []string // Checks is the old name; both lists apply
 		ServiceChecks             []wire.ServiceCheckID
-	}{Node: a.cfg.Data.Node, Behavior: wire.SessionRelease}
+	}{Node: a.Node, Behavior: wire.SessionRelease}
 	if r.Body != http.NoBody && r.ContentLength != 0 {
 		m, err := r.ReadObject(w)
 		if err != nil {
@@ -73,17 +73,17 @@ func (a *API) sessionCreate(w http.ResponseWriter, r *Request) error {
 		NodeChecks: body.NodeChecks, Checks: body.Checks, ServiceChecks: body.ServiceChecks,
 	}
 	var created struct{ ID string }
-	if err := a.servers.Call(r, wire.MethodSessionApply, req, &created.ID); err != nil {
+	if err := a.Servers.Call(r, wire.MethodSessionApply, req, &created.ID); err != nil {
 		return err
 	}
 	return r.WriteJSON(w, created)
 }
 
-func (a *API) sessionDestroy(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) SessionDestroy(w http.ResponseWriter, r *Request) error {
 	req := &wire.SessionRequest{
 		Datacenter: r.DC(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.Name()}, WriteRequest: r.WithToken(),
 	}
-	if err := a.servers.Call(r, wire.MethodSessionApply, req, new(string)); err != nil {
+	if err := a.Servers.Call(r, wire.MethodSessionApply, req, new(string)); err != nil {
 		return err
 	}
 	return r.WriteBool(w, true)
@@ -94,42 +94,42 @@ func sessionRequest(r *Request) *wire.SessionSpecificRequest {
 	return &wire.SessionSpecificRequest{Datacenter: r.DC(), SessionID: r.Name(), Session: r.Name()}
 }
 
-func (a *API) sessionRenew(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) SessionRenew(w http.ResponseWriter, r *Request) error {
 	req := sessionRequest(r)
 	r.PutToken(req)
 	reply := &wire.IndexedSessions{}
-	if err := a.servers.Call(r, wire.MethodSessionRenew, req, reply); err != nil {
+	if err := a.Servers.Call(r, wire.MethodSessionRenew, req, reply); err != nil {
 		return err
 	}
 	if len(reply.Sessions) == 0 {
 		return Errorf(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
 	}
-	return r.WriteReserved(w, a.encode.List(reply, reply.Sessions, apijson.AppendSession))
+	return r.WriteReserved(w, a.Servers.Encoders.List(reply, reply.Sessions, apijson.AppendSession))
 }
 
 func encodeSessions(enc reads.Encoders, reply *wire.IndexedSessions) (*reads.Answer, error) {
 	return enc.List(reply, reply.Sessions, apijson.AppendSession), nil
 }
 
-func (a *API) sessionInfo(w http.ResponseWriter, r *Request) error {
-	return a.servers.Answer(w, r, PlainRead, wire.MethodSessionGet, sessionRequest(r), encodeSessions)
+func (a *dataAPI) SessionInfo(w http.ResponseWriter, r *Request) error {
+	return a.Servers.Answer(w, r, PlainRead, wire.MethodSessionGet, sessionRequest(r), encodeSessions)
 }
 
-func (a *API) sessionList(w http.ResponseWriter, r *Request) error {
-	return a.servers.Answer(w, r, PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()}, encodeSessions)
+func (a *dataAPI) SessionList(w http.ResponseWriter, r *Request) error {
+	return a.Servers.Answer(w, r, PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()}, encodeSessions)
 }
 
-func (a *API) sessionNode(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) SessionNode(w http.ResponseWriter, r *Request) error {
 	req := nodeRequest(r)
 	req.WithLocks = r.Params.Flag("locks")
-	if err := a.servers.ParseOptions(r, PlainRead, req.Options()); err != nil {
+	if err := a.Servers.ParseOptions(r, PlainRead, req.Options()); err != nil {
 		return err
 	}
 	method := wire.MethodSessionNodeSessions
 	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
-		return a.servers.Fetch(ctx, method, req, encodeSessionsWithLocks)
+		return a.Servers.Fetch(ctx, method, req, encodeSessionsWithLocks)
 	}
-	return a.servers.Serve(w, r, PlainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetch})
+	return a.Servers.Serve(w, r, PlainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetch})
 }
 
 // encodeSessionsWithLocks adds the field LockedKeys to each session, if the servers have sent the locks.

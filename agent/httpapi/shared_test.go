@@ -22,7 +22,7 @@ func TestCallersShareLargeAnswers(t *testing.T) {
 		index := fmt.Sprint(f.apply(setKey("k/large", make([]byte, 3*reads.LargeAnswer))))
 		const path = "/v1/kv/k?recurse"
 		serveOne(t, a, path) // the agent notices that the answer is large
-		if !a.servers.Sharer.IsLarge("/v1/kv/k") {
+		if !a.env.Servers.Sharer.IsLarge("/v1/kv/k") {
 			t.Fatal("the answer does not count as large")
 		}
 		before := f.count("KVS.List")
@@ -110,8 +110,8 @@ func dialAndSend(t *testing.T, addr, text string) net.Conn {
 func TestSmallAnswersDoNotWait(t *testing.T) {
 	a, f := cachedAPI(t, Data{})
 	f.apply(setKey("small", []byte("v")))
-	for range cap(a.encode) {
-		a.encode <- struct{}{}
+	for range cap(a.env.Servers.Encoders) {
+		a.env.Servers.Encoders <- struct{}{}
 	}
 	if resp := serveOne(t, a, "/v1/kv/small"); resp.StatusCode != 200 {
 		t.Error(resp.Status)

@@ -11,18 +11,13 @@ import (
 	"lictor/rpc/wire"
 )
 
-const (
-	snapshotPath = "/v1/snapshot"
-	backupPath   = "/v1/snapshot/backup/"
-)
-
-// snapshot restores the snapshot in the body (PUT), or answers with a new snapshot (GET).
-func (a *API) snapshot(w http.ResponseWriter, r *Request) error {
+// Snapshot restores the snapshot in the body (PUT), or answers with a new snapshot (GET).
+func (a *clusterAPI) Snapshot(w http.ResponseWriter, r *Request) error {
 	req := &wire.SnapshotRequest{Datacenter: r.DC(), Token: r.Token(), From: r.From, Op: wire.SnapshotSave}
 	if r.Method == http.MethodPut {
 		req.Op, req.RestoreACL = wire.SnapshotRestore, r.Params.Flag("acl")
-		body := &timedBody{body: r.Body, rc: http.NewResponseController(w), timeout: a.cfg.StallTimeout}
-		resp, emptyStream, err := a.cfg.Backend.Snapshot(r.Context(), req, body)
+		body := &timedBody{body: r.Body, rc: http.NewResponseController(w), timeout: a.StallTimeout}
+		resp, emptyStream, err := a.Agent.Snapshot(r.Context(), req, body)
 		if err != nil {
 			refuseUpload(w, r, r.ExplainRefusal(RPCError(err)))
 			return nil // refuseUpload has written the error
@@ -35,11 +30,11 @@ func (a *API) snapshot(w http.ResponseWriter, r *Request) error {
 		return WriteEmpty(w, nil)
 	}
 	var o wire.QueryOptions
-	if err := a.servers.ParseOptions(r, PlainRead, &o); err != nil {
+	if err := a.Servers.ParseOptions(r, PlainRead, &o); err != nil {
 		return err
 	}
 	req.AllowStale = o.AllowStale
-	resp, archive, err := a.cfg.Backend.Snapshot(r.Context(), req, nil)
+	resp, archive, err := a.Agent.Snapshot(r.Context(), req, nil)
 	if err != nil {
 		SetUnknownMeta(w.Header())
 		return RPCError(err)
@@ -50,7 +45,7 @@ func (a *API) snapshot(w http.ResponseWriter, r *Request) error {
 	return nil
 }
 
-func (a *API) backupList(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) BackupList(w http.ResponseWriter, r *Request) error {
 	stream, err := a.askAboutBackups(r, wire.SnapshotList, "")
 	if err != nil {
 		return err
@@ -63,8 +58,8 @@ func (a *API) backupList(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, list)
 }
 
-// backup answers with a backup as it is stored, so perhaps encrypted.
-func (a *API) backup(w http.ResponseWriter, r *Request) error {
+// Backup answers with a backup as it is stored, so perhaps encrypted.
+func (a *clusterAPI) Backup(w http.ResponseWriter, r *Request) error {
 	stream, err := a.askAboutBackups(r, wire.SnapshotFetch, r.Name())
 	if err != nil {
 		return err
@@ -74,9 +69,9 @@ func (a *API) backup(w http.ResponseWriter, r *Request) error {
 	return nil
 }
 
-func (a *API) askAboutBackups(r *Request, op int, name string) (io.ReadCloser, error) {
+func (a *clusterAPI) askAboutBackups(r *Request, op int, name string) (io.ReadCloser, error) {
 	req := &wire.SnapshotRequest{Datacenter: r.DC(), Token: r.Token(), From: r.From, Op: op, Name: name}
-	_, stream, err := a.cfg.Backend.Snapshot(r.Context(), req, nil)
+	_, stream, err := a.Agent.Snapshot(r.Context(), req, nil)
 	switch {
 	case err == nil:
 		return stream, nil
@@ -88,11 +83,11 @@ func (a *API) askAboutBackups(r *Request, op int, name string) (io.ReadCloser, e
 	return nil, RPCError(err)
 }
 
-func (a *API) sendSnapshot(w http.ResponseWriter, r *Request, contentType string, archive io.Reader) {
+func (a *clusterAPI) sendSnapshot(w http.ResponseWriter, r *Request, contentType string, archive io.Reader) {
 	w.Header().Set("Content-Type", contentType)
 	w.WriteHeader(http.StatusOK)
 	if _, err := io.Copy(w, archive); err != nil {
-		a.log.Warn("a snapshot was not sent completely", "to", r.RemoteAddr, "error", err)
+		a.Log.Warn("a snapshot was not sent completely", "to", r.RemoteAddr, "error", err)
 		_ = http.NewResponseController(w).Flush() // without a header, the caller could not tell that an agent has responded
 		// Abort the answer, so that half an archive does not look complete.
 		panic(http.ErrAbortHandler)

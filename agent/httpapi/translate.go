@@ -10,7 +10,7 @@ import (
 // WAN addresses. Replies may be shared, so objects are copied before they are changed.
 
 // translates returns whether answers about dc show WAN addresses.
-func (a *API) translates(dc string) bool { return a.cfg.Data.TranslateWAN && !a.servers.IsLocal(dc) }
+func (a *dataAPI) translates(dc string) bool { return a.TranslateWAN && !a.Servers.IsLocal(dc) }
 
 var overWAN = wire.Reach{WAN: true}
 

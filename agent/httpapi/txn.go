@@ -16,8 +16,6 @@ import (
 	"lictor/rpc/wire/redact"
 )
 
-const txnPath = "/v1/txn"
-
 // maxTxnOps is the maximum number of operations in a transaction.
 const maxTxnOps = 128
 
@@ -153,8 +151,8 @@ func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
 	return ops, nil
 }
 
-// txn runs a transaction. A transaction that changes nothing is sent to the servers as a read, with the usual options of a read.
-func (a *API) txn(w http.ResponseWriter, r *Request) error {
+// Txn runs a transaction. A transaction that changes nothing is sent to the servers as a read, with the usual options of a read.
+func (a *dataAPI) Txn(w http.ResponseWriter, r *Request) error {
 	b, err := r.ReadBody(w)
 	if err != nil {
 		return err
@@ -162,17 +160,17 @@ func (a *API) txn(w http.ResponseWriter, r *Request) error {
 	if len(b) == 0 {
 		return Errorf(http.StatusBadRequest, "Failed to parse body: it is empty")
 	}
-	ops, readOnly, err := parseTxn(b, a.cfg.Data.KVMaxValueSize)
+	ops, readOnly, err := parseTxn(b, a.KVMaxValueSize)
 	if err != nil {
 		return err
 	}
 	for _, op := range ops {
 		auditTxnOp(r.Audit, op)
 		if op.Node != nil { // servers of Consul store the node's datacenter as it is sent
-			op.Node.Node.Datacenter = cmp.Or(op.Node.Node.Datacenter, r.DC(), a.cfg.Data.Datacenter)
+			op.Node.Node.Datacenter = cmp.Or(op.Node.Node.Datacenter, r.DC(), a.Servers.Datacenter)
 		}
 		if op.Check != nil {
-			LimitOutputs(a.cfg.Data.MaxCheckOutput, &op.Check.Check)
+			LimitOutputs(a.MaxCheckOutput, &op.Check.Check)
 		}
 		mayCreateKey := op.KV != nil && slices.Contains([]wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock}, op.KV.Verb)
 		if mayCreateKey && op.KV.DirEnt.Key != "" { // the servers check an empty key
@@ -193,15 +191,15 @@ func (a *API) txn(w http.ResponseWriter, r *Request) error {
 	}
 	req := &wire.TxnRequest{Datacenter: r.DC(), Ops: ops, WriteRequest: r.WithToken()}
 	var reply wire.TxnResponse
-	if err := a.servers.Call(r, wire.MethodTxnApply, req, &reply); err != nil {
+	if err := a.Servers.Call(r, wire.MethodTxnApply, req, &reply); err != nil {
 		return err
 	}
 	return a.writeTxn(w, r, &reply, nil)
 }
 
 // readTxn answers a transaction that changes nothing.
-func (a *API) readTxn(w http.ResponseWriter, r *Request, req *wire.TxnReadRequest) error {
-	reply, err := a.servers.Read[wire.TxnReadResponse](w, r, PlainRead, wire.MethodTxnRead, req)
+func (a *dataAPI) readTxn(w http.ResponseWriter, r *Request, req *wire.TxnReadRequest) error {
+	reply, err := a.Servers.Read[wire.TxnReadResponse](w, r, PlainRead, wire.MethodTxnRead, req)
 	if err != nil {
 		return err
 	}
@@ -214,7 +212,7 @@ const txnResultSize = 128
 
 // writeTxn answers with the results, or with status 409 and the reasons why the transaction failed. meta is the metadata of a read-only
 // transaction, and nil for a transaction that writes.
-func (a *API) writeTxn(w http.ResponseWriter, r *Request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
+func (a *dataAPI) writeTxn(w http.ResponseWriter, r *Request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
 	const beginning = `{"Results":`
 	code := http.StatusOK
 	b := append(make([]byte, 0, min((1+len(reply.Results))*txnResultSize, apijson.LargeList)), beginning...)

@@ -12,15 +12,15 @@ import (
 
 // This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
 
-func (a *API) uiNodes(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) UINodes(w http.ResponseWriter, r *Request) error {
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodeDump) (*reads.Answer, error) {
 		return enc.List(reply, reply.Dump, apijson.AppendNodeInfo), nil
 	}
-	return a.servers.Answer(w, r, PlainRead, wire.MethodInternalNodeDump, r.DatacenterRequest(), encode)
+	return a.Servers.Answer(w, r, PlainRead, wire.MethodInternalNodeDump, r.DatacenterRequest(), encode)
 }
 
-func (a *API) uiNode(w http.ResponseWriter, r *Request) error {
-	reply, err := a.servers.Read[wire.IndexedNodeDump](w, r, PlainRead, wire.MethodInternalNodeInfo, nodeRequest(r))
+func (a *dataAPI) UINode(w http.ResponseWriter, r *Request) error {
+	reply, err := a.Servers.Read[wire.IndexedNodeDump](w, r, PlainRead, wire.MethodInternalNodeInfo, nodeRequest(r))
 	if err != nil {
 		return err
 	}
@@ -28,7 +28,7 @@ func (a *API) uiNode(w http.ResponseWriter, r *Request) error {
 		return errEmptyNotFound
 	}
 	node := reply.Dump[0]
-	return r.WriteReserved(w, a.encode.Encode(reads.Weight(node), func(b []byte) []byte { return apijson.AppendNodeInfo(b, node) }))
+	return r.WriteReserved(w, a.Servers.Encoders.Encode(reads.Weight(node), func(b []byte) []byte { return apijson.AppendNodeInfo(b, node) }))
 }
 
 // serviceSummary is a service in the UI's list of services.
@@ -53,9 +53,9 @@ type serviceSummary struct {
 	worst wire.Trouble // the worst state of the instances that are not in maintenance mode
 }
 
-func (a *API) uiServices(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) UIServices(w http.ResponseWriter, r *Request) error {
 	req := &wire.ServiceDumpRequest{Datacenter: r.DC(), Source: r.Near()}
-	reply, err := a.servers.Read[wire.IndexedCheckServiceNodes](w, r, PlainRead, wire.MethodInternalServiceDump, req)
+	reply, err := a.Servers.Read[wire.IndexedCheckServiceNodes](w, r, PlainRead, wire.MethodInternalServiceDump, req)
 	if err != nil {
 		return err
 	}
@@ -118,16 +118,9 @@ func summaries(instances []wire.CheckServiceNode) []*serviceSummary {
 	return out
 }
 
-// inMaintenance reports whether an instance with these checks, its own and those of its node, is in maintenance mode.
-func inMaintenance(checks []*wire.HealthCheck) bool {
-	return slices.ContainsFunc(checks, func(c *wire.HealthCheck) bool {
-		return c.Status != wire.HealthPassing && wire.IsMaintenance(c.CheckID)
-	})
-}
-
 // addInstance counts an instance with these checks.
 func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
-	if inMaintenance(checks) {
+	if wire.InMaintenance(checks) {
 		s.InstancesCritical++
 		s.InstancesMaintenance++
 		return
@@ -150,8 +143,8 @@ func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
 	s.Since = s.worst.Since
 }
 
-func (a *API) uiCatalogOverview(w http.ResponseWriter, r *Request) error {
-	reply, err := a.servers.Read[wire.CatalogOverview](w, r, PlainRead, wire.MethodInternalCatalogOverview, r.DatacenterRequest())
+func (a *dataAPI) UICatalogOverview(w http.ResponseWriter, r *Request) error {
+	reply, err := a.Servers.Read[wire.CatalogOverview](w, r, PlainRead, wire.MethodInternalCatalogOverview, r.DatacenterRequest())
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,9 @@
 package wire
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // IsMaintenance reports whether a check is the one that puts a node or an instance into maintenance mode.
 func IsMaintenance(checkID string) bool {
@@ -9,6 +12,11 @@ func IsMaintenance(checkID string) bool {
 	}
 	id := Fold(checkID)
 	return id == NodeMaint || strings.HasPrefix(id, ServiceMaintPrefix)
+}
+
+// InMaintenance reports whether an instance with these checks, its own and those of its node, is in maintenance mode.
+func InMaintenance(checks []*HealthCheck) bool {
+	return slices.ContainsFunc(checks, func(c *HealthCheck) bool { return c.Status != HealthPassing && IsMaintenance(c.CheckID) })
 }
 
 // MaintenanceCheck returns the check that puts an instance into maintenance mode, or the node if serviceID is "".

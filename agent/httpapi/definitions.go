@@ -1,15 +1,6 @@
 package httpapi
 
-import "lictor/rpc/wire"
-
-// Clients often send back an object that they have read, with all its fields. This file turns such an object into a valid request.
-
-// deleteFields removes fields from a body.
-func deleteFields(body map[string]any, fields ...string) {
-	for _, field := range fields {
-		delete(body, field)
-	}
-}
+// Clients often send back an object that they have read, with all its fields. This file turns such an object into a valid definition.
 
 // serviceAsDefined turns a service that the client has read into its definition. An answer has the name of the service in the
 // field Service, and a definition has it in Name. If the two fields disagree, Service stays in the body.
@@ -37,19 +28,9 @@ func checkAsDefined(body map[string]any, node string) map[string]any {
 	return body
 }
 
-// serviceBody is a service in a registration or a transaction. It also accepts the fields that clients have read, and that have no
-// effect.
-type serviceBody struct {
-	wire.NodeService
-	Datacenter, ContentHash string
-	AI                      any
-}
-
-// service returns the service. It ignores weights that are both zero, because clients that do not
-// know weights send zeros.
-func (b *serviceBody) service() *wire.NodeService {
-	if w := b.Weights; w != nil && *w == (wire.Weights{}) {
-		b.Weights = nil
+// deleteFields removes fields from a body.
+func deleteFields(body map[string]any, fields ...string) {
+	for _, field := range fields {
+		delete(body, field)
 	}
-	return &b.NodeService
 }

@@ -1,0 +1,10 @@
+package httpapi
+
+import "net/http"
+
+// accessAPI has the handlers. Set its fields before the first request, and never change them.
+type accessAPI struct {
+	Servers *Servers
+	// FromOperator reports whether root or the agent's own user has sent a request from this machine.
+	FromOperator func(*http.Request) bool
+}

@@ -1,0 +1,23 @@
+package httpapi
+
+import "net/http"
+
+// dataAPI has the handlers. Set its fields before the first request, and never change them.
+type dataAPI struct {
+	Node          string // this agent's name
+	Servers       *Servers
+	AccessControl func() AccessControl
+	// Views answers requests that wait for a service to change, from local copies of the service's instances. If it is nil, the servers
+	// answer these requests.
+	Views Views
+
+	KVMaxValueSize    int64 // limits.kv_max_value_size, bytes
+	MaxResponse       int   // limits.max_response_size, bytes
+	MaxCheckOutput    int   // check_output_max_size, bytes
+	CheckKeys         bool  // disable_kv_key_validation is false: see checkKey
+	DisablePathFilter bool  // allow control characters in keys
+	TranslateWAN      bool  // translate_wan_addrs
+}
+
+// errEmptyNotFound is the answer if nothing was found: a status without a text.
+var errEmptyNotFound = Errorf(http.StatusNotFound, "")

@@ -1,0 +1,53 @@
+package httpapi
+
+import (
+	"lictor/agent/httpapi/leaf"
+	"lictor/agent/httpapi/reads"
+)
+
+// subjects has the handlers that the table of routes names.
+type subjects struct {
+	local   localAPI
+	data    dataAPI
+	access  accessAPI
+	trust   trustAPI
+	cluster clusterAPI
+}
+
+// newEnv returns what all requests share. The cache must exist.
+func (a *API) newEnv() *Env {
+	cfg, d := &a.cfg, &a.cfg.Data
+	return &Env{
+		Node: d.Node, Tokens: cfg.Backend, Memory: cfg.Memory, StallTimeout: cfg.StallTimeout,
+		DefaultQueryTime: d.DefaultQueryTime, MaxQueryTime: d.MaxQueryTime, Pretty: cfg.Pretty,
+		Servers: &Servers{
+			RPC: cfg.Backend.RPC, Datacenter: d.Datacenter,
+			HoldTimeout: d.HoldTimeout, DiscoveryMaxStale: d.DiscoveryMaxStale, NoCache: d.NoCache,
+			Stopping: a.stopping, DrainTimeout: cfg.DrainTimeout,
+			Cache: a.cache, Sharer: &reads.Sharer{}, Pacer: &reads.Pacer{}, Encoders: reads.NewEncoders(),
+		},
+	}
+}
+
+// setUpSubjects gives each subject the settings and the parts of the agent that it needs.
+func (a *API) setUpSubjects() {
+	cfg, d, servers := &a.cfg, &a.cfg.Data, a.env.Servers
+	a.local = localAPI{
+		Datacenter: d.Datacenter, Node: d.Node, Agent: cfg.Backend, Log: cfg.Log, Encoders: servers.Encoders,
+		Summaries: cfg.Metrics, Prometheus: cfg.Prometheus,
+	}
+	a.data = dataAPI{
+		Node: d.Node, Servers: servers, AccessControl: cfg.Backend.AccessControl, Views: cfg.Views,
+		KVMaxValueSize: d.KVMaxValueSize, MaxResponse: d.MaxResponse, MaxCheckOutput: d.MaxCheckOutput,
+		CheckKeys: d.CheckKeys, DisablePathFilter: cfg.DisablePathFilter, TranslateWAN: d.TranslateWAN,
+	}
+	a.access = accessAPI{Servers: servers, FromOperator: a.fromOperator}
+	a.trust = trustAPI{
+		Agent: cfg.Backend, Servers: servers, IsServer: func() bool { return cfg.Backend.Self().Config.Server },
+		Leaves: leaf.New(leaf.Config{Datacenter: d.Datacenter, RPC: cfg.Backend.RPC, OnLimit: cfg.OnLimit}), Proofs: cfg.Proofs,
+	}
+	a.cluster = clusterAPI{
+		Node: d.Node, Agent: cfg.Backend, Servers: servers, Log: cfg.Log, StallTimeout: cfg.StallTimeout,
+		OwnProblems: cfg.OwnProblems, KnownProblems: cfg.KnownProblems, UnansweredSince: cfg.UnansweredSince,
+	}
+}

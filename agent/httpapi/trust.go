@@ -1,0 +1,34 @@
+package httpapi
+
+import (
+	"context"
+
+	"lictor/agent/encryption/proof"
+	"lictor/agent/httpapi/leaf"
+	"lictor/rpc/wire"
+)
+
+// trustAPI has the handlers. Set its fields before the first request, and never change them.
+type trustAPI struct {
+	Agent    trustAgent
+	Servers  *Servers
+	IsServer func() bool // reports whether this agent is a server
+	Leaves   *leaf.Certs // the certificates of services
+	// Proofs has the latest results of "encryption verify". The handlers add the results that they get from servers. It may be nil.
+	Proofs *proof.Latest
+}
+
+// trustAgent is the part of the agent that the handlers need. Its methods may be called from any goroutine.
+type trustAgent interface {
+	Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error)
+	// RotateKeys changes the gossip key of all datacenters, if the token permits that.
+	RotateKeys(ctx context.Context, token string) (*wire.RotateKeysReply, error)
+	// Encryption returns how the agents that req selects encrypt their traffic. If thisAgentOnly is set, it describes only this agent.
+	Encryption(ctx context.Context, req wire.EncryptionRequest, thisAgentOnly bool) (*wire.EncryptionStatus, error)
+	// VerifyEncryption probes what the ports of every live member of the LAN pool accept,
+	// and of the WAN pool unless lanOnly is set. The error may be proof.ErrBusy.
+	VerifyEncryption(ctx context.Context, lanOnly bool) (*proof.Report, error)
+	// ImportCA lets the servers sign new certificates with the given CA. ca has its
+	// certificate and private key in PEM. It returns an error on a client agent.
+	ImportCA(ctx context.Context, ca []byte, caller wire.WriteRequest) error
+}
