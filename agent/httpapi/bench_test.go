@@ -3,26 +3,17 @@
 package httpapi
 
 import (
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"syscall"
 	"testing"
 
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
+	"lictor/test/harness/expect"
 )
-
-func cpuTime(b *testing.B) int64 {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		b.Fatal(err)
-	}
-	return u.Utime.Nano() + u.Stime.Nano()
-}
 
 // get sends requests over one connection and reports the CPU time of both ends.
 func get(b *testing.B, url string) {
@@ -36,7 +27,7 @@ func get(b *testing.B, url string) {
 		resp.Body.Close()
 	}
 	one()
-	cpuOf(b, one)
+	expect.MeasureCPU(b, one)
 }
 
 const benchMembers = 50
@@ -57,7 +48,8 @@ func floor(b *testing.B, body []byte) {
 }
 
 func BenchmarkMembersFloor(b *testing.B) {
-	body, err := json.Marshal(Convert(newFake(b, benchMembers).members, memberOf))
+	_, addr := serve(b, Config{Backend: newFake(b, benchMembers)}, false)
+	body, err := io.ReadAll(do(b, "GET", "http://"+addr+"/v1/agent/members", "").Body)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -110,15 +102,6 @@ func BenchmarkService(b *testing.B)      { benchmark(b, benchService) }
 func BenchmarkServiceFloor(b *testing.B) { benchmarkFloor(b, benchService) }
 func BenchmarkCached(b *testing.B)       { benchmark(b, benchService+"&cached") }
 
-// cpuOf reports the CPU time of work.
-func cpuOf(b *testing.B, work func()) {
-	start := cpuTime(b)
-	for b.Loop() {
-		work()
-	}
-	b.ReportMetric(float64(cpuTime(b)-start)/float64(b.N), "cpu-ns/op")
-}
-
 func benchInstances(b *testing.B) []wire.CheckServiceNode {
 	var reply wire.IndexedCheckServiceNodes
 	must(b, loaded(b).RPC(b.Context(), wire.MethodHealthServiceNodes, &wire.ServiceSpecificRequest{ServiceName: "web"}, &reply))
@@ -128,22 +111,10 @@ func benchInstances(b *testing.B) []wire.CheckServiceNode {
 // BenchmarkEncode measures what package apijson saves.
 func BenchmarkEncode(b *testing.B) {
 	list := benchInstances(b)
-	cpuOf(b, func() { apijson.AppendInstances(nil, list, false, wire.DefaultResponseLimit) })
+	expect.MeasureCPU(b, func() { apijson.AppendInstances(nil, list, false, wire.DefaultResponseLimit) })
 }
 
 func BenchmarkEncodeFloor(b *testing.B) {
 	list := benchInstances(b)
-	cpuOf(b, func() { json.Marshal(list) })
-}
-
-// BenchmarkCompress measures what the compressor saves if answers are equal.
-func BenchmarkCompress(b *testing.B) {
-	var c compressor
-	body, _ := apijson.AppendInstances(nil, benchInstances(b), false, wire.DefaultResponseLimit)
-	cpuOf(b, func() { c.compress(bytes.Clone(body)) })
-}
-
-func BenchmarkCompressFloor(b *testing.B) {
-	body, _ := apijson.AppendInstances(nil, benchInstances(b), false, wire.DefaultResponseLimit)
-	cpuOf(b, func() { compressTo(io.Discard, bytes.Clone(body)) })
+	expect.MeasureCPU(b, func() { json.Marshal(list) })
 }

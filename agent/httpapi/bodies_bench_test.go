@@ -3,16 +3,13 @@
 package httpapi
 
 import (
-	"encoding/json"
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
 
-	"github.com/hashicorp/consul/api"
-
 	"lictor/agent/telemetry"
+	"lictor/test/harness/expect"
 )
 
 // BenchmarkBodies measures requests that programs send all the time, as client libraries write them.
@@ -32,44 +29,13 @@ func BenchmarkBodies(b *testing.B) {
 	} {
 		b.Run(bm.name, func(b *testing.B) {
 			b.ReportAllocs()
-			start := cpuTime(b)
-			for b.Loop() {
+			expect.MeasureCPU(b, func() {
 				w := httptest.NewRecorder()
 				a.serveHTTP(w, httptest.NewRequest("PUT", bm.path, strings.NewReader(bm.body)))
 				if w.Code != http.StatusOK {
 					b.Fatal(w.Body)
 				}
-			}
-			b.ReportMetric(float64(cpuTime(b)-start)/float64(b.N), "cpu-ns/op")
+			})
 		})
 	}
-}
-
-// usualTxn returns a transaction that sets 64 keys to values of 100 bytes, as Consul's client library writes it.
-func usualTxn(b *testing.B) []byte {
-	var ops api.TxnOps
-	for i := range 64 {
-		ops = append(ops, &api.TxnOp{KV: &api.KVTxnOp{Verb: api.KVSet, Key: fmt.Sprintf("app/config/%04d", i), Value: make([]byte, 100)}})
-	}
-	body, err := json.Marshal(ops)
-	must(b, err)
-	return body
-}
-
-// BenchmarkKVFastPathTxn measures what scanKeyOps saves.
-func BenchmarkKVFastPathTxn(b *testing.B) {
-	body := usualTxn(b)
-	cpuOf(b, func() {
-		if scanKeyOps(body) == nil {
-			b.Fatal("the fast path does not read the body")
-		}
-	})
-}
-
-func BenchmarkKVFastPathTxnFloor(b *testing.B) {
-	body := usualTxn(b)
-	cpuOf(b, func() {
-		_, err := decodeOps(body)
-		must(b, err)
-	})
 }

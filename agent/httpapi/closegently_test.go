@@ -10,6 +10,11 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 )
 
+// wrappedWriter stands for the writer that handlers get from the API.
+type wrappedWriter struct{ http.ResponseWriter }
+
+func (w wrappedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
 // After closeGently, net/http keeps the connection open for a moment, so that the client can read its answer.
 //
 // What we rely on in net/http: it waits before it closes a connection on which a MaxBytesReader has met its limit.
@@ -19,7 +24,7 @@ func TestCloseGently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ln := bufconn.Listen(64 << 10)
 		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			closeGently(&timedWriter{ResponseWriter: w})
+			closeGently(wrappedWriter{w})
 		})}
 		go server.Serve(ln)
 		defer server.Close()

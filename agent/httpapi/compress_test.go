@@ -6,9 +6,12 @@ import (
 	"hash/maphash"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"lictor/agent/httpapi/reads"
 )
 
 func unzip(t *testing.T, r io.Reader) []byte {
@@ -23,25 +26,27 @@ func unzip(t *testing.T, r io.Reader) []byte {
 // Callers with different tokens share the compression if their answers are the same, and only then.
 func TestEqualAnswersAreCompressedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, f := cachedAPI(t, Data{})
+		env := &Env{}
 		for i, value := range []string{"a", "b"} {
-			f.apply(setKey("k", bytes.Repeat([]byte(value), gzipAbove)))
-			want, _ := io.ReadAll(serveOne(t, a, "/v1/kv/k").Body)
+			want := bytes.Repeat([]byte(value), gzipAbove)
 			for _, token := range []string{"one", "two"} {
-				if got := unzip(t, serveOne(t, a, "/v1/kv/k", "Accept-Encoding", "gzip", "X-Consul-Token", token).Body); !bytes.Equal(got, want) {
+				w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/", nil)
+				r.Header.Set("Accept-Encoding", "gzip")
+				must(t, env.NewRequest(r, &Route{}, nil, Credential{Secret: token}).WriteAnswer(w, &reads.Answer{Body: bytes.Clone(want)}))
+				if got := unzip(t, w.Body); !bytes.Equal(got, want) {
 					t.Errorf("%.100s, want %.100s", got, want)
 				}
 			}
-			a.env.compressor.mu.Lock()
-			n := len(a.env.compressor.recent)
-			a.env.compressor.mu.Unlock()
+			env.compressor.mu.Lock()
+			n := len(env.compressor.recent)
+			env.compressor.mu.Unlock()
 			if n != i+1 {
 				t.Errorf("%d compressions for %d different answers", n, i+1)
 			}
 		}
 		time.Sleep(keepCompressed)
 		synctest.Wait()
-		if a.env.compressor.recent != nil {
+		if env.compressor.recent != nil {
 			t.Error("the answers are kept")
 		}
 	})
@@ -69,13 +74,24 @@ func TestCompressor(t *testing.T) {
 
 func TestAnswersToWritesAreNotKept(t *testing.T) {
 	for _, method := range []string{http.MethodGet, http.MethodPut, http.MethodPost, http.MethodDelete} {
-		a := API{env: &Env{}}
-		answer := (&Request{Request: &http.Request{Method: method}, env: a.env}).compress([]byte("answer"))
+		env := &Env{}
+		answer := (&Request{Request: &http.Request{Method: method}, env: env}).compress([]byte("answer"))
 		if got := unzip(t, bytes.NewReader(answer)); string(got) != "answer" {
 			t.Errorf("%s: the answer is %q", method, got)
 		}
-		if kept := a.env.compressor.bytes > 0; kept != (method == http.MethodGet) {
+		if kept := env.compressor.bytes > 0; kept != (method == http.MethodGet) {
 			t.Errorf("%s: kept = %v", method, kept)
+		}
+	}
+}
+
+func TestWantsGzip(t *testing.T) {
+	for header, want := range map[string]bool{
+		"": false, "gzip": true, "deflate, GZIP": true, "gzip;q=0": false, "gzip; q=0.0": false, "gzip;q=0.5": true, "gzip;q=1": true,
+		"xgzip": false, "identity": false, "br;q=1, gzip ; q = 1": true,
+	} {
+		if got := wantsGzip(header); got != want {
+			t.Errorf("%q: %t", header, got)
 		}
 	}
 }

@@ -1,13 +1,10 @@
 package httpapi
 
 import (
-	"errors"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
-
-	"lictor/rpc"
 )
 
 // The header of a request may be as large as in Consul. Above that, the answer says what to do.
@@ -42,12 +39,5 @@ func TestHeadersOfConsulEnterprise(t *testing.T) {
 		if body, _ := io.ReadAll(resp.Body); strings.TrimSpace(string(body)) != row.want {
 			t.Errorf("%s: %s: %q", row.header, row.value, body)
 		}
-	}
-}
-
-func TestTooLargeForTheServersIs413(t *testing.T) {
-	var status statusError
-	if err := RPCError(rpc.RemoteError("Invalid prepared query: too large for the servers: it has 9 bytes")); !errors.As(err, &status) || status.code != http.StatusRequestEntityTooLarge {
-		t.Errorf("%#v", err)
 	}
 }

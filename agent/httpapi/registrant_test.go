@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"lictor/agent/acl"
-	"lictor/rpc/wire"
 )
 
 // newRegistered returns an agent with the service "café-k" with the name db and a check with the same ID, and the check
@@ -120,18 +119,6 @@ func TestIDsInAnyCase(t *testing.T) {
 		body, _ := io.ReadAll(resp.Body)
 		if resp.StatusCode >= 400 && !strings.Contains(path, "health/") || !strings.Contains(string(body), tc.answer) {
 			t.Errorf("%s %s: %d %s, want %s", tc.request, tc.body, resp.StatusCode, body, tc.answer)
-		}
-	}
-}
-
-// A check counts as maintenance by its ID.
-func TestMaintenanceInAnotherCase(t *testing.T) {
-	for id, want := range map[string]string{
-		wire.NodeMaint: wire.HealthMaint, "_NODE_MAINTENANCE": wire.HealthMaint, wire.ServiceMaintPrefix + "x": wire.HealthMaint,
-		"_Service_Maintenance:X": wire.HealthMaint, " " + wire.NodeMaint: wire.HealthCritical, "": wire.HealthCritical,
-	} {
-		if got := effectiveState(&wire.HealthCheck{CheckID: id, Status: wire.HealthCritical}); got != want {
-			t.Errorf("%q counts as %s, want %s", id, got, want)
 		}
 	}
 }

@@ -21,14 +21,3 @@ func TestMetaAsMarshalled(t *testing.T) {
 		t.Error(err)
 	}
 }
-
-func TestWantsGzip(t *testing.T) {
-	for header, want := range map[string]bool{
-		"": false, "gzip": true, "deflate, GZIP": true, "gzip;q=0": false, "gzip; q=0.0": false, "gzip;q=0.5": true, "gzip;q=1": true,
-		"xgzip": false, "identity": false, "br;q=1, gzip ; q = 1": true,
-	} {
-		if got := wantsGzip(header); got != want {
-			t.Errorf("%q: %t", header, got)
-		}
-	}
-}
