@@ -105,7 +105,7 @@ func (a *dataAPI) CatalogDatacenters(w http.ResponseWriter, r *Request) error {
 	if err != nil {
 		return err
 	}
-	SetCacheHeaders(w.Header(), hit, age)
+	reads.SetHeaders(w.Header(), hit, age)
 	return r.WriteEncoded(w, http.StatusOK, got.Body)
 }
 

@@ -3,7 +3,6 @@ package httpapi
 import (
 	"context"
 	"net/http"
-	"strconv"
 	"time"
 
 	"lictor/agent/httpapi/reads"
@@ -92,18 +91,9 @@ func (s *Servers) serveCached(w http.ResponseWriter, r *Request, read reads.Read
 		return err
 	}
 	SetMeta(w.Header(), CacheableRead, &answer.Meta)
-	SetCacheHeaders(w.Header(), hit, age)
+	reads.SetHeaders(w.Header(), hit, age)
 	// WriteAnswer would store a compressed copy in the answer, and the cache would not count the memory of that copy.
 	return r.WriteEncoded(w, http.StatusOK, answer.Body)
-}
-
-// SetCacheHeaders sets the headers that say whether the cache had the answer, and how old it is.
-func SetCacheHeaders(h http.Header, hit bool, age time.Duration) {
-	h.Set("X-Cache", "MISS")
-	if hit {
-		h.Set("X-Cache", "HIT")
-		h.Set("Age", strconv.FormatInt(int64(age/time.Second), 10))
-	}
 }
 
 // JoinPacing adds a blocking query to the group of all blocking queries for its path. A large group is paused now and then, so that it

@@ -122,8 +122,7 @@ func (a *dataAPI) writeRevision(w http.ResponseWriter, r *Request, revision *vie
 		ConsistencyLevel: "stale", Backend: StreamingBackend,
 	})
 	if req.UseCache {
-		const hit = true
-		SetCacheHeaders(w.Header(), hit, reads.AgeSince(revision.Lost))
+		reads.SetHit(w.Header(), reads.AgeSince(revision.Lost))
 	}
 	return r.WriteAnswer(w, answer)
 }

@@ -31,9 +31,6 @@ type Answer struct {
 // Size returns the size of the body in bytes.
 func (a *Answer) Size() int { return len(a.Body) + a.WriteSize }
 
-// isEmpty reports whether the answer says that nothing was found.
-func (a *Answer) isEmpty() bool { return a.FoundNothing || len(a.Body) <= len("[]") }
-
 // Compressed returns the compressed Body. Only the first call runs compress.
 func (a *Answer) Compressed(compress func([]byte) []byte) []byte {
 	a.compress.Do(func() { a.gzip = compress(a.Body) })

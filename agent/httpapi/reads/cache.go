@@ -183,7 +183,7 @@ func (r *cachedRead) setAnswer(answer *Answer) {
 // entrySize counts the key twice, because the request with which the entry is refreshed has the same strings.
 func entrySize(key string, answer *Answer) refresh.Size {
 	const structs = 512
-	return refresh.Size{Bytes: structs + 2*len(key) + cap(answer.Body), Empty: answer.isEmpty()}
+	return refresh.Size{Bytes: structs + 2*len(key) + cap(answer.Body), Empty: isEmpty(answer)}
 }
 
 // dropIfRefused drops the entry of key if err means that its token may not have the answer.
@@ -235,7 +235,7 @@ type refresher struct {
 
 // keepFresh starts to refresh an entry, if the cache has room for that.
 func (c *Cache) keepFresh(e *cacheEntry, read Read) {
-	r := &refresher{cache: c, entry: e, read: read.forAnyServer()}
+	r := &refresher{cache: c, entry: e, read: forAnyServer(read)}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e.Value.lostAt.IsZero() { // otherwise the first query does not block: the servers may come back with an older state
@@ -264,7 +264,7 @@ func (r *refresher) query(ctx context.Context) (hasChanged bool, err error) {
 	if err := r.limiter.Wait(ctx); err != nil {
 		return false, err
 	}
-	got, err := r.read.fetchCounted(ctx)
+	got, err := fetchCounted(ctx, r.read)
 	if ctx.Err() != nil {
 		return false, ctx.Err()
 	}
@@ -288,7 +288,7 @@ func (c *Cache) load(ctx context.Context, id entryID, read Read) (*cacheEntry, e
 		if e := c.lookup(id); e != nil && e.IsRefreshed() { // a call has ended since the caller looked
 			return e, nil
 		}
-		got, err := read.forAnyServer().fetchCounted(ctx)
+		got, err := fetchCounted(ctx, forAnyServer(read))
 		if err != nil {
 			c.dropIfRefused(id.key, err)
 			return nil, err
@@ -310,7 +310,7 @@ func (c *Cache) usableEntry(ctx context.Context, id entryID, read Read) (_ *cach
 		return kept, true, nil
 	}
 	var loaded *cacheEntry
-	read = read.clone() // the read may outlast the request
+	read = clone(read) // the read may outlast the request
 	err = c.entries.TryLive(ctx, read.Req.RequestDatacenter(), func(ctx context.Context) (err error) {
 		loaded, err = c.load(ctx, id, read)
 		return err
@@ -368,17 +368,8 @@ func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 	}
 }
 
-// AgeSince returns the age of an answer whose source lost contact with the servers at lostAt. While there is contact, lostAt
-// and the age are zero.
-func AgeSince(lostAt time.Time) time.Duration {
-	if lostAt.IsZero() {
-		return 0
-	}
-	return time.Since(lostAt)
-}
-
 // fetchCounted sends the read to the servers, and counts its success or failure in the cache's metrics.
-func (rd Read) fetchCounted(ctx context.Context) (*Answer, error) {
+func fetchCounted(ctx context.Context, rd Read) (*Answer, error) {
 	seen := rd.Req.Options().MinQueryIndex
 	got, err := rd.Fetch(ctx, rd.Req)
 	if err == nil {
@@ -414,7 +405,7 @@ func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer,
 	// The cache is not in use, or the entry was dropped: ask the servers, for the rest of the wait.
 	WaitUntil(o, deadline)
 	metrics.IncrCounter([]string{"cache", "bypass"}, 1)
-	got, err = read.fetchCounted(ctx)
+	got, err = fetchCounted(ctx, read)
 	return got, 0, false, err
 }
 
@@ -456,3 +447,21 @@ func (c *Cache) lastAnswer(e *cacheEntry) (*Answer, time.Duration) {
 	defer c.mu.Unlock()
 	return e.Value.answer, time.Since(e.Value.fetchedAt)
 }
+
+// clone returns the read with a copy of its request, whose options may be changed.
+func clone(rd Read) Read {
+	rd.Req = wire.CopyRead(rd.Req)
+	return rd
+}
+
+// forAnyServer returns a copy of the read that any server may answer, and that does not block.
+func forAnyServer(rd Read) Read {
+	rd = clone(rd)
+	o := rd.Req.Options()
+	o.AllowStale, o.MaxStaleDuration, o.HeadStart = true, 0, refresh.HeadStart
+	o.MinQueryIndex, o.MaxQueryTime = 0, 0
+	return rd
+}
+
+// isEmpty reports whether the answer says that nothing was found.
+func isEmpty(a *Answer) bool { return a.FoundNothing || len(a.Body) <= len("[]") }

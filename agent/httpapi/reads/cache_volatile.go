@@ -37,7 +37,7 @@ func (c *Cache) getVolatile(ctx context.Context, id entryID, read Read) (got *An
 		return got, 0, false, err
 	}
 	var fresh *Answer
-	read = read.clone() // the read may outlast the request
+	read = clone(read) // the read may outlast the request
 	// The read has a destination of its own, because a prepared query may hang while it fails over to another datacenter.
 	err = c.entries.TryLive(ctx, id.key, func(ctx context.Context) (err error) {
 		fresh, err = c.fetchAndStore(ctx, id, read)
@@ -53,7 +53,7 @@ func (c *Cache) getVolatile(ctx context.Context, id entryID, read Read) (got *An
 }
 
 func (c *Cache) fetchAndStore(ctx context.Context, id entryID, read Read) (*Answer, error) {
-	got, err := read.fetchCounted(ctx)
+	got, err := fetchCounted(ctx, read)
 	if err != nil {
 		c.dropIfRefused(id.key, err)
 		return nil, err
@@ -86,7 +86,7 @@ func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read) error {
 	if read.SameForAll || !isDue {
 		return nil
 	}
-	read = read.forAnyServer()
+	read = forAnyServer(read)
 	err := c.entries.TryLive(ctx, e.Key, func(ctx context.Context) error {
 		_, err := c.loads.Do(ctx, entryID{e.Key, e.Value.rights}, func() (*cacheEntry, error) {
 			return e, c.askAgain(ctx, e, read)
@@ -102,7 +102,7 @@ func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read) error {
 // askAgain repeats the read of an entry, only to check the rights. Any server may answer, so the new data may be stale. It replaces
 // the cached answer only if the rights have changed or are unknown. If no server answers, the cached answer stays.
 func (c *Cache) askAgain(ctx context.Context, e *cacheEntry, read Read) error {
-	got, err := read.fetchCounted(ctx)
+	got, err := fetchCounted(ctx, read)
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}

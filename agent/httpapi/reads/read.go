@@ -18,7 +18,6 @@ import (
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
-	"lictor/internal/refresh"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
@@ -63,21 +62,6 @@ func (rd Read) key(clearIgnored func(*wire.QueryOptions)) (string, error) {
 // GOEXPERIMENT=nojsonv2, it writes the character as an escape.
 func hasReplacementCharacter(text []byte) bool {
 	return bytes.Contains(text, []byte("\ufffd")) || bytes.Contains(text, []byte(`\ufffd`))
-}
-
-// clone returns the read with a copy of its request, whose options may be changed.
-func (rd Read) clone() Read {
-	rd.Req = wire.CopyRead(rd.Req)
-	return rd
-}
-
-// forAnyServer returns a copy of the read that any server may answer, and that does not block.
-func (rd Read) forAnyServer() Read {
-	rd = rd.clone()
-	o := rd.Req.Options()
-	o.AllowStale, o.MaxStaleDuration, o.HeadStart = true, 0, refresh.HeadStart
-	o.MinQueryIndex, o.MaxQueryTime = 0, 0
-	return rd
 }
 
 // clearFreshnessOptions clears the options that are not part of a cache key.
