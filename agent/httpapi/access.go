@@ -13,15 +13,15 @@ import (
 // This file decides whether a caller may use a route, by the caller's user, machine and certificate. The check applies with and without
 // ACLs, and to the web pages and the local RPC too. rights.go has the second check, which looks at the ACL token.
 
-// access says who may use a route. With ACLs, a caller that access refuses is still let in if it sends a token with the permission for
+// accessRule says who may use a route. With ACLs, a caller whom the rule refuses is still let in if it sends a token with the permission for
 // the route: see acceptToken. API.table shows the same rules as a table.
-type access uint8
+type accessRule uint8
 
 // Over HTTPS, all these values but authority permit every caller. On a unix socket, the user in the setting unix_sockets counts as
 // root. So do the members of the group in that setting, except on the routes for which concernsSecrets is true. Every user of this
 // machine may use a route for which isOpenOnNetwork is true.
 const (
-	_ access = iota // a route with this zero value is a bug, and nobody may use that route
+	_ accessRule = iota // a route with this zero value is a bug, and nobody may use that route
 	// anyone permits every caller that the listener's address and allow_write_http_from let in.
 	anyone
 	// operators permits everybody once the operator has opened the API to other machines, whose users are unknown. Until then it
@@ -35,13 +35,13 @@ const (
 	// authority permits, over plain HTTP, only root and the agent's own user on this machine. Over HTTPS, it requires the certificate
 	// of a server or an operator, because whoever can create a join token can become a server.
 	authority
-	// local permits, over plain HTTP, every user of this machine. Other machines are refused, because the answer would cross the
+	// localUsers permits, over plain HTTP, every user of this machine. Other machines are refused, because the answer would cross the
 	// network in plaintext.
-	local
+	localUsers
 )
 
 // isControl reports whether other machines may use a restricted route over plain HTTP.
-func (need access) isControl() bool { return need == operators || need == operatorWrites }
+func (need accessRule) isControl() bool { return need == operators || need == operatorWrites }
 
 // isOpen reports whether a method of a route is open to anyone.
 func (row route) isOpen(method string) bool {
@@ -131,7 +131,7 @@ func (a *API) refuseUser(user peercred.User, row route, method string) error {
 	}
 	systemHidesUsers := errors.Is(user.Unknown, peercred.ErrNoLookup) // a refusal would then hit the administrators too
 	switch {
-	case user.Operator, need == local, a.isOpenOnNetwork(need, method):
+	case user.Operator, need == localUsers, a.isOpenOnNetwork(need, method):
 		return nil
 	case systemHidesUsers && need.isControl():
 		return nil
@@ -145,11 +145,11 @@ func (a *API) refuseUser(user peercred.User, row route, method string) error {
 }
 
 // refuseOtherMachine returns an error if the answer of a restricted route must not cross the network in plaintext.
-func refuseOtherMachine(need access) error {
+func refuseOtherMachine(need accessRule) error {
 	switch {
 	case need.isControl():
 		return nil
-	case need == local:
+	case need == localUsers:
 		return Errorf(http.StatusForbidden, "Permission denied: private keys are not sent over the network in plaintext. "+
 			"Use HTTPS, or send the request to an agent on the same machine")
 	}

@@ -53,7 +53,7 @@ func (a *API) listensFor(user peercred.User) bool {
 
 // isOpenOnNetwork reports whether a caller at one of this machine's network addresses may use a restricted route as other machines do:
 // without a client certificate or a token of its own.
-func (a *API) isOpenOnNetwork(need access, method string) bool {
+func (a *API) isOpenOnNetwork(need accessRule, method string) bool {
 	if need == authority {
 		return false
 	}

@@ -44,8 +44,8 @@ func hasJSONExample(row routetable.Route, method string) bool {
 // Every route says who may use it over plain HTTP. The tests have their own table, so that every change must be made twice.
 func TestWhoMayUseWhat(t *testing.T) {
 	a, _ := serve(t, Config{}, false)
-	values := map[routetable.Access]access{
-		routetable.Anyone: anyone, routetable.Local: local, routetable.Operators: operators,
+	values := map[routetable.Access]accessRule{
+		routetable.Anyone: anyone, routetable.Local: localUsers, routetable.Operators: operators,
 		routetable.OperatorWrites: operatorWrites, routetable.Secrets: secrets, routetable.Authority: authority,
 	}
 	for _, row := range a.table() {
@@ -62,7 +62,7 @@ func TestWhoMayUseWhat(t *testing.T) {
 func TestGroupOfTheSocket(t *testing.T) {
 	a, _ := serve(t, Config{}, false)
 	for _, row := range a.table() {
-		if row.access == anyone || row.access == local { // every user of the machine may use these
+		if row.access == anyone || row.access == localUsers { // every user of the machine may use these
 			continue
 		}
 		if err := a.refuseUser(peercred.User{Socket: true, InSocketGroup: true}, row, http.MethodPut); (err == nil) != routetable.Find(row.path).SocketGroup {

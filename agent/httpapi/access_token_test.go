@@ -58,7 +58,7 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 				path += "web"
 			}
 			r := httptest.NewRequestWithContext(outsider, method, path, nil)
-			if row.access == local { // for every user of this machine
+			if row.access == localUsers { // for every user of this machine
 				if err := a.acceptToken(r, a.compile(row), Credential{Secret: "right"}, errFromHealthCheck); err != nil {
 					t.Errorf("%s from another machine: %v", path, err)
 				}

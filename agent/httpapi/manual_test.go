@@ -14,8 +14,8 @@ import (
 const manualPage = "reference/http-api.md"
 
 // accessMarks has the words with which the manual marks the restricted routes.
-var accessMarks = map[access]string{
-	anyone: "", local: " (local)", operators: " (control)", operatorWrites: " (writes: control)", secrets: " (secret)", authority: " (authority)",
+var accessMarks = map[accessRule]string{
+	anyone: "", localUsers: " (local)", operators: " (control)", operatorWrites: " (writes: control)", secrets: " (secret)", authority: " (authority)",
 }
 
 func TestManualRoutes(t *testing.T) {

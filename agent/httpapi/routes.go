@@ -38,8 +38,8 @@ const (
 type route struct {
 	path    string // a path that ends in "/" is followed by a name
 	methods []string
-	access  access // who the caller must be
-	right   right  // who checks the ACL token
+	access  accessRule // who the caller must be
+	right   right      // who checks the ACL token
 	serve   Func
 	doc     doc
 }
@@ -63,7 +63,7 @@ const asAbove = "as above"
 //
 //	access      plain HTTP, this machine   plain HTTP, other machine   HTTPS
 //	anyone      everybody                  everybody                   everybody
-//	local       everybody                  nobody                      everybody
+//	localUsers  everybody                  nobody                      everybody
 //	operators   root, the agent's user     everybody                   everybody
 //	secrets     root, the agent's user     nobody                      everybody
 //	authority   root, the agent's user     nobody                      the certificate of a server or an operator
@@ -210,7 +210,7 @@ func (a *API) table() []route {
 			doc{"ID", "operator:write", "revokes a join token"}},
 		{"/v1/authority/join-tokens", get, authority, byServers, a.trust.OnlyOnServers(ManageJoinTokens, a.trust.JoinTokens),
 			doc{"", "operator:read", "join tokens"}},
-		{leafPath, get, local, byHandler, named("service name", a.trust.CALeaf),
+		{leafPath, get, localUsers, byHandler, named("service name", a.trust.CALeaf),
 			doc{"SERVICE", "service:write", "a certificate and its key, for [mutual TLS](../guides/mutual-tls.md)"}},
 
 		{"/v1/session/create", put, anyone, byServers, a.data.SessionCreate, doc{"", "session:write", "changes a session"}},
