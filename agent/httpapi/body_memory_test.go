@@ -17,6 +17,9 @@ import (
 	"lictor/test/harness/expect"
 )
 
+// bodyForAnyone is how large a body may be without a write permission.
+const bodyForAnyone = 512 << 10
+
 // endingBody is a body whose end arrives when release is closed. arrived is called when all the rest was read.
 type endingBody struct {
 	size    int
@@ -87,7 +90,7 @@ func TestBodiesOfOutsiders(t *testing.T) {
 			close(release)
 			ended.Wait()
 			for _, b := range bodies {
-				if b.read > unprivilegedBodyBytes+1 {
+				if b.read > bodyForAnyone+1 {
 					t.Fatalf("%d bytes of a body were read", b.read)
 				}
 			}
@@ -117,26 +120,26 @@ func TestLargeBodiesNeedPermission(t *testing.T) {
 		size, code           int
 		text                 string
 	}{
-		{on, "", "/v1/kv/a", unprivilegedBodyBytes, 200, ""}, // the servers decide
-		{on, "", "/v1/kv/a", unprivilegedBodyBytes + 1, 403, "Permission denied: anonymous token lacks permission to write anything"},
-		{on, "", "/v1/session/create", unprivilegedBodyBytes + 1, 403, "to write anything"},
-		{on, "", "/v1/txn", unprivilegedBodyBytes + 1, 403, "to write anything"},
+		{on, "", "/v1/kv/a", bodyForAnyone, 200, ""}, // the servers decide
+		{on, "", "/v1/kv/a", bodyForAnyone + 1, 403, "Permission denied: anonymous token lacks permission to write anything"},
+		{on, "", "/v1/session/create", bodyForAnyone + 1, 403, "to write anything"},
+		{on, "", "/v1/txn", bodyForAnyone + 1, 403, "to write anything"},
 		{on, "", "/v1/txn", maxReportBytes + 1, 403, "to write anything"},
-		{on, "reader", "/v1/kv/a", unprivilegedBodyBytes + 1, 403, "token with AccessorID 'reader' lacks permission to write anything"},
-		{on, "unknown", "/v1/kv/a", unprivilegedBodyBytes + 1, 403, "ACL not found"},
-		{on, "known in dc2", "/v1/catalog/register?dc=dc2", unprivilegedBodyBytes + 1, 200, ""},
-		{on, "writer", "/v1/kv/a", unprivilegedBodyBytes, 200, ""},
-		{on, "writer", "/v1/kv/a", unprivilegedBodyBytes + 1, 413, "limits.kv_max_value_size"},
-		{on, "writer", "/v1/catalog/register", unprivilegedBodyBytes + 1, 200, ""},
+		{on, "reader", "/v1/kv/a", bodyForAnyone + 1, 403, "token with AccessorID 'reader' lacks permission to write anything"},
+		{on, "unknown", "/v1/kv/a", bodyForAnyone + 1, 403, "ACL not found"},
+		{on, "known in dc2", "/v1/catalog/register?dc=dc2", bodyForAnyone + 1, 200, ""},
+		{on, "writer", "/v1/kv/a", bodyForAnyone, 200, ""},
+		{on, "writer", "/v1/kv/a", bodyForAnyone + 1, 413, "limits.kv_max_value_size"},
+		{on, "writer", "/v1/catalog/register", bodyForAnyone + 1, 200, ""},
 		{on, "writer", "/v1/catalog/register", maxReportBytes + 1, 413, "too large"},
-		{slot, "", "/v1/kv/a", unprivilegedBodyBytes + 1, 403, "to write anything (the request has no token, so this is the one from acl.tokens.default"},
-		{report, "", "/v1/catalog/register", unprivilegedBodyBytes + 1, 200, ""},
-		{report, "", "/v1/kv/a", unprivilegedBodyBytes + 1, 413, "too large"},
-		{off, "", "/v1/catalog/register", unprivilegedBodyBytes + 1, 200, ""},
-		{off, "", "/v1/kv/a", unprivilegedBodyBytes + 1, 413, "too large"},
-		{on, "", "/ui/keys/a", unprivilegedBodyBytes, 200, ""},
-		{on, "", "/ui/keys/a", unprivilegedBodyBytes + 1, 403, "anonymous token lacks permission to write anything"},
-		{on, "writer", "/ui/keys/a", unprivilegedBodyBytes + 1, 200, ""},
+		{slot, "", "/v1/kv/a", bodyForAnyone + 1, 403, "to write anything (the request has no token, so this is the one from acl.tokens.default"},
+		{report, "", "/v1/catalog/register", bodyForAnyone + 1, 200, ""},
+		{report, "", "/v1/kv/a", bodyForAnyone + 1, 413, "too large"},
+		{off, "", "/v1/catalog/register", bodyForAnyone + 1, 200, ""},
+		{off, "", "/v1/kv/a", bodyForAnyone + 1, 413, "too large"},
+		{on, "", "/ui/keys/a", bodyForAnyone, 200, ""},
+		{on, "", "/ui/keys/a", bodyForAnyone + 1, 403, "anonymous token lacks permission to write anything"},
+		{on, "writer", "/ui/keys/a", bodyForAnyone + 1, 200, ""},
 	} {
 		f := controlled(t, 1)
 		f.servers.acl = aclServers

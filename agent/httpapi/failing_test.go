@@ -105,15 +105,16 @@ func TestFailingFromServers(t *testing.T) {
 
 // What an answer costs does not grow with the cluster, nor without end with what fails.
 func TestFailingIsBounded(t *testing.T) {
+	const mostDetails = 50 // nodes about which the servers are asked again
 	a, f := withConsulServers(t)
-	for i := range 2 * maxFailingDetails {
+	for i := range 2 * mostDetails {
 		fill(t, f.servers, fmt.Sprint("n", i), &wire.HealthCheck{Status: wire.HealthCritical}, map[string]*wire.HealthCheck{"web": {Status: wire.HealthPassing}})
 	}
 	got, _ := getFailing(t, a, "")
-	if len(got.Nodes) != 2*maxFailingDetails || len(got.Services) != 1 || len(got.Services[0].Checks) != 20 || got.Services[0].Failing != 2*maxFailingDetails {
+	if len(got.Nodes) != 2*mostDetails || len(got.Services) != 1 || len(got.Services[0].Checks) != 20 || got.Services[0].Failing != 2*mostDetails {
 		t.Errorf("%d nodes, services: %+v", len(got.Nodes), got.Services)
 	}
-	if n := f.servers.count("Catalog.NodeServices"); n != maxFailingDetails || got.NodesNotRead != maxFailingDetails {
+	if n := f.servers.count("Catalog.NodeServices"); n != mostDetails || got.NodesNotRead != mostDetails {
 		t.Errorf("the servers were asked %d times, and %d nodes were not read", n, got.NodesNotRead)
 	}
 }

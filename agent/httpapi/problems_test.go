@@ -20,6 +20,11 @@ import (
 	"lictor/rpc/wire"
 )
 
+const (
+	longestWaitForProblems = 6 * time.Second // five for the servers, and one for a last read
+	pollInterval           = 2 * time.Second // of a blocking query, for problems
+)
+
 // intercepted is a backend whose calls a test can answer. If answer returns false, the servers do.
 type intercepted struct {
 	Backend
@@ -79,7 +84,7 @@ func TestFailingWithoutAnAnswer(t *testing.T) {
 				wantFailingError(t, a, "?stale&"+row.query, cmp.Or(row.words, wire.ErrNoServers))
 				begun := time.Now()
 				got, _ := getFailing(t, a, "?explain&"+row.query)
-				if len(got.Problems) != 1 || len(got.Services) != 1 || !got.CatalogNotRead || time.Since(begun) > problemsTimeout+lastResortTimeout {
+				if len(got.Problems) != 1 || len(got.Services) != 1 || !got.CatalogNotRead || time.Since(begun) > longestWaitForProblems {
 					t.Fatalf("after %s: %+v", time.Since(begun), got)
 				}
 				p := got.Problems[0]
@@ -169,8 +174,8 @@ func TestFailingFollowsProblems(t *testing.T) {
 					}
 				}
 				time.AfterFunc(time.Minute+time.Second, func() { sick.Store(true) })
-				next("it begins", 1, time.Minute, time.Minute+time.Second+problemsInterval)
-				next("it lasts", 1, problemsInterval, problemsInterval)
+				next("it begins", 1, time.Minute, time.Minute+time.Second+pollInterval)
+				next("it lasts", 1, pollInterval, pollInterval)
 				sick.Store(false)
 				next("it has ended", 0, 0, 0)
 				next("nothing happens", 0, 5*time.Minute, 6*time.Minute)
