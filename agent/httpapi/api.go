@@ -45,8 +45,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"lictor/agent/encryption/proof"
+	"lictor/agent/httpapi/cache"
 	"lictor/agent/httpapi/listener"
-	"lictor/agent/httpapi/reads"
 	"lictor/agent/services/checks"
 	"lictor/agent/telemetry/audit"
 	"lictor/internal/limit"
@@ -174,7 +174,7 @@ type API struct {
 	router    *router
 	listeners *listener.Group
 	env       *Env
-	cache     *reads.Cache
+	cache     *cache.Cache
 	subjects
 
 	debug          atomic.Bool                // enable_debug
@@ -209,7 +209,7 @@ func New(cfg Config) (*API, error) {
 	}
 	a := &API{cfg: cfg, log: cfg.Log, interfaceAddrs: net.InterfaceAddrs}
 	a.stopping, a.endWaits = context.WithCancel(context.Background())
-	a.cache = reads.NewCache(reads.CacheConfig{
+	a.cache = cache.New(cache.Config{
 		Bytes: cfg.Data.CacheBytes, OnLimit: cfg.OnLimit,
 		MaxQueryTime: cfg.Data.MaxQueryTime, ConfirmAfter: cfg.Data.ConfirmAfter, StopCtx: a.stopping,
 		AccessControl: func() bool { return cfg.Backend.AccessControl().Enabled },

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/agent/httpapi/reads"
+	"lictor/agent/httpapi/cache"
 	"lictor/internal/refresh"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -125,7 +125,7 @@ func TestCacheAgesAndRecovers(t *testing.T) {
 			t.Errorf("%d tries in ten minutes", n)
 		}
 		f.fail(nil)
-		time.Sleep(2 * reads.RefreshMaxPause)
+		time.Sleep(2 * cache.RefreshMaxPause)
 		synctest.Wait()
 		want("HIT", "0")
 		time.Sleep(refresh.KeepFor + time.Hour)
@@ -225,7 +225,7 @@ func TestCacheAfterRestore(t *testing.T) {
 		time.Sleep(time.Second)
 		restore()
 		f.locked(func() { f.servers.err = nil })
-		time.Sleep(2 * reads.RefreshMaxPause)
+		time.Sleep(2 * cache.RefreshMaxPause)
 		if got := serveOne(t, a, path).Header.Get("X-Consul-Index"); got != want {
 			t.Errorf("index %s, want %s", got, want)
 		}

@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"lictor/agent/config/decode"
+	"lictor/agent/httpapi/cache"
 	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
@@ -101,11 +102,11 @@ func (a *dataAPI) CatalogDatacenters(w http.ResponseWriter, r *Request) error {
 		}
 		return r.WriteAnswer(w, got)
 	}
-	got, age, hit, err := a.Servers.Cache.Get(r.Context(), reads.AnyRights, read) // the list is the same for all tokens
+	got, age, hit, err := a.Servers.Cache.Get(r.Context(), cache.AnyRights, read) // the list is the same for all tokens
 	if err != nil {
 		return err
 	}
-	reads.SetHeaders(w.Header(), hit, age)
+	cache.SetHeaders(w.Header(), hit, age)
 	return r.WriteEncoded(w, http.StatusOK, got.Body)
 }
 

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"time"
 
+	"lictor/agent/httpapi/cache"
 	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
 )
@@ -83,7 +84,7 @@ func (s *Servers) serveCached(w http.ResponseWriter, r *Request, read reads.Read
 	}
 	rights := c.Stamp()
 	if r.env.Tokens.AccessControl().AllowsDespiteOutage(c) {
-		rights = reads.AnyRights
+		rights = cache.AnyRights
 	}
 	answer, age, hit, err := s.Cache.Get(r.Context(), rights, read)
 	if err != nil {
@@ -91,7 +92,7 @@ func (s *Servers) serveCached(w http.ResponseWriter, r *Request, read reads.Read
 		return err
 	}
 	SetMeta(w.Header(), CacheableRead, &answer.Meta)
-	reads.SetHeaders(w.Header(), hit, age)
+	cache.SetHeaders(w.Header(), hit, age)
 	// WriteAnswer would store a compressed copy in the answer, and the cache would not count the memory of that copy.
 	return r.WriteEncoded(w, http.StatusOK, answer.Body)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/cache"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/httpapi/reads"
 	"lictor/agent/httpapi/views"
@@ -118,11 +119,11 @@ func (a *dataAPI) writeRevision(w http.ResponseWriter, r *Request, revision *vie
 		return answer.Err
 	}
 	SetMeta(w.Header(), CacheableRead, &wire.QueryMeta{
-		Index: revision.Index, KnownLeader: hasServer, LastContact: reads.AgeSince(revision.Lost),
+		Index: revision.Index, KnownLeader: hasServer, LastContact: cache.AgeSince(revision.Lost),
 		ConsistencyLevel: "stale", Backend: StreamingBackend,
 	})
 	if req.UseCache {
-		reads.SetHit(w.Header(), reads.AgeSince(revision.Lost))
+		cache.SetHit(w.Header(), cache.AgeSince(revision.Lost))
 	}
 	return r.WriteAnswer(w, answer)
 }

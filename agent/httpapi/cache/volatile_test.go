@@ -1,4 +1,4 @@
-package reads
+package cache
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/internal/refresh"
 	"lictor/rpc/wire"
 )
@@ -30,21 +31,21 @@ func TestCacheConfirmsRights(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cache := NewCache(CacheConfig{ConfirmAfter: confirmAfter})
+				cache := New(Config{ConfirmAfter: confirmAfter})
 				t.Cleanup(cache.Use())
 				due, calls := time.Now().Add(confirmAfter), make(chan struct{}, 10)
-				fetch := func(context.Context, wire.ReadRequest) (*Answer, error) {
+				fetch := func(context.Context, wire.ReadRequest) (*reads.Answer, error) {
 					calls <- struct{}{}
 					if time.Now().Before(due) {
-						return &Answer{Body: []byte("old"), Meta: wire.QueryMeta{Rights: 1}}, nil
+						return &reads.Answer{Body: []byte("old"), Meta: wire.QueryMeta{Rights: 1}}, nil
 					}
 					time.Sleep(row.slow)
-					return &Answer{Body: []byte("new"), Meta: wire.QueryMeta{Rights: row.rights}}, row.err
+					return &reads.Answer{Body: []byte("new"), Meta: wire.QueryMeta{Rights: row.rights}}, row.err
 				}
 				ask := func(want string, wantCalls int) {
 					t.Helper()
 					begun := time.Now()
-					got, _, _, err := cache.Get(t.Context(), 1, Read{Req: &wire.PreparedQueryExecuteRequest{}, Volatile: true, Fetch: fetch})
+					got, _, _, err := cache.Get(t.Context(), 1, reads.Read{Req: &wire.PreparedQueryExecuteRequest{}, Volatile: true, Fetch: fetch})
 					switch {
 					case want == "" && !errors.Is(err, row.err):
 						t.Errorf("got %v, want %v", err, row.err)

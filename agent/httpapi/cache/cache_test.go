@@ -1,4 +1,4 @@
-package reads
+package cache
 
 import (
 	"context"
@@ -8,18 +8,19 @@ import (
 	"testing/synctest"
 	"time"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/rpc/wire"
 )
 
 // After many requests for the same read have ended, nothing is left running.
 func TestCacheEndsWithItsUsers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := NewCache(CacheConfig{MaxQueryTime: time.Minute, AccessControl: func() bool { return false }})
+		c := New(Config{MaxQueryTime: time.Minute, AccessControl: func() bool { return false }})
 		done, done2 := c.Use(), c.Use()
-		newRead := func(name string) Read {
-			return Read{Name: name, Req: &wire.DCSpecificRequest{}, Fetch: func(ctx context.Context, req wire.ReadRequest) (*Answer, error) {
+		newRead := func(name string) reads.Read {
+			return reads.Read{Name: name, Req: &wire.DCSpecificRequest{}, Fetch: func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 				if req.Options().MinQueryIndex == 0 {
-					return &Answer{Body: []byte("x"), Meta: wire.QueryMeta{Index: 5}}, nil
+					return &reads.Answer{Body: []byte("x"), Meta: wire.QueryMeta{Index: 5}}, nil
 				}
 				<-ctx.Done()
 				return nil, ctx.Err()
@@ -50,7 +51,9 @@ func TestCacheEndsWithItsUsers(t *testing.T) {
 // another request finds the entry outdated. A caller that waits gets the new answer, whatever happens before it wakes up.
 func TestWaitEndsWithItsRights(t *testing.T) {
 	const index, oldRights, newRights = 5, 1, 2
-	answerWith := func(rights uint64) *Answer { return &Answer{Meta: wire.QueryMeta{Index: index, Rights: rights}} }
+	answerWith := func(rights uint64) *reads.Answer {
+		return &reads.Answer{Meta: wire.QueryMeta{Index: index, Rights: rights}}
+	}
 	refreshed := func(c *Cache, e *cacheEntry) { c.putLocked(e, answerWith(newRights)) }
 	dropped := func(c *Cache, e *cacheEntry) { c.lookup(entryID{e.Key, newRights}) }
 	for name, events := range map[string][]func(*Cache, *cacheEntry){
@@ -58,11 +61,11 @@ func TestWaitEndsWithItsRights(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := NewCache(CacheConfig{MaxQueryTime: time.Hour, AccessControl: func() bool { return true }, StopCtx: t.Context()})
+				c := New(Config{MaxQueryTime: time.Hour, AccessControl: func() bool { return true }, StopCtx: t.Context()})
 				defer c.Use()()
 				rightsAtServer := uint64(oldRights)
-				read := Read{Req: &wire.DCSpecificRequest{MinQueryIndex: index, MaxQueryTime: time.Hour}}
-				read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*Answer, error) {
+				read := reads.Read{Req: &wire.DCSpecificRequest{MinQueryIndex: index, MaxQueryTime: time.Hour}}
+				read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 					if o := req.Options(); o.MinQueryIndex == 0 || wire.RightsDiffer(o.KnownRights, rightsAtServer) {
 						return answerWith(rightsAtServer), nil
 					}
@@ -70,7 +73,7 @@ func TestWaitEndsWithItsRights(t *testing.T) {
 					return nil, ctx.Err()
 				}
 				key, _ := read.CacheKey()
-				got := make(chan *Answer, 1)
+				got := make(chan *reads.Answer, 1)
 				go func() {
 					answer, _, _, _ := c.Get(t.Context(), oldRights, read)
 					got <- answer

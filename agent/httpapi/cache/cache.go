@@ -1,4 +1,4 @@
-package reads
+package cache
 
 import (
 	"cmp"
@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 	"golang.org/x/time/rate"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/internal/flight"
 	"lictor/internal/limit"
 	"lictor/internal/memory"
@@ -34,8 +35,8 @@ const AnyRights = 0
 // RefreshMaxPause is the longest pause between two blocking queries of an entry, after repeated errors.
 const RefreshMaxPause = time.Minute
 
-// CacheConfig configures a Cache.
-type CacheConfig struct {
+// Config configures a Cache.
+type Config struct {
 	// Bytes is the memory of the cache; 0 means its share of the agent's memory. Every new combination of parameters creates an entry,
 	// so a client can create as many as it likes (CVE-2020-13250).
 	Bytes         int
@@ -46,8 +47,8 @@ type CacheConfig struct {
 	StopCtx       context.Context // ends when the agent stops; reads then no longer wait for a change
 }
 
-// NewCache returns an empty cache, without a limit on its rate.
-func NewCache(cfg CacheConfig) *Cache {
+// New returns an empty cache, without a limit on its rate.
+func New(cfg Config) *Cache {
 	c := &Cache{cfg: cfg}
 	c.entries = refresh.New[string, *cachedRead](refresh.Config{
 		Bytes: cmp.Or(cfg.Bytes, memory.HTTPCache.Bytes()), IdleAfter: refresh.KeepFor, IsMemoryShort: memory.IsShort,
@@ -74,7 +75,7 @@ func (c *Cache) Size() (entries, bytes int) { return c.entries.Size() }
 // Cache keeps encoded answers for requests with ?cached, and refreshes them in the background with blocking queries. It works
 // while it is in use: see Use. Otherwise, every read goes to the servers.
 type Cache struct {
-	cfg       CacheConfig
+	cfg       Config
 	fetchRate atomic.Pointer[fetchRate] // see SetRate
 	entries   *refresh.Cache[string, *cachedRead]
 	loads     flight.Group[entryID, *cacheEntry]
@@ -100,7 +101,7 @@ type entryID struct {
 type cachedRead struct {
 	rights uint64 // identifies the rights that the token had on this agent when the entry was made
 
-	answer    *Answer
+	answer    *reads.Answer
 	fetchedAt time.Time // when answer was fetched
 	lostAt    time.Time // when the servers stopped answering; zero if they answer
 	resets    int       // counts the answers with a lower index than the one before, as after a restore, or with other rights
@@ -146,7 +147,7 @@ func (c *Cache) lookup(id entryID) *cacheEntry {
 }
 
 // store puts an answer into its entry, which it creates if there is none. The cache may drop that entry at once, for lack of room.
-func (c *Cache) store(id entryID, answer *Answer) *cacheEntry {
+func (c *Cache) store(id entryID, answer *reads.Answer) *cacheEntry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e := c.lookup(id); e != nil {
@@ -160,13 +161,13 @@ func (c *Cache) store(id entryID, answer *Answer) *cacheEntry {
 }
 
 // putLocked replaces the answer of an entry, and wakes the callers that wait. They get the answer even if the cache has no room for it.
-func (c *Cache) putLocked(e *cacheEntry, answer *Answer) {
+func (c *Cache) putLocked(e *cacheEntry, answer *reads.Answer) {
 	e.Value.setAnswer(answer)
 	c.entries.Resize(e, entrySize(e.Key, answer))
 	c.updateGauge()
 }
 
-func (r *cachedRead) setAnswer(answer *Answer) {
+func (r *cachedRead) setAnswer(answer *reads.Answer) {
 	if old := r.answer; old != nil {
 		// After a restore or a change of the rights, an index no longer tells whether a caller has this answer.
 		if answer.Meta.Index < old.Meta.Index || wire.RightsDiffer(old.Meta.Rights, answer.Meta.Rights) {
@@ -181,7 +182,7 @@ func (r *cachedRead) setAnswer(answer *Answer) {
 }
 
 // entrySize counts the key twice, because the request with which the entry is refreshed has the same strings.
-func entrySize(key string, answer *Answer) refresh.Size {
+func entrySize(key string, answer *reads.Answer) refresh.Size {
 	const structs = 512
 	return refresh.Size{Bytes: structs + 2*len(key) + cap(answer.Body), Empty: isEmpty(answer)}
 }
@@ -201,7 +202,7 @@ func (c *Cache) drop(key string, reason error) {
 }
 
 // Forget drops the entry of a read, if there is one.
-func (c *Cache) Forget(read Read) {
+func (c *Cache) Forget(read reads.Read) {
 	if key, err := read.CacheKey(); err == nil {
 		c.drop(key, refresh.ErrDropped)
 	}
@@ -229,12 +230,12 @@ const unstampedWait = time.Minute
 type refresher struct {
 	cache   *Cache
 	entry   *cacheEntry
-	read    Read // its options are those of the next query
+	read    reads.Read // its options are those of the next query
 	limiter *rate.Limiter
 }
 
 // keepFresh starts to refresh an entry, if the cache has room for that.
-func (c *Cache) keepFresh(e *cacheEntry, read Read) {
+func (c *Cache) keepFresh(e *cacheEntry, read reads.Read) {
 	r := &refresher{cache: c, entry: e, read: forAnyServer(read)}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -247,7 +248,7 @@ func (c *Cache) keepFresh(e *cacheEntry, read Read) {
 }
 
 // waitAfter makes the next query wait until the index or the rights differ from those of an answer.
-func (r *refresher) waitAfter(answer *Answer) {
+func (r *refresher) waitAfter(answer *reads.Answer) {
 	o := r.read.Req.Options()
 	o.MinQueryIndex, o.KnownRights, o.MaxQueryTime = answer.Meta.Index, answer.Meta.Rights, r.cache.cfg.MaxQueryTime
 	if answer.Meta.Rights == 0 && r.cache.cfg.AccessControl() {
@@ -283,7 +284,7 @@ func (r *refresher) query(ctx context.Context) (hasChanged bool, err error) {
 }
 
 // load reads an answer from the servers, stores it, and starts to refresh it. Requests for the same entry share one call.
-func (c *Cache) load(ctx context.Context, id entryID, read Read) (*cacheEntry, error) {
+func (c *Cache) load(ctx context.Context, id entryID, read reads.Read) (*cacheEntry, error) {
 	return c.loads.Do(ctx, id, func() (*cacheEntry, error) {
 		if e := c.lookup(id); e != nil && e.IsRefreshed() { // a call has ended since the caller looked
 			return e, nil
@@ -300,7 +301,7 @@ func (c *Cache) load(ctx context.Context, id entryID, read Read) (*cacheEntry, e
 }
 
 // usableEntry returns an entry whose answer may be served. hit is false if the servers have just sent that answer.
-func (c *Cache) usableEntry(ctx context.Context, id entryID, read Read) (_ *cacheEntry, hit bool, err error) {
+func (c *Cache) usableEntry(ctx context.Context, id entryID, read reads.Read) (_ *cacheEntry, hit bool, err error) {
 	kept := c.lookup(id)
 	if kept == nil {
 		e, err := c.load(ctx, id, read)
@@ -332,7 +333,7 @@ func (c *Cache) usableEntry(ctx context.Context, id entryID, read Read) (_ *cach
 // hit is true if the answer was already there. If the entry was dropped, it has no later answers, and wait returns
 // refresh.ErrDropped, or the error of the servers.
 func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
-	timeout <-chan time.Time) (answer *Answer, age time.Duration, hit bool, err error) {
+	timeout <-chan time.Time) (answer *reads.Answer, age time.Duration, hit bool, err error) {
 	cached := e.Value
 	var resetsAtStart int
 	for firstRound := true; ; firstRound = false {
@@ -369,7 +370,7 @@ func (c *Cache) wait(ctx context.Context, e *cacheEntry, minIndex uint64,
 }
 
 // fetchCounted sends the read to the servers, and counts its success or failure in the cache's metrics.
-func fetchCounted(ctx context.Context, rd Read) (*Answer, error) {
+func fetchCounted(ctx context.Context, rd reads.Read) (*reads.Answer, error) {
 	seen := rd.Req.Options().MinQueryIndex
 	got, err := rd.Fetch(ctx, rd.Req)
 	if err == nil {
@@ -385,7 +386,7 @@ func fetchCounted(ctx context.Context, rd Read) (*Answer, error) {
 // meanwhile, Get asks the servers directly.
 //
 // rights identifies the token's rights on this agent (acl.Caller.Stamp), or is AnyRights. hit is true if the cache already had the answer.
-func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer, age time.Duration, hit bool, err error) {
+func (c *Cache) Get(ctx context.Context, rights uint64, read reads.Read) (got *reads.Answer, age time.Duration, hit bool, err error) {
 	key, err := read.CacheKey()
 	if err != nil {
 		return nil, 0, false, err
@@ -403,15 +404,15 @@ func (c *Cache) Get(ctx context.Context, rights uint64, read Read) (got *Answer,
 		}
 	}
 	// The cache is not in use, or the entry was dropped: ask the servers, for the rest of the wait.
-	WaitUntil(o, deadline)
+	reads.WaitUntil(o, deadline)
 	metrics.IncrCounter([]string{"cache", "bypass"}, 1)
 	got, err = fetchCounted(ctx, read)
 	return got, 0, false, err
 }
 
 // getRefreshed is Get for a read that is not Volatile. It returns refresh.ErrDropped if the caller has to ask the servers.
-func (c *Cache) getRefreshed(ctx context.Context, id entryID, read Read,
-	deadline time.Time) (got *Answer, age time.Duration, hit bool, err error) {
+func (c *Cache) getRefreshed(ctx context.Context, id entryID, read reads.Read,
+	deadline time.Time) (got *reads.Answer, age time.Duration, hit bool, err error) {
 	e, wasCached, err := c.usableEntry(ctx, id, read)
 	if err != nil {
 		return nil, 0, false, err
@@ -419,7 +420,7 @@ func (c *Cache) getRefreshed(ctx context.Context, id entryID, read Read,
 	o := read.Req.Options()
 	var timeout <-chan time.Time
 	if o.MinQueryIndex > 0 {
-		timeout = time.After(WithJitter(max(time.Until(deadline), 0)))
+		timeout = time.After(reads.WithJitter(max(time.Until(deadline), 0)))
 		c.entries.Hold(e)
 		defer c.entries.Release(e)
 		if !e.IsRefreshed() {
@@ -442,20 +443,20 @@ func (c *Cache) getRefreshed(ctx context.Context, id entryID, read Read,
 }
 
 // lastAnswer returns the answer of an entry, and the time since that answer was fetched.
-func (c *Cache) lastAnswer(e *cacheEntry) (*Answer, time.Duration) {
+func (c *Cache) lastAnswer(e *cacheEntry) (*reads.Answer, time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return e.Value.answer, time.Since(e.Value.fetchedAt)
 }
 
 // clone returns the read with a copy of its request, whose options may be changed.
-func clone(rd Read) Read {
+func clone(rd reads.Read) reads.Read {
 	rd.Req = wire.CopyRead(rd.Req)
 	return rd
 }
 
 // forAnyServer returns a copy of the read that any server may answer, and that does not block.
-func forAnyServer(rd Read) Read {
+func forAnyServer(rd reads.Read) reads.Read {
 	rd = clone(rd)
 	o := rd.Req.Options()
 	o.AllowStale, o.MaxStaleDuration, o.HeadStart = true, 0, refresh.HeadStart
@@ -464,4 +465,4 @@ func forAnyServer(rd Read) Read {
 }
 
 // isEmpty reports whether the answer says that nothing was found.
-func isEmpty(a *Answer) bool { return a.FoundNothing || len(a.Body) <= len("[]") }
+func isEmpty(a *reads.Answer) bool { return a.FoundNothing || len(a.Body) <= len("[]") }

@@ -1,9 +1,10 @@
-package reads
+package cache
 
 import (
 	"context"
 	"time"
 
+	"lictor/agent/httpapi/reads"
 	"lictor/internal/refresh"
 	"lictor/rpc/wire"
 )
@@ -16,7 +17,7 @@ import (
 
 // getVolatile is Get for a Volatile read. If the stored answer is too old, it asks the servers. If they do not answer, stale-if-error
 // may still permit the old answer.
-func (c *Cache) getVolatile(ctx context.Context, id entryID, read Read) (got *Answer, age time.Duration, hit bool, err error) {
+func (c *Cache) getVolatile(ctx context.Context, id entryID, read reads.Read) (got *reads.Answer, age time.Duration, hit bool, err error) {
 	e := c.lookup(id)
 	if e == nil {
 		got, err = c.fetchAndStore(ctx, id, read)
@@ -36,7 +37,7 @@ func (c *Cache) getVolatile(ctx context.Context, id entryID, read Read) (got *An
 		got, err = c.fetchAndStore(ctx, id, read)
 		return got, 0, false, err
 	}
-	var fresh *Answer
+	var fresh *reads.Answer
 	read = clone(read) // the read may outlast the request
 	// The read has a destination of its own, because a prepared query may hang while it fails over to another datacenter.
 	err = c.entries.TryLive(ctx, id.key, func(ctx context.Context) (err error) {
@@ -52,7 +53,7 @@ func (c *Cache) getVolatile(ctx context.Context, id entryID, read Read) (got *An
 	return old, age, true, nil
 }
 
-func (c *Cache) fetchAndStore(ctx context.Context, id entryID, read Read) (*Answer, error) {
+func (c *Cache) fetchAndStore(ctx context.Context, id entryID, read reads.Read) (*reads.Answer, error) {
 	got, err := fetchCounted(ctx, read)
 	if err != nil {
 		c.dropIfRefused(id.key, err)
@@ -79,7 +80,7 @@ func servesInOutage(o *wire.QueryOptions, age time.Duration) bool {
 // confirm asks the servers whether the caller may still see the entry's answer, unless they were asked less than ConfirmAfter ago. This
 // agent cannot check that itself: a prepared query may have a token of its own, and may run in another datacenter. confirm returns an
 // error only if the servers refuse the request, or if ctx ends.
-func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read) error {
+func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read reads.Read) error {
 	c.mu.Lock()
 	isDue := c.cfg.ConfirmAfter > 0 && time.Since(e.Value.confirmedAt) >= c.cfg.ConfirmAfter
 	c.mu.Unlock()
@@ -101,7 +102,7 @@ func (c *Cache) confirm(ctx context.Context, e *cacheEntry, read Read) error {
 
 // askAgain repeats the read of an entry, only to check the rights. Any server may answer, so the new data may be stale. It replaces
 // the cached answer only if the rights have changed or are unknown. If no server answers, the cached answer stays.
-func (c *Cache) askAgain(ctx context.Context, e *cacheEntry, read Read) error {
+func (c *Cache) askAgain(ctx context.Context, e *cacheEntry, read reads.Read) error {
 	got, err := fetchCounted(ctx, read)
 	if ctx.Err() != nil {
 		return ctx.Err()

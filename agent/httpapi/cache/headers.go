@@ -1,4 +1,4 @@
-package reads
+package cache
 
 import (
 	"net/http"
