@@ -12,7 +12,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/members/forceleave"
 	"lictor/agent/members/userevents"
 	"lictor/agent/telemetry/logs"
@@ -140,9 +140,9 @@ func (a *Agent) Monitor(level string, json bool) (*logs.Stream, error) {
 }
 
 // AccessControl returns the settings for access control that the API shows.
-func (a *Agent) AccessControl() httpapi.AccessControl {
+func (a *Agent) AccessControl() handler.AccessControl {
 	cfg := &a.cfg.Load().ACL
-	return httpapi.AccessControl{
+	return handler.AccessControl{
 		Enabled: cfg.Enabled, DefaultPolicy: a.access.DefaultPolicy(), Report: a.access.InReportMode(), AllowWhileDown: cfg.DownPolicy == "allow",
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/http"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/services/checks"
 	"lictor/internal/peercred"
@@ -49,7 +50,7 @@ func (row route) isOpen(method string) bool {
 }
 
 // checkAccess returns an error if the route's access does not allow the request.
-func (a *API) checkAccess(r *http.Request, row *compiledRoute, sent Credential) error {
+func (a *API) checkAccess(r *http.Request, row *compiledRoute, sent handler.Credential) error {
 	if row.isOpen(r.Method) {
 		return nil
 	}
@@ -61,7 +62,7 @@ func (a *API) checkAccess(r *http.Request, row *compiledRoute, sent Credential) 
 }
 
 // errFromHealthCheck refuses a request that a health check of an agent has sent: see accessRefusal.
-var errFromHealthCheck = Errorf(http.StatusForbidden, "Permission denied: a health check may not use this path")
+var errFromHealthCheck = handler.Errorf(http.StatusForbidden, "Permission denied: a health check may not use this path")
 
 // checkedPageKey marks the context of a page that a health check has requested.
 type checkedPageKey struct{}
@@ -72,10 +73,10 @@ func fromHealthCheck(r *http.Request) bool {
 }
 
 // errNoAccessRule refuses a request if the table of routes does not say who may send it.
-var errNoAccessRule = Errorf(http.StatusForbidden, "Permission denied")
+var errNoAccessRule = handler.Errorf(http.StatusForbidden, "Permission denied")
 
 // accessRefusal returns why the caller may not use a route that is not open to anyone, or nil if the caller may.
-func (a *API) accessRefusal(r *http.Request, row *compiledRoute, sent Credential) error {
+func (a *API) accessRefusal(r *http.Request, row *compiledRoute, sent handler.Credential) error {
 	if row.access == 0 {
 		return errNoAccessRule
 	}
@@ -138,7 +139,7 @@ func (a *API) refuseUser(user peercred.User, row route, method string) error {
 	case user.InSocketGroup && !concernsSecrets(row):
 		return nil
 	case user.InSocketGroup:
-		return Errorf(http.StatusForbidden, "Permission denied: the group in unix_sockets cannot read or change keys and tokens. "+
+		return handler.Errorf(http.StatusForbidden, "Permission denied: the group in unix_sockets cannot read or change keys and tokens. "+
 			"Run the command as root, as the agent's own user, or as the user in unix_sockets")
 	}
 	return errOnlyOperators(user)
@@ -150,20 +151,20 @@ func refuseOtherMachine(need accessRule) error {
 	case need.isControl():
 		return nil
 	case need == localUsers:
-		return Errorf(http.StatusForbidden, "Permission denied: private keys are not sent over the network in plaintext. "+
+		return handler.Errorf(http.StatusForbidden, "Permission denied: private keys are not sent over the network in plaintext. "+
 			"Use HTTPS, or send the request to an agent on the same machine")
 	}
-	return Errorf(http.StatusForbidden, "Permission denied: gossip keys and join tokens are not sent over the network in plaintext. "+
+	return handler.Errorf(http.StatusForbidden, "Permission denied: gossip keys and join tokens are not sent over the network in plaintext. "+
 		"Use HTTPS, or send the request from the agent's own machine")
 }
 
 // errOnlyOperators returns the refusal of a user of this machine who is not an operator.
 func errOnlyOperators(user peercred.User) error {
 	if user.Unknown != nil {
-		return Errorf(http.StatusForbidden, "Permission denied: only root and the agent's own user can do this, "+
+		return handler.Errorf(http.StatusForbidden, "Permission denied: only root and the agent's own user can do this, "+
 			"and the caller's user is unknown: %s. Use HTTPS or a unix:// socket", user.Unknown)
 	}
-	return Errorf(http.StatusForbidden, "Permission denied: only root and the agent's own user can do this, not %s. "+
+	return handler.Errorf(http.StatusForbidden, "Permission denied: only root and the agent's own user can do this, not %s. "+
 		"Use HTTPS, or run the command as root", user.Name)
 }
 
@@ -177,7 +178,7 @@ func (a *API) requireServerOrOperatorCert(r *http.Request) error {
 	if id.Role == tlsutil.RoleServer || id.Role == tlsutil.RoleCLI {
 		return nil
 	}
-	return Errorf(http.StatusForbidden, "Permission denied: over HTTPS this needs an operator certificate "+
+	return handler.Errorf(http.StatusForbidden, "Permission denied: over HTTPS this needs an operator certificate "+
 		"(lictor tls cert create -cli), and tls.https.verify_incoming on the agent. Or run the command on the server's own machine")
 }
 

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/internal/peercred"
 	"lictor/test/harness/routetable"
 	"lictor/tlsutil"
@@ -53,7 +54,7 @@ func TestWhoMayUseWhat(t *testing.T) {
 			t.Errorf("%s has another access than its row in test/harness/routetable/rows.go, which says %q", row.path, want)
 		}
 	}
-	if err := a.checkAccess(httptest.NewRequest(http.MethodGet, "/", nil), &compiledRoute{}, Credential{}); err == nil {
+	if err := a.checkAccess(httptest.NewRequest(http.MethodGet, "/", nil), &compiledRoute{}, handler.Credential{}); err == nil {
 		t.Error("a route that does not say who may use it is open")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 )
 
 // With access control, a token can replace the user, the machine or the certificate that a route requires. The caller must send
@@ -36,7 +37,7 @@ func (a *API) permissionForRoute(r *http.Request, row *compiledRoute) acl.Permis
 // acceptToken gives a second chance to a caller that refuseCaller has refused; refusal is that error. It returns nil if the request has
 // a token with the right for the route. The agent checks the right itself, because the servers may be in report mode, in which they
 // only record what they would refuse.
-func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent Credential, refusal error) error {
+func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent handler.Credential, refusal error) error {
 	if !a.cfg.Backend.AccessControl().Enabled {
 		return refusal
 	}
@@ -46,16 +47,16 @@ func (a *API) acceptToken(r *http.Request, row *compiledRoute, sent Credential, 
 	right := a.permissionForRoute(r, row)
 	clientSentToken := sent.Secret != "" && !sent.IsAgentToken()
 	if !clientSentToken {
-		return Errorf(http.StatusForbidden, "%s. Or send a token with %s", refusal, right)
+		return handler.Errorf(http.StatusForbidden, "%s. Or send a token with %s", refusal, right)
 	}
 	c, err := a.cfg.Backend.Authorize(r.Context(), sent.Secret)
 	if err != nil {
-		return RPCError(err)
+		return handler.RPCError(err)
 	}
 	inReportMode := c.Observe != nil
 	if inReportMode && row.access == authority {
 		// The servers require more rights for these routes, but would not enforce them in report mode. So require acl:write here.
 		right = acl.Permission{Resource: acl.ACL, Level: acl.Write}
 	}
-	return a.env.NewRequest(r, &row.forHandler, nil, sent).ExplainRefusal(RPCError(c.RequireWithKnownToken(right)))
+	return a.env.NewRequest(r, &row.forHandler, nil, sent).ExplainRefusal(handler.RPCError(c.RequireWithKnownToken(right)))
 }

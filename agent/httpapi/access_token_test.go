@@ -10,6 +10,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/services/checks"
 	"lictor/test/harness/routetable"
@@ -59,29 +60,29 @@ func TestTokenTakesThePlaceOfAnOperator(t *testing.T) {
 			}
 			r := httptest.NewRequestWithContext(outsider, method, path, nil)
 			if row.access == localUsers { // for every user of this machine
-				if err := a.acceptToken(r, a.compile(row), Credential{Secret: "right"}, errFromHealthCheck); err != nil {
+				if err := a.acceptToken(r, a.compile(row), handler.Credential{Secret: "right"}, errFromHealthCheck); err != nil {
 					t.Errorf("%s from another machine: %v", path, err)
 				}
-				if a.acceptToken(r, a.compile(row), Credential{Secret: "less"}, errFromHealthCheck) == nil {
+				if a.acceptToken(r, a.compile(row), handler.Credential{Secret: "less"}, errFromHealthCheck) == nil {
 					t.Errorf("%s from another machine is open without the right", path)
 				}
 				continue
 			}
-			for sent, permitted := range map[Credential]bool{
+			for sent, permitted := range map[handler.Credential]bool{
 				{Secret: "right"}: true, {Secret: "reported"}: true,
 				{}: false, {Secret: "less"}: false, {Secret: "anonymous"}: false, {Secret: "unknown"}: false, {Secret: "nameless"}: false,
 				{Secret: "no such token"}: false, {Secret: "reported without rights"}: false, {Secret: "default", Slot: tokens.Default}: false,
 			} {
 				err := a.checkAccess(r, a.compile(row), sent)
-				if forbidden := err != nil && StatusOf(err) == http.StatusForbidden; (err == nil) != permitted || forbidden == permitted {
+				if forbidden := err != nil && handler.StatusOf(err) == http.StatusForbidden; (err == nil) != permitted || forbidden == permitted {
 					t.Errorf("%s %s with %+v: %v", method, path, sent, err)
 				}
 			}
-			if without.checkAccess(r, a.compile(row), Credential{Secret: "right"}) == nil {
+			if without.checkAccess(r, a.compile(row), handler.Credential{Secret: "right"}) == nil {
 				t.Errorf("%s %s is open without access control", method, path)
 			}
 			r.Header.Set(checks.Mark, "1")
-			if a.checkAccess(r, a.compile(row), Credential{Secret: "right"}) == nil {
+			if a.checkAccess(r, a.compile(row), handler.Credential{Secret: "right"}) == nil {
 				t.Errorf("%s %s is open to a health check", method, path)
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/url"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -14,7 +15,7 @@ import (
 // Objects has the handlers for one kind of object, and the facts in which the kinds differ.
 // T is the type of the object in requests to the servers.
 type Objects[T any] struct {
-	servers  *Servers
+	servers  *handler.Servers
 	rpc      objectMethods
 	name     string // the name of the kind in error texts, such as "auth method"
 	typeName string // the name of the kind in errors about the body, such as "AuthMethod"
@@ -31,22 +32,22 @@ type Objects[T any] struct {
 // objectMethods has the names of the RPC methods for a kind of object.
 type objectMethods struct{ list, read, set, delete string }
 
-func (o *Objects[T]) List(w http.ResponseWriter, r *Request) error {
+func (o *Objects[T]) List(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLListRequest{Datacenter: r.DC(), Policy: r.Params.Get("policy"), AuthMethod: r.Params.Get("authmethod")}
-	reply, err := o.servers.Read[wire.ACLListReply[T]](w, r, PlainRead, o.rpc.list, req)
+	reply, err := o.servers.Read[wire.ACLListReply[T]](w, r, handler.PlainRead, o.rpc.list, req)
 	if err != nil {
 		return err
 	}
-	return r.WriteJSON(w, Convert(reply.Objects, o.asListEntry))
+	return r.WriteJSON(w, handler.Convert(reply.Objects, o.asListEntry))
 }
 
-func (o *Objects[T]) Create(w http.ResponseWriter, r *Request) error {
+func (o *Objects[T]) Create(w http.ResponseWriter, r *handler.Request) error {
 	object := new(T)
 	if err := decodeObject(w, r, o.typeName, object); err != nil {
 		return err
 	}
 	if *o.id(object) != "" && o.errCreateID != "" {
-		return Errorf(http.StatusBadRequest, "%s", o.errCreateID)
+		return handler.Errorf(http.StatusBadRequest, "%s", o.errCreateID)
 	}
 	mustBeNew := o.errCreateID != ""
 	return o.set(w, r, object, mustBeNew)
@@ -54,16 +55,16 @@ func (o *Objects[T]) Create(w http.ResponseWriter, r *Request) error {
 
 // set sends an object to the servers, and answers with the stored object. If the servers have dropped fields of the object, set
 // returns an error, and checkStored deletes the object again if it is new.
-func (o *Objects[T]) set(w http.ResponseWriter, r *Request, object *T, mustBeNew bool) error {
+func (o *Objects[T]) set(w http.ResponseWriter, r *handler.Request, object *T, mustBeNew bool) error {
 	ifHash, err := base64.StdEncoding.DecodeString(r.Params.Get("if-hash"))
 	if err != nil {
-		return Errorf(http.StatusBadRequest, "?if-hash must be the Hash field of the object, URL-encoded")
+		return handler.Errorf(http.StatusBadRequest, "?if-hash must be the Hash field of the object, URL-encoded")
 	}
 	req := &wire.ACLSetRequest[T]{Object: *object, Create: mustBeNew, IfHash: ifHash, Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	stored := new(T)
 	switch err := o.servers.Call(r, o.rpc.set, req, stored); {
 	case len(ifHash) > 0 && errors.Is(err, wire.ErrACLChanged):
-		return Errorf(http.StatusConflict, "%s", wire.ErrACLChanged)
+		return handler.Errorf(http.StatusConflict, "%s", wire.ErrACLChanged)
 	case err != nil:
 		return err
 	}
@@ -74,7 +75,7 @@ func (o *Objects[T]) set(w http.ResponseWriter, r *Request, object *T, mustBeNew
 }
 
 // ByID reads, deletes or updates the object whose ID is in the path.
-func (o *Objects[T]) ByID(w http.ResponseWriter, r *Request) error {
+func (o *Objects[T]) ByID(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	switch r.Method {
 	case http.MethodGet:
@@ -89,7 +90,7 @@ func (o *Objects[T]) ByID(w http.ResponseWriter, r *Request) error {
 	if inBody := o.id(object); *inBody == "" {
 		*inBody = id
 	} else if *inBody != id {
-		return Errorf(http.StatusBadRequest, "%s", idMismatchText(o.typeName))
+		return handler.Errorf(http.StatusBadRequest, "%s", idMismatchText(o.typeName))
 	}
 	const mustBeNew = false
 	return o.set(w, r, object, mustBeNew)
@@ -99,7 +100,7 @@ func (o *Objects[T]) ByID(w http.ResponseWriter, r *Request) error {
 func idMismatchText(typeName string) string { return typeName + " ID in URL and payload do not match" }
 
 // ByName reads the object whose name is in the path.
-func (o *Objects[T]) ByName(w http.ResponseWriter, r *Request) error {
+func (o *Objects[T]) ByName(w http.ResponseWriter, r *handler.Request) error {
 	name := r.Name()
 	if decoded, err := url.PathUnescape(name); err == nil { // some clients encode the slash in a name twice
 		name = decoded
@@ -107,23 +108,23 @@ func (o *Objects[T]) ByName(w http.ResponseWriter, r *Request) error {
 	return o.read(w, r, &wire.ACLReadRequest[T]{Name: name, Datacenter: r.DC()})
 }
 
-func (o *Objects[T]) read(w http.ResponseWriter, r *Request, req *wire.ACLReadRequest[T]) error {
-	reply, err := o.servers.Read[wire.ACLReadReply[T]](w, r, PlainRead, o.rpc.read, req)
+func (o *Objects[T]) read(w http.ResponseWriter, r *handler.Request, req *wire.ACLReadRequest[T]) error {
+	reply, err := o.servers.Read[wire.ACLReadReply[T]](w, r, handler.PlainRead, o.rpc.read, req)
 	if err != nil {
 		return err
 	}
 	if reply.Object == nil {
-		return Errorf(http.StatusNotFound, "Requested %s does not exist: %s", o.name, wire.ErrACLNotFound)
+		return handler.Errorf(http.StatusNotFound, "Requested %s does not exist: %s", o.name, wire.ErrACLNotFound)
 	}
 	return r.WriteJSON(w, o.asAnswer(reply.Object))
 }
 
 // delete deletes the object whose ID is in the path.
-func (o *Objects[T]) delete(w http.ResponseWriter, r *Request) error {
+func (o *Objects[T]) delete(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLDeleteRequest[T]{ID: r.Name(), Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	err := o.servers.Call(r, o.rpc.delete, req, nil)
 	if errors.Is(err, wire.ErrNoACLObject) {
-		return Errorf(http.StatusNotFound, "Cannot find %s to delete", o.name)
+		return handler.Errorf(http.StatusNotFound, "Cannot find %s to delete", o.name)
 	}
 	if err != nil {
 		return err
@@ -132,11 +133,11 @@ func (o *Objects[T]) delete(w http.ResponseWriter, r *Request) error {
 }
 
 // decodeObject decodes a body with an ACL object. typeName names the kind of object in errors.
-func decodeObject(w http.ResponseWriter, r *Request, typeName string, target any) error {
+func decodeObject(w http.ResponseWriter, r *handler.Request, typeName string, target any) error {
 	return r.DecodeValue(w, typeName+" decoding failed", target)
 }
 
 // decodeACLRequest decodes the body of an ACL request that has no ACL object, such as a login.
-func decodeACLRequest(w http.ResponseWriter, r *Request, target any) error {
+func decodeACLRequest(w http.ResponseWriter, r *handler.Request, target any) error {
 	return r.DecodeValue(w, "Failed to decode request body", target)
 }

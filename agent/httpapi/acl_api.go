@@ -1,10 +1,14 @@
 package httpapi
 
-import "net/http"
+import (
+	"net/http"
+
+	"lictor/agent/httpapi/handler"
+)
 
 // accessAPI has the handlers. Set its fields before the first request, and never change them.
 type accessAPI struct {
-	Servers *Servers
+	Servers *handler.Servers
 	// FromOperator reports whether root or the agent's own user has sent a request from this machine.
 	FromOperator func(*http.Request) bool
 }

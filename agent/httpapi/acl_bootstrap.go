@@ -5,12 +5,13 @@ import (
 	"net/http"
 	"uuid"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
 // Bootstrap makes the first management token. The answer repeats the secret in the field ID, for clients that know tokens only by
 // their secret.
-func (a *accessAPI) Bootstrap(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Bootstrap(w http.ResponseWriter, r *handler.Request) error {
 	byOperator := a.FromOperator(r.Request)
 	var body struct {
 		BootstrapSecret string
@@ -28,7 +29,7 @@ func (a *accessAPI) Bootstrap(w http.ResponseWriter, r *Request) error {
 	t := &wire.ACLToken{}
 	err := a.Servers.Call(r, wire.MethodACLBootstrapTokens, req, t)
 	if errors.Is(err, wire.ErrBootstrapped) && !errors.Is(err, wire.ErrPermissionDenied) {
-		return Errorf(http.StatusForbidden, "%s: %s", wire.ErrPermissionDenied, err)
+		return handler.Errorf(http.StatusForbidden, "%s: %s", wire.ErrPermissionDenied, err)
 	}
 	if err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -13,7 +14,7 @@ import (
 
 // Authorize takes a list of permissions. For each, it answers whether the token of the request has the permission, and by which
 // rule.
-func (a *accessAPI) Authorize(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Authorize(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLAuthorizeRequest{Datacenter: r.DC()}
 	if err := decodeACLRequest(w, r, &req.Requests); err != nil {
 		return err
@@ -27,9 +28,9 @@ func (a *accessAPI) Authorize(w http.ResponseWriter, r *Request) error {
 		misusesList := level == acl.List && resource != acl.Key // only keys have the level list
 		switch {
 		case !isKnownResource:
-			return Errorf(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", q.Resource)
+			return handler.Errorf(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", q.Resource)
 		case !grantsAccess, misusesList:
-			return Errorf(http.StatusBadRequest, "Invalid access level for %s resource: %.100s", resource, q.Access)
+			return handler.Errorf(http.StatusBadRequest, "Invalid access level for %s resource: %.100s", resource, q.Access)
 		}
 	}
 	r.PutToken(req)
@@ -37,19 +38,19 @@ func (a *accessAPI) Authorize(w http.ResponseWriter, r *Request) error {
 	if err := a.Servers.Call(r, wire.MethodACLAuthorize, req, &answers); err != nil {
 		return err
 	}
-	return r.WriteJSON(w, OrEmpty(answers))
+	return r.WriteJSON(w, handler.OrEmpty(answers))
 }
 
 // Permitted answers which tokens may use an object, such as a key or a service, and by which rule. ?segment names the object.
-func (a *accessAPI) Permitted(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Permitted(w http.ResponseWriter, r *handler.Request) error {
 	req := wire.ACLPermittedRequest{
 		Resource: r.Params.Get("resource"), Segment: r.Params.Get("segment"), Without: r.Params.Get("without"), Datacenter: r.DC(),
 	}
 	if req.Resource != "" && acl.ParseResource(req.Resource) == 0 {
-		return Errorf(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", req.Resource)
+		return handler.Errorf(http.StatusBadRequest, "Invalid ACL resource requested: %.100q", req.Resource)
 	}
 	toPrimary := req // a copy from before Read sets the options
-	reply, err := a.Servers.Read[wire.ACLPermittedReply](w, r, PlainRead, wire.MethodACLPermitted, &req)
+	reply, err := a.Servers.Read[wire.ACLPermittedReply](w, r, handler.PlainRead, wire.MethodACLPermitted, &req)
 	if err != nil {
 		return err
 	}
@@ -59,20 +60,20 @@ func (a *accessAPI) Permitted(w http.ResponseWriter, r *Request) error {
 		// the tokens in its place.
 		toPrimary.Datacenter = primary
 		toPrimary.For, toPrimary.DefaultPolicy = cmp.Or(req.Datacenter, a.Servers.Datacenter), reply.DefaultPolicy
-		fromPrimary, err := a.Servers.Read[wire.ACLPermittedReply](w, r, PlainRead, wire.MethodACLPermitted, &toPrimary)
+		fromPrimary, err := a.Servers.Read[wire.ACLPermittedReply](w, r, handler.PlainRead, wire.MethodACLPermitted, &toPrimary)
 		if err != nil {
 			return err
 		}
 		permitted.Tokens = fromPrimary.Tokens
 	}
-	permitted.Tokens = OrEmpty(permitted.Tokens)
+	permitted.Tokens = handler.OrEmpty(permitted.Tokens)
 	return r.WriteJSON(w, permitted)
 }
 
 // Report answers with the decisions that report mode has recorded.
-func (a *accessAPI) Report(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Report(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLReportRequest{Datacenter: r.DC(), LocalOnly: r.Params.Flag("local-only")}
-	reply, err := a.Servers.Read[wire.ACLReportReply](w, r, PlainRead, wire.MethodACLReport, req)
+	reply, err := a.Servers.Read[wire.ACLReportReply](w, r, handler.PlainRead, wire.MethodACLReport, req)
 	if err != nil {
 		return err
 	}
@@ -81,11 +82,11 @@ func (a *accessAPI) Report(w http.ResponseWriter, r *Request) error {
 		Dropped                int
 		Missing, MissingAgents []string
 		UnknownSessions        int
-	}{OrEmpty(reply.Uses), reply.Dropped, OrEmpty(reply.Missing), OrEmpty(reply.MissingAgents), reply.UnknownSessions})
+	}{handler.OrEmpty(reply.Uses), reply.Dropped, handler.OrEmpty(reply.Missing), handler.OrEmpty(reply.MissingAgents), reply.UnknownSessions})
 }
 
 // Replication answers with the status of ACL replication.
-func (a *accessAPI) Replication(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Replication(w http.ResponseWriter, r *handler.Request) error {
 	var status wire.ACLReplicationStatus
 	if err := a.Servers.Call(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.DC()}, &status); err != nil {
 		return err

@@ -3,11 +3,12 @@ package httpapi
 import (
 	"net/http"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
 // Login exchanges a credential of a third party for a token.
-func (a *accessAPI) Login(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Login(w http.ResponseWriter, r *handler.Request) error {
 	var body struct {
 		AuthMethod, BearerToken string
 		Meta                    map[string]string
@@ -24,7 +25,7 @@ func (a *accessAPI) Login(w http.ResponseWriter, r *Request) error {
 }
 
 // Logout deletes the token of the request, if a login has made it.
-func (a *accessAPI) Logout(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Logout(w http.ResponseWriter, r *handler.Request) error {
 	if r.SentToken() == "" {
 		return errNoTokenSent
 	}
@@ -36,7 +37,7 @@ func (a *accessAPI) Logout(w http.ResponseWriter, r *Request) error {
 }
 
 // RenewLogin extends the token of the request, if a login has created it.
-func (a *accessAPI) RenewLogin(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) RenewLogin(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ BearerToken string }
 	if err := decodeACLRequest(w, r, &body); err != nil {
 		return err
@@ -53,7 +54,7 @@ func (a *accessAPI) RenewLogin(w http.ResponseWriter, r *Request) error {
 }
 
 // AuthURL begins an OIDC login. The answer is the address to open in a browser.
-func (a *accessAPI) AuthURL(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) AuthURL(w http.ResponseWriter, r *handler.Request) error {
 	var body struct {
 		AuthMethod, RedirectURI, ClientNonce string
 		Meta                                 map[string]string
@@ -72,7 +73,7 @@ func (a *accessAPI) AuthURL(w http.ResponseWriter, r *Request) error {
 }
 
 // Callback completes an OIDC login, after the browser has come back from the identity provider.
-func (a *accessAPI) Callback(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Callback(w http.ResponseWriter, r *handler.Request) error {
 	var body struct {
 		AuthMethod, State, Code, ClientNonce string
 	}
@@ -91,4 +92,4 @@ func (a *accessAPI) Callback(w http.ResponseWriter, r *Request) error {
 
 // errNoTokenSent is the answer if the client must send a token itself. The agent's default token is not accepted, because it
 // belongs to everybody who uses this agent.
-var errNoTokenSent = Errorf(http.StatusUnauthorized, "Supplied token does not exist")
+var errNoTokenSent = handler.Errorf(http.StatusUnauthorized, "Supplied token does not exist")

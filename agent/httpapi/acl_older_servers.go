@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/releases"
 )
@@ -14,7 +15,7 @@ import (
 
 // checkStored returns an error if the servers have dropped fields of the request when they stored the object. If the object is new,
 // checkStored also deletes it.
-func (o *Objects[T]) checkStored(r *Request, req *wire.ACLSetRequest[T], stored *T) error {
+func (o *Objects[T]) checkStored(r *handler.Request, req *wire.ACLSetRequest[T], stored *T) error {
 	kept := releases.NewerFeatures(stored)
 	dropped := slices.DeleteFunc(releases.NewerFeatures(&req.Object), func(f releases.NewerFeature) bool { return slices.Contains(kept, f) })
 	if len(dropped) == 0 {
@@ -26,10 +27,10 @@ func (o *Objects[T]) checkStored(r *Request, req *wire.ACLSetRequest[T], stored 
 	if req.Create && o.servers.Call(r, o.rpc.delete, undo, nil) == nil {
 		result = "nothing was stored"
 	}
-	return Errorf(http.StatusBadRequest, "The servers run a release of Consul that does not support these fields: %s; %s. "+
+	return handler.Errorf(http.StatusBadRequest, "The servers run a release of Consul that does not support these fields: %s; %s. "+
 		"Leave them out, or upgrade the servers",
-		strings.Join(Convert(dropped, func(f releases.NewerFeature) string { return f.Name }), ", "), result)
+		strings.Join(handler.Convert(dropped, func(f releases.NewerFeature) string { return f.Name }), ", "), result)
 }
 
-var errNotExpanded = Errorf(http.StatusBadRequest,
+var errNotExpanded = handler.Errorf(http.StatusBadRequest,
 	"The servers run a release of Consul that cannot expand tokens. Leave out ?expanded, or upgrade the servers")

@@ -6,6 +6,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -17,7 +18,7 @@ func templateOf(t *acl.Template) api.ACLTemplatedPolicyResponse {
 	return api.ACLTemplatedPolicyResponse{TemplateName: t.Name, Schema: t.Schema(), Template: t.Text(), Description: t.Description}
 }
 
-func (a *accessAPI) Templates(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Templates(w http.ResponseWriter, r *handler.Request) error {
 	all := map[string]api.ACLTemplatedPolicyResponse{}
 	for _, t := range acl.Templates() {
 		all[t.Name] = templateOf(t)
@@ -25,16 +26,16 @@ func (a *accessAPI) Templates(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, all)
 }
 
-func (a *accessAPI) Template(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Template(w http.ResponseWriter, r *handler.Request) error {
 	t := acl.FindTemplate(r.Name())
 	if t == nil {
-		return Errorf(http.StatusBadRequest, "Invalid templated policy Name: %.100s", r.Name())
+		return handler.Errorf(http.StatusBadRequest, "Invalid templated policy Name: %.100s", r.Name())
 	}
 	return r.WriteJSON(w, templateOf(t))
 }
 
 // TemplatePreview answers with the policy that a template produces for the variables in the body.
-func (a *accessAPI) TemplatePreview(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) TemplatePreview(w http.ResponseWriter, r *handler.Request) error {
 	name := r.Name()
 	if err := r.Require(acl.ACL, "", acl.Read); err != nil {
 		return err
@@ -46,9 +47,9 @@ func (a *accessAPI) TemplatePreview(w http.ResponseWriter, r *Request) error {
 	t := acl.FindTemplate(name)
 	switch {
 	case t == nil:
-		return Errorf(http.StatusBadRequest, "templated policy %.100q does not exist", name)
+		return handler.Errorf(http.StatusBadRequest, "templated policy %.100q does not exist", name)
 	case t.HasVariable && variables.Name == "":
-		return Errorf(http.StatusBadRequest, "templated policy %.100q needs the Name variable", name)
+		return handler.Errorf(http.StatusBadRequest, "templated policy %.100q needs the Name variable", name)
 	}
 	return r.WriteJSON(w, t.Policy(variables.Name, nil))
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"lictor/agent/config/decode"
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -23,16 +24,16 @@ type tokenBody struct {
 	ExpandedPolicies decode.Ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
 }
 
-func (a *accessAPI) Tokens(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Tokens(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLListRequest{
 		Datacenter: r.DC(), Policy: r.Params.Get("policy"), Role: r.Params.Get("role"), AuthMethod: r.Params.Get("authmethod"),
 		ServiceName: r.Params.Get("servicename"),
 	}
 	filters := slices.DeleteFunc([]string{req.Policy, req.Role, req.AuthMethod, req.ServiceName}, func(f string) bool { return f == "" })
 	if len(filters) > 1 {
-		return Errorf(http.StatusBadRequest, "can only filter by one of policy, role, authmethod and servicename")
+		return handler.Errorf(http.StatusBadRequest, "can only filter by one of policy, role, authmethod and servicename")
 	}
-	reply, err := a.Servers.Read[wire.ACLListReply[wire.ACLToken]](w, r, PlainRead, wire.MethodACLTokenList, req)
+	reply, err := a.Servers.Read[wire.ACLListReply[wire.ACLToken]](w, r, handler.PlainRead, wire.MethodACLTokenList, req)
 	if err != nil {
 		return err
 	}
@@ -57,16 +58,16 @@ func withUse(t *wire.ACLToken, use wire.ACLTokenUse) tokenWithUse {
 	return tokenWithUse{t, use, t.Rules, t.Legacy()}
 }
 
-var errOtherAccessor = Errorf(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
+var errOtherAccessor = handler.Errorf(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
 
-func (a *accessAPI) TokenCreate(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) TokenCreate(w http.ResponseWriter, r *handler.Request) error {
 	b, err := r.ReadBody(w)
 	if err != nil {
 		return err
 	}
 	var body tokenBody
-	if err := cmp.Or(Unmarshal(b, &body), refuseEmptyExpiration(b)); err != nil {
-		return Errorf(http.StatusBadRequest, "Token decoding failed: %.200s", err)
+	if err := cmp.Or(handler.Unmarshal(b, &body), refuseEmptyExpiration(b)); err != nil {
+		return handler.Errorf(http.StatusBadRequest, "Token decoding failed: %.200s", err)
 	}
 	if isUpdateWithoutID := strings.HasSuffix(r.URL.Path, "/") && body.AccessorID != ""; isUpdateWithoutID {
 		return errOtherAccessor
@@ -98,7 +99,7 @@ func (a *accessAPI) tokenObjects(setMethod string) *Objects[wire.ACLToken] {
 const TokenSelf = "self"
 
 // Token reads, deletes or updates the token in the path. A PUT to ID/clone makes a copy of the token.
-func (a *accessAPI) Token(w http.ResponseWriter, r *Request) error {
+func (a *accessAPI) Token(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	switch r.Method {
 	case http.MethodGet:
@@ -137,19 +138,19 @@ type expandedToken struct {
 }
 
 // aclTokenRead answers with the token that has the accessor ID id, or with the request's own token if id is TokenSelf.
-func (a *accessAPI) aclTokenRead(w http.ResponseWriter, r *Request, id string) error {
+func (a *accessAPI) aclTokenRead(w http.ResponseWriter, r *handler.Request, id string) error {
 	req := &wire.ACLTokenReadRequest{TokenID: id, TokenIDType: "accessor", Expanded: r.Params.Flag("expanded"), Datacenter: r.DC()}
 	if id == TokenSelf {
 		// The caller knows the secret, so this needs no right. A request without a token asks for the empty secret, which no token has.
 		// It must not get the anonymous token: proxies use this route to admit only visitors who have a token.
 		req.TokenID, req.TokenIDType, req.Expanded = r.Token(), "secret", false
 	}
-	reply, err := a.Servers.Read[wire.ACLTokenReadReply](w, r, PlainRead, wire.MethodACLTokenRead, req)
+	reply, err := a.Servers.Read[wire.ACLTokenReadReply](w, r, handler.PlainRead, wire.MethodACLTokenRead, req)
 	switch {
 	case err != nil:
 		return err
 	case reply.Token == nil:
-		return Errorf(http.StatusForbidden, "token does not exist: %s", wire.ErrACLNotFound)
+		return handler.Errorf(http.StatusForbidden, "token does not exist: %s", wire.ErrACLNotFound)
 	case id == TokenSelf && r.IsAgentToken():
 		// Everybody who reaches this agent may use its default token, but only through this agent. The secret would also work
 		// elsewhere, and after the agent has got another default token.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"testing"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -15,7 +16,7 @@ func FuzzTokenBody(f *testing.F) {
 	}
 	decodeToken := func(b []byte) (*wire.ACLToken, error) {
 		var body tokenBody
-		return &body.ACLToken, Unmarshal(b, &body)
+		return &body.ACLToken, handler.Unmarshal(b, &body)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, err := decodeToken(b)

@@ -14,13 +14,14 @@ import (
 	"github.com/hashicorp/serf/serf"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/telemetry/logs"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
 
-func (a *localAPI) Self(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Self(w http.ResponseWriter, r *handler.Request) error {
 	self := a.Agent.Self()
 	return r.WriteJSON(w, struct {
 		Config      SelfConfig
@@ -32,7 +33,7 @@ func (a *localAPI) Self(w http.ResponseWriter, r *Request) error {
 	}{self.Config, self.DebugConfig, self.Coord, memberOf(a.Agent.LocalMember()), a.Agent.Stats(), self.Meta})
 }
 
-func (a *localAPI) Version(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Version(w http.ResponseWriter, r *handler.Request) error {
 	fips := ""
 	if crypto := version.Crypto(); crypto.InFIPSMode() {
 		fips = crypto.String()
@@ -43,24 +44,24 @@ func (a *localAPI) Version(w http.ResponseWriter, r *Request) error {
 	})
 }
 
-func (a *localAPI) Join(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Join(w http.ResponseWriter, r *handler.Request) error {
 	_, err := a.Agent.Join(r.Context(), []string{r.Name()}, gossip.LANOrWAN(r.Params.Flag("wan")))
-	return WriteEmpty(w, err)
+	return handler.WriteEmpty(w, err)
 }
 
-func (a *localAPI) Leave(w http.ResponseWriter, r *Request) error {
-	return WriteEmpty(w, a.Agent.Leave(r.Context()))
+func (a *localAPI) Leave(w http.ResponseWriter, r *handler.Request) error {
+	return handler.WriteEmpty(w, a.Agent.Leave(r.Context()))
 }
 
-func (a *localAPI) ForceLeave(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) ForceLeave(w http.ResponseWriter, r *handler.Request) error {
 	err := a.Agent.ForceLeave(r.Context(), r.Token(), r.Name(), r.Params.Flag("prune"), gossip.LANOrWAN(r.Params.Flag("wan")))
 	if wire.RefusedByACLs(err) {
-		return RPCError(err)
+		return handler.RPCError(err)
 	}
-	return WriteEmpty(w, err)
+	return handler.WriteEmpty(w, err)
 }
 
-func (a *localAPI) Reload(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Reload(w http.ResponseWriter, r *handler.Request) error {
 	report, err := a.Agent.Reload(r.Context(), wire.ReloadRequest{AllowLowerSecurity: r.Params.Flag("allow-lower-security")})
 	if err != nil {
 		return err
@@ -68,10 +69,10 @@ func (a *localAPI) Reload(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, report)
 }
 
-func (a *localAPI) Monitor(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Monitor(w http.ResponseWriter, r *handler.Request) error {
 	stream, err := a.Agent.Monitor(cmp.Or(r.Params.Get("loglevel"), "INFO"), r.Params.Flag("logjson"))
 	if err != nil {
-		return Errorf(http.StatusBadRequest, "%s", err)
+		return handler.Errorf(http.StatusBadRequest, "%s", err)
 	}
 	defer stream.Close()
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
@@ -101,11 +102,11 @@ func copyLog(ctx context.Context, w http.ResponseWriter, stream *logs.Stream) {
 	}
 }
 
-func (a *localAPI) Metrics(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Metrics(w http.ResponseWriter, r *handler.Request) error {
 	// Prometheus asks with this header, so its configuration need not have the parameter.
 	if r.Params.Get("format") == "prometheus" || strings.Contains(r.Header.Get("Accept"), "application/openmetrics-text") {
 		if a.Prometheus == nil {
-			return Errorf(http.StatusUnsupportedMediaType, "Prometheus is not enabled since its retention time is not positive")
+			return handler.Errorf(http.StatusUnsupportedMediaType, "Prometheus is not enabled since its retention time is not positive")
 		}
 		errorLog := a.Log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})
 		options := promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError, ErrorLog: errorLog}
@@ -115,7 +116,7 @@ func (a *localAPI) Metrics(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, a.Summaries.Summary())
 }
 
-func (a *localAPI) MetricsStream(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) MetricsStream(w http.ResponseWriter, r *handler.Request) error {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(http.StatusOK)
 	for http.NewResponseController(w).Flush() == nil { // first the header, because the metrics may take a while

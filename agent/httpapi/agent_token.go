@@ -5,14 +5,15 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/agent/httpapi/handler"
 )
 
 // SetToken replaces a token that this agent uses itself.
-func (a *localAPI) SetToken(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) SetToken(w http.ResponseWriter, r *handler.Request) error {
 	name := r.Name()
 	slot := tokens.ParseSlot(name)
 	if slot == "" {
-		return Errorf(http.StatusNotFound, "Token %.100q is unknown", name)
+		return handler.Errorf(http.StatusNotFound, "Token %.100q is unknown", name)
 	}
 	// The table of routes already requires agent:write, but in report mode (acl.mode) a missing right is only recorded. Anybody could
 	// then set the token agent_recovery, and keep its rights after report mode has ended. So the right is checked again with c.Rules,
@@ -22,11 +23,11 @@ func (a *localAPI) SetToken(w http.ResponseWriter, r *Request) error {
 		return err
 	}
 	if node := a.Node; !c.Rules().Allow(acl.Agent, node, acl.Write) {
-		return RPCError(c.Deny(acl.Agent, node, acl.Write))
+		return handler.RPCError(c.Deny(acl.Agent, node, acl.Write))
 	}
 	var body struct{ Token string }
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
-	return WriteEmpty(w, RPCError(a.Agent.SetToken(slot, body.Token)))
+	return handler.WriteEmpty(w, handler.RPCError(a.Agent.SetToken(slot, body.Token)))
 }

@@ -46,6 +46,7 @@ import (
 
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi/cache"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/services/checks"
 	"lictor/agent/telemetry/audit"
@@ -60,7 +61,7 @@ import (
 
 // Backend is the part of the agent that the API needs. Its methods may be called from any goroutine.
 type Backend interface {
-	Tokens
+	handler.Tokens
 	localAgent
 	trustAgent
 	clusterAgent
@@ -173,7 +174,7 @@ type API struct {
 	logLimit  loglimit.Limiter // limits log lines that clients can cause
 	router    *router
 	listeners *listener.Group
-	env       *Env
+	env       *handler.Env
 	cache     *cache.Cache
 	subjects
 

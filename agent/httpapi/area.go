@@ -10,12 +10,13 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
 // This file has the routes for network areas. An area connects the servers of this datacenter with those of one other datacenter.
 
-func (a *clusterAPI) Areas(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Areas(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodPost {
 		return a.areaApply(w, r, wire.AreaCreate, wire.Area{})
 	}
@@ -26,9 +27,9 @@ func (a *clusterAPI) Areas(w http.ResponseWriter, r *Request) error {
 	return a.writeAreas(w, r, list)
 }
 
-func (a *clusterAPI) listAreas(r *Request) ([]*wire.Area, error) {
+func (a *clusterAPI) listAreas(r *handler.Request) ([]*wire.Area, error) {
 	req := r.DatacenterRequest()
-	if err := a.Servers.ParseOptions(r, PlainRead, &req.QueryOptions); err != nil {
+	if err := a.Servers.ParseOptions(r, handler.PlainRead, &req.QueryOptions); err != nil {
 		return nil, err
 	}
 	var reply wire.IndexedAreas
@@ -36,14 +37,14 @@ func (a *clusterAPI) listAreas(r *Request) ([]*wire.Area, error) {
 	return reply.Areas, err
 }
 
-func (a *clusterAPI) writeAreas(w http.ResponseWriter, r *Request, list []*wire.Area) error {
-	return r.WriteJSON(w, Convert(list, func(area *wire.Area) api.Area {
-		return api.Area{ID: area.ID, PeerDatacenter: area.PeerDatacenter, RetryJoin: OrEmpty(area.RetryJoin), UseTLS: area.UseTLS}
+func (a *clusterAPI) writeAreas(w http.ResponseWriter, r *handler.Request, list []*wire.Area) error {
+	return r.WriteJSON(w, handler.Convert(list, func(area *wire.Area) api.Area {
+		return api.Area{ID: area.ID, PeerDatacenter: area.PeerDatacenter, RetryJoin: handler.OrEmpty(area.RetryJoin), UseTLS: area.UseTLS}
 	}))
 }
 
 // Area handles one network area. A suffix of the path selects the list of members (/members) or a join (/join).
-func (a *clusterAPI) Area(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Area(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	if rest, ok := strings.CutSuffix(id, "/members"); ok {
 		return a.areaMembers(w, r, rest)
@@ -53,7 +54,7 @@ func (a *clusterAPI) Area(w http.ResponseWriter, r *Request) error {
 	}
 	if r.Method == http.MethodDelete {
 		req := &wire.AreaRequest{Datacenter: r.DC(), Op: wire.AreaDelete, Area: wire.Area{ID: id}, WriteRequest: r.WithToken()}
-		return WriteEmpty(w, a.Servers.Call(r, wire.MethodOperatorAreaApply, req, new(string)))
+		return handler.WriteEmpty(w, a.Servers.Call(r, wire.MethodOperatorAreaApply, req, new(string)))
 	}
 	list, err := a.listAreas(r)
 	if err != nil {
@@ -61,7 +62,7 @@ func (a *clusterAPI) Area(w http.ResponseWriter, r *Request) error {
 	}
 	i := slices.IndexFunc(list, func(area *wire.Area) bool { return area.ID == id })
 	if i < 0 {
-		return Errorf(http.StatusNotFound, "%s: %.64s", wire.ErrNoArea, id)
+		return handler.Errorf(http.StatusNotFound, "%s: %.64s", wire.ErrNoArea, id)
 	}
 	if r.Method == http.MethodPut {
 		return a.areaApply(w, r, wire.AreaUpdate, *list[i])
@@ -70,14 +71,14 @@ func (a *clusterAPI) Area(w http.ResponseWriter, r *Request) error {
 }
 
 // areaApply creates or updates an area. An update starts from storedArea, and keeps the fields that the body does not have.
-func (a *clusterAPI) areaApply(w http.ResponseWriter, r *Request, op string, storedArea wire.Area) error {
+func (a *clusterAPI) areaApply(w http.ResponseWriter, r *handler.Request, op string, storedArea wire.Area) error {
 	req := &wire.AreaRequest{Datacenter: r.DC(), Op: op, Area: storedArea, WriteRequest: r.WithToken()}
 	body := api.Area{RetryJoin: storedArea.RetryJoin, UseTLS: storedArea.UseTLS}
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	if body.ID != "" && body.ID != storedArea.ID {
-		return Errorf(http.StatusBadRequest, "the ID in the body must be empty, or match the network area's ID")
+		return handler.Errorf(http.StatusBadRequest, "the ID in the body must be empty, or match the network area's ID")
 	}
 	req.Area.PeerDatacenter = cmp.Or(body.PeerDatacenter, storedArea.PeerDatacenter)
 	req.Area.RetryJoin, req.Area.UseTLS = body.RetryJoin, body.UseTLS
@@ -88,9 +89,9 @@ func (a *clusterAPI) areaApply(w http.ResponseWriter, r *Request, op string, sto
 	return r.WriteJSON(w, reply)
 }
 
-func (a *clusterAPI) areaMembers(w http.ResponseWriter, r *Request, id string) error {
+func (a *clusterAPI) areaMembers(w http.ResponseWriter, r *handler.Request, id string) error {
 	if r.Method != http.MethodGet {
-		return MethodNotAllowed(r.Method)
+		return handler.MethodNotAllowed(r.Method)
 	}
 	var reply wire.AreaMembersReply
 	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorAreaMembers, &wire.AreaSpecificRequest{Datacenter: r.DC(), ID: id}, &reply); err != nil {
@@ -114,9 +115,9 @@ func (a *clusterAPI) areaMembers(w http.ResponseWriter, r *Request, id string) e
 	return r.WriteJSON(w, out)
 }
 
-func (a *clusterAPI) areaJoin(w http.ResponseWriter, r *Request, id string) error {
+func (a *clusterAPI) areaJoin(w http.ResponseWriter, r *handler.Request, id string) error {
 	if r.Method != http.MethodPut {
-		return MethodNotAllowed(r.Method)
+		return handler.MethodNotAllowed(r.Method)
 	}
 	req := &wire.AreaSpecificRequest{Datacenter: r.DC(), ID: id, QueryOptions: wire.QueryOptions{Token: r.Token()}}
 	if err := r.DecodeValue(w, "Request decode failed", &req.Addresses); err != nil {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/http"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/telemetry/audit"
 )
@@ -37,7 +38,7 @@ func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
 	line := audit.Request{Type: audit.HTTP, Operation: r.Method, RemoteAddr: r.RemoteAddr, UserAgent: r.UserAgent(), Host: r.Host}
 	line.Header = r.Header
 	line.Endpoint, line.Name = a.splitPath(path)
-	var token Credential
+	var token handler.Credential
 	if a.isPage(path) { // a page of the web UI calls this API itself, and those calls are logged with their parameters
 		token = a.pageCredential(r)
 	} else {
@@ -55,7 +56,7 @@ func (a *API) beginAudit(w *timedWriter, r *http.Request) (err error) {
 	}
 	w.audit, err = a.cfg.Audit.Begin(r.Context(), &line)
 	if err != nil {
-		return Errorf(http.StatusServiceUnavailable, "%s", err)
+		return handler.Errorf(http.StatusServiceUnavailable, "%s", err)
 	}
 	return nil
 }
@@ -74,7 +75,7 @@ func (w *timedWriter) endAudit(r *http.Request) {
 
 // nameIsSafeOnSuccess reports whether the last line may show the name in the path unredacted, if the request succeeds. That is so for
 // writes, and for a read of KV values, which answers 404 for an unknown key. Most other reads answer 200 for any name.
-func nameIsSafeOnSuccess(method, route string, q Params) bool {
+func nameIsSafeOnSuccess(method, route string, q handler.Params) bool {
 	switch method {
 	case http.MethodPut, http.MethodPost, http.MethodDelete:
 		return true

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -32,24 +33,24 @@ type caRoot struct {
 }
 
 // CARoots answers with the CA certificates of a datacenter.
-func (a *trustAPI) CARoots(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) CARoots(w http.ResponseWriter, r *handler.Request) error {
 	return a.writeCARoots(w, r, r.DC())
 }
 
 // AgentCARoots answers with the CA certificates of this agent's datacenter.
-func (a *trustAPI) AgentCARoots(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AgentCARoots(w http.ResponseWriter, r *handler.Request) error {
 	return a.writeCARoots(w, r, "")
 }
 
-func (a *trustAPI) writeCARoots(w http.ResponseWriter, r *Request, dc string) error {
-	reply, err := a.Servers.Read[wire.IndexedCARoots](w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
+func (a *trustAPI) writeCARoots(w http.ResponseWriter, r *handler.Request, dc string) error {
+	reply, err := a.Servers.Read[wire.IndexedCARoots](w, r, handler.PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
 	listed := slices.Concat(reply.Roots, reply.Former)
 	if r.Params.Flag("pem") {
 		if len(reply.Roots) == 0 { // a script would save an empty answer as its CA file
-			return Errorf(http.StatusServiceUnavailable, "the cluster has no CA yet: try again in a few seconds")
+			return handler.Errorf(http.StatusServiceUnavailable, "the cluster has no CA yet: try again in a few seconds")
 		}
 		w.Header().Set("Content-Type", "application/pem-certificate-chain")
 		for _, root := range listed {
@@ -57,7 +58,7 @@ func (a *trustAPI) writeCARoots(w http.ResponseWriter, r *Request, dc string) er
 		}
 		return nil
 	}
-	roots := Convert(listed, func(c *wire.CARoot) caRoot {
+	roots := handler.Convert(listed, func(c *wire.CARoot) caRoot {
 		return caRoot{
 			ID: c.ID, Name: c.Name, SerialNumber: c.SerialNumber, SigningKeyID: c.SigningKeyID, ExternalTrustDomain: c.ExternalTrustDomain,
 			NotBefore: c.NotBefore, NotAfter: c.NotAfter, DaysRemaining: int(time.Until(c.NotAfter) / (24 * time.Hour)),
@@ -116,9 +117,9 @@ const (
 
 // AuthorityStatus answers with the state of a datacenter's own CA. It takes as long as the
 // agents need to report their certificates.
-func (a *trustAPI) AuthorityStatus(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AuthorityStatus(w http.ResponseWriter, r *handler.Request) error {
 	dc := r.DC()
-	roots, err := a.Servers.Read[wire.IndexedCARoots](w, r, PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
+	roots, err := a.Servers.Read[wire.IndexedCARoots](w, r, handler.PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
 	}
@@ -142,7 +143,7 @@ func (a *trustAPI) AuthorityStatus(w http.ResponseWriter, r *Request) error {
 	encryption, err := a.Agent.Encryption(r.Context(),
 		wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: r.WithToken()}, thisAgentOnly)
 	if err != nil {
-		return RPCError(err)
+		return handler.RPCError(err)
 	}
 	rows := encryption.Rows
 	if len(oldCAs) > 0 { // agents that are down may still need an old CA, so list them too
@@ -187,7 +188,7 @@ func (a *trustAPI) AuthorityStatus(w http.ResponseWriter, r *Request) error {
 
 // awayAgents asks the leader which agents of its datacenter belong to the cluster, but are down (see wire.AwayAgent). It returns none
 // if the leader runs Consul, or if the takeover from Consul is not finished.
-func (a *trustAPI) awayAgents(r *Request) (away []wire.AwayAgent, err error) {
+func (a *trustAPI) awayAgents(r *handler.Request) (away []wire.AwayAgent, err error) {
 	var status wire.SecureStatus
 	req := &wire.SecureStatusRequest{Datacenter: r.DC(), LocalOnly: true, WriteRequest: r.WithToken()}
 	err = a.Servers.Call(r, wire.MethodSecureStatus, req, &status)
@@ -225,21 +226,21 @@ func certificateOf(row *wire.EncryptionRow) string {
 
 // AuthorityImport makes a CA of the operator the active CA, which signs new certificates. Every agent must
 // trust the imported CA or the present CA. The body has a private key.
-func (a *trustAPI) AuthorityImport(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AuthorityImport(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ Cert, Key string }
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	ca := []byte(body.Cert + "\n" + body.Key)
 	if _, err := tlsutil.ParseCA(ca); err != nil {
-		return Errorf(http.StatusBadRequest, "%s", err)
+		return handler.Errorf(http.StatusBadRequest, "%s", err)
 	}
 	ca, _ = tlsutil.CleanPEM(ca) // servers of every release must be able to read it
 	err := a.Agent.ImportCA(r.Context(), ca, r.WithToken())
 	if errors.Is(err, wire.ErrCANotTrusted) || errors.Is(err, wire.ErrCAUnfit) {
-		return Errorf(http.StatusConflict, "%s", err)
+		return handler.Errorf(http.StatusConflict, "%s", err)
 	}
-	return WriteEmpty(w, RPCError(err))
+	return handler.WriteEmpty(w, handler.RPCError(err))
 }
 
 // Action is something that only servers may do. OnlyOnServers puts it into its error text.
@@ -258,15 +259,15 @@ const (
 // OnlyOnServers returns a handler that calls h if this agent is a server. A client agent refuses the request without asking the servers,
 // because the servers would refuse it too, log that, and warn about the agent. The error says that only servers may perform the action. A refusal by
 // the servers of another datacenter gets the same text.
-func (a *trustAPI) OnlyOnServers(action Action, h Func) Func {
-	refusal := Errorf(http.StatusForbidden, "%s: only the servers of a datacenter can %s. "+
+func (a *trustAPI) OnlyOnServers(action Action, h handler.Func) handler.Func {
+	refusal := handler.Errorf(http.StatusForbidden, "%s: only the servers of a datacenter can %s. "+
 		"Send the request to a server, on its own machine or over HTTPS", wire.ErrPermissionDenied, action)
-	return func(w http.ResponseWriter, r *Request) error {
+	return func(w http.ResponseWriter, r *handler.Request) error {
 		if !a.IsServer() {
 			return refusal
 		}
 		err := h(w, r)
-		if RefusesAgent(err) {
+		if handler.RefusesAgent(err) {
 			return refusal
 		}
 		return err
@@ -274,18 +275,18 @@ func (a *trustAPI) OnlyOnServers(action Action, h Func) Func {
 }
 
 // AuthorityRotate gives the cluster a new CA, which signs new certificates from now on.
-func (a *trustAPI) AuthorityRotate(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AuthorityRotate(w http.ResponseWriter, r *handler.Request) error {
 	return a.changeCA(w, r, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{Datacenter: r.DC(), WriteRequest: r.WithToken()})
 }
 
 // AuthorityFinish ends the trust in old CAs. It fails if an agent still needs an old CA, unless the body has "Force".
-func (a *trustAPI) AuthorityFinish(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AuthorityFinish(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ Force bool }
 	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
 	}
 	req := &wire.DropOldCAsRequest{Datacenter: r.DC(), Force: body.Force, WriteRequest: r.WithToken()}
-	finish := func(w http.ResponseWriter, r *Request) error {
+	finish := func(w http.ResponseWriter, r *handler.Request) error {
 		return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, req)
 	}
 	// onlyOnServers is applied here, and not in the table of routes, so that a client agent also reports an invalid body first.
@@ -293,26 +294,26 @@ func (a *trustAPI) AuthorityFinish(w http.ResponseWriter, r *Request) error {
 }
 
 // AuthorityDropCrossSignatures cuts off the programs that trust only an earlier CA.
-func (a *trustAPI) AuthorityDropCrossSignatures(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AuthorityDropCrossSignatures(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.DropCrossSignaturesRequest{Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	return a.changeCA(w, r, wire.MethodAuthorityDropCrossSignatures, req)
 }
 
 // changeCA calls a method that changes the CAs. The answer has a body only if there is something to report.
-func (a *trustAPI) changeCA(w http.ResponseWriter, r *Request, method string, req any) error {
+func (a *trustAPI) changeCA(w http.ResponseWriter, r *handler.Request, method string, req any) error {
 	var reply wire.CAChangeReply
 	err := a.Servers.Call(r, method, req, &reply)
 	if err == nil && !reply.IsEmpty() {
 		return r.WriteJSON(w, reply)
 	}
 	if errors.Is(err, wire.ErrOldCANeeded) {
-		return Errorf(http.StatusConflict, "%s", err)
+		return handler.Errorf(http.StatusConflict, "%s", err)
 	}
-	return WriteEmpty(w, err)
+	return handler.WriteEmpty(w, err)
 }
 
 // AuthorityRevoke revokes all certificates that the node in the path has now.
-func (a *trustAPI) AuthorityRevoke(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AuthorityRevoke(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.RevokeRequest{Datacenter: r.DC(), Node: r.Name(), WriteRequest: r.WithToken()}
 	var reply wire.RevokeReply
 	if err := a.Servers.Call(r, wire.MethodAuthorityRevoke, req, &reply); err != nil {

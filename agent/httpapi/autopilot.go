@@ -8,10 +8,11 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
-func (a *clusterAPI) AutopilotConfiguration(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) AutopilotConfiguration(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodPut {
 		return a.autopilotSet(w, r)
 	}
@@ -30,7 +31,7 @@ func (a *clusterAPI) AutopilotConfiguration(w http.ResponseWriter, r *Request) e
 
 // autopilotSet replaces the whole configuration. Fields that are missing in the body get
 // their defaults and do not keep their old values.
-func (a *clusterAPI) autopilotSet(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) autopilotSet(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.AutopilotSetConfigRequest{Datacenter: r.DC(), WriteRequest: r.WithToken(), Config: wire.AutopilotConfig{
 		CleanupDeadServers: true, LastContactThreshold: 200 * time.Millisecond, MaxTrailingLogs: 250,
 		ServerStabilizationTime: 10 * time.Second,
@@ -40,13 +41,13 @@ func (a *clusterAPI) autopilotSet(w http.ResponseWriter, r *Request) error {
 		return err
 	}
 	if c.MinQuorum > maxQuorum {
-		return DecodeFailed(errors.New(`key "MinQuorum" is larger than any cluster`))
+		return handler.DecodeFailed(errors.New(`key "MinQuorum" is larger than any cluster`))
 	}
 	c.RaftIndex = wire.RaftIndex{}
 	if r.Params.Has("cas") {
 		index, err := strconv.ParseUint(r.Params.Get("cas"), 10, 64)
 		if err != nil {
-			return Errorf(http.StatusBadRequest, "Error parsing cas value: %.100s", err)
+			return handler.Errorf(http.StatusBadRequest, "Error parsing cas value: %.100s", err)
 		}
 		req.CAS, c.ModifyIndex = true, index
 	}
@@ -62,7 +63,7 @@ const maxQuorum = 1 << 16
 
 // AutopilotHealth answers with the health of the servers. The status is 429 if a server
 // is not healthy.
-func (a *clusterAPI) AutopilotHealth(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) AutopilotHealth(w http.ResponseWriter, r *handler.Request) error {
 	var reply wire.AutopilotHealth
 	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorServerHealth, r.DatacenterRequest(), &reply); err != nil {
 		return err
@@ -90,7 +91,7 @@ func (a *clusterAPI) AutopilotHealth(w http.ResponseWriter, r *Request) error {
 	return r.WriteStatus(w, code, out)
 }
 
-func (a *clusterAPI) AutopilotState(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) AutopilotState(w http.ResponseWriter, r *handler.Request) error {
 	var reply wire.AutopilotState
 	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorAutopilotState, r.DatacenterRequest(), &reply); err != nil {
 		return err

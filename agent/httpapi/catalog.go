@@ -6,6 +6,7 @@ import (
 
 	"lictor/agent/config/decode"
 	"lictor/agent/httpapi/cache"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
@@ -28,7 +29,7 @@ func (b *serviceBody) service() *wire.NodeService {
 	return &b.NodeService
 }
 
-func (a *dataAPI) CatalogRegister(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogRegister(w http.ResponseWriter, r *handler.Request) error {
 	body := struct {
 		Datacenter, ID, Node, Address string
 		TaggedAddresses               map[string]string
@@ -53,8 +54,8 @@ func (a *dataAPI) CatalogRegister(w http.ResponseWriter, r *Request) error {
 	if body.Service != nil {
 		req.Service = body.Service.service()
 	}
-	LimitOutputs(a.MaxCheckOutput, req.Check)
-	LimitOutputs(a.MaxCheckOutput, req.Checks...)
+	handler.LimitOutputs(a.MaxCheckOutput, req.Check)
+	handler.LimitOutputs(a.MaxCheckOutput, req.Checks...)
 	r.PutToken(req)
 	if err := a.Servers.Call(r, wire.MethodCatalogRegister, req, &wire.Empty{}); err != nil {
 		return err
@@ -62,7 +63,7 @@ func (a *dataAPI) CatalogRegister(w http.ResponseWriter, r *Request) error {
 	return r.WriteBool(w, true)
 }
 
-func (a *dataAPI) CatalogDeregister(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogDeregister(w http.ResponseWriter, r *handler.Request) error {
 	body := struct {
 		Datacenter, Node, ServiceID, CheckID, Address, PeerName string
 		Token                                                   decode.Ignored
@@ -82,16 +83,16 @@ func (a *dataAPI) CatalogDeregister(w http.ResponseWriter, r *Request) error {
 
 // CatalogDatacenters answers without an index, because the list does not come from the
 // state store.
-func (a *dataAPI) CatalogDatacenters(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogDatacenters(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.DatacentersRequest{OnlyReachable: r.Params.Flag("reachable")}
-	if err := a.Servers.ParseOptions(r, CacheableRead, &req.QueryOptions); err != nil {
+	if err := a.Servers.ParseOptions(r, handler.CacheableRead, &req.QueryOptions); err != nil {
 		return err
 	}
 	read := reads.Read{Name: wire.MethodCatalogListDatacenters, Req: req, Volatile: true, SameForAll: true}
 	read.Fetch = func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		var dcs []string
 		if err := a.Servers.RPC(ctx, wire.MethodCatalogListDatacenters, req, &dcs); err != nil {
-			return nil, RPCError(err)
+			return nil, handler.RPCError(err)
 		}
 		return &reads.Answer{Body: apijson.AppendStrings(nil, dcs)}, nil
 	}
@@ -110,55 +111,55 @@ func (a *dataAPI) CatalogDatacenters(w http.ResponseWriter, r *Request) error {
 	return r.WriteEncoded(w, http.StatusOK, got.Body)
 }
 
-func (a *dataAPI) CatalogNodes(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogNodes(w http.ResponseWriter, r *handler.Request) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodes) (*reads.Answer, error) {
 		return enc.List(reply, wanAll(wan, reply.Nodes, wanNode), apijson.AppendNode), nil
 	}
-	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogListNodes, r.DatacenterRequest(), encode)
+	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodCatalogListNodes, r.DatacenterRequest(), encode)
 }
 
-func (a *dataAPI) CatalogServices(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogServices(w http.ResponseWriter, r *handler.Request) error {
 	encode := func(enc reads.Encoders, reply *wire.IndexedServices) (*reads.Answer, error) {
 		return enc.Encode(len(reply.Services), func(b []byte) []byte {
 			return apijson.AppendMap(b, reply.Services, `{}`, apijson.AppendStrings)
 		}), nil
 	}
-	return a.Servers.Answer(w, r, CacheableRead, wire.MethodCatalogListServices, r.DatacenterRequest(), encode)
+	return a.Servers.Answer(w, r, handler.CacheableRead, wire.MethodCatalogListServices, r.DatacenterRequest(), encode)
 }
 
-func (a *dataAPI) CatalogService(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogService(w http.ResponseWriter, r *handler.Request) error {
 	return a.catalogInstances(w, r, serviceRequest(r))
 }
 
 // CatalogConnect is like CatalogService, for the instances that take part in a service mesh.
-func (a *dataAPI) CatalogConnect(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogConnect(w http.ResponseWriter, r *handler.Request) error {
 	req := serviceRequest(r)
 	req.Connect = true
 	return a.catalogInstances(w, r, req)
 }
 
-func (a *dataAPI) catalogInstances(w http.ResponseWriter, r *Request, req *wire.ServiceSpecificRequest) error {
+func (a *dataAPI) catalogInstances(w http.ResponseWriter, r *handler.Request, req *wire.ServiceSpecificRequest) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedServiceNodes) (*reads.Answer, error) {
 		return enc.EncodeLimited(len(reply.ServiceNodes), func(b []byte) ([]byte, error) { // each instance repeats its node
 			return apijson.AppendUpTo(b, wanAll(wan, reply.ServiceNodes, wanServiceNode), apijson.AppendServiceNode, a.MaxResponse)
 		})
 	}
-	return a.Servers.Answer(w, r, CacheableRead, wire.MethodCatalogServiceNodes, req, encode)
+	return a.Servers.Answer(w, r, handler.CacheableRead, wire.MethodCatalogServiceNodes, req, encode)
 }
 
-func (a *dataAPI) CatalogNode(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogNode(w http.ResponseWriter, r *handler.Request) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodeServices) (*reads.Answer, error) {
 		return enc.Encode(reads.Weight(reply), func(b []byte) []byte {
 			return apijson.AppendNodeServices(b, wanNodeServices(wan, reply.NodeServices))
 		}), nil
 	}
-	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogNodeServices, nodeRequest(r), encode)
+	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodCatalogNodeServices, nodeRequest(r), encode)
 }
 
-func (a *dataAPI) CatalogNodeServices(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CatalogNodeServices(w http.ResponseWriter, r *handler.Request) error {
 	req := nodeRequest(r)
 	req.MergeCentralConfig = r.Params.Flag("merge-central-config")
 	wan := a.translates(req.Datacenter)
@@ -169,16 +170,16 @@ func (a *dataAPI) CatalogNodeServices(w http.ResponseWriter, r *Request) error {
 		}
 		return enc.Encode(reads.Weight(reply), func(b []byte) []byte { return apijson.AppendNodeServiceList(b, &list) }), nil
 	}
-	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodCatalogNodeServiceList, req, encode)
+	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodCatalogNodeServiceList, req, encode)
 }
 
 // nodeRequest returns a request about the node in the path.
-func nodeRequest(r *Request) *wire.NodeSpecificRequest {
+func nodeRequest(r *handler.Request) *wire.NodeSpecificRequest {
 	return &wire.NodeSpecificRequest{Datacenter: r.DC(), Node: r.Name()}
 }
 
 // serviceRequest returns a request about the service in the path.
-func serviceRequest(r *Request) *wire.ServiceSpecificRequest {
+func serviceRequest(r *handler.Request) *wire.ServiceSpecificRequest {
 	return &wire.ServiceSpecificRequest{
 		Datacenter: r.DC(), ServiceName: r.Name(), NodeMetaFilters: r.Params.Pairs("node-meta"), Source: r.Near(),
 		ServiceTags: r.Params.All("tag"), TagFilter: r.Params.Has("tag"), MergeCentralConfig: r.Params.Flag("merge-central-config"),

@@ -5,13 +5,14 @@ import (
 	"net/http"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
 
-func (a *localAPI) Checks(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Checks(w http.ResponseWriter, r *handler.Request) error {
 	matches, err := r.Matcher[wire.HealthCheck]()
 	if err != nil {
 		return err
@@ -34,19 +35,19 @@ func (a *localAPI) Checks(w http.ResponseWriter, r *Request) error {
 			out[id] = c
 		}
 	}
-	MarkFiltered(w, someHidden, caller, acl.Node, acl.Service)
+	handler.MarkFiltered(w, someHidden, caller, acl.Node, acl.Service)
 	encode := func(b []byte) []byte { return apijson.AppendMap(b, out, `{}`, apijson.AppendCheck) }
 	return r.WriteReserved(w, a.Encoders.Encode(len(out), encode))
 }
 
-func (a *localAPI) CheckRegister(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) CheckRegister(w http.ResponseWriter, r *handler.Request) error {
 	raw, err := r.ReadObject(w)
 	if err != nil {
 		return err
 	}
 	def, err := checks.Parse(checkAsDefined(raw, a.Node))
 	if err != nil {
-		return DecodeFailed(err)
+		return handler.DecodeFailed(err)
 	}
 	id := cmp.Or(def.ID, def.Name)
 	r.Audit.Object("check", id, "")
@@ -58,7 +59,7 @@ func (a *localAPI) CheckRegister(w http.ResponseWriter, r *Request) error {
 	return a.confirmCheck(w, r, id, err)
 }
 
-func (a *localAPI) CheckDeregister(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) CheckDeregister(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	err := a.register(r, func(c registrant) error { return c.requireCheckWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterCheck(id)
@@ -67,22 +68,24 @@ func (a *localAPI) CheckDeregister(w http.ResponseWriter, r *Request) error {
 }
 
 // CheckTTL returns a handler that sets a TTL check to status.
-func (a *localAPI) CheckTTL(status string) Func {
-	return func(w http.ResponseWriter, r *Request) error { return a.updateTTL(w, r, status, r.Params.Get("note")) }
+func (a *localAPI) CheckTTL(status string) handler.Func {
+	return func(w http.ResponseWriter, r *handler.Request) error {
+		return a.updateTTL(w, r, status, r.Params.Get("note"))
+	}
 }
 
-func (a *localAPI) CheckUpdate(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) CheckUpdate(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ Status, Output string }
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err
 	}
 	if !checks.ValidStatus(body.Status) {
-		return Errorf(http.StatusBadRequest, "Invalid check status: '%.100s'", body.Status)
+		return handler.Errorf(http.StatusBadRequest, "Invalid check status: '%.100s'", body.Status)
 	}
 	return a.updateTTL(w, r, body.Status, body.Output)
 }
 
-func (a *localAPI) updateTTL(w http.ResponseWriter, r *Request, status, output string) error {
+func (a *localAPI) updateTTL(w http.ResponseWriter, r *handler.Request, status, output string) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 )
@@ -17,7 +18,7 @@ import (
 type clusterAPI struct {
 	Node         string // this agent's name
 	Agent        clusterAgent
-	Servers      *Servers
+	Servers      *handler.Servers
 	Log          hclog.Logger
 	StallTimeout time.Duration // for each part of a snapshot to arrive
 

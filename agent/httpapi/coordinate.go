@@ -7,11 +7,12 @@ import (
 	"github.com/hashicorp/serf/coordinate"
 
 	"lictor/agent/config/decode"
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
 // coordinatesOf returns the coordinates of the segment that the parameters name, or all if they name none.
-func coordinatesOf(params Params, list []*wire.Coordinate) []api.CoordinateEntry {
+func coordinatesOf(params handler.Params, list []*wire.Coordinate) []api.CoordinateEntry {
 	out := make([]api.CoordinateEntry, 0, len(list))
 	segment, namesSegment := params.Get("segment"), params.Has("segment")
 	for _, c := range list {
@@ -22,28 +23,28 @@ func coordinatesOf(params Params, list []*wire.Coordinate) []api.CoordinateEntry
 	return out
 }
 
-func (a *dataAPI) CoordinateDatacenters(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CoordinateDatacenters(w http.ResponseWriter, r *handler.Request) error {
 	var maps []wire.DatacenterMap
 	if err := a.Servers.Call(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
 		return err
 	}
-	return r.WriteJSON(w, Convert(maps, func(m wire.DatacenterMap) api.CoordinateDatacenterMap {
+	return r.WriteJSON(w, handler.Convert(maps, func(m wire.DatacenterMap) api.CoordinateDatacenterMap {
 		return api.CoordinateDatacenterMap{
 			Datacenter: m.Datacenter, AreaID: m.AreaID, Coordinates: coordinatesOf(nil, m.Coordinates),
 		}
 	}))
 }
 
-func (a *dataAPI) CoordinateNodes(w http.ResponseWriter, r *Request) error {
-	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, PlainRead, wire.MethodCoordinateListNodes, r.DatacenterRequest())
+func (a *dataAPI) CoordinateNodes(w http.ResponseWriter, r *handler.Request) error {
+	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, handler.PlainRead, wire.MethodCoordinateListNodes, r.DatacenterRequest())
 	if err != nil {
 		return err
 	}
 	return r.WriteJSON(w, coordinatesOf(r.Params, reply.Coordinates))
 }
 
-func (a *dataAPI) CoordinateNode(w http.ResponseWriter, r *Request) error {
-	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, PlainRead, wire.MethodCoordinateNode, nodeRequest(r))
+func (a *dataAPI) CoordinateNode(w http.ResponseWriter, r *handler.Request) error {
+	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, handler.PlainRead, wire.MethodCoordinateNode, nodeRequest(r))
 	if err != nil {
 		return err
 	}
@@ -54,7 +55,7 @@ func (a *dataAPI) CoordinateNode(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, list)
 }
 
-func (a *dataAPI) CoordinateUpdate(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) CoordinateUpdate(w http.ResponseWriter, r *handler.Request) error {
 	body := struct {
 		Node, Segment, Datacenter string
 		Coord                     *coordinate.Coordinate
@@ -66,10 +67,10 @@ func (a *dataAPI) CoordinateUpdate(w http.ResponseWriter, r *Request) error {
 	req := &wire.CoordinateUpdateRequest{Datacenter: body.Datacenter, Node: body.Node, Segment: body.Segment, Coord: body.Coord}
 	switch {
 	case req.Node == "":
-		return Errorf(http.StatusBadRequest, "Missing node name")
+		return handler.Errorf(http.StatusBadRequest, "Missing node name")
 	case req.Coord == nil:
-		return Errorf(http.StatusBadRequest, "Missing coordinate")
+		return handler.Errorf(http.StatusBadRequest, "Missing coordinate")
 	}
 	r.PutToken(req)
-	return WriteEmpty(w, a.Servers.Call(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
+	return handler.WriteEmpty(w, a.Servers.Call(r, wire.MethodCoordinateUpdate, req, &wire.Empty{}))
 }

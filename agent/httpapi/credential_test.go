@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/agent/httpapi/handler"
 	"lictor/internal/refresh"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -204,7 +205,7 @@ func TestRefusalsOfAgentsAndTokens(t *testing.T) {
 func TestStreamsEndWithTheRights(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
-		f.control = AccessControl{Enabled: true, DefaultPolicy: "deny"}
+		f.control = handler.AccessControl{Enabled: true, DefaultPolicy: "deny"}
 		f.holder("operator", exact(acl.Agent, "node-0", acl.Read))
 		ended := make(chan struct{})
 		go func() { serveOne(t, a, "/v1/agent/monitor", "X-Consul-Token", "operator"); close(ended) }()
@@ -274,7 +275,7 @@ func TestTokensStaySecret(t *testing.T) {
 func TestCachedAnswersBelongToTheirToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, f := cachedAPI(t, Data{})
-		f.control = AccessControl{Enabled: true, DefaultPolicy: "deny"}
+		f.control = handler.AccessControl{Enabled: true, DefaultPolicy: "deny"}
 		f.change()
 		for _, token := range []string{"", "a", "b"} {
 			f.holder(token)

@@ -1,12 +1,16 @@
 package httpapi
 
-import "net/http"
+import (
+	"net/http"
+
+	"lictor/agent/httpapi/handler"
+)
 
 // dataAPI has the handlers. Set its fields before the first request, and never change them.
 type dataAPI struct {
 	Node          string // this agent's name
-	Servers       *Servers
-	AccessControl func() AccessControl
+	Servers       *handler.Servers
+	AccessControl func() handler.AccessControl
 	// Views answers requests that wait for a service to change, from local copies of the service's instances. If it is nil, the servers
 	// answer these requests.
 	Views Views
@@ -20,4 +24,4 @@ type dataAPI struct {
 }
 
 // errEmptyNotFound is the answer if nothing was found: a status without a text.
-var errEmptyNotFound = Errorf(http.StatusNotFound, "")
+var errEmptyNotFound = handler.Errorf(http.StatusNotFound, "")

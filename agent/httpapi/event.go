@@ -9,10 +9,11 @@ import (
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
-func (a *clusterAPI) EventFire(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) EventFire(w http.ResponseWriter, r *handler.Request) error {
 	n := r.Name()
 	if err := r.Require(acl.Event, n, acl.Write); err != nil {
 		return err
@@ -26,14 +27,14 @@ func (a *clusterAPI) EventFire(w http.ResponseWriter, r *Request) error {
 		ev.Payload = payload
 	}
 	if err := a.Agent.FireEvent(r.Context(), r.DC(), r.Token(), ev); err != nil {
-		return RPCError(err)
+		return handler.RPCError(err)
 	}
 	return r.WriteJSON(w, ev)
 }
 
 // EventList answers with the recent user events. With ?index, it waits while the list has that index. The index is a hash and does not
 // grow (see eventIndex), so any other value counts as a change.
-func (a *clusterAPI) EventList(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) EventList(w http.ResponseWriter, r *handler.Request) error {
 	index, wait, err := r.BlockingParams()
 	if err != nil {
 		return err
@@ -56,7 +57,7 @@ func (a *clusterAPI) EventList(w http.ResponseWriter, r *Request) error {
 			}
 		}
 		// With ?name, the header about filtered results would tell the caller that a hidden event of that name exists.
-		MarkFiltered(w, someHidden && !r.Params.Has("name"), c, acl.Event)
+		handler.MarkFiltered(w, someHidden && !r.Params.Has("name"), c, acl.Event)
 		w.Header().Set("X-Consul-Index", strconv.FormatUint(current, 10))
 		return r.WriteJSON(w, list)
 	}

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"net/http"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -32,7 +33,7 @@ type Eviction struct {
 }
 
 // Evict shuts the machine in the path out of the cluster. With "Force" in the body, it does not wait for agents that do not answer.
-func (a *trustAPI) Evict(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) Evict(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ Force bool }
 	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
@@ -43,11 +44,11 @@ func (a *trustAPI) Evict(w http.ResponseWriter, r *Request) error {
 		return err
 	}
 	return r.WriteJSON(w, Eviction{
-		Known: reply.Known, Server: reply.Server, ByHand: reply.ByHand, NeedOldCA: OrEmpty(reply.OldCAs), Rejoin: OrEmpty(reply.Rejoin),
+		Known: reply.Known, Server: reply.Server, ByHand: reply.ByHand, NeedOldCA: handler.OrEmpty(reply.OldCAs), Rejoin: handler.OrEmpty(reply.Rejoin),
 		GossipKey: newKeyRotation(reply.Keys), Removed: reply.Removed, Tokens: reply.Tokens, TokensLeft: reply.TokensLeft,
 		KnowsAll: reply.KnowsAll, Datacenter: a.Servers.Datacenter,
-		OtherNames: OrEmpty(reply.OtherNames), JoinTokens: OrEmpty(reply.JoinTokens), ComeBack: OrEmpty(reply.ComeBack),
-		Admitted: OrEmpty(reply.Admitted), WaysIn: OrEmpty(reply.WaysIn),
-		OldTokenCount: reply.OldTokenCount, OldTokens: OrEmpty(reply.OldTokens), ServiceTokens: OrEmpty(reply.ServiceTokens),
+		OtherNames: handler.OrEmpty(reply.OtherNames), JoinTokens: handler.OrEmpty(reply.JoinTokens), ComeBack: handler.OrEmpty(reply.ComeBack),
+		Admitted: handler.OrEmpty(reply.Admitted), WaysIn: handler.OrEmpty(reply.WaysIn),
+		OldTokenCount: reply.OldTokenCount, OldTokens: handler.OrEmpty(reply.OldTokens), ServiceTokens: handler.OrEmpty(reply.ServiceTokens),
 	})
 }

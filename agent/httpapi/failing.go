@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/telemetry/health"
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
@@ -23,12 +24,12 @@ import (
 
 // Failing answers with everything that is not healthy. A problem of the servers may prevent the read of the catalog, or the read
 // from the leader (reply.Unanswered). The answer is then an error, as for any other read. With ?explain, it is the list of problems.
-func (a *clusterAPI) Failing(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Failing(w http.ResponseWriter, r *handler.Request) error {
 	if r.Params.Flag("local") {
 		return r.WriteJSON(w, a.knownProblems(r))
 	}
 	req := wire.DCSpecificRequest{Datacenter: r.DC()}
-	if err := a.Servers.ParseOptions(r, DiscoveryRead, &req.QueryOptions); err != nil {
+	if err := a.Servers.ParseOptions(r, handler.DiscoveryRead, &req.QueryOptions); err != nil {
 		return err
 	}
 	reply, err := a.failingWithProblems(r, req)
@@ -36,15 +37,15 @@ func (a *clusterAPI) Failing(w http.ResponseWriter, r *Request) error {
 		err = a.unansweredError(r.DC(), reply.Problems[0])
 	}
 	if err != nil {
-		SetUnknownMeta(w.Header())
+		handler.SetUnknownMeta(w.Header())
 		return err
 	}
-	SetMeta(w.Header(), DiscoveryRead, reply.Meta())
+	handler.SetMeta(w.Header(), handler.DiscoveryRead, reply.Meta())
 	return r.WriteJSON(w, reply.Failing)
 }
 
 // knownProblems returns the answer for ?local, which costs the servers nothing.
-func (a *clusterAPI) knownProblems(r *Request) wire.Failing {
+func (a *clusterAPI) knownProblems(r *handler.Request) wire.Failing {
 	answer := catalogNotRead().Failing
 	if a.KnownProblems != nil && a.Servers.IsLocal(r.DC()) {
 		report := a.addVisible(r.Context(), r, &wire.ServerProblems{}, a.KnownProblems())
@@ -58,7 +59,7 @@ func (a *clusterAPI) knownProblems(r *Request) wire.Failing {
 // Problems have no index, so a blocking query cannot wait for their end. The client polls instead:
 //   - An answer with problems has the lowest index, 1. The client's next blocking query therefore does not wait for the catalog.
 //   - If there are still problems, that query sleeps for problemsInterval before it is answered.
-func (a *clusterAPI) failingWithProblems(r *Request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
+func (a *clusterAPI) failingWithProblems(r *handler.Request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
 	report, err := a.askProblems(r.Context(), r)
 	if err == nil && needsPolling(report) && req.MinQueryIndex > 0 { // pause in place of the blocking query
 		req.MinQueryIndex = 0
@@ -110,7 +111,7 @@ func catalogNotRead() *wire.IndexedFailing {
 // the leader hangs. Meanwhile readUntilProblems polls for problems. Usually it returns the reply and knownProblems. If there are then
 // other problems, or writes fail, or the servers stop answering, it gives up the read. It returns a nil reply, the latest problems and
 // no error.
-func (a *clusterAPI) readUntilProblems(r *Request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
+func (a *clusterAPI) readUntilProblems(r *handler.Request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
 	*wire.IndexedFailing, *wire.ServerProblems, error) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()

@@ -6,6 +6,7 @@ import (
 	"io"
 	"testing"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -15,7 +16,7 @@ type replying struct {
 	reply string
 }
 
-func (b replying) AccessControl() AccessControl { return AccessControl{Enabled: true} }
+func (b replying) AccessControl() handler.AccessControl { return handler.AccessControl{Enabled: true} }
 
 func (b replying) RPC(_ context.Context, _ string, _, reply any) error {
 	return json.Unmarshal([]byte(b.reply), reply)

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strconv"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
@@ -15,28 +16,28 @@ func encodeChecks(enc reads.Encoders, reply *wire.IndexedHealthChecks) (*reads.A
 	return enc.List(reply, reply.HealthChecks, apijson.AppendCheck), nil
 }
 
-func (a *dataAPI) HealthNode(w http.ResponseWriter, r *Request) error {
-	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodHealthNodeChecks, nodeRequest(r), encodeChecks)
+func (a *dataAPI) HealthNode(w http.ResponseWriter, r *handler.Request) error {
+	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthNodeChecks, nodeRequest(r), encodeChecks)
 }
 
-func (a *dataAPI) HealthChecks(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) HealthChecks(w http.ResponseWriter, r *handler.Request) error {
 	req := serviceRequest(r)
 	req.TagFilter, req.ServiceTags = false, nil // this route has no ?tag, and servers of Consul refuse a request with tags
-	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodHealthServiceChecks, req, encodeChecks)
+	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthServiceChecks, req, encodeChecks)
 }
 
-func (a *dataAPI) HealthState(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) HealthState(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ChecksInStateRequest{Datacenter: r.DC(), State: r.Name(), NodeMetaFilters: r.Params.Pairs("node-meta"), Source: r.Near()}
-	return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodHealthChecksInState, req, encodeChecks)
+	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthChecksInState, req, encodeChecks)
 }
 
 // HealthService answers with the instances of a service, and their checks.
-func (a *dataAPI) HealthService(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) HealthService(w http.ResponseWriter, r *handler.Request) error {
 	return a.healthInstances(w, r, serviceRequest(r))
 }
 
 // HealthConnect is like HealthService, for the instances that take part in a service mesh.
-func (a *dataAPI) HealthConnect(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) HealthConnect(w http.ResponseWriter, r *handler.Request) error {
 	req := serviceRequest(r)
 	req.Connect = true
 	return a.healthInstances(w, r, req)
@@ -45,12 +46,12 @@ func (a *dataAPI) HealthConnect(w http.ResponseWriter, r *Request) error {
 // healthInstances answers with the instances that req selects. If possible, a blocking query or a cached read is answered from this agent's
 // view, a local copy of the service's instances (read_view.go). Such a request may be parked: the handler returns, the listener keeps
 // the connection, and the request comes here a second time when its wait ends. All other requests go to the servers, or to the cache.
-func (a *dataAPI) healthInstances(w http.ResponseWriter, r *Request, req *wire.ServiceSpecificRequest) error {
+func (a *dataAPI) healthInstances(w http.ResponseWriter, r *handler.Request, req *wire.ServiceSpecificRequest) error {
 	onlyPassing, err := r.Params.Bool("passing")
 	if err != nil {
 		return err
 	}
-	if err := a.Servers.ParseOptions(r, CacheableRead, req.Options()); err != nil {
+	if err := a.Servers.ParseOptions(r, handler.CacheableRead, req.Options()); err != nil {
 		return err
 	}
 	if r.Resumed.AnswerNow { // while the request was parked, its rights have changed or the servers were restored
@@ -66,7 +67,7 @@ func (a *dataAPI) healthInstances(w http.ResponseWriter, r *Request, req *wire.S
 		// The view could answer this request before it was parked, so its token has lost rights since. Answer at once.
 		req.MinQueryIndex, req.MaxQueryTime = 0, 0
 	}
-	return a.Servers.Serve(w, r, CacheableRead, read)
+	return a.Servers.Serve(w, r, handler.CacheableRead, read)
 }
 
 // instancesFetcher returns the reads.FetchFunc for the instances of a service in a datacenter. For this agent's own datacenter, the servers

@@ -6,6 +6,8 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+
+	"lictor/agent/httpapi/handler"
 )
 
 // This file protects against requests that a foreign web page makes a browser send: DNS rebinding and cross-site requests.
@@ -39,7 +41,7 @@ func (a *API) checkHost(r *http.Request) error {
 	if !fromBrowser(r.Header) || a.knownHost(r.Host) || a.isCORSOrigin(r) {
 		return nil
 	}
-	return Errorf(http.StatusForbidden,
+	return handler.Errorf(http.StatusForbidden,
 		"A browser asked for %.100q, which is not a known name for this agent. "+
 			"If the name is correct, add it to http_config.allowed_hosts and reload the agent; its IP address always works", r.Host)
 }
@@ -86,10 +88,10 @@ func matchHost(patterns []string, name string) bool {
 	})
 }
 
-var errOtherSite = Errorf(http.StatusForbidden, "Request was made by another web site")
+var errOtherSite = handler.Errorf(http.StatusForbidden, "Request was made by another web site")
 
 // errFormOfOtherSite is errOtherSite for a visitor of the web pages.
-var errFormOfOtherSite = Errorf(http.StatusForbidden, "%s. If that site is a proxy in front of this agent, "+
+var errFormOfOtherSite = handler.Errorf(http.StatusForbidden, "%s. If that site is a proxy in front of this agent, "+
 	"make it forward the Host header, or add its name to http_config.allowed_hosts", errOtherSite)
 
 // isCrossSite returns whether a browser may have sent the request for a web page of another site.

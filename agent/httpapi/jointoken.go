@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"time"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -39,7 +40,7 @@ const (
 )
 
 // JoinTokenCreate makes a join token. Only this answer contains the token's secret, which cannot be read again later.
-func (a *trustAPI) JoinTokenCreate(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) JoinTokenCreate(w http.ResponseWriter, r *handler.Request) error {
 	var body struct {
 		Server bool
 		Node   string
@@ -50,7 +51,7 @@ func (a *trustAPI) JoinTokenCreate(w http.ResponseWriter, r *Request) error {
 		return err
 	}
 	if body.Uses < 0 {
-		return Errorf(http.StatusBadRequest, "Uses must not be negative")
+		return handler.Errorf(http.StatusBadRequest, "Uses must not be negative")
 	}
 	req := &wire.CreateJoinTokenRequest{
 		Datacenter: r.DC(), Server: body.Server, Node: body.Node, TTL: body.TTL, Uses: body.Uses, WriteRequest: r.WithToken(),
@@ -63,30 +64,30 @@ func (a *trustAPI) JoinTokenCreate(w http.ResponseWriter, r *Request) error {
 }
 
 // JoinTokens lists the join tokens.
-func (a *trustAPI) JoinTokens(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) JoinTokens(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.DCSpecificRequest{Datacenter: r.DC()}
-	reply, err := a.Servers.Read[wire.IndexedJoinTokens](w, r, PlainRead, wire.MethodAuthorityListTokens, req)
+	reply, err := a.Servers.Read[wire.IndexedJoinTokens](w, r, handler.PlainRead, wire.MethodAuthorityListTokens, req)
 	if err != nil {
 		return err
 	}
 	now := time.Now()
-	return r.WriteJSON(w, Convert(reply.Tokens, func(t *wire.JoinToken) JoinToken {
+	return r.WriteJSON(w, handler.Convert(reply.Tokens, func(t *wire.JoinToken) JoinToken {
 		return JoinToken{
 			ID: t.ID, State: tokenState(t, now), Server: t.Server, Node: t.Node, Uses: t.Uses, Created: t.Created, Expires: t.Expires,
-			UsedBy: Convert(t.UsedBy, func(use wire.JoinTokenUse) JoinTokenUse { return JoinTokenUse{use.Node, use.Addr, use.Time} }),
+			UsedBy: handler.Convert(t.UsedBy, func(use wire.JoinTokenUse) JoinTokenUse { return JoinTokenUse{use.Node, use.Addr, use.Time} }),
 		}
 	}))
 }
 
 // JoinTokenRevoke revokes the join token in the path.
-func (a *trustAPI) JoinTokenRevoke(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) JoinTokenRevoke(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	req := &wire.RevokeJoinTokenRequest{Datacenter: r.DC(), ID: id, WriteRequest: r.WithToken()}
 	err := a.Servers.Call(r, wire.MethodAuthorityRevokeToken, req, nil)
 	if errors.Is(err, wire.ErrNoJoinToken) {
-		return Errorf(http.StatusNotFound, "There is no join token %.64q", id)
+		return handler.Errorf(http.StatusNotFound, "There is no join token %.64q", id)
 	}
-	return WriteEmpty(w, err)
+	return handler.WriteEmpty(w, err)
 }
 
 // tokenState returns the value for JoinToken.State.

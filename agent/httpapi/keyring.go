@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/config/decode"
+	"lictor/agent/httpapi/handler"
 	"lictor/gossip"
 	"lictor/rpc/wire"
 )
@@ -19,10 +20,10 @@ import (
 // maxRelayFactor is the maximum of ?relay-factor.
 const maxRelayFactor = 5
 
-var errLocalOnly = Errorf(http.StatusBadRequest, "Invalid use of local-only: local-only can only be set for list requests")
+var errLocalOnly = handler.Errorf(http.StatusBadRequest, "Invalid use of local-only: local-only can only be set for list requests")
 
 // Keyring lists (GET), installs (POST), uses (PUT) or removes (DELETE) gossip keys.
-func (a *trustAPI) Keyring(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) Keyring(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.KeyringRequest{Operation: map[string]string{
 		http.MethodGet: wire.KeyringList, http.MethodPost: wire.KeyringInstall,
 		http.MethodPut: wire.KeyringUse, http.MethodDelete: wire.KeyringRemove,
@@ -31,10 +32,10 @@ func (a *trustAPI) Keyring(w http.ResponseWriter, r *Request) error {
 	if v := r.Params.Get("relay-factor"); v != "" {
 		n, err := strconv.ParseInt(v, 10, 64)
 		if err != nil {
-			return Errorf(http.StatusBadRequest, "Error parsing relay factor: %.100s", err)
+			return handler.Errorf(http.StatusBadRequest, "Error parsing relay factor: %.100s", err)
 		}
 		if n < 0 || n > maxRelayFactor {
-			return Errorf(http.StatusBadRequest, "Invalid relay-factor: Relay factor must be in range: [0, %d]", maxRelayFactor)
+			return handler.Errorf(http.StatusBadRequest, "Invalid relay-factor: Relay factor must be in range: [0, %d]", maxRelayFactor)
 		}
 		req.RelayFactor = uint8(n)
 	}
@@ -60,21 +61,21 @@ func (a *trustAPI) Keyring(w http.ResponseWriter, r *Request) error {
 		}
 		req.Key = body.Key
 		if req.Key == "" {
-			return Errorf(http.StatusBadRequest, "Missing key")
+			return handler.Errorf(http.StatusBadRequest, "Missing key")
 		}
 		r.Audit.Object("gossip-key", gossip.EncodedFingerprint(req.Key), req.Operation)
 	}
 	reply, err := a.Agent.Keyring(r.Context(), req)
 	if err != nil {
-		return RPCError(err)
+		return handler.RPCError(err)
 	}
 	if err := KeyringErrors(reply.Responses, func(line string) string { return line }); err != nil {
 		return fmt.Errorf("%w\n\n", err)
 	}
 	if r.Method != http.MethodGet {
-		return WriteEmpty(w, nil)
+		return handler.WriteEmpty(w, nil)
 	}
-	return r.WriteJSON(w, Convert(reply.Responses, func(p *wire.KeyringResponse) keyringPool {
+	return r.WriteJSON(w, handler.Convert(reply.Responses, func(p *wire.KeyringResponse) keyringPool {
 		return keyringPool{Away: p.Away, KeyringResponse: api.KeyringResponse{
 			WAN: p.WAN, Datacenter: p.Datacenter, Segment: p.Segment, Messages: p.Messages,
 			Keys: p.Keys, PrimaryKeys: p.PrimaryKeys, NumNodes: p.NumNodes,
@@ -128,24 +129,24 @@ type KeyRotation struct {
 
 func newKeyRotation(r *wire.RotateKeysReply) *KeyRotation {
 	return &KeyRotation{
-		Key: r.Key, Agents: r.Agents, Done: r.Phase == wire.KeysSettled, Waiting: OrEmpty(r.Waiting), Left: OrEmpty(r.Left), Away: r.Away,
+		Key: r.Key, Agents: r.Agents, Done: r.Phase == wire.KeysSettled, Waiting: handler.OrEmpty(r.Waiting), Left: handler.OrEmpty(r.Left), Away: r.Away,
 	}
 }
 
 // KeyringRotate gives all datacenters a new gossip key, and removes the old ones.
-func (a *trustAPI) KeyringRotate(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) KeyringRotate(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Agent.RotateKeys(r.Context(), r.Token())
 	if err != nil {
-		return RPCError(err)
+		return handler.RPCError(err)
 	}
 	return r.WriteJSON(w, newKeyRotation(reply))
 }
 
 // localOnlyParam returns the value of ?local-only. Unlike other flags, the parameter is off if it has no value.
-func localOnlyParam(r *Request) (bool, error) {
+func localOnlyParam(r *handler.Request) (bool, error) {
 	local, err := strconv.ParseBool(cmp.Or(r.Params.Get("local-only"), "false"))
 	if err != nil {
-		return false, Errorf(http.StatusBadRequest, "Error parsing local-only: %.100s", err)
+		return false, handler.Errorf(http.StatusBadRequest, "Error parsing local-only: %.100s", err)
 	}
 	return local, nil
 }

@@ -9,14 +9,15 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
 )
 
-var errNoKey = Errorf(http.StatusBadRequest, "Missing key name")
+var errNoKey = handler.Errorf(http.StatusBadRequest, "Missing key name")
 
-func (a *dataAPI) KV(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) KV(w http.ResponseWriter, r *handler.Request) error {
 	key := r.Name()
 	switch r.Method {
 	case http.MethodGet:
@@ -30,7 +31,7 @@ func (a *dataAPI) KV(w http.ResponseWriter, r *Request) error {
 	return a.kvDelete(w, r, key)
 }
 
-func (a *dataAPI) kvGet(w http.ResponseWriter, r *Request, key string) error {
+func (a *dataAPI) kvGet(w http.ResponseWriter, r *handler.Request, key string) error {
 	method, recurse := wire.MethodKVSGet, r.Params.Flag("recurse")
 	if recurse {
 		method = wire.MethodKVSList
@@ -39,9 +40,9 @@ func (a *dataAPI) kvGet(w http.ResponseWriter, r *Request, key string) error {
 	}
 	req := &wire.KeyRequest{Datacenter: r.DC(), Key: key}
 	if !r.Params.Flag("raw") || recurse { // answer with JSON; ?raw applies only to a single key
-		return a.Servers.Answer(w, r, PlainRead, method, req, encodeEntries)
+		return a.Servers.Answer(w, r, handler.PlainRead, method, req, encodeEntries)
 	}
-	reply, err := a.Servers.Read[wire.IndexedDirEntries](w, r, PlainRead, method, req)
+	reply, err := a.Servers.Read[wire.IndexedDirEntries](w, r, handler.PlainRead, method, req)
 	if err != nil {
 		return err
 	}
@@ -58,10 +59,10 @@ func encodeEntries(enc reads.Encoders, reply *wire.IndexedDirEntries) (*reads.An
 	return enc.List(reply, reply.Entries, apijson.AppendDirEntry), nil
 }
 
-func (a *dataAPI) kvKeys(w http.ResponseWriter, r *Request, prefix string) error {
+func (a *dataAPI) kvKeys(w http.ResponseWriter, r *handler.Request, prefix string) error {
 	separator := cmp.Or(r.Params.Get("separator"), r.Params.Get("seperator")) // older clients use the second spelling
 	req := &wire.KeyListRequest{Datacenter: r.DC(), Prefix: prefix, Seperator: separator}
-	if err := a.Servers.ParseOptions(r, PlainRead, req.Options()); err != nil {
+	if err := a.Servers.ParseOptions(r, handler.PlainRead, req.Options()); err != nil {
 		return err
 	}
 	name, appendKey := wire.MethodKVSListKeys, apijson.AppendString
@@ -77,7 +78,7 @@ func (a *dataAPI) kvKeys(w http.ResponseWriter, r *Request, prefix string) error
 	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		return a.Servers.Fetch(ctx, wire.MethodKVSListKeys, req, encode)
 	}
-	return a.Servers.Serve(w, r, PlainRead, reads.Read{Name: name, Req: req, Fetch: fetch})
+	return a.Servers.Serve(w, r, handler.PlainRead, reads.Read{Name: name, Req: req, Fetch: fetch})
 }
 
 // appendEscapedKey appends a JSON string from which percent-decoding yields the exact key. JSON cannot carry bytes that are not UTF-8.
@@ -89,7 +90,7 @@ func appendEscapedKey(b []byte, key string) []byte {
 }
 
 // checkExclusive returns an error if the request has more than one of the given parameters.
-func checkExclusive(q Params, names ...string) error {
+func checkExclusive(q handler.Params, names ...string) error {
 	var given []string
 	for _, name := range names {
 		if q.Has(name) {
@@ -97,7 +98,7 @@ func checkExclusive(q Params, names ...string) error {
 		}
 	}
 	if len(given) > 1 {
-		return Errorf(http.StatusBadRequest, "Conflicting flags: %.400s\n", strings.Join(given, "&"))
+		return handler.Errorf(http.StatusBadRequest, "Conflicting flags: %.400s\n", strings.Join(given, "&"))
 	}
 	return nil
 }
@@ -114,7 +115,7 @@ func (a *dataAPI) checkKey(key string) error {
 	case key == "":
 		return errNoKey
 	case !a.DisablePathFilter && !wire.PlainName(key):
-		return Errorf(http.StatusBadRequest,
+		return handler.Errorf(http.StatusBadRequest,
 			"Invalid key name %.200q: it must not contain control characters (disable_http_unprintable_char_filter)", key)
 	case !a.CheckKeys:
 		return nil
@@ -125,13 +126,13 @@ func (a *dataAPI) checkKey(key string) error {
 	}
 	hasDotDot := func(path string) bool { return slices.Contains(strings.Split(path, "/"), "..") }
 	if strings.TrimSpace(key) != key || hasDotDot(key) || hasDotDot(path) {
-		return Errorf(http.StatusBadRequest,
+		return handler.Errorf(http.StatusBadRequest,
 			"Invalid key name %.200q: it must not contain \"..\" between slashes, or begin or end with a space (disable_kv_key_validation)", key)
 	}
 	return nil
 }
 
-func (a *dataAPI) kvPut(w http.ResponseWriter, r *Request, key string) error {
+func (a *dataAPI) kvPut(w http.ResponseWriter, r *handler.Request, key string) error {
 	onlyReleases := key != "" && r.Params.Has("release") // releasing a lock creates no key
 	if err := a.checkKey(key); err != nil && !onlyReleases {
 		return err
@@ -163,7 +164,7 @@ func (a *dataAPI) kvPut(w http.ResponseWriter, r *Request, key string) error {
 	return a.kvApply(w, r, req)
 }
 
-func (a *dataAPI) kvDelete(w http.ResponseWriter, r *Request, key string) error {
+func (a *dataAPI) kvDelete(w http.ResponseWriter, r *handler.Request, key string) error {
 	req := &wire.KVSRequest{Datacenter: r.DC(), Op: wire.KVDelete, DirEnt: wire.DirEntry{Key: key}, WriteRequest: r.WithToken()}
 	index, cas, err := r.Params.Number("cas")
 	switch {
@@ -184,7 +185,7 @@ func (a *dataAPI) kvDelete(w http.ResponseWriter, r *Request, key string) error 
 
 // kvApply sends a write to the servers. For a conditional write, the answer says whether it was applied. For any other write, the
 // answer is true.
-func (a *dataAPI) kvApply(w http.ResponseWriter, r *Request, req *wire.KVSRequest) error {
+func (a *dataAPI) kvApply(w http.ResponseWriter, r *handler.Request, req *wire.KVSRequest) error {
 	var applied bool
 	if err := a.Servers.Call(r, wire.MethodKVSApply, req, &applied); err != nil {
 		return err

@@ -7,15 +7,16 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/leaf"
 	"lictor/tlsutil"
 )
 
 // CALeaf answers with a certificate for a service, and its private key.
-func (a *trustAPI) CALeaf(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) CALeaf(w http.ResponseWriter, r *handler.Request) error {
 	service := r.Name()
 	if !tlsutil.FitsInURI(service) {
-		return Errorf(http.StatusBadRequest, "Invalid service name %.80q: a certificate allows only letters, digits, dots, - and _", service)
+		return handler.Errorf(http.StatusBadRequest, "Invalid service name %.80q: a certificate allows only letters, digits, dots, - and _", service)
 	}
 	index, wait, err := r.BlockingParams()
 	if err != nil {
@@ -26,7 +27,7 @@ func (a *trustAPI) CALeaf(w http.ResponseWriter, r *Request) error {
 	}
 	cert, err := a.Leaves.Get(r.Context(), leaf.Request{Service: service, Token: r.Token(), After: index, Wait: wait})
 	if err != nil {
-		return RPCError(err)
+		return handler.RPCError(err)
 	}
 	w.Header().Set("X-Consul-Index", strconv.FormatUint(cert.ModifyIndex, 10))
 	w.Header().Set("Cache-Control", "no-store") // the answer has a private key

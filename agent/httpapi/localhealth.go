@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -32,7 +33,7 @@ type localCheck struct {
 func newLocalCheck(c *wire.HealthCheck) localCheck {
 	return localCheck{api.HealthCheck{
 		Node: c.Node, CheckID: c.CheckID, Name: c.Name, Status: c.Status, Notes: c.Notes, Output: c.Output, Type: c.Type,
-		ServiceID: c.ServiceID, ServiceName: c.ServiceName, ServiceTags: OrEmpty(c.ServiceTags),
+		ServiceID: c.ServiceID, ServiceName: c.ServiceName, ServiceTags: handler.OrEmpty(c.ServiceTags),
 	}, c.Interval, c.Timeout, c.Since}
 }
 
@@ -73,18 +74,18 @@ func (a *localAPI) healthOf(s *wire.NodeService) localHealth {
 }
 
 // writeHealth answers with v as JSON, or only with reason if the client asks for text.
-func (a *localAPI) writeHealth(w http.ResponseWriter, r *Request, code int, reason string, v any) error {
+func (a *localAPI) writeHealth(w http.ResponseWriter, r *handler.Request, code int, reason string, v any) error {
 	w.Header().Set("X-Consul-Reason", reason)
 	format := r.Params.Get("format")
 	acceptsText := format == "" && strings.HasPrefix(r.Header.Get("Accept"), "text/plain")
 	if format == "text" || acceptsText {
-		WriteText(w, code, reason)
+		handler.WriteText(w, code, reason)
 		return nil
 	}
 	return r.WriteStatus(w, code, v)
 }
 
-func (a *localAPI) HealthByID(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) HealthByID(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	c, err := a.registrant(r)
 	if err != nil {
@@ -105,7 +106,7 @@ func (a *localAPI) HealthByID(w http.ResponseWriter, r *Request) error {
 
 // HealthByName answers with all services of a name. The status is that of the worst
 // one.
-func (a *localAPI) HealthByName(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) HealthByName(w http.ResponseWriter, r *handler.Request) error {
 	name := r.Name()
 	if err := r.Require(acl.Service, name, acl.Read); err != nil {
 		return err

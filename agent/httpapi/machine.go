@@ -9,11 +9,13 @@ import (
 	"github.com/shirou/gopsutil/v4/disk"
 	"github.com/shirou/gopsutil/v4/host"
 	"github.com/shirou/gopsutil/v4/mem"
+
+	"lictor/agent/httpapi/handler"
 )
 
 // Host answers with information about this machine. Errors lists what could not be
 // found out.
-func (a *localAPI) Host(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Host(w http.ResponseWriter, r *handler.Request) error {
 	info := struct {
 		Memory         *mem.VirtualMemoryStat
 		CPU            []cpu.InfoStat

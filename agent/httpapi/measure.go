@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-metrics"
+
+	"lictor/agent/httpapi/handler"
 )
 
 // counterNames maps the routes that have counters of their own to the last part of the metric names that Consul documents.
@@ -43,7 +45,7 @@ func (a *API) measure(row *compiledRoute, method string, begun time.Time, err er
 	switch {
 	case err == nil:
 		metrics.IncrCounterWithLabels([]string{"client", "api", "success", name}, 1, node)
-	case StatusOf(err) >= http.StatusInternalServerError:
+	case handler.StatusOf(err) >= http.StatusInternalServerError:
 		metrics.IncrCounterWithLabels([]string{"client", "rpc", "error", name}, 1, node)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/reads"
 	"lictor/gossip"
 )
@@ -32,7 +33,7 @@ func (c *memberCache) encode(members []serf.Member) (*reads.Answer, error) {
 	if last := c.last.Load(); last != nil && last.equals(members) {
 		return &last.answer, nil
 	}
-	b, err := json.Marshal(Convert(members, memberOf))
+	b, err := json.Marshal(handler.Convert(members, memberOf))
 	if err != nil {
 		return nil, err
 	}
@@ -76,11 +77,11 @@ func visibleMembers(w http.ResponseWriter, c *acl.Caller, members []serf.Member,
 			visible = append(visible, m)
 		}
 	}
-	MarkFiltered(w, len(visible) < len(members), c, acl.Node)
+	handler.MarkFiltered(w, len(visible) < len(members), c, acl.Node)
 	return visible
 }
 
-func (a *localAPI) Members(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Members(w http.ResponseWriter, r *handler.Request) error {
 	c, err := r.Caller()
 	if err != nil {
 		return err
@@ -95,15 +96,15 @@ func (a *localAPI) Members(w http.ResponseWriter, r *Request) error {
 	kind, segment := gossip.LANOrWAN(r.Params.Flag("wan")), r.Params.Get("segment")
 	switch {
 	case kind == gossip.WAN && segment != "" && segment != "_all": // Consul's CLI sends _all for both pools
-		return Errorf(http.StatusBadRequest, "Cannot provide a segment with wan=true")
+		return handler.Errorf(http.StatusBadRequest, "Cannot provide a segment with wan=true")
 	case segment != "" && segment != "_all":
-		return Errorf(http.StatusInternalServerError, "Network segments are not supported")
+		return handler.Errorf(http.StatusInternalServerError, "Network segments are not supported")
 	}
 	members := a.Agent.Members(kind)
 	if kind == gossip.WAN && members == nil {
 		return r.WriteJSON(w, nil) // this agent is not in a WAN pool
 	}
-	list := Convert(visibleMembers(w, c, members, kind), memberOf)
+	list := handler.Convert(visibleMembers(w, c, members, kind), memberOf)
 	matches, err := r.Matcher[api.AgentMember]()
 	if err != nil {
 		return err

@@ -5,12 +5,13 @@ import (
 	"net/http"
 	"time"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
 // This file has the routes that are about the servers and their datacenter as a whole.
 
-func (a *clusterAPI) StatusLeader(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) StatusLeader(w http.ResponseWriter, r *handler.Request) error {
 	var leader string // "" if there is no leader
 	if err := a.Servers.Call(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.DC()}, &leader); err != nil {
 		return err
@@ -18,7 +19,7 @@ func (a *clusterAPI) StatusLeader(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, &leader)
 }
 
-func (a *clusterAPI) StatusPeers(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) StatusPeers(w http.ResponseWriter, r *handler.Request) error {
 	peers := []string{}
 	if err := a.Servers.Call(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.DC()}, &peers); err != nil {
 		return err
@@ -26,32 +27,32 @@ func (a *clusterAPI) StatusPeers(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, &peers)
 }
 
-func (a *clusterAPI) RaftConfiguration(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) RaftConfiguration(w http.ResponseWriter, r *handler.Request) error {
 	var reply wire.RaftConfiguration
 	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorRaftGetConfiguration, r.DatacenterRequest(), &reply); err != nil {
 		return err
 	}
-	reply.Servers = OrEmpty(reply.Servers)
+	reply.Servers = handler.OrEmpty(reply.Servers)
 	return r.WriteJSON(w, reply)
 }
 
-func (a *clusterAPI) RaftRemovePeer(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) RaftRemovePeer(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.RaftRemovePeerRequest{
 		Datacenter: r.DC(), ID: r.Params.Get("id"), Address: r.Params.Get("address"), WriteRequest: r.WithToken(),
 	}
 	method := wire.MethodOperatorRaftRemovePeerByID
 	switch {
 	case req.ID != "" && req.Address != "":
-		return Errorf(http.StatusBadRequest, "Must specify only one of ?id and ?address")
+		return handler.Errorf(http.StatusBadRequest, "Must specify only one of ?id and ?address")
 	case req.ID == "" && req.Address == "":
-		return Errorf(http.StatusBadRequest, "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
+		return handler.Errorf(http.StatusBadRequest, "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
 	case req.Address != "":
 		method = wire.MethodOperatorRaftRemovePeerByAddress
 	}
-	return WriteEmpty(w, a.Servers.Call(r, method, req, &wire.Empty{}))
+	return handler.WriteEmpty(w, a.Servers.Call(r, method, req, &wire.Empty{}))
 }
 
-func (a *clusterAPI) RaftTransferLeader(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) RaftTransferLeader(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.TransferLeaderRequest{Datacenter: r.DC(), ID: r.Params.Get("id"), WriteRequest: r.WithToken()}
 	var reply wire.TransferLeaderResponse
 	err := a.Servers.Call(r, wire.MethodOperatorTransferLeader, req, &reply)
@@ -67,9 +68,9 @@ func (a *clusterAPI) RaftTransferLeader(w http.ResponseWriter, r *Request) error
 
 // Usage answers with the numbers of nodes and services, in one datacenter or in
 // all.
-func (a *clusterAPI) Usage(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Usage(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.UsageRequest{Datacenter: r.DC(), Global: r.Params.Flag("global")}
-	reply, err := a.Servers.Read[wire.UsageResponse](w, r, DiscoveryRead, wire.MethodOperatorUsage, req)
+	reply, err := a.Servers.Read[wire.UsageResponse](w, r, handler.DiscoveryRead, wire.MethodOperatorUsage, req)
 	if err != nil {
 		return err
 	}
@@ -95,7 +96,7 @@ func (a *clusterAPI) Usage(w http.ResponseWriter, r *Request) error {
 
 // Features lists the feature gates. This program has none, so it answers like a cluster of Consul
 // whose leader has not set them up. The list never changes: a blocking query waits for all of its time.
-func (a *clusterAPI) Features(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Features(w http.ResponseWriter, r *handler.Request) error {
 	index, wait, err := r.BlockingParams()
 	if err != nil {
 		return err
@@ -107,13 +108,13 @@ func (a *clusterAPI) Features(w http.ResponseWriter, r *Request) error {
 		}
 	}
 	h := w.Header()
-	SetMeta(h, PlainRead, &wire.QueryMeta{KnownLeader: true})
+	handler.SetMeta(h, handler.PlainRead, &wire.QueryMeta{KnownLeader: true})
 	h.Set("X-Consul-Feature-Gates-Uninitialized", "true")
 	return r.WriteJSON(w, []struct{}{})
 }
 
 // TakeoverFinish ends the takeover from Consul, so that the cluster may use the features that only Lictor has.
-func (a *clusterAPI) TakeoverFinish(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) TakeoverFinish(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.FinishTakeoverRequest{Datacenter: r.DC(), WriteRequest: r.WithToken()}
-	return WriteEmpty(w, a.Servers.Call(r, wire.MethodTakeoverFinish, req, nil))
+	return handler.WriteEmpty(w, a.Servers.Call(r, wire.MethodTakeoverFinish, req, nil))
 }

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"strings"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/internal/limit"
 )
 
@@ -26,13 +27,13 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 	if fromHealthCheck(r) {
 		if r.URL.Path == a.cfg.PagesPath && !mayWrite(r.Method) {
 			// The check is about this agent. It must not fail or time out because the front page waits for the servers.
-			WriteText(w, http.StatusOK, "The web UI is available.\n")
+			handler.WriteText(w, http.StatusOK, "The web UI is available.\n")
 			return nil
 		}
 		r = r.WithContext(context.WithValue(r.Context(), checkedPageKey{}, true))
 	}
 	if strings.Count(r.URL.RawQuery, "&") >= maxParams {
-		return Errorf(http.StatusBadRequest, "Invalid query string: %s", errManyParams)
+		return handler.Errorf(http.StatusBadRequest, "Invalid query string: %s", errManyParams)
 	}
 	// Unlike the API, the pages take no token from the URL: a link must not decide with whose token a visitor acts.
 	proxyToken, err := headerToken(r.Header)
@@ -43,7 +44,7 @@ func (a *API) servePage(w http.ResponseWriter, r *http.Request) error {
 		r.Body = http.NoBody
 	}
 	// The largest form has the value of a KV entry.
-	form := &Route{Body: FormBody, MaxBody: largestForm(a.cfg.Data.KVMaxValueSize), Setting: limit.ValueSize}
+	form := &handler.Route{Body: handler.FormBody, MaxBody: largestForm(a.cfg.Data.KVMaxValueSize), Setting: limit.ValueSize}
 	req := a.env.NewRequest(r, form, nil, a.pageCredential(r))
 	defer req.Release()
 	if err := req.LimitBody(w); err != nil {
@@ -70,14 +71,14 @@ func (a *API) isPage(path string) bool {
 
 // pageCredential returns the token of a visitor of the web pages. It prefers the token of the visitor's login, then a token in the
 // headers, which a proxy may have set, and then the agent's default token.
-func (a *API) pageCredential(r *http.Request) Credential {
+func (a *API) pageCredential(r *http.Request) handler.Credential {
 	if a.cfg.PageToken != nil {
 		if secret := a.cfg.PageToken(r); secret != "" {
-			return Credential{Secret: secret}
+			return handler.Credential{Secret: secret}
 		}
 	}
 	if secret, err := headerToken(r.Header); secret != "" || err != nil { // servePage reports the error
-		return Credential{Secret: secret}
+		return handler.Credential{Secret: secret}
 	}
 	return a.env.DefaultCredential()
 }

@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"strings"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/internal/limit"
 )
 
@@ -13,8 +14,8 @@ import (
 
 // parsed has the parameters and the token of a request. If the query string is invalid, no token is taken from it.
 type parsed struct {
-	q                  Params
-	credential         Credential
+	q                  handler.Params
+	credential         handler.Credential
 	badQuery, badToken error
 	done               bool // parse has set the other fields
 }
@@ -37,11 +38,11 @@ var errManyParams = limit.URLParameters.Errorf("more than %d parameters; send se
 
 // parseParams parses a query string. Unlike net/url, it returns an error if any parameter
 // is invalid, and does not skip it.
-func parseParams(raw string) (Params, error) {
+func parseParams(raw string) (handler.Params, error) {
 	if raw == "" {
 		return nil, nil
 	}
-	p := make(Params, 0, min(strings.Count(raw, "&")+1, maxParams))
+	p := make(handler.Params, 0, min(strings.Count(raw, "&")+1, maxParams))
 	for raw != "" {
 		var pair string
 		pair, raw, _ = strings.Cut(raw, "&")
@@ -63,7 +64,7 @@ func parseParams(raw string) (Params, error) {
 		if err != nil {
 			return nil, err
 		}
-		p = append(p, Param{Name: name, Value: value})
+		p = append(p, handler.Param{Name: name, Value: value})
 	}
 	return p, nil
 }
@@ -77,10 +78,10 @@ const (
 // refuseUnsupported returns an error if the request names a namespace, partition, peer or
 // sameness group. This agent has only the default namespace and partition, and ignoring
 // the parameter would return other data than the client has asked for.
-func refuseUnsupported(p Params, h http.Header) error {
+func refuseUnsupported(p handler.Params, h http.Header) error {
 	for _, row := range [...]struct{ header, reason string }{{"X-Consul-Namespace", noNamespaces}, {"X-Consul-Partition", noPartitions}} {
 		if v := h[row.header]; len(v) > 0 && v[0] != "" && v[0] != "default" {
-			return Errorf(http.StatusBadRequest, "Invalid header %s: %s", row.header, row.reason)
+			return handler.Errorf(http.StatusBadRequest, "Invalid header %s: %s", row.header, row.reason)
 		}
 	}
 	for i := range p {
@@ -91,14 +92,14 @@ func refuseUnsupported(p Params, h http.Header) error {
 		switch p[i].Name {
 		case "ns", "namespace":
 			if v != "default" {
-				return Errorf(http.StatusBadRequest, "Invalid query parameter: %q - %s", p[i].Name, noNamespaces)
+				return handler.Errorf(http.StatusBadRequest, "Invalid query parameter: %q - %s", p[i].Name, noNamespaces)
 			}
 		case "partition", "ap":
 			if v != "default" {
-				return Errorf(http.StatusBadRequest, "Invalid query parameter: %q - %s", p[i].Name, noPartitions)
+				return handler.Errorf(http.StatusBadRequest, "Invalid query parameter: %q - %s", p[i].Name, noPartitions)
 			}
 		case "peer", "sg", "sameness-group":
-			return Errorf(http.StatusBadRequest, "Invalid query parameter: %q: this agent has no cluster peering", p[i].Name)
+			return handler.Errorf(http.StatusBadRequest, "Invalid query parameter: %q: this agent has no cluster peering", p[i].Name)
 		}
 	}
 	return nil
@@ -114,7 +115,7 @@ const (
 //
 // The first source that has a token decides, even if that token is wrong. Two different tokens in one source are an error, because
 // a proxy on the way may have checked the other token.
-func (a *API) credentialOf(r *http.Request, q Params) (Credential, error) {
+func (a *API) credentialOf(r *http.Request, q handler.Params) (handler.Credential, error) {
 	secret, err := onlyToken("?token", q.All(tokenParam))
 	if secret != "" && a.logLimit.Allow("token in a URL", r.RemoteAddr) {
 		a.log.Warn("a request has its token in the URL, where proxies and browsers may store it: send it in the X-Consul-Token header",
@@ -124,7 +125,7 @@ func (a *API) credentialOf(r *http.Request, q Params) (Credential, error) {
 		secret, err = headerToken(r.Header)
 	}
 	if secret != "" || err != nil {
-		return Credential{Secret: secret}, err
+		return handler.Credential{Secret: secret}, err
 	}
 	return a.env.DefaultCredential(), nil
 }
@@ -144,7 +145,7 @@ func onlyToken(source string, list []string) (found string, err error) {
 		switch {
 		case t == "" || t == found:
 		case found != "":
-			return "", Errorf(http.StatusBadRequest, "The request contains two different tokens in %s", source)
+			return "", handler.Errorf(http.StatusBadRequest, "The request contains two different tokens in %s", source)
 		default:
 			found = t
 		}

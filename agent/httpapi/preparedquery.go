@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/internal/text/uuidtext"
@@ -20,11 +21,11 @@ const (
 )
 
 // errQueryNotFound is the error for a query that does not exist.
-var errQueryNotFound = Errorf(http.StatusNotFound, string(wire.ErrQueryNotFound))
+var errQueryNotFound = handler.Errorf(http.StatusNotFound, string(wire.ErrQueryNotFound))
 
-func (a *dataAPI) Queries(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) Queries(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodGet {
-		return a.Servers.Answer(w, r, DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()}, encodeQueries)
+		return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()}, encodeQueries)
 	}
 	id, err := a.queryApply(w, r, wire.QueryCreate, "")
 	if err != nil {
@@ -35,7 +36,7 @@ func (a *dataAPI) Queries(w http.ResponseWriter, r *Request) error {
 
 // Query handles one query. A suffix of the path says what to do with it. The name itself
 // may have slashes.
-func (a *dataAPI) Query(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) Query(w http.ResponseWriter, r *handler.Request) error {
 	name := r.Name()
 	if rest, ok := strings.CutSuffix(name, queryExecute); ok {
 		return a.queryRun(w, r, rest, a.queryExecute)
@@ -46,19 +47,19 @@ func (a *dataAPI) Query(w http.ResponseWriter, r *Request) error {
 	switch r.Method {
 	case http.MethodPut:
 		_, err := a.queryApply(w, r, wire.QueryUpdate, name)
-		return WriteEmpty(w, err)
+		return handler.WriteEmpty(w, err)
 	case http.MethodDelete:
 		_, err := a.queryApply(w, r, wire.QueryDelete, name)
-		return WriteEmpty(w, err)
+		return handler.WriteEmpty(w, err)
 	}
 	req := &wire.PreparedQuerySpecificRequest{Datacenter: r.DC(), QueryID: name}
-	reply, err := a.Servers.Read[wire.IndexedPreparedQueries](w, r, DiscoveryRead, wire.MethodPreparedQueryGet, req)
+	reply, err := a.Servers.Read[wire.IndexedPreparedQueries](w, r, handler.DiscoveryRead, wire.MethodPreparedQueryGet, req)
 	if err != nil && !errors.Is(err, wire.ErrQueryNotFound) {
 		return err
 	}
 	if err != nil || len(reply.Queries) == 0 {
 		if !uuidtext.Valid(name) {
-			return Errorf(http.StatusNotFound, "%s: %.200q is not an ID; to run a query by its name, add /execute",
+			return handler.Errorf(http.StatusNotFound, "%s: %.200q is not an ID; to run a query by its name, add /execute",
 				wire.ErrQueryNotFound, name)
 		}
 		return errQueryNotFound
@@ -66,7 +67,7 @@ func (a *dataAPI) Query(w http.ResponseWriter, r *Request) error {
 	return r.WriteReserved(w, a.Servers.Encoders.List(reply, reply.Queries, apijson.AppendJSON))
 }
 
-func (a *dataAPI) queryApply(w http.ResponseWriter, r *Request, op, id string) (string, error) {
+func (a *dataAPI) queryApply(w http.ResponseWriter, r *handler.Request, op, id string) (string, error) {
 	req := &wire.PreparedQueryRequest{Datacenter: r.DC(), Op: op, WriteRequest: r.WithToken()}
 	if op != wire.QueryDelete {
 		if err := r.DecodeBody(w, &req.Query); err != nil {
@@ -87,14 +88,14 @@ func encodeQueries(enc reads.Encoders, reply *wire.IndexedPreparedQueries) (*rea
 }
 
 // queryRun reads the parameters that execute and explain share, and calls run.
-func (a *dataAPI) queryRun(w http.ResponseWriter, r *Request, name string,
-	run func(http.ResponseWriter, *Request, *wire.PreparedQueryExecuteRequest) error) error {
+func (a *dataAPI) queryRun(w http.ResponseWriter, r *handler.Request, name string,
+	run func(http.ResponseWriter, *handler.Request, *wire.PreparedQueryExecuteRequest) error) error {
 	if r.Method != http.MethodGet {
 		w.Header()["Allow"] = []string{"OPTIONS,GET"}
-		return MethodNotAllowed(r.Method)
+		return handler.MethodNotAllowed(r.Method)
 	}
 	if name == "" {
-		return Errorf(http.StatusBadRequest, "Missing prepared query ID")
+		return handler.Errorf(http.StatusBadRequest, "Missing prepared query ID")
 	}
 	req := &wire.PreparedQueryExecuteRequest{Datacenter: r.DC(), QueryIDOrName: name, Source: r.Near()}
 	req.Agent = wire.QuerySource{Datacenter: a.Servers.Datacenter, Node: a.Node}
@@ -103,7 +104,7 @@ func (a *dataAPI) queryRun(w http.ResponseWriter, r *Request, name string,
 	if v := r.Params.Get("limit"); v != "" {
 		n, err := strconv.ParseInt(v[:min(len(v), 100)], 10, 32)
 		if err != nil {
-			return Errorf(http.StatusInternalServerError, "Bad limit: %s", err)
+			return handler.Errorf(http.StatusInternalServerError, "Bad limit: %s", err)
 		}
 		req.Limit = max(int(n), 0) // zero and less mean no limit
 	}
@@ -118,7 +119,7 @@ func clientAddr(r *http.Request) string {
 	if addr, err := netip.ParseAddr(strings.TrimSpace(first)); err == nil {
 		return addr.String()
 	}
-	if addr := RemoteAddr(r); addr.IsValid() {
+	if addr := handler.RemoteAddr(r); addr.IsValid() {
 		return addr.String()
 	}
 	return ""
@@ -133,16 +134,16 @@ func queryError(err error) error {
 	return err
 }
 
-func (a *dataAPI) queryExplain(w http.ResponseWriter, r *Request, req *wire.PreparedQueryExecuteRequest) error {
-	reply, err := a.Servers.Read[wire.PreparedQueryExplainResponse](w, r, DiscoveryRead, wire.MethodPreparedQueryExplain, req)
+func (a *dataAPI) queryExplain(w http.ResponseWriter, r *handler.Request, req *wire.PreparedQueryExecuteRequest) error {
+	reply, err := a.Servers.Read[wire.PreparedQueryExplainResponse](w, r, handler.DiscoveryRead, wire.MethodPreparedQueryExplain, req)
 	if err != nil {
 		return queryError(err)
 	}
 	return r.WriteJSON(w, reply)
 }
 
-func (a *dataAPI) queryExecute(w http.ResponseWriter, r *Request, req *wire.PreparedQueryExecuteRequest) error {
-	if err := a.Servers.ParseOptions(r, CacheableRead, req.Options()); err != nil {
+func (a *dataAPI) queryExecute(w http.ResponseWriter, r *handler.Request, req *wire.PreparedQueryExecuteRequest) error {
+	if err := a.Servers.ParseOptions(r, handler.CacheableRead, req.Options()); err != nil {
 		return err
 	}
 	read := reads.Read{Name: wire.MethodPreparedQueryExecute, Req: req, Volatile: true}
@@ -150,7 +151,7 @@ func (a *dataAPI) queryExecute(w http.ResponseWriter, r *Request, req *wire.Prep
 		req.Options().MinQueryIndex = 0 // this request never waits for a change
 		return a.Servers.Fetch(ctx, wire.MethodPreparedQueryExecute, req, a.encodeExecuted)
 	}
-	return queryError(a.Servers.Serve(w, r, CacheableRead, read))
+	return queryError(a.Servers.Serve(w, r, handler.CacheableRead, read))
 }
 
 func (a *dataAPI) encodeExecuted(enc reads.Encoders, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/telemetry/health"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -33,7 +34,7 @@ const (
 // finds out only whether a leader answers.
 //
 // If no server or no leader answers, askProblems returns that as a problem, and not as an error.
-func (a *clusterAPI) askProblems(ctx context.Context, r *Request) (*wire.ServerProblems, error) {
+func (a *clusterAPI) askProblems(ctx context.Context, r *handler.Request) (*wire.ServerProblems, error) {
 	shortCtx, cancel := context.WithTimeout(ctx, problemsTimeout)
 	defer cancel()
 	req := wire.DCSpecificRequest{Datacenter: r.DC()}
@@ -74,7 +75,7 @@ func (a *clusterAPI) serverAnswers(ctx context.Context, req wire.DCSpecificReque
 }
 
 // ownProblems returns the problems that this agent finds in itself, if the request is about its datacenter.
-func (a *clusterAPI) ownProblems(r *Request) wire.Problems {
+func (a *clusterAPI) ownProblems(r *handler.Request) wire.Problems {
 	if a.OwnProblems == nil || !a.Servers.IsLocal(r.DC()) {
 		return nil
 	}
@@ -83,7 +84,7 @@ func (a *clusterAPI) ownProblems(r *Request) wire.Problems {
 
 // addVisible adds to a report those of this agent's findings that the caller's token may see. They take precedence, because the
 // servers know only the symptoms of a client agent, and not their causes.
-func (a *clusterAPI) addVisible(ctx context.Context, r *Request, report *wire.ServerProblems, findings wire.Problems) *wire.ServerProblems {
+func (a *clusterAPI) addVisible(ctx context.Context, r *handler.Request, report *wire.ServerProblems, findings wire.Problems) *wire.ServerProblems {
 	if len(findings) == 0 {
 		return report
 	}
@@ -104,7 +105,7 @@ func (a *clusterAPI) addVisible(ctx context.Context, r *Request, report *wire.Se
 }
 
 // noAnswerProblem returns the report for a call that has failed with err.
-func (a *clusterAPI) noAnswerProblem(ctx context.Context, r *Request, err error) *wire.ServerProblems {
+func (a *clusterAPI) noAnswerProblem(ctx context.Context, r *handler.Request, err error) *wire.ServerProblems {
 	facts := health.NoAnswer{Err: err, Node: a.Node, Own: a.ownProblems(r)}
 	if !a.Servers.IsLocal(r.DC()) {
 		facts.Datacenter = r.DC()

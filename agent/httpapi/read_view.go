@@ -8,6 +8,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/httpapi/cache"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/httpapi/reads"
 	"lictor/agent/httpapi/views"
@@ -33,7 +34,7 @@ type Views interface {
 // viewMayAnswer returns whether a view may answer the request. It may answer requests with
 // ?index or ?cached, unless they sort by distance, choose a consistency or ask for the
 // instances of a mesh, which only servers can do.
-func (a *dataAPI) viewMayAnswer(r *Request, req *wire.ServiceSpecificRequest) bool {
+func (a *dataAPI) viewMayAnswer(r *handler.Request, req *wire.ServiceSpecificRequest) bool {
 	o := &req.QueryOptions
 	acceptsView := o.MinQueryIndex > 0 || o.UseCache
 	return a.Views != nil && acceptsView && !req.Connect &&
@@ -42,7 +43,7 @@ func (a *dataAPI) viewMayAnswer(r *Request, req *wire.ServiceSpecificRequest) bo
 
 // mayReadAllInstances reports whether the caller may read a service and all nodes. Only such a caller is answered from a view, because a
 // view does not know whether the servers have left out instances because of ACLs.
-func (a *dataAPI) mayReadAllInstances(r *Request, req *wire.ServiceSpecificRequest) bool {
+func (a *dataAPI) mayReadAllInstances(r *handler.Request, req *wire.ServiceSpecificRequest) bool {
 	if !a.AccessControl().Enabled {
 		return true
 	}
@@ -56,7 +57,7 @@ func (a *dataAPI) mayReadAllInstances(r *Request, req *wire.ServiceSpecificReque
 
 // answerFromView answers a request from this agent's view of the service, or parks the request. In both cases it returns true. It returns
 // false if the view cannot answer. It has then shortened the wait time in req to what is left, and the caller sends req to the servers.
-func (a *dataAPI) answerFromView(w http.ResponseWriter, r *Request, read reads.Read, req *wire.ServiceSpecificRequest,
+func (a *dataAPI) answerFromView(w http.ResponseWriter, r *handler.Request, read reads.Read, req *wire.ServiceSpecificRequest,
 	onlyPassing bool) (bool, error) {
 	o := &req.QueryOptions
 	service := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: r.Token()}
@@ -95,7 +96,7 @@ func (a *dataAPI) answerFromView(w http.ResponseWriter, r *Request, read reads.R
 }
 
 // writeRevision answers a request with the instances that a view has returned.
-func (a *dataAPI) writeRevision(w http.ResponseWriter, r *Request, revision *views.Revision, read reads.Read, req *wire.ServiceSpecificRequest,
+func (a *dataAPI) writeRevision(w http.ResponseWriter, r *handler.Request, revision *views.Revision, read reads.Read, req *wire.ServiceSpecificRequest,
 	onlyPassing bool) (err error) {
 	// Requests with the same key share one encoded answer. The full key is costly, and only needed if the request filters the
 	// instances.
@@ -115,12 +116,12 @@ func (a *dataAPI) writeRevision(w http.ResponseWriter, r *Request, revision *vie
 		return answer, cap(answer.Body) + len(answer.Body)/4 // WriteAnswer may add a compressed copy
 	}).(*reads.Answer)
 	if answer.Err != nil {
-		SetUnknownMeta(w.Header())
+		handler.SetUnknownMeta(w.Header())
 		return answer.Err
 	}
-	SetMeta(w.Header(), CacheableRead, &wire.QueryMeta{
+	handler.SetMeta(w.Header(), handler.CacheableRead, &wire.QueryMeta{
 		Index: revision.Index, KnownLeader: hasServer, LastContact: cache.AgeSince(revision.Lost),
-		ConsistencyLevel: "stale", Backend: StreamingBackend,
+		ConsistencyLevel: "stale", Backend: handler.StreamingBackend,
 	})
 	if req.UseCache {
 		cache.SetHit(w.Header(), cache.AgeSince(revision.Lost))
@@ -141,15 +142,15 @@ func (a *dataAPI) encodeRevision(revision *views.Revision, req *wire.ServiceSpec
 	}
 	nodes, err := filter.List(req.Filter, nodes)
 	if err != nil {
-		return &reads.Answer{Err: FilterError(err)}
+		return &reads.Answer{Err: handler.FilterError(err)}
 	}
 	nodes = wanAll(a.translates(req.Datacenter), nodes, wanInstance)
 	body, err := apijson.AppendInstances(nil, nodes, onlyPassing, a.MaxResponse)
-	return &reads.Answer{Body: body, Err: RPCError(err)}
+	return &reads.Answer{Body: body, Err: handler.RPCError(err)}
 }
 
 // park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.
-func (a *dataAPI) park(w http.ResponseWriter, r *Request, service views.Service, o *wire.QueryOptions, deadline time.Time) bool {
+func (a *dataAPI) park(w http.ResponseWriter, r *handler.Request, service views.Service, o *wire.QueryOptions, deadline time.Time) bool {
 	if r.Head { // a HEAD request has GET in r.Method, so the second pass would answer with a body
 		return false
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"lictor/agent/acl/tokens"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/telemetry/audit"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/redact"
@@ -57,7 +58,7 @@ const (
 func clip(text string, limit int) string { return text[:min(len(text), limit)] }
 
 // publicParams returns the parameters with possible secrets hidden. If a name occurs twice, it keeps the first.
-func publicParams(q Params) (list []audit.Param) {
+func publicParams(q handler.Params) (list []audit.Param) {
 	for _, p := range q {
 		kind := loggedParams[p.Name]
 		if kind == unknownParam {
@@ -87,7 +88,7 @@ func publicValue(kind paramKind, value string) string {
 }
 
 // loggedMethod returns the method of a request for the log. A client may send any word.
-func loggedMethod(r *http.Request) string { return LoggedWord(r.Method) }
+func loggedMethod(r *http.Request) string { return handler.LoggedWord(r.Method) }
 
 // loggedPath returns the path of a URL for the log, without what may be a secret.
 func (a *API) loggedPath(u *url.URL) string {

@@ -6,6 +6,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"lictor/agent/httpapi/handler"
 )
 
 // This file redirects clients to the route that they mean. Clients build URLs from parts, and so write /v1/kv?keys,
@@ -73,7 +75,7 @@ func (a *API) redirect(w http.ResponseWriter, r *http.Request, target *url.URL) 
 	// In /v1/kv/$FOLDER/?recurse, an empty variable must not delete everything.
 	endsWith := func(end string) bool { return strings.HasSuffix(r.URL.EscapedPath(), end) }
 	if r.Method == http.MethodDelete && slices.ContainsFunc([]string{"//", "/.", "/./"}, endsWith) {
-		return Errorf(http.StatusBadRequest,
+		return handler.Errorf(http.StatusBadRequest,
 			`The last part of the path is empty or ".". To delete a key with such a name, write its slashes as %%2F`)
 	}
 	code := http.StatusMovedPermanently
@@ -82,6 +84,6 @@ func (a *API) redirect(w http.ResponseWriter, r *http.Request, target *url.URL) 
 	}
 	target.RawQuery = r.URL.RawQuery
 	w.Header().Set("Location", target.String())
-	WriteText(w, code, "Repeat the request with the path "+target.EscapedPath()+"\n")
+	handler.WriteText(w, code, "Repeat the request with the path "+target.EscapedPath()+"\n")
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/rpc/wire"
@@ -22,13 +23,13 @@ type registrant struct {
 	reg  *registry.Registry
 }
 
-func (a *localAPI) registrant(r *Request) (registrant, error) {
+func (a *localAPI) registrant(r *handler.Request) (registrant, error) {
 	c, err := r.Caller()
 	return registrant{c, a.Node, a.Agent.Registry()}, err
 }
 
 // register calls change if permit returns nil for the caller. Nothing else is registered in between.
-func (a *localAPI) register(r *Request, permit func(registrant) error, change func(*registry.Registry) error) error {
+func (a *localAPI) register(r *handler.Request, permit func(registrant) error, change func(*registry.Registry) error) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err
@@ -46,9 +47,9 @@ func (a *localAPI) register(r *Request, permit func(registrant) error, change fu
 func (c registrant) service(id string, level acl.Level) (*wire.NodeService, error) {
 	s, ok := c.reg.Service(id)
 	if !ok {
-		return nil, RPCError(c.RequireService(id, nil, level))
+		return nil, handler.RPCError(c.RequireService(id, nil, level))
 	}
-	return s, RPCError(c.RequireService(id, []string{s.Service}, level))
+	return s, handler.RPCError(c.RequireService(id, []string{s.Service}, level))
 }
 
 // requireServiceWrite returns an error unless the caller may change the service with this ID.
@@ -70,20 +71,20 @@ func (c registrant) requireCheckWrite(id string) error {
 		allowed = c.May(acl.Service, old.ServiceName, acl.Write)
 	}
 	if !allowed {
-		return RPCError(c.DenyCheck(id))
+		return handler.RPCError(c.DenyCheck(id))
 	}
 	return nil
 }
 
 // requireNodeWrite returns an error if the caller may not change the checks of this node.
 func (c registrant) requireNodeWrite() error {
-	return RPCError(c.Require(acl.Node, c.node, acl.Write))
+	return handler.RPCError(c.Require(acl.Node, c.node, acl.Write))
 }
 
 // authorizeService returns an error unless the caller may write svc, and also the service and the checks that svc would replace.
 func (c registrant) authorizeService(svc *registry.Service) error {
 	if err := c.Require(acl.Service, svc.Service, acl.Write); err != nil {
-		return RPCError(err)
+		return handler.RPCError(err)
 	}
 	serviceID, checkIDs := svc.IDs()
 	if err := c.requireServiceWrite(serviceID); err != nil {

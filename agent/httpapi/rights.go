@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -45,7 +46,7 @@ var (
 )
 
 // authorize returns an error if the token of a request does not permit the route.
-func (a *API) authorize(r *Request, row *compiledRoute) error {
+func (a *API) authorize(r *handler.Request, row *compiledRoute) error {
 	switch row.right.by {
 	case everybodyMay, serversDecide, handlerDecides:
 		return nil
@@ -60,7 +61,7 @@ func (a *API) authorize(r *Request, row *compiledRoute) error {
 		}
 		return r.Require(row.right.resource, name, level)
 	}
-	return Errorf(http.StatusForbidden, "%s", wire.ErrPermissionDenied)
+	return handler.Errorf(http.StatusForbidden, "%s", wire.ErrPermissionDenied)
 }
 
 // defaultPolicy returns the header with this agent's default policy.

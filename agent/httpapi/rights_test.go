@@ -11,22 +11,23 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 	"lictor/test/harness/routetable"
 )
 
 // fakeTokens implements Tokens. The zero value has no access control.
 type fakeTokens struct {
-	control AccessControl
+	control handler.AccessControl
 
 	tokensMu sync.Mutex // guards the fields below
 	slots    map[tokens.Slot]string
 	callers  map[string]*acl.Caller // by secret
 }
 
-func (f *fakeTokens) AccessControl() AccessControl {
+func (f *fakeTokens) AccessControl() handler.AccessControl {
 	if !f.control.Enabled {
-		return AccessControl{DefaultPolicy: "allow"}
+		return handler.AccessControl{DefaultPolicy: "allow"}
 	}
 	return f.control
 }
@@ -75,7 +76,7 @@ func (f *fakeTokens) holder(secret string, rules ...acl.Rule) {
 func controlled(t testing.TB, n int) *fake {
 	t.Helper()
 	f := newFake(t, n)
-	f.control = AccessControl{Enabled: true, DefaultPolicy: "deny"}
+	f.control = handler.AccessControl{Enabled: true, DefaultPolicy: "deny"}
 	f.holder("")
 	return f
 }
@@ -95,7 +96,7 @@ func TestWhatATokenMustPermit(t *testing.T) {
 		}
 	}
 	for _, r := range []right{{}, {by: 99}, {resource: acl.Agent}} {
-		if err := a.authorize(&Request{Request: httptest.NewRequest(http.MethodGet, "/", nil)}, &compiledRoute{route: route{right: r}}); err == nil {
+		if err := a.authorize(&handler.Request{Request: httptest.NewRequest(http.MethodGet, "/", nil)}, &compiledRoute{route: route{right: r}}); err == nil {
 			t.Errorf("a route with the right %+v is open", r)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
 	"lictor/rpc/wire"
 )
@@ -21,7 +22,7 @@ var errRetired = errors.New("the request's listener is closed")
 // serveWaiting serves a blocking query or a stream. If the rights of the request change, a blocking query is answered at once with
 // the new rights, and a stream ends unless the token still permits it. A blocking query is also answered at once if a reload
 // closes its listener.
-func (a *API) serveWaiting(w *timedWriter, r *Request, row *compiledRoute) error {
+func (a *API) serveWaiting(w *timedWriter, r *handler.Request, row *compiledRoute) error {
 	original := r.Request
 	ctx, cancel := context.WithCancelCause(original.Context())
 	defer context.AfterFunc(listener.UntilRetired(original), func() {
@@ -31,7 +32,7 @@ func (a *API) serveWaiting(w *timedWriter, r *Request, row *compiledRoute) error
 	})()
 	var watching sync.WaitGroup
 	// Two things cancel the handler with ErrNewRights: a new default token, and new rights of a token that this agent checks itself.
-	stopWatchingDefault := context.AfterFunc(r.TokenContext(), func() { cancel(ErrNewRights) })
+	stopWatchingDefault := context.AfterFunc(r.TokenContext(), func() { cancel(handler.ErrNewRights) })
 	keptUntil := ctx
 	if a.agentAuthorizes(r, row) {
 		c, err := r.Caller()
@@ -46,7 +47,7 @@ func (a *API) serveWaiting(w *timedWriter, r *Request, row *compiledRoute) error
 		keptUntil = untilNewRights
 		watching.Go(func() {
 			if a.awaitNewRights(&watched, row, c.Stamp(), release) {
-				cancel(ErrNewRights)
+				cancel(handler.ErrNewRights)
 			}
 		})
 	}
@@ -59,7 +60,7 @@ func (a *API) serveWaiting(w *timedWriter, r *Request, row *compiledRoute) error
 	r.Request = original
 	r.Waits, r.KeptUntil = false, nil
 	cause := context.Cause(ctx)
-	interrupted := errors.Is(err, ErrNewRights) || errors.Is(cause, ErrNewRights) || errors.Is(cause, errRetired)
+	interrupted := errors.Is(err, handler.ErrNewRights) || errors.Is(cause, handler.ErrNewRights) || errors.Is(cause, errRetired)
 	answerHasBegun := w.status != 0
 	if err == nil || !interrupted || answerHasBegun {
 		return err
@@ -68,7 +69,7 @@ func (a *API) serveWaiting(w *timedWriter, r *Request, row *compiledRoute) error
 }
 
 // answerWithCurrentRights answers a request at once, with its current rights.
-func (a *API) answerWithCurrentRights(w http.ResponseWriter, r *Request, row *compiledRoute) error {
+func (a *API) answerWithCurrentRights(w http.ResponseWriter, r *handler.Request, row *compiledRoute) error {
 	r.StartOver(w)
 	if err := a.checkAccess(r.Request, row, r.Credential); err != nil {
 		return err
@@ -77,7 +78,7 @@ func (a *API) answerWithCurrentRights(w http.ResponseWriter, r *Request, row *co
 }
 
 // agentAuthorizes reports whether this agent authorizes a request, and not the servers.
-func (a *API) agentAuthorizes(r *Request, row *compiledRoute) bool {
+func (a *API) agentAuthorizes(r *handler.Request, row *compiledRoute) bool {
 	by := row.right.by
 	byAgent := by == agentDecides || by == handlerDecides
 	return a.cfg.Backend.AccessControl().Enabled && byAgent
@@ -86,7 +87,7 @@ func (a *API) agentAuthorizes(r *Request, row *compiledRoute) bool {
 // awaitNewRights returns true when the rights of the request's token have changed. stamp identifies the old rights. For a stream, it
 // returns true only if the new rights do not permit the stream. It returns false when the context of the request ends.
 // release takes the refusals of the old rights out of the report: see Request.KeptUntil.
-func (a *API) awaitNewRights(r *Request, row *compiledRoute, stamp uint64, release context.CancelFunc) bool {
+func (a *API) awaitNewRights(r *handler.Request, row *compiledRoute, stamp uint64, release context.CancelFunc) bool {
 	defer func() { release() }()
 	lookup := func(context.Context) (*acl.Caller, error) { return r.Caller() }
 	for acl.AwaitChange(r.Context(), stamp, lookup) {
@@ -106,7 +107,7 @@ func (a *API) awaitNewRights(r *Request, row *compiledRoute, stamp uint64, relea
 }
 
 // keepInReport keeps in the report what the present rights of a stream refuse, until release is called.
-func (a *API) keepInReport(r Request, row *compiledRoute) (release context.CancelFunc) {
+func (a *API) keepInReport(r handler.Request, row *compiledRoute) (release context.CancelFunc) {
 	r.KeptUntil, release = context.WithCancel(r.Context())
 	a.authorize(&r, row)
 	return release
@@ -114,6 +115,6 @@ func (a *API) keepInReport(r Request, row *compiledRoute) (release context.Cance
 
 // tokenIsRefused reports whether the token of a request fails one of the two checks of its route. authorize alone is not enough: in
 // report mode it lets the token pass, while checkAccess still enforces the token's rights.
-func (a *API) tokenIsRefused(r *Request, row *compiledRoute) bool {
+func (a *API) tokenIsRefused(r *handler.Request, row *compiledRoute) bool {
 	return wire.RefusedByACLs(a.checkAccess(r.Request, row, r.Credential)) || wire.RefusedByACLs(a.authorize(r, row))
 }

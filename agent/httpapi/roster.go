@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"time"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -23,7 +24,7 @@ type RosterMember struct {
 }
 
 // AuthorityMembers lists the roster.
-func (a *trustAPI) AuthorityMembers(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AuthorityMembers(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.DCSpecificRequest{Datacenter: r.DC()}
 	req.Token = r.WithToken().Token
 	var reply wire.RosterList
@@ -31,9 +32,9 @@ func (a *trustAPI) AuthorityMembers(w http.ResponseWriter, r *Request) error {
 		return err
 	}
 	now := time.Now().UTC().Truncate(time.Second)
-	return r.WriteJSON(w, Convert(reply.Members, func(m wire.RosterMember) RosterMember {
+	return r.WriteJSON(w, handler.Convert(reply.Members, func(m wire.RosterMember) RosterMember {
 		member := RosterMember{
-			Node: m.Node, OtherNames: OrEmpty(m.OtherNames), Server: m.Server, HadCAKey: m.HadCAKey, Key: m.Key, Status: m.Status, JoinToken: m.JoinToken,
+			Node: m.Node, OtherNames: handler.OrEmpty(m.OtherNames), Server: m.Server, HadCAKey: m.HadCAKey, Key: m.Key, Status: m.Status, JoinToken: m.JoinToken,
 		}
 		if !m.Since.IsZero() {
 			member.Joined = new(m.Since.UTC())
@@ -46,7 +47,7 @@ func (a *trustAPI) AuthorityMembers(w http.ResponseWriter, r *Request) error {
 }
 
 // AuthorityTrust makes this datacenter follow the servers that a join token of another one describes.
-func (a *trustAPI) AuthorityTrust(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AuthorityTrust(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ JoinToken string }
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err

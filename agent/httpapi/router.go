@@ -6,13 +6,14 @@ import (
 
 	"github.com/hashicorp/go-metrics"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/internal/limit"
 )
 
 // compiledRoute is a route with the settings that follow from it.
 type compiledRoute struct {
 	route
-	forHandler   Route
+	forHandler   handler.Route
 	allow        []string                   // value of the Allow header
 	stream       bool                       // the answer is an endless stream
 	metricLabels map[string][]metrics.Label // labels of its metrics, by method
@@ -21,12 +22,12 @@ type compiledRoute struct {
 func (a *API) compile(r route) *compiledRoute {
 	c := &compiledRoute{
 		route: r, allow: []string{allow(r)}, metricLabels: r.labels(),
-		forHandler: Route{Path: r.path, MaxBody: a.cfg.MaxBodyBytes, Setting: limit.BodySize},
+		forHandler: handler.Route{Path: r.path, MaxBody: a.cfg.MaxBodyBytes, Setting: limit.BodySize},
 	}
 	h := &c.forHandler
 	switch r.path {
 	case kvPath:
-		h.Body, h.MaxBody, h.Setting = ValueBody, a.cfg.Data.KVMaxValueSize, limit.ValueSize
+		h.Body, h.MaxBody, h.Setting = handler.ValueBody, a.cfg.Data.KVMaxValueSize, limit.ValueSize
 	case txnPath:
 		h.MaxBody, h.Setting = a.cfg.Data.TxnMaxReqLen, limit.TxnSize
 	case snapshotPath:

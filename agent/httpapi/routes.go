@@ -3,6 +3,7 @@ package httpapi
 import (
 	"net/http"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -40,7 +41,7 @@ type route struct {
 	methods []string
 	access  accessRule // who the caller must be
 	right   right      // who checks the ACL token
-	serve   Func
+	serve   handler.Func
 	doc     doc
 }
 

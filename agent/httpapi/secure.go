@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"lictor/agent/encryption/proof"
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -13,14 +14,14 @@ import (
 // steps plain, ready, sending and strict. The target is the step at which the cluster is to stop.
 
 // AgentEncryption answers with this agent's encryption, and its latest failures with peers.
-func (a *trustAPI) AgentEncryption(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) AgentEncryption(w http.ResponseWriter, r *handler.Request) error {
 	const thisAgentOnly = true
 	return a.writeEncryption(w, r, wire.EncryptionRequest{}, thisAgentOnly)
 }
 
 // Encryption answers with the encryption of the agents in all datacenters, in one
 // with ?dc, or in this agent's own with ?local-only.
-func (a *trustAPI) Encryption(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) Encryption(w http.ResponseWriter, r *handler.Request) error {
 	localOnly, err := localOnlyParam(r)
 	if err != nil {
 		return err
@@ -32,10 +33,10 @@ func (a *trustAPI) Encryption(w http.ResponseWriter, r *Request) error {
 
 // writeEncryption answers with the encryption of this agent alone if thisAgentOnly is set. Otherwise it answers for the agents that req
 // selects, and adds the latest result of "encryption verify".
-func (a *trustAPI) writeEncryption(w http.ResponseWriter, r *Request, req wire.EncryptionRequest, thisAgentOnly bool) error {
+func (a *trustAPI) writeEncryption(w http.ResponseWriter, r *handler.Request, req wire.EncryptionRequest, thisAgentOnly bool) error {
 	status, err := a.Agent.Encryption(r.Context(), req, thisAgentOnly)
 	if err != nil {
-		return RPCError(err)
+		return handler.RPCError(err)
 	}
 	var verified *proof.Outcome
 	if !thisAgentOnly {
@@ -48,7 +49,7 @@ func (a *trustAPI) writeEncryption(w http.ResponseWriter, r *Request, req wire.E
 }
 
 // verifyByServer lets a server of a datacenter test the members of its pools.
-func (a *trustAPI) verifyByServer(w http.ResponseWriter, r *Request, dc string) error {
+func (a *trustAPI) verifyByServer(w http.ResponseWriter, r *handler.Request, dc string) error {
 	var reply wire.VerifyEncryptionReply
 	req := &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.WithToken()}
 	err := a.Servers.Call(r, wire.MethodOperatorVerifyEncryption, req, &reply)
@@ -57,7 +58,7 @@ func (a *trustAPI) verifyByServer(w http.ResponseWriter, r *Request, dc string) 
 	}
 	report, err := proof.ParseReport(dc, &reply)
 	if err != nil {
-		return Errorf(http.StatusBadGateway, "%s", err)
+		return handler.Errorf(http.StatusBadGateway, "%s", err)
 	}
 	a.Proofs.Keep(wire.Fold(dc), report)
 	return r.WriteJSON(w, report)
@@ -68,7 +69,7 @@ func (a *trustAPI) verifyByServer(w http.ResponseWriter, r *Request, dc string) 
 // The status is 200 even if the cluster is not strict: the answer has the result.
 //
 // With ?dc, a server of that datacenter runs the probes: this agent itself, if it is such a server.
-func (a *trustAPI) EncryptionVerify(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) EncryptionVerify(w http.ResponseWriter, r *handler.Request) error {
 	body := struct{ LANOnly bool }{r.Params.Flag("lan")}
 	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
@@ -81,7 +82,7 @@ func (a *trustAPI) EncryptionVerify(w http.ResponseWriter, r *Request) error {
 	}
 	report, err := a.Agent.VerifyEncryption(r.Context(), body.LANOnly)
 	if errors.Is(err, proof.ErrBusy) {
-		return Errorf(http.StatusTooManyRequests, "%s", err)
+		return handler.Errorf(http.StatusTooManyRequests, "%s", err)
 	}
 	if err != nil {
 		return err
@@ -90,14 +91,14 @@ func (a *trustAPI) EncryptionVerify(w http.ResponseWriter, r *Request) error {
 }
 
 // Secure answers with the progress of "lictor secure" in the datacenters, or sets a new target.
-func (a *trustAPI) Secure(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) Secure(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodGet {
 		var status wire.SecureStatus
 		req := &wire.SecureStatusRequest{Datacenter: r.DC(), LocalOnly: r.Params.Flag("local-only"), WriteRequest: r.WithToken()}
 		if err := a.Servers.Call(r, wire.MethodSecureStatus, req, &status); err != nil {
 			return err
 		}
-		summaries := Convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })
+		summaries := handler.Convert(status.Datacenters, func(dc wire.SecureProgress) wire.SecureSummary { return dc.Summary() })
 		return r.WriteJSON(w, SecureStatus{summaries})
 	}
 	const allowLower = false
@@ -105,13 +106,13 @@ func (a *trustAPI) Secure(w http.ResponseWriter, r *Request) error {
 }
 
 // SecureLower sets a target that may be lower than what the cluster has reached.
-func (a *trustAPI) SecureLower(w http.ResponseWriter, r *Request) error {
+func (a *trustAPI) SecureLower(w http.ResponseWriter, r *handler.Request) error {
 	const allowLower = true
 	return a.setSecure(w, r, allowLower)
 }
 
 // setSecure sends the target in the body to the servers. allowLower permits a target below the step that the cluster has reached.
-func (a *trustAPI) setSecure(w http.ResponseWriter, r *Request, allowLower bool) error {
+func (a *trustAPI) setSecure(w http.ResponseWriter, r *handler.Request, allowLower bool) error {
 	var body struct {
 		Target, API string
 		Except      []string
@@ -125,19 +126,19 @@ func (a *trustAPI) setSecure(w http.ResponseWriter, r *Request, allowLower bool)
 	if body.API != "" {
 		apiMode, known := wire.ParseSecureAPI(body.API)
 		if !known {
-			return Errorf(http.StatusBadRequest, "API must be own, https or only-https")
+			return handler.Errorf(http.StatusBadRequest, "API must be own, https or only-https")
 		}
 		req.API = &apiMode
 	}
 	req.Target = wire.ParseSecureStep(body.Target)
 	if req.Target == wire.SecureUnknown && !req.Hold {
-		return Errorf(http.StatusBadRequest, "Target must be plain, ready, sending or strict")
+		return handler.Errorf(http.StatusBadRequest, "Target must be plain, ready, sending or strict")
 	}
 	var reply wire.SecureSetReply
 	if err := a.Servers.Call(r, wire.MethodSecureSet, req, &reply); err != nil {
 		return err
 	}
-	return r.WriteJSON(w, struct{ Unreachable []wire.SecureWaiting }{OrEmpty(reply.Unreachable)})
+	return r.WriteJSON(w, struct{ Unreachable []wire.SecureWaiting }{handler.OrEmpty(reply.Unreachable)})
 }
 
 // SecureStatus is the answer of GET /v1/operator/secure.

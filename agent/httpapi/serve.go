@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
 	"lictor/internal/limit"
 	"lictor/rpc/wire"
@@ -57,20 +58,20 @@ func (a *API) serveHTTP(unbounded http.ResponseWriter, r *http.Request) {
 	if a.cfg.Audit != nil {
 		if err := a.beginAudit(w, r); err != nil {
 			a.cfg.OnLimit.Refused(limit.AuditLog, nil)
-			WriteError(w, err)
+			handler.WriteError(w, err)
 			return
 		}
 	}
 	headerReservation, err := a.env.ReserveForHeader(r)
 	if err != nil {
 		a.cfg.OnLimit.Failed(err)
-		WriteError(w, err)
+		handler.WriteError(w, err)
 		return
 	}
 	defer headerReservation.Release()
 	if err := a.dispatch(w, r); err != nil {
 		a.cfg.OnLimit.Failed(err)
-		WriteText(w, StatusOf(err), a.publicError(w, r, err))
+		handler.WriteText(w, handler.StatusOf(err), a.publicError(w, r, err))
 	}
 }
 
@@ -81,7 +82,7 @@ func (a *API) dispatch(w *timedWriter, r *http.Request) error {
 		return err
 	}
 	if leavesFirstFolder(path) {
-		return Errorf(http.StatusBadRequest, `The path contains so many ".." that a proxy would treat it as a path outside the API`)
+		return handler.Errorf(http.StatusBadRequest, `The path contains so many ".." that a proxy would treat it as a path outside the API`)
 	}
 	if cleanedURL := a.meantPath(r.URL); cleanedURL != nil {
 		return a.redirect(w, r, cleanedURL)
@@ -92,17 +93,17 @@ func (a *API) dispatch(w *timedWriter, r *http.Request) error {
 	case a.isProfile(path):
 		a.serveProfile(w, r)
 	case isMeshPath(path):
-		WriteText(w, http.StatusNotFound, noMeshEndpoint)
+		handler.WriteText(w, http.StatusNotFound, noMeshEndpoint)
 	case strings.HasPrefix(path, "/v1/"):
-		WriteText(w, http.StatusNotFound, unknownEndpoint)
+		handler.WriteText(w, http.StatusNotFound, unknownEndpoint)
 	case a.isPage(path):
 		return a.servePage(w, r)
 	case a.cfg.Pages != nil && a.leadsToPages(r):
 		http.Redirect(w, r, a.cfg.PagesPath, http.StatusFound)
 	case path == "/":
-		WriteText(w, http.StatusOK, rootText)
+		handler.WriteText(w, http.StatusOK, rootText)
 	default:
-		WriteText(w, http.StatusNotFound, unknownPath)
+		handler.WriteText(w, http.StatusNotFound, unknownPath)
 	}
 	return nil
 }
@@ -118,7 +119,7 @@ func (a *API) leadsToPages(r *http.Request) bool {
 // contain a gossip key. It uses no http.ServeMux, because a ServeMux resolves ".." in names.
 func (a *API) serveProfile(w *timedWriter, r *http.Request) {
 	sent := a.parse(w, r)
-	mayProfile := sent.badToken == nil && a.env.NewRequest(r, &Route{}, sent.q, sent.credential).Require(acl.Operator, "", acl.Read) == nil
+	mayProfile := sent.badToken == nil && a.env.NewRequest(r, &handler.Route{}, sent.q, sent.credential).Require(acl.Operator, "", acl.Read) == nil
 	if !mayProfile {
 		w.WriteHeader(http.StatusForbidden)
 		return
@@ -157,7 +158,7 @@ func (a *API) admit(r *http.Request, path string) error {
 		return err
 	}
 	if !a.cfg.DisablePathFilter && !wire.PlainName(path) {
-		return Errorf(http.StatusBadRequest, "The path must not contain control characters (disable_http_unprintable_char_filter)")
+		return handler.Errorf(http.StatusBadRequest, "The path must not contain control characters (disable_http_unprintable_char_filter)")
 	}
 	if err := a.refuseBlocked(path); err != nil {
 		return err
@@ -166,7 +167,7 @@ func (a *API) admit(r *http.Request, path string) error {
 		return nil
 	}
 	// A form changes something only through its own requests to the API, which come from the visitor's address too.
-	if err := a.refuseWriteFrom(r.Method, RemoteAddr(r)); err != nil && !a.isPage(path) {
+	if err := a.refuseWriteFrom(r.Method, handler.RemoteAddr(r)); err != nil && !a.isPage(path) {
 		return err
 	}
 	if a.isCrossSite(r) && !a.siteMayWrite(r) {
@@ -188,7 +189,7 @@ func (a *API) refuseWriteFrom(method string, from netip.Addr) error {
 	writers := a.cfg.AllowWriteHTTPFrom
 	isWriter := len(writers) == 0 || slices.ContainsFunc(writers, func(p netip.Prefix) bool { return p.Contains(from) })
 	if mayWrite(method) && !isWriter {
-		return Errorf(http.StatusForbidden, "Access is restricted")
+		return handler.Errorf(http.StatusForbidden, "Access is restricted")
 	}
 	return nil
 }
@@ -197,7 +198,7 @@ func (a *API) refuseWriteFrom(method string, from netip.Addr) error {
 func (a *API) refuseBlocked(path string) error {
 	for _, prefix := range a.cfg.BlockEndpoints {
 		if strings.HasPrefix(path, prefix) {
-			return Errorf(http.StatusForbidden, "Endpoint is blocked by agent configuration")
+			return handler.Errorf(http.StatusForbidden, "Endpoint is blocked by agent configuration")
 		}
 	}
 	return nil
@@ -218,10 +219,10 @@ func (a *API) serve(w *timedWriter, r *http.Request, row *compiledRoute) error {
 	switch {
 	case r.Method == http.MethodOptions:
 		h["Allow"] = row.allow
-		return WriteEmpty(w, nil)
+		return handler.WriteEmpty(w, nil)
 	case !slices.Contains(row.methods, r.Method):
 		h["Allow"] = row.allow
-		return MethodNotAllowed(r.Method)
+		return handler.MethodNotAllowed(r.Method)
 	}
 	if err := a.checkAccess(r, row, a.parse(w, r).credential); err != nil {
 		return err
@@ -242,7 +243,7 @@ func (a *API) serve(w *timedWriter, r *http.Request, row *compiledRoute) error {
 func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool) error {
 	sent := a.parse(w, r)
 	if sent.badQuery != nil {
-		return Errorf(http.StatusBadRequest, "Invalid query string: %.200s", sent.badQuery)
+		return handler.Errorf(http.StatusBadRequest, "Invalid query string: %.200s", sent.badQuery)
 	}
 	q, credential := sent.q, sent.credential
 	if err := cmp.Or(refuseUnsupported(q, r.Header), sent.badToken); err != nil {
@@ -250,7 +251,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 	}
 	if a.cfg.Backend.AccessControl().Report {
 		// In report mode, ACLs record what they would refuse. The records need the address, to tell apart clients without a token.
-		credential.From = acl.Sender(RemoteAddr(r), a.cfg.Data.Node)
+		credential.From = acl.Sender(handler.RemoteAddr(r), a.cfg.Data.Node)
 	}
 	req := a.env.NewRequest(r, &row.forHandler, q, credential)
 	defer req.Release()
@@ -267,7 +268,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 		if beginsWait := req.IsRead() && !req.Resumed.WasParked(); beginsWait {
 			done, err := listener.AdmitWait(w, r)
 			if err != nil {
-				return Errorf(http.StatusTooManyRequests, "%s", err)
+				return handler.Errorf(http.StatusTooManyRequests, "%s", err)
 			}
 			defer done()
 		}
@@ -309,7 +310,7 @@ func (a *API) run(w *timedWriter, r *http.Request, row *compiledRoute, head bool
 }
 
 // serveWhenMemoryIsFree waits for memory, and then calls the handler of a read again.
-func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *Request, row *compiledRoute) error {
+func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *handler.Request, row *compiledRoute) error {
 	if err := r.AwaitMemoryForAnswer(); err != nil {
 		return err
 	}
@@ -319,7 +320,7 @@ func (a *API) serveWhenMemoryIsFree(w http.ResponseWriter, r *Request, row *comp
 }
 
 // authorizeAndHandle calls the handler of a route if the token of the request permits that.
-func (a *API) authorizeAndHandle(w http.ResponseWriter, r *Request, row *compiledRoute) error {
+func (a *API) authorizeAndHandle(w http.ResponseWriter, r *handler.Request, row *compiledRoute) error {
 	err := a.authorize(r, row)
 	if err == nil {
 		err = row.serve(w, r)

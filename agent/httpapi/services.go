@@ -12,6 +12,7 @@ import (
 	"github.com/mitchellh/hashstructure"
 
 	"lictor/agent/acl"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/reads"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
@@ -23,7 +24,7 @@ import (
 func (a *localAPI) apiService(s *wire.NodeService) *api.AgentService {
 	w := s.WeightsOrDefault()
 	out := &api.AgentService{
-		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: OrEmpty(s.Tags), Meta: s.Meta,
+		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: handler.OrEmpty(s.Tags), Meta: s.Meta,
 		Port: s.MainPort(), Address: s.Address, SocketPath: s.SocketPath,
 		Weights: api.AgentWeights{Passing: w.Passing, Warning: w.Warning}, EnableTagOverride: s.EnableTagOverride,
 		CreateIndex: s.CreateIndex, ModifyIndex: s.ModifyIndex, Datacenter: a.Datacenter, Locality: (*api.Locality)(s.Locality),
@@ -54,7 +55,7 @@ func setContentHash(s *api.AgentService) error {
 	return err
 }
 
-func (a *localAPI) Services(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Services(w http.ResponseWriter, r *handler.Request) error {
 	matches, err := r.Matcher[api.AgentService]()
 	if err != nil {
 		return err
@@ -78,13 +79,13 @@ func (a *localAPI) Services(w http.ResponseWriter, r *Request) error {
 			out[id] = service
 		}
 	}
-	MarkFiltered(w, someHidden, c, acl.Service)
+	handler.MarkFiltered(w, someHidden, c, acl.Service)
 	return r.WriteJSON(w, out)
 }
 
 // Service answers as soon as the service's hash differs from the one in the request,
 // or when the wait is over.
-func (a *localAPI) Service(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Service(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	wait, err := r.WaitTime()
 	if err != nil {
@@ -104,7 +105,7 @@ func (a *localAPI) Service(w http.ResponseWriter, r *Request) error {
 			return err
 		}
 		if s == nil {
-			return Errorf(http.StatusNotFound, "unknown service ID: %.200s", id)
+			return handler.Errorf(http.StatusNotFound, "unknown service ID: %.200s", id)
 		}
 		service := a.apiService(s)
 		if err := setContentHash(service); err != nil {
@@ -123,7 +124,7 @@ func (a *localAPI) Service(w http.ResponseWriter, r *Request) error {
 }
 
 // confirmService answers a request that has changed a service, as soon as the catalog has the change. err is the result of the change.
-func (a *localAPI) confirmService(w http.ResponseWriter, r *Request, id string, err error) error {
+func (a *localAPI) confirmService(w http.ResponseWriter, r *handler.Request, id string, err error) error {
 	if tookEffect(err) {
 		a.Agent.Registry().AwaitService(r.Context(), id)
 	}
@@ -131,7 +132,7 @@ func (a *localAPI) confirmService(w http.ResponseWriter, r *Request, id string, 
 }
 
 // confirmCheck is like confirmService, for a check.
-func (a *localAPI) confirmCheck(w http.ResponseWriter, r *Request, id string, err error) error {
+func (a *localAPI) confirmCheck(w http.ResponseWriter, r *handler.Request, id string, err error) error {
 	if tookEffect(err) {
 		a.Agent.Registry().AwaitCheck(r.Context(), id)
 	}
@@ -145,27 +146,27 @@ func writeRegistryResult(w http.ResponseWriter, err error) error {
 	switch {
 	case errors.Is(err, registry.ErrNotSaved):
 		w.Header().Set(wire.NotSavedHeader, "true")
-		WriteText(w, http.StatusOK, err.Error())
+		handler.WriteText(w, http.StatusOK, err.Error())
 		return nil
 	case errors.Is(err, registry.ErrInvalid):
-		return Errorf(http.StatusBadRequest, "%s", err)
+		return handler.Errorf(http.StatusBadRequest, "%s", err)
 	case errors.Is(err, registry.ErrUnknownService), errors.Is(err, registry.ErrUnknownCheck):
-		return Errorf(http.StatusNotFound, "%s", err.Error())
+		return handler.Errorf(http.StatusNotFound, "%s", err.Error())
 	}
-	return WriteEmpty(w, err)
+	return handler.WriteEmpty(w, err)
 }
 
-func (a *localAPI) ServiceRegister(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) ServiceRegister(w http.ResponseWriter, r *handler.Request) error {
 	raw, err := r.ReadObject(w)
 	if err != nil {
 		return err
 	}
 	svc, err := registry.ParseServiceRequest(serviceAsDefined(raw))
 	if err != nil {
-		return DecodeFailed(err)
+		return handler.DecodeFailed(err)
 	}
 	if svc.PortsDisagree() {
-		return Errorf(http.StatusBadRequest, "Invalid service: specify either Port or Ports")
+		return handler.Errorf(http.StatusBadRequest, "Invalid service: specify either Port or Ports")
 	}
 	id := cmp.Or(svc.ID, svc.Service)
 	r.Audit.Object("service", id, "")
@@ -182,7 +183,7 @@ func (a *localAPI) ServiceRegister(w http.ResponseWriter, r *Request) error {
 	return a.confirmService(w, r, id, err)
 }
 
-func (a *localAPI) ServiceDeregister(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) ServiceDeregister(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	err := a.register(r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterService(id)
@@ -191,19 +192,19 @@ func (a *localAPI) ServiceDeregister(w http.ResponseWriter, r *Request) error {
 }
 
 // enableParam returns ?enable of a maintenance request.
-func enableParam(r *Request) (bool, error) {
+func enableParam(r *handler.Request) (bool, error) {
 	v := r.Params.Get("enable")
 	if v == "" {
-		return false, Errorf(http.StatusBadRequest, "Missing value for enable")
+		return false, handler.Errorf(http.StatusBadRequest, "Missing value for enable")
 	}
 	on, err := strconv.ParseBool(v)
 	if err != nil {
-		return false, Errorf(http.StatusBadRequest, "Invalid value for enable: %.100q", v)
+		return false, handler.Errorf(http.StatusBadRequest, "Invalid value for enable: %.100q", v)
 	}
 	return on, nil
 }
 
-func (a *localAPI) ServiceMaintenance(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) ServiceMaintenance(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	on, err := enableParam(r)
 	if err != nil {
@@ -215,7 +216,7 @@ func (a *localAPI) ServiceMaintenance(w http.ResponseWriter, r *Request) error {
 	return a.confirmService(w, r, id, err)
 }
 
-func (a *localAPI) Maintenance(w http.ResponseWriter, r *Request) error {
+func (a *localAPI) Maintenance(w http.ResponseWriter, r *handler.Request) error {
 	on, err := enableParam(r)
 	if err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"lictor/agent/config/decode"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
@@ -19,7 +20,7 @@ const (
 	lockDelaySeconds = 1000
 )
 
-var errLockDelay = Errorf(http.StatusBadRequest,
+var errLockDelay = handler.Errorf(http.StatusBadRequest,
 	`Request decode failed: key "LockDelay" has an invalid duration: write it with a unit, such as "15s"`)
 
 // parseLockDelay reads a duration that is a string with a unit, or a number.
@@ -42,7 +43,7 @@ func parseLockDelay(v any) (time.Duration, error) {
 	return 0, errLockDelay
 }
 
-func (a *dataAPI) SessionCreate(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) SessionCreate(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.SessionRequest{Datacenter: r.DC(), Op: wire.SessionCreate, WriteRequest: r.WithToken()}
 	body := struct {
 		Name, Node, Behavior, TTL string
@@ -56,7 +57,7 @@ func (a *dataAPI) SessionCreate(w http.ResponseWriter, r *Request) error {
 			return err
 		}
 		if err := decode.KnownInto(m, &body); err != nil { // Consul ignores unknown fields in this body
-			return DecodeFailed(err)
+			return handler.DecodeFailed(err)
 		}
 	}
 	lockDelay, err := parseLockDelay(body.LockDelay)
@@ -79,7 +80,7 @@ func (a *dataAPI) SessionCreate(w http.ResponseWriter, r *Request) error {
 	return r.WriteJSON(w, created)
 }
 
-func (a *dataAPI) SessionDestroy(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) SessionDestroy(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.SessionRequest{
 		Datacenter: r.DC(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.Name()}, WriteRequest: r.WithToken(),
 	}
@@ -90,11 +91,11 @@ func (a *dataAPI) SessionDestroy(w http.ResponseWriter, r *Request) error {
 }
 
 // sessionRequest returns a request about the session in the path.
-func sessionRequest(r *Request) *wire.SessionSpecificRequest {
+func sessionRequest(r *handler.Request) *wire.SessionSpecificRequest {
 	return &wire.SessionSpecificRequest{Datacenter: r.DC(), SessionID: r.Name(), Session: r.Name()}
 }
 
-func (a *dataAPI) SessionRenew(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) SessionRenew(w http.ResponseWriter, r *handler.Request) error {
 	req := sessionRequest(r)
 	r.PutToken(req)
 	reply := &wire.IndexedSessions{}
@@ -102,7 +103,7 @@ func (a *dataAPI) SessionRenew(w http.ResponseWriter, r *Request) error {
 		return err
 	}
 	if len(reply.Sessions) == 0 {
-		return Errorf(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
+		return handler.Errorf(http.StatusNotFound, "Session id '%.200s' not found", req.SessionID)
 	}
 	return r.WriteReserved(w, a.Servers.Encoders.List(reply, reply.Sessions, apijson.AppendSession))
 }
@@ -111,25 +112,25 @@ func encodeSessions(enc reads.Encoders, reply *wire.IndexedSessions) (*reads.Ans
 	return enc.List(reply, reply.Sessions, apijson.AppendSession), nil
 }
 
-func (a *dataAPI) SessionInfo(w http.ResponseWriter, r *Request) error {
-	return a.Servers.Answer(w, r, PlainRead, wire.MethodSessionGet, sessionRequest(r), encodeSessions)
+func (a *dataAPI) SessionInfo(w http.ResponseWriter, r *handler.Request) error {
+	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodSessionGet, sessionRequest(r), encodeSessions)
 }
 
-func (a *dataAPI) SessionList(w http.ResponseWriter, r *Request) error {
-	return a.Servers.Answer(w, r, PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()}, encodeSessions)
+func (a *dataAPI) SessionList(w http.ResponseWriter, r *handler.Request) error {
+	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()}, encodeSessions)
 }
 
-func (a *dataAPI) SessionNode(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) SessionNode(w http.ResponseWriter, r *handler.Request) error {
 	req := nodeRequest(r)
 	req.WithLocks = r.Params.Flag("locks")
-	if err := a.Servers.ParseOptions(r, PlainRead, req.Options()); err != nil {
+	if err := a.Servers.ParseOptions(r, handler.PlainRead, req.Options()); err != nil {
 		return err
 	}
 	method := wire.MethodSessionNodeSessions
 	fetch := func(ctx context.Context, req wire.ReadRequest) (*reads.Answer, error) {
 		return a.Servers.Fetch(ctx, method, req, encodeSessionsWithLocks)
 	}
-	return a.Servers.Serve(w, r, PlainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetch})
+	return a.Servers.Serve(w, r, handler.PlainRead, reads.Read{Name: method, Req: req, Volatile: req.WithLocks, Fetch: fetch})
 }
 
 // encodeSessionsWithLocks adds the field LockedKeys to each session, if the servers have sent the locks.
@@ -139,6 +140,6 @@ func encodeSessionsWithLocks(enc reads.Encoders, reply *wire.IndexedSessions) (*
 	}
 	return enc.List(reply, reply.Sessions, func(b []byte, s *wire.Session) []byte {
 		b = bytes.TrimSuffix(apijson.AppendSession(b, s), []byte("}"))
-		return append(apijson.AppendStrings(append(b, `,"LockedKeys":`...), OrEmpty(reply.Locks[s.ID])), '}')
+		return append(apijson.AppendStrings(append(b, `,"LockedKeys":`...), handler.OrEmpty(reply.Locks[s.ID])), '}')
 	}), nil
 }

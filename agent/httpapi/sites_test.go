@@ -6,6 +6,8 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"lictor/agent/httpapi/handler"
 )
 
 // Over plain HTTP, a browser sends only Origin. No route takes a write from another site that response_headers does not allow.
@@ -102,7 +104,7 @@ func TestFormsThroughProxies(t *testing.T) {
 	t.Parallel()
 	const site, address = "keys.internal:8080", "127.0.0.1:8500"
 	a, err := New(Config{Backend: newFake(t, 1), PagesPath: "/ui/", Pages: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		WriteText(w, http.StatusOK, "token: "+r.Header.Get(tokenHeader)+".")
+		handler.WriteText(w, http.StatusOK, "token: "+r.Header.Get(tokenHeader)+".")
 	})})
 	must(t, err)
 	for _, c := range []struct {

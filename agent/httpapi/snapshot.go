@@ -8,18 +8,19 @@ import (
 	"strings"
 	"time"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
 // Snapshot restores the snapshot in the body (PUT), or answers with a new snapshot (GET).
-func (a *clusterAPI) Snapshot(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Snapshot(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.SnapshotRequest{Datacenter: r.DC(), Token: r.Token(), From: r.From, Op: wire.SnapshotSave}
 	if r.Method == http.MethodPut {
 		req.Op, req.RestoreACL = wire.SnapshotRestore, r.Params.Flag("acl")
 		body := &timedBody{body: r.Body, rc: http.NewResponseController(w), timeout: a.StallTimeout}
 		resp, emptyStream, err := a.Agent.Snapshot(r.Context(), req, body)
 		if err != nil {
-			refuseUpload(w, r, r.ExplainRefusal(RPCError(err)))
+			refuseUpload(w, r, r.ExplainRefusal(handler.RPCError(err)))
 			return nil // refuseUpload has written the error
 		}
 		emptyStream.Close() // a restore returns no archive, but the stream holds the connection to the server
@@ -27,25 +28,25 @@ func (a *clusterAPI) Snapshot(w http.ResponseWriter, r *Request) error {
 			report, _ := json.Marshal(resp.Restored) // cannot fail: the report has only texts and numbers
 			w.Header().Set(wire.RestoreHeader, string(report))
 		}
-		return WriteEmpty(w, nil)
+		return handler.WriteEmpty(w, nil)
 	}
 	var o wire.QueryOptions
-	if err := a.Servers.ParseOptions(r, PlainRead, &o); err != nil {
+	if err := a.Servers.ParseOptions(r, handler.PlainRead, &o); err != nil {
 		return err
 	}
 	req.AllowStale = o.AllowStale
 	resp, archive, err := a.Agent.Snapshot(r.Context(), req, nil)
 	if err != nil {
-		SetUnknownMeta(w.Header())
-		return RPCError(err)
+		handler.SetUnknownMeta(w.Header())
+		return handler.RPCError(err)
 	}
 	defer archive.Close()
-	SetMeta(w.Header(), PlainRead, &resp.QueryMeta)
+	handler.SetMeta(w.Header(), handler.PlainRead, &resp.QueryMeta)
 	a.sendSnapshot(w, r, "application/x-gzip", archive)
 	return nil
 }
 
-func (a *clusterAPI) BackupList(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) BackupList(w http.ResponseWriter, r *handler.Request) error {
 	stream, err := a.askAboutBackups(r, wire.SnapshotList, "")
 	if err != nil {
 		return err
@@ -59,7 +60,7 @@ func (a *clusterAPI) BackupList(w http.ResponseWriter, r *Request) error {
 }
 
 // Backup answers with a backup as it is stored, so perhaps encrypted.
-func (a *clusterAPI) Backup(w http.ResponseWriter, r *Request) error {
+func (a *clusterAPI) Backup(w http.ResponseWriter, r *handler.Request) error {
 	stream, err := a.askAboutBackups(r, wire.SnapshotFetch, r.Name())
 	if err != nil {
 		return err
@@ -69,21 +70,21 @@ func (a *clusterAPI) Backup(w http.ResponseWriter, r *Request) error {
 	return nil
 }
 
-func (a *clusterAPI) askAboutBackups(r *Request, op int, name string) (io.ReadCloser, error) {
+func (a *clusterAPI) askAboutBackups(r *handler.Request, op int, name string) (io.ReadCloser, error) {
 	req := &wire.SnapshotRequest{Datacenter: r.DC(), Token: r.Token(), From: r.From, Op: op, Name: name}
 	_, stream, err := a.Agent.Snapshot(r.Context(), req, nil)
 	switch {
 	case err == nil:
 		return stream, nil
 	case errors.Is(err, wire.ErrNoSuchBackup), errors.Is(err, wire.ErrNoBackups):
-		return nil, Errorf(http.StatusNotFound, "%s", err)
+		return nil, handler.Errorf(http.StatusNotFound, "%s", err)
 	case strings.Contains(err.Error(), "unrecognized snapshot op"): // a Consul server has answered
-		return nil, Errorf(http.StatusNotFound, "there are no backups, because %s", wire.ErrMayRollBack)
+		return nil, handler.Errorf(http.StatusNotFound, "there are no backups, because %s", wire.ErrMayRollBack)
 	}
-	return nil, RPCError(err)
+	return nil, handler.RPCError(err)
 }
 
-func (a *clusterAPI) sendSnapshot(w http.ResponseWriter, r *Request, contentType string, archive io.Reader) {
+func (a *clusterAPI) sendSnapshot(w http.ResponseWriter, r *handler.Request, contentType string, archive io.Reader) {
 	w.Header().Set("Content-Type", contentType)
 	w.WriteHeader(http.StatusOK)
 	if _, err := io.Copy(w, archive); err != nil {
@@ -100,11 +101,11 @@ const uploadLinger = 2 * time.Second
 // refuseUpload answers a client that may still be sending. It reads the rest of the body
 // for a while: if the connection is closed with unread bytes, the client may lose the
 // answer.
-func refuseUpload(w http.ResponseWriter, r *Request, cause error) {
+func refuseUpload(w http.ResponseWriter, r *handler.Request, cause error) {
 	rc := http.NewResponseController(w)
 	rc.EnableFullDuplex() // to read the body after the answer; HTTP/2 always allows that
 	w.Header().Set("Connection", "close")
-	WriteError(w, cause)
+	handler.WriteError(w, cause)
 	rc.Flush()
 	rc.SetReadDeadline(time.Now().Add(uploadLinger))
 	io.Copy(io.Discard, r.Body)

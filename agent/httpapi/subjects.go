@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/leaf"
 	"lictor/agent/httpapi/reads"
 )
@@ -15,12 +16,12 @@ type subjects struct {
 }
 
 // newEnv returns what all requests share. The cache must exist.
-func (a *API) newEnv() *Env {
+func (a *API) newEnv() *handler.Env {
 	cfg, d := &a.cfg, &a.cfg.Data
-	return &Env{
+	return &handler.Env{
 		Node: d.Node, Tokens: cfg.Backend, Memory: cfg.Memory, StallTimeout: cfg.StallTimeout,
 		DefaultQueryTime: d.DefaultQueryTime, MaxQueryTime: d.MaxQueryTime, Pretty: cfg.Pretty,
-		Servers: &Servers{
+		Servers: &handler.Servers{
 			RPC: cfg.Backend.RPC, Datacenter: d.Datacenter,
 			HoldTimeout: d.HoldTimeout, DiscoveryMaxStale: d.DiscoveryMaxStale, NoCache: d.NoCache,
 			Stopping: a.stopping, DrainTimeout: cfg.DrainTimeout,

@@ -3,6 +3,7 @@ package httpapi
 import (
 	"maps"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/rpc/wire"
 )
 
@@ -46,7 +47,7 @@ func wanAll[T any](useWAN bool, list []T, translate func(T) T) []T {
 	if !useWAN {
 		return list
 	}
-	return Convert(list, translate)
+	return handler.Convert(list, translate)
 }
 
 func wanInstance(i wire.CheckServiceNode) wire.CheckServiceNode {

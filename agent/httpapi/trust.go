@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"lictor/agent/encryption/proof"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/leaf"
 	"lictor/rpc/wire"
 )
@@ -11,7 +12,7 @@ import (
 // trustAPI has the handlers. Set its fields before the first request, and never change them.
 type trustAPI struct {
 	Agent    trustAgent
-	Servers  *Servers
+	Servers  *handler.Servers
 	IsServer func() bool // reports whether this agent is a server
 	Leaves   *leaf.Certs // the certificates of services
 	// Proofs has the latest results of "encryption verify". The handlers add the results that they get from servers. It may be nil.

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"lictor/agent/config/decode"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/telemetry/audit"
 	"lictor/internal/apijson"
 	"lictor/internal/limit"
@@ -98,7 +99,7 @@ func parseTxn(b []byte, maxValue int64) (ops []*wire.TxnOp, readOnly bool, err e
 	}
 	for _, op := range ops {
 		if op.KV != nil && int64(len(op.KV.DirEnt.Value)) > maxValue {
-			return nil, false, limit.ValueSize.Mark(Errorf(http.StatusRequestEntityTooLarge, "Value for key %.200q is too large (%d > %d bytes)",
+			return nil, false, limit.ValueSize.Mark(handler.Errorf(http.StatusRequestEntityTooLarge, "Value for key %.200q is too large (%d > %d bytes)",
 				op.KV.DirEnt.Key, len(op.KV.DirEnt.Value), maxValue))
 		}
 	}
@@ -125,26 +126,26 @@ func txnOpWrites(op *wire.TxnOp) bool {
 
 // decodeOps decodes any body of a transaction.
 func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
-	v, err := ParseJSON(b)
+	v, err := handler.ParseJSON(b)
 	if err != nil {
-		return nil, Errorf(http.StatusBadRequest, "Failed to parse body: %.200s", err)
+		return nil, handler.Errorf(http.StatusBadRequest, "Failed to parse body: %.200s", err)
 	}
 	list, ok := v.([]any)
 	if !ok {
-		return nil, Errorf(http.StatusBadRequest, "Failed to parse body: it must be a list of operations")
+		return nil, handler.Errorf(http.StatusBadRequest, "Failed to parse body: it must be a list of operations")
 	}
 	if len(list) > maxTxnOps {
-		return nil, limit.TxnOperations.Mark(Errorf(http.StatusRequestEntityTooLarge, "Transaction contains too many operations (%d > %d)", len(list), maxTxnOps))
+		return nil, limit.TxnOperations.Mark(handler.Errorf(http.StatusRequestEntityTooLarge, "Transaction contains too many operations (%d > %d)", len(list), maxTxnOps))
 	}
 	for i, v := range list {
 		var body txnBody
 		var op *wire.TxnOp
-		err := DecodeInto(v, &body)
+		err := handler.DecodeInto(v, &body)
 		if err == nil {
 			op, err = body.op()
 		}
 		if err != nil {
-			return nil, Errorf(http.StatusBadRequest, "Failed to parse body: operation %d: %.200s", i, err)
+			return nil, handler.Errorf(http.StatusBadRequest, "Failed to parse body: operation %d: %.200s", i, err)
 		}
 		ops = append(ops, op)
 	}
@@ -152,13 +153,13 @@ func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
 }
 
 // Txn runs a transaction. A transaction that changes nothing is sent to the servers as a read, with the usual options of a read.
-func (a *dataAPI) Txn(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) Txn(w http.ResponseWriter, r *handler.Request) error {
 	b, err := r.ReadBody(w)
 	if err != nil {
 		return err
 	}
 	if len(b) == 0 {
-		return Errorf(http.StatusBadRequest, "Failed to parse body: it is empty")
+		return handler.Errorf(http.StatusBadRequest, "Failed to parse body: it is empty")
 	}
 	ops, readOnly, err := parseTxn(b, a.KVMaxValueSize)
 	if err != nil {
@@ -170,7 +171,7 @@ func (a *dataAPI) Txn(w http.ResponseWriter, r *Request) error {
 			op.Node.Node.Datacenter = cmp.Or(op.Node.Node.Datacenter, r.DC(), a.Servers.Datacenter)
 		}
 		if op.Check != nil {
-			LimitOutputs(a.MaxCheckOutput, &op.Check.Check)
+			handler.LimitOutputs(a.MaxCheckOutput, &op.Check.Check)
 		}
 		mayCreateKey := op.KV != nil && slices.Contains([]wire.KVOp{wire.KVSet, wire.KVCAS, wire.KVLock}, op.KV.Verb)
 		if mayCreateKey && op.KV.DirEnt.Key != "" { // the servers check an empty key
@@ -198,8 +199,8 @@ func (a *dataAPI) Txn(w http.ResponseWriter, r *Request) error {
 }
 
 // readTxn answers a transaction that changes nothing.
-func (a *dataAPI) readTxn(w http.ResponseWriter, r *Request, req *wire.TxnReadRequest) error {
-	reply, err := a.Servers.Read[wire.TxnReadResponse](w, r, PlainRead, wire.MethodTxnRead, req)
+func (a *dataAPI) readTxn(w http.ResponseWriter, r *handler.Request, req *wire.TxnReadRequest) error {
+	reply, err := a.Servers.Read[wire.TxnReadResponse](w, r, handler.PlainRead, wire.MethodTxnRead, req)
 	if err != nil {
 		return err
 	}
@@ -212,7 +213,7 @@ const txnResultSize = 128
 
 // writeTxn answers with the results, or with status 409 and the reasons why the transaction failed. meta is the metadata of a read-only
 // transaction, and nil for a transaction that writes.
-func (a *dataAPI) writeTxn(w http.ResponseWriter, r *Request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
+func (a *dataAPI) writeTxn(w http.ResponseWriter, r *handler.Request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
 	const beginning = `{"Results":`
 	code := http.StatusOK
 	b := append(make([]byte, 0, min((1+len(reply.Results))*txnResultSize, apijson.LargeList)), beginning...)

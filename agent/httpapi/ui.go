@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/reads"
 	"lictor/internal/apijson"
 	"lictor/rpc/wire"
@@ -12,15 +13,15 @@ import (
 
 // This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
 
-func (a *dataAPI) UINodes(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) UINodes(w http.ResponseWriter, r *handler.Request) error {
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodeDump) (*reads.Answer, error) {
 		return enc.List(reply, reply.Dump, apijson.AppendNodeInfo), nil
 	}
-	return a.Servers.Answer(w, r, PlainRead, wire.MethodInternalNodeDump, r.DatacenterRequest(), encode)
+	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodInternalNodeDump, r.DatacenterRequest(), encode)
 }
 
-func (a *dataAPI) UINode(w http.ResponseWriter, r *Request) error {
-	reply, err := a.Servers.Read[wire.IndexedNodeDump](w, r, PlainRead, wire.MethodInternalNodeInfo, nodeRequest(r))
+func (a *dataAPI) UINode(w http.ResponseWriter, r *handler.Request) error {
+	reply, err := a.Servers.Read[wire.IndexedNodeDump](w, r, handler.PlainRead, wire.MethodInternalNodeInfo, nodeRequest(r))
 	if err != nil {
 		return err
 	}
@@ -53,9 +54,9 @@ type serviceSummary struct {
 	worst wire.Trouble // the worst state of the instances that are not in maintenance mode
 }
 
-func (a *dataAPI) UIServices(w http.ResponseWriter, r *Request) error {
+func (a *dataAPI) UIServices(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ServiceDumpRequest{Datacenter: r.DC(), Source: r.Near()}
-	reply, err := a.Servers.Read[wire.IndexedCheckServiceNodes](w, r, PlainRead, wire.MethodInternalServiceDump, req)
+	reply, err := a.Servers.Read[wire.IndexedCheckServiceNodes](w, r, handler.PlainRead, wire.MethodInternalServiceDump, req)
 	if err != nil {
 		return err
 	}
@@ -143,12 +144,12 @@ func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
 	s.Since = s.worst.Since
 }
 
-func (a *dataAPI) UICatalogOverview(w http.ResponseWriter, r *Request) error {
-	reply, err := a.Servers.Read[wire.CatalogOverview](w, r, PlainRead, wire.MethodInternalCatalogOverview, r.DatacenterRequest())
+func (a *dataAPI) UICatalogOverview(w http.ResponseWriter, r *handler.Request) error {
+	reply, err := a.Servers.Read[wire.CatalogOverview](w, r, handler.PlainRead, wire.MethodInternalCatalogOverview, r.DatacenterRequest())
 	if err != nil {
 		return err
 	}
 	return r.WriteJSON(w, struct{ Nodes, Services, Checks []wire.HealthSummary }{
-		OrEmpty(reply.Nodes), OrEmpty(reply.Services), OrEmpty(reply.Checks),
+		handler.OrEmpty(reply.Nodes), handler.OrEmpty(reply.Services), handler.OrEmpty(reply.Checks),
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/acl/tokens"
 	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/inprocess"
 	"lictor/agent/members"
 	"lictor/agent/server"
@@ -223,6 +224,6 @@ func (b *backend) Authorize(ctx context.Context, secret string) (*acl.Caller, er
 	return b.methods.Access.Authorize(ctx, secret)
 }
 
-func (b *backend) AccessControl() httpapi.AccessControl       { return httpapi.AccessControl{Enabled: true} }
+func (b *backend) AccessControl() handler.AccessControl       { return handler.AccessControl{Enabled: true} }
 func (b *backend) TokenFor(tokens.Slot) (string, tokens.Slot) { return b.secret, tokens.Default }
 func (b *backend) Registry() *registry.Registry               { return b.services }

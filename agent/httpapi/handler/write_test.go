@@ -1,4 +1,4 @@
-package httpapi
+package handler
 
 import (
 	"net/http"
@@ -53,5 +53,12 @@ func TestPrettyAnswersHaveALength(t *testing.T) {
 	must(t, r.WriteEncoded(w, http.StatusOK, []byte("["+strings.Repeat("1,", bufferedBody)+"1]")))
 	if got := w.Header().Get("Content-Length"); got != strconv.Itoa(w.Body.Len()) {
 		t.Errorf("Content-Length is %q, want %d", got, w.Body.Len())
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }
