@@ -46,6 +46,7 @@ import (
 
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi/cache"
+	"lictor/agent/httpapi/data"
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/services/checks"
@@ -121,7 +122,7 @@ type Config struct {
 	Data Data
 	// Views answers requests that wait for a service to change, from local copies of the service's
 	// instances. If it is nil, the servers answer these requests.
-	Views Views
+	Views data.Views
 }
 
 // Data configures the endpoints that read and write the servers' data. Zero numbers and

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"lictor/agent/httpapi/data"
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/leaf"
 	"lictor/agent/httpapi/reads"
@@ -9,7 +10,7 @@ import (
 // subjects has the handlers that the table of routes names.
 type subjects struct {
 	local   localAPI
-	data    dataAPI
+	data    data.API
 	access  accessAPI
 	trust   trustAPI
 	cluster clusterAPI
@@ -37,7 +38,7 @@ func (a *API) setUpSubjects() {
 		Datacenter: d.Datacenter, Node: d.Node, Agent: cfg.Backend, Log: cfg.Log, Encoders: servers.Encoders,
 		Summaries: cfg.Metrics, Prometheus: cfg.Prometheus,
 	}
-	a.data = dataAPI{
+	a.data = data.API{
 		Node: d.Node, Servers: servers, AccessControl: cfg.Backend.AccessControl, Views: cfg.Views,
 		KVMaxValueSize: d.KVMaxValueSize, MaxResponse: d.MaxResponse, MaxCheckOutput: d.MaxCheckOutput,
 		CheckKeys: d.CheckKeys, DisablePathFilter: cfg.DisablePathFilter, TranslateWAN: d.TranslateWAN,

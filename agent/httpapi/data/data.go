@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"net/http"
@@ -6,8 +6,8 @@ import (
 	"lictor/agent/httpapi/handler"
 )
 
-// dataAPI has the handlers. Set its fields before the first request, and never change them.
-type dataAPI struct {
+// API has the handlers. Set its fields before the first request, and never change them.
+type API struct {
 	Node          string // this agent's name
 	Servers       *handler.Servers
 	AccessControl func() handler.AccessControl

@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"context"
@@ -29,7 +29,7 @@ func (b *serviceBody) service() *wire.NodeService {
 	return &b.NodeService
 }
 
-func (a *dataAPI) CatalogRegister(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CatalogRegister(w http.ResponseWriter, r *handler.Request) error {
 	body := struct {
 		Datacenter, ID, Node, Address string
 		TaggedAddresses               map[string]string
@@ -63,7 +63,7 @@ func (a *dataAPI) CatalogRegister(w http.ResponseWriter, r *handler.Request) err
 	return r.WriteBool(w, true)
 }
 
-func (a *dataAPI) CatalogDeregister(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CatalogDeregister(w http.ResponseWriter, r *handler.Request) error {
 	body := struct {
 		Datacenter, Node, ServiceID, CheckID, Address, PeerName string
 		Token                                                   decode.Ignored
@@ -83,7 +83,7 @@ func (a *dataAPI) CatalogDeregister(w http.ResponseWriter, r *handler.Request) e
 
 // CatalogDatacenters answers without an index, because the list does not come from the
 // state store.
-func (a *dataAPI) CatalogDatacenters(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CatalogDatacenters(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.DatacentersRequest{OnlyReachable: r.Params.Flag("reachable")}
 	if err := a.Servers.ParseOptions(r, handler.CacheableRead, &req.QueryOptions); err != nil {
 		return err
@@ -111,7 +111,7 @@ func (a *dataAPI) CatalogDatacenters(w http.ResponseWriter, r *handler.Request) 
 	return r.WriteEncoded(w, http.StatusOK, got.Body)
 }
 
-func (a *dataAPI) CatalogNodes(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CatalogNodes(w http.ResponseWriter, r *handler.Request) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodes) (*reads.Answer, error) {
 		return enc.List(reply, wanAll(wan, reply.Nodes, wanNode), apijson.AppendNode), nil
@@ -119,7 +119,7 @@ func (a *dataAPI) CatalogNodes(w http.ResponseWriter, r *handler.Request) error 
 	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodCatalogListNodes, r.DatacenterRequest(), encode)
 }
 
-func (a *dataAPI) CatalogServices(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CatalogServices(w http.ResponseWriter, r *handler.Request) error {
 	encode := func(enc reads.Encoders, reply *wire.IndexedServices) (*reads.Answer, error) {
 		return enc.Encode(len(reply.Services), func(b []byte) []byte {
 			return apijson.AppendMap(b, reply.Services, `{}`, apijson.AppendStrings)
@@ -128,18 +128,18 @@ func (a *dataAPI) CatalogServices(w http.ResponseWriter, r *handler.Request) err
 	return a.Servers.Answer(w, r, handler.CacheableRead, wire.MethodCatalogListServices, r.DatacenterRequest(), encode)
 }
 
-func (a *dataAPI) CatalogService(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CatalogService(w http.ResponseWriter, r *handler.Request) error {
 	return a.catalogInstances(w, r, serviceRequest(r))
 }
 
 // CatalogConnect is like CatalogService, for the instances that take part in a service mesh.
-func (a *dataAPI) CatalogConnect(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CatalogConnect(w http.ResponseWriter, r *handler.Request) error {
 	req := serviceRequest(r)
 	req.Connect = true
 	return a.catalogInstances(w, r, req)
 }
 
-func (a *dataAPI) catalogInstances(w http.ResponseWriter, r *handler.Request, req *wire.ServiceSpecificRequest) error {
+func (a *API) catalogInstances(w http.ResponseWriter, r *handler.Request, req *wire.ServiceSpecificRequest) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedServiceNodes) (*reads.Answer, error) {
 		return enc.EncodeLimited(len(reply.ServiceNodes), func(b []byte) ([]byte, error) { // each instance repeats its node
@@ -149,7 +149,7 @@ func (a *dataAPI) catalogInstances(w http.ResponseWriter, r *handler.Request, re
 	return a.Servers.Answer(w, r, handler.CacheableRead, wire.MethodCatalogServiceNodes, req, encode)
 }
 
-func (a *dataAPI) CatalogNode(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CatalogNode(w http.ResponseWriter, r *handler.Request) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodeServices) (*reads.Answer, error) {
 		return enc.Encode(reads.Weight(reply), func(b []byte) []byte {
@@ -159,7 +159,7 @@ func (a *dataAPI) CatalogNode(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodCatalogNodeServices, nodeRequest(r), encode)
 }
 
-func (a *dataAPI) CatalogNodeServices(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CatalogNodeServices(w http.ResponseWriter, r *handler.Request) error {
 	req := nodeRequest(r)
 	req.MergeCentralConfig = r.Params.Flag("merge-central-config")
 	wan := a.translates(req.Datacenter)

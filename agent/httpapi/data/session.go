@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"bytes"
@@ -43,7 +43,7 @@ func parseLockDelay(v any) (time.Duration, error) {
 	return 0, errLockDelay
 }
 
-func (a *dataAPI) SessionCreate(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) SessionCreate(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.SessionRequest{Datacenter: r.DC(), Op: wire.SessionCreate, WriteRequest: r.WithToken()}
 	body := struct {
 		Name, Node, Behavior, TTL string
@@ -80,7 +80,7 @@ func (a *dataAPI) SessionCreate(w http.ResponseWriter, r *handler.Request) error
 	return r.WriteJSON(w, created)
 }
 
-func (a *dataAPI) SessionDestroy(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) SessionDestroy(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.SessionRequest{
 		Datacenter: r.DC(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.Name()}, WriteRequest: r.WithToken(),
 	}
@@ -95,7 +95,7 @@ func sessionRequest(r *handler.Request) *wire.SessionSpecificRequest {
 	return &wire.SessionSpecificRequest{Datacenter: r.DC(), SessionID: r.Name(), Session: r.Name()}
 }
 
-func (a *dataAPI) SessionRenew(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) SessionRenew(w http.ResponseWriter, r *handler.Request) error {
 	req := sessionRequest(r)
 	r.PutToken(req)
 	reply := &wire.IndexedSessions{}
@@ -112,15 +112,15 @@ func encodeSessions(enc reads.Encoders, reply *wire.IndexedSessions) (*reads.Ans
 	return enc.List(reply, reply.Sessions, apijson.AppendSession), nil
 }
 
-func (a *dataAPI) SessionInfo(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) SessionInfo(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodSessionGet, sessionRequest(r), encodeSessions)
 }
 
-func (a *dataAPI) SessionList(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) SessionList(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()}, encodeSessions)
 }
 
-func (a *dataAPI) SessionNode(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) SessionNode(w http.ResponseWriter, r *handler.Request) error {
 	req := nodeRequest(r)
 	req.WithLocks = r.Params.Flag("locks")
 	if err := a.Servers.ParseOptions(r, handler.PlainRead, req.Options()); err != nil {

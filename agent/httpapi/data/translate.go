@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"maps"
@@ -11,7 +11,7 @@ import (
 // WAN addresses. Replies may be shared, so objects are copied before they are changed.
 
 // translates returns whether answers about dc show WAN addresses.
-func (a *dataAPI) translates(dc string) bool { return a.TranslateWAN && !a.Servers.IsLocal(dc) }
+func (a *API) translates(dc string) bool { return a.TranslateWAN && !a.Servers.IsLocal(dc) }
 
 var overWAN = wire.Reach{WAN: true}
 

@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"cmp"
@@ -153,7 +153,7 @@ func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
 }
 
 // Txn runs a transaction. A transaction that changes nothing is sent to the servers as a read, with the usual options of a read.
-func (a *dataAPI) Txn(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Txn(w http.ResponseWriter, r *handler.Request) error {
 	b, err := r.ReadBody(w)
 	if err != nil {
 		return err
@@ -199,7 +199,7 @@ func (a *dataAPI) Txn(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // readTxn answers a transaction that changes nothing.
-func (a *dataAPI) readTxn(w http.ResponseWriter, r *handler.Request, req *wire.TxnReadRequest) error {
+func (a *API) readTxn(w http.ResponseWriter, r *handler.Request, req *wire.TxnReadRequest) error {
 	reply, err := a.Servers.Read[wire.TxnReadResponse](w, r, handler.PlainRead, wire.MethodTxnRead, req)
 	if err != nil {
 		return err
@@ -213,7 +213,7 @@ const txnResultSize = 128
 
 // writeTxn answers with the results, or with status 409 and the reasons why the transaction failed. meta is the metadata of a read-only
 // transaction, and nil for a transaction that writes.
-func (a *dataAPI) writeTxn(w http.ResponseWriter, r *handler.Request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
+func (a *API) writeTxn(w http.ResponseWriter, r *handler.Request, reply *wire.TxnResponse, meta *wire.QueryMeta) error {
 	const beginning = `{"Results":`
 	code := http.StatusOK
 	b := append(make([]byte, 0, min((1+len(reply.Results))*txnResultSize, apijson.LargeList)), beginning...)

@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"net/http"
@@ -23,7 +23,7 @@ func coordinatesOf(params handler.Params, list []*wire.Coordinate) []api.Coordin
 	return out
 }
 
-func (a *dataAPI) CoordinateDatacenters(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CoordinateDatacenters(w http.ResponseWriter, r *handler.Request) error {
 	var maps []wire.DatacenterMap
 	if err := a.Servers.Call(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
 		return err
@@ -35,7 +35,7 @@ func (a *dataAPI) CoordinateDatacenters(w http.ResponseWriter, r *handler.Reques
 	}))
 }
 
-func (a *dataAPI) CoordinateNodes(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CoordinateNodes(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, handler.PlainRead, wire.MethodCoordinateListNodes, r.DatacenterRequest())
 	if err != nil {
 		return err
@@ -43,7 +43,7 @@ func (a *dataAPI) CoordinateNodes(w http.ResponseWriter, r *handler.Request) err
 	return r.WriteJSON(w, coordinatesOf(r.Params, reply.Coordinates))
 }
 
-func (a *dataAPI) CoordinateNode(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CoordinateNode(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, handler.PlainRead, wire.MethodCoordinateNode, nodeRequest(r))
 	if err != nil {
 		return err
@@ -55,7 +55,7 @@ func (a *dataAPI) CoordinateNode(w http.ResponseWriter, r *handler.Request) erro
 	return r.WriteJSON(w, list)
 }
 
-func (a *dataAPI) CoordinateUpdate(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CoordinateUpdate(w http.ResponseWriter, r *handler.Request) error {
 	body := struct {
 		Node, Segment, Datacenter string
 		Coord                     *coordinate.Coordinate

@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"context"
@@ -34,7 +34,7 @@ type Views interface {
 // viewMayAnswer returns whether a view may answer the request. It may answer requests with
 // ?index or ?cached, unless they sort by distance, choose a consistency or ask for the
 // instances of a mesh, which only servers can do.
-func (a *dataAPI) viewMayAnswer(r *handler.Request, req *wire.ServiceSpecificRequest) bool {
+func (a *API) viewMayAnswer(r *handler.Request, req *wire.ServiceSpecificRequest) bool {
 	o := &req.QueryOptions
 	acceptsView := o.MinQueryIndex > 0 || o.UseCache
 	return a.Views != nil && acceptsView && !req.Connect &&
@@ -43,7 +43,7 @@ func (a *dataAPI) viewMayAnswer(r *handler.Request, req *wire.ServiceSpecificReq
 
 // mayReadAllInstances reports whether the caller may read a service and all nodes. Only such a caller is answered from a view, because a
 // view does not know whether the servers have left out instances because of ACLs.
-func (a *dataAPI) mayReadAllInstances(r *handler.Request, req *wire.ServiceSpecificRequest) bool {
+func (a *API) mayReadAllInstances(r *handler.Request, req *wire.ServiceSpecificRequest) bool {
 	if !a.AccessControl().Enabled {
 		return true
 	}
@@ -57,7 +57,7 @@ func (a *dataAPI) mayReadAllInstances(r *handler.Request, req *wire.ServiceSpeci
 
 // answerFromView answers a request from this agent's view of the service, or parks the request. In both cases it returns true. It returns
 // false if the view cannot answer. It has then shortened the wait time in req to what is left, and the caller sends req to the servers.
-func (a *dataAPI) answerFromView(w http.ResponseWriter, r *handler.Request, read reads.Read, req *wire.ServiceSpecificRequest,
+func (a *API) answerFromView(w http.ResponseWriter, r *handler.Request, read reads.Read, req *wire.ServiceSpecificRequest,
 	onlyPassing bool) (bool, error) {
 	o := &req.QueryOptions
 	service := views.Service{Datacenter: req.Datacenter, Name: req.ServiceName, Token: r.Token()}
@@ -96,7 +96,7 @@ func (a *dataAPI) answerFromView(w http.ResponseWriter, r *handler.Request, read
 }
 
 // writeRevision answers a request with the instances that a view has returned.
-func (a *dataAPI) writeRevision(w http.ResponseWriter, r *handler.Request, revision *views.Revision, read reads.Read, req *wire.ServiceSpecificRequest,
+func (a *API) writeRevision(w http.ResponseWriter, r *handler.Request, revision *views.Revision, read reads.Read, req *wire.ServiceSpecificRequest,
 	onlyPassing bool) (err error) {
 	// Requests with the same key share one encoded answer. The full key is costly, and only needed if the request filters the
 	// instances.
@@ -130,7 +130,7 @@ func (a *dataAPI) writeRevision(w http.ResponseWriter, r *handler.Request, revis
 }
 
 // encodeRevision encodes the answer that all requests with the same parameters share.
-func (a *dataAPI) encodeRevision(revision *views.Revision, req *wire.ServiceSpecificRequest, onlyPassing bool) *reads.Answer {
+func (a *API) encodeRevision(revision *views.Revision, req *wire.ServiceSpecificRequest, onlyPassing bool) *reads.Answer {
 	nodes := revision.Nodes
 	if req.TagFilter || len(req.NodeMetaFilters) > 0 {
 		nodes = nil
@@ -150,7 +150,7 @@ func (a *dataAPI) encodeRevision(revision *views.Revision, req *wire.ServiceSpec
 }
 
 // park parks a request that waits for a service until deadline. It returns false if that is not possible. The handler must then wait itself.
-func (a *dataAPI) park(w http.ResponseWriter, r *handler.Request, service views.Service, o *wire.QueryOptions, deadline time.Time) bool {
+func (a *API) park(w http.ResponseWriter, r *handler.Request, service views.Service, o *wire.QueryOptions, deadline time.Time) bool {
 	if r.Head { // a HEAD request has GET in r.Method, so the second pass would answer with a body
 		return false
 	}

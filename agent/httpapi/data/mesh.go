@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"cmp"
@@ -16,7 +16,7 @@ import (
 
 // EmptyList returns the handler for a list of gateways or peerings, which responds with body. It asks the servers for the gateways of
 // their own service, so that ?dc, tokens and blocking queries work as for any other list.
-func (a *dataAPI) EmptyList(body string) handler.Func {
+func (a *API) EmptyList(body string) handler.Func {
 	encode := func(reads.Encoders, *wire.IndexedCheckServiceNodes) (*reads.Answer, error) {
 		return &reads.Answer{Body: []byte(body)}, nil
 	}
@@ -34,7 +34,7 @@ func (a *dataAPI) EmptyList(body string) handler.Func {
 }
 
 // ConfigEntries answers with the config entries of a kind, or with one of them.
-func (a *dataAPI) ConfigEntries(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) ConfigEntries(w http.ResponseWriter, r *handler.Request) error {
 	if r.Name() == "" {
 		return handler.Errorf(http.StatusBadRequest, "Must provide a kind")
 	}
@@ -57,7 +57,7 @@ func (a *dataAPI) ConfigEntries(w http.ResponseWriter, r *handler.Request) error
 	return r.WriteJSON(w, reply.Entries[0])
 }
 
-func (a *dataAPI) Intentions(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Intentions(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Servers.Read[wire.IndexedIntentions](w, r, handler.PlainRead, wire.MethodIntentionList, &wire.IntentionQuery{Datacenter: r.DC()})
 	if err != nil {
 		return err
@@ -66,7 +66,7 @@ func (a *dataAPI) Intentions(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // Intention answers with the intention that has the ID in the path, or for /exact with the intention between two services.
-func (a *dataAPI) Intention(w http.ResponseWriter, r *handler.Request) (err error) {
+func (a *API) Intention(w http.ResponseWriter, r *handler.Request) (err error) {
 	req := &wire.IntentionQuery{Datacenter: r.DC()}
 	if r.Name() != "exact" {
 		req.IntentionID = r.Name()
@@ -102,7 +102,7 @@ func intentionEnds(r *handler.Request) (*wire.IntentionEnds, error) {
 }
 
 // IntentionMatch answers with the intentions from or to each of some services.
-func (a *dataAPI) IntentionMatch(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) IntentionMatch(w http.ResponseWriter, r *handler.Request) error {
 	match, names := &wire.IntentionMatch{Type: r.Params.Get("by")}, r.Params.All("name")
 	isValidType := match.Type == wire.BySource || match.Type == wire.ByDestination
 	if !isValidType || len(names) == 0 {
@@ -123,7 +123,7 @@ func (a *dataAPI) IntentionMatch(w http.ResponseWriter, r *handler.Request) erro
 	return r.WriteJSON(w, byName)
 }
 
-func (a *dataAPI) IntentionCheck(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) IntentionCheck(w http.ResponseWriter, r *handler.Request) error {
 	ends, err := intentionEnds(r)
 	if err != nil {
 		return err
@@ -135,7 +135,7 @@ func (a *dataAPI) IntentionCheck(w http.ResponseWriter, r *handler.Request) erro
 	return r.WriteJSON(w, verdict)
 }
 
-func (a *dataAPI) CAConfiguration(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CAConfiguration(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method != http.MethodGet {
 		return handler.Errorf(http.StatusBadRequest, `Lictor has no service mesh, so these settings can only be read. Change the CA with "lictor authority"`)
 	}

@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"context"
@@ -23,7 +23,7 @@ const (
 // errQueryNotFound is the error for a query that does not exist.
 var errQueryNotFound = handler.Errorf(http.StatusNotFound, string(wire.ErrQueryNotFound))
 
-func (a *dataAPI) Queries(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Queries(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodGet {
 		return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()}, encodeQueries)
 	}
@@ -36,7 +36,7 @@ func (a *dataAPI) Queries(w http.ResponseWriter, r *handler.Request) error {
 
 // Query handles one query. A suffix of the path says what to do with it. The name itself
 // may have slashes.
-func (a *dataAPI) Query(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Query(w http.ResponseWriter, r *handler.Request) error {
 	name := r.Name()
 	if rest, ok := strings.CutSuffix(name, queryExecute); ok {
 		return a.queryRun(w, r, rest, a.queryExecute)
@@ -67,7 +67,7 @@ func (a *dataAPI) Query(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteReserved(w, a.Servers.Encoders.List(reply, reply.Queries, apijson.AppendJSON))
 }
 
-func (a *dataAPI) queryApply(w http.ResponseWriter, r *handler.Request, op, id string) (string, error) {
+func (a *API) queryApply(w http.ResponseWriter, r *handler.Request, op, id string) (string, error) {
 	req := &wire.PreparedQueryRequest{Datacenter: r.DC(), Op: op, WriteRequest: r.WithToken()}
 	if op != wire.QueryDelete {
 		if err := r.DecodeBody(w, &req.Query); err != nil {
@@ -88,7 +88,7 @@ func encodeQueries(enc reads.Encoders, reply *wire.IndexedPreparedQueries) (*rea
 }
 
 // queryRun reads the parameters that execute and explain share, and calls run.
-func (a *dataAPI) queryRun(w http.ResponseWriter, r *handler.Request, name string,
+func (a *API) queryRun(w http.ResponseWriter, r *handler.Request, name string,
 	run func(http.ResponseWriter, *handler.Request, *wire.PreparedQueryExecuteRequest) error) error {
 	if r.Method != http.MethodGet {
 		w.Header()["Allow"] = []string{"OPTIONS,GET"}
@@ -134,7 +134,7 @@ func queryError(err error) error {
 	return err
 }
 
-func (a *dataAPI) queryExplain(w http.ResponseWriter, r *handler.Request, req *wire.PreparedQueryExecuteRequest) error {
+func (a *API) queryExplain(w http.ResponseWriter, r *handler.Request, req *wire.PreparedQueryExecuteRequest) error {
 	reply, err := a.Servers.Read[wire.PreparedQueryExplainResponse](w, r, handler.DiscoveryRead, wire.MethodPreparedQueryExplain, req)
 	if err != nil {
 		return queryError(err)
@@ -142,7 +142,7 @@ func (a *dataAPI) queryExplain(w http.ResponseWriter, r *handler.Request, req *w
 	return r.WriteJSON(w, reply)
 }
 
-func (a *dataAPI) queryExecute(w http.ResponseWriter, r *handler.Request, req *wire.PreparedQueryExecuteRequest) error {
+func (a *API) queryExecute(w http.ResponseWriter, r *handler.Request, req *wire.PreparedQueryExecuteRequest) error {
 	if err := a.Servers.ParseOptions(r, handler.CacheableRead, req.Options()); err != nil {
 		return err
 	}
@@ -154,13 +154,13 @@ func (a *dataAPI) queryExecute(w http.ResponseWriter, r *handler.Request, req *w
 	return queryError(a.Servers.Serve(w, r, handler.CacheableRead, read))
 }
 
-func (a *dataAPI) encodeExecuted(enc reads.Encoders, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {
+func (a *API) encodeExecuted(enc reads.Encoders, reply *wire.PreparedQueryExecuteResponse) (*reads.Answer, error) {
 	answer, err := enc.EncodeLimited(reads.Weight(reply), func(b []byte) ([]byte, error) { return a.appendExecuted(b, reply) })
 	answer.FoundNothing = len(reply.Nodes) == 0 // a template answers for any name
 	return answer, err
 }
 
-func (a *dataAPI) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) ([]byte, error) {
+func (a *API) appendExecuted(b []byte, reply *wire.PreparedQueryExecuteResponse) ([]byte, error) {
 	nodes := wanAll(a.translates(reply.Datacenter), reply.Nodes, wanInstance)
 	b = apijson.AppendField(b, `{"Service":`, reply.Service)
 	const onlyPassing = false

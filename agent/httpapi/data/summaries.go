@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"net/http"
@@ -13,14 +13,14 @@ import (
 
 // This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
 
-func (a *dataAPI) UINodes(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) UINodes(w http.ResponseWriter, r *handler.Request) error {
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodeDump) (*reads.Answer, error) {
 		return enc.List(reply, reply.Dump, apijson.AppendNodeInfo), nil
 	}
 	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodInternalNodeDump, r.DatacenterRequest(), encode)
 }
 
-func (a *dataAPI) UINode(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) UINode(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Servers.Read[wire.IndexedNodeDump](w, r, handler.PlainRead, wire.MethodInternalNodeInfo, nodeRequest(r))
 	if err != nil {
 		return err
@@ -54,7 +54,7 @@ type serviceSummary struct {
 	worst wire.Trouble // the worst state of the instances that are not in maintenance mode
 }
 
-func (a *dataAPI) UIServices(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) UIServices(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ServiceDumpRequest{Datacenter: r.DC(), Source: r.Near()}
 	reply, err := a.Servers.Read[wire.IndexedCheckServiceNodes](w, r, handler.PlainRead, wire.MethodInternalServiceDump, req)
 	if err != nil {
@@ -144,7 +144,7 @@ func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
 	s.Since = s.worst.Since
 }
 
-func (a *dataAPI) UICatalogOverview(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) UICatalogOverview(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Servers.Read[wire.CatalogOverview](w, r, handler.PlainRead, wire.MethodInternalCatalogOverview, r.DatacenterRequest())
 	if err != nil {
 		return err

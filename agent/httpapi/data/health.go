@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"context"
@@ -16,28 +16,28 @@ func encodeChecks(enc reads.Encoders, reply *wire.IndexedHealthChecks) (*reads.A
 	return enc.List(reply, reply.HealthChecks, apijson.AppendCheck), nil
 }
 
-func (a *dataAPI) HealthNode(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) HealthNode(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthNodeChecks, nodeRequest(r), encodeChecks)
 }
 
-func (a *dataAPI) HealthChecks(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) HealthChecks(w http.ResponseWriter, r *handler.Request) error {
 	req := serviceRequest(r)
 	req.TagFilter, req.ServiceTags = false, nil // this route has no ?tag, and servers of Consul refuse a request with tags
 	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthServiceChecks, req, encodeChecks)
 }
 
-func (a *dataAPI) HealthState(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) HealthState(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ChecksInStateRequest{Datacenter: r.DC(), State: r.Name(), NodeMetaFilters: r.Params.Pairs("node-meta"), Source: r.Near()}
 	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthChecksInState, req, encodeChecks)
 }
 
 // HealthService answers with the instances of a service, and their checks.
-func (a *dataAPI) HealthService(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) HealthService(w http.ResponseWriter, r *handler.Request) error {
 	return a.healthInstances(w, r, serviceRequest(r))
 }
 
 // HealthConnect is like HealthService, for the instances that take part in a service mesh.
-func (a *dataAPI) HealthConnect(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) HealthConnect(w http.ResponseWriter, r *handler.Request) error {
 	req := serviceRequest(r)
 	req.Connect = true
 	return a.healthInstances(w, r, req)
@@ -46,7 +46,7 @@ func (a *dataAPI) HealthConnect(w http.ResponseWriter, r *handler.Request) error
 // healthInstances answers with the instances that req selects. If possible, a blocking query or a cached read is answered from this agent's
 // view, a local copy of the service's instances (read_view.go). Such a request may be parked: the handler returns, the listener keeps
 // the connection, and the request comes here a second time when its wait ends. All other requests go to the servers, or to the cache.
-func (a *dataAPI) healthInstances(w http.ResponseWriter, r *handler.Request, req *wire.ServiceSpecificRequest) error {
+func (a *API) healthInstances(w http.ResponseWriter, r *handler.Request, req *wire.ServiceSpecificRequest) error {
 	onlyPassing, err := r.Params.Bool("passing")
 	if err != nil {
 		return err
@@ -73,7 +73,7 @@ func (a *dataAPI) healthInstances(w http.ResponseWriter, r *handler.Request, req
 // instancesFetcher returns the reads.FetchFunc for the instances of a service in a datacenter. For this agent's own datacenter, the servers
 // encode the JSON, which saves a conversion on both sides. For other datacenters, and if the servers lack that method, this agent
 // encodes it.
-func (a *dataAPI) instancesFetcher(dc string, onlyPassing bool) reads.FetchFunc {
+func (a *API) instancesFetcher(dc string, onlyPassing bool) reads.FetchFunc {
 	encodeHere := func(enc reads.Encoders, reply *wire.IndexedCheckServiceNodes) (*reads.Answer, error) {
 		return enc.EncodeLimited(reads.Weight(reply), func(b []byte) ([]byte, error) {
 			return apijson.AppendInstances(b, wanAll(a.translates(dc), reply.Nodes, wanInstance), onlyPassing, a.MaxResponse)

@@ -1,4 +1,4 @@
-package httpapi
+package data
 
 import (
 	"cmp"
@@ -17,7 +17,7 @@ import (
 
 var errNoKey = handler.Errorf(http.StatusBadRequest, "Missing key name")
 
-func (a *dataAPI) KV(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) KV(w http.ResponseWriter, r *handler.Request) error {
 	key := r.Name()
 	switch r.Method {
 	case http.MethodGet:
@@ -31,7 +31,7 @@ func (a *dataAPI) KV(w http.ResponseWriter, r *handler.Request) error {
 	return a.kvDelete(w, r, key)
 }
 
-func (a *dataAPI) kvGet(w http.ResponseWriter, r *handler.Request, key string) error {
+func (a *API) kvGet(w http.ResponseWriter, r *handler.Request, key string) error {
 	method, recurse := wire.MethodKVSGet, r.Params.Flag("recurse")
 	if recurse {
 		method = wire.MethodKVSList
@@ -59,7 +59,7 @@ func encodeEntries(enc reads.Encoders, reply *wire.IndexedDirEntries) (*reads.An
 	return enc.List(reply, reply.Entries, apijson.AppendDirEntry), nil
 }
 
-func (a *dataAPI) kvKeys(w http.ResponseWriter, r *handler.Request, prefix string) error {
+func (a *API) kvKeys(w http.ResponseWriter, r *handler.Request, prefix string) error {
 	separator := cmp.Or(r.Params.Get("separator"), r.Params.Get("seperator")) // older clients use the second spelling
 	req := &wire.KeyListRequest{Datacenter: r.DC(), Prefix: prefix, Seperator: separator}
 	if err := a.Servers.ParseOptions(r, handler.PlainRead, req.Options()); err != nil {
@@ -110,7 +110,7 @@ func checkExclusive(q handler.Params, names ...string) error {
 //     or URLs, and a key with spaces at its ends.
 //
 // Transactions can still read and delete such keys.
-func (a *dataAPI) checkKey(key string) error {
+func (a *API) checkKey(key string) error {
 	switch {
 	case key == "":
 		return errNoKey
@@ -132,7 +132,7 @@ func (a *dataAPI) checkKey(key string) error {
 	return nil
 }
 
-func (a *dataAPI) kvPut(w http.ResponseWriter, r *handler.Request, key string) error {
+func (a *API) kvPut(w http.ResponseWriter, r *handler.Request, key string) error {
 	onlyReleases := key != "" && r.Params.Has("release") // releasing a lock creates no key
 	if err := a.checkKey(key); err != nil && !onlyReleases {
 		return err
@@ -164,7 +164,7 @@ func (a *dataAPI) kvPut(w http.ResponseWriter, r *handler.Request, key string) e
 	return a.kvApply(w, r, req)
 }
 
-func (a *dataAPI) kvDelete(w http.ResponseWriter, r *handler.Request, key string) error {
+func (a *API) kvDelete(w http.ResponseWriter, r *handler.Request, key string) error {
 	req := &wire.KVSRequest{Datacenter: r.DC(), Op: wire.KVDelete, DirEnt: wire.DirEntry{Key: key}, WriteRequest: r.WithToken()}
 	index, cas, err := r.Params.Number("cas")
 	switch {
@@ -185,7 +185,7 @@ func (a *dataAPI) kvDelete(w http.ResponseWriter, r *handler.Request, key string
 
 // kvApply sends a write to the servers. For a conditional write, the answer says whether it was applied. For any other write, the
 // answer is true.
-func (a *dataAPI) kvApply(w http.ResponseWriter, r *handler.Request, req *wire.KVSRequest) error {
+func (a *API) kvApply(w http.ResponseWriter, r *handler.Request, req *wire.KVSRequest) error {
 	var applied bool
 	if err := a.Servers.Call(r, wire.MethodKVSApply, req, &applied); err != nil {
 		return err
