@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"lictor/agent/acl/tokens"
+	"lictor/agent/httpapi/access"
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/telemetry/audit"
 	"lictor/rpc/wire"
@@ -139,7 +140,7 @@ func publicPageName(name string) string {
 func publicName(route, name string) string {
 	switch route {
 	case tokenPath:
-		if name != TokenSelf {
+		if name != access.TokenSelf {
 			return wire.HiddenToken
 		}
 	case agentTokenPath:

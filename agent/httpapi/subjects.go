@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"lictor/agent/httpapi/access"
 	"lictor/agent/httpapi/data"
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/leaf"
@@ -11,7 +12,7 @@ import (
 type subjects struct {
 	local   localAPI
 	data    data.API
-	access  accessAPI
+	access  access.API
 	trust   trustAPI
 	cluster clusterAPI
 }
@@ -43,7 +44,7 @@ func (a *API) setUpSubjects() {
 		KVMaxValueSize: d.KVMaxValueSize, MaxResponse: d.MaxResponse, MaxCheckOutput: d.MaxCheckOutput,
 		CheckKeys: d.CheckKeys, DisablePathFilter: cfg.DisablePathFilter, TranslateWAN: d.TranslateWAN,
 	}
-	a.access = accessAPI{Servers: servers, FromOperator: a.fromOperator}
+	a.access = access.API{Servers: servers, FromOperator: a.fromOperator}
 	a.trust = trustAPI{
 		Agent: cfg.Backend, Servers: servers, IsServer: func() bool { return cfg.Backend.Self().Config.Server },
 		Leaves: leaf.New(leaf.Config{Datacenter: d.Datacenter, RPC: cfg.Backend.RPC, OnLimit: cfg.OnLimit}), Proofs: cfg.Proofs,

@@ -1,4 +1,4 @@
-package httpapi
+package access
 
 import (
 	"cmp"
@@ -24,7 +24,7 @@ type tokenBody struct {
 	ExpandedPolicies decode.Ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
 }
 
-func (a *accessAPI) Tokens(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Tokens(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLListRequest{
 		Datacenter: r.DC(), Policy: r.Params.Get("policy"), Role: r.Params.Get("role"), AuthMethod: r.Params.Get("authmethod"),
 		ServiceName: r.Params.Get("servicename"),
@@ -60,7 +60,7 @@ func withUse(t *wire.ACLToken, use wire.ACLTokenUse) tokenWithUse {
 
 var errOtherAccessor = handler.Errorf(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
 
-func (a *accessAPI) TokenCreate(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) TokenCreate(w http.ResponseWriter, r *handler.Request) error {
 	b, err := r.ReadBody(w)
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func refuseEmptyExpiration(body []byte) error {
 
 // tokenObjects returns the handlers that write tokens with setMethod, and that delete them. Tokens are read with handlers
 // of their own.
-func (a *accessAPI) tokenObjects(setMethod string) *Objects[wire.ACLToken] {
+func (a *API) tokenObjects(setMethod string) *Objects[wire.ACLToken] {
 	return &Objects[wire.ACLToken]{
 		servers: a.Servers, name: "token", rpc: objectMethods{set: setMethod, delete: wire.MethodACLTokenDelete},
 		id: func(t *wire.ACLToken) *string { return &t.AccessorID }, asAnswer: unchanged[wire.ACLToken],
@@ -99,7 +99,7 @@ func (a *accessAPI) tokenObjects(setMethod string) *Objects[wire.ACLToken] {
 const TokenSelf = "self"
 
 // Token reads, deletes or updates the token in the path. A PUT to ID/clone makes a copy of the token.
-func (a *accessAPI) Token(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Token(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	switch r.Method {
 	case http.MethodGet:
@@ -138,7 +138,7 @@ type expandedToken struct {
 }
 
 // aclTokenRead answers with the token that has the accessor ID id, or with the request's own token if id is TokenSelf.
-func (a *accessAPI) aclTokenRead(w http.ResponseWriter, r *handler.Request, id string) error {
+func (a *API) aclTokenRead(w http.ResponseWriter, r *handler.Request, id string) error {
 	req := &wire.ACLTokenReadRequest{TokenID: id, TokenIDType: "accessor", Expanded: r.Params.Flag("expanded"), Datacenter: r.DC()}
 	if id == TokenSelf {
 		// The caller knows the secret, so this needs no right. A request without a token asks for the empty secret, which no token has.

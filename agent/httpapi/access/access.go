@@ -1,4 +1,4 @@
-package httpapi
+package access
 
 import (
 	"net/http"
@@ -6,8 +6,8 @@ import (
 	"lictor/agent/httpapi/handler"
 )
 
-// accessAPI has the handlers. Set its fields before the first request, and never change them.
-type accessAPI struct {
+// API has the handlers. Set its fields before the first request, and never change them.
+type API struct {
 	Servers *handler.Servers
 	// FromOperator reports whether root or the agent's own user has sent a request from this machine.
 	FromOperator func(*http.Request) bool

@@ -1,4 +1,4 @@
-package httpapi
+package access
 
 import (
 	"errors"
@@ -11,7 +11,7 @@ import (
 
 // Bootstrap makes the first management token. The answer repeats the secret in the field ID, for clients that know tokens only by
 // their secret.
-func (a *accessAPI) Bootstrap(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Bootstrap(w http.ResponseWriter, r *handler.Request) error {
 	byOperator := a.FromOperator(r.Request)
 	var body struct {
 		BootstrapSecret string

@@ -1,4 +1,4 @@
-package httpapi
+package access
 
 import (
 	"net/http"
@@ -8,7 +8,7 @@ import (
 )
 
 // Login exchanges a credential of a third party for a token.
-func (a *accessAPI) Login(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Login(w http.ResponseWriter, r *handler.Request) error {
 	var body struct {
 		AuthMethod, BearerToken string
 		Meta                    map[string]string
@@ -25,7 +25,7 @@ func (a *accessAPI) Login(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // Logout deletes the token of the request, if a login has made it.
-func (a *accessAPI) Logout(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Logout(w http.ResponseWriter, r *handler.Request) error {
 	if r.SentToken() == "" {
 		return errNoTokenSent
 	}
@@ -37,7 +37,7 @@ func (a *accessAPI) Logout(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // RenewLogin extends the token of the request, if a login has created it.
-func (a *accessAPI) RenewLogin(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) RenewLogin(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ BearerToken string }
 	if err := decodeACLRequest(w, r, &body); err != nil {
 		return err
@@ -54,7 +54,7 @@ func (a *accessAPI) RenewLogin(w http.ResponseWriter, r *handler.Request) error 
 }
 
 // AuthURL begins an OIDC login. The answer is the address to open in a browser.
-func (a *accessAPI) AuthURL(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AuthURL(w http.ResponseWriter, r *handler.Request) error {
 	var body struct {
 		AuthMethod, RedirectURI, ClientNonce string
 		Meta                                 map[string]string
@@ -73,7 +73,7 @@ func (a *accessAPI) AuthURL(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // Callback completes an OIDC login, after the browser has come back from the identity provider.
-func (a *accessAPI) Callback(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Callback(w http.ResponseWriter, r *handler.Request) error {
 	var body struct {
 		AuthMethod, State, Code, ClientNonce string
 	}

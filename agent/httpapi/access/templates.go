@@ -1,4 +1,4 @@
-package httpapi
+package access
 
 import (
 	"net/http"
@@ -18,7 +18,7 @@ func templateOf(t *acl.Template) api.ACLTemplatedPolicyResponse {
 	return api.ACLTemplatedPolicyResponse{TemplateName: t.Name, Schema: t.Schema(), Template: t.Text(), Description: t.Description}
 }
 
-func (a *accessAPI) Templates(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Templates(w http.ResponseWriter, r *handler.Request) error {
 	all := map[string]api.ACLTemplatedPolicyResponse{}
 	for _, t := range acl.Templates() {
 		all[t.Name] = templateOf(t)
@@ -26,7 +26,7 @@ func (a *accessAPI) Templates(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, all)
 }
 
-func (a *accessAPI) Template(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Template(w http.ResponseWriter, r *handler.Request) error {
 	t := acl.FindTemplate(r.Name())
 	if t == nil {
 		return handler.Errorf(http.StatusBadRequest, "Invalid templated policy Name: %.100s", r.Name())
@@ -35,7 +35,7 @@ func (a *accessAPI) Template(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // TemplatePreview answers with the policy that a template produces for the variables in the body.
-func (a *accessAPI) TemplatePreview(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) TemplatePreview(w http.ResponseWriter, r *handler.Request) error {
 	name := r.Name()
 	if err := r.Require(acl.ACL, "", acl.Read); err != nil {
 		return err

@@ -1,4 +1,4 @@
-package httpapi
+package access
 
 import (
 	"encoding/base64"

@@ -1,4 +1,4 @@
-package httpapi
+package access
 
 import (
 	"cmp"
@@ -14,7 +14,7 @@ import (
 
 // Authorize takes a list of permissions. For each, it answers whether the token of the request has the permission, and by which
 // rule.
-func (a *accessAPI) Authorize(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Authorize(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLAuthorizeRequest{Datacenter: r.DC()}
 	if err := decodeACLRequest(w, r, &req.Requests); err != nil {
 		return err
@@ -42,7 +42,7 @@ func (a *accessAPI) Authorize(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // Permitted answers which tokens may use an object, such as a key or a service, and by which rule. ?segment names the object.
-func (a *accessAPI) Permitted(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Permitted(w http.ResponseWriter, r *handler.Request) error {
 	req := wire.ACLPermittedRequest{
 		Resource: r.Params.Get("resource"), Segment: r.Params.Get("segment"), Without: r.Params.Get("without"), Datacenter: r.DC(),
 	}
@@ -71,7 +71,7 @@ func (a *accessAPI) Permitted(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // Report answers with the decisions that report mode has recorded.
-func (a *accessAPI) Report(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Report(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLReportRequest{Datacenter: r.DC(), LocalOnly: r.Params.Flag("local-only")}
 	reply, err := a.Servers.Read[wire.ACLReportReply](w, r, handler.PlainRead, wire.MethodACLReport, req)
 	if err != nil {
@@ -86,7 +86,7 @@ func (a *accessAPI) Report(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // Replication answers with the status of ACL replication.
-func (a *accessAPI) Replication(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Replication(w http.ResponseWriter, r *handler.Request) error {
 	var status wire.ACLReplicationStatus
 	if err := a.Servers.Call(r, wire.MethodACLReplicationStatus, &wire.DCSpecificRequest{Datacenter: r.DC()}, &status); err != nil {
 		return err

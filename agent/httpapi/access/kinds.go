@@ -1,4 +1,4 @@
-package httpapi
+package access
 
 import (
 	"github.com/hashicorp/consul/api"
@@ -11,7 +11,7 @@ import (
 func unchanged[T any](object *T) any { return object }
 
 // Policies returns the handlers for policies.
-func (a *accessAPI) Policies() *Objects[wire.ACLPolicy] {
+func (a *API) Policies() *Objects[wire.ACLPolicy] {
 	return &Objects[wire.ACLPolicy]{
 		servers: a.Servers, name: "policy", typeName: "Policy",
 		rpc:         objectMethods{wire.MethodACLPolicyList, wire.MethodACLPolicyRead, wire.MethodACLPolicySet, wire.MethodACLPolicyDelete},
@@ -28,7 +28,7 @@ func (a *accessAPI) Policies() *Objects[wire.ACLPolicy] {
 }
 
 // Roles returns the handlers for roles.
-func (a *accessAPI) Roles() *Objects[wire.ACLRole] {
+func (a *API) Roles() *Objects[wire.ACLRole] {
 	return &Objects[wire.ACLRole]{
 		servers: a.Servers, name: "role", typeName: "Role",
 		rpc:         objectMethods{wire.MethodACLRoleList, wire.MethodACLRoleRead, wire.MethodACLRoleSet, wire.MethodACLRoleDelete},
@@ -39,7 +39,7 @@ func (a *accessAPI) Roles() *Objects[wire.ACLRole] {
 }
 
 // BindingRules returns the handlers for binding rules.
-func (a *accessAPI) BindingRules() *Objects[wire.ACLBindingRule] {
+func (a *API) BindingRules() *Objects[wire.ACLBindingRule] {
 	return &Objects[wire.ACLBindingRule]{
 		servers: a.Servers, name: "binding rule", typeName: "BindingRule",
 		rpc: objectMethods{
@@ -74,7 +74,7 @@ func summaryOf(m *wire.ACLAuthMethod) authMethodSummary {
 }
 
 // AuthMethods returns the handlers for auth methods.
-func (a *accessAPI) AuthMethods() *Objects[wire.ACLAuthMethod] {
+func (a *API) AuthMethods() *Objects[wire.ACLAuthMethod] {
 	return &Objects[wire.ACLAuthMethod]{
 		servers: a.Servers, name: "auth method", typeName: "AuthMethod",
 		rpc: objectMethods{
