@@ -46,6 +46,7 @@ import (
 
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi/cache"
+	"lictor/agent/httpapi/cluster"
 	"lictor/agent/httpapi/data"
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
@@ -65,7 +66,7 @@ type Backend interface {
 	handler.Tokens
 	localAgent
 	trustAgent
-	clusterAgent
+	cluster.Agent
 	// RPC calls a method of a server: see Servers.RPC.
 	RPC(ctx context.Context, method string, args, reply any) error
 }

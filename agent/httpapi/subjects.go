@@ -2,6 +2,7 @@ package httpapi
 
 import (
 	"lictor/agent/httpapi/access"
+	"lictor/agent/httpapi/cluster"
 	"lictor/agent/httpapi/data"
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/leaf"
@@ -14,7 +15,7 @@ type subjects struct {
 	data    data.API
 	access  access.API
 	trust   trustAPI
-	cluster clusterAPI
+	cluster cluster.API
 }
 
 // newEnv returns what all requests share. The cache must exist.
@@ -49,7 +50,7 @@ func (a *API) setUpSubjects() {
 		Agent: cfg.Backend, Servers: servers, IsServer: func() bool { return cfg.Backend.Self().Config.Server },
 		Leaves: leaf.New(leaf.Config{Datacenter: d.Datacenter, RPC: cfg.Backend.RPC, OnLimit: cfg.OnLimit}), Proofs: cfg.Proofs,
 	}
-	a.cluster = clusterAPI{
+	a.cluster = cluster.API{
 		Node: d.Node, Agent: cfg.Backend, Servers: servers, Log: cfg.Log, StallTimeout: cfg.StallTimeout,
 		OwnProblems: cfg.OwnProblems, KnownProblems: cfg.KnownProblems, UnansweredSince: cfg.UnansweredSince,
 	}

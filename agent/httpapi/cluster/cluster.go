@@ -1,4 +1,4 @@
-package httpapi
+package cluster
 
 import (
 	"context"
@@ -14,10 +14,10 @@ import (
 	"lictor/rpc/wire"
 )
 
-// clusterAPI has the handlers. Set its fields before the first request, and never change them.
-type clusterAPI struct {
+// API has the handlers. Set its fields before the first request, and never change them.
+type API struct {
 	Node         string // this agent's name
-	Agent        clusterAgent
+	Agent        Agent
 	Servers      *handler.Servers
 	Log          hclog.Logger
 	StallTimeout time.Duration // for each part of a snapshot to arrive
@@ -28,8 +28,8 @@ type clusterAPI struct {
 	UnansweredSince func() time.Time     // since when the agent's calls to its servers have had no answer
 }
 
-// clusterAgent is the part of the agent that the handlers need. Its methods may be called from any goroutine.
-type clusterAgent interface {
+// Agent is the part of the agent that the handlers need. Its methods may be called from any goroutine.
+type Agent interface {
 	// Authorize returns what the holder of a token may do.
 	Authorize(ctx context.Context, secret string) (*acl.Caller, error)
 	Members(kind gossip.Kind) []serf.Member

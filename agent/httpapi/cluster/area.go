@@ -1,4 +1,4 @@
-package httpapi
+package cluster
 
 import (
 	"cmp"
@@ -16,7 +16,7 @@ import (
 
 // This file has the routes for network areas. An area connects the servers of this datacenter with those of one other datacenter.
 
-func (a *clusterAPI) Areas(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Areas(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodPost {
 		return a.areaApply(w, r, wire.AreaCreate, wire.Area{})
 	}
@@ -27,7 +27,7 @@ func (a *clusterAPI) Areas(w http.ResponseWriter, r *handler.Request) error {
 	return a.writeAreas(w, r, list)
 }
 
-func (a *clusterAPI) listAreas(r *handler.Request) ([]*wire.Area, error) {
+func (a *API) listAreas(r *handler.Request) ([]*wire.Area, error) {
 	req := r.DatacenterRequest()
 	if err := a.Servers.ParseOptions(r, handler.PlainRead, &req.QueryOptions); err != nil {
 		return nil, err
@@ -37,14 +37,14 @@ func (a *clusterAPI) listAreas(r *handler.Request) ([]*wire.Area, error) {
 	return reply.Areas, err
 }
 
-func (a *clusterAPI) writeAreas(w http.ResponseWriter, r *handler.Request, list []*wire.Area) error {
+func (a *API) writeAreas(w http.ResponseWriter, r *handler.Request, list []*wire.Area) error {
 	return r.WriteJSON(w, handler.Convert(list, func(area *wire.Area) api.Area {
 		return api.Area{ID: area.ID, PeerDatacenter: area.PeerDatacenter, RetryJoin: handler.OrEmpty(area.RetryJoin), UseTLS: area.UseTLS}
 	}))
 }
 
 // Area handles one network area. A suffix of the path selects the list of members (/members) or a join (/join).
-func (a *clusterAPI) Area(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Area(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	if rest, ok := strings.CutSuffix(id, "/members"); ok {
 		return a.areaMembers(w, r, rest)
@@ -71,7 +71,7 @@ func (a *clusterAPI) Area(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // areaApply creates or updates an area. An update starts from storedArea, and keeps the fields that the body does not have.
-func (a *clusterAPI) areaApply(w http.ResponseWriter, r *handler.Request, op string, storedArea wire.Area) error {
+func (a *API) areaApply(w http.ResponseWriter, r *handler.Request, op string, storedArea wire.Area) error {
 	req := &wire.AreaRequest{Datacenter: r.DC(), Op: op, Area: storedArea, WriteRequest: r.WithToken()}
 	body := api.Area{RetryJoin: storedArea.RetryJoin, UseTLS: storedArea.UseTLS}
 	if err := r.DecodeBody(w, &body); err != nil {
@@ -89,7 +89,7 @@ func (a *clusterAPI) areaApply(w http.ResponseWriter, r *handler.Request, op str
 	return r.WriteJSON(w, reply)
 }
 
-func (a *clusterAPI) areaMembers(w http.ResponseWriter, r *handler.Request, id string) error {
+func (a *API) areaMembers(w http.ResponseWriter, r *handler.Request, id string) error {
 	if r.Method != http.MethodGet {
 		return handler.MethodNotAllowed(r.Method)
 	}
@@ -115,7 +115,7 @@ func (a *clusterAPI) areaMembers(w http.ResponseWriter, r *handler.Request, id s
 	return r.WriteJSON(w, out)
 }
 
-func (a *clusterAPI) areaJoin(w http.ResponseWriter, r *handler.Request, id string) error {
+func (a *API) areaJoin(w http.ResponseWriter, r *handler.Request, id string) error {
 	if r.Method != http.MethodPut {
 		return handler.MethodNotAllowed(r.Method)
 	}

@@ -1,4 +1,4 @@
-package httpapi
+package cluster
 
 import (
 	"errors"
@@ -12,7 +12,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (a *clusterAPI) AutopilotConfiguration(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AutopilotConfiguration(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodPut {
 		return a.autopilotSet(w, r)
 	}
@@ -31,7 +31,7 @@ func (a *clusterAPI) AutopilotConfiguration(w http.ResponseWriter, r *handler.Re
 
 // autopilotSet replaces the whole configuration. Fields that are missing in the body get
 // their defaults and do not keep their old values.
-func (a *clusterAPI) autopilotSet(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) autopilotSet(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.AutopilotSetConfigRequest{Datacenter: r.DC(), WriteRequest: r.WithToken(), Config: wire.AutopilotConfig{
 		CleanupDeadServers: true, LastContactThreshold: 200 * time.Millisecond, MaxTrailingLogs: 250,
 		ServerStabilizationTime: 10 * time.Second,
@@ -63,7 +63,7 @@ const maxQuorum = 1 << 16
 
 // AutopilotHealth answers with the health of the servers. The status is 429 if a server
 // is not healthy.
-func (a *clusterAPI) AutopilotHealth(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AutopilotHealth(w http.ResponseWriter, r *handler.Request) error {
 	var reply wire.AutopilotHealth
 	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorServerHealth, r.DatacenterRequest(), &reply); err != nil {
 		return err
@@ -91,7 +91,7 @@ func (a *clusterAPI) AutopilotHealth(w http.ResponseWriter, r *handler.Request) 
 	return r.WriteStatus(w, code, out)
 }
 
-func (a *clusterAPI) AutopilotState(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AutopilotState(w http.ResponseWriter, r *handler.Request) error {
 	var reply wire.AutopilotState
 	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorAutopilotState, r.DatacenterRequest(), &reply); err != nil {
 		return err

@@ -1,4 +1,4 @@
-package httpapi
+package cluster
 
 import (
 	"encoding/json"
@@ -13,7 +13,7 @@ import (
 )
 
 // Snapshot restores the snapshot in the body (PUT), or answers with a new snapshot (GET).
-func (a *clusterAPI) Snapshot(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Snapshot(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.SnapshotRequest{Datacenter: r.DC(), Token: r.Token(), From: r.From, Op: wire.SnapshotSave}
 	if r.Method == http.MethodPut {
 		req.Op, req.RestoreACL = wire.SnapshotRestore, r.Params.Flag("acl")
@@ -46,7 +46,7 @@ func (a *clusterAPI) Snapshot(w http.ResponseWriter, r *handler.Request) error {
 	return nil
 }
 
-func (a *clusterAPI) BackupList(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) BackupList(w http.ResponseWriter, r *handler.Request) error {
 	stream, err := a.askAboutBackups(r, wire.SnapshotList, "")
 	if err != nil {
 		return err
@@ -60,7 +60,7 @@ func (a *clusterAPI) BackupList(w http.ResponseWriter, r *handler.Request) error
 }
 
 // Backup answers with a backup as it is stored, so perhaps encrypted.
-func (a *clusterAPI) Backup(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Backup(w http.ResponseWriter, r *handler.Request) error {
 	stream, err := a.askAboutBackups(r, wire.SnapshotFetch, r.Name())
 	if err != nil {
 		return err
@@ -70,7 +70,7 @@ func (a *clusterAPI) Backup(w http.ResponseWriter, r *handler.Request) error {
 	return nil
 }
 
-func (a *clusterAPI) askAboutBackups(r *handler.Request, op int, name string) (io.ReadCloser, error) {
+func (a *API) askAboutBackups(r *handler.Request, op int, name string) (io.ReadCloser, error) {
 	req := &wire.SnapshotRequest{Datacenter: r.DC(), Token: r.Token(), From: r.From, Op: op, Name: name}
 	_, stream, err := a.Agent.Snapshot(r.Context(), req, nil)
 	switch {
@@ -84,7 +84,7 @@ func (a *clusterAPI) askAboutBackups(r *handler.Request, op int, name string) (i
 	return nil, handler.RPCError(err)
 }
 
-func (a *clusterAPI) sendSnapshot(w http.ResponseWriter, r *handler.Request, contentType string, archive io.Reader) {
+func (a *API) sendSnapshot(w http.ResponseWriter, r *handler.Request, contentType string, archive io.Reader) {
 	w.Header().Set("Content-Type", contentType)
 	w.WriteHeader(http.StatusOK)
 	if _, err := io.Copy(w, archive); err != nil {

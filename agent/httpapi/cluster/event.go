@@ -1,4 +1,4 @@
-package httpapi
+package cluster
 
 import (
 	"encoding/binary"
@@ -13,7 +13,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (a *clusterAPI) EventFire(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) EventFire(w http.ResponseWriter, r *handler.Request) error {
 	n := r.Name()
 	if err := r.Require(acl.Event, n, acl.Write); err != nil {
 		return err
@@ -34,7 +34,7 @@ func (a *clusterAPI) EventFire(w http.ResponseWriter, r *handler.Request) error 
 
 // EventList answers with the recent user events. With ?index, it waits while the list has that index. The index is a hash and does not
 // grow (see eventIndex), so any other value counts as a change.
-func (a *clusterAPI) EventList(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) EventList(w http.ResponseWriter, r *handler.Request) error {
 	index, wait, err := r.BlockingParams()
 	if err != nil {
 		return err

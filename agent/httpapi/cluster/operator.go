@@ -1,4 +1,4 @@
-package httpapi
+package cluster
 
 import (
 	"errors"
@@ -11,7 +11,7 @@ import (
 
 // This file has the routes that are about the servers and their datacenter as a whole.
 
-func (a *clusterAPI) StatusLeader(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) StatusLeader(w http.ResponseWriter, r *handler.Request) error {
 	var leader string // "" if there is no leader
 	if err := a.Servers.Call(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.DC()}, &leader); err != nil {
 		return err
@@ -19,7 +19,7 @@ func (a *clusterAPI) StatusLeader(w http.ResponseWriter, r *handler.Request) err
 	return r.WriteJSON(w, &leader)
 }
 
-func (a *clusterAPI) StatusPeers(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) StatusPeers(w http.ResponseWriter, r *handler.Request) error {
 	peers := []string{}
 	if err := a.Servers.Call(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.DC()}, &peers); err != nil {
 		return err
@@ -27,7 +27,7 @@ func (a *clusterAPI) StatusPeers(w http.ResponseWriter, r *handler.Request) erro
 	return r.WriteJSON(w, &peers)
 }
 
-func (a *clusterAPI) RaftConfiguration(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) RaftConfiguration(w http.ResponseWriter, r *handler.Request) error {
 	var reply wire.RaftConfiguration
 	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorRaftGetConfiguration, r.DatacenterRequest(), &reply); err != nil {
 		return err
@@ -36,7 +36,7 @@ func (a *clusterAPI) RaftConfiguration(w http.ResponseWriter, r *handler.Request
 	return r.WriteJSON(w, reply)
 }
 
-func (a *clusterAPI) RaftRemovePeer(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) RaftRemovePeer(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.RaftRemovePeerRequest{
 		Datacenter: r.DC(), ID: r.Params.Get("id"), Address: r.Params.Get("address"), WriteRequest: r.WithToken(),
 	}
@@ -52,7 +52,7 @@ func (a *clusterAPI) RaftRemovePeer(w http.ResponseWriter, r *handler.Request) e
 	return handler.WriteEmpty(w, a.Servers.Call(r, method, req, &wire.Empty{}))
 }
 
-func (a *clusterAPI) RaftTransferLeader(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) RaftTransferLeader(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.TransferLeaderRequest{Datacenter: r.DC(), ID: r.Params.Get("id"), WriteRequest: r.WithToken()}
 	var reply wire.TransferLeaderResponse
 	err := a.Servers.Call(r, wire.MethodOperatorTransferLeader, req, &reply)
@@ -68,7 +68,7 @@ func (a *clusterAPI) RaftTransferLeader(w http.ResponseWriter, r *handler.Reques
 
 // Usage answers with the numbers of nodes and services, in one datacenter or in
 // all.
-func (a *clusterAPI) Usage(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Usage(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.UsageRequest{Datacenter: r.DC(), Global: r.Params.Flag("global")}
 	reply, err := a.Servers.Read[wire.UsageResponse](w, r, handler.DiscoveryRead, wire.MethodOperatorUsage, req)
 	if err != nil {
@@ -96,7 +96,7 @@ func (a *clusterAPI) Usage(w http.ResponseWriter, r *handler.Request) error {
 
 // Features lists the feature gates. This program has none, so it answers like a cluster of Consul
 // whose leader has not set them up. The list never changes: a blocking query waits for all of its time.
-func (a *clusterAPI) Features(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Features(w http.ResponseWriter, r *handler.Request) error {
 	index, wait, err := r.BlockingParams()
 	if err != nil {
 		return err
@@ -114,7 +114,7 @@ func (a *clusterAPI) Features(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // TakeoverFinish ends the takeover from Consul, so that the cluster may use the features that only Lictor has.
-func (a *clusterAPI) TakeoverFinish(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) TakeoverFinish(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.FinishTakeoverRequest{Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	return handler.WriteEmpty(w, a.Servers.Call(r, wire.MethodTakeoverFinish, req, nil))
 }

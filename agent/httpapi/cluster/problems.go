@@ -1,4 +1,4 @@
-package httpapi
+package cluster
 
 import (
 	"context"
@@ -34,7 +34,7 @@ const (
 // finds out only whether a leader answers.
 //
 // If no server or no leader answers, askProblems returns that as a problem, and not as an error.
-func (a *clusterAPI) askProblems(ctx context.Context, r *handler.Request) (*wire.ServerProblems, error) {
+func (a *API) askProblems(ctx context.Context, r *handler.Request) (*wire.ServerProblems, error) {
 	shortCtx, cancel := context.WithTimeout(ctx, problemsTimeout)
 	defer cancel()
 	req := wire.DCSpecificRequest{Datacenter: r.DC()}
@@ -58,7 +58,7 @@ func (a *clusterAPI) askProblems(ctx context.Context, r *handler.Request) (*wire
 }
 
 // tryLeader makes a small consistent read, which every kind of server has, and which needs a leader with a majority.
-func (a *clusterAPI) tryLeader(ctx context.Context, req wire.DCSpecificRequest) error {
+func (a *API) tryLeader(ctx context.Context, req wire.DCSpecificRequest) error {
 	read := wire.NodeSpecificRequest{Datacenter: req.Datacenter, Node: a.Node, QueryOptions: req.QueryOptions}
 	read.RequireConsistent = true
 	_, err := a.Servers.Send[wire.IndexedHealthChecks](ctx, wire.MethodHealthNodeChecks, &read)
@@ -66,7 +66,7 @@ func (a *clusterAPI) tryLeader(ctx context.Context, req wire.DCSpecificRequest) 
 }
 
 // serverAnswers reports whether any server answers a question that needs no leader.
-func (a *clusterAPI) serverAnswers(ctx context.Context, req wire.DCSpecificRequest) bool {
+func (a *API) serverAnswers(ctx context.Context, req wire.DCSpecificRequest) bool {
 	ctx, cancel := context.WithTimeout(ctx, lastResortTimeout)
 	defer cancel()
 	req.AllowStale, req.HeadStart = true, lastResortHeadStart
@@ -75,7 +75,7 @@ func (a *clusterAPI) serverAnswers(ctx context.Context, req wire.DCSpecificReque
 }
 
 // ownProblems returns the problems that this agent finds in itself, if the request is about its datacenter.
-func (a *clusterAPI) ownProblems(r *handler.Request) wire.Problems {
+func (a *API) ownProblems(r *handler.Request) wire.Problems {
 	if a.OwnProblems == nil || !a.Servers.IsLocal(r.DC()) {
 		return nil
 	}
@@ -84,7 +84,7 @@ func (a *clusterAPI) ownProblems(r *handler.Request) wire.Problems {
 
 // addVisible adds to a report those of this agent's findings that the caller's token may see. They take precedence, because the
 // servers know only the symptoms of a client agent, and not their causes.
-func (a *clusterAPI) addVisible(ctx context.Context, r *handler.Request, report *wire.ServerProblems, findings wire.Problems) *wire.ServerProblems {
+func (a *API) addVisible(ctx context.Context, r *handler.Request, report *wire.ServerProblems, findings wire.Problems) *wire.ServerProblems {
 	if len(findings) == 0 {
 		return report
 	}
@@ -105,7 +105,7 @@ func (a *clusterAPI) addVisible(ctx context.Context, r *handler.Request, report 
 }
 
 // noAnswerProblem returns the report for a call that has failed with err.
-func (a *clusterAPI) noAnswerProblem(ctx context.Context, r *handler.Request, err error) *wire.ServerProblems {
+func (a *API) noAnswerProblem(ctx context.Context, r *handler.Request, err error) *wire.ServerProblems {
 	facts := health.NoAnswer{Err: err, Node: a.Node, Own: a.ownProblems(r)}
 	if !a.Servers.IsLocal(r.DC()) {
 		facts.Datacenter = r.DC()
@@ -124,7 +124,7 @@ func (a *clusterAPI) noAnswerProblem(ctx context.Context, r *handler.Request, er
 
 // unansweredError returns the error for a problem that has prevented a read. It begins like the error of any other read, because
 // programs search for these words.
-func (a *clusterAPI) unansweredError(dc string, p wire.Problem) error {
+func (a *API) unansweredError(dc string, p wire.Problem) error {
 	switch {
 	case p.Kind == wire.ProblemNoServer:
 		return wire.ErrNoServers

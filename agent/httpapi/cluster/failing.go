@@ -1,4 +1,4 @@
-package httpapi
+package cluster
 
 import (
 	"cmp"
@@ -24,7 +24,7 @@ import (
 
 // Failing answers with everything that is not healthy. A problem of the servers may prevent the read of the catalog, or the read
 // from the leader (reply.Unanswered). The answer is then an error, as for any other read. With ?explain, it is the list of problems.
-func (a *clusterAPI) Failing(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Failing(w http.ResponseWriter, r *handler.Request) error {
 	if r.Params.Flag("local") {
 		return r.WriteJSON(w, a.knownProblems(r))
 	}
@@ -45,7 +45,7 @@ func (a *clusterAPI) Failing(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // knownProblems returns the answer for ?local, which costs the servers nothing.
-func (a *clusterAPI) knownProblems(r *handler.Request) wire.Failing {
+func (a *API) knownProblems(r *handler.Request) wire.Failing {
 	answer := catalogNotRead().Failing
 	if a.KnownProblems != nil && a.Servers.IsLocal(r.DC()) {
 		report := a.addVisible(r.Context(), r, &wire.ServerProblems{}, a.KnownProblems())
@@ -59,7 +59,7 @@ func (a *clusterAPI) knownProblems(r *handler.Request) wire.Failing {
 // Problems have no index, so a blocking query cannot wait for their end. The client polls instead:
 //   - An answer with problems has the lowest index, 1. The client's next blocking query therefore does not wait for the catalog.
 //   - If there are still problems, that query sleeps for problemsInterval before it is answered.
-func (a *clusterAPI) failingWithProblems(r *handler.Request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
+func (a *API) failingWithProblems(r *handler.Request, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
 	report, err := a.askProblems(r.Context(), r)
 	if err == nil && needsPolling(report) && req.MinQueryIndex > 0 { // pause in place of the blocking query
 		req.MinQueryIndex = 0
@@ -111,7 +111,7 @@ func catalogNotRead() *wire.IndexedFailing {
 // the leader hangs. Meanwhile readUntilProblems polls for problems. Usually it returns the reply and knownProblems. If there are then
 // other problems, or writes fail, or the servers stop answering, it gives up the read. It returns a nil reply, the latest problems and
 // no error.
-func (a *clusterAPI) readUntilProblems(r *handler.Request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
+func (a *API) readUntilProblems(r *handler.Request, req wire.DCSpecificRequest, knownProblems *wire.ServerProblems) (
 	*wire.IndexedFailing, *wire.ServerProblems, error) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
@@ -145,7 +145,7 @@ func (a *clusterAPI) readUntilProblems(r *handler.Request, req wire.DCSpecificRe
 // gone, so it asks any server, unless the request has ?consistent. Two flags in the reply tell what is missing:
 //   - Unanswered alone: the request has asked for the leader, but there is none. The data may be stale.
 //   - Unanswered and CatalogNotRead: no server has answered. The reply has no data, but the caller can still add the problems.
-func (a *clusterAPI) readDespiteProblems(ctx context.Context, req wire.DCSpecificRequest, problems wire.Problems) (*wire.IndexedFailing, error) {
+func (a *API) readDespiteProblems(ctx context.Context, req wire.DCSpecificRequest, problems wire.Problems) (*wire.IndexedFailing, error) {
 	req.MinQueryIndex = 0
 	if !problems.StopWrites() {
 		return a.readFailing(ctx, req)
@@ -170,7 +170,7 @@ func (a *clusterAPI) readDespiteProblems(ctx context.Context, req wire.DCSpecifi
 }
 
 // readFailing reads what fails in the catalog.
-func (a *clusterAPI) readFailing(ctx context.Context, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
+func (a *API) readFailing(ctx context.Context, req wire.DCSpecificRequest) (*wire.IndexedFailing, error) {
 	reply, err := a.Servers.SendToLictor[wire.IndexedFailing](ctx, wire.MethodHealthFailing, new(req))
 	if errors.Is(err, wire.ErrNoMethod) {
 		return a.gatherFailing(ctx, wire.ChecksInStateRequest{Datacenter: req.Datacenter, QueryOptions: req.QueryOptions})
@@ -188,7 +188,7 @@ const (
 
 // gatherFailing is the fallback of readFailing for servers of Consul and older servers of Lictor, which lack the method. It reads
 // the failing checks, and then all instances of the failing services in order to count them.
-func (a *clusterAPI) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedFailing, error) {
+func (a *API) gatherFailing(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedFailing, error) {
 	if req.MinQueryIndex > 0 {
 		a.waitForFailing(ctx, req)
 		req.MinQueryIndex = 0
@@ -249,7 +249,7 @@ func (a *clusterAPI) gatherFailing(ctx context.Context, req wire.ChecksInStateRe
 
 // waitForFailing returns when the set of failing checks changes, or when the wait time is over. It ignores errors, because the
 // read that follows reports them.
-func (a *clusterAPI) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest) {
+func (a *API) waitForFailing(ctx context.Context, req wire.ChecksInStateRequest) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var waits sync.WaitGroup
@@ -269,7 +269,7 @@ func (a *clusterAPI) waitForFailing(ctx context.Context, req wire.ChecksInStateR
 // both reads agree.
 //
 // After maxFailingReads attempts, failingChecks returns its last result, even if the reads disagree.
-func (a *clusterAPI) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedHealthChecks, error) {
+func (a *API) failingChecks(ctx context.Context, req wire.ChecksInStateRequest) (*wire.IndexedHealthChecks, error) {
 	read := func(state string) (*wire.IndexedHealthChecks, error) {
 		stateReq := req
 		stateReq.State = state
