@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"lictor/agent/config"
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/local"
 	"lictor/agent/httpapi/sockets"
 	"lictor/rpc/wire"
 	"lictor/version"
@@ -116,11 +116,11 @@ func (a *Agent) Banner() Banner {
 }
 
 // Self returns this agent's configuration, without secrets, and its network coordinate.
-func (a *Agent) Self() httpapi.Self {
+func (a *Agent) Self() local.Self {
 	cfg := a.cfg.Load()
 	coord, _ := a.lan.Coordinate(cfg.Node.Name)
-	return httpapi.Self{
-		Config: httpapi.SelfConfig{
+	return local.Self{
+		Config: local.SelfConfig{
 			Datacenter:        cfg.Node.Datacenter,
 			PrimaryDatacenter: cfg.Node.PrimaryDatacenter,
 			NodeName:          cfg.Node.Name,

@@ -50,6 +50,7 @@ import (
 	"lictor/agent/httpapi/data"
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
+	"lictor/agent/httpapi/local"
 	"lictor/agent/services/checks"
 	"lictor/agent/telemetry/audit"
 	"lictor/internal/limit"
@@ -64,7 +65,7 @@ import (
 // Backend is the part of the agent that the API needs. Its methods may be called from any goroutine.
 type Backend interface {
 	handler.Tokens
-	localAgent
+	local.Agent
 	trustAgent
 	cluster.Agent
 	// RPC calls a method of a server: see Servers.RPC.
@@ -108,7 +109,7 @@ type Config struct {
 	// Addrs returns where the API listens at the moment, as host:port or unix:///path. If it is nil, no listener is known.
 	Addrs func() (plain, secure []string)
 
-	Metrics    Metrics
+	Metrics    local.Metrics
 	Prometheus prometheus.Gatherer // nil: off
 
 	// Proofs has the latest results of "encryption verify". The API adds the results that it gets from servers. It may be nil.

@@ -25,6 +25,7 @@ import (
 
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi/listener"
+	"lictor/agent/httpapi/local"
 	"lictor/agent/services/checks"
 	"lictor/agent/services/registry"
 	"lictor/agent/telemetry"
@@ -153,7 +154,9 @@ func (f *fake) ImportCA(_ context.Context, ca []byte, _ wire.WriteRequest) error
 	f.imported = ca
 	return f.err
 }
-func (f *fake) Self() Self { return Self{Config: SelfConfig{NodeName: "node-0", Server: !f.client}} }
+func (f *fake) Self() local.Self {
+	return local.Self{Config: local.SelfConfig{NodeName: "node-0", Server: !f.client}}
+}
 func (f *fake) Keyring(context.Context, *wire.KeyringRequest) (*wire.KeyringResponses, error) {
 	return &wire.KeyringResponses{Responses: f.keyring}, f.err
 }

@@ -6,12 +6,13 @@ import (
 	"lictor/agent/httpapi/data"
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/leaf"
+	"lictor/agent/httpapi/local"
 	"lictor/agent/httpapi/reads"
 )
 
 // subjects has the handlers that the table of routes names.
 type subjects struct {
-	local   localAPI
+	local   local.API
 	data    data.API
 	access  access.API
 	trust   trustAPI
@@ -36,7 +37,7 @@ func (a *API) newEnv() *handler.Env {
 // setUpSubjects gives each subject the settings and the parts of the agent that it needs.
 func (a *API) setUpSubjects() {
 	cfg, d, servers := &a.cfg, &a.cfg.Data, a.env.Servers
-	a.local = localAPI{
+	a.local = local.API{
 		Datacenter: d.Datacenter, Node: d.Node, Agent: cfg.Backend, Log: cfg.Log, Encoders: servers.Encoders,
 		Summaries: cfg.Metrics, Prometheus: cfg.Prometheus,
 	}

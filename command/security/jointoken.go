@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/local"
 	"lictor/agent/members"
 	"lictor/agent/trust/authority"
 	"lictor/command/cli"
@@ -107,7 +108,7 @@ type serverFacts struct {
 // lacks agent:read, the address is a placeholder.
 func askServer(h *cli.HTTPClient) serverFacts {
 	var self struct {
-		Config httpapi.SelfConfig
+		Config local.SelfConfig
 		Member api.AgentMember
 	}
 	if _, err := h.Raw().Query("/v1/agent/self", &self, nil); err != nil {

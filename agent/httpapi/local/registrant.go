@@ -1,4 +1,4 @@
-package httpapi
+package local
 
 import (
 	"cmp"
@@ -23,13 +23,13 @@ type registrant struct {
 	reg  *registry.Registry
 }
 
-func (a *localAPI) registrant(r *handler.Request) (registrant, error) {
+func (a *API) registrant(r *handler.Request) (registrant, error) {
 	c, err := r.Caller()
 	return registrant{c, a.Node, a.Agent.Registry()}, err
 }
 
 // register calls change if permit returns nil for the caller. Nothing else is registered in between.
-func (a *localAPI) register(r *handler.Request, permit func(registrant) error, change func(*registry.Registry) error) error {
+func (a *API) register(r *handler.Request, permit func(registrant) error, change func(*registry.Registry) error) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err

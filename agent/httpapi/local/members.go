@@ -1,4 +1,4 @@
-package httpapi
+package local
 
 import (
 	"encoding/json"
@@ -81,7 +81,7 @@ func visibleMembers(w http.ResponseWriter, c *acl.Caller, members []serf.Member,
 	return visible
 }
 
-func (a *localAPI) Members(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Members(w http.ResponseWriter, r *handler.Request) error {
 	c, err := r.Caller()
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-package httpapi
+package local
 
 import (
 	"maps"
@@ -64,7 +64,7 @@ func worst(a, b string) string {
 }
 
 // healthOf returns a service with the checks that apply to it.
-func (a *localAPI) healthOf(s *wire.NodeService) localHealth {
+func (a *API) healthOf(s *wire.NodeService) localHealth {
 	h := localHealth{AggregatedStatus: wire.HealthPassing, Service: a.apiService(s), Checks: []localCheck{}}
 	for _, c := range a.Agent.Registry().ChecksOf(s.ID) {
 		h.Checks = append(h.Checks, newLocalCheck(c))
@@ -74,7 +74,7 @@ func (a *localAPI) healthOf(s *wire.NodeService) localHealth {
 }
 
 // writeHealth answers with v as JSON, or only with reason if the client asks for text.
-func (a *localAPI) writeHealth(w http.ResponseWriter, r *handler.Request, code int, reason string, v any) error {
+func (a *API) writeHealth(w http.ResponseWriter, r *handler.Request, code int, reason string, v any) error {
 	w.Header().Set("X-Consul-Reason", reason)
 	format := r.Params.Get("format")
 	acceptsText := format == "" && strings.HasPrefix(r.Header.Get("Accept"), "text/plain")
@@ -85,7 +85,7 @@ func (a *localAPI) writeHealth(w http.ResponseWriter, r *handler.Request, code i
 	return r.WriteStatus(w, code, v)
 }
 
-func (a *localAPI) HealthByID(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) HealthByID(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	c, err := a.registrant(r)
 	if err != nil {
@@ -106,7 +106,7 @@ func (a *localAPI) HealthByID(w http.ResponseWriter, r *handler.Request) error {
 
 // HealthByName answers with all services of a name. The status is that of the worst
 // one.
-func (a *localAPI) HealthByName(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) HealthByName(w http.ResponseWriter, r *handler.Request) error {
 	name := r.Name()
 	if err := r.Require(acl.Service, name, acl.Read); err != nil {
 		return err

@@ -1,4 +1,4 @@
-package httpapi
+package local
 
 import (
 	"cmp"
@@ -21,7 +21,7 @@ import (
 	"lictor/version"
 )
 
-func (a *localAPI) Self(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Self(w http.ResponseWriter, r *handler.Request) error {
 	self := a.Agent.Self()
 	return r.WriteJSON(w, struct {
 		Config      SelfConfig
@@ -33,7 +33,7 @@ func (a *localAPI) Self(w http.ResponseWriter, r *handler.Request) error {
 	}{self.Config, self.DebugConfig, self.Coord, memberOf(a.Agent.LocalMember()), a.Agent.Stats(), self.Meta})
 }
 
-func (a *localAPI) Version(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Version(w http.ResponseWriter, r *handler.Request) error {
 	fips := ""
 	if crypto := version.Crypto(); crypto.InFIPSMode() {
 		fips = crypto.String()
@@ -44,16 +44,16 @@ func (a *localAPI) Version(w http.ResponseWriter, r *handler.Request) error {
 	})
 }
 
-func (a *localAPI) Join(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Join(w http.ResponseWriter, r *handler.Request) error {
 	_, err := a.Agent.Join(r.Context(), []string{r.Name()}, gossip.LANOrWAN(r.Params.Flag("wan")))
 	return handler.WriteEmpty(w, err)
 }
 
-func (a *localAPI) Leave(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Leave(w http.ResponseWriter, r *handler.Request) error {
 	return handler.WriteEmpty(w, a.Agent.Leave(r.Context()))
 }
 
-func (a *localAPI) ForceLeave(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) ForceLeave(w http.ResponseWriter, r *handler.Request) error {
 	err := a.Agent.ForceLeave(r.Context(), r.Token(), r.Name(), r.Params.Flag("prune"), gossip.LANOrWAN(r.Params.Flag("wan")))
 	if wire.RefusedByACLs(err) {
 		return handler.RPCError(err)
@@ -61,7 +61,7 @@ func (a *localAPI) ForceLeave(w http.ResponseWriter, r *handler.Request) error {
 	return handler.WriteEmpty(w, err)
 }
 
-func (a *localAPI) Reload(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Reload(w http.ResponseWriter, r *handler.Request) error {
 	report, err := a.Agent.Reload(r.Context(), wire.ReloadRequest{AllowLowerSecurity: r.Params.Flag("allow-lower-security")})
 	if err != nil {
 		return err
@@ -69,7 +69,7 @@ func (a *localAPI) Reload(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, report)
 }
 
-func (a *localAPI) Monitor(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Monitor(w http.ResponseWriter, r *handler.Request) error {
 	stream, err := a.Agent.Monitor(cmp.Or(r.Params.Get("loglevel"), "INFO"), r.Params.Flag("logjson"))
 	if err != nil {
 		return handler.Errorf(http.StatusBadRequest, "%s", err)
@@ -102,7 +102,7 @@ func copyLog(ctx context.Context, w http.ResponseWriter, stream *logs.Stream) {
 	}
 }
 
-func (a *localAPI) Metrics(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Metrics(w http.ResponseWriter, r *handler.Request) error {
 	// Prometheus asks with this header, so its configuration need not have the parameter.
 	if r.Params.Get("format") == "prometheus" || strings.Contains(r.Header.Get("Accept"), "application/openmetrics-text") {
 		if a.Prometheus == nil {
@@ -116,7 +116,7 @@ func (a *localAPI) Metrics(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, a.Summaries.Summary())
 }
 
-func (a *localAPI) MetricsStream(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) MetricsStream(w http.ResponseWriter, r *handler.Request) error {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(http.StatusOK)
 	for http.NewResponseController(w).Flush() == nil { // first the header, because the metrics may take a while

@@ -1,4 +1,4 @@
-package httpapi
+package local
 
 import (
 	"net/http"
@@ -9,7 +9,7 @@ import (
 )
 
 // SetToken replaces a token that this agent uses itself.
-func (a *localAPI) SetToken(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) SetToken(w http.ResponseWriter, r *handler.Request) error {
 	name := r.Name()
 	slot := tokens.ParseSlot(name)
 	if slot == "" {

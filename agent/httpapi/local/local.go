@@ -1,4 +1,4 @@
-package httpapi
+package local
 
 import (
 	"context"
@@ -17,11 +17,11 @@ import (
 	"lictor/rpc/wire"
 )
 
-// localAPI has the handlers. Set its exported fields before the first request, and never change them.
-type localAPI struct {
+// API has the handlers. Set its exported fields before the first request, and never change them.
+type API struct {
 	Datacenter string // this agent's
 	Node       string // this agent's name
-	Agent      localAgent
+	Agent      Agent
 	Log        hclog.Logger
 	Encoders   reads.Encoders
 	Summaries  Metrics
@@ -30,8 +30,8 @@ type localAPI struct {
 	members memberCache
 }
 
-// localAgent is the part of the agent that the handlers need. Its methods may be called from any goroutine.
-type localAgent interface {
+// Agent is the part of the agent that the handlers need. Its methods may be called from any goroutine.
+type Agent interface {
 	Self() Self
 	Stats() map[string]map[string]string
 	Members(kind gossip.Kind) []serf.Member

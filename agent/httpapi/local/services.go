@@ -1,4 +1,4 @@
-package httpapi
+package local
 
 import (
 	"cmp"
@@ -21,7 +21,7 @@ import (
 )
 
 // apiService returns a service of this agent in the format of the API, which the client module defines.
-func (a *localAPI) apiService(s *wire.NodeService) *api.AgentService {
+func (a *API) apiService(s *wire.NodeService) *api.AgentService {
 	w := s.WeightsOrDefault()
 	out := &api.AgentService{
 		Kind: api.ServiceKind(s.Kind), ID: s.ID, Service: s.Service, Tags: handler.OrEmpty(s.Tags), Meta: s.Meta,
@@ -55,7 +55,7 @@ func setContentHash(s *api.AgentService) error {
 	return err
 }
 
-func (a *localAPI) Services(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Services(w http.ResponseWriter, r *handler.Request) error {
 	matches, err := r.Matcher[api.AgentService]()
 	if err != nil {
 		return err
@@ -85,7 +85,7 @@ func (a *localAPI) Services(w http.ResponseWriter, r *handler.Request) error {
 
 // Service answers as soon as the service's hash differs from the one in the request,
 // or when the wait is over.
-func (a *localAPI) Service(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Service(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	wait, err := r.WaitTime()
 	if err != nil {
@@ -124,7 +124,7 @@ func (a *localAPI) Service(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // confirmService answers a request that has changed a service, as soon as the catalog has the change. err is the result of the change.
-func (a *localAPI) confirmService(w http.ResponseWriter, r *handler.Request, id string, err error) error {
+func (a *API) confirmService(w http.ResponseWriter, r *handler.Request, id string, err error) error {
 	if tookEffect(err) {
 		a.Agent.Registry().AwaitService(r.Context(), id)
 	}
@@ -132,7 +132,7 @@ func (a *localAPI) confirmService(w http.ResponseWriter, r *handler.Request, id 
 }
 
 // confirmCheck is like confirmService, for a check.
-func (a *localAPI) confirmCheck(w http.ResponseWriter, r *handler.Request, id string, err error) error {
+func (a *API) confirmCheck(w http.ResponseWriter, r *handler.Request, id string, err error) error {
 	if tookEffect(err) {
 		a.Agent.Registry().AwaitCheck(r.Context(), id)
 	}
@@ -156,7 +156,7 @@ func writeRegistryResult(w http.ResponseWriter, err error) error {
 	return handler.WriteEmpty(w, err)
 }
 
-func (a *localAPI) ServiceRegister(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) ServiceRegister(w http.ResponseWriter, r *handler.Request) error {
 	raw, err := r.ReadObject(w)
 	if err != nil {
 		return err
@@ -183,7 +183,7 @@ func (a *localAPI) ServiceRegister(w http.ResponseWriter, r *handler.Request) er
 	return a.confirmService(w, r, id, err)
 }
 
-func (a *localAPI) ServiceDeregister(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) ServiceDeregister(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	err := a.register(r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterService(id)
@@ -204,7 +204,7 @@ func enableParam(r *handler.Request) (bool, error) {
 	return on, nil
 }
 
-func (a *localAPI) ServiceMaintenance(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) ServiceMaintenance(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	on, err := enableParam(r)
 	if err != nil {
@@ -216,7 +216,7 @@ func (a *localAPI) ServiceMaintenance(w http.ResponseWriter, r *handler.Request)
 	return a.confirmService(w, r, id, err)
 }
 
-func (a *localAPI) Maintenance(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Maintenance(w http.ResponseWriter, r *handler.Request) error {
 	on, err := enableParam(r)
 	if err != nil {
 		return err

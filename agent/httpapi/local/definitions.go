@@ -1,4 +1,4 @@
-package httpapi
+package local
 
 // Clients often send back an object that they have read, with all its fields. This file turns such an object into a valid definition.
 

@@ -1,4 +1,4 @@
-package httpapi
+package local
 
 import (
 	"cmp"
@@ -12,7 +12,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-func (a *localAPI) Checks(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Checks(w http.ResponseWriter, r *handler.Request) error {
 	matches, err := r.Matcher[wire.HealthCheck]()
 	if err != nil {
 		return err
@@ -40,7 +40,7 @@ func (a *localAPI) Checks(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteReserved(w, a.Encoders.Encode(len(out), encode))
 }
 
-func (a *localAPI) CheckRegister(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CheckRegister(w http.ResponseWriter, r *handler.Request) error {
 	raw, err := r.ReadObject(w)
 	if err != nil {
 		return err
@@ -59,7 +59,7 @@ func (a *localAPI) CheckRegister(w http.ResponseWriter, r *handler.Request) erro
 	return a.confirmCheck(w, r, id, err)
 }
 
-func (a *localAPI) CheckDeregister(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CheckDeregister(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	err := a.register(r, func(c registrant) error { return c.requireCheckWrite(id) }, func(reg *registry.Registry) error {
 		return reg.DeregisterCheck(id)
@@ -68,13 +68,13 @@ func (a *localAPI) CheckDeregister(w http.ResponseWriter, r *handler.Request) er
 }
 
 // CheckTTL returns a handler that sets a TTL check to status.
-func (a *localAPI) CheckTTL(status string) handler.Func {
+func (a *API) CheckTTL(status string) handler.Func {
 	return func(w http.ResponseWriter, r *handler.Request) error {
 		return a.updateTTL(w, r, status, r.Params.Get("note"))
 	}
 }
 
-func (a *localAPI) CheckUpdate(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CheckUpdate(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ Status, Output string }
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err
@@ -85,7 +85,7 @@ func (a *localAPI) CheckUpdate(w http.ResponseWriter, r *handler.Request) error 
 	return a.updateTTL(w, r, body.Status, body.Output)
 }
 
-func (a *localAPI) updateTTL(w http.ResponseWriter, r *handler.Request, status, output string) error {
+func (a *API) updateTTL(w http.ResponseWriter, r *handler.Request, status, output string) error {
 	c, err := a.registrant(r)
 	if err != nil {
 		return err

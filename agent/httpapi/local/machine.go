@@ -1,4 +1,4 @@
-package httpapi
+package local
 
 import (
 	"net/http"
@@ -15,7 +15,7 @@ import (
 
 // Host answers with information about this machine. Errors lists what could not be
 // found out.
-func (a *localAPI) Host(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Host(w http.ResponseWriter, r *handler.Request) error {
 	info := struct {
 		Memory         *mem.VirtualMemoryStat
 		CPU            []cpu.InfoStat
