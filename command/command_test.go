@@ -9,7 +9,7 @@ import (
 	hashicli "github.com/hashicorp/cli"
 	"github.com/hashicorp/consul/api"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/agent/localrpc"
 	"lictor/command/acl"
 	"lictor/command/cli"
@@ -245,10 +245,10 @@ func TestVersion(t *testing.T) {
 }
 
 func TestKeyringFailureText(t *testing.T) {
-	if err := httpapi.KeyringErrors(poolKeys(), cli.Escape); err != nil {
+	if err := trust.KeyringErrors(poolKeys(), cli.Escape); err != nil {
 		t.Errorf("no failure, but %v", err)
 	}
-	err := httpapi.KeyringErrors([]*wire.KeyringResponse{
+	err := trust.KeyringErrors([]*wire.KeyringResponse{
 		{WAN: true, Error: "2/2 nodes reported failure", Messages: map[string]string{"b": "no\x1b", "a": "no"}},
 		{Datacenter: "dc1"},
 	}, cli.Escape)

@@ -90,7 +90,7 @@ var arrows = []struct {
 	{"lictor/agent/trust/enroll", []string{"lictor/agent/trust/roster", "lictor/agent/trust/authority", "lictor/rpc", "lictor/tlsutil"}, "it gets an agent into its cluster before the agent starts"},
 	{"lictor/agent/trust", []string{"lictor/agent/config/discover", "lictor/agent/members", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it keeps an agent in its cluster, and does not know what the agent is for"},
 	{"lictor/agent/server", []string{"lictor/agent/acl", "lictor/agent/encryption", "lictor/agent/trust/authority", "lictor/agent/trust/roster", "lictor/agent/members", "lictor/agent/telemetry", "lictor/gossip", "lictor/rpc", "lictor/tlsutil"}, "it gets parts of the agent, never the agent"},
-	{"lictor/agent/httpapi/leaf", []string{"lictor/rpc/wire", "lictor/tlsutil"}, "it keeps certificates, and does not know who asks for them"},
+	{"lictor/agent/httpapi/trust/leaf", []string{"lictor/rpc/wire", "lictor/tlsutil"}, "it keeps certificates, and does not know who asks for them"},
 	{"lictor/internal/refresh", []string{"lictor/rpc/wire"}, "an entry is kept and refreshed, whatever its query is"},
 	{"lictor/internal/flight", nil, "callers share a call, whatever it does"},
 	{"lictor/agent/config/decode", nil, "reading keys in any spelling needs no meaning"},

@@ -51,6 +51,7 @@ import (
 	"lictor/agent/httpapi/handler"
 	"lictor/agent/httpapi/listener"
 	"lictor/agent/httpapi/local"
+	"lictor/agent/httpapi/trust"
 	"lictor/agent/services/checks"
 	"lictor/agent/telemetry/audit"
 	"lictor/internal/limit"
@@ -66,7 +67,7 @@ import (
 type Backend interface {
 	handler.Tokens
 	local.Agent
-	trustAgent
+	trust.Agent
 	cluster.Agent
 	// RPC calls a method of a server: see Servers.RPC.
 	RPC(ctx context.Context, method string, args, reply any) error

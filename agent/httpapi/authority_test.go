@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/agent/httpapi/trust"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 	"lictor/test/harness/routetable"
@@ -89,7 +90,7 @@ func TestAuthorityStatus(t *testing.T) {
 	f.replies["Authority.ListTokens"] = wire.IndexedJoinTokens{Tokens: []*wire.JoinToken{{Uses: 1, Expires: now.Add(time.Hour)}, {Uses: 1, Expires: now.Add(-time.Hour)}}}
 	lost := wire.AwayAgent{Node: "lost", Datacenter: "dc1"} // gossip has no row for it
 	f.replies[wire.MethodSecureStatus] = wire.SecureStatus{Datacenters: []wire.SecureProgress{{Away: []wire.AwayAgent{lost}}}}
-	ask := func() (status AuthorityStatus) {
+	ask := func() (status trust.AuthorityStatus) {
 		t.Helper()
 		resp := do(t, "GET", "http://"+addr+"/v1/authority?dc=dc1", "")
 		if err := json.NewDecoder(resp.Body).Decode(&status); err != nil || resp.StatusCode != 200 {

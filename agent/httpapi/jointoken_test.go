@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"lictor/agent/httpapi/trust"
 	"lictor/rpc"
 	"lictor/rpc/wire"
 )
@@ -56,7 +57,7 @@ func TestJoinTokenCreate(t *testing.T) {
 func TestJoinTokenList(t *testing.T) {
 	f := newFake(t, 1)
 	_, addr := serve(t, Config{Backend: f}, false)
-	list := func() (code int, text string, tokens []JoinToken) {
+	list := func() (code int, text string, tokens []trust.JoinToken) {
 		t.Helper()
 		resp := do(t, "GET", "http://"+addr+"/v1/authority/join-tokens", "")
 		b, err := io.ReadAll(resp.Body)

@@ -4,6 +4,7 @@ import (
 	"net/http"
 
 	"lictor/agent/httpapi/handler"
+	"lictor/agent/httpapi/trust"
 	"lictor/rpc/wire"
 )
 
@@ -191,25 +192,25 @@ func (a *API) table() []route {
 		{"/v1/authority", get, anyone, operatorRights, a.trust.AuthorityStatus, doc{"", "", "[CAs and certificates](#certificate-authority)"}},
 		{importPath, put, authority, aclRights, a.trust.AuthorityImport,
 			doc{"", "", "imports your CA as `Cert` and `Key` in PEM; 409 if it is refused"}},
-		{"/v1/authority/rotate", put, authority, byServers, a.trust.OnlyOnServers(ChangeCA, a.trust.AuthorityRotate),
+		{"/v1/authority/rotate", put, authority, byServers, a.trust.OnlyOnServers(trust.ChangeCA, a.trust.AuthorityRotate),
 			doc{"", "operator:write", "creates a new CA"}},
 		{"/v1/authority/finish", put, authority, byServers, a.trust.AuthorityFinish,
 			doc{"", "operator:write", "drops the old CA; 409 while agents need it, unless the body sets `Force`"}},
-		{"/v1/authority/drop-cross-signatures", put, authority, byServers, a.trust.OnlyOnServers(ChangeCA, a.trust.AuthorityDropCrossSignatures),
+		{"/v1/authority/drop-cross-signatures", put, authority, byServers, a.trust.OnlyOnServers(trust.ChangeCA, a.trust.AuthorityDropCrossSignatures),
 			doc{"", "operator:write", "cuts off programs and join tokens that know only an earlier CA; 409 during a rotation"}},
 		{"/v1/authority/revoke/", put, authority, byServers,
-			named("node name", a.trust.OnlyOnServers(RevokeCertificates, a.trust.AuthorityRevoke)),
+			named("node name", a.trust.OnlyOnServers(trust.RevokeCertificates, a.trust.AuthorityRevoke)),
 			doc{"NODE", "operator:write", "revokes certificates. `Known` is false for an unknown name"}},
-		{"/v1/authority/trust", put, authority, byServers, a.trust.OnlyOnServers(TrustDatacenter, a.trust.AuthorityTrust),
+		{"/v1/authority/trust", put, authority, byServers, a.trust.OnlyOnServers(trust.TrustDatacenter, a.trust.AuthorityTrust),
 			doc{"", "operator:write", "trusts the datacenter that issued `JoinToken`"}},
-		{"/v1/authority/members", get, authority, byServers, a.trust.OnlyOnServers(ListRoster, a.trust.AuthorityMembers),
+		{"/v1/authority/members", get, authority, byServers, a.trust.OnlyOnServers(trust.ListRoster, a.trust.AuthorityMembers),
 			doc{"", "operator:read", "[the roster](#certificate-authority)"}},
-		{"/v1/authority/join-token", put, authority, byServers, a.trust.OnlyOnServers(ManageJoinTokens, a.trust.JoinTokenCreate),
+		{"/v1/authority/join-token", put, authority, byServers, a.trust.OnlyOnServers(trust.ManageJoinTokens, a.trust.JoinTokenCreate),
 			doc{"", "operator:write keyring:read", "creates a [join token](#join-tokens). A server token also needs `acl:write`"}},
 		{joinTokenPath, []string{http.MethodDelete}, authority, byServers,
-			named("join token ID", a.trust.OnlyOnServers(ManageJoinTokens, a.trust.JoinTokenRevoke)),
+			named("join token ID", a.trust.OnlyOnServers(trust.ManageJoinTokens, a.trust.JoinTokenRevoke)),
 			doc{"ID", "operator:write", "revokes a join token"}},
-		{"/v1/authority/join-tokens", get, authority, byServers, a.trust.OnlyOnServers(ManageJoinTokens, a.trust.JoinTokens),
+		{"/v1/authority/join-tokens", get, authority, byServers, a.trust.OnlyOnServers(trust.ManageJoinTokens, a.trust.JoinTokens),
 			doc{"", "operator:read", "join tokens"}},
 		{leafPath, get, localUsers, byHandler, named("service name", a.trust.CALeaf),
 			doc{"SERVICE", "service:write", "a certificate and its key, for [mutual TLS](../guides/mutual-tls.md)"}},
@@ -243,7 +244,7 @@ func (a *API) table() []route {
 			doc{"", "keyring:read/write", "lists, installs, uses or removes gossip keys"}},
 		{rotateKeyPath, put, operators, byServers, a.trust.KeyringRotate,
 			doc{"", "keyring:write", "rotates the gossip key, and waits up to 20 seconds"}},
-		{"/v1/operator/evict/", put, authority, byServers, named("node name", a.trust.OnlyOnServers(EvictMachine, a.trust.Evict)),
+		{"/v1/operator/evict/", put, authority, byServers, named("node name", a.trust.OnlyOnServers(trust.EvictMachine, a.trust.Evict)),
 			doc{"NODE", "operator:write keyring:write", "evicts a machine; accepts `Force`. `WaysIn`, `OldTokens` and `ServiceTokens` list what remains"}},
 		{"/v1/operator/encryption/verify", put, operators, operatorRights, a.trust.EncryptionVerify,
 			doc{"", "", "[tests all ports](encryption-tests.md); `?lan`; 429 during another test"}},

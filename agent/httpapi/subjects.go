@@ -5,9 +5,10 @@ import (
 	"lictor/agent/httpapi/cluster"
 	"lictor/agent/httpapi/data"
 	"lictor/agent/httpapi/handler"
-	"lictor/agent/httpapi/leaf"
 	"lictor/agent/httpapi/local"
 	"lictor/agent/httpapi/reads"
+	"lictor/agent/httpapi/trust"
+	"lictor/agent/httpapi/trust/leaf"
 )
 
 // subjects has the handlers that the table of routes names.
@@ -15,7 +16,7 @@ type subjects struct {
 	local   local.API
 	data    data.API
 	access  access.API
-	trust   trustAPI
+	trust   trust.API
 	cluster cluster.API
 }
 
@@ -47,7 +48,7 @@ func (a *API) setUpSubjects() {
 		CheckKeys: d.CheckKeys, DisablePathFilter: cfg.DisablePathFilter, TranslateWAN: d.TranslateWAN,
 	}
 	a.access = access.API{Servers: servers, FromOperator: a.fromOperator}
-	a.trust = trustAPI{
+	a.trust = trust.API{
 		Agent: cfg.Backend, Servers: servers, IsServer: func() bool { return cfg.Backend.Self().Config.Server },
 		Leaves: leaf.New(leaf.Config{Datacenter: d.Datacenter, RPC: cfg.Backend.RPC, OnLimit: cfg.OnLimit}), Proofs: cfg.Proofs,
 	}

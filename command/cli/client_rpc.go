@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/agent/localrpc"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -61,5 +61,5 @@ func (r *RPCClient) Keyring(ctx context.Context, req *wire.KeyringRequest) ([]*w
 			return nil, advise(err, string(wire.ErrNoServers)+": "+quorumAdvice(members, nil), "")
 		}
 	}
-	return res, cmp.Or(err, httpapi.KeyringErrors(res, Escape))
+	return res, cmp.Or(err, trust.KeyringErrors(res, Escape))
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/posener/complete"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/command/cli"
 	"lictor/tlsutil"
 )
@@ -25,7 +25,7 @@ var authorityStatusCommand = &cli.Command{
 	Define: func(fs *flag.FlagSet) cli.Action {
 		format := cli.FormatFlag(fs)
 		return func(in *cli.Invocation) int {
-			var status httpapi.AuthorityStatus
+			var status trust.AuthorityStatus
 			if _, err := in.API().Raw().Query("/v1/authority", &status, nil); err != nil {
 				return in.Fail("Error getting the CA status: %s", in.Reason(err))
 			}
@@ -74,7 +74,7 @@ var authorityImportCommand = &cli.Command{
 	},
 }
 
-func authorityText(s *httpapi.AuthorityStatus, term cli.Terminal) string {
+func authorityText(s *trust.AuthorityStatus, term cli.Terminal) string {
 	cas := [][]string{{"CA", "Fingerprint", "Expires", "Signs new certificates"}}
 	for _, ca := range s.CAs {
 		cas = append(cas, []string{ca.Name, ca.Fingerprint, cli.FormatTime(ca.NotAfter), yesNo(ca.Active)})
@@ -93,7 +93,7 @@ func authorityText(s *httpapi.AuthorityStatus, term cli.Terminal) string {
 }
 
 // oldCAText says which agents still need an old CA.
-func oldCAText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
+func oldCAText(agents []trust.AuthorityAgent, term cli.Terminal) string {
 	var needOldCA []string
 	for _, a := range agents {
 		if a.NeedsOldCA != "" {
@@ -109,10 +109,10 @@ func oldCAText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
 }
 
 // certificateRows counts the agents with each kind of certificate.
-func certificateRows(agents []httpapi.AuthorityAgent) [][]string {
+func certificateRows(agents []trust.AuthorityAgent) [][]string {
 	rows := [][]string{{"Certificate", "Agents", "Expires first"}}
-	for _, kind := range []string{httpapi.CertificateIssued, httpapi.CertificateByHand, httpapi.CertificateNone, ""} {
-		n, earliest := 0, httpapi.AuthorityAgent{}
+	for _, kind := range []string{trust.CertificateIssued, trust.CertificateByHand, trust.CertificateNone, ""} {
+		n, earliest := 0, trust.AuthorityAgent{}
 		for _, a := range agents {
 			if a.Certificate != kind {
 				continue
@@ -136,7 +136,7 @@ func certificateRows(agents []httpapi.AuthorityAgent) [][]string {
 }
 
 // trustText says which agents do not trust the active CA.
-func trustText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
+func trustText(agents []trust.AuthorityAgent, term cli.Terminal) string {
 	if isOnlyForClients(agents) {
 		return "The agents verify the servers with your own CA. The cluster's CA signs the certificates of services, and of clients " +
 			"with auto_encrypt or auto_config, and the servers accept those clients."
@@ -161,10 +161,10 @@ func trustText(agents []httpapi.AuthorityAgent, term cli.Terminal) string {
 }
 
 // isOnlyForClients reports whether the active CA is used as in Consul: servers accept clients with its certificates, and no agent has to trust it.
-func isOnlyForClients(agents []httpapi.AuthorityAgent) bool {
-	acceptsClients := func(a httpapi.AuthorityAgent) bool { return a.AcceptsClients }
-	trusts := func(a httpapi.AuthorityAgent) bool { return a.TrustsCA != nil && *a.TrustsCA }
-	refusesClients := func(a httpapi.AuthorityAgent) bool { return a.Server && a.TrustsCA != nil && !a.AcceptsClients }
+func isOnlyForClients(agents []trust.AuthorityAgent) bool {
+	acceptsClients := func(a trust.AuthorityAgent) bool { return a.AcceptsClients }
+	trusts := func(a trust.AuthorityAgent) bool { return a.TrustsCA != nil && *a.TrustsCA }
+	refusesClients := func(a trust.AuthorityAgent) bool { return a.Server && a.TrustsCA != nil && !a.AcceptsClients }
 	return slices.ContainsFunc(agents, acceptsClients) && !slices.ContainsFunc(agents, trusts) && !slices.ContainsFunc(agents, refusesClients)
 }
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/posener/complete"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/command/cli"
 	"lictor/tlsutil"
 )
@@ -26,7 +26,7 @@ var authorityCreateCommand = &cli.Command{
 	Define: func(fs *flag.FlagSet) cli.Action {
 		out := fs.String("out", "lictor-agent-ca.pem", "File to write the CA certificate to.")
 		return func(in *cli.Invocation) int {
-			var status httpapi.AuthorityStatus
+			var status trust.AuthorityStatus
 			if _, err := in.API().Raw().Query("/v1/authority", &status, nil); err != nil {
 				return in.Fail("Error getting the CA status: %s", in.Reason(err))
 			}

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/command/cli"
 )
 
@@ -22,7 +22,7 @@ var authorityMembersCommand = &cli.Command{
 	Define: func(fs *flag.FlagSet) cli.Action {
 		format := cli.FormatFlag(fs)
 		return func(in *cli.Invocation) int {
-			members := []httpapi.RosterMember{}
+			members := []trust.RosterMember{}
 			if _, err := in.API().Raw().Query("/v1/authority/members", &members, nil); err != nil {
 				return in.Fail("Error listing the roster: %s", in.Reason(err))
 			}
@@ -39,7 +39,7 @@ var authorityMembersCommand = &cli.Command{
 	},
 }
 
-func rosterTable(members []httpapi.RosterMember) string {
+func rosterTable(members []trust.RosterMember) string {
 	formatTime := func(t *time.Time) string {
 		if t == nil {
 			return "-"

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/agent/members"
 	"lictor/command/cli"
 	"lictor/gossip"
@@ -104,8 +104,8 @@ func evict(in *cli.Invocation, node string, confirmed, dryRun, force bool) int {
 const evictionNoticeInterval = 15 * time.Second
 
 // awaitEviction makes the cluster evict a machine, and waits for the result.
-func awaitEviction(in *cli.Invocation, c *cli.HTTPClient, node string, force bool) (*httpapi.Eviction, error) {
-	var eviction httpapi.Eviction
+func awaitEviction(in *cli.Invocation, c *cli.HTTPClient, node string, force bool) (*trust.Eviction, error) {
+	var eviction trust.Eviction
 	result := make(chan error, 1)
 	go func() {
 		_, err := c.Raw().Write("/v1/operator/evict/"+url.PathEscape(node), map[string]bool{"Force": force}, &eviction, nil)
@@ -136,7 +136,7 @@ func evictionPlan(node string, server bool) string {
 }
 
 // evictionText says what was done. complete is false if the evicted machine may still have a valid key, certificate or token.
-func evictionText(node string, e *httpapi.Eviction) (text string, complete bool) {
+func evictionText(node string, e *trust.Eviction) (text string, complete bool) {
 	complete = e.Known
 	lines := []string{"", "The certificates and join tokens of " + node + " are no longer valid."}
 	if !e.Known {
@@ -265,7 +265,7 @@ func agentLines(list []string) string {
 }
 
 // pendingRotationText says for which agents a change of the gossip key waits, and what that means.
-func pendingRotationText(r *httpapi.KeyRotation, consequence string) string {
+func pendingRotationText(r *trust.KeyRotation, consequence string) string {
 	first := fmt.Sprintf("The rotation to gossip key %s is waiting for these agents, and will continue when they respond. %s",
 		r.Key, consequence)
 	return strings.Join(append([]string{first}, waitingLines(r.Waiting)...), "\n")

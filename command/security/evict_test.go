@@ -4,19 +4,19 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 )
 
 // An agent that is to be evicted has chosen its name itself.
 func TestEvictQuotesNamesInCommands(t *testing.T) {
-	text, _ := evictionText("$(id)", &httpapi.Eviction{Known: true, GossipKey: &httpapi.KeyRotation{}})
+	text, _ := evictionText("$(id)", &trust.Eviction{Known: true, GossipKey: &trust.KeyRotation{}})
 	if want := "lictor evict -force '$(id)'"; !strings.Contains(text, want) {
 		t.Errorf("there is no %s in:\n%s", want, text)
 	}
 }
 
 func TestEvictListsOldTokens(t *testing.T) {
-	e := &httpapi.Eviction{Known: true, Server: true, GossipKey: &httpapi.KeyRotation{Done: true}}
+	e := &trust.Eviction{Known: true, Server: true, GossipKey: &trust.KeyRotation{Done: true}}
 	if text, complete := evictionText("s2", e); !complete {
 		t.Errorf("not complete without old tokens:\n%s", text)
 	}
@@ -28,7 +28,7 @@ func TestEvictListsOldTokens(t *testing.T) {
 
 // The name may be mistyped, or belong to a machine of another datacenter, which keeps all its access.
 func TestEvictClaimsNothingAboutUnknownName(t *testing.T) {
-	text, complete := evictionText("d1", &httpapi.Eviction{Datacenter: "dc1", Removed: true, GossipKey: &httpapi.KeyRotation{Done: true, Agents: 3}})
+	text, complete := evictionText("d1", &trust.Eviction{Datacenter: "dc1", Removed: true, GossipKey: &trust.KeyRotation{Done: true, Agents: 3}})
 	for part, want := range map[string]bool{
 		"no longer": false, "other agents": false, "dc1 has no record of d1": true, "on a server of that datacenter": true, "authority rotate": true,
 	} {
@@ -40,7 +40,7 @@ func TestEvictClaimsNothingAboutUnknownName(t *testing.T) {
 
 // The operator learns what -force costs before using it.
 func TestEvictWarnsOfForce(t *testing.T) {
-	text, _ := evictionText("c2", &httpapi.Eviction{Known: true, GossipKey: &httpapi.KeyRotation{}})
+	text, _ := evictionText("c2", &trust.Eviction{Known: true, GossipKey: &trust.KeyRotation{}})
 	if !strings.Contains(text, "is cut off") {
 		t.Error(text)
 	}
@@ -49,7 +49,7 @@ func TestEvictWarnsOfForce(t *testing.T) {
 // Tokens that may have been on the machine are advice, and do not change the exit status.
 func TestEvictNamesOtherTokens(t *testing.T) {
 	for _, tokens := range [][]string{nil, {"id1 (web)"}} {
-		text, complete := evictionText("c1", &httpapi.Eviction{Known: true, ServiceTokens: tokens, GossipKey: &httpapi.KeyRotation{Done: true}})
+		text, complete := evictionText("c1", &trust.Eviction{Known: true, ServiceTokens: tokens, GossipKey: &trust.KeyRotation{Done: true}})
 		if !complete || !strings.Contains(text, "stays valid") || strings.Contains(text, "\n  id1 (web)\n") != (tokens != nil) {
 			t.Errorf("complete: %t\n%s", complete, text)
 		}

@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"lictor/agent/httpapi"
 	"lictor/agent/httpapi/local"
+	"lictor/agent/httpapi/trust"
 	"lictor/agent/members"
 	"lictor/agent/trust/authority"
 	"lictor/command/cli"
@@ -153,7 +153,7 @@ var joinTokenListCommand = &cli.Command{
 	Define: func(fs *flag.FlagSet) cli.Action {
 		format := cli.FormatFlag(fs)
 		return func(in *cli.Invocation) int {
-			tokens := []httpapi.JoinToken{}
+			tokens := []trust.JoinToken{}
 			if _, err := in.API().Raw().Query("/v1/authority/join-tokens", &tokens, nil); err != nil {
 				return in.Fail("Error listing the join tokens: %s", in.Reason(err))
 			}
@@ -170,7 +170,7 @@ var joinTokenListCommand = &cli.Command{
 	},
 }
 
-func joinTokenTable(tokens []httpapi.JoinToken) string {
+func joinTokenTable(tokens []trust.JoinToken) string {
 	rows := [][]string{{"ID", "State", "For", "Node", "Uses", "Expires", "Used by"}}
 	for _, t := range tokens {
 		var users []string

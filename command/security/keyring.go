@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/command/cli"
 	"lictor/gossip"
 	"lictor/internal/text/plural"
@@ -144,7 +144,7 @@ func (o *keyringOptions) run(in *cli.Invocation) int {
 
 // rotateKeys changes the gossip key of all datacenters.
 func rotateKeys(in *cli.Invocation) int {
-	var rotation httpapi.KeyRotation
+	var rotation trust.KeyRotation
 	_, err := in.API().Raw().Write("/v1/operator/keyring/rotate", nil, &rotation, nil)
 	if noMemberHasKey(nil, err) {
 		return in.Fail("Error rotating the gossip key: "+noKeys, cli.Program)

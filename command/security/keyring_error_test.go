@@ -3,7 +3,7 @@ package security
 import (
 	"testing"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/command/cli"
 	"lictor/gossip"
 	"lictor/rpc/wire"
@@ -23,7 +23,7 @@ func TestNoMemberHasKey(t *testing.T) {
 		"another failure":        {[]*wire.KeyringResponse{{Error: all, Messages: map[string]string{"a": "disk full"}}}, false},
 		"another pool has a key": {[]*wire.KeyringResponse{{Error: all, Messages: plaintext}, {Keys: map[string]int{"k": 1}}}, false},
 	} {
-		if got := noMemberHasKey(c.pools, httpapi.KeyringErrors(c.pools, cli.Escape)); got != c.want {
+		if got := noMemberHasKey(c.pools, trust.KeyringErrors(c.pools, cli.Escape)); got != c.want {
 			t.Errorf("%s: got %t, want %t", name, got, c.want)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/consul/api"
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/agent/members"
 	"lictor/command/cli"
 	"lictor/command/clitest"
@@ -25,7 +25,7 @@ import (
 func TestCommandsSayWhatToSaveNext(t *testing.T) {
 	t.Parallel()
 	const copyKey, checkBackups, oldKey, save = "ca-key.pem", "snapshot list", "the old key", "snapshot save"
-	const issued, encrypted = httpapi.CertificateIssued, members.BackupsEncryptedByServer
+	const issued, encrypted = trust.CertificateIssued, members.BackupsEncryptedByServer
 	for _, test := range []struct {
 		args        string
 		certificate string
@@ -34,7 +34,7 @@ func TestCommandsSayWhatToSaveNext(t *testing.T) {
 	}{
 		{"secure", issued, members.NoBackups, copyKey + save},
 		{"secure", issued, encrypted, checkBackups + save},
-		{"secure", httpapi.CertificateByHand, members.NoBackups, ""},
+		{"secure", trust.CertificateByHand, members.NoBackups, ""},
 		{"secure -plan", issued, members.NoBackups, ""},
 		{"secure -yes -json", issued, members.NoBackups, ""},
 		{"authority rotate", issued, members.BackupsEncryptedByBucket, oldKey + copyKey + save},
@@ -51,9 +51,9 @@ func TestCommandsSayWhatToSaveNext(t *testing.T) {
 		routes.Handle("/", &secureAgent{step: wire.SecureStrict, target: wire.SecureStrict})
 		for path, answer := range map[string]any{
 			"/v1/agent/members":         []api.AgentMember{member(encrypted), member(test.backups)},
-			"/v1/authority":             httpapi.AuthorityStatus{Agents: []httpapi.AuthorityAgent{{Certificate: test.certificate}}},
-			"/v1/operator/evict/server": httpapi.Eviction{Known: true, Server: true, GossipKey: &httpapi.KeyRotation{Done: true}},
-			"/v1/operator/evict/client": httpapi.Eviction{Known: true, GossipKey: &httpapi.KeyRotation{Done: true}},
+			"/v1/authority":             trust.AuthorityStatus{Agents: []trust.AuthorityAgent{{Certificate: test.certificate}}},
+			"/v1/operator/evict/server": trust.Eviction{Known: true, Server: true, GossipKey: &trust.KeyRotation{Done: true}},
+			"/v1/operator/evict/client": trust.Eviction{Known: true, GossipKey: &trust.KeyRotation{Done: true}},
 		} {
 			routes.HandleFunc(path, func(w http.ResponseWriter, _ *http.Request) { json.NewEncoder(w).Encode(answer) })
 		}
@@ -101,9 +101,9 @@ func TestCommandsSayWhatProgramsNeed(t *testing.T) {
 			routes.Handle("/", &secureAgent{step: wire.SecureStrict, target: wire.SecureStrict})
 			routes.HandleFunc("/v1/authority/rotate", func(http.ResponseWriter, *http.Request) { isRotated.Store(true) })
 			for path, answer := range map[string]any{
-				"/v1/authority":             httpapi.AuthorityStatus{Agents: []httpapi.AuthorityAgent{{Certificate: httpapi.CertificateIssued}}, Exposed: true},
+				"/v1/authority":             trust.AuthorityStatus{Agents: []trust.AuthorityAgent{{Certificate: trust.CertificateIssued}}, Exposed: true},
 				"/v1/connect/ca/roots":      map[string]any{"Roots": []wire.CARoot{{RootCert: string(second.Cert), IntermediateCerts: chain, Active: true}}},
-				"/v1/operator/evict/server": httpapi.Eviction{Known: true, Server: true, GossipKey: &httpapi.KeyRotation{Done: true}},
+				"/v1/operator/evict/server": trust.Eviction{Known: true, Server: true, GossipKey: &trust.KeyRotation{Done: true}},
 			} {
 				routes.HandleFunc(path, func(w http.ResponseWriter, _ *http.Request) { json.NewEncoder(w).Encode(answer) })
 			}

@@ -14,7 +14,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/command/cli"
 	"lictor/rpc/wire"
 )
@@ -301,8 +301,8 @@ func (s *secureRun) stopAtCurrentStep() int {
 }
 
 // status asks how far the cluster is.
-func (s *secureRun) status() (*httpapi.SecureStatus, error) {
-	var status httpapi.SecureStatus
+func (s *secureRun) status() (*trust.SecureStatus, error) {
+	var status trust.SecureStatus
 	_, err := s.c.Raw().Query(cli.SecurePath, &status, nil)
 	return &status, err
 }
@@ -346,9 +346,9 @@ func (s *secureRun) finish(ctx context.Context, result *secureResult, dcs []stri
 
 // usesOwnCA reports whether an agent is known to have a certificate from the cluster's CA.
 func (s *secureRun) usesOwnCA(ctx context.Context) bool {
-	var status httpapi.AuthorityStatus
+	var status trust.AuthorityStatus
 	_, err := s.c.Raw().Query("/v1/authority", &status, new(api.QueryOptions).WithContext(ctx))
-	return err == nil && slices.ContainsFunc(status.Agents, func(a httpapi.AuthorityAgent) bool { return a.Certificate == httpapi.CertificateIssued })
+	return err == nil && slices.ContainsFunc(status.Agents, func(a trust.AuthorityAgent) bool { return a.Certificate == trust.CertificateIssued })
 }
 
 // proofSummary returns the verdict of a port test, with the failures. If there are no failures, it omits the sentences

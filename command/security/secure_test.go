@@ -14,7 +14,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/agent/encryption/proof"
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/command/cli"
 	"lictor/command/clitest"
 	"lictor/rpc/wire"
@@ -93,7 +93,7 @@ func (a *secureAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			a.step = a.step.Towards(a.target)
 		}
 		dc.Step = a.step.String()
-		answer = httpapi.SecureStatus{Datacenters: append([]wire.SecureSummary{dc}, a.others...)}
+		answer = trust.SecureStatus{Datacenters: append([]wire.SecureSummary{dc}, a.others...)}
 	}
 	json.NewEncoder(w).Encode(answer)
 }

@@ -13,8 +13,8 @@ import (
 	hashicli "github.com/hashicorp/cli"
 	"github.com/hashicorp/consul/api"
 
-	"lictor/agent/httpapi"
 	"lictor/agent/httpapi/inprocess"
+	"lictor/agent/httpapi/trust"
 	"lictor/command/cli"
 	"lictor/rpc/wire"
 )
@@ -38,9 +38,9 @@ func (c *autopilotCluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		json.NewDecoder(r.Body).Decode(&conf)
 		c.cleanup = conf.CleanupDeadServers
 	case "GET " + cli.SecurePath:
-		answer = httpapi.SecureStatus{Datacenters: []wire.SecureSummary{{Refused: string(wire.ErrMayRollBack)}}}
+		answer = trust.SecureStatus{Datacenters: []wire.SecureSummary{{Refused: string(wire.ErrMayRollBack)}}}
 		if c.stays {
-			answer = httpapi.SecureStatus{Datacenters: []wire.SecureSummary{{}}}
+			answer = trust.SecureStatus{Datacenters: []wire.SecureSummary{{}}}
 		}
 	}
 	json.NewEncoder(w).Encode(answer)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/agent/trust/authority"
 	"lictor/command/cli"
 	"lictor/internal/sleep"
@@ -81,7 +81,7 @@ func (t *takeover) tellOwnCA() {
 
 // agentRunsConsul reports whether the agent that answers runs Consul. It asks for a route that only Lictor has.
 func (t *takeover) agentRunsConsul() bool {
-	_, err := t.c.Raw().Query(cli.SecurePath, new(httpapi.SecureStatus), &api.QueryOptions{LocalOnly: true})
+	_, err := t.c.Raw().Query(cli.SecurePath, new(trust.SecureStatus), &api.QueryOptions{LocalOnly: true})
 	return cli.StatusCode(err) == http.StatusNotFound
 }
 
@@ -128,7 +128,7 @@ func (t *takeover) hasEnded(ctx context.Context, servers []takeoverServer) bool 
 // canRollBack asks a leader that runs Lictor whether a rollback to Consul is possible. While it is possible, the leader
 // reports that it would refuse "lictor secure" with wire.ErrMayRollBack.
 func (t *takeover) canRollBack() (bool, error) {
-	var status httpapi.SecureStatus
+	var status trust.SecureStatus
 	_, err := t.c.Raw().Query(cli.SecurePath, &status, &api.QueryOptions{LocalOnly: true})
 	return slices.ContainsFunc(status.Datacenters,
 		func(dc wire.SecureSummary) bool { return wire.Error(dc.Refused).Is(wire.ErrMayRollBack) }), err

@@ -13,7 +13,7 @@ import (
 	hashicli "github.com/hashicorp/cli"
 	"github.com/hashicorp/consul/api"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/command/cli"
 	"lictor/command/clitest"
 	"lictor/rpc/wire"
@@ -145,7 +145,7 @@ func lictorCluster(state string, secure any, asked *int) http.Handler {
 func TestTakeoverOfAFinishedCluster(t *testing.T) {
 	t.Parallel()
 	secure := func(refused string) any {
-		return httpapi.SecureStatus{Datacenters: []wire.SecureSummary{{Datacenter: "dc1", Refused: refused}}}
+		return trust.SecureStatus{Datacenters: []wire.SecureSummary{{Datacenter: "dc1", Refused: refused}}}
 	}
 	for name, c := range map[string]struct {
 		state      string

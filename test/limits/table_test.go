@@ -503,7 +503,7 @@ var table = []subject{
 			name: "service certificates", limit: "1/128 of the memory, up to %s",
 			above:    "the least recently used one is evicted",
 			figures:  []figure{size("internal/memory.maxForCaches").dividedBy(16)},
-			testedBy: []string{"agent/httpapi/leaf/leaf_test.go:TestMemoryOfCertificatesIsLimited"},
+			testedBy: []string{"agent/httpapi/trust/leaf/leaf_test.go:TestMemoryOfCertificatesIsLimited"},
 		},
 	}},
 

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"testing"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/gossip"
 	"lictor/rpc"
 	"lictor/rpc/wire"
@@ -51,7 +51,7 @@ func TestEvictInTwoDatacenters(t *testing.T) {
 		return err
 	})
 	harness.Await(t, "both datacenters to be strict", func() error {
-		var s httpapi.SecureStatus
+		var s trust.SecureStatus
 		if err := s1.GetJSON("/v1/operator/secure", &s); err != nil {
 			return err
 		}

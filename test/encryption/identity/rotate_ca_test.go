@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 	"lictor/test/harness/load"
@@ -22,7 +22,7 @@ import (
 func waitCAs(t *testing.T, s *harness.Agent, want ...string) {
 	t.Helper()
 	harness.Await(t, fmt.Sprintf("only %q to need an old CA", want), func() error {
-		var status httpapi.AuthorityStatus
+		var status trust.AuthorityStatus
 		if err := s.GetJSON("/v1/authority", &status); err != nil {
 			return err
 		}

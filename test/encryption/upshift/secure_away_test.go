@@ -12,14 +12,14 @@ import (
 	"syscall"
 	"testing"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
 
 // secureStatus returns how far the datacenter of an agent is.
 func secureStatus(a *harness.Agent) (wire.SecureSummary, error) {
-	var s httpapi.SecureStatus
+	var s trust.SecureStatus
 	err := a.GetJSON("/v1/operator/secure?local-only", &s)
 	if err == nil && len(s.Datacenters) != 1 {
 		err = fmt.Errorf("%d datacenters", len(s.Datacenters))

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"lictor/agent/httpapi"
+	"lictor/agent/httpapi/trust"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
@@ -24,7 +24,7 @@ func secure(t testing.TB, a *harness.Agent, step string, except ...string) {
 
 // secured returns an error unless all datacenters have reached a step.
 func secured(a *harness.Agent, step string, datacenters int) error {
-	var s httpapi.SecureStatus
+	var s trust.SecureStatus
 	err := a.GetJSON("/v1/operator/secure", &s)
 	if err == nil && len(s.Datacenters) != datacenters {
 		err = fmt.Errorf("%d datacenters", len(s.Datacenters))

@@ -1,4 +1,4 @@
-package httpapi
+package trust
 
 import (
 	"net/http"
@@ -24,7 +24,7 @@ type RosterMember struct {
 }
 
 // AuthorityMembers lists the roster.
-func (a *trustAPI) AuthorityMembers(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AuthorityMembers(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.DCSpecificRequest{Datacenter: r.DC()}
 	req.Token = r.WithToken().Token
 	var reply wire.RosterList
@@ -47,7 +47,7 @@ func (a *trustAPI) AuthorityMembers(w http.ResponseWriter, r *handler.Request) e
 }
 
 // AuthorityTrust makes this datacenter follow the servers that a join token of another one describes.
-func (a *trustAPI) AuthorityTrust(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AuthorityTrust(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ JoinToken string }
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"lictor/agent/httpapi/leaf"
+	"lictor/agent/httpapi/trust/leaf"
 	"lictor/internal/limit"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"

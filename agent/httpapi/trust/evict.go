@@ -1,4 +1,4 @@
-package httpapi
+package trust
 
 import (
 	"net/http"
@@ -33,7 +33,7 @@ type Eviction struct {
 }
 
 // Evict shuts the machine in the path out of the cluster. With "Force" in the body, it does not wait for agents that do not answer.
-func (a *trustAPI) Evict(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Evict(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ Force bool }
 	if err := r.DecodeOptional(w, &body); err != nil {
 		return err

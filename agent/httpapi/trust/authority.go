@@ -1,4 +1,4 @@
-package httpapi
+package trust
 
 import (
 	"errors"
@@ -33,16 +33,16 @@ type caRoot struct {
 }
 
 // CARoots answers with the CA certificates of a datacenter.
-func (a *trustAPI) CARoots(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CARoots(w http.ResponseWriter, r *handler.Request) error {
 	return a.writeCARoots(w, r, r.DC())
 }
 
 // AgentCARoots answers with the CA certificates of this agent's datacenter.
-func (a *trustAPI) AgentCARoots(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AgentCARoots(w http.ResponseWriter, r *handler.Request) error {
 	return a.writeCARoots(w, r, "")
 }
 
-func (a *trustAPI) writeCARoots(w http.ResponseWriter, r *handler.Request, dc string) error {
+func (a *API) writeCARoots(w http.ResponseWriter, r *handler.Request, dc string) error {
 	reply, err := a.Servers.Read[wire.IndexedCARoots](w, r, handler.PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
 		return err
@@ -117,7 +117,7 @@ const (
 
 // AuthorityStatus answers with the state of a datacenter's own CA. It takes as long as the
 // agents need to report their certificates.
-func (a *trustAPI) AuthorityStatus(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AuthorityStatus(w http.ResponseWriter, r *handler.Request) error {
 	dc := r.DC()
 	roots, err := a.Servers.Read[wire.IndexedCARoots](w, r, handler.PlainRead, wire.MethodConnectCARoots, &wire.DCSpecificRequest{Datacenter: dc})
 	if err != nil {
@@ -188,7 +188,7 @@ func (a *trustAPI) AuthorityStatus(w http.ResponseWriter, r *handler.Request) er
 
 // awayAgents asks the leader which agents of its datacenter belong to the cluster, but are down (see wire.AwayAgent). It returns none
 // if the leader runs Consul, or if the takeover from Consul is not finished.
-func (a *trustAPI) awayAgents(r *handler.Request) (away []wire.AwayAgent, err error) {
+func (a *API) awayAgents(r *handler.Request) (away []wire.AwayAgent, err error) {
 	var status wire.SecureStatus
 	req := &wire.SecureStatusRequest{Datacenter: r.DC(), LocalOnly: true, WriteRequest: r.WithToken()}
 	err = a.Servers.Call(r, wire.MethodSecureStatus, req, &status)
@@ -226,7 +226,7 @@ func certificateOf(row *wire.EncryptionRow) string {
 
 // AuthorityImport makes a CA of the operator the active CA, which signs new certificates. Every agent must
 // trust the imported CA or the present CA. The body has a private key.
-func (a *trustAPI) AuthorityImport(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AuthorityImport(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ Cert, Key string }
 	if err := r.DecodeBody(w, &body); err != nil {
 		return err
@@ -259,7 +259,7 @@ const (
 // OnlyOnServers returns a handler that calls h if this agent is a server. A client agent refuses the request without asking the servers,
 // because the servers would refuse it too, log that, and warn about the agent. The error says that only servers may perform the action. A refusal by
 // the servers of another datacenter gets the same text.
-func (a *trustAPI) OnlyOnServers(action Action, h handler.Func) handler.Func {
+func (a *API) OnlyOnServers(action Action, h handler.Func) handler.Func {
 	refusal := handler.Errorf(http.StatusForbidden, "%s: only the servers of a datacenter can %s. "+
 		"Send the request to a server, on its own machine or over HTTPS", wire.ErrPermissionDenied, action)
 	return func(w http.ResponseWriter, r *handler.Request) error {
@@ -275,12 +275,12 @@ func (a *trustAPI) OnlyOnServers(action Action, h handler.Func) handler.Func {
 }
 
 // AuthorityRotate gives the cluster a new CA, which signs new certificates from now on.
-func (a *trustAPI) AuthorityRotate(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AuthorityRotate(w http.ResponseWriter, r *handler.Request) error {
 	return a.changeCA(w, r, wire.MethodAuthorityRotateCA, &wire.RotateCARequest{Datacenter: r.DC(), WriteRequest: r.WithToken()})
 }
 
 // AuthorityFinish ends the trust in old CAs. It fails if an agent still needs an old CA, unless the body has "Force".
-func (a *trustAPI) AuthorityFinish(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AuthorityFinish(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ Force bool }
 	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
@@ -294,13 +294,13 @@ func (a *trustAPI) AuthorityFinish(w http.ResponseWriter, r *handler.Request) er
 }
 
 // AuthorityDropCrossSignatures cuts off the programs that trust only an earlier CA.
-func (a *trustAPI) AuthorityDropCrossSignatures(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AuthorityDropCrossSignatures(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.DropCrossSignaturesRequest{Datacenter: r.DC(), WriteRequest: r.WithToken()}
 	return a.changeCA(w, r, wire.MethodAuthorityDropCrossSignatures, req)
 }
 
 // changeCA calls a method that changes the CAs. The answer has a body only if there is something to report.
-func (a *trustAPI) changeCA(w http.ResponseWriter, r *handler.Request, method string, req any) error {
+func (a *API) changeCA(w http.ResponseWriter, r *handler.Request, method string, req any) error {
 	var reply wire.CAChangeReply
 	err := a.Servers.Call(r, method, req, &reply)
 	if err == nil && !reply.IsEmpty() {
@@ -313,7 +313,7 @@ func (a *trustAPI) changeCA(w http.ResponseWriter, r *handler.Request, method st
 }
 
 // AuthorityRevoke revokes all certificates that the node in the path has now.
-func (a *trustAPI) AuthorityRevoke(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AuthorityRevoke(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.RevokeRequest{Datacenter: r.DC(), Node: r.Name(), WriteRequest: r.WithToken()}
 	var reply wire.RevokeReply
 	if err := a.Servers.Call(r, wire.MethodAuthorityRevoke, req, &reply); err != nil {

@@ -1,4 +1,4 @@
-package httpapi
+package trust
 
 import (
 	"errors"
@@ -40,7 +40,7 @@ const (
 )
 
 // JoinTokenCreate makes a join token. Only this answer contains the token's secret, which cannot be read again later.
-func (a *trustAPI) JoinTokenCreate(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) JoinTokenCreate(w http.ResponseWriter, r *handler.Request) error {
 	var body struct {
 		Server bool
 		Node   string
@@ -64,7 +64,7 @@ func (a *trustAPI) JoinTokenCreate(w http.ResponseWriter, r *handler.Request) er
 }
 
 // JoinTokens lists the join tokens.
-func (a *trustAPI) JoinTokens(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) JoinTokens(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.DCSpecificRequest{Datacenter: r.DC()}
 	reply, err := a.Servers.Read[wire.IndexedJoinTokens](w, r, handler.PlainRead, wire.MethodAuthorityListTokens, req)
 	if err != nil {
@@ -80,7 +80,7 @@ func (a *trustAPI) JoinTokens(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // JoinTokenRevoke revokes the join token in the path.
-func (a *trustAPI) JoinTokenRevoke(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) JoinTokenRevoke(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	req := &wire.RevokeJoinTokenRequest{Datacenter: r.DC(), ID: id, WriteRequest: r.WithToken()}
 	err := a.Servers.Call(r, wire.MethodAuthorityRevokeToken, req, nil)

@@ -1,4 +1,4 @@
-package httpapi
+package trust
 
 import (
 	"cmp"
@@ -23,7 +23,7 @@ const maxRelayFactor = 5
 var errLocalOnly = handler.Errorf(http.StatusBadRequest, "Invalid use of local-only: local-only can only be set for list requests")
 
 // Keyring lists (GET), installs (POST), uses (PUT) or removes (DELETE) gossip keys.
-func (a *trustAPI) Keyring(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Keyring(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.KeyringRequest{Operation: map[string]string{
 		http.MethodGet: wire.KeyringList, http.MethodPost: wire.KeyringInstall,
 		http.MethodPut: wire.KeyringUse, http.MethodDelete: wire.KeyringRemove,
@@ -134,7 +134,7 @@ func newKeyRotation(r *wire.RotateKeysReply) *KeyRotation {
 }
 
 // KeyringRotate gives all datacenters a new gossip key, and removes the old ones.
-func (a *trustAPI) KeyringRotate(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) KeyringRotate(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Agent.RotateKeys(r.Context(), r.Token())
 	if err != nil {
 		return handler.RPCError(err)

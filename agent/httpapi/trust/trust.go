@@ -1,17 +1,17 @@
-package httpapi
+package trust
 
 import (
 	"context"
 
 	"lictor/agent/encryption/proof"
 	"lictor/agent/httpapi/handler"
-	"lictor/agent/httpapi/leaf"
+	"lictor/agent/httpapi/trust/leaf"
 	"lictor/rpc/wire"
 )
 
-// trustAPI has the handlers. Set its fields before the first request, and never change them.
-type trustAPI struct {
-	Agent    trustAgent
+// API has the handlers. Set its fields before the first request, and never change them.
+type API struct {
+	Agent    Agent
 	Servers  *handler.Servers
 	IsServer func() bool // reports whether this agent is a server
 	Leaves   *leaf.Certs // the certificates of services
@@ -19,8 +19,8 @@ type trustAPI struct {
 	Proofs *proof.Latest
 }
 
-// trustAgent is the part of the agent that the handlers need. Its methods may be called from any goroutine.
-type trustAgent interface {
+// Agent is the part of the agent that the handlers need. Its methods may be called from any goroutine.
+type Agent interface {
 	Keyring(ctx context.Context, req *wire.KeyringRequest) (*wire.KeyringResponses, error)
 	// RotateKeys changes the gossip key of all datacenters, if the token permits that.
 	RotateKeys(ctx context.Context, token string) (*wire.RotateKeysReply, error)

@@ -1,4 +1,4 @@
-package httpapi
+package trust
 
 import (
 	"net/http"
@@ -8,12 +8,12 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/httpapi/handler"
-	"lictor/agent/httpapi/leaf"
+	"lictor/agent/httpapi/trust/leaf"
 	"lictor/tlsutil"
 )
 
 // CALeaf answers with a certificate for a service, and its private key.
-func (a *trustAPI) CALeaf(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) CALeaf(w http.ResponseWriter, r *handler.Request) error {
 	service := r.Name()
 	if !tlsutil.FitsInURI(service) {
 		return handler.Errorf(http.StatusBadRequest, "Invalid service name %.80q: a certificate allows only letters, digits, dots, - and _", service)

@@ -1,4 +1,4 @@
-package httpapi
+package trust
 
 import (
 	"cmp"
@@ -14,14 +14,14 @@ import (
 // steps plain, ready, sending and strict. The target is the step at which the cluster is to stop.
 
 // AgentEncryption answers with this agent's encryption, and its latest failures with peers.
-func (a *trustAPI) AgentEncryption(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) AgentEncryption(w http.ResponseWriter, r *handler.Request) error {
 	const thisAgentOnly = true
 	return a.writeEncryption(w, r, wire.EncryptionRequest{}, thisAgentOnly)
 }
 
 // Encryption answers with the encryption of the agents in all datacenters, in one
 // with ?dc, or in this agent's own with ?local-only.
-func (a *trustAPI) Encryption(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Encryption(w http.ResponseWriter, r *handler.Request) error {
 	localOnly, err := localOnlyParam(r)
 	if err != nil {
 		return err
@@ -33,7 +33,7 @@ func (a *trustAPI) Encryption(w http.ResponseWriter, r *handler.Request) error {
 
 // writeEncryption answers with the encryption of this agent alone if thisAgentOnly is set. Otherwise it answers for the agents that req
 // selects, and adds the latest result of "encryption verify".
-func (a *trustAPI) writeEncryption(w http.ResponseWriter, r *handler.Request, req wire.EncryptionRequest, thisAgentOnly bool) error {
+func (a *API) writeEncryption(w http.ResponseWriter, r *handler.Request, req wire.EncryptionRequest, thisAgentOnly bool) error {
 	status, err := a.Agent.Encryption(r.Context(), req, thisAgentOnly)
 	if err != nil {
 		return handler.RPCError(err)
@@ -49,7 +49,7 @@ func (a *trustAPI) writeEncryption(w http.ResponseWriter, r *handler.Request, re
 }
 
 // verifyByServer lets a server of a datacenter test the members of its pools.
-func (a *trustAPI) verifyByServer(w http.ResponseWriter, r *handler.Request, dc string) error {
+func (a *API) verifyByServer(w http.ResponseWriter, r *handler.Request, dc string) error {
 	var reply wire.VerifyEncryptionReply
 	req := &wire.VerifyEncryptionRequest{Datacenter: dc, WriteRequest: r.WithToken()}
 	err := a.Servers.Call(r, wire.MethodOperatorVerifyEncryption, req, &reply)
@@ -69,7 +69,7 @@ func (a *trustAPI) verifyByServer(w http.ResponseWriter, r *handler.Request, dc 
 // The status is 200 even if the cluster is not strict: the answer has the result.
 //
 // With ?dc, a server of that datacenter runs the probes: this agent itself, if it is such a server.
-func (a *trustAPI) EncryptionVerify(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) EncryptionVerify(w http.ResponseWriter, r *handler.Request) error {
 	body := struct{ LANOnly bool }{r.Params.Flag("lan")}
 	if err := r.DecodeOptional(w, &body); err != nil {
 		return err
@@ -91,7 +91,7 @@ func (a *trustAPI) EncryptionVerify(w http.ResponseWriter, r *handler.Request) e
 }
 
 // Secure answers with the progress of "lictor secure" in the datacenters, or sets a new target.
-func (a *trustAPI) Secure(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) Secure(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodGet {
 		var status wire.SecureStatus
 		req := &wire.SecureStatusRequest{Datacenter: r.DC(), LocalOnly: r.Params.Flag("local-only"), WriteRequest: r.WithToken()}
@@ -106,13 +106,13 @@ func (a *trustAPI) Secure(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // SecureLower sets a target that may be lower than what the cluster has reached.
-func (a *trustAPI) SecureLower(w http.ResponseWriter, r *handler.Request) error {
+func (a *API) SecureLower(w http.ResponseWriter, r *handler.Request) error {
 	const allowLower = true
 	return a.setSecure(w, r, allowLower)
 }
 
 // setSecure sends the target in the body to the servers. allowLower permits a target below the step that the cluster has reached.
-func (a *trustAPI) setSecure(w http.ResponseWriter, r *handler.Request, allowLower bool) error {
+func (a *API) setSecure(w http.ResponseWriter, r *handler.Request, allowLower bool) error {
 	var body struct {
 		Target, API string
 		Except      []string
