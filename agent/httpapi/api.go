@@ -1,23 +1,18 @@
-// Package httpapi serves the HTTP and HTTPS API. Each group of endpoints has a file of its own. routes.go has the table of all
-// routes, and serve.go takes a request through the checks to its handler. If a type of Consul's client module encodes to the JSON of an
-// answer, the package uses that type. Package listener has the connections and their limits, and package reads has the ways to
-// answer a read.
+// Package httpapi serves the HTTP and HTTPS API. It has the table of all routes (routes.go), and the pipeline that takes a request through
+// the checks to its handler (serve.go). The handlers are in the packages below it, by subject:
+//   - data: keys, transactions, the catalog, health, sessions, prepared queries and coordinates.
+//   - access: ACL tokens, policies, roles and logins.
+//   - trust: the cluster's CA, join tokens, gossip keys, eviction and the steps of encryption.
+//   - cluster: Raft, Autopilot, network areas, snapshots, events and the cluster's problems.
+//   - local: this agent, and the services and checks that are registered with it.
 //
-// A handler decodes its body with DecodeBody, calls the servers, and writes the response. If it returns an error, the API responds with
-// that error; failure creates one with a status. The RPC method decides which function calls the servers:
-//   - Call is for a method that changes data, or that takes no options such as ?stale. Put r.withToken() into the request.
-//   - Read is for a read. It adds the token and options such as ?stale and ?index, and sets headers such as X-Consul-Index.
-//   - ReadWithoutIndex is for a read whose reply has no wire.QueryMeta.
-//   - Answer replaces Read for a read that many programs send all the time. It also writes the response, so that
-//     requests can share one, or get it from the cache (read.go).
+// Package handler says what a handler is and may use. Package listener has the connections and their limits. The packages cache, reads and
+// views answer reads with fewer calls to the servers.
 //
-// After the first three, the handler responds with WriteJSON, with WriteBool for true or false, or with writeEmpty. Functions such as
-// Send, Serve and WriteEncoded are the steps of those above. Only routes with unusual needs, such as healthService, call them.
-//
-// Terms that many files use:
+// Terms that these packages share:
 //   - The pages are the web UI (package ui). This package serves them on the same listeners.
 //   - A parked request is a blocking query that waits outside net/http, to save memory. When the wait ends, the request passes through
-//     this package a second time (listener/parked.go).
+//     the pipeline a second time (listener/parked.go).
 //   - A token slot is one of the agent's own tokens, such as acl.tokens.default. A request without a token uses the default token.
 //   - In report mode (acl.mode), most requests that ACLs would refuse are permitted, and recorded for a report.
 //   - A stamp is a hash of the rights of a token (acl.Caller.Stamp). Two stamps differ if the rights have changed in between.
@@ -69,7 +64,7 @@ type Backend interface {
 	local.Agent
 	trust.Agent
 	cluster.Agent
-	// RPC calls a method of a server: see Servers.RPC.
+	// RPC calls a method of a server: see handler.Servers.RPC.
 	RPC(ctx context.Context, method string, args, reply any) error
 }
 
@@ -96,7 +91,7 @@ type Config struct {
 	DrainTimeout       time.Duration // for requests to finish when new settings close their connection or listener; 0: 5s
 	MaxHeaderBytes     int           // 0: 1 MiB
 	MaxBodyBytes       int64         // limits.http_max_request_body_size; 0: 512 KiB. For keys and transactions, see the field Data
-	Memory             *rpc.Budget   // for requests and answers (memory.go); nil: a budget of its own
+	Memory             *rpc.Budget   // for requests and answers (handler/memory.go); nil: a budget of its own
 	BlockEndpoints     []string
 	ResponseHeaders    map[string]string
 	AllowWriteHTTPFrom []netip.Prefix // empty: everyone
@@ -166,7 +161,7 @@ func (d Data) withDefaults() Data {
 // Defaults, and limits that are not settings.
 const (
 	maxBodyBytes   = 512 << 10
-	maxReportBytes = 16 << 20 // the largest body with results of checks, before cutOutputs shortens their outputs
+	maxReportBytes = 16 << 20 // the largest body with results of checks, before their outputs are shortened
 	stallTimeout   = 30 * time.Second
 	drainTimeout   = 5 * time.Second
 )

@@ -9,7 +9,7 @@ import (
 )
 
 // This file checks the ACL token of a request. Each route says who makes that check: the servers, this agent before the handler runs,
-// or the handler. access.go has the other check of a route, which looks at the caller's user, machine and certificate.
+// or the handler. callers.go has the other check of a route, which looks at the caller's user, machine and certificate.
 
 // right says who decides whether the token of a request permits a route. It is a column of the table of routes. The column access
 // is a second condition: both must permit the request.

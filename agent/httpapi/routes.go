@@ -61,7 +61,7 @@ const asAbove = "as above"
 // table returns all routes. There are no others. A request must pass two checks, access and right. Before both, allow_write_http_from
 // applies to all methods except GET, HEAD and OPTIONS. The table also decides for the web pages and the local RPC.
 //
-// The column access says who may call a route without a token (access.go):
+// The column access says who may call a route without a token (callers.go):
 //
 //	access      plain HTTP, this machine   plain HTTP, other machine   HTTPS
 //	anyone      everybody                  everybody                   everybody
@@ -71,9 +71,9 @@ const asAbove = "as above"
 //	authority   root, the agent's user     nobody                      the certificate of a server or an operator
 //
 // operatorWrites selects a line by the method: anyone for GET, and operators for other methods. There are four exceptions:
-//   - If a listener lets other machines pass without a certificate, all users of this machine pass too (access_local.go). Outside
+//   - If a listener lets other machines pass without a certificate, all users of this machine pass too (callers_local.go). Outside
 //     Linux they always pass in the line operators, because the system does not identify them.
-//   - With ACLs, a caller passes in every cell if it sends a token with the permission for the route (access_token.go). The token also
+//   - With ACLs, a caller passes in every cell if it sends a token with the permission for the route (callers_token.go). The token also
 //     overrides "nobody" and the certificate. Only the import of a CA is never accepted over plain HTTP from another machine.
 //   - On a unix socket, the user in unix_sockets counts as root. So does the group there, except on routes for keys and tokens.
 //   - Health checks and web pages of other sites pass only in the line anyone, even if they send a token.

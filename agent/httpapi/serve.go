@@ -24,8 +24,8 @@ import (
 //
 //   - serveHTTP sets the deadlines and begins the audit entry.
 //   - dispatch makes the checks that need no route (admit), and finds the route.
-//   - serve checks the method, and who the caller is (access.go).
-//   - run checks the parameters, applies the limits, and prepares a request that waits for a change.
+//   - serve checks the method, and who the caller is (callers.go).
+//   - run checks the parameters, applies the limits, and prepares a request that waits for a change (waiting.go).
 //   - authorizeAndHandle checks the token (rights.go), and calls the handler.
 
 // Header values that never change. All answers share them, because net/http only reads them.

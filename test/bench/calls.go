@@ -22,13 +22,13 @@ var pairs = []pair{
 	{"./rpc", "BenchmarkHandshake", "BenchmarkRawHandshake", "new RPC connection with its first call; floor: a crypto/tls handshake (CPU)", 1.2},
 	{"./agent/httpapi", "BenchmarkMembers", "BenchmarkMembersFloor", "GET /v1/agent/members; floor: a net/http handler that writes the same bytes (CPU)", 2},
 	{"./agent/httpapi", "BenchmarkEncode", "BenchmarkEncodeFloor", "JSON of 50 instances; floor: encoding/json (CPU)", savingAim},
-	{"./agent/httpapi", "BenchmarkCompress", "BenchmarkCompressFloor",
+	{"./agent/httpapi/handler", "BenchmarkCompress", "BenchmarkCompressFloor",
 		"gzip of an answer that another caller has just got; floor: compressing it again (CPU)", savingAim},
 }
 
 // kvFastPaths are the hand-written codecs for KV data. The floor of each is the general codec that it bypasses.
 var kvFastPaths = []pair{
-	{"./agent/httpapi", "BenchmarkKVFastPathTxn", "BenchmarkKVFastPathTxnFloor",
+	{"./agent/httpapi/data", "BenchmarkKVFastPathTxn", "BenchmarkKVFastPathTxnFloor",
 		"decoding the JSON of a transaction with 64 keys; floor: the decoder for all other transactions (CPU)", savingAim},
 	{"./agent/server/fsm", "BenchmarkKVFastPathLog", "BenchmarkKVFastPathLogFloor",
 		"encoding and decoding the log entries of 1000 KV writes; floor: go-msgpack (CPU)", savingAim},

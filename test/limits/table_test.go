@@ -196,7 +196,7 @@ var table = []subject{
 		{
 			id:   limit.TxnOperations,
 			name: "operations in a transaction", limit: "%s", above: "413",
-			figures: []figure{count("agent/httpapi.maxTxnOps", "agent/server/data.maxTxnOps", "agent/ui.maxOps").stores((*cluster).operations)},
+			figures: []figure{count("agent/httpapi/data.maxTxnOps", "agent/server/data.maxTxnOps", "agent/ui.maxOps").stores((*cluster).operations)},
 		},
 		{
 			id:   limit.TxnOperations,

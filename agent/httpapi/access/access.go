@@ -1,3 +1,5 @@
+// Package access has the HTTP handlers under /v1/acl: tokens, policies, roles, auth methods, binding rules and logins. The servers check
+// all values, and decide what the caller's token permits. Only the templated policies are answered by this agent.
 package access
 
 import (

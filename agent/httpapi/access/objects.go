@@ -32,6 +32,7 @@ type Objects[T any] struct {
 // objectMethods has the names of the RPC methods for a kind of object.
 type objectMethods struct{ list, read, set, delete string }
 
+// List answers with all objects of the kind.
 func (o *Objects[T]) List(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLListRequest{Datacenter: r.DC(), Policy: r.Params.Get("policy"), AuthMethod: r.Params.Get("authmethod")}
 	reply, err := o.servers.Read[wire.ACLListReply[T]](w, r, handler.PlainRead, o.rpc.list, req)
@@ -41,6 +42,7 @@ func (o *Objects[T]) List(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, handler.Convert(reply.Objects, o.asListEntry))
 }
 
+// Create stores the object in the body.
 func (o *Objects[T]) Create(w http.ResponseWriter, r *handler.Request) error {
 	object := new(T)
 	if err := decodeObject(w, r, o.typeName, object); err != nil {

@@ -18,6 +18,7 @@ func templateOf(t *acl.Template) api.ACLTemplatedPolicyResponse {
 	return api.ACLTemplatedPolicyResponse{TemplateName: t.Name, Schema: t.Schema(), Template: t.Text(), Description: t.Description}
 }
 
+// Templates serves GET /v1/acl/templated-policies.
 func (a *API) Templates(w http.ResponseWriter, r *handler.Request) error {
 	all := map[string]api.ACLTemplatedPolicyResponse{}
 	for _, t := range acl.Templates() {
@@ -26,6 +27,7 @@ func (a *API) Templates(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, all)
 }
 
+// Template serves GET /v1/acl/templated-policy/name/NAME.
 func (a *API) Template(w http.ResponseWriter, r *handler.Request) error {
 	t := acl.FindTemplate(r.Name())
 	if t == nil {

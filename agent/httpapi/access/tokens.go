@@ -24,6 +24,7 @@ type tokenBody struct {
 	ExpandedPolicies decode.Ignored `also:"ExpandedRoles NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent"`
 }
 
+// Tokens serves GET /v1/acl/tokens.
 func (a *API) Tokens(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ACLListRequest{
 		Datacenter: r.DC(), Policy: r.Params.Get("policy"), Role: r.Params.Get("role"), AuthMethod: r.Params.Get("authmethod"),
@@ -60,6 +61,7 @@ func withUse(t *wire.ACLToken, use wire.ACLTokenUse) tokenWithUse {
 
 var errOtherAccessor = handler.Errorf(http.StatusBadRequest, "Token Accessor ID in URL and payload do not match")
 
+// TokenCreate serves PUT /v1/acl/token.
 func (a *API) TokenCreate(w http.ResponseWriter, r *handler.Request) error {
 	b, err := r.ReadBody(w)
 	if err != nil {

@@ -1,3 +1,13 @@
+// Package cache keeps the answers to requests with ?cached, and decides how old such an answer is and may be.
+//
+// Blocking queries keep most answers fresh. Their age is zero while a server answers, and then counts from the loss of contact. Empty
+// answers beyond a limit are served only if no server answers (package refresh). A Volatile read has no index to wait on. Its age counts
+// from the read, and the request's Cache-Control header limits it: see volatile.go.
+//
+// An answer must not outlive the rights with which it was read. So the token is part of the key, and an entry is dropped when the
+// token's rights change on this agent, or when the servers refuse the token. A value named rights is a stamp: a number that changes
+// when the rights of the token do. There are two stamps: this agent computes cachedRead.rights, and the servers report Meta.Rights with
+// each answer.
 package cache
 
 import (
@@ -20,14 +30,6 @@ import (
 	"lictor/internal/sleep"
 	"lictor/rpc/wire"
 )
-
-// This file has the cache for requests with ?cached. Blocking queries keep the answers fresh. Empty answers beyond a limit are served
-// only if no server answers (package refresh). A Volatile read has no index to wait on: see cache_volatile.go.
-//
-// An answer must not outlive the rights with which it was read. So the token is part of the key, and an entry is dropped when the
-// token's rights change on this agent, or when the servers refuse the token. A value named rights is a stamp: a number that changes
-// when the rights of the token do. There are two stamps: this agent computes cachedRead.rights, and the servers report Meta.Rights with
-// each answer.
 
 // AnyRights stands for the rights of a caller that may have an answer, whatever the rights were with which its token has read it.
 const AnyRights = 0

@@ -16,6 +16,7 @@ import (
 
 // This file has the routes for network areas. An area connects the servers of this datacenter with those of one other datacenter.
 
+// Areas serves /v1/operator/area.
 func (a *API) Areas(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodPost {
 		return a.areaApply(w, r, wire.AreaCreate, wire.Area{})

@@ -12,6 +12,7 @@ import (
 	"lictor/rpc/wire"
 )
 
+// AutopilotConfiguration serves /v1/operator/autopilot/configuration.
 func (a *API) AutopilotConfiguration(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodPut {
 		return a.autopilotSet(w, r)
@@ -91,6 +92,7 @@ func (a *API) AutopilotHealth(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteStatus(w, code, out)
 }
 
+// AutopilotState serves GET /v1/operator/autopilot/state.
 func (a *API) AutopilotState(w http.ResponseWriter, r *handler.Request) error {
 	var reply wire.AutopilotState
 	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorAutopilotState, r.DatacenterRequest(), &reply); err != nil {

@@ -1,3 +1,5 @@
+// Package cluster has the HTTP handlers for the servers and their datacenter as a whole: Raft, Autopilot, network areas, snapshots and
+// backups, the end of a takeover, user events, and the report of what is not healthy.
 package cluster
 
 import (

@@ -13,6 +13,7 @@ import (
 	"lictor/rpc/wire"
 )
 
+// EventFire serves PUT /v1/event/fire/NAME.
 func (a *API) EventFire(w http.ResponseWriter, r *handler.Request) error {
 	n := r.Name()
 	if err := r.Require(acl.Event, n, acl.Write); err != nil {

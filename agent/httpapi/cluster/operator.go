@@ -9,8 +9,7 @@ import (
 	"lictor/rpc/wire"
 )
 
-// This file has the routes that are about the servers and their datacenter as a whole.
-
+// StatusLeader serves GET /v1/status/leader.
 func (a *API) StatusLeader(w http.ResponseWriter, r *handler.Request) error {
 	var leader string // "" if there is no leader
 	if err := a.Servers.Call(r, wire.MethodStatusLeader, &wire.DCSpecificRequest{Datacenter: r.DC()}, &leader); err != nil {
@@ -19,6 +18,7 @@ func (a *API) StatusLeader(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, &leader)
 }
 
+// StatusPeers serves GET /v1/status/peers.
 func (a *API) StatusPeers(w http.ResponseWriter, r *handler.Request) error {
 	peers := []string{}
 	if err := a.Servers.Call(r, wire.MethodStatusPeers, &wire.DCSpecificRequest{Datacenter: r.DC()}, &peers); err != nil {
@@ -27,6 +27,7 @@ func (a *API) StatusPeers(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, &peers)
 }
 
+// RaftConfiguration serves GET /v1/operator/raft/configuration.
 func (a *API) RaftConfiguration(w http.ResponseWriter, r *handler.Request) error {
 	var reply wire.RaftConfiguration
 	if err := a.Servers.ReadWithoutIndex(r, wire.MethodOperatorRaftGetConfiguration, r.DatacenterRequest(), &reply); err != nil {
@@ -36,6 +37,7 @@ func (a *API) RaftConfiguration(w http.ResponseWriter, r *handler.Request) error
 	return r.WriteJSON(w, reply)
 }
 
+// RaftRemovePeer serves /v1/operator/raft/peer.
 func (a *API) RaftRemovePeer(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.RaftRemovePeerRequest{
 		Datacenter: r.DC(), ID: r.Params.Get("id"), Address: r.Params.Get("address"), WriteRequest: r.WithToken(),
@@ -52,6 +54,7 @@ func (a *API) RaftRemovePeer(w http.ResponseWriter, r *handler.Request) error {
 	return handler.WriteEmpty(w, a.Servers.Call(r, method, req, &wire.Empty{}))
 }
 
+// RaftTransferLeader serves POST /v1/operator/raft/transfer-leader.
 func (a *API) RaftTransferLeader(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.TransferLeaderRequest{Datacenter: r.DC(), ID: r.Params.Get("id"), WriteRequest: r.WithToken()}
 	var reply wire.TransferLeaderResponse

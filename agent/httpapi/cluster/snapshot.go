@@ -46,6 +46,7 @@ func (a *API) Snapshot(w http.ResponseWriter, r *handler.Request) error {
 	return nil
 }
 
+// BackupList serves GET /v1/snapshot/backups.
 func (a *API) BackupList(w http.ResponseWriter, r *handler.Request) error {
 	stream, err := a.askAboutBackups(r, wire.SnapshotList, "")
 	if err != nil {

@@ -29,6 +29,7 @@ func (b *serviceBody) service() *wire.NodeService {
 	return &b.NodeService
 }
 
+// CatalogRegister serves PUT /v1/catalog/register.
 func (a *API) CatalogRegister(w http.ResponseWriter, r *handler.Request) error {
 	body := struct {
 		Datacenter, ID, Node, Address string
@@ -63,6 +64,7 @@ func (a *API) CatalogRegister(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteBool(w, true)
 }
 
+// CatalogDeregister serves PUT /v1/catalog/deregister.
 func (a *API) CatalogDeregister(w http.ResponseWriter, r *handler.Request) error {
 	body := struct {
 		Datacenter, Node, ServiceID, CheckID, Address, PeerName string
@@ -111,6 +113,7 @@ func (a *API) CatalogDatacenters(w http.ResponseWriter, r *handler.Request) erro
 	return r.WriteEncoded(w, http.StatusOK, got.Body)
 }
 
+// CatalogNodes serves GET /v1/catalog/nodes.
 func (a *API) CatalogNodes(w http.ResponseWriter, r *handler.Request) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodes) (*reads.Answer, error) {
@@ -119,6 +122,7 @@ func (a *API) CatalogNodes(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodCatalogListNodes, r.DatacenterRequest(), encode)
 }
 
+// CatalogServices serves GET /v1/catalog/services.
 func (a *API) CatalogServices(w http.ResponseWriter, r *handler.Request) error {
 	encode := func(enc reads.Encoders, reply *wire.IndexedServices) (*reads.Answer, error) {
 		return enc.Encode(len(reply.Services), func(b []byte) []byte {
@@ -128,6 +132,7 @@ func (a *API) CatalogServices(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.CacheableRead, wire.MethodCatalogListServices, r.DatacenterRequest(), encode)
 }
 
+// CatalogService serves GET /v1/catalog/service/SERVICE.
 func (a *API) CatalogService(w http.ResponseWriter, r *handler.Request) error {
 	return a.catalogInstances(w, r, serviceRequest(r))
 }
@@ -149,6 +154,7 @@ func (a *API) catalogInstances(w http.ResponseWriter, r *handler.Request, req *w
 	return a.Servers.Answer(w, r, handler.CacheableRead, wire.MethodCatalogServiceNodes, req, encode)
 }
 
+// CatalogNode serves GET /v1/catalog/node/NODE.
 func (a *API) CatalogNode(w http.ResponseWriter, r *handler.Request) error {
 	wan := a.translates(r.DC())
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodeServices) (*reads.Answer, error) {
@@ -159,6 +165,7 @@ func (a *API) CatalogNode(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodCatalogNodeServices, nodeRequest(r), encode)
 }
 
+// CatalogNodeServices serves GET /v1/catalog/node-services/NODE.
 func (a *API) CatalogNodeServices(w http.ResponseWriter, r *handler.Request) error {
 	req := nodeRequest(r)
 	req.MergeCentralConfig = r.Params.Flag("merge-central-config")

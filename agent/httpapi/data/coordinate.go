@@ -23,6 +23,7 @@ func coordinatesOf(params handler.Params, list []*wire.Coordinate) []api.Coordin
 	return out
 }
 
+// CoordinateDatacenters serves GET /v1/coordinate/datacenters.
 func (a *API) CoordinateDatacenters(w http.ResponseWriter, r *handler.Request) error {
 	var maps []wire.DatacenterMap
 	if err := a.Servers.Call(r, wire.MethodCoordinateListDatacenters, &wire.Empty{}, &maps); err != nil {
@@ -35,6 +36,7 @@ func (a *API) CoordinateDatacenters(w http.ResponseWriter, r *handler.Request) e
 	}))
 }
 
+// CoordinateNodes serves GET /v1/coordinate/nodes.
 func (a *API) CoordinateNodes(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, handler.PlainRead, wire.MethodCoordinateListNodes, r.DatacenterRequest())
 	if err != nil {
@@ -43,6 +45,7 @@ func (a *API) CoordinateNodes(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, coordinatesOf(r.Params, reply.Coordinates))
 }
 
+// CoordinateNode serves GET /v1/coordinate/node/NODE.
 func (a *API) CoordinateNode(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Servers.Read[wire.IndexedCoordinates](w, r, handler.PlainRead, wire.MethodCoordinateNode, nodeRequest(r))
 	if err != nil {
@@ -55,6 +58,7 @@ func (a *API) CoordinateNode(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, list)
 }
 
+// CoordinateUpdate serves PUT /v1/coordinate/update.
 func (a *API) CoordinateUpdate(w http.ResponseWriter, r *handler.Request) error {
 	body := struct {
 		Node, Segment, Datacenter string

@@ -1,3 +1,8 @@
+// Package data has the HTTP handlers for the data that a cluster stores for its users: keys, transactions, the catalog, health, sessions,
+// prepared queries and coordinates. It also shows what is left of Consul's service mesh.
+//
+// A handler turns its request into a call of a server, and the reply into JSON. The servers check the token, except for an answer that
+// comes from this agent's view of a service (view.go).
 package data
 
 import (

@@ -16,16 +16,19 @@ func encodeChecks(enc reads.Encoders, reply *wire.IndexedHealthChecks) (*reads.A
 	return enc.List(reply, reply.HealthChecks, apijson.AppendCheck), nil
 }
 
+// HealthNode serves GET /v1/health/node/NODE.
 func (a *API) HealthNode(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthNodeChecks, nodeRequest(r), encodeChecks)
 }
 
+// HealthChecks serves GET /v1/health/checks/SERVICE.
 func (a *API) HealthChecks(w http.ResponseWriter, r *handler.Request) error {
 	req := serviceRequest(r)
 	req.TagFilter, req.ServiceTags = false, nil // this route has no ?tag, and servers of Consul refuse a request with tags
 	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthServiceChecks, req, encodeChecks)
 }
 
+// HealthState serves GET /v1/health/state/STATE.
 func (a *API) HealthState(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ChecksInStateRequest{Datacenter: r.DC(), State: r.Name(), NodeMetaFilters: r.Params.Pairs("node-meta"), Source: r.Near()}
 	return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodHealthChecksInState, req, encodeChecks)
@@ -44,7 +47,7 @@ func (a *API) HealthConnect(w http.ResponseWriter, r *handler.Request) error {
 }
 
 // healthInstances answers with the instances that req selects. If possible, a blocking query or a cached read is answered from this agent's
-// view, a local copy of the service's instances (read_view.go). Such a request may be parked: the handler returns, the listener keeps
+// view, a local copy of the service's instances (view.go). Such a request may be parked: the handler returns, the listener keeps
 // the connection, and the request comes here a second time when its wait ends. All other requests go to the servers, or to the cache.
 func (a *API) healthInstances(w http.ResponseWriter, r *handler.Request, req *wire.ServiceSpecificRequest) error {
 	onlyPassing, err := r.Params.Bool("passing")

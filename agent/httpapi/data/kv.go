@@ -17,6 +17,7 @@ import (
 
 var errNoKey = handler.Errorf(http.StatusBadRequest, "Missing key name")
 
+// KV serves /v1/kv/KEY: it reads, writes and deletes keys.
 func (a *API) KV(w http.ResponseWriter, r *handler.Request) error {
 	key := r.Name()
 	switch r.Method {

@@ -57,6 +57,7 @@ func (a *API) ConfigEntries(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, reply.Entries[0])
 }
 
+// Intentions serves /v1/connect/intentions.
 func (a *API) Intentions(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Servers.Read[wire.IndexedIntentions](w, r, handler.PlainRead, wire.MethodIntentionList, &wire.IntentionQuery{Datacenter: r.DC()})
 	if err != nil {
@@ -123,6 +124,7 @@ func (a *API) IntentionMatch(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, byName)
 }
 
+// IntentionCheck serves GET /v1/connect/intentions/check.
 func (a *API) IntentionCheck(w http.ResponseWriter, r *handler.Request) error {
 	ends, err := intentionEnds(r)
 	if err != nil {
@@ -135,6 +137,7 @@ func (a *API) IntentionCheck(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, verdict)
 }
 
+// CAConfiguration serves /v1/connect/ca/configuration.
 func (a *API) CAConfiguration(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method != http.MethodGet {
 		return handler.Errorf(http.StatusBadRequest, `Lictor has no service mesh, so these settings can only be read. Change the CA with "lictor authority"`)

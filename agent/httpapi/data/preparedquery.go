@@ -23,6 +23,7 @@ const (
 // errQueryNotFound is the error for a query that does not exist.
 var errQueryNotFound = handler.Errorf(http.StatusNotFound, string(wire.ErrQueryNotFound))
 
+// Queries serves /v1/query.
 func (a *API) Queries(w http.ResponseWriter, r *handler.Request) error {
 	if r.Method == http.MethodGet {
 		return a.Servers.Answer(w, r, handler.DiscoveryRead, wire.MethodPreparedQueryList, &wire.DCSpecificRequest{Datacenter: r.DC()}, encodeQueries)

@@ -43,6 +43,7 @@ func parseLockDelay(v any) (time.Duration, error) {
 	return 0, errLockDelay
 }
 
+// SessionCreate serves PUT /v1/session/create.
 func (a *API) SessionCreate(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.SessionRequest{Datacenter: r.DC(), Op: wire.SessionCreate, WriteRequest: r.WithToken()}
 	body := struct {
@@ -80,6 +81,7 @@ func (a *API) SessionCreate(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, created)
 }
 
+// SessionDestroy serves PUT /v1/session/destroy/ID.
 func (a *API) SessionDestroy(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.SessionRequest{
 		Datacenter: r.DC(), Op: wire.SessionDestroy, Session: wire.Session{ID: r.Name()}, WriteRequest: r.WithToken(),
@@ -95,6 +97,7 @@ func sessionRequest(r *handler.Request) *wire.SessionSpecificRequest {
 	return &wire.SessionSpecificRequest{Datacenter: r.DC(), SessionID: r.Name(), Session: r.Name()}
 }
 
+// SessionRenew serves PUT /v1/session/renew/ID.
 func (a *API) SessionRenew(w http.ResponseWriter, r *handler.Request) error {
 	req := sessionRequest(r)
 	r.PutToken(req)
@@ -112,14 +115,17 @@ func encodeSessions(enc reads.Encoders, reply *wire.IndexedSessions) (*reads.Ans
 	return enc.List(reply, reply.Sessions, apijson.AppendSession), nil
 }
 
+// SessionInfo serves GET /v1/session/info/ID.
 func (a *API) SessionInfo(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodSessionGet, sessionRequest(r), encodeSessions)
 }
 
+// SessionList serves GET /v1/session/list.
 func (a *API) SessionList(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodSessionList, &wire.SessionSpecificRequest{Datacenter: r.DC()}, encodeSessions)
 }
 
+// SessionNode serves GET /v1/session/node/NODE.
 func (a *API) SessionNode(w http.ResponseWriter, r *handler.Request) error {
 	req := nodeRequest(r)
 	req.WithLocks = r.Params.Flag("locks")

@@ -13,6 +13,7 @@ import (
 
 // This file has the routes under /v1/internal/ui, which sum up the catalog for web pages. The pages themselves are in package ui.
 
+// UINodes serves GET /v1/internal/ui/nodes.
 func (a *API) UINodes(w http.ResponseWriter, r *handler.Request) error {
 	encode := func(enc reads.Encoders, reply *wire.IndexedNodeDump) (*reads.Answer, error) {
 		return enc.List(reply, reply.Dump, apijson.AppendNodeInfo), nil
@@ -20,6 +21,7 @@ func (a *API) UINodes(w http.ResponseWriter, r *handler.Request) error {
 	return a.Servers.Answer(w, r, handler.PlainRead, wire.MethodInternalNodeDump, r.DatacenterRequest(), encode)
 }
 
+// UINode serves GET /v1/internal/ui/node/NODE.
 func (a *API) UINode(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Servers.Read[wire.IndexedNodeDump](w, r, handler.PlainRead, wire.MethodInternalNodeInfo, nodeRequest(r))
 	if err != nil {
@@ -54,6 +56,7 @@ type serviceSummary struct {
 	worst wire.Trouble // the worst state of the instances that are not in maintenance mode
 }
 
+// UIServices serves GET /v1/internal/ui/services.
 func (a *API) UIServices(w http.ResponseWriter, r *handler.Request) error {
 	req := &wire.ServiceDumpRequest{Datacenter: r.DC(), Source: r.Near()}
 	reply, err := a.Servers.Read[wire.IndexedCheckServiceNodes](w, r, handler.PlainRead, wire.MethodInternalServiceDump, req)
@@ -144,6 +147,7 @@ func (s *serviceSummary) addInstance(checks []*wire.HealthCheck) {
 	s.Since = s.worst.Since
 }
 
+// UICatalogOverview serves GET /v1/internal/ui/catalog-overview.
 func (a *API) UICatalogOverview(w http.ResponseWriter, r *handler.Request) error {
 	reply, err := a.Servers.Read[wire.CatalogOverview](w, r, handler.PlainRead, wire.MethodInternalCatalogOverview, r.DatacenterRequest())
 	if err != nil {

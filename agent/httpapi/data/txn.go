@@ -135,7 +135,8 @@ func decodeOps(b []byte) (ops []*wire.TxnOp, err error) {
 		return nil, handler.Errorf(http.StatusBadRequest, "Failed to parse body: it must be a list of operations")
 	}
 	if len(list) > maxTxnOps {
-		return nil, limit.TxnOperations.Mark(handler.Errorf(http.StatusRequestEntityTooLarge, "Transaction contains too many operations (%d > %d)", len(list), maxTxnOps))
+		return nil, limit.TxnOperations.Mark(handler.Errorf(http.StatusRequestEntityTooLarge,
+			"Transaction contains too many operations (%d > %d)", len(list), maxTxnOps))
 	}
 	for i, v := range list {
 		var body txnBody

@@ -1,3 +1,18 @@
+// Package handler says what a handler of the HTTP API is (Func), and what it may use: its Request, and the Servers. It knows no route and
+// no subject. Package httpapi creates the request, and has checked the caller before the handler runs.
+//
+// A handler decodes its body with Request.DecodeBody, calls the servers, and writes the response. If it returns an error, the API responds
+// with that error; Errorf creates one with a status. The RPC method decides which method of Servers calls it:
+//   - Call is for a method that changes data, or that takes no options such as ?stale. Put Request.WithToken into its request.
+//   - Read is for a read. It adds the token and options such as ?stale and ?index, and sets headers such as X-Consul-Index.
+//   - ReadWithoutIndex is for a read whose reply has no wire.QueryMeta.
+//   - Answer replaces Read for a read that many programs send all the time. It also writes the response, so that requests can share one,
+//     or get it from the cache (read.go).
+//
+// After the first three, the handler responds with Request.WriteJSON, with Request.WriteBool for true or false, or with WriteEmpty. If a
+// type of Consul's client module encodes to the JSON of an answer, handlers use that type.
+//
+// ParseOptions, Send, Fetch and Serve are the steps of Read and Answer. Only routes with unusual needs call them.
 package handler
 
 import (

@@ -69,7 +69,7 @@ func (r *Request) Require(res acl.Resource, name string, level acl.Level) error 
 // ErrNewRights cancels the context of a request whose rights have changed. The request is then authorized again.
 var ErrNewRights = errors.New("the request's permissions have changed")
 
-// checkRightsUnchanged returns errNewRights if a request has waited, and its answer may have been made with rights that the token
+// checkRightsUnchanged returns ErrNewRights if a request has waited, and its answer may have been made with rights that the token
 // has lost since. It must be called before such an answer is written.
 func (r *Request) checkRightsUnchanged() error {
 	switch {

@@ -13,7 +13,7 @@ import (
 // This file answers the reads that programs send all the time. A reads.Read describes one: its Fetch asks the servers and
 // returns an encoded answer. Serve decides who calls Fetch:
 //
-//   - With ?cached, the cache calls it and stores the answer (reads.Cache).
+//   - With ?cached, the cache calls it and stores the answer (package cache).
 //   - For a large answer or many callers, identical requests at the same time share one call (reads.Sharer).
 //   - Otherwise each request makes a call.
 //

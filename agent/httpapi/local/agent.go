@@ -21,6 +21,7 @@ import (
 	"lictor/version"
 )
 
+// Self serves GET /v1/agent/self.
 func (a *API) Self(w http.ResponseWriter, r *handler.Request) error {
 	self := a.Agent.Self()
 	return r.WriteJSON(w, struct {
@@ -33,6 +34,7 @@ func (a *API) Self(w http.ResponseWriter, r *handler.Request) error {
 	}{self.Config, self.DebugConfig, self.Coord, memberOf(a.Agent.LocalMember()), a.Agent.Stats(), self.Meta})
 }
 
+// Version serves GET /v1/agent/version.
 func (a *API) Version(w http.ResponseWriter, r *handler.Request) error {
 	fips := ""
 	if crypto := version.Crypto(); crypto.InFIPSMode() {
@@ -44,15 +46,18 @@ func (a *API) Version(w http.ResponseWriter, r *handler.Request) error {
 	})
 }
 
+// Join serves PUT /v1/agent/join/ADDRESS.
 func (a *API) Join(w http.ResponseWriter, r *handler.Request) error {
 	_, err := a.Agent.Join(r.Context(), []string{r.Name()}, gossip.LANOrWAN(r.Params.Flag("wan")))
 	return handler.WriteEmpty(w, err)
 }
 
+// Leave serves PUT /v1/agent/leave.
 func (a *API) Leave(w http.ResponseWriter, r *handler.Request) error {
 	return handler.WriteEmpty(w, a.Agent.Leave(r.Context()))
 }
 
+// ForceLeave serves PUT /v1/agent/force-leave/NODE.
 func (a *API) ForceLeave(w http.ResponseWriter, r *handler.Request) error {
 	err := a.Agent.ForceLeave(r.Context(), r.Token(), r.Name(), r.Params.Flag("prune"), gossip.LANOrWAN(r.Params.Flag("wan")))
 	if wire.RefusedByACLs(err) {
@@ -61,6 +66,7 @@ func (a *API) ForceLeave(w http.ResponseWriter, r *handler.Request) error {
 	return handler.WriteEmpty(w, err)
 }
 
+// Reload serves PUT /v1/agent/reload.
 func (a *API) Reload(w http.ResponseWriter, r *handler.Request) error {
 	report, err := a.Agent.Reload(r.Context(), wire.ReloadRequest{AllowLowerSecurity: r.Params.Flag("allow-lower-security")})
 	if err != nil {
@@ -69,6 +75,7 @@ func (a *API) Reload(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, report)
 }
 
+// Monitor serves GET /v1/agent/monitor.
 func (a *API) Monitor(w http.ResponseWriter, r *handler.Request) error {
 	stream, err := a.Agent.Monitor(cmp.Or(r.Params.Get("loglevel"), "INFO"), r.Params.Flag("logjson"))
 	if err != nil {
@@ -102,6 +109,7 @@ func copyLog(ctx context.Context, w http.ResponseWriter, stream *logs.Stream) {
 	}
 }
 
+// Metrics serves GET /v1/agent/metrics.
 func (a *API) Metrics(w http.ResponseWriter, r *handler.Request) error {
 	// Prometheus asks with this header, so its configuration need not have the parameter.
 	if r.Params.Get("format") == "prometheus" || strings.Contains(r.Header.Get("Accept"), "application/openmetrics-text") {
@@ -116,6 +124,7 @@ func (a *API) Metrics(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteJSON(w, a.Summaries.Summary())
 }
 
+// MetricsStream serves GET /v1/agent/metrics/stream.
 func (a *API) MetricsStream(w http.ResponseWriter, r *handler.Request) error {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(http.StatusOK)

@@ -12,6 +12,7 @@ import (
 	"lictor/rpc/wire"
 )
 
+// Checks serves GET /v1/agent/checks.
 func (a *API) Checks(w http.ResponseWriter, r *handler.Request) error {
 	matches, err := r.Matcher[wire.HealthCheck]()
 	if err != nil {
@@ -40,6 +41,7 @@ func (a *API) Checks(w http.ResponseWriter, r *handler.Request) error {
 	return r.WriteReserved(w, a.Encoders.Encode(len(out), encode))
 }
 
+// CheckRegister serves PUT /v1/agent/check/register.
 func (a *API) CheckRegister(w http.ResponseWriter, r *handler.Request) error {
 	raw, err := r.ReadObject(w)
 	if err != nil {
@@ -59,6 +61,7 @@ func (a *API) CheckRegister(w http.ResponseWriter, r *handler.Request) error {
 	return a.confirmCheck(w, r, id, err)
 }
 
+// CheckDeregister serves PUT /v1/agent/check/deregister/ID.
 func (a *API) CheckDeregister(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	err := a.register(r, func(c registrant) error { return c.requireCheckWrite(id) }, func(reg *registry.Registry) error {
@@ -74,6 +77,7 @@ func (a *API) CheckTTL(status string) handler.Func {
 	}
 }
 
+// CheckUpdate serves PUT /v1/agent/check/update/ID.
 func (a *API) CheckUpdate(w http.ResponseWriter, r *handler.Request) error {
 	var body struct{ Status, Output string }
 	if err := r.DecodeBody(w, &body); err != nil {

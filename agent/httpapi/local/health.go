@@ -85,6 +85,7 @@ func (a *API) writeHealth(w http.ResponseWriter, r *handler.Request, code int, r
 	return r.WriteStatus(w, code, v)
 }
 
+// HealthByID serves GET /v1/agent/health/service/id/ID.
 func (a *API) HealthByID(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	c, err := a.registrant(r)

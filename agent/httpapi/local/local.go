@@ -1,3 +1,7 @@
+// Package local has the HTTP handlers under /v1/agent, which this agent answers itself: its state, members, log, metrics and tokens, and
+// the services and checks that are registered with it. The routes there for certificates and encryption are in package trust.
+//
+// No server checks the token of these requests. If the table of routes does not name the permission, the handler checks it.
 package local
 
 import (

@@ -81,6 +81,7 @@ func visibleMembers(w http.ResponseWriter, c *acl.Caller, members []serf.Member,
 	return visible
 }
 
+// Members serves GET /v1/agent/members.
 func (a *API) Members(w http.ResponseWriter, r *handler.Request) error {
 	c, err := r.Caller()
 	if err != nil {

@@ -55,6 +55,7 @@ func setContentHash(s *api.AgentService) error {
 	return err
 }
 
+// Services serves GET /v1/agent/services.
 func (a *API) Services(w http.ResponseWriter, r *handler.Request) error {
 	matches, err := r.Matcher[api.AgentService]()
 	if err != nil {
@@ -156,6 +157,7 @@ func writeRegistryResult(w http.ResponseWriter, err error) error {
 	return handler.WriteEmpty(w, err)
 }
 
+// ServiceRegister serves PUT /v1/agent/service/register.
 func (a *API) ServiceRegister(w http.ResponseWriter, r *handler.Request) error {
 	raw, err := r.ReadObject(w)
 	if err != nil {
@@ -183,6 +185,7 @@ func (a *API) ServiceRegister(w http.ResponseWriter, r *handler.Request) error {
 	return a.confirmService(w, r, id, err)
 }
 
+// ServiceDeregister serves PUT /v1/agent/service/deregister/ID.
 func (a *API) ServiceDeregister(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	err := a.register(r, func(c registrant) error { return c.requireServiceWrite(id) }, func(reg *registry.Registry) error {
@@ -204,6 +207,7 @@ func enableParam(r *handler.Request) (bool, error) {
 	return on, nil
 }
 
+// ServiceMaintenance serves PUT /v1/agent/service/maintenance/ID.
 func (a *API) ServiceMaintenance(w http.ResponseWriter, r *handler.Request) error {
 	id := r.Name()
 	on, err := enableParam(r)
@@ -216,6 +220,7 @@ func (a *API) ServiceMaintenance(w http.ResponseWriter, r *handler.Request) erro
 	return a.confirmService(w, r, id, err)
 }
 
+// Maintenance serves PUT /v1/agent/maintenance.
 func (a *API) Maintenance(w http.ResponseWriter, r *handler.Request) error {
 	on, err := enableParam(r)
 	if err != nil {

@@ -16,7 +16,7 @@ type Answer struct {
 	// FoundNothing means that Body is an object around an empty list.
 	FoundNothing bool
 
-	// Write replaces Body for a very large list, which is encoded while it is sent. It writes WriteSize bytes. The Cache takes no such answer.
+	// Write replaces Body for a very large list, which is encoded while it is sent. It writes WriteSize bytes. The cache takes no such answer.
 	Write     func(io.Writer) error
 	WriteSize int
 

@@ -1,12 +1,11 @@
 // Package reads has the ways to answer a read of the HTTP API with less work than one call to the servers for each request. It
 // knows neither HTTP nor the methods of the servers: a Read brings the function that fetches its Answer.
 //
-//   - Cache keeps answers for requests with ?cached, and keeps them fresh.
 //   - Sharer lets identical reads at the same time share one call.
 //   - Pacer holds large groups of blocking queries for a moment, so that they can share an answer.
 //   - Encoders encodes answers, and limits how many large ones are encoded at the same time.
 //
-// Two reads share an answer only if their requests are equal, including the token.
+// Package cache keeps answers for later requests. Two reads share an answer only if their requests are equal, including the token.
 package reads
 
 import (

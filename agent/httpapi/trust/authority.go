@@ -289,7 +289,7 @@ func (a *API) AuthorityFinish(w http.ResponseWriter, r *handler.Request) error {
 	finish := func(w http.ResponseWriter, r *handler.Request) error {
 		return a.changeCA(w, r, wire.MethodAuthorityDropOldCAs, req)
 	}
-	// onlyOnServers is applied here, and not in the table of routes, so that a client agent also reports an invalid body first.
+	// OnlyOnServers is applied here, and not in the table of routes, so that a client agent also reports an invalid body first.
 	return a.OnlyOnServers(ChangeCA, finish)(w, r)
 }
 

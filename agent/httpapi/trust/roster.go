@@ -34,7 +34,8 @@ func (a *API) AuthorityMembers(w http.ResponseWriter, r *handler.Request) error 
 	now := time.Now().UTC().Truncate(time.Second)
 	return r.WriteJSON(w, handler.Convert(reply.Members, func(m wire.RosterMember) RosterMember {
 		member := RosterMember{
-			Node: m.Node, OtherNames: handler.OrEmpty(m.OtherNames), Server: m.Server, HadCAKey: m.HadCAKey, Key: m.Key, Status: m.Status, JoinToken: m.JoinToken,
+			Node: m.Node, OtherNames: handler.OrEmpty(m.OtherNames), Server: m.Server, HadCAKey: m.HadCAKey, Key: m.Key,
+			Status: m.Status, JoinToken: m.JoinToken,
 		}
 		if !m.Since.IsZero() {
 			member.Joined = new(m.Since.UTC())

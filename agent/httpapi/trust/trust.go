@@ -1,3 +1,7 @@
+// Package trust has the HTTP handlers for whom a cluster trusts, and how it encrypts: its CA, join tokens, the roster, eviction, gossip
+// keys, the steps of "lictor secure", and the certificates of services. The commands decode the answers into this package's types.
+//
+// Many of these routes give out secrets. The table of routes in package httpapi says who may call them.
 package trust
 
 import (
