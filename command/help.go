@@ -106,8 +106,8 @@ func similarCommands(group, word string, names []string) []string {
 	var inGroup, inOtherGroups []string
 	for _, name := range names {
 		parent, last := "", name
-		if i := strings.LastIndexByte(name, ' '); i >= 0 {
-			parent, last = name[:i], name[i+1:]
+		if before, after, found := strings.CutLast(name, " "); found {
+			parent, last = before, after
 		}
 		if parent == group {
 			inGroup = append(inGroup, last)

@@ -223,11 +223,10 @@ var errNoAnswer = errors.New("no agent answers")
 // explainUnreachable explains memberlist's error about a join if no agent could be reached.
 // It returns nil for all other errors.
 func explainUnreachable(text string) error {
-	i := strings.LastIndex(text, ": ")
-	if i < 0 {
+	_, cause, found := strings.CutLast(text, ": ")
+	if !found {
 		return nil
 	}
-	cause := text[i+len(": "):]
 	addr := addrInJoinError(text)
 	switch {
 	case strings.Contains(text, "failed to resolve "):
@@ -245,11 +244,11 @@ func explainUnreachable(text string) error {
 // not valid if there is none.
 func addrInJoinError(text string) netip.AddrPort {
 	const prefix = "failed to join "
-	i := strings.LastIndex(text, prefix)
-	if i < 0 {
+	_, rest, found := strings.CutLast(text, prefix)
+	if !found {
 		return netip.AddrPort{}
 	}
-	addr, _, _ := strings.Cut(text[i+len(prefix):], ": ")
+	addr, _, _ := strings.Cut(rest, ": ")
 	if _, bare, ok := strings.Cut(addr, "/"); ok { // name/ip:port
 		addr = bare
 	}

@@ -201,9 +201,9 @@ func cutMeta(line string) string {
 
 // cutPeer takes memberlist's "from=addr" off the end of a line.
 func cutPeer(line string) (rest, peer string) {
-	i := strings.LastIndex(line, "from=")
-	if i < 0 {
+	before, after, found := strings.CutLast(line, "from=")
+	if !found {
 		return line, ""
 	}
-	return strings.TrimSpace(line[:i]), strings.TrimSpace(line[i+len("from="):])
+	return strings.TrimSpace(before), strings.TrimSpace(after)
 }

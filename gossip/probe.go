@@ -378,9 +378,8 @@ func (p prober) recordStreamAnswer(t *attempt, ping, answer []byte, err error) {
 
 // errorCause returns the text of a network error without the addresses in it.
 func errorCause(err error) string {
-	var errno syscall.Errno
-	switch {
-	case errors.As(err, &errno):
+	switch errno, isErrno := errors.AsType[syscall.Errno](err); {
+	case isErrno:
 		return errno.Error()
 	case isTimeout(err):
 		return "no answer in time"
@@ -389,8 +388,8 @@ func errorCause(err error) string {
 }
 
 func isTimeout(err error) bool {
-	var e net.Error
-	return errors.As(err, &e) && e.Timeout()
+	e, ok := errors.AsType[net.Error](err)
+	return ok && e.Timeout()
 }
 
 // open decrypts a message and returns the fingerprint of its key. If no key fits, it returns the message as it is, and "".

@@ -135,8 +135,8 @@ func (f *field) load(prefix, table string) {
 // add adds a key to the root f. The key's parent object must already be there.
 func (f *field) add(key *field) {
 	parent := f
-	if i := strings.LastIndexByte(key.path, '.'); i >= 0 {
-		parent = f.lookup(key.path[:i])
+	if parentPath, _, found := strings.CutLast(key.path, "."); found {
+		parent = f.lookup(parentPath)
 	}
 	if parent.children == nil {
 		parent.children = map[string]*field{}

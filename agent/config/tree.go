@@ -231,11 +231,11 @@ func (n *treeNode) put(path string, v *treeNode) {
 
 // drop removes the value at a path such as "ports.http".
 func (n *treeNode) drop(path string) {
-	if i := strings.LastIndexByte(path, '.'); i >= 0 {
-		if n = n.get(path[:i]); n == nil {
+	if parent, name, found := strings.CutLast(path, "."); found {
+		if n = n.get(parent); n == nil {
 			return
 		}
-		path = path[i+1:]
+		path = name
 	}
 	n.remove(path)
 }

@@ -78,7 +78,7 @@ func FuzzServeConn(f *testing.F) {
 			}
 		}
 		_, err := io.Copy(io.Discard, c.br)
-		if ne := net.Error(nil); errors.As(err, &ne) && ne.Timeout() {
+		if ne, ok := errors.AsType[net.Error](err); ok && ne.Timeout() {
 			t.Fatal("the connection does not end")
 		}
 		c.Close()

@@ -308,8 +308,7 @@ func (c *rawConn) answer(body any) responseHeader {
 func (c *rawConn) closed() {
 	c.t.Helper()
 	n, err := io.Copy(io.Discard, c.br)
-	var timeout net.Error
-	if errors.As(err, &timeout) && timeout.Timeout() {
+	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 		c.t.Fatal("the server does not hang up")
 	}
 	if n > 0 {

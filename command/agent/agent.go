@@ -258,11 +258,10 @@ func (r *agentRun) reportFailedStart(prefix string, err error) int {
 
 // startHint says what to do if the disk is full, or if the agent cannot listen on an address. It returns "" for other errors.
 func startHint(err error) string {
-	var network *net.OpError
-	switch {
+	switch _, isNetwork := errors.AsType[*net.OpError](err); {
 	case atomicfile.IsDiskFull(err):
 		return "\nThe disk of that file is full. Free up space or inodes there (see df -h and df -i), but do not delete files in data_dir."
-	case errors.Is(err, syscall.EACCES) && errors.As(err, &network):
+	case errors.Is(err, syscall.EACCES) && isNetwork:
 		return "\nOnly root can use ports below 1024. In the systemd unit, set AmbientCapabilities=CAP_NET_BIND_SERVICE, or choose " +
 			"other ports with \"ports\" in the configuration."
 	case errors.Is(err, syscall.EADDRINUSE):

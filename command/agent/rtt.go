@@ -58,8 +58,8 @@ var rttCommand = &cli.Command{
 }
 
 func isWANName(name string) bool {
-	i := strings.LastIndexByte(name, '.')
-	return i > 0 && i < len(name)-1
+	node, dc, _ := strings.CutLast(name, ".")
+	return node != "" && dc != ""
 }
 
 // nodeName returns the name of the agent's node, in the WAN pool if wan is set.

@@ -42,7 +42,7 @@ func adviceIn(args ...any) *advice {
 		if !ok {
 			continue
 		}
-		if a := (*advice)(nil); errors.As(err, &a) {
+		if a, ok := errors.AsType[*advice](err); ok {
 			return a
 		}
 		if errors.Is(err, context.Canceled) {
@@ -86,13 +86,13 @@ const (
 func IsKind(err error, kind wire.Error) bool { return err != nil && wire.Error(err.Error()).Is(kind) }
 
 func isDialError(err error) bool {
-	op := (*net.OpError)(nil)
-	return errors.As(err, &op) && op.Op == "dial"
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "dial"
 }
 
 // speaksNoHTTP reports whether the peer of a request has closed the connection, or has answered in another protocol.
 func speaksNoHTTP(err error) bool {
-	if !errors.As(err, new(*url.Error)) {
+	if _, ok := errors.AsType[*url.Error](err); !ok {
 		return false
 	}
 	return errors.Is(err, io.EOF) || IsKind(err, errNotHTTP)
@@ -117,10 +117,10 @@ func cause(err error) string {
 // explainRPC explains why the local RPC at addr could not be used.
 func explainRPC(addr string, err error) error {
 	toDo := "The local RPC is on port " + defaultRPCPort + " by default. For the HTTP API, use -http-addr."
-	switch {
+	switch _, isRemote := errors.AsType[localrpc.RemoteError](err); {
 	case isDialError(err):
 		return unreachable(addr, bothAddressesHint, err)
-	case errors.As(err, new(localrpc.RemoteError)):
+	case isRemote:
 		return err
 	case errors.Is(err, localrpc.ErrProtocol):
 		return advise(err, addr+" is not the local RPC of an agent.", toDo)

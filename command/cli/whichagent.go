@@ -67,7 +67,7 @@ func apiIsOfOtherAgent(ctx context.Context, t Target, h *HTTPTarget) bool {
 	if err == nil {
 		return !servesAPI(a, h.Addr) && agentAnswers(ctx, h)
 	}
-	if noLocalRPC(err) || errors.As(err, new(localrpc.RemoteError)) {
+	if _, isRemote := errors.AsType[localrpc.RemoteError](err); isRemote || noLocalRPC(err) {
 		return false
 	}
 	// The program is silent, or hangs up. It may also be a busy agent, so its API counts only if it answers in time and accepts the caller.

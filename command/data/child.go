@@ -72,7 +72,7 @@ func (c child) run(ctx context.Context, env *cli.Environment) error {
 	exited, stopped := make(chan struct{}), make(chan struct{})
 	cancelStop := context.AfterFunc(ctx, func() {
 		defer close(stopped)
-		if errors.As(context.Cause(ctx), new(signalError)) {
+		if _, bySignal := errors.AsType[signalError](context.Cause(ctx)); bySignal {
 			time.Sleep(childPoll) // timeout(1) and systemd signal this process first, and then the others
 			if groupWasSignaled() {
 				c.awaitCleanup(exited)

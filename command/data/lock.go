@@ -341,14 +341,13 @@ func (o *lockOptions) runChild(ctx, killCtx context.Context, in *cli.Invocation,
 		c.stdin = in.Env.Stdin
 	}
 	err := c.run(childCtx, in.Env)
-	var exit *exec.ExitError
-	switch {
+	switch _, hasFailed := errors.AsType[*exec.ExitError](err); {
 	case isLost.Load():
 		return in.Fail("Lock lost, the child was stopped")
 	case ctx.Err() != nil:
 		reportStop(in, killCtx, err)
 		return 0
-	case errors.As(err, &exit):
+	case hasFailed:
 		in.UI.Error(fmt.Sprintf("Error running handler: %s", err))
 		if o.exitCode {
 			return childFailed

@@ -78,7 +78,8 @@ func untilSignals(ctx context.Context, signals <-chan os.Signal, release func())
 
 // stopSignal returns the signal that has ended ctx. It returns SIGTERM if something else has ended it.
 func stopSignal(ctx context.Context) syscall.Signal {
-	r := signalError{syscall.SIGTERM}
-	errors.As(context.Cause(ctx), &r)
-	return r.Signal
+	if cause, ok := errors.AsType[signalError](context.Cause(ctx)); ok {
+		return cause.Signal
+	}
+	return syscall.SIGTERM
 }

@@ -68,7 +68,7 @@ func (a *Agent) Do(method, path string, body []byte) ([]byte, error) {
 // Request is Do without a time limit. It also returns the headers of the answer.
 func (a *Agent) Request(ctx context.Context, method, path string, body []byte) ([]byte, http.Header, error) {
 	b, header, err := a.do(ctx, method, "http://"+a.Addr(HTTPPort)+path, body)
-	if op := (*net.OpError)(nil); errors.As(err, &op) && op.Op == "dial" {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
 		return a.do(ctx, method, "https://"+a.Addr(HTTPSPort)+path, body)
 	}
 	return b, header, err
@@ -197,7 +197,7 @@ func runProgram(dir string, env []string, program string, args []string) (Result
 	cmd.Stdout, cmd.Stderr = &out, &errs
 	err := cmd.Run()
 	r := Result{Stdout: out.String(), Stderr: errs.String()}
-	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) && ctx.Err() == nil {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && ctx.Err() == nil {
 		r.Code, err = exit.ExitCode(), nil
 	}
 	return r, err

@@ -37,8 +37,8 @@ func AwaitRefusal(t testing.TB, a *Agent) string {
 	var reason string
 	Await(t, a.Name+"'s RPC to be refused", func() error {
 		err := a.RPC()
-		status := (*StatusError)(nil)
-		if !errors.As(err, &status) {
+		status, ok := errors.AsType[*StatusError](err)
+		if !ok {
 			return fmt.Errorf("it was not: %v", err)
 		}
 		reason = status.Body

@@ -56,7 +56,7 @@ func Poll(what string, ok func() error) error {
 		if err == nil {
 			return nil
 		}
-		if s := (stop{}); errors.As(err, &s) {
+		if s, ok := errors.AsType[stop](err); ok {
 			return fmt.Errorf("%s: %w", what, s.error)
 		}
 		if time.Now().After(deadline) {

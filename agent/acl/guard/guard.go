@@ -113,7 +113,7 @@ func (g *Guard) asksOwnServers(args any) bool {
 // other errors cannot be listed: a server that cannot reach the primary datacenter returns many different ones, and a Consul 1.7
 // server gives no verdict until it has seen the other servers.
 func lacksVerdict(err error) bool {
-	if remote := rpc.RemoteError(""); errors.As(err, &remote) {
+	if _, ok := errors.AsType[rpc.RemoteError](err); ok {
 		return !wire.RefusedByACLs(err) && !wire.WithoutACLs(err)
 	}
 	return members.Unanswered(err) || rpc.Lost(err)

@@ -87,7 +87,7 @@ func TestVerify(t *testing.T) {
 		if row.want == "" != (err == nil) || err != nil && !strings.Contains(err.Error(), row.want) {
 			t.Errorf("%s: %v, want %q", name, err, row.want)
 		}
-		if keys := (*issuer.KeysError)(nil); errors.As(err, &keys) || err != nil && strings.Contains(err.Error(), "SECRET") {
+		if _, ok := errors.AsType[*issuer.KeysError](err); ok || err != nil && strings.Contains(err.Error(), "SECRET") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

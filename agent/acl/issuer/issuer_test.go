@@ -104,8 +104,7 @@ func TestKeyThatWasTakenBack(t *testing.T) {
 		}
 		v.Age()
 		_, err := v.Claims(t.Context(), token)
-		invalid := (*issuer.InvalidError)(nil)
-		if step.valid && err != nil || !step.valid && !errors.As(err, &invalid) {
+		if _, ok := errors.AsType[*issuer.InvalidError](err); step.valid && err != nil || !step.valid && !ok {
 			t.Errorf("%s: %v, want valid %v", step.name, err, step.valid)
 		}
 	}
@@ -143,8 +142,7 @@ func TestDescription(t *testing.T) {
 		}
 		token := tokentest.Sign(t, jose.ES256, key, tokentest.Valid("web-1", func(c tokentest.Claims) { c["iss"] = cmp.Or(row.issuer, srv.URL) }))
 		_, err = v.Claims(t.Context(), token)
-		unknown := (*issuer.KeysError)(nil)
-		if row.valid && err != nil || !row.valid && !errors.As(err, &unknown) {
+		if _, ok := errors.AsType[*issuer.KeysError](err); row.valid && err != nil || !row.valid && !ok {
 			t.Errorf("a description that is %s: %v, want valid %v", name, err, row.valid)
 		}
 	}

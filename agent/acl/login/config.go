@@ -84,9 +84,8 @@ func decodeConfig(config map[string]any, target any) error {
 		normalized[key] = normalizeValue(value, field.Type)
 	}
 	err := decode.Into(normalized, target)
-	var unknown *decode.UnknownKey
-	switch {
-	case errors.As(err, &unknown):
+	switch unknown, isUnknown := errors.AsType[*decode.UnknownKey](err); {
+	case isUnknown:
 		return fmt.Errorf("Config has invalid keys: %.200s", unknown.Path)
 	case err != nil:
 		return fmt.Errorf("Config: %w", err)

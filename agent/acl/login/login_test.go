@@ -42,8 +42,7 @@ func (p *provider) config(change func(map[string]any)) map[string]any {
 // has no part of it.
 func checkRefused(t *testing.T, name string, err error, reason, secret string) {
 	t.Helper()
-	refused := (*login.RefusedError)(nil)
-	if !errors.As(err, &refused) || string(refused.Reason) != reason || !errors.Is(err, wire.ErrPermissionDenied) {
+	if refused, ok := errors.AsType[*login.RefusedError](err); !ok || string(refused.Reason) != reason || !errors.Is(err, wire.ErrPermissionDenied) {
 		t.Errorf("%s: %v, want the reason %s", name, err, reason)
 		return
 	}

@@ -21,9 +21,8 @@ type Changes struct {
 func Parse(b []byte) (*Report, error) {
 	var r Report
 	err := json.Unmarshal(b, &r)
-	var syntax *json.SyntaxError
-	switch {
-	case errors.As(err, &syntax):
+	switch syntax, isSyntax := errors.AsType[*json.SyntaxError](err); {
+	case isSyntax:
 		return nil, fmt.Errorf("it is not JSON, or not complete (at byte %d)", syntax.Offset)
 	case r.Format != format && strings.HasPrefix(r.Format, formatPrefix):
 		return nil, errors.New("it is a report in the format of a newer version")

@@ -48,8 +48,8 @@ func (c *periodic) dial(ctx context.Context, network, addr string, useTLS bool, 
 
 // failure returns the status and output of a run that failed.
 func (c *periodic) failure(ctx context.Context, action string, err error) (string, string) {
-	var netErr net.Error
-	connTimedOut := errors.As(err, &netErr) && netErr.Timeout() // the connection's deadline can expire just before ctx does
+	netErr, isNetErr := errors.AsType[net.Error](err)
+	connTimedOut := isNetErr && netErr.Timeout() // the connection's deadline can expire just before ctx does
 	if connTimedOut || errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return wire.HealthCritical, action + ": " + c.timedOut()
 	}

@@ -173,7 +173,9 @@ func portOf(u *url.URL) string {
 // mayQuoteAnswer reports whether the error of a request may quote a part of the response, as an error about a malformed
 // response does.
 func mayQuoteAnswer(err error) bool {
-	return !errors.As(err, new(net.Error)) && !errors.As(err, new(*tls.CertificateVerificationError))
+	_, isNetErr := errors.AsType[net.Error](err)
+	_, isCertErr := errors.AsType[*tls.CertificateVerificationError](err)
+	return !isNetErr && !isCertErr
 }
 
 // unwrapURL removes the URL from an error. The output already names the target, and the

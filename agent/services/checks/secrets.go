@@ -126,8 +126,7 @@ func (s *secrets) addFromTarget(target string) {
 	target, _, _ = strings.Cut(target, "#")
 	address, query, _ := strings.Cut(target, "?")
 	host, _, _ := strings.Cut(address, "/")
-	if at := strings.LastIndex(host, "@"); at >= 0 {
-		user := host[:at]
+	if user, _, found := strings.CutLast(host, "@"); found {
 		*s = append(*s, replacement{user + "@", hidden + "@"})
 		name, password, ok := strings.Cut(user, ":")
 		s.addEscaped(cmp.Or(password, name)) // without a password, the user name may be a token

@@ -199,7 +199,7 @@ func (h *HTTPHandler) send(ctx context.Context, index string, data []byte, log h
 		TLSClientConfig: tlsutil.CheckConfig(nil, "", h.TLSSkipVerify)}
 	client := &http.Client{Transport: tr, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	resp, err := client.Do(req)
-	if target := new(url.Error); errors.As(err, &target) { // a url.Error quotes the whole URL, whose query may be secret
+	if target, ok := errors.AsType[*url.Error](err); ok { // a url.Error quotes the whole URL, whose query may be secret
 		err = fmt.Errorf("%s %s: %w", req.Method, req.URL.Host, target.Err)
 	}
 	if err != nil {

@@ -219,7 +219,7 @@ func (l *Log) Begin(ctx context.Context, r *Request) (*Entry, error) {
 			continue
 		}
 		if err := s.Await(ctx, positions[i]); err != nil {
-			if pathErr := (*fs.PathError)(nil); errors.As(err, &pathErr) { // hide the path: the caller may be unauthenticated
+			if pathErr, ok := errors.AsType[*fs.PathError](err); ok { // hide the path: the caller may be unauthenticated
 				err = pathErr.Err
 			}
 			l.setRefusing(true)

@@ -29,8 +29,7 @@ func (a API) open(ctx context.Context, path, query string) (*http.Response, erro
 
 // status returns the status of the answer that has caused an error, or 0.
 func status(err error) int {
-	var e api.StatusError
-	errors.As(err, &e)
+	e, _ := errors.AsType[api.StatusError](err)
 	return e.Code
 }
 
