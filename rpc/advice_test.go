@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
@@ -17,7 +18,7 @@ import (
 // which forgets -dc fails.
 func TestAdviceForRefusedRole(t *testing.T) {
 	const dc = "east"
-	good := NewCA(t)
+	good := rpctest.NewCA(t)
 	config := func(cert *tlsutil.Pair, verifiesIncoming bool) tlsutil.Config {
 		return tlsutil.Config{InternalRPC: good.Stanza(cert, verifiesIncoming, cert != nil, cert != nil), Datacenter: dc, Domain: "consul"}
 	}
@@ -47,7 +48,7 @@ func TestAdviceForRefusedRole(t *testing.T) {
 			must(err)
 			var serverLog, callerLog book
 			echoByte := func(c net.Conn, _ rpc.Peer) { io.Copy(c, c); c.Close() }
-			_, target := Serve(t, rpc.ServerConfig{TLS: serverTLS, Log: serverLog.logger(), Raft: echoByte})
+			_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS, Log: serverLog.logger(), Raft: echoByte})
 			target.Datacenter = dc
 			p := rpc.NewPool(rpc.PoolConfig{TLS: callerTLS, Log: callerLog.logger()})
 			defer p.Close()
@@ -80,11 +81,11 @@ func TestAdviceForRefusedRole(t *testing.T) {
 
 // The server's clock is wrong, so only the server finds that the caller's certificate has expired.
 func TestAdviceForWrongClock(t *testing.T) {
-	good := NewCA(t)
-	serverTLS, serverClock := Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
+	good := rpctest.NewCA(t)
+	serverTLS, serverClock := rpctest.Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
 	serverClock.Ahead.Store(int64(36 * time.Hour))
-	_, target := Serve(t, rpc.ServerConfig{TLS: serverTLS})
-	p := Pool(t, Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)))
+	_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	p := rpctest.Pool(t, rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)))
 	advice := regexp.MustCompile(`compare the clocks, and its dates .*our clock says .*renew it .* or fix whichever clock is wrong`)
 	if err := call(t, p, target, ""); err == nil || !advice.MatchString(err.Error()) {
 		t.Fatalf("got %v, want %s", err, advice)

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/tlsutil"
 )
 
@@ -34,9 +35,9 @@ func measure(b *testing.B, op func()) {
 }
 
 func strict(b *testing.B) (server, client *tlsutil.Configurator) {
-	authority := NewCA(b)
-	server = Configurator(b, authority.Stanza(authority.Issue(b, tlsutil.RoleServer, "dc1"), true, true, true))
-	client = Configurator(b, authority.Stanza(authority.Issue(b, tlsutil.RoleClient, "dc1"), true, true, true))
+	authority := rpctest.NewCA(b)
+	server = rpctest.Configurator(b, authority.Stanza(authority.Issue(b, tlsutil.RoleServer, "dc1"), true, true, true))
+	client = rpctest.Configurator(b, authority.Stanza(authority.Issue(b, tlsutil.RoleClient, "dc1"), true, true, true))
 	return server, client
 }
 
@@ -44,9 +45,9 @@ const payload = 100
 
 func BenchmarkCall100(b *testing.B) {
 	serverTLS, clientTLS := strict(b)
-	_, target := Serve(b, rpc.ServerConfig{TLS: serverTLS})
-	p := Pool(b, clientTLS)
-	args, reply := Echo{Bytes: make([]byte, payload)}, Echo{}
+	_, target := rpctest.Serve(b, rpc.ServerConfig{TLS: serverTLS})
+	p := rpctest.Pool(b, clientTLS)
+	args, reply := rpctest.Echo{Bytes: make([]byte, payload)}, rpctest.Echo{}
 	measure(b, func() {
 		if err := p.Call(context.Background(), target, "Status.Ping", args, &reply); err != nil {
 			b.Fatal(err)
@@ -113,10 +114,10 @@ func BenchmarkRawTLS(b *testing.B) {
 
 func BenchmarkHandshake(b *testing.B) {
 	serverTLS, clientTLS := strict(b)
-	_, target := Serve(b, rpc.ServerConfig{TLS: serverTLS, Limits: rpc.Limits{MaxConnsPerClient: -1}})
+	_, target := rpctest.Serve(b, rpc.ServerConfig{TLS: serverTLS, Limits: rpc.Limits{MaxConnsPerClient: -1}})
 	measure(b, func() {
 		p := rpc.NewPool(rpc.PoolConfig{TLS: clientTLS})
-		if err := p.Call(context.Background(), target, "Status.Ping", Echo{}, nil); err != nil {
+		if err := p.Call(context.Background(), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 			b.Fatal(err)
 		}
 		p.Close()

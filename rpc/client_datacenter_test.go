@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 )
 
@@ -15,19 +16,19 @@ func TestRequestsNameTheirDatacenter(t *testing.T) {
 		if err := c.Decode(&req); err != nil {
 			return err
 		}
-		return c.Reply(Echo{Text: req.Datacenter})
+		return c.Reply(rpctest.Echo{Text: req.Datacenter})
 	}
-	_, target := Serve(t, rpc.ServerConfig{Table: rpc.Table{
+	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: rpc.Table{
 		"Catalog.ListNodes": {Access: wire.AllowAll, Handle: heard}, "Secure.Status": {Access: wire.AllowAll, Handle: heard},
 	}})
-	p := Pool(t, nil)
+	p := rpctest.Pool(t, nil)
 	for _, row := range []struct{ method, dc, want string }{
 		{"Catalog.ListNodes", "", "dc1"},
 		{"Catalog.ListNodes", "dc2", "dc2"}, // to be forwarded
 		{"Secure.Status", "", ""},           // only Lictor has it, and "" means all datacenters
 	} {
-		req, got := &wire.DCSpecificRequest{Datacenter: row.dc}, Echo{}
-		if err := p.Call(WithTimeout(t), target, row.method, req, &got); err != nil || got.Text != row.want {
+		req, got := &wire.DCSpecificRequest{Datacenter: row.dc}, rpctest.Echo{}
+		if err := p.Call(rpctest.WithTimeout(t), target, row.method, req, &got); err != nil || got.Text != row.want {
 			t.Errorf("%s for %q: the server reads %q, %v; want %q", row.method, row.dc, got.Text, err, row.want)
 		}
 		if req.Datacenter != row.dc {

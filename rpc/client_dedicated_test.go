@@ -15,27 +15,28 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/tlsutil"
 )
 
 // Without verify_outgoing, a dedicated connection uses TLS if the server refuses plaintext, even before the pool's first call.
 func TestFirstDialFallsBackToTLS(t *testing.T) {
 	t.Parallel()
-	authority := NewCA(t)
+	authority := rpctest.NewCA(t)
 	cert := authority.Issue(t, tlsutil.RoleServer, "dc1")
 	peers := make(chan rpc.Peer, 1)
-	_, target := Serve(t, rpc.ServerConfig{
-		TLS:  Configurator(t, authority.Stanza(cert, true, true, true)),
+	_, target := rpctest.Serve(t, rpc.ServerConfig{
+		TLS:  rpctest.Configurator(t, authority.Stanza(cert, true, true, true)),
 		Raft: func(c net.Conn, peer rpc.Peer) { peers <- peer; c.Close() },
 	})
-	p := Pool(t, Configurator(t, authority.Stanza(cert, false, false, false)))
-	c, err := p.Dial(WithTimeout(t), target, rpc.ByteRaft)
+	p := rpctest.Pool(t, rpctest.Configurator(t, authority.Stanza(cert, false, false, false)))
+	c, err := p.Dial(rpctest.WithTimeout(t), target, rpc.ByteRaft)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
 	c.Write([]byte{0}) // the server may have closed the connection already
-	AwaitClose(t, c)
+	rpctest.AwaitClose(t, c)
 	if len(peers) == 0 || !(<-peers).TLS {
 		t.Error("the connection has not reached Raft over TLS")
 	}
@@ -47,15 +48,15 @@ func TestFirstDialFallsBackToTLS(t *testing.T) {
 func TestRecheckEndsRefusedDedicatedConnections(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		stanzaOf := func(authority *CA, verifies bool) tlsutil.Stanza {
+		stanzaOf := func(authority *rpctest.CA, verifies bool) tlsutil.Stanza {
 			return authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), false, verifies, verifies)
 		}
-		authority := NewCA(t)
+		authority := rpctest.NewCA(t)
 		strict, lax := stanzaOf(authority, true), stanzaOf(authority, false)
-		server := Configurator(t, strict)
+		server := rpctest.Configurator(t, strict)
 		for _, change := range []tlsChange{
-			{name: "the CA is dropped", before: strict, after: stanzaOf(NewCA(t), true), reason: "authority"},
-			{name: "the CA of DialVerified is dropped", before: lax, after: stanzaOf(NewCA(t), false), dialsVerified: true, reason: "authority"},
+			{name: "the CA is dropped", before: strict, after: stanzaOf(rpctest.NewCA(t), true), reason: "authority"},
+			{name: "the CA of DialVerified is dropped", before: lax, after: stanzaOf(rpctest.NewCA(t), false), dialsVerified: true, reason: "authority"},
 			{name: "the server is revoked", before: strict, after: strict, revokes: true, reason: "revoked"},
 			{name: "verify_outgoing is turned on", after: strict, reason: "verify_outgoing"},
 			{name: "the certificate is renewed", before: strict, after: stanzaOf(authority, true)},
@@ -83,7 +84,7 @@ type tlsChange struct {
 
 // try makes the change while a dedicated connection is open or being dialled. It returns an error if the result is not the expected one.
 func (change tlsChange) try(t *testing.T, server *tlsutil.Configurator, protocol byte, isDuringDial bool) error {
-	conf, dialer := Configurator(t, change.before), &echoDialer{server: server}
+	conf, dialer := rpctest.Configurator(t, change.before), &echoDialer{server: server}
 	p := rpc.NewPool(rpc.PoolConfig{TLS: conf, Dialer: dialer})
 	defer p.Close()
 	apply := func() {
@@ -100,7 +101,7 @@ func (change tlsChange) try(t *testing.T, server *tlsutil.Configurator, protocol
 	if change.dialsVerified {
 		dial = p.DialVerified
 	}
-	c, err := dial(WithTimeout(t), rpc.Target{Addr: "127.0.0.1:8300", Datacenter: "dc1"}, protocol)
+	c, err := dial(rpctest.WithTimeout(t), rpc.Target{Addr: "127.0.0.1:8300", Datacenter: "dc1"}, protocol)
 	if handshakeRefuses := change.revokes && isDuringDial; handshakeRefuses != (err != nil) {
 		return fmt.Errorf("the dial returns the error %v, want one: %t", err, handshakeRefuses)
 	} else if handshakeRefuses {

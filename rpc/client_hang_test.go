@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 )
 
 // A server that hangs keeps nobody longer than the caller's deadline, however many
@@ -28,13 +29,13 @@ func TestManyCallsToAServerThatHangs(t *testing.T) {
 			defer c.Close()
 		}
 	}()
-	p := Pool(t, nil)
+	p := rpctest.Pool(t, nil)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	var calls sync.WaitGroup
 	for range 300 {
 		calls.Go(func() {
-			if err := p.Call(ctx, rpc.Target{Addr: ln.Addr().String(), Datacenter: "dc1"}, "Status.Ping", Echo{}, nil); err == nil {
+			if err := p.Call(ctx, rpc.Target{Addr: ln.Addr().String(), Datacenter: "dc1"}, "Status.Ping", rpctest.Echo{}, nil); err == nil {
 				t.Error("a call was answered")
 			}
 		})
@@ -43,7 +44,7 @@ func TestManyCallsToAServerThatHangs(t *testing.T) {
 	go func() { calls.Wait(); close(done) }()
 	select {
 	case <-done:
-	case <-time.After(Patience):
+	case <-time.After(rpctest.Patience):
 		t.Fatal("calls wait long after their deadline")
 	}
 }

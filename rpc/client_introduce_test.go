@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/test/harness/memnet"
@@ -50,15 +51,15 @@ func TestIntroducer(t *testing.T) {
 	} {
 		for _, routed := range []bool{false, true} {
 			i := &introducer{willing: row.willing}
-			_, target := Serve(t, rpc.ServerConfig{AddrRole: i.role})
+			_, target := rpctest.Serve(t, rpc.ServerConfig{AddrRole: i.role})
 			p := rpc.NewPool(rpc.PoolConfig{Introducer: i})
 			var err error
 			if routed {
 				r := rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: time.Nanosecond})
 				r.SetServers("dc1", []rpc.Target{target})
-				err = r.Call(WithTimeout(t), row.method, &Echo{}, &Echo{}, rpc.CallOptions{})
+				err = r.Call(rpctest.WithTimeout(t), row.method, &rpctest.Echo{}, &rpctest.Echo{}, rpc.CallOptions{})
 			} else {
-				err = p.Call(WithTimeout(t), target, row.method, &Echo{}, &Echo{})
+				err = p.Call(rpctest.WithTimeout(t), target, row.method, &rpctest.Echo{}, &rpctest.Echo{})
 			}
 			if !errors.Is(err, row.want) || i.calls.Load() != row.calls {
 				t.Errorf("%s, willing %t, routed %t: got %v after %d introductions, want %v after %d",
@@ -100,12 +101,12 @@ func TestACallWaitsUntilGossipKnowsTheCaller(t *testing.T) {
 					}
 					return row.role
 				}
-				_, target := ServeOn(t, ln, rpc.ServerConfig{AddrRole: role, Open: func() bool { return row.open }})
-				p := rpc.NewPool(rpc.PoolConfig{Dialer: MemoryDialer{network}, Introducer: &introducer{}})
+				_, target := rpctest.ServeOn(t, ln, rpc.ServerConfig{AddrRole: role, Open: func() bool { return row.open }})
+				p := rpc.NewPool(rpc.PoolConfig{Dialer: rpctest.MemoryDialer{Network: network}, Introducer: &introducer{}})
 				defer p.Close()
 				r := rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: hold})
 				r.SetServers("dc1", []rpc.Target{target})
-				err = r.Call(t.Context(), row.method, &Echo{}, &Echo{}, rpc.CallOptions{})
+				err = r.Call(t.Context(), row.method, &rpctest.Echo{}, &rpctest.Echo{}, rpc.CallOptions{})
 				if took := time.Since(begun); !errors.Is(err, row.want) || took < row.least || took > row.most {
 					t.Errorf("got %v after %s, want %v after %s to %s", err, took, row.want, row.least, row.most)
 				}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -17,15 +18,15 @@ import (
 // methods for agents that join. A certificate gives it no other rights on such a connection.
 func TestJoiningAgentMayOnlyJoin(t *testing.T) {
 	t.Parallel()
-	ca := NewCA(t)
-	methods := Table()
+	ca := rpctest.NewCA(t)
+	methods := rpctest.Table()
 	presented := make(chan int, 1)
 	methods["For.Joining"] = rpc.Row{Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpc.Call) error {
 		presented <- len(c.Peer.Presented)
 		return c.Reply(nil)
 	}}
-	server := Configurator(t, ca.Stanza(ca.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
-	s, target := Serve(t, rpc.ServerConfig{Table: methods, TLS: server})
+	server := rpctest.Configurator(t, ca.Stanza(ca.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
+	s, target := rpctest.Serve(t, rpc.ServerConfig{Table: methods, TLS: server})
 	parsed, err := tlsutil.ParseCertificates(ca.Pair.Cert)
 	if err != nil {
 		t.Fatal(err)
@@ -42,7 +43,7 @@ func TestJoiningAgentMayOnlyJoin(t *testing.T) {
 			t.Fatal(err)
 		}
 		call := func(method string) error {
-			return rpc.CallJoining(WithTimeout(t), netip.Addr{}, target.Addr, conf, method, Echo{}, nil)
+			return rpc.CallJoining(rpctest.WithTimeout(t), netip.Addr{}, target.Addr, conf, method, rpctest.Echo{}, nil)
 		}
 		if err := call("For.Joining"); err != nil {
 			t.Fatal(err)
@@ -50,7 +51,7 @@ func TestJoiningAgentMayOnlyJoin(t *testing.T) {
 		if n := <-presented; n != min(len(member), 1) {
 			t.Errorf("the handler sees %d certificates", n)
 		}
-		for name := range Table() {
+		for name := range rpctest.Table() {
 			if err := call(name); !errors.Is(err, wire.ErrPermissionDenied) {
 				t.Errorf("%s: %v, want permission denied", name, err)
 			}
@@ -63,7 +64,7 @@ func TestJoiningAgentMayOnlyJoin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = rpc.CallJoining(WithTimeout(t), netip.Addr{}, target.Addr, conf, "For.Joining", Echo{}, nil)
+	err = rpc.CallJoining(rpctest.WithTimeout(t), netip.Addr{}, target.Addr, conf, "For.Joining", rpctest.Echo{}, nil)
 	if !errors.Is(err, tlsutil.ErrOtherCluster) || !strings.Contains(err.Error(), target.Addr) {
 		t.Errorf("%v, want an error that says the server is of another cluster", err)
 	}
@@ -72,11 +73,11 @@ func TestJoiningAgentMayOnlyJoin(t *testing.T) {
 // A member's ordinary connection gives no access to the methods for agents that join.
 func TestJoiningMethodsNeedTheirOwnConnection(t *testing.T) {
 	t.Parallel()
-	ca := NewCA(t)
+	ca := rpctest.NewCA(t)
 	methods := rpc.Table{"For.Joining": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpc.Call) error { return c.Reply(nil) }}}
 	stanza := ca.Stanza(ca.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
-	_, target := Serve(t, rpc.ServerConfig{Table: methods, TLS: Configurator(t, stanza)})
-	if err := Pool(t, Configurator(t, stanza)).Call(WithTimeout(t), target, "For.Joining", Echo{}, nil); !errors.Is(err, wire.ErrPermissionDenied) {
+	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: methods, TLS: rpctest.Configurator(t, stanza)})
+	if err := rpctest.Pool(t, rpctest.Configurator(t, stanza)).Call(rpctest.WithTimeout(t), target, "For.Joining", rpctest.Echo{}, nil); !errors.Is(err, wire.ErrPermissionDenied) {
 		t.Errorf("%v, want permission denied", err)
 	}
 }
@@ -84,7 +85,7 @@ func TestJoiningMethodsNeedTheirOwnConnection(t *testing.T) {
 // A call for the session goes only to a server that a joining agent would accept, however little the pool itself verifies.
 func TestCallOnSession(t *testing.T) {
 	t.Parallel()
-	ca := NewCA(t)
+	ca := rpctest.NewCA(t)
 	cas, err := tlsutil.ParseCertificates(ca.Pair.Cert)
 	if err != nil {
 		t.Fatal(err)
@@ -102,21 +103,21 @@ func TestCallOnSession(t *testing.T) {
 		"a client that poses as one":    {tlsutil.RoleClient, true, cluster, false},
 		"a CA that only the pool knows": {tlsutil.RoleServer, true, outsider, false},
 	} {
-		methods, presented := Table(), make(chan int, 2)
+		methods, presented := rpctest.Table(), make(chan int, 2)
 		methods["Count.Presented"] = rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
 			presented <- len(c.Presented())
 			return nil
 		}}
-		server := Configurator(t, ca.Stanza(ca.Issue(t, row.serverRole, "dc1"), false, false, false))
-		s, target := Serve(t, rpc.ServerConfig{Table: methods, TLS: server})
-		p := Pool(t, Configurator(t, ca.Stanza(ca.Issue(t, tlsutil.RoleClient, "dc1"), false, row.overTLS, false)))
+		server := rpctest.Configurator(t, ca.Stanza(ca.Issue(t, row.serverRole, "dc1"), false, false, false))
+		s, target := rpctest.Serve(t, rpc.ServerConfig{Table: methods, TLS: server})
+		p := rpctest.Pool(t, rpctest.Configurator(t, ca.Stanza(ca.Issue(t, tlsutil.RoleClient, "dc1"), false, row.overTLS, false)))
 		call := func() error {
-			return p.CallOnSession(WithTimeout(t), target.Addr, row.target, "Count.Presented", Echo{}, nil)
+			return p.CallOnSession(rpctest.WithTimeout(t), target.Addr, row.target, "Count.Presented", rpctest.Echo{}, nil)
 		}
 		if err := call(); !rpc.NotSent(err) || s.Stats().Accepted != 0 {
 			t.Errorf("%s, without a session: %v, after %d connections", name, err, s.Stats().Accepted)
 		}
-		if err := p.Call(WithTimeout(t), target, "Count.Presented", Echo{}, nil); err != nil {
+		if err := p.Call(rpctest.WithTimeout(t), target, "Count.Presented", rpctest.Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
 		if n := <-presented; (n > 0) != row.overTLS {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -37,7 +38,7 @@ func TestARequestLosesItsAnswer(t *testing.T) {
 		}
 		defer conn.Close()
 		io.WriteString(conn, request)
-		return rpc.ReadObject(bufio.NewReader(conn), rpc.ShortBody, new(Echo))
+		return rpc.ReadObject(bufio.NewReader(conn), rpc.ShortBody, new(rpctest.Echo))
 	}
 	for _, row := range []struct {
 		name, method string
@@ -51,20 +52,20 @@ func TestARequestLosesItsAnswer(t *testing.T) {
 		{"snapshot", "Snapshot.Save", snapshot, false},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			ca := NewCA(t)
-			conf := Configurator(t, ca.Stanza(ca.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
+			ca := rpctest.NewCA(t)
+			conf := rpctest.Configurator(t, ca.Stanza(ca.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
 			socket, err := net.Listen("tcp", "127.0.0.1:0")
 			if err != nil {
 				t.Fatal(err)
 			}
 			ln := sharedListener{socket, make(chan net.Conn, 1)}
 			die := func(context.Context, *rpc.Call) error { return (<-ln.conn).Close() }
-			_, target := ServeOn(t, ln, rpc.ServerConfig{
+			_, target := rpctest.ServeOn(t, ln, rpc.ServerConfig{
 				TLS: conf, Table: rpc.Table{row.method: {Access: wire.AllowAll, Handle: die}},
 				Snapshot: func(conn net.Conn, _ rpc.Peer) { conn.Close() },
 			})
 
-			err = row.send(Pool(t, conf), WithTimeout(t), target, row.method, Echo{}, nil)
+			err = row.send(rpctest.Pool(t, conf), rpctest.WithTimeout(t), target, row.method, rpctest.Echo{}, nil)
 			if !rpc.Lost(err) || errors.Is(err, wire.ErrOutcomeUnknown) != row.unknown {
 				t.Errorf("Lost is %t for the error %v", rpc.Lost(err), err)
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
@@ -23,9 +24,9 @@ import (
 func probe(t *testing.T, c rpc.ProbeConfig) rpc.ProbeResult {
 	t.Helper()
 	if c.Timeout == 0 {
-		c.Timeout = Patience
+		c.Timeout = rpctest.Patience
 	}
-	return rpc.Probe(WithTimeout(t), c)
+	return rpc.Probe(rpctest.WithTimeout(t), c)
 }
 
 func passes(r rpc.ProbeResult) map[string]bool {
@@ -41,9 +42,9 @@ func passes(r rpc.ProbeResult) map[string]bool {
 
 // The rungs of the ladder as they look from outside, as a strict client.
 func TestProbeOfServers(t *testing.T) {
-	good := NewCA(t)
+	good := rpctest.NewCA(t)
 	serverCert := good.Issue(t, tlsutil.RoleServer, "dc1")
-	strict := Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true))
+	strict := rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true))
 	for _, row := range []struct {
 		name                                   string
 		server                                 tlsutil.Stanza
@@ -57,8 +58,8 @@ func TestProbeOfServers(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			var log expect.Log
-			s, target := Serve(t, rpc.ServerConfig{
-				TLS: Configurator(t, row.server), Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn}), NameOf: func(netip.Addr) string { return "member" },
+			s, target := rpctest.Serve(t, rpc.ServerConfig{
+				TLS: rpctest.Configurator(t, row.server), Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Warn}), NameOf: func(netip.Addr) string { return "member" },
 			})
 			r := probe(t, rpc.ProbeConfig{Addr: target.Addr, TLS: strict})
 			if r.Behind != rpc.BehindRPC || !r.Reachable || r.Err != "" {
@@ -107,9 +108,9 @@ func TestProbeOfServers(t *testing.T) {
 
 // Who has no certificate to show in the end is refused like anybody else.
 func TestRefusedProbeOfNobody(t *testing.T) {
-	good := NewCA(t)
-	s, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
-	probe(t, rpc.ProbeConfig{Addr: target.Addr, TLS: Configurator(t, good.Stanza(nil, false, true, true))})
+	good := rpctest.NewCA(t)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	probe(t, rpc.ProbeConfig{Addr: target.Addr, TLS: rpctest.Configurator(t, good.Stanza(nil, false, true, true))})
 	expect.Eventually(t, "the probe's connections to be gone", func() bool { return s.Stats().Conns == 0 })
 	if c := s.Traffic().Total; c != (rpc.Counts{Refused: 3}) {
 		t.Errorf("the server counts %+v, want three refusals", c)
@@ -121,11 +122,11 @@ func TestRefusedProbeOfNobody(t *testing.T) {
 
 // What is wrong between a strict server and some clients.
 func TestProbeAsOthers(t *testing.T) {
-	good, evil := NewCA(t), NewCA(t)
-	_, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
-	_, plain := Serve(t, rpc.ServerConfig{})
-	_, other := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc2"), false, true, true))})
-	_, ready := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
+	good, evil := rpctest.NewCA(t), rpctest.NewCA(t)
+	_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	_, plain := rpctest.Serve(t, rpc.ServerConfig{})
+	_, other := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc2"), false, true, true))})
+	_, ready := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
 	both := append(append([]byte{}, good.Pair.Cert...), evil.Pair.Cert...)
 	ofEvil := evil.Stanza(evil.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
 	ofEvil.CAPEM = both
@@ -150,7 +151,7 @@ func TestProbeAsOthers(t *testing.T) {
 		{"another datacenter, no name wanted", other.Addr, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, false), true, "", []string{"verify_server_hostname here"}},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			r := probe(t, rpc.ProbeConfig{Addr: row.addr, TLS: Configurator(t, row.client)})
+			r := probe(t, rpc.ProbeConfig{Addr: row.addr, TLS: rpctest.Configurator(t, row.client)})
 			if r.Usable != row.usable || !strings.Contains(r.Why, row.why) || row.why == "" && r.Why != "" {
 				t.Errorf("usable %v, why %q; want %v, %q", r.Usable, r.Why, row.usable, row.why)
 			}
@@ -164,7 +165,7 @@ func TestProbeAsOthers(t *testing.T) {
 				}
 			}
 			// The verdict is that of a pool with the same settings.
-			err := Pool(t, Configurator(t, row.client)).Call(WithTimeout(t), rpc.Target{Addr: row.addr, Datacenter: "dc1"}, "Status.Ping", Echo{}, nil)
+			err := rpctest.Pool(t, rpctest.Configurator(t, row.client)).Call(rpctest.WithTimeout(t), rpc.Target{Addr: row.addr, Datacenter: "dc1"}, "Status.Ping", rpctest.Echo{}, nil)
 			if (err == nil) != row.usable {
 				t.Errorf("a pool says %v, the probe %v", err, row.usable)
 			}
@@ -172,7 +173,7 @@ func TestProbeAsOthers(t *testing.T) {
 	}
 
 	t.Run("by name", func(t *testing.T) {
-		conf := Configurator(t, server)
+		conf := rpctest.Configurator(t, server)
 		if r := probe(t, rpc.ProbeConfig{Addr: other.Addr, TLS: conf, Datacenter: "dc2"}); !r.NameOK || !r.Usable {
 			t.Errorf("dc2 asked for: %+v", r)
 		}
@@ -185,8 +186,8 @@ func TestProbeAsOthers(t *testing.T) {
 // What is no RPC port.
 func TestProbeOfOthers(t *testing.T) {
 	t.Parallel()
-	good := NewCA(t)
-	conf := Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true))
+	good := rpctest.NewCA(t)
+	conf := rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true))
 	listen := func(answer func(net.Conn)) string {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -241,14 +242,14 @@ func TestProbeOfOthers(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			cfg := rpc.ProbeConfig{Addr: row.addr, TLS: conf, Timeout: row.timeout, HTTPS: row.https}
 			begin, r := time.Now(), probe(t, cfg)
-			for cfg.Timeout != 0 && cfg.Timeout < Patience/8 && !r.Reachable { // on a busy machine, the connection alone can take longer
+			for cfg.Timeout != 0 && cfg.Timeout < rpctest.Patience/8 && !r.Reachable { // on a busy machine, the connection alone can take longer
 				cfg.Timeout *= 2
 				begin, r = time.Now(), probe(t, cfg)
 			}
 			if r.Behind != row.want || r.Reachable != row.reachable || !strings.Contains(r.Err, row.says) || r.Usable || len(r.Verdicts) != 0 {
 				t.Errorf("got %+v, want %s, %q", r, row.want, row.says)
 			}
-			if row.timeout != 0 && time.Since(begin) > Patience/2 {
+			if row.timeout != 0 && time.Since(begin) > rpctest.Patience/2 {
 				t.Errorf("it took %s", time.Since(begin))
 			}
 		})
@@ -256,7 +257,7 @@ func TestProbeOfOthers(t *testing.T) {
 
 	t.Run("RPC as HTTPS", func(t *testing.T) {
 		for _, s := range []tlsutil.Stanza{{}, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)} {
-			_, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, s)})
+			_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, s)})
 			if r := probe(t, rpc.ProbeConfig{Addr: target.Addr, TLS: conf, HTTPS: true}); r.Behind != rpc.BehindRPC || r.Err == "" || r.Usable {
 				t.Errorf("got %+v", r)
 			}
@@ -267,14 +268,14 @@ func TestProbeOfOthers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), short)
 	defer cancel()
 	begin := time.Now()
-	if r := rpc.Probe(ctx, rpc.ProbeConfig{Addr: silent, Timeout: time.Hour}); r.Behind != rpc.BehindSilence || time.Since(begin) > Patience/2 {
+	if r := rpc.Probe(ctx, rpc.ProbeConfig{Addr: silent, Timeout: time.Hour}); r.Behind != rpc.BehindSilence || time.Since(begin) > rpctest.Patience/2 {
 		t.Errorf("after %s: %+v", time.Since(begin), r)
 	}
 }
 
 // An HTTPS API that asks for certificates.
 func TestProbeOfHTTPS(t *testing.T) {
-	good := NewCA(t)
+	good := rpctest.NewCA(t)
 	stanza := good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, false, false)
 	server, err := tlsutil.New(tlsutil.Config{HTTPS: stanza, Datacenter: "dc1", Domain: "consul"}, nil)
 	if err != nil {
@@ -322,7 +323,7 @@ func TestUnusedConnection(t *testing.T) {
 	for _, sent := range []string{"", string(rpc.ByteRPC), string(rpc.ByteMux), string(rpc.ByteMux) + openStream} {
 		for _, name := range []string{"member", ""} {
 			var log expect.Log
-			_, target := Serve(t, rpc.ServerConfig{
+			_, target := rpctest.Serve(t, rpc.ServerConfig{
 				Log: hclog.New(&hclog.LoggerOptions{Output: &log, Level: hclog.Trace}), NameOf: func(netip.Addr) string { return name },
 				Limits: rpc.Limits{HandshakeTimeout: 50 * time.Millisecond},
 			})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 )
 
@@ -29,9 +30,9 @@ func TestInterruptedQueriesKeepTheirDeadline(t *testing.T) {
 		for _, dc := range []string{"dc1", "dc2"} {
 			t.Run(name+" in "+dc, func(t *testing.T) {
 				t.Parallel()
-				p := Pool(t, nil)
+				p := rpctest.Pool(t, nil)
 				var calls atomic.Int32
-				_, target := Serve(t, rpc.ServerConfig{Table: rpc.Table{
+				_, target := rpctest.Serve(t, rpc.ServerConfig{Table: rpc.Table{
 					"KVS.Get": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
 						var req wire.KeyRequest
 						if err := c.Decode(&req); err != nil {
@@ -49,10 +50,10 @@ func TestInterruptedQueriesKeepTheirDeadline(t *testing.T) {
 				req := &wire.KeyRequest{QueryOptions: wire.QueryOptions{MinQueryIndex: 1, MaxQueryTime: wait}}
 				sent := *req
 				var rest time.Duration
-				if err := r.Call(WithTimeout(t), "KVS.Get", req, &rest, rpc.CallOptions{Datacenter: dc}); err != nil {
+				if err := r.Call(rpctest.WithTimeout(t), "KVS.Get", req, &rest, rpc.CallOptions{Datacenter: dc}); err != nil {
 					t.Fatal(err)
 				}
-				if rest > wait-waited || rest < wait-Patience {
+				if rest > wait-waited || rest < wait-rpctest.Patience {
 					t.Errorf("the second attempt waits for %s", rest)
 				}
 				if req.QueryOptions != sent.QueryOptions {
@@ -77,12 +78,12 @@ func TestADatacenterThatIsSilent(t *testing.T) {
 			first.Close()
 		}
 	}()
-	p := rpc.NewPool(rpc.PoolConfig{TLS: Configurator(t, NewCA(t).Stanza(nil, false, true, false)), DialTimeout: time.Hour})
+	p := rpc.NewPool(rpc.PoolConfig{TLS: rpctest.Configurator(t, rpctest.NewCA(t).Stanza(nil, false, true, false)), DialTimeout: time.Hour})
 	defer p.Close()
 	r := rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: time.Second})
 	r.SetServers("dc2", []rpc.Target{{Name: "a", Datacenter: "dc2", Addr: ln.Addr().String()}})
-	ctx := WithTimeout(t)
-	if err := r.Call(ctx, "Status.Ping", Echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) || ctx.Err() != nil {
+	ctx := rpctest.WithTimeout(t)
+	if err := r.Call(ctx, "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) || ctx.Err() != nil {
 		t.Errorf("%v, want an answer before the caller gives up (%v)", err, ctx.Err())
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"lictor/internal/limit"
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 )
 
@@ -34,9 +35,9 @@ func startVoters(t *testing.T, n int) *voters {
 			v.mu.Lock()
 			defer v.mu.Unlock()
 			v.called = append(v.called, name)
-			return c.Reply(Echo{})
+			return c.Reply(rpctest.Echo{})
 		}
-		_, target := Serve(t, rpc.ServerConfig{Table: rpc.Table{
+		_, target := rpctest.Serve(t, rpc.ServerConfig{Table: rpc.Table{
 			"KVS.Get":     {Access: wire.AllowAll, Handle: note},
 			"Status.Ping": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error { return c.Reply(nil) }},
 			"Status.Leader": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
@@ -51,7 +52,7 @@ func startVoters(t *testing.T, n int) *voters {
 				if len(v.called) == 1 {
 					return wire.ErrNoLeader
 				}
-				return c.Reply(Echo{})
+				return c.Reply(rpctest.Echo{})
 			}},
 		}})
 		target.Name = name
@@ -71,14 +72,14 @@ func (v *voters) take() []string {
 
 func callLeader(t *testing.T, r *rpc.Router, method string) {
 	t.Helper()
-	if err := r.Call(WithTimeout(t), method, Echo{}, nil, rpc.CallOptions{}); err != nil {
+	if err := r.Call(rpctest.WithTimeout(t), method, rpctest.Echo{}, nil, rpc.CallOptions{}); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func TestCallPrefersTheLeader(t *testing.T) {
 	v := startVoters(t, 3)
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{})
 	r.SetServers("dc1", v.targets)
 	for _, name := range []string{"server2", "server0", "server1"} {
 		r.SetLeader(name)
@@ -91,7 +92,7 @@ func TestCallPrefersTheLeader(t *testing.T) {
 	use := r.Servers("dc1")[0].Name
 	stale := &wire.KeyRequest{QueryOptions: wire.QueryOptions{AllowStale: true}}
 	for range 3 {
-		if err := r.Call(WithTimeout(t), "KVS.Get", stale, nil, rpc.CallOptions{}); err != nil {
+		if err := r.Call(rpctest.WithTimeout(t), "KVS.Get", stale, nil, rpc.CallOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -110,13 +111,13 @@ func TestCallPrefersTheLeader(t *testing.T) {
 // Servers come and go, and lead in turn, while others call them. All calls are answered.
 func TestServersChangeDuringCalls(t *testing.T) {
 	v := startVoters(t, 3)
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{})
 	r.SetServers("dc1", v.targets)
 	var all sync.WaitGroup
 	for range 4 {
 		all.Go(func() {
 			for range 50 {
-				if err := r.Call(WithTimeout(t), "KVS.Get", Echo{}, nil, rpc.CallOptions{}); err != nil {
+				if err := r.Call(rpctest.WithTimeout(t), "KVS.Get", rpctest.Echo{}, nil, rpc.CallOptions{}); err != nil {
 					t.Errorf("a call failed: %v", err)
 					return
 				}
@@ -144,7 +145,7 @@ func TestServersChangeDuringCalls(t *testing.T) {
 // again.
 func TestCallAfterAWrongHint(t *testing.T) {
 	v := startVoters(t, 3)
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{})
 	r.SetServers("dc1", v.targets)
 	wrong := r.Servers("dc1")[1].Name
 	r.SetLeader(wrong)
@@ -163,7 +164,7 @@ func TestCallWithADeadLeader(t *testing.T) {
 	v := startVoters(t, 2)
 	dead := rpc.Target{Addr: "127.0.0.1:1", Datacenter: "dc1", Name: "dead"}
 	// No pause: each server is tried once, at once, wherever the dead one is.
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{HoldTimeout: time.Hour})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{HoldTimeout: time.Hour})
 	for range 5 {
 		r.SetServers("dc1", nil)
 		r.SetServers("dc1", append(slices.Clone(v.targets), dead))
@@ -174,10 +175,10 @@ func TestCallWithADeadLeader(t *testing.T) {
 			t.Errorf("called %v", got)
 		}
 	}
-	r = rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{HoldTimeout: 1})
+	r = rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{HoldTimeout: 1})
 	r.SetServers("dc1", []rpc.Target{dead})
 	r.SetLeader("dead")
-	if err := r.Call(WithTimeout(t), "KVS.Get", Echo{}, nil, rpc.CallOptions{}); err == nil || errors.Is(err, wire.ErrNoServers) {
+	if err := r.Call(rpctest.WithTimeout(t), "KVS.Get", rpctest.Echo{}, nil, rpc.CallOptions{}); err == nil || errors.Is(err, wire.ErrNoServers) {
 		t.Errorf("only a dead leader: %v", err)
 	}
 }
@@ -185,7 +186,7 @@ func TestCallWithADeadLeader(t *testing.T) {
 func TestCallInALargeCluster(t *testing.T) {
 	v := startVoters(t, 3)
 	nodes := 0
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{Nodes: func() int { return nodes }})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{Nodes: func() int { return nodes }})
 	r.SetServers("dc1", v.targets)
 	for _, nodes = range []int{512, 513} { // the servers stay the same while the cluster grows
 		list := r.Servers("dc1")
@@ -206,7 +207,7 @@ func TestCallInALargeCluster(t *testing.T) {
 func TestRouterAsksWhoLeads(t *testing.T) {
 	t.Parallel()
 	v := startVoters(t, 3)
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{FollowLeader: true})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{FollowLeader: true})
 	r.SetServers("dc1", v.targets)
 	says := func(want rpc.Target) {
 		v.mu.Lock()
@@ -230,7 +231,7 @@ func TestRouterAsksWhoLeads(t *testing.T) {
 	first := r.Servers("dc1")[2]
 	says(first)
 
-	ctx, stop := context.WithCancel(WithTimeout(t))
+	ctx, stop := context.WithCancel(rpctest.WithTimeout(t))
 	var run sync.WaitGroup
 	run.Go(func() { r.Run(ctx) })
 	defer run.Wait()
@@ -248,9 +249,9 @@ func TestRouterAsksWhoLeads(t *testing.T) {
 // With FailFast, Call does not wait for the hold timeout.
 func TestCallWithFailFast(t *testing.T) {
 	v := startVoters(t, 2)
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{HoldTimeout: time.Hour})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{HoldTimeout: time.Hour})
 	call := func(dc, method string) error {
-		return r.Call(WithTimeout(t), method, Echo{}, nil, rpc.CallOptions{Datacenter: dc, FailFast: true})
+		return r.Call(rpctest.WithTimeout(t), method, rpctest.Echo{}, nil, rpc.CallOptions{Datacenter: dc, FailFast: true})
 	}
 	if err := call("", "KVS.Get"); !errors.Is(err, wire.ErrNoServers) {
 		t.Errorf("without servers: %v", err)
@@ -281,8 +282,8 @@ func TestCallWithFailFast(t *testing.T) {
 // Nobody waits for another datacenter in which no server takes a connection. One that does is enough.
 func TestADatacenterThatIsDown(t *testing.T) {
 	t.Parallel()
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{HoldTimeout: 24 * time.Hour})
-	_, alive := Serve(t, rpc.ServerConfig{})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{HoldTimeout: 24 * time.Hour})
+	_, alive := rpctest.Serve(t, rpc.ServerConfig{})
 	alive.Datacenter = "dc2"
 	down := []rpc.Target{{Name: "a", Datacenter: "dc2", Addr: "127.0.0.1:1"}, {Name: "b", Datacenter: "dc2", Addr: "127.0.0.2:1"}}
 	for _, step := range []struct {
@@ -294,8 +295,8 @@ func TestADatacenterThatIsDown(t *testing.T) {
 		{nil, wire.ErrRemoteDCUnreachable}, // gossip says that all have failed
 	} {
 		r.SetServers("dc2", step.servers)
-		ctx := WithTimeout(t)
-		if err := r.Call(ctx, "Status.Ping", Echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, step.want) || ctx.Err() != nil {
+		ctx := rpctest.WithTimeout(t)
+		if err := r.Call(ctx, "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, step.want) || ctx.Err() != nil {
 			t.Errorf("with %d servers: %v, want %v before the caller gives up (%v)", len(step.servers), err, step.want, ctx.Err())
 		}
 	}
@@ -304,7 +305,7 @@ func TestADatacenterThatIsDown(t *testing.T) {
 // If all servers of this datacenter refuse connections, a stale read fails at once. Blocking queries and calls that need a leader wait.
 func TestOwnServersThatAreDown(t *testing.T) {
 	t.Parallel()
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{HoldTimeout: 24 * time.Hour})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{HoldTimeout: 24 * time.Hour})
 	r.SetServers("dc1", []rpc.Target{{Name: "a", Datacenter: "dc1", Addr: "127.0.0.1:1"}})
 	for _, row := range []struct {
 		method string
@@ -317,7 +318,7 @@ func TestOwnServersThatAreDown(t *testing.T) {
 		{"Catalog.ListNodes", wire.QueryOptions{}, true},
 		{"KVS.Apply", wire.QueryOptions{}, true},
 	} {
-		ctx, cancel := context.WithCancel(WithTimeout(t))
+		ctx, cancel := context.WithCancel(rpctest.WithTimeout(t))
 		if row.waits {
 			time.AfterFunc(100*time.Millisecond, cancel)
 		}
@@ -333,7 +334,7 @@ func TestOwnServersThatAreDown(t *testing.T) {
 func TestCallGoesOnWhenTheFirstServerIsFound(t *testing.T) {
 	t.Parallel()
 	v := startVoters(t, 1)
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{HoldTimeout: 24 * time.Hour})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{HoldTimeout: 24 * time.Hour})
 	time.AfterFunc(100*time.Millisecond, func() { r.SetServers("dc1", v.targets) })
 	callLeader(t, r, "KVS.Get")
 }
@@ -341,13 +342,13 @@ func TestCallGoesOnWhenTheFirstServerIsFound(t *testing.T) {
 func TestIsReachable(t *testing.T) {
 	t.Parallel()
 	dead, live := rpc.Target{Name: "dead", Datacenter: "dc1", Addr: "127.0.0.1:1"}, startVoters(t, 1).targets[0]
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{})
 	for name, row := range map[string]struct {
 		servers []rpc.Target
 		want    bool
 	}{"none": {nil, false}, "dead": {[]rpc.Target{dead}, false}, "dead and live": {[]rpc.Target{dead, live}, true}} {
 		r.SetServers("dc1", row.servers)
-		_ = r.Call(WithTimeout(t), "Status.Leader", &wire.DCSpecificRequest{}, new(string), rpc.CallOptions{FailFast: row.servers == nil})
+		_ = r.Call(rpctest.WithTimeout(t), "Status.Leader", &wire.DCSpecificRequest{}, new(string), rpc.CallOptions{FailFast: row.servers == nil})
 		if got := r.IsReachable("dc1"); got != row.want {
 			t.Errorf("%s: got %t", name, got)
 		}
@@ -376,16 +377,16 @@ func TestHoldTimeOfBlockingQueries(t *testing.T) {
 			return c.Reply(nil)
 		}},
 	}
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{HoldTimeout: hold})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{HoldTimeout: hold})
 	var targets []rpc.Target
 	for i := range 2 {
-		_, target := Serve(t, rpc.ServerConfig{Table: table})
+		_, target := rpctest.Serve(t, rpc.ServerConfig{Table: table})
 		target.Name = fmt.Sprintf("server%d", i)
 		targets = append(targets, target)
 	}
 	r.SetServers("dc1", targets)
 	args := &wire.DCSpecificRequest{QueryOptions: wire.QueryOptions{MinQueryIndex: 1}}
-	if err := r.Call(WithTimeout(t), "KVS.Get", args, nil, rpc.CallOptions{}); err != nil {
+	if err := r.Call(rpctest.WithTimeout(t), "KVS.Get", args, nil, rpc.CallOptions{}); err != nil {
 		t.Error(err)
 	}
 }
@@ -401,15 +402,15 @@ func TestWritesThatConsulRefuses(t *testing.T) {
 		"rpc error making call: EOF":                                                                        false,
 	} {
 		var calls atomic.Int32
-		_, target := Serve(t, rpc.ServerConfig{Table: rpc.Table{"KVS.Apply": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
+		_, target := rpctest.Serve(t, rpc.ServerConfig{Table: rpc.Table{"KVS.Apply": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
 			if calls.Add(1) == 1 {
 				return wire.Error(answer)
 			}
 			return c.Reply(nil)
 		}}}})
-		r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{HoldTimeout: 7 * time.Second})
+		r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{HoldTimeout: 7 * time.Second})
 		r.SetServers("dc1", []rpc.Target{target})
-		if err := r.Call(WithTimeout(t), "KVS.Apply", Echo{}, nil, rpc.CallOptions{}); (err == nil) != again {
+		if err := r.Call(rpctest.WithTimeout(t), "KVS.Apply", rpctest.Echo{}, nil, rpc.CallOptions{}); (err == nil) != again {
 			t.Errorf("after %q: %v", answer, err)
 		}
 	}
@@ -425,13 +426,13 @@ func TestAReadThatConsulHasLost(t *testing.T) {
 		t.Run(answer, func(t *testing.T) {
 			t.Parallel()
 			var calls atomic.Int32
-			_, target := Serve(t, rpc.ServerConfig{Table: rpc.Table{"KVS.Get": {Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error {
+			_, target := rpctest.Serve(t, rpc.ServerConfig{Table: rpc.Table{"KVS.Get": {Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error {
 				if calls.Add(1) == 1 {
 					return wire.Error(answer)
 				}
 				return nil
 			}}}})
-			r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{})
+			r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{})
 			r.SetServers("dc1", []rpc.Target{target})
 			callLeader(t, r, "KVS.Get")
 		})
@@ -442,13 +443,13 @@ func TestAReadThatConsulHasLost(t *testing.T) {
 func TestCallsWaitForTheMemoryOfAServer(t *testing.T) {
 	t.Parallel()
 	const refusalsToOutlast = 8 // the pauses between them are more than a hold timeout
-	budget, refusals := rpc.NewBudget(MiB, MiB), 0
+	budget, refusals := rpc.NewBudget(mib, mib), 0
 	other := rpc.Reservation{Budget: budget}
-	if err := other.Cover(MiB); err != nil {
+	if err := other.Cover(mib); err != nil {
 		t.Fatal(err)
 	}
 	var mu sync.Mutex
-	_, target := Serve(t, rpc.ServerConfig{
+	_, target := rpctest.Serve(t, rpc.ServerConfig{
 		Table:  rpc.Table{"KVS.Apply": {Access: wire.AllowAll, Body: rpc.AnyBody, Handle: func(context.Context, *rpc.Call) error { return nil }}},
 		Memory: budget,
 		OnLimit: func(name limit.Name, _ error) {
@@ -459,9 +460,9 @@ func TestCallsWaitForTheMemoryOfAServer(t *testing.T) {
 			}
 		},
 	})
-	r := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{HoldTimeout: 20 * time.Millisecond})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{HoldTimeout: 20 * time.Millisecond})
 	r.SetServers("dc1", []rpc.Target{target})
-	if err := r.Call(WithTimeout(t), "KVS.Apply", Echo{Bytes: make([]byte, 300<<10)}, nil, rpc.CallOptions{}); err != nil {
+	if err := r.Call(rpctest.WithTimeout(t), "KVS.Apply", rpctest.Echo{Bytes: make([]byte, 300<<10)}, nil, rpc.CallOptions{}); err != nil {
 		t.Error(err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -18,27 +19,27 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 	const burst = 10
 	var arrived, calls sync.WaitGroup
 	arrived.Add(burst)
-	tbl := Table()
+	tbl := rpctest.Table()
 	tbl["Slow.Gather"] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error {
 		arrived.Done()
 		arrived.Wait()
 		return nil
 	}}
-	s, target := Serve(t, rpc.ServerConfig{Table: tbl})
+	s, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
 	p := rpc.NewPool(rpc.PoolConfig{IdleTimeout: 200 * time.Millisecond})
 	defer p.Close()
-	ctx := WithTimeout(t)
+	ctx := rpctest.WithTimeout(t)
 	awaitStreams := func(most int) {
 		expect.Eventually(t, fmt.Sprintf("1 to %d streams are open", most), func() bool {
 			open := s.Stats().Streams
 			return open > 0 && open <= most
 		})
 	}
-	go p.Call(ctx, target, "Slow.Wait", Echo{}, nil)
+	go p.Call(ctx, target, "Slow.Wait", rpctest.Echo{}, nil)
 	awaitStreams(1)
 	for range burst {
 		calls.Go(func() {
-			if err := p.Call(ctx, target, "Slow.Gather", Echo{}, nil); err != nil {
+			if err := p.Call(ctx, target, "Slow.Gather", rpctest.Echo{}, nil); err != nil {
 				t.Error(err)
 			}
 		})

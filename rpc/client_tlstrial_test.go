@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -17,12 +18,12 @@ import (
 // Try calls the server with the settings on trial, and not with those of the pool.
 func TestTryOtherTLSSettings(t *testing.T) {
 	t.Parallel()
-	authority, other := NewCA(t), NewCA(t)
-	_, target := Serve(t, rpc.ServerConfig{
-		TLS: Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)),
+	authority, other := rpctest.NewCA(t), rpctest.NewCA(t)
+	_, target := rpctest.Serve(t, rpc.ServerConfig{
+		TLS: rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)),
 	})
 	cert := authority.Issue(t, tlsutil.RoleClient, "dc1")
-	p := Pool(t, Configurator(t, authority.Stanza(cert, false, true, true)))
+	p := rpctest.Pool(t, rpctest.Configurator(t, authority.Stanza(cert, false, true, true)))
 	for name, row := range map[string]struct {
 		trial tlsutil.Stanza
 		works bool
@@ -32,7 +33,7 @@ func TestTryOtherTLSSettings(t *testing.T) {
 		"another CA":               {other.Stanza(other.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true), false},
 		"plaintext":                {tlsutil.Stanza{}, false},
 	} {
-		why, err := p.Try(WithTimeout(t), target, Configurator(t, row.trial))
+		why, err := p.Try(rpctest.WithTimeout(t), target, rpctest.Configurator(t, row.trial))
 		if (err == nil) != row.works || (why.Reason == "") != row.works {
 			t.Errorf("%s: %v, with the diagnosis %+v", name, err, why)
 		}
@@ -42,11 +43,11 @@ func TestTryOtherTLSSettings(t *testing.T) {
 // A client agent needs one handshake from the step ready to the step strict. Its blocking queries leave the plaintext session at once.
 func TestRehearsalOpensTheNextSession(t *testing.T) {
 	t.Parallel()
-	authority := NewCA(t)
+	authority := rpctest.NewCA(t)
 	serverCert, clientCert := authority.Issue(t, tlsutil.RoleServer, "dc1"), authority.Issue(t, tlsutil.RoleClient, "dc1")
-	serverConf := Configurator(t, authority.Stanza(serverCert, false, false, false))
-	conf := Configurator(t, authority.Stanza(clientCert, false, false, false))
-	queriesOverTLS, methods := make(chan bool, 8), Table()
+	serverConf := rpctest.Configurator(t, authority.Stanza(serverCert, false, false, false))
+	conf := rpctest.Configurator(t, authority.Stanza(clientCert, false, false, false))
+	queriesOverTLS, methods := make(chan bool, 8), rpctest.Table()
 	methods[wire.MethodKVSGet] = rpc.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpc.Call) error {
 		ctx, stop := c.UntilGone(ctx)
 		defer stop()
@@ -54,8 +55,8 @@ func TestRehearsalOpensTheNextSession(t *testing.T) {
 		<-ctx.Done()
 		return ctx.Err()
 	}}
-	s, target := Serve(t, rpc.ServerConfig{TLS: serverConf, Table: methods})
-	p := Pool(t, conf)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverConf, Table: methods})
+	p := rpctest.Pool(t, conf)
 	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
 	router.SetServers("dc1", []rpc.Target{target})
 	query := &wire.KeyRequest{QueryOptions: wire.QueryOptions{MinQueryIndex: 1}}
@@ -67,7 +68,7 @@ func TestRehearsalOpensTheNextSession(t *testing.T) {
 			if accepted := s.Stats().Accepted; got != overTLS || accepted != connections {
 				t.Fatalf("%s: the query uses TLS: %t, after %d connections; want %t and %d", when, got, accepted, overTLS, connections)
 			}
-		case <-time.After(Patience):
+		case <-time.After(rpctest.Patience):
 			t.Fatalf("%s: the query has not moved", when)
 		}
 		expect.Eventually(t, "the other connections close", func() bool { return s.Stats().Conns == 1 })
@@ -86,7 +87,7 @@ func TestRehearsalOpensTheNextSession(t *testing.T) {
 	}
 	rehearse := func() {
 		t.Helper()
-		if err := p.Rehearse(WithTimeout(t), target); err != nil {
+		if err := p.Rehearse(rpctest.WithTimeout(t), target); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -96,7 +97,7 @@ func TestRehearsalOpensTheNextSession(t *testing.T) {
 	wantQuery("after the rehearsal", true, 2)
 	takeStep(wire.SecureSending)
 	takeStep(wire.SecureStrict)
-	if err := p.Call(WithTimeout(t), target, "For.Client", Echo{}, nil); err != nil || s.Stats().Accepted != 2 {
+	if err := p.Call(rpctest.WithTimeout(t), target, "For.Client", rpctest.Echo{}, nil); err != nil || s.Stats().Accepted != 2 {
 		t.Fatalf("strict: %v, after %d connections; want 2", err, s.Stats().Accepted)
 	}
 	rehearse() // an open session does not show that a new handshake would work
@@ -107,8 +108,8 @@ func TestRehearsalOpensTheNextSession(t *testing.T) {
 // A rehearsal names what would fail. The pool goes on in plaintext after a failure, and if its certificate might get it fewer rights.
 func TestRehearsalsThatLeaveTheSessionAlone(t *testing.T) {
 	t.Parallel()
-	authority, other := NewCA(t), NewCA(t)
-	ready := func(c *CA, role tlsutil.Role, dc string) tlsutil.Stanza {
+	authority, other := rpctest.NewCA(t), rpctest.NewCA(t)
+	ready := func(c *rpctest.CA, role tlsutil.Role, dc string) tlsutil.Stanza {
 		return c.Stanza(c.Issue(t, role, dc), false, false, false)
 	}
 	server, client := ready(authority, tlsutil.RoleServer, "dc1"), ready(authority, tlsutil.RoleClient, "dc1")
@@ -125,18 +126,18 @@ func TestRehearsalsThatLeaveTheSessionAlone(t *testing.T) {
 		"we have another role":     {server: server, own: ready(authority, tlsutil.RoleServer, "dc2")},
 	} {
 		t.Run(name, func(t *testing.T) {
-			serverConf := Configurator(t, row.server)
+			serverConf := rpctest.Configurator(t, row.server)
 			serverConf.RefuseRevoked(func(*x509.Certificate) bool { return row.revokesUs })
-			s, target := Serve(t, rpc.ServerConfig{TLS: serverConf})
-			p := Pool(t, Configurator(t, row.own))
+			s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverConf})
+			p := rpctest.Pool(t, rpctest.Configurator(t, row.own))
 			callInPlaintext := func() {
 				t.Helper()
-				if err := p.Call(WithTimeout(t), target, "For.Nobody", Echo{}, nil); err != nil {
+				if err := p.Call(rpctest.WithTimeout(t), target, "For.Nobody", rpctest.Echo{}, nil); err != nil {
 					t.Fatal(err)
 				}
 			}
 			callInPlaintext()
-			if err := p.Rehearse(WithTimeout(t), target); (err == nil) != (row.want == "") || !strings.Contains(fmt.Sprint(err), row.want) {
+			if err := p.Rehearse(rpctest.WithTimeout(t), target); (err == nil) != (row.want == "") || !strings.Contains(fmt.Sprint(err), row.want) {
 				t.Errorf("got %v, want %q", err, row.want)
 			}
 			callInPlaintext()

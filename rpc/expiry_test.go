@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/test/harness/memnet"
@@ -23,13 +24,13 @@ import (
 type tlsEnd struct {
 	stanza tlsutil.Stanza
 	conf   *tlsutil.Configurator
-	clock  *Clock
+	clock  *rpctest.Clock
 }
 
 // newTLSEnd returns a server of dc1 whose certificate lasts for one day. Its CA lasts for two.
-func newTLSEnd(t *testing.T, authority *CA, verifyIncoming bool) *tlsEnd {
+func newTLSEnd(t *testing.T, authority *rpctest.CA, verifyIncoming bool) *tlsEnd {
 	e := &tlsEnd{stanza: authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), verifyIncoming, true, true)}
-	e.conf, e.clock = Clocked(t, e.stanza, "dc1")
+	e.conf, e.clock = rpctest.Clocked(t, e.stanza, "dc1")
 	return e
 }
 
@@ -48,8 +49,8 @@ func connectInMemory(t *testing.T, cfg rpc.ServerConfig, caller *tlsutil.Configu
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, target := ServeOn(t, ln, cfg)
-	p := rpc.NewPool(rpc.PoolConfig{TLS: caller, Dialer: MemoryDialer{network}})
+	s, target := rpctest.ServeOn(t, ln, cfg)
+	p := rpc.NewPool(rpc.PoolConfig{TLS: caller, Dialer: rpctest.MemoryDialer{Network: network}})
 	t.Cleanup(func() { p.Close() })
 	return s, target, p
 }
@@ -88,7 +89,7 @@ func openEveryProtocol(t *testing.T, server, caller *tlsEnd) (afterRecheck func(
 		"Raft": mirrors(dial(rpc.ByteRaft)), "snapshot": mirrors(dial(rpc.ByteSnapshot)), "gossip": mirrors(dial(rpc.ByteGossip)),
 		"gRPC":    func() bool { return grpc() && allow("Subscribe", wire.AllowServer) == nil },
 		"RPC":     func() bool { return rpc.CallOn(single, "For.Server") == nil },
-		"session": func() bool { return p.Call(t.Context(), target, "For.Server", Echo{}, nil) == nil },
+		"session": func() bool { return p.Call(t.Context(), target, "For.Server", rpctest.Echo{}, nil) == nil },
 	}
 	working := func() []string {
 		return slices.DeleteFunc(slices.Sorted(maps.Keys(works)), func(protocol string) bool { return !works[protocol]() })
@@ -115,13 +116,13 @@ func TestOpenConnectionsOutliveTheirCertificates(t *testing.T) {
 				want   []string
 			}{
 				"nothing changes": {func(*testing.T, *tlsEnd) {}, everyProtocol},
-				"a CA is added":   {func(t *testing.T, e *tlsEnd) { e.trust(t, e.stanza.CAPEM, NewCA(t).Pair.Cert) }, everyProtocol},
-				"the CA is gone":  {func(t *testing.T, e *tlsEnd) { e.trust(t, NewCA(t).Pair.Cert) }, nil},
+				"a CA is added":   {func(t *testing.T, e *tlsEnd) { e.trust(t, e.stanza.CAPEM, rpctest.NewCA(t).Pair.Cert) }, everyProtocol},
+				"the CA is gone":  {func(t *testing.T, e *tlsEnd) { e.trust(t, rpctest.NewCA(t).Pair.Cert) }, nil},
 				"it is revoked":   {func(_ *testing.T, e *tlsEnd) { e.conf.RefuseRevoked(func(*x509.Certificate) bool { return true }) }, nil},
 			} {
 				t.Run("the "+judge+" finds an expired "+expired+", and "+name, func(t *testing.T) {
 					expect.BubbleWithYamux(t, func(t *testing.T) {
-						authority := NewCA(t)
+						authority := rpctest.NewCA(t)
 						ends := map[string]*tlsEnd{"server": newTLSEnd(t, authority, true), "caller": newTLSEnd(t, authority, true)}
 						afterRecheck := openEveryProtocol(t, ends["server"], ends["caller"])
 						ends[judge].clock.Ahead.Store(int64(ahead))
@@ -139,10 +140,10 @@ func TestOpenConnectionsOutliveTheirCertificates(t *testing.T) {
 // Raft's handler asks for the peer's role only once. So its connection ends if the peer is still accepted, but not as a server.
 func TestRaftEndsWithTheRoleOfItsPeer(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
-		authority := NewCA(t)
+		authority := rpctest.NewCA(t)
 		server := newTLSEnd(t, authority, false)
 		afterRecheck := openEveryProtocol(t, server, newTLSEnd(t, authority, true))
-		server.trust(t, NewCA(t).Pair.Cert)
+		server.trust(t, rpctest.NewCA(t).Pair.Cert)
 		if got := afterRecheck(); slices.Contains(got, "Raft") {
 			t.Errorf("%v work, want no Raft", got)
 		}
@@ -152,14 +153,14 @@ func TestRaftEndsWithTheRoleOfItsPeer(t *testing.T) {
 // A certificate that had expired before the handshake gives no role, and its connection ends when verify_incoming is turned on.
 func TestCertificateThatExpiredBeforeTheHandshake(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
-		authority := NewCA(t)
+		authority := rpctest.NewCA(t)
 		server := newTLSEnd(t, authority, false)
 		server.clock.Ahead.Store(int64(36 * time.Hour))
 		s, target, p := connectInMemory(t, rpc.ServerConfig{TLS: server.conf}, newTLSEnd(t, authority, true).conf)
-		if err := p.Call(t.Context(), target, "For.Nobody", Echo{}, nil); err != nil {
+		if err := p.Call(t.Context(), target, "For.Nobody", rpctest.Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
-		if s.Recheck(); p.Call(t.Context(), target, "For.Server", Echo{}, nil) == nil {
+		if s.Recheck(); p.Call(t.Context(), target, "For.Server", rpctest.Echo{}, nil) == nil {
 			t.Error("the caller has the role of a server")
 		}
 		server.stanza.VerifyIncoming = true
@@ -172,20 +173,20 @@ func TestCertificateThatExpiredBeforeTheHandshake(t *testing.T) {
 // Consul keeps its connections when it gets a new certificate. The expiry of the old one must not take any method away from it.
 func TestConsulReconnectsWithItsRenewedCertificate(t *testing.T) {
 	expect.BubbleWithYamux(t, func(t *testing.T) {
-		authority, methods := NewCA(t), Table()
+		authority, methods := rpctest.NewCA(t), rpctest.Table()
 		guarded := func(_ context.Context, c *rpc.Call) error { return c.StillAccepted() }
 		methods["Key.ForServer"] = rpc.Row{Access: wire.AllowServer, Handle: guarded}
 		server, caller := newTLSEnd(t, authority, true), newTLSEnd(t, authority, true)
 		cfg := rpc.ServerConfig{TLS: server.conf, Table: methods, MayRunConsul: func(netip.Addr) bool { return true }}
 		s, target, p := connectInMemory(t, cfg, caller.conf)
-		if err := p.Call(t.Context(), target, "Key.ForServer", Echo{}, nil); err != nil {
+		if err := p.Call(t.Context(), target, "Key.ForServer", rpctest.Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
 		server.clock.Ahead.Store(int64(36 * time.Hour))
-		if err := p.Call(t.Context(), target, "For.Server", Echo{}, nil); err != nil {
+		if err := p.Call(t.Context(), target, "For.Server", rpctest.Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
-		if err := p.Call(t.Context(), target, "Key.ForServer", Echo{}, nil); !errors.Is(err, wire.ErrNoLeader) {
+		if err := p.Call(t.Context(), target, "Key.ForServer", rpctest.Echo{}, nil); !errors.Is(err, wire.ErrNoLeader) {
 			t.Errorf("got %v, want an error after which Consul repeats the call", err)
 		}
 		expect.Eventually(t, "the caller gives up the connection", func() bool { return s.Stats().Conns == 0 })
@@ -197,30 +198,30 @@ func TestConsulReconnectsWithItsRenewedCertificate(t *testing.T) {
 func TestExpiredCertificateIsNotStillAccepted(t *testing.T) {
 	for _, verifyIncoming := range []bool{true, false} {
 		expect.BubbleWithYamux(t, func(t *testing.T) {
-			authority, methods := NewCA(t), Table()
+			authority, methods := rpctest.NewCA(t), rpctest.Table()
 			guarded := func(_ context.Context, c *rpc.Call) error {
 				if err := c.StillAccepted(); err != nil {
 					return err
 				}
-				return c.Reply(Echo{Text: c.Peer.Identity.KeyID})
+				return c.Reply(rpctest.Echo{Text: c.Peer.Identity.KeyID})
 			}
 			methods["Key.ForServer"] = rpc.Row{Access: wire.AllowServer, Handle: guarded}
 			methods["Key.ForAgent"] = rpc.Row{Access: wire.AllowServer | wire.AllowClient, Handle: guarded}
 			server := newTLSEnd(t, authority, verifyIncoming)
 			cfg := rpc.ServerConfig{TLS: server.conf, Table: methods, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }}
 			_, target, p := connectInMemory(t, cfg, newTLSEnd(t, authority, true).conf)
-			if err := p.Call(t.Context(), target, "Key.ForServer", Echo{}, nil); err != nil {
+			if err := p.Call(t.Context(), target, "Key.ForServer", rpctest.Echo{}, nil); err != nil {
 				t.Fatal(err)
 			}
 			server.clock.Ahead.Store(int64(36 * time.Hour))
-			if p.Call(t.Context(), target, "Key.ForServer", Echo{}, nil) == nil {
+			if p.Call(t.Context(), target, "Key.ForServer", rpctest.Echo{}, nil) == nil {
 				t.Errorf("verify_incoming %t: the caller gets the key of a server", verifyIncoming)
 			}
-			var provedKey Echo
-			if err := p.Call(t.Context(), target, "Key.ForAgent", Echo{}, &provedKey); (err != nil) != verifyIncoming || provedKey.Text != "" {
+			var provedKey rpctest.Echo
+			if err := p.Call(t.Context(), target, "Key.ForAgent", rpctest.Echo{}, &provedKey); (err != nil) != verifyIncoming || provedKey.Text != "" {
 				t.Errorf("verify_incoming %t: as an agent, the caller gets the error %v, and has the key %q", verifyIncoming, err, provedKey.Text)
 			}
-			if err := p.Call(t.Context(), target, "For.Server", Echo{}, nil); err != nil {
+			if err := p.Call(t.Context(), target, "For.Server", rpctest.Echo{}, nil); err != nil {
 				t.Errorf("verify_incoming %t: another call: %v", verifyIncoming, err)
 			}
 		})

@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
@@ -53,7 +54,7 @@ var bareEnd = regexp.MustCompile(`(reason=|: )"?(EOF|unexpected EOF|read tcp [^ 
 // What we rely on in crypto/tls: the texts of its errors and alerts.
 // Why: it has no error values for most reasons why a handshake fails.
 func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
-	good, evil := NewCA(t), NewCA(t)
+	good, evil := rpctest.NewCA(t), rpctest.NewCA(t)
 	both := append(append([]byte{}, good.Pair.Cert...), evil.Pair.Cert...)
 	server := func(in bool) tlsutil.Stanza {
 		return good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), in, in, in)
@@ -120,12 +121,12 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 			if row.serverDC == "" {
 				row.serverDC = "dc1"
 			}
-			serverTLS, serverClock := Clocked(t, row.server, row.serverDC)
-			poolTLS, poolClock := Clocked(t, row.client, "dc1")
+			serverTLS, serverClock := rpctest.Clocked(t, row.server, row.serverDC)
+			poolTLS, poolClock := rpctest.Clocked(t, row.client, "dc1")
 			serverClock.Ahead.Store(int64(row.serverClock))
 			poolClock.Ahead.Store(int64(row.ours))
 			var serverLog, poolLog book
-			s, target := Serve(t, rpc.ServerConfig{
+			s, target := rpctest.Serve(t, rpc.ServerConfig{
 				TLS: serverTLS, Log: serverLog.logger(), Raft: func(c net.Conn, _ rpc.Peer) { c.Close() },
 				NameOf: func(netip.Addr) string { return "web-7" },
 			})
@@ -201,7 +202,7 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 
 // call makes a call, or opens a Raft connection and waits for an answer.
 func call(t *testing.T, p *rpc.Pool, target rpc.Target, method string) error {
-	ctx := WithTimeout(t)
+	ctx := rpctest.WithTimeout(t)
 	switch method {
 	case "":
 		method = "Status.Ping"
@@ -211,12 +212,12 @@ func call(t *testing.T, p *rpc.Pool, target rpc.Target, method string) error {
 			return err
 		}
 		defer c.Close()
-		c.SetDeadline(time.Now().Add(Patience))
+		c.SetDeadline(time.Now().Add(rpctest.Patience))
 		c.Write([]byte("request")) // an error of it is one of the read too
 		_, err = c.Read(make([]byte, 1))
 		return err
 	}
-	return p.Call(ctx, target, method, Echo{}, nil)
+	return p.Call(ctx, target, method, rpctest.Echo{}, nil)
 }
 
 // wantJoinTokenAdvice repeats a refused call in a cluster whose servers issue the certificates. Neither end may then advise files.
@@ -234,11 +235,11 @@ func wantJoinTokenAdvice(t *testing.T, s *rpc.Server, p *rpc.Pool, call func(), 
 
 // A fault is over once a connection works.
 func TestFaultIsOver(t *testing.T) {
-	good := NewCA(t)
-	serverTLS, _ := Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
-	s, target := Serve(t, rpc.ServerConfig{TLS: serverTLS})
-	poolTLS, _ := Clocked(t, good.Stanza(nil, false, true, true), "dc1")
-	p := Pool(t, poolTLS)
+	good := rpctest.NewCA(t)
+	serverTLS, _ := rpctest.Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	poolTLS, _ := rpctest.Clocked(t, good.Stanza(nil, false, true, true), "dc1")
+	p := rpctest.Pool(t, poolTLS)
 	if call(t, p, target, "") == nil {
 		t.Fatal("a caller without a certificate was let in")
 	}
@@ -261,11 +262,11 @@ func TestFaultIsOver(t *testing.T) {
 
 // A server that has stopped is not unreachable because it once refused a connection.
 func TestFaultIsOverWhenTheServerStops(t *testing.T) {
-	good := NewCA(t)
-	poolTLS, _ := Clocked(t, good.Stanza(nil, false, true, true), "dc1")
-	p := Pool(t, poolTLS)
-	serverTLS, _ := Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
-	_, target := Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	good := rpctest.NewCA(t)
+	poolTLS, _ := rpctest.Clocked(t, good.Stanza(nil, false, true, true), "dc1")
+	p := rpctest.Pool(t, poolTLS)
+	serverTLS, _ := rpctest.Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
+	_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS})
 	if call(t, p, target, "") == nil {
 		t.Fatal("a caller without a certificate was let in")
 	}
@@ -276,7 +277,7 @@ func TestFaultIsOverWhenTheServerStops(t *testing.T) {
 
 // What an end that is not ours may do wrong, as the other end sees it.
 func TestMistakesOfOthers(t *testing.T) {
-	good := NewCA(t)
+	good := rpctest.NewCA(t)
 	strict := good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
 	only13 := strict
 	only13.MinVersion = "TLSv1_3"
@@ -298,8 +299,8 @@ func TestMistakesOfOthers(t *testing.T) {
 		} {
 			t.Run(row.name, func(t *testing.T) {
 				var log book
-				serverTLS, _ := Clocked(t, row.server, "dc1")
-				s, target := Serve(t, rpc.ServerConfig{TLS: serverTLS, Log: log.logger()})
+				serverTLS, _ := rpctest.Clocked(t, row.server, "dc1")
+				s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS, Log: log.logger()})
 				c, err := net.Dial("tcp", target.Addr)
 				if err != nil {
 					t.Fatal(err)
@@ -358,7 +359,7 @@ func TestMistakesOfOthers(t *testing.T) {
 					}
 				}()
 				var log book
-				poolTLS, _ := Clocked(t, row.client, "dc1")
+				poolTLS, _ := rpctest.Clocked(t, row.client, "dc1")
 				p := rpc.NewPool(rpc.PoolConfig{TLS: poolTLS, Log: log.logger()})
 				defer p.Close()
 				err = call(t, p, rpc.Target{Addr: ln.Addr().String(), Datacenter: "dc1", Name: "odd"}, "")
@@ -375,15 +376,15 @@ func TestMistakesOfOthers(t *testing.T) {
 
 // What has nothing to do with encryption is no fault of this kind.
 func TestOtherFailuresAreNoFault(t *testing.T) {
-	s, target := Serve(t, rpc.ServerConfig{})
-	p := Pool(t, nil)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{})
+	p := rpctest.Pool(t, nil)
 	var remote rpc.RemoteError
-	if err := p.Call(WithTimeout(t), target, "Bad.Error", Echo{}, nil); !errors.As(err, &remote) {
+	if err := p.Call(rpctest.WithTimeout(t), target, "Bad.Error", rpctest.Echo{}, nil); !errors.As(err, &remote) {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
 	defer cancel()
-	if p.Call(ctx, target, "Slow.Wait", Echo{}, nil) == nil {
+	if p.Call(ctx, target, "Slow.Wait", rpctest.Echo{}, nil) == nil {
 		t.Fatal("it did not wait")
 	}
 	c, err := net.Dial("tcp", target.Addr) // a port scan
@@ -396,7 +397,7 @@ func TestOtherFailuresAreNoFault(t *testing.T) {
 		t.Fatal(err)
 	}
 	dead.Close()
-	if p.Call(WithTimeout(t), rpc.Target{Addr: dead.Addr().String(), Datacenter: "dc1"}, "Status.Ping", Echo{}, nil) == nil {
+	if p.Call(rpctest.WithTimeout(t), rpc.Target{Addr: dead.Addr().String(), Datacenter: "dc1"}, "Status.Ping", rpctest.Echo{}, nil) == nil {
 		t.Fatal("nobody answered")
 	}
 	if a, b := s.Troubles(), p.Troubles(); len(a) != 0 || len(b) != 0 {

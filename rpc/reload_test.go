@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
@@ -15,17 +16,17 @@ import (
 // connection and old ones end in their own time; a session that the new settings
 // would not make is cut off after the grace.
 func TestPoolRecheck(t *testing.T) {
-	authority := NewCA(t)
+	authority := rpctest.NewCA(t)
 	stanza := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), false, true, true)
 	entered, gate := make(chan struct{}, 2), make(chan struct{})
-	s, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, stanza), Table: Gated(entered, gate)})
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, stanza), Table: rpctest.Gated(entered, gate)})
 
 	start := func(from tlsutil.Stanza) (*rpc.Pool, *tlsutil.Configurator, <-chan error) {
-		conf := Configurator(t, from)
+		conf := rpctest.Configurator(t, from)
 		p := rpc.NewPool(rpc.PoolConfig{TLS: conf, DrainGrace: 50 * time.Millisecond})
 		t.Cleanup(func() { p.Close() })
 		done := make(chan error, 1)
-		go func() { done <- p.Call(WithTimeout(t), target, "Slow.Gate", Echo{}, nil) }()
+		go func() { done <- p.Call(rpctest.WithTimeout(t), target, "Slow.Gate", rpctest.Echo{}, nil) }()
 		<-entered
 		return p, conf, done
 	}
@@ -38,7 +39,7 @@ func TestPoolRecheck(t *testing.T) {
 	}
 	ping := func(p *rpc.Pool) {
 		t.Helper()
-		if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
+		if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -72,18 +73,18 @@ func TestPoolRecheck(t *testing.T) {
 
 // The first certificate ends a session in plaintext with a server that claims to refuse plaintext.
 func TestFirstCertificateEndsForbiddenPlaintext(t *testing.T) {
-	authority := NewCA(t)
+	authority := rpctest.NewCA(t)
 	ready := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
-	s, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, ready)})
-	conf := Configurator(t, tlsutil.Stanza{})
-	p := Pool(t, conf)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, ready)})
+	conf := rpctest.Configurator(t, tlsutil.Stanza{})
+	p := rpctest.Pool(t, conf)
 	p.SetTLSOnly(map[string]bool{target.Addr: true})
 	for _, stanza := range []tlsutil.Stanza{{}, ready} {
 		if err := conf.Update(tlsutil.Config{InternalRPC: stanza, Datacenter: "dc1", Domain: "consul"}); err != nil {
 			t.Fatal(err)
 		}
 		p.Recheck()
-		if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
+		if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -96,18 +97,18 @@ func TestFirstCertificateEndsForbiddenPlaintext(t *testing.T) {
 // while a server turns verify_incoming on: what it has asked by then is answered,
 // and the connection is closed.
 func TestVerifyIncomingTurnedOnUnderACall(t *testing.T) {
-	authority := NewCA(t)
+	authority := rpctest.NewCA(t)
 	cert := authority.Issue(t, tlsutil.RoleServer, "dc1")
-	conf := Configurator(t, authority.Stanza(cert, false, false, false))
+	conf := rpctest.Configurator(t, authority.Stanza(cert, false, false, false))
 	turnOn := func() {
 		t.Helper()
 		if err := conf.Update(tlsutil.Config{InternalRPC: authority.Stanza(cert, true, false, false), Datacenter: "dc1", Domain: "consul"}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	s, target := Serve(t, rpc.ServerConfig{TLS: conf, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }})
-	p := Pool(t, nil)
-	call := func() error { return p.Call(WithTimeout(t), target, "For.Client", Echo{}, nil) }
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: conf, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }})
+	p := rpctest.Pool(t, nil)
+	call := func() error { return p.Call(rpctest.WithTimeout(t), target, "For.Client", rpctest.Echo{}, nil) }
 	if err := call(); err != nil {
 		t.Fatal(err)
 	}

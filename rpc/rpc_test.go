@@ -19,21 +19,22 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
 
 func TestCallAndErrors(t *testing.T) {
-	authority := NewCA(t)
+	authority := rpctest.NewCA(t)
 	both := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
 	for name, stanza := range map[string]tlsutil.Stanza{"plaintext": {}, "TLS": both} {
 		t.Run(name, func(t *testing.T) {
-			_, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, stanza)})
-			p := Pool(t, Configurator(t, stanza))
-			var got Echo
-			sent := Echo{Text: strings.Repeat("x", 300), Bytes: []byte{0, 1, 0xff}}
-			if err := p.Call(WithTimeout(t), target, "Status.Ping", sent, &got); err != nil || got.Text != sent.Text || string(got.Bytes) != string(sent.Bytes) {
+			_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, stanza)})
+			p := rpctest.Pool(t, rpctest.Configurator(t, stanza))
+			var got rpctest.Echo
+			sent := rpctest.Echo{Text: strings.Repeat("x", 300), Bytes: []byte{0, 1, 0xff}}
+			if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", sent, &got); err != nil || got.Text != sent.Text || string(got.Bytes) != string(sent.Bytes) {
 				t.Fatalf("got %+v, %v", got, err)
 			}
 			for method, want := range map[string]string{
@@ -43,11 +44,11 @@ func TestCallAndErrors(t *testing.T) {
 				"Status.There":  "rpc: can't find method Status.There",
 			} {
 				var remote rpc.RemoteError
-				if err := p.Call(WithTimeout(t), target, method, Echo{}, nil); !errors.As(err, &remote) || string(remote) != want {
+				if err := p.Call(rpctest.WithTimeout(t), target, method, rpctest.Echo{}, nil); !errors.As(err, &remote) || string(remote) != want {
 					t.Errorf("%s: %v, want %q", method, err, want)
 				}
 			}
-			if err := p.Call(WithTimeout(t), target, "Status.Ping", sent, &got); err != nil {
+			if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", sent, &got); err != nil {
 				t.Errorf("after the errors: %v", err)
 			}
 		})
@@ -55,8 +56,8 @@ func TestCallAndErrors(t *testing.T) {
 }
 
 func TestStream(t *testing.T) {
-	_, target := Serve(t, rpc.ServerConfig{})
-	c, err := Pool(t, nil).Dial(WithTimeout(t), target, rpc.ByteRPC)
+	_, target := rpctest.Serve(t, rpc.ServerConfig{})
+	c, err := rpctest.Pool(t, nil).Dial(rpctest.WithTimeout(t), target, rpc.ByteRPC)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,10 +71,10 @@ func TestStream(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if request, err = rpc.AppendObject(request, Echo{}); err != nil {
+	if request, err = rpc.AppendObject(request, rpctest.Echo{}); err != nil {
 		t.Fatal(err)
 	}
-	c.SetDeadline(time.Now().Add(Patience))
+	c.SetDeadline(time.Now().Add(rpctest.Patience))
 	if _, err := c.Write(request); err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +83,7 @@ func TestStream(t *testing.T) {
 	if err := rpc.ReadObject(in, 1024, &head); err != nil || head.Seq != 7 || head.Error != "" {
 		t.Fatalf("got %+v, %v", head, err)
 	}
-	if err := rpc.ReadObject(in, 1024, &Echo{}); err != nil {
+	if err := rpc.ReadObject(in, 1024, &rpctest.Echo{}); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{"one", "two", "three"} {
@@ -97,23 +98,23 @@ func TestStream(t *testing.T) {
 }
 
 func TestDeadlineAndCancel(t *testing.T) {
-	_, target := Serve(t, rpc.ServerConfig{})
-	p := Pool(t, nil)
+	_, target := rpctest.Serve(t, rpc.ServerConfig{})
+	p := rpctest.Pool(t, nil)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- p.Call(ctx, target, "Slow.Wait", Echo{}, nil) }()
+	go func() { done <- p.Call(ctx, target, "Slow.Wait", rpctest.Echo{}, nil) }()
 	cancel()
 	if err := <-done; !errors.Is(err, context.Canceled) {
 		t.Errorf("cancelled: %v", err)
 	}
-	if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
+	if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 		t.Errorf("the session did not survive: %v", err)
 	}
 }
 
 // Who may call what, over real connections, for every class of caller.
 func TestAccess(t *testing.T) {
-	good, evil := NewCA(t), NewCA(t)
+	good, evil := rpctest.NewCA(t), rpctest.NewCA(t)
 	server := good.Issue(t, tlsutil.RoleServer, "dc1")
 	callers := []struct {
 		name     string
@@ -151,13 +152,13 @@ func TestAccess(t *testing.T) {
 
 	for _, c := range callers {
 		t.Run(c.name, func(t *testing.T) {
-			_, target := Serve(t, rpc.ServerConfig{
-				TLS:      Configurator(t, good.Stanza(server, c.incoming, false, false)),
+			_, target := rpctest.Serve(t, rpc.ServerConfig{
+				TLS:      rpctest.Configurator(t, good.Stanza(server, c.incoming, false, false)),
 				AddrRole: func(netip.Addr) tlsutil.Role { return c.addr },
 			})
-			p := Pool(t, Configurator(t, c.stanza))
+			p := rpctest.Pool(t, rpctest.Configurator(t, c.stanza))
 			for _, method := range []string{"Status.Ping", "For.Nobody", "For.Client", "For.CLI", "For.Server", "For.Remote"} {
-				err := p.Call(WithTimeout(t), target, method, Echo{}, nil)
+				err := p.Call(rpctest.WithTimeout(t), target, method, rpctest.Echo{}, nil)
 				var remote rpc.RemoteError
 				allowed := err == nil
 				denied := errors.As(err, &remote) && strings.HasPrefix(string(remote), wire.ErrPermissionDenied.Error())
@@ -184,7 +185,7 @@ func TestAccess(t *testing.T) {
 
 // A server that is not what the pool wants is not talked to.
 func TestPoolRefusesServers(t *testing.T) {
-	good, evil := NewCA(t), NewCA(t)
+	good, evil := rpctest.NewCA(t), rpctest.NewCA(t)
 	client := good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)
 	for name, row := range map[string]struct {
 		server tlsutil.Stanza
@@ -196,8 +197,8 @@ func TestPoolRefusesServers(t *testing.T) {
 		"no TLS at all":          {tlsutil.Stanza{}, "closed the connection"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, row.server)})
-			err := Pool(t, Configurator(t, client)).Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil)
+			_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, row.server)})
+			err := rpctest.Pool(t, rpctest.Configurator(t, client)).Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil)
 			if err == nil || !strings.Contains(err.Error(), row.reason) || !rpc.NotSent(err) {
 				t.Errorf("got %v (not sent: %v), want %q", err, rpc.NotSent(err), row.reason)
 			}
@@ -209,7 +210,7 @@ func TestPoolRefusesServers(t *testing.T) {
 // requires TLS already, and speaks plaintext to one that does not. A server it
 // cannot verify gets no call.
 func TestPlaintextRefusedFallsBackToTLS(t *testing.T) {
-	good, evil := NewCA(t), NewCA(t)
+	good, evil := rpctest.NewCA(t), rpctest.NewCA(t)
 	ready := good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false)
 	for name, row := range map[string]struct {
 		server, client tlsutil.Stanza
@@ -222,12 +223,12 @@ func TestPlaintextRefusedFallsBackToTLS(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			snapshots := make(chan rpc.Peer, 1)
-			_, target := Serve(t, rpc.ServerConfig{
-				TLS:      Configurator(t, row.server),
+			_, target := rpctest.Serve(t, rpc.ServerConfig{
+				TLS:      rpctest.Configurator(t, row.server),
 				Snapshot: func(c net.Conn, peer rpc.Peer) { snapshots <- peer; c.Close() },
 			})
-			p := Pool(t, Configurator(t, row.client))
-			err := p.Call(WithTimeout(t), target, row.method, Echo{Text: "x"}, nil)
+			p := rpctest.Pool(t, rpctest.Configurator(t, row.client))
+			err := p.Call(rpctest.WithTimeout(t), target, row.method, rpctest.Echo{Text: "x"}, nil)
 			if row.reason == "" && err != nil || row.reason != "" && (err == nil || !strings.Contains(err.Error(), row.reason)) {
 				t.Errorf("got %v, want %q", err, row.reason)
 			}
@@ -235,7 +236,7 @@ func TestPlaintextRefusedFallsBackToTLS(t *testing.T) {
 				return
 			}
 			// A connection for another protocol goes the same way.
-			c, err := p.Dial(WithTimeout(t), target, rpc.ByteSnapshot)
+			c, err := p.Dial(rpctest.WithTimeout(t), target, rpc.ByteSnapshot)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -251,18 +252,18 @@ func TestPlaintextRefusedFallsBackToTLS(t *testing.T) {
 }
 
 func TestRaftIsForServersOfThisDatacenter(t *testing.T) {
-	authority := NewCA(t)
+	authority := rpctest.NewCA(t)
 	for role, want := range map[string]bool{"server dc1": true, "server dc2": false, "client dc1": false, "cli dc1": false} {
 		t.Run(role, func(t *testing.T) {
 			got := make(chan struct{}, 1)
-			_, target := Serve(t, rpc.ServerConfig{
-				TLS:  Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)),
+			_, target := rpctest.Serve(t, rpc.ServerConfig{
+				TLS:  rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)),
 				Raft: func(c net.Conn, _ rpc.Peer) { got <- struct{}{}; c.Close() },
 			})
 			kind := map[string]tlsutil.Role{"server": tlsutil.RoleServer, "client": tlsutil.RoleClient, "cli": tlsutil.RoleCLI}
 			name, dc, _ := strings.Cut(role, " ")
-			p := Pool(t, Configurator(t, authority.Stanza(authority.Issue(t, kind[name], dc), false, true, true)))
-			c, err := p.Dial(WithTimeout(t), target, rpc.ByteRaft)
+			p := rpctest.Pool(t, rpctest.Configurator(t, authority.Stanza(authority.Issue(t, kind[name], dc), false, true, true)))
+			c, err := p.Dial(rpctest.WithTimeout(t), target, rpc.ByteRaft)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -270,7 +271,7 @@ func TestRaftIsForServersOfThisDatacenter(t *testing.T) {
 			if _, err := c.Write([]byte{0}); err != nil {
 				t.Fatal(err)
 			}
-			AwaitClose(t, c)
+			rpctest.AwaitClose(t, c)
 			if reached := len(got) == 1; reached != want {
 				t.Errorf("reached Raft: %v, want %v", reached, want)
 			}
@@ -279,15 +280,15 @@ func TestRaftIsForServersOfThisDatacenter(t *testing.T) {
 }
 
 func TestManyCallers(t *testing.T) {
-	s, target := Serve(t, rpc.ServerConfig{})
-	p := Pool(t, nil)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{})
+	p := rpctest.Pool(t, nil)
 	var callers sync.WaitGroup
 	for i := range 64 {
 		callers.Go(func() {
 			for n := range 50 {
 				want := fmt.Sprintf("%d-%d", i, n)
-				var got Echo
-				if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{Text: want}, &got); err != nil || got.Text != want {
+				var got rpctest.Echo
+				if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{Text: want}, &got); err != nil || got.Text != want {
 					t.Errorf("got %q, %v, want %q", got.Text, err, want)
 					return
 				}
@@ -303,9 +304,9 @@ func TestManyCallers(t *testing.T) {
 // While certificates, CA and verify settings change on both ends, no call fails,
 // and nothing that the new rules refuse lives on.
 func TestRecheckUnderCalls(t *testing.T) {
-	old, next := NewCA(t), NewCA(t)
+	old, next := rpctest.NewCA(t), rpctest.NewCA(t)
 	both := append(append([]byte{}, old.Pair.Cert...), next.Pair.Cert...)
-	stanza := func(authority *CA, trust []byte, role tlsutil.Role) tlsutil.Stanza {
+	stanza := func(authority *rpctest.CA, trust []byte, role tlsutil.Role) tlsutil.Stanza {
 		s := authority.Stanza(authority.Issue(t, role, "dc1"), true, true, true)
 		s.CAPEM = trust
 		return s
@@ -331,9 +332,9 @@ func TestRecheckUnderCalls(t *testing.T) {
 		{stanza(next, both, srv), stanza(next, both, cli)},
 		{stanza(next, next.Pair.Cert, srv), stanza(next, next.Pair.Cert, cli)},
 	}
-	serverTLS, clientTLS := Configurator(t, steps[0].server), Configurator(t, steps[0].client)
-	s, target := Serve(t, rpc.ServerConfig{TLS: serverTLS})
-	p := Pool(t, clientTLS)
+	serverTLS, clientTLS := rpctest.Configurator(t, steps[0].server), rpctest.Configurator(t, steps[0].client)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	p := rpctest.Pool(t, clientTLS)
 	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
 	router.SetServers("dc1", []rpc.Target{target})
 
@@ -347,13 +348,13 @@ func TestRecheckUnderCalls(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	ctx, cancel := context.WithCancel(WithTimeout(t))
+	ctx, cancel := context.WithCancel(rpctest.WithTimeout(t))
 	var callers sync.WaitGroup
 	calls := make(chan struct{}, 1024)
 	for range 8 {
 		callers.Go(func() {
 			for ctx.Err() == nil {
-				if err := router.Call(ctx, "Status.Ping", Echo{Text: "x"}, nil, rpc.CallOptions{}); err != nil && ctx.Err() == nil {
+				if err := router.Call(ctx, "Status.Ping", rpctest.Echo{Text: "x"}, nil, rpc.CallOptions{}); err != nil && ctx.Err() == nil {
 					t.Errorf("a call failed: %v", err)
 					return
 				}
@@ -389,13 +390,13 @@ func TestRecheckUnderCalls(t *testing.T) {
 	}
 	cancel()
 	callers.Wait()
-	AwaitClose(t, stale)
+	rpctest.AwaitClose(t, stale)
 }
 
 func TestFailover(t *testing.T) {
-	p := Pool(t, nil)
+	p := rpctest.Pool(t, nil)
 	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
-	if err := router.Call(WithTimeout(t), "Status.Ping", Echo{}, nil, rpc.CallOptions{Datacenter: "dc9"}); !errors.Is(err, wire.ErrNoPath) {
+	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{Datacenter: "dc9"}); !errors.Is(err, wire.ErrNoPath) {
 		t.Errorf("unknown datacenter: %v", err)
 	}
 	dead, err := net.Listen("tcp", "127.0.0.1:0")
@@ -404,10 +405,10 @@ func TestFailover(t *testing.T) {
 	}
 	addr := dead.Addr().String()
 	dead.Close()
-	_, alive := Serve(t, rpc.ServerConfig{})
+	_, alive := rpctest.Serve(t, rpc.ServerConfig{})
 	router.SetServers("dc1", []rpc.Target{{Addr: addr, Datacenter: "dc1", Name: "dead"}, alive})
 	for range 20 {
-		if err := router.Call(WithTimeout(t), "Status.Ping", Echo{}, nil, rpc.CallOptions{}); err != nil {
+		if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -416,7 +417,7 @@ func TestFailover(t *testing.T) {
 	}
 	router = rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: 1})
 	router.SetServers("dc2", []rpc.Target{{Addr: addr, Datacenter: "dc2", Name: "dead"}})
-	if err := router.Call(WithTimeout(t), "Status.Ping", Echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) {
+	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) {
 		t.Errorf("datacenter without a server that answers: %v", err)
 	}
 }
@@ -441,15 +442,15 @@ func TestKindsOfRemoteErrors(t *testing.T) {
 }
 
 func TestRateLimit(t *testing.T) {
-	_, target := Serve(t, rpc.ServerConfig{})
-	router := rpc.NewRouter("dc1", Pool(t, nil), rpc.RouterOptions{Rate: 0.001, Burst: 2})
+	_, target := rpctest.Serve(t, rpc.ServerConfig{})
+	router := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{Rate: 0.001, Burst: 2})
 	router.SetServers("dc1", []rpc.Target{target})
 	for range 2 {
-		if err := router.Call(WithTimeout(t), "Status.Ping", Echo{}, nil, rpc.CallOptions{}); err != nil {
+		if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := router.Call(WithTimeout(t), "Status.Ping", Echo{}, nil, rpc.CallOptions{}); !errors.Is(err, wire.ErrRateLimited) {
+	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{}); !errors.Is(err, wire.ErrRateLimited) {
 		t.Errorf("third call: %v", err)
 	}
 }
@@ -472,7 +473,7 @@ type lastMoment struct{ cancel func() }
 
 func (l *lastMoment) CodecEncodeSelf(*codec.Encoder) {}
 func (l *lastMoment) CodecDecodeSelf(d *codec.Decoder) {
-	var e Echo
+	var e rpctest.Echo
 	d.MustDecode(&e)
 	l.cancel()
 }
@@ -481,14 +482,14 @@ func (l *lastMoment) CodecDecodeSelf(d *codec.Decoder) {
 // same stream.
 func TestCancelAtTheLastMoment(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that what cancel starts runs last
-	_, target := Serve(t, rpc.ServerConfig{})
-	p := Pool(t, nil)
+	_, target := rpctest.Serve(t, rpc.ServerConfig{})
+	p := rpctest.Pool(t, nil)
 	for range 100 {
 		ctx, cancel := context.WithCancel(context.Background())
-		if err := p.Call(ctx, target, "Status.Ping", Echo{}, &lastMoment{cancel}); err != nil {
+		if err := p.Call(ctx, target, "Status.Ping", rpctest.Echo{}, &lastMoment{cancel}); err != nil {
 			t.Fatal(err)
 		}
-		if err := p.Call(context.Background(), target, "Status.Ping", Echo{}, nil); err != nil {
+		if err := p.Call(context.Background(), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 			t.Fatalf("somebody else's call: %v", err)
 		}
 	}
@@ -499,7 +500,7 @@ func TestCancelAtTheLastMoment(t *testing.T) {
 func TestSilenceBeforeTheBody(t *testing.T) {
 	t.Parallel()
 	limits := rpc.Limits{HandshakeTimeout: time.Second, IdleTimeout: 500 * time.Millisecond, RequestTimeout: time.Second}
-	s, target := Serve(t, rpc.ServerConfig{Limits: limits})
+	s, target := rpctest.Serve(t, rpc.ServerConfig{Limits: limits})
 	header := append([]byte{0x82, 0xa3}, "Seq\x01\xadServiceMethod\xabStatus.Ping"...)
 	for name, sent := range map[string][]byte{
 		"first request":  append([]byte{rpc.ByteRPC}, header...),
@@ -514,7 +515,7 @@ func TestSilenceBeforeTheBody(t *testing.T) {
 			if _, err := c.Write(sent); err != nil {
 				t.Fatal(err)
 			}
-			AwaitClose(t, c)
+			rpctest.AwaitClose(t, c)
 		})
 	}
 	t.Run("in a session", func(t *testing.T) {
@@ -538,7 +539,7 @@ func TestSilenceBeforeTheBody(t *testing.T) {
 		if _, err := stream.Write(header); err != nil {
 			t.Fatal(err)
 		}
-		AwaitClose(t, stream)
+		rpctest.AwaitClose(t, stream)
 	})
 	expect.Eventually(t, "all connections are closed", func() bool { return s.Stats().Conns == 0 })
 }
@@ -563,10 +564,10 @@ func TestNoHotDialling(t *testing.T) {
 			c.Close()
 		}
 	}()
-	p := Pool(t, nil)
+	p := rpctest.Pool(t, nil)
 	for range 50 {
 		dialled.Store(0)
-		if err := p.Call(WithTimeout(t), rpc.Target{Addr: ln.Addr().String()}, "Status.Ping", Echo{}, nil); err == nil {
+		if err := p.Call(rpctest.WithTimeout(t), rpc.Target{Addr: ln.Addr().String()}, "Status.Ping", rpctest.Echo{}, nil); err == nil {
 			t.Fatal("there was an answer")
 		}
 		if n := dialled.Load(); n > 4 {
@@ -579,11 +580,11 @@ func TestNoHotDialling(t *testing.T) {
 // handshake done. However far the client has come by then, its error gives the
 // reason.
 func TestRefusedCallerIsToldWhy(t *testing.T) {
-	authority := NewCA(t)
-	_, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
-	p := Pool(t, Configurator(t, authority.Stanza(nil, false, true, true)))
+	authority := rpctest.NewCA(t)
+	_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	p := rpctest.Pool(t, rpctest.Configurator(t, authority.Stanza(nil, false, true, true)))
 	for range 100 {
-		err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil)
+		err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil)
 		if err == nil || !strings.Contains(err.Error(), "the peer requires a certificate (verify_incoming), but we presented none") || !rpc.NotSent(err) {
 			t.Fatal(err)
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -20,20 +21,20 @@ import (
 // A method says how large its requests may be. A larger one is refused with both sizes, and
 // the stream goes on.
 func TestARequestTooLargeForItsMethod(t *testing.T) {
-	tbl := Table()
+	tbl := rpctest.Table()
 	row := tbl["Status.Ping"]
 	row.Body = rpc.AnyBody
 	tbl["Status.Any"] = row
-	s, target := Serve(t, rpc.ServerConfig{Table: tbl})
-	p := Pool(t, nil)
-	large := Echo{Bytes: make([]byte, 300<<10)}
+	s, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
+	p := rpctest.Pool(t, nil)
+	large := rpctest.Echo{Bytes: make([]byte, 300<<10)}
 	for range 3 {
-		err := p.Call(WithTimeout(t), target, "Status.Ping", large, nil)
+		err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", large, nil)
 		if remote := rpc.RemoteError(""); !errors.As(err, &remote) || !strings.Contains(err.Error(), "Status.Ping may have 81920 bytes") {
 			t.Fatalf("the refusal is %v", err)
 		}
-		var got Echo
-		if err := p.Call(WithTimeout(t), target, "Status.Any", large, &got); err != nil || len(got.Bytes) != len(large.Bytes) {
+		var got rpctest.Echo
+		if err := p.Call(rpctest.WithTimeout(t), target, "Status.Any", large, &got); err != nil || len(got.Bytes) != len(large.Bytes) {
 			t.Fatalf("the answer to a method that takes it has %d bytes, %v", len(got.Bytes), err)
 		}
 	}
@@ -46,33 +47,33 @@ func TestARequestTooLargeForItsMethod(t *testing.T) {
 // with an error that clients retry.
 func TestMemoryOfRequests(t *testing.T) {
 	began, end := make(chan struct{}), make(chan struct{})
-	tbl := Table()
+	tbl := rpctest.Table()
 	tbl["KVS.Apply"] = rpc.Row{Access: wire.AllowAll, Body: rpc.AnyBody, Handle: func(context.Context, *rpc.Call) error {
 		began <- struct{}{}
 		<-end
 		return nil
 	}}
-	_, target := Serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 1 << 20}})
-	p := Pool(t, nil)
-	large := Echo{Bytes: make([]byte, 300<<10)}
+	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 1 << 20}})
+	p := rpctest.Pool(t, nil)
+	large := rpctest.Echo{Bytes: make([]byte, 300<<10)}
 	first := make(chan error, 1)
-	go func() { first <- p.Call(WithTimeout(t), target, "KVS.Apply", large, nil) }()
+	go func() { first <- p.Call(rpctest.WithTimeout(t), target, "KVS.Apply", large, nil) }()
 	<-began
-	err := p.Call(WithTimeout(t), target, "KVS.Apply", large, nil)
+	err := p.Call(rpctest.WithTimeout(t), target, "KVS.Apply", large, nil)
 	if err == nil || !rpc.Retryable(err) || !strings.Contains(err.Error(), "may take 1 MiB") {
 		t.Errorf("the second one: %v", err)
 	}
 	// Many empty elements take more memory than bytes.
-	err = p.Call(WithTimeout(t), target, "KVS.Apply", map[string]any{"List": emptyMaps(1024)}, nil)
+	err = p.Call(rpctest.WithTimeout(t), target, "KVS.Apply", map[string]any{"List": emptyMaps(1024)}, nil)
 	if err == nil || !rpc.Retryable(err) {
 		t.Errorf("a short one with many elements: %v", err)
 	}
 	// An agent would repeat this one for ever, and send none of its other registrations meanwhile.
-	err = p.Call(WithTimeout(t), target, "KVS.Apply", map[string]any{"List": emptyMaps(4096)}, nil)
+	err = p.Call(rpctest.WithTimeout(t), target, "KVS.Apply", map[string]any{"List": emptyMaps(4096)}, nil)
 	if !errors.Is(err, wire.ErrTooLarge) {
 		t.Errorf("one for which there is never enough memory: %v", err)
 	}
-	if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{Text: "small"}, nil); err != nil {
+	if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{Text: "small"}, nil); err != nil {
 		t.Errorf("a small one: %v", err)
 	}
 	end <- struct{}{}
@@ -80,7 +81,7 @@ func TestMemoryOfRequests(t *testing.T) {
 		t.Error(err)
 	}
 	go func() { <-began; end <- struct{}{} }()
-	if err := p.Call(WithTimeout(t), target, "KVS.Apply", large, nil); err != nil {
+	if err := p.Call(rpctest.WithTimeout(t), target, "KVS.Apply", large, nil); err != nil {
 		t.Errorf("after the first one: %v", err)
 	}
 }
@@ -116,37 +117,37 @@ func openStreams(t *testing.T, target rpc.Target) *yamux.Session {
 // An answer that nobody reads is counted until it is given up. Others wait for that.
 func TestMemoryOfAnswers(t *testing.T) {
 	t.Parallel()
-	tbl := Table()
-	answer := func(_ context.Context, c *rpc.Call) error { return c.Reply(Echo{Bytes: make([]byte, 600<<10)}) }
+	tbl := rpctest.Table()
+	answer := func(_ context.Context, c *rpc.Call) error { return c.Reply(rpctest.Echo{Bytes: make([]byte, 600<<10)}) }
 	tbl["KVS.List"] = rpc.Row{Access: wire.AllowAll, Handle: answer}
 	tbl["KVS.Apply"] = rpc.Row{Access: wire.AllowAll, Handle: answer}
-	budget := rpc.NewBudget(MiB, MiB)
-	_, target := Serve(t, rpc.ServerConfig{Table: tbl, Memory: budget, Limits: rpc.Limits{WriteTimeout: time.Second}})
-	p := Pool(t, nil)
+	budget := rpc.NewBudget(mib, mib)
+	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl, Memory: budget, Limits: rpc.Limits{WriteTimeout: time.Second}})
+	p := rpctest.Pool(t, nil)
 	for range 4 {
 		lazy, err := openStreams(t, target).OpenStream()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := lazy.Write(RawRequest("KVS.List")); err != nil {
+		if _, err := lazy.Write(rpctest.RawRequest("KVS.List")); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := io.ReadFull(lazy, make([]byte, 1)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := p.Call(WithTimeout(t), target, "KVS.List", Echo{}, nil); err != nil {
+	if err := p.Call(rpctest.WithTimeout(t), target, "KVS.List", rpctest.Echo{}, nil); err != nil {
 		t.Errorf("an answer after those that nobody reads: %v", err)
 	}
 
 	// While there is no room for longer than an answer may take, reads are refused.
 	all, overdraft := rpc.Reservation{Budget: budget}, rpc.Reservation{Budget: budget, Use: rpc.ForReply}
-	if err := errors.Join(all.Wait(WithTimeout(t), MiB), overdraft.Wait(WithTimeout(t), MiB)); err != nil {
+	if err := errors.Join(all.Wait(rpctest.WithTimeout(t), mib), overdraft.Wait(rpctest.WithTimeout(t), mib)); err != nil {
 		t.Fatal(err)
 	}
 	written := make(chan error, 1)
-	go func() { written <- p.Call(WithTimeout(t), target, "KVS.Apply", Echo{}, nil) }()
-	if err := p.Call(WithTimeout(t), target, "KVS.List", Echo{}, nil); !errors.Is(err, wire.ErrNoMemory) || !rpc.Retryable(err) {
+	go func() { written <- p.Call(rpctest.WithTimeout(t), target, "KVS.Apply", rpctest.Echo{}, nil) }()
+	if err := p.Call(rpctest.WithTimeout(t), target, "KVS.List", rpctest.Echo{}, nil); !errors.Is(err, wire.ErrNoMemory) || !rpc.Retryable(err) {
 		t.Errorf("without room: %v", err)
 	}
 	if err := <-written; err != nil {
@@ -158,7 +159,7 @@ func TestMemoryOfAnswers(t *testing.T) {
 // reads its answers first carry as much as it likes.
 func TestRequestsThatNobodyReads(t *testing.T) {
 	began, ended := make(chan struct{}, 100), make(chan error, 100)
-	_, target := Serve(t, rpc.ServerConfig{
+	_, target := rpctest.Serve(t, rpc.ServerConfig{
 		Table:  waiting(began, ended),
 		Limits: rpc.Limits{TotalMemory: 1 << 20, RequestTimeout: 100 * time.Millisecond},
 	})
@@ -168,21 +169,21 @@ func TestRequestsThatNobodyReads(t *testing.T) {
 		if err != nil {
 			break // it has been cut off already
 		}
-		st.SetDeadline(time.Now().Add(Patience))
-		if _, err := st.Write(RawRequest("Wait.Gone")); err != nil {
+		st.SetDeadline(time.Now().Add(rpctest.Patience))
+		if _, err := st.Write(rpctest.RawRequest("Wait.Gone")); err != nil {
 			break
 		}
 		st.Write(make([]byte, 200<<10))
 	}
 	select {
 	case <-session.CloseChan():
-	case <-time.After(Patience):
+	case <-time.After(rpctest.Patience):
 		t.Error("the session is still open")
 	}
-	_, target = Serve(t, rpc.ServerConfig{Limits: rpc.Limits{TotalMemory: 1 << 20}}) // a busy machine needs more than 100 ms for a request
-	p := Pool(t, nil)
+	_, target = rpctest.Serve(t, rpc.ServerConfig{Limits: rpc.Limits{TotalMemory: 1 << 20}}) // a busy machine needs more than 100 ms for a request
+	p := rpctest.Pool(t, nil)
 	for range 100 {
-		if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{Bytes: make([]byte, 70<<10)}, nil); err != nil {
+		if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{Bytes: make([]byte, 70<<10)}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -190,14 +191,14 @@ func TestRequestsThatNobodyReads(t *testing.T) {
 
 // A stream on which a large request was answered keeps no buffer of that size.
 func TestIdleStreamsHoldLittle(t *testing.T) {
-	_, target := Serve(t, rpc.ServerConfig{})
+	_, target := rpctest.Serve(t, rpc.ServerConfig{})
 	session := openStreams(t, target)
 	heap := func() int {
 		runtime.GC()
 		runtime.GC() // empties the pools
 		return expect.LiveHeap(t)
 	}
-	ask := RawRequest("Status.Ping")
+	ask := rpctest.RawRequest("Status.Ping")
 	large := append(ask[:len(ask)-1:len(ask)-1], "\x81\xa4Junk\xdb\x00\x00\xf0\x00"...)
 	large = append(large, make([]byte, 0xf000)...)
 	before := heap()
@@ -207,7 +208,7 @@ func TestIdleStreamsHoldLittle(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		st.SetDeadline(time.Now().Add(Patience))
+		st.SetDeadline(time.Now().Add(rpctest.Patience))
 		if _, err := st.Write(large); err != nil {
 			t.Fatal(err)
 		}
@@ -217,7 +218,7 @@ func TestIdleStreamsHoldLittle(t *testing.T) {
 	}
 	// The last answers may be on their way out: their streams are not idle yet. An idle stream takes
 	// 12 KiB, and up to 32 KiB under the race detector. One that keeps its buffer takes 60 KiB more.
-	for end := time.Now().Add(Patience); ; {
+	for end := time.Now().Add(rpctest.Patience); ; {
 		each := (int64(heap()) - int64(before)) / streams
 		if each < 48<<10 {
 			t.Logf("each takes %d bytes", each)
@@ -232,19 +233,19 @@ func TestIdleStreamsHoldLittle(t *testing.T) {
 // An agent that cannot look up a token applies acl.down_policy. Its callers must not bring that about by filling the memory.
 func TestTokenLookupsNeedNoFreeMemory(t *testing.T) {
 	lookups := []string{wire.MethodACLTokenRead, wire.MethodACLPolicyResolve, wire.MethodACLRoleResolve}
-	tbl := Table()
+	tbl := rpctest.Table()
 	for _, method := range lookups {
 		tbl[method] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return nil }}
 	}
-	_, target := Serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 1}})
-	p := Pool(t, nil)
+	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 1}})
+	p := rpctest.Pool(t, nil)
 	longest := strings.Repeat("x", 4<<10) // agents look up no longer secret
 	req := &wire.ACLTokenReadRequest{TokenID: longest, TokenIDType: "secret", QueryOptions: wire.QueryOptions{Token: longest}}
 	for _, method := range lookups {
-		if err := p.Call(WithTimeout(t), target, method, req, nil); err != nil {
+		if err := p.Call(rpctest.WithTimeout(t), target, method, req, nil); err != nil {
 			t.Errorf("%s: %v", method, err)
 		}
-		if err := p.Call(WithTimeout(t), target, method, map[string]any{"List": emptyMaps(1024)}, nil); err == nil {
+		if err := p.Call(rpctest.WithTimeout(t), target, method, map[string]any{"List": emptyMaps(1024)}, nil); err == nil {
 			t.Errorf("%s takes any memory", method)
 		}
 	}

@@ -9,13 +9,14 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 )
 
 // waiting has a method that waits for its caller to go, and tells when it began
 // and how it ended; and one that answers while it watches.
 func waiting(began chan<- struct{}, ended chan<- error) rpc.Table {
-	tbl := Table()
+	tbl := rpctest.Table()
 	tbl["Wait.Gone"] = rpc.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpc.Call) error {
 		ctx, stop := c.UntilGone(ctx)
 		defer stop()
@@ -30,23 +31,23 @@ func waiting(began chan<- struct{}, ended chan<- error) rpc.Table {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		return c.Reply(Echo{Text: "here"})
+		return c.Reply(rpctest.Echo{Text: "here"})
 	}}
 	return tbl
 }
 
 func TestHandlerHearsThatItsCallerHasGone(t *testing.T) {
 	began, ended := make(chan struct{}, 1), make(chan error, 1)
-	s, target := Serve(t, rpc.ServerConfig{Table: waiting(began, ended)})
-	p := Pool(t, nil)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{Table: waiting(began, ended)})
+	p := rpctest.Pool(t, nil)
 
 	// A call that was given up ends alone: its session goes on.
-	ctx, cancel := context.WithCancel(WithTimeout(t))
-	go p.Call(ctx, target, "Wait.Gone", Echo{}, nil)
+	ctx, cancel := context.WithCancel(rpctest.WithTimeout(t))
+	go p.Call(ctx, target, "Wait.Gone", rpctest.Echo{}, nil)
 	<-began
 	cancel()
 	wait(t, ended)
-	if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
+	if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 		t.Errorf("the session did not survive: %v", err)
 	}
 	if st := s.Stats(); st.Accepted != 1 {
@@ -73,18 +74,18 @@ func wait(t *testing.T, ended <-chan error) {
 		if !errors.Is(err, context.Canceled) {
 			t.Errorf("ended with %v", err)
 		}
-	case <-time.After(Patience):
+	case <-time.After(rpctest.Patience):
 		t.Fatal("the handler still waits for a caller that has gone")
 	}
 }
 
 // The stream of a watched call carries the next one.
 func TestUntilGoneLeavesTheStreamAsItWas(t *testing.T) {
-	s, target := Serve(t, rpc.ServerConfig{Table: waiting(nil, nil)})
-	p := Pool(t, nil)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{Table: waiting(nil, nil)})
+	p := rpctest.Pool(t, nil)
 	for range 200 {
-		var got Echo
-		if err := p.Call(WithTimeout(t), target, "Wait.Not", Echo{}, &got); err != nil || got.Text != "here" {
+		var got rpctest.Echo
+		if err := p.Call(rpctest.WithTimeout(t), target, "Wait.Not", rpctest.Echo{}, &got); err != nil || got.Text != "here" {
 			t.Fatalf("got %q, %v", got.Text, err)
 		}
 	}
@@ -98,7 +99,7 @@ func TestUntilGoneLeavesTheStreamAsItWas(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	c.SetDeadline(time.Now().Add(Patience))
+	c.SetDeadline(time.Now().Add(rpctest.Patience))
 	request := "\x82\xa3Seq\x01\xadServiceMethod\xa8Wait.Not\x80"
 	if _, err := c.Write([]byte("\x00" + strings.Repeat(request, 3))); err != nil {
 		t.Fatal(err)
@@ -114,14 +115,14 @@ func TestUntilGoneLeavesTheStreamAsItWas(t *testing.T) {
 }
 
 func TestCallServer(t *testing.T) {
-	_, first := Serve(t, rpc.ServerConfig{})
-	_, second := Serve(t, rpc.ServerConfig{})
+	_, first := rpctest.Serve(t, rpc.ServerConfig{})
+	_, second := rpctest.Serve(t, rpc.ServerConfig{})
 	second.Name = "second"
-	p := Pool(t, nil)
+	p := rpctest.Pool(t, nil)
 	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{Rate: 0.001, Burst: 1})
 	router.SetServers("dc1", []rpc.Target{first, second})
 	for _, target := range []rpc.Target{first, second, second} { // and the rate limit is not for it
-		if err := router.CallServer(WithTimeout(t), "dc1", target.Addr, "Status.Ping", Echo{}, nil); err != nil {
+		if err := router.CallServer(rpctest.WithTimeout(t), "dc1", target.Addr, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 			t.Errorf("%s: %v", target.Name, err)
 		}
 	}
@@ -130,7 +131,7 @@ func TestCallServer(t *testing.T) {
 		t.Fatal(err)
 	}
 	dead.Close()
-	if err := router.CallServer(WithTimeout(t), "dc1", dead.Addr().String(), "Status.Ping", Echo{}, nil); !rpc.NotSent(err) {
+	if err := router.CallServer(rpctest.WithTimeout(t), "dc1", dead.Addr().String(), "Status.Ping", rpctest.Echo{}, nil); !rpc.NotSent(err) {
 		t.Errorf("nobody there: %v, want an error that says it was not sent", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -23,7 +24,7 @@ import (
 func TestNoCallIsLostWhenServersFinish(t *testing.T) {
 	var ran sync.Map // by number: how often
 	count := rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
-		var e Echo
+		var e rpctest.Echo
 		if err := c.Decode(&e); err != nil {
 			return err
 		}
@@ -31,16 +32,16 @@ func TestNoCallIsLostWhenServersFinish(t *testing.T) {
 		times.(*atomic.Int32).Add(1)
 		return c.Reply(e)
 	}}
-	authority := NewCA(t)
-	conf := Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
+	authority := rpctest.NewCA(t)
+	conf := rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
 	var servers []*rpc.Server
 	var targets []rpc.Target
 	for i := range 5 {
-		s, target := Serve(t, rpc.ServerConfig{TLS: conf, Table: rpc.Table{"Count.Call": count, "Status.Ping": count}})
+		s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: conf, Table: rpc.Table{"Count.Call": count, "Status.Ping": count}})
 		target.Name = fmt.Sprintf("server%d", i)
 		servers, targets = append(servers, s), append(targets, target)
 	}
-	r := rpc.NewRouter("dc1", Pool(t, conf), rpc.RouterOptions{})
+	r := rpc.NewRouter("dc1", rpctest.Pool(t, conf), rpc.RouterOptions{})
 	r.SetServers("dc1", targets)
 	var calls atomic.Int64
 	stop := make(chan struct{})
@@ -54,7 +55,7 @@ func TestNoCallIsLostWhenServersFinish(t *testing.T) {
 				default:
 				}
 				id := fmt.Sprintf("%d/%d", i, n)
-				if err := r.Call(WithTimeout(t), "Count.Call", Echo{Text: id}, nil, rpc.CallOptions{}); err != nil {
+				if err := r.Call(rpctest.WithTimeout(t), "Count.Call", rpctest.Echo{Text: id}, nil, rpc.CallOptions{}); err != nil {
 					t.Errorf("call %s: %v", id, err)
 					return
 				}
@@ -71,7 +72,7 @@ func TestNoCallIsLostWhenServersFinish(t *testing.T) {
 		used := r.Servers("dc1")[0]
 		for i := range targets {
 			if targets[i] == used {
-				servers[i].Finish(WithTimeout(t))
+				servers[i].Finish(rpctest.WithTimeout(t))
 			}
 		}
 	}
@@ -94,7 +95,7 @@ func (l *slowListener) Close() error {
 // A caller that is sent away connects again at once. The listener must be closed by then: a connection that waits to be accepted
 // would be reset together with the call on it.
 func TestListenerClosesBeforeCallersAreSentAway(t *testing.T) {
-	s, err := rpc.NewServer(rpc.ServerConfig{Table: Table()})
+	s, err := rpc.NewServer(rpc.ServerConfig{Table: rpctest.Table()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +124,7 @@ func TestListenerClosesBeforeCallersAreSentAway(t *testing.T) {
 	if _, err := session.Ping(); err != nil { // the server has begun the session
 		t.Fatal(err)
 	}
-	go s.Finish(WithTimeout(t))
+	go s.Finish(rpctest.WithTimeout(t))
 	expect.Eventually(t, "the server sends the caller away", func() bool {
 		stream, err := session.Open()
 		if err == nil {
@@ -139,7 +140,7 @@ func TestListenerClosesBeforeCallersAreSentAway(t *testing.T) {
 // What runs is answered, what waits ends at once, and nothing new is accepted.
 func TestFinish(t *testing.T) {
 	entered, gate := make(chan struct{}, 2), make(chan struct{})
-	methods := Gated(entered, gate)
+	methods := rpctest.Gated(entered, gate)
 	methods["Slow.News"] = rpc.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpc.Call) error {
 		ctx, stop := c.UntilGone(ctx)
 		defer stop()
@@ -147,20 +148,20 @@ func TestFinish(t *testing.T) {
 		<-ctx.Done()
 		return wire.ErrStopping
 	}}
-	s, target := Serve(t, rpc.ServerConfig{Table: methods})
+	s, target := rpctest.Serve(t, rpc.ServerConfig{Table: methods})
 	runs, waits := make(chan error, 1), make(chan error, 1)
-	p := Pool(t, nil)
-	go func() { runs <- p.Call(WithTimeout(t), target, "Slow.Gate", Echo{}, nil) }()
-	go func() { waits <- p.Call(WithTimeout(t), target, "Slow.News", Echo{}, nil) }()
+	p := rpctest.Pool(t, nil)
+	go func() { runs <- p.Call(rpctest.WithTimeout(t), target, "Slow.Gate", rpctest.Echo{}, nil) }()
+	go func() { waits <- p.Call(rpctest.WithTimeout(t), target, "Slow.News", rpctest.Echo{}, nil) }()
 	<-entered
 	<-entered
 	finished := make(chan struct{})
-	go func() { defer close(finished); s.Finish(WithTimeout(t)) }()
+	go func() { defer close(finished); s.Finish(rpctest.WithTimeout(t)) }()
 	var remote rpc.RemoteError
 	if err := <-waits; !errors.As(err, &remote) || string(remote) != wire.ErrStopping.Error() {
 		t.Errorf("the call that waits: %v", err)
 	}
-	err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil)
+	err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil)
 	if !rpc.NotSent(err) && (!errors.As(err, &remote) || string(remote) != wire.ErrStopping.Error()) {
 		t.Errorf("a new call: %v", err)
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/tlsutil"
 )
 
@@ -30,18 +31,18 @@ func TestRaftHandoffsAreCounted(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer metrics.Shutdown()
-	authority := NewCA(t)
-	conf := Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
+	authority := rpctest.NewCA(t)
+	conf := rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))
 	hangUp := func(c net.Conn, _ rpc.Peer) { c.Close() }
-	_, target := Serve(t, rpc.ServerConfig{TLS: conf, Raft: hangUp, Snapshot: hangUp})
-	p := Pool(t, conf)
+	_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: conf, Raft: hangUp, Snapshot: hangUp})
+	p := rpctest.Pool(t, conf)
 	for _, protocol := range []byte{rpc.ByteRaft, rpc.ByteSnapshot, rpc.ByteRaft} {
-		c, err := p.Dial(WithTimeout(t), target, protocol)
+		c, err := p.Dial(rpctest.WithTimeout(t), target, protocol)
 		if err != nil {
 			t.Fatal(err)
 		}
 		c.Write([]byte{0}) // the server may have closed the connection already
-		AwaitClose(t, c)
+		rpctest.AwaitClose(t, c)
 		c.Close()
 	}
 	if got := handoffs.count.Load(); got != 2 {

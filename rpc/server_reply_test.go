@@ -15,6 +15,7 @@ import (
 
 	"lictor/internal/limit"
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 	"lictor/test/harness/expect"
@@ -22,30 +23,32 @@ import (
 )
 
 func TestLargeReplies(t *testing.T) {
-	value := bytes.Repeat([]byte("x"), MiB)
+	value := bytes.Repeat([]byte("x"), mib)
 	for name, row := range map[string]struct {
 		method                   string
 		serverLimit, clientLimit int
 		want                     string // in the error; "" if the reply arrives
 	}{
-		"larger than the budget":     {wire.MethodTxnRead, 64 * MiB, 64 * MiB, ""},
-		"above the server's limit":   {wire.MethodTxnRead, 2 * MiB, 64 * MiB, "the limit is 2097152 bytes"},
-		"above the client's limit":   {wire.MethodTxnRead, 64 * MiB, 3 * MiB, "the limit is 3145728 bytes"},
-		"keys have no limit":         {wire.MethodKVSList, 2 * MiB, 64 * MiB, ""},
-		"a write has no limit":       {wire.MethodTxnApply, 2 * MiB, 64 * MiB, ""},
-		"a write is not called back": {wire.MethodTxnApply, 2 * MiB, 3 * MiB, "the request was done"},
+		"larger than the budget":     {wire.MethodTxnRead, 64 * mib, 64 * mib, ""},
+		"above the server's limit":   {wire.MethodTxnRead, 2 * mib, 64 * mib, "the limit is 2097152 bytes"},
+		"above the client's limit":   {wire.MethodTxnRead, 64 * mib, 3 * mib, "the limit is 3145728 bytes"},
+		"keys have no limit":         {wire.MethodKVSList, 2 * mib, 64 * mib, ""},
+		"a write has no limit":       {wire.MethodTxnApply, 2 * mib, 64 * mib, ""},
+		"a write is not called back": {wire.MethodTxnApply, 2 * mib, 3 * mib, "the request was done"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			sent := slices.Repeat([][]byte{value}, 24)
-			tbl := Table()
+			tbl := rpctest.Table()
 			tbl[row.method] = rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error { return c.Reply(sent) }}
-			_, target := Serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 4 * MiB, ReplyBytes: row.serverLimit}})
+			_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl, Limits: rpc.Limits{TotalMemory: 4 * mib, ReplyBytes: row.serverLimit}})
 			p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: row.clientLimit})
 			defer p.Close()
 			var got [][]byte
 			var err error
 			// The request is large enough to hold a part of the budget.
-			allocated := expect.Allocated(t, func() { err = p.Call(WithTimeout(t), target, row.method, Echo{Bytes: make([]byte, 32<<10)}, &got) }) / MiB
+			allocated := expect.Allocated(t, func() {
+				err = p.Call(rpctest.WithTimeout(t), target, row.method, rpctest.Echo{Bytes: make([]byte, 32<<10)}, &got)
+			}) / mib
 			isRefusal := strings.HasPrefix(row.want, "the limit")
 			switch {
 			case row.want == "" && (err != nil || !slices.EqualFunc(got, sent, bytes.Equal)):
@@ -57,7 +60,7 @@ func TestLargeReplies(t *testing.T) {
 			case allocated > 4*24 && !harness.Race: // with the race detector, slices.Grow allocates twice
 				t.Errorf("a reply of 24 MiB has allocated %d MiB on both sides together", allocated)
 			}
-			if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
+			if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 				t.Errorf("the next call: %v", err)
 			}
 		})
@@ -71,16 +74,16 @@ func TestLargeRepliesTakeTurns(t *testing.T) { expect.BubbleWithYamux(t, largeRe
 func largeRepliesTakeTurns(t *testing.T) {
 	const callers = 4
 	network := new(memnet.Network)
-	sent := slices.Repeat([][]byte{make([]byte, MiB)}, 17)
+	sent := slices.Repeat([][]byte{make([]byte, mib)}, 17)
 	serveList := func(addr string, handle func(context.Context, *rpc.Call) error) (rpc.Target, *rpc.Pool) {
-		tbl := Table()
+		tbl := rpctest.Table()
 		tbl[wire.MethodKVSList] = rpc.Row{Access: wire.AllowAll, Handle: handle}
 		ln, err := network.Listen(netip.MustParseAddrPort(addr))
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, target := ServeOn(t, ln, rpc.ServerConfig{Table: tbl})
-		p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: 20 * MiB, Dialer: MemoryDialer{network}})
+		_, target := rpctest.ServeOn(t, ln, rpc.ServerConfig{Table: tbl})
+		p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: 20 * mib, Dialer: rpctest.MemoryDialer{Network: network}})
 		t.Cleanup(func() { p.Close() })
 		return target, p
 	}
@@ -88,7 +91,7 @@ func largeRepliesTakeTurns(t *testing.T) {
 	var inMemory atomic.Int32
 	follower, toFollower := serveList("127.0.0.3:8300", func(ctx context.Context, c *rpc.Call) error {
 		var got [][]byte
-		if err := toLeader.Call(ctx, leader, wire.MethodKVSList, Echo{}, &got); err != nil {
+		if err := toLeader.Call(ctx, leader, wire.MethodKVSList, rpctest.Echo{}, &got); err != nil {
 			return err
 		}
 		defer inMemory.Add(-1)
@@ -101,7 +104,7 @@ func largeRepliesTakeTurns(t *testing.T) {
 	for range callers {
 		calls.Go(func() {
 			var got [][]byte
-			if err := toFollower.Call(WithTimeout(t), follower, wire.MethodKVSList, Echo{}, &got); err != nil || len(got) != len(sent) {
+			if err := toFollower.Call(rpctest.WithTimeout(t), follower, wire.MethodKVSList, rpctest.Echo{}, &got); err != nil || len(got) != len(sent) {
 				t.Errorf("%d values have arrived: %v", len(got), err)
 			}
 		})
@@ -117,25 +120,25 @@ func TestRepliesWaitForMemory(t *testing.T) {
 		arrives bool
 	}{
 		{32 << 10, time.Hour, true}, {70 << 10, time.Hour, false}, {70 << 10, time.Second, true},
-		{5 * MiB, time.Hour, false}, {17 * MiB, time.Second, true},
+		{5 * mib, time.Hour, false}, {17 * mib, time.Second, true},
 	} {
 		expect.BubbleWithYamux(t, func(t *testing.T) {
-			network, tbl, sent := new(memnet.Network), Table(), bytes.Repeat([]byte("x"), row.size)
+			network, tbl, sent := new(memnet.Network), rpctest.Table(), bytes.Repeat([]byte("x"), row.size)
 			tbl[wire.MethodKVSList] = rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error { return c.Reply(sent) }}
 			ln, err := network.Listen(netip.MustParseAddrPort("127.0.0.2:8300"))
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, target := ServeOn(t, ln, rpc.ServerConfig{Table: tbl})
+			_, target := rpctest.ServeOn(t, ln, rpc.ServerConfig{Table: tbl})
 			freedAt := time.Now().Add(row.freedIn)
 			fitsOneReply := func(n int64) bool { return time.Now().After(freedAt) && n < 3*int64(row.size) }
-			p := rpc.NewPool(rpc.PoolConfig{Dialer: MemoryDialer{network}, Memory: rpc.NewBudget(0, 0).Within(fitsOneReply)})
+			p := rpc.NewPool(rpc.PoolConfig{Dialer: rpctest.MemoryDialer{Network: network}, Memory: rpc.NewBudget(0, 0).Within(fitsOneReply)})
 			defer p.Close()
 			var calls sync.WaitGroup
 			for range 3 {
 				calls.Go(func() {
 					var got []byte
-					err := p.Call(t.Context(), target, wire.MethodKVSList, Echo{}, &got)
+					err := p.Call(t.Context(), target, wire.MethodKVSList, rpctest.Echo{}, &got)
 					isRefused := errors.Is(err, wire.ErrBusy) && limit.Of(err) == limit.Memory
 					if bytes.Equal(got, sent) != row.arrives || isRefused == row.arrives {
 						t.Errorf("%+v: %d bytes have arrived: %v", row, len(got), err)
@@ -148,18 +151,18 @@ func TestRepliesWaitForMemory(t *testing.T) {
 }
 
 func TestAnIdleStreamKeepsNoReply(t *testing.T) {
-	const MiB = 1 << 20
-	sent := slices.Repeat([][]byte{make([]byte, MiB)}, 32)
-	tbl := Table()
+	const mib = 1 << 20
+	sent := slices.Repeat([][]byte{make([]byte, mib)}, 32)
+	tbl := rpctest.Table()
 	tbl[wire.MethodKVSList] = rpc.Row{Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error { return c.Reply(sent) }}
-	_, target := Serve(t, rpc.ServerConfig{Table: tbl})
+	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
 	p := rpc.NewPool(rpc.PoolConfig{})
 	defer p.Close()
 	before := expect.LiveHeap(t)
-	if err := p.Call(WithTimeout(t), target, wire.MethodKVSList, Echo{}, new([][]byte)); err != nil {
+	if err := p.Call(rpctest.WithTimeout(t), target, wire.MethodKVSList, rpctest.Echo{}, new([][]byte)); err != nil {
 		t.Fatal(err)
 	}
-	if kept := (expect.LiveHeap(t) - before) / MiB; kept > 16 {
+	if kept := (expect.LiveHeap(t) - before) / mib; kept > 16 {
 		t.Errorf("%d MiB are still in use after a reply of 32 MiB", kept)
 	}
 }

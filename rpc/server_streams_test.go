@@ -19,6 +19,7 @@ import (
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/test/harness/memnet"
@@ -48,7 +49,7 @@ func newSite(t *testing.T, cfg rpc.ServerConfig) *site {
 			return ctx.Err()
 		}}
 	}
-	cfg.Table = Table()
+	cfg.Table = rpctest.Table()
 	cfg.Table["Hang.Blocking"], cfg.Table["Hang.Remote"] = hang((*rpc.Call).AdmitWait), hang(toDatacenter("dead"))
 	cfg.Table["Hang.Short"] = hang(func(*rpc.Call) (func(), error) { return func() {}, nil })
 	answer := func(admit func(*rpc.Call) (func(), error)) rpc.Row {
@@ -73,7 +74,7 @@ func newSite(t *testing.T, cfg rpc.ServerConfig) *site {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.server, s.target = ServeOn(t, ln, cfg)
+	s.server, s.target = rpctest.ServeOn(t, ln, cfg)
 	return s
 }
 
@@ -109,7 +110,7 @@ func (s *site) flood(from spread, method string, n int) (agents []*rpc.Pool) {
 	}
 	for i := range n {
 		go func() {
-			err := agents[i%from.agents].Call(s.t.Context(), s.target, method, Echo{}, nil)
+			err := agents[i%from.agents].Call(s.t.Context(), s.target, method, rpctest.Echo{}, nil)
 			if err != nil && s.t.Context().Err() == nil && !errors.Is(err, wire.ErrBusy) {
 				s.t.Errorf("%s: %v", method, err)
 			}
@@ -120,7 +121,7 @@ func (s *site) flood(from spread, method string, n int) (agents []*rpc.Pool) {
 }
 
 func (s *site) call(agent *rpc.Pool) error {
-	return agent.Call(s.t.Context(), s.target, "Status.Ping", Echo{}, nil)
+	return agent.Call(s.t.Context(), s.target, "Status.Ping", rpctest.Echo{}, nil)
 }
 
 // While the server has room, no session and no address has a limit of its own.
@@ -159,7 +160,7 @@ func TestWhenCallsRunShort(t *testing.T) {
 						mustWork = append(mustWork, "Answer.Remote", "Answer.Blocking")
 					}
 					for _, other := range mustWork {
-						if err := agents[0].Call(t.Context(), s.target, other, Echo{}, nil); err != nil {
+						if err := agents[0].Call(t.Context(), s.target, other, rpctest.Echo{}, nil); err != nil {
 							t.Errorf("%s of the same agent: %v", other, err)
 						}
 					}
@@ -197,7 +198,7 @@ func TestRefusalsOfLargeRequests(t *testing.T) {
 		var calls sync.WaitGroup
 		for range 60 {
 			calls.Go(func() {
-				if err := agent.Call(t.Context(), s.target, "Status.Ping", Echo{Bytes: make([]byte, 400<<10)}, nil); !errors.Is(err, wire.ErrBusy) {
+				if err := agent.Call(t.Context(), s.target, "Status.Ping", rpctest.Echo{Bytes: make([]byte, 400<<10)}, nil); !errors.Is(err, wire.ErrBusy) {
 					t.Errorf("got %v, want a refusal", err)
 				}
 			})
@@ -282,7 +283,7 @@ func TestConnectionsOfOtherPorts(t *testing.T) {
 			ln, _ := network.Listen(netip.MustParseAddrPort("10.0.0.1:8300"))
 			name := map[bool]string{true: "a member"}[row.isMember]
 			s := &site{t: t, network: network}
-			s.server, s.target = ServeOn(t, ln, rpc.ServerConfig{Conns: conns, NameOf: func(netip.Addr) string { return name }})
+			s.server, s.target = rpctest.ServeOn(t, ln, rpc.ServerConfig{Conns: conns, NameOf: func(netip.Addr) string { return name }})
 			agent := s.agentAt(0)
 			if err := s.call(agent); (err == nil) != row.served || conns.Open() != room {
 				t.Errorf("%+v: %v, with %d connections", row, err, conns.Open())
@@ -308,7 +309,7 @@ func TestTimeoutsAreReported(t *testing.T) {
 			var got []limit.Name
 			network := &memnet.Network{}
 			ln, _ := network.Listen(netip.MustParseAddrPort("10.0.0.1:8300"))
-			_, target := ServeOn(t, ln, rpc.ServerConfig{OnLimit: func(name limit.Name, _ error) { got = append(got, name) }})
+			_, target := rpctest.ServeOn(t, ln, rpc.ServerConfig{OnLimit: func(name limit.Name, _ error) { got = append(got, name) }})
 			conn, err := siteHost{network, 0}.Dial(t.Context(), target.Addr)
 			if err != nil {
 				t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )
@@ -67,7 +68,7 @@ func TestNoCallEndsTheSession(t *testing.T) {
 			t.Parallel()
 			var runs atomic.Int64
 			waiting, release := make(chan struct{}), make(chan struct{})
-			tbl := Table()
+			tbl := rpctest.Table()
 			// The router may repeat a call of this method.
 			tbl[wire.MethodTxnRead] = rpc.Row{Access: wire.AllowAll, Body: rpc.AnyBody, Handle: func(_ context.Context, c *rpc.Call) error {
 				runs.Add(1)
@@ -81,21 +82,21 @@ func TestNoCallEndsTheSession(t *testing.T) {
 				}
 				return ctx.Err()
 			}}
-			s, target := Serve(t, rpc.ServerConfig{Table: tbl})
+			s, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
 			p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: replyBytes})
 			defer p.Close()
 			router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
 			router.SetServers("dc1", []rpc.Target{target})
 			p.SetRouter(nil, nil) // on a busy machine, the router would open a second connection and repeat the call there
 			other := make(chan error, 1)
-			go func() { other <- p.Call(WithTimeout(t), target, "Other.Wait", nil, nil) }()
+			go func() { other <- p.Call(rpctest.WithTimeout(t), target, "Other.Wait", nil, nil) }()
 			<-waiting
 
 			method := row.method
 			if method == "" {
 				method = wire.MethodTxnRead
 			}
-			err := router.Call(WithTimeout(t), method, row.args, row.reply, rpc.CallOptions{})
+			err := router.Call(rpctest.WithTimeout(t), method, row.args, row.reply, rpc.CallOptions{})
 			switch {
 			case row.want == "":
 				if err != nil {
@@ -110,7 +111,7 @@ func TestNoCallEndsTheSession(t *testing.T) {
 			if got := runs.Load(); got != row.runs {
 				t.Errorf("the handler ran %d times, want %d", got, row.runs)
 			}
-			if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
+			if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 				t.Errorf("the next call: %v", err)
 			}
 			close(release)
@@ -132,10 +133,10 @@ func TestAnAbandonedAnswerIsDiscarded(t *testing.T) {
 		sent <- c.Reply(make([]byte, 2<<20))
 		return nil
 	}}}
-	_, target := Serve(t, rpc.ServerConfig{Table: tbl})
+	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
 	p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: 1 << 10})
 	defer p.Close()
-	if err := p.Call(WithTimeout(t), target, "Large.Answer", nil, nil); !rpc.Unfit(err) {
+	if err := p.Call(rpctest.WithTimeout(t), target, "Large.Answer", nil, nil); !rpc.Unfit(err) {
 		t.Errorf("the call: %v", err)
 	}
 	if err := <-sent; err != nil {
@@ -147,7 +148,7 @@ func TestAnAbandonedAnswerIsDiscarded(t *testing.T) {
 func TestABrokenStreamEndsAlone(t *testing.T) {
 	t.Parallel()
 	const ping = "\x82\xa3Seq\x01\xadServiceMethod\xabStatus.Ping"
-	_, target := Serve(t, rpc.ServerConfig{})
+	_, target := rpctest.Serve(t, rpc.ServerConfig{})
 	conn, err := net.Dial("tcp", target.Addr)
 	if err != nil {
 		t.Fatal(err)
@@ -172,7 +173,7 @@ func TestABrokenStreamEndsAlone(t *testing.T) {
 		return stream
 	}
 	for _, broken := range []string{ping + "\xc1", ping + "\xdb\xff\xff\xff\xff", "\x07", strings.Repeat("\x91", 100)} {
-		AwaitClose(t, send(broken))
+		rpctest.AwaitClose(t, send(broken))
 		if _, err := send(ping + "\x80").Read(make([]byte, 1)); err != nil {
 			t.Fatalf("the call after %.40q: %v", broken, err)
 		}
@@ -196,14 +197,14 @@ func TestNamesInErrorsMeanNothing(t *testing.T) {
 func TestEchoesInErrorsMeanNothing(t *testing.T) {
 	t.Parallel()
 	failures := make(chan error, 1)
-	tbl := Table()
+	tbl := rpctest.Table()
 	tbl["Other.Fail"] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return <-failures }}
-	_, target := Serve(t, rpc.ServerConfig{Table: tbl})
+	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
 	p := rpc.NewPool(rpc.PoolConfig{})
 	defer p.Close()
 	received := func(sent error) error {
 		failures <- sent
-		return p.Call(WithTimeout(t), target, "Other.Fail", nil, nil)
+		return p.Call(rpctest.WithTimeout(t), target, "Other.Fail", nil, nil)
 	}
 	for _, kind := range []wire.Error{
 		wire.ErrNoLeader, wire.ErrLeaderUnknown, wire.ErrNotReady, wire.ErrBusy, wire.ErrNotLeader, wire.ErrHandsOver, wire.ErrNotForwarded,
@@ -238,18 +239,18 @@ func TestEchoesInErrorsMeanNothing(t *testing.T) {
 func TestEchoOfAFilterIsNotRepeated(t *testing.T) {
 	t.Parallel()
 	var runs atomic.Int64
-	tbl := Table()
+	tbl := rpctest.Table()
 	tbl[wire.MethodTxnRead] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error {
 		runs.Add(1)
-		_, err := filter.List("Text matches `(raft is already shutdown "+string(wire.ErrUnknownCaller)+"`", []Echo{})
+		_, err := filter.List("Text matches `(raft is already shutdown "+string(wire.ErrUnknownCaller)+"`", []rpctest.Echo{})
 		return err
 	}}
-	_, target := Serve(t, rpc.ServerConfig{Table: tbl})
-	p := Pool(t, nil)
+	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
+	p := rpctest.Pool(t, nil)
 	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
 	router.SetServers("dc1", []rpc.Target{target})
 	p.SetRouter(nil, nil)
-	err := router.Call(WithTimeout(t), wire.MethodTxnRead, nil, nil, rpc.CallOptions{})
+	err := router.Call(rpctest.WithTimeout(t), wire.MethodTxnRead, nil, nil, rpc.CallOptions{})
 	if !errors.Is(err, wire.ErrBadFilter) || errors.Is(err, wire.ErrUnknownCaller) || runs.Load() != 1 {
 		t.Errorf("the handler ran %d times, and the error is %v", runs.Load(), err)
 	}

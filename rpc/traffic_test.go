@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	"lictor/rpc/internal/rpctest"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
@@ -21,18 +22,18 @@ var local = netip.MustParseAddr("127.0.0.1")
 // Each connection counts once, as what it was when it was opened; what is open
 // is counted as what it is now.
 func TestConnectionsAreCounted(t *testing.T) {
-	good := NewCA(t)
+	good := rpctest.NewCA(t)
 	stanza := good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
-	conf := Configurator(t, stanza)
-	s, target := Serve(t, rpc.ServerConfig{TLS: conf})
+	conf := rpctest.Configurator(t, stanza)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: conf})
 	begin := time.Now()
 
 	callOver := func(client tlsutil.Stanza) *rpc.Pool {
 		t.Helper()
-		p := Pool(t, Configurator(t, client))
+		p := rpctest.Pool(t, rpctest.Configurator(t, client))
 		for range 3 {
-			if err := p.Call(WithTimeout(t), target, "For.Nobody", Echo{}, nil); err != nil {
-				if err := p.Call(WithTimeout(t), target, "For.Client", Echo{}, nil); err != nil {
+			if err := p.Call(rpctest.WithTimeout(t), target, "For.Nobody", rpctest.Echo{}, nil); err != nil {
+				if err := p.Call(rpctest.WithTimeout(t), target, "For.Client", rpctest.Echo{}, nil); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -92,15 +93,15 @@ func TestConnectionsAreCounted(t *testing.T) {
 
 // A peer needs no certificate to count as one without a post-quantum key exchange.
 func TestWithoutPostQuantum(t *testing.T) {
-	good := NewCA(t)
-	s, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
+	good := rpctest.NewCA(t)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
 	for _, row := range []struct {
 		curves []tls.CurveID
 		want   []netip.Addr
 	}{{nil, nil}, {[]tls.CurveID{tls.CurveP256}, []netip.Addr{local}}} {
 		client := good.Stanza(nil, false, true, true)
 		client.Curves = row.curves
-		if err := Pool(t, Configurator(t, client)).Call(WithTimeout(t), target, "For.Nobody", Echo{}, nil); err != nil {
+		if err := rpctest.Pool(t, rpctest.Configurator(t, client)).Call(rpctest.WithTimeout(t), target, "For.Nobody", rpctest.Echo{}, nil); err != nil {
 			t.Fatal(err)
 		}
 		if got := s.WithoutPostQuantum(); !slices.Equal(got, row.want) {
@@ -111,10 +112,10 @@ func TestWithoutPostQuantum(t *testing.T) {
 
 // Who follows a server to TLS has not spoken plaintext with it.
 func TestFallbackIsCountedAsTLS(t *testing.T) {
-	good := NewCA(t)
-	s, target := Serve(t, rpc.ServerConfig{TLS: Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
-	p := Pool(t, Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false)))
-	if err := p.Call(WithTimeout(t), target, "For.Client", Echo{}, nil); err != nil {
+	good := rpctest.NewCA(t)
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	p := rpctest.Pool(t, rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false)))
+	if err := p.Call(rpctest.WithTimeout(t), target, "For.Client", rpctest.Echo{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	want := rpc.Counts{Verified: 1, Refused: 1}
@@ -138,12 +139,12 @@ func TestFallbackIsCountedAsTLS(t *testing.T) {
 // Raft in plaintext is open as long as its owner keeps it.
 func TestHandedConnectionsAreCounted(t *testing.T) {
 	taken := make(chan net.Conn, 1)
-	s, target := Serve(t, rpc.ServerConfig{
+	s, target := rpctest.Serve(t, rpc.ServerConfig{
 		AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleServer },
 		Raft:     func(c net.Conn, _ rpc.Peer) { taken <- c },
 	})
-	p := Pool(t, nil)
-	c, err := p.Dial(WithTimeout(t), target, rpc.ByteRaft)
+	p := rpctest.Pool(t, nil)
+	c, err := p.Dial(rpctest.WithTimeout(t), target, rpc.ByteRaft)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,12 +164,12 @@ func TestHandedConnectionsAreCounted(t *testing.T) {
 // Operators ask for the counts and faults of an agent while others connect to it, and while it calls
 // servers itself. Here the race detector looks at all of that together.
 func TestReportsWhileOthersConnect(t *testing.T) {
-	authority := NewCA(t)
+	authority := rpctest.NewCA(t)
 	server := func(in bool) *tlsutil.Configurator {
-		return Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), in, false, false))
+		return rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), in, false, false))
 	}
-	s, target := Serve(t, rpc.ServerConfig{TLS: server(true), Raft: func(c net.Conn, _ rpc.Peer) { c.Close() }})
-	p := Pool(t, server(false)) // calls in plaintext until the server refuses that
+	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: server(true), Raft: func(c net.Conn, _ rpc.Peer) { c.Close() }})
+	p := rpctest.Pool(t, server(false)) // calls in plaintext until the server refuses that
 	report := func() {
 		s.Stats()
 		s.WithoutPostQuantum()
@@ -186,13 +187,13 @@ func TestReportsWhileOthersConnect(t *testing.T) {
 	for range 4 {
 		others.Go(func() {
 			for range rounds {
-				c, err := p.Dial(WithTimeout(t), target, rpc.ByteRaft)
+				c, err := p.Dial(rpctest.WithTimeout(t), target, rpc.ByteRaft)
 				if err != nil {
 					t.Errorf("dial: %v", err)
 					return
 				}
 				c.Close()
-				if err := p.Call(WithTimeout(t), target, "Status.Ping", Echo{}, nil); err != nil {
+				if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 					t.Errorf("call: %v", err)
 					return
 				}

@@ -1,4 +1,5 @@
-package rpc_test
+// Package rpctest has what the tests of rpc and its packages share: a server with a table of methods, a pool, and certificates.
+package rpctest
 
 import (
 	"context"
@@ -18,9 +19,6 @@ import (
 
 // Patience is how long a test waits for what must happen.
 const Patience = 20 * time.Second
-
-// MiB is a mebibyte.
-const MiB = 1 << 20
 
 // Echo is the request and the reply of most methods of Table.
 type Echo struct {
