@@ -14,7 +14,7 @@ import (
 	"github.com/miekg/dns"
 
 	"lictor/agent/acl/introtoken/tokentest"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/test/harness/expect"
 )
 
@@ -26,7 +26,7 @@ func TestPrimaryHangs(t *testing.T) {
 		"datacenter": "dc2", "primary_datacenter": "dc1", "acl": keys{"enabled": true, "default_policy": "allow"},
 	})
 	hanging := accepting(t, func(c net.Conn) { io.Copy(io.Discard, c) })
-	n.router.SetServers("dc1", []rpc.Target{{Addr: hanging, Datacenter: "dc1", Name: "p"}})
+	n.router.SetServers("dc1", []rpcclient.Target{{Addr: hanging, Datacenter: "dc1", Name: "p"}})
 	ask := func(name string, timeout time.Duration) int {
 		m, _, err := (&dns.Client{Timeout: timeout}).Exchange(new(dns.Msg).SetQuestion(name, dns.TypeA), n.ip+":8600")
 		if err != nil {

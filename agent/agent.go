@@ -71,6 +71,8 @@ import (
 	"lictor/gossip"
 	"lictor/internal/limit/connlimit"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -135,9 +137,9 @@ type Agent struct {
 	cluster   func() wire.ClusterIdentity // returns the identity of this agent's cluster
 
 	// Calls to the servers.
-	conns     *rpc.Pool
-	router    *rpc.Router
-	writer    *rpc.Writer         // a client agent calls the router through it
+	conns     *rpcclient.Pool
+	router    *rpcroute.Router
+	writer    *rpcroute.Writer    // a client agent calls the router through it
 	callsFrom *calleraddr.Tracker // the source addresses of this agent's calls
 	streams   *subscribe.Client   // streams of service changes from servers
 	views     *views.Set          // nil on servers, and without use_streaming_backend

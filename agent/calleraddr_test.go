@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -71,10 +71,10 @@ func TestCallsFromOtherAddresses(t *testing.T) {
 		}
 	}
 
-	outsider := rpc.NewPool(rpc.PoolConfig{LocalAddr: netip.MustParseAddr(someAddress())})
+	outsider := rpcclient.NewPool(rpcclient.PoolConfig{LocalAddr: netip.MustParseAddr(someAddress())})
 	defer outsider.Close()
 	for dc, s := range servers {
-		target := rpc.Target{Addr: s.ip + ":8300", Datacenter: dc}
+		target := rpcclient.Target{Addr: s.ip + ":8300", Datacenter: dc}
 		err := outsider.Call(t.Context(), target, wire.MethodCatalogListNodes, &wire.DCSpecificRequest{}, &wire.IndexedNodes{})
 		if !errors.Is(err, wire.ErrUnknownCaller) {
 			t.Errorf("a caller without the gossip key in %s: %v", dc, err)

@@ -10,7 +10,8 @@ import (
 	"lictor/agent/httpapi/views"
 	"lictor/agent/members"
 	"lictor/agent/members/calleraddr"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -24,7 +25,7 @@ func (a *Agent) openRouter(cfg *config.Config) {
 		Datacenter: cfg.Node.Datacenter, Server: cfg.Node.Server,
 		AdvertiseLAN: cfg.Network.AdvertiseLAN, AdvertiseWAN: cfg.Network.AdvertiseWAN, Changed: a.announcer.Soon, Log: a.log,
 	})
-	a.conns = rpc.NewPool(rpc.PoolConfig{
+	a.conns = rpcclient.NewPool(rpcclient.PoolConfig{
 		TLS:         a.tls,
 		Log:         a.log.Named("rpc"),
 		LocalAddr:   cfg.Network.Source(),
@@ -34,7 +35,7 @@ func (a *Agent) openRouter(cfg *config.Config) {
 		Memory:      a.memory,
 	})
 	a.streams = subscribe.NewClient(a.conns.Dial)
-	a.router = rpc.NewRouter(cfg.Node.Datacenter, a.conns, rpc.RouterOptions{
+	a.router = rpcroute.NewRouter(cfg.Node.Datacenter, a.conns, rpcroute.RouterOptions{
 		HoldTimeout: cfg.Limits.RPCHoldTimeout,
 		Rate:        cfg.Limits.RPCRate,
 		Burst:       cfg.Limits.RPCMaxBurst,

@@ -20,6 +20,7 @@ import (
 	"lictor/agent/telemetry/health"
 	"lictor/gossip"
 	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -58,7 +59,7 @@ func (r clientRole) Notice(ev serf.Event) {
 			ctx, cancel := context.WithTimeout(r.a.lifecycle.ctx, selfReportTimeout)
 			defer cancel()
 			selfReport.Report.Inventory = r.a.inventory()
-			return r.a.router.Call(ctx, wire.MethodInternalSelfReport, &selfReport, nil, rpc.CallOptions{})
+			return r.a.router.Call(ctx, wire.MethodInternalSelfReport, &selfReport, nil, rpcroute.CallOptions{})
 		})
 		if err != nil {
 			r.a.log.Debug("could not send this agent's encryption report to a server", "error", err)

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -22,11 +22,11 @@ func TestTokenRemovesAServerThatAnswers(t *testing.T) {
 		_, err := s.Authorize(t.Context(), secret)
 		return err == nil
 	})
-	pool := rpc.NewPool(rpc.PoolConfig{})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 	defer pool.Close()
 	for token, refused := range map[string]bool{"": true, secret: false} {
 		req := &wire.RaftRemovePeerRequest{ID: s.nodeID, WriteRequest: wire.WriteRequest{Token: token}}
-		err := pool.Call(t.Context(), rpc.Target{Addr: s.ip + ":8300", Datacenter: "dc1"}, wire.MethodOperatorRaftRemovePeerByID, req, nil)
+		err := pool.Call(t.Context(), rpcclient.Target{Addr: s.ip + ":8300", Datacenter: "dc1"}, wire.MethodOperatorRaftRemovePeerByID, req, nil)
 		if err == nil || strings.Contains(err.Error(), "still answers") != refused { // the only voter stays in any case
 			t.Errorf("with the token %q: %v", token, err)
 		}

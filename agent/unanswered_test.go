@@ -10,6 +10,9 @@ import (
 
 	"lictor/agent/members"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -19,8 +22,8 @@ func TestServersAreAway(t *testing.T) {
 	t.Parallel()
 	answering := func(err error) func(*testing.T) string {
 		return func(t *testing.T) string {
-			s, failed := rpc.NewServer(rpc.ServerConfig{Table: rpc.Table{"ACL.TokenRead": {
-				Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return err },
+			s, failed := rpcserver.NewServer(rpcserver.ServerConfig{Table: rpcserver.Table{"ACL.TokenRead": {
+				Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { return err },
 			}}})
 			if failed != nil {
 				t.Fatal(failed)
@@ -68,15 +71,15 @@ func TestServersAreAway(t *testing.T) {
 			}
 			t.Run(name+" in "+dc, func(t *testing.T) {
 				t.Parallel()
-				pool := rpc.NewPool(rpc.PoolConfig{})
+				pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 				defer pool.Close()
-				router := rpc.NewRouter("dc1", pool, rpc.RouterOptions{HoldTimeout: 50 * time.Millisecond})
+				router := rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{HoldTimeout: 50 * time.Millisecond})
 				if !row.unknown {
-					router.SetServers(dc, []rpc.Target{{Addr: "127.0.0.1:1", Datacenter: dc, Name: "gone"}})
+					router.SetServers(dc, []rpcclient.Target{{Addr: "127.0.0.1:1", Datacenter: dc, Name: "gone"}})
 					router.SetServers(dc, nil)
 				}
 				if row.server != nil {
-					router.SetServers(dc, []rpc.Target{{Addr: row.server(t), Datacenter: dc, Name: "s1"}})
+					router.SetServers(dc, []rpcclient.Target{{Addr: row.server(t), Datacenter: dc, Name: "s1"}})
 				}
 				limit := 30 * time.Second
 				if name == "hangs" {
@@ -84,7 +87,7 @@ func TestServersAreAway(t *testing.T) {
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), limit)
 				defer cancel()
-				err := router.Call(ctx, "ACL.TokenRead", &wire.ACLTokenReadRequest{}, nil, rpc.CallOptions{Datacenter: dc})
+				err := router.Call(ctx, "ACL.TokenRead", &wire.ACLTokenReadRequest{}, nil, rpcroute.CallOptions{Datacenter: dc})
 				if got := members.Unanswered(err) || rpc.Lost(err); err == nil || got != row.unanswered {
 					t.Errorf("unanswered is %v for %v", got, err)
 				}

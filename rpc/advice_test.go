@@ -8,8 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/internal/rpctest"
+	rpcserver "lictor/rpc/server"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
@@ -47,10 +48,10 @@ func TestAdviceForRefusedRole(t *testing.T) {
 			callerTLS, err := tlsutil.New(config(row.cert, false), nil)
 			must(err)
 			var serverLog, callerLog book
-			echoByte := func(c net.Conn, _ rpc.Peer) { io.Copy(c, c); c.Close() }
-			_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS, Log: serverLog.logger(), Raft: echoByte})
+			echoByte := func(c net.Conn, _ rpcserver.Peer) { io.Copy(c, c); c.Close() }
+			_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS, Log: serverLog.logger(), Raft: echoByte})
 			target.Datacenter = dc
-			p := rpc.NewPool(rpc.PoolConfig{TLS: callerTLS, Log: callerLog.logger()})
+			p := rpcclient.NewPool(rpcclient.PoolConfig{TLS: callerTLS, Log: callerLog.logger()})
 			defer p.Close()
 			if row.becomesStrict {
 				must(call(t, p, target, ""))
@@ -84,7 +85,7 @@ func TestAdviceForWrongClock(t *testing.T) {
 	good := rpctest.NewCA(t)
 	serverTLS, serverClock := rpctest.Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
 	serverClock.Ahead.Store(int64(36 * time.Hour))
-	_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS})
 	p := rpctest.Pool(t, rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, true, true)))
 	advice := regexp.MustCompile(`compare the clocks, and its dates .*our clock says .*renew it .* or fix whichever clock is wrong`)
 	if err := call(t, p, target, ""); err == nil || !advice.MatchString(err.Error()) {

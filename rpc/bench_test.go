@@ -10,8 +10,9 @@ import (
 	"syscall"
 	"testing"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/internal/rpctest"
+	rpcserver "lictor/rpc/server"
 	"lictor/tlsutil"
 )
 
@@ -45,7 +46,7 @@ const payload = 100
 
 func BenchmarkCall100(b *testing.B) {
 	serverTLS, clientTLS := strict(b)
-	_, target := rpctest.Serve(b, rpc.ServerConfig{TLS: serverTLS})
+	_, target := rpctest.Serve(b, rpcserver.ServerConfig{TLS: serverTLS})
 	p := rpctest.Pool(b, clientTLS)
 	args, reply := rpctest.Echo{Bytes: make([]byte, payload)}, rpctest.Echo{}
 	measure(b, func() {
@@ -114,9 +115,9 @@ func BenchmarkRawTLS(b *testing.B) {
 
 func BenchmarkHandshake(b *testing.B) {
 	serverTLS, clientTLS := strict(b)
-	_, target := rpctest.Serve(b, rpc.ServerConfig{TLS: serverTLS, Limits: rpc.Limits{MaxConnsPerClient: -1}})
+	_, target := rpctest.Serve(b, rpcserver.ServerConfig{TLS: serverTLS, Limits: rpcserver.Limits{MaxConnsPerClient: -1}})
 	measure(b, func() {
-		p := rpc.NewPool(rpc.PoolConfig{TLS: clientTLS})
+		p := rpcclient.NewPool(rpcclient.PoolConfig{TLS: clientTLS})
 		if err := p.Call(context.Background(), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 			b.Fatal(err)
 		}

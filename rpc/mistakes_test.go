@@ -18,7 +18,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/internal/rpctest"
+	rpcserver "lictor/rpc/server"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
@@ -126,11 +128,11 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 			serverClock.Ahead.Store(int64(row.serverClock))
 			poolClock.Ahead.Store(int64(row.ours))
 			var serverLog, poolLog book
-			s, target := rpctest.Serve(t, rpc.ServerConfig{
-				TLS: serverTLS, Log: serverLog.logger(), Raft: func(c net.Conn, _ rpc.Peer) { c.Close() },
+			s, target := rpctest.Serve(t, rpcserver.ServerConfig{
+				TLS: serverTLS, Log: serverLog.logger(), Raft: func(c net.Conn, _ rpcserver.Peer) { c.Close() },
 				NameOf: func(netip.Addr) string { return "web-7" },
 			})
-			p := rpc.NewPool(rpc.PoolConfig{TLS: poolTLS, Log: poolLog.logger()})
+			p := rpcclient.NewPool(rpcclient.PoolConfig{TLS: poolTLS, Log: poolLog.logger()})
 			defer p.Close()
 
 			err := call(t, p, target, row.method)
@@ -201,7 +203,7 @@ func TestMistakesAreExplainedOnBothEnds(t *testing.T) {
 }
 
 // call makes a call, or opens a Raft connection and waits for an answer.
-func call(t *testing.T, p *rpc.Pool, target rpc.Target, method string) error {
+func call(t *testing.T, p *rpcclient.Pool, target rpcclient.Target, method string) error {
 	ctx := rpctest.WithTimeout(t)
 	switch method {
 	case "":
@@ -221,7 +223,7 @@ func call(t *testing.T, p *rpc.Pool, target rpc.Target, method string) error {
 }
 
 // wantJoinTokenAdvice repeats a refused call in a cluster whose servers issue the certificates. Neither end may then advise files.
-func wantJoinTokenAdvice(t *testing.T, s *rpc.Server, p *rpc.Pool, call func(), ends ...*tlsutil.Configurator) {
+func wantJoinTokenAdvice(t *testing.T, s *rpcserver.Server, p *rpcclient.Pool, call func(), ends ...*tlsutil.Configurator) {
 	for _, end := range ends {
 		end.UseSetup(func(netip.Addr) tlsutil.Setup { return tlsutil.SetupOutside })
 	}
@@ -237,7 +239,7 @@ func wantJoinTokenAdvice(t *testing.T, s *rpc.Server, p *rpc.Pool, call func(), 
 func TestFaultIsOver(t *testing.T) {
 	good := rpctest.NewCA(t)
 	serverTLS, _ := rpctest.Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
-	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS})
 	poolTLS, _ := rpctest.Clocked(t, good.Stanza(nil, false, true, true), "dc1")
 	p := rpctest.Pool(t, poolTLS)
 	if call(t, p, target, "") == nil {
@@ -266,7 +268,7 @@ func TestFaultIsOverWhenTheServerStops(t *testing.T) {
 	poolTLS, _ := rpctest.Clocked(t, good.Stanza(nil, false, true, true), "dc1")
 	p := rpctest.Pool(t, poolTLS)
 	serverTLS, _ := rpctest.Clocked(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), "dc1")
-	_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS})
 	if call(t, p, target, "") == nil {
 		t.Fatal("a caller without a certificate was let in")
 	}
@@ -300,7 +302,7 @@ func TestMistakesOfOthers(t *testing.T) {
 			t.Run(row.name, func(t *testing.T) {
 				var log book
 				serverTLS, _ := rpctest.Clocked(t, row.server, "dc1")
-				s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS, Log: log.logger()})
+				s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS, Log: log.logger()})
 				c, err := net.Dial("tcp", target.Addr)
 				if err != nil {
 					t.Fatal(err)
@@ -360,9 +362,9 @@ func TestMistakesOfOthers(t *testing.T) {
 				}()
 				var log book
 				poolTLS, _ := rpctest.Clocked(t, row.client, "dc1")
-				p := rpc.NewPool(rpc.PoolConfig{TLS: poolTLS, Log: log.logger()})
+				p := rpcclient.NewPool(rpcclient.PoolConfig{TLS: poolTLS, Log: log.logger()})
 				defer p.Close()
-				err = call(t, p, rpc.Target{Addr: ln.Addr().String(), Datacenter: "dc1", Name: "odd"}, "")
+				err = call(t, p, rpcclient.Target{Addr: ln.Addr().String(), Datacenter: "dc1", Name: "odd"}, "")
 				if err == nil || !strings.Contains(err.Error(), row.want) || bareEnd.MatchString(err.Error()) {
 					t.Errorf("got %v, want %q", err, row.want)
 				}
@@ -376,7 +378,7 @@ func TestMistakesOfOthers(t *testing.T) {
 
 // What has nothing to do with encryption is no fault of this kind.
 func TestOtherFailuresAreNoFault(t *testing.T) {
-	s, target := rpctest.Serve(t, rpc.ServerConfig{})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{})
 	p := rpctest.Pool(t, nil)
 	var remote rpc.RemoteError
 	if err := p.Call(rpctest.WithTimeout(t), target, "Bad.Error", rpctest.Echo{}, nil); !errors.As(err, &remote) {
@@ -397,7 +399,7 @@ func TestOtherFailuresAreNoFault(t *testing.T) {
 		t.Fatal(err)
 	}
 	dead.Close()
-	if p.Call(rpctest.WithTimeout(t), rpc.Target{Addr: dead.Addr().String(), Datacenter: "dc1"}, "Status.Ping", rpctest.Echo{}, nil) == nil {
+	if p.Call(rpctest.WithTimeout(t), rpcclient.Target{Addr: dead.Addr().String(), Datacenter: "dc1"}, "Status.Ping", rpctest.Echo{}, nil) == nil {
 		t.Fatal("nobody answered")
 	}
 	if a, b := s.Troubles(), p.Troubles(); len(a) != 0 || len(b) != 0 {

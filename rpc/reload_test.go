@@ -5,8 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/internal/rpctest"
+	rpcserver "lictor/rpc/server"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
@@ -19,25 +20,25 @@ func TestPoolRecheck(t *testing.T) {
 	authority := rpctest.NewCA(t)
 	stanza := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), false, true, true)
 	entered, gate := make(chan struct{}, 2), make(chan struct{})
-	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, stanza), Table: rpctest.Gated(entered, gate)})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, stanza), Table: rpctest.Gated(entered, gate)})
 
-	start := func(from tlsutil.Stanza) (*rpc.Pool, *tlsutil.Configurator, <-chan error) {
+	start := func(from tlsutil.Stanza) (*rpcclient.Pool, *tlsutil.Configurator, <-chan error) {
 		conf := rpctest.Configurator(t, from)
-		p := rpc.NewPool(rpc.PoolConfig{TLS: conf, DrainGrace: 50 * time.Millisecond})
+		p := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf, DrainGrace: 50 * time.Millisecond})
 		t.Cleanup(func() { p.Close() })
 		done := make(chan error, 1)
 		go func() { done <- p.Call(rpctest.WithTimeout(t), target, "Slow.Gate", rpctest.Echo{}, nil) }()
 		<-entered
 		return p, conf, done
 	}
-	update := func(p *rpc.Pool, conf *tlsutil.Configurator, to tlsutil.Stanza) {
+	update := func(p *rpcclient.Pool, conf *tlsutil.Configurator, to tlsutil.Stanza) {
 		t.Helper()
 		if err := conf.Update(tlsutil.Config{InternalRPC: to, Datacenter: "dc1", Domain: "consul"}); err != nil {
 			t.Fatal(err)
 		}
 		p.Recheck()
 	}
-	ping := func(p *rpc.Pool) {
+	ping := func(p *rpcclient.Pool) {
 		t.Helper()
 		if err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil); err != nil {
 			t.Fatal(err)
@@ -75,7 +76,7 @@ func TestPoolRecheck(t *testing.T) {
 func TestFirstCertificateEndsForbiddenPlaintext(t *testing.T) {
 	authority := rpctest.NewCA(t)
 	ready := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
-	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, ready)})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, ready)})
 	conf := rpctest.Configurator(t, tlsutil.Stanza{})
 	p := rpctest.Pool(t, conf)
 	p.SetTLSOnly(map[string]bool{target.Addr: true})
@@ -106,7 +107,7 @@ func TestVerifyIncomingTurnedOnUnderACall(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: conf, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: conf, AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleClient }})
 	p := rpctest.Pool(t, nil)
 	call := func() error { return p.Call(rpctest.WithTimeout(t), target, "For.Client", rpctest.Echo{}, nil) }
 	if err := call(); err != nil {

@@ -19,7 +19,10 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/internal/rpctest"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -30,7 +33,7 @@ func TestCallAndErrors(t *testing.T) {
 	both := authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)
 	for name, stanza := range map[string]tlsutil.Stanza{"plaintext": {}, "TLS": both} {
 		t.Run(name, func(t *testing.T) {
-			_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, stanza)})
+			_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, stanza)})
 			p := rpctest.Pool(t, rpctest.Configurator(t, stanza))
 			var got rpctest.Echo
 			sent := rpctest.Echo{Text: strings.Repeat("x", 300), Bytes: []byte{0, 1, 0xff}}
@@ -56,7 +59,7 @@ func TestCallAndErrors(t *testing.T) {
 }
 
 func TestStream(t *testing.T) {
-	_, target := rpctest.Serve(t, rpc.ServerConfig{})
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
 	c, err := rpctest.Pool(t, nil).Dial(rpctest.WithTimeout(t), target, rpc.ByteRPC)
 	if err != nil {
 		t.Fatal(err)
@@ -98,7 +101,7 @@ func TestStream(t *testing.T) {
 }
 
 func TestDeadlineAndCancel(t *testing.T) {
-	_, target := rpctest.Serve(t, rpc.ServerConfig{})
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
 	p := rpctest.Pool(t, nil)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -152,7 +155,7 @@ func TestAccess(t *testing.T) {
 
 	for _, c := range callers {
 		t.Run(c.name, func(t *testing.T) {
-			_, target := rpctest.Serve(t, rpc.ServerConfig{
+			_, target := rpctest.Serve(t, rpcserver.ServerConfig{
 				TLS:      rpctest.Configurator(t, good.Stanza(server, c.incoming, false, false)),
 				AddrRole: func(netip.Addr) tlsutil.Role { return c.addr },
 			})
@@ -197,7 +200,7 @@ func TestPoolRefusesServers(t *testing.T) {
 		"no TLS at all":          {tlsutil.Stanza{}, "closed the connection"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, row.server)})
+			_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, row.server)})
 			err := rpctest.Pool(t, rpctest.Configurator(t, client)).Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil)
 			if err == nil || !strings.Contains(err.Error(), row.reason) || !rpc.NotSent(err) {
 				t.Errorf("got %v (not sent: %v), want %q", err, rpc.NotSent(err), row.reason)
@@ -222,10 +225,10 @@ func TestPlaintextRefusedFallsBackToTLS(t *testing.T) {
 		"no certificate":      {good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true), good.Stanza(nil, false, false, false), "Status.Ping", "verify_outgoing is off here"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			snapshots := make(chan rpc.Peer, 1)
-			_, target := rpctest.Serve(t, rpc.ServerConfig{
+			snapshots := make(chan rpcserver.Peer, 1)
+			_, target := rpctest.Serve(t, rpcserver.ServerConfig{
 				TLS:      rpctest.Configurator(t, row.server),
-				Snapshot: func(c net.Conn, peer rpc.Peer) { snapshots <- peer; c.Close() },
+				Snapshot: func(c net.Conn, peer rpcserver.Peer) { snapshots <- peer; c.Close() },
 			})
 			p := rpctest.Pool(t, rpctest.Configurator(t, row.client))
 			err := p.Call(rpctest.WithTimeout(t), target, row.method, rpctest.Echo{Text: "x"}, nil)
@@ -256,9 +259,9 @@ func TestRaftIsForServersOfThisDatacenter(t *testing.T) {
 	for role, want := range map[string]bool{"server dc1": true, "server dc2": false, "client dc1": false, "cli dc1": false} {
 		t.Run(role, func(t *testing.T) {
 			got := make(chan struct{}, 1)
-			_, target := rpctest.Serve(t, rpc.ServerConfig{
+			_, target := rpctest.Serve(t, rpcserver.ServerConfig{
 				TLS:  rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true)),
-				Raft: func(c net.Conn, _ rpc.Peer) { got <- struct{}{}; c.Close() },
+				Raft: func(c net.Conn, _ rpcserver.Peer) { got <- struct{}{}; c.Close() },
 			})
 			kind := map[string]tlsutil.Role{"server": tlsutil.RoleServer, "client": tlsutil.RoleClient, "cli": tlsutil.RoleCLI}
 			name, dc, _ := strings.Cut(role, " ")
@@ -280,7 +283,7 @@ func TestRaftIsForServersOfThisDatacenter(t *testing.T) {
 }
 
 func TestManyCallers(t *testing.T) {
-	s, target := rpctest.Serve(t, rpc.ServerConfig{})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{})
 	p := rpctest.Pool(t, nil)
 	var callers sync.WaitGroup
 	for i := range 64 {
@@ -333,10 +336,10 @@ func TestRecheckUnderCalls(t *testing.T) {
 		{stanza(next, next.Pair.Cert, srv), stanza(next, next.Pair.Cert, cli)},
 	}
 	serverTLS, clientTLS := rpctest.Configurator(t, steps[0].server), rpctest.Configurator(t, steps[0].client)
-	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: serverTLS})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: serverTLS})
 	p := rpctest.Pool(t, clientTLS)
-	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
-	router.SetServers("dc1", []rpc.Target{target})
+	router := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{})
+	router.SetServers("dc1", []rpcclient.Target{target})
 
 	// A connection of the first rules, which the last ones must not leave open.
 	stale, err := net.Dial("tcp", target.Addr)
@@ -354,7 +357,7 @@ func TestRecheckUnderCalls(t *testing.T) {
 	for range 8 {
 		callers.Go(func() {
 			for ctx.Err() == nil {
-				if err := router.Call(ctx, "Status.Ping", rpctest.Echo{Text: "x"}, nil, rpc.CallOptions{}); err != nil && ctx.Err() == nil {
+				if err := router.Call(ctx, "Status.Ping", rpctest.Echo{Text: "x"}, nil, rpcroute.CallOptions{}); err != nil && ctx.Err() == nil {
 					t.Errorf("a call failed: %v", err)
 					return
 				}
@@ -395,8 +398,8 @@ func TestRecheckUnderCalls(t *testing.T) {
 
 func TestFailover(t *testing.T) {
 	p := rpctest.Pool(t, nil)
-	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
-	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{Datacenter: "dc9"}); !errors.Is(err, wire.ErrNoPath) {
+	router := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{})
+	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{Datacenter: "dc9"}); !errors.Is(err, wire.ErrNoPath) {
 		t.Errorf("unknown datacenter: %v", err)
 	}
 	dead, err := net.Listen("tcp", "127.0.0.1:0")
@@ -405,19 +408,19 @@ func TestFailover(t *testing.T) {
 	}
 	addr := dead.Addr().String()
 	dead.Close()
-	_, alive := rpctest.Serve(t, rpc.ServerConfig{})
-	router.SetServers("dc1", []rpc.Target{{Addr: addr, Datacenter: "dc1", Name: "dead"}, alive})
+	_, alive := rpctest.Serve(t, rpcserver.ServerConfig{})
+	router.SetServers("dc1", []rpcclient.Target{{Addr: addr, Datacenter: "dc1", Name: "dead"}, alive})
 	for range 20 {
-		if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{}); err != nil {
+		if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if got := router.Servers("dc1")[0]; got.Name != "server" {
 		t.Errorf("the router still prefers %s", got.Name)
 	}
-	router = rpc.NewRouter("dc1", p, rpc.RouterOptions{HoldTimeout: 1})
-	router.SetServers("dc2", []rpc.Target{{Addr: addr, Datacenter: "dc2", Name: "dead"}})
-	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) {
+	router = rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{HoldTimeout: 1})
+	router.SetServers("dc2", []rpcclient.Target{{Addr: addr, Datacenter: "dc2", Name: "dead"}})
+	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{Datacenter: "dc2"}); !errors.Is(err, wire.ErrRemoteDCUnreachable) {
 		t.Errorf("datacenter without a server that answers: %v", err)
 	}
 }
@@ -442,27 +445,27 @@ func TestKindsOfRemoteErrors(t *testing.T) {
 }
 
 func TestRateLimit(t *testing.T) {
-	_, target := rpctest.Serve(t, rpc.ServerConfig{})
-	router := rpc.NewRouter("dc1", rpctest.Pool(t, nil), rpc.RouterOptions{Rate: 0.001, Burst: 2})
-	router.SetServers("dc1", []rpc.Target{target})
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
+	router := rpcroute.NewRouter("dc1", rpctest.Pool(t, nil), rpcroute.RouterOptions{Rate: 0.001, Burst: 2})
+	router.SetServers("dc1", []rpcclient.Target{target})
 	for range 2 {
-		if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{}); err != nil {
+		if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpc.CallOptions{}); !errors.Is(err, wire.ErrRateLimited) {
+	if err := router.Call(rpctest.WithTimeout(t), "Status.Ping", rpctest.Echo{}, nil, rpcroute.CallOptions{}); !errors.Is(err, wire.ErrRateLimited) {
 		t.Errorf("third call: %v", err)
 	}
 }
 
 func TestTableWithoutAccessIsRefused(t *testing.T) {
-	ok := func(context.Context, *rpc.Call) error { return nil }
-	for name, tbl := range map[string]rpc.Table{
+	ok := func(context.Context, *rpcserver.Call) error { return nil }
+	for name, tbl := range map[string]rpcserver.Table{
 		"no access":  {"A.B": {Handle: ok}},
 		"no handler": {"A.B": {Access: wire.AllowAll}},
 		"no method":  {"A": {Access: wire.AllowAll, Handle: ok}},
 	} {
-		if _, err := rpc.NewServer(rpc.ServerConfig{Table: tbl}); err == nil {
+		if _, err := rpcserver.NewServer(rpcserver.ServerConfig{Table: tbl}); err == nil {
 			t.Errorf("%s: accepted", name)
 		}
 	}
@@ -482,7 +485,7 @@ func (l *lastMoment) CodecDecodeSelf(d *codec.Decoder) {
 // same stream.
 func TestCancelAtTheLastMoment(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that what cancel starts runs last
-	_, target := rpctest.Serve(t, rpc.ServerConfig{})
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
 	p := rpctest.Pool(t, nil)
 	for range 100 {
 		ctx, cancel := context.WithCancel(context.Background())
@@ -499,8 +502,8 @@ func TestCancelAtTheLastMoment(t *testing.T) {
 // waited for: neither within its time as an outsider nor after it.
 func TestSilenceBeforeTheBody(t *testing.T) {
 	t.Parallel()
-	limits := rpc.Limits{HandshakeTimeout: time.Second, IdleTimeout: 500 * time.Millisecond, RequestTimeout: time.Second}
-	s, target := rpctest.Serve(t, rpc.ServerConfig{Limits: limits})
+	limits := rpcserver.Limits{HandshakeTimeout: time.Second, IdleTimeout: 500 * time.Millisecond, RequestTimeout: time.Second}
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{Limits: limits})
 	header := append([]byte{0x82, 0xa3}, "Seq\x01\xadServiceMethod\xabStatus.Ping"...)
 	for name, sent := range map[string][]byte{
 		"first request":  append([]byte{rpc.ByteRPC}, header...),
@@ -567,7 +570,7 @@ func TestNoHotDialling(t *testing.T) {
 	p := rpctest.Pool(t, nil)
 	for range 50 {
 		dialled.Store(0)
-		if err := p.Call(rpctest.WithTimeout(t), rpc.Target{Addr: ln.Addr().String()}, "Status.Ping", rpctest.Echo{}, nil); err == nil {
+		if err := p.Call(rpctest.WithTimeout(t), rpcclient.Target{Addr: ln.Addr().String()}, "Status.Ping", rpctest.Echo{}, nil); err == nil {
 			t.Fatal("there was an answer")
 		}
 		if n := dialled.Load(); n > 4 {
@@ -581,7 +584,7 @@ func TestNoHotDialling(t *testing.T) {
 // reason.
 func TestRefusedCallerIsToldWhy(t *testing.T) {
 	authority := rpctest.NewCA(t)
-	_, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
 	p := rpctest.Pool(t, rpctest.Configurator(t, authority.Stanza(nil, false, true, true)))
 	for range 100 {
 		err := p.Call(rpctest.WithTimeout(t), target, "Status.Ping", rpctest.Echo{}, nil)

@@ -15,7 +15,10 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/internal/rpctest"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )
@@ -70,11 +73,11 @@ func TestNoCallEndsTheSession(t *testing.T) {
 			waiting, release := make(chan struct{}), make(chan struct{})
 			tbl := rpctest.Table()
 			// The router may repeat a call of this method.
-			tbl[wire.MethodTxnRead] = rpc.Row{Access: wire.AllowAll, Body: rpc.AnyBody, Handle: func(_ context.Context, c *rpc.Call) error {
+			tbl[wire.MethodTxnRead] = rpcserver.Row{Access: wire.AllowAll, Body: rpcserver.AnyBody, Handle: func(_ context.Context, c *rpcserver.Call) error {
 				runs.Add(1)
 				return c.Reply(row.answer)
 			}}
-			tbl["Other.Wait"] = rpc.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, _ *rpc.Call) error {
+			tbl["Other.Wait"] = rpcserver.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, _ *rpcserver.Call) error {
 				close(waiting)
 				select {
 				case <-release:
@@ -82,11 +85,11 @@ func TestNoCallEndsTheSession(t *testing.T) {
 				}
 				return ctx.Err()
 			}}
-			s, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
-			p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: replyBytes})
+			s, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
+			p := rpcclient.NewPool(rpcclient.PoolConfig{ReplyBytes: replyBytes})
 			defer p.Close()
-			router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
-			router.SetServers("dc1", []rpc.Target{target})
+			router := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{})
+			router.SetServers("dc1", []rpcclient.Target{target})
 			p.SetRouter(nil, nil) // on a busy machine, the router would open a second connection and repeat the call there
 			other := make(chan error, 1)
 			go func() { other <- p.Call(rpctest.WithTimeout(t), target, "Other.Wait", nil, nil) }()
@@ -96,7 +99,7 @@ func TestNoCallEndsTheSession(t *testing.T) {
 			if method == "" {
 				method = wire.MethodTxnRead
 			}
-			err := router.Call(rpctest.WithTimeout(t), method, row.args, row.reply, rpc.CallOptions{})
+			err := router.Call(rpctest.WithTimeout(t), method, row.args, row.reply, rpcroute.CallOptions{})
 			switch {
 			case row.want == "":
 				if err != nil {
@@ -129,12 +132,12 @@ func TestNoCallEndsTheSession(t *testing.T) {
 func TestAnAbandonedAnswerIsDiscarded(t *testing.T) {
 	t.Parallel()
 	sent := make(chan error, 1)
-	tbl := rpc.Table{"Large.Answer": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpc.Call) error {
+	tbl := rpcserver.Table{"Large.Answer": {Access: wire.AllowAll, Handle: func(_ context.Context, c *rpcserver.Call) error {
 		sent <- c.Reply(make([]byte, 2<<20))
 		return nil
 	}}}
-	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
-	p := rpc.NewPool(rpc.PoolConfig{ReplyBytes: 1 << 10})
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
+	p := rpcclient.NewPool(rpcclient.PoolConfig{ReplyBytes: 1 << 10})
 	defer p.Close()
 	if err := p.Call(rpctest.WithTimeout(t), target, "Large.Answer", nil, nil); !rpc.Unfit(err) {
 		t.Errorf("the call: %v", err)
@@ -148,7 +151,7 @@ func TestAnAbandonedAnswerIsDiscarded(t *testing.T) {
 func TestABrokenStreamEndsAlone(t *testing.T) {
 	t.Parallel()
 	const ping = "\x82\xa3Seq\x01\xadServiceMethod\xabStatus.Ping"
-	_, target := rpctest.Serve(t, rpc.ServerConfig{})
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{})
 	conn, err := net.Dial("tcp", target.Addr)
 	if err != nil {
 		t.Fatal(err)
@@ -198,9 +201,9 @@ func TestEchoesInErrorsMeanNothing(t *testing.T) {
 	t.Parallel()
 	failures := make(chan error, 1)
 	tbl := rpctest.Table()
-	tbl["Other.Fail"] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return <-failures }}
-	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
-	p := rpc.NewPool(rpc.PoolConfig{})
+	tbl["Other.Fail"] = rpcserver.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { return <-failures }}
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
+	p := rpcclient.NewPool(rpcclient.PoolConfig{})
 	defer p.Close()
 	received := func(sent error) error {
 		failures <- sent
@@ -240,17 +243,17 @@ func TestEchoOfAFilterIsNotRepeated(t *testing.T) {
 	t.Parallel()
 	var runs atomic.Int64
 	tbl := rpctest.Table()
-	tbl[wire.MethodTxnRead] = rpc.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error {
+	tbl[wire.MethodTxnRead] = rpcserver.Row{Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error {
 		runs.Add(1)
 		_, err := filter.List("Text matches `(raft is already shutdown "+string(wire.ErrUnknownCaller)+"`", []rpctest.Echo{})
 		return err
 	}}
-	_, target := rpctest.Serve(t, rpc.ServerConfig{Table: tbl})
+	_, target := rpctest.Serve(t, rpcserver.ServerConfig{Table: tbl})
 	p := rpctest.Pool(t, nil)
-	router := rpc.NewRouter("dc1", p, rpc.RouterOptions{})
-	router.SetServers("dc1", []rpc.Target{target})
+	router := rpcroute.NewRouter("dc1", p, rpcroute.RouterOptions{})
+	router.SetServers("dc1", []rpcclient.Target{target})
 	p.SetRouter(nil, nil)
-	err := router.Call(rpctest.WithTimeout(t), wire.MethodTxnRead, nil, nil, rpc.CallOptions{})
+	err := router.Call(rpctest.WithTimeout(t), wire.MethodTxnRead, nil, nil, rpcroute.CallOptions{})
 	if !errors.Is(err, wire.ErrBadFilter) || errors.Is(err, wire.ErrUnknownCaller) || runs.Load() != 1 {
 		t.Errorf("the handler ran %d times, and the error is %v", runs.Load(), err)
 	}

@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/internal/rpctest"
+	rpcserver "lictor/rpc/server"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
 )
@@ -25,10 +27,10 @@ func TestConnectionsAreCounted(t *testing.T) {
 	good := rpctest.NewCA(t)
 	stanza := good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false)
 	conf := rpctest.Configurator(t, stanza)
-	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: conf})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: conf})
 	begin := time.Now()
 
-	callOver := func(client tlsutil.Stanza) *rpc.Pool {
+	callOver := func(client tlsutil.Stanza) *rpcclient.Pool {
 		t.Helper()
 		p := rpctest.Pool(t, rpctest.Configurator(t, client))
 		for range 3 {
@@ -55,7 +57,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 	if open := s.Traffic().Open; open != (rpc.Open{Plaintext: 1, Unverified: 1, Verified: 1}) {
 		t.Errorf("open: %+v", open)
 	}
-	for p, want := range map[*rpc.Pool]rpc.Open{plain: {Plaintext: 1}, unverified: {Verified: 1}, verified: {Verified: 1}} {
+	for p, want := range map[*rpcclient.Pool]rpc.Open{plain: {Plaintext: 1}, unverified: {Verified: 1}, verified: {Verified: 1}} {
 		if got := p.Traffic().Open; got != want {
 			t.Errorf("a pool has open %+v, want %+v", got, want)
 		}
@@ -94,7 +96,7 @@ func TestConnectionsAreCounted(t *testing.T) {
 // A peer needs no certificate to count as one without a post-quantum key exchange.
 func TestWithoutPostQuantum(t *testing.T) {
 	good := rpctest.NewCA(t)
-	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), false, false, false))})
 	for _, row := range []struct {
 		curves []tls.CurveID
 		want   []netip.Addr
@@ -113,7 +115,7 @@ func TestWithoutPostQuantum(t *testing.T) {
 // Who follows a server to TLS has not spoken plaintext with it.
 func TestFallbackIsCountedAsTLS(t *testing.T) {
 	good := rpctest.NewCA(t)
-	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleServer, "dc1"), true, true, true))})
 	p := rpctest.Pool(t, rpctest.Configurator(t, good.Stanza(good.Issue(t, tlsutil.RoleClient, "dc1"), false, false, false)))
 	if err := p.Call(rpctest.WithTimeout(t), target, "For.Client", rpctest.Echo{}, nil); err != nil {
 		t.Fatal(err)
@@ -139,9 +141,9 @@ func TestFallbackIsCountedAsTLS(t *testing.T) {
 // Raft in plaintext is open as long as its owner keeps it.
 func TestHandedConnectionsAreCounted(t *testing.T) {
 	taken := make(chan net.Conn, 1)
-	s, target := rpctest.Serve(t, rpc.ServerConfig{
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{
 		AddrRole: func(netip.Addr) tlsutil.Role { return tlsutil.RoleServer },
-		Raft:     func(c net.Conn, _ rpc.Peer) { taken <- c },
+		Raft:     func(c net.Conn, _ rpcserver.Peer) { taken <- c },
 	})
 	p := rpctest.Pool(t, nil)
 	c, err := p.Dial(rpctest.WithTimeout(t), target, rpc.ByteRaft)
@@ -168,7 +170,7 @@ func TestReportsWhileOthersConnect(t *testing.T) {
 	server := func(in bool) *tlsutil.Configurator {
 		return rpctest.Configurator(t, authority.Stanza(authority.Issue(t, tlsutil.RoleServer, "dc1"), in, false, false))
 	}
-	s, target := rpctest.Serve(t, rpc.ServerConfig{TLS: server(true), Raft: func(c net.Conn, _ rpc.Peer) { c.Close() }})
+	s, target := rpctest.Serve(t, rpcserver.ServerConfig{TLS: server(true), Raft: func(c net.Conn, _ rpcserver.Peer) { c.Close() }})
 	p := rpctest.Pool(t, server(false)) // calls in plaintext until the server refuses that
 	report := func() {
 		s.Stats()

@@ -7,12 +7,13 @@ import (
 	"testing"
 
 	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
 // fakeWriter returns a Writer whose writes go to send.
-func fakeWriter(send func(*rpc.WriteID) error) *rpc.Writer {
-	return &rpc.Writer{ServersTakeIDs: func() bool { return true }, Send: func(ctx context.Context, method string, _, reply any) error {
+func fakeWriter(send func(*rpc.WriteID) error) *rpcroute.Writer {
+	return &rpcroute.Writer{ServersTakeIDs: func() bool { return true }, Send: func(ctx context.Context, method string, _, reply any) error {
 		if mark, ok := reply.(*wire.WriteMark); ok {
 			mark.TakesIDs = true
 			return nil

@@ -9,6 +9,8 @@ import (
 
 	"lictor/gossip"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 	"lictor/version"
@@ -18,8 +20,8 @@ import (
 type Parts struct {
 	TLS      *tlsutil.Configurator
 	LAN, WAN *gossip.Pool // WAN is nil if this agent is not in that pool
-	Dialled  *rpc.Pool
-	Accepted *rpc.Server // nil on clients
+	Dialled  *rpcclient.Pool
+	Accepted *rpcserver.Server // nil on clients
 	API      []wire.EncryptionListener
 	Ports    wire.EncryptionPlainPorts
 	Areas    []wire.EncryptionArea

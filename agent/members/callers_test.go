@@ -8,7 +8,8 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/tlsutil"
 )
 
@@ -18,7 +19,7 @@ import (
 // Calls without a role wait for gossip: see TestACallWaitsUntilGossipKnowsTheCaller in package rpc.
 func TestRolesInEachStateOfGossip(t *testing.T) {
 	const advertised, behindNAT = "10.0.0.2", "10.1.0.2"
-	conns := rpc.NewPool(rpc.PoolConfig{})
+	conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 	defer conns.Close()
 	for _, state := range []struct {
 		name                   string
@@ -48,7 +49,7 @@ func TestRolesInEachStateOfGossip(t *testing.T) {
 			}
 			d := members.NewDirectory(members.DirectoryConfig{
 				Datacenter: "dc1", LAN: lan.lookup(), Remote: wan.Members, LeftAt: func(string) time.Time { return state.leftAt },
-				Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Conns: conns,
+				Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}), Conns: conns,
 			})
 			d.Refresh()
 			for _, ip := range []string{advertised, behindNAT} {

@@ -12,7 +12,8 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -34,8 +35,8 @@ type DirectoryConfig struct {
 	// both are nil, all servers are called.
 	Home    *Home
 	Cluster func() wire.ClusterIdentity
-	Router  *rpc.Router
-	Conns   *rpc.Pool
+	Router  *rpcroute.Router
+	Conns   *rpcclient.Pool
 }
 
 // Directory gives the router the servers that gossip knows, and finds members by address. It stores nothing about client agents,
@@ -269,9 +270,9 @@ func (d *Directory) remoteServers(local []Member) []Member {
 }
 
 // chooseTargets returns the servers that this agent may call, by datacenter. A server does not call itself.
-func (d *Directory) chooseTargets(own, remote []Member) map[string][]rpc.Target {
+func (d *Directory) chooseTargets(own, remote []Member) map[string][]rpcclient.Target {
 	onlyWithACLs := d.cfg.NeedsACLs && slices.ContainsFunc(own, func(s Member) bool { return s.ACLs })
-	targets := map[string][]rpc.Target{d.cfg.Datacenter: nil}
+	targets := map[string][]rpcclient.Target{d.cfg.Datacenter: nil}
 	for _, s := range remote {
 		if s.Status != serf.StatusLeft {
 			targets[s.Datacenter] = nil // a datacenter stays known if none of its servers answers

@@ -11,7 +11,8 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/tlsutil"
 )
 
@@ -96,11 +97,11 @@ func TestDirectoryEqualsATableOfAllMembers(t *testing.T) {
 	for i := range lan {
 		lan[i] = random(fmt.Sprint("lan-", i), members.RoleClient, "dc1")
 	}
-	conns := rpc.NewPool(rpc.PoolConfig{})
+	conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 	defer conns.Close()
 	d := members.NewDirectory(members.DirectoryConfig{
 		Datacenter: "dc1", LAN: withoutCopies{lan.lookup(), t}, Remote: wan.Members,
-		Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Conns: conns,
+		Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}), Conns: conns,
 		LeftAt: func(name string) time.Time {
 			if leftLongAgo(name) {
 				return time.Now().Add(-time.Hour)

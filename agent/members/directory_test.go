@@ -11,7 +11,8 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/tlsutil"
 )
 
@@ -55,10 +56,10 @@ func TestDirectory(t *testing.T) {
 	behindNAT := server("dc3") // one of its addresses is that of a gateway with a client agent
 	behindNAT.SetCallerAddrs([]netip.Addr{netip.MustParseAddr("10.3.1.1"), netip.MustParseAddr("10.0.0.4"), netip.MustParseAddr("2001:db8::1")})
 	wan[2].Tags = member("s1.dc3", "", 0, behindNAT).Tags
-	conns := rpc.NewPool(rpc.PoolConfig{})
+	conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { conns.Close() })
-	router := rpc.NewRouter("dc1", conns, rpc.RouterOptions{})
-	router.SetServers("dc9", []rpc.Target{{Addr: "10.9.0.1:8300", Datacenter: "dc9", Name: "s1.dc9"}})
+	router := rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{})
+	router.SetServers("dc9", []rpcclient.Target{{Addr: "10.9.0.1:8300", Datacenter: "dc9", Name: "s1.dc9"}})
 	router.SetServers("dc8", nil)
 	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", NodeID: "id-me", LAN: lan.lookup(), Remote: wan.Members, Router: router, Conns: conns, LeftAt: func(name string) time.Time {
 		return map[string]time.Time{"c11": time.Now(), "c12": time.Now().Add(-time.Hour)}[name]
@@ -73,11 +74,11 @@ func TestDirectory(t *testing.T) {
 	if got := router.KnownDatacenters(); !slices.Equal(got, []string{"dc1", "dc3", "dc4"}) {
 		t.Errorf("the known datacenters are %v, want also dc4, which is down, but none that has left or was pruned", got)
 	}
-	for dc, want := range map[string][]rpc.Target{
+	for dc, want := range map[string][]rpcclient.Target{
 		"dc1": {{Addr: "10.0.0.2:8300", Datacenter: "dc1", Name: "s2"}, {Addr: "10.0.0.9:8300", Datacenter: "dc1", Name: "s9"}},
 		"dc3": {{Addr: "10.3.0.1:8300", Datacenter: "dc3", Name: "s1.dc3"}},
 	} {
-		got := slices.SortedFunc(slices.Values(router.Servers(dc)), func(a, b rpc.Target) int { return strings.Compare(a.Name, b.Name) })
+		got := slices.SortedFunc(slices.Values(router.Servers(dc)), func(a, b rpcclient.Target) int { return strings.Compare(a.Name, b.Name) })
 		if !slices.Equal(got, want) {
 			t.Errorf("servers of %s: %v, want %v", dc, got, want)
 		}
@@ -113,10 +114,10 @@ func TestWhoMayRunConsul(t *testing.T) {
 	client, remote := members.Tags{Role: members.RoleClient, Datacenter: "dc1"}, members.Tags{Role: members.RoleServer, Datacenter: "dc2", RPCPort: 8300}
 	lan := pool{built("1.21.4:abc", "10.0.0.1", client), built("0.1.0", "10.0.0.2", client)}
 	wan := pool{built("1.21.4:abc", "10.2.0.1", remote), built("0.1.0", "10.2.0.2", remote)}
-	conns := rpc.NewPool(rpc.PoolConfig{})
+	conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { conns.Close() })
 	d := members.NewDirectory(members.DirectoryConfig{
-		Datacenter: "dc1", LAN: lan.lookup(), Remote: wan.Members, Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Conns: conns,
+		Datacenter: "dc1", LAN: lan.lookup(), Remote: wan.Members, Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}), Conns: conns,
 	})
 	d.Refresh()
 	for ip, want := range map[string]bool{"10.0.0.1": true, "10.0.0.2": false, "10.2.0.1": true, "10.2.0.2": false, "10.9.9.9": true} {
@@ -127,7 +128,7 @@ func TestWhoMayRunConsul(t *testing.T) {
 }
 
 func TestStreamsReadable(t *testing.T) {
-	conns := rpc.NewPool(rpc.PoolConfig{})
+	conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { conns.Close() })
 	lan := pool{member("s1", "10.0.0.1", serf.StatusAlive, members.Tags{Role: members.RoleServer, Datacenter: "dc1", RPCPort: 8300})}
 	for tag := range lan[0].Tags { // a server of Consul
@@ -135,7 +136,7 @@ func TestStreamsReadable(t *testing.T) {
 			delete(lan[0].Tags, tag)
 		}
 	}
-	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", LAN: lan.lookup(), Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Conns: conns})
+	d := members.NewDirectory(members.DirectoryConfig{Datacenter: "dc1", LAN: lan.lookup(), Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}), Conns: conns})
 	for _, row := range []struct {
 		build  string
 		status serf.MemberStatus

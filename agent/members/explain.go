@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -29,7 +30,7 @@ func ExplainUnknown(method string, err error, listServers func() []serf.Member) 
 func Unanswered(err error) bool {
 	reasons := []error{
 		context.DeadlineExceeded, wire.ErrNoServers, wire.ErrNoPath, wire.ErrRemoteDCUnreachable,
-		wire.ErrNoLeader, wire.ErrRateLimited, wire.ErrLeaderBusy, rpc.ErrClosed,
+		wire.ErrNoLeader, wire.ErrRateLimited, wire.ErrLeaderBusy, rpcclient.ErrClosed,
 	}
 	return slices.ContainsFunc(reasons, func(e error) bool { return errors.Is(err, e) }) || rpc.NotSent(err) || rpc.Retryable(err)
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -76,14 +77,14 @@ func TestAgentsStayWithTheirCluster(t *testing.T) {
 }
 
 func followSteps(t *testing.T, steps []string, agent string) {
-	conns := rpc.NewPool(rpc.PoolConfig{})
+	conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 	defer conns.Close()
 	var gossip pool
 	cfg := members.DirectoryConfig{Datacenter: "dc1", LAN: gossip.lookup(), Home: &members.Home{}, Conns: conns}
 	if agent == "server of another datacenter" {
 		cfg = members.DirectoryConfig{Datacenter: "dc2", LAN: new(pool).lookup(), Remote: gossip.Members, Conns: conns}
 	}
-	cfg.Router = rpc.NewRouter(cfg.Datacenter, conns, rpc.RouterOptions{})
+	cfg.Router = rpcroute.NewRouter(cfg.Datacenter, conns, rpcroute.RouterOptions{})
 	d := members.NewDirectory(cfg)
 	for _, step := range steps {
 		if agent == "restarted client" {
@@ -161,12 +162,12 @@ func TestMoveWaitsForTheWholeJoin(t *testing.T) {
 // Gossip may bring the servers of a rebuilt cluster before it has noticed that the old ones are gone.
 func TestNoAdviceAgainstRestoredServers(t *testing.T) {
 	for newServer, advises := range map[string]bool{"s2=B": true, "s2=B,C": true, "s2=B,A": false, "s2=B,*": false, "s2=B,A s3=C": true} {
-		conns := rpc.NewPool(rpc.PoolConfig{})
+		conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 		defer conns.Close()
 		gossip := gossipOf("s1=A "+newServer, "dc1")
 		home := members.NewHome(members.HomeMemory{Cluster: "A", Servers: []members.HomeServer{{Name: "s1", ID: "s1"}}})
 		d := members.NewDirectory(members.DirectoryConfig{
-			Datacenter: "dc1", LAN: gossip.lookup(), Home: home, Conns: conns, Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}),
+			Datacenter: "dc1", LAN: gossip.lookup(), Home: home, Conns: conns, Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}),
 		})
 		var log strings.Builder
 		record := d.HomeRecorder(t.Context(), "", func() {}, hclog.New(&hclog.LoggerOptions{Output: &log}))

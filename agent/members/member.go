@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/serf/serf"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/version"
 )
@@ -138,6 +138,6 @@ func (m Member) Answers() bool { return answers(m.Status) }
 func answers(s serf.MemberStatus) bool { return s == serf.StatusAlive || s == serf.StatusLeaving }
 
 // Target returns a server as the target of an RPC.
-func (m Member) Target() rpc.Target {
-	return rpc.Target{Addr: m.RPCAddr.String(), Datacenter: m.Datacenter, Name: m.Name}
+func (m Member) Target() rpcclient.Target {
+	return rpcclient.Target{Addr: m.RPCAddr.String(), Datacenter: m.Datacenter, Name: m.Name}
 }

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -13,7 +13,7 @@ const askServerTimeout = 2 * time.Second
 
 // AskForLeader tests the way to a datacenter. It asks one server after the other, the one in use first, until one has a leader. The
 // error is wire.ErrNoLeader if any server has answered, and wire.ErrNoServers if gossip has none. The calls count for no rate limit.
-func AskForLeader(ctx context.Context, router *rpc.Router, dc string) error {
+func AskForLeader(ctx context.Context, router *rpcroute.Router, dc string) error {
 	req := &wire.DCSpecificRequest{Datacenter: dc}
 	req.AllowStale = true
 	failure := error(wire.ErrNoServers)

@@ -3,7 +3,7 @@ package members
 import (
 	"strings"
 
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 )
 
 // Revoked reports whether certificates of a node were revoked (lictor evict). The node may have joined again since.
@@ -11,7 +11,7 @@ type Revoked func(node string) bool
 
 // ServerAddrs returns the RPC addresses of a datacenter's servers, the one in use first. It leaves out evicted servers. If all
 // servers were evicted, it returns them anyway, because they may have joined again.
-func (revoked Revoked) ServerAddrs(router *rpc.Router, dc string) []string {
+func (revoked Revoked) ServerAddrs(router *rpcroute.Router, dc string) []string {
 	var addrs, evicted []string
 	for _, t := range router.Servers(dc) {
 		if revoked(t.Name) {

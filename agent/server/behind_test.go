@@ -25,6 +25,8 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -68,14 +70,14 @@ func startTrio(t *testing.T) *trio {
 	}
 	s.a, s.b, s.c = start("a"), start("b"), start("c")
 	t.Cleanup(s.client.Reset)
-	s.b.Router.SetServers("dc1", []rpc.Target{s.a.Target, s.c.Target})
+	s.b.Router.SetServers("dc1", []rpcclient.Target{s.a.Target, s.c.Target})
 	s.cluster.Lead(s.a.Raft)
 	s.cluster.SkipTo(filledAt)
 	return s
 }
 
 // dial opens a connection for streams.
-func (s *trio) dial(_ context.Context, to rpc.Target, _ byte) (net.Conn, error) {
+func (s *trio) dial(_ context.Context, to rpcclient.Target, _ byte) (net.Conn, error) {
 	near, far := net.Pipe()
 	go s.streams[to.Name].Accept(far, func(string, wire.Access) error { return nil })
 	return near, nil
@@ -266,7 +268,7 @@ func TestWaitingQueriesMove(t *testing.T) {
 				if strings.HasPrefix(name, fromClient) {
 					client := s.clientOf(m.called, m.last, servertest.Patience)
 					send = func(ctx context.Context, method string, req, reply any) error {
-						return client.Call(ctx, method, req, reply, rpc.CallOptions{})
+						return client.Call(ctx, method, req, reply, rpcroute.CallOptions{})
 					}
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // without a deadline, a call has that of its pool
@@ -306,14 +308,14 @@ func TestWaitingQueriesMove(t *testing.T) {
 // A client of Lictor takes the answer of a server that is behind, and calls another server next.
 func TestClientsLeaveAServerThatIsBehind(t *testing.T) {
 	withTrio(t, func(t *testing.T, s *trio) {
-		router := rpc.NewRouter("dc1", s.c.Pool, rpc.RouterOptions{})
-		router.SetServers("dc1", []rpc.Target{s.b.Target, s.c.Target})
+		router := rpcroute.NewRouter("dc1", s.c.Pool, rpcroute.RouterOptions{})
+		router.SetServers("dc1", []rpcclient.Target{s.b.Target, s.c.Target})
 		router.Avoid("dc1", "c")
 		readThenUse := func(want *servertest.Node) {
 			t.Helper()
 			req := withOptions(&wire.KeyRequest{Key: "dir/a"}, wire.QueryOptions{AllowStale: true})
 			var reply wire.IndexedDirEntries
-			if err := router.Call(t.Context(), wire.MethodKVSGet, req, &reply, rpc.CallOptions{}); err != nil || reply.LastContact != 0 {
+			if err := router.Call(t.Context(), wire.MethodKVSGet, req, &reply, rpcroute.CallOptions{}); err != nil || reply.LastContact != 0 {
 				t.Fatalf("%+v, %v", reply, err)
 			}
 			if next := router.Servers("dc1")[0]; next != want.Target {

@@ -33,6 +33,9 @@ import (
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
@@ -43,8 +46,8 @@ type AgentParts struct {
 	NodeID string
 	Log    hclog.Logger
 	TLS    *tlsutil.Configurator
-	Router *rpc.Router
-	Conns  *rpc.Pool
+	Router *rpcroute.Router
+	Conns  *rpcclient.Pool
 	// Lookup finds the members of the LAN pool.
 	members.Lookup
 	// TriedJoin reports whether the agent has tried each address of retry_join, and JoinedAll whether each one has answered.
@@ -110,7 +113,7 @@ func Configure(a AgentParts, s Settings, raftLog *RaftLog) (Config, error) {
 			Node: s.Node, DataDir: s.DataDir, HoldTimeout: s.RPCHoldTimeout, Dial: a.snapshotDialer(s.Datacenter), OnLimit: a.OnLimit,
 		},
 		Backup: s.Reloadable.Backup,
-		Port: rpc.ServerConfig{
+		Port: rpcserver.ServerConfig{
 			Limits: rpcLimits(s.Reloadable.Port), Log: a.Log.Named("rpc"),
 			AddrRoles: a.Directory.Roles, NameOf: a.Directory.Name, MayRunConsul: a.Directory.MayRunConsul, Gossip: a.Areas.Accept,
 			Open: a.gossipAcceptsPlaintext, Memory: a.Memory, OnLimit: a.OnLimit, Conns: a.OpenConns, Calls: a.OpenCalls,

@@ -10,7 +10,8 @@ import (
 
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -22,9 +23,9 @@ func (s *trio) cutOff(n *servertest.Node) {
 }
 
 // clientOf returns the router of a client agent that knows two servers, and uses the first.
-func (s *trio) clientOf(first, second *servertest.Node, hold time.Duration) *rpc.Router {
-	router := rpc.NewRouter("dc1", s.c.Pool, rpc.RouterOptions{HoldTimeout: hold})
-	router.SetServers("dc1", []rpc.Target{first.Target, second.Target})
+func (s *trio) clientOf(first, second *servertest.Node, hold time.Duration) *rpcroute.Router {
+	router := rpcroute.NewRouter("dc1", s.c.Pool, rpcroute.RouterOptions{HoldTimeout: hold})
+	router.SetServers("dc1", []rpcclient.Target{first.Target, second.Target})
 	router.Avoid("dc1", second.Target.Name)
 	return router
 }
@@ -39,7 +40,7 @@ func TestQueriesWhenAllServersAreCutOff(t *testing.T) {
 		get := func(o wire.QueryOptions) (reply wire.IndexedDirEntries, err error) {
 			o.MinQueryIndex = 1 << 40
 			req := withOptions(&wire.KeyRequest{Key: "dir/a"}, o)
-			return reply, client.Call(servertest.Context(t), wire.MethodKVSGet, req, &reply, rpc.CallOptions{})
+			return reply, client.Call(servertest.Context(t), wire.MethodKVSGet, req, &reply, rpcroute.CallOptions{})
 		}
 		const wait = 400 * time.Millisecond // the server hands the query back once
 		begun := time.Now()

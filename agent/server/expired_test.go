@@ -10,6 +10,7 @@ import (
 
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -36,14 +37,14 @@ func TestEveryMethodForAnExpiredCaller(t *testing.T) {
 	if err := n.TLS.Update(tlsutil.Config{InternalRPC: own, Datacenter: "dc1", Domain: "consul", Clock: clock}); err != nil {
 		t.Fatal(err)
 	}
-	pools := map[wire.Access]*rpc.Pool{}
+	pools := map[wire.Access]*rpcclient.Pool{}
 	roles := map[wire.Access]tlsutil.Role{wire.AllowServer: tlsutil.RoleServer, wire.AllowClient: tlsutil.RoleClient, wire.AllowCLI: tlsutil.RoleCLI}
 	for class, role := range roles {
 		conf, err := tlsutil.New(tlsutil.Config{InternalRPC: stanza(role, 1), Datacenter: "dc1", Domain: "consul"}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		pools[class] = rpc.NewPool(rpc.PoolConfig{TLS: conf})
+		pools[class] = rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 		defer pools[class].Close()
 		if err := pools[class].Call(t.Context(), n.Target, wire.MethodStatusPing, wire.Empty{}, nil); err != nil {
 			t.Fatal(err)

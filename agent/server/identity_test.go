@@ -16,7 +16,7 @@ import (
 	"lictor/agent/server/consensus"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -35,7 +35,7 @@ func startLone(t *testing.T, dir string, gossip ...serf.Member) *Server {
 		t.Fatal(err)
 	}
 	cfg := Config{Datacenter: "dc1", RaftLog: l, AgentParts: AgentParts{
-		NodeID: "a", Log: log, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}),
+		NodeID: "a", Log: log, Router: rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{}),
 		Lookup: members.List(func() []serf.Member { return gossip }),
 	}}
 	cfg.Leader.Log, cfg.Leader.Bootstrap = log, true

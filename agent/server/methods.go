@@ -18,7 +18,7 @@ import (
 	"lictor/agent/server/takeover"
 	"lictor/agent/server/trust"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -89,7 +89,7 @@ func newMethods(cfg Config, raft RaftParts, backupProblem func() *wire.BackupTro
 		FSM: raft.FSM, ReplayTxn: data.ReplayTxn, OnRequestLimit: cfg.OnRequestLimit,
 		DefaultQueryTime: cfg.DefaultQueryTime, MaxQueryTime: cfg.MaxQueryTime,
 	}
-	common.AdmitPeer = func(ctx context.Context, peer rpc.Peer) error {
+	common.AdmitPeer = func(ctx context.Context, peer rpcserver.Peer) error {
 		return m.Trust.Statements.AdmitRemote(ctx, peer) // Trust is built below
 	}
 	if cfg.ACL.Enabled {
@@ -152,7 +152,7 @@ func (m *Methods) Measure() {
 }
 
 // Table returns the method table: all methods, and who may call each of them.
-func (m *Methods) Table() rpc.Table { return m.calls.Table() }
+func (m *Methods) Table() rpcserver.Table { return m.calls.Table() }
 
 // SetRequestLimits replaces the limits for requests.
 func (m *Methods) SetRequestLimits(l call.RequestLimits) { m.calls.SetLimits(l) }

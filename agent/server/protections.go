@@ -11,7 +11,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/members"
 	"lictor/agent/server/access/admission"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -44,7 +44,7 @@ func (s *Server) createGate(cfg *Config) {
 }
 
 // acceptRaft hands a connection to Raft, unless the admission gate forbids replication to this server.
-func (s *Server) acceptRaft(conn net.Conn, _ rpc.Peer) {
+func (s *Server) acceptRaft(conn net.Conn, _ rpcserver.Peer) {
 	if !s.gate.MayReplicate(context.Background()) {
 		conn.Close()
 		return

@@ -31,7 +31,7 @@ import (
 	"lictor/agent/telemetry/health"
 	"lictor/internal/limit/loglimit"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -50,7 +50,7 @@ type Config struct {
 	Leader    leader.Config
 	Snapshots snapshots.Config
 	Backup    backup.Settings
-	Port      rpc.ServerConfig
+	Port      rpcserver.ServerConfig
 	ACL       access.Settings
 	Trust     trust.Settings
 
@@ -73,7 +73,7 @@ type Server struct {
 	*Methods
 	Raft   *consensus.Node
 	Leader *leader.Leader
-	RPC    *rpc.Server
+	RPC    *rpcserver.Server
 
 	log        *RaftLog
 	gate       *admission.Gate // compares this server's access control with that of the other servers
@@ -100,7 +100,7 @@ func New(cfg Config) (s *Server, err error) {
 		return nil, err
 	}
 	cfg.Port.Table, cfg.Port.TLS = s.Table(), cfg.TLS
-	s.RPC, err = rpc.NewServer(cfg.Port)
+	s.RPC, err = rpcserver.NewServer(cfg.Port)
 	if err != nil {
 		if s.Raft != nil {
 			s.Stop()
@@ -289,7 +289,7 @@ func (s *Server) warnOfFewConns() {
 	hasWarned := s.warnedOfConnLimit.Swap(limitTooLow)
 	if limitTooLow && !hasWarned {
 		s.cfg.Log.Warn("this server has room for too few connections, and may refuse agents when another server fails",
-			"agents", agents, "room", maxConns, "needed", connsPerAgent*agents, "fix", rpc.MoreConnsAdvice)
+			"agents", agents, "room", maxConns, "needed", connsPerAgent*agents, "fix", rpcserver.MoreConnsAdvice)
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 	"lictor/agent/server/snapshots/backup"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/trust/authority"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -92,9 +92,9 @@ const (
 )
 
 // rpcLimits combines the configured limits with those that follow from the machine's memory.
-func rpcLimits(l PortLimits) rpc.Limits {
+func rpcLimits(l PortLimits) rpcserver.Limits {
 	bodyBytes := max(minBody, l.LargestValue+bodyOverhead)
-	return rpc.Limits{
+	return rpcserver.Limits{
 		HandshakeTimeout: l.HandshakeTimeout, MaxConnsPerClient: l.MaxConnsPerClient, HeaderBytes: l.MaxHeaderBytes,
 		BodyBytes: bodyBytes, ReplyBytes: l.MaxResponse,
 	}

@@ -22,6 +22,7 @@ import (
 	"lictor/agent/server"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -208,7 +209,7 @@ func TestEveryMethodForEveryCaller(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+			pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 			t.Cleanup(func() { pool.Close() })
 			call := func(method string) error {
 				return pool.Call(servertest.Context(t), n.Target, method, wire.Empty{}, nil)
@@ -216,7 +217,7 @@ func TestEveryMethodForEveryCaller(t *testing.T) {
 			if c.classes == wire.AllowJoining {
 				conf := servertest.JoinTarget(t, authority.Cert)
 				call = func(method string) error {
-					return rpc.CallJoining(servertest.Context(t), netip.Addr{}, n.Target.Addr, conf, method, wire.Empty{}, nil)
+					return rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, n.Target.Addr, conf, method, wire.Empty{}, nil)
 				}
 			}
 			for method, m := range expected {

@@ -9,7 +9,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/trust/enroll"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -148,7 +148,7 @@ func (rec *Reconciler) firstGossipKeys(ctx context.Context, plan *wire.SecurePla
 		}
 		for _, addr := range rec.serverAddrs(plan.Origin) {
 			var reply wire.WANKeysReply
-			err = rpc.CallJoining(ctx, cfg.Source, addr, conf, wire.MethodSecureWANKeys, &wire.Empty{}, &reply)
+			err = rpcclient.CallJoining(ctx, cfg.Source, addr, conf, wire.MethodSecureWANKeys, &wire.Empty{}, &reply)
 			if err == nil {
 				return reply.Keys, nil
 			}

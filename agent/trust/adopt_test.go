@@ -9,7 +9,7 @@ import (
 
 	"lictor/agent/trust/enroll"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -22,7 +22,7 @@ func TestFirstGossipKeys(t *testing.T) {
 	reconcilerIn := func(dc string, wan *gossip.Pool) *Reconciler {
 		return New(Config{
 			Settings: func() *Settings { return &Settings{Self: enroll.Agent{Datacenter: dc, Domain: "consul"}} },
-			WAN:      wan, Router: rpc.NewRouter(dc, nil, rpc.RouterOptions{}), Log: hclog.NewNullLogger(),
+			WAN:      wan, Router: rpcroute.NewRouter(dc, nil, rpcroute.RouterOptions{}), Log: hclog.NewNullLogger(),
 		})
 	}
 	for name, row := range map[string]struct {

@@ -15,7 +15,7 @@ import (
 
 	"lictor/agent/trust/enroll"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -214,7 +214,7 @@ func (e *AutoEncrypt) certificateFrom(ctx context.Context, cfg *Settings, s enro
 	}
 	var reply wire.AutoEncryptReply
 	args := &wire.SignRequest{Datacenter: cfg.Self.Datacenter, CSR: string(request), WriteRequest: wire.WriteRequest{Token: e.token()}}
-	if err := rpc.CallJoining(ctx, cfg.Source, s.Addr, conf, wire.MethodAutoEncryptSign, args, &reply); err != nil {
+	if err := rpcclient.CallJoining(ctx, cfg.Source, s.Addr, conf, wire.MethodAutoEncryptSign, args, &reply); err != nil {
 		return nil, err
 	}
 	cert := reply.IssuedCert

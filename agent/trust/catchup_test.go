@@ -16,7 +16,7 @@ import (
 	"lictor/agent/trust/enroll"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -43,7 +43,7 @@ func serverAtStep(t *testing.T, step wire.SecureStep) *Reconciler {
 	t.Cleanup(func() { lan.Shutdown() })
 	cfg := &Settings{Enrolled: true, Step: step.String()}
 	return New(Config{
-		Settings: func() *Settings { return cfg }, LAN: lan, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{}),
+		Settings: func() *Settings { return cfg }, LAN: lan, Router: rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{}),
 		Server: raftPeers{}, AutoEncrypt: &AutoEncrypt{}, Log: log,
 	})
 }

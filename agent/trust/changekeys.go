@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -136,7 +136,7 @@ func (rec *Reconciler) newGossipKey(ctx context.Context, fingerprint string) ([]
 	// The agent proves to the server that it has a gossip key of the pool.
 	req.Proof = rec.cfg.LAN.Prove(req.Claim())
 	var reply wire.GossipKeyReply
-	if err := rec.cfg.Router.Call(ctx, wire.MethodSecureGossipKey, req, &reply, rpc.CallOptions{}); err != nil {
+	if err := rec.cfg.Router.Call(ctx, wire.MethodSecureGossipKey, req, &reply, rpcroute.CallOptions{}); err != nil {
 		return nil, err
 	}
 	if gossip.Fingerprint(reply.Key) != fingerprint {

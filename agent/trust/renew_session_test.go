@@ -10,7 +10,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/trust/roster"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -23,7 +24,7 @@ func TestRenewalOverTheSession(t *testing.T) {
 	type scene struct {
 		*issuer
 		cfg  *Settings
-		pool *rpc.Pool
+		pool *rpcclient.Pool
 	}
 	for name, row := range map[string]struct {
 		prepare               func(scene)
@@ -60,10 +61,10 @@ func TestRenewalOverTheSession(t *testing.T) {
 		files := tlsutil.Stanza{CAFile: cfg.Self.CAsFile(), CertFile: cfg.CertFile, KeyFile: cfg.CertFile, VerifyServerHostname: true}
 		conf, err := tlsutil.New(tlsutil.Config{InternalRPC: files, Datacenter: "dc1", Domain: "consul"}, nil)
 		must(t, err)
-		pool, target := rpc.NewPool(rpc.PoolConfig{TLS: conf}), rpc.Target{Addr: fmt.Sprint("127.0.0.1:", s.port), Datacenter: "dc1", Name: "s1"}
+		pool, target := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf}), rpcclient.Target{Addr: fmt.Sprint("127.0.0.1:", s.port), Datacenter: "dc1", Name: "s1"}
 		defer pool.Close()
-		router := rpc.NewRouter("dc1", pool, rpc.RouterOptions{})
-		router.SetServers("dc1", []rpc.Target{target})
+		router := rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{})
+		router.SetServers("dc1", []rpcclient.Target{target})
 		must(t, pool.Call(t.Context(), target, wire.MethodStatusPing, wire.Empty{}, nil))
 		rec := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Conns: pool, Router: router, Log: hclog.NewNullLogger()})
 

@@ -15,7 +15,8 @@ import (
 
 	"lictor/agent/trust/enroll"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -95,11 +96,11 @@ func renewalsAfter(t *testing.T, cfg *Settings, lan *gossip.Pool, news string) (
 	issuedAt := time.Now()
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(issuedAt)) // the simulated clock starts before the certificate
-		conns := rpc.NewPool(rpc.PoolConfig{})
+		conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 		defer conns.Close()
 		rec := New(Config{
 			Settings: func() *Settings { return cfg }, LAN: lan, TLS: conf, Conns: conns, CloseRefused: func() {},
-			Router: rpc.NewRouter("dc1", conns, rpc.RouterOptions{}), Log: hclog.NewNullLogger(),
+			Router: rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{}), Log: hclog.NewNullLogger(),
 		})
 		rec.revoked.applyList(rec, &wire.SecurePlanReply{})
 		r := rec.memberRenewal()
@@ -131,7 +132,7 @@ func TestRenewalAfterTheClockWasSetBack(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			time.Sleep(time.Until(issuedAt) - setBack)
 			server := &failingServer{err: wire.ErrNoLeader}
-			router := rpc.NewRouter("dc1", nil, rpc.RouterOptions{})
+			router := rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{})
 			rec := New(Config{Settings: func() *Settings { return cfg }, LAN: lan, Router: router, Server: server, Log: hclog.NewNullLogger()})
 			attendFor(t, rec, time.Millisecond, rec.memberDuties()...)
 			if got := server.renewals.Load(); got != want {

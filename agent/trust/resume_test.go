@@ -18,7 +18,7 @@ import (
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -63,17 +63,17 @@ func startIssuerOf(t *testing.T, ca *tlsutil.Pair, node string, checkRenewal fun
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	s := &issuer{ca: ca, port: ln.Addr().(*net.TCPAddr).Port, token: authority.NewJoinToken(hash, "dc1", "consul"), checkRenewal: checkRenewal}
-	server, err := rpc.NewServer(rpc.ServerConfig{TLS: conf, Table: rpc.Table{
+	server, err := rpcserver.NewServer(rpcserver.ServerConfig{TLS: conf, Table: rpcserver.Table{
 		wire.MethodAuthorityJoin:  {Access: wire.AllowJoining, Handle: s.answer},
 		wire.MethodAuthorityRenew: {Access: wire.AllowJoining, Handle: s.answer},
-		wire.MethodStatusPing:     {Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return nil }},
-		wire.MethodAuthorityRenewOnSession: {Access: wire.AllowClient, Handle: func(ctx context.Context, c *rpc.Call) error {
+		wire.MethodStatusPing:     {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { return nil }},
+		wire.MethodAuthorityRenewOnSession: {Access: wire.AllowClient, Handle: func(ctx context.Context, c *rpcserver.Call) error {
 			if err := s.sessionErr.Load(); err != nil {
 				return *err
 			}
 			return s.answer(ctx, c)
 		}},
-		wire.MethodRosterStatements: {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpc.Call) error {
+		wire.MethodRosterStatements: {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpcserver.Call) error {
 			return c.Reply(&wire.StatementsReply{Newest: s.statement.Load().Ref(), HasLeader: true})
 		}},
 	}})
@@ -95,7 +95,7 @@ func (l countingListener) Accept() (net.Conn, error) {
 	return conn, err
 }
 
-func (s *issuer) answer(ctx context.Context, c *rpc.Call) error {
+func (s *issuer) answer(ctx context.Context, c *rpcserver.Call) error {
 	var req wire.JoinRequest
 	if err := c.Decode(&req); err != nil {
 		return err

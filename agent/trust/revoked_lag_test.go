@@ -17,7 +17,7 @@ import (
 	"lictor/agent/trust/enroll"
 	"lictor/agent/trust/roster"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -158,7 +158,7 @@ func clientOf(t *testing.T, server *issuer) *Reconciler {
 	cfg, log := server.newMember(t), hclog.NewNullLogger()
 	conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul"}, log)
 	must(t, err)
-	conns := rpc.NewPool(rpc.PoolConfig{})
+	conns := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { conns.Close() })
 	return New(Config{Settings: func() *Settings { return cfg }, TLS: conf, Conns: conns, CloseRefused: func() {}, Log: log})
 }

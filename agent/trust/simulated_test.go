@@ -19,7 +19,8 @@ import (
 
 	"lictor/gossip"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -42,12 +43,12 @@ func simulateClient(t *testing.T, agents int, test func(*testing.T, *simulatedCl
 	defer lan.Shutdown()
 	synctest.Test(t, func(t *testing.T) {
 		c, conf := &simulatedClient{}, clientTLS(t)
-		conns := rpc.NewPool(rpc.PoolConfig{Dialer: c, TLS: conf})
+		conns := rpcclient.NewPool(rpcclient.PoolConfig{Dialer: c, TLS: conf})
 		defer conns.Close()
-		router := rpc.NewRouter("dc1", conns, rpc.RouterOptions{})
-		var servers []rpc.Target
+		router := rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{})
+		var servers []rpcclient.Target
 		for i := 1; i <= 3; i++ {
-			servers = append(servers, rpc.Target{Addr: fmt.Sprintf("192.0.2.%d:8300", i), Datacenter: "dc1", Name: fmt.Sprint("s", i)})
+			servers = append(servers, rpcclient.Target{Addr: fmt.Sprintf("192.0.2.%d:8300", i), Datacenter: "dc1", Name: fmt.Sprint("s", i)})
 		}
 		router.SetServers("dc1", servers)
 

@@ -30,7 +30,8 @@ import (
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/internal/limit/loglimit"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -42,8 +43,8 @@ type Config struct {
 	LAN, WAN *gossip.Pool // WAN is nil on clients and if federation is off
 	// Pools returns the agent's gossip pools, the LAN pool first.
 	Pools  func() iter.Seq2[gossip.Kind, *gossip.Pool]
-	Router *rpc.Router
-	Conns  *rpc.Pool
+	Router *rpcroute.Router
+	Conns  *rpcclient.Pool
 	Server Server // nil on clients
 	// AutoEncrypt has the certificate of an agent with auto_encrypt.tls.
 	AutoEncrypt *AutoEncrypt

@@ -13,7 +13,7 @@ import (
 
 	"lictor/agent/config"
 	"lictor/command/cli"
-	"lictor/rpc"
+	rpcprobe "lictor/rpc/probe"
 	"lictor/tlsutil"
 )
 
@@ -90,7 +90,7 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 	if err != nil {
 		return in.Fail("Error: %s", err)
 	}
-	r := rpc.Probe(in.Ctx, probe)
+	r := rpcprobe.Probe(in.Ctx, probe)
 	if in.Ctx.Err() != nil {
 		return in.Fail("Interrupted")
 	}
@@ -126,7 +126,7 @@ func (c *tlsCheck) run(in *cli.Invocation) int {
 
 // stricterSettings warns which verify settings, if they were turned on, would refuse this
 // connection. The End of a verdict says which side has the setting: "here" (ours) or "there".
-func stricterSettings(r rpc.ProbeResult) string {
+func stricterSettings(r rpcprobe.ProbeResult) string {
 	var failing []string
 	for _, v := range r.Verdicts {
 		onlyAffectsIncoming := v.Setting == "verify_incoming" && v.End == "here" // this command tests an outgoing connection
@@ -141,9 +141,9 @@ func stricterSettings(r rpc.ProbeResult) string {
 }
 
 // loadConfig returns the settings for the test: those of the configuration, changed by the flags. It also sets c.autoEncrypt.
-func (c *tlsCheck) loadConfig(in *cli.Invocation, addr string) (rpc.ProbeConfig, error) {
+func (c *tlsCheck) loadConfig(in *cli.Invocation, addr string) (rpcprobe.ProbeConfig, error) {
 	tc := tlsutil.Config{Datacenter: "dc1", Domain: "consul"}
-	probe := rpc.ProbeConfig{ServerName: c.serverName, Datacenter: strings.ToLower(c.dc), HTTPS: c.https, Timeout: c.timeout}
+	probe := rpcprobe.ProbeConfig{ServerName: c.serverName, Datacenter: strings.ToLower(c.dc), HTTPS: c.https, Timeout: c.timeout}
 	port := serverPort
 	if c.https {
 		port = httpsPort
@@ -250,14 +250,14 @@ func withPort(addr string, port int) (string, error) {
 }
 
 // behindNames has the words for what the probe has found behind a port.
-var behindNames = map[rpc.Behind]string{
-	rpc.BehindRPC: "RPC port", rpc.BehindHTTPS: "HTTPS API",
-	rpc.BehindNobody: "nothing answers", rpc.BehindSilence: "a port that sends no answer",
-	rpc.BehindHTTP: "a web server without TLS", rpc.BehindSSH: "SSH", rpc.BehindTLS: "another TLS port", rpc.BehindOther: "something else",
+var behindNames = map[rpcprobe.Behind]string{
+	rpcprobe.BehindRPC: "RPC port", rpcprobe.BehindHTTPS: "HTTPS API",
+	rpcprobe.BehindNobody: "nothing answers", rpcprobe.BehindSilence: "a port that sends no answer",
+	rpcprobe.BehindHTTP: "a web server without TLS", rpcprobe.BehindSSH: "SSH", rpcprobe.BehindTLS: "another TLS port", rpcprobe.BehindOther: "something else",
 }
 
 // checkReport returns the result for people.
-func checkReport(r rpc.ProbeResult) string {
+func checkReport(r rpcprobe.ProbeResult) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: %s", r.Addr, behindNames[r.Behind])
 	if r.Err != "" {

@@ -15,7 +15,8 @@ import (
 	"lictor/agent/trust/enroll"
 	"lictor/command/clitest"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcprobe "lictor/rpc/probe"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -27,8 +28,8 @@ func rpcPort(t *testing.T, s tlsutil.Stanza) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv, err := rpc.NewServer(rpc.ServerConfig{TLS: conf, Table: rpc.Table{
-		"Status.Ping": {Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return nil }},
+	srv, err := rpcserver.NewServer(rpcserver.ServerConfig{TLS: conf, Table: rpcserver.Table{
+		"Status.Ping": {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { return nil }},
 	}})
 	if err != nil {
 		t.Fatal(err)
@@ -115,8 +116,8 @@ key_file = "consul-client-dc1-0-key.pem"
 	}
 
 	got := clitest.Run(t, nil, nil, append([]string{"tls", "check", "-json"}, strings.Fields(flags+strict)...)...)
-	var r rpc.ProbeResult
-	if err := json.Unmarshal([]byte(got.Out), &r); err != nil || got.Status != 0 || !r.Usable || !r.RequiresCert || r.Behind != rpc.BehindRPC || len(r.Chain) != 1 {
+	var r rpcprobe.ProbeResult
+	if err := json.Unmarshal([]byte(got.Out), &r); err != nil || got.Status != 0 || !r.Usable || !r.RequiresCert || r.Behind != rpcprobe.BehindRPC || len(r.Chain) != 1 {
 		t.Errorf("%v: %+v", err, got)
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/go-metrics"
 
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 )
 
 // A client pings a server that has been silent for pingAfter, and closes the connection if no answer comes within pingTimeout.
@@ -38,7 +39,7 @@ type Client struct {
 }
 
 // Dial opens a connection to t for the given protocol byte, as (*rpc.Pool).Dial does.
-type Dial func(ctx context.Context, t rpc.Target, protocol byte) (net.Conn, error)
+type Dial func(ctx context.Context, t rpcclient.Target, protocol byte) (net.Conn, error)
 
 // generation holds the connections that are made between two calls of Reset.
 type generation struct {
@@ -67,7 +68,7 @@ func (c *Client) newGeneration() *generation {
 		MaxConnsPerHost: 1, // or each stream that finds no connection would dial its own
 		HTTP2:           &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingTimeout, WriteByteTimeout: pingTimeout},
 		DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
-			t, ok := ctx.Value(targetKey{}).(rpc.Target)
+			t, ok := ctx.Value(targetKey{}).(rpcclient.Target)
 			if !ok {
 				return nil, fmt.Errorf("subscribe: nobody asked for a connection to %s", addr)
 			}
@@ -125,7 +126,7 @@ type Stream struct {
 }
 
 // Subscribe opens a stream to t. The stream ends when ctx ends. The caller closes it.
-func (c *Client) Subscribe(ctx context.Context, t rpc.Target, r *Request) (*Stream, error) {
+func (c *Client) Subscribe(ctx context.Context, t rpcclient.Target, r *Request) (*Stream, error) {
 	c.mu.Lock()
 	g := c.current
 	c.mu.Unlock()

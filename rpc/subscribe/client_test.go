@@ -13,7 +13,7 @@ import (
 	"time"
 	"weak"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/subscribe"
 	"lictor/test/harness/expect"
 	"lictor/test/harness/memnet"
@@ -40,7 +40,7 @@ func TestStreamsShareOneDial(t *testing.T) {
 			go server.Serve(ln)
 			defer server.Close()
 			var dials atomic.Int64
-			client := subscribe.NewClient(func(ctx context.Context, _ rpc.Target, _ byte) (net.Conn, error) {
+			client := subscribe.NewClient(func(ctx context.Context, _ rpcclient.Target, _ byte) (net.Conn, error) {
 				dials.Add(1)
 				time.Sleep(10 * time.Millisecond) // the handshake
 				return network.Dial(ctx, netip.MustParseAddrPort("10.0.0.2:0"), addr)
@@ -49,7 +49,7 @@ func TestStreamsShareOneDial(t *testing.T) {
 			var subscribing sync.WaitGroup
 			for range streams {
 				subscribing.Go(func() {
-					if _, err := client.Subscribe(t.Context(), rpc.Target{Addr: addr}, &subscribe.Request{Key: "web"}); err != nil {
+					if _, err := client.Subscribe(t.Context(), rpcclient.Target{Addr: addr}, &subscribe.Request{Key: "web"}); err != nil {
 						t.Error(err)
 					}
 				})
@@ -67,14 +67,14 @@ func TestStreamsShareOneDial(t *testing.T) {
 func TestClosedConnectionsAreForgotten(t *testing.T) {
 	type conn struct{ net.Conn }
 	forgotten := make(chan struct{})
-	client := subscribe.NewClient(func(context.Context, rpc.Target, byte) (net.Conn, error) {
+	client := subscribe.NewClient(func(context.Context, rpcclient.Target, byte) (net.Conn, error) {
 		ours, theirs := net.Pipe()
 		theirs.Close()
 		c := &conn{ours}
 		runtime.AddCleanup(c, func(done chan struct{}) { close(done) }, forgotten)
 		return c, nil
 	})
-	if _, err := client.Subscribe(t.Context(), rpc.Target{Name: "s", Addr: "127.0.0.1:8300"}, &subscribe.Request{Key: "web"}); err == nil {
+	if _, err := client.Subscribe(t.Context(), rpcclient.Target{Name: "s", Addr: "127.0.0.1:8300"}, &subscribe.Request{Key: "web"}); err == nil {
 		t.Fatal("subscribed at a server that is gone")
 	}
 	for end := time.Now().Add(10 * time.Second); ; {
@@ -93,11 +93,11 @@ func TestClosedConnectionsAreForgotten(t *testing.T) {
 
 // The context of a subscription that has ended must not stay in memory until the next reload.
 func TestEndedSubscriptionsAreForgotten(t *testing.T) {
-	client := subscribe.NewClient(func(context.Context, rpc.Target, byte) (net.Conn, error) { return nil, net.ErrClosed })
+	client := subscribe.NewClient(func(context.Context, rpcclient.Target, byte) (net.Conn, error) { return nil, net.ErrClosed })
 	defer client.Reset()
 	ctx := &struct{ context.Context }{t.Context()}
 	held := weak.Make(ctx)
-	if _, err := client.Subscribe(ctx, rpc.Target{Name: "s", Addr: "127.0.0.1:8300"}, &subscribe.Request{Key: "web"}); err == nil {
+	if _, err := client.Subscribe(ctx, rpcclient.Target{Name: "s", Addr: "127.0.0.1:8300"}, &subscribe.Request{Key: "web"}); err == nil {
 		t.Fatal("subscribed without a connection")
 	}
 	expect.Eventually(t, "the client to release the context", func() bool {

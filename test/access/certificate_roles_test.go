@@ -14,6 +14,7 @@ import (
 	"lictor/agent/server"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
@@ -50,7 +51,7 @@ func TestEveryMethodWithEveryRole(t *testing.T) {
 	}
 	bodies := []any{struct{}{}, nil, "text", 7, []int{1, 2}, map[string]any{"Datacenter": 5}, map[string]any{"Datacenter": "nowhere"},
 		map[string]any{"Key": strings.Repeat("k", 100_000)}, map[string]any{"Ops": []any{nil, 1, "x"}}, map[string]any{"Coord": nil, "Node": "\x00"}}
-	target := rpc.Target{Addr: s.Addr(harness.RPCPort), Datacenter: "dc1", Name: "s1"}
+	target := rpcclient.Target{Addr: s.Addr(harness.RPCPort), Datacenter: "dc1", Name: "s1"}
 	tried := map[string]bool{} // with all bodies
 	for _, role := range roles {
 		t.Run(role.name, func(t *testing.T) {
@@ -182,7 +183,7 @@ func wantAnswerToEmptyRequest(t *testing.T, method, role string, err error) {
 	}
 }
 
-func callOnce(pool *rpc.Pool, target rpc.Target, method string, body any, stream bool) error {
+func callOnce(pool *rpcclient.Pool, target rpcclient.Target, method string, body any, stream bool) error {
 	ctx, cancel := context.WithTimeout(context.Background(), harness.Patience)
 	defer cancel()
 	if !stream {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
@@ -47,14 +47,14 @@ func TestTokensPermitNoMore(t *testing.T) {
 		}
 	})
 	t.Run("event with another name inside", func(t *testing.T) {
-		pool := rpc.NewPool(rpc.PoolConfig{LocalAddr: netip.MustParseAddr(client.IP)}) // as the client agent
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{LocalAddr: netip.MustParseAddr(client.IP)}) // as the client agent
 		defer pool.Close()
 		var payload []byte
 		deploy := &wire.UserEvent{ID: "11111111-2222-3333-4444-555555555555", Name: "deploy", Version: 1}
 		harness.Must(t, codec.NewEncoderBytes(&payload, &codec.MsgpackHandle{WriteExt: true}).Encode(deploy))
 		req := &wire.EventFireRequest{Datacenter: "dc1", Name: "mine", Payload: payload}
 		req.Token = token("event", `event "mine" { policy = "write" }`)
-		harness.Must(t, pool.Call(t.Context(), rpc.Target{Addr: server.Addr("8300"), Datacenter: "dc1"}, "Internal.EventFire", req,
+		harness.Must(t, pool.Call(t.Context(), rpcclient.Target{Addr: server.Addr("8300"), Datacenter: "dc1"}, "Internal.EventFire", req,
 			&wire.EventFireResponse{}))
 		harness.Await(t, "the event", func() error {
 			var events []struct{ Name string }

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
@@ -177,7 +178,7 @@ func TestResponsesThatRepeatStoredData(t *testing.T) {
 		}
 	}
 	t.Run("a client without a limit, as Consul's", func(t *testing.T) {
-		pool := rpc.NewPool(rpc.PoolConfig{ReplyBytes: 1 << 30})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{ReplyBytes: 1 << 30})
 		defer pool.Close()
 		get := &wire.TxnOp{KV: &wire.TxnKVOp{Verb: wire.KVGet, DirEnt: wire.DirEntry{Key: "files/a"}}}
 		for method, args := range map[string]any{

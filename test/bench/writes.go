@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/launch"
 	"lictor/tlsutil"
@@ -124,8 +124,8 @@ func planned(dir string) (func(ctx context.Context, _ int) error, error) {
 	if err != nil {
 		return nil, err
 	}
-	pool := rpc.NewPool(rpc.PoolConfig{TLS: tls}) // until this program ends
-	target := rpc.Target{Addr: serverIP + ":8300", Datacenter: "dc1", Name: "server"}
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: tls}) // until this program ends
+	target := rpcclient.Target{Addr: serverIP + ":8300", Datacenter: "dc1", Name: "server"}
 	return func(ctx context.Context, _ int) error {
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 		defer cancel()

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/consul"
 	"lictor/test/harness"
@@ -24,7 +24,7 @@ func TestWhatConsulSkips(t *testing.T) {
 	consul.Configure(s, release.Program, "dc1", false)
 	harness.Must(t, consul.Start(c))
 	call := func(unknown any) error {
-		pool := rpc.NewPool(rpc.PoolConfig{})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 		defer pool.Close()
 		request := map[string]any{"Datacenter": "dc1", "Key": "k", "Unknown": unknown}
 		return harness.CallServer(t, pool, harness.RPCTarget(s), wire.MethodKVSGet, request, nil)

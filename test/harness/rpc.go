@@ -10,17 +10,17 @@ import (
 	"testing"
 	"time"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/tlsutil"
 )
 
 // RPCTarget returns the RPC port of a server in dc1.
-func RPCTarget(a *Agent) rpc.Target {
-	return rpc.Target{Addr: a.Addr(RPCPort), Datacenter: "dc1", Name: a.Name}
+func RPCTarget(a *Agent) rpcclient.Target {
+	return rpcclient.Target{Addr: a.Addr(RPCPort), Datacenter: "dc1", Name: a.Name}
 }
 
 // DialAs returns a pool whose connections show a certificate of this name.
-func DialAs(t *testing.T, ca *CA, name string) *rpc.Pool {
+func DialAs(t *testing.T, ca *CA, name string) *rpcclient.Pool {
 	t.Helper()
 	cert := Issue(t, ca, name)
 	conf, err := tlsutil.New(tlsutil.Config{
@@ -28,13 +28,13 @@ func DialAs(t *testing.T, ca *CA, name string) *rpc.Pool {
 		Datacenter:  "dc1", Domain: "consul",
 	}, nil)
 	Must(t, err)
-	pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 	t.Cleanup(func() { pool.Close() })
 	return pool
 }
 
 // CallServer calls an RPC method, and gives up after Patience.
-func CallServer(t testing.TB, pool *rpc.Pool, target rpc.Target, method string, args, reply any) error {
+func CallServer(t testing.TB, pool *rpcclient.Pool, target rpcclient.Target, method string, args, reply any) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), Patience)
 	defer cancel()

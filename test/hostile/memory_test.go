@@ -22,7 +22,7 @@ import (
 
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/snapshots/archive"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
@@ -35,7 +35,7 @@ var (
 )
 
 // memoryServer is a strict server whose heap is looked at, and a client's certificate for it.
-func memoryServer(t *testing.T, more ...harness.Keys) (*harness.Agent, *rpc.Pool, rpc.Target) {
+func memoryServer(t *testing.T, more ...harness.Keys) (*harness.Agent, *rpcclient.Pool, rpcclient.Target) {
 	t.Helper()
 	ca := harness.MustCA(t, "CA")
 	c := harness.NewChecked(t)
@@ -46,7 +46,7 @@ func memoryServer(t *testing.T, more ...harness.Keys) (*harness.Agent, *rpc.Pool
 	s.Env("GOMEMLIMIT=1GiB") // the budget for requests is a quarter of that
 	harness.Must(t, s.Start())
 	harness.Must(t, s.RPC())
-	return s, harness.DialAs(t, ca, "client.dc1.consul"), rpc.Target{Addr: s.Addr(harness.RPCPort), Datacenter: "dc1", Name: "s1"}
+	return s, harness.DialAs(t, ca, "client.dc1.consul"), rpcclient.Target{Addr: s.Addr(harness.RPCPort), Datacenter: "dc1", Name: "s1"}
 }
 
 // heap is the agent's heap without garbage.

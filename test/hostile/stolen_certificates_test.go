@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 )
@@ -26,8 +26,8 @@ func TestStolenCertificates(t *testing.T) {
 	harness.Must(t, c.Strict(ca, harness.Keys{"bootstrap_expect": 2}))
 	harness.Must(t, c.StartAll())
 	harness.AwaitLeader(t, c1)
-	target := rpc.Target{Addr: s1.Addr(harness.RPCPort), Datacenter: "dc1", Name: "s1"}
-	thieves := map[string]*rpc.Pool{}
+	target := rpcclient.Target{Addr: s1.Addr(harness.RPCPort), Datacenter: "dc1", Name: "s1"}
+	thieves := map[string]*rpcclient.Pool{}
 	for _, name := range []string{"client.dc1.consul", "server.dc2.consul"} {
 		thieves[name] = harness.DialAs(t, ca, name)
 	}

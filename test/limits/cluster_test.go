@@ -22,7 +22,7 @@ import (
 	"testing"
 	"time"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/test/harness"
 )
 
@@ -76,7 +76,7 @@ type cluster struct {
 	authority *harness.Agent
 	apart     []*harness.Agent // authority, and any other agent that is a cluster of its own
 	// pool calls servers as a client agent of Consul does, which leaves the limits to them.
-	pool     *rpc.Pool
+	pool     *rpcclient.Pool
 	loginKey *ecdsa.PrivateKey // signs the tokens for the auth method "jwt"
 	names    atomic.Int64
 
@@ -117,7 +117,7 @@ func startCluster(t *testing.T, s setup) *cluster {
 	for _, a := range others {
 		harness.Must(t, a.Ready())
 	}
-	c.pool = rpc.NewPool(rpc.PoolConfig{LocalAddr: netip.MustParseAddr(c.client.IP)})
+	c.pool = rpcclient.NewPool(rpcclient.PoolConfig{LocalAddr: netip.MustParseAddr(c.client.IP)})
 	t.Cleanup(func() { c.pool.Close() })
 	for _, api := range c.apis() {
 		c.awaitWrites(api)
@@ -272,7 +272,7 @@ func (c *cluster) callers() map[string]caller {
 		return func(method string, request object) error {
 			request["Token"], request["Datacenter"] = rootToken, dc
 			var reply any
-			target := rpc.Target{Addr: server.Addr(harness.RPCPort), Datacenter: "dc1", Name: server.Name}
+			target := rpcclient.Target{Addr: server.Addr(harness.RPCPort), Datacenter: "dc1", Name: server.Name}
 			if err := c.pool.Call(context.Background(), target, method, request, &reply); err != nil {
 				return err
 			}

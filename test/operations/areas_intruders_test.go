@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/test/harness"
 	"lictor/tlsutil"
 )
@@ -74,7 +75,7 @@ func TestAreaIntruders(t *testing.T) {
 		cert := harness.Issue(t, ca, row.names)
 		conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc2", Domain: "consul", InternalRPC: tlsutil.Stanza{CAPEM: ca.PEM, CertPEM: cert.CertPEM, KeyPEM: cert.KeyPEM, VerifyOutgoing: true}}, nil)
 		harness.Must(t, err)
-		pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 		defer pool.Close()
 		conn, err := pool.Dial(t.Context(), harness.RPCTarget(s1), rpc.ByteGossip)
 		harness.Must(t, err)

@@ -15,6 +15,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 	"lictor/tlsutil"
@@ -23,19 +24,19 @@ import (
 // areaThief speaks to the gossip of areas as a server would. cert is nil without a certificate.
 type areaThief struct {
 	t    *testing.T
-	pool *rpc.Pool
+	pool *rpcclient.Pool
 	to   *harness.Agent
 }
 
 func newAreaThief(t *testing.T, to *harness.Agent, ca *harness.CA, cert *harness.Cert) *areaThief {
 	t.Helper()
-	pc := rpc.PoolConfig{LocalAddr: netip.MustParseAddr("127.66.6.6")}
+	pc := rpcclient.PoolConfig{LocalAddr: netip.MustParseAddr("127.66.6.6")}
 	if cert != nil {
 		var err error
 		pc.TLS, err = tlsutil.New(tlsutil.Config{Datacenter: "dc2", Domain: "consul", InternalRPC: tlsutil.Stanza{CAPEM: ca.PEM, CertPEM: cert.CertPEM, KeyPEM: cert.KeyPEM, VerifyOutgoing: true}}, nil)
 		harness.Must(t, err)
 	}
-	pool := rpc.NewPool(pc)
+	pool := rpcclient.NewPool(pc)
 	t.Cleanup(func() { pool.Close() })
 	return &areaThief{t, pool, to}
 }

@@ -15,7 +15,8 @@ import (
 	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -43,8 +44,8 @@ type Trials struct {
 	Server           bool
 	TLS              *tlsutil.Configurator // the settings in force
 	LAN              *gossip.Pool
-	Router           *rpc.Router
-	Conns            *rpc.Pool
+	Router           *rpcroute.Router
+	Conns            *rpcclient.Pool
 	Gatherer         *encryption.Gatherer
 	// WouldRefuse returns the connected callers that other TLS settings would refuse: those that use TLS, and those that do not.
 	WouldRefuse func(*tlsutil.Configurator) (refused, plaintext []netip.Addr)

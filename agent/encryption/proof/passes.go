@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcprobe "lictor/rpc/probe"
 )
 
 // This file decides how many members are probed at the same time, and which members are probed again.
@@ -78,7 +78,7 @@ func (cfg Config) probePass(ctx context.Context, jobs []*job, concurrency int) {
 
 // missesRPCAnswer reports whether the RPC port of a server gave no answer. Behind says what the probe has found at the port.
 func (s evidence) missesRPCAnswer() bool {
-	return s.rpc != nil && slices.Contains([]rpc.Behind{rpc.BehindSilence, rpc.BehindNobody}, s.rpc.Behind)
+	return s.rpc != nil && slices.Contains([]rpcprobe.Behind{rpcprobe.BehindSilence, rpcprobe.BehindNobody}, s.rpc.Behind)
 }
 
 // missesKeyedAnswer reports whether a ping with this agent's key got no reaction, over UDP or over TCP.

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcprobe "lictor/rpc/probe"
 	"lictor/rpc/wire"
 )
 
@@ -74,11 +74,11 @@ func TestBusyServerIsProbedAgain(t *testing.T) {
 	weak := strictRPC()
 	weak.AcceptsPlaintext = true
 	for name, row := range map[string]struct {
-		first      *rpc.ProbeResult
+		first      *rpcprobe.ProbeResult
 		wantStrict bool
 	}{
-		"it does not answer":       {behind("10.0.0.1:8300", rpc.BehindSilence), true},
-		"it accepts no connection": {behind("10.0.0.1:8300", rpc.BehindNobody), true},
+		"it does not answer":       {behind("10.0.0.1:8300", rpcprobe.BehindSilence), true},
+		"it accepts no connection": {behind("10.0.0.1:8300", rpcprobe.BehindNobody), true},
 		"it accepts plaintext":     {weak, false},
 	} {
 		lan := &pool{probe: func(gossip.Member) gossip.ProbeResult { return *strictGossip() }}
@@ -87,7 +87,7 @@ func TestBusyServerIsProbedAgain(t *testing.T) {
 			lan.members = append(lan.members, member(fmt.Sprint("c", i), "10.0.0.9", false, serf.StatusAlive))
 		}
 		next := row.first
-		probe := func(context.Context, rpc.ProbeConfig) (r rpc.ProbeResult) {
+		probe := func(context.Context, rpcprobe.ProbeConfig) (r rpcprobe.ProbeResult) {
 			r, next = *next, strictRPC()
 			return r
 		}

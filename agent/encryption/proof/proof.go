@@ -23,7 +23,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcprobe "lictor/rpc/probe"
 	"lictor/rpc/wire"
 )
 
@@ -67,7 +67,7 @@ type Handshake struct {
 }
 
 // handshakeOf returns what a probe has negotiated, or nil if it has completed no TLS handshake. r may be nil.
-func handshakeOf(r *rpc.ProbeResult) *Handshake {
+func handshakeOf(r *rpcprobe.ProbeResult) *Handshake {
 	completed := r != nil && r.AcceptsTLS && r.Curve != "" // a probe sets Curve only after a complete handshake
 	if !completed {
 		return nil
@@ -143,9 +143,9 @@ const (
 // not run.
 type evidence struct {
 	gossip *gossip.ProbeResult
-	rpc    *rpc.ProbeResult
+	rpc    *rpcprobe.ProbeResult
 	// One result for each port that may serve plain HTTP or HTTPS.
-	http, https []*rpc.ProbeResult
+	http, https []*rpcprobe.ProbeResult
 	selfReport  *selfReport
 	// apiHandshake is what the member's HTTPS port has negotiated. It is set even if this agent cannot judge the certificate.
 	apiHandshake *Handshake
@@ -177,7 +177,7 @@ func (m *Member) judge(s evidence) {
 	}
 	if len(s.https) > 0 {
 		hasAutoEncrypt := s.selfReport.saysAutoEncryptHTTPS()
-		m.Checks = append(m.Checks, judgeAll(s.https, func(r rpc.ProbeResult) Check { return judgeHTTPS(r, hasAutoEncrypt) }))
+		m.Checks = append(m.Checks, judgeAll(s.https, func(r rpcprobe.ProbeResult) Check { return judgeHTTPS(r, hasAutoEncrypt) }))
 	}
 	if s.selfReport != nil {
 		m.Checks = append(m.Checks, judgeSettings(*s.selfReport))
@@ -335,10 +335,10 @@ var ownKeyPingTexts = map[gossip.Outcome]string{
 
 // judgeRPC returns the five checks of a server's RPC port. If the port cannot be tested further, the remaining checks fail without a
 // reason of their own.
-func judgeRPC(r rpc.ProbeResult) []Check {
-	if r.Behind != rpc.BehindRPC { // nothing listens at the address, or something else than an RPC server
+func judgeRPC(r rpcprobe.ProbeResult) []Check {
+	if r.Behind != rpcprobe.BehindRPC { // nothing listens at the address, or something else than an RPC server
 		outcome := "not RPC"
-		if r.Behind == rpc.BehindNobody {
+		if r.Behind == rpcprobe.BehindNobody {
 			outcome = unreachable
 		}
 		return []Check{
@@ -387,7 +387,7 @@ func judgeRPC(r rpc.ProbeResult) []Check {
 // The values are normally from the probe's last connection, which has this agent's own TLS settings. If the server refuses those
 // settings, the values are from an earlier connection, which also offers old versions of TLS and insecure cipher suites. The check RPCCall
 // fails in that case.
-func judgeTLS(r rpc.ProbeResult) Check {
+func judgeTLS(r rpcprobe.ProbeResult) Check {
 	words := []string{r.Version, r.Curve, strings.TrimPrefix(r.CipherSuite, "TLS_")}
 	words = slices.DeleteFunc(words, func(w string) bool { return w == "" })
 	c := Check{Probe: RPCTLS, Saw: strings.Join(words, " "), OK: true}
@@ -399,7 +399,7 @@ func judgeTLS(r rpc.ProbeResult) Check {
 
 // judgeAll combines the checks of several ports into one. It fails if any port fails,
 // with the reasons of all that failed.
-func judgeAll(ports []*rpc.ProbeResult, judge func(rpc.ProbeResult) Check) Check {
+func judgeAll(ports []*rpcprobe.ProbeResult, judge func(rpcprobe.ProbeResult) Check) Check {
 	combined := judge(*ports[0])
 	for _, r := range ports[1:] {
 		switch c := judge(*r); {
@@ -416,11 +416,11 @@ func judgeAll(ports []*rpc.ProbeResult, judge func(rpc.ProbeResult) Check) Check
 
 // judgeHTTP judges a port that may serve plain HTTP. Plain HTTP is allowed on a loopback
 // address, which other machines cannot reach.
-func judgeHTTP(r rpc.ProbeResult) Check {
+func judgeHTTP(r rpcprobe.ProbeResult) Check {
 	c := Check{Probe: HTTP, Saw: closed, OK: true}
 	switch {
-	case r.Behind == rpc.BehindNobody:
-	case r.Behind != rpc.BehindHTTP:
+	case r.Behind == rpcprobe.BehindNobody:
+	case r.Behind != rpcprobe.BehindHTTP:
 		c.Saw = "no HTTP"
 	case isLoopback(r.Addr):
 		c.Saw = "open, on loopback"
@@ -432,13 +432,13 @@ func judgeHTTP(r rpc.ProbeResult) Check {
 
 // judgeHTTPS judges a port of the member that has answered with HTTPS, or that has the same number as this agent's HTTPS port. The port
 // must be closed, or have a certificate that verifies. For hasAutoEncrypt, see encryption.HasAutoEncryptHTTPS.
-func judgeHTTPS(r rpc.ProbeResult, hasAutoEncrypt bool) Check {
+func judgeHTTPS(r rpcprobe.ProbeResult, hasAutoEncrypt bool) Check {
 	switch {
-	case r.Behind == rpc.BehindNobody:
+	case r.Behind == rpcprobe.BehindNobody:
 		return Check{Probe: HTTPS, Saw: closed, OK: true}
-	case r.Behind == rpc.BehindHTTP && !isLoopback(r.Addr):
+	case r.Behind == rpcprobe.BehindHTTP && !isLoopback(r.Addr):
 		return Check{Probe: HTTPS, Saw: plainHTTP, Why: "plain HTTP is open to the network at " + r.Addr}
-	case r.Behind != rpc.BehindHTTPS:
+	case r.Behind != rpcprobe.BehindHTTPS:
 		return Check{Probe: HTTPS, Saw: "not HTTPS", Why: fmt.Sprintf("behind its HTTPS address %s: %s", r.Addr, cmp.Or(r.Err, string(r.Behind)))}
 	case hasAutoEncrypt && r.AcceptsTLS:
 		return Check{Probe: HTTPS, Saw: autoEncrypt, OK: true}

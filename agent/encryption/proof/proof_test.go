@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcprobe "lictor/rpc/probe"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -29,9 +29,9 @@ func strictGossip() *gossip.ProbeResult {
 	}
 }
 
-func strictRPC() *rpc.ProbeResult {
-	return &rpc.ProbeResult{
-		Addr: "10.0.0.1:8300", Reachable: true, Behind: rpc.BehindRPC, AcceptsTLS: true, AsksCert: true, RequiresCert: true,
+func strictRPC() *rpcprobe.ProbeResult {
+	return &rpcprobe.ProbeResult{
+		Addr: "10.0.0.1:8300", Reachable: true, Behind: rpcprobe.BehindRPC, AcceptsTLS: true, AsksCert: true, RequiresCert: true,
 		Version: "TLS 1.3", CipherSuite: "TLS_AES_128_GCM_SHA256", Curve: "X25519MLKEM768",
 		CertificateOK: true, NameOK: true, NameWanted: "server.dc1.consul", HaveCert: true, CertAccepted: true,
 	}
@@ -48,19 +48,19 @@ func saysStrict(context.Context, gossip.Member) ([]wire.EncryptionReport, error)
 	return []wire.EncryptionReport{strictReport()}, nil
 }
 
-func behind(addr string, b rpc.Behind) *rpc.ProbeResult {
-	return &rpc.ProbeResult{Addr: addr, Behind: b}
+func behind(addr string, b rpcprobe.Behind) *rpcprobe.ProbeResult {
+	return &rpcprobe.ProbeResult{Addr: addr, Behind: b}
 }
 
-func verified() *rpc.ProbeResult {
-	return &rpc.ProbeResult{Addr: "10.0.0.1:8501", Behind: rpc.BehindHTTPS, AcceptsTLS: true, CertificateOK: true}
+func verified() *rpcprobe.ProbeResult {
+	return &rpcprobe.ProbeResult{Addr: "10.0.0.1:8501", Behind: rpcprobe.BehindHTTPS, AcceptsTLS: true, CertificateOK: true}
 }
 
 // Each way in which a member can fail to be strict is found by the right check, with a
 // reason. The other checks still pass.
 func TestJudge(t *testing.T) {
 	t.Parallel()
-	all := evidence{strictGossip(), strictRPC(), []*rpc.ProbeResult{behind("10.0.0.1:8500", rpc.BehindNobody)}, []*rpc.ProbeResult{verified()}, nil, nil}
+	all := evidence{strictGossip(), strictRPC(), []*rpcprobe.ProbeResult{behind("10.0.0.1:8500", rpcprobe.BehindNobody)}, []*rpcprobe.ProbeResult{verified()}, nil, nil}
 	for _, row := range []struct {
 		name   string
 		change func(*evidence)
@@ -88,14 +88,14 @@ func TestJudge(t *testing.T) {
 		{"RPC old TLS", func(s *evidence) { s.rpc.Version = "TLS 1.1" }, RPCTLS, "TLS 1.1 X25519MLKEM768 AES_128_GCM_SHA256", "TLS 1.1"},
 		{"RPC refuses us", func(s *evidence) { s.rpc.CertAccepted, s.rpc.CertWhy = false, "bad certificate" }, RPCCall, "refused", "bad certificate"},
 		{"no certificate here", func(s *evidence) { s.rpc.HaveCert, s.rpc.CertAccepted = false, false }, RPCCall, "no certificate here", "no RPC certificate"},
-		{"HTTP open", func(s *evidence) { s.http[0].Behind = rpc.BehindHTTP }, HTTP, "open", "10.0.0.1:8500"},
-		{"HTTP on loopback", func(s *evidence) { s.http[0] = behind("127.9.0.1:8500", rpc.BehindHTTP) }, "", "", ""},
-		{"something on the HTTP port", func(s *evidence) { s.http[0].Behind = rpc.BehindSSH }, "", "", ""},
-		{"HTTP on another port", func(s *evidence) { s.http = append(s.http, behind("10.0.0.1:80", rpc.BehindHTTP)) }, HTTP, "open", "open to the network at 10.0.0.1:80"},
+		{"HTTP open", func(s *evidence) { s.http[0].Behind = rpcprobe.BehindHTTP }, HTTP, "open", "10.0.0.1:8500"},
+		{"HTTP on loopback", func(s *evidence) { s.http[0] = behind("127.9.0.1:8500", rpcprobe.BehindHTTP) }, "", "", ""},
+		{"something on the HTTP port", func(s *evidence) { s.http[0].Behind = rpcprobe.BehindSSH }, "", "", ""},
+		{"HTTP on another port", func(s *evidence) { s.http = append(s.http, behind("10.0.0.1:80", rpcprobe.BehindHTTP)) }, HTTP, "open", "open to the network at 10.0.0.1:80"},
 		{"HTTP on two ports", func(s *evidence) {
-			s.http = []*rpc.ProbeResult{behind("10.0.0.1:80", rpc.BehindHTTP), behind("10.0.0.1:81", rpc.BehindHTTP), behind("10.0.0.1:82", rpc.BehindNobody)}
+			s.http = []*rpcprobe.ProbeResult{behind("10.0.0.1:80", rpcprobe.BehindHTTP), behind("10.0.0.1:81", rpcprobe.BehindHTTP), behind("10.0.0.1:82", rpcprobe.BehindNobody)}
 		}, HTTP, "open", "10.0.0.1:80; plain HTTP is open to the network at 10.0.0.1:81"},
-		{"HTTPS on another port", func(s *evidence) { s.https = append(s.https, &rpc.ProbeResult{Behind: rpc.BehindHTTPS}) }, HTTPS, "not verified", "not a server certificate from a known CA"},
+		{"HTTPS on another port", func(s *evidence) { s.https = append(s.https, &rpcprobe.ProbeResult{Behind: rpcprobe.BehindHTTPS}) }, HTTPS, "not verified", "not a server certificate from a known CA"},
 		{"another certificate's word", func(s *evidence) {
 			lax := strictReport()
 			lax.RPC.VerifyIncoming = false
@@ -108,8 +108,8 @@ func TestJudge(t *testing.T) {
 			s.selfReport.reports[0].API = []wire.EncryptionListener{{Kind: "http", Addr: "10.0.0.1:80"}}
 		}, Settings, "not strict", "plain HTTP to the network at 10.0.0.1:80"},
 		{"without a word", func(s *evidence) { s.selfReport = &selfReport{err: errors.New("it is gone")} }, Settings, "not proven", "its settings are unknown: it is gone"},
-		{"HTTPS closed", func(s *evidence) { s.https[0].Behind = rpc.BehindNobody }, "", "", ""},
-		{"HTTPS is HTTP", func(s *evidence) { s.https[0].Behind = rpc.BehindHTTP }, HTTPS, "plain HTTP", "open to the network"},
+		{"HTTPS closed", func(s *evidence) { s.https[0].Behind = rpcprobe.BehindNobody }, "", "", ""},
+		{"HTTPS is HTTP", func(s *evidence) { s.https[0].Behind = rpcprobe.BehindHTTP }, HTTPS, "plain HTTP", "open to the network"},
 		{"HTTPS unverified", func(s *evidence) { s.https[0].CertificateOK = false; s.https[0].CertificateWhy = "expired" }, HTTPS, "not verified", "expired"},
 		{"HTTPS with auto_encrypt", func(s *evidence) {
 			s.https[0].CertificateOK, s.https[0].AcceptsTLS, s.selfReport.reports[0].API = false, true, withAutoEncrypt
@@ -119,12 +119,12 @@ func TestJudge(t *testing.T) {
 			s.selfReport.reports = append(s.selfReport.reports, strictReport())
 		}, HTTPS, "not verified", "not a server certificate"},
 		{"HTTP in place of HTTPS with auto_encrypt", func(s *evidence) {
-			s.https[0].Behind, s.selfReport.reports[0].API = rpc.BehindHTTP, withAutoEncrypt
+			s.https[0].Behind, s.selfReport.reports[0].API = rpcprobe.BehindHTTP, withAutoEncrypt
 		}, HTTPS, "plain HTTP", "open to the network"},
-		{"HTTPS something else", func(s *evidence) { s.https[0].Behind, s.https[0].Err = rpc.BehindSilence, "says nothing" }, HTTPS, "not HTTPS", "says nothing"},
+		{"HTTPS something else", func(s *evidence) { s.https[0].Behind, s.https[0].Err = rpcprobe.BehindSilence, "says nothing" }, HTTPS, "not HTTPS", "says nothing"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			s := evidence{new(gossip.ProbeResult), new(rpc.ProbeResult), []*rpc.ProbeResult{{}}, []*rpc.ProbeResult{{}}, &selfReport{reports: []wire.EncryptionReport{strictReport()}}, nil}
+			s := evidence{new(gossip.ProbeResult), new(rpcprobe.ProbeResult), []*rpcprobe.ProbeResult{{}}, []*rpcprobe.ProbeResult{{}}, &selfReport{reports: []wire.EncryptionReport{strictReport()}}, nil}
 			*s.gossip, *s.rpc, *s.http[0], *s.https[0] = *all.gossip, *all.rpc, *all.http[0], *all.https[0]
 			row.change(&s)
 			m := Member{}
@@ -167,8 +167,8 @@ func TestJudgeAbsence(t *testing.T) {
 		"another key":     {evidence{gossip: &gossip.ProbeResult{UDP: silent, TCP: other}}, []string{"its gossip is encrypted with a different key than ours"}},
 		"plain":           {evidence{gossip: &gossip.ProbeResult{UDP: plain, TCP: plainTCP}}, []string{"it accepts plaintext gossip over UDP and TCP", "it has no gossip key, or a different one than ours"}},
 		"not gossip":      {evidence{gossip: &gossip.ProbeResult{UDP: echo, TCP: echo}}, []string{"gossip with our key: not gossip"}},
-		"RPC unreachable": {evidence{rpc: &rpc.ProbeResult{Addr: "10.0.0.1:8300", Behind: rpc.BehindNobody, Err: "connection refused"}}, []string{"behind its RPC address 10.0.0.1:8300: connection refused"}},
-		"RPC without TLS": {evidence{rpc: &rpc.ProbeResult{Behind: rpc.BehindRPC, AcceptsPlaintext: true, TLSWhy: "it closed"}}, []string{"it answers RPC in plaintext", "its RPC port does not speak TLS with this agent: it closed"}},
+		"RPC unreachable": {evidence{rpc: &rpcprobe.ProbeResult{Addr: "10.0.0.1:8300", Behind: rpcprobe.BehindNobody, Err: "connection refused"}}, []string{"behind its RPC address 10.0.0.1:8300: connection refused"}},
+		"RPC without TLS": {evidence{rpc: &rpcprobe.ProbeResult{Behind: rpcprobe.BehindRPC, AcceptsPlaintext: true, TLSWhy: "it closed"}}, []string{"it answers RPC in plaintext", "its RPC port does not speak TLS with this agent: it closed"}},
 		"nothing at all":  {evidence{}, nil},
 	} {
 		m := Member{}
@@ -220,7 +220,7 @@ func TestRun(t *testing.T) {
 	var asked []string
 	cfg := Config{
 		Node: "s1", Datacenter: "dc1", Key: fp, LAN: lan, WAN: wan, HTTPPort: 8500, HTTPSPort: 8501, Says: saysStrict,
-		Probe: func(_ context.Context, c rpc.ProbeConfig) rpc.ProbeResult {
+		Probe: func(_ context.Context, c rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
 			mu.Lock()
 			defer mu.Unlock()
 			asked = append(asked, c.Addr+" "+c.Datacenter)
@@ -230,7 +230,7 @@ func TestRun(t *testing.T) {
 			case strings.HasSuffix(c.Addr, ":8501"):
 				return *verified()
 			}
-			return *behind(c.Addr, rpc.BehindNobody)
+			return *behind(c.Addr, rpcprobe.BehindNobody)
 		},
 	}
 	r, err := Run(context.Background(), cfg, AllPools)
@@ -305,17 +305,17 @@ func TestRunAsksPortsThatMembersName(t *testing.T) {
 	}}
 	cfg := Config{
 		Key: fp, LAN: lan, TLS: trusting, HTTPPort: 8500, APIPorts: map[string][]int{"open": {8500, 80}, "secure": {443}},
-		Probe: func(_ context.Context, c rpc.ProbeConfig) rpc.ProbeResult {
+		Probe: func(_ context.Context, c rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
 			switch c.Addr {
 			case "10.0.0.1:80":
-				return *behind(c.Addr, rpc.BehindHTTP)
+				return *behind(c.Addr, rpcprobe.BehindHTTP)
 			case "10.0.0.2:443":
 				return *verified()
 			case "10.0.0.1:8500", "10.0.0.2:8500", "10.0.0.3:8500":
-				return *behind(c.Addr, rpc.BehindNobody)
+				return *behind(c.Addr, rpcprobe.BehindNobody)
 			}
 			t.Errorf("%s was asked", c.Addr)
-			return rpc.ProbeResult{}
+			return rpcprobe.ProbeResult{}
 		},
 	}
 	saw := func() string {
@@ -352,7 +352,9 @@ func TestRunAlone(t *testing.T) {
 		for i := range n {
 			lan.members = append(lan.members, member(fmt.Sprint("c", i), "10.0.0.1", false, serf.StatusAlive))
 		}
-		cfg := Config{Key: fp, LAN: lan, Says: saysStrict, Probe: func(_ context.Context, c rpc.ProbeConfig) rpc.ProbeResult { return *behind(c.Addr, rpc.BehindNobody) }}
+		cfg := Config{Key: fp, LAN: lan, Says: saysStrict, Probe: func(_ context.Context, c rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
+			return *behind(c.Addr, rpcprobe.BehindNobody)
+		}}
 		r, err := Run(context.Background(), cfg, AllPools)
 		if err != nil || !r.Strict || strings.Contains(strings.Join(r.Verdict, " "), "only this agent,") != alone {
 			t.Errorf("%d members: %+v, %v", n, r, err)
@@ -393,7 +395,9 @@ func TestRunIsBounded(t *testing.T) {
 				}
 				close(answer)
 			}()
-			nobody := func(_ context.Context, c rpc.ProbeConfig) rpc.ProbeResult { return *behind(c.Addr, rpc.BehindNobody) }
+			nobody := func(_ context.Context, c rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
+				return *behind(c.Addr, rpcprobe.BehindNobody)
+			}
 			cfg := Config{LAN: lan, Says: saysStrict, Probe: nobody}
 			r, err := Run(t.Context(), cfg, AllPools)
 			if err != nil || !r.Strict || len(r.Members) != members {

@@ -13,7 +13,7 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -28,7 +28,7 @@ type Verifier struct {
 	LAN, WAN         *gossip.Pool
 	Areas            func() []gossip.Member
 	TLS              *tlsutil.Configurator
-	Conns            *rpc.Pool
+	Conns            *rpcclient.Pool
 	Gatherer         *encryption.Gatherer
 	Call             func(ctx context.Context, method string, args, reply any) error // calls a server
 	Self             func() wire.EncryptionRow                                       // this agent's row, with its inventory

@@ -11,7 +11,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -21,7 +21,7 @@ type Witness struct {
 	Node  string                    // this agent's name
 	Self  func() wire.EncryptionRow // its own report
 	TLS   *tlsutil.Configurator
-	Conns *rpc.Pool
+	Conns *rpcclient.Pool
 	// SelfReports waits for the reports that the client agents send to the servers, and returns them by node name, whether
 	// authenticated or not.
 	SelfReports func() (map[string][]*wire.SelfReport, error)

@@ -16,7 +16,7 @@ import (
 	"lictor/agent/encryption/report"
 	"lictor/agent/members"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcprobe "lictor/rpc/probe"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -237,20 +237,20 @@ func (p pool) Probe(_ context.Context, member gossip.Member) gossip.ProbeResult 
 	return gossip.ProbeResult{UDP: pings, TCP: pings}
 }
 
-func (c model) probePort(from *machine, cfg rpc.ProbeConfig) rpc.ProbeResult {
+func (c model) probePort(from *machine, cfg rpcprobe.ProbeConfig) rpcprobe.ProbeResult {
 	host, port, _ := net.SplitHostPort(cfg.Addr)
-	m, r := c.at(host), rpc.ProbeResult{Addr: cfg.Addr, Behind: rpc.BehindNobody}
+	m, r := c.at(host), rpcprobe.ProbeResult{Addr: cfg.Addr, Behind: rpcprobe.BehindNobody}
 	switch {
 	case port == "8300":
 		// A server of Consul finishes a handshake without any TLS setting, with a certificate of its service mesh.
-		r.Behind, r.AcceptsPlaintext, r.AcceptsTLS = rpc.BehindRPC, !m.refusesPlainRPC(), m.rpc > tlsutil.Plain || m.consul
+		r.Behind, r.AcceptsPlaintext, r.AcceptsTLS = rpcprobe.BehindRPC, !m.refusesPlainRPC(), m.rpc > tlsutil.Plain || m.consul
 		r.RequiresCert, r.AcceptsNoCert = m.refusesPlainRPC(), !m.refusesPlainRPC()
 		r.CertificateOK, r.NameOK = m.rpc > tlsutil.Plain, m.rpc > tlsutil.Plain
 		r.HaveCert, r.CertAccepted = from.rpc > tlsutil.Plain, from.rpc > tlsutil.Plain
 	case port == "8500" && m.http == network:
-		r.Behind = rpc.BehindHTTP
+		r.Behind = rpcprobe.BehindHTTP
 	case port == "8501" && m.https == network:
-		r.Behind, r.AcceptsTLS, r.CertificateOK = rpc.BehindHTTPS, true, true
+		r.Behind, r.AcceptsTLS, r.CertificateOK = rpcprobe.BehindHTTPS, true, true
 	}
 	if r.AcceptsTLS {
 		r.Version, r.CipherSuite, r.Curve = "TLS 1.3", "TLS_AES_128_GCM_SHA256", "X25519"
@@ -296,7 +296,7 @@ func (c model) verify(t *testing.T, dc string) *proof.Report {
 	r, err := proof.Run(t.Context(), proof.Config{
 		Node: from.name, Datacenter: dc, Key: gossipSettings(from.gossip).Key, HTTPPort: 8500, HTTPSPort: 8501,
 		LAN: pool{cluster: c, from: from}, WAN: pool{cluster: c, from: from, wan: true},
-		Probe: func(_ context.Context, cfg rpc.ProbeConfig) rpc.ProbeResult { return c.probePort(from, cfg) },
+		Probe: func(_ context.Context, cfg rpcprobe.ProbeConfig) rpcprobe.ProbeResult { return c.probePort(from, cfg) },
 		Says: func(_ context.Context, member gossip.Member) ([]wire.EncryptionReport, error) {
 			m := c.at(member.Addr.String())
 			if !m.reports() {

@@ -12,7 +12,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/encryption"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -20,7 +20,7 @@ import (
 type Reader struct {
 	Node, Datacenter string
 	Gatherer         *encryption.Gatherer
-	Router           *rpc.Router
+	Router           *rpcroute.Router
 	Call             Call // calls a server, with the usual retries
 	OwnServer        Call // calls the server of this agent; nil on a client agent
 	Authorize        func(ctx context.Context, secret string) (*acl.Caller, error)
@@ -89,7 +89,7 @@ func (r *Reader) askServers(ctx context.Context, req *wire.EncryptionRequest, re
 		return r.OwnServer(ctx, wire.MethodOperatorEncryptionStatus, req, reply)
 	}
 	callCtx, cancel := context.WithTimeout(ctx, serversTimeout)
-	serversErr := r.Router.Call(callCtx, wire.MethodOperatorEncryptionStatus, req, reply, rpc.CallOptions{FailFast: true})
+	serversErr := r.Router.Call(callCtx, wire.MethodOperatorEncryptionStatus, req, reply, rpcroute.CallOptions{FailFast: true})
 	cancel()
 	forOtherDatacenter := req.Datacenter != "" && req.Datacenter != r.Datacenter
 	if serversErr == nil || forOtherDatacenter {

@@ -6,7 +6,8 @@ import (
 
 	"lictor/agent/encryption"
 	"lictor/agent/server/servertest"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -19,11 +20,11 @@ func TestAClientWaitsForASlowEncryptionStatus(t *testing.T) {
 			time.Sleep(encryption.RowsTimeout + time.Second) // of the fake clock
 			return []wire.EncryptionRow{{Node: "s"}}
 		}})
-		pool := rpc.NewPool(rpc.PoolConfig{Dialer: network})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{Dialer: network})
 		defer pool.Close()
 		// This agent is not in dc1, so it cannot fall back to a query of its own.
-		r := &Reader{Router: rpc.NewRouter("dc1", pool, rpc.RouterOptions{})}
-		r.Router.SetServers("dc1", []rpc.Target{server.Target})
+		r := &Reader{Router: rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{})}
+		r.Router.SetServers("dc1", []rpcclient.Target{server.Target})
 		var reply wire.EncryptionStatus
 		err := r.askServers(t.Context(), &wire.EncryptionRequest{Datacenter: "dc1"}, &reply)
 		if err != nil || len(reply.Rows) != 1 {

@@ -5,7 +5,7 @@ import (
 	"net"
 
 	"lictor/internal/text/shell"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -13,7 +13,7 @@ import (
 
 // Accept serves a connection from a server in an area, and closes it. The connection arrived at the RPC port, which has
 // verified the peer's certificate if the settings require one.
-func (s *Set) Accept(c net.Conn, peer rpc.Peer) {
+func (s *Set) Accept(c net.Conn, peer rpcserver.Peer) {
 	g, err := readGreeting(c)
 	if err != nil {
 		c.Close()
@@ -37,11 +37,11 @@ func (s *Set) Accept(c net.Conn, peer rpc.Peer) {
 }
 
 // hasServerRights reports whether the RPC port treats the peer as a server of this datacenter.
-func hasServerRights(peer *rpc.Peer) bool { return peer.Classes()&wire.AllowServer != 0 }
+func hasServerRights(peer *rpcserver.Peer) bool { return peer.Classes()&wire.AllowServer != 0 }
 
 // admit returns the area that a connection is for, or the reason to refuse it. An area's pool has the servers of both
 // datacenters, so the peer is either a server of this datacenter (claimsLocal) or a server of the other one.
-func (s *Set) admit(g greeting, peer *rpc.Peer) (*Link, error) {
+func (s *Set) admit(g greeting, peer *rpcserver.Peer) (*Link, error) {
 	ownDC, id := s.cfg.Datacenter, peer.Identity
 	claimsLocal, hasCertificate := g.senderDC == ownDC, id.Serial != ""
 	// Links are stored by the name of the datacenter that is not ours.

@@ -20,7 +20,7 @@ import (
 
 	"lictor/gossip"
 	"lictor/internal/limit/loglimit"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -38,7 +38,7 @@ type Config struct {
 	DataDir                  string        // "" means that the members are not saved to disk
 
 	LAN   *gossip.Pool
-	Conns *rpc.Pool
+	Conns *rpcclient.Pool
 	TLS   *tlsutil.Configurator
 	Tags  func() map[string]string // what this server announces in an area
 	// Changed is called when the members of an area have changed.

@@ -16,6 +16,7 @@ import (
 	"lictor/gossip"
 	"lictor/internal/sleep"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -46,11 +47,11 @@ func (l *Link) Area() wire.Area {
 func (l *Link) Encrypts() bool { return l.Area().UseTLS || l.s.cfg.TLS.RPC().VerifyOutgoing }
 
 // opener opens a connection to a server: with verified TLS, or as the settings for internal RPC say.
-type opener func(ctx context.Context, t rpc.Target, protocol byte) (net.Conn, error)
+type opener func(ctx context.Context, t rpcclient.Target, protocol byte) (net.Conn, error)
 
 // dial opens a connection to the server at addr, and sends the greeting. kind is kindStream, kindPackets or kindTest.
 func (l *Link) dial(ctx context.Context, addr string, kind byte, open opener) (net.Conn, error) {
-	c, err := open(ctx, rpc.Target{Addr: addr, Datacenter: l.datacenterAt(addr), Name: addr}, rpc.ByteGossip)
+	c, err := open(ctx, rpcclient.Target{Addr: addr, Datacenter: l.datacenterAt(addr), Name: addr}, rpc.ByteGossip)
 	if err != nil {
 		return nil, err
 	}

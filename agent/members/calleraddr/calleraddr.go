@@ -20,7 +20,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -42,9 +43,9 @@ const (
 // callerAddr is a source address of this agent's calls that differs from its advertised address.
 type callerAddr struct {
 	addr   netip.Addr
-	seenBy rpc.Target // the server that reported addr; Addr is empty for the periodic query
-	remote bool       // seenBy is in another datacenter
-	since  time.Time  // when the agent began to announce it
+	seenBy rpcclient.Target // the server that reported addr; Addr is empty for the periodic query
+	remote bool             // seenBy is in another datacenter
+	since  time.Time        // when the agent began to announce it
 }
 
 // Config configures a Tracker.
@@ -59,7 +60,7 @@ type Config struct {
 // Tracker tracks the source addresses of this agent's calls. It implements rpc.Introducer.
 type Tracker struct {
 	cfg     Config
-	conns   *rpc.Pool
+	conns   *rpcclient.Pool
 	askAny  func(ctx context.Context, addr *string) error // calls askAnyServer, except in tests
 	started time.Time
 
@@ -72,7 +73,7 @@ func New(cfg Config) *Tracker { return &Tracker{cfg: cfg, started: time.Now()} }
 
 // UseConnections sets the pool and the router through which c calls servers. They are not in Config, because the pool is created
 // with the Tracker.
-func (c *Tracker) UseConnections(conns *rpc.Pool, router *rpc.Router) {
+func (c *Tracker) UseConnections(conns *rpcclient.Pool, router *rpcroute.Router) {
 	c.conns = conns
 	c.askAny = func(ctx context.Context, addr *string) error { return c.askAnyServer(ctx, router, addr) }
 }
@@ -91,7 +92,7 @@ func (c *Tracker) Announced(remote bool) (addrs []netip.Addr) {
 
 // Introduce implements rpc.Introducer. It is called after a server has refused a call from an unknown caller. It announces the
 // source address that this server sees, and reports whether the call should be retried.
-func (c *Tracker) Introduce(ctx context.Context, server rpc.Target) bool {
+func (c *Tracker) Introduce(ctx context.Context, server rpcclient.Target) bool {
 	announcedAt, err := c.ask(ctx, server)
 	if err == nil && pauseIfSpreading(ctx, announcedAt) {
 		return true
@@ -115,7 +116,7 @@ func (c *Tracker) Run(ctx context.Context) error {
 	lastConfirmed, failures := time.Now(), 0
 	for ctx.Err() == nil {
 		pause := callerAddrEvery
-		switch _, err := c.ask(ctx, rpc.Target{}); {
+		switch _, err := c.ask(ctx, rpcclient.Target{}); {
 		case err == nil, errors.Is(err, wire.ErrNoMethod): // servers of Consul lack the method
 			failures = 0
 		case errors.Is(err, wire.ErrNoServers): // no server was called
@@ -158,7 +159,7 @@ func (c *Tracker) confirm(ctx context.Context) {
 // ask asks a server for the source address of this agent's calls, and records the answer. The zero Target means any
 // server of this datacenter. ask returns the time at which the agent began to announce that address, or the zero time
 // if it is the advertised address.
-func (c *Tracker) ask(ctx context.Context, server rpc.Target) (announcedAt time.Time, err error) {
+func (c *Tracker) ask(ctx context.Context, server rpcclient.Target) (announcedAt time.Time, err error) {
 	var text string
 	if server.Addr == "" {
 		err = c.askAny(ctx, &text)
@@ -186,7 +187,7 @@ func (c *Tracker) ask(ctx context.Context, server rpc.Target) (announcedAt time.
 
 // askAnyServer asks one server of this datacenter for the source address of this agent's calls. A client agent asks the server in use.
 // All agents do that regularly, so the call must not use FailFast, which connects to every server.
-func (c *Tracker) askAnyServer(ctx context.Context, router *rpc.Router, addr *string) error {
+func (c *Tracker) askAnyServer(ctx context.Context, router *rpcroute.Router, addr *string) error {
 	servers := router.Servers(c.cfg.Datacenter) // on a server, only the others
 	if len(servers) == 0 {
 		return wire.ErrNoServers
@@ -194,7 +195,7 @@ func (c *Tracker) askAnyServer(ctx context.Context, router *rpc.Router, addr *st
 	if c.cfg.Server {
 		return router.CallServer(ctx, c.cfg.Datacenter, servers[0].Addr, wire.MethodStatusCallerAddress, &wire.Empty{}, addr)
 	}
-	return router.Call(ctx, wire.MethodStatusCallerAddress, &wire.Empty{}, addr, rpc.CallOptions{})
+	return router.Call(ctx, wire.MethodStatusCallerAddress, &wire.Empty{}, addr, rpcroute.CallOptions{})
 }
 
 // record replaces the address that the server seen.seenBy reported earlier, and updates the gossip tags. seen.addr is

@@ -13,7 +13,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -30,11 +31,11 @@ func (d *hangingDialer) Dial(ctx context.Context, _ string) (net.Conn, error) {
 func TestCallerAddrIsAskedOfOneServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dialer := &hangingDialer{}
-		conns := rpc.NewPool(rpc.PoolConfig{Dialer: dialer})
+		conns := rpcclient.NewPool(rpcclient.PoolConfig{Dialer: dialer})
 		defer conns.Close()
-		c, router := New(Config{Datacenter: "dc1"}), rpc.NewRouter("dc1", conns, rpc.RouterOptions{})
+		c, router := New(Config{Datacenter: "dc1"}), rpcroute.NewRouter("dc1", conns, rpcroute.RouterOptions{})
 		c.UseConnections(conns, router)
-		router.SetServers("dc1", []rpc.Target{{Addr: "s1"}, {Addr: "s2"}, {Addr: "s3"}})
+		router.SetServers("dc1", []rpcclient.Target{{Addr: "s1"}, {Addr: "s2"}, {Addr: "s3"}})
 		go c.askAny(t.Context(), new(string))
 		synctest.Wait()
 		if n := dialer.dials.Load(); n != 1 {
@@ -49,7 +50,7 @@ func TestCallerAddrs(t *testing.T) {
 	c := New(Config{Changed: func() {}, Log: hclog.NewNullLogger()})
 	ip := func(n int) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, 0, byte(n)}) }
 	sees := func(server string, addr netip.Addr, remote bool) {
-		c.record(callerAddr{addr: addr, seenBy: rpc.Target{Addr: server}, remote: remote})
+		c.record(callerAddr{addr: addr, seenBy: rpcclient.Target{Addr: server}, remote: remote})
 	}
 	want := func(remote bool, addrs ...netip.Addr) {
 		t.Helper()

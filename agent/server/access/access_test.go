@@ -19,7 +19,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -400,8 +400,8 @@ func TestBootstrapWhileLeaderIsLost(t *testing.T) {
 	c := &servertest.Cluster{}
 	ac := access.Settings{Enabled: true}
 	a, b := servertest.StartNode(t, c, "a", servertest.Options{ACL: ac}), servertest.StartNode(t, c, "b", servertest.Options{ACL: ac})
-	a.Router.SetServers("dc1", []rpc.Target{b.Target})
-	b.Router.SetServers("dc1", []rpc.Target{a.Target})
+	a.Router.SetServers("dc1", []rpcclient.Target{b.Target})
+	b.Router.SetServers("dc1", []rpcclient.Target{a.Target})
 	c.Lead(a.Raft)
 	if err := a.Methods.Access.Seed(servertest.Context(t)); err != nil {
 		t.Fatal(err)

@@ -9,7 +9,8 @@ import (
 
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -101,7 +102,7 @@ func atHome[Reply, Req any, P movable[Req]](e *ACLSystem, m call.Method, homeOf 
 // forwardToPrimary sends a request for this datacenter to the primary instead, and hides the primary's local tokens from the caller.
 // next routes a request to the datacenter that the request names.
 func forwardToPrimary[Reply, Req any, P movable[Req]](ctx context.Context, e *ACLSystem, req *Req, reply *Reply, next call.Func[Req, Reply]) error {
-	if rpc.FromRemote(ctx) { // the request has come from another datacenter already
+	if rpcserver.FromRemote(ctx) { // the request has come from another datacenter already
 		return fmt.Errorf("%w: only datacenter %s can do this: send the request there",
 			call.ErrSecondHop, e.cfg.Settings.PrimaryDatacenter)
 	}
@@ -151,7 +152,7 @@ func (e *ACLSystem) tokenReadMethod() call.Method {
 			ctx = asAgentLookup(ctx)
 		}
 		err := next(ctx, req, reply)
-		if err == nil && req.AllowStale && rpc.FromRemote(ctx) && revealsLocalToken(req, reply) {
+		if err == nil && req.AllowStale && rpcserver.FromRemote(ctx) && revealsLocalToken(req, reply) {
 			return errNoToken
 		}
 		return err
@@ -166,7 +167,7 @@ func (e *ACLSystem) tokenReadMethod() call.Method {
 // guardReadByAccessor makes ACL.TokenRead behave like a method with wire.Facts.Guarded, unless the caller has the token's secret already.
 func guardReadByAccessor(m call.Method) call.Method {
 	handle := m.Handle
-	m.Handle = func(ctx context.Context, c *rpc.Call) error {
+	m.Handle = func(ctx context.Context, c *rpcserver.Call) error {
 		var req wire.ACLTokenReadRequest
 		err := c.Decode(&req)
 		if err == nil && req.TokenIDType != "secret" {
@@ -258,7 +259,7 @@ const tokenTimeout = 10 * time.Second
 
 // CallRemote calls a method of another datacenter. If the token in req is valid only in this datacenter, req is sent without the
 // token. A request to read such a token by its secret is not sent at all.
-func (e *ACLSystem) CallRemote(ctx context.Context, method string, req, reply any, o rpc.CallOptions) error {
+func (e *ACLSystem) CallRemote(ctx context.Context, method string, req, reply any, o rpcroute.CallOptions) error {
 	switch req.(type) {
 	case *wire.ACLTokenReadRequest, *wire.ACLRoleResolveRequest, *wire.ACLPolicyResolveRequest:
 		var cancel context.CancelFunc
@@ -357,7 +358,7 @@ func (e *ACLSystem) awaitTokenFromPrimary(secret string) (bool, error) {
 	// The secret may be sent: this datacenter does not know it, so it does not belong to a local token.
 	callCtx, cancelCall := context.WithTimeout(ctx, primaryTimeout)
 	defer cancelCall()
-	err := e.cfg.Router.Call(callCtx, wire.MethodACLTokenRead, req, &reply, rpc.CallOptions{Datacenter: primary})
+	err := e.cfg.Router.Call(callCtx, wire.MethodACLTokenRead, req, &reply, rpcroute.CallOptions{Datacenter: primary})
 	e.primaryIsDown.Store(err != nil && !isUnknownToken(err))
 	if err != nil || reply.Token == nil || reply.Token.Local {
 		return false, nil

@@ -14,7 +14,7 @@ import (
 	"lictor/agent/server/access"
 	"lictor/agent/server/servertest"
 	"lictor/internal/limit"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -63,7 +63,7 @@ func TestFloodWhileThePrimaryHangs(t *testing.T) {
 				}
 				defer hangs.Close()
 				for _, n := range d.west {
-					n.Router.SetServers("dc1", []rpc.Target{{Addr: hangs.Addr().String(), Datacenter: "dc1", Name: "hangs"}})
+					n.Router.SetServers("dc1", []rpcclient.Target{{Addr: hangs.Addr().String(), Datacenter: "dc1", Name: "hangs"}})
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), patience)
 				defer cancel()

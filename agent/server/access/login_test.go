@@ -18,7 +18,8 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -34,14 +35,14 @@ func loginServerWith(t *testing.T, ac access.Settings, change func(*wire.ACLAuth
 	c := &servertest.Cluster{}
 	r = servertest.NewFakeRaft(t, c, "a")
 	r.Addr, c.Leader = "10.0.0.1:8300", r
-	pool := rpc.NewPool(rpc.PoolConfig{})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { pool.Close() })
 	tls, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul"}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	log = &bytes.Buffer{}
-	e = servertest.New(r, rpc.NewRouter("dc1", pool, rpc.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", ACL: ac, Log: hclog.New(&hclog.LoggerOptions{Output: log, Level: hclog.Trace})})
+	e = servertest.New(r, rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", ACL: ac, Log: hclog.New(&hclog.LoggerOptions{Output: log, Level: hclog.Trace})})
 	key := tokentest.NewKey(t)
 	m := &wire.ACLAuthMethod{Name: "ci", Type: "jwt", Config: map[string]any{
 		"JWTValidationPubKeys": []any{tokentest.PublicPEM(t, key)}, "JWTSupportedAlgs": []any{"ES256"},

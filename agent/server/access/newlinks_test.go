@@ -14,7 +14,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -37,7 +37,7 @@ func (d *datacenters) pauseReplication() {
 	}
 }
 
-func (d *datacenters) setPrimary(servers ...rpc.Target) {
+func (d *datacenters) setPrimary(servers ...rpcclient.Target) {
 	for _, n := range d.west {
 		n.Router.SetServers("dc1", servers)
 	}
@@ -143,13 +143,13 @@ func TestLocalTokenForANewPolicy(t *testing.T) {
 // Local tokens and logins work without the primary datacenter. If it hangs, only the first request waits for it.
 func TestLocalTokensWithoutThePrimary(t *testing.T) {
 	for name, row := range map[string]struct {
-		servers   func(hanging rpc.Target, d *datacenters) []rpc.Target
+		servers   func(hanging rpcclient.Target, d *datacenters) []rpcclient.Target
 		firstWait time.Duration
 		refusal   string
 	}{
-		"answers":        {func(_ rpc.Target, d *datacenters) []rpc.Target { return []rpc.Target{d.east.Target} }, 0, `name "absent"`},
-		"has no servers": {func(rpc.Target, *datacenters) []rpc.Target { return nil }, 0, "/v1/acl/replication"},
-		"hangs":          {func(hanging rpc.Target, _ *datacenters) []rpc.Target { return []rpc.Target{hanging} }, time.Second, "/v1/acl/replication"},
+		"answers":        {func(_ rpcclient.Target, d *datacenters) []rpcclient.Target { return []rpcclient.Target{d.east.Target} }, 0, `name "absent"`},
+		"has no servers": {func(rpcclient.Target, *datacenters) []rpcclient.Target { return nil }, 0, "/v1/acl/replication"},
+		"hangs":          {func(hanging rpcclient.Target, _ *datacenters) []rpcclient.Target { return []rpcclient.Target{hanging} }, time.Second, "/v1/acl/replication"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			expect.BubbleWithYamux(t, func(t *testing.T) {
@@ -161,7 +161,7 @@ func TestLocalTokensWithoutThePrimary(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer hangs.Close()
-				d.setPrimary(row.servers(rpc.Target{Addr: hangs.Addr().String(), Datacenter: "dc1", Name: "hangs"}, d)...)
+				d.setPrimary(row.servers(rpcclient.Target{Addr: hangs.Addr().String(), Datacenter: "dc1", Name: "hangs"}, d)...)
 
 				begun := time.Now()
 				for range 3 {

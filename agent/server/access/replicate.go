@@ -19,7 +19,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/telemetry/health"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -268,7 +268,7 @@ func (e *ACLSystem) askPrimary(ctx context.Context, method string, req any, o *w
 	ctx, cancel := context.WithTimeout(ctx, call.Longest(o.MaxQueryTime)+replyTimeout)
 	defer cancel()
 	dc := e.cfg.Settings.PrimaryDatacenter
-	err := call.Hop(e.cfg.Router.Call(ctx, method, req, reply, rpc.CallOptions{Datacenter: wire.Fold(dc)}))
+	err := call.Hop(e.cfg.Router.Call(ctx, method, req, reply, rpcroute.CallOptions{Datacenter: wire.Fold(dc)}))
 	switch {
 	case errors.Is(err, wire.ErrACLDisabled):
 		return fmt.Errorf("%w: set acl.enabled on the servers of %s, the primary datacenter", err, dc)

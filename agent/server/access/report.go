@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"lictor/agent/acl"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -60,7 +60,7 @@ const maxObserved = 4096
 
 // observed records the decisions that a client agent has made itself. The agent may lie. That is acceptable, because the report is
 // only advice to an operator.
-func (e *ACLSystem) observed(_ context.Context, c *rpc.Call) error {
+func (e *ACLSystem) observed(_ context.Context, c *rpcserver.Call) error {
 	var req wire.ACLObservedRequest
 	if err := c.Decode(&req); err != nil {
 		return err

@@ -8,7 +8,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/members"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -33,7 +33,7 @@ func (e *ACLSystem) askPermission(ctx context.Context, dc, token string, res acl
 	ctx, cancel := context.WithTimeout(ctx, tokenTimeout)
 	defer cancel()
 	call := func(ctx context.Context, method string, args, reply any) error {
-		return e.CallRemote(ctx, method, args, reply, rpc.CallOptions{Datacenter: dc})
+		return e.CallRemote(ctx, method, args, reply, rpcroute.CallOptions{Datacenter: dc})
 	}
 	return acl.AskServers(ctx, call, dc, token, res, level)
 }

@@ -10,7 +10,8 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -141,12 +142,12 @@ func (e *ACLSystem) reportUsesToPrimary(ctx context.Context, accessors []string)
 	ctx, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	req := &wire.ACLTokensUsedRequest{TokenIDs: accessors, Datacenter: dc}
-	return call.Hop(e.cfg.Router.Call(ctx, wire.MethodACLTokensUsed, req, &wire.Empty{}, rpc.CallOptions{Datacenter: wire.Fold(dc)}))
+	return call.Hop(e.cfg.Router.Call(ctx, wire.MethodACLTokensUsed, req, &wire.Empty{}, rpcroute.CallOptions{Datacenter: wire.Fold(dc)}))
 }
 
 // mayReportUses checks a report from a server of another datacenter. It refuses a report that is too long, or that names a local
 // token of this datacenter, which that server cannot have seen.
-func (e *ACLSystem) mayReportUses(_ context.Context, peer rpc.Peer, req *wire.ACLTokensUsedRequest) error {
+func (e *ACLSystem) mayReportUses(_ context.Context, peer rpcserver.Peer, req *wire.ACLTokensUsedRequest) error {
 	isOfThisDatacenter := peer.Classes()&wire.AllowServer != 0
 	if isOfThisDatacenter {
 		return nil

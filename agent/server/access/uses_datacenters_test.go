@@ -12,7 +12,8 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -77,10 +78,10 @@ func TestRemoteServersTellOnlyOfGlobalTokens(t *testing.T) {
 	c.Lead(n.Raft)
 	applyTo(t, n.Raft, fsm.ACLToken, &state.ACLTokenSetRequest{Tokens: []*wire.ACLToken{{AccessorID: "global", SecretID: "g"}, {AccessorID: "local", SecretID: "l", Local: true}}})
 	other := servertest.StartNode(t, &servertest.Cluster{}, "b", servertest.Options{Datacenter: "dc2"})
-	other.Router.SetServers("dc1", []rpc.Target{n.Target})
+	other.Router.SetServers("dc1", []rpcclient.Target{n.Target})
 	tell := func(ids ...string) error {
 		req := &wire.ACLTokensUsedRequest{TokenIDs: ids, Datacenter: "dc1"}
-		return other.Router.Call(servertest.Context(t), "ACL.TokensUsed", req, &wire.Empty{}, rpc.CallOptions{Datacenter: "dc1"})
+		return other.Router.Call(servertest.Context(t), "ACL.TokensUsed", req, &wire.Empty{}, rpcroute.CallOptions{Datacenter: "dc1"})
 	}
 	if err := tell("local"); !errors.Is(err, wire.ErrPermissionDenied) {
 		t.Errorf("a local token: %v", err)

@@ -9,7 +9,7 @@ import (
 	"lictor/agent/server"
 	"lictor/agent/server/access"
 	"lictor/agent/server/servertest"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -89,8 +89,8 @@ func TestTokenUsesOfFollowers(t *testing.T) {
 	ac := access.Settings{Enabled: true}
 	a, b := servertest.StartNode(t, c, "a", servertest.Options{ACL: ac}), servertest.StartNode(t, c, "b", servertest.Options{ACL: ac})
 	c.Lead(a.Raft)
-	a.Router.SetServers("dc1", []rpc.Target{b.Target})
-	b.Router.SetServers("dc1", []rpc.Target{a.Target})
+	a.Router.SetServers("dc1", []rpcclient.Target{b.Target})
+	b.Router.SetServers("dc1", []rpcclient.Target{a.Target})
 	if err := a.Methods.Access.Seed(servertest.Context(t)); err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,8 @@ import (
 
 	"lictor/agent/server/call"
 	"lictor/agent/server/servertest"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -139,23 +140,23 @@ func TestForwardedBlockingQuery(t *testing.T) {
 func TestBlockingQueryOutlivesItsServer(t *testing.T) {
 	_, nodes := servertest.StartCluster(t, "a", "b", "c")
 	servertest.Set(t, nodes[0].Methods, "a", "1")
-	pool := rpc.NewPool(rpc.PoolConfig{})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { pool.Close() })
-	client := rpc.NewRouter("dc1", pool, rpc.RouterOptions{})
-	client.SetServers("dc1", []rpc.Target{nodes[2].Target}) // this server stays the first choice
-	if err := client.Call(servertest.Context(t), "Status.Ping", wire.Empty{}, nil, rpc.CallOptions{}); err != nil {
+	client := rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{})
+	client.SetServers("dc1", []rpcclient.Target{nodes[2].Target}) // this server stays the first choice
+	if err := client.Call(servertest.Context(t), "Status.Ping", wire.Empty{}, nil, rpcroute.CallOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	for client.Servers("dc1")[0] != nodes[2].Target || len(client.Servers("dc1")) < 2 {
-		client.SetServers("dc1", []rpc.Target{nodes[2].Target})
-		client.SetServers("dc1", []rpc.Target{nodes[2].Target, nodes[1].Target})
+		client.SetServers("dc1", []rpcclient.Target{nodes[2].Target})
+		client.SetServers("dc1", []rpcclient.Target{nodes[2].Target, nodes[1].Target})
 	}
 	idx := servertest.Get(t, nodes[0].Methods, wire.KeyRequest{Key: "a"}).Index
 	var reply wire.IndexedDirEntries
 	done := make(chan error, 1)
 	go func() {
 		o := wire.QueryOptions{MinQueryIndex: idx, MaxQueryTime: servertest.Patience, AllowStale: true}
-		done <- client.Call(servertest.Context(t), "KVS.Get", &wire.KeyRequest{Key: "a", QueryOptions: o}, &reply, rpc.CallOptions{})
+		done <- client.Call(servertest.Context(t), "KVS.Get", &wire.KeyRequest{Key: "a", QueryOptions: o}, &reply, rpcroute.CallOptions{})
 	}()
 	nodes[2].Stop()
 	servertest.Set(t, nodes[0].Methods, "a", "2")
@@ -192,7 +193,7 @@ func TestWriteIsNotSentTwice(t *testing.T) {
 // A leader that is replaced during a write does not know whether the write counts. It tries again only if that does no harm.
 func TestLeadershipLostDuringAWrite(t *testing.T) {
 	e, r := servertest.Alone(t)
-	router := rpc.NewRouter("dc1", nil, rpc.RouterOptions{HoldTimeout: time.Minute})
+	router := rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{HoldTimeout: time.Minute})
 	calls := call.New(call.Config{Server: call.Server{Router: router, Consensus: r, State: e.State, Log: hclog.NewNullLogger()}})
 	for method, want := range map[string]error{wire.MethodSecureSet: nil, wire.MethodKVSApply: raft.ErrLeadershipLost} {
 		answers := []error{fmt.Errorf("write: %w", raft.ErrLeadershipLost), nil}
@@ -232,7 +233,7 @@ func TestOtherDatacenters(t *testing.T) {
 	westCluster := &servertest.Cluster{}
 	west := servertest.StartNode(t, westCluster, "w", servertest.Options{Datacenter: "dc2"})
 	westCluster.Lead(west.Raft)
-	east[1].Router.SetServers("dc2", []rpc.Target{west.Target})
+	east[1].Router.SetServers("dc2", []rpcclient.Target{west.Target})
 
 	servertest.AnswerTo[bool](t, east[1].Methods, "KVS.Apply", &wire.KVSRequest{Datacenter: "dc2", Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "west"}})
 	if got := servertest.Get(t, west.Methods, wire.KeyRequest{Key: "west"}); len(got.Entries) != 1 {

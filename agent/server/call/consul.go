@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -45,7 +45,7 @@ func (ms *Methods) lacksMethod(s peer, method string) bool {
 }
 
 // fromConsul reports whether an agent of Consul runs at the address of a peer.
-func (ms *Methods) fromConsul(peer rpc.Peer) bool {
+func (ms *Methods) fromConsul(peer rpcserver.Peer) bool {
 	candidates := slices.Concat(ms.cfg.MembersAt(peer.IP()), ms.cfg.MembersCallingFrom(peer.IP()), ms.cfg.AllServers())
 	return slices.ContainsFunc(candidates, func(m serf.Member) bool {
 		return members.CallsFrom(&m, peer.IP()) && !members.Parse(m).IsLictor()
@@ -57,7 +57,7 @@ func (ms *Methods) fromConsul(peer rpc.Peer) bool {
 // error it would never ask for the token's policies again, and the token would have no rights on that agent until the agent restarts.
 func (m Method) AskAgain() Method {
 	handle := m.Handle
-	m.Handle = func(ctx context.Context, c *rpc.Call) error {
+	m.Handle = func(ctx context.Context, c *rpcserver.Call) error {
 		err := handle(ctx, c)
 		if err == nil || wire.RefusedByACLs(err) || wire.WithoutACLs(err) || !m.ms.fromConsul(c.Peer) {
 			return err
@@ -70,7 +70,7 @@ func (m Method) AskAgain() Method {
 // ForConsul returns a method that only Consul implements. If both the leader and the caller run Consul, the request is
 // forwarded unchanged, and the leader checks its token. Otherwise the method returns refusal.
 func (ms *Methods) ForConsul(method string, refusal error) Method {
-	return Raw(method, Free, func(ctx context.Context, c *rpc.Call) error {
+	return Raw(method, Free, func(ctx context.Context, c *rpcserver.Call) error {
 		addr, id := ms.cfg.Consensus.Leader()
 		if id == "" {
 			return wire.ErrNoLeader

@@ -14,6 +14,8 @@ import (
 	"lictor/agent/members"
 	"lictor/internal/sleep"
 	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -28,14 +30,14 @@ var ErrSecondHop = fmt.Errorf("%w: the request is from another datacenter, and i
 
 // forward sends a request to the other datacenter dc, and decodes the answer into reply.
 func (ms *Methods) forward(ctx context.Context, method, dc string, args, reply any) error {
-	if rpc.FromRemote(ctx) {
+	if rpcserver.FromRemote(ctx) {
 		return ErrSecondHop
 	}
 	dc = wire.Fold(dc)
 	if id := rpc.WriteIDOf(ctx, method); id != nil && id.Datacenter != dc {
 		return wire.ErrWriteIDRefused // this server has redirected the write, and the ID says nothing about the log there
 	}
-	err := ms.cfg.CallRemote(ctx, method, args, reply, rpc.CallOptions{Datacenter: dc})
+	err := ms.cfg.CallRemote(ctx, method, args, reply, rpcroute.CallOptions{Datacenter: dc})
 	if !errors.Is(err, wire.ErrNoPath) { // callers may name any datacenter, so unknown names must not become labels
 		metrics.IncrCounterWithLabels([]string{"rpc", "cross-dc"}, 1, []metrics.Label{{Name: "datacenter", Value: dc}})
 	}

@@ -3,7 +3,7 @@ package call
 import (
 	"lictor/agent/acl"
 	"lictor/agent/server/state"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -12,7 +12,7 @@ import (
 
 // dropUnprovedKey removes from a request a member's key that the peer has not proved. A server of this datacenter has checked the key in a
 // request that it forwards. An address does not make a server here, because every program on a server's machine has that address.
-func dropUnprovedKey(peer rpc.Peer, req any) {
+func dropUnprovedKey(peer rpcserver.Peer, req any) {
 	r, ok := req.(wire.WithMember)
 	if !ok || *r.Member() == peer.Identity.KeyID {
 		return

@@ -25,7 +25,8 @@ import (
 	"lictor/agent/server/state"
 	"lictor/internal/limit"
 	"lictor/internal/limit/loglimit"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -62,7 +63,7 @@ type Consensus interface {
 type Server struct {
 	Datacenter string
 	NodeID     string
-	Router     *rpc.Router
+	Router     *rpcroute.Router
 	Consensus  Consensus
 	State      func() *state.Store // returns the current store; a restore replaces it
 	Log        hclog.Logger
@@ -80,7 +81,7 @@ type Config struct {
 	HasCertificate func() bool
 
 	// AdmitPeer returns an error if a peer may call no method, although its connection is open. It may be nil.
-	AdmitPeer func(context.Context, rpc.Peer) error
+	AdmitPeer func(context.Context, rpcserver.Peer) error
 
 	// Caller returns the rights of a token. It adds channels to ws that are closed when those rights may have changed. Caller
 	// is nil if there is no access control.
@@ -92,7 +93,7 @@ type Config struct {
 	// Report gets all decisions in report mode. It may be nil.
 	Report *acl.Report
 	// CallRemote calls a method in another datacenter for a user. It removes secrets that must not leave this datacenter.
-	CallRemote func(ctx context.Context, method string, args, reply any, o rpc.CallOptions) error
+	CallRemote func(ctx context.Context, method string, args, reply any, o rpcroute.CallOptions) error
 	// Refuse returns an error if there is no room on disk for a write.
 	Refuse func(msg any) error
 	// FSM remembers the writes with an ID. If it is nil, the server takes no IDs.
@@ -116,7 +117,7 @@ type Methods struct {
 	logLimit loglimit.Limiter               // limits log lines that callers can cause
 	started  time.Time
 	pending  pendingWrites
-	forUsers rpc.Writer // gives IDs to the writes of this agent's users
+	forUsers rpcroute.Writer // gives IDs to the writes of this agent's users
 
 	// Monitor keeps these up to date. monitor.go explains the states.
 	leader   watched[leadership]
@@ -133,7 +134,7 @@ func New(cfg Config) *Methods {
 	cfg.MaxQueryTime = cmp.Or(cfg.MaxQueryTime, maxQueryTime)
 	ms := &Methods{cfg: cfg, rows: map[string]Method{}, started: time.Now()}
 	ms.pending.left = map[[16]byte]chan struct{}{}
-	ms.forUsers = rpc.Writer{Datacenter: cfg.Datacenter, Send: ms.Call, ServersTakeIDs: ms.storesIDs}
+	ms.forUsers = rpcroute.Writer{Datacenter: cfg.Datacenter, Send: ms.Call, ServersTakeIDs: ms.storesIDs}
 	ms.leader.set(leadership{})
 	ms.relay.set(peer{})
 	ms.cutOff.set(false)
@@ -152,7 +153,7 @@ func (ms *Methods) Add(methods ...Method) {
 }
 
 // Change wraps the handler of a method. That affects only calls over the network.
-func (ms *Methods) Change(name string, wrap func(next rpc.Handler) rpc.Handler) {
+func (ms *Methods) Change(name string, wrap func(next rpcserver.Handler) rpcserver.Handler) {
 	m, ok := ms.rows[name]
 	if !ok {
 		panic("call: there is no method " + name)
@@ -162,10 +163,10 @@ func (ms *Methods) Change(name string, wrap func(next rpc.Handler) rpc.Handler) 
 }
 
 // Table returns the method table: all methods, and who may call each of them.
-func (ms *Methods) Table() rpc.Table {
-	t := make(rpc.Table, len(ms.rows))
+func (ms *Methods) Table() rpcserver.Table {
+	t := make(rpcserver.Table, len(ms.rows))
 	for name, m := range ms.rows {
-		limited := func(ctx context.Context, c *rpc.Call) error {
+		limited := func(ctx context.Context, c *rpcserver.Call) error {
 			if err := ms.Admit(name, c.Peer.IP()); err != nil {
 				return err
 			}
@@ -174,13 +175,13 @@ func (ms *Methods) Table() rpc.Table {
 			}
 			return m.Handle(context.WithValue(ctx, overNetworkKey{}, true), c)
 		}
-		t[name] = rpc.Row{Access: wire.Methods[name].Access, Handle: limited, Stream: m.Stream, Body: m.Body}
+		t[name] = rpcserver.Row{Access: wire.Methods[name].Access, Handle: limited, Stream: m.Stream, Body: m.Body}
 	}
 	return t
 }
 
 // checkPeer returns an error if the trust that has opened the connection of a call is no longer enough.
-func (ms *Methods) checkPeer(ctx context.Context, c *rpc.Call) error {
+func (ms *Methods) checkPeer(ctx context.Context, c *rpcserver.Call) error {
 	if ms.cfg.AdmitPeer != nil {
 		if err := ms.cfg.AdmitPeer(ctx, c.Peer); err != nil {
 			return err
@@ -190,7 +191,7 @@ func (ms *Methods) checkPeer(ctx context.Context, c *rpc.Call) error {
 }
 
 // checkGuarded returns an error if a method has wire.Facts.Guarded, and its caller could not open the connection again.
-func checkGuarded(c *rpc.Call) error {
+func checkGuarded(c *rpcserver.Call) error {
 	if !wire.Methods[c.Method].Guarded {
 		return nil
 	}

@@ -12,7 +12,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -166,7 +166,7 @@ func (ms *Methods) isOutdated() bool { return ms.isCutOff() || ms.cfg.Consensus.
 // serverWithLeader returns another server that has a leader, or the zero peer. It asks preferred first, so that relayed
 // queries stay at that server. The search also extends the router's ElectionDeadline: see awaitElection.
 func (ms *Methods) serverWithLeader(ctx context.Context, preferred peer) peer {
-	search := rpc.LeaderSearch{Datacenter: ms.cfg.Datacenter, Voters: ms.voters()}
+	search := rpcroute.LeaderSearch{Datacenter: ms.cfg.Datacenter, Voters: ms.voters()}
 	others := map[string]peer{} // by address
 	for _, m := range members.Servers(ms.cfg.ServerMembers()) {
 		switch s := (peer{m.RPCAddr.String(), m.ID}); {

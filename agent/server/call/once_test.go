@@ -20,6 +20,8 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -53,15 +55,15 @@ func interruptAt(leader *servertest.FakeRaft, moment string, fault func()) {
 }
 
 // clientOf returns the calls of a client agent.
-func clientOf(t testing.TB, servers ...rpc.Target) *rpc.Writer {
-	return clientWith(t, rpc.RouterOptions{}, servers...)
+func clientOf(t testing.TB, servers ...rpcclient.Target) *rpcroute.Writer {
+	return clientWith(t, rpcroute.RouterOptions{}, servers...)
 }
 
-func clientWith(t testing.TB, o rpc.RouterOptions, servers ...rpc.Target) *rpc.Writer {
-	pool := rpc.NewPool(rpc.PoolConfig{})
+func clientWith(t testing.TB, o rpcroute.RouterOptions, servers ...rpcclient.Target) *rpcroute.Writer {
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { pool.Close() })
 	dc := servers[0].Datacenter
-	router := rpc.NewRouter(dc, pool, o)
+	router := rpcroute.NewRouter(dc, pool, o)
 	router.SetServers(dc, servers)
 	return router.Writer(func() bool { return true })
 }
@@ -87,7 +89,7 @@ func interruptWrite(t *testing.T, way, fault, moment string) {
 	cluster, nodes := servertest.StartCluster(t, "a", "b", "c")
 	leader, follower, next := nodes[0], nodes[1], nodes[2]
 	remote := servertest.StartNode(t, &servertest.Cluster{}, "r", servertest.Options{Datacenter: "dc2"})
-	remote.Router.SetServers("dc1", []rpc.Target{follower.Target})
+	remote.Router.SetServers("dc1", []rpcclient.Target{follower.Target})
 	answered := make(chan struct{})
 	interruptAt(leader.Raft, moment, map[string]func(){
 		"connections are cut": func() { leader.Listener.Cut(); follower.Listener.Cut() },
@@ -188,7 +190,7 @@ func TestAWriteWithAnOldMarkSurvivesALostAnswer(t *testing.T) {
 	t.Parallel()
 	_, nodes := servertest.StartCluster(t, "a", "b")
 	leader := nodes[0]
-	client := clientWith(t, rpc.RouterOptions{Rate: 1e-6, Burst: 2}, nodes[1].Target)
+	client := clientWith(t, rpcroute.RouterOptions{Rate: 1e-6, Burst: 2}, nodes[1].Target)
 	setOther := &wire.KVSRequest{Op: wire.KVSet, DirEnt: wire.DirEntry{Key: "other"}}
 	if err := client.Call(t.Context(), wire.MethodKVSApply, setOther, nil); err != nil {
 		t.Fatal(err)
@@ -207,7 +209,7 @@ func TestAWriteWhoseIDIsRefusedCountsOnceForTheRateLimit(t *testing.T) {
 	_, nodes := servertest.StartCluster(t, "a")
 	restoreItself(t, nodes[0].Raft)
 	nodes[0].Raft.FSM.RecentWrites().ResumeAfter(math.MaxUint64) // it refuses all IDs
-	client := clientWith(t, rpc.RouterOptions{Rate: 1e-6, Burst: 1}, nodes[0].Target)
+	client := clientWith(t, rpcroute.RouterOptions{Rate: 1e-6, Burst: 1}, nodes[0].Target)
 	for _, want := range []error{nil, wire.ErrRateLimited} {
 		if err := client.Call(t.Context(), wire.MethodKVSApply, createKey, nil); !errors.Is(err, want) {
 			t.Errorf("got %v, want %v", err, want)

@@ -13,7 +13,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/server/state"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -224,8 +224,8 @@ func (ms *Methods) refuseIfBehind() error {
 
 // UnlessBehind returns a handler that sends callers to another server while this server is behind the leader. A server that is
 // behind may not know that the caller's certificate was revoked.
-func (ms *Methods) UnlessBehind(handle rpc.Handler) rpc.Handler {
-	return func(ctx context.Context, c *rpc.Call) error {
+func (ms *Methods) UnlessBehind(handle rpcserver.Handler) rpcserver.Handler {
+	return func(ctx context.Context, c *rpcserver.Call) error {
 		if err := ms.refuseIfBehind(); err != nil {
 			return err
 		}
@@ -236,8 +236,8 @@ func (ms *Methods) UnlessBehind(handle rpc.Handler) rpc.Handler {
 // AfterLog returns a handler that first calls AwaitLog. Handlers that return certificates or keys need that. Before the log is
 // applied, this server may miss a revocation, or still use a removed CA whose certificates all other agents refuse. It may
 // also still be at a step of "lictor secure" that gives secrets to agents without a certificate.
-func (ms *Methods) AfterLog(handle rpc.Handler) rpc.Handler {
-	return func(ctx context.Context, c *rpc.Call) error {
+func (ms *Methods) AfterLog(handle rpcserver.Handler) rpcserver.Handler {
+	return func(ctx context.Context, c *rpcserver.Call) error {
 		if err := ms.AwaitLog(ctx); err != nil {
 			return err
 		}

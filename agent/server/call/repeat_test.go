@@ -7,6 +7,8 @@ import (
 	"lictor/agent/server/access"
 	"lictor/agent/server/servertest"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -41,8 +43,8 @@ func TestAWriteWhoseAnswerIsLostIsNotDenied(t *testing.T) {
 				if c.toFollower {
 					server = follower
 				}
-				client.SetServers("dc1", []rpc.Target{server.Target})
-				err = client.Call(t.Context(), wire.MethodACLBootstrapTokens, req, nil, rpc.CallOptions{})
+				client.SetServers("dc1", []rpcclient.Target{server.Target})
+				err = client.Call(t.Context(), wire.MethodACLBootstrapTokens, req, nil, rpcroute.CallOptions{})
 			} else {
 				err = follower.Call(t.Context(), wire.MethodACLBootstrapTokens, req, nil)
 			}

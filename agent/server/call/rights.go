@@ -13,7 +13,7 @@ import (
 
 	"lictor/agent/acl"
 	"lictor/agent/server/state"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/filter"
 )
@@ -181,7 +181,7 @@ func ByServer(ctx context.Context) context.Context {
 // behalf and not for a user. If the peer is a server, calls with the returned context then need no token. For any other peer,
 // ForItself clears the flag in req, so that the false claim is not forwarded either. It also calls fillInSender and
 // dropUnprovedKey.
-func (ms *Methods) ForItself(ctx context.Context, peer rpc.Peer, req any) context.Context {
+func (ms *Methods) ForItself(ctx context.Context, peer rpcserver.Peer, req any) context.Context {
 	ms.fillInSender(peer, req)
 	dropUnprovedKey(peer, req)
 	r, ok := req.(interface{ ByServer() *bool })
@@ -200,7 +200,7 @@ func (ms *Methods) ForItself(ctx context.Context, peer rpc.Peer, req any) contex
 
 // fillInSender names the peer as the sender of a request that names no sender. Only report mode needs that. Such a request is either
 // the agent's own, or comes from an agent that does not name senders: a Consul agent, or an agent without access control.
-func (ms *Methods) fillInSender(peer rpc.Peer, req any) {
+func (ms *Methods) fillInSender(peer rpcserver.Peer, req any) {
 	if r, ok := req.(wire.WithToken); ok && ms.cfg.Report.Observer() != nil && *r.Caller() == "" {
 		*r.Caller() = "agent " + peer.IP().String()
 	}

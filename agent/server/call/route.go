@@ -10,6 +10,7 @@ import (
 
 	"lictor/internal/sleep"
 	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -50,9 +51,9 @@ func route(ctx context.Context, ms *Methods, r read, req wire.ReadRequest, reply
 		stop()
 		switch {
 		case err == wire.ErrCutOff && r.mayAnswer(req.Options()):
-			return rpc.CutOffError(wire.ErrCutOffStale, ms.voters()) // this server could still give a stale answer
+			return rpcroute.CutOffError(wire.ErrCutOffStale, ms.voters()) // this server could still give a stale answer
 		case err == wire.ErrCutOff:
-			return rpc.CutOffError(wire.ErrCutOff, ms.voters())
+			return rpcroute.CutOffError(wire.ErrCutOff, ms.voters())
 		case err != errMoved:
 			return err
 		case ctx.Err() != nil:

@@ -7,7 +7,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/members/userevents"
 	"lictor/agent/server/call"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -48,7 +48,7 @@ const monitorIdle = 30 * time.Second
 
 // monitor streams this agent's log to the caller. It checks the caller's token again before each frame, so the stream ends when
 // the token loses its right.
-func (e *admin) monitor(ctx context.Context, c *rpc.Call) error {
+func (e *admin) monitor(ctx context.Context, c *rpcserver.Call) error {
 	var req wire.MonitorRequest
 	if err := c.Decode(&req); err != nil {
 		return err

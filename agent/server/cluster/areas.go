@@ -20,7 +20,7 @@ import (
 	"lictor/gossip"
 	"lictor/internal/limit"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -46,7 +46,7 @@ func (e *admin) areaMethods() []call.Method {
 
 // mayChangeArea returns an error if the peer wants to delete an area or turn off its TLS, and may not. Without access control,
 // the certificate of one client agent would otherwise be enough to cut off other datacenters.
-func (e *admin) mayChangeArea(_ context.Context, peer rpc.Peer, req *wire.AreaRequest) error {
+func (e *admin) mayChangeArea(_ context.Context, peer rpcserver.Peer, req *wire.AreaRequest) error {
 	old := e.areaByID(req.Area.ID)
 	usesTLS := old != nil && old.UseTLS
 	turnsOffTLS := req.Op == wire.AreaUpdate && usesTLS && !req.Area.UseTLS

@@ -8,7 +8,7 @@ import (
 	"lictor/agent/acl"
 	"lictor/agent/server/call"
 	"lictor/agent/server/state"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -38,7 +38,7 @@ type Operator interface {
 func (e *admin) statusMethods() []call.Method {
 	return []call.Method{
 		call.Unary(e.calls, wire.MethodStatusPing, call.Free, func(context.Context, *wire.Empty, *wire.Empty) error { return nil }),
-		call.Raw(wire.MethodStatusCallerAddress, call.Free, func(_ context.Context, c *rpc.Call) error {
+		call.Raw(wire.MethodStatusCallerAddress, call.Free, func(_ context.Context, c *rpcserver.Call) error {
 			return c.Reply(c.Peer.IP().Unmap().String())
 		}),
 		call.Routed(e.calls, wire.MethodStatusLeader, call.Free, nil, e.leader),
@@ -113,7 +113,7 @@ const answerTimeout = 2 * time.Second
 // mayRemovePeer decides who may remove a server from the Raft configuration. A server that does not answer may be
 // removed through any agent. A server that answers may be removed only by a server of this datacenter, or by the holder
 // of a token with operator:write. Otherwise the certificate of a single client would be enough to destroy the cluster.
-func (e *admin) mayRemovePeer(ctx context.Context, peer rpc.Peer, req *wire.RaftRemovePeerRequest) error {
+func (e *admin) mayRemovePeer(ctx context.Context, peer rpcserver.Peer, req *wire.RaftRemovePeerRequest) error {
 	// A request for another datacenter is forwarded, and the servers there decide.
 	if !e.calls.Here(req.Datacenter) || peer.Classes()&wire.AllowServer != 0 {
 		return nil

@@ -8,7 +8,7 @@ import (
 
 	"lictor/agent/server"
 	"lictor/agent/server/servertest"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -140,7 +140,7 @@ func TestOnlyReachableDatacenters(t *testing.T) {
 	r, router := servertest.OnlyLeader(t)
 	e := servertest.New(r, router, nil, servertest.Options{Datacenter: "dc1"})
 	router.SetServers("dc2", nil) // gossip has only failed servers there
-	router.SetServers("dc3", []rpc.Target{{Datacenter: "dc3", Name: "far", Addr: "127.0.0.1:1"}})
+	router.SetServers("dc3", []rpcclient.Target{{Datacenter: "dc3", Name: "far", Addr: "127.0.0.1:1"}})
 	for only, want := range map[bool][]string{false: {"dc1", "dc2", "dc3"}, true: {"dc1", "dc3"}} {
 		req := &wire.DatacentersRequest{OnlyReachable: only}
 		if got := servertest.AnswerTo[[]string](t, e, "Catalog.ListDatacenters", req); !slices.Equal(got, want) {

@@ -19,7 +19,7 @@ import (
 	"lictor/internal/limit"
 	"lictor/internal/limit/connlimit"
 	"lictor/internal/memory"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -90,7 +90,7 @@ func New(cfg Config, calls *call.Methods) *API {
 	} {
 		for _, m := range methods {
 			// All have the same limit, so any name that a write has stored also fits into a request that reads or deletes it.
-			calls.Add(m.WithBody(rpc.AnyBody))
+			calls.Add(m.WithBody(rpcserver.AnyBody))
 		}
 	}
 	return e

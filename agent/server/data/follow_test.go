@@ -17,7 +17,7 @@ import (
 	"lictor/agent/server/data"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -27,7 +27,7 @@ func followWeb(t *testing.T, api *data.API) *subscribe.Stream {
 	t.Helper()
 	streams := data.NewSubscriptions(api)
 	t.Cleanup(streams.Close)
-	client := subscribe.NewClient(func(context.Context, rpc.Target, byte) (net.Conn, error) {
+	client := subscribe.NewClient(func(context.Context, rpcclient.Target, byte) (net.Conn, error) {
 		near, far := net.Pipe()
 		go streams.Accept(far, func(string, wire.Access) error { return nil })
 		return near, nil
@@ -35,7 +35,7 @@ func followWeb(t *testing.T, api *data.API) *subscribe.Stream {
 	t.Cleanup(client.Reset)
 	ctx, cancel := servertest.WithDeadline(servertest.Patience)
 	t.Cleanup(cancel)
-	stream, err := client.Subscribe(ctx, rpc.Target{Addr: "127.0.0.1:1"}, &subscribe.Request{Topic: subscribe.ServiceHealth, Key: "web", Token: "secret"})
+	stream, err := client.Subscribe(ctx, rpcclient.Target{Addr: "127.0.0.1:1"}, &subscribe.Request{Topic: subscribe.ServiceHealth, Key: "web", Token: "secret"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/data/template"
 	"lictor/agent/server/state"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/rpc/wire/redact"
 )
@@ -280,7 +280,7 @@ func (e *API) failover(
 		remote.Query.Token, remote.Query.TokenAccessor = "", "" // QueryOptions has the token with which the query runs
 		calls.Go(func() {
 			reply := &wire.PreparedQueryExecuteResponse{}
-			err := e.cfg.Access.CallRemote(ctx, wire.MethodPreparedQueryExecuteRemote, remote, reply, rpc.CallOptions{Datacenter: dc})
+			err := e.cfg.Access.CallRemote(ctx, wire.MethodPreparedQueryExecuteRemote, remote, reply, rpcroute.CallOptions{Datacenter: dc})
 			answers <- answer{dc, reply, err}
 		})
 	}

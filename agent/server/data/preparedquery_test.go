@@ -13,7 +13,7 @@ import (
 	"lictor/agent/server"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -258,7 +258,7 @@ func federateWith(t testing.TB, o servertest.Options, dcs ...string) map[string]
 	for _, n := range all {
 		for dc, other := range all {
 			if other != n {
-				n.Router.SetServers(dc, []rpc.Target{other.Target})
+				n.Router.SetServers(dc, []rpcclient.Target{other.Target})
 			}
 		}
 	}
@@ -328,7 +328,7 @@ func TestFailoverPassesWhoHangs(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	all["dc1"].Router.SetServers("dc2", []rpc.Target{{Addr: silent.Addr().String(), Datacenter: "dc2", Name: "silent"}})
+	all["dc1"].Router.SetServers("dc2", []rpcclient.Target{{Addr: silent.Addr().String(), Datacenter: "dc2", Name: "silent"}})
 	e := all["dc1"].Methods
 	servertest.CreateQuery(t, e, wire.PreparedQuery{Name: "web", Service: wire.ServiceQuery{Service: "web", Failover: wire.QueryFailover{NearestN: 2}}})
 	r := execute(t, e, wire.PreparedQueryExecuteRequest{QueryIDOrName: "web"})

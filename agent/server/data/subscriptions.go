@@ -17,7 +17,7 @@ import (
 
 	"lictor/agent/server/call"
 	"lictor/internal/limit/connlimit"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -90,7 +90,7 @@ func NewSubscriptions(e *API) *Subscriptions {
 
 // Accept serves a connection to the server port whose first byte was 8, which selects gRPC, and closes it in the end. The
 // function allow says what the peer may do.
-func (s *Subscriptions) Accept(c net.Conn, allow rpc.Allow) {
+func (s *Subscriptions) Accept(c net.Conn, allow rpcserver.Allow) {
 	s.conns.Add(1)
 	metrics.IncrCounterWithLabels([]string{"grpc", "server", "connection", "count"}, 1, internalLabel)
 	c = &subscriberConn{Conn: c, allow: allow, closed: sync.OnceFunc(func() { s.conns.Add(-1) }), calls: connlimit.ConnCalls{Calls: s.calls}}
@@ -114,7 +114,7 @@ func (s *Subscriptions) Close() {
 // subscriberConn is a connection with the function that says what its peer may do.
 type subscriberConn struct {
 	net.Conn
-	allow  rpc.Allow
+	allow  rpcserver.Allow
 	closed func()
 	calls  connlimit.ConnCalls
 }
@@ -158,7 +158,7 @@ func (l *handedListener) Addr() net.Addr { return &net.TCPAddr{} }
 func (s *Subscriptions) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	conn := r.Context().Value(connKey{}).(*subscriberConn)
 	priority := connlimit.Caller
-	if rpc.IsFromServer(conn.Conn) {
+	if rpcserver.IsFromServer(conn.Conn) {
 		priority = connlimit.Server
 	}
 	if err := conn.calls.Begin(priority); err != nil {

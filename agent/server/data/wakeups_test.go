@@ -16,7 +16,7 @@ import (
 	"lictor/agent/server/data"
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 )
@@ -38,7 +38,7 @@ func newAudience(t testing.TB) *audience {
 	e, r := servertest.Alone(t)
 	streams := data.NewSubscriptions(e.Data)
 	a := &audience{t: t, raft: r, ports: map[string]int{}}
-	a.client = subscribe.NewClient(func(context.Context, rpc.Target, byte) (net.Conn, error) {
+	a.client = subscribe.NewClient(func(context.Context, rpcclient.Target, byte) (net.Conn, error) {
 		near, far := net.Pipe()
 		go streams.Accept(far, func(string, wire.Access) error { return nil })
 		return near, nil
@@ -70,7 +70,7 @@ func (a *audience) set(node string, port int) {
 
 // follow opens one more stream.
 func (a *audience) follow() {
-	stream, err := a.client.Subscribe(a.t.Context(), rpc.Target{Addr: "127.0.0.1:1"}, &subscribe.Request{Topic: subscribe.ServiceHealth, Key: "web"})
+	stream, err := a.client.Subscribe(a.t.Context(), rpcclient.Target{Addr: "127.0.0.1:1"}, &subscribe.Request{Topic: subscribe.ServiceHealth, Key: "web"})
 	if err != nil {
 		a.t.Fatal(err)
 	}

@@ -25,7 +25,9 @@ import (
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/subscribe"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
@@ -39,11 +41,11 @@ const Patience = 20 * time.Second
 type Node struct {
 	*server.Methods
 	Raft     *FakeRaft
-	Router   *rpc.Router
-	Pool     *rpc.Pool
-	Server   *rpc.Server
+	Router   *rpcroute.Router
+	Pool     *rpcclient.Pool
+	Server   *rpcserver.Server
 	TLS      *tlsutil.Configurator
-	Target   rpc.Target
+	Target   rpcclient.Target
 	Listener *cuttableListener
 	ViewFor  func(secret string) server.View
 	Stop     func() // stops the server, and returns when all its goroutines have ended
@@ -107,13 +109,13 @@ func StartNode(t testing.TB, c *Cluster, id string, o Options) *Node {
 	}
 	n := &Node{Raft: NewFakeRaft(t, c, id), TLS: tls, Listener: &cuttableListener{Listener: ln}}
 	n.Raft.Addr = ln.Addr().String()
-	n.Target = rpc.Target{Addr: n.Raft.Addr, Datacenter: o.Datacenter, Name: id}
-	pool := rpc.PoolConfig{TLS: tls}
+	n.Target = rpcclient.Target{Addr: n.Raft.Addr, Datacenter: o.Datacenter, Name: id}
+	pool := rpcclient.PoolConfig{TLS: tls}
 	if o.Network != nil {
 		pool.Dialer = o.Network
 	}
-	n.Pool = rpc.NewPool(pool)
-	n.Router = rpc.NewRouter(o.Datacenter, n.Pool, rpc.RouterOptions{HoldTimeout: cmp.Or(o.Hold, 2*time.Second)})
+	n.Pool = rpcclient.NewPool(pool)
+	n.Router = rpcroute.NewRouter(o.Datacenter, n.Pool, rpcroute.RouterOptions{HoldTimeout: cmp.Or(o.Hold, 2*time.Second)})
 	s := newServer(n.Raft, n.Router, tls, o)
 	n.Methods, n.Server, n.ViewFor = s.Methods, s.RPC, s.ViewFor
 	ctx, cancel := context.WithCancel(context.Background())
@@ -141,16 +143,16 @@ func StartNode(t testing.TB, c *Cluster, id string, o Options) *Node {
 }
 
 // New returns the methods of a server that does not listen.
-func New(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Options) *server.Methods {
+func New(r *FakeRaft, router *rpcroute.Router, tls *tlsutil.Configurator, o Options) *server.Methods {
 	return newServer(r, router, tls, o).Methods
 }
 
-func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Options) *server.Server {
+func newServer(r *FakeRaft, router *rpcroute.Router, tls *tlsutil.Configurator, o Options) *server.Server {
 	if o.Authority == nil && !o.NoAuthority {
 		o.Authority = authority.New("", "")
 	}
 	if router == nil {
-		router = rpc.NewRouter(o.Datacenter, nil, rpc.RouterOptions{})
+		router = rpcroute.NewRouter(o.Datacenter, nil, rpcroute.RouterOptions{})
 	}
 	r.See(o.Members...)
 	store := func() *state.Store {
@@ -168,7 +170,7 @@ func newServer(r *FakeRaft, router *rpc.Router, tls *tlsutil.Configurator, o Opt
 		Datacenter:   o.Datacenter,
 		StandIn:      server.RaftParts{Raft: r, State: store, Duties: r, Operator: &r.Operators, FSM: r.FSM, AppliedIndex: r.AppliedIndex},
 		Verification: verification.Settings{Enabled: o.VerifyEvery > 0, Interval: o.VerifyEvery},
-		Port:         rpc.ServerConfig{AddrRole: o.AddrRole, Open: func() bool { return o.Open }},
+		Port:         rpcserver.ServerConfig{AddrRole: o.AddrRole, Open: func() bool { return o.Open }},
 		FailoverNext: cmp.Or(o.Failover, time.Hour), FailoverTotal: time.Hour,
 		Trust: trust.Settings{
 			Datacenters: o.Datacenters,
@@ -234,7 +236,7 @@ func StartCluster(t testing.TB, ids ...string) (*Cluster, []*Node) {
 	c.Lead(nodes[0].Raft)
 	ShareRaft(nodes...)
 	for _, n := range nodes {
-		var others []rpc.Target
+		var others []rpcclient.Target
 		for _, o := range nodes {
 			if o != n {
 				others = append(others, o.Target)
@@ -290,13 +292,13 @@ func AloneWith(t testing.TB, o Options) (*server.Methods, *FakeRaft) {
 }
 
 // OnlyLeader returns the Raft node of a cluster that has one server, and a router for the server.
-func OnlyLeader(t testing.TB) (*FakeRaft, *rpc.Router) {
+func OnlyLeader(t testing.TB) (*FakeRaft, *rpcroute.Router) {
 	t.Helper()
 	c := &Cluster{}
 	r := NewFakeRaft(t, c, "a")
 	r.Addr = "10.0.0.1:8300"
 	c.Leader = r
-	pool := rpc.NewPool(rpc.PoolConfig{})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{})
 	t.Cleanup(func() { pool.Close() })
-	return r, rpc.NewRouter("dc1", pool, rpc.RouterOptions{})
+	return r, rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{})
 }

@@ -22,6 +22,7 @@ import (
 	"lictor/agent/server/leader"
 	"lictor/agent/server/state"
 	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 )
@@ -150,7 +151,7 @@ func (c *RaftCluster) startAt(id string, addr netip.AddrPort, change func(*conse
 		c.t.Fatal(err)
 	}
 	cfg := server.Config{
-		AgentParts: server.AgentParts{NodeID: id, Log: log, Lookup: lc.LAN, Router: rpc.NewRouter("dc1", nil, rpc.RouterOptions{})},
+		AgentParts: server.AgentParts{NodeID: id, Log: log, Lookup: lc.LAN, Router: rpcroute.NewRouter("dc1", nil, rpcroute.RouterOptions{})},
 		Datacenter: "dc1", RaftLog: raftLog, Leader: lc,
 	}
 	if c.Configure != nil {

@@ -31,6 +31,7 @@ import (
 	"lictor/internal/memory"
 	"lictor/internal/sleep"
 	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -128,7 +129,7 @@ const (
 const snapshotAccess = wire.AllowClient | wire.AllowCLI | wire.AllowServer | wire.AllowRemoteServer
 
 // Serve serves one exchange and then closes conn. It is for rpc.ServerConfig.Snapshot.
-func (s *Snapshots) Serve(conn net.Conn, peer rpc.Peer) {
+func (s *Snapshots) Serve(conn net.Conn, peer rpcserver.Peer) {
 	s.serving.RLock()
 	defer s.serving.RUnlock()
 	defer conn.Close()
@@ -142,7 +143,7 @@ func (s *Snapshots) Serve(conn net.Conn, peer rpc.Peer) {
 	}
 }
 
-func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
+func (s *Snapshots) serve(conn net.Conn, peer rpcserver.Peer) error {
 	conn.SetDeadline(time.Now().Add(requestTimeout))
 	timedConn := &deadlineConn{Conn: conn}
 	reader := bufio.NewReader(timedConn)
@@ -179,7 +180,7 @@ func (s *Snapshots) serve(conn net.Conn, peer rpc.Peer) error {
 }
 
 // admit returns an error if a peer may not make a request.
-func (s *Snapshots) admit(peer rpc.Peer, req *wire.SnapshotRequest) error {
+func (s *Snapshots) admit(peer rpcserver.Peer, req *wire.SnapshotRequest) error {
 	switch classes := peer.Classes(); {
 	case classes&snapshotAccess == 0:
 		return fmt.Errorf("%w: snapshots may be saved and restored by %s, and this connection is %s",

@@ -30,6 +30,7 @@ import (
 	"lictor/agent/server/snapshots/backup"
 	"lictor/internal/memory"
 	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -46,10 +47,10 @@ type exchange struct {
 	free atomic.Uint64
 }
 
-var asServer = rpc.Peer{Identity: tlsutil.Identity{Role: tlsutil.RoleServer}}
+var asServer = rpcserver.Peer{Identity: tlsutil.Identity{Role: tlsutil.RoleServer}}
 
 // serveSnapshots starts the exchange of n. Every caller counts as peer.
-func serveSnapshots(t *testing.T, n *servertest.RaftServer, peer rpc.Peer, dial func(ctx context.Context, dc, addr string) (net.Conn, error), ln net.Listener) *exchange {
+func serveSnapshots(t *testing.T, n *servertest.RaftServer, peer rpcserver.Peer, dial func(ctx context.Context, dc, addr string) (net.Conn, error), ln net.Listener) *exchange {
 	t.Helper()
 	e := &exchange{temp: t.TempDir()}
 	e.relay.Store(new(""))
@@ -249,7 +250,7 @@ func TestWhoMaySaveAndRestore(t *testing.T) {
 	for role, may := range map[tlsutil.Role]bool{
 		tlsutil.RoleNone: false, tlsutil.RoleClient: true, tlsutil.RoleCLI: true, tlsutil.RoleServer: true, tlsutil.RoleRemoteServer: true,
 	} {
-		e := serveSnapshots(t, n, rpc.Peer{Identity: tlsutil.Identity{Role: role}}, dialTCP, nil)
+		e := serveSnapshots(t, n, rpcserver.Peer{Identity: tlsutil.Identity{Role: role}}, dialTCP, nil)
 		for op, want := range map[int]string{wire.SnapshotSave: "<nil>", wire.SnapshotRestore: "failed to decompress snapshot"} {
 			if !may {
 				want = "Permission denied"

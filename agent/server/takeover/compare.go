@@ -16,6 +16,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/internal/sleep"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -200,7 +201,7 @@ func (e *Manager) compareOnce(ctx context.Context) (different []difference, err 
 	if err := e.cfg.Raft.RaftGetConfiguration(ctx, &wire.DCSpecificRequest{}, &raft); err != nil {
 		return nil, err
 	}
-	others := slices.DeleteFunc(e.cfg.Router.Servers(e.cfg.Datacenter), func(t rpc.Target) bool {
+	others := slices.DeleteFunc(e.cfg.Router.Servers(e.cfg.Datacenter), func(t rpcclient.Target) bool {
 		return !slices.ContainsFunc(raft.Servers, func(s *wire.RaftServer) bool { return s.Address == t.Addr })
 	})
 	if len(others) == 0 && len(raft.Servers) > 1 {

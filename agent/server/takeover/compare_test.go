@@ -11,7 +11,7 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/state"
 	"lictor/agent/server/takeover"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 )
 
@@ -85,7 +85,7 @@ func TestOnlyServersOfTheClusterAreCompared(t *testing.T) {
 	if got, err := takeover.CompareOnce(t.Context(), nodes[0].Takeover); err != nil || len(got) > 0 {
 		t.Errorf("%q, %v: the state of the outsider counts", got, err)
 	}
-	nodes[0].Router.SetServers("dc1", []rpc.Target{nodes[2].Target})
+	nodes[0].Router.SetServers("dc1", []rpcclient.Target{nodes[2].Target})
 	if _, err := takeover.CompareOnce(t.Context(), nodes[0].Takeover); err == nil {
 		t.Error("no server of the cluster was asked, and the states are the same")
 	}
@@ -101,7 +101,7 @@ func TestTokensThatExpireAreNotCompared(t *testing.T) {
 	}
 	c.Lead(nodes[0].Raft)
 	servertest.ShareRaft(nodes...)
-	nodes[0].Router.SetServers("dc1", []rpc.Target{nodes[1].Target})
+	nodes[0].Router.SetServers("dc1", []rpcclient.Target{nodes[1].Target})
 	if err := nodes[0].Access.Seed(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/agent/trust/authority"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -74,7 +74,7 @@ func (i *tokenIssuer) introduce(t *testing.T, node string, names tlsutil.NamedRe
 	if change != nil {
 		change(req)
 	}
-	err = rpc.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "AutoConfig.InitialConfiguration", req, reply)
+	err = rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "AutoConfig.InitialConfiguration", req, reply)
 	return reply, &tlsutil.Pair{Cert: []byte(reply.Certificate.CertPEM), Key: key}, err
 }
 
@@ -108,9 +108,9 @@ func TestAutoConfig(t *testing.T) {
 		t.Errorf("the agent has the CAs %s, and the server announces %s: the agent would renew its certificate again and again", has, announced)
 	}
 
-	pool := rpc.NewPool(rpc.PoolConfig{TLS: i.configurator(t, cert, false)})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: i.configurator(t, cert, false)})
 	t.Cleanup(func() { pool.Close() })
-	target := rpc.Target{Addr: i.addr, Datacenter: "dc1", Name: "s1"}
+	target := rpcclient.Target{Addr: i.addr, Datacenter: "dc1", Name: "s1"}
 	if err := pool.Call(servertest.Context(t), target, "ConnectCA.Roots", &wire.DCSpecificRequest{Datacenter: "dc1"}, &wire.IndexedCARoots{}); err != nil {
 		t.Errorf("a call with the new certificate: %v", err)
 	}
@@ -127,7 +127,7 @@ func TestAutoConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 	var m wire.Membership
-	if err := rpc.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "Authority.Renew", &wire.RenewRequest{Request: newNewcomer(t).request}, &m); err != nil {
+	if err := rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "Authority.Renew", &wire.RenewRequest{Request: newNewcomer(t).request}, &m); err != nil {
 		t.Fatal(err)
 	}
 	old, renewed := parse(t, string(cert.Cert)), parse(t, m.Certificate)

@@ -21,7 +21,8 @@ import (
 	"lictor/agent/server/trust"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/trust/authority"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -68,7 +69,7 @@ func startIssuerWith(t *testing.T, change func(*server.Config), known ...serf.Me
 	cfg := server.Config{
 		AgentParts: server.AgentParts{
 			NodeID: "s1", TLS: i.tls, Lookup: members.List(func() []serf.Member { return known }),
-			Router: rpc.NewRouter("dc1", rpc.NewPool(rpc.PoolConfig{TLS: i.tls}), rpc.RouterOptions{}),
+			Router: rpcroute.NewRouter("dc1", rpcclient.NewPool(rpcclient.PoolConfig{TLS: i.tls}), rpcroute.RouterOptions{}),
 		},
 		Datacenter: "dc1", StandIn: server.RaftParts{Raft: node, State: node.FSM.State, Duties: node, Operator: &servertest.Operators{}},
 		Trust: trust.Settings{Settings: certificates.Settings{Domain: "consul", TLS: i.tls, Authority: auth}},
@@ -129,7 +130,7 @@ func (i *issuer) autoEncrypt(t *testing.T, dc string, r tlsutil.NamedRequest) (*
 		t.Fatal(err)
 	}
 	reply := &wire.AutoEncryptReply{}
-	err = rpc.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "AutoEncrypt.Sign", &wire.SignRequest{Datacenter: dc, CSR: string(request)}, reply)
+	err = rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "AutoEncrypt.Sign", &wire.SignRequest{Datacenter: dc, CSR: string(request)}, reply)
 	return reply, &tlsutil.Pair{Cert: []byte(reply.IssuedCert.CertPEM), Key: key}, err
 }
 
@@ -165,13 +166,13 @@ func TestAutoEncrypt(t *testing.T) {
 		t.Errorf("%+v", reply)
 	}
 	signWith := func(own *tlsutil.Pair, r tlsutil.NamedRequest) (cert wire.IssuedCert, err error) {
-		pool := rpc.NewPool(rpc.PoolConfig{TLS: i.configurator(t, own, false)})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: i.configurator(t, own, false)})
 		defer pool.Close()
 		_, request, err := tlsutil.NewNamedRequest("id.consul", r)
 		if err != nil {
 			t.Fatal(err)
 		}
-		target := rpc.Target{Addr: i.addr, Datacenter: "dc1", Name: "s1"}
+		target := rpcclient.Target{Addr: i.addr, Datacenter: "dc1", Name: "s1"}
 		return cert, pool.Call(servertest.Context(t), target, "ConnectCA.Sign", &wire.SignRequest{Datacenter: "dc1", CSR: string(request)}, &cert)
 	}
 	sign := func(r tlsutil.NamedRequest) (wire.IssuedCert, error) { return signWith(cert, r) }
@@ -226,7 +227,7 @@ func TestAutoEncryptFromOtherAddresses(t *testing.T) {
 			t.Fatal(err)
 		}
 		args := &wire.SignRequest{Datacenter: "dc1", CSR: string(request)}
-		err = rpc.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "AutoEncrypt.Sign", args, &wire.AutoEncryptReply{})
+		err = rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, "AutoEncrypt.Sign", args, &wire.AutoEncryptReply{})
 		if (err == nil) != (name == "its own") {
 			t.Errorf("with the certificate of %s: %v", name, err)
 		}
@@ -236,11 +237,11 @@ func TestAutoEncryptFromOtherAddresses(t *testing.T) {
 	if _, request, err = tlsutil.NewNamedRequest("unknown", r); err != nil {
 		t.Fatal(err)
 	}
-	pool := rpc.NewPool(rpc.PoolConfig{TLS: i.configurator(t, i.certificate(t, tlsutil.RoleServer, "s2"), false)})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: i.configurator(t, i.certificate(t, tlsutil.RoleServer, "s2"), false)})
 	defer pool.Close()
 	var issued wire.IssuedCert
 	args := &wire.SignRequest{Datacenter: "dc1", CSR: string(request)}
-	if err := pool.Call(servertest.Context(t), rpc.Target{Addr: i.addr, Datacenter: "dc1"}, "ConnectCA.Sign", args, &issued); err != nil {
+	if err := pool.Call(servertest.Context(t), rpcclient.Target{Addr: i.addr, Datacenter: "dc1"}, "ConnectCA.Sign", args, &issued); err != nil {
 		t.Fatal(err)
 	}
 	if cert := (&tlsutil.Pair{Cert: []byte(issued.CertPEM)}); isValidFor(t, cert, "server.dc1.consul") || !isValidFor(t, cert, "web1.node.consul") {
@@ -362,7 +363,7 @@ func TestCertificateForConsulsServers(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			pool := rpc.NewPool(rpc.PoolConfig{TLS: tls})
+			pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: tls})
 			defer pool.Close()
 			_, request, err := tlsutil.NewNamedRequest(root.ExternalTrustDomain+".consul", tlsutil.NamedRequest{
 				Subject: tlsutil.Subject{Datacenter: row.dc, Server: true}, DNSNames: []string{"server.dc1.consul", "localhost"}, IPs: []net.IP{net.IPv4(10, 0, 0, 1)},
@@ -445,7 +446,7 @@ func TestCertificateRequestIsForwardedOnlyOnce(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 		t.Cleanup(func() { pool.Close() })
 		err = pool.Call(servertest.Context(t), a.follower.Target, wire.MethodConnectCASign, &wire.SignRequest{CSR: string(request)}, &wire.IssuedCert{})
 		if !errors.Is(err, want) {
@@ -461,7 +462,7 @@ func TestSecretsWaitForTheLog(t *testing.T) {
 	var raft *servertest.FakeRaft
 	i := startIssuerWith(t, func(c *server.Config) {
 		raft, c.Trust.AutoEncrypt = c.StandIn.Raft.(*servertest.FakeRaft), true
-		c.Router = rpc.NewRouter("dc1", rpc.NewPool(rpc.PoolConfig{}), rpc.RouterOptions{HoldTimeout: 20 * time.Millisecond})
+		c.Router = rpcroute.NewRouter("dc1", rpcclient.NewPool(rpcclient.PoolConfig{}), rpcroute.RouterOptions{HoldTimeout: 20 * time.Millisecond})
 	})
 	raft.Locked(func() { raft.Early = true })
 	if _, _, err := i.autoEncrypt(t, "dc1", clientNamed("web1")); !errors.Is(err, wire.ErrNotReady) {
@@ -479,14 +480,14 @@ func TestSecretsWaitForTheLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, method := range []string{"AutoConfig.InitialConfiguration", "Authority.Renew", "Secure.Adopt", "Secure.WANKeys"} {
-		if err := rpc.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, method, wire.Empty{}, nil); !errors.Is(err, wire.ErrNotReady) {
+		if err := rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, i.addr, conf, method, wire.Empty{}, nil); !errors.Is(err, wire.ErrNotReady) {
 			t.Errorf("%s, before the log is applied: %v", method, err)
 		}
 	}
-	server := rpc.NewPool(rpc.PoolConfig{TLS: i.tls})
+	server := rpcclient.NewPool(rpcclient.PoolConfig{TLS: i.tls})
 	defer server.Close()
 	key := func() error {
-		return server.Call(servertest.Context(t), rpc.Target{Addr: i.addr, Datacenter: "dc1", Name: "s1"}, "Authority.Key", wire.Empty{}, nil)
+		return server.Call(servertest.Context(t), rpcclient.Target{Addr: i.addr, Datacenter: "dc1", Name: "s1"}, "Authority.Key", wire.Empty{}, nil)
 	}
 	if err := key(); !errors.Is(err, wire.ErrNotReady) {
 		t.Errorf("the CA's private key, before the log is applied: %v", err)
@@ -506,7 +507,7 @@ func TestCertificateOfAServiceNeedsARight(t *testing.T) {
 	t.Parallel()
 	var r *servertest.FakeRaft
 	i := startIssuerWith(t, func(c *server.Config) { c.ACL.Enabled, r = true, c.StandIn.Raft.(*servertest.FakeRaft) })
-	pool := rpc.NewPool(rpc.PoolConfig{TLS: i.configurator(t, i.certificate(t, tlsutil.RoleClient, "stolen"), false)})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: i.configurator(t, i.certificate(t, tlsutil.RoleClient, "stolen"), false)})
 	t.Cleanup(func() { pool.Close() })
 	_, request, err := tlsutil.NewNamedRequest("", tlsutil.NamedRequest{Subject: tlsutil.Subject{Datacenter: "dc1", Service: "web"}})
 	if err != nil {
@@ -520,7 +521,7 @@ func TestCertificateOfAServiceNeedsARight(t *testing.T) {
 	} {
 		var cert wire.IssuedCert
 		req := &wire.SignRequest{Datacenter: "dc1", CSR: string(request), WriteRequest: wire.WriteRequest{Token: token}}
-		if err := pool.Call(servertest.Context(t), rpc.Target{Addr: i.addr, Datacenter: "dc1"}, "ConnectCA.Sign", req, &cert); !errors.Is(err, want) {
+		if err := pool.Call(servertest.Context(t), rpcclient.Target{Addr: i.addr, Datacenter: "dc1"}, "ConnectCA.Sign", req, &cert); !errors.Is(err, want) {
 			t.Errorf("with the token %q: %v, want %v", token, err, want)
 		}
 		if (cert.CertPEM != "") != (want == nil) {

@@ -19,7 +19,8 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/trust/authority"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -142,7 +143,7 @@ func TestImportCAWhileNothingIsVerified(t *testing.T) {
 			}
 			for id, other := range map[string]string{"a": "b", "b": "a"} {
 				nodes[id].Raft.See(all...)
-				nodes[id].Router.SetServers("dc1", []rpc.Target{nodes[other].Target})
+				nodes[id].Router.SetServers("dc1", []rpcclient.Target{nodes[other].Target})
 				go nodes[id].Trust.Certificates.FetchCAKey(t.Context())
 			}
 			c.Lead(nodes["a"].Raft)
@@ -217,9 +218,9 @@ func TestRotateFirstCA(t *testing.T) {
 		c := &servertest.Cluster{}
 		raft := servertest.NewFakeRaft(t, c, "a")
 		c.Lead(raft)
-		pool := rpc.NewPool(rpc.PoolConfig{TLS: tls})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: tls})
 		defer pool.Close()
-		e := servertest.New(raft, rpc.NewRouter("dc1", pool, rpc.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", Authority: own})
+		e := servertest.New(raft, rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", Authority: own})
 		done := make(chan error, 1)
 		go func() {
 			done <- e.Call(t.Context(), "Authority.RotateCA", &wire.RotateCARequest{}, &wire.CAChangeReply{})

@@ -20,7 +20,8 @@ import (
 	"lictor/agent/trust/authority"
 	"lictor/gossip"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -63,15 +64,15 @@ func repeat(t testing.TB, step func()) (stop func()) {
 }
 
 // startStandIn runs a server that has only one method.
-func startStandIn(t testing.TB, conf *tlsutil.Configurator, method string, reply func() any) rpc.Target {
+func startStandIn(t testing.TB, conf *tlsutil.Configurator, method string, reply func() any) rpcclient.Target {
 	t.Helper()
-	handle := func(_ context.Context, c *rpc.Call) error { return c.Reply(reply()) }
-	server, err := rpc.NewServer(rpc.ServerConfig{TLS: conf, Table: rpc.Table{method: {Access: wire.AllowServer, Handle: handle}}})
+	handle := func(_ context.Context, c *rpcserver.Call) error { return c.Reply(reply()) }
+	server, err := rpcserver.NewServer(rpcserver.ServerConfig{TLS: conf, Table: rpcserver.Table{method: {Access: wire.AllowServer, Handle: handle}}})
 	must(t, err)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	background(t, func(ctx context.Context) { _ = server.Serve(ctx, ln) })
-	return rpc.Target{Addr: ln.Addr().String(), Datacenter: "dc1", Name: "stand-in"}
+	return rpcclient.Target{Addr: ln.Addr().String(), Datacenter: "dc1", Name: "stand-in"}
 }
 
 // followKeyChange does the present phase of a change of the gossip key, and confirms it for all members that a server sees. The
@@ -201,7 +202,7 @@ func startRoster(t *testing.T, o servertest.Options) *rosterCluster {
 	c.leader, c.follower = nodes[0], nodes[1]
 	servertest.ShareRaft(nodes...)
 	c.c.Lead(c.leader.Raft)
-	c.follower.Router.SetServers("dc1", []rpc.Target{c.leader.Target})
+	c.follower.Router.SetServers("dc1", []rpcclient.Target{c.leader.Target})
 	_, err = c.leader.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{root}})
 	must(t, err)
 	for _, n := range nodes {
@@ -223,11 +224,11 @@ func (c *rosterCluster) forge(node string, role tlsutil.Role) machine {
 }
 
 // pool returns connections with the certificate of a machine.
-func (c *rosterCluster) pool(m machine) *rpc.Pool {
+func (c *rosterCluster) pool(m machine) *rpcclient.Pool {
 	c.t.Helper()
 	conf, err := tlsutil.New(m.tlsConfig(c.root.RootCert+c.activeCA().RootCert), nil)
 	must(c.t, err)
-	pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 	c.t.Cleanup(func() { pool.Close() })
 	return pool
 }

@@ -26,7 +26,7 @@ import (
 	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/trust/authority"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -268,7 +268,7 @@ func TestPrimaryKeepsItsCAForASecondary(t *testing.T) {
 	stop := background(t, primary.Trust.Lead)
 	expect.Eventually(t, "the leader waits", func() bool { return strings.Contains(log.String(), "keeping Consul's CA") })
 	stop()
-	primary.Router.SetServers("dc2", []rpc.Target{secondary.Target})
+	primary.Router.SetServers("dc2", []rpcclient.Target{secondary.Target})
 	const refusal = "finish the takeover of dc2 first"
 	wantError(t, primary.Call(t.Context(), wire.MethodAuthorityRotateCA, &wire.RotateCARequest{}, &wire.CAChangeReply{}), refusal)
 	wantError(t, primary.Trust.CA.Import(t.Context(), slices.Concat(other.Cert, other.Key), wire.WriteRequest{}), refusal)
@@ -293,7 +293,7 @@ func TestSecondarySaysWhenToFinish(t *testing.T) {
 	} {
 		primary := primaryOf(primaryRoot).start(t, servertest.Options{})
 		n := ca.start(t, servertest.Options{Datacenter: "dc2", ACL: access.Settings{PrimaryDatacenter: "dc1"}})
-		n.Router.SetServers("dc1", []rpc.Target{primary.Target})
+		n.Router.SetServers("dc1", []rpcclient.Target{primary.Target})
 		stop := background(t, n.Trust.Lead)
 		expect.Eventually(t, "health says "+want, func() bool {
 			found := n.Trust.Problems()

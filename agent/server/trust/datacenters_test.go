@@ -19,7 +19,7 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -145,7 +145,7 @@ func TestOldCAStaysForOtherDatacenter(t *testing.T) {
 		})
 	}
 	refuses("datacenter dc0 (it could not be queried")
-	n.Router.SetServers("dc0", []rpc.Target{far.Target})
+	n.Router.SetServers("dc0", []rpcclient.Target{far.Target})
 	refuses("far in datacenter dc0 (its ca_file does not contain the new CA)")
 	trust(fingerprint(a.root), fingerprint(active))
 	expect.Eventually(t, "the old CA is gone", func() bool { return drop() == nil && caCount(t, n) == 1 })

@@ -20,6 +20,7 @@ import (
 	"lictor/gossip"
 	"lictor/internal/sleep"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -295,7 +296,7 @@ func TestOtherDatacenterBeginsNoChange(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 		defer pool.Close()
 		if err := pool.Call(servertest.Context(t), a.leader.Target, "Secure.Set", req, &wire.SecureSetReply{}); err != nil {
 			t.Errorf("%s: %v", row.dc, err)
@@ -371,7 +372,7 @@ func TestKeyChangeThatIsOverElsewhere(t *testing.T) {
 	c.Lead(n.Raft)
 	far := servertest.StartNode(t, other, "far", servertest.Options{Datacenter: "dc0"})
 	other.Lead(far.Raft)
-	n.Router.SetServers("dc0", []rpc.Target{far.Target})
+	n.Router.SetServers("dc0", []rpcclient.Target{far.Target})
 	plan := &wire.SecurePlan{Step: wire.SecureStrict, Target: wire.SecureStrict, Settled: true, Keys: wire.KeyChange{Phase: wire.KeysRemove, Key: "00112233aabbccdd", Origin: "dc0"}}
 	if done, err := n.Raft.Apply(t.Context(), fsm.SecurePlan, plan); err != nil || done != true {
 		t.Fatalf("%v, %v", done, err)

@@ -27,7 +27,7 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/agent/trust/authority"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -74,7 +74,7 @@ func startAuthorityWith(t testing.TB, o servertest.Options) *authorityCluster {
 		}
 	})
 	a.c.Lead(a.leader.Raft)
-	a.follower.Router.SetServers("dc1", []rpc.Target{a.leader.Target})
+	a.follower.Router.SetServers("dc1", []rpcclient.Target{a.leader.Target})
 	if _, err := a.leader.Raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{root}}); err != nil {
 		t.Fatal(err)
 	}
@@ -131,7 +131,7 @@ func (a *authorityCluster) join(n newcomer, via *servertest.Node, token *authori
 		change(req)
 	}
 	var reply wire.Membership
-	err = rpc.CallJoining(servertest.Context(a.t), netip.Addr{}, via.Target.Addr, conf, "Authority.Join", req, &reply)
+	err = rpcclient.CallJoining(servertest.Context(a.t), netip.Addr{}, via.Target.Addr, conf, "Authority.Join", req, &reply)
 	return &reply, err
 }
 
@@ -153,7 +153,7 @@ func (a *authorityCluster) renewFrom(from netip.Addr, via *servertest.Node, cert
 		a.t.Fatal(err)
 	}
 	var reply wire.Membership
-	err = rpc.CallJoining(servertest.Context(a.t), from, via.Target.Addr, conf, "Authority.Renew", &wire.RenewRequest{Request: n.request}, &reply)
+	err = rpcclient.CallJoining(servertest.Context(a.t), from, via.Target.Addr, conf, "Authority.Renew", &wire.RenewRequest{Request: n.request}, &reply)
 	return &reply, err
 }
 
@@ -426,7 +426,7 @@ func TestRefusedRenewals(t *testing.T) {
 		t.Errorf("a server of another cluster: %v", err)
 	}
 	conf := servertest.JoinTarget(t, a.ca.Cert)
-	err = rpc.CallJoining(servertest.Context(t), netip.Addr{}, a.leader.Target.Addr, conf, "Authority.Renew", &wire.RenewRequest{Request: agent.request}, nil)
+	err = rpcclient.CallJoining(servertest.Context(t), netip.Addr{}, a.leader.Target.Addr, conf, "Authority.Renew", &wire.RenewRequest{Request: agent.request}, nil)
 	if err == nil || !strings.Contains(err.Error(), "no certificate") {
 		t.Errorf("without a certificate: %v", err)
 	}
@@ -473,7 +473,7 @@ func TestCAKeyIsForServers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 		defer pool.Close()
 		var reply wire.AuthorityKeyReply
 		err = pool.Call(servertest.Context(t), n.Target, "Authority.Key", wire.Empty{}, &reply)
@@ -498,7 +498,7 @@ func TestCAKeyIsForServers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 		err = pool.Call(servertest.Context(t), n.Target, method, wire.Empty{}, nil)
 		pool.Close()
 		if err == nil || !strings.Contains(err.Error(), "only by its address") {

@@ -13,7 +13,8 @@ import (
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/enroll"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -55,9 +56,9 @@ func TestAMonthPasses(t *testing.T) {
 		if _, err := raft.Apply(t.Context(), fsm.CARoots, &wire.CARootsRequest{Roots: []*wire.CARoot{root}}); err != nil {
 			t.Fatal(err)
 		}
-		pool := rpc.NewPool(rpc.PoolConfig{TLS: tls})
+		pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: tls})
 		defer pool.Close()
-		e := servertest.New(raft, rpc.NewRouter("dc1", pool, rpc.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", Authority: own, Log: hclog.NewNullLogger()})
+		e := servertest.New(raft, rpcroute.NewRouter("dc1", pool, rpcroute.RouterOptions{}), tls, servertest.Options{Datacenter: "dc1", Authority: own, Log: hclog.NewNullLogger()})
 		// There is no network here. For a key with a row, RenewSelf does the same as Authority.Renew.
 		issuer := e.Trust.Certificates
 		renew := func(n newcomer, cert string) string {

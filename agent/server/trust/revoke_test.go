@@ -7,7 +7,7 @@ import (
 
 	"lictor/agent/server/servertest"
 	"lictor/agent/trust/authority"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -34,7 +34,7 @@ func TestRevokedCertificate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	caller := func(cert string) *rpc.Pool {
+	caller := func(cert string) *rpcclient.Pool {
 		t.Helper()
 		conf, err := tlsutil.New(tlsutil.Config{Datacenter: "dc1", Domain: "consul", InternalRPC: tlsutil.Stanza{
 			CAPEM: a.ca.Cert, CertPEM: []byte(cert), KeyPEM: agent.key, VerifyOutgoing: true, VerifyServerHostname: true,
@@ -42,11 +42,11 @@ func TestRevokedCertificate(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+		p := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 		t.Cleanup(func() { p.Close() })
 		return p
 	}
-	list := func(p *rpc.Pool) error {
+	list := func(p *rpcclient.Pool) error {
 		return p.Call(servertest.Context(t), a.leader.Target, "Catalog.ListNodes", &wire.DCSpecificRequest{}, &wire.IndexedNodes{})
 	}
 	open := caller(first.Certificate)

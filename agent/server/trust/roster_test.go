@@ -18,7 +18,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/trust/authority"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -48,7 +48,7 @@ func (c *rosterCluster) callJoining(via *servertest.Node, m machine, method stri
 	must(c.t, err)
 	conf, err := via.TLS.JoinTargetIn("dc1").WithCAs(cas).Config(append([]byte(m.cert), m.key...))
 	must(c.t, err)
-	return rpc.CallJoining(c.t.Context(), netip.MustParseAddr("127.0.0.9"), via.Target.Addr, conf, method, req, reply)
+	return rpcclient.CallJoining(c.t.Context(), netip.MustParseAddr("127.0.0.9"), via.Target.Addr, conf, method, req, reply)
 }
 
 // renewAs renews the certificate of a machine that says that it has this name.
@@ -108,7 +108,7 @@ func TestRenewalOnASession(t *testing.T) {
 	t.Parallel()
 	c := startRoster(t, servertest.Options{})
 	web, db, forged := c.admit("web"), c.admit("db"), c.forge("web", tlsutil.RoleClient)
-	renew := func(pool *rpc.Pool, request []byte) (m wire.Membership, err error) {
+	renew := func(pool *rpcclient.Pool, request []byte) (m wire.Membership, err error) {
 		err = pool.Call(t.Context(), c.follower.Target, wire.MethodAuthorityRenewOnSession, &wire.RenewRequest{Request: request}, &m)
 		return m, err
 	}

@@ -10,7 +10,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/servertest"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -42,7 +42,7 @@ func (a *authorityCluster) adopt(via *servertest.Node, from, name string, server
 		a.t.Fatal(err)
 	}
 	reply := &wire.AdoptReply{}
-	err = rpc.CallJoining(servertest.Context(a.t), netip.MustParseAddr(from), via.Target.Addr, conf, "Secure.Adopt", &wire.AdoptRequest{Node: name, Server: server, Request: n.request}, reply)
+	err = rpcclient.CallJoining(servertest.Context(a.t), netip.MustParseAddr(from), via.Target.Addr, conf, "Secure.Adopt", &wire.AdoptRequest{Node: name, Server: server, Request: n.request}, reply)
 	return reply, err
 }
 

@@ -11,7 +11,7 @@ import (
 	"lictor/agent/server/servertest"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/trust/authority"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -77,7 +77,7 @@ func TestClientConfirmsOnlyForItself(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	client := rpc.NewPool(rpc.PoolConfig{TLS: conf, LocalAddr: netip.MustParseAddr("127.0.0.1")})
+	client := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf, LocalAddr: netip.MustParseAddr("127.0.0.1")})
 	defer client.Close()
 	confirm := func(node string) error {
 		req := &wire.SecureConfirmation{Node: node}

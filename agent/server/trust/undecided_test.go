@@ -9,7 +9,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/server/trust/statements"
 	"lictor/agent/trust/roster"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness/expect"
 	"lictor/tlsutil"
@@ -55,7 +55,7 @@ func TestUndecidedDatacenterRefusesTheEvictedServer(t *testing.T) {
 			pingFrom := func(m machine) func() error {
 				conf, err := tlsutil.New(m.tlsConfig(c.root.RootCert+farCA), nil)
 				must(t, err)
-				pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+				pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 				t.Cleanup(func() { pool.Close() })
 				return func() error { return pool.Call(t.Context(), far.Target, wire.MethodStatusPing, wire.Empty{}, nil) }
 			}

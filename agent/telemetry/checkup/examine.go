@@ -15,7 +15,7 @@ import (
 	"lictor/agent/telemetry/health"
 	"lictor/gossip"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 	"lictor/version"
@@ -27,7 +27,7 @@ type Examiner struct {
 	Datacenter  string
 	Server      bool
 	LAN, WAN    *gossip.Pool
-	Router      *rpc.Router
+	Router      *rpcroute.Router
 	TLS         *tlsutil.Configurator
 	Registry    *registry.Registry
 	Tokens      *tokens.Checker

@@ -13,7 +13,7 @@ import (
 	"slices"
 
 	"lictor/internal/atomicfile"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -87,7 +87,7 @@ func (a Agent) adoptAt(ctx context.Context, sourceAddr netip.Addr, server string
 		return err
 	}
 	ask := func(req *wire.AdoptRequest, reply *wire.AdoptReply) error {
-		return rewordWithoutToken(rpc.CallJoining(ctx, sourceAddr, server, conf, wire.MethodSecureAdopt, req, reply))
+		return rewordWithoutToken(rpcclient.CallJoining(ctx, sourceAddr, server, conf, wire.MethodSecureAdopt, req, reply))
 	}
 	return a.adopt(key, request, ask, retryJoin, storeCA)
 }

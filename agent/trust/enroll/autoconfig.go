@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"lictor/agent/trust/authority"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -40,7 +40,7 @@ func (a Agent) Introduce(ctx context.Context, servers Servers, intro Introductio
 	args := &wire.AutoConfigRequest{Datacenter: a.Datacenter, Node: a.Node, JWT: intro.Token, CSR: string(request)}
 	m, server, err := servers.tryEach(ctx, func(addr string) (*wire.Membership, error) {
 		var reply wire.AutoConfigReply
-		err := rpc.CallJoining(ctx, servers.From, addr, intro.TLS, wire.MethodAutoConfigInitialConfiguration, args, &reply)
+		err := rpcclient.CallJoining(ctx, servers.From, addr, intro.TLS, wire.MethodAutoConfigInitialConfiguration, args, &reply)
 		if isFromConsul(err) {
 			return nil, errConsulServer // not permanent: the next server may run Lictor
 		}

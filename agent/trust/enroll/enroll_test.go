@@ -17,7 +17,7 @@ import (
 
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/enroll"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -63,8 +63,8 @@ func newFake(t *testing.T) *fake {
 	must(t, err)
 	f.token = authority.NewJoinToken(f.caHash(t), "dc1", "consul")
 
-	s, err := rpc.NewServer(rpc.ServerConfig{TLS: conf, Table: rpc.Table{
-		"Authority.Join": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpc.Call) error {
+	s, err := rpcserver.NewServer(rpcserver.ServerConfig{TLS: conf, Table: rpcserver.Table{
+		"Authority.Join": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpcserver.Call) error {
 			var r wire.JoinRequest
 			if err := c.Decode(&r); err != nil {
 				return err
@@ -81,10 +81,10 @@ func newFake(t *testing.T) *fake {
 			}
 			return f.answer(c, r.Request, role, true)
 		}},
-		"AutoConfig.InitialConfiguration": {Access: wire.AllowJoining, Handle: func(context.Context, *rpc.Call) error {
+		"AutoConfig.InitialConfiguration": {Access: wire.AllowJoining, Handle: func(context.Context, *rpcserver.Call) error {
 			return wire.Error("codec.decoder: readContainerLen: Unrecognized descriptor byte: hex: 87, dec: 135") // as Consul answers
 		}},
-		"Secure.Adopt": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpc.Call) error {
+		"Secure.Adopt": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpcserver.Call) error {
 			var r wire.AdoptRequest
 			if err := c.Decode(&r); err != nil {
 				return err
@@ -95,7 +95,7 @@ func newFake(t *testing.T) *fake {
 			}
 			return c.Reply(&wire.AdoptReply{Membership: *m})
 		}},
-		"Authority.Renew": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpc.Call) error {
+		"Authority.Renew": {Access: wire.AllowJoining, Handle: func(_ context.Context, c *rpcserver.Call) error {
 			var r wire.RenewRequest
 			if err := c.Decode(&r); err != nil {
 				return err
@@ -127,7 +127,7 @@ func (f *fake) caHash(t *testing.T) [sha256.Size]byte {
 	return hash
 }
 
-func (f *fake) answer(c *rpc.Call, request []byte, role tlsutil.Role, binds bool) error {
+func (f *fake) answer(c *rpcserver.Call, request []byte, role tlsutil.Role, binds bool) error {
 	m, err := f.issue(request, role, binds)
 	if err != nil {
 		return err

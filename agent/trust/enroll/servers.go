@@ -15,7 +15,7 @@ import (
 
 	"lictor/internal/sleep"
 	"lictor/internal/text/plural"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -58,7 +58,7 @@ type Servers struct {
 	// each answer.
 	Stagger time.Duration
 	// Conns has the sessions of a running client agent, over which it can renew its certificate. It may be nil.
-	Conns *rpc.Pool
+	Conns *rpcclient.Pool
 }
 
 // RefusedError means that the cluster has refused the agent. Trying again does not help.
@@ -210,7 +210,7 @@ func (s Servers) call(
 		return nil, err
 	}
 	m := &wire.Membership{}
-	if err := rpc.CallJoining(ctx, s.From, addr, conf, method, args, m); err != nil {
+	if err := rpcclient.CallJoining(ctx, s.From, addr, conf, method, args, m); err != nil {
 		return nil, err
 	}
 	return m, nil

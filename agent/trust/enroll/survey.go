@@ -11,7 +11,7 @@ import (
 
 	"lictor/agent/trust/roster"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -234,7 +234,7 @@ func (s Survey) askAll(ctx context.Context, current *roster.Statement) (answers 
 	for _, addr := range addrs {
 		go func() {
 			a := Answer{Addr: addr}
-			a.Err = rpc.CallJoining(ctx, s.From, addr, target.ConfigForAnyServer(&a.Answerer), wire.MethodRosterStatements, &known, &a.StatementsReply)
+			a.Err = rpcclient.CallJoining(ctx, s.From, addr, target.ConfigForAnyServer(&a.Answerer), wire.MethodRosterStatements, &known, &a.StatementsReply)
 			arrivals <- a
 		}()
 	}

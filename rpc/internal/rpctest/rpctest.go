@@ -11,7 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/test/harness/memnet"
 	"lictor/tlsutil"
@@ -27,32 +28,32 @@ type Echo struct {
 }
 
 // Table has a method for each class of caller, and some that misbehave.
-func Table() rpc.Table {
-	reply := func(_ context.Context, c *rpc.Call) error {
+func Table() rpcserver.Table {
+	reply := func(_ context.Context, c *rpcserver.Call) error {
 		var e Echo
 		if err := c.Decode(&e); err != nil {
 			return err
 		}
 		return c.Reply(e)
 	}
-	return rpc.Table{
+	return rpcserver.Table{
 		"Status.Ping":   {Access: wire.AllowAll, Handle: reply},
 		"For.Nobody":    {Access: wire.AllowNobody, Handle: reply},
 		"For.Client":    {Access: wire.AllowClient, Handle: reply},
 		"For.CLI":       {Access: wire.AllowCLI, Handle: reply},
 		"For.Server":    {Access: wire.AllowServer, Handle: reply},
 		"For.Remote":    {Access: wire.AllowRemoteServer, Handle: reply},
-		"Bad.Panic":     {Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { panic("boom") }},
-		"Bad.Error":     {Access: wire.AllowAll, Handle: func(context.Context, *rpc.Call) error { return errors.New("no such luck") }},
+		"Bad.Panic":     {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { panic("boom") }},
+		"Bad.Error":     {Access: wire.AllowAll, Handle: func(context.Context, *rpcserver.Call) error { return errors.New("no such luck") }},
 		"Stream.Frames": {Access: wire.AllowAll, Stream: true, Handle: frames},
-		"Slow.Wait": {Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpc.Call) error {
+		"Slow.Wait": {Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpcserver.Call) error {
 			<-ctx.Done()
 			return ctx.Err()
 		}},
 	}
 }
 
-func frames(_ context.Context, c *rpc.Call) error {
+func frames(_ context.Context, c *rpcserver.Call) error {
 	if err := c.Reply(nil); err != nil {
 		return err
 	}
@@ -107,7 +108,7 @@ func Configurator(t testing.TB, s tlsutil.Stanza) *tlsutil.Configurator {
 }
 
 // Serve runs a server on a free port until the test ends.
-func Serve(t testing.TB, cfg rpc.ServerConfig) (*rpc.Server, rpc.Target) {
+func Serve(t testing.TB, cfg rpcserver.ServerConfig) (*rpcserver.Server, rpcclient.Target) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -117,12 +118,12 @@ func Serve(t testing.TB, cfg rpc.ServerConfig) (*rpc.Server, rpc.Target) {
 }
 
 // ServeOn is like Serve, with a listener of the caller.
-func ServeOn(t testing.TB, ln net.Listener, cfg rpc.ServerConfig) (*rpc.Server, rpc.Target) {
+func ServeOn(t testing.TB, ln net.Listener, cfg rpcserver.ServerConfig) (*rpcserver.Server, rpcclient.Target) {
 	t.Helper()
 	if cfg.Table == nil {
 		cfg.Table = Table()
 	}
-	s, err := rpc.NewServer(cfg)
+	s, err := rpcserver.NewServer(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,13 +141,13 @@ func ServeOn(t testing.TB, ln net.Listener, cfg rpc.ServerConfig) (*rpc.Server, 
 			t.Error("Serve did not return")
 		}
 	})
-	return s, rpc.Target{Addr: ln.Addr().String(), Datacenter: "dc1", Name: "server"}
+	return s, rpcclient.Target{Addr: ln.Addr().String(), Datacenter: "dc1", Name: "server"}
 }
 
 // Pool returns a pool that is closed when the test ends.
-func Pool(t testing.TB, tls *tlsutil.Configurator) *rpc.Pool {
+func Pool(t testing.TB, tls *tlsutil.Configurator) *rpcclient.Pool {
 	t.Helper()
-	p := rpc.NewPool(rpc.PoolConfig{TLS: tls, LocalAddr: netip.MustParseAddr("127.0.0.1")})
+	p := rpcclient.NewPool(rpcclient.PoolConfig{TLS: tls, LocalAddr: netip.MustParseAddr("127.0.0.1")})
 	t.Cleanup(func() { p.Close() })
 	return p
 }
@@ -187,9 +188,9 @@ func Clocked(t testing.TB, s tlsutil.Stanza, dc string) (*tlsutil.Configurator, 
 }
 
 // Gated returns Table with the method Slow.Gate, which answers once its gate is open, or its caller has gone.
-func Gated(entered chan<- struct{}, gate <-chan struct{}) rpc.Table {
+func Gated(entered chan<- struct{}, gate <-chan struct{}) rpcserver.Table {
 	t := Table()
-	t["Slow.Gate"] = rpc.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpc.Call) error {
+	t["Slow.Gate"] = rpcserver.Row{Access: wire.AllowAll, Handle: func(ctx context.Context, c *rpcserver.Call) error {
 		entered <- struct{}{}
 		select {
 		case <-gate:

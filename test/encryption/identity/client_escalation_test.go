@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 	"lictor/tlsutil"
@@ -64,7 +64,7 @@ func TestStolenClientDoesNotBecomeServer(t *testing.T) {
 	for _, claimed := range []string{name, strings.ToUpper(name), " " + name, "s1", "S1", ""} {
 		for _, server := range []bool{true, false} {
 			var reply wire.AdoptReply
-			err := rpc.CallJoining(t.Context(), netip.MustParseAddr(ip), harness.RPCTarget(s1).Addr, conf, "Secure.Adopt",
+			err := rpcclient.CallJoining(t.Context(), netip.MustParseAddr(ip), harness.RPCTarget(s1).Addr, conf, "Secure.Adopt",
 				&wire.AdoptRequest{Node: claimed, Server: server, Request: request}, &reply)
 			if err == nil || len(reply.CA) > 0 || reply.Membership.Certificate != "" || claimed == name && !strings.Contains(err.Error(), "only while lictor secure is running") {
 				t.Errorf("as %q, server %t: %v; the CA's key has %d bytes, the certificate %d", claimed, server, err, len(reply.CA), len(reply.Membership.Certificate))

@@ -11,7 +11,7 @@ import (
 
 	"lictor/agent/httpapi/trust"
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 	"lictor/test/harness/load"
@@ -160,9 +160,9 @@ func (th *thief) callWith(cert []byte, a *harness.Agent) error {
 		InternalRPC: tlsutil.Stanza{CAPEM: roots, CertPEM: cert, KeyPEM: cert, VerifyOutgoing: true}, Datacenter: "dc1", Domain: "consul",
 	}, nil)
 	harness.Must(th.t, err)
-	pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 	defer pool.Close()
-	return harness.CallServer(th.t, pool, rpc.Target{Addr: a.Addr(harness.RPCPort), Datacenter: a.Datacenter, Name: a.Name}, "Status.Ping",
+	return harness.CallServer(th.t, pool, rpcclient.Target{Addr: a.Addr(harness.RPCPort), Datacenter: a.Datacenter, Name: a.Name}, "Status.Ping",
 		&wire.Empty{}, nil)
 }
 

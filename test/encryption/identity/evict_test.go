@@ -22,6 +22,7 @@ import (
 
 	"lictor/gossip"
 	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 	"lictor/test/harness/load"
@@ -96,14 +97,14 @@ func (th *thief) read(path ...string) []byte {
 }
 
 // pool returns a pool of RPC connections with a certificate, which has its key behind it.
-func (th *thief) pool(cert []byte) *rpc.Pool {
+func (th *thief) pool(cert []byte) *rpcclient.Pool {
 	th.t.Helper()
 	conf, err := tlsutil.New(tlsutil.Config{
 		InternalRPC: tlsutil.Stanza{CAPEM: th.read("authority", "roots.pem"), CertPEM: cert, KeyPEM: cert, VerifyOutgoing: true},
 		Datacenter:  "dc1", Domain: "consul",
 	}, nil)
 	harness.Must(th.t, err)
-	pool := rpc.NewPool(rpc.PoolConfig{TLS: conf})
+	pool := rpcclient.NewPool(rpcclient.PoolConfig{TLS: conf})
 	th.t.Cleanup(func() { pool.Close() })
 	return pool
 }

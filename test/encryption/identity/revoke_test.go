@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/test/harness"
 	"lictor/tlsutil"
@@ -41,7 +41,7 @@ func askRenewal(t testing.TB, s *harness.Agent, member []byte) (m wire.Membershi
 	harness.Must(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), harness.Patience)
 	defer cancel()
-	err = rpc.CallJoining(ctx, netip.Addr{}, s.IP+":8300", conf, "Authority.Renew", &wire.RenewRequest{Request: request}, &m)
+	err = rpcclient.CallJoining(ctx, netip.Addr{}, s.IP+":8300", conf, "Authority.Renew", &wire.RenewRequest{Request: request}, &m)
 	return m, key, err
 }
 

@@ -15,7 +15,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/trust/authority"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -127,7 +127,7 @@ func (r NameRules) grant(m *authority.Member, a applicant, names []string, ips [
 // new certificate. Programs may verify the agent's HTTPS API by these names. The caller has identified peer as m.Node. KeepNames ignores
 // a certificate that the servers would not accept from that node. As in a renewal, it checks no ACL rights for the names, because that
 // was done when they were first issued.
-func (iss *Issuer) KeepNames(m *authority.Member, peer rpc.Peer, certPEM []byte) {
+func (iss *Issuer) KeepNames(m *authority.Member, peer rpcserver.Peer, certPEM []byte) {
 	chain, err := tlsutil.ParseCertificates(certPEM)
 	if err == nil && iss.isCertificateOf(*m, chain) {
 		iss.addNames(m, applicant{m.Node, peer.IP(), acl.Unrestricted()}, chain[0].DNSNames, chain[0].IPAddresses)

@@ -16,7 +16,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/trust/authority"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/tlsutil"
 )
 
@@ -138,7 +138,7 @@ func TestKeepNames(t *testing.T) {
 		"none":                  {client, nil, nothing},
 	} {
 		m := authority.Member{Role: c.role, Datacenter: "dc1", Domain: "consul", Node: "web1"}
-		iss.KeepNames(&m, rpc.Peer{}, c.cert)
+		iss.KeepNames(&m, rpcserver.Peer{}, c.cert)
 		if got := fmt.Sprint(m.DNSNames, m.IPs); got != c.want {
 			t.Errorf("%s: web1 gets %s, want %s", name, got, c.want)
 		}

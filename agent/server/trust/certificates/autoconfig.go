@@ -11,7 +11,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/trust/authority"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -37,7 +37,7 @@ var autoConfigJoinTime = time.Unix(0, 0)
 func joinedWithAutoConfig(since time.Time) bool { return since.Equal(autoConfigJoinTime) }
 
 // initialConfiguration answers a client agent that has no certificate yet.
-func (iss *Issuer) initialConfiguration(ctx context.Context, peer rpc.Peer, req *wire.AutoConfigRequest) (*wire.AutoConfigReply, error) {
+func (iss *Issuer) initialConfiguration(ctx context.Context, peer rpcserver.Peer, req *wire.AutoConfigRequest) (*wire.AutoConfigReply, error) {
 	reply, err := iss.introduce(ctx, peer, req)
 	if keysErr, ok := errors.AsType[*issuer.KeysError](err); ok { // the fault is not the agent's, so it is not logged as a refusal
 		if iss.logLimit.Allow("keys of intro tokens", "") {
@@ -58,7 +58,7 @@ func (iss *Issuer) initialConfiguration(ctx context.Context, peer rpc.Peer, req 
 
 // introduce verifies an agent's intro token, and returns its certificate and configuration. It verifies the token before any
 // step that is expensive or reveals information.
-func (iss *Issuer) introduce(ctx context.Context, peer rpc.Peer, req *wire.AutoConfigRequest) (*wire.AutoConfigReply, error) {
+func (iss *Issuer) introduce(ctx context.Context, peer rpcserver.Peer, req *wire.AutoConfigRequest) (*wire.AutoConfigReply, error) {
 	isDefaultPartition := req.Partition == "" || req.Partition == "default"
 	switch {
 	case iss.cfg.AutoConfig == nil:

@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 
 	"lictor/agent/members"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -22,7 +22,7 @@ import (
 var errNoAutoEncrypt = errors.New("AutoEncrypt.AllowTLS must be enabled in order to use this endpoint")
 
 // autoEncrypt answers a client agent that has no certificate yet.
-func (iss *Issuer) autoEncrypt(ctx context.Context, peer rpc.Peer, req *wire.SignRequest) (*wire.AutoEncryptReply, error) {
+func (iss *Issuer) autoEncrypt(ctx context.Context, peer rpcserver.Peer, req *wire.SignRequest) (*wire.AutoEncryptReply, error) {
 	if !iss.cfg.AutoEncrypt {
 		return nil, errNoAutoEncrypt
 	}
@@ -65,7 +65,7 @@ func (iss *Issuer) datacenterMismatch(dc string) error {
 }
 
 // logNewcomer logs that an agent got a certificate. Repeated requests are logged at debug level, so that an agent cannot fill the log.
-func (iss *Issuer) logNewcomer(text, node string, peer rpc.Peer, cert *wire.IssuedCert) {
+func (iss *Issuer) logNewcomer(text, node string, peer rpcserver.Peer, cert *wire.IssuedCert) {
 	level := hclog.Info
 	if !iss.logLimit.Allow(text, node+" at "+peer.IP().String()) {
 		level = hclog.Debug
@@ -75,7 +75,7 @@ func (iss *Issuer) logNewcomer(text, node string, peer rpc.Peer, cert *wire.Issu
 
 // checkNewcomer parses the request of a client agent without a certificate. It returns an error if the agent may not have the
 // requested certificate.
-func (iss *Issuer) checkNewcomer(peer rpc.Peer, req *wire.SignRequest) (*tlsutil.NamedRequest, error) {
+func (iss *Issuer) checkNewcomer(peer rpcserver.Peer, req *wire.SignRequest) (*tlsutil.NamedRequest, error) {
 	r, err := iss.parseRequest(req)
 	if err != nil {
 		return nil, err
@@ -97,7 +97,7 @@ func (iss *Issuer) checkNewcomer(peer rpc.Peer, req *wire.SignRequest) (*tlsutil
 
 // presentsName reports whether a joining peer has shown a valid certificate of the client agent named node. Such an agent is
 // renewing its certificate. Behind NAT, the call may come from another address than its earlier calls.
-func (iss *Issuer) presentsName(peer rpc.Peer, node string) bool {
+func (iss *Issuer) presentsName(peer rpcserver.Peer, node string) bool {
 	id := iss.cfg.TLS.IdentifyCaller(peer.Presented)
-	return id.Role == tlsutil.RoleClient && iss.HasName(rpc.Peer{Identity: id}, node)
+	return id.Role == tlsutil.RoleClient && iss.HasName(rpcserver.Peer{Identity: id}, node)
 }

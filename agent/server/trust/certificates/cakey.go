@@ -14,7 +14,7 @@ import (
 	"lictor/agent/trust/authority"
 	"lictor/internal/limit/loglimit"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -23,7 +23,7 @@ import (
 // the CA is complete when all live servers have the new key.
 
 // giveCAKey returns the private key of the cluster's CA. The caller must prove with a certificate that it is a server of this datacenter.
-func (iss *Issuer) giveCAKey(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.AuthorityKeyReply, error) {
+func (iss *Issuer) giveCAKey(_ context.Context, peer rpcserver.Peer, _ *wire.Empty) (*wire.AuthorityKeyReply, error) {
 	if peer.Identity.Role != tlsutil.RoleServer {
 		if iss.logLimit.Allow("CA key", peer.IP().String()) {
 			iss.log.Warn("refused to send the CA's private key", "to", peer.String(), "reason", call.ErrOnlyAddress)

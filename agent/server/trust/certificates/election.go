@@ -9,7 +9,7 @@ import (
 
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/roster"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -29,7 +29,7 @@ var (
 // The statement may be out of date, and the caller may have been evicted since. But one statement must name both the caller's identity key
 // and the CA. So the caller gets a certificate only from a CA whose private key it was entitled to fetch, and which its eviction replaces.
 // For the same reason, the name and the join time are copied from a certificate that is not verified: a revocation goes by the key.
-func (iss *Issuer) renewForElection(_ context.Context, peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
+func (iss *Issuer) renewForElection(_ context.Context, peer rpcserver.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
 	if iss.cfg.Authority == nil {
 		return nil, ErrNoAuthority
 	}

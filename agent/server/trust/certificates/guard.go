@@ -7,7 +7,7 @@ import (
 
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/roster"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -81,7 +81,7 @@ func (iss *Issuer) ReplacesStolenCA() bool {
 // checkServerKey returns an error if the roster is closed, and peer has only a certificate to show that it is a server. A server with CAs
 // in its own configuration may have peers with hand-made certificates, which have no row. It lets them pass unless it trusts a stolen CA as
 // a member. If the configuration itself has that CA, the eviction counts the new one as stolen too.
-func (iss *Issuer) checkServerKey(peer rpc.Peer) error {
+func (iss *Issuer) checkServerKey(peer rpcserver.Peer) error {
 	if peer.Local || iss.IsServerKey(peer.Identity.KeyID) {
 		return nil
 	}
@@ -93,7 +93,7 @@ func (iss *Issuer) checkServerKey(peer rpc.Peer) error {
 }
 
 // checkMemberKey returns an error if the roster is closed, and peer has no row.
-func (iss *Issuer) checkMemberKey(peer rpc.Peer) error {
+func (iss *Issuer) checkMemberKey(peer rpcserver.Peer) error {
 	if iss.memberRow(peer.Identity.KeyID) != nil {
 		return nil
 	}
@@ -148,8 +148,8 @@ var (
 
 // GuardMethods adds the checks of this file to the methods, which must have been added before. See also wire.Facts.Guarded.
 func (iss *Issuer) GuardMethods() {
-	isOpen := func(rpc.Peer) error { return iss.checkRosterOpen() }
-	hasLeader := func(peer rpc.Peer) error {
+	isOpen := func(rpcserver.Peer) error { return iss.checkRosterOpen() }
+	hasLeader := func(peer rpcserver.Peer) error {
 		if peer.Identity.Role == tlsutil.RoleServer {
 			return nil
 		}
@@ -172,9 +172,9 @@ func (iss *Issuer) GuardMethods() {
 }
 
 // guard makes a method refuse remote callers unless this server is current, and all checks pass.
-func (iss *Issuer) guard(method string, checks ...func(rpc.Peer) error) {
-	iss.calls.Change(method, func(next rpc.Handler) rpc.Handler {
-		return func(ctx context.Context, c *rpc.Call) error {
+func (iss *Issuer) guard(method string, checks ...func(rpcserver.Peer) error) {
+	iss.calls.Change(method, func(next rpcserver.Handler) rpcserver.Handler {
+		return func(ctx context.Context, c *rpcserver.Call) error {
 			if c.Peer.Local {
 				return next(ctx, c)
 			}

@@ -12,13 +12,14 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/trust/authority"
 	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
 
 // join answers an agent that wants to join with a join token. Any server takes the request and forwards it to the leader. The
 // leader logs the attempt, and a refused agent learns the reason.
-func (iss *Issuer) join(ctx context.Context, peer rpc.Peer, req *wire.JoinRequest) (*wire.Membership, error) {
+func (iss *Issuer) join(ctx context.Context, peer rpcserver.Peer, req *wire.JoinRequest) (*wire.Membership, error) {
 	// req.From is the address of the joining agent. Only a server that forwards the request may state it.
 	isFromServer := peer.Local || peer.Identity.Role == tlsutil.RoleServer
 	if _, err := netip.ParseAddr(req.From); err != nil || !isFromServer {

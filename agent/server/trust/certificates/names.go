@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/serf/serf"
 
 	"lictor/agent/members"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -21,13 +21,13 @@ func (r NameRules) clientName() string {
 func (iss *Issuer) clientName() string { return iss.nameRules().clientName() }
 
 // HasName reports whether a peer has the certificate of the client agent named node.
-func (iss *Issuer) HasName(peer rpc.Peer, node string) bool {
+func (iss *Issuer) HasName(peer rpcserver.Peer, node string) bool {
 	want := node + "." + iss.clientName()
 	return slices.ContainsFunc(peer.Identity.Names, func(name string) bool { return strings.EqualFold(name, want) })
 }
 
 // HasOtherName reports whether a peer has the certificate of a client agent other than node. A certificate need not name any agent.
-func (iss *Issuer) HasOtherName(peer rpc.Peer, node string) bool {
+func (iss *Issuer) HasOtherName(peer rpcserver.Peer, node string) bool {
 	namesAgent := func(name string) bool {
 		label, ok := strings.CutSuffix(strings.ToLower(name), "."+strings.ToLower(iss.clientName()))
 		return ok && label != "*"

@@ -8,7 +8,7 @@ import (
 	"lictor/agent/server/fsm"
 	"lictor/agent/server/state"
 	"lictor/agent/trust/roster"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -53,7 +53,7 @@ func (iss *Issuer) comingRow(key string) *wire.RosterRow {
 	if chain == nil || tlsutil.KeyIDOf(chain[0]) != key {
 		return nil
 	}
-	row, _ := iss.identify(rpc.Peer{Local: true, Presented: chain}) // nil if the server is revoked
+	row, _ := iss.identify(rpcserver.Peer{Local: true, Presented: chain}) // nil if the server is revoked
 	return row
 }
 

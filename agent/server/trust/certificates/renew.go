@@ -15,7 +15,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/roster"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -31,7 +31,7 @@ import (
 // get a new certificate even if that wait fails. Otherwise servers whose certificates have all expired could never elect the leader that
 // they need to catch up. If this server has missed a revocation, the new certificate is revoked too, because it keeps the node name and the
 // join time.
-func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
+func (iss *Issuer) renew(ctx context.Context, peer rpcserver.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
 	if err := iss.calls.AwaitLog(ctx); err != nil && !iss.isServer(ctx, peer) {
 		return nil, err
 	}
@@ -57,8 +57,8 @@ func (iss *Issuer) renew(ctx context.Context, peer rpc.Peer, req *wire.RenewRequ
 
 // renewOnSession is renew for a client agent on an ordinary connection. Its class of caller proves nothing here, because an address may have
 // given it. As on a connection for joining agents, only the key of the handshake counts. The new certificate must be for that key.
-func (iss *Issuer) renewOnSession(ctx context.Context, c *rpc.Call) error {
-	return call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
+func (iss *Issuer) renewOnSession(ctx context.Context, c *rpcserver.Call) error {
+	return call.WithPeer(func(ctx context.Context, peer rpcserver.Peer, req *wire.RenewRequest) (*wire.Membership, error) {
 		peer.Presented = c.Presented()
 		if err := tlsutil.CheckKeyProof(peer.Presented, req.Request); err != nil {
 			return nil, err
@@ -72,7 +72,7 @@ const leaderTimeout = 2 * time.Second
 
 // updateRow records what a renewal shows about a member: another name, or another key. The renewal fails for a clone, and if the leader
 // refuses to record the key. It does not fail for lack of a leader.
-func (iss *Issuer) updateRow(ctx context.Context, row *wire.RosterRow, peer rpc.Peer, req *wire.RenewRequest) error {
+func (iss *Issuer) updateRow(ctx context.Context, row *wire.RosterRow, peer rpcserver.Peer, req *wire.RenewRequest) error {
 	node, hasRow := cmp.Or(req.Node, row.Node), row.CreateIndex != 0
 	changesKey := hasRow && !row.HasOtherKeys && tlsutil.CheckKeyProof(peer.Presented, req.Request) != nil
 	if wire.SameName(node, row.Node) && !changesKey {
@@ -110,7 +110,7 @@ func (iss *Issuer) lateAgentToken(ctx context.Context, row *wire.RosterRow) stri
 
 // isServer reports whether an agent that connects to renew its certificate is a server of the cluster. One without a row must call from an
 // address in the Raft configuration.
-func (iss *Issuer) isServer(ctx context.Context, peer rpc.Peer) bool {
+func (iss *Issuer) isServer(ctx context.Context, peer rpcserver.Peer) bool {
 	row, err := iss.identify(peer)
 	if err != nil || !row.Server {
 		return false
@@ -126,14 +126,14 @@ func (iss *Issuer) isServer(ctx context.Context, peer rpc.Peer) bool {
 }
 
 // isStatedServer reports whether the newest statement that this server has seen names the peer as a server, which then is not evicted.
-func (iss *Issuer) isStatedServer(peer rpc.Peer) bool {
+func (iss *Issuer) isStatedServer(peer rpcserver.Peer) bool {
 	return len(peer.Presented) > 0 && iss.cfg.SeenStatement().HasServer(tlsutil.KeyIDOf(peer.Presented[0]))
 }
 
 // RenewSelf gives this server a new certificate in place of its own, which is certs[0]. request
 // is a certificate request in DER. RenewSelf returns wire.ErrNoCAKey if another server must do it.
 func (iss *Issuer) RenewSelf(certs []*x509.Certificate, request []byte) (*wire.Membership, error) {
-	m, _, err := iss.reissue(rpc.Peer{Local: true, Presented: certs}, &wire.RenewRequest{Request: request})
+	m, _, err := iss.reissue(rpcserver.Peer{Local: true, Presented: certs}, &wire.RenewRequest{Request: request})
 	return m, err
 }
 
@@ -144,7 +144,7 @@ var errHandMade = errors.New("the servers did not issue this certificate, and ca
 
 // identify returns the row of the agent that presents its certificate. For an agent without a row, it makes one from that certificate, but
 // does not write it.
-func (iss *Issuer) identify(peer rpc.Peer) (*wire.RosterRow, error) {
+func (iss *Issuer) identify(peer rpcserver.Peer) (*wire.RosterRow, error) {
 	if len(peer.Presented) == 0 {
 		return nil, errors.New("the agent presented no certificate")
 	}
@@ -169,7 +169,7 @@ func (iss *Issuer) identify(peer rpc.Peer) (*wire.RosterRow, error) {
 
 // identifyByCertificate verifies the certificate that a peer presents, and returns its role and its node name. This server's own
 // certificate needs no proof.
-func (iss *Issuer) identifyByCertificate(peer rpc.Peer) (_ tlsutil.Role, node string, _ error) {
+func (iss *Issuer) identifyByCertificate(peer rpcserver.Peer) (_ tlsutil.Role, node string, _ error) {
 	cert, dc, domain := peer.Presented[0], iss.cfg.Datacenter, iss.cfg.Domain
 	if peer.Local && slices.Contains(cert.DNSNames, tlsutil.ServerName(dc, domain)) {
 		node = authority.IssuedName(cert, tlsutil.RoleServer, dc, domain)
@@ -203,7 +203,7 @@ func (iss *Issuer) graceAfterExpiry(cert *x509.Certificate) time.Duration {
 }
 
 // reissue identifies a peer, and issues a new certificate with the same identity.
-func (iss *Issuer) reissue(peer rpc.Peer, req *wire.RenewRequest) (*wire.Membership, *wire.RosterRow, error) {
+func (iss *Issuer) reissue(peer rpcserver.Peer, req *wire.RenewRequest) (*wire.Membership, *wire.RosterRow, error) {
 	activeBefore := ActiveRoot(iss.cfg.State(), nil)
 	row, err := iss.identify(peer)
 	if err != nil {
@@ -247,7 +247,7 @@ func (iss *Issuer) wasIssuedFor(ip net.IP, m authority.Member, chain []*x509.Cer
 
 // advertisedAddr returns the address that a renewing agent advertises, or the zero address. If the request has none, the agent has
 // that address only while gossip lists it as alive.
-func (iss *Issuer) advertisedAddr(peer rpc.Peer, req *wire.RenewRequest, node string) netip.Addr {
+func (iss *Issuer) advertisedAddr(peer rpcserver.Peer, req *wire.RenewRequest, node string) netip.Addr {
 	if peer.Local {
 		return iss.ownAddr()
 	}

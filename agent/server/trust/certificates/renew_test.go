@@ -20,7 +20,7 @@ import (
 	"lictor/agent/server/state"
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/roster"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -70,7 +70,7 @@ func TestWhoGetsALateAgentToken(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := ""
-		if member, err := iss.identify(rpc.Peer{Presented: certs}); err == nil {
+		if member, err := iss.identify(rpcserver.Peer{Presented: certs}); err == nil {
 			got = iss.lateAgentToken(t.Context(), member)
 		}
 		if got != row.want {
@@ -116,7 +116,7 @@ func issue(t *testing.T, iss *Issuer, request []byte, m authority.Member) []*x50
 
 // renewedAddrs returns the addresses in the certificate that an agent gets if it presents chain, and calls from an address.
 func renewedAddrs(t *testing.T, iss *Issuer, chain []*x509.Certificate, from string, req *wire.RenewRequest) string {
-	m, _, err := iss.reissue(rpc.Peer{Addr: &net.TCPAddr{IP: net.ParseIP(from)}, Presented: chain}, req)
+	m, _, err := iss.reissue(rpcserver.Peer{Addr: &net.TCPAddr{IP: net.ParseIP(from)}, Presented: chain}, req)
 	if err != nil {
 		t.Fatal(err)
 	}

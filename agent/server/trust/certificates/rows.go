@@ -16,7 +16,7 @@ import (
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/roster"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -124,7 +124,7 @@ func (iss *Issuer) addRow(ctx context.Context, row wire.RosterRow) error {
 var errKeyRevoked = fmt.Errorf("this agent's %w: if the machine is yours, rejoin it with a new join token", wire.ErrRevoked)
 
 // enlist is the handler of Roster.Enlist.
-func (iss *Issuer) enlist(ctx context.Context, peer rpc.Peer, req *wire.EnlistRequest) (*wire.Empty, error) {
+func (iss *Issuer) enlist(ctx context.Context, peer rpcserver.Peer, req *wire.EnlistRequest) (*wire.Empty, error) {
 	row, err := iss.identify(peer)
 	if err == nil {
 		err = iss.sendRow(ctx, row, req)
@@ -134,7 +134,7 @@ func (iss *Issuer) enlist(ctx context.Context, peer rpc.Peer, req *wire.EnlistRe
 
 // EnlistSelf is Roster.Enlist for this server.
 func (iss *Issuer) EnlistSelf(ctx context.Context, req *wire.EnlistRequest) error {
-	_, err := iss.enlist(ctx, rpc.Peer{Local: true, Presented: iss.cfg.TLS.Chain()}, req)
+	_, err := iss.enlist(ctx, rpcserver.Peer{Local: true, Presented: iss.cfg.TLS.Chain()}, req)
 	return err
 }
 
@@ -147,7 +147,7 @@ func (iss *Issuer) sendRow(ctx context.Context, row *wire.RosterRow, req *wire.E
 
 // displaceRows sets IsDisplaced in the rows with a name, because peer has got a certificate for that name from auto_encrypt. A member asks for
 // such a certificate too, for its HTTPS API, and presents its key then.
-func (iss *Issuer) displaceRows(ctx context.Context, node string, peer rpc.Peer) (err error) {
+func (iss *Issuer) displaceRows(ctx context.Context, node string, peer rpcserver.Peer) (err error) {
 	if isMember := len(peer.Presented) > 0 && iss.IsKeyOf(node, tlsutil.KeyIDOf(peer.Presented[0])); isMember {
 		return nil // before membersNamed, which reads all rows
 	}

@@ -11,7 +11,7 @@ import (
 	"lictor/agent/members"
 	"lictor/agent/server/call"
 	"lictor/agent/trust/authority"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -36,7 +36,7 @@ var (
 func (iss *Issuer) signMethod() call.Method {
 	// Calls from within this process go straight to signAnywhere. Calls over the network go to m.Handle, which first checks the peer.
 	m := call.Routed(iss.calls, wire.MethodConnectCASign, call.InHandler, nil, iss.signAnywhere)
-	m.Handle = iss.calls.AfterLog(call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.SignRequest) (*wire.IssuedCert, error) {
+	m.Handle = iss.calls.AfterLog(call.WithPeer(func(ctx context.Context, peer rpcserver.Peer, req *wire.SignRequest) (*wire.IssuedCert, error) {
 		if err := iss.authorizePeer(peer, req); err != nil {
 			return nil, iss.refuseCertificate(peer, err)
 		}
@@ -51,7 +51,7 @@ func (iss *Issuer) signMethod() call.Method {
 }
 
 // refuseCertificate logs why a peer gets no certificate, and returns the reason.
-func (iss *Issuer) refuseCertificate(peer rpc.Peer, err error) error {
+func (iss *Issuer) refuseCertificate(peer rpcserver.Peer, err error) error {
 	if iss.logLimit.Allow("certificate", peer.IP().String()) {
 		iss.log.Warn("refused to issue a certificate", "from", peer.String(), "reason", err)
 	}
@@ -79,7 +79,7 @@ func (iss *Issuer) parseRequest(req *wire.SignRequest) (*tlsutil.NamedRequest, e
 //   - For a service, every agent may ask. The token decides: see authorizeToken.
 //   - For a server, only a server may ask.
 //   - For a client agent, that agent may ask, and so may a server, which has checked the request that it forwards.
-func (iss *Issuer) authorizePeer(peer rpc.Peer, req *wire.SignRequest) error {
+func (iss *Issuer) authorizePeer(peer rpcserver.Peer, req *wire.SignRequest) error {
 	r, err := iss.parseRequest(req)
 	if err != nil {
 		return err

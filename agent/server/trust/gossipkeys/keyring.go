@@ -15,7 +15,8 @@ import (
 	"lictor/agent/server/call"
 	"lictor/gossip"
 	"lictor/internal/text/plural"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 )
 
@@ -34,7 +35,7 @@ const keyringTimeout = 30 * time.Second
 //     machine that a key rotation has locked out cannot come back with its certificate alone.
 func (k *Manager) keyringMethod() call.Method {
 	m := call.Unary(k.calls, wire.MethodInternalKeyringOperation, call.Needs(mayUseKeyring), k.keyring)
-	m.Handle = call.WithPeer(func(ctx context.Context, peer rpc.Peer, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
+	m.Handle = call.WithPeer(func(ctx context.Context, peer rpcserver.Peer, req *wire.KeyringRequest) (*wire.KeyringResponses, error) {
 		trusted := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
 		pool := k.sharedPool(peer, req)
 		isConsulMember := !trusted && len(req.Proof) == 0 && isConsulWithKey(ctx, pool, peer)
@@ -75,7 +76,7 @@ var errNoProof = errors.New("the gossip keys were not changed: the requesting ag
 
 // sharedPool returns the pool that a peer shares with this server: the LAN pool for a client agent, the WAN pool for a
 // server of another datacenter. If the peer's address belongs to both, its proof decides. The result may be nil.
-func (k *Manager) sharedPool(peer rpc.Peer, req *wire.KeyringRequest) *gossip.Pool {
+func (k *Manager) sharedPool(peer rpcserver.Peer, req *wire.KeyringRequest) *gossip.Pool {
 	mayBeRemote, mayBeClient := peer.Classes()&wire.AllowRemoteServer != 0, peer.Classes()&wire.AllowClient != 0
 	provesWAN := func() bool { return k.cfg.WAN != nil && k.cfg.WAN.Proves(req.Claim(), req.Proof) }
 	if mayBeRemote && (!mayBeClient || provesWAN()) {
@@ -86,7 +87,7 @@ func (k *Manager) sharedPool(peer rpc.Peer, req *wire.KeyringRequest) *gossip.Po
 
 // isConsulWithKey reports whether the pool has a live Consul agent at the peer's address, and that agent has the current key.
 // That is as good as a proof, because such a member can list and change the keys of the pool by gossip.
-func isConsulWithKey(ctx context.Context, pool *gossip.Pool, peer rpc.Peer) bool {
+func isConsulWithKey(ctx context.Context, pool *gossip.Pool, peer rpcserver.Peer) bool {
 	if pool == nil {
 		return false
 	}
@@ -100,7 +101,7 @@ func changesKeys(req *wire.KeyringRequest) bool {
 }
 
 // authorizeKeyChange returns an error if the request changes keys, and the peer does not prove that it has a key of the pool.
-func (k *Manager) authorizeKeyChange(peer rpc.Peer, pool *gossip.Pool, req *wire.KeyringRequest) error {
+func (k *Manager) authorizeKeyChange(peer rpcserver.Peer, pool *gossip.Pool, req *wire.KeyringRequest) error {
 	switch {
 	case !changesKeys(req):
 		return nil
@@ -259,7 +260,7 @@ func (k *Manager) remoteKeyring(ctx context.Context, dc string, req *wire.Keyrin
 	fwd := *req
 	fwd.Datacenter, fwd.Forwarded, fwd.Proof = dc, true, k.cfg.WAN.Prove(req.Claim())
 	var reply wire.KeyringResponses
-	options := rpc.CallOptions{Datacenter: dc}
+	options := rpcroute.CallOptions{Datacenter: dc}
 	if err := k.cfg.Access.CallRemote(ctx, wire.MethodInternalKeyringOperation, &fwd, &reply, options); err != nil {
 		return []*wire.KeyringResponse{{Datacenter: dc, Error: err.Error()}}
 	}

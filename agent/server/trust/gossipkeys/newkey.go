@@ -9,7 +9,8 @@ import (
 	"strings"
 
 	"lictor/gossip"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -28,7 +29,7 @@ var errEvicted = errors.New("this machine was evicted (lictor evict): if it is y
 
 // giveGossipKey gives the new gossip key to an agent that has an agent's certificate and proves that it has a current gossip key.
 // req.Key and plan.Keys.Key are fingerprints: only the reply has the key itself.
-func (k *Manager) giveGossipKey(ctx context.Context, peer rpc.Peer, req *wire.GossipKeyRequest) (*wire.GossipKeyReply, error) {
+func (k *Manager) giveGossipKey(ctx context.Context, peer rpcserver.Peer, req *wire.GossipKeyRequest) (*wire.GossipKeyReply, error) {
 	pool, id := k.cfg.LAN, &peer.Identity
 	if id.Role == tlsutil.RoleRemoteServer {
 		pool = k.cfg.WAN
@@ -118,7 +119,7 @@ func (k *Manager) fetchKey(ctx context.Context, plan *wire.SecurePlan, fingerpri
 	}
 	req.Proof = pool.Prove(req.Claim())
 	if dc != k.cfg.Datacenter {
-		err := k.cfg.Router.Call(ctx, wire.MethodSecureGossipKey, req, reply, rpc.CallOptions{Datacenter: dc})
+		err := k.cfg.Router.Call(ctx, wire.MethodSecureGossipKey, req, reply, rpcroute.CallOptions{Datacenter: dc})
 		if err == nil && gossip.Fingerprint(reply.Key) != fingerprint {
 			err = fmt.Errorf("datacenter %s sent a key other than %s", dc, fingerprint)
 		}

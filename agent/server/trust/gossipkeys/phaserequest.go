@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"lictor/agent/server/call"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -38,7 +38,7 @@ func purposeOf(req *wire.KeyPhaseRequest) purpose {
 }
 
 // permitKeyPhase calls authorizeKeyPhase, and logs a refusal.
-func (k *Manager) permitKeyPhase(_ context.Context, peer rpc.Peer, req *wire.KeyPhaseRequest) error {
+func (k *Manager) permitKeyPhase(_ context.Context, peer rpcserver.Peer, req *wire.KeyPhaseRequest) error {
 	err := k.authorizeKeyPhase(peer, req)
 	if err != nil {
 		k.refusals.Log("lead a change of the gossip key", peer.IP().String(), err)
@@ -48,7 +48,7 @@ func (k *Manager) permitKeyPhase(_ context.Context, peer rpc.Peer, req *wire.Key
 
 // authorizeKeyPhase returns an error if the peer may not send the request. A server of another datacenter must belong to the
 // origin, because the new key is fetched from there. It must also prove that it has a key of the WAN pool.
-func (k *Manager) authorizeKeyPhase(peer rpc.Peer, req *wire.KeyPhaseRequest) error {
+func (k *Manager) authorizeKeyPhase(peer rpcserver.Peer, req *wire.KeyPhaseRequest) error {
 	origin := req.Change.Origin
 	onlyAnnouncesCAs := purposeOf(req) == announceCAs
 	_, plan := k.cfg.State().SecurePlan(nil)

@@ -11,7 +11,7 @@ import (
 	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/trust/roster"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -123,7 +123,7 @@ func (k *Manager) askEverywhere(ctx context.Context, template *wire.KeyPhaseRequ
 			if k.cfg.WAN != nil {
 				req.Proof = k.cfg.WAN.Prove(req.Claim())
 			}
-			options := rpc.CallOptions{Datacenter: dc, FailFast: true}
+			options := rpcroute.CallOptions{Datacenter: dc, FailFast: true}
 			if err := k.cfg.Router.Call(ctx, wire.MethodSecureKeyPhase, &req, &replies[1+i], options); err != nil {
 				replies[1+i] = wire.KeyPhaseReply{Waiting: []wire.SecureWaiting{{Datacenter: dc, Why: k.cfg.Plan.ExplainNoAnswer(dc, err)}}}
 			}

@@ -19,7 +19,7 @@ import (
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/internal/text/shell"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -37,7 +37,7 @@ var errLeaderChanged = errors.New("the leader changed during the gossip key rota
 	"The new leader will continue automatically: see lictor keyring -list")
 
 // permitRotation lets servers and operators rotate the key. Any other caller must prove that it has a current gossip key.
-func (k *Manager) permitRotation(_ context.Context, peer rpc.Peer, req *wire.RotateKeysRequest) error {
+func (k *Manager) permitRotation(_ context.Context, peer rpcserver.Peer, req *wire.RotateKeysRequest) error {
 	isServerOrOperator := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
 	if isServerOrOperator || k.cfg.LAN.Proves(req.Claim(), req.Proof) {
 		return nil

@@ -11,7 +11,8 @@ import (
 	"lictor/agent/encryption"
 	"lictor/agent/members"
 	"lictor/agent/server/call"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -49,10 +50,10 @@ func mayReadEncryption(a *call.Asker, req *wire.EncryptionRequest) error {
 func (p *Poller) encryptionStatus(ctx context.Context, req *wire.EncryptionRequest, reply *wire.EncryptionStatus) error {
 	if !p.calls.Here(req.Datacenter) {
 		forwarded := wire.EncryptionRequest{Datacenter: req.Datacenter, LocalOnly: true, Self: req.Self, WriteRequest: req.WriteRequest}
-		if rpc.FromRemote(ctx) {
+		if rpcserver.FromRemote(ctx) {
 			return call.ErrSecondHop
 		}
-		options := rpc.CallOptions{Datacenter: wire.Fold(req.Datacenter), FailFast: true}
+		options := rpcroute.CallOptions{Datacenter: wire.Fold(req.Datacenter), FailFast: true}
 		return call.Hop(p.cfg.Access.CallRemote(ctx, wire.MethodOperatorEncryptionStatus, &forwarded, reply, options))
 	}
 	if p.cfg.Encryption == nil { // only in tests
@@ -86,7 +87,7 @@ func (p *Poller) remoteEncryption(ctx context.Context, dc, token string) []wire.
 	defer cancel()
 	req := &wire.EncryptionRequest{Datacenter: dc, LocalOnly: true, WriteRequest: wire.WriteRequest{Token: token}}
 	var reply wire.EncryptionStatus
-	options := rpc.CallOptions{Datacenter: dc, FailFast: true}
+	options := rpcroute.CallOptions{Datacenter: dc, FailFast: true}
 	if err := p.cfg.Access.CallRemote(ctx, wire.MethodOperatorEncryptionStatus, req, &reply, options); err != nil {
 		return encryption.Unreachable(dc, p.cfg.Plan.RemoteMembers(), err)
 	}
@@ -116,7 +117,7 @@ func (p *Poller) verifyEncryption(ctx context.Context, _ *wire.VerifyEncryptionR
 //
 // s.Certificate is the serial number of the certificate that the client agent has shown. The first server sets the field from the TLS
 // connection, so that a client agent cannot claim a certificate.
-func (p *Poller) receiveSelfReport(ctx context.Context, peer rpc.Peer, s *wire.SelfReport) (*wire.Empty, error) {
+func (p *Poller) receiveSelfReport(ctx context.Context, peer rpcserver.Peer, s *wire.SelfReport) (*wire.Empty, error) {
 	switch peer.Identity.Role {
 	case tlsutil.RoleServer: // the forwarding server has set s.Certificate
 	case tlsutil.RoleClient:

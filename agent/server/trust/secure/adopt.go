@@ -16,7 +16,7 @@ import (
 	"lictor/agent/server/trust/statements"
 	"lictor/agent/trust/authority"
 	"lictor/agent/trust/roster"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -49,7 +49,7 @@ var (
 // An agent without a certificate uses a connection for joining agents (peer.Joining). There is a second kind of caller: an agent that
 // has a certificate, hand-made or from auto_encrypt, calls adopt over ordinary TLS. Its certificate proves that it belongs to the cluster,
 // and its address says which agent it is. A strict server accepts only this kind.
-func (d *Driver) adopt(ctx context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
+func (d *Driver) adopt(ctx context.Context, peer rpcserver.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
 	reply, err := d.issueFirstCertificate(ctx, peer, req)
 	if err != nil {
 		d.refusals.Log("get its first certificate", peer.IP().String(), err, "node", call.Printable(req.Node))
@@ -75,7 +75,7 @@ func (d *Driver) replacesOwnCertificate() bool {
 }
 
 // checkAdoption returns the reason why the caller cannot be adopted now, or nil. m is the live member with the requested name, or nil.
-func (d *Driver) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire.AdoptRequest, m *serf.Member) error {
+func (d *Driver) checkAdoption(plan *wire.SecurePlan, peer rpcserver.Peer, req *wire.AdoptRequest, m *serf.Member) error {
 	adoptionIsOpen := plan.Changes() && !plan.Lowering && plan.Step >= wire.SecureServers
 	switch {
 	case !peer.Joining && peer.Identity.Serial == "": // the caller shows no certificate, and the reply could be in plaintext
@@ -104,7 +104,7 @@ func (d *Driver) checkAdoption(plan *wire.SecurePlan, peer rpc.Peer, req *wire.A
 
 // checkHolderOfRole returns an error if a caller whose certificate names a role would gain something by its adoption: the gossip key,
 // the role of a server, another name, or a second key in the roster. Anybody may be able to get such a certificate, from auto_encrypt.
-func (d *Driver) checkHolderOfRole(peer rpc.Peer, req *wire.AdoptRequest) error {
+func (d *Driver) checkHolderOfRole(peer rpcserver.Peer, req *wire.AdoptRequest) error {
 	isServer, isClient := peer.Classes()&wire.AllowServer != 0, peer.Classes()&wire.AllowClient != 0
 	switch {
 	case d.cfg.LAN == nil || !d.cfg.LAN.Proves(req.Claim(), req.Proof):
@@ -120,7 +120,7 @@ func (d *Driver) checkHolderOfRole(peer rpc.Peer, req *wire.AdoptRequest) error 
 }
 
 // issueFirstCertificate is adopt without the logging.
-func (d *Driver) issueFirstCertificate(ctx context.Context, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
+func (d *Driver) issueFirstCertificate(ctx context.Context, peer rpcserver.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
 	_, plan := d.cfg.State().SecurePlan(nil)
 	lateReply, err := d.adoptLate(plan, peer, req)
 	if err != nil {
@@ -192,7 +192,7 @@ func mayAdoptFrom(m *serf.Member, ip netip.Addr) bool {
 // giveWANKeys gives the gossip keys to a server of another datacenter. All datacenters in the WAN pool need the same keys. It verifies the
 // caller with the CAs that the plan has for the caller's datacenter. That is enough while "lictor secure" runs. Later, the caller has missed
 // a change of the key, and must be a server in the trust statement of its datacenter. It then gets only a key whose change is over.
-func (d *Driver) giveWANKeys(_ context.Context, peer rpc.Peer, _ *wire.Empty) (*wire.WANKeysReply, error) {
+func (d *Driver) giveWANKeys(_ context.Context, peer rpcserver.Peer, _ *wire.Empty) (*wire.WANKeysReply, error) {
 	_, plan := d.cfg.State().SecurePlan(nil)
 	if !plan.HasStep() {
 		return nil, errNotAdopting

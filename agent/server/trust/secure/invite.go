@@ -15,7 +15,7 @@ import (
 	"lictor/agent/server/trust/secure/secureplan"
 	"lictor/agent/trust/roster"
 	"lictor/internal/text/plural"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -79,7 +79,7 @@ func (d *Driver) markAdoptions(plan *wire.SecurePlan, awayAgents []wire.AwayAgen
 // adoptLate gives an invited client agent its first certificate. It returns nil and no error if the caller is not
 // such a client. Any server can answer, because a repeated call only gets another certificate for the same key, as with a join
 // token.
-func (d *Driver) adoptLate(plan *wire.SecurePlan, peer rpc.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
+func (d *Driver) adoptLate(plan *wire.SecurePlan, peer rpcserver.Peer, req *wire.AdoptRequest) (*wire.AdoptReply, error) {
 	isJoiningClient := peer.Joining && !req.Server
 	clientsGetCertificates := plan.HasStep() && plan.Step >= wire.SecureReady
 	if !isJoiningClient || !clientsGetCertificates {

@@ -15,7 +15,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/trust/certificates"
 	"lictor/internal/text/shell"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -23,7 +23,7 @@ import (
 // This file takes the confirmations of the agents, and tells the operator how far the cluster is.
 
 // permitConfirmation lets an agent confirm steps only for itself.
-func (d *Driver) permitConfirmation(_ context.Context, peer rpc.Peer, req *wire.SecureConfirmation) error {
+func (d *Driver) permitConfirmation(_ context.Context, peer rpcserver.Peer, req *wire.SecureConfirmation) error {
 	if !d.speaksFor(peer, req.Node) {
 		return fmt.Errorf("an agent can confirm steps only for itself, and the caller is not %s", call.Printable(req.Node))
 	}
@@ -32,7 +32,7 @@ func (d *Driver) permitConfirmation(_ context.Context, peer rpc.Peer, req *wire.
 
 // speaksFor reports whether a peer is the agent named node, or a server that forwards the agent's call. The agent is recognized by the
 // name in its certificate or in its row, or by its address in gossip.
-func (d *Driver) speaksFor(peer rpc.Peer, node string) bool {
+func (d *Driver) speaksFor(peer rpcserver.Peer, node string) bool {
 	if peer.Classes()&wire.AllowServer != 0 {
 		return true
 	}
@@ -100,7 +100,7 @@ func (d *Driver) secureStatus(ctx context.Context, req *wire.SecureStatusRequest
 		local.Refused = err.Error()
 	}
 	reply.Datacenters = []wire.SecureProgress{local}
-	if req.LocalOnly || rpc.FromRemote(ctx) {
+	if req.LocalOnly || rpcserver.FromRemote(ctx) {
 		return nil
 	}
 	otherDatacenters := d.cfg.Plan.Datacenters()

@@ -15,7 +15,7 @@ import (
 	"lictor/agent/server/call"
 	"lictor/agent/server/trust/certificates"
 	"lictor/agent/server/trust/reports"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -23,7 +23,7 @@ import (
 // This file checks and sets the target that an operator asks for. The leader advances the plan in lead.go.
 
 // secureSetFromPeer checks that a peer may set the target, and then calls secureSet on the leader.
-func (d *Driver) secureSetFromPeer(ctx context.Context, peer rpc.Peer, req *wire.SecureSetRequest) (*wire.SecureSetReply, error) {
+func (d *Driver) secureSetFromPeer(ctx context.Context, peer rpcserver.Peer, req *wire.SecureSetRequest) (*wire.SecureSetReply, error) {
 	_, plan := d.cfg.State().SecurePlan(nil)
 	isServerOrOperator := peer.Classes()&(wire.AllowServer|wire.AllowCLI) != 0
 	reply := &wire.SecureSetReply{}

@@ -15,7 +15,7 @@ import (
 	"lictor/agent/trust/roster"
 	"lictor/gossip"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcclient "lictor/rpc/client"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -269,7 +269,7 @@ func (p *Publisher) followGossipKey(ctx context.Context, dc string, remote *rost
 		return nil
 	}
 	var reply wire.WANKeysReply
-	err := rpc.CallJoining(ctx, p.cfg.Source, witness.Addr, p.cfg.TLS.OutgoingJoining(target), wire.MethodSecureWANKeys, &wire.Empty{}, &reply)
+	err := rpcclient.CallJoining(ctx, p.cfg.Source, witness.Addr, p.cfg.TLS.OutgoingJoining(target), wire.MethodSecureWANKeys, &wire.Empty{}, &reply)
 	if err != nil {
 		return err
 	}

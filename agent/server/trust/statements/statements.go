@@ -24,7 +24,7 @@ import (
 	"lictor/gossip"
 	"lictor/internal/limit/loglimit"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/rpc/wire"
 	"lictor/tlsutil"
 )
@@ -95,7 +95,7 @@ func parse(signed *wire.SignedStatement) *roster.Statement {
 }
 
 // offer is the handler of Roster.Statements. It answers everybody, and needs no leader.
-func (p *Publisher) offer(_ context.Context, _ rpc.Peer, known *wire.KnownStatements) (*wire.StatementsReply, error) {
+func (p *Publisher) offer(_ context.Context, _ rpcserver.Peer, known *wire.KnownStatements) (*wire.StatementsReply, error) {
 	s := p.cfg.State()
 	newest := Newest(s)
 	leader, _ := p.cfg.Consensus.Leader()

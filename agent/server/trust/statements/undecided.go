@@ -9,7 +9,7 @@ import (
 	"lictor/agent/trust/enroll"
 	"lictor/agent/trust/roster"
 	"lictor/internal/sleep"
-	"lictor/rpc"
+	rpcserver "lictor/rpc/server"
 	"lictor/tlsutil"
 )
 
@@ -92,7 +92,7 @@ func (p *Publisher) screen(ctx context.Context, r *remoteServers, dc string, sur
 
 // AdmitRemote returns an error if peer is a server that its datacenter has evicted. After a start, it waits for awaitFirstLook. Refusing such
 // calls would fail those of honest servers, and answering them would serve the evicted one, whose connection is older than the limit.
-func (p *Publisher) AdmitRemote(ctx context.Context, peer rpc.Peer) error {
+func (p *Publisher) AdmitRemote(ctx context.Context, peer rpcserver.Peer) error {
 	id := &peer.Identity
 	if id.Role != tlsutil.RoleRemoteServer {
 		return nil

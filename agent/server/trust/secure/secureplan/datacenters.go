@@ -12,7 +12,7 @@ import (
 
 	"lictor/agent/members"
 	"lictor/internal/text/shell"
-	"lictor/rpc"
+	rpcroute "lictor/rpc/client/route"
 	"lictor/rpc/wire"
 )
 
@@ -85,7 +85,7 @@ func (s *Store) SetTarget(ctx context.Context, dc string, req *wire.SecureSetReq
 	defer cancel()
 	forward := *req
 	forward.Datacenter, forward.Forwarded, forward.Origin = dc, true, s.cfg.Datacenter
-	options := rpc.CallOptions{Datacenter: dc, FailFast: true}
+	options := rpcroute.CallOptions{Datacenter: dc, FailFast: true}
 	return s.cfg.Access.CallRemote(ctx, wire.MethodSecureSet, &forward, &wire.SecureSetReply{}, options)
 }
 
@@ -190,7 +190,7 @@ func (s *Store) FetchProgress(ctx context.Context, dc string) *wire.SecureProgre
 	defer cancel()
 	var reply wire.SecureStatus
 	req := &wire.SecureStatusRequest{Datacenter: dc, LocalOnly: true, Forwarded: true}
-	err := s.cfg.Router.Call(ctx, wire.MethodSecureStatus, req, &reply, rpc.CallOptions{Datacenter: dc, FailFast: true})
+	err := s.cfg.Router.Call(ctx, wire.MethodSecureStatus, req, &reply, rpcroute.CallOptions{Datacenter: dc, FailFast: true})
 	if err == nil && !isOnlyAbout(&reply, dc) {
 		err = errors.New("a different datacenter responded")
 	}
